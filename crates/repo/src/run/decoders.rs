@@ -216,44 +216,90 @@ mod tests {
         assert_eq!(decode_metadata(Table::Inodes, &metadata).unwrap(), expected);
     }
 
-    /// Room would be made for all that a dictionary promises before anybody looks whether it has it.
-    #[test]
-    fn a_dictionary_with_more_values_than_there_are_rows_is_refused() {
-        const VALUES_OF_A_DICTIONARY: [u8; 2] = [0x4c, 0x15];
+    const MALFORMED: Result<Vec<InodeRow>, &str> = Err("a column is malformed");
+    const END_OF_A_DICTIONARY: &[u8] = &[0x12, 0, 0];
+    /// A field that nobody knows, with 2^21 booleans.
+    const LIST: [u8; 6] = [0xf9, 0xf1, 0x80, 0x80, 0x80, 0x01];
+
+    fn metadata_of_inodes() -> Vec<u8> {
+        take_part(&mut &run_examples()[0][1..]).unwrap().to_vec()
+    }
+
+    /// Reads the example of inodes with other pages in one column.
+    fn inodes_with(column: &str, change: impl Fn(&[u8]) -> Vec<u8>) -> Result<Vec<InodeRow>, &'static str> {
         let example = run_examples().remove(0);
         let mut parts = &example[1..];
         let metadata = decode_metadata(Table::Inodes, take_part(&mut parts).unwrap()).unwrap();
-        let mut chunks: Vec<Vec<u8>> = std::iter::from_fn(|| take_part(&mut parts)).map(<[u8]>::to_vec).collect();
-        let rows = |chunks: &[Vec<u8>]| {
-            let chunk = |index: usize, _: &_| Ok(Bytes::copy_from_slice(&chunks[index]));
-            decode_group::<InodeRow>(metadata.row_group(0), chunk)
-        };
-        assert_eq!(rows(&chunks), Ok(inodes()));
+        let chunks: Vec<_> = std::iter::from_fn(|| take_part(&mut parts)).collect();
+        decode_group(metadata.row_group(0), |index, chunk| {
+            let pages = chunks[index];
+            Ok(Bytes::from(if chunk.column_descr().name() == column { change(pages) } else { pages.to_vec() }))
+        })
+    }
 
-        let place = chunks[0].windows(2).position(|bytes| bytes == VALUES_OF_A_DICTIONARY).unwrap();
-        // Zigzag of 63.
-        chunks[0][place + 2] = 0x7e;
+    fn replaced(bytes: &[u8], old: &[u8], new: &[u8]) -> Vec<u8> {
+        let place = bytes.windows(old.len()).position(|bytes| bytes == old).unwrap();
+        [&bytes[..place], new, &bytes[place + old.len()..]].concat()
+    }
 
-        assert_eq!(rows(&chunks), Err("a column is malformed"));
+    /// Reads the example of inodes with more fields at the end of the header of its first page.
+    fn inodes_with_fields(fields: &[u8]) -> Result<Vec<InodeRow>, &'static str> {
+        inodes_with("lin", |pages| replaced(pages, END_OF_A_DICTIONARY, &[&[0x12, 0], fields, &[0]].concat()))
+    }
+
+    /// Room would be made for all that a dictionary promises before anybody looks whether it has it.
+    #[test]
+    fn a_dictionary_with_more_values_than_there_are_rows_is_refused() {
+        let with_values =
+            |count: u8| inodes_with("lin", |pages| replaced(pages, &[0x4c, 0x15, 4], &[0x4c, 0x15, 2 * count]));
+        assert_eq!((with_values(2), with_values(63)), (Ok(inodes()), MALFORMED));
+    }
+
+    /// A later release of the crate `parquet` may write more than this one.
+    #[test]
+    fn a_field_that_nobody_knows_is_passed_over() {
+        assert_eq!(inodes_with_fields(&[0xf9, 0x25, 1, 2]), Ok(inodes()));
     }
 
     /// The crate `parquet` would pass over each of them, and seven bytes can promise two billion.
     #[test]
     fn a_list_of_more_values_than_there_are_bytes_is_refused() {
-        /// A field that nobody knows, with 2^21 booleans.
-        const LIST: [u8; 6] = [0xf9, 0xf1, 0x80, 0x80, 0x80, 0x01];
-        const END_OF_A_DICTIONARY: [u8; 3] = [0x12, 0, 0];
-        let with_list = |bytes: &[u8], place| [&bytes[..place], &LIST, &bytes[place..]].concat();
-        let example = run_examples().remove(0);
-        let mut parts = &example[1..];
-        let metadata = take_part(&mut parts).unwrap();
-        let in_metadata = decode_metadata(Table::Inodes, &with_list(metadata, metadata.len() - 1));
+        let metadata = metadata_of_inodes();
+        let metadata = [&metadata[..metadata.len() - 1], &LIST, &[0]].concat();
+        assert!(decode_metadata(Table::Inodes, &metadata).is_err());
+        assert_eq!(inodes_with_fields(&LIST), MALFORMED);
+    }
 
-        let mut chunks: Vec<_> = std::iter::from_fn(|| take_part(&mut parts)).map(Bytes::copy_from_slice).collect();
-        let place = chunks[0].windows(3).position(|bytes| bytes == END_OF_A_DICTIONARY).unwrap();
-        chunks[0] = with_list(&chunks[0], place + 2).into();
-        let metadata = decode_metadata(Table::Inodes, metadata).unwrap();
-        let in_page = decode_group::<InodeRow>(metadata.row_group(0), |index: usize, _: &_| Ok(chunks[index].clone()));
-        assert_eq!((in_metadata.is_err(), in_page.is_err()), (true, true));
+    /// The encoding of a dictionary says that it is four bytes. The crate `parquet` would read a number, and then a list.
+    #[test]
+    fn a_list_that_hides_in_a_field_of_a_page_is_refused() {
+        let hidden = [0x18, 4, 0xf9, 0xf1, 0xff, 0x7f, 0, 0];
+        assert_eq!(inodes_with("lin", |pages| replaced(pages, &[0x15, 0, 0x12, 0, 0], &hidden)), MALFORMED);
+    }
+
+    /// The version says that it is bytes: a list, and the version once more.
+    #[test]
+    fn a_list_that_hides_in_a_field_of_the_metadata_is_refused() {
+        let hidden = [&[0x18, 9], &LIST[..], &[0x05, 2, 2]].concat();
+        assert!(decode_metadata(Table::Inodes, &replaced(&metadata_of_inodes(), &[0x15, 2], &hidden)).is_err());
+    }
+
+    /// Lengths would be checked as they are said first, and used as they are said last.
+    #[test]
+    fn a_page_that_says_its_length_twice_is_refused() {
+        assert_eq!(inodes_with_fields(&[0x05, 4, 32]), MALFORMED);
+    }
+
+    /// Room would be made for all lengths that the page promises, and the process would end for want of it.
+    #[test]
+    fn a_page_of_an_encoding_that_runs_do_not_have_is_refused() {
+        const DELTA_LENGTH_BYTE_ARRAY: u8 = 6;
+        // Blocks of 128 lengths in 4 parts, 2^49 lengths, the first is 0.
+        let data = [0x80, 0x01, 4, 0x80, 0x80, 0x80, 0x80, 0x80, 0x80, 0x80, 0x01, 0];
+        let stored = zstd::bulk::compress(&data, 1).unwrap();
+        let [plain_length, stored_length] = [data.len(), stored.len()].map(|length| u8::try_from(2 * length).unwrap());
+        let header = [0x15, 0, 0x15, plain_length, 0x15, stored_length];
+        let of_data = [0x2c, 0x15, 4, 0x15, 2 * DELTA_LENGTH_BYTE_ARRAY, 0x15, 6, 0x15, 6, 0, 0];
+        assert_eq!(inodes_with("target", |_| [&header[..], &of_data, &stored].concat()), MALFORMED);
     }
 }

@@ -5,7 +5,7 @@
 //! as length (4 bytes, little-endian), nonce (12), sealed text, tag (16). What a module is, and where, is authenticated:
 //! the file's own random bytes, the module's type, and the numbers of row group, column and page.
 
-use super::thrift::{NUMBER_NEXT, take_varint};
+use super::thrift::{NUMBER_NEXT, behind_page_header, take_varint};
 use crate::keys::{Sealer, Secret};
 
 const NONCE_LENGTH: usize = 12;
@@ -143,8 +143,9 @@ fn binary(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
 
 /// Changes the `compressed_page_size` of a `PageHeader` (Thrift compact): in an encrypted file it is the length of the
 /// sealed module. It is the third field, after type and `uncompressed_page_size`, all of them required numbers. Gives
-/// the second one, too.
+/// the second one, too; `None` unless the bytes are one header and no more.
 pub(super) fn with_data_length(header: &[u8], length: usize) -> Option<(Vec<u8>, u64)> {
+    behind_page_header(header).filter(|rest| rest.is_empty())?;
     let (_, rest) = take_varint(header.strip_prefix(&[NUMBER_NEXT])?)?;
     let (uncompressed, rest) = take_varint(rest.strip_prefix(&[NUMBER_NEXT])?)?;
     let rest = rest.strip_prefix(&[NUMBER_NEXT])?;
@@ -204,5 +205,13 @@ mod tests {
         assert!(modules.open_chunk(0, 0, false, &pages[..4].concat()).is_ok());
         let refused = modules.open_chunk(0, 0, false, &pages.concat());
         assert_eq!(refused, Err("a column of a row group is longer than the format allows"));
+    }
+
+    /// Further pages could stand there, and nobody would add up their lengths.
+    #[test]
+    fn a_page_header_with_bytes_behind_it_is_refused() {
+        let header = [0x15, 0x00, 0x15, 0x08, 0x15, 0x08, 0x00];
+        assert!(with_data_length(&header, 0).is_some());
+        assert_eq!(with_data_length(&header.repeat(2), 0), None);
     }
 }

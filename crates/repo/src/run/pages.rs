@@ -1,10 +1,12 @@
 //! The pages of a column, as far as they can be believed.
 
+use parquet::basic::Encoding;
 use parquet::column::page::{Page, PageMetadata, PageReader};
 use parquet::errors::ParquetError;
 
 /// Refuses pages that say to have more values than their row group has rows, which none of ours does: the crate `parquet`
-/// makes room for all values of a dictionary before it looks for them, and a few bytes can promise gigabytes.
+/// makes room for all values of a dictionary before it looks for them, and a few bytes can promise gigabytes. So it does
+/// for a count inside of a page of deltas, an encoding that runs do not have.
 pub(super) struct BoundedPages<P> {
     pages: P,
     rows: usize,
@@ -18,13 +20,14 @@ impl<P: PageReader> BoundedPages<P> {
 
 impl<P: PageReader> PageReader for BoundedPages<P> {
     fn get_next_page(&mut self) -> Result<Option<Page>, ParquetError> {
-        let page = self.pages.get_next_page()?;
-        match page.as_ref().map(Page::num_values) {
-            Some(values) if usize::try_from(values).is_ok_and(|values| values > self.rows) => {
-                Err(ParquetError::General("a page has more values than its row group has rows".into()))
-            }
-            _ => Ok(page),
+        let Some(page) = self.pages.get_next_page()? else { return Ok(None) };
+        if usize::try_from(page.num_values()).is_ok_and(|values| values > self.rows) {
+            return Err(ParquetError::General("a page has more values than its row group has rows".into()));
         }
+        if !matches!(page.encoding(), Encoding::PLAIN | Encoding::RLE_DICTIONARY) {
+            return Err(ParquetError::General("a page is neither plain nor of a dictionary".into()));
+        }
+        Ok(Some(page))
     }
 
     fn peek_next_page(&mut self) -> Result<Option<PageMetadata>, ParquetError> {

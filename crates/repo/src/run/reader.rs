@@ -20,7 +20,7 @@ use site::Site;
 
 use super::decrypt::{END_LENGTH, Modules, footer_length};
 use super::pages::BoundedPages;
-use super::thrift::{behind_page, behind_struct};
+use super::thrift::{behind_metadata, behind_page};
 use super::{Column, ColumnRow as _, Columns, RunReference};
 use crate::RepoError;
 use crate::keys::WriterKeys;
@@ -132,7 +132,7 @@ pub(super) fn decode_group<R: Row>(
 /// Decodes the metadata of a run. The schema is that of its table, whatever the run says: the crate `parquet` would make
 /// room for as many columns as a schema promises, and a few bytes can promise gigabytes.
 pub(super) fn decode_metadata(table: Table, metadata: &[u8]) -> Result<ParquetMetaData, ParquetError> {
-    behind_struct(metadata).ok_or_else(|| ParquetError::General("the metadata is malformed".into()))?;
+    behind_metadata(metadata).ok_or_else(|| ParquetError::General("the metadata is malformed".into()))?;
     guarded(|| {
         let schema = SchemaDescriptor::new(Arc::new(parse_message_type(schema_of(table))?));
         let options = ParquetMetaDataOptions::new().with_schema(Arc::new(schema));

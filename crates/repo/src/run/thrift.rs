@@ -1,9 +1,13 @@
 //! A look at Thrift before the crate `parquet` reads it.
 //!
 //! That crate passes over a list which it does not know value by value, whether or not bytes are left for them: seven bytes
-//! keep it busy for seconds. Here each value takes a byte at least. It goes by the types that fields say they have
-//! (<https://github.com/apache/thrift/blob/master/doc/specs/thrift-compact-protocol.md>), so a list that is hidden in a field of
-//! another type than Parquet gives it is not seen.
+//! keep it busy for seconds. Here each value takes a byte at least. And it reads a field that it knows as Parquet defines it,
+//! whatever type the field says it has. Here the two must agree, so both readers see the same values in the same bytes.
+//!
+//! Sources: <https://github.com/apache/thrift/blob/master/doc/specs/thrift-compact-protocol.md> and
+//! <https://github.com/apache/parquet-format/blob/master/src/main/thrift/parquet.thrift>.
+
+use Type::{Binary, Bool, Double, Int, List, Struct, Unknown};
 
 const STOP: u8 = 0;
 const TRUE: u8 = 1;
@@ -22,15 +26,80 @@ pub(super) const NUMBER_NEXT: u8 = 1 << 4 | I32;
 /// Some times as deep as the structures of Parquet are.
 const DEPTH_MAX: u8 = 32;
 
-/// What follows the structure at the front, if all of that is there.
-pub(super) fn behind_struct(bytes: &[u8]) -> Option<&[u8]> {
-    behind(STRUCT, bytes, DEPTH_MAX)
+/// What Parquet defines a value to be.
+#[derive(Clone, Copy)]
+enum Type {
+    /// The crate `parquet` passes over it by the type that it says it has.
+    Unknown,
+    Bool,
+    /// Of any width, or an enumeration: all are varints.
+    Int,
+    Double,
+    Binary,
+    List(&'static Self),
+    /// Or a union. Its fields by their numbers, from 1; those beyond are unknown.
+    Struct(&'static [Self]),
+}
+
+const EMPTY: Type = Struct(&[]);
+const STATISTICS: Type = Struct(&[Binary, Binary, Int, Int, Binary, Binary, Bool, Bool, Int]);
+
+const PAGE_HEADER: Type = Struct(&[Int, Int, Int, Int, DATA_PAGE, EMPTY, DICTIONARY_PAGE, DATA_PAGE_V2]);
+const DATA_PAGE: Type = Struct(&[Int, Int, Int, Int, STATISTICS]);
+const DICTIONARY_PAGE: Type = Struct(&[Int, Int, Bool]);
+const DATA_PAGE_V2: Type = Struct(&[Int, Int, Int, Int, Int, Int, Bool, STATISTICS]);
+
+const FILE_METADATA: Type = Struct(&[
+    Int,                        // version
+    Unknown,                    // schema: a reader brings its own
+    Int,                        // num_rows
+    List(&ROW_GROUP),           // row_groups
+    List(&KEY_VALUE),           // key_value_metadata
+    Binary,                     // created_by
+    List(&Struct(&[EMPTY; 3])), // column_orders
+    Struct(&[AES_GCM; 2]),      // encryption_algorithm
+    Binary,                     // footer_signing_key_metadata
+]);
+const KEY_VALUE: Type = Struct(&[Binary, Binary]);
+const AES_GCM: Type = Struct(&[Binary, Binary, Bool]);
+const ROW_GROUP: Type = Struct(&[List(&COLUMN_CHUNK), Int, Int, List(&SORTING_COLUMN), Int, Int, Int]);
+const SORTING_COLUMN: Type = Struct(&[Int, Bool, Bool]);
+const COLUMN_CHUNK: Type = Struct(&[Binary, Int, COLUMN_METADATA, Int, Int, Int, Int, COLUMN_CRYPTO, Binary]);
+const COLUMN_CRYPTO: Type = Struct(&[EMPTY, Struct(&[List(&Binary), Binary])]);
+const COLUMN_METADATA: Type = Struct(&[
+    Int,                                         // type
+    List(&Int),                                  // encodings
+    List(&Binary),                               // path_in_schema
+    Int,                                         // codec
+    Int,                                         // num_values
+    Int,                                         // total_uncompressed_size
+    Int,                                         // total_compressed_size
+    List(&KEY_VALUE),                            // key_value_metadata
+    Int,                                         // data_page_offset
+    Int,                                         // index_page_offset
+    Int,                                         // dictionary_page_offset
+    STATISTICS,                                  // statistics
+    List(&Struct(&[Int; 3])),                    // encoding_stats
+    Int,                                         // bloom_filter_offset
+    Int,                                         // bloom_filter_length
+    Struct(&[Int, List(&Int), List(&Int)]),      // size_statistics
+    Struct(&[Struct(&[Double; 8]), List(&Int)]), // geospatial_statistics
+]);
+
+/// What follows the `FileMetaData` at the front, if that is well-formed.
+pub(super) fn behind_metadata(bytes: &[u8]) -> Option<&[u8]> {
+    behind(STRUCT, FILE_METADATA, bytes, DEPTH_MAX)
+}
+
+/// What follows the `PageHeader` at the front, if that is well-formed.
+pub(super) fn behind_page_header(bytes: &[u8]) -> Option<&[u8]> {
+    behind(STRUCT, PAGE_HEADER, bytes, DEPTH_MAX)
 }
 
 /// What follows the page at the front: its header, whose third field is the length of its data, and that.
 pub(super) fn behind_page(bytes: &[u8]) -> Option<&[u8]> {
     let (zigzag, _) = (0..3).try_fold((0, bytes), |(_, rest), _| take_varint(rest.strip_prefix(&[NUMBER_NEXT])?))?;
-    behind_struct(bytes)?.get(usize::try_from(zigzag / 2).ok()?..)
+    behind_page_header(bytes)?.get(usize::try_from(zigzag / 2).ok()?..)
 }
 
 /// Takes a varint from the front; one that is longer than any of 32 bits is `None`.
@@ -41,37 +110,46 @@ pub(super) fn take_varint(bytes: &[u8]) -> Option<(u64, &[u8])> {
     Some((number, rest))
 }
 
-/// What follows a value. Neither metadata nor pages have sets, maps, or lists of booleans.
-fn behind(kind: u8, bytes: &[u8], depth: u8) -> Option<&[u8]> {
-    match kind {
-        BYTE => bytes.get(1..),
-        I16 | I32 | I64 => bytes.get(bytes.iter().position(|byte| *byte < 0x80)? + 1..),
-        DOUBLE => bytes.get(8..),
-        BINARY => take_varint(bytes).and_then(|(length, rest)| rest.get(usize::try_from(length).ok()?..)),
-        LIST => behind_list(bytes, depth.checked_sub(1)?),
-        STRUCT => behind_fields(bytes, depth.checked_sub(1)?),
+/// What follows a value that says to be of a kind. Neither metadata nor pages have sets, maps, or lists of booleans.
+fn behind(kind: u8, defined: Type, bytes: &[u8], depth: u8) -> Option<&[u8]> {
+    let depth = depth.checked_sub(1)?;
+    match (kind, defined) {
+        (BYTE, Unknown) => bytes.get(1..),
+        (I16 | I32 | I64, Int | Unknown) => bytes.get(bytes.iter().position(|byte| *byte < 0x80)? + 1..),
+        (DOUBLE, Double | Unknown) => bytes.get(8..),
+        (BINARY, Binary | Unknown) => {
+            take_varint(bytes).and_then(|(length, rest)| rest.get(usize::try_from(length).ok()?..))
+        }
+        (LIST, List(element)) => behind_list(*element, bytes, depth),
+        (LIST, Unknown) => behind_list(Unknown, bytes, depth),
+        (STRUCT, Struct(fields)) => behind_fields(fields, bytes, depth),
+        (STRUCT, Unknown) => behind_fields(&[], bytes, depth),
         _ => None,
     }
 }
 
-fn behind_list(bytes: &[u8], depth: u8) -> Option<&[u8]> {
+fn behind_list(element: Type, bytes: &[u8], depth: u8) -> Option<&[u8]> {
     let (header, rest) = bytes.split_first()?;
     let (count, rest) = match header >> 4 {
         0x0f => take_varint(rest)?,
         few => (few.into(), rest),
     };
-    (0..count).try_fold(rest, |rest, _| behind(header & 0x0f, rest, depth))
+    (0..count).try_fold(rest, |rest, _| behind(header & 0x0f, element, rest, depth))
 }
 
-fn behind_fields(mut bytes: &[u8], depth: u8) -> Option<&[u8]> {
+fn behind_fields<'a>(fields: &[Type], mut bytes: &'a [u8], depth: u8) -> Option<&'a [u8]> {
+    let mut fields = fields.iter().copied();
     loop {
         let (header, rest) = bytes.split_first()?;
         let (step, kind) = (header >> 4, header & 0x0f);
         if kind == STOP {
             return Some(rest);
         }
-        // Without a step from the number of the field before, its own follows.
-        let value = if step == 0 { behind(I16, rest, depth)? } else { rest };
-        bytes = if matches!(kind, TRUE | FALSE) { value } else { behind(kind, value, depth)? };
+        // Without a step from the field before, a number would follow, which may be that of a field that has been.
+        let defined = fields.nth(step.checked_sub(1)?.into()).unwrap_or(Unknown);
+        bytes = match (kind, defined) {
+            (TRUE | FALSE, Bool | Unknown) => rest,
+            _ => behind(kind, defined, rest, depth)?,
+        };
     }
 }

@@ -7,7 +7,7 @@ use parquet::basic::{Compression, ZstdLevel};
 use parquet::data_type::{BoolType, ByteArrayType, FixedLenByteArrayType, Int32Type, Int64Type};
 use parquet::encryption::encrypt::FileEncryptionProperties;
 use parquet::errors::ParquetError;
-use parquet::file::properties::{EnabledStatistics, WriterProperties};
+use parquet::file::properties::{EnabledStatistics, WriterProperties, WriterVersion};
 use parquet::file::writer::{SerializedColumnWriter, SerializedFileWriter};
 use parquet::schema::parser::parse_message_type;
 use runtime::{Seed, blocking};
@@ -152,6 +152,8 @@ pub(super) fn open_parquet<R: ColumnRow>(
     // Who has the metadata key and the file alone finds the salt in it, and with the name the key.
     let encryption = FileEncryptionProperties::builder(key).with_footer_key_metadata(salt.to_vec()).build()?;
     let properties = WriterProperties::builder()
+        // The next version goes on with deltas when a dictionary is full, and readers refuse those.
+        .set_writer_version(WriterVersion::PARQUET_1_0)
         .set_compression(Compression::ZSTD(ZstdLevel::try_new(3)?))
         .set_statistics_enabled(EnabledStatistics::Chunk)
         .set_offset_index_disabled(true)
