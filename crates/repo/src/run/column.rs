@@ -43,6 +43,11 @@ impl Column {
     pub(crate) fn fixed<const N: usize>(values: impl Iterator<Item = [u8; N]>) -> Self {
         Self::Fixed(values.map(|value| FixedLenByteArray::from(value.to_vec())).collect())
     }
+
+    /// Bytes of its values, if they may have any length.
+    pub(super) fn variable_length(&self) -> usize {
+        if let Self::Bytes(values) = self { values.iter().map(ByteArray::len).sum() } else { 0 }
+    }
 }
 
 /// A row that can become columns of a run.

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use types::{Epoch, FileKind, Lin, Name, SetId, Timestamp};
 
-use super::{Column, ColumnRow, Columns};
+use super::{Column, ColumnRow, Columns, GROUP_LENGTH_MAX};
 use crate::keys::WrappedKey;
 use crate::names;
 use crate::rows::{
@@ -117,6 +117,7 @@ impl ColumnRow for InodeRow {
         let mut mtime = (columns.i64s()?, columns.u32s()?);
         let mut ctime = (columns.i64s()?, columns.u32s()?);
         let (mut target, mut xattrs) = (columns.bytes()?, columns.bytes()?);
+        let mut room = GROUP_LENGTH_MAX;
         let mut row = || {
             let inode = InodeRecord {
                 kind: kind_of(kind.next()?)?,
@@ -129,7 +130,7 @@ impl ColumnRow for InodeRow {
                 mtime: time(&mut mtime)?,
                 ctime: time(&mut ctime)?,
                 target: target.next()?,
-                xattrs: decode_xattrs(&xattrs.next()?)?,
+                xattrs: decode_xattrs(&xattrs.next()?, &mut room)?,
             };
             let Stamp { from, seq, is_removed } = stamp()?;
             let inode = (!is_removed).then_some(inode);
@@ -172,13 +173,15 @@ fn encode_xattrs(xattrs: &[(Bytes, Bytes)]) -> Bytes {
     bytes.into()
 }
 
-fn decode_xattrs(mut bytes: &[u8]) -> Option<Vec<(Bytes, Bytes)>> {
+/// Takes their bytes in memory from `room`: an empty one has ten times more there than in a page.
+fn decode_xattrs(mut bytes: &[u8], room: &mut usize) -> Option<Vec<(Bytes, Bytes)>> {
     let mut xattrs = Vec::new();
     while !bytes.is_empty() {
         let (length, rest) = bytes.split_first_chunk()?;
         let (name, rest) = rest.split_at_checked(usize::from(u16::from_be_bytes(*length)))?;
         let (length, rest) = rest.split_first_chunk()?;
         let (value, rest) = rest.split_at_checked(usize::try_from(u32::from_be_bytes(*length)).ok()?)?;
+        *room = room.checked_sub(size_of::<(Bytes, Bytes)>() + name.len() + value.len())?;
         xattrs.push((Bytes::copy_from_slice(name), Bytes::copy_from_slice(value)));
         bytes = rest;
     }

@@ -55,8 +55,8 @@ pub fn run_part(bytes: &[u8]) {
     if let Some((file, rest)) = crypto_metadata(bytes) {
         assert!(file.len() + rest.len() < bytes.len());
     }
-    if let Some((header, length)) = with_data_length(bytes, PAGE_LENGTH) {
-        assert_eq!(with_data_length(&header, PAGE_LENGTH), Some((header, length)), "it comes back as it was");
+    if let Some(header) = with_data_length(bytes, PAGE_LENGTH) {
+        assert_eq!(with_data_length(&header, PAGE_LENGTH), Some(header), "it comes back as it was");
     }
     let _ = footer_length(bytes);
 }
@@ -191,6 +191,8 @@ fn objects() -> Vec<ObjectRow> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::run::reader::TOO_LARGE;
+    use crate::run::thrift::take_page;
 
     #[test]
     fn a_run_with_any_flipped_bit_is_read_or_refused() {
@@ -227,8 +229,16 @@ mod tests {
 
     /// Reads the example of inodes with other pages in one column.
     fn inodes_with(column: &str, change: impl Fn(&[u8]) -> Vec<u8>) -> Result<Vec<InodeRow>, &'static str> {
-        let example = run_examples().remove(0);
-        let mut parts = &example[1..];
+        read_with(&inodes(), column, change)
+    }
+
+    fn read_with(
+        rows: &[InodeRow],
+        column: &str,
+        change: impl Fn(&[u8]) -> Vec<u8>,
+    ) -> Result<Vec<InodeRow>, &'static str> {
+        let example = Parts::of(rows);
+        let mut parts = &example[..];
         let metadata = decode_metadata(Table::Inodes, take_part(&mut parts).unwrap()).unwrap();
         let chunks: Vec<_> = std::iter::from_fn(|| take_part(&mut parts)).collect();
         decode_group(metadata.row_group(0), |index, chunk| {
@@ -250,9 +260,11 @@ mod tests {
     /// Room would be made for all that a dictionary promises before anybody looks whether it has it.
     #[test]
     fn a_dictionary_with_more_values_than_there_are_rows_is_refused() {
-        let with_values =
-            |count: u8| inodes_with("lin", |pages| replaced(pages, &[0x4c, 0x15, 4], &[0x4c, 0x15, 2 * count]));
-        assert_eq!((with_values(2), with_values(63)), (Ok(inodes()), MALFORMED));
+        let with_values = |zigzag: &[u8]| {
+            inodes_with("target", |pages| replaced(pages, &[0x4c, 0x15, 4], &[&[0x4c, 0x15], zigzag].concat()))
+        };
+        assert_eq!(with_values(&[4]), Ok(inodes()));
+        assert_eq!(with_values(&[0xfe, 0xff, 0xff, 0xff, 0x0f]), MALFORMED);
     }
 
     /// A later release of the crate `parquet` may write more than this one.
@@ -301,5 +313,62 @@ mod tests {
         let header = [0x15, 0, 0x15, plain_length, 0x15, stored_length];
         let of_data = [0x2c, 0x15, 4, 0x15, 2 * DELTA_LENGTH_BYTE_ARRAY, 0x15, 6, 0x15, 6, 0, 0];
         assert_eq!(inodes_with("target", |_| [&header[..], &of_data, &stored].concat()), MALFORMED);
+    }
+
+    #[test]
+    fn pages_that_would_become_longer_than_any_group_are_refused_before_they_are_decompressed() {
+        /// A page of an index, which readers pass over: no data, 64 MiB when it is decompressed.
+        const PAGE: [u8; 10] = [0x15, 2, 0x15, 0x80, 0x80, 0x80, 0x40, 0x15, 0, 0];
+        let with_pages = |count| inodes_with("lin", |pages| [pages, &PAGE.repeat(count)].concat());
+        assert_eq!((with_pages(3), with_pages(4)), (Ok(inodes()), Err(TOO_LARGE)));
+    }
+
+    /// Reads a row group that has one inode so many times; its dictionaries have each value once.
+    fn repeated(count: usize, change: impl Fn(&mut InodeRecord)) -> Result<usize, &'static str> {
+        let mut row = inodes().remove(0);
+        change(row.inode.as_mut().unwrap());
+        let example = Parts::of(&[row]);
+        let mut parts = &example[..];
+        let metadata = decode_metadata(Table::Inodes, take_part(&mut parts).unwrap()).unwrap();
+        let group = metadata.row_group(0).clone().into_builder().set_num_rows(count.try_into().unwrap());
+        let chunks: Vec<_> = std::iter::from_fn(|| take_part(&mut parts)).collect();
+        let rows = decode_group::<InodeRow>(&group.build().unwrap(), |index, chunk| {
+            let start = chunk.dictionary_page_offset().map_or(0, |_| dictionary_length(chunks[index]));
+            let (dictionary, data) = chunks[index].split_at(start);
+            Ok([dictionary, &data.repeat(count)].concat().into())
+        });
+        rows.map(|rows| rows.len())
+    }
+
+    fn dictionary_length(pages: &[u8]) -> usize {
+        pages.len() - take_page(pages).unwrap().1.len()
+    }
+
+    #[test]
+    fn a_long_value_of_a_dictionary_is_not_copied_for_any_number_of_rows() {
+        let long = |inode: &mut InodeRecord| inode.target = vec![0; 1 << 19].into();
+        assert_eq!((repeated(3, long), repeated(513, long)), (Ok(3), Err(TOO_LARGE)));
+    }
+
+    /// An empty one takes ten times more in memory than in a page.
+    #[test]
+    fn extended_attributes_count_as_they_are_in_memory() {
+        let many = |inode: &mut InodeRecord| inode.xattrs = vec![Default::default(); 1 << 16];
+        assert_eq!((repeated(3, many).ok(), repeated(65, many).ok()), (Some(3), None));
+    }
+
+    #[test]
+    fn a_column_that_outgrows_its_dictionary_goes_on_in_an_encoding_that_is_read() {
+        let row = |number| {
+            let mut row = inodes().remove(0);
+            row.inode.as_mut().unwrap().target = format!("{number:1000}").into();
+            row
+        };
+        let rows: Vec<_> = (0..4000).map(row).collect();
+        let read = read_with(&rows, "target", |pages| {
+            assert!(take_page(pages).unwrap().0 < 3000 * 1000, "the dictionary lacks some");
+            pages.to_vec()
+        });
+        assert!(read == Ok(rows));
     }
 }

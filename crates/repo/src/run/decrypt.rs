@@ -5,7 +5,7 @@
 //! as length (4 bytes, little-endian), nonce (12), sealed text, tag (16). What a module is, and where, is authenticated:
 //! the file's own random bytes, the module's type, and the numbers of row group, column and page.
 
-use super::thrift::{NUMBER_NEXT, behind_page_header, take_varint};
+use super::thrift::{NUMBER_NEXT, take_varint};
 use crate::keys::{Sealer, Secret};
 
 const NONCE_LENGTH: usize = 12;
@@ -13,10 +13,6 @@ const TAG_LENGTH: usize = 16;
 /// Magic and length at the end of a file.
 pub(super) const END_LENGTH: usize = 8;
 const MAGIC: &[u8; 4] = b"PARE";
-
-/// The most bytes of a column chunk, decompressed: some times what a row group of the longest rows has. A key is no
-/// promise: whoever holds the metadata key may write a run whose pages say that they become any length.
-const CHUNK_LENGTH_MAX: u64 = 1 << 30;
 
 const FOOTER: u8 = 0;
 const DATA_PAGE: u8 = 2;
@@ -28,13 +24,6 @@ const DICTIONARY_PAGE_HEADER: u8 = 5;
 pub(super) fn footer_length(tail: &[u8]) -> Option<usize> {
     let (length, magic) = tail.last_chunk::<END_LENGTH>()?.split_first_chunk::<4>()?;
     (magic == MAGIC).then(|| u32::from_le_bytes(*length)).and_then(|length| usize::try_from(length).ok())
-}
-
-/// The pages of a chunk, decrypted.
-struct Plain {
-    bytes: Vec<u8>,
-    /// What they say that they are together when they are decompressed.
-    length: u64,
 }
 
 /// Opens modules of one file.
@@ -64,7 +53,7 @@ impl Modules {
     ) -> Result<Vec<u8>, &'static str> {
         let [group, column] = [group, column].map(ordinal);
         let place = [group?, column?].concat();
-        let mut plain = Plain { bytes: Vec::with_capacity(chunk.len()), length: 0 };
+        let mut plain = Vec::with_capacity(chunk.len());
         if has_dictionary {
             chunk = self.append_page(&mut plain, chunk, [DICTIONARY_PAGE_HEADER, DICTIONARY_PAGE], &place)?;
         }
@@ -74,26 +63,22 @@ impl Modules {
             chunk = self.append_page(&mut plain, chunk, [DATA_PAGE_HEADER, DATA_PAGE], &place)?;
             page += 1;
         }
-        Ok(plain.bytes)
+        Ok(plain)
     }
 
     /// Opens header and data of a page, and gives what comes after them.
     fn append_page<'a>(
         &self,
-        plain: &mut Plain,
+        plain: &mut Vec<u8>,
         chunk: &'a [u8],
         [header_kind, data_kind]: [u8; 2],
         place: &[u8],
     ) -> Result<&'a [u8], &'static str> {
         let (header, rest) = self.open(chunk, &[&[header_kind], place].concat())?;
         let (data, rest) = self.open(rest, &[&[data_kind], place].concat())?;
-        let (header, length) = with_data_length(&header, data.len()).ok_or("a page header is malformed")?;
-        plain.length = plain.length.saturating_add(length);
-        if plain.length > CHUNK_LENGTH_MAX {
-            return Err("a column of a row group is longer than the format allows");
-        }
-        plain.bytes.extend_from_slice(&header);
-        plain.bytes.extend_from_slice(&data);
+        let header = with_data_length(&header, data.len()).ok_or("a page header is malformed")?;
+        plain.extend_from_slice(&header);
+        plain.extend_from_slice(&data);
         Ok(rest)
     }
 
@@ -142,12 +127,10 @@ fn binary(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
 }
 
 /// Changes the `compressed_page_size` of a `PageHeader` (Thrift compact): in an encrypted file it is the length of the
-/// sealed module. It is the third field, after type and `uncompressed_page_size`, all of them required numbers. Gives
-/// the second one, too; `None` unless the bytes are one header and no more.
-pub(super) fn with_data_length(header: &[u8], length: usize) -> Option<(Vec<u8>, u64)> {
-    behind_page_header(header).filter(|rest| rest.is_empty())?;
+/// sealed module. It is the third field, after type and `uncompressed_page_size`, all of them required numbers.
+pub(super) fn with_data_length(header: &[u8], length: usize) -> Option<Vec<u8>> {
     let (_, rest) = take_varint(header.strip_prefix(&[NUMBER_NEXT])?)?;
-    let (uncompressed, rest) = take_varint(rest.strip_prefix(&[NUMBER_NEXT])?)?;
+    let (_, rest) = take_varint(rest.strip_prefix(&[NUMBER_NEXT])?)?;
     let rest = rest.strip_prefix(&[NUMBER_NEXT])?;
     let before = header.get(..header.len() - rest.len())?;
     let (_, after) = take_varint(rest)?;
@@ -159,8 +142,7 @@ pub(super) fn with_data_length(header: &[u8], length: usize) -> Option<(Vec<u8>,
         number >>= 7;
     }
     varint.push(number.to_le_bytes()[0]);
-    // Zigzag: a negative number, which is none of ours, becomes a large one, and is refused for that.
-    Some(([before, &varint, after].concat(), uncompressed.div_ceil(2)))
+    Some([before, &varint, after].concat())
 }
 
 #[cfg(test)]
@@ -171,8 +153,7 @@ mod tests {
     fn a_page_header_gets_another_length_and_keeps_the_rest() {
         let header = [0x15, 0x00, 0x15, 0x80, 0x01, 0x15, 0x90, 0x03, 0x2c, 0x15, 0x08, 0x00, 0x00];
         let changed = with_data_length(&header, 300).unwrap();
-        assert_eq!(changed.0, [0x15, 0x00, 0x15, 0x80, 0x01, 0x15, 0xd8, 0x04, 0x2c, 0x15, 0x08, 0x00, 0x00]);
-        assert_eq!(changed.1, 64, "0x80 0x01 is the zigzag of 64");
+        assert_eq!(changed, [0x15, 0x00, 0x15, 0x80, 0x01, 0x15, 0xd8, 0x04, 0x2c, 0x15, 0x08, 0x00, 0x00]);
         assert_eq!(with_data_length(&header[..6], 1), None);
     }
 
@@ -181,37 +162,5 @@ mod tests {
         let header = [&[0x1c, 0x1c, 0x28, 3][..], b"abc", &[0, 0, 0x18, 2], b"kk", &[0], b"rest"].concat();
         assert_eq!(crypto_metadata(&header), Some((&b"abc"[..], &b"rest"[..])));
         assert!((0..header.len() - 4).all(|length| crypto_metadata(&header[..length]).is_none()));
-    }
-
-    /// A module as it lies in a file.
-    fn module(modules: &Modules, name: &[u8], plain: &[u8]) -> Vec<u8> {
-        let (nonce, mut text) = ([7; NONCE_LENGTH], plain.to_vec());
-        modules.sealer.seal(nonce, &[&modules.file, name].concat(), &mut text);
-        let length = u32::try_from(NONCE_LENGTH + text.len()).unwrap().to_le_bytes();
-        [&length[..], &nonce, &text].concat()
-    }
-
-    #[test]
-    fn pages_that_would_become_longer_than_any_chunk_are_refused_before_they_are_decompressed() {
-        let modules = Modules { sealer: Sealer::new(&Secret::new([1; 32])), file: b"file".to_vec() };
-        // Data page, 1 GiB / 4 when it is decompressed, 4 bytes of data.
-        let header = [0x15, 0x00, 0x15, 0x80, 0x80, 0x80, 0x80, 0x02, 0x15, 0x08, 0x00];
-        let page = |number: u8| {
-            let place = [0, 0, 0, 0, number, 0];
-            let [header_kind, data_kind] = [DATA_PAGE_HEADER, DATA_PAGE].map(|kind| [&[kind][..], &place].concat());
-            [module(&modules, &header_kind, &header), module(&modules, &data_kind, b"data")].concat()
-        };
-        let pages: Vec<_> = (0..5).map(page).collect();
-        assert!(modules.open_chunk(0, 0, false, &pages[..4].concat()).is_ok());
-        let refused = modules.open_chunk(0, 0, false, &pages.concat());
-        assert_eq!(refused, Err("a column of a row group is longer than the format allows"));
-    }
-
-    /// Further pages could stand there, and nobody would add up their lengths.
-    #[test]
-    fn a_page_header_with_bytes_behind_it_is_refused() {
-        let header = [0x15, 0x00, 0x15, 0x08, 0x15, 0x08, 0x00];
-        assert!(with_data_length(&header, 0).is_some());
-        assert_eq!(with_data_length(&header.repeat(2), 0), None);
     }
 }

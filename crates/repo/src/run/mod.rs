@@ -22,3 +22,7 @@ pub use reference::RunReference;
 pub(crate) use rows::{GroupCache, RunRows};
 pub use writer::RunOptions;
 pub(crate) use writer::{FinishedRun, RunWriter};
+
+/// The most bytes of a row group, as decompressed pages and as values. A key is no promise: whoever holds the metadata key may
+/// write a few bytes that become any number. A writer stays well below it.
+const GROUP_LENGTH_MAX: usize = 256 << 20;

@@ -20,8 +20,8 @@ use site::Site;
 
 use super::decrypt::{END_LENGTH, Modules, footer_length};
 use super::pages::BoundedPages;
-use super::thrift::{behind_metadata, behind_page};
-use super::{Column, ColumnRow as _, Columns, RunReference};
+use super::thrift::{behind_metadata, take_page};
+use super::{Column, ColumnRow as _, Columns, GROUP_LENGTH_MAX, RunReference};
 use crate::RepoError;
 use crate::keys::WriterKeys;
 use crate::names::Name;
@@ -31,6 +31,9 @@ use crate::rows::{BlockRow, EntryRow, ExtentRow, InodeRow, ObjectRow, Row, Table
 const TAIL_LENGTH: u64 = 64 << 10;
 /// The most rows of a row group, and so the most that a reader makes room for at once.
 const GROUP_ROWS_MAX: usize = 1 << 20;
+
+const MALFORMED: &str = "a column is malformed";
+pub(super) const TOO_LARGE: &str = "a row group is larger than the format allows";
 
 /// An opened run: its footer, and what opens its pages.
 pub(crate) struct RunReader {
@@ -119,11 +122,20 @@ pub(super) fn decode_group<R: Row>(
     open_chunk: impl Fn(usize, &ColumnChunkMetaData) -> Result<Bytes, &'static str>,
 ) -> Result<Vec<R>, &'static str> {
     let rows = usize::try_from(metadata.num_rows()).ok().filter(|rows| *rows <= GROUP_ROWS_MAX);
-    let rows = rows.ok_or("a row group is larger than the format allows")?;
-    let mut columns = Vec::new();
+    let rows = rows.ok_or(TOO_LARGE)?;
+    let (mut columns, mut room) = (Vec::new(), GROUP_LENGTH_MAX);
     for (index, chunk) in metadata.columns().iter().enumerate() {
         let plain = open_chunk(index, chunk)?;
-        columns.push(guarded(|| read_column(chunk, plain, rows)).map_err(|_| "a column is malformed")?);
+        let mut pages = plain.as_ref();
+        while !pages.is_empty() {
+            let (length, rest) = take_page(pages).ok_or(MALFORMED)?;
+            (room, pages) = (room.checked_sub(length).ok_or(TOO_LARGE)?, rest);
+        }
+        columns.push(guarded(|| read_column(chunk, plain, rows)).map_err(|_| MALFORMED)?);
+    }
+    // Each row gets its own copy of what a dictionary has once.
+    if columns.iter().map(Column::variable_length).sum::<usize>() > GROUP_LENGTH_MAX {
+        return Err(TOO_LARGE);
     }
     let rows = R::from_columns(Columns(columns.into_iter()), rows);
     rows.ok_or("its columns are not those of its table")
@@ -192,10 +204,6 @@ fn slice_of(bytes: &Bytes, start: u64, chunk: &ColumnChunkMetaData) -> Option<By
 
 /// Decodes a chunk whose pages are plain now; its metadata is adjusted to say so.
 fn read_column(chunk: &ColumnChunkMetaData, plain: Bytes, rows: usize) -> Result<Column, ParquetError> {
-    let mut rest = plain.as_ref();
-    while !rest.is_empty() {
-        rest = behind_page(rest).ok_or_else(|| ParquetError::General("a page is malformed".into()))?;
-    }
     let length = i64::try_from(plain.len()).map_err(|_| ParquetError::General("a chunk is too long".into()))?;
     let has_dictionary = chunk.dictionary_page_offset().is_some();
     let adjusted = chunk

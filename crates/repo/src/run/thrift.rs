@@ -91,15 +91,18 @@ pub(super) fn behind_metadata(bytes: &[u8]) -> Option<&[u8]> {
     behind(STRUCT, FILE_METADATA, bytes, DEPTH_MAX)
 }
 
-/// What follows the `PageHeader` at the front, if that is well-formed.
-pub(super) fn behind_page_header(bytes: &[u8]) -> Option<&[u8]> {
-    behind(STRUCT, PAGE_HEADER, bytes, DEPTH_MAX)
+/// Takes a page from the front, if its header is well-formed, and gives the bytes that it says to have when it is decompressed.
+pub(super) fn take_page(bytes: &[u8]) -> Option<(usize, &[u8])> {
+    let (_kind, rest) = take_next_number(bytes)?;
+    let (plain_length, rest) = take_next_number(rest)?;
+    let (stored_length, _) = take_next_number(rest)?;
+    Some((plain_length, behind(STRUCT, PAGE_HEADER, bytes, DEPTH_MAX)?.get(stored_length..)?))
 }
 
-/// What follows the page at the front: its header, whose third field is the length of its data, and that.
-pub(super) fn behind_page(bytes: &[u8]) -> Option<&[u8]> {
-    let (zigzag, _) = (0..3).try_fold((0, bytes), |(_, rest), _| take_varint(rest.strip_prefix(&[NUMBER_NEXT])?))?;
-    behind_page_header(bytes)?.get(usize::try_from(zigzag / 2).ok()?..)
+/// Takes a field of 32 bits that is not negative.
+fn take_next_number(bytes: &[u8]) -> Option<(usize, &[u8])> {
+    let (zigzag, rest) = take_varint(bytes.strip_prefix(&[NUMBER_NEXT])?).filter(|(zigzag, _)| zigzag % 2 == 0)?;
+    Some((usize::try_from(zigzag / 2).ok()?, rest))
 }
 
 /// Takes a varint from the front; one that is longer than any of 32 bits is `None`.

@@ -12,14 +12,16 @@ use parquet::file::writer::{SerializedColumnWriter, SerializedFileWriter};
 use parquet::schema::parser::parse_message_type;
 use runtime::{Seed, blocking};
 
-use super::{Column, ColumnRow, RunReference};
+use super::{Column, ColumnRow, GROUP_LENGTH_MAX, RunReference};
 use crate::RepoError;
 use crate::keys::WriterKeys;
 use crate::names::{Name, Writer};
 use crate::rows::Row;
 
 /// Bytes of rows at which a row group is written however few rows it has: extended attributes may be long.
-const GROUP_LENGTH: usize = 64 << 20;
+const GROUP_LENGTH: usize = GROUP_LENGTH_MAX / 4;
+/// About twice the longest inode of a namespace. A longer row might make a row group that readers refuse.
+const ROW_LENGTH_MAX: usize = GROUP_LENGTH_MAX / 2;
 
 /// How runs are cut.
 #[derive(Clone, Copy, Debug)]
@@ -77,6 +79,9 @@ impl<'a, R: Row> RunWriter<'a, R> {
     pub(crate) async fn push(&mut self, row: R) -> Result<Option<FinishedRun>, RepoError> {
         if self.rows.last().is_some_and(|last| order(last) >= order(&row)) {
             return Err(RepoError::Limit { name: R::TABLE.to_string(), limit: "rows come in order, each once" });
+        }
+        if row.length() > ROW_LENGTH_MAX {
+            return Err(RepoError::Limit { name: R::TABLE.to_string(), limit: "a row has at most 128 MiB" });
         }
         self.length += row.length();
         self.rows.push(row);

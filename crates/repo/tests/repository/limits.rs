@@ -74,3 +74,14 @@ async fn inodes_with_all_the_attributes_that_they_may_have_come_back() {
     let report = check(&repository, CheckDepth::Bytes).await.unwrap();
     assert!(report.is_clean(), "{:?}", report.findings);
 }
+
+/// No namespace has such an inode. Better that a backup fails than that it cannot be read.
+#[tokio::test]
+async fn a_row_that_readers_might_refuse_is_not_written() {
+    let world = World::new(71).await;
+    let mut object = world.object(1, 0);
+    object.add_inode(inode(10, vec![Default::default(); 1 << 21]));
+    let reports = [world.put(&object.finish().unwrap()).await];
+    let refusal = world.merge(&world.site, world.writer(1, 1 << 32), &reports).await.unwrap_err();
+    assert!(refusal.to_string().contains("a row has at most 128 MiB"), "{refusal}");
+}
