@@ -151,6 +151,7 @@ mod tests {
     use types::{BlockId, SessionId};
 
     use super::*;
+    use crate::volumes::two_disks::{World, id};
 
     const PACE: Pace = Pace { period_seconds: 1000, bytes_per_second: 1 << 20 };
 
@@ -198,5 +199,27 @@ mod tests {
         pass.begin_anew_if_set_back(1000, PACE);
         assert_eq!(wait(&pass.progress, 10, 1000, PACE), Duration::from_secs(450));
         assert_eq!(pass.progress.began_seconds, 1000);
+    }
+
+    #[tokio::test]
+    async fn a_pass_goes_on_behind_a_restart_where_it_was_kept() {
+        const TWO_STEPS: u64 = 2 * STEP_BLOCKS as u64;
+        let (mut world, clock) = (World::new().await, Clock::simulated(Clock::real().wall()));
+        for sequence in 1..=TWO_STEPS + 1 {
+            world.put(world.first, sequence).await.unwrap();
+        }
+        let mut pass = None;
+        for _ in 0..2 {
+            step(&world.volumes, world.first, &mut pass, PACE, &clock).await.unwrap();
+            clock.jump(PACE.pass_seconds() * 1_000_000_000);
+        }
+        world.reopen_after(|_, _| {}).await;
+        let kept = || async { world.volumes.scrub_progress(world.first).await.unwrap().unwrap() };
+        assert_eq!(kept().await.after, Some(id(TWO_STEPS)));
+
+        step(&world.volumes, world.first, &mut None, PACE, &clock).await.unwrap();
+
+        assert!(kept().await.completed_seconds.is_some(), "one step was left");
+        world.end().await;
     }
 }
