@@ -75,7 +75,7 @@ fn copy_examples(checkout: &Path) {
     fs::create_dir_all(&folder).unwrap();
     for (node, ports) in (1..).zip(ports.chunks_exact(2)) {
         let name = format!("local-{node}.toml");
-        let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../cluster-config").join(&name);
+        let path = Path::new("../cluster-config").join(&name);
         let example = fs::read_to_string(path).unwrap();
         let [peers, metrics] = [ports[0], ports[1]].map(|port| format!("127.0.0.1:{port}"));
         let moved = example.replace(&format!("127.0.0.1:741{node}"), &peers);

@@ -8,7 +8,7 @@ use types::NodeId;
 
 /// The paths of all methods in `/proto`.
 fn methods_of_protocol() -> BTreeSet<String> {
-    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../proto");
+    let root = Path::new("../../proto");
     let files: Vec<_> = runtime::Files::real()
         .list(&root.join("holdfast/v1"))
         .expect("the protocol's folder can be read")

@@ -1,11 +1,8 @@
 //! The rules in FORMAT.md: each names the test that holds it.
 
-use std::path::Path;
-
 #[test]
 fn every_test_that_the_rules_name_is_there() {
-    let package = Path::new(env!("CARGO_MANIFEST_DIR"));
-    let read = |file: &str| std::fs::read_to_string(package.join(file)).unwrap_or_default();
+    let read = |file: &str| std::fs::read_to_string(file).unwrap_or_default();
     let text = read("FORMAT.md");
     let quoted = text.split('`').skip(1).step_by(2);
     // Not `View::check`, which is none.

@@ -105,7 +105,7 @@ fn a_file_that_is_not_there_is_named() {
 
 #[test]
 fn the_sample_files_can_be_used() {
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../cluster-config");
+    let folder = Path::new("../../cluster-config");
     for name in ["holdfastd.toml", "local-1.toml", "local-2.toml", "local-3.toml"] {
         let read = Config::read(&Files::real(), &folder.join(name));
         assert!(read.is_ok(), "{name}: {read:?}");
