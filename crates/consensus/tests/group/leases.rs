@@ -92,6 +92,7 @@ async fn disturb_a_leader(seed: u64) {
     assert!(reads.iter().all(|reads| *reads > 0), "{reads:?}");
     assert!(first.metric("raft_leased_reads_total") > 0);
     agree(&[&first, &second, &third]).await;
+    join_all([first, second, third].map(Node::stop)).await;
 }
 
 /// Lets another member lead, in one of three ways, and write.

@@ -27,7 +27,21 @@ pub struct Node {
     pub tasks: Tasks,
     pub metrics: Metrics,
     pub folder: TempDir,
+    plug: Plug,
+}
+
+/// Ends a member when it is dropped. The net and its own threads hold it, so its files would stay open behind its test.
+struct Plug {
     net: Net,
+    id: NodeId,
+    tasks: Tasks,
+}
+
+impl Drop for Plug {
+    fn drop(&mut self) {
+        self.net.leave(self.id);
+        self.tasks.shutdown().cancel();
+    }
 }
 
 /// What differs between the tests.
@@ -82,7 +96,8 @@ impl Node {
         let surroundings = Surroundings { tasks: tasks.clone(), clock, files, metrics: metrics.clone(), transport };
         let handle = consensus::start(options, surroundings).await?;
         net.join(id, handle.clone());
-        Ok(Self { id, handle, tasks, metrics, folder, net: net.clone() })
+        let plug = Plug { net: net.clone(), id, tasks: tasks.clone() };
+        Ok(Self { id, handle, tasks, metrics, folder, plug })
     }
 
     /// Starts a new member.
@@ -94,7 +109,7 @@ impl Node {
 
     /// Stops the member in order; gives its folder.
     pub async fn stop(self) -> TempDir {
-        let served = self.net.leave(self.id);
+        let served = self.plug.net.leave(self.id);
         self.end(served).await;
         self.folder
     }
@@ -113,7 +128,7 @@ impl Node {
 
     /// Stops the member and gives the folder as it was while it ran: what a killed process leaves.
     pub async fn kill(self) -> TempDir {
-        let served = self.net.leave(self.id);
+        let served = self.plug.net.leave(self.id);
         let image = image(self.folder.path());
         self.end(served).await;
         image
@@ -121,7 +136,7 @@ impl Node {
 
     /// Stops and starts the member.
     pub async fn restart(self, setup: &Setup) -> Self {
-        let (net, id) = (self.net.clone(), self.id.get());
+        let (net, id) = (self.plug.net.clone(), self.id.get());
         Self::start_in(&net, id, self.stop().await, setup).await.expect("a member")
     }
 
