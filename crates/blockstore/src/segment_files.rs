@@ -18,7 +18,7 @@ use crate::index::Row;
 use crate::segment::{SegmentHeader, SegmentId, SegmentNumber};
 use crate::walk::Segment;
 
-/// A process may have 1,024 files open by default, and RocksDB and sockets want theirs.
+/// A process may have only so many files open, and other volumes, RocksDB and sockets want theirs.
 const OPEN_MAX: usize = 256;
 const FILE_MODE: u32 = 0o600;
 

@@ -18,6 +18,11 @@ use crate::{Config, Daemon, NodeError, Platform, ending, membership, metrics_end
 const SOCKET_MODE: u32 = 0o600;
 /// For threads that are in the middle of a read.
 const THREADS_DEADLINE: Duration = Duration::from_secs(1);
+/// Open files for the state store, which keeps up to 1,024, for a second one that is received, for the log and for sockets.
+const OPEN_FILES: u64 = 4096;
+/// And for the segments and the index of each volume.
+const OPEN_FILES_PER_VOLUME: u64 = 512;
+
 /// Runs a node until it is told to stop.
 ///
 /// # Errors
@@ -26,6 +31,7 @@ pub fn run(config: &Path) -> Result<(), NodeError> {
     let platform = Platform::real();
     let config = Config::read(&platform.files, config)?;
     runtime::telemetry::init(&config.telemetry())?;
+    allow_open_files(&config);
     let threads = tokio::runtime::Builder::new_multi_thread()
         .enable_all()
         .build()
@@ -34,6 +40,18 @@ pub fn run(config: &Path) -> Result<(), NodeError> {
     // By now only threads that a disk holds are left, and nobody waits for their answers.
     threads.shutdown_timeout(THREADS_DEADLINE);
     lived
+}
+
+/// A log that cannot open its next segment stops the node. A small node gets by with fewer, so it starts all the same.
+fn allow_open_files(config: &Config) {
+    let limit = runtime::raise_open_files_limit();
+    let wanted = OPEN_FILES + OPEN_FILES_PER_VOLUME * config.volumes.len() as u64;
+    if limit < wanted {
+        tracing::warn!(
+            "the node may have only {limit} files open, and stops if it runs out of them: raise its hard limit to {wanted} \
+             (ulimit -Hn, or LimitNOFILE of its service)"
+        );
+    }
 }
 
 /// The whole life of the process.

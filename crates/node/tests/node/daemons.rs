@@ -31,8 +31,8 @@ pub struct Daemons {
     processes: Vec<Option<Child>>,
     ports: Vec<Ports>,
     tasks: Tasks,
-    /// The process in whose mount namespace the daemons run.
-    namespace: Option<u32>,
+    /// A program that starts the daemons, with its argument.
+    wrapper: Option<(&'static str, String)>,
 }
 
 impl Daemons {
@@ -52,7 +52,7 @@ impl Daemons {
     pub fn prepare(nodes: usize, more: &str) -> Self {
         let folder = tempfile::Builder::new().prefix("holdfast-node-").tempdir().expect("a temporary folder");
         let mut daemons =
-            Self { folder, processes: Vec::new(), ports: Vec::new(), tasks: Tasks::new("test"), namespace: None };
+            Self { folder, processes: Vec::new(), ports: Vec::new(), tasks: Tasks::new("test"), wrapper: None };
         for number in 0..nodes {
             let ports = Ports { network: free_port(), metrics: free_port() };
             daemons.ports.push(ports);
@@ -113,14 +113,19 @@ impl Daemons {
 
     /// Makes the daemons run in the mount namespace of a process.
     pub fn run_in_namespace_of(&mut self, process: u32) {
-        self.namespace = Some(process);
+        self.wrapper = Some(("nsenter", format!("--mount=/proc/{process}/ns/mnt")));
+    }
+
+    /// Makes the daemons start with these limits of open files.
+    pub fn limit_open_files(&mut self, soft: u64, hard: u64) {
+        self.wrapper = Some(("prlimit", format!("--nofile={soft}:{hard}")));
     }
 
     fn program(&self) -> Command {
         let daemon = env!("CARGO_BIN_EXE_holdfastd");
-        let Some(process) = self.namespace else { return Command::new(daemon) };
-        let mut command = Command::new("nsenter");
-        command.arg(format!("--mount=/proc/{process}/ns/mnt")).arg(daemon);
+        let Some((wrapper, argument)) = &self.wrapper else { return Command::new(daemon) };
+        let mut command = Command::new(wrapper);
+        command.arg(argument).arg(daemon);
         command
     }
 

@@ -27,6 +27,7 @@ mod joining;
 mod kills;
 mod little_room;
 mod moving;
+mod open_files;
 mod orphans;
 mod overwriting;
 mod placement;
