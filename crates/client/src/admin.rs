@@ -236,14 +236,14 @@ impl Client {
         self.router().call("delete the policy", send).await.map(drop)
     }
 
-    /// Starts a backup.
+    /// Starts a backup. A `full` one uploads everything again and depends on no earlier backup.
     ///
     /// # Errors
     /// `Conflict` while the policy has an open job, and before its site's recovery kit was exported.
-    pub async fn run_backup(&self, policy: PolicyId, shrinkage: Shrinkage) -> Result<Job, ClientError> {
+    pub async fn run_backup(&self, policy: PolicyId, shrinkage: Shrinkage, full: bool) -> Result<Job, ClientError> {
         let action = "start the backup";
         let accept_shrunk = shrinkage == Shrinkage::Accept;
-        let request = v1::RunBackupRequest { policy: policy.0, accept_shrunk };
+        let request = v1::RunBackupRequest { policy: policy.0, accept_shrunk, full };
         let send = |to: Connection| async move { to.backups().run(request).await };
         checked(action, self.router().call(action, send).await?.try_into())
     }

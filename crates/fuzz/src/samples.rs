@@ -141,7 +141,12 @@ fn create_policy(operations: &mut Vec<Operation>, name: &str) -> PolicyId {
 
 fn start_job(operations: &mut Vec<Operation>, policy: PolicyId) -> JobId {
     let [coordinator, ..] = NODES;
-    operations.push(Operation::Job(JobOperation::Start { policy, coordinator, shrinkage: Shrinkage::default() }));
+    operations.push(Operation::Job(JobOperation::Start {
+        policy,
+        coordinator,
+        shrinkage: Shrinkage::default(),
+        full: false,
+    }));
     JobId(last(operations))
 }
 

@@ -4,7 +4,7 @@
 
 use types::{
     CommitPart, CommitTicket, Epoch, Fence, Job, JobId, JobPhase, JobStep, JobTotals, NodeId, OperationError,
-    PhaseFault, Policy, RecordKind, Shrinkage, Site, Snapshot, SnapshotId, Timestamp, UseKind,
+    PhaseFault, Policy, RecordKind, SetId, Shrinkage, Site, Snapshot, SnapshotId, Timestamp, UseKind,
 };
 
 /// What a job's steps read and write.
@@ -78,10 +78,13 @@ pub fn snapshot_name(id: JobId, policy: &Policy, site: &Site) -> String {
 }
 
 /// Starts a job with its snapshot, which was just taken: gives it an epoch and a fence, and holds snapshot and base.
+///
+/// A full backup starts a new set. It writes no tombstones, so in the old set it would resurrect deleted files.
 pub fn start(
     id: JobId,
     coordinator: NodeId,
     shrinkage: Shrinkage,
+    full: bool,
     snapshot: &Snapshot,
     mut site: Site,
     policy: Policy,
@@ -92,13 +95,13 @@ pub fn start(
         id,
         policy: policy.id,
         site: site.id,
-        set: policy.set,
+        set: if full { SetId(id.0) } else { policy.set },
         epoch: site.state.epoch,
         fence: site.state.fence,
         coordinator,
         snapshot: snapshot.id,
-        base: policy.base,
-        base_snapshot: policy.base_snapshot,
+        base: policy.base.filter(|_| !full),
+        base_snapshot: policy.base_snapshot.filter(|_| !full),
         shrinkage,
         phase: JobPhase::Packing,
         totals: JobTotals::default(),
@@ -165,7 +168,7 @@ fn fix_commit(mut records: Records, parent: Option<u64>, ticket: &CommitTicket) 
         return Err(OperationError::InUse { what, name, by, user: other.to_string() });
     }
     let wrong = |part, given, current| Err(OperationError::WrongCommit { job: job.id, part, given, current });
-    if job.base != policy.base {
+    if job.set == policy.set && job.base != policy.base {
         return wrong(CommitPart::Base, job.base.map(Epoch::get), policy.base.map(Epoch::get));
     }
     let head = site.state.head.as_ref().map(|head| head.number);
@@ -187,6 +190,7 @@ fn confirm(mut records: Records, ticket: CommitTicket, now: Timestamp) -> Transi
     let Records { job, site, policy } = &mut records;
     let mut snapshots: Vec<_> = job.base_snapshot.map(SnapshotStep::Unpin).into_iter().collect();
     snapshots.extend(policy.base_snapshot.map(SnapshotStep::Release));
+    policy.set = job.set;
     policy.base = Some(job.epoch);
     policy.base_snapshot = Some(job.snapshot);
     policy.base_lins = job.totals.lins_in_set;

@@ -130,6 +130,12 @@ impl Job {
             JobPhase::Succeeded(_) | JobPhase::Failed(_) | JobPhase::Cancelled => true,
         }
     }
+
+    /// Whether it committed a backup that lacks the content of some files.
+    #[must_use]
+    pub const fn is_partial(&self) -> bool {
+        matches!(self.phase, JobPhase::Succeeded(_)) && self.totals.files_unreadable > 0
+    }
 }
 
 /// What becomes of a job whose set shrank by more than a set share since its base (rule P17).
@@ -189,6 +195,25 @@ pub struct JobTotals {
     pub units: u64,
     /// Plain bytes by the node that packed them.
     pub bytes_by_node: Vec<(NodeId, u64)>,
+    /// Files whose content could not be read completely.
+    pub files_unreadable: u64,
+    /// Problems that need attention but did not fail the job. Add to it with [`JobTotals::warn`].
+    pub warnings: Vec<String>,
+}
+
+impl JobTotals {
+    /// Maximum number of warnings per job. Job records are replicated, and listed by the hundred.
+    pub const WARNINGS_MAX: usize = 20;
+    /// Maximum length of a warning, in bytes.
+    pub const WARNING_LENGTH_MAX: usize = 512;
+
+    /// Records a warning, truncated if necessary. Duplicates and warnings beyond the limit are dropped.
+    pub fn warn(&mut self, mut warning: String) {
+        warning.truncate(warning.floor_char_boundary(Self::WARNING_LENGTH_MAX));
+        if self.warnings.len() < Self::WARNINGS_MAX && !self.warnings.contains(&warning) {
+            self.warnings.push(warning);
+        }
+    }
 }
 
 /// An upload object that is in the repository, as its worker reports it.

@@ -178,6 +178,8 @@ pub enum JobOperation {
         coordinator: NodeId,
         /// What becomes of it if its set shrank.
         shrinkage: crate::Shrinkage,
+        /// Whether to upload everything again, into a new set that depends on no earlier backup.
+        full: bool,
     },
     /// Gives an open job to another node under the next fence. Gives [`Outcome::Job`].
     Take {

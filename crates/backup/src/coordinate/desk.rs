@@ -45,7 +45,11 @@ impl Desk {
     pub fn new(around: Surroundings, job: &Job, spool: SpoolReader, reported: &[ObjectReport]) -> Self {
         let names = reported.iter().flat_map(|object| &object.units);
         let queues = Queues::new(names.map(|name| UnitName::from_report(name)).collect());
-        let mut totals = JobTotals { lins_changed: job.totals.lins_changed, ..JobTotals::default() };
+        let mut totals = JobTotals {
+            lins_changed: job.totals.lins_changed,
+            warnings: job.totals.warnings.clone(),
+            ..JobTotals::default()
+        };
         reported.iter().for_each(|object| add_object(&mut totals, object));
         let noted = reported.iter().map(|object| object.name.clone()).collect();
         let state = Mutex::new(DeskState { queues, noted, totals, heard: BTreeMap::new(), failure: None, failures: 0 });
@@ -71,6 +75,12 @@ impl Desk {
         state.totals.lins_in_set = lins_in_set;
         drop(state);
         self.changed.notify_one();
+    }
+
+    /// Adds a warning to the job's record.
+    pub fn warn(&self, warning: String) {
+        tracing::warn!(job = %self.job, "{warning}");
+        self.lock().totals.warn(warning);
     }
 
     /// Gives a worker its next unit.

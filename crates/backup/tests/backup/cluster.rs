@@ -245,7 +245,8 @@ impl Cluster {
     }
 
     pub fn start_job_with(&self, policy: &Policy, coordinator: NodeId, shrinkage: Shrinkage) -> Job {
-        match self.apply(Operation::Job(JobOperation::Start { policy: policy.id, coordinator, shrinkage })) {
+        match self.apply(Operation::Job(JobOperation::Start { policy: policy.id, coordinator, shrinkage, full: false }))
+        {
             Outcome::Job(job) => job,
             other => panic!("{other:?}"),
         }

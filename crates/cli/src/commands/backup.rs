@@ -8,51 +8,56 @@ use types::{Epoch, Job, JobId, JobPhase, Policy, Shrinkage, Timestamp};
 use super::find_policy;
 use crate::error::CliError;
 use crate::invocation::Invocation;
+use crate::output::complain;
 use crate::progress::Progress;
 use crate::text;
 
 /// What to do with backups.
 #[derive(Debug, Subcommand)]
 pub enum Command {
-    /// Run a backup, and wait for its end
+    /// Run a backup and wait for it to finish
     Run {
         /// The policy
         policy: String,
-        /// Go on though most of what the last backup had is gone
+        /// Upload everything again, so that the backup depends on no earlier one
+        #[arg(long)]
+        full: bool,
+        /// Proceed even if most files of the last backup are gone
         #[arg(long)]
         accept_shrunk: bool,
         /// Return as soon as it has started
         #[arg(long)]
         no_wait: bool,
     },
-    /// Show how far a job is
+    /// Show a job's progress, errors and warnings
     Status {
-        /// Its number [default: the newest job]
+        /// The job number [default: the newest job]
         job: Option<u64>,
-        /// Follow it to its end
+        /// Wait for the job to finish
         #[arg(long)]
         wait: bool,
     },
     /// List jobs, the newest first
     List {
-        /// Those of one policy alone
+        /// Only the jobs of this policy
         #[arg(long)]
         policy: Option<String>,
     },
-    /// End a job whose commit is not fixed yet
+    /// Cancel a running backup
     Cancel {
-        /// Its number
-        job: u64,
+        /// A job number, or the name of a policy
+        #[arg(value_name = "JOB|POLICY")]
+        job: String,
     },
 }
 
 pub async fn run(command: Command, invocation: &mut Invocation) -> Result<(), CliError> {
     let client = invocation.connect().await?;
     match command {
-        Command::Run { policy, accept_shrunk, no_wait } => {
+        Command::Run { policy, full, accept_shrunk, no_wait } => {
             let policy = find_policy(&client, &policy).await?;
             let shrinkage = if accept_shrunk { Shrinkage::Accept } else { Shrinkage::Refuse };
-            let job = client.run_backup(policy.id, shrinkage).await?;
+            let job = client.run_backup(policy.id, shrinkage, full).await?;
             if no_wait { show(&job, &client, invocation).await } else { await_end(&job, &client, invocation).await }
         }
         Command::Status { job, wait } => {
@@ -67,15 +72,27 @@ pub async fn run(command: Command, invocation: &mut Invocation) -> Result<(), Cl
             };
             let jobs = client.jobs(wanted).await?;
             let rows: Vec<_> = jobs.iter().map(|job| (cells(job, &policies), value(job, &policies))).collect();
-            let heads =
-                ["JOB", "POLICY", "BACKUP", "PHASE", "STARTED", "TOOK", "CHANGED", "READ", "UPLOADED", "OBJECTS"];
+            let heads = [
+                "JOB", "POLICY", "BACKUP", "PHASE", "STARTED", "TOOK", "CHANGED", "READ", "UPLOADED", "OBJECTS",
+                "WARNINGS",
+            ];
             invocation.output.table(&heads, &rows)
         }
         Command::Cancel { job } => {
-            let job = client.cancel_job(JobId(job)).await?;
+            let job = client.cancel_job(job_to_cancel(&client, &job).await?).await?;
             show(&job, &client, invocation).await
         }
     }
+}
+
+/// Resolves a job number, or a policy name to its running job.
+async fn job_to_cancel(client: &Client, name: &str) -> Result<JobId, CliError> {
+    let policy = match (find_policy(client, name).await, name.parse()) {
+        (Err(CliError::NoRecord { .. }), Ok(number)) => return Ok(JobId(number)),
+        (policy, _) => policy?,
+    };
+    let running = client.jobs(Some(policy.id)).await?.into_iter().find(|job| !job.is_over());
+    running.map(|job| job.id).ok_or_else(|| CliError::Nothing { what: format!("running backup of policy {name:?}") })
 }
 
 /// Finds a job, or the newest one.
@@ -87,13 +104,16 @@ async fn find(client: &Client, id: Option<JobId>) -> Result<Job, CliError> {
     })
 }
 
-/// Follows a job to its end. One that made no backup is a failure of the command that waited for it, which tells why.
+/// Waits for a job. The command fails unless the job made a complete backup.
 async fn await_end(job: &Job, client: &Client, invocation: &mut Invocation) -> Result<(), CliError> {
     let progress = Progress::new("backup", &invocation.output);
     let job = client.follow_job(job.id, |job| progress.tell(line(job), job.totals.bytes_plain)).await?;
     progress.finish();
     let policies = client.policies().await?;
     invocation.output.result(line(&job), &value(&job, &policies))?;
+    for warning in &job.totals.warnings {
+        complain(invocation.output.format(), "warning", warning);
+    }
     check_ending(&job)
 }
 
@@ -111,11 +131,12 @@ fn check_ending(job: &Job) -> Result<(), CliError> {
     Err(CliError::Job { job: job.id.0, ending })
 }
 
-const fn phase(phase: &JobPhase) -> &'static str {
-    match phase {
+const fn phase(job: &Job) -> &'static str {
+    match job.phase {
         JobPhase::Packing => "packing",
         JobPhase::Coalescing => "coalescing",
         JobPhase::Committing(_) => "committing",
+        JobPhase::Succeeded(_) if job.is_partial() => "partial",
         JobPhase::Succeeded(_) => "succeeded",
         JobPhase::Failed(_) => "failed",
         JobPhase::Cancelled => "cancelled",
@@ -129,7 +150,7 @@ fn line(job: &Job) -> String {
         "job {}: backup {} {}{}; {} of {}, {} changed, {} read, {} uploaded in {}",
         job.id,
         job.epoch,
-        phase(&job.phase),
+        phase(job),
         took.unwrap_or_default(),
         totals.units_done,
         text::count(totals.units, "unit", "units"),
@@ -140,17 +161,18 @@ fn line(job: &Job) -> String {
     )
 }
 
-/// All that is worth knowing of a job; why it failed, too, because nobody may have been there when it did.
+/// The detailed status of a job.
 fn lines(job: &Job, policies: &[Policy]) -> String {
     let mut lines =
         vec![line(job), format!("  policy {}, started {}", policy_name(job, policies), text::time(job.started))];
     match &job.phase {
         JobPhase::Failed(reason) => lines.push(format!("  {reason}")),
         JobPhase::Packing | JobPhase::Coalescing | JobPhase::Committing(_) => {
-            lines.push(format!("  node {} owns it", job.coordinator));
+            lines.push(format!("  coordinator: node {}", job.coordinator));
         }
         JobPhase::Succeeded(_) | JobPhase::Cancelled => {}
     }
+    lines.extend(job.totals.warnings.iter().map(|warning| format!("  warning: {warning}")));
     lines.join("\n")
 }
 
@@ -164,13 +186,14 @@ fn cells(job: &Job, policies: &[Policy]) -> Vec<String> {
         job.id.to_string(),
         policy_name(job, policies),
         job.epoch.to_string(),
-        phase(&job.phase).to_owned(),
+        phase(job).to_owned(),
         text::time(job.started),
         job.finished.map_or_else(|| "-".to_owned(), |finished| text::between(job.started, finished)),
         job.totals.lins_changed.to_string(),
         text::bytes(job.totals.bytes_plain),
         text::bytes(job.totals.bytes_uploaded),
         job.totals.objects.to_string(),
+        job.totals.warnings.len().to_string(),
     ]
 }
 
@@ -189,8 +212,10 @@ fn value(job: &Job, policies: &[Policy]) -> Value {
         "set": job.set,
         "epoch": job.epoch,
         "base": job.base.map(Epoch::get),
-        "phase": phase(&job.phase),
+        "phase": phase(job),
         "reason": reason,
+        "warnings": totals.warnings,
+        "files_unreadable": totals.files_unreadable,
         "commit": commit,
         "coordinator": job.coordinator,
         "started": text::decimal(job.started),
@@ -217,6 +242,6 @@ mod tests {
         let failed = lines(&job(JobPhase::Failed("the mount is gone".to_owned())), &[policy()]);
         assert!(failed.starts_with("job 7: backup 3 failed after 5.0 s"), "{failed}");
         assert!(failed.ends_with("\n  policy nightly, started 1970-01-01T00:00:00Z\n  the mount is gone"), "{failed}");
-        assert!(lines(&job(JobPhase::Packing), &[]).ends_with("\n  node 4 owns it"));
+        assert!(lines(&job(JobPhase::Packing), &[]).ends_with("\n  coordinator: node 4"));
     }
 }

@@ -100,7 +100,7 @@ fn end_jobs(world: &mut World) {
 }
 
 fn start(world: &World, policy: PolicyId) -> Operation {
-    Operation::Job(JobOperation::Start { policy, coordinator: world.node, shrinkage: Shrinkage::Refuse })
+    Operation::Job(JobOperation::Start { policy, coordinator: world.node, shrinkage: Shrinkage::Refuse, full: false })
 }
 
 /// A job that has just begun.

@@ -22,7 +22,9 @@ const FORGET_ROWS_MAX: u32 = 10_000;
 /// Takes a step of a job.
 pub fn perform(tx: &mut Transaction<'_>, operation: &JobOperation) -> Result<Outcome, Failure> {
     match operation {
-        JobOperation::Start { policy, coordinator, shrinkage } => start(tx, *policy, *coordinator, *shrinkage),
+        JobOperation::Start { policy, coordinator, shrinkage, full } => {
+            start(tx, *policy, *coordinator, *shrinkage, *full)
+        }
         JobOperation::Take { job, fence, coordinator } => {
             existing_node(tx, *coordinator)?;
             owned(tx, *job, *fence, &Step::Take(*coordinator)).map(Outcome::Job)
@@ -52,6 +54,7 @@ fn start(
     id: PolicyId,
     coordinator: NodeId,
     shrinkage: Shrinkage,
+    full: bool,
 ) -> Result<Outcome, Failure> {
     let PolicyRow { policy, open_job } = policy::existing(tx, id)?;
     existing_node(tx, coordinator)?;
@@ -64,7 +67,7 @@ fn start(
     }
     let job = JobId(tx.revision().0);
     let snapshot = snapshot::take(tx, &job::snapshot_name(job, &policy, &site))?;
-    let transition = job::start(job, coordinator, shrinkage, &snapshot, site, policy);
+    let transition = job::start(job, coordinator, shrinkage, full, &snapshot, site, policy);
     tx.put::<PolicyJobs>(&PolicyJobKey { policy: id, job }, &Present);
     policy::forget_old_jobs(tx, id)?;
     carry_out(tx, transition).map(Outcome::Job)

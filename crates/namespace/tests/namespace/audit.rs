@@ -167,7 +167,7 @@ fn a_request_that_comes_again_makes_nothing_anew_and_gives_what_it_made() {
     let create = Operation::Register(Registration::CreatePolicy { name: "daily".into(), roots, site });
     let Outcome::Policy(policy) = world.run_twice("policy", create.clone()) else { panic!("no policy") };
     world.run(Operation::Register(Registration::KitExported { site })).unwrap();
-    let start = JobOperation::Start { policy: policy.id, coordinator, shrinkage: Shrinkage::Refuse };
+    let start = JobOperation::Start { policy: policy.id, coordinator, shrinkage: Shrinkage::Refuse, full: false };
     let Outcome::Job(job) = world.run_twice("job", Operation::Job(start)) else { panic!("no job") };
     let Outcome::Job(ended) = world.run_twice("cancel", Operation::Job(JobOperation::Cancel { job: job.id })) else {
         panic!("no job")

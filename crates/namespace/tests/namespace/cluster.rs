@@ -49,7 +49,7 @@ fn prepared() -> (World, SiteId, PolicyId) {
 }
 
 fn start(world: &mut World, policy: PolicyId) -> Result<Job, OperationError> {
-    step(world, JobOperation::Start { policy, coordinator: NodeId(1), shrinkage: Shrinkage::Refuse })
+    step(world, JobOperation::Start { policy, coordinator: NodeId(1), shrinkage: Shrinkage::Refuse, full: false })
 }
 
 fn ticket(number: u64) -> CommitTicket {

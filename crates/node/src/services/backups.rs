@@ -49,10 +49,10 @@ impl Backups for BackupsService {
     /// The node that is asked becomes the coordinator: it is alive, and admins and schedules ask different nodes.
     async fn run(&self, request: Request<v1::RunBackupRequest>) -> Result<Response<v1::Job>, Status> {
         let (member, principal) = (self.daemon.member()?, principal(&request)?);
-        let v1::RunBackupRequest { policy, accept_shrunk } = request.into_inner();
+        let v1::RunBackupRequest { policy, accept_shrunk, full } = request.into_inner();
         let (coordinator, policy) = (member.node(), PolicyId(policy));
         let shrinkage = if accept_shrunk { Shrinkage::Accept } else { Shrinkage::Refuse };
-        self.propose_job(principal, "Start", JobOperation::Start { policy, coordinator, shrinkage }).await
+        self.propose_job(principal, "Start", JobOperation::Start { policy, coordinator, shrinkage, full }).await
     }
 
     async fn watch(&self, request: Request<v1::WatchBackupRequest>) -> Result<Response<Self::WatchStream>, Status> {

@@ -24,7 +24,7 @@ async fn a_job_starts_when_the_kit_was_exported_and_ends_when_it_is_cancelled() 
     let site = client.add_site(secrets::request(&daemons, "cloud", 7)).await.unwrap();
     let roots = vec![Root { lin: Lin::ROOT, path: "/".into() }];
     let policy = client.create_policy("daily", roots, site.id).await.unwrap();
-    let refused = client.run_backup(policy.id, Shrinkage::Refuse).await.unwrap_err();
+    let refused = client.run_backup(policy.id, Shrinkage::Refuse, false).await.unwrap_err();
     assert_eq!(refused.kind(), ErrorKind::Conflict);
     assert!(refused.to_string().contains("holdfast repo kit cloud"), "{refused}");
     client.kit_exported(site.id).await.unwrap();
@@ -32,12 +32,12 @@ async fn a_job_starts_when_the_kit_was_exported_and_ends_when_it_is_cancelled() 
     // A file where the tables belong keeps the job from being merged.
     let tables = daemons.home(0).with_file_name("cloud").join("tables");
     Files::real().create(&tables).unwrap();
-    let job = client.run_backup(policy.id, Shrinkage::Refuse).await.unwrap();
+    let job = client.run_backup(policy.id, Shrinkage::Refuse, false).await.unwrap();
     until(&daemons, &client, job.id, |phase| *phase == JobPhase::Coalescing).await;
     assert_eq!(client.cancel_job(job.id).await.unwrap().phase, JobPhase::Cancelled);
 
     Files::real().remove(&tables).unwrap();
-    let job = client.run_backup(policy.id, Shrinkage::Refuse).await.unwrap();
+    let job = client.run_backup(policy.id, Shrinkage::Refuse, false).await.unwrap();
     let done = until(&daemons, &client, job.id, |phase| matches!(phase, JobPhase::Succeeded(_))).await;
     assert_eq!(done.totals.lins_in_set, 1);
     let late = client.cancel_job(job.id).await.unwrap_err();

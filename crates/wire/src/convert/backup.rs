@@ -133,6 +133,8 @@ impl From<JobTotals> for v1::JobTotals {
             objects: totals.objects,
             units_done: totals.units_done,
             units: totals.units,
+            files_unreadable: totals.files_unreadable,
+            warnings: totals.warnings,
             bytes_by_node: by_node.map(|(node, bytes)| v1::NodeBytes { node: node.0, bytes }).collect(),
         }
     }
@@ -150,6 +152,8 @@ impl From<v1::JobTotals> for JobTotals {
             objects: totals.objects,
             units_done: totals.units_done,
             units: totals.units,
+            files_unreadable: totals.files_unreadable,
+            warnings: totals.warnings,
             bytes_by_node: by_node.map(|entry| (NodeId(entry.node), entry.bytes)).collect(),
         }
     }

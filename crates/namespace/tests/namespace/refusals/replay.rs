@@ -357,7 +357,7 @@ fn rename_d(to_parent: Lin) -> Change {
 }
 
 fn start(policy: PolicyId) -> JobOperation {
-    JobOperation::Start { policy, coordinator: NodeId(1), shrinkage: Shrinkage::Refuse }
+    JobOperation::Start { policy, coordinator: NodeId(1), shrinkage: Shrinkage::Refuse, full: false }
 }
 
 fn ticket(number: u64) -> CommitTicket {
