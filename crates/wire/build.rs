@@ -4,7 +4,7 @@ use std::error::Error;
 use std::path::Path;
 
 /// One file per service, and the words that they share.
-const FILES: [&str; 15] = [
+const FILES: [&str; 16] = [
     "types",
     "error",
     "enrolment",
@@ -14,6 +14,7 @@ const FILES: [&str; 15] = [
     "snapshots",
     "sites",
     "policies",
+    "schedules",
     "quotas",
     "backups",
     "raft",

@@ -5,7 +5,9 @@ use std::sync::LazyLock;
 use clap::{Parser, Subcommand};
 use wire::v1::namespace_server::SERVICE_NAME;
 
-use crate::commands::{audit, backup, cluster, completions, context, policy, quota, repo, restore, site, snapshot};
+use crate::commands::{
+    audit, backup, cluster, completions, context, policy, quota, repo, restore, site, snapshot, status,
+};
 use crate::context::ClusterChoice;
 use crate::exit;
 use crate::fs;
@@ -37,19 +39,21 @@ pub struct Arguments {
 /// What to do.
 #[derive(Debug, Subcommand)]
 pub enum Command {
+    /// Show cluster health and the state of backups and snapshots; exit with 1 if anything needs attention
+    Status,
     /// Form a cluster and see how it is
     #[command(subcommand)]
     Cluster(cluster::Command),
     /// Work with files in the cluster
     #[command(subcommand)]
     Fs(fs::Command),
-    /// Snapshots of the file system
+    /// Manage snapshots and snapshot schedules
     #[command(subcommand)]
     Snapshot(snapshot::Command),
     /// The places that keep backups
     #[command(subcommand)]
     Site(site::Command),
-    /// What is backed up, and where to
+    /// Manage backup policies: what is backed up, where to, and when
     #[command(subcommand)]
     Policy(policy::Command),
     /// What users and directories may have

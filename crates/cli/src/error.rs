@@ -94,6 +94,9 @@ pub enum CliError {
     /// The job ended without a backup.
     #[error("backup job {job} {ending}")]
     Job { job: u64, ending: String },
+    /// `status` found problems, which it has printed.
+    #[error("attention needed: {subjects}")]
+    Unhealthy { subjects: String },
     /// No passphrase could be had.
     #[error("no passphrase: {reason}")]
     Passphrase { reason: &'static str },
@@ -158,6 +161,7 @@ impl CliError {
             Self::NoRecord { .. } | Self::Nothing { .. } => Exit::NotFound,
             Self::Exists { .. } | Self::SiteInUse { .. } | Self::OnlyCopies { .. } => Exit::Conflict,
             Self::Partial { .. } | Self::Job { .. } | Self::Start { .. } => Exit::Failed,
+            Self::Unhealthy { .. } => Exit::Failed,
             Self::SiteUnusable { .. } => Exit::Unavailable,
             Self::Stopped { signal: Signal::Interrupt } => Exit::Interrupted,
             Self::Stopped { signal: Signal::Terminate } => Exit::Terminated,
@@ -188,6 +192,7 @@ impl CliError {
             Self::Partial { .. } => "partial",
             Self::Damaged { .. } => "damaged",
             Self::Job { .. } => "job",
+            Self::Unhealthy { .. } => "unhealthy",
             Self::Passphrase { .. } => "passphrase",
             Self::SiteUnusable { .. } => "site_unusable",
             Self::OutputClosed | Self::Output { .. } => "output",

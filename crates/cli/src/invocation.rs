@@ -11,7 +11,9 @@ use serde_json::{Value, json};
 use tokio::runtime::Runtime;
 
 use crate::arguments::{Arguments, Command};
-use crate::commands::{audit, backup, cluster, completions, context, policy, quota, repo, restore, site, snapshot};
+use crate::commands::{
+    audit, backup, cluster, completions, context, policy, quota, repo, restore, site, snapshot, status,
+};
 use crate::context::ClusterChoice;
 use crate::error::CliError;
 use crate::exit::Exit;
@@ -110,6 +112,7 @@ fn end(signal: Signal) {
 async fn dispatch(command: Command, invocation: &mut Invocation) -> Result<(), CliError> {
     match command {
         Command::Cluster(command) => Box::pin(cluster::run(command, invocation)).await,
+        Command::Status => Box::pin(status::run(invocation)).await,
         Command::Fs(command) => Box::pin(fs::run(command, invocation)).await,
         Command::Snapshot(command) => Box::pin(snapshot::run(command, invocation)).await,
         Command::Site(command) => Box::pin(site::run(command, invocation)).await,

@@ -128,11 +128,11 @@ pub fn parse_bytes(typed: &str) -> Result<u64, String> {
     let digits = typed.trim_end_matches(|letter: char| letter.is_ascii_alphabetic());
     let unit = typed.strip_prefix(digits).unwrap_or_default();
     let shift = match unit {
-        "" => Some(0),
-        "KiB" => Some(10),
-        "MiB" => Some(20),
-        "GiB" => Some(30),
-        "TiB" => Some(40),
+        "" | "B" => Some(0),
+        "K" | "k" | "KiB" => Some(10),
+        "M" | "MiB" => Some(20),
+        "G" | "GiB" => Some(30),
+        "T" | "TiB" => Some(40),
         _ => None,
     };
     let bytes = shift.zip(digits.parse::<u64>().ok()).and_then(|(shift, count)| count.checked_mul(1 << shift));

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use types::{
-    Job, JobId, NodeId, PgId, Policy, PolicyId, Root, SeatChange, Shrinkage, Site, SiteId, Snapshot, SnapshotId,
+    Job, JobId, NodeId, PgId, Policy, PolicyId, PolicySpec, SeatChange, Shrinkage, Site, SiteId, Snapshot, SnapshotId,
     Timestamp, VolumeId,
 };
 use wire::{Connection, InvalidMessage, each, v1};
@@ -206,14 +206,20 @@ impl Client {
     ///
     /// # Errors
     /// `AlreadyExists` when a policy has that name.
-    pub async fn create_policy(&self, name: &str, roots: Vec<Root>, site: SiteId) -> Result<Policy, ClientError> {
-        let roots = roots.into_iter().map(Into::into).collect();
-        let request = v1::CreatePolicyRequest { name: name.to_owned(), roots, site: site.0 };
-        let send = |to: Connection| {
-            let request = request.clone();
-            async move { to.policies().create(request).await }
-        };
+    pub async fn create_policy(&self, spec: PolicySpec) -> Result<Policy, ClientError> {
+        let request = &v1::CreatePolicyRequest { spec: Some(spec.into()) };
+        let send = |to: Connection| async move { to.policies().create(request.clone()).await };
         self.router().call("create the policy", send).await.map(Into::into)
+    }
+
+    /// Replaces all settings of the policy with the same name.
+    ///
+    /// # Errors
+    /// `NotFound` if there is no such policy; `Conflict` if the site changes while a job is running.
+    pub async fn update_policy(&self, spec: PolicySpec) -> Result<(), ClientError> {
+        let request = &v1::UpdatePolicyRequest { spec: Some(spec.into()) };
+        let send = |to: Connection| async move { to.policies().update(request.clone()).await };
+        self.router().call("update the policy", send).await.map(drop)
     }
 
     /// All policies.

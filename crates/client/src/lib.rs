@@ -46,6 +46,7 @@ mod placement;
 mod publication;
 mod quotas;
 mod router;
+mod schedules;
 mod session;
 mod small_files;
 mod sparse;

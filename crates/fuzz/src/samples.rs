@@ -5,10 +5,10 @@ use types::{
     Account, Act, Append, AttributeChanges, Author, Batch, BlockId, Change, Clearing, CloneRange, ClusterId,
     CommitReference, CommitTicket, Comparison, Content, CopyOperation, Create, Deed, Device, Digest, Extent, Fence,
     FileKind, FreedCopy, Generation, JobId, JobOperation, JobTotals, Limits, Lin, Lock, LockKind, LockMode, LockRange,
-    Name, NewExtent, NewInode, NewNode, NodeId, ObjectReport, Operation, PgId, PgVersion, PolicyId, Principal,
-    QuotaOperation, Registration, Removal, Rename, RenameMode, RepositoryId, Request, RequestKey, Revision, Rewrite,
-    Root, SeatChange, SeatSet, SessionId, Shrinkage, Site, SiteId, SnapshotId, Suspicion, Timestamp, VolumeId,
-    XattrMode,
+    Name, NewExtent, NewInode, NewNode, NodeId, ObjectReport, Operation, PgId, PgVersion, PolicyId, PolicySpec,
+    Principal, QuotaOperation, Registration, Removal, Rename, RenameMode, RepositoryId, Request, RequestKey, Revision,
+    Rewrite, ScheduleId, ScheduleOperation, ScheduledRun, SeatChange, SeatSet, SessionId, Shrinkage, Site, SiteId,
+    SnapshotId, SnapshotSchedule, Suspicion, Timestamp, VolumeId, XattrMode,
 };
 use uuid::Uuid;
 
@@ -134,8 +134,7 @@ fn jobs(operations: &mut Vec<Operation>) {
 }
 
 fn create_policy(operations: &mut Vec<Operation>, name: &str) -> PolicyId {
-    let roots = vec![Root { lin: Lin::ROOT, path: "/".into() }];
-    operations.push(Operation::Register(Registration::CreatePolicy { name: name.to_owned(), roots, site: SITE }));
+    operations.push(Operation::Register(Registration::CreatePolicy(PolicySpec::new(name, SITE, &["/"]))));
     PolicyId(last(operations))
 }
 
@@ -160,6 +159,11 @@ fn removals(operations: &mut Vec<Operation>) {
     let site = SiteId(last(operations));
     operations.push(Operation::Register(Registration::RemoveSite { site }));
     let policy = create_policy(operations, "once");
+    operations.push(Operation::Register(Registration::UpdatePolicy(PolicySpec::new("once", SITE, &["/other"]))));
+    let hourly = SnapshotSchedule { name: "hourly".to_owned(), ..SnapshotSchedule::default() };
+    operations.push(Operation::Schedule(ScheduleOperation::Create(hourly)));
+    let (schedule, run) = (ScheduleId(last(operations)), ScheduledRun::Refused { reason: "no space".to_owned() });
+    operations.push(Operation::Schedule(ScheduleOperation::Run { schedule, version: 1, at: TIME, run }));
     operations.push(Operation::Register(Registration::DeletePolicy { policy }));
     operations.push(Operation::Register(Registration::StartNode { node, address: "127.0.0.9:7400".to_owned() }));
 }
@@ -388,7 +392,8 @@ mod tests {
         Operation::Register(Registration::AddSite(_)),
         Operation::Register(Registration::RemoveSite { .. }),
         Operation::Register(Registration::KitExported { .. }),
-        Operation::Register(Registration::CreatePolicy { .. }),
+        Operation::Register(Registration::CreatePolicy(_)),
+        Operation::Register(Registration::UpdatePolicy(_)),
         Operation::Register(Registration::DeletePolicy { .. }),
         Operation::Job(JobOperation::Start { .. }),
         Operation::Job(JobOperation::Take { .. }),
@@ -411,6 +416,7 @@ mod tests {
         Operation::Copies(CopyOperation::Lost { .. }),
         Operation::Copies(CopyOperation::Join { .. }),
         Operation::Compare(_),
+        Operation::Schedule(_),
     }
 
     #[test]

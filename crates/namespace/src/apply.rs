@@ -76,6 +76,7 @@ fn apply_batch(tx: &mut Transaction<'_>, batch: &Batch) -> Result<Results, Store
         GENESIS => tx.progress.time.found(batch.proposed_at),
         _ => tx.progress.time.show(batch.proposed_at),
     }
+    tx.leader_clock = batch.proposed_at;
     let mut results = Vec::with_capacity(batch.requests.len());
     for request in &batch.requests {
         if tx.allowance.left() == 0 && !is_quick(&request.operation) {

@@ -94,11 +94,15 @@ pub enum Family {
     Joining = 49,
     /// Directory, levels, one in it: the ways down to directories with quotas.
     QuotaWay = 50,
+    /// Settings of snapshot schedules.
+    SnapshotSchedule = 51,
+    /// Progress of the schedules of policies and snapshots.
+    ScheduleState = 52,
 }
 
 impl Family {
     /// All families, in the order of their tags.
-    pub const ALL: [Self; 45] = [
+    pub const ALL: [Self; 47] = [
         Self::Meta,
         Self::Inode,
         Self::Dentry,
@@ -144,6 +148,8 @@ impl Family {
         Self::Backlog,
         Self::Joining,
         Self::QuotaWay,
+        Self::SnapshotSchedule,
+        Self::ScheduleState,
     ];
 
     /// The name in RocksDB.
@@ -195,6 +201,8 @@ impl Family {
             Self::Backlog => "backlog",
             Self::Joining => "joining",
             Self::QuotaWay => "quota_way",
+            Self::SnapshotSchedule => "snapshot_schedule",
+            Self::ScheduleState => "schedule_state",
         }
     }
 

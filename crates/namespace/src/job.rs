@@ -74,7 +74,7 @@ impl Step<'_> {
 /// The name of the snapshot that a job takes. The job's number is in it, since a user's snapshot may have the rest of it
 /// for a name: the next job then has another number.
 pub fn snapshot_name(id: JobId, policy: &Policy, site: &Site) -> String {
-    format!("backup-{}-{}-job-{id}", policy.name, site.state.epoch.next())
+    format!("backup-{}-{}-job-{id}", policy.spec.name, site.state.epoch.next())
 }
 
 /// Starts a job with its snapshot, which was just taken: gives it an epoch and a fence, and holds snapshot and base.
@@ -96,6 +96,7 @@ pub fn start(
         policy: policy.id,
         site: site.id,
         set: if full { SetId(id.0) } else { policy.set },
+        definition: policy.spec.definition.clone(),
         epoch: site.state.epoch,
         fence: site.state.fence,
         coordinator,
@@ -193,6 +194,7 @@ fn confirm(mut records: Records, ticket: CommitTicket, now: Timestamp) -> Transi
     policy.set = job.set;
     policy.base = Some(job.epoch);
     policy.base_snapshot = Some(job.snapshot);
+    policy.base_definition = Some(job.definition.clone());
     policy.base_lins = job.totals.lins_in_set;
     site.state.pending = None;
     site.state.head = Some(ticket.commit.clone());

@@ -13,7 +13,8 @@ mod repair;
 
 use bytes::Bytes;
 use types::{
-    BlockId, FreedCopy, JobId, Lin, Name, NodeId, PgId, PolicyId, PoolId, Revision, SessionId, SiteId, SnapshotId,
+    BlockId, FreedCopy, JobId, Lin, Name, NodeId, PgId, PolicyId, PoolId, Revision, ScheduleId, SessionId, SiteId,
+    SnapshotId,
 };
 
 use crate::family::Family;
@@ -80,7 +81,7 @@ macro_rules! number_key {
     )+};
 }
 
-number_key!(u64: Lin Revision SnapshotId SessionId NodeId SiteId PolicyId JobId);
+number_key!(u64: Lin Revision SnapshotId SessionId NodeId SiteId PolicyId JobId ScheduleId);
 number_key!(u32: PgId PoolId);
 
 impl Key for BlockId {

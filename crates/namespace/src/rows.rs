@@ -7,7 +7,8 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use types::{
     Attributes, BlockId, Device, Digest, Extent, FileKind, Forgotten, JobId, Limits, Lin, LockMode, Name, NodeId,
-    OperationError, Outcome, PgId, Policy, PublishedExtent, Revision, Run, Snapshot, SnapshotId, Tail, Timestamp,
+    OperationError, Outcome, PgId, Policy, PublishedExtent, Revision, Run, ScheduleId, Snapshot, SnapshotId, Tail,
+    Timestamp,
 };
 
 use crate::time::StateTime;
@@ -259,6 +260,8 @@ pub struct SnapshotRow {
     pub snapshot: Snapshot,
     /// Whether whoever took it needs it no more: it goes with the last session that pins it.
     pub is_released: bool,
+    /// The snapshot schedule that took it, and whose retention applies to it.
+    pub schedule: Option<ScheduleId>,
 }
 
 /// Extents that an operation took from their file and that are not dropped yet.

@@ -4,7 +4,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use types::{
     Account, AuditRecord, BlockId, Job, JobId, Lin, Node, NodeId, ObjectReport, PgId, PlacementGroup, PolicyId, Pool,
-    PoolId, Revision, SessionId, Site, SiteId, SnapshotId,
+    PoolId, Revision, ScheduleId, ScheduleState, SessionId, Site, SiteId, SnapshotId, SnapshotSchedule,
 };
 
 use crate::decoders::read;
@@ -103,6 +103,10 @@ tables! {
     Sites: Site, SiteId => Site;
     /// Policies.
     Policies: Policy, PolicyId => PolicyRow;
+    /// Settings of snapshot schedules.
+    SnapshotSchedules: SnapshotSchedule, ScheduleId => SnapshotSchedule;
+    /// Progress of the schedules of policies and snapshots.
+    ScheduleStates: ScheduleState, ScheduleId => ScheduleState;
     /// Backup jobs.
     Jobs: Job, JobId => Job;
     /// Upload objects of open jobs.

@@ -61,6 +61,8 @@ pub struct Transaction<'a> {
     overlay: Overlay<'a>,
     /// How far the store will be with this batch.
     pub progress: ProgressRow,
+    /// The leader's wall clock when it proposed the entry. Unlike state time it may jump either way.
+    pub leader_clock: Timestamp,
     /// What there was when the operation began.
     before: Counts,
     /// The live snapshots, oldest first, once they have been read.
@@ -100,6 +102,7 @@ impl<'a> Transaction<'a> {
         Self {
             overlay: Overlay::new(database, known),
             progress,
+            leader_clock: Timestamp::default(),
             before,
             snapshots,
             changes_snapshots: false,

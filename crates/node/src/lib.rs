@@ -51,6 +51,7 @@ mod reopen;
 mod repair;
 mod replacing;
 mod replication;
+mod scheduler;
 mod scrub;
 mod server;
 mod services;

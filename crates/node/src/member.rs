@@ -27,6 +27,7 @@ use crate::metadata_room::{self, MetadataRoom};
 use crate::peers::Peers;
 use crate::registry::Registry;
 use crate::repair::{self, Repairs};
+use crate::scheduler::Scheduler;
 use crate::transport::PeerTransport;
 use crate::volumes::{Volumes, mebibytes};
 use crate::witness::Witness;
@@ -151,6 +152,7 @@ impl Member {
         self.front.spawn("repair", OnError::EndProcess, repair::run(Arc::clone(self)));
         self.front.spawn("reclaim", OnError::EndProcess, reclaim::run(Arc::clone(self)));
         self.front.spawn("reclaim for all", OnError::EndProcess, reclaim::lead(Arc::clone(self)));
+        self.scheduler().spawn(&self.front, &self.platform.metrics);
         self.front.spawn("ticks", OnError::EndProcess, ticks::run(Arc::clone(self)));
         self.front.spawn("timekeeping", OnError::EndProcess, timekeeping::run(Arc::clone(self)));
         self.front.spawn("witness", OnError::EndProcess, witness::run(Arc::clone(self)));
@@ -166,6 +168,16 @@ impl Member {
         self.front.spawn("metadata room", OnError::EndProcess, metadata_room::run(Arc::clone(self)));
         self.front.spawn("observe", OnError::EndProcess, observe::run(Arc::clone(self)));
         tracing::info!(node = %self.identity.node, cluster = %self.identity.cluster, address = %self.config.network.advertise, "the node is a member");
+    }
+
+    fn scheduler(&self) -> Scheduler {
+        Scheduler {
+            node: self.node(),
+            cluster: self.identity.cluster,
+            consensus: self.consensus.clone(),
+            clock: self.platform.clock.clone(),
+            max_concurrent_jobs: self.config.backup.max_concurrent_jobs,
+        }
     }
 
     /// Its number.

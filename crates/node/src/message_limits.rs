@@ -26,7 +26,6 @@ const BULK: &[&str] = &[
     "/holdfast.v1.Blocks/Replicate",
     "/holdfast.v1.Blocks/Put",
     "/holdfast.v1.Namespace/Execute",
-    "/holdfast.v1.Policies/Create",
     "/holdfast.v1.Work/Pull",
     "/holdfast.v1.Work/Report",
 ];

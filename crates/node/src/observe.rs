@@ -4,8 +4,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use namespace::Backlog;
-use runtime::metrics::{Family, Gauge, Labels};
-use types::{Job, JobPhase, NodeId};
+use runtime::metrics::Gauge;
+use types::NodeId;
 
 use crate::NodeError;
 use crate::member::Member;
@@ -31,10 +31,6 @@ struct Gauges {
     files: Gauge,
     bytes: Gauge,
     time_jump: Gauge,
-    jobs: Family<Labels, Gauge>,
-    last_success: Family<Labels, Gauge>,
-    newest: Family<Labels, Gauge>,
-    last_duration: Family<Labels, Gauge>,
 }
 
 impl Gauges {
@@ -72,19 +68,6 @@ impl Gauges {
                 "cluster_time_jump_seconds",
                 "How far the leader's clock is ahead of state time because it is not believed; 0 if it is",
             ),
-            jobs: metrics.gauges("backup_open_jobs", "Backup jobs that have not ended, by policy"),
-            last_success: metrics.gauges(
-                "backup_last_success_timestamp_seconds",
-                "When a policy's last successful backup ended, in Unix time, by policy",
-            ),
-            newest: metrics.gauges(
-                "backup_newest_timestamp_seconds",
-                "The moment that a policy's newest committed backup shows, in Unix time, by policy",
-            ),
-            last_duration: metrics.gauges(
-                "backup_last_duration_seconds",
-                "How long a policy's last job took, however it ended, by policy",
-            ),
         }
     }
 }
@@ -121,20 +104,6 @@ async fn look(member: &Arc<Member>, gauges: &Gauges) -> Result<(), NodeError> {
     set(&gauges.files, records.inodes);
     set(&gauges.bytes, records.bytes);
     set(&gauges.time_jump, records.time_jump_seconds);
-    for policy in records.policies {
-        let labels: Labels = vec![("policy", policy.name)];
-        set(&gauges.jobs.get_or_create(&labels), policy.open_jobs);
-        let shown = [
-            (&gauges.last_success, policy.last_success_seconds),
-            (&gauges.newest, policy.newest_seconds),
-            (&gauges.last_duration, policy.last_duration_seconds),
-        ];
-        for (family, seconds) in shown {
-            if let Some(seconds) = seconds {
-                family.get_or_create(&labels).set(seconds);
-            }
-        }
-    }
     Ok(())
 }
 
@@ -151,44 +120,10 @@ struct Records {
     inodes: u64,
     bytes: u64,
     time_jump_seconds: u64,
-    policies: Vec<PolicyFigures>,
-}
-
-#[derive(Default)]
-struct PolicyFigures {
-    name: String,
-    open_jobs: u64,
-    last_success_seconds: Option<i64>,
-    newest_seconds: Option<i64>,
-    last_duration_seconds: Option<i64>,
-}
-
-impl PolicyFigures {
-    /// Takes up a job of the policy, in the order of their starts.
-    fn take_up(&mut self, job: &Job) {
-        let Some(finished) = job.finished else { return };
-        self.last_duration_seconds = Some(finished.seconds.saturating_sub(job.started.seconds));
-        if matches!(job.phase, JobPhase::Succeeded(_)) {
-            self.last_success_seconds = Some(finished.seconds);
-            self.newest_seconds = Some(job.started.seconds);
-        }
-    }
 }
 
 impl Records {
     fn read(view: &namespace::View, node: NodeId) -> Result<Self, NodeError> {
-        let open = view.open_jobs()?;
-        let mut policies = Vec::new();
-        for policy in view.policies()? {
-            let open_jobs = open.iter().filter(|job| job.policy == policy.id).count() as u64;
-            policies.push((policy.id, PolicyFigures { name: policy.name, open_jobs, ..PolicyFigures::default() }));
-        }
-        for job in view.jobs() {
-            let job = job?;
-            if let Some((_, figures)) = policies.iter_mut().find(|(id, _)| *id == job.policy) {
-                figures.take_up(&job);
-            }
-        }
         let usage = view.usage();
         let backlog = view.backlogs()?.into_iter().find(|backlog| backlog.node == node);
         let age = |backlog: &Backlog| view.state_time().seconds_after(backlog.since);
@@ -201,48 +136,6 @@ impl Records {
             inodes: usage.inodes,
             bytes: usage.bytes,
             time_jump_seconds: view.time_jump().map_or(0, |jump| jump.shown.seconds_after(view.state_time())),
-            policies: policies.into_iter().map(|(_, figures)| figures).collect(),
         })
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use types::{
-        CommitReference, Epoch, Fence, JobId, JobTotals, PolicyId, SetId, Shrinkage, SiteId, SnapshotId, Timestamp,
-    };
-
-    use super::*;
-
-    fn job(started: i64, finished: Option<i64>, phase: JobPhase) -> Job {
-        let at = |seconds| Timestamp { seconds, nanoseconds: 0 };
-        Job {
-            id: JobId(1),
-            policy: PolicyId(1),
-            site: SiteId(1),
-            set: SetId(1),
-            epoch: Epoch(1),
-            fence: Fence(1),
-            coordinator: NodeId(1),
-            snapshot: SnapshotId(1),
-            base: None,
-            base_snapshot: None,
-            shrinkage: Shrinkage::Refuse,
-            phase,
-            totals: JobTotals::default(),
-            started: at(started),
-            finished: finished.map(at),
-        }
-    }
-
-    #[test]
-    fn a_job_that_failed_leaves_the_age_of_the_newest_backup() {
-        let commit = CommitReference { number: 1, name: "commits/1".into() };
-        let mut figures = PolicyFigures::default();
-        figures.take_up(&job(100, Some(130), JobPhase::Succeeded(commit)));
-        figures.take_up(&job(200, Some(207), JobPhase::Failed("no room".into())));
-        figures.take_up(&job(300, None, JobPhase::Packing));
-        assert_eq!((figures.newest_seconds, figures.last_success_seconds), (Some(100), Some(130)));
-        assert_eq!(figures.last_duration_seconds, Some(7));
     }
 }

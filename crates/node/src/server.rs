@@ -24,7 +24,7 @@ use crate::message_limits::SizedByMethod;
 use crate::services::enrolment;
 use crate::services::{
     AuditService, BackupsService, BlocksService, ClusterService, EnrolmentService, KeysService, NamespaceService,
-    PoliciesService, QuotasService, RaftService, SitesService, SnapshotsService, WorkService,
+    PoliciesService, QuotasService, RaftService, SchedulesService, SitesService, SnapshotsService, WorkService,
 };
 use crate::{Daemon, NodeError};
 
@@ -149,6 +149,7 @@ fn routes(daemon: &Arc<Daemon>) -> Routes {
         blocks_server::BlocksServer(BlocksService::new(daemon())),
         snapshots_server::SnapshotsServer(SnapshotsService::new(daemon())),
         sites_server::SitesServer(SitesService::new(daemon())),
+        schedules_server::SchedulesServer(SchedulesService::new(daemon())),
         policies_server::PoliciesServer(PoliciesService::new(daemon())),
         quotas_server::QuotasServer(QuotasService::new(daemon())),
         backups_server::BackupsServer(BackupsService::new(daemon())),

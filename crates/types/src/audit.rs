@@ -103,6 +103,14 @@ deeds! {
     ReplaceSeats = "node.replace",
     /// The vote of a node was taken.
     DemoteNode = "node.demote",
+    /// A policy was changed, paused or resumed.
+    UpdatePolicy = "policy.update",
+    /// A snapshot schedule was created.
+    CreateSchedule = "schedule.create",
+    /// A snapshot schedule was changed, paused or resumed.
+    UpdateSchedule = "schedule.update",
+    /// A snapshot schedule was deleted.
+    DeleteSchedule = "schedule.delete",
 }
 
 /// A deed and what it was done to.

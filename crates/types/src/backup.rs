@@ -4,7 +4,8 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    Epoch, Fence, Generation, JobId, Lin, NodeId, PolicyId, RepositoryId, SetId, SiteId, SnapshotId, Timestamp,
+    Epoch, Fence, Generation, JobId, NodeId, PolicyId, RepositoryId, SetDefinition, SetId, SiteId, SnapshotId,
+    Timestamp,
 };
 
 /// A place that keeps backups, and the repository there.
@@ -56,36 +57,6 @@ pub struct CommitReference {
     pub name: String,
 }
 
-/// What to back up, and where to.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Policy {
-    /// Its number.
-    pub id: PolicyId,
-    /// Its name, unique in the cluster.
-    pub name: String,
-    /// The backup set; it belongs to this policy alone (rule P20).
-    pub set: SetId,
-    /// The roots of the set.
-    pub roots: Vec<Root>,
-    /// Where the backups go.
-    pub site: SiteId,
-    /// The last epoch that this policy committed at its site.
-    pub base: Option<Epoch>,
-    /// The snapshot of that epoch, pinned (rule P18).
-    pub base_snapshot: Option<SnapshotId>,
-    /// Files, directories and links in the set at that epoch; the next run tells by it how far the set has shrunk.
-    pub base_lins: u64,
-}
-
-/// One root of a backup set: a LIN, shown as the path by which the admin named it (rule P17).
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Root {
-    /// The directory or file.
-    pub lin: Lin,
-    /// The path that it had when the policy was made.
-    pub path: String,
-}
-
 /// A backup job.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Job {
@@ -97,6 +68,8 @@ pub struct Job {
     pub site: SiteId,
     /// The backup set.
     pub set: SetId,
+    /// The policy's definition of the set when the job started; later updates do not affect a running job.
+    pub definition: SetDefinition,
     /// The number of the backup that it makes.
     pub epoch: Epoch,
     /// The number of its owner.

@@ -105,6 +105,10 @@ number! {
     PolicyId(u64)
 }
 number! {
+    /// A snapshot schedule, or the schedule of the policy with the same number.
+    ScheduleId(u64)
+}
+number! {
     /// A backup set; it keeps its number when its definition changes.
     SetId(u64)
 }

@@ -20,15 +20,15 @@ mod id;
 mod lock;
 mod name;
 mod operation;
+mod policy;
 mod quota;
 mod range;
 mod refusal;
+mod schedule;
 
 pub use attributes::{AttributeChanges, Attributes, Device, FileKind, NoDevice, Timestamp};
 pub use audit::{Act, AuditRecord, Author, Deed, Forgotten, Principal};
-pub use backup::{
-    CommitReference, CommitTicket, Job, JobPhase, JobTotals, ObjectReport, Policy, Root, Shrinkage, Site, SiteState,
-};
+pub use backup::{CommitReference, CommitTicket, Job, JobPhase, JobTotals, ObjectReport, Shrinkage, Site, SiteState};
 pub use block_part::{BlockPart, BlockRange};
 pub use change::{Change, Content, Create, NewInode, Removal, Rename, RenameMode, XattrMode};
 pub use cluster::{Node, PlacementGroup, Pool, Seat, SeatChange, SeatState, Snapshot, SnapshotState};
@@ -42,7 +42,7 @@ pub use extent::{
 };
 pub use id::{
     BlockId, ClusterId, Digest, Epoch, Fence, Generation, Incarnation, JobId, Lin, NodeId, PgId, PgVersion, PolicyId,
-    PoolId, RepositoryId, Revision, SessionId, SetId, SiteId, SnapshotId, VolumeId,
+    PoolId, RepositoryId, Revision, ScheduleId, SessionId, SetId, SiteId, SnapshotId, VolumeId,
 };
 pub use lock::{Lock, LockKind, LockMode, LockRange, TakenLock};
 pub use name::{
@@ -50,8 +50,13 @@ pub use name::{
     XATTR_VALUE_LENGTH_MAX, XATTRS_MAX,
 };
 pub use operation::{Batch, JobOperation, NewNode, Operation, Outcome, Registration, Request, RequestKey};
+pub use policy::{Policy, PolicySpec, SetDefinition};
 pub use quota::{Account, Limits, Quota, QuotaOperation, QuotaState, Resource};
 pub use range::{Append, CLONE_ALIGNMENT, Clearing, CloneRange, Rewrite};
 pub use refusal::{
     CloneFault, CommitPart, ExtentFault, JobStep, PhaseFault, Quantity, RecordKind, UnknownNumber, UseKind,
+};
+pub use schedule::{
+    Health, Retention, RunFailure, Schedule, ScheduleOperation, ScheduleSpec, ScheduleState, ScheduledRun,
+    ScheduledTask, SnapshotSchedule,
 };

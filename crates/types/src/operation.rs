@@ -7,8 +7,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     Act, Attributes, Author, Change, CommitTicket, Comparison, CopyOperation, Fence, Generation, Incarnation, Job,
-    JobId, JobTotals, Node, NodeId, ObjectReport, Policy, QuotaOperation, RepositoryId, Root, SeatChange, SessionId,
-    Site, SiteId, Snapshot, Timestamp, VolumeId,
+    JobId, JobTotals, Node, NodeId, ObjectReport, Policy, PolicySpec, QuotaOperation, RepositoryId, ScheduleOperation,
+    SeatChange, SessionId, Site, SiteId, Snapshot, Timestamp, VolumeId,
 };
 
 /// What one log entry holds: the operations of many clients, each with its own result.
@@ -96,6 +96,8 @@ pub enum Operation {
     Copies(CopyOperation),
     /// Compares the states of the nodes. Gives [`Outcome::Done`].
     Compare(Comparison),
+    /// A change of a schedule.
+    Schedule(ScheduleOperation),
 }
 
 /// A change of the cluster's own records.
@@ -140,14 +142,10 @@ pub enum Registration {
         site: SiteId,
     },
     /// Makes a policy and its backup set. Gives [`Outcome::Policy`].
-    CreatePolicy {
-        /// Its name.
-        name: String,
-        /// The roots of its set; they must exist.
-        roots: Vec<Root>,
-        /// Where its backups go.
-        site: SiteId,
-    },
+    CreatePolicy(PolicySpec),
+    /// Replaces the settings of the policy with the same name. Returns [`Outcome::Done`]. A change of site starts a new
+    /// backup set, and is refused while a job is running.
+    UpdatePolicy(PolicySpec),
     /// Deletes a policy that has no open job, and unpins its base. Backups stay. Gives [`Outcome::Done`].
     DeletePolicy {
         /// Which.

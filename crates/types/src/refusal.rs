@@ -215,6 +215,8 @@ numbered! {
     VolumeOfNode = 7, "volume_of_node", "volume of node";
     /// A file.
     File = 8, "file", "file";
+    /// A snapshot schedule.
+    SnapshotSchedule = 9, "snapshot_schedule", "snapshot schedule";
 }
 
 numbered! {

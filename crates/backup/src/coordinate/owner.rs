@@ -163,7 +163,7 @@ impl Owner {
     async fn supervise(&self, job: &Job, desk: &Desk) -> Result<(), OwnError> {
         let mut tick = self.around.clock.interval(TICK);
         let (mut noted, mut failures) = ((self.around.clock.now(), desk.totals()), 0);
-        let queue = self.around.metrics.queue(&self.policy.name);
+        let queue = self.around.metrics.queue(&self.policy.spec.name);
         while !desk.is_finished() {
             tokio::select! {
                 () = desk.changed() => {}
@@ -302,7 +302,7 @@ fn check_size(job: &Job, policy: &Policy, now: u64, options: &Options) -> Result
     if before < options.shrunk_lins_min || !is_much || job.shrinkage == Shrinkage::Accept {
         return Ok(());
     }
-    Err(OwnError::Shrunk { policy: policy.name.clone(), before, now })
+    Err(OwnError::Shrunk { policy: policy.spec.name.clone(), before, now })
 }
 
 const fn job_of(step: &JobOperation) -> JobId {

@@ -70,17 +70,13 @@ impl<'a> Planner<'a> {
         options: CutOptions,
         emit: &'a mut dyn FnMut(Unit) -> Result<(), PlanError>,
     ) -> Result<Self, PlanError> {
-        let roots = || policy.roots.iter().map(|root| root.lin);
-        let mut now = Membership::new(view.at(job.snapshot)?, roots());
+        let lins = crate::set::roots(&view.at(job.snapshot)?, &policy.spec.definition)?;
+        let roots = || lins.iter().copied();
+        let now = Membership::new(view.at(job.snapshot)?, roots());
         let base = match job.base_snapshot {
             Some(base) => Some(Membership::new(view.at(base)?, roots())),
             None => None,
         };
-        for root in &policy.roots {
-            if !now.holds(root.lin)? {
-                return Err(PlanError::MissingRoot { lin: root.lin, path: root.path.clone() });
-            }
-        }
         let nodes: Vec<NodeId> = view.nodes()?.into_iter().map(|node| node.id).collect();
         Ok(Self {
             now,

@@ -68,7 +68,7 @@ impl Worker {
     ) -> Result<Self, WorkError> {
         let Assignment { job, policy, site_record, site, keys, sequence } = assignment;
         let view = around.state.view()?;
-        let roots: Vec<Lin> = policy.roots.iter().map(|root| root.lin).collect();
+        let roots: Vec<Lin> = crate::set::roots(&view.at(job.snapshot)?, &policy.spec.definition)?;
         let now = Membership::new(view.at(job.snapshot)?, roots.iter().copied());
         let base = match job.base_snapshot {
             Some(base) => Some(Membership::new(view.at(base)?, roots)),

@@ -15,7 +15,7 @@ use runtime::{Clock, Files, Metrics, OnError, Seed, Tasks};
 use site::{Medium, Site};
 use types::{
     Change, ClusterId, Generation, Incarnation, Job, JobOperation, JobPhase, Lin, NewNode, NodeId, Operation, Outcome,
-    Policy, Registration, RepositoryId, Root, SessionId, Shrinkage, VolumeId,
+    Policy, PolicySpec, Registration, RepositoryId, SessionId, Shrinkage, VolumeId,
 };
 use uuid::Uuid;
 
@@ -168,8 +168,8 @@ impl Cluster {
     }
 
     pub fn policy(&self, name: &str, roots: &[(Lin, &str)]) -> Policy {
-        let roots = roots.iter().map(|(lin, path)| Root { lin: *lin, path: (*path).to_owned() }).collect();
-        let create = Registration::CreatePolicy { name: name.into(), roots, site: self.site_record.id };
+        let paths: Vec<_> = roots.iter().map(|(_, path)| *path).collect();
+        let create = Registration::CreatePolicy(PolicySpec::new(name, self.site_record.id, &paths));
         match self.apply(Operation::Register(create)) {
             Outcome::Policy(policy) => policy,
             other => panic!("{other:?}"),

@@ -178,7 +178,7 @@ fn lines(job: &Job, policies: &[Policy]) -> String {
 
 fn policy_name(job: &Job, policies: &[Policy]) -> String {
     let found = policies.iter().find(|policy| policy.id == job.policy);
-    found.map_or_else(|| format!("(deleted, {})", job.policy), |policy| policy.name.clone())
+    found.map_or_else(|| format!("(deleted, {})", job.policy), |policy| policy.spec.name.clone())
 }
 
 fn cells(job: &Job, policies: &[Policy]) -> Vec<String> {

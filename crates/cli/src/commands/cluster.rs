@@ -235,7 +235,7 @@ const fn role_name(role: v1::NodeRole) -> &'static str {
     }
 }
 
-fn value(status: &v1::ClusterStatus) -> Value {
+pub(super) fn value(status: &v1::ClusterStatus) -> Value {
     let node = |node: &v1::NodeStatus| {
         let record = node.node.clone().unwrap_or_default();
         json!({

@@ -14,8 +14,11 @@ mod repository;
 pub mod restore;
 #[cfg(test)]
 mod sample;
+mod settings;
 pub mod site;
 pub mod snapshot;
+mod snapshot_schedule;
+pub mod status;
 
 use client::Client;
 use types::{Policy, Site};
@@ -30,6 +33,6 @@ async fn find_site(client: &Client, name: &str) -> Result<Site, CliError> {
 
 /// Finds a policy by its name.
 async fn find_policy(client: &Client, name: &str) -> Result<Policy, CliError> {
-    let found = client.policies().await?.into_iter().find(|policy| policy.name == name);
+    let found = client.policies().await?.into_iter().find(|policy| policy.spec.name == name);
     found.ok_or_else(|| CliError::NoRecord { what: "policy", name: name.to_owned() })
 }

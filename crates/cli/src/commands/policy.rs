@@ -1,134 +1,221 @@
-//! `holdfast policy`: what is backed up, and where to.
+//! `holdfast policy`: what is backed up, where to, and when.
 
-use std::ffi::OsString;
-use std::os::unix::ffi::OsStrExt;
+use std::path::{Path, PathBuf};
 
-use bytes::Bytes;
-use clap::Subcommand;
+use clap::{Args, Subcommand, ValueEnum};
 use client::{Client, FilePath, LastLink};
 use serde_json::{Value, json};
-use types::{Job, Policy, Root, Site};
+use types::{PolicySpec, Site, SiteId};
 
-use super::{find_policy, find_site};
+use super::settings::{self, Name, Pattern, Rate, RootPath, ScheduleFlags, Size};
+use super::{find_policy, find_site, status};
 use crate::error::CliError;
 use crate::invocation::Invocation;
-use crate::text;
+use crate::output::{Output, complain};
 
-/// What to do with policies.
+const CREATE_EXAMPLE: &str = "Example:
+  holdfast policy create nightly --site cloud /home --schedule '30 2 * * *' --timezone Europe/Berlin --exclude '*.tmp'";
+
+/// Policy commands.
 #[derive(Debug, Subcommand)]
 pub enum Command {
-    /// Make a policy
-    Create {
-        /// Its name
-        name: String,
-        /// The site that its backups go to
-        #[arg(long)]
-        site: String,
-        /// What it backs up: directories or files of the cluster
-        #[arg(required = true)]
-        paths: Vec<OsString>,
+    /// Create a policy
+    #[command(after_help = CREATE_EXAMPLE, mut_arg("site", |arg| arg.required(true)), mut_arg("paths", |arg| arg.required(true)))]
+    Create(Flags),
+    /// Change the given settings of a policy; paths and exclude patterns replace the previous lists
+    Update {
+        #[command(flatten)]
+        flags: Flags,
+        /// Reset settings to their defaults
+        #[arg(long, value_name = "SETTING", value_delimiter = ',')]
+        clear: Vec<Setting>,
     },
-    /// List policies
+    /// Stop starting scheduled backups; a running job continues
+    Pause {
+        /// Policy name
+        name: String,
+    },
+    /// Start scheduled backups again, from the next slot
+    Resume {
+        /// Policy name
+        name: String,
+    },
+    /// List policies with their last success and next run
     List,
-    /// Show a policy
+    /// Show all settings of a policy
     Show {
-        /// Its name
+        /// Policy name
         name: String,
     },
-    /// Delete a policy; its backups stay
+    /// Delete a policy and keep its backups
     Delete {
-        /// Its name
+        /// Policy name
         name: String,
     },
+}
+
+/// The settings of `create` and `update`.
+#[derive(Debug, Args)]
+pub struct Flags {
+    /// Policy name
+    name: Name,
+    /// Directories or files in the cluster to back up
+    paths: Vec<RootPath>,
+    /// Site that stores the backups
+    #[arg(long)]
+    site: Option<String>,
+    #[command(flatten)]
+    schedule: ScheduleFlags,
+    /// Exclude what matches a gitignore pattern (repeatable)
+    #[arg(long, value_name = "PATTERN")]
+    exclude: Vec<Pattern>,
+    /// Read exclude patterns from a local file, once (repeatable)
+    #[arg(long, value_name = "FILE")]
+    exclude_file: Vec<PathBuf>,
+    /// Exclude files larger than this, such as 2GiB
+    #[arg(long, value_name = "SIZE")]
+    exclude_larger_than: Option<Size>,
+    /// Exclude the contents of directories that have a CACHEDIR.TAG
+    #[arg(long)]
+    exclude_caches: bool,
+    /// Limit the upload rate of all nodes together, such as 10MiB/s; 0 is unlimited
+    #[arg(long, value_name = "RATE")]
+    bandwidth_limit: Option<Rate>,
+}
+
+/// A setting that `--clear` resets.
+#[derive(Clone, Copy, Debug, ValueEnum)]
+pub enum Setting {
+    Schedule,
+    Timezone,
+    Webhook,
+    Exclude,
+    ExcludeLargerThan,
+    ExcludeCaches,
+    BandwidthLimit,
 }
 
 pub async fn run(command: Command, invocation: &mut Invocation) -> Result<(), CliError> {
-    let client = invocation.connect().await?;
-    let policies = match command {
-        Command::Create { name, site, paths } => {
-            let site = find_site(&client, &site).await?;
-            let policy = client.create_policy(&name, roots(&client, &paths).await?, site.id).await?;
-            vec![policy]
+    let (client, output) = (&invocation.connect().await?, &mut invocation.output);
+    let name = match command {
+        Command::Create(flags) => {
+            let empty = PolicySpec::new(&flags.name.0, SiteId::default(), &[]);
+            client.create_policy(flags.over(empty, client).await?).await?.spec.name
         }
-        Command::List => client.policies().await?,
-        Command::Show { name } => vec![find_policy(&client, &name).await?],
-        Command::Delete { name } => {
-            let policy = find_policy(&client, &name).await?;
-            return Ok(client.delete_policy(policy.id).await?);
+        Command::Update { flags, clear } => {
+            let name = flags.name.0.clone();
+            let mut spec = find_policy(client, &name).await?.spec;
+            clear.into_iter().for_each(|setting| setting.clear(&mut spec));
+            client.update_policy(flags.over(spec, client).await?).await?;
+            name
         }
+        Command::Pause { ref name } | Command::Resume { ref name } => {
+            let mut spec = find_policy(client, name).await?.spec;
+            spec.schedule.paused = matches!(command, Command::Pause { .. });
+            client.update_policy(spec).await?;
+            name.clone()
+        }
+        Command::List => return list(client, None, output).await,
+        Command::Show { name } => return show(client, &name, output).await,
+        Command::Delete { name } => return Ok(client.delete_policy(find_policy(client, &name).await?.id).await?),
     };
-    let (sites, jobs) = (client.sites().await?, client.jobs(None).await?);
-    let rows: Vec<_> = policies.iter().map(|policy| (cells(policy, &sites, &jobs), value(policy, &sites))).collect();
-    invocation.output.table(&["NAME", "SITE", "LAST BACKUP", "ROOTS"], &rows)
+    list(client, Some(&name), output).await
 }
 
-/// The roots of the set are what the paths lead to now; the paths are kept for people (rule P17).
-async fn roots(client: &Client, paths: &[OsString]) -> Result<Vec<Root>, CliError> {
-    let mut roots = Vec::new();
-    for text in paths {
-        let path = FilePath::new(Bytes::copy_from_slice(text.as_bytes()))?;
-        refuse_up(&path)?;
-        let found = client.resolve(&path, LastLink::Keep, None).await?;
-        roots.push(Root { lin: found.lin, path: path.absolute().to_string() });
+impl Flags {
+    /// Returns `spec` with the given flags applied.
+    async fn over(self, mut spec: PolicySpec, client: &Client) -> Result<PolicySpec, CliError> {
+        if let Some(site) = &self.site {
+            spec.site = find_site(client, site).await?.id;
+        }
+        let set = &mut spec.definition;
+        if !self.paths.is_empty() {
+            for path in &self.paths {
+                check_root(client, &path.0).await?;
+            }
+            set.paths = self.paths.into_iter().map(|path| path.0).collect();
+        }
+        if !self.exclude.is_empty() || !self.exclude_file.is_empty() {
+            let files = self.exclude_file.iter().map(|file| read_patterns(file)).collect::<Result<Vec<_>, _>>()?;
+            set.excludes = files.into_iter().flatten().chain(self.exclude).map(|pattern| pattern.0).collect();
+        }
+        set.exclude_larger_than = self.exclude_larger_than.map(|size| size.0).or(set.exclude_larger_than);
+        set.exclude_caches |= self.exclude_caches;
+        spec.bandwidth_limit =
+            self.bandwidth_limit.map(|rate| rate.0).or(spec.bandwidth_limit).filter(|&rate| rate > 0);
+        spec.schedule = self.schedule.over(spec.schedule);
+        Ok(spec)
     }
-    Ok(roots)
 }
 
-/// A path that goes up would be shown as what it is not: where it leads depends on the links in it.
-fn refuse_up(path: &FilePath) -> Result<(), CliError> {
-    if !path.goes_up() {
-        return Ok(());
+impl Setting {
+    fn clear(self, spec: &mut PolicySpec) {
+        match self {
+            Self::Schedule => spec.schedule.expression = None,
+            Self::Timezone => spec.schedule.timezone = None,
+            Self::Webhook => spec.schedule.webhook = None,
+            Self::Exclude => spec.definition.excludes.clear(),
+            Self::ExcludeLargerThan => spec.definition.exclude_larger_than = None,
+            Self::ExcludeCaches => spec.definition.exclude_caches = false,
+            Self::BandwidthLimit => spec.bandwidth_limit = None,
+        }
     }
-    Err(CliError::Usage { message: format!("{path}: a root's path has no \"..\": give the path that it leads to") })
 }
 
-fn site_name(policy: &Policy, sites: &[Site]) -> String {
-    let found = sites.iter().find(|site| site.id == policy.site);
-    found.map_or_else(|| policy.site.to_string(), |site| site.name.clone())
+/// Catches a mistyped path now rather than at the first backup.
+pub(super) async fn check_root(client: &Client, path: &str) -> Result<(), CliError> {
+    client.resolve(&FilePath::new(path.to_owned())?, LastLink::Keep, None).await?;
+    Ok(())
 }
 
-/// The last backup of a policy, and when it was begun as long as its job is remembered.
-fn last_backup(policy: &Policy, jobs: &[Job]) -> String {
-    let Some(epoch) = policy.base else { return "never".to_owned() };
-    let job = jobs.iter().find(|job| job.policy == policy.id && job.epoch == epoch);
-    job.map_or_else(|| epoch.to_string(), |job| format!("{epoch}, {}", text::time(job.started)))
+fn read_patterns(file: &Path) -> Result<Vec<Pattern>, CliError> {
+    let text = std::fs::read_to_string(file).map_err(|source| CliError::local("read", file, source))?;
+    let lines = (1..).zip(text.lines()).filter(|(_, line)| !line.trim().is_empty() && !line.starts_with('#'));
+    let invalid = |number: u64, reason| CliError::Usage { message: format!("{}:{number}: {reason}", file.display()) };
+    lines.map(|(number, line)| line.parse().map_err(|reason| invalid(number, reason))).collect()
 }
 
-fn cells(policy: &Policy, sites: &[Site], jobs: &[Job]) -> Vec<String> {
-    let roots: Vec<_> = policy.roots.iter().map(|root| root.path.as_str()).collect();
-    vec![policy.name.clone(), site_name(policy, sites), last_backup(policy, jobs), roots.join(" ")]
+/// The name of a site, or its number if it has just been removed.
+pub(super) fn site_name(id: SiteId, sites: &[Site]) -> String {
+    sites.iter().find(|site| site.id == id).map_or_else(|| id.to_string(), |site| site.name.clone())
 }
 
-fn value(policy: &Policy, sites: &[Site]) -> Value {
-    json!({
-        "id": policy.id,
-        "name": policy.name,
-        "set": policy.set,
-        "site": site_name(policy, sites),
-        "roots": policy.roots,
-        "last_backup": policy.base,
-    })
-}
-
-#[cfg(test)]
-mod tests {
-    use types::JobPhase;
-
-    use super::super::sample::{job, policy};
-    use super::*;
-
-    #[test]
-    fn the_last_backup_has_its_time_as_long_as_its_job_is_remembered() {
-        assert_eq!(last_backup(&policy(), &[job(JobPhase::Packing)]), "3, 1970-01-01T00:00:00Z");
-        assert_eq!(last_backup(&policy(), &[]), "3");
-        assert_eq!(last_backup(&Policy { base: None, ..policy() }, &[job(JobPhase::Packing)]), "never");
+async fn list(client: &Client, only: Option<&str>, output: &mut Output) -> Result<(), CliError> {
+    let rows = rows(client, only).await?;
+    let rows: Vec<_> = rows.into_iter().map(|(cells, fields)| (cells, Value::from_iter(fields))).collect();
+    output.table(&[&["NAME"][..], &status::COLUMNS, &["SITE", "PATHS"]].concat(), &rows)?;
+    if let (Some(_), Some(Value::String(problem))) = (only, rows.first().and_then(|(_, value)| value.get("problem"))) {
+        output.flush()?;
+        complain(output.format(), "warning", problem);
     }
+    Ok(())
+}
 
-    #[test]
-    fn a_root_whose_path_goes_up_is_refused_by_its_name() {
-        let refused = |path: &str| refuse_up(&FilePath::new(path.to_owned()).unwrap()).err();
-        let error = refused("/data/../srv").unwrap();
-        assert!(error.to_string().contains("/data/../srv"), "{error}");
-        assert!(refused("/data/./srv/..not").is_none());
-    }
+async fn show(client: &Client, name: &str, output: &mut Output) -> Result<(), CliError> {
+    let missing = || CliError::NoRecord { what: "policy", name: name.to_owned() };
+    let (_, fields) = rows(client, Some(name)).await?.pop().ok_or_else(missing)?;
+    let line = |(name, value): &(&str, Value)| {
+        format!("{name:22}{}", value.as_str().map_or_else(|| value.to_string(), str::to_owned))
+    };
+    let lines: Vec<_> = fields.iter().filter(|(_, value)| settings::is_set(value)).map(line).collect();
+    output.result(lines.join("\n"), &Value::from_iter(fields))
+}
+
+/// Table cells and all fields of each policy, or of the one named.
+async fn rows(client: &Client, only: Option<&str>) -> Result<Vec<(Vec<String>, settings::Fields)>, CliError> {
+    let (policies, sites) = (client.policies().await?, client.sites().await?);
+    let statuses = client.schedule_status().await?.policies;
+    let rows = statuses.iter().filter(|status| only.is_none_or(|name| name == status.name)).filter_map(|status| {
+        let policy = policies.iter().find(|policy| policy.spec.name == status.name)?;
+        let site = site_name(policy.spec.site, &sites);
+        let fields = [
+            vec![("name", json!(status.name)), ("id", json!(policy.id))],
+            settings::policy_fields(&policy.spec, &site),
+            vec![("last_backup", json!(policy.base))],
+            status::fields(status),
+        ];
+        let paths = client::printable(policy.spec.definition.paths.join(" ").as_bytes());
+        Some(([status::cells(status), vec![site, paths]].concat(), fields.concat()))
+    });
+    Ok(rows.collect())
 }

@@ -1,18 +1,17 @@
 //! Records for tests.
 
 use types::{
-    Epoch, Fence, Job, JobId, JobPhase, JobTotals, Lin, NodeId, Policy, PolicyId, Root, SetId, Shrinkage, SiteId,
-    SnapshotId, Timestamp,
+    Epoch, Fence, Job, JobId, JobPhase, JobTotals, Lin, NodeId, Policy, PolicyId, PolicySpec, SetDefinition, SetId,
+    Shrinkage, SiteId, SnapshotId, Timestamp,
 };
 
 /// A policy whose last backup is that of [`job`].
 pub fn policy() -> Policy {
     Policy {
         id: PolicyId(2),
-        name: "nightly".to_owned(),
+        spec: PolicySpec::new("nightly", SiteId(1), &["/"]),
         set: SetId(2),
-        roots: vec![Root { lin: Lin::ROOT, path: "/".to_owned() }],
-        site: SiteId(1),
+        base_definition: None,
         base: Some(Epoch(3)),
         base_snapshot: None,
         base_lins: 0,
@@ -27,6 +26,7 @@ pub fn job(phase: JobPhase) -> Job {
         policy: PolicyId(2),
         site: SiteId(1),
         set: SetId(2),
+        definition: SetDefinition::default(),
         epoch: Epoch(3),
         fence: Fence(1),
         coordinator: NodeId(4),

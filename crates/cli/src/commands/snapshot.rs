@@ -4,6 +4,7 @@ use clap::Subcommand;
 use serde_json::{Value, json};
 use types::{Snapshot, SnapshotState};
 
+use super::snapshot_schedule;
 use crate::error::CliError;
 use crate::invocation::Invocation;
 use crate::text;
@@ -16,6 +17,9 @@ pub enum Command {
         /// Its name
         name: String,
     },
+    /// Take and expire snapshots automatically
+    #[command(subcommand)]
+    Schedule(snapshot_schedule::Command),
     /// List snapshots
     List,
     /// Delete a snapshot; its space comes back in the background
@@ -33,6 +37,7 @@ pub async fn run(command: Command, invocation: &mut Invocation) -> Result<(), Cl
             let line = format!("snapshot {} at revision {}", made.name, made.revision);
             invocation.output.result(line, &value(&made))
         }
+        Command::Schedule(command) => snapshot_schedule::run(command, &client, &mut invocation.output).await,
         Command::List => {
             let rows: Vec<_> =
                 client.snapshots().await?.iter().map(|snapshot| (cells(snapshot), value(snapshot))).collect();

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use types::{
     CommitReference, CommitTicket, Job, JobOperation, JobPhase, JobTotals, Lin, ObjectReport, Operation, Outcome,
-    PolicyId, Registration, Root, Shrinkage, SiteId,
+    PolicyId, PolicySpec, Registration, Shrinkage, SiteId,
 };
 
 use crate::cluster::site;
@@ -83,8 +83,7 @@ fn policy(world: &mut World) -> PolicyId {
 }
 
 fn create_policy(site: SiteId) -> Operation {
-    let roots = vec![Root { lin: Lin::ROOT, path: "/".to_owned() }];
-    Operation::Register(Registration::CreatePolicy { name: POLICY.to_owned(), roots, site })
+    Operation::Register(Registration::CreatePolicy(PolicySpec::new(POLICY, site, &["/"])))
 }
 
 /// Ends the open job, and drops the snapshots that nobody needs any more.

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use types::{
     Account, Act, Change, Deed, JobId, JobOperation, Lin, NodeId, Operation, PolicyId, QuotaOperation, Registration,
-    SeatChange, SiteId, SnapshotId,
+    ScheduleOperation, SeatChange, SiteId, SnapshotId,
 };
 
 use crate::error::StoreError;
@@ -31,6 +31,11 @@ pub fn act_of(tx: &Transaction<'_>, operation: &Operation) -> Result<Option<Act>
         }
         Operation::Quota(QuotaOperation::Remove { account }) => (Deed::RemoveQuota, account_name(tx, *account)?),
         Operation::AcceptTime { shown } => (Deed::AcceptTime, format!("{} seconds since 1970", shown.seconds)),
+        Operation::Schedule(ScheduleOperation::Create(new)) => (Deed::CreateSchedule, new.name.clone()),
+        Operation::Schedule(ScheduleOperation::Update(new)) => (Deed::UpdateSchedule, new.name.clone()),
+        Operation::Schedule(ScheduleOperation::Delete { name }) => (Deed::DeleteSchedule, name.clone()),
+        // Scheduled runs would soon push the administrators' actions out of the bounded log.
+        Operation::Schedule(ScheduleOperation::Run { .. } | ScheduleOperation::Notified { .. }) => return Ok(None),
         Operation::Note(act) => return Ok(Some(act.clone())),
         Operation::OpenSession { .. }
         | Operation::CloseSession { .. }
@@ -69,7 +74,8 @@ fn of_registration(tx: &Transaction<'_>, registration: &Registration) -> Result<
         Registration::AddSite(site) => (Deed::AddSite, site.name.clone()),
         Registration::RemoveSite { site } => (Deed::RemoveSite, site_name(tx, *site)?),
         Registration::KitExported { site } => (Deed::ExportKit, site_name(tx, *site)?),
-        Registration::CreatePolicy { name, .. } => (Deed::CreatePolicy, name.clone()),
+        Registration::CreatePolicy(spec) => (Deed::CreatePolicy, spec.name.clone()),
+        Registration::UpdatePolicy(spec) => (Deed::UpdatePolicy, spec.name.clone()),
         Registration::DeletePolicy { policy } => (Deed::DeletePolicy, policy_name(tx, *policy)?),
     };
     Ok(Some(Act { deed, object }))
@@ -94,7 +100,7 @@ fn site_name(tx: &Transaction<'_>, id: SiteId) -> Result<String, StoreError> {
 }
 
 fn policy_name(tx: &Transaction<'_>, id: PolicyId) -> Result<String, StoreError> {
-    Ok(tx.row::<Policies>(&id)?.map_or_else(|| id.to_string(), |row| row.policy.name))
+    Ok(tx.row::<Policies>(&id)?.map_or_else(|| id.to_string(), |row| row.policy.spec.name))
 }
 
 fn snapshot_name(tx: &Transaction<'_>, id: SnapshotId) -> Result<String, StoreError> {

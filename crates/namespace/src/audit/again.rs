@@ -40,7 +40,7 @@ pub fn result_of(
         Operation::Register(Registration::AddSite(_)) => {
             (RecordKind::Site, tx.row::<Sites>(&SiteId(number))?.map(Outcome::Site))
         }
-        Operation::Register(Registration::CreatePolicy { .. }) => {
+        Operation::Register(Registration::CreatePolicy(_)) => {
             (RecordKind::Policy, tx.row::<Policies>(&PolicyId(number))?.map(|row| Outcome::Policy(row.policy)))
         }
         Operation::Job(JobOperation::Start { .. }) => {

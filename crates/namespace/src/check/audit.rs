@@ -12,7 +12,7 @@ use crate::keys::{Key as _, KeyRange, Named};
 use crate::meta;
 use crate::read::Read as _;
 use crate::rows::AuditCounts;
-use crate::tables::{AuditLog, Jobs, Joinings, Names, Nodes, Policies, Quotas, Sites, Snapshots, Table};
+use crate::tables::{AuditLog, Joinings, Names, Nodes, Policies, Quotas, Sites, SnapshotSchedules, Table};
 
 impl<R: Rows> Checker<'_, R> {
     /// The records lie between those that are forgotten and the last operation, and are as many as were counted.
@@ -39,8 +39,7 @@ impl<R: Rows> Checker<'_, R> {
         self.made_in::<Nodes>(|node, _| Revision(node.0), &[Deed::AddNode])?;
         self.made_in::<Sites>(|site, _| Revision(site.0), &[Deed::AddSite])?;
         self.made_in::<Policies>(|policy, _| Revision(policy.0), &[Deed::CreatePolicy])?;
-        self.made_in::<Jobs>(|job, _| Revision(job.0), &[Deed::StartBackup])?;
-        self.made_in::<Snapshots>(|snapshot, _| Revision(snapshot.0), &[Deed::CreateSnapshot, Deed::StartBackup])?;
+        self.made_in::<SnapshotSchedules>(|schedule, _| Revision(schedule.0), &[Deed::CreateSchedule])?;
         self.made_in::<Quotas>(|_, quota| quota.since, &[Deed::SetQuota])?;
         self.made_in::<Joinings>(|since, _| *since, &[Deed::ReplaceSeats])
     }

@@ -34,7 +34,7 @@ impl<R: Rows> Checker<'_, R> {
         }
         for row in self.rows.rows::<Policies>(KeyRange::all()) {
             let (id, row) = row?;
-            self.found_by_name((Named::Policy, row.policy.name), id.0, Family::Policy)?;
+            self.found_by_name((Named::Policy, row.policy.spec.name), id.0, Family::Policy)?;
         }
         for row in self.rows.rows::<Nodes>(KeyRange::all()) {
             let (id, node) = row?;
@@ -51,7 +51,7 @@ impl<R: Rows> Checker<'_, R> {
                 row.filter(|row| row.snapshot.state == SnapshotState::Live).map(|row| row.snapshot.name)
             }
             Named::Site => self.rows.row::<Sites>(&SiteId(number))?.map(|site| site.name),
-            Named::Policy => self.rows.row::<Policies>(&PolicyId(number))?.map(|row| row.policy.name),
+            Named::Policy => self.rows.row::<Policies>(&PolicyId(number))?.map(|row| row.policy.spec.name),
             Named::Fingerprint => self.rows.row::<Nodes>(&NodeId(number))?.map(|node| node.key_fingerprint),
             // Its record is looked for with the audit log.
             Named::Request => Some(key.name.clone()),
@@ -86,7 +86,7 @@ impl<R: Rows> Checker<'_, R> {
             let open = row.open_job.map(|job| self.rows.row::<Jobs>(&job)).transpose()?;
             let there = open.is_none_or(|job| job.is_some_and(|job| job.policy == id));
             self.expect(there, Family::Policy, &id.encode(), "its open job is not there");
-            let site = self.rows.row::<Sites>(&row.policy.site)?;
+            let site = self.rows.row::<Sites>(&row.policy.spec.site)?;
             self.expect(site.is_some(), Family::Policy, &id.encode(), "its site is not there");
         }
         self.needed_snapshots()

@@ -1,5 +1,7 @@
 use bytes::Bytes;
-use types::{CommitReference, ErrorKind, Generation, PolicyId, RepositoryId, Revision, SetId, SiteId, SnapshotState};
+use types::{
+    CommitReference, ErrorKind, Generation, PolicyId, PolicySpec, RepositoryId, Revision, SetId, SiteId, SnapshotState,
+};
 use uuid::Uuid;
 
 use super::*;
@@ -20,10 +22,9 @@ fn site() -> Site {
 fn policy() -> Policy {
     Policy {
         id: PolicyId(5),
-        name: "daily".into(),
+        spec: PolicySpec::new("daily", SiteId(4), &["/"]),
         set: SetId(5),
-        roots: Vec::new(),
-        site: SiteId(4),
+        base_definition: None,
         base: Some(Epoch(6)),
         base_snapshot: Some(FIRST_BASE),
         base_lins: 70,

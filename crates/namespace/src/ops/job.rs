@@ -5,7 +5,7 @@ use types::{
     PolicyId, RecordKind, Shrinkage,
 };
 
-use super::{no_record, policy, site, snapshot};
+use super::{no_record, policy, schedule, site, snapshot};
 use crate::error::Failure;
 use crate::job::{self, Records, SnapshotStep, Step, Transition};
 use crate::keys::{JobObjectKey, Key as _, KeyRange, PolicyJobKey};
@@ -61,15 +61,17 @@ fn start(
     if let Some(job) = open_job {
         return Err(policy::in_use(policy, job).into());
     }
-    let site = site::existing(tx, policy.site)?;
+    let site = site::existing(tx, policy.spec.site)?;
     if !site.state.kit_exported {
         return Err(OperationError::NoRecoveryKit { site: site.name }.into());
     }
     let job = JobId(tx.revision().0);
-    let snapshot = snapshot::take(tx, &job::snapshot_name(job, &policy, &site))?;
+    let snapshot = snapshot::take(tx, &job::snapshot_name(job, &policy, &site), None)?;
     let transition = job::start(job, coordinator, shrinkage, full, &snapshot, site, policy);
     tx.put::<PolicyJobs>(&PolicyJobKey { policy: id, job }, &Present);
     policy::forget_old_jobs(tx, id)?;
+    // Invalidates a scheduled run that was planned before this job started.
+    schedule::modify(tx, id.into(), |_, _| {})?;
     carry_out(tx, transition).map(Outcome::Job)
 }
 
@@ -104,6 +106,7 @@ fn carry_out(tx: &mut Transaction<'_>, transition: Transition) -> Result<Job, Fa
     let over = job.is_over();
     if over {
         forget_objects(tx, job.id, FORGOTTEN_AT_ONCE_MAX)?;
+        schedule::job_ended(tx, &job)?;
     }
     tx.put::<Jobs>(&job.id, &job);
     tx.put::<Sites>(&site.id, &site);

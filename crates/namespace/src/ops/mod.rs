@@ -12,6 +12,7 @@ mod registry;
 mod remove;
 mod rename;
 mod rewrite;
+mod schedule;
 mod set_attributes;
 mod site;
 pub mod snapshot;
@@ -35,6 +36,8 @@ const NANOSECONDS_MAX: u32 = 999_999_999;
 const LABEL_LENGTH_MAX: usize = 255;
 /// The longest name of a record.
 pub const RECORD_NAME_LENGTH_MAX: usize = 255;
+/// The longest name of a policy or schedule.
+const NAME_PREFIX_LENGTH_MAX: usize = 128;
 
 /// Carries an operation out. After a refusal the caller rolls back what it wrote.
 pub fn perform(tx: &mut Transaction<'_>, operation: &Operation) -> Result<Outcome, Failure> {
@@ -60,6 +63,7 @@ pub fn perform(tx: &mut Transaction<'_>, operation: &Operation) -> Result<Outcom
             tx.progress.time.accept(*shown)?;
             Ok(Outcome::Done)
         }
+        Operation::Schedule(operation) => schedule::perform(tx, operation).map(|()| Outcome::Done),
         Operation::Quota(operation) => quota::perform(tx, operation),
         // Its record is all there is to it.
         Operation::Note(_) => Ok(Outcome::Done),
@@ -138,7 +142,8 @@ fn perform_registration(tx: &mut Transaction<'_>, registration: &Registration) -
         Registration::AddSite(site) => site::add(tx, site),
         Registration::RemoveSite { site } => site::remove(tx, *site),
         Registration::KitExported { site } => site::kit_exported(tx, *site),
-        Registration::CreatePolicy { name, roots, site } => policy::create(tx, name, roots, *site),
+        Registration::CreatePolicy(spec) => policy::create(tx, spec),
+        Registration::UpdatePolicy(spec) => policy::update(tx, spec),
         Registration::DeletePolicy { policy } => policy::delete(tx, *policy),
     }
 }
@@ -175,6 +180,14 @@ pub fn check_label(label: &str) -> Result<(), OperationError> {
     match label.len() {
         0..=LABEL_LENGTH_MAX => Ok(()),
         length => Err(out_of_range(Quantity::LabelLength, length, LABEL_LENGTH_MAX)),
+    }
+}
+
+/// Checks the name of a policy or schedule, which becomes part of snapshot names.
+fn check_name_prefix(name: &str) -> Result<(), OperationError> {
+    match name.len() {
+        0..=NAME_PREFIX_LENGTH_MAX => check_record_name(name),
+        length => Err(out_of_range(Quantity::NameLength, length, NAME_PREFIX_LENGTH_MAX)),
     }
 }
 

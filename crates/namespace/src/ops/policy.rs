@@ -1,57 +1,66 @@
 //! Backup policies and their sets.
 
-use types::{JobId, OperationError, Outcome, Policy, PolicyId, Quantity, RecordKind, Root, SetId, SiteId, UseKind};
+use types::{JobId, OperationError, Outcome, Policy, PolicyId, PolicySpec, Quantity, RecordKind, SetId, UseKind};
 
-use super::{check_record_name, no_record, out_of_range, record_exists, site, snapshot};
+use super::{check_name_prefix, no_record, out_of_range, record_exists, schedule, site, snapshot};
 use crate::error::Failure;
 use crate::keys::{Key as _, KeyRange, NameKey, Named, PolicyJobKey};
 use crate::read::Read as _;
 use crate::rows::PolicyRow;
-use crate::tables::{Jobs, Names, Policies, PolicyJobs};
+use crate::tables::{Jobs, Names, Policies, PolicyJobs, ScheduleStates};
 use crate::transaction::Transaction;
 
-/// Longest name of a policy: snapshots are named after it, with the epoch.
-const POLICY_NAME_LENGTH_MAX: usize = 128;
 /// Roots of one set: every link is checked against them.
 const ROOTS_MAX: usize = 1024;
 /// Jobs of a policy that are remembered after their end.
 const ENDED_JOBS_MAX: usize = 100;
 
 /// Makes a policy and its backup set; both are numbered by the revision of the operation.
-pub fn create(tx: &mut Transaction<'_>, name: &str, roots: &[Root], site: SiteId) -> Result<Outcome, Failure> {
-    check_record_name(name)?;
-    if name.len() > POLICY_NAME_LENGTH_MAX {
-        return Err(out_of_range(Quantity::NameLength, name.len(), POLICY_NAME_LENGTH_MAX).into());
-    }
-    let key = name_key(name);
+pub fn create(tx: &mut Transaction<'_>, spec: &PolicySpec) -> Result<Outcome, Failure> {
+    check(tx, spec)?;
+    let key = name_key(&spec.name);
     if tx.row::<Names>(&key)?.is_some() {
-        return Err(record_exists(RecordKind::Policy, name).into());
-    }
-    site::existing(tx, site)?;
-    if roots.is_empty() || roots.len() > ROOTS_MAX {
-        return Err(out_of_range(Quantity::Roots, roots.len(), ROOTS_MAX).into());
-    }
-    for root in roots {
-        // One without a name is in no set: it is there while a session holds it.
-        if tx.inode(root.lin)?.row.nlink == 0 {
-            return Err(OperationError::Nameless { lin: root.lin }.into());
-        }
+        return Err(record_exists(RecordKind::Policy, &spec.name).into());
     }
     let number = tx.revision().0;
-    let (name, roots) = (name.to_owned(), roots.to_vec());
-    let policy = Policy {
-        id: PolicyId(number),
-        name,
-        set: SetId(number),
-        roots,
-        site,
-        base: None,
-        base_snapshot: None,
-        base_lins: 0,
-    };
+    let policy = Policy::new(PolicyId(number), SetId(number), spec.clone());
     tx.put::<Names>(&key, &number);
     tx.put::<Policies>(&policy.id, &PolicyRow { policy: policy.clone(), open_job: None });
+    schedule::configure(tx, policy.id.into(), None, &spec.schedule)?;
     Ok(Outcome::Policy(policy))
+}
+
+/// Replaces the settings of a policy.
+pub fn update(tx: &mut Transaction<'_>, spec: &PolicySpec) -> Result<Outcome, Failure> {
+    check(tx, spec)?;
+    let id =
+        PolicyId(tx.row::<Names>(&name_key(&spec.name))?.ok_or_else(|| no_record(RecordKind::Policy, &spec.name))?);
+    let PolicyRow { mut policy, open_job } = existing(tx, id)?;
+    schedule::configure(tx, id.into(), Some(&policy.spec.schedule), &spec.schedule)?;
+    if policy.spec.site == spec.site {
+        policy.spec = spec.clone();
+    } else {
+        if let Some(job) = open_job {
+            return Err(in_use(policy, job).into());
+        }
+        if let Some(base) = policy.base_snapshot {
+            snapshot::release(tx, base)?;
+        }
+        // A new set, because the site may hold rows from an earlier time that this policy used it.
+        policy = Policy::new(id, SetId(tx.revision().0), spec.clone());
+        schedule::modify(tx, id.into(), |state, _| state.last_success = None)?;
+    }
+    tx.put::<Policies>(&id, &PolicyRow { policy, open_job });
+    Ok(Outcome::Done)
+}
+
+fn check(tx: &Transaction<'_>, spec: &PolicySpec) -> Result<(), Failure> {
+    check_name_prefix(&spec.name)?;
+    site::existing(tx, spec.site)?;
+    match spec.definition.paths.len() {
+        1..=ROOTS_MAX => Ok(()),
+        roots => Err(out_of_range(Quantity::Roots, roots, ROOTS_MAX).into()),
+    }
 }
 
 /// Deletes a policy with the records of its jobs, and lets its base snapshot go.
@@ -64,8 +73,9 @@ pub fn delete(tx: &mut Transaction<'_>, id: PolicyId) -> Result<Outcome, Failure
         snapshot::release(tx, base)?;
     }
     forget_jobs(tx, id, 0)?;
-    tx.delete::<Names>(&name_key(&policy.name));
+    tx.delete::<Names>(&name_key(&policy.spec.name));
     tx.delete::<Policies>(&id);
+    tx.delete::<ScheduleStates>(&id.into());
     Ok(Outcome::Done)
 }
 
@@ -88,7 +98,7 @@ fn forget_jobs(tx: &mut Transaction<'_>, policy: PolicyId, kept: usize) -> Resul
 /// Says that a policy has a job that has not ended.
 pub fn in_use(policy: Policy, job: JobId) -> OperationError {
     let (what, by) = (RecordKind::Policy, UseKind::OpenJob);
-    OperationError::InUse { what, name: policy.name, by, user: job.to_string() }
+    OperationError::InUse { what, name: policy.spec.name, by, user: job.to_string() }
 }
 
 /// A policy.

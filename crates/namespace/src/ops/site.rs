@@ -27,9 +27,9 @@ pub fn remove(tx: &mut Transaction<'_>, id: SiteId) -> Result<Outcome, Failure> 
     let site = existing(tx, id)?;
     for policy in tx.rows::<Policies>(KeyRange::all()) {
         let policy = policy?.1.policy;
-        if policy.site == id {
+        if policy.spec.site == id {
             let (what, by) = (RecordKind::Site, UseKind::Policy);
-            return Err(OperationError::InUse { what, name: site.name, by, user: policy.name }.into());
+            return Err(OperationError::InUse { what, name: site.name, by, user: policy.spec.name }.into());
         }
     }
     tx.delete::<Names>(&name_key(&site.name));

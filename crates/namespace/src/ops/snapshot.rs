@@ -1,7 +1,8 @@
 //! Snapshots: taken in one row, dropped in bounded steps (rule P8).
 
 use types::{
-    OperationError, Outcome, Quantity, RecordKind, Revision, Snapshot, SnapshotId, SnapshotState, Timestamp, UseKind,
+    OperationError, Outcome, Quantity, RecordKind, Revision, ScheduleId, Snapshot, SnapshotId, SnapshotState,
+    Timestamp, UseKind,
 };
 
 use super::{check_record_name, no_record, record_exists};
@@ -19,10 +20,12 @@ use crate::transaction::Transaction;
 const DROP_ROWS_MAX: u32 = 10_000;
 /// Live snapshots: their list is in memory while a batch is applied.
 const SNAPSHOTS_MAX: usize = 10_000;
+/// Schedules stop earlier, so that one without retention cannot prevent backups.
+const SCHEDULED_SNAPSHOTS_MAX: usize = 9_000;
 
 /// Takes a snapshot of everything up to this operation.
 pub fn create(tx: &mut Transaction<'_>, name: &str) -> Result<Outcome, Failure> {
-    Ok(Outcome::Snapshot(take(tx, name)?))
+    Ok(Outcome::Snapshot(take(tx, name, None)?))
 }
 
 /// Marks a snapshot as dying, unless somebody holds it.
@@ -88,20 +91,21 @@ pub const fn taken(id: SnapshotId, name: String, created: Timestamp) -> Snapshot
     Snapshot { id, name, revision: Revision(id.0), created, state: SnapshotState::Live, pins: 0 }
 }
 
-/// Takes a snapshot.
-pub fn take(tx: &mut Transaction<'_>, name: &str) -> Result<Snapshot, Failure> {
+/// Takes a snapshot, on behalf of a snapshot schedule if one is given.
+pub fn take(tx: &mut Transaction<'_>, name: &str, schedule: Option<ScheduleId>) -> Result<Snapshot, Failure> {
     check_record_name(name)?;
     let key = name_key(name);
     if tx.row::<Names>(&key)?.is_some() {
         return Err(record_exists(RecordKind::Snapshot, name).into());
     }
     let live = tx.live_snapshots()?.len();
-    if live >= SNAPSHOTS_MAX {
-        return Err(super::out_of_range(Quantity::Snapshots, live + 1, SNAPSHOTS_MAX).into());
+    let limit = if schedule.is_some() { SCHEDULED_SNAPSHOTS_MAX } else { SNAPSHOTS_MAX };
+    if live >= limit {
+        return Err(super::out_of_range(Quantity::Snapshots, live + 1, limit).into());
     }
     let snapshot = taken(SnapshotId(tx.revision().0), name.to_owned(), tx.now());
     tx.put::<Names>(&key, &snapshot.id.0);
-    tx.put::<Snapshots>(&snapshot.id, &SnapshotRow { snapshot: snapshot.clone(), is_released: false });
+    tx.put::<Snapshots>(&snapshot.id, &SnapshotRow { snapshot: snapshot.clone(), is_released: false, schedule });
     Ok(snapshot)
 }
 
@@ -171,7 +175,8 @@ fn existing(tx: &Transaction<'_>, id: SnapshotId) -> Result<SnapshotRow, Failure
     Ok(tx.row::<Snapshots>(&id)?.ok_or_else(|| no_record(RecordKind::Snapshot, id))?)
 }
 
-fn name_key(name: &str) -> NameKey {
+/// The key of a live snapshot in the name index.
+pub fn name_key(name: &str) -> NameKey {
     NameKey { named: Named::Snapshot, name: name.to_owned() }
 }
 
@@ -195,7 +200,7 @@ mod tests {
             let id = SnapshotId(1000 + number);
             let (name, revision, created) = (id.to_string(), Revision(id.0), Timestamp::default());
             let snapshot = Snapshot { id, name, revision, created, state: SnapshotState::Live, pins: 0 };
-            let row = encode(&SnapshotRow { snapshot, is_released: false });
+            let row = encode(&SnapshotRow { snapshot, is_released: false, schedule: None });
             batch.put_cf(store.database().family(Family::Snapshot), id.encode(), row);
         }
         store.database().write(batch).unwrap();

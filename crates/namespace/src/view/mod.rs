@@ -8,6 +8,7 @@ mod locks;
 mod quotas;
 mod registry;
 mod scan;
+mod schedules;
 mod tree;
 
 pub use changes::{Change, ChangeCursor, ChangePage};

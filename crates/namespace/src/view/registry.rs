@@ -292,7 +292,7 @@ impl View {
     }
 
     /// A whole table, of those that people fill by hand and that stay small.
-    fn all<T: Table>(&self) -> Result<Vec<T::Row>, StoreError> {
+    pub(super) fn all<T: Table>(&self) -> Result<Vec<T::Row>, StoreError> {
         self.rows.rows::<T>(KeyRange::all()).map(|row| row.map(|(_, row)| row)).collect()
     }
 

@@ -4,8 +4,8 @@ use bytes::Bytes;
 use namespace::{Entry, MembershipChange};
 use types::{
     Account, Act, AuditRecord, Author, Change, Deed, ErrorKind, FileKind, Generation, JobOperation, Limits, Lin,
-    NodeId, Operation, OperationError, Outcome, Principal, QuotaOperation, RecordKind, Registration, RepositoryId,
-    Request, RequestKey, Revision, Root, Shrinkage, Site, Timestamp,
+    NodeId, Operation, OperationError, Outcome, PolicySpec, Principal, QuotaOperation, RecordKind, Registration,
+    RepositoryId, Request, RequestKey, Revision, Shrinkage, Site, Timestamp,
 };
 use uuid::Uuid;
 
@@ -163,8 +163,7 @@ fn a_request_that_comes_again_makes_nothing_anew_and_gives_what_it_made() {
     let site = Site::proposed("cloud".into(), "file:///cloud".into(), RepositoryId(Uuid::nil()), Generation(1));
     let add = Operation::Register(Registration::AddSite(site));
     let Outcome::Site(Site { id: site, .. }) = world.run_twice("site", add) else { panic!("no site") };
-    let roots = vec![Root { lin: Lin::ROOT, path: "/".into() }];
-    let create = Operation::Register(Registration::CreatePolicy { name: "daily".into(), roots, site });
+    let create = Operation::Register(Registration::CreatePolicy(PolicySpec::new("daily", site, &["/"])));
     let Outcome::Policy(policy) = world.run_twice("policy", create.clone()) else { panic!("no policy") };
     world.run(Operation::Register(Registration::KitExported { site })).unwrap();
     let start = JobOperation::Start { policy: policy.id, coordinator, shrinkage: Shrinkage::Refuse, full: false };

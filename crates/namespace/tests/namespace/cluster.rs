@@ -3,8 +3,8 @@
 use bytes::Bytes;
 use types::{
     CommitReference, CommitTicket, Epoch, Fence, Generation, Incarnation, Job, JobId, JobOperation, JobPhase, Lin,
-    NewNode, NodeId, ObjectReport, Operation, OperationError, Outcome, Policy, PolicyId, Registration, RepositoryId,
-    Request, RequestKey, Root, Shrinkage, Site, SiteId, SnapshotId, SnapshotState,
+    NewNode, NodeId, ObjectReport, Operation, OperationError, Outcome, Policy, PolicyId, PolicySpec, Registration,
+    RepositoryId, Request, RequestKey, Shrinkage, Site, SiteId, SnapshotId, SnapshotState,
 };
 use uuid::Uuid;
 
@@ -30,8 +30,7 @@ fn add_site(world: &mut World) -> Site {
 }
 
 fn add_policy(world: &mut World, site: SiteId) -> Policy {
-    let roots = vec![Root { lin: Lin::ROOT, path: "/".into() }];
-    match register(world, Registration::CreatePolicy { name: "daily".into(), roots, site }) {
+    match register(world, Registration::CreatePolicy(PolicySpec::new("daily", site, &["/"]))) {
         Ok(Outcome::Policy(policy)) => policy,
         other => panic!("{other:?}"),
     }
@@ -119,9 +118,6 @@ fn sites_and_policies_are_found_by_name_and_hold_each_other() {
     let again = world.view().site(site).unwrap();
     assert!(matches!(register(&mut world, Registration::AddSite(again)), Err(OperationError::RecordExists { .. })));
     assert!(matches!(register(&mut world, Registration::RemoveSite { site }), Err(OperationError::InUse { .. })));
-    let roots = vec![Root { lin: Lin(77), path: "/gone".into() }];
-    let no_root = register(&mut world, Registration::CreatePolicy { name: "other".into(), roots, site });
-    assert_eq!(no_root, Err(OperationError::NoInode { lin: Lin(77) }));
     register(&mut world, Registration::DeletePolicy { policy }).unwrap();
     register(&mut world, Registration::RemoveSite { site }).unwrap();
     assert!(world.view().sites().unwrap().is_empty() && world.view().policies().unwrap().is_empty());

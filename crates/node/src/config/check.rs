@@ -41,6 +41,7 @@ pub fn check(config: &Config) -> Result<(), Wrong> {
     require(LOG_ENTRIES.contains(&entries), "metadata.log_entries", || outside(&LOG_ENTRIES))?;
     let lease = config.sessions.lease_seconds;
     require(LEASE_SECONDS.contains(&lease), "sessions.lease_seconds", || outside(&LEASE_SECONDS))?;
+    require(config.backup.max_concurrent_jobs > 0, "backup.max_concurrent_jobs", || "must be at least 1".to_owned())?;
     require(OBJECT_MIB.contains(&config.backup.object_mib), "backup.object_mib", || outside(&OBJECT_MIB))
 }
 

@@ -127,6 +127,8 @@ pub struct SessionsConfig {
 pub struct BackupConfig {
     /// The size of an upload object, in MiB.
     pub object_mib: u32,
+    /// Scheduled backups wait while this many jobs are running in the cluster. The leader's value applies.
+    pub max_concurrent_jobs: usize,
 }
 
 impl Default for MetricsConfig {
@@ -178,7 +180,7 @@ impl Default for SessionsConfig {
 impl Default for BackupConfig {
     /// 64 MiB: large enough that requests do not dominate the cost of a store, small enough to be sent again.
     fn default() -> Self {
-        Self { object_mib: 64 }
+        Self { object_mib: 64, max_concurrent_jobs: 4 }
     }
 }
 

@@ -11,6 +11,7 @@ mod namespace;
 mod policies;
 mod quotas;
 mod raft;
+mod schedules;
 mod sites;
 mod snapshots;
 pub mod survey;
@@ -26,6 +27,7 @@ pub use namespace::NamespaceService;
 pub use policies::PoliciesService;
 pub use quotas::QuotasService;
 pub use raft::RaftService;
+pub use schedules::SchedulesService;
 pub use sites::SitesService;
 pub use snapshots::SnapshotsService;
 pub use work::WorkService;
@@ -77,6 +79,11 @@ fn principal<T>(request: &Request<T>) -> Result<Principal, Failure> {
 /// Whether a node calls, so that a question to all nodes is not passed on in circles.
 fn is_from_node<T>(request: &Request<T>) -> bool {
     matches!(request.extensions().get::<Caller>(), Some(Caller::Node { .. }))
+}
+
+/// Rejects an invalid setting of a policy or schedule.
+fn invalid_setting(reason: impl ToString) -> Failure {
+    Failure::new(ErrorKind::InvalidRequest, "invalid_setting", reason.to_string())
 }
 
 /// A request asks for more than a call gives.

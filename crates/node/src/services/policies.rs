@@ -1,11 +1,11 @@
 //! Policies: what is backed up, and where to.
 
 use tonic::{Request, Response, Status};
-use types::{Operation, Outcome, PolicyId, Registration, SiteId};
-use wire::v1;
+use types::{Name, Operation, Outcome, PolicyId, PolicySpec, Registration};
 use wire::v1::policies_server::Policies;
+use wire::{Failure, v1};
 
-use super::{principal, service};
+use super::{invalid_setting, principal, service};
 use crate::founding::unexpected;
 
 service! {
@@ -17,13 +17,21 @@ service! {
 impl Policies for PoliciesService {
     async fn create(&self, request: Request<v1::CreatePolicyRequest>) -> Result<Response<v1::Policy>, Status> {
         let principal = principal(&request)?;
-        let v1::CreatePolicyRequest { name, roots, site } = request.into_inner();
-        let roots = roots.into_iter().map(Into::into).collect();
-        let create = Registration::CreatePolicy { name, roots, site: SiteId(site) };
+        let create = Registration::CreatePolicy(validated(request.into_inner().spec)?);
         match self.daemon.member()?.propose_for(principal, Operation::Register(create)).await? {
             Outcome::Policy(policy) => Ok(Response::new(policy.into())),
             other => Err(unexpected("CreatePolicy", &other).into()),
         }
+    }
+
+    async fn update(
+        &self,
+        request: Request<v1::UpdatePolicyRequest>,
+    ) -> Result<Response<v1::UpdatePolicyResponse>, Status> {
+        let principal = principal(&request)?;
+        let update = Registration::UpdatePolicy(validated(request.into_inner().spec)?);
+        self.daemon.member()?.propose_for(principal, Operation::Register(update)).await?;
+        Ok(Response::new(v1::UpdatePolicyResponse {}))
     }
 
     async fn list(
@@ -44,4 +52,24 @@ impl Policies for PoliciesService {
         self.daemon.member()?.propose_for(principal, Operation::Register(delete)).await?;
         Ok(Response::new(v1::DeletePolicyResponse {}))
     }
+}
+
+/// Checks what the state machine does not interpret.
+fn validated(spec: Option<v1::PolicySpec>) -> Result<PolicySpec, Failure> {
+    let spec = PolicySpec::from(spec.unwrap_or_default());
+    schedule::validate_name(&spec.name).and(schedule::validate(&spec.schedule)).map_err(invalid_setting)?;
+    if let Some(path) = spec.definition.paths.iter().find(|path| !is_normalized(path)) {
+        return Err(invalid_setting(format!(
+            "invalid path {path:?}: use an absolute path without `.`, `..` or extra slashes"
+        )));
+    }
+    if spec.bandwidth_limit == Some(0) {
+        return Err(invalid_setting("the bandwidth limit must be positive; omit it for no limit"));
+    }
+    Ok(spec)
+}
+
+fn is_normalized(path: &str) -> bool {
+    let is_name = |name: &str| Name::new(name.to_owned()).is_ok();
+    path.strip_prefix('/').is_some_and(|names| names.is_empty() || names.split('/').all(is_name))
 }

@@ -2,7 +2,7 @@
 
 use client::Client;
 use runtime::Files;
-use types::{ErrorKind, Job, JobId, JobPhase, Lin, Root, Shrinkage};
+use types::{ErrorKind, Job, JobId, JobPhase, Lin, PolicySpec, Shrinkage};
 
 use crate::daemons::Daemons;
 use crate::secrets;
@@ -22,8 +22,7 @@ async fn a_job_starts_when_the_kit_was_exported_and_ends_when_it_is_cancelled() 
     daemons.form().await;
     let client = daemons.client(0).await;
     let site = client.add_site(secrets::request(&daemons, "cloud", 7)).await.unwrap();
-    let roots = vec![Root { lin: Lin::ROOT, path: "/".into() }];
-    let policy = client.create_policy("daily", roots, site.id).await.unwrap();
+    let policy = client.create_policy(PolicySpec::new("daily", site.id, &["/"])).await.unwrap();
     let refused = client.run_backup(policy.id, Shrinkage::Refuse, false).await.unwrap_err();
     assert_eq!(refused.kind(), ErrorKind::Conflict);
     assert!(refused.to_string().contains("holdfast repo kit cloud"), "{refused}");

@@ -1,6 +1,6 @@
 use types::{
-    CommitReference, CommitTicket, Epoch, Fence, Generation, Job, JobId, JobPhase, JobTotals, Lin, NodeId,
-    ObjectReport, Policy, PolicyId, RepositoryId, Root, SetId, Shrinkage, Site, SiteId, SiteState, SnapshotId,
+    CommitReference, CommitTicket, Epoch, Fence, Generation, Job, JobId, JobPhase, JobTotals, NodeId, ObjectReport,
+    PolicyId, RepositoryId, SetId, Shrinkage, Site, SiteId, SiteState, SnapshotId,
 };
 
 use crate::invalid::{bytes32, optional_time, required, time, uuid};
@@ -76,48 +76,6 @@ impl TryFrom<v1::Site> for Site {
             keys_fingerprint: bytes32("keys_fingerprint", &site.keys_fingerprint)?,
             state: required("site.state", site.state)?.into(),
         })
-    }
-}
-
-impl From<Root> for v1::Root {
-    fn from(root: Root) -> Self {
-        Self { lin: root.lin.0, path: root.path }
-    }
-}
-
-impl From<v1::Root> for Root {
-    fn from(root: v1::Root) -> Self {
-        Self { lin: Lin(root.lin), path: root.path }
-    }
-}
-
-impl From<Policy> for v1::Policy {
-    fn from(policy: Policy) -> Self {
-        Self {
-            id: policy.id.0,
-            name: policy.name,
-            set: policy.set.0,
-            roots: policy.roots.into_iter().map(Into::into).collect(),
-            site: policy.site.0,
-            base: policy.base.map(Epoch::get),
-            base_snapshot: policy.base_snapshot.map(SnapshotId::get),
-            base_lins: policy.base_lins,
-        }
-    }
-}
-
-impl From<v1::Policy> for Policy {
-    fn from(policy: v1::Policy) -> Self {
-        Self {
-            id: PolicyId(policy.id),
-            name: policy.name,
-            set: SetId(policy.set),
-            roots: policy.roots.into_iter().map(Into::into).collect(),
-            site: SiteId(policy.site),
-            base: policy.base.map(Epoch),
-            base_snapshot: policy.base_snapshot.map(SnapshotId),
-            base_lins: policy.base_lins,
-        }
     }
 }
 
@@ -200,6 +158,7 @@ impl From<Job> for v1::Job {
             policy: job.policy.0,
             site: job.site.0,
             set: job.set.0,
+            definition: Some(job.definition.into()),
             epoch: job.epoch.0,
             fence: job.fence.0,
             coordinator: job.coordinator.0,
@@ -224,6 +183,7 @@ impl TryFrom<v1::Job> for Job {
             policy: PolicyId(job.policy),
             site: SiteId(job.site),
             set: SetId(job.set),
+            definition: job.definition.unwrap_or_default().into(),
             epoch: Epoch(job.epoch),
             fence: Fence(job.fence),
             coordinator: NodeId(job.coordinator),

@@ -9,6 +9,7 @@ mod enumeration;
 mod extent;
 mod lock;
 mod outcome;
+mod policy;
 mod quota;
 #[cfg(test)]
 mod tests;

@@ -3,10 +3,10 @@ use types::{
     Account, Append, AttributeChanges, Attributes, BlockId, Change, Clearing, CloneRange, CommitReference,
     CommitTicket, Content, Create, Device, Digest, Epoch, Extent, Fence, FileKind, Generation, Job, JobId, JobPhase,
     JobTotals, Limits, Lin, Lock, LockKind, LockMode, LockRange, Name, NewExtent, NewInode, Node, NodeId, ObjectReport,
-    OperationError, Outcome, PgId, PgVersion, PlacementGroup, Policy, PolicyId, Pool, PoolId, Quota, QuotaState,
-    Removal, Rename, RenameMode, RepositoryId, Revision, Rewrite, Root, Run, Seat, SeatSet, SeatState, SessionId,
-    SetId, Shrinkage, Site, SiteId, SiteState, Snapshot, SnapshotId, SnapshotState, Tail, Timestamp, VolumeId,
-    XattrMode,
+    OperationError, Outcome, PgId, PgVersion, PlacementGroup, Policy, PolicyId, PolicySpec, Pool, PoolId, Quota,
+    QuotaState, Removal, Rename, RenameMode, RepositoryId, Revision, Rewrite, Run, Seat, SeatSet, SeatState, SessionId,
+    SetDefinition, SetId, Shrinkage, Site, SiteId, SiteState, Snapshot, SnapshotId, SnapshotState, Tail, Timestamp,
+    VolumeId, XattrMode,
 };
 use uuid::Uuid;
 
@@ -224,10 +224,9 @@ fn records_of_backups_come_back_as_they_were() {
     assert_eq!(Site::try_from(v1::Site::from(site.clone())).unwrap(), site);
     let policy = Policy {
         id: PolicyId(1),
-        name: "p".into(),
+        spec: PolicySpec::new("p", SiteId(3), &["/"]),
         set: SetId(2),
-        roots: vec![Root { lin: Lin::ROOT, path: "/".into() }],
-        site: SiteId(3),
+        base_definition: None,
         base: Some(Epoch(0)),
         base_snapshot: None,
         base_lins: 6,
@@ -262,6 +261,7 @@ fn job(phase: JobPhase) -> Job {
         policy: PolicyId(2),
         site: SiteId(3),
         set: SetId(4),
+        definition: SetDefinition::default(),
         epoch: Epoch(5),
         fence: Fence(6),
         coordinator: NodeId(7),

@@ -9,9 +9,7 @@ use repo::{
 };
 use site::Site;
 use tracing::warn;
-use types::{
-    CommitReference, CommitTicket, Epoch, ErrorKind, Job, JobOperation, JobPhase, Lin, Name, ObjectReport, Policy, Root,
-};
+use types::{CommitReference, CommitTicket, Epoch, ErrorKind, Job, JobOperation, JobPhase, ObjectReport, Policy};
 
 use super::configuration::Configuration;
 use super::{OwnError, Owner};
@@ -131,7 +129,7 @@ impl Owner {
             writer: self.writer(job),
             parent,
             set: job.set,
-            policy: self.policy.name.clone(),
+            policy: self.policy.spec.name.clone(),
             definition_hash: definition_hash(&self.policy),
             roots: self.roots(job).await?,
             snapshot_time: snapshot.created,
@@ -145,20 +143,12 @@ impl Owner {
 
     /// The roots with the paths that they have in the job's snapshot (rule P17).
     async fn roots(&self, job: &Job) -> Result<Vec<RootRecord>, OwnError> {
-        let (view, snapshot, roots) = (self.around.state.latest().await?, job.snapshot, self.policy.roots.clone());
-        let records = runtime::blocking(move || {
-            let view = view.at(snapshot)?;
-            let record = |root: &Root| Ok(RootRecord { lin: root.lin, path: path_of(&view, root)? });
-            roots.iter().map(record).collect::<Result<Vec<_>, OwnError>>()
-        });
-        let records = records.await?;
-        for (root, record) in self.policy.roots.iter().zip(&records) {
-            if !is_shown_as(&record.path, &root.path) {
-                let (now, then) = (String::from_utf8_lossy(&record.path), &root.path);
-                warn!(job = %job.id, root = %root.lin, %now, %then, "a root has another path than when its policy was made");
-            }
-        }
-        Ok(records)
+        let lins = crate::set::roots(&self.around.state.latest().await?.at(job.snapshot)?, &job.definition)?;
+        Ok(lins
+            .into_iter()
+            .zip(&job.definition.paths)
+            .map(|(lin, path)| RootRecord { lin, path: path.clone().into() })
+            .collect())
     }
 
     /// What a commit takes over from the one before it.
@@ -199,24 +189,6 @@ fn is_refused(error: &OwnError) -> bool {
     matches!(error, OwnError::State(StateError::Refused(refused)) if refused.kind() == ErrorKind::Conflict)
 }
 
-/// The path of a root in the view: what restores go by. Of several names of a file the one that the policy shows counts,
-/// if it is there still.
-fn path_of(view: &View, root: &Root) -> Result<Bytes, OwnError> {
-    let links = view.links(root.lin)?;
-    if root.lin == Lin::ROOT {
-        return Ok(Bytes::from_static(b"/"));
-    }
-    let mut first = None;
-    for link in links {
-        let path = climb(view, root.lin, link)?;
-        if is_shown_as(&path, &root.path) {
-            return Ok(path);
-        }
-        first.get_or_insert(path);
-    }
-    first.ok_or_else(|| OwnError::NoRootPath { lin: root.lin, path: root.path.clone() })
-}
-
 /// Goes up from a name to the root directory.
 fn climb(view: &View, lin: Lin, link: (Lin, Name)) -> Result<Bytes, OwnError> {
     let (mut parent, name) = link;
@@ -241,18 +213,11 @@ fn joined(names: &[Name]) -> Bytes {
     path.into()
 }
 
-/// Whether a policy shows the path so: as it is, or escaped where it is no text.
-fn is_shown_as(path: &[u8], shown: &str) -> bool {
-    path == shown.as_bytes() || path.escape_ascii().to_string() == shown
-}
-
 /// BLAKE3 of what decides about membership: the roots' LINs.
 fn definition_hash(policy: &Policy) -> [u8; 32] {
-    let mut roots: Vec<_> = policy.roots.iter().map(|root| root.lin).collect();
-    roots.sort_unstable();
     let mut hasher = blake3::Hasher::new_derive_key("holdfast backup set definition v1");
-    roots.iter().for_each(|lin| {
-        hasher.update(&lin.get().to_be_bytes());
+    policy.spec.definition.paths.iter().for_each(|path| {
+        hasher.update(path.as_bytes()).update(&[0]);
     });
     *hasher.finalize().as_bytes()
 }

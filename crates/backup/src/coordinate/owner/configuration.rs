@@ -4,10 +4,10 @@
 
 use namespace::{Failure, View};
 use serde::Serialize;
-use types::{Account, Limits, Policy, Quota};
+use types::{Account, Limits, Policy, Quota, SnapshotSchedule};
 
 /// The version of the format.
-const VERSION: u32 = 2;
+const VERSION: u32 = 3;
 /// Bytes of all quotas, of the 64 MiB that a configuration may have.
 const QUOTAS_LENGTH_MAX: usize = 32 << 20;
 /// What a quota takes at most besides the path of its directory.
@@ -23,6 +23,7 @@ pub struct Configuration {
     version: u32,
     sites: Vec<types::Site>,
     policies: Vec<Policy>,
+    snapshot_schedules: Vec<SnapshotSchedule>,
     quotas: Vec<QuotaRecord>,
     /// How many more there were.
     quotas_left_out: u64,
@@ -58,7 +59,14 @@ impl Configuration {
                 }
             }
         }
-        Ok(Self { version: VERSION, sites: view.sites()?, policies: view.policies()?, quotas, quotas_left_out })
+        Ok(Self {
+            version: VERSION,
+            sites: view.sites()?,
+            policies: view.policies()?,
+            snapshot_schedules: view.snapshot_schedules()?,
+            quotas,
+            quotas_left_out,
+        })
     }
 }
 

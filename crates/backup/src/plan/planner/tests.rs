@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 
 use types::{
-    Epoch, Fence, FileKind, Job, JobId, JobPhase, JobTotals, Lin, NodeId, Policy, PolicyId, Removal, Root, SetId,
-    Shrinkage, SiteId, SnapshotId, Timestamp,
+    Epoch, Fence, FileKind, Job, JobId, JobPhase, JobTotals, Lin, NodeId, Policy, PolicyId, PolicySpec, Removal,
+    SetDefinition, SetId, Shrinkage, SiteId, SnapshotId, Timestamp,
 };
 
 use super::Planner;
@@ -17,6 +17,7 @@ fn job(base: Option<SnapshotId>, snapshot: SnapshotId) -> Job {
         policy: PolicyId(1),
         site: SiteId(1),
         set: SetId(1),
+        definition: SetDefinition::default(),
         epoch: Epoch(1),
         fence: Fence(1),
         coordinator: NodeId(1),
@@ -31,18 +32,12 @@ fn job(base: Option<SnapshotId>, snapshot: SnapshotId) -> Job {
     }
 }
 
-fn policy(roots: &[Lin]) -> Policy {
-    let roots = roots.iter().map(|&lin| Root { lin, path: format!("/root-{lin}") }).collect();
-    Policy {
-        id: PolicyId(1),
-        name: "nightly".into(),
-        set: SetId(1),
-        roots,
-        site: SiteId(1),
-        base: None,
-        base_snapshot: None,
-        base_lins: 0,
-    }
+fn policy(world: &World, job: &Job, roots: &[Lin]) -> Policy {
+    let view = world.view().at(job.snapshot).unwrap();
+    let path = |lin: &Lin| view.directory_path(*lin).ok().flatten().unwrap_or("/gone".into());
+    let mut spec = PolicySpec::new("nightly", SiteId(1), &[]);
+    spec.definition.paths = roots.iter().map(|lin| String::from_utf8(path(lin).into()).unwrap()).collect();
+    Policy::new(PolicyId(1), SetId(1), spec)
 }
 
 fn units(world: &World, roots: &[Lin], job: &Job, options: CutOptions) -> Result<Vec<Unit>, PlanError> {
@@ -51,7 +46,7 @@ fn units(world: &World, roots: &[Lin], job: &Job, options: CutOptions) -> Result
         units.push(unit);
         Ok(())
     };
-    Planner::new(&world.view(), job, &policy(roots), options, &mut emit)?.run()?;
+    Planner::new(&world.view(), job, &policy(world, job, roots), options, &mut emit)?.run()?;
     Ok(units)
 }
 

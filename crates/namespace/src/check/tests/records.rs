@@ -2,8 +2,8 @@
 
 use types::{
     Account, Act, AuditRecord, Deed, Epoch, Fence, Generation, Job, JobId, JobPhase, JobTotals, Limits, NodeId, PgId,
-    Policy, PolicyId, PoolId, RepositoryId, Revision, SeatState, SetId, Shrinkage, Site, SiteId, SnapshotState,
-    Timestamp, VolumeId,
+    Policy, PolicyId, PolicySpec, PoolId, RepositoryId, Revision, SeatState, SetDefinition, SetId, Shrinkage, Site,
+    SiteId, SnapshotState, Timestamp, VolumeId,
 };
 use uuid::Uuid;
 
@@ -49,9 +49,8 @@ fn put_backup(rows: &mut Rows<'_>, world: &World) {
     rows.put::<Sites>(&SITE, &Site { id: SITE, ..proposed });
     rows.put::<Names>(&name(Named::Site, "site"), &SITE.0);
     let (base, base_snapshot) = (Some(Epoch(1)), Some(world.first));
-    let (set, roots) = (SetId(POLICY.0), Vec::new());
-    let policy =
-        Policy { id: POLICY, name: "policy".into(), set, roots, site: SITE, base, base_snapshot, base_lins: 0 };
+    let set = SetId(POLICY.0);
+    let policy = Policy { base, base_snapshot, ..Policy::new(POLICY, set, PolicySpec::new("policy", SITE, &["/"])) };
     rows.put::<Policies>(&POLICY, &PolicyRow { policy, open_job: Some(JOB) });
     rows.put::<Names>(&name(Named::Policy, "policy"), &POLICY.0);
     let job = Job {
@@ -59,6 +58,7 @@ fn put_backup(rows: &mut Rows<'_>, world: &World) {
         policy: POLICY,
         site: SITE,
         set,
+        definition: SetDefinition::default(),
         epoch: Epoch(2),
         fence: Fence(1),
         coordinator: NodeId(1),
@@ -128,7 +128,7 @@ fn a_policy_and_its_jobs_know_of_each_other() {
     break_backup(&world, idle, Family::Job, "its policy does not know whether it is open");
     let busy = |rows: &mut Rows<'_>| edit_policy(rows, |row| row.open_job = Some(JobId(999)));
     break_backup(&world, busy, Family::Policy, "its open job is not there");
-    let homeless = |rows: &mut Rows<'_>| edit_policy(rows, |row| row.policy.site = SiteId(999));
+    let homeless = |rows: &mut Rows<'_>| edit_policy(rows, |row| row.policy.spec.site = SiteId(999));
     break_backup(&world, homeless, Family::Policy, "its site is not there");
     let listed = PolicyJobKey { policy: POLICY, job: JOB };
     let unlisted = |rows: &mut Rows<'_>| rows.delete::<PolicyJobs>(&listed);
@@ -141,14 +141,13 @@ fn a_policy_and_its_jobs_know_of_each_other() {
 fn what_administers_has_a_record_under_the_number_of_what_it_made() {
     let world = World::new();
     let reason = "the audit log does not have who made it";
-    for (made, family) in [(SITE.0, Family::Site), (POLICY.0, Family::Policy), (JOB.0, Family::Job)] {
+    for (made, family) in [(SITE.0, Family::Site), (POLICY.0, Family::Policy)] {
         break_backup(&world, |rows| rows.delete::<AuditLog>(&Revision(made)), family, reason);
     }
     let (node, _) = world.database.rows::<Nodes>(KeyRange::all()).nth(1).unwrap().unwrap();
-    for (made, family) in [(node.0, Family::Node), (world.first.0, Family::Snapshot)] {
-        world.break_rows(|rows| rows.delete::<AuditLog>(&Revision(made)), family, reason);
-        world.break_rows(|rows| put_record(rows, made, Deed::MakeTokens), family, reason);
-    }
+    let (made, family) = (node.0, Family::Node);
+    world.break_rows(|rows| rows.delete::<AuditLog>(&Revision(made)), family, reason);
+    world.break_rows(|rows| put_record(rows, made, Deed::MakeTokens), family, reason);
     // An operation that administers nothing.
     let other = Revision(world.session.0);
     let quota = QuotaRow { limits: Limits::default(), since: other };

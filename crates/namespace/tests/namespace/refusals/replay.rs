@@ -7,9 +7,9 @@ use types::{
     Account, Append, AttributeChanges, BlockId, Change, CloneRange, CommitReference, CommitTicket, Content,
     CopyOperation, Create, Digest, Fence, FileKind, Generation, Job, JobId, JobOperation, JobTotals, Limits, Lin, Lock,
     LockKind, LockMode, LockRange, Name, NewExtent, NewInode, NewNode, NodeId, ObjectReport, Operation, OperationError,
-    Outcome, PgId, PgVersion, PolicyId, QuotaOperation, Registration, Removal, Rename, RenameMode, RepositoryId,
-    Request, RequestKey, Revision, Rewrite, Root, SeatChange, SeatSet, SessionId, Shrinkage, Site, SiteId, SnapshotId,
-    Timestamp, VolumeId, XattrMode,
+    Outcome, PgId, PgVersion, PolicyId, PolicySpec, QuotaOperation, Registration, Removal, Rename, RenameMode,
+    RepositoryId, Request, RequestKey, Revision, Rewrite, SeatChange, SeatSet, SessionId, Shrinkage, Site, SiteId,
+    SnapshotId, Timestamp, VolumeId, XattrMode,
 };
 use uuid::Uuid;
 
@@ -266,14 +266,14 @@ impl Replay {
         let Outcome::Site(Site { id: site, .. }) = self.done(Operation::Register(Registration::AddSite(site))) else {
             panic!()
         };
-        let policy =
-            |name: &str, roots| Operation::Register(Registration::CreatePolicy { name: name.to_owned(), roots, site });
+        let policy = |name: &str, paths: &[&str]| {
+            Operation::Register(Registration::CreatePolicy(PolicySpec::new(name, site, paths)))
+        };
         let policies = ["daily", "weekly"].map(|name| {
-            let roots = vec![Root { lin: Lin::ROOT, path: "/".into() }];
-            let Outcome::Policy(made) = self.done(policy(name, roots)) else { panic!() };
+            let Outcome::Policy(made) = self.done(policy(name, &["/"])) else { panic!() };
             made.id
         });
-        self.refuse(policy("rootless", Vec::new()));
+        self.refuse(policy("rootless", &[]));
         self.refuse(Operation::Register(Registration::RemoveSite { site }));
         self.refuse(Operation::Register(Registration::RemoveSite { site: SiteId(NOTHING) }));
         self.refuse_job(start(policies[0]));

@@ -1,0 +1,160 @@
+//! Settings of policies and schedules: validated values, shared by flags and `apply` files, and their display.
+
+use std::str::FromStr;
+
+use clap::Args;
+use client::FilePath;
+use ignore::gitignore::GitignoreBuilder;
+use serde::{Deserialize, Deserializer, de};
+use serde_json::{Value, json};
+use types::{PolicySpec, Retention, ScheduleSpec, SnapshotSchedule};
+
+use crate::text;
+
+/// Defines values that are validated while they are parsed, so that clap names the flag and TOML the position.
+macro_rules! validated {
+    ($($(#[$doc:meta])* $name:ident($inner:ty) = $parse:expr;)+) => {$(
+        $(#[$doc])*
+        #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+        pub struct $name(pub $inner);
+
+        impl FromStr for $name {
+            type Err = String;
+
+            fn from_str(text: &str) -> Result<Self, String> {
+                let parse: fn(&str) -> Result<$inner, String> = $parse;
+                parse(text).map(Self)
+            }
+        }
+
+        impl<'de> Deserialize<'de> for $name {
+            fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+                String::deserialize(deserializer)?.parse().map_err(de::Error::custom)
+            }
+        }
+    )+};
+}
+
+validated! {
+    /// The name of a policy or schedule.
+    Name(String) = |text| checked(text, schedule::validate_name(text));
+    /// A cron expression or `@every DURATION`.
+    Expression(String) = |text| checked(text, schedule::Calendar::parse(text, None));
+    /// An IANA time zone.
+    TimeZone(String) = |text| checked(text, schedule::time_zone(Some(text)));
+    /// An HTTP(S) URL.
+    Webhook(String) = |text| checked(text, schedule::webhook_url(text));
+    /// A gitignore pattern.
+    Pattern(String) = |text| checked(text, GitignoreBuilder::new("/").add_line(None, text));
+    /// An absolute, normalized path in the cluster.
+    RootPath(String) = root_path;
+    /// Bytes.
+    Size(u64) = text::parse_bytes;
+    /// Bytes per second; zero is unlimited.
+    Rate(u64) = |rate| text::parse_bytes(rate.strip_suffix("/s").unwrap_or(rate));
+}
+
+fn checked<T>(text: &str, result: Result<T, impl ToString>) -> Result<String, String> {
+    result.map(|_| text.to_owned()).map_err(|error| error.to_string())
+}
+
+fn root_path(text: &str) -> Result<String, String> {
+    if FilePath::new(text.to_owned()).map_err(|error| error.to_string())?.goes_up() {
+        return Err(format!("{text} contains \"..\": give the path that it resolves to"));
+    }
+    let names: Vec<_> = text.split('/').filter(|name| !matches!(*name, "" | ".")).collect();
+    Ok(format!("/{}", names.join("/")))
+}
+
+/// The flags that policies and snapshot schedules have in common.
+#[derive(Debug, Args)]
+pub struct ScheduleFlags {
+    /// When to run: a cron expression ('30 2 * * *'), '@daily', or an interval ('@every 15m')
+    #[arg(long, value_name = "EXPRESSION")]
+    pub schedule: Option<Expression>,
+    /// Time zone of the schedule, such as Europe/Berlin [default: UTC]
+    #[arg(long, value_name = "ZONE")]
+    pub timezone: Option<TimeZone>,
+    /// POST a JSON notification to this URL on failure and on recovery
+    #[arg(long, value_name = "URL")]
+    pub webhook: Option<Webhook>,
+}
+
+impl ScheduleFlags {
+    /// Returns `spec` with the given flags applied.
+    pub fn over(self, spec: ScheduleSpec) -> ScheduleSpec {
+        ScheduleSpec {
+            expression: self.schedule.map(|new| new.0).or(spec.expression),
+            timezone: self.timezone.map(|new| new.0).or(spec.timezone),
+            webhook: self.webhook.map(|new| new.0).or(spec.webhook),
+            paused: spec.paused,
+        }
+    }
+}
+
+/// Settings in display order, named as in an `apply` file. Sizes are in bytes; unset values are null.
+pub type Fields = Vec<(&'static str, Value)>;
+
+/// The settings of a policy whose site has the name `site`.
+pub fn policy_fields(spec: &PolicySpec, site: &str) -> Fields {
+    let fields = vec![
+        ("site", json!(site)),
+        ("paths", json!(spec.definition.paths)),
+        ("exclude", json!(spec.definition.excludes)),
+        ("exclude_larger_than", json!(spec.definition.exclude_larger_than)),
+        ("exclude_caches", json!(spec.definition.exclude_caches)),
+        ("bandwidth_limit", json!(spec.bandwidth_limit)),
+    ];
+    [fields, schedule_fields(&spec.schedule)].concat()
+}
+
+/// The settings of a snapshot schedule.
+pub fn snapshot_schedule_fields(settings: &SnapshotSchedule) -> Fields {
+    let rules = retention_rules(settings.retention).map(|(name, count)| (name, json!((count > 0).then_some(count))));
+    [schedule_fields(&settings.schedule), rules.to_vec()].concat()
+}
+
+/// The settings of any schedule.
+pub fn schedule_fields(spec: &ScheduleSpec) -> Fields {
+    vec![
+        ("schedule", json!(spec.expression)),
+        ("timezone", json!(spec.timezone)),
+        ("paused", json!(spec.paused)),
+        ("webhook", json!(spec.webhook.as_deref().map(redact))),
+    ]
+}
+
+/// The name and count of each retention rule.
+pub const fn retention_rules(rules: Retention) -> [(&'static str, u32); 6] {
+    [
+        ("keep_last", rules.last),
+        ("keep_hourly", rules.hourly),
+        ("keep_daily", rules.daily),
+        ("keep_weekly", rules.weekly),
+        ("keep_monthly", rules.monthly),
+        ("keep_yearly", rules.yearly),
+    ]
+}
+
+/// Hides all but the origin of a webhook, whose path is often a token. A short hash keeps changes visible.
+fn redact(webhook: &str) -> String {
+    let origin = schedule::webhook_url(webhook).map(|url| url.origin().ascii_serialization()).unwrap_or_default();
+    format!("{origin}/<redacted:{:.8}>", blake3::hash(webhook.as_bytes()).to_hex())
+}
+
+/// Whether a field differs from its default, and so is worth showing.
+pub fn is_set(value: &Value) -> bool {
+    ![json!(null), json!(false), json!([]), json!("")].contains(value)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn root_paths_are_normalized_and_must_not_go_up() {
+        assert_eq!(root_path("data/./srv//..not/").unwrap(), "/data/srv/..not");
+        assert_eq!(root_path("/").unwrap(), "/");
+        assert!(root_path("/data/../srv").unwrap_err().contains("/data/../srv"));
+    }
+}

@@ -1,0 +1,137 @@
+//! `holdfast status`: one screen that says whether the data is protected.
+
+use serde_json::{Value, json};
+use types::{Health, Timestamp};
+use wire::v1;
+
+use super::cluster;
+use super::settings::{self, Fields};
+use crate::error::CliError;
+use crate::invocation::Invocation;
+use crate::output::{Format, Output};
+
+/// The headings of [`cells`], after that of the name.
+pub(super) const COLUMNS: [&str; 4] = ["STATUS", "SCHEDULE", "LAST SUCCESS", "NEXT RUN"];
+
+pub async fn run(invocation: &mut Invocation) -> Result<(), CliError> {
+    let (client, output) = (invocation.connect().await?, &mut invocation.output);
+    let cluster = client.status().await?;
+    let health = cluster_health(&cluster);
+    // Without a leader the call could only time out.
+    let schedules = if health == "unavailable" { None } else { Some(client.schedule_status().await?) };
+    let is_known = schedules.is_some();
+    let v1::ScheduleStatusResponse { policies, snapshot_schedules } = schedules.unwrap_or_default();
+    let sections = [("policy", &policies), ("snapshot schedule", &snapshot_schedules)];
+
+    let mut subjects = Vec::from_iter((health != "healthy").then(|| format!("cluster ({health})")));
+    for (kind, statuses) in sections {
+        let unhealthy = statuses.iter().filter(|status| status.problem.is_some());
+        subjects.extend(unhealthy.map(|status| format!("{kind} {} ({})", status.name, status.health)));
+    }
+    if output.format() == Format::Json {
+        let values = |statuses: &[_]| is_known.then(|| statuses.iter().map(value).collect::<Vec<_>>());
+        let value = json!({
+            "healthy": subjects.is_empty(),
+            "cluster_health": health,
+            "cluster": cluster::value(&cluster),
+            "policies": values(&policies),
+            "snapshot_schedules": values(&snapshot_schedules),
+        });
+        output.result("", &value)?;
+    } else {
+        print_cluster(&cluster, health, output)?;
+        if is_known && policies.is_empty() {
+            output.result("\nNothing is backed up: see `holdfast policy create --help`.", &Value::Null)?;
+        }
+        sections.iter().try_for_each(|(kind, statuses)| print_section(kind, statuses, output))?;
+    }
+    if subjects.is_empty() { Ok(()) } else { Err(CliError::Unhealthy { subjects: subjects.join(", ") }) }
+}
+
+fn cluster_health(cluster: &v1::ClusterStatus) -> &'static str {
+    /// Writes are acknowledged by a quorum, so replicas are briefly missing in normal operation.
+    const REPAIR_GRACE_SECONDS: i64 = 60;
+    let now = cluster.state_time.unwrap_or_default().seconds;
+    let is_degraded = |node: &v1::NodeStatus| {
+        !node.reachable
+            || node.state_differs
+            || !node.failed_volumes.is_empty()
+            || node.damaged_blocks > 0
+            || node.missing_since.is_some_and(|since| now - since.seconds > REPAIR_GRACE_SECONDS)
+    };
+    let voters = cluster.nodes.iter().filter(|node| node.role() == v1::NodeRole::Voter);
+    let has_quorum = 2 * voters.clone().filter(|node| node.reachable).count() > voters.count();
+    if !cluster.ready || !has_quorum {
+        "unavailable"
+    } else if cluster.nodes.iter().any(is_degraded) {
+        "degraded"
+    } else {
+        "healthy"
+    }
+}
+
+fn print_cluster(cluster: &v1::ClusterStatus, health: &str, output: &mut Output) -> Result<(), CliError> {
+    let online = cluster.nodes.iter().filter(|node| node.reachable).count();
+    let summary = format!("Cluster {}: {health}, {online} of {} nodes online", cluster.cluster, cluster.nodes.len());
+    output.result(summary, &Value::Null)?;
+    cluster.warnings.iter().try_for_each(|warning| output.result(format!("! {warning}"), &Value::Null))
+}
+
+fn print_section(kind: &str, statuses: &[v1::ScheduleStatus], output: &mut Output) -> Result<(), CliError> {
+    if statuses.is_empty() {
+        return Ok(());
+    }
+    output.result("", &Value::Null)?;
+    let rows: Vec<_> = statuses.iter().map(|status| (cells(status), Value::Null)).collect();
+    output.table(&[&[kind.to_uppercase().as_str()][..], &COLUMNS].concat(), &rows)?;
+    for status in statuses {
+        for message in status.problem.iter().chain(&status.warnings) {
+            output.result(format!("! {}: {message}", status.name), &Value::Null)?;
+        }
+    }
+    Ok(())
+}
+
+/// The name and the [`COLUMNS`] of a schedule. Times are shown in its time zone.
+pub(super) fn cells(status: &v1::ScheduleStatus) -> Vec<String> {
+    let spec = status.schedule.clone().unwrap_or_default();
+    let zone = schedule::time_zone(spec.timezone.as_deref()).unwrap_or(jiff::tz::TimeZone::UTC);
+    let local = |time| utc(time).to_zoned(zone.clone()).strftime("%F %T %Z").to_string();
+    let flags = [
+        (status.problem.is_some(), status.health.as_str()),
+        (status.running_job.is_some(), "running"),
+        (spec.paused, "paused"),
+    ];
+    let flags: Vec<_> = flags.into_iter().filter_map(|(is_set, flag)| is_set.then_some(flag)).collect();
+    let idle = if status.last_success.is_some() { Health::Ok.name() } else { "new" };
+    vec![
+        status.name.clone(),
+        if flags.is_empty() { idle.to_owned() } else { flags.join(", ") },
+        spec.expression.unwrap_or_else(|| "manual".to_owned()),
+        status.last_success.map_or_else(|| "never".to_owned(), local),
+        status.next_run.map_or_else(|| "-".to_owned(), local),
+    ]
+}
+
+/// The status of a schedule for JSON output. Times are RFC 3339, in UTC.
+pub(super) fn fields(status: &v1::ScheduleStatus) -> Fields {
+    let time = |time: Option<_>| json!(time.map(|time| utc(time).to_string()));
+    vec![
+        ("health", json!(status.health)),
+        ("problem", json!(status.problem)),
+        ("warnings", json!(status.warnings)),
+        ("consecutive_failures", json!(status.consecutive_failures)),
+        ("last_success", time(status.last_success)),
+        ("next_run", time(status.next_run)),
+        ("running_job", json!(status.running_job)),
+    ]
+}
+
+fn value(status: &v1::ScheduleStatus) -> Value {
+    let settings = settings::schedule_fields(&status.schedule.clone().unwrap_or_default().into());
+    Value::from_iter([vec![("name", json!(status.name))], settings, fields(status)].concat())
+}
+
+fn utc(time: v1::Timestamp) -> jiff::Timestamp {
+    schedule::utc(Timestamp { seconds: time.seconds, nanoseconds: 0 })
+}

@@ -1,0 +1,57 @@
+//! Calls of the `Schedules` service.
+
+use types::SnapshotSchedule;
+use wire::{Connection, v1};
+
+use crate::{Client, ClientError};
+
+impl Client {
+    /// Creates a snapshot schedule.
+    ///
+    /// # Errors
+    /// `AlreadyExists` if the name is taken; `InvalidRequest` for a bad expression, time zone or webhook.
+    pub async fn create_snapshot_schedule(&self, schedule: SnapshotSchedule) -> Result<(), ClientError> {
+        let request = &v1::CreateScheduleRequest { schedule: Some(schedule.into()) };
+        let send = |to: Connection| async move { to.schedules().create(request.clone()).await };
+        self.router().call("create the snapshot schedule", send).await.map(drop)
+    }
+
+    /// Replaces all settings of the snapshot schedule with the same name.
+    ///
+    /// # Errors
+    /// `NotFound` if there is no such schedule; `InvalidRequest` for a bad expression, time zone or webhook.
+    pub async fn update_snapshot_schedule(&self, schedule: SnapshotSchedule) -> Result<(), ClientError> {
+        let request = &v1::UpdateScheduleRequest { schedule: Some(schedule.into()) };
+        let send = |to: Connection| async move { to.schedules().update(request.clone()).await };
+        self.router().call("update the snapshot schedule", send).await.map(drop)
+    }
+
+    /// Lists the snapshot schedules in order of creation.
+    ///
+    /// # Errors
+    /// No node is reachable.
+    pub async fn snapshot_schedules(&self) -> Result<Vec<SnapshotSchedule>, ClientError> {
+        let send = |to: Connection| async move { to.schedules().list(v1::ListSchedulesRequest {}).await };
+        let response = self.router().call("list the snapshot schedules", send).await?;
+        Ok(response.schedules.into_iter().map(Into::into).collect())
+    }
+
+    /// Deletes a snapshot schedule and keeps its snapshots.
+    ///
+    /// # Errors
+    /// `NotFound` if there is no such schedule.
+    pub async fn delete_snapshot_schedule(&self, name: String) -> Result<(), ClientError> {
+        let request = &v1::DeleteScheduleRequest { name };
+        let send = |to: Connection| async move { to.schedules().delete(request.clone()).await };
+        self.router().call("delete the snapshot schedule", send).await.map(drop)
+    }
+
+    /// Returns the health, last success and next run of every policy and snapshot schedule.
+    ///
+    /// # Errors
+    /// No node is reachable.
+    pub async fn schedule_status(&self) -> Result<v1::ScheduleStatusResponse, ClientError> {
+        let send = |to: Connection| async move { to.schedules().status(v1::ScheduleStatusRequest {}).await };
+        self.router().call("read the status of schedules", send).await
+    }
+}

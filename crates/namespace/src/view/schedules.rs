@@ -1,0 +1,62 @@
+//! Reads of schedules and of what they have produced.
+
+use types::{Job, PolicyId, Schedule, ScheduleId, ScheduledTask, Snapshot, SnapshotSchedule, SnapshotState};
+
+use super::View;
+use crate::error::StoreError;
+use crate::keys::{Key as _, KeyRange};
+use crate::read::Read as _;
+use crate::rows::{PolicyRow, SnapshotRow};
+use crate::tables::{Jobs, Policies, PolicyJobs, ScheduleStates, SnapshotSchedules, Snapshots};
+
+impl View {
+    /// The schedules of all policies, including those that run on demand only, then all snapshot schedules.
+    ///
+    /// # Errors
+    /// The store failed.
+    pub fn schedules(&self) -> Result<Vec<Schedule>, StoreError> {
+        let with_state = |id, name, spec, task| {
+            let state = self.rows.row::<ScheduleStates>(&id)?.unwrap_or_default();
+            Ok(Schedule { id, name, spec, task, state })
+        };
+        let backups = self.rows.rows::<Policies>(KeyRange::all()).map(|row| {
+            let (id, PolicyRow { policy, open_job }) = row?;
+            let task = ScheduledTask::Backup { policy: id, running: open_job };
+            with_state(id.into(), policy.spec.name, policy.spec.schedule, task)
+        });
+        let snapshots = self.rows.rows::<SnapshotSchedules>(KeyRange::all()).map(|row| {
+            let (id, SnapshotSchedule { name, schedule, retention }) = row?;
+            with_state(id, name, schedule, ScheduledTask::Snapshot(retention))
+        });
+        backups.chain(snapshots).collect()
+    }
+
+    /// The settings of all snapshot schedules.
+    ///
+    /// # Errors
+    /// The store failed.
+    pub fn snapshot_schedules(&self) -> Result<Vec<SnapshotSchedule>, StoreError> {
+        self.all::<SnapshotSchedules>()
+    }
+
+    /// The snapshots that a schedule has taken and still retains, newest first.
+    ///
+    /// # Errors
+    /// The store failed.
+    pub fn scheduled_snapshots(&self, schedule: ScheduleId) -> Result<Vec<Snapshot>, StoreError> {
+        let is_retained = |row: &SnapshotRow| {
+            row.schedule == Some(schedule) && !row.is_released && row.snapshot.state == SnapshotState::Live
+        };
+        Ok(self.all::<Snapshots>()?.into_iter().rev().filter(is_retained).map(|row| row.snapshot).collect())
+    }
+
+    /// The newest of a policy's last 100 jobs that satisfies `predicate`.
+    ///
+    /// # Errors
+    /// The store failed.
+    pub fn last_job(&self, policy: PolicyId, predicate: impl Fn(&Job) -> bool) -> Result<Option<Job>, StoreError> {
+        let rows: Vec<_> = self.rows.rows::<PolicyJobs>(KeyRange::prefix(policy.encode())).collect::<Result<_, _>>()?;
+        let job = |id| Ok(self.rows.row::<Jobs>(id)?.filter(&predicate));
+        rows.iter().rev().find_map(|(key, _)| job(&key.job).transpose()).transpose()
+    }
+}

@@ -1,0 +1,13 @@
+//! Scheduling decisions as pure functions: when a run is due, when it is overdue, and what retention keeps.
+//!
+//! The state is replicated by `namespace`; the leader's scheduler in `node` supplies the clock and acts on the results.
+
+mod calendar;
+mod retention;
+mod spec;
+mod timing;
+
+pub use calendar::{Calendar, utc};
+pub use retention::retained;
+pub use spec::{SpecError, time_zone, validate, validate_name, webhook_url};
+pub use timing::Timing;
