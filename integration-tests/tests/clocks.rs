@@ -7,6 +7,8 @@ use std::time::Duration;
 use serde_json::Value;
 use testkit::cluster::{Cluster, Daemon, wait_for};
 
+use crate::schedules::{eventually, snapshots};
+
 const DEADLINE: Duration = Duration::from_secs(60);
 
 /// The wall clock of a node, which the library libfaketime shows to its process.
@@ -52,6 +54,33 @@ fn cluster_with_clocks() -> Option<(Cluster, Vec<WallClock>)> {
     }
     cluster.form().unwrap();
     Some((cluster, clocks))
+}
+
+#[test]
+fn schedules_catch_up_once_after_downtime_and_survive_clock_jumps() {
+    let Some((mut cluster, clocks)) = cluster_with_clocks() else { return };
+    let cli = cluster.cli(1);
+    let create = ["snapshot", "schedule", "create"];
+    cli.ok(&[&create[..], &["yearly", "--schedule", "@every 366d", "--keep-last", "9"]].concat()).unwrap();
+    cli.ok(&[&create[..], &["tick", "--schedule", "@every 1s"]].concat()).unwrap();
+    // The fast schedule shows that the scheduler has had several turns.
+    let yearly_runs = || {
+        let before = snapshots(&cli, "tick-").len();
+        eventually("more ticks", || snapshots(&cli, "tick-").len() >= before + 3);
+        snapshots(&cli, "yearly-").len()
+    };
+    assert_eq!(yearly_runs(), 0);
+
+    (1..=3).for_each(|node| cluster.node(node).kill().unwrap());
+    clocks.iter().for_each(|clock| clock.set_off(2 * 366 * 24));
+    (1..=3).for_each(|node| cluster.node(node).start().unwrap());
+    assert_eq!(yearly_runs(), 1, "two slots were missed");
+
+    clocks.iter().for_each(|clock| clock.set_off(0));
+    assert_eq!(yearly_runs(), 2, "schedules restart from a clock that was set back");
+    clocks.iter().for_each(|clock| clock.set_off(3 * 366 * 24));
+    assert_eq!(yearly_runs(), 3);
+    assert!(status(&cluster)["time_jump"].is_object());
 }
 
 fn status(cluster: &Cluster) -> Value {

@@ -10,7 +10,7 @@ const RAW: [&str; 3] = ["completions", "fs cat", "repo keys duckdb"];
 
 /// A life with all commands: on which node, the line, and what every object has that it prints. `DIR` is the folder of
 /// the test; `TOKEN` and `JOB` are those that an earlier line printed.
-const STORY: [(usize, &str, &[&str]); 60] = [
+const STORY: &[(usize, &str, &[&str])] = &[
     (1, "cluster init --first-nodes 1", &["address", "cluster", "context", "tokens"]),
     (1, "cluster status --wait", &["cluster", "leader", "nodes", "ready"]),
     (1, "fs mkdir -p /a/b", &[]),
@@ -43,9 +43,19 @@ const STORY: [(usize, &str, &[&str]); 60] = [
     (1, "site list", &["name", "repository", "url"]),
     (1, "site test cloud", &["can_overwrite", "node", "problem"]),
     (1, "repo kit cloud --passphrase-file DIR/passphrase --output DIR/kit", &["file", "repository"]),
-    (1, "policy create daily --site cloud /a", &["name", "roots", "site"]),
-    (1, "policy list", &["name", "roots", "site"]),
-    (1, "policy show daily", &["name", "roots", "site"]),
+    (1, "policy create daily --site cloud /a", &["name", "paths", "site"]),
+    (1, "policy update daily --schedule @yearly --exclude *.tmp", &["exclude", "next_run", "schedule"]),
+    (1, "policy pause daily", &["name", "paused"]),
+    (1, "policy resume daily", &["name", "paused"]),
+    (1, "snapshot schedule create yearly --schedule @yearly", &["name", "next_run"]),
+    (1, "snapshot schedule update yearly --keep-last 3", &["keep_last", "name"]),
+    (1, "snapshot schedule pause yearly", &["name", "paused"]),
+    (1, "snapshot schedule resume yearly", &["name", "paused"]),
+    (1, "snapshot schedule list", &["health", "last_success", "next_run"]),
+    (1, "status", &["cluster", "healthy", "policies", "snapshot_schedules"]),
+    (1, "snapshot schedule delete yearly", &[]),
+    (1, "policy list", &["name", "paths", "site"]),
+    (1, "policy show daily", &["name", "paths", "site"]),
     (1, "backup run daily --no-wait", &["job", "phase"]),
     (1, "backup cancel JOB", &["job", "phase"]),
     (1, "backup run daily", &["commit", "job", "phase"]),
@@ -115,7 +125,7 @@ fn every_command_works_and_prints_nothing_but_json_where_that_is_asked_for() {
     fs::write(cluster.path("tree/big"), big).unwrap();
 
     let (mut ran, mut token, mut job) = (BTreeSet::new(), String::new(), String::new());
-    for (node, line, fields) in STORY {
+    for &(node, line, fields) in STORY {
         let typed = line.replace("DIR", &folder).replace("TOKEN", &token).replace("JOB", &job);
         let arguments: Vec<&str> = std::iter::once("--json").chain(typed.split(' ')).collect();
         let output = cluster.cli(node).run(&arguments).unwrap();

@@ -27,4 +27,6 @@ mod power;
 #[cfg(test)]
 mod readme;
 #[cfg(test)]
+mod schedules;
+#[cfg(test)]
 mod sessions;

@@ -5,9 +5,7 @@ use std::sync::LazyLock;
 use clap::{Parser, Subcommand};
 use wire::v1::namespace_server::SERVICE_NAME;
 
-use crate::commands::{
-    audit, backup, cluster, completions, context, policy, quota, repo, restore, site, snapshot, status,
-};
+use crate::commands::{audit, backup, cluster, completions, context, policy, quota, repo, restore, site, snapshot};
 use crate::context::ClusterChoice;
 use crate::exit;
 use crate::fs;

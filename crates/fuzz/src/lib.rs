@@ -39,6 +39,24 @@ mod tests {
         }
     }
 
+    /// `scripts/test` points `HOLDFAST_FUZZ_CORPORA` at the inputs that `scripts/fuzz` has collected on this machine.
+    #[test]
+    #[expect(clippy::disallowed_methods, reason = "reads the fuzzer's files")]
+    fn the_fuzz_corpora_replay() {
+        let root = std::path::PathBuf::from(std::env::var_os("HOLDFAST_FUZZ_CORPORA").unwrap_or_default());
+        if !root.is_dir() {
+            return testkit::skip("no corpus beyond the built-in seeds; scripts/fuzz collects one");
+        }
+        for target in TARGETS {
+            let directories = ["corpus", "failures"].map(|kind| root.join(target.name).join(kind));
+            for entry in directories.iter().flat_map(std::fs::read_dir).flatten() {
+                let path = entry.unwrap().path();
+                println!("{}", path.display());
+                run(target, &std::fs::read(path).unwrap());
+            }
+        }
+    }
+
     #[test]
     fn each_target_has_a_name_of_its_own() {
         let names: std::collections::BTreeSet<_> = TARGETS.iter().map(|target| target.name).collect();

@@ -73,9 +73,11 @@ impl Calendar {
     pub fn next_after(&self, time: Timestamp) -> Option<Timestamp> {
         let seconds = match &self.0 {
             Slots::Every(interval) => time.seconds.div_euclid(*interval).checked_add(1)?.checked_mul(*interval)?,
-            Slots::Cron(cron, zone) => {
-                cron.find_next_occurrence(&utc(time).to_zoned(zone.clone()), false).ok()?.timestamp().as_second()
-            }
+            Slots::Cron(cron, zone) => cron
+                .find_next_occurrence(&utc(time).to_zoned_datetime(zone.clone()), false)
+                .ok()?
+                .timestamp()
+                .as_second(),
         };
         Some(Timestamp { seconds, nanoseconds: 0 })
     }

@@ -19,7 +19,7 @@ pub fn retained(rules: Retention, zone: &TimeZone, newest_first: &[Timestamp]) -
     {
         let mut previous = None;
         let newest_of_each_period = newest_first.iter().zip(&mut keep).filter(|(time, _)| {
-            let period = utc(**time).to_zoned(zone.clone()).strftime(format).to_string();
+            let period = utc(**time).to_zoned_datetime(zone.clone()).strftime(format).to_string();
             previous.replace(period) != previous
         });
         newest_of_each_period.take(count as usize).for_each(|(_, keep)| *keep = true);

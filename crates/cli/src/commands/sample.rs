@@ -1,7 +1,7 @@
 //! Records for tests.
 
 use types::{
-    Epoch, Fence, Job, JobId, JobPhase, JobTotals, Lin, NodeId, Policy, PolicyId, PolicySpec, SetDefinition, SetId,
+    Epoch, Fence, Job, JobId, JobPhase, JobTotals, NodeId, Policy, PolicyId, PolicySpec, SetDefinition, SetId,
     Shrinkage, SiteId, SnapshotId, Timestamp,
 };
 

@@ -96,7 +96,7 @@ fn print_section(kind: &str, statuses: &[v1::ScheduleStatus], output: &mut Outpu
 pub(super) fn cells(status: &v1::ScheduleStatus) -> Vec<String> {
     let spec = status.schedule.clone().unwrap_or_default();
     let zone = schedule::time_zone(spec.timezone.as_deref()).unwrap_or(jiff::tz::TimeZone::UTC);
-    let local = |time| utc(time).to_zoned(zone.clone()).strftime("%F %T %Z").to_string();
+    let local = |time| utc(time).to_zoned_datetime(zone.clone()).strftime("%F %T %Z").to_string();
     let flags = [
         (status.problem.is_some(), status.health.as_str()),
         (status.running_job.is_some(), "running"),

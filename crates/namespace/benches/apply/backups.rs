@@ -2,8 +2,8 @@
 
 use bytes::Bytes;
 use types::{
-    CommitReference, CommitTicket, Job, JobOperation, JobPhase, JobTotals, Lin, ObjectReport, Operation, Outcome,
-    PolicyId, PolicySpec, Registration, Shrinkage, SiteId,
+    CommitReference, CommitTicket, Job, JobOperation, JobPhase, JobTotals, ObjectReport, Operation, Outcome, PolicyId,
+    PolicySpec, Registration, Shrinkage, SiteId,
 };
 
 use crate::cluster::site;

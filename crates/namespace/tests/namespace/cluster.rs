@@ -4,7 +4,8 @@ use bytes::Bytes;
 use types::{
     CommitReference, CommitTicket, Epoch, Fence, Generation, Incarnation, Job, JobId, JobOperation, JobPhase, Lin,
     NewNode, NodeId, ObjectReport, Operation, OperationError, Outcome, Policy, PolicyId, PolicySpec, Registration,
-    RepositoryId, Request, RequestKey, Shrinkage, Site, SiteId, SnapshotId, SnapshotState,
+    RepositoryId, Request, RequestKey, Schedule, ScheduleOperation, ScheduledRun, Shrinkage, Site, SiteId, SnapshotId,
+    SnapshotSchedule, SnapshotState,
 };
 use uuid::Uuid;
 
@@ -306,4 +307,20 @@ fn a_policy_keeps_its_newest_hundred_ended_jobs() {
         Err(types::ErrorKind::NotFound)
     );
     world.check();
+}
+
+#[test]
+fn a_slot_that_two_leaders_propose_runs_once() {
+    let mut world = World::new();
+    let hourly = SnapshotSchedule { name: "hourly".into(), ..SnapshotSchedule::default() };
+    world.run(Operation::Schedule(ScheduleOperation::Create(hourly))).unwrap();
+    let Schedule { id: schedule, state, .. } = world.view().schedules().unwrap().remove(0);
+    for name in ["new leader", "old leader"] {
+        let run = ScheduledRun::Snapshot { name: name.into(), expired: Vec::new() };
+        let run = ScheduleOperation::Run { schedule, version: state.version, at: state.cursor, run };
+        world.run(Operation::Schedule(run)).unwrap();
+    }
+    let taken = world.view().scheduled_snapshots(schedule).unwrap();
+    assert_eq!(taken.iter().map(|snapshot| &snapshot.name).collect::<Vec<_>>(), ["new leader"]);
+    assert_eq!(world.view().check().unwrap(), []);
 }

@@ -1,7 +1,7 @@
 //! Prometheus gauges of policies and snapshot schedules. Every node exports them.
 
 use std::collections::BTreeSet;
-use std::sync::Mutex;
+use std::sync::{Mutex, PoisonError};
 
 use runtime::Metrics;
 use runtime::metrics::{Family, Gauge, Labels};
@@ -74,7 +74,7 @@ struct Group {
 
 impl Group {
     fn set(&self, current: &[&ScheduleStatus]) {
-        let mut names = runtime::lock(&self.names);
+        let mut names = self.names.lock().unwrap_or_else(PoisonError::into_inner);
         names.extend(current.iter().map(|status| status.schedule.name.clone()));
         names.retain(|name| {
             let status = current.iter().copied().find(|status| status.schedule.name == *name);

@@ -2,7 +2,7 @@
 
 use client::Client;
 use runtime::Files;
-use types::{ErrorKind, Job, JobId, JobPhase, Lin, PolicySpec, Shrinkage};
+use types::{ErrorKind, Job, JobId, JobPhase, PolicySpec, Shrinkage};
 
 use crate::daemons::Daemons;
 use crate::secrets;

@@ -2,13 +2,10 @@
 
 use std::sync::atomic::Ordering;
 
-use bytes::Bytes;
-use namespace::View;
 use repo::{
     CoalesceContext, CoalesceOptions, Coalesced, Commit, ParentReference, RootRecord, RunReference, SealedState,
 };
 use site::Site;
-use tracing::warn;
 use types::{CommitReference, CommitTicket, Epoch, ErrorKind, Job, JobOperation, JobPhase, ObjectReport, Policy};
 
 use super::configuration::Configuration;
@@ -18,9 +15,6 @@ use crate::surroundings::StateError;
 
 /// Runs of one merge at most; sequence numbers are set aside for them.
 const RUNS_MAX: u64 = 1 << 20;
-
-/// Directories above a root at most: a path with more cannot be written anywhere.
-const DEPTH_MAX: usize = 1 << 16;
 
 /// The parent itself, the runs that it names, and the backups that are no longer part of the repository.
 type Inherited = (Option<ParentReference>, Vec<RunReference>, Vec<Epoch>);
@@ -187,30 +181,6 @@ fn is_own(job: &Job, found: Option<&str>) -> bool {
 
 fn is_refused(error: &OwnError) -> bool {
     matches!(error, OwnError::State(StateError::Refused(refused)) if refused.kind() == ErrorKind::Conflict)
-}
-
-/// Goes up from a name to the root directory.
-fn climb(view: &View, lin: Lin, link: (Lin, Name)) -> Result<Bytes, OwnError> {
-    let (mut parent, name) = link;
-    let mut names = vec![name];
-    while parent != Lin::ROOT {
-        let above = view.links(parent)?.into_iter().next().filter(|_| names.len() < DEPTH_MAX);
-        let no_path = || OwnError::NoRootPath { lin, path: String::from_utf8_lossy(&joined(&names)).into_owned() };
-        let (next, name) = above.ok_or_else(no_path)?;
-        names.push(name);
-        parent = next;
-    }
-    Ok(joined(&names))
-}
-
-/// Names from the last to the first, as a path.
-fn joined(names: &[Name]) -> Bytes {
-    let mut path = Vec::new();
-    for name in names.iter().rev() {
-        path.push(b'/');
-        path.extend_from_slice(name.as_bytes());
-    }
-    path.into()
 }
 
 /// BLAKE3 of what decides about membership: the roots' LINs.

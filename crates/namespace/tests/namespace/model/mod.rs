@@ -179,6 +179,7 @@ impl Model {
             | Operation::Job(_)
             | Operation::Quota(_)
             | Operation::Note(_)
+            | Operation::Schedule(_)
             | Operation::Copies(_) => {
                 panic!("the histories have no {operation:?}")
             }
