@@ -40,6 +40,7 @@ const STORY: &[(usize, &str, &[&str])] = &[
     (1, "fs clone --at monday /a/tree/file /a/b/clone", &["bytes", "lin"]),
     (1, "snapshot delete monday", &[]),
     (1, "site add cloud file://DIR/bucket --passphrase-file DIR/passphrase", &["name", "repository", "url"]),
+    (1, "site update cloud --upload-concurrency 3", &["name", "settings"]),
     (1, "site list", &["name", "repository", "url"]),
     (1, "site test cloud", &["can_overwrite", "node", "problem"]),
     (1, "repo kit cloud --passphrase-file DIR/passphrase --output DIR/kit", &["file", "repository"]),

@@ -30,3 +30,5 @@ mod readme;
 mod schedules;
 #[cfg(test)]
 mod sessions;
+#[cfg(test)]
+mod sites;

@@ -46,7 +46,14 @@ impl Handle {
 
     /// Why this node cannot use a site: it is not there, hangs, or is another one. `None` if it can.
     pub async fn site_problem(&self, site: &types::Site) -> Option<String> {
-        self.around.open_site(site, &self.options).await.err().map(|error| error.finding())
+        // Brief retries, so that one 503 does not disqualify the node.
+        let options = Options {
+            retries_max: 5,
+            retry_first: self.options.retry_first / 10,
+            check_deadline: self.options.check_deadline / 3,
+            ..self.options
+        };
+        self.around.open_site_patiently(site, &options).await.err().map(|error| error.finding())
     }
 }
 

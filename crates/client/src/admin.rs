@@ -162,6 +162,19 @@ impl Client {
         checked(action, self.router().call_within(Bound::Long, action, send).await?.try_into())
     }
 
+    /// Changes a site's settings or credentials.
+    ///
+    /// # Errors
+    /// The site is unusable with them; nothing has changed then.
+    pub async fn update_site(&self, request: v1::UpdateSiteRequest) -> Result<Site, ClientError> {
+        let action = "update the site";
+        let send = |to: Connection| {
+            let request = request.clone();
+            async move { to.sites().update(request).await }
+        };
+        checked(action, self.router().call_within(Bound::Long, action, send).await?.try_into())
+    }
+
     /// All sites.
     ///
     /// # Errors
@@ -190,6 +203,16 @@ impl Client {
         let request = v1::TestSiteRequest { site: site.0 };
         let send = |to: Connection| async move { to.sites().test(request).await };
         Ok(self.router().call_within(Bound::Long, "test the site", send).await?.nodes)
+    }
+
+    /// Reads a repository's bootstrap and key objects through a node.
+    ///
+    /// # Errors
+    /// The node cannot read the site.
+    pub async fn key_objects(&self, site: SiteId) -> Result<v1::ReadKeyObjectsResponse, ClientError> {
+        let request = v1::ReadKeyObjectsRequest { site: site.0 };
+        let send = |to: Connection| async move { to.sites().read_key_objects(request).await };
+        self.router().call_within(Bound::Long, "read the repository's keys", send).await
     }
 
     /// Says that the recovery kit of a site was exported.

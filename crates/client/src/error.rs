@@ -186,7 +186,8 @@ impl ClientError {
     pub(crate) fn is_transient(&self) -> bool {
         match self {
             Self::Connect { source } => source.kind() == ErrorKind::Unavailable,
-            Self::Refused { failure, .. } => failure.is_transient(),
+            // The node has already retried a site that is down.
+            Self::Refused { failure, .. } => failure.is_transient() && failure.code != "site",
             Self::NoPlacement | Self::NoAnswer { .. } => true,
             _ => false,
         }

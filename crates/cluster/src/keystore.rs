@@ -20,6 +20,7 @@ const AUTHORITY_KEY: &str = "authority.key";
 const NODE_CHAIN: &str = "node.crt";
 const NODE_KEY: &str = "node.key";
 const GEAR_SEED: &str = "gear.seed";
+const CREDENTIALS_PREFIX: &str = "credentials-";
 const REPOSITORY_PREFIX: &str = "repository-";
 const REPOSITORY_SUFFIX: &str = ".keys";
 /// The first word of each secret file that is not PEM, with its version.
@@ -163,6 +164,30 @@ impl Keystore {
     pub fn repositories(&self) -> Result<Vec<RepositoryId>, KeystoreError> {
         let entries = self.files.list(&self.folder)?;
         Ok(entries.iter().filter_map(|entry| entry.name.to_str().and_then(repository_of_file)).collect())
+    }
+
+    /// Stores one version of a site's credentials, as the crate `site` encodes them.
+    pub fn put_site_credentials(&self, id: u64, json: &[u8]) -> Result<(), KeystoreError> {
+        self.put(&format!("{CREDENTIALS_PREFIX}{id}"), json)
+    }
+
+    /// Reads one version of a site's credentials.
+    pub fn site_credentials(&self, id: u64) -> Result<Option<SecretText>, KeystoreError> {
+        self.text(&format!("{CREDENTIALS_PREFIX}{id}"))
+    }
+
+    /// Deletes one version of a site's credentials.
+    pub fn remove_site_credentials(&self, id: u64) -> Result<(), KeystoreError> {
+        Ok(self.files.remove_if_there(&self.folder.join(format!("{CREDENTIALS_PREFIX}{id}")))?)
+    }
+
+    /// The IDs of all stored site credentials.
+    pub fn site_credential_ids(&self) -> Result<Vec<u64>, KeystoreError> {
+        let entries = self.files.list(&self.folder)?;
+        Ok(entries
+            .iter()
+            .filter_map(|entry| entry.name.to_str()?.strip_prefix(CREDENTIALS_PREFIX)?.parse().ok())
+            .collect())
     }
 
     fn put_secret(&self, name: &str, bytes: &[u8]) -> Result<(), KeystoreError> {

@@ -157,6 +157,7 @@ fn removals(operations: &mut Vec<Operation>) {
     operations.push(Operation::CloseSession { session });
     operations.push(Operation::Register(Registration::AddSite(site("tape"))));
     let site = SiteId(last(operations));
+    operations.push(update_site(site));
     operations.push(Operation::Register(Registration::RemoveSite { site }));
     let policy = create_policy(operations, "once");
     operations.push(Operation::Register(Registration::UpdatePolicy(PolicySpec::new("once", SITE, &["/other"]))));
@@ -333,6 +334,11 @@ fn new_node(number: u64) -> NewNode {
     }
 }
 
+fn update_site(site: SiteId) -> Operation {
+    let (organisation, location, settings) = Default::default();
+    Operation::Register(Registration::UpdateSite { site, organisation, location, settings, credentials: Some(1) })
+}
+
 fn site(name: &str) -> Site {
     Site::proposed(name.to_owned(), "file:///srv/backup".to_owned(), repository(), Generation(1))
 }
@@ -390,6 +396,7 @@ mod tests {
         Operation::Register(Registration::FormPool { .. }),
         Operation::Register(Registration::ReplaceSeats { .. }),
         Operation::Register(Registration::AddSite(_)),
+        Operation::Register(Registration::UpdateSite { .. }),
         Operation::Register(Registration::RemoveSite { .. }),
         Operation::Register(Registration::KitExported { .. }),
         Operation::Register(Registration::CreatePolicy(_)),

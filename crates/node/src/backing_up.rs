@@ -170,7 +170,7 @@ impl Keys for ThisNode {
 
 impl Sites for ThisNode {
     fn open(&self, site: &types::Site) -> Result<Site, SiteError> {
-        Site::open(&site.url)
+        crate::site_access::open(&self.member, site)
     }
 }
 

@@ -17,9 +17,9 @@ use runtime::blocking;
 use types::{ErrorKind, Node, NodeId, RepositoryId, Site};
 use wire::{Failure, v1};
 
-use crate::NodeError;
 use crate::member::Member;
 use crate::peers::Traffic;
+use crate::{NodeError, site_access};
 
 /// Between two looks at what is missing.
 const PERIOD: Duration = Duration::from_secs(2);
@@ -35,12 +35,15 @@ pub enum SharedSecret {
     Authority,
     /// The keys of a repository, as the crate `repo` lays them out.
     Repository(RepositoryId),
+    /// One version of a site's credentials.
+    Credentials(u64),
 }
 
 impl fmt::Display for SharedSecret {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Authority => f.write_str("authority"),
+            Self::Credentials(id) => write!(f, "credentials/{id}"),
             Self::Repository(repository) => write!(f, "repository/{repository}"),
         }
     }
@@ -51,10 +54,11 @@ impl FromStr for SharedSecret {
 
     fn from_str(name: &str) -> Result<Self, Failure> {
         let unknown = || Failure::new(ErrorKind::NotFound, "no_secret", format!("there is no shared secret {name:?}"));
-        match name.strip_prefix("repository/") {
-            Some(repository) => repository.parse().map(Self::Repository).map_err(|_| unknown()),
+        match name.split_once('/') {
+            Some(("credentials", id)) => id.parse().map(Self::Credentials).map_err(|_| unknown()),
+            Some(("repository", repository)) => repository.parse().map(Self::Repository).map_err(|_| unknown()),
             None if name == "authority" => Ok(Self::Authority),
-            None => Err(unknown()),
+            _ => Err(unknown()),
         }
     }
 }
@@ -63,6 +67,7 @@ impl FromStr for SharedSecret {
 pub async fn run(member: Arc<Member>) {
     let shutdown = member.front.shutdown();
     let mut pause = PAUSE_MIN;
+    let mut sweeper = site_access::Sweeper::default();
     while !shutdown.is_cancelled() {
         pause = match shutdown.unless_cancelled(Box::pin(look(&member))).await {
             Some(Ok(Keystore::Complete)) => PERIOD,
@@ -73,6 +78,9 @@ pub async fn run(member: Arc<Member>) {
             }
             None => return,
         };
+        if let Some(Err(error)) = shutdown.unless_cancelled(Box::pin(sweeper.sweep(&member))).await {
+            tracing::debug!(%error, "cannot delete unused credentials now");
+        }
         if let Some(Vote::Voter) = shutdown.unless_cancelled(rest(&member, pause)).await {
             pause = PAUSE_MIN;
         }
@@ -133,6 +141,8 @@ pub async fn missing(member: &Arc<Member>) -> Result<Vec<SharedSecret>, NodeErro
             if !keys.is_some_and(|keys| fits(&site, &keys)) {
                 missing.push(SharedSecret::Repository(site.repository));
             }
+            let absent = site.credentials.filter(|id| site_access::stored(&keystore, *id).is_none());
+            missing.extend(absent.map(SharedSecret::Credentials));
         }
         Ok(missing)
     })
@@ -180,6 +190,13 @@ fn install_one(member: &Member, view: &View, secret: &v1::Secret) -> Result<(), 
             Authority::load(member.identity.cluster, certificate, &key).map_err(|_| wrong())?;
             member.keystore.put_authority_key(&key)?;
         }
+        SharedSecret::Credentials(id) => {
+            let offered = site::Credentials::decode(&secret.bytes).map_err(|_| wrong())?;
+            if site_access::stored(&member.keystore, id).is_some_and(|held| held != offered) {
+                return Err(wrong().into());
+            }
+            member.keystore.put_site_credentials(id, &offered.encode())?;
+        }
         SharedSecret::Repository(repository) => {
             let keys = RepositoryKeys::new(secret.bytes.as_ref().try_into().map_err(|_| wrong())?);
             let known = view.sites()?.into_iter().find(|site| site.repository == repository);
@@ -216,6 +233,7 @@ pub async fn give(member: &Arc<Member>, to: NodeId, names: Vec<String>) -> Resul
                     authority.map(|authority| authority.key_pem().expose().as_bytes().to_vec())
                 }
                 SharedSecret::Authority => None,
+                SharedSecret::Credentials(id) => site_access::stored(&member.keystore, id).map(|held| held.encode()),
                 SharedSecret::Repository(repository) => {
                     member.keystore.repository(repository)?.map(|keys| keys.expose().to_vec())
                 }

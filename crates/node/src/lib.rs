@@ -55,6 +55,7 @@ mod scheduler;
 mod scrub;
 mod server;
 mod services;
+mod site_access;
 mod steward;
 mod ticks;
 mod timekeeping;

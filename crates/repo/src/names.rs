@@ -20,7 +20,7 @@ pub const KEYS_PREFIX: &str = "keys/";
 /// Where owner objects lie.
 pub const OWNER_PREFIX: &str = "owner/";
 /// Where upload objects lie.
-pub const OBJECTS_PREFIX: &str = "objects/";
+pub const OBJECTS_PREFIX: &str = site::DATA_PREFIX;
 /// Where runs lie.
 pub const TABLES_PREFIX: &str = "tables/";
 /// Where commits lie.

@@ -18,6 +18,15 @@ pub async fn check(medium: Arc<dyn Medium>) {
     let site = Site::over("conformance", medium);
     first_put_wins(&site).await;
     one_of_many_writers_wins(&site).await;
+    check_unconditional(site.medium()).await;
+}
+
+/// The part of [`check`] that applies to a store without conditional writes.
+///
+/// # Panics
+/// A check fails.
+pub async fn check_unconditional(medium: Arc<dyn Medium>) {
+    let site = Site::over("conformance", medium);
     reads_give_what_was_put(&site).await;
     what_is_absent_is_named(&site).await;
     listings_are_sorted_and_paged(&site).await;

@@ -6,8 +6,11 @@ use std::io;
 use std::ops::Range;
 
 use runtime::with_causes;
+use rustix::io::Errno;
 use thiserror::Error;
 use types::ErrorKind;
+
+const URL_FORMS: &str = "s3://bucket/prefix, az://container/prefix, gs://bucket/prefix or file:///absolute/path";
 
 /// What was asked of a site.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
@@ -43,15 +46,15 @@ impl fmt::Display for Operation {
 #[derive(Debug, Error)]
 pub enum SiteError {
     /// The text is not the URL of a site.
-    #[error("{url:?} is not the URL of a site: {reason}; write file:///absolute/path")]
+    #[error("{url:?} is not the URL of a site: {reason}; write {URL_FORMS}")]
     NotAUrl {
         /// The text.
         url: String,
         /// What is wrong with it.
         reason: &'static str,
     },
-    /// A kind of site that is not there yet.
-    #[error("sites of kind {scheme:?} are not supported yet ({url}); supported is file:///absolute/path")]
+    /// An unknown URL scheme.
+    #[error("sites of kind {scheme:?} are not supported ({url}); write {URL_FORMS}")]
     Unsupported {
         /// The URL.
         url: String,
@@ -134,6 +137,39 @@ pub enum SiteError {
         /// Why it failed. The text has it with all its own causes; it is no source, so that nobody tells it again.
         cause: Box<dyn Error + Send + Sync>,
     },
+    /// A request to an object store failed.
+    #[error("cannot {operation} {name} at site {site}: {reason}")]
+    Request {
+        /// The site.
+        site: String,
+        /// The object, or the prefix of a listing.
+        name: String,
+        /// The request.
+        operation: Operation,
+        /// [`ErrorKind::Unavailable`] if the failure is transient.
+        kind: ErrorKind,
+        /// The store's status, code and message, and what to fix.
+        reason: String,
+    },
+    /// The object is intact, but in an offline storage class.
+    #[error("object {name} at site {site} is archived: thaw it (S3 restore-object, Azure rehydration) and try again")]
+    Archived {
+        /// The site.
+        site: String,
+        /// The object.
+        name: String,
+    },
+    /// No credentials were found.
+    #[error("no credentials for site {site}: {advice}")]
+    NoCredentials {
+        /// The site.
+        site: String,
+        /// How to provide them.
+        advice: String,
+    },
+    /// A setting or a source of credentials is invalid.
+    #[error("{0}")]
+    Config(String),
     /// The store does not keep a promise that repositories rely on.
     #[error("site {site} cannot keep a repository: {broken}")]
     Probe {
@@ -145,14 +181,20 @@ pub enum SiteError {
 }
 
 impl SiteError {
+    pub(crate) fn config(message: impl Into<String>) -> Self {
+        Self::Config(message.into())
+    }
+
     /// What the caller can do about it.
     #[must_use]
     pub fn kind(&self) -> ErrorKind {
         match self {
-            Self::NotAUrl { .. } | Self::BadName { .. } => ErrorKind::InvalidRequest,
+            Self::Request { kind, .. } => *kind,
+            Self::NoCredentials { .. } => ErrorKind::Denied,
+            Self::Config(_) | Self::NotAUrl { .. } | Self::BadName { .. } => ErrorKind::InvalidRequest,
             Self::Unsupported { .. } | Self::Probe { .. } => ErrorKind::Unsupported,
             Self::NotFound { .. } => ErrorKind::NotFound,
-            Self::Different { .. } | Self::Replaced { .. } => ErrorKind::Conflict,
+            Self::Archived { .. } | Self::Different { .. } | Self::Replaced { .. } => ErrorKind::Conflict,
             Self::OutOfRange { .. } | Self::TooLong { .. } => ErrorKind::Corrupt,
             Self::Folder { cause, .. } | Self::Store { cause, .. } => kind_of_cause(cause.as_ref()),
         }
@@ -168,8 +210,22 @@ fn kind_of_cause(cause: &(dyn Error + 'static)) -> ErrorKind {
             Some(io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded) => return ErrorKind::NoSpace,
             Some(io::ErrorKind::PermissionDenied | io::ErrorKind::ReadOnlyFilesystem) => return ErrorKind::Denied,
             Some(io::ErrorKind::NotFound) => return ErrorKind::NotFound,
+            Some(
+                io::ErrorKind::NotADirectory
+                | io::ErrorKind::IsADirectory
+                | io::ErrorKind::AlreadyExists
+                | io::ErrorKind::InvalidFilename
+                | io::ErrorKind::FileTooLarge
+                | io::ErrorKind::Unsupported,
+            ) => return ErrorKind::Conflict,
+            _ if error.downcast_ref().is_some_and(is_symlink_loop) => return ErrorKind::Conflict,
             _ => next = error.source(),
         }
     }
     ErrorKind::Unavailable
+}
+
+/// `io::ErrorKind::FilesystemLoop` is not stable.
+pub(crate) fn is_symlink_loop(error: &io::Error) -> bool {
+    Errno::from_io_error(error) == Some(Errno::LOOP)
 }

@@ -15,17 +15,20 @@
 
 use std::collections::BinaryHeap;
 use std::error::Error;
+use std::io;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use futures::{FutureExt, TryStreamExt};
+use futures::FutureExt;
 use object_store::local::LocalFileSystem;
 use object_store::path::Path as ObjectPath;
 use object_store::{Error as StoreError, ObjectStore, ObjectStoreExt, PutMode, PutPayload};
 use runtime::{FileError, Files, HeldFolder, blocking};
+use walkdir::WalkDir;
 
+use crate::error::is_symlink_loop;
 use crate::{Listed, Medium, Operation, Put, READ_LENGTH_MAX, Reply, SiteError};
 
 /// Keeps objects as files in a folder, `/` in names as subfolders.
@@ -127,34 +130,60 @@ impl Folder {
         }
     }
 
-    /// A folder has no order, so the smallest names are picked out of all; memory is bounded by the limit.
     async fn listed(&self, prefix: &str, after: Option<&str>, limit: usize) -> Result<Vec<Listed>, SiteError> {
-        let folder = prefix.rsplit_once('/').map(|(folder, _)| self.object_path(folder)).transpose()?;
-        let mut smallest: BinaryHeap<(String, u64)> = BinaryHeap::new();
-        let mut found = self.store.list(folder.as_ref());
-        loop {
-            let meta = match found.try_next().await {
-                Ok(Some(meta)) => meta,
-                Ok(None) => break,
-                Err(cause) => return Err(self.failed(Operation::List, prefix, cause).await),
-            };
-            let name = String::from(meta.location);
-            if !name.starts_with(prefix) || after.is_some_and(|after| name.as_str() <= after) {
-                continue;
-            }
-            smallest.push((name, meta.size));
-            if smallest.len() > limit {
-                smallest.pop();
-            }
-        }
+        let directory = prefix.rsplit_once('/').map(|(directory, _)| self.object_path(directory)).transpose()?;
+        let (root, start) = (self.path.clone(), self.path.join(directory.unwrap_or_default().as_ref()));
+        let (name, after) = (prefix.to_owned(), after.map(str::to_owned));
+        let wanted = move |found: &str| found.starts_with(&name) && Some(found) > after.as_deref();
+        let listed = blocking(move || first_files(&root, &start, wanted, limit)).await;
         self.prove().await?;
-        Ok(smallest.into_sorted_vec().into_iter().map(|(name, size)| Listed { name, size }).collect())
+        let (site, name) = (self.site.clone(), prefix.to_owned());
+        listed.map_err(|cause| SiteError::Store { site, name, operation: Operation::List, cause: Box::new(cause) })
     }
+}
+
+/// The `limit` smallest wanted names under `start`, relative to `root`. Invalid UTF-8 is replaced.
+fn first_files(root: &Path, start: &Path, wanted: impl Fn(&str) -> bool, limit: usize) -> walkdir::Result<Vec<Listed>> {
+    let mut smallest = BinaryHeap::new();
+    for entry in WalkDir::new(start).follow_links(true) {
+        let (path, size) = match entry.and_then(|entry| Ok((entry.metadata()?, entry))) {
+            Ok((metadata, entry)) if metadata.is_file() => (entry.into_path(), metadata.len()),
+            Ok(_) => continue,
+            Err(error) => match (error.io_error().map(io::Error::kind), error.path()) {
+                // Deleted meanwhile, or a symlink that dangles or loops.
+                (None | Some(io::ErrorKind::NotFound | io::ErrorKind::NotADirectory), _) => continue,
+                _ if error.io_error().is_some_and(is_symlink_loop) => continue,
+                // Such as `lost+found`. It is listed as an object, so that it does not go unnoticed.
+                (Some(io::ErrorKind::PermissionDenied), Some(path)) if path != start => (path.to_owned(), 0),
+                (Some(io::ErrorKind::PermissionDenied), None) => continue,
+                _ => return Err(error),
+            },
+        };
+        let name = path.strip_prefix(root).unwrap_or(&path).to_string_lossy();
+        let is_staging = name.rsplit_once('#').is_some_and(|(_, suffix)| suffix.parse::<u64>().is_ok());
+        if wanted(&name) && !is_staging {
+            smallest.push((name.into_owned(), size));
+        }
+        if smallest.len() > limit {
+            smallest.pop();
+        }
+    }
+    Ok(smallest.into_sorted_vec().into_iter().map(|(name, size)| Listed { name, size }).collect())
 }
 
 impl Medium for Folder {
     fn put_new<'a>(&'a self, name: &'a str, bytes: Bytes) -> Reply<'a, Put> {
         self.put(name, bytes).boxed()
+    }
+
+    fn overwrite<'a>(&'a self, name: &'a str, bytes: &'static [u8]) -> Reply<'a, ()> {
+        async move {
+            match self.store.put(&self.object_path(name)?, bytes.into()).await {
+                Ok(_) => Ok(()),
+                Err(cause) => Err(self.failed(Operation::Put, name, cause).await),
+            }
+        }
+        .boxed()
     }
 
     fn get<'a>(&'a self, name: &'a str) -> Reply<'a, Bytes> {

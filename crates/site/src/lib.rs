@@ -1,19 +1,16 @@
-//! Sites: the places that keep backups, behind one narrow interface.
+//! Sites: the stores that hold backups, behind one narrow interface.
 //!
-//! A [`Site`] keeps immutable objects under names. It is asked for nothing that some object store cannot do: put an
-//! object that is not there, read it or a range of it, its size, list names in order, delete. There is no overwrite, no
-//! append and no rename, on purpose: a repository is write-once (law 6), so nothing here can destroy what is there
-//! except [`Site::delete`], which only the reaper calls.
+//! A [`Site`] holds immutable named objects: create, read, read a range, size, list in order, delete. It offers no
+//! overwrite, append or rename, because a repository is write-once (law 6).
 //!
-//! What is implemented: `file:///path`, through `object_store` with syncing switched on, so that an acknowledged object
-//! survives the loss of power. A URL of another kind gives a typed error that says so.
-//!
-//! Whoever works with a site for long asks for a [`Site::steady`] one: its requests end in time, and what may pass is
-//! tried again.
-//!
-//! [`Medium`] is the trait behind a site; [`Recording`], [`Faulty`] and [`Flaky`] wrap one, [`Memory`] is one for tests and
-//! simulations. Every medium passes the same [`conformance`] suite.
+//! The backends are a directory (`file://`), S3 and compatible stores (`s3://`), Azure Blob Storage (`az://`) and Google
+//! Cloud Storage (`gs://`). Each implements [`Medium`] and passes the [`conformance`] suite. [`Environment`] finds
+//! credentials, and [`Site::steady`] adds timeouts and retries. [`Memory`], [`Recording`], [`Faulty`] and [`Flaky`] are
+//! for tests.
 
+mod cloud;
+mod credentials;
+mod environment;
 mod error;
 mod faulty;
 mod flaky;
@@ -28,15 +25,19 @@ mod site;
 mod steady;
 
 pub mod conformance;
+pub mod settings;
 
+pub use cloud::Config;
+pub use credentials::{Credentials, Identity};
+pub use environment::Environment;
 pub use error::{Operation, SiteError};
 pub use faulty::{FaultPlan, Faulty};
 pub use flaky::Flaky;
 pub use folder::Folder;
-pub use location::Location;
+pub use location::{Bucket, Location, Provider};
 pub use medium::{Medium, Reply};
 pub use memory::Memory;
 pub use probe::ProbeReport;
 pub use recording::{Recording, Requests};
 pub use retry::Retry;
-pub use site::{LIST_LIMIT_MAX, Listed, Put, READ_LENGTH_MAX, Site};
+pub use site::{DATA_PREFIX, LIST_LIMIT_MAX, Listed, Put, READ_LENGTH_MAX, Site};

@@ -1,4 +1,4 @@
-//! Where a site is: the URL that an admin writes.
+//! Site URLs.
 
 use std::fmt;
 use std::path::{Path, PathBuf};
@@ -6,48 +6,116 @@ use std::str::FromStr;
 
 use crate::SiteError;
 
-/// The parsed URL of a site.
+/// The parsed URL of a site. Paths are literal, without percent-decoding, as in the providers' own tools.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Location {
-    /// `file:///absolute/path`: a folder on this machine, or on a file system mounted here.
+    /// `file:///absolute/path`: a local or mounted directory.
     File(PathBuf),
+    /// `s3://`, `az://` or `gs://`, followed by `bucket/prefix`.
+    Bucket(Bucket),
+}
+
+/// A prefix in a bucket, which Azure calls a container.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Bucket {
+    pub(crate) provider: Provider,
+    pub(crate) name: String,
+    /// Empty, or ends with `/`.
+    pub(crate) prefix: String,
+}
+
+/// An object storage API.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Provider {
+    /// Amazon S3 and compatible stores.
+    S3,
+    /// Azure Blob Storage.
+    Azure,
+    /// Google Cloud Storage.
+    Google,
+}
+
+impl Location {
+    /// The storage API, or `None` for a directory.
+    #[must_use]
+    pub const fn provider(&self) -> Option<Provider> {
+        match self {
+            Self::File(_) => None,
+            Self::Bucket(bucket) => Some(bucket.provider),
+        }
+    }
 }
 
 impl FromStr for Location {
     type Err = SiteError;
 
     fn from_str(url: &str) -> Result<Self, SiteError> {
-        let wrong = |reason| SiteError::NotAUrl { url: url.to_owned(), reason };
-        let (scheme, rest) = url.split_once("://").ok_or_else(|| wrong("it has no scheme"))?;
-        let named = !scheme.is_empty() && scheme.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'+');
-        match scheme {
-            "file" => Ok(Self::File(file_path(rest).map_err(wrong)?)),
-            _ if named => Err(SiteError::Unsupported { url: url.to_owned(), scheme: scheme.to_owned() }),
-            _ => Err(wrong("its scheme is not a word")),
-        }
+        let parsed = match url.split_once("://") {
+            Some(("file", path)) => directory(path),
+            // Not echoed: it probably holds a password or a signature.
+            Some((_, rest)) if rest.contains(['@', '?']) => {
+                return Err(SiteError::config("a site URL takes no credentials or query: use the command's options"));
+            }
+            Some(("s3", rest)) => bucket(Provider::S3, rest),
+            Some(("az", rest)) => bucket(Provider::Azure, rest),
+            Some(("gs", rest)) => bucket(Provider::Google, rest),
+            Some((scheme, _)) if is_word(scheme) => {
+                return Err(SiteError::Unsupported { url: url.to_owned(), scheme: scheme.to_owned() });
+            }
+            _ => Err("it has no scheme"),
+        };
+        parsed.map_err(|reason| SiteError::NotAUrl { url: url.to_owned(), reason })
     }
 }
 
-/// Takes the path of a `file` URL literally: no percent codes, so that what is shown is what `ls` shows.
-fn file_path(rest: &str) -> Result<PathBuf, &'static str> {
-    if !rest.starts_with('/') {
+/// Whether `text` can go into a host name, a URL path or a header without escaping.
+pub(crate) fn is_word(text: &str) -> bool {
+    text.len() <= 255
+        && text.starts_with(|first: char| first.is_ascii_alphanumeric())
+        && text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte))
+}
+
+fn directory(path: &str) -> Result<Location, &'static str> {
+    if !path.starts_with('/') {
         return Err("it names a host or a relative path");
     }
-    if rest.bytes().any(|byte| byte == 0) {
-        return Err("its path has a zero byte");
+    if path.contains('\0') || path.split('/').any(|part| part == "..") {
+        return Err("its path contains `..` or a zero byte");
     }
-    if rest.split('/').any(|part| part == "..") {
-        return Err("its path has a `..`");
+    let path: PathBuf = Path::new(path).components().collect();
+    if path.parent().is_none() { Err("it is the root of the file system") } else { Ok(Location::File(path)) }
+}
+
+fn bucket(provider: Provider, rest: &str) -> Result<Location, &'static str> {
+    let (name, path) = rest.split_once('/').unwrap_or((rest, ""));
+    if !is_word(name) {
+        return Err("it does not start with a bucket name (a host belongs in --endpoint)");
     }
-    let path: PathBuf = Path::new(rest).components().collect();
-    if path.parent().is_none() { Err("it is the root of the file system") } else { Ok(path) }
+    let prefix: String = path.split('/').filter(|part| !part.is_empty()).flat_map(|part| [part, "/"]).collect();
+    // Keys are limited to 1,024 bytes, and a repository's own names need some of them.
+    if prefix.len() > 768 || object_store::path::Path::parse(&prefix).is_err() {
+        return Err("its prefix exceeds 768 bytes or contains `.`, `..` or a control character");
+    }
+    Ok(Location::Bucket(Bucket { provider, name: name.to_owned(), prefix }))
 }
 
 impl fmt::Display for Location {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::File(path) => write!(f, "file://{}", path.display()),
+            Self::Bucket(bucket) => bucket.fmt(f),
         }
+    }
+}
+
+impl fmt::Display for Bucket {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let scheme = match self.provider {
+            Provider::S3 => "s3",
+            Provider::Azure => "az",
+            Provider::Google => "gs",
+        };
+        f.write_str(format!("{scheme}://{}/{}", self.name, self.prefix).trim_end_matches('/'))
     }
 }
 
@@ -58,27 +126,28 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_file_url_names_an_absolute_path() {
-        let location: Location = "file:///srv/backup//a/".parse().unwrap();
-        assert_eq!(location, Location::File("/srv/backup/a".into()));
-        assert_eq!(location.to_string(), "file:///srv/backup/a");
-    }
-
-    #[test]
-    fn what_is_no_url_is_refused_with_the_reason() {
-        for url in ["", "/srv/backup", "file://host/x", "file://", "file:///", "file:///a/../b", "://x", "a b://x"] {
-            let error = url.parse::<Location>().unwrap_err();
-            assert_eq!(error.kind(), ErrorKind::InvalidRequest, "{url}");
-            assert!(error.to_string().contains(&format!("{url:?}")), "{error}");
+    fn urls_are_normalized() {
+        for (url, normal) in [("file:///a//b/", "file:///a/b"), ("s3://b/", "s3://b"), ("az://b//x y/", "az://b/x y")] {
+            assert_eq!(url.parse::<Location>().unwrap().to_string(), normal);
         }
     }
 
     #[test]
-    fn other_schemes_are_named_as_not_supported_yet() {
-        for scheme in ["s3", "gs", "az", "https", "sftp"] {
-            let error = format!("{scheme}://bucket/x").parse::<Location>().unwrap_err();
-            assert_eq!(error.kind(), ErrorKind::Unsupported);
-            assert!(error.to_string().contains("file:///"), "{error}");
+    fn malformed_urls_are_named() {
+        for url in
+            ["", "/srv", "file://host/x", "file:///", "file:///a/../b", "://x", "s3://", "s3://h:9/b", "gs://b/.."]
+        {
+            let error = url.parse::<Location>().unwrap_err();
+            assert_eq!(error.kind(), ErrorKind::InvalidRequest, "{url}");
+            assert!(error.to_string().contains(&format!("{url:?}")), "{error}");
+        }
+        assert_eq!("sftp://host/x".parse::<Location>().unwrap_err().kind(), ErrorKind::Unsupported);
+    }
+
+    #[test]
+    fn credentials_in_a_url_are_not_echoed() {
+        for url in ["s3://id:hunter2@bucket", "az://container?sig=hunter2"] {
+            assert!(!url.parse::<Location>().unwrap_err().to_string().contains("hunter2"));
         }
     }
 }

@@ -15,7 +15,7 @@ pub type Reply<'a, T> = BoxFuture<'a, Result<T, SiteError>>;
 ///
 /// Promises of an implementation, checked by [`crate::conformance`]:
 /// - an object appears whole or not at all, and is durable when [`Medium::put_new`] returns;
-/// - of two concurrent puts of one name exactly one gives [`Put::Created`];
+/// - of two concurrent puts of one name exactly one gives [`Put::Created`], if the store has conditional writes;
 /// - whatever was put is seen at once by every read and every listing.
 pub trait Medium: fmt::Debug + Send + Sync {
     /// Puts an object, unless there is one of that name.
@@ -31,9 +31,22 @@ pub trait Medium: fmt::Debug + Send + Sync {
     fn size<'a>(&'a self, name: &'a str) -> Reply<'a, u64>;
 
     /// Gives the first `limit` objects in the order of their names' bytes, of those that begin with `prefix` and come
-    /// after `after`.
+    /// after `after`. A foreign name never fails a listing; it is listed, or skipped if it names no readable object.
     fn list<'a>(&'a self, prefix: &'a str, after: Option<&'a str>, limit: usize) -> Reply<'a, Vec<Listed>>;
 
     /// Deletes an object; one that is not there is no error.
     fn delete<'a>(&'a self, name: &'a str) -> Reply<'a, ()>;
+
+    /// Replaces an object. Only the probe calls it, to learn whether stolen credentials could; test doubles need not.
+    fn overwrite<'a>(&'a self, _name: &'a str, _bytes: &'static [u8]) -> Reply<'a, ()> {
+        Box::pin(async move {
+            Err(SiteError::Probe { site: std::any::type_name::<Self>().to_owned(), broken: "it cannot be probed" })
+        })
+    }
+
+    /// Whether requests fail by themselves when they stop making progress. They then get no deadline, which a large
+    /// object on a slow link might never meet.
+    fn detects_stalls(&self) -> bool {
+        false
+    }
 }

@@ -1,42 +1,49 @@
-//! Does a store keep the promises that a repository relies on?
+//! Tests what a store does, and what the credentials may do there.
 
 use bytes::Bytes;
 use types::ErrorKind;
 
 use crate::{Put, Site, SiteError};
 
-/// What a probe found at a site that keeps its promises.
+pub const PROBE_PREFIX: &str = "probe/";
+
+/// What a probe observed at a usable site.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ProbeReport {
-    /// Whether this identity could delete the probe object: whoever can write backups should not be able to (law 9).
+    /// Whether the store refused to create an existing object. Writers never share a name, so this is only a safeguard.
+    pub conditional_create: bool,
+    /// Whether an existing object could be replaced.
+    pub can_overwrite: bool,
+    /// Whether an object could be deleted. Credentials for backups should not allow it (law 9).
     pub can_delete: bool,
 }
 
 pub(crate) async fn probe(site: &Site, token: &str) -> Result<ProbeReport, SiteError> {
-    let name = format!("probe/{token}");
-    let broken = |broken| Err(SiteError::Probe { site: site.url().to_owned(), broken });
-    let first = Bytes::from(format!("holdfast probe {token} first"));
-    if site.put_new(&name, first.clone()).await? != Put::Created {
-        return broken("an object that was never put is already there");
-    }
-    if site.put_new(&name, Bytes::from_static(b"second")).await? != Put::AlreadyThere {
-        return broken("it lets a second writer put an object of the same name");
-    }
-    if site.get(&name).await? != first {
-        return broken("it does not give back what was put");
-    }
-    if site.get_range(&name, 9..14).await? != first.slice(9..14) {
-        return broken("it does not give back the range that was asked for");
-    }
-    if site.size(&name).await? != first.len() as u64 {
-        return broken("it reports a wrong size");
-    }
-    if !site.list("probe/", None, crate::LIST_LIMIT_MAX).await?.iter().any(|listed| listed.name == name) {
-        return broken("a listing does not show what was just put");
-    }
-    match site.delete(&name).await {
-        Ok(()) => Ok(ProbeReport { can_delete: true }),
-        Err(error) if error.kind() == ErrorKind::Denied => Ok(ProbeReport { can_delete: false }),
-        Err(error) => Err(error),
+    let name = format!("{PROBE_PREFIX}{token}");
+    let require =
+        |holds, broken| if holds { Ok(()) } else { Err(SiteError::Probe { site: site.url().to_owned(), broken }) };
+    let content = Bytes::from(format!("holdfast probe {token}"));
+    site.put_same(&name, content.clone()).await?;
+    let (whole, range, size, listed) =
+        futures::try_join!(site.get(&name), site.get_range(&name, 9..14), site.size(&name), site.list(&name, None, 1))?;
+    require(whole == content, "it does not return what was written")?;
+    require(range == content.slice(9..14), "it does not return the requested range")?;
+    require(size == content.len() as u64, "it reports a wrong size")?;
+    require(listed.iter().any(|listed| listed.name == name), "its listing omits a new object")?;
+
+    let second = if_permitted(site.put_new(&name, Bytes::from_static(b"second")).await)?;
+    if_permitted(site.medium().overwrite(&name, b"overwritten").await)?;
+    Ok(ProbeReport {
+        conditional_create: second != Some(Put::Created),
+        can_overwrite: site.get(&name).await? != content,
+        can_delete: if_permitted(site.delete(&name).await)?.is_some(),
+    })
+}
+
+/// Stores refuse by policy, retention rule or missing feature, each with its own status, so any permanent error counts.
+fn if_permitted<T>(result: Result<T, SiteError>) -> Result<Option<T>, SiteError> {
+    match result {
+        Err(error) if matches!(error.kind(), ErrorKind::Denied | ErrorKind::InvalidRequest) => Ok(None),
+        result => result.map(Some),
     }
 }

@@ -1,74 +1,73 @@
-//! Trying again what failed for a reason that may pass.
+//! Retries with exponential backoff and jitter.
 
 use std::time::Duration;
 
+use backon::{BackoffBuilder as _, ExponentialBuilder};
 use runtime::Clock;
 use tracing::warn;
 use types::ErrorKind;
 
-/// The longest pause.
-const PAUSE_MAX: Duration = Duration::from_mins(1);
+const DELAY_MAX: Duration = Duration::from_mins(1);
 
-/// How often and after which pauses a step is tried again.
+/// A retry policy.
 #[derive(Clone, Debug)]
 pub struct Retry {
     clock: Clock,
     times: u32,
+    times_before_contact: u32,
     first: Duration,
-    only: Only,
-}
-
-/// Which errors are worth another try.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Only {
-    /// Those that pass by themselves.
-    Passing,
-    /// All: somebody may put right what is wrong.
-    Any,
+    any_error: bool,
 }
 
 impl Retry {
-    /// Tries again what may pass by itself, so many times at most; the pause doubles from the first one.
+    /// Retries transient errors up to `times` times. The mean delay doubles from `first` up to a minute.
     #[must_use]
     pub fn new(clock: &Clock, times: u32, first: Duration) -> Self {
-        Self { clock: clock.clone(), times, first, only: Only::Passing }
+        Self { clock: clock.clone(), times, times_before_contact: times, first, any_error: false }
     }
 
-    /// The same, whatever the error is.
+    /// Retries permanent errors too, for a step that must not be abandoned.
     #[must_use]
     pub fn after_any_error(self) -> Self {
-        Self { only: Only::Any, ..self }
+        Self { any_error: true, ..self }
     }
 
-    /// The clock by which it waits.
+    /// Retries only `times` times until a request to the site has succeeded, so that a wrong address fails early.
+    #[must_use]
+    pub fn before_contact(self, times: u32) -> Self {
+        Self { times_before_contact: times, ..self }
+    }
+
+    pub(crate) fn given_contact(&self, contacted: bool) -> Self {
+        Self { times: if contacted { self.times } else { self.times_before_contact }, ..self.clone() }
+    }
+
     pub(crate) const fn clock(&self) -> &Clock {
         &self.clock
     }
 
-    /// Runs the step until it succeeds, or fails for good.
+    /// Runs `attempt` until it succeeds, fails permanently, or the retries are used up.
     ///
     /// # Errors
-    /// The step's last error.
+    /// The last error.
     pub async fn run<T, E: std::fmt::Display, F: Future<Output = Result<T, E>>>(
         &self,
         step: &str,
         kind: impl Fn(&E) -> ErrorKind,
         mut attempt: impl FnMut() -> F,
     ) -> Result<T, E> {
-        let (mut tried, mut pause) = (0, self.first);
+        let backoff = ExponentialBuilder::new().with_min_delay(self.first).with_max_delay(DELAY_MAX).with_jitter();
+        // The jitter adds half on average.
+        let mut delays = backoff.with_max_times(self.times as usize).build().map(|delay| delay * 2 / 3);
         loop {
             let error = match attempt().await {
                 Ok(value) => return Ok(value),
                 Err(error) => error,
             };
-            let passes = matches!(kind(&error), ErrorKind::Unavailable | ErrorKind::NotLeader | ErrorKind::NoSpace);
-            if tried >= self.times || (self.only == Only::Passing && !passes) {
-                return Err(error);
-            }
-            tried += 1;
-            warn!(step, tried, error = %error, "failed, is tried again");
-            self.clock.sleep(pause).await;
-            pause = (pause * 2).min(PAUSE_MAX);
+            let transient = matches!(kind(&error), ErrorKind::Unavailable | ErrorKind::NotLeader | ErrorKind::NoSpace);
+            let Some(delay) = delays.next().filter(|_| transient || self.any_error) else { return Err(error) };
+            warn!(step, ?delay, %error, "retrying");
+            self.clock.sleep(delay).await;
         }
     }
 }

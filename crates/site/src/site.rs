@@ -7,8 +7,12 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
+use crate::cloud::Cloud;
 use crate::steady::Steady;
-use crate::{Folder, Location, Medium, ProbeReport, Retry, SiteError, probe};
+use crate::{Config, Folder, Location, Medium, ProbeReport, Retry, SiteError, probe};
+
+/// Where a repository keeps file data. Only these objects take the site's storage class; metadata stays in the default.
+pub const DATA_PREFIX: &str = "objects/";
 
 /// The most objects that one listing gives; what the large object stores give per request.
 pub const LIST_LIMIT_MAX: usize = 1000;
@@ -44,14 +48,30 @@ pub struct Site {
 }
 
 impl Site {
-    /// Opens the site of that URL; its folder must be there.
+    /// Opens a site with default settings and this process's own credentials.
     ///
     /// # Errors
-    /// A URL that is none or of a kind that is not supported, or a folder that cannot be used.
+    /// The URL is malformed, or as [`Self::connect`].
     pub fn open(url: &str) -> Result<Self, SiteError> {
-        let location: Location = url.parse()?;
-        let Location::File(path) = &location;
-        Ok(Self::over(&location.to_string(), Arc::new(Folder::open(path)?)))
+        Self::connect(&url.parse()?, || Ok(Config::default()))
+    }
+
+    /// Opens a site. It blocks on files, but sends no request.
+    ///
+    /// An object store calls `load` now and again, on a blocking thread, after each failed request. That is how long
+    /// operations pick up rotated credentials and changed settings.
+    ///
+    /// # Errors
+    /// The directory does not exist, or the configuration is invalid or has no credentials.
+    pub fn connect(
+        location: &Location,
+        load: impl Fn() -> Result<Config, SiteError> + Send + Sync + 'static,
+    ) -> Result<Self, SiteError> {
+        let backend: Arc<dyn Medium> = match location {
+            Location::File(path) => Arc::new(Folder::open(path)?),
+            Location::Bucket(bucket) => Arc::new(Cloud::open(bucket.clone(), Arc::new(load))?),
+        };
+        Ok(Self::over(&location.to_string(), backend))
     }
 
     /// Gives a medium a name: for tests, simulations and decorators.
@@ -60,11 +80,14 @@ impl Site {
         Self { url: url.into(), medium }
     }
 
-    /// The same site, each of whose requests counts as failed after the deadline, and is tried again as `retry` says.
+    /// Adds retries to every request, and a `deadline` to each attempt unless the backend detects stalls itself.
     #[must_use]
     pub fn steady(&self, deadline: Duration, retry: Retry) -> Self {
         let (site, inner) = (Arc::clone(&self.url), self.medium());
-        Self { url: Arc::clone(&self.url), medium: Arc::new(Steady { site, inner, deadline, retry }) }
+        Self {
+            url: Arc::clone(&self.url),
+            medium: Arc::new(Steady { site, inner, deadline, retry, contacted: false.into() }),
+        }
     }
 
     /// The URL.

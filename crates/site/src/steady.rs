@@ -1,16 +1,13 @@
-//! A site whose requests end in time and are tried again.
+//! Timeouts and retries for single requests.
 //!
-//! A backup or a restore is thousands of requests, and some of its steps are all or nothing: merging reads the tables of
-//! every object in one go. So it is the single request that is tried again, not the step. A put that was tried again may
-//! find its own object there: [`crate::Site::put_same`] tells.
-//!
-//! A request that hangs counts as failed after a while. What it does at the site may still come about: objects are never
-//! overwritten, so a late put of one that was put again changes nothing. The thread of a local file system that hangs
-//! cannot be ended; it is left behind.
+//! A backup or a restore makes thousands of requests, so each is retried on its own. A retried put may find its own
+//! object, which [`crate::Site::put_same`] recognizes. A put that timed out may still land later, with the same bytes.
+//! A thread that hangs on a mount cannot be cancelled and is abandoned.
 
 use std::io;
 use std::ops::Range;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -24,6 +21,8 @@ pub struct Steady {
     pub(crate) inner: Arc<dyn Medium>,
     pub(crate) deadline: Duration,
     pub(crate) retry: Retry,
+    /// Whether any request has succeeded.
+    pub(crate) contacted: AtomicBool,
 }
 
 impl Steady {
@@ -34,10 +33,15 @@ impl Steady {
         request: impl Fn() -> Reply<'a, T>,
     ) -> Result<T, SiteError> {
         let attempt = || async {
+            if self.inner.detects_stalls() {
+                return request().await;
+            }
             let answer = self.retry.clock().timeout(self.deadline, request()).await;
             answer.unwrap_or_else(|_| Err(self.late(operation, name)))
         };
-        self.retry.run(&format!("{operation} {name}"), SiteError::kind, attempt).await
+        let retry = self.retry.given_contact(self.contacted.load(Ordering::Relaxed));
+        let result = retry.run(&format!("{operation} {name}"), SiteError::kind, attempt).await;
+        result.inspect(|_| self.contacted.store(true, Ordering::Relaxed))
     }
 
     fn late(&self, operation: Operation, name: &str) -> SiteError {
@@ -50,6 +54,10 @@ impl Steady {
 impl Medium for Steady {
     fn put_new<'a>(&'a self, name: &'a str, bytes: Bytes) -> Reply<'a, Put> {
         Box::pin(self.request(Operation::Put, name, move || self.inner.put_new(name, bytes.clone())))
+    }
+
+    fn overwrite<'a>(&'a self, name: &'a str, bytes: &'static [u8]) -> Reply<'a, ()> {
+        Box::pin(self.request(Operation::Put, name, move || self.inner.overwrite(name, bytes)))
     }
 
     fn get<'a>(&'a self, name: &'a str) -> Reply<'a, Bytes> {

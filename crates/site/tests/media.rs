@@ -1,10 +1,13 @@
 //! Every medium keeps the promises, and the decorators do what they say.
 
+use std::ffi::OsStr;
+use std::os::unix::ffi::OsStrExt as _;
+use std::os::unix::fs::symlink;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use runtime::{Files, Seed};
-use site::{FaultPlan, Faulty, Folder, Medium, Memory, Operation, Put, Recording, Site, SiteError, conformance};
+use site::{FaultPlan, Faulty, Folder, Memory, Operation, Put, Recording, Site, SiteError, conformance};
 use types::ErrorKind;
 
 #[tokio::test]
@@ -85,42 +88,28 @@ async fn names_that_a_store_could_take_for_another_are_refused() {
 async fn a_probe_accepts_a_folder_and_cleans_up() {
     let folder = tempfile::tempdir().unwrap();
     let site = Site::open(&format!("file://{}", folder.path().display())).unwrap();
-    assert!(site.probe("0001").await.unwrap().can_delete);
+    let report = site.probe("0001").await.unwrap();
+    assert!(report.conditional_create && report.can_overwrite && report.can_delete, "{report:?}");
     assert!(site.list("", None, 10).await.unwrap().is_empty());
 }
 
-/// A store that lets everyone win, as some do that ignore `If-None-Match`.
-#[derive(Debug)]
-struct Overwriting(Memory);
-
-impl Medium for Overwriting {
-    fn put_new<'a>(&'a self, name: &'a str, bytes: Bytes) -> site::Reply<'a, Put> {
-        self.0.replace(name, Some(bytes));
-        Box::pin(async { Ok(Put::Created) })
-    }
-    fn get<'a>(&'a self, name: &'a str) -> site::Reply<'a, Bytes> {
-        self.0.get(name)
-    }
-    fn get_range<'a>(&'a self, name: &'a str, range: std::ops::Range<u64>) -> site::Reply<'a, Bytes> {
-        self.0.get_range(name, range)
-    }
-    fn size<'a>(&'a self, name: &'a str) -> site::Reply<'a, u64> {
-        self.0.size(name)
-    }
-    fn list<'a>(&'a self, prefix: &'a str, after: Option<&'a str>, limit: usize) -> site::Reply<'a, Vec<site::Listed>> {
-        self.0.list(prefix, after, limit)
-    }
-    fn delete<'a>(&'a self, name: &'a str) -> site::Reply<'a, ()> {
-        self.0.delete(name)
-    }
-}
-
 #[tokio::test]
-async fn a_probe_refuses_a_store_that_lets_a_second_writer_in() {
-    let site = Site::over("careless", Arc::new(Overwriting(Memory::default())));
-    let error = site.probe("0001").await.unwrap_err();
-    assert!(matches!(error, SiteError::Probe { .. }), "{error}");
-    assert_eq!(error.kind(), ErrorKind::Unsupported);
+async fn foreign_files_do_not_break_a_listing() {
+    let directory = tempfile::tempdir().unwrap();
+    let site = Site::open(&format!("file://{}", directory.path().display())).unwrap();
+    site.put_new("keys/a", Bytes::new()).await.unwrap();
+    let keys = directory.path().join("keys");
+    for name in [&b"Icon\r"[..], b"\xff"] {
+        Files::real().create(&keys.join(OsStr::from_bytes(name))).unwrap();
+    }
+    for (name, target) in [("dangling", "absent"), ("loop", "loop"), ("here", "."), ("device", "/dev/null")] {
+        symlink(target, keys.join(name)).unwrap();
+    }
+    let names: Vec<_> = site.list("keys/", None, 10).await.unwrap().into_iter().map(|listed| listed.name).collect();
+    assert_eq!(names, ["keys/Icon\r", "keys/a", "keys/\u{fffd}"]);
+    for error in [site.get("keys/loop").await.unwrap_err(), site.put_new("keys/a/b", Bytes::new()).await.unwrap_err()] {
+        assert_eq!(error.kind(), ErrorKind::Conflict, "{error} is permanent");
+    }
 }
 
 #[tokio::test]

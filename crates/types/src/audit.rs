@@ -111,6 +111,8 @@ deeds! {
     UpdateSchedule = "schedule.update",
     /// A snapshot schedule was deleted.
     DeleteSchedule = "schedule.delete",
+    /// The settings or credentials of a site were changed.
+    UpdateSite = "site.update",
 }
 
 /// A deed and what it was done to.

@@ -15,8 +15,12 @@ pub struct Site {
     pub id: SiteId,
     /// Its name, unique in the cluster.
     pub name: String,
-    /// Where it is: `file:///path` (object stores later).
+    /// Where it is: an `s3://`, `az://`, `gs://` or `file://` URL.
     pub url: String,
+    /// How to reach and use the store.
+    pub settings: Box<crate::SiteSettings>,
+    /// The random ID of its current credentials in the keystores; `None` for a directory.
+    pub credentials: Option<u64>,
     /// The organisation that runs it.
     pub organisation: String,
     /// Where it stands.

@@ -25,6 +25,7 @@ mod quota;
 mod range;
 mod refusal;
 mod schedule;
+mod site_settings;
 
 pub use attributes::{AttributeChanges, Attributes, Device, FileKind, NoDevice, Timestamp};
 pub use audit::{Act, AuditRecord, Author, Deed, Forgotten, Principal};
@@ -60,3 +61,4 @@ pub use schedule::{
     Health, Retention, RunFailure, Schedule, ScheduleOperation, ScheduleSpec, ScheduleState, ScheduledRun,
     ScheduledTask, SnapshotSchedule,
 };
+pub use site_settings::SiteSettings;

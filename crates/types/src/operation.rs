@@ -131,6 +131,19 @@ pub enum Registration {
     },
     /// Adds a site whose repository has been made. Gives [`Outcome::Site`].
     AddSite(Site),
+    /// Replaces a site's labels and settings. Gives [`Outcome::Site`].
+    UpdateSite {
+        /// The site.
+        site: SiteId,
+        /// The organisation that runs it.
+        organisation: String,
+        /// Its physical location.
+        location: String,
+        /// Its settings.
+        settings: Box<crate::SiteSettings>,
+        /// The ID of new credentials; `None` keeps the current ones.
+        credentials: Option<u64>,
+    },
     /// Removes a site that no policy uses. Gives [`Outcome::Done`].
     RemoveSite {
         /// Which.
@@ -290,6 +303,8 @@ impl Site {
             id: SiteId(0),
             name,
             url,
+            settings: Box::default(),
+            credentials: None,
             organisation: String::new(),
             location: String::new(),
             repository,

@@ -31,6 +31,7 @@ pub struct Worker {
     options: Options,
     job: Job,
     generation: types::Generation,
+    uploads: Option<u32>,
     line: Line,
     differ: Arc<Mutex<Differ>>,
     packer: Arc<Mutex<Packer>>,
@@ -87,6 +88,7 @@ impl Worker {
             around,
             options,
             generation: site_record.generation,
+            uploads: site_record.settings.upload_concurrency,
             line,
             differ: Arc::new(Mutex::new(Differ::new(now, base))),
             packer: Arc::new(Mutex::new(Packer::new(packer, seed, sequence))),
@@ -105,7 +107,8 @@ impl Worker {
         let (site, line, metrics) = (self.site.clone(), self.line.clone(), self.around.metrics.clone());
         let uploader = Uploader { node: self.id.node, site, line, metrics };
         let line = self.line.clone();
-        let working = async { futures::try_join!(self.work(sender), uploader.run(receiver)) };
+        let uploads = self.uploads;
+        let working = async { futures::try_join!(self.work(sender), uploader.run(receiver, uploads)) };
         tokio::select! {
             worked = working => worked.map(drop),
             Err(error) = line.give_signs_of_life() => Err(error),

@@ -12,8 +12,8 @@ use crate::BackupMetrics;
 use crate::pack::Packed;
 use crate::work::Report;
 
-/// Objects that are uploaded at a time: while one is sent, the answer to the other is awaited.
-const UPLOADS: usize = 2;
+/// Uploads in flight unless the site says otherwise: one is sent while the other awaits its reply.
+const UPLOADS_DEFAULT: u32 = 2;
 
 /// Uploads what a worker has packed.
 pub struct Uploader {
@@ -28,8 +28,9 @@ impl Uploader {
     ///
     /// # Errors
     /// The site failed for longer than it is waited for.
-    pub async fn run(self, packed: mpsc::Receiver<Packed>) -> Result<(), WorkError> {
-        let mut reports = ReceiverStream::new(packed).map(|packed| self.upload(packed)).buffered(UPLOADS);
+    pub async fn run(self, packed: mpsc::Receiver<Packed>, uploads: Option<u32>) -> Result<(), WorkError> {
+        let uploads = uploads.unwrap_or(UPLOADS_DEFAULT) as usize;
+        let mut reports = ReceiverStream::new(packed).map(|packed| self.upload(packed)).buffered(uploads);
         while let Some(report) = reports.try_next().await? {
             let units = report.units.len() + report.object.as_ref().map_or(0, |object| object.units.len());
             self.metrics.units.inc_by(units as u64);

@@ -16,6 +16,7 @@ pub mod restore;
 mod sample;
 mod settings;
 pub mod site;
+mod site_options;
 pub mod snapshot;
 mod snapshot_schedule;
 pub mod status;

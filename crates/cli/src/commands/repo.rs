@@ -12,6 +12,7 @@ use serde_json::{Value, json};
 use types::{Epoch, ErrorKind};
 
 use super::repository::{RepositoryChoice, open_site, read_kit};
+use super::site_options::AccessOptions;
 use super::{find_site, repo_ls};
 use crate::error::CliError;
 use crate::invocation::Invocation;
@@ -81,6 +82,8 @@ pub struct Kit {
     /// Prove that this kit opens its repository
     #[arg(long, value_name = "FILE", conflicts_with_all = ["output", "passphrase_file"])]
     verify: Option<PathBuf>,
+    #[command(flatten, next_help_heading = "Access to the store, for --verify")]
+    access: Box<AccessOptions>,
 }
 
 pub async fn run(command: Command, invocation: &mut Invocation) -> Result<(), CliError> {
@@ -89,7 +92,7 @@ pub async fn run(command: Command, invocation: &mut Invocation) -> Result<(), Cl
         Command::Ls(arguments) => arguments.run(invocation).await,
         Command::Check(check) => check.run(invocation).await,
         Command::Keys(Keys::Duckdb { repository }) => duckdb(&repository, invocation).await,
-        Command::Kit(Kit { verify: Some(file), .. }) => verify(&file, invocation).await,
+        Command::Kit(Kit { verify: Some(file), access, .. }) => verify(&file, &access, invocation).await,
         Command::Kit(Kit { site: Some(site), output: Some(output), passphrase, .. }) => {
             export(&site, &output, &passphrase, invocation).await
         }
@@ -245,26 +248,40 @@ async fn export(
     if output.exists() {
         return Err(CliError::Exists { what: "file", name: output.display().to_string(), advice });
     }
+    let copy = key_objects(&client, &site).await?;
     let unlock = Unlock::Passphrase(passphrase.read(Typed::Known).await?);
-    let repository = Repository::open(&open_site(&site.url).await?, unlock).await?;
+    let repository = Repository::open(&copy, unlock).await?;
     let missing = || CliError::Usage { message: "the repository was opened without its private key".to_owned() };
     let private = repository.private_key().cloned().ok_or_else(missing)?;
-    let kit = RecoveryKit { url: site.url, repository: repository.id(), private };
+    let kit = RecoveryKit {
+        url: site::settings::to_kit_url(&site.url, &site.settings),
+        repository: repository.id(),
+        private,
+    };
     Files::real().write_atomic(output, kit.to_text().as_bytes(), KIT_MODE)?;
-    prove(output).await?;
+    prove(output, &copy).await?;
     client.kit_exported(site.id).await?;
     let line = format!("the recovery kit is in {}: keep it where the cluster is not", output.display());
     invocation.output.result(line, &json!({ "file": output, "repository": repository.id() }))
 }
 
-async fn verify(file: &Path, invocation: &mut Invocation) -> Result<(), CliError> {
-    let repository = prove(file).await?.list().await?;
+async fn verify(file: &Path, access: &AccessOptions, invocation: &mut Invocation) -> Result<(), CliError> {
+    let site = open_site(&read_kit(file)?.url, None, access).await?;
+    let repository = prove(file, &site).await?.list().await?;
     let (id, count) = (repository.id(), repository.backups().len());
     let line = format!("the kit opens repository {id} with {}", text::count(count as u64, "backup", "backups"));
     invocation.output.result(line, &json!({ "repository": id, "backups": count }))
 }
 
-async fn prove(file: &Path) -> Result<Repository, CliError> {
-    let kit = read_kit(file)?;
-    Ok(Repository::open(&open_site(&kit.url).await?, Unlock::Kit(kit)).await?)
+async fn prove(file: &Path, site: &site::Site) -> Result<Repository, CliError> {
+    Ok(Repository::open(site, Unlock::Kit(read_kit(file)?)).await?)
+}
+
+/// A copy in memory of what opens a repository. A node reads it, since the nodes alone may have access to the store.
+async fn key_objects(client: &client::Client, record: &types::Site) -> Result<site::Site, CliError> {
+    let memory = site::Memory::default();
+    for (name, bytes) in client.key_objects(record.id).await?.objects {
+        memory.replace(&name, Some(bytes));
+    }
+    Ok(site::Site::over(&record.url, std::sync::Arc::new(memory)))
 }

@@ -6,16 +6,20 @@ use std::time::Duration;
 use clap::Args;
 use repo::{Backup, Listed, Opened, RecoveryKit, Repository, Unlock};
 use runtime::{Clock, Files, blocking};
-use site::{Retry, Site, SiteError};
+use site::settings::from_kit_url;
+use site::{Config, Retry, Site, SiteError};
 use types::Epoch;
 use zeroize::Zeroizing;
 
+use super::site_options::{AccessOptions, SiteOptions};
 use crate::error::CliError;
 use crate::passphrase::{PassphraseSource, Typed};
 
 /// How often a request to a site is tried again: with the pauses some two minutes, because a restore of hours must not
 /// end with a line that was down for one.
 const RETRIES: u32 = 8;
+/// Retries while the site has never answered: about eight seconds.
+const RETRIES_BEFORE_CONTACT: u32 = 4;
 /// The first pause; it doubles.
 const RETRY_FIRST: Duration = Duration::from_millis(500);
 /// How long a request may take before it counts as failed: the largest object at 2 Mbit/s.
@@ -33,6 +37,8 @@ pub struct RepositoryChoice {
     url: Option<String>,
     #[command(flatten)]
     passphrase: PassphraseSource,
+    #[command(flatten)]
+    access: Box<AccessOptions>,
 }
 
 /// Which backup of which repository is meant.
@@ -68,12 +74,10 @@ impl RepositoryChoice {
 
     /// The place where it is.
     pub async fn site(&self) -> Result<Site, CliError> {
-        let url = match (&self.url, &self.kit) {
-            (Some(url), _) => url.clone(),
-            (None, Some(file)) => read_kit(file)?.url,
-            (None, None) => return Err(CliError::Usage { message: "give --kit or --url".to_owned() }),
-        };
-        open_site(&url).await
+        let in_kit = self.kit.as_deref().map(read_kit).transpose()?.map(|kit| kit.url);
+        let url = self.url.as_ref().or(in_kit.as_ref());
+        let url = url.ok_or_else(|| CliError::Usage { message: "give --kit or --url".to_owned() })?;
+        open_site(url, in_kit.as_deref(), &self.access).await
     }
 
     /// Opens it and reads its commits.
@@ -136,12 +140,23 @@ impl BackupChoice {
     }
 }
 
-/// Opens a site whose requests end in time, and are tried again if what failed may pass.
-pub async fn open_site(url: &str) -> Result<Site, CliError> {
-    let retry = Retry::new(&Clock::real(), RETRIES, RETRY_FIRST);
+/// Opens a site with this user's credentials, timeouts and retries. A plain `url` inherits the settings in `kit_url` if
+/// both have the same provider.
+pub async fn open_site(url: &str, kit_url: Option<&str>, access: &AccessOptions) -> Result<Site, CliError> {
+    let (location, mut settings) = from_kit_url(url)?;
+    if let Some((original, remembered)) = kit_url.map(from_kit_url).transpose()?
+        && original.provider() == location.provider()
+        && settings == types::SiteSettings::default()
+    {
+        settings = remembered;
+    }
+    let options = SiteOptions::from(access.clone());
+    let (settings, url) = (options.settings(&location, settings)?, location.clone());
+    let load = move || Ok(Config { settings: settings.clone(), credentials: options.credentials(&url)? });
+    let retry = Retry::new(&Clock::real(), RETRIES, RETRY_FIRST).before_contact(RETRIES_BEFORE_CONTACT);
     let open = || {
-        let url = url.to_owned();
-        blocking(move || Site::open(&url))
+        let (location, load) = (location.clone(), load.clone());
+        blocking(move || Site::connect(&location, load))
     };
     let site = retry.run("open the site", SiteError::kind, open).await?;
     Ok(site.steady(REQUEST_DEADLINE, retry))

@@ -9,10 +9,12 @@ use repo::names::{BOOTSTRAP_NAME, Name};
 use repo::{Bootstrap, KeyObject, NewKeys, OwnerObject, PassphraseCost};
 use runtime::{Seed, blocking};
 use serde_json::{Value, json};
+use site::{Credentials, Identity};
 use types::{ClusterId, Generation, Policy, RepositoryId, Site};
 use wire::v1;
 
 use super::find_site;
+pub use super::site_options::{SiteOptions, SiteSpec};
 use crate::error::CliError;
 use crate::invocation::Invocation;
 use crate::passphrase::{PassphraseSource, Typed};
@@ -24,7 +26,18 @@ const FIRST_GENERATION: Generation = Generation(1);
 #[derive(Debug, Subcommand)]
 pub enum Command {
     /// Attach a site with a new repository, which the passphrase opens
-    Add(Add),
+    Add(Box<Add>),
+    /// Rotate a site's credentials or change its settings
+    ///
+    /// Without options, the credentials are replaced by those in the environment. Changing a setting keeps them, unless
+    /// --credentials-file, --profile or --instance-role is given. An empty value resets a setting. Nothing takes effect
+    /// unless a node can use the site with the result.
+    Update {
+        /// Its name
+        name: String,
+        #[command(flatten)]
+        options: Box<SiteOptions>,
+    },
     /// List sites
     List,
     /// Try a site from every node: reach, write, read back, keys
@@ -44,21 +57,18 @@ pub enum Command {
 pub struct Add {
     /// Its name
     name: String,
-    /// Where it is, as the nodes see it: file:///absolute/path
+    /// s3://bucket/prefix, az://container/prefix, gs://bucket/prefix, or file:///path as the nodes see it
     url: String,
-    /// Who runs it
-    #[arg(long, default_value = "")]
-    organisation: String,
-    /// Where it stands
-    #[arg(long, default_value = "")]
-    location: String,
+    #[command(flatten)]
+    options: SiteOptions,
     #[command(flatten)]
     passphrase: PassphraseSource,
 }
 
 pub async fn run(command: Command, invocation: &mut Invocation) -> Result<(), CliError> {
     match command {
-        Command::Add(add) => add_site(add, invocation).await,
+        Command::Add(add) => run_add(*add, invocation).await,
+        Command::Update { name, options } => run_update(&name, &options, invocation).await,
         Command::List => {
             let sites = invocation.connect().await?.sites().await?;
             let rows: Vec<_> = sites.iter().map(|site| (cells(site), value(site))).collect();
@@ -69,19 +79,27 @@ pub async fn run(command: Command, invocation: &mut Invocation) -> Result<(), Cl
     }
 }
 
-async fn add_site(add: Add, invocation: &mut Invocation) -> Result<(), CliError> {
-    let client = invocation.connect().await?;
-    let cluster = cluster_id(&client).await?;
-    let passphrase = add.passphrase.read(Typed::New).await?;
+/// Creates a repository and registers its site. `spec` comes from [`SiteOptions::resolve`].
+pub async fn add(
+    client: &Client,
+    name: &str,
+    spec: SiteSpec,
+    options: &SiteOptions,
+    passphrase: &PassphraseSource,
+) -> Result<Site, CliError> {
+    let credentials = options.credentials(&spec.url.parse()?)?;
+    let cluster = cluster_id(client).await?;
+    let passphrase = passphrase.read(Typed::New).await?;
     let seed = Seed::from_os();
     let repository = RepositoryId(seed.uuid());
     let drawing = seed.clone();
     let wrap = move || KeyObject::create(repository, &passphrase, PassphraseCost::RECOMMENDED, &drawing);
     let NewKeys { keys, object } = blocking(wrap).await?;
 
-    let mut site = Site::proposed(add.name, add.url, repository, FIRST_GENERATION);
-    site.organisation = add.organisation;
-    site.location = add.location;
+    let mut site = Site::proposed(name.to_owned(), spec.url, repository, FIRST_GENERATION);
+    site.organisation = spec.organisation;
+    site.location = spec.location;
+    *site.settings = spec.settings;
     site.data_key_public = keys.writer.data_public;
     site.keys_fingerprint = keys.writer.fingerprint();
     let request = v1::AddSiteRequest {
@@ -89,8 +107,69 @@ async fn add_site(add: Add, invocation: &mut Invocation) -> Result<(), CliError>
         objects: first_objects(repository, cluster, &object, seed.u64()),
         metadata_key: keys.writer.metadata.expose().to_vec().into(),
         digest_key: keys.writer.digest.expose().to_vec().into(),
+        credentials: credentials.encode().into(),
     };
-    let added = client.add_site(request).await?;
+    Ok(client.add_site(request).await?)
+}
+
+/// Makes a site match `spec`, and replaces its credentials if `options` names them. If nothing differs, nothing is
+/// committed; [`Site::credentials`] changes exactly when the credentials do.
+pub async fn update(client: &Client, site: &Site, spec: SiteSpec, options: &SiteOptions) -> Result<Site, CliError> {
+    let url: site::Location = site.url.parse()?;
+    if url != spec.url.parse()? {
+        let message = format!("site {:?} is at {url}, and its URL cannot change: add another site", site.name);
+        return Err(CliError::Usage { message });
+    }
+    let credentials =
+        if options.names_credentials() { options.credentials(&url)? } else { options.proxy_credentials() };
+    send_update(client, site, spec, &credentials).await
+}
+
+async fn send_update(
+    client: &Client,
+    site: &Site,
+    spec: SiteSpec,
+    credentials: &Credentials,
+) -> Result<Site, CliError> {
+    let request = v1::UpdateSiteRequest {
+        site: site.id.0,
+        organisation: spec.organisation,
+        location: spec.location,
+        settings: Some(spec.settings.into()),
+        credentials: credentials.encode().into(),
+    };
+    Ok(client.update_site(request).await?)
+}
+
+async fn run_update(name: &str, options: &SiteOptions, invocation: &mut Invocation) -> Result<(), CliError> {
+    let client = invocation.connect().await?;
+    let site = find_site(&client, name).await?;
+    let spec = options.amend(SiteSpec::from(&site))?;
+    let changed = spec != SiteSpec::from(&site);
+    // Tuning a site must not swap its restricted key for whatever is in the admin's shell.
+    let updated = if options.only_addresses_store() && !changed {
+        let credentials = options.credentials(&site.url.parse()?)?;
+        if credentials.identity == Some(Identity::Ambient) {
+            let message = "nothing to update: no setting changes, and the environment has no credentials (see \
+                           --credentials-file and --instance-role)";
+            return Err(CliError::Usage { message: message.to_owned() });
+        }
+        send_update(&client, &site, spec, &credentials).await?
+    } else {
+        update(&client, &site, spec, options).await?
+    };
+    let word = |changed| if changed { "updated" } else { "unchanged" };
+    let line = format!(
+        "site {name}: settings {}, credentials {}",
+        word(changed),
+        word(updated.credentials != site.credentials)
+    );
+    invocation.output.result(line, &value(&updated))
+}
+
+async fn run_add(Add { name, url, options, passphrase }: Add, invocation: &mut Invocation) -> Result<(), CliError> {
+    let spec = options.resolve(&url)?;
+    let added = add(&invocation.connect().await?, &name, spec, &options, &passphrase).await?;
     let advice = "export its recovery kit before the first backup";
     let line = format!(
         "site {name} has repository {}; {advice}: holdfast repo kit {name} --output FILE",
@@ -144,7 +223,7 @@ async fn test(name: &str, invocation: &mut Invocation) -> Result<(), CliError> {
 /// A node that cannot use the site has not found out what it may do there. What is wrong comes last: it is a sentence.
 fn test_cells(test: &v1::SiteTest) -> Vec<String> {
     let word = |yes: bool| if yes { "yes" } else { "no" }.to_owned();
-    let of_site = |yes: bool| if test.conditional_create { word(yes) } else { "-".to_owned() };
+    let of_site = |yes: bool| if test.problem.is_empty() { word(yes) } else { "-".to_owned() };
     vec![
         test.node.to_string(),
         of_site(test.conditional_create),
@@ -156,12 +235,13 @@ fn test_cells(test: &v1::SiteTest) -> Vec<String> {
 }
 
 fn test_value(test: &v1::SiteTest) -> Value {
+    let probed = |yes: bool| test.problem.is_empty().then_some(yes);
     json!({
         "node": test.node,
         "problem": if test.problem.is_empty() { Value::Null } else { test.problem.as_str().into() },
-        "conditional_create": test.conditional_create,
-        "can_overwrite": test.can_overwrite,
-        "can_delete": test.can_delete,
+        "conditional_create": probed(test.conditional_create),
+        "can_overwrite": probed(test.can_overwrite),
+        "can_delete": probed(test.can_delete),
         "has_keys": test.has_keys,
     })
 }
@@ -182,6 +262,7 @@ fn value(site: &Site) -> Value {
         "id": site.id,
         "name": site.name,
         "url": site.url,
+        "settings": site.settings,
         "organisation": site.organisation,
         "location": site.location,
         "repository": site.repository,

@@ -72,6 +72,7 @@ fn of_registration(tx: &Transaction<'_>, registration: &Registration) -> Result<
         }
         Registration::ReplaceSeats { seats } => (Deed::ReplaceSeats, passed(seats)),
         Registration::AddSite(site) => (Deed::AddSite, site.name.clone()),
+        Registration::UpdateSite { site, .. } => (Deed::UpdateSite, site_name(tx, *site)?),
         Registration::RemoveSite { site } => (Deed::RemoveSite, site_name(tx, *site)?),
         Registration::KitExported { site } => (Deed::ExportKit, site_name(tx, *site)?),
         Registration::CreatePolicy(spec) => (Deed::CreatePolicy, spec.name.clone()),

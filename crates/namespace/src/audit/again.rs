@@ -37,6 +37,9 @@ pub fn result_of(
             let taken = snapshot::taken(SnapshotId(number), record.act.object.clone(), record.at);
             (RecordKind::Snapshot, Some(Outcome::Snapshot(taken)))
         }
+        Operation::Register(Registration::UpdateSite { site, .. }) => {
+            (RecordKind::Site, tx.row::<Sites>(site)?.map(Outcome::Site))
+        }
         Operation::Register(Registration::AddSite(_)) => {
             (RecordKind::Site, tx.row::<Sites>(&SiteId(number))?.map(Outcome::Site))
         }

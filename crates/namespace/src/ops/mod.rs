@@ -140,6 +140,9 @@ fn perform_registration(tx: &mut Transaction<'_>, registration: &Registration) -
         Registration::FormPool { replicas, groups, nodes } => registry::form_pool(tx, *replicas, *groups, nodes),
         Registration::ReplaceSeats { seats } => joining::replace_seats(tx, seats),
         Registration::AddSite(site) => site::add(tx, site),
+        Registration::UpdateSite { site, organisation, location, settings, credentials } => {
+            site::update(tx, *site, organisation, location, settings, *credentials)
+        }
         Registration::RemoveSite { site } => site::remove(tx, *site),
         Registration::KitExported { site } => site::kit_exported(tx, *site),
         Registration::CreatePolicy(spec) => policy::create(tx, spec),

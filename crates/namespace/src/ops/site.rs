@@ -1,6 +1,6 @@
 //! Sites that keep backups.
 
-use types::{OperationError, Outcome, RecordKind, Site, SiteId, SiteState, UseKind};
+use types::{OperationError, Outcome, RecordKind, Site, SiteId, SiteSettings, SiteState, UseKind};
 
 use super::{check_record_name, no_record, record_exists};
 use crate::error::Failure;
@@ -19,6 +19,27 @@ pub fn add(tx: &mut Transaction<'_>, proposed: &Site) -> Result<Outcome, Failure
     let site = Site { id: SiteId(tx.revision().0), state: SiteState::default(), ..proposed.clone() };
     tx.put::<Names>(&key, &site.id.0);
     tx.put::<Sites>(&site.id, &site);
+    Ok(Outcome::Site(site))
+}
+
+/// Replaces a site's labels and settings, and its credentials if new ones are given.
+pub fn update(
+    tx: &mut Transaction<'_>,
+    id: SiteId,
+    organisation: &str,
+    location: &str,
+    settings: &SiteSettings,
+    credentials: Option<u64>,
+) -> Result<Outcome, Failure> {
+    let current = existing(tx, id)?;
+    let site = Site {
+        organisation: organisation.to_owned(),
+        location: location.to_owned(),
+        settings: Box::new(settings.clone()),
+        credentials: credentials.or(current.credentials),
+        ..current
+    };
+    tx.put::<Sites>(&id, &site);
     Ok(Outcome::Site(site))
 }
 

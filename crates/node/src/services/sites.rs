@@ -1,17 +1,17 @@
-//! Sites: the places that keep backups.
+//! The Sites service.
 //!
-//! Adding one goes in an order that leaves nothing half-made behind a failure: the site is probed, the keys go to the
-//! keystores, the repository's first objects are created, and only then the site is registered. Each step can be
-//! repeated: the same keys and the same objects are accepted again, and a request that comes again is given its site.
+//! Adding a site probes it, distributes its secrets, creates the repository's first objects, and only then registers it.
+//! Updating goes in the same order. Every step is idempotent, so a failed request can be repeated.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use ::cluster::RepositoryKeys;
 use futures::future::join_all;
-use repo::{Secret, WriterKeys};
+use repo::names::{BOOTSTRAP_NAME, KEYS_PREFIX};
+use repo::{Bootstrap, Secret, WriterKeys};
 use runtime::blocking;
-use site::{Put, Site};
+use site::{Config, Credentials, Retry, Site, SiteError};
 use tonic::{Request, Response, Status};
 use types::{ErrorKind, Node, Operation, Outcome, Registration, SiteId};
 use wire::v1::sites_server::Sites;
@@ -22,14 +22,19 @@ use crate::founding::unexpected;
 use crate::keyring::{self, SharedSecret};
 use crate::member::Member;
 use crate::peers::Traffic;
-use crate::{NodeError, keyring::fits};
+use crate::{NodeError, keyring::fits, site_access};
 
 /// The bootstrap, the owner and a few keys.
 const FIRST_OBJECTS_MAX: usize = 16;
+/// A key object has about 1 KiB; anything much longer is foreign.
+const KEY_OBJECT_LENGTH_MAX: u64 = 16 << 10;
 /// A peer writes one small file.
 const INSTALL_DEADLINE: Duration = Duration::from_secs(10);
 /// A probe is a handful of requests; slow stores take a second for each.
 const PROBE_DEADLINE: Duration = Duration::from_secs(30);
+/// An admin is waiting, so transient errors are retried for only about three seconds.
+const PROBE_RETRIES: u32 = 7;
+const PROBE_RETRY_FIRST: Duration = Duration::from_millis(25);
 
 service! {
     /// Sites: the places that keep backups.
@@ -41,22 +46,64 @@ impl Sites for SitesService {
     async fn add(&self, request: Request<v1::AddSiteRequest>) -> Result<Response<v1::Site>, Status> {
         let member = self.daemon.member()?;
         let principal = principal(&request)?;
-        let v1::AddSiteRequest { site, objects, metadata_key, digest_key } = request.into_inner();
-        let record = types::Site::try_from(site.ok_or(InvalidMessage::Missing { field: "site" })?)?;
+        let v1::AddSiteRequest { site, objects, metadata_key, digest_key, credentials } = request.into_inner();
+        let mut record = types::Site::try_from(site.ok_or(InvalidMessage::Missing { field: "site" })?)?;
         if objects.len() > FIRST_OBJECTS_MAX {
             return Err(too_many("objects", objects.len()).into());
         }
         let keys = writer_keys(&record, &metadata_key, &digest_key)?;
         refuse_taken_name(member, &record).await?;
-        let site = Site::open(&record.url).map_err(site_failure)?;
-        site.probe(&member.platform.seed.uuid().to_string()).await.map_err(site_failure)?;
-        distribute(member, record.repository, &keys).await?;
+        let credentials = Credentials::decode(&credentials).map_err(|error| failure(member, &error))?;
+        let site = bounded(member, async {
+            let site = open_proposed(member, &record, credentials.clone()).await?;
+            // Read first: a store that ignores conditional writes would let us replace another repository's bootstrap.
+            if holds_repository(&site, &record).await? == Some(false) {
+                return Err(SiteError::Different { site: record.url.clone(), name: BOOTSTRAP_NAME.to_owned() });
+            }
+            probe(member, &site).await?;
+            Ok(site)
+        })
+        .await?;
+        distribute(member, SharedSecret::Repository(record.repository), keys.expose().to_vec()).await?;
+        record.credentials = store_credentials(member, &credentials, &Credentials::default()).await?;
         for object in objects {
-            put_first(&site, object).await?;
+            bounded(member, site.put_same(&object.name, object.bytes)).await?;
         }
         match member.propose_for(principal, Operation::Register(Registration::AddSite(record))).await? {
             Outcome::Site(site) => Ok(Response::new(site.into())),
             other => Err(unexpected("AddSite", &other).into()),
+        }
+    }
+
+    async fn update(&self, request: Request<v1::UpdateSiteRequest>) -> Result<Response<v1::Site>, Status> {
+        let member = self.daemon.member()?;
+        let principal = principal(&request)?;
+        let v1::UpdateSiteRequest { site, organisation, location, settings, credentials } = request.into_inner();
+        let settings = Box::new(settings.ok_or(InvalidMessage::Missing { field: "settings" })?.into());
+        let current = member.read(move |view| view.site(SiteId(site))).await?;
+        let record = types::Site { organisation, location, settings, ..current.clone() };
+        let (credentials, held) = bounded(member, async {
+            let given = Credentials::decode(&credentials)?;
+            let (keystore, current) = (member.keystore.clone(), current.clone());
+            let held = blocking(move || site_access::credentials(&keystore, &current)).await;
+            // A rotation must also repair a site whose credentials are lost.
+            let held = if given.identity.is_some() { held.unwrap_or_default() } else { held? };
+            let credentials = given.or(held.clone());
+            let site = open_proposed(member, &record, credentials.clone()).await?;
+            expect_repository(&site, &record).await?;
+            probe(member, &site).await?;
+            Ok((credentials, held))
+        })
+        .await?;
+        let credentials = store_credentials(member, &credentials, &held).await?;
+        if credentials.is_none() && record == current {
+            return Ok(Response::new(current.into()));
+        }
+        let types::Site { id: site, organisation, location, settings, .. } = record;
+        let update = Registration::UpdateSite { site, organisation, location, settings, credentials };
+        match member.propose_for(principal, Operation::Register(update)).await? {
+            Outcome::Site(site) => Ok(Response::new(site.into())),
+            other => Err(unexpected("UpdateSite", &other).into()),
         }
     }
 
@@ -87,6 +134,30 @@ impl Sites for SitesService {
             nodes.sort_by_key(|test| test.node);
         }
         Ok(Response::new(v1::TestSiteResponse { nodes }))
+    }
+
+    async fn read_key_objects(
+        &self,
+        request: Request<v1::ReadKeyObjectsRequest>,
+    ) -> Result<Response<v1::ReadKeyObjectsResponse>, Status> {
+        let member = self.daemon.member()?;
+        let id = SiteId(request.into_inner().site);
+        let record = member.read(move |view| view.site(id)).await?;
+        let reading = async {
+            let site = open(member, &record).await?;
+            let mut response = v1::ReadKeyObjectsResponse::default();
+            for prefix in [BOOTSTRAP_NAME, KEYS_PREFIX] {
+                let listed = site.list(prefix, None, site::LIST_LIMIT_MAX).await?;
+                for object in listed.into_iter().filter(|object| (1..=KEY_OBJECT_LENGTH_MAX).contains(&object.size)) {
+                    match site.get(&object.name).await {
+                        Err(SiteError::BadName { .. } | SiteError::NotFound { .. }) => {}
+                        read => drop(response.objects.insert(object.name, read?)),
+                    }
+                }
+            }
+            Ok(Response::new(response))
+        };
+        Ok(bounded(member, reading).await?)
     }
 
     async fn kit_exported(
@@ -130,19 +201,28 @@ async fn refuse_taken_name(member: &Arc<Member>, record: &types::Site) -> Result
     }
 }
 
-/// Puts the keys into the keystores of this node and of all that answer; the others fetch them when they are back.
-async fn distribute(
+/// Distributes credentials under a new ID, unless they equal the current ones.
+async fn store_credentials(
     member: &Arc<Member>,
-    repository: types::RepositoryId,
-    keys: &RepositoryKeys,
-) -> Result<(), NodeError> {
-    let secret =
-        v1::Secret { name: SharedSecret::Repository(repository).to_string(), bytes: keys.expose().to_vec().into() };
+    new: &Credentials,
+    current: &Credentials,
+) -> Result<Option<u64>, NodeError> {
+    if new == current {
+        return Ok(None);
+    }
+    let id = member.platform.seed.u64();
+    distribute(member, SharedSecret::Credentials(id), new.encode()).await?;
+    Ok(Some(id))
+}
+
+/// Stores a secret on this node and all reachable ones; the others fetch it when they return.
+async fn distribute(member: &Arc<Member>, name: SharedSecret, bytes: Vec<u8>) -> Result<(), NodeError> {
+    let secret = v1::Secret { name: name.to_string(), bytes: bytes.into() };
     keyring::install(member, vec![secret.clone()]).await?;
     let others = member.registry.nodes().into_iter().filter(|node| node.id != member.node());
     for (node, installed) in join_all(others.map(|node| install_at(member, node, secret.clone()))).await {
         if let Err(error) = installed {
-            tracing::warn!(%node, %error, "a node did not get the keys of a new site; it will fetch them");
+            tracing::warn!(%node, %name, %error, "cannot send a secret; the node will fetch it");
         }
     }
     Ok(())
@@ -158,13 +238,55 @@ async fn install_at(member: &Member, node: Node, secret: v1::Secret) -> (types::
     (node.id, installing.await)
 }
 
-/// Creates one of the first objects; the same one is accepted again, another one is never replaced.
-async fn put_first(site: &Site, object: v1::NewObject) -> Result<(), Failure> {
-    match site.put_same(&object.name, object.bytes).await.map_err(site_failure)? {
-        Put::Created => tracing::info!(name = object.name, "created a first object of the repository"),
-        Put::AlreadyThere => tracing::info!(name = object.name, "a first object of the repository was there already"),
+/// Opens a site with settings and credentials that are not in effect yet.
+async fn open_proposed(member: &Member, record: &types::Site, credentials: Credentials) -> Result<Site, SiteError> {
+    let location = record.url.parse()?;
+    site::settings::validate(&location, &record.settings)?;
+    let config = Config { settings: (*record.settings).clone(), credentials };
+    Ok(with_retries(member, &blocking(move || Site::connect(&location, move || Ok(config.clone()))).await?))
+}
+
+/// Opens a registered site.
+async fn open(member: &Arc<Member>, record: &types::Site) -> Result<Site, SiteError> {
+    let (opener, record) = (Arc::clone(member), record.clone());
+    Ok(with_retries(member, &blocking(move || site_access::open(&opener, &record)).await?))
+}
+
+fn with_retries(member: &Member, site: &Site) -> Site {
+    site.steady(PROBE_DEADLINE, Retry::new(&member.platform.clock, PROBE_RETRIES, PROBE_RETRY_FIRST))
+}
+
+async fn probe(member: &Member, site: &Site) -> Result<site::ProbeReport, SiteError> {
+    site.probe(&member.platform.seed.uuid().to_string()).await
+}
+
+/// Whether the repository at the site is the record's; `None` if there is none.
+async fn holds_repository(site: &Site, record: &types::Site) -> Result<Option<bool>, SiteError> {
+    match site.get(BOOTSTRAP_NAME).await {
+        Err(SiteError::NotFound { .. }) => Ok(None),
+        read => Ok(Some(Bootstrap::decode(&read?).is_ok_and(|found| found.repository == record.repository))),
     }
-    Ok(())
+}
+
+/// Precedes the probe, so that nothing is written to an empty mount point or a wrong endpoint.
+async fn expect_repository(site: &Site, record: &types::Site) -> Result<(), SiteError> {
+    let found = match holds_repository(site, record).await? {
+        Some(true) => return Ok(()),
+        Some(false) => "another",
+        None => "no",
+    };
+    let types::Site { url, repository, .. } = record;
+    Err(SiteError::Config(format!("{url} does not hold repository {repository}: it has {found} {BOOTSTRAP_NAME}")))
+}
+
+/// Limits the time of some requests to a site, and names this node if they fail.
+async fn bounded<T>(member: &Member, requests: impl Future<Output = Result<T, SiteError>>) -> Result<T, Failure> {
+    let late = |_| {
+        let message = format!("node {}: the site did not answer within {PROBE_DEADLINE:?}", member.node());
+        Failure::new(ErrorKind::Unavailable, "site", message)
+    };
+    let result = member.platform.clock.timeout(PROBE_DEADLINE, Box::pin(requests)).await.map_err(late)?;
+    result.map_err(|error| failure(member, &error))
 }
 
 async fn test_here(member: &Arc<Member>, record: &types::Site) -> Result<v1::SiteTest, NodeError> {
@@ -183,14 +305,11 @@ async fn test_here(member: &Arc<Member>, record: &types::Site) -> Result<v1::Sit
     if let Some(problem) = found {
         return Ok(v1::SiteTest { problem, ..test });
     }
-    let token = member.platform.seed.uuid().to_string();
-    let probing = async {
-        let site = Site::open(&record.url)?;
-        site.probe(&token).await
-    };
+    let probing = async { probe(member, &open(member, record).await?).await };
     match member.platform.clock.timeout(PROBE_DEADLINE, probing).await {
-        // The probe fails if a second create of one name gets through, so a report says that none did.
-        Ok(Ok(report)) => (test.conditional_create, test.can_delete) = (true, report.can_delete),
+        Ok(Ok(site::ProbeReport { conditional_create, can_overwrite, can_delete })) => {
+            test = v1::SiteTest { conditional_create, can_overwrite, can_delete, ..test }
+        }
         Ok(Err(error)) => test.problem = error.to_string(),
         Err(late) => test.problem = late.to_string(),
     }
@@ -219,6 +338,6 @@ fn no_answer(node: &Node) -> Failure {
     Failure::new(ErrorKind::Unavailable, "no_answer", format!("node {} did not answer", node.id))
 }
 
-fn site_failure(error: site::SiteError) -> Failure {
-    Failure::new(error.kind(), "site", error.to_string())
+fn failure(member: &Member, error: &SiteError) -> Failure {
+    Failure::new(error.kind(), "site", format!("node {}: {error}", member.node()))
 }

@@ -21,6 +21,7 @@ pub fn request(daemons: &Daemons, name: &str, number: u128) -> v1::AddSiteReques
         objects: vec![v1::NewObject { name: BOOTSTRAP_NAME.to_owned(), bytes: Bootstrap::new(repository).encode() }],
         metadata_key: vec![2; 32].into(),
         digest_key: vec![3; 32].into(),
+        ..Default::default()
     }
 }
 

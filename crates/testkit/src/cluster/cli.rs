@@ -14,6 +14,7 @@ pub struct Cli {
     program: PathBuf,
     home: PathBuf,
     socket: Option<PathBuf>,
+    variables: Vec<(String, String)>,
 }
 
 /// What one call gave.
@@ -31,13 +32,22 @@ impl Cli {
     /// A command line that knows no cluster; configuration and state go to `home`.
     #[must_use]
     pub fn without_cluster(program: &Path, home: &Path) -> Self {
-        Self { program: program.to_owned(), home: home.to_owned(), socket: None }
+        Self { program: program.to_owned(), home: home.to_owned(), socket: None, variables: Vec::new() }
     }
 
     /// The same, against the admin socket of a node.
     #[must_use]
     pub fn on(&self, socket: &Path) -> Self {
         Self { socket: Some(socket.to_owned()), ..self.clone() }
+    }
+
+    /// The same, with these environment variables, such as an object store's credentials.
+    #[must_use]
+    pub fn with_variables(&self, variables: &[(&str, String)]) -> Self {
+        Self {
+            variables: variables.iter().map(|(name, value)| ((*name).to_owned(), value.clone())).collect(),
+            ..self.clone()
+        }
     }
 
     /// A command that is not started yet, for a test that wants to say more about how it runs.
@@ -75,6 +85,7 @@ impl Cli {
     }
 
     fn at_home(&self, command: &mut Command) {
+        crate::cloud::isolate(command).envs(self.variables.clone());
         command.env("HOME", &self.home).env("XDG_CONFIG_HOME", self.home.join("config"));
     }
 

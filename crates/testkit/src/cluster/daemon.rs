@@ -93,7 +93,8 @@ impl Daemon {
         let path = self.folder.log();
         let log = OpenOptions::new().create(true).append(true).open(&path);
         let log = log.map_err(|source| self.folder.error("open", &path, source))?;
-        Command::new(&self.program)
+        crate::cloud::isolate(&mut Command::new(&self.program))
+            .env("HOME", self.folder())
             .arg("--config")
             .arg(self.folder.configuration())
             .envs(self.environment.iter().map(|(name, value)| (name, value)))

@@ -43,6 +43,38 @@ impl From<v1::SiteState> for SiteState {
     }
 }
 
+impl From<types::SiteSettings> for v1::SiteSettings {
+    fn from(settings: types::SiteSettings) -> Self {
+        Self {
+            endpoint: settings.endpoint,
+            region: settings.region,
+            account: settings.account,
+            allow_http: settings.allow_http,
+            ca_certificates: settings.ca_certificates,
+            proxy: settings.proxy,
+            storage_class: settings.storage_class,
+            checksum: settings.checksum,
+            upload_concurrency: settings.upload_concurrency,
+        }
+    }
+}
+
+impl From<v1::SiteSettings> for types::SiteSettings {
+    fn from(settings: v1::SiteSettings) -> Self {
+        Self {
+            endpoint: settings.endpoint,
+            region: settings.region,
+            account: settings.account,
+            allow_http: settings.allow_http,
+            ca_certificates: settings.ca_certificates,
+            proxy: settings.proxy,
+            storage_class: settings.storage_class,
+            checksum: settings.checksum,
+            upload_concurrency: settings.upload_concurrency,
+        }
+    }
+}
+
 impl From<Site> for v1::Site {
     fn from(site: Site) -> Self {
         Self {
@@ -51,6 +83,8 @@ impl From<Site> for v1::Site {
             url: site.url,
             organisation: site.organisation,
             location: site.location,
+            settings: Some((*site.settings).into()),
+            credentials: site.credentials,
             repository: site.repository.to_string(),
             generation: site.generation.0,
             data_key_public: site.data_key_public.to_vec().into(),
@@ -70,6 +104,8 @@ impl TryFrom<v1::Site> for Site {
             url: site.url,
             organisation: site.organisation,
             location: site.location,
+            settings: Box::new(site.settings.unwrap_or_default().into()),
+            credentials: site.credentials,
             repository: RepositoryId(uuid("repository", &site.repository)?),
             generation: Generation(site.generation),
             data_key_public: bytes32("data_key_public", &site.data_key_public)?,

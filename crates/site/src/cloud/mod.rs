@@ -1,0 +1,234 @@
+//! S3, Azure Blob Storage and Google Cloud Storage, through `object_store`.
+//!
+//! Every object is one PUT: ours are far below the providers' limit of about 5 GiB. So there are no part sizes to agree
+//! on, and no abandoned multipart uploads to clean up.
+
+mod fault;
+mod listing;
+mod providers;
+mod transport;
+
+use std::fmt;
+use std::ops::Range;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use bytes::Bytes;
+use object_store::path::Path;
+use object_store::{Attribute, ObjectStoreExt as _, PutMode, PutOptions};
+use runtime::{Clock, blocking};
+use types::{ErrorKind, SiteSettings};
+
+use self::fault::{Class, Fault};
+use self::providers::Client;
+use crate::probe::PROBE_PREFIX;
+use crate::{Bucket, Credentials, DATA_PREFIX, Listed, Medium, Operation, Put, Reply, SiteError};
+
+/// The delay before each attempt with reloaded credentials. The second gives a rotation time to reach this node.
+const REFRESH_DELAYS: [Duration; 2] = [Duration::ZERO, Duration::from_millis(300)];
+
+/// What it takes to use an object store, besides its URL.
+#[derive(Clone, Default, PartialEq, Eq)]
+pub struct Config {
+    /// The public part.
+    pub settings: SiteSettings,
+    /// The secret part.
+    pub credentials: Credentials,
+}
+
+type Load = Arc<dyn Fn() -> Result<Config, SiteError> + Send + Sync>;
+
+pub struct Cloud {
+    bucket: Bucket,
+    load: Load,
+    client: Mutex<Arc<Client>>,
+    /// Whether any request has succeeded. From then on, an expired token is worth waiting for.
+    authenticated: AtomicBool,
+    /// Whether the store answers a conditional PUT with 501.
+    rejects_conditions: AtomicBool,
+}
+
+impl Cloud {
+    pub fn open(bucket: Bucket, load: Load) -> Result<Self, SiteError> {
+        let client = Mutex::new(Arc::new(Client::new(&bucket, load()?)?));
+        Ok(Self { bucket, load, client, authenticated: false.into(), rejects_conditions: false.into() })
+    }
+
+    /// Sends a request, and repeats it with fresh credentials if they are rejected.
+    async fn request<T, F>(
+        &self,
+        operation: Operation,
+        name: &str,
+        send: impl Fn(Arc<Client>) -> F,
+    ) -> Result<T, SiteError>
+    where
+        F: Future<Output = Result<T, Fault>>,
+    {
+        let mut delays = REFRESH_DELAYS.into_iter();
+        loop {
+            let client = Arc::clone(&self.client.lock().unwrap_or_else(PoisonError::into_inner));
+            let fault = match send(Arc::clone(&client)).await {
+                Ok(value) => {
+                    self.authenticated.store(true, Ordering::Relaxed);
+                    return Ok(value);
+                }
+                Err(fault) => fault,
+            };
+            if let (Class::Denied | Class::NoToken, Some(delay)) = (fault.class, delays.next()) {
+                Clock::real().sleep(delay).await;
+                // Even if nothing has changed: the old client caches its token.
+                self.reload(None).await;
+                continue;
+            }
+            if fault.class != Class::NoObject {
+                self.reload(Some(client.config.clone())).await;
+            }
+            return Err(self.error(operation, name, fault, &client));
+        }
+    }
+
+    /// Replaces the client with one for the current configuration, unless that equals `unless`.
+    async fn reload(&self, unless: Option<Config>) {
+        let (load, bucket) = (Arc::clone(&self.load), self.bucket.clone());
+        let build = move || {
+            let config = load()?;
+            (Some(&config) != unless.as_ref()).then(|| Client::new(&bucket, config)).transpose()
+        };
+        match blocking(build).await {
+            Ok(Some(client)) => *self.client.lock().unwrap_or_else(PoisonError::into_inner) = Arc::new(client),
+            Ok(None) => {}
+            Err(error) => tracing::warn!(site = %self.bucket, %error, "cannot reload the site's configuration"),
+        }
+    }
+
+    fn error(&self, operation: Operation, name: &str, fault: Fault, client: &Client) -> SiteError {
+        let (site, name) = (self.bucket.to_string(), name.to_owned());
+        let kind = match fault.class {
+            Class::NoObject if !matches!(operation, Operation::Put | Operation::List) => {
+                return SiteError::NotFound { site, name };
+            }
+            Class::Archived => return SiteError::Archived { site, name },
+            Class::TooLong(length) => return SiteError::TooLong { site, name, length },
+            Class::NoObject | Class::NoBucket => ErrorKind::NotFound,
+            Class::Transient => ErrorKind::Unavailable,
+            Class::NoToken if self.authenticated.load(Ordering::Relaxed) => ErrorKind::Unavailable,
+            Class::NoToken | Class::Denied | Class::Exists => ErrorKind::Denied,
+            Class::OverQuota => ErrorKind::OverQuota,
+            Class::NotImplemented | Class::Misconfigured | Class::OutOfRange => ErrorKind::InvalidRequest,
+        };
+        // A very short value would match ordinary words.
+        let secrets = client.identity.values().into_iter().filter(|value| value.len() >= 8);
+        let reason = secrets.fold(fault.message, |text, secret| text.replace(secret, "[redacted]"));
+        SiteError::Request { site, name, operation, kind, reason }
+    }
+
+    /// [`Self::request`] for one object.
+    async fn on_object<T, F>(
+        &self,
+        operation: Operation,
+        name: &str,
+        send: impl Fn(Arc<Client>, Path) -> F,
+    ) -> Result<T, SiteError>
+    where
+        F: Future<Output = Result<T, Fault>>,
+    {
+        let key = format!("{}{name}", self.bucket.prefix);
+        let path = Path::parse(&key).ok().filter(|path| path.as_ref() == key && !name.is_empty());
+        let path = path.ok_or_else(|| SiteError::BadName { site: self.bucket.to_string(), name: name.to_owned() })?;
+        self.request(operation, name, |client| send(client, path.clone())).await
+    }
+
+    async fn create(&self, client: Arc<Client>, path: Path, name: &str, bytes: Bytes) -> Result<Put, Fault> {
+        let mut options = PutOptions::default();
+        // The probe stands in for data, so that a wrong class fails when it is set and not in the next backup.
+        if let Some(class) = &client.config.settings.storage_class
+            && (name.starts_with(DATA_PREFIX) || name.starts_with(PROBE_PREFIX))
+        {
+            options.attributes.insert(Attribute::StorageClass, class.clone().into());
+        }
+        if !self.rejects_conditions.load(Ordering::Relaxed) {
+            let conditional = PutOptions { mode: PutMode::Create, ..options.clone() };
+            match client.store.put_opts(&path, bytes.clone().into(), conditional).await.map_err(Fault::from) {
+                Err(Fault { class: Class::NotImplemented, .. }) => {}
+                Err(Fault { class: Class::Exists, .. }) => return Ok(Put::AlreadyThere),
+                result => return result.map(|_| Put::Created),
+            }
+        }
+        // No worse than a store that ignores the condition, and the probe reports both alike.
+        client.store.put_opts(&path, bytes.into(), options).await?;
+        self.rejects_conditions.store(true, Ordering::Relaxed);
+        Ok(Put::Created)
+    }
+}
+
+impl Medium for Cloud {
+    fn put_new<'a>(&'a self, name: &'a str, bytes: Bytes) -> Reply<'a, Put> {
+        Box::pin(
+            self.on_object(Operation::Put, name, move |client, path| self.create(client, path, name, bytes.clone())),
+        )
+    }
+
+    fn overwrite<'a>(&'a self, name: &'a str, bytes: &'static [u8]) -> Reply<'a, ()> {
+        Box::pin(self.on_object(Operation::Put, name, move |client, path| async move {
+            Ok(client.store.put(&path, bytes.into()).await.map(drop)?)
+        }))
+    }
+
+    fn get<'a>(&'a self, name: &'a str) -> Reply<'a, Bytes> {
+        Box::pin(self.on_object(Operation::Get, name, |client, path| async move {
+            Ok(client.store.get(&path).await?.bytes().await?)
+        }))
+    }
+
+    fn get_range<'a>(&'a self, name: &'a str, range: Range<u64>) -> Reply<'a, Bytes> {
+        let Range { start, end } = range;
+        let read = self.on_object(Operation::GetRange, name, move |client, path| async move {
+            match client.store.get_range(&path, start..end).await.map_err(Fault::from) {
+                Ok(bytes) => Ok((bytes.len() as u64 == end - start).then_some(bytes)),
+                Err(fault) if fault.class == Class::OutOfRange || start >= end => Ok(None),
+                Err(fault) => Err(fault),
+            }
+        });
+        let outside = || SiteError::OutOfRange { site: self.bucket.to_string(), name: name.to_owned(), range };
+        Box::pin(async move { read.await?.ok_or_else(outside) })
+    }
+
+    fn size<'a>(&'a self, name: &'a str) -> Reply<'a, u64> {
+        Box::pin(self.on_object(Operation::Size, name, |client, path| async move {
+            match client.store.head(&path).await.map_err(Fault::from) {
+                // A HEAD response has no body to say whether the token has expired or the object is archived.
+                Err(Fault { class: Class::Denied | Class::Misconfigured, .. }) => {
+                    let first_byte = object_store::GetOptions::new().with_range(Some(0..1));
+                    Ok(client.store.get_opts(&path, first_byte).await?.meta.size)
+                }
+                result => Ok(result?.size),
+            }
+        }))
+    }
+
+    fn list<'a>(&'a self, prefix: &'a str, after: Option<&'a str>, limit: usize) -> Reply<'a, Vec<Listed>> {
+        Box::pin(self.request(Operation::List, prefix, move |client| async move {
+            listing::list(&*client.store, &self.bucket.prefix, prefix, after, limit).await
+        }))
+    }
+
+    fn delete<'a>(&'a self, name: &'a str) -> Reply<'a, ()> {
+        Box::pin(self.on_object(Operation::Delete, name, |client, path| async move {
+            match client.store.delete(&path).await.map_err(Fault::from) {
+                Err(Fault { class: Class::NoObject, .. }) => Ok(()),
+                result => result,
+            }
+        }))
+    }
+
+    fn detects_stalls(&self) -> bool {
+        true
+    }
+}
+
+impl fmt::Debug for Cloud {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "Cloud({})", self.bucket)
+    }
+}

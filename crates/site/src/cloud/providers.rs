@@ -1,0 +1,166 @@
+//! Builds the `object_store` client of each provider.
+
+use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey as S3Key, Checksum};
+use object_store::azure::{AzureConfigKey, MicrosoftAzureBuilder};
+use object_store::gcp::GoogleCloudStorageBuilder;
+use object_store::list::PaginatedListStore;
+use object_store::{ObjectStore, RetryConfig};
+use types::SiteSettings;
+
+use super::transport::Connector;
+use crate::settings::{http_url, validate};
+use crate::{Bucket, Config, Environment, Identity, Location, Provider, SiteError};
+
+const AWS_HELP: &str =
+    "set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, pass --credentials-file, or attach an instance role";
+const AZURE_HELP: &str =
+    "set AZURE_STORAGE_KEY or AZURE_STORAGE_SAS_TOKEN, pass --credentials-file, or assign a managed identity";
+const GOOGLE_HELP: &str = "set GOOGLE_APPLICATION_CREDENTIALS, pass --credentials-file, or attach a service account";
+
+pub trait Store: ObjectStore + PaginatedListStore {}
+impl<T: ObjectStore + PaginatedListStore> Store for T {}
+
+/// A store, and what it was built from.
+pub struct Client {
+    pub store: Box<dyn Store>,
+    pub config: Config,
+    pub identity: Identity,
+}
+
+impl Client {
+    /// Reads files, but sends no request.
+    pub fn new(bucket: &Bucket, config: Config) -> Result<Self, SiteError> {
+        let Config { settings, credentials } = &config;
+        validate(&Location::Bucket(bucket.clone()), settings)?;
+        let environment = Environment::new(None, None);
+        let identity = match &credentials.identity {
+            None | Some(Identity::Ambient) => environment.identity(bucket.provider)?,
+            Some(identity) => identity.clone(),
+        };
+        // `object_store` panics on what cannot go into a header.
+        if identity.values().iter().any(|value| value.contains(char::is_control)) {
+            return Err(SiteError::config("the credentials contain a control character"));
+        }
+        let region = settings.region.as_deref().unwrap_or("us-east-1");
+        let account = settings.account.as_deref().unwrap_or_default();
+        let (public, credentials_help) = match bucket.provider {
+            Provider::S3 => (format!("https://s3.{region}.amazonaws.com"), AWS_HELP),
+            Provider::Azure => (format!("https://{account}.blob.core.windows.net"), AZURE_HELP),
+            Provider::Google => ("https://storage.googleapis.com".to_owned(), GOOGLE_HELP),
+        };
+        let login = format!("://{}", credentials.proxy_login.as_deref().unwrap_or_default());
+        let connector = Connector {
+            endpoint: http_url("--endpoint", settings.endpoint.as_ref().unwrap_or(&public))?,
+            ca_certificates: settings.ca_certificates.clone(),
+            proxy: settings.proxy.as_ref().map(|proxy| proxy.replacen("://", &login, 1)),
+            container_token: environment
+                .variable("AWS_CONTAINER_AUTHORIZATION_TOKEN")
+                .and_then(|token| token.parse().ok()),
+            credentials_help,
+        };
+        let endpoint = connector.endpoint.as_str().trim_end_matches('/').to_owned();
+        // Callers retry, with one policy for all backends.
+        let retry = RetryConfig { max_retries: 0, ..RetryConfig::default() };
+        let store = match bucket.provider {
+            Provider::S3 => {
+                let builder =
+                    s3(bucket, settings, &identity, &environment)?.with_region(region).with_endpoint(endpoint);
+                boxed(builder.with_bucket_name(&bucket.name).with_http_connector(connector).with_retry(retry).build())
+            }
+            Provider::Azure => {
+                let builder = azure(&identity, &environment).with_account(account).with_endpoint(endpoint);
+                boxed(
+                    builder.with_container_name(&bucket.name).with_http_connector(connector).with_retry(retry).build(),
+                )
+            }
+            Provider::Google => {
+                let builder = google(&identity).with_base_url(&endpoint);
+                boxed(builder.with_bucket_name(&bucket.name).with_http_connector(connector).with_retry(retry).build())
+            }
+        };
+        Ok(Self { store: store?, config, identity })
+    }
+}
+
+fn boxed(built: object_store::Result<impl Store>) -> Result<Box<dyn Store>, SiteError> {
+    Ok(Box::new(built.map_err(|error| SiteError::config(format!("the credentials are malformed: {error}")))?))
+}
+
+fn s3(
+    bucket: &Bucket,
+    settings: &SiteSettings,
+    identity: &Identity,
+    environment: &Environment,
+) -> Result<AmazonS3Builder, SiteError> {
+    let builder = AmazonS3Builder::new().with_config(S3Key::DisableBulkDelete, "true");
+    let mut builder = match settings.checksum.as_deref() {
+        Some("none") => builder,
+        Some("sha256") => builder.with_checksum_algorithm(Checksum::SHA256),
+        // The signature covers the CRC, which spares both sides a SHA-256 pass over the payload.
+        _ => builder.with_checksum_algorithm(Checksum::CRC64NVME).with_unsigned_payload(true),
+    };
+    if let Identity::AwsKey { id, secret, token } = identity {
+        let builder = builder.with_access_key_id(id).with_secret_access_key(secret);
+        return Ok(token.iter().fold(builder, AmazonS3Builder::with_token));
+    }
+    // Without a token file `object_store` would ignore the container's full URI.
+    builder = builder.with_config(S3Key::ContainerAuthorizationTokenFile, "/dev/null");
+    for (name, key) in [
+        ("AWS_WEB_IDENTITY_TOKEN_FILE", S3Key::WebIdentityTokenFile),
+        ("AWS_ROLE_ARN", S3Key::RoleArn),
+        ("AWS_ROLE_SESSION_NAME", S3Key::RoleSessionName),
+        ("AWS_ENDPOINT_URL_STS", S3Key::StsEndpoint),
+        ("AWS_CONTAINER_CREDENTIALS_RELATIVE_URI", S3Key::ContainerCredentialsRelativeUri),
+        ("AWS_CONTAINER_CREDENTIALS_FULL_URI", S3Key::ContainerCredentialsFullUri),
+        ("AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE", S3Key::ContainerAuthorizationTokenFile),
+        ("AWS_METADATA_ENDPOINT", S3Key::MetadataEndpoint),
+        ("AWS_EC2_METADATA_SERVICE_ENDPOINT", S3Key::MetadataEndpoint),
+    ] {
+        let Some(mut value) = environment.variable(name) else { continue };
+        if matches!(key, S3Key::StsEndpoint | S3Key::MetadataEndpoint) {
+            value = http_url(name, &value)?.as_str().trim_end_matches('/').to_owned();
+        }
+        builder = builder.with_config(key, value);
+    }
+    let has = |key| builder.get_config_value(&key).is_some();
+    let has_workload_role = (has(S3Key::WebIdentityTokenFile) && has(S3Key::RoleArn))
+        || has(S3Key::ContainerCredentialsRelativeUri)
+        || has(S3Key::ContainerCredentialsFullUri);
+    if !has_workload_role
+        && environment.variable("AWS_EC2_METADATA_DISABLED").is_some_and(|value| value.eq_ignore_ascii_case("true"))
+    {
+        return Err(SiteError::NoCredentials { site: bucket.to_string(), advice: AWS_HELP.to_owned() });
+    }
+    Ok(builder)
+}
+
+fn azure(identity: &Identity, environment: &Environment) -> MicrosoftAzureBuilder {
+    let mut builder = MicrosoftAzureBuilder::new();
+    match identity {
+        Identity::AzureKey(key) => return builder.with_access_key(key),
+        Identity::AzureSas(sas) => return builder.with_config(AzureConfigKey::SasKey, sas),
+        Identity::AzureClient { tenant, id, secret } => {
+            return builder.with_client_secret_authorization(id, secret, tenant);
+        }
+        _ => {}
+    }
+    for (name, key) in [
+        ("AZURE_CLIENT_ID", AzureConfigKey::ClientId),
+        ("AZURE_TENANT_ID", AzureConfigKey::AuthorityId),
+        ("AZURE_AUTHORITY_HOST", AzureConfigKey::AuthorityHost),
+        ("AZURE_FEDERATED_TOKEN_FILE", AzureConfigKey::FederatedTokenFile),
+        ("IDENTITY_ENDPOINT", AzureConfigKey::MsiEndpoint),
+    ] {
+        if let Some(value) = environment.variable(name) {
+            builder = builder.with_config(key, value);
+        }
+    }
+    builder
+}
+
+fn google(identity: &Identity) -> GoogleCloudStorageBuilder {
+    match identity {
+        Identity::GoogleKey(key) => GoogleCloudStorageBuilder::new().with_service_account_key(key),
+        _ => GoogleCloudStorageBuilder::new(),
+    }
+}

@@ -1,0 +1,214 @@
+//! The HTTP client under `object_store`. It adds typed [`Fault`]s, a timeout on stalls instead of on whole transfers,
+//! and listings that accept any key.
+
+use std::convert::Infallible;
+use std::fmt;
+use std::pin::pin;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use base64::prelude::{BASE64_STANDARD, Engine as _};
+use futures::stream;
+use http::header::AUTHORIZATION;
+use http::{HeaderValue, Method};
+use http_body_util::BodyExt as _;
+use object_store::ClientOptions;
+use object_store::client::{
+    HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpResponse, HttpService,
+};
+use reqwest::{Body, Certificate, NoProxy, Proxy, redirect};
+use runtime::{Clock, blocking};
+use url::Url;
+
+use super::fault::{Class, Fault};
+use super::listing;
+use crate::READ_LENGTH_MAX;
+
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
+/// A request fails when a whole period passes without progress.
+const STALL_PERIOD: Duration = Duration::from_mins(1);
+/// Metadata services are link-local, and outside a cloud their address often drops packets. The AWS SDKs wait as long.
+const METADATA_TIMEOUT: Duration = Duration::from_secs(1);
+/// The granularity of upload progress.
+const CHUNK_LENGTH: usize = 64 << 10;
+
+/// Makes the HTTP clients of one site: one for the store, and one for its token service, if any.
+#[derive(Clone)]
+pub struct Connector {
+    /// Requests to any other origin are for tokens.
+    pub endpoint: Url,
+    pub ca_certificates: Vec<String>,
+    /// With its password.
+    pub proxy: Option<String>,
+    /// `AWS_CONTAINER_AUTHORIZATION_TOKEN`, which `object_store` can only read from a file.
+    pub container_token: Option<HeaderValue>,
+    /// What to advise when there is no token.
+    pub credentials_help: &'static str,
+}
+
+impl Connector {
+    fn is_store(&self, url: &Url) -> bool {
+        url.origin() == self.endpoint.origin()
+    }
+
+    /// A metadata service must be reached directly: through a proxy it would return the proxy's role.
+    fn is_metadata(&self, url: &Url) -> bool {
+        !self.is_store(url) && url.scheme() == "http"
+    }
+
+    fn client(&self, url: &Url) -> reqwest::Result<reqwest::Client> {
+        // Fails only if a provider is installed already.
+        drop(rustls::crypto::ring::default_provider().install_default());
+        let mut builder = reqwest::Client::builder()
+            .user_agent(concat!("holdfast/", env!("CARGO_PKG_VERSION")))
+            .redirect(redirect::Policy::none())
+            // Concurrent transfers are faster on a connection each.
+            .http1_only()
+            .connect_timeout(CONNECT_TIMEOUT);
+        if self.is_metadata(url) {
+            builder = builder.no_proxy().connect_timeout(METADATA_TIMEOUT);
+        } else if let Some(proxy) = &self.proxy {
+            builder = builder.proxy(Proxy::all(proxy)?.no_proxy(NoProxy::from_env()));
+        }
+        let parse = |text| Certificate::from_der(&BASE64_STANDARD.decode(text).unwrap_or_default());
+        let roots = self.ca_certificates.iter().map(parse).collect::<Result<Vec<_>, _>>()?;
+        let uses_tls = url.scheme() == "https" || self.proxy.as_ref().is_some_and(|proxy| proxy.starts_with("https:"));
+        if uses_tls { builder.tls_certs_merge(roots) } else { builder.tls_certs_only(roots) }.build()
+    }
+}
+
+impl HttpConnector for Connector {
+    fn connect(&self, _: &ClientOptions) -> object_store::Result<HttpClient> {
+        Ok(HttpClient::new(Transport { connector: self.clone(), client: OnceLock::new() }))
+    }
+}
+
+impl fmt::Debug for Connector {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "Connector({})", self.endpoint)
+    }
+}
+
+#[derive(Debug)]
+struct Transport {
+    connector: Connector,
+    /// Built on first use, when the destination is known.
+    client: OnceLock<reqwest::Client>,
+}
+
+#[async_trait::async_trait]
+impl HttpService for Transport {
+    async fn call(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
+        let url =
+            Url::parse(&request.uri().to_string()).map_err(|error| HttpError::new(HttpErrorKind::Unknown, error))?;
+        let period = if self.connector.is_metadata(&url) { 2 * METADATA_TIMEOUT } else { STALL_PERIOD };
+        let progress = Progress::default();
+        progress.watch(period, self.exchange(&url, request, &progress)).await.map_err(|mut fault| {
+            if !self.connector.is_store(&url) {
+                let help = self.connector.credentials_help;
+                fault =
+                    Fault::new(Class::NoToken, format!("no credentials: {help} (the token service failed: {fault})"));
+            }
+            HttpError::new(HttpErrorKind::Unknown, fault)
+        })
+    }
+}
+
+impl Transport {
+    async fn client(&self, url: &Url) -> reqwest::Result<&reqwest::Client> {
+        if let Some(client) = self.client.get() {
+            return Ok(client);
+        }
+        let (connector, url) = (self.connector.clone(), url.clone());
+        let client = blocking(move || connector.client(&url)).await?;
+        Ok(self.client.get_or_init(|| client))
+    }
+
+    async fn exchange(&self, url: &Url, request: HttpRequest, progress: &Progress) -> Result<HttpResponse, Fault> {
+        let (mut head, body) = request.into_parts();
+        if let Some(token) = &self.connector.container_token
+            && head.headers.get(AUTHORIZATION).is_some_and(HeaderValue::is_empty)
+        {
+            head.headers.insert(AUTHORIZATION, token.clone());
+        }
+        let body = body.collect().await.map_err(|error| Fault::new(Class::Transient, error.to_string()))?.to_bytes();
+        let body =
+            if head.method == Method::PUT && body.len() > CHUNK_LENGTH { progress.upload(body) } else { body.into() };
+        let request = self.client(url).await?.request(head.method, url.clone()).headers(head.headers).body(body);
+        let mut response = request.send().await?;
+        let mut body = progress.download(&mut response).await?;
+        if !response.status().is_success() {
+            return Err(Fault::from_response(response.status(), response.headers(), &String::from_utf8_lossy(&body)));
+        }
+        if head.extensions.get::<listing::EncodeKeys>().is_some() {
+            body = listing::encode_keys(&String::from_utf8_lossy(&body)).into_bytes();
+        }
+        Ok(http::Response::from(response).map(|_| body.into()))
+    }
+}
+
+/// Whether a transfer has moved since it was last checked.
+#[derive(Clone, Default)]
+struct Progress(Arc<AtomicBool>);
+
+impl Progress {
+    fn mark(&self) {
+        self.0.store(true, Ordering::Relaxed);
+    }
+
+    async fn watch<T>(&self, period: Duration, transfer: impl Future<Output = Result<T, Fault>>) -> Result<T, Fault> {
+        let mut transfer = pin!(transfer);
+        loop {
+            match Clock::real().timeout(period, &mut transfer).await {
+                Ok(result) => return result,
+                Err(_) if self.0.swap(false, Ordering::Relaxed) => {}
+                Err(_) => return Err(Fault::new(Class::Transient, format!("the request stalled for {period:?}"))),
+            }
+        }
+    }
+
+    fn upload(&self, mut rest: bytes::Bytes) -> Body {
+        let progress = self.clone();
+        Body::wrap_stream(stream::iter(std::iter::from_fn(move || {
+            progress.mark();
+            (!rest.is_empty()).then(|| Ok::<_, Infallible>(rest.split_to(CHUNK_LENGTH.min(rest.len()))))
+        })))
+    }
+
+    async fn download(&self, response: &mut reqwest::Response) -> Result<Vec<u8>, Fault> {
+        let bounded = |length: u64| match length {
+            0..=READ_LENGTH_MAX => Ok(length as usize),
+            _ => Err(Fault::new(Class::TooLong(length), "the response is too long")),
+        };
+        let mut body = Vec::with_capacity(bounded(response.content_length().unwrap_or(0))?);
+        while let Some(chunk) = response.chunk().await? {
+            self.mark();
+            bounded((body.len() + chunk.len()) as u64)?;
+            body.extend_from_slice(&chunk);
+        }
+        Ok(body)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_slow_upload_completes_and_a_stalled_one_fails() {
+        // At a chunk in 8 seconds, 64 kbit/s, the object takes over two hours.
+        for (seconds_per_chunk, expected) in [(8, Ok(64 << 20)), (150, Err(Class::Transient))] {
+            let progress = Progress::default();
+            let link = async {
+                let (mut body, mut sent) = (progress.upload(vec![0; 64 << 20].into()), 0);
+                while let Some(frame) = body.frame().await {
+                    sent += frame.unwrap().into_data().unwrap().len();
+                    Clock::real().sleep(Duration::from_secs(seconds_per_chunk)).await;
+                }
+                Ok(sent)
+            };
+            assert_eq!(progress.watch(STALL_PERIOD, link).await.map_err(|fault| fault.class), expected);
+        }
+    }
+}

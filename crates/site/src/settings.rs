@@ -1,0 +1,129 @@
+//! Validation of [`SiteSettings`], and their form in a recovery kit.
+
+use std::path::Path;
+
+use base64::prelude::{BASE64_STANDARD, Engine as _};
+use runtime::{Files, with_causes};
+use rustls::pki_types::CertificateDer;
+use rustls::pki_types::pem::PemObject as _;
+use types::SiteSettings;
+use url::Url;
+
+use crate::location::is_word;
+use crate::{Location, Provider, SiteError};
+
+/// Certificates go into the site's record and the kit, which are no place for a system bundle.
+const CA_CERTIFICATES_MAX: usize = 8;
+/// Each upload holds an object in memory.
+const UPLOAD_CONCURRENCY_MAX: u32 = 64;
+
+/// Checks that the settings are well-formed and apply to the location.
+///
+/// # Errors
+/// [`SiteError::Config`] names the option.
+pub fn validate(location: &Location, settings: &SiteSettings) -> Result<(), SiteError> {
+    let require = |holds: bool, message: &str| if holds { Ok(()) } else { Err(SiteError::config(message)) };
+    let SiteSettings { upload_concurrency, .. } = *settings;
+    require(
+        upload_concurrency.is_none_or(|uploads| (1..=UPLOAD_CONCURRENCY_MAX).contains(&uploads)),
+        &format!("--upload-concurrency must be between 1 and {UPLOAD_CONCURRENCY_MAX}"),
+    )?;
+    let Some(provider) = location.provider() else {
+        let plain = SiteSettings { upload_concurrency, ..SiteSettings::default() };
+        return require(*settings == plain, "object store options such as --endpoint do not apply to a file:// site");
+    };
+    for (option, value, applies) in [
+        ("--region", &settings.region, provider == Provider::S3),
+        ("--checksum", &settings.checksum, provider == Provider::S3),
+        ("--account", &settings.account, provider == Provider::Azure),
+        ("--storage-class", &settings.storage_class, true),
+    ] {
+        let Some(value) = value else { continue };
+        require(applies, &format!("{option} does not apply to {location}"))?;
+        require(is_word(value), &format!("{value:?} is not a valid {option}"))?;
+    }
+    if let Some(endpoint) = &settings.endpoint {
+        require(
+            http_url("--endpoint", endpoint)?.scheme() == "https" || settings.allow_http,
+            &format!("endpoint {endpoint} is not encrypted: use https://, or pass --allow-http"),
+        )?;
+    }
+    if let Some(proxy) = &settings.proxy {
+        http_url("--proxy", proxy)?;
+    }
+    require(
+        provider != Provider::Azure || settings.account.is_some(),
+        "an az:// site needs a storage account: pass --account or set AZURE_STORAGE_ACCOUNT",
+    )?;
+    require(
+        matches!(settings.checksum.as_deref(), None | Some("crc64nvme" | "sha256" | "none")),
+        "--checksum must be crc64nvme, sha256 or none",
+    )?;
+    let class = settings.storage_class.as_deref().unwrap_or_default().to_uppercase();
+    require(
+        !matches!((provider, &*class), (Provider::S3, "GLACIER" | "DEEP_ARCHIVE") | (Provider::Azure, "ARCHIVE")),
+        &format!(
+            "storage class {class} is offline, but a backup reads the footers of its objects: choose an online class, \
+             and archive objects/ with a lifecycle rule"
+        ),
+    )
+}
+
+/// Parses a base URL. The error does not echo it, since it may hold a password.
+pub(crate) fn http_url(what: &str, text: &str) -> Result<Url, SiteError> {
+    let is_plain = !text.contains(['@', '?', '#', '&']) && text.contains("://") && text.parse::<http::Uri>().is_ok();
+    let url = Url::parse(text).ok().filter(|url| is_plain && matches!(url.scheme(), "http" | "https"));
+    url.ok_or_else(|| SiteError::config(format!("{what} must be http(s)://host[:port], without credentials or query")))
+}
+
+/// Splits a proxy URL into the part that may be shown and its `user:password@`, which is empty if there is none.
+#[must_use]
+pub fn split_proxy(url: &str) -> (String, String) {
+    let Some((scheme, rest)) = url.split_once("://") else { return (url.to_owned(), String::new()) };
+    let (login, host) = rest.split_at(rest.rfind('@').map_or(0, |at| at + 1));
+    (format!("{scheme}://{host}"), login.to_owned())
+}
+
+/// Reads [`SiteSettings::ca_certificates`] from a PEM file, leaving out any private key in it.
+///
+/// # Errors
+/// [`SiteError::Config`]: the file is unreadable, or does not hold one to eight certificates.
+pub fn read_certificates(path: &Path) -> Result<Vec<String>, SiteError> {
+    let pem = Files::real().read(path).map_err(|error| SiteError::config(with_causes(&error)))?;
+    let certificates: Vec<_> = CertificateDer::pem_slice_iter(&pem).collect::<Result<_, _>>().unwrap_or_default();
+    if !(1..=CA_CERTIFICATES_MAX).contains(&certificates.len()) {
+        return Err(SiteError::config(format!("{path:?} must hold 1 to {CA_CERTIFICATES_MAX} PEM certificates")));
+    }
+    Ok(certificates.iter().map(|der| BASE64_STANDARD.encode(der)).collect())
+}
+
+/// The URL in a recovery kit: the site's, with what a reader needs as a query, such as
+/// `s3://bucket/prefix?endpoint=https://host&region=eu`. Valid settings need no escaping. The proxy is left out,
+/// because it belongs to the cluster's network.
+#[must_use]
+pub fn to_kit_url(url: &str, settings: &SiteSettings) -> String {
+    let named = [("endpoint", &settings.endpoint), ("region", &settings.region), ("account", &settings.account)];
+    let named = named.into_iter().filter_map(|(key, value)| Some(format!("{key}={}", value.as_ref()?)));
+    let query: Vec<_> = named.chain(settings.ca_certificates.iter().map(|ca| format!("ca={ca}"))).collect();
+    if query.is_empty() { url.to_owned() } else { format!("{url}?{}", query.join("&")) }
+}
+
+/// The inverse of [`to_kit_url`].
+///
+/// # Errors
+/// The URL is malformed or has an unknown parameter.
+pub fn from_kit_url(url: &str) -> Result<(Location, SiteSettings), SiteError> {
+    let (url, query) = url.split_once('?').filter(|_| !url.starts_with("file:")).unwrap_or((url, ""));
+    let mut settings = SiteSettings::default();
+    for parameter in query.split_terminator('&') {
+        match parameter.split_once('=') {
+            Some(("endpoint", value)) => settings.endpoint = Some(value.to_owned()),
+            Some(("region", value)) => settings.region = Some(value.to_owned()),
+            Some(("account", value)) => settings.account = Some(value.to_owned()),
+            Some(("ca", value)) => settings.ca_certificates.push(value.to_owned()),
+            _ => return Err(SiteError::config("a repository URL takes only endpoint, region, account and ca")),
+        }
+    }
+    settings.allow_http = settings.endpoint.as_ref().is_some_and(|url| url.to_lowercase().starts_with("http:"));
+    Ok((url.parse()?, settings))
+}

@@ -1,0 +1,129 @@
+//! The conformance suite on each object store, and the handling of faults on the wire.
+
+#![cfg(test)]
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use bytes::Bytes;
+use runtime::{Clock, Files};
+use site::{Config, Credentials, Identity, ProbeReport, Put, Retry, Site, conformance};
+use testkit::cloud::{Action, FaultProxy, ObjectStore, Response};
+use types::{ErrorKind, SiteSettings};
+
+fn connect(store: &ObjectStore, endpoint: &str, edit: impl FnOnce(&mut Config)) -> Site {
+    let mut settings = SiteSettings { endpoint: Some(endpoint.into()), allow_http: true, ..SiteSettings::default() };
+    let value = |index: usize| store.variables[index].1.clone();
+    let identity = match store.server.as_str() {
+        "gcs" => Identity::GoogleKey(String::from_utf8(Files::real().read(value(0).as_ref()).unwrap()).unwrap()),
+        "azurite" => {
+            settings.account = Some(value(0));
+            Identity::AzureKey(value(1))
+        }
+        _ => Identity::AwsKey { id: value(0), secret: value(1), token: None },
+    };
+    let mut config = Config { settings, credentials: Credentials { identity: Some(identity), proxy_login: None } };
+    edit(&mut config);
+    let site = Site::connect(&store.url("my site").parse().unwrap(), move || Ok(config.clone())).unwrap();
+    site.steady(Duration::from_mins(1), Retry::new(&Clock::real(), 5, Duration::from_millis(10)))
+}
+
+async fn conforms(store: &ObjectStore) {
+    let site = connect(store, &store.endpoint, |_| ());
+    let conditional_create = store.server != "garage";
+    assert_eq!(
+        site.probe("1").await.unwrap(),
+        ProbeReport { conditional_create, can_overwrite: true, can_delete: true }
+    );
+    if conditional_create {
+        conformance::check(site.medium()).await;
+    } else {
+        conformance::check_unconditional(site.medium()).await;
+    }
+
+    store.request("PUT", "/my%20site/keys/Icon%0D").unwrap();
+    for foreign in ["/", "/keys/", "/keys/dir/", "/keys/a%01", "/keys/b//c", "/keys/%FF", "/keys/%3C%26", "2/keys/x"] {
+        // Each server refuses some of these.
+        drop(store.request("PUT", &format!("/my%20site{foreign}")));
+    }
+    let ours = ["keys/0", "keys/ab", "keys/z"];
+    for name in ours {
+        site.put_new(name, Bytes::from_static(b"x")).await.unwrap();
+    }
+    let mut names: Vec<String> = Vec::new();
+    while let Some(next) = site.list("keys/", names.last().map(String::as_str), 1).await.unwrap().pop() {
+        names.push(next.name);
+    }
+    let listed = |name: &str| names.iter().any(|listed| listed == name);
+    assert!(
+        ours.into_iter().all(listed) && listed("keys/<&") && !listed("keys/dir/") && !listed("keys/x"),
+        "{names:?}"
+    );
+    assert!(site.list("", None, 1000).await.unwrap().len() > names.len());
+}
+
+#[tokio::test]
+async fn s3_conforms() {
+    let Some(store) = ObjectStore::s3() else { return };
+    conforms(&store).await;
+}
+
+#[tokio::test]
+async fn azure_conforms() {
+    let Some(store) = ObjectStore::azure() else { return };
+    conforms(&store).await;
+    let sas = Identity::AzureSas(ObjectStore::azure_sas("rwlc"));
+    let site = connect(&store, &store.endpoint, |config| config.credentials.identity = Some(sas));
+    assert!(!site.probe("2").await.unwrap().can_delete);
+}
+
+#[tokio::test]
+async fn gcs_conforms() {
+    conforms(&ObjectStore::gcs()).await;
+}
+
+#[tokio::test]
+async fn s3_requests_survive_each_transient_fault() {
+    let Some(store) = ObjectStore::s3() else { return };
+    let proxy = FaultProxy::start(&store.endpoint);
+    let site = connect(&store, &proxy.endpoint(), |_| ());
+    let content: Bytes = (0..=250).cycle().take(1 << 20).collect();
+    let replies = [(503, "SlowDown"), (429, ""), (401, ""), (400, "ExpiredToken"), (409, "ConditionalRequestConflict")];
+    let replies = replies.map(|(status, code)| Action::Reply(Response::error(status, code)));
+    for (number, fault) in
+        [Action::LoseResponse, Action::CutRequest, Action::CutResponse].into_iter().chain(replies).enumerate()
+    {
+        let (name, mut attempts) = (format!("objects/{number}"), BTreeMap::new());
+        proxy.set(move |request| {
+            let attempt = attempts.entry(request.method.clone()).and_modify(|count| *count += 1).or_insert(0);
+            if *attempt % 2 == 0 { fault.clone() } else { Action::Forward }
+        });
+        let put = site.put_same(&name, content.clone()).await.unwrap();
+        assert!(number > 0 || put == Put::AlreadyThere || store.server == "garage", "the first attempt landed");
+        assert!(site.get(&name).await.unwrap() == content);
+        assert!(site.get_range(&name, 7..500_000).await.unwrap() == content.slice(7..500_000));
+        assert_eq!(site.list(&name, None, 5).await.unwrap().len(), 1);
+        assert!(proxy.take_requests().len() >= 8);
+    }
+}
+
+#[tokio::test]
+async fn permanent_errors_say_what_to_fix_and_are_not_retried() {
+    let store = ObjectStore::gcs();
+    let proxy = FaultProxy::start(&store.endpoint);
+    let site = connect(&store, &proxy.endpoint(), |_| ());
+    // Rejected credentials are reloaded twice.
+    for (status, code, kind, advice, requests) in [
+        (403, "InvalidObjectState", ErrorKind::Conflict, "objects/a at site gs://backups/my site is archived", 1),
+        (409, "BlobArchived", ErrorKind::Conflict, "is archived", 1),
+        (404, "NoSuchBucket", ErrorKind::NotFound, "create the bucket", 1),
+        (301, "PermanentRedirect", ErrorKind::InvalidRequest, "--region", 1),
+        (403, "AccessDenied", ErrorKind::Denied, "permissions", 3),
+        (400, "ExpiredToken", ErrorKind::Denied, "renew", 3),
+    ] {
+        proxy.set(move |_| Action::Reply(Response::error(status, code)));
+        let error = site.get("objects/a").await.unwrap_err();
+        assert!(error.to_string().contains(advice), "{error}");
+        assert_eq!((error.kind(), proxy.take_requests().len()), (kind, requests), "{error}");
+    }
+}
