@@ -135,11 +135,13 @@ def cache():
 
 
 def programs():
-    return Path(os.environ["CARGO_TARGET_DIR"]) / "release"
+    return Path(os.environ.get("HOLDFAST_PROGRAMS") or Path(os.environ["CARGO_TARGET_DIR"]) / "release")
 
 
 def build(*packages):
-    """Builds programs of these packages with `--release`."""
+    """Builds programs of these packages with `--release`, unless HOLDFAST_PROGRAMS names a directory of them."""
+    if os.environ.get("HOLDFAST_PROGRAMS"):
+        return
     chosen = [argument for package in packages for argument in ("-p", package)]
     subprocess.run(["cargo", "build", "--quiet", "--locked", "--release", "--bins", *chosen], cwd=ROOT, check=True)
 

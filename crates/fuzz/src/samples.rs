@@ -90,7 +90,7 @@ fn founding() -> Vec<Operation> {
     operations.extend((1..=3).map(|number| Operation::Register(Registration::AddNode(new_node(number)))));
     operations.extend([
         Operation::Register(Registration::FormPool { replicas: 2, groups: 2, nodes: vec![first, second] }),
-        Operation::Register(Registration::AddSite(site("cloud"))),
+        Operation::Register(Registration::AddSite(site("cloud").into())),
         Operation::Register(Registration::KitExported { site: SITE }),
     ]);
     operations
@@ -155,7 +155,7 @@ fn removals(operations: &mut Vec<Operation>) {
     operations.push(Operation::OpenSession { label: "short".to_owned() });
     let session = SessionId(last(operations));
     operations.push(Operation::CloseSession { session });
-    operations.push(Operation::Register(Registration::AddSite(site("tape"))));
+    operations.push(Operation::Register(Registration::AddSite(site("tape").into())));
     let site = SiteId(last(operations));
     operations.push(update_site(site));
     operations.push(Operation::Register(Registration::RemoveSite { site }));

@@ -130,7 +130,7 @@ pub enum Registration {
         seats: Vec<SeatChange>,
     },
     /// Adds a site whose repository has been made. Gives [`Outcome::Site`].
-    AddSite(Site),
+    AddSite(Box<Site>),
     /// Replaces a site's labels and settings. Gives [`Outcome::Site`].
     UpdateSite {
         /// The site.

@@ -122,7 +122,7 @@ impl Cluster {
         self.shared.leader.store(self.nodes[0].0, Ordering::Relaxed);
         let nodes = self.nodes.clone();
         self.apply(Operation::Register(Registration::FormPool { replicas: 3, groups: 4, nodes }));
-        match self.apply(Operation::Register(Registration::AddSite(site))) {
+        match self.apply(Operation::Register(Registration::AddSite(site.into()))) {
             Outcome::Site(site) => self.site_record = site,
             other => panic!("{other:?}"),
         }

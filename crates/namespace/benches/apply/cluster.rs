@@ -105,7 +105,7 @@ fn count() -> Operation {
 fn add_site() -> Operation {
     let repository = RepositoryId(Uuid::nil());
     let site = Site::proposed(SITE.to_owned(), "file:///srv/backup".to_owned(), repository, Generation(1));
-    Operation::Register(Registration::AddSite(site))
+    Operation::Register(Registration::AddSite(site.into()))
 }
 
 /// The site, which is added if it is not there.

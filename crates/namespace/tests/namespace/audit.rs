@@ -161,7 +161,7 @@ fn a_request_that_comes_again_makes_nothing_anew_and_gives_what_it_made() {
     let mut world = World::new();
     let coordinator = world.add_node(1);
     let site = Site::proposed("cloud".into(), "file:///cloud".into(), RepositoryId(Uuid::nil()), Generation(1));
-    let add = Operation::Register(Registration::AddSite(site));
+    let add = Operation::Register(Registration::AddSite(site.into()));
     let Outcome::Site(Site { id: site, .. }) = world.run_twice("site", add) else { panic!("no site") };
     let create = Operation::Register(Registration::CreatePolicy(PolicySpec::new("daily", site, &["/"])));
     let Outcome::Policy(policy) = world.run_twice("policy", create.clone()) else { panic!("no policy") };

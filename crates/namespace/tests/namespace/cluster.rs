@@ -24,7 +24,7 @@ fn step(world: &mut World, operation: JobOperation) -> Result<Job, OperationErro
 
 fn add_site(world: &mut World) -> Site {
     let site = Site::proposed("cloud".into(), "file:///cloud".into(), RepositoryId(Uuid::nil()), Generation(1));
-    match register(world, Registration::AddSite(site)) {
+    match register(world, Registration::AddSite(site.into())) {
         Ok(Outcome::Site(site)) => site,
         other => panic!("{other:?}"),
     }
@@ -117,7 +117,10 @@ fn sites_and_policies_are_found_by_name_and_hold_each_other() {
     assert_eq!(world.view().site_by_name("cloud").unwrap().id, site);
     assert_eq!(world.view().policy_by_name("daily").unwrap().id, policy);
     let again = world.view().site(site).unwrap();
-    assert!(matches!(register(&mut world, Registration::AddSite(again)), Err(OperationError::RecordExists { .. })));
+    assert!(matches!(
+        register(&mut world, Registration::AddSite(again.into())),
+        Err(OperationError::RecordExists { .. })
+    ));
     assert!(matches!(register(&mut world, Registration::RemoveSite { site }), Err(OperationError::InUse { .. })));
     register(&mut world, Registration::DeletePolicy { policy }).unwrap();
     register(&mut world, Registration::RemoveSite { site }).unwrap();

@@ -69,7 +69,7 @@ impl Sites for SitesService {
         for object in objects {
             bounded(member, site.put_same(&object.name, object.bytes)).await?;
         }
-        match member.propose_for(principal, Operation::Register(Registration::AddSite(record))).await? {
+        match member.propose_for(principal, Operation::Register(Registration::AddSite(record.into()))).await? {
             Outcome::Site(site) => Ok(Response::new(site.into())),
             other => Err(unexpected("AddSite", &other).into()),
         }

@@ -263,7 +263,8 @@ impl Replay {
     /// Two policies that back up to one site.
     fn policies(&mut self) -> [PolicyId; 2] {
         let site = Site::proposed("cloud".into(), "file:///cloud".into(), RepositoryId(Uuid::nil()), Generation(1));
-        let Outcome::Site(Site { id: site, .. }) = self.done(Operation::Register(Registration::AddSite(site))) else {
+        let Outcome::Site(Site { id: site, .. }) = self.done(Operation::Register(Registration::AddSite(site.into())))
+        else {
             panic!()
         };
         let policy = |name: &str, paths: &[&str]| {
