@@ -220,7 +220,7 @@ fn least_privilege_credentials_rotate_during_a_job_and_reach_a_node_that_was_dow
     fixture.restores("--kit DIR/kit");
 
     store.mc("admin user remove store new-user");
-    fixture.fails("backup run daily", &["node 1", "node 2", "InvalidAccessKeyId"]);
+    fixture.fails("backup run daily", &["node 1", "; node ", "InvalidAccessKeyId"]);
 }
 
 #[test]

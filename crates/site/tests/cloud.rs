@@ -43,8 +43,10 @@ async fn conforms(store: &ObjectStore) {
 
     store.request("PUT", "/my%20site/keys/Icon%0D").unwrap();
     for foreign in ["/", "/keys/", "/keys/dir/", "/keys/a%01", "/keys/b//c", "/keys/%FF", "/keys/%3C%26", "2/keys/x"] {
-        // Each server refuses some of these.
-        drop(store.request("PUT", &format!("/my%20site{foreign}")));
+        // Each server refuses some of these. Azurite accepts U+0001, but then fails its own listings.
+        if !(store.server == "azurite" && foreign.ends_with("%01")) {
+            drop(store.request("PUT", &format!("/my%20site{foreign}")));
+        }
     }
     let ours = ["keys/0", "keys/ab", "keys/z"];
     for name in ours {

@@ -45,7 +45,8 @@ pub async fn list(
         offset: offset
             .filter(|offset| offset.starts_with(prefix) && *offset > prefix)
             .map(|offset| format!("{root}{offset}")),
-        max_keys: Some(limit),
+        // Asked for one key, MinIO takes a directory marker at the prefix for the complete listing.
+        max_keys: Some(limit.max(2)),
         ..PaginatedListOptions::default()
     };
     options.extensions.insert(EncodeKeys);
