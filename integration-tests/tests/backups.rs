@@ -33,6 +33,11 @@ impl Protected {
         Self { cluster, tree, repository, kit, passphrase }
     }
 
+    fn damage_both_copies(&self, object: &Path) {
+        fs::write(object, "junk").unwrap();
+        fs::write(self.repository.join("mirror").join(object.strip_prefix(&self.repository).unwrap()), "junk").unwrap();
+    }
+
     fn back_up(&self) {
         self.cluster.cli(2).ok(&["backup", "run", "daily"]).unwrap();
     }
@@ -109,94 +114,6 @@ fn a_log_that_grows_comes_back_as_each_snapshot_and_each_backup_had_it() {
     }
 }
 
-/// What is done to an object.
-#[derive(Clone, Copy, Debug)]
-enum Harm {
-    /// One bit of it is flipped: in what is JSON in its first bracket, because not every bit of text means something; in an
-    /// upload object in its first slot, because a restore that finds its tables has no use for the object's own; in the
-    /// middle of anything else.
-    Flipped,
-    /// It is not there.
-    Gone,
-}
-
-impl Harm {
-    fn inflict(self, object: &Path, whole: &[u8]) {
-        let mut bytes = whole.to_vec();
-        let at = match &bytes[..] {
-            [b'{', ..] => 0,
-            [1, b'H', b'F', b'o', b'b', b'j', b'c', b't', ..] => 100,
-            _ => bytes.len() / 2,
-        };
-        bytes[at] ^= 1;
-        match self {
-            Self::Flipped => fs::write(object, bytes).unwrap(),
-            Self::Gone => fs::remove_file(object).unwrap(),
-        }
-    }
-}
-
-/// P30 and law 11: damage to anything is found and named by a check, and a restore names it or gets by without it.
-#[test]
-fn damage_to_any_kind_of_object_is_found_and_named() {
-    const WHOLE: i32 = 0;
-    const DAMAGED: i32 = 7;
-    const FOUND: i32 = 10;
-    let protected = Protected::new();
-    protected.back_up();
-    let cli = protected.cluster.cli_without_cluster();
-    let kit = shown(&protected.kit);
-    // The kit knows which repository it opens; who owns it concerns writers alone; where a block lies is asked of the
-    // table of blocks only where an extent does not know it; and the state is for a cluster that begins anew.
-    for (kind, restored) in [
-        ("holdfast.json", WHOLE),
-        ("keys", DAMAGED),
-        ("owner", WHOLE),
-        ("commits", DAMAGED),
-        ("tables/inodes", DAMAGED),
-        ("tables/entries", DAMAGED),
-        ("tables/extents", DAMAGED),
-        ("tables/blocks", WHOLE),
-        ("tables/objects", DAMAGED),
-        ("objects", DAMAGED),
-        ("state", WHOLE),
-    ] {
-        let object = largest_file_below(&protected.repository.join(kind));
-        let name = object.file_name().unwrap().to_string_lossy().into_owned();
-        let whole = fs::read(&object).unwrap();
-        for harm in [Harm::Flipped, Harm::Gone] {
-            // Nobody but the cluster knows of a newest commit that is gone.
-            if kind == "commits" && matches!(harm, Harm::Gone) {
-                continue;
-            }
-            harm.inflict(&object, &whole);
-            let check = cli.run(&["repo", "check", "--deep", "--kit", &kit]).unwrap();
-            let target = protected.cluster.path("restored");
-            let restore = cli.run(&["restore", "--kit", &kit, &shown(&target)]).unwrap();
-            let told = check.stderr + &String::from_utf8_lossy(&check.stdout);
-            assert_eq!(
-                (check.code, restore.code),
-                (Some(FOUND), Some(restored)),
-                "{kind} {harm:?}: {told}\n{}",
-                restore.stderr
-            );
-            // Of keys and owners that are gone nobody knows the names.
-            let is_named = told.contains(&name) || (matches!(harm, Harm::Gone) && told.contains(kind));
-            assert!(is_named, "{kind} {harm:?}: {name} is not named in: {told}");
-            if restored == WHOLE {
-                let comparison = compare(&protected.tree, &target.join("tree"), CompareOptions::default()).unwrap();
-                assert_eq!(comparison.differences, [], "{kind} {harm:?}");
-            }
-            fs::remove_dir_all(&target).or_else(is_not_there).unwrap();
-            fs::write(&object, &whole).unwrap();
-        }
-    }
-}
-
-fn is_not_there(error: std::io::Error) -> std::io::Result<()> {
-    if error.kind() == std::io::ErrorKind::NotFound { Ok(()) } else { Err(error) }
-}
-
 /// A lost commit takes its own backup and no other; and nobody is given an older backup without having asked for it.
 #[test]
 fn a_damaged_newest_commit_is_named_and_the_backup_before_it_still_comes_back() {
@@ -204,7 +121,7 @@ fn a_damaged_newest_commit_is_named_and_the_backup_before_it_still_comes_back() 
     protected.back_up();
     protected.back_up();
     let commit = first_file_below(&protected.repository.join("commits"));
-    fs::write(&commit, b"not a commit").unwrap();
+    protected.damage_both_copies(&commit);
     let target = protected.cluster.path("restored");
     let cli = protected.cluster.cli_without_cluster();
 
@@ -225,7 +142,7 @@ fn a_damaged_table_is_named_with_the_way_past_it() {
     let protected = Protected::new();
     protected.back_up();
     let table = first_file_below(&protected.repository.join("tables/inodes"));
-    fs::write(&table, b"not a table").unwrap();
+    protected.damage_both_copies(&table);
     let (target, kit) = (protected.cluster.path("restored"), shown(&protected.kit));
     let cli = protected.cluster.cli_without_cluster();
 
@@ -258,7 +175,7 @@ fn a_wrong_passphrase_is_refused_and_nothing_is_written() {
     assert!(!target.exists());
 }
 
-fn files_below(folder: &Path) -> Vec<PathBuf> {
+pub fn files_below(folder: &Path) -> Vec<PathBuf> {
     let mut found = Vec::new();
     let mut pending = vec![folder.to_owned()];
     while let Some(folder) = pending.pop() {
@@ -269,12 +186,6 @@ fn files_below(folder: &Path) -> Vec<PathBuf> {
     }
     found.sort();
     found
-}
-
-/// The largest of the files in a folder, or the file itself: a small upload object may have nothing but tables.
-fn largest_file_below(path: &Path) -> PathBuf {
-    let files = if path.is_file() { vec![path.to_owned()] } else { files_below(path) };
-    files.into_iter().max_by_key(|file| fs::metadata(file).unwrap().len()).expect("a backup has objects of every kind")
 }
 
 /// The first of the files in a folder, or the file itself.

@@ -27,6 +27,8 @@ mod power;
 #[cfg(test)]
 mod readme;
 #[cfg(test)]
+mod repository;
+#[cfg(test)]
 mod schedules;
 #[cfg(test)]
 mod sessions;

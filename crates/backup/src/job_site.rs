@@ -6,8 +6,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use repo::Bootstrap;
 use repo::names::BOOTSTRAP_NAME;
+use repo::{Bootstrap, RepoError};
 use site::{Site, SiteError};
 use thiserror::Error;
 use types::{ErrorKind, NodeId, RepositoryId};
@@ -98,15 +98,14 @@ impl Surroundings {
         site: &Site,
         options: &Options,
     ) -> Result<(), OpenError> {
-        let read = self.clock.timeout(options.check_deadline, site.get(BOOTSTRAP_NAME)).await;
+        let read =
+            self.clock.timeout(options.check_deadline, Box::pin(Bootstrap::new(record.repository).confirm(site))).await;
         let found = match read.map_err(|late| self.silent(record, late.limit))? {
-            Ok(bytes) => match Bootstrap::decode(&bytes) {
-                Ok(bootstrap) if bootstrap.repository == record.repository => return Ok(()),
-                Ok(bootstrap) => format!("holds repository {}", bootstrap.repository),
-                Err(error) => format!("holds no repository that is known here ({error})"),
-            },
-            Err(SiteError::NotFound { .. }) => format!("holds no repository: it has no {BOOTSTRAP_NAME}"),
-            Err(error) => return Err(error.into()),
+            Ok(()) => return Ok(()),
+            Err(RepoError::Site(error)) => return Err(error.into()),
+            Err(RepoError::Foreign { found, .. }) => format!("holds repository {found}"),
+            Err(RepoError::Missing { .. }) => format!("holds no repository: it has no {BOOTSTRAP_NAME}"),
+            Err(error) => format!("holds no repository that is known here ({error})"),
         };
         let (site, url, expected) = (record.name.clone(), record.url.clone(), record.repository);
         Err(OpenError::Other { site, url, node: self.node, found, expected })

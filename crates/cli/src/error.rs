@@ -38,6 +38,11 @@ pub enum CliError {
     /// A table is damaged, which stops a restore that was not told to make tables again.
     #[error("{source}; give --rebuild-tables to make the table again from the objects of its backup")]
     DamagedTable { source: RepoError },
+    /// A site's URL leads to a repository that the cluster does not back up to.
+    #[error(
+        "{url} holds repository {found}, but the site's repository is {expected}: check what is mounted or stored there"
+    )]
+    OtherRepository { url: String, found: types::RepositoryId, expected: types::RepositoryId },
     /// A restore.
     #[error(transparent)]
     Restore(#[from] RestoreError),
@@ -149,6 +154,7 @@ impl CliError {
                 exit_of_repository(error)
             }
             Self::Restore(RestoreError::Repository(error)) => exit_of_repository(error),
+            Self::OtherRepository { .. } => Exit::Conflict,
             Self::Restore(error) => error.kind().into(),
             Self::Site(error) => error.kind().into(),
             Self::Kit { source, .. } => source.kind().into(),
@@ -178,6 +184,7 @@ impl CliError {
             Self::File(_) | Self::Local { .. } => "file",
             Self::Target(_) => "target",
             Self::Repository(_) | Self::NewestLost { .. } | Self::DamagedTable { .. } => "repository",
+            Self::OtherRepository { .. } => "other_repository",
             Self::Restore(_) => "restore",
             Self::Site(_) => "site",
             Self::Kit { .. } => "kit",

@@ -182,7 +182,7 @@ mod tests {
         let repository = RepositoryId(seed.uuid());
         let keys = KeyObject::create(repository, PASSPHRASE, PassphraseCost::LEAST, &seed).unwrap().object;
         let cluster = ClusterId(seed.uuid());
-        let new = NewRepository { repository, cluster, generation: Generation(1), keys, random: 1 };
+        let new = NewRepository { repository, cluster, generation: Generation(1), keys };
         let made = async { Repository::create(&Site::open(&url).unwrap(), &new).await.map(drop) };
         tokio::runtime::Runtime::new().unwrap().block_on(made).unwrap();
         url

@@ -280,6 +280,7 @@ fn commits() -> Vec<Vec<u8>> {
         base: Some(types::Epoch(1)),
         runs: Vec::new(),
         totals: repo::CommitTotals::default(),
+        earlier: Vec::new(),
         voids: vec![types::Epoch(1)],
         state: Some(repo::StateReference { writer, size: 100, hash: [6; 32] }),
     };
@@ -294,9 +295,7 @@ fn repository_json(bytes: &[u8]) {
     }
     let owner = owner();
     let _ = repo::OwnerObject::decode(&owner.name().to_string(), bytes, repository);
-    if let Ok(key) = repo::KeyObject::decode("keys/some", bytes, repository) {
-        assert_eq!(repo::KeyObject::decode("keys/some", &key.encode(), repository).ok(), Some(key));
-    }
+    let _ = repo::KeyObject::decode("keys/some", bytes);
 }
 
 fn repository_jsons() -> Vec<Vec<u8>> {

@@ -15,22 +15,24 @@ mod spool;
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use futures::{StreamExt, TryStreamExt, stream};
 use runtime::{Files, Seed};
 use site::Site;
 use types::{Epoch, ObjectReport, RepositoryId};
 
 use self::spool::Spool;
 pub(crate) use self::spool::{SpooledRows, put_row};
+use crate::concurrent::try_all;
 use crate::merge::{Merge, NumberedFooter, Source};
 use crate::names::{Name, Writer};
 use crate::object::{Directory, FooterCursor, ObjectReader};
 use crate::rows::{BlockRow, EntryRow, ExtentRow, InodeRow, ObjectNumber, ObjectRow, Row, Table};
 use crate::run::{FinishedRun, RunOptions, RunReference, RunWriter};
-use crate::{CommitTotals, RepoError, WriterKeys};
+use crate::{CommitTotals, RepoError, WriterKeys, mirror};
 
-/// Objects that are opened at once.
-const READS_MAX: usize = 16;
+/// Bytes fetched along with an object's trailer: the whole footer of a few thousand files.
+const FOOTER_READ_AHEAD: u64 = 512 << 10;
+/// Finished runs are held back up to this many bytes, so that small ones are uploaded in one round trip.
+const PENDING_LENGTH_MAX: usize = 16 << 20;
 /// Inputs that are merged at once however long their pages are: with fewer a merge would not get to an end.
 const INPUTS_LEAST: usize = 2;
 
@@ -103,6 +105,8 @@ struct EpochMerge<'a> {
     options: CoalesceOptions,
     writer: Writer,
     coalesced: Coalesced,
+    /// Runs not yet uploaded.
+    pending: Vec<FinishedRun>,
 }
 
 /// The objects of an epoch, sorted by their names, with the numbers that follow from that.
@@ -153,14 +157,15 @@ pub(crate) async fn coalesce_into(
     options: CoalesceOptions,
 ) -> Result<Coalesced, RepoError> {
     let listed = Listed::number(writer.epoch, objects)?;
-    let mut epoch = EpochMerge { context, to, options, writer, coalesced: Coalesced::default() };
+    let mut epoch = EpochMerge { context, to, options, writer, coalesced: Coalesced::default(), pending: Vec::new() };
     let totals = &mut epoch.coalesced.totals;
     totals.bytes_plain = objects.iter().map(|report| report.bytes_plain).sum();
     totals.bytes_uploaded = listed.objects.iter().map(|(_, report)| report.size).sum();
     totals.objects = listed.objects.len() as u64;
     let mut spool = Spool::create(context.files, context.folder).await?;
     for listed_part in listed.objects.chunks(options.inputs_max.max(INPUTS_LEAST)) {
-        let mut opened = open(&context, &listed, listed_part).await?;
+        let read_ahead = FOOTER_READ_AHEAD.min(options.read_ahead / 4 / listed_part.len() as u64);
+        let mut opened = open(&context, &listed, listed_part, read_ahead).await?;
         while !opened.is_empty() {
             let fitting = options.fitting(opened.iter().map(Numbered::longest_page)).min(opened.len());
             let rest = opened.split_off(fitting);
@@ -212,21 +217,18 @@ async fn open(
     context: &CoalesceContext<'_>,
     listed: &Listed<'_>,
     part: &[(Writer, &ObjectReport)],
+    read_ahead: u64,
 ) -> Result<Vec<Numbered>, RepoError> {
     let opened = part.iter().map(|(writer, report)| async move {
-        let reader = ObjectReader::open(context.site, *writer, context.repository).await?;
-        if reader.trailer().length != report.size {
-            return Err(RepoError::damaged(&report.name, "its length is not what its writer reported"));
-        }
+        let reader =
+            ObjectReader::open_sized(context.site, *writer, context.repository, report.size, read_ahead).await?;
         let directory = reader.directory(context.keys).await?;
         let references = directory.references.iter().map(|object| listed.of(object, report));
         let references = references.collect::<Result<_, _>>()?;
         let row = reader.row(listed.of(writer, report)?, report.hash);
         Ok(Numbered { reader, directory, row, references })
     });
-    // Collected first: a closure over borrowed reports that is held across an await keeps callers from being `Send`.
-    let opened: Vec<_> = opened.collect();
-    stream::iter(opened).buffered(READS_MAX).try_collect().await
+    try_all(opened.collect()).await
 }
 
 impl Numbered {
@@ -268,6 +270,7 @@ impl EpochMerge<'_> {
         self.write_table(sources.extents).await?;
         self.write_table(sources.blocks).await?;
         self.write_table(sources.objects).await?;
+        self.flush().await?;
         Ok(self.coalesced)
     }
 
@@ -287,7 +290,6 @@ impl EpochMerge<'_> {
     }
 
     async fn put(&mut self, run: FinishedRun) -> Result<(), RepoError> {
-        self.to.put_same(&run.reference.name().to_string(), run.bytes).await?;
         let table = run.reference.table;
         let place = Table::ALL.iter().position(|known| *known == table);
         if let Some(rows) = place.and_then(|place| self.coalesced.totals.rows.get_mut(place)) {
@@ -295,6 +297,18 @@ impl EpochMerge<'_> {
         }
         self.writer = self.writer.with_sequence(run.reference.writer.sequence + 1);
         self.coalesced.runs.push(run.reference);
+        self.pending.push(run);
+        if self.pending.iter().map(|run| run.bytes.len()).sum::<usize>() > PENDING_LENGTH_MAX {
+            self.flush().await?;
+        }
+        Ok(())
+    }
+
+    async fn flush(&mut self) -> Result<(), RepoError> {
+        let site = self.to;
+        let put =
+            |run: FinishedRun| async move { mirror::put(site, &run.reference.name().to_string(), run.bytes).await };
+        try_all(self.pending.drain(..).map(put).collect()).await?;
         Ok(())
     }
 }

@@ -8,15 +8,17 @@
 use bytes::Bytes;
 use runtime::Seed;
 use serde::{Deserialize, Serialize};
+use site::Site;
 use types::{Epoch, Lin, RepositoryId, SetId, Timestamp};
 
+use crate::mirror::{self, DamageLog};
 use crate::names::{Name, Writer};
 use crate::run::RunReference;
 use crate::sealed::Kind;
 use crate::{RepoError, WriterKeys};
 
 /// The version of the format of commits.
-pub const COMMIT_VERSION: u8 = 1;
+pub const COMMIT_VERSION: u8 = 2;
 
 pub(crate) const KIND: Kind =
     Kind { magic: b"HFcommt", version: COMMIT_VERSION, purpose: "holdfast repository commit v1" };
@@ -52,6 +54,21 @@ pub struct Commit {
     pub voids: Vec<Epoch>,
     /// The cluster's configuration.
     pub state: Option<StateReference>,
+    /// The parent's [`Commit::catalog`], so that readers need not fetch older commits to choose a backup.
+    pub earlier: Vec<CatalogEntry>,
+}
+
+/// What later commits record about a backup.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CatalogEntry {
+    /// The backup.
+    pub epoch: Epoch,
+    /// Its set.
+    pub set: SetId,
+    /// The name of its policy.
+    pub policy: String,
+    /// Total size of its upload objects in bytes.
+    pub bytes_uploaded: u64,
 }
 
 /// The commit before.
@@ -117,6 +134,43 @@ impl Commit {
     #[must_use]
     pub const fn epoch(&self) -> Epoch {
         self.writer.epoch
+    }
+
+    /// Every backup up to and including this one that is not void, oldest first.
+    #[must_use]
+    pub fn catalog(&self) -> Vec<CatalogEntry> {
+        let (policy, bytes_uploaded) = (self.policy.clone(), self.totals.bytes_uploaded);
+        let own = CatalogEntry { epoch: self.epoch(), set: self.set, policy, bytes_uploaded };
+        self.earlier.iter().cloned().chain([own]).filter(|entry| !self.voids.contains(&entry.epoch)).collect()
+    }
+
+    /// Reads whichever copy of a commit is intact. Also returns the reference for its child.
+    ///
+    /// # Errors
+    /// Both copies are missing or fail [`Commit::open`], or the site failed.
+    pub async fn read(
+        site: &Site,
+        name: &str,
+        repository: RepositoryId,
+        keys: &WriterKeys,
+    ) -> Result<(Self, ParentReference), RepoError> {
+        Self::read_logged(site, name, repository, keys, &DamageLog::default()).await
+    }
+
+    pub(crate) async fn read_logged(
+        site: &Site,
+        name: &str,
+        repository: RepositoryId,
+        keys: &WriterKeys,
+        log: &DamageLog,
+    ) -> Result<(Self, ParentReference), RepoError> {
+        let read = |copy: String| async move {
+            let bytes = mirror::get(site, &copy).await?;
+            let commit = Self::open(name, repository, keys, &bytes)?;
+            let reference = commit.as_parent(&bytes);
+            Ok((commit, reference))
+        };
+        mirror::read_either(name, log, read).await
     }
 
     /// Refers to this commit, whose sealed bytes these are, as a parent.

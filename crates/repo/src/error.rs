@@ -96,19 +96,6 @@ pub enum RepoError {
         /// The other.
         second: String,
     },
-    /// More commits of one generation and number than anybody but a vandal writes.
-    #[error(
-        "more than {most} names among the commits have number {number}, {name} among them: somebody puts names there; \
-         `holdfast repo check` tells which of them are none of the repository, take those away"
-    )]
-    Twins {
-        /// The number.
-        number: u64,
-        /// The first name that was not looked at any more.
-        name: String,
-        /// How many are opened.
-        most: usize,
-    },
     /// The repository has no such backup.
     #[error("the repository has no backup {epoch} of set {set}: `holdfast repo list` shows what it has")]
     NoBackup {
@@ -174,13 +161,29 @@ impl RepoError {
             Self::Missing { name, needed_by } => (name, format!("it is missing; {needed_by} needs it")),
             Self::Foreign { name, found, .. } => (name, format!("it belongs to another repository, {found}")),
             Self::Version { name, found, .. } => {
-                (name, format!("it has format version {found}, which is unknown here"))
+                (name, format!("it claims format version {found}: damaged, or written by another release"))
             }
             Self::UnknownObject { name, number } => {
                 (name, format!("a row points to object {number}, which the repository does not have"))
             }
             _ => return None,
         })
+    }
+
+    /// What is wrong, without the object's name where possible.
+    pub(crate) fn reason(&self) -> String {
+        self.finding().map_or_else(|| self.to_string(), |(_, what)| what)
+    }
+
+    /// Whether an object is missing or not authentic, as opposed to unreachable. An unknown version counts: the version
+    /// field is read before authentication, so it proves nothing.
+    #[must_use]
+    pub fn is_damage(&self) -> bool {
+        self.kind() == ErrorKind::Corrupt || matches!(self, Self::Version { .. })
+    }
+
+    pub(crate) const fn is_missing(&self) -> bool {
+        matches!(self, Self::Missing { .. })
     }
 
     /// Whether it is about a damaged or missing table, whose rows the objects of its backup have too.
@@ -205,7 +208,20 @@ impl RepoError {
             Self::ShortPassphrase { .. } | Self::Limit { .. } => ErrorKind::InvalidRequest,
             Self::Spool(error) if error.is_no_space() => ErrorKind::NoSpace,
             Self::Spool(_) => ErrorKind::Unavailable,
-            Self::TwoOwners { .. } | Self::Fork { .. } | Self::Twins { .. } => ErrorKind::Conflict,
+            Self::TwoOwners { .. } | Self::Fork { .. } => ErrorKind::Conflict,
         }
     }
+}
+
+/// Turns damage into `None`, for callers that have recorded it and can do without the object.
+pub(crate) fn unless_damaged<T>(result: Result<T, RepoError>) -> Result<Option<T>, RepoError> {
+    match result {
+        Err(error) if error.is_damage() => Ok(None),
+        result => result.map(Some),
+    }
+}
+
+/// Verifies a whole object against the BLAKE3 that a commit records for it.
+pub(crate) fn verify_hash(name: &str, bytes: &[u8], hash: [u8; 32]) -> Result<(), RepoError> {
+    if blake3::hash(bytes) == hash { Ok(()) } else { Err(RepoError::damaged(name, "its hash does not match")) }
 }

@@ -19,6 +19,7 @@
 mod bootstrap;
 mod coalesce;
 mod commit;
+mod concurrent;
 #[doc(hidden)]
 pub mod decoders;
 mod error;
@@ -26,6 +27,7 @@ mod formats;
 mod hex;
 mod json;
 mod keys;
+mod listing;
 mod merge;
 mod object;
 mod owner;
@@ -35,11 +37,12 @@ mod run;
 mod sealed;
 mod state;
 
+pub mod mirror;
 pub mod names;
 
 pub use bootstrap::Bootstrap;
 pub use coalesce::{CoalesceContext, CoalesceOptions, Coalesced, coalesce};
-pub use commit::{COMMIT_VERSION, Commit, CommitTotals, ParentReference, RootRecord, StateReference};
+pub use commit::{COMMIT_VERSION, CatalogEntry, Commit, CommitTotals, ParentReference, RootRecord, StateReference};
 pub use error::RepoError;
 pub use formats::FORMATS;
 pub use keys::{
@@ -54,8 +57,8 @@ pub use object::{
 pub use owner::OwnerObject;
 pub use repository::{
     Backup, BackupInfo, CheckDepth, CheckOptions, CheckReport, Finding, Listed, LostBackup, Misfit, NewRepository,
-    Opened, RebuildOptions, Rebuilt, Repository, RowFinding, RowStream, Uncommitted, Unlock, check_without_key,
-    newest_commit,
+    Opened, Preflight, RebuildOptions, Rebuilt, Repository, RowFinding, RowStream, Uncommitted, Unlock,
+    check_without_key, newest_commit,
 };
 pub use rows::{
     BlockRow, EntryRecord, EntryRow, ExtentRecord, ExtentRow, InodeRecord, InodeRow, KeyedDigest, Location,

@@ -5,6 +5,7 @@ use std::collections::BinaryHeap;
 
 use crate::RepoError;
 use crate::coalesce::SpooledRows;
+use crate::concurrent::try_all;
 use crate::object::FooterCursor;
 use crate::rows::{ObjectNumber, Row};
 use crate::run::RunRows;
@@ -99,13 +100,11 @@ impl<R: Row> Ord for Head<R> {
 }
 
 impl<R: Row> Merge<R> {
-    /// Reads the first row of each source.
-    pub(crate) async fn new(sources: Vec<Source<R>>) -> Result<Self, RepoError> {
-        let mut merge = Self { sources, heads: BinaryHeap::new() };
-        for source in 0..merge.sources.len() {
-            merge.advance(source).await?;
-        }
-        Ok(merge)
+    /// Reads the first row of each source, concurrently.
+    pub(crate) async fn new(mut sources: Vec<Source<R>>) -> Result<Self, RepoError> {
+        let rows = try_all(sources.iter_mut().map(Source::next).collect()).await?;
+        let heads = rows.into_iter().enumerate().filter_map(|(source, row)| Some(Reverse(Head { row: row?, source })));
+        Ok(Self { sources, heads: heads.collect() })
     }
 
     /// The next row.

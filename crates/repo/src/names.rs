@@ -27,6 +27,8 @@ pub const TABLES_PREFIX: &str = "tables/";
 pub const COMMITS_PREFIX: &str = "commits/";
 /// Where the cluster's configurations lie.
 pub const STATE_PREFIX: &str = "state/";
+/// Prefix of the second copy of every object that is not an upload object.
+pub const MIRROR_PREFIX: &str = "mirror/";
 
 /// Who writes, and the writer's own count: the part of a name that makes it unlike every other.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -96,14 +98,14 @@ fn uuid(text: &str) -> Option<Uuid> {
 pub enum Name {
     /// `holdfast.json`
     Bootstrap,
-    /// `keys/<inverted number>-<cluster id>-<random>`
+    /// `keys/<inverted number>-<cluster id>-<checksum>`
     Keys {
         /// Counts the changes of who can open the repository.
         number: u64,
         /// The cluster that wrote it.
         cluster: ClusterId,
-        /// Keeps two writers of one number apart.
-        random: u64,
+        /// The first 8 bytes of the object's BLAKE3, so that damage is detectable without the passphrase.
+        checksum: u64,
     },
     /// `owner/<inverted generation>-<cluster id>`
     Owner {
@@ -134,12 +136,22 @@ pub enum Name {
     State(Writer),
 }
 
+impl Name {
+    /// Parses the name of a primary or mirror copy; `None` for a foreign name.
+    pub(crate) fn of_copy(text: &str) -> Option<Self> {
+        match text.strip_prefix(MIRROR_PREFIX) {
+            Some(primary) => parse(primary).filter(|name| !matches!(name, Self::Object(_))),
+            None => parse(text),
+        }
+    }
+}
+
 impl fmt::Display for Name {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Bootstrap => f.write_str(BOOTSTRAP_NAME),
-            Self::Keys { number, cluster, random } => {
-                write!(f, "{KEYS_PREFIX}{:016x}-{}-{random:016x}", !number, cluster.0.as_simple())
+            Self::Keys { number, cluster, checksum } => {
+                write!(f, "{KEYS_PREFIX}{:016x}-{}-{checksum:016x}", !number, cluster.0.as_simple())
             }
             Self::Owner { generation, cluster } => {
                 write!(f, "{OWNER_PREFIX}{:016x}-{}", !generation.0, cluster.0.as_simple())
@@ -193,8 +205,8 @@ fn parse_keys(text: &str) -> Option<Name> {
     let mut parts = text.split('-');
     let counter = !number(parts.next()?)?;
     let cluster = ClusterId(uuid(parts.next()?)?);
-    let random = number(parts.next()?)?;
-    parts.next().is_none().then_some(Name::Keys { number: counter, cluster, random })
+    let checksum = number(parts.next()?)?;
+    parts.next().is_none().then_some(Name::Keys { number: counter, cluster, checksum })
 }
 
 fn parse_run(text: &str) -> Option<Name> {
@@ -231,7 +243,7 @@ mod tests {
         let tables = Table::ALL.into_iter().map(|table| Name::Run { table, level: 1, writer: WRITER });
         [
             Name::Bootstrap,
-            Name::Keys { number: 1, cluster, random: 7 },
+            Name::Keys { number: 1, cluster, checksum: 7 },
             Name::Owner { generation: Generation(1), cluster },
             Name::Object(WRITER),
             Name::Commit { number: 9, writer: WRITER },

@@ -1,39 +1,51 @@
-//! Settings of a restore.
+//! Resource limits of a restore.
 
 use std::path::PathBuf;
 
-/// How a restore uses memory and connections.
+use rustix::process::{Resource, getrlimit};
+
+/// How a restore uses memory, connections and file descriptors.
 #[derive(Clone, Debug)]
 pub struct RestoreOptions {
-    /// Where lists of names go that do not fit in memory.
+    /// Directory for lists of names that do not fit in memory.
     pub spool: PathBuf,
-    /// Bytes of names that are kept in memory: those of about a million files.
+    /// Bytes of names kept in memory.
     pub names_in_memory: usize,
-    /// Files that are restored together; three such windows are worked on at a time, and their files are open, so this
-    /// keeps below the usual limit of 1024 open files.
+    /// Files per window. The reads of a window are sorted and merged, so larger windows need fewer requests.
     pub window_files: usize,
-    /// Bytes that the files of a window have together, about.
+    /// Files per window that have several extents. Only these stay open while their data is fetched.
+    pub window_open_files: usize,
+    /// Approximate bytes of file data per window.
     pub window_bytes: u64,
-    /// The longest range that is read with one request.
+    /// The longest range read with one request, in bytes.
     pub range_length: u64,
-    /// Bytes between two wanted slots that are read along with them rather than asking twice.
+    /// Unwanted bytes between two slots that are read to save a request.
     pub gap_length: u64,
-    /// Range reads in flight for each window; with range and window limits this bounds memory to some 200 MiB.
+    /// Ranges being fetched or written at once. Times `range_length`, this bounds buffered data.
     pub reads_max: usize,
 }
 
 impl RestoreOptions {
-    /// The usual settings, with lists of names in that folder.
+    /// The defaults, scaled down to fit the process's `RLIMIT_NOFILE`.
     #[must_use]
-    pub const fn new(spool: PathBuf) -> Self {
+    pub fn new(spool: PathBuf) -> Self {
         Self {
             spool,
             names_in_memory: 64 << 20,
-            window_files: 256,
+            window_files: 16 << 10,
+            // A quarter of the limit: four windows, and a file may keep its directory open.
+            window_open_files: descriptor_share(32, 256),
             window_bytes: 64 << 20,
             range_length: 8 << 20,
-            gap_length: 64 << 10,
-            reads_max: 8,
+            gap_length: 256 << 10,
+            // Another quarter: a connection, a file and two directories each.
+            reads_max: descriptor_share(16, 32),
         }
     }
+}
+
+/// `RLIMIT_NOFILE / divisor`, within `1..=max`.
+pub(crate) fn descriptor_share(divisor: u64, max: usize) -> usize {
+    let limit = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
+    usize::try_from(limit / divisor).unwrap_or(max).clamp(1, max)
 }

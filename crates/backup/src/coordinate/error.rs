@@ -95,14 +95,24 @@ pub enum OwnError {
     },
     /// The newest commit at the site does not open, so that none can build on it.
     #[error(
-        "the newest commit at site {site} cannot be read: {source}; put it back from a copy of the site, or take it away \
-         if no backup of this cluster has put it there"
+        "both copies of the newest commit at site {site} are damaged: {source}; put it back from a copy of the site, or \
+         back up to a new site"
     )]
     DamagedHead {
         /// The site's name.
         site: String,
         /// What is wrong with the commit.
         source: RepoError,
+    },
+    /// An incremental backup would depend on a run that has no intact copy.
+    #[error(
+        "both copies of {run} are damaged or missing, and this backup would depend on it: run `holdfast backup run {policy} --full`"
+    )]
+    LostRun {
+        /// The run.
+        run: String,
+        /// The policy's name.
+        policy: String,
     },
     /// The newest commit at the site is not the one that the cluster knows (rule P21).
     #[error(
@@ -134,6 +144,7 @@ impl OwnError {
             Self::Read(error) => error.kind(),
             Self::State(error) => error.kind(),
             Self::Repository(error) | Self::DamagedHead { source: error, .. } => error.kind(),
+            Self::LostRun { .. } => ErrorKind::Corrupt,
             Self::Site(error) => error.kind(),
             Self::Open(error) => error.kind(),
             Self::Spool(error) if error.is_no_space() => ErrorKind::NoSpace,

@@ -24,6 +24,7 @@ use crate::{OpenError, Options, Surroundings};
 
 mod commit;
 mod configuration;
+mod preflight;
 
 /// Objects that are read from the state at a time.
 const PAGE: usize = 1000;
@@ -123,7 +124,7 @@ impl Owner {
     }
 
     async fn pack(&self, job: &Job) -> Result<Job, OwnError> {
-        self.check_head(job, &self.site).await?;
+        let warnings = Box::pin(self.preflight(job)).await?;
         let reported = self.reported(job).await?;
         let (files, folder) = (self.around.files.clone(), self.around.folder.clone());
         let name = format!("job-{}.units", job.id);
@@ -133,6 +134,7 @@ impl Owner {
         });
         let spool = spool.await?;
         let desk = Arc::new(Desk::new(self.around.clone(), job, spool.reader(), &reported));
+        warnings.into_iter().for_each(|warning| desk.warn(warning));
         let _open = self.desks.open(Arc::clone(&desk));
         let plan = self.plan(job, Arc::clone(&desk), spool);
         let (_spool, ()) = futures::try_join!(plan, self.supervise(job, &desk))?;
@@ -216,7 +218,8 @@ impl Owner {
         self.around.check_site(&self.record, &site, &self.options).await?;
         self.check_head(job, &site).await?;
         site.put_same(name, ticket.bytes.clone()).await?;
-        let read = site.get(name).await?;
+        let [_, mirror] = repo::mirror::names(name);
+        let (read, _) = futures::try_join!(site.get(name), site.put_same(&mirror, ticket.bytes.clone()))?;
         Ok(Commit::open(name, self.record.repository, &self.keys, &read).map(drop)?)
     }
 

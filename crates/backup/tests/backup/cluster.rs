@@ -56,7 +56,6 @@ impl Cluster {
             cluster: ClusterId(Uuid::from_u128(2)),
             generation: Generation(1),
             keys: keys.object.clone(),
-            random: 3,
         };
         Repository::create(&site, &new).await.unwrap();
         let options =

@@ -64,7 +64,9 @@ impl Medium for Gated {
         if self.gate.hangs(name) {
             return Box::pin(std::future::pending());
         }
-        if self.gate.is_open.load(Ordering::Relaxed) || !name.starts_with(self.gate.prefix) {
+        if self.gate.is_open.load(Ordering::Relaxed)
+            || !name.trim_start_matches(repo::names::MIRROR_PREFIX).starts_with(self.gate.prefix)
+        {
             return self.inner.put_new(name, bytes);
         }
         self.gate.refused.fetch_add(1, Ordering::Relaxed);

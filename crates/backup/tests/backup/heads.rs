@@ -56,7 +56,7 @@ async fn a_twin_of_the_newest_commit_that_does_not_open_is_passed_by() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn more_twins_of_the_newest_commit_than_anybody_writes_fail_the_job_until_they_are_gone() {
+async fn more_stray_commit_names_than_a_listing_page_do_not_block_backups() {
     let (cluster, policy) = backed_up_once().await;
     let commit = only_commit(&cluster);
     let name = commit.file_name().unwrap().to_str().unwrap().to_owned();
@@ -64,10 +64,6 @@ async fn more_twins_of_the_newest_commit_than_anybody_writes_fail_the_job_until_
         .map(|twin| commit.with_file_name(format!("{}{:016x}", &name[..name.len() - 16], (1_u64 << 40) + twin)))
         .collect();
     twins.iter().for_each(|twin| write(twin, b"junk"));
-    let reason = cluster.fail(&cluster.start_job(&policy, cluster.nodes[0])).await;
-    assert!(reason.contains("more than 16 names among the commits have number 1"), "{reason}");
-
-    twins.iter().for_each(|twin| Files::real().remove(twin).unwrap());
     cluster.back_up(&policy).await;
     cluster.stop().await;
 }
@@ -80,6 +76,7 @@ async fn a_damaged_head_is_told_before_anything_is_packed() {
     let mut damaged = sound.clone();
     damaged[sound.len() / 2] ^= 1;
     write(&commit, &damaged);
+    write(&cluster.folder.path().join("site/mirror/commits").join(commit.file_name().unwrap()), &damaged);
     let fetched = cluster.blocks_fetched();
     let job = cluster.start_job(&policy, cluster.nodes[0]);
     let reason = cluster.fail(&job).await;

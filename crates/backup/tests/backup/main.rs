@@ -282,7 +282,9 @@ async fn a_strange_commit_at_the_site_stops_the_next_job() {
     cluster.start_all(small());
     let first = cluster.back_up(&policy).await;
     let JobPhase::Succeeded(commit) = &first.phase else { panic!("{:?}", first.phase) };
-    Files::real().remove(&cluster.folder.path().join("site").join(&commit.name)).unwrap();
+    for copy in repo::mirror::names(&commit.name) {
+        Files::real().remove(&cluster.folder.path().join("site").join(copy)).unwrap();
+    }
     let job = cluster.start_job(&policy, cluster.nodes[0]);
     let reason = cluster.fail(&job).await;
     assert!(reason.contains("adopt"), "{reason}");

@@ -7,9 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use backup::Options;
-use bytes::Bytes;
-use repo::Writer;
-use repo::names::Name;
+use repo::{Commit, Writer};
 use runtime::{Clock, Files};
 use site::{Flaky, Medium, Retry, Site};
 use types::{Epoch, Fence, Generation, Incarnation, Job, JobPhase, NodeId, Policy};
@@ -19,11 +17,29 @@ use crate::gate::Gate;
 use crate::tree::small;
 use crate::{check, with_policy};
 
-/// The name of a commit that is newer than all of the cluster's.
-fn strange_commit() -> String {
+/// Puts an authentic commit that is newer than all of the cluster's, as another cluster would. Returns its name.
+async fn put_strange_commit(cluster: &Cluster, site: &Site) -> String {
     let (generation, epoch, fence) = (Generation(1), Epoch(9), Fence(9));
-    let writer = Writer { generation, epoch, fence, node: NodeId(9), incarnation: Incarnation(9), sequence: 9 };
-    Name::Commit { number: 9, writer }.to_string()
+    let commit = Commit {
+        repository: REPOSITORY,
+        number: 9,
+        writer: Writer { generation, epoch, fence, node: NodeId(9), incarnation: Incarnation(9), sequence: 9 },
+        parent: None,
+        set: types::SetId(9),
+        policy: String::new(),
+        definition_hash: [0; 32],
+        roots: Vec::new(),
+        snapshot_time: types::Timestamp::default(),
+        base: None,
+        runs: Vec::new(),
+        totals: repo::CommitTotals::default(),
+        voids: Vec::new(),
+        state: None,
+        earlier: Vec::new(),
+    };
+    let bytes = commit.seal(&cluster.shared.keys.keys.writer, &runtime::Seed::fixed(9)).unwrap();
+    site.put_new(&commit.name().to_string(), bytes).await.unwrap();
+    commit.name().to_string()
 }
 
 /// Takes the mount of the site away from a node: what it finds is the empty folder below. Gives the folder.
@@ -245,10 +261,10 @@ async fn a_strange_commit_that_came_while_objects_were_packed_stops_the_job() {
     let job = cluster.start_job(&policy, cluster.nodes[0]);
     cluster.wait(&job, |job| job.phase == JobPhase::Coalescing).await;
     let site = Site::open(&cluster.site_record.url).unwrap();
-    site.put_new(&strange_commit(), Bytes::from_static(b"of another cluster")).await.unwrap();
+    let strange = put_strange_commit(&cluster, &site).await;
     gate.open();
     let reason = cluster.fail(&job).await;
-    assert!(reason.contains(&strange_commit()), "{reason}");
+    assert!(reason.contains(&strange), "{reason}");
     cluster.stop().await;
 }
 
@@ -258,7 +274,7 @@ async fn a_fixed_commit_is_not_put_upon_a_strange_one() {
     let [first, lost, second] = cluster.nodes[..] else { panic!("three nodes") };
     let (fixed, gate) = lost_before_its_commit(&mut cluster, &policy, lost).await;
     let site = Site::open(&cluster.site_record.url).unwrap();
-    site.put_new(&strange_commit(), Bytes::from_static(b"of another cluster")).await.unwrap();
+    let strange = put_strange_commit(&cluster, &site).await;
     gate.open();
     cluster.start(first, small());
     cluster.start(second, small());
@@ -266,7 +282,7 @@ async fn a_fixed_commit_is_not_put_upon_a_strange_one() {
     let twice = Fence(fixed.fence.0 + 2);
     let waits = cluster.wait(&fixed, |job| job.is_over() || job.fence >= twice).await;
     assert_eq!(waits.phase, fixed.phase);
-    site.delete(&strange_commit()).await.unwrap();
+    site.delete(&strange).await.unwrap();
     let done = cluster.succeed(&fixed).await;
     check(&cluster, &done, &cluster.view(), data).await;
     cluster.stop().await;

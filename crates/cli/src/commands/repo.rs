@@ -4,14 +4,14 @@ use std::path::{Path, PathBuf};
 
 use clap::{Args, Subcommand};
 use repo::{
-    BackupInfo, CheckDepth, CheckOptions, CheckReport, Finding, RecoveryKit, Repository, Uncommitted, Unlock,
-    check_without_key,
+    BackupInfo, Bootstrap, CheckDepth, CheckOptions, CheckReport, Finding, RecoveryKit, RepoError, Repository,
+    Uncommitted, Unlock, check_without_key,
 };
 use runtime::Files;
 use serde_json::{Value, json};
 use types::{Epoch, ErrorKind};
 
-use super::repository::{RepositoryChoice, open_site, read_kit};
+use super::repository::{RepositoryChoice, open_site, read_kit, warn_of_damage, warn_of_suspects};
 use super::site_options::AccessOptions;
 use super::{find_site, repo_ls};
 use crate::error::CliError;
@@ -102,6 +102,8 @@ pub async fn run(command: Command, invocation: &mut Invocation) -> Result<(), Cl
 
 async fn list(choice: &RepositoryChoice, invocation: &mut Invocation) -> Result<(), CliError> {
     let repository = choice.list().await?;
+    warn_of_damage(&repository, &invocation.output);
+    warn_of_suspects(&repository, &invocation.output);
     let rows: Vec<_> = repository.backups().iter().map(|backup| (backup_cells(backup), backup_value(backup))).collect();
     invocation.output.table(&["BACKUP", "POLICY", "TIME", "BASE", "ADDED", "OBJECTS", "ROOTS"], &rows)?;
     // The list is what was asked for; but whoever reads it, or the exit code alone, must not take it for whole.
@@ -154,6 +156,11 @@ impl Check {
         };
         for finding in &report.findings {
             invocation.output.result(finding, &finding_value(finding))?;
+        }
+        for name in &report.foreign {
+            invocation
+                .output
+                .result(format!("{}: foreign file, ignored", name.escape_debug()), &json!({ "foreign": name }))?;
         }
         for epoch in &report.rebuildable {
             let line = format!(
@@ -250,7 +257,8 @@ async fn export(
     }
     let copy = key_objects(&client, &site).await?;
     let unlock = Unlock::Passphrase(passphrase.read(Typed::Known).await?);
-    let repository = Repository::open(&copy, unlock).await?;
+    let repository = open_registered(&site, &copy, unlock).await?;
+    warn_of_damage(&repository, &invocation.output);
     let missing = || CliError::Usage { message: "the repository was opened without its private key".to_owned() };
     let private = repository.private_key().cloned().ok_or_else(missing)?;
     let kit = RecoveryKit {
@@ -265,9 +273,29 @@ async fn export(
     invocation.output.result(line, &json!({ "file": output, "repository": repository.id() }))
 }
 
+/// Opens the repository at a site, provided that it is the one the cluster backs up to, with the same keys.
+async fn open_registered(record: &types::Site, site: &site::Site, unlock: Unlock) -> Result<Repository, CliError> {
+    let other = |found| CliError::OtherRepository { url: record.url.clone(), found, expected: record.repository };
+    // Checked first, so that another repository is not reported as a wrong passphrase.
+    match Bootstrap::new(record.repository).confirm(site).await {
+        Err(RepoError::Foreign { found, .. }) => return Err(other(found)),
+        Err(error) if !error.is_damage() => return Err(error.into()),
+        _ => {}
+    }
+    let repository = Repository::open(site, unlock).await?;
+    if repository.id() != record.repository {
+        return Err(other(repository.id()));
+    }
+    if repository.keys().fingerprint() != record.keys_fingerprint {
+        return Err(RepoError::WrongKey { name: format!("the keys of site {}", record.name) }.into());
+    }
+    Ok(repository)
+}
+
 async fn verify(file: &Path, access: &AccessOptions, invocation: &mut Invocation) -> Result<(), CliError> {
     let site = open_site(&read_kit(file)?.url, None, access).await?;
     let repository = prove(file, &site).await?.list().await?;
+    warn_of_damage(&repository, &invocation.output);
     let (id, count) = (repository.id(), repository.backups().len());
     let line = format!("the kit opens repository {id} with {}", text::count(count as u64, "backup", "backups"));
     invocation.output.result(line, &json!({ "repository": id, "backups": count }))

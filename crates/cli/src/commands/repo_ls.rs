@@ -51,7 +51,7 @@ enum Place {
 
 impl Arguments {
     pub async fn run(self, invocation: &mut Invocation) -> Result<(), CliError> {
-        let (_, backup) = self.source.open().await?;
+        let (_, backup) = self.source.open(&invocation.output).await?;
         let style = if self.long { Style::Long } else { Style::Short };
         let depth = if self.recursive { Depth::Tree } else { Depth::One };
         let mut lister = Lister { backup, output: &mut invocation.output, style };

@@ -1,10 +1,11 @@
 //! Which repository is meant, and what opens it.
 
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::Args;
-use repo::{Backup, Listed, Opened, RecoveryKit, Repository, Unlock};
+use repo::{Backup, CatalogEntry, Commit, Listed, RecoveryKit, Repository, Unlock};
 use runtime::{Clock, Files, blocking};
 use site::settings::from_kit_url;
 use site::{Config, Retry, Site, SiteError};
@@ -13,6 +14,7 @@ use zeroize::Zeroizing;
 
 use super::site_options::{AccessOptions, SiteOptions};
 use crate::error::CliError;
+use crate::output::{Output, complain};
 use crate::passphrase::{PassphraseSource, Typed};
 
 /// How often a request to a site is tried again: with the pauses some two minutes, because a restore of hours must not
@@ -62,14 +64,11 @@ struct BackupChoice {
 }
 
 impl RepositoryChoice {
-    /// Opens it.
-    pub async fn open(&self) -> Result<Repository<Opened>, CliError> {
-        let site = self.site().await?;
-        let unlock = match &self.kit {
+    async fn unlock(&self) -> Result<Unlock, CliError> {
+        Ok(match &self.kit {
             Some(file) => Unlock::Kit(read_kit(file)?),
             None => Unlock::Passphrase(self.passphrase.read(Typed::Known).await?),
-        };
-        Ok(Repository::open(&site, unlock).await?)
+        })
     }
 
     /// The place where it is.
@@ -82,47 +81,46 @@ impl RepositoryChoice {
 
     /// Opens it and reads its commits.
     pub async fn list(&self) -> Result<Repository<Listed>, CliError> {
-        Ok(self.open().await?.list().await?)
+        Ok(Repository::open(&self.site().await?, self.unlock().await?).await?.list().await?)
     }
 }
 
 impl BackupSource {
-    /// Opens the repository and finds the backup.
-    pub async fn open(&self) -> Result<(Repository<Listed>, Backup), CliError> {
-        let repository = self.repository.list().await?;
-        let backup = self.backup.find(&repository)?;
+    /// Opens the repository and finds the backup, warning about damage on the way.
+    pub async fn open(&self, output: &Output) -> Result<(Repository<Listed>, Backup), CliError> {
+        let (site, unlock) = (self.repository.site().await?, self.repository.unlock().await?);
+        let mut repository = Box::pin(Repository::open_head(&site, unlock)).await?;
+        warn_of_damage(&repository, output);
+        warn_of_suspects(&repository, output);
+        let backup = repository.load(&self.backup.find(&repository)?).await?;
         Ok((repository, backup))
     }
 }
 
 impl BackupChoice {
-    /// Finds the backup.
-    fn find(&self, repository: &Repository<Listed>) -> Result<Backup, CliError> {
-        let fits = |backup: &&repo::BackupInfo| {
+    /// Finds the newest matching backup. Policies are told apart by name: one name may have had several sets.
+    fn find(&self, repository: &Repository<Listed>) -> Result<CatalogEntry, CliError> {
+        let mut matching = repository.head().map(Commit::catalog).unwrap_or_default();
+        matching.retain(|backup| {
             self.epoch.is_none_or(|epoch| backup.epoch == Epoch(epoch))
                 && self.policy.as_ref().is_none_or(|policy| backup.policy == *policy)
-        };
-        let wanted: Vec<_> = repository.backups().iter().filter(fits).collect();
-        let newest = wanted.iter().max_by_key(|backup| backup.number);
-        self.refuse_lost(repository, newest.copied())?;
-        let newest = newest.ok_or_else(|| self.nothing())?;
-        if wanted.iter().any(|backup| backup.set != newest.set) {
-            let mut policies: Vec<_> = wanted.iter().map(|backup| backup.policy.as_str()).collect();
-            policies.sort_unstable();
-            policies.dedup();
-            let message =
-                format!("several policies have backups here: choose one with --policy ({})", policies.join(", "));
+        });
+        self.refuse_lost(repository, matching.last())?;
+        let policies: BTreeSet<_> = matching.iter().map(|backup| backup.policy.as_str()).collect();
+        if policies.len() > 1 {
+            let policies = Vec::from_iter(policies).join(", ");
+            let message = format!("several policies have backups here: choose one with --policy ({policies})");
             return Err(CliError::Usage { message });
         }
-        Ok(repository.at(newest.set, newest.epoch)?)
+        matching.pop().ok_or_else(|| self.nothing())
     }
 
-    /// Whoever asks for a lost backup, or for the newest when a lost one may be newer, is not given another in its place.
-    fn refuse_lost(&self, repository: &Repository<Listed>, found: Option<&repo::BackupInfo>) -> Result<(), CliError> {
+    /// Never substitutes an older backup for one that is known to be lost.
+    fn refuse_lost(&self, repository: &Repository<Listed>, found: Option<&CatalogEntry>) -> Result<(), CliError> {
         let is_meant = |lost: &&repo::LostBackup| match (self.epoch, found) {
             (Some(epoch), None) => lost.epoch == Epoch(epoch),
             (Some(_), Some(_)) => false,
-            (None, found) => found.is_none_or(|found| lost.number > found.number),
+            (None, _) => repository.head().is_none_or(|head| lost.number > head.number),
         };
         match (repository.lost().iter().find(is_meant), found) {
             (None, _) => Ok(()),
@@ -160,6 +158,25 @@ pub async fn open_site(url: &str, kit_url: Option<&str>, access: &AccessOptions)
     };
     let site = retry.run("open the site", SiteError::kind, open).await?;
     Ok(site.steady(REQUEST_DEADLINE, retry))
+}
+
+/// Warns about the damaged metadata skipped since the last call.
+pub fn warn_of_damage<S>(repository: &Repository<S>, output: &Output) {
+    for damage in repository.take_damage() {
+        complain(output.format(), "warning", &format_args!("warning: {damage}"));
+    }
+}
+
+/// Warns about objects that may be what is left of a newer backup.
+pub fn warn_of_suspects(repository: &Repository<Listed>, output: &Output) {
+    for suspect in repository.suspects() {
+        let warning = format!(
+            "WARNING: THE NEWEST BACKUP MAY BE MISSING: {} is named like a newer commit but does not authenticate; unless it is \
+             a stray file, backup {} is lost",
+            suspect.commit, suspect.epoch
+        );
+        complain(output.format(), "warning", &warning);
+    }
 }
 
 /// Reads a recovery kit.

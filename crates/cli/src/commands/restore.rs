@@ -12,7 +12,7 @@ use restore::{Existing, LocalTarget, Plan, Report, RestoreError, RestoreOptions,
 use runtime::{Clock, Files, Seed};
 use serde_json::json;
 
-use super::repository::BackupSource;
+use super::repository::{BackupSource, warn_of_damage};
 use crate::error::CliError;
 use crate::invocation::Invocation;
 use crate::output::{Output, complain};
@@ -34,7 +34,7 @@ pub struct Arguments {
     /// Write into a folder that is not empty: identical files are kept, others of the same name replaced
     #[arg(long)]
     overwrite: bool,
-    /// Read all tables first, and make those that are damaged again from the objects of their backups
+    /// Rebuild tables that have no intact copy from the data objects of their backups
     #[arg(long)]
     rebuild_tables: bool,
     /// Only tell what would be restored
@@ -45,6 +45,8 @@ pub struct Arguments {
 }
 
 pub async fn run(arguments: Arguments, invocation: &mut Invocation) -> Result<(), CliError> {
+    // The restore adapts to whatever limit results.
+    let _ = runtime::raise_open_files_limit();
     // Nobody can have put anything there before.
     let name = format!("holdfast-restore-{}", Seed::from_os().uuid());
     let spool = Spool(std::env::temp_dir().join(name));
@@ -76,7 +78,7 @@ impl Drop for Spool {
 }
 
 async fn restore(arguments: Arguments, spool: PathBuf, invocation: &mut Invocation) -> Result<(), CliError> {
-    let (mut repository, backup) = arguments.source.open().await?;
+    let (mut repository, backup) = arguments.source.open(&invocation.output).await?;
     if arguments.rebuild_tables {
         repository = rebuilt(repository, spool.join("tables"), invocation).await?;
     }
@@ -89,6 +91,7 @@ async fn restore(arguments: Arguments, spool: PathBuf, invocation: &mut Invocati
     for root in plan.displaced() {
         complain(invocation.output.format(), "warning", root);
     }
+    warn_of_damage(&source.repository, &invocation.output);
     if arguments.dry_run {
         return show_plan(&plan.summary().await?, &mut invocation.output);
     }
@@ -100,6 +103,7 @@ async fn restore(arguments: Arguments, spool: PathBuf, invocation: &mut Invocati
         progress.warn(format!("{}: {}", failed.path, failed.reason));
     }
     progress.finish();
+    warn_of_damage(&source.repository, &invocation.output);
     show_report(&report, &mut invocation.output)?;
     outcome(&report)
 }

@@ -5,8 +5,7 @@
 
 use clap::{Args, Subcommand};
 use client::Client;
-use repo::names::{BOOTSTRAP_NAME, Name};
-use repo::{Bootstrap, KeyObject, NewKeys, OwnerObject, PassphraseCost};
+use repo::{KeyObject, NewKeys, NewRepository, PassphraseCost};
 use runtime::{Seed, blocking};
 use serde_json::{Value, json};
 use site::{Credentials, Identity};
@@ -104,7 +103,7 @@ pub async fn add(
     site.keys_fingerprint = keys.writer.fingerprint();
     let request = v1::AddSiteRequest {
         site: Some(site.into()),
-        objects: first_objects(repository, cluster, &object, seed.u64()),
+        objects: first_objects(repository, cluster, object),
         metadata_key: keys.writer.metadata.expose().to_vec().into(),
         digest_key: keys.writer.digest.expose().to_vec().into(),
         credentials: credentials.encode().into(),
@@ -179,15 +178,9 @@ async fn run_add(Add { name, url, options, passphrase }: Add, invocation: &mut I
     invocation.output.result(line, &value(&added))
 }
 
-/// The bootstrap first: of two that make a repository at one place, only one gets past it.
-fn first_objects(repository: RepositoryId, cluster: ClusterId, keys: &KeyObject, random: u64) -> Vec<v1::NewObject> {
-    let owner = OwnerObject::new(repository, FIRST_GENERATION, cluster);
-    let keys_name = Name::Keys { number: 1, cluster, random };
-    vec![
-        v1::NewObject { name: BOOTSTRAP_NAME.to_owned(), bytes: Bootstrap::new(repository).encode() },
-        v1::NewObject { name: keys_name.to_string(), bytes: keys.encode() },
-        v1::NewObject { name: owner.name().to_string(), bytes: owner.encode() },
-    ]
+fn first_objects(repository: RepositoryId, cluster: ClusterId, keys: KeyObject) -> Vec<v1::NewObject> {
+    let new = NewRepository { repository, cluster, generation: FIRST_GENERATION, keys };
+    new.objects().into_iter().map(|(name, bytes)| v1::NewObject { name, bytes }).collect()
 }
 
 async fn cluster_id(client: &Client) -> Result<ClusterId, CliError> {

@@ -3,6 +3,7 @@
 mod adoption;
 mod download;
 mod links;
+mod long_path;
 mod scan;
 mod source;
 mod upload;

@@ -11,6 +11,7 @@ use runtime::{OnError, Tasks};
 use tokio::sync::mpsc;
 use types::Name;
 
+use super::long_path::with_short;
 use super::source::{self, FileId, LocalInode};
 use crate::error::CliError;
 
@@ -76,7 +77,7 @@ fn scan_one(
 /// Sorted, so that two runs over one tree do the same.
 fn names(path: &Path) -> Result<Vec<OsString>, CliError> {
     let failed = |error| CliError::local("list", path, error);
-    let entries = std::fs::read_dir(path).map_err(failed)?;
+    let entries = with_short(path, Path::read_dir).map_err(failed)?;
     let mut names = entries.map(|entry| Ok(entry?.file_name())).collect::<Result<Vec<_>, _>>().map_err(failed)?;
     names.sort_unstable();
     Ok(names)

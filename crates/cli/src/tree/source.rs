@@ -15,6 +15,7 @@ use rustix::io::Errno;
 use tokio::sync::mpsc;
 use types::{Content, Device, FileKind, NewInode, Timestamp};
 
+use super::long_path::with_short;
 use crate::error::CliError;
 
 /// Bytes of a larger file that are read at once.
@@ -35,6 +36,7 @@ pub struct LocalInode {
     /// Which file it is, if it has several names.
     pub shared: Option<FileId>,
     pub body: Body,
+    pub stamp: Stamp,
     /// Whether it is known to have changed since it was inspected, so that the content may be of several moments.
     pub has_changed: bool,
 }
@@ -52,7 +54,7 @@ pub enum Body {
 
 /// Reads what `lstat` and its like tell.
 pub fn inspect(path: &Path) -> Result<LocalInode, CliError> {
-    let metadata = path.symlink_metadata().map_err(|error| CliError::local("read", path, error))?;
+    let metadata = with_short(path, Path::symlink_metadata).map_err(|error| CliError::local("read", path, error))?;
     let kind = match FileType::from_raw_mode(metadata.mode()) {
         FileType::RegularFile => FileKind::File,
         FileType::Directory => FileKind::Directory,
@@ -65,7 +67,7 @@ pub fn inspect(path: &Path) -> Result<LocalInode, CliError> {
     };
     let shared = (kind != FileKind::Directory && metadata.nlink() > 1).then(|| (metadata.dev(), metadata.ino()));
     let inode = new_inode(path, kind, &metadata)?;
-    Ok(LocalInode { inode, shared, body: Body::None, has_changed: false })
+    Ok(LocalInode { inode, shared, body: Body::None, stamp: Stamp::of(&metadata), has_changed: false })
 }
 
 /// Reads the content of a file, or says that it is too much to hold.
@@ -83,15 +85,33 @@ pub fn read(path: &Path, inode: &mut LocalInode) -> Result<(), CliError> {
         Ok(())
     })?;
     inode.body = Body::Here(pieces);
-    inode.has_changed = has_changed(path, inode.inode.size, inode.inode.mtime);
+    inode.has_changed = has_changed(path, inode.stamp);
     Ok(())
 }
 
-/// Whether a file has another length or time than it had when its content began to be read. One that went away
-/// meanwhile was read whole.
-pub fn has_changed(path: &Path, size: u64, mtime: Option<Timestamp>) -> bool {
-    let changed = |now: Metadata| now.len() != size || Some(time(now.mtime(), now.mtime_nsec())) != mtime;
-    path.symlink_metadata().is_ok_and(changed)
+/// Identifies one version of a file. It includes the ctime, which a writer cannot reset as it can the mtime.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Stamp {
+    id: FileId,
+    size: u64,
+    mtime: Timestamp,
+    ctime: Timestamp,
+}
+
+impl Stamp {
+    fn of(metadata: &Metadata) -> Self {
+        Self {
+            id: (metadata.dev(), metadata.ino()),
+            size: metadata.len(),
+            mtime: time(metadata.mtime(), metadata.mtime_nsec()),
+            ctime: time(metadata.ctime(), metadata.ctime_nsec()),
+        }
+    }
+}
+
+/// Whether the file may have been written or replaced since it was inspected. One that is gone may have been written first.
+pub fn has_changed(path: &Path, inspected: Stamp) -> bool {
+    !with_short(path, Path::symlink_metadata).is_ok_and(|now| Stamp::of(&now) == inspected)
 }
 
 /// Streams a large file piece by piece, in a thread of its own.
@@ -137,7 +157,8 @@ pub fn read_stream(tasks: &Tasks, name: PathBuf) -> Pieces {
 fn new_inode(path: &Path, kind: FileKind, metadata: &Metadata) -> Result<NewInode, CliError> {
     let target = match kind {
         FileKind::Symlink => {
-            let target = std::fs::read_link(path).map_err(|error| CliError::local("read the link", path, error))?;
+            let target =
+                with_short(path, Path::read_link).map_err(|error| CliError::local("read the link", path, error))?;
             Bytes::copy_from_slice(target.as_os_str().as_bytes())
         }
         _ => Bytes::new(),
@@ -167,13 +188,13 @@ fn time(seconds: i64, nanoseconds: i64) -> Timestamp {
 /// none gives none.
 fn xattrs(path: &Path) -> Result<Vec<(Bytes, Bytes)>, CliError> {
     let failed = |error| CliError::local("read the extended attributes of", path, error);
-    let names = match xattr::list(path) {
+    let names = match with_short(path, |path| xattr::list(path)) {
         Err(error) if error.raw_os_error() == Some(Errno::OPNOTSUPP.raw_os_error()) => return Ok(Vec::new()),
         names => names.map_err(failed)?,
     };
     let mut xattrs = Vec::new();
     for name in names {
-        if let Some(value) = xattr::get(path, &name).map_err(failed)? {
+        if let Some(value) = with_short(path, |path| xattr::get(path, &name)).map_err(failed)? {
             xattrs.push((Bytes::copy_from_slice(name.as_bytes()), value.into()));
         }
     }
@@ -189,10 +210,10 @@ struct LocalFile {
 
 impl LocalFile {
     fn open(path: &Path) -> Result<Self, CliError> {
-        // Between `lstat` and here a link may have taken the name: it is not followed.
-        let flags = OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::CLOEXEC | OFlags::NOCTTY;
-        let handle =
-            rustix::fs::open(path, flags, Mode::empty()).map_err(|error| CliError::local("open", path, error))?;
+        // A symlink or a FIFO may have taken the name since `lstat`: neither follow nor block.
+        let flags = OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::CLOEXEC | OFlags::NOCTTY | OFlags::NONBLOCK;
+        let handle = with_short(path, |path| Ok(rustix::fs::open(path, flags, Mode::empty())?))
+            .map_err(|error| CliError::local("open", path, error))?;
         Ok(Self { path: path.to_owned(), handle })
     }
 
@@ -321,7 +342,7 @@ mod tests {
         assert!(inode.has_changed);
         let path = file.path().to_owned();
         file.close().unwrap();
-        assert!(!has_changed(&path, inode.inode.size, inode.inode.mtime), "what is gone was read whole");
+        assert!(has_changed(&path, inode.stamp), "removing the file does not hide the change");
     }
 
     #[test]

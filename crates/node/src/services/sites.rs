@@ -9,7 +9,7 @@ use std::time::Duration;
 use ::cluster::RepositoryKeys;
 use futures::future::join_all;
 use repo::names::{BOOTSTRAP_NAME, KEYS_PREFIX};
-use repo::{Bootstrap, Secret, WriterKeys};
+use repo::{Bootstrap, RepoError, Secret, WriterKeys};
 use runtime::blocking;
 use site::{Config, Credentials, Retry, Site, SiteError};
 use tonic::{Request, Response, Status};
@@ -146,7 +146,7 @@ impl Sites for SitesService {
         let reading = async {
             let site = open(member, &record).await?;
             let mut response = v1::ReadKeyObjectsResponse::default();
-            for prefix in [BOOTSTRAP_NAME, KEYS_PREFIX] {
+            for prefix in [BOOTSTRAP_NAME, KEYS_PREFIX].map(repo::mirror::names).as_flattened() {
                 let listed = site.list(prefix, None, site::LIST_LIMIT_MAX).await?;
                 for object in listed.into_iter().filter(|object| (1..=KEY_OBJECT_LENGTH_MAX).contains(&object.size)) {
                     match site.get(&object.name).await {
@@ -262,9 +262,10 @@ async fn probe(member: &Member, site: &Site) -> Result<site::ProbeReport, SiteEr
 
 /// Whether the repository at the site is the record's; `None` if there is none.
 async fn holds_repository(site: &Site, record: &types::Site) -> Result<Option<bool>, SiteError> {
-    match site.get(BOOTSTRAP_NAME).await {
-        Err(SiteError::NotFound { .. }) => Ok(None),
-        read => Ok(Some(Bootstrap::decode(&read?).is_ok_and(|found| found.repository == record.repository))),
+    match Bootstrap::new(record.repository).confirm(site).await {
+        Err(RepoError::Site(error)) => Err(error),
+        Err(RepoError::Missing { .. }) => Ok(None),
+        confirmed => Ok(Some(confirmed.is_ok())),
     }
 }
 

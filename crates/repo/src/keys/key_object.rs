@@ -1,29 +1,27 @@
-//! Objects of the series `keys/`: who can open the repository.
+//! Key objects (`keys/`): the private key, wrapped under a passphrase.
 //!
-//! JSON, so that a person who has only the bucket sees what it is. What it says is authenticated by a MAC under a key
-//! that is derived from the private key: whoever opens it, by passphrase or by the private key, knows that the metadata
-//! key in it was put there by somebody who held the private key, and not by somebody who can only write to the bucket.
+//! They are JSON, so that someone who has only the bucket can tell what they are. The name ends in a checksum of the
+//! content, which lets a node detect damage and keeps damage from being reported as a wrong passphrase.
 
 use bytes::Bytes;
 use runtime::Seed;
 use serde::{Deserialize, Serialize};
-use types::RepositoryId;
+use types::{ClusterId, RepositoryId};
 use zeroize::Zeroizing;
 
 use super::aead::NONCE_LENGTH;
-use super::hpke::{open_with, public_of, seal_to};
-use super::{PassphraseCost, PrivateKey, ReaderKeys, Sealer, Secret, WriterKeys};
+use super::hpke::public_of;
+use super::{PassphraseCost, PrivateKey, ReaderKeys, Sealer, Secret};
 use crate::hex::Hex;
+use crate::names::Name;
 use crate::{RepoError, json};
 
 /// The version of key objects.
-pub(crate) const VERSION: u32 = 1;
+pub(crate) const VERSION: u32 = 2;
 /// The least length of a passphrase, in characters: short enough to be typed, long enough that Argon2id protects it.
 pub const PASSPHRASE_LENGTH_MIN: usize = 8;
 
-const WRITER_KEYS: &str = "holdfast repository metadata and digest keys v1";
 const PRIVATE_KEY: &str = "holdfast repository private key v1";
-const MAC: &str = "holdfast repository key object mac v1";
 
 /// A key object.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -33,9 +31,6 @@ pub struct KeyObject {
     repository: RepositoryId,
     data_public_key: Hex<32>,
     passphrase: WrappedByPassphrase,
-    /// Metadata key and digest key, sealed to the public data key.
-    writer_keys: Hex<112>,
-    mac: Hex<32>,
 }
 
 /// The private key under a passphrase.
@@ -72,27 +67,24 @@ impl KeyObject {
             return Err(RepoError::ShortPassphrase { least: PASSPHRASE_LENGTH_MIN });
         }
         let private = PrivateKey::new(Secret::random(seed));
-        let writer = WriterKeys {
-            data_public: public_of(&private),
-            metadata: Secret::random(seed),
-            digest: Secret::random(seed),
-        };
         let limit = || RepoError::Limit { name: "the passphrase".into(), limit: "4 GiB, 64 passes, 64 lanes" };
         let passphrase = WrappedByPassphrase::wrap(&private, repository, passphrase, cost, seed).ok_or_else(limit)?;
-        let plain = Zeroizing::new([*writer.metadata.expose(), *writer.digest.expose()].concat());
-        let context = context(repository, &writer.data_public);
-        let sealed = seal_to(&writer.data_public, WRITER_KEYS, &context, &plain, seed);
-        let sealed = sealed.ok().and_then(|sealed| Hex::from_slice(&sealed));
-        let mut object = Self {
-            format_version: VERSION,
-            repository,
-            data_public_key: Hex(writer.data_public),
-            passphrase,
-            writer_keys: sealed.expect("64 bytes are sealed to 112 under a public key that was just made"),
-            mac: Hex([0; 32]),
-        };
-        object.mac = Hex(object.authenticate(&private));
-        Ok(NewKeys { keys: ReaderKeys { writer, private }, object })
+        let keys = ReaderKeys::derive(private);
+        let object =
+            Self { format_version: VERSION, repository, data_public_key: Hex(keys.writer.data_public), passphrase };
+        Ok(NewKeys { keys, object })
+    }
+
+    /// Its name as key object `number`, written by `cluster`.
+    #[must_use]
+    pub fn name(&self, number: u64, cluster: ClusterId) -> Name {
+        Name::Keys { number, cluster, checksum: checksum(&self.encode()) }
+    }
+
+    /// The repository. Not authenticated until the object is opened.
+    #[must_use]
+    pub const fn repository(&self) -> RepositoryId {
+        self.repository
     }
 
     /// The public half of the data key. It is not authenticated until the object is opened.
@@ -114,31 +106,7 @@ impl KeyObject {
         let opened = Sealer::new(&key).open(wrapped.nonce.0, &context, &mut private);
         let private: Option<[u8; 32]> = opened.ok().and_then(|()| private.as_slice().try_into().ok());
         let private = private.ok_or_else(|| RepoError::WrongPassphrase { name: name.to_owned() })?;
-        self.open(name, &PrivateKey::new(Secret::new(private)))
-    }
-
-    /// Opens the object with the private key.
-    ///
-    /// # Errors
-    /// [`RepoError::WrongKey`], or [`RepoError::Damaged`].
-    pub fn open(&self, name: &str, private: &PrivateKey) -> Result<ReaderKeys, RepoError> {
-        if public_of(private) != self.data_public_key.0 {
-            return Err(RepoError::WrongKey { name: name.to_owned() });
-        }
-        if self.authenticate(private) != self.mac.0 {
-            return Err(RepoError::damaged(name, "its MAC is wrong: it was changed by somebody without the key"));
-        }
-        let context = context(self.repository, &self.data_public_key.0);
-        let plain = open_with(private, WRITER_KEYS, &context, &self.writer_keys.0).ok();
-        let halves = plain.as_ref().and_then(|plain| plain.split_first_chunk::<32>());
-        let halves = halves.and_then(|(metadata, digest)| Some((*metadata, <[u8; 32]>::try_from(digest).ok()?)));
-        let (metadata, digest) = halves.ok_or_else(|| RepoError::damaged(name, "its keys do not open"))?;
-        let writer = WriterKeys {
-            data_public: self.data_public_key.0,
-            metadata: Secret::new(metadata),
-            digest: Secret::new(digest),
-        };
-        Ok(ReaderKeys { writer, private: private.clone() })
+        Ok(ReaderKeys::derive(PrivateKey::new(Secret::new(private))))
     }
 
     /// The bytes that go to the site.
@@ -147,25 +115,16 @@ impl KeyObject {
         json::encode(self)
     }
 
-    /// The inverse of [`KeyObject::encode`].
+    /// The inverse of [`KeyObject::encode`]. Verifies the checksum in the name.
     ///
     /// # Errors
-    /// [`RepoError::Damaged`], [`RepoError::Version`] or [`RepoError::Foreign`].
-    pub fn decode(name: &str, bytes: &[u8], repository: RepositoryId) -> Result<Self, RepoError> {
-        let object: Self = json::decode(name, bytes, VERSION, "it is not a key object")?;
-        let found = object.repository;
-        if found == repository {
-            Ok(object)
-        } else {
-            Err(RepoError::Foreign { name: name.to_owned(), found, expected: repository })
+    /// [`RepoError::Damaged`] or [`RepoError::Version`].
+    pub fn decode(name: &str, bytes: &[u8]) -> Result<Self, RepoError> {
+        let object = json::decode(name, bytes, VERSION, "it is not a key object")?;
+        match name.parse() {
+            Ok(Name::Keys { checksum: expected, .. }) if expected == checksum(bytes) => Ok(object),
+            _ => Err(RepoError::damaged(name, "its checksum does not match")),
         }
-    }
-
-    /// The MAC over every field but itself.
-    fn authenticate(&self, private: &PrivateKey) -> [u8; 32] {
-        let key = blake3::derive_key(MAC, private.expose());
-        let text = serde_json::to_vec(&Self { mac: Hex([0; 32]), ..self.clone() });
-        *blake3::keyed_hash(&key, &text.expect("plain values of ours become JSON")).as_bytes()
     }
 }
 
@@ -186,6 +145,12 @@ impl WrappedByPassphrase {
     }
 }
 
+fn checksum(bytes: &[u8]) -> u64 {
+    let mut prefix = [0; 8];
+    blake3::Hasher::new().update(bytes).finalize_xof().fill(&mut prefix);
+    u64::from_be_bytes(prefix)
+}
+
 /// What keys are bound to: this repository and its public key.
 fn context(repository: RepositoryId, public: &[u8; 32]) -> Vec<u8> {
     [PRIVATE_KEY.as_bytes(), repository.0.as_bytes(), public].concat()
@@ -200,6 +165,10 @@ mod tests {
 
     const REPOSITORY: RepositoryId = RepositoryId(Uuid::from_u128(7));
 
+    fn name_of(object: &KeyObject) -> String {
+        object.name(1, ClusterId(Uuid::from_u128(8))).to_string()
+    }
+
     fn new_keys() -> NewKeys {
         KeyObject::create(REPOSITORY, "correct horse", PassphraseCost::LEAST, &Seed::fixed(1)).unwrap()
     }
@@ -207,14 +176,12 @@ mod tests {
     #[test]
     fn the_passphrase_alone_and_the_private_key_alone_open_everything() {
         let NewKeys { keys, object } = new_keys();
-        let object = KeyObject::decode("keys/1", &object.encode(), REPOSITORY).unwrap();
-        for opened in [
-            object.open_with_passphrase("keys/1", "correct horse").unwrap(),
-            object.open("keys/1", &keys.private).unwrap(),
-        ] {
+        let object = KeyObject::decode(&name_of(&object), &object.encode()).unwrap();
+        for opened in
+            [object.open_with_passphrase("keys/1", "correct horse").unwrap(), ReaderKeys::derive(keys.private.clone())]
+        {
             assert_eq!(opened.private.expose(), keys.private.expose());
             assert_eq!(opened.writer.fingerprint(), keys.writer.fingerprint());
-            assert!(opened.match_each_other());
         }
     }
 
@@ -223,20 +190,8 @@ mod tests {
         let object = new_keys().object;
         let error = object.open_with_passphrase("keys/1", "wrong horse").unwrap_err();
         assert!(matches!(error, RepoError::WrongPassphrase { .. }), "{error}");
-        let error = object.open("keys/1", &PrivateKey::new(Secret::new([9; 32]))).unwrap_err();
-        assert!(matches!(error, RepoError::WrongKey { .. }), "{error}");
         let short = KeyObject::create(REPOSITORY, "short", PassphraseCost::LEAST, &Seed::fixed(1)).unwrap_err();
         assert_eq!(short.kind(), ErrorKind::InvalidRequest);
-    }
-
-    #[test]
-    fn metadata_keys_that_were_put_in_by_another_are_refused() {
-        let NewKeys { keys, mut object } = new_keys();
-        let public = *object.data_public_key();
-        let forged = seal_to(&public, WRITER_KEYS, &context(REPOSITORY, &public), &[1; 64], &Seed::fixed(2)).unwrap();
-        object.writer_keys = Hex::from_slice(&forged).unwrap();
-        assert_eq!(object.open("keys/1", &keys.private).unwrap_err().kind(), ErrorKind::Corrupt);
-        assert_eq!(object.open_with_passphrase("keys/1", "correct horse").unwrap_err().kind(), ErrorKind::Corrupt);
     }
 
     #[test]
@@ -248,17 +203,13 @@ mod tests {
     }
 
     #[test]
-    fn every_changed_bit_is_found_or_changes_nothing() {
-        let NewKeys { keys, object } = new_keys();
-        let bytes = object.encode();
+    fn every_flipped_bit_is_detected_without_a_secret() {
+        let object = new_keys().object;
+        let (name, bytes) = (name_of(&object), object.encode());
         for bit in 0..bytes.len() * 8 {
             let mut changed = bytes.to_vec();
             changed[bit / 8] ^= 1 << (bit % 8);
-            let opened = KeyObject::decode("keys/1", &changed, REPOSITORY)
-                .and_then(|object| object.open("keys/1", &keys.private));
-            if let Ok(opened) = opened {
-                assert_eq!(opened.writer.fingerprint(), keys.writer.fingerprint(), "bit {bit}");
-            }
+            assert!(KeyObject::decode(&name, &changed).unwrap_err().is_damage(), "bit {bit}");
         }
     }
 

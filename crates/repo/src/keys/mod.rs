@@ -6,9 +6,8 @@
 //!   it, since they list and merge.
 //! - The *digest key* makes digests in tables keyed (rule P29); it never changes in the life of a repository.
 //!
-//! A key object in the series `keys/` carries the public half in clear, the private half wrapped under a passphrase
-//! (Argon2id), and the metadata and digest keys sealed to the public half. So the passphrase alone, or the private key
-//! alone, opens everything; the recovery kit is the private key on paper.
+//! The metadata and digest keys are derived one-way from the private key. The recovery kit is the private key on paper
+//! and so holds every key; a key object in `keys/` holds it wrapped under a passphrase (Argon2id).
 //!
 //! No type here shows its secret in `Debug`, and all of them wipe it when they are dropped.
 

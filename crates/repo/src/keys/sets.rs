@@ -59,9 +59,15 @@ pub struct ReaderKeys {
 }
 
 impl ReaderKeys {
-    /// Whether the private key is that of the public one.
+    /// Derives every other key from the private key, so that the recovery kit depends on no object at the site.
     #[must_use]
-    pub fn match_each_other(&self) -> bool {
-        public_of(&self.private) == self.writer.data_public
+    pub fn derive(private: PrivateKey) -> Self {
+        let derive = |context| Secret::new(blake3::derive_key(context, private.expose()));
+        let writer = WriterKeys {
+            data_public: public_of(&private),
+            metadata: derive("holdfast repository metadata key v1"),
+            digest: derive("holdfast repository digest key v1"),
+        };
+        Self { writer, private }
     }
 }

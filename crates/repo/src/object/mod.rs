@@ -18,6 +18,7 @@ mod writer;
 
 pub use key::ObjectKey;
 pub use reader::ObjectReader;
+pub(crate) use reader::slice_of_tail;
 pub use slot::OpenedSlot;
 pub use stored_block::{BlockIdentity, StoredBlock};
 pub use trailer::{STRIPE_LENGTH, Trailer};

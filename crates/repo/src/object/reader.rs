@@ -25,6 +25,8 @@ pub struct ObjectReader {
     writer: Writer,
     name: String,
     trailer: Trailer,
+    /// The last bytes of the object, fetched together with the trailer.
+    tail: Bytes,
 }
 
 impl ObjectReader {
@@ -33,12 +35,30 @@ impl ObjectReader {
     /// # Errors
     /// The object is missing, damaged, of another version or of another repository.
     pub async fn open(site: &Site, writer: Writer, repository: RepositoryId) -> Result<Self, RepoError> {
+        let size = site.size(&Name::Object(writer).to_string()).await;
+        Self::open_sized(site, writer, repository, size.map_err(|error| RepoError::missing(error, "a commit"))?, 0)
+            .await
+    }
+
+    /// Opens an object of known size with one request, which also fetches `read_ahead` bytes of the footer.
+    pub(crate) async fn open_sized(
+        site: &Site,
+        writer: Writer,
+        repository: RepositoryId,
+        size: u64,
+        read_ahead: u64,
+    ) -> Result<Self, RepoError> {
         let name = Name::Object(writer).to_string();
-        let trailer = read_trailer(site, &name).await?;
+        let short = || RepoError::damaged(&name, "it is shorter than a trailer");
+        let trailer_start = size.checked_sub(Trailer::length_for(size)).ok_or_else(short)?;
+        let tail = site.get_range(&name, trailer_start.saturating_sub(read_ahead)..size).await;
+        let tail = tail.map_err(|error| RepoError::missing(error, "a commit"))?;
+        let trailer =
+            Trailer::parse(&name, size, &slice_of_tail(&tail, size, &(trailer_start..size)).ok_or_else(short)?)?;
         if trailer.repository != repository {
             return Err(RepoError::Foreign { name, found: trailer.repository, expected: repository });
         }
-        Ok(Self { site: site.clone(), writer, name, trailer })
+        Ok(Self { site: site.clone(), writer, name, trailer, tail })
     }
 
     /// The object's name.
@@ -108,18 +128,17 @@ impl ObjectReader {
 
     /// Reads a range of the object.
     pub(super) async fn read(&self, range: Range<u64>) -> Result<Bytes, RepoError> {
+        if let Some(bytes) = slice_of_tail(&self.tail, self.trailer.length, &range) {
+            return Ok(bytes);
+        }
         let bytes = self.site.get_range(&self.name, range).await;
         bytes.map_err(|error| RepoError::missing(error, "a commit"))
     }
 }
 
-async fn read_trailer(site: &Site, name: &str) -> Result<Trailer, RepoError> {
-    let size = site.size(name).await.map_err(|error| RepoError::missing(error, "a commit"))?;
-    let length = Trailer::length_for(size);
-    if length > size {
-        return Err(RepoError::damaged(name, "it is shorter than a trailer"));
-    }
-    let tail =
-        site.get_range(name, size - length..size).await.map_err(|error| RepoError::missing(error, "a commit"))?;
-    Trailer::parse(name, size, &tail)
+/// A range of an object of `size` bytes, if it lies within `tail`, the object's last bytes.
+pub(crate) fn slice_of_tail(tail: &Bytes, size: u64, range: &Range<u64>) -> Option<Bytes> {
+    let start = size.checked_sub(tail.len() as u64)?;
+    let index = |offset: u64| usize::try_from(offset.checked_sub(start)?).ok();
+    tail.get(index(range.start)?..index(range.end)?).map(|slice| tail.slice_ref(slice))
 }

@@ -13,6 +13,8 @@ use super::stream::{RowStream, Sight};
 use super::{BackupInfo, Listed, LostBackup, Repository, Shared};
 use crate::RepoError;
 use crate::commit::Commit;
+use crate::concurrent::{REQUESTS_MAX, try_all};
+use crate::error::unless_damaged;
 use crate::merge::{Merge, Source};
 use crate::object::{ObjectKey, OpenedSlot};
 use crate::rows::{EntryRow, ExtentRow, InodeRow, KeyedDigest, Location, ObjectNumber, ObjectRow, Row, Table, Version};
@@ -36,12 +38,14 @@ pub(super) struct RunSet {
     runs: Vec<RunReference>,
     /// Where those of them are that are not at the site.
     local: Option<Arc<LocalRuns>>,
-    readers: Mutex<BTreeMap<RunKey, Arc<RunReader>>>,
+    readers: Mutex<BTreeMap<RunKey, ReaderSlot>>,
     groups: Arc<GroupCache>,
     objects: Mutex<BTreeMap<ObjectNumber, KnownObject>>,
 }
 
 type RunKey = crate::names::Name;
+/// Locked while the run is being opened, so that concurrent lookups share one request.
+type ReaderSlot = Arc<futures::lock::Mutex<Option<Arc<RunReader>>>>;
 
 #[derive(Clone)]
 struct KnownObject {
@@ -60,14 +64,14 @@ impl RunSet {
 
     /// Opens a run, unless it is open.
     pub(super) async fn reader(&self, shared: &Shared, reference: &RunReference) -> Result<Arc<RunReader>, RepoError> {
-        let name = reference.name();
-        if let Some(reader) = locked(&self.readers).get(&name) {
+        let slot = Arc::clone(locked(&self.readers).entry(reference.name()).or_default());
+        let mut slot = slot.lock().await;
+        if let Some(reader) = &*slot {
             return Ok(Arc::clone(reader));
         }
         let local = self.local.as_ref().and_then(|local| local.site_of(reference));
-        let reader = Arc::new(RunReader::open(local.unwrap_or(&shared.site), reference, &shared.keys).await?);
-        locked(&self.readers).insert(name, Arc::clone(&reader));
-        Ok(reader)
+        let open = RunReader::open(local.unwrap_or(&shared.site), reference, &shared.keys, &shared.damage);
+        Ok(Arc::clone(slot.insert(Arc::new(Box::pin(open).await?))))
     }
 
     /// What the commit says of the runs.
@@ -95,11 +99,9 @@ impl RunSet {
         may_hold: impl Fn(&RunReference) -> bool,
     ) -> Result<Merge<R>, RepoError> {
         let cache = matches!(use_, Use::Lookup).then(|| Arc::clone(&self.groups));
-        let mut sources = Vec::new();
-        for reference in self.runs.iter().filter(|run| run.table == R::TABLE && may_hold(run)) {
-            let reader = self.reader(shared, reference).await?;
-            sources.push(Source::Run(RunRows::new(reader, key, cache.clone())));
-        }
+        let runs = self.runs.iter().filter(|run| run.table == R::TABLE && may_hold(run));
+        let readers = try_all(runs.map(|run| self.reader(shared, run)).collect()).await?;
+        let sources = readers.into_iter().map(|reader| Source::Run(RunRows::new(reader, key, cache.clone()))).collect();
         Merge::new(sources).await
     }
 }
@@ -137,7 +139,7 @@ impl Repository<Listed> {
     /// wrong with them harms the backups that need them and no others.
     fn runs_of(&self, head: &Commit, set: SetId, epoch: Epoch) -> Vec<RunReference> {
         let foreign: BTreeSet<Epoch> =
-            self.backups().iter().filter(|other| other.set != set).map(|other| other.epoch).collect();
+            head.catalog().iter().filter(|other| other.set != set).map(|other| other.epoch).collect();
         let is_by_set = |table| matches!(table, Table::Inodes | Table::Entries | Table::Extents);
         let may_hold = |run: &&RunReference| {
             let written = run.writer.epoch;
@@ -153,6 +155,24 @@ impl Backup {
     #[must_use]
     pub fn info(&self) -> &BackupInfo {
         &self.info
+    }
+
+    /// Opens the runs of the tables that a restore reads, concurrently, instead of table by table on first use.
+    ///
+    /// # Errors
+    /// The site failed. A damaged run fails only the reads that need it.
+    pub async fn prefetch(&self) -> Result<(), RepoError> {
+        let runs = self.runs.references();
+        let with_data: BTreeSet<_> =
+            runs.iter().filter(|run| run.table == Table::Extents).map(|run| run.writer.epoch).collect();
+        let is_needed = |run: &&RunReference| match run.table {
+            Table::Inodes | Table::Entries | Table::Extents => true,
+            // In a long history these would add round trips for backups whose data may not be wanted.
+            Table::Objects => with_data.len() <= REQUESTS_MAX && with_data.contains(&run.writer.epoch),
+            Table::Blocks => false,
+        };
+        let open = |run| async move { unless_damaged(self.runs.reader(&self.shared, run).await) };
+        try_all(runs.iter().filter(is_needed).map(open).collect()).await.map(drop)
     }
 
     /// All inodes, in the order of their LINs.

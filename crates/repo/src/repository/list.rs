@@ -1,23 +1,22 @@
 //! The commits of a repository.
 //!
-//! On the worst day a commit may be damaged too. That takes its own backup and no other: the listing goes on below it,
-//! and says what was lost.
+//! The head is the newest commit that authenticates. A commit with no intact copy costs its own backup and no other.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use futures::{StreamExt, TryStreamExt, stream};
-use site::LIST_LIMIT_MAX;
-use types::{Epoch, ErrorKind, SetId, Timestamp};
+use types::{Epoch, SetId, Timestamp};
 
 use super::rebuild::LocalRuns;
-use super::{Opened, Repository};
-use crate::RepoError;
-use crate::commit::{Commit, CommitTotals, ParentReference, RootRecord, StateReference};
+use super::{Backup, Opened, Repository, Shared};
+use crate::commit::{CatalogEntry, Commit, CommitTotals, ParentReference, RootRecord, StateReference};
+use crate::concurrent::{REQUESTS_MAX, try_all};
 use crate::names::{COMMITS_PREFIX, Name, Writer};
+use crate::{RepoError, mirror};
 
-/// Commits that are read at once.
-const READS_MAX: usize = 16;
+/// Commits fetched at once when only the head is wanted. Recent backups are the ones usually restored, and fetching
+/// their commits along with the head adds no round trip.
+const RECENT: usize = 4;
 
 /// The chain of commits was read and checked.
 #[derive(Clone, Debug)]
@@ -25,7 +24,9 @@ pub struct Listed {
     pub(super) head: Option<Arc<Head>>,
     backups: Arc<Vec<BackupInfo>>,
     lost: Arc<Vec<LostBackup>>,
-    strays: Arc<Vec<String>>,
+    suspects: Arc<Vec<LostBackup>>,
+    /// Every commit name at the site, newest first.
+    pub(super) names: Arc<Vec<CommitName>>,
     /// Runs that were made again.
     pub(super) local: Option<Arc<LocalRuns>>,
 }
@@ -75,12 +76,37 @@ pub struct LostBackup {
     pub what: String,
 }
 
-/// The name of a commit, and what it says.
-#[derive(Clone, Debug, PartialEq, Eq)]
-struct CommitName {
-    name: String,
+/// A parsed commit name. Newer commits sort first.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct CommitName {
+    pub(super) name: String,
     number: u64,
     writer: Writer,
+}
+
+impl CommitName {
+    /// Parses the name of either copy.
+    pub(super) fn parse(text: &str) -> Option<Self> {
+        let name @ Name::Commit { number, writer } = Name::of_copy(text)? else { return None };
+        Some(Self { name: name.to_string(), number, writer })
+    }
+
+    /// Whether both claim the same position in the chain.
+    pub(super) fn is_rival_of(&self, other: &Self) -> bool {
+        (self.writer.generation, self.number) == (other.writer.generation, other.number)
+    }
+
+    /// Fails if two of these sorted, authentic commits are rivals (rule P22).
+    pub(super) fn refuse_fork(authentic: &[Self]) -> Result<(), RepoError> {
+        match authentic.array_windows().find(|[first, second]| first.is_rival_of(second)) {
+            Some([first, second]) => Err(RepoError::Fork { first: first.name.clone(), second: second.name.clone() }),
+            None => Ok(()),
+        }
+    }
+
+    fn lost(&self, what: String) -> LostBackup {
+        LostBackup { epoch: self.writer.epoch, commit: self.name.clone(), number: self.number, what }
+    }
 }
 
 impl From<&ParentReference> for CommitName {
@@ -89,198 +115,109 @@ impl From<&ParentReference> for CommitName {
     }
 }
 
-/// What lies among the commits.
-#[derive(Default)]
-struct CommitNames {
-    /// Names of commits, newest first.
-    commits: Vec<CommitName>,
-    /// Names of no commit: somebody else put them there.
-    strays: Vec<String>,
-}
-
-/// What is kept of a commit. Each names all runs of its time, so that those of all commits together are many times more
-/// than the repository has: of none but the newest they are wanted.
+/// A commit without its run list, which only the head needs and which would make memory quadratic in history.
 struct Link {
     info: BackupInfo,
     reference: ParentReference,
     parent: Option<ParentReference>,
 }
 
-type Links = BTreeMap<String, Result<Link, RepoError>>;
+/// The commits fetched so far; for those that do not authenticate, the reason.
+type Links = BTreeMap<CommitName, Result<Link, String>>;
 
-/// The next commit on the way down the chain.
-struct Wanted {
-    name: CommitName,
-    /// What the commit above it says that its hash is; not known below a commit that is lost.
-    hash: Option<[u8; 32]>,
-    /// The commit above it.
-    needed_by: String,
-}
-
-impl Wanted {
-    fn take(&self, links: &mut Links) -> Result<Link, RepoError> {
-        let missing = || RepoError::Missing { name: self.name.name.clone(), needed_by: self.needed_by.clone() };
-        let link = links.remove(&self.name.name).unwrap_or_else(|| Err(missing()))?;
-        if self.hash.is_some_and(|hash| hash != link.reference.hash) {
-            return Err(RepoError::damaged(&self.name.name, "it is not the commit on which the next one builds"));
-        }
-        Ok(link)
-    }
-}
-
-/// Of several commits of one generation and number, leaves those that open: whoever can write to the site, but has no key,
-/// can put a name there, and no more. Two that open are a fork (rule P22).
-fn settle_twins(names: &mut CommitNames, links: &Links) -> Result<(), RepoError> {
-    let place = |name: &CommitName| (name.writer.generation, name.number);
-    let opens = |name: &&CommitName| links.get(&name.name).is_some_and(Result::is_ok);
-    let mut settled: Vec<CommitName> = Vec::new();
-    for twins in names.commits.chunk_by(|one, other| place(one) == place(other)) {
-        let mut sound = twins.iter().filter(opens);
-        match (sound.next(), sound.next()) {
-            (Some(first), Some(second)) => {
-                return Err(RepoError::Fork { first: first.name.clone(), second: second.name.clone() });
+/// Follows parent references from the head until it meets `unread`, the newest commit that was not fetched. Commits that
+/// the chain does not reach do not count (rule P22).
+fn walk(head: &ParentReference, mut links: Links, unread: Option<&CommitName>) -> (Vec<BackupInfo>, Vec<LostBackup>) {
+    let (mut backups, mut lost) = (Vec::new(), Vec::new());
+    let mut next = Some((CommitName::from(head), None));
+    while let Some((name, hash)) = next.filter(|(name, _)| unread.is_none_or(|unread| name < unread)) {
+        let what = match links.remove(&name) {
+            Some(Ok(link)) if hash.is_none_or(|hash| hash == link.reference.hash) => {
+                backups.push(link.info);
+                next = link.parent.map(|parent| ((&parent).into(), Some(parent.hash)));
+                continue;
             }
-            (Some(only), None) => {
-                settled.push(only.clone());
-                names.strays.extend(twins.iter().filter(|twin| *twin != only).map(|twin| twin.name.clone()));
-            }
-            (None, _) => settled.extend(twins.iter().cloned()),
+            Some(Ok(_)) => "its hash is not the one that the next commit records".to_owned(),
+            Some(Err(what)) => what,
+            None => "it is missing".to_owned(),
+        };
+        lost.push(name.lost(what));
+        // Guess the parent. An older generation's commit with as high a number comes from a cluster that was fenced.
+        let older = links.range(&name..).filter(|(other, _)| other.number < name.number);
+        let parent = older.min_by_key(|(other, link)| (!other.number, link.is_err()));
+        next = parent.map(|(parent, _)| (parent.clone(), None));
+    }
+    (backups, lost)
+}
+
+impl Shared {
+    /// Reads a commit. The outer error is the site's; the inner one says why no copy is usable.
+    async fn commit(&self, name: &CommitName) -> Result<Result<Head, String>, RepoError> {
+        match Commit::read_logged(&self.site, &name.name, self.id, &self.keys, &self.damage).await {
+            Ok((commit, reference)) => Ok(Ok(Head { commit, reference })),
+            Err(error) if error.is_missing() => Ok(Err("it is missing".to_owned())),
+            Err(error) if error.is_damage() => Ok(Err(error.reason())),
+            Err(error) => Err(error),
         }
     }
-    names.commits = settled;
-    Ok(())
-}
-
-/// The chain of commits, from the newest on.
-#[derive(Default)]
-struct Chain {
-    head: Option<ParentReference>,
-    backups: Vec<BackupInfo>,
-    lost: Vec<LostBackup>,
-}
-
-impl Chain {
-    /// Goes from the newest commit to its parent and on. What the chain does not reach does not count (rule P22).
-    fn walk(names: &[CommitName], mut links: Links) -> Result<Self, RepoError> {
-        let mut chain = Self::default();
-        let unknown = |name: &CommitName| Wanted { name: name.clone(), hash: None, needed_by: COMMITS_PREFIX.into() };
-        let mut next = names.first().map(unknown);
-        while let Some(wanted) = next {
-            next = match wanted.take(&mut links) {
-                Ok(link) => chain.add(link),
-                Err(error) if error.kind() == ErrorKind::Corrupt => {
-                    chain.lose(&wanted.name, error);
-                    below(names, &wanted.name).map(unknown)
-                }
-                Err(error) => return Err(error),
-            };
-        }
-        Ok(chain)
-    }
-
-    fn add(&mut self, link: Link) -> Option<Wanted> {
-        let Link { info, reference, parent } = link;
-        let needed_by = info.commit.clone();
-        self.head.get_or_insert(reference);
-        self.backups.push(info);
-        parent.map(|parent| Wanted { name: (&parent).into(), hash: Some(parent.hash), needed_by })
-    }
-
-    fn lose(&mut self, name: &CommitName, error: RepoError) {
-        let what = error.finding().map_or_else(|| error.to_string(), |(_, what)| what);
-        let CommitName { name, number, writer } = name.clone();
-        self.lost.push(LostBackup { epoch: writer.epoch, commit: name, number, what });
-    }
-}
-
-/// The commit on which a lost one most likely builds: numbers fall along the chain, and one of an older generation with
-/// as large a number was written by a cluster that no longer owned the repository.
-fn below<'a>(names: &'a [CommitName], lost: &CommitName) -> Option<&'a CommitName> {
-    names.iter().find(|other| other.name > lost.name && other.number < lost.number)
 }
 
 impl Repository<Opened> {
-    /// Lists the commits and checks that they are one chain: the head is the first name of the listing, and what its
-    /// parents do not reach does not count (rule P22). Backups whose commits are missing or damaged are
-    /// [lost](Repository::lost); the others are there.
+    /// Reads all commits and verifies that they form one chain. Backups whose commit has no intact copy are
+    /// [lost](Repository::lost).
     ///
     /// # Errors
-    /// [`RepoError::Fork`] names two commits of one number; a commit is of a later version; or the site failed.
+    /// [`RepoError::Fork`], or the site failed.
     pub async fn list(self) -> Result<Repository<Listed>, RepoError> {
-        let mut names = self.commit_names().await?;
-        let links = self.open_commits(&names.commits).await?;
-        settle_twins(&mut names, &links)?;
-        let mut chain = Chain::walk(&names.commits, links)?;
-        let head = match chain.head {
-            Some(reference) => Some(Arc::new(self.head(reference).await?)),
-            None => None,
-        };
-        let voids = head.as_ref().map_or(&[][..], |head| &head.commit.voids);
-        chain.backups.retain(|backup| !voids.contains(&backup.epoch));
-        chain.lost.retain(|backup| !voids.contains(&backup.epoch));
-        let (backups, lost, strays) = (Arc::new(chain.backups), Arc::new(chain.lost), Arc::new(names.strays));
-        let state = Listed { head, backups, lost, strays, local: None };
+        self.list_until(REQUESTS_MAX, |_, _| false).await
+    }
+
+    /// Reads only as many commits as it takes to find the head and any rival of it.
+    pub(super) async fn list_recent(self) -> Result<Repository<Listed>, RepoError> {
+        self.list_until(RECENT, |head, next| !head.is_rival_of(next)).await
+    }
+
+    /// Reads commits, newest first and `batch` at a time, until `is_enough(head, next commit)`.
+    async fn list_until(
+        self,
+        batch: usize,
+        is_enough: fn(&CommitName, &CommitName) -> bool,
+    ) -> Result<Repository<Listed>, RepoError> {
+        let sizes = mirror::list(&self.shared.site, COMMITS_PREFIX).await?;
+        let names: Vec<_> = sizes.keys().filter_map(|name| CommitName::parse(name)).collect();
+        let (mut head, mut links, mut authentic) = (None, Links::new(), Vec::new());
+        for batch in names.chunks(batch) {
+            if authentic.first().zip(batch.first()).is_some_and(|(head, next)| is_enough(head, next)) {
+                break;
+            }
+            let commits = try_all(batch.iter().map(|name| self.shared.commit(name)).collect()).await?;
+            for (name, read) in batch.iter().zip(commits) {
+                let link = read.map(|read| {
+                    let (reference, parent) = (read.reference.clone(), read.commit.parent.clone());
+                    let info = BackupInfo::of(&read.commit);
+                    authentic.push(name.clone());
+                    head.get_or_insert(read);
+                    Link { info, reference, parent }
+                });
+                links.insert(name.clone(), link);
+            }
+        }
+        CommitName::refuse_fork(&authentic)?;
+
+        let newer = links.iter().take_while(|(name, _)| authentic.first().is_none_or(|head| !head.is_rival_of(name)));
+        let newer = newer.filter_map(|(name, link)| Some(name.lost(link.as_ref().err()?.clone())));
+        let has_both_copies = |lost: &LostBackup| matches!(sizes.get(&lost.commit), Some([Some(_), Some(_)]));
+        let (mut lost, suspects): (Vec<_>, Vec<_>) = newer.partition(has_both_copies);
+        let mut backups = Vec::new();
+        if let Some(Head { commit, reference }) = &head {
+            let unread = names.get(links.len());
+            let (reached, broken) = walk(reference, links, unread);
+            backups.extend(reached.into_iter().filter(|backup| !commit.voids.contains(&backup.epoch)));
+            lost.extend(broken.into_iter().filter(|backup| !commit.voids.contains(&backup.epoch)));
+        }
+        let (backups, lost, suspects) = (Arc::new(backups), Arc::new(lost), Arc::new(suspects));
+        let state = Listed { head: head.map(Arc::new), backups, lost, suspects, names: Arc::new(names), local: None };
         Ok(Repository { shared: self.shared, state })
-    }
-
-    async fn commit_names(&self) -> Result<CommitNames, RepoError> {
-        let mut names = CommitNames::default();
-        let mut after: Option<String> = None;
-        loop {
-            let listed = self.shared.site.list(COMMITS_PREFIX, after.as_deref(), LIST_LIMIT_MAX).await?;
-            let is_last = listed.len() < LIST_LIMIT_MAX;
-            after = listed.last().map(|listed| listed.name.clone());
-            for listed in listed {
-                match listed.name.parse() {
-                    Ok(Name::Commit { number, writer }) => {
-                        names.commits.push(CommitName { name: listed.name, number, writer });
-                    }
-                    _ => names.strays.push(listed.name),
-                }
-            }
-            if is_last {
-                return Ok(names);
-            }
-        }
-    }
-
-    /// Reads all commits, some at once. A commit that does not open is an error only if the chain reaches it.
-    async fn open_commits(&self, names: &[CommitName]) -> Result<Links, RepoError> {
-        let reads = names.iter().map(|CommitName { name, .. }| async move {
-            let opened = self.open_commit(name).await?;
-            let link = opened.map(|(commit, reference)| Link {
-                info: BackupInfo::of(&commit),
-                reference,
-                parent: commit.parent,
-            });
-            Ok::<_, RepoError>((name.clone(), link))
-        });
-        stream::iter(reads).buffer_unordered(READS_MAX).try_collect().await
-    }
-
-    /// Reads one commit. The outer error is the site's, the inner one is about the commit.
-    async fn open_commit(&self, name: &str) -> Result<Result<(Commit, ParentReference), RepoError>, RepoError> {
-        let shared = &self.shared;
-        let bytes = match shared.site.get(name).await.map_err(|error| RepoError::missing(error, COMMITS_PREFIX)) {
-            Ok(bytes) => bytes,
-            Err(error @ RepoError::Missing { .. }) => return Ok(Err(error)),
-            Err(error) => return Err(error),
-        };
-        let opened = Commit::open(name, shared.id, &shared.keys, &bytes);
-        Ok(opened.map(|commit| {
-            let reference = commit.as_parent(&bytes);
-            (commit, reference)
-        }))
-    }
-
-    /// Reads the newest commit once more, and whole.
-    async fn head(&self, expected: ParentReference) -> Result<Head, RepoError> {
-        let name = expected.name().to_string();
-        let (commit, reference) = self.open_commit(&name).await??;
-        if reference != expected {
-            return Err(RepoError::damaged(name, "it is not what it was a moment ago"));
-        }
-        Ok(Head { commit, reference })
     }
 }
 
@@ -322,7 +259,7 @@ impl Repository<Listed> {
         self.state.head.as_ref().map(|head| &head.reference)
     }
 
-    /// All backups, newest first.
+    /// The backups whose commits were read, newest first: all of them after [`Repository::list`].
     #[must_use]
     pub fn backups(&self) -> &[BackupInfo] {
         &self.state.backups
@@ -334,10 +271,37 @@ impl Repository<Listed> {
         &self.state.lost
     }
 
-    /// Objects among the commits that are none of this repository's. A reader passes them by.
+    /// Lone objects that are named like a commit newer than the head but do not authenticate. Each is either a stray file
+    /// or the damaged last copy of a newer backup.
     #[must_use]
-    pub fn strays(&self) -> &[String] {
-        &self.state.strays
+    pub fn suspects(&self) -> &[LostBackup] {
+        &self.state.suspects
+    }
+
+    /// Like [`Repository::at`], but first fetches the backup's commit if it has not been read yet.
+    ///
+    /// # Errors
+    /// [`RepoError::LostBackup`] or [`RepoError::Missing`] if the commit has no intact copy, or the site failed.
+    pub async fn load(&mut self, backup: &CatalogEntry) -> Result<Backup, RepoError> {
+        let CatalogEntry { set, epoch, .. } = *backup;
+        match self.at(set, epoch) {
+            Err(RepoError::NoBackup { .. }) => {}
+            known => return known,
+        }
+        let mut failure =
+            RepoError::Missing { name: format!("the commit of backup {epoch}"), needed_by: "a restore".into() };
+        for name in Arc::clone(&self.state.names).iter().filter(|name| name.writer.epoch == epoch) {
+            match self.shared.commit(name).await? {
+                Ok(read) => {
+                    let backups = Arc::make_mut(&mut self.state.backups);
+                    let position = backups.partition_point(|newer| newer.number > name.number);
+                    backups.insert(position, BackupInfo::of(&read.commit));
+                    return self.at(set, epoch);
+                }
+                Err(what) => failure = name.lost(what).error(),
+            }
+        }
+        Err(failure)
     }
 }
 
@@ -350,7 +314,6 @@ mod tests {
     use types::{Fence, Generation, Incarnation, NodeId, RepositoryId};
     use uuid::Uuid;
 
-    use super::super::Shared;
     use super::*;
     use crate::{KeyObject, PassphraseCost, RunReference, Table, Writer};
 
@@ -387,6 +350,7 @@ mod tests {
             totals: CommitTotals::default(),
             voids: Vec::new(),
             state: None,
+            earlier: Vec::new(),
         }
     }
 
@@ -402,8 +366,7 @@ mod tests {
             parent = Some(commit.as_parent(&bytes));
             site.put_new(&commit.name().to_string(), bytes).await.unwrap();
         }
-        let shared = Arc::new(Shared { site, id: ID, keys, private: None });
-        let repository = Repository { shared, state: Opened };
+        let repository = Repository::new(&site, ID, keys, None);
 
         let listed = repository.list().await.unwrap();
         let numbers: Vec<u64> = listed.backups().iter().map(|backup| backup.number).collect();

@@ -6,14 +6,17 @@ mod export;
 mod list;
 mod newest;
 mod open;
+mod preflight;
 mod rebuild;
 mod stream;
+mod verify;
 
 pub use backup::Backup;
 pub use check::{CheckDepth, CheckOptions, CheckReport, Finding, Misfit, RowFinding, Uncommitted, check_without_key};
 pub use list::{BackupInfo, Listed, LostBackup};
 pub use newest::newest_commit;
 pub use open::{NewRepository, Opened, Unlock};
+pub use preflight::Preflight;
 pub use rebuild::{RebuildOptions, Rebuilt};
 pub use stream::RowStream;
 
@@ -22,6 +25,7 @@ use std::sync::Arc;
 use site::Site;
 use types::RepositoryId;
 
+use crate::mirror::{Damage, DamageLog};
 use crate::{PrivateKey, WriterKeys};
 
 /// A repository at a site. `S` says how much of it was read: [`Opened`] or [`Listed`].
@@ -38,6 +42,7 @@ struct Shared {
     id: RepositoryId,
     keys: WriterKeys,
     private: Option<PrivateKey>,
+    damage: DamageLog,
 }
 
 impl<S> Repository<S> {
@@ -45,6 +50,12 @@ impl<S> Repository<S> {
     #[must_use]
     pub fn id(&self) -> RepositoryId {
         self.shared.id
+    }
+
+    /// Returns the damaged metadata that reads have skipped since the last call. Show it to the user.
+    #[must_use]
+    pub fn take_damage(&self) -> Vec<Damage> {
+        self.shared.damage.take()
     }
 
     /// Where it is.

@@ -1,66 +1,55 @@
-//! The newest commit at a site, for whoever is to write the next one.
+//! The newest commit at a site, for the writer of the next one.
 
+use futures::TryStreamExt;
 use site::Site;
 use types::{ErrorKind, RepositoryId};
 
-use crate::names::{COMMITS_PREFIX, Name};
-use crate::{Commit, RepoError, WriterKeys};
+use super::list::CommitName;
+use crate::names::COMMITS_PREFIX;
+use crate::{Commit, RepoError, WriterKeys, listing, mirror};
 
-/// Names that are listed at a time: the newest come first, and seldom is anything before them.
+/// Names per listing request. The newest sort first, so one page nearly always suffices.
 const PAGE: usize = 16;
-/// Commits of one generation and number that are opened: one is the rule, two that open are a fork, and more names are
-/// there only if somebody without a key puts them there.
-const TWINS_MAX: usize = 16;
 
-/// Finds the newest commit at a site and opens it; gives its name. Of several names of one generation and number those that
-/// do not open count for nothing: whoever can write to the site, but has no key, can put a name there, and no more.
+/// Returns the name of the newest commit that authenticates. Anyone with write access to the site can add names, so the
+/// others are skipped.
 ///
 /// # Errors
-/// [`RepoError::Fork`]; [`RepoError::Twins`]; none that has the largest number opens; or the site failed.
+/// [`RepoError::Fork`], or the site failed.
 pub async fn newest_commit(
     site: &Site,
     repository: RepositoryId,
     keys: &WriterKeys,
 ) -> Result<Option<String>, RepoError> {
-    let (mut sound, mut damage) = (None, None);
-    for name in newest_names(site).await? {
-        let bytes = site.get(&name).await.map_err(|error| RepoError::missing(error, COMMITS_PREFIX))?;
-        match Commit::open(&name, repository, keys, &bytes) {
-            Ok(_) => {
-                if let Some(first) = sound.replace(name.clone()) {
-                    return Err(RepoError::Fork { first, second: name });
-                }
-            }
-            Err(error) if error.kind() == ErrorKind::Corrupt => damage = Some(error),
+    let [primary, mirror] = mirror::names(COMMITS_PREFIX).map(|prefix| newest_under(site, prefix, repository, keys));
+    let (mut newest, mirrored) = futures::try_join!(primary, mirror)?;
+    newest.extend(mirrored);
+    newest.sort_unstable();
+    newest.dedup();
+    CommitName::refuse_fork(&newest)?;
+    Ok(newest.into_iter().next().map(|commit| commit.name))
+}
+
+/// The authentic commits with the highest generation and number under one prefix.
+async fn newest_under(
+    site: &Site,
+    prefix: String,
+    repository: RepositoryId,
+    keys: &WriterKeys,
+) -> Result<Vec<CommitName>, RepoError> {
+    let mut newest: Vec<CommitName> = Vec::new();
+    let mut objects = listing::all(site, prefix, PAGE);
+    while let Some(object) = objects.try_next().await? {
+        let Some(commit) = CommitName::parse(&object.name) else { continue };
+        if newest.first().is_some_and(|found| !found.is_rival_of(&commit)) {
+            break;
+        }
+        match Commit::read(site, &commit.name, repository, keys).await {
+            Ok(_) => newest.push(commit),
+            // The caller compares the result with the head that it knows, so skipping hides no loss.
+            Err(error) if error.is_damage() || error.kind() == ErrorKind::Denied => {}
             Err(error) => return Err(error),
         }
     }
-    match (sound, damage) {
-        (None, Some(error)) => Err(error),
-        (sound, _) => Ok(sound),
-    }
-}
-
-/// The names of the largest generation and number among the commits. Names that are no commits' are passed by.
-async fn newest_names(site: &Site) -> Result<Vec<String>, RepoError> {
-    let (mut newest, mut names) = (None, Vec::new());
-    let mut after: Option<String> = None;
-    loop {
-        let page = site.list(COMMITS_PREFIX, after.as_deref(), PAGE).await?;
-        let is_last = page.len() < PAGE;
-        after = page.last().map(|listed| listed.name.clone());
-        for listed in page {
-            let Ok(Name::Commit { number, writer }) = listed.name.parse() else { continue };
-            if *newest.get_or_insert((writer.generation, number)) != (writer.generation, number) {
-                return Ok(names);
-            }
-            if names.len() == TWINS_MAX {
-                return Err(RepoError::Twins { number, name: listed.name, most: TWINS_MAX });
-            }
-            names.push(listed.name);
-        }
-        if is_last {
-            return Ok(names);
-        }
-    }
+    Ok(newest)
 }

@@ -1,15 +1,19 @@
-//! Making and opening a repository.
+//! Creating and opening a repository.
 
 use std::sync::Arc;
 
+use bytes::Bytes;
 use runtime::blocking;
-use site::{LIST_LIMIT_MAX, Site, SiteError};
+use site::Site;
 use types::{ClusterId, Generation, RepositoryId};
 use zeroize::Zeroizing;
 
-use super::{Repository, Shared};
+use super::verify::{Verifier, fetch_series};
+use super::{Listed, Repository, Shared};
+use crate::error::unless_damaged;
 use crate::keys::KeyObject;
-use crate::names::{BOOTSTRAP_NAME, KEYS_PREFIX, Name, OWNER_PREFIX};
+use crate::mirror::{self, Copies, DamageLog};
+use crate::names::{BOOTSTRAP_NAME, COMMITS_PREFIX, KEYS_PREFIX, OWNER_PREFIX};
 use crate::{Bootstrap, OwnerObject, PrivateKey, ReaderKeys, RecoveryKit, RepoError, WriterKeys};
 
 /// The keys fit the repository; nothing else was read.
@@ -40,105 +44,161 @@ pub struct NewRepository {
     pub generation: Generation,
     /// Who can open it.
     pub keys: KeyObject,
-    /// Keeps two writers of a first key object apart.
-    pub random: u64,
+}
+
+impl NewRepository {
+    /// Names and contents of the initial objects, in upload order. The bootstrap comes first, so that only one of two
+    /// concurrent creators gets any further.
+    #[must_use]
+    pub fn objects(&self) -> Vec<(String, Bytes)> {
+        let owner = OwnerObject::new(self.repository, self.generation, self.cluster);
+        let objects = [
+            (BOOTSTRAP_NAME.to_owned(), Bootstrap::new(self.repository).encode()),
+            (self.keys.name(1, self.cluster).to_string(), self.keys.encode()),
+            (owner.name().to_string(), owner.encode()),
+        ];
+        objects.iter().flat_map(|(name, bytes)| mirror::names(name).map(|copy| (copy, bytes.clone()))).collect()
+    }
 }
 
 impl Repository<Opened> {
-    /// Makes a repository at a site. Trying again with the same values goes on where it stopped.
-    ///
-    /// The bootstrap is put first: of two that make a repository at one site only one goes on. A crash after it leaves a
-    /// repository without keys, which nobody can open and nothing was written to. The key object is put twice: it is the
-    /// one object without which nothing else can be read.
+    /// Creates a repository at a site. Idempotent.
     ///
     /// # Errors
-    /// [`SiteError::Different`] names `holdfast.json`: there is another repository. Or the site failed.
+    /// [`site::SiteError::Different`] if the site holds another repository, or the site failed.
     pub async fn create(site: &Site, new: &NewRepository) -> Result<(), RepoError> {
-        let owner = OwnerObject::new(new.repository, new.generation, new.cluster);
-        site.put_same(BOOTSTRAP_NAME, Bootstrap::new(new.repository).encode()).await?;
-        for random in [new.random, !new.random] {
-            let keys = Name::Keys { number: 1, cluster: new.cluster, random };
-            site.put_same(&keys.to_string(), new.keys.encode()).await?;
+        for (name, bytes) in new.objects() {
+            site.put_same(&name, bytes).await?;
         }
-        site.put_same(&owner.name().to_string(), owner.encode()).await?;
         Ok(())
     }
 
-    /// Opens a repository.
+    /// Opens a repository. A kit needs neither bootstrap nor key object; any other secret needs one intact key object.
+    /// What is damaged is skipped: see [`Repository::take_damage`].
     ///
     /// # Errors
-    /// [`RepoError::NoRepository`]; the secret does not fit; or bootstrap or keys are missing or damaged.
+    /// [`RepoError::NoRepository`]; [`RepoError::Foreign`] for the kit of another repository; the secret is wrong; no key
+    /// object is intact; or the site failed.
     pub async fn open(site: &Site, unlock: Unlock) -> Result<Self, RepoError> {
-        let id = match (bootstrap(site).await, &unlock) {
-            (Ok(bootstrap), _) => bootstrap.repository,
-            // The kit knows which repository it is; the key object proves that this is the one.
-            (Err(RepoError::Damaged { .. } | RepoError::NoRepository { .. }), Unlock::Kit(kit)) => kit.repository,
-            (Err(error), _) => return Err(error),
+        let headers = Headers::fetch(site).await?;
+        let repository = match unlock {
+            Unlock::Kit(kit) => Self::with_kit(site, kit),
+            unlock => match headers.unlock(site, &unlock).await {
+                Ok(repository) => repository,
+                // The key object that fits may be one that could not be fetched.
+                Err(error) => return Err(headers.keys.into_iter().find_map(Copies::site_error).unwrap_or(error)),
+            },
         };
-        if let Unlock::Kit(kit) = &unlock
-            && kit.repository != id
-        {
-            return Err(RepoError::Foreign { name: BOOTSTRAP_NAME.into(), found: id, expected: kit.repository });
-        }
-        let (keys, private) = open_newest_keys(site, id, unlock).await?;
-        Ok(Self { shared: Arc::new(Shared { site: site.clone(), id, keys, private }), state: Opened })
+        headers.verify(&repository.shared).await?;
+        Ok(repository)
     }
 
-    /// Reads the newest owner object.
+    /// Opens a repository and reads only its newest commits: two round trips with a kit. Choose a backup from the
+    /// [catalog](crate::Commit::catalog) of the head and pass it to [`Repository::load`].
     ///
     /// # Errors
-    /// [`RepoError::TwoOwners`]; or it is missing or damaged.
+    /// As [`Repository::open`] and [`Repository::list`].
+    pub async fn open_head(site: &Site, unlock: Unlock) -> Result<Repository<Listed>, RepoError> {
+        let Unlock::Kit(kit) = unlock else { return Self::open(site, unlock).await?.list_recent().await };
+        let repository = Self::with_kit(site, kit);
+        let verified = async { Headers::fetch(site).await?.verify(&repository.shared).await };
+        Ok(futures::try_join!(verified, repository.clone().list_recent())?.1)
+    }
+
+    fn with_kit(site: &Site, kit: RecoveryKit) -> Self {
+        let ReaderKeys { writer, private } = ReaderKeys::derive(kit.private);
+        Self::new(site, kit.repository, writer, Some(private))
+    }
+
+    pub(super) fn new(site: &Site, id: RepositoryId, keys: WriterKeys, private: Option<PrivateKey>) -> Self {
+        let shared = Shared { site: site.clone(), id, keys, private, damage: DamageLog::default() };
+        Self { shared: Arc::new(shared), state: Opened }
+    }
+
+    /// Reads the newest intact owner object.
+    ///
+    /// # Errors
+    /// [`RepoError::TwoOwners`]; none is intact; or the site failed.
     pub async fn owner(&self) -> Result<OwnerObject, RepoError> {
-        let site = &self.shared.site;
-        let newest = site.list(OWNER_PREFIX, None, 2).await?;
-        let mut names = newest.iter().filter_map(|listed| match listed.name.parse() {
-            Ok(Name::Owner { generation, .. }) => Some((generation, listed.name.clone())),
-            _ => None,
-        });
-        let missing = || RepoError::Missing { name: OWNER_PREFIX.into(), needed_by: BOOTSTRAP_NAME.into() };
-        let (generation, name) = names.next().ok_or_else(missing)?;
-        if let Some((_, second)) = names.next().filter(|(other, _)| *other == generation) {
-            return Err(RepoError::TwoOwners { first: name, second });
+        match Verifier::read_only(&self.shared).owners().await?[..] {
+            [] => Err(RepoError::Missing { name: OWNER_PREFIX.into(), needed_by: BOOTSTRAP_NAME.into() }),
+            [first, second, ..] if first.generation == second.generation => {
+                Err(RepoError::TwoOwners { first: first.name().to_string(), second: second.name().to_string() })
+            }
+            [newest, ..] => Ok(newest),
         }
-        OwnerObject::decode(&name, &site.get(&name).await?, self.shared.id)
     }
 }
 
-pub(super) async fn bootstrap(site: &Site) -> Result<Bootstrap, RepoError> {
-    match site.get(BOOTSTRAP_NAME).await {
-        Ok(bytes) => Bootstrap::decode(&bytes),
-        Err(SiteError::NotFound { site, .. }) => Err(RepoError::NoRepository { site }),
-        Err(error) => Err(error.into()),
+/// The objects that identify a repository, not yet verified.
+pub(super) struct Headers {
+    pub(super) bootstrap: Copies,
+    pub(super) keys: Vec<Copies>,
+}
+
+impl Headers {
+    pub(super) async fn fetch(site: &Site) -> Result<Self, RepoError> {
+        let (bootstrap, keys) =
+            futures::join!(Copies::fetch(site, BOOTSTRAP_NAME.into()), fetch_series(site, KEYS_PREFIX));
+        Ok(Self { bootstrap, keys: keys? })
+    }
+
+    /// Tries the secret on each intact key object, newest first.
+    async fn unlock(&self, site: &Site, unlock: &Unlock) -> Result<Repository, RepoError> {
+        let bootstraps: Vec<_> = self.bootstrap.contents().filter_map(|bytes| Bootstrap::decode(bytes).ok()).collect();
+        let (mut refusal, mut damage) = (None, None);
+        for copies in &self.keys {
+            let object = match copies.contents().map(|bytes| KeyObject::decode(&copies.name, bytes)).reduce(Result::or)
+            {
+                Some(Ok(object)) => object,
+                None => continue,
+                Some(Err(error)) => {
+                    damage.get_or_insert(error);
+                    continue;
+                }
+            };
+            // A stray key object of another repository may well have the same passphrase.
+            if bootstraps.is_empty() || bootstraps.contains(&Bootstrap::new(object.repository())) {
+                let (site, name, unlock) = (site.clone(), copies.name.clone(), unlock.clone());
+                match blocking(move || unlock_with(&site, name, &object, unlock)).await {
+                    Ok(repository) => return Ok(repository),
+                    Err(error) => refusal.get_or_insert(error),
+                };
+            }
+        }
+        Err(refusal.or(damage).unwrap_or_else(|| match self.bootstrap.contents().next() {
+            Some(_) => {
+                RepoError::Missing { name: KEYS_PREFIX.into(), needed_by: "opening without the recovery kit".into() }
+            }
+            None => RepoError::NoRepository { site: site.url().to_owned() },
+        }))
+    }
+
+    /// Records damage. Fails only if nothing at the site suggests that it holds this repository.
+    async fn verify(self, shared: &Shared) -> Result<(), RepoError> {
+        let verifier = Verifier::read_only(shared);
+        let has_key = verifier.keys(self.keys).await?;
+        match verifier.bootstrap(self.bootstrap).await {
+            Err(error @ RepoError::Foreign { .. }) if !has_key => Err(error),
+            Err(RepoError::Missing { .. })
+                if !has_key && mirror::list(&shared.site, COMMITS_PREFIX).await?.is_empty() =>
+            {
+                Err(RepoError::NoRepository { site: shared.site.url().to_owned() })
+            }
+            result => unless_damaged(result).map(drop),
+        }
     }
 }
 
-type Keys = (WriterKeys, Option<PrivateKey>);
-
-/// Opens the newest key object, which is the first that is listed; a damaged one has a copy after it.
-async fn open_newest_keys(site: &Site, repository: RepositoryId, unlock: Unlock) -> Result<Keys, RepoError> {
-    let listed = site.list(KEYS_PREFIX, None, LIST_LIMIT_MAX).await?;
-    let names = listed.into_iter().filter(|listed| matches!(listed.name.parse(), Ok(Name::Keys { .. })));
-    let mut first_error = None;
-    for name in names.map(|listed| listed.name) {
-        let bytes = site.get(&name).await?;
-        let unlock = unlock.clone();
-        let opened = blocking(move || open_keys(&name, &bytes, repository, unlock)).await;
-        match opened {
-            Err(error @ RepoError::Damaged { .. }) => first_error.get_or_insert(error),
-            decided => return decided,
-        };
+fn unlock_with(site: &Site, name: String, object: &KeyObject, unlock: Unlock) -> Result<Repository, RepoError> {
+    let split = |keys: ReaderKeys| (keys.writer, Some(keys.private));
+    let (keys, private) = match unlock {
+        Unlock::Passphrase(passphrase) => split(object.open_with_passphrase(&name, &passphrase)?),
+        Unlock::PrivateKey(private) | Unlock::Kit(RecoveryKit { private, .. }) => split(ReaderKeys::derive(private)),
+        Unlock::Writer(keys) => (keys, None),
+    };
+    if keys.data_public != *object.data_public_key() {
+        return Err(RepoError::WrongKey { name });
     }
-    let missing = || RepoError::Missing { name: KEYS_PREFIX.into(), needed_by: BOOTSTRAP_NAME.into() };
-    Err(first_error.unwrap_or_else(missing))
-}
-
-fn open_keys(name: &str, bytes: &[u8], repository: RepositoryId, unlock: Unlock) -> Result<Keys, RepoError> {
-    let object = KeyObject::decode(name, bytes, repository)?;
-    let both = |keys: ReaderKeys| (keys.writer, Some(keys.private));
-    match unlock {
-        Unlock::Passphrase(passphrase) => object.open_with_passphrase(name, &passphrase).map(both),
-        Unlock::PrivateKey(private) | Unlock::Kit(RecoveryKit { private, .. }) => object.open(name, &private).map(both),
-        Unlock::Writer(keys) if keys.data_public == *object.data_public_key() => Ok((keys, None)),
-        Unlock::Writer(_) => Err(RepoError::WrongKey { name: name.to_owned() }),
-    }
+    Ok(Repository::new(site, object.repository(), keys, private))
 }

@@ -12,19 +12,22 @@ use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use futures::TryStreamExt;
 use runtime::{Files, Seed, blocking};
 use site::{LIST_LIMIT_MAX, Site};
 use types::{Epoch, ErrorKind, NodeId, ObjectReport};
 
 use super::backup::{RunSet, Use};
 use super::list::Head;
+use super::verify::Verifier;
 use super::{Listed, Repository};
 use crate::coalesce::coalesce_into;
+use crate::error::unless_damaged;
 use crate::names::{Name, OBJECTS_PREFIX, Writer};
 use crate::object::ObjectReader;
 use crate::rows::{ObjectRow, Table};
 use crate::run::RunReference;
-use crate::{CoalesceContext, CoalesceOptions, Coalesced, RepoError};
+use crate::{CoalesceContext, CoalesceOptions, Coalesced, RepoError, listing};
 
 /// How tables are made again.
 #[derive(Clone, Debug)]
@@ -101,16 +104,13 @@ impl Repository<Listed> {
         Ok((self, told))
     }
 
-    /// Reads all runs and compares their bytes.
+    /// The runs that have no intact copy.
     async fn damaged_runs(&self, head: &Head) -> Result<Vec<RunReference>, RepoError> {
         let mut damaged = Vec::new();
         for run in &head.commit.runs {
-            let read = self.shared.site.get(&run.name().to_string()).await;
-            match read.map_err(|error| RepoError::missing(error, head.commit.name())) {
-                Ok(bytes) if *blake3::hash(&bytes).as_bytes() == run.hash => {}
-                Ok(_) => damaged.push(*run),
-                Err(error) if error.kind() == ErrorKind::Corrupt => damaged.push(*run),
-                Err(error) => return Err(error),
+            let verified = Verifier::read_only(&self.shared).hashed(run.name().to_string(), run.hash).await;
+            if unless_damaged(verified)?.is_none() {
+                damaged.push(*run);
             }
         }
         Ok(damaged)
@@ -172,20 +172,13 @@ impl Repository<Listed> {
     async fn listed_objects(&self, writer: Writer) -> Result<Vec<ObjectReport>, RepoError> {
         let prefix = format!("{OBJECTS_PREFIX}{:016x}-{:016x}-", writer.generation.0, writer.epoch.0);
         let mut objects = Vec::new();
-        let mut after: Option<String> = None;
-        loop {
-            let listed = self.shared.site.list(&prefix, after.as_deref(), LIST_LIMIT_MAX).await?;
-            let is_last = listed.len() < LIST_LIMIT_MAX;
-            after = listed.last().map(|listed| listed.name.clone());
-            for listed in listed {
-                let Ok(Name::Object(writer)) = listed.name.parse() else { continue };
-                let reader = ObjectReader::open(&self.shared.site, writer, self.shared.id).await?;
-                objects.push(report(writer, listed.size, reader.check().await?));
-            }
-            if is_last {
-                return Ok(objects);
-            }
+        let mut listed = listing::all(&self.shared.site, prefix, LIST_LIMIT_MAX);
+        while let Some(object) = listed.try_next().await? {
+            let Ok(Name::Object(writer)) = object.name.parse() else { continue };
+            let reader = ObjectReader::open_sized(&self.shared.site, writer, self.shared.id, object.size, 0).await?;
+            objects.push(report(writer, object.size, reader.check().await?));
         }
+        Ok(objects)
     }
 
     /// Refuses objects that are not certainly all of the backup's and no others: of a job that was handed on, objects may

@@ -23,10 +23,15 @@ use super::pages::BoundedPages;
 use super::thrift::{behind_metadata, take_page};
 use super::{Column, ColumnRow as _, Columns, GROUP_LENGTH_MAX, RunReference};
 use crate::RepoError;
+use crate::error::verify_hash;
 use crate::keys::WriterKeys;
+use crate::mirror::{self, DamageLog};
 use crate::names::Name;
+use crate::object::slice_of_tail;
 use crate::rows::{BlockRow, EntryRow, ExtentRow, InodeRow, ObjectRow, Row, Table};
 
+/// Runs up to this many bytes are read whole: transferring them takes less time than a second round trip.
+const WHOLE_LENGTH_MAX: u64 = 2 << 20;
 /// What the first read of a run's end takes: most footers are in it.
 const TAIL_LENGTH: u64 = 64 << 10;
 /// The most rows of a row group, and so the most that a reader makes room for at once.
@@ -42,25 +47,46 @@ pub(crate) struct RunReader {
     name: String,
     metadata: ParquetMetaData,
     modules: Modules,
+    /// The verified content of a run that was read whole; otherwise empty.
+    whole: Bytes,
+    log: DamageLog,
 }
 
 impl RunReader {
-    /// Reads and opens the footer of a run.
-    pub(crate) async fn open(site: &Site, reference: &RunReference, keys: &WriterKeys) -> Result<Self, RepoError> {
-        let name = reference.name().to_string();
+    /// Opens a run, usually with one request. This and every later read falls back to the mirror copy.
+    pub(crate) async fn open(
+        site: &Site,
+        reference: &RunReference,
+        keys: &WriterKeys,
+        log: &DamageLog,
+    ) -> Result<Self, RepoError> {
+        let open = |copy| Self::open_copy(site, copy, reference, keys, log);
+        mirror::read_either(&reference.name().to_string(), log, open).await
+    }
+
+    async fn open_copy(
+        site: &Site,
+        copy: String,
+        reference: &RunReference,
+        keys: &WriterKeys,
+        log: &DamageLog,
+    ) -> Result<Self, RepoError> {
+        let (name, size) = (reference.name().to_string(), reference.size);
         let missing = |error| RepoError::missing(error, "a commit");
-        let size = site.size(&name).await.map_err(missing)?;
-        if size != reference.size {
-            return Err(RepoError::damaged(name, "its length is not what the commit says"));
+        let start = if size <= WHOLE_LENGTH_MAX { 0 } else { size - TAIL_LENGTH };
+        let mut tail = site.get_range(&copy, start..size).await.map_err(missing)?;
+        let mut whole = Bytes::new();
+        if start == 0 {
+            verify_hash(&name, &tail, reference.hash)?;
+            whole = tail.clone();
         }
-        let mut tail = site.get_range(&name, size.saturating_sub(TAIL_LENGTH)..size).await.map_err(missing)?;
         let length = footer_length(&tail).ok_or_else(|| RepoError::damaged(&name, "it does not end as a run does"))?;
         let needed = (length as u64).saturating_add(END_LENGTH as u64);
         if needed > size {
             return Err(RepoError::damaged(name, "its footer is longer than it is"));
         }
         if needed > tail.len() as u64 {
-            tail = site.get_range(&name, size - needed..size).await.map_err(missing)?;
+            tail = site.get_range(&copy, size - needed..size).await.map_err(missing)?;
         }
         let footer = tail.len().checked_sub(length + END_LENGTH).and_then(|start| tail.get(start..start + length));
         let opened = Modules::open_footer(&reference.key(keys), footer.unwrap_or_default());
@@ -70,7 +96,7 @@ impl RunReader {
         if rows_of(&metadata) != Some(reference.rows) {
             return Err(RepoError::damaged(name, "it does not have the rows that the commit says"));
         }
-        Ok(Self { site: site.clone(), reference: *reference, name, metadata, modules })
+        Ok(Self { site: site.clone(), reference: *reference, name, metadata, modules, whole, log: log.clone() })
     }
 
     /// Its name.
@@ -94,13 +120,20 @@ impl RunReader {
 
     /// Reads and decodes a row group.
     pub(crate) async fn group<R: Row>(self: Arc<Self>, group: usize) -> Result<Vec<R>, RepoError> {
+        mirror::read_either(&self.name, &self.log, |copy| Arc::clone(&self).group_of_copy(copy, group)).await
+    }
+
+    async fn group_of_copy<R: Row>(self: Arc<Self>, copy: String, group: usize) -> Result<Vec<R>, RepoError> {
         let damaged = |what| RepoError::damaged(&self.name, what);
         if R::TABLE != self.reference.table {
             return Err(damaged("it holds another table"));
         }
         let metadata = self.metadata.row_groups().get(group).ok_or_else(|| damaged("it lacks a row group"))?;
         let range = range_of(metadata).ok_or_else(|| damaged("a row group lies outside of it"))?;
-        let bytes = self.site.get_range(&self.name, range.clone()).await;
+        let bytes = match slice_of_tail(&self.whole, self.reference.size, &range) {
+            Some(bytes) => Ok(bytes),
+            None => self.site.get_range(&copy, range.clone()).await,
+        };
         let bytes = bytes.map_err(|error| RepoError::missing(error, "a commit"))?;
         let reader = Arc::clone(&self);
         blocking(move || reader.decode(group, range.start, &bytes)).await.map_err(damaged)

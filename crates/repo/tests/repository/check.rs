@@ -28,7 +28,7 @@ async fn objects_of_a_backup_without_a_commit_are_told() {
     for gone in 1..=2 {
         // Names of commits sort newest first.
         let names = world.memory.contents().into_keys().filter(|name| name.starts_with("commits/"));
-        names.take(1).for_each(|name| world.memory.replace(&name, None));
+        names.take(1).for_each(|name| world.replace_both(&name, None));
         let repository = world.open().await.list().await.unwrap();
         let report = check(&repository, CheckDepth::Structure).await.unwrap();
         assert!(report.is_clean(), "{report:?}");

@@ -130,8 +130,8 @@ async fn every_harm_to_every_object_is_an_error_that_names_it_or_changes_nothing
             for (reading, expected) in Reading::ALL.into_iter().zip(&expected) {
                 let case = format!("{name} {harm:?} {reading:?}");
                 match reading.run(&site).await {
-                    Err(RepoError::NoBackup { .. }) if name == newest_commit(&sound) => unchanged += 1,
                     Err(error) => {
+                        assert!(name.starts_with("objects/"), "{case}: metadata has a second copy: {error}");
                         assert_named(&error, &name, &case);
                         found = true;
                         refused += 1;
@@ -143,33 +143,19 @@ async fn every_harm_to_every_object_is_an_error_that_names_it_or_changes_nothing
                         refused += 1;
                     }
                     Ok(belief) => {
-                        assert!(belief == *expected || is_older(&name, &belief), "{case}: another answer");
+                        assert!(belief == *expected, "{case}: another answer");
                         unchanged += 1;
                     }
                 }
             }
-            // Space in JSON may change and mean nothing; nobody can know of a newest commit that is gone (Raft does);
-            // and the owner is asked for by writers alone.
-            let harmless = name.ends_with("json") || name.starts_with("keys/") || name.starts_with("owner/");
-            let is_newest = name == newest_commit(&sound) && matches!(harm, Harm::Gone);
+            // Not every bit of JSON is significant.
+            let harmless = (name.ends_with("json") || name.starts_with("owner/")) && matches!(harm, Harm::Flip(_));
             let is_same = bytes.as_ref() == Some(&sound[&name]);
-            assert!(
-                found || harmless || is_newest || is_same,
-                "{name} {harm:?} is found by the deepest check at least"
-            );
+            assert!(found || harmless || is_same, "{name} {harm:?} is found by the deepest check at least");
         }
     }
     println!("{refused} readings refused or told, {unchanged} unchanged");
     assert!(refused > 300, "{refused}");
-}
-
-/// A reader of a repository whose newest commit is gone sees the state before it.
-fn is_older(name: &str, belief: &Belief) -> bool {
-    name.starts_with("commits/") && matches!(belief, Belief::Listed(commits) if commits.len() < 2)
-}
-
-fn newest_commit(contents: &BTreeMap<String, Bytes>) -> &str {
-    contents.keys().find(|name| name.starts_with("commits/")).unwrap()
 }
 
 /// One of each kind; of commits and upload objects, which the two backups have each their own, one of each backup.

@@ -314,7 +314,7 @@ async fn a_backup_that_needs_a_damaged_run_is_told_and_the_others_are_joined() {
         let name = contents.keys().find(of_third).unwrap();
         let mut changed = contents[name].to_vec();
         changed[50] ^= 1;
-        world.memory.replace(name, Some(changed.into()));
+        world.replace_both(name, Some(changed.into()));
         let repository = world.open().await.list().await.unwrap();
         for depth in [CheckDepth::Structure, CheckDepth::Bytes] {
             let report = check(&repository, depth).await.unwrap();

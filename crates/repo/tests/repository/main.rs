@@ -18,5 +18,6 @@ mod merging;
 mod model;
 mod rebuild;
 mod refusals;
+mod requests;
 mod round_trip;
 mod world;

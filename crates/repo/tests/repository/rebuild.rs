@@ -41,7 +41,7 @@ async fn damaged_and_missing_runs_are_made_again_and_every_backup_comes_back() {
         for harm in [None, Some(Bytes::from_static(b"junk"))] {
             let (world, trees) = three_backups(90).await;
             let runs = of_second(&world, prefix);
-            runs.iter().for_each(|name| world.memory.replace(name, harm.clone()));
+            runs.iter().for_each(|name| world.replace_both(name, harm.clone()));
             let report = check(&list(&world).await, CheckDepth::Structure).await.unwrap();
             let is_certain = !runs.iter().any(|name| name.starts_with("tables/objects/"));
             assert_eq!(report.rebuildable, if is_certain { vec![types::Epoch(2)] } else { vec![] }, "{prefix}");
@@ -74,7 +74,7 @@ async fn objects_of_which_no_table_tells_are_not_taken_for_the_backups_own() {
         let (world, trees) = three_backups(92).await;
         // An object that a worker put and nobody counts, as of a job that was handed on.
         world.put(&world.object(2, 7777).finish().unwrap()).await;
-        of_second(&world, damaged).iter().for_each(|name| world.memory.replace(name, None));
+        of_second(&world, damaged).iter().for_each(|name| world.replace_both(name, None));
         let (_folder, repository, told) = rebuild(&world).await;
         let outcome = read(&repository, 2).await;
         if damaged == "tables/entries/" {
@@ -90,7 +90,7 @@ async fn objects_of_which_no_table_tells_are_not_taken_for_the_backups_own() {
 #[tokio::test]
 async fn an_object_whose_footer_is_damaged_is_named_and_nothing_is_made_of_the_others() {
     let (world, trees) = three_backups(93).await;
-    of_second(&world, "tables/inodes/").iter().for_each(|name| world.memory.replace(name, None));
+    of_second(&world, "tables/inodes/").iter().for_each(|name| world.replace_both(name, None));
     let object = of_second(&world, "objects/").remove(0);
     let mut bytes = world.memory.contents()[&object].to_vec();
     let footer = bytes.len() - 400;

@@ -1,7 +1,7 @@
 //! What a repository does not accept: forks, broken chains, other versions, rows that point nowhere.
 
 use bytes::Bytes;
-use repo::{Commit, ExtentRecord, ExtentRow, ObjectNumber, RepoError, Repository, Unlock};
+use repo::{Commit, ExtentRecord, ExtentRow, ObjectNumber, RepoError, Repository};
 use types::{Epoch, ErrorKind, Lin, NodeId, SetId};
 
 use crate::world::{REPOSITORY, SET, World, check, read};
@@ -48,7 +48,7 @@ async fn a_parent_that_is_another_commit_is_found() {
     let mut commit = Commit::open(&parent, REPOSITORY, listed.keys(), &world.memory.contents()[&parent]).unwrap();
     commit.policy = "forged".into();
     let forged = commit.seal(listed.keys(), &world.seed).unwrap();
-    world.memory.replace(&parent, Some(forged));
+    world.replace_both(&parent, Some(forged));
     let listed = world.open().await.list().await.unwrap();
     let [lost] = listed.lost() else { panic!("{:?}", listed.lost()) };
     assert!(lost.commit == parent && lost.epoch == Epoch(1), "{lost:?}");
@@ -63,7 +63,7 @@ async fn a_lost_commit_takes_no_other_backup_with_it() {
             let listed = world.open().await.list().await.unwrap();
             let name = listed.backups().iter().find(|backup| backup.epoch == Epoch(lost)).unwrap().commit.clone();
             let flipped = world.memory.contents()[&name].iter().map(|byte| byte ^ 1).collect::<Vec<_>>();
-            world.memory.replace(&name, (!gone).then(|| flipped.into()));
+            world.replace_both(&name, (!gone).then(|| flipped.into()));
 
             let listed = world.open().await.list().await.unwrap();
             let epochs: Vec<u64> = listed.backups().iter().map(|backup| backup.epoch.0).collect();
@@ -98,46 +98,38 @@ async fn what_somebody_without_a_key_puts_among_the_commits_stops_no_reader() {
     assert_eq!(listed.backups().len(), 2);
     assert_eq!(read(&listed, 2).await.unwrap(), second);
     let report = check(&listed, repo::CheckDepth::Structure).await.unwrap();
-    for stray in strays {
-        assert!(report.findings.iter().any(|finding| finding.name() == stray), "{stray}: {:?}", report.findings);
-    }
+    assert_eq!(report.findings.iter().map(repo::Finding::name).collect::<Vec<_>>(), strays[..1]);
+    assert_eq!(report.foreign, strays[1..]);
 }
 
 #[tokio::test]
-async fn the_newest_commit_is_found_among_a_few_strays_and_not_looked_for_among_many() {
+async fn the_newest_commit_is_found_behind_pages_of_strays() {
     let (world, _) = World::with_two_backups(61).await;
     let keys = &world.keys.keys.writer;
     let head = world.open().await.list().await.unwrap().head().unwrap().clone();
     let newest = async || repo::newest_commit(&world.site, REPOSITORY, keys).await;
-    for node in 100..115 {
+    for node in 100..140 {
         let mut rival = head.clone();
-        rival.writer.node = NodeId(node);
+        (rival.writer.node, rival.writer.generation, rival.number) = (NodeId(node), types::Generation(2), node % 4);
         world.site.put_new(&rival.name().to_string(), Bytes::from_static(b"junk")).await.unwrap();
     }
     assert_eq!(newest().await.unwrap(), Some(head.name().to_string()));
-
-    let mut rival = head.clone();
-    rival.writer.node = NodeId(115);
-    world.site.put_new(&rival.name().to_string(), Bytes::from_static(b"junk")).await.unwrap();
-    let _ = world.recording.take();
-    let error = newest().await.unwrap_err();
-    assert!(matches!(error, RepoError::Twins { number: 2, most: 16, .. }), "{error}");
-    assert_eq!(error.kind(), ErrorKind::Conflict);
-    assert_eq!(world.recording.take().of(site::Operation::Get), 0, "none of them is opened");
+    let recent = Repository::open_head(&world.site, World::passphrase()).await.unwrap();
+    assert_eq!((recent.head(), recent.suspects().len(), recent.lost().len()), (Some(&head), 40, 0));
 }
 
 #[tokio::test]
-async fn a_newest_commit_that_does_not_open_is_named_and_two_that_do_are_a_fork() {
+async fn a_newest_commit_that_does_not_open_is_skipped_and_two_that_do_are_a_fork() {
     let (world, _) = World::with_two_backups(62).await;
     let keys = &world.keys.keys.writer;
     let mut rival = world.open().await.list().await.unwrap().head().unwrap().clone();
     let name = rival.name().to_string();
     let sound = world.memory.contents()[&name].clone();
-    world.memory.replace(&name, Some(Bytes::from_static(b"junk")));
-    let error = repo::newest_commit(&world.site, REPOSITORY, keys).await.unwrap_err();
-    assert!(error.kind() == ErrorKind::Corrupt && error.to_string().contains(&name), "{error}");
+    world.replace_both(&name, Some(Bytes::from_static(b"junk")));
+    let newest = repo::newest_commit(&world.site, REPOSITORY, keys).await.unwrap();
+    assert_eq!(newest, rival.parent.as_ref().map(|parent| parent.name().to_string()));
 
-    world.memory.replace(&name, Some(sound));
+    world.replace_both(&name, Some(sound));
     rival.writer.node = NodeId(99);
     put(&world, &rival).await;
     let error = repo::newest_commit(&world.site, REPOSITORY, keys).await.unwrap_err();
@@ -152,7 +144,7 @@ async fn a_damaged_run_harms_only_the_backups_that_need_it() {
         let of_third = |name: &&String| name.starts_with(&prefix) && name.contains("-0000000000000003-");
         let contents = world.memory.contents();
         for name in contents.keys().filter(of_third) {
-            world.memory.replace(name, Some(Bytes::from_static(b"junk")));
+            world.replace_both(name, Some(Bytes::from_static(b"junk")));
         }
         let listed = world.open().await.list().await.unwrap();
         for epoch in [1, 2] {
@@ -170,6 +162,7 @@ async fn a_lost_run_of_one_set_harms_no_other_set() {
     let mut commit = other.head().unwrap().clone();
     (commit.set, commit.number, commit.writer.epoch) = (SetId(9), 3, Epoch(3));
     commit.parent = other.head_reference().cloned();
+    commit.earlier = other.head().unwrap().catalog();
     let mut run = commit.runs[0];
     run.writer.epoch = Epoch(3);
     commit.runs.push(run);
@@ -183,31 +176,18 @@ async fn a_lost_run_of_one_set_harms_no_other_set() {
 }
 
 #[tokio::test]
-async fn a_later_version_is_refused_and_not_misread() {
+async fn a_later_version_is_reported_and_not_misread() {
     let (world, _) = World::with_two_backups(53).await;
-    let sound = world.memory.contents();
-    let commit = sound.keys().find(|name| name.starts_with("commits/")).unwrap();
-    let later = |name: &str| -> Bytes {
-        let bytes = &sound[name];
-        if name.starts_with("commits/") {
-            [&[2][..], &bytes[1..]].concat().into()
-        } else {
-            let text = std::str::from_utf8(bytes).unwrap();
-            text.replace("\"format_version\": 1", "\"format_version\": 2, \"what\": \"is new\"").into()
-        }
-    };
-    for name in ["holdfast.json", commit, sound.keys().find(|name| name.starts_with("keys/")).unwrap()] {
-        world.memory.replace(name, Some(later(name)));
-        let unlock = Unlock::PrivateKey(world.keys.keys.private.clone());
-        let opened = match Repository::open(&world.site, unlock).await {
-            Ok(repository) => repository.list().await.map(drop),
-            Err(error) => Err(error),
-        };
-        let error = opened.unwrap_err();
-        assert!(matches!(&error, RepoError::Version { name: found, .. } if found == name), "{error}");
-        assert_eq!(error.kind(), ErrorKind::Unsupported);
-        world.memory.replace(name, Some(sound[name].clone()));
-    }
+    let objects = world.memory.contents();
+    let [commit, key] =
+        ["commits/", "keys/"].map(|prefix| objects.keys().find(|name| name.starts_with(prefix)).unwrap());
+    world.replace_both(commit, Some([&[99], &objects[commit][1..]].concat().into()));
+    let listed = world.open().await.list().await.unwrap();
+    assert!(listed.backups().len() == 1 && listed.lost()[0].what.contains("version 99"), "{:?}", listed.lost());
+
+    world.replace_both(key, Some(r#"{"format_version": 99}"#.into()));
+    let error = Repository::open(&world.site, World::passphrase()).await.unwrap_err();
+    assert!(matches!(&error, RepoError::Version { name, .. } if name == key), "{error}");
 }
 
 #[tokio::test]

@@ -94,7 +94,6 @@ impl World {
             cluster: CLUSTER,
             generation: Generation(1),
             keys: keys.object.clone(),
-            random: 9,
         };
         Repository::create(&site, &new).await.unwrap();
         let runs = RunOptions { rows_per_group: 7, length: 20_000 };
@@ -156,7 +155,7 @@ impl World {
         let merged = self.merge(&self.site, writer, reports).await.unwrap();
         let listed = self.open().await.list().await.unwrap();
         let state = SealedState::seal(self.writer(epoch, 2 << 32), REPOSITORY, keys, &self.seed, b"policies").unwrap();
-        self.site.put_same(&state.name, state.bytes).await.unwrap();
+        repo::mirror::put(&self.site, &state.name, state.bytes).await.unwrap();
         let mut runs = listed.head().map_or_else(Vec::new, |head| head.runs.clone());
         runs.extend(merged.runs);
         let commit = Commit {
@@ -172,16 +171,22 @@ impl World {
             base: base.map(Epoch),
             runs,
             totals: merged.totals,
+            earlier: listed.head().map(Commit::catalog).unwrap_or_default(),
             voids: vec![],
             state: Some(state.reference),
         };
         let bytes = commit.seal(keys, &self.seed).unwrap();
-        self.site.put_same(&commit.name().to_string(), bytes).await.unwrap();
+        repo::mirror::put(&self.site, &commit.name().to_string(), bytes).await.unwrap();
         commit
     }
 
     pub async fn open(&self) -> Repository {
         Repository::open(&self.site, Unlock::PrivateKey(self.keys.keys.private.clone())).await.unwrap()
+    }
+
+    /// Replaces or deletes both copies of a metadata object.
+    pub fn replace_both(&self, name: &str, bytes: Option<Bytes>) {
+        repo::mirror::names(name).iter().for_each(|copy| self.memory.replace(copy, bytes.clone()));
     }
 
     pub fn passphrase() -> Unlock {

@@ -81,6 +81,7 @@ impl Plan {
         options: RestoreOptions,
     ) -> Result<Self, RestoreError> {
         let backup = source.repository.at(source.set, source.epoch)?;
+        backup.prefetch().await?;
         let mut placement = selection.place(&backup).await?;
         let mut names = Names {
             directories: Directories::new(placement.directories.clone()),

@@ -33,7 +33,7 @@ pub struct Lookup {
 impl Rows {
     /// Begins before the first LIN.
     pub async fn scan(backup: &Backup) -> Result<Self, RestoreError> {
-        let (mut inodes, mut extents) = (backup.inodes().await?, backup.extents().await?);
+        let (mut inodes, mut extents) = futures::try_join!(backup.inodes(), backup.extents())?;
         let (inode, extent) = (inodes.next().await?, extents.next().await?);
         Ok(Self::Scan(Box::new(Scan { inodes, extents, inode, extent, directories: Vec::new() })))
     }

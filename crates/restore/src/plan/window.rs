@@ -59,6 +59,14 @@ pub struct Part {
     pub is_last: bool,
 }
 
+impl Part {
+    /// Whether this is a whole file with at most one extent, which can be created, written and closed in one step.
+    #[must_use]
+    pub const fn is_single(&self) -> bool {
+        self.is_first && self.is_last && self.extents.len() <= 1
+    }
+}
+
 /// Files that are restored together.
 #[derive(Clone, Debug, Default)]
 pub struct Window {
@@ -70,6 +78,8 @@ pub struct Window {
     pub specials: Vec<PlannedSpecial>,
     /// Names that the tables cannot tell how to restore, and why.
     pub failures: Vec<(RelativePath, &'static str)>,
+    /// Parts with several extents.
+    open_files: usize,
 }
 
 /// Gives the windows of a plan.
@@ -104,7 +114,10 @@ impl<'a> Windows<'a> {
         if let Some((file, extent)) = self.open.take() {
             self.add_file(&mut window, &mut bytes, file, Some(extent)).await?;
         }
-        while bytes < self.options.window_bytes && window.len() < self.options.window_files {
+        while bytes < self.options.window_bytes
+            && window.len() < self.options.window_files
+            && window.open_files < self.options.window_open_files
+        {
             let Some((lin, paths)) = self.next_lin(&mut window)? else { break };
             match self.rows.inode(lin).await? {
                 Some(inode) => self.add(&mut window, &mut bytes, lin, paths, inode).await?,
@@ -203,6 +216,7 @@ impl<'a> Windows<'a> {
             part.extents.push((offset, extent));
             next = self.rows.extent(part.file.lin).await?;
         }
+        window.open_files += usize::from(part.extents.len() > 1);
         window.parts.push(part);
         Ok(())
     }
@@ -211,12 +225,6 @@ impl<'a> Windows<'a> {
 impl Window {
     fn len(&self) -> usize {
         self.parts.len() + self.symlinks.len() + self.specials.len() + self.failures.len()
-    }
-
-    /// Whether a file of this window began in another one, or goes on in another one.
-    #[must_use]
-    pub fn is_cut(&self) -> bool {
-        self.parts.first().is_some_and(|part| !part.is_first) || self.parts.last().is_some_and(|part| !part.is_last)
     }
 }
 

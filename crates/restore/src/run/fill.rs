@@ -8,21 +8,25 @@ use repo::RepoError;
 use types::ErrorKind;
 
 use super::Restore;
-use super::open_file::OpenFile;
-use crate::plan::{Part, Range, Slot, Wanted, ranges};
+use super::open_file::{OpenFile, OpenWindow, Sink};
+use crate::RestoreError;
+use crate::plan::{Range, Slot, Wanted, ranges};
 use crate::report::Failure;
-use crate::{RestoreError, TargetError};
 
 impl Restore {
-    /// Reads what the parts want, many ranges at a time, and writes it.
-    pub(super) async fn fill(self: &Arc<Self>, parts: &[Part], files: &Arc<Vec<OpenFile>>) -> Result<(), RestoreError> {
-        let ranges = ranges(parts, &self.options);
-        let reads = stream::iter(ranges).map(|range| Arc::clone(self).fill_range(range, Arc::clone(files)));
-        reads.buffer_unordered(self.options.reads_max).try_collect::<()>().await
+    /// Fetches and writes the data of a window, in (object, offset) order. Returns the files that end in it.
+    pub(super) async fn fill(self: &Arc<Self>, window: OpenWindow) -> Result<Vec<OpenFile>, RestoreError> {
+        let (ranges, sinks) = (ranges(&window.parts, &self.options), Arc::new(window.sinks));
+        let reads = stream::iter(ranges).map(|range| async {
+            let _permit = self.reads.acquire().await.expect("the semaphore is never closed");
+            Arc::clone(self).fill_range(range, Arc::clone(&sinks)).await
+        });
+        reads.buffer_unordered(self.options.reads_max).try_collect::<()>().await?;
+        Ok(window.files)
     }
 
     /// Reads a range; where it cannot be read because a part of it is damaged, slot by slot what is left of it.
-    async fn fill_range(self: Arc<Self>, range: Range, files: Arc<Vec<OpenFile>>) -> Result<(), RestoreError> {
+    async fn fill_range(self: Arc<Self>, range: Range, files: Arc<Vec<Sink>>) -> Result<(), RestoreError> {
         let error = match self.backup.fetch(range.object, range.start..range.end).await {
             Ok(fetched) => return self.fill_from(range, fetched, files).await,
             Err(error) => stop_unless_local(error)?,
@@ -50,7 +54,7 @@ impl Restore {
         self: Arc<Self>,
         range: Range,
         fetched: Bytes,
-        files: Arc<Vec<OpenFile>>,
+        files: Arc<Vec<Sink>>,
     ) -> Result<(), RestoreError> {
         self.count_fetched(fetched.len() as u64);
         // Opening, decoding and writing keep a thread busy for long; the futures within wait for nothing but the row
@@ -79,7 +83,7 @@ impl Restore {
         slot: &Slot,
         start: u64,
         fetched: &Bytes,
-        files: &[OpenFile],
+        files: &[Sink],
     ) -> Result<Result<(), RepoError>, RestoreError> {
         let location = slot.location;
         let from = usize::try_from(location.slot_offset.saturating_sub(start)).unwrap_or(usize::MAX);
@@ -108,33 +112,17 @@ impl Restore {
         Ok(Ok(()))
     }
 
-    fn write(&self, file: &OpenFile, piece: &Wanted, block: &Bytes) -> Result<(), RestoreError> {
-        let Some(handle) = file.writable() else { return Ok(()) };
+    fn write(&self, file: &Sink, piece: &Wanted, block: &Bytes) -> Result<(), RestoreError> {
         let from = piece.extent.block_offset as usize;
         let Some(bytes) = block.get(from..from.saturating_add(piece.extent.length as usize)) else {
             file.fail(Failure::tables("one of its extents lies outside of its block"));
             return Ok(());
         };
-        match handle.write_at(bytes, piece.offset) {
-            Ok(()) => {
-                self.progress.add_bytes(bytes.len() as u64);
-                self.report().bytes_written += bytes.len() as u64;
-                Ok(())
-            }
-            Err(error) => self.stop_or_fail(file, error),
-        }
-    }
-
-    fn stop_or_fail(&self, file: &OpenFile, error: TargetError) -> Result<(), RestoreError> {
-        if error.kind() == ErrorKind::NoSpace {
-            return Err(error.into());
-        }
-        file.fail(file.failure_of(&error));
-        Ok(())
+        self.write_extent(file, bytes, piece.offset)
     }
 }
 
-fn fail_all<'a>(files: &[OpenFile], pieces: impl IntoIterator<Item = &'a Wanted>, error: &RepoError) {
+fn fail_all<'a>(files: &[Sink], pieces: impl IntoIterator<Item = &'a Wanted>, error: &RepoError) {
     pieces.into_iter().filter_map(|piece| files.get(piece.part)).for_each(|file| file.fail(Failure::repository(error)));
 }
 

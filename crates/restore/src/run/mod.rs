@@ -1,25 +1,25 @@
-//! Carries out a plan into a folder.
+//! Executes a plan into a directory.
 //!
-//! Order: directories are made; files come window by window, a few windows at a time, each opened, filled, and only then
-//! given its metadata and its names; directories get their metadata last, the deepest first. What concerns one file is
-//! noted in the report and the restore goes on; it stops where nothing more can succeed: the site does not answer, the
-//! key is missing, the disk is full. Of a file that failed nothing is left, and what was there before is there still. A
-//! restore that was cut off is run again with [`crate::Existing::Overwrite`] and keeps what is identical.
+//! Directories are created first. Files then pass through a pipeline, a window at a time: open, fill, finish. A file gets
+//! its metadata and names only when complete. Directories get their metadata last, deepest first, and the target is synced.
+//!
+//! A failure of one file is reported and leaves whatever was at its path. The restore stops only when nothing more can
+//! succeed: the site is down, the key is missing, or the disk is full. An interrupted restore is resumed with
+//! [`crate::Existing::Overwrite`], which keeps identical files.
 
 mod fill;
 mod open_file;
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use futures::StreamExt;
-use futures::stream::FuturesUnordered;
+use futures::{TryStreamExt, stream};
 use repo::{Backup, WriterKeys};
+use tokio::sync::Semaphore;
 use types::{ErrorKind, Lin};
 
-use crate::plan::{Plan, Window, metadata};
+use crate::plan::{Plan, metadata};
 use crate::report::Failure;
 use crate::{LocalTarget, Progress, RelativePath, Report, RestoreError, RestoreOptions, TargetError};
-use open_file::OpenFile;
 
 /// Windows that are worked on at a time: while one waits for its last range, the next ones read.
 const WINDOWS_MAX: usize = 3;
@@ -32,6 +32,8 @@ struct Restore {
     target: LocalTarget,
     progress: Arc<Progress>,
     report: Mutex<Report>,
+    /// Bounds the ranges in memory across all windows.
+    reads: Semaphore,
 }
 
 /// Carries out a plan.
@@ -46,6 +48,7 @@ pub async fn run(plan: &Plan, target: LocalTarget, progress: Arc<Progress>) -> R
         target,
         progress,
         report: Mutex::default(),
+        reads: Semaphore::new(plan.options.reads_max),
     });
     let paths = plan.directories.paths();
     for (path, adrift) in plan.directories.adrift() {
@@ -56,6 +59,8 @@ pub async fn run(plan: &Plan, target: LocalTarget, progress: Arc<Progress>) -> R
     let directories = restore_files(&restore, plan).await?;
     let finishing = Arc::clone(&restore);
     runtime::blocking(move || finishing.finish_directories(&paths, directories)).await?;
+    let syncing = Arc::clone(&restore);
+    runtime::blocking(move || syncing.target.sync()).await?;
     let report = restore.report().clone();
     Ok(report)
 }
@@ -63,26 +68,20 @@ pub async fn run(plan: &Plan, target: LocalTarget, progress: Arc<Progress>) -> R
 /// Restores all files, and gives the inodes of the directories.
 async fn restore_files(restore: &Arc<Restore>, plan: &Plan) -> Result<Vec<(Lin, repo::InodeRecord)>, RestoreError> {
     let mut windows = plan.windows().await?;
-    let mut running = FuturesUnordered::new();
-    let mut carried: Option<OpenFile> = None;
-    while let Some(window) = windows.next().await? {
-        if window.is_cut() {
-            while let Some(done) = running.next().await {
-                done?;
-            }
-            carried = Arc::clone(restore).window(window, carried.take()).await?;
-            continue;
-        }
-        running.push(Arc::clone(restore).window(window, None));
-        if running.len() >= WINDOWS_MAX
-            && let Some(done) = running.next().await
-        {
-            done?;
-        }
-    }
-    while let Some(done) = running.next().await {
-        done?;
-    }
+    let opened = stream::try_unfold((&mut windows, None), |(windows, carried)| async move {
+        let Some(window) = windows.next().await? else { return Ok::<_, RestoreError>(None) };
+        let restore = Arc::clone(restore);
+        let (opened, carried) = runtime::blocking(move || restore.open_window(window, carried)).await?;
+        Ok(Some((opened, (windows, carried))))
+    });
+    // Windows leave this stage in order, so a file that spans several is complete when its last window leaves.
+    let filled = opened.map_ok(|window| restore.fill(window)).try_buffered(WINDOWS_MAX);
+    let finish = |files: Vec<_>| {
+        let restore = Arc::clone(restore);
+        runtime::blocking(move || files.into_iter().try_for_each(|file| restore.finish_file(file)))
+    };
+    // Two, so that the earlier stages are still polled while one window is being finished.
+    Box::pin(filled.try_for_each_concurrent(2, finish)).await?;
     windows.directory_inodes().await
 }
 
@@ -153,19 +152,5 @@ impl Restore {
             }
         }
         Ok(())
-    }
-
-    /// Restores a window. Gives its last file if that goes on in the next one.
-    async fn window(
-        self: Arc<Self>,
-        window: Window,
-        carried: Option<OpenFile>,
-    ) -> Result<Option<OpenFile>, RestoreError> {
-        let opening = Arc::clone(&self);
-        let (parts, files) = runtime::blocking(move || opening.open_window(window, carried)).await?;
-        let files = Arc::new(files);
-        self.fill(&parts, &files).await?;
-        let finishing = Arc::clone(&self);
-        runtime::blocking(move || finishing.finish_window(&parts, files)).await
     }
 }

@@ -1,6 +1,6 @@
 //! Files of a window: opened before their content comes, finished after it.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, OnceLock};
 
 use types::ErrorKind;
 
@@ -18,28 +18,51 @@ pub(super) struct OpenFile {
     new: Option<NewFile>,
     /// Up to where content and holes are accounted for, in bytes.
     position: u64,
-    failure: Mutex<Option<Failure>>,
+    /// The first reason why the file cannot be restored.
+    failure: Arc<OnceLock<Failure>>,
+}
+
+/// A window that is ready for its data.
+#[derive(Default)]
+pub(super) struct OpenWindow {
+    /// The extents to fetch.
+    pub(super) parts: Vec<Part>,
+    /// Where the data of each part goes.
+    pub(super) sinks: Vec<Sink>,
+    /// The files to finish once this window and all earlier ones are filled.
+    pub(super) files: Vec<OpenFile>,
+}
+
+/// The destination of a part's data.
+pub(super) struct Sink {
+    plan: Arc<PlannedFile>,
+    /// `None` for a [single](Part::is_single) part, whose file is created only when its data arrives.
+    handle: Option<Arc<LocalFile>>,
+    failure: Arc<OnceLock<Failure>>,
+}
+
+impl Sink {
+    pub(super) fn fail(&self, failure: Failure) {
+        self.failure.get_or_init(|| failure);
+    }
 }
 
 impl OpenFile {
-    /// The file that is written, if there is one and nothing of it has failed.
-    pub(super) fn writable(&self) -> Option<&LocalFile> {
-        let has_failed = self.failure.lock().unwrap_or_else(PoisonError::into_inner).is_some();
-        self.new.as_deref().filter(|_| !has_failed)
+    fn unopened(plan: &Arc<PlannedFile>) -> Self {
+        Self { plan: Arc::clone(plan), old: None, new: None, position: 0, failure: Arc::default() }
     }
 
-    /// Notes the first reason why the file cannot be restored.
-    pub(super) fn fail(&self, failure: Failure) {
-        self.failure.lock().unwrap_or_else(PoisonError::into_inner).get_or_insert(failure);
+    fn sink(&self) -> Sink {
+        let handle = self.new.as_ref().map(NewFile::file);
+        Sink { plan: Arc::clone(&self.plan), handle, failure: Arc::clone(&self.failure) }
     }
 
-    /// What an error of the target means for the file.
-    pub(super) fn failure_of(&self, error: &TargetError) -> Failure {
-        Failure::target(&self.plan.paths.first().cloned().unwrap_or_default(), error)
+    fn fail(&self, failure: Failure) {
+        self.failure.get_or_init(|| failure);
     }
 
     fn has_failed(&self) -> bool {
-        self.failure.lock().unwrap_or_else(PoisonError::into_inner).is_some()
+        self.failure.get().is_some()
     }
 
     /// Begins a file in place of the one that was there, with what of that one is right so far.
@@ -56,12 +79,13 @@ impl OpenFile {
 }
 
 impl Restore {
-    /// Makes what has no content and opens files; takes out of the parts what is in place already.
+    /// Restores everything that needs no data and prepares the rest. `carried` is the file that continues from the previous
+    /// window; the one that continues into the next is returned.
     pub(super) fn open_window(
         &self,
         window: Window,
         mut carried: Option<OpenFile>,
-    ) -> Result<(Vec<Part>, Vec<OpenFile>), RestoreError> {
+    ) -> Result<(OpenWindow, Option<OpenFile>), RestoreError> {
         for (path, what) in &window.failures {
             self.report().fail(path, Failure::tables(what));
         }
@@ -71,22 +95,62 @@ impl Restore {
         for special in &window.specials {
             self.make_special(special)?;
         }
-        let mut parts = window.parts;
-        let mut files = Vec::with_capacity(parts.len());
-        for part in &mut parts {
-            let mut file = match carried.take().filter(|_| !part.is_first) {
+        let mut opened = OpenWindow::default();
+        for mut part in window.parts {
+            let is_deferred = part.is_single() && !part.extents.is_empty();
+            let mut file = match carried.take() {
                 Some(file) => file,
-                None => self.open_file(&part.file)?,
+                None if is_deferred && self.target.was_empty() => OpenFile::unopened(&part.file),
+                None => self.open_file(&part.file, is_deferred)?,
             };
-            if let Err(error) = self.prepare(&mut file, part) {
-                stop_if_full(error).map(|error| file.fail(file.failure_of(&error)))?;
+            if let Err(error) = self.prepare(&mut file, &mut part) {
+                file.fail(failure_of(&file.plan, error)?);
             }
             if file.has_failed() {
                 part.extents.clear();
             }
-            files.push(file);
+            if part.is_single() && part.extents.is_empty() {
+                self.finish_file(file)?;
+                continue;
+            }
+            if is_deferred {
+                // Nothing of the existing file is reusable, so release the descriptors.
+                (file.old, file.new) = (None, None);
+            }
+            opened.sinks.push(file.sink());
+            if part.is_last {
+                opened.files.push(file);
+            } else {
+                carried = Some(file);
+            }
+            opened.parts.push(part);
         }
-        Ok((parts, files))
+        Ok((opened, carried))
+    }
+
+    /// Writes one extent. For a single part this creates and finishes the file too.
+    pub(super) fn write_extent(&self, sink: &Sink, bytes: &[u8], offset: u64) -> Result<(), RestoreError> {
+        let (None, Some(path)) = (sink.failure.get(), sink.plan.paths.first()) else { return Ok(()) };
+        let written = match &sink.handle {
+            Some(handle) => handle.write_at(bytes, offset).map(|()| None),
+            None => self.within_ancestors(path, || self.target.new_file(path)).and_then(|new| {
+                if offset + (bytes.len() as u64) < sink.plan.size {
+                    new.set_length(sink.plan.size)?;
+                }
+                new.write_at(bytes, offset).map(|()| Some(new))
+            }),
+        };
+        match written {
+            Ok(new) => {
+                self.progress.add_bytes(bytes.len() as u64);
+                self.report().bytes_written += bytes.len() as u64;
+                if new.is_some() {
+                    self.finish_file(OpenFile { new, ..OpenFile::unopened(&sink.plan) })?;
+                }
+            }
+            Err(error) => sink.fail(failure_of(&sink.plan, error)?),
+        }
+        Ok(())
     }
 
     fn make_symlink(&self, symlink: &PlannedSymlink) -> Result<(), RestoreError> {
@@ -135,18 +199,17 @@ impl Restore {
         Ok(())
     }
 
-    fn open_file(&self, plan: &Arc<PlannedFile>) -> Result<OpenFile, RestoreError> {
-        let plan = Arc::clone(plan);
-        let mut file = OpenFile { plan, old: None, new: None, position: 0, failure: Mutex::new(None) };
+    fn open_file(&self, plan: &Arc<PlannedFile>, is_deferred: bool) -> Result<OpenFile, RestoreError> {
+        let mut file = OpenFile::unopened(plan);
         let path = file.plan.paths.first().cloned().unwrap_or_default();
-        if let Err(error) = self.within_ancestors(&path, || self.begin(&mut file)) {
-            file.fail(file.failure_of(&stop_if_full(error)?));
+        if let Err(error) = self.within_ancestors(&path, || self.begin(&mut file, is_deferred)) {
+            file.fail(failure_of(plan, error)?);
         }
         Ok(file)
     }
 
     /// Looks at what is there; begins a new file unless that may stay.
-    fn begin(&self, file: &mut OpenFile) -> Result<(), TargetError> {
+    fn begin(&self, file: &mut OpenFile, is_deferred: bool) -> Result<(), TargetError> {
         let Some(path) = file.plan.paths.first() else { return Ok(()) };
         match self.target.find_file(path, &file.plan.paths)? {
             Found::Own(old) if old.length()? == file.plan.size => {
@@ -154,6 +217,7 @@ impl Restore {
                 return Ok(());
             }
             Found::Own(old) | Found::Foreign(old) => file.old = Some(old),
+            Found::Nothing if is_deferred => return Ok(()),
             Found::Nothing => {}
         }
         file.rewrite(&self.target, None)
@@ -229,35 +293,19 @@ impl Restore {
         Ok((self.keys.keyed(&block::digest(&bytes)) == extent.digest).then_some(bytes))
     }
 
-    /// Gives complete files their metadata and names; those that failed are dropped. Gives the last one if it goes on.
-    pub(super) fn finish_window(
-        &self,
-        parts: &[Part],
-        files: Arc<Vec<OpenFile>>,
-    ) -> Result<Option<OpenFile>, RestoreError> {
-        let files = Arc::into_inner(files).expect("whoever filled the files has let go of them");
-        let mut carried = None;
-        for (part, file) in parts.iter().zip(files) {
-            if part.is_last {
-                self.finish_file(file)?;
-            } else {
-                carried = Some(file);
-            }
-        }
-        Ok(carried)
-    }
-
-    fn finish_file(&self, file: OpenFile) -> Result<(), RestoreError> {
+    /// Gives a complete file its metadata and names, or reports its failure.
+    pub(super) fn finish_file(&self, file: OpenFile) -> Result<(), RestoreError> {
         let OpenFile { plan, old, new, failure, .. } = file;
         let Some((first, others)) = plan.paths.split_first() else { return Ok(()) };
-        self.progress.add_file();
         let is_kept = new.is_none();
-        let finished = match (failure.into_inner().unwrap_or_else(PoisonError::into_inner), new, old) {
+        let finished = match (failure.get().cloned(), new, old) {
             (Some(failure), ..) => Err(failure),
             (None, Some(new), _) => self.finished(first, self.target.finish_file(new, &plan.metadata))?,
             (None, None, Some(old)) => self.finished(first, old.finish(&plan.metadata))?,
+            // A single part, finished when it was written.
             (None, None, None) => return Ok(()),
         };
+        self.progress.add_file();
         match finished {
             Ok(warnings) => {
                 let mut report = self.report();
@@ -284,6 +332,10 @@ impl Restore {
             |value| Ok(Ok(value)),
         )
     }
+}
+
+fn failure_of(plan: &PlannedFile, error: TargetError) -> Result<Failure, RestoreError> {
+    Ok(Failure::target(&plan.paths.first().cloned().unwrap_or_default(), &stop_if_full(error)?))
 }
 
 /// A full disk ends the restore; all else concerns one file.

@@ -1,61 +1,122 @@
 //! What an inode of the target carries besides its content.
 
 use std::os::fd::BorrowedFd;
+use std::path::Path;
 
 use bytes::Bytes;
-use rustix::fs::{self, Gid, Mode, Timespec, Timestamps, Uid, XattrFlags};
+use rustix::fs::{self, AtFlags, CWD, Gid, Mode, Timespec, Timestamps, Uid, XattrFlags};
 use rustix::io::{self, Errno};
 use types::{FileKind, Timestamp};
 
 use super::TargetError;
 use crate::{Metadata, RelativePath, Warnings};
 
-/// The longest list of names of extended attributes that Linux gives (`XATTR_LIST_MAX`), in bytes.
-const XATTR_LIST_MAX: usize = 65_536;
 const SET_ID_BITS: u32 = 0o6000;
+/// Linux exposes POSIX and NFSv4 ACLs as extended attributes in this namespace (xattr(7)).
+const ACL_NAMESPACE: &[u8] = b"system.";
 
-/// Sets what an open file or directory carries: the owner first, because that clears set-id bits and capabilities;
-/// extended attributes while the mode still lets its owner write; the times last, because all else may move them.
+/// An inode other than a symbolic link.
+#[derive(Clone, Copy)]
+pub(super) enum Inode<'a> {
+    /// An open file or directory.
+    Open(BorrowedFd<'a>),
+    /// A special file, which must not be opened: that could block or activate a device.
+    At(&'a Path),
+}
+
+/// Makes an inode's metadata exactly the saved one. The owner comes first, because changing it clears set-id bits and
+/// capabilities; the times come last.
 pub(super) fn set_metadata(
-    handle: BorrowedFd<'_>,
+    inode: Inode<'_>,
     path: &RelativePath,
     metadata: &Metadata,
 ) -> Result<Warnings, TargetError> {
     let fail = |action| move |source| TargetError::Entry { path: path.clone(), action, source };
     let mut warnings = Warnings::default();
     let mut mode = metadata.mode;
-    if !set_owner(metadata, |uid, gid| fs::fchown(handle, uid, gid)).map_err(fail("set owner of"))? {
+    if !set_owner(metadata, |uid, gid| inode.chown(uid, gid)).map_err(fail("set owner of"))? {
         warnings.owners += 1;
         if metadata.kind == FileKind::File && mode & SET_ID_BITS != 0 {
             mode &= !SET_ID_BITS;
             warnings.set_id_bits += 1;
         }
     }
-    remove_other_xattrs(handle, &metadata.xattrs);
-    for (key, value) in &metadata.xattrs {
-        let set = fs::fsetxattr(handle, &key[..], value, XattrFlags::empty());
-        if !supported(set).map_err(fail("set extended attribute of"))? {
-            warnings.xattrs += 1;
-        }
-    }
-    fs::fchmod(handle, Mode::from_raw_mode(mode)).map_err(fail("set mode of"))?;
-    fs::futimens(handle, &times(metadata)).map_err(fail("set times of"))?;
+    warnings.xattrs = replace_xattrs(inode, &metadata.xattrs).map_err(fail("set extended attribute of"))?;
+    inode.chmod(Mode::from_raw_mode(mode)).map_err(fail("set mode of"))?;
+    inode.set_times(&times(metadata)).map_err(fail("set times of"))?;
     Ok(warnings)
 }
 
-/// Removes extended attributes that a file had before it was overwritten. Labels that the system itself puts on every
-/// file (`security.`) stay where it does not let them go.
-fn remove_other_xattrs(handle: BorrowedFd<'_>, wanted: &[(Bytes, Bytes)]) {
-    if !matches!(fs::flistxattr_query(handle), Ok(length) if length > 0) {
-        return;
+/// Replaces all extended attributes, including ACLs inherited from the target. Returns how many were refused. Clobbers the
+/// mode.
+fn replace_xattrs(inode: Inode<'_>, wanted: &[(Bytes, Bytes)]) -> io::Result<u64> {
+    let present = inode.xattr_names();
+    if present.is_empty() && wanted.is_empty() {
+        return Ok(0);
     }
-    let mut list = vec![0; XATTR_LIST_MAX];
-    let length = fs::flistxattr(handle, &mut list[..]).unwrap_or(0);
-    for name in list.get(..length).unwrap_or_default().split(|&byte| byte == 0).filter(|name| !name.is_empty()) {
-        if !wanted.iter().any(|(key, _)| key == name) {
-            // Refused for labels of the system alone; they were not the backup's.
-            let _ = fs::fremovexattr(handle, name);
+    // Changing `user.*` takes write permission, which the old mode or an inherited ACL may deny even to the owner.
+    inode.chmod(Mode::RWXU)?;
+    for name in present.split(|&byte| byte == 0).filter(|name| !name.is_empty()) {
+        if name.starts_with(ACL_NAMESPACE) || !wanted.iter().any(|(key, _)| key == name) {
+            // Fails only for labels that the system puts on every file.
+            let _ = inode.remove_xattr(name);
         }
+    }
+    // An ACL may take that permission away again, so ACLs go last.
+    let (acls, others): (Vec<_>, Vec<_>) = wanted.iter().partition(|(name, _)| name.starts_with(ACL_NAMESPACE));
+    others.into_iter().chain(acls).map(|(name, value)| Ok(u64::from(!supported(inode.set_xattr(name, value))?))).sum()
+}
+
+impl Inode<'_> {
+    fn chown(self, uid: Option<Uid>, gid: Option<Gid>) -> io::Result<()> {
+        match self {
+            Self::Open(handle) => fs::fchown(handle, uid, gid),
+            Self::At(path) => fs::chown(path, uid, gid),
+        }
+    }
+
+    fn chmod(self, mode: Mode) -> io::Result<()> {
+        match self {
+            Self::Open(handle) => fs::fchmod(handle, mode),
+            Self::At(path) => fs::chmod(path, mode),
+        }
+    }
+
+    fn set_times(self, times: &Timestamps) -> io::Result<()> {
+        match self {
+            Self::Open(handle) => fs::futimens(handle, times),
+            Self::At(path) => fs::utimensat(CWD, path, times, AtFlags::empty()),
+        }
+    }
+
+    fn set_xattr(self, name: &[u8], value: &[u8]) -> io::Result<()> {
+        match self {
+            Self::Open(handle) => fs::fsetxattr(handle, name, value, XattrFlags::empty()),
+            Self::At(path) => fs::setxattr(path, name, value, XattrFlags::empty()),
+        }
+    }
+
+    fn remove_xattr(self, name: &[u8]) -> io::Result<()> {
+        match self {
+            Self::Open(handle) => fs::fremovexattr(handle, name),
+            Self::At(path) => fs::removexattr(path, name),
+        }
+    }
+
+    /// The names of its extended attributes, each terminated by NUL.
+    fn xattr_names(self) -> Vec<u8> {
+        let length = match self {
+            Self::Open(handle) => fs::flistxattr_query(handle),
+            Self::At(path) => fs::listxattr_query(path),
+        };
+        let mut names = vec![0; length.unwrap_or(0)];
+        let length = match self {
+            _ if names.is_empty() => Ok(0),
+            Self::Open(handle) => fs::flistxattr(handle, &mut names[..]),
+            Self::At(path) => fs::listxattr(path, &mut names[..]),
+        };
+        names.truncate(length.unwrap_or(0));
+        names
     }
 }
 
@@ -89,7 +150,12 @@ pub(super) fn set_owner(
     if metadata.uid == u32::MAX || metadata.gid == u32::MAX {
         return Ok(false);
     }
-    permitted(set(Some(Uid::from_raw(metadata.uid)), Some(Gid::from_raw(metadata.gid))))
+    let (uid, gid) = (Some(Uid::from_raw(metadata.uid)), Some(Gid::from_raw(metadata.gid)));
+    if permitted(set(uid, gid))? {
+        return Ok(true);
+    }
+    // A user who cannot give the file away may still be a member of its group.
+    permitted(set(None, gid)).map(|_| false)
 }
 
 pub(super) fn times(metadata: &Metadata) -> Timestamps {

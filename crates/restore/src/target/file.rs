@@ -9,7 +9,7 @@ use rustix::fs::{self, AtFlags, SeekFrom};
 use rustix::io::{self, Errno};
 
 use super::TargetError;
-use super::attributes::set_metadata;
+use super::attributes::{Inode, set_metadata};
 use crate::{Metadata, RelativePath, Warnings};
 
 /// Bytes that are compared or copied at a time.
@@ -183,7 +183,7 @@ impl LocalFile {
     /// # Errors
     /// Fails if the file refuses its mode or times.
     pub fn finish(&self, metadata: &Metadata) -> Result<Warnings, TargetError> {
-        set_metadata(self.handle.as_fd(), &self.path, metadata)
+        set_metadata(Inode::Open(self.handle.as_fd()), &self.path, metadata)
     }
 
     fn error(&self, action: &'static str, source: Errno) -> TargetError {

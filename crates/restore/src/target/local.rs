@@ -9,10 +9,9 @@
 //! that is cut off nothing half-written remains; on a file system without nameless files it leaves files whose names
 //! begin with `.holdfast-`.
 //!
-//! Nothing is synced here: a restore that is cut off is run again with [`Existing::Overwrite`], finds what is
-//! identical, and keeps it.
+//! Nothing is durable before [`LocalTarget::sync`].
 
-use std::collections::HashMap;
+use std::collections::hash_map::{Entry, HashMap};
 use std::ffi::{OsStr, OsString};
 use std::mem::MaybeUninit;
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
@@ -27,11 +26,12 @@ use rustix::fs::{self, AtFlags, CWD, FileType, Mode, OFlags, Stat, XattrFlags};
 use rustix::io::{self, Errno};
 
 use super::TargetError;
-use super::attributes::{set_metadata, set_owner, supported, times};
+use super::attributes::{Inode, set_metadata, set_owner, supported, times};
 use super::file::{LocalFile, NewFile, Temporary};
+use crate::options::descriptor_share;
 use crate::{Metadata, RelativePath, Warnings};
 
-/// Handles of directories that are kept open; a fraction of the usual limit of 1024 per process.
+/// Directory handles that are cached, unless that exceeds an eighth of `RLIMIT_NOFILE`.
 const HANDLES_MAX: usize = 128;
 const DIRECTORY: OFlags = OFlags::DIRECTORY.union(OFlags::NOFOLLOW).union(OFlags::CLOEXEC).union(OFlags::PATH);
 const WORKING_MODE: Mode = Mode::RWXU;
@@ -54,6 +54,10 @@ pub struct LocalTarget {
     root: Arc<OwnedFd>,
     path: PathBuf,
     handles: Mutex<HashMap<RelativePath, Arc<OwnedFd>>>,
+    handles_max: usize,
+    /// A directory on each file system that is written to, by device number.
+    file_systems: Mutex<HashMap<u64, Arc<OwnedFd>>>,
+    existing: Existing,
     pub(super) unfinished: Unfinished,
     /// Makes names of ours unlike all others: drawn once, and counted.
     token: u64,
@@ -87,7 +91,7 @@ impl LocalTarget {
     /// [`TargetError::NotEmpty`] if it holds something that must not be overwritten.
     pub fn open(path: &Path, existing: Existing) -> Result<Self, TargetError> {
         let fail = |action| move |source| TargetError::Root { path: path.to_owned(), action, source };
-        match fs::mkdir(path, WORKING_MODE) {
+        match create_directory(CWD, path.as_os_str()) {
             Ok(()) | Err(Errno::EXIST) => {}
             Err(source) => return Err(fail("make")(source)),
         }
@@ -97,8 +101,12 @@ impl LocalTarget {
             return Err(TargetError::NotEmpty { path: path.to_owned() });
         }
         let has_names = fs::access(OPEN_FILES, fs::Access::EXISTS).is_ok();
+        let (device, root) = (fs::fstat(&root).map_err(fail("open"))?.st_dev, Arc::new(root));
         Ok(Self {
-            root: Arc::new(root),
+            file_systems: Mutex::new([(device, Arc::clone(&root))].into()),
+            root,
+            existing,
+            handles_max: descriptor_share(8, HANDLES_MAX),
             path: path.to_owned(),
             handles: Mutex::default(),
             unfinished: if has_names { Unfinished::Nameless } else { Unfinished::Named },
@@ -113,6 +121,21 @@ impl LocalTarget {
         &self.path
     }
 
+    /// Whether the target is known to have been empty when it was opened.
+    pub(crate) fn was_empty(&self) -> bool {
+        self.existing == Existing::Refuse
+    }
+
+    /// Makes everything written so far durable, with one `syncfs` per file system instead of one `fsync` per file.
+    ///
+    /// # Errors
+    /// Writeback failed since the target was opened (reported by Linux 5.8 and later).
+    pub fn sync(&self) -> Result<(), TargetError> {
+        let file_systems = self.file_systems.lock().unwrap_or_else(PoisonError::into_inner);
+        let synced = file_systems.values().try_for_each(fs::syncfs);
+        synced.map_err(|source| TargetError::Root { path: self.path.clone(), action: "sync", source })
+    }
+
     /// Makes a directory in which the restore can write; one that is there is kept.
     ///
     /// # Errors
@@ -125,7 +148,7 @@ impl LocalTarget {
         };
         let parent = self.directory(&parent)?;
         let name = OsStr::from_bytes(name);
-        match fs::mkdirat(&parent, name, WORKING_MODE) {
+        match create_directory(parent.as_fd(), name) {
             Ok(()) => return Ok(()),
             Err(Errno::EXIST) => {}
             Err(source) => return Err(fail(source)),
@@ -133,12 +156,18 @@ impl LocalTarget {
         match kind_at(parent.as_fd(), name).map_err(fail)? {
             Some(stat) if FileType::from_raw_mode(stat.st_mode).is_dir() => {
                 let mode = Mode::from_raw_mode(stat.st_mode) | WORKING_MODE;
-                fs::chmodat(&parent, name, mode, AtFlags::empty()).map_err(fail)
+                fs::chmodat(&parent, name, mode, AtFlags::empty()).map_err(fail)?;
+                let mut file_systems = self.file_systems.lock().unwrap_or_else(PoisonError::into_inner);
+                if let Entry::Vacant(mount) = file_systems.entry(stat.st_dev) {
+                    let handle = fs::openat(&parent, name, DIRECTORY - OFlags::PATH, Mode::empty()).map_err(fail)?;
+                    mount.insert(Arc::new(handle));
+                }
+                Ok(())
             }
             _ => {
                 // Made before anything is removed: a full disk costs nothing.
                 let temporary = self.temporary_name();
-                fs::mkdirat(&parent, &temporary, WORKING_MODE).map_err(fail)?;
+                create_directory(parent.as_fd(), &temporary).map_err(fail)?;
                 let removed = fs::unlinkat(&parent, name, AtFlags::empty());
                 let named = removed.and_then(|()| fs::renameat(&parent, &temporary, &parent, name));
                 if named.is_err() {
@@ -170,14 +199,10 @@ impl LocalTarget {
     /// Makes an empty file that is to be at a path.
     ///
     /// # Errors
-    /// Fails if a directory is in the way or the file cannot be made.
+    /// Fails if the file cannot be created.
     pub fn new_file(&self, path: &RelativePath) -> Result<NewFile, TargetError> {
         let fail = |source| TargetError::Entry { path: path.clone(), action: "make", source };
-        let (parent, name) = self.parent_and_name(path)?;
-        let there = kind_at(parent.as_fd(), name).map_err(fail)?;
-        if there.is_some_and(|stat| FileType::from_raw_mode(stat.st_mode).is_dir()) {
-            return Err(TargetError::DirectoryInTheWay { path: path.clone() });
-        }
+        let (parent, _) = self.parent_and_name(path)?;
         let file = |handle| Arc::new(LocalFile { handle, path: path.clone() });
         let flags = OFlags::RDWR | OFlags::CLOEXEC;
         if self.unfinished == Unfinished::Nameless {
@@ -196,7 +221,7 @@ impl LocalTarget {
     /// Gives a file its metadata, and then its name, in place of whatever is there; its content must be complete.
     ///
     /// # Errors
-    /// Fails if the file refuses its mode or times, or a directory is in the way. What was there is there still.
+    /// Fails if the file refuses its mode or times, or a non-empty directory is in the way. What was there is there still.
     pub fn finish_file(&self, file: NewFile, metadata: &Metadata) -> Result<Warnings, TargetError> {
         let NewFile { file, temporary } = file;
         let warnings = file.finish(metadata)?;
@@ -204,7 +229,7 @@ impl LocalTarget {
         let named = match temporary {
             Some(mut temporary) => {
                 let from = temporary.name.take().unwrap_or_default();
-                let renamed = fs::renameat(&temporary.parent, &from, &parent, name);
+                let renamed = replace(&parent, &from, name);
                 temporary.name = renamed.is_err().then_some(from);
                 renamed
             }
@@ -219,7 +244,7 @@ impl LocalTarget {
     /// Makes a symbolic link with its metadata, in place of whatever is there.
     ///
     /// # Errors
-    /// Fails if a directory is in the way or the link cannot be made. What was there is there still.
+    /// Fails if a non-empty directory is in the way or the link cannot be made. What was there is there still.
     pub fn make_symlink(
         &self,
         path: &RelativePath,
@@ -244,7 +269,7 @@ impl LocalTarget {
         make(&parent, &temporary).map_err(fail)?;
         let mut made = Temporary { parent: Arc::clone(&parent), name: Some(temporary.clone()) };
         let warnings = finish(&parent, &temporary)?;
-        fs::renameat(&parent, &temporary, &parent, name).map_err(|source| in_the_way(path, "make", source))?;
+        replace(&parent, &temporary, name).map_err(|source| in_the_way(path, "make", source))?;
         made.name = None;
         Ok(warnings)
     }
@@ -252,7 +277,7 @@ impl LocalTarget {
     /// Gives the file at `first` another name, in place of whatever is there.
     ///
     /// # Errors
-    /// Fails if a directory is in the way or the target has no hard links. What was there is there still.
+    /// Fails if a non-empty directory is in the way or the target has no hard links. What was there is there still.
     pub fn link(&self, first: &RelativePath, path: &RelativePath) -> Result<(), TargetError> {
         let fail = |source| in_the_way(path, "link", source);
         let (first_parent, first_name) = self.parent_and_name(first)?;
@@ -277,7 +302,7 @@ impl LocalTarget {
         }
         let temporary = self.temporary_name();
         make(&temporary)?;
-        let renamed = fs::renameat(parent, &temporary, parent, name);
+        let renamed = replace(parent, &temporary, name);
         if renamed.is_err() {
             let _ = fs::unlinkat(parent, &temporary, AtFlags::empty());
         }
@@ -302,7 +327,7 @@ impl LocalTarget {
                 fs::openat(self.directory(&parent)?, OsStr::from_bytes(name), flags, Mode::empty()).map_err(fail)?
             }
         };
-        set_metadata(handle.as_fd(), path, metadata)
+        set_metadata(Inode::Open(handle.as_fd()), path, metadata)
     }
 
     fn parent_and_name<'a>(&self, path: &'a RelativePath) -> Result<(Arc<OwnedFd>, &'a OsStr), TargetError> {
@@ -322,7 +347,7 @@ impl LocalTarget {
             .map_err(|source| TargetError::Entry { path: path.clone(), action: "open", source })?;
         let handle = Arc::new(handle);
         let mut handles = self.handles.lock().unwrap_or_else(PoisonError::into_inner);
-        if handles.len() >= HANDLES_MAX {
+        if handles.len() >= self.handles_max {
             handles.clear();
         }
         handles.insert(path.clone(), handle.clone());
@@ -360,6 +385,24 @@ impl LocalTarget {
             shared += u64::from(same);
         }
         Ok(shared == there.st_nlink)
+    }
+}
+
+/// Creates a directory that its owner can fill, whatever the umask or the parent's default ACL allows.
+fn create_directory(parent: BorrowedFd<'_>, name: &OsStr) -> io::Result<()> {
+    fs::mkdirat(parent, name, WORKING_MODE)?;
+    let mode = Mode::from_raw_mode(fs::statat(parent, name, AtFlags::SYMLINK_NOFOLLOW)?.st_mode);
+    if mode.contains(WORKING_MODE) { Ok(()) } else { fs::chmodat(parent, name, mode | WORKING_MODE, AtFlags::empty()) }
+}
+
+/// Renames a non-directory over anything but a non-empty directory.
+fn replace(parent: &OwnedFd, from: &OsStr, to: &OsStr) -> io::Result<()> {
+    match fs::renameat(parent, from, parent, to) {
+        Err(Errno::ISDIR) => {
+            fs::unlinkat(parent, to, AtFlags::REMOVEDIR)?;
+            fs::renameat(parent, from, parent, to)
+        }
+        renamed => renamed,
     }
 }
 

@@ -4,11 +4,11 @@ use std::ffi::OsStr;
 use std::os::fd::{AsRawFd, OwnedFd};
 use std::path::PathBuf;
 
-use rustix::fs::{self, AtFlags, CWD, FileType, Mode, OFlags, XattrFlags};
+use rustix::fs::{self, FileType, Mode, OFlags};
 use types::{Device, FileKind};
 
 use super::TargetError;
-use super::attributes::{set_owner, supported, times};
+use super::attributes::{Inode, set_metadata};
 use super::local::{FILE_MODE, LocalTarget, OPEN_FILES};
 use crate::{Metadata, RelativePath, Warnings};
 
@@ -50,18 +50,5 @@ fn finish(parent: &OwnedFd, name: &OsStr, path: &RelativePath, metadata: &Metada
     let flags = OFlags::PATH | OFlags::NOFOLLOW | OFlags::CLOEXEC;
     let handle = fs::openat(parent, name, flags, Mode::empty()).map_err(fail("look at"))?;
     let through = PathBuf::from(format!("{OPEN_FILES}/{}", handle.as_raw_fd()));
-    let mut warnings = Warnings::default();
-    let set = |uid, gid| fs::chownat(&handle, "", uid, gid, AtFlags::EMPTY_PATH);
-    if !set_owner(metadata, set).map_err(fail("set owner of"))? {
-        warnings.owners += 1;
-    }
-    for (key, value) in &metadata.xattrs {
-        let set = fs::setxattr(&through, &key[..], value, XattrFlags::empty());
-        if !supported(set).map_err(fail("set extended attribute of"))? {
-            warnings.xattrs += 1;
-        }
-    }
-    fs::chmodat(CWD, &through, Mode::from_raw_mode(metadata.mode), AtFlags::empty()).map_err(fail("set mode of"))?;
-    fs::utimensat(CWD, &through, &times(metadata), AtFlags::empty()).map_err(fail("set times of"))?;
-    Ok(warnings)
+    set_metadata(Inode::At(&through), path, metadata)
 }

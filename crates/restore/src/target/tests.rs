@@ -132,7 +132,6 @@ fn a_directory_in_the_way_is_an_error_that_names_it_and_leaves_nothing_behind() 
         target.make_directory(&path("d/e")).unwrap();
         put(&target, "f", b"");
         let refusals = [
-            target.new_file(&path("d")).err(),
             target.finish_file(file, &metadata(FileKind::File, 0o600)).err(),
             target.make_symlink(&path("d"), b"x", &metadata(FileKind::Symlink, 0o777)).err(),
             target.link(&path("f"), &path("d")).err(),
@@ -249,7 +248,7 @@ fn pipes_and_sockets_take_the_place_of_what_was_there_and_are_never_opened() {
     let folder = tempfile::tempdir().unwrap();
     let target = LocalTarget::open(folder.path(), Existing::Overwrite).unwrap();
     put(&target, "p", b"a file was here");
-    std::fs::create_dir(folder.path().join("d")).unwrap();
+    runtime::Files::real().create_dirs(&folder.path().join("d/not empty")).unwrap();
     for (kind, at) in [(FileKind::Pipe, "p"), (FileKind::Socket, "s")] {
         let warnings = target.make_special(&path(at), Device::default(), &metadata(kind, 0o4642)).unwrap();
         assert_eq!(warnings.total(), 0);

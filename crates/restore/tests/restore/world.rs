@@ -69,7 +69,6 @@ impl World {
             cluster: ClusterId(Uuid::from_u128(1)),
             generation: Generation(1),
             keys: keys.object.clone(),
-            random: 1,
         };
         Repository::create(&site, &new).await.unwrap();
         let mut world = Self { folder, site, object: String::new(), keys, seed };
@@ -125,11 +124,12 @@ impl World {
             base: None,
             runs: merged.runs,
             totals: merged.totals,
+            earlier: Vec::new(),
             voids: Vec::new(),
             state: None,
         };
         let bytes = commit.seal(keys, &self.seed).unwrap();
-        self.site.put_same(&commit.name().to_string(), bytes).await.unwrap();
+        repo::mirror::put(&self.site, &commit.name().to_string(), bytes).await.unwrap();
     }
 
     /// What a check of the repository finds.

@@ -3,7 +3,8 @@
 use std::sync::atomic::Ordering;
 
 use repo::{
-    CoalesceContext, CoalesceOptions, Coalesced, Commit, ParentReference, RootRecord, RunReference, SealedState,
+    CatalogEntry, CoalesceContext, CoalesceOptions, Coalesced, Commit, ParentReference, RepoError, RootRecord,
+    RunReference, SealedState,
 };
 use site::Site;
 use types::{CommitReference, CommitTicket, Epoch, ErrorKind, Job, JobOperation, JobPhase, ObjectReport, Policy};
@@ -16,8 +17,8 @@ use crate::surroundings::StateError;
 /// Runs of one merge at most; sequence numbers are set aside for them.
 const RUNS_MAX: u64 = 1 << 20;
 
-/// The parent itself, the runs that it names, and the backups that are no longer part of the repository.
-type Inherited = (Option<ParentReference>, Vec<RunReference>, Vec<Epoch>);
+/// The reference to the parent, and its runs, voids and catalog.
+type Inherited = (Option<ParentReference>, Vec<RunReference>, Vec<Epoch>, Vec<CatalogEntry>);
 
 impl Owner {
     /// Refuses to go on if the newest commit at the site is not the one that the state knows (rule P21), nor the one that
@@ -25,7 +26,7 @@ impl Owner {
     /// not build on it.
     pub(super) async fn check_head(&self, job: &Job, site: &Site) -> Result<(), OwnError> {
         let before = self.site_record().await?;
-        let found = self.newest_commit(site).await?;
+        let found = repo::newest_commit(site, self.record.repository, &self.keys).await?;
         let record = self.site_record().await?;
         let name = |record: &types::Site| record.state.head.as_ref().map(|head| head.name.clone());
         let known = name(&record);
@@ -34,17 +35,15 @@ impl Owner {
         if found == known || found == name(&before) || is_of_another || is_own(job, found.as_deref()) {
             return Ok(());
         }
+        if let Some(known) = &known {
+            match Commit::read(site, known, self.record.repository, &self.keys).await {
+                Ok(_) | Err(RepoError::Missing { .. }) => {}
+                Err(source) if source.is_damage() => return Err(OwnError::DamagedHead { site: record.name, source }),
+                Err(error) => return Err(error.into()),
+            }
+        }
         let text = |name: Option<String>| name.unwrap_or_else(|| "none".to_owned());
         Err(OwnError::StrangeHead { site: record.name, found: text(found), known: text(known) })
-    }
-
-    /// The newest commit at the site.
-    async fn newest_commit(&self, site: &Site) -> Result<Option<String>, OwnError> {
-        let found = repo::newest_commit(site, self.record.repository, &self.keys).await;
-        found.map_err(|source| match source.kind() {
-            ErrorKind::Corrupt => OwnError::DamagedHead { site: self.record.name.clone(), source },
-            _ => source.into(),
-        })
     }
 
     /// Makes sure that the site is still the right one.
@@ -110,9 +109,9 @@ impl Owner {
         coalesced: &Coalesced,
         head: Option<&CommitReference>,
     ) -> Result<Commit, OwnError> {
-        let (parent, mut runs, voids) = match head {
+        let (parent, mut runs, voids, earlier) = match head {
             Some(head) => self.parent(head).await?,
-            None => (None, Vec::new(), Vec::new()),
+            None => Inherited::default(),
         };
         runs.extend(coalesced.runs.iter().cloned());
         runs.sort_by_key(|run| (run.table, run.level, run.writer));
@@ -131,6 +130,7 @@ impl Owner {
             runs,
             totals: coalesced.totals,
             voids,
+            earlier,
             state: Some(self.put_configuration(job).await?),
         })
     }
@@ -147,9 +147,9 @@ impl Owner {
 
     /// What a commit takes over from the one before it.
     async fn parent(&self, head: &CommitReference) -> Result<Inherited, OwnError> {
-        let bytes = self.site.get(&head.name).await?;
-        let commit = Commit::open(&head.name, self.record.repository, &self.keys, &bytes)?;
-        Ok((Some(commit.as_parent(&bytes)), commit.runs, commit.voids))
+        let (commit, reference) = Commit::read(&self.site, &head.name, self.record.repository, &self.keys).await?;
+        let catalog = commit.catalog();
+        Ok((Some(reference), commit.runs, commit.voids, catalog))
     }
 
     async fn put_configuration(&self, job: &Job) -> Result<repo::StateReference, OwnError> {
@@ -158,12 +158,12 @@ impl Owner {
         let plain = serde_json::to_vec(&configuration).expect("plain values of ours become JSON");
         let (seed, repository) = (&self.around.seed, self.record.repository);
         let sealed = SealedState::seal(self.writer(job), repository, &self.keys, seed, &plain)?;
-        self.site.put_same(&sealed.name, sealed.bytes).await?;
+        repo::mirror::put(&self.site, &sealed.name, sealed.bytes).await?;
         Ok(sealed.reference)
     }
 
     /// The site as the cluster's state has it.
-    async fn site_record(&self) -> Result<types::Site, OwnError> {
+    pub(super) async fn site_record(&self) -> Result<types::Site, OwnError> {
         let (view, id) = (self.around.state.latest().await?, self.record.id);
         runtime::blocking(move || Ok(view.site(id)?)).await
     }

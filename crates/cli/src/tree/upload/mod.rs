@@ -21,13 +21,13 @@ use std::sync::Arc;
 
 use client::{CHANGES_MAX, ChangeResult, ClientError, Pending, Session, SmallFile};
 use runtime::Tasks;
-use types::{AttributeChanges, Attributes, Create, FileKind, Lin, Name, Outcome, Timestamp};
+use types::{AttributeChanges, Attributes, Create, FileKind, Lin, Name, Outcome};
 
 use self::directories::{Directory, NewDirectory, times_of};
 use self::tally::Tally;
 use super::links::{FurtherName, Links};
 use super::scan::{Found, Met, scan};
-use super::source::{self, Body, FileId, LocalInode};
+use super::source::{self, Body, FileId, LocalInode, Stamp};
 use crate::error::CliError;
 use crate::progress::Progress;
 
@@ -56,7 +56,7 @@ struct Origin {
     path: PathBuf,
     kind: FileKind,
     bytes: u64,
-    mtime: Option<Timestamp>,
+    stamp: Stamp,
     shared: Option<FileId>,
 }
 
@@ -161,7 +161,7 @@ impl Upload {
         found: LocalInode,
         directory: Option<AttributeChanges>,
     ) -> Result<(), CliError> {
-        let LocalInode { inode, shared, body, has_changed } = found;
+        let LocalInode { inode, shared, body, stamp, has_changed } = found;
         if has_changed {
             self.tally.changed(&path);
         }
@@ -171,7 +171,7 @@ impl Upload {
             self.links.add(FurtherName { id, parent, name }, directory);
             return Ok(());
         }
-        let origin = Origin { path, kind: inode.kind, bytes: inode.size, mtime: inode.mtime, shared };
+        let origin = Origin { path, kind: inode.kind, bytes: inode.size, stamp, shared };
         let pieces = match body {
             Body::Large => {
                 return self.add_large(origin, Create { replace: true, ..Create::new(parent, name, inode) }).await;
@@ -231,7 +231,7 @@ impl Upload {
             }
             Some(InFlight::Large(origin, pending)) => match pending.finish().await? {
                 Ok(attributes) => {
-                    if source::has_changed(&origin.path, origin.bytes, origin.mtime) {
+                    if source::has_changed(&origin.path, origin.stamp) {
                         self.tally.changed(&origin.path);
                     }
                     self.count(&origin, &attributes);

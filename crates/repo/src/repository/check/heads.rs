@@ -1,104 +1,53 @@
-//! What a reader needs before any row: bootstrap, keys, owners, runs, configurations.
-
-use bytes::Bytes;
-use site::LIST_LIMIT_MAX;
+//! Checks both copies of the metadata: bootstrap, keys, owners, commits, runs and states.
 
 use super::runs::Runs;
 use super::{Check, CheckDepth};
-use crate::commit::{Commit, StateReference};
-use crate::names::{BOOTSTRAP_NAME, KEYS_PREFIX, Name, OWNER_PREFIX};
-use crate::repository::open;
-use crate::{KeyObject, OwnerObject, RepoError};
+use crate::commit::Commit;
+use crate::concurrent::try_all;
+use crate::error::unless_damaged;
+use crate::names::{Name, TABLES_PREFIX};
+use crate::repository::verify::Verifier;
+use crate::{RepoError, mirror};
 
 impl<'a> Check<'a> {
-    /// Looks at what a reader needs first: bootstrap, key objects, owner objects. A reader gets by without some of them.
+    /// Verifies everything but the runs.
     pub(super) async fn heads(&mut self) -> Result<(), RepoError> {
-        let shared = &self.repository.shared;
-        let bootstrap = open::bootstrap(&shared.site).await;
-        self.report.note(BOOTSTRAP_NAME, bootstrap)?;
-        for prefix in [KEYS_PREFIX, OWNER_PREFIX] {
-            let listed = shared.site.list(prefix, None, LIST_LIMIT_MAX).await?;
-            if listed.is_empty() {
-                self.report.finding(prefix, "there is none");
-            }
-            for listed in listed {
-                let looked_at = self.head(&listed.name).await;
-                self.report.note(&listed.name, looked_at)?;
-            }
-        }
+        let repository = self.repository;
+        let verifier = Verifier::read_only(&repository.shared);
+        verifier.headers().await?;
+        let commit = |name| async move { unless_damaged(verifier.commit(name).await).map(drop) };
+        try_all(repository.state.names.iter().map(|listed| commit(listed.name.clone())).collect()).await?;
+        let states = repository.backups().iter().filter_map(|backup| backup.state).map(|state| async move {
+            unless_damaged(verifier.hashed(Name::State(state.writer).to_string(), state.hash).await)
+        });
+        try_all(states.collect()).await?;
+        self.report_damage();
         Ok(())
     }
 
-    async fn head(&self, name: &str) -> Result<(), RepoError> {
-        let shared = &self.repository.shared;
-        let bytes = shared.site.get(name).await.map_err(|error| RepoError::missing(error, "a listing"))?;
-        match name.parse() {
-            Ok(Name::Owner { .. }) => OwnerObject::decode(name, &bytes, shared.id).map(drop),
-            Ok(Name::Keys { .. }) => {
-                let keys = KeyObject::decode(name, &bytes, shared.id)?;
-                shared.private.as_ref().map_or(Ok(()), |private| keys.open(name, private).map(drop))
-            }
-            _ => Err(RepoError::damaged(name, "it has a name of another kind")),
-        }
-    }
-
-    /// Looks at each run. Those that do not open, or are not what was written, are left out: what is wrong with a run is
-    /// found once, not by every row.
+    /// Verifies the runs. Those with no intact copy are excluded, so that each is reported once and not for every row.
     pub(super) async fn runs(&mut self, head: &'a Commit) -> Result<Runs<'a>, RepoError> {
-        let repository = self.repository;
-        let shared = &repository.shared;
-        let mut runs = Runs::new(repository, head);
-        for reference in &head.runs {
+        let shared = &self.repository.shared;
+        let sizes = mirror::list(&shared.site, TABLES_PREFIX).await?;
+        let mut runs = Runs::new(self.repository, head);
+        for run in &head.runs {
             self.report.runs += 1;
-            let name = reference.name().to_string();
-            let opened = runs.open(reference).await;
-            let mut is_sound = self.report.note(&name, opened)?.is_some();
-            if self.depth >= CheckDepth::Bytes && is_sound {
-                let read = shared.site.get(&name).await.map_err(|error| RepoError::missing(error, "a commit"));
-                let bytes = self.report.note(&name, read)?;
-                is_sound = self.compare(&name, bytes, reference.hash);
+            let name = run.name().to_string();
+            let mut verified = runs.open(run).await;
+            if verified.is_ok() && (self.depth >= CheckDepth::Bytes || sizes.get(&name) != Some(&[Some(run.size); 2])) {
+                self.report.bytes += 2 * run.size;
+                verified = Verifier::read_only(shared).hashed(name, run.hash).await;
             }
-            if !is_sound {
-                runs.add_unsound(*reference);
+            if unless_damaged(verified)?.is_none() {
+                runs.add_unsound(*run);
             }
         }
+        self.report_damage();
         Ok(runs)
     }
 
-    /// Looks at the configurations that the commits name.
-    pub(super) async fn states(&mut self) -> Result<(), RepoError> {
-        let repository = self.repository;
-        for backup in repository.backups() {
-            if let Some(state) = backup.state {
-                self.state(&backup.commit, state).await?;
-            }
-        }
-        Ok(())
-    }
-
-    async fn state(&mut self, commit: &str, state: StateReference) -> Result<(), RepoError> {
-        let site = &self.repository.shared.site;
-        let name = Name::State(state.writer).to_string();
-        let missing = |error| RepoError::missing(error, commit);
-        if self.depth >= CheckDepth::Bytes {
-            let bytes = self.report.note(&name, site.get(&name).await.map_err(missing))?;
-            self.compare(&name, bytes, state.hash);
-        } else if let Some(size) = self.report.note(&name, site.size(&name).await.map_err(missing))?
-            && size != state.size
-        {
-            self.report.finding(&name, "it has another length than it had");
-        }
-        Ok(())
-    }
-
-    /// Compares bytes with their hash; gives whether they are there and what was written.
-    fn compare(&mut self, name: &str, bytes: Option<Bytes>, hash: [u8; 32]) -> bool {
-        let Some(bytes) = bytes else { return false };
-        self.report.bytes += bytes.len() as u64;
-        let is_same = *blake3::hash(&bytes).as_bytes() == hash;
-        if !is_same {
-            self.report.finding(name, "its bytes are not what was written");
-        }
-        is_same
+    /// Turns the damage recorded by reads into findings.
+    pub(super) fn report_damage(&mut self) {
+        self.report.damage(self.repository.take_damage());
     }
 }

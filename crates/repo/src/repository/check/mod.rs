@@ -36,14 +36,16 @@ pub use uncommitted::Uncommitted;
 
 use std::path::PathBuf;
 
+use futures::TryStreamExt;
 use runtime::Files;
 use site::LIST_LIMIT_MAX;
 
 use self::sorter::Workspace;
 use super::{Listed, Repository};
-use crate::RepoError;
-use crate::names::{Name, OBJECTS_PREFIX};
+use crate::mirror::{Copies, DamageLog};
+use crate::names::{BOOTSTRAP_NAME, Name};
 use crate::object::ObjectReader;
+use crate::{Bootstrap, RepoError, listing};
 
 /// How a check goes about it.
 #[derive(Clone, Debug)]
@@ -79,9 +81,6 @@ impl Repository<Listed> {
         for lost in self.lost() {
             check.report.finding(&lost.commit, &lost.what);
         }
-        for stray in self.strays() {
-            check.report.finding(stray, "it lies among the commits and is none of this repository");
-        }
         check.uncommitted().await?;
         let Some(head) = self.head() else { return Ok(check.report) };
         if options.depth == CheckDepth::Blocks && self.private_key().is_none() {
@@ -89,10 +88,12 @@ impl Repository<Listed> {
         }
         let space = Workspace::create(&options.files, options.folder.clone(), options.memory).await?;
         let mut runs = check.runs(head).await?;
-        check.states().await?;
         loop {
             let before = check.report.clone();
-            let Err(error) = check.tables(&runs, &space).await else { return Ok(check.report) };
+            let Err(error) = check.tables(&runs, &space).await else {
+                check.report_damage();
+                return Ok(check.report);
+            };
             // What was found through a damaged run is found again without it, as far as it does not come from that.
             check.report = before;
             if !runs.leave_out(&error) {
@@ -108,29 +109,23 @@ impl Repository<Listed> {
 /// # Errors
 /// The site failed, or has no repository.
 pub async fn check_without_key(site: &site::Site) -> Result<CheckReport, RepoError> {
-    let repository = super::open::bootstrap(site).await?.repository;
-    let mut report = CheckReport::default();
-    let mut after: Option<String> = None;
-    loop {
-        let listed = site.list(OBJECTS_PREFIX, after.as_deref(), LIST_LIMIT_MAX).await?;
-        let is_last = listed.len() < LIST_LIMIT_MAX;
-        after = listed.last().map(|listed| listed.name.clone());
-        for listed in listed {
-            report.objects += 1;
-            let Ok(Name::Object(writer)) = listed.name.parse() else {
-                report.finding(&listed.name, "it lies among the objects and has another name");
-                continue;
-            };
-            let opened = ObjectReader::open(site, writer, repository).await;
-            let Some(reader) = report.note(&listed.name, opened)? else { continue };
-            let checked = reader.check().await;
-            report.note(&listed.name, checked)?;
-            report.bytes += listed.size;
-        }
-        if is_last {
-            return Ok(report);
-        }
+    let (mut report, log) = (CheckReport::default(), DamageLog::default());
+    let bootstrap = Copies::fetch(site, BOOTSTRAP_NAME.into()).await.verify(&log, |_, bytes| Bootstrap::decode(bytes));
+    let repository = match bootstrap {
+        Err(error) if error.is_missing() => return Err(RepoError::NoRepository { site: site.url().to_owned() }),
+        bootstrap => bootstrap?.repository,
+    };
+    report.damage(log.take());
+    let mut objects = listing::all(site, String::new(), LIST_LIMIT_MAX);
+    while let Some(object) = objects.try_next().await? {
+        let Some(Name::Object(writer)) = report.classify(&object.name) else { continue };
+        report.objects += 1;
+        let opened = ObjectReader::open_sized(site, writer, repository, object.size, 0).await;
+        let Some(reader) = report.note(&object.name, opened)? else { continue };
+        report.note(&object.name, reader.check().await)?;
+        report.bytes += object.size;
     }
+    Ok(report)
 }
 
 /// A check that goes on.

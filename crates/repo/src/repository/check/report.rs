@@ -7,6 +7,8 @@ use types::{Epoch, ErrorKind};
 use super::Uncommitted;
 use super::misfit::RowFinding;
 use crate::RepoError;
+use crate::mirror::Damage;
+use crate::names::Name;
 
 /// How deep a check goes. Each depth includes those before it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -104,6 +106,9 @@ pub struct CheckReport {
     pub rebuildable: Vec<Epoch>,
     /// Backups that left objects and have no commit, oldest first. Those may be of a running job, so they are no finding.
     pub uncommitted: Vec<Uncommitted>,
+    /// Files at the site that are no part of a repository, such as `.DS_Store`; the first [`CheckReport::FINDINGS_MAX`].
+    /// They are harmless and not findings.
+    pub foreign: Vec<String>,
 }
 
 impl CheckReport {
@@ -114,6 +119,21 @@ impl CheckReport {
     #[must_use]
     pub const fn is_clean(&self) -> bool {
         self.findings_total == 0
+    }
+
+    /// Parses a listed name, and records it if it is foreign.
+    pub(super) fn classify(&mut self, listed: &str) -> Option<Name> {
+        let name = Name::of_copy(listed);
+        if name.is_none() && !listed.starts_with("probe/") && self.foreign.len() < Self::FINDINGS_MAX {
+            self.foreign.push(listed.to_owned());
+        }
+        name
+    }
+
+    pub(super) fn damage(&mut self, damage: Vec<Damage>) {
+        for Damage { name, what, has_intact_copy, .. } in damage {
+            self.finding(name, if has_intact_copy { format!("{what} (its other copy is intact)") } else { what });
+        }
     }
 
     /// Notes what is wrong with an object, once.

@@ -1,0 +1,36 @@
+//! Verifies the repository before a job builds on it.
+
+use repo::Preflight;
+use repo::mirror::Damage;
+use types::Job;
+
+use super::{OwnError, Owner};
+
+impl Owner {
+    /// Fails if the new backup could not be restored at all. Otherwise returns warnings, the most serious first.
+    pub(super) async fn preflight(&self, job: &Job) -> Result<Vec<String>, OwnError> {
+        let head = self.site_record().await?.state.head.map(|head| head.name);
+        let (repository, policy) = (self.record.repository, &self.policy.spec.name);
+        let preflight = Preflight::run(&self.site, repository, &self.keys, head.as_deref(), job.set, &self.around.seed);
+        let (checked, found) = futures::join!(self.check_head(job, &self.site), preflight);
+        checked?;
+        let Preflight { mut damage, mut lost_runs, incomplete } = found?;
+        if let Some(run) = lost_runs.pop() {
+            return Err(OwnError::LostRun { run, policy: policy.clone() });
+        }
+        let data_loss = incomplete.first().map(|epoch| {
+            format!(
+                "data objects of backup {epoch} are missing or truncated, so files unchanged since then cannot be \
+                 restored: run `holdfast backup run {policy} --full`"
+            )
+        });
+        damage.sort_by_key(|damage| (damage.has_intact_copy, damage.is_repaired));
+        Ok(data_loss.into_iter().chain(damage.iter().map(warning)).collect())
+    }
+}
+
+fn warning(damage: &Damage) -> String {
+    let is_repairable = damage.has_intact_copy && !damage.is_repaired;
+    let advice = if is_repairable { "; delete this copy and the next backup will rewrite it" } else { "" };
+    format!("repository damage: {damage}{advice}")
+}

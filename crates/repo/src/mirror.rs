@@ -1,0 +1,171 @@
+//! Redundancy for metadata: every object except upload objects is stored as `NAME` and as `mirror/NAME`.
+//!
+//! The copies are byte-identical and both authenticate as `NAME`. Readers use whichever is intact and record the other
+//! as [`Damage`], so losing one object never costs more than the file data inside it.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::sync::{Arc, Mutex, PoisonError};
+
+use bytes::Bytes;
+use futures::TryStreamExt;
+use site::{LIST_LIMIT_MAX, Site, SiteError};
+use types::ErrorKind;
+
+use crate::names::{MIRROR_PREFIX, Name};
+use crate::{RepoError, listing};
+
+/// The names of the primary and the mirror copy of an object, or the two forms of a prefix.
+#[must_use]
+pub fn names(name: &str) -> [String; 2] {
+    [name.to_owned(), format!("{MIRROR_PREFIX}{name}")]
+}
+
+/// Stores both copies. Idempotent.
+///
+/// # Errors
+/// As [`Site::put_same`]; either copy may have been stored.
+pub async fn put(site: &Site, name: &str, bytes: Bytes) -> Result<(), SiteError> {
+    let [primary, mirror] = names(name);
+    futures::try_join!(site.put_same(&primary, bytes.clone()), site.put_same(&mirror, bytes)).map(drop)
+}
+
+/// A metadata object that is missing, unreadable or not authentic.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Damage {
+    /// The object's name at the site, including `mirror/` for a mirror copy.
+    pub name: String,
+    /// What is wrong with it.
+    pub what: String,
+    /// Whether the other copy is intact, so that nothing is lost.
+    pub has_intact_copy: bool,
+    /// Whether it has since been rewritten from the other copy.
+    pub is_repaired: bool,
+}
+
+impl fmt::Display for Damage {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let outcome = match (self.is_repaired, self.has_intact_copy) {
+            (true, _) => "now rewritten from its other copy",
+            (false, true) => "its other copy is intact",
+            (false, false) => "skipped",
+        };
+        write!(f, "{}: {} ({outcome})", self.name, self.what)
+    }
+}
+
+/// Collects damage, one entry per object. Clones share the entries.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct DamageLog(Arc<Mutex<BTreeMap<String, Damage>>>);
+
+impl DamageLog {
+    pub(crate) fn record(&self, name: &str, error: &RepoError, has_intact_copy: bool) {
+        let what = if error.is_missing() { "it is missing".to_owned() } else { error.reason() };
+        let damage = Damage { name: name.to_owned(), what, has_intact_copy, is_repaired: false };
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).insert(name.to_owned(), damage);
+    }
+
+    pub(crate) fn mark_repaired(&self, name: &str) {
+        if let Some(damage) = self.0.lock().unwrap_or_else(PoisonError::into_inner).get_mut(name) {
+            damage.is_repaired = true;
+        }
+    }
+
+    pub(crate) fn take(&self) -> Vec<Damage> {
+        std::mem::take(&mut *self.0.lock().unwrap_or_else(PoisonError::into_inner)).into_values().collect()
+    }
+
+    /// Picks the intact copy and records the other. With none intact, returns the more informative error.
+    fn choose<T>(&self, name: &str, copies: [Result<T, RepoError>; 2]) -> Result<T, RepoError> {
+        let [primary, mirror] = names(name);
+        let (failed, error, intact) = match copies {
+            [Ok(value), Ok(_)] => return Ok(value),
+            [Ok(value), Err(error)] => (mirror, error, Some(value)),
+            [Err(error), Ok(value)] => (primary, error, Some(value)),
+            // A copy that could not be reached may well be intact.
+            [Err(error), _] | [_, Err(error)] if !error.is_damage() => return Err(error),
+            [Err(first), Err(second)] if first.is_missing() && !second.is_missing() => (mirror, second, None),
+            [Err(error), Err(_)] => (primary, error, None),
+        };
+        if error.kind() != ErrorKind::Unavailable {
+            self.record(&failed, &error, intact.is_some());
+        }
+        intact.ok_or(error)
+    }
+}
+
+/// Calls `read` with the name of the primary copy and, if that fails, with the name of the mirror.
+pub(crate) async fn read_either<T, F: Future<Output = Result<T, RepoError>>>(
+    name: &str,
+    log: &DamageLog,
+    read: impl Fn(String) -> F,
+) -> Result<T, RepoError> {
+    let [primary, mirror] = names(name);
+    let error = match read(primary).await {
+        Ok(value) => return Ok(value),
+        Err(error) => error,
+    };
+    let second = read(mirror).await;
+    log.choose(name, [Err(error), second])
+}
+
+/// Reads one copy whole.
+pub(crate) async fn get(site: &Site, copy: &str) -> Result<Bytes, RepoError> {
+    site.get(copy).await.map_err(|error| RepoError::missing(error, "the repository"))
+}
+
+/// Both copies of an object, not yet verified.
+pub(crate) struct Copies {
+    pub(crate) name: String,
+    contents: [Result<Bytes, RepoError>; 2],
+}
+
+impl Copies {
+    pub(crate) async fn fetch(site: &Site, name: String) -> Self {
+        let [primary, mirror] = names(&name);
+        Self { name, contents: futures::join!(get(site, &primary), get(site, &mirror)).into() }
+    }
+
+    /// The contents of the copies that could be read.
+    pub(crate) fn contents(&self) -> impl Iterator<Item = &Bytes> {
+        self.contents.iter().flatten()
+    }
+
+    /// The error of a copy that the site failed to deliver.
+    pub(crate) fn site_error(self) -> Option<RepoError> {
+        self.contents.into_iter().filter_map(Result::err).find(|error| !error.is_damage())
+    }
+
+    /// The name of a copy that does not exist.
+    pub(crate) fn missing(&self) -> Option<String> {
+        let mut copies = names(&self.name).into_iter().zip(&self.contents);
+        copies.find(|(_, read)| read.as_ref().is_err_and(RepoError::is_missing)).map(|(name, _)| name)
+    }
+
+    /// Decodes both copies, given name and content, and returns an intact one.
+    pub(crate) fn verify<T>(
+        self,
+        log: &DamageLog,
+        decode: impl Fn(&str, &Bytes) -> Result<T, RepoError>,
+    ) -> Result<T, RepoError> {
+        log.choose(&self.name, self.contents.map(|read| decode(&self.name, &read?)))
+    }
+}
+
+/// Sizes in bytes of the primary and the mirror copy, by name.
+pub(crate) type Sizes = BTreeMap<String, [Option<u64>; 2]>;
+
+/// Lists the objects under a prefix that have at least one copy. Foreign names are left out.
+pub(crate) async fn list(site: &Site, prefix: &str) -> Result<Sizes, SiteError> {
+    let [primary, mirror] =
+        names(prefix).map(|prefix| listing::all(site, prefix, LIST_LIMIT_MAX).try_collect::<Vec<_>>());
+    let (primary, mirror) = futures::try_join!(primary, mirror)?;
+    let mut sizes = Sizes::new();
+    for object in primary.into_iter().chain(mirror) {
+        if let Some(name) = Name::of_copy(&object.name) {
+            let [primary, mirror] = sizes.entry(name.to_string()).or_default();
+            *(if object.name.starts_with(MIRROR_PREFIX) { mirror } else { primary }) = Some(object.size);
+        }
+    }
+    Ok(sizes)
+}

@@ -1,0 +1,136 @@
+//! What a backup job verifies before it builds on a repository.
+//!
+//! Bootstrap, keys, owners and the head commit are read in full. Runs, states, older commits and upload objects are
+//! compared with listings, which finds missing and truncated objects at one request per thousand. A bounded random
+//! sample of the runs is hashed as well. Finding flipped bits in everything else is left to [`Repository::check`].
+
+use std::collections::BTreeMap;
+
+use futures::TryStreamExt;
+use runtime::Seed;
+use site::{LIST_LIMIT_MAX, Site};
+use types::{Epoch, RepositoryId, SetId};
+
+use super::Repository;
+use super::verify::Verifier;
+use crate::concurrent::try_all;
+use crate::error::unless_damaged;
+use crate::mirror::{self, Damage};
+use crate::names::{COMMITS_PREFIX, Name, OBJECTS_PREFIX, STATE_PREFIX, TABLES_PREFIX};
+use crate::{RepoError, RunReference, Table, WriterKeys, listing};
+
+/// The sample has at most this many runs...
+const SAMPLE_RUNS: usize = 32;
+/// ...and no run is added to its first one beyond this many bytes.
+const SAMPLE_LENGTH: u64 = 8 << 20;
+
+/// The findings of the verification before a backup.
+#[derive(Debug, Default)]
+pub struct Preflight {
+    /// Damaged metadata. Missing copies have been rewritten where the other copy is intact.
+    pub damage: Vec<Damage>,
+    /// Runs that a restore of the new backup would need and that have no intact copy.
+    pub lost_runs: Vec<String>,
+    /// Earlier backups of the set with missing or truncated upload objects.
+    pub incomplete: Vec<Epoch>,
+}
+
+impl Preflight {
+    /// Verifies what a new backup of `set` would depend on. `head` names the newest confirmed commit.
+    ///
+    /// # Errors
+    /// Both copies of the head are damaged, or the site failed.
+    pub async fn run(
+        site: &Site,
+        id: RepositoryId,
+        keys: &WriterKeys,
+        head: Option<&str>,
+        set: SetId,
+        seed: &Seed,
+    ) -> Result<Self, RepoError> {
+        let repository = Repository::new(site, id, keys.clone(), None);
+        let verifier = Verifier::repairing(&repository.shared);
+        let history = async {
+            match head {
+                Some(head) => Self::history(site, verifier, head, set, seed).await,
+                None => Ok(Self::default()),
+            }
+        };
+        let ((), found) = futures::try_join!(Box::pin(verifier.headers()), Box::pin(history))?;
+        Ok(Self { damage: repository.take_damage(), ..found })
+    }
+
+    async fn history(
+        site: &Site,
+        verifier: Verifier<'_>,
+        head: &str,
+        set: SetId,
+        seed: &Seed,
+    ) -> Result<Self, RepoError> {
+        let list = |prefix| async move { Ok(mirror::list(site, prefix).await?) };
+        let (commit, commits, tables, states, stored) = futures::try_join!(
+            verifier.commit(head.to_owned()),
+            list(COMMITS_PREFIX),
+            list(TABLES_PREFIX),
+            list(STATE_PREFIX),
+            stored_bytes(site)
+        )?;
+        let catalog: BTreeMap<_, _> = commit.catalog().into_iter().map(|entry| (entry.epoch, entry)).collect();
+        for (name, [primary, mirror]) in commits.into_iter().chain(states) {
+            match name.parse() {
+                Ok(Name::Commit { writer, .. }) if !catalog.contains_key(&writer.epoch) => {
+                    verifier.unconfirmed_commit(&name).await
+                }
+                _ if primary == mirror => {}
+                Ok(Name::Commit { .. }) => drop(unless_damaged(verifier.commit(name).await)?),
+                Ok(Name::State(writer)) if catalog.contains_key(&writer.epoch) => {
+                    unless_damaged(verifier.state(writer).await)?;
+                }
+                _ => {}
+            }
+        }
+
+        let is_in_set = |run: &RunReference| catalog.get(&run.writer.epoch).is_none_or(|entry| entry.set == set);
+        let is_listed = |run: &RunReference| tables.get(&run.name().to_string()) == Some(&[Some(run.size); 2]);
+        let (listed, suspect): (Vec<_>, Vec<_>) = commit.runs.into_iter().filter(is_in_set).partition(is_listed);
+        let verify = |run: RunReference| async move {
+            let intact = unless_damaged(verifier.hashed(run.name().to_string(), run.hash).await)?;
+            // Restores find blocks through the extents.
+            Ok::<_, RepoError>((intact.is_none() && run.table != Table::Blocks).then(|| run.name().to_string()))
+        };
+        let mut lost = try_all(sample(listed, seed).into_iter().map(verify).collect()).await?;
+        // One at a time, because nothing bounds their total size.
+        for run in suspect {
+            lost.push(verify(run).await?);
+        }
+
+        let earlier = catalog.values().filter(|entry| entry.set == set);
+        let short = earlier.filter(|entry| stored.get(&entry.epoch).copied().unwrap_or(0) < entry.bytes_uploaded);
+        let incomplete = short.map(|entry| entry.epoch).collect();
+        Ok(Self { damage: Vec::new(), lost_runs: lost.into_iter().flatten().collect(), incomplete })
+    }
+}
+
+/// Total size of the upload objects at the site, by backup.
+async fn stored_bytes(site: &Site) -> Result<BTreeMap<Epoch, u64>, RepoError> {
+    let mut totals = BTreeMap::new();
+    let mut objects = listing::all(site, OBJECTS_PREFIX.into(), LIST_LIMIT_MAX);
+    while let Some(object) = objects.try_next().await? {
+        if let Ok(Name::Object(writer)) = object.name.parse() {
+            *totals.entry(writer.epoch).or_default() += object.size;
+        }
+    }
+    Ok(totals)
+}
+
+fn sample(mut runs: Vec<RunReference>, seed: &Seed) -> Vec<RunReference> {
+    runs.sort_by_cached_key(|_| seed.u64());
+    let mut length = 0;
+    runs.retain(|run| {
+        let fits = length == 0 || length + run.size <= SAMPLE_LENGTH;
+        length += if fits { run.size } else { 0 };
+        fits
+    });
+    runs.truncate(SAMPLE_RUNS);
+    runs
+}

@@ -1,0 +1,135 @@
+//! `fs put` and `restore` against awkward local file systems and limits.
+
+use std::fs::{self, File};
+use std::os::unix::fs::FileExt;
+use std::path::Path;
+use std::process::{Command, Stdio};
+
+use rustix::fs::XattrFlags;
+use serde_json::Value;
+
+use super::{Fixture, assert_contains, text};
+
+#[test]
+fn a_restore_needs_few_descriptors_and_few_requests() {
+    let fixture = Fixture::new();
+    let seed = testkit::seed();
+    for number in 0..1500 {
+        let directory = fixture.tree.join((number / 3).to_string());
+        fs::create_dir_all(&directory).unwrap();
+        let file = File::create(directory.join(number.to_string())).unwrap();
+        file.write_all_at(&seed.bytes::<9000>(), 0).unwrap();
+        if number % 15 == 0 {
+            // A file with several extents stays open while they are fetched.
+            file.write_all_at(&seed.bytes::<9000>(), 500_000).unwrap();
+        }
+    }
+    fixture.put_and_back_up();
+    for options in ["", "--overwrite "] {
+        fixture.run(0, "prlimit --nofile=64:64", &format!("restore {options}--kit kit out"));
+        fixture.assert_restored();
+        fixture.shell("truncate -s 100 out/tree/*/*[0-4]");
+    }
+    let report = fixture.run(0, "prlimit --nofile=4096:4096", "--json restore --kit kit again").stdout;
+    let report: Value = serde_json::from_slice(&report).unwrap();
+    assert!(
+        report["requests"].as_u64().unwrap() <= 4 && report["bytes_fetched"].as_u64().unwrap() < 16 << 20,
+        "{report}"
+    );
+}
+
+/// Sets an ACL that gives the owner `owner` (`rwx` bits), and read access to user 1234 and the group.
+fn set_acl(path: &Path, kind: &str, owner: u16) -> rustix::io::Result<()> {
+    // Version, then tag, permissions and id of each entry (linux/posix_acl_xattr.h).
+    let mut acl = 2_u32.to_le_bytes().to_vec();
+    for (tag, permissions, id) in [(1_u16, owner, !0), (2, 4, 1234_u32), (4, 4, !0), (0x10, 4, !0), (0x20, 0, !0)] {
+        acl.extend([&tag.to_le_bytes()[..], &permissions.to_le_bytes(), &id.to_le_bytes()].concat());
+    }
+    rustix::fs::setxattr(path, format!("system.posix_acl_{kind}"), &acl, XattrFlags::empty())
+}
+
+#[test]
+fn an_unprivileged_restore_sets_exactly_the_saved_xattrs_and_acls() {
+    let fixture = Fixture::new();
+    fixture.shell("mkdir out; cd tree; mkdir dir acl-dir; mkfifo fifo acl-fifo; echo x | tee dir/file > acl-file");
+    if set_acl(&fixture.cluster.path("out"), "default", 4).is_err() {
+        return testkit::skip("the file system has no POSIX ACLs");
+    }
+    for name in ["dir/file", "acl-dir", "acl-file"] {
+        rustix::fs::setxattr(fixture.tree.join(name), "user.tag", b"saved", XattrFlags::empty()).unwrap();
+    }
+    for (name, kind, owner) in
+        [("acl-file", "access", 4), ("acl-fifo", "access", 4), ("acl-dir", "access", 5), ("acl-dir", "default", 5)]
+    {
+        set_acl(&fixture.tree.join(name), kind, owner).unwrap();
+    }
+    fixture.put_and_back_up();
+    let unprivileged =
+        if rustix::process::geteuid().is_root() { "setpriv --inh-caps=-all --bounding-set=-all" } else { "" };
+    fixture.run(0, unprivileged, "restore --kit kit out");
+    fixture.assert_restored();
+
+    rustix::fs::setxattr(fixture.cluster.path("out/tree/dir/file"), "user.extra", b"", XattrFlags::empty()).unwrap();
+    fixture.shell("chmod 400 out/tree/dir/file");
+    fixture.run(0, unprivileged, "restore --overwrite --kit kit out");
+    fixture.assert_restored();
+}
+
+#[test]
+fn overwrite_replaces_any_file_type_with_any_other() {
+    let fixture = Fixture::new();
+    let kinds = ["echo x >", "touch", "mkdir", "ln -s nowhere", "mkfifo", "ln original"];
+    fixture.shell("mkdir -p out/tree; echo saved > tree/original; echo present > out/tree/original");
+    for (row, saved) in kinds.iter().enumerate() {
+        for (column, present) in kinds.iter().enumerate() {
+            fixture.shell(&format!("cd tree; {saved} {row}-{column}; cd ../out/tree; {present} {row}-{column}"));
+        }
+    }
+    fixture.put_and_back_up();
+    fixture.ok("restore --overwrite --kit kit out");
+    fixture.assert_restored();
+}
+
+#[test]
+fn a_restore_whose_sync_fails_is_not_a_success() {
+    if !Command::new("strace").arg("true").output().is_ok_and(|output| output.status.success()) {
+        return testkit::skip("strace is not available");
+    }
+    let fixture = Fixture::with_backups(1);
+    let failed = fixture.run(1, "strace -f -o trace -e inject=syncfs:error=EIO", "restore --kit kit out");
+    assert_contains(&failed.stderr, "cannot sync");
+    // The sync comes after every write.
+    fixture.assert_restored();
+}
+
+#[test]
+fn paths_longer_than_path_max_round_trip() {
+    let fixture = Fixture::new();
+    let descend = format!("for _ in $(seq 45); do mkdir -p {0}; cd {0}; done", "d".repeat(200));
+    fixture.shell(&format!("cd tree; {descend}; echo x > small; seq 400000 > large; ln small hard; ln -s small soft"));
+    assert_eq!(fixture.ok("fs put -r tree /").stderr, "");
+    fixture.ok("backup run p");
+    fixture.ok("restore --kit kit out");
+    fixture.ok("fs get -r /tree copy");
+    for copy in ["out/tree", "copy"] {
+        fixture.shell(&format!(
+            "cd {copy}; {descend}; seq 400000 | cmp - large; echo x | cmp - soft; test small -ef hard"
+        ));
+    }
+}
+
+#[test]
+fn put_warns_of_a_file_that_changes_behind_a_constant_mtime() {
+    let fixture = Fixture::new();
+    fixture.shell("head -c 32M /dev/urandom > large");
+    let file = File::options().write(true).open(fixture.cluster.path("large")).unwrap();
+    let mtime = file.metadata().unwrap().modified().unwrap();
+    let mut put =
+        fixture.command("", "fs put large /tree").stdout(Stdio::null()).stderr(Stdio::piped()).spawn().unwrap();
+    while put.try_wait().unwrap().is_none() {
+        file.write_all_at(b"rewritten", 0).unwrap();
+        file.set_modified(mtime).unwrap();
+        std::thread::sleep(std::time::Duration::from_millis(2));
+    }
+    assert_contains(&text(&put.wait_with_output().unwrap().stderr), "changed while it was read");
+}
