@@ -26,7 +26,7 @@ pub struct Shared {
     pub(super) store: Store,
     pub(super) applied: Mutex<u64>,
     pub(super) blocks: BlockStore,
-    pub(super) keys: NewKeys,
+    pub keys: NewKeys,
     pub(super) other_keys: NewKeys,
     pub(super) site: Mutex<Site>,
     /// What single nodes find at the site's URL, where it is something else.
