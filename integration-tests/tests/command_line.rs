@@ -408,8 +408,8 @@ fn a_backup_is_listed_as_the_cluster_is_and_a_site_in_use_stays() {
     assert!(
         String::from_utf8(cli.ok(&["fs", "ls", "-l", "/a/tree"]).unwrap()).unwrap().ends_with("link -> below/file\n")
     );
-    for above in ["/", "/a"] {
-        assert_eq!(cli.ok(&["repo", "ls", "--kit", &path("kit"), above]).unwrap(), b"/a/tree\n");
+    for (above, listed) in [("/", "a\n"), ("/a", "tree\n")] {
+        assert_eq!(cli.ok(&["repo", "ls", "--kit", &path("kit"), above]).unwrap(), listed.as_bytes());
     }
     assert_eq!(cli.run(&["repo", "ls", "--kit", &path("kit"), "/b"]).unwrap().code, Some(3));
 

@@ -2,6 +2,7 @@
 //!
 //! The job itself is a state machine in the replicated state (`namespace`); this crate does the I/O that it commands.
 
+mod bandwidth;
 mod coordinate;
 mod job_site;
 mod metrics;
@@ -17,10 +18,11 @@ mod worker;
 mod world;
 
 pub use coordinate::{Desk, Desks, Finding, Next, OwnError, Owner, Queues, Ticket};
+pub use exclude::{ExcludeError, validate as validate_excludes};
 pub use job_site::OpenError;
 pub use metrics::BackupMetrics;
 pub use options::Options;
-pub use pack::{Differ, Difference, PackError, Piece, Pieces};
+pub use pack::{Differ, Difference, Piece, Pieces};
 #[doc(hidden)]
 pub use plan::decoders;
 pub use plan::{
@@ -30,5 +32,5 @@ pub use plan::{
 pub use runner::{Handle, Runner};
 pub use set::Membership;
 pub use surroundings::{BlockReadError, BlockSource, Keys, PeerError, Peers, Sites, State, StateError, Surroundings};
-pub use work::{Pull, Pulled, Report, WorkerId};
+pub use work::{Pull, Pulled, Report, Reservation, WorkerId};
 pub use worker::{Line, WorkError, Worker};

@@ -7,6 +7,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::Duration;
 
 use runtime::{OnError, Shutdown, Tasks};
 use tokio::time::Instant;
@@ -15,7 +16,7 @@ use types::{Fence, Job, JobId, JobOperation, JobPhase, NodeId};
 
 use crate::coordinate::{Desks, Heir, Owner, find_heir, give_to, hand_on, pass_on};
 use crate::surroundings::{PeerError, StateError};
-use crate::work::{Pull, Pulled, Report, WorkerId};
+use crate::work::{Pull, Pulled, Report, Reservation, WorkerId};
 use crate::worker::{Assignment, Line, WorkError, Worker};
 use crate::{Options, OwnError, Surroundings};
 
@@ -42,6 +43,14 @@ impl Handle {
     /// This node does not own the job, or not under that fence, or the object could not be noted.
     pub async fn report(&self, report: Report) -> Result<(), PeerError> {
         self.desks.report(report).await
+    }
+
+    /// Reserves upload bandwidth and returns how long the worker must wait.
+    ///
+    /// # Errors
+    /// This node does not coordinate the job.
+    pub fn reserve(&self, reservation: Reservation) -> Result<Duration, PeerError> {
+        self.desks.reserve(reservation)
     }
 
     /// Why this node cannot use a site: it is not there, hangs, or is another one. `None` if it can.

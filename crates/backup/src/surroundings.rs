@@ -2,6 +2,7 @@
 
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
@@ -12,7 +13,7 @@ use site::{Retry, Site, SiteError};
 use thiserror::Error;
 use types::{ErrorKind, Extent, Incarnation, JobOperation, NodeId, OperationError, Outcome, RepositoryId};
 
-use crate::work::{Pull, Pulled, Report};
+use crate::work::{Pull, Pulled, Report, Reservation};
 use crate::{BackupMetrics, Options};
 
 /// The replicated state, as jobs see it.
@@ -91,6 +92,9 @@ pub trait Peers: Send + Sync + 'static {
 
     /// Reports to the owner of a job.
     fn report(&self, owner: NodeId, report: Report) -> BoxFuture<'_, Result<(), PeerError>>;
+
+    /// Reserves upload bandwidth with a job's coordinator; returns how long to wait.
+    fn reserve(&self, owner: NodeId, reservation: Reservation) -> BoxFuture<'_, Result<Duration, PeerError>>;
 
     /// Whether a node has the keys of a site's repository, with the fingerprint that the site's record names.
     fn has_keys(&self, node: NodeId, site: types::Site) -> BoxFuture<'_, Result<bool, PeerError>>;

@@ -1,5 +1,7 @@
 //! What workers and the owner of their job say to each other.
 
+use std::num::NonZeroU64;
+
 use serde::{Deserialize, Serialize};
 use types::{Fence, Incarnation, JobId, NodeId, ObjectReport};
 
@@ -68,4 +70,15 @@ pub struct Report {
     pub lins: u64,
     /// Why the worker failed, or why its node has none, if so; what the node's workers held goes back to the queue.
     pub failure: Option<String>,
+}
+
+/// A worker's request for a share of the bandwidth limit. The reply is how long to wait before uploading.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Reservation {
+    /// The job.
+    pub job: JobId,
+    /// The length of the object.
+    pub bytes: u64,
+    /// The policy's limit as the worker sees it, in bytes per second.
+    pub limit: NonZeroU64,
 }

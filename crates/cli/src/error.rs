@@ -96,6 +96,9 @@ pub enum CliError {
         "{failed} of the paths are damaged in the repository, see above: `holdfast repo check` tells what is wrong"
     )]
     Damaged { failed: u64 },
+    /// A backup lacks files that could not be read.
+    #[error("the backup is partial: {} could not be read; {advice}", crate::text::count(*files, "file", "files"))]
+    PartialBackup { files: u64, advice: &'static str },
     /// The job ended without a backup.
     #[error("backup job {job} {ending}")]
     Job { job: u64, ending: String },
@@ -164,6 +167,7 @@ impl CliError {
             Self::Configuration { .. } | Self::NoCluster { .. } | Self::Usage { .. } | Self::Passphrase { .. } => {
                 Exit::Usage
             }
+            Self::PartialBackup { .. } => Exit::PartialBackup,
             Self::NoRecord { .. } | Self::Nothing { .. } => Exit::NotFound,
             Self::Exists { .. } | Self::SiteInUse { .. } | Self::OnlyCopies { .. } => Exit::Conflict,
             Self::Partial { .. } | Self::Job { .. } | Self::Start { .. } => Exit::Failed,
@@ -197,6 +201,7 @@ impl CliError {
             Self::SiteInUse { .. } => "site_in_use",
             Self::OnlyCopies { .. } => "only_copies",
             Self::Partial { .. } => "partial",
+            Self::PartialBackup { .. } => "partial_backup",
             Self::Damaged { .. } => "damaged",
             Self::Job { .. } => "job",
             Self::Unhealthy { .. } => "unhealthy",

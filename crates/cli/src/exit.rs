@@ -33,6 +33,8 @@ pub enum Exit {
     Unsupported,
     /// A quota does not allow more.
     OverQuota,
+    /// A backup lacks files that could not be read.
+    PartialBackup,
     /// Stopped by Ctrl-C (SIGINT).
     Interrupted,
     /// Stopped by SIGTERM.
@@ -54,6 +56,7 @@ pub const TABLE: &str = "Exit codes:
   10  a check found damage
   11  made by a newer version
   12  over quota
+  13  partial backup: some files were unreadable
  130  interrupted (SIGINT)
  143  terminated (SIGTERM)";
 
@@ -75,6 +78,7 @@ impl Exit {
             Self::DamageFound => 10,
             Self::Unsupported => 11,
             Self::OverQuota => 12,
+            Self::PartialBackup => 13,
             // As shells have it: 128 and the number of the signal.
             Self::Interrupted => 130,
             Self::Terminated => 143,
@@ -109,7 +113,7 @@ impl From<Exit> for ExitCode {
 mod tests {
     use super::*;
 
-    const ALL: [Exit; 15] = [
+    const ALL: [Exit; 16] = [
         Exit::Done,
         Exit::Failed,
         Exit::Usage,
@@ -123,6 +127,7 @@ mod tests {
         Exit::DamageFound,
         Exit::Unsupported,
         Exit::OverQuota,
+        Exit::PartialBackup,
         Exit::Interrupted,
         Exit::Terminated,
     ];

@@ -95,6 +95,7 @@ const RULES: &[Rule] = &[
     rule("/holdfast.v1.Raft/Exchange", Access::Node),
     rule("/holdfast.v1.Work/Pull", Access::Node),
     rule("/holdfast.v1.Work/Report", Access::Node),
+    rule("/holdfast.v1.Work/Reserve", Access::Node),
     rule("/holdfast.v1.Keys/Install", Access::Node),
     rule("/holdfast.v1.Keys/Fetch", Access::Node),
     rule("/holdfast.v1.Keys/List", Access::Node),

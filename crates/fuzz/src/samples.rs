@@ -318,10 +318,10 @@ const fn block(sequence: u64) -> BlockId {
 
 /// An upload object of a backup.
 #[must_use]
-pub fn object_report() -> ObjectReport {
+fn object_report() -> ObjectReport {
     let [node, ..] = NODES;
     let (name, units) = ("objects/some".to_owned(), vec!["unit".to_owned()]);
-    ObjectReport { name, size: 1 << 26, hash: [1; 32], node, bytes_plain: 1 << 27, units }
+    ObjectReport { name, size: 1 << 26, hash: [1; 32], node, bytes_plain: 1 << 27, unreadable: Vec::new(), units }
 }
 
 const VOLUME: VolumeId = VolumeId(Uuid::from_u128(21));

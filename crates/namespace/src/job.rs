@@ -196,6 +196,7 @@ fn confirm(mut records: Records, ticket: CommitTicket, now: Timestamp) -> Transi
     policy.base_snapshot = Some(job.snapshot);
     policy.base_definition = Some(job.definition.clone());
     policy.base_lins = job.totals.lins_in_set;
+    policy.base_unreadable = std::mem::take(&mut job.totals.unreadable);
     site.state.pending = None;
     site.state.head = Some(ticket.commit.clone());
     job.phase = JobPhase::Succeeded(ticket.commit);
@@ -208,6 +209,7 @@ fn end(mut records: Records, phase: JobPhase, now: Timestamp) -> Transition {
     let job = &mut records.job;
     let mut snapshots = vec![SnapshotStep::Release(job.snapshot)];
     snapshots.extend(job.base_snapshot.map(SnapshotStep::Unpin));
+    job.totals.unreadable.clear();
     job.phase = phase;
     job.finished = Some(now);
     Transition { records, snapshots }

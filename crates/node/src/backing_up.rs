@@ -4,8 +4,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use backup::{
-    BackupMetrics, BlockReadError, BlockSource, Handle, Keys, Options, PeerError, Peers, Pull, Pulled, Report, Runner,
-    Sites, State, StateError, Surroundings,
+    BackupMetrics, BlockReadError, BlockSource, Handle, Keys, Options, PeerError, Peers, Pull, Pulled, Report,
+    Reservation, Runner, Sites, State, StateError, Surroundings,
 };
 use bytes::Bytes;
 use consensus::ConsensusError;
@@ -26,7 +26,7 @@ use crate::peers::Traffic;
 use crate::{NodeError, fetching};
 
 /// The version of the payloads between workers and owners.
-const PAYLOAD_VERSION: u8 = 1;
+const PAYLOAD_VERSION: u8 = 2;
 
 /// A node that is asked what keys it has answers from a small file.
 const ASK_DEADLINE: Duration = Duration::from_secs(5);
@@ -99,6 +99,15 @@ impl Peers for ThisNode {
             let message = v1::WorkMessage { payload: encode(&report) };
             self.connection(owner)?.work().report(message).await.map_err(|status| lost(owner, status))?;
             Ok(())
+        }
+        .boxed()
+    }
+
+    fn reserve(&self, owner: NodeId, reservation: Reservation) -> BoxFuture<'_, Result<Duration, PeerError>> {
+        async move {
+            let message = v1::WorkMessage { payload: encode(&reservation) };
+            let answer = self.connection(owner)?.work().reserve(message).await.map_err(|status| lost(owner, status))?;
+            decode(&answer.into_inner().payload).map_err(|failure| peer_error(owner, failure))
         }
         .boxed()
     }

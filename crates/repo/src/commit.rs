@@ -5,6 +5,8 @@
 //!
 //! It is sealed once: Raft keeps the bytes, and every owner of the job puts exactly those.
 
+use std::collections::BTreeSet;
+
 use bytes::Bytes;
 use runtime::Seed;
 use serde::{Deserialize, Serialize};
@@ -42,6 +44,8 @@ pub struct Commit {
     pub definition_hash: [u8; 32],
     /// The roots of the set.
     pub roots: Vec<RootRecord>,
+    /// Files whose extents are incomplete because the source could not be read. If there are any, the backup is partial.
+    pub unreadable: BTreeSet<Lin>,
     /// The state time of the snapshot that was backed up.
     pub snapshot_time: Timestamp,
     /// The backup on which it builds; `None` if it holds everything anew.

@@ -41,6 +41,8 @@ pub struct Report {
     pub failed: u64,
     /// Of them, those that failed because the repository is damaged: trying again does not help.
     pub damaged: u64,
+    /// Of the failed paths, those whose content the backup lacks because it is partial.
+    pub unreadable: u64,
 }
 
 /// A path that could not be restored. What was there before is there still, and nothing else.
@@ -81,6 +83,12 @@ impl Report {
     #[must_use]
     pub const fn is_complete(&self) -> bool {
         self.failed == 0
+    }
+
+    pub(crate) fn skip_unreadable(&mut self, path: &RelativePath) {
+        self.unreadable += 1;
+        let reason = "not restored: it was unreadable when this backup was made".to_owned();
+        self.fail(path, Failure { reason, kind: ErrorKind::NotFound });
     }
 
     pub(crate) fn fail(&mut self, path: &RelativePath, Failure { reason, kind }: Failure) {

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    Epoch, Fence, Generation, JobId, NodeId, PolicyId, RepositoryId, SetDefinition, SetId, SiteId, SnapshotId,
+    Epoch, Fence, Generation, JobId, Lin, NodeId, PolicyId, RepositoryId, SetDefinition, SetId, SiteId, SnapshotId,
     Timestamp,
 };
 
@@ -174,6 +174,8 @@ pub struct JobTotals {
     pub bytes_by_node: Vec<(NodeId, u64)>,
     /// Files whose content could not be read completely.
     pub files_unreadable: u64,
+    /// Their unreadable extents, by file and offset, sorted. Moves to the policy when the job ends; not sent to clients.
+    pub unreadable: Vec<(Lin, u64)>,
     /// Problems that need attention but did not fail the job. Add to it with [`JobTotals::warn`].
     pub warnings: Vec<String>,
 }
@@ -208,4 +210,6 @@ pub struct ObjectReport {
     pub bytes_plain: u64,
     /// The work units that are complete once this object is reported, by their names.
     pub units: Vec<String>,
+    /// Extents that belong in it but could not be read, by file and offset.
+    pub unreadable: Vec<(Lin, u64)>,
 }

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::{Epoch, PolicyId, ScheduleSpec, SetId, SiteId, SnapshotId};
+use crate::{Epoch, Lin, PolicyId, ScheduleSpec, SetId, SiteId, SnapshotId};
 
 /// A backup policy and the backup that its next job builds on.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -21,13 +21,24 @@ pub struct Policy {
     pub base_definition: Option<SetDefinition>,
     /// Inodes in the set at that epoch, to detect a set that has shrunk.
     pub base_lins: u64,
+    /// Extents that the base lacks, by file and offset; the next job retries them. Not sent to clients.
+    pub base_unreadable: Vec<(Lin, u64)>,
 }
 
 impl Policy {
     /// A policy that has no backup yet.
     #[must_use]
     pub const fn new(id: PolicyId, set: SetId, spec: PolicySpec) -> Self {
-        Self { id, spec, set, base: None, base_snapshot: None, base_definition: None, base_lins: 0 }
+        Self {
+            id,
+            spec,
+            set,
+            base: None,
+            base_snapshot: None,
+            base_definition: None,
+            base_lins: 0,
+            base_unreadable: Vec::new(),
+        }
     }
 }
 

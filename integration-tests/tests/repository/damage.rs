@@ -67,9 +67,9 @@ fn a_backup_reports_damaged_metadata_and_rewrites_missing_copies() {
 fn a_backup_that_builds_on_lost_objects_is_not_a_plain_success() {
     let fixture = Fixture::with_backups(1);
     fixture.shell("rm repository/objects/*");
-    assert_contains(&fixture.ok("backup run p").stderr, "--full");
+    assert_contains(&fixture.run(1, "", "backup run p").stderr, "data objects of backup 1");
     fixture.shell("rm -r repository/{,mirror/}tables/entries");
-    assert_contains(&fixture.run(1, "", "backup run p").stderr, "--full");
+    assert_contains(&fixture.run(1, "", "backup run p").stderr, "tables/entries");
     assert_eq!(fixture.ok("backup run p --full").stderr, "");
 
     fixture.shell("truncate -s 0 repository/{,mirror/}keys/*");

@@ -10,9 +10,10 @@ use types::{ErrorKind, Fence, Job, JobId, JobOperation, JobTotals, NodeId, Objec
 
 use super::{Next, Queues, Ticket};
 use crate::Surroundings;
+use crate::bandwidth::Pacer;
 use crate::plan::{Place, PlanError, PlanTotals, SpoolReader, Unit, UnitName, UnitSpool};
 use crate::surroundings::PeerError;
-use crate::work::{Pull, Pulled, Report, WorkerId};
+use crate::work::{Pull, Pulled, Report, Reservation, WorkerId};
 
 /// How often workers may fail with a unit before its job fails: what is broken for so long does not pass by itself.
 const UNIT_FAILURES_MAX: u32 = 5;
@@ -37,6 +38,7 @@ struct DeskState {
     failure: Option<String>,
     /// How often a worker reported that it failed, with a unit or without.
     failures: u64,
+    pacer: Pacer,
 }
 
 impl Desk {
@@ -52,7 +54,15 @@ impl Desk {
         };
         reported.iter().for_each(|object| add_object(&mut totals, object));
         let noted = reported.iter().map(|object| object.name.clone()).collect();
-        let state = Mutex::new(DeskState { queues, noted, totals, heard: BTreeMap::new(), failure: None, failures: 0 });
+        let state = Mutex::new(DeskState {
+            queues,
+            noted,
+            totals,
+            heard: BTreeMap::new(),
+            failure: None,
+            failures: 0,
+            pacer: Pacer::default(),
+        });
         Self { around, job: job.id, fence: job.fence, spool, state, changed: Notify::new() }
     }
 
@@ -258,6 +268,15 @@ impl Desks {
     /// This node does not own the job, or not under that fence, or the object could not be noted.
     pub async fn report(&self, report: Report) -> Result<(), PeerError> {
         self.desk(report.job)?.report(report).await
+    }
+
+    /// Reserves upload bandwidth and returns how long the worker must wait.
+    ///
+    /// # Errors
+    /// This node does not coordinate the job.
+    pub fn reserve(&self, reservation: Reservation) -> Result<Duration, PeerError> {
+        let desk = self.desk(reservation.job)?;
+        Ok(desk.lock().pacer.reserve(reservation.bytes, reservation.limit, desk.around.clock.now()))
     }
 
     fn desk(&self, job: JobId) -> Result<Arc<Desk>, PeerError> {

@@ -5,7 +5,7 @@ use repo::RepoError;
 use runtime::FileError;
 use site::SiteError;
 use thiserror::Error;
-use types::{ErrorKind, Lin, RepositoryId, SiteId};
+use types::{Epoch, ErrorKind, RepositoryId, SiteId};
 
 use super::Finding;
 use crate::OpenError;
@@ -70,6 +70,17 @@ pub enum OwnError {
         /// What one of them said.
         reason: String,
     },
+    /// More data is unreadable than a partial backup can list.
+    #[error(
+        "{extents} extents of {files} files have no reachable intact replica, too many for a partial backup: bring \
+         offline nodes back (see `holdfast cluster status`), or exclude the files"
+    )]
+    TooMuchUnreadable {
+        /// Affected files.
+        files: usize,
+        /// Their unreadable extents.
+        extents: usize,
+    },
     /// Most of what the last backup had is gone (rule P17).
     #[error(
         "the set of policy {policy:?} shrank from {before} to {now} files, directories and links since its last backup: \
@@ -83,16 +94,6 @@ pub enum OwnError {
         /// LINs in the set now.
         now: u64,
     },
-    /// A root is in no directory by now, so that nothing could be restored to its path.
-    #[error(
-        "root {lin} of the set has no path in the file system any more (it was {path:?}): make a policy without it"
-    )]
-    NoRootPath {
-        /// The root.
-        lin: Lin,
-        /// Its path, as far as it is known.
-        path: String,
-    },
     /// The newest commit at the site does not open, so that none can build on it.
     #[error(
         "both copies of the newest commit at site {site} are damaged: {source}; put it back from a copy of the site, or \
@@ -103,6 +104,17 @@ pub enum OwnError {
         site: String,
         /// What is wrong with the commit.
         source: RepoError,
+    },
+    /// An incremental backup would depend on file data that the site no longer has.
+    #[error(
+        "data objects of backup {epoch} are missing or truncated, and this backup would depend on them: run `holdfast \
+         backup run {policy} --full`"
+    )]
+    LostObjects {
+        /// The backup that uploaded them.
+        epoch: Epoch,
+        /// The policy's name.
+        policy: String,
     },
     /// An incremental backup would depend on a run that has no intact copy.
     #[error(
@@ -144,14 +156,13 @@ impl OwnError {
             Self::Read(error) => error.kind(),
             Self::State(error) => error.kind(),
             Self::Repository(error) | Self::DamagedHead { source: error, .. } => error.kind(),
-            Self::LostRun { .. } => ErrorKind::Corrupt,
+            Self::LostRun { .. } | Self::LostObjects { .. } => ErrorKind::Corrupt,
             Self::Site(error) => error.kind(),
             Self::Open(error) => error.kind(),
             Self::Spool(error) if error.is_no_space() => ErrorKind::NoSpace,
             Self::Spool(_) => ErrorKind::Unavailable,
             Self::NoKeys { .. } | Self::NoKeysAnywhere { .. } => ErrorKind::Denied,
-            Self::NoRootPath { .. } => ErrorKind::NotFound,
-            Self::NoWay { .. } => ErrorKind::Unavailable,
+            Self::NoWay { .. } | Self::TooMuchUnreadable { .. } => ErrorKind::Unavailable,
             Self::HopelessUnit { .. } => ErrorKind::Internal,
             Self::Shrunk { .. } | Self::StrangeHead { .. } => ErrorKind::Conflict,
         }

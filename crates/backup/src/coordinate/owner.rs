@@ -24,6 +24,7 @@ use crate::{OpenError, Options, Surroundings};
 
 mod commit;
 mod configuration;
+mod omissions;
 mod preflight;
 
 /// Objects that are read from the state at a time.
@@ -138,7 +139,8 @@ impl Owner {
         let _open = self.desks.open(Arc::clone(&desk));
         let plan = self.plan(job, Arc::clone(&desk), spool);
         let (_spool, ()) = futures::try_join!(plan, self.supervise(job, &desk))?;
-        self.propose(JobOperation::Progress { job: job.id, fence: job.fence, totals: desk.totals() }).await?;
+        let totals = self.with_omissions(job, desk.totals()).await?;
+        self.propose(JobOperation::Progress { job: job.id, fence: job.fence, totals }).await?;
         self.propose(JobOperation::Seal { job: job.id, fence: job.fence }).await
     }
 
@@ -302,7 +304,8 @@ fn check_size(job: &Job, policy: &Policy, now: u64, options: &Options) -> Result
     let before = policy.base_lins;
     let lost = u128::from(before.saturating_sub(now)) * 100;
     let is_much = lost > u128::from(before) * u128::from(options.shrunk_percent_max);
-    if before < options.shrunk_lins_min || !is_much || job.shrinkage == Shrinkage::Accept {
+    let is_intended = job.shrinkage == Shrinkage::Accept || policy.base_definition.as_ref() != Some(&job.definition);
+    if before < options.shrunk_lins_min || !is_much || is_intended {
         return Ok(());
     }
     Err(OwnError::Shrunk { policy: policy.spec.name.clone(), before, now })

@@ -1,8 +1,9 @@
-//! What of a LIN differs between two moments, as rows of the repository see it.
+//! Computes the repository rows that take an inode from the base to the snapshot.
 //!
-//! What left the set is treated as gone and what entered it as new, whatever happened to it outside. A LIN that is
-//! gone for good needs no rows for its extents; one that lives on outside of the set gets them, because it may come
-//! back, and its old extents must not come back with it.
+//! An inode that left the set counts as deleted, and one that entered it as new. A deleted inode needs no extent
+//! tombstones. One that lives on outside the set does: it may return, and its old extents must not return with it.
+
+use std::collections::HashSet;
 
 use namespace::{Failure, StoredContent, View};
 use repo::{EntryRecord, InodeRecord};
@@ -53,19 +54,22 @@ pub enum Difference {
 pub struct Differ {
     now: Membership,
     base: Option<Membership>,
+    /// Extents that the base lacks, by file and offset.
+    retries: HashSet<(Lin, u64)>,
 }
 
-/// A LIN at one moment, as the set sees it.
-struct Sight {
+/// An inode of the set, with its names in the set.
+struct Member {
     record: InodeRecord,
     links: Vec<(Lin, Name)>,
 }
 
 impl Differ {
-    /// Compares the set at the snapshot with the set at the base; without a base everything is new.
+    /// Compares the set at the snapshot with the set at the base; without a base everything is new. So are
+    /// `retries`, the extents (file and offset) that the base could not read.
     #[must_use]
-    pub const fn new(now: Membership, base: Option<Membership>) -> Self {
-        Self { now, base }
+    pub fn new(now: Membership, base: Option<Membership>, retries: &[(Lin, u64)]) -> Self {
+        Self { now, base, retries: retries.iter().copied().collect() }
     }
 
     /// Goes on with a newer view of the job's snapshots (see [`Membership::renew`]).
@@ -90,9 +94,9 @@ impl Differ {
         emit: &mut impl FnMut(Difference) -> Result<(), E>,
     ) -> Result<(), E> {
         let lin = item.lin;
-        let now = sight(&mut self.now, lin)?;
+        let now = member(&mut self.now, lin)?;
         let before = match &mut self.base {
-            Some(base) => sight(base, lin)?,
+            Some(base) => member(base, lin)?,
             None => None,
         };
         if item.has_metadata() {
@@ -102,24 +106,24 @@ impl Differ {
         if gone_for_good {
             return Ok(());
         }
-        let size = now.as_ref().map_or(0, |sight| sight.record.size);
+        let size = now.as_ref().map_or(0, |member| member.record.size);
         let mut now = pieces(self.now.view(), now.as_ref(), item)?;
         let mut before = match &self.base {
             Some(base) => pieces(base.view(), before.as_ref(), item)?,
             None => Pieces::none(self.now.view(), lin),
         };
-        content(lin, size, &mut before, &mut now, emit)
+        content(lin, size, &mut before, &mut now, &self.retries, emit)
     }
 
     fn metadata<E: From<Failure>>(
         &mut self,
         lin: Lin,
-        before: Option<&Sight>,
-        now: Option<&Sight>,
+        before: Option<&Member>,
+        now: Option<&Member>,
         emit: &mut impl FnMut(Difference) -> Result<(), E>,
     ) -> Result<(), E> {
-        let record_before = before.map(|sight| &sight.record);
-        let record_now = now.map(|sight| &sight.record);
+        let record_before = before.map(|member| &member.record);
+        let record_now = now.map(|member| &member.record);
         if record_before != record_now {
             emit(Difference::Inode { lin, record: record_now.cloned() })?;
         }
@@ -139,23 +143,31 @@ impl Differ {
     /// Whether the name stands for something else now. That LIN's row then replaces the old one; a row that says the
     /// name is gone would contradict it within one epoch.
     fn is_taken(&mut self, parent: Lin, name: &Name) -> Result<bool, Failure> {
-        Ok(self.now.holds_below(parent)? && if_there(self.now.view().lookup(parent, name))?.is_some())
+        if self.now.scope(parent)?.is_outside() {
+            return Ok(false);
+        }
+        let entry = if_there(self.now.view().lookup(parent, name))?;
+        entry.map_or(Ok(false), |entry| self.now.holds_entry(parent, name, entry.lin))
     }
 }
 
-fn links(sight: Option<&Sight>) -> &[(Lin, Name)] {
-    sight.map_or(&[], |sight| &sight.links)
+fn links(member: Option<&Member>) -> &[(Lin, Name)] {
+    member.map_or(&[], |member| &member.links)
 }
 
-fn sight(set: &mut Membership, lin: Lin) -> Result<Option<Sight>, Failure> {
-    if !set.holds(lin)? {
+fn member(set: &mut Membership, lin: Lin) -> Result<Option<Member>, Failure> {
+    let links = set.links(lin)?;
+    if links.is_empty() && lin != Lin::ROOT {
         return Ok(None);
     }
-    let links = set.links(lin)?;
-    let view = set.view();
-    let file = view.file(lin)?;
+    let file = set.view().file(lin)?;
     let attributes = file.attributes;
-    let inside = u32::try_from(links.len()).unwrap_or(u32::MAX);
+    let nlink = match attributes.kind {
+        FileKind::Directory if set.holds_all_entries(lin)? => attributes.nlink,
+        // Counting the included entries would cost a scan of the directory for every change in it.
+        FileKind::Directory => InodeRecord::UNCOUNTED,
+        _ => u32::try_from(links.len()).unwrap_or(u32::MAX),
+    };
     let target = match file.content {
         StoredContent::Target(target) => target,
         StoredContent::Device(device) => device.to_string().into(),
@@ -166,21 +178,20 @@ fn sight(set: &mut Membership, lin: Lin) -> Result<Option<Sight>, Failure> {
         mode: attributes.mode,
         uid: attributes.uid,
         gid: attributes.gid,
-        // A directory's subdirectories are all inside. A root that is a file has a name that is no entry of the set.
-        nlink: if attributes.kind == FileKind::Directory { attributes.nlink } else { inside.max(1) },
+        nlink,
         size: attributes.size,
         atime: attributes.atime,
         mtime: attributes.mtime,
         ctime: attributes.ctime,
         target,
-        xattrs: view.xattrs(lin)?,
+        xattrs: set.view().xattrs(lin)?,
     };
-    Ok(Some(Sight { record, links }))
+    Ok(Some(Member { record, links }))
 }
 
-fn pieces(view: &View, sight: Option<&Sight>, item: Item) -> Result<Pieces, Failure> {
-    match sight {
-        Some(sight) if sight.record.kind == FileKind::File => Pieces::new(view, item),
+fn pieces(view: &View, member: Option<&Member>, item: Item) -> Result<Pieces, Failure> {
+    match member {
+        Some(member) if member.record.kind == FileKind::File => Pieces::new(view, item),
         _ => Ok(Pieces::none(view, item.lin)),
     }
 }
@@ -191,6 +202,7 @@ fn content<E: From<Failure>>(
     size: u64,
     before: &mut Pieces,
     now: &mut Pieces,
+    retries: &HashSet<(Lin, u64)>,
     emit: &mut impl FnMut(Difference) -> Result<(), E>,
 ) -> Result<(), E> {
     loop {
@@ -209,7 +221,8 @@ fn content<E: From<Failure>>(
         }
         let same_place = next_before == Some(offset);
         let old = if same_place { before.take()? } else { None };
-        if let Some(piece) = now.take()?.filter(|piece| old.as_ref() != Some(piece)) {
+        if let Some(piece) = now.take()?.filter(|piece| old.as_ref() != Some(piece) || retries.contains(&(lin, offset)))
+        {
             emit(Difference::Piece { lin, size, piece })?;
         }
     }

@@ -5,5 +5,5 @@ mod packer;
 mod pieces;
 
 pub use diff::{Differ, Difference};
-pub use packer::{Loaded, PackError, Packed, Packer, PackerOptions};
+pub use packer::{Loaded, Packed, Packer, PackerOptions};
 pub use pieces::{Piece, Pieces};

@@ -10,8 +10,7 @@ use repo::{
     RepoError, SealedObject, StoredBlock, Writer, WriterKeys,
 };
 use runtime::Seed;
-use thiserror::Error;
-use types::{Epoch, ErrorKind, Extent, Lin, RepositoryId, SetId};
+use types::{Epoch, Extent, Lin, RepositoryId, SetId};
 
 use super::{Difference, Piece};
 use crate::plan::UnitName;
@@ -21,38 +20,9 @@ const BUNDLED_LENGTH_MAX: u64 = 128 << 10;
 /// Blocks of earlier objects that are remembered so as not to be packed again: some 50 MiB.
 const REMEMBERED_MAX: usize = 1 << 18;
 
-/// Units that are reported together: their names go through Raft with the object, some 50 KiB. A long file of holes has
-/// thousands of units without a byte.
-const UNITS_MAX: usize = 1000;
-
-/// Why something could not be packed.
-#[derive(Debug, Error)]
-pub enum PackError {
-    /// The object could not be made.
-    #[error(transparent)]
-    Object(#[from] RepoError),
-    /// A block's stored bytes are damaged.
-    #[error("block {block} of inode {lin} is damaged: {source}")]
-    Block {
-        /// The file.
-        lin: Lin,
-        /// The block.
-        block: types::BlockId,
-        /// What is wrong with it.
-        source: block::BlockError,
-    },
-}
-
-impl PackError {
-    /// What the caller can do about it.
-    #[must_use]
-    pub fn kind(&self) -> ErrorKind {
-        match self {
-            Self::Object(error) => error.kind(),
-            Self::Block { .. } => ErrorKind::Corrupt,
-        }
-    }
-}
+/// Units and unreadable extents per object. They go through Raft with its report, in about 50 KiB; a large sparse file
+/// has thousands of units without any data.
+const REPORTED_MAX: usize = 1000;
 
 /// What a packer writes for.
 #[derive(Clone, Debug)]
@@ -74,7 +44,7 @@ pub struct PackerOptions {
 pub struct Loaded {
     /// The difference.
     pub difference: Difference,
-    /// The frames of the block, as the block store keeps them.
+    /// The frames of the block, as the block store keeps them; `None` if they could not be read.
     pub stored: Option<Bytes>,
 }
 
@@ -87,6 +57,8 @@ pub struct Packed {
     pub units: Vec<UnitName>,
     /// LINs whose rows are in it.
     pub lins: u64,
+    /// Extents that are missing from it, by file and offset.
+    pub unreadable: Vec<(Lin, u64)>,
 }
 
 /// Packs the units of one worker. Its calls use the CPU for long, and block.
@@ -99,6 +71,9 @@ pub struct Packer {
     remembered: HashMap<BlockIdentity, (Writer, Location)>,
     units: Vec<UnitName>,
     lins: u64,
+    unreadable: Vec<(Lin, u64)>,
+    /// Objects are closed at this length, if that is below their capacity.
+    length_max: usize,
 }
 
 impl Packer {
@@ -114,14 +89,16 @@ impl Packer {
             remembered: HashMap::new(),
             units: Vec::new(),
             lins: 0,
+            unreadable: Vec::new(),
+            length_max: usize::MAX,
         }
     }
 
     /// Packs a difference. `writer` names the object that is begun if none is open.
     ///
     /// # Errors
-    /// The block is damaged, or exceeds what an object takes.
-    pub fn add(&mut self, loaded: Loaded, writer: Writer) -> Result<(), PackError> {
+    /// The block exceeds what an object takes.
+    pub fn add(&mut self, loaded: Loaded, writer: Writer) -> Result<(), RepoError> {
         let (set, from, seq) = (self.options.set, self.options.epoch, ObjectNumber::OWN);
         match loaded.difference {
             Difference::Inode { lin, record } => {
@@ -137,13 +114,22 @@ impl Packer {
             Difference::Piece { lin, size, piece } => {
                 let offset = piece.offset();
                 let record = match piece {
-                    Piece::Inline { bytes, .. } => self.inline(&bytes, writer)?,
-                    Piece::Block(extent) => self.block(lin, size, &extent, loaded.stored.as_ref(), writer)?,
+                    Piece::Inline { bytes, .. } => Some(self.inline(&bytes, writer)?),
+                    Piece::Block(extent) => self.block(size, &extent, loaded.stored.as_ref(), writer)?,
                 };
-                self.open(writer)?.add_extent(ExtentRow { set, lin, offset, from, seq, extent: Some(record) });
+                if record.is_none() {
+                    // The row becomes a tombstone, so that no older extent shows through.
+                    self.unreadable.push((lin, offset));
+                }
+                self.open(writer)?.add_extent(ExtentRow { set, lin, offset, from, seq, extent: record });
             }
         }
         Ok(())
+    }
+
+    /// Closes objects once they reach `length` bytes, even if they are not full.
+    pub const fn limit_length(&mut self, length: usize) {
+        self.length_max = length;
     }
 
     /// Notes that a unit has no more differences.
@@ -155,8 +141,9 @@ impl Packer {
     ///
     /// # Errors
     /// The object cannot be finished.
-    pub fn take_full(&mut self) -> Result<Option<Packed>, PackError> {
-        let full = self.open.as_ref().is_some_and(ObjectWriter::is_full) || self.units.len() >= UNITS_MAX;
+    pub fn take_full(&mut self) -> Result<Option<Packed>, RepoError> {
+        let full = self.open.as_ref().is_some_and(|open| open.is_full() || open.length() >= self.length_max)
+            || self.units.len() + self.unreadable.len() >= REPORTED_MAX;
         if full { self.take() } else { Ok(None) }
     }
 
@@ -164,7 +151,7 @@ impl Packer {
     ///
     /// # Errors
     /// The object cannot be finished.
-    pub fn take(&mut self) -> Result<Option<Packed>, PackError> {
+    pub fn take(&mut self) -> Result<Option<Packed>, RepoError> {
         let object = match self.open.take() {
             Some(open) => Some(open.finish()?),
             None => None,
@@ -174,7 +161,7 @@ impl Packer {
         }
         let (units, lins) = (std::mem::take(&mut self.units), std::mem::take(&mut self.lins));
         let anything = object.is_some() || !units.is_empty();
-        Ok(anything.then_some(Packed { object, units, lins }))
+        Ok(anything.then_some(Packed { object, units, lins, unreadable: std::mem::take(&mut self.unreadable) }))
     }
 
     fn open(&mut self, writer: Writer) -> Result<&mut ObjectWriter, RepoError> {
@@ -186,21 +173,21 @@ impl Packer {
         Ok(self.open.as_mut().expect("an object was just begun"))
     }
 
-    fn inline(&mut self, plain: &Bytes, writer: Writer) -> Result<ExtentRecord, PackError> {
+    fn inline(&mut self, plain: &Bytes, writer: Writer) -> Result<ExtentRecord, RepoError> {
         let length = u32::try_from(plain.len()).expect("what lies in the state is short");
         let (digest, location) = self.open(writer)?.add_inline(plain)?;
         Ok(ExtentRecord { length, digest, block_offset: 0, location })
     }
 
+    /// Packs a block, unless it is missing or corrupt.
     fn block(
         &mut self,
-        lin: Lin,
         size: u64,
         extent: &Extent,
         stored: Option<&Bytes>,
         writer: Writer,
-    ) -> Result<ExtentRecord, PackError> {
-        let stored = stored.map_or(&[][..], |stored| stored);
+    ) -> Result<Option<ExtentRecord>, RepoError> {
+        let Some(stored) = stored else { return Ok(None) };
         let packed = StoredBlock::new(extent.digest, extent.block_length, stored);
         let location = match self.remembered.get(&packed.identity()).copied() {
             Some((holder, location)) => {
@@ -209,15 +196,18 @@ impl Packer {
             }
             None => {
                 // The bytes are moved as they are, so their CRCs are checked here (law 3).
-                block::check(stored).map_err(|source| PackError::Block { lin, block: extent.block, source })?;
+                if let Err(error) = block::check(stored) {
+                    tracing::warn!(block = %extent.block, %error, "skipping a corrupt block");
+                    return Ok(None);
+                }
                 self.seal(size, &packed, writer)?
             }
         };
         let digest = self.options.keys.keyed(&extent.digest);
-        Ok(ExtentRecord { length: extent.length, digest, block_offset: extent.block_offset, location })
+        Ok(Some(ExtentRecord { length: extent.length, digest, block_offset: extent.block_offset, location }))
     }
 
-    fn seal(&mut self, size: u64, packed: &StoredBlock<'_>, writer: Writer) -> Result<Location, PackError> {
+    fn seal(&mut self, size: u64, packed: &StoredBlock<'_>, writer: Writer) -> Result<Location, RepoError> {
         let open = self.open(writer)?;
         let is_small = size <= BUNDLED_LENGTH_MAX;
         let location = if is_small { open.add_small_block(packed)? } else { open.add_block(packed)? };

@@ -3,19 +3,22 @@
 use namespace::{Failure, StoreError};
 use runtime::FileError;
 use thiserror::Error;
-use types::{ErrorKind, Lin};
+use types::ErrorKind;
 
 /// Why there is no plan for a job.
 #[derive(Debug, Error)]
 pub enum PlanError {
-    /// A root of the backup set is gone (rule P17): a backup without it would look like one in which all was deleted.
-    #[error("the root {path} (inode {lin}) of the backup set is not in the snapshot: restore it, or make a new policy")]
+    /// A path of the policy does not resolve (rule P17). A backup without it would look as if its files had been deleted.
+    #[error("cannot back up {path}: {reason}; put it back, or change the paths with `holdfast policy update`")]
     MissingRoot {
-        /// The root.
-        lin: Lin,
-        /// The path that it had when the policy was made.
+        /// The path.
         path: String,
+        /// Which component is wrong, and how.
+        reason: String,
     },
+    /// An exclude pattern is invalid.
+    #[error(transparent)]
+    Excludes(#[from] crate::ExcludeError),
     /// The tree cannot be read.
     #[error("cannot read the tree: {0}")]
     Tree(#[from] Failure),
@@ -45,6 +48,7 @@ impl PlanError {
     pub fn kind(&self) -> ErrorKind {
         match self {
             Self::MissingRoot { .. } => ErrorKind::NotFound,
+            Self::Excludes(_) => ErrorKind::InvalidRequest,
             Self::Tree(failure) => failure.kind(),
             Self::Spool(error) if error.is_no_space() => ErrorKind::NoSpace,
             Self::Spool(_) | Self::Stopped => ErrorKind::Unavailable,

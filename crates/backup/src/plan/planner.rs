@@ -1,21 +1,21 @@
-//! Nominates the LINs that may have changed within the set, and cuts them into units.
+//! Nominates the inodes whose rows may differ from the base, and groups them into work units.
 //!
-//! With a base, the change index nominates; a directory that entered or left the set between the two snapshots brings
-//! everything below it, which did not change itself. Without one, a walk from the roots nominates. Nominations are put
-//! into directory order, in chunks of a bounded number; the same snapshots always give the same units, so that a new
-//! owner of the job finds again what was done.
+//! Without a base, a walk of the set nominates everything. With one, the change index nominates changed inodes, and the
+//! files that the base could not read are added. An unchanged inode can enter or leave the set too, but only in a
+//! directory that was *rescoped*: moved, tagged as a cache, or affected by a new definition. Just those are walked.
 //!
-//! No LIN is nominated twice, without a table of those that were: the change index has each of its LINs once; a walk
-//! passes by what the index has, and takes the rest at the first of the names that it comes to.
-//!
-//! Whether and what has really changed is found out by the worker, which reads each LIN at both snapshots.
+//! No inode is nominated twice, although none is remembered: walks skip what the index covers, and take a hard-linked
+//! file at the first affected name. The same snapshots give the same units, so a new coordinator can skip finished ones.
+//! Workers find the actual differences.
 
-use namespace::{Change, Failure, View};
+use std::collections::BTreeSet;
+
+use namespace::{Failure, View};
 use types::{FileKind, Job, Lin, Name, NodeId, Policy};
 
 use super::walk::{Descent, Visit, walk};
 use super::{CutOptions, Cutter, Holders, Nomination, PlanError, Unit};
-use crate::set::{Membership, if_there};
+use crate::set::{Membership, if_there, resolve_roots};
 
 /// Rows of the change index that are read at a time.
 const PAGE: usize = 4096;
@@ -41,6 +41,9 @@ pub struct PlanTotals {
 pub struct Planner<'a> {
     now: Membership,
     base: Option<Membership>,
+    is_redefined: bool,
+    /// Files that the base could not read.
+    retries: BTreeSet<Lin>,
     changes: View,
     job: Job,
     holders: Holders,
@@ -70,15 +73,12 @@ impl<'a> Planner<'a> {
         options: CutOptions,
         emit: &'a mut dyn FnMut(Unit) -> Result<(), PlanError>,
     ) -> Result<Self, PlanError> {
-        let lins = crate::set::roots(&view.at(job.snapshot)?, &policy.spec.definition)?;
-        let roots = || lins.iter().copied();
-        let now = Membership::new(view.at(job.snapshot)?, roots());
-        let base = match job.base_snapshot {
-            Some(base) => Some(Membership::new(view.at(base)?, roots())),
-            None => None,
-        };
+        let (now, base) = Membership::of_job(view, job, policy)?;
+        resolve_roots(now.view(), &job.definition.paths)?;
         let nodes: Vec<NodeId> = view.nodes()?.into_iter().map(|node| node.id).collect();
         Ok(Self {
+            is_redefined: base.as_ref().is_some_and(|base| *base.definition() != job.definition),
+            retries: policy.base_unreadable.iter().map(|(lin, _)| *lin).collect(),
             now,
             base,
             changes: view.clone(),
@@ -96,9 +96,9 @@ impl<'a> Planner<'a> {
     /// # Errors
     /// Those of `emit`, or the store failed.
     pub fn run(mut self) -> Result<PlanTotals, PlanError> {
-        match self.base {
-            Some(_) => self.nominate_changes()?,
-            None => self.nominate_everything()?,
+        match self.base.take() {
+            Some(mut base) => self.nominate_differences(&mut base)?,
+            None => walk(&self.now.view().clone(), Lin::ROOT, |found| self.nominate_member(found))?,
         }
         let Self { cutter, mut totals, emit, .. } = self;
         if let Some(unit) = cutter.finish() {
@@ -108,38 +108,43 @@ impl<'a> Planner<'a> {
         Ok(totals)
     }
 
-    fn nominate_everything(&mut self) -> Result<(), PlanError> {
-        let roots: Vec<_> = self.now.roots().collect();
-        for root in roots {
-            let inside_another = !self.now.links(root)?.is_empty();
-            if !inside_another {
-                walk(&self.now.view().clone(), root, |found| self.nominate_once(found))?;
-            }
+    /// Visits an entry during a full backup.
+    fn nominate_member(&mut self, found: &Visit) -> Result<Descent, PlanError> {
+        if let Some((parent, name)) = &found.link
+            && !self.now.holds_entry(*parent, name, found.lin)?
+        {
+            return Ok(Descent::Past);
         }
-        Ok(())
-    }
-
-    /// Nominates what a walk from the roots finds; a LIN with several names only at the first of them.
-    fn nominate_once(&mut self, found: &Visit) -> Result<Descent, PlanError> {
         let attributes = self.now.view().attributes(found.lin)?;
-        if found.kind != FileKind::Directory && attributes.nlink > 1 && found.link.is_some() {
-            let links = self.now.links(found.lin)?;
-            if links.first() != found.link.as_ref() {
-                return Ok(Descent::Past);
-            }
+        let is_hard_linked = found.kind != FileKind::Directory && attributes.nlink > 1;
+        if !is_hard_linked || self.now.links(found.lin)?.first() == found.link.as_ref() {
+            self.totals.count_move(false, true);
+            self.cut(found.lin, if found.kind == FileKind::File { attributes.size } else { 0 })?;
         }
-        let bytes = if found.kind == FileKind::File { attributes.size } else { 0 };
-        self.totals.count_move(false, true);
-        self.cut(found.lin, bytes)?;
         Ok(Descent::Into)
     }
 
-    fn nominate_changes(&mut self) -> Result<(), PlanError> {
+    fn nominate_differences(&mut self, base: &mut Membership) -> Result<(), PlanError> {
+        self.nominate_if_rescoped(base, Lin::ROOT)?;
+        for lin in self.retries.clone() {
+            if !self.has_changed(base, lin)? {
+                self.nominate(base, lin)?;
+            }
+        }
         let mut after = None;
         loop {
             let page = self.changes.changed_since(self.job.base_snapshot, self.job.snapshot, after, PAGE)?;
             for change in &page.changes {
-                self.nominate_change(*change)?;
+                self.nominate_subtree(base, change.lin)?;
+                // Rewriting a cache tag rescopes its directory without changing it.
+                for directory in self.now.tagged_by(change.lin)? {
+                    // If the parent is rescoped too, its walk covers the directory.
+                    if let Some((parent, _)) = self.now.view().links(directory)?.pop()
+                        && !self.is_rescoped(base, parent)?
+                    {
+                        self.nominate_if_rescoped(base, directory)?;
+                    }
+                }
             }
             after = page.next;
             if after.is_none() {
@@ -148,61 +153,65 @@ impl<'a> Planner<'a> {
         }
     }
 
-    fn nominate_change(&mut self, change: Change) -> Result<(), PlanError> {
-        let Some(base) = &mut self.base else { return Ok(()) };
-        let was_in = base.holds(change.lin)?;
-        let (before, now) = (base.view().clone(), self.now.view().clone());
-        let is_in = self.now.holds(change.lin)?;
-        self.totals.count_move(was_in, is_in);
-        if was_in || is_in {
-            self.nominate(change.lin)?;
-        }
-        if was_in == is_in {
-            return Ok(());
-        }
-        // A directory that was made or removed meanwhile needs no walk: what it has now, or had, changed with it. One that
-        // was removed may be there without a name.
-        let is_directory = |view: &View| {
-            let attributes = if_there(view.attributes(change.lin))?;
-            Ok::<_, PlanError>(attributes.is_some_and(|found| found.kind == FileKind::Directory && found.nlink > 0))
-        };
-        if is_directory(&before)? && is_directory(&now)? {
-            let walked = if is_in { now } else { before };
-            walk(&walked, change.lin, |found| self.nominate_moved(found))?;
+    /// Handles a directory that the change index may not list.
+    fn nominate_if_rescoped(&mut self, base: &mut Membership, directory: Lin) -> Result<(), PlanError> {
+        if !self.has_changed(base, directory)? && self.is_rescoped(base, directory)? {
+            self.nominate_subtree(base, directory)?;
         }
         Ok(())
     }
 
-    /// Nominates what a walk of a directory that entered or left the set finds, unless the change index has it.
-    fn nominate_moved(&mut self, found: &Visit) -> Result<Descent, PlanError> {
-        let Some(link) = &found.link else { return Ok(Descent::Into) };
-        let Some(base) = &mut self.base else { return Ok(Descent::Past) };
-        let changed = |view: &View| Ok::<_, Failure>(if_there(view.file(found.lin))?.map(|file| file.changed));
-        if changed(base.view())? != changed(self.now.view())? {
-            return Ok(Descent::Past);
+    /// Nominates an inode and, if it is a rescoped directory, the unchanged inodes that this affects.
+    fn nominate_subtree(&mut self, base: &mut Membership, lin: Lin) -> Result<(), PlanError> {
+        self.nominate(base, lin)?;
+        // A directory that was created or removed has no unchanged entries.
+        let is_directory = |view: &View| {
+            let attributes = if_there(view.attributes(lin))?;
+            Ok::<_, Failure>(attributes.is_some_and(|found| found.kind == FileKind::Directory && found.nlink > 0))
+        };
+        if is_directory(base.view())? && is_directory(self.now.view())? && self.is_rescoped(base, lin)? {
+            walk(&self.now.view().clone(), lin, |found| self.nominate_affected(base, found))?;
         }
-        let mut first = None;
-        let mut links = self.now.view().links(found.lin)?;
-        links.sort_unstable();
-        for candidate in links {
-            if first.is_none() && base.holds_below(candidate.0)? != self.now.holds_below(candidate.0)? {
-                first = Some(candidate);
-            }
-        }
-        if first.as_ref() == Some(link) {
-            self.totals.count_move(base.holds(found.lin)?, self.now.holds(found.lin)?);
-            self.nominate(found.lin)?;
-        }
-        Ok(Descent::Into)
+        Ok(())
     }
 
-    /// Puts a LIN into the chunk.
-    fn nominate(&mut self, lin: Lin) -> Result<(), PlanError> {
-        let mut link = self.now.links(lin)?.into_iter().next();
-        if link.is_none()
-            && let Some(base) = &mut self.base
-        {
-            link = base.links(lin)?.into_iter().next();
+    /// Visits an entry of a rescoped directory.
+    fn nominate_affected(&mut self, base: &mut Membership, found: &Visit) -> Result<Descent, PlanError> {
+        let Visit { lin, kind, link: Some(ref link) } = *found else { return Ok(Descent::Into) };
+        if self.has_changed(base, lin)? || self.retries.contains(&lin) {
+            return Ok(Descent::Past);
+        }
+        let is_directory = kind == FileKind::Directory;
+        let is_affected = if base.holds_entry(link.0, &link.1, lin)? == self.now.holds_entry(link.0, &link.1, lin)? {
+            is_directory && base.holds_all_entries(lin)? != self.now.holds_all_entries(lin)?
+        } else {
+            let [before, now] = [base.links(lin)?, self.now.links(lin)?].map(BTreeSet::from_iter);
+            before.symmetric_difference(&now).next() == Some(link)
+        };
+        if is_affected {
+            self.nominate(base, lin)?;
+        }
+        Ok(if is_directory && self.is_rescoped(base, lin)? { Descent::Into } else { Descent::Past })
+    }
+
+    /// Whether the change index lists the inode.
+    fn has_changed(&self, base: &Membership, lin: Lin) -> Result<bool, Failure> {
+        let revision = |view: &View| Ok::<_, Failure>(if_there(view.file(lin))?.map(|file| file.changed));
+        Ok(revision(base.view())? != revision(self.now.view())?)
+    }
+
+    fn is_rescoped(&mut self, base: &mut Membership, directory: Lin) -> Result<bool, Failure> {
+        let scope = self.now.scope(directory)?;
+        Ok(scope != base.scope(directory)? || (self.is_redefined && !scope.is_outside()))
+    }
+
+    /// Queues an inode, unless it is in neither set.
+    fn nominate(&mut self, base: &mut Membership, lin: Lin) -> Result<(), PlanError> {
+        let (before, now) = (base.links(lin)?, self.now.links(lin)?);
+        self.totals.count_move(!before.is_empty(), !now.is_empty());
+        let link = now.into_iter().chain(before).next();
+        if link.is_none() && lin != Lin::ROOT {
+            return Ok(());
         }
         let attributes = if_there(self.now.view().attributes(lin))?;
         let file = attributes.filter(|attributes| attributes.kind == FileKind::File);
@@ -228,7 +237,7 @@ impl<'a> Planner<'a> {
 }
 
 impl PlanTotals {
-    /// LINs in the set, of which there were so many at the plan's base.
+    /// The number of inodes in the set, given their number at the base.
     #[must_use]
     pub const fn lins_in_set(&self, at_base: u64) -> u64 {
         at_base.saturating_add(self.lins_entered).saturating_sub(self.lins_left)

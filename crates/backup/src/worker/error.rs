@@ -1,13 +1,13 @@
 //! Why a worker stopped.
 
 use namespace::Failure;
+use repo::RepoError;
 use site::SiteError;
 use thiserror::Error;
-use types::{ErrorKind, Lin};
+use types::ErrorKind;
 
 use crate::OpenError;
-use crate::pack::PackError;
-use crate::surroundings::{BlockReadError, PeerError, StateError};
+use crate::surroundings::{PeerError, StateError};
 
 /// Why a worker stopped before its job's end.
 #[derive(Debug, Error)]
@@ -18,29 +18,12 @@ pub enum WorkError {
     /// The state cannot be read.
     #[error(transparent)]
     State(#[from] StateError),
-    /// A part of a file cannot be read.
-    #[error("cannot read {path} (LIN {lin}) from offset {offset}: {source}")]
-    Block {
-        /// A path of the file in the job's snapshot.
-        path: String,
-        /// The file.
-        lin: Lin,
-        /// Where the part begins, in bytes.
-        offset: u64,
-        /// Why not.
-        source: BlockReadError,
-    },
-    /// What is stored of a file is damaged.
-    #[error("{path}: {source}")]
-    Damaged {
-        /// A path of the file in the job's snapshot.
-        path: String,
-        /// What is damaged.
-        source: PackError,
-    },
+    /// The backup set cannot be evaluated.
+    #[error(transparent)]
+    Set(#[from] crate::PlanError),
     /// Something cannot be packed.
     #[error(transparent)]
-    Pack(#[from] PackError),
+    Pack(#[from] RepoError),
     /// The site failed.
     #[error(transparent)]
     Site(#[from] SiteError),
@@ -62,8 +45,8 @@ impl WorkError {
         match self {
             Self::Tree(failure) => failure.kind(),
             Self::State(error) => error.kind(),
-            Self::Block { source, .. } => source.kind,
-            Self::Pack(error) | Self::Damaged { source: error, .. } => error.kind(),
+            Self::Set(error) => error.kind(),
+            Self::Pack(error) => error.kind(),
             Self::Site(error) => error.kind(),
             Self::Open(error) => error.kind(),
             Self::Owner(error) => error.kind,

@@ -4,6 +4,8 @@
 //! call, and waits out the time in which there is none.
 
 use std::convert::Infallible;
+use std::num::NonZeroU64;
+use std::time::Duration;
 
 use types::{ErrorKind, Fence, JobId, JobPhase, NodeId};
 
@@ -11,7 +13,7 @@ use super::WorkError;
 use crate::coordinate::Desks;
 use crate::set::if_there;
 use crate::surroundings::{PeerError, StateError};
-use crate::work::{Pull, Pulled, Report, WorkerId};
+use crate::work::{Pull, Pulled, Report, Reservation, WorkerId};
 
 use crate::{Options, Surroundings};
 
@@ -71,6 +73,50 @@ impl Line {
             }
         }
         Ok(())
+    }
+
+    /// Waits until the policy's bandwidth limit allows an upload, following changes of the limit.
+    pub(super) async fn wait_for_bandwidth(&self, bytes: u64) -> Result<(), WorkError> {
+        let clock = &self.around.clock;
+        while let Some(limit) = self.bandwidth_limit().await? {
+            let wait = self.reserve(Reservation { job: self.job, bytes, limit }).await?;
+            let changed = async {
+                while self.bandwidth_limit().await? == Some(limit) {
+                    clock.sleep(self.options.poll).await;
+                }
+                Ok::<_, StateError>(())
+            };
+            match clock.timeout(wait, changed).await {
+                Ok(changed) => changed?,
+                Err(_due) => break,
+            }
+        }
+        Ok(())
+    }
+
+    /// The policy's current limit, in bytes per second.
+    pub(super) async fn bandwidth_limit(&self) -> Result<Option<NonZeroU64>, StateError> {
+        let (state, id) = (self.around.state.clone(), self.job);
+        runtime::blocking(move || {
+            let view = state.view()?;
+            Ok(view.policy(view.job(id)?.policy)?.spec.bandwidth_limit.and_then(NonZeroU64::new))
+        })
+        .await
+    }
+
+    async fn reserve(&self, reservation: Reservation) -> Result<Duration, WorkError> {
+        while let Some((owner, _)) = self.owner().await? {
+            let reserved = if owner == self.around.node {
+                self.desks.reserve(reservation)
+            } else {
+                self.around.peers.reserve(owner, reservation).await
+            };
+            match reserved {
+                Ok(wait) => return Ok(wait),
+                Err(error) => self.wait_after(error).await?,
+            }
+        }
+        Err(WorkError::Stopped)
     }
 
     /// Lets the owner know again and again that the worker is there, however long it takes over a unit.

@@ -9,15 +9,15 @@ pub use error::WorkError;
 pub use line::Line;
 
 use std::collections::HashSet;
-use std::sync::atomic::AtomicU64;
+use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Arc, Mutex, PoisonError};
 
-use repo::{Writer, WriterKeys};
+use repo::{RepoError, Writer, WriterKeys};
 use site::Site;
 use tokio::sync::mpsc;
-use types::{Fence, Job, Lin, Policy};
+use types::{Fence, Job, Policy};
 
-use crate::pack::{Differ, PackError, Packed, Packer, PackerOptions};
+use crate::pack::{Differ, Packed, Packer, PackerOptions};
 use crate::plan::UnitName;
 use crate::set::Membership;
 use crate::work::{Pulled, WorkerId};
@@ -37,6 +37,8 @@ pub struct Worker {
     packer: Arc<Mutex<Packer>>,
     site: Site,
     packed: HashSet<UnitName>,
+    /// Set once waiting for a replica was in vain, so that the worker does not wait again for every block.
+    replicas_offline: AtomicBool,
 }
 
 /// What a worker is made of besides its node's surroundings.
@@ -69,12 +71,7 @@ impl Worker {
     ) -> Result<Self, WorkError> {
         let Assignment { job, policy, site_record, site, keys, sequence } = assignment;
         let view = around.state.view()?;
-        let roots: Vec<Lin> = crate::set::roots(&view.at(job.snapshot)?, &policy.spec.definition)?;
-        let now = Membership::new(view.at(job.snapshot)?, roots.iter().copied());
-        let base = match job.base_snapshot {
-            Some(base) => Some(Membership::new(view.at(base)?, roots)),
-            None => None,
-        };
+        let (now, base) = Membership::of_job(&view, &job, &policy)?;
         let packer = PackerOptions {
             repository: site_record.repository,
             keys,
@@ -90,10 +87,11 @@ impl Worker {
             generation: site_record.generation,
             uploads: site_record.settings.upload_concurrency,
             line,
-            differ: Arc::new(Mutex::new(Differ::new(now, base))),
+            differ: Arc::new(Mutex::new(Differ::new(now, base, &policy.base_unreadable))),
             packer: Arc::new(Mutex::new(Packer::new(packer, seed, sequence))),
             site,
             packed: HashSet::new(),
+            replicas_offline: AtomicBool::new(false),
             job,
         })
     }
@@ -156,7 +154,7 @@ impl Worker {
 
     async fn take(
         &self,
-        take: impl FnOnce(&mut Packer) -> Result<Option<Packed>, PackError> + Send + 'static,
+        take: impl FnOnce(&mut Packer) -> Result<Option<Packed>, RepoError> + Send + 'static,
         sender: &mpsc::Sender<Packed>,
     ) -> Result<(), WorkError> {
         let packer = Arc::clone(&self.packer);

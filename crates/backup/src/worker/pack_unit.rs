@@ -1,16 +1,19 @@
 //! A unit on its way through a worker: differences are found, blocks are read, all is sealed. The three stages run at
 //! the same time, with short queues between them.
 
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, PoisonError};
 
+use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt, stream};
-use namespace::View;
-use repo::Writer;
+use repo::{RepoError, Writer};
+use site::Retry;
 use tokio::sync::mpsc;
-use types::Lin;
+use types::{ErrorKind, Extent, Lin};
 
 use super::{WorkError, Worker};
-use crate::pack::{Differ, Difference, Loaded, PackError, Packed, Piece};
+use crate::bandwidth::object_length;
+use crate::pack::{Differ, Difference, Loaded, Packed, Piece};
 use crate::plan::Unit;
 use crate::surroundings::BlockReadError;
 
@@ -20,6 +23,8 @@ const BATCH_DIFFERENCES: usize = 512;
 const BATCH_BYTES: u64 = 8 << 20;
 /// Batches that wait between two stages.
 const BATCHES_WAITING: usize = 1;
+/// Retries of a block whose replicas are offline: about 15 seconds, enough for a node to restart.
+const READ_RETRIES: u32 = 5;
 
 impl Worker {
     /// Packs a unit; objects that become full are sent on.
@@ -64,31 +69,25 @@ impl Worker {
         let Difference::Piece { lin, piece: Piece::Block(extent), .. } = &difference else {
             return Ok(Loaded { difference, stored: None });
         };
-        let stored = match self.around.blocks.read(extent).await {
-            Ok(stored) => stored,
-            Err(source) => return Err(self.unreadable(*lin, extent.offset, source).await),
+        let stored = self.read_block(*lin, extent).await?;
+        self.around.metrics.read_bytes.inc_by(stored.as_ref().map_or(0, Bytes::len) as u64);
+        Ok(Loaded { difference, stored })
+    }
+
+    /// Reads a block from any replica. `None` makes the backup partial.
+    async fn read_block(&self, lin: Lin, extent: &Extent) -> Result<Option<Bytes>, WorkError> {
+        let times = if self.replicas_offline.load(Ordering::Relaxed) { 0 } else { READ_RETRIES };
+        let retry = Retry::new(&self.around.clock, times, self.options.retry_first);
+        let read = || self.around.blocks.read(extent);
+        let error = match retry.run("read a block", |error: &BlockReadError| error.kind, read).await {
+            Ok(stored) => return Ok(Some(stored)),
+            Err(error) => error,
         };
-        self.around.metrics.read_bytes.inc_by(stored.len() as u64);
-        Ok(Loaded { difference, stored: Some(stored) })
-    }
-
-    /// Names the file whose block cannot be read.
-    async fn unreadable(&self, lin: Lin, offset: u64, source: BlockReadError) -> WorkError {
-        WorkError::Block { path: self.path(lin).await, lin, offset, source }
-    }
-
-    /// Names the file of which something cannot be packed, if it is about a file.
-    async fn unpackable(&self, error: PackError) -> WorkError {
-        match error {
-            PackError::Block { lin, .. } => WorkError::Damaged { path: self.path(lin).await, source: error },
-            PackError::Object(_) => error.into(),
-        }
-    }
-
-    async fn path(&self, lin: Lin) -> String {
-        let (state, snapshot) = (Arc::clone(&self.around.state), self.job.snapshot);
-        let path = runtime::blocking(move || path_of(&state.view()?.at(snapshot)?, lin));
-        path.await.unwrap_or_else(|_| "a file that is gone".to_owned())
+        // If it is this node that is cut off, the worker fails here and another one gets the unit.
+        self.around.state.latest().await?;
+        self.replicas_offline.fetch_or(error.kind == ErrorKind::Unavailable, Ordering::Relaxed);
+        tracing::warn!(job = %self.job.id, %lin, offset = extent.offset, %error, "skipping an unreadable extent");
+        Ok(None)
     }
 
     async fn seal(
@@ -99,10 +98,8 @@ impl Worker {
     ) -> Result<(), WorkError> {
         while let Some(batch) = loaded.recv().await {
             let packer = Arc::clone(&self.packer);
-            let sealed = match runtime::blocking(move || seal(&packer, batch, writer)).await {
-                Ok(sealed) => sealed,
-                Err(error) => return Err(self.unpackable(error).await),
-            };
+            let length_max = object_length(self.line.bandwidth_limit().await?);
+            let sealed = runtime::blocking(move || seal(&packer, batch, writer, length_max)).await?;
             for packed in sealed {
                 sender.send(packed).await.map_err(|_| WorkError::Stopped)?;
             }
@@ -132,24 +129,20 @@ fn find(differ: &mut Differ, unit: &Unit, sender: &mpsc::Sender<Vec<Difference>>
     if batch.is_empty() { Ok(()) } else { sender.blocking_send(batch).map_err(|_| WorkError::Stopped) }
 }
 
-fn seal(packer: &Mutex<crate::pack::Packer>, batch: Vec<Loaded>, writer: Writer) -> Result<Vec<Packed>, PackError> {
+fn seal(
+    packer: &Mutex<crate::pack::Packer>,
+    batch: Vec<Loaded>,
+    writer: Writer,
+    length_max: usize,
+) -> Result<Vec<Packed>, RepoError> {
     let mut packer = packer.lock().unwrap_or_else(PoisonError::into_inner);
+    packer.limit_length(length_max);
     let mut full = Vec::new();
     for loaded in batch {
         packer.add(loaded, writer)?;
         full.extend(packer.take_full()?);
     }
     Ok(full)
-}
-
-/// The path of a LIN by the first of its names.
-fn path_of(view: &View, lin: Lin) -> Result<String, WorkError> {
-    let (mut path, mut at) = (String::new(), lin);
-    while let Some((parent, name)) = view.links(at)?.into_iter().next() {
-        path = format!("/{name}{path}");
-        at = parent;
-    }
-    Ok(path)
 }
 
 /// A stage's own failure, and not that it was stopped by another one's.

@@ -40,9 +40,10 @@ impl Uploader {
     }
 
     async fn upload(&self, packed: Packed) -> Result<Report, WorkError> {
-        let Packed { object, units, lins } = packed;
+        let Packed { object, units, lins, unreadable } = packed;
         let report = Report { units, lins, ..self.line.empty_report() };
         let Some(object) = object else { return Ok(report) };
+        self.line.wait_for_bandwidth(object.bytes.len() as u64).await?;
         self.site.put_same(&object.name, object.bytes.clone()).await?;
         self.metrics.objects.inc();
         self.metrics.uploaded_bytes.inc_by(object.bytes.len() as u64);
@@ -54,6 +55,7 @@ impl Uploader {
             node: self.node,
             bytes_plain: object.bytes_plain,
             units: report.units.iter().map(ToString::to_string).collect(),
+            unreadable,
         };
         Ok(Report { object: Some(object), units: Vec::new(), ..report })
     }

@@ -175,6 +175,12 @@ impl Cluster {
         }
     }
 
+    pub fn update_policy(&self, policy: &Policy, change: impl FnOnce(&mut PolicySpec)) {
+        let mut spec = self.view().policy(policy.id).unwrap().spec;
+        change(&mut spec);
+        self.apply(Operation::Register(Registration::UpdatePolicy(spec)));
+    }
+
     /// Starts the runner of a node.
     pub fn start(&mut self, node: NodeId, options: Options) {
         self.starts += 1;
@@ -287,7 +293,7 @@ impl Cluster {
     }
 
     /// Compares the rows of all backups with each other.
-    async fn check_rows(&self) {
+    pub async fn check_rows(&self) {
         let folder = self.folder.path().join("check");
         let options = repo::CheckOptions::new(repo::CheckDepth::Structure, Files::real(), folder);
         let mut report = self.repository().await.check(&options).await.unwrap();

@@ -20,11 +20,11 @@ async fn an_epoch_keeps_the_sites_the_policies_and_the_quotas_of_its_time() {
     let job = cluster.back_up(&policy).await;
     cluster.apply(Operation::Quota(QuotaOperation::Remove { account: Account::User(1000) }));
     let kept: Value = serde_json::from_slice(&cluster.configuration(&job).await).unwrap();
-    assert_eq!((&kept["sites"][0]["name"], &kept["policies"][0]["name"]), (&json!("away"), &json!("nightly")));
+    assert_eq!((&kept["sites"][0]["name"], &kept["policies"][0]["spec"]["name"]), (&json!("away"), &json!("nightly")));
     let quotas = json!([
         { "account": { "Directory": home }, "path": "/data/home", "limits": { "bytes": 1 << 30, "inodes": null } },
         { "account": { "User": 1000 }, "path": null, "limits": { "bytes": null, "inodes": 7 } },
     ]);
-    assert_eq!((&kept["version"], &kept["quotas"], &kept["quotas_left_out"]), (&json!(2), &quotas, &json!(0)));
+    assert_eq!((&kept["version"], &kept["quotas"], &kept["quotas_left_out"]), (&json!(3), &quotas, &json!(0)));
     cluster.stop().await;
 }

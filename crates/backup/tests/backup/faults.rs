@@ -158,6 +158,10 @@ impl Faults {
         *self.damaged.lock().unwrap() = Some(block);
     }
 
+    pub fn repair(&self, block: BlockId) {
+        self.damaged.lock().unwrap().take_if(|damaged| *damaged == block);
+    }
+
     /// The stored bytes of a block as they come.
     pub fn as_read(&self, block: BlockId, stored: Bytes) -> Bytes {
         if *self.damaged.lock().unwrap() != Some(block) {

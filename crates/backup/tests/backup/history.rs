@@ -1,17 +1,20 @@
-//! Random histories: after each round of changes a backup is taken, and in the end every one of them comes back.
+//! Random histories of files and of the policy: every backup must restore to exactly what the model selects.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use runtime::Seed;
 use types::{
-    Append, AttributeChanges, Change, Content, FileKind, Job, Lin, Name, Operation, Removal, Rename, RenameMode,
+    Append, AttributeChanges, Change, Content, FileKind, Job, JobOperation, Lin, Name, Operation, Outcome, Removal,
+    Rename, RenameMode, SetDefinition, Shrinkage,
 };
 
 use crate::cluster::Cluster;
+use crate::model::{PATTERNS, SIGNATURE, TAG, select};
 use crate::tree::{Tree, assert_same, lins, of_cluster, restored, small};
 
-const ROUNDS: usize = 5;
-const CHANGES: usize = 60;
+const ROUNDS: usize = 20;
+const INITIAL_CHANGES: u64 = 200;
+const CHANGES_MAX: u64 = 30;
 
 /// A directory or a name that exists.
 #[derive(Clone, Debug)]
@@ -25,47 +28,87 @@ struct Place {
 struct History {
     cluster: Cluster,
     seed: Seed,
-    data: Lin,
     counter: u64,
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn every_backup_of_a_random_history_comes_back() {
-    let seed = testkit::seed();
     let mut cluster = Cluster::new().await;
-    let data = cluster.mkdir(Lin::ROOT, "data");
-    cluster.mkdir(Lin::ROOT, "outside");
-    let policy = cluster.policy("nightly", &[(data, "/data")]);
-    cluster.start_all(small());
-    let mut history = History { cluster, seed, data, counter: 0 };
+    let policy = cluster.policy("nightly", &[(Lin::ROOT, "/")]);
+    cluster.start_all(backup::Options { shrunk_lins_min: u64::MAX, ..small() });
+    let mut history = History { cluster, seed: testkit::seed(), counter: 0 };
+    let mut definition = policy.spec.definition.clone();
     let mut backups: Vec<(Job, Tree)> = Vec::new();
-    for _ in 0..ROUNDS {
-        for _ in 0..CHANGES {
+    for round in 0..ROUNDS {
+        // Few changes to a large tree, so that much enters and leaves the set without changing itself.
+        for _ in 0..if round == 0 { INITIAL_CHANGES } else { history.seed.below(CHANGES_MAX) } {
             history.change().await;
         }
-        let job = history.cluster.back_up(&policy).await;
-        let view = history.cluster.view();
-        backups.push((job, of_cluster(&history.cluster, &view, history.data).await));
+        let tree = of_cluster(&history.cluster, &history.cluster.view(), Lin::ROOT).await;
+        let exists = |path: &String| tree.contains_key(path.trim_end_matches('/').as_bytes());
+        if history.seed.below(4) == 0 || !definition.paths.iter().all(exists) {
+            definition = history.definition(&tree);
+            history.cluster.update_policy(&policy, |spec| spec.definition = definition.clone());
+        }
+        let (coordinator, full) = (history.cluster.nodes[0], history.seed.below(12) == 0);
+        let start = JobOperation::Start { policy: policy.id, coordinator, shrinkage: Shrinkage::Refuse, full };
+        let Outcome::Job(job) = history.cluster.apply(Operation::Job(start)) else { panic!("no job was started") };
+        backups.push((history.cluster.succeed(&job).await, select(tree, &definition)));
     }
+    history.cluster.check_rows().await;
     for (job, expected) in &backups {
-        assert_same(expected, &restored(&history.cluster, job, "/data").await);
-        assert_eq!(job.totals.lins_in_set, lins(expected));
+        println!("backup {}: {} paths of {:?}", job.epoch, expected.len(), job.definition);
+        let mut found = restored(&history.cluster, job, "/").await;
+        found.remove(&Vec::new());
+        assert_same(expected, &found);
+        assert_eq!(job.totals.lins_in_set, lins(expected) + 1);
     }
     history.cluster.stop().await;
 }
 
 impl History {
+    fn definition(&self, tree: &Tree) -> SetDefinition {
+        let all: Vec<_> = tree.keys().map(|path| String::from_utf8_lossy(path)).collect();
+        let root = |depth| {
+            let names: Vec<_> = self.pick(&all).split('/').skip(1).take(depth).collect();
+            format!("/{}", names.join("/"))
+        };
+        let paths: BTreeSet<_> = (0..3).map(|_| root(*self.pick(&[0, 1, 1, 1, 2, 3, 9]))).collect();
+        let coin = || self.seed.below(2) == 0;
+        SetDefinition {
+            paths: paths.into_iter().collect(),
+            excludes: (0..*self.pick(&[0, 2, 6])).map(|_| (*self.pick(&PATTERNS)).to_owned()).collect(),
+            exclude_larger_than: coin().then_some(100_000),
+            exclude_caches: coin(),
+        }
+    }
+
+    /// Creates a cache tag, or rewrites one in place; half of them get a wrong signature.
+    async fn tag(&mut self, parent: Lin, places: &[Place]) {
+        let content = *self.pick(&[SIGNATURE, b"Signature: none"]);
+        let tags: Vec<_> = places.iter().filter(|place| place.name.as_bytes() == TAG.as_bytes()).collect();
+        if tags.iter().all(|tag| tag.parent != parent) && (tags.is_empty() || self.seed.below(3) == 0) {
+            self.cluster.file(parent, TAG, content).await;
+        } else {
+            let write =
+                Change::Write { lin: self.pick(&tags).lin, content: Content::Inline(content.into()), mtime: None };
+            // Refused if a rename has put a directory there.
+            let _ = self.cluster.shared.try_apply(Operation::Change(write));
+        }
+    }
+
     /// Makes a random change; one that the tree refuses changes nothing.
     async fn change(&mut self) {
         let places = self.places();
-        let directories: Vec<Lin> = std::iter::once(self.data)
+        let directories: Vec<Lin> = std::iter::once(Lin::ROOT)
             .chain(places.iter().filter(|place| place.kind == FileKind::Directory).map(|place| place.lin))
             .collect();
         let parent = *self.pick(&directories);
         let place = if places.is_empty() { None } else { Some(self.pick(&places).clone()) };
-        let change = match (self.seed.below(14), place) {
+        let change = match (self.seed.below(18), place) {
             (0 | 1, _) | (_, None) => return self.make_directory(parent),
             (2..=4, _) => return self.make_file(parent).await,
+            (12 | 13, _) => return self.tag(parent, &places).await,
             (5, Some(place)) => self.write(&place).await,
             (6, Some(place)) => {
                 let changes = AttributeChanges { size: Some(self.seed.below(900_000)), ..AttributeChanges::default() };
@@ -75,7 +118,7 @@ impl History {
                 let mode = Some(0o600 + u32::try_from(self.seed.below(0o177)).unwrap());
                 Change::SetAttributes { lin: place.lin, changes: AttributeChanges { mode, ..Default::default() } }
             }
-            (8, Some(place)) => Change::Link { lin: place.lin, parent, name: self.name() },
+            (8, Some(place)) => Change::Link { lin: place.lin, parent, name: self.name(parent) },
             (9, Some(place)) => {
                 let directory = place.kind == FileKind::Directory;
                 let expect = if directory { Removal::Directory } else { Removal::NotDirectory };
@@ -90,7 +133,7 @@ impl History {
                 let mode = if self.seed.below(3) == 0 { RenameMode::Exchange } else { RenameMode::Replace };
                 let other = self.pick(&places).clone();
                 let onto = self.seed.below(2) == 0;
-                let (to_parent, to_name) = if onto { (other.parent, other.name) } else { (parent, self.name()) };
+                let (to_parent, to_name) = if onto { (other.parent, other.name) } else { (parent, self.name(parent)) };
                 Change::Rename(Rename { from_parent: place.parent, from_name: place.name, to_parent, to_name, mode })
             }
         };
@@ -99,12 +142,12 @@ impl History {
     }
 
     fn make_directory(&mut self, parent: Lin) {
-        let name = self.name().to_string();
+        let name = self.name(parent).to_string();
         self.cluster.mkdir(parent, &name);
     }
 
     async fn make_file(&mut self, parent: Lin) {
-        let name = self.name().to_string();
+        let name = self.name(parent).to_string();
         let mut content = vec![0; usize::try_from(self.seed.below(700_000) >> self.seed.below(12)).unwrap()];
         self.seed.fill(&mut content);
         self.cluster.file(parent, &name, &content).await;
@@ -117,7 +160,7 @@ impl History {
         Change::Write { lin: place.lin, content, mtime: None }
     }
 
-    /// Everything below the root but the root of the set itself, inside of the set and outside.
+    /// Every entry of the file system.
     fn places(&self) -> Vec<Place> {
         let view = self.cluster.view();
         let mut places: BTreeMap<(Lin, Name), Place> = BTreeMap::new();
@@ -127,16 +170,20 @@ impl History {
                 if entry.kind == FileKind::Directory {
                     waiting.push(entry.lin);
                 }
-                if entry.lin != self.data {
-                    let place = Place { parent, name: entry.name.clone(), lin: entry.lin, kind: entry.kind };
-                    places.insert((parent, entry.name), place);
-                }
+
+                let place = Place { parent, name: entry.name.clone(), lin: entry.lin, kind: entry.kind };
+                places.insert((parent, entry.name), place);
             }
         }
         places.into_values().collect()
     }
 
-    fn name(&mut self) -> Name {
+    /// An unused name, preferably one that the patterns know.
+    fn name(&mut self, parent: Lin) -> Name {
+        let name = Name::new(*self.pick(&["a", "b", "c", "build", "x.tmp", "keep.tmp"])).unwrap();
+        if self.cluster.view().lookup(parent, &name).is_err() {
+            return name;
+        }
         self.counter += 1;
         Name::new(format!("n{}", self.counter)).unwrap()
     }

@@ -17,7 +17,8 @@ mod gate;
 mod handing_over;
 mod heads;
 mod history;
-mod roots;
+mod model;
+mod partial;
 mod shrinking;
 mod sites;
 mod tails;
@@ -28,15 +29,15 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cluster::{Cluster, Shared};
+use cluster::Cluster;
 use gate::Gate;
 use repo::ObjectNumber;
 use runtime::{Clock, Files};
 use site::{FaultPlan, Faulty, Site};
 use tree::{assert_same, lins, of_cluster, restored, small};
 use types::{
-    AttributeChanges, BlockId, Change, CloneRange, Content, FileKind, Job, JobOperation, JobPhase, Lin, Name,
-    Operation, Outcome, Policy, Removal, Rename, RenameMode,
+    AttributeChanges, Change, CloneRange, Content, FileKind, Job, JobOperation, JobPhase, Lin, Name, Operation,
+    Outcome, Policy, Removal, Rename, RenameMode,
 };
 
 fn name(text: &str) -> Name {
@@ -96,7 +97,7 @@ async fn grow(cluster: &mut Cluster) -> Lin {
 async fn check(cluster: &Cluster, job: &Job, view: &namespace::View, root: Lin) {
     let expected = of_cluster(cluster, view, root).await;
     assert_same(&expected, &restored(cluster, job, "/data").await);
-    assert_eq!(job.totals.lins_in_set, lins(&expected));
+    assert_eq!(job.totals.lins_in_set, lins(&expected) + 1, "the tree and `/`");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -355,32 +356,4 @@ async fn a_commit_that_does_not_fit_into_the_log_fails_the_job() {
     let reason = cluster.fail(&job).await;
     assert!(reason.contains("9 MiB") && reason.contains("add a new site"), "{reason}");
     cluster.stop().await;
-}
-
-/// Backs up a file of one block after something was done to the block; tells why that failed, and what must be named.
-async fn failure_after(harm: impl AsyncFnOnce(Arc<Shared>, BlockId)) -> (String, Lin, BlockId) {
-    let mut cluster = Cluster::new().await;
-    let data = cluster.mkdir(Lin::ROOT, "data");
-    let file = cluster.file(data, "f", &bytes(&cluster, 5000)).await;
-    let block = cluster.view().extents(file, 0, 1).unwrap().remove(0).extent.block;
-    harm(Arc::clone(&cluster.shared), block).await;
-    let policy = cluster.policy("nightly", &[(data, "/data")]);
-    cluster.start(cluster.nodes[0], small());
-    let reason = cluster.fail(&cluster.start_job(&policy, cluster.nodes[0])).await;
-    cluster.stop().await;
-    (reason, file, block)
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_block_that_nobody_has_fails_the_job_and_is_named() {
-    let (reason, file, block) = failure_after(async |shared, block| shared.lose_block(block).await).await;
-    for part in [block.to_string(), file.to_string(), "/data/f".to_owned(), "offset 0".to_owned()] {
-        assert!(reason.contains(&part), "{part}: {reason}");
-    }
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_damaged_block_fails_the_job_and_its_file_is_named() {
-    let (reason, _, block) = failure_after(async |shared, block| shared.faults.damage(block)).await;
-    assert!(reason.contains("/data/f: ") && reason.contains(&block.to_string()), "{reason}");
 }

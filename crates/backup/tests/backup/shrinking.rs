@@ -25,15 +25,17 @@ async fn backed_up(files: usize) -> (Cluster, Lin, types::Policy, Job) {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_set_of_which_most_is_gone_fails_its_job_until_that_is_accepted() {
     let (cluster, data, policy, first) = backed_up(60).await;
-    assert_eq!(first.totals.lins_in_set, 123);
-    assert_eq!(cluster.view().policy(policy.id).unwrap().base_lins, 123);
-    // One half is moved out as a whole, of the other one file is removed.
+    assert_eq!(first.totals.lins_in_set, 124);
+    assert_eq!(cluster.view().policy(policy.id).unwrap().base_lins, 124);
+    // One half is moved out as a whole, and two files of the other are removed.
     rename(&cluster, (data, "a"), (Lin::ROOT, "a"));
     let b = cluster.view().lookup(data, &name("b")).unwrap().lin;
-    cluster.change(Change::Remove { parent: b, name: name("f7"), expect: Removal::NotDirectory });
+    for file in ["f7", "f8"] {
+        cluster.change(Change::Remove { parent: b, name: name(file), expect: Removal::NotDirectory });
+    }
     let refused = cluster.start_job(&policy, cluster.nodes[0]);
     let reason = cluster.fail(&refused).await;
-    assert!(reason.contains("from 123 to 61") && reason.contains("--accept-shrunk"), "{reason}");
+    assert!(reason.contains("from 124 to 61") && reason.contains("--accept-shrunk"), "{reason}");
     assert_eq!(cluster.repository().await.backups().len(), 1);
 
     let accepted = cluster.start_job_with(&policy, cluster.nodes[0], Shrinkage::Accept);
@@ -54,8 +56,8 @@ async fn a_set_that_keeps_half_or_was_small_may_shrink() {
     for number in 0..60 {
         cluster.change(Change::Remove { parent: a, name: name(&format!("f{number}")), expect: Removal::NotDirectory });
     }
-    assert_eq!(cluster.back_up(&policy).await.totals.lins_in_set, 63);
+    assert_eq!(cluster.back_up(&policy).await.totals.lins_in_set, 64);
     rename(&cluster, (data, "b"), (Lin::ROOT, "b"));
-    assert_eq!(cluster.back_up(&policy).await.totals.lins_in_set, 2, "63 are too few to be compared");
+    assert_eq!(cluster.back_up(&policy).await.totals.lins_in_set, 3, "64 are too few to be compared");
     cluster.stop().await;
 }

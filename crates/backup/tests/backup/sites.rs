@@ -29,6 +29,7 @@ async fn put_strange_commit(cluster: &Cluster, site: &Site) -> String {
         policy: String::new(),
         definition_hash: [0; 32],
         roots: Vec::new(),
+        unreadable: [].into(),
         snapshot_time: types::Timestamp::default(),
         base: None,
         runs: Vec::new(),

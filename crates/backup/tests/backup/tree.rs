@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::{FileTypeExt, MetadataExt};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use backup::Options;
 use namespace::View;
@@ -16,12 +16,12 @@ use crate::cluster::Cluster;
 /// What is at a path.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Found {
-    kind: FileKind,
+    pub kind: FileKind,
     mode: u32,
     mtime: (i64, i64),
-    content: Vec<u8>,
+    pub content: Vec<u8>,
     /// The paths of the file, if there are several.
-    names: Vec<Vec<u8>>,
+    pub names: Vec<Vec<u8>>,
 }
 
 /// Paths with what is there.
@@ -116,14 +116,20 @@ pub fn of_folder(root: &Path) -> Tree {
 
 /// Restores what a job has backed up into a new folder, and gives the tree below a path of it.
 pub async fn restored(cluster: &Cluster, job: &Job, below: &str) -> Tree {
+    let (out, report) = restore_into(cluster, job).await;
+    assert!(report.is_complete(), "{:?}", report.failures);
+    of_folder(&out.join(below.trim_start_matches('/')))
+}
+
+/// Restores a job's backup into a new directory.
+pub async fn restore_into(cluster: &Cluster, job: &Job) -> (PathBuf, restore::Report) {
     let source = Source { repository: cluster.repository().await, set: job.set, epoch: job.epoch };
     let out = cluster.folder.path().join(format!("restored-{}", job.id));
     let options = RestoreOptions::new(cluster.folder.path().join("names"));
     let plan = Plan::make(&source, &Selection::Everything, &Files::real(), options).await.unwrap();
     let target = LocalTarget::open(&out, Existing::Refuse).unwrap();
     let report = restore::run(&plan, target, std::sync::Arc::default()).await.unwrap();
-    assert!(report.is_complete(), "{:?}", report.failures);
-    of_folder(&out.join(below.trim_start_matches('/')))
+    (out, report)
 }
 
 /// Files, directories and links in a tree; one with several names counts once.

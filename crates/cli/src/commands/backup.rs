@@ -123,6 +123,10 @@ async fn show(job: &Job, client: &Client, invocation: &mut Invocation) -> Result
 }
 
 fn check_ending(job: &Job) -> Result<(), CliError> {
+    if job.is_partial() {
+        let advice = "`holdfast restore --dry-run` has the full list, and the next backup will try again";
+        return Err(CliError::PartialBackup { files: job.totals.files_unreadable, advice });
+    }
     let ending = match &job.phase {
         JobPhase::Failed(reason) => format!("failed: {reason}"),
         JobPhase::Cancelled => "was cancelled".to_owned(),

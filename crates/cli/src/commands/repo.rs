@@ -105,7 +105,7 @@ async fn list(choice: &RepositoryChoice, invocation: &mut Invocation) -> Result<
     warn_of_damage(&repository, &invocation.output);
     warn_of_suspects(&repository, &invocation.output);
     let rows: Vec<_> = repository.backups().iter().map(|backup| (backup_cells(backup), backup_value(backup))).collect();
-    invocation.output.table(&["BACKUP", "POLICY", "TIME", "BASE", "ADDED", "OBJECTS", "ROOTS"], &rows)?;
+    invocation.output.table(&["BACKUP", "POLICY", "TIME", "BASE", "ADDED", "OBJECTS", "STATE", "ROOTS"], &rows)?;
     // The list is what was asked for; but whoever reads it, or the exit code alone, must not take it for whole.
     repository.lost().first().map_or(Ok(()), |lost| Err(lost.error().into()))
 }
@@ -123,6 +123,10 @@ fn backup_cells(backup: &BackupInfo) -> Vec<String> {
         backup.base.as_ref().map_or_else(|| "-".to_owned(), Epoch::to_string),
         text::bytes(backup.totals.bytes_uploaded),
         backup.totals.objects.to_string(),
+        match backup.unreadable.len() {
+            0 => "complete".to_owned(),
+            files => format!("partial ({files} unreadable)"),
+        },
         root_paths(backup),
     ]
 }
@@ -133,6 +137,8 @@ fn backup_value(backup: &BackupInfo) -> Value {
         "policy": backup.policy,
         "set": backup.set,
         "base": backup.base,
+        "partial": !backup.unreadable.is_empty(),
+        "files_unreadable": backup.unreadable.len(),
         "time": text::decimal(backup.snapshot_time),
         "commit": backup.commit,
         "number": backup.number,

@@ -5,13 +5,13 @@ use std::os::unix::ffi::OsStrExt;
 
 use clap::Args;
 use repo::{Backup, InodeRecord, RootRecord};
-use types::{Attributes, FileKind, Lin, Name};
+use types::{Attributes, FileKind, Lin};
 
 use super::repository::BackupSource;
 use crate::error::CliError;
 use crate::invocation::Invocation;
 use crate::listing::{self, Listed, Style};
-use crate::output::Output;
+use crate::output::{Output, complain};
 
 /// List files of a backup.
 #[derive(Debug, Args)]
@@ -41,14 +41,6 @@ enum Depth {
     Tree,
 }
 
-/// Where a path leads in a backup.
-enum Place {
-    /// To something that was backed up.
-    Inside(Lin),
-    /// To a directory above roots, of which the backup knows no more than their paths.
-    Above(Vec<RootRecord>),
-}
-
 impl Arguments {
     pub async fn run(self, invocation: &mut Invocation) -> Result<(), CliError> {
         let (_, backup) = self.source.open(&invocation.output).await?;
@@ -59,10 +51,10 @@ impl Arguments {
             return lister.roots(lister.backup.info().roots.clone()).await;
         }
         for path in &self.paths {
-            match find(&lister.backup, path.as_bytes()).await? {
-                Place::Above(roots) => lister.roots(roots).await?,
-                Place::Inside(lin) => lister.path(path.as_bytes(), lin, depth).await?,
-            }
+            let path = path.as_bytes();
+            let missing = || CliError::NoRecord { what: "path in the backup", name: path.escape_ascii().to_string() };
+            let entry = lister.backup.lookup(names(path)).await?.ok_or_else(missing)?;
+            lister.path(path, entry.lin, depth).await?;
         }
         Ok(())
     }
@@ -122,26 +114,12 @@ impl Lister<'_> {
         let target = (record.kind == FileKind::Symlink).then_some(&record.target[..]);
         let device = record.kind.is_device().then(|| std::str::from_utf8(&record.target).ok()?.parse().ok()).flatten();
         Listed { path, name, attributes: &attributes, target, device }.show(self.style, self.output)?;
+        if self.backup.info().unreadable.contains(&lin) {
+            let warning = format!("{}: its content is not in this partial backup", String::from_utf8_lossy(path));
+            complain(self.output.format(), "warning", &warning);
+        }
         Ok(Some(record.kind))
     }
-}
-
-/// Goes down from the root in which the path lies.
-async fn find(backup: &Backup, wanted: &[u8]) -> Result<Place, CliError> {
-    let missing = || CliError::NoRecord { what: "path in the backup", name: wanted.escape_ascii().to_string() };
-    let (roots, wanted_names) = (&backup.info().roots, names(wanted));
-    let lies_in = |root: &&RootRecord| wanted_names.starts_with(&names(&root.path));
-    let Some(root) = roots.iter().filter(lies_in).max_by_key(|root| names(&root.path).len()) else {
-        let below: Vec<_> = roots.iter().filter(|root| names(&root.path).starts_with(&wanted_names)).cloned().collect();
-        return if below.is_empty() { Err(missing()) } else { Ok(Place::Above(below)) };
-    };
-    let mut lin = root.lin;
-    for &bytes in wanted_names.iter().skip(names(&root.path).len()) {
-        let name = Name::new(bytes.to_vec()).map_err(|_| missing())?;
-        let entry = backup.entry(lin, &name).await?.and_then(|row| row.entry);
-        lin = entry.ok_or_else(missing)?.lin;
-    }
-    Ok(Place::Inside(lin))
 }
 
 fn names(path: &[u8]) -> Vec<&[u8]> {

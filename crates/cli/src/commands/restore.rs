@@ -88,9 +88,6 @@ async fn restore(arguments: Arguments, spool: PathBuf, invocation: &mut Invocati
         None => Selection::Everything,
     };
     let plan = Plan::make(&source, &selection, &Files::real(), RestoreOptions::new(spool.join("names"))).await?;
-    for root in plan.displaced() {
-        complain(invocation.output.format(), "warning", root);
-    }
     warn_of_damage(&source.repository, &invocation.output);
     if arguments.dry_run {
         return show_plan(&plan.summary().await?, &mut invocation.output);
@@ -134,6 +131,9 @@ async fn rebuilt(
 const fn outcome(report: &Report) -> Result<(), CliError> {
     match (report.failed, report.damaged) {
         (0, _) => Ok(()),
+        (files, _) if files == report.unreadable => {
+            Err(CliError::PartialBackup { files, advice: "choose another backup with --epoch" })
+        }
         (failed, damaged) if failed == damaged => Err(CliError::Damaged { failed }),
         (failed, _) => Err(CliError::Partial { failed, what: "the paths" }),
     }
@@ -157,7 +157,11 @@ async fn watched(plan: &Plan, target: LocalTarget, progress: &Progress) -> Resul
 }
 
 fn show_plan(summary: &Summary, output: &mut Output) -> Result<(), CliError> {
-    let Summary { directories, files, symlinks, specials, link_groups, bytes, requests, bytes_fetched } = summary;
+    let Summary { directories, files, symlinks, specials, link_groups, bytes, requests, bytes_fetched, unreadable } =
+        summary;
+    for path in unreadable {
+        complain(output.format(), "warning", &format!("{path}: its content is not in this partial backup"));
+    }
     let value = json!({
         "directories": directories,
         "files": files,
@@ -165,6 +169,7 @@ fn show_plan(summary: &Summary, output: &mut Output) -> Result<(), CliError> {
         "special_files": specials,
         "files_with_several_names": link_groups,
         "bytes": bytes,
+        "unreadable": unreadable.len(),
         "requests": requests,
         "bytes_fetched": bytes_fetched,
     });

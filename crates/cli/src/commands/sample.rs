@@ -15,6 +15,7 @@ pub fn policy() -> Policy {
         base: Some(Epoch(3)),
         base_snapshot: None,
         base_lins: 0,
+        base_unreadable: Vec::new(),
     }
 }
 

@@ -4,7 +4,6 @@ use std::str::FromStr;
 
 use clap::Args;
 use client::FilePath;
-use ignore::gitignore::GitignoreBuilder;
 use serde::{Deserialize, Deserializer, de};
 use serde_json::{Value, json};
 use types::{PolicySpec, Retention, ScheduleSpec, SnapshotSchedule};
@@ -45,7 +44,7 @@ validated! {
     /// An HTTP(S) URL.
     Webhook(String) = |text| checked(text, schedule::webhook_url(text));
     /// A gitignore pattern.
-    Pattern(String) = |text| checked(text, GitignoreBuilder::new("/").add_line(None, text));
+    Pattern(String) = |text| checked(text, exclude::validate(&[text.to_owned()]));
     /// An absolute, normalized path in the cluster.
     RootPath(String) = root_path;
     /// Bytes.

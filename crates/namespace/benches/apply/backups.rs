@@ -111,7 +111,15 @@ fn begin(world: &mut World) -> Job {
 
 fn report(job: &Job, number: usize) -> Operation {
     let (name, units) = (format!("objects/{number:040}"), vec!["unit".to_owned()]);
-    let object = ObjectReport { name, size: 64 << 20, hash: [1; 32], node: job.coordinator, bytes_plain: 1, units };
+    let object = ObjectReport {
+        name,
+        size: 64 << 20,
+        hash: [1; 32],
+        node: job.coordinator,
+        bytes_plain: 1,
+        unreadable: Vec::new(),
+        units,
+    };
     Operation::Job(JobOperation::Report { job: job.id, fence: job.fence, object })
 }
 

@@ -28,6 +28,7 @@ fn policy() -> Policy {
         base: Some(Epoch(6)),
         base_snapshot: Some(FIRST_BASE),
         base_lins: 70,
+        base_unreadable: Vec::new(),
     }
 }
 

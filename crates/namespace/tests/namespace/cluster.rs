@@ -61,7 +61,15 @@ fn ticket(number: u64) -> CommitTicket {
 
 fn object(name: &str) -> ObjectReport {
     let units = vec!["unit".into()];
-    ObjectReport { name: name.into(), size: 1, hash: [1; 32], node: NodeId(1), bytes_plain: 1, units }
+    ObjectReport {
+        name: name.into(),
+        size: 1,
+        hash: [1; 32],
+        node: NodeId(1),
+        bytes_plain: 1,
+        unreadable: Vec::new(),
+        units,
+    }
 }
 
 /// Runs a job from its start to its end; the commit follows its parent.

@@ -63,6 +63,7 @@ fn validated(spec: Option<v1::PolicySpec>) -> Result<PolicySpec, Failure> {
             "invalid path {path:?}: use an absolute path without `.`, `..` or extra slashes"
         )));
     }
+    backup::validate_excludes(&spec.definition.excludes).map_err(invalid_setting)?;
     if spec.bandwidth_limit == Some(0) {
         return Err(invalid_setting("the bandwidth limit must be positive; omit it for no limit"));
     }

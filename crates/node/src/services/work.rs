@@ -31,6 +31,12 @@ impl Work for WorkService {
         Ok(Response::new(v1::WorkReply { payload: encode(&pulled) }))
     }
 
+    async fn reserve(&self, request: Request<v1::WorkMessage>) -> Result<Response<v1::WorkReply>, Status> {
+        calling_node(&request)?;
+        let wait = self.backups()?.reserve(decode(&request.into_inner().payload)?).map_err(refusal)?;
+        Ok(Response::new(v1::WorkReply { payload: encode(&wait) }))
+    }
+
     async fn report(&self, request: Request<v1::WorkMessage>) -> Result<Response<v1::WorkReply>, Status> {
         calling_node(&request)?;
         let report = decode(&request.into_inner().payload)?;

@@ -6,7 +6,7 @@ use std::ops::Range;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
-use types::{Epoch, Lin, Name, SetId};
+use types::{Epoch, FileKind, Lin, Name, SetId};
 
 use super::rebuild::LocalRuns;
 use super::stream::{RowStream, Sight};
@@ -17,7 +17,9 @@ use crate::concurrent::{REQUESTS_MAX, try_all};
 use crate::error::unless_damaged;
 use crate::merge::{Merge, Source};
 use crate::object::{ObjectKey, OpenedSlot};
-use crate::rows::{EntryRow, ExtentRow, InodeRow, KeyedDigest, Location, ObjectNumber, ObjectRow, Row, Table, Version};
+use crate::rows::{
+    EntryRecord, EntryRow, ExtentRow, InodeRow, KeyedDigest, Location, ObjectNumber, ObjectRow, Row, Table, Version,
+};
 use crate::run::{GroupCache, RunReader, RunReference, RunRows};
 
 /// Objects whose rows and keys are kept; a restore reads them one after the other.
@@ -227,6 +229,19 @@ impl Backup {
             }
         }
         Ok(None)
+    }
+
+    /// Resolves the components of an absolute path, without following symbolic links.
+    ///
+    /// # Errors
+    /// As [`Backup::inodes`].
+    pub async fn lookup(&self, components: Vec<&[u8]>) -> Result<Option<EntryRecord>, RepoError> {
+        let mut found = Some(EntryRecord { lin: Lin::ROOT, kind: FileKind::Directory });
+        for component in components {
+            let (Some(parent), Ok(name)) = (found, Name::new(component.to_vec())) else { return Ok(None) };
+            found = self.entry(parent.lin, &name).await?.and_then(|row| row.entry);
+        }
+        Ok(found)
     }
 
     /// The extents of one file, in their order.

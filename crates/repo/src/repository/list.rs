@@ -2,10 +2,10 @@
 //!
 //! The head is the newest commit that authenticates. A commit with no intact copy costs its own backup and no other.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use types::{Epoch, SetId, Timestamp};
+use types::{Epoch, Lin, SetId, Timestamp};
 
 use super::rebuild::LocalRuns;
 use super::{Backup, Opened, Repository, Shared};
@@ -53,6 +53,8 @@ pub struct BackupInfo {
     pub number: u64,
     /// The roots of the set.
     pub roots: Vec<RootRecord>,
+    /// Files whose extents are incomplete because the source could not be read. If there are any, the backup is partial.
+    pub unreadable: BTreeSet<Lin>,
     /// The state time of its snapshot.
     pub snapshot_time: Timestamp,
     /// The backup on which it builds.
@@ -230,6 +232,7 @@ impl BackupInfo {
             commit: commit.name().to_string(),
             number: commit.number,
             roots: commit.roots.clone(),
+            unreadable: commit.unreadable.clone(),
             snapshot_time: commit.snapshot_time,
             base: commit.base,
             totals: commit.totals,
@@ -344,6 +347,7 @@ mod tests {
             policy: String::new(),
             definition_hash: [0; 32],
             roots: Vec::new(),
+            unreadable: [].into(),
             snapshot_time: Timestamp::default(),
             base: None,
             runs: (1..=number).map(run).collect(),

@@ -200,5 +200,5 @@ impl Repository<Listed> {
 
 fn report(writer: Writer, size: u64, hash: [u8; 32]) -> ObjectReport {
     let name = Name::Object(writer).to_string();
-    ObjectReport { name, size, hash, node: NodeId(0), bytes_plain: 0, units: Vec::new() }
+    ObjectReport { name, size, hash, node: NodeId(0), bytes_plain: 0, unreadable: Vec::new(), units: Vec::new() }
 }

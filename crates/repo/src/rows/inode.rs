@@ -32,7 +32,8 @@ pub struct InodeRecord {
     pub uid: u32,
     /// Group.
     pub gid: u32,
-    /// Entries inside of the backup set that name it; for a directory 2 plus its subdirectories (rule P17).
+    /// Entries inside of the backup set that name it; for a directory 2 plus its subdirectories, or
+    /// [`InodeRecord::UNCOUNTED`] (rule P17).
     pub nlink: u32,
     /// Length in bytes.
     pub size: u64,
@@ -49,6 +50,9 @@ pub struct InodeRecord {
 }
 
 impl InodeRecord {
+    /// The `nlink` of a directory that may have entries outside the backup set. Its `size` counts those too.
+    pub const UNCOUNTED: u32 = 1;
+
     /// Bytes of the target and of the extended attributes, which may be much longer than all else.
     #[must_use]
     pub fn variable_length(&self) -> usize {

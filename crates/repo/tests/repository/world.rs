@@ -126,6 +126,7 @@ impl World {
             hash: object.hash,
             node: NodeId(2),
             bytes_plain: object.bytes_plain,
+            unreadable: Vec::new(),
             units: vec![],
         }
     }
@@ -167,6 +168,7 @@ impl World {
             policy: "home".into(),
             definition_hash: [1; 32],
             roots: vec![RootRecord { lin: ROOT, path: "/home".into() }],
+            unreadable: [].into(),
             snapshot_time: Timestamp { seconds: 1_700_000_000 + epoch.cast_signed(), nanoseconds: 5 },
             base: base.map(Epoch),
             runs,

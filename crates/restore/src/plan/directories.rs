@@ -32,32 +32,25 @@ impl Adrift {
 #[derive(Clone, Debug, Default)]
 pub struct Directories {
     parents: BTreeMap<Lin, (Lin, Name)>,
-    placed: BTreeMap<Lin, RelativePath>,
+    top: Option<Lin>,
 }
 
 impl Directories {
-    /// Begins with the directories from which the selection goes down.
+    /// Begins with the directory that becomes the target. Without one, the entries of `/` go there.
     #[must_use]
-    pub const fn new(placed: BTreeMap<Lin, RelativePath>) -> Self {
-        Self { parents: BTreeMap::new(), placed }
+    pub const fn new(top: Option<Lin>) -> Self {
+        Self { parents: BTreeMap::new(), top }
     }
 
     /// Adds a directory by its name in another one. Whether it was not known before.
     pub fn add(&mut self, lin: Lin, parent: Lin, name: Name) -> bool {
-        let is_placed = self.placed.contains_key(&lin);
-        self.parents.insert(lin, (parent, name)).is_none() && !is_placed
-    }
-
-    /// Whether it has a name in another directory.
-    #[must_use]
-    pub fn has_name(&self, lin: Lin) -> bool {
-        self.parents.contains_key(&lin)
+        self.parents.insert(lin, (parent, name)).is_none() && self.top != Some(lin)
     }
 
     /// Whether the directory is selected.
     #[must_use]
     pub fn contains(&self, lin: Lin) -> bool {
-        self.parents.contains_key(&lin) || self.placed.contains_key(&lin)
+        self.parents.contains_key(&lin) || self.top == Some(lin)
     }
 
     /// How many there are.
@@ -68,8 +61,8 @@ impl Directories {
 
     /// The directories.
     pub fn all(&self) -> impl Iterator<Item = Lin> {
-        let placed_only = self.placed.keys().filter(|lin| !self.parents.contains_key(lin));
-        self.parents.keys().chain(placed_only).copied()
+        let top = self.top.iter().filter(|lin| !self.parents.contains_key(lin));
+        self.parents.keys().chain(top).copied()
     }
 
     /// Where a directory is in the target.
@@ -86,8 +79,10 @@ impl Directories {
             names.push(name);
             at = *parent;
         }
-        let base = self.placed.get(&at).ok_or(Adrift::Nowhere)?;
-        Ok(names.iter().rev().fold(base.clone(), |path, name| path.join(name)))
+        if at != self.top.unwrap_or(Lin::ROOT) {
+            return Err(Adrift::Nowhere);
+        }
+        Ok(names.iter().rev().fold(RelativePath::root(), |path, name| path.join(name)))
     }
 
     /// All directories with their paths, each after the one that it lies in.
@@ -117,24 +112,14 @@ mod tests {
 
     #[test]
     fn paths_go_up_to_where_the_selection_begins() {
-        let mut directories = Directories::new(BTreeMap::from([(Lin(2), RelativePath::parse(b"/data").unwrap())]));
+        let mut directories = Directories::new(Some(Lin(2)));
         directories.add(Lin(5), Lin(4), name("c"));
         directories.add(Lin(4), Lin(2), name("b"));
         directories.add(Lin(9), Lin(8), name("elsewhere"));
-        assert_eq!(directories.path(Lin(5)).unwrap(), RelativePath::parse(b"data/b/c").unwrap());
+        assert_eq!(directories.path(Lin(5)).unwrap(), RelativePath::parse(b"b/c").unwrap());
         assert_eq!(directories.path(Lin(9)), Err(Adrift::Nowhere));
         let lins: Vec<_> = directories.paths().into_iter().map(|(_, lin)| lin).collect();
         assert_eq!(lins, [Lin(2), Lin(4), Lin(5)]);
-    }
-
-    #[test]
-    fn a_root_below_another_root_lies_where_its_entry_says() {
-        let placed = [(Lin(2), &b"/a"[..]), (Lin(3), b"/a/old")];
-        let placed = placed.map(|(lin, path)| (lin, RelativePath::parse(path).unwrap()));
-        let mut directories = Directories::new(placed.into_iter().collect());
-        assert!(!directories.add(Lin(3), Lin(2), name("new")));
-        assert_eq!(directories.path(Lin(3)).unwrap(), RelativePath::parse(b"/a/new").unwrap());
-        assert_eq!(directories.len(), 2);
     }
 
     #[test]

@@ -15,7 +15,7 @@ pub(crate) use directories::Directories;
 pub(crate) use ranges::{Range, Slot, Wanted, ranges};
 pub(crate) use window::{Part, PlannedFile, PlannedSpecial, PlannedSymlink, Window, Windows, metadata};
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 
 use links::{Link, LinkSorter, SortedLinks};
 use repo::{Backup, EntryRecord, EntryRow, Listed, Repository, WriterKeys};
@@ -24,7 +24,7 @@ use runtime::Files;
 use types::{Epoch, FileKind, Lin, SetId};
 
 use crate::selection::Placement;
-use crate::{DisplacedRoot, RestoreError, RestoreOptions, Selection};
+use crate::{RelativePath, RestoreError, RestoreOptions, Selection};
 
 /// What is to be restored, and from where.
 #[derive(Clone, Debug)]
@@ -49,7 +49,7 @@ pub struct Plan {
 }
 
 /// What a plan comes to.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Summary {
     /// Directories.
     pub directories: u64,
@@ -67,6 +67,8 @@ pub struct Summary {
     pub requests: u64,
     /// Bytes of those ranges.
     pub bytes_fetched: u64,
+    /// Selected paths whose content a partial backup lacks.
+    pub unreadable: Vec<RelativePath>,
 }
 
 impl Plan {
@@ -82,27 +84,19 @@ impl Plan {
     ) -> Result<Self, RestoreError> {
         let backup = source.repository.at(source.set, source.epoch)?;
         backup.prefetch().await?;
-        let mut placement = selection.place(&backup).await?;
+        let placement = selection.place(&backup).await?;
         let mut names = Names {
-            directories: Directories::new(placement.directories.clone()),
+            directories: Directories::new(placement.directory),
             sorter: LinkSorter::new(files, &options.spool, options.names_in_memory),
-            placed: placement.displaced.iter().map(|root| (root.lin, false)).collect(),
         };
         if placement.whole {
             names.scan(&backup).await?;
         } else {
             names.walk(&backup).await?;
         }
-        let Names { directories, sorter, placed } = names;
-        placement.displaced.retain(|root| !directories.has_name(root.lin) && placed.get(&root.lin) == Some(&false));
+        let Names { directories, sorter } = names;
         let (keys, links) = (source.repository.keys().clone(), sorter.finish());
         Ok(Self { backup, keys, options, directories, placement, links })
-    }
-
-    /// Roots that are restored elsewhere than the backup says, each with the reason.
-    #[must_use]
-    pub fn displaced(&self) -> &[DisplacedRoot] {
-        &self.placement.displaced
     }
 
     /// Counts what the plan comes to. Reads the tables of inodes and extents, but no blocks.
@@ -113,6 +107,7 @@ impl Plan {
         let mut summary = Summary { directories: self.directories.len() as u64, ..Summary::default() };
         let mut windows = self.windows().await?;
         while let Some(window) = windows.next().await? {
+            summary.unreadable.extend(window.unreadable);
             summary.symlinks += window.symlinks.len() as u64;
             summary.specials += window.specials.len() as u64;
             for part in &window.parts {
@@ -132,7 +127,14 @@ impl Plan {
     /// Begins with the first window.
     pub(crate) async fn windows(&self) -> Result<Windows<'_>, RestoreError> {
         let rows = if self.placement.whole { Rows::scan(&self.backup).await? } else { Rows::lookup(&self.backup) };
-        Ok(Windows::new(&self.directories, &self.placement, self.links.read()?, rows, &self.options))
+        Ok(Windows::new(
+            &self.directories,
+            &self.placement,
+            self.links.read()?,
+            rows,
+            &self.backup.info().unreadable,
+            &self.options,
+        ))
     }
 }
 
@@ -140,8 +142,6 @@ impl Plan {
 struct Names {
     directories: Directories,
     sorter: LinkSorter,
-    /// Displaced roots, and whether a file among them has a name all the same.
-    placed: BTreeMap<Lin, bool>,
 }
 
 impl Names {
@@ -171,9 +171,6 @@ impl Names {
         let Some(EntryRecord { lin, kind }) = entry else { return Ok(None) };
         if kind == FileKind::Directory {
             return Ok(self.directories.add(lin, parent, name).then_some(lin));
-        }
-        if let Some(has_name) = self.placed.get_mut(&lin) {
-            *has_name = true;
         }
         self.sorter.push(Link { lin, parent, name })?;
         Ok(None)

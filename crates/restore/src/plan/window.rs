@@ -1,5 +1,6 @@
 //! The selected files, some at a time.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use repo::{ExtentRecord, InodeRecord};
@@ -8,7 +9,7 @@ use types::{Device, FileKind, Lin};
 use super::Directories;
 use super::links::LinkReader;
 use super::rows::Rows;
-use crate::selection::{Claim, PlacedFile, Placement};
+use crate::selection::Placement;
 use crate::{Metadata, RelativePath, RestoreError, RestoreOptions};
 
 /// A file that is to be restored.
@@ -80,14 +81,17 @@ pub struct Window {
     pub failures: Vec<(RelativePath, &'static str)>,
     /// Parts with several extents.
     open_files: usize,
+    /// Names of files whose content a partial backup lacks.
+    pub unreadable: Vec<RelativePath>,
 }
 
 /// Gives the windows of a plan.
 pub struct Windows<'a> {
     directories: &'a Directories,
-    placed: std::iter::Peekable<std::collections::btree_map::Iter<'a, Lin, PlacedFile>>,
+    placed: Option<(Lin, RelativePath)>,
     links: LinkReader<'a>,
     rows: Rows,
+    unreadable: &'a BTreeSet<Lin>,
     options: &'a RestoreOptions,
     /// A file whose extents were not all given yet, and the next of them.
     open: Option<(Arc<PlannedFile>, (u64, ExtentRecord))>,
@@ -99,9 +103,10 @@ impl<'a> Windows<'a> {
         placement: &'a Placement,
         links: LinkReader<'a>,
         rows: Rows,
+        unreadable: &'a BTreeSet<Lin>,
         options: &'a RestoreOptions,
     ) -> Self {
-        Self { directories, placed: placement.files.iter().peekable(), links, rows, options, open: None }
+        Self { directories, placed: placement.file.clone(), links, rows, unreadable, options, open: None }
     }
 
     /// The next window.
@@ -138,7 +143,7 @@ impl<'a> Windows<'a> {
 
     /// The next LIN with all its paths.
     fn next_lin(&mut self, window: &mut Window) -> Result<Option<(Lin, Vec<RelativePath>)>, RestoreError> {
-        let placed = self.placed.peek().map(|(lin, _)| **lin);
+        let placed = self.placed.as_ref().map(|(lin, _)| *lin);
         let Some(lin) = self.links.peek().into_iter().chain(placed).min() else { return Ok(None) };
         let mut paths = Vec::new();
         while self.links.peek() == Some(lin) {
@@ -148,11 +153,7 @@ impl<'a> Windows<'a> {
                 Err(adrift) => window.failures.push((RelativePath::root().join(&link.name), adrift.what())),
             }
         }
-        if let Some((_, PlacedFile { path, claim })) = self.placed.next_if(|(placed, _)| **placed == lin)
-            && (paths.is_empty() || (*claim == Claim::Name && !paths.contains(path)))
-        {
-            paths.push(path.clone());
-        }
+        paths.extend(self.placed.take_if(|(placed, _)| *placed == lin).map(|(_, path)| path));
         Ok(Some((lin, paths)))
     }
 
@@ -172,6 +173,7 @@ impl<'a> Windows<'a> {
         let metadata = metadata(inode);
         match metadata.kind {
             FileKind::Symlink => window.symlinks.push(PlannedSymlink { paths, metadata, target }),
+            FileKind::File if self.unreadable.contains(&lin) => window.unreadable.extend(paths),
             FileKind::File => {
                 let first = self.rows.extent(lin).await?;
                 let file = Arc::new(PlannedFile { lin, paths, metadata, size });
@@ -224,7 +226,7 @@ impl<'a> Windows<'a> {
 
 impl Window {
     fn len(&self) -> usize {
-        self.parts.len() + self.symlinks.len() + self.specials.len() + self.failures.len()
+        self.parts.len() + self.symlinks.len() + self.specials.len() + self.failures.len() + self.unreadable.len()
     }
 }
 

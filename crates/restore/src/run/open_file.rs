@@ -86,6 +86,9 @@ impl Restore {
         window: Window,
         mut carried: Option<OpenFile>,
     ) -> Result<(OpenWindow, Option<OpenFile>), RestoreError> {
+        for path in &window.unreadable {
+            self.report().skip_unreadable(path);
+        }
         for (path, what) in &window.failures {
             self.report().fail(path, Failure::tables(what));
         }

@@ -9,7 +9,6 @@
 
 mod hardship;
 mod over;
-mod roots;
 mod sparse;
 mod world;
 
@@ -18,7 +17,7 @@ use std::os::unix::fs::{FileTypeExt, MetadataExt};
 use std::path::Path;
 
 use bytes::Bytes;
-use restore::{Existing, RestoreError};
+use restore::Existing;
 use runtime::Files;
 use types::{ErrorKind, FileKind, XATTR_NAME_LENGTH_MAX, XATTR_VALUE_LENGTH_MAX, XATTRS_MAX};
 use world::{AFTER_HOLE, BLOCK, Options, Tree, World, block_bytes, mode_of, mtime_of, read};
@@ -63,8 +62,8 @@ async fn everything_comes_back_under_the_paths_that_it_had() {
     let (summary, report) = world.restore(None, Existing::Refuse, Options::Usual).await;
     check(&world.out().join("srv/data"));
     assert_eq!((report.failed, report.warnings.total()), (0, 0), "{:?}", report.failures);
-    assert_eq!((report.directories, report.files, report.symlinks, report.links), (3, 44, 1, 2));
-    assert_eq!((summary.directories, summary.files, summary.symlinks, summary.link_groups), (3, 44, 1, 1));
+    assert_eq!((report.directories, report.files, report.symlinks, report.links), (4, 44, 1, 2));
+    assert_eq!((summary.directories, summary.files, summary.symlinks, summary.link_groups), (4, 44, 1, 1));
     assert_eq!((summary.requests, summary.bytes_fetched), (report.requests, report.bytes_fetched));
     assert_eq!(summary.bytes, report.bytes_written);
     assert_eq!(report.requests, 1, "all slots lie side by side in one object");
@@ -196,17 +195,6 @@ async fn a_missing_object_fails_every_file_by_name() {
     assert!(report.failures.iter().all(|failure| failure.reason.contains(&world.object)), "{:?}", report.failures);
     assert_eq!(report.damaged, report.failed);
     assert!(report.failures.iter().all(|failure| failure.kind == ErrorKind::Corrupt));
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_root_whose_path_leads_out_of_the_target_stays_in_it() {
-    for root in [&b"/srv/../../etc"[..], b"/..", b"/a\0b"] {
-        let world = World::of(root, Tree::add).await;
-        let refused = world.plan(Some("/srv"), Options::Usual).await.unwrap_err();
-        assert!(matches!(&refused, RestoreError::NoPath { .. }), "{refused:?}");
-        world.restore(None, Existing::Refuse, Options::Usual).await;
-        check(&world.out().join("root-1"));
-    }
 }
 
 #[tokio::test(flavor = "multi_thread")]

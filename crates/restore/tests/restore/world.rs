@@ -53,11 +53,6 @@ impl World {
 
     /// One that has such a tree, whose root the set has by that path.
     pub async fn of(root: &'static [u8], fill: impl FnOnce(&mut Tree)) -> Self {
-        Self::with_roots(&[(1, root)], fill).await
-    }
-
-    /// One that has such a tree, whose roots the set has by those paths.
-    pub async fn with_roots(roots: &[(u64, &'static [u8])], fill: impl FnOnce(&mut Tree)) -> Self {
         let folder = tempfile::tempdir().unwrap();
         let place = folder.path().join("site");
         std::fs::create_dir(&place).unwrap();
@@ -72,11 +67,11 @@ impl World {
         };
         Repository::create(&site, &new).await.unwrap();
         let mut world = Self { folder, site, object: String::new(), keys, seed };
-        world.back_up(roots, fill).await;
+        world.back_up(root, fill).await;
         world
     }
 
-    async fn back_up(&mut self, roots: &[(u64, &'static [u8])], fill: impl FnOnce(&mut Tree)) {
+    async fn back_up(&mut self, root: &'static [u8], fill: impl FnOnce(&mut Tree)) {
         let writer = Writer {
             generation: Generation(1),
             epoch: EPOCH,
@@ -89,6 +84,7 @@ impl World {
         let object = ObjectWriter::new(writer, REPOSITORY, keys, &self.seed, ObjectOptions::default()).unwrap();
         let (inodes, held, names) = (Vec::new(), BTreeMap::new(), BTreeMap::new());
         let mut tree = Tree { object, inodes, held, names };
+        tree.ancestors(std::str::from_utf8(root).unwrap());
         fill(&mut tree);
         let sealed = tree.finish();
         self.site.put_same(&sealed.name, sealed.bytes.clone()).await.unwrap();
@@ -99,6 +95,7 @@ impl World {
             hash: sealed.hash,
             node: NodeId(1),
             bytes_plain: sealed.bytes_plain,
+            unreadable: Vec::new(),
             units: Vec::new(),
         };
         let context = CoalesceContext {
@@ -119,7 +116,8 @@ impl World {
             set: SET,
             policy: "data".into(),
             definition_hash: [0; 32],
-            roots: roots.iter().map(root).collect(),
+            roots: vec![RootRecord { lin: lin_of(1), path: Bytes::from_static(root) }],
+            unreadable: [].into(),
             snapshot_time: Timestamp::default(),
             base: None,
             runs: merged.runs,
@@ -183,8 +181,15 @@ impl World {
     }
 }
 
-fn root((lin, path): &(u64, &'static [u8])) -> RootRecord {
-    RootRecord { lin: Lin(*lin), path: Bytes::from_static(path) }
+/// The number by which a [`Tree`] names `/`. Number 1 is the root of the set.
+const TOP: u64 = 9_000_000;
+
+const fn lin_of(number: u64) -> Lin {
+    match number {
+        1 => Lin(TOP),
+        TOP => Lin::ROOT,
+        other => Lin(other),
+    }
 }
 
 /// Settings of a restore.
@@ -202,7 +207,13 @@ pub fn block_bytes(number: u8) -> Vec<u8> {
 
 /// Attributes that every inode of the tree has, so that they can be checked everywhere.
 pub fn mode_of(lin: u64) -> u32 {
-    if lin == 2 { 0o500 } else { 0o600 + u32::try_from(lin % 8).unwrap() }
+    if lin >= TOP {
+        0o755
+    } else if lin == 2 {
+        0o500
+    } else {
+        0o600 + u32::try_from(lin % 8).unwrap()
+    }
 }
 
 pub fn mtime_of(lin: u64) -> (i64, u32) {
@@ -238,6 +249,15 @@ impl Tree {
         }
         self.inode(70, FileKind::Symlink, 6, b"../out");
         self.entry(2, "link", 70, FileKind::Symlink);
+    }
+
+    /// Adds the directories above the root of the set.
+    fn ancestors(&mut self, root: &str) {
+        let mut names = (TOP..).zip(root.split('/').skip(1)).peekable();
+        while let Some((parent, name)) = names.next() {
+            self.directory(parent);
+            self.entry(parent, name, names.peek().map_or(1, |(next, _)| *next), FileKind::Directory);
+        }
     }
 
     pub fn directory(&mut self, lin: u64) {
@@ -279,7 +299,7 @@ impl Tree {
 
     fn record(&mut self, lin: u64, inode: InodeRecord) {
         let seq = ObjectNumber::OWN;
-        self.inodes.push(InodeRow { set: SET, lin: Lin(lin), from: EPOCH, seq, inode: Some(inode) });
+        self.inodes.push(InodeRow { set: SET, lin: lin_of(lin), from: EPOCH, seq, inode: Some(inode) });
     }
 
     /// Gives the inodes the sizes and link counts that the names make.
@@ -299,11 +319,11 @@ impl Tree {
     }
 
     pub fn entry(&mut self, parent: u64, name: &str, lin: u64, kind: FileKind) {
-        let held = self.held.entry(Lin(parent)).or_default();
+        let held = self.held.entry(lin_of(parent)).or_default();
         (held.0, held.1) = (held.0 + 1, held.1 + u32::from(kind == FileKind::Directory));
-        *self.names.entry(Lin(lin)).or_default() += 1;
-        let (name, entry) = (Name::new(name.to_owned()).unwrap(), Some(EntryRecord { lin: Lin(lin), kind }));
-        let row = EntryRow { set: SET, parent: Lin(parent), name, from: EPOCH, seq: ObjectNumber::OWN, entry };
+        *self.names.entry(lin_of(lin)).or_default() += 1;
+        let (name, entry) = (Name::new(name.to_owned()).unwrap(), Some(EntryRecord { lin: lin_of(lin), kind }));
+        let row = EntryRow { set: SET, parent: lin_of(parent), name, from: EPOCH, seq: ObjectNumber::OWN, entry };
         self.object.add_entry(row);
     }
 
@@ -337,7 +357,7 @@ impl Tree {
         let (length, digest) = (u32::try_from(length).unwrap(), self.object.keyed(&block::digest(plain)));
         let extent = Some(ExtentRecord { length, digest, block_offset, location });
         let seq = ObjectNumber::OWN;
-        self.object.add_extent(ExtentRow { set: SET, lin: Lin(lin), offset, from: EPOCH, seq, extent });
+        self.object.add_extent(ExtentRow { set: SET, lin: lin_of(lin), offset, from: EPOCH, seq, extent });
     }
 }
 

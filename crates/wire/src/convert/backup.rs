@@ -1,6 +1,6 @@
 use types::{
-    CommitReference, CommitTicket, Epoch, Fence, Generation, Job, JobId, JobPhase, JobTotals, NodeId, ObjectReport,
-    PolicyId, RepositoryId, SetId, Shrinkage, Site, SiteId, SiteState, SnapshotId,
+    CommitReference, CommitTicket, Epoch, Fence, Generation, Job, JobId, JobPhase, JobTotals, NodeId, PolicyId,
+    RepositoryId, SetId, Shrinkage, Site, SiteId, SiteState, SnapshotId,
 };
 
 use crate::invalid::{bytes32, optional_time, required, time, uuid};
@@ -149,6 +149,7 @@ impl From<v1::JobTotals> for JobTotals {
             files_unreadable: totals.files_unreadable,
             warnings: totals.warnings,
             bytes_by_node: by_node.map(|entry| (NodeId(entry.node), entry.bytes)).collect(),
+            unreadable: Vec::new(),
         }
     }
 }
@@ -231,34 +232,6 @@ impl TryFrom<v1::Job> for Job {
             totals: required("job.totals", job.totals)?.into(),
             started: time("started", job.started)?,
             finished: optional_time(job.finished)?,
-        })
-    }
-}
-
-impl From<ObjectReport> for v1::ObjectReport {
-    fn from(report: ObjectReport) -> Self {
-        Self {
-            name: report.name,
-            size: report.size,
-            hash: report.hash.to_vec().into(),
-            node: report.node.0,
-            bytes_plain: report.bytes_plain,
-            units: report.units,
-        }
-    }
-}
-
-impl TryFrom<v1::ObjectReport> for ObjectReport {
-    type Error = InvalidMessage;
-
-    fn try_from(report: v1::ObjectReport) -> Result<Self, InvalidMessage> {
-        Ok(Self {
-            name: report.name,
-            size: report.size,
-            hash: bytes32("hash", &report.hash)?,
-            node: NodeId(report.node),
-            bytes_plain: report.bytes_plain,
-            units: report.units,
         })
     }
 }

@@ -76,6 +76,7 @@ impl From<v1::Policy> for Policy {
             base_snapshot: policy.base_snapshot.map(SnapshotId),
             base_definition: policy.base_definition.map(Into::into),
             base_lins: policy.base_lins,
+            base_unreadable: Vec::new(),
         }
     }
 }

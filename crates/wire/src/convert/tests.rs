@@ -2,7 +2,7 @@ use bytes::Bytes;
 use types::{
     Account, Append, AttributeChanges, Attributes, BlockId, Change, Clearing, CloneRange, CommitReference,
     CommitTicket, Content, Create, Device, Digest, Epoch, Extent, Fence, FileKind, Generation, Job, JobId, JobPhase,
-    JobTotals, Limits, Lin, Lock, LockKind, LockMode, LockRange, Name, NewExtent, NewInode, Node, NodeId, ObjectReport,
+    JobTotals, Limits, Lin, Lock, LockKind, LockMode, LockRange, Name, NewExtent, NewInode, Node, NodeId,
     OperationError, Outcome, PgId, PgVersion, PlacementGroup, Policy, PolicyId, PolicySpec, Pool, PoolId, Quota,
     QuotaState, Removal, Rename, RenameMode, RepositoryId, Revision, Rewrite, Run, Seat, SeatSet, SeatState, SessionId,
     SetDefinition, SetId, Shrinkage, Site, SiteId, SiteState, Snapshot, SnapshotId, SnapshotState, Tail, Timestamp,
@@ -230,17 +230,9 @@ fn records_of_backups_come_back_as_they_were() {
         base: Some(Epoch(0)),
         base_snapshot: None,
         base_lins: 6,
+        base_unreadable: Vec::new(),
     };
     assert_eq!(Policy::from(v1::Policy::from(policy.clone())), policy);
-    let report = ObjectReport {
-        name: "o".into(),
-        size: 1,
-        hash: [7; 32],
-        node: NodeId(2),
-        bytes_plain: 3,
-        units: vec!["u".into()],
-    };
-    assert_eq!(ObjectReport::try_from(v1::ObjectReport::from(report.clone())).unwrap(), report);
     let ticket = CommitTicket { commit: commit.clone(), bytes: Bytes::from_static(b"sealed") };
     for phase in [
         JobPhase::Packing,

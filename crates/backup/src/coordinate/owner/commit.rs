@@ -7,11 +7,15 @@ use repo::{
     RunReference, SealedState,
 };
 use site::Site;
-use types::{CommitReference, CommitTicket, Epoch, ErrorKind, Job, JobOperation, JobPhase, ObjectReport, Policy};
+use types::{
+    CommitReference, CommitTicket, Epoch, ErrorKind, Job, JobOperation, JobPhase, ObjectReport, SetDefinition,
+};
 
 use super::configuration::Configuration;
+use super::omissions::unreadable_files;
 use super::{OwnError, Owner};
 use crate::OpenError;
+use crate::set::resolve_roots;
 use crate::surroundings::StateError;
 
 /// Runs of one merge at most; sequence numbers are set aside for them.
@@ -123,8 +127,9 @@ impl Owner {
             parent,
             set: job.set,
             policy: self.policy.spec.name.clone(),
-            definition_hash: definition_hash(&self.policy),
+            definition_hash: definition_hash(&job.definition),
             roots: self.roots(job).await?,
+            unreadable: unreadable_files(&job.totals),
             snapshot_time: snapshot.created,
             base: job.base,
             runs,
@@ -135,14 +140,11 @@ impl Owner {
         })
     }
 
-    /// The roots with the paths that they have in the job's snapshot (rule P17).
+    /// The roots as the job's snapshot resolves them (rule P17).
     async fn roots(&self, job: &Job) -> Result<Vec<RootRecord>, OwnError> {
-        let lins = crate::set::roots(&self.around.state.latest().await?.at(job.snapshot)?, &job.definition)?;
-        Ok(lins
-            .into_iter()
-            .zip(&job.definition.paths)
-            .map(|(lin, path)| RootRecord { lin, path: path.clone().into() })
-            .collect())
+        let (view, job) = (self.around.state.latest().await?, job.clone());
+        let roots = runtime::blocking(move || resolve_roots(&view.at(job.snapshot)?, &job.definition.paths)).await?;
+        Ok(roots.into_iter().map(|root| RootRecord { lin: root.lin, path: root.path.into() }).collect())
     }
 
     /// What a commit takes over from the one before it.
@@ -183,11 +185,7 @@ fn is_refused(error: &OwnError) -> bool {
     matches!(error, OwnError::State(StateError::Refused(refused)) if refused.kind() == ErrorKind::Conflict)
 }
 
-/// BLAKE3 of what decides about membership: the roots' LINs.
-fn definition_hash(policy: &Policy) -> [u8; 32] {
-    let mut hasher = blake3::Hasher::new_derive_key("holdfast backup set definition v1");
-    policy.spec.definition.paths.iter().for_each(|path| {
-        hasher.update(path.as_bytes()).update(&[0]);
-    });
-    *hasher.finalize().as_bytes()
+fn definition_hash(definition: &SetDefinition) -> [u8; 32] {
+    let encoded = postcard::to_stdvec(definition).expect("plain data always serializes");
+    blake3::derive_key("holdfast backup set definition v2", &encoded)
 }

@@ -7,7 +7,7 @@ use types::Job;
 use super::{OwnError, Owner};
 
 impl Owner {
-    /// Fails if the new backup could not be restored at all. Otherwise returns warnings, the most serious first.
+    /// Fails if the new backup could not be restored. Otherwise returns warnings, the most serious first.
     pub(super) async fn preflight(&self, job: &Job) -> Result<Vec<String>, OwnError> {
         let head = self.site_record().await?.state.head.map(|head| head.name);
         let (repository, policy) = (self.record.repository, &self.policy.spec.name);
@@ -18,14 +18,11 @@ impl Owner {
         if let Some(run) = lost_runs.pop() {
             return Err(OwnError::LostRun { run, policy: policy.clone() });
         }
-        let data_loss = incomplete.first().map(|epoch| {
-            format!(
-                "data objects of backup {epoch} are missing or truncated, so files unchanged since then cannot be \
-                 restored: run `holdfast backup run {policy} --full`"
-            )
-        });
+        if let Some(&epoch) = incomplete.first() {
+            return Err(OwnError::LostObjects { epoch, policy: policy.clone() });
+        }
         damage.sort_by_key(|damage| (damage.has_intact_copy, damage.is_repaired));
-        Ok(data_loss.into_iter().chain(damage.iter().map(warning)).collect())
+        Ok(damage.iter().map(warning).collect())
     }
 }
 

@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 
 use types::{
-    Epoch, Fence, FileKind, Job, JobId, JobPhase, JobTotals, Lin, NodeId, Policy, PolicyId, PolicySpec, Removal,
-    SetDefinition, SetId, Shrinkage, SiteId, SnapshotId, Timestamp,
+    Change, Content, Epoch, Fence, FileKind, Job, JobId, JobPhase, JobTotals, Lin, NodeId, Operation, Policy, PolicyId,
+    PolicySpec, Removal, SetDefinition, SetId, Shrinkage, SiteId, SnapshotId, Timestamp,
 };
 
 use super::Planner;
@@ -32,25 +32,22 @@ fn job(base: Option<SnapshotId>, snapshot: SnapshotId) -> Job {
     }
 }
 
-fn policy(world: &World, job: &Job, roots: &[Lin]) -> Policy {
-    let view = world.view().at(job.snapshot).unwrap();
-    let path = |lin: &Lin| view.directory_path(*lin).ok().flatten().unwrap_or("/gone".into());
-    let mut spec = PolicySpec::new("nightly", SiteId(1), &[]);
-    spec.definition.paths = roots.iter().map(|lin| String::from_utf8(path(lin).into()).unwrap()).collect();
-    Policy::new(PolicyId(1), SetId(1), spec)
-}
-
-fn units(world: &World, roots: &[Lin], job: &Job, options: CutOptions) -> Result<Vec<Unit>, PlanError> {
+fn units(world: &World, roots: &[&str], job: &Job, options: CutOptions) -> Result<Vec<Unit>, PlanError> {
     let mut units = Vec::new();
     let mut emit = |unit| {
         units.push(unit);
         Ok(())
     };
-    Planner::new(&world.view(), job, &policy(world, job, roots), options, &mut emit)?.run()?;
+    let policy = Policy::new(PolicyId(1), SetId(1), PolicySpec::new("nightly", SiteId(1), roots));
+    let job = Job {
+        definition: SetDefinition { paths: policy.spec.definition.paths.clone(), ..job.definition.clone() },
+        ..job.clone()
+    };
+    Planner::new(&world.view(), &job, &policy, options, &mut emit)?.run()?;
     Ok(units)
 }
 
-fn nominated(world: &World, roots: &[Lin], base: Option<SnapshotId>, snapshot: SnapshotId) -> Vec<Lin> {
+fn nominated(world: &World, roots: &[&str], base: Option<SnapshotId>, snapshot: SnapshotId) -> Vec<Lin> {
     let units = units(world, roots, &job(base, snapshot), CutOptions::default()).unwrap();
     units.into_iter().flat_map(|unit| unit.items).map(|item| item.lin).collect()
 }
@@ -70,7 +67,7 @@ fn without_a_base_all_of_the_set_is_nominated_once_in_directory_order() {
     world.link(a, b, "also");
     world.link(a, outside, "half");
     let snapshot = world.snapshot("s");
-    assert_eq!(nominated(&world, &[inside], None, snapshot), [inside, a, b, below]);
+    assert_eq!(nominated(&world, &["/in"], None, snapshot), [Lin::ROOT, inside, a, b, below]);
 }
 
 #[test]
@@ -81,9 +78,9 @@ fn a_set_of_several_roots_takes_what_they_share_once() {
     let file = world.file(b, "f", b"1");
     let alone = world.file(Lin::ROOT, "alone", b"2");
     let snapshot = world.snapshot("s");
-    let all = nominated(&world, &[b, a, alone], None, snapshot);
-    assert_eq!(set(&all), set(&[a, b, file, alone]));
-    assert_eq!(all.len(), 4);
+    let all = nominated(&world, &["/a/b", "/a", "/alone"], None, snapshot);
+    assert_eq!(set(&all), set(&[Lin::ROOT, a, b, file, alone]));
+    assert_eq!(all.len(), 5);
 }
 
 #[test]
@@ -98,12 +95,12 @@ fn with_a_base_only_what_changed_within_the_set_is_nominated() {
     world.chmod(changed, 0o600);
     world.chmod(other, 0o600);
     world.remove(inside, "gone", Removal::NotDirectory);
-    let new = world.create(inside, "new", FileKind::Symlink, types::Content::Empty, 0);
+    let new = world.create(inside, "new", FileKind::Symlink, Content::Empty, 0);
     let fleeting = world.file(inside, "fleeting", b"1");
     world.remove(inside, "fleeting", Removal::NotDirectory);
     let snapshot = world.snapshot("s");
     world.chmod(kept, 0o600);
-    let lins = set(&nominated(&world, &[inside], Some(base), snapshot));
+    let lins = set(&nominated(&world, &["/in"], Some(base), snapshot));
     assert_eq!(lins, set(&[inside, changed, gone, new]));
     assert!(!lins.contains(&fleeting));
 }
@@ -124,7 +121,7 @@ fn a_directory_that_enters_or_leaves_the_set_brings_all_below_it() {
     world.rename(inside, "leaving", outside, "left");
     world.rename(inside, "staying", inside, "stayed");
     let snapshot = world.snapshot("s");
-    let lins = set(&nominated(&world, &[inside], Some(base), snapshot));
+    let lins = set(&nominated(&world, &["/in"], Some(base), snapshot));
     assert_eq!(lins, set(&[inside, entering, entering_below, entering_file, leaving, leaving_file, staying]));
     assert!(!lins.contains(&staying_file), "a rename within the set costs one LIN");
 }
@@ -145,7 +142,7 @@ fn no_lin_is_nominated_twice_whatever_moves_together() {
     world.rename(inside, "leaving", outside, "left");
     world.chmod(b, 0o700);
     let snapshot = world.snapshot("s");
-    let lins = nominated(&world, &[inside], Some(base), snapshot);
+    let lins = nominated(&world, &["/in"], Some(base), snapshot);
     assert_eq!(set(&lins), set(&[inside, a, b, c, file, leaving]));
     assert_eq!(lins.len(), 6);
 }
@@ -161,8 +158,8 @@ fn a_file_with_a_name_outside_is_nominated_when_its_name_inside_goes() {
     let left = world.snapshot("left");
     world.link(half, inside, "again");
     let back = world.snapshot("back");
-    assert_eq!(set(&nominated(&world, &[inside], Some(base), left)), set(&[inside, half]));
-    assert_eq!(set(&nominated(&world, &[inside], Some(left), back)), set(&[inside, half]));
+    assert_eq!(set(&nominated(&world, &["/in"], Some(base), left)), set(&[inside, half]));
+    assert_eq!(set(&nominated(&world, &["/in"], Some(left), back)), set(&[inside, half]));
 }
 
 #[test]
@@ -178,11 +175,11 @@ fn a_file_that_is_held_without_a_name_is_in_no_set() {
         world.chmod(lin, 0o600);
     }
     let snapshot = world.snapshot("s");
-    assert_eq!(nominated(&world, &[inside], None, snapshot), [inside]);
-    let changed = set(&nominated(&world, &[inside], Some(base), snapshot));
-    assert_eq!(changed, set(&[inside, held]), "that the base has a file is told, as of one that is gone");
-    let refused = units(&world, &[inside, root], &job(Some(base), snapshot), CutOptions::default());
-    assert!(matches!(refused, Err(PlanError::MissingRoot { lin, .. }) if lin == root), "{refused:?}");
+    assert_eq!(nominated(&world, &["/in"], None, snapshot), [Lin::ROOT, inside]);
+    let changed = set(&nominated(&world, &["/in"], Some(base), snapshot));
+    assert_eq!(changed, set(&[Lin::ROOT, inside, held]), "that the base has a file is told, as of one that is gone");
+    let refused = units(&world, &["/in", "/root"], &job(Some(base), snapshot), CutOptions::default());
+    assert!(matches!(refused, Err(PlanError::MissingRoot { ref path, .. }) if path == "/root"), "{refused:?}");
 }
 
 #[test]
@@ -196,21 +193,21 @@ fn a_directory_that_is_held_without_a_name_is_in_no_set() {
     world.remove(held, "f", Removal::NotDirectory);
     world.remove(inside, "held", Removal::Directory);
     let snapshot = world.snapshot("s");
-    assert_eq!(nominated(&world, &[inside], None, snapshot), [inside]);
-    let changed = nominated(&world, &[inside], Some(base), snapshot);
+    assert_eq!(nominated(&world, &["/in"], None, snapshot), [Lin::ROOT, inside]);
+    let changed = nominated(&world, &["/in"], Some(base), snapshot);
     assert_eq!((set(&changed), changed.len()), (set(&[inside, held, file]), 3));
-    let refused = units(&world, &[held], &job(Some(base), snapshot), CutOptions::default());
-    assert!(matches!(refused, Err(PlanError::MissingRoot { lin, .. }) if lin == held), "{refused:?}");
+    let refused = units(&world, &["/in/held"], &job(Some(base), snapshot), CutOptions::default());
+    assert!(matches!(refused, Err(PlanError::MissingRoot { ref path, .. }) if path == "/in/held"), "{refused:?}");
 }
 
 #[test]
 fn a_missing_root_fails_the_plan_and_is_named() {
     let mut world = World::new();
-    let root = world.mkdir(Lin::ROOT, "in");
+    world.mkdir(Lin::ROOT, "in");
     world.remove(Lin::ROOT, "in", Removal::Directory);
     let snapshot = world.snapshot("s");
-    let refused = units(&world, &[root], &job(None, snapshot), CutOptions::default());
-    assert!(matches!(refused, Err(PlanError::MissingRoot { lin, .. }) if lin == root));
+    let refused = units(&world, &["/in"], &job(None, snapshot), CutOptions::default());
+    assert!(matches!(refused, Err(PlanError::MissingRoot { path, .. }) if path == "/in"));
 }
 
 #[test]
@@ -222,9 +219,9 @@ fn changes_after_the_snapshot_do_not_change_the_plan() {
     files.iter().step_by(2).for_each(|&lin| world.chmod(lin, 0o600));
     let snapshot = world.snapshot("s");
     let options = CutOptions { items_max: 7, ..CutOptions::default() };
-    let first = units(&world, &[root], &job(Some(base), snapshot), options).unwrap();
+    let first = units(&world, &["/in"], &job(Some(base), snapshot), options).unwrap();
     files.iter().for_each(|&lin| world.chmod(lin, 0o644));
-    let again = units(&world, &[root], &job(Some(base), snapshot), options).unwrap();
+    let again = units(&world, &["/in"], &job(Some(base), snapshot), options).unwrap();
     assert_eq!(first, again);
     assert_eq!(first.iter().map(|unit| unit.items.len()).sum::<usize>(), 25);
 }
@@ -233,11 +230,31 @@ fn changes_after_the_snapshot_do_not_change_the_plan() {
 fn a_large_file_becomes_several_units() {
     let mut world = World::new();
     let root = world.mkdir(Lin::ROOT, "in");
-    let large = world.create(root, "large", FileKind::File, types::Content::Empty, 600 << 20);
+    let large = world.create(root, "large", FileKind::File, Content::Empty, 600 << 20);
     let snapshot = world.snapshot("s");
-    let units = units(&world, &[root], &job(None, snapshot), CutOptions::default()).unwrap();
+    let units = units(&world, &["/in"], &job(None, snapshot), CutOptions::default()).unwrap();
     let items: Vec<_> = units.iter().flat_map(|unit| &unit.items).filter(|item| item.lin == large).collect();
     assert_eq!(items.len(), 3);
     assert!(units.len() >= 3);
     assert_eq!(items[2], &Item { lin: large, from: 512 << 20, until: None });
+}
+
+#[test]
+fn nested_cache_tags_that_are_rewritten_in_place_nominate_their_directories_once() {
+    let mut world = World::new();
+    let outer = world.mkdir(Lin::ROOT, "outer");
+    let inner = world.mkdir(outer, "inner");
+    let tags = [outer, inner].map(|directory| world.file(directory, "CACHEDIR.TAG", b""));
+    let blob = world.file(inner, "blob", b"1");
+    world.file(Lin::ROOT, "unaffected", b"1");
+    let base = world.snapshot("base");
+    for lin in tags {
+        let content = Content::Inline("Signature: 8a477f597d28d172789f06886806bc55".into());
+        world.apply(Operation::Change(Change::Write { lin, content, mtime: None }));
+    }
+    let mut job = job(Some(base), world.snapshot("s"));
+    job.definition.exclude_caches = true;
+    let units = units(&world, &["/"], &job, CutOptions::default()).unwrap();
+    let lins: Vec<_> = units[0].items.iter().map(|item| item.lin).collect();
+    assert_eq!(lins, [outer, tags[0], inner, tags[1], blob]);
 }

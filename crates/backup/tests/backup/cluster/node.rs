@@ -3,9 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 use backup::{
-    BlockReadError, BlockSource, Handle, Keys, PeerError, Peers, Pull, Pulled, Report, Sites, State, StateError,
+    BlockReadError, BlockSource, Handle, Keys, PeerError, Peers, Pull, Pulled, Report, Reservation, Sites, State,
+    StateError,
 };
 use blockstore::BlockStore;
 use bytes::Bytes;
@@ -145,6 +147,10 @@ impl Peers for Node {
             }
             self.reach(owner)?.report(report).await
         })
+    }
+
+    fn reserve(&self, owner: NodeId, reservation: Reservation) -> BoxFuture<'_, Result<Duration, PeerError>> {
+        Box::pin(async move { self.reach(owner)?.reserve(reservation) })
     }
 
     fn has_keys(&self, node: NodeId, _: types::Site) -> BoxFuture<'_, Result<bool, PeerError>> {

@@ -294,7 +294,15 @@ impl Replay {
         self.refuse_job(JobOperation::ForgetObjects { job, rows_max: 1 });
         let report = |name: &str, size| {
             let (name, units) = (name.to_owned(), Vec::new());
-            let object = ObjectReport { name, size, hash: [1; 32], node: NodeId(1), bytes_plain: 1, units };
+            let object = ObjectReport {
+                name,
+                size,
+                hash: [1; 32],
+                node: NodeId(1),
+                bytes_plain: 1,
+                unreadable: Vec::new(),
+                units,
+            };
             JobOperation::Report { job, fence, object }
         };
         self.done(Operation::Job(report("objects/1", 1)));

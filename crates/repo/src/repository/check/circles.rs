@@ -11,7 +11,7 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 use types::{FileKind, Lin};
 
-use super::lines::{Lines, Place, Span};
+use super::lines::{Place, Span};
 use super::misfit::Misfit;
 use super::names::Link;
 use super::noted::Noted;
@@ -51,18 +51,13 @@ impl Sortable for Up {}
 impl Sortable for Climb {}
 
 /// Notes the directories from which no root is above.
-pub(super) async fn find(
-    ways: &Sorted<Up>,
-    lines: &Lines<'_>,
-    space: &Arc<Workspace>,
-    noted: &mut Noted,
-) -> Result<(), RepoError> {
+pub(super) async fn find(ways: &Sorted<Up>, space: &Arc<Workspace>, noted: &mut Noted) -> Result<(), RepoError> {
     let [first, ..] = FILES;
     let mut climbs = Sorter::new(space, first);
     let mut rows = ways.read().await?;
     while let Some(Up { place: (set, start), parent, span }) = rows.next().await? {
         let climb = Climb { at: (set, parent), start, span, remembered: start };
-        if !climb.is_at_root(lines) {
+        if !climb.is_at_root() {
             climbs.push(climb).await?;
         }
     }
@@ -71,22 +66,20 @@ pub(super) async fn find(
         if climbs.is_empty() {
             break;
         }
-        let round = Round { lines, steps, on: Sorter::new(space, file), noted: &mut *noted };
+        let round = Round { steps, on: Sorter::new(space, file), noted: &mut *noted };
         climbs = round.go(&climbs.finish(), ways).await?;
     }
     Ok(())
 }
 
 impl Climb {
-    fn is_at_root(&self, lines: &Lines<'_>) -> bool {
-        let (set, lin) = self.at;
-        lines.backup(set, self.span.start).is_some_and(|backup| backup.roots.iter().any(|root| root.lin == lin))
+    fn is_at_root(&self) -> bool {
+        self.at.1 == Lin::ROOT
     }
 }
 
 /// One step of all climbs.
 struct Round<'a> {
-    lines: &'a Lines<'a>,
     /// How many steps were made.
     steps: u64,
     on: Sorter<Climb>,
@@ -117,7 +110,7 @@ impl Round<'_> {
         let climb = Climb { at: (set, way.parent), remembered, ..climb };
         if way.parent == remembered {
             self.noted.inode(set, climb.span, Table::Entries, climb.start, Misfit::Circle);
-        } else if !climb.is_at_root(self.lines) {
+        } else if !climb.is_at_root() {
             self.on.push(climb).await?;
         }
         Ok(())

@@ -41,7 +41,7 @@ impl Span {
 pub(super) struct Lines<'a> {
     sets: BTreeMap<SetId, Vec<&'a BackupInfo>>,
     voids: BTreeSet<Epoch>,
-    roots: BTreeMap<Place, Vec<Span>>,
+    roots: BTreeMap<Place, Span>,
 }
 
 impl<'a> Lines<'a> {
@@ -51,9 +51,7 @@ impl<'a> Lines<'a> {
         let mut roots = BTreeMap::new();
         for (set, line) in &mut sets {
             line.sort_unstable_by_key(|backup| backup.epoch);
-            for (place, backup) in (0..).zip(line) {
-                backup.roots.iter().for_each(|root| extend(roots.entry((*set, root.lin)).or_default(), place));
-            }
+            roots.insert((*set, Lin::ROOT), Span { start: 0, end: u32::try_from(line.len()).unwrap_or(u32::MAX) });
         }
         Self { sets, voids: voids.iter().copied().collect(), roots }
     }
@@ -81,16 +79,8 @@ impl<'a> Lines<'a> {
         Span::new(u32::try_from(place(from)).ok()?, u32::try_from(end).ok()?)
     }
 
-    /// The roots, in the order of their places, with the backups that have them.
+    /// The root directory of each set, in order, with the backups that must have it.
     pub(super) fn roots(&self) -> impl Iterator<Item = (Place, &[Span])> {
-        self.roots.iter().map(|(place, spans)| (*place, spans.as_slice()))
-    }
-}
-
-/// Adds a backup that comes after all that were added before.
-fn extend(spans: &mut Vec<Span>, place: u32) {
-    match spans.last_mut() {
-        Some(last) if last.end >= place => last.end = place + 1,
-        _ => spans.push(Span { start: place, end: place + 1 }),
+        self.roots.iter().map(|(place, span)| (*place, std::slice::from_ref(span)))
     }
 }

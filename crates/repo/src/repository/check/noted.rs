@@ -91,7 +91,8 @@ impl Climb {
 
     fn root<'a>(&self, lines: &Lines<'a>) -> Option<&'a [u8]> {
         let backup = lines.backup(self.set, self.backup)?;
-        backup.roots.iter().find(|root| root.lin == self.at).map(|root| root.path.as_ref())
+        let root = backup.roots.iter().find(|root| root.lin == self.at);
+        root.map(|root| root.path.as_ref()).or_else(|| (self.at == Lin::ROOT).then_some(b"/"))
     }
 
     fn path(&self, lines: &Lines<'_>) -> Option<Bytes> {

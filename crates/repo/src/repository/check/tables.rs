@@ -40,7 +40,7 @@ impl Check<'_> {
         let mut noted = Noted::default();
         let mut entries = Versions::new(runs.merge().await?, &lines).await?;
         let names = Names::read(&mut entries, space).await?;
-        circles::find(&names.ways, &lines, space, &mut noted).await?;
+        circles::find(&names.ways, space, &mut noted).await?;
         let tree = Tree {
             objects: &objects,
             inodes: Versions::new(runs.merge().await?, &lines).await?,

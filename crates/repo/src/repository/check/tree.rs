@@ -18,7 +18,7 @@ use super::places::Use;
 use super::sorter::{SortedRows, Sorter};
 use super::versions::{Seen, Versions};
 use crate::RepoError;
-use crate::rows::{ExtentRow, InodeRow, Table};
+use crate::rows::{ExtentRow, InodeRecord, InodeRow, Table};
 
 /// What some backups say of an inode.
 #[derive(Clone, Copy, Debug)]
@@ -192,12 +192,16 @@ fn misfits_of(facts: Option<&Facts>, names: i64, held: Tally, is_root: bool) -> 
         FileKind::Directory => {
             expect(names <= 1, Misfit::Names { names });
             let is = held.names;
-            expect(u64::try_from(is) == Ok(facts.size), Misfit::EntryCount { says: facts.size, is });
-            2 + held.directories
+            let is_counted = facts.nlink != InodeRecord::UNCOUNTED;
+            expect(
+                u64::try_from(is).is_ok_and(|is| is == facts.size || (is < facts.size && !is_counted)),
+                Misfit::EntryCount { says: facts.size, is },
+            );
+            if is_counted { 2 + held.directories } else { InodeRecord::UNCOUNTED.into() }
         }
         _ => {
             expect(held.names == 0, Misfit::NotDirectory { entries: held.names });
-            // A root that is a file has a name that is no entry of the set; without any name it is told already.
+            // An inode without names was reported above.
             names.max(1)
         }
     };

@@ -1,0 +1,256 @@
+//! What a policy backs up and how: paths, excludes, full and partial backups, the bandwidth limit, cancellation.
+
+use std::fs;
+use std::os::unix::fs::{FileExt, MetadataExt, PermissionsExt};
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use serde_json::Value;
+use testkit::cluster::{Cluster, Output, wait_for};
+
+const TAG: &[u8] = b"Signature: 8a477f597d28d172789f06886806bc55\n";
+
+/// A cluster with the site `cloud`. In command lines, `~` stands for the test's directory.
+struct Fixture(Cluster);
+
+impl Fixture {
+    fn new(nodes: usize) -> Self {
+        let fixture = Self(Cluster::formed(nodes).unwrap());
+        fs::create_dir(fixture.0.path("repository")).unwrap();
+        fixture.write("passphrase", b"correct horse battery staple");
+        fixture.ok("site add cloud file://~/repository --passphrase-file ~/passphrase");
+        fixture.ok("repo kit cloud --passphrase-file ~/passphrase --output ~/kit");
+        fixture
+    }
+
+    #[track_caller]
+    fn run(&self, line: &str, code: i32) -> Output {
+        let words: Vec<_> = line.split(' ').map(|word| word.replace('~', self.0.folder().to_str().unwrap())).collect();
+        let output = self.0.cli(1).run(&words).unwrap();
+        assert_eq!(output.code, Some(code), "{line}: {}", output.stderr);
+        output
+    }
+
+    #[track_caller]
+    fn ok(&self, line: &str) -> String {
+        String::from_utf8(self.run(line, 0).stdout).unwrap()
+    }
+
+    #[track_caller]
+    fn complains(&self, line: &str, code: i32, message: &str) {
+        let stderr = self.run(line, code).stderr;
+        assert!(stderr.contains(message), "{line}: {stderr}");
+    }
+
+    fn json(&self, line: &str) -> Value {
+        serde_json::from_str(&self.ok(&format!("--json {line}"))).unwrap()
+    }
+
+    fn write(&self, path: &str, content: &[u8]) {
+        fs::create_dir_all(self.0.path(path).parent().unwrap()).unwrap();
+        fs::write(self.0.path(path), content).unwrap();
+    }
+
+    fn put(&self, path: &str, content: &[u8]) {
+        self.write("input", content);
+        self.ok(&format!("fs mkdir -p {}", Path::new(path).parent().unwrap().display()));
+        self.ok(&format!("fs put ~/input {path}"));
+    }
+
+    /// Restores into a fresh `~/out` and lists its files.
+    #[track_caller]
+    fn restore(&self, options: &str, code: i32) -> Vec<String> {
+        let out = self.0.path("out");
+        let _ = fs::remove_dir_all(&out);
+        self.run(format!("restore --kit ~/kit ~/out {options}").trim(), code);
+        files(&out).iter().map(|path| path.strip_prefix(&out).unwrap().display().to_string()).collect()
+    }
+
+    #[track_caller]
+    fn back_up_and_restore(&self) -> Vec<String> {
+        self.ok("backup run p");
+        self.restore("", 0)
+    }
+}
+
+/// Everything below a directory but directories, sorted.
+fn files(directory: &Path) -> Vec<PathBuf> {
+    let expand = |entry: fs::DirEntry| {
+        if entry.file_type().unwrap().is_dir() { files(&entry.path()) } else { vec![entry.path()] }
+    };
+    let mut found: Vec<_> = fs::read_dir(directory).into_iter().flatten().flatten().flat_map(expand).collect();
+    found.sort();
+    found
+}
+
+fn random(length: usize) -> Vec<u8> {
+    let mut bytes = vec![0; length];
+    testkit::seed().fill(&mut bytes);
+    bytes
+}
+
+#[test]
+fn a_backup_holds_what_is_at_the_policys_paths_now() {
+    let f = Fixture::new(1);
+    f.put("/srv/a/first", b"1");
+    f.ok("policy create p --site cloud /srv/a");
+    assert_eq!(f.back_up_and_restore(), ["srv/a/first"]);
+
+    f.ok("fs mv /srv/a /old");
+    f.complains("backup run p", 1, "/srv/a does not exist");
+    f.put("/srv/a/second", b"2");
+    assert_eq!(f.back_up_and_restore(), ["srv/a/second"]);
+
+    f.ok("fs mv /srv /moved");
+    f.ok("fs ln -s moved /srv");
+    f.complains("backup run p", 1, "/srv is a symbolic link");
+    f.ok("fs rm /srv");
+    f.put("/srv/a", b"now a file");
+    assert_eq!(f.back_up_and_restore(), ["srv/a"]);
+
+    f.ok("fs rm /srv/a");
+    f.ok("fs ln -s /old /srv/a");
+    f.complains("backup run p", 0, "the link is backed up, not its target");
+
+    f.ok("policy update p /old /moved /moved/a /old");
+    assert_eq!(f.back_up_and_restore(), ["moved/a/second", "old/first"]);
+    assert_eq!(f.restore("--epoch 1", 0), ["srv/a/first"]);
+    f.ok("repo check --kit ~/kit");
+}
+
+#[test]
+fn directories_above_a_root_are_restored_with_their_metadata() {
+    let f = Fixture::new(1);
+    f.write("home/u/papers/draft", b"1");
+    f.write("home/u/private", b"2");
+    fs::set_permissions(f.0.path("home/u"), fs::Permissions::from_mode(0o750)).unwrap();
+    // Only root may do this; anyone else compares their own ids.
+    let _ = std::os::unix::fs::chown(f.0.path("home/u"), Some(1234), Some(1234));
+    f.ok("fs put -r ~/home /home");
+    f.ok("policy create p --site cloud /home/u/papers");
+    let stat = |path: &str| {
+        let stat = f.0.path(path).metadata().unwrap();
+        (stat.mode(), stat.uid(), stat.gid(), stat.modified().unwrap())
+    };
+    assert_eq!(f.back_up_and_restore(), ["home/u/papers/draft"]);
+    assert_eq!(["out/home", "out/home/u"].map(stat), ["home", "home/u"].map(stat));
+    assert_eq!(f.restore("--path /home", 0), ["u/papers/draft"]);
+    assert_eq!(stat("out/u"), stat("home/u"));
+
+    fs::set_permissions(f.0.path("out"), fs::Permissions::from_mode(0o711)).unwrap();
+    f.ok("restore --kit ~/kit --overwrite ~/out");
+    assert_eq!(stat("out").0 & 0o777, 0o711, "the target keeps its own mode");
+}
+
+#[test]
+fn excludes_follow_changes_of_files_and_of_the_policy() {
+    let f = Fixture::new(1);
+    for path in
+        ["a.tmp", "keep.tmp", "build/o", "src/build/o", "cache/blob", "fake/CACHEDIR.TAG", "fake/x", "src/secret"]
+    {
+        f.write(&format!("d/{path}"), b"x");
+    }
+    f.write("d/cache/CACHEDIR.TAG", TAG);
+    f.write("d/fits", &[1; 1024]);
+    f.write("d/large", &[1; 1025]);
+    f.write("patterns", b"# comment\n*.tmp\n!keep.tmp\n\n/d/src/secret\n");
+    f.ok("fs put -r ~/d /d");
+    f.complains("policy create p --site cloud /d --exclude [a", 2, "\"[a\"");
+    f.ok("policy create p --site cloud /d --exclude /build --exclude-file ~/patterns --exclude-larger-than 1KiB --exclude-caches");
+    f.complains("policy update p --exclude [a", 2, "\"[a\"");
+    let expected = ["d/cache/CACHEDIR.TAG", "d/fake/CACHEDIR.TAG", "d/fake/x", "d/fits", "d/keep.tmp", "d/src/build/o"];
+    assert_eq!(f.back_up_and_restore(), expected);
+
+    f.ok("fs mv /d/build /d/built");
+    f.ok("fs mv /d/src /d/src.tmp");
+    f.ok("fs mv /d/large /d/fits");
+    f.ok("fs mv /d/cache/CACHEDIR.TAG /d/fake/CACHEDIR.TAG");
+    assert_eq!(f.back_up_and_restore(), ["d/built/o", "d/cache/blob", "d/fake/CACHEDIR.TAG", "d/keep.tmp"]);
+
+    (0..150).for_each(|number| f.write(&format!("many/{number}"), b"x"));
+    f.ok("fs put -r ~/many /d/many");
+    f.ok("backup run p");
+    f.ok("fs mv /d/many /d/logs");
+    assert_eq!(f.json("backup run p")["lins_nominated"], 2, "a rename costs the directory and its parent");
+
+    // Most of the set goes, on purpose.
+    f.ok("policy update p --exclude */");
+    assert_eq!(f.back_up_and_restore(), ["d/a.tmp", "d/keep.tmp"]);
+    f.ok("repo check --kit ~/kit");
+}
+
+#[test]
+fn a_full_backup_depends_on_nothing_older() {
+    let (f, content) = (Fixture::new(1), random(300_000));
+    f.put("/d/kept", &content);
+    f.put("/d/deleted", b"x");
+    f.ok("policy create p --site cloud /d");
+    f.ok("backup run p");
+    f.ok("fs rm /d/deleted");
+    f.ok("backup run p --full");
+    assert_eq!(f.restore("", 0), ["d/kept"]);
+    assert_eq!(f.restore("--epoch 1", 0), ["d/deleted", "d/kept"]);
+
+    for lost in [&["objects"][..], &["objects", "tables", "mirror/tables"]] {
+        for file in lost.iter().flat_map(|prefix| files(&f.0.path("repository").join(prefix))) {
+            fs::remove_file(file).unwrap();
+        }
+        f.complains("backup run p", 1, "backup run p --full");
+        f.ok("backup run p --full");
+        assert_eq!(f.json("backup run p")["bytes_uploaded"], 0);
+        assert_eq!(f.restore("", 0), ["d/kept"]);
+        assert!(fs::read(f.0.path("out/d/kept")).unwrap() == content);
+    }
+}
+
+#[test]
+fn an_unreadable_file_makes_a_partial_backup() {
+    let (mut f, content) = (Fixture::new(1), random(300_000));
+    f.put("/d/rotten", &content);
+    f.put("/d/sound", b"x");
+    f.ok("policy create p --site cloud /d");
+    for path in files(f.0.node(1).folder()).into_iter().filter(|path| path.is_file()) {
+        let stored = fs::read(&path).unwrap_or_default();
+        if let Some(at) = stored.windows(32).position(|window| window == &content[1000..1032]) {
+            fs::File::options().write(true).open(path).unwrap().write_all_at(&[0; 32], at as u64).unwrap();
+        }
+    }
+    for _ in 0..2 {
+        f.complains("backup run p", 13, "cannot read /d/rotten");
+    }
+    assert!(f.ok("backup list").contains("partial"));
+    assert!(f.ok("repo list --kit ~/kit").contains("partial (1 unreadable)"));
+    f.complains("restore --kit ~/kit --dry-run ~/out", 0, "/d/rotten");
+    assert_eq!(f.restore("", 13), ["d/sound"]);
+    assert_eq!(f.restore("--path /d/sound", 0), ["sound"]);
+
+    f.ok("fs rm /d/rotten");
+    f.put("/d/rotten", &content);
+    assert_eq!(f.back_up_and_restore(), ["d/rotten", "d/sound"]);
+    f.ok("repo check --kit ~/kit --deep");
+}
+
+#[test]
+fn a_throttled_backup_can_be_cancelled_or_sped_up() {
+    let (f, content) = (Fixture::new(3), random(6 << 20));
+    f.put("/d/file", &content);
+    // At this rate the first object is due in hours.
+    f.ok("policy create p --site cloud /d --bandwidth-limit 100");
+    let start = || {
+        f.ok("backup run p --no-wait");
+        let planned = || if f.json("backup status")["units"] == 0 { Err("no units yet") } else { Ok(()) };
+        wait_for("the first progress report", Duration::from_mins(1), planned).unwrap();
+    };
+    start();
+    assert_eq!(f.json("backup cancel p")["phase"], "cancelled");
+    f.complains("backup cancel p", 3, "no running backup");
+
+    start();
+    assert_eq!(files(&f.0.path("repository/objects")).len(), 0);
+    f.ok("policy update p --bandwidth-limit 8MiB");
+    let job = f.json("backup status --wait");
+    assert!(job["objects"].as_u64() > Some(1), "a low limit makes small objects: {job}");
+    assert_eq!(job["objects"], files(&f.0.path("repository/objects")).len(), "the cancelled job uploaded nothing");
+    f.restore("", 0);
+    assert!(fs::read(f.0.path("out/d/file")).unwrap() == content);
+}
