@@ -28,7 +28,7 @@ pub struct Options {
     /// A set that had fewer files, directories and links than this is not compared: one folder less is too much of it.
     pub shrunk_lins_min: u64,
     /// How often a step that failed for a reason that may pass is tried again before the job fails; the pause doubles
-    /// from [`Options::retry_first`], so that ten are some eight minutes.
+    /// from [`Options::retry_first`], so that ten are about four minutes.
     pub retries_max: u32,
     /// The first pause before a step is tried again.
     pub retry_first: Duration,
@@ -52,6 +52,11 @@ pub struct Options {
 }
 
 impl Options {
+    /// How often a worker asks a coordinator that is still starting or planning; every job waits for this.
+    pub(crate) fn poll_for_work(&self) -> Duration {
+        self.poll / 8
+    }
+
     /// Tries again what may pass by itself.
     pub(crate) fn retry(&self, clock: &Clock) -> Retry {
         Retry::new(clock, self.retries_max, self.retry_first)

@@ -207,13 +207,13 @@ impl Runner {
                     Ok(Some(worker)) => worker.run().await,
                     Ok(None) => {
                         debug!(job = %id_of_job, "this node has no keys for the job's repository and takes no part");
-                        failed.report_failure("the node has no keys for the repository".to_owned()).await;
+                        failed.report_failure("the node has no keys for the repository".to_owned(), false).await;
                         Ok(())
                     }
                     Err(error) => Err(error),
                 };
                 if let Err(error) = &worked {
-                    failed.report_failure(error.to_string()).await;
+                    failed.report_failure(error.to_string(), error.is_rejection()).await;
                 }
                 worked
             };

@@ -70,6 +70,8 @@ pub struct Report {
     pub lins: u64,
     /// Why the worker failed, or why its node has none, if so; what the node's workers held goes back to the queue.
     pub failure: Option<String>,
+    /// Whether that failure is a permanent error of the site.
+    pub rejected: bool,
 }
 
 /// A worker's request for a share of the bandwidth limit. The reply is how long to wait before uploading.

@@ -99,6 +99,7 @@ pub fn start(
         definition: policy.spec.definition.clone(),
         epoch: site.state.epoch,
         fence: site.state.fence,
+        takeovers: 0,
         coordinator,
         snapshot: snapshot.id,
         base: policy.base.filter(|_| !full),
@@ -134,6 +135,7 @@ pub fn step(mut records: Records, step: &Step<'_>, now: Timestamp) -> Result<Tra
         (JobPhase::Succeeded(_) | JobPhase::Failed(_) | JobPhase::Cancelled, _) => wrong(PhaseFault::Ended),
         (_, Step::Take(coordinator)) => {
             records.site.state.fence = records.site.state.fence.next();
+            records.job.takeovers = records.job.takeovers.saturating_add(1);
             records.job.fence = records.site.state.fence;
             records.job.coordinator = *coordinator;
             unchanged(records)

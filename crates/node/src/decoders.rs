@@ -45,7 +45,16 @@ pub fn work_examples() -> Vec<Vec<u8>> {
     let large = Item { lin: Lin(8), from: 0, until: Some(1 << 28) };
     let unit = Unit::new(vec![Item::whole(Lin(7)), large], 1 << 28, Some(node));
     let units = vec![unit.name.clone()];
-    let report = Report { job, fence, worker, object: None, units, lins: 2, failure: Some("a reason".to_owned()) };
+    let report = Report {
+        job,
+        fence,
+        worker,
+        object: None,
+        units,
+        lins: 2,
+        failure: Some("a reason".to_owned()),
+        rejected: true,
+    };
     let examples = [
         (PULL, encode(&Pull { job, fence, worker, number: 3 })),
         (PULLED, encode(&Pulled::Unit(unit))),

@@ -35,7 +35,8 @@ async fn conforms(store: &ObjectStore) {
         site.probe("1").await.unwrap(),
         ProbeReport { conditional_create, can_overwrite: true, can_delete: true }
     );
-    if conditional_create {
+    // moto checks the condition, but not atomically.
+    if conditional_create && store.server != "moto" {
         conformance::check(site.medium()).await;
     } else {
         conformance::check_unconditional(site.medium()).await;

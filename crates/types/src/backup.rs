@@ -80,6 +80,8 @@ pub struct Job {
     pub fence: Fence,
     /// The node that owns it.
     pub coordinator: NodeId,
+    /// How often the coordinator has changed. The fence does not tell: it counts across all jobs of the site.
+    pub takeovers: u32,
     /// What it backs up.
     pub snapshot: SnapshotId,
     /// The epoch that it builds on; `None` takes everything.

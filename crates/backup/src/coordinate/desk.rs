@@ -8,7 +8,7 @@ use tokio::sync::Notify;
 use tokio::time::Instant;
 use types::{ErrorKind, Fence, Job, JobId, JobOperation, JobTotals, NodeId, ObjectReport};
 
-use super::{Next, Queues, Ticket};
+use super::{Finding, Next, Queues, Ticket};
 use crate::Surroundings;
 use crate::bandwidth::Pacer;
 use crate::plan::{Place, PlanError, PlanTotals, SpoolReader, Unit, UnitName, UnitSpool};
@@ -39,6 +39,8 @@ struct DeskState {
     /// How often a worker reported that it failed, with a unit or without.
     failures: u64,
     pacer: Pacer,
+    /// The nodes whose latest upload the site rejected, and why.
+    rejections: BTreeMap<NodeId, String>,
 }
 
 impl Desk {
@@ -62,6 +64,7 @@ impl Desk {
             failure: None,
             failures: 0,
             pacer: Pacer::default(),
+            rejections: BTreeMap::new(),
         });
         Self { around, job: job.id, fence: job.fence, spool, state, changed: Notify::new() }
     }
@@ -136,9 +139,17 @@ impl Desk {
         }
         let mut state = self.lock();
         state.queues.complete(&units);
-        state.failures += u64::from(report.failure.is_some());
-        if report.failure.is_some() && state.queues.fail(report.worker) > 0 {
-            state.failure = report.failure;
+        let node = report.worker.node;
+        if let Some(reason) = report.failure {
+            state.failures += 1;
+            if state.queues.fail(report.worker) > 0 {
+                state.failure = Some(format!("node {node}: {reason}"));
+            }
+            if report.rejected {
+                state.rejections.insert(node, reason);
+            }
+        } else if report.object.is_some() {
+            state.rejections.remove(&node);
         }
         if let Some(object) = report.object.filter(|object| state.noted.insert(object.name.clone())) {
             add_object(&mut state.totals, &object);
@@ -175,6 +186,11 @@ impl Desk {
     /// How often workers reported that they failed.
     pub fn failures(&self) -> u64 {
         self.lock().failures
+    }
+
+    /// The nodes whose latest upload the site rejected.
+    pub fn rejections(&self) -> Vec<Finding> {
+        self.lock().rejections.iter().map(|(node, reason)| Finding { node: *node, found: reason.clone() }).collect()
     }
 
     /// Whether every unit is done.

@@ -44,8 +44,7 @@ pub enum OwnError {
     },
     /// No node that is there can use the site.
     #[error(
-        "no node that is there can use site {site:?}, which should hold repository {repository}: {}; mount there what \
-         belongs there, and run the backup again",
+        "no live node can use site {site:?} (repository {repository}): {}; {advice}, and run the backup again",
         findings.iter().map(ToString::to_string).collect::<Vec<_>>().join("; ")
     )]
     NoWay {
@@ -55,6 +54,8 @@ pub enum OwnError {
         repository: RepositoryId,
         /// What each node found.
         findings: Vec<Finding>,
+        /// What to do about it.
+        advice: &'static str,
     },
     /// No node's keystore has the repository's keys.
     #[error("no node has the keys of site {site}: its backups cannot go on, adopt its repository by a recovery kit")]
@@ -148,6 +149,11 @@ impl From<StoreError> for OwnError {
 }
 
 impl OwnError {
+    pub(super) fn no_way(site: &types::Site, findings: Vec<Finding>) -> Self {
+        let advice = if site.url.starts_with("file:") { "check the mount there" } else { "see `holdfast site update`" };
+        Self::NoWay { site: site.name.clone(), repository: site.repository, findings, advice }
+    }
+
     /// What the caller can do about it.
     #[must_use]
     pub fn kind(&self) -> ErrorKind {

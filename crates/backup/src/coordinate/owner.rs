@@ -18,6 +18,7 @@ use site::Site;
 use tracing::{error, info};
 use types::{CommitTicket, Job, JobId, JobOperation, JobPhase, ObjectReport, Outcome, Policy, Shrinkage};
 
+use super::way::check_rejections;
 use super::{Desk, Desks, OwnError, hand_on, pass_on};
 use crate::plan::{CutOptions, PlanError, PlanTotals, Planner, UnitSpool};
 use crate::{OpenError, Options, Surroundings};
@@ -183,6 +184,7 @@ impl Owner {
             }
             if desk.failures() > failures {
                 failures = desk.failures();
+                check_rejections(&self.around, job, desk.rejections()).await?;
                 self.check_site().await?;
             }
             let (waiting, at_worker) = desk.queue_lengths();
@@ -217,8 +219,13 @@ impl Owner {
     /// Puts the commit and reads it back, if the site is still the right one and nobody else has committed there.
     async fn put_commit(&self, job: &Job, ticket: &CommitTicket) -> Result<(), OwnError> {
         let (name, site) = (ticket.commit.name.as_str(), self.around.in_time(&self.bare, &self.options));
-        self.around.check_site(&self.record, &site, &self.options).await?;
-        self.check_head(job, &site).await?;
+        let (identity, head) = futures::join!(
+            self.around.check_site(&self.record, &site, &self.options),
+            Box::pin(self.check_head(job, &site))
+        );
+        // In this order: the wrong site would explain a strange head.
+        identity?;
+        head?;
         site.put_same(name, ticket.bytes.clone()).await?;
         let [_, mirror] = repo::mirror::names(name);
         let (read, _) = futures::try_join!(site.get(name), site.put_same(&mirror, ticket.bytes.clone()))?;

@@ -6,16 +6,15 @@
 use std::fmt;
 
 use tracing::{debug, warn};
-use types::{Fence, Job, NodeId, Site};
+use types::{Job, NodeId, Site};
 
 use super::OwnError;
 use super::heir::{give_to, site_and_others};
 use crate::Surroundings;
 use crate::surroundings::PeerError;
 
-/// A job that has had so many owners goes to no other one for the sake of its site: some node says that it can use the
-/// site, and cannot.
-const LAST_FENCE: Fence = Fence(32);
+/// Stops a job from circulating among nodes that pass the probe but fail on its real requests.
+const TAKEOVERS_MAX: u32 = 8;
 
 /// What a node that cannot use a site found there.
 #[derive(Debug)]
@@ -44,11 +43,12 @@ enum Way {
 /// # Errors
 /// The state cannot be read, or the cluster did not answer.
 pub async fn pass_on(around: &Surroundings, job: &Job, cause: OwnError) -> Result<Option<OwnError>, OwnError> {
-    if !cause.is_of_the_way() || job.fence >= LAST_FENCE {
+    if !cause.is_of_the_way() {
         return Ok(Some(cause));
     }
     let (site, others) = site_and_others(around, job).await?;
-    match find(around, &site, others).await {
+    let candidates = if job.takeovers < TAKEOVERS_MAX { others } else { Vec::new() };
+    match find(around, &site, candidates).await {
         Way::Node(heir) => {
             give_to(around, job, heir).await?;
             warn!(job = %job.id, owner = %heir, error = %cause, "this node cannot use the site; another one takes the job");
@@ -58,12 +58,24 @@ pub async fn pass_on(around: &Surroundings, job: &Job, cause: OwnError) -> Resul
             warn!(job = %job.id, error = %cause, "the job waits for a node to say whether it can use the site");
             Ok(None)
         }
-        Way::None(findings) if findings.is_empty() => Ok(Some(cause)),
         Way::None(mut findings) => {
             findings.insert(0, Finding { node: around.node, found: cause.finding() });
-            Ok(Some(OwnError::NoWay { site: site.name, repository: site.repository, findings }))
+            Ok(Some(OwnError::no_way(&site, findings)))
         }
     }
+}
+
+/// Fails once the site has rejected the uploads of every live node: packing the same units again would not help.
+///
+/// # Errors
+/// [`OwnError::NoWay`] with each node's reason, or the state cannot be read.
+pub async fn check_rejections(around: &Surroundings, job: &Job, rejections: Vec<Finding>) -> Result<(), OwnError> {
+    let (site, others) = site_and_others(around, job).await?;
+    let mut live = others.into_iter().filter(|node| around.peers.is_alive(*node)).chain([around.node]);
+    if live.all(|node| rejections.iter().any(|rejection| rejection.node == node)) {
+        return Err(OwnError::no_way(&site, rejections));
+    }
+    Ok(())
 }
 
 async fn find(around: &Surroundings, site: &Site, others: Vec<NodeId>) -> Way {

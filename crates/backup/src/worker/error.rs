@@ -39,6 +39,11 @@ pub enum WorkError {
 }
 
 impl WorkError {
+    /// Whether an object store refused an upload for a reason that retrying does not fix.
+    pub(crate) fn is_rejection(&self) -> bool {
+        matches!(self, Self::Site(SiteError::Request { kind, .. }) if *kind != ErrorKind::Unavailable)
+    }
+
     /// What the caller can do about it.
     #[must_use]
     pub fn kind(&self) -> ErrorKind {

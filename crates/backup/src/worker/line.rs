@@ -131,8 +131,8 @@ impl Line {
     }
 
     /// Says why the worker failed, or why there is none.
-    pub async fn report_failure(&self, reason: String) {
-        let report = Report { failure: Some(reason), ..self.empty_report() };
+    pub async fn report_failure(&self, reason: String, rejected: bool) {
+        let report = Report { failure: Some(reason), rejected, ..self.empty_report() };
         if let Err(error) = self.report(report).await {
             tracing::debug!(job = %self.job, error = %error, "the failure of a worker could not be reported");
         }
@@ -142,7 +142,16 @@ impl Line {
     #[must_use]
     pub const fn empty_report(&self) -> Report {
         let (job, worker) = (self.job, self.worker);
-        Report { job, fence: Fence(0), worker, object: None, units: Vec::new(), lins: 0, failure: None }
+        Report {
+            job,
+            fence: Fence(0),
+            worker,
+            object: None,
+            units: Vec::new(),
+            lins: 0,
+            failure: None,
+            rejected: false,
+        }
     }
 
     async fn owner(&self) -> Result<Option<(NodeId, Fence)>, StateError> {
@@ -165,7 +174,7 @@ impl Line {
             | ErrorKind::Conflict
             | ErrorKind::NoSpace
             | ErrorKind::Internal => {
-                self.around.clock.sleep(self.options.poll).await;
+                self.around.clock.sleep(self.options.poll_for_work()).await;
                 Ok(())
             }
             _ => Err(error.into()),

@@ -127,7 +127,7 @@ impl Worker {
                     self.packed.insert(name.clone());
                     self.complete(name, &sender).await?;
                 }
-                Pulled::Later => self.around.clock.sleep(self.options.poll).await,
+                Pulled::Later => self.around.clock.sleep(self.options.poll_for_work()).await,
                 Pulled::Drain => {
                     self.flush(&sender).await?;
                     self.around.clock.sleep(self.options.poll).await;

@@ -88,6 +88,11 @@ async fn a_job_whose_owner_has_another_folder_goes_to_a_node_that_has_the_right_
     let (mut cluster, data, policy) = with_policy().await;
     let [unmounted, too, mounted] = cluster.nodes[..] else { panic!("three nodes") };
     let folders = [unmounted, too].map(|node| unmount(&cluster, node));
+    // Earlier jobs raise the site's fence, which must not count against this one.
+    for _ in 0..40 {
+        let job = cluster.start_job(&policy, mounted).id;
+        cluster.apply(types::Operation::Job(types::JobOperation::Cancel { job }));
+    }
     cluster.start_all(small());
     let job = cluster.start_job(&policy, unmounted);
     let done = cluster.succeed(&job).await;

@@ -31,6 +31,7 @@ pub fn job(phase: JobPhase) -> Job {
         epoch: Epoch(3),
         fence: Fence(1),
         coordinator: NodeId(4),
+        takeovers: 0,
         snapshot: SnapshotId(5),
         base: None,
         base_snapshot: None,

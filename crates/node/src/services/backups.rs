@@ -19,7 +19,7 @@ use crate::member::Member;
 /// States of a job that wait for a slow watcher.
 const WATCH_QUEUE: usize = 4;
 /// Between two looks at a job: a person reads no faster.
-const WATCH_PERIOD: Duration = Duration::from_millis(200);
+const WATCH_PERIOD: Duration = Duration::from_millis(50);
 /// Jobs of one answer.
 const JOBS_MAX: u32 = 1024;
 

@@ -257,6 +257,7 @@ fn job(phase: JobPhase) -> Job {
         epoch: Epoch(5),
         fence: Fence(6),
         coordinator: NodeId(7),
+        takeovers: 2,
         snapshot: SnapshotId(8),
         base: None,
         base_snapshot: Some(SnapshotId(0)),

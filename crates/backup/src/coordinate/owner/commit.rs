@@ -89,9 +89,12 @@ impl Owner {
                 self.around.clock.sleep(self.options.poll).await;
                 continue;
             }
-            self.check_head(job, &self.site).await?;
             let parent = record.state.head;
-            let commit = self.make_commit(job, &coalesced, parent.as_ref()).await?;
+            let (head, commit) = futures::join!(
+                Box::pin(self.check_head(job, &self.site)),
+                Box::pin(self.make_commit(job, &coalesced, parent.as_ref()))
+            );
+            let commit = head.and(commit)?;
             let ticket = CommitTicket {
                 commit: CommitReference { number: commit.number, name: commit.name().to_string() },
                 bytes: commit.seal(&self.keys, &self.around.seed)?,

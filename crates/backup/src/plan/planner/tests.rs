@@ -21,6 +21,7 @@ fn job(base: Option<SnapshotId>, snapshot: SnapshotId) -> Job {
         epoch: Epoch(1),
         fence: Fence(1),
         coordinator: NodeId(1),
+        takeovers: 0,
         snapshot,
         base: base.map(|_| Epoch(0)),
         base_snapshot: base,

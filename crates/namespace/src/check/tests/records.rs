@@ -62,6 +62,7 @@ fn put_backup(rows: &mut Rows<'_>, world: &World) {
         epoch: Epoch(2),
         fence: Fence(1),
         coordinator: NodeId(1),
+        takeovers: 0,
         snapshot: world.second,
         base,
         base_snapshot,
