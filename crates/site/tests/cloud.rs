@@ -44,8 +44,8 @@ async fn conforms(store: &ObjectStore) {
 
     store.request("PUT", "/my%20site/keys/Icon%0D").unwrap();
     for foreign in ["/", "/keys/", "/keys/dir/", "/keys/a%01", "/keys/b//c", "/keys/%FF", "/keys/%3C%26", "2/keys/x"] {
-        // Each server refuses some of these. Azurite accepts U+0001, but then fails its own listings.
-        if !(store.server == "azurite" && foreign.ends_with("%01")) {
+        // Each server refuses some of these. Azurite and moto accept U+0001, but then fail their own listings.
+        if !(matches!(store.server.as_str(), "azurite" | "moto") && foreign.ends_with("%01")) {
             drop(store.request("PUT", &format!("/my%20site{foreign}")));
         }
     }

@@ -128,17 +128,7 @@ impl From<reqwest::Error> for Fault {
 impl From<object_store::Error> for Fault {
     fn from(error: object_store::Error) -> Self {
         let mut causes = std::iter::successors(Some(&error as &(dyn Error + 'static)), |&cause| cause.source());
-        if let Some(fault) = causes.find_map(|cause| cause.downcast_ref::<Self>()) {
-            return fault.clone();
-        }
-        // Azure reports the status of a delete inside a successful batch response.
-        let text = error.to_string();
-        let class = match error {
-            object_store::Error::NotFound { .. } => Class::NoObject,
-            _ if text.contains("code: 4") => Class::Denied,
-            _ if text.contains("code: 5") => Class::Transient,
-            _ => Class::Misconfigured,
-        };
-        Self::new(class, text)
+        let fault = causes.find_map(|cause| cause.downcast_ref::<Self>()).cloned();
+        fault.unwrap_or_else(|| Self::new(Class::Misconfigured, error.to_string()))
     }
 }

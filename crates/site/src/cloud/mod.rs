@@ -3,6 +3,7 @@
 //! Every object is one PUT: ours are far below the providers' limit of about 5 GiB. So there are no part sizes to agree
 //! on, and no abandoned multipart uploads to clean up.
 
+mod azure;
 mod fault;
 mod listing;
 mod providers;
@@ -214,8 +215,12 @@ impl Medium for Cloud {
     }
 
     fn delete<'a>(&'a self, name: &'a str) -> Reply<'a, ()> {
-        Box::pin(self.on_object(Operation::Delete, name, |client, path| async move {
-            match client.store.delete(&path).await.map_err(Fault::from) {
+        Box::pin(self.on_object(Operation::Delete, name, move |client, path| async move {
+            let deleted = match &client.deleter {
+                Some(azure) => azure.delete(&self.bucket.name, &path).await,
+                None => client.store.delete(&path).await,
+            };
+            match deleted.map_err(Fault::from) {
                 Err(Fault { class: Class::NoObject, .. }) => Ok(()),
                 result => result,
             }

@@ -7,6 +7,7 @@ use object_store::list::PaginatedListStore;
 use object_store::{ObjectStore, RetryConfig};
 use types::SiteSettings;
 
+use super::azure::BlobDeleter;
 use super::transport::Connector;
 use crate::settings::{http_url, validate};
 use crate::{Bucket, Config, Environment, Identity, Location, Provider, SiteError};
@@ -23,6 +24,7 @@ impl<T: ObjectStore + PaginatedListStore> Store for T {}
 /// A store, and what it was built from.
 pub struct Client {
     pub store: Box<dyn Store>,
+    pub deleter: Option<BlobDeleter>,
     pub config: Config,
     pub identity: Identity,
 }
@@ -61,6 +63,7 @@ impl Client {
         let endpoint = connector.endpoint.as_str().trim_end_matches('/').to_owned();
         // Callers retry, with one policy for all backends.
         let retry = RetryConfig { max_retries: 0, ..RetryConfig::default() };
+        let mut deleter = None;
         let store = match bucket.provider {
             Provider::S3 => {
                 let builder =
@@ -69,16 +72,18 @@ impl Client {
             }
             Provider::Azure => {
                 let builder = azure(&identity, &environment).with_account(account).with_endpoint(endpoint);
-                boxed(
-                    builder.with_container_name(&bucket.name).with_http_connector(connector).with_retry(retry).build(),
-                )
+                let builder = builder.with_container_name(&bucket.name).with_http_connector(connector.clone());
+                boxed(builder.with_retry(retry).build().and_then(|store| {
+                    deleter = Some(BlobDeleter::new(connector, account, store.credentials().clone())?);
+                    Ok(store)
+                }))
             }
             Provider::Google => {
                 let builder = google(&identity).with_base_url(&endpoint);
                 boxed(builder.with_bucket_name(&bucket.name).with_http_connector(connector).with_retry(retry).build())
             }
         };
-        Ok(Self { store: store?, config, identity })
+        Ok(Self { store: store?, deleter, config, identity })
     }
 }
 
