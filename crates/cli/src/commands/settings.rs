@@ -138,7 +138,12 @@ pub const fn retention_rules(rules: Retention) -> [(&'static str, u32); 6] {
 /// Hides all but the origin of a webhook, whose path is often a token. A short hash keeps changes visible.
 fn redact(webhook: &str) -> String {
     let origin = schedule::webhook_url(webhook).map(|url| url.origin().ascii_serialization()).unwrap_or_default();
-    format!("{origin}/<redacted:{:.8}>", blake3::hash(webhook.as_bytes()).to_hex())
+    format!("{origin}/<redacted:{}>", fingerprint(webhook))
+}
+
+/// Stands in for a value that is too long or too sensitive to print.
+pub fn fingerprint(text: &str) -> String {
+    format!("{:.8}", blake3::hash(text.as_bytes()).to_hex())
 }
 
 /// Whether a field differs from its default, and so is worth showing.

@@ -1,0 +1,206 @@
+//! `holdfast apply`: makes the cluster's sites, policies and snapshot schedules match a file.
+//!
+//! The whole file is validated and planned before the first change. The changes are not one transaction, since adding a
+//! site writes to its bucket; but each is idempotent, so an interrupted run is completed by running it again.
+
+mod diff;
+mod file;
+
+use std::path::PathBuf;
+
+use clap::Args;
+use client::Client;
+use serde_json::{Value, json};
+use types::{PolicySpec, Site, SiteSettings, SnapshotSchedule};
+
+use self::diff::{Action, Diff};
+use self::file::{Declarations, SiteEntry, Source};
+use super::settings::{Fields, fingerprint, is_set, policy_fields, snapshot_schedule_fields};
+use super::site::{self, SiteSpec};
+use super::{find_site, policy, repo};
+use crate::error::CliError;
+use crate::invocation::Invocation;
+use crate::output::{Format, complain};
+use crate::passphrase::PassphraseSource;
+
+const EXAMPLE: &str = r#"Example file (keys are the options of `site add`, `policy create` and `snapshot schedule create`):
+  [site.cloud]
+  url = "s3://bucket/prefix"
+  kit = "cloud.kit"
+
+  [policy.nightly]
+  site = "cloud"
+  paths = ["/home"]
+  schedule = "30 2 * * *"
+
+  [snapshot_schedule.hourly]
+  schedule = "@every 1h"
+  keep_last = 24"#;
+
+/// Arguments of `apply`.
+#[derive(Debug, Args)]
+#[command(after_help = EXAMPLE)]
+pub struct Arguments {
+    /// TOML file, or - for standard input
+    #[arg(short, long)]
+    file: PathBuf,
+    /// Show the differences and change nothing
+    #[arg(long)]
+    dry_run: bool,
+    #[command(flatten)]
+    passphrase: PassphraseSource,
+}
+
+/// The declared state of one resource.
+enum Desired {
+    Site(Box<SiteEntry>, SiteSpec),
+    Policy { spec: PolicySpec, site: String },
+    SnapshotSchedule(SnapshotSchedule),
+    Undeclared,
+}
+
+pub async fn run(arguments: Arguments, invocation: &mut Invocation) -> Result<(), CliError> {
+    let source = Source::read(arguments.file)?;
+    let declared = source.parse()?;
+    let (client, format) = (invocation.connect().await?, invocation.output.format());
+    // Not an error: a new cluster is often configured before its data arrives.
+    for path in declared.policy.values().flat_map(|policy| policy.paths.get_ref()) {
+        if let Err(error) = policy::check_root(&client, &path.0).await {
+            complain(format, "warning", &format!("{error}; backups of {} will fail until this is fixed", path.0));
+        }
+    }
+    let steps = plan(&source, declared, &client).await?;
+    // A closed pipe ends other commands successfully; here it must not skip the changes.
+    let printed = steps.iter().try_for_each(|(diff, _)| diff.print(&mut invocation.output)).and(invocation.output.flush());
+
+    let count = |action| steps.iter().filter(|(diff, _)| diff.action == action).count();
+    let summary = match (count(Action::Create), count(Action::Update)) {
+        (0, 0) => "No changes to settings.".to_owned(),
+        (create, update) if arguments.dry_run => format!("Dry run: {create} to create, {update} to update."),
+        (create, update) => format!("Applied: {create} created, {update} updated."),
+    };
+    if !arguments.dry_run {
+        for (diff, desired) in steps {
+            let result = execute(&diff, desired, &arguments.passphrase, &client, invocation).await;
+            result.map_err(|error| CliError::At { path: format!("{} {}", diff.kind, diff.name), source: error.into() })?;
+        }
+    }
+    printed?;
+    if format == Format::Text { invocation.output.summary(summary, &Value::Null) } else { Ok(()) }
+}
+
+/// Compares the file with the cluster. Sites come first, because policies refer to them.
+async fn plan(source: &Source, declared: Declarations, client: &Client) -> Result<Vec<(Diff, Desired)>, CliError> {
+    let (sites, policies, schedules) = (client.sites().await?, client.policies().await?, client.snapshot_schedules().await?);
+    let is_planned = |steps: &[(Diff, _)], kind, name: &str| steps.iter().any(|(diff, _)| diff.kind == kind && diff.name == name);
+    let mut steps = Vec::new();
+    for (name, entry) in declared.site {
+        let (current, span) = (sites.iter().find(|site| site.name == name.0), entry.url.span());
+        steps.push(plan_site(&name.0, entry, current).map_err(|error| source.error(span, error))?);
+    }
+    for (name, entry) in declared.policy {
+        let site = entry.site.get_ref().clone();
+        if !is_planned(&steps, "site", &site) && !sites.iter().any(|known| known.name == site) {
+            return Err(source.error(entry.site.span(), format!("unknown site {site:?}: declare [site.{site}]")));
+        }
+        if entry.paths.get_ref().is_empty() {
+            return Err(source.error(entry.paths.span(), "a policy needs at least one path"));
+        }
+        let current = policies.iter().map(|policy| &policy.spec).find(|spec| spec.name == name.0);
+        let old = current.map(|spec| policy_fields(spec, &policy::site_name(spec.site, &sites)));
+        let spec = entry.into_spec(name.0, current);
+        steps.push((Diff::new("policy", &spec.name, old, policy_fields(&spec, &site)), Desired::Policy { spec, site }));
+    }
+    for (name, entry) in declared.snapshot_schedule {
+        let current = schedules.iter().find(|schedule| schedule.name == name.0);
+        let spec = entry.into_spec(name.0, current);
+        let (old, new) = (current.map(snapshot_schedule_fields), snapshot_schedule_fields(&spec));
+        steps.push((Diff::new("snapshot_schedule", &spec.name, old, new), Desired::SnapshotSchedule(spec)));
+    }
+    let existing = (sites.iter().map(|site| ("site", &site.name)))
+        .chain(policies.iter().map(|policy| ("policy", &policy.spec.name)))
+        .chain(schedules.iter().map(|schedule| ("snapshot_schedule", &schedule.name)));
+    for (kind, name) in existing {
+        if !is_planned(&steps, kind, name) {
+            steps.push((Diff::undeclared(kind, name), Desired::Undeclared));
+        }
+    }
+    Ok(steps)
+}
+
+fn plan_site(name: &str, entry: SiteEntry, current: Option<&Site>) -> Result<(Diff, Desired), CliError> {
+    let mut options = entry.options.clone();
+    if let Some(Site { settings, .. }) = current {
+        // These may have come from the environment; a different shell must not redirect the site.
+        options.endpoint = options.endpoint.or_else(|| settings.endpoint.clone());
+        options.region = options.region.or_else(|| settings.region.clone());
+        options.account = options.account.or_else(|| settings.account.clone());
+    }
+    let spec = options.resolve(entry.url.get_ref())?;
+    if let Some(Site { url, .. }) = current.filter(|site| site.url != spec.url) {
+        return Err(CliError::Usage { message: format!("site {name} is at {url}, and its URL cannot change: declare another site") });
+    }
+    if current.is_none() || options.names_credentials() {
+        options.credentials(&spec.url.parse()?)?;
+    }
+    let was_exported = current.is_some_and(|site| site.state.kit_exported);
+    if let Some(kit) = entry.kit.as_deref().filter(|_| !was_exported) {
+        repo::check_kit_path(kit)?;
+    }
+    let old = current.map(|site| site_fields(&site.into(), was_exported));
+    let diff = Diff::new("site", name, old, site_fields(&spec, was_exported || entry.kit.is_some()));
+    Ok((diff, Desired::Site(Box::new(entry), spec)))
+}
+
+fn site_fields(spec: &SiteSpec, kit_exported: bool) -> Fields {
+    let SiteSettings { endpoint, region, account, allow_http, ca_certificates, proxy, storage_class, checksum, upload_concurrency } = &spec.settings;
+    vec![
+        ("url", json!(spec.url)),
+("endpoint", json!(endpoint)),
+("region", json!(region)),
+("account", json!(account)),
+("allow_http", json!(allow_http)),
+("proxy", json!(proxy)),
+("storage_class", json!(storage_class)),
+("checksum", json!(checksum)),
+("upload_concurrency", json!(upload_concurrency)),
+        ("ca_fingerprint", json!(Some(json!(ca_certificates)).filter(is_set).map(|ca| fingerprint(&ca.to_string())))),
+        ("organisation", json!(spec.organisation)),
+        ("location", json!(spec.location)),
+        ("kit_exported", json!(kit_exported)),
+    ]
+}
+
+async fn execute(diff: &Diff, desired: Desired, passphrase: &PassphraseSource, client: &Client, invocation: &mut Invocation) -> Result<(), CliError> {
+    match (desired, diff.action) {
+        (Desired::Site(entry, spec), action) => {
+            let (name, format) = (&diff.name, invocation.output.format());
+            let passphrase = entry.passphrase_file.map_or_else(|| passphrase.clone(), PassphraseSource::from);
+            if action == Action::Create {
+                site::add(client, name, spec, &entry.options, &passphrase).await?;
+            } else if action == Action::Update || entry.options.names_credentials() || entry.options.proxy.is_some() {
+                // Only the nodes can tell whether credentials have changed.
+                let current = find_site(client, name).await?;
+                if site::update(client, &current, spec, &entry.options).await?.credentials != current.credentials {
+                    complain(format, "warning", &format!("site {name}: credentials rotated"));
+                }
+            }
+            match entry.kit {
+                _ if find_site(client, name).await?.state.kit_exported => {}
+                Some(kit) => repo::export(name, &kit, &passphrase, invocation).await?,
+                None => complain(format, "warning", &format!("backups wait for `holdfast repo kit {name} --output FILE`")),
+            }
+        }
+        (Desired::Undeclared, _) | (_, Action::Unchanged) => {}
+        (Desired::Policy { spec, site }, action) => {
+            let spec = PolicySpec { site: find_site(client, &site).await?.id, ..spec };
+            match action {
+                Action::Create => drop(client.create_policy(spec).await?),
+                _ => client.update_policy(spec).await?,
+            }
+        }
+        (Desired::SnapshotSchedule(spec), Action::Create) => client.create_snapshot_schedule(spec).await?,
+        (Desired::SnapshotSchedule(spec), _) => client.update_snapshot_schedule(spec).await?,
+    }
+    Ok(())
+}
