@@ -98,7 +98,8 @@ fn apply_validates_first_shows_a_diff_and_is_idempotent() {
     let (cli, bucket) = (cluster.cli(1), cluster.path("bucket"));
     fs::create_dir(&bucket).unwrap();
     let good = format!("{FILE}url = \"file://{}\"\n", bucket.display());
-    let apply = |text: &str, flags: &[&str]| list(&cli, &[&["apply", "-f", &write_file(&cluster, text)], flags].concat());
+    let apply =
+        |text: &str, flags: &[&str]| list(&cli, &[&["apply", "-f", &write_file(&cluster, text)], flags].concat());
     let actions = |diffs: Vec<Value>| diffs.iter().filter_map(|diff| diff.get("action").cloned()).collect::<Vec<_>>();
 
     let audit = list(&cli, &["audit"]);

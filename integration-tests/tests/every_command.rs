@@ -53,6 +53,7 @@ const STORY: &[(usize, &str, &[&str])] = &[
     (1, "snapshot schedule pause yearly", &["name", "paused"]),
     (1, "snapshot schedule resume yearly", &["name", "paused"]),
     (1, "snapshot schedule list", &["health", "last_success", "next_run"]),
+    (1, "apply -f -", &["action", "changes", "kind", "name"]),
     (1, "status", &["cluster", "healthy", "policies", "snapshot_schedules"]),
     (1, "snapshot schedule delete yearly", &[]),
     (1, "policy list", &["name", "paths", "site"]),

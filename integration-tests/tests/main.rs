@@ -3,6 +3,8 @@
 #![allow(clippy::disallowed_methods, reason = "tests look at the real files and processes from outside")]
 
 #[cfg(test)]
+mod apply;
+#[cfg(test)]
 mod backup_sets;
 #[cfg(test)]
 mod backups;

@@ -5,7 +5,9 @@ use std::sync::LazyLock;
 use clap::{Parser, Subcommand};
 use wire::v1::namespace_server::SERVICE_NAME;
 
-use crate::commands::{audit, backup, cluster, completions, context, policy, quota, repo, restore, site, snapshot};
+use crate::commands::{
+    apply, audit, backup, cluster, completions, context, policy, quota, repo, restore, site, snapshot,
+};
 use crate::context::ClusterChoice;
 use crate::exit;
 use crate::fs;
@@ -39,6 +41,8 @@ pub struct Arguments {
 pub enum Command {
     /// Show cluster health and the state of backups and snapshots; exit with 1 if anything needs attention
     Status,
+    /// Create or update the sites, policies and snapshot schedules that a file declares
+    Apply(apply::Arguments),
     /// Form a cluster and see how it is
     #[command(subcommand)]
     Cluster(cluster::Command),

@@ -12,7 +12,7 @@ use tokio::runtime::Runtime;
 
 use crate::arguments::{Arguments, Command};
 use crate::commands::{
-    audit, backup, cluster, completions, context, policy, quota, repo, restore, site, snapshot, status,
+    apply, audit, backup, cluster, completions, context, policy, quota, repo, restore, site, snapshot, status,
 };
 use crate::context::ClusterChoice;
 use crate::error::CliError;
@@ -113,6 +113,7 @@ async fn dispatch(command: Command, invocation: &mut Invocation) -> Result<(), C
     match command {
         Command::Cluster(command) => Box::pin(cluster::run(command, invocation)).await,
         Command::Status => Box::pin(status::run(invocation)).await,
+        Command::Apply(arguments) => Box::pin(apply::run(arguments, invocation)).await,
         Command::Fs(command) => Box::pin(fs::run(command, invocation)).await,
         Command::Snapshot(command) => Box::pin(snapshot::run(command, invocation)).await,
         Command::Site(command) => Box::pin(site::run(command, invocation)).await,

@@ -36,6 +36,12 @@ pub enum Typed {
     New,
 }
 
+impl From<PathBuf> for PassphraseSource {
+    fn from(file: PathBuf) -> Self {
+        Self { passphrase_file: Some(file) }
+    }
+}
+
 impl PassphraseSource {
     /// Gets the passphrase.
     pub async fn read(&self, typed: Typed) -> Result<Zeroizing<String>, CliError> {

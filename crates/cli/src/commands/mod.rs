@@ -1,5 +1,6 @@
 //! The commands by family, one file each.
 
+pub mod apply;
 pub mod audit;
 pub mod backup;
 pub mod cluster;

@@ -100,6 +100,15 @@ pub async fn run(command: Command, invocation: &mut Invocation) -> Result<(), Cl
     }
 }
 
+/// Fails unless `path` names a new file in an existing directory.
+pub(super) fn check_kit_path(path: &Path) -> Result<(), CliError> {
+    if path.exists() {
+        let advice = "a kit is never overwritten: choose another file, or remove it";
+        return Err(CliError::Exists { what: "file", name: path.display().to_string(), advice });
+    }
+    path.with_file_name(".").metadata().map(drop).map_err(|source| CliError::local("write", path, source))
+}
+
 async fn list(choice: &RepositoryChoice, invocation: &mut Invocation) -> Result<(), CliError> {
     let repository = choice.list().await?;
     warn_of_damage(&repository, &invocation.output);
@@ -249,7 +258,7 @@ async fn duckdb(choice: &RepositoryChoice, invocation: &mut Invocation) -> Resul
 }
 
 /// Writes the kit, and only when it lies in its file, and opens the repository, tells the cluster so.
-async fn export(
+pub(super) async fn export(
     name: &str,
     output: &Path,
     passphrase: &PassphraseSource,
@@ -257,10 +266,7 @@ async fn export(
 ) -> Result<(), CliError> {
     let client = invocation.connect().await?;
     let site = find_site(&client, name).await?;
-    let advice = "a kit is never overwritten: choose another file, or remove it";
-    if output.exists() {
-        return Err(CliError::Exists { what: "file", name: output.display().to_string(), advice });
-    }
+    check_kit_path(output)?;
     let copy = key_objects(&client, &site).await?;
     let unlock = Unlock::Passphrase(passphrase.read(Typed::Known).await?);
     let repository = open_registered(&site, &copy, unlock).await?;

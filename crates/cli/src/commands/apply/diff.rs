@@ -58,7 +58,8 @@ impl Diff {
             let sides = [('-', old), ('+', new)].into_iter().filter(|(_, value)| is_set(value));
             lines.extend(sides.map(|(sign, value)| format!("    {sign} {field} = {value}")));
         }
-        let changes: Value = changes.iter().map(|(field, old, new)| (*field, json!({ "old": old, "new": new }))).collect();
+        let changes: Value =
+            changes.iter().map(|(field, old, new)| (*field, json!({ "old": old, "new": new }))).collect();
         output.result(lines.join("\n"), &json!({ "kind": kind, "name": name, "action": action, "changes": changes }))
     }
 }

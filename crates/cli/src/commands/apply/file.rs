@@ -66,26 +66,33 @@ pub struct ScheduleEntry {
     timezone: Option<TimeZone>,
     webhook: Option<Webhook>,
     paused: Option<bool>,
-keep_last: Option<u32>,
-keep_hourly: Option<u32>,
-keep_daily: Option<u32>,
-keep_weekly: Option<u32>,
-keep_monthly: Option<u32>,
-keep_yearly: Option<u32>,
+    keep_last: Option<u32>,
+    keep_hourly: Option<u32>,
+    keep_daily: Option<u32>,
+    keep_weekly: Option<u32>,
+    keep_monthly: Option<u32>,
+    keep_yearly: Option<u32>,
 }
 
 impl Source {
     /// Reads a file, or standard input for `-`.
     pub fn read(path: PathBuf) -> Result<Self, CliError> {
-        let text = if path == Path::new("-") { std::io::read_to_string(std::io::stdin()) } else { std::fs::read_to_string(&path) };
+        let text = if path == Path::new("-") {
+            std::io::read_to_string(std::io::stdin())
+        } else {
+            std::fs::read_to_string(&path)
+        };
         Ok(Self { text: text.map_err(|source| CliError::local("read", &path, source))?, path })
     }
 
     /// Parses the file. Local paths in it are relative to its directory.
     pub fn parse(&self) -> Result<Declarations, CliError> {
-        let mut file = parse(&self.text).map_err(|error| self.error(error.span().unwrap_or_default(), error.message()))?;
+        let mut file =
+            parse(&self.text).map_err(|error| self.error(error.span().unwrap_or_default(), error.message()))?;
         for SiteEntry { passphrase_file, kit, options, .. } in file.site.values_mut() {
-            for path in [passphrase_file, kit, &mut options.ca_file, &mut options.credentials_file].into_iter().flatten() {
+            for path in
+                [passphrase_file, kit, &mut options.ca_file, &mut options.credentials_file].into_iter().flatten()
+            {
                 *path = self.path.parent().unwrap_or(&self.path).join(&path);
             }
         }
@@ -134,12 +141,12 @@ impl ScheduleEntry {
     /// The declared settings.
     pub fn into_spec(self, name: String, current: Option<&SnapshotSchedule>) -> SnapshotSchedule {
         let retention = Retention {
-last: self.keep_last.unwrap_or(0),
-hourly: self.keep_hourly.unwrap_or(0),
-daily: self.keep_daily.unwrap_or(0),
-weekly: self.keep_weekly.unwrap_or(0),
-monthly: self.keep_monthly.unwrap_or(0),
-yearly: self.keep_yearly.unwrap_or(0),
+            last: self.keep_last.unwrap_or(0),
+            hourly: self.keep_hourly.unwrap_or(0),
+            daily: self.keep_daily.unwrap_or(0),
+            weekly: self.keep_weekly.unwrap_or(0),
+            monthly: self.keep_monthly.unwrap_or(0),
+            yearly: self.keep_yearly.unwrap_or(0),
         };
         let flags = ScheduleFlags { schedule: Some(self.schedule), timezone: self.timezone, webhook: self.webhook };
         let schedule = schedule_spec(flags, self.paused, current.map(|current| &current.schedule));
@@ -160,7 +167,8 @@ mod tests {
     #[test]
     fn the_example_is_valid_with_and_without_its_optional_settings() {
         let example = include_str!("../../../../../cluster-config/backup.toml");
-        let uncommented = example.lines().map(|line| line.strip_prefix("# ").filter(|rest| rest.contains(" = ")).unwrap_or(line));
+        let uncommented =
+            example.lines().map(|line| line.strip_prefix("# ").filter(|rest| rest.contains(" = ")).unwrap_or(line));
         for text in [example.to_owned(), uncommented.collect::<Vec<_>>().join("\n")] {
             let file = Source { path: "/etc/holdfast/backup.toml".into(), text }.parse().unwrap();
             assert_eq!(file.site.into_values().next().unwrap().kit.unwrap(), Path::new("/etc/holdfast/cloud.kit"));

@@ -71,7 +71,8 @@ pub async fn run(arguments: Arguments, invocation: &mut Invocation) -> Result<()
     }
     let steps = plan(&source, declared, &client).await?;
     // A closed pipe ends other commands successfully; here it must not skip the changes.
-    let printed = steps.iter().try_for_each(|(diff, _)| diff.print(&mut invocation.output)).and(invocation.output.flush());
+    let printed =
+        steps.iter().try_for_each(|(diff, _)| diff.print(&mut invocation.output)).and(invocation.output.flush());
 
     let count = |action| steps.iter().filter(|(diff, _)| diff.action == action).count();
     let summary = match (count(Action::Create), count(Action::Update)) {
@@ -82,7 +83,8 @@ pub async fn run(arguments: Arguments, invocation: &mut Invocation) -> Result<()
     if !arguments.dry_run {
         for (diff, desired) in steps {
             let result = execute(&diff, desired, &arguments.passphrase, &client, invocation).await;
-            result.map_err(|error| CliError::At { path: format!("{} {}", diff.kind, diff.name), source: error.into() })?;
+            result
+                .map_err(|error| CliError::At { path: format!("{} {}", diff.kind, diff.name), source: error.into() })?;
         }
     }
     printed?;
@@ -91,8 +93,10 @@ pub async fn run(arguments: Arguments, invocation: &mut Invocation) -> Result<()
 
 /// Compares the file with the cluster. Sites come first, because policies refer to them.
 async fn plan(source: &Source, declared: Declarations, client: &Client) -> Result<Vec<(Diff, Desired)>, CliError> {
-    let (sites, policies, schedules) = (client.sites().await?, client.policies().await?, client.snapshot_schedules().await?);
-    let is_planned = |steps: &[(Diff, _)], kind, name: &str| steps.iter().any(|(diff, _)| diff.kind == kind && diff.name == name);
+    let (sites, policies, schedules) =
+        (client.sites().await?, client.policies().await?, client.snapshot_schedules().await?);
+    let is_planned =
+        |steps: &[(Diff, _)], kind, name: &str| steps.iter().any(|(diff, _)| diff.kind == kind && diff.name == name);
     let mut steps = Vec::new();
     for (name, entry) in declared.site {
         let (current, span) = (sites.iter().find(|site| site.name == name.0), entry.url.span());
@@ -138,7 +142,9 @@ fn plan_site(name: &str, entry: SiteEntry, current: Option<&Site>) -> Result<(Di
     }
     let spec = options.resolve(entry.url.get_ref())?;
     if let Some(Site { url, .. }) = current.filter(|site| site.url != spec.url) {
-        return Err(CliError::Usage { message: format!("site {name} is at {url}, and its URL cannot change: declare another site") });
+        return Err(CliError::Usage {
+            message: format!("site {name} is at {url}, and its URL cannot change: declare another site"),
+        });
     }
     if current.is_none() || options.names_credentials() {
         options.credentials(&spec.url.parse()?)?;
@@ -153,17 +159,27 @@ fn plan_site(name: &str, entry: SiteEntry, current: Option<&Site>) -> Result<(Di
 }
 
 fn site_fields(spec: &SiteSpec, kit_exported: bool) -> Fields {
-    let SiteSettings { endpoint, region, account, allow_http, ca_certificates, proxy, storage_class, checksum, upload_concurrency } = &spec.settings;
+    let SiteSettings {
+        endpoint,
+        region,
+        account,
+        allow_http,
+        ca_certificates,
+        proxy,
+        storage_class,
+        checksum,
+        upload_concurrency,
+    } = &spec.settings;
     vec![
         ("url", json!(spec.url)),
-("endpoint", json!(endpoint)),
-("region", json!(region)),
-("account", json!(account)),
-("allow_http", json!(allow_http)),
-("proxy", json!(proxy)),
-("storage_class", json!(storage_class)),
-("checksum", json!(checksum)),
-("upload_concurrency", json!(upload_concurrency)),
+        ("endpoint", json!(endpoint)),
+        ("region", json!(region)),
+        ("account", json!(account)),
+        ("allow_http", json!(allow_http)),
+        ("proxy", json!(proxy)),
+        ("storage_class", json!(storage_class)),
+        ("checksum", json!(checksum)),
+        ("upload_concurrency", json!(upload_concurrency)),
         ("ca_fingerprint", json!(Some(json!(ca_certificates)).filter(is_set).map(|ca| fingerprint(&ca.to_string())))),
         ("organisation", json!(spec.organisation)),
         ("location", json!(spec.location)),
@@ -171,7 +187,13 @@ fn site_fields(spec: &SiteSpec, kit_exported: bool) -> Fields {
     ]
 }
 
-async fn execute(diff: &Diff, desired: Desired, passphrase: &PassphraseSource, client: &Client, invocation: &mut Invocation) -> Result<(), CliError> {
+async fn execute(
+    diff: &Diff,
+    desired: Desired,
+    passphrase: &PassphraseSource,
+    client: &Client,
+    invocation: &mut Invocation,
+) -> Result<(), CliError> {
     match (desired, diff.action) {
         (Desired::Site(entry, spec), action) => {
             let (name, format) = (&diff.name, invocation.output.format());
@@ -188,7 +210,9 @@ async fn execute(diff: &Diff, desired: Desired, passphrase: &PassphraseSource, c
             match entry.kit {
                 _ if find_site(client, name).await?.state.kit_exported => {}
                 Some(kit) => repo::export(name, &kit, &passphrase, invocation).await?,
-                None => complain(format, "warning", &format!("backups wait for `holdfast repo kit {name} --output FILE`")),
+                None => {
+                    complain(format, "warning", &format!("backups wait for `holdfast repo kit {name} --output FILE`"))
+                }
             }
         }
         (Desired::Undeclared, _) | (_, Action::Unchanged) => {}
