@@ -98,7 +98,7 @@ impl View {
         self.progress.time.sure
     }
 
-    /// The jump of the leaders' clocks that is not believed, if there is one. Whoever removes or starts something because
+    /// The jump of the leaders' clocks that is not believed, if there is one. Whoever removes something because
     /// of its age waits while there is (rule P2).
     #[must_use]
     pub fn time_jump(&self) -> Option<TimeJump> {

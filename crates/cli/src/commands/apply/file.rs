@@ -114,7 +114,9 @@ fn parse(text: &str) -> Result<Declarations, toml::de::Error> {
         if let Some(entry) = root.get_ref().get("site").and_then(|sites| sites.get_ref().get(name.0.as_str()))
             && let DeValue::Table(mut table) = entry.get_ref().clone()
         {
-            table.retain(|key, _| !["url", "passphrase_file", "kit"].contains(&key.get_ref().as_ref()));
+            for key in ["url", "passphrase_file", "kit"] {
+                table.remove(key);
+            }
             site.options = SiteOptions::deserialize(Deserializer::from(Spanned::new(entry.span(), table)))?;
         }
     }

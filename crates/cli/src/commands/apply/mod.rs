@@ -197,7 +197,7 @@ async fn execute(
     match (desired, diff.action) {
         (Desired::Site(entry, spec), action) => {
             let (name, format) = (&diff.name, invocation.output.format());
-            let passphrase = entry.passphrase_file.map_or_else(|| passphrase.clone(), PassphraseSource::from);
+            let passphrase = entry.passphrase_file.clone().map_or_else(|| passphrase.clone(), PassphraseSource::from);
             if action == Action::Create {
                 site::add(client, name, spec, &entry.options, &passphrase).await?;
             } else if action == Action::Update || entry.options.names_credentials() || entry.options.proxy.is_some() {
