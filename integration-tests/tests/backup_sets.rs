@@ -201,6 +201,14 @@ fn a_full_backup_depends_on_nothing_older() {
         assert_eq!(f.restore("", 0), ["d/kept"]);
         assert!(fs::read(f.0.path("out/d/kept")).unwrap() == content);
     }
+
+    // An unreferenced object, as a failover leaves them, neither fails a job nor hides a loss.
+    let object = files(&f.0.path("repository/objects")).into_iter().next().unwrap();
+    let (writer, sequence) = object.to_str().unwrap().rsplit_once('-').unwrap();
+    fs::write(format!("{writer}-{}", "7".repeat(sequence.len())), random(900_000)).unwrap();
+    f.ok("backup run p");
+    fs::remove_file(&object).unwrap();
+    f.complains("backup run p", 1, "backup run p --full");
 }
 
 #[test]

@@ -81,8 +81,9 @@ fn a_failure_reaches_status_metrics_and_webhook_and_is_retried() {
     assert_eq!(updated["schedule"], "@yearly");
     assert_status(&cli, 0, "never");
 
+    cli.ok(&["backup", "run", "p"]).unwrap();
     cli.ok(&["fs", "mv", "/data", "/moved"]).unwrap();
-    cli.ok(&["backup", "run", "p"]).unwrap_err();
+    cli.ok(&["backup", "run", "p", "--full"]).unwrap_err();
     assert_status(&cli, 1, "failed at");
     assert_eq!(receive(&listener, 503)["event"], "failed");
     let redelivered = receive(&listener, 200);
@@ -93,6 +94,7 @@ fn a_failure_reaches_status_metrics_and_webhook_and_is_retried() {
     cli.ok(&["fs", "mv", "/moved", "/data"]).unwrap();
     assert_eq!(receive(&listener, 200)["event"], "recovered");
     assert_status(&cli, 0, " ok ");
+    assert_eq!(list(&cli, &["backup", "list"])[0]["base"], Value::Null, "the retry of a full backup is full");
     eventually("a healthy gauge", || healthy() == Some(1));
     cli.ok(&["policy", "delete", "p"]).unwrap();
     eventually("no gauge", || healthy().is_none());

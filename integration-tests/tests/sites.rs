@@ -197,6 +197,7 @@ fn least_privilege_credentials_rotate_during_a_job_and_reach_a_node_that_was_dow
 
     fixture.log_in(&[new[0].clone(), old[1].clone()]);
     fixture.fails("site update cloud", &["SignatureDoesNotMatch"]);
+    assert!(fixture.ok("site update cloud --allow-http").contains("credentials unchanged"));
     assert!(fixture.ok("site update cloud --upload-concurrency 4").contains("credentials unchanged"));
     fixture.assert_confined(&old[1].1, 3);
 

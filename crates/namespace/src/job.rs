@@ -89,6 +89,7 @@ pub fn start(
     mut site: Site,
     policy: Policy,
 ) -> Transition {
+    let full = full || policy.needs_full;
     site.state.epoch = site.state.epoch.next();
     site.state.fence = site.state.fence.next();
     let job = Job {
@@ -194,6 +195,7 @@ fn confirm(mut records: Records, ticket: CommitTicket, now: Timestamp) -> Transi
     let mut snapshots: Vec<_> = job.base_snapshot.map(SnapshotStep::Unpin).into_iter().collect();
     snapshots.extend(policy.base_snapshot.map(SnapshotStep::Release));
     policy.set = job.set;
+    policy.needs_full = false;
     policy.base = Some(job.epoch);
     policy.base_snapshot = Some(job.snapshot);
     policy.base_definition = Some(job.definition.clone());
@@ -211,6 +213,7 @@ fn end(mut records: Records, phase: JobPhase, now: Timestamp) -> Transition {
     let job = &mut records.job;
     let mut snapshots = vec![SnapshotStep::Release(job.snapshot)];
     snapshots.extend(job.base_snapshot.map(SnapshotStep::Unpin));
+    records.policy.needs_full = matches!(phase, JobPhase::Failed(_)) && job.set != records.policy.set;
     job.totals.unreadable.clear();
     job.phase = phase;
     job.finished = Some(now);

@@ -9,7 +9,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use bytes::Bytes;
 use futures::TryStreamExt;
-use site::{LIST_LIMIT_MAX, Site, SiteError};
+use site::{Site, SiteError};
 use types::ErrorKind;
 
 use crate::names::{MIRROR_PREFIX, Name};
@@ -158,7 +158,7 @@ pub(crate) type Sizes = BTreeMap<String, [Option<u64>; 2]>;
 /// Lists the objects under a prefix that have at least one copy. Foreign names are left out.
 pub(crate) async fn list(site: &Site, prefix: &str) -> Result<Sizes, SiteError> {
     let [primary, mirror] =
-        names(prefix).map(|prefix| listing::all(site, prefix, LIST_LIMIT_MAX).try_collect::<Vec<_>>());
+        names(prefix).map(|prefix| listing::all(site, prefix, site.page_max()).try_collect::<Vec<_>>());
     let (primary, mirror) = futures::try_join!(primary, mirror)?;
     let mut sizes = Sizes::new();
     for object in primary.into_iter().chain(mirror) {

@@ -172,6 +172,11 @@ fn first_files(root: &Path, start: &Path, wanted: impl Fn(&str) -> bool, limit: 
 }
 
 impl Medium for Folder {
+    /// Directories are unsorted, so every page costs a walk of the whole prefix.
+    fn page_max(&self) -> usize {
+        250_000
+    }
+
     fn put_new<'a>(&'a self, name: &'a str, bytes: Bytes) -> Reply<'a, Put> {
         self.put(name, bytes).boxed()
     }

@@ -34,6 +34,11 @@ pub trait Medium: fmt::Debug + Send + Sync {
     /// after `after`. A foreign name never fails a listing; it is listed, or skipped if it names no readable object.
     fn list<'a>(&'a self, prefix: &'a str, after: Option<&'a str>, limit: usize) -> Reply<'a, Vec<Listed>>;
 
+    /// The largest `limit` of [`Medium::list`].
+    fn page_max(&self) -> usize {
+        crate::LIST_LIMIT_MAX
+    }
+
     /// Deletes an object; one that is not there is no error.
     fn delete<'a>(&'a self, name: &'a str) -> Reply<'a, ()>;
 

@@ -152,13 +152,19 @@ impl Site {
         self.medium.size(name).await
     }
 
-    /// Gives the next objects in the order of their names, at most `limit` and [`LIST_LIMIT_MAX`]. Fewer than that means
+    /// Gives the next objects in the order of their names, at most `limit` and [`Site::page_max`]. Fewer than that means
     /// that there are no more.
     ///
     /// # Errors
     /// The store failed.
     pub async fn list(&self, prefix: &str, after: Option<&str>, limit: usize) -> Result<Vec<Listed>, SiteError> {
-        self.medium.list(prefix, after, limit.min(LIST_LIMIT_MAX)).await
+        self.medium.list(prefix, after, limit.min(self.page_max())).await
+    }
+
+    /// The most objects that one listing returns: [`LIST_LIMIT_MAX`] for object stores, more for a directory.
+    #[must_use]
+    pub fn page_max(&self) -> usize {
+        self.medium.page_max()
     }
 
     /// Deletes an object. The reaper is its only caller (law 9).

@@ -52,6 +52,10 @@ impl Steady {
 }
 
 impl Medium for Steady {
+    fn page_max(&self) -> usize {
+        self.inner.page_max()
+    }
+
     fn put_new<'a>(&'a self, name: &'a str, bytes: Bytes) -> Reply<'a, Put> {
         Box::pin(self.request(Operation::Put, name, move || self.inner.put_new(name, bytes.clone())))
     }

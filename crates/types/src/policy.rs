@@ -23,6 +23,8 @@ pub struct Policy {
     pub base_lins: u64,
     /// Extents that the base lacks, by file and offset; the next job retries them. Not sent to clients.
     pub base_unreadable: Vec<(Lin, u64)>,
+    /// Whether a full backup has failed. The next job is then full too, since the base may be what it was to replace.
+    pub needs_full: bool,
 }
 
 impl Policy {
@@ -38,6 +40,7 @@ impl Policy {
             base_definition: None,
             base_lins: 0,
             base_unreadable: Vec::new(),
+            needs_full: false,
         }
     }
 }

@@ -142,7 +142,11 @@ impl Desk {
         let node = report.worker.node;
         if let Some(reason) = report.failure {
             state.failures += 1;
-            if state.queues.fail(report.worker) > 0 {
+            let is_accepted = |(other, _): &(NodeId, u64)| *other != node && !state.rejections.contains_key(other);
+            if report.rejected && state.totals.bytes_by_node.iter().any(is_accepted) {
+                // The site accepts other nodes' uploads, so the units are not at fault.
+                state.queues.give_back(|worker| worker == report.worker);
+            } else if state.queues.fail(report.worker) > 0 {
                 state.failure = Some(format!("node {node}: {reason}"));
             }
             if report.rejected {

@@ -130,7 +130,7 @@ pub enum OwnError {
     /// The newest commit at the site is not the one that the cluster knows (rule P21).
     #[error(
         "the newest commit at site {site} is {found}, but this cluster knows {known}: another cluster wrote there, or \
-         this one was set back; adopt the repository before the next backup"
+         this one was set back, or the commit was deleted; put the site back as it was, or back up to a new site"
     )]
     StrangeHead {
         /// The site's name.

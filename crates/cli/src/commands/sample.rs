@@ -16,6 +16,7 @@ pub fn policy() -> Policy {
         base_snapshot: None,
         base_lins: 0,
         base_unreadable: Vec::new(),
+        needs_full: false,
     }
 }
 

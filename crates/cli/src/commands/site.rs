@@ -146,7 +146,7 @@ async fn run_update(name: &str, options: &SiteOptions, invocation: &mut Invocati
     let spec = options.amend(SiteSpec::from(&site))?;
     let changed = spec != SiteSpec::from(&site);
     // Tuning a site must not swap its restricted key for whatever is in the admin's shell.
-    let updated = if options.only_addresses_store() && !changed {
+    let updated = if *options == SiteOptions::default() {
         let credentials = options.credentials(&site.url.parse()?)?;
         if credentials.identity == Some(Identity::Ambient) {
             let message = "nothing to update: no setting changes, and the environment has no credentials (see \

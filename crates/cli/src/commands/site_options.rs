@@ -148,11 +148,6 @@ impl SiteOptions {
         self.instance_role || self.credentials_file.is_some() || self.profile.is_some()
     }
 
-    /// Whether the options at most say where the store is.
-    pub fn only_addresses_store(&self) -> bool {
-        Self { endpoint: None, allow_http: false, region: None, account: None, ..self.clone() } == Self::default()
-    }
-
     /// The credentials that the options name, or else those in the environment.
     pub fn credentials(&self, url: &Location) -> Result<Credentials, SiteError> {
         let invalid = |message: &str| Err(SiteError::Config(message.to_owned()));

@@ -29,6 +29,7 @@ fn policy() -> Policy {
         base_snapshot: Some(FIRST_BASE),
         base_lins: 70,
         base_unreadable: Vec::new(),
+        needs_full: false,
     }
 }
 

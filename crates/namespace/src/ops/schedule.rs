@@ -16,6 +16,9 @@ use crate::read::Read as _;
 use crate::tables::{Names, ScheduleStates, SnapshotSchedules, Snapshots};
 use crate::transaction::Transaction;
 
+/// A job that fails after uploading leaves billable objects behind, so beyond this it waits for the next slot.
+const UPLOADING_RETRIES_MAX: u32 = 3;
+
 /// Applies a schedule operation.
 pub fn perform(tx: &mut Transaction<'_>, operation: &ScheduleOperation) -> Result<(), Failure> {
     match operation {
@@ -77,7 +80,8 @@ pub fn job_ended(tx: &mut Transaction<'_>, job: &Job) -> Result<(), Failure> {
         // The slot is served, and the next one retries the unreadable files; but it does not count as a success.
         JobPhase::Succeeded(_) if job.is_partial() => (state.satisfied, state.failure) = (now, None),
         JobPhase::Succeeded(_) => succeed(state, now),
-        JobPhase::Failed(reason) => fail(state, now, reason),
+        JobPhase::Failed(reason) if job.totals.objects > 0 => fail(state, now, reason, UPLOADING_RETRIES_MAX),
+        JobPhase::Failed(reason) => fail(state, now, reason, u32::MAX),
         // Otherwise a slot that passed during the job would restart it at once.
         JobPhase::Cancelled => advance(state, now.max(state.cursor)),
         JobPhase::Packing | JobPhase::Coalescing | JobPhase::Committing(_) => {}
@@ -110,7 +114,7 @@ fn start(tx: &mut Transaction<'_>, id: ScheduleId, at: Timestamp, run: &Schedule
             rotate_snapshots(tx, id, name, expired)?;
             modify(tx, id, succeed)
         }
-        ScheduledRun::Refused { reason } => modify(tx, id, |state, now| fail(state, now, reason)),
+        ScheduledRun::Refused { reason } => modify(tx, id, |state, now| fail(state, now, reason, u32::MAX)),
     }
 }
 
@@ -148,9 +152,9 @@ fn succeed(state: &mut ScheduleState, now: Timestamp) {
     state.failure = None;
 }
 
-fn fail(state: &mut ScheduleState, at: Timestamp, reason: &str) {
+fn fail(state: &mut ScheduleState, at: Timestamp, reason: &str, retries_max: u32) {
     let count = state.failure.as_ref().map_or(1, |failure| failure.count.saturating_add(1));
-    state.failure = Some(RunFailure { at, count, reason: reason.to_owned(), retry_pending: true });
+    state.failure = Some(RunFailure { at, count, reason: reason.to_owned(), retry_pending: count <= retries_max });
 }
 
 fn existing(tx: &Transaction<'_>, name: &str) -> Result<(ScheduleId, SnapshotSchedule), Failure> {

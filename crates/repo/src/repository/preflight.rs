@@ -7,16 +7,17 @@
 use std::collections::BTreeMap;
 
 use futures::TryStreamExt;
-use runtime::Seed;
-use site::{LIST_LIMIT_MAX, Site};
+use site::Site;
 use types::{Epoch, RepositoryId, SetId};
 
-use super::Repository;
+use super::backup::{RunSet, Use};
 use super::verify::Verifier;
+use super::{Repository, Shared};
 use crate::concurrent::try_all;
 use crate::error::unless_damaged;
 use crate::mirror::{self, Damage};
 use crate::names::{COMMITS_PREFIX, Name, OBJECTS_PREFIX, STATE_PREFIX, TABLES_PREFIX};
+use crate::rows::ObjectRow;
 use crate::{RepoError, RunReference, Table, WriterKeys, listing};
 
 /// The sample has at most this many runs...
@@ -33,6 +34,8 @@ pub struct Preflight {
     pub lost_runs: Vec<String>,
     /// Earlier backups of the set with missing or truncated upload objects.
     pub incomplete: Vec<Epoch>,
+    /// The number of backups in the repository, of all sets.
+    pub backups: usize,
 }
 
 impl Preflight {
@@ -46,13 +49,12 @@ impl Preflight {
         keys: &WriterKeys,
         head: Option<&str>,
         set: SetId,
-        seed: &Seed,
     ) -> Result<Self, RepoError> {
         let repository = Repository::new(site, id, keys.clone(), None);
         let verifier = Verifier::repairing(&repository.shared);
         let history = async {
             match head {
-                Some(head) => Self::history(site, verifier, head, set, seed).await,
+                Some(head) => Self::history(&repository.shared, verifier, head, set).await,
                 None => Ok(Self::default()),
             }
         };
@@ -60,13 +62,8 @@ impl Preflight {
         Ok(Self { damage: repository.take_damage(), ..found })
     }
 
-    async fn history(
-        site: &Site,
-        verifier: Verifier<'_>,
-        head: &str,
-        set: SetId,
-        seed: &Seed,
-    ) -> Result<Self, RepoError> {
+    async fn history(shared: &Shared, verifier: Verifier<'_>, head: &str, set: SetId) -> Result<Self, RepoError> {
+        let site = &shared.site;
         let list = |prefix| async move { Ok(mirror::list(site, prefix).await?) };
         let (commit, commits, tables, states, stored) = futures::try_join!(
             verifier.commit(head.to_owned()),
@@ -92,29 +89,41 @@ impl Preflight {
 
         let is_in_set = |run: &RunReference| catalog.get(&run.writer.epoch).is_none_or(|entry| entry.set == set);
         let is_listed = |run: &RunReference| tables.get(&run.name().to_string()) == Some(&[Some(run.size); 2]);
-        let (listed, suspect): (Vec<_>, Vec<_>) = commit.runs.into_iter().filter(is_in_set).partition(is_listed);
+        let (listed, suspect): (Vec<_>, Vec<_>) = commit.runs.iter().copied().filter(is_in_set).partition(is_listed);
         let verify = |run: RunReference| async move {
             let intact = unless_damaged(verifier.hashed(run.name().to_string(), run.hash).await)?;
             // Restores find blocks through the extents.
             Ok::<_, RepoError>((intact.is_none() && run.table != Table::Blocks).then(|| run.name().to_string()))
         };
-        let mut lost = try_all(sample(listed, seed).into_iter().map(verify).collect()).await?;
+        let mut lost = try_all(sample(listed).into_iter().map(verify).collect()).await?;
         // One at a time, because nothing bounds their total size.
         for run in suspect {
             lost.push(verify(run).await?);
         }
 
-        let earlier = catalog.values().filter(|entry| entry.set == set);
-        let short = earlier.filter(|entry| stored.get(&entry.epoch).copied().unwrap_or(0) < entry.bytes_uploaded);
-        let incomplete = short.map(|entry| entry.epoch).collect();
-        Ok(Self { damage: Vec::new(), lost_runs: lost.into_iter().flatten().collect(), incomplete })
+        let mut incomplete = Vec::new();
+        for entry in catalog.values().filter(|entry| entry.set == set) {
+            let bytes = stored.get(&entry.epoch).copied().unwrap_or(0);
+            // After a failover a backup has unreferenced objects, whose size could hide a loss.
+            if bytes != entry.bytes_uploaded
+                && unless_damaged(has_objects(shared, &commit.runs, entry.epoch).await)? != Some(true)
+            {
+                incomplete.push(entry.epoch);
+            }
+        }
+        Ok(Self {
+            damage: Vec::new(),
+            lost_runs: lost.into_iter().flatten().collect(),
+            incomplete,
+            backups: catalog.len(),
+        })
     }
 }
 
 /// Total size of the upload objects at the site, by backup.
 async fn stored_bytes(site: &Site) -> Result<BTreeMap<Epoch, u64>, RepoError> {
     let mut totals = BTreeMap::new();
-    let mut objects = listing::all(site, OBJECTS_PREFIX.into(), LIST_LIMIT_MAX);
+    let mut objects = listing::all(site, OBJECTS_PREFIX.into(), site.page_max());
     while let Some(object) = objects.try_next().await? {
         if let Ok(Name::Object(writer)) = object.name.parse() {
             *totals.entry(writer.epoch).or_default() += object.size;
@@ -123,8 +132,26 @@ async fn stored_bytes(site: &Site) -> Result<BTreeMap<Epoch, u64>, RepoError> {
     Ok(totals)
 }
 
-fn sample(mut runs: Vec<RunReference>, seed: &Seed) -> Vec<RunReference> {
-    runs.sort_by_cached_key(|_| seed.u64());
+/// Whether all objects in a backup's table of objects exist with their sizes.
+async fn has_objects(shared: &Shared, runs: &[RunReference], epoch: Epoch) -> Result<bool, RepoError> {
+    let runs: Vec<_> = runs.iter().filter(|run| run.writer.epoch == epoch).copied().collect();
+    let Some(run) = runs.first() else { return Ok(true) };
+    let prefix = format!("{OBJECTS_PREFIX}{:016x}-{:016x}-", run.writer.generation.0, epoch.0);
+    let objects = listing::all(&shared.site, prefix, shared.site.page_max());
+    let sizes: BTreeMap<_, _> = objects.map_ok(|object| (object.name, object.size)).try_collect().await?;
+    let mut rows = RunSet::new(runs, None).merge_some::<ObjectRow>(shared, &[], Use::Scan, |_| true).await?;
+    while let Some(row) = rows.next().await? {
+        if sizes.get(&Name::Object(row.writer).to_string()) != Some(&row.size) {
+            return Ok(false);
+        }
+    }
+    Ok(true)
+}
+
+/// The sample changes only when the set gains a run, so the retry of a failed job cannot miss what that job found.
+fn sample(mut runs: Vec<RunReference>) -> Vec<RunReference> {
+    let key = runs.iter().max_by_key(|run| run.writer).map(|newest| newest.hash).unwrap_or_default();
+    runs.sort_by_cached_key(|run| *blake3::keyed_hash(&key, &run.hash).as_bytes());
     let mut length = 0;
     runs.retain(|run| {
         let fits = length == 0 || length + run.size <= SAMPLE_LENGTH;

@@ -85,6 +85,10 @@ impl Repository<Listed> {
         let mut local = LocalRuns { runs: head.commit.runs.clone(), site, names: BTreeSet::new() };
         let mut told = Vec::new();
         let epochs: BTreeSet<Epoch> = damaged.iter().map(|run| run.writer.epoch).collect();
+        // Only recent commits have been read so far, and each backup's own commit counts its objects.
+        for entry in head.commit.catalog().into_iter().filter(|entry| epochs.contains(&entry.epoch)) {
+            unless_damaged(self.load(&entry).await)?;
+        }
         for epoch in epochs {
             let of_epoch = |run: &&RunReference| run.writer.epoch == epoch;
             let failure = match self.rebuild_one(&head, epoch, &damaged, &local.site, options).await {

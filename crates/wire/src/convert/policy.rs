@@ -77,6 +77,7 @@ impl From<v1::Policy> for Policy {
             base_definition: policy.base_definition.map(Into::into),
             base_lins: policy.base_lins,
             base_unreadable: Vec::new(),
+            needs_full: false,
         }
     }
 }

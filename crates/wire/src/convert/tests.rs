@@ -231,6 +231,7 @@ fn records_of_backups_come_back_as_they_were() {
         base_snapshot: None,
         base_lins: 6,
         base_unreadable: Vec::new(),
+        needs_full: false,
     };
     assert_eq!(Policy::from(v1::Policy::from(policy.clone())), policy);
     let ticket = CommitTicket { commit: commit.clone(), bytes: Bytes::from_static(b"sealed") };

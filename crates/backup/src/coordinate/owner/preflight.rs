@@ -6,15 +6,18 @@ use types::Job;
 
 use super::{OwnError, Owner};
 
+/// A commit lists every earlier backup, in about 400 bytes each, and must fit into a Raft entry of 8 MiB.
+const BACKUPS_WARNING: usize = 10_000;
+
 impl Owner {
     /// Fails if the new backup could not be restored. Otherwise returns warnings, the most serious first.
     pub(super) async fn preflight(&self, job: &Job) -> Result<Vec<String>, OwnError> {
         let head = self.site_record().await?.state.head.map(|head| head.name);
         let (repository, policy) = (self.record.repository, &self.policy.spec.name);
-        let preflight = Preflight::run(&self.site, repository, &self.keys, head.as_deref(), job.set, &self.around.seed);
+        let preflight = Preflight::run(&self.site, repository, &self.keys, head.as_deref(), job.set);
         let (checked, found) = futures::join!(self.check_head(job, &self.site), preflight);
         checked?;
-        let Preflight { mut damage, mut lost_runs, incomplete } = found?;
+        let Preflight { mut damage, mut lost_runs, incomplete, backups } = found?;
         if let Some(run) = lost_runs.pop() {
             return Err(OwnError::LostRun { run, policy: policy.clone() });
         }
@@ -22,7 +25,10 @@ impl Owner {
             return Err(OwnError::LostObjects { epoch, policy: policy.clone() });
         }
         damage.sort_by_key(|damage| (damage.has_intact_copy, damage.is_repaired));
-        Ok(damage.iter().map(warning).collect())
+        let size = (backups >= BACKUPS_WARNING).then(|| {
+            format!("the site holds {backups} backups and fails at about 20,000: move its policies to a new site")
+        });
+        Ok(size.into_iter().chain(damage.iter().map(warning)).collect())
     }
 }
 

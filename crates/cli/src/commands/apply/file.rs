@@ -93,7 +93,9 @@ impl Source {
             for path in
                 [passphrase_file, kit, &mut options.ca_file, &mut options.credentials_file].into_iter().flatten()
             {
-                *path = self.path.parent().unwrap_or(&self.path).join(&path);
+                if !path.as_os_str().is_empty() {
+                    *path = self.path.parent().unwrap_or(&self.path).join(&path);
+                }
             }
         }
         Ok(file)

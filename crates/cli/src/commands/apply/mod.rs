@@ -133,14 +133,17 @@ async fn plan(source: &Source, declared: Declarations, client: &Client) -> Resul
 }
 
 fn plan_site(name: &str, entry: SiteEntry, current: Option<&Site>) -> Result<(Diff, Desired), CliError> {
-    let mut options = entry.options.clone();
-    if let Some(Site { settings, .. }) = current {
-        // These may have come from the environment; a different shell must not redirect the site.
-        options.endpoint = options.endpoint.or_else(|| settings.endpoint.clone());
-        options.region = options.region.or_else(|| settings.region.clone());
-        options.account = options.account.or_else(|| settings.account.clone());
-    }
-    let spec = options.resolve(entry.url.get_ref())?;
+    let options = &entry.options;
+    let spec = match current {
+        None => options.resolve(entry.url.get_ref())?,
+        Some(site) => {
+            // These may have come from the environment; a different shell must not redirect the site.
+            let SiteSettings { endpoint, region, account, ca_certificates, .. } = (*site.settings).clone();
+            let settings = SiteSettings { endpoint, region, account, ca_certificates, ..SiteSettings::default() };
+            let url = entry.url.get_ref().parse::<::site::Location>()?.to_string();
+            options.amend(SiteSpec { url, organisation: String::new(), location: String::new(), settings })?
+        }
+    };
     if let Some(Site { url, .. }) = current.filter(|site| site.url != spec.url) {
         return Err(CliError::Usage {
             message: format!("site {name} is at {url}, and its URL cannot change: declare another site"),
