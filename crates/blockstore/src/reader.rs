@@ -247,7 +247,7 @@ fn front(segment: &Segment, id: BlockId, row: &Row, length: usize) -> Result<(Re
 mod tests {
     use std::path::Path;
 
-    use runtime::{Files, Metrics, Seed, Tasks};
+    use runtime::{Files, Metrics, Seed};
     use types::SessionId;
 
     use super::*;
@@ -257,7 +257,7 @@ mod tests {
     async fn a_record_that_is_removed_while_the_disk_does_not_give_it_is_not_in_doubt() {
         let folder = tempfile::tempdir().unwrap();
         let metrics = BlockStoreMetrics::new(&Metrics::new());
-        let outside = Outside { files: Files::real(), tasks: Tasks::new("test"), seed: Seed::from_os(), metrics };
+        let outside = Outside { files: Files::real(), tasks: testkit::tasks(), seed: Seed::from_os(), metrics };
         let options = Options { reserve_bytes: 0, ..Options::new(folder.path()) };
         let store = BlockStore::open(options, outside).await.unwrap();
         let id = BlockId { session: SessionId(1), sequence: 1 };

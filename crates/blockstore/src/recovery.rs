@@ -407,7 +407,7 @@ impl Recovery {
 #[cfg(test)]
 mod tests {
     use rocksdb::perf::{PerfContext, PerfMetric, PerfStatsLevel, set_perf_stats};
-    use runtime::{Metrics, Seed, Tasks};
+    use runtime::{Metrics, Seed};
     use types::{BlockId, PgId, SessionId};
 
     use super::*;
@@ -419,7 +419,7 @@ mod tests {
     async fn many_segments() -> (tempfile::TempDir, VolumeId) {
         let folder = tempfile::tempdir().unwrap();
         let metrics = BlockStoreMetrics::new(&Metrics::new());
-        let outside = Outside { files: Files::real(), tasks: Tasks::new("test"), seed: Seed::from_os(), metrics };
+        let outside = Outside { files: Files::real(), tasks: testkit::tasks(), seed: Seed::from_os(), metrics };
         let options = Options { segment_bytes: 0, reserve_bytes: 0, ..Options::new(folder.path()) };
         let store = BlockStore::open(options, outside).await.unwrap();
         let encoded = block::encode(&[7; 1000]).unwrap();

@@ -53,7 +53,7 @@ pub enum CliError {
     #[error("{}: {source}", file.display())]
     Kit { file: PathBuf, source: KitError },
     /// A check found damage; each thing was printed.
-    #[error("the check found {findings} things that are wrong, see above")]
+    #[error("check found {}, see above", crate::text::count(*findings, "error", "errors"))]
     DamageFound { findings: u64 },
     /// A file of the user's.
     #[error("cannot {action} {}: {source}", path.display())]
@@ -80,7 +80,9 @@ pub enum CliError {
     #[error("there is already a {what} {name:?}: {advice}")]
     Exists { what: &'static str, name: String, advice: &'static str },
     /// A site that is still needed.
-    #[error("site {site:?} is used by the policies {policies}: delete them first with `holdfast policy delete`")]
+    #[error(
+        "site {site:?} is used by the policies {policies}: delete them first with `holdfast policy delete`, or move them with `holdfast policy update --site`"
+    )]
     SiteInUse { site: String, policies: String },
     /// What is lost with a node.
     #[error(

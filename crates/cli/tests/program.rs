@@ -189,7 +189,7 @@ mod tests {
     }
 
     #[test]
-    fn a_site_that_fails_for_a_while_is_asked_again_and_whoever_waits_is_told() {
+    fn an_unreadable_bootstrap_is_reported_and_not_retried() {
         let home = tempfile::tempdir().unwrap();
         let url = repository(&home.path().join("site"));
         let [bootstrap, aside, passphrase] =
@@ -205,9 +205,7 @@ mod tests {
         let mut told = String::new();
         BufReader::new(process.stderr.as_mut().unwrap()).read_line(&mut told).unwrap();
         serde_json::from_str::<serde_json::Value>(&told).unwrap_or_else(|error| panic!("{error}: {told}"));
-        assert!(told.contains("tried again") && told.contains("holdfast.json"), "{told}");
-        fs::remove_file(&bootstrap).unwrap();
-        fs::rename(&aside, &bootstrap).unwrap();
+        assert!(!told.contains("tried again") && told.contains("holdfast.json"), "{told}");
         assert_eq!(process.wait_with_output().unwrap().status.code(), Some(0));
     }
 }

@@ -19,6 +19,8 @@ struct Gauges {
     leader: Gauge,
     term: Gauge,
     voters: Gauge,
+    has_quorum: Gauge,
+    nodes_offline: Gauge,
     nodes: Gauge,
     placement_groups: Gauge,
     differing_states: Gauge,
@@ -40,6 +42,8 @@ impl Gauges {
             leader: metrics.gauge("raft_leader", "The number of the leader that this node follows; 0 without one"),
             term: metrics.gauge("raft_term", "The term"),
             voters: metrics.gauge("raft_voters", "Members with a vote"),
+            has_quorum: metrics.gauge("cluster_has_quorum", "1 if this node reaches a majority of the voters"),
+            nodes_offline: metrics.gauge("cluster_nodes_offline", "Nodes that this node cannot reach"),
             nodes: metrics.gauge("cluster_nodes", "Nodes that have joined"),
             placement_groups: metrics.gauge("cluster_placement_groups", "Placement groups"),
             differing_states: metrics.gauge(
@@ -89,6 +93,9 @@ async fn look(member: &Arc<Member>, gauges: &Gauges) -> Result<(), NodeError> {
     set(&gauges.leader, raft.leader.map_or(0, NodeId::get));
     set(&gauges.term, raft.term);
     set(&gauges.voters, raft.voters().count() as u64);
+    let is_online = |node: &NodeId| *node == member.node() || member.liveness.is_alive(*node);
+    set(&gauges.has_quorum, (2 * raft.voters().filter(is_online).count() > raft.voters().count()).into());
+    set(&gauges.nodes_offline, member.registry.nodes().iter().filter(|node| !is_online(&node.id)).count() as u64);
     let Condition { room, unreconciled, failed, .. } = member.volumes.condition().await;
     set(&gauges.volume_blocks, room.block_bytes);
     set(&gauges.volume_free, room.free_bytes);

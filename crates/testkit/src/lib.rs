@@ -25,9 +25,11 @@ pub mod power;
 mod seeds;
 mod skip;
 mod small_disk;
+mod tasks;
 pub mod tree;
 
 pub use error::{FileOperation, TestkitError};
 pub use seeds::{number, rounds, seed, seeds, steps};
 pub use skip::skip;
 pub use small_disk::SmallDisk;
+pub use tasks::tasks;

@@ -150,7 +150,11 @@ impl From<StoreError> for OwnError {
 
 impl OwnError {
     pub(super) fn no_way(site: &types::Site, findings: Vec<Finding>) -> Self {
-        let advice = if site.url.starts_with("file:") { "check the mount there" } else { "see `holdfast site update`" };
+        let advice = if site.url.starts_with("file:") {
+            "check the mount there"
+        } else {
+            "see `holdfast site update`, or move the policy with `holdfast policy update --site`"
+        };
         Self::NoWay { site: site.name.clone(), repository: site.repository, findings, advice }
     }
 

@@ -141,6 +141,10 @@ impl Owner {
         let plan = self.plan(job, Arc::clone(&desk), spool);
         let (_spool, ()) = futures::try_join!(plan, self.supervise(job, &desk))?;
         let totals = self.with_omissions(job, desk.totals()).await?;
+        if job.base.is_some() && totals.objects > 0 {
+            // Uploading can take days, in which the base may have lost objects.
+            Box::pin(self.preflight(job)).await?;
+        }
         self.propose(JobOperation::Progress { job: job.id, fence: job.fence, totals }).await?;
         self.propose(JobOperation::Seal { job: job.id, fence: job.fence }).await
     }

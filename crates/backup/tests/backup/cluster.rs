@@ -44,7 +44,7 @@ pub struct Cluster {
 impl Cluster {
     pub async fn new() -> Self {
         let folder = tempfile::tempdir().unwrap();
-        let (seed, tasks) = (Seed::from_os(), Tasks::new("test"));
+        let (seed, tasks) = (Seed::from_os(), testkit::tasks());
         let store = Store::open(folder.path().join("state")).unwrap();
         let place = folder.path().join("site");
         std::fs::create_dir(&place).unwrap();

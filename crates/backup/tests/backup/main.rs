@@ -288,7 +288,7 @@ async fn a_strange_commit_at_the_site_stops_the_next_job() {
     }
     let job = cluster.start_job(&policy, cluster.nodes[0]);
     let reason = cluster.fail(&job).await;
-    assert!(reason.contains("adopt"), "{reason}");
+    assert!(reason.contains("back up to a new site"), "{reason}");
     cluster.stop().await;
 }
 

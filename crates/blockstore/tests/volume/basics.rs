@@ -1,5 +1,5 @@
 use blockstore::{BlockStore, BlockStoreError, FoundVolume, NewBlock, Options, Recovery};
-use runtime::{Files, LockError, Tasks};
+use runtime::{Files, LockError};
 use std::os::unix::fs::MetadataExt;
 use std::time::Duration;
 use types::{Digest, ErrorKind, PgId, VolumeId};
@@ -210,7 +210,7 @@ async fn close_and_tell(store: BlockStore) -> VolumeId {
 #[tokio::test]
 async fn the_volume_closes_when_the_process_ends() {
     let folder = Folder::new();
-    let tasks = Tasks::new("node");
+    let tasks = testkit::tasks();
     let store = BlockStore::open(folder.options(), outside(Files::real(), tasks.clone())).await.unwrap();
     store.put(vec![block_of(1, b"one")]).await.unwrap();
     assert_eq!(tasks.close(Duration::from_secs(10)).await, Ok(()));
@@ -228,7 +228,7 @@ async fn a_rebuild_of_the_index_ends_with_the_process_and_is_done_by_the_next_on
     close(store).await;
     folder.lose_index();
 
-    let tasks = Tasks::new("node");
+    let tasks = testkit::tasks();
     tasks.shutdown().cancel();
     let stopped = BlockStore::open(folder.options(), outside(Files::real(), tasks)).await.unwrap_err();
     assert!(matches!(stopped, BlockStoreError::Closed { .. }), "{stopped}");

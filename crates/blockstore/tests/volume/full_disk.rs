@@ -1,7 +1,7 @@
 use std::sync::Arc;
 
 use blockstore::{BlockStore, BlockStoreError, NewBlock, Options};
-use runtime::{FileOperation, Files, Tasks};
+use runtime::{FileOperation, Files};
 use testkit::SmallDisk;
 use types::ErrorKind;
 
@@ -217,7 +217,7 @@ async fn a_disk_that_is_full_is_compacted_within_the_reserve() {
     let options =
         Options { segment_bytes: 4 * SEGMENT_BYTES, reserve_bytes: RESERVE, ..Options::new(disk.path("volume")) };
     let files = Files::watched(Arc::new(Failing::with(FileOperation::PunchHole, EOPNOTSUPP)));
-    let store = BlockStore::open(options, outside(files, Tasks::new("test"))).await.unwrap();
+    let store = BlockStore::open(options, outside(files, testkit::tasks())).await.unwrap();
     let (mut blocks, mut refused) = (Vec::new(), None);
     while refused.is_none() {
         let block = noisy_block(blocks.len() as u64, 50_000);

@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex};
 
 use blockstore::{BlockStore, BlockStoreError, NewBlock, Options};
 use lossyfs::Mount;
-use runtime::{FileOperation, Files, Seed, Tasks, Watch};
+use runtime::{FileOperation, Files, Seed, Watch};
 use testkit::power::{Disk, Recorder};
 use types::BlockId;
 
@@ -127,7 +127,7 @@ impl Watch for Filmed {
 
 async fn open(files: Files, root: &Path) -> BlockStore {
     let options = Options { segment_bytes: SEGMENT_BYTES, reserve_bytes: 0, ..Options::new(root.join("volume")) };
-    BlockStore::open(options, outside(files, Tasks::new("test"))).await.unwrap()
+    BlockStore::open(options, outside(files, testkit::tasks())).await.unwrap()
 }
 
 /// Puts a block, or removes it if it is there.

@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 use blockstore::{BlockStore, NewBlock, Options};
 use futures::future::join_all;
-use runtime::{Files, Seed, Tasks};
+use runtime::{Files, Seed};
 use testkit::power::{Disk, Moment, Recorder, folder};
 use types::{BlockId, VolumeId};
 
@@ -81,7 +81,7 @@ fn options(root: &Path) -> Options {
 }
 
 async fn open(files: Files, options: Options) -> BlockStore {
-    BlockStore::open(options, outside(files, Tasks::new("test"))).await.unwrap()
+    BlockStore::open(options, outside(files, testkit::tasks())).await.unwrap()
 }
 
 fn random_block(seed: &Seed, sequence: u64) -> NewBlock {

@@ -76,7 +76,7 @@ impl Folder {
     }
 
     pub async fn open_with(&self, options: Options, files: Files) -> Result<BlockStore, BlockStoreError> {
-        BlockStore::open(options, outside(files, Tasks::new("test"))).await
+        BlockStore::open(options, outside(files, testkit::tasks())).await
     }
 
     pub fn segments(&self) -> Vec<PathBuf> {

@@ -44,7 +44,7 @@ pub enum Command {
         /// Its name
         name: String,
     },
-    /// Forget a site that no policy uses; its repository and the backups in it stay
+    /// Forget a site that no policy uses; its backups stay restorable, but it cannot be attached again
     Remove {
         /// Its name
         name: String,

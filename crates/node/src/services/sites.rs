@@ -58,12 +58,13 @@ impl Sites for SitesService {
             let site = open_proposed(member, &record, credentials.clone()).await?;
             // Read first: a store that ignores conditional writes would let us replace another repository's bootstrap.
             if holds_repository(&site, &record).await? == Some(false) {
-                return Err(SiteError::Different { site: record.url.clone(), name: BOOTSTRAP_NAME.to_owned() });
+                return Ok(None);
             }
             probe(member, &site).await?;
-            Ok(site)
+            Ok(Some(site))
         })
-        .await?;
+        .await?
+        .ok_or_else(|| occupied(&record.url))?;
         distribute(member, SharedSecret::Repository(record.repository), keys.expose().to_vec()).await?;
         record.credentials = store_credentials(member, &credentials, &Credentials::default()).await?;
         for object in objects {
@@ -288,6 +289,13 @@ async fn bounded<T>(member: &Member, requests: impl Future<Output = Result<T, Si
     };
     let result = member.platform.clock.timeout(PROBE_DEADLINE, Box::pin(requests)).await.map_err(late)?;
     result.map_err(|error| failure(member, &error))
+}
+
+fn occupied(url: &str) -> Failure {
+    let message = format!(
+        "{url} already holds a repository: `holdfast restore` can read it, but a new site needs an empty prefix"
+    );
+    Failure::new(ErrorKind::Conflict, "site", message)
 }
 
 async fn test_here(member: &Arc<Member>, record: &types::Site) -> Result<v1::SiteTest, NodeError> {

@@ -6,7 +6,7 @@ use std::sync::{Arc, Condvar, Mutex};
 
 use blockstore::{BlockStoreMetrics, Outside};
 use bytes::Bytes;
-use runtime::{Clock, FileOperation, Files, Metrics, Seed, Tasks, Watch};
+use runtime::{Clock, FileOperation, Files, Metrics, Seed, Watch};
 use types::{BlockId, PgId, SessionId, VolumeId};
 
 use super::Volumes;
@@ -87,7 +87,7 @@ impl World {
         let disks = Arc::new(disks);
         let outside = Outside {
             files: Files::watched(disks.clone()),
-            tasks: Tasks::new("test"),
+            tasks: testkit::tasks(),
             seed: Seed::from_os(),
             metrics: BlockStoreMetrics::new(&Metrics::new()),
         };

@@ -1,7 +1,6 @@
 //! Backup jobs, as an admin starts and ends them.
 
 use client::Client;
-use runtime::Files;
 use types::{ErrorKind, Job, JobId, JobPhase, PolicySpec, Shrinkage};
 
 use crate::daemons::Daemons;
@@ -28,14 +27,12 @@ async fn a_job_starts_when_the_kit_was_exported_and_ends_when_it_is_cancelled() 
     assert!(refused.to_string().contains("holdfast repo kit cloud"), "{refused}");
     client.kit_exported(site.id).await.unwrap();
 
-    // A file where the tables belong keeps the job from being merged.
-    let tables = daemons.home(0).with_file_name("cloud").join("tables");
-    Files::real().create(&tables).unwrap();
+    // The limit keeps the job from finishing.
+    client.update_policy(PolicySpec { bandwidth_limit: Some(1), ..policy.spec.clone() }).await.unwrap();
     let job = client.run_backup(policy.id, Shrinkage::Refuse, false).await.unwrap();
-    until(&daemons, &client, job.id, |phase| *phase == JobPhase::Coalescing).await;
     assert_eq!(client.cancel_job(job.id).await.unwrap().phase, JobPhase::Cancelled);
 
-    Files::real().remove(&tables).unwrap();
+    client.update_policy(policy.spec).await.unwrap();
     let job = client.run_backup(policy.id, Shrinkage::Refuse, false).await.unwrap();
     let done = until(&daemons, &client, job.id, |phase| matches!(phase, JobPhase::Succeeded(_))).await;
     assert_eq!(done.totals.lins_in_set, 1);

@@ -8,8 +8,8 @@ use types::{
     CopyOperation, Create, Digest, Fence, FileKind, Generation, Job, JobId, JobOperation, JobTotals, Limits, Lin, Lock,
     LockKind, LockMode, LockRange, Name, NewExtent, NewInode, NewNode, NodeId, ObjectReport, Operation, OperationError,
     Outcome, PgId, PgVersion, PolicyId, PolicySpec, QuotaOperation, Registration, Removal, Rename, RenameMode,
-    RepositoryId, Request, RequestKey, Revision, Rewrite, SeatChange, SeatSet, SessionId, Shrinkage, Site, SiteId,
-    SnapshotId, Timestamp, VolumeId, XattrMode,
+    RepositoryId, Request, RequestKey, Revision, Rewrite, ScheduleOperation, SeatChange, SeatSet, SessionId, Shrinkage,
+    Site, SiteId, SnapshotId, Timestamp, VolumeId, XattrMode,
 };
 use uuid::Uuid;
 
@@ -24,7 +24,7 @@ use crate::world::{Answer, World, create, extent, name, new_inode, part};
 /// needs a step of its own (rule P34): the program goes on to write what the old one does until the cluster's feature level
 /// is raised. As long as there are no feature levels, the store gets a new format (`FORMAT.md`), so that neither program
 /// opens what the other one has written. Only then what the test has found goes here.
-const DIGEST_OF_THE_HISTORY: &str = "8c076f6cd234ffd1a4008945b0ccd1a04bab7bea2be0eac4b804d170c29cab81";
+const DIGEST_OF_THE_HISTORY: &str = "68408d7fce4a66b67a9d8df003ab62074dcbcbf800e1011697e269c5c60feb7d";
 
 /// What takes tens of thousands of files, links, locks or sessions. Their bytes are compared by the other tests.
 const TOO_LONG: [&str; 6] =
@@ -274,6 +274,7 @@ impl Replay {
             let Outcome::Policy(made) = self.done(policy(name, &["/"])) else { panic!() };
             made.id
         });
+        self.refuse(Operation::Schedule(ScheduleOperation::Delete { name: "hourly".to_owned() }));
         self.refuse(policy("rootless", &[]));
         self.refuse(Operation::Register(Registration::RemoveSite { site }));
         self.refuse(Operation::Register(Registration::RemoveSite { site: SiteId(NOTHING) }));
