@@ -23,7 +23,7 @@ const ACCOUNT: &str = "holdfast";
 const START_DEADLINE: Duration = Duration::from_mins(2);
 
 /// A running object store, which stops when dropped. Where its server is not installed, a constructor records a
-/// [skip](crate::skip) and returns `None`.
+/// [skip](crate::skip()) and returns `None`.
 #[derive(Debug)]
 pub struct ObjectStore {
     /// The server: `minio`, `moto`, `garage`, `azurite` or `gcs`.
