@@ -15,14 +15,14 @@ ROOT = Path(__file__).resolve().parent.parent
 
 
 class Cluster:
-    """Holdfast's daemons in folders below one, talking over loopback."""
+    """Holdfast's daemons in directories below one, talking over loopback."""
 
     nodes = 3
 
-    def __init__(self, folder, settings=""):
-        self.folder = folder
+    def __init__(self, directory, settings=""):
+        self.directory = directory
         self.settings = settings
-        self.environment = dict(os.environ, HOME=str(folder), XDG_CONFIG_HOME=str(folder / "config"))
+        self.environment = dict(os.environ, HOME=str(directory), XDG_CONFIG_HOME=str(directory / "config"))
         self.metrics_ports = []
         self.daemons = []
 
@@ -40,15 +40,15 @@ class Cluster:
         wait_until(lambda: json.loads(self.cli("--json", "cluster", "status"))["ready"], "a cluster that is ready")
 
     def node(self, number):
-        return self.folder / f"n{number}"
+        return self.directory / f"n{number}"
 
     def socket(self, number):
         return self.node(number) / "admin.sock"
 
     def start(self, number, port, metrics_port):
-        folder = self.node(number)
-        folder.mkdir()
-        (folder / "holdfastd.toml").write_text(
+        directory = self.node(number)
+        directory.mkdir()
+        (directory / "holdfastd.toml").write_text(
             f'data = "data"\nvolumes = ["volume"]\n'
             f'[network]\nlisten = "127.0.0.1:{port}"\nadvertise = "127.0.0.1:{port}"\n'
             f'[admin]\nsocket = "admin.sock"\n[metrics]\nlisten = "127.0.0.1:{metrics_port}"\n{self.settings}'
@@ -57,10 +57,10 @@ class Cluster:
 
     def launch(self, number):
         """Starts the daemon of a node that has its configuration."""
-        folder = self.node(number)
-        with open(folder / "log", "ab") as log:
+        directory = self.node(number)
+        with open(directory / "log", "ab") as log:
             return subprocess.Popen(
-                [programs() / "holdfastd", "--config", folder / "holdfastd.toml"], stderr=log, process_group=0
+                [programs() / "holdfastd", "--config", directory / "holdfastd.toml"], stderr=log, process_group=0
             )
 
     def command(self, *arguments, node=1):
@@ -155,5 +155,5 @@ def take_environment(script):
 
 
 def ended(number, _frame):
-    """Unwinds when the script is told to end, so that daemons and folders go as they do at its own end."""
+    """Unwinds when the script is told to end, so that daemons and directories go as they do at its own end."""
     raise SystemExit(128 + number)

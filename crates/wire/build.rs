@@ -24,7 +24,7 @@ const FILES: [&str; 16] = [
 ];
 
 fn main() -> Result<(), Box<dyn Error>> {
-    // Relative to this crate, where cargo runs build scripts: clones share build folders, and a path that one of them
+    // Relative to this crate, where cargo runs build scripts: clones share build directories, and a path that one of them
     // compiled in is wrong in the next.
     let root = Path::new("../../proto");
     println!("cargo::rerun-if-changed={}", root.display());

@@ -25,7 +25,7 @@ impl Fixture {
 
     #[track_caller]
     fn run(&self, line: &str, code: i32) -> Output {
-        let words: Vec<_> = line.split(' ').map(|word| word.replace('~', self.0.folder().to_str().unwrap())).collect();
+        let words: Vec<_> = line.split(' ').map(|word| word.replace('~', self.0.dir().to_str().unwrap())).collect();
         let output = self.0.cli(1).run(&words).unwrap();
         assert_eq!(output.code, Some(code), "{line}: {}", output.stderr);
         output
@@ -217,7 +217,7 @@ fn an_unreadable_file_makes_a_partial_backup() {
     f.put("/d/rotten", &content);
     f.put("/d/sound", b"x");
     f.ok("policy create p --site cloud /d");
-    for path in files(f.0.node(1).folder()).into_iter().filter(|path| path.is_file()) {
+    for path in files(f.0.node(1).dir()).into_iter().filter(|path| path.is_file()) {
         let stored = fs::read(&path).unwrap_or_default();
         if let Some(at) = stored.windows(32).position(|window| window == &content[1000..1032]) {
             fs::File::options().write(true).open(path).unwrap().write_all_at(&[0; 32], at as u64).unwrap();

@@ -175,11 +175,11 @@ fn a_wrong_passphrase_is_refused_and_nothing_is_written() {
     assert!(!target.exists());
 }
 
-pub fn files_below(folder: &Path) -> Vec<PathBuf> {
+pub fn files_below(dir: &Path) -> Vec<PathBuf> {
     let mut found = Vec::new();
-    let mut pending = vec![folder.to_owned()];
-    while let Some(folder) = pending.pop() {
-        for entry in fs::read_dir(folder).unwrap() {
+    let mut pending = vec![dir.to_owned()];
+    while let Some(dir) = pending.pop() {
+        for entry in fs::read_dir(dir).unwrap() {
             let path = entry.unwrap().path();
             if path.is_dir() { pending.push(path) } else { found.push(path) }
         }
@@ -188,7 +188,7 @@ pub fn files_below(folder: &Path) -> Vec<PathBuf> {
     found
 }
 
-/// The first of the files in a folder, or the file itself.
+/// The first of the files in a directory, or the file itself.
 fn first_file_below(path: &Path) -> PathBuf {
     if path.is_file() {
         return path.to_owned();
@@ -196,6 +196,6 @@ fn first_file_below(path: &Path) -> PathBuf {
     files_below(path).into_iter().next().expect("a backup has objects of every kind")
 }
 
-fn bytes_below(folder: &Path) -> u64 {
-    files_below(folder).iter().map(|path| fs::metadata(path).unwrap().len()).sum()
+fn bytes_below(dir: &Path) -> u64 {
+    files_below(dir).iter().map(|path| fs::metadata(path).unwrap().len()).sum()
 }

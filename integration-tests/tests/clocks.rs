@@ -18,7 +18,7 @@ struct WallClock {
 
 impl WallClock {
     fn of(node: &mut Daemon, library: &Path) -> Self {
-        let clock = Self { setting: node.folder().join("clock") };
+        let clock = Self { setting: node.dir().join("clock") };
         clock.set_off(0);
         node.set_variable("LD_PRELOAD", library);
         node.set_variable("FAKETIME_TIMESTAMP_FILE", &clock.setting);
@@ -39,9 +39,8 @@ impl WallClock {
 
 /// Three nodes with clocks of their own, unless this machine cannot give them any.
 fn cluster_with_clocks() -> Option<(Cluster, Vec<WallClock>)> {
-    let folders = fs::read_dir("/usr/lib").unwrap().map(|entry| entry.unwrap().path());
-    let Some(library) = folders.map(|folder| folder.join("faketime/libfaketimeMT.so.1")).find(|path| path.exists())
-    else {
+    let dirs = fs::read_dir("/usr/lib").unwrap().map(|entry| entry.unwrap().path());
+    let Some(library) = dirs.map(|dir| dir.join("faketime/libfaketimeMT.so.1")).find(|path| path.exists()) else {
         testkit::skip("libfaketime is not installed");
         return None;
     };

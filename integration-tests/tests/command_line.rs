@@ -93,10 +93,10 @@ fn interrupt(process: &Child) {
 #[test]
 fn an_interrupted_get_leaves_what_was_there_and_nothing_else() {
     let (cluster, _) = cluster_with_big_file();
-    let folder = cluster.path("back");
-    fs::create_dir(&folder).unwrap();
-    fs::write(folder.join("big"), b"old").unwrap();
-    let mut get = cluster.cli(1).command(&["fs", "get", "/big", &shown(&folder)]);
+    let dir = cluster.path("back");
+    fs::create_dir(&dir).unwrap();
+    fs::write(dir.join("big"), b"old").unwrap();
+    let mut get = cluster.cli(1).command(&["fs", "get", "/big", &shown(&dir)]);
     let mut get = get.stdout(Stdio::null()).stderr(Stdio::piped()).spawn().unwrap();
     wait_until_it_writes(&get);
 
@@ -107,8 +107,8 @@ fn an_interrupted_get_leaves_what_was_there_and_nothing_else() {
     get.stderr.take().unwrap().read_to_string(&mut said).unwrap();
     assert_eq!(status.code(), Some(130), "{said}");
     assert_eq!(said, "holdfast: interrupted\n");
-    assert_eq!(fs::read(folder.join("big")).unwrap(), b"old");
-    assert_eq!(fs::read_dir(&folder).unwrap().count(), 1, "nothing temporary is left");
+    assert_eq!(fs::read(dir.join("big")).unwrap(), b"old");
+    assert_eq!(fs::read_dir(&dir).unwrap().count(), 1, "nothing temporary is left");
 }
 
 #[test]
@@ -153,7 +153,7 @@ fn a_cluster_whose_admin_cannot_be_kept_is_not_made() {
     let cluster = Cluster::start(1).unwrap();
     let home = configuration_of(&cluster);
     fs::create_dir_all(home.join("holdfast")).unwrap();
-    // The files of a new context go into a folder of its name.
+    // The files of a new context go into a directory of its name.
     fs::write(home.join("holdfast/holdfast"), b"in the way").unwrap();
     let init = ["cluster", "init", "--first-nodes", "1"];
 
@@ -199,7 +199,7 @@ fn one_path_that_fails_does_not_keep_the_others_from_their_turn() {
 }
 
 #[test]
-fn a_file_is_not_copied_into_a_folder_that_is_not_there() {
+fn a_file_is_not_copied_into_a_directory_that_is_not_there() {
     let cluster = Cluster::formed(1).unwrap();
     fs::write(cluster.path("a"), b"a").unwrap();
     cluster.cli(1).ok(&["fs", "put", &shown(&cluster.path("a")), "/a"]).unwrap();
@@ -254,7 +254,7 @@ fn odd_names_and_kinds_come_back() {
 
 /// A command line of an ordinary user, to whom the way to the socket is opened; it is root's alone otherwise.
 fn as_nobody(cluster: &Cluster, arguments: &[&str]) -> Command {
-    for path in [cluster.folder().to_owned(), cluster.path("n1"), cluster.path("n1/admin.sock")] {
+    for path in [cluster.dir().to_owned(), cluster.path("n1"), cluster.path("n1/admin.sock")] {
         fs::set_permissions(path, fs::Permissions::from_mode(0o777)).unwrap();
     }
     let command = cluster.cli(1).command(arguments);
@@ -272,15 +272,15 @@ fn a_directory_that_cannot_be_made_does_not_keep_the_rest_from_coming() {
     }
     let cluster = Cluster::formed(1).unwrap();
     let (tree, theirs) = (cluster.path("tree"), cluster.path("theirs"));
-    for folder in ["a", "b", "c"] {
-        fs::create_dir_all(tree.join(folder)).unwrap();
-        fs::write(tree.join(folder).join("file"), folder).unwrap();
+    for dir in ["a", "b", "c"] {
+        fs::create_dir_all(tree.join(dir)).unwrap();
+        fs::write(tree.join(dir).join("file"), dir).unwrap();
     }
     cluster.cli(1).ok(&["fs", "put", "-r", &shown(&tree), "/tree"]).unwrap();
     // What has the name of one is another's.
     fs::create_dir_all(theirs.join("tree/b")).unwrap();
-    for folder in [&theirs, &theirs.join("tree")] {
-        chown(folder, Some(65534), Some(65534)).unwrap();
+    for dir in [&theirs, &theirs.join("tree")] {
+        chown(dir, Some(65534), Some(65534)).unwrap();
     }
 
     let mut get = as_nobody(&cluster, &["fs", "get", "-r", "/tree", &shown(&theirs)]);
@@ -289,8 +289,8 @@ fn a_directory_that_cannot_be_made_does_not_keep_the_rest_from_coming() {
     let said = String::from_utf8_lossy(&output.stderr);
     assert_eq!(output.status.code(), Some(1), "{said}");
     assert!(said.starts_with("holdfast: cannot make /tree/b: ") && said.lines().count() == 2, "{said}");
-    for folder in ["a", "c"] {
-        assert_eq!(fs::read(theirs.join("tree").join(folder).join("file")).unwrap(), folder.as_bytes());
+    for dir in ["a", "c"] {
+        assert_eq!(fs::read(theirs.join("tree").join(dir).join("file")).unwrap(), dir.as_bytes());
     }
 }
 
@@ -435,8 +435,8 @@ fn an_error_that_nobody_reads_still_ends_with_its_exit_code() {
 fn an_interrupted_restore_leaves_no_half_file_and_nothing_temporary() {
     let (cluster, _) = cluster_with_big_file();
     let (cli, path) = (cluster.cli(1), |name: &str| shown(&cluster.path(name)));
-    for folder in ["repository", "temporary"] {
-        fs::create_dir(cluster.path(folder)).unwrap();
+    for dir in ["repository", "temporary"] {
+        fs::create_dir(cluster.path(dir)).unwrap();
     }
     fs::write(cluster.path("passphrase"), b"correct horse battery staple").unwrap();
     let url = format!("file://{}", path("repository"));
@@ -447,7 +447,7 @@ fn an_interrupted_restore_leaves_no_half_file_and_nothing_temporary() {
     let mut restore = cli.command(&["restore", "--kit", &path("kit"), &path("restored")]);
     let restore = restore.env("TMPDIR", cluster.path("temporary")).stdout(Stdio::null()).stderr(Stdio::piped());
     let restore = restore.spawn().unwrap();
-    let entries = |folder: &str| fs::read_dir(cluster.path(folder)).map_or(0, Iterator::count);
+    let entries = |dir: &str| fs::read_dir(cluster.path(dir)).map_or(0, Iterator::count);
     wait_until_it_writes(&restore);
 
     interrupt(&restore);

@@ -8,7 +8,7 @@ use testkit::cluster::{Cli, Cluster, Output};
 /// Commands whose result is text or bytes as they are: no JSON is put around those.
 const RAW: [&str; 3] = ["completions", "fs cat", "repo keys duckdb"];
 
-/// A life with all commands: on which node, the line, and what every object has that it prints. `DIR` is the folder of
+/// A life with all commands: on which node, the line, and what every object has that it prints. `DIR` is the directory of
 /// the test; `TOKEN` and `JOB` are those that an earlier line printed.
 const STORY: &[(usize, &str, &[&str])] = &[
     (1, "cluster init --first-nodes 1", &["address", "cluster", "context", "tokens"]),
@@ -73,7 +73,7 @@ const STORY: &[(usize, &str, &[&str])] = &[
     (1, "restore --kit DIR/kit DIR/all", &["bytes", "failed", "files"]),
     (1, "policy delete daily", &[]),
     (1, "site remove cloud", &["name", "url"]),
-    (1, "audit --since 1h", &["by", "deed", "of", "refused", "revision", "through", "time"]),
+    (1, "audit --since 1h", &["by", "action", "of", "refused", "revision", "through", "time"]),
     (1, "cluster accept-time 2026-01-02T03:04:05Z", &["state_time"]),
     (1, "cluster token", &["tokens"]),
     (2, "cluster join TOKEN", &["cluster", "node"]),
@@ -115,7 +115,7 @@ fn objects(line: &str, output: &Output, fields: &[&str]) -> Option<serde_json::V
 #[test]
 fn every_command_works_and_prints_nothing_but_json_where_that_is_asked_for() {
     let cluster = Cluster::start(2).unwrap();
-    let folder = cluster.folder().display().to_string();
+    let dir = cluster.dir().display().to_string();
     let all = commands(cluster.cli_without_cluster(), &[]);
     fs::create_dir(cluster.path("tree")).unwrap();
     fs::create_dir(cluster.path("bucket")).unwrap();
@@ -128,7 +128,7 @@ fn every_command_works_and_prints_nothing_but_json_where_that_is_asked_for() {
 
     let (mut ran, mut token, mut job) = (BTreeSet::new(), String::new(), String::new());
     for &(node, line, fields) in STORY {
-        let typed = line.replace("DIR", &folder).replace("TOKEN", &token).replace("JOB", &job);
+        let typed = line.replace("DIR", &dir).replace("TOKEN", &token).replace("JOB", &job);
         let arguments: Vec<&str> = std::iter::once("--json").chain(typed.split(' ')).collect();
         let output = cluster.cli(node).run(&arguments).unwrap();
         assert_eq!((output.code, output.stderr.as_str()), (Some(0), ""), "{line}");

@@ -57,7 +57,7 @@ fn a_volume_whose_disk_fails_and_works_again_goes_on_without_a_restart_and_loses
     };
     let prepared = Cluster::start_prepared(3, |node| {
         if node.number() == 2 {
-            symlink(disk.folder(), node.folder().join("volume")).unwrap();
+            symlink(disk.dir(), node.dir().join("volume")).unwrap();
         }
     });
     let mut cluster = prepared.unwrap();
@@ -99,7 +99,7 @@ fn a_disk_that_takes_nothing_any_more_gives_what_it_has() {
         Err(error) if error.is_unavailable() => return testkit::skip(&error.to_string()),
         disk => disk.unwrap(),
     };
-    let prepared = Cluster::start_prepared(1, |node| symlink(disk.folder(), node.folder().join("volume")).unwrap());
+    let prepared = Cluster::start_prepared(1, |node| symlink(disk.dir(), node.dir().join("volume")).unwrap());
     let mut cluster = prepared.unwrap();
     cluster.form().unwrap();
     put(&cluster, 1, "before");

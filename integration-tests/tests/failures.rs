@@ -67,7 +67,7 @@ fn a_node_that_is_asked_to_end_ends_in_order_and_comes_back() {
 }
 
 #[test]
-fn a_second_process_on_the_folder_of_a_running_one_is_refused() {
+fn a_second_process_on_the_directory_of_a_running_one_is_refused() {
     let mut cluster = Cluster::formed(1).unwrap();
     let log_before = cluster.node(1).log();
 

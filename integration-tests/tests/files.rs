@@ -58,7 +58,7 @@ fn a_tree_comes_out_as_it_went_in() {
     assert_eq!(comparison.differences, []);
 }
 
-/// Puts the content of a folder into a directory that is there, and gets that back.
+/// Puts the content of a directory into a directory that is there, and gets that back.
 fn put_again_and_get(cluster: &Cluster, tree: &Path, back: &Path) {
     let content = format!("{}/.", tree.display());
     cluster.cli(1).ok(&["fs", "put", "-r", &content, "/tree"]).unwrap();
@@ -71,18 +71,18 @@ fn directories_that_are_there_become_as_those_that_are_put_onto_them() {
     let [tree, back] = ["tree", "back"].map(|name| cluster.path(name));
     let below = tree.join("below");
     fs::create_dir_all(&below).unwrap();
-    for folder in [&tree, &below] {
+    for dir in [&tree, &below] {
         for name in ["user.gone", "user.kept", "user.other"] {
-            setxattr(folder, name, b"old", XattrFlags::empty()).unwrap();
+            setxattr(dir, name, b"old", XattrFlags::empty()).unwrap();
         }
     }
     cluster.cli(1).ok(&["fs", "put", "-r", &tree.display().to_string(), "/tree"]).unwrap();
 
-    for folder in [&tree, &below] {
-        removexattr(folder, "user.gone").unwrap();
-        setxattr(folder, "user.other", b"new", XattrFlags::empty()).unwrap();
-        setxattr(folder, "user.new", b"new", XattrFlags::empty()).unwrap();
-        fs::set_permissions(folder, Permissions::from_mode(0o2750)).unwrap();
+    for dir in [&tree, &below] {
+        removexattr(dir, "user.gone").unwrap();
+        setxattr(dir, "user.other", b"new", XattrFlags::empty()).unwrap();
+        setxattr(dir, "user.new", b"new", XattrFlags::empty()).unwrap();
+        fs::set_permissions(dir, Permissions::from_mode(0o2750)).unwrap();
     }
     put_again_and_get(&cluster, &tree, &back);
 
@@ -95,9 +95,9 @@ fn directories_that_are_there_become_as_those_that_are_put_onto_them() {
 fn a_name_whose_new_file_is_refused_keeps_its_old_one() {
     let cluster = Cluster::formed(1).unwrap();
     let (cli, tree) = (cluster.cli(1), cluster.path("tree"));
-    for folder in ["a", "b"] {
-        fs::create_dir_all(tree.join(folder)).unwrap();
-        fs::write(tree.join(folder).join("file"), b"old").unwrap();
+    for dir in ["a", "b"] {
+        fs::create_dir_all(tree.join(dir)).unwrap();
+        fs::write(tree.join(dir).join("file"), b"old").unwrap();
     }
     cli.ok(&["fs", "put", "-r", &tree.display().to_string(), "/tree"]).unwrap();
     cli.ok(&["quota", "set", "/tree/b", "--bytes", "1GiB"]).unwrap();

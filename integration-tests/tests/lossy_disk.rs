@@ -12,23 +12,23 @@ use testkit::power::{Disk, Medium, Number, ROOT};
 /// Far more than is written: it is memory only as far as it is used, and the nodes keep a reserve.
 const DISK_BYTES: u64 = 8 << 30;
 
-/// One disk of a node, mounted beside the folder of the cluster, which must be removable while it is mounted.
+/// One disk of a node, mounted beside the directory of the cluster, which must be removable while it is mounted.
 pub struct LossyDisk {
-    // Dropped first: the folder goes when nothing is mounted there any more.
+    // Dropped first: the directory goes when nothing is mounted there any more.
     mount: Option<Mount>,
-    folder: TempDir,
+    dir: TempDir,
 }
 
 impl LossyDisk {
     pub fn new() -> Result<Self, MountError> {
-        let folder = tempfile::Builder::new().prefix("holdfast-lossy-").tempdir().unwrap();
-        let mount = Mount::new(Disk::new(DISK_BYTES), folder.path())?;
-        Ok(Self { mount: Some(mount), folder })
+        let dir = tempfile::Builder::new().prefix("holdfast-lossy-").tempdir().unwrap();
+        let mount = Mount::new(Disk::new(DISK_BYTES), dir.path())?;
+        Ok(Self { mount: Some(mount), dir })
     }
 
     /// Where it is mounted.
-    pub fn folder(&self) -> &Path {
-        self.folder.path()
+    pub fn dir(&self) -> &Path {
+        self.dir.path()
     }
 
     /// Makes it fail below what runs on it, or work again.
@@ -41,18 +41,18 @@ impl LossyDisk {
         let mount = self.mount.take().unwrap();
         let left = mount.disk().after_power_loss(seed);
         mount.unmount().unwrap();
-        self.mount = Some(Mount::new(left.clone(), self.folder.path()).unwrap());
-        assert_lists(self.folder.path(), &left, ROOT);
+        self.mount = Some(Mount::new(left.clone(), self.dir.path()).unwrap());
+        assert_lists(self.dir.path(), &left, ROOT);
     }
 }
 
 /// The daemons find by listings what a crash has left, so those have to show what is left, and nothing else.
-fn assert_lists(folder: &Path, disk: &Disk, directory: Number) {
+fn assert_lists(dir: &Path, disk: &Disk, directory: Number) {
     let left = disk.list(directory).unwrap();
-    let listed: BTreeSet<_> = fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().file_name()).collect();
-    assert!(listed.iter().eq(left.keys()), "{}: {listed:?} and not {left:?}", folder.display());
+    let listed: BTreeSet<_> = fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().file_name()).collect();
+    assert!(listed.iter().eq(left.keys()), "{}: {listed:?} and not {left:?}", dir.display());
     for (name, number) in left {
-        let (path, is_directory) = (folder.join(name), disk.status(number).unwrap().is_directory);
+        let (path, is_directory) = (dir.join(name), disk.status(number).unwrap().is_directory);
         assert_eq!(path.metadata().unwrap().is_dir(), is_directory, "{}", path.display());
         if is_directory {
             assert_lists(&path, disk, number);

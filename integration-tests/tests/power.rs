@@ -36,7 +36,7 @@ fn content(path: &str, length: usize) -> Vec<u8> {
 }
 
 /// Puts files through one node until it is told to stop or the node is gone; gives those that were acknowledged.
-fn put_until(stop: &AtomicBool, cli: &Cli, folder: &Path, label: &str, enough: &dyn Fn()) -> Acknowledged {
+fn put_until(stop: &AtomicBool, cli: &Cli, dir: &Path, label: &str, enough: &dyn Fn()) -> Acknowledged {
     let mut acknowledged = Acknowledged::new();
     for number in 0_usize.. {
         if stop.load(Ordering::Acquire) {
@@ -45,7 +45,7 @@ fn put_until(stop: &AtomicBool, cli: &Cli, folder: &Path, label: &str, enough: &
         // Inline, one block, more than a segment.
         let length = [100, 50_000, 1_200_000][number % 3];
         let path = format!("/{label}-{number}");
-        let local = folder.join(format!("local-{label}"));
+        let local = dir.join(format!("local-{label}"));
         fs::write(&local, content(&path, length)).unwrap();
         if cli.ok(&["fs", "put", &local.display().to_string(), &path]).is_ok() {
             acknowledged.insert(path, length);
@@ -60,16 +60,15 @@ fn put_until(stop: &AtomicBool, cli: &Cli, folder: &Path, label: &str, enough: &
 /// Cuts the power while every node is being written through; gives what was acknowledged before.
 fn write_until_the_power_goes(cluster: &mut Cluster, disks: &mut [LossyDisk], cut: u64, seed: &Seed) -> Acknowledged {
     let stop = AtomicBool::new(false);
-    let (clis, folder): (Vec<_>, _) =
-        ((1..=NODES).map(|node| cluster.cli(node)).collect(), cluster.folder().to_owned());
+    let (clis, dir): (Vec<_>, _) = ((1..=NODES).map(|node| cluster.cli(node)).collect(), cluster.dir().to_owned());
     std::thread::scope(|scope| {
         let (sender, enough) = std::sync::mpsc::sync_channel(NODES);
         let writers: Vec<_> = (1..=NODES)
             .zip(&clis)
             .map(|(node, cli)| {
-                let (sender, stop, folder) = (sender.clone(), &stop, &folder);
+                let (sender, stop, dir) = (sender.clone(), &stop, &dir);
                 let enough = move || sender.try_send(()).unwrap_or_default();
-                scope.spawn(move || put_until(stop, cli, folder, &format!("cut-{cut}-node-{node}"), &enough))
+                scope.spawn(move || put_until(stop, cli, dir, &format!("cut-{cut}-node-{node}"), &enough))
             })
             .collect();
         let waited = (0..NODES).try_for_each(|_| enough.recv_timeout(RECOVERY_DEADLINE));
@@ -90,7 +89,7 @@ fn write_until_the_power_goes(cluster: &mut Cluster, disks: &mut [LossyDisk], cu
 /// (rule P5).
 fn write_until_the_logs_are_purged(cluster: &mut Cluster) {
     let first_segment = |node| {
-        let segments = fs::read_dir(cluster.node(node).folder().join("data/raft/log")).unwrap();
+        let segments = fs::read_dir(cluster.node(node).dir().join("data/raft/log")).unwrap();
         segments.map(|segment| segment.unwrap().path()).min().unwrap()
     };
     let first_segments: Vec<_> = (1..=NODES).map(first_segment).collect();
@@ -147,7 +146,7 @@ fn check_nodes(cluster: &mut Cluster) {
 #[test]
 fn nothing_acknowledged_is_lost_when_the_power_goes_on_all_nodes_at_once() {
     let seed = testkit::seed();
-    // Two disks for each node: its data folder and its volume.
+    // Two disks for each node: its data directory and its volume.
     let mut disks = match (0..2 * NODES).map(|_| LossyDisk::new()).collect::<Result<Vec<_>, _>>() {
         Err(error) if error.is_unavailable() => return testkit::skip(&error.to_string()),
         disks => disks.unwrap(),
@@ -156,7 +155,7 @@ fn nothing_acknowledged_is_lost_when_the_power_goes_on_all_nodes_at_once() {
     let mut cluster = Cluster::start_prepared(NODES, |node| {
         node.configure(SETTINGS).unwrap();
         for name in ["data", "volume"] {
-            symlink(unused.next().unwrap().folder(), node.folder().join(name)).unwrap();
+            symlink(unused.next().unwrap().dir(), node.dir().join(name)).unwrap();
         }
     })
     .unwrap();

@@ -71,8 +71,8 @@ impl Drop for Shell {
 /// The examples, as they lie in a checkout, but with ports that nobody uses.
 fn copy_examples(checkout: &Path) {
     let ports = free_ports(6).unwrap();
-    let folder = checkout.join("cluster-config");
-    fs::create_dir_all(&folder).unwrap();
+    let dir = checkout.join("cluster-config");
+    fs::create_dir_all(&dir).unwrap();
     for (node, ports) in (1..).zip(ports.chunks_exact(2)) {
         let name = format!("local-{node}.toml");
         let path = Path::new("../cluster-config").join(&name);
@@ -81,14 +81,14 @@ fn copy_examples(checkout: &Path) {
         let moved = example.replace(&format!("127.0.0.1:741{node}"), &peers);
         let moved = moved.replace(&format!("127.0.0.1:742{node}"), &metrics);
         assert_eq!((moved.matches(&peers).count(), moved.matches(&metrics).count()), (2, 1), "{name}");
-        fs::write(folder.join(name), moved).unwrap();
+        fs::write(dir.join(name), moved).unwrap();
     }
 }
 
 #[test]
 fn the_commands_of_the_readme_run_as_written() {
-    let folder = tempfile::tempdir().unwrap();
-    let (home, checkout) = (folder.path().join("home"), folder.path().join("checkout"));
+    let dir = tempfile::tempdir().unwrap();
+    let (home, checkout) = (dir.path().join("home"), dir.path().join("checkout"));
     copy_examples(&checkout);
     fs::create_dir_all(home.join("photos")).unwrap();
     fs::write(home.join("photos/one"), vec![1; 100_000]).unwrap();

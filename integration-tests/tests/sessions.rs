@@ -51,7 +51,7 @@ fn a_command_that_fails_or_is_interrupted_ends_its_session_and_only_a_killed_one
 
     cluster.node(1).terminate(Duration::from_secs(30)).unwrap();
 
-    let labels: Vec<_> = open_sessions(cluster.node(1).folder()).into_iter().map(|session| session.label).collect();
+    let labels: Vec<_> = open_sessions(cluster.node(1).dir()).into_iter().map(|session| session.label).collect();
     assert_eq!(labels, [format!("holdfast, process {}", killed.id())]);
 }
 

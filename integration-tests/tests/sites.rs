@@ -38,7 +38,7 @@ impl Fixture {
     }
 
     fn words(&self, line: &str) -> Vec<String> {
-        line.split_whitespace().map(|word| word.replace("DIR", self.cluster.folder().to_str().unwrap())).collect()
+        line.split_whitespace().map(|word| word.replace("DIR", self.cluster.dir().to_str().unwrap())).collect()
     }
 
     #[track_caller]
@@ -71,7 +71,7 @@ impl Fixture {
 
     #[track_caller]
     fn restores(&self, options: &str) {
-        let target = tempfile::tempdir_in(self.cluster.folder()).unwrap().keep().join("restored");
+        let target = tempfile::tempdir_in(self.cluster.dir()).unwrap().keep().join("restored");
         self.ok(&format!("restore {options} {}", target.display()));
         let comparison = compare(&self.cluster.path("tree"), &target.join("tree"), CompareOptions::default()).unwrap();
         assert_eq!(comparison.differences, []);
@@ -81,7 +81,7 @@ impl Fixture {
     fn assert_confined(&self, secret: &str, keystores: usize) {
         let search = || {
             let mut grep = std::process::Command::new("grep");
-            grep.args(["-rlFs", "--exclude-dir=tree", "--exclude-dir=.tmp*", secret]).arg(self.cluster.folder());
+            grep.args(["-rlFs", "--exclude-dir=tree", "--exclude-dir=.tmp*", secret]).arg(self.cluster.dir());
             let files = String::from_utf8(grep.output().unwrap().stdout).unwrap();
             assert!(files.lines().all(|file| file.contains("/keystore/")), "{files}");
             if files.lines().count() == keystores { Ok(()) } else { Err(files) }

@@ -1,7 +1,7 @@
 //! The site of a job, as this node has it.
 //!
 //! A URL says where a repository should be, and not that it is there: below a mount point whose mount is gone lies an
-//! empty folder that takes objects gladly. So the bootstrap is read before anything is put, and again before the commit.
+//! empty directory that takes objects gladly. So the bootstrap is read before anything is put, and again before the commit.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -75,7 +75,7 @@ impl OpenError {
 impl Surroundings {
     /// Opens a site and makes sure that it holds its repository; its requests are not tried again yet.
     ///
-    /// The thread that opens a folder whose mount hangs cannot be ended; it is left behind.
+    /// The thread that opens a directory whose mount hangs cannot be ended; it is left behind.
     pub(crate) async fn open_site(&self, record: &types::Site, options: &Options) -> Result<Site, OpenError> {
         let (sites, of) = (Arc::clone(&self.sites), record.clone());
         let opening = runtime::blocking(move || sites.open(&of));

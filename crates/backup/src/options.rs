@@ -25,7 +25,7 @@ pub struct Options {
     /// A job fails whose set has lost a larger share than this since its base, in percent, unless that is accepted
     /// (rule P17). Half is more than any clean-up takes, and less than what a mistake or an intruder leaves.
     pub shrunk_percent_max: u64,
-    /// A set that had fewer files, directories and links than this is not compared: one folder less is too much of it.
+    /// A set that had fewer files, directories and links than this is not compared: one directory less is too much of it.
     pub shrunk_lins_min: u64,
     /// How often a step that failed for a reason that may pass is tried again before the job fails; the pause doubles
     /// from [`Options::retry_first`], so that ten are about four minutes.

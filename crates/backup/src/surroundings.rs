@@ -147,7 +147,7 @@ pub trait Sites: Send + Sync + 'static {
     /// Opens a site by its record.
     ///
     /// # Errors
-    /// Its URL is not one, or its folder is not there.
+    /// Its URL is not one, or its directory is not there.
     fn open(&self, site: &types::Site) -> Result<Site, SiteError>;
 }
 
@@ -176,8 +176,8 @@ pub struct Surroundings {
     pub files: Files,
     /// What is counted.
     pub metrics: BackupMetrics,
-    /// The folder for lists of units; what is in it can be lost.
-    pub folder: PathBuf,
+    /// The directory for lists of units; what is in it can be lost.
+    pub dir: PathBuf,
 }
 
 impl Surroundings {

@@ -7,19 +7,19 @@ use types::{
     Rename, RenameMode, Request, RequestKey, SnapshotId, Timestamp,
 };
 
-/// A store in a folder of its own.
+/// A store in a directory of its own.
 pub struct World {
     store: Store,
     index: u64,
-    _folder: tempfile::TempDir,
+    _dir: tempfile::TempDir,
 }
 
 impl World {
     /// Makes a store that holds the root directory alone.
     pub fn new() -> Self {
-        let folder = tempfile::tempdir().unwrap();
-        let store = Store::open(folder.path().join("state")).unwrap();
-        Self { store, index: 0, _folder: folder }
+        let dir = tempfile::tempdir().unwrap();
+        let store = Store::open(dir.path().join("state")).unwrap();
+        Self { store, index: 0, _dir: dir }
     }
 
     /// Applies an operation that must succeed.

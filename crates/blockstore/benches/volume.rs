@@ -21,28 +21,28 @@ const PUTS: [(usize, usize); 4] = [(4 << 10, 1), (4 << 10, 64), (1 << 20, 1), (1
 /// The lengths of blocks that are read.
 const GETS: [usize; 2] = [4 << 10, 1 << 20];
 
-/// A volume in a temporary folder, whose blocks are noise: what is stored is as long as what was put.
+/// A volume in a temporary directory, whose blocks are noise: what is stored is as long as what was put.
 struct Volume {
     runtime: Runtime,
     store: BlockStore,
     seed: Seed,
     /// The number of the last block.
     last: Cell<u64>,
-    folder: TempDir,
+    dir: TempDir,
 }
 
 impl Volume {
     fn new() -> Self {
-        let (runtime, folder, seed) = (Runtime::new().unwrap(), tempfile::tempdir().unwrap(), Seed::fixed(1));
+        let (runtime, dir, seed) = (Runtime::new().unwrap(), tempfile::tempdir().unwrap(), Seed::fixed(1));
         let outside = Outside {
             files: Files::real(),
             tasks: Tasks::new("bench"),
             seed: seed.clone(),
             metrics: BlockStoreMetrics::new(&Metrics::new()),
         };
-        let options = Options { reserve_bytes: 0, ..Options::new(folder.path()) };
+        let options = Options { reserve_bytes: 0, ..Options::new(dir.path()) };
         let store = runtime.block_on(BlockStore::open(options, outside)).unwrap();
-        Self { runtime, store, seed, last: Cell::new(0), folder }
+        Self { runtime, store, seed, last: Cell::new(0), dir }
     }
 
     /// Blocks that are not there yet.
@@ -72,8 +72,8 @@ fn id(sequence: u64) -> BlockId {
 
 fn puts(criterion: &mut Criterion) {
     let volume = Volume::new();
-    let folder = tempfile::tempdir().unwrap();
-    let file = Files::real().create(&folder.path().join("plain")).unwrap();
+    let dir = tempfile::tempdir().unwrap();
+    let file = Files::real().create(&dir.path().join("plain")).unwrap();
     let mut end = 0;
     for (length, count) in PUTS {
         let mut group = criterion.benchmark_group(format!("put of {count} x {} KiB", length >> 10));
@@ -97,10 +97,10 @@ fn puts(criterion: &mut Criterion) {
 /// Reads come from the page cache on both sides: what differs is the work on top of the disk.
 fn gets(criterion: &mut Criterion) {
     let volume = Volume::new();
-    let folder = tempfile::tempdir().unwrap();
+    let dir = tempfile::tempdir().unwrap();
     let mut group = criterion.benchmark_group("get");
     for length in GETS {
-        let (id, file, stored) = block_and_file(&volume, folder.path(), length);
+        let (id, file, stored) = block_and_file(&volume, dir.path(), length);
         group.throughput(Throughput::Bytes(length as u64));
         group.bench_function(with_length("volume", length), |bencher| {
             bencher.iter(|| volume.get(id));
@@ -115,29 +115,29 @@ fn gets(criterion: &mut Criterion) {
 /// Reads come from the disk on both sides: before each one, the pages of the files are dropped.
 fn gets_from_the_disk(criterion: &mut Criterion) {
     let volume = Volume::new();
-    let folder = tempfile::tempdir().unwrap();
-    let segments = volume.folder.path().join("segments");
+    let dir = tempfile::tempdir().unwrap();
+    let segments = volume.dir.path().join("segments");
     let mut group = criterion.benchmark_group("get from the disk");
     for length in GETS {
-        let (id, file, stored) = block_and_file(&volume, folder.path(), length);
+        let (id, file, stored) = block_and_file(&volume, dir.path(), length);
         group.throughput(Throughput::Bytes(length as u64));
         group.bench_function(with_length("volume", length), |bencher| {
             bencher.iter_batched(|| drop_pages(&segments), |()| volume.get(id), BatchSize::PerIteration);
         });
         group.bench_function(with_length("plain file", length), |bencher| {
             let read = |()| file.read_exact_at(0, stored).unwrap();
-            bencher.iter_batched(|| drop_pages(folder.path()), read, BatchSize::PerIteration);
+            bencher.iter_batched(|| drop_pages(dir.path()), read, BatchSize::PerIteration);
         });
     }
     group.finish();
 }
 
 /// A block among others of its length, and a plain file with as many bytes as it has in its stored form.
-fn block_and_file(volume: &Volume, folder: &Path, length: usize) -> (BlockId, File, usize) {
+fn block_and_file(volume: &Volume, dir: &Path, length: usize) -> (BlockId, File, usize) {
     let blocks = volume.blocks(length, 16);
     let (id, stored) = (blocks.first().unwrap().id, blocks.first().unwrap().stored.clone());
     volume.put(blocks);
-    let file = Files::real().create(&folder.join(length.to_string())).unwrap();
+    let file = Files::real().create(&dir.join(length.to_string())).unwrap();
     file.write_all_at(0, &stored).unwrap();
     // Pages that are not on the disk yet cannot be dropped.
     file.sync_data().unwrap();
@@ -148,9 +148,9 @@ fn with_length(what: &str, length: usize) -> BenchmarkId {
     BenchmarkId::new(what, format!("{} KiB", length >> 10))
 }
 
-/// Makes the next read of any file in a folder come from the disk.
-fn drop_pages(folder: &Path) {
-    for entry in Files::real().list(folder).unwrap() {
+/// Makes the next read of any file in a directory come from the disk.
+fn drop_pages(dir: &Path) {
+    for entry in Files::real().list(dir).unwrap() {
         let file = open(&entry.path, OFlags::RDONLY, Mode::empty()).unwrap();
         fadvise(&file, 0, None, Advice::DontNeed).unwrap();
     }

@@ -19,7 +19,7 @@ pub enum BlockStoreError {
     /// The index.
     #[error("cannot {operation} the index {}: {source}", path.display())]
     Index {
-        /// Its folder.
+        /// Its directory.
         path: PathBuf,
         /// What was being done.
         operation: &'static str,
@@ -29,28 +29,28 @@ pub enum BlockStoreError {
     /// The index was closed because its disk failed, and did not open again.
     #[error("the index {} is closed since its disk failed", path.display())]
     IndexClosed {
-        /// Its folder.
+        /// Its directory.
         path: PathBuf,
     },
     /// A file of the index is not what was written. No block is lost by that.
     #[error("the index {} is damaged, and will be rebuilt from the segments: {reason}", path.display())]
     IndexDamaged {
-        /// Its folder.
+        /// Its directory.
         path: PathBuf,
         /// What RocksDB says.
         reason: String,
     },
     /// A row of the index is not one that this release writes.
-    #[error("the index {} has a row that cannot be read: remove the folder, and it is rebuilt", path.display())]
+    #[error("the index {} has a row that cannot be read: remove the directory, and it is rebuilt", path.display())]
     IndexRow {
-        /// Its folder.
+        /// Its directory.
         path: PathBuf,
     },
     /// There are segments, and no file that says whose they are (rule P6).
-    #[error("{} holds segments and no identity: it is no volume that can be used", folder.display())]
+    #[error("{} holds segments and no identity: it is no volume that can be used", dir.display())]
     NoIdentity {
-        /// The volume's folder.
-        folder: PathBuf,
+        /// The volume's directory.
+        dir: PathBuf,
     },
     /// The identity file is not one.
     #[error("{} is no identity of a volume: {reason}", path.display())]
@@ -60,14 +60,14 @@ pub enum BlockStoreError {
         /// What is wrong with it.
         reason: &'static str,
     },
-    /// The folder holds another volume than the one that should be there (rule P6).
-    #[error("{} holds {found} and should hold volume {expected}", folder.display())]
+    /// The directory holds another volume than the one that should be there (rule P6).
+    #[error("{} holds {found} and should hold volume {expected}", dir.display())]
     OtherVolume {
-        /// The volume's folder.
-        folder: PathBuf,
+        /// The volume's directory.
+        dir: PathBuf,
         /// The volume that should be there.
         expected: VolumeId,
-        /// The one that is; none if the folder is empty.
+        /// The one that is; none if the directory is empty.
         found: FoundVolume,
     },
     /// The bytes of a put are no block.
@@ -188,7 +188,7 @@ pub enum Damage {
     Block(#[from] BlockError),
 }
 
-/// What lies in a folder where a volume should be.
+/// What lies in a directory where a volume should be.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FoundVolume {
     /// Nothing.
@@ -208,7 +208,7 @@ impl std::fmt::Display for FoundVolume {
 
 impl BlockStoreError {
     /// Whether the disk or what it holds is at fault, so that only this volume cannot be used. The others say that the
-    /// folder is somebody else's, or that the process lacks something.
+    /// directory is somebody else's, or that the process lacks something.
     #[must_use]
     pub const fn is_of_the_disk(&self) -> bool {
         match self {

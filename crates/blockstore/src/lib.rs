@@ -1,6 +1,6 @@
 //! The blocks on one node's disk.
 //!
-//! A volume is a folder of append-only segments and an index. A put is appended to the newest segment; many puts share
+//! A volume is a directory of append-only segments and an index. A put is appended to the newest segment; many puts share
 //! one `fdatasync`, and none is answered before its own. The index (RocksDB, without a log of its own) says where each
 //! block is; whatever it lost with the power is read back from the segments, all of it if need be. `FORMAT.md` has the
 //! bytes.

@@ -10,8 +10,8 @@ use crate::BlockStoreMetrics;
 /// How a volume is kept.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Options {
-    /// The volume's folder; an empty or absent one becomes a new volume.
-    pub folder: PathBuf,
+    /// The volume's directory; an empty or absent one becomes a new volume.
+    pub dir: PathBuf,
     /// The volume that must be there (rule P6); none takes any, and makes a new one.
     pub expected: Option<VolumeId>,
     /// A segment is closed before it grows beyond this, in bytes.
@@ -30,11 +30,11 @@ pub struct Options {
 }
 
 impl Options {
-    /// The usual ones for a folder.
+    /// The usual ones for a directory.
     #[must_use]
-    pub fn new(folder: impl Into<PathBuf>) -> Self {
+    pub fn new(dir: impl Into<PathBuf>) -> Self {
         Self {
-            folder: folder.into(),
+            dir: dir.into(),
             expected: None,
             segment_bytes: 256 << 20,
             reserve_bytes: 1 << 30,

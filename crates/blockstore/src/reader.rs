@@ -255,10 +255,10 @@ mod tests {
 
     #[tokio::test]
     async fn a_record_that_is_removed_while_the_disk_does_not_give_it_is_not_in_doubt() {
-        let folder = tempfile::tempdir().unwrap();
+        let dir = tempfile::tempdir().unwrap();
         let metrics = BlockStoreMetrics::new(&Metrics::new());
         let outside = Outside { files: Files::real(), tasks: testkit::tasks(), seed: Seed::from_os(), metrics };
-        let options = Options { reserve_bytes: 0, ..Options::new(folder.path()) };
+        let options = Options { reserve_bytes: 0, ..Options::new(dir.path()) };
         let store = BlockStore::open(options, outside).await.unwrap();
         let id = BlockId { session: SessionId(1), sequence: 1 };
         let encoded = block::encode(&[7; 1000]).unwrap();

@@ -72,45 +72,45 @@ pub(crate) struct Recovered {
 /// Makes index and segments agree, and finds the end of the log; or fails, if it is told to stop before.
 pub(crate) fn recover(
     files: &Files,
-    folder: &Path,
+    dir: &Path,
     volume: VolumeId,
     stop: &Shutdown,
 ) -> Result<Recovered, BlockStoreError> {
-    let segments = Arc::new(SegmentFiles::of(files.clone(), folder, volume)?);
-    recover_or_rebuild(files, folder, &segments, stop)
+    let segments = Arc::new(SegmentFiles::of(files.clone(), dir, volume)?);
+    recover_or_rebuild(files, dir, &segments, stop)
 }
 
 /// Recovers with the index that is there, or without it if it turns out to be damaged.
 fn recover_or_rebuild(
     files: &Files,
-    folder: &Path,
+    dir: &Path,
     segments: &Arc<SegmentFiles>,
     stop: &Shutdown,
 ) -> Result<Recovered, BlockStoreError> {
-    match recover_index(files, folder, segments, stop) {
-        Err(damage @ BlockStoreError::IndexDamaged { .. }) => discard_index(files, folder, &damage)?,
+    match recover_index(files, dir, segments, stop) {
+        Err(damage @ BlockStoreError::IndexDamaged { .. }) => discard_index(files, dir, &damage)?,
         done => return done,
     }
-    recover_index(files, folder, segments, stop)
+    recover_index(files, dir, segments, stop)
 }
 
 /// Throws away an index that is not open.
-fn discard_index(files: &Files, folder: &Path, damage: &BlockStoreError) -> Result<(), FileError> {
+fn discard_index(files: &Files, dir: &Path, damage: &BlockStoreError) -> Result<(), FileError> {
     tracing::error!(error = %damage, "the index is thrown away");
-    files.remove_dir_all(&folder.join("index"))
+    files.remove_dir_all(&dir.join("index"))
 }
 
 fn recover_index(
     files: &Files,
-    folder: &Path,
+    dir: &Path,
     segments: &Arc<SegmentFiles>,
     stop: &Shutdown,
 ) -> Result<Recovered, BlockStoreError> {
-    let found = SegmentFiles::list(files, &folder.join("segments"))?;
+    let found = SegmentFiles::list(files, &dir.join("segments"))?;
     let (gone, mut numbers): (Vec<_>, Vec<_>) = found.into_iter().partition(|number| segments.is_gone(*number));
     remove_unborn(segments, &mut numbers)?;
     let mut recovery = Recovery::default();
-    let index = Index::open(&folder.join("index"))?;
+    let index = Index::open(&dir.join("index"))?;
     let (index, begin) = agree(index, files, segments, &gone)?;
     distrust_unless_closed(&index, segments, &numbers)?;
     let begin = begin.map(|covered| miss_lost_end(&index, segments, &mut numbers, covered)).transpose()?;
@@ -127,25 +127,25 @@ fn recover_index(
 /// is opened anew, and a damaged one is rebuilt, but only on a disk that takes writes: until then it can still be read.
 pub(crate) fn resume(
     files: &Files,
-    folder: &Path,
+    dir: &Path,
     index: &Index,
     segments: &Arc<SegmentFiles>,
     stop: &Shutdown,
 ) -> Result<ActiveSegment, BlockStoreError> {
     segments.close_all();
-    match index.check().and_then(|()| resume_log(files, folder, index, segments, stop)) {
+    match index.check().and_then(|()| resume_log(files, dir, index, segments, stop)) {
         Err(
             error @ (BlockStoreError::Index { .. }
             | BlockStoreError::IndexClosed { .. }
             | BlockStoreError::IndexDamaged { .. }),
         ) => {
-            check_disk(files, folder, segments)?;
+            check_disk(files, dir, segments)?;
             tracing::warn!(%error, "the index is opened anew");
             index.replace(|| {
                 if let Err(damage) = index.check() {
-                    discard_index(files, folder, &damage)?;
+                    discard_index(files, dir, &damage)?;
                 }
-                let recovered = recover_or_rebuild(files, folder, segments, stop)?;
+                let recovered = recover_or_rebuild(files, dir, segments, stop)?;
                 Ok((recovered.index, recovered.active))
             })
         }
@@ -154,24 +154,24 @@ pub(crate) fn resume(
 }
 
 /// Looks whether the disk has room and takes writes, with the one file of the volume whose bytes mean nothing.
-fn check_disk(files: &Files, folder: &Path, segments: &SegmentFiles) -> Result<(), BlockStoreError> {
-    let (free, needed) = (files.free_space(folder)?.free, INDEX_ROOM_BYTES);
+fn check_disk(files: &Files, dir: &Path, segments: &SegmentFiles) -> Result<(), BlockStoreError> {
+    let (free, needed) = (files.free_space(dir)?.free, INDEX_ROOM_BYTES);
     if free < needed {
         return Err(BlockStoreError::NoSpace { volume: segments.volume(), free, needed, reserve: 0 });
     }
-    let file = files.open_update(&folder.join("lock"))?;
+    let file = files.open_update(&dir.join("lock"))?;
     file.write_all_at(0, b"\n")?;
     Ok(file.sync_data()?)
 }
 
 fn resume_log(
     files: &Files,
-    folder: &Path,
+    dir: &Path,
     index: &Index,
     segments: &Arc<SegmentFiles>,
     stop: &Shutdown,
 ) -> Result<ActiveSegment, BlockStoreError> {
-    let mut numbers = SegmentFiles::list(files, &folder.join("segments"))?;
+    let mut numbers = SegmentFiles::list(files, &dir.join("segments"))?;
     numbers.retain(|number| !segments.is_gone(*number));
     remove_unborn(segments, &mut numbers)?;
     let covered = index.covered()?;
@@ -415,12 +415,12 @@ mod tests {
 
     const BLOCKS: u64 = 64;
 
-    /// A folder with a volume that is closed and has a segment for each of its blocks.
+    /// A directory with a volume that is closed and has a segment for each of its blocks.
     async fn many_segments() -> (tempfile::TempDir, VolumeId) {
-        let folder = tempfile::tempdir().unwrap();
+        let dir = tempfile::tempdir().unwrap();
         let metrics = BlockStoreMetrics::new(&Metrics::new());
         let outside = Outside { files: Files::real(), tasks: testkit::tasks(), seed: Seed::from_os(), metrics };
-        let options = Options { segment_bytes: 0, reserve_bytes: 0, ..Options::new(folder.path()) };
+        let options = Options { segment_bytes: 0, reserve_bytes: 0, ..Options::new(dir.path()) };
         let store = BlockStore::open(options, outside).await.unwrap();
         let encoded = block::encode(&[7; 1000]).unwrap();
         let new = |sequence| {
@@ -429,20 +429,20 @@ mod tests {
         };
         store.put((0..BLOCKS).map(new).collect()).await.unwrap();
         store.close().await;
-        (folder, store.volume())
+        (dir, store.volume())
     }
 
     #[tokio::test]
     async fn the_index_is_walked_once_for_all_segments_that_are_lost() {
-        let (folder, volume) = many_segments().await;
-        let segments = Files::real().list(&folder.path().join("segments")).unwrap();
+        let (dir, volume) = many_segments().await;
+        let segments = Files::real().list(&dir.path().join("segments")).unwrap();
         let lost: Vec<_> = segments.iter().step_by(2).collect();
         lost.iter().for_each(|segment| Files::real().remove(&segment.path).unwrap());
 
         set_perf_stats(PerfStatsLevel::EnableCount);
         let mut counts = PerfContext::default();
         counts.reset();
-        let recovered = recover(&Files::real(), folder.path(), volume, &Shutdown::new()).unwrap();
+        let recovered = recover(&Files::real(), dir.path(), volume, &Shutdown::new()).unwrap();
         let steps = counts.metric(PerfMetric::InternalKeySkippedCount);
         assert_eq!((segments.len() as u64, recovered.recovery.damaged.len()), (BLOCKS, lost.len()));
         assert_eq!(recovered.index.quarantined(None, usize::MAX).unwrap().len(), lost.len());

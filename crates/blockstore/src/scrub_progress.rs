@@ -65,8 +65,8 @@ impl BlockStore {
     }
 
     fn progress_file(&self) -> (Files, PathBuf, VolumeId) {
-        let (files, folder) = self.place();
-        (files, folder.join("scrub"), self.volume())
+        let (files, dir) = self.place();
+        (files, dir.join("scrub"), self.volume())
     }
 
     fn show_completed(&self, progress: Option<ScrubProgress>) {

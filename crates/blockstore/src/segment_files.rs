@@ -25,7 +25,7 @@ const FILE_MODE: u32 = 0o600;
 #[derive(Debug)]
 pub(crate) struct SegmentFiles {
     files: Files,
-    folder: PathBuf,
+    dir: PathBuf,
     /// The file that says which segments are gone.
     record: PathBuf,
     volume: VolumeId,
@@ -44,13 +44,13 @@ struct Open {
 }
 
 impl SegmentFiles {
-    /// The segments of the volume in a folder.
-    pub(crate) fn of(files: Files, folder: &Path, volume: VolumeId) -> Result<Self, BlockStoreError> {
-        let record = folder.join("gone");
+    /// The segments of the volume in a directory.
+    pub(crate) fn of(files: Files, dir: &Path, volume: VolumeId) -> Result<Self, BlockStoreError> {
+        let record = dir.join("gone");
         Ok(Self {
             gone: Mutex::new(Gone::read(&files, &record, volume)?),
             files,
-            folder: folder.join("segments"),
+            dir: dir.join("segments"),
             record,
             volume,
             recording: Mutex::default(),
@@ -59,9 +59,9 @@ impl SegmentFiles {
         })
     }
 
-    /// The numbers of the segments in a folder, in order.
-    pub(crate) fn list(files: &Files, folder: &Path) -> Result<Vec<SegmentNumber>, FileError> {
-        let entries = files.list(folder)?;
+    /// The numbers of the segments in a directory, in order.
+    pub(crate) fn list(files: &Files, dir: &Path) -> Result<Vec<SegmentNumber>, FileError> {
+        let entries = files.list(dir)?;
         Ok(entries.iter().filter_map(|entry| SegmentNumber::from_file_name(&entry.name)).collect())
     }
 
@@ -113,7 +113,7 @@ impl SegmentFiles {
         let path = self.path(header.id.number);
         let file = self.files.create(&path)?;
         let written = file.write_all_at(0, &header.to_bytes()).and_then(|()| file.sync_data());
-        if let Err(error) = written.and_then(|()| self.files.sync_dir(&self.folder)) {
+        if let Err(error) = written.and_then(|()| self.files.sync_dir(&self.dir)) {
             // A segment without records is removed at the next open too.
             let _ = self.files.remove(&path);
             return Err(error);
@@ -124,7 +124,7 @@ impl SegmentFiles {
 
     /// Makes the names of all segments durable.
     pub(crate) fn sync(&self) -> Result<(), FileError> {
-        self.files.sync_dir(&self.folder)
+        self.files.sync_dir(&self.dir)
     }
 
     /// Closes all files, so that the next use opens them anew: an error of a sync is told to each open file once.
@@ -136,7 +136,7 @@ impl SegmentFiles {
     pub(crate) fn remove(&self, number: SegmentNumber) -> Result<(), FileError> {
         self.locked(|open| open.forget(number));
         self.files.remove(&self.path(number))?;
-        self.files.sync_dir(&self.folder)
+        self.files.sync_dir(&self.dir)
     }
 
     /// Gives the space of a dead record back. If that fails, it stays in use until its segment is removed: worth a line in
@@ -171,7 +171,7 @@ impl SegmentFiles {
     }
 
     fn path(&self, number: SegmentNumber) -> PathBuf {
-        self.folder.join(number.file_name())
+        self.dir.join(number.file_name())
     }
 
     fn gone<T>(&self, work: impl FnOnce(&mut Gone) -> T) -> T {

@@ -73,10 +73,10 @@ struct Inner {
 }
 
 impl BlockStore {
-    /// Opens a volume, or makes one in an empty folder, and recovers what a crash left.
+    /// Opens a volume, or makes one in an empty directory, and recovers what a crash left.
     ///
     /// # Errors
-    /// The folder is another volume, in use, or cannot be read; or the process was told to stop before all was recovered.
+    /// The directory is another volume, in use, or cannot be read; or the process was told to stop before all was recovered.
     pub async fn open(options: Options, outside: Outside) -> Result<Self, BlockStoreError> {
         blocking(move || open(options, outside)).await
     }
@@ -261,9 +261,9 @@ impl BlockStore {
         Arc::clone(&self.inner.compactions)
     }
 
-    /// The disk, and the volume's folder on it.
+    /// The disk, and the volume's directory on it.
     pub(crate) fn place(&self) -> (Files, PathBuf) {
-        (self.inner.files.clone(), self.inner.options.folder.clone())
+        (self.inner.files.clone(), self.inner.options.dir.clone())
     }
 
     pub(crate) fn metrics(&self) -> &VolumeMetrics {
@@ -300,7 +300,7 @@ impl BlockStore {
 impl Inner {
     fn usage(&self) -> Result<Usage, BlockStoreError> {
         let (segments, used) = self.reader.index.total_use()?;
-        let space = self.files.free_space(&self.options.folder)?;
+        let space = self.files.free_space(&self.options.dir)?;
         let dead_bytes = used.length.saturating_sub(used.live_bytes + segments * SEGMENT_HEADER_LENGTH);
         self.metrics.dead_bytes.set(i64::try_from(dead_bytes).unwrap_or(i64::MAX));
         self.metrics.quarantined_blocks.set(i64::try_from(used.quarantined).unwrap_or(i64::MAX));
@@ -329,15 +329,15 @@ impl fmt::Debug for BlockStore {
 fn open(options: Options, outside: Outside) -> Result<BlockStore, BlockStoreError> {
     let Outside { files, tasks, seed, metrics } = outside;
     if options.expected.is_some() {
-        // The folder of a disk that is not mounted stays as empty as it is.
+        // The directory of a disk that is not mounted stays as empty as it is.
         look_for_volume(&files, &options, &seed)?;
     }
-    files.create_dirs(&options.folder.join("segments"))?;
-    let lock = Arc::new(files.lock(&options.folder.join("lock"))?);
-    let is_new = !identity::is_there(&files, &options.folder)?;
+    files.create_dirs(&options.dir.join("segments"))?;
+    let lock = Arc::new(files.lock(&options.dir.join("lock"))?);
+    let is_new = !identity::is_there(&files, &options.dir)?;
     let volume = look_for_volume(&files, &options, &seed)?;
     let tasks = tasks.child("volume");
-    let Recovered { index, segments, active, recovery } = recover(&files, &options.folder, volume, &tasks.shutdown())?;
+    let Recovered { index, segments, active, recovery } = recover(&files, &options.dir, volume, &tasks.shutdown())?;
     if is_new {
         reconciliation::note_new(&index)?;
     }
@@ -383,15 +383,15 @@ fn open(options: Options, outside: Outside) -> Result<BlockStore, BlockStoreErro
     Ok(BlockStore { inner: Arc::new(inner) })
 }
 
-/// Finds out which volume the folder is; one that is none yet becomes a new one, unless another is expected.
+/// Finds out which volume the directory is; one that is none yet becomes a new one, unless another is expected.
 fn look_for_volume(files: &Files, options: &Options, seed: &Seed) -> Result<VolumeId, BlockStoreError> {
-    let has_segments = match SegmentFiles::list(files, &options.folder.join("segments")) {
+    let has_segments = match SegmentFiles::list(files, &options.dir.join("segments")) {
         Ok(segments) if segments.is_empty() => HasSegments::No,
         Ok(_) => HasSegments::Yes,
         Err(error) if error.is_not_found() => HasSegments::No,
         Err(error) => return Err(error.into()),
     };
-    identify(files, &options.folder, &Wanted { expected: options.expected, has_segments }, seed)
+    identify(files, &options.dir, &Wanted { expected: options.expected, has_segments }, seed)
 }
 
 /// Starts the writer, and what tells it when the process ends.

@@ -69,7 +69,7 @@ pub enum Command {
     /// Look into a repository and check it; needs no cluster
     #[command(subcommand)]
     Repo(repo::Command),
-    /// Get files back from a repository into a folder; needs no cluster
+    /// Get files back from a repository into a directory; needs no cluster
     Restore(restore::Arguments),
     /// The clusters that this configuration knows
     #[command(subcommand)]

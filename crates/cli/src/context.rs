@@ -1,6 +1,6 @@
 //! Which cluster is meant, and who we are there: the configuration file with its contexts.
 //!
-//! A context lies in the configuration file; its certificates and key are files in a folder of its name beside it, the
+//! A context lies in the configuration file; its certificates and key are files in a directory of its name beside it, the
 //! key of mode 0600. Unknown keys are refused: a misspelt one would silently do nothing.
 
 use std::collections::BTreeMap;
@@ -98,18 +98,18 @@ impl ClusterChoice {
     pub fn prepare(&self, name: &str) -> Result<(), CliError> {
         self.check_new(name)?;
         let file = self.file()?;
-        let folder = folder(&file, name);
+        let dir = dir(&file, name);
         let files = Files::real();
-        files.create_dirs(&folder)?;
-        let probed = [Some(&*folder), file.parent()].into_iter().flatten().try_for_each(|folder| probe(&files, folder));
+        files.create_dirs(&dir)?;
+        let probed = [Some(&*dir), file.parent()].into_iter().flatten().try_for_each(|dir| probe(&files, dir));
         // It is made again when there is something to be kept.
-        let _ = std::fs::remove_dir(&folder);
+        let _ = std::fs::remove_dir(&dir);
         probed
     }
 
     fn check_new(&self, name: &str) -> Result<(), CliError> {
-        let is_folder_name = !name.is_empty() && !name.starts_with('.') && !name.contains('/');
-        if !is_folder_name {
+        let is_dir_name = !name.is_empty() && !name.starts_with('.') && !name.contains('/');
+        if !is_dir_name {
             return Err(CliError::Usage { message: format!("{name:?} cannot be the name of a context") });
         }
         match Configuration::read(&self.file()?)?.contexts.contains_key(name) {
@@ -128,11 +128,11 @@ impl ClusterChoice {
         let file = self.file()?;
         let mut configuration = Configuration::read(&file)?;
         let files = Files::real();
-        let folder = folder(&file, name);
-        files.create_dirs(&folder)?;
-        files.write_atomic(&folder.join(AUTHORITY_FILE), identity.authority_pem.as_bytes(), PUBLIC_MODE)?;
-        files.write_atomic(&folder.join(CERTIFICATE_FILE), identity.certificate_pem.as_bytes(), PUBLIC_MODE)?;
-        files.write_atomic(&folder.join(KEY_FILE), identity.key_pem.as_bytes(), SECRET_MODE)?;
+        let dir = dir(&file, name);
+        files.create_dirs(&dir)?;
+        files.write_atomic(&dir.join(AUTHORITY_FILE), identity.authority_pem.as_bytes(), PUBLIC_MODE)?;
+        files.write_atomic(&dir.join(CERTIFICATE_FILE), identity.certificate_pem.as_bytes(), PUBLIC_MODE)?;
+        files.write_atomic(&dir.join(KEY_FILE), identity.key_pem.as_bytes(), SECRET_MODE)?;
         let context = Context { cluster: identity.cluster, endpoints: identity.endpoints };
         configuration.contexts.insert(name.to_owned(), context);
         configuration.current = Some(name.to_owned());
@@ -164,12 +164,12 @@ impl ClusterChoice {
         configuration.contexts.remove(name);
         configuration.current = configuration.current.filter(|current| current != name);
         configuration.write(&file)?;
-        let (files, folder) = (Files::real(), folder(&file, name));
+        let (files, dir) = (Files::real(), dir(&file, name));
         for one in [KEY_FILE, CERTIFICATE_FILE, AUTHORITY_FILE] {
-            files.remove_if_there(&folder.join(one))?;
+            files.remove_if_there(&dir.join(one))?;
         }
-        // A folder that holds something of the user's stays.
-        let _ = std::fs::remove_dir(&folder);
+        // A directory that holds something of the user's stays.
+        let _ = std::fs::remove_dir(&dir);
         Ok(())
     }
 
@@ -195,15 +195,15 @@ impl ClusterChoice {
         if let Some(file) = &self.config {
             return Ok(file.clone());
         }
-        let folder = match std::env::var_os("XDG_CONFIG_HOME").filter(|folder| !folder.is_empty()) {
-            Some(folder) => PathBuf::from(folder),
+        let dir = match std::env::var_os("XDG_CONFIG_HOME").filter(|dir| !dir.is_empty()) {
+            Some(dir) => PathBuf::from(dir),
             None => {
-                let home = std::env::var_os("HOME").filter(|folder| !folder.is_empty());
+                let home = std::env::var_os("HOME").filter(|dir| !dir.is_empty());
                 let missing = || CliError::Usage { message: "$HOME is not set: give --config".to_owned() };
                 PathBuf::from(home.ok_or_else(missing)?).join(".config")
             }
         };
-        Ok(folder.join("holdfast/config.toml"))
+        Ok(dir.join("holdfast/config.toml"))
     }
 }
 
@@ -231,8 +231,8 @@ impl Configuration {
 
     fn write(&self, file: &Path) -> Result<(), CliError> {
         let text = self.encode(file)?;
-        if let Some(folder) = file.parent() {
-            Files::real().create_dirs(folder)?;
+        if let Some(dir) = file.parent() {
+            Files::real().create_dirs(dir)?;
         }
         Ok(Files::real().write_atomic(file, text.as_bytes(), SECRET_MODE)?)
     }
@@ -243,12 +243,12 @@ impl Configuration {
 
     fn endpoints(&self, file: &Path, name: &str) -> Result<Vec<Endpoint>, CliError> {
         let context = self.get(name)?;
-        let folder = folder(file, name);
+        let dir = dir(file, name);
         let identity =
-            Identity::new(read_text(&folder.join(CERTIFICATE_FILE))?.to_string(), read_text(&folder.join(KEY_FILE))?);
+            Identity::new(read_text(&dir.join(CERTIFICATE_FILE))?.to_string(), read_text(&dir.join(KEY_FILE))?);
         let tls = ClientTls {
             server_name: format!("{}.holdfast", context.cluster),
-            authority: Authority(read_text(&folder.join(AUTHORITY_FILE))?.to_string()),
+            authority: Authority(read_text(&dir.join(AUTHORITY_FILE))?.to_string()),
             identity: Some(identity),
         };
         let endpoint = |address: &String| Endpoint::Tcp { address: address.clone(), tls: tls.clone() };
@@ -257,13 +257,13 @@ impl Configuration {
 }
 
 /// Where the files of a context lie.
-fn folder(file: &Path, name: &str) -> PathBuf {
+fn dir(file: &Path, name: &str) -> PathBuf {
     file.parent().unwrap_or(Path::new(".")).join(name)
 }
 
-/// Writes as much into a folder as an identity needs, and removes it again.
-fn probe(files: &Files, folder: &Path) -> Result<(), CliError> {
-    let path = folder.join(PROBE_FILE);
+/// Writes as much into a directory as an identity needs, and removes it again.
+fn probe(files: &Files, dir: &Path) -> Result<(), CliError> {
+    let path = dir.join(PROBE_FILE);
     files.write_atomic(&path, &[0; PROBE_LENGTH], SECRET_MODE)?;
     Ok(files.remove(&path)?)
 }
@@ -281,8 +281,8 @@ mod tests {
 
     use super::*;
 
-    fn choice(folder: &Path) -> ClusterChoice {
-        ClusterChoice { config: Some(folder.join("config.toml")), ..ClusterChoice::default() }
+    fn choice(dir: &Path) -> ClusterChoice {
+        ClusterChoice { config: Some(dir.join("config.toml")), ..ClusterChoice::default() }
     }
 
     fn identity() -> AdminIdentity {
@@ -297,33 +297,33 @@ mod tests {
 
     #[test]
     fn a_kept_identity_becomes_the_current_context() {
-        let folder = tempfile::tempdir().unwrap();
-        let choice = choice(folder.path());
+        let dir = tempfile::tempdir().unwrap();
+        let choice = choice(dir.path());
         assert!(matches!(choice.endpoints(), Err(CliError::NoCluster { .. })));
         choice.check_new("home").unwrap();
         choice.add("home", identity()).unwrap();
         let names: Vec<_> = choice.endpoints().unwrap().iter().map(Endpoint::name).collect();
         assert_eq!(names, ["n1:7400", "n2:7400"]);
-        let key = folder.path().join("home/admin.key");
+        let key = dir.path().join("home/admin.key");
         assert_eq!(key.metadata().unwrap().permissions().mode() & 0o777, 0o600);
         assert!(matches!(choice.check_new("home"), Err(CliError::Exists { .. })));
     }
 
     #[test]
     fn a_place_where_nothing_can_be_kept_is_noticed_before_there_is_something_to_keep() {
-        let folder = tempfile::tempdir().unwrap();
-        let choice = choice(folder.path());
-        Files::real().write_atomic(&folder.path().join("home"), b"in the way", 0o600).unwrap();
+        let dir = tempfile::tempdir().unwrap();
+        let choice = choice(dir.path());
+        Files::real().write_atomic(&dir.path().join("home"), b"in the way", 0o600).unwrap();
         let error = choice.prepare("home").unwrap_err();
         assert!(error.to_string().contains("home"), "{error}");
         choice.prepare("away").unwrap();
-        assert!(!folder.path().join("away").exists() && !folder.path().join(PROBE_FILE).exists());
+        assert!(!dir.path().join("away").exists() && !dir.path().join(PROBE_FILE).exists());
     }
 
     #[test]
     fn a_removed_context_takes_its_key_along_and_is_current_no_more() {
-        let folder = tempfile::tempdir().unwrap();
-        let choice = choice(folder.path());
+        let dir = tempfile::tempdir().unwrap();
+        let choice = choice(dir.path());
         choice.add("home", identity()).unwrap();
         choice.add("away", identity()).unwrap();
         assert!(matches!(choice.make_current("nowhere"), Err(CliError::NoRecord { .. })));
@@ -332,7 +332,7 @@ mod tests {
         assert_eq!(standings, [("away".to_owned(), Standing::Other), ("home".to_owned(), Standing::Current)]);
 
         choice.remove("home").unwrap();
-        assert!(!folder.path().join("home").exists());
+        assert!(!dir.path().join("home").exists());
         assert!(matches!(choice.endpoints(), Err(CliError::NoCluster { .. })));
         choice.check_new("home").unwrap();
         assert!(matches!(choice.remove("home"), Err(CliError::NoRecord { .. })));
@@ -341,8 +341,8 @@ mod tests {
 
     #[test]
     fn a_context_learns_where_the_nodes_of_its_own_cluster_are() {
-        let folder = tempfile::tempdir().unwrap();
-        let choice = choice(folder.path());
+        let dir = tempfile::tempdir().unwrap();
+        let choice = choice(dir.path());
         choice.add("home", identity()).unwrap();
         choice.learn("another", &["x:1".into()]).unwrap();
         choice.learn("c", &["n2:7400".into(), "n3:7400".into()]).unwrap();
@@ -351,22 +351,22 @@ mod tests {
     }
 
     #[test]
-    fn a_context_name_cannot_leave_its_folder() {
-        let folder = tempfile::tempdir().unwrap();
+    fn a_context_name_cannot_leave_its_directory() {
+        let dir = tempfile::tempdir().unwrap();
         for name in ["", "..", "a/b", ".hidden"] {
-            assert!(matches!(choice(folder.path()).check_new(name), Err(CliError::Usage { .. })), "{name:?}");
+            assert!(matches!(choice(dir.path()).check_new(name), Err(CliError::Usage { .. })), "{name:?}");
         }
     }
 
     #[test]
     fn unknown_keys_and_contexts_are_errors_that_name_them() {
-        let folder = tempfile::tempdir().unwrap();
-        let file = folder.path().join("config.toml");
+        let dir = tempfile::tempdir().unwrap();
+        let file = dir.path().join("config.toml");
         Files::real().write_atomic(&file, b"curent = \"home\"\n", 0o600).unwrap();
-        let error = choice(folder.path()).endpoints().unwrap_err();
+        let error = choice(dir.path()).endpoints().unwrap_err();
         assert!(error.to_string().contains("curent"), "{error}");
         Files::real().write_atomic(&file, b"current = \"away\"\n", 0o600).unwrap();
-        assert!(matches!(choice(folder.path()).endpoints(), Err(CliError::NoRecord { name, .. }) if name == "away"));
+        assert!(matches!(choice(dir.path()).endpoints(), Err(CliError::NoRecord { name, .. }) if name == "away"));
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! What the command line reads from its folder, as functions of bytes: for the fuzzer (crate `fuzz`), and for nobody
+//! What the command line reads from its directory, as functions of bytes: for the fuzzer (crate `fuzz`), and for nobody
 //! else.
 
 use std::path::Path;

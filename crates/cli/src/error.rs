@@ -26,7 +26,7 @@ pub enum CliError {
     /// A file of ours, such as the configuration.
     #[error(transparent)]
     File(#[from] FileError),
-    /// The folder that is written into.
+    /// The directory that is written into.
     #[error(transparent)]
     Target(#[from] TargetError),
     /// A repository.

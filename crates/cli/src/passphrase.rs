@@ -133,8 +133,8 @@ mod tests {
     use super::*;
 
     async fn read(content: &[u8]) -> Result<Zeroizing<String>, CliError> {
-        let folder = tempfile::tempdir().unwrap();
-        let file = folder.path().join("passphrase");
+        let dir = tempfile::tempdir().unwrap();
+        let file = dir.path().join("passphrase");
         Files::real().write_atomic(&file, content, 0o600).unwrap();
         PassphraseSource { passphrase_file: Some(file) }.read(Typed::Known).await
     }

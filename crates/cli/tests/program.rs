@@ -21,9 +21,9 @@ mod tests {
 
     const PASSPHRASE: &str = "a long passphrase";
 
-    fn holdfast(folder: &Path, arguments: &[&str]) -> Output {
+    fn holdfast(dir: &Path, arguments: &[&str]) -> Output {
         let mut command = Command::new(env!("CARGO_BIN_EXE_holdfast"));
-        command.env_clear().env("HOME", folder).stdin(Stdio::null()).args(arguments).output().unwrap()
+        command.env_clear().env("HOME", dir).stdin(Stdio::null()).args(arguments).output().unwrap()
     }
 
     fn error_of(output: &Output) -> serde_json::Value {
@@ -63,12 +63,12 @@ mod tests {
     #[test]
     fn contexts_are_listed_chosen_and_removed() {
         let home = tempfile::tempdir().unwrap();
-        let folder = home.path().join(".config/holdfast");
-        fs::create_dir_all(folder.join("home")).unwrap();
+        let dir = home.path().join(".config/holdfast");
+        fs::create_dir_all(dir.join("home")).unwrap();
         let text = "current = \"home\"\n[contexts.home]\ncluster = \"c1\"\nendpoints = [\"a:1\", \"b:1\"]\n\
                     [contexts.away]\ncluster = \"c2\"\nendpoints = [\"c:1\"]\n";
-        fs::write(folder.join("config.toml"), text).unwrap();
-        fs::write(folder.join("home/admin.key"), "key").unwrap();
+        fs::write(dir.join("config.toml"), text).unwrap();
+        fs::write(dir.join("home/admin.key"), "key").unwrap();
         let stdout = |arguments: &[&str]| {
             let output = holdfast(home.path(), arguments);
             assert_eq!(output.status.code(), Some(0), "{}", String::from_utf8_lossy(&output.stderr));
@@ -82,7 +82,7 @@ mod tests {
         stdout(&["context", "use", "away"]);
         assert!(stdout(&["context", "show", "away", "--json"]).contains(r#""current":true"#));
         stdout(&["context", "remove", "home"]);
-        assert!(!folder.join("home").exists());
+        assert!(!dir.join("home").exists());
         for command in ["show", "use", "remove"] {
             assert_eq!(holdfast(home.path(), &["context", command, "home"]).status.code(), Some(3), "{command}");
         }
@@ -175,10 +175,10 @@ mod tests {
         assert!(said.contains("--passphrase-file") && said.contains("$HOLDFAST_PASSPHRASE"), "{said}");
     }
 
-    /// Makes a repository without backups in a folder, and gives its URL.
-    fn repository(folder: &Path) -> String {
-        fs::create_dir(folder).unwrap();
-        let (url, seed) = (format!("file://{}", folder.display()), Seed::from_os());
+    /// Makes a repository without backups in a directory, and gives its URL.
+    fn repository(dir: &Path) -> String {
+        fs::create_dir(dir).unwrap();
+        let (url, seed) = (format!("file://{}", dir.display()), Seed::from_os());
         let repository = RepositoryId(seed.uuid());
         let keys = KeyObject::create(repository, PASSPHRASE, PassphraseCost::LEAST, &seed).unwrap().object;
         let cluster = ClusterId(seed.uuid());

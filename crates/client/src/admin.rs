@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use types::{
-    Job, JobId, NodeId, PgId, Policy, PolicyId, PolicySpec, SeatChange, Shrinkage, Site, SiteId, Snapshot, SnapshotId,
-    Timestamp, VolumeId,
+    Job, JobId, NodeId, PgId, Policy, PolicyId, PolicySpec, ReplicaChange, Shrinkage, Site, SiteId, Snapshot,
+    SnapshotId, Timestamp, VolumeId,
 };
 use wire::{Connection, InvalidMessage, each, v1};
 
@@ -13,17 +13,17 @@ use crate::{Client, ClientError};
 
 /// Jobs that one call lists.
 const JOBS_PER_CALL: u32 = 1024;
-/// Seats that one call gives to other nodes.
-const SEATS_PER_CALL: usize = 1024;
+/// Replicas that one call gives to other nodes.
+const REPLICAS_PER_CALL: usize = 1024;
 /// Before a job is followed anew: a node that stops is given the time to be gone.
 const FOLLOW_PAUSE: Duration = Duration::from_millis(500);
 
-/// Who can take the seats of a node.
+/// Who can take the replicas of a node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Replacement {
-    /// The seats, each with its new holder.
-    pub seats: Vec<SeatChange>,
-    /// Placement groups whose seat there nobody can take.
+    /// The replicas, each with its new holder.
+    pub replicas: Vec<ReplicaChange>,
+    /// Placement groups whose replica there nobody can take.
     pub left: Vec<PgId>,
     /// Blocks whose only copy is there, as far as is known.
     pub only_copies: u64,
@@ -79,7 +79,7 @@ impl Client {
         checked(action, wire::time("state_time", self.router().call(action, send).await?.state_time))
     }
 
-    /// Tells who can take the seats of a node that is lost, or whose volumes are. One that hangs, or is still being opened,
+    /// Tells who can take the replicas of a node that is lost, or whose volumes are. One that hangs, or is still being opened,
     /// is lost only if it is given up.
     ///
     /// # Errors
@@ -94,21 +94,22 @@ impl Client {
         let given_up = given_up.iter().map(VolumeId::to_string).collect();
         let request = &v1::PlanReplacementRequest { node: node.0, with: with.map(NodeId::get), given_up };
         let send = |to: Connection| async move { to.cluster().plan_replacement(request.clone()).await };
-        let v1::ReplacementPlan { seats, left, only_copies } = self.router().call(action, send).await?;
+        let v1::ReplacementPlan { replicas, left, only_copies } = self.router().call(action, send).await?;
         let left = left.into_iter().map(PgId).collect();
-        Ok(Replacement { seats: checked(action, each(seats))?, left, only_copies })
+        Ok(Replacement { replicas: checked(action, each(replicas))?, left, only_copies })
     }
 
-    /// Gives seats to other nodes, as planned.
+    /// Gives replicas to other nodes, as planned.
     ///
     /// # Errors
     /// `Conflict` when one of their placement groups has changed since.
-    pub async fn replace_seats(&self, seats: Vec<SeatChange>) -> Result<(), ClientError> {
-        for seats in seats.chunks(SEATS_PER_CALL) {
-            let request = v1::ReplaceSeatsRequest { seats: seats.iter().map(|&seat| seat.into()).collect() };
+    pub async fn reassign_replicas(&self, replicas: Vec<ReplicaChange>) -> Result<(), ClientError> {
+        for replicas in replicas.chunks(REPLICAS_PER_CALL) {
+            let request =
+                v1::ReassignReplicasRequest { replicas: replicas.iter().map(|&replica| replica.into()).collect() };
             let send = |to: Connection| {
                 let request = request.clone();
-                async move { to.cluster().replace_seats(request).await }
+                async move { to.cluster().reassign_replicas(request).await }
             };
             self.router().call("replace the node", send).await?;
         }

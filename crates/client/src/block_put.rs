@@ -10,7 +10,7 @@ use std::mem;
 use bytes::Bytes;
 use futures::future::try_join_all;
 use runtime::blocking;
-use types::{Digest, ErrorKind, Extent, NewExtent, PgVersion, SeatSet};
+use types::{Digest, ErrorKind, Extent, NewExtent, PgVersion, ReplicaSet};
 use wire::{InvalidMessage, code, v1};
 
 use crate::block_ids::Reserved;
@@ -111,7 +111,7 @@ struct Offer<'a> {
 
 impl Offer<'_> {
     /// Turns to other groups when one is full: they lie on other disks, where there are more than it has.
-    async fn make_where_there_is_room(&mut self, attempt: u32) -> Result<SeatSet, ClientError> {
+    async fn make_where_there_is_room(&mut self, attempt: u32) -> Result<ReplicaSet, ClientError> {
         let mut answer = self.make(attempt).await;
         for another in 1..GROUPS_TRIED {
             match answer {
@@ -124,7 +124,7 @@ impl Offer<'_> {
         answer
     }
 
-    async fn make(&mut self, attempt: u32) -> Result<SeatSet, ClientError> {
+    async fn make(&mut self, attempt: u32) -> Result<ReplicaSet, ClientError> {
         let client = self.session.client();
         let group = client.placement().await?.choose(self.key, attempt)?;
         let request =
@@ -138,7 +138,7 @@ impl Offer<'_> {
             return Err(wrong("pg_version", answer.pg_version));
         }
         let acknowledged = u16::try_from(answer.acknowledged);
-        Ok(SeatSet(acknowledged.map_err(|_| wrong("acknowledged", answer.acknowledged.into()))?))
+        Ok(ReplicaSet(acknowledged.map_err(|_| wrong("acknowledged", answer.acknowledged.into()))?))
     }
 
     /// The blocks under the ids that they have in that group.
@@ -152,7 +152,7 @@ impl Offer<'_> {
     }
 
     /// The extents, once the group that they were offered to last has them.
-    fn accepted(&mut self, acknowledged: SeatSet) -> Vec<Unpublished> {
+    fn accepted(&mut self, acknowledged: ReplicaSet) -> Vec<Unpublished> {
         let Some((group, ids)) = self.to.take() else { return Vec::new() };
         let blocks = mem::take(&mut self.blocks);
         let unpublished = |(block, reserved): (EncodedBlock, Reserved)| {

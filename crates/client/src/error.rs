@@ -80,7 +80,7 @@ pub enum ClientError {
     #[error(transparent)]
     Path(#[from] PathError),
     /// No placement group can take blocks.
-    #[error("no placement group has enough full seats to take blocks: see `cluster status`")]
+    #[error("no placement group has enough full replicas to take blocks: see `cluster status`")]
     NoPlacement,
     /// A block came back with bytes that are not its own (law 3).
     #[error("block {block} of inode {lin} in placement group {pg} is damaged: {source}")]

@@ -1,7 +1,7 @@
 //! What a client of the cluster needs, and no more: sessions, calls to the namespace, writing and reading of files.
 //!
 //! **A file is written in three steps**, in this order (law 2): its bytes are cut and encoded into blocks; the blocks go to
-//! a placement group, and the answer says which seats have them on disk; only then one change publishes name, attributes
+//! a placement group, and the answer says which replicas have them on disk; only then one change publishes name, attributes
 //! and extents together. A crash before the last step leaves blocks that nothing refers to, and which are orphans once
 //! the session has ended; it never leaves a file with a hole in it.
 //!

@@ -2,7 +2,7 @@
 
 use std::sync::{Arc, Mutex, PoisonError};
 
-use types::{Lin, Name, PgId, PgVersion, PlacementGroup, Pool, SeatState};
+use types::{Lin, Name, PgId, PgVersion, PlacementGroup, Pool, ReplicaState};
 use wire::{each, v1};
 
 use crate::router::Bound;
@@ -54,7 +54,7 @@ pub struct Group {
     pub version: PgVersion,
 }
 
-/// The groups that have a quorum of full seats, sorted by number.
+/// The groups that have a quorum of full replicas, sorted by number.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Placement {
     groups: Vec<Group>,
@@ -64,7 +64,7 @@ impl Placement {
     fn new(pools: &[Pool], groups: &[PlacementGroup]) -> Self {
         let takes_blocks = |group: &&PlacementGroup| {
             let pool = pools.iter().find(|pool| pool.id == group.pool);
-            let full = group.seats.iter().filter(|seat| seat.state == SeatState::Full).count();
+            let full = group.replicas.iter().filter(|replica| replica.state == ReplicaState::Full).count();
             pool.is_some_and(|pool| full > usize::from(pool.replicas / 2))
         };
         let mut groups: Vec<_> =
@@ -130,19 +130,20 @@ impl Client {
 
 #[cfg(test)]
 mod tests {
-    use types::{NodeId, PoolId, Seat, VolumeId};
+    use types::{NodeId, PoolId, Replica, VolumeId};
 
     use super::*;
 
     fn group(id: u32, full: usize) -> PlacementGroup {
         let volume: VolumeId = "6ba7b810-9dad-11d1-80b4-00c04fd430c8".parse().unwrap();
-        let state = |seat| if seat < full { SeatState::Full } else { SeatState::Joining };
-        let seats = (0..3).map(|seat| Seat { node: NodeId(seat as u64 + 1), volume, state: state(seat) }).collect();
-        PlacementGroup { id: PgId(id), pool: PoolId(1), version: PgVersion(1), seats }
+        let state = |replica| if replica < full { ReplicaState::Full } else { ReplicaState::Joining };
+        let replicas =
+            (0..3).map(|replica| Replica { node: NodeId(replica as u64 + 1), volume, state: state(replica) }).collect();
+        PlacementGroup { id: PgId(id), pool: PoolId(1), version: PgVersion(1), replicas }
     }
 
     #[test]
-    fn only_groups_with_a_quorum_of_full_seats_take_blocks() {
+    fn only_groups_with_a_quorum_of_full_replicas_take_blocks() {
         let pools = [Pool { id: PoolId(1), replicas: 3 }];
         let placement = Placement::new(&pools, &[group(3, 2), group(1, 3), group(2, 1)]);
         assert_eq!(placement.groups.iter().map(|group| group.id.0).collect::<Vec<_>>(), [1, 3]);

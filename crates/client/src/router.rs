@@ -303,27 +303,27 @@ mod tests {
 
     /// Nodes that take connections and never say a word.
     struct Hung {
-        folder: tempfile::TempDir,
+        dir: tempfile::TempDir,
         _listeners: Vec<UnixListener>,
     }
 
     impl Hung {
         fn new(names: &[&str]) -> Self {
-            let folder = tempfile::tempdir().unwrap();
-            let listen = |name: &&str| runtime::net::listen_unix(&socket(folder.path(), name), 0o600).unwrap().0;
+            let dir = tempfile::tempdir().unwrap();
+            let listen = |name: &&str| runtime::net::listen_unix(&socket(dir.path(), name), 0o600).unwrap().0;
             let listeners = names.iter().map(listen).collect();
-            Self { folder, _listeners: listeners }
+            Self { dir, _listeners: listeners }
         }
 
         fn router(&self, names: &[&str], patience: Duration) -> Router {
-            let endpoint = |name: &&str| Endpoint::Unix(socket(self.folder.path(), name));
+            let endpoint = |name: &&str| Endpoint::Unix(socket(self.dir.path(), name));
             let endpoints = names.iter().map(endpoint).collect();
             Router::new(endpoints, Limits { patience, ..LIMITS }, Clock::real(), Seed::fixed(1))
         }
     }
 
-    fn socket(folder: &Path, name: &str) -> PathBuf {
-        folder.join(name)
+    fn socket(dir: &Path, name: &str) -> PathBuf {
+        dir.join(name)
     }
 
     /// Counts what is sent, and never answers.

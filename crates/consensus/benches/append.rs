@@ -17,9 +17,9 @@ const HEADER_LENGTH: usize = 48;
 fn appends(criterion: &mut Criterion) {
     for (count, length) in APPENDS {
         // What is written goes with each round: a fast disk takes gigabytes in these seconds.
-        let folder = tempfile::tempdir().unwrap();
-        let mut log = BareLog::create(&folder.path().join("log")).unwrap();
-        let file = Files::real().create(&folder.path().join("plain")).unwrap();
+        let dir = tempfile::tempdir().unwrap();
+        let mut log = BareLog::create(&dir.path().join("log")).unwrap();
+        let file = Files::real().create(&dir.path().join("plain")).unwrap();
         let mut end = 0;
         let mut group = criterion.benchmark_group(format!("append of {count} x {length} bytes"));
         group.throughput(Throughput::Bytes((count * length) as u64));

@@ -36,8 +36,8 @@ impl Transport for Nobody {
     }
 }
 
-async fn group_of_one(folder: &TempDir) -> Handle {
-    let (raft, marker) = (folder.path().join("raft"), folder.path().join("raft.marker"));
+async fn group_of_one(dir: &TempDir) -> Handle {
+    let (raft, marker) = (dir.path().join("raft"), dir.path().join("raft.marker"));
     let options = Options::new(NodeId(1), "127.0.0.1:1".to_owned(), raft, marker);
     create(&options, &Files::real()).unwrap();
     let surroundings = Surroundings {
@@ -64,10 +64,10 @@ async fn propose(handle: &Handle) {
 
 fn proposals(criterion: &mut Criterion) {
     let runtime = Runtime::new().unwrap();
-    let folder = tempfile::tempdir().unwrap();
-    let handle = runtime.block_on(group_of_one(&folder));
+    let dir = tempfile::tempdir().unwrap();
+    let handle = runtime.block_on(group_of_one(&dir));
     let mut group = criterion.benchmark_group("propose");
-    let file = Files::real().create(&folder.path().join("plain")).unwrap();
+    let file = Files::real().create(&dir.path().join("plain")).unwrap();
     let mut end = 0;
     for callers in [1_usize, 8, 64] {
         group.throughput(Throughput::Elements(callers as u64));

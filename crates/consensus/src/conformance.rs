@@ -6,18 +6,18 @@ use runtime::{Clock, Files, Tasks};
 use tempfile::TempDir;
 use types::NodeId;
 
-use crate::log::{LogFolder, LogOptions, LogStore};
+use crate::log::{LogDir, LogOptions, LogStore};
 use crate::metrics::{LogMetrics, Metrics};
 use crate::progress::Progress;
 use crate::raft_types::Group;
 use crate::state::{Machine, Shelf, Stores};
 
-/// Makes a log and a state store in a new folder; the segments are so short that most tests need several.
+/// Makes a log and a state store in a new directory; the segments are so short that most tests need several.
 pub(crate) struct Builder;
 
 impl StoreBuilder<Group, LogStore, Machine, TempDir> for Builder {
     async fn build(&self) -> Result<(TempDir, LogStore, Machine), StorageError<Group>> {
-        let folder = tempfile::tempdir().expect("a folder");
+        let dir = tempfile::tempdir().expect("a directory");
         let (files, clock, registry) = (Files::real(), Clock::real(), runtime::Metrics::new());
         let options = LogOptions {
             node: NodeId(1),
@@ -27,13 +27,13 @@ impl StoreBuilder<Group, LogStore, Machine, TempDir> for Builder {
             tasks: Tasks::new("suite"),
             metrics: LogMetrics::new(&registry),
         };
-        let parts = LogFolder::new(folder.path());
+        let parts = LogDir::new(dir.path());
         parts.create(&files, options.node, options.segment_bytes).expect("an empty log");
         let log = LogStore::open(&parts, options).expect("a log");
-        let stores = Stores::open(&files, &folder.path().join("state")).expect("a state store");
+        let stores = Stores::open(&files, &dir.path().join("state")).expect("a state store");
         let (shelf, metrics) = (Shelf::new(clock.clone()), Metrics::new(&registry));
         let machine = Machine::new(stores, shelf, clock, metrics, Progress::default()).expect("it is new");
-        Ok((folder, log, machine))
+        Ok((dir, log, machine))
     }
 }
 

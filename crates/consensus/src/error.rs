@@ -142,9 +142,9 @@ pub enum ConsensusError {
         /// What is not there.
         marker: PathBuf,
     },
-    /// The folder belongs to another node.
+    /// The directory belongs to another node.
     #[error("{} belongs to node {found}, not to node {node}", marker.display())]
-    ForeignFolder {
+    ForeignDir {
         /// This node.
         node: NodeId,
         /// Whose it is.
@@ -204,7 +204,7 @@ impl ConsensusError {
             Self::LogLost { .. }
             | Self::EntriesLost { .. }
             | Self::MarkerLost { .. }
-            | Self::ForeignFolder { .. }
+            | Self::ForeignDir { .. }
             | Self::StateBehindLog { .. } => ErrorKind::Corrupt,
             Self::Log(error) => error.kind(),
             Self::State(error) => error.kind(),

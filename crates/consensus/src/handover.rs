@@ -135,7 +135,7 @@ mod tests {
 
     #[tokio::test]
     async fn who_takes_over_at_the_last_moment_is_not_deposed() {
-        let (_folder, log, machine) = Builder.build().await.expect("a log and a state store");
+        let (_dir, log, machine) = Builder.build().await.expect("a log and a state store");
         let (clock, timing, metrics) = (Clock::real(), Timing::default(), Metrics::new(&runtime::Metrics::new()));
         let transport: Arc<dyn Transport> = Arc::new(Nobody);
         let (_asked, asked) = watch::channel(());

@@ -74,7 +74,7 @@ struct Alone {
     handle: Handle,
     tasks: Tasks,
     metrics: Metrics,
-    _folder: TempDir,
+    _dir: TempDir,
 }
 
 impl Alone {
@@ -88,15 +88,15 @@ impl Alone {
         retention: Retention,
         flush: impl FnOnce(Stores) -> Flush,
     ) -> Self {
-        let folder = tempfile::tempdir().expect("a folder");
-        let (raft, marker) = (folder.path().join("raft"), folder.path().join("raft.marker"));
+        let dir = tempfile::tempdir().expect("a directory");
+        let (raft, marker) = (dir.path().join("raft"), dir.path().join("raft.marker"));
         let options = Options { retention, ..Options::new(NODE, "nowhere:1".to_owned(), raft, marker) };
         let (tasks, files, metrics) = (Tasks::new("test"), Files::real(), Metrics::new());
         create(&options, &files).expect("an empty log");
         let surroundings = Surroundings { tasks: tasks.clone(), clock, files, metrics: metrics.clone(), transport };
         let handle = start_flushing(options, surroundings, flush).await.expect("a member");
         handle.initialize().await.expect("a group of one");
-        Self { handle, tasks, metrics, _folder: folder }
+        Self { handle, tasks, metrics, _dir: dir }
     }
 
     /// Has so many entries applied.

@@ -13,9 +13,9 @@ pub struct Options {
     /// `host:port` at which the other members reach this node, as it is written into the membership.
     pub address: String,
     /// Where log, vote and state store lie; [`create`](crate::create) makes it.
-    pub folder: PathBuf,
-    /// A file outside `folder`, beside the node's identity, that says that this node has a log. Without it a node that
-    /// lost its folder would vote a second time in a term in which it has voted already (rule P6).
+    pub dir: PathBuf,
+    /// A file outside `dir`, beside the node's identity, that says that this node has a log. Without it a node that
+    /// lost its directory would vote a second time in a term in which it has voted already (rule P6).
     pub marker: PathBuf,
     /// Elections, heartbeats and deadlines.
     pub timing: Timing,
@@ -87,11 +87,11 @@ pub struct Retention {
 impl Options {
     /// The options with which a node should run.
     #[must_use]
-    pub fn new(node: NodeId, address: String, folder: PathBuf, marker: PathBuf) -> Self {
+    pub fn new(node: NodeId, address: String, dir: PathBuf, marker: PathBuf) -> Self {
         Self {
             node,
             address,
-            folder,
+            dir,
             marker,
             timing: Timing::default(),
             batching: Batching::default(),

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use openraft::BasicNode;
 use serde::{Deserialize, Serialize};
-use types::{Act, Deed};
+use types::{Act, Action};
 
 use crate::raft_types::{LeaderId, LogId, Membership, StoredMembership};
 
@@ -57,9 +57,9 @@ impl MembershipRecord {
     pub fn acts_since(&self, before: &Self) -> Vec<Act> {
         let none = BTreeSet::new();
         let (were, are) = (before.voters.last().unwrap_or(&none), self.voters.last().unwrap_or(&none));
-        let act = |deed| move |node: &u64| Act { deed, object: format!("node {node}") };
-        let promoted = are.difference(were).map(act(Deed::PromoteNode));
-        promoted.chain(were.difference(are).map(act(Deed::DemoteNode))).collect()
+        let act = |action| move |node: &u64| Act { action, object: format!("node {node}") };
+        let promoted = are.difference(were).map(act(Action::PromoteNode));
+        promoted.chain(were.difference(are).map(act(Action::DemoteNode))).collect()
     }
 
     /// The membership with its place.
@@ -108,8 +108,8 @@ mod tests {
             nodes: BTreeMap::new(),
         };
         let (three, joint, other) = (record(&[&[1, 2, 3]]), record(&[&[1, 2, 3], &[1, 2, 4]]), record(&[&[1, 2, 4]]));
-        let act = |deed, object: &str| Act { deed, object: object.to_owned() };
-        let expected = [act(Deed::PromoteNode, "node 4"), act(Deed::DemoteNode, "node 3")];
+        let act = |action, object: &str| Act { action, object: object.to_owned() };
+        let expected = [act(Action::PromoteNode, "node 4"), act(Action::DemoteNode, "node 3")];
         assert_eq!(joint.acts_since(&three), expected);
         assert_eq!(other.acts_since(&joint), []);
         assert_eq!(other.acts_since(&three), expected, "in one step");

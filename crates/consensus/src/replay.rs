@@ -69,7 +69,7 @@ mod tests {
 
     #[tokio::test]
     async fn all_that_is_known_to_be_committed_is_applied_once_and_nothing_after_it() {
-        let (_folder, mut log, mut machine) = Builder.build().await.expect("a log and a state store");
+        let (_dir, mut log, mut machine) = Builder.build().await.expect("a log and a state store");
         let entries: Vec<_> = (0..20).map(entry).collect();
         log.append(entries, IoFlushed::noop()).await.expect("written");
         log.save_committed(Some(id(17))).await.expect("noted");
@@ -84,7 +84,7 @@ mod tests {
     /// The power went between the installation of a state and the purge behind it.
     #[tokio::test]
     async fn a_log_that_ends_before_the_state_is_purged_though_its_end_is_of_a_later_term() {
-        let (_folder, mut log, mut machine) = Builder.build().await.expect("a log and a state store");
+        let (_dir, mut log, mut machine) = Builder.build().await.expect("a log and a state store");
         let never_committed = Entry::new(Position { term: 2, leader: 2, index: 1 }.into(), EntryPayload::Blank);
         log.append([entry(0), never_committed], IoFlushed::noop()).await.expect("written");
         machine.apply(stream::iter([Ok((entry(9), None))])).await.expect("applied");

@@ -12,7 +12,7 @@ use crate::behind::Behind;
 use crate::forward::Forwarding;
 use crate::handover::HandOver;
 use crate::lease::Lease;
-use crate::log::{LogFolder, LogOptions, LogStore};
+use crate::log::{LogDir, LogOptions, LogStore};
 use crate::member::{Member, stopped};
 use crate::membership::Changes;
 use crate::metrics::{LogMetrics, Metrics};
@@ -57,13 +57,13 @@ pub struct Surroundings {
 /// # Errors
 /// There is a log or a marker already, or they cannot be written.
 pub fn create(options: &Options, files: &Files) -> Result<(), ConsensusError> {
-    for path in [&options.marker, &options.folder] {
+    for path in [&options.marker, &options.dir] {
         if files.exists(path).map_err(crate::LogError::from)? {
             return Err(ConsensusError::LogExists { path: path.clone() });
         }
     }
-    files.create_dirs(&options.folder).map_err(crate::LogError::from)?;
-    LogFolder::new(&options.folder).create(files, options.node, options.segment_bytes)?;
+    files.create_dirs(&options.dir).map_err(crate::LogError::from)?;
+    LogDir::new(&options.dir).create(files, options.node, options.segment_bytes)?;
     write_marker(files, &options.marker, options.node)
 }
 
@@ -188,7 +188,7 @@ fn config(options: &Options) -> Result<Config, ConsensusError> {
 /// Opens the log, and the state store, which is made if it is not there. Blocks.
 fn open(options: &Options, surroundings: &Surroundings) -> Result<(LogStore, Stores), ConsensusError> {
     let Surroundings { tasks, clock, files, metrics, .. } = surroundings.clone();
-    let state = options.folder.join("state");
+    let state = options.dir.join("state");
     Stores::make_room(&files, &state, options.reserve_bytes)?;
     let log_options = LogOptions {
         node: options.node,
@@ -216,7 +216,7 @@ fn check_committed(log: &LogStore, applied: Option<u64>, options: &Options) -> R
     let last = log.last().map(|last| last.index).max(applied);
     match log.committed() {
         Some(committed) if last.is_none_or(|last| last < committed.index) => {
-            let hint = LogFolder::new(&options.folder).committed;
+            let hint = LogDir::new(&options.dir).committed;
             Err(ConsensusError::EntriesLost { last, committed: committed.index, hint })
         }
         _ => Ok(()),
@@ -229,15 +229,15 @@ fn check_committed(log: &LogStore, applied: Option<u64>, options: &Options) -> R
 /// maybe a vote with it.
 fn open_log(options: &Options, log_options: LogOptions) -> Result<LogStore, ConsensusError> {
     let files = log_options.files.clone();
-    let folder = LogFolder::new(&options.folder);
-    let missing = folder.missing(&files)?.map(Path::to_owned);
+    let dir = LogDir::new(&options.dir);
+    let missing = dir.missing(&files)?.map(Path::to_owned);
     match read_marker(&files, &options.marker)? {
         Some(found) if found != options.node => {
-            Err(ConsensusError::ForeignFolder { node: options.node, found, marker: options.marker.clone() })
+            Err(ConsensusError::ForeignDir { node: options.node, found, marker: options.marker.clone() })
         }
         Some(node) => match missing {
             Some(missing) => Err(ConsensusError::LogLost { node, missing }),
-            None => Ok(LogStore::open(&folder, log_options)?),
+            None => Ok(LogStore::open(&dir, log_options)?),
         },
         None => Err(match missing {
             Some(missing) => ConsensusError::LogLost { node: options.node, missing },

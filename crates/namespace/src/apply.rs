@@ -146,7 +146,7 @@ mod tests {
     use bytes::Bytes;
     use types::{
         Append, AttributeChanges, BlockId, Change, Content, Create, Digest, Extent, FileKind, Lin, Name, NewExtent,
-        NewInode, PgId, PgVersion, Rewrite, SeatSet, TAIL_LENGTH_MAX, Timestamp,
+        NewInode, PgId, PgVersion, ReplicaSet, Rewrite, TAIL_LENGTH_MAX, Timestamp,
     };
 
     use super::*;
@@ -164,7 +164,7 @@ mod tests {
 
     #[test]
     fn a_write_batch_ends_behind_an_entry_that_was_much_work() {
-        let (_folder, store, session) = store_with_session();
+        let (_dir, store, session) = store_with_session();
         let create = Create::new(Lin::ROOT, Name::new("log").unwrap(), NewInode::new(FileKind::File, 0o644));
         let Ok(Outcome::Inode(made)) = apply(&store, 2, request(Change::Create(create))).0 else { panic!("no file") };
         let (lin, content) = (made.lin, Content::Inline(vec![7; TAIL_LENGTH_MAX].into()));
@@ -173,7 +173,7 @@ mod tests {
         let length = u32::try_from(TAIL_LENGTH_MAX).unwrap() + 1;
         let (block, digest) = (BlockId { session, sequence: 1 }, Digest::default());
         let extent = Extent { offset: 0, length, block, block_offset: 0, block_length: length, digest, pg: PgId(1) };
-        let extents = vec![NewExtent { extent, pg_version: PgVersion(1), acknowledged: SeatSet(1) }];
+        let extents = vec![NewExtent { extent, pg_version: PgVersion(1), acknowledged: ReplicaSet(1) }];
         let as_of = store.view().unwrap().revision();
         let much = request(Change::Rewrite(Rewrite { lin, offset: 0, length: length.into(), as_of, extents }));
         let little = request(Change::SetAttributes { lin, changes: AttributeChanges::default() });
@@ -193,7 +193,7 @@ mod tests {
 
     #[test]
     fn a_write_batch_ends_behind_an_entry_whose_short_requests_wrote_many_bytes() {
-        let (_folder, store, _) = store_with_session();
+        let (_dir, store, _) = store_with_session();
         let inode = NewInode {
             content: Content::Inline(vec![7; 4096].into()),
             size: 4096,

@@ -5,7 +5,7 @@
 //! are left. `backlog` counts the rows of each node, so that nobody has to, and says since when there have been some.
 //!
 //! All changes go through one function, which replaces what is said of one block. It takes in nobody but those who have
-//! a seat now.
+//! a replica now.
 
 use std::collections::BTreeSet;
 
@@ -85,7 +85,7 @@ impl Transaction<'_> {
         lacking: &BTreeSet<NodeId>,
     ) -> Result<(), StoreError> {
         let before = self.lacking(group, block)?;
-        let seated = |node: &&NodeId| group.seat_of(**node).is_some();
+        let seated = |node: &&NodeId| group.replica_of(**node).is_some();
         let after: BTreeSet<NodeId> = lacking.iter().filter(seated).copied().collect();
         if before == after {
             return Ok(());
@@ -121,5 +121,5 @@ impl Transaction<'_> {
 
 /// How many copies of a block there are, if these holders lack it.
 pub fn copies_left(group: &PlacementGroup, lacking: &BTreeSet<NodeId>) -> u8 {
-    u8::try_from(group.seats.len().saturating_sub(lacking.len())).unwrap_or(u8::MAX)
+    u8::try_from(group.replicas.len().saturating_sub(lacking.len())).unwrap_or(u8::MAX)
 }

@@ -12,8 +12,8 @@ use crate::{Family, StoreError};
 ///
 /// # Errors
 /// The store cannot be opened or written.
-pub fn put_row(folder: &Path, family: Family, key: &[u8], value: &[u8]) -> Result<(), StoreError> {
-    let database = Database::open(folder)?;
+pub fn put_row(dir: &Path, family: Family, key: &[u8], value: &[u8]) -> Result<(), StoreError> {
+    let database = Database::open(dir)?;
     let mut batch = WriteBatch::default();
     batch.put_cf(database.family(family), key, value);
     database.write(batch)?;

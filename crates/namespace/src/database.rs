@@ -69,8 +69,8 @@ pub struct Database {
 }
 
 impl Database {
-    /// Opens or makes the store in a folder whose parent exists.
-    pub fn open(folder: &Path) -> Result<Self, StoreError> {
+    /// Opens or makes the store in a directory whose parent exists.
+    pub fn open(dir: &Path) -> Result<Self, StoreError> {
         let mut options = Options::default();
         options.create_if_missing(true);
         options.create_missing_column_families(true);
@@ -89,7 +89,7 @@ impl Database {
             }
             ColumnFamilyDescriptor::new(family.name(), options)
         });
-        let db = DB::open_cf_descriptors(&options, folder, families).map_err(failed(folder, "opening"))?;
+        let db = DB::open_cf_descriptors(&options, dir, families).map_err(failed(dir, "opening"))?;
         Ok(Self { db })
     }
 
@@ -109,10 +109,10 @@ impl Database {
         self.db.flush_cfs_opt(&families, &options).map_err(failed(self.db.path(), "flushing"))
     }
 
-    /// Makes a copy that shares its files, in a folder that does not exist yet.
-    pub fn checkpoint(&self, folder: &Path) -> Result<(), StoreError> {
+    /// Makes a copy that shares its files, in a directory that does not exist yet.
+    pub fn checkpoint(&self, dir: &Path) -> Result<(), StoreError> {
         let checkpoint = Checkpoint::new(&self.db).map_err(failed(self.db.path(), "preparing a checkpoint"))?;
-        checkpoint.create_checkpoint(folder).map_err(failed(self.db.path(), "making a checkpoint"))
+        checkpoint.create_checkpoint(dir).map_err(failed(self.db.path(), "making a checkpoint"))
     }
 
     /// The rows of a range, one after the other, for who has a better way over many that are deleted: where there are more
@@ -137,11 +137,11 @@ pub struct Foreign {
 }
 
 impl Foreign {
-    /// Opens what is in the folder, if that is a store and has other families.
-    pub fn open(folder: &Path) -> Result<Option<Self>, StoreError> {
+    /// Opens what is in the directory, if that is a store and has other families.
+    pub fn open(dir: &Path) -> Result<Option<Self>, StoreError> {
         let options = Options::default();
-        // A folder without a store, or one that cannot be read, is for the one that opens it in full.
-        let Ok(mut found) = DB::list_cf(&options, folder) else { return Ok(None) };
+        // A directory without a store, or one that cannot be read, is for the one that opens it in full.
+        let Ok(mut found) = DB::list_cf(&options, dir) else { return Ok(None) };
         // Every store has it, and nothing is in it.
         found.retain(|name| name != DEFAULT_COLUMN_FAMILY_NAME);
         found.sort_unstable();
@@ -151,8 +151,8 @@ impl Foreign {
         if found == ours || !found.iter().any(|name| name == Family::Meta.name()) {
             return Ok(None);
         }
-        let db = DB::open_cf_for_read_only(&options, folder, [Family::Meta.name()], false);
-        Ok(Some(Self { db: db.map_err(failed(folder, "opening"))? }))
+        let db = DB::open_cf_for_read_only(&options, dir, [Family::Meta.name()], false);
+        Ok(Some(Self { db: db.map_err(failed(dir, "opening"))? }))
     }
 
     /// The value of a key of `meta`.
@@ -215,19 +215,19 @@ struct Cursor<'a> {
     iterator: DBRawIterator<'a>,
     direction: Direction,
     /// That of the store, for errors.
-    folder: &'a Path,
+    dir: &'a Path,
     /// Whether the row that the iterator stands on has been given.
     is_given: bool,
 }
 
 impl<'a> Cursor<'a> {
     /// The iterator has the bounds of the range.
-    fn start(mut iterator: DBRawIterator<'a>, direction: Direction, folder: &'a Path) -> Self {
+    fn start(mut iterator: DBRawIterator<'a>, direction: Direction, dir: &'a Path) -> Self {
         match direction {
             Direction::Up => iterator.seek_to_first(),
             Direction::Down => iterator.seek_to_last(),
         }
-        Self { iterator, direction, folder, is_given: false }
+        Self { iterator, direction, dir, is_given: false }
     }
 }
 
@@ -246,7 +246,7 @@ impl Iterator for Cursor<'_> {
         match self.iterator.item() {
             Some((key, value)) => Some(Ok((key.to_vec(), value.to_vec()))),
             // An iterator that is not valid has come to its end, or has failed.
-            None => self.iterator.status().err().map(|cause| Err(failed(self.folder, "scanning rows")(cause))),
+            None => self.iterator.status().err().map(|cause| Err(failed(self.dir, "scanning rows")(cause))),
         }
     }
 }
@@ -273,8 +273,8 @@ fn family_options() -> Options {
     options
 }
 
-fn failed(folder: &Path, step: &'static str) -> impl FnOnce(rocksdb::Error) -> StoreError {
-    move |cause| StoreError::database(folder, step, cause)
+fn failed(dir: &Path, step: &'static str) -> impl FnOnce(rocksdb::Error) -> StoreError {
+    move |cause| StoreError::database(dir, step, cause)
 }
 
 #[cfg(test)]
@@ -285,8 +285,8 @@ mod tests {
 
     #[test]
     fn a_walk_passes_the_deleted_rows_behind_a_row_when_the_next_one_is_wanted_and_not_before() {
-        let folder = tempfile::tempdir().unwrap();
-        let database = Database::open(&folder.path().join("state")).unwrap();
+        let dir = tempfile::tempdir().unwrap();
+        let database = Database::open(&dir.path().join("state")).unwrap();
         let mut batch = WriteBatch::default();
         for key in 0..200_u8 {
             batch.delete_cf(database.family(Family::Xattr), [key]);

@@ -36,8 +36,8 @@ pub fn row(bytes: &[u8]) {
 ///
 /// # Errors
 /// The store failed.
-pub fn row_examples(folder: &Path, batch: &Batch) -> Result<Vec<Vec<u8>>, StoreError> {
-    let store = Store::open(folder)?;
+pub fn row_examples(dir: &Path, batch: &Batch) -> Result<Vec<Vec<u8>>, StoreError> {
+    let store = Store::open(dir)?;
     for (index, request) in (1..).zip(&batch.requests) {
         let batch = Batch { proposed_at: batch.proposed_at, requests: vec![request.clone()] };
         let entry = Entry { index, position: Bytes::from_static(b"here"), membership: None, batch: Some(batch) };

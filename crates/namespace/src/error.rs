@@ -9,10 +9,10 @@ use types::{ErrorKind, OperationError};
 #[derive(Debug, Error)]
 pub enum StoreError {
     /// RocksDB failed.
-    #[error("the state store {} {} ({step} failed: {cause}){}", folder.display(), trouble.told(), trouble.way_out())]
+    #[error("the state store {} {} ({step} failed: {cause}){}", dir.display(), trouble.told(), trouble.way_out())]
     Database {
-        /// The folder of the store.
-        folder: PathBuf,
+        /// The directory of the store.
+        dir: PathBuf,
         /// What was being done.
         step: &'static str,
         /// What is wrong, as far as it is known.
@@ -91,7 +91,7 @@ impl Trouble {
     const fn way_out(self) -> &'static str {
         match self {
             Self::Damage => {
-                ": stop the node, move that folder away and start the node again; it makes the store anew if its log has \
+                ": stop the node, move that directory away and start the node again; it makes the store anew if its log has \
                  all of it, and else says how another node takes its place (`holdfast cluster replace`)"
             }
             Self::NoSpace => ": give it room, and start the node again",
@@ -114,14 +114,14 @@ impl StoreError {
         }
     }
 
-    /// Says what RocksDB was doing in which folder.
-    pub(crate) fn database(folder: &Path, step: &'static str, cause: rocksdb::Error) -> Self {
+    /// Says what RocksDB was doing in which directory.
+    pub(crate) fn database(dir: &Path, step: &'static str, cause: rocksdb::Error) -> Self {
         let trouble = match Trouble::of(cause.as_ref()) {
             // Another store has taken its place, and somebody still reads this one.
-            Trouble::Damage if !folder.exists() => Trouble::Other,
+            Trouble::Damage if !dir.exists() => Trouble::Other,
             trouble => trouble,
         };
-        Self::Database { folder: folder.to_owned(), step, trouble, cause }
+        Self::Database { dir: dir.to_owned(), step, trouble, cause }
     }
 
     /// Names the row whose bytes are wrong.

@@ -90,7 +90,7 @@ pub enum Family {
     Repair = 47,
     /// How much each node lacks.
     Backlog = 48,
-    /// Seats that passed to others and are not full yet.
+    /// Replicas that passed to others and are not full yet.
     Joining = 49,
     /// Directory, levels, one in it: the ways down to directories with quotas.
     QuotaWay = 50,

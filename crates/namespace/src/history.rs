@@ -165,7 +165,7 @@ mod tests {
 
     #[test]
     fn an_inode_is_found_in_a_snapshot_without_a_look_at_its_other_versions() {
-        let (_folder, store, _) = store_with_session();
+        let (_dir, store, _) = store_with_session();
         let (mut index, mut snapshots) = (1, Vec::new());
         let mut change = |change| {
             index += 1;

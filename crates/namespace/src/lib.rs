@@ -14,7 +14,7 @@
 //!
 //! # A crash
 //! Before a flush has succeeded, the store comes back as the flush before it left it, and the log has the rest. In the
-//! midst of a batch, nothing of the batch is there. While a checkpoint is made, its folder is incomplete and to be
+//! midst of a batch, nothing of the batch is there. While a checkpoint is made, its directory is incomplete and to be
 //! removed by whoever wanted it.
 //!
 //! # Limits

@@ -24,9 +24,9 @@ pub fn format(rows: &impl Rows) -> Result<Option<u32>, StoreError> {
     checked(rows.get(Family::Meta, FORMAT_KEY)?)
 }
 
-/// Refuses the store in a folder if its format is another, before anything of it is changed.
-pub fn refuse_another_format(folder: &Path) -> Result<(), StoreError> {
-    Foreign::open(folder)?.map_or(Ok(()), |store| checked(store.meta(FORMAT_KEY)?).map(drop))
+/// Refuses the store in a directory if its format is another, before anything of it is changed.
+pub fn refuse_another_format(dir: &Path) -> Result<(), StoreError> {
+    Foreign::open(dir)?.map_or(Ok(()), |store| checked(store.meta(FORMAT_KEY)?).map(drop))
 }
 
 fn checked(value: Option<Vec<u8>>) -> Result<Option<u32>, StoreError> {
@@ -66,8 +66,8 @@ mod tests {
 
     #[test]
     fn a_store_without_the_rows_of_blocks_in_use_is_refused() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("state");
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("state");
         drop(Store::open(&path).unwrap());
         let database = Database::open(&path).unwrap();
         let mut batch = WriteBatch::default();
@@ -82,12 +82,12 @@ mod tests {
     /// The program that wrote a store opens it only if it knows all families.
     #[test]
     fn a_store_of_another_format_is_refused_as_it_is() {
-        let folder = tempfile::tempdir().unwrap();
+        let dir = tempfile::tempdir().unwrap();
         let mut options = Options::default();
         options.create_if_missing(true);
         options.create_missing_column_families(true);
         for (format, family) in [(FORMAT - 1, "inode"), (FORMAT + 1, "of_a_newer_program")] {
-            let path = folder.path().join(format!("state-{format}"));
+            let path = dir.path().join(format!("state-{format}"));
             let families = [Family::Meta.name(), family];
             let database = DB::open_cf(&options, &path, families).unwrap();
             database.put_cf(database.cf_handle(families[0]).unwrap(), FORMAT_KEY, format.to_be_bytes()).unwrap();

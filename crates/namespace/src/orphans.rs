@@ -194,8 +194,8 @@ mod tests {
 
     #[test]
     fn a_file_with_many_cuts_that_are_not_done_takes_another_one_when_one_is() {
-        let folder = tempfile::tempdir().unwrap();
-        let database = Database::open(&folder.path().join("state")).unwrap();
+        let dir = tempfile::tempdir().unwrap();
+        let database = Database::open(&dir.path().join("state")).unwrap();
         let mut tx = Transaction::new(&database, Carried::new(ProgressRow::default()));
         let content = ContentKey { lin: Lin(2), since: Revision(2) };
         for death in (3..).map(Revision).take(CUTS_MAX) {

@@ -327,8 +327,8 @@ mod tests {
 
     #[test]
     fn a_walk_sees_what_was_written_over_the_base_until_it_is_undone() {
-        let folder = tempfile::tempdir().unwrap();
-        let database = Database::open(&folder.path().join("state")).unwrap();
+        let dir = tempfile::tempdir().unwrap();
+        let database = Database::open(&dir.path().join("state")).unwrap();
         let mut expected = BTreeMap::new();
         let mut below = Overlay::new(&database, KnownRows::default());
         for key in [1, 3, 4, 6, 8] {
@@ -381,8 +381,8 @@ mod tests {
     #[test]
     fn walks_leap_over_long_gaps_and_over_nothing_that_is_there() {
         const KEYS: u64 = 3000;
-        let folder = tempfile::tempdir().unwrap();
-        let database = Database::open(&folder.path().join("state")).unwrap();
+        let dir = tempfile::tempdir().unwrap();
+        let database = Database::open(&dir.path().join("state")).unwrap();
         let seed = Seed::fixed(1);
         let (mut known, mut expected) = (KnownRows::default(), BTreeMap::new());
         for _ in 0..12 {
@@ -435,8 +435,8 @@ mod tests {
 
     #[test]
     fn walks_pass_what_is_gone_once_however_many_they_are() {
-        let folder = tempfile::tempdir().unwrap();
-        let database = Database::open(&folder.path().join("state")).unwrap();
+        let dir = tempfile::tempdir().unwrap();
+        let database = Database::open(&dir.path().join("state")).unwrap();
         let write_all = |value: Option<Vec<u8>>| {
             let mut overlay = Overlay::new(&database, KnownRows::default());
             for number in 0..10_000 {

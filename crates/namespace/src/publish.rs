@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use types::{
-    BLOCK_LENGTH_MAX, Extent, ExtentFault, NewExtent, OperationError, PlacementGroup, Quantity, RecordKind, SeatState,
-    SessionId,
+    BLOCK_LENGTH_MAX, Extent, ExtentFault, NewExtent, OperationError, PlacementGroup, Quantity, RecordKind,
+    ReplicaState, SessionId,
 };
 
 use crate::error::{Failure, StoreError};
@@ -69,7 +69,7 @@ impl Transaction<'_> {
         Ok(())
     }
 
-    /// Checks that enough full seats have the block, of the membership as it is now.
+    /// Checks that enough full replicas have the block, of the membership as it is now.
     fn check_copies(&self, new: &NewExtent) -> Result<PlacementGroup, Failure> {
         let id = new.extent.pg;
         let pg = self.row::<Pgs>(&id)?.ok_or_else(|| no_record(RecordKind::PlacementGroup, id))?;
@@ -77,7 +77,7 @@ impl Transaction<'_> {
             return Err(OperationError::StalePlacement { pg: id, given: new.pg_version, current: pg.version }.into());
         }
         let pool = self.row::<Pools>(&pg.pool)?.ok_or_else(|| no_record(RecordKind::Pool, pg.pool))?;
-        let full = pg.seats.iter().enumerate().filter(|(_, seat)| seat.state == SeatState::Full);
+        let full = pg.replicas.iter().enumerate().filter(|(_, replica)| replica.state == ReplicaState::Full);
         let acknowledged = full.filter(|&(index, _)| new.acknowledged.contains(index)).count();
         let acknowledged = u16::try_from(acknowledged).unwrap_or(u16::MAX);
         let needed = pool.replicas / 2 + 1;
@@ -89,8 +89,8 @@ impl Transaction<'_> {
 
     /// Queues the copies that holders did not acknowledge for repair.
     fn note_missing_copies(&mut self, new: &NewExtent, pg: &PlacementGroup) -> Result<(), StoreError> {
-        let missing = pg.seats.iter().enumerate().filter(|&(index, _)| !new.acknowledged.contains(index));
-        let lacking: BTreeSet<_> = missing.map(|(_, seat)| seat.node).collect();
+        let missing = pg.replicas.iter().enumerate().filter(|&(index, _)| !new.acknowledged.contains(index));
+        let lacking: BTreeSet<_> = missing.map(|(_, replica)| replica.node).collect();
         if lacking.is_empty() { Ok(()) } else { self.set_lacking(pg, new.extent.block, &lacking) }
     }
 }
@@ -149,7 +149,7 @@ const fn end_of(extent: &Extent) -> u64 {
 
 #[cfg(test)]
 mod tests {
-    use types::{BlockId, Digest, PgId, PgVersion, SeatSet};
+    use types::{BlockId, Digest, PgId, PgVersion, ReplicaSet};
 
     use super::*;
 
@@ -157,7 +157,7 @@ mod tests {
         let block = BlockId { session: SessionId(2), sequence };
         let digest = Digest::default();
         let extent = Extent { offset, length, block, block_offset, block_length: 100, digest, pg: PgId(1) };
-        NewExtent { extent, pg_version: PgVersion(1), acknowledged: SeatSet(1) }
+        NewExtent { extent, pg_version: PgVersion(1), acknowledged: ReplicaSet(1) }
     }
 
     #[test]

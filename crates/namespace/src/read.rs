@@ -48,8 +48,8 @@ mod tests {
 
     #[test]
     fn a_row_that_cannot_be_decoded_is_an_error_that_names_it() {
-        let folder = tempfile::tempdir().unwrap();
-        let database = Database::open(&folder.path().join("state")).unwrap();
+        let dir = tempfile::tempdir().unwrap();
+        let database = Database::open(&dir.path().join("state")).unwrap();
         let mut batch = WriteBatch::default();
         batch.put_cf(database.family(Family::Session), SessionId(258).encode(), [1, 0xff]);
         batch.put_cf(database.family(Family::Session), [1, 2], [1]);

@@ -211,7 +211,7 @@ pub struct ExtentRow {
     pub block_length: u32,
     /// Digest of the whole block.
     pub digest: Digest,
-    /// Whose seats hold the block.
+    /// Whose replicas hold the block.
     pub pg: PgId,
     /// The revision at which the block was first published (rule P7).
     pub block_born: Revision,
@@ -343,11 +343,11 @@ pub struct BacklogRow {
     pub since: Timestamp,
 }
 
-/// Seats that an operation gave to other nodes and that are not full yet.
+/// Replicas that an operation gave to other nodes and that are not full yet.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct JoiningRow {
-    /// Who has got the seat of each placement group.
-    pub seats: BTreeMap<PgId, NodeId>,
+    /// Who has got the replica of each placement group.
+    pub replicas: BTreeMap<PgId, NodeId>,
     /// How far it is noted what they lack.
     pub noted: Noted,
 }

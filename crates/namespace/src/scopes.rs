@@ -307,8 +307,8 @@ mod tests {
 
     #[test]
     fn a_way_up_of_any_length_is_no_cycle_and_each_cycle_is_found() {
-        let folder = tempfile::tempdir().unwrap();
-        let database = Database::open(&folder.path().join("state")).unwrap();
+        let dir = tempfile::tempdir().unwrap();
+        let database = Database::open(&dir.path().join("state")).unwrap();
         let quotas = QuotaCounts { directories: 1, ..QuotaCounts::default() };
         let mut tx = Transaction::new(&database, Carried::new(ProgressRow { quotas, ..ProgressRow::default() }));
         for lin in 1..70_000 {

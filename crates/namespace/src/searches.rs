@@ -210,8 +210,8 @@ impl Transaction<'_> {
         let Some(group) = self.row::<Pgs>(&pg)? else { return Ok(()) };
         self.set_lacking(&group, block, &BTreeSet::new())?;
         let copy = FreedCopy { since: self.progress.ticks, block };
-        for seat in &group.seats {
-            self.put::<Freed>(&FreedKey { holder: seat.node, copy }, &FreedRow { pg, revision: self.revision() });
+        for replica in &group.replicas {
+            self.put::<Freed>(&FreedKey { holder: replica.node, copy }, &FreedRow { pg, revision: self.revision() });
         }
         Ok(())
     }

@@ -354,21 +354,21 @@ pub mod tests {
     }
 
     pub fn store_with_session() -> (tempfile::TempDir, Store, SessionId) {
-        let folder = tempfile::tempdir().unwrap();
-        let store = Store::open(folder.path().join("state")).unwrap();
+        let dir = tempfile::tempdir().unwrap();
+        let store = Store::open(dir.path().join("state")).unwrap();
         let opened = apply(
             &store,
             1,
             Request { key: None, author: None, operation: Operation::OpenSession { label: "s".into() } },
         );
         let Ok(Outcome::Session(session)) = opened.0 else { panic!("no session: {opened:?}") };
-        (folder, store, session)
+        (dir, store, session)
     }
 
     #[test]
     fn a_cluster_has_so_many_sessions_and_room_for_another_one_when_one_ends() {
-        let folder = tempfile::tempdir().unwrap();
-        let store = Store::open(folder.path().join("state")).unwrap();
+        let dir = tempfile::tempdir().unwrap();
+        let store = Store::open(dir.path().join("state")).unwrap();
         let mut batch = WriteBatch::default();
         for number in 1..SESSIONS_MAX {
             let key = SessionId(SESSIONS_MAX + number).encode();
@@ -394,7 +394,7 @@ pub mod tests {
 
     #[test]
     fn the_last_request_of_a_session_and_its_end_cost_no_more_than_the_first() {
-        let (_folder, store, session) = store_with_session();
+        let (_dir, store, session) = store_with_session();
         set_perf_stats(PerfStatsLevel::EnableCount);
         for sequence in 1..=500 {
             let key = Some(RequestKey { session, sequence, low_water: sequence });
@@ -413,7 +413,7 @@ pub mod tests {
 
     #[test]
     fn a_request_is_known_again_whatever_came_before_it_and_after_a_restart() {
-        let (folder, store, session) = store_with_session();
+        let (dir, store, session) = store_with_session();
         let run = |store: &Store, index, sequence| {
             let key = Some(RequestKey { session, sequence, low_water: 1 });
             // Each that is carried out gives another session.
@@ -425,7 +425,7 @@ pub mod tests {
         assert_eq!((run(&store, 4, 3), run(&store, 5, 1)), (third.clone(), first.clone()));
         store.flush().unwrap();
         drop(store);
-        let store = Store::open(folder.path().join("state")).unwrap();
+        let store = Store::open(dir.path().join("state")).unwrap();
         assert_eq!((run(&store, 6, 1), run(&store, 7, 3)), (first, third));
         assert_eq!(run(&store, 8, 2), run(&store, 9, 2));
     }
@@ -433,7 +433,7 @@ pub mod tests {
     #[test]
     fn whatever_the_step_of_a_mark_all_results_below_it_are_forgotten() {
         for step in 1..=2 * DELETED_UNSEEN_MAX {
-            let (_folder, store, session) = store_with_session();
+            let (_dir, store, session) = store_with_session();
             let requests = (1..=step).map(|sequence| (sequence, 1)).chain([(step + 1, step + 1)]);
             for (index, (sequence, low_water)) in (2..).zip(requests) {
                 let key = Some(RequestKey { session, sequence, low_water });

@@ -78,13 +78,13 @@ struct Writer {
 }
 
 impl Store {
-    /// Opens the store in a folder, or makes one there; the folder's parent must exist.
+    /// Opens the store in a directory, or makes one there; the directory's parent must exist.
     ///
     /// # Errors
-    /// The folder cannot be opened, is open already, or holds a store of another format.
-    pub fn open(folder: impl AsRef<Path>) -> Result<Self, StoreError> {
-        meta::refuse_another_format(folder.as_ref())?;
-        let database = Arc::new(Database::open(folder.as_ref())?);
+    /// The directory cannot be opened, is open already, or holds a store of another format.
+    pub fn open(dir: impl AsRef<Path>) -> Result<Self, StoreError> {
+        meta::refuse_another_format(dir.as_ref())?;
+        let database = Arc::new(Database::open(dir.as_ref())?);
         if meta::format(&*database)?.is_none() {
             genesis::write(&database)?;
         }
@@ -174,16 +174,16 @@ impl Store {
         Ok(index)
     }
 
-    /// Makes a durable copy of the store between two batches, in a folder that does not exist yet, and says how far the
+    /// Makes a durable copy of the store between two batches, in a directory that does not exist yet, and says how far the
     /// copy is. It shares files with the store where the file system can. [`Store::open`] opens it.
     ///
     /// # Errors
-    /// The folder is there, or the store failed.
-    pub fn checkpoint(&self, folder: impl AsRef<Path>) -> Result<Applied, StoreError> {
+    /// The directory is there, or the store failed.
+    pub fn checkpoint(&self, dir: impl AsRef<Path>) -> Result<Applied, StoreError> {
         // Most of the flush happens before the lock, so that applying waits for the rest of it only.
         self.database.flush()?;
         let writer = self.writer();
-        self.database.checkpoint(folder.as_ref())?;
+        self.database.checkpoint(dir.as_ref())?;
         let ProgressRow { index, position, membership, .. } = writer.carried.progress.clone();
         Ok(Applied { index, position, membership })
     }
@@ -221,7 +221,7 @@ mod tests {
     /// Rule P5: the log is purged up to the index that a flush gives.
     #[test]
     fn a_flush_gives_the_index_before_it_whatever_is_applied_while_it_runs() {
-        let (_folder, store, _) = store_with_session();
+        let (_dir, store, _) = store_with_session();
         let flushed = store.flush_by(|database| {
             database.flush()?;
             let operation = Operation::OpenSession { label: "meanwhile".into() };

@@ -89,7 +89,7 @@ tables! {
     Repairs: Repair, RepairKey => Present;
     /// How much each node lacks.
     Backlogs: Backlog, NodeId => BacklogRow;
-    /// Seats that passed to others and are not full yet, by the operation that did it.
+    /// Replicas that passed to others and are not full yet, by the operation that did it.
     Joinings: Joining, Revision => JoiningRow;
     /// Copies to be deleted.
     Freed: Freed, FreedKey => FreedRow;

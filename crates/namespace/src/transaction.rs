@@ -339,7 +339,7 @@ mod tests {
 
     #[test]
     fn the_snapshots_are_read_once_and_not_for_each_change() {
-        let (_folder, store, _) = store_with_session();
+        let (_dir, store, _) = store_with_session();
         let mut index = 1;
         let mut change = |change| {
             index += 1;

@@ -15,7 +15,7 @@ static LONG_VERSION: LazyLock<String> = LazyLock::new(|| {
 });
 
 fn formats() -> impl Iterator<Item = (&'static str, u32)> {
-    let own = [cluster::FORMATS.as_slice(), &consensus::FORMATS, &namespace::FORMATS, &blockstore::FORMATS];
+    let own = [auth::FORMATS.as_slice(), &consensus::FORMATS, &namespace::FORMATS, &blockstore::FORMATS];
     own.into_iter().chain([repo::FORMATS.as_slice()]).flatten().copied()
 }
 
@@ -25,7 +25,7 @@ Exit codes:
    0  it ended as it was asked to, by SIGTERM or SIGINT; or the configuration can be used
   64  the command line was wrong
   70  it failed while it started, ran or ended; the last lines of its log say why
-  75  another process has the data folder, a port or the socket; it may work later
+  75  another process has the data directory, a port or the socket; it may work later
   78  the configuration cannot be used; the message names the key";
 
 /// The storage daemon: one per node of a Holdfast cluster.

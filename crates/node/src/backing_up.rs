@@ -55,7 +55,7 @@ pub fn start(member: &Arc<Member>, incarnation: Incarnation, scratch: std::path:
         seed: platform.seed,
         files: platform.files,
         metrics: BackupMetrics::new(&platform.metrics),
-        folder: scratch,
+        dir: scratch,
     };
     let capacity = (member.config.backup.object_mib as usize) << 20;
     let objects = ObjectOptions { capacity, ..ObjectOptions::default() };

@@ -4,12 +4,12 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cluster::{IdentityFile, MembershipState};
+use auth::{IdentityFile, MembershipState};
 use runtime::{OnError, blocking};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::mpsc;
 
-use crate::folder::DataFolder;
+use crate::dir::DataDir;
 use crate::member::Member;
 use crate::volumes::Volumes;
 use crate::{Config, Daemon, NodeError, Platform, ending, membership, metrics_endpoint, server};
@@ -59,9 +59,9 @@ async fn live(platform: Platform, config: Config) -> Result<(), NodeError> {
     // First of all, so that a node that is asked to end in the middle of its start does so in order too.
     let mut signals = Signals::watch()?;
     let (requests, inbox) = mpsc::channel(membership::QUEUE);
-    let folder = lock_data_folder(&platform, &config).await?;
+    let dir = lock_data_dir(&platform, &config).await?;
     let (listener, socket) = runtime::net::listen_unix(&config.admin.socket, SOCKET_MODE)?;
-    let daemon = Arc::new(Daemon::new(platform, config, folder, requests));
+    let daemon = Arc::new(Daemon::new(platform, config, dir, requests));
     let serving = server::serve_local(Arc::clone(&daemon), listener);
     daemon.doors.spawn("admin", OnError::EndProcess, serving);
     let lived = tokio::select! {
@@ -88,9 +88,9 @@ async fn boot_and_run(daemon: &Arc<Daemon>, inbox: mpsc::Receiver<membership::Re
     daemon.platform.tasks.failure().map_or(Ok(()), |failure| Err(failure.into()))
 }
 
-async fn lock_data_folder(platform: &Platform, config: &Config) -> Result<DataFolder, NodeError> {
+async fn lock_data_dir(platform: &Platform, config: &Config) -> Result<DataDir, NodeError> {
     let (files, path) = (platform.files.clone(), config.data.clone());
-    blocking(move || DataFolder::open(&files, &path)).await
+    blocking(move || DataDir::open(&files, &path)).await
 }
 
 async fn serve_metrics(daemon: &Daemon) -> Result<(), NodeError> {
@@ -101,9 +101,9 @@ async fn serve_metrics(daemon: &Daemon) -> Result<(), NodeError> {
     Ok(())
 }
 
-/// Starts the member, if this data folder is one's; else the node waits to be asked on its socket.
+/// Starts the member, if this data directory is one's; else the node waits to be asked on its socket.
 async fn start_as_member(daemon: &Arc<Daemon>) -> Result<(), NodeError> {
-    let file = IdentityFile::new(daemon.platform.files.clone(), daemon.folder.path().to_owned());
+    let file = IdentityFile::new(daemon.platform.files.clone(), daemon.dir.path().to_owned());
     let found = blocking(move || file.read()).await?;
     match found.filter(|identity| identity.state == MembershipState::Member) {
         None => {

@@ -3,9 +3,9 @@
 //! **Orphans** are those of blocks that nobody publishes and nobody ever will (rule P10). They are left by clients that
 //! died between put and publishing, by puts that came late, and by groups that a put gave up for another one.
 //!
-//! **Surplus copies** are those of blocks in use in whose placement groups this node has no seat, or has none any more: it
-//! was away, and others took its seats. They stay until every seat has its own (rule P13): one of them may be the only copy.
-//! The state does not know of a disk that has died what it has lost, so they also stay while a volume with such a seat has
+//! **Surplus copies** are those of blocks in use in whose placement groups this node has no replica, or has none any more: it
+//! was away, and others took its replicas. They stay until every replica has its own (rule P13): one of them may be the only copy.
+//! The state does not know of a disk that has died what it has lost, so they also stay while a volume with such a replica has
 //! failed or is searched for lost copies ([`crate::reconcile`]), or its node does not answer.
 //!
 //! **What it does.** Round after round it takes the ids on each volume in pages, and asks a view of the replicated state
@@ -26,7 +26,7 @@ use namespace::View;
 use runtime::metrics::{Counter, Gauge, Metrics};
 use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::time::Instant;
-use types::{BlockId, NodeId, Seat, VolumeId};
+use types::{BlockId, NodeId, Replica, VolumeId};
 
 use crate::NodeError;
 use crate::member::Member;
@@ -125,17 +125,17 @@ async fn look(
     }
 }
 
-/// Those of some blocks whose copies on a node nobody needs, if one can count on those of sound seats.
+/// Those of some blocks whose copies on a node nobody needs, if one can count on those of sound replicas.
 fn not_needed(
     view: &View,
     node: NodeId,
     blocks: &[BlockId],
-    is_sound: impl Fn(&Seat) -> bool,
+    is_sound: impl Fn(&Replica) -> bool,
 ) -> Result<Vec<BlockId>, NodeError> {
     Ok([view.orphaned_blocks(blocks)?, view.surplus_copies(node, blocks, is_sound)?].concat())
 }
 
-/// Removes copies from a volume, unless the newest state needs them: this node may have got its seat back, and then what it
+/// Removes copies from a volume, unless the newest state needs them: this node may have got its replica back, and then what it
 /// still has counts as soon as a repair has found it. Others of the same blocks are found on their own volumes. What has to
 /// stay begins its quarantine anew.
 async fn remove(
@@ -146,7 +146,7 @@ async fn remove(
 ) -> Result<(), NodeError> {
     let _alone = member.orphans.hold_off(volume).await;
     let node = member.node();
-    let is_sound = move |seat: &Seat| sound.contains(&seat.volume);
+    let is_sound = move |replica: &Replica| sound.contains(&replica.volume);
     let copies = member.read(move |view| not_needed(&view, node, &copies, is_sound)).await?;
     if copies.is_empty() {
         return Ok(());

@@ -9,7 +9,7 @@ use types::ErrorKind;
 use wire::{Failure, code};
 
 use crate::calls::Calls;
-use crate::folder::DataFolder;
+use crate::dir::DataDir;
 use crate::member::Member;
 use crate::membership::Request;
 use crate::{Config, Platform};
@@ -20,8 +20,8 @@ pub struct Daemon {
     pub platform: Platform,
     /// Its configuration.
     pub config: Config,
-    /// Its data folder, locked.
-    pub folder: DataFolder,
+    /// Its data directory, locked.
+    pub dir: DataDir,
     /// The counters of its volumes; a second try to join counts in the same ones.
     pub block_metrics: BlockStoreMetrics,
     /// The way to the one task that founds and joins.
@@ -37,7 +37,7 @@ pub struct Daemon {
 #[derive(Default)]
 struct Stage {
     member: OnceLock<Arc<Member>>,
-    /// Set once the data folder has been looked at and is nobody's.
+    /// Set once the data directory has been looked at and is nobody's.
     is_unjoined: OnceLock<()>,
 }
 
@@ -61,15 +61,10 @@ impl Stage {
 impl Daemon {
     /// A process that is no member yet.
     #[must_use]
-    pub(crate) fn new(
-        platform: Platform,
-        config: Config,
-        folder: DataFolder,
-        membership: mpsc::Sender<Request>,
-    ) -> Self {
+    pub(crate) fn new(platform: Platform, config: Config, dir: DataDir, membership: mpsc::Sender<Request>) -> Self {
         let block_metrics = BlockStoreMetrics::new(&platform.metrics);
         let (calls, doors) = (Calls::new(&platform.metrics, &platform.seed), platform.tasks.child("doors"));
-        Self { platform, config, folder, block_metrics, membership, calls, doors, stage: Stage::default() }
+        Self { platform, config, dir, block_metrics, membership, calls, doors, stage: Stage::default() }
     }
 
     /// The member, or an error that says how to become one.
@@ -80,7 +75,7 @@ impl Daemon {
         self.stage.member()
     }
 
-    /// Says that the data folder is no member's, so that somebody has to found a cluster or to join one.
+    /// Says that the data directory is no member's, so that somebody has to found a cluster or to join one.
     pub(crate) fn set_unjoined(&self) {
         self.stage.is_unjoined.get_or_init(|| ());
     }

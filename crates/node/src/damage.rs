@@ -91,7 +91,7 @@ mod tests {
         for sequence in 1..=5 {
             world.put(world.first, sequence).await.unwrap();
         }
-        world.reopen_after(|files, folder| files.remove_dir_all(&folder.join("segments")).unwrap()).await;
+        world.reopen_after(|files, dir| files.remove_dir_all(&dir.join("segments")).unwrap()).await;
 
         let (mut after, mut told, mut pauses) = (None, Vec::new(), Vec::new());
         for answer in [Told::All, Told::Later, Told::Later, Told::All, Told::All] {

@@ -1,4 +1,4 @@
-//! What a node reads from others and from its folder, as functions of bytes: for the fuzzer (crate `fuzz`), and for nobody
+//! What a node reads from others and from its directory, as functions of bytes: for the fuzzer (crate `fuzz`), and for nobody
 //! else.
 
 use std::fmt::Debug;

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use cluster::{IdentityError, KeystoreError, PinnedError, PkiError, TokenBookError, TokenError};
+use auth::{IdentityError, KeystoreError, PinnedError, PkiError, TokenBookError, TokenError};
 use consensus::ConsensusError;
 use runtime::net::NetError;
 use runtime::telemetry::TelemetryError;
@@ -23,7 +23,7 @@ pub enum NodeError {
     /// Logging could not be started.
     #[error("cannot start logging: {0}")]
     Telemetry(#[from] TelemetryError),
-    /// Another process uses the data folder.
+    /// Another process uses the data directory.
     #[error(transparent)]
     Lock(#[from] LockError),
     /// A file could not be used.
@@ -103,10 +103,10 @@ pub enum NodeError {
         /// Its length in bytes.
         length: usize,
     },
-    /// A folder holds something that no identity explains (rule P6).
+    /// A directory holds something that no identity explains (rule P6).
     #[error("{} holds data and there is no identity beside it: move it away, or put the identity file back", path.display())]
     Unexplained {
-        /// The folder.
+        /// The directory.
         path: PathBuf,
     },
     /// The configuration names another number of volumes than the node has.
@@ -114,7 +114,7 @@ pub enum NodeError {
         "{configured} volumes are configured and the node joined with {joined}: correct `volumes` in the configuration"
     )]
     VolumeCount {
-        /// Folders in the configuration.
+        /// Directories in the configuration.
         configured: usize,
         /// Volumes of the node.
         joined: usize,
@@ -133,7 +133,7 @@ pub enum NodeError {
     VolumeNotOpen {
         /// The volume.
         volume: types::VolumeId,
-        /// Its folder.
+        /// Its directory.
         path: PathBuf,
         /// Why not.
         reason: String,
@@ -143,7 +143,7 @@ pub enum NodeError {
     VolumeOpening {
         /// The volume.
         volume: types::VolumeId,
-        /// Its folder.
+        /// Its directory.
         path: PathBuf,
     },
     /// The reserve for metadata is touched.
@@ -151,8 +151,8 @@ pub enum NodeError {
         "the disk of {} has less than {reserve} bytes free, which are kept for removals: remove files, or give it room",
         path.display()
     )]
-    DataFolderFull {
-        /// The data folder.
+    DataDirFull {
+        /// The data directory.
         path: PathBuf,
         /// The reserve, in bytes.
         reserve: u64,
@@ -160,7 +160,7 @@ pub enum NodeError {
     /// A disk hangs, or has far too much to do.
     #[error("the volume at {} did not answer within {limit:?}", path.display())]
     SlowVolume {
-        /// Its folder.
+        /// Its directory.
         path: PathBuf,
         /// How long it had.
         limit: Duration,
@@ -173,7 +173,7 @@ pub enum NodeError {
     },
     /// A holder that does not answer has been sent enough.
     #[error("volume {volume} of node {node} has not answered puts of {bytes} bytes yet, and is sent no more before")]
-    BusySeat {
+    BusyReplica {
         /// The node.
         node: NodeId,
         /// Its volume.
@@ -231,7 +231,7 @@ impl NodeError {
             | Self::NotAuthority { .. }
             | Self::VolumeCount { .. } => ErrorKind::Conflict,
             Self::NoVolume { .. } => ErrorKind::NotFound,
-            Self::DataFolderFull { .. } => ErrorKind::NoSpace,
+            Self::DataDirFull { .. } => ErrorKind::NoSpace,
             Self::Identity(error) => error.kind(),
             Self::Keystore(error) => error.kind(),
             Self::Pki(error) => error.kind(),
@@ -249,7 +249,7 @@ impl NodeError {
             | Self::SlowVolume { .. }
             | Self::VolumeNotOpen { .. }
             | Self::VolumeOpening { .. }
-            | Self::BusySeat { .. } => ErrorKind::Unavailable,
+            | Self::BusyReplica { .. } => ErrorKind::Unavailable,
             Self::Telemetry(_)
             | Self::Lock(_)
             | Self::File(_)
@@ -268,7 +268,7 @@ impl NodeError {
     pub const fn code(&self) -> &'static str {
         match self {
             Self::AlreadyMember { .. } => "already_member",
-            Self::DataFolderFull { .. } => "data_folder_full",
+            Self::DataDirFull { .. } => "data_dir_full",
             Self::FirstNodes { .. } => "first_nodes",
             Self::Unexplained { .. } => "unexplained_data",
             Self::Token(_) => "bad_token",

@@ -11,7 +11,7 @@ pub const DONE: u8 = 0;
 pub const USAGE: u8 = 64;
 /// It failed while it ran.
 pub const FAILED: u8 = 70;
-/// Another process has the data folder, a port or the socket: it may work later.
+/// Another process has the data directory, a port or the socket: it may work later.
 pub const TAKEN: u8 = 75;
 /// The configuration cannot be used.
 pub const CONFIG: u8 = 78;

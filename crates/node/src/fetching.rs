@@ -1,16 +1,16 @@
 //! Getting a block from whoever has it.
 //!
-//! The seats of its placement group should have it, and are asked first. But the only copy may be on a node without a
-//! seat: it was lost, others took its seats, and it came back. So when none of the seats that are there has the block, the
-//! other nodes are asked. Seats that were not heard for a while come last, because each may cost a deadline.
+//! The replicas of its placement group should have it, and are asked first. But the only copy may be on a node without a
+//! replica: it was lost, others took its replicas, and it came back. So when none of the replicas that are there has the block, the
+//! other nodes are asked. Replicas that were not heard for a while come last, because each may cost a deadline.
 //!
 //! **When nobody gives it**, the newest state tells why. What nothing uses any more has gone: whoever knows it from a file lists
 //! the extents of that file again. What is used comes back with a holder that did not answer, this node among them, and is
 //! lost if all nodes say that they do not have it. What was put and is still to be published comes back as well: its
 //! writer reads it to put it elsewhere.
 //!
-//! **Limits.** One seat after the other; of the other nodes some at a time, and all of them together get no longer than
-//! one seat.
+//! **Limits.** One replica after the other; of the other nodes some at a time, and all of them together get no longer than
+//! one replica.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -29,17 +29,17 @@ use crate::replication::{channel, no_answer};
 
 /// A peer that has the block answers from its disk; after that the next one is asked.
 const FETCH_DEADLINE: Duration = Duration::from_secs(10);
-/// Nodes without a seat that are asked at a time.
+/// Nodes without a replica that are asked at a time.
 const OTHERS_AT_ONCE: usize = 8;
 
 /// Whom a question for a block may reach.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Reach {
-    /// The seats that are there.
-    Seats,
+    /// The replicas that are there.
+    Replicas,
     /// All nodes that are there, for whoever comes again.
     NodesThere,
-    /// Also seats that were not heard for a while, for whoever needs the block now.
+    /// Also replicas that were not heard for a while, for whoever needs the block now.
     AllNodes,
 }
 
@@ -55,7 +55,7 @@ pub async fn fetch_one(member: &Arc<Member>, pg: PgId, part: BlockPart) -> Resul
         Err(error) if error.kind() == ErrorKind::InvalidRequest => return Err(error),
         Err(error) => {
             // That a volume did not open or hangs is said elsewhere, and the block may never have been there. Of what is bad
-            // another seat has a good copy, and whoever looks for bad copies repairs it.
+            // another replica has a good copy, and whoever looks for bad copies repairs it.
             if matches!(error, NodeError::Blocks(_)) {
                 tracing::warn!(%id, %error, "a local copy cannot be read");
             }
@@ -138,31 +138,31 @@ async fn ask_others(
 /// The nodes that may have a block, in the order in which they are asked.
 #[derive(Debug, PartialEq, Eq)]
 struct Sources {
-    /// Seats that are there.
-    seats: Vec<NodeId>,
-    /// Nodes without a seat that are there.
+    /// Replicas that are there.
+    replicas: Vec<NodeId>,
+    /// Nodes without a replica that are there.
     others: Vec<NodeId>,
-    /// Seats that were not heard for a while.
+    /// Replicas that were not heard for a while.
     silent: Vec<NodeId>,
-    /// Nodes without a seat that were not heard for a while. They are not asked, and may have the block all the same.
+    /// Nodes without a replica that were not heard for a while. They are not asked, and may have the block all the same.
     passed_over: Vec<NodeId>,
 }
 
 impl Sources {
     /// All but the node that asks.
     fn new(group: &PlacementGroup, nodes: &[NodeId], asking: NodeId, is_alive: impl Fn(NodeId) -> bool) -> Self {
-        let seats = group.seats.iter().map(|seat| seat.node).filter(|node| *node != asking);
-        let (seats, silent) = seats.partition(|node| is_alive(*node));
-        let others = nodes.iter().copied().filter(|node| *node != asking && group.seat_of(*node).is_none());
+        let replicas = group.replicas.iter().map(|replica| replica.node).filter(|node| *node != asking);
+        let (replicas, silent) = replicas.partition(|node| is_alive(*node));
+        let others = nodes.iter().copied().filter(|node| *node != asking && group.replica_of(*node).is_none());
         let (others, passed_over) = others.partition(|node| is_alive(*node));
-        Self { seats, others, silent, passed_over }
+        Self { replicas, others, silent, passed_over }
     }
 
     fn within(mut self, reach: Reach) -> Self {
         if reach != Reach::AllNodes {
             self.silent.clear();
         }
-        if reach == Reach::Seats {
+        if reach == Reach::Replicas {
             self.others.clear();
         }
         self
@@ -174,7 +174,7 @@ impl Sources {
         A: Future<Output = Result<Option<v1::StoredBlock>, NodeError>>,
     {
         let mut failure = None;
-        let answers = stream::iter(self.seats.clone()).then(&ask);
+        let answers = stream::iter(self.replicas.clone()).then(&ask);
         if let Some(found) = first_found(answers, &mut failure).await {
             return Ok(Some(found));
         }
@@ -198,12 +198,12 @@ impl Sources {
 
 fn away(node: NodeId) -> Failure {
     let text =
-        format!("no node that is there has a good copy; node {node}, which is away and has no seat, may have one");
+        format!("no node that is there has a good copy; node {node}, which is away and has no replica, may have one");
     Failure::new(ErrorKind::Unavailable, "no_answer", text)
 }
 
 fn late() -> Failure {
-    let text = "the nodes without a seat did not all answer in time";
+    let text = "the nodes without a replica did not all answer in time";
     Failure::new(ErrorKind::Unavailable, "no_answer", text)
 }
 
@@ -243,15 +243,16 @@ mod tests {
     use std::future::{pending, ready};
     use std::sync::Mutex;
 
-    use types::{PgVersion, PoolId, Seat, SeatState, VolumeId};
+    use types::{PgVersion, PoolId, Replica, ReplicaState, VolumeId};
 
     use super::*;
 
-    /// Node 1 asks for a block of a group with seats on the nodes 1 to 4. Some nodes are silent.
+    /// Node 1 asks for a block of a group with replicas on the nodes 1 to 4. Some nodes are silent.
     fn sources(silent: &[u64]) -> Sources {
-        let seat = |node| Seat { node: NodeId(node), volume: VolumeId(uuid::Uuid::nil()), state: SeatState::Full };
+        let replica =
+            |node| Replica { node: NodeId(node), volume: VolumeId(uuid::Uuid::nil()), state: ReplicaState::Full };
         let (id, version, pool) = (PgId(1), PgVersion(1), PoolId(1));
-        let group = PlacementGroup { id, version, pool, seats: [1, 2, 3, 4].map(seat).to_vec() };
+        let group = PlacementGroup { id, version, pool, replicas: [1, 2, 3, 4].map(replica).to_vec() };
         let nodes = [1, 2, 3, 4, 7, 8, 9].map(NodeId);
         Sources::new(&group, &nodes, NodeId(1), |node| !silent.contains(&node.0))
     }
@@ -272,13 +273,13 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_node_without_a_seat_is_asked_when_no_seat_that_is_there_has_the_block() {
+    async fn a_node_without_a_replica_is_asked_when_no_replica_that_is_there_has_the_block() {
         let (asked, found) = search(&[4, 9], Some(3), None).await;
         assert_eq!((asked, found.unwrap()), (vec![2, 3], true));
         let (asked, found) = search(&[4, 9], Some(8), Some(2)).await;
         assert_eq!((asked, found.unwrap()), (vec![2, 3, 7, 8], true));
         let (asked, found) = search(&[4, 9], Some(4), None).await;
-        assert_eq!((asked, found.unwrap()), (vec![2, 3, 7, 8, 4], true), "a seat that is silent comes last");
+        assert_eq!((asked, found.unwrap()), (vec![2, 3, 7, 8, 4], true), "a replica that is silent comes last");
     }
 
     #[tokio::test]
@@ -294,7 +295,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_node_without_a_seat_that_does_not_answer_in_time_may_have_the_block() {
+    async fn a_node_without_a_replica_that_does_not_answer_in_time_may_have_the_block() {
         let ask = |node: NodeId| async move {
             if node == NodeId(8) {
                 pending::<()>().await;
@@ -324,10 +325,10 @@ mod tests {
     #[test]
     fn a_question_goes_no_further_than_it_is_meant_to() {
         let asked = |reach| {
-            let Sources { seats, others, silent, .. } = sources(&[4, 9]).within(reach);
-            [seats, others, silent].concat().into_iter().map(NodeId::get).collect::<Vec<_>>()
+            let Sources { replicas, others, silent, .. } = sources(&[4, 9]).within(reach);
+            [replicas, others, silent].concat().into_iter().map(NodeId::get).collect::<Vec<_>>()
         };
-        assert_eq!(asked(Reach::Seats), [2, 3]);
+        assert_eq!(asked(Reach::Replicas), [2, 3]);
         assert_eq!(asked(Reach::NodesThere), [2, 3, 7, 8]);
         assert_eq!(asked(Reach::AllNodes), [2, 3, 7, 8, 4]);
     }

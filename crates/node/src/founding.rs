@@ -1,17 +1,17 @@
 //! Making a new cluster of this one node.
 //!
 //! **Order.** The identity as joining; the keystore; the empty Raft log; Raft founded and this node registered in it; the identity as member.
-//! A crash before the last step leaves a folder that says joining, which the next try empties; nobody was told anything
+//! A crash before the last step leaves a directory that says joining, which the next try empties; nobody was told anything
 //! before that step, and no other node has heard of the cluster.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use cluster::{
+use auth::{
     Authority, Credentials, Expiry, Identity, IdentityFile, Keystore, NodeKey, Secret, Token, token_fingerprint,
 };
 use runtime::blocking;
-use types::{Act, ClusterId, Deed, NewNode, NodeId, Operation, Outcome, Principal, Registration, VolumeId};
+use types::{Act, Action, ClusterId, NewNode, NodeId, Operation, Outcome, Principal, Registration, VolumeId};
 
 use crate::member::{self, Member};
 use crate::volumes::Volumes;
@@ -87,7 +87,7 @@ async fn describe(
     admin: &str,
 ) -> Result<Founded, NodeError> {
     let platform = &daemon.platform;
-    let certified = Act { deed: Deed::CertifyAdmin, object: admin.to_owned() };
+    let certified = Act { action: Action::CertifyAdmin, object: admin.to_owned() };
     let admin = prepared.authority.issue_admin(admin, platform.seed.bytes(), platform.wall())?;
     member.propose_for(principal.clone(), Operation::Note(certified)).await?;
     let others = prepared.identity.first_nodes.saturating_sub(1);
@@ -107,12 +107,12 @@ async fn prepare(daemon: &Arc<Daemon>, first_nodes: u16, volumes: Vec<VolumeId>)
         let platform = &daemon.platform;
         let cluster = ClusterId(platform.seed.uuid());
         let identity = Identity::joining(cluster, FOUNDER, first_nodes, volumes);
-        IdentityFile::new(platform.files.clone(), daemon.folder.path().to_owned()).write(&identity)?;
+        IdentityFile::new(platform.files.clone(), daemon.dir.path().to_owned()).write(&identity)?;
         let authority = Authority::create(cluster, platform.wall())?;
         let key = NodeKey::generate()?;
         let request = key.signing_request()?;
         let certificate = authority.sign_node(&request, FOUNDER, platform.seed.bytes(), platform.wall())?;
-        let keystore = Keystore::open(platform.files.clone(), daemon.folder.keystore())?;
+        let keystore = Keystore::open(platform.files.clone(), daemon.dir.keystore())?;
         keystore.put_authority_certificate(authority.certificate())?;
         keystore.put_authority_key(&authority.key_pem())?;
         keystore.put_node(&Credentials::new(&certificate, authority.certificate(), &key)?)?;
@@ -131,7 +131,7 @@ async fn register(
     prepared: &Prepared,
 ) -> Result<(), NodeError> {
     register_in_raft(member, principal.clone(), prepared.fingerprint.clone()).await?;
-    let file = IdentityFile::new(daemon.platform.files.clone(), daemon.folder.path().to_owned());
+    let file = IdentityFile::new(daemon.platform.files.clone(), daemon.dir.path().to_owned());
     let identity = prepared.identity.clone().into_member();
     blocking(move || file.write(&identity)).await?;
     member.refresh_registry().await
@@ -161,7 +161,7 @@ pub async fn issue_tokens(member: &Arc<Member>, principal: Principal, count: u32
     let tokens = new_tokens(member, count).await?;
     if !tokens.is_empty() {
         let fingerprints: Vec<_> = tokens.iter().map(|token| token_fingerprint(token.secret.expose())).collect();
-        let made = Act { deed: Deed::MakeTokens, object: fingerprints.join(", ") };
+        let made = Act { action: Action::MakeTokens, object: fingerprints.join(", ") };
         member.propose_for(principal, Operation::Note(made)).await?;
     }
     Ok(tokens.iter().map(Token::encode).collect())

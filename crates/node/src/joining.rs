@@ -3,13 +3,13 @@
 //! **Order.** The identity as joining, without a number, and this node's key; then the cluster is asked. It gives number,
 //! certificate and secrets, which go to the keystore; then the empty Raft log is made; then the identity is written as
 //! member's, and only then Raft is started, because from that moment the node may be given a vote. A crash before that
-//! leaves a folder that says joining: with the same token the node asks again with the same key and gets the same number.
+//! leaves a directory that says joining: with the same token the node asks again with the same key and gets the same number.
 //! So a member without a log has lost it, and must not start with an empty one (rule P6).
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use cluster::{
+use auth::{
     AuthorityCertificate, Credentials, Identity, IdentityFile, Keystore, MembershipState, NodeKey, Secret, Token,
     cluster_name, fetch_authority,
 };
@@ -96,15 +96,15 @@ pub struct Kept {
 /// Removes what a founding or a join has left that did not come to its end, except the node's key.
 ///
 /// # Errors
-/// The folder holds something that no identity explains, or cannot be used.
+/// The directory holds something that no identity explains, or cannot be used.
 pub async fn clear_remains(daemon: &Arc<Daemon>) -> Result<Option<Kept>, NodeError> {
     let daemon = Arc::clone(daemon);
     blocking(move || {
-        let (files, folder) = (&daemon.platform.files, &daemon.folder);
-        let identity = IdentityFile::new(files.clone(), folder.path().to_owned()).read()?;
+        let (files, dir) = (&daemon.platform.files, &daemon.dir);
+        let identity = IdentityFile::new(files.clone(), dir.path().to_owned()).read()?;
         let Some(identity) = identity else {
-            return if files.exists(&folder.raft())? || files.exists(&folder.raft_marker())? {
-                Err(NodeError::Unexplained { path: folder.raft() })
+            return if files.exists(&dir.raft())? || files.exists(&dir.raft_marker())? {
+                Err(NodeError::Unexplained { path: dir.raft() })
             } else {
                 Ok(None)
             };
@@ -112,10 +112,10 @@ pub async fn clear_remains(daemon: &Arc<Daemon>) -> Result<Option<Kept>, NodeErr
         if identity.state == MembershipState::Member {
             return Err(NodeError::AlreadyMember { identity: identity.to_string() });
         }
-        files.remove_dir_all(&folder.raft())?;
-        files.remove_if_there(&folder.raft_marker())?;
-        files.remove_if_there(&folder.tokens())?;
-        let key = Keystore::open(files.clone(), folder.keystore())?.node_key()?;
+        files.remove_dir_all(&dir.raft())?;
+        files.remove_if_there(&dir.raft_marker())?;
+        files.remove_if_there(&dir.tokens())?;
+        let key = Keystore::open(files.clone(), dir.keystore())?.node_key()?;
         let key = key.map(|pem| NodeKey::from_pem(&pem)).transpose()?;
         Ok(key.map(|key| Kept { cluster: identity.cluster, key }))
     })
@@ -138,11 +138,11 @@ async fn prepare(
 ) -> Result<NodeKey, NodeError> {
     let daemon = Arc::clone(daemon);
     blocking(move || {
-        let (files, folder) = (&daemon.platform.files, &daemon.folder);
+        let (files, dir) = (&daemon.platform.files, &daemon.dir);
         let identity = Identity::joining(cluster, NodeId(0), 0, volumes);
-        IdentityFile::new(files.clone(), folder.path().to_owned()).write(&identity)?;
+        IdentityFile::new(files.clone(), dir.path().to_owned()).write(&identity)?;
         let key = kept_key.map_or_else(NodeKey::generate, Ok)?;
-        Keystore::open(files.clone(), folder.keystore())?.put_node_key(&key.to_pem())?;
+        Keystore::open(files.clone(), dir.keystore())?.put_node_key(&key.to_pem())?;
         Ok(key)
     })
     .await
@@ -187,14 +187,14 @@ async fn keep(
     let first_nodes = u16::try_from(answer.first_nodes).map_err(|error| wrong(error.to_string()))?;
     let (daemon, cluster) = (Arc::clone(daemon), token.cluster);
     blocking(move || {
-        let (files, folder) = (&daemon.platform.files, &daemon.folder);
-        let keystore = Keystore::open(files.clone(), folder.keystore())?;
+        let (files, dir) = (&daemon.platform.files, &daemon.dir);
+        let keystore = Keystore::open(files.clone(), dir.keystore())?;
         keystore.put_authority_certificate(&authority)?;
         keystore.put_node(&Credentials::new(&answer.certificate_pem, &authority, &key)?)?;
         keystore.put_gear_seed(&Secret::new(answer.gear_seed.to_be_bytes()))?;
         member::create_log(&daemon, NodeId(answer.node))?;
         let identity = Identity::joining(cluster, NodeId(answer.node), first_nodes, volumes).into_member();
-        IdentityFile::new(files.clone(), folder.path().to_owned()).write(&identity)?;
+        IdentityFile::new(files.clone(), dir.path().to_owned()).write(&identity)?;
         Ok(identity)
     })
     .await

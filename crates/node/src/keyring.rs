@@ -9,7 +9,7 @@ use std::str::FromStr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cluster::{Authority, RepositoryKeys, SecretText};
+use auth::{Authority, RepositoryKeys, SecretText};
 use consensus::{Status, Vote};
 use namespace::View;
 use repo::WriterKeys;

@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
-use cluster::{AuthorityCertificate, Credentials, Identity, Keystore, Reception, ReceptionLimits, TokenBook};
+use auth::{AuthorityCertificate, Credentials, Identity, Keystore, Reception, ReceptionLimits, TokenBook};
 use consensus::{Handle, Options, Retention, Surroundings};
 use namespace::View;
 use runtime::{OnError, Tasks, blocking};
@@ -19,7 +19,7 @@ use zeroize::Zeroizing;
 
 use crate::collect::{self, Orphans};
 use crate::compare::{self, Comparisons};
-use crate::folder::DataFolder;
+use crate::dir::DataDir;
 use crate::in_flight::InFlight;
 use crate::liveness::{self, Liveness};
 use crate::losses::Losses;
@@ -48,7 +48,7 @@ pub struct Member {
     pub consensus: Handle,
     /// Its block stores.
     pub volumes: Volumes,
-    /// What is on its way to the seats.
+    /// What is on its way to the replicas.
     pub in_flight: InFlight,
     /// Channels to the other nodes.
     pub peers: Arc<Peers>,
@@ -95,7 +95,7 @@ struct Keys {
 }
 
 impl Member {
-    /// Opens everything that lies in the data folder and starts Raft.
+    /// Opens everything that lies in the data directory and starts Raft.
     ///
     /// # Errors
     /// Something is missing, damaged, or belongs to another node.
@@ -144,7 +144,7 @@ impl Member {
         daemon.set_member(Arc::clone(self));
         let serving = server::serve_network(Arc::clone(daemon), Arc::clone(self), listener);
         daemon.doors.spawn("network", OnError::EndProcess, serving);
-        let scratch = daemon.folder.scratch();
+        let scratch = daemon.dir.scratch();
         self.front.spawn("announce", OnError::EndProcess, announce(Arc::clone(self), scratch));
         self.front.spawn("liveness", OnError::EndProcess, liveness::run(Arc::clone(self)));
         self.front.spawn("steward", OnError::EndProcess, steward::run(Arc::clone(self)));
@@ -306,13 +306,13 @@ impl Member {
 
 async fn open_witness(daemon: &Daemon) -> Arc<Witness> {
     let (files, clock) = (daemon.platform.files.clone(), daemon.platform.clock.clone());
-    let path = daemon.folder.clock();
+    let path = daemon.dir.clock();
     Arc::new(blocking(move || Witness::open(files, path, clock)).await)
 }
 
 async fn open_keys(daemon: &Daemon, node: NodeId) -> Result<Keys, NodeError> {
     let files = daemon.platform.files.clone();
-    let (keystore, tokens) = (daemon.folder.keystore(), daemon.folder.tokens());
+    let (keystore, tokens) = (daemon.dir.keystore(), daemon.dir.tokens());
     blocking(move || {
         let keystore = Keystore::open(files.clone(), keystore)?;
         let missing = |what| NodeError::MissingSecret { node, what };
@@ -351,12 +351,12 @@ pub fn create_log(daemon: &Daemon, node: NodeId) -> Result<(), NodeError> {
 fn raft_options(daemon: &Daemon, node: NodeId) -> Options {
     /// About what an entry has that some clients share.
     const ENTRY_BYTES: u64 = 2 << 10;
-    let folder: &DataFolder = &daemon.folder;
+    let dir: &DataDir = &daemon.dir;
     let address = daemon.config.network.advertise.clone();
     let metadata = &daemon.config.metadata;
     let retention = Retention::of_entries(metadata.log_entries.into());
     let reserve_bytes = mebibytes(metadata.reserve_mib);
-    let usual = Options::new(node, address, folder.raft(), folder.raft_marker());
+    let usual = Options::new(node, address, dir.raft(), dir.raft_marker());
     // The disk gets whole segments back, so a short log has short ones.
     let segment_bytes = usual.segment_bytes.min(retention.keep_entries * ENTRY_BYTES);
     Options { retention, segment_bytes, reserve_bytes, ..usual }

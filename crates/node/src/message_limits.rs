@@ -94,7 +94,7 @@ where
 mod tests {
     use std::convert::Infallible;
 
-    use cluster::RolePolicy;
+    use auth::RolePolicy;
     use tower::{ServiceExt as _, service_fn};
 
     use super::*;

@@ -1,6 +1,6 @@
 //! The room that is left for metadata: Raft's log and the state store.
 //!
-//! When the disk of the data folder is full, Raft cannot write and the process ends; it comes back, with everything that
+//! When the disk of the data directory is full, Raft cannot write and the process ends; it comes back, with everything that
 //! was acknowledged, once there is room. Before it comes to that, what makes the state larger is refused, and a person
 //! still can read everything, snapshots included, and remove files, which is the way out.
 //!
@@ -21,7 +21,7 @@ use crate::volumes::mebibytes;
 /// Between two looks.
 const PERIOD: Duration = Duration::from_millis(250);
 
-/// Whether the reserve of the data folder's disk is touched.
+/// Whether the reserve of the data directory's disk is touched.
 #[derive(Debug, Default)]
 pub struct MetadataRoom {
     is_short: AtomicBool,
@@ -31,11 +31,11 @@ impl MetadataRoom {
     /// Refuses changes that make the state larger while room is short.
     ///
     /// # Errors
-    /// [`NodeError::DataFolderFull`].
+    /// [`NodeError::DataDirFull`].
     pub fn check(&self, member: &Member, changes: &[types::Request]) -> Result<(), NodeError> {
         if self.is_short.load(Ordering::Relaxed) && changes.iter().any(grows) {
             let reserve = mebibytes(member.config.metadata.reserve_mib);
-            return Err(NodeError::DataFolderFull { path: member.config.data.clone(), reserve });
+            return Err(NodeError::DataDirFull { path: member.config.data.clone(), reserve });
         }
         Ok(())
     }
@@ -79,7 +79,7 @@ fn grows(request: &types::Request) -> bool {
 
 /// Watches the room until the member stops.
 pub async fn run(member: Arc<Member>) {
-    let free = member.platform.metrics.gauge("node_data_free_bytes", "Free bytes of the data folder's disk");
+    let free = member.platform.metrics.gauge("node_data_free_bytes", "Free bytes of the data directory's disk");
     let shutdown = member.front.shutdown();
     let reserve = mebibytes(member.config.metadata.reserve_mib);
     while !shutdown.is_cancelled() {

@@ -1,6 +1,6 @@
 //! Giving space back: dying snapshots, the objects of ended jobs, the files that ended sessions held and what replaced
 //! nodes were to delete on the leader, freed copies on every node. And what is done in steps like these: counting what
-//! directories held when they got a quota, or lost one, and noting what nodes lack that got the seats of others.
+//! directories held when they got a quota, or lost one, and noting what nodes lack that got the replicas of others.
 //!
 //! All are rows in the replicated state until somebody says that they are done (rules P8 and P9), so nothing is lost by
 //! a crash: whoever starts next finds the rows and goes on. A freed copy is taken out of the block store before it is
@@ -237,14 +237,14 @@ async fn count_entries(member: &Arc<Member>) -> Result<Found, NodeError> {
     Ok(Found::Something)
 }
 
-/// Notes some of what the new holders of seats lack, or makes seats full whose nodes lack nothing any more.
+/// Notes some of what the new holders of replicas lack, or makes replicas full whose nodes lack nothing any more.
 async fn join_holders(member: &Arc<Member>) -> Result<Found, NodeError> {
     let Some(since) = member.read_local(|view| view.next_joining(MISSING_MAX)).await? else {
         return Ok(Found::Nothing);
     };
     let step = CopyOperation::Join { since, blocks_max: ROWS_PER_STEP };
     if let Outcome::Remaining(0) = member.propose(Operation::Copies(step)).await? {
-        tracing::info!("all seats that passed to other nodes are full");
+        tracing::info!("all replicas that passed to other nodes are full");
     }
     Ok(Found::Something)
 }

@@ -9,7 +9,7 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard};
 
-use cluster::{KnownKey, Membership};
+use auth::{KnownKey, Membership};
 use types::{Node, NodeId, Revision};
 
 /// The members as this node last read them from its own state. It is refreshed when the state has moved on.

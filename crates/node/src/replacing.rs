@@ -1,14 +1,14 @@
-//! Who can take the seats of a node that is lost, or whose volumes are (rule P13). An admin decides that it is lost;
+//! Who can take the replicas of a node that is lost, or whose volumes are (rule P13). An admin decides that it is lost;
 //! this only finds out what is gone, and shares it out.
 //!
-//! Of a node that nobody reaches all seats are gone, of any other those on its volumes that failed. Nothing is planned
+//! Of a node that nobody reaches all replicas are gone, of any other those on its volumes that failed. Nothing is planned
 //! for what is there: its copies would be given up for nothing. So it is with a volume that is only still being opened, or
-//! does not answer now, unless the admin gives it up; but it takes no seats of others.
+//! does not answer now, unless the admin gives it up; but it takes no replicas of others.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use types::{NodeId, OperationError, PgId, PlacementGroup, Seat, SeatChange, SeatState, VolumeId};
+use types::{NodeId, OperationError, PgId, PlacementGroup, Replica, ReplicaChange, ReplicaState, VolumeId};
 use wire::v1;
 
 use crate::NodeError;
@@ -18,12 +18,12 @@ use crate::services::survey;
 /// Blocks that are counted of which the node has the only copy: more make no difference to whoever reads the number.
 const ONLY_COPIES_MAX: usize = 10_000;
 
-/// What becomes of the seats of a node.
+/// What becomes of the replicas of a node.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Plan {
     /// Those that others take.
-    pub seats: Vec<SeatChange>,
-    /// Placement groups whose seat there nobody can take.
+    pub replicas: Vec<ReplicaChange>,
+    /// Placement groups whose replica there nobody can take.
     pub left: Vec<PgId>,
     /// Blocks whose only copy is on the node.
     pub only_copies: u64,
@@ -36,7 +36,7 @@ struct Candidate {
     volumes: Vec<VolumeId>,
 }
 
-/// Shares out the seats that are lost with a node, among all others or to one.
+/// Shares out the replicas that are lost with a node, among all others or to one.
 ///
 /// # Errors
 /// There is no such node, or the state cannot be read.
@@ -61,7 +61,7 @@ pub async fn plan(
         Ok::<_, NodeError>((view.placement_groups()?, view.only_copies(node, ONLY_COPIES_MAX)?))
     };
     let (groups, only_copies) = member.read(read).await?;
-    let is_lost = |seat: &Seat| seat.node == node && !kept.contains(&seat.volume);
+    let is_lost = |replica: &Replica| replica.node == node && !kept.contains(&replica.volume);
     Ok(Plan { only_copies, ..share_out(&groups, is_lost, &candidates) })
 }
 
@@ -97,24 +97,25 @@ fn volumes_without(state: &v1::NodeStatus, is_left_out: impl Fn(&v1::FailedVolum
     volumes.filter(|volume| !has_failed(volume)).filter_map(|volume| volume.parse().ok()).collect()
 }
 
-/// Each lost seat goes to a node that has none in its placement group, on the volume that has the fewest by then.
-fn share_out(groups: &[PlacementGroup], is_lost: impl Fn(&Seat) -> bool, candidates: &[Candidate]) -> Plan {
-    let mut seats = BTreeMap::<VolumeId, usize>::new();
-    for seat in groups.iter().flat_map(|group| &group.seats) {
-        *seats.entry(seat.volume).or_default() += 1;
+/// Each lost replica goes to a node that has none in its placement group, on the volume that has the fewest by then.
+fn share_out(groups: &[PlacementGroup], is_lost: impl Fn(&Replica) -> bool, candidates: &[Candidate]) -> Plan {
+    let mut replicas = BTreeMap::<VolumeId, usize>::new();
+    for replica in groups.iter().flat_map(|group| &group.replicas) {
+        *replicas.entry(replica.volume).or_default() += 1;
     }
     let mut plan = Plan::default();
     for group in groups {
-        let Some(lost) = group.seats.iter().find(|seat| is_lost(seat)) else { continue };
-        let is_whole = group.seats.iter().any(|seat| seat.node != lost.node && seat.state == SeatState::Full);
-        let free = candidates.iter().filter(|candidate| is_whole && group.seat_of(candidate.node).is_none());
+        let Some(lost) = group.replicas.iter().find(|replica| is_lost(replica)) else { continue };
+        let is_whole =
+            group.replicas.iter().any(|replica| replica.node != lost.node && replica.state == ReplicaState::Full);
+        let free = candidates.iter().filter(|candidate| is_whole && group.replica_of(candidate.node).is_none());
         let places = free.flat_map(|candidate| candidate.volumes.iter().map(|volume| (candidate.node, *volume)));
         let fewest =
-            places.min_by_key(|(node, volume)| (seats.get(volume).copied().unwrap_or_default(), *node, *volume));
+            places.min_by_key(|(node, volume)| (replicas.get(volume).copied().unwrap_or_default(), *node, *volume));
         match fewest {
             Some((to, volume)) => {
-                *seats.entry(volume).or_default() += 1;
-                plan.seats.push(SeatChange { pg: group.id, version: group.version, from: lost.node, to, volume });
+                *replicas.entry(volume).or_default() += 1;
+                plan.replicas.push(ReplicaChange { pg: group.id, version: group.version, from: lost.node, to, volume });
             }
             None => plan.left.push(group.id),
         }
@@ -134,17 +135,17 @@ mod tests {
     }
 
     fn group(id: u32, nodes: [u64; 3]) -> PlacementGroup {
-        let seat = |node| Seat { node: NodeId(node), volume: volume(node), state: SeatState::Full };
+        let replica = |node| Replica { node: NodeId(node), volume: volume(node), state: ReplicaState::Full };
         let (id, pool, version) = (PgId(id), PoolId(1), PgVersion(7));
-        PlacementGroup { id, pool, version, seats: nodes.map(seat).to_vec() }
+        PlacementGroup { id, pool, version, replicas: nodes.map(replica).to_vec() }
     }
 
     fn candidates(nodes: &[u64]) -> Vec<Candidate> {
         nodes.iter().map(|&node| Candidate { node: NodeId(node), volumes: vec![volume(node)] }).collect()
     }
 
-    fn is_lost(seat: &Seat) -> bool {
-        seat.node == NodeId(3)
+    fn is_lost(replica: &Replica) -> bool {
+        replica.node == NodeId(3)
     }
 
     #[test]
@@ -163,7 +164,7 @@ mod tests {
     }
 
     #[test]
-    fn a_volume_that_is_only_still_being_opened_keeps_its_seats_and_takes_no_others() {
+    fn a_volume_that_is_only_still_being_opened_keeps_its_replicas_and_takes_no_others() {
         let volumes = [1, 2].map(volume);
         let node = v1::Node { id: 1, volumes: volumes.map(|volume| volume.to_string()).into(), ..Default::default() };
         let failed = |passing| vec![v1::FailedVolume { volume: volumes[0].to_string(), passing, ..Default::default() }];
@@ -178,20 +179,24 @@ mod tests {
     }
 
     #[test]
-    fn lost_seats_go_to_nodes_that_have_none_in_the_group_and_few_elsewhere() {
+    fn lost_replicas_go_to_nodes_that_have_none_in_the_group_and_few_elsewhere() {
         let groups = [group(1, [1, 2, 3]), group(2, [3, 1, 2]), group(3, [1, 2, 4]), group(4, [3, 4, 5])];
         let plan = share_out(&groups, is_lost, &candidates(&[1, 2, 4, 5]));
-        let taken: Vec<_> = plan.seats.iter().map(|seat| (seat.pg.0, seat.from.0, seat.to.0)).collect();
+        let taken: Vec<_> = plan.replicas.iter().map(|replica| (replica.pg.0, replica.from.0, replica.to.0)).collect();
         assert_eq!(taken, [(1, 3, 5), (2, 3, 4), (4, 3, 1)]);
-        assert!(plan.seats.iter().all(|seat| seat.volume == volume(seat.to.0) && seat.version == PgVersion(7)));
+        assert!(
+            plan.replicas
+                .iter()
+                .all(|replica| replica.volume == volume(replica.to.0) && replica.version == PgVersion(7))
+        );
         assert_eq!(plan.left, []);
     }
 
     #[test]
-    fn a_seat_that_nobody_can_take_is_left() {
+    fn a_replica_that_nobody_can_take_is_left() {
         let mut last = group(2, [3, 1, 2]);
-        last.seats[1].state = SeatState::Joining;
-        last.seats[2].state = SeatState::Joining;
+        last.replicas[1].state = ReplicaState::Joining;
+        last.replicas[2].state = ReplicaState::Joining;
         let groups = [group(1, [1, 2, 3]), last];
         assert_eq!(share_out(&groups, is_lost, &candidates(&[1, 2])).left, [1, 2].map(PgId));
         assert_eq!(share_out(&groups, is_lost, &candidates(&[1, 2, 4])).left, [PgId(2)], "nobody else has its blocks");

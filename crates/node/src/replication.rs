@@ -1,12 +1,12 @@
-//! Putting blocks on all seats of a placement group.
+//! Putting blocks on all replicas of a placement group.
 //!
-//! **Durable when acknowledged.** A seat's bit is set only when its node has answered that the block is on disk. The
-//! quorum is counted over the seats that are full (rules P12 and P13): ⌊r / 2⌋ + 1 of the pool's count r, never of the
-//! number alive. After the quorum the others get a short grace, because a seat that is missing from the publication has
+//! **Durable when acknowledged.** A replica's bit is set only when its node has answered that the block is on disk. The
+//! quorum is counted over the replicas that are full (rules P12 and P13): ⌊r / 2⌋ + 1 of the pool's count r, never of the
+//! number alive. After the quorum the others get a short grace, because a replica that is missing from the publication has
 //! to be repaired; then the answer goes out, and the calls that are still out go on in the background.
 //!
-//! **Limits.** One task a call and a peer; the bytes of all calls, and those on their way to each seat, have budgets. A
-//! seat that has used up its own, and answers nothing for the grace, counts as one that does not acknowledge.
+//! **Limits.** One task a call and a peer; the bytes of all calls, and those on their way to each replica, have budgets. A
+//! replica that has used up its own, and answers nothing for the grace, counts as one that does not acknowledge.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,7 +14,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use runtime::{Clock, OnError, Tasks};
 use tokio::sync::mpsc;
-use types::{BlockId, Digest, ErrorKind, NodeId, OperationError, PlacementGroup, Seat, SeatSet, SeatState};
+use types::{BlockId, Digest, ErrorKind, NodeId, OperationError, PlacementGroup, Replica, ReplicaSet, ReplicaState};
 use wire::{Failure, InvalidMessage, code, v1};
 
 use crate::NodeError;
@@ -24,7 +24,7 @@ use crate::peers::Traffic;
 
 /// Long enough for a node that is only busy, and short beside a put that waits for a disk.
 const GRACE: Duration = Duration::from_millis(500);
-/// A seat that has not answered by then is counted as failed.
+/// A replica that has not answered by then is counted as failed.
 pub const PUT_DEADLINE: Duration = Duration::from_secs(30);
 
 /// A block on its way: stored form, as it came and as it goes on.
@@ -71,62 +71,66 @@ impl Put {
     }
 }
 
-/// Puts blocks on all seats and gives the seats that acknowledged all of them.
+/// Puts blocks on all replicas and gives the replicas that acknowledged all of them.
 ///
 /// # Errors
-/// Too few full seats acknowledged.
-pub async fn replicate(member: &Arc<Member>, put: Put) -> Result<SeatSet, NodeError> {
+/// Too few full replicas acknowledged.
+pub async fn replicate(member: &Arc<Member>, put: Put) -> Result<ReplicaSet, NodeError> {
     let needed = quorum(member, &put.group).await?;
     let by = Arc::clone(member);
-    let carry = move |put: Arc<Put>, seat: Seat| {
+    let carry = move |put: Arc<Put>, replica: Replica| {
         let member = Arc::clone(&by);
-        async move { put_on_seat(&member, &put, &seat).await }
+        async move { put_on_replica(&member, &put, &replica).await }
     };
     let (tasks, clock, in_flight) = (&member.front, &member.platform.clock, &member.in_flight);
     let spread = Spread { tasks, clock, in_flight, needed };
     spread.run(put, carry).await
 }
 
-/// How a put goes to all seats of its group.
+/// How a put goes to all replicas of its group.
 struct Spread<'a> {
     tasks: &'a Tasks,
     clock: &'a Clock,
     in_flight: &'a InFlight,
-    /// Full seats that have to acknowledge.
+    /// Full replicas that have to acknowledge.
     needed: u16,
 }
 
 impl Spread<'_> {
-    async fn run<C>(&self, put: Put, carry: impl Fn(Arc<Put>, Seat) -> C) -> Result<SeatSet, NodeError>
+    async fn run<C>(&self, put: Put, carry: impl Fn(Arc<Put>, Replica) -> C) -> Result<ReplicaSet, NodeError>
     where
         C: Future<Output = Result<(), NodeError>> + Send + 'static,
     {
         let _room = self.in_flight.call(put.bytes()).await;
         let put = Arc::new(put);
-        let (sender, mut answers) = mpsc::channel(put.group.seats.len().max(1));
+        let (sender, mut answers) = mpsc::channel(put.group.replicas.len().max(1));
         let mut tally = Tally { needed: self.needed, ..Tally::default() };
-        for (index, seat) in put.group.seats.iter().cloned().enumerate() {
-            let (carried, sender) = (carry(Arc::clone(&put), seat.clone()), sender.clone());
-            let (bytes, budget, clock) = (put.bytes(), self.in_flight.seat(&seat), self.clock.clone());
+        for (index, replica) in put.group.replicas.iter().cloned().enumerate() {
+            let (carried, sender) = (carry(Arc::clone(&put), replica.clone()), sender.clone());
+            let (bytes, budget, clock) = (put.bytes(), self.in_flight.replica(&replica), self.clock.clone());
             self.tasks.spawn("put", OnError::Log, async move {
                 let answer = match clock.timeout(GRACE, budget.acquire(bytes)).await {
                     Ok(_permit) => carried.await,
-                    Err(_) => Err(NodeError::BusySeat { node: seat.node, volume: seat.volume, bytes: budget.taken() }),
+                    Err(_) => Err(NodeError::BusyReplica {
+                        node: replica.node,
+                        volume: replica.volume,
+                        bytes: budget.taken(),
+                    }),
                 };
                 // Whoever asked may have its quorum and be gone.
-                let _gone = sender.send((index, seat, answer)).await;
+                let _gone = sender.send((index, replica, answer)).await;
             });
         }
         drop(sender);
-        while let Some((index, seat, answer)) = answers.recv().await {
-            tally.count(index, &seat, answer);
+        while let Some((index, replica, answer)) = answers.recv().await {
+            tally.count(index, &replica, answer);
             if tally.has_quorum() {
                 break;
             }
         }
         let rest = async {
-            while let Some((index, seat, answer)) = answers.recv().await {
-                tally.count(index, &seat, answer);
+            while let Some((index, replica, answer)) = answers.recv().await {
+                tally.count(index, &replica, answer);
             }
         };
         // The grace is over when everybody has answered, or when it is over.
@@ -135,26 +139,26 @@ impl Spread<'_> {
     }
 }
 
-/// What the seats have answered.
+/// What the replicas have answered.
 #[derive(Default)]
 struct Tally {
     needed: u16,
     full: u16,
-    acknowledged: SeatSet,
-    /// Seats that failed for another reason than that they are full.
+    acknowledged: ReplicaSet,
+    /// Replicas that failed for another reason than that they are full.
     failed: u16,
     last_error: Option<NodeError>,
 }
 
 impl Tally {
-    fn count(&mut self, index: usize, seat: &Seat, answer: Result<(), NodeError>) {
+    fn count(&mut self, index: usize, replica: &Replica, answer: Result<(), NodeError>) {
         match answer {
             Ok(()) => {
                 self.acknowledged = self.acknowledged.with(index);
-                self.full += u16::from(seat.state == SeatState::Full);
+                self.full += u16::from(replica.state == ReplicaState::Full);
             }
             Err(error) => {
-                tracing::info!(node = %seat.node, %error, "a seat did not take blocks");
+                tracing::info!(node = %replica.node, %error, "a replica did not take blocks");
                 self.failed += u16::from(error.kind() != ErrorKind::NoSpace);
                 self.last_error = Some(error);
             }
@@ -165,11 +169,11 @@ impl Tally {
         self.full >= self.needed
     }
 
-    fn result(self, block: BlockId) -> Result<SeatSet, NodeError> {
+    fn result(self, block: BlockId) -> Result<ReplicaSet, NodeError> {
         if self.has_quorum() {
             return Ok(self.acknowledged);
         }
-        // What every seat says, such as that a block is malformed, will not get better elsewhere.
+        // What every replica says, such as that a block is malformed, will not get better elsewhere.
         let last = self.last_error.map(Failure::from);
         match last.clone().filter(|failure| matches!(failure.kind, ErrorKind::InvalidRequest | ErrorKind::Conflict)) {
             Some(failure) if self.full == 0 => Err(failure.into()),
@@ -199,18 +203,18 @@ async fn quorum(member: &Member, group: &PlacementGroup) -> Result<u16, NodeErro
     Ok(pool.replicas / 2 + 1)
 }
 
-async fn put_on_seat(member: &Arc<Member>, put: &Put, seat: &Seat) -> Result<(), NodeError> {
+async fn put_on_replica(member: &Arc<Member>, put: &Put, replica: &Replica) -> Result<(), NodeError> {
     let putting = async {
-        if seat.node == member.node() {
-            return member.volumes.put(seat.volume, put.group.id, put.blocks.clone()).await;
+        if replica.node == member.node() {
+            return member.volumes.put(replica.volume, put.group.id, put.blocks.clone()).await;
         }
-        let mut client = channel(member, seat.node)?.blocks();
+        let mut client = channel(member, replica.node)?.blocks();
         let blocks = put.blocks.iter().map(v1::StoredBlock::from).collect();
         let request = v1::PutRequest { pg: put.group.id.0, pg_version: put.group.version.0, blocks };
         client.put(request).await?;
         Ok(())
     };
-    let late = |_| no_answer(seat.node);
+    let late = |_| no_answer(replica.node);
     member.platform.clock.timeout(PUT_DEADLINE, putting).await.map_err(late)?
 }
 
@@ -236,25 +240,25 @@ mod tests {
     use types::{PgId, PgVersion, PoolId, VolumeId};
 
     use super::*;
-    use crate::in_flight::SEAT_BYTES;
+    use crate::in_flight::REPLICA_BYTES;
 
-    fn seat(state: SeatState) -> Seat {
-        Seat { node: NodeId(1), volume: VolumeId(uuid::Uuid::from_u128(1)), state }
+    fn replica(state: ReplicaState) -> Replica {
+        Replica { node: NodeId(1), volume: VolumeId(uuid::Uuid::from_u128(1)), state }
     }
 
     fn refused(kind: ErrorKind) -> Result<(), NodeError> {
         Err(Failure::new(kind, "test", "refused").into())
     }
 
-    /// A group of three full seats; the volume of each is its node's.
+    /// A group of three full replicas; the volume of each is its node's.
     fn group() -> PlacementGroup {
-        let seat = |number| Seat {
+        let replica = |number| Replica {
             node: NodeId(number),
             volume: VolumeId(uuid::Uuid::from_u128(number.into())),
-            state: SeatState::Full,
+            state: ReplicaState::Full,
         };
         let (id, version, pool) = (PgId(1), PgVersion(1), PoolId(1));
-        PlacementGroup { id, version, pool, seats: [1, 2, 3].map(seat).to_vec() }
+        PlacementGroup { id, version, pool, replicas: [1, 2, 3].map(replica).to_vec() }
     }
 
     #[tokio::test]
@@ -268,10 +272,10 @@ mod tests {
         let put = || {
             let block = StoredBlock { id: BlockId::default(), digest: Digest::default(), stored: stored.clone() };
             let (gate, sent) = (gate.clone(), Arc::clone(&sent));
-            spread.run(Put { group: group(), blocks: vec![block] }, move |put, seat| {
+            spread.run(Put { group: group(), blocks: vec![block] }, move |put, replica| {
                 let (mut gate, sent) = (gate.clone(), Arc::clone(&sent));
                 async move {
-                    if seat.node == NodeId(3) {
+                    if replica.node == NodeId(3) {
                         sent.fetch_add(put.bytes(), Ordering::Relaxed);
                         let _open = gate.wait_for(|open| *open).await;
                     }
@@ -281,53 +285,53 @@ mod tests {
         };
 
         let answers = futures::future::join_all((0..64).map(|_| put())).await;
-        let two = SeatSet::default().with(0).with(1);
-        assert!(answers.iter().all(|answer| answer.as_ref().is_ok_and(|seats| *seats == two)), "{answers:?}");
+        let two = ReplicaSet::default().with(0).with(1);
+        assert!(answers.iter().all(|answer| answer.as_ref().is_ok_and(|replicas| *replicas == two)), "{answers:?}");
         let waiting = sent.load(Ordering::Relaxed);
-        assert!((PUT_BYTES..=SEAT_BYTES).contains(&waiting), "{waiting} bytes wait for the seat");
+        assert!((PUT_BYTES..=REPLICA_BYTES).contains(&waiting), "{waiting} bytes wait for the replica");
 
         open.send_replace(true);
         tasks.wait_idle().await;
-        assert_eq!(put().await.unwrap(), two.with(2), "a seat that answers again is sent puts again");
+        assert_eq!(put().await.unwrap(), two.with(2), "a replica that answers again is sent puts again");
     }
 
     #[test]
-    fn only_full_seats_count_towards_the_quorum_and_all_are_named() {
+    fn only_full_replicas_count_towards_the_quorum_and_all_are_named() {
         let mut tally = Tally { needed: 2, ..Tally::default() };
-        tally.count(0, &seat(SeatState::Joining), Ok(()));
-        tally.count(1, &seat(SeatState::Full), Ok(()));
+        tally.count(0, &replica(ReplicaState::Joining), Ok(()));
+        tally.count(1, &replica(ReplicaState::Full), Ok(()));
         assert!(!tally.has_quorum());
-        tally.count(2, &seat(SeatState::Full), Ok(()));
+        tally.count(2, &replica(ReplicaState::Full), Ok(()));
         assert!(tally.has_quorum());
-        let all = SeatSet::default().with(0).with(1).with(2);
+        let all = ReplicaSet::default().with(0).with(1).with(2);
         assert_eq!(tally.result(BlockId::default()).unwrap(), all);
     }
 
     #[test]
     fn too_few_copies_may_be_tried_elsewhere() {
         let mut tally = Tally { needed: 2, ..Tally::default() };
-        tally.count(0, &seat(SeatState::Full), Ok(()));
-        tally.count(1, &seat(SeatState::Full), refused(ErrorKind::NoSpace));
-        tally.count(2, &seat(SeatState::Full), refused(ErrorKind::Unavailable));
+        tally.count(0, &replica(ReplicaState::Full), Ok(()));
+        tally.count(1, &replica(ReplicaState::Full), refused(ErrorKind::NoSpace));
+        tally.count(2, &replica(ReplicaState::Full), refused(ErrorKind::Unavailable));
         let failure = Failure::from(tally.result(BlockId::default()).unwrap_err());
         assert_eq!((failure.kind, failure.code.as_str()), (ErrorKind::Unavailable, code::TOO_FEW_COPIES));
     }
 
     #[test]
-    fn seats_that_are_all_full_are_no_space() {
+    fn replicas_that_are_all_full_are_no_space() {
         let mut tally = Tally { needed: 2, ..Tally::default() };
-        tally.count(0, &seat(SeatState::Full), Ok(()));
-        tally.count(1, &seat(SeatState::Full), refused(ErrorKind::NoSpace));
-        tally.count(2, &seat(SeatState::Full), refused(ErrorKind::NoSpace));
+        tally.count(0, &replica(ReplicaState::Full), Ok(()));
+        tally.count(1, &replica(ReplicaState::Full), refused(ErrorKind::NoSpace));
+        tally.count(2, &replica(ReplicaState::Full), refused(ErrorKind::NoSpace));
         let failure = Failure::from(tally.result(BlockId::default()).unwrap_err());
         assert_eq!((failure.kind, failure.code.as_str()), (ErrorKind::NoSpace, "no_space"));
     }
 
     #[test]
-    fn a_block_that_every_seat_refuses_is_not_tried_elsewhere() {
+    fn a_block_that_every_replica_refuses_is_not_tried_elsewhere() {
         let mut tally = Tally { needed: 2, ..Tally::default() };
-        tally.count(0, &seat(SeatState::Full), refused(ErrorKind::InvalidRequest));
-        tally.count(1, &seat(SeatState::Full), refused(ErrorKind::InvalidRequest));
+        tally.count(0, &replica(ReplicaState::Full), refused(ErrorKind::InvalidRequest));
+        tally.count(1, &replica(ReplicaState::Full), refused(ErrorKind::InvalidRequest));
         assert_eq!(tally.result(BlockId::default()).unwrap_err().kind(), ErrorKind::InvalidRequest);
     }
 }

@@ -1,13 +1,13 @@
 //! The two doors: the Unix socket for the admin on this node, and the port with mutual TLS for everybody else.
 //!
 //! Behind the port are two servers. One is for who has shown a certificate of the cluster. The other is for strangers,
-//! who may do nothing but join: it has one service and small windows, and `cluster::Reception` ends their connections.
+//! who may do nothing but join: it has one service and small windows, and `auth::Reception` ends their connections.
 
 use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cluster::{Arrival, Arrivals, Door, GateLayer, ReceptionLimits, RolePolicy};
+use auth::{Arrival, Arrivals, Door, GateLayer, ReceptionLimits, RolePolicy};
 use futures::StreamExt as _;
 use runtime::OnError;
 use tokio::net::{TcpListener, UnixListener};

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cluster::Keystore;
+use auth::Keystore;
 use runtime::blocking;
 use site::{Config, Credentials, Site, SiteError};
 use tokio::time::Instant;

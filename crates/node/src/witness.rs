@@ -155,8 +155,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_stop_is_confirmed_however_often_the_node_starts_after_it() {
-        let folder = tempfile::tempdir().unwrap();
-        let open = |clock: &Clock| Witness::open(Files::real(), folder.path().join("clock.toml"), clock.clone());
+        let dir = tempfile::tempdir().unwrap();
+        let open = |clock: &Clock| Witness::open(Files::real(), dir.path().join("clock.toml"), clock.clone());
         let clock = Clock::simulated(START);
         let witness = open(&clock);
         assert!(witness.compare(at(START.seconds), None).unwrap());
@@ -179,9 +179,9 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_clock_that_is_set_forward_confirms_nothing_and_one_that_ran_on_does() {
-        let folder = tempfile::tempdir().unwrap();
+        let dir = tempfile::tempdir().unwrap();
         let clock = Clock::simulated(START);
-        let witness = Witness::open(Files::real(), folder.path().join("clock.toml"), clock.clone());
+        let witness = Witness::open(Files::real(), dir.path().join("clock.toml"), clock.clone());
         assert!(witness.compare(at(START.seconds), None).unwrap());
         clock.sleep(HOUR).await;
         let without_leader = jump(START.seconds, START.seconds + 3600);
@@ -193,9 +193,9 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_machine_that_was_suspended_knows_how_long() {
-        let folder = tempfile::tempdir().unwrap();
+        let dir = tempfile::tempdir().unwrap();
         let clock = Clock::simulated(START);
-        let witness = Witness::open(Files::real(), folder.path().join("clock.toml"), clock.clone());
+        let witness = Witness::open(Files::real(), dir.path().join("clock.toml"), clock.clone());
         clock.suspend(HOUR);
         assert!(confirms(&witness.testimony(), jump(START.seconds, START.seconds + 3600)), "{:?}", witness.testimony());
     }

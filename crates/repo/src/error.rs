@@ -122,7 +122,7 @@ pub enum RepoError {
         /// The number.
         number: ObjectNumber,
     },
-    /// Rows that are being merged do not fit in memory, and the folder for them cannot be used.
+    /// Rows that are being merged do not fit in memory, and the directory for them cannot be used.
     #[error("cannot keep rows while they are merged: {0}")]
     Spool(#[from] FileError),
     /// A limit of the format was met.

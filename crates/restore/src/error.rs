@@ -30,7 +30,7 @@ pub enum RestoreError {
         /// What is wrong with it.
         source: NameError,
     },
-    /// The list of names does not fit in memory, and the folder for it cannot be used.
+    /// The list of names does not fit in memory, and the directory for it cannot be used.
     #[error("cannot keep the list of names: {0}")]
     Spool(#[from] FileError),
 }

@@ -4,7 +4,7 @@
 //! objects (`repo`) nor how a site is reached (`site`).
 //!
 //! Limits: the selected directories are kept in memory, some 100 bytes each; the names of files beyond a bound go to a
-//! folder; content is in memory a few windows at a time (see [`RestoreOptions`]).
+//! directory; content is in memory a few windows at a time (see [`RestoreOptions`]).
 
 mod error;
 mod metadata;

@@ -1,4 +1,4 @@
-//! Paths below the folder that is restored into.
+//! Paths below the directory that is restored into.
 
 use std::fmt;
 

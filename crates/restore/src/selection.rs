@@ -10,7 +10,7 @@ use crate::{RelativePath, RestoreError};
 pub enum Selection {
     /// All of it. Paths in the target are those that the cluster had, from its root.
     Everything,
-    /// One directory or file, by the path that it had in the cluster. A directory becomes the target folder itself, a
+    /// One directory or file, by the path that it had in the cluster. A directory becomes the target directory itself, a
     /// file goes into it.
     Path(Vec<u8>),
 }

@@ -1,4 +1,4 @@
-//! What a listing of a folder gives.
+//! What a listing of a directory gives.
 
 use std::ffi::OsString;
 use std::path::PathBuf;
@@ -16,12 +16,12 @@ pub enum EntryKind {
     Special,
 }
 
-/// One entry of a folder.
+/// One entry of a directory.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct DirectoryEntry {
     /// The entry's own name.
     pub name: OsString,
-    /// The folder's path with the name.
+    /// The directory's path with the name.
     pub path: PathBuf,
     /// What it names.
     pub kind: EntryKind,

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use thiserror::Error;
 
-/// What was being done to a file or folder.
+/// What was being done to a file or directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum FileOperation {
     /// Opening or creating a file.
@@ -17,8 +17,8 @@ pub enum FileOperation {
     Write,
     /// Bringing the file's bytes to the medium.
     Sync,
-    /// Bringing the folder's entries to the medium.
-    SyncFolder,
+    /// Bringing the directory's entries to the medium.
+    SyncDir,
     /// Setting the length.
     SetLength,
     /// Reserving space.
@@ -29,13 +29,13 @@ pub enum FileOperation {
     Inspect,
     /// Setting the mode.
     SetMode,
-    /// Making folders.
-    CreateFolder,
+    /// Making directories.
+    CreateDir,
     /// Renaming.
     Rename,
     /// Removing a file or a tree.
     Remove,
-    /// Listing a folder.
+    /// Listing a directory.
     List,
     /// Locking.
     Lock,
@@ -47,7 +47,7 @@ pub enum FileOperation {
 #[derive(Debug, Error)]
 #[error("cannot {operation} {}: {source}", path.display())]
 pub struct FileError {
-    /// The file or folder.
+    /// The file or directory.
     pub path: PathBuf,
     /// What was being done.
     pub operation: FileOperation,
@@ -62,7 +62,7 @@ impl FileError {
         self.source.kind()
     }
 
-    /// Whether the file or folder is not there.
+    /// Whether the file or directory is not there.
     #[must_use]
     pub fn is_not_found(&self) -> bool {
         self.io_kind() == io::ErrorKind::NotFound
@@ -100,13 +100,13 @@ impl fmt::Display for FileOperation {
             Self::Read => "read",
             Self::Write => "write",
             Self::Sync => "sync",
-            Self::SyncFolder => "sync the folder",
+            Self::SyncDir => "sync the directory",
             Self::SetLength => "set the length of",
             Self::Allocate => "allocate space for",
             Self::PunchHole => "punch a hole into",
             Self::Inspect => "inspect",
             Self::SetMode => "set the mode of",
-            Self::CreateFolder => "create the folder",
+            Self::CreateDir => "create the directory",
             Self::Rename => "rename",
             Self::Remove => "remove",
             Self::List => "list",

@@ -17,7 +17,7 @@ pub struct LockGuard {
 #[derive(Debug, Error)]
 pub enum LockError {
     /// Another process holds the lock.
-    #[error("{} is locked: another process uses this folder", path.display())]
+    #[error("{} is locked: another process uses this directory", path.display())]
     Held {
         /// The lock file.
         path: PathBuf,

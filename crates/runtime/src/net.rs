@@ -155,8 +155,8 @@ mod tests {
 
     #[tokio::test]
     async fn a_unix_socket_has_its_mode_and_replaces_an_old_one() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("admin.sock");
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("admin.sock");
         drop(listen_unix(&path, 0o600).unwrap());
         let (listener, _) = listen_unix(&path, 0o600).unwrap();
         assert_eq!(path.metadata().unwrap().permissions().mode() & 0o777, 0o600);
@@ -166,8 +166,8 @@ mod tests {
 
     #[tokio::test]
     async fn a_socket_that_is_served_is_not_taken_over_and_not_removed_by_who_had_it_before() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("admin.sock");
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("admin.sock");
         let (first, name) = listen_unix(&path, 0o600).unwrap();
         let refused = listen_unix(&path, 0o600).unwrap_err();
         assert_eq!(refused.source.kind(), io::ErrorKind::AddrInUse, "{refused}");
@@ -182,9 +182,9 @@ mod tests {
 
     #[tokio::test]
     async fn the_longest_path_can_be_listened_on_and_a_longer_one_not() {
-        let folder = tempfile::tempdir().unwrap();
-        let length = folder.path().as_os_str().len() + 1;
-        let path = |total: usize| folder.path().join("s".repeat(total - length));
+        let dir = tempfile::tempdir().unwrap();
+        let length = dir.path().as_os_str().len() + 1;
+        let path = |total: usize| dir.path().join("s".repeat(total - length));
         assert!(listen_unix(&path(UNIX_PATH_MAX), 0o600).is_ok());
         assert!(listen_unix(&path(UNIX_PATH_MAX + 1), 0o600).is_err());
     }

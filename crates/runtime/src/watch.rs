@@ -23,8 +23,8 @@ pub trait Watch: Send + Sync {
 /// What an operation did to the disk.
 #[derive(Clone, Copy, Debug)]
 pub enum Change<'a> {
-    /// That folder is there, and those above it.
-    MadeFolders(&'a Path),
+    /// That directory is there, and those above it.
+    MadeDirs(&'a Path),
     /// That file was opened, and is there if it was not before.
     Opened(&'a Path),
     /// Bytes were written to a file.
@@ -54,16 +54,16 @@ pub enum Change<'a> {
     },
     /// The bytes and the length of that file, by the name with which it was opened, are on the medium.
     Synced(&'a Path),
-    /// The names in that folder are on the medium.
-    SyncedFolder(&'a Path),
-    /// A file or folder has another name.
+    /// The names in that directory are on the medium.
+    SyncedDir(&'a Path),
+    /// A file or directory has another name.
     Renamed {
         /// The one that it had.
         from: &'a Path,
         /// The one that it has.
         to: &'a Path,
     },
-    /// That file is gone, or that folder with all in it.
+    /// That file is gone, or that directory with all in it.
     Removed(&'a Path),
 }
 
@@ -72,24 +72,24 @@ impl<'a> Change<'a> {
     #[must_use]
     pub const fn operation(self) -> FileOperation {
         match self {
-            Self::MadeFolders(_) => FileOperation::CreateFolder,
+            Self::MadeDirs(_) => FileOperation::CreateDir,
             Self::Opened(_) => FileOperation::Open,
             Self::Wrote { .. } => FileOperation::Write,
             Self::Resized { .. } => FileOperation::SetLength,
             Self::Punched { .. } => FileOperation::PunchHole,
             Self::Synced(_) => FileOperation::Sync,
-            Self::SyncedFolder(_) => FileOperation::SyncFolder,
+            Self::SyncedDir(_) => FileOperation::SyncDir,
             Self::Renamed { .. } => FileOperation::Rename,
             Self::Removed(_) => FileOperation::Remove,
         }
     }
 
-    /// The file or folder that was operated on.
+    /// The file or directory that was operated on.
     #[must_use]
     pub const fn path(self) -> &'a Path {
         match self {
-            Self::MadeFolders(path) | Self::Opened(path) | Self::Synced(path) => path,
-            Self::SyncedFolder(path) | Self::Removed(path) | Self::Renamed { from: path, .. } => path,
+            Self::MadeDirs(path) | Self::Opened(path) | Self::Synced(path) => path,
+            Self::SyncedDir(path) | Self::Removed(path) | Self::Renamed { from: path, .. } => path,
             Self::Wrote { path, .. } | Self::Resized { path, .. } | Self::Punched { path, .. } => path,
         }
     }

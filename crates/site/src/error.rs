@@ -61,20 +61,22 @@ pub enum SiteError {
         /// Its scheme.
         scheme: String,
     },
-    /// The folder of a `file://` site cannot be used. It is never made: where something should be mounted and is not, a
+    /// The directory of a `file://` site cannot be used. It is never made: where something should be mounted and is not, a
     /// backup would go to the wrong disk.
     #[error(
-        "the folder of site {site} cannot be used ({}): mount what belongs there, or make it first",
+        "the directory of site {site} cannot be used ({}): mount what belongs there, or make it first",
         with_causes(cause.as_ref())
     )]
-    Folder {
+    Dir {
         /// The site.
         site: String,
         /// Why not. The text has it with all its own causes; it is no source, so that nobody tells it again.
         cause: Box<dyn Error + Send + Sync>,
     },
-    /// The path of a `file://` site leads to another folder than when the site was opened.
-    #[error("the folder of site {site} is not the one that it was: its mount was lost, or something else was mounted")]
+    /// The path of a `file://` site leads to another directory than when the site was opened.
+    #[error(
+        "the directory of site {site} is not the one that it was: its mount was lost, or something else was mounted"
+    )]
     Replaced {
         /// The site.
         site: String,
@@ -196,7 +198,7 @@ impl SiteError {
             Self::NotFound { .. } => ErrorKind::NotFound,
             Self::Archived { .. } | Self::Different { .. } | Self::Replaced { .. } => ErrorKind::Conflict,
             Self::OutOfRange { .. } | Self::TooLong { .. } => ErrorKind::Corrupt,
-            Self::Folder { cause, .. } | Self::Store { cause, .. } => kind_of_cause(cause.as_ref()),
+            Self::Dir { cause, .. } | Self::Store { cause, .. } => kind_of_cause(cause.as_ref()),
         }
     }
 }

@@ -10,11 +10,11 @@
 
 mod cloud;
 mod credentials;
+mod dir;
 mod environment;
 mod error;
 mod faulty;
 mod flaky;
-mod folder;
 mod location;
 mod medium;
 mod memory;
@@ -29,11 +29,11 @@ pub mod settings;
 
 pub use cloud::Config;
 pub use credentials::{Credentials, Identity};
+pub use dir::Dir;
 pub use environment::Environment;
 pub use error::{Operation, SiteError};
 pub use faulty::{FaultPlan, Faulty};
 pub use flaky::Flaky;
-pub use folder::Folder;
 pub use location::{Bucket, Location, Provider};
 pub use medium::{Medium, Reply};
 pub use memory::Memory;

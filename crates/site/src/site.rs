@@ -9,7 +9,7 @@ use bytes::Bytes;
 
 use crate::cloud::Cloud;
 use crate::steady::Steady;
-use crate::{Config, Folder, Location, Medium, ProbeReport, Retry, SiteError, probe};
+use crate::{Config, Dir, Location, Medium, ProbeReport, Retry, SiteError, probe};
 
 /// Where a repository keeps file data. Only these objects take the site's storage class; metadata stays in the default.
 pub const DATA_PREFIX: &str = "objects/";
@@ -68,7 +68,7 @@ impl Site {
         load: impl Fn() -> Result<Config, SiteError> + Send + Sync + 'static,
     ) -> Result<Self, SiteError> {
         let backend: Arc<dyn Medium> = match location {
-            Location::File(path) => Arc::new(Folder::open(path)?),
+            Location::File(path) => Arc::new(Dir::open(path)?),
             Location::Bucket(bucket) => Arc::new(Cloud::open(bucket.clone(), Arc::new(load))?),
         };
         Ok(Self::over(&location.to_string(), backend))

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use runtime::{Files, Seed};
-use site::{FaultPlan, Faulty, Folder, Memory, Operation, Put, Recording, Site, SiteError, conformance};
+use site::{Dir, FaultPlan, Faulty, Memory, Operation, Put, Recording, Site, SiteError, conformance};
 use types::ErrorKind;
 
 #[tokio::test]
@@ -16,24 +16,24 @@ async fn memory_keeps_the_promises() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_folder_keeps_the_promises() {
-    let folder = tempfile::tempdir().unwrap();
-    conformance::check(Arc::new(Folder::open(folder.path()).unwrap())).await;
+async fn a_dir_keeps_the_promises() {
+    let dir = tempfile::tempdir().unwrap();
+    conformance::check(Arc::new(Dir::open(dir.path()).unwrap())).await;
 }
 
 #[tokio::test]
 async fn a_staging_file_left_by_a_crash_is_not_listed() {
-    let folder = tempfile::tempdir().unwrap();
-    let site = Site::open(&format!("file://{}", folder.path().display())).unwrap();
+    let dir = tempfile::tempdir().unwrap();
+    let site = Site::open(&format!("file://{}", dir.path().display())).unwrap();
     site.put_new("objects/a", Bytes::from_static(b"a")).await.unwrap();
-    Files::real().write_atomic(&folder.path().join("objects/b#1"), b"cut", 0o600).unwrap();
+    Files::real().write_atomic(&dir.path().join("objects/b#1"), b"cut", 0o600).unwrap();
     assert_eq!(site.list("", None, 10).await.unwrap().len(), 1);
     assert_eq!(site.put_new("objects/b", Bytes::from_static(b"b")).await.unwrap(), Put::Created);
     assert_eq!(site.get("objects/b").await.unwrap(), "b");
 }
 
 #[tokio::test]
-async fn a_folder_that_is_not_there_is_an_error_and_is_never_made() {
+async fn a_directory_that_is_not_there_is_an_error_and_is_never_made() {
     let parent = tempfile::tempdir().unwrap();
     let url = format!("file://{}/a/b", parent.path().display());
     let error = Site::open(&url).unwrap_err();
@@ -45,13 +45,13 @@ async fn a_folder_that_is_not_there_is_an_error_and_is_never_made() {
 }
 
 #[tokio::test]
-async fn a_folder_that_took_the_place_of_the_sites_gets_nothing_and_shows_nothing() {
+async fn a_directory_that_took_the_place_of_the_sites_gets_nothing_and_shows_nothing() {
     let (files, parent) = (Files::real(), tempfile::tempdir().unwrap());
     let [path, elsewhere] = ["site", "elsewhere"].map(|name| parent.path().join(name));
     files.create_dirs(&path).unwrap();
     let site = Site::open(&format!("file://{}", path.display())).unwrap();
     site.put_new("objects/a", Bytes::from_static(b"a")).await.unwrap();
-    // As an unmount leaves it: an empty folder where the site was.
+    // As an unmount leaves it: an empty directory where the site was.
     files.rename(&path, &elsewhere).unwrap();
     files.create_dirs(&path).unwrap();
 
@@ -75,19 +75,19 @@ async fn a_folder_that_took_the_place_of_the_sites_gets_nothing_and_shows_nothin
 
 #[tokio::test]
 async fn names_that_a_store_could_take_for_another_are_refused() {
-    let folder = tempfile::tempdir().unwrap();
-    let site = Site::open(&format!("file://{}", folder.path().display())).unwrap();
+    let dir = tempfile::tempdir().unwrap();
+    let site = Site::open(&format!("file://{}", dir.path().display())).unwrap();
     for name in ["", "a#1", "a/../b", "/a", "a//b", "a/"] {
         let error = site.put_new(name, Bytes::new()).await.unwrap_err();
         assert_eq!(error.kind(), ErrorKind::InvalidRequest, "{name:?}: {error}");
     }
-    assert_eq!(std::fs::read_dir(folder.path()).unwrap().count(), 0);
+    assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 0);
 }
 
 #[tokio::test]
-async fn a_probe_accepts_a_folder_and_cleans_up() {
-    let folder = tempfile::tempdir().unwrap();
-    let site = Site::open(&format!("file://{}", folder.path().display())).unwrap();
+async fn a_probe_accepts_a_directory_and_cleans_up() {
+    let dir = tempfile::tempdir().unwrap();
+    let site = Site::open(&format!("file://{}", dir.path().display())).unwrap();
     let report = site.probe("0001").await.unwrap();
     assert!(report.conditional_create && report.can_overwrite && report.can_delete, "{report:?}");
     assert!(site.list("", None, 10).await.unwrap().is_empty());
@@ -147,10 +147,10 @@ async fn a_put_whose_answer_was_lost_is_found_to_be_the_same() {
 
 #[tokio::test]
 async fn what_is_longer_than_any_object_of_ours_is_not_read_into_memory() {
-    let folder = tempfile::tempdir().unwrap();
-    let site = Site::open(&format!("file://{}", folder.path().display())).unwrap();
+    let dir = tempfile::tempdir().unwrap();
+    let site = Site::open(&format!("file://{}", dir.path().display())).unwrap();
     site.put_new("commits/a", Bytes::from_static(b"a")).await.unwrap();
-    let file = Files::real().open_write(&folder.path().join("commits/a")).unwrap();
+    let file = Files::real().open_write(&dir.path().join("commits/a")).unwrap();
     file.set_len(site::READ_LENGTH_MAX + 1).unwrap();
     for read in [site.get("commits/a").await, site.get_range("commits/a", 0..site::READ_LENGTH_MAX + 1).await] {
         let error = read.unwrap_err();

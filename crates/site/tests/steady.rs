@@ -40,10 +40,10 @@ async fn a_failure_that_stays_is_told_at_last_and_with_its_cause() {
 
 #[tokio::test]
 async fn the_cause_of_a_failure_is_told_once() {
-    let folder = tempfile::tempdir().unwrap();
-    let site = Site::open(&format!("file://{}", folder.path().display())).unwrap();
-    symlink("loop", folder.path().join("loop")).unwrap();
-    let absent = format!("file://{}/absent", folder.path().display());
+    let dir = tempfile::tempdir().unwrap();
+    let site = Site::open(&format!("file://{}", dir.path().display())).unwrap();
+    symlink("loop", dir.path().join("loop")).unwrap();
+    let absent = format!("file://{}/absent", dir.path().display());
     let told =
         [(site.get("loop").await.unwrap_err(), "(os error 40)"), (Site::open(&absent).unwrap_err(), "(os error 2)")];
     for (error, cause) in told {

@@ -41,20 +41,20 @@ impl fmt::Display for Principal {
     }
 }
 
-macro_rules! deeds {
-    ($($(#[$doc:meta])* $deed:ident = $name:literal,)+) => {
+macro_rules! actions {
+    ($($(#[$doc:meta])* $action:ident = $name:literal,)+) => {
         /// What administers the cluster. Each has a name that never changes, for those who search the log.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-        pub enum Deed {
-            $($(#[$doc])* $deed,)+
+        pub enum Action {
+            $($(#[$doc])* $action,)+
         }
 
-        impl Deed {
+        impl Action {
             /// Its name.
             #[must_use]
             pub const fn name(self) -> &'static str {
                 match self {
-                    $(Self::$deed => $name,)+
+                    $(Self::$action => $name,)+
                 }
             }
         }
@@ -62,7 +62,7 @@ macro_rules! deeds {
 }
 
 // New ones come last: rows have their numbers.
-deeds! {
+actions! {
     /// A node was registered, by its address; with that its key counts.
     AddNode = "node.add",
     /// A node came to another address.
@@ -99,8 +99,8 @@ deeds! {
     RemoveQuota = "quota.remove",
     /// A jump of the clocks was accepted.
     AcceptTime = "time.accept",
-    /// Seats of a node that is lost were given to others.
-    ReplaceSeats = "node.replace",
+    /// Replicas of a node that is lost were given to others.
+    ReassignReplicas = "node.replace",
     /// The vote of a node was taken.
     DemoteNode = "node.demote",
     /// A policy was changed, paused or resumed.
@@ -115,11 +115,11 @@ deeds! {
     UpdateSite = "site.update",
 }
 
-/// A deed and what it was done to.
+/// An action and what it was done to.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Act {
     /// What was done.
-    pub deed: Deed,
+    pub action: Action,
     /// What it was done to, by the names that admins know.
     pub object: String,
 }

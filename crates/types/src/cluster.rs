@@ -28,7 +28,7 @@ pub struct Pool {
     pub replicas: u16,
 }
 
-/// A set of seats that hold the same blocks.
+/// A set of replicas that hold the same blocks.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PlacementGroup {
     /// Its number.
@@ -37,37 +37,37 @@ pub struct PlacementGroup {
     pub pool: PoolId,
     /// The number of this membership.
     pub version: PgVersion,
-    /// The seats; the index of a seat is its bit in [`crate::SeatSet`].
-    pub seats: Vec<Seat>,
+    /// The replicas; the index of a replica is its bit in [`crate::ReplicaSet`].
+    pub replicas: Vec<Replica>,
 }
 
 /// One holder of a placement group's blocks.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Seat {
+pub struct Replica {
     /// The node.
     pub node: NodeId,
     /// The volume of that node.
     pub volume: VolumeId,
     /// Whether it counts towards a quorum.
-    pub state: SeatState,
+    pub state: ReplicaState,
 }
 
 impl PlacementGroup {
-    /// The seat of a node, if it has one.
+    /// The replica of a node, if it has one.
     #[must_use]
-    pub fn seat_of(&self, node: NodeId) -> Option<&Seat> {
-        self.seats.iter().find(|seat| seat.node == node)
+    pub fn replica_of(&self, node: NodeId) -> Option<&Replica> {
+        self.replicas.iter().find(|replica| replica.node == node)
     }
 }
 
-/// A seat that passes to a node without one in the placement group.
+/// A replica that passes to a node without one in the placement group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct SeatChange {
+pub struct ReplicaChange {
     /// The placement group.
     pub pg: PgId,
     /// The membership for which this was decided.
     pub version: PgVersion,
-    /// Who has the seat.
+    /// Who has the replica.
     pub from: NodeId,
     /// Who gets it.
     pub to: NodeId,
@@ -75,9 +75,9 @@ pub struct SeatChange {
     pub volume: VolumeId,
 }
 
-/// Whether a seat counts towards a quorum (rule P13).
+/// Whether a replica counts towards a quorum (rule P13).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum SeatState {
+pub enum ReplicaState {
     /// It gets puts and does not count: what was published before it joined is still being copied to it.
     Joining,
     /// It has everything and counts.

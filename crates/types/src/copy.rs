@@ -36,15 +36,15 @@ pub enum CopyOperation {
         blocks: Vec<BlockId>,
     },
     /// A node cannot read its copies of blocks (rule P16), and lacks them from now on. Those that are not in use, and
-    /// those of groups in which it has no seat, are passed over. Gives [`crate::Outcome::Done`].
+    /// those of groups in which it has no replica, are passed over. Gives [`crate::Outcome::Done`].
     Lost {
         /// The node.
         node: NodeId,
         /// The blocks.
         blocks: Vec<BlockId>,
     },
-    /// Goes on with the seats that an operation gave to other nodes (rule P13): notes some of the copies that they
-    /// lack, and once all are noted, makes those seats full that lack none. Gives [`crate::Outcome::Remaining`]: how
+    /// Goes on with the replicas that an operation gave to other nodes (rule P13): notes some of the copies that they
+    /// lack, and once all are noted, makes those replicas full that lack none. Gives [`crate::Outcome::Remaining`]: how
     /// many are not.
     Join {
         /// The operation.

@@ -120,9 +120,9 @@ impl OperationError {
             | Self::WrongCommit { .. }
             | Self::NoRecoveryKit { .. }
             | Self::NoNode { .. }
-            | Self::NoSeat { .. }
-            | Self::HasSeat { .. }
-            | Self::LastFullSeat { .. }
+            | Self::NoReplica { .. }
+            | Self::HasReplica { .. }
+            | Self::LastFullReplica { .. }
             | Self::TimeNotAccepted { .. } => return None,
         })
     }
@@ -147,8 +147,8 @@ impl Quantity {
             | Self::Roots
             | Self::Replicas
             | Self::PlacementGroups
-            | Self::Seats
-            | Self::SeatsOfGroup
+            | Self::Reassignments
+            | Self::ReplicasOfGroup
             | Self::Blocks
             | Self::BlockNumber => return None,
         })

@@ -143,12 +143,12 @@ pub enum OperationError {
         /// The version now.
         current: PgVersion,
     },
-    /// Too few full seats acknowledged the block (rule P12).
-    #[error("block {block} was acknowledged by {acknowledged} full seats; {needed} are needed")]
+    /// Too few full replicas acknowledged the block (rule P12).
+    #[error("block {block} was acknowledged by {acknowledged} full replicas; {needed} are needed")]
     TooFewCopies {
         /// The block.
         block: BlockId,
-        /// How many full seats acknowledged.
+        /// How many full replicas acknowledged.
         acknowledged: u16,
         /// How many are needed.
         needed: u16,
@@ -335,12 +335,12 @@ pub enum OperationError {
     },
     /// Nobody else has all that was published to the placement group (rule P13).
     #[error(
-        "node {node} has the last full seat of placement group {pg}: bring it back, or wait until others have joined"
+        "node {node} has the last full replica of placement group {pg}: bring it back, or wait until others have joined"
     )]
-    LastFullSeat {
+    LastFullReplica {
         /// The placement group.
         pg: PgId,
-        /// Who has the seat.
+        /// Who has the replica.
         node: NodeId,
     },
     /// So many snapshots a session may pin.
@@ -380,17 +380,17 @@ pub enum OperationError {
         /// The kind of file.
         kind: FileKind,
     },
-    /// The node has no seat in the placement group.
-    #[error("node {node} has no seat in placement group {pg}")]
-    NoSeat {
+    /// The node has no replica in the placement group.
+    #[error("node {node} has no replica in placement group {pg}")]
+    NoReplica {
         /// The placement group.
         pg: PgId,
         /// The node.
         node: NodeId,
     },
-    /// The node has a seat in the placement group already.
-    #[error("node {node} already has a seat in placement group {pg}")]
-    HasSeat {
+    /// The node has a replica in the placement group already.
+    #[error("node {node} already has a replica in placement group {pg}")]
+    HasReplica {
         /// The placement group.
         pg: PgId,
         /// The node.
@@ -444,11 +444,12 @@ impl OperationError {
             | Self::NoRecord { .. }
             | Self::NoNode { .. }
             | Self::Nameless { .. }
-            | Self::NoSeat { .. }
+            | Self::NoReplica { .. }
             | Self::NoQuota { .. } => ErrorKind::NotFound,
-            Self::EntryExists { .. } | Self::XattrExists { .. } | Self::RecordExists { .. } | Self::HasSeat { .. } => {
-                ErrorKind::AlreadyExists
-            }
+            Self::EntryExists { .. }
+            | Self::XattrExists { .. }
+            | Self::RecordExists { .. }
+            | Self::HasReplica { .. } => ErrorKind::AlreadyExists,
             Self::NotDirectory { .. }
             | Self::IsDirectory { .. }
             | Self::WrongKind { .. }
@@ -483,7 +484,7 @@ impl OperationError {
             | Self::SnapshotPinned { .. }
             | Self::TooManyPins { .. }
             | Self::TooManySessions { .. }
-            | Self::LastFullSeat { .. }
+            | Self::LastFullReplica { .. }
             | Self::WrongCommit { .. }
             | Self::WrongPhase { .. } => ErrorKind::Conflict,
             Self::SessionFull { .. } => ErrorKind::Unavailable,

@@ -27,25 +27,25 @@ pub struct Extent {
     pub block_length: u32,
     /// The digest of the whole block's plain bytes.
     pub digest: Digest,
-    /// The placement group whose seats hold the block.
+    /// The placement group whose replicas hold the block.
     pub pg: PgId,
 }
 
-/// Seats of one placement group, one bit a seat.
+/// Replicas of one placement group, one bit a replica.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub struct SeatSet(pub u16);
+pub struct ReplicaSet(pub u16);
 
-impl SeatSet {
-    /// The set with the seat of that index added. Seats beyond the sixteenth do not exist.
+impl ReplicaSet {
+    /// The set with the replica of that index added. Replicas beyond the sixteenth do not exist.
     #[must_use]
-    pub const fn with(self, seat: usize) -> Self {
-        if seat < 16 { Self(self.0 | (1 << seat)) } else { self }
+    pub const fn with(self, replica: usize) -> Self {
+        if replica < 16 { Self(self.0 | (1 << replica)) } else { self }
     }
 
-    /// Whether the seat of that index is in the set.
+    /// Whether the replica of that index is in the set.
     #[must_use]
-    pub const fn contains(self, seat: usize) -> bool {
-        seat < 16 && self.0 & (1 << seat) != 0
+    pub const fn contains(self, replica: usize) -> bool {
+        replica < 16 && self.0 & (1 << replica) != 0
     }
 }
 
@@ -56,8 +56,8 @@ pub struct NewExtent {
     pub extent: Extent,
     /// The membership of the placement group that the block was put to.
     pub pg_version: PgVersion,
-    /// The seats that acknowledged the put.
-    pub acknowledged: SeatSet,
+    /// The replicas that acknowledged the put.
+    pub acknowledged: ReplicaSet,
 }
 
 /// An extent as the state store keeps it.

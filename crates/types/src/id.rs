@@ -81,7 +81,7 @@ number! {
     NodeId(u64)
 }
 number! {
-    /// A placement group: a set of seats that hold the same blocks.
+    /// A placement group: a set of replicas that hold the same blocks.
     PgId(u32)
 }
 number! {
@@ -141,7 +141,7 @@ uuid_number! {
     RepositoryId
 }
 uuid_number! {
-    /// A volume: one disk, or one folder of one, that holds blocks.
+    /// A volume: one disk, or one directory of one, that holds blocks.
     VolumeId
 }
 

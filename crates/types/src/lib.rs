@@ -28,18 +28,19 @@ mod schedule;
 mod site_settings;
 
 pub use attributes::{AttributeChanges, Attributes, Device, FileKind, NoDevice, Timestamp};
-pub use audit::{Act, AuditRecord, Author, Deed, Forgotten, Principal};
+pub use audit::{Act, Action, AuditRecord, Author, Forgotten, Principal};
 pub use backup::{CommitReference, CommitTicket, Job, JobPhase, JobTotals, ObjectReport, Shrinkage, Site, SiteState};
 pub use block_part::{BlockPart, BlockRange};
 pub use change::{Change, Content, Create, NewInode, Removal, Rename, RenameMode, XattrMode};
-pub use cluster::{Node, PlacementGroup, Pool, Seat, SeatChange, SeatState, Snapshot, SnapshotState};
+pub use cluster::{Node, PlacementGroup, Pool, Replica, ReplicaChange, ReplicaState, Snapshot, SnapshotState};
 pub use comparison::{Comparison, Suspicion};
 pub use copy::{CopyOperation, FreedCopy, ShortCopy};
 pub use errno::Errno;
 pub use error::OperationError;
 pub use error_kind::ErrorKind;
 pub use extent::{
-    BLOCK_LENGTH_MAX, Extent, INLINE_LENGTH_MAX, NewExtent, PublishedExtent, Run, SeatSet, Seek, TAIL_LENGTH_MAX, Tail,
+    BLOCK_LENGTH_MAX, Extent, INLINE_LENGTH_MAX, NewExtent, PublishedExtent, ReplicaSet, Run, Seek, TAIL_LENGTH_MAX,
+    Tail,
 };
 pub use id::{
     BlockId, ClusterId, Digest, Epoch, Fence, Generation, Incarnation, JobId, Lin, NodeId, PgId, PgVersion, PolicyId,

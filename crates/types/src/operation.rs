@@ -7,8 +7,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     Act, Attributes, Author, Change, CommitTicket, Comparison, CopyOperation, Fence, Generation, Incarnation, Job,
-    JobId, JobTotals, Node, NodeId, ObjectReport, Policy, PolicySpec, QuotaOperation, RepositoryId, ScheduleOperation,
-    SeatChange, SessionId, Site, SiteId, Snapshot, Timestamp, VolumeId,
+    JobId, JobTotals, Node, NodeId, ObjectReport, Policy, PolicySpec, QuotaOperation, ReplicaChange, RepositoryId,
+    ScheduleOperation, SessionId, Site, SiteId, Snapshot, Timestamp, VolumeId,
 };
 
 /// What one log entry holds: the operations of many clients, each with its own result.
@@ -123,11 +123,11 @@ pub enum Registration {
         /// The nodes, each with at least one volume.
         nodes: Vec<NodeId>,
     },
-    /// Gives seats of placement groups to nodes that had none there, all or none: their holders are lost (rule P13).
+    /// Gives replicas of placement groups to nodes that had none there, all or none: their holders are lost (rule P13).
     /// Refused where nobody else has everything. Gives [`Outcome::Done`].
-    ReplaceSeats {
-        /// The seats, one of each placement group at most.
-        seats: Vec<SeatChange>,
+    ReassignReplicas {
+        /// The replicas, one of each placement group at most.
+        replicas: Vec<ReplicaChange>,
     },
     /// Adds a site whose repository has been made. Gives [`Outcome::Site`].
     AddSite(Box<Site>),

@@ -120,10 +120,10 @@ numbered! {
     Replicas = 16, "bad_number_of_replicas", "the number of replicas";
     /// The placement groups of a pool.
     PlacementGroups = 17, "bad_number_of_groups", "the number of placement groups";
-    /// The seats that one operation gives to other nodes.
-    Seats = 18, "too_many_seats", "the number of seats";
+    /// The replicas that one operation gives to other nodes.
+    Reassignments = 18, "too_many_reassignments", "the number of replica reassignments";
     /// Those among them that are of one placement group.
-    SeatsOfGroup = 19, "too_many_seats_of_group", "the number of seats of one placement group";
+    ReplicasOfGroup = 19, "too_many_replicas_of_group", "the number of replicas of one placement group";
     /// The blocks that one operation is about.
     Blocks = 20, "too_many_blocks", "the number of blocks";
     /// The number of a block within its session.
@@ -151,8 +151,8 @@ impl Quantity {
             Self::XattrNameLength | Self::Roots | Self::Replicas | Self::PlacementGroups => {
                 "take so many or fewer, and one at least"
             }
-            Self::Seats => "replace fewer at once",
-            Self::SeatsOfGroup => "replace one after the other",
+            Self::Reassignments => "replace fewer at once",
+            Self::ReplicasOfGroup => "replace one after the other",
             Self::Blocks => "name fewer at once",
             Self::BlockNumber => "open a new session",
             Self::LockStart => "lock one byte at least",

@@ -27,7 +27,7 @@ pub mod code {
     pub const TOO_LARGE: &str = "too_large";
     /// The placement group has another membership by now.
     pub const STALE_PLACEMENT: &str = "stale_placement";
-    /// Too few full seats acknowledged the block.
+    /// Too few full replicas acknowledged the block.
     pub const TOO_FEW_COPIES: &str = "too_few_copies";
     /// Nothing uses the block any more, and no node has a copy of it.
     pub const NO_BLOCK: &str = "no_block";
@@ -189,7 +189,7 @@ fn named(error: &OperationError) -> (&'static str, Fields) {
         }
         OperationError::TooManyLocks { lin, limit } => named!("too_many_locks", lin, limit),
         OperationError::SnapshotPinned { name, session, label } => named!("snapshot_pinned", name, session, label),
-        OperationError::LastFullSeat { pg, node } => named!("last_full_seat", pg, node),
+        OperationError::LastFullReplica { pg, node } => named!("last_full_replica", pg, node),
         OperationError::TooManyPins { session, limit } => named!("too_many_pins", session, limit),
         OperationError::TooManySessions { limit } => named!("too_many_sessions", limit),
         OperationError::QuotaTooDeep { lin, limit } => named!("quota_too_deep", lin, limit),
@@ -197,8 +197,8 @@ fn named(error: &OperationError) -> (&'static str, Fields) {
         OperationError::TooManyLocksOfSession { session, limit } => named!("too_many_locks_of_session", session, limit),
         OperationError::Nameless { lin } => named!("nameless", lin),
         OperationError::WrongContent { .. } => named!("wrong_content"),
-        OperationError::NoSeat { pg, node } => named!("no_seat", pg, node),
-        OperationError::HasSeat { pg, node } => named!("has_seat", pg, node),
+        OperationError::NoReplica { pg, node } => named!("no_replica", pg, node),
+        OperationError::HasReplica { pg, node } => named!("has_replica", pg, node),
         OperationError::NoQuota { account } => named!("no_quota", account),
         OperationError::WrongCommit { job, part, .. } => named!("wrong_commit", job, part = part.name()),
     }

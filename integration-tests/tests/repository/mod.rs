@@ -52,7 +52,7 @@ impl Fixture {
     }
 
     fn shell(&self, script: &str) {
-        let status = Command::new("bash").args(["-ec", script]).current_dir(self.cluster.folder()).status().unwrap();
+        let status = Command::new("bash").args(["-ec", script]).current_dir(self.cluster.dir()).status().unwrap();
         assert!(status.success(), "{script}");
     }
 
@@ -62,7 +62,7 @@ impl Fixture {
         let mut command = Command::new("env");
         command.args(wrapper.split_whitespace()).arg(inner.get_program()).args(inner.get_args());
         command.envs(inner.get_envs().filter_map(|(name, value)| Some((name, value?))));
-        command.current_dir(self.cluster.folder());
+        command.current_dir(self.cluster.dir());
         command
     }
 

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use namespace::{Failure, View};
-use types::{Lin, NodeId, PgId, SeatState};
+use types::{Lin, NodeId, PgId, ReplicaState};
 
 /// The holders of each placement group, as the table stood when the plan began: good enough for a preference.
 #[derive(Clone, Debug)]
@@ -20,8 +20,8 @@ impl Holders {
     /// The store failed.
     pub fn load(view: &View) -> Result<Self, Failure> {
         let groups = view.placement_groups()?.into_iter().map(|group| {
-            let full = group.seats.iter().filter(|seat| seat.state == SeatState::Full);
-            let mut nodes: Vec<_> = full.map(|seat| seat.node).collect();
+            let full = group.replicas.iter().filter(|replica| replica.state == ReplicaState::Full);
+            let mut nodes: Vec<_> = full.map(|replica| replica.node).collect();
             nodes.sort_unstable();
             (group.id, nodes)
         });

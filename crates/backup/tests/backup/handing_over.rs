@@ -90,7 +90,7 @@ async fn an_owner_that_ends_late_leaves_the_desk_of_its_successor_open() {
     let around = cluster.surroundings(node, Incarnation(1));
     let earlier = cluster.start_job(&policy, node);
     let later = Job { fence: Fence(earlier.fence.0 + 1), ..earlier.clone() };
-    let spool = UnitSpool::create(&Files::real(), &cluster.folder.path().join("units")).unwrap();
+    let spool = UnitSpool::create(&Files::real(), &cluster.dir.path().join("units")).unwrap();
     let desks = Desks::new(node);
     let open = |job: &Job| desks.open(Arc::new(Desk::new(around.clone(), job, spool.reader(), &[])));
     let first = open(&earlier);

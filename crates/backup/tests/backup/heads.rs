@@ -22,7 +22,7 @@ async fn backed_up_once() -> (Cluster, Policy) {
 }
 
 fn commits(cluster: &Cluster) -> PathBuf {
-    cluster.folder.path().join("site/commits")
+    cluster.dir.path().join("site/commits")
 }
 
 /// The file of the only commit.
@@ -39,7 +39,7 @@ fn write(path: &std::path::Path, bytes: &[u8]) {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_name_among_the_commits_that_is_no_commits_is_passed_by() {
     let (cluster, policy) = backed_up_once().await;
-    write(&commits(&cluster).join(".DS_Store"), b"somebody looked at the folder");
+    write(&commits(&cluster).join(".DS_Store"), b"somebody looked at the directory");
     cluster.back_up(&policy).await;
     cluster.stop().await;
 }
@@ -76,7 +76,7 @@ async fn a_damaged_head_is_told_before_anything_is_packed() {
     let mut damaged = sound.clone();
     damaged[sound.len() / 2] ^= 1;
     write(&commit, &damaged);
-    write(&cluster.folder.path().join("site/mirror/commits").join(commit.file_name().unwrap()), &damaged);
+    write(&cluster.dir.path().join("site/mirror/commits").join(commit.file_name().unwrap()), &damaged);
     let fetched = cluster.blocks_fetched();
     let job = cluster.start_job(&policy, cluster.nodes[0]);
     let reason = cluster.fail(&job).await;

@@ -284,7 +284,7 @@ async fn a_strange_commit_at_the_site_stops_the_next_job() {
     let first = cluster.back_up(&policy).await;
     let JobPhase::Succeeded(commit) = &first.phase else { panic!("{:?}", first.phase) };
     for copy in repo::mirror::names(&commit.name) {
-        Files::real().remove(&cluster.folder.path().join("site").join(copy)).unwrap();
+        Files::real().remove(&cluster.dir.path().join("site").join(copy)).unwrap();
     }
     let job = cluster.start_job(&policy, cluster.nodes[0]);
     let reason = cluster.fail(&job).await;
@@ -339,7 +339,7 @@ async fn a_commit_that_is_fixed_is_put_by_the_next_owner_as_it_is() {
     };
     assert_eq!(ticket.commit, *commit);
     assert_ne!(fixed.fence, done.fence);
-    let put = Files::real().read(&cluster.folder.path().join("site").join(&commit.name)).unwrap();
+    let put = Files::real().read(&cluster.dir.path().join("site").join(&commit.name)).unwrap();
     assert!(put == ticket.bytes[..]);
     check(&cluster, &done, &cluster.view(), data).await;
     cluster.stop().await;

@@ -1,4 +1,4 @@
-//! Sites that are not what the cluster takes them for, or not on every node: a folder whose mount is gone or hangs, one
+//! Sites that are not what the cluster takes them for, or not on every node: a directory whose mount is gone or hangs, one
 //! into which somebody else writes.
 
 use std::os::unix::fs::symlink;
@@ -43,16 +43,16 @@ async fn put_strange_commit(cluster: &Cluster, site: &Site) -> String {
     commit.name().to_string()
 }
 
-/// Takes the mount of the site away from a node: what it finds is the empty folder below. Gives the folder.
+/// Takes the mount of the site away from a node: what it finds is the empty directory below. Gives the directory.
 fn unmount(cluster: &Cluster, node: NodeId) -> PathBuf {
-    let folder = cluster.folder.path().join(format!("mount-point-{node}"));
-    Files::real().create_dirs(&folder).unwrap();
-    cluster.replace_site_of(node, Site::open(&format!("file://{}", folder.display())).unwrap());
-    folder
+    let dir = cluster.dir.path().join(format!("mount-point-{node}"));
+    Files::real().create_dirs(&dir).unwrap();
+    cluster.replace_site_of(node, Site::open(&format!("file://{}", dir.display())).unwrap());
+    dir
 }
 
-fn is_empty(folder: &Path) -> bool {
-    Files::real().list(folder).unwrap().is_empty()
+fn is_empty(dir: &Path) -> bool {
+    Files::real().list(dir).unwrap().is_empty()
 }
 
 /// Runs a job on one node until its commit is fixed, and loses the node before it can put it. Opening the gate lets
@@ -68,26 +68,26 @@ async fn lost_before_its_commit(cluster: &mut Cluster, policy: &Policy, lost: No
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_fixed_commit_does_not_go_into_a_folder_whose_mount_is_gone() {
+async fn a_fixed_commit_does_not_go_into_a_directory_whose_mount_is_gone() {
     let (mut cluster, data, policy) = with_policy().await;
     let [unmounted, lost, mounted] = cluster.nodes[..] else { panic!("three nodes") };
     let (fixed, gate) = lost_before_its_commit(&mut cluster, &policy, lost).await;
-    let folder = unmount(&cluster, unmounted);
+    let dir = unmount(&cluster, unmounted);
     gate.open();
     cluster.start(unmounted, small());
     cluster.start(mounted, small());
     let done = cluster.succeed(&fixed).await;
-    assert!(is_empty(&folder));
+    assert!(is_empty(&dir));
     assert_eq!(done.coordinator, mounted);
     check(&cluster, &done, &cluster.view(), data).await;
     cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_job_whose_owner_has_another_folder_goes_to_a_node_that_has_the_right_one() {
+async fn a_job_whose_owner_has_another_directory_goes_to_a_node_that_has_the_right_one() {
     let (mut cluster, data, policy) = with_policy().await;
     let [unmounted, too, mounted] = cluster.nodes[..] else { panic!("three nodes") };
-    let folders = [unmounted, too].map(|node| unmount(&cluster, node));
+    let dirs = [unmounted, too].map(|node| unmount(&cluster, node));
     // Earlier jobs raise the site's fence, which must not count against this one.
     for _ in 0..40 {
         let job = cluster.start_job(&policy, mounted).id;
@@ -97,16 +97,16 @@ async fn a_job_whose_owner_has_another_folder_goes_to_a_node_that_has_the_right_
     let job = cluster.start_job(&policy, unmounted);
     let done = cluster.succeed(&job).await;
     assert_eq!(done.coordinator, mounted);
-    assert!(folders.iter().all(|folder| is_empty(folder)));
+    assert!(dirs.iter().all(|dir| is_empty(dir)));
     check(&cluster, &done, &cluster.view(), data).await;
     cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_job_fails_if_no_node_that_is_there_has_the_right_folder_and_says_what_each_has() {
+async fn a_job_fails_if_no_node_that_is_there_has_the_right_directory_and_says_what_each_has() {
     let (mut cluster, _, policy) = with_policy().await;
     let [first, second, gone] = cluster.nodes[..] else { panic!("three nodes") };
-    let folders = [first, second].map(|node| unmount(&cluster, node));
+    let dirs = [first, second].map(|node| unmount(&cluster, node));
     cluster.start_all(small());
     cluster.kill(gone).await;
     let job = cluster.start_job(&policy, first);
@@ -116,7 +116,7 @@ async fn a_job_fails_if_no_node_that_is_there_has_the_right_folder_and_says_what
         assert!(reason.contains(part), "{part}: {reason}");
     }
     assert!(!reason.contains(&format!("node {gone}")), "{reason}");
-    assert!(folders.iter().all(|folder| is_empty(folder)));
+    assert!(dirs.iter().all(|dir| is_empty(dir)));
     cluster.stop().await;
 }
 
@@ -152,8 +152,8 @@ async fn a_job_that_every_node_only_says_it_can_end_goes_around_no_longer_than_i
     cluster.stop().await;
 }
 
-/// Runs a job whose site's path leads to an empty folder, as an unmount leaves it, from the moment on in which an object of
-/// that prefix is put. It must fail, and the folder stay empty.
+/// Runs a job whose site's path leads to an empty directory, as an unmount leaves it, from the moment on in which an object of
+/// that prefix is put. It must fail, and the directory stay empty.
 async fn lose_the_mount_at(prefix: &'static str) {
     let (mut cluster, _, policy) = with_policy().await;
     let gate = Arc::new(Gate::closed(prefix));
@@ -161,8 +161,8 @@ async fn lose_the_mount_at(prefix: &'static str) {
     cluster.start_all(small());
     let job = cluster.start_job(&policy, cluster.nodes[0]);
     cluster.wait(&job, |job| job.is_over() || gate.refused() > 0).await;
-    let (files, site) = (Files::real(), cluster.folder.path().join("site"));
-    files.rename(&site, &cluster.folder.path().join("elsewhere")).unwrap();
+    let (files, site) = (Files::real(), cluster.dir.path().join("site"));
+    files.rename(&site, &cluster.dir.path().join("elsewhere")).unwrap();
     files.create_dirs(&site).unwrap();
     gate.open();
     let reason = cluster.fail(&job).await;
@@ -172,7 +172,7 @@ async fn lose_the_mount_at(prefix: &'static str) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn no_object_goes_into_the_folder_below_a_mount_that_is_lost_while_objects_are_packed() {
+async fn no_object_goes_into_the_directory_below_a_mount_that_is_lost_while_objects_are_packed() {
     lose_the_mount_at("objects/").await;
 }
 
@@ -185,9 +185,9 @@ async fn no_commit_is_fixed_if_the_mount_went_away_after_objects_were_packed() {
 async fn a_job_whose_owner_loses_its_mount_goes_on_at_another_node() {
     let (mut cluster, data, policy) = with_policy().await;
     let owner = cluster.nodes[0];
-    let [mount, below] = ["mount", "below"].map(|name| cluster.folder.path().join(name));
+    let [mount, below] = ["mount", "below"].map(|name| cluster.dir.path().join(name));
     Files::real().create_dirs(&below).unwrap();
-    symlink(cluster.folder.path().join("site"), &mount).unwrap();
+    symlink(cluster.dir.path().join("site"), &mount).unwrap();
     let site = Site::open(&format!("file://{}", mount.display())).unwrap();
     let gate = Arc::new(Gate::closed("objects/"));
     cluster.replace_site_of(owner, Site::over(site.url(), gate.before(site.medium())));
@@ -207,10 +207,10 @@ async fn a_job_whose_owner_loses_its_mount_goes_on_at_another_node() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_whose_mount_is_gone_leaves_the_work_to_the_others() {
     let (mut cluster, data, policy) = with_policy().await;
-    let folder = unmount(&cluster, cluster.nodes[2]);
+    let dir = unmount(&cluster, cluster.nodes[2]);
     cluster.start_all(small());
     let done = cluster.back_up(&policy).await;
-    assert!(is_empty(&folder));
+    assert!(is_empty(&dir));
     check(&cluster, &done, &cluster.view(), data).await;
     cluster.stop().await;
 }

@@ -1,4 +1,4 @@
-//! What a tree is, as the cluster has it and as a folder has it after a restore.
+//! What a tree is, as the cluster has it and as a directory has it after a restore.
 
 use std::collections::BTreeMap;
 use std::os::unix::ffi::OsStrExt;
@@ -77,8 +77,8 @@ pub async fn of_cluster(cluster: &Cluster, view: &View, root: Lin) -> Tree {
     tree
 }
 
-/// The tree below a folder.
-pub fn of_folder(root: &Path) -> Tree {
+/// The tree below a directory.
+pub fn of_dir(root: &Path) -> Tree {
     let mut tree = Tree::new();
     let mut names: BTreeMap<u64, Vec<Vec<u8>>> = BTreeMap::new();
     let mut waiting = vec![(Vec::new(), root.to_owned())];
@@ -114,18 +114,18 @@ pub fn of_folder(root: &Path) -> Tree {
     tree
 }
 
-/// Restores what a job has backed up into a new folder, and gives the tree below a path of it.
+/// Restores what a job has backed up into a new directory, and gives the tree below a path of it.
 pub async fn restored(cluster: &Cluster, job: &Job, below: &str) -> Tree {
     let (out, report) = restore_into(cluster, job).await;
     assert!(report.is_complete(), "{:?}", report.failures);
-    of_folder(&out.join(below.trim_start_matches('/')))
+    of_dir(&out.join(below.trim_start_matches('/')))
 }
 
 /// Restores a job's backup into a new directory.
 pub async fn restore_into(cluster: &Cluster, job: &Job) -> (PathBuf, restore::Report) {
     let source = Source { repository: cluster.repository().await, set: job.set, epoch: job.epoch };
-    let out = cluster.folder.path().join(format!("restored-{}", job.id));
-    let options = RestoreOptions::new(cluster.folder.path().join("names"));
+    let out = cluster.dir.path().join(format!("restored-{}", job.id));
+    let options = RestoreOptions::new(cluster.dir.path().join("names"));
     let plan = Plan::make(&source, &Selection::Everything, &Files::real(), options).await.unwrap();
     let target = LocalTarget::open(&out, Existing::Refuse).unwrap();
     let report = restore::run(&plan, target, std::sync::Arc::default()).await.unwrap();

@@ -24,12 +24,12 @@ impl Watch for SegmentSyncs {
     }
 }
 
-fn writer(folder: &Path, files: &Files, queue: mpsc::Receiver<Command>) -> Writer {
+fn writer(dir: &Path, files: &Files, queue: mpsc::Receiver<Command>) -> Writer {
     let volume = VolumeId(Uuid::from_u128(1));
-    files.create_dirs(&folder.join("segments")).unwrap();
-    let lock = Arc::new(files.lock(&folder.join("lock")).unwrap());
-    let Recovered { index, segments, active, .. } = recover(files, folder, volume, &Shutdown::new()).unwrap();
-    let options = Options { reserve_bytes: 0, batch_bytes: 1 << 20, ..Options::new(folder) };
+    files.create_dirs(&dir.join("segments")).unwrap();
+    let lock = Arc::new(files.lock(&dir.join("lock")).unwrap());
+    let Recovered { index, segments, active, .. } = recover(files, dir, volume, &Shutdown::new()).unwrap();
+    let options = Options { reserve_bytes: 0, batch_bytes: 1 << 20, ..Options::new(dir) };
     Writer {
         volume,
         files: files.clone(),
@@ -64,10 +64,10 @@ fn record(sequence: u64, length: usize) -> NewRecord {
 
 /// Fills the queue before the writer runs, so that all of it waits together.
 async fn run_with(puts: u64, length: usize) -> (u64, Vec<Result<(), BlockStoreError>>) {
-    let folder = tempfile::tempdir().unwrap();
+    let dir = tempfile::tempdir().unwrap();
     let syncs = Arc::new(SegmentSyncs::default());
     let (sender, queue) = mpsc::channel(64);
-    let writer = writer(folder.path(), &Files::watched(syncs.clone()), queue);
+    let writer = writer(dir.path(), &Files::watched(syncs.clone()), queue);
     let before = syncs.0.load(Ordering::Relaxed);
     let mut answers = Vec::new();
     for sequence in 0..puts {
@@ -102,11 +102,11 @@ async fn a_batch_has_a_bound() {
     assert!(answers.iter().all(Result::is_ok));
 }
 
-/// Queues a put of each record, all of them before the writer runs, and gives the volume's folder.
+/// Queues a put of each record, all of them before the writer runs, and gives the volume's directory.
 async fn volume_after(records: Vec<NewRecord>) -> tempfile::TempDir {
-    let folder = tempfile::tempdir().unwrap();
+    let dir = tempfile::tempdir().unwrap();
     let (sender, queue) = mpsc::channel(64);
-    let writer = writer(folder.path(), &Files::real(), queue);
+    let writer = writer(dir.path(), &Files::real(), queue);
     let mut answers = Vec::new();
     for record in records {
         let (reply, answer) = oneshot::channel();
@@ -119,7 +119,7 @@ async fn volume_after(records: Vec<NewRecord>) -> tempfile::TempDir {
     for answer in answers {
         answer.await.unwrap().unwrap();
     }
-    folder
+    dir
 }
 
 #[tokio::test]
@@ -127,13 +127,12 @@ async fn a_block_put_twice_at_once_cuts_off_nothing_behind_it() {
     let moved = record(1, 64 << 10);
     let header = RecordHeader { pg: PgId(2), ..moved.header };
     let again = NewRecord { header, payload: moved.payload.clone() };
-    let folder = volume_after(vec![moved, again, record(2, 64 << 10)]).await;
+    let dir = volume_after(vec![moved, again, record(2, 64 << 10)]).await;
 
     // The index had not been flushed when the power went: what is left is what the segments say.
     let files = Files::real();
-    files.remove_dir_all(&folder.path().join("index")).unwrap();
-    let Recovered { index, .. } =
-        recover(&files, folder.path(), VolumeId(Uuid::from_u128(1)), &Shutdown::new()).unwrap();
+    files.remove_dir_all(&dir.path().join("index")).unwrap();
+    let Recovered { index, .. } = recover(&files, dir.path(), VolumeId(Uuid::from_u128(1)), &Shutdown::new()).unwrap();
     for (sequence, pg) in [(1, PgId(2)), (2, PgId(1))] {
         let row = index.changes().row(BlockId { session: SessionId(1), sequence }).unwrap();
         assert_eq!(row.map(|row| (row.pg, row.is_held())), Some((pg, true)), "block {sequence}");

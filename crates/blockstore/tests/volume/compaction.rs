@@ -12,7 +12,7 @@ use runtime::{FileOperation, Watch};
 use types::{BlockId, PgId};
 
 use crate::support::{
-    EIO, EOPNOTSUPP, Failing, Folder, RECORD_HEADER_LENGTH, SEGMENT_BYTES, SEGMENT_HEADER_LENGTH, STEP_BYTES,
+    Dir, EIO, EOPNOTSUPP, Failing, RECORD_HEADER_LENGTH, SEGMENT_BYTES, SEGMENT_HEADER_LENGTH, STEP_BYTES,
     assert_holds, close, compact, compact_once, flip, id, noisy_block, read_range,
 };
 
@@ -39,25 +39,25 @@ async fn held(store: &BlockStore) -> Vec<BlockId> {
 }
 
 /// Opens the volume without its index, which must tell nothing as lost.
-async fn rebuilt(folder: &Folder) -> BlockStore {
-    folder.lose_index();
-    let store = folder.open().await;
+async fn rebuilt(dir: &Dir) -> BlockStore {
+    dir.lose_index();
+    let store = dir.open().await;
     assert_eq!((store.recovery().cut_bytes, &store.recovery().damaged[..]), (0, &[][..]));
     store
 }
 
 #[tokio::test]
 async fn a_segment_that_is_hardly_needed_is_copied_and_removed() {
-    let folder = Folder::new();
-    let store = folder.open().await;
+    let dir = Dir::new();
+    let store = dir.open().await;
     put(&store, 0..4 * PER_SEGMENT + 1).await;
     // One block of the first segment is needed, five of the second, none of the third.
     remove(&store, (1..PER_SEGMENT).chain([PER_SEGMENT]).chain(2 * PER_SEGMENT..3 * PER_SEGMENT)).await;
-    let before = (held(&store).await, folder.segments(), store.usage().await.unwrap());
+    let before = (held(&store).await, dir.segments(), store.usage().await.unwrap());
 
     assert_eq!(compact(&store).await, 2);
     assert_eq!(held(&store).await, before.0);
-    assert_eq!(folder.segments().len(), before.1.len() - 2);
+    assert_eq!(dir.segments().len(), before.1.len() - 2);
     assert!(!before.1[0].exists() && before.1[1].exists() && !before.1[2].exists());
     let after = store.usage().await.unwrap();
     assert_eq!((after.blocks, after.live_bytes), (before.2.blocks, before.2.live_bytes));
@@ -67,7 +67,7 @@ async fn a_segment_that_is_hardly_needed_is_copied_and_removed() {
     assert_holds(&store, &expected).await;
     close(store).await;
 
-    let store = rebuilt(&folder).await;
+    let store = rebuilt(&dir).await;
     assert_eq!(held(&store).await, before.0);
     assert_holds(&store, &expected).await;
     assert_eq!(store.usage().await.unwrap().live_bytes, after.live_bytes);
@@ -75,20 +75,20 @@ async fn a_segment_that_is_hardly_needed_is_copied_and_removed() {
 
 #[tokio::test]
 async fn a_removed_block_stays_removed_when_the_segment_of_its_tombstone_goes() {
-    let folder = Folder::new();
-    let store = folder.open().await;
+    let dir = Dir::new();
+    let store = dir.open().await;
     // The first segment is needed, but for one block. The tombstone comes into the second one, which is not.
     put(&store, 0..PER_SEGMENT + 1).await;
     remove(&store, [3]).await;
     put(&store, PER_SEGMENT + 1..3 * PER_SEGMENT).await;
     remove(&store, PER_SEGMENT..2 * PER_SEGMENT).await;
-    let (first, second) = (folder.segments()[0].clone(), folder.segments()[1].clone());
+    let (first, second) = (dir.segments()[0].clone(), dir.segments()[1].clone());
     let before = held(&store).await;
     assert_eq!(compact(&store).await, 1);
     assert!(first.exists() && !second.exists());
     close(store).await;
 
-    let store = rebuilt(&folder).await;
+    let store = rebuilt(&dir).await;
     assert_eq!(held(&store).await, before);
     assert!(!store.holds(id(3)).await.unwrap());
     // And when its tombstone is the only thing that is needed of the segments behind.
@@ -97,14 +97,14 @@ async fn a_removed_block_stays_removed_when_the_segment_of_its_tombstone_goes() 
     remove(&store, 100..100 + PER_SEGMENT).await;
     compact(&store).await;
     close(store).await;
-    let store = rebuilt(&folder).await;
+    let store = rebuilt(&dir).await;
     assert_eq!(held(&store).await, [0, 1, 2, 4, 5].map(id));
 }
 
 #[tokio::test]
 async fn tombstones_go_with_the_last_record_that_they_keep_from_counting() {
-    let folder = Folder::new();
-    let store = folder.open().await;
+    let dir = Dir::new();
+    let store = dir.open().await;
     for round in 0..4 {
         let begin = round * 100;
         put(&store, begin..begin + 3 * PER_SEGMENT).await;
@@ -114,17 +114,17 @@ async fn tombstones_go_with_the_last_record_that_they_keep_from_counting() {
     put(&store, 1000..1000 + 2 * PER_SEGMENT).await;
     remove(&store, 1000..1000 + 2 * PER_SEGMENT).await;
     compact(&store).await;
-    assert_eq!(folder.segments().len(), 1, "only the newest segment is there");
+    assert_eq!(dir.segments().len(), 1, "only the newest segment is there");
     let usage = store.usage().await.unwrap();
     assert!(usage.dead_bytes <= SEGMENT_BYTES, "{usage:?}");
     close(store).await;
-    assert!(held(&rebuilt(&folder).await).await.is_empty());
+    assert!(held(&rebuilt(&dir).await).await.is_empty());
 }
 
 #[tokio::test]
 async fn a_block_that_was_put_again_after_its_removal_is_there_whatever_goes() {
-    let folder = Folder::new();
-    let store = folder.open().await;
+    let dir = Dir::new();
+    let store = dir.open().await;
     put(&store, 0..PER_SEGMENT).await;
     remove(&store, [0]).await;
     put(&store, 10..10 + PER_SEGMENT).await;
@@ -136,15 +136,15 @@ async fn a_block_that_was_put_again_after_its_removal_is_there_whatever_goes() {
     let before = held(&store).await;
     assert!(before.contains(&id(0)));
     close(store).await;
-    let store = rebuilt(&folder).await;
+    let store = rebuilt(&dir).await;
     assert_eq!(held(&store).await, before);
     assert_holds(&store, &blocks(0..1)).await;
 }
 
 #[tokio::test]
 async fn a_step_copies_no_more_than_it_may() {
-    let folder = Folder::new();
-    let store = folder.open().await;
+    let dir = Dir::new();
+    let store = dir.open().await;
     put(&store, 0..2 * PER_SEGMENT).await;
     remove(&store, 2..PER_SEGMENT).await;
     let (mut point, mut copied) = (None, Vec::new());
@@ -162,8 +162,8 @@ async fn a_step_copies_no_more_than_it_may() {
 }
 
 /// Six blocks in the first segment, of which the third and the fifth are needed; the second segment is needed.
-async fn sparse(folder: &Folder) -> BlockStore {
-    let store = folder.open().await;
+async fn sparse(dir: &Dir) -> BlockStore {
+    let store = dir.open().await;
     put(&store, 0..2 * PER_SEGMENT + 1).await;
     remove(&store, [0, 1, 3, 5]).await;
     store
@@ -178,10 +178,10 @@ fn offset_of(index: u64) -> u64 {
 async fn a_bad_block_is_quarantined_and_keeps_its_segment_until_it_is_put_anew() {
     // In the payload, and in the header, behind which no walk finds the record.
     for place in [RECORD_HEADER_LENGTH + 100, 30] {
-        let folder = Folder::new();
-        let store = sparse(&folder).await;
-        let first = folder.segments()[0].clone();
-        flip(&folder.files, &first, offset_of(2) + place);
+        let dir = Dir::new();
+        let store = sparse(&dir).await;
+        let first = dir.segments()[0].clone();
+        flip(&dir.files, &first, offset_of(2) + place);
         assert_eq!(compact(&store).await, 0);
         assert!(first.exists());
         assert_holds(&store, &[noisy_block(4, LENGTH)]).await;
@@ -199,36 +199,36 @@ async fn a_bad_block_is_quarantined_and_keeps_its_segment_until_it_is_put_anew()
         let before = held(&store).await;
         assert_holds(&store, &[noisy_block(2, LENGTH), noisy_block(4, LENGTH)]).await;
         close(store).await;
-        assert_eq!(held(&rebuilt(&folder).await).await, before);
+        assert_eq!(held(&rebuilt(&dir).await).await, before);
     }
 }
 
 #[tokio::test]
 async fn a_tombstone_behind_a_damaged_header_is_not_forgotten() {
-    let folder = Folder::new();
-    let store = folder.open().await;
+    let dir = Dir::new();
+    let store = dir.open().await;
     put(&store, 0..PER_SEGMENT + 1).await;
     remove(&store, [3]).await;
-    let tombstone = folder.last_segment().metadata().unwrap().len() - RECORD_HEADER_LENGTH;
+    let tombstone = dir.last_segment().metadata().unwrap().len() - RECORD_HEADER_LENGTH;
     put(&store, PER_SEGMENT + 1..3 * PER_SEGMENT).await;
     remove(&store, PER_SEGMENT..2 * PER_SEGMENT).await;
-    flip(&folder.files, &folder.segments()[1], tombstone + 30);
+    flip(&dir.files, &dir.segments()[1], tombstone + 30);
     assert_eq!(compact(&store).await, 0, "it is met in the next round");
     assert_eq!(compact(&store).await, 1);
     let before = held(&store).await;
     close(store).await;
-    let store = rebuilt(&folder).await;
+    let store = rebuilt(&dir).await;
     assert_eq!(held(&store).await, before);
     assert!(!store.holds(id(3)).await.unwrap());
 }
 
 #[tokio::test]
 async fn a_block_that_the_disk_does_not_give_keeps_its_segment_and_is_no_damage() {
-    let folder = Folder::new();
-    close(sparse(&folder).await).await;
+    let dir = Dir::new();
+    close(sparse(&dir).await).await;
     // Headers of records are still read, as pages of zeros: what is not found by the walk is looked for in the index.
     let disk = Arc::new(Failing::default());
-    let store = folder.open_watched(disk.clone()).await;
+    let store = dir.open_watched(disk.clone()).await;
     disk.set(Some((FileOperation::Read, EIO)));
     assert_eq!(compact(&store).await, 0);
     disk.set(None);
@@ -239,24 +239,24 @@ async fn a_block_that_the_disk_does_not_give_keeps_its_segment_and_is_no_damage(
 
 #[tokio::test]
 async fn space_comes_back_on_a_file_system_without_holes() {
-    let folder = Folder::new();
-    let store = folder.open_watched(Arc::new(Failing::with(FileOperation::PunchHole, EOPNOTSUPP))).await;
+    let dir = Dir::new();
+    let store = dir.open_watched(Arc::new(Failing::with(FileOperation::PunchHole, EOPNOTSUPP))).await;
     put(&store, 0..2 * PER_SEGMENT).await;
-    let first = folder.segments()[0].clone();
+    let first = dir.segments()[0].clone();
     remove(&store, [0, 1, 3, 5]).await;
     assert_eq!(compact(&store).await, 1);
     assert!(!first.exists());
     assert_holds(&store, &[noisy_block(2, LENGTH), noisy_block(4, LENGTH)]).await;
     close(store).await;
-    assert_eq!(held(&rebuilt(&folder).await).await.len() as u64, 2 * PER_SEGMENT - 4);
+    assert_eq!(held(&rebuilt(&dir).await).await.len() as u64, 2 * PER_SEGMENT - 4);
 }
 
 #[tokio::test]
 async fn a_volume_that_takes_no_writes_is_not_compacted() {
-    let folder = Folder::new();
-    close(sparse(&folder).await).await;
+    let dir = Dir::new();
+    close(sparse(&dir).await).await;
     let disk = Arc::new(Failing::default());
-    let store = folder.open_watched(disk.clone()).await;
+    let store = dir.open_watched(disk.clone()).await;
     disk.set(Some((FileOperation::Write, EIO)));
     assert!(matches!(compact_once(&store).await, Err(BlockStoreError::Unwritable { .. })));
     disk.set(None);
@@ -267,8 +267,8 @@ async fn a_volume_that_takes_no_writes_is_not_compacted() {
 /// A block is read while it moves from segment to segment.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_reader_of_a_block_that_is_copied_never_fails() {
-    let folder = Folder::new();
-    let store = folder.open().await;
+    let dir = Dir::new();
+    let store = dir.open().await;
     put(&store, 0..PER_SEGMENT).await;
     remove(&store, 1..PER_SEGMENT).await;
     let end = Arc::new(AtomicBool::new(false));
@@ -292,14 +292,14 @@ async fn a_reader_of_a_block_that_is_copied_never_fails() {
     end.store(true, Ordering::Relaxed);
     assert!(reader.join_all().await.iter().sum::<u64>() > 30);
     assert!(store.quarantined(None, 9).await.unwrap().is_empty());
-    assert!(!folder.path().join("segments/0000000000000001.segment").exists());
+    assert!(!dir.path().join("segments/0000000000000001.segment").exists());
 }
 
 /// Puts and removals go on while segments are copied, and come between the reading of a block and its copy.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn what_changes_while_it_is_copied_is_as_it_was_changed() {
-    let folder = Folder::new();
-    let store = folder.open().await;
+    let dir = Dir::new();
+    let store = dir.open().await;
     let mut expected = BTreeSet::new();
     for round in 0..20 {
         let begin = round * 100;
@@ -323,7 +323,7 @@ async fn what_changes_while_it_is_copied_is_as_it_was_changed() {
     let expected: Vec<_> = expected.into_iter().collect();
     assert_eq!(held(&store).await, expected);
     close(store).await;
-    assert_eq!(held(&rebuilt(&folder).await).await, expected);
+    assert_eq!(held(&rebuilt(&dir).await).await, expected);
 }
 
 /// Holds up a read of a segment until it is told to go on.
@@ -352,9 +352,9 @@ impl Watch for Gate {
 
 #[tokio::test]
 async fn a_block_that_is_removed_between_its_reading_and_its_copy_stays_removed() {
-    let folder = Folder::new();
+    let dir = Dir::new();
     let gate = Arc::new(Gate::default());
-    let store = folder.open_watched(gate.clone()).await;
+    let store = dir.open_watched(gate.clone()).await;
     put(&store, 0..PER_SEGMENT + 1).await;
     remove(&store, 1..PER_SEGMENT - 1).await;
     let point = store.compact(None, STEP_BYTES).await.unwrap().next;
@@ -374,33 +374,33 @@ async fn a_block_that_is_removed_between_its_reading_and_its_copy_stays_removed(
     assert_eq!(compact(&store).await, 1);
     assert_eq!(held(&store).await, [PER_SEGMENT - 1, PER_SEGMENT].map(id));
     close(store).await;
-    assert_eq!(held(&rebuilt(&folder).await).await, [PER_SEGMENT - 1, PER_SEGMENT].map(id));
+    assert_eq!(held(&rebuilt(&dir).await).await, [PER_SEGMENT - 1, PER_SEGMENT].map(id));
 }
 
 #[tokio::test]
 async fn a_segment_that_was_lost_is_still_told_beside_those_that_are_gone() {
-    let folder = Folder::new();
-    let store = sparse(&folder).await;
+    let dir = Dir::new();
+    let store = sparse(&dir).await;
     put(&store, 20..20 + 2 * PER_SEGMENT).await;
     assert_eq!(compact(&store).await, 1);
     close(store).await;
-    let segments = folder.segments();
+    let segments = dir.segments();
     let length = segments[1].metadata().unwrap().len();
-    folder.files.remove(&segments[1]).unwrap();
-    folder.lose_index();
-    let store = folder.open().await;
+    dir.files.remove(&segments[1]).unwrap();
+    dir.lose_index();
+    let store = dir.open().await;
     assert_eq!(store.recovery().damaged, [DamagedRange { segment: 3, begin: 0, end: length }]);
 }
 
 #[tokio::test]
 async fn a_segment_that_was_lost_does_not_keep_the_others() {
-    let folder = Folder::new();
-    let store = sparse(&folder).await;
+    let dir = Dir::new();
+    let store = sparse(&dir).await;
     remove(&store, PER_SEGMENT..2 * PER_SEGMENT - 1).await;
     close(store).await;
-    let segments = folder.segments();
-    folder.files.remove(&segments[0]).unwrap();
-    let store = folder.open().await;
+    let segments = dir.segments();
+    dir.files.remove(&segments[0]).unwrap();
+    let store = dir.open().await;
     assert_eq!(compact(&store).await, 1);
     assert!(!segments[1].exists());
     assert_holds(&store, &[noisy_block(2 * PER_SEGMENT - 1, LENGTH), noisy_block(2 * PER_SEGMENT, LENGTH)]).await;
@@ -409,17 +409,17 @@ async fn a_segment_that_was_lost_does_not_keep_the_others() {
 
 #[tokio::test]
 async fn a_damaged_record_of_the_segments_that_are_gone_costs_no_block() {
-    let folder = Folder::new();
-    let store = sparse(&folder).await;
+    let dir = Dir::new();
+    let store = sparse(&dir).await;
     assert_eq!(compact(&store).await, 1);
     let before = held(&store).await;
     close(store).await;
-    flip(&folder.files, &folder.path().join("gone"), 20);
+    flip(&dir.files, &dir.path().join("gone"), 20);
     for lose_index in [false, true] {
         if lose_index {
-            folder.lose_index();
+            dir.lose_index();
         }
-        let store = folder.open().await;
+        let store = dir.open().await;
         assert_eq!(held(&store).await, before);
         put(&store, 50..51).await;
         remove(&store, [50]).await;
@@ -429,15 +429,15 @@ async fn a_damaged_record_of_the_segments_that_are_gone_costs_no_block() {
 
 #[tokio::test]
 async fn an_index_from_before_gives_the_same() {
-    let folder = Folder::new();
-    close(sparse(&folder).await).await;
-    let earlier = folder.copy();
-    let store = folder.open().await;
+    let dir = Dir::new();
+    close(sparse(&dir).await).await;
+    let earlier = dir.copy();
+    let store = dir.open().await;
     assert_eq!(compact(&store).await, 1);
     let before = held(&store).await;
     close(store).await;
-    folder.put_back_index_of(&earlier);
-    let store = folder.open().await;
+    dir.put_back_index_of(&earlier);
+    let store = dir.open().await;
     assert_eq!(store.recovery().damaged, []);
     assert_eq!(held(&store).await, before);
     assert_holds(&store, &[noisy_block(2, LENGTH), noisy_block(4, LENGTH)]).await;
@@ -450,7 +450,7 @@ struct Order(Mutex<Vec<(FileOperation, String)>>);
 impl Watch for Order {
     fn before(&self, operation: FileOperation, path: &Path) -> io::Result<()> {
         let name = path.file_name().unwrap_or_default().to_string_lossy().into_owned();
-        if matches!(operation, FileOperation::Rename | FileOperation::Remove | FileOperation::SyncFolder) {
+        if matches!(operation, FileOperation::Rename | FileOperation::Remove | FileOperation::SyncDir) {
             self.0.lock().unwrap().push((operation, name));
         }
         Ok(())
@@ -459,15 +459,15 @@ impl Watch for Order {
 
 #[tokio::test]
 async fn a_segment_is_recorded_as_gone_for_good_before_it_is_removed() {
-    let folder = Folder::new();
-    close(sparse(&folder).await).await;
+    let dir = Dir::new();
+    close(sparse(&dir).await).await;
     let order = Arc::new(Order::default());
-    let store = folder.open_watched(Arc::clone(&order) as Arc<dyn Watch>).await;
+    let store = dir.open_watched(Arc::clone(&order) as Arc<dyn Watch>).await;
     order.0.lock().unwrap().clear();
     assert_eq!(compact(&store).await, 1);
     let operations: Vec<_> = order.0.lock().unwrap().iter().map(|(operation, _)| *operation).collect();
-    let expected = [FileOperation::Remove, FileOperation::Rename, FileOperation::SyncFolder, FileOperation::Remove];
-    assert_eq!(operations, [&expected[..], &[FileOperation::SyncFolder]].concat());
+    let expected = [FileOperation::Remove, FileOperation::Rename, FileOperation::SyncDir, FileOperation::Remove];
+    assert_eq!(operations, [&expected[..], &[FileOperation::SyncDir]].concat());
     let removed = order.0.lock().unwrap()[3].1.clone();
     assert_eq!(removed, "0000000000000001.segment");
 }

@@ -11,7 +11,7 @@ use blockstore::{BlockStore, NewBlock};
 use runtime::{FileOperation, Files, Seed, Watch};
 use types::PgId;
 
-use crate::support::{Folder, assert_holds, close, compact, compact_once, id, noisy_block};
+use crate::support::{Dir, assert_holds, close, compact, compact_once, id, noisy_block};
 
 const LENGTH: usize = 10_000;
 
@@ -42,12 +42,12 @@ async fn remove(store: &BlockStore, range: Range<u64>) {
 }
 
 /// The volume opens without damage, with and without its index, holds what it should, and can be compacted.
-async fn check(folder: &Folder, what: &str) {
+async fn check(dir: &Dir, what: &str) {
     for lose_index in [false, true] {
         if lose_index {
-            folder.lose_index();
+            dir.lose_index();
         }
-        let store = folder.open().await;
+        let store = dir.open().await;
         check_answers(&store, &format!("{what}, index lost: {lose_index}")).await;
         if lose_index {
             compact(&store).await;
@@ -94,15 +94,15 @@ const fn changes(operation: FileOperation) -> bool {
 
 #[tokio::test]
 async fn a_compaction_that_fails_at_any_operation_loses_nothing() {
-    let prepared = Folder::new();
+    let prepared = Dir::new();
     let store = prepared.open().await;
     prepare(&store).await;
     close(store).await;
     for and_all_behind in [false, true] {
         for operation in 1_u64.. {
-            let folder = prepared.copy();
+            let dir = prepared.copy();
             let disk = Arc::new(FailsAt { left: AtomicU64::new(NEVER), and_all_behind });
-            let store = folder.open_watched(Arc::clone(&disk) as Arc<dyn Watch>).await;
+            let store = dir.open_watched(Arc::clone(&disk) as Arc<dyn Watch>).await;
             disk.left.store(operation, Ordering::Relaxed);
             let mut failed = false;
             for _ in 0..4 {
@@ -110,7 +110,7 @@ async fn a_compaction_that_fails_at_any_operation_loses_nothing() {
             }
             let is_through = disk.left.load(Ordering::Relaxed) > 0;
             close(store).await;
-            check(&folder, &format!("operation {operation} failed, compaction: {failed}")).await;
+            check(&dir, &format!("operation {operation} failed, compaction: {failed}")).await;
             if is_through {
                 assert!(operation > 10, "a compaction has more operations");
                 break;
@@ -123,13 +123,13 @@ type Image = BTreeMap<PathBuf, Vec<u8>>;
 
 /// A disk that can tell what would be there after a loss of power.
 struct Power {
-    folder: PathBuf,
+    dir: PathBuf,
     seed: Seed,
     state: Mutex<Option<State>>,
 }
 
 struct State {
-    /// What is there for good, by path within the folder.
+    /// What is there for good, by path within the directory.
     durable: Image,
     /// What has begun, and is through when the next one begins.
     pending: Option<(FileOperation, PathBuf)>,
@@ -148,12 +148,12 @@ impl Power {
     /// The files of the volume but for its index, as they are now.
     fn current(&self) -> Image {
         let files = Files::real();
-        let segments = files.list(&self.folder.join("segments")).unwrap().into_iter();
-        let others = files.list(&self.folder).unwrap().into_iter();
+        let segments = files.list(&self.dir.join("segments")).unwrap().into_iter();
+        let others = files.list(&self.dir).unwrap().into_iter();
         segments
             .chain(others)
             .filter(|entry| entry.path.is_file() && entry.name != "lock")
-            .map(|entry| (entry.path.strip_prefix(&self.folder).unwrap().to_owned(), files.read(&entry.path).unwrap()))
+            .map(|entry| (entry.path.strip_prefix(&self.dir).unwrap().to_owned(), files.read(&entry.path).unwrap()))
             .collect()
     }
 
@@ -176,16 +176,16 @@ impl Power {
 
 impl State {
     /// The operation before is through by now.
-    fn settle(&mut self, current: &Image, folder: &Path) {
+    fn settle(&mut self, current: &Image, dir: &Path) {
         match self.pending.take() {
             Some((FileOperation::Sync, path)) => {
-                let path = path.strip_prefix(folder).unwrap().to_owned();
+                let path = path.strip_prefix(dir).unwrap().to_owned();
                 if let Some(bytes) = current.get(&path) {
                     self.durable.insert(path, bytes.clone());
                 }
             }
-            Some((FileOperation::SyncFolder, path)) => {
-                let inside = path.strip_prefix(folder).unwrap();
+            Some((FileOperation::SyncDir, path)) => {
+                let inside = path.strip_prefix(dir).unwrap();
                 self.durable.retain(|path, _| path.parent() != Some(inside) || current.contains_key(path));
                 let here = current.iter().filter(|(path, _)| path.parent() == Some(inside));
                 for (path, bytes) in here {
@@ -206,7 +206,7 @@ impl Watch for Power {
         let mut state = self.state.lock().unwrap();
         let Some(state) = state.as_mut().filter(|_| changes(operation)) else { return Ok(()) };
         let current = self.current();
-        state.settle(&current, &self.folder);
+        state.settle(&current, &self.dir);
         let name = format!("before {operation} {}", path.file_name().unwrap_or_default().display());
         let mixed = self.mixed(&state.durable, &current);
         state.images.extend([
@@ -222,14 +222,14 @@ impl Watch for Power {
 /// A rebuild from the segments alone gives the same at every moment, and so does an index from before.
 #[tokio::test]
 async fn a_loss_of_power_at_any_operation_of_a_compaction_loses_nothing() {
-    let folder = Folder::new();
-    let store = folder.open().await;
+    let dir = Dir::new();
+    let store = dir.open().await;
     prepare(&store).await;
     close(store).await;
-    let earlier = folder.copy();
+    let earlier = dir.copy();
     let seed = testkit::seed();
-    let disk = Arc::new(Power { folder: folder.path().to_owned(), seed, state: Mutex::default() });
-    let store = folder.open_watched(Arc::clone(&disk) as Arc<dyn Watch>).await;
+    let disk = Arc::new(Power { dir: dir.path().to_owned(), seed, state: Mutex::default() });
+    let store = dir.open_watched(Arc::clone(&disk) as Arc<dyn Watch>).await;
     disk.begin();
     assert!(compact(&store).await >= 2);
     let mut images = disk.end();
@@ -238,7 +238,7 @@ async fn a_loss_of_power_at_any_operation_of_a_compaction_loses_nothing() {
     assert!(images.len() >= 60, "{}", images.len());
     images.dedup_by(|one, other| one.1 == other.1);
     for (what, image) in images {
-        let crashed = Folder::new();
+        let crashed = Dir::new();
         crashed.files.create_dirs(&crashed.path().join("segments")).unwrap();
         for (path, bytes) in image {
             crashed.files.create(&crashed.path().join(path)).unwrap().write_all_at(0, &bytes).unwrap();
@@ -250,15 +250,15 @@ async fn a_loss_of_power_at_any_operation_of_a_compaction_loses_nothing() {
 
 /// Takes a copy of the whole volume before a segment is removed.
 struct Copied {
-    folder: Mutex<Option<Folder>>,
-    copy: Mutex<Option<Folder>>,
+    dir: Mutex<Option<Dir>>,
+    copy: Mutex<Option<Dir>>,
 }
 
 impl Watch for Copied {
     fn before(&self, operation: FileOperation, path: &Path) -> io::Result<()> {
         if operation == FileOperation::Remove && path.extension().is_some_and(|ending| ending == "segment") {
-            let folder = self.folder.lock().unwrap();
-            *self.copy.lock().unwrap() = folder.as_ref().map(Folder::copy);
+            let dir = self.dir.lock().unwrap();
+            *self.copy.lock().unwrap() = dir.as_ref().map(Dir::copy);
         }
         Ok(())
     }
@@ -266,14 +266,14 @@ impl Watch for Copied {
 
 #[tokio::test]
 async fn an_index_that_a_crash_leaves_knows_nothing_of_a_segment_that_is_removed() {
-    let folder = Folder::new();
-    let store = folder.open().await;
+    let dir = Dir::new();
+    let store = dir.open().await;
     put(&store, 0..7).await;
     remove(&store, 1..6).await;
     close(store).await;
-    let (options, disk) = (folder.options(), Arc::new(Copied { folder: Mutex::default(), copy: Mutex::default() }));
-    *disk.folder.lock().unwrap() = Some(folder);
-    let store = Folder::new().open_with(options, Files::watched(Arc::clone(&disk) as Arc<dyn Watch>)).await.unwrap();
+    let (options, disk) = (dir.options(), Arc::new(Copied { dir: Mutex::default(), copy: Mutex::default() }));
+    *disk.dir.lock().unwrap() = Some(dir);
+    let store = Dir::new().open_with(options, Files::watched(Arc::clone(&disk) as Arc<dyn Watch>)).await.unwrap();
     assert_eq!(compact(&store).await, 1);
     close(store).await;
 

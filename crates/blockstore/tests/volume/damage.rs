@@ -8,7 +8,7 @@ use runtime::{FileOperation, Files, Watch};
 use types::{Digest, ErrorKind, PgId};
 
 use crate::support::{
-    Folder, RECORD_HEADER_LENGTH, SEGMENT_HEADER_LENGTH, assert_holds, block_of, close, flip, id, noise, noisy_block,
+    Dir, RECORD_HEADER_LENGTH, SEGMENT_HEADER_LENGTH, assert_holds, block_of, close, flip, id, noise, noisy_block,
     read_range,
 };
 
@@ -16,11 +16,11 @@ const FIRST_PAYLOAD: u64 = SEGMENT_HEADER_LENGTH + RECORD_HEADER_LENGTH;
 
 #[tokio::test]
 async fn a_damaged_block_is_an_error_then_in_quarantine_and_a_new_put_heals_it() {
-    let folder = Folder::new();
-    let store = folder.open().await;
+    let dir = Dir::new();
+    let store = dir.open().await;
     let all = [noisy_block(1, 10_000), noisy_block(2, 10_000)];
     store.put(all.to_vec()).await.unwrap();
-    flip(&folder.files, &folder.last_segment(), FIRST_PAYLOAD + 5_000);
+    flip(&dir.files, &dir.last_segment(), FIRST_PAYLOAD + 5_000);
 
     let error = store.get(id(1)).await.unwrap_err();
     assert!(matches!(error, BlockStoreError::Damaged { source: Damage::Payload { .. }, .. }), "{error}");
@@ -41,19 +41,19 @@ async fn a_damaged_block_is_an_error_then_in_quarantine_and_a_new_put_heals_it()
     assert_eq!(store.usage().await.unwrap().blocks, 3);
     close(store).await;
 
-    folder.lose_index();
-    assert_holds(&folder.open().await, &all).await;
+    dir.lose_index();
+    assert_holds(&dir.open().await, &all).await;
 }
 
 #[tokio::test]
 async fn quarantine_survives_a_reopen_and_ends_with_a_removal() {
-    let folder = Folder::new();
-    let store = folder.open().await;
+    let dir = Dir::new();
+    let store = dir.open().await;
     store.put(vec![noisy_block(1, 1000)]).await.unwrap();
-    flip(&folder.files, &folder.last_segment(), FIRST_PAYLOAD);
+    flip(&dir.files, &dir.last_segment(), FIRST_PAYLOAD);
     assert!(store.get(id(1)).await.is_err());
     close(store).await;
-    let store = folder.open().await;
+    let store = dir.open().await;
     assert_eq!(store.quarantined(None, 9).await.unwrap(), [id(1)]);
     store.remove(vec![id(1)]).await.unwrap();
     assert!(store.quarantined(None, 9).await.unwrap().is_empty());
@@ -62,25 +62,25 @@ async fn quarantine_survives_a_reopen_and_ends_with_a_removal() {
 
 #[tokio::test]
 async fn a_damaged_header_and_a_missing_end_are_found() {
-    let folder = Folder::new();
-    let store = folder.open().await;
+    let dir = Dir::new();
+    let store = dir.open().await;
     store.put(vec![noisy_block(1, 1000), noisy_block(2, 1000)]).await.unwrap();
-    flip(&folder.files, &folder.last_segment(), SEGMENT_HEADER_LENGTH + 20);
+    flip(&dir.files, &dir.last_segment(), SEGMENT_HEADER_LENGTH + 20);
     let error = store.get(id(1)).await.unwrap_err();
     assert!(matches!(error, BlockStoreError::Damaged { source: Damage::Header, .. }), "{error}");
-    let length = folder.last_segment().metadata().unwrap().len();
-    folder.files.open_update(&folder.last_segment()).unwrap().set_len(length - 100).unwrap();
+    let length = dir.last_segment().metadata().unwrap().len();
+    dir.files.open_update(&dir.last_segment()).unwrap().set_len(length - 100).unwrap();
     let error = store.get(id(2)).await.unwrap_err();
     assert!(matches!(error, BlockStoreError::Damaged { source: Damage::Missing(_), .. }), "{error}");
 }
 
 #[tokio::test]
 async fn a_range_is_given_as_long_as_its_own_frames_are_good() {
-    let folder = Folder::new();
-    let store = folder.open().await;
+    let dir = Dir::new();
+    let store = dir.open().await;
     let plain = noise(1, 200_000);
     store.put(vec![block_of(1, &plain)]).await.unwrap();
-    flip(&folder.files, &folder.last_segment(), FIRST_PAYLOAD + 150_000);
+    flip(&dir.files, &dir.last_segment(), FIRST_PAYLOAD + 150_000);
     assert_eq!(read_range(&store, id(1), 5, 100).await.unwrap().unwrap(), plain[5..105]);
     let error = read_range(&store, id(1), 150_000, 1).await.unwrap_err();
     assert!(matches!(error, BlockStoreError::Damaged { source: Damage::Block(_), .. }), "{error}");
@@ -88,11 +88,11 @@ async fn a_range_is_given_as_long_as_its_own_frames_are_good() {
 
 #[tokio::test]
 async fn a_scrub_goes_through_all_blocks_and_lists_the_bad_ones() {
-    let folder = Folder::new();
-    let store = folder.open().await;
+    let dir = Dir::new();
+    let store = dir.open().await;
     let all: Vec<_> = (1..=10).map(|sequence| noisy_block(sequence, 1000)).collect();
     store.put(all.clone()).await.unwrap();
-    flip(&folder.files, &folder.last_segment(), FIRST_PAYLOAD + 10);
+    flip(&dir.files, &dir.last_segment(), FIRST_PAYLOAD + 10);
 
     let (mut after, mut blocks, mut bad) = (None, 0, Vec::new());
     loop {
@@ -109,8 +109,8 @@ async fn a_scrub_goes_through_all_blocks_and_lists_the_bad_ones() {
 
 #[tokio::test]
 async fn only_a_deep_scrub_finds_a_block_that_was_wrong_from_the_start() {
-    let folder = Folder::new();
-    let store = folder.open().await;
+    let dir = Dir::new();
+    let store = dir.open().await;
     let wrong = NewBlock { digest: Digest([7; 32]), ..noisy_block(1, 1000) };
     store.put(vec![wrong, noisy_block(2, 1000)]).await.unwrap();
     assert!(store.scrub(None, 9, ScrubDepth::Checksums).await.unwrap().bad.is_empty());
@@ -119,52 +119,52 @@ async fn only_a_deep_scrub_finds_a_block_that_was_wrong_from_the_start() {
 }
 
 /// A volume of four segments, and its blocks.
-async fn four_segments() -> (Folder, BlockStore, Vec<NewBlock>) {
-    let folder = Folder::new();
-    let store = folder.open().await;
+async fn four_segments() -> (Dir, BlockStore, Vec<NewBlock>) {
+    let dir = Dir::new();
+    let store = dir.open().await;
     let all: Vec<_> = (0..20).map(|sequence| noisy_block(sequence, 10_000)).collect();
     store.put(all.clone()).await.unwrap();
-    assert_eq!(folder.segments().len(), 4);
-    (folder, store, all)
+    assert_eq!(dir.segments().len(), 4);
+    (dir, store, all)
 }
 
 /// A volume that has lost one of its four segments, and the blocks that were put there.
-async fn with_a_lost_segment(lost: usize) -> (Folder, Vec<NewBlock>) {
-    let (folder, store, all) = four_segments().await;
+async fn with_a_lost_segment(lost: usize) -> (Dir, Vec<NewBlock>) {
+    let (dir, store, all) = four_segments().await;
     close(store).await;
-    folder.files.remove(&folder.segments()[lost]).unwrap();
-    (folder, all)
+    dir.files.remove(&dir.segments()[lost]).unwrap();
+    (dir, all)
 }
 
 /// Cuts the last hundred bytes off a segment, which belong to one block.
-fn cut_end(folder: &Folder, segment: usize) {
-    let path = folder.segments().remove(segment);
+fn cut_end(dir: &Dir, segment: usize) {
+    let path = dir.segments().remove(segment);
     let length = path.metadata().unwrap().len();
-    folder.files.open_update(&path).unwrap().set_len(length - 100).unwrap();
+    dir.files.open_update(&path).unwrap().set_len(length - 100).unwrap();
 }
 
 #[tokio::test]
 async fn what_a_closed_segment_has_lost_at_its_end_is_missed_at_the_next_open_and_told_once() {
-    let (folder, store, all) = four_segments().await;
+    let (dir, store, all) = four_segments().await;
     close(store).await;
-    cut_end(&folder, 1);
-    let store = folder.open().await;
+    cut_end(&dir, 1);
+    let store = dir.open().await;
     let lost = store.quarantined(None, 99).await.unwrap();
     assert_eq!((lost.len(), store.recovery().damaged_bytes), (1, 100));
     assert!(!store.is_reconciled().await.unwrap());
     let held: Vec<_> = all.into_iter().filter(|block| !lost.contains(&block.id)).collect();
     assert_holds(&store, &held).await;
     close(store).await;
-    assert_eq!(folder.open().await.recovery().damaged_bytes, 0);
+    assert_eq!(dir.open().await.recovery().damaged_bytes, 0);
 }
 
 #[tokio::test]
 async fn what_segments_lose_while_the_volume_is_open_is_missed_when_somebody_looks() {
-    let (folder, store, all) = four_segments().await;
+    let (dir, store, all) = four_segments().await;
     store.miss_lost_segments().await.unwrap();
     assert!(store.is_reconciled().await.unwrap() && store.quarantined(None, 99).await.unwrap().is_empty());
-    cut_end(&folder, 0);
-    folder.files.remove(&folder.segments()[1]).unwrap();
+    cut_end(&dir, 0);
+    dir.files.remove(&dir.segments()[1]).unwrap();
     store.miss_lost_segments().await.unwrap();
     let lost = store.quarantined(None, 99).await.unwrap();
     assert!(lost.len() > 4 && !store.is_reconciled().await.unwrap(), "{lost:?}");
@@ -174,21 +174,21 @@ async fn what_segments_lose_while_the_volume_is_open_is_missed_when_somebody_loo
 
 #[tokio::test]
 async fn nothing_more_is_put_into_the_newest_segment_once_it_is_missed() {
-    let (folder, store, all) = four_segments().await;
-    folder.files.remove(&folder.last_segment()).unwrap();
+    let (dir, store, all) = four_segments().await;
+    dir.files.remove(&dir.last_segment()).unwrap();
     store.miss_lost_segments().await.unwrap();
     let more = [noisy_block(99, 100)];
     store.put(more.to_vec()).await.unwrap();
     assert_holds(&store, &more).await;
     store.put(all.clone()).await.unwrap();
     close(store).await;
-    assert_holds(&folder.open().await, &[&all[..], &more].concat()).await;
+    assert_holds(&dir.open().await, &[&all[..], &more].concat()).await;
 }
 
 #[tokio::test]
 async fn the_blocks_of_a_segment_that_is_gone_are_damaged_and_can_be_put_again() {
-    let (folder, all) = with_a_lost_segment(1).await;
-    let store = folder.open().await;
+    let (dir, all) = with_a_lost_segment(1).await;
+    let store = dir.open().await;
     let bad = store.scrub(None, 99, ScrubDepth::Checksums).await.unwrap().bad;
     assert!(bad.len() > 3 && bad.iter().all(|bad| bad.error.kind() == ErrorKind::Corrupt));
     store.put(all.clone()).await.unwrap();
@@ -197,8 +197,8 @@ async fn the_blocks_of_a_segment_that_is_gone_are_damaged_and_can_be_put_again()
 
 #[tokio::test]
 async fn the_blocks_of_a_lost_segment_are_not_told_as_held_before_anybody_reads_them() {
-    let (folder, all) = with_a_lost_segment(1).await;
-    let store = folder.open().await;
+    let (dir, all) = with_a_lost_segment(1).await;
+    let store = dir.open().await;
     let lost = store.quarantined(None, 99).await.unwrap();
     assert!(lost.len() > 3 && store.recovery().damaged_bytes > 30_000, "{:?}", store.recovery());
     for block in &all {
@@ -207,16 +207,16 @@ async fn the_blocks_of_a_lost_segment_are_not_told_as_held_before_anybody_reads_
     store.put(all.clone()).await.unwrap();
     assert_holds(&store, &all).await;
     close(store).await;
-    let store = folder.open().await;
+    let store = dir.open().await;
     assert_eq!(store.recovery().damaged_bytes, 0, "it is told once");
     assert_holds(&store, &all).await;
 }
 
 #[tokio::test]
 async fn the_blocks_of_all_lost_segments_are_missed_and_those_of_the_others_stay() {
-    let (folder, all) = with_a_lost_segment(2).await;
-    folder.files.remove(&folder.segments()[0]).unwrap();
-    let store = folder.open().await;
+    let (dir, all) = with_a_lost_segment(2).await;
+    dir.files.remove(&dir.segments()[0]).unwrap();
+    let store = dir.open().await;
     assert_eq!(store.recovery().damaged.iter().map(|range| range.segment).collect::<Vec<_>>(), [1, 3]);
     let lost = store.quarantined(None, 99).await.unwrap();
     assert!(lost.contains(&all[0].id) && !lost.contains(&all[19].id), "{lost:?}");
@@ -227,18 +227,18 @@ async fn the_blocks_of_all_lost_segments_are_missed_and_those_of_the_others_stay
 
 #[tokio::test]
 async fn the_blocks_of_the_newest_segment_are_missed_when_it_is_lost() {
-    let (folder, all) = with_a_lost_segment(3).await;
-    let store = folder.open().await;
+    let (dir, all) = with_a_lost_segment(3).await;
+    let store = dir.open().await;
     assert_eq!(store.quarantined(None, 99).await.unwrap(), [18, 19].map(id));
     assert_eq!(store.recovery().damaged.iter().map(|range| range.segment).collect::<Vec<_>>(), [4]);
     store.put(all.clone()).await.unwrap();
     close(store).await;
-    let store = folder.open().await;
+    let store = dir.open().await;
     assert_eq!(store.recovery().damaged, []);
     assert_holds(&store, &all).await;
     close(store).await;
-    folder.lose_index();
-    let store = folder.open().await;
+    dir.lose_index();
+    let store = dir.open().await;
     assert_eq!(store.recovery().damaged.iter().map(|range| range.segment).collect::<Vec<_>>(), [4]);
     assert_holds(&store, &all).await;
 }
@@ -262,15 +262,15 @@ impl Watch for BadSector {
 
 #[tokio::test]
 async fn a_bad_sector_keeps_at_most_one_block_from_a_rebuild_and_cuts_nothing() {
-    let folder = Folder::new();
-    let store = folder.open().await;
+    let dir = Dir::new();
+    let store = dir.open().await;
     for sequence in 1..=4 {
         store.put(vec![noisy_block(sequence, 1000)]).await.unwrap();
     }
     close(store).await;
     let (mut lost, mut refused) = (0, 0);
     for read in 0..20 {
-        let copy = folder.copy();
+        let copy = dir.copy();
         copy.lose_index();
         let disk = Arc::new(BadSector { read, reads: AtomicU64::default() });
         match copy.open_with(copy.options(), Files::watched(disk)).await {
@@ -285,7 +285,7 @@ async fn a_bad_sector_keeps_at_most_one_block_from_a_rebuild_and_cuts_nothing() 
             Err(error) => panic!("read {read}: {error}"),
         }
         // The tail is not cut for what could not be seen.
-        assert_eq!(copy.last_segment().metadata().unwrap().len(), folder.last_segment().metadata().unwrap().len());
+        assert_eq!(copy.last_segment().metadata().unwrap().len(), dir.last_segment().metadata().unwrap().len());
     }
     assert!(lost >= 4 && (1..=4).contains(&refused), "{lost} {refused}");
 }
@@ -308,9 +308,9 @@ impl Watch for Cable {
 
 #[tokio::test]
 async fn an_error_that_passes_costs_no_copy() {
-    let folder = Folder::new();
+    let dir = Dir::new();
     let cable = Arc::new(Cable::default());
-    let store = folder.open_watched(cable.clone()).await;
+    let store = dir.open_watched(cable.clone()).await;
     let all = [noisy_block(1, 10_000), noisy_block(2, 10_000)];
     store.put(all.to_vec()).await.unwrap();
 
@@ -345,13 +345,13 @@ impl Watch for BadSectors {
 
 #[tokio::test]
 async fn a_block_that_the_disk_does_not_give_is_not_told_as_held_and_a_put_writes_it_anew() {
-    let folder = Folder::new();
-    let store = folder.open().await;
+    let dir = Dir::new();
+    let store = dir.open().await;
     let all = [1, 2, 3].map(|sequence| noisy_block(sequence, 40_000));
     store.put(all.to_vec()).await.unwrap();
     close(store).await;
-    let first = folder.segments().remove(0);
-    let store = folder.open_watched(Arc::new(BadSectors(first))).await;
+    let first = dir.segments().remove(0);
+    let store = dir.open_watched(Arc::new(BadSectors(first))).await;
     assert!(store.holds(id(1)).await.unwrap(), "nobody has read it yet");
     let before = store.usage().await.unwrap();
 
@@ -373,9 +373,9 @@ async fn a_block_that_the_disk_does_not_give_is_not_told_as_held_and_a_put_write
 
 #[tokio::test]
 async fn a_block_that_is_read_again_is_held_and_not_written_anew() {
-    let folder = Folder::new();
+    let dir = Dir::new();
     let cable = Arc::new(Cable::default());
-    let store = folder.open_watched(cable.clone()).await;
+    let store = dir.open_watched(cable.clone()).await;
     let block = noisy_block(1, 10_000);
     store.put(vec![block.clone()]).await.unwrap();
     cable.is_loose.store(true, Ordering::Relaxed);
@@ -391,54 +391,54 @@ async fn a_block_that_is_read_again_is_held_and_not_written_anew() {
 
 #[tokio::test]
 async fn a_quarantined_block_whose_bytes_are_right_again_is_held_again() {
-    let folder = Folder::new();
-    let store = folder.open().await;
+    let dir = Dir::new();
+    let store = dir.open().await;
     let all = [noisy_block(1, 10_000), noisy_block(2, 10_000)];
     store.put(all.to_vec()).await.unwrap();
     let place = FIRST_PAYLOAD + 5_000;
 
-    flip(&folder.files, &folder.last_segment(), place);
+    flip(&dir.files, &dir.last_segment(), place);
     assert_eq!(store.scrub(None, 9, ScrubDepth::Checksums).await.unwrap().bad.len(), 1);
     store.put(vec![noisy_block(3, 10)]).await.unwrap();
     assert_eq!(store.scrub(None, 9, ScrubDepth::Checksums).await.unwrap().bad.len(), 1, "it is still bad");
     assert_eq!(store.quarantined(None, 9).await.unwrap(), [id(1)]);
-    flip(&folder.files, &folder.last_segment(), place);
+    flip(&dir.files, &dir.last_segment(), place);
     assert!(store.scrub(None, 9, ScrubDepth::Checksums).await.unwrap().bad.is_empty());
     store.put(vec![noisy_block(4, 10)]).await.unwrap();
     assert!(store.quarantined(None, 9).await.unwrap().is_empty());
     assert_eq!((store.holds(id(1)).await.unwrap(), store.usage().await.unwrap().blocks), (true, 4));
 
-    flip(&folder.files, &folder.last_segment(), place);
+    flip(&dir.files, &dir.last_segment(), place);
     assert!(store.get(id(1)).await.is_err());
     close(store).await;
-    flip(&folder.files, &folder.last_segment(), place);
-    let store = folder.open().await;
+    flip(&dir.files, &dir.last_segment(), place);
+    let store = dir.open().await;
     assert!(!store.holds(id(1)).await.unwrap());
     assert_holds(&store, &all).await;
     close(store).await;
-    assert!(folder.open().await.holds(id(1)).await.unwrap());
+    assert!(dir.open().await.holds(id(1)).await.unwrap());
 }
 
 #[tokio::test]
 async fn a_range_of_a_quarantined_block_is_given_only_if_the_whole_block_is_right() {
-    let folder = Folder::new();
-    let store = folder.open().await;
+    let dir = Dir::new();
+    let store = dir.open().await;
     let plain = noise(1, 200_000);
     store.put(vec![block_of(1, &plain)]).await.unwrap();
-    let segment = folder.last_segment();
-    flip(&folder.files, &segment, FIRST_PAYLOAD + 150_000);
+    let segment = dir.last_segment();
+    flip(&dir.files, &segment, FIRST_PAYLOAD + 150_000);
     store.get(id(1)).await.unwrap_err();
     store.put(vec![noisy_block(2, 10)]).await.unwrap();
     let error = read_range(&store, id(1), 5, 100).await.unwrap_err();
     assert!(matches!(error, BlockStoreError::Quarantined { .. }), "{error}");
-    flip(&folder.files, &segment, FIRST_PAYLOAD + 150_000);
+    flip(&dir.files, &segment, FIRST_PAYLOAD + 150_000);
     assert_eq!(read_range(&store, id(1), 5, 100).await.unwrap().unwrap(), plain[5..105]);
 }
 
 #[tokio::test]
 async fn a_block_that_was_wrong_from_the_start_stays_in_quarantine() {
-    let folder = Folder::new();
-    let store = folder.open().await;
+    let dir = Dir::new();
+    let store = dir.open().await;
     let wrong = NewBlock { digest: Digest([7; 32]), ..noisy_block(1, 1000) };
     store.put(vec![wrong]).await.unwrap();
     assert_eq!(store.scrub(None, 9, ScrubDepth::Digests).await.unwrap().bad.len(), 1);
@@ -451,8 +451,8 @@ async fn a_block_that_was_wrong_from_the_start_stays_in_quarantine() {
 /// A read that comes between the removal and the hole must not take the block for damaged.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_block_that_goes_and_comes_while_it_is_read_is_never_damaged() {
-    let folder = Folder::new();
-    let store = folder.open().await;
+    let dir = Dir::new();
+    let store = dir.open().await;
     let block = noisy_block(1, 40_000);
     let (reading, wanted) = (store.clone(), block.stored.clone());
     let reader = tokio::task::JoinSet::from_iter([async move {
@@ -471,15 +471,15 @@ async fn a_block_that_goes_and_comes_while_it_is_read_is_never_damaged() {
 
 #[tokio::test]
 async fn how_far_a_scrub_is_survives_a_reopen_and_a_lost_index() {
-    let folder = Folder::new();
-    let store = folder.open().await;
+    let dir = Dir::new();
+    let store = dir.open().await;
     assert_eq!(store.scrub_progress().await.unwrap(), None);
     let progress = ScrubProgress { after: Some(id(7)), bytes: 8, began_seconds: 9, completed_seconds: Some(10) };
     store.keep_scrub_progress(progress).await.unwrap();
     close(store).await;
-    folder.lose_index();
-    let store = folder.open().await;
+    dir.lose_index();
+    let store = dir.open().await;
     assert_eq!(store.scrub_progress().await.unwrap(), Some(progress));
-    flip(&folder.files, &folder.path().join("scrub"), 30);
+    flip(&dir.files, &dir.path().join("scrub"), 30);
     assert_eq!(store.scrub_progress().await.unwrap(), None);
 }

@@ -6,33 +6,33 @@ use testkit::SmallDisk;
 use types::ErrorKind;
 
 use crate::support::{
-    EIO, ENOSPC, EOPNOTSUPP, Failing, Folder, RECORD_HEADER_LENGTH, SEGMENT_BYTES, assert_holds, close, compact,
+    Dir, EIO, ENOSPC, EOPNOTSUPP, Failing, RECORD_HEADER_LENGTH, SEGMENT_BYTES, assert_holds, close, compact,
     compact_once, id, noisy_block, outside,
 };
 
 #[tokio::test]
 async fn the_reserve_is_not_used_up_by_puts() {
-    let folder = Folder::new();
-    let greedy = Options { reserve_bytes: 1 << 60, ..folder.options() };
-    let store = folder.open_with(greedy, Files::real()).await.unwrap();
+    let dir = Dir::new();
+    let greedy = Options { reserve_bytes: 1 << 60, ..dir.options() };
+    let store = dir.open_with(greedy, Files::real()).await.unwrap();
     let refused = store.put(vec![noisy_block(1, 1000)]).await.unwrap_err();
     assert!(matches!(refused, BlockStoreError::NoSpace { .. }) && refused.kind() == ErrorKind::NoSpace);
     close(store).await;
-    let store = folder.open().await;
+    let store = dir.open().await;
     store.put(vec![noisy_block(1, 1000)]).await.unwrap();
     close(store).await;
 
-    let greedy = Options { reserve_bytes: 1 << 60, ..folder.options() };
-    let store = folder.open_with(greedy, Files::real()).await.unwrap();
+    let greedy = Options { reserve_bytes: 1 << 60, ..dir.options() };
+    let store = dir.open_with(greedy, Files::real()).await.unwrap();
     store.remove(vec![id(1)]).await.unwrap();
     assert!(!store.holds(id(1)).await.unwrap());
 }
 
 #[tokio::test]
 async fn blocks_take_no_more_than_the_capacity_and_removal_gives_it_back() {
-    let folder = Folder::new();
-    let limited = Options { capacity_bytes: Some(100_000), ..folder.options() };
-    let store = folder.open_with(limited, Files::real()).await.unwrap();
+    let dir = Dir::new();
+    let limited = Options { capacity_bytes: Some(100_000), ..dir.options() };
+    let store = dir.open_with(limited, Files::real()).await.unwrap();
     let blocks: Vec<_> = (0..9).map(|sequence| noisy_block(sequence, 10_000)).collect();
     store.put(blocks.clone()).await.unwrap();
     let usage = store.usage().await.unwrap();
@@ -54,9 +54,9 @@ async fn blocks_take_no_more_than_the_capacity_and_removal_gives_it_back() {
 #[tokio::test]
 async fn a_full_disk_refuses_the_put_and_nothing_else() {
     for failing in [FileOperation::Write, FileOperation::Open] {
-        let folder = Folder::new();
+        let dir = Dir::new();
         let disk = Arc::new(Failing::default());
-        let store = folder.open_watched(disk.clone()).await;
+        let store = dir.open_watched(disk.clone()).await;
         let first: Vec<_> = (0..5).map(|sequence| noisy_block(sequence, 10_000)).collect();
         store.put(first.clone()).await.unwrap();
         disk.set(Some((failing, ENOSPC)));
@@ -75,8 +75,8 @@ async fn a_full_disk_refuses_the_put_and_nothing_else() {
         store.put(more.clone()).await.unwrap();
         close(store).await;
 
-        folder.lose_index();
-        let store = folder.open().await;
+        dir.lose_index();
+        let store = dir.open().await;
         assert_eq!((store.recovery().cut_bytes, store.recovery().damaged_bytes), (0, 0));
         assert_holds(&store, &[first, more, vec![noisy_block(20, 10)]].concat()).await;
     }
@@ -84,13 +84,13 @@ async fn a_full_disk_refuses_the_put_and_nothing_else() {
 
 #[tokio::test]
 async fn a_disk_that_gets_full_between_two_segments_leaves_log_and_index_of_one_mind() {
-    let folder = Folder::new();
+    let dir = Dir::new();
     let disk = Arc::new(Failing::default());
-    let store = folder.open_watched(disk.clone()).await;
+    let store = dir.open_watched(disk.clone()).await;
     let first = noisy_block(1, 30_000);
     let head_length = first.stored.len() - 30_000;
     store.put(vec![first]).await.unwrap();
-    let length = || folder.last_segment().metadata().unwrap().len();
+    let length = || dir.last_segment().metadata().unwrap().len();
     // Behind the second block there is room for one tombstone.
     let left = usize::try_from(SEGMENT_BYTES - length() - 2 * RECORD_HEADER_LENGTH).unwrap();
     store.put(vec![noisy_block(2, left - head_length)]).await.unwrap();
@@ -102,8 +102,8 @@ async fn a_disk_that_gets_full_between_two_segments_leaves_log_and_index_of_one_
     disk.set(None);
     assert_eq!(store.all_ids(None, 9).await.unwrap(), [id(2)], "the first removal is durable");
     close(store).await;
-    folder.lose_index();
-    let store = folder.open().await;
+    dir.lose_index();
+    let store = dir.open().await;
     assert_eq!(store.all_ids(None, 9).await.unwrap(), [id(2)]);
     store.remove(vec![id(2)]).await.unwrap();
 }
@@ -111,9 +111,9 @@ async fn a_disk_that_gets_full_between_two_segments_leaves_log_and_index_of_one_
 #[tokio::test]
 async fn after_a_failed_write_or_sync_nothing_is_taken_before_a_reopen() {
     for failing in [(FileOperation::Write, EIO), (FileOperation::Sync, EIO), (FileOperation::Sync, ENOSPC)] {
-        let folder = Folder::new();
+        let dir = Dir::new();
         let disk = Arc::new(Failing::default());
-        let store = folder.open_watched(disk.clone()).await;
+        let store = dir.open_watched(disk.clone()).await;
         store.put(vec![noisy_block(1, 1000)]).await.unwrap();
         disk.set(Some(failing));
         let refused = store.put(vec![noisy_block(2, 1000)]).await.unwrap_err();
@@ -126,7 +126,7 @@ async fn after_a_failed_write_or_sync_nothing_is_taken_before_a_reopen() {
         assert!(!store.holds(id(2)).await.unwrap());
         close(store).await;
 
-        let store = folder.open().await;
+        let store = dir.open().await;
         store.put(vec![noisy_block(2, 1000), noisy_block(3, 1000)]).await.unwrap();
         assert_holds(&store, &[1, 2, 3].map(|sequence| noisy_block(sequence, 1000))).await;
     }
@@ -135,9 +135,9 @@ async fn after_a_failed_write_or_sync_nothing_is_taken_before_a_reopen() {
 #[tokio::test]
 async fn a_volume_whose_disk_is_well_again_is_reopened_in_place() {
     for failing in [(FileOperation::Write, EIO), (FileOperation::Sync, EIO), (FileOperation::Open, EIO)] {
-        let folder = Folder::new();
+        let dir = Dir::new();
         let disk = Arc::new(Failing::default());
-        let store = folder.open_watched(disk.clone()).await;
+        let store = dir.open_watched(disk.clone()).await;
         store.reopen().await.expect("nothing has failed");
         // The next put needs a new segment.
         let first: Vec<_> = (0..6).map(|sequence| noisy_block(sequence, 10_000)).collect();
@@ -161,8 +161,8 @@ async fn a_volume_whose_disk_is_well_again_is_reopened_in_place() {
         assert_holds(&store, &expected).await;
         close(store).await;
 
-        folder.lose_index();
-        let store = folder.open().await;
+        dir.lose_index();
+        let store = dir.open().await;
         assert_eq!((store.recovery().cut_bytes, store.recovery().damaged_bytes), (0, 0), "{failing:?}");
         assert_holds(&store, &expected).await;
         assert!(!store.holds(id(0)).await.unwrap());
@@ -172,30 +172,30 @@ async fn a_volume_whose_disk_is_well_again_is_reopened_in_place() {
 /// What a failed sync left in the page cache alone must be written again before the index learns of it.
 #[tokio::test]
 async fn what_a_failed_sync_left_is_synced_before_it_counts() {
-    let folder = Folder::new();
+    let dir = Dir::new();
     let disk = Arc::new(Failing::default());
-    let store = folder.open_watched(disk.clone()).await;
+    let store = dir.open_watched(disk.clone()).await;
     store.put(vec![noisy_block(1, 10_000)]).await.unwrap();
-    let length = folder.last_segment().metadata().unwrap().len();
+    let length = dir.last_segment().metadata().unwrap().len();
     disk.set(Some((FileOperation::Sync, EIO)));
     store.put(vec![noisy_block(2, 10_000)]).await.unwrap_err();
     assert!(!store.holds(id(2)).await.unwrap());
     // Half of it never came to the disk.
-    let file = folder.files.open_update(&folder.last_segment()).unwrap();
+    let file = dir.files.open_update(&dir.last_segment()).unwrap();
     file.write_all_at(length + 5000, &[0; 4000]).unwrap();
     disk.set(None);
     store.reopen().await.unwrap();
     assert!(!store.holds(id(2)).await.unwrap());
-    assert_eq!(folder.last_segment().metadata().unwrap().len(), length);
+    assert_eq!(dir.last_segment().metadata().unwrap().len(), length);
     store.put(vec![noisy_block(2, 10_000)]).await.unwrap();
     assert_holds(&store, &[noisy_block(1, 10_000), noisy_block(2, 10_000)]).await;
 }
 
 #[tokio::test]
 async fn a_doubt_ends_with_the_record_that_a_failed_put_turns_out_to_have_replaced() {
-    let folder = Folder::new();
+    let dir = Dir::new();
     let disk = Arc::new(Failing::default());
-    let store = folder.open_watched(disk.clone()).await;
+    let store = dir.open_watched(disk.clone()).await;
     store.put(vec![noisy_block(1, 10_000), noisy_block(2, 10_000)]).await.unwrap();
     assert!(store.doubt(id(1)).await.unwrap() && store.doubt(id(2)).await.unwrap());
     disk.set(Some((FileOperation::Sync, EIO)));
@@ -209,8 +209,8 @@ async fn a_doubt_ends_with_the_record_that_a_failed_put_turns_out_to_have_replac
 /// Removals give nothing back here, for the file system makes no holes: only a compaction does, and it needs room.
 #[tokio::test]
 async fn a_disk_that_is_full_is_compacted_within_the_reserve() {
-    let folder = Folder::new();
-    let Some(disk) = SmallDisk::mount(&folder.path().join("disk"), 24) else {
+    let dir = Dir::new();
+    let Some(disk) = SmallDisk::mount(&dir.path().join("disk"), 24) else {
         return testkit::skip("this machine does not let us mount a small disk");
     };
     const RESERVE: u64 = 8 << 20;
@@ -253,12 +253,12 @@ async fn a_disk_that_is_full_is_compacted_within_the_reserve() {
 /// RocksDB writes nothing more once it could not make a file, however well the disk is then.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_volume_whose_index_failed_with_its_disk_is_reopened_in_place_too() {
-    let folder = Folder::new();
-    let store = folder.open().await;
-    let (index, away) = (folder.path().join("index"), folder.path().join("away"));
+    let dir = Dir::new();
+    let store = dir.open().await;
+    let (index, away) = (dir.path().join("index"), dir.path().join("away"));
     let mut held = vec![noisy_block(0, 40_000)];
     store.put(held.clone()).await.unwrap();
-    folder.files.rename(&index, &away).unwrap();
+    dir.files.rename(&index, &away).unwrap();
     // Each second one needs a new segment, and then the index is flushed.
     let failed = loop {
         let block = noisy_block(held.len() as u64, 40_000);
@@ -270,7 +270,7 @@ async fn a_volume_whose_index_failed_with_its_disk_is_reopened_in_place_too() {
     };
     assert!(matches!(failed, BlockStoreError::Unwritable { .. }), "{failed}");
     assert_holds(&store, &held).await;
-    folder.files.rename(&away, &index).unwrap();
+    dir.files.rename(&away, &index).unwrap();
 
     let reads = async {
         for _ in 0..20 {
@@ -285,5 +285,5 @@ async fn a_volume_whose_index_failed_with_its_disk_is_reopened_in_place_too() {
     held.push(more);
     assert_holds(&store, &held).await;
     close(store).await;
-    assert_holds(&folder.open().await, &held).await;
+    assert_holds(&dir.open().await, &held).await;
 }

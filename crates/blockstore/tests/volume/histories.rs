@@ -9,7 +9,7 @@ use blockstore::{BlockStore, NewBlock, ScrubDepth};
 use runtime::Seed;
 use types::{BlockId, PgId};
 
-use crate::support::{Folder, assert_holds, block_of, close, compact_once, id, noise};
+use crate::support::{Dir, assert_holds, block_of, close, compact_once, id, noise};
 
 const SEEDS: u64 = 8;
 const IDS: u64 = 40;
@@ -25,9 +25,9 @@ async fn a_volume_does_what_a_map_does() {
 }
 
 async fn run(seed: &Seed) {
-    let folder = Folder::new();
+    let dir = Dir::new();
     let mut earlier_index = None;
-    let mut store = folder.open().await;
+    let mut store = dir.open().await;
     let mut model = Model::new();
     for _ in 0..testkit::steps(STEPS) {
         match seed.below(12) {
@@ -37,8 +37,8 @@ async fn run(seed: &Seed) {
             8..=9 => drop(compact_once(&store).await.unwrap()),
             _ => {
                 close(store).await;
-                damage(&folder, &mut earlier_index, seed);
-                store = folder.open().await;
+                damage(&dir, &mut earlier_index, seed);
+                store = dir.open().await;
                 assert_eq!(store.recovery().damaged_bytes, 0);
             }
         }
@@ -80,13 +80,13 @@ async fn remove(store: &BlockStore, model: &mut Model, seed: &Seed) {
 }
 
 /// Loses the index, puts an older one back, or leaves half a record behind; or nothing of it.
-fn damage(folder: &Folder, earlier_index: &mut Option<Folder>, seed: &Seed) {
+fn damage(dir: &Dir, earlier_index: &mut Option<Dir>, seed: &Seed) {
     match seed.below(4) {
-        0 => folder.lose_index(),
-        1 => *earlier_index = Some(folder.copy()),
-        2 => earlier_index.iter().for_each(|earlier| folder.put_back_index_of(earlier)),
+        0 => dir.lose_index(),
+        1 => *earlier_index = Some(dir.copy()),
+        2 => earlier_index.iter().for_each(|earlier| dir.put_back_index_of(earlier)),
         _ => {
-            let file = folder.files.open_update(&folder.last_segment()).unwrap();
+            let file = dir.files.open_update(&dir.last_segment()).unwrap();
             let garbage = noise(seed.u64(), usize::try_from(seed.below(300)).unwrap());
             file.write_all_at(file.len().unwrap(), &garbage).unwrap();
         }

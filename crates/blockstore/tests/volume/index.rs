@@ -12,7 +12,7 @@ use testkit::power::{Disk, Recorder};
 use types::BlockId;
 
 use crate::support::{
-    EIO, Failing, Folder, SEGMENT_BYTES, assert_holds, block_of, close, compact, flip, id, noise, noisy_block, outside,
+    Dir, EIO, Failing, SEGMENT_BYTES, assert_holds, block_of, close, compact, flip, id, noise, noisy_block, outside,
 };
 
 const DISK_BYTES: u64 = 1 << 30;
@@ -25,27 +25,27 @@ fn many_blocks() -> Vec<NewBlock> {
 }
 
 /// A volume that has them, and is closed.
-async fn filled() -> (Folder, Vec<NewBlock>) {
-    let folder = Folder::new();
-    let store = folder.open().await;
+async fn filled() -> (Dir, Vec<NewBlock>) {
+    let dir = Dir::new();
+    let store = dir.open().await;
     let all = many_blocks();
     store.put(all.clone()).await.unwrap();
     close(store).await;
-    (folder, all)
+    (dir, all)
 }
 
-/// The files of the index as the volume's folder has them, with their lengths, the longest first.
-fn index_files(folder: &Folder) -> Vec<(u64, PathBuf)> {
-    let entries = folder.files.list(&folder.path().join("index")).unwrap().into_iter();
+/// The files of the index as the volume's directory has them, with their lengths, the longest first.
+fn index_files(dir: &Dir) -> Vec<(u64, PathBuf)> {
+    let entries = dir.files.list(&dir.path().join("index")).unwrap().into_iter();
     let mut found: Vec<_> =
         entries.map(|entry| (entry.path.metadata().unwrap().len(), Path::new("index").join(entry.name))).collect();
     found.sort_by(|one, other| other.cmp(one));
     found
 }
 
-fn longest_table(folder: &Folder) -> (u64, PathBuf) {
+fn longest_table(dir: &Dir) -> (u64, PathBuf) {
     let is_table = |path: &Path| path.extension().is_some_and(|ending| ending == "sst");
-    index_files(folder).into_iter().find(|(_, path)| is_table(path)).unwrap()
+    index_files(dir).into_iter().find(|(_, path)| is_table(path)).unwrap()
 }
 
 #[tokio::test]
@@ -53,9 +53,9 @@ async fn a_volume_opens_wherever_a_table_of_its_index_is_damaged() {
     let (whole, all) = filled().await;
     let (length, table) = longest_table(&whole);
     for offset in (0..length).step_by(1500) {
-        let folder = whole.copy();
-        flip(&folder.files, &folder.path().join(&table), offset);
-        let store = folder.open().await;
+        let dir = whole.copy();
+        flip(&dir.files, &dir.path().join(&table), offset);
+        let store = dir.open().await;
         // Whether RocksDB has come upon it by now is a matter of its compactions.
         if store.all_ids(None, 999).await.is_err() {
             store.reopen().await.unwrap();
@@ -67,15 +67,15 @@ async fn a_volume_opens_wherever_a_table_of_its_index_is_damaged() {
 
 #[tokio::test]
 async fn an_index_that_is_damaged_while_it_is_in_use_is_shown_and_rebuilt() {
-    let (folder, disk, all) = (Folder::new(), Arc::new(Failing::default()), many_blocks());
-    let store = folder.open_watched(disk.clone()).await;
+    let (dir, disk, all) = (Dir::new(), Arc::new(Failing::default()), many_blocks());
+    let store = dir.open_watched(disk.clone()).await;
     store.put(all.clone()).await.unwrap();
     // A reopening waits until the index is in a table.
     disk.set(Some((FileOperation::Write, EIO)));
     store.put(vec![noisy_block(999, 10)]).await.unwrap_err();
     disk.set(None);
     store.reopen().await.unwrap();
-    flip(&folder.files, &folder.path().join(longest_table(&folder).1), 100);
+    flip(&dir.files, &dir.path().join(longest_table(&dir).1), 100);
 
     store.get(id(0)).await.unwrap_err();
     assert!(matches!(store.takes_writes(), Err(BlockStoreError::IndexDamaged { .. })));
@@ -92,9 +92,9 @@ async fn an_index_that_lacks_one_of_its_files_costs_no_block() {
     let (whole, all) = filled().await;
     for (_, file) in index_files(&whole) {
         println!("without {}", file.display());
-        let folder = whole.copy();
-        folder.files.remove(&folder.path().join(file)).unwrap();
-        let store = folder.open().await;
+        let dir = whole.copy();
+        dir.files.remove(&dir.path().join(file)).unwrap();
+        let store = dir.open().await;
         assert_holds(&store, &all).await;
         close(store).await;
     }
@@ -143,7 +143,7 @@ async fn change(store: &BlockStore, held: &mut Held, seed: &Seed) {
 
 /// What is held after a disk has lost its power, and whether the index knew of some of it.
 async fn left_of(disk: &Disk, seed: &Seed) -> (Held, bool) {
-    let place = testkit::power::folder();
+    let place = testkit::power::dir();
     drop(Recorder::lay_out(place.path(), disk.after_power_loss(seed)).unwrap());
     let store = open(Files::real(), place.path()).await;
     assert_eq!(store.recovery().damaged, [], "nothing is damaged");

@@ -12,7 +12,7 @@ use std::sync::Arc;
 use blockstore::{BlockStore, NewBlock, Options};
 use futures::future::join_all;
 use runtime::{Files, Seed};
-use testkit::power::{Disk, Moment, Recorder, folder};
+use testkit::power::{Disk, Moment, Recorder, dir};
 use types::{BlockId, VolumeId};
 
 use crate::support::{SEGMENT_BYTES, block_of, close, id, noise, outside};
@@ -75,9 +75,9 @@ fn one_more() -> NewBlock {
 }
 
 fn options(root: &Path) -> Options {
-    // Two folders that the volume makes itself.
-    let folder = root.join("disk/volume");
-    Options { segment_bytes: SEGMENT_BYTES, reserve_bytes: 0, ..Options::new(folder) }
+    // Two directories that the volume makes itself.
+    let dir = root.join("disk/volume");
+    Options { segment_bytes: SEGMENT_BYTES, reserve_bytes: 0, ..Options::new(dir) }
 }
 
 async fn open(files: Files, options: Options) -> BlockStore {
@@ -111,21 +111,21 @@ async fn step(store: &BlockStore, recorder: &Arc<Recorder>, history: &mut Histor
 }
 
 async fn run(seed: &Seed) -> (tempfile::TempDir, Arc<Recorder>, History) {
-    let folder = folder();
-    let recorder = Recorder::new(folder.path());
+    let dir = dir();
+    let recorder = Recorder::new(dir.path());
     let mut history = History::default();
-    let mut store = open(recorder.files(), options(folder.path())).await;
+    let mut store = open(recorder.files(), options(dir.path())).await;
     history.volume = Some((recorder.now(), store.volume()));
     for _ in 0..STEPS {
         step(&store, &recorder, &mut history, seed).await;
         if seed.below(8) == 0 {
             close(store).await;
-            store = open(recorder.files(), options(folder.path())).await;
+            store = open(recorder.files(), options(dir.path())).await;
         }
     }
     close(store).await;
     recorder.check_mirror().unwrap();
-    (folder, recorder, history)
+    (dir, recorder, history)
 }
 
 /// Opens what a loss of power has left, and looks at it; gives what happened to the disk meanwhile, and what is held.
@@ -134,16 +134,16 @@ async fn recover(
     history: &History,
     moment: Moment,
 ) -> (tempfile::TempDir, Arc<Recorder>, BlockStore, Held) {
-    let folder = folder();
-    let recorder = Recorder::lay_out(folder.path(), left).unwrap();
+    let dir = dir();
+    let recorder = Recorder::lay_out(dir.path(), left).unwrap();
     let expected = history.volume.filter(|(made, _)| *made <= moment).map(|(_, volume)| volume);
-    let store = open(recorder.files(), Options { expected, ..options(folder.path()) }).await;
+    let store = open(recorder.files(), Options { expected, ..options(dir.path()) }).await;
     let held = history.check(&store, moment).await;
-    (folder, recorder, store, held)
+    (dir, recorder, store, held)
 }
 
 async fn lose_power(disk: &Disk, history: &History, moment: Moment, seed: &Seed) {
-    let (_folder, recorder, store, held) = recover(disk.after_power_loss(seed), history, moment).await;
+    let (_dir, recorder, store, held) = recover(disk.after_power_loss(seed), history, moment).await;
     if seed.below(SECOND_LOSSES) > 0 {
         return close(store).await;
     }
@@ -154,7 +154,7 @@ async fn lose_power(disk: &Disk, history: &History, moment: Moment, seed: &Seed)
     let during = Moment::FIRST.later(seed.below(recorder.moments_from(Moment::FIRST).count() as u64));
     for again in [during, recovered, put] {
         let left = recorder.disk(again).after_power_loss(seed);
-        let (_folder, _, store, mut held_again) = recover(left, history, moment).await;
+        let (_dir, _, store, mut held_again) = recover(left, history, moment).await;
         let more = held_again.remove(&one_more().id);
         assert!(again < put || more == Some(one_more()), "what was put after the recovery is lost");
         // What a recovered volume has shown stays, be it that nobody was answered.
@@ -165,12 +165,12 @@ async fn lose_power(disk: &Disk, history: &History, moment: Moment, seed: &Seed)
 
 /// The process is killed, which loses nothing yet; the volume is opened and takes a block, and then the power goes.
 async fn kill(disk: &Disk, history: &History, moment: Moment, seed: &Seed) {
-    let (_folder, recorder, store, held) = recover(disk.clone(), history, moment).await;
+    let (_dir, recorder, store, held) = recover(disk.clone(), history, moment).await;
     store.put(vec![one_more()]).await.unwrap();
     let put = recorder.now();
     close(store).await;
     let left = recorder.disk(put).after_power_loss(seed);
-    let (_folder, _, store, mut held_again) = recover(left, history, moment).await;
+    let (_dir, _, store, mut held_again) = recover(left, history, moment).await;
     assert_eq!(held_again.remove(&one_more().id), Some(one_more()));
     assert!(held_again == held, "{:?} became {:?}", held.keys(), held_again.keys());
     close(store).await;
@@ -181,7 +181,7 @@ async fn a_volume_keeps_what_it_promised_whatever_a_loss_of_power_leaves() {
     let root = testkit::seed();
     for round in 0..testkit::rounds(1) {
         let seed = root.child(&format!("round {round}"));
-        let (folder, recorder, history) = run(&seed).await;
+        let (dir, recorder, history) = run(&seed).await;
         let mut losses = 0;
         for moment in recorder.moments_from(Moment::FIRST) {
             losses += 1;
@@ -189,7 +189,7 @@ async fn a_volume_keeps_what_it_promised_whatever_a_loss_of_power_leaves() {
             lose_power(&recorder.disk(moment), &history, moment, &seed).await;
             kill(&recorder.disk(moment), &history, moment, &seed).await;
         }
-        let segments = Files::real().list(&options(folder.path()).folder.join("segments")).unwrap().len();
+        let segments = Files::real().list(&options(dir.path()).dir.join("segments")).unwrap().len();
         println!("round {round}: {losses} losses, {segments} segments");
         assert!(losses > 100 && segments > 5, "a history that is worth its name");
     }

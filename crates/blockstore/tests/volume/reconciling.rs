@@ -2,7 +2,7 @@
 
 use blockstore::BlockStore;
 
-use crate::support::{Folder, close, noisy_block};
+use crate::support::{Dir, close, noisy_block};
 
 const LENGTH: usize = 1000;
 
@@ -12,34 +12,34 @@ async fn put(store: &BlockStore, sequence: u64) {
 
 #[tokio::test]
 async fn a_volume_whose_index_was_begun_anew_has_to_be_compared_until_that_is_done() {
-    let folder = Folder::new();
-    let store = folder.open().await;
+    let dir = Dir::new();
+    let store = dir.open().await;
     assert!(store.is_reconciled().await.unwrap(), "a new volume lacks nothing");
     put(&store, 1).await;
     close(store).await;
-    folder.lose_index();
-    let store = folder.open().await;
+    dir.lose_index();
+    let store = dir.open().await;
     assert!(!store.is_reconciled().await.unwrap() && !store.usage().await.unwrap().is_reconciled);
     store.begin_reconciliation().await.unwrap();
     close(store).await;
 
-    let store = folder.open().await;
+    let store = dir.open().await;
     assert!(!store.is_reconciled().await.unwrap(), "it was only begun");
     store.end_reconciliation(7).await.unwrap();
     assert!(store.usage().await.unwrap().is_reconciled);
     close(store).await;
-    assert!(folder.open().await.is_reconciled().await.unwrap());
+    assert!(dir.open().await.is_reconciled().await.unwrap());
 }
 
 #[tokio::test]
 async fn what_was_lost_since_a_comparison_began_has_the_last_word() {
-    let folder = Folder::new();
-    let store = folder.open().await;
+    let dir = Dir::new();
+    let store = dir.open().await;
     put(&store, 1).await;
     store.begin_reconciliation().await.unwrap();
     close(store).await;
-    folder.lose_index();
-    let store = folder.open().await;
+    dir.lose_index();
+    let store = dir.open().await;
     store.end_reconciliation(7).await.unwrap();
     assert!(!store.is_reconciled().await.unwrap());
 }
@@ -48,20 +48,20 @@ async fn what_was_lost_since_a_comparison_began_has_the_last_word() {
 /// says so: the index that it has is from before.
 #[tokio::test]
 async fn a_volume_that_was_not_closed_has_to_be_compared_though_it_looks_whole() {
-    let folder = Folder::new();
-    let end = || folder.last_segment().metadata().unwrap().len();
-    let store = folder.open().await;
+    let dir = Dir::new();
+    let end = || dir.last_segment().metadata().unwrap().len();
+    let store = dir.open().await;
     put(&store, 1).await;
     close(store).await;
     let mut ends = vec![end()];
-    let store = folder.open().await;
+    let store = dir.open().await;
     for sequence in [2, 3] {
         put(&store, sequence).await;
         ends.push(end());
     }
     for (blocks, end) in (1..).zip(ends) {
         // It is open, so this is what a loss of power leaves.
-        let crashed = folder.copy();
+        let crashed = dir.copy();
         crashed.files.open_update(&crashed.last_segment()).unwrap().set_len(end).unwrap();
         let store = crashed.open().await;
         assert_eq!((store.recovery().cut_bytes, store.recovery().damaged_bytes), (0, 0));
@@ -70,12 +70,12 @@ async fn a_volume_that_was_not_closed_has_to_be_compared_though_it_looks_whole()
         close(store).await;
     }
     close(store).await;
-    assert!(folder.open().await.is_reconciled().await.unwrap(), "nothing happened to the volume itself");
+    assert!(dir.open().await.is_reconciled().await.unwrap(), "nothing happened to the volume itself");
 }
 
 #[tokio::test]
 async fn a_volume_whose_log_ends_elsewhere_than_when_it_was_closed_has_to_be_compared() {
-    let older_index = Folder::new();
+    let older_index = Dir::new();
     let store = older_index.open().await;
     put(&store, 1).await;
     close(store).await;
@@ -88,8 +88,8 @@ async fn a_volume_whose_log_ends_elsewhere_than_when_it_was_closed_has_to_be_com
     older_index.put_back_index_of(&earlier);
     lost_end.files.open_update(&lost_end.last_segment()).unwrap().set_len(first).unwrap();
 
-    for folder in [older_index, lost_end] {
-        let store = folder.open().await;
+    for dir in [older_index, lost_end] {
+        let store = dir.open().await;
         assert!(!store.is_reconciled().await.unwrap());
         close(store).await;
     }
@@ -97,19 +97,19 @@ async fn a_volume_whose_log_ends_elsewhere_than_when_it_was_closed_has_to_be_com
 
 #[tokio::test]
 async fn when_a_volume_was_compared_is_known_after_it_was_opened_again() {
-    let folder = Folder::new();
-    let store = folder.open().await;
+    let dir = Dir::new();
+    let store = dir.open().await;
     assert_eq!(store.reconciled_seconds().await.unwrap(), None);
     store.end_reconciliation(1_700_000_000).await.unwrap();
     assert!(store.is_reconciled().await.unwrap());
     close(store).await;
-    assert_eq!(folder.open().await.reconciled_seconds().await.unwrap(), Some(1_700_000_000));
+    assert_eq!(dir.open().await.reconciled_seconds().await.unwrap(), Some(1_700_000_000));
 }
 
 #[tokio::test]
 async fn a_comparison_does_not_count_if_another_one_was_required_meanwhile() {
-    let folder = Folder::new();
-    let store = folder.open().await;
+    let dir = Dir::new();
+    let store = dir.open().await;
     store.begin_reconciliation().await.unwrap();
     store.require_reconciliation().await.unwrap();
     store.end_reconciliation(7).await.unwrap();

@@ -1,4 +1,4 @@
-//! A volume in a temporary folder, and ways to hurt it.
+//! A volume in a temporary directory, and ways to hurt it.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -48,19 +48,19 @@ impl Watch for Failing {
     }
 }
 
-/// A folder that holds, or will hold, a volume.
-pub struct Folder {
-    folder: TempDir,
+/// A directory that holds, or will hold, a volume.
+pub struct Dir {
+    dir: TempDir,
     pub files: Files,
 }
 
-impl Folder {
+impl Dir {
     pub fn new() -> Self {
-        Self { folder: tempfile::tempdir().expect("a temporary folder is to be had"), files: Files::real() }
+        Self { dir: tempfile::tempdir().expect("a temporary directory is to be had"), files: Files::real() }
     }
 
     pub fn path(&self) -> &Path {
-        self.folder.path()
+        self.dir.path()
     }
 
     pub fn options(&self) -> Options {
@@ -92,7 +92,7 @@ impl Folder {
         self.files.remove_dir_all(&self.path().join("index")).unwrap();
     }
 
-    /// The same volume in a folder of its own.
+    /// The same volume in a directory of its own.
     pub fn copy(&self) -> Self {
         // RocksDB compacts the index of an open volume when it likes: a copy during which files came or went is of no moment.
         let index = || self.files.list(&self.path().join("index")).ok();

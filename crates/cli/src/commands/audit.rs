@@ -31,7 +31,7 @@ pub async fn run(arguments: Arguments, invocation: &mut Invocation) -> Result<()
     let request = v1::ListAuditRequest { before, since: since.map(Into::into), limit };
     let log = invocation.connect().await?.audit_log(request).await?;
     let rows: Vec<_> = log.records.iter().map(|record| (cells(record), value(record))).collect();
-    invocation.output.table(&["REVISION", "TIME", "BY", "THROUGH", "DEED", "OF", "RESULT"], &rows)?;
+    invocation.output.table(&["REVISION", "TIME", "BY", "THROUGH", "ACTION", "OF", "RESULT"], &rows)?;
     let is_last = log.records.len() < limit as usize;
     if is_last && since.is_none() && log.forgotten > 0 {
         let v1::ListAuditResponse { forgotten, forgotten_until, .. } = log;
@@ -75,7 +75,7 @@ fn cells(record: &v1::AuditRecord) -> Vec<String> {
         time(record).map_or_else(|| "-".to_owned(), text::time),
         visible(&name_of(record)),
         format!("node {}", record.through),
-        record.deed.clone(),
+        record.action.clone(),
         visible(&record.object),
         result,
     ]
@@ -96,7 +96,7 @@ fn value(record: &v1::AuditRecord) -> Value {
         "by": by,
         "through": record.through,
         "request": record.request,
-        "deed": record.deed,
+        "action": record.action,
         "of": record.object,
         "refused": refused.map(|refused| json!({ "code": refused.code, "message": refused.message })),
     })
@@ -126,7 +126,7 @@ mod tests {
             principal: by(Principal::Admin("ada".to_owned())),
             through: 3,
             request: "0123456789ab-1".to_owned(),
-            deed: "site.remove".to_owned(),
+            action: "site.remove".to_owned(),
             object: "clo\nud".to_owned(),
             refused: Some(refused),
         };

@@ -276,7 +276,7 @@ pub(super) fn value(status: &v1::ClusterStatus) -> Value {
 }
 
 fn failed_volume(failed: &v1::FailedVolume) -> Value {
-    json!({ "volume": failed.volume, "folder": failed.folder, "reason": failed.reason })
+    json!({ "volume": failed.volume, "directory": failed.dir, "reason": failed.reason })
 }
 
 /// A point in time as it is shown and typed.

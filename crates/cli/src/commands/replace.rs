@@ -40,15 +40,15 @@ pub async fn run(arguments: Replace, invocation: &mut Invocation) -> Result<(), 
     if dry_run {
         return Ok(());
     }
-    if plan.seats.is_empty() {
-        return Err(CliError::Nothing { what: format!("seat of node {node} that another node can take") });
+    if plan.replicas.is_empty() {
+        return Err(CliError::Nothing { what: format!("replica of node {node} that another node can take") });
     }
     if plan.only_copies > 0 && !accept_loss {
         return Err(CliError::OnlyCopies { node, copies: plan.only_copies });
     }
     // Whoever reads the plan sees it before it is done.
     invocation.output.flush()?;
-    client.replace_seats(plan.seats).await?;
+    client.reassign_replicas(plan.replicas).await?;
     let advice = "done: `holdfast cluster status` shows how many copies are still to be made";
     if invocation.output.format() == Format::Text { invocation.output.summary(advice, &Value::Null) } else { Ok(()) }
 }
@@ -56,15 +56,15 @@ pub async fn run(arguments: Replace, invocation: &mut Invocation) -> Result<(), 
 /// How many placement groups each node takes.
 fn takers(plan: &Replacement) -> BTreeMap<NodeId, u64> {
     let mut takers = BTreeMap::new();
-    for seat in &plan.seats {
-        *takers.entry(seat.to).or_default() += 1;
+    for replica in &plan.replicas {
+        *takers.entry(replica.to).or_default() += 1;
     }
     takers
 }
 
 fn plan_lines(node: NodeId, plan: &Replacement) -> Vec<String> {
     let groups = |count| text::count(count, "placement group", "placement groups");
-    let lost = (plan.seats.len() + plan.left.len()) as u64;
+    let lost = (plan.replicas.len() + plan.left.len()) as u64;
     if lost == 0 {
         return vec![format!(
             "nothing on node {node} is lost: it has no blocks, or it answers and its volumes work, or may do so soon; \
@@ -97,15 +97,20 @@ fn plan_value(node: NodeId, plan: &Replacement) -> Value {
 
 #[cfg(test)]
 mod tests {
-    use types::{PgId, PgVersion, SeatChange};
+    use types::{PgId, PgVersion, ReplicaChange};
 
     use super::*;
 
     #[test]
     fn a_plan_says_who_takes_how_much_and_what_cannot_be_saved() {
         let volume: VolumeId = "6ba7b810-9dad-11d1-80b4-00c04fd430c8".parse().unwrap();
-        let seat = |pg, to| SeatChange { pg: PgId(pg), version: PgVersion(1), from: NodeId(3), to: NodeId(to), volume };
-        let plan = Replacement { seats: vec![seat(1, 9), seat(2, 4), seat(3, 9)], left: vec![PgId(7)], only_copies: 1 };
+        let replica =
+            |pg, to| ReplicaChange { pg: PgId(pg), version: PgVersion(1), from: NodeId(3), to: NodeId(to), volume };
+        let plan = Replacement {
+            replicas: vec![replica(1, 9), replica(2, 4), replica(3, 9)],
+            left: vec![PgId(7)],
+            only_copies: 1,
+        };
         let lines = [
             "what node 3 had of 4 placement groups is lost",
             "  node 4 takes 1 placement group",
@@ -114,7 +119,7 @@ mod tests {
             "! the only copy of 1 block is there",
         ];
         assert_eq!(plan_lines(NodeId(3), &plan), lines);
-        let nothing = Replacement { seats: Vec::new(), left: Vec::new(), only_copies: 0 };
+        let nothing = Replacement { replicas: Vec::new(), left: Vec::new(), only_copies: 0 };
         assert!(plan_lines(NodeId(3), &nothing)[0].starts_with("nothing on node 3 is lost"));
     }
 }

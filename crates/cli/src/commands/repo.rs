@@ -206,8 +206,8 @@ impl Check {
             (_, true) => CheckDepth::Blocks,
             _ => CheckDepth::Bytes,
         };
-        let folder = std::env::temp_dir().join(format!("holdfast-check-{}", std::process::id()));
-        let options = CheckOptions::new(depth, Files::real(), folder);
+        let dir = std::env::temp_dir().join(format!("holdfast-check-{}", std::process::id()));
+        let options = CheckOptions::new(depth, Files::real(), dir);
         Ok(self.repository.list().await?.check(&options).await?)
     }
 }
@@ -253,8 +253,8 @@ fn show_report(report: &CheckReport, invocation: &mut Invocation) -> Result<(), 
 async fn duckdb(choice: &RepositoryChoice, invocation: &mut Invocation) -> Result<(), CliError> {
     let repository = choice.list().await?;
     let url = repository.site().url().trim_end_matches('/');
-    let folder = url.strip_prefix("file://").unwrap_or(url);
-    invocation.output.bytes(repository.duckdb_statements(folder).as_bytes())
+    let dir = url.strip_prefix("file://").unwrap_or(url);
+    invocation.output.bytes(repository.duckdb_statements(dir).as_bytes())
 }
 
 /// Writes the kit, and only when it lies in its file, and opens the repository, tells the cluster so.

@@ -23,7 +23,7 @@ use crate::text;
 /// How often the progress line is drawn anew.
 const TICK: Duration = Duration::from_millis(200);
 
-/// Get files back from a repository into a folder; needs no cluster
+/// Get files back from a repository into a directory; needs no cluster
 #[derive(Debug, Args)]
 pub struct Arguments {
     #[command(flatten)]
@@ -31,7 +31,7 @@ pub struct Arguments {
     /// Restore this directory or file alone, by its path in the cluster; a directory becomes the target itself
     #[arg(long)]
     path: Option<OsString>,
-    /// Write into a folder that is not empty: identical files are kept, others of the same name replaced
+    /// Write into a directory that is not empty: identical files are kept, others of the same name replaced
     #[arg(long)]
     overwrite: bool,
     /// Rebuild tables that have no intact copy from the data objects of their backups
@@ -40,7 +40,7 @@ pub struct Arguments {
     /// Only tell what would be restored
     #[arg(long)]
     dry_run: bool,
-    /// The folder to restore into; made if it is not there
+    /// The directory to restore into; made if it is not there
     target: PathBuf,
 }
 
@@ -108,10 +108,10 @@ async fn restore(arguments: Arguments, spool: PathBuf, invocation: &mut Invocati
 /// Makes damaged tables again, and tells which.
 async fn rebuilt(
     repository: Repository<Listed>,
-    folder: PathBuf,
+    dir: PathBuf,
     invocation: &Invocation,
 ) -> Result<Repository<Listed>, CliError> {
-    let options = RebuildOptions { files: Files::real(), seed: Seed::from_os(), folder };
+    let options = RebuildOptions { files: Files::real(), seed: Seed::from_os(), dir };
     let (repository, told) = repository.rebuild(&options).await?;
     for Rebuilt { epoch, runs, failure } in told {
         let (tables, are) =

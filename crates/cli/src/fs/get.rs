@@ -73,15 +73,15 @@ impl Get<'_> {
         if is_directory && !self.recursive {
             return Err(CliError::Usage { message: format!("{source} is a directory: use --recursive") });
         }
-        let (folder, inside) = local_place(self.to, &source, is_directory)?;
-        let target = LocalTarget::open(&folder, Existing::Overwrite)?;
+        let (dir, inside) = local_place(self.to, &source, is_directory)?;
+        let target = LocalTarget::open(&dir, Existing::Overwrite)?;
         let (client, tasks) = (self.client.clone(), self.tasks.clone());
         let download = Download::new(client, tasks, self.snapshot, target, Arc::clone(&self.progress));
         download.run(found.lin, inside).await
     }
 }
 
-/// The folder to open, and the place of the copy below it.
+/// The directory to open, and the place of the copy below it.
 fn local_place(to: &Path, source: &FilePath, is_directory: bool) -> Result<(PathBuf, RelativePath), CliError> {
     let below = |name: &Name| RelativePath::root().join(name);
     if to.is_dir() {
@@ -90,7 +90,7 @@ fn local_place(to: &Path, source: &FilePath, is_directory: bool) -> Result<(Path
     if is_directory {
         return Ok((to.to_owned(), RelativePath::root()));
     }
-    // `file_name` looks past a last `/`, which says that a folder is meant, and the file would take another one's place.
+    // `file_name` looks past a last `/`, which says that a directory is meant, and the file would take another one's place.
     let text = to.as_os_str().as_bytes();
     if text.ends_with(b"/") || text.ends_with(b"/.") {
         let message = format!("{} is no directory that is there: make it first, or leave out the last /", to.display());
@@ -99,10 +99,10 @@ fn local_place(to: &Path, source: &FilePath, is_directory: bool) -> Result<(Path
     let unusable = || CliError::Usage { message: format!("{} is not the name of a file", to.display()) };
     let name = to.file_name().ok_or_else(unusable)?;
     let name = Name::new(Bytes::copy_from_slice(name.as_bytes())).map_err(|_| unusable())?;
-    let folder = to.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(Path::new("."));
-    // A folder is made for a directory alone: that of a file is more likely misspelt than wanted.
-    folder.metadata().map_err(|error| CliError::local("write into", folder, error))?;
-    Ok((folder.to_owned(), below(&name)))
+    let dir = to.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new("."));
+    // A directory is made for a directory alone: that of a file is more likely misspelt than wanted.
+    dir.metadata().map_err(|error| CliError::local("write into", dir, error))?;
+    Ok((dir.to_owned(), below(&name)))
 }
 
 fn show(report: &DownloadReport, output: &mut Output) -> Result<(), CliError> {
@@ -118,11 +118,11 @@ mod tests {
 
     #[test]
     fn a_local_place_with_a_slash_behind_it_is_never_a_file() {
-        let folder = tempfile::tempdir().unwrap();
+        let dir = tempfile::tempdir().unwrap();
         let source = FilePath::new("/a").unwrap();
-        let place = |name: &str| local_place(&folder.path().join(name), &source, false);
+        let place = |name: &str| local_place(&dir.path().join(name), &source, false);
         let found = place("b").unwrap();
-        assert_eq!(found, (folder.path().to_owned(), RelativePath::root().join(&Name::new("b").unwrap())));
+        assert_eq!(found, (dir.path().to_owned(), RelativePath::root().join(&Name::new("b").unwrap())));
         for name in ["b/", "b/."] {
             assert!(matches!(place(name), Err(CliError::Usage { .. })), "{name}");
         }

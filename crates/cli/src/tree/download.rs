@@ -1,4 +1,4 @@
-//! A tree of the cluster into a local folder.
+//! A tree of the cluster into a local directory.
 //!
 //! Several directories are listed ahead, all entries of a page described in one call; several files are read at once,
 //! their blocks fetched ahead, and each gets its name when it is whole. Further names of hard-linked files, and the directories' own metadata, come last, deepest

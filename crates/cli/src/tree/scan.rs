@@ -97,13 +97,13 @@ mod tests {
 
     #[tokio::test]
     async fn entries_come_in_order_and_a_shared_file_is_read_once() {
-        let folder = tempfile::tempdir().unwrap();
+        let dir = tempfile::tempdir().unwrap();
         let files = runtime::Files::real();
-        files.write_atomic(&folder.path().join("a"), b"content", 0o600).unwrap();
-        std::fs::hard_link(folder.path().join("a"), folder.path().join("b")).unwrap();
-        std::os::unix::net::UnixListener::bind(folder.path().join("c")).unwrap();
+        files.write_atomic(&dir.path().join("a"), b"content", 0o600).unwrap();
+        std::fs::hard_link(dir.path().join("a"), dir.path().join("b")).unwrap();
+        std::os::unix::net::UnixListener::bind(dir.path().join("c")).unwrap();
         let tasks = Tasks::new("test");
-        let mut found = scan(&tasks, vec![folder.path().to_owned(), "/nowhere".into()], Met::default());
+        let mut found = scan(&tasks, vec![dir.path().to_owned(), "/nowhere".into()], Met::default());
         let mut seen = Vec::new();
         while let Some(found) = found.recv().await {
             seen.push(match found {

@@ -284,8 +284,8 @@ mod tests {
 
     #[test]
     fn holes_are_left_out_and_data_is_whole() {
-        let folder = tempfile::tempdir().unwrap();
-        let mut file = tempfile::NamedTempFile::new_in(folder.path()).unwrap();
+        let dir = tempfile::tempdir().unwrap();
+        let mut file = tempfile::NamedTempFile::new_in(dir.path()).unwrap();
         file.seek(std::io::SeekFrom::Start(300_000)).unwrap();
         file.write_all(&[7; 100_000]).unwrap();
         file.as_file().set_len(900_000).unwrap();
@@ -304,12 +304,12 @@ mod tests {
 
     #[test]
     fn links_and_special_files_are_read_themselves() {
-        let folder = tempfile::tempdir().unwrap();
-        let link = folder.path().join("link");
+        let dir = tempfile::tempdir().unwrap();
+        let link = dir.path().join("link");
         std::os::unix::fs::symlink("nowhere/at all", &link).unwrap();
         let inode = inspect(&link).unwrap();
         assert_eq!((inode.inode.kind, &inode.inode.target[..]), (FileKind::Symlink, &b"nowhere/at all"[..]));
-        let socket = folder.path().join("socket");
+        let socket = dir.path().join("socket");
         let _listener = std::os::unix::net::UnixListener::bind(&socket).unwrap();
         let inode = inspect(&socket).unwrap().inode;
         assert_eq!((inode.kind, inode.content, inode.size), (FileKind::Socket, Content::Empty, 0));
@@ -320,8 +320,8 @@ mod tests {
 
     #[test]
     fn several_names_of_one_file_have_the_same_id() {
-        let folder = tempfile::tempdir().unwrap();
-        let (first, second) = (folder.path().join("a"), folder.path().join("b"));
+        let dir = tempfile::tempdir().unwrap();
+        let (first, second) = (dir.path().join("a"), dir.path().join("b"));
         runtime::Files::real().write_atomic(&first, b"x", 0o600).unwrap();
         assert_eq!(inspect(&first).unwrap().shared, None);
         std::fs::hard_link(&first, &second).unwrap();
@@ -331,8 +331,8 @@ mod tests {
 
     #[test]
     fn a_file_that_is_written_while_it_is_read_is_noticed() {
-        let folder = tempfile::tempdir().unwrap();
-        let mut file = tempfile::NamedTempFile::new_in(folder.path()).unwrap();
+        let dir = tempfile::tempdir().unwrap();
+        let mut file = tempfile::NamedTempFile::new_in(dir.path()).unwrap();
         file.write_all(b"as it was").unwrap();
         let mut inode = inspect(file.path()).unwrap();
         read(file.path(), &mut inode).unwrap();
@@ -347,8 +347,8 @@ mod tests {
 
     #[test]
     fn a_file_from_the_limit_on_is_streamed() {
-        let folder = tempfile::tempdir().unwrap();
-        let file = tempfile::NamedTempFile::new_in(folder.path()).unwrap();
+        let dir = tempfile::tempdir().unwrap();
+        let file = tempfile::NamedTempFile::new_in(dir.path()).unwrap();
         file.as_file().set_len(SMALL_FILE_LENGTH_MAX).unwrap();
         let mut inode = inspect(file.path()).unwrap();
         read(file.path(), &mut inode).unwrap();

@@ -22,12 +22,12 @@ pub struct BareLog {
 }
 
 impl BareLog {
-    /// Makes an empty log in a folder that is empty or not there.
+    /// Makes an empty log in a directory that is empty or not there.
     ///
     /// # Errors
     /// The files cannot be made.
-    pub fn create(folder: &Path) -> Result<Self, LogError> {
-        let journal = Journal::create(&Files::real(), folder, NodeId(1), SEGMENT_BYTES)?;
+    pub fn create(dir: &Path) -> Result<Self, LogError> {
+        let journal = Journal::create(&Files::real(), dir, NodeId(1), SEGMENT_BYTES)?;
         Ok(Self { journal, next: 1 })
     }
 

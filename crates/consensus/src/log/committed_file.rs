@@ -68,8 +68,8 @@ mod tests {
 
     #[test]
     fn the_newest_whole_slot_counts() {
-        let folder = tempfile::tempdir().expect("a folder");
-        let (files, path) = (Files::real(), folder.path().join("committed"));
+        let dir = tempfile::tempdir().expect("a directory");
+        let (files, path) = (Files::real(), dir.path().join("committed"));
         let position = |index| Position { term: 1, leader: 1, index };
         let (mut file, found) = CommittedFile::open(&files, &path).expect("opened");
         assert_eq!(found, None);

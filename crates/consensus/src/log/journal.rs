@@ -1,9 +1,9 @@
 //! The segments as their only writer sees them.
 //!
-//! **Order of durable steps.** A segment is made whole (header, sync, rename, sync of the folder) before it is written
+//! **Order of durable steps.** A segment is made whole (header, sync, rename, sync of the directory) before it is written
 //! to, and synced before the next is made: so only the last one can end in an unfinished write. Purging past the end
 //! makes the new segment first and then removes the old ones; truncating removes the newest first, purging the oldest,
-//! and the folder is synced after each. A crash in between leaves a log without gaps, or one whose front is told apart
+//! and the directory is synced after each. A crash in between leaves a log without gaps, or one whose front is told apart
 //! as left over by [`Journal::open`].
 
 use std::collections::VecDeque;
@@ -23,7 +23,7 @@ use crate::position::Position;
 /// The writing side of the log.
 pub(super) struct Journal {
     files: Files,
-    folder: PathBuf,
+    dir: PathBuf,
     node: NodeId,
     segment_bytes: u64,
     table: SharedTable,
@@ -45,18 +45,18 @@ impl SharedTable {
 }
 
 impl Journal {
-    /// Makes an empty log in an empty folder.
-    pub fn create(files: &Files, folder: &Path, node: NodeId, segment_bytes: u64) -> Result<Self, LogError> {
-        files.create_dirs(folder)?;
-        let segment = Segment::create(files, folder, 1, node, (None, Origin::Continues))?;
-        Ok(Self::new(files, folder, node, segment_bytes, VecDeque::from([segment])))
+    /// Makes an empty log in an empty directory.
+    pub fn create(files: &Files, dir: &Path, node: NodeId, segment_bytes: u64) -> Result<Self, LogError> {
+        files.create_dirs(dir)?;
+        let segment = Segment::create(files, dir, 1, node, (None, Origin::Continues))?;
+        Ok(Self::new(files, dir, node, segment_bytes, VecDeque::from([segment])))
     }
 
     /// Opens a log, cuts an unfinished write off its end and removes what an unfinished purge left at its front.
-    pub fn open(files: &Files, folder: &Path, node: NodeId, segment_bytes: u64) -> Result<Self, LogError> {
-        let mut numbers = numbers_in(files, folder)?;
-        let newest = numbers.pop_back().ok_or(LogError::Foreign { path: folder.into(), what: "folder" })?;
-        let open = |number, tail| Segment::open(files, &path_of(folder, number), number, node, tail);
+    pub fn open(files: &Files, dir: &Path, node: NodeId, segment_bytes: u64) -> Result<Self, LogError> {
+        let mut numbers = numbers_in(files, dir)?;
+        let newest = numbers.pop_back().ok_or(LogError::Foreign { path: dir.into(), what: "directory" })?;
+        let open = |number, tail| Segment::open(files, &path_of(dir, number), number, node, tail);
         let mut segments = VecDeque::from([open(newest, Tail::MayBeCut)?]);
         while segments.front().is_some_and(|oldest| oldest.origin == Origin::Continues) {
             let Some(number) = numbers.pop_back() else { break };
@@ -67,16 +67,16 @@ impl Journal {
         }
         for number in numbers {
             info!(segment = number, "remove a segment that an unfinished purge left");
-            files.remove(&path_of(folder, number))?;
+            files.remove(&path_of(dir, number))?;
         }
-        files.sync_dir(folder)?;
-        Ok(Self::new(files, folder, node, segment_bytes, segments))
+        files.sync_dir(dir)?;
+        Ok(Self::new(files, dir, node, segment_bytes, segments))
     }
 
-    fn new(files: &Files, folder: &Path, node: NodeId, segment_bytes: u64, segments: VecDeque<Segment>) -> Self {
+    fn new(files: &Files, dir: &Path, node: NodeId, segment_bytes: u64, segments: VecDeque<Segment>) -> Self {
         let purged = segments.front().and_then(|first| first.previous);
         let table = SharedTable(Arc::new(RwLock::new(Table { segments, purged, truncations: 0 })));
-        Self { files: files.clone(), folder: folder.to_owned(), node, segment_bytes, table, buffer: Vec::new() }
+        Self { files: files.clone(), dir: dir.to_owned(), node, segment_bytes, table, buffer: Vec::new() }
     }
 
     /// What the readers see.
@@ -160,7 +160,7 @@ impl Journal {
 
     fn add_segment(&mut self, beginning: (Option<Position>, Origin)) -> Result<(), LogError> {
         let number = self.table.read().segments.back().map_or(1, |active| active.number + 1);
-        let segment = Segment::create(&self.files, &self.folder, number, self.node, beginning)?;
+        let segment = Segment::create(&self.files, &self.dir, number, self.node, beginning)?;
         self.table.write().segments.push_back(segment);
         Ok(())
     }
@@ -174,7 +174,7 @@ impl Journal {
         while table.segments.len() > 1 && table.segments.back().is_some_and(|newest| !keep(newest)) {
             let newest = table.segments.pop_back().expect("there are more than one");
             self.files.remove(newest.file.path())?;
-            self.files.sync_dir(&self.folder)?;
+            self.files.sync_dir(&self.dir)?;
         }
         table.active().truncate_after(&self.files, index)
     }
@@ -194,11 +194,11 @@ impl Journal {
         Ok(gone)
     }
 
-    /// Removes a segment that was taken out of the log, durably: a crash may keep any removal that the folder was not
+    /// Removes a segment that was taken out of the log, durably: a crash may keep any removal that the directory was not
     /// synced after, and must not keep that of a later segment alone.
     pub fn remove(&self, segment: &Segment) -> Result<(), LogError> {
         self.files.remove(segment.file.path())?;
-        Ok(self.files.sync_dir(&self.folder)?)
+        Ok(self.files.sync_dir(&self.dir)?)
     }
 }
 
@@ -221,8 +221,8 @@ fn is_before(segment: &Segment, upto: Position) -> bool {
     segment.last.or(segment.previous).is_none_or(|last| last.index <= upto.index)
 }
 
-/// The numbers of the segments in a folder, in order.
-pub(super) fn numbers_in(files: &Files, folder: &Path) -> Result<VecDeque<u64>, LogError> {
-    let entries = files.list(folder)?;
+/// The numbers of the segments in a directory, in order.
+pub(super) fn numbers_in(files: &Files, dir: &Path) -> Result<VecDeque<u64>, LogError> {
+    let entries = files.list(dir)?;
     Ok(entries.iter().filter_map(|entry| number_of(entry.name.to_str()?)).collect())
 }

@@ -1,7 +1,7 @@
 //! The Raft log: segment files with checksummed records, the vote, and how far the log is committed.
 //!
 //! What: [`LogStore`] is what openraft writes to and reads from; `FORMAT.md` has the bytes. Relies on: `fdatasync`
-//! brings a file's bytes and length to the medium, `rename` within a folder is atomic, a synced folder keeps its
+//! brings a file's bytes and length to the medium, `rename` within a directory is atomic, a synced directory keeps its
 //! entries.
 //!
 //! **Order of durable steps.** All writes go through one thread, in order; an entry is acknowledged after the sync that
@@ -34,5 +34,5 @@ pub use bare::BareLog;
 pub use error::LogError;
 pub(crate) use record::VERSION as RECORD_VERSION;
 pub(crate) use segment::VERSION as SEGMENT_VERSION;
-pub(crate) use store::{LogFolder, LogOptions, LogStore};
+pub(crate) use store::{LogDir, LogOptions, LogStore};
 pub(crate) use vote_file::VERSION as VOTE_VERSION;

@@ -16,7 +16,7 @@ use types::NodeId;
 use super::committed_file::CommittedFile;
 use super::journal::Journal;
 use super::record::{Kind, Record};
-use super::store::LogFolder;
+use super::store::LogDir;
 use super::tests::contents;
 use super::vote_file::{VoteFile, VoteRecord};
 use super::writer::{Command, Writer};
@@ -252,8 +252,8 @@ fn options(root: &Path) -> Options {
     Options { segment_bytes: SEGMENT_BYTES, ..options }
 }
 
-fn parts(root: &Path) -> LogFolder {
-    LogFolder::new(&options(root).folder)
+fn parts(root: &Path) -> LogDir {
+    LogDir::new(&options(root).dir)
 }
 
 fn writer(files: &Files, root: &Path) -> Writer {
@@ -282,12 +282,12 @@ fn open(files: &Files, root: &Path) -> (Found, Journal) {
 
 /// One history on a recorded disk.
 fn run(seed: &Seed) -> (tempfile::TempDir, Arc<Recorder>, History) {
-    let folder = power::folder();
-    let recorder = Recorder::new(folder.path());
+    let dir = power::dir();
+    let recorder = Recorder::new(dir.path());
     let files = recorder.files();
     let mut history = History::new(seed);
-    create(&options(folder.path()), &files).expect("an empty log");
-    let mut running = writer(&files, folder.path());
+    create(&options(dir.path()), &files).expect("an empty log");
+    let mut running = writer(&files, dir.path());
     for _ in 0..GROUPS {
         let count = 1 + seed.below(6);
         let (sender, mut queue) = mpsc::channel(16);
@@ -299,18 +299,18 @@ fn run(seed: &Seed) -> (tempfile::TempDir, Arc<Recorder>, History) {
         history.group_is_done(recorder.now());
         if seed.below(8) == 0 {
             drop(running);
-            running = writer(&files, folder.path());
+            running = writer(&files, dir.path());
         }
     }
     recorder.check_mirror().expect("the recording is true");
-    (folder, recorder, history)
+    (dir, recorder, history)
 }
 
 /// The power goes; the log is opened, and then the power goes again: during that, or after it has taken one more entry.
 fn lose_power(disk: &Disk, history: &History, moment: Moment, seed: &Seed) {
     let left = disk.after_power_loss(seed);
-    let folder = power::folder();
-    let root = folder.path();
+    let dir = power::dir();
+    let root = dir.path();
     let recorder = Recorder::lay_out(root, left).expect("laid out");
     let files = recorder.files();
     if !files.exists(&options(root).marker).expect("a look") {
@@ -331,7 +331,7 @@ fn lose_power(disk: &Disk, history: &History, moment: Moment, seed: &Seed) {
     journal.sync().expect("synced");
     let during = Moment::FIRST.later(seed.below(recorder.moments_from(Moment::FIRST).count() as u64));
     for again in [during, opened, recorder.now()] {
-        let place = power::folder();
+        let place = power::dir();
         let left = Recorder::lay_out(place.path(), recorder.disk(again).after_power_loss(seed)).expect("laid out");
         let (mut second, _) = open(&left.files(), place.path());
         if again >= opened {
@@ -351,15 +351,15 @@ fn lose_power(disk: &Disk, history: &History, moment: Moment, seed: &Seed) {
 
 /// The process is killed, which loses nothing yet; the log is opened, and then the power goes.
 fn kill(disk: &Disk, history: &History, moment: Moment, seed: &Seed) {
-    let folder = power::folder();
-    let recorder = Recorder::lay_out(folder.path(), disk.clone()).expect("laid out");
+    let dir = power::dir();
+    let recorder = Recorder::lay_out(dir.path(), disk.clone()).expect("laid out");
     let files = recorder.files();
-    if !files.exists(&options(folder.path()).marker).expect("a look") {
+    if !files.exists(&options(dir.path()).marker).expect("a look") {
         return;
     }
-    let (shown, _) = open(&files, folder.path());
+    let (shown, _) = open(&files, dir.path());
     history.check(moment, &shown);
-    let place = power::folder();
+    let place = power::dir();
     let left = recorder.disk(recorder.now()).after_power_loss(seed);
     let left = Recorder::lay_out(place.path(), left).expect("laid out");
     let (found, _) = open(&left.files(), place.path());
@@ -372,7 +372,7 @@ fn log_and_vote_keep_what_they_promised_whatever_a_loss_of_power_leaves() {
     let root = testkit::seed();
     for round in 0..testkit::rounds(2) {
         let seed = root.child(&format!("round {round}"));
-        let (_folder, recorder, history) = run(&seed);
+        let (_dir, recorder, history) = run(&seed);
         let mut losses = 0;
         for moment in recorder.moments_from(Moment::FIRST) {
             let disk = recorder.disk(moment);

@@ -71,12 +71,12 @@ impl Segment {
     /// Makes an empty segment, durably.
     pub fn create(
         files: &Files,
-        folder: &Path,
+        dir: &Path,
         number: u64,
         node: NodeId,
         (previous, origin): (Option<Position>, Origin),
     ) -> Result<Self, LogError> {
-        let path = path_of(folder, number);
+        let path = path_of(dir, number);
         files.write_atomic(&path, &encode_header(node, previous, origin), 0o600)?;
         Ok(Self::empty(number, node, files.open_write(&path)?, previous, origin))
     }
@@ -253,8 +253,8 @@ pub(super) fn was_durable(rest: &[u8], start: Place) -> bool {
 }
 
 /// Where the segment of that number lies.
-pub(super) fn path_of(folder: &Path, number: u64) -> PathBuf {
-    folder.join(format!("{number:016x}.log"))
+pub(super) fn path_of(dir: &Path, number: u64) -> PathBuf {
+    dir.join(format!("{number:016x}.log"))
 }
 
 /// The number of the segment of that file name.

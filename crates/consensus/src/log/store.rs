@@ -32,7 +32,7 @@ const CHUNK_BYTES: usize = 8 << 20;
 
 /// Where the parts of a log lie.
 #[derive(Clone, Debug)]
-pub(crate) struct LogFolder {
+pub(crate) struct LogDir {
     pub segments: PathBuf,
     pub vote: PathBuf,
     pub committed: PathBuf,
@@ -63,10 +63,10 @@ pub(crate) struct LogOptions {
     pub metrics: LogMetrics,
 }
 
-impl LogFolder {
-    /// The parts of the log in a folder.
-    pub fn new(folder: &Path) -> Self {
-        Self { segments: folder.join("log"), vote: folder.join("vote"), committed: folder.join("committed") }
+impl LogDir {
+    /// The parts of the log in a directory.
+    pub fn new(dir: &Path) -> Self {
+        Self { segments: dir.join("log"), vote: dir.join("vote"), committed: dir.join("committed") }
     }
 
     /// Makes an empty log. Blocks.
@@ -86,12 +86,12 @@ impl LogFolder {
 
 impl LogStore {
     /// Opens a log that is there and starts its writer. Blocks: every record is checked.
-    pub fn open(folder: &LogFolder, options: LogOptions) -> Result<Self, LogError> {
+    pub fn open(dir: &LogDir, options: LogOptions) -> Result<Self, LogError> {
         let LogOptions { node, segment_bytes, files, clock, tasks, metrics } = options;
-        let journal = Journal::open(&files, &folder.segments, node, segment_bytes)?;
-        let vote_file = VoteFile::new(&files, folder.vote.clone(), node);
+        let journal = Journal::open(&files, &dir.segments, node, segment_bytes)?;
+        let vote_file = VoteFile::new(&files, dir.vote.clone(), node);
         let vote = vote_file.read()?.map(Vote::from);
-        let (committed_file, committed) = CommittedFile::open(&files, &folder.committed)?;
+        let (committed_file, committed) = CommittedFile::open(&files, &dir.committed)?;
         let table = journal.table();
         let (first, last, purged) = {
             let table = table.read();

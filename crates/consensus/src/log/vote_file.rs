@@ -74,9 +74,9 @@ mod tests {
 
     #[test]
     fn a_vote_comes_back_and_damage_is_an_error() {
-        let folder = tempfile::tempdir().expect("a folder");
+        let dir = tempfile::tempdir().expect("a directory");
         let files = Files::real();
-        let file = VoteFile::new(&files, folder.path().join("vote"), NodeId(2));
+        let file = VoteFile::new(&files, dir.path().join("vote"), NodeId(2));
         file.write(None).expect("written");
         assert_eq!(file.read().expect("read"), None);
         let vote = VoteRecord { term: 9, leader: 2, elected: true };

@@ -22,12 +22,12 @@ pub struct BareState {
 pub struct BareCopy(Arc<Checkpoint>);
 
 impl BareState {
-    /// Opens the state in a folder, or makes one there.
+    /// Opens the state in a directory, or makes one there.
     ///
     /// # Errors
-    /// The folder cannot be used, or holds no state that this program knows.
-    pub fn open(folder: &Path) -> Result<Self, StateError> {
-        let stores = Stores::open(&Files::real(), folder)?;
+    /// The directory cannot be used, or holds no state that this program knows.
+    pub fn open(dir: &Path) -> Result<Self, StateError> {
+        let stores = Stores::open(&Files::real(), dir)?;
         let incoming = Incoming::new(Files::real(), stores.clone(), Clock::real(), 0);
         Ok(Self { stores, incoming })
     }
@@ -132,8 +132,8 @@ mod tests {
 
     #[test]
     fn a_state_that_was_received_is_the_same_and_goes_on_as_the_first_one() {
-        let folder = tempfile::tempdir().expect("a folder");
-        let [one, other] = ["one", "other"].map(|name| BareState::open(&folder.path().join(name)).expect("a state"));
+        let dir = tempfile::tempdir().expect("a directory");
+        let [one, other] = ["one", "other"].map(|name| BareState::open(&dir.path().join(name)).expect("a state"));
         (0..3).for_each(|_| open_session(&one));
         let copy = one.copy().expect("copied");
         assert!(copy.describe().expect("described") > 0);

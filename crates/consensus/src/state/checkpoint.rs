@@ -1,4 +1,4 @@
-//! A copy of the state at one entry, as a folder of files.
+//! A copy of the state at one entry, as a directory of files.
 
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -15,11 +15,11 @@ use crate::position::{MembershipRecord, Position};
 /// Bytes that are read at once where all of a file is.
 const READ_BYTES: u64 = 4 << 20;
 
-/// A copy of the state at one entry. Its folder goes when the last user does, unless it was installed.
+/// A copy of the state at one entry. Its directory goes when the last user does, unless it was installed.
 #[derive(Debug)]
 pub(crate) struct Checkpoint {
     files: Files,
-    folder: PathBuf,
+    dir: PathBuf,
     applied: AppliedState,
     names: Vec<String>,
     /// Known once somebody has asked: it takes a read of all files.
@@ -55,25 +55,25 @@ pub(crate) struct FileEntry {
 }
 
 impl Checkpoint {
-    /// Takes over a folder into which the store has just copied itself.
-    pub fn open(files: &Files, folder: &Path, applied: AppliedState) -> Result<Self, StateError> {
-        let names = files.list(folder)?.into_iter().map(|entry| entry.name.to_string_lossy().into_owned()).collect();
-        Ok(Self::new(files, folder, applied, names))
+    /// Takes over a directory into which the store has just copied itself.
+    pub fn open(files: &Files, dir: &Path, applied: AppliedState) -> Result<Self, StateError> {
+        let names = files.list(dir)?.into_iter().map(|entry| entry.name.to_string_lossy().into_owned()).collect();
+        Ok(Self::new(files, dir, applied, names))
     }
 
-    /// Takes over a folder into which a copy is received.
-    pub fn received(files: &Files, folder: &Path, contents: Contents) -> Self {
+    /// Takes over a directory into which a copy is received.
+    pub fn received(files: &Files, dir: &Path, contents: Contents) -> Self {
         let names = contents.files.iter().map(|entry| entry.name.clone()).collect();
         let applied = AppliedState { position: contents.position, membership: contents.membership.clone() };
-        let mut copy = Self::new(files, folder, applied, names);
+        let mut copy = Self::new(files, dir, applied, names);
         (copy.contents, copy.is_received) = (OnceLock::from(contents), true);
         copy
     }
 
-    fn new(files: &Files, folder: &Path, applied: AppliedState, names: Vec<String>) -> Self {
+    fn new(files: &Files, dir: &Path, applied: AppliedState, names: Vec<String>) -> Self {
         Self {
             files: files.clone(),
-            folder: folder.to_owned(),
+            dir: dir.to_owned(),
             applied,
             names,
             contents: OnceLock::new(),
@@ -162,12 +162,12 @@ impl Checkpoint {
 
     /// Opens one of its files.
     pub fn open_file(&self, name: &str) -> Result<File, StateError> {
-        Ok(self.files.open_read(&self.folder.join(name))?)
+        Ok(self.files.open_read(&self.dir.join(name))?)
     }
 
     /// Where its files are.
-    pub fn folder(&self) -> &Path {
-        &self.folder
+    pub fn dir(&self) -> &Path {
+        &self.dir
     }
 
     /// Whether it was moved, and is none any more.
@@ -175,12 +175,12 @@ impl Checkpoint {
         self.is_moved.load(Ordering::Acquire)
     }
 
-    /// Moves it to another folder, or copies it if somebody else may be reading it. Blocks.
+    /// Moves it to another directory, or copies it if somebody else may be reading it. Blocks.
     pub fn move_to(self: Arc<Self>, target: &Path) -> Result<(), StateError> {
         if !self.is_received && Arc::strong_count(&self) > 1 {
             return self.copy_to(target);
         }
-        self.files.rename(&self.folder, target)?;
+        self.files.rename(&self.dir, target)?;
         self.is_moved.store(true, Ordering::Release);
         Ok(())
     }
@@ -204,7 +204,7 @@ impl Checkpoint {
 impl Drop for Checkpoint {
     fn drop(&mut self) {
         if !self.is_moved()
-            && let Err(error) = self.files.remove_dir_all(&self.folder)
+            && let Err(error) = self.files.remove_dir_all(&self.dir)
         {
             warn!(%error, "cannot remove a copy of the state; the next start does");
         }
@@ -244,7 +244,7 @@ impl Contents {
 }
 
 impl FileEntry {
-    /// Whether the name is that of a file in a folder and of nothing elsewhere: it may come from another node.
+    /// Whether the name is that of a file in a directory and of nothing elsewhere: it may come from another node.
     pub fn is_plain(&self) -> bool {
         let plain = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'.' | b'-' | b'_');
         !self.name.is_empty() && self.name.len() <= 255 && !self.name.starts_with('.') && self.name.bytes().all(plain)

@@ -78,8 +78,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_copy_stays_while_a_member_takes_it_and_not_because_it_is_asked_for() {
-        let folder = tempfile::tempdir().expect("a folder");
-        let stores = Stores::open(&Files::real(), &folder.path().join("state")).expect("a store");
+        let dir = tempfile::tempdir().expect("a directory");
+        let stores = Stores::open(&Files::real(), &dir.path().join("state")).expect("a store");
         let (clock, half) = (Clock::real(), IDLE / 2 + Duration::from_secs(1));
         let shelf = Shelf::new(clock.clone());
         shelf.put(Arc::new(stores.checkpoint().expect("a copy")));
@@ -98,8 +98,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_copy_stays_while_its_digests_are_taken() {
-        let folder = tempfile::tempdir().expect("a folder");
-        let stores = Stores::open(&Files::real(), &folder.path().join("state")).expect("a store");
+        let dir = tempfile::tempdir().expect("a directory");
+        let stores = Stores::open(&Files::real(), &dir.path().join("state")).expect("a store");
         let clock = Clock::real();
         let shelf = Shelf::new(clock.clone());
         shelf.put(Arc::new(stores.checkpoint().expect("a copy")));

@@ -1,7 +1,7 @@
 //! The state store that counts, and its replacement by a received one.
 //!
-//! `CURRENT` names the folder of the store. A received state becomes a folder of its own, is synced and opened, and only
-//! then named by `CURRENT`; the old folder stays until the new store has applied an entry, or another state needs the room.
+//! `CURRENT` names the directory of the store. A received state becomes a directory of its own, is synced and opened, and only
+//! then named by `CURRENT`; the old directory stays until the new store has applied an entry, or another state needs the room.
 //! A crash in between leaves `CURRENT` at one of the two, and what it does not name is removed at the next start.
 
 use std::path::{Path, PathBuf};
@@ -22,15 +22,15 @@ pub(crate) struct Stores {
 
 struct Shared {
     files: Files,
-    folder: PathBuf,
+    dir: PathBuf,
     current: RwLock<Store>,
     names: Mutex<Names>,
 }
 
-/// Which folders are in use; the lock is held while one is replaced.
+/// Which directories are in use; the lock is held while one is replaced.
 struct Names {
     current: u64,
-    /// The folder of the store before, until somebody confirms the new one.
+    /// The directory of the store before, until somebody confirms the new one.
     old: Option<u64>,
     checkpoints: u64,
 }
@@ -51,28 +51,28 @@ impl AppliedState {
 
 impl Stores {
     /// Opens the store that `CURRENT` names, or makes the first one, and removes all others. Blocks.
-    pub fn open(files: &Files, folder: &Path) -> Result<Self, StateError> {
-        files.create_dirs(folder)?;
-        let current = match read_pointer(files, folder)? {
+    pub fn open(files: &Files, dir: &Path) -> Result<Self, StateError> {
+        files.create_dirs(dir)?;
+        let current = match read_pointer(files, dir)? {
             Some(current) => current,
             None => {
-                write_pointer(files, folder, 1)?;
+                write_pointer(files, dir, 1)?;
                 1
             }
         };
-        remove_all_but(files, folder, current)?;
-        // RocksDB would make its folder too, and never sync that name: all that it flushes could be lost with it.
-        files.create_dirs(&store_folder(folder, current))?;
-        let store = Store::open(store_folder(folder, current))?;
+        remove_all_but(files, dir, current)?;
+        // RocksDB would make its directory too, and never sync that name: all that it flushes could be lost with it.
+        files.create_dirs(&store_dir(dir, current))?;
+        let store = Store::open(store_dir(dir, current))?;
         let names = Mutex::new(Names { current, old: None, checkpoints: 0 });
-        let shared = Shared { files: files.clone(), folder: folder.to_owned(), current: RwLock::new(store), names };
+        let shared = Shared { files: files.clone(), dir: dir.to_owned(), current: RwLock::new(store), names };
         Ok(Self { shared: Arc::new(shared) })
     }
 
     /// Removes what has come of a state that was not received in full, if the disk has less than so much free: the log comes
     /// before it, and has to be written at each start. Blocks.
-    pub fn make_room(files: &Files, folder: &Path, reserve: u64) -> Result<(), StateError> {
-        let parts = parts_folder(folder);
+    pub fn make_room(files: &Files, dir: &Path, reserve: u64) -> Result<(), StateError> {
+        let parts = parts_dir(dir);
         if !files.exists(&parts)? {
             return Ok(());
         }
@@ -101,7 +101,7 @@ impl Stores {
     }
 
     /// A flush of a store that does not count any more says nothing of the one that does. It may even fail, because the
-    /// folder is gone.
+    /// directory is gone.
     fn flush_of(&self, (number, store): &(u64, Store)) -> Result<Option<u64>, StateError> {
         let flushed = store.flush();
         if self.names().current != *number {
@@ -141,22 +141,22 @@ impl Stores {
             names.checkpoints += 1;
             names.checkpoints
         };
-        let folder = self.shared.folder.join(format!("checkpoint-{number:08}"));
-        let applied = applied_state(&self.current().checkpoint(&folder)?)?;
-        Checkpoint::open(&self.shared.files, &folder, applied)
+        let dir = self.shared.dir.join(format!("checkpoint-{number:08}"));
+        let applied = applied_state(&self.current().checkpoint(&dir)?)?;
+        Checkpoint::open(&self.shared.files, &dir, applied)
     }
 
     /// Where the files of a state are kept until all of them are there.
-    pub fn parts_folder(&self) -> PathBuf {
-        parts_folder(&self.shared.folder)
+    pub fn parts_dir(&self) -> PathBuf {
+        parts_dir(&self.shared.dir)
     }
 
-    /// An empty folder for a state that was received. Blocks.
-    pub fn incoming_folder(&self, number: u64) -> Result<PathBuf, StateError> {
-        let folder = self.shared.folder.join(format!("incoming-{number:08}"));
-        self.shared.files.remove_dir_all(&folder)?;
-        self.shared.files.create_dirs(&folder)?;
-        Ok(folder)
+    /// An empty directory for a state that was received. Blocks.
+    pub fn incoming_dir(&self, number: u64) -> Result<PathBuf, StateError> {
+        let dir = self.shared.dir.join(format!("incoming-{number:08}"));
+        self.shared.files.remove_dir_all(&dir)?;
+        self.shared.files.create_dirs(&dir)?;
+        Ok(dir)
     }
 
     /// Makes a copied or received state the one that counts. Blocks.
@@ -165,21 +165,21 @@ impl Stores {
         self.confirm();
         let mut names = self.names();
         let (next, announced) = (names.current + 1, checkpoint.position());
-        let folder = store_folder(&shared.folder, next);
-        shared.files.remove_dir_all(&folder)?;
-        checkpoint.move_to(&folder)?;
-        shared.files.sync_dir(&shared.folder)?;
-        let store = Store::open(&folder)?;
+        let dir = store_dir(&shared.dir, next);
+        shared.files.remove_dir_all(&dir)?;
+        checkpoint.move_to(&dir)?;
+        shared.files.sync_dir(&shared.dir)?;
+        let store = Store::open(&dir)?;
         let found = applied_state(&store.applied())?.position;
         if found != announced {
             drop(store);
-            shared.files.remove_dir_all(&folder)?;
+            shared.files.remove_dir_all(&dir)?;
             let index = |position: Option<Position>| position.map(|position| position.index);
             return Err(StateError::WrongState { found: index(found), announced: index(announced) });
         }
-        write_pointer(&shared.files, &shared.folder, next)?;
+        write_pointer(&shared.files, &shared.dir, next)?;
         *shared.current.write().unwrap_or_else(PoisonError::into_inner) = store;
-        info!(entry = announced.map(|last| last.index), folder = %folder.display(), "installed a state snapshot");
+        info!(entry = announced.map(|last| last.index), dir = %dir.display(), "installed a state snapshot");
         names.old = Some(names.current);
         names.current = next;
         Ok(())
@@ -190,8 +190,8 @@ impl Stores {
         // Nobody waits for the names while the files of a whole state are removed.
         let old = self.names().old.take();
         let Some(old) = old else { return };
-        let folder = store_folder(&self.shared.folder, old);
-        if let Err(error) = self.shared.files.remove_dir_all(&folder) {
+        let dir = store_dir(&self.shared.dir, old);
+        if let Err(error) = self.shared.files.remove_dir_all(&dir) {
             warn!(%error, "cannot remove the old state store; the next start does");
         }
     }
@@ -214,20 +214,20 @@ fn applied_state(applied: &namespace::Applied) -> Result<AppliedState, StateErro
     Ok(AppliedState { position, membership })
 }
 
-fn store_folder(folder: &Path, number: u64) -> PathBuf {
-    folder.join(format!("store-{number:08}"))
+fn store_dir(dir: &Path, number: u64) -> PathBuf {
+    dir.join(format!("store-{number:08}"))
 }
 
-fn parts_folder(folder: &Path) -> PathBuf {
-    folder.join("parts")
+fn parts_dir(dir: &Path) -> PathBuf {
+    dir.join("parts")
 }
 
-fn pointer(folder: &Path) -> PathBuf {
-    folder.join("CURRENT")
+fn pointer(dir: &Path) -> PathBuf {
+    dir.join("CURRENT")
 }
 
-fn read_pointer(files: &Files, folder: &Path) -> Result<Option<u64>, StateError> {
-    let path = pointer(folder);
+fn read_pointer(files: &Files, dir: &Path) -> Result<Option<u64>, StateError> {
+    let path = pointer(dir);
     // What it does not name is removed next.
     let bytes = match files.read_for_good(&path) {
         Err(error) if error.is_not_found() => return Ok(None),
@@ -236,8 +236,8 @@ fn read_pointer(files: &Files, folder: &Path) -> Result<Option<u64>, StateError>
     decode_pointer(&bytes).map(Some).ok_or(StateError::Pointer { path })
 }
 
-fn write_pointer(files: &Files, folder: &Path, number: u64) -> Result<(), StateError> {
-    Ok(files.write_atomic(&pointer(folder), encode_pointer(number).as_bytes(), 0o600)?)
+fn write_pointer(files: &Files, dir: &Path, number: u64) -> Result<(), StateError> {
+    Ok(files.write_atomic(&pointer(dir), encode_pointer(number).as_bytes(), 0o600)?)
 }
 
 /// What `CURRENT` holds.
@@ -251,9 +251,9 @@ pub(crate) fn decode_pointer(bytes: &[u8]) -> Option<u64> {
 }
 
 /// Removes stores that do not count, copies and unfinished receptions.
-fn remove_all_but(files: &Files, folder: &Path, current: u64) -> Result<(), StateError> {
-    let keep = store_folder(folder, current);
-    for entry in files.list(folder)? {
+fn remove_all_but(files: &Files, dir: &Path, current: u64) -> Result<(), StateError> {
+    let keep = store_dir(dir, current);
+    for entry in files.list(dir)? {
         let name = entry.name.to_string_lossy();
         let ours = ["store-", "checkpoint-", "incoming-"].iter().any(|prefix| name.starts_with(prefix));
         if ours && entry.path != keep {
@@ -272,9 +272,9 @@ mod tests {
     use super::*;
 
     fn stores() -> (TempDir, Stores) {
-        let folder = tempfile::tempdir().expect("a folder");
-        let stores = Stores::open(&Files::real(), &folder.path().join("state")).expect("a store");
-        (folder, stores)
+        let dir = tempfile::tempdir().expect("a directory");
+        let stores = Stores::open(&Files::real(), &dir.path().join("state")).expect("a store");
+        (dir, stores)
     }
 
     fn entry(index: u64) -> namespace::Entry {
@@ -282,14 +282,14 @@ mod tests {
         namespace::Entry { index, position, membership: None, batch: None }
     }
 
-    /// A process that installs a state is killed before the folder is synced. The next one goes by what it finds.
+    /// A process that installs a state is killed before the directory is synced. The next one goes by what it finds.
     #[test]
     fn a_pointer_by_which_a_store_was_removed_survives_the_power() {
-        let folder = testkit::power::folder();
-        let recorder = Recorder::new(folder.path());
-        let (files, state) = (recorder.files(), folder.path().join("state"));
+        let dir = testkit::power::dir();
+        let recorder = Recorder::new(dir.path());
+        let (files, state) = (recorder.files(), dir.path().join("state"));
         for number in 1..=2 {
-            files.create_dirs(&store_folder(&state, number)).expect("made");
+            files.create_dirs(&store_dir(&state, number)).expect("made");
         }
         write_pointer(&files, &state, 1).expect("written");
         let new = files.create(&state.join("CURRENT.new")).expect("made");
@@ -299,18 +299,18 @@ mod tests {
 
         drop(Stores::open(&files, &state).expect("opened"));
         for seed in 0..100 {
-            let left = testkit::power::folder();
+            let left = testkit::power::dir();
             let disk = recorder.disk(recorder.now()).after_power_loss(&Seed::fixed(seed));
             let left_files = Recorder::lay_out(left.path(), disk).expect("laid out").files();
             let state = left.path().join("state");
             let current = read_pointer(&left_files, &state).expect("read").expect("there is one");
-            assert!(left_files.exists(&store_folder(&state, current)).expect("looked"), "seed {seed}: store {current}");
+            assert!(left_files.exists(&store_dir(&state, current)).expect("looked"), "seed {seed}: store {current}");
         }
     }
 
     #[test]
     fn the_first_application_after_an_installation_has_a_store_to_remove() {
-        let (_folder, stores) = stores();
+        let (_dir, stores) = stores();
         stores.apply(&[entry(1)]).expect("applied");
         assert!(!stores.has_leftovers());
         let received = Arc::new(stores.checkpoint().expect("a copy"));
@@ -322,7 +322,7 @@ mod tests {
 
     #[test]
     fn the_flush_of_a_store_that_was_replaced_meanwhile_bounds_no_purge() {
-        let (_folder, stores) = stores();
+        let (_dir, stores) = stores();
         stores.current().apply(&[entry(1), entry(2)]).expect("applied");
         assert_eq!(stores.flush().expect("flushed"), Some(2));
         let flushing = stores.numbered();
@@ -331,7 +331,7 @@ mod tests {
         stores.install(received).expect("installed");
         stores.current().apply(&[entry(3)]).expect("applied");
         stores.confirm();
-        assert_eq!(stores.flush_of(&flushing).expect("no failure: its folder may be gone"), None);
+        assert_eq!(stores.flush_of(&flushing).expect("no failure: its directory may be gone"), None);
         assert_eq!(stores.flush().expect("flushed"), Some(3));
     }
 }

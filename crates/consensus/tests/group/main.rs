@@ -31,7 +31,7 @@ use futures::future::join_all;
 use runtime::{Clock, Files};
 use types::{
     Append, BlockId, Change, Content, Digest, ErrorKind, Extent, Lin, NewExtent, NodeId, Operation, OperationError,
-    PgId, PgVersion, Request, Revision, Rewrite, SeatSet, SessionId, TAIL_LENGTH_MAX,
+    PgId, PgVersion, ReplicaSet, Request, Revision, Rewrite, SessionId, TAIL_LENGTH_MAX,
 };
 use world::{
     Net, Node, PATIENCE, Setup, agree, contents, create, create_once, has_file, leader, lin_in, lin_of, make,
@@ -71,7 +71,7 @@ fn rewrite(lin: Lin, as_of: Revision) -> Request {
     let length = u32::try_from(TAIL_LENGTH_MAX).expect("a length") + 1;
     let (block, digest) = (BlockId { session: SessionId(1), sequence: 1 }, Digest::default());
     let extent = Extent { offset: 0, length, block, block_offset: 0, block_length: length, digest, pg: PgId(1) };
-    let extents = vec![NewExtent { extent, pg_version: PgVersion(1), acknowledged: SeatSet(1) }];
+    let extents = vec![NewExtent { extent, pg_version: PgVersion(1), acknowledged: ReplicaSet(1) }];
     let rewrite = Rewrite { lin, offset: 0, length: length.into(), as_of, extents };
     Request { key: None, author: None, operation: Operation::Change(Change::Rewrite(rewrite)) }
 }
@@ -193,12 +193,12 @@ async fn everything_is_there_after_all_members_restart() {
     for number in 0..20 {
         make(&nodes[number % 3], &format!("file {number}")).await;
     }
-    let mut folders = Vec::new();
+    let mut dirs = Vec::new();
     for node in nodes.drain(..) {
-        folders.push((node.id.get(), node.stop().await));
+        dirs.push((node.id.get(), node.stop().await));
     }
-    for (id, folder) in folders {
-        nodes.push(Node::start_in(&net, id, folder, &setup).await.expect("a member"));
+    for (id, dir) in dirs {
+        nodes.push(Node::start_in(&net, id, dir, &setup).await.expect("a member"));
     }
     for node in &nodes {
         let view = node.handle.read().await.expect("a view");
@@ -269,15 +269,15 @@ async fn a_state_that_was_cut_off_by_a_restart_goes_on_where_it_was() {
     };
     Clock::real().timeout(PATIENCE, cut).await.expect("a state is sent");
     let second = second.restart(&setup).await;
-    let files = Files::real().list(&second.folder.path().join("raft/state/parts")).expect("parts").len();
+    let files = Files::real().list(&second.dir.path().join("raft/state/parts")).expect("parts").len();
     assert!(files > 0, "what came stays");
     net.heal();
     second.wait_for_file("file 59").await;
     agree(&[&first, &second]).await;
     assert_eq!(second.metric("raft_snapshots_installed_total"), 1);
     assert!(
-        !Files::real().exists(&second.folder.path().join("raft/state/parts/")).expect("looked")
-            || Files::real().list(&second.folder.path().join("raft/state/parts")).expect("a list").is_empty()
+        !Files::real().exists(&second.dir.path().join("raft/state/parts/")).expect("looked")
+            || Files::real().list(&second.dir.path().join("raft/state/parts")).expect("a list").is_empty()
     );
 }
 
@@ -298,23 +298,23 @@ async fn a_member_without_its_log_does_not_start() {
     let (net, setup) = (Net::default(), Setup::default());
     let node = Node::start(&net, 1, &setup).await;
     node.handle.initialize().await.expect("a group of one");
-    let folder = node.stop().await;
+    let dir = node.stop().await;
     let files = Files::real();
 
-    files.rename(&folder.path().join("raft/vote"), &folder.path().join("away")).expect("moved");
-    let refused = Node::start_in(&net, 1, clone_of(&folder), &setup).await.err();
+    files.rename(&dir.path().join("raft/vote"), &dir.path().join("away")).expect("moved");
+    let refused = Node::start_in(&net, 1, clone_of(&dir), &setup).await.err();
     assert!(matches!(refused, Some(ConsensusError::LogLost { .. })), "{refused:?}");
-    files.rename(&folder.path().join("away"), &folder.path().join("raft/vote")).expect("moved");
+    files.rename(&dir.path().join("away"), &dir.path().join("raft/vote")).expect("moved");
 
-    let refused = Node::start_in(&net, 2, clone_of(&folder), &setup).await.err();
-    assert!(matches!(refused, Some(ConsensusError::ForeignFolder { found: NodeId(1), .. })), "{refused:?}");
+    let refused = Node::start_in(&net, 2, clone_of(&dir), &setup).await.err();
+    assert!(matches!(refused, Some(ConsensusError::ForeignDir { found: NodeId(1), .. })), "{refused:?}");
 
-    files.remove(&folder.path().join("marker")).expect("removed");
-    let refused = Node::start_in(&net, 1, clone_of(&folder), &setup).await.err();
+    files.remove(&dir.path().join("marker")).expect("removed");
+    let refused = Node::start_in(&net, 1, clone_of(&dir), &setup).await.err();
     assert!(matches!(refused, Some(ConsensusError::MarkerLost { .. })), "{refused:?}");
 
-    files.remove_dir_all(&folder.path().join("raft")).expect("removed");
-    let refused = Node::start_in(&net, 1, folder, &setup).await.err();
+    files.remove_dir_all(&dir.path().join("raft")).expect("removed");
+    let refused = Node::start_in(&net, 1, dir, &setup).await.err();
     assert!(matches!(refused, Some(ConsensusError::LogLost { .. })), "{refused:?}");
 }
 
@@ -329,7 +329,7 @@ async fn a_member_whose_disk_lost_entries_that_were_committed_does_not_start() {
     make(&node, "after").await;
     let later = node.stop().await;
 
-    let hint = |folder: &tempfile::TempDir| folder.path().join("raft/committed");
+    let hint = |dir: &tempfile::TempDir| dir.path().join("raft/committed");
     let written = Files::real().read(&hint(&later)).expect("the hint");
     Files::real().write_atomic(&hint(&earlier), &written, 0o600).expect("written");
     let refused = Node::start_in(&net, 1, clone_of(&earlier), &setup).await.err();
@@ -350,21 +350,21 @@ async fn a_state_that_is_lost_is_made_anew_from_the_log_unless_its_beginning_was
         make(&node, &format!("file {number}")).await;
     }
     let before = contents(&node.handle.local_view().expect("a view"));
-    let folder = node.stop().await;
-    let store = folder.path().join("raft/state/store-00000001");
-    Files::real().rename(&store, &folder.path().join("away")).expect("moved");
+    let dir = node.stop().await;
+    let store = dir.path().join("raft/state/store-00000001");
+    Files::real().rename(&store, &dir.path().join("away")).expect("moved");
 
     let retention =
         Retention { keep_entries: 5, purge_entries: 5, period: Duration::from_millis(50), ..Retention::default() };
     let purging = Setup { retention, ..setup.clone() };
-    let node = Node::start_in(&net, 1, folder, &purging).await.expect("a member");
+    let node = Node::start_in(&net, 1, dir, &purging).await.expect("a member");
     assert_eq!(contents(&node.handle.read().await.expect("a view")), before);
     let purged = node.handle.wait_status(|status| status.purged > Some(30));
     Clock::real().timeout(PATIENCE, purged).await.expect("a purge in time").expect("running");
-    let folder = node.stop().await;
+    let dir = node.stop().await;
     Files::real().remove_dir_all(&store).expect("removed");
 
-    let refused = Node::start_in(&net, 1, folder, &setup).await.err();
+    let refused = Node::start_in(&net, 1, dir, &setup).await.err();
     assert!(matches!(refused, Some(ConsensusError::StateBehindLog { applied: None, .. })), "{refused:?}");
     let told = refused.map(|error| error.to_string()).unwrap_or_default();
     assert!(told.contains("is empty") && told.contains("`holdfast cluster replace 1`"), "{told}");
@@ -501,9 +501,9 @@ async fn a_member_that_does_not_catch_up_does_not_say_that_there_is_no_leader() 
     nodes[2].wait_for_file("after").await;
 }
 
-/// A folder with the same files.
-fn clone_of(folder: &tempfile::TempDir) -> tempfile::TempDir {
-    let clone = tempfile::tempdir().expect("a folder");
-    world::copy(folder.path(), clone.path()).expect("copied");
+/// A directory with the same files.
+fn clone_of(dir: &tempfile::TempDir) -> tempfile::TempDir {
+    let clone = tempfile::tempdir().expect("a directory");
+    world::copy(dir.path(), clone.path()).expect("copied");
     clone
 }

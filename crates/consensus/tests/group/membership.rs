@@ -7,7 +7,7 @@ use consensus::{Batching, ConsensusError, Role};
 use futures::future::join_all;
 use futures::poll;
 use runtime::Clock;
-use types::{Deed, NodeId, Principal};
+use types::{Action, NodeId, Principal};
 
 use crate::world::{Net, Node, PATIENCE, Setup, agree, create, has_file, leader, make, read, three};
 
@@ -187,7 +187,7 @@ async fn a_vote_is_in_the_audit_log_however_soon_the_leader_that_gave_it_is_gone
 
     let log = read(&learner).await.audit_log(None, 10).expect("a log");
     let [(_, given)] = &log[..] else { panic!("{log:?}") };
-    assert_eq!((given.act.deed, given.act.object.as_str()), (Deed::PromoteNode, "node 4"));
+    assert_eq!((given.act.action, given.act.object.as_str()), (Action::PromoteNode, "node 4"));
     assert_eq!(given.author.as_ref().map(|author| &author.principal), Some(&Principal::Node(old)));
 
     net.heal();

@@ -12,21 +12,21 @@ async fn a_leader_that_lost_the_end_of_its_log_writes_nothing_else_in_its_place(
     let (net, setup) = (Net::default(), Setup::default());
     let mut nodes = three(&net, &setup).await;
     make(&nodes[0], "synced by all").await;
-    let without_the_end = image(nodes[0].folder.path());
+    let without_the_end = image(nodes[0].dir.path());
     make(&nodes[0], "synced by the followers").await;
     for node in &nodes {
         node.wait_for_file("synced by the followers").await;
     }
     nodes.iter().for_each(|node| net.isolate(node.id));
-    let mut folders = Vec::new();
+    let mut dirs = Vec::new();
     for node in nodes.drain(..) {
-        folders.push(node.kill().await);
+        dirs.push(node.kill().await);
     }
-    folders[0] = without_the_end;
+    dirs[0] = without_the_end;
     net.heal();
 
-    for (id, folder) in (1..).zip(folders) {
-        nodes.push(Node::start_in(&net, id, folder, &setup).await.expect("a member"));
+    for (id, dir) in (1..).zip(dirs) {
+        nodes.push(Node::start_in(&net, id, dir, &setup).await.expect("a member"));
     }
     read(&nodes[0]).await;
     make(&nodes[0], "afterwards").await;
@@ -44,18 +44,18 @@ async fn a_leader_that_forgot_how_far_its_log_is_committed_reads_nothing_old() {
     let (net, files) = (Net::default(), Files::real());
     let mut nodes = three(&net, &Setup::default()).await;
     make(&nodes[0], "earlier").await;
-    let old_hint = files.read(&nodes[0].folder.path().join("raft/committed")).expect("a hint");
+    let old_hint = files.read(&nodes[0].dir.path().join("raft/committed")).expect("a hint");
     make(&nodes[0], "acknowledged").await;
     // They answer heartbeats, but elect nobody, and commit nothing again.
     for follower in &nodes[1..] {
         net.mute(follower.id);
         net.starve(follower.id);
     }
-    let folder = nodes.remove(0).kill().await;
-    files.write_atomic(&folder.path().join("raft/committed"), &old_hint, 0o600).expect("written");
+    let dir = nodes.remove(0).kill().await;
+    files.write_atomic(&dir.path().join("raft/committed"), &old_hint, 0o600).expect("written");
 
     let impatient = Setup { request_deadline: Duration::from_secs(3), ..Setup::default() };
-    let first = Node::start_in(&net, 1, folder, &impatient).await.expect("a member");
+    let first = Node::start_in(&net, 1, dir, &impatient).await.expect("a member");
     if let Ok(view) = first.handle.read().await {
         assert!(has_file(&view, "acknowledged"), "the read lacks what was acknowledged before it");
     }
@@ -69,7 +69,7 @@ async fn a_follower_that_lost_entries_which_it_had_acknowledged_is_sent_them_aga
     let (net, setup) = (Net::default(), Setup::default());
     let mut nodes = three(&net, &setup).await;
     let third = nodes.pop().expect("three nodes");
-    let earlier = image(third.folder.path());
+    let earlier = image(third.dir.path());
     for name in ["lost", "lost too"] {
         make(&nodes[0], name).await;
         third.wait_for_file(name).await;

@@ -20,13 +20,13 @@ use crate::net::Wire;
 /// How long a test waits for what has to come.
 pub const PATIENCE: Duration = Duration::from_secs(60);
 
-/// A member with its folder.
+/// A member with its directory.
 pub struct Node {
     pub id: NodeId,
     pub handle: Handle,
     pub tasks: Tasks,
     pub metrics: Metrics,
-    pub folder: TempDir,
+    pub dir: TempDir,
     plug: Plug,
 }
 
@@ -76,11 +76,11 @@ impl Default for Setup {
 }
 
 impl Node {
-    /// Starts a member in a folder that has its log.
-    pub async fn start_in(net: &Net, id: u64, folder: TempDir, setup: &Setup) -> Result<Self, ConsensusError> {
+    /// Starts a member in a directory that has its log.
+    pub async fn start_in(net: &Net, id: u64, dir: TempDir, setup: &Setup) -> Result<Self, ConsensusError> {
         let id = NodeId(id);
         let (tasks, clock, metrics) = (Tasks::new("test"), setup.clock.clone(), Metrics::new());
-        let mut options = options(id, &folder, setup);
+        let mut options = options(id, &dir, setup);
         options.timing = Timing {
             heartbeat: Duration::from_millis(100),
             election_min: setup.elections.0,
@@ -97,21 +97,21 @@ impl Node {
         let handle = consensus::start(options, surroundings).await?;
         net.join(id, handle.clone());
         let plug = Plug { net: net.clone(), id, tasks: tasks.clone() };
-        Ok(Self { id, handle, tasks, metrics, folder, plug })
+        Ok(Self { id, handle, tasks, metrics, dir, plug })
     }
 
     /// Starts a new member.
     pub async fn start(net: &Net, id: u64, setup: &Setup) -> Self {
-        let folder = folder();
-        consensus::create(&options(NodeId(id), &folder, setup), &setup.files).expect("an empty log");
-        Self::start_in(net, id, folder, setup).await.expect("a member")
+        let dir = dir();
+        consensus::create(&options(NodeId(id), &dir, setup), &setup.files).expect("an empty log");
+        Self::start_in(net, id, dir, setup).await.expect("a member")
     }
 
-    /// Stops the member in order; gives its folder.
+    /// Stops the member in order; gives its directory.
     pub async fn stop(self) -> TempDir {
         let served = self.plug.net.leave(self.id);
         self.end(served).await;
-        self.folder
+        self.dir
     }
 
     /// Stops the member, and waits until nothing that it was sent is being dealt with: until then its state store is open.
@@ -126,10 +126,10 @@ impl Node {
         clock.timeout(PATIENCE, over).await.expect("it has dealt with every message");
     }
 
-    /// Stops the member and gives the folder as it was while it ran: what a killed process leaves.
+    /// Stops the member and gives the directory as it was while it ran: what a killed process leaves.
     pub async fn kill(self) -> TempDir {
         let served = self.plug.net.leave(self.id);
-        let image = image(self.folder.path());
+        let image = image(self.dir.path());
         self.end(served).await;
         image
     }
@@ -160,7 +160,7 @@ impl Node {
     }
 }
 
-/// Two members of a group of three, the folder of the third, and what they were started with: the third is stopped, and
+/// Two members of a group of three, the directory of the third, and what they were started with: the third is stopped, and
 /// the log of the others does not reach back to where it was.
 pub async fn one_far_behind(net: &Net) -> (Vec<Node>, TempDir, Setup) {
     let retention = Retention {
@@ -252,19 +252,19 @@ pub async fn agree(nodes: &[&Node]) {
     assert_eq!(digests.len(), 1, "the states differ: {digests:?}");
 }
 
-fn options(id: NodeId, folder: &TempDir, setup: &Setup) -> Options {
-    let (raft, marker) = (folder.path().join("raft"), folder.path().join("marker"));
+fn options(id: NodeId, dir: &TempDir, setup: &Setup) -> Options {
+    let (raft, marker) = (dir.path().join("raft"), dir.path().join("marker"));
     let mut options = Options::new(id, format!("node-{id}:1"), raft, marker);
     options.segment_bytes = setup.segment_bytes;
     options.reserve_bytes = setup.reserve_bytes;
     options
 }
 
-fn folder() -> TempDir {
-    tempfile::tempdir().expect("a folder")
+fn dir() -> TempDir {
+    tempfile::tempdir().expect("a directory")
 }
 
-/// Copies a folder with all in it.
+/// Copies a directory with all in it.
 pub fn copy(from: &Path, to: &Path) -> Result<(), FileError> {
     let files = Files::real();
     files.create_dirs(to)?;
@@ -278,20 +278,20 @@ pub fn copy(from: &Path, to: &Path) -> Result<(), FileError> {
     Ok(())
 }
 
-/// A copy of a folder at one moment: taken again while files come and go.
+/// A copy of a directory at one moment: taken again while files come and go.
 pub fn image(from: &Path) -> TempDir {
     loop {
-        let (before, image) = (names(from), folder());
+        let (before, image) = (names(from), dir());
         if copy(from, image.path()).is_ok() && names(from) == before {
             return image;
         }
     }
 }
 
-/// All files below a folder.
-fn names(folder: &Path) -> BTreeSet<PathBuf> {
+/// All files below a directory.
+fn names(dir: &Path) -> BTreeSet<PathBuf> {
     let mut found = BTreeSet::new();
-    for entry in Files::real().list(folder).expect("a list") {
+    for entry in Files::real().list(dir).expect("a list") {
         match entry.kind {
             EntryKind::Directory => found.extend(names(&entry.path)),
             _ => drop(found.insert(entry.path)),

@@ -1,7 +1,7 @@
 //! Sessions, time, quotas, and the cluster's own records.
 
 use types::{
-    Account, Act, Change, Comparison, Content, CopyOperation, Deed, FileKind, Generation, Limits, Operation, Outcome,
+    Account, Act, Action, Change, Comparison, Content, CopyOperation, FileKind, Generation, Limits, Operation, Outcome,
     QuotaOperation, Registration, RepositoryId, SessionId, Site, SiteId, Timestamp,
 };
 use uuid::Uuid;
@@ -31,7 +31,7 @@ pub const OPERATIONS: &[(&str, Prepare)] = &[
     ("count time", |world| Operation::CountTime { after: world.view().counted_time(), length_ms: 1000 }),
     ("accept the time", |_| Operation::AcceptTime { shown: Timestamp::default() }),
     ("compare the states", |_| Operation::Compare(Comparison::default())),
-    ("note an act", |_| Operation::Note(Act { deed: Deed::MakeTokens, object: "0a1b2c3d".to_owned() })),
+    ("note an act", |_| Operation::Note(Act { action: Action::MakeTokens, object: "0a1b2c3d".to_owned() })),
     ("note a copy that was lost", |world| {
         world.file_of_a_block();
         Operation::Copies(CopyOperation::Lost { node: world.node, blocks: vec![world.last_block()] })

@@ -5,7 +5,7 @@
 mod backups;
 mod cluster;
 mod files;
-mod seats;
+mod replicas;
 mod snapshots;
 
 use bytes::Bytes;
@@ -15,7 +15,7 @@ use namespace::{Entry, Store, View};
 use tempfile::TempDir;
 use types::{
     Attributes, Batch, BlockId, Change, Content, Create, Digest, Extent, FileKind, Lin, Name, NewExtent, NewInode,
-    NewNode, NodeId, Operation, Outcome, PgId, PgVersion, Registration, Request, RequestKey, SeatSet, SessionId,
+    NewNode, NodeId, Operation, Outcome, PgId, PgVersion, Registration, ReplicaSet, Request, RequestKey, SessionId,
     Timestamp, VolumeId,
 };
 use uuid::Uuid;
@@ -36,17 +36,16 @@ struct World {
     lasting: Lin,
     blocks: u64,
     replicas: u16,
-    _folder: TempDir,
+    _dir: TempDir,
 }
 
 impl World {
-    /// A store with one placement group of so many seats; if there are several, one more node is there that has none.
+    /// A store with one placement group of so many replicas; if there are several, one more node is there that has none.
     fn new(replicas: u16) -> Self {
-        let folder = tempfile::tempdir().unwrap();
-        let store = Store::open(folder.path().join("state")).unwrap();
+        let dir = tempfile::tempdir().unwrap();
+        let store = Store::open(dir.path().join("state")).unwrap();
         let (node, session, lasting) = (NodeId(0), SessionId(0), Lin::ROOT);
-        let mut world =
-            Self { store, next: 1, node, session, sequence: 0, lasting, blocks: 0, replicas, _folder: folder };
+        let mut world = Self { store, next: 1, node, session, sequence: 0, lasting, blocks: 0, replicas, _dir: dir };
         let spare = u64::from(replicas > 1);
         let nodes: Vec<NodeId> = (0..u64::from(replicas) + spare).map(|_| world.add_node()).collect();
         world.node = *nodes.first().unwrap();
@@ -170,7 +169,7 @@ impl World {
             digest: Digest([9; 32]),
             pg: PgId(1),
         };
-        let acknowledged = (0..usize::from(self.replicas)).fold(SeatSet::default(), SeatSet::with);
+        let acknowledged = (0..usize::from(self.replicas)).fold(ReplicaSet::default(), ReplicaSet::with);
         NewExtent { extent, pg_version: PgVersion(1), acknowledged }
     }
 
@@ -197,8 +196,8 @@ fn apply(criterion: &mut Criterion) {
     // Last: from here on changes keep the rows before them.
     measure(&mut group, &mut world, snapshots::OPERATIONS);
     measure(&mut group, &mut world, backups::OPERATIONS);
-    let mut world = seats::world();
-    measure(&mut group, &mut world, seats::OPERATIONS);
+    let mut world = replicas::world();
+    measure(&mut group, &mut world, replicas::OPERATIONS);
     measure(&mut group, &mut world, cluster::QUOTAS);
     group.finish();
 }

@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 
 use types::{
-    Account, Act, Change, Deed, JobId, JobOperation, Lin, NodeId, Operation, PolicyId, QuotaOperation, Registration,
-    ScheduleOperation, SeatChange, SiteId, SnapshotId,
+    Account, Act, Action, Change, JobId, JobOperation, Lin, NodeId, Operation, PolicyId, QuotaOperation, Registration,
+    ReplicaChange, ScheduleOperation, SiteId, SnapshotId,
 };
 
 use crate::error::StoreError;
@@ -20,20 +20,22 @@ use crate::tree;
 ///
 /// What is not there has no name, and is called by its number.
 pub fn act_of(tx: &Transaction<'_>, operation: &Operation) -> Result<Option<Act>, StoreError> {
-    let (deed, object) = match operation {
+    let (action, object) = match operation {
         Operation::Register(registration) => return of_registration(tx, registration),
-        Operation::Job(JobOperation::Start { policy, .. }) => (Deed::StartBackup, policy_name(tx, *policy)?),
-        Operation::Job(JobOperation::Cancel { job }) => (Deed::CancelBackup, job_name(tx, *job)?),
-        Operation::Change(Change::CreateSnapshot { name }) => (Deed::CreateSnapshot, name.clone()),
-        Operation::Change(Change::DeleteSnapshot { snapshot }) => (Deed::DeleteSnapshot, snapshot_name(tx, *snapshot)?),
-        Operation::Quota(QuotaOperation::Set { account, limits }) => {
-            (Deed::SetQuota, format!("{}: {limits}", account_name(tx, *account)?))
+        Operation::Job(JobOperation::Start { policy, .. }) => (Action::StartBackup, policy_name(tx, *policy)?),
+        Operation::Job(JobOperation::Cancel { job }) => (Action::CancelBackup, job_name(tx, *job)?),
+        Operation::Change(Change::CreateSnapshot { name }) => (Action::CreateSnapshot, name.clone()),
+        Operation::Change(Change::DeleteSnapshot { snapshot }) => {
+            (Action::DeleteSnapshot, snapshot_name(tx, *snapshot)?)
         }
-        Operation::Quota(QuotaOperation::Remove { account }) => (Deed::RemoveQuota, account_name(tx, *account)?),
-        Operation::AcceptTime { shown } => (Deed::AcceptTime, format!("{} seconds since 1970", shown.seconds)),
-        Operation::Schedule(ScheduleOperation::Create(new)) => (Deed::CreateSchedule, new.name.clone()),
-        Operation::Schedule(ScheduleOperation::Update(new)) => (Deed::UpdateSchedule, new.name.clone()),
-        Operation::Schedule(ScheduleOperation::Delete { name }) => (Deed::DeleteSchedule, name.clone()),
+        Operation::Quota(QuotaOperation::Set { account, limits }) => {
+            (Action::SetQuota, format!("{}: {limits}", account_name(tx, *account)?))
+        }
+        Operation::Quota(QuotaOperation::Remove { account }) => (Action::RemoveQuota, account_name(tx, *account)?),
+        Operation::AcceptTime { shown } => (Action::AcceptTime, format!("{} seconds since 1970", shown.seconds)),
+        Operation::Schedule(ScheduleOperation::Create(new)) => (Action::CreateSchedule, new.name.clone()),
+        Operation::Schedule(ScheduleOperation::Update(new)) => (Action::UpdateSchedule, new.name.clone()),
+        Operation::Schedule(ScheduleOperation::Delete { name }) => (Action::DeleteSchedule, name.clone()),
         // Scheduled runs would soon push the administrators' actions out of the bounded log.
         Operation::Schedule(ScheduleOperation::Run { .. } | ScheduleOperation::Notified { .. }) => return Ok(None),
         Operation::Note(act) => return Ok(Some(act.clone())),
@@ -48,52 +50,52 @@ pub fn act_of(tx: &Transaction<'_>, operation: &Operation) -> Result<Option<Act>
         | Operation::CountTime { .. }
         | Operation::Compare(_) => return Ok(None),
     };
-    Ok(Some(Act { deed, object }))
+    Ok(Some(Act { action, object }))
 }
 
 fn of_registration(tx: &Transaction<'_>, registration: &Registration) -> Result<Option<Act>, StoreError> {
-    let (deed, object) = match registration {
+    let (action, object) = match registration {
         Registration::AddNode(node) => {
             let key = NameKey { named: Named::Fingerprint, name: node.key_fingerprint.clone() };
             if tx.row::<Names>(&key)?.is_some() {
                 return Ok(None);
             }
-            (Deed::AddNode, node.address.clone())
+            (Action::AddNode, node.address.clone())
         }
         Registration::StartNode { node, address } => match tx.row::<Nodes>(node)? {
-            Some(known) if known.address != *address => (Deed::MoveNode, moved(*node, &known.address, address)),
+            Some(known) if known.address != *address => (Action::MoveNode, moved(*node, &known.address, address)),
             _ => return Ok(None),
         },
         Registration::FormPool { .. } if tx.rows::<Pools>(KeyRange::all()).next().transpose()?.is_some() => {
             return Ok(None);
         }
         Registration::FormPool { replicas, groups, nodes } => {
-            (Deed::FormPool, format!("{groups} placement groups of {replicas} copies on {} nodes", nodes.len()))
+            (Action::FormPool, format!("{groups} placement groups of {replicas} copies on {} nodes", nodes.len()))
         }
-        Registration::ReplaceSeats { seats } => (Deed::ReplaceSeats, passed(seats)),
-        Registration::AddSite(site) => (Deed::AddSite, site.name.clone()),
-        Registration::UpdateSite { site, .. } => (Deed::UpdateSite, site_name(tx, *site)?),
-        Registration::RemoveSite { site } => (Deed::RemoveSite, site_name(tx, *site)?),
-        Registration::KitExported { site } => (Deed::ExportKit, site_name(tx, *site)?),
-        Registration::CreatePolicy(spec) => (Deed::CreatePolicy, spec.name.clone()),
-        Registration::UpdatePolicy(spec) => (Deed::UpdatePolicy, spec.name.clone()),
-        Registration::DeletePolicy { policy } => (Deed::DeletePolicy, policy_name(tx, *policy)?),
+        Registration::ReassignReplicas { replicas } => (Action::ReassignReplicas, passed(replicas)),
+        Registration::AddSite(site) => (Action::AddSite, site.name.clone()),
+        Registration::UpdateSite { site, .. } => (Action::UpdateSite, site_name(tx, *site)?),
+        Registration::RemoveSite { site } => (Action::RemoveSite, site_name(tx, *site)?),
+        Registration::KitExported { site } => (Action::ExportKit, site_name(tx, *site)?),
+        Registration::CreatePolicy(spec) => (Action::CreatePolicy, spec.name.clone()),
+        Registration::UpdatePolicy(spec) => (Action::UpdatePolicy, spec.name.clone()),
+        Registration::DeletePolicy { policy } => (Action::DeletePolicy, policy_name(tx, *policy)?),
     };
-    Ok(Some(Act { deed, object }))
+    Ok(Some(Act { action, object }))
 }
 
 fn moved(node: NodeId, from: &str, to: &str) -> String {
     format!("node {node} from {from} to {to}")
 }
 
-/// Whose seats pass to whom, and how many placement groups that is about.
-fn passed(seats: &[SeatChange]) -> String {
-    let nodes = |node: fn(&SeatChange) -> NodeId| {
-        let nodes: BTreeSet<NodeId> = seats.iter().map(node).collect();
+/// Whose replicas pass to whom, and how many placement groups that is about.
+fn passed(replicas: &[ReplicaChange]) -> String {
+    let nodes = |node: fn(&ReplicaChange) -> NodeId| {
+        let nodes: BTreeSet<NodeId> = replicas.iter().map(node).collect();
         nodes.iter().map(NodeId::to_string).collect::<Vec<_>>().join(", ")
     };
-    let (from, to) = (nodes(|seat| seat.from), nodes(|seat| seat.to));
-    format!("{} placement groups from node {from} to {to}", seats.len())
+    let (from, to) = (nodes(|replica| replica.from), nodes(|replica| replica.to));
+    format!("{} placement groups from node {from} to {to}", replicas.len())
 }
 
 fn site_name(tx: &Transaction<'_>, id: SiteId) -> Result<String, StoreError> {

@@ -1,6 +1,6 @@
 //! The audit log: what is counted of it is there, names of requests lead into it, and so do the numbers of what was made.
 
-use types::{Deed, Revision};
+use types::{Action, Revision};
 
 use super::Checker;
 use crate::audit::{length, request_key};
@@ -36,16 +36,20 @@ impl<R: Rows> Checker<'_, R> {
     /// What administers the cluster gives its revision to what it makes, so each of those leads to a record. The first
     /// node alone has another number.
     fn made(&mut self) -> Result<(), StoreError> {
-        self.made_in::<Nodes>(|node, _| Revision(node.0), &[Deed::AddNode])?;
-        self.made_in::<Sites>(|site, _| Revision(site.0), &[Deed::AddSite])?;
-        self.made_in::<Policies>(|policy, _| Revision(policy.0), &[Deed::CreatePolicy])?;
-        self.made_in::<SnapshotSchedules>(|schedule, _| Revision(schedule.0), &[Deed::CreateSchedule])?;
-        self.made_in::<Quotas>(|_, quota| quota.since, &[Deed::SetQuota])?;
-        self.made_in::<Joinings>(|since, _| *since, &[Deed::ReplaceSeats])
+        self.made_in::<Nodes>(|node, _| Revision(node.0), &[Action::AddNode])?;
+        self.made_in::<Sites>(|site, _| Revision(site.0), &[Action::AddSite])?;
+        self.made_in::<Policies>(|policy, _| Revision(policy.0), &[Action::CreatePolicy])?;
+        self.made_in::<SnapshotSchedules>(|schedule, _| Revision(schedule.0), &[Action::CreateSchedule])?;
+        self.made_in::<Quotas>(|_, quota| quota.since, &[Action::SetQuota])?;
+        self.made_in::<Joinings>(|since, _| *since, &[Action::ReassignReplicas])
     }
 
     /// Each row of a table has the record of the operation that made it, if that is not forgotten.
-    fn made_in<T: Table>(&mut self, by: fn(&T::Key, &T::Row) -> Revision, deeds: &[Deed]) -> Result<(), StoreError> {
+    fn made_in<T: Table>(
+        &mut self,
+        by: fn(&T::Key, &T::Row) -> Revision,
+        actions: &[Action],
+    ) -> Result<(), StoreError> {
         let forgotten = meta::progress(self.rows)?.audit.forgotten.until.max(GENESIS);
         for row in self.rows.rows::<T>(KeyRange::all()) {
             let (key, row) = row?;
@@ -54,7 +58,7 @@ impl<R: Rows> Checker<'_, R> {
                 continue;
             }
             let record = self.rows.row::<AuditLog>(&made)?;
-            let known = record.is_some_and(|record| record.refused.is_none() && deeds.contains(&record.act.deed));
+            let known = record.is_some_and(|record| record.refused.is_none() && actions.contains(&record.act.action));
             self.expect(known, T::FAMILY, &key.encode(), "the audit log does not have who made it");
         }
         Ok(())

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use types::{NodeId, PlacementGroup, SeatState};
+use types::{NodeId, PlacementGroup, ReplicaState};
 
 use super::Checker;
 use crate::copies::copies_left;
@@ -33,7 +33,7 @@ impl<R: Rows> Checker<'_, R> {
         Ok(())
     }
 
-    /// A copy to be made is one of a block in use, whoever lacks it has a seat, and finds it where it is looked for.
+    /// A copy to be made is one of a block in use, whoever lacks it has a replica, and finds it where it is looked for.
     pub(super) fn short(&mut self) -> Result<(), StoreError> {
         let joinings = self.joinings()?;
         for row in self.rows.rows::<Short>(KeyRange::all()) {
@@ -41,12 +41,12 @@ impl<R: Rows> Checker<'_, R> {
             let in_use = self.rows.row::<Blocks>(&key.block)? == Some(key.pg);
             self.expect(in_use, Family::Short, &key.encode(), "its block is not in use");
             let group = self.rows.row::<Pgs>(&key.pg)?;
-            let seated = group.as_ref().is_some_and(|group| group.seat_of(key.holder).is_some());
+            let seated = group.as_ref().is_some_and(|group| group.replica_of(key.holder).is_some());
             self.expect(
                 seated || is_to_be_noted(&joinings, key),
                 Family::Short,
                 &key.encode(),
-                "the node has no seat in the placement group",
+                "the node has no replica in the placement group",
             );
             if let Some(group) = group {
                 let repair = self.rows.row::<Repairs>(&self.repair_key(&group, key)?)?.is_some();
@@ -67,23 +67,23 @@ impl<R: Rows> Checker<'_, R> {
         self.rows.rows::<Joinings>(KeyRange::all()).map(|row| row.map(|(_, row)| row)).collect()
     }
 
-    /// Each seat that is joining is gone on with, by one operation, and no other is.
+    /// Each replica that is joining is gone on with, by one operation, and no other is.
     pub(super) fn joining(&mut self) -> Result<(), StoreError> {
         let joinings = self.joinings()?;
-        let mut seats: Vec<_> =
-            joinings.iter().flat_map(|joining| &joining.seats).map(|(pg, node)| (*pg, *node)).collect();
+        let mut replicas: Vec<_> =
+            joinings.iter().flat_map(|joining| &joining.replicas).map(|(pg, node)| (*pg, *node)).collect();
         for row in self.rows.rows::<Pgs>(KeyRange::all()) {
             let (pg, group) = row?;
-            for seat in group.seats.iter().filter(|seat| seat.state == SeatState::Joining) {
-                let known = seats.iter().position(|known| *known == (pg, seat.node));
-                self.expect(known.is_some(), Family::Pg, &pg.encode(), "nobody fills a seat that is joining");
+            for replica in group.replicas.iter().filter(|replica| replica.state == ReplicaState::Joining) {
+                let known = replicas.iter().position(|known| *known == (pg, replica.node));
+                self.expect(known.is_some(), Family::Pg, &pg.encode(), "nobody fills a replica that is joining");
                 if let Some(known) = known {
-                    seats.swap_remove(known);
+                    replicas.swap_remove(known);
                 }
             }
         }
-        for (pg, node) in seats {
-            self.fault(Family::Joining, &pg.encode(), format!("node {node} has no seat there that is joining"));
+        for (pg, node) in replicas {
+            self.fault(Family::Joining, &pg.encode(), format!("node {node} has no replica there that is joining"));
         }
         Ok(())
     }
@@ -115,11 +115,11 @@ impl<R: Rows> Checker<'_, R> {
     }
 }
 
-/// Whether a missing copy may be one of a node that had a seat before, because its block has not been looked at since.
+/// Whether a missing copy may be one of a node that had a replica before, because its block has not been looked at since.
 fn is_to_be_noted(joinings: &[JoiningRow], key: ShortKey) -> bool {
     let ahead = |noted: Noted| match noted {
         Noted::UpTo(last) => last.is_none_or(|last| key.block > last),
         Noted::All => false,
     };
-    joinings.iter().any(|joining| joining.seats.contains_key(&key.pg) && ahead(joining.noted))
+    joinings.iter().any(|joining| joining.replicas.contains_key(&key.pg) && ahead(joining.noted))
 }

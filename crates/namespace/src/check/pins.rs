@@ -1,6 +1,6 @@
 //! Pins of snapshots: sessions know of theirs, and what nobody needs is gone.
 
-use types::{Deed, Revision, SnapshotId, SnapshotState};
+use types::{Action, Revision, SnapshotId, SnapshotState};
 
 use super::Checker;
 use crate::database::Rows;
@@ -58,6 +58,6 @@ impl<R: Rows> Checker<'_, R> {
     /// Whether a job took a snapshot, as far as the audit log reaches back: both have the number of one operation.
     fn was_taken_by_job(&self, id: SnapshotId) -> Result<bool, StoreError> {
         let record = self.rows.row::<AuditLog>(&Revision(id.0))?;
-        Ok(record.is_some_and(|record| record.act.deed == Deed::StartBackup))
+        Ok(record.is_some_and(|record| record.act.action == Action::StartBackup))
     }
 }

@@ -1,9 +1,9 @@
 //! The cluster's records: names lead to them, policies and their jobs know of each other, a snapshot is held as often as
-//! they need it, seats are on volumes that are there, and the last comparison is one that was asked for.
+//! they need it, replicas are on volumes that are there, and the last comparison is one that was asked for.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use types::{NodeId, PolicyId, SeatState, SiteId, SnapshotId, SnapshotState};
+use types::{NodeId, PolicyId, ReplicaState, SiteId, SnapshotId, SnapshotState};
 
 use super::Checker;
 use crate::database::Rows;
@@ -117,21 +117,21 @@ impl<R: Rows> Checker<'_, R> {
         Ok(())
     }
 
-    /// A placement group belongs to a pool, and has its seats, one of them full, on volumes of different nodes.
-    pub(super) fn seats(&mut self) -> Result<(), StoreError> {
+    /// A placement group belongs to a pool, and has its replicas, one of them full, on volumes of different nodes.
+    pub(super) fn replicas(&mut self) -> Result<(), StoreError> {
         for row in self.rows.rows::<Pgs>(KeyRange::all()) {
             let (id, group) = row?;
             let pool = self.rows.row::<Pools>(&group.pool)?;
-            let whole = pool.is_some_and(|pool| group.seats.len() == usize::from(pool.replicas));
-            self.expect(whole, Family::Pg, &id.encode(), "it has not as many seats as its pool has copies");
-            let full = group.seats.iter().any(|seat| seat.state == SeatState::Full);
-            self.expect(full, Family::Pg, &id.encode(), "none of its seats is full");
+            let whole = pool.is_some_and(|pool| group.replicas.len() == usize::from(pool.replicas));
+            self.expect(whole, Family::Pg, &id.encode(), "it has not as many replicas as its pool has copies");
+            let full = group.replicas.iter().any(|replica| replica.state == ReplicaState::Full);
+            self.expect(full, Family::Pg, &id.encode(), "none of its replicas is full");
             let mut nodes = BTreeSet::new();
-            for seat in &group.seats {
-                let node = self.rows.row::<Nodes>(&seat.node)?;
-                let there = node.is_some_and(|node| node.volumes.contains(&seat.volume));
-                self.expect(there, Family::Pg, &id.encode(), "the volume of a seat is not there");
-                self.expect(nodes.insert(seat.node), Family::Pg, &id.encode(), "a node has two of its seats");
+            for replica in &group.replicas {
+                let node = self.rows.row::<Nodes>(&replica.node)?;
+                let there = node.is_some_and(|node| node.volumes.contains(&replica.volume));
+                self.expect(there, Family::Pg, &id.encode(), "the volume of a replica is not there");
+                self.expect(nodes.insert(replica.node), Family::Pg, &id.encode(), "a node has two of its replicas");
             }
         }
         Ok(())

@@ -55,8 +55,8 @@ mod tests {
 
     #[test]
     fn a_file_has_so_many_names_and_room_for_another_one_when_one_goes() {
-        let folder = tempfile::tempdir().unwrap();
-        let store = Store::open(folder.path().join("state")).unwrap();
+        let dir = tempfile::tempdir().unwrap();
+        let store = Store::open(dir.path().join("state")).unwrap();
         let mut index = 0;
         let mut run = |change| {
             index += 1;

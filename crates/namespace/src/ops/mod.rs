@@ -138,7 +138,7 @@ fn perform_registration(tx: &mut Transaction<'_>, registration: &Registration) -
         Registration::AddNode(node) => registry::add_node(tx, node),
         Registration::StartNode { node, address } => registry::start_node(tx, *node, address),
         Registration::FormPool { replicas, groups, nodes } => registry::form_pool(tx, *replicas, *groups, nodes),
-        Registration::ReplaceSeats { seats } => joining::replace_seats(tx, seats),
+        Registration::ReassignReplicas { replicas } => joining::reassign_replicas(tx, replicas),
         Registration::AddSite(site) => site::add(tx, site),
         Registration::UpdateSite { site, organisation, location, settings, credentials } => {
             site::update(tx, *site, organisation, location, settings, *credentials)

@@ -2,7 +2,7 @@
 
 use types::{
     Incarnation, NewNode, Node, NodeId, OperationError, Outcome, PgId, PgVersion, PlacementGroup, Pool, PoolId,
-    Quantity, RecordKind, Seat, SeatState,
+    Quantity, RecordKind, Replica, ReplicaState,
 };
 
 use super::{check_record_name, no_record, out_of_range};
@@ -13,8 +13,8 @@ use crate::read::Read as _;
 use crate::tables::{Names, Nodes, Pgs, Pools};
 use crate::transaction::Transaction;
 
-/// Seats of one placement group: as many as a [`types::SeatSet`] has bits.
-const SEATS_MAX: u16 = 16;
+/// Replicas of one placement group: as many as a [`types::ReplicaSet`] has bits.
+const REPLICAS_MAX: u16 = 16;
 /// Placement groups of one pool: their table is small enough to be read whole.
 const GROUPS_MAX: u32 = 65_536;
 
@@ -68,7 +68,7 @@ pub fn form_pool(tx: &mut Transaction<'_>, replicas: u16, groups: u32, nodes: &[
 }
 
 fn check_pool(replicas: u16, groups: u32, members: &[Node]) -> Result<(), OperationError> {
-    let replicas_max = members.len().min(SEATS_MAX.into());
+    let replicas_max = members.len().min(REPLICAS_MAX.into());
     if usize::from(replicas) > replicas_max || replicas == 0 {
         return Err(out_of_range(Quantity::Replicas, replicas.into(), replicas_max));
     }
@@ -81,19 +81,19 @@ fn check_pool(replicas: u16, groups: u32, members: &[Node]) -> Result<(), Operat
     }
 }
 
-/// Placement groups with seats on neighbours in the ring of nodes. Each next group begins one node further, so that
-/// every node has as many seats as any other, one more at most; each round of the ring takes the next volumes.
+/// Placement groups with replicas on neighbours in the ring of nodes. Each next group begins one node further, so that
+/// every node has as many replicas as any other, one more at most; each round of the ring takes the next volumes.
 fn spread(pool: &Pool, groups: u32, members: &[Node]) -> Vec<PlacementGroup> {
     let group = |number: u32| {
         let start = number as usize;
         let round = start / members.len();
-        let seat = |index: usize| {
+        let replica = |index: usize| {
             let node = members.iter().cycle().nth((start + index) % members.len())?;
             let volume = *node.volumes.iter().cycle().nth(round % node.volumes.len())?;
-            Some(Seat { node: node.id, volume, state: SeatState::Full })
+            Some(Replica { node: node.id, volume, state: ReplicaState::Full })
         };
-        let seats = (0..usize::from(pool.replicas)).filter_map(seat).collect();
-        PlacementGroup { id: PgId(number + 1), pool: pool.id, version: PgVersion(1), seats }
+        let replicas = (0..usize::from(pool.replicas)).filter_map(replica).collect();
+        PlacementGroup { id: PgId(number + 1), pool: pool.id, version: PgVersion(1), replicas }
     };
     (0..groups).map(group).collect()
 }
@@ -118,19 +118,19 @@ mod tests {
     }
 
     #[test]
-    fn seats_of_a_group_are_on_different_nodes_and_all_volumes_get_a_fair_share() {
+    fn replicas_of_a_group_are_on_different_nodes_and_all_volumes_get_a_fair_share() {
         let members = [node(1, 2), node(4, 2), node(9, 2), node(12, 2), node(20, 2)];
         let groups = spread(&Pool { id: PoolId(1), replicas: 3 }, 60, &members);
-        let mut seats: BTreeMap<(NodeId, VolumeId), usize> = BTreeMap::new();
+        let mut replicas: BTreeMap<(NodeId, VolumeId), usize> = BTreeMap::new();
         for group in &groups {
-            let nodes: BTreeSet<_> = group.seats.iter().map(|seat| seat.node).collect();
+            let nodes: BTreeSet<_> = group.replicas.iter().map(|replica| replica.node).collect();
             assert_eq!(nodes.len(), 3, "{group:?}");
-            for seat in &group.seats {
-                *seats.entry((seat.node, seat.volume)).or_default() += 1;
+            for replica in &group.replicas {
+                *replicas.entry((replica.node, replica.volume)).or_default() += 1;
             }
         }
-        assert_eq!(seats.len(), 10);
-        assert!(seats.values().all(|&count| count == 18), "{seats:?}");
+        assert_eq!(replicas.len(), 10);
+        assert!(replicas.values().all(|&count| count == 18), "{replicas:?}");
     }
 
     #[test]

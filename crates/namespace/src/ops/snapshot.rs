@@ -192,8 +192,8 @@ mod tests {
 
     #[test]
     fn there_are_so_many_live_snapshots_and_room_for_another_one_when_one_is_deleted() {
-        let folder = tempfile::tempdir().unwrap();
-        let store = Store::open(folder.path().join("state")).unwrap();
+        let dir = tempfile::tempdir().unwrap();
+        let store = Store::open(dir.path().join("state")).unwrap();
         let mut batch = WriteBatch::default();
         for number in 1..SNAPSHOTS_MAX as u64 {
             // After all that are taken here.

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use types::{BlockId, NodeId, PgId, Seat, SeatState, SessionId};
+use types::{BlockId, NodeId, PgId, Replica, ReplicaState, SessionId};
 
 use super::View;
 use crate::error::StoreError;
@@ -67,11 +67,11 @@ impl View {
         Ok(orphaned)
     }
 
-    /// Those of some blocks that are in use, and of which a node's copy is one too many: it has no seat in their placement
-    /// group, and every seat has its copy. Before that the node's may be the only one. The state does not know that a disk
-    /// has died, so the caller says on which seats' copies one can count.
+    /// Those of some blocks that are in use, and of which a node's copy is one too many: it has no replica in their placement
+    /// group, and every replica has its copy. Before that the node's may be the only one. The state does not know that a disk
+    /// has died, so the caller says on which replicas' copies one can count.
     ///
-    /// Unlike that of orphans, this judgement may change: the node may get its seat back, and others may lose their copies.
+    /// Unlike that of orphans, this judgement may change: the node may get its replica back, and others may lose their copies.
     /// So whoever removes copies asks the newest state.
     ///
     /// # Errors
@@ -80,16 +80,17 @@ impl View {
         &self,
         node: NodeId,
         blocks: &[BlockId],
-        is_sound: impl Fn(&Seat) -> bool,
+        is_sound: impl Fn(&Replica) -> bool,
     ) -> Result<Vec<BlockId>, StoreError> {
-        let can_count_on = |seat: &Seat| seat.state == SeatState::Full && seat.node != node && is_sound(seat);
+        let can_count_on =
+            |replica: &Replica| replica.state == ReplicaState::Full && replica.node != node && is_sound(replica);
         let mut groups = BTreeMap::new();
         let mut surplus = Vec::new();
         for &block in blocks {
             let Some(pg) = self.rows.row::<Blocks>(&block)? else { continue };
             let can_do_without = match groups.get(&pg) {
                 Some(&known) => known,
-                None => *groups.entry(pg).or_insert(self.all_seats(pg, can_count_on)?),
+                None => *groups.entry(pg).or_insert(self.all_replicas(pg, can_count_on)?),
             };
             if can_do_without && self.short_of(pg, block)?.is_empty() {
                 surplus.push(block);
@@ -98,9 +99,9 @@ impl View {
         Ok(surplus)
     }
 
-    /// Whether something holds for all seats of a placement group.
-    fn all_seats(&self, pg: PgId, holds: impl Fn(&Seat) -> bool) -> Result<bool, StoreError> {
-        Ok(self.rows.row::<Pgs>(&pg)?.is_some_and(|group| group.seats.iter().all(holds)))
+    /// Whether something holds for all replicas of a placement group.
+    fn all_replicas(&self, pg: PgId, holds: impl Fn(&Replica) -> bool) -> Result<bool, StoreError> {
+        Ok(self.rows.row::<Pgs>(&pg)?.is_some_and(|group| group.replicas.iter().all(holds)))
     }
 
     fn publishable(&self, session: SessionId) -> Result<Publishable, StoreError> {

@@ -45,15 +45,16 @@ impl View {
         Ok(rows.into_iter().map(|(key, _)| key.copy).collect())
     }
 
-    /// A node that is to delete copies and has no seat any more, with at most so many of them, if there is one. It was
+    /// A node that is to delete copies and has no replica any more, with at most so many of them, if there is one. It was
     /// replaced, and may never come back to say that they are deleted. If it does, it finds them to be orphans.
     ///
     /// # Errors
     /// The store failed.
     pub fn freed_by_replaced(&self, limit: usize) -> Result<Option<(NodeId, Vec<FreedCopy>)>, StoreError> {
-        // Few nodes have no seat; to look for the copies of the others is to step over all that they have acknowledged.
+        // Few nodes have no replica; to look for the copies of the others is to step over all that they have acknowledged.
         let groups = self.placement_groups()?;
-        let seated: BTreeSet<NodeId> = groups.iter().flat_map(|group| &group.seats).map(|seat| seat.node).collect();
+        let seated: BTreeSet<NodeId> =
+            groups.iter().flat_map(|group| &group.replicas).map(|replica| replica.node).collect();
         for row in self.rows.rows::<Nodes>(KeyRange::all()) {
             let (node, _) = row?;
             if seated.contains(&node) {
@@ -78,7 +79,7 @@ impl View {
     }
 
     /// Those of some blocks of which a node counts as having a copy on one of its volumes. Copies that lie on another one
-    /// than that of its seat are left from another time: nobody counts on them.
+    /// than that of its replica are left from another time: nobody counts on them.
     ///
     /// # Errors
     /// The store failed.
@@ -114,13 +115,13 @@ impl View {
 
     /// Those of some blocks in use, given with their placement groups, of which a node counts as having a copy.
     fn counted(&self, node: NodeId, volume: VolumeId, used: Vec<(BlockId, PgId)>) -> Result<Vec<BlockId>, StoreError> {
-        let joining = self.seats_to_be_noted()?;
+        let joining = self.replicas_to_be_noted()?;
         let mut groups = BTreeMap::new();
         let mut counted = Vec::new();
         for (block, pg) in used {
             let is_seated = match groups.get(&pg) {
                 Some(&known) => known,
-                None => *groups.entry(pg).or_insert(self.has_seat(pg, node, volume)?),
+                None => *groups.entry(pg).or_insert(self.has_replica(pg, node, volume)?),
             };
             // What is not noted yet will be, whether or not there is a copy.
             let is_noted = joining.get(&(pg, node)).is_none_or(|noted| noted.is_some_and(|last| block <= last));
@@ -131,9 +132,9 @@ impl View {
         Ok(counted)
     }
 
-    fn has_seat(&self, pg: PgId, node: NodeId, volume: VolumeId) -> Result<bool, StoreError> {
+    fn has_replica(&self, pg: PgId, node: NodeId, volume: VolumeId) -> Result<bool, StoreError> {
         let group = self.rows.row::<Pgs>(&pg)?;
-        Ok(group.is_some_and(|group| group.seat_of(node).is_some_and(|seat| seat.volume == volume)))
+        Ok(group.is_some_and(|group| group.replica_of(node).is_some_and(|replica| replica.volume == volume)))
     }
 
     /// How many blocks have their only copy on a node; counted up to `limit`. A holder that joins counts as one that has
@@ -142,10 +143,10 @@ impl View {
     /// # Errors
     /// The store failed.
     pub fn only_copies(&self, node: NodeId, limit: usize) -> Result<u64, StoreError> {
-        let unknown = self.seats_to_be_noted()?;
+        let unknown = self.replicas_to_be_noted()?;
         let mut count = 0;
-        for group in self.placement_groups()?.into_iter().filter(|group| group.seat_of(node).is_some()) {
-            let others = group.seats.iter().map(|seat| seat.node).filter(|other| *other != node);
+        for group in self.placement_groups()?.into_iter().filter(|group| group.replica_of(node).is_some()) {
+            let others = group.replicas.iter().map(|replica| replica.node).filter(|other| *other != node);
             let (empty, others): (Vec<_>, Vec<_>) = others.partition(|other| unknown.contains_key(&(group.id, *other)));
             // What all others lack is what each of them lacks.
             let Some(first) = others.first() else { continue };
@@ -171,16 +172,16 @@ impl View {
         Ok(!lacks(node)?)
     }
 
-    /// The seats of which it is not known yet what their nodes lack, and up to which block it is.
-    fn seats_to_be_noted(&self) -> Result<BTreeMap<(PgId, NodeId), Option<BlockId>>, StoreError> {
-        let mut seats = BTreeMap::new();
+    /// The replicas of which it is not known yet what their nodes lack, and up to which block it is.
+    fn replicas_to_be_noted(&self) -> Result<BTreeMap<(PgId, NodeId), Option<BlockId>>, StoreError> {
+        let mut replicas = BTreeMap::new();
         for row in self.rows.rows::<Joinings>(KeyRange::all()) {
             let (_, joining) = row?;
             if let Noted::UpTo(last) = joining.noted {
-                seats.extend(joining.seats.into_iter().map(|seat| (seat, last)));
+                replicas.extend(joining.replicas.into_iter().map(|replica| (replica, last)));
             }
         }
-        Ok(seats)
+        Ok(replicas)
     }
 
     /// What each node lacks that lacks something.
@@ -200,8 +201,8 @@ impl View {
         Ok(self.rows.row::<Backlogs>(&node)?.map_or(0, |backlog| backlog.copies))
     }
 
-    /// An operation that gave seats to other nodes, if some step goes on with them now: more of what those nodes lack
-    /// can be noted, since they lack fewer than `copies_max` copies that are; or a seat can be made full.
+    /// An operation that gave replicas to other nodes, if some step goes on with them now: more of what those nodes lack
+    /// can be noted, since they lack fewer than `copies_max` copies that are; or a replica can be made full.
     ///
     /// # Errors
     /// The store failed.
@@ -216,7 +217,7 @@ impl View {
     }
 
     fn goes_on(&self, joining: &JoiningRow, copies_max: u64) -> Result<bool, StoreError> {
-        for (pg, node) in &joining.seats {
+        for (pg, node) in &joining.replicas {
             let goes_on = match joining.noted {
                 // One that fetches nothing holds up no other.
                 Noted::UpTo(_) => self.lacking(*node)? < copies_max,

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use namespace::{Entry, MembershipChange};
 use types::{
-    Account, Act, AuditRecord, Author, Change, Deed, ErrorKind, FileKind, Generation, JobOperation, Limits, Lin,
+    Account, Act, Action, AuditRecord, Author, Change, ErrorKind, FileKind, Generation, JobOperation, Limits, Lin,
     NodeId, Operation, OperationError, Outcome, PolicySpec, Principal, QuotaOperation, RecordKind, Registration,
     RepositoryId, Request, RequestKey, Revision, Shrinkage, Site, Timestamp,
 };
@@ -23,7 +23,7 @@ fn take(name: &str) -> Operation {
 }
 
 fn note(object: &str) -> Operation {
-    Operation::Note(Act { deed: Deed::MakeTokens, object: object.into() })
+    Operation::Note(Act { action: Action::MakeTokens, object: object.into() })
 }
 
 impl World {
@@ -44,9 +44,9 @@ impl World {
         self.view().audit_log(None, usize::MAX).unwrap()
     }
 
-    /// Deeds with what they were done to, the newest first.
-    fn deeds(&self) -> Vec<(&'static str, String)> {
-        self.log().into_iter().map(|(_, record)| (record.act.deed.name(), record.act.object)).collect()
+    /// Actions with what they were done to, the newest first.
+    fn actions(&self) -> Vec<(&'static str, String)> {
+        self.log().into_iter().map(|(_, record)| (record.act.action.name(), record.act.object)).collect()
     }
 }
 
@@ -63,7 +63,7 @@ fn the_log_tells_who_did_what_through_which_node_when_and_what_came_of_it() {
     assert_eq!((done.at.seconds, refusal.at.seconds), (1, 2));
     assert_eq!((&done.author, &refusal.author), (&Some(ada), &Some(bob)));
     assert_eq!((&done.refused, &refusal.refused), (&None, &Some(refused)));
-    assert_eq!(world.deeds(), vec![("snapshot.create", "monday".to_owned()); 2]);
+    assert_eq!(world.actions(), vec![("snapshot.create", "monday".to_owned()); 2]);
     let before = world.view().audit_log(Some(*second), 10).unwrap();
     assert_eq!(before, [(*first, done.clone())]);
     world.check();
@@ -87,7 +87,7 @@ fn what_was_removed_is_called_by_the_name_that_it_had() {
         ("quota.set", "/home/ada: 10 bytes"),
         ("snapshot.create", "monday"),
     ];
-    assert_eq!(world.deeds(), expected.map(|(deed, object)| (deed, object.to_owned())));
+    assert_eq!(world.actions(), expected.map(|(action, object)| (action, object.to_owned())));
 }
 
 #[test]
@@ -103,18 +103,18 @@ fn what_clients_and_nodes_do_all_day_leaves_nothing() {
     world.run(Operation::CloseSession { session }).unwrap();
     assert_eq!(world.log(), founding);
     world.run(Operation::Register(start("elsewhere:1"))).unwrap();
-    assert_eq!(world.deeds()[0], ("node.move", "node 1 from n1:7000 to elsewhere:1".to_owned()));
+    assert_eq!(world.actions()[0], ("node.move", "node 1 from n1:7000 to elsewhere:1".to_owned()));
 }
 
 #[test]
 fn what_becomes_of_votes_is_in_the_log_with_the_membership_itself() {
     let mut world = World::new();
     let leader = Author { principal: Principal::Node(NodeId(1)), through: NodeId(1), request: None };
-    let act = |deed, object: &str| Act { deed, object: object.into() };
+    let act = |action, object: &str| Act { action, object: object.into() };
     let change = MembershipChange {
         record: Bytes::from_static(b"members"),
         author: Some(leader.clone()),
-        acts: vec![act(Deed::PromoteNode, "node 4"), act(Deed::DemoteNode, "node 3")],
+        acts: vec![act(Action::PromoteNode, "node 4"), act(Action::DemoteNode, "node 3")],
     };
     let apply_change = |world: &mut World| {
         let entry = Entry { membership: Some(change.clone()), batch: None, ..world.entry(Vec::new()) };
@@ -152,7 +152,7 @@ fn a_request_that_comes_again_gives_its_first_result_and_leaves_one_record() {
     world.run_for(&ada, note("token")).unwrap();
     assert_eq!(world.log().len(), 5);
     world.run_for(&ada, note("another token")).unwrap();
-    assert_eq!(world.deeds()[..2].iter().map(|deed| &deed.1[..]).collect::<Vec<_>>(), ["another token", "token"]);
+    assert_eq!(world.actions()[..2].iter().map(|action| &action.1[..]).collect::<Vec<_>>(), ["another token", "token"]);
     world.check();
 }
 
@@ -213,7 +213,7 @@ fn the_oldest_records_make_room_and_a_reader_can_tell() {
     let log = world.log();
     assert_eq!((log.len() as u64, log.last().unwrap().0), (MANY, first.next()));
     world.run_for(&admin("ada", "first"), accept()).unwrap();
-    assert_eq!(world.deeds()[0].0, "time.accept", "nobody knows any more that it came before");
+    assert_eq!(world.actions()[0].0, "time.accept", "nobody knows any more that it came before");
     world.check();
 }
 

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use namespace::StoredContent;
 use types::{
     AttributeChanges, BLOCK_LENGTH_MAX, BlockId, Change, CloneRange, Content, FileKind, Lin, NewExtent, NodeId,
-    Operation, OperationError, Outcome, PgId, PgVersion, Run, SeatSet, SessionId, ShortCopy, Tail,
+    Operation, OperationError, Outcome, PgId, PgVersion, ReplicaSet, Run, SessionId, ShortCopy, Tail,
 };
 
 use crate::world::{World, attributes, extent, part, steps_over_rows};
@@ -81,24 +81,24 @@ fn an_acknowledged_holder_has_nothing_left_to_free() {
 }
 
 #[test]
-fn a_write_needs_a_quorum_of_full_seats_of_the_present_membership() {
+fn a_write_needs_a_quorum_of_full_replicas_of_the_present_membership() {
     let (mut world, session) = World::with_pool();
     let f = world.file(Lin::ROOT, "f");
     let block = BlockId { session, sequence: 1 };
     let mut new = extent(session, 1, 0, 10);
-    new.acknowledged = SeatSet(0b100);
+    new.acknowledged = ReplicaSet(0b100);
     let refused = OperationError::TooFewCopies { block, acknowledged: 1, needed: 2 };
     assert_eq!(write(&mut world, f, &[new.clone()]), Err(refused));
-    new.acknowledged = SeatSet(0b11_1000);
+    new.acknowledged = ReplicaSet(0b11_1000);
     let refused = OperationError::TooFewCopies { block, acknowledged: 0, needed: 2 };
-    assert_eq!(write(&mut world, f, &[new.clone()]), Err(refused), "seats that do not exist");
-    new.acknowledged = SeatSet(0b101);
+    assert_eq!(write(&mut world, f, &[new.clone()]), Err(refused), "replicas that do not exist");
+    new.acknowledged = ReplicaSet(0b101);
     new.pg_version = PgVersion(2);
     let refused = OperationError::StalePlacement { pg: PgId(2), given: PgVersion(2), current: PgVersion(1) };
     assert_eq!(write(&mut world, f, &[new.clone()]), Err(refused));
     new.pg_version = PgVersion(1);
     write(&mut world, f, &[new]).unwrap();
-    let holder = world.view().placement_group(PgId(2)).unwrap().seats[1].node;
+    let holder = world.view().placement_group(PgId(2)).unwrap().replicas[1].node;
     let short = ShortCopy { pg: PgId(2), block, holder };
     assert_eq!(world.view().short(PgId(2), None, 10).unwrap(), [short]);
     world.remove(Lin::ROOT, "f").unwrap();

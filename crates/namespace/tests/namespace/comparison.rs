@@ -21,7 +21,7 @@ fn compare() -> Request {
 #[test]
 fn what_is_compared_is_the_state_after_one_entry_however_entries_are_packed() {
     let mut world = World::new();
-    let other = Store::open(world.folder.path().join("other")).unwrap();
+    let other = Store::open(world.dir.path().join("other")).unwrap();
     let requests = [vec![make("a")], vec![make("b"), compare(), make("c")], vec![make("d")]];
     let entries: Vec<Entry> = requests.into_iter().map(|requests| world.entry(requests)).collect();
     for entry in &entries {
@@ -67,11 +67,11 @@ fn the_last_comparison_is_known_in_a_copy_and_after_a_restart() {
     let last = LastComparison { index: 1, comparison };
     assert_eq!(world.view().last_comparison().unwrap(), last);
 
-    let copy = world.folder.path().join("copy");
+    let copy = world.dir.path().join("copy");
     world.store.checkpoint(&copy).unwrap();
-    let World { store, folder, .. } = world;
+    let World { store, dir, .. } = world;
     drop(store);
-    for store in [copy, folder.path().join("state")] {
+    for store in [copy, dir.path().join("state")] {
         let view = Store::open(store).unwrap().view().unwrap();
         assert_eq!(view.last_comparison().unwrap(), last);
         assert_eq!(view.check().unwrap(), []);
@@ -82,7 +82,7 @@ fn the_last_comparison_is_known_in_a_copy_and_after_a_restart() {
 #[test]
 fn the_row_of_the_last_comparison_is_no_difference() {
     let mut world = World::new();
-    let other = Store::open(world.folder.path().join("other")).unwrap();
+    let other = Store::open(world.dir.path().join("other")).unwrap();
     let entry = world.entry(vec![compare()]);
     let mut without = entry.clone();
     without.batch.as_mut().unwrap().requests = vec![request(Operation::Tick { after: 7 })];
@@ -110,7 +110,7 @@ fn a_row_that_no_operation_wrote_is_found_in_one_pass_over_all_rows() {
     for entry in 0..6 {
         world.apply((0..500).map(|file| make(&format!("{entry}-{file}"))).collect());
     }
-    let copy = world.folder.path().join("copy");
+    let copy = world.dir.path().join("copy");
     world.store.checkpoint(&copy).unwrap();
     damage::put_row(&copy, Family::Xattr, b"a key", b"a value").unwrap();
     let (good, bad) = (world.view(), Store::open(&copy).unwrap().view().unwrap());

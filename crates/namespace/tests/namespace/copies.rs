@@ -2,18 +2,18 @@
 
 use namespace::{Backlog, Repair};
 use types::{
-    BlockId, Content, CopyOperation, FreedCopy, Lin, NodeId, Operation, OperationError, PgId, SeatSet, SessionId,
+    BlockId, Content, CopyOperation, FreedCopy, Lin, NodeId, Operation, OperationError, PgId, ReplicaSet, SessionId,
     VolumeId,
 };
 use uuid::Uuid;
 
 use crate::world::{Answer, World, extent};
 
-/// Writes a file of one block, of which some seats have a copy.
-fn write(world: &mut World, session: SessionId, sequence: u64, seats: u16) -> (PgId, BlockId) {
+/// Writes a file of one block, of which some replicas have a copy.
+fn write(world: &mut World, session: SessionId, sequence: u64, replicas: u16) -> (PgId, BlockId) {
     let file = world.file(Lin::ROOT, &sequence.to_string());
     let mut new = extent(session, sequence, 0, 10);
-    new.acknowledged = SeatSet(seats);
+    new.acknowledged = ReplicaSet(replicas);
     let written = (new.extent.pg, new.extent.block);
     world.write(file, Content::Extents(vec![new])).unwrap();
     written
@@ -36,7 +36,7 @@ fn repairs(world: &World, node: NodeId) -> Vec<(u8, BlockId)> {
 fn a_copy_is_missing_until_its_holder_has_made_it() {
     let (mut world, session) = World::with_pool();
     let (pg, block) = write(&mut world, session, 1, 0b011);
-    let missing = world.view().placement_group(pg).unwrap().seats[2].node;
+    let missing = world.view().placement_group(pg).unwrap().replicas[2].node;
     assert_eq!(repairs(&world, missing), [(2, block)]);
     let since = world.view().state_time();
     assert_eq!(world.view().backlogs().unwrap(), [Backlog { node: missing, copies: 1, since }]);
@@ -55,8 +55,8 @@ fn a_copy_is_missing_until_its_holder_has_made_it() {
 fn blocks_with_the_fewest_copies_come_first() {
     let (mut world, session) = World::with_pool();
     let blocks: Vec<_> = [1, 5, 9].into_iter().map(|sequence| write(&mut world, session, sequence, 0b011)).collect();
-    let seats = world.view().placement_group(blocks[0].0).unwrap().seats;
-    let [first, _, last] = [0, 1, 2].map(|seat| seats[seat].node);
+    let replicas = world.view().placement_group(blocks[0].0).unwrap().replicas;
+    let [first, _, last] = [0, 1, 2].map(|replica| replicas[replica].node);
     lost(&mut world, first, &[blocks[2].1]).unwrap();
     assert_eq!(repairs(&world, last), [(1, blocks[2].1), (2, blocks[0].1), (2, blocks[1].1)]);
     made(&mut world, first, &[blocks[2].1]).unwrap();
@@ -94,10 +94,10 @@ fn what_is_not_in_use_or_of_another_group_is_not_lost() {
 #[test]
 fn all_copies_that_a_volume_should_have_are_told_page_by_page() {
     let (mut world, session) = World::with_pool();
-    let seats = [0b111, 0b110, 0b111, 0b111];
+    let replicas = [0b111, 0b110, 0b111, 0b111];
     let blocks: Vec<_> =
-        (1..).zip(seats).map(|(sequence, seats)| write(&mut world, session, sequence, seats)).collect();
-    let lacking = world.view().placement_group(blocks[1].0).unwrap().seats.remove(0);
+        (1..).zip(replicas).map(|(sequence, replicas)| write(&mut world, session, sequence, replicas)).collect();
+    let lacking = world.view().placement_group(blocks[1].0).unwrap().replicas.remove(0);
     let (mut told, mut after) = (Vec::new(), None);
     for _ in 0..2 {
         let (page, last) = world.view().next_counted_copies(lacking.node, lacking.volume, after, 3).unwrap();

@@ -1,23 +1,23 @@
-//! Random histories of copies: they are lost and fetched, and seats pass from node to node while files come and go.
+//! Random histories of copies: they are lost and fetched, and replicas pass from node to node while files come and go.
 //!
 //! The model is what lies on which node's disk. Nodes are honest: they say at once what they have lost, and of a copy that
-//! they have it once they have fetched it from whoever has one, with a seat or without. So what the state counts as a copy
-//! has to be one at any time, and in the end every seat is full and has everything.
+//! they have it once they have fetched it from whoever has one, with a replica or without. So what the state counts as a copy
+//! has to be one at any time, and in the end every replica is full and has everything.
 //! A failure prints the seed; `HOLDFAST_SEED=<seed>` runs it alone.
 
 use std::collections::BTreeSet;
 
 use runtime::Seed;
 use types::{
-    BlockId, Content, CopyOperation, Lin, Node, NodeId, Operation, PgId, PlacementGroup, Registration, SeatChange,
-    SeatSet, SeatState, SessionId,
+    BlockId, Content, CopyOperation, Lin, Node, NodeId, Operation, PgId, PlacementGroup, Registration, ReplicaChange,
+    ReplicaSet, ReplicaState, SessionId,
 };
 
 use crate::world::{World, extent};
 
 const SEEDS: u64 = 8;
 const STEPS: u64 = 150;
-/// Nodes besides the three that have all seats in the beginning.
+/// Nodes besides the three that have all replicas in the beginning.
 const SPARE_NODES: u128 = 2;
 
 #[test]
@@ -31,8 +31,8 @@ fn random_histories_of_copies_count_none_that_is_not_there() {
         history.end();
         passed += history.passed;
     }
-    println!("seats that passed to other nodes: {passed}");
-    assert!(passed > 0 || is_replay, "no seat has passed to another node");
+    println!("replicas that passed to other nodes: {passed}");
+    assert!(passed > 0 || is_replay, "no replica has passed to another node");
 }
 
 struct History {
@@ -45,7 +45,7 @@ struct History {
     blocks: Vec<(BlockId, PgId)>,
     /// Who has which of them.
     disks: BTreeSet<(NodeId, BlockId)>,
-    /// How many seats have passed to other nodes.
+    /// How many replicas have passed to other nodes.
     passed: usize,
 }
 
@@ -72,25 +72,25 @@ impl History {
         self.compare();
     }
 
-    /// Writes a file of one block, which some seats have by then: two full ones are enough, others do not help.
+    /// Writes a file of one block, which some replicas have by then: two full ones are enough, others do not help.
     fn write(&mut self) {
         self.sequence += 1;
         let mut new = extent(self.session, self.sequence, 0, 10);
         let (block, pg, name) = (new.extent.block, new.extent.pg, self.sequence.to_string());
         let group = self.world.view().placement_group(pg).unwrap();
-        let put: Vec<usize> = (0..group.seats.len()).filter(|_| self.below(4) > 0).collect();
-        let full = put.iter().filter(|seat| group.seats[**seat].state == SeatState::Full).count();
+        let put: Vec<usize> = (0..group.replicas.len()).filter(|_| self.below(4) > 0).collect();
+        let full = put.iter().filter(|replica| group.replicas[**replica].state == ReplicaState::Full).count();
         new.pg_version = group.version;
-        new.acknowledged = put.iter().fold(SeatSet(0), |set, seat| set.with(*seat));
+        new.acknowledged = put.iter().fold(ReplicaSet(0), |set, replica| set.with(*replica));
         let file = self.world.file(Lin::ROOT, &name);
         let answer = self.world.write(file, Content::Extents(vec![new]));
-        assert_eq!(answer.is_ok(), full >= 2, "{full} full seats have {block}: {answer:?}");
+        assert_eq!(answer.is_ok(), full >= 2, "{full} full replicas have {block}: {answer:?}");
         if answer.is_err() {
             self.world.remove(Lin::ROOT, &name).unwrap();
             return;
         }
         self.blocks.push((block, pg));
-        self.disks.extend(put.into_iter().map(|seat| (group.seats[seat].node, block)));
+        self.disks.extend(put.into_iter().map(|replica| (group.replicas[replica].node, block)));
     }
 
     /// Removes a file. What becomes of its copies is another story.
@@ -142,7 +142,7 @@ impl History {
         }
     }
 
-    /// Goes on with seats that have passed to others; tells whether there was anything to go on with.
+    /// Goes on with replicas that have passed to others; tells whether there was anything to go on with.
     fn join(&mut self) -> bool {
         let Some(since) = self.world.view().next_joining(u64::MAX).unwrap() else { return false };
         let blocks_max = 1 + u32::try_from(self.below(8)).unwrap();
@@ -150,19 +150,20 @@ impl History {
         true
     }
 
-    /// Gives some seats of a node to another one.
+    /// Gives some replicas of a node to another one.
     fn replace(&mut self) {
         let (from, to) = (self.node().id, self.node());
         let groups = self.world.view().placement_groups().unwrap().into_iter();
-        let groups = groups.filter(|group| group.seat_of(from).is_some() && group.seat_of(to.id).is_none());
+        let groups = groups.filter(|group| group.replica_of(from).is_some() && group.replica_of(to.id).is_none());
         let groups: Vec<PlacementGroup> = groups.filter(|_| self.below(3) > 0).collect();
-        let has_another =
-            |group: &PlacementGroup| group.seats.iter().any(|seat| seat.node != from && seat.state == SeatState::Full);
+        let has_another = |group: &PlacementGroup| {
+            group.replicas.iter().any(|replica| replica.node != from && replica.state == ReplicaState::Full)
+        };
         let is_allowed = groups.iter().all(has_another);
         let (to, volume) = (to.id, to.volumes[0]);
-        let change = |group: &PlacementGroup| SeatChange { pg: group.id, version: group.version, from, to, volume };
-        let seats = groups.iter().map(change).collect();
-        let answer = self.world.run(Operation::Register(Registration::ReplaceSeats { seats }));
+        let change = |group: &PlacementGroup| ReplicaChange { pg: group.id, version: group.version, from, to, volume };
+        let replicas = groups.iter().map(change).collect();
+        let answer = self.world.run(Operation::Register(Registration::ReassignReplicas { replicas }));
         assert_eq!(answer.is_ok(), is_allowed, "{answer:?} to {groups:#?}");
         self.passed += if is_allowed { groups.len() } else { 0 };
     }
@@ -173,16 +174,16 @@ impl History {
         for &(block, pg) in &self.blocks {
             assert!(self.disks.iter().any(|(_, other)| *other == block), "nobody has {block} any more");
             let lacking = view.short_of(pg, block).unwrap();
-            for seat in view.placement_group(pg).unwrap().seats {
-                let counts = seat.state == SeatState::Full && !lacking.contains(&seat.node);
-                let is_there = self.disks.contains(&(seat.node, block));
-                assert!(is_there || !counts, "node {} is said to have {block}", seat.node);
+            for replica in view.placement_group(pg).unwrap().replicas {
+                let counts = replica.state == ReplicaState::Full && !lacking.contains(&replica.node);
+                let is_there = self.disks.contains(&(replica.node, block));
+                assert!(is_there || !counts, "node {} is said to have {block}", replica.node);
             }
         }
         self.world.check();
     }
 
-    /// Nothing is lost any more, and so every seat comes to have everything.
+    /// Nothing is lost any more, and so every replica comes to have everything.
     fn end(&mut self) {
         let nodes = self.world.view().nodes().unwrap();
         loop {
@@ -197,7 +198,7 @@ impl History {
         let view = self.world.view();
         assert_eq!(view.backlogs().unwrap(), []);
         for group in view.placement_groups().unwrap() {
-            assert!(group.seats.iter().all(|seat| seat.state == SeatState::Full), "{group:#?}");
+            assert!(group.replicas.iter().all(|replica| replica.state == ReplicaState::Full), "{group:#?}");
         }
     }
 

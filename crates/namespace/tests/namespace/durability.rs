@@ -19,7 +19,7 @@ fn make(name: &str) -> Vec<Request> {
 #[test]
 fn stores_that_apply_one_log_in_different_batches_are_equal() {
     let mut world = World::new();
-    let other = Store::open(world.folder.path().join("other")).unwrap();
+    let other = Store::open(world.dir.path().join("other")).unwrap();
     let entries: Vec<Entry> = (0..20).map(|number| world.entry(make(&format!("f{}", number % 13)))).collect();
     for entry in &entries {
         world.store.apply(std::slice::from_ref(entry)).unwrap();
@@ -42,17 +42,17 @@ fn a_store_opens_where_its_last_flush_left_it_or_later() {
     world.file(Lin::ROOT, "a");
     let flushed = world.store.flush().unwrap();
     assert_eq!(flushed, world.store.applied().index);
-    let copy = world.folder.path().join("copy");
+    let copy = world.dir.path().join("copy");
     let applied = world.store.checkpoint(&copy).unwrap();
     world.file(Lin::ROOT, "b");
     let reopened = Store::open(&copy).unwrap();
     assert_eq!(reopened.applied(), applied);
     assert_eq!(world.names(&reopened.view().unwrap(), Lin::ROOT), ["a"]);
-    let folder = world.folder.path().join("state");
+    let dir = world.dir.path().join("state");
     let applied = world.store.applied();
-    let World { store, folder: _kept, .. } = world;
+    let World { store, dir: _kept, .. } = world;
     drop(store);
-    let store = Store::open(folder).unwrap();
+    let store = Store::open(dir).unwrap();
     assert_eq!(store.applied(), applied, "closing in order flushes");
     assert_eq!(store.applied().position, Some(Bytes::from_static(b"2")));
 }
@@ -105,25 +105,22 @@ fn a_view_does_not_move_and_can_be_read_from_other_threads() {
     assert_eq!(view.attributes(f).unwrap().size, 0, "a view keeps its store open");
 }
 
-/// Names the folder of the store in the process that is to die.
+/// Names the directory of the store in the process that is to die.
 const DOOMED: &str = "HOLDFAST_TEST_DOOMED_STORE";
 
 #[test]
 fn a_kill_loses_only_what_was_not_flushed_and_the_log_brings_it_back() {
     let mut world = World::new();
     let entries: Vec<Entry> = (0..30).map(|number| world.entry(make(&format!("f{number}")))).collect();
-    if let Ok(folder) = std::env::var(DOOMED) {
-        apply_and_die(&Store::open(folder).unwrap(), &entries);
+    if let Ok(dir) = std::env::var(DOOMED) {
+        apply_and_die(&Store::open(dir).unwrap(), &entries);
     }
-    let folder = world.folder.path().join("killed");
+    let dir = world.dir.path().join("killed");
     let this_test = "durability::a_kill_loses_only_what_was_not_flushed_and_the_log_brings_it_back";
-    let died = Command::new(std::env::current_exe().unwrap())
-        .args(["--exact", this_test])
-        .env(DOOMED, &folder)
-        .output()
-        .unwrap();
+    let died =
+        Command::new(std::env::current_exe().unwrap()).args(["--exact", this_test]).env(DOOMED, &dir).output().unwrap();
     assert_eq!(died.status.code(), None, "ended by a signal: {died:?}");
-    let revived = Store::open(&folder).unwrap();
+    let revived = Store::open(&dir).unwrap();
     assert_eq!(revived.applied().index, 25, "the last flush");
     assert_eq!(world.names(&revived.view().unwrap(), Lin::ROOT).len(), 25, "all families are of one moment");
     assert_eq!(revived.view().unwrap().check().unwrap(), []);
@@ -151,40 +148,40 @@ fn a_flipped_byte_is_a_typed_error_and_never_an_answer() {
         world.file(Lin::ROOT, &format!("f{number}"));
     }
     world.store.flush().unwrap();
-    let World { store, folder, .. } = world;
+    let World { store, dir, .. } = world;
     drop(store);
-    let folder = folder.path().join("state");
-    let files = std::fs::read_dir(&folder).unwrap().map(|file| file.unwrap().path());
+    let dir = dir.path().join("state");
+    let files = std::fs::read_dir(&dir).unwrap().map(|file| file.unwrap().path());
     let tables: Vec<_> = files.filter(|file| file.extension().is_some_and(|extension| extension == "sst")).collect();
     assert!(tables.len() > 3, "{tables:?}");
     for (number, table) in tables.iter().enumerate() {
-        let damaged = folder.with_file_name(format!("damaged{number}"));
-        copy_folder(&folder, &damaged);
+        let damaged = dir.with_file_name(format!("damaged{number}"));
+        copy_dir(&dir, &damaged);
         flip_byte(&damaged.join(table.file_name().unwrap()), 10);
         assert_damage_is_told(&damaged, &damaged.join(table.file_name().unwrap()));
     }
-    assert_eq!(Store::open(&folder).unwrap().view().unwrap().check().unwrap(), [], "the copies were good");
+    assert_eq!(Store::open(&dir).unwrap().view().unwrap().check().unwrap(), [], "the copies were good");
 }
 
 #[test]
 fn a_file_that_is_gone_or_overwritten_is_named_with_the_way_out() {
     let mut world = World::new();
     world.file(Lin::ROOT, "file");
-    let World { store, folder, .. } = world;
+    let World { store, dir, .. } = world;
     drop(store);
-    let (files, folder) = (Files::real(), folder.path().join("state"));
-    let manifest = String::from_utf8(files.read(&folder.join("CURRENT")).unwrap()).unwrap();
-    let names = files.list(&folder).unwrap().into_iter().map(|file| file.name.into_string().unwrap());
+    let (files, dir) = (Files::real(), dir.path().join("state"));
+    let manifest = String::from_utf8(files.read(&dir.join("CURRENT")).unwrap()).unwrap();
+    let names = files.list(&dir).unwrap().into_iter().map(|file| file.name.into_string().unwrap());
     let needed: Vec<_> = names.filter(|name| name.ends_with(".sst") || name == manifest.trim()).collect();
     assert!(needed.len() > 3, "{needed:?}");
     for name in needed {
-        let gone = folder.with_file_name(format!("without-{name}"));
-        copy_folder(&folder, &gone);
+        let gone = dir.with_file_name(format!("without-{name}"));
+        copy_dir(&dir, &gone);
         files.remove(&gone.join(&name)).unwrap();
         assert_damage_is_told(&gone, &gone.join(&name));
 
-        let overwritten = folder.with_file_name(format!("overwritten-{name}"));
-        copy_folder(&folder, &overwritten);
+        let overwritten = dir.with_file_name(format!("overwritten-{name}"));
+        copy_dir(&dir, &overwritten);
         let garbage = vec![0xA5; files.read(&overwritten.join(&name)).unwrap().len()];
         files.write_atomic(&overwritten.join(&name), &garbage, 0o600).unwrap();
         assert_damage_is_told(&overwritten, &overwritten.join(&name));
@@ -192,17 +189,17 @@ fn a_file_that_is_gone_or_overwritten_is_named_with_the_way_out() {
 }
 
 /// Opens a store that lacks something and reads all of it.
-fn assert_damage_is_told(folder: &Path, file: &Path) {
-    let told = Store::open(folder).and_then(|store| store.view()?.check());
+fn assert_damage_is_told(dir: &Path, file: &Path) {
+    let told = Store::open(dir).and_then(|store| store.view()?.check());
     let error = told.expect_err("every row is read");
     assert!(matches!(error, StoreError::Database { trouble: Trouble::Damage, .. }), "{error:?}");
     let text = error.to_string();
-    assert!(text.contains(&format!("{} is damaged", folder.display())), "{text}");
-    assert!(text.contains(file.to_str().unwrap()) && text.contains("move that folder away"), "{text}");
+    assert!(text.contains(&format!("{} is damaged", dir.display())), "{text}");
+    assert!(text.contains(file.to_str().unwrap()) && text.contains("move that directory away"), "{text}");
 }
 
 /// Copies the files of a store that is closed.
-fn copy_folder(from: &Path, to: &Path) {
+fn copy_dir(from: &Path, to: &Path) {
     std::fs::create_dir(to).unwrap();
     for file in std::fs::read_dir(from).unwrap().map(Result::unwrap) {
         std::fs::copy(file.path(), to.join(file.file_name())).unwrap();

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use namespace::{LEASE_TICKS, View};
 use runtime::Seed;
 use types::{
-    BlockId, Change, Content, Create, FileKind, Lin, NewExtent, NewInode, NodeId, Operation, Outcome, SeatSet,
+    BlockId, Change, Content, Create, FileKind, Lin, NewExtent, NewInode, NodeId, Operation, Outcome, ReplicaSet,
     SessionId, SnapshotState,
 };
 
@@ -173,8 +173,9 @@ impl Holders {
     fn extent(&self, block: BlockId, offset: u64) -> NewExtent {
         let mut new = extent(block.session, block.sequence, offset, 15);
         let pg = self.world.view().placement_group(new.extent.pg).unwrap();
-        let seats = pg.seats.iter().enumerate().filter(|(_, seat)| self.acknowledged[&block].contains(&seat.node));
-        new.acknowledged = seats.fold(SeatSet::default(), |seats, (index, _)| seats.with(index));
+        let replicas =
+            pg.replicas.iter().enumerate().filter(|(_, replica)| self.acknowledged[&block].contains(&replica.node));
+        new.acknowledged = replicas.fold(ReplicaSet::default(), |replicas, (index, _)| replicas.with(index));
         new
     }
 

@@ -62,7 +62,7 @@ struct History {
 impl History {
     fn new(seed: Seed) -> Self {
         let (world, session) = World::with_pool();
-        let copy = world.folder.path().join("follower");
+        let copy = world.dir.path().join("follower");
         world.store.checkpoint(&copy).unwrap();
         Self {
             seed,

@@ -17,7 +17,7 @@ fn a_difference_between_snapshots_of_many_inodes_reads_what_changed() {
     let mut world = World::new();
     let files = timed("create", inodes, || fill(&mut world, inodes));
     timed("flush", 1, || world.store.flush().unwrap());
-    let copy = world.folder.path().join("copy");
+    let copy = world.dir.path().join("copy");
     timed("checkpoint", 1, || world.store.checkpoint(&copy).unwrap());
     let base = timed("snapshot", 1, || world.snapshot("base"));
     let changed: Vec<Lin> = files.iter().step_by(files.len().div_ceil(100)).copied().collect();

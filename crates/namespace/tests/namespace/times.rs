@@ -41,7 +41,7 @@ fn a_jump_refuses_nothing_is_shown_and_waits_for_an_admin() {
     let jump = Some(TimeJump { from: at(YEAR), shown: at(jumped + 9) });
     assert_eq!(world.view().time_jump(), jump);
     world.store.flush().unwrap();
-    let reopened = world.folder.path().join("copy");
+    let reopened = world.dir.path().join("copy");
     world.store.checkpoint(&reopened).unwrap();
     assert_eq!(Store::open(reopened).unwrap().view().unwrap().time_jump(), jump, "it lies in the state");
 
@@ -69,7 +69,7 @@ fn time_is_counted_once_and_by_no_other_operation() {
 fn every_node_has_the_same_time_however_the_clocks_jump() {
     let random = testkit::seed();
     let mut world = World::new();
-    let follower = Store::open(world.folder.path().join("follower")).unwrap();
+    let follower = Store::open(world.dir.path().join("follower")).unwrap();
     let (mut truth, mut offset, mut entries) = (YEAR, 0, Vec::new());
     for number in 0..400 {
         truth += random.below(30) as i64;

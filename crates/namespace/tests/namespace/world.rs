@@ -7,7 +7,7 @@ use tempfile::TempDir;
 use types::{
     Append, Attributes, Batch, BlockId, Change, Content, Create, Digest, Extent, FileKind, Lin, Name, NewExtent,
     NewInode, NewNode, NodeId, Operation, OperationError, Outcome, PgId, PgVersion, Registration, Removal, Rename,
-    RenameMode, Request, RequestKey, SeatSet, SessionId, Snapshot, SnapshotId, Timestamp, VolumeId,
+    RenameMode, ReplicaSet, Request, RequestKey, SessionId, Snapshot, SnapshotId, Timestamp, VolumeId,
 };
 use uuid::Uuid;
 
@@ -16,15 +16,15 @@ pub type Answer = Result<Outcome, OperationError>;
 /// A store that is fed entry by entry.
 pub struct World {
     pub store: Store,
-    pub folder: TempDir,
+    pub dir: TempDir,
     index: u64,
 }
 
 impl World {
     pub fn new() -> Self {
-        let folder = tempfile::tempdir().unwrap();
-        let store = Store::open(folder.path().join("state")).unwrap();
-        Self { store, folder, index: 0 }
+        let dir = tempfile::tempdir().unwrap();
+        let store = Store::open(dir.path().join("state")).unwrap();
+        Self { store, dir, index: 0 }
     }
 
     /// A world with three nodes, one pool of three replicas with four placement groups, and a session.
@@ -211,7 +211,7 @@ pub fn rename(from: (Lin, &str), to: (Lin, &str), mode: RenameMode) -> Change {
     Change::Rename(Rename { from_parent, from_name, to_parent, to_name, mode })
 }
 
-/// An extent over a whole block, acknowledged by all three seats.
+/// An extent over a whole block, acknowledged by all three replicas.
 pub fn extent(session: SessionId, sequence: u64, offset: u64, length: u32) -> NewExtent {
     part(session, sequence, offset, (0, length, length))
 }
@@ -228,7 +228,7 @@ pub fn part(
     digest[..8].copy_from_slice(&sequence.to_be_bytes());
     let pg = PgId(1 + u32::try_from(sequence % 4).unwrap());
     let extent = Extent { offset, length, block, block_offset, block_length: whole, digest: Digest(digest), pg };
-    NewExtent { extent, pg_version: PgVersion(1), acknowledged: SeatSet(0b111) }
+    NewExtent { extent, pg_version: PgVersion(1), acknowledged: ReplicaSet(0b111) }
 }
 
 /// How many rows the store steps over for some work, those included that are deleted.

@@ -3,7 +3,7 @@
 use super::*;
 
 /// What nodes found, by number: equal letters for equal states, a space for rows that cannot be read, and a dot for a node
-/// that did not answer. All of them have seats, and no other node has.
+/// that did not answer. All of them have replicas, and no other node has.
 fn judged(before: &Suspects, found: &str, passes: u8) -> Suspects {
     let sample = |state: char| {
         let rows = if state == ' ' { Bytes::new() } else { Bytes::from(state.to_string()) };

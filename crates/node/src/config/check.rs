@@ -59,19 +59,19 @@ fn check_socket(config: &Config) -> Result<(), Wrong> {
     require(length <= UNIX_PATH_MAX, "admin.socket", || {
         format!("{} is {length} bytes long; the path of the socket has at most {UNIX_PATH_MAX}", socket.display())
     })?;
-    let is_folder = overlap(&config.data, socket) == Some(Overlap::Same)
+    let is_dir = overlap(&config.data, socket) == Some(Overlap::Same)
         || config.volumes.iter().any(|volume| overlap(volume, socket).is_some());
-    require(!is_folder, "admin.socket", || format!("{} is a folder for data, or in a volume", socket.display()))
+    require(!is_dir, "admin.socket", || format!("{} is a directory for data, or in a volume", socket.display()))
 }
 
-/// How two folders lie to one another when they are not apart.
+/// How two directories lie to one another when they are not apart.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Overlap {
     Same,
     Inside,
 }
 
-/// As far as the names tell; where links lead is seen when the folders are opened.
+/// As far as the names tell; where links lead is seen when the directories are opened.
 fn overlap(one: &Path, other: &Path) -> Option<Overlap> {
     let (one, other) = (plain(one), plain(other));
     if one == other {
@@ -96,14 +96,14 @@ fn plain(path: &Path) -> PathBuf {
 fn check_volumes(config: &Config) -> Result<(), Wrong> {
     let count = config.volumes.len();
     require((1..=VOLUMES_MAX).contains(&count), "volumes", || {
-        format!("{count} folders are named; a node has 1 to {VOLUMES_MAX}")
+        format!("{count} directories are named; a node has 1 to {VOLUMES_MAX}")
     })?;
     for (index, volume) in config.volumes.iter().enumerate() {
         for other in config.volumes.iter().skip(index + 1) {
             require_apart(volume, other)?;
         }
         match overlap(volume, &config.data) {
-            Some(Overlap::Same) => require(false, "volumes", || format!("{} is the data folder", volume.display()))?,
+            Some(Overlap::Same) => require(false, "volumes", || format!("{} is the data directory", volume.display()))?,
             _ => require_apart(volume, &config.data)?,
         }
     }

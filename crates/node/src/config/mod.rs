@@ -1,7 +1,7 @@
 //! The configuration of a node: one TOML file, read and checked as a whole before any port is opened.
 //!
 //! Unknown keys are refused, because a mistyped key would silently keep its default. Relative paths are relative to the
-//! folder of the file. `cluster-config/holdfastd.toml` documents every key.
+//! directory of the file. `cluster-config/holdfastd.toml` documents every key.
 
 mod check;
 mod error;
@@ -19,9 +19,9 @@ pub use error::ConfigError;
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Config {
-    /// The folder for identity, keys, Raft's log and the state store; ideally on its own fast disk.
+    /// The directory for identity, keys, Raft's log and the state store; ideally on its own fast disk.
     pub data: PathBuf,
-    /// The folders for blocks, one a disk; their order is part of the node's identity.
+    /// The directories for blocks, one a disk; their order is part of the node's identity.
     pub volumes: Vec<PathBuf>,
     /// The port for peers and clients.
     pub network: NetworkConfig,
@@ -33,7 +33,7 @@ pub struct Config {
     /// How much of the disks blocks take.
     #[serde(default)]
     pub blocks: BlocksConfig,
-    /// How much of the data folder's disk is kept for metadata.
+    /// How much of the data directory's disk is kept for metadata.
     #[serde(default)]
     pub metadata: MetadataConfig,
     /// How long the cluster waits for its clients.
@@ -103,7 +103,7 @@ pub struct BlocksConfig {
     pub scrub_mib_per_second: u32,
 }
 
-/// How much of the data folder's disk is kept for metadata.
+/// How much of the data directory's disk is kept for metadata.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct MetadataConfig {
@@ -197,7 +197,7 @@ impl Config {
             .map_err(|error| ConfigError::Syntax { path: path.to_owned(), reason: error.to_string() })?;
         let value =
             |wrong: check::Wrong| ConfigError::Value { path: path.to_owned(), key: wrong.key, reason: wrong.reason };
-        // Beside the file's folder, an empty path would be that folder.
+        // Beside the file's directory, an empty path would be that directory.
         check::check_paths_are_named(&config).map_err(value)?;
         let config = config.relative_to(path.parent().unwrap_or(Path::new("")));
         check::check(&config).map_err(value)?;
@@ -212,11 +212,11 @@ impl Config {
         TelemetryOptions { format, filter: self.log.filter.clone() }
     }
 
-    fn relative_to(mut self, folder: &Path) -> Self {
+    fn relative_to(mut self, dir: &Path) -> Self {
         // An absolute path replaces what it is joined to.
-        self.data = folder.join(&self.data);
-        self.admin.socket = folder.join(&self.admin.socket);
-        self.volumes.iter_mut().for_each(|volume| *volume = folder.join(&*volume));
+        self.data = dir.join(&self.data);
+        self.admin.socket = dir.join(&self.admin.socket);
+        self.volumes.iter_mut().for_each(|volume| *volume = dir.join(&*volume));
         self
     }
 }

@@ -11,12 +11,12 @@ socket = "n1.sock"
 "#;
 
 fn read(text: &str) -> Result<Config, ConfigError> {
-    let folder = tempfile::tempdir().unwrap();
-    let path = folder.path().join("holdfastd.toml");
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("holdfastd.toml");
     Files::real().write_atomic(&path, text.as_bytes(), 0o600).unwrap();
     Config::read(&Files::real(), &path).map(|mut config| {
-        config.data = config.data.strip_prefix(folder.path()).unwrap().to_owned();
-        config.admin.socket = config.admin.socket.strip_prefix(folder.path()).unwrap().to_owned();
+        config.data = config.data.strip_prefix(dir.path()).unwrap().to_owned();
+        config.admin.socket = config.admin.socket.strip_prefix(dir.path()).unwrap().to_owned();
         config
     })
 }
@@ -105,9 +105,9 @@ fn a_file_that_is_not_there_is_named() {
 
 #[test]
 fn the_sample_files_can_be_used() {
-    let folder = Path::new("../../cluster-config");
+    let dir = Path::new("../../cluster-config");
     for name in ["holdfastd.toml", "local-1.toml", "local-2.toml", "local-3.toml"] {
-        let read = Config::read(&Files::real(), &folder.join(name));
+        let read = Config::read(&Files::real(), &dir.join(name));
         assert!(read.is_ok(), "{name}: {read:?}");
     }
 }

@@ -1,6 +1,6 @@
-//! When nodes without a seat are asked for copies that no seat has.
+//! When nodes without a replica are asked for copies that no replica has.
 //!
-//! One of them may have the only copy of a block: it was lost, others took its seats, and it came back. But while the
+//! One of them may have the only copy of a block: it was lost, others took its replicas, and it came back. But while the
 //! holders of many blocks are down, all other nodes would be asked for each of them in every lap, and have nothing. So
 //! they are asked in one whole lap; then again as soon as others are there than before, and else ever more rarely, for
 //! those that could not answer.
@@ -17,7 +17,7 @@ const PAUSE_MIN: Duration = Duration::from_secs(10);
 /// Who was there all the time has a block now only if it failed to answer before, or if its disk is well again.
 const PAUSE_MAX: Duration = Duration::from_secs(300);
 
-/// Whether nodes without a seat are asked in a lap.
+/// Whether nodes without a replica are asked in a lap.
 #[derive(Debug, Default)]
 pub struct Search {
     /// The nodes that were there when the lap began.
@@ -47,7 +47,7 @@ impl Search {
 
     /// Who is asked now.
     pub const fn reach(&self) -> Reach {
-        if self.is_on { Reach::NodesThere } else { Reach::Seats }
+        if self.is_on { Reach::NodesThere } else { Reach::Replicas }
     }
 }
 
@@ -57,7 +57,7 @@ mod tests {
 
     use super::*;
 
-    /// Laps of a second with the same nodes; gives the seconds in which those without a seat are asked.
+    /// Laps of a second with the same nodes; gives the seconds in which those without a replica are asked.
     fn asked(search: &mut Search, there: &[u64], begin: Instant, seconds: std::ops::Range<u64>) -> Vec<u64> {
         let there: Vec<_> = there.iter().copied().map(NodeId).collect();
         let is_asked = |second: &u64| {
@@ -70,7 +70,7 @@ mod tests {
     }
 
     #[test]
-    fn nodes_without_a_seat_are_asked_ever_more_rarely_until_others_are_there() {
+    fn nodes_without_a_replica_are_asked_ever_more_rarely_until_others_are_there() {
         let (mut search, begin) = (Search::default(), Clock::real().now());
         assert_eq!(asked(&mut search, &[2, 3], begin, 0..1000), [0, 10, 30, 70, 150, 310, 610, 910]);
         assert_eq!(asked(&mut search, &[2, 3, 4], begin, 1000..1050), [1000, 1010, 1030]);

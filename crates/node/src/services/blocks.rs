@@ -53,9 +53,9 @@ impl Blocks for BlocksService {
         let member = self.daemon.member()?;
         let v1::PutRequest { pg, pg_version, blocks } = request.into_inner();
         let group = placement_group(member, PgId(pg), PgVersion(pg_version)).await?;
-        let seat = own_seat(&group, member.node())?;
+        let replica = own_replica(&group, member.node())?;
         let blocks = stored_blocks(blocks)?;
-        member.volumes.put(seat, group.id, blocks).await?;
+        member.volumes.put(replica, group.id, blocks).await?;
         Ok(Response::new(v1::PutResponse {}))
     }
 
@@ -124,9 +124,9 @@ async fn placement_group(member: &Arc<Member>, id: PgId, given: PgVersion) -> Re
     Err(OperationError::StalePlacement { pg: id, given, current: group.version }.into())
 }
 
-fn own_seat(group: &PlacementGroup, node: NodeId) -> Result<types::VolumeId, NodeError> {
-    let seat = group.seats.iter().find(|seat| seat.node == node).map(|seat| seat.volume);
-    Ok(seat.ok_or(OperationError::NoSeat { pg: group.id, node })?)
+fn own_replica(group: &PlacementGroup, node: NodeId) -> Result<types::VolumeId, NodeError> {
+    let replica = group.replicas.iter().find(|replica| replica.node == node).map(|replica| replica.volume);
+    Ok(replica.ok_or(OperationError::NoReplica { pg: group.id, node })?)
 }
 
 fn stored_blocks(blocks: Vec<v1::StoredBlock>) -> Result<Vec<replication::StoredBlock>, InvalidMessage> {

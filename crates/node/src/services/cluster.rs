@@ -95,21 +95,22 @@ impl Cluster for ClusterService {
         let v1::PlanReplacementRequest { node, with, given_up } = request.into_inner();
         let given_up = given_up.iter().map(|volume| wire::uuid("given_up", volume).map(VolumeId));
         let given_up = given_up.collect::<Result<Vec<_>, _>>()?;
-        let Plan { seats, left, only_copies } =
+        let Plan { replicas, left, only_copies } =
             replacing::plan(self.daemon.member()?, NodeId(node), with.map(NodeId), &given_up).await?;
-        let (seats, left) = (seats.into_iter().map(Into::into).collect(), left.into_iter().map(PgId::get).collect());
-        Ok(Response::new(v1::ReplacementPlan { seats, left, only_copies }))
+        let (replicas, left) =
+            (replicas.into_iter().map(Into::into).collect(), left.into_iter().map(PgId::get).collect());
+        Ok(Response::new(v1::ReplacementPlan { replicas, left, only_copies }))
     }
 
-    async fn replace_seats(
+    async fn reassign_replicas(
         &self,
-        request: Request<v1::ReplaceSeatsRequest>,
-    ) -> Result<Response<v1::ReplaceSeatsResponse>, Status> {
+        request: Request<v1::ReassignReplicasRequest>,
+    ) -> Result<Response<v1::ReassignReplicasResponse>, Status> {
         let principal = principal(&request)?;
-        let seats = each(request.into_inner().seats)?;
-        let replace = Registration::ReplaceSeats { seats };
+        let replicas = each(request.into_inner().replicas)?;
+        let replace = Registration::ReassignReplicas { replicas };
         self.daemon.member()?.propose_for(principal, Operation::Register(replace)).await?;
-        Ok(Response::new(v1::ReplaceSeatsResponse {}))
+        Ok(Response::new(v1::ReassignReplicasResponse {}))
     }
 
     async fn announce(&self, request: Request<v1::AnnounceRequest>) -> Result<Response<v1::AnnounceResponse>, Status> {

@@ -2,7 +2,7 @@
 
 use std::sync::{Arc, PoisonError};
 
-use ::cluster::{Authority, KeyFingerprint, token_fingerprint};
+use auth::{Authority, KeyFingerprint, token_fingerprint};
 use bytes::Bytes;
 use runtime::blocking;
 use tonic::{Request, Response, Status};

@@ -32,7 +32,7 @@ pub use sites::SitesService;
 pub use snapshots::SnapshotsService;
 pub use work::WorkService;
 
-use ::cluster::Caller;
+use auth::Caller;
 use tonic::Request;
 use types::{ErrorKind, Principal};
 use wire::Failure;

@@ -6,7 +6,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use ::cluster::RepositoryKeys;
+use auth::RepositoryKeys;
 use futures::future::join_all;
 use repo::names::{BOOTSTRAP_NAME, KEYS_PREFIX};
 use repo::{Bootstrap, RepoError, Secret, WriterKeys};

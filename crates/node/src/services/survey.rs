@@ -7,7 +7,7 @@ use std::time::Duration;
 use consensus::Vote;
 use futures::future::join_all;
 use namespace::{Backlog, TimeJump};
-use types::{Node, NodeId, PlacementGroup, Pool, SeatState, Suspicion, Timestamp};
+use types::{Node, NodeId, PlacementGroup, Pool, ReplicaState, Suspicion, Timestamp};
 use wire::v1;
 
 use crate::member::Member;
@@ -98,8 +98,8 @@ impl Records {
         let backlog = self.backlogs.iter().find(|backlog| Some(backlog.node.0) == id);
         status.missing_copies = backlog.map_or(0, |backlog| backlog.copies);
         status.missing_since = backlog.map(|backlog| backlog.since.into());
-        let seats = self.groups.iter().filter_map(|group| group.seat_of(NodeId(id?)));
-        let joining = seats.filter(|seat| seat.state == SeatState::Joining).count();
+        let replicas = self.groups.iter().filter_map(|group| group.replica_of(NodeId(id?)));
+        let joining = replicas.filter(|replica| replica.state == ReplicaState::Joining).count();
         status.joining_groups = u32::try_from(joining).unwrap_or(u32::MAX);
     }
 }
@@ -150,8 +150,8 @@ async fn own_status(member: &Arc<Member>, records: &Records) -> Result<v1::NodeS
 }
 
 fn failed_volume(failed: FailedVolume) -> v1::FailedVolume {
-    let FailedVolume { volume, folder, reason, passing } = failed;
-    v1::FailedVolume { volume: volume.to_string(), folder: folder.display().to_string(), reason, passing }
+    let FailedVolume { volume, dir, reason, passing } = failed;
+    v1::FailedVolume { volume: volume.to_string(), dir: dir.display().to_string(), reason, passing }
 }
 
 fn time_jump(jump: TimeJump) -> v1::TimeJump {

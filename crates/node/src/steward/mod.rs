@@ -75,7 +75,7 @@ async fn situation(member: &Member) -> Result<Situation, NodeError> {
         members: status.members.into_iter().map(|known| standing(known, &member.liveness)).collect(),
         last_log: status.last_log.unwrap_or_default(),
         pool: if pools > 0 { Pool::Formed } else { Pool::Missing },
-        holders: groups.iter().flat_map(|group| &group.seats).map(|seat| seat.node).collect(),
+        holders: groups.iter().flat_map(|group| &group.replicas).map(|replica| replica.node).collect(),
     })
 }
 

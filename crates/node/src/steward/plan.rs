@@ -29,7 +29,7 @@ pub struct Situation {
     pub last_log: u64,
     /// Whether the pool is there.
     pub pool: Pool,
-    /// The nodes that have seats in placement groups.
+    /// The nodes that have replicas in placement groups.
     pub holders: BTreeSet<NodeId>,
 }
 
@@ -126,7 +126,7 @@ fn may_vote(member: &Standing, situation: &Situation) -> bool {
     member.vote == consensus::Vote::Learner && caught_up
 }
 
-/// Gives the vote of a node whose seats have passed to others to one that has seats and no vote.
+/// Gives the vote of a node whose replicas have passed to others to one that has replicas and no vote.
 fn hand_vote_over(situation: &Situation) -> Option<Step> {
     if situation.pool == Pool::Missing {
         return None;
@@ -253,7 +253,7 @@ mod tests {
     }
 
     #[test]
-    fn whoever_gets_the_seats_of_a_voter_gets_its_vote_and_the_other_gets_none_again() {
+    fn whoever_gets_the_replicas_of_a_voter_gets_its_vote_and_the_other_gets_none_again() {
         let members = [(1, Vote::Voter), (5, Vote::Voter), (9, Vote::Voter), (40, Vote::Learner)];
         let mut now = situation(&[1, 5, 9, 40], members.map(|(id, vote)| standing(id, vote, 1000)).to_vec());
         (now.pool, now.holders) = (Pool::Formed, [1, 5, 9].map(NodeId).into());

@@ -7,10 +7,10 @@
 //! **A slow disk keeps nobody waiting.** One that hangs, or whose index has to be built anew from all that it has, is opened
 //! while the node does everything else; for a large disk that takes most of a day.
 //!
-//! A node none of whose volumes opens starts as well. Its log, its vote and its keys lie in the data folder; without
+//! A node none of whose volumes opens starts as well. Its log, its vote and its keys lie in the data directory; without
 //! them a cluster of three could not lose another node.
 //!
-//! **A mix-up stops the start.** A folder with another volume, or one that another process uses, is a mistake of whoever
+//! **A mix-up stops the start.** A directory with another volume, or one that another process uses, is a mistake of whoever
 //! moved disks or wrote the configuration (rule P6): to go on would hide it.
 
 use std::path::{Path, PathBuf};
@@ -52,12 +52,12 @@ impl Opening {
         Self { clock: platform.clock.clone(), blocks: daemon.config.blocks.clone(), outside }
     }
 
-    /// Opens folders that are to become volumes, all of them or none.
-    pub(super) async fn new_volumes(&self, folders: &[PathBuf]) -> Result<Volumes, NodeError> {
+    /// Opens directories that are to become volumes, all of them or none.
+    pub(super) async fn new_volumes(&self, dirs: &[PathBuf]) -> Result<Volumes, NodeError> {
         let mut volumes = Volumes::none(self.clone());
-        for folder in folders {
-            match self.open(folder, None).await {
-                Ok(store) => volumes.add(Volume::new(store.volume(), folder.clone(), Ok(store))),
+        for dir in dirs {
+            match self.open(dir, None).await {
+                Ok(store) => volumes.add(Volume::new(store.volume(), dir.clone(), Ok(store))),
                 Err(error) => return Err(given_up(&volumes, error).await),
             }
         }
@@ -65,21 +65,21 @@ impl Opening {
     }
 
     /// Opens the volumes that a member has, as many of them as can be by then.
-    pub(super) async fn volumes(&self, folders: &[PathBuf], expected: &[VolumeId]) -> Result<Volumes, NodeError> {
-        let (configured, joined) = (folders.len(), expected.len());
+    pub(super) async fn volumes(&self, dirs: &[PathBuf], expected: &[VolumeId]) -> Result<Volumes, NodeError> {
+        let (configured, joined) = (dirs.len(), expected.len());
         if configured != joined {
             return Err(NodeError::VolumeCount { configured, joined });
         }
-        let places = folders.iter().zip(expected.iter().copied());
-        let opened = join_all(places.clone().map(|(folder, id)| self.open_in_time(folder, id))).await;
+        let places = dirs.iter().zip(expected.iter().copied());
+        let opened = join_all(places.clone().map(|(dir, id)| self.open_in_time(dir, id))).await;
         let (mut volumes, mut mix_up) = (Volumes::none(self.clone()), None);
-        for ((folder, id), opened) in places.zip(opened) {
-            let path = folder.display();
+        for ((dir, id), opened) in places.zip(opened) {
+            let path = dir.display();
             volumes.add(match opened {
-                Ok(Ok(store)) => Volume::new(id, folder.clone(), Ok(store)),
+                Ok(Ok(store)) => Volume::new(id, dir.clone(), Ok(store)),
                 Ok(Err(error)) if error.is_of_the_disk() => {
                     tracing::error!(volume = %id, %path, %error, "a volume does not open");
-                    Volume::new(id, folder.clone(), Err(error.to_string()))
+                    Volume::new(id, dir.clone(), Err(error.to_string()))
                 }
                 Ok(Err(error)) => {
                     mix_up.get_or_insert(error);
@@ -87,7 +87,7 @@ impl Opening {
                 }
                 Err(under_way) => {
                     tracing::warn!(volume = %id, %path, "a volume takes long to open, and the node starts without it");
-                    Volume::being_opened(id, folder.clone(), under_way)
+                    Volume::being_opened(id, dir.clone(), under_way)
                 }
             });
         }
@@ -98,8 +98,8 @@ impl Opening {
     }
 
     /// Opens a volume, or gives its opening if that takes too long.
-    async fn open_in_time(&self, folder: &Path, id: VolumeId) -> Result<Result<BlockStore, BlockStoreError>, UnderWay> {
-        let mut opening = self.open(folder, Some(id));
+    async fn open_in_time(&self, dir: &Path, id: VolumeId) -> Result<Result<BlockStore, BlockStoreError>, UnderWay> {
+        let mut opening = self.open(dir, Some(id));
         let opened = self.clock.timeout(OPEN_DEADLINE, &mut opening).await;
         opened.map_err(|_| opening)
     }
@@ -107,18 +107,18 @@ impl Opening {
     /// Waits for a volume that is still being opened, or tries again to open one that did not open. By now a mix-up stops
     /// nothing: it is shown as the reason.
     pub(super) async fn again(&self, volume: &Volume) -> Result<(), NodeError> {
-        let opening = volume.take_opening().unwrap_or_else(|| self.open(&volume.folder, Some(volume.id)));
+        let opening = volume.take_opening().unwrap_or_else(|| self.open(&volume.dir, Some(volume.id)));
         volume.take_up(opening.await.map_err(|error| error.to_string()));
         volume.store().map(|_| ())
     }
 
-    fn open(&self, folder: &Path, expected: Option<VolumeId>) -> UnderWay {
+    fn open(&self, dir: &Path, expected: Option<VolumeId>) -> UnderWay {
         let options = Options {
             expected,
             segment_bytes: mebibytes(self.blocks.segment_mib),
             reserve_bytes: mebibytes(self.blocks.reserve_mib),
             capacity_bytes: self.blocks.capacity_mib.map(mebibytes),
-            ..Options::new(folder)
+            ..Options::new(dir)
         };
         BlockStore::open(options, self.outside.clone()).boxed()
     }

@@ -67,9 +67,9 @@ async fn only_what_lies_on_a_full_volume_is_in_the_way() {
 
     world.volumes.close().await;
     world.volumes = Volumes::none(world.opening.clone());
-    let first = world.opening.volumes(&world.folders[..1], &[world.first]).await.unwrap();
+    let first = world.opening.volumes(&world.dirs[..1], &[world.first]).await.unwrap();
     world.opening.blocks.capacity_mib = Some(256);
-    let second = world.opening.volumes(&world.folders[1..], &[world.second]).await.unwrap();
+    let second = world.opening.volumes(&world.dirs[1..], &[world.second]).await.unwrap();
     first.volumes.into_values().chain(second.volumes.into_values()).for_each(|volume| world.volumes.add(volume));
     assert_eq!(world.volumes.in_the_way(&blocks).await, Some([id(1)].into()), "the second has room now");
     world.end().await;
@@ -170,12 +170,12 @@ async fn a_sector_that_the_disk_does_not_give_costs_no_other_block() {
 async fn a_volume_whose_disk_is_mounted_late_is_opened_then() {
     let mut world = World::new().await;
     world.put(world.first, 1).await.unwrap();
-    let away = world.folders[0].with_extension("away");
-    world.reopen_after(|files, folder| files.rename(folder, &away).unwrap()).await;
+    let away = world.dirs[0].with_extension("away");
+    world.reopen_after(|files, dir| files.rename(dir, &away).unwrap()).await;
     world.volumes.reopen(world.first).await.unwrap_err();
     assert_eq!(failed(&world.volumes).await, [world.first]);
 
-    Files::real().rename(&away, &world.folders[0]).unwrap();
+    Files::real().rename(&away, &world.dirs[0]).unwrap();
     world.volumes.reopen(world.first).await.unwrap();
     assert!(failed(&world.volumes).await.is_empty() && world.stored(1).await.is_some());
     world.put(world.first, 3).await.unwrap();
@@ -238,25 +238,25 @@ async fn a_disk_that_hangs_when_the_node_starts_holds_up_nothing_and_is_open_onc
     world.end().await;
 }
 
-/// Something that happens to the folder of a volume while its node is down.
+/// Something that happens to the directory of a volume while its node is down.
 type Mishap = (&'static str, fn(&Files, &Path));
 
 fn put_file_at(files: &Files, path: &Path) {
     files.remove_dir_all(path).unwrap();
-    files.write_atomic(path, b"no folder", 0o600).unwrap();
+    files.write_atomic(path, b"no directory", 0o600).unwrap();
 }
 
 const MISHAPS: [Mishap; 7] = [
-    ("its folder is gone", |files, folder| files.remove_dir_all(folder).unwrap()),
-    ("its disk is not mounted", |files, folder| {
-        files.remove_dir_all(folder).unwrap();
-        files.create_dirs(folder).unwrap();
+    ("its directory is gone", |files, dir| files.remove_dir_all(dir).unwrap()),
+    ("its disk is not mounted", |files, dir| {
+        files.remove_dir_all(dir).unwrap();
+        files.create_dirs(dir).unwrap();
     }),
     ("a file lies in its place", put_file_at),
-    ("a file lies in the place of its segments", |files, folder| put_file_at(files, &folder.join("segments"))),
-    ("its index cannot be made anew", |files, folder| put_file_at(files, &folder.join("index"))),
-    ("its identity is lost", |files, folder| files.remove(&folder.join("volume")).unwrap()),
-    ("its identity is damaged", |files, folder| files.write_atomic(&folder.join("volume"), b"HFVO", 0o600).unwrap()),
+    ("a file lies in the place of its segments", |files, dir| put_file_at(files, &dir.join("segments"))),
+    ("its index cannot be made anew", |files, dir| put_file_at(files, &dir.join("index"))),
+    ("its identity is lost", |files, dir| files.remove(&dir.join("volume")).unwrap()),
+    ("its identity is damaged", |files, dir| files.write_atomic(&dir.join("volume"), b"HFVO", 0o600).unwrap()),
 ];
 
 #[tokio::test]
@@ -272,7 +272,7 @@ async fn a_volume_that_does_not_open_fails_alone_and_hides_nothing() {
         assert_eq!(world.volumes.ids(), [world.first, world.second], "{what}");
         let condition = world.volumes.condition().await;
         assert_eq!((condition.failed.len(), condition.failed[0].volume), (1, world.first), "{what}");
-        assert_eq!(condition.failed[0].folder, world.folders[0]);
+        assert_eq!(condition.failed[0].dir, world.dirs[0]);
         assert!(!condition.failed[0].passing, "{what}");
         assert_eq!(condition.room.block_bytes * 2, whole.room.block_bytes, "{what}: the room of the other is told");
 
@@ -297,7 +297,7 @@ async fn a_volume_that_does_not_open_fails_alone_and_hides_nothing() {
 async fn a_lost_index_is_rebuilt() {
     let mut world = World::new().await;
     world.put(world.first, 1).await.unwrap();
-    world.reopen_after(|files, folder| files.remove_dir_all(&folder.join("index")).unwrap()).await;
+    world.reopen_after(|files, dir| files.remove_dir_all(&dir.join("index")).unwrap()).await;
     assert!(world.stored(1).await.is_some());
     let condition = world.volumes.condition().await;
     assert_eq!((condition.failed, condition.unreconciled), (Vec::new(), vec![world.first]), "it may lack something");
@@ -323,7 +323,7 @@ async fn a_copy_that_is_damaged_is_absent_to_whoever_compares() {
 #[tokio::test]
 async fn a_node_none_of_whose_volumes_opens_has_no_room_and_says_so() {
     let mut world = World::new().await;
-    let second = world.folders[1].clone();
+    let second = world.dirs[1].clone();
     let lose_both = move |files: &Files, first: &Path| {
         files.remove_dir_all(first).unwrap();
         files.remove_dir_all(&second).unwrap();
@@ -339,14 +339,14 @@ async fn a_node_none_of_whose_volumes_opens_has_no_room_and_says_so() {
 async fn volumes_in_each_others_place_or_in_use_stop_the_start() {
     let mut world = World::new().await;
     let expected = [world.first, world.second];
-    let twice = world.opening.volumes(&world.folders, &expected).await.err().expect("they are in use");
+    let twice = world.opening.volumes(&world.dirs, &expected).await.err().expect("they are in use");
     assert_eq!(twice.kind(), ErrorKind::Conflict, "{twice}");
 
     world.volumes.close().await;
     world.volumes = Volumes::none(world.opening.clone());
-    world.folders.reverse();
-    let swapped = world.opening.volumes(&world.folders, &expected).await.err().expect("they are swapped");
+    world.dirs.reverse();
+    let swapped = world.opening.volumes(&world.dirs, &expected).await.err().expect("they are swapped");
     assert_eq!(swapped.kind(), ErrorKind::Conflict, "{swapped}");
-    let one = world.opening.volumes(&world.folders[..1], &expected).await.err().expect("one is missing");
+    let one = world.opening.volumes(&world.dirs[..1], &expected).await.err().expect("one is missing");
     assert!(matches!(one, NodeError::VolumeCount { configured: 1, joined: 2 }), "{one}");
 }

@@ -65,13 +65,13 @@ impl Watch for Disks {
 
 pub struct World {
     pub disks: Arc<Disks>,
-    pub folders: [PathBuf; 2],
+    pub dirs: [PathBuf; 2],
     pub volumes: Volumes,
     /// The first volume is the one with moods, whatever its number.
     pub first: VolumeId,
     pub second: VolumeId,
     pub(super) opening: Opening,
-    _folder: tempfile::TempDir,
+    _dir: tempfile::TempDir,
 }
 
 impl World {
@@ -81,9 +81,9 @@ impl World {
 
     /// Volumes with a configuration of their own; they leave nothing of their disks alone.
     pub async fn with(blocks: BlocksConfig) -> Self {
-        let folder = tempfile::tempdir().unwrap();
-        let folders = ["first", "second"].map(|name| folder.path().join(name));
-        let disks = Disks { first: folders[0].clone(), mood: Mutex::new(Mood::Good), changed: Condvar::new() };
+        let dir = tempfile::tempdir().unwrap();
+        let dirs = ["first", "second"].map(|name| dir.path().join(name));
+        let disks = Disks { first: dirs[0].clone(), mood: Mutex::new(Mood::Good), changed: Condvar::new() };
         let disks = Arc::new(disks);
         let outside = Outside {
             files: Files::watched(disks.clone()),
@@ -93,9 +93,9 @@ impl World {
         };
         let blocks = BlocksConfig { reserve_mib: 0, ..blocks };
         let opening = Opening { clock: Clock::real(), blocks, outside };
-        let volumes = opening.new_volumes(&folders).await.unwrap();
+        let volumes = opening.new_volumes(&dirs).await.unwrap();
         let (first, second) = (volumes.ids[0], volumes.ids[1]);
-        Self { disks, folders, volumes, first, second, opening, _folder: folder }
+        Self { disks, dirs, volumes, first, second, opening, _dir: dir }
     }
 
     /// Volumes with a segment for each block, the first of which has the blocks 1 and 2 and does not give the first of them.
@@ -108,12 +108,12 @@ impl World {
         world
     }
 
-    /// Closes the volumes, lets something happen to the first folder, and opens them again.
+    /// Closes the volumes, lets something happen to the first directory, and opens them again.
     pub async fn reopen_after(&mut self, happen: impl FnOnce(&Files, &Path)) {
         self.volumes.close().await;
         self.volumes = Volumes::none(self.opening.clone());
-        happen(&Files::real(), &self.folders[0]);
-        self.volumes = self.opening.volumes(&self.folders, &[self.first, self.second]).await.unwrap();
+        happen(&Files::real(), &self.dirs[0]);
+        self.volumes = self.opening.volumes(&self.dirs, &[self.first, self.second]).await.unwrap();
     }
 
     pub async fn put(&self, volume: VolumeId, sequence: u64) -> Result<(), NodeError> {
@@ -122,7 +122,7 @@ impl World {
 
     /// Changes a byte of the block that was put on the first volume last.
     pub fn damage_last_block(&self) {
-        let segments = Files::real().list(&self.folders[0].join("segments")).unwrap();
+        let segments = Files::real().list(&self.dirs[0].join("segments")).unwrap();
         let segment = Files::real().open_update(&segments.last().unwrap().path).unwrap();
         // Behind the block there are up to seven bytes that nobody reads.
         let place = segment.len().unwrap() - 8;

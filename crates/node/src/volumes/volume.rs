@@ -14,7 +14,7 @@ use crate::NodeError;
 /// A volume, open or not.
 pub(super) struct Volume {
     pub(super) id: VolumeId,
-    pub(super) folder: PathBuf,
+    pub(super) dir: PathBuf,
     store: OnceLock<BlockStore>,
     /// Why it did not open, when that was tried last; none before the first try has come to its end.
     refusal: Mutex<Option<String>>,
@@ -34,20 +34,20 @@ struct Silence {
 
 impl Volume {
     /// A volume that was opened, or why it was not.
-    pub(super) fn new(id: VolumeId, folder: PathBuf, opened: Result<BlockStore, String>) -> Self {
-        let volume = Self::unopened(id, folder, None);
+    pub(super) fn new(id: VolumeId, dir: PathBuf, opened: Result<BlockStore, String>) -> Self {
+        let volume = Self::unopened(id, dir, None);
         volume.take_up(opened);
         volume
     }
 
     /// A volume that is still being opened.
-    pub(super) fn being_opened(id: VolumeId, folder: PathBuf, opening: UnderWay) -> Self {
-        Self::unopened(id, folder, Some(opening))
+    pub(super) fn being_opened(id: VolumeId, dir: PathBuf, opening: UnderWay) -> Self {
+        Self::unopened(id, dir, Some(opening))
     }
 
-    fn unopened(id: VolumeId, folder: PathBuf, opening: Option<UnderWay>) -> Self {
+    fn unopened(id: VolumeId, dir: PathBuf, opening: Option<UnderWay>) -> Self {
         let (refusal, opening) = (Mutex::default(), Mutex::new(opening));
-        Self { id, folder, store: OnceLock::new(), refusal, opening, silence: Mutex::default() }
+        Self { id, dir, store: OnceLock::new(), refusal, opening, silence: Mutex::default() }
     }
 
     /// Takes up what came of another try to open it.
@@ -71,7 +71,7 @@ impl Volume {
 
     pub(super) fn store(&self) -> Result<&BlockStore, NodeError> {
         self.store.get().ok_or_else(|| {
-            let (volume, path) = (self.id, self.folder.clone());
+            let (volume, path) = (self.id, self.dir.clone());
             match locked(&self.refusal).clone() {
                 Some(reason) => NodeError::VolumeNotOpen { volume, path, reason },
                 None => NodeError::VolumeOpening { volume, path },
@@ -85,7 +85,7 @@ impl Volume {
 
     /// What is said of it when it did not answer within a limit.
     pub(super) fn late(&self, limit: Duration) -> NodeError {
-        NodeError::SlowVolume { path: self.folder.clone(), limit }
+        NodeError::SlowVolume { path: self.dir.clone(), limit }
     }
 
     /// Fails while the disk hangs: it is not worth waiting for.
@@ -99,7 +99,7 @@ impl Volume {
         let answers = self.store.get()?.answers();
         let mut silence = locked(&self.silence);
         if silence.is_some_and(|silence| silence.answers != answers) {
-            tracing::info!(volume = %self.id, path = %self.folder.display(), "a disk that hung answers again");
+            tracing::info!(volume = %self.id, path = %self.dir.display(), "a disk that hung answers again");
             *silence = None;
         }
         silence.map(|silence| silence.asked)
@@ -112,7 +112,7 @@ impl Volume {
             return;
         }
         if locked(&self.silence).replace(Silence { asked, answers }).is_none() {
-            tracing::warn!(volume = %self.id, path = %self.folder.display(), "a disk hangs, and is not waited for");
+            tracing::warn!(volume = %self.id, path = %self.dir.display(), "a disk hangs, and is not waited for");
         }
     }
 

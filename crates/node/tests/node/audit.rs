@@ -11,11 +11,11 @@ use crate::secrets;
 /// A time that no clock has reached.
 const FAR: Timestamp = Timestamp { seconds: 1 << 40, nanoseconds: 0 };
 
-/// The records of a deed, the oldest first.
-async fn records(client: &client::Client, deed: &str) -> Vec<v1::AuditRecord> {
+/// The records of an action, the oldest first.
+async fn records(client: &client::Client, action: &str) -> Vec<v1::AuditRecord> {
     let request = v1::ListAuditRequest { limit: 1024, ..Default::default() };
     let records = client.audit_log(request).await.unwrap().records;
-    records.into_iter().rev().filter(|record| record.deed == deed).collect()
+    records.into_iter().rev().filter(|record| record.action == action).collect()
 }
 
 fn by(record: &v1::AuditRecord) -> Principal {

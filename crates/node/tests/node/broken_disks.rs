@@ -46,7 +46,7 @@ async fn a_node_whose_disk_is_not_mounted_votes_and_serves_and_has_its_blocks_ag
         }
     };
     let (failed, node, warnings) = daemons.until("the volume is shown as failed", shown).await;
-    assert_eq!(([failed.volume], failed.folder), ([node.volumes[0].clone()], volume.display().to_string()));
+    assert_eq!(([failed.volume], failed.dir), ([node.volumes[0].clone()], volume.display().to_string()));
     assert!(warnings.iter().any(|line| line.contains(volume.to_str().unwrap())), "{warnings:?}");
 
     let client = daemons.client(2).await;

@@ -80,6 +80,6 @@ async fn a_difference_is_known_after_a_restart_of_all_nodes_until_the_node_is_re
     let client = daemons.client(0).await;
     let lost = NodeId(restarted.nodes[2].node.as_ref().unwrap().id);
     let plan = client.plan_replacement(lost, None, &[]).await.unwrap();
-    client.replace_seats(plan.seats).await.unwrap();
+    client.reassign_replicas(plan.replicas).await.unwrap();
     shown(&daemons, &[]).await;
 }

@@ -1,4 +1,4 @@
-//! Processes of the daemon under test, each in a folder of its own.
+//! Processes of the daemon under test, each in a directory of its own.
 
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
@@ -27,7 +27,7 @@ pub struct Ports {
 
 /// Some daemons; they are killed when this is dropped.
 pub struct Daemons {
-    folder: tempfile::TempDir,
+    dir: tempfile::TempDir,
     processes: Vec<Option<Child>>,
     ports: Vec<Ports>,
     tasks: Tasks,
@@ -48,11 +48,11 @@ impl Daemons {
         daemons
     }
 
-    /// Makes folders and configurations for so many processes.
+    /// Makes directories and configurations for so many processes.
     pub fn prepare(nodes: usize, more: &str) -> Self {
-        let folder = tempfile::Builder::new().prefix("holdfast-node-").tempdir().expect("a temporary folder");
+        let dir = tempfile::Builder::new().prefix("holdfast-node-").tempdir().expect("a temporary directory");
         let mut daemons =
-            Self { folder, processes: Vec::new(), ports: Vec::new(), tasks: Tasks::new("test"), wrapper: None };
+            Self { dir, processes: Vec::new(), ports: Vec::new(), tasks: Tasks::new("test"), wrapper: None };
         for number in 0..nodes {
             let ports = Ports { network: free_port(), metrics: free_port() };
             daemons.ports.push(ports);
@@ -62,16 +62,16 @@ impl Daemons {
         daemons
     }
 
-    /// The folder of a node.
+    /// The directory of a node.
     pub fn home(&self, number: usize) -> PathBuf {
-        self.folder.path().join(format!("n{number}"))
+        self.dir.path().join(format!("n{number}"))
     }
 
-    /// The folder of a node's state store.
+    /// The directory of a node's state store.
     pub fn state_store(&self, number: usize) -> PathBuf {
-        let folder = self.home(number).join("disk/data/raft/state");
-        let current = Files::real().read(&folder.join("CURRENT")).expect("a state store has a pointer");
-        folder.join(String::from_utf8(current).expect("the pointer is a name").trim())
+        let dir = self.home(number).join("disk/data/raft/state");
+        let current = Files::real().read(&dir.join("CURRENT")).expect("a state store has a pointer");
+        dir.join(String::from_utf8(current).expect("the pointer is a name").trim())
     }
 
     /// Where a node listens.
@@ -84,7 +84,7 @@ impl Daemons {
             "data = \"disk/data\"\nvolumes = [\"disk/volume\"]\n[network]\nlisten = \"127.0.0.1:{port}\"\n\
              advertise = \"127.0.0.1:{port}\"\n[admin]\nsocket = \"admin.sock\"\n[metrics]\nlisten = \"127.0.0.1:{metrics}\"\n{more}"
         );
-        Files::real().create_dirs(&self.home(number)).expect("the node's folder");
+        Files::real().create_dirs(&self.home(number)).expect("the node's directory");
         Files::real().write_atomic(&self.configuration(number), text.as_bytes(), 0o600).expect("the configuration");
     }
 
@@ -94,9 +94,9 @@ impl Daemons {
         self.configure(number, self.ports[number], "");
     }
 
-    /// Gives a node that has never run another folder for blocks.
-    pub fn add_volume(&self, number: usize, folder: &str) {
-        self.reconfigure(number, "volumes = [", &format!("volumes = [\"{folder}\", "));
+    /// Gives a node that has never run another directory for blocks.
+    pub fn add_volume(&self, number: usize, dir: &str) {
+        self.reconfigure(number, "volumes = [", &format!("volumes = [\"{dir}\", "));
     }
 
     /// Changes a part of the configuration of a node; it counts from the next start on.
@@ -405,9 +405,9 @@ pub fn small(name: &str, bytes: &'static [u8]) -> SmallFile {
     SmallFile { parent: Lin::ROOT, name, inode, pieces, replace: false }
 }
 
-/// Whether a folder holds a text anywhere in its files.
-pub fn holds(folder: &Path, text: &str) -> bool {
-    let entries = Files::real().list(folder).expect("the folder can be read");
+/// Whether a directory holds a text anywhere in its files.
+pub fn holds(dir: &Path, text: &str) -> bool {
+    let entries = Files::real().list(dir).expect("the directory can be read");
     entries.iter().any(|entry| match entry.kind {
         runtime::EntryKind::Directory => holds(&entry.path, text),
         _ => {

@@ -34,7 +34,7 @@ async fn a_node_whose_state_store_is_damaged_names_the_file_and_a_way_out_that_w
     let log = daemons.log(2);
     let said = log.lines().rfind(|line| line.starts_with("holdfastd: ")).unwrap_or_default();
     assert!(tables.iter().any(|table| said.contains(table.to_str().unwrap())), "{log}");
-    assert!(said.contains("move that folder away") && said.contains("`holdfast cluster replace`"), "{said}");
+    assert!(said.contains("move that directory away") && said.contains("`holdfast cluster replace`"), "{said}");
     put(&daemons.client(0).await.open_session("test").await.unwrap(), "meanwhile", &bytes).await;
 
     Files::real().rename(&daemons.state_store(2), &daemons.home(2).join("away")).unwrap();

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use cluster::Token;
+use auth::Token;
 use consensus::Options;
 use runtime::Files;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};

@@ -2,7 +2,7 @@
 
 use crate::daemons::{Daemons, content, put, remove};
 use crate::repairing::{
-    FILE_LENGTH, FILES, assert_readable, give_seats_of_third_to_fourth, node, put_all, quarantined, whole,
+    FILE_LENGTH, FILES, assert_readable, give_replicas_of_third_to_fourth, node, put_all, quarantined, whole,
 };
 
 /// Stored bytes of all files, at least: they do not compress.
@@ -64,7 +64,7 @@ async fn a_replaced_node_that_comes_back_gives_up_what_all_holders_have_and_keep
     put_all(&daemons).await;
     whole(&daemons, 0, 2).await;
     daemons.kill(2);
-    give_seats_of_third_to_fourth(&daemons).await;
+    give_replicas_of_third_to_fourth(&daemons).await;
     remove(&session, "removed").await.unwrap();
     session.close().await.unwrap();
 

@@ -62,8 +62,8 @@ async fn the_admins_key_is_kept_nowhere_and_secrets_are_not_in_raft_or_the_logs(
     let node_key = std::fs::read_to_string(daemons.home(0).join("disk/data/keystore/node.key")).unwrap();
     let line = node_key.lines().nth(1).unwrap();
     assert!(holds(&daemons.home(0).join("disk/data/keystore"), line));
-    for folder in ["disk/data/raft", "disk/volume"] {
-        assert!(!holds(&daemons.home(0).join(folder), line), "{folder}");
+    for dir in ["disk/data/raft", "disk/volume"] {
+        assert!(!holds(&daemons.home(0).join(dir), line), "{dir}");
     }
     // As a log would show them: bytes as a list, in hexadecimal, or as they are.
     let shown = |bytes: &[u8]| [format!("{bytes:?}"), format!("{bytes:02x?}"), hexadecimal(bytes), lossy(bytes)];
@@ -87,7 +87,7 @@ fn lossy(bytes: &[u8]) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_second_process_on_the_same_data_folder_is_refused_with_the_folders_name() {
+async fn a_second_process_on_the_same_data_directory_is_refused_with_the_directories_name() {
     let daemons = Daemons::start(1);
     daemons.client(0).await;
     let (status, said) = daemons.run_another(0);

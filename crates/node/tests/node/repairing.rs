@@ -103,8 +103,8 @@ async fn copies_that_nothing_on_the_disk_names_any_more_are_missed_and_made_agai
     whole(&daemons, 0, 2).await;
     assert!(daemons.terminate(2).success(), "{}", daemons.logs());
     let volume = daemons.home(2).join("disk/volume");
-    for folder in ["index", "segments"] {
-        Files::real().remove_dir_all(&volume.join(folder)).unwrap();
+    for dir in ["index", "segments"] {
+        Files::real().remove_dir_all(&volume.join(dir)).unwrap();
     }
     daemons.spawn(2);
     repaired(&daemons, 2).await;
@@ -125,19 +125,19 @@ async fn with_a_replaced_node(more: &str) -> Daemons {
     daemons
 }
 
-/// Gives the seats of the third node of the cluster, which is lost, to the fourth.
-pub async fn give_seats_of_third_to_fourth(daemons: &Daemons) {
+/// Gives the replicas of the third node of the cluster, which is lost, to the fourth.
+pub async fn give_replicas_of_third_to_fourth(daemons: &Daemons) {
     let client = daemons.client(0).await;
     let nodes = client.status().await.unwrap().nodes;
     let [lost, new] = [2, 3].map(|number| NodeId(nodes[number].node.as_ref().unwrap().id));
     let plan = client.plan_replacement(lost, None, &[]).await.unwrap();
-    assert!(plan.seats.iter().all(|seat| seat.to == new) && plan.left.is_empty(), "{plan:?}");
-    client.replace_seats(plan.seats).await.unwrap();
+    assert!(plan.replicas.iter().all(|replica| replica.to == new) && plan.left.is_empty(), "{plan:?}");
+    client.reassign_replicas(plan.replicas).await.unwrap();
 }
 
 /// Gives what the third node of the cluster had to the fourth, and waits until that one has it.
 async fn replace_third_by_fourth(daemons: &Daemons) {
-    give_seats_of_third_to_fourth(daemons).await;
+    give_replicas_of_third_to_fourth(daemons).await;
     let has_taken_over = || async {
         let (old, new) = (node(daemons, 0, 2).await?, node(daemons, 0, 3).await?);
         let has_all = new.joining_groups == 0 && new.missing_copies == 0;

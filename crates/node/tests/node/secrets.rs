@@ -11,9 +11,9 @@ use crate::daemons::Daemons;
 pub fn request(daemons: &Daemons, name: &str, number: u128) -> v1::AddSiteRequest {
     let repository = RepositoryId(uuid::Uuid::from_u128(number));
     let keys = WriterKeys { data_public: [1; 32], metadata: Secret::new([2; 32]), digest: Secret::new([3; 32]) };
-    let folder = daemons.home(0).with_file_name(name);
-    runtime::Files::real().create_dirs(&folder).expect("the site's folder");
-    let url = format!("file://{}", folder.display());
+    let dir = daemons.home(0).with_file_name(name);
+    runtime::Files::real().create_dirs(&dir).expect("the site's directory");
+    let url = format!("file://{}", dir.display());
     let mut site = Site::proposed(name.to_owned(), url, repository, Generation(1));
     (site.data_key_public, site.keys_fingerprint) = (keys.data_public, keys.fingerprint());
     v1::AddSiteRequest {

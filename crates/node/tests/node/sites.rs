@@ -11,10 +11,10 @@ async fn a_test_of_a_site_whose_mount_is_gone_says_so_and_puts_nothing_there() {
     daemons.form().await;
     let client = daemons.client(0).await;
     let site = client.add_site(request(&daemons, "cloud", 7)).await.unwrap();
-    let (files, folder) = (Files::real(), daemons.home(0).with_file_name("cloud"));
-    files.rename(&folder, &folder.with_file_name("elsewhere")).unwrap();
-    files.create_dirs(&folder).unwrap();
+    let (files, dir) = (Files::real(), daemons.home(0).with_file_name("cloud"));
+    files.rename(&dir, &dir.with_file_name("elsewhere")).unwrap();
+    files.create_dirs(&dir).unwrap();
     let tests = client.test_site(site.id).await.unwrap();
     assert!(tests.iter().all(|test| test.problem.contains("no holdfast.json")) && !tests.is_empty(), "{tests:?}");
-    assert!(files.list(&folder).unwrap().is_empty());
+    assert!(files.list(&dir).unwrap().is_empty());
 }

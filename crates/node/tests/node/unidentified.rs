@@ -1,4 +1,4 @@
-//! A data folder that holds a Raft log and does not say whose it is (rule P6).
+//! A data directory that holds a Raft log and does not say whose it is (rule P6).
 
 use runtime::Files;
 use types::ErrorKind;

@@ -27,7 +27,7 @@ const READ_LENGTHS: Range<u64> = 4 << 10..1 << 20;
 
 /// The parts of a merge.
 pub(super) struct Spool {
-    folder: Arc<Folder>,
+    dir: Arc<Dir>,
     /// How often rows were merged: a number that makes the names of files unlike those before.
     pass: u32,
     tables: BTreeMap<Table, Sections>,
@@ -35,8 +35,8 @@ pub(super) struct Spool {
     lengths: Vec<u64>,
 }
 
-/// The folder of a merge, which goes with the last pass over its rows.
-struct Folder {
+/// The directory of a merge, which goes with the last pass over its rows.
+struct Dir {
     files: Files,
     path: PathBuf,
 }
@@ -49,16 +49,16 @@ struct Sections {
 }
 
 impl Spool {
-    /// Removes what a process before this one left in the folder. It is made again when a part is added.
+    /// Removes what a process before this one left in the directory. It is made again when a part is added.
     pub(super) async fn create(files: &Files, path: &Path) -> Result<Self, RepoError> {
-        let folder = Arc::new(Folder { files: files.clone(), path: path.to_owned() });
-        let left = Arc::clone(&folder);
+        let dir = Arc::new(Dir { files: files.clone(), path: path.to_owned() });
+        let left = Arc::clone(&dir);
         blocking(move || left.files.remove_dir_all(&left.path)).await?;
-        Ok(Self::of_pass(folder, 0))
+        Ok(Self::of_pass(dir, 0))
     }
 
-    fn of_pass(folder: Arc<Folder>, pass: u32) -> Self {
-        Self { folder, pass, tables: BTreeMap::new(), lengths: Vec::new() }
+    fn of_pass(dir: Arc<Dir>, pass: u32) -> Self {
+        Self { dir, pass, tables: BTreeMap::new(), lengths: Vec::new() }
     }
 
     /// How many parts there are.
@@ -87,8 +87,8 @@ impl Spool {
     /// Gives the length of the longest row.
     async fn add_table<R: Row>(&mut self, sources: Vec<Source<R>>) -> Result<u64, RepoError> {
         if !self.tables.contains_key(&R::TABLE) {
-            let (folder, name) = (Arc::clone(&self.folder), format!("{}-{}", R::TABLE, self.pass));
-            let file = blocking(move || folder.make_file(&name)).await?;
+            let (dir, name) = (Arc::clone(&self.dir), format!("{}-{}", R::TABLE, self.pass));
+            let file = blocking(move || dir.make_file(&name)).await?;
             self.tables.insert(R::TABLE, Sections { file, end: 0, ranges: Vec::new() });
         }
         let mut merge = Merge::new(sources).await?;
@@ -132,7 +132,7 @@ impl Spool {
         options: &CoalesceOptions,
         mut opened: impl FnMut(usize),
     ) -> Result<Self, RepoError> {
-        let mut next = Self::of_pass(Arc::clone(&self.folder), self.pass + 1);
+        let mut next = Self::of_pass(Arc::clone(&self.dir), self.pass + 1);
         let mut from = 0;
         while from < self.parts() {
             let to = self.parts().min(from + options.fitting(self.lengths().skip(from)));
@@ -147,20 +147,20 @@ impl Spool {
 impl Drop for Spool {
     fn drop(&mut self) {
         for sections in self.tables.values() {
-            // What cannot be removed now is replaced by the next merge in that folder.
-            let _ = self.folder.files.remove_if_there(sections.file.path());
+            // What cannot be removed now is replaced by the next merge in that directory.
+            let _ = self.dir.files.remove_if_there(sections.file.path());
         }
     }
 }
 
-impl Folder {
+impl Dir {
     fn make_file(&self, name: &str) -> Result<File, FileError> {
         self.files.create_dirs(&self.path)?;
         self.files.create(&self.path.join(name))
     }
 }
 
-impl Drop for Folder {
+impl Drop for Dir {
     fn drop(&mut self) {
         let _ = self.files.remove_dir_all(&self.path);
     }

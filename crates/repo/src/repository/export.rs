@@ -13,10 +13,10 @@ impl Repository<Listed> {
     /// Gives statements that let DuckDB read every table as of the newest commit: the key of each run, a view per table
     /// that unites its runs, and the table `voids`. `FORMAT.md` has the SQL that resolves versions over them.
     ///
-    /// The text holds keys: whoever has it reads names and attributes, and no content. `folder` is where the repository
+    /// The text holds keys: whoever has it reads names and attributes, and no content. `dir` is where the repository
     /// lies for DuckDB, a path or a URL without a slash at its end.
     #[must_use]
-    pub fn duckdb_statements(&self, folder: &str) -> String {
+    pub fn duckdb_statements(&self, dir: &str) -> String {
         let mut text = String::from("-- Holdfast: these statements hold keys.\n");
         // DuckDB 2.0.0 fails with "Computed AES tag differs" when it filters within an encrypted row group as it reads,
         // whoever wrote the file; filtering afterwards gives the same rows.
@@ -31,7 +31,7 @@ impl Repository<Listed> {
         }
         for table in Table::ALL {
             let runs = head.runs.iter().filter(|run| run.table == table);
-            let reads: Vec<String> = runs.map(|run| read(run, folder)).collect();
+            let reads: Vec<String> = runs.map(|run| read(run, dir)).collect();
             let rows = if reads.is_empty() { no_rows(table) } else { reads.join("\n  UNION ALL ") };
             line(&mut text, format_args!("CREATE OR REPLACE VIEW {table} AS\n  {rows};"));
         }
@@ -47,8 +47,8 @@ fn line(text: &mut String, arguments: std::fmt::Arguments<'_>) {
     writeln!(text, "{arguments}").expect("a string takes all text");
 }
 
-fn read(run: &RunReference, folder: &str) -> String {
-    let (path, key) = (quoted(&format!("{folder}/{}", run.name())), quoted(&key_name(run)));
+fn read(run: &RunReference, dir: &str) -> String {
+    let (path, key) = (quoted(&format!("{dir}/{}", run.name())), quoted(&key_name(run)));
     format!("SELECT * FROM read_parquet({path}, encryption_config = {{footer_key: {key}}})")
 }
 

@@ -6,7 +6,7 @@
 //! listing does, if it has as many objects and bytes as the commit says. What comes out has to have as many rows of each
 //! table as the runs that the commit names.
 //!
-//! Nothing is put into the repository: the runs that are made are read from a folder of this machine.
+//! Nothing is put into the repository: the runs that are made are read from a directory of this machine.
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -36,8 +36,8 @@ pub struct RebuildOptions {
     pub files: Files,
     /// Where the salts of runs come from.
     pub seed: Seed,
-    /// A folder for the runs, which has to stay as long as the repository is read. They are sealed as those at the site.
-    pub folder: PathBuf,
+    /// A directory for the runs, which has to stay as long as the repository is read. They are sealed as those at the site.
+    pub dir: PathBuf,
 }
 
 /// A backup with damaged runs.
@@ -72,16 +72,16 @@ impl Repository<Listed> {
     /// through them.
     ///
     /// # Errors
-    /// The site failed, or the folder cannot be used. What cannot be made again is told, and stays as it is.
+    /// The site failed, or the directory cannot be used. What cannot be made again is told, and stays as it is.
     pub async fn rebuild(mut self, options: &RebuildOptions) -> Result<(Self, Vec<Rebuilt>), RepoError> {
         let Some(head) = self.state.head.clone() else { return Ok((self, Vec::new())) };
         let damaged = self.damaged_runs(&head).await?;
-        let (files, folder) = (options.files.clone(), options.folder.clone());
+        let (files, dir) = (options.files.clone(), options.dir.clone());
         if damaged.is_empty() {
             return Ok((self, Vec::new()));
         }
-        blocking(move || files.create_dirs(&folder)).await?;
-        let site = Site::open(&format!("file://{}", options.folder.display()))?;
+        blocking(move || files.create_dirs(&dir)).await?;
+        let site = Site::open(&format!("file://{}", options.dir.display()))?;
         let mut local = LocalRuns { runs: head.commit.runs.clone(), site, names: BTreeSet::new() };
         let mut told = Vec::new();
         let epochs: BTreeSet<Epoch> = damaged.iter().map(|run| run.writer.epoch).collect();
@@ -146,7 +146,7 @@ impl Repository<Listed> {
             keys: &self.shared.keys,
             seed: &options.seed,
             files: &options.files,
-            folder: &options.folder.join("merge"),
+            dir: &options.dir.join("merge"),
         };
         let writer = writer.with_sequence(writer.sequence + 1);
         let made = coalesce_into(context, to, writer, &objects, CoalesceOptions::default()).await?;

@@ -50,8 +50,8 @@ impl Harm {
             Self::Gone => None,
             Self::Longer => Some([bytes.as_ref(), &[0; 32]].concat().into()),
             Self::Swapped => {
-                let folder = name.rsplit_once('/')?.0;
-                let other = contents.keys().find(|other| other.starts_with(folder) && *other != name)?;
+                let dir = name.rsplit_once('/')?.0;
+                let other = contents.keys().find(|other| other.starts_with(dir) && *other != name)?;
                 Some(contents[other].clone())
             }
         })
@@ -137,8 +137,8 @@ async fn every_harm_to_every_object_is_an_error_that_names_it_or_changes_nothing
                         refused += 1;
                     }
                     Ok(Belief::Findings(names)) if !names.is_empty() => {
-                        let folder = format!("{}/", name.split('/').next().unwrap());
-                        assert!(names.contains(&name) || names == [folder], "{case}: {names:?}");
+                        let dir = format!("{}/", name.split('/').next().unwrap());
+                        assert!(names.contains(&name) || names == [dir], "{case}: {names:?}");
                         found = true;
                         refused += 1;
                     }
@@ -169,9 +169,9 @@ fn one_of_each_kind(contents: &BTreeMap<String, Bytes>) -> Vec<String> {
 
 fn assert_named(error: &RepoError, name: &str, case: &str) {
     let text = error.to_string();
-    let folder = name.split('/').next().unwrap();
-    // What is gone is named by its folder where the folder is all that is known of it.
-    assert!(text.contains(name) || text.contains(&format!("{folder}/ ")), "{case}: {text}");
+    let dir = name.split('/').next().unwrap();
+    // What is gone is named by its directory where the directory is all that is known of it.
+    assert!(text.contains(name) || text.contains(&format!("{dir}/ ")), "{case}: {text}");
     let kinds = [ErrorKind::Corrupt, ErrorKind::Unsupported, ErrorKind::NotFound, ErrorKind::Denied];
     assert!(kinds.contains(&error.kind()), "{case}: {:?} {text}", error.kind());
 }

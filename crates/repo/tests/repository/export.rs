@@ -17,10 +17,10 @@ fn documented_sql() -> &'static str {
     rest.split_once("```").unwrap().0
 }
 
-/// Puts a repository's objects into a folder.
-fn lay_out(world: &World, folder: &Path) {
+/// Puts a repository's objects into a directory.
+fn lay_out(world: &World, dir: &Path) {
     for (name, bytes) in world.memory.contents() {
-        let path = folder.join(name);
+        let path = dir.join(name);
         Files::real().create_dirs(path.parent().unwrap()).unwrap();
         Files::real().write_atomic(&path, &bytes, 0o600).unwrap();
     }
@@ -65,7 +65,7 @@ async fn expected(repository: &Repository<repo::Listed>, epoch: u64, tree: &Tree
 
 const PYTHON: &str = r#"
 import sys, duckdb
-statements, documented, epoch, folder = sys.argv[1:5]
+statements, documented, epoch, directory = sys.argv[1:5]
 db = duckdb.connect()
 db.execute(open(statements).read())
 db.execute(open(documented).read())
@@ -102,15 +102,15 @@ async fn duckdb_and_arrow_read_what_we_read() {
         return testkit::skip("HOLDFAST_PYTHON names no Python with duckdb and pyarrow; scripts/test makes one");
     };
     let (world, trees) = World::with_two_backups(61).await;
-    let folder = tempfile::tempdir().unwrap();
-    lay_out(&world, folder.path());
+    let dir = tempfile::tempdir().unwrap();
+    lay_out(&world, dir.path());
     let repository = world.open().await.list().await.unwrap();
     let path = |name: &str, text: &str| {
-        let path = folder.path().join(name);
+        let path = dir.path().join(name);
         Files::real().write_atomic(&path, text.as_bytes(), 0o600).unwrap();
         path
     };
-    let statements = path("statements.sql", &repository.duckdb_statements(folder.path().to_str().unwrap()));
+    let statements = path("statements.sql", &repository.duckdb_statements(dir.path().to_str().unwrap()));
     let documented = path("documented.sql", documented_sql());
     let run = |script: &str, arguments: &[&std::ffi::OsStr]| {
         let output = Command::new(&python).arg("-c").arg(script).args(arguments).output().unwrap();
@@ -118,7 +118,7 @@ async fn duckdb_and_arrow_read_what_we_read() {
         String::from_utf8(output.stdout).unwrap()
     };
     for (epoch, tree) in [("1", &trees[0]), ("2", &trees[1])] {
-        let found = run(PYTHON, &[statements.as_ref(), documented.as_ref(), epoch.as_ref(), folder.path().as_ref()]);
+        let found = run(PYTHON, &[statements.as_ref(), documented.as_ref(), epoch.as_ref(), dir.path().as_ref()]);
         let wanted = expected(&repository, epoch.parse().unwrap(), tree).await;
         assert_eq!(found, wanted, "epoch {epoch}");
         assert!(wanted.lines().count() > 100 && tree.files.contains_key(&Lin((1 << 56) + 10)));

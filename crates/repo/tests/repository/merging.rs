@@ -97,7 +97,7 @@ async fn many_objects_are_merged_some_at_a_time_and_come_to_the_same_rows() {
         world.options.inputs_max = inputs_max;
         let merged = world.merge(&world.site, world.writer(1, 1 << 20), &reports).await.unwrap();
         assert_eq!(merged.open_max, open_max, "open at once");
-        assert!(!world.folder.path().join("merge").exists(), "nothing is left behind");
+        assert!(!world.dir.path().join("merge").exists(), "nothing is left behind");
 
         let commit = world.commit(1, None, &reports).await;
         assert_eq!(commit.totals.rows, [41, 40, OBJECTS, OBJECTS, OBJECTS]);

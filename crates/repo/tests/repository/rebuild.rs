@@ -17,13 +17,13 @@ async fn three_backups(seed: u64) -> (World, [Tree; 3]) {
     (world, [first.clone(), second, first])
 }
 
-/// Makes runs again; the folder has to stay.
+/// Makes runs again; the directory has to stay.
 async fn rebuild(world: &World) -> (tempfile::TempDir, Repository<Listed>, Vec<Rebuilt>) {
-    let folder = tempfile::tempdir().unwrap();
+    let dir = tempfile::tempdir().unwrap();
     let (files, seed) = (Files::real(), Seed::fixed(3));
-    let options = RebuildOptions { files, seed, folder: folder.path().join("tables") };
+    let options = RebuildOptions { files, seed, dir: dir.path().join("tables") };
     let (repository, told) = list(world).await.rebuild(&options).await.unwrap();
-    (folder, repository, told)
+    (dir, repository, told)
 }
 
 /// Names of the second backup that begin so.
@@ -49,7 +49,7 @@ async fn damaged_and_missing_runs_are_made_again_and_every_backup_comes_back() {
             let is_read = read(&list(&world).await, 2).await.is_ok();
             assert_eq!(is_read, prefix == "tables/blocks/", "{prefix}");
             let before = world.memory.contents();
-            let (_folder, repository, told) = rebuild(&world).await;
+            let (_dir, repository, told) = rebuild(&world).await;
             assert_eq!(world.memory.contents(), before, "nothing is put into the repository");
             let [Rebuilt { epoch, runs: named, failure: None }] = &told[..] else { panic!("{told:?}") };
             assert_eq!((epoch.0, named.len()), (2, runs.len()), "{prefix}");
@@ -63,8 +63,8 @@ async fn damaged_and_missing_runs_are_made_again_and_every_backup_comes_back() {
 #[tokio::test]
 async fn a_sound_repository_is_left_as_it_is() {
     let (world, [first, _]) = World::with_two_backups_of(91, 6, &[100]).await;
-    let (folder, repository, told) = rebuild(&world).await;
-    assert!(told.is_empty() && !folder.path().join("tables").exists());
+    let (dir, repository, told) = rebuild(&world).await;
+    assert!(told.is_empty() && !dir.path().join("tables").exists());
     assert!(read(&repository, 1).await.unwrap() == first);
 }
 
@@ -75,7 +75,7 @@ async fn objects_of_which_no_table_tells_are_not_taken_for_the_backups_own() {
         // An object that a worker put and nobody counts, as of a job that was handed on.
         world.put(&world.object(2, 7777).finish().unwrap()).await;
         of_second(&world, damaged).iter().for_each(|name| world.replace_both(name, None));
-        let (_folder, repository, told) = rebuild(&world).await;
+        let (_dir, repository, told) = rebuild(&world).await;
         let outcome = read(&repository, 2).await;
         if damaged == "tables/entries/" {
             assert!(told[0].failure.is_none() && outcome.unwrap() == trees[1], "the table of objects tells: {told:?}");
@@ -96,7 +96,7 @@ async fn an_object_whose_footer_is_damaged_is_named_and_nothing_is_made_of_the_o
     let footer = bytes.len() - 400;
     bytes[footer] ^= 1;
     world.memory.replace(&object, Some(bytes.into()));
-    let (_folder, repository, told) = rebuild(&world).await;
+    let (_dir, repository, told) = rebuild(&world).await;
     let failure = told[0].failure.as_ref().unwrap().to_string();
     assert!(failure.contains(&object), "{failure}");
     assert!(read(&repository, 2).await.is_err());

@@ -78,7 +78,7 @@ pub struct World {
     pub keys: NewKeys,
     pub options: CoalesceOptions,
     /// Where merges keep what they cannot hold.
-    pub folder: tempfile::TempDir,
+    pub dir: tempfile::TempDir,
 }
 
 impl World {
@@ -98,7 +98,7 @@ impl World {
         Repository::create(&site, &new).await.unwrap();
         let runs = RunOptions { rows_per_group: 7, length: 20_000 };
         let options = CoalesceOptions { runs, read_ahead: 4096, ..CoalesceOptions::default() };
-        Self { memory, recording, site, seed, keys, options, folder: tempfile::tempdir().unwrap() }
+        Self { memory, recording, site, seed, keys, options, dir: tempfile::tempdir().unwrap() }
     }
 
     pub fn writer(&self, epoch: u64, sequence: u64) -> Writer {
@@ -144,7 +144,7 @@ impl World {
             keys: &self.keys.keys.writer,
             seed: &self.seed,
             files: &Files::real(),
-            folder: &self.folder.path().join("merge"),
+            dir: &self.dir.path().join("merge"),
         };
         repo::coalesce(context, writer, reports, self.options).await
     }
@@ -401,9 +401,9 @@ pub fn rows(totals: &CommitTotals) -> u64 {
 
 /// Checks a repository, with everything that is sorted in files.
 pub async fn check(repository: &Repository<Listed>, depth: CheckDepth) -> Result<CheckReport, repo::RepoError> {
-    let folder = tempfile::tempdir().unwrap();
-    let options = CheckOptions { memory: 2000, ..CheckOptions::new(depth, Files::real(), folder.path().join("check")) };
+    let dir = tempfile::tempdir().unwrap();
+    let options = CheckOptions { memory: 2000, ..CheckOptions::new(depth, Files::real(), dir.path().join("check")) };
     let report = repository.check(&options).await;
-    assert!(!options.folder.exists(), "nothing is left behind");
+    assert!(!options.dir.exists(), "nothing is left behind");
     report
 }

@@ -50,7 +50,7 @@ pub struct SortedLinks {
 #[derive(Debug)]
 struct Spool {
     files: Files,
-    folder: std::path::PathBuf,
+    dir: std::path::PathBuf,
     file: Option<File>,
     /// Where each run ends in the file.
     ends: Vec<u64>,
@@ -74,10 +74,10 @@ pub struct Run {
 }
 
 impl LinkSorter {
-    /// Takes links; beyond `memory_max` bytes they go to a file in `folder`.
+    /// Takes links; beyond `memory_max` bytes they go to a file in `dir`.
     #[must_use]
-    pub fn new(files: &Files, folder: &Path, memory_max: usize) -> Self {
-        let spool = Spool { files: files.clone(), folder: folder.to_owned(), file: None, ends: Vec::new() };
+    pub fn new(files: &Files, dir: &Path, memory_max: usize) -> Self {
+        let spool = Spool { files: files.clone(), dir: dir.to_owned(), file: None, ends: Vec::new() };
         Self { files: files.clone(), spool, memory_max, memory: 0, links: Vec::new() }
     }
 
@@ -109,8 +109,8 @@ impl Spool {
         let file = match &self.file {
             Some(file) => file.clone(),
             None => {
-                files.create_dirs(&self.folder)?;
-                self.file.insert(files.create(&self.folder.join("links"))?).clone()
+                files.create_dirs(&self.dir)?;
+                self.file.insert(files.create(&self.dir.join("links"))?).clone()
             }
         };
         let mut end = self.ends.last().copied().unwrap_or(0);
@@ -132,8 +132,8 @@ impl Spool {
 impl Drop for Spool {
     fn drop(&mut self) {
         if self.file.is_some() {
-            // The folder was made for this; what cannot be removed harms nobody.
-            let _ = self.files.remove_dir_all(&self.folder);
+            // The directory was made for this; what cannot be removed harms nobody.
+            let _ = self.files.remove_dir_all(&self.dir);
         }
     }
 }
@@ -245,8 +245,8 @@ mod tests {
     use super::*;
 
     fn sorted(memory_max: usize, links: &[Link]) -> (Vec<Link>, usize) {
-        let folder = tempfile::tempdir().unwrap();
-        let mut sorter = LinkSorter::new(&Files::real(), &folder.path().join("spool"), memory_max);
+        let dir = tempfile::tempdir().unwrap();
+        let mut sorter = LinkSorter::new(&Files::real(), &dir.path().join("spool"), memory_max);
         links.iter().for_each(|link| sorter.push(link.clone()).unwrap());
         let sorted = sorter.finish();
         let mut reader = sorted.read().unwrap();
@@ -256,7 +256,7 @@ mod tests {
         }
         let runs = sorted.spool.ends.len();
         drop(sorted);
-        assert!(!folder.path().join("spool").exists(), "nothing is left behind");
+        assert!(!dir.path().join("spool").exists(), "nothing is left behind");
         (read, runs)
     }
 
@@ -279,8 +279,8 @@ mod tests {
 
     #[test]
     fn a_name_that_the_disk_gives_otherwise_than_it_was_written_is_an_error_and_not_the_end() {
-        let folder = tempfile::tempdir().unwrap();
-        let mut sorter = LinkSorter::new(&Files::real(), &folder.path().join("spool"), 1);
+        let dir = tempfile::tempdir().unwrap();
+        let mut sorter = LinkSorter::new(&Files::real(), &dir.path().join("spool"), 1);
         for lin in 1..=3 {
             sorter.push(Link { lin: Lin(lin), parent: Lin::ROOT, name: Name::new("name").unwrap() }).unwrap();
         }

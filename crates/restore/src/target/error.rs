@@ -11,23 +11,23 @@ use crate::RelativePath;
 /// Why an operation on the target failed.
 #[derive(Debug, Error)]
 pub enum TargetError {
-    /// The folder holds something and overwriting was not asked for.
-    #[error("the target {} is not empty: choose an empty folder, or allow overwriting", path.display())]
+    /// The directory holds something and overwriting was not asked for.
+    #[error("the target {} is not empty: choose an empty directory, or allow overwriting", path.display())]
     NotEmpty {
-        /// The folder.
+        /// The directory.
         path: PathBuf,
     },
-    /// The folder itself cannot be made or opened.
+    /// The directory itself cannot be made or opened.
     #[error("cannot {action} the target {}: {source}", path.display())]
     Root {
-        /// The folder.
+        /// The directory.
         path: PathBuf,
         /// What was tried.
         action: &'static str,
         /// What the system said.
         source: Errno,
     },
-    /// Something below the folder could not be made or changed.
+    /// Something below the directory could not be made or changed.
     #[error("cannot {action} {path}: {source}")]
     Entry {
         /// Where.

@@ -1,7 +1,7 @@
-//! A folder of this machine as the target of a restore. All calls to the operating system are in this module.
+//! A directory of this machine as the target of a restore. All calls to the operating system are in this module.
 //!
-//! Every entry is reached from the folder's own handle, name by name, without following symbolic links: neither a link
-//! that was in the folder nor one that the backup brings can lead a write out of it. Directories are made with mode
+//! Every entry is reached from the directory's own handle, name by name, without following symbolic links: neither a link
+//! that was in the directory nor one that the backup brings can lead a write out of it. Directories are made with mode
 //! 0700 and get their own metadata last, so that a restore by an ordinary user can fill what will be read-only.
 //!
 //! A file is written where nobody sees it, without a name where the file system has that, and takes the place of what
@@ -48,7 +48,7 @@ pub enum Existing {
     Overwrite,
 }
 
-/// A folder that is restored into.
+/// A directory that is restored into.
 #[derive(Debug)]
 pub struct LocalTarget {
     root: Arc<OwnedFd>,
@@ -85,7 +85,7 @@ pub enum Found {
 }
 
 impl LocalTarget {
-    /// Opens the folder, and makes it if it is not there. Its parent must exist.
+    /// Opens the directory, and makes it if it is not there. Its parent must exist.
     ///
     /// # Errors
     /// [`TargetError::NotEmpty`] if it holds something that must not be overwritten.
@@ -115,7 +115,7 @@ impl LocalTarget {
         })
     }
 
-    /// The folder.
+    /// The directory.
     #[must_use]
     pub fn path(&self) -> &Path {
         &self.path

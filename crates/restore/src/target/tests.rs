@@ -39,8 +39,8 @@ fn put(target: &LocalTarget, at: &str, content: &[u8]) {
     target.finish_file(file, &metadata(FileKind::File, 0o644)).unwrap();
 }
 
-fn names_in(folder: &Path) -> Vec<String> {
-    let entries = std::fs::read_dir(folder).unwrap();
+fn names_in(dir: &Path) -> Vec<String> {
+    let entries = std::fs::read_dir(dir).unwrap();
     let mut names: Vec<_> = entries.map(|entry| entry.unwrap().file_name().into_string().unwrap()).collect();
     names.sort();
     names
@@ -52,8 +52,8 @@ fn bytes_of(path: &Path) -> Vec<u8> {
 
 #[test]
 fn a_tree_is_written_with_its_metadata() {
-    let folder = tempfile::tempdir().unwrap();
-    let target = LocalTarget::open(&folder.path().join("out"), Existing::Refuse).unwrap();
+    let dir = tempfile::tempdir().unwrap();
+    let target = LocalTarget::open(&dir.path().join("out"), Existing::Refuse).unwrap();
     target.make_directory(&path("d")).unwrap();
     let file = new_file(&target, "d/f");
     file.set_length(1 << 20).unwrap();
@@ -76,9 +76,9 @@ fn a_tree_is_written_with_its_metadata() {
 }
 
 #[test]
-fn a_folder_that_holds_something_is_refused_unless_overwriting_is_allowed() {
-    let folder = tempfile::tempdir().unwrap();
-    let out = folder.path().join("out");
+fn a_directory_that_holds_something_is_refused_unless_overwriting_is_allowed() {
+    let dir = tempfile::tempdir().unwrap();
+    let out = dir.path().join("out");
     let target = LocalTarget::open(&out, Existing::Refuse).unwrap();
     put(&target, "f", b"");
     assert!(matches!(LocalTarget::open(&out, Existing::Refuse), Err(TargetError::NotEmpty { .. })));
@@ -88,8 +88,8 @@ fn a_folder_that_holds_something_is_refused_unless_overwriting_is_allowed() {
 
 #[test]
 fn no_symbolic_link_in_the_target_leads_a_write_out_of_it() {
-    let folder = tempfile::tempdir().unwrap();
-    let (out, outside) = (folder.path().join("out"), folder.path().join("outside"));
+    let dir = tempfile::tempdir().unwrap();
+    let (out, outside) = (dir.path().join("out"), dir.path().join("outside"));
     let target = LocalTarget::open(&out, Existing::Overwrite).unwrap();
     std::fs::create_dir(&outside).unwrap();
     symlink(&outside, out.join("d")).unwrap();
@@ -107,25 +107,25 @@ fn no_symbolic_link_in_the_target_leads_a_write_out_of_it() {
 
 #[test]
 fn a_file_that_shares_its_content_with_a_name_elsewhere_is_another_ones() {
-    let folder = tempfile::tempdir().unwrap();
-    let out = folder.path().join("out");
+    let dir = tempfile::tempdir().unwrap();
+    let out = dir.path().join("out");
     let target = LocalTarget::open(&out, Existing::Overwrite).unwrap();
     put(&target, "f", b"old");
-    std::fs::hard_link(out.join("f"), folder.path().join("elsewhere")).unwrap();
+    std::fs::hard_link(out.join("f"), dir.path().join("elsewhere")).unwrap();
 
     let names = [path("f"), path("g")];
     assert!(matches!(target.find_file(&path("f"), &names).unwrap(), Found::Foreign(_)));
     put(&target, "f", b"new");
     target.link(&path("f"), &path("g")).unwrap();
-    assert_eq!(bytes_of(&folder.path().join("elsewhere")), b"old");
+    assert_eq!(bytes_of(&dir.path().join("elsewhere")), b"old");
     assert!(matches!(target.find_file(&path("f"), &names).unwrap(), Found::Own(_)), "both names are its own");
 }
 
 #[test]
 fn a_directory_in_the_way_is_an_error_that_names_it_and_leaves_nothing_behind() {
-    let folder = tempfile::tempdir().unwrap();
+    let dir = tempfile::tempdir().unwrap();
     for unfinished in [Unfinished::Nameless, Unfinished::Named] {
-        let mut target = LocalTarget::open(folder.path(), Existing::Overwrite).unwrap();
+        let mut target = LocalTarget::open(dir.path(), Existing::Overwrite).unwrap();
         target.unfinished = unfinished;
         let file = new_file(&target, "d");
         target.make_directory(&path("d")).unwrap();
@@ -142,36 +142,33 @@ fn a_directory_in_the_way_is_an_error_that_names_it_and_leaves_nothing_behind() 
                 "{refused:?}"
             );
         }
-        assert_eq!(names_in(folder.path()), ["d", "f"]);
-        runtime::Files::real().remove_dir_all(&folder.path().join("d")).unwrap();
+        assert_eq!(names_in(dir.path()), ["d", "f"]);
+        runtime::Files::real().remove_dir_all(&dir.path().join("d")).unwrap();
     }
 }
 
 #[test]
 fn what_was_there_is_replaced_in_one_step_with_or_without_nameless_files() {
-    let folder = tempfile::tempdir().unwrap();
+    let dir = tempfile::tempdir().unwrap();
     for unfinished in [Unfinished::Nameless, Unfinished::Named] {
-        let mut target = LocalTarget::open(folder.path(), Existing::Overwrite).unwrap();
+        let mut target = LocalTarget::open(dir.path(), Existing::Overwrite).unwrap();
         target.unfinished = unfinished;
         put(&target, "f", b"old");
         let file = new_file(&target, "f");
         file.write_at(b"new", 0).unwrap();
         assert_eq!(file.temporary.is_some(), unfinished == Unfinished::Named);
         drop(new_file(&target, "f"));
-        assert_eq!(bytes_of(&folder.path().join("f")), b"old");
-        assert_eq!(names_in(folder.path()).len(), if unfinished == Unfinished::Named { 2 } else { 1 });
+        assert_eq!(bytes_of(&dir.path().join("f")), b"old");
+        assert_eq!(names_in(dir.path()).len(), if unfinished == Unfinished::Named { 2 } else { 1 });
         target.finish_file(file, &metadata(FileKind::File, 0o644)).unwrap();
-        assert_eq!(
-            (bytes_of(&folder.path().join("f")), names_in(folder.path())),
-            (b"new".to_vec(), vec!["f".to_owned()])
-        );
+        assert_eq!((bytes_of(&dir.path().join("f")), names_in(dir.path())), (b"new".to_vec(), vec!["f".to_owned()]));
     }
 }
 
 #[test]
 fn a_file_whose_attributes_find_no_room_is_kept_and_the_attributes_are_counted() {
-    let folder = tempfile::tempdir().unwrap();
-    let target = LocalTarget::open(folder.path(), Existing::Refuse).unwrap();
+    let dir = tempfile::tempdir().unwrap();
+    let target = LocalTarget::open(dir.path(), Existing::Refuse).unwrap();
     let mut wanted = metadata(FileKind::File, 0o644);
     let xattr = |number: usize| (Bytes::from(format!("user.{number}")), Bytes::from(vec![7; 65_536]));
     wanted.xattrs = (0..300).map(xattr).collect();
@@ -179,16 +176,16 @@ fn a_file_whose_attributes_find_no_room_is_kept_and_the_attributes_are_counted()
     file.write_at(b"content", 0).unwrap();
     let warnings = target.finish_file(file, &wanted).unwrap();
     let mut list = vec![0; 65_536];
-    let length = rustix::fs::listxattr(folder.path().join("f"), &mut list[..]).unwrap_or(0);
+    let length = rustix::fs::listxattr(dir.path().join("f"), &mut list[..]).unwrap_or(0);
     let taken = list[..length].split(|byte| *byte == 0).filter(|name| name.starts_with(b"user.")).count();
     assert_eq!(warnings.xattrs + taken as u64, 300, "ext4 has room for none of them, XFS for all");
-    assert_eq!(bytes_of(&folder.path().join("f")), b"content");
+    assert_eq!(bytes_of(&dir.path().join("f")), b"content");
 }
 
 #[test]
 fn a_path_deeper_than_path_max_is_written() {
-    let folder = tempfile::tempdir().unwrap();
-    let target = LocalTarget::open(folder.path(), Existing::Refuse).unwrap();
+    let dir = tempfile::tempdir().unwrap();
+    let target = LocalTarget::open(dir.path(), Existing::Refuse).unwrap();
     let name = "n".repeat(250);
     let mut deep = RelativePath::root();
     for _ in 0..20 {
@@ -206,8 +203,8 @@ fn a_path_deeper_than_path_max_is_written() {
 
 #[test]
 fn holes_are_compared_and_copied_without_reading_them() {
-    let folder = tempfile::tempdir().unwrap();
-    let target = LocalTarget::open(folder.path(), Existing::Overwrite).unwrap();
+    let dir = tempfile::tempdir().unwrap();
+    let target = LocalTarget::open(dir.path(), Existing::Overwrite).unwrap();
     let length = 1 << 40;
     let file = new_file(&target, "f");
     file.set_length(length).unwrap();
@@ -221,13 +218,13 @@ fn holes_are_compared_and_copied_without_reading_them() {
     file.copy_to(&copy, length).unwrap();
     assert_eq!(copy.read_at(at, 13).unwrap(), b"in the middle");
     target.finish_file(copy, &metadata(FileKind::File, 0o600)).unwrap();
-    assert!(std::fs::metadata(folder.path().join("g")).unwrap().blocks() < 1024);
+    assert!(std::fs::metadata(dir.path().join("g")).unwrap().blocks() < 1024);
 }
 
 #[test]
 fn attributes_that_a_kept_file_had_before_go() {
-    let folder = tempfile::tempdir().unwrap();
-    let target = LocalTarget::open(folder.path(), Existing::Overwrite).unwrap();
+    let dir = tempfile::tempdir().unwrap();
+    let target = LocalTarget::open(dir.path(), Existing::Overwrite).unwrap();
     let mut wanted = metadata(FileKind::File, 0o644);
     wanted.xattrs = vec![(Bytes::from_static(b"user.old"), Bytes::from_static(b"1"))];
     let warnings = target.finish_file(new_file(&target, "f"), &wanted).unwrap();
@@ -238,21 +235,21 @@ fn attributes_that_a_kept_file_had_before_go() {
     let Found::Own(file) = target.find_file(&path("f"), &[path("f")]).unwrap() else { panic!("not there") };
     file.finish(&wanted).unwrap();
     let mut list = [0; 256];
-    let length = rustix::fs::listxattr(folder.path().join("f"), &mut list[..]).unwrap();
+    let length = rustix::fs::listxattr(dir.path().join("f"), &mut list[..]).unwrap();
     assert_eq!(&list[..length], b"user.new\0");
-    assert_eq!(std::fs::metadata(folder.path().join("f")).unwrap().permissions().mode() & 0o7777, 0o644);
+    assert_eq!(std::fs::metadata(dir.path().join("f")).unwrap().permissions().mode() & 0o7777, 0o644);
 }
 
 #[test]
 fn pipes_and_sockets_take_the_place_of_what_was_there_and_are_never_opened() {
-    let folder = tempfile::tempdir().unwrap();
-    let target = LocalTarget::open(folder.path(), Existing::Overwrite).unwrap();
+    let dir = tempfile::tempdir().unwrap();
+    let target = LocalTarget::open(dir.path(), Existing::Overwrite).unwrap();
     put(&target, "p", b"a file was here");
-    runtime::Files::real().create_dirs(&folder.path().join("d/not empty")).unwrap();
+    runtime::Files::real().create_dirs(&dir.path().join("d/not empty")).unwrap();
     for (kind, at) in [(FileKind::Pipe, "p"), (FileKind::Socket, "s")] {
         let warnings = target.make_special(&path(at), Device::default(), &metadata(kind, 0o4642)).unwrap();
         assert_eq!(warnings.total(), 0);
-        let stat = folder.path().join(at).symlink_metadata().unwrap();
+        let stat = dir.path().join(at).symlink_metadata().unwrap();
         let is_kind = if kind == FileKind::Pipe { stat.file_type().is_fifo() } else { stat.file_type().is_socket() };
         assert!(is_kind, "{kind:?}");
         assert_eq!((stat.mode() & 0o7777, stat.atime(), stat.atime_nsec()), (0o4642, 5, 6));
@@ -260,25 +257,25 @@ fn pipes_and_sockets_take_the_place_of_what_was_there_and_are_never_opened() {
         let refused = target.make_special(&path("d"), Device::default(), &metadata(kind, 0o600)).unwrap_err();
         assert!(matches!(refused, TargetError::DirectoryInTheWay { .. }), "{refused}");
     }
-    assert_eq!(names_in(folder.path()), ["d", "p", "s"]);
+    assert_eq!(names_in(dir.path()), ["d", "p", "s"]);
 }
 
 #[test]
 fn a_device_is_made_with_its_number_by_whoever_may_make_one() {
-    let folder = tempfile::tempdir().unwrap();
-    let target = LocalTarget::open(folder.path(), Existing::Refuse).unwrap();
+    let dir = tempfile::tempdir().unwrap();
+    let target = LocalTarget::open(dir.path(), Existing::Refuse).unwrap();
     let device = Device { major: 1, minor: 300 };
     for (kind, at) in [(FileKind::CharDevice, "c"), (FileKind::BlockDevice, "b")] {
         match target.make_special(&path(at), device, &metadata(kind, 0o600)) {
             Ok(_) => {
-                let stat = folder.path().join(at).symlink_metadata().unwrap();
+                let stat = dir.path().join(at).symlink_metadata().unwrap();
                 let kinds = (stat.file_type().is_char_device(), stat.file_type().is_block_device());
                 assert_eq!(kinds, (kind == FileKind::CharDevice, kind == FileKind::BlockDevice));
                 assert_eq!(stat.rdev(), rustix::fs::makedev(1, 300));
             }
             Err(error) => {
                 assert_eq!(error.kind(), ErrorKind::Denied, "{error}");
-                assert!(names_in(folder.path()).is_empty());
+                assert!(names_in(dir.path()).is_empty());
             }
         }
     }

@@ -36,10 +36,10 @@ fn run_inside(test: &str, command: &str, inside: &std::path::Path) {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_full_disk_is_an_error_that_names_the_file_and_leaves_nothing_half_written() {
     let Some(disk) = std::env::var_os(INSIDE).map(PathBuf::from) else {
-        let folder = tempfile::tempdir().unwrap();
+        let dir = tempfile::tempdir().unwrap();
         let command = "mount -t tmpfs -o size=1m tmpfs \"$HOLDFAST_TEST_INSIDE\" &&";
         let test = "hardship::a_full_disk_is_an_error_that_names_the_file_and_leaves_nothing_half_written";
-        return run_inside(test, command, folder.path());
+        return run_inside(test, command, dir.path());
     };
     let world = World::new().await;
     std::os::unix::fs::symlink(&disk, world.out()).unwrap();
@@ -55,8 +55,8 @@ async fn a_full_disk_is_an_error_that_names_the_file_and_leaves_nothing_half_wri
     assert!(error.to_string().contains("/srv/data/d/"), "{error}");
     assert_eq!(std::fs::read(&large).unwrap(), b"what was there");
     let mut waiting = vec![disk];
-    while let Some(folder) = waiting.pop() {
-        for path in std::fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path()) {
+    while let Some(dir) = waiting.pop() {
+        for path in std::fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path()) {
             let stat = path.symlink_metadata().unwrap();
             assert!(!path.to_string_lossy().contains(".holdfast-"), "{}", path.display());
             match path.file_name().unwrap().to_str().unwrap() {

@@ -1,4 +1,4 @@
-//! Restores from a repository in a folder into another folder.
+//! Restores from a repository in a directory into another directory.
 
 #![allow(
     clippy::unwrap_used,
@@ -78,7 +78,7 @@ async fn a_restore_within_the_narrowest_bounds_gives_the_same() {
     assert_eq!(report.failed, 0, "{:?}", report.failures);
     assert!(report.requests >= 44 - 1 - 1);
     assert_eq!(summary.requests, report.requests);
-    assert!(!world.folder.path().join("spool").exists());
+    assert!(!world.dir.path().join("spool").exists());
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -137,7 +137,7 @@ async fn a_restore_over_an_earlier_one_brings_only_what_differs() {
 #[tokio::test(flavor = "multi_thread")]
 async fn damage_costs_the_files_that_it_touches_and_nothing_half_written_stays() {
     let world = World::new().await;
-    let object = world.folder.path().join("site").join(&world.object);
+    let object = world.dir.path().join("site").join(&world.object);
     let file = Files::real().open_write(&object).unwrap();
     let byte = file.read_exact_at(5000, 1).unwrap();
     file.write_all_at(5000, &[byte[0] ^ 1]).unwrap();
@@ -187,7 +187,7 @@ fn random(number: u64) -> Vec<u8> {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_missing_object_fails_every_file_by_name() {
     let world = World::new().await;
-    Files::real().remove(&world.folder.path().join("site").join(&world.object)).unwrap();
+    Files::real().remove(&world.dir.path().join("site").join(&world.object)).unwrap();
     let plan = world.plan(None, Options::Usual).await.unwrap();
     let target = restore::LocalTarget::open(&world.out(), Existing::Refuse).unwrap();
     let report = restore::run(&plan, target, std::sync::Arc::default()).await.unwrap();

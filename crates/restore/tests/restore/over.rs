@@ -9,12 +9,12 @@ use runtime::Files;
 use crate::world::{Options, World, read};
 use crate::{BLOCK, block_bytes, check};
 
-/// Everything in a folder, with what it holds: names and digests of content.
-fn listing(folder: &Path) -> Vec<(std::path::PathBuf, Option<types::Digest>)> {
+/// Everything in a directory, with what it holds: names and digests of content.
+fn listing(dir: &Path) -> Vec<(std::path::PathBuf, Option<types::Digest>)> {
     let mut found = vec![];
-    let mut waiting = vec![folder.to_owned()];
-    while let Some(folder) = waiting.pop() {
-        for entry in std::fs::read_dir(folder).unwrap() {
+    let mut waiting = vec![dir.to_owned()];
+    while let Some(dir) = waiting.pop() {
+        for entry in std::fs::read_dir(dir).unwrap() {
             let path = entry.unwrap().path();
             let kind = path.symlink_metadata().unwrap().file_type();
             if kind.is_dir() {
@@ -78,7 +78,7 @@ async fn what_is_of_another_kind_gives_way_unless_it_is_a_directory() {
     let world = World::new().await;
     world.restore(None, Existing::Refuse, Options::Usual).await;
     let data = world.out().join("srv/data");
-    let outside = world.folder.path().join("outside");
+    let outside = world.dir.path().join("outside");
     std::fs::write(&outside, "outside").unwrap();
     let replace = |path: &str| {
         std::fs::remove_file(data.join(path)).unwrap();
@@ -120,14 +120,14 @@ async fn directories_that_nobody_may_write_into_are_filled_and_get_their_modes_b
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_target_that_is_a_symbolic_link_is_the_folder_that_it_leads_to() {
+async fn a_target_that_is_a_symbolic_link_is_the_directory_that_it_leads_to() {
     let world = World::new().await;
-    let folder = world.folder.path().join("elsewhere");
-    std::fs::create_dir(&folder).unwrap();
-    symlink(&folder, world.out()).unwrap();
+    let dir = world.dir.path().join("elsewhere");
+    std::fs::create_dir(&dir).unwrap();
+    symlink(&dir, world.out()).unwrap();
     let (_, report) = world.restore(None, Existing::Refuse, Options::Usual).await;
     assert_eq!(report.failed, 0, "{:?}", report.failures);
-    check(&folder.join("srv/data"));
+    check(&dir.join("srv/data"));
     assert!(world.out().symlink_metadata().unwrap().is_symlink());
 }
 

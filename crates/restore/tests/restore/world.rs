@@ -28,7 +28,7 @@ pub const BLOCK: usize = 300_000;
 pub const AFTER_HOLE: u64 = 5_000_000;
 
 pub struct World {
-    pub folder: tempfile::TempDir,
+    pub dir: tempfile::TempDir,
     pub site: Site,
     pub object: String,
     keys: NewKeys,
@@ -53,8 +53,8 @@ impl World {
 
     /// One that has such a tree, whose root the set has by that path.
     pub async fn of(root: &'static [u8], fill: impl FnOnce(&mut Tree)) -> Self {
-        let folder = tempfile::tempdir().unwrap();
-        let place = folder.path().join("site");
+        let dir = tempfile::tempdir().unwrap();
+        let place = dir.path().join("site");
         std::fs::create_dir(&place).unwrap();
         let site = Site::open(&format!("file://{}", place.display())).unwrap();
         let seed = Seed::fixed(5);
@@ -66,7 +66,7 @@ impl World {
             keys: keys.object.clone(),
         };
         Repository::create(&site, &new).await.unwrap();
-        let mut world = Self { folder, site, object: String::new(), keys, seed };
+        let mut world = Self { dir, site, object: String::new(), keys, seed };
         world.back_up(root, fill).await;
         world
     }
@@ -104,7 +104,7 @@ impl World {
             keys,
             seed: &self.seed,
             files: &Files::real(),
-            folder: &self.folder.path().join("merge"),
+            dir: &self.dir.path().join("merge"),
         };
         let from = writer.with_sequence(1);
         let merged = repo::coalesce(context, from, &[report], CoalesceOptions::default()).await.unwrap();
@@ -134,7 +134,7 @@ impl World {
     pub async fn findings(&self) -> Vec<String> {
         let unlock = Unlock::PrivateKey(self.keys.keys.private.clone());
         let repository = Repository::open(&self.site, unlock).await.unwrap().list().await.unwrap();
-        let options = CheckOptions::new(CheckDepth::Blocks, Files::real(), self.folder.path().join("check"));
+        let options = CheckOptions::new(CheckDepth::Blocks, Files::real(), self.dir.path().join("check"));
         repository.check(&options).await.unwrap().findings.iter().map(ToString::to_string).collect()
     }
 
@@ -143,7 +143,7 @@ impl World {
         let repository = Repository::open(&self.site, unlock).await.unwrap().list().await.unwrap();
         let source = Source { repository, set: SET, epoch: EPOCH };
         let selection = path.map_or(Selection::Everything, |path| Selection::Path(path.as_bytes().to_vec()));
-        let spool = self.folder.path().join("spool");
+        let spool = self.dir.path().join("spool");
         let mut settings = RestoreOptions::new(spool);
         if options == Options::Tiny {
             settings.names_in_memory = 1;
@@ -154,7 +154,7 @@ impl World {
         Plan::make(&source, &selection, &Files::real(), settings).await
     }
 
-    /// Restores into the folder `out`.
+    /// Restores into the directory `out`.
     pub async fn restore(&self, path: Option<&str>, existing: Existing, options: Options) -> (Summary, Report) {
         let plan = self.plan(path, options).await.unwrap();
         let summary = plan.summary().await.unwrap();
@@ -165,19 +165,19 @@ impl World {
 
     /// Leaves the upload object so many bytes.
     pub fn cut_object(&self, length: u64) {
-        let path = self.folder.path().join("site").join(&self.object);
+        let path = self.dir.path().join("site").join(&self.object);
         std::fs::OpenOptions::new().write(true).open(path).unwrap().set_len(length).unwrap();
     }
 
     /// Makes every slot of the upload object unreadable.
     pub fn damage_all_slots(&self) {
-        let path = self.folder.path().join("site").join(&self.object);
+        let path = self.dir.path().join("site").join(&self.object);
         let file = Files::real().open_write(&path).unwrap();
         file.write_all_at(8, &vec![0xaa; 4 * BLOCK]).unwrap();
     }
 
     pub fn out(&self) -> std::path::PathBuf {
-        self.folder.path().join("out")
+        self.dir.path().join("out")
     }
 }
 

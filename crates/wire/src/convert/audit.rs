@@ -26,7 +26,7 @@ impl From<(Revision, AuditRecord)> for v1::AuditRecord {
             principal: principal.map(Into::into),
             through,
             request: request.flatten().unwrap_or_default(),
-            deed: act.deed.name().to_owned(),
+            action: act.action.name().to_owned(),
             object: act.object,
             refused: refused.map(|refused| Failure::from(refused).into()),
         }

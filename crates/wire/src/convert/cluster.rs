@@ -1,6 +1,6 @@
 use types::{
-    Incarnation, Node, NodeId, PgId, PgVersion, PlacementGroup, Pool, PoolId, Revision, Seat, SeatChange, SeatState,
-    Snapshot, SnapshotId, SnapshotState, VolumeId,
+    Incarnation, Node, NodeId, PgId, PgVersion, PlacementGroup, Pool, PoolId, Replica, ReplicaChange, ReplicaState,
+    Revision, Snapshot, SnapshotId, SnapshotState, VolumeId,
 };
 
 use super::enumeration::Numbered;
@@ -48,35 +48,35 @@ impl TryFrom<v1::Pool> for Pool {
     }
 }
 
-impl From<Seat> for v1::Seat {
-    fn from(seat: Seat) -> Self {
-        Self { node: seat.node.0, volume: seat.volume.to_string(), state: seat.state.number() }
+impl From<Replica> for v1::Replica {
+    fn from(replica: Replica) -> Self {
+        Self { node: replica.node.0, volume: replica.volume.to_string(), state: replica.state.number() }
     }
 }
 
-impl TryFrom<v1::Seat> for Seat {
+impl TryFrom<v1::Replica> for Replica {
     type Error = InvalidMessage;
 
-    fn try_from(seat: v1::Seat) -> Result<Self, InvalidMessage> {
+    fn try_from(replica: v1::Replica) -> Result<Self, InvalidMessage> {
         Ok(Self {
-            node: NodeId(seat.node),
-            volume: VolumeId(uuid("volume", &seat.volume)?),
-            state: SeatState::from_number("seat.state", seat.state)?,
+            node: NodeId(replica.node),
+            volume: VolumeId(uuid("volume", &replica.volume)?),
+            state: ReplicaState::from_number("replica.state", replica.state)?,
         })
     }
 }
 
-impl From<SeatChange> for v1::SeatChange {
-    fn from(change: SeatChange) -> Self {
-        let SeatChange { pg, version, from, to, volume } = change;
+impl From<ReplicaChange> for v1::ReplicaChange {
+    fn from(change: ReplicaChange) -> Self {
+        let ReplicaChange { pg, version, from, to, volume } = change;
         Self { pg: pg.0, pg_version: version.0, from: from.0, to: to.0, volume: volume.to_string() }
     }
 }
 
-impl TryFrom<v1::SeatChange> for SeatChange {
+impl TryFrom<v1::ReplicaChange> for ReplicaChange {
     type Error = InvalidMessage;
 
-    fn try_from(change: v1::SeatChange) -> Result<Self, InvalidMessage> {
+    fn try_from(change: v1::ReplicaChange) -> Result<Self, InvalidMessage> {
         Ok(Self {
             pg: PgId(change.pg),
             version: PgVersion(change.pg_version),
@@ -93,7 +93,7 @@ impl From<PlacementGroup> for v1::PlacementGroup {
             id: group.id.0,
             pool: group.pool.0,
             version: group.version.0,
-            seats: group.seats.into_iter().map(Into::into).collect(),
+            replicas: group.replicas.into_iter().map(Into::into).collect(),
         }
     }
 }
@@ -106,7 +106,7 @@ impl TryFrom<v1::PlacementGroup> for PlacementGroup {
             id: PgId(group.id),
             pool: PoolId(group.pool),
             version: PgVersion(group.version),
-            seats: each(group.seats)?,
+            replicas: each(group.replicas)?,
         })
     }
 }

@@ -31,7 +31,7 @@ macro_rules! numbered {
 }
 
 numbered!(FileKind: File, Directory, Symlink, Pipe, Socket, CharDevice, BlockDevice);
-numbered!(SeatState: Joining, Full);
+numbered!(ReplicaState: Joining, Full);
 numbered!(SnapshotState: Live, Dying);
 numbered!(Removal: NotDirectory, Directory);
 numbered!(Clearing: KeepLength, Extend);

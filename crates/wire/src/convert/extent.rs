@@ -1,4 +1,6 @@
-use types::{BlockId, BlockRange, Content, Digest, Extent, NewExtent, PgId, PgVersion, Run, SeatSet, SessionId, Tail};
+use types::{
+    BlockId, BlockRange, Content, Digest, Extent, NewExtent, PgId, PgVersion, ReplicaSet, Run, SessionId, Tail,
+};
 
 use crate::invalid::{bytes32, each, required, small};
 use crate::v1::content::Content as Kind;
@@ -92,7 +94,7 @@ impl TryFrom<v1::NewExtent> for NewExtent {
         Ok(Self {
             extent: required("extent", new.extent)?.try_into()?,
             pg_version: PgVersion(new.pg_version),
-            acknowledged: SeatSet(small("acknowledged", new.acknowledged)?),
+            acknowledged: ReplicaSet(small("acknowledged", new.acknowledged)?),
         })
     }
 }

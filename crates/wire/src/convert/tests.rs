@@ -4,9 +4,9 @@ use types::{
     CommitTicket, Content, Create, Device, Digest, Epoch, Extent, Fence, FileKind, Generation, Job, JobId, JobPhase,
     JobTotals, Limits, Lin, Lock, LockKind, LockMode, LockRange, Name, NewExtent, NewInode, Node, NodeId,
     OperationError, Outcome, PgId, PgVersion, PlacementGroup, Policy, PolicyId, PolicySpec, Pool, PoolId, Quota,
-    QuotaState, Removal, Rename, RenameMode, RepositoryId, Revision, Rewrite, Run, Seat, SeatSet, SeatState, SessionId,
-    SetDefinition, SetId, Shrinkage, Site, SiteId, SiteState, Snapshot, SnapshotId, SnapshotState, Tail, Timestamp,
-    VolumeId, XattrMode,
+    QuotaState, Removal, Rename, RenameMode, Replica, ReplicaSet, ReplicaState, RepositoryId, Revision, Rewrite, Run,
+    SessionId, SetDefinition, SetId, Shrinkage, Site, SiteId, SiteState, Snapshot, SnapshotId, SnapshotState, Tail,
+    Timestamp, VolumeId, XattrMode,
 };
 use uuid::Uuid;
 
@@ -49,7 +49,7 @@ fn attributes() -> Attributes {
 }
 
 fn contents() -> [Content; 4] {
-    let new = NewExtent { extent: extent(), pg_version: PgVersion(3), acknowledged: SeatSet(0b101) };
+    let new = NewExtent { extent: extent(), pg_version: PgVersion(3), acknowledged: ReplicaSet(0b101) };
     let device = Device { major: 8, minor: u32::MAX };
     [Content::Empty, Content::Inline(Bytes::from_static(b"a\0b")), Content::Extents(vec![new]), Content::Device(device)]
 }
@@ -98,7 +98,7 @@ fn every_change_of_a_client_comes_back_as_it_was() {
     changes.extend(contents().map(create));
     changes.extend(contents().map(|content| Change::Write { lin, content, mtime: Some(time(0)) }));
     changes.extend(contents().map(|content| Change::Append(Append { lin, content, mtime: None })));
-    let new = NewExtent { extent: extent(), pg_version: PgVersion(3), acknowledged: SeatSet(0b11) };
+    let new = NewExtent { extent: extent(), pg_version: PgVersion(3), acknowledged: ReplicaSet(0b11) };
     let as_of = Revision(u64::MAX);
     changes.push(Change::Rewrite(Rewrite { lin, offset: 1 << 40, length: 4096, as_of, extents: vec![new] }));
     changes.extend([RenameMode::Replace, RenameMode::NoReplace, RenameMode::Exchange].map(|mode| {
@@ -196,8 +196,8 @@ fn records_of_the_cluster_come_back_as_they_were() {
     assert_eq!(Node::try_from(v1::Node::from(node.clone())).unwrap(), node);
     let pool = Pool { id: PoolId(1), replicas: 3 };
     assert_eq!(Pool::try_from(v1::Pool::from(pool.clone())).unwrap(), pool);
-    let seats = vec![Seat { node: NodeId(1), volume, state: SeatState::Joining }];
-    let group = PlacementGroup { id: PgId(1), pool: PoolId(1), version: PgVersion(2), seats };
+    let replicas = vec![Replica { node: NodeId(1), volume, state: ReplicaState::Joining }];
+    let group = PlacementGroup { id: PgId(1), pool: PoolId(1), version: PgVersion(2), replicas };
     assert_eq!(PlacementGroup::try_from(v1::PlacementGroup::from(group.clone())).unwrap(), group);
     let snapshot = Snapshot {
         id: SnapshotId(1),

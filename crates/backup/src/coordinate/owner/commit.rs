@@ -61,14 +61,14 @@ impl Owner {
     pub(super) async fn merge(&self, job: &Job, objects: &[ObjectReport]) -> Result<Coalesced, OwnError> {
         let writer = self.writer(job);
         self.sequence.fetch_add(RUNS_MAX, Ordering::Relaxed);
-        let folder = self.around.folder.join(format!("job-{}.merge", job.id));
+        let dir = self.around.dir.join(format!("job-{}.merge", job.id));
         let context = CoalesceContext {
             site: &self.site,
             repository: self.record.repository,
             keys: &self.keys,
             seed: &self.around.seed,
             files: &self.around.files,
-            folder: &folder,
+            dir: &dir,
         };
         let mut coalesced = repo::coalesce(context, writer, objects, CoalesceOptions::default()).await?;
         coalesced.totals.bytes_plain = objects.iter().map(|object| object.bytes_plain).sum();

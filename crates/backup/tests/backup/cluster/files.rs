@@ -4,7 +4,7 @@ use blockstore::NewBlock;
 use bytes::Bytes;
 use namespace::View;
 use types::{
-    BlockId, Change, Content, Create, Extent, FileKind, Lin, Name, NewExtent, NewInode, Outcome, Run, SeatSet,
+    BlockId, Change, Content, Create, Extent, FileKind, Lin, Name, NewExtent, NewInode, Outcome, ReplicaSet, Run,
     Timestamp,
 };
 
@@ -47,7 +47,7 @@ impl Cluster {
                 digest: encoded.digest,
                 pg: group.id,
             };
-            let acknowledged = SeatSet(0b111);
+            let acknowledged = ReplicaSet(0b111);
             extents.push(NewExtent { extent, pg_version: group.version, acknowledged });
             blocks.push(NewBlock { id, pg: group.id, digest: encoded.digest, stored: encoded.stored });
             at += plain.len() as u64;
@@ -66,7 +66,7 @@ impl Cluster {
         let extent = Extent { offset, length, block: id, block_offset, block_length, digest, pg };
         let stored = block::encode(content).unwrap().stored;
         self.shared.blocks.put(vec![NewBlock { id, pg, digest, stored }]).await.unwrap();
-        Content::Extents(vec![NewExtent { extent, pg_version: group.version, acknowledged: SeatSet(0b111) }])
+        Content::Extents(vec![NewExtent { extent, pg_version: group.version, acknowledged: ReplicaSet(0b111) }])
     }
 
     pub fn create(&self, parent: Lin, name: &str, kind: FileKind, content: Content, size: u64, target: &str) -> Lin {

@@ -139,10 +139,10 @@ fn runs(file: &File) -> impl Iterator<Item = Run> {
 }
 
 fn group(id: PgId, version: PgVersion) -> v1::PlacementGroup {
-    let seat = |node: u64| v1::Seat {
+    let replica = |node: u64| v1::Replica {
         node,
         volume: format!("6ba7b810-9dad-11d1-80b4-00c04fd430c{node}"),
-        state: v1::SeatState::Full.into(),
+        state: v1::ReplicaState::Full.into(),
     };
-    v1::PlacementGroup { id: id.0, pool: 1, version: version.0, seats: (1..=3).map(seat).collect() }
+    v1::PlacementGroup { id: id.0, pool: 1, version: version.0, replicas: (1..=3).map(replica).collect() }
 }

@@ -36,7 +36,7 @@ pub struct State {
     pub puts_without_quorum: usize,
     /// So often all groups get another membership before a change with extents is looked at.
     pub moves: usize,
-    /// So many changes with extents are refused because a full seat has been lost.
+    /// So many changes with extents are refused because a full replica has been lost.
     pub losses: usize,
     /// How many gaps a session may have.
     pub gaps_max: usize,

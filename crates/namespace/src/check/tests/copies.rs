@@ -1,6 +1,6 @@
 //! Copies of blocks that are to be deleted or made, and who makes them.
 
-use types::{FreedCopy, NodeId, PgId, Revision, SeatState};
+use types::{FreedCopy, NodeId, PgId, ReplicaState, Revision};
 
 use super::world::{Rows, World};
 use crate::family::Family;
@@ -24,7 +24,7 @@ fn a_copy_is_made_or_deleted_and_only_where_there_is_reason_to() {
     let reason = "it was freed in a tick that is to come";
     world.break_rows(|rows| rows.put::<Freed>(&ahead, &row), Family::Freed, reason);
     let stranger = ShortKey { pg, block: world.block(1), holder: NodeId(999) };
-    let reason = "the node has no seat in the placement group";
+    let reason = "the node has no replica in the placement group";
     world.break_rows(|rows| rows.put::<Short>(&stranger, &Present), Family::Short, reason);
 }
 
@@ -50,14 +50,14 @@ fn a_node_finds_each_copy_that_it_lacks_and_has_counted_them() {
 }
 
 #[test]
-fn a_seat_that_is_joining_is_filled_by_one_operation() {
+fn a_replica_that_is_joining_is_filled_by_one_operation() {
     let world = World::new();
     let mut group = world.database.row::<Pgs>(&PgId(1)).unwrap().unwrap();
-    let node = group.seats[0].node;
-    group.seats[0].state = SeatState::Joining;
+    let node = group.replicas[0].node;
+    group.replicas[0].state = ReplicaState::Joining;
     let alone = |rows: &mut Rows<'_>| rows.put::<Pgs>(&PgId(1), &group);
-    world.break_rows(alone, Family::Pg, "nobody fills a seat that is joining");
-    let joining = JoiningRow { seats: [(PgId(1), node)].into(), noted: Noted::All };
+    world.break_rows(alone, Family::Pg, "nobody fills a replica that is joining");
+    let joining = JoiningRow { replicas: [(PgId(1), node)].into(), noted: Noted::All };
     let full = |rows: &mut Rows<'_>| rows.put::<Joinings>(&Revision(9), &joining);
-    world.break_rows(full, Family::Joining, "has no seat there that is joining");
+    world.break_rows(full, Family::Joining, "has no replica there that is joining");
 }

@@ -1,6 +1,6 @@
 //! Pins of snapshots.
 
-use types::{Deed, Revision, SessionId, SnapshotId, SnapshotState};
+use types::{Action, Revision, SessionId, SnapshotId, SnapshotState};
 
 use super::world::{Rows, World};
 use crate::family::Family;
@@ -42,7 +42,7 @@ fn a_pinned_snapshot_is_there_and_one_that_nobody_needs_is_not() {
     let of_a_job = |rows: &mut Rows<'_>| {
         let taken = Revision(world.second.0);
         let mut record = world.database.row::<AuditLog>(&taken).unwrap().unwrap();
-        record.act.deed = Deed::StartBackup;
+        record.act.action = Action::StartBackup;
         rows.put::<AuditLog>(&taken, &record);
     };
     world.break_rows(of_a_job, Family::Snapshot, "the job that took it needs it no more");

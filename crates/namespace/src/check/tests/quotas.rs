@@ -38,8 +38,8 @@ fn make(store: &Store, parent: Lin, kind: FileKind, size: u64) -> Lin {
 
 /// A store with a file below a directory with a quota, and the two.
 fn prepared() -> (TempDir, Database, Lin, Lin) {
-    let folder = tempfile::tempdir().unwrap();
-    let path = folder.path().join("state");
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("state");
     let store = Store::open(&path).unwrap();
     let directory = make(&store, Lin::ROOT, FileKind::Directory, 0);
     let set = QuotaOperation::Set { account: Account::Directory(directory), limits: Limits::default() };
@@ -49,7 +49,7 @@ fn prepared() -> (TempDir, Database, Lin, Lin) {
     drop(store);
     let database = Database::open(&path).unwrap();
     assert_eq!(check(&database).unwrap(), []);
-    (folder, database, directory, file)
+    (dir, database, directory, file)
 }
 
 /// Writes or deletes a row by hand; gives what the check says.
@@ -65,7 +65,7 @@ fn damaged(database: &Database, family: Family, key: Vec<u8>, value: Option<Vec<
 
 #[test]
 fn accounts_that_are_not_what_the_inodes_add_up_to_are_found() {
-    let (_folder, database, directory, _) = prepared();
+    let (_dir, database, directory, _) = prepared();
     let (user, holder) = (Account::User(7), Account::Directory(directory));
     let more = encode(&Used { inodes: 2, bytes: 11 });
     let faults = damaged(&database, Family::Usage, user.encode(), Some(more));
@@ -76,7 +76,7 @@ fn accounts_that_are_not_what_the_inodes_add_up_to_are_found() {
 
 #[test]
 fn an_inode_that_does_not_count_where_it_lies_is_found() {
-    let (_folder, database, directory, file) = prepared();
+    let (_dir, database, directory, file) = prepared();
     let faults = damaged(&database, Family::Scope, file.encode(), None);
     assert!(faults.contains("it does not count where it lies"), "{faults}");
     let ahead = encode(&RecountRow::default());
@@ -94,7 +94,7 @@ fn an_inode_that_does_not_count_where_it_lies_is_found() {
 
 #[test]
 fn what_tells_whether_there_is_a_quota_to_be_enforced_is_right() {
-    let (_folder, database, directory, _) = prepared();
+    let (_dir, database, directory, _) = prepared();
     let holder = Account::Directory(directory);
     let later = encode(&QuotaRow { limits: Limits::default(), since: Revision(999) });
     let faults = damaged(&database, Family::Quota, holder.encode(), Some(later));
@@ -106,21 +106,21 @@ fn what_tells_whether_there_is_a_quota_to_be_enforced_is_right() {
 
 #[test]
 fn a_directory_without_a_quota_that_still_counts_is_found() {
-    let (_folder, database, directory, _) = prepared();
+    let (_dir, database, directory, _) = prepared();
     let faults = damaged(&database, Family::Quota, Account::Directory(directory).encode(), None);
     assert!(faults.contains("it has no quota, and nothing is being counted"), "{faults}");
 }
 
 #[test]
 fn scopes_that_go_in_circles_are_found() {
-    let (_folder, database, directory, _) = prepared();
+    let (_dir, database, directory, _) = prepared();
     let faults = damaged(&database, Family::Scope, directory.encode(), Some(encode(&directory)));
     assert!(faults.contains("the scopes above it are a cycle"), "{faults}");
 }
 
 #[test]
 fn a_way_down_that_is_missing_or_leads_to_no_quota_is_found() {
-    let (_folder, database, directory, file) = prepared();
+    let (_dir, database, directory, file) = prepared();
     let way = |directory, levels, through| QuotaWayKey { directory, levels, through }.encode();
     let put = |key| damaged(&database, Family::QuotaWay, key, Some(encode(&Present)));
     let delete = |key| damaged(&database, Family::QuotaWay, key, None);
@@ -138,7 +138,7 @@ fn a_way_down_that_is_missing_or_leads_to_no_quota_is_found() {
 
 #[test]
 fn rows_of_quotas_without_their_directory_are_found() {
-    let (_folder, database, directory, _) = prepared();
+    let (_dir, database, directory, _) = prepared();
     let faults = damaged(&database, Family::Scope, NOBODY.encode(), Some(encode(&directory)));
     assert!(faults.contains("its inode or its directory is not there"), "{faults}");
     let quota = encode(&QuotaRow { limits: Limits::default(), since: Revision(2) });

@@ -1,8 +1,8 @@
 //! The cluster's records. The store that is broken has no site, policy or job: the tests put one of each first.
 
 use types::{
-    Account, Act, AuditRecord, Deed, Epoch, Fence, Generation, Job, JobId, JobPhase, JobTotals, Limits, NodeId, PgId,
-    Policy, PolicyId, PolicySpec, PoolId, RepositoryId, Revision, SeatState, SetDefinition, SetId, Shrinkage, Site,
+    Account, Act, Action, AuditRecord, Epoch, Fence, Generation, Job, JobId, JobPhase, JobTotals, Limits, NodeId, PgId,
+    Policy, PolicyId, PolicySpec, PoolId, ReplicaState, RepositoryId, Revision, SetDefinition, SetId, Shrinkage, Site,
     SiteId, SnapshotState, Timestamp, VolumeId,
 };
 use uuid::Uuid;
@@ -29,8 +29,8 @@ fn name(named: Named, name: &str) -> NameKey {
 }
 
 /// What an operation that made something leaves in the audit log.
-fn put_record(rows: &mut Rows<'_>, made: u64, deed: Deed) {
-    let (revision, act) = (Revision(made), Act { deed, object: String::new() });
+fn put_record(rows: &mut Rows<'_>, made: u64, action: Action) {
+    let (revision, act) = (Revision(made), Act { action, object: String::new() });
     let record = AuditRecord { at: Timestamp::default(), author: None, act, refused: None };
     rows.put::<AuditLog>(&revision, &record);
     rows.edit_progress(|progress| {
@@ -42,8 +42,8 @@ fn put_record(rows: &mut Rows<'_>, made: u64, deed: Deed) {
 
 /// A policy whose base is the first snapshot, and its open job, which has the second one.
 fn put_backup(rows: &mut Rows<'_>, world: &World) {
-    for (made, deed) in [(SITE.0, Deed::AddSite), (POLICY.0, Deed::CreatePolicy), (JOB.0, Deed::StartBackup)] {
-        put_record(rows, made, deed);
+    for (made, action) in [(SITE.0, Action::AddSite), (POLICY.0, Action::CreatePolicy), (JOB.0, Action::StartBackup)] {
+        put_record(rows, made, action);
     }
     let proposed = Site::proposed("site".into(), "file:///s".into(), RepositoryId(Uuid::nil()), Generation(1));
     rows.put::<Sites>(&SITE, &Site { id: SITE, ..proposed });
@@ -148,12 +148,12 @@ fn what_administers_has_a_record_under_the_number_of_what_it_made() {
     let (node, _) = world.database.rows::<Nodes>(KeyRange::all()).nth(1).unwrap().unwrap();
     let (made, family) = (node.0, Family::Node);
     world.break_rows(|rows| rows.delete::<AuditLog>(&Revision(made)), family, reason);
-    world.break_rows(|rows| put_record(rows, made, Deed::MakeTokens), family, reason);
+    world.break_rows(|rows| put_record(rows, made, Action::MakeTokens), family, reason);
     // An operation that administers nothing.
     let other = Revision(world.session.0);
     let quota = QuotaRow { limits: Limits::default(), since: other };
     world.break_rows(|rows| rows.put::<Quotas>(&Account::User(1), &quota), Family::Quota, reason);
-    let joining = JoiningRow { seats: [(PgId(1), NodeId(1))].into(), noted: Noted::All };
+    let joining = JoiningRow { replicas: [(PgId(1), NodeId(1))].into(), noted: Noted::All };
     world.break_rows(|rows| rows.put::<Joinings>(&other, &joining), Family::Joining, reason);
 }
 
@@ -182,25 +182,25 @@ fn a_snapshot_that_is_being_dropped_is_needed_by_nobody() {
 }
 
 #[test]
-fn a_placement_group_has_its_seats_on_volumes_of_different_nodes() {
+fn a_placement_group_has_its_replicas_on_volumes_of_different_nodes() {
     let world = World::new();
     let group = world.database.row::<Pgs>(&PgId(1)).unwrap().unwrap();
     let break_group = |broken, reason| {
         world.break_rows(|rows| rows.put::<Pgs>(&PgId(1), &broken), Family::Pg, reason);
     };
     let mut twice = group.clone();
-    twice.seats[1] = twice.seats[0].clone();
-    break_group(twice, "a node has two of its seats");
+    twice.replicas[1] = twice.replicas[0].clone();
+    break_group(twice, "a node has two of its replicas");
     let mut nowhere = group.clone();
-    nowhere.seats[0].volume = VolumeId(Uuid::nil());
-    break_group(nowhere, "the volume of a seat is not there");
-    let copies = "it has not as many seats as its pool has copies";
+    nowhere.replicas[0].volume = VolumeId(Uuid::nil());
+    break_group(nowhere, "the volume of a replica is not there");
+    let copies = "it has not as many replicas as its pool has copies";
     let mut short = group.clone();
-    short.seats.truncate(2);
+    short.replicas.truncate(2);
     break_group(short, copies);
     let mut empty = group.clone();
-    empty.seats.iter_mut().for_each(|seat| seat.state = SeatState::Joining);
-    break_group(empty, "none of its seats is full");
+    empty.replicas.iter_mut().for_each(|replica| replica.state = ReplicaState::Joining);
+    break_group(empty, "none of its replicas is full");
     let mut alone = group;
     alone.pool = PoolId(9);
     break_group(alone, copies);

@@ -3,9 +3,9 @@
 use bytes::Bytes;
 use tempfile::TempDir;
 use types::{
-    Act, Append, Author, Batch, BlockId, CLONE_ALIGNMENT, Change, CloneRange, Content, Create, Deed, Device, Digest,
+    Act, Action, Append, Author, Batch, BlockId, CLONE_ALIGNMENT, Change, CloneRange, Content, Create, Device, Digest,
     Extent, FileKind, Lin, Lock, LockKind, LockMode, LockRange, Name, NewExtent, NewInode, NewNode, NodeId, Operation,
-    Outcome, PgId, PgVersion, Principal, Registration, Removal, Request, RequestKey, Revision, SeatSet, SessionId,
+    Outcome, PgId, PgVersion, Principal, Registration, Removal, ReplicaSet, Request, RequestKey, Revision, SessionId,
     SnapshotId, Timestamp, VolumeId, XattrMode,
 };
 use uuid::Uuid;
@@ -26,7 +26,7 @@ use crate::tables::{Deadlist, Entries, Extents, Inodes, References, Sessions, Ta
 
 /// A store with something of everything, closed, and what lies where in it.
 pub(super) struct World {
-    _folder: TempDir,
+    _dir: TempDir,
     pub(super) database: Database,
     pub(super) session: SessionId,
     /// A directory.
@@ -109,7 +109,7 @@ impl Feed {
     /// What an admin asks for, under a name.
     fn note(&mut self, request: &str) {
         let author = Author { principal: Principal::User(0), through: NodeId(1), request: Some(request.into()) };
-        let act = Act { deed: Deed::MakeTokens, object: "0a1b2c3d".into() };
+        let act = Act { action: Action::MakeTokens, object: "0a1b2c3d".into() };
         self.send(Request { key: None, author: Some(author), operation: Operation::Note(act) });
     }
 
@@ -141,13 +141,13 @@ fn extent(session: SessionId, sequence: u64, offset: u64, length: u32) -> NewExt
     let block = BlockId { session, sequence };
     let digest = Digest([u8::try_from(sequence).unwrap(); 32]);
     let extent = Extent { offset, length, block, block_offset: 0, block_length: length, digest, pg: PgId(1) };
-    NewExtent { extent, pg_version: PgVersion(1), acknowledged: SeatSet(0b011) }
+    NewExtent { extent, pg_version: PgVersion(1), acknowledged: ReplicaSet(0b011) }
 }
 
 impl World {
     pub(super) fn new() -> Self {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("state");
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("state");
         let mut feed = Feed { store: Store::open(&path).unwrap(), index: 0 };
         let session = feed.found();
         let directory = feed.make(Lin::ROOT, "d", FileKind::Directory);
@@ -200,7 +200,7 @@ impl World {
         drop(feed);
         let database = Database::open(&path).unwrap();
         assert_eq!(check(&database).unwrap(), []);
-        Self { _folder: folder, database, session, directory, below, file, clone, held, removed, tailed, first, second }
+        Self { _dir: dir, database, session, directory, below, file, clone, held, removed, tailed, first, second }
     }
 
     /// Does something to the rows that no operation does, and looks for the fault that the check has to find.

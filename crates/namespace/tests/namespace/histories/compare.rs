@@ -67,11 +67,11 @@ impl History {
         let expected: BTreeSet<(PgId, BlockId, NodeId)> = placed
             .flat_map(|(&block, &(pg, acknowledged))| {
                 let group = groups.iter().find(|group| group.id == pg).unwrap();
-                let seats = group.seats.iter().enumerate().filter(move |(index, seat)| {
-                    let told = self.model.copies.get(&(seat.node, block)).copied();
+                let replicas = group.replicas.iter().enumerate().filter(move |(index, replica)| {
+                    let told = self.model.copies.get(&(replica.node, block)).copied();
                     !told.unwrap_or(acknowledged.contains(*index))
                 });
-                seats.map(move |(_, seat)| (pg, block, seat.node))
+                replicas.map(move |(_, replica)| (pg, block, replica.node))
             })
             .collect();
         assert_eq!(told, expected, "the copies that are missing");

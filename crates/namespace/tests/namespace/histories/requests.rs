@@ -4,7 +4,7 @@ use bytes::Bytes;
 use types::{
     Append, AttributeChanges, Author, BlockId, CLONE_ALIGNMENT, Change, Clearing, CloneRange, Content, CopyOperation,
     Create, Device, Extent, FileKind, Lin, Name, NewExtent, NewInode, NodeId, Operation, PgId, PgVersion, Principal,
-    Removal, Rename, RenameMode, Request, RequestKey, Revision, Rewrite, SeatSet, SessionId, SnapshotId, Timestamp,
+    Removal, Rename, RenameMode, ReplicaSet, Request, RequestKey, Revision, Rewrite, SessionId, SnapshotId, Timestamp,
     XattrMode,
 };
 
@@ -241,8 +241,8 @@ impl History {
         let digest = types::Digest([u8::try_from(self.block % 256).unwrap(); 32]);
         let offset = from as u64;
         let extent = Extent { offset, length, block, block_offset: 0, block_length: length, digest, pg };
-        let seats = if self.below(20) == 0 { 0b001 } else { 0b011 };
-        let extents = vec![NewExtent { extent, pg_version: PgVersion(1), acknowledged: SeatSet(seats) }];
+        let replicas = if self.below(20) == 0 { 0b001 } else { 0b011 };
+        let extents = vec![NewExtent { extent, pg_version: PgVersion(1), acknowledged: ReplicaSet(replicas) }];
         let as_of = Revision(self.model.revision.0 - self.below(3) * self.below(2));
         self.rewritten.insert(block, bytes[from..from + length as usize].to_vec());
         Some(Rewrite { lin, offset, length: length.into(), as_of, extents })
@@ -324,9 +324,10 @@ impl History {
             let pg = PgId(1 + u32::try_from(sequence % 4).unwrap());
             let digest = types::Digest([u8::try_from(sequence % 256).unwrap(); 32]);
             let extent = Extent { offset, length, block, block_offset, block_length: whole, digest, pg };
-            let seats = if self.below(20) == 0 { 0b001 } else { [0b111, 0b111, 0b011, 0b110][self.below(4) as usize] };
+            let replicas =
+                if self.below(20) == 0 { 0b001 } else { [0b111, 0b111, 0b011, 0b110][self.below(4) as usize] };
             offset += u64::from(length) + [0, 0, 1, 5][self.below(4) as usize];
-            extents.push(NewExtent { extent, pg_version: PgVersion(1), acknowledged: SeatSet(seats) });
+            extents.push(NewExtent { extent, pg_version: PgVersion(1), acknowledged: ReplicaSet(replicas) });
         }
         let twice = extents.windows(2).any(|pair| pair[0].extent.block == pair[1].extent.block);
         if twice { self.extents() } else { extents }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use types::{AuditRecord, Author, Change, Deed, Operation, Outcome, Revision};
+use types::{Action, AuditRecord, Author, Change, Operation, Outcome, Revision};
 
 use super::Answer;
 
@@ -11,7 +11,7 @@ use super::Answer;
 struct Recorded {
     revision: Revision,
     author: Option<Author>,
-    deed: Deed,
+    action: Action,
     answer: Answer,
 }
 
@@ -21,22 +21,23 @@ pub struct Acts(Vec<Recorded>);
 
 impl Acts {
     /// What a request gave that comes again under its name.
-    pub fn first_result(&self, author: Option<&Author>, deed: Deed) -> Option<Answer> {
+    pub fn first_result(&self, author: Option<&Author>, action: Action) -> Option<Answer> {
         let author = author.filter(|author| author.request.is_some())?;
         let is_named = |act: &&Recorded| act.author.as_ref().is_some_and(|other| other.request == author.request);
         let first = self.0.iter().rev().filter(|act| is_whole(act)).find(is_named)?;
-        let is_same = first.deed == deed && first.author.as_ref().map(|by| &by.principal) == Some(&author.principal);
+        let is_same =
+            first.action == action && first.author.as_ref().map(|by| &by.principal) == Some(&author.principal);
         is_same.then(|| first.answer.clone())
     }
 
-    pub fn record(&mut self, revision: Revision, author: Option<Author>, deed: Deed, answer: Answer) {
-        self.0.push(Recorded { revision, author, deed, answer });
+    pub fn record(&mut self, revision: Revision, author: Option<Author>, action: Action, answer: Answer) {
+        self.0.push(Recorded { revision, author, action, answer });
     }
 
     /// Compares them with the newest records of a log, newest first.
     pub fn compare(&self, log: &[(Revision, AuditRecord)]) {
         for (act, (revision, record)) in self.0.iter().rev().zip(log) {
-            assert_eq!((act.revision, act.deed, &act.author), (*revision, record.act.deed, &record.author));
+            assert_eq!((act.revision, act.action, &act.author), (*revision, record.act.action, &record.author));
             assert_eq!(act.answer.as_ref().err(), record.refused.as_ref(), "{record:?}");
         }
     }
@@ -59,11 +60,11 @@ const fn is_whole(act: &Recorded) -> bool {
 }
 
 /// What an operation of the histories is to the audit log.
-pub const fn deed_of(operation: &Operation) -> Option<Deed> {
+pub const fn action_of(operation: &Operation) -> Option<Action> {
     match operation {
-        Operation::Change(Change::CreateSnapshot { .. }) => Some(Deed::CreateSnapshot),
-        Operation::Change(Change::DeleteSnapshot { .. }) => Some(Deed::DeleteSnapshot),
-        Operation::AcceptTime { .. } => Some(Deed::AcceptTime),
+        Operation::Change(Change::CreateSnapshot { .. }) => Some(Action::CreateSnapshot),
+        Operation::Change(Change::DeleteSnapshot { .. }) => Some(Action::DeleteSnapshot),
+        Operation::AcceptTime { .. } => Some(Action::AcceptTime),
         _ => None,
     }
 }

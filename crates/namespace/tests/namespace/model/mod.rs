@@ -14,7 +14,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use namespace::{LEASE_TICKS, View};
 use types::{
     Author, BlockId, Change, Content, CopyOperation, Lin, NewExtent, NodeId, Operation, OperationError, Outcome, PgId,
-    RecordKind, RequestKey, Revision, SeatSet, SessionId, SnapshotId,
+    RecordKind, ReplicaSet, RequestKey, Revision, SessionId, SnapshotId,
 };
 
 pub use acts::Acts;
@@ -55,8 +55,8 @@ pub struct Model {
     /// Blocks of snapshots that are being dropped, which the head had given up before, as long as no step has come to any
     /// snapshot that uses them: so they are not freed.
     pub untouched: BTreeSet<BlockId>,
-    /// Where each published block was put, and which seats acknowledged it.
-    pub placed: BTreeMap<BlockId, (PgId, SeatSet)>,
+    /// Where each published block was put, and which replicas acknowledged it.
+    pub placed: BTreeMap<BlockId, (PgId, ReplicaSet)>,
     /// What nodes have said of their copies since the blocks were published: whether they have them.
     pub copies: BTreeMap<(NodeId, BlockId), bool>,
     /// The freed blocks that each node has removed.
@@ -119,12 +119,12 @@ impl Model {
     /// Carries an operation out, and records what administers.
     fn attempt(&mut self, operation: &Operation) -> Answer {
         let author = self.author.take();
-        let Some(deed) = acts::deed_of(operation) else { return self.settle(operation) };
-        if let Some(first) = self.acts.first_result(author.as_ref(), deed) {
+        let Some(action) = acts::action_of(operation) else { return self.settle(operation) };
+        if let Some(first) = self.acts.first_result(author.as_ref(), action) {
             return first;
         }
         let answer = self.settle(operation);
-        self.acts.record(self.revision, author, deed, answer.clone());
+        self.acts.record(self.revision, author, action, answer.clone());
         answer
     }
 
@@ -302,13 +302,13 @@ impl Model {
             }
         }
         for NewExtent { extent, acknowledged, .. } in extents {
-            let seats = *acknowledged;
-            let copies = (seats.0 & 0b111).count_ones();
+            let replicas = *acknowledged;
+            let copies = (replicas.0 & 0b111).count_ones();
             if copies < 2 {
                 let acknowledged = u16::try_from(copies).unwrap();
                 return Err(OperationError::TooFewCopies { block: extent.block, acknowledged, needed: 2 });
             }
-            self.placed.insert(extent.block, (extent.pg, seats));
+            self.placed.insert(extent.block, (extent.pg, replicas));
         }
         Ok(())
     }

@@ -8,8 +8,8 @@ use types::{
     CopyOperation, Create, Digest, Fence, FileKind, Generation, Job, JobId, JobOperation, JobTotals, Limits, Lin, Lock,
     LockKind, LockMode, LockRange, Name, NewExtent, NewInode, NewNode, NodeId, ObjectReport, Operation, OperationError,
     Outcome, PgId, PgVersion, PolicyId, PolicySpec, QuotaOperation, Registration, Removal, Rename, RenameMode,
-    RepositoryId, Request, RequestKey, Revision, Rewrite, ScheduleOperation, SeatChange, SeatSet, SessionId, Shrinkage,
-    Site, SiteId, SnapshotId, Timestamp, VolumeId, XattrMode,
+    ReplicaChange, ReplicaSet, RepositoryId, Request, RequestKey, Revision, Rewrite, ScheduleOperation, SessionId,
+    Shrinkage, Site, SiteId, SnapshotId, Timestamp, VolumeId, XattrMode,
 };
 use uuid::Uuid;
 
@@ -66,7 +66,7 @@ impl Replay {
         replay.lock_and_count();
         replay.take_snapshots();
         replay.back_up();
-        replay.pass_seats_on();
+        replay.pass_replicas_on();
         replay
     }
 
@@ -166,7 +166,7 @@ impl Replay {
         self.refuse_write(lin, vec![block(1)]);
         self.refuse_write(lin, vec![block(u64::MAX)]);
         self.refuse_write(lin, vec![NewExtent { pg_version: PgVersion(7), ..block(2) }]);
-        self.refuse_write(lin, vec![NewExtent { acknowledged: SeatSet(1), ..block(2) }]);
+        self.refuse_write(lin, vec![NewExtent { acknowledged: ReplicaSet(1), ..block(2) }]);
         let mut elsewhere = block(2);
         elsewhere.extent.pg = PgId(99);
         self.refuse_write(lin, vec![elsewhere]);
@@ -325,22 +325,22 @@ impl Replay {
         self.refuse(Operation::Register(Registration::DeletePolicy { policy: PolicyId(NOTHING) }));
     }
 
-    fn pass_seats_on(&mut self) {
+    fn pass_replicas_on(&mut self) {
         let pg = PgId(1);
-        let seats = self.world.view().placement_group(pg).unwrap().seats;
+        let replicas = self.world.view().placement_group(pg).unwrap().replicas;
         let heirs = [11, 12, 13].map(|number| (self.world.add_node(number), VolumeId(Uuid::from_u128(number))));
         let pass = |version, place: usize| {
             let (to, volume) = heirs[place];
-            SeatChange { pg, version: PgVersion(version), from: seats[place].node, to, volume }
+            ReplicaChange { pg, version: PgVersion(version), from: replicas[place].node, to, volume }
         };
-        let replace = |seats| Operation::Register(Registration::ReplaceSeats { seats });
+        let replace = |replicas| Operation::Register(Registration::ReassignReplicas { replicas });
         let first = pass(1, 0);
         self.refuse(replace(vec![first; 1025]));
         self.refuse(replace(vec![first, pass(2, 1)]));
-        self.refuse(replace(vec![SeatChange { volume: VolumeId(Uuid::nil()), ..first }]));
-        self.refuse(replace(vec![SeatChange { to: seats[1].node, volume: seats[1].volume, ..first }]));
-        self.refuse(replace(vec![SeatChange { from: NodeId(NOTHING), ..first }]));
-        self.refuse(replace(vec![SeatChange { to: NodeId(NOTHING), ..first }]));
+        self.refuse(replace(vec![ReplicaChange { volume: VolumeId(Uuid::nil()), ..first }]));
+        self.refuse(replace(vec![ReplicaChange { to: replicas[1].node, volume: replicas[1].volume, ..first }]));
+        self.refuse(replace(vec![ReplicaChange { from: NodeId(NOTHING), ..first }]));
+        self.refuse(replace(vec![ReplicaChange { to: NodeId(NOTHING), ..first }]));
         self.done(replace(vec![first]));
         self.done(replace(vec![pass(2, 1)]));
         self.refuse(replace(vec![pass(3, 2)]));

@@ -54,9 +54,9 @@ pub struct CheckOptions {
     pub depth: CheckDepth,
     /// The files of this machine.
     pub files: Files,
-    /// A folder for this check alone, used if there is more to sort than fits in memory. Whatever is in it is removed
+    /// A directory for this check alone, used if there is more to sort than fits in memory. Whatever is in it is removed
     /// before and after. It holds names in clear.
-    pub folder: PathBuf,
+    pub dir: PathBuf,
     /// Bytes that each sort may hold in memory.
     pub memory: usize,
 }
@@ -64,8 +64,8 @@ pub struct CheckOptions {
 impl CheckOptions {
     /// The usual: 64 MiB for each sort.
     #[must_use]
-    pub const fn new(depth: CheckDepth, files: Files, folder: PathBuf) -> Self {
-        Self { depth, files, folder, memory: 64 << 20 }
+    pub const fn new(depth: CheckDepth, files: Files, dir: PathBuf) -> Self {
+        Self { depth, files, dir, memory: 64 << 20 }
     }
 }
 
@@ -73,7 +73,7 @@ impl Repository<Listed> {
     /// Checks everything that the newest commit names.
     ///
     /// # Errors
-    /// [`RepoError::NeedsPrivateKey`] if blocks are to be checked without it; the site failed; or the folder cannot be
+    /// [`RepoError::NeedsPrivateKey`] if blocks are to be checked without it; the site failed; or the directory cannot be
     /// used. What is wrong with the repository is no error but a finding.
     pub async fn check(&self, options: &CheckOptions) -> Result<CheckReport, RepoError> {
         let mut check = Check { repository: self, depth: options.depth, report: CheckReport::default() };
@@ -86,7 +86,7 @@ impl Repository<Listed> {
         if options.depth == CheckDepth::Blocks && self.private_key().is_none() {
             return Err(RepoError::NeedsPrivateKey { name: head.name().to_string() });
         }
-        let space = Workspace::create(&options.files, options.folder.clone(), options.memory).await?;
+        let space = Workspace::create(&options.files, options.dir.clone(), options.memory).await?;
         let mut runs = check.runs(head).await?;
         loop {
             let before = check.report.clone();

@@ -29,33 +29,33 @@ pub(super) trait Sortable: Ord + Clone + Serialize + DeserializeOwned + Send + S
     }
 }
 
-/// A folder for one check alone. It goes with the last file in it.
+/// A directory for one check alone. It goes with the last file in it.
 pub(super) struct Workspace {
     pub(super) files: Files,
-    pub(super) folder: PathBuf,
+    pub(super) dir: PathBuf,
     /// Bytes that each sorter may hold.
     pub(super) memory: usize,
 }
 
 impl Workspace {
-    /// Removes what a process before this one left in the folder. It is made again when it is needed.
-    pub(super) async fn create(files: &Files, folder: PathBuf, memory: usize) -> Result<Arc<Self>, RepoError> {
-        let space = Arc::new(Self { files: files.clone(), folder, memory });
+    /// Removes what a process before this one left in the directory. It is made again when it is needed.
+    pub(super) async fn create(files: &Files, dir: PathBuf, memory: usize) -> Result<Arc<Self>, RepoError> {
+        let space = Arc::new(Self { files: files.clone(), dir, memory });
         let left = Arc::clone(&space);
-        blocking(move || left.files.remove_dir_all(&left.folder)).await?;
+        blocking(move || left.files.remove_dir_all(&left.dir)).await?;
         Ok(space)
     }
 
     fn make_file(&self, name: &str) -> Result<File, FileError> {
-        self.files.create_dirs(&self.folder)?;
-        self.files.create(&self.folder.join(name))
+        self.files.create_dirs(&self.dir)?;
+        self.files.create(&self.dir.join(name))
     }
 }
 
 impl Drop for Workspace {
     fn drop(&mut self) {
-        // What cannot be removed now is removed by the next check in that folder.
-        let _ = self.files.remove_dir_all(&self.folder);
+        // What cannot be removed now is removed by the next check in that directory.
+        let _ = self.files.remove_dir_all(&self.dir);
     }
 }
 
@@ -150,7 +150,7 @@ fn write<T: Sortable>(file: &File, start: u64, rows: &[T]) -> Result<u64, FileEr
 impl Drop for Spilled {
     fn drop(&mut self) {
         if let Some(file) = &self.file {
-            // The folder goes too, with the last of its files.
+            // The directory goes too, with the last of its files.
             let _ = self.space.files.remove_if_there(file.path());
         }
     }
@@ -217,8 +217,8 @@ mod tests {
         let mut expected = rows.clone();
         expected.sort_unstable();
         for (memory, is_spilled) in [(usize::MAX, false), (10_000, true), (1, true)] {
-            let folder = tempfile::tempdir().unwrap();
-            let path = folder.path().join("check");
+            let dir = tempfile::tempdir().unwrap();
+            let path = dir.path().join("check");
             let space = Workspace::create(&Files::real(), path.clone(), memory).await.unwrap();
             let mut sorter = Sorter::new(&space, "rows");
             drop(space);

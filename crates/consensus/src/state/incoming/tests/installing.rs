@@ -26,12 +26,12 @@ fn a_state_that_ends_elsewhere_than_announced_is_refused_and_the_node_keeps_its_
     let copy = leader.stores.checkpoint().expect("a copy");
     let mut contents = copy.contents().expect("described").clone();
     contents.position = Some(Position { term: 1, leader: 1, index: 7 });
-    let folder = follower.stores.incoming_folder(1).expect("a folder");
+    let dir = follower.stores.incoming_dir(1).expect("a directory");
     for file in &contents.files {
         let bytes = copy.open_file(&file.name).and_then(|from| Ok(from.read_exact_at(0, file.length as usize)?));
-        files.write_atomic(&folder.join(&file.name), &bytes.expect("read"), 0o600).expect("written");
+        files.write_atomic(&dir.join(&file.name), &bytes.expect("read"), 0o600).expect("written");
     }
-    let refused = follower.stores.install(Arc::new(Checkpoint::received(&files, &folder, contents)));
+    let refused = follower.stores.install(Arc::new(Checkpoint::received(&files, &dir, contents)));
     assert!(matches!(refused, Err(StateError::WrongState { found: Some(2), announced: Some(7) })), "{refused:?}");
 
     assert_eq!(follower.digest(), own);
@@ -75,14 +75,14 @@ fn install(leader: &Side, stores: &Stores, incoming: &Incoming, disk: &Recorded)
 #[test]
 fn the_loss_of_power_during_an_installation_leaves_one_of_the_two_states_and_after_it_the_new_one() {
     let seed = testkit::seed();
-    let folder = tempfile::tempdir().expect("a folder");
-    let mount = match Mount::new(Disk::new(DISK_BYTES), folder.path()) {
+    let dir = tempfile::tempdir().expect("a directory");
+    let mount = match Mount::new(Disk::new(DISK_BYTES), dir.path()) {
         Err(error) if error.is_unavailable() => return testkit::skip(&error.to_string()),
         mount => mount.expect("root mounts"),
     };
     let disk = Arc::new(Recorded { mount, disks: Mutex::default() });
     let files = Files::watched(Arc::clone(&disk) as Arc<dyn Watch>);
-    let stores = Stores::open(&files, &folder.path().join("state")).expect("a store");
+    let stores = Stores::open(&files, &dir.path().join("state")).expect("a store");
     let incoming = Incoming::new(files, stores.clone(), Clock::real(), 0);
     let mut leader = Side::new();
     leader.fill(&seed, 20);
@@ -110,13 +110,13 @@ fn the_loss_of_power_during_an_installation_leaves_one_of_the_two_states_and_aft
 #[test]
 fn what_the_first_store_has_flushed_outlives_the_loss_of_power() {
     let seed = testkit::seed();
-    let folder = tempfile::tempdir().expect("a folder");
-    let mount = match Mount::new(Disk::new(DISK_BYTES), folder.path()) {
+    let dir = tempfile::tempdir().expect("a directory");
+    let mount = match Mount::new(Disk::new(DISK_BYTES), dir.path()) {
         Err(error) if error.is_unavailable() => return testkit::skip(&error.to_string()),
         mount => mount.expect("root mounts"),
     };
-    let stores = Stores::open(&Files::real(), &folder.path().join("state")).expect("a store");
-    let mut member = Side { stores, folder, entries: 0 };
+    let stores = Stores::open(&Files::real(), &dir.path().join("state")).expect("a store");
+    let mut member = Side { stores, dir, entries: 0 };
     member.fill(&seed, 20);
     let (flushed, disk) = (member.digest(), mount.disk());
     drop(member.stores);
@@ -128,7 +128,7 @@ fn what_the_first_store_has_flushed_outlives_the_loss_of_power() {
 
 /// The state that a member finds on a disk which has lost its power.
 fn digest_after_power_loss(disk: &Disk, seed: &Seed) -> [u8; 32] {
-    let place = testkit::power::folder();
+    let place = testkit::power::dir();
     drop(Recorder::lay_out(place.path(), disk.after_power_loss(seed)).expect("laid out"));
     let stores = Stores::open(&Files::real(), &place.path().join("state")).expect("what is left opens");
     stores.view().expect("a view").dump_digest().expect("a digest")

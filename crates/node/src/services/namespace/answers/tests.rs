@@ -6,14 +6,14 @@ use super::*;
 /// A store that is fed change by change.
 struct World {
     store: Store,
-    _folder: tempfile::TempDir,
+    _dir: tempfile::TempDir,
     index: u64,
 }
 
 impl World {
     fn new() -> Self {
-        let folder = tempfile::tempdir().unwrap();
-        Self { store: Store::open(folder.path().join("state")).unwrap(), _folder: folder, index: 0 }
+        let dir = tempfile::tempdir().unwrap();
+        Self { store: Store::open(dir.path().join("state")).unwrap(), _dir: dir, index: 0 }
     }
 
     fn view(&self) -> View {

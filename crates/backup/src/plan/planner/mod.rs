@@ -1,0 +1,258 @@
+//! Nominates the inodes whose rows may differ from the base, and groups them into work units.
+//!
+//! Without a base, a walk of the set nominates everything. With one, the change index nominates changed inodes, and the
+//! files that the base could not read are added. An unchanged inode can enter or leave the set too, but only in a
+//! directory that was *rescoped*: moved, tagged as a cache, or affected by a new definition. Just those are walked.
+//!
+//! No inode is nominated twice, although none is remembered: walks skip what the index covers, and take a hard-linked
+//! file at the first affected name. The same snapshots give the same units, so a new coordinator can skip finished ones.
+//! Workers find the actual differences.
+
+use std::collections::BTreeSet;
+
+use namespace::{Failure, View};
+use types::{FileKind, Job, Lin, Name, NodeId, Policy};
+
+use super::walk::{Descent, Visit, walk};
+use super::{CutOptions, Cutter, Holders, Nomination, PlanError, Unit};
+use crate::set::{Membership, if_there, resolve_roots};
+
+/// Rows of the change index that are read at a time.
+const PAGE: usize = 4096;
+/// Nominations that are sorted together: some 32 MiB.
+const CHUNK: usize = 1 << 18;
+
+/// What a plan found.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct PlanTotals {
+    /// LINs that were nominated.
+    pub lins: u64,
+    /// Units.
+    pub units: u64,
+    /// Bytes of content in the units.
+    pub bytes: u64,
+    /// LINs that entered the set since the base; without one all that are in it.
+    pub lins_entered: u64,
+    /// LINs that left the set since the base, because they were removed or moved out of it.
+    pub lins_left: u64,
+}
+
+/// Makes the plan of one job. Its calls block.
+pub struct Planner<'a> {
+    now: Membership,
+    base: Option<Membership>,
+    is_redefined: bool,
+    /// Files that the base could not read.
+    retries: BTreeSet<Lin>,
+    changes: View,
+    job: Job,
+    holders: Holders,
+    cutter: Cutter,
+    chunk: Vec<Candidate>,
+    totals: PlanTotals,
+    emit: &'a mut dyn FnMut(Unit) -> Result<(), PlanError>,
+}
+
+/// A nomination with its place in directory order.
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct Candidate {
+    link: Option<(Lin, Name)>,
+    lin: Lin,
+    bytes: u64,
+}
+
+impl<'a> Planner<'a> {
+    /// Prepares the plan of a job over one view, which must see the job; units are given to `emit`.
+    ///
+    /// # Errors
+    /// [`PlanError::MissingRoot`], or the store failed.
+    pub fn new(
+        view: &View,
+        job: &Job,
+        policy: &Policy,
+        options: CutOptions,
+        emit: &'a mut dyn FnMut(Unit) -> Result<(), PlanError>,
+    ) -> Result<Self, PlanError> {
+        let (now, base) = Membership::of_job(view, job, policy)?;
+        resolve_roots(now.view(), &job.definition.paths)?;
+        let nodes: Vec<NodeId> = view.nodes()?.into_iter().map(|node| node.id).collect();
+        Ok(Self {
+            is_redefined: base.as_ref().is_some_and(|base| *base.definition() != job.definition),
+            retries: policy.base_unreadable.iter().map(|(lin, _)| *lin).collect(),
+            now,
+            base,
+            changes: view.clone(),
+            job: job.clone(),
+            holders: Holders::load(view)?,
+            cutter: Cutter::new(options, &nodes),
+            chunk: Vec::new(),
+            totals: PlanTotals::default(),
+            emit,
+        })
+    }
+
+    /// Makes the plan.
+    ///
+    /// # Errors
+    /// Those of `emit`, or the store failed.
+    pub fn run(mut self) -> Result<PlanTotals, PlanError> {
+        match self.base.take() {
+            Some(mut base) => self.nominate_differences(&mut base)?,
+            None => walk(&self.now.view().clone(), Lin::ROOT, |found| self.nominate_member(found))?,
+        }
+        let Self { cutter, mut totals, emit, .. } = self;
+        if let Some(unit) = cutter.finish() {
+            totals.count(&unit);
+            emit(unit)?;
+        }
+        Ok(totals)
+    }
+
+    /// Visits an entry during a full backup.
+    fn nominate_member(&mut self, found: &Visit) -> Result<Descent, PlanError> {
+        if let Some((parent, name)) = &found.link
+            && !self.now.holds_entry(*parent, name, found.lin)?
+        {
+            return Ok(Descent::Past);
+        }
+        let attributes = self.now.view().attributes(found.lin)?;
+        let is_hard_linked = found.kind != FileKind::Directory && attributes.nlink > 1;
+        if !is_hard_linked || self.now.links(found.lin)?.first() == found.link.as_ref() {
+            self.totals.count_move(false, true);
+            self.cut(found.lin, if found.kind == FileKind::File { attributes.size } else { 0 })?;
+        }
+        Ok(Descent::Into)
+    }
+
+    fn nominate_differences(&mut self, base: &mut Membership) -> Result<(), PlanError> {
+        self.nominate_if_rescoped(base, Lin::ROOT)?;
+        for lin in self.retries.clone() {
+            if !self.has_changed(base, lin)? {
+                self.nominate(base, lin)?;
+            }
+        }
+        let mut after = None;
+        loop {
+            let page = self.changes.changed_since(self.job.base_snapshot, self.job.snapshot, after, PAGE)?;
+            for change in &page.changes {
+                self.nominate_subtree(base, change.lin)?;
+                // Rewriting a cache tag rescopes its directory without changing it.
+                for directory in self.now.tagged_by(change.lin)? {
+                    // If the parent is rescoped too, its walk covers the directory.
+                    if let Some((parent, _)) = self.now.view().links(directory)?.pop()
+                        && !self.is_rescoped(base, parent)?
+                    {
+                        self.nominate_if_rescoped(base, directory)?;
+                    }
+                }
+            }
+            after = page.next;
+            if after.is_none() {
+                return self.cut_chunk();
+            }
+        }
+    }
+
+    /// Handles a directory that the change index may not list.
+    fn nominate_if_rescoped(&mut self, base: &mut Membership, directory: Lin) -> Result<(), PlanError> {
+        if !self.has_changed(base, directory)? && self.is_rescoped(base, directory)? {
+            self.nominate_subtree(base, directory)?;
+        }
+        Ok(())
+    }
+
+    /// Nominates an inode and, if it is a rescoped directory, the unchanged inodes that this affects.
+    fn nominate_subtree(&mut self, base: &mut Membership, lin: Lin) -> Result<(), PlanError> {
+        self.nominate(base, lin)?;
+        // A directory that was created or removed has no unchanged entries.
+        let is_directory = |view: &View| {
+            let attributes = if_there(view.attributes(lin))?;
+            Ok::<_, Failure>(attributes.is_some_and(|found| found.kind == FileKind::Directory && found.nlink > 0))
+        };
+        if is_directory(base.view())? && is_directory(self.now.view())? && self.is_rescoped(base, lin)? {
+            walk(&self.now.view().clone(), lin, |found| self.nominate_affected(base, found))?;
+        }
+        Ok(())
+    }
+
+    /// Visits an entry of a rescoped directory.
+    fn nominate_affected(&mut self, base: &mut Membership, found: &Visit) -> Result<Descent, PlanError> {
+        let Visit { lin, kind, link: Some(ref link) } = *found else { return Ok(Descent::Into) };
+        if self.has_changed(base, lin)? || self.retries.contains(&lin) {
+            return Ok(Descent::Past);
+        }
+        let is_directory = kind == FileKind::Directory;
+        let is_affected = if base.holds_entry(link.0, &link.1, lin)? == self.now.holds_entry(link.0, &link.1, lin)? {
+            is_directory && base.holds_all_entries(lin)? != self.now.holds_all_entries(lin)?
+        } else {
+            let [before, now] = [base.links(lin)?, self.now.links(lin)?].map(BTreeSet::from_iter);
+            before.symmetric_difference(&now).next() == Some(link)
+        };
+        if is_affected {
+            self.nominate(base, lin)?;
+        }
+        Ok(if is_directory && self.is_rescoped(base, lin)? { Descent::Into } else { Descent::Past })
+    }
+
+    /// Whether the change index lists the inode.
+    fn has_changed(&self, base: &Membership, lin: Lin) -> Result<bool, Failure> {
+        let revision = |view: &View| Ok::<_, Failure>(if_there(view.file(lin))?.map(|file| file.changed));
+        Ok(revision(base.view())? != revision(self.now.view())?)
+    }
+
+    fn is_rescoped(&mut self, base: &mut Membership, directory: Lin) -> Result<bool, Failure> {
+        let scope = self.now.scope(directory)?;
+        Ok(scope != base.scope(directory)? || (self.is_redefined && !scope.is_outside()))
+    }
+
+    /// Queues an inode, unless it is in neither set.
+    fn nominate(&mut self, base: &mut Membership, lin: Lin) -> Result<(), PlanError> {
+        let (before, now) = (base.links(lin)?, self.now.links(lin)?);
+        self.totals.count_move(!before.is_empty(), !now.is_empty());
+        let link = now.into_iter().chain(before).next();
+        if link.is_none() && lin != Lin::ROOT {
+            return Ok(());
+        }
+        let attributes = if_there(self.now.view().attributes(lin))?;
+        let file = attributes.filter(|attributes| attributes.kind == FileKind::File);
+        self.chunk.push(Candidate { link, lin, bytes: file.map_or(0, |attributes| attributes.size) });
+        if self.chunk.len() >= CHUNK { self.cut_chunk() } else { Ok(()) }
+    }
+
+    fn cut_chunk(&mut self) -> Result<(), PlanError> {
+        let mut chunk = std::mem::take(&mut self.chunk);
+        chunk.sort_unstable();
+        chunk.into_iter().try_for_each(|candidate| self.cut(candidate.lin, candidate.bytes))
+    }
+
+    fn cut(&mut self, lin: Lin, bytes: u64) -> Result<(), PlanError> {
+        let holders = if bytes == 0 { Vec::new() } else { self.holders.of(self.now.view(), lin)? };
+        self.totals.lins += 1;
+        for unit in self.cutter.push(&Nomination { lin, bytes, holders }) {
+            self.totals.count(&unit);
+            (self.emit)(unit)?;
+        }
+        Ok(())
+    }
+}
+
+impl PlanTotals {
+    /// The number of inodes in the set, given their number at the base.
+    #[must_use]
+    pub const fn lins_in_set(&self, at_base: u64) -> u64 {
+        at_base.saturating_add(self.lins_entered).saturating_sub(self.lins_left)
+    }
+
+    fn count_move(&mut self, was_in: bool, is_in: bool) {
+        self.lins_entered += u64::from(is_in && !was_in);
+        self.lins_left += u64::from(was_in && !is_in);
+    }
+
+    fn count(&mut self, unit: &Unit) {
+        self.units += 1;
+        self.bytes = self.bytes.saturating_add(unit.bytes);
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,238 @@
+//! A directory as a site.
+//!
+//! Relies on `object_store`'s local file system with syncing on. Order of durable steps of a put: write a staging file
+//! beside the object's place, sync it, hard-link it to the name (which fails if the name is taken, so of two writers one
+//! wins), sync the directory, remove the staging file. A crash before the link leaves a staging file, which no listing
+//! shows; after the link the object is there and whole. A put that finds the name taken syncs the directory too: the
+//! writer before it may have died between its link and its sync.
+//!
+//! The directory is held open, and is proven to be the one at its path before and after each put, and before anything is
+//! told to be absent: below a mount point whose mount is gone lies an empty directory that takes objects gladly. An unmount
+//! that is not forced fails while the directory is held; of one that is, a put that runs at that very moment may leave its
+//! object in the wrong directory, but fails.
+//!
+//! A delete is not synced: an object that comes back after a power cut is deleted again by the next run of the reaper.
+
+use std::collections::BinaryHeap;
+use std::error::Error;
+use std::io;
+use std::ops::Range;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use bytes::Bytes;
+use futures::FutureExt;
+use object_store::local::LocalFileSystem;
+use object_store::path::Path as ObjectPath;
+use object_store::{Error as StoreError, ObjectStore, ObjectStoreExt, PutMode, PutPayload};
+use runtime::{FileError, Files, HeldDir, blocking};
+use walkdir::WalkDir;
+
+use crate::error::is_symlink_loop;
+use crate::{Listed, Medium, Operation, Put, READ_LENGTH_MAX, Reply, SiteError};
+
+/// Keeps objects as files in a directory, `/` in names as subdirectories.
+#[derive(Debug)]
+pub struct Dir {
+    site: String,
+    path: PathBuf,
+    held: Arc<HeldDir>,
+    store: LocalFileSystem,
+    files: Files,
+}
+
+impl Dir {
+    /// Opens a directory that is there.
+    ///
+    /// # Errors
+    /// [`SiteError::Dir`]: there is no such directory, or it cannot be read.
+    pub fn open(path: &Path) -> Result<Self, SiteError> {
+        let (site, files) = (format!("file://{}", path.display()), Files::real());
+        let held = files.hold_dir(path).map_err(|cause| dir_error(&site, cause))?;
+        let store = LocalFileSystem::new_with_prefix(path).map_err(|cause| dir_error(&site, cause))?;
+        Ok(Self { site, path: path.to_owned(), held: Arc::new(held), store: store.with_fsync(true), files })
+    }
+
+    /// Makes sure that the path still leads to the directory that was opened.
+    async fn prove(&self) -> Result<(), SiteError> {
+        let held = Arc::clone(&self.held);
+        match blocking(move || held.is_in_place()).await {
+            Ok(true) => Ok(()),
+            Ok(false) => Err(SiteError::Replaced { site: self.site.clone() }),
+            Err(cause) => Err(dir_error(&self.site, cause)),
+        }
+    }
+
+    fn object_path(&self, name: &str) -> Result<ObjectPath, SiteError> {
+        // `#` marks staging files, and a path that is parsed to another text would give one object two names.
+        let path = ObjectPath::parse(name).ok().filter(|path| path.as_ref() == name && !name.contains('#'));
+        let bad = || SiteError::BadName { site: self.site.clone(), name: name.to_owned() };
+        path.filter(|_| !name.is_empty()).ok_or_else(bad)
+    }
+
+    async fn failed(&self, operation: Operation, name: &str, cause: StoreError) -> SiteError {
+        let (site, name) = (self.site.clone(), name.to_owned());
+        match cause {
+            StoreError::NotFound { .. } => self.prove().await.err().unwrap_or(SiteError::NotFound { site, name }),
+            cause => SiteError::Store { site, name, operation, cause: Box::new(cause) },
+        }
+    }
+
+    async fn put(&self, name: &str, bytes: Bytes) -> Result<Put, SiteError> {
+        let path = self.object_path(name)?;
+        self.prove().await?;
+        let put = match self.store.put_opts(&path, PutPayload::from(bytes), PutMode::Create.into()).await {
+            Ok(_) => Put::Created,
+            Err(StoreError::AlreadyExists { .. }) => {
+                self.settle(name).await?;
+                Put::AlreadyThere
+            }
+            Err(cause) => return Err(self.failed(Operation::Put, name, cause).await),
+        };
+        self.prove().await.map(|()| put)
+    }
+
+    /// Makes an entry durable that somebody else has made.
+    async fn settle(&self, name: &str) -> Result<(), SiteError> {
+        let directory = self.path.join(name).parent().map_or_else(|| self.path.clone(), Path::to_owned);
+        let files = self.files.clone();
+        let synced = blocking(move || files.sync_dir(&directory)).await;
+        synced.map_err(|cause: FileError| SiteError::Store {
+            site: self.site.clone(),
+            name: name.to_owned(),
+            operation: Operation::Put,
+            cause: Box::new(cause),
+        })
+    }
+
+    async fn range(&self, name: &str, range: Range<u64>) -> Result<Bytes, SiteError> {
+        let path = self.object_path(name)?;
+        let outside = |range| SiteError::OutOfRange { site: self.site.clone(), name: name.to_owned(), range };
+        if range.start >= range.end {
+            return Err(outside(range));
+        }
+        let wanted = range.end - range.start;
+        match self.store.get_range(&path, range.clone()).await {
+            Ok(bytes) if bytes.len() as u64 == wanted => Ok(bytes),
+            Ok(_) => Err(outside(range)),
+            Err(cause) => match self.size_of(name).await {
+                Ok(size) if size < range.end => Err(outside(range)),
+                _ => Err(self.failed(Operation::GetRange, name, cause).await),
+            },
+        }
+    }
+
+    async fn size_of(&self, name: &str) -> Result<u64, SiteError> {
+        let path = self.object_path(name)?;
+        match self.store.head(&path).await {
+            Ok(meta) => Ok(meta.size),
+            Err(cause) => Err(self.failed(Operation::Size, name, cause).await),
+        }
+    }
+
+    async fn listed(&self, prefix: &str, after: Option<&str>, limit: usize) -> Result<Vec<Listed>, SiteError> {
+        let directory = prefix.rsplit_once('/').map(|(directory, _)| self.object_path(directory)).transpose()?;
+        let (root, start) = (self.path.clone(), self.path.join(directory.unwrap_or_default().as_ref()));
+        let (name, after) = (prefix.to_owned(), after.map(str::to_owned));
+        let wanted = move |found: &str| found.starts_with(&name) && Some(found) > after.as_deref();
+        let listed = blocking(move || first_files(&root, &start, wanted, limit)).await;
+        self.prove().await?;
+        let (site, name) = (self.site.clone(), prefix.to_owned());
+        listed.map_err(|cause| SiteError::Store { site, name, operation: Operation::List, cause: Box::new(cause) })
+    }
+}
+
+/// The `limit` smallest wanted names under `start`, relative to `root`. Invalid UTF-8 is replaced.
+fn first_files(root: &Path, start: &Path, wanted: impl Fn(&str) -> bool, limit: usize) -> walkdir::Result<Vec<Listed>> {
+    let mut smallest = BinaryHeap::new();
+    for entry in WalkDir::new(start).follow_links(true) {
+        let (path, size) = match entry.and_then(|entry| Ok((entry.metadata()?, entry))) {
+            Ok((metadata, entry)) if metadata.is_file() => (entry.into_path(), metadata.len()),
+            Ok(_) => continue,
+            Err(error) => match (error.io_error().map(io::Error::kind), error.path()) {
+                // Deleted meanwhile, or a symlink that dangles or loops.
+                (None | Some(io::ErrorKind::NotFound | io::ErrorKind::NotADirectory), _) => continue,
+                _ if error.io_error().is_some_and(is_symlink_loop) => continue,
+                // Such as `lost+found`. It is listed as an object, so that it does not go unnoticed.
+                (Some(io::ErrorKind::PermissionDenied), Some(path)) if path != start => (path.to_owned(), 0),
+                (Some(io::ErrorKind::PermissionDenied), None) => continue,
+                _ => return Err(error),
+            },
+        };
+        let name = path.strip_prefix(root).unwrap_or(&path).to_string_lossy();
+        let is_staging = name.rsplit_once('#').is_some_and(|(_, suffix)| suffix.parse::<u64>().is_ok());
+        if wanted(&name) && !is_staging {
+            smallest.push((name.into_owned(), size));
+        }
+        if smallest.len() > limit {
+            smallest.pop();
+        }
+    }
+    Ok(smallest.into_sorted_vec().into_iter().map(|(name, size)| Listed { name, size }).collect())
+}
+
+impl Medium for Dir {
+    /// Directories are unsorted, so every page costs a walk of the whole prefix.
+    fn page_max(&self) -> usize {
+        250_000
+    }
+
+    fn put_new<'a>(&'a self, name: &'a str, bytes: Bytes) -> Reply<'a, Put> {
+        self.put(name, bytes).boxed()
+    }
+
+    fn overwrite<'a>(&'a self, name: &'a str, bytes: &'static [u8]) -> Reply<'a, ()> {
+        async move {
+            match self.store.put(&self.object_path(name)?, bytes.into()).await {
+                Ok(_) => Ok(()),
+                Err(cause) => Err(self.failed(Operation::Put, name, cause).await),
+            }
+        }
+        .boxed()
+    }
+
+    fn get<'a>(&'a self, name: &'a str) -> Reply<'a, Bytes> {
+        async move {
+            let path = self.object_path(name)?;
+            let found = match self.store.get(&path).await {
+                Ok(found) => found,
+                Err(cause) => return Err(self.failed(Operation::Get, name, cause).await),
+            };
+            if found.meta.size > READ_LENGTH_MAX {
+                let (site, length) = (self.site.clone(), found.meta.size);
+                return Err(SiteError::TooLong { site, name: name.to_owned(), length });
+            }
+            match found.bytes().await {
+                Ok(bytes) => Ok(bytes),
+                Err(cause) => Err(self.failed(Operation::Get, name, cause).await),
+            }
+        }
+        .boxed()
+    }
+
+    fn get_range<'a>(&'a self, name: &'a str, range: Range<u64>) -> Reply<'a, Bytes> {
+        self.range(name, range).boxed()
+    }
+
+    fn size<'a>(&'a self, name: &'a str) -> Reply<'a, u64> {
+        self.size_of(name).boxed()
+    }
+
+    fn list<'a>(&'a self, prefix: &'a str, after: Option<&'a str>, limit: usize) -> Reply<'a, Vec<Listed>> {
+        self.listed(prefix, after, limit).boxed()
+    }
+
+    fn delete<'a>(&'a self, name: &'a str) -> Reply<'a, ()> {
+        async move {
+            match self.store.delete(&self.object_path(name)?).await {
+                Ok(()) | Err(StoreError::NotFound { .. }) => Ok(()),
+                Err(cause) => Err(self.failed(Operation::Delete, name, cause).await),
+            }
+        }
+        .boxed()
+    }
+}
+
+fn dir_error(site: &str, cause: impl Error + Send + Sync + 'static) -> SiteError {
+    SiteError::Dir { site: site.to_owned(), cause: Box::new(cause) }
+}
