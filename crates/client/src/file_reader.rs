@@ -249,7 +249,7 @@ impl FileReader {
 
 impl Client {
     /// The bytes of runs whose blocks are all of one placement group.
-    async fn fetch(&self, lin: Lin, runs: Vec<Run>) -> Result<Vec<Piece>, ClientError> {
+    pub(crate) async fn fetch(&self, lin: Lin, runs: Vec<Run>) -> Result<Vec<Piece>, ClientError> {
         let parts: Vec<_> = wanted(&runs).into_iter().map(|(id, range)| BlockPart { id, range }).collect();
         let group = extents(&runs).next().map(|extent| extent.pg);
         let blocks = match group {

@@ -1,0 +1,154 @@
+//! Conversions between the kernel's types and ours.
+
+use std::ffi::OsStr;
+use std::os::unix::ffi::OsStrExt as _;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use bytes::Bytes;
+use fuser::{FileAttr, FileType, INodeNo, LockOwner, RenameFlags, Request, TimeOrNow};
+use rustix::fs::{FallocateFlags, XattrFlags};
+use rustix::io::Errno;
+use types::{Clearing, Device, FileKind, Lock, LockKind, LockMode, LockRange, Name, RenameMode, Timestamp, XattrMode};
+use vfs::{Creator, Fallocate, NewFile, Result, Stat};
+
+/// `st_blksize`: the I/O size that programs should prefer, in bytes.
+const PREFERRED_IO_BYTES: u32 = 1 << 20;
+/// The inclusive end of a lock that extends to the end of the file (`OFFSET_MAX`).
+const LOCK_END_MAX: u64 = i64::MAX.unsigned_abs();
+
+// Lock types of `fcntl(2)`.
+const F_RDLCK: i32 = 0;
+const F_WRLCK: i32 = 1;
+pub const F_UNLCK: i32 = 2;
+
+pub fn bytes(text: &OsStr) -> Bytes {
+    Bytes::copy_from_slice(text.as_bytes())
+}
+
+pub fn name(name: &OsStr) -> Result<Name> {
+    Ok(Name::new(bytes(name))?)
+}
+
+pub fn errno(error: vfs::Error) -> fuser::Errno {
+    fuser::Errno::from_i32(error.0.raw_os_error())
+}
+
+pub fn creator(request: &Request) -> Creator {
+    Creator { uid: request.uid(), gid: request.gid() }
+}
+
+pub fn new_file(request: &Request, kind: FileKind, mode: u32, umask: u32) -> NewFile {
+    NewFile { kind, mode: mode & 0o7777, umask, creator: creator(request), target: Bytes::new(), device: None }
+}
+
+/// Interprets the arguments of `mknod(2)`.
+pub fn new_special_file(request: &Request, mode: u32, umask: u32, rdev: u32) -> Result<NewFile> {
+    use rustix::fs::FileType as Type;
+    let kind = match Type::from_raw_mode(mode) {
+        Type::RegularFile => FileKind::File,
+        Type::Fifo => FileKind::Pipe,
+        Type::Socket => FileKind::Socket,
+        Type::CharacterDevice => FileKind::CharDevice,
+        Type::BlockDevice => FileKind::BlockDevice,
+        _ => return Err(Errno::INVAL.into()),
+    };
+    let device = Device { major: rustix::fs::major(rdev.into()), minor: rustix::fs::minor(rdev.into()) };
+    Ok(NewFile { device: kind.is_device().then_some(device), ..new_file(request, kind, mode, umask) })
+}
+
+pub const fn file_type(kind: FileKind) -> FileType {
+    match kind {
+        FileKind::File => FileType::RegularFile,
+        FileKind::Directory => FileType::Directory,
+        FileKind::Symlink => FileType::Symlink,
+        FileKind::Pipe => FileType::NamedPipe,
+        FileKind::Socket => FileType::Socket,
+        FileKind::CharDevice => FileType::CharDevice,
+        FileKind::BlockDevice => FileType::BlockDevice,
+    }
+}
+
+pub fn file_attr(ino: INodeNo, stat: &Stat) -> FileAttr {
+    let attributes = &stat.attributes;
+    FileAttr {
+        ino,
+        size: attributes.size,
+        blocks: attributes.size.div_ceil(512),
+        atime: system_time(attributes.atime),
+        mtime: system_time(attributes.mtime),
+        ctime: system_time(attributes.ctime),
+        crtime: UNIX_EPOCH,
+        kind: file_type(attributes.kind),
+        perm: (attributes.mode & 0o7777) as u16,
+        nlink: attributes.nlink,
+        uid: attributes.uid,
+        gid: attributes.gid,
+        rdev: stat.device.map_or(0, |device| rustix::fs::makedev(device.major, device.minor) as u32),
+        blksize: PREFERRED_IO_BYTES,
+        flags: 0,
+    }
+}
+
+fn system_time(time: Timestamp) -> SystemTime {
+    let seconds = Duration::from_secs(time.seconds.unsigned_abs());
+    let whole = if time.seconds < 0 { UNIX_EPOCH.checked_sub(seconds) } else { UNIX_EPOCH.checked_add(seconds) };
+    whole.and_then(|whole| whole.checked_add(Duration::from_nanos(time.nanoseconds.into()))).unwrap_or(UNIX_EPOCH)
+}
+
+pub fn timestamp(time: TimeOrNow, now: Timestamp) -> Timestamp {
+    let TimeOrNow::SpecificTime(time) = time else { return now };
+    match time.duration_since(UNIX_EPOCH) {
+        Ok(after) => Timestamp::default().plus(after),
+        // `fuser` 0.18 subtracts the nanoseconds of a negative time instead of adding them; this recovers the original.
+        Err(before) => Timestamp {
+            seconds: 0_i64.saturating_sub_unsigned(before.duration().as_secs()),
+            nanoseconds: before.duration().subsec_nanos(),
+        },
+    }
+}
+
+pub fn rename_mode(flags: RenameFlags) -> Result<RenameMode> {
+    match flags {
+        flags if flags.is_empty() => Ok(RenameMode::Replace),
+        RenameFlags::RENAME_NOREPLACE => Ok(RenameMode::NoReplace),
+        RenameFlags::RENAME_EXCHANGE => Ok(RenameMode::Exchange),
+        _ => Err(Errno::INVAL.into()),
+    }
+}
+
+pub fn xattr_mode(flags: i32) -> XattrMode {
+    match XattrFlags::from_bits_truncate(flags.cast_unsigned()) {
+        XattrFlags::CREATE => XattrMode::Create,
+        XattrFlags::REPLACE => XattrMode::Replace,
+        _ => XattrMode::Any,
+    }
+}
+
+/// Returns `None` for a pure preallocation, which has no effect.
+pub fn fallocate_mode(mode: i32) -> Result<Option<Fallocate>> {
+    let flags = FallocateFlags::from_bits_retain(mode.cast_unsigned());
+    let keeps_size = flags.contains(FallocateFlags::KEEP_SIZE);
+    match flags - FallocateFlags::KEEP_SIZE {
+        flags if flags.is_empty() => Ok((!keeps_size).then_some(Fallocate::Extend)),
+        FallocateFlags::PUNCH_HOLE | FallocateFlags::ZERO_RANGE => {
+            Ok(Some(Fallocate::Clear(if keeps_size { Clearing::KeepLength } else { Clearing::Extend })))
+        }
+        _ => Err(Errno::OPNOTSUPP.into()),
+    }
+}
+
+/// Converts a lock whose end is inclusive. `flock` requests arrive as whole-file range locks, as they do in NFS.
+pub const fn lock(owner: LockOwner, start: u64, end: u64, lock_type: i32) -> Lock {
+    Lock {
+        kind: LockKind::Range,
+        owner: owner.0,
+        range: LockRange { start, end: if end >= LOCK_END_MAX { u64::MAX } else { end + 1 } },
+        mode: if lock_type == F_RDLCK { LockMode::Shared } else { LockMode::Exclusive },
+    }
+}
+
+/// Returns the start, inclusive end and type of a lock.
+pub fn lock_reply(lock: Lock) -> (u64, u64, i32) {
+    let lock_type = if lock.mode == LockMode::Shared { F_RDLCK } else { F_WRLCK };
+    (lock.range.start, lock.range.end.saturating_sub(1).min(LOCK_END_MAX), lock_type)
+}

@@ -1,0 +1,122 @@
+//! Mounts a [`Vfs`] through FUSE.
+//!
+//! The kernel checks permissions (`default_permissions`, POSIX ACLs) and caches names, attributes and pages. This crate
+//! translates its requests and runs each as a task, so that a slow request does not delay others.
+
+mod convert;
+mod filesystem;
+mod inode_numbers;
+mod lock_wait;
+
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use fuser::{Config, MountOption, SessionACL, SessionUnmounter};
+use runtime::{OnError, Tasks};
+use rustix::mount::UnmountFlags;
+use thiserror::Error;
+use tokio::sync::oneshot;
+use vfs::Vfs;
+
+use crate::filesystem::Filesystem;
+
+/// How to mount.
+#[derive(Clone, Debug)]
+pub struct MountOptions {
+    /// The source shown in `/proc/mounts` and by `df`.
+    pub source: String,
+    /// Rejects all changes with `EROFS`.
+    pub read_only: bool,
+    /// Lets other users access the mount, subject to file permissions. Unless the caller is root, this requires
+    /// `user_allow_other` in `/etc/fuse.conf`.
+    pub allow_other: bool,
+    /// Honours set-user-ID and set-group-ID bits.
+    pub suid: bool,
+    /// Lets device files be opened.
+    pub dev: bool,
+}
+
+/// The file system could not be mounted, or the connection to the kernel failed.
+#[derive(Debug, Error)]
+#[error("cannot mount {}: {source}{}", path.display(), hint(path, source))]
+pub struct MountError {
+    path: PathBuf,
+    source: io::Error,
+}
+
+fn hint(path: &Path, error: &io::Error) -> &'static str {
+    match error.kind() {
+        io::ErrorKind::NotConnected => "; a previous mount has died: run `umount -l` on it first",
+        io::ErrorKind::NotFound if !path.exists() => "; create the directory first",
+        io::ErrorKind::NotFound | io::ErrorKind::PermissionDenied => {
+            "; FUSE needs /dev/fuse and either root or fusermount3 (package fuse3)"
+        }
+        _ => "",
+    }
+}
+
+/// A mounted file system.
+pub struct Mount {
+    path: PathBuf,
+    unmounter: SessionUnmounter,
+    ended: oneshot::Receiver<io::Result<()>>,
+}
+
+impl Mount {
+    /// Mounts `vfs` on the directory `path` and serves requests in `tasks`. Must be called within a Tokio runtime.
+    ///
+    /// # Errors
+    /// The path is not a directory, or FUSE is unavailable to this user.
+    pub fn new(vfs: Arc<Vfs>, path: &Path, options: &MountOptions, tasks: &Tasks) -> Result<Self, MountError> {
+        Self::start(vfs, path, options, tasks).map_err(|source| MountError { path: path.to_owned(), source })
+    }
+
+    fn start(vfs: Arc<Vfs>, path: &Path, options: &MountOptions, tasks: &Tasks) -> io::Result<Self> {
+        let path = path.canonicalize()?;
+        if !path.metadata()?.is_dir() {
+            return Err(io::ErrorKind::NotADirectory.into());
+        }
+        let filesystem = Filesystem::new(vfs, tasks.clone());
+        let mut session = fuser::Session::new(filesystem.clone(), &path, &config(options))?;
+        filesystem.set_notifier(session.notifier());
+        let unmounter = session.unmount_callable();
+        let (sender, ended) = oneshot::channel();
+        tasks.spawn_thread("fuse", OnError::Log, move || drop(sender.send(session.run())))?;
+        Ok(Self { path, unmounter, ended })
+    }
+
+    /// Waits until the file system has been unmounted and its last file closed. Cancel-safe.
+    ///
+    /// # Errors
+    /// Reading a request from the kernel failed.
+    pub async fn unmounted(&mut self) -> Result<(), MountError> {
+        let result = (&mut self.ended).await.unwrap_or_else(|_| Err(io::Error::other("the FUSE thread panicked")));
+        result.map_err(|source| MountError { path: self.path.clone(), source })
+    }
+
+    /// Detaches the file system, like `umount -l`. Files that are still open keep working.
+    pub fn detach(&mut self) {
+        // Only root may call `umount2`; for other users the library runs `fusermount3 -u -z`.
+        if rustix::mount::unmount(&self.path, UnmountFlags::DETACH).is_err()
+            && let Err(error) = self.unmounter.unmount()
+        {
+            tracing::error!(path = %self.path.display(), %error, "cannot unmount");
+        }
+    }
+}
+
+fn config(options: &MountOptions) -> Config {
+    let mut config = Config::default();
+    config.mount_options = vec![
+        MountOption::FSName(options.source.clone()),
+        MountOption::CUSTOM("subtype=holdfast".to_owned()),
+        MountOption::DefaultPermissions,
+        MountOption::NoAtime,
+        if options.read_only { MountOption::RO } else { MountOption::RW },
+        if options.suid { MountOption::Suid } else { MountOption::NoSuid },
+        if options.dev { MountOption::Dev } else { MountOption::NoDev },
+    ];
+    config.acl = if options.allow_other { SessionACL::All } else { SessionACL::Owner };
+    config
+}

@@ -1,0 +1,114 @@
+//! POSIX.1e access control lists, in the extended attribute encoding of Linux (`linux/posix_acl_xattr.h`).
+//!
+//! The owner, group (or mask) and other entries of an access ACL mirror the file's permission bits; see `acl(5)`.
+
+use bytes::Bytes;
+use rustix::io::Errno;
+
+use crate::Result;
+
+/// The attribute that holds a file's ACL.
+pub const ACCESS: &[u8] = b"system.posix_acl_access";
+/// The attribute that holds the ACL which a directory's new entries inherit.
+pub const DEFAULT: &[u8] = b"system.posix_acl_default";
+
+const VERSION: [u8; 4] = 2_u32.to_le_bytes();
+const USER_OBJ: u16 = 0x01;
+const GROUP_OBJ: u16 = 0x04;
+const MASK: u16 = 0x10;
+const OTHER: u16 = 0x20;
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Acl(Vec<Entry>);
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct Entry {
+    tag: u16,
+    permissions: u16,
+    id: [u8; 4],
+}
+
+impl Acl {
+    /// Parses an attribute value. Returns `EINVAL` if it is malformed or lacks a required entry.
+    pub fn decode(value: &[u8]) -> Result<Self> {
+        let (entries, rest) = value.strip_prefix(&VERSION).ok_or(Errno::INVAL)?.as_chunks::<8>();
+        let entry = |&[t0, t1, p0, p1, id @ ..]: &[u8; 8]| Entry {
+            tag: u16::from_le_bytes([t0, t1]),
+            permissions: u16::from_le_bytes([p0, p1]) & 7,
+            id,
+        };
+        let acl = Self(entries.iter().map(entry).collect());
+        let is_valid = rest.is_empty() && [USER_OBJ, GROUP_OBJ, OTHER].into_iter().all(|tag| acl.has(tag));
+        if is_valid { Ok(acl) } else { Err(Errno::INVAL.into()) }
+    }
+
+    pub fn encode(&self) -> Bytes {
+        let mut value = VERSION.to_vec();
+        for entry in &self.0 {
+            value.extend(entry.tag.to_le_bytes().into_iter().chain(entry.permissions.to_le_bytes()).chain(entry.id));
+        }
+        value.into()
+    }
+
+    /// Returns whether the permission bits express the whole ACL, so that it need not be stored.
+    pub fn is_minimal(&self) -> bool {
+        self.0.len() == 3
+    }
+
+    /// Returns the nine permission bits that the ACL implies.
+    pub fn mode(&self) -> u32 {
+        let classes = self.classes();
+        let bits = |entry: &Entry| Some(u32::from(entry.permissions) << shift(classes, entry.tag)?);
+        self.0.iter().filter_map(bits).fold(0, |mode, bits| mode | bits)
+    }
+
+    /// Returns the ACL after a `chmod`.
+    pub fn with_mode(mut self, mode: u32) -> Self {
+        let classes = self.classes();
+        for entry in &mut self.0 {
+            if let Some(shift) = shift(classes, entry.tag) {
+                entry.permissions = (mode >> shift & 7) as u16;
+            }
+        }
+        self
+    }
+
+    fn has(&self, tag: u16) -> bool {
+        self.0.iter().any(|entry| entry.tag == tag)
+    }
+
+    /// Returns the tags that correspond to the other, group and owner bits.
+    fn classes(&self) -> [u16; 3] {
+        [OTHER, if self.has(MASK) { MASK } else { GROUP_OBJ }, USER_OBJ]
+    }
+}
+
+fn shift(classes: [u16; 3], tag: u16) -> Option<usize> {
+    classes.iter().position(|class| *class == tag).map(|class| 3 * class)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const USER: u16 = 0x02;
+
+    fn acl(entries: &[(u16, u16)]) -> Acl {
+        Acl(entries.iter().map(|&(tag, permissions)| Entry { tag, permissions, id: [1; 4] }).collect())
+    }
+
+    #[test]
+    fn mask_stands_for_the_group_bits() {
+        let before = acl(&[(USER_OBJ, 6), (USER, 7), (GROUP_OBJ, 4), (MASK, 7), (OTHER, 0)]);
+        assert_eq!(before.mode(), 0o670);
+        assert_eq!(before.with_mode(0o4715), acl(&[(USER_OBJ, 7), (USER, 7), (GROUP_OBJ, 4), (MASK, 1), (OTHER, 5)]));
+    }
+
+    #[test]
+    fn truncated_values_are_rejected() {
+        let minimal = acl(&[(USER_OBJ, 6), (GROUP_OBJ, 4), (OTHER, 0)]);
+        let value = minimal.encode();
+        assert_eq!(Acl::decode(&value), Ok(minimal));
+        assert!((0..value.len()).all(|length| Acl::decode(&value[..length]).is_err()));
+    }
+}

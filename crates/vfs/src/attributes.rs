@@ -1,0 +1,105 @@
+//! `stat`, `chmod`, `chown`, `utimensat`, `truncate` and `readlink`.
+
+use bytes::Bytes;
+use client::{Inode, Parts};
+use rustix::io::Errno;
+use types::{AttributeChanges, Attributes, Change, Device, FileKind};
+
+use crate::acl::{self, Acl};
+use crate::cache::Stamp;
+use crate::{Node, Result, Vfs, View};
+
+/// The attributes of an inode, including the effect of this client's buffered writes.
+#[derive(Clone, Debug)]
+pub struct Stat {
+    /// The inode.
+    pub node: Node,
+    /// Its attributes.
+    pub attributes: Attributes,
+    /// The device number of a character or block device.
+    pub device: Option<Device>,
+}
+
+impl Vfs {
+    /// Returns the attributes of an inode, at most [`crate::CACHE_TTL`] old.
+    ///
+    /// # Errors
+    /// `ESTALE` if the inode or its snapshot has been deleted.
+    pub async fn stat(&self, node: Node) -> Result<Stat> {
+        // Sampled first: if write-back completes during the request, the response may predate it.
+        let pending = self.open_file(node).and_then(|file| file.pending());
+        let (mut attributes, device) = match self.attributes.get(node) {
+            Some(attributes) if !attributes.kind.is_device() => (attributes, None),
+            _ => self.fetch_inode(node).await.map(|inode| (inode.attributes, inode.device))?,
+        };
+        if let Some(pending) = pending {
+            attributes.size = attributes.size.max(pending.end);
+            (attributes.mtime, attributes.ctime) = (pending.mtime, pending.mtime.max(attributes.ctime));
+        }
+        if node.view == View::SnapshotList {
+            (attributes.mode, attributes.nlink, attributes.size) = (0o555, 2, 0);
+        }
+        Ok(Stat { node, attributes, device })
+    }
+
+    /// Fetches an inode with its extended attributes, which permission checks usually need next, and caches both.
+    pub(crate) async fn fetch_inode(&self, node: Node) -> Result<Inode> {
+        let stamps = (self.attributes.stamp(), self.xattrs.stamp());
+        let inode = self.client.describe(node.lin, Parts { xattrs: true, content: false }, node.snapshot()).await?;
+        self.attributes.insert(node, stamps.0, inode.attributes.clone());
+        self.xattrs.insert(node, stamps.1, inode.xattrs.as_slice().into());
+        Ok(inode)
+    }
+
+    /// Turns attributes from a request sent at `stamp` into a [`Stat`], refetching them if they may be stale.
+    pub(crate) async fn stat_from(&self, view: View, attributes: Attributes, stamp: Stamp) -> Result<Stat> {
+        let node = Node { lin: attributes.lin, view };
+        let is_open = self.open_file(node).is_some();
+        if is_open || attributes.kind.is_device() || !self.attributes.is_fresh(node.lin, stamp) {
+            return self.stat(node).await;
+        }
+        self.attributes.insert(node, stamp, attributes.clone());
+        Ok(Stat { node, attributes, device: None })
+    }
+
+    /// Changes mode, owner, size or times. A new mode also updates the file's ACL.
+    ///
+    /// # Errors
+    /// `EROFS` in a snapshot; `EDQUOT` or `EFBIG` for a size or owner that exceeds a limit.
+    pub async fn set_attributes(&self, node: Node, changes: AttributeChanges) -> Result<Stat> {
+        let lin = node.writable()?;
+        // A later write-back would otherwise undo a truncation or overwrite the new mtime.
+        self.write_back_node(node).await;
+        if let Some(mode) = changes.mode
+            && let Some(value) = self.find_xattr(node, acl::ACCESS).await?
+            && let Ok(acl) = Acl::decode(&value)
+        {
+            self.store_xattr(lin, acl::ACCESS, Some(acl.with_mode(mode).encode())).await?;
+        }
+        let drops_capabilities = changes.uid.is_some() || changes.gid.is_some();
+        let result = match changes {
+            AttributeChanges { size: Some(size), mode: None, uid: None, gid: None, atime: None, mtime: None } => {
+                // Unlike a plain attribute change, this also frees a block of which little remains.
+                self.sessions.run(|session| async move { session.truncate(lin, size).await }).await.map(|()| None)
+            }
+            changes => self.commit_inode("set attributes", Change::SetAttributes { lin, changes }).await.map(Some),
+        };
+        self.invalidate(lin);
+        if drops_capabilities {
+            self.xattrs.invalidate(lin);
+        }
+        match result? {
+            Some(attributes) if !attributes.kind.is_device() => Ok(Stat { node, attributes, device: None }),
+            _ => self.stat(node).await,
+        }
+    }
+
+    /// Returns the target of a symbolic link.
+    ///
+    /// # Errors
+    /// `EINVAL` for any other file type.
+    pub async fn read_link(&self, node: Node) -> Result<Bytes> {
+        let inode = self.fetch_inode(node).await?;
+        if inode.attributes.kind == FileKind::Symlink { Ok(inode.target) } else { Err(Errno::INVAL.into()) }
+    }
+}

@@ -1,0 +1,110 @@
+//! Directory listings, including the virtual `.snapshot` directory.
+
+use rustix::io::Errno;
+use types::{Attributes, Lin, Name, Snapshot, SnapshotState};
+
+use crate::cache::Stamp;
+use crate::{Node, Result, Stat, Vfs, View};
+
+/// The state of one open directory stream. It holds a single page of entries at a time.
+pub struct DirectoryReader {
+    node: Node,
+    /// The position of each page read so far, and the name after which it starts. The cluster resumes listings by name, so
+    /// concurrent changes never cause an unrelated entry to be skipped or repeated.
+    page_starts: Vec<(usize, Option<Name>)>,
+    page: Option<Page>,
+}
+
+struct Page {
+    position: usize,
+    entries: Vec<DirectoryEntry>,
+    is_last: bool,
+}
+
+/// An entry of a directory.
+#[derive(Clone, Debug)]
+pub struct DirectoryEntry {
+    /// The name.
+    pub name: Name,
+    /// The inode.
+    pub node: Node,
+    /// The attributes when the page was read; [`Vfs::stat_entry`] returns current ones.
+    pub attributes: Attributes,
+    stamp: Stamp,
+}
+
+impl DirectoryReader {
+    /// Starts a listing.
+    #[must_use]
+    pub fn new(node: Node) -> Self {
+        Self { node, page_starts: vec![(0, None)], page: None }
+    }
+
+    /// Returns some entries from the zero-based `position` on, without `.` and `..`. An empty slice marks the end.
+    ///
+    /// # Errors
+    /// `ENOTDIR`, or `ESTALE` if the directory has been deleted.
+    pub async fn read(&mut self, vfs: &Vfs, position: usize) -> Result<&[DirectoryEntry]> {
+        let covers =
+            |page: &Page| page.position <= position && (position < page.position + page.entries.len() || page.is_last);
+        while !self.page.as_ref().is_some_and(covers) {
+            self.page_starts.retain(|(start, _)| *start <= position);
+            let (start, after) = self.page_starts.last().cloned().unwrap_or_default();
+            let (entries, more) = vfs.list(self.node, after.as_ref()).await?;
+            if let Some(last) = entries.last() {
+                self.page_starts.push((start + entries.len(), Some(last.name.clone())));
+            }
+            self.page = Some(Page { position: start, is_last: !more || entries.is_empty(), entries });
+        }
+        Ok(self.page.as_ref().and_then(|page| page.entries.get(position - page.position..)).unwrap_or_default())
+    }
+}
+
+impl Vfs {
+    /// Returns the current attributes of a listed entry, usually without a request.
+    ///
+    /// # Errors
+    /// `ESTALE` if the inode has been deleted since it was listed.
+    pub async fn stat_entry(&self, entry: &DirectoryEntry) -> Result<Stat> {
+        self.stat_from(entry.node.view, entry.attributes.clone(), entry.stamp).await
+    }
+
+    /// Returns one page of entries, and whether more follow.
+    async fn list(&self, directory: Node, after: Option<&Name>) -> Result<(Vec<DirectoryEntry>, bool)> {
+        if directory.view == View::SnapshotList {
+            return Ok((self.list_snapshots(directory.lin).await?, false));
+        }
+        let stamp = self.attributes.stamp();
+        let (entries, more) = self.client.read_directory(directory.lin, after, directory.snapshot()).await?;
+        let entry = |entry: client::Entry| {
+            let node = Node { lin: entry.lin, ..directory };
+            Ok(DirectoryEntry { name: entry.name, node, attributes: entry.attributes.ok_or(Errno::IO)?, stamp })
+        };
+        Ok((entries.into_iter().map(entry).collect::<Result<_>>()?, more))
+    }
+
+    /// Lists the snapshots in which a directory exists.
+    async fn list_snapshots(&self, directory: Lin) -> Result<Vec<DirectoryEntry>> {
+        let mut entries = Vec::new();
+        for snapshot in self.live_snapshots().await? {
+            let Ok(name) = Name::new(snapshot.name) else { continue };
+            let stamp = self.attributes.stamp();
+            match self.stat(Node { lin: directory, view: View::Snapshot(snapshot.id) }).await {
+                Ok(Stat { node, attributes, .. }) => entries.push(DirectoryEntry { name, node, attributes, stamp }),
+                Err(error) if [Errno::STALE, Errno::NOENT].contains(&error.0) => {}
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(entries)
+    }
+
+    pub(crate) async fn lookup_snapshot(&self, directory: Lin, name: &Name) -> Result<Stat> {
+        let snapshot = self.live_snapshots().await?.find(|snapshot| snapshot.name.as_bytes() == name.as_bytes());
+        let node = Node { lin: directory, view: View::Snapshot(snapshot.ok_or(Errno::NOENT)?.id) };
+        self.stat(node).await.map_err(|error| if error.0 == Errno::STALE { Errno::NOENT.into() } else { error })
+    }
+
+    async fn live_snapshots(&self) -> Result<impl Iterator<Item = Snapshot> + use<>> {
+        Ok(self.client.snapshots().await?.into_iter().filter(|snapshot| snapshot.state == SnapshotState::Live))
+    }
+}

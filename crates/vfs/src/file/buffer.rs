@@ -1,0 +1,93 @@
+//! The buffered writes of one file, as disjoint ranges.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+
+use client::Piece;
+
+#[derive(Debug, Default)]
+pub struct WriteBuffer {
+    ranges: BTreeMap<u64, Vec<u8>>,
+    bytes: usize,
+}
+
+impl WriteBuffer {
+    pub const fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    pub fn range_count(&self) -> usize {
+        self.ranges.len()
+    }
+
+    /// Returns the range from the first buffered byte to the last.
+    pub fn span(&self) -> Option<Range<u64>> {
+        let (first, (last, data)) = (self.ranges.keys().next()?, self.ranges.last_key_value()?);
+        Some(*first..last + data.len() as u64)
+    }
+
+    pub fn overlaps(&self, range: &Range<u64>) -> bool {
+        self.ranges.range(..range.end).next_back().is_some_and(|(start, data)| start + data.len() as u64 > range.start)
+    }
+
+    /// Buffers a write in place of what it overlaps. Ranges that merely touch a later one are joined by [`Self::into_pieces`],
+    /// so that writing a file backwards does not copy the buffer each time.
+    pub fn write(&mut self, mut offset: u64, mut data: &[u8]) {
+        while !data.is_empty() {
+            let next = self.ranges.range(offset + 1..).next().map_or(u64::MAX, |(start, _)| *start);
+            let (part, rest) = data.split_at(data.len().min(usize::try_from(next - offset).unwrap_or(usize::MAX)));
+            let previous = self.ranges.range(..=offset).next_back();
+            let start =
+                previous.filter(|(start, old)| *start + old.len() as u64 >= offset).map_or(offset, |(start, _)| *start);
+            let range = self.ranges.entry(start).or_default();
+            let (from, length) = ((offset - start) as usize, range.len());
+            let (overwritten, appended) = part.split_at(part.len().min(length - from));
+            if let Some(old) = range.get_mut(from..from + overwritten.len()) {
+                old.copy_from_slice(overwritten);
+            }
+            range.extend_from_slice(appended);
+            self.bytes += appended.len();
+            (offset, data) = (offset + part.len() as u64, rest);
+        }
+    }
+
+    /// Returns the maximal contiguous ranges in order.
+    pub fn into_pieces(self) -> Vec<Piece> {
+        let mut joined: Vec<(u64, Vec<u8>)> = Vec::new();
+        for (offset, data) in self.ranges {
+            match joined.last_mut() {
+                Some((start, previous)) if *start + previous.len() as u64 == offset => previous.extend(data),
+                _ => joined.push((offset, data)),
+            }
+        }
+        joined.into_iter().map(|(offset, data)| Piece { offset, bytes: data.into() }).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    proptest! {
+        #[test]
+        fn matches_a_byte_array(writes in prop::collection::vec((0..100_usize, 1..30_usize), 1..20), probe in 0..120_usize) {
+            let (mut buffer, mut model) = (WriteBuffer::default(), [None; 130]);
+            for ((offset, length), value) in writes.into_iter().zip(0_u8..) {
+                buffer.write(offset as u64, &vec![value; length]);
+                model[offset..offset + length].fill(Some(value));
+            }
+            prop_assert_eq!(buffer.bytes(), model.iter().flatten().count());
+            let overlaps = model[probe..probe + 10].iter().any(Option::is_some);
+            prop_assert_eq!(buffer.overlaps(&(probe as u64..probe as u64 + 10)), overlaps);
+            let mut actual = [None; 130];
+            for piece in buffer.into_pieces() {
+                let offset = piece.offset as usize;
+                prop_assert!(offset == 0 || model[offset - 1].is_none(), "pieces are maximal");
+                piece.bytes.iter().enumerate().for_each(|(index, byte)| actual[offset + index] = Some(*byte));
+            }
+            prop_assert_eq!(actual, model);
+        }
+    }
+}

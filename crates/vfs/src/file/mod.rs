@@ -1,0 +1,159 @@
+//! Open files.
+//!
+//! All handles of an inode share one [`OpenFile`], which owns the write buffer. While it exists, the session keeps the inode
+//! open in the cluster, so that it survives the removal of its last name by any client.
+
+mod buffer;
+mod lock;
+mod range;
+mod read;
+mod write;
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+
+use parking_lot::Mutex;
+use rustix::io::Errno;
+use types::{Change, Lin, Name, SessionId};
+
+pub use range::Fallocate;
+pub use read::{BlockCache, heap_size};
+pub use write::WriteMode;
+
+use self::lock::LockOwner;
+use self::write::WriteState;
+use crate::{NewFile, Node, Result, Stat, Vfs};
+
+/// The state that all handles of an inode share.
+pub struct OpenFile {
+    lin: Lin,
+    /// The number of handles. Changed only while `Vfs::open_files` is locked.
+    handles: AtomicUsize,
+    /// The session in which the cluster has the file open. The lock orders open and release requests.
+    opened_in: tokio::sync::Mutex<Option<SessionId>>,
+    writes: Mutex<WriteState>,
+    /// Serializes write-back, so that overlapping writes commit in order.
+    write_back: Arc<tokio::sync::Mutex<()>>,
+    /// The owners that may hold locks on the file.
+    lock_owners: Mutex<HashMap<u64, LockOwner>>,
+    next_handle_id: AtomicU64,
+}
+
+/// An open file description. Pass it to [`Vfs::release`] when done.
+///
+/// After a write-back failure, or the loss of a lock through session expiry, every write and flush through the handle fails.
+/// The error is not cleared once reported, because a forked process that exits would swallow it. Reopen the file to continue.
+pub struct FileHandle {
+    /// Unique among the handles of the file.
+    id: u64,
+    node: Node,
+    /// `None` in a snapshot.
+    file: Option<Arc<OpenFile>>,
+    /// The number of write-back failures that preceded the open.
+    failures_at_open: u64,
+    /// The offset at which the last read ended.
+    read_position: AtomicU64,
+}
+
+impl FileHandle {
+    fn new(node: Node, file: Option<Arc<OpenFile>>) -> Self {
+        let failures_at_open = file.as_ref().map_or(0, |file| file.writes.lock().failures);
+        let id = file.as_ref().map_or(0, |file| file.next_handle_id.fetch_add(1, Ordering::Relaxed));
+        Self { id, node, file, failures_at_open, read_position: AtomicU64::new(0) }
+    }
+
+    fn writable(&self) -> Result<&Arc<OpenFile>> {
+        Ok(self.file.as_ref().ok_or(Errno::ROFS)?)
+    }
+}
+
+impl Vfs {
+    /// Opens a regular file and discards what is cached about it, so that reads see everything that other clients have
+    /// flushed.
+    ///
+    /// # Errors
+    /// `ESTALE` if the file has been deleted; `ENFILE` above 65,536 open files.
+    pub async fn open(&self, node: Node) -> Result<FileHandle> {
+        let Ok(lin) = node.writable() else {
+            return self.stat(node).await.map(|_| FileHandle::new(node, None));
+        };
+        let file = self.add_handle(lin);
+        let handle = FileHandle::new(node, Some(Arc::clone(&file)));
+        match self.open_in_cluster(&file).await {
+            Ok(()) => Ok(handle),
+            Err(error) => {
+                self.release(&handle).await;
+                Err(error)
+            }
+        }
+    }
+
+    async fn open_in_cluster(&self, file: &OpenFile) -> Result<()> {
+        let mut opened_in = file.opened_in.lock().await;
+        self.invalidate(file.lin);
+        if *opened_in != Some(self.sessions.id()) {
+            let stamp = self.attributes.stamp();
+            let attributes = self.commit_inode("open the file", Change::Hold { lin: file.lin }).await?;
+            *opened_in = Some(self.sessions.id());
+            if attributes.nlink == 0 {
+                // Reached through a stale name; only another client's handle keeps the inode alive.
+                return Err(Errno::STALE.into());
+            }
+            self.attributes.insert(Node::head(file.lin), stamp, attributes);
+        }
+        Ok(())
+    }
+
+    /// Creates a regular file and opens it, in one commit.
+    ///
+    /// # Errors
+    /// As [`Vfs::create`].
+    pub async fn create_and_open(&self, parent: Node, name: Name, new: NewFile) -> Result<(Stat, FileHandle)> {
+        let mut create = self.prepare_create(parent, name, new).await?;
+        create.hold = true;
+        let stat = self.commit_create(create).await?;
+        let file = self.add_handle(stat.node.lin);
+        *file.opened_in.lock().await = Some(self.sessions.id());
+        let handle = FileHandle::new(stat.node, Some(file));
+        Ok((stat, handle))
+    }
+
+    /// Releases a handle and its locks. Call [`Vfs::flush`] first to learn about write errors.
+    pub async fn release(&self, handle: &FileHandle) {
+        let Some(file) = &handle.file else { return };
+        // Failures are logged, and whatever the cluster still has ends with the session.
+        let _ = self.write_back(file).await;
+        let _ = self.unlock_handle(handle).await;
+        let mut opened_in = file.opened_in.lock().await;
+        if file.handles.load(Ordering::Relaxed) == 1 && opened_in.take().is_some() {
+            let _ = self.commit("close the file", Change::Release { lin: file.lin }).await;
+        }
+        // An open that raced with the request above has found this entry, and is waiting for `opened_in`.
+        let mut open_files = self.open_files.lock();
+        if file.handles.fetch_sub(1, Ordering::Relaxed) == 1 {
+            open_files.remove(&file.lin);
+        }
+    }
+
+    fn add_handle(&self, lin: Lin) -> Arc<OpenFile> {
+        let mut open_files = self.open_files.lock();
+        let file = open_files.entry(lin).or_insert_with(|| {
+            Arc::new(OpenFile {
+                lin,
+                handles: AtomicUsize::new(0),
+                opened_in: tokio::sync::Mutex::default(),
+                writes: Mutex::default(),
+                write_back: Arc::default(),
+                lock_owners: Mutex::default(),
+                next_handle_id: AtomicU64::new(0),
+            })
+        });
+        file.handles.fetch_add(1, Ordering::Relaxed);
+        Arc::clone(file)
+    }
+
+    pub(crate) fn open_file(&self, node: Node) -> Option<Arc<OpenFile>> {
+        self.open_files.lock().get(&node.writable().ok()?).cloned()
+    }
+}

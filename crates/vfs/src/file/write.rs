@@ -1,0 +1,219 @@
+//! Write-back.
+//!
+//! Each file has one buffer that accepts writes and at most one that is being committed. A buffer commits atomically and in
+//! order, so a crash or a snapshot always sees a prefix of the file's writes.
+
+use std::mem;
+use std::ops::Range;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use futures::StreamExt as _;
+use runtime::OnError;
+use rustix::io::Errno;
+use types::Timestamp;
+
+use super::buffer::WriteBuffer;
+use super::{FileHandle, OpenFile};
+use crate::{Error, Node, Result, Vfs};
+
+/// A buffer of this size is committed in the background, in bytes.
+const BUFFER_BYTES_MAX: usize = 16 << 20;
+/// A buffer with this many disjoint ranges is committed in the background.
+const BUFFER_RANGES_MAX: usize = 1024;
+/// Above this many uncommitted bytes over all files, writers wait for their own file's write-back.
+const DIRTY_BYTES_MAX: usize = 64 << 20;
+const WRITE_BACK_INTERVAL: Duration = Duration::from_secs(1);
+const FILES_IN_FLIGHT: usize = 8;
+
+/// Where a write goes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum WriteMode {
+    /// At a byte offset.
+    At(u64),
+    /// At the end of the file (`O_APPEND`). Appends from different clients do not overwrite each other.
+    Append,
+}
+
+#[derive(Default)]
+pub struct WriteState {
+    buffer: WriteBuffer,
+    /// Whether the buffer holds appends, whose final offset the cluster decides.
+    appending: bool,
+    /// The span of the buffer that is being committed.
+    in_flight: Option<Range<u64>>,
+    mtime: Timestamp,
+    /// The number of failed write-backs, and the latest error.
+    pub failures: u64,
+    error: Option<Error>,
+}
+
+/// The effect of uncommitted writes on a file's attributes.
+#[derive(Clone, Copy)]
+pub struct Pending {
+    pub end: u64,
+    pub mtime: Timestamp,
+}
+
+impl WriteState {
+    fn pending(&self) -> Option<Pending> {
+        let end = self.buffer.span().iter().chain(&self.in_flight).map(|span| span.end).max()?;
+        Some(Pending { end, mtime: self.mtime })
+    }
+
+    fn is_full(&self) -> bool {
+        self.buffer.bytes() >= BUFFER_BYTES_MAX || self.buffer.range_count() >= BUFFER_RANGES_MAX
+    }
+}
+
+impl OpenFile {
+    pub fn pending(&self) -> Option<Pending> {
+        self.writes.lock().pending()
+    }
+
+    /// Returns whether uncommitted writes may affect a range.
+    pub(super) fn is_dirty(&self, range: &Range<u64>) -> bool {
+        let state = self.writes.lock();
+        let in_flight = state.in_flight.as_ref().is_some_and(|span| span.start < range.end && range.start < span.end);
+        in_flight || state.buffer.overlaps(range) || (state.appending && state.pending().is_some())
+    }
+}
+
+impl Vfs {
+    /// Buffers a write. Writes to one file must not be concurrent if any of them appends.
+    ///
+    /// # Errors
+    /// The error of an earlier write-back, such as `EDQUOT` or `ENOSPC`; `EFBIG` beyond the maximum file size.
+    pub async fn write(self: &Arc<Self>, handle: &FileHandle, mode: WriteMode, data: &[u8]) -> Result<()> {
+        let file = handle.writable()?;
+        let appending = mode == WriteMode::Append;
+        if file.writes.lock().appending != appending {
+            let _ = self.write_back(file).await;
+        }
+        self.check(handle)?;
+        let offset = match (mode, file.pending()) {
+            (WriteMode::At(offset), _) => offset,
+            (WriteMode::Append, Some(pending)) => pending.end,
+            (WriteMode::Append, None) => self.stat(handle.node).await?.attributes.size,
+        };
+        if offset.saturating_add(data.len() as u64) > i64::MAX.unsigned_abs() {
+            return Err(Errno::FBIG.into());
+        }
+        let is_full = {
+            let mut state = file.writes.lock();
+            let before = state.buffer.bytes();
+            state.buffer.write(offset, data);
+            // A positioned write must never be committed as an append.
+            state.appending = appending && (before == 0 || state.appending);
+            state.mtime = self.now();
+            self.dirty_bytes.fetch_add(state.buffer.bytes() - before, Ordering::Relaxed);
+            state.is_full()
+        };
+        if self.dirty_bytes.load(Ordering::Relaxed) > DIRTY_BYTES_MAX {
+            return self.flush(handle).await;
+        }
+        if is_full {
+            // Waiting for the previous write-back is what slows a fast writer down.
+            let turn = Arc::clone(&file.write_back).lock_owned().await;
+            let (vfs, file, batch) = (Arc::clone(self), Arc::clone(file), file.take_batch());
+            self.tasks.spawn("write-back", OnError::Log, async move {
+                let _ = vfs.commit_batch(&file, batch).await;
+                drop(turn);
+            });
+        }
+        Ok(())
+    }
+
+    /// Makes all writes to the file durable on a quorum (`fsync(2)`, `close(2)`).
+    ///
+    /// # Errors
+    /// Any write to the file has failed since the handle was opened: `EDQUOT`, `ENOSPC` or `EIO`.
+    pub async fn flush(&self, handle: &FileHandle) -> Result<()> {
+        if let Some(file) = &handle.file {
+            self.write_back(file).await?;
+        }
+        self.check(handle)
+    }
+
+    fn check(&self, handle: &FileHandle) -> Result<()> {
+        let Some(file) = &handle.file else { return Ok(()) };
+        self.check_locks(handle)?;
+        let state = file.writes.lock();
+        state.error.filter(|_| state.failures > handle.failures_at_open).map_or(Ok(()), Err)
+    }
+
+    /// Commits a file's buffered writes, if it is open. A failure is reported through the file's handles.
+    pub(crate) async fn write_back_node(&self, node: Node) {
+        if let Some(file) = self.open_file(node) {
+            let _ = self.write_back(&file).await;
+        }
+    }
+
+    pub(super) async fn write_back(&self, file: &OpenFile) -> Result<()> {
+        let _turn = file.write_back.lock().await;
+        self.commit_batch(file, file.take_batch()).await
+    }
+
+    /// Commits a batch. If that fails, the data is dropped, as in the Linux page cache, and the error is recorded.
+    async fn commit_batch(&self, file: &OpenFile, batch: Batch) -> Result<()> {
+        let (lin, bytes) = (file.lin, batch.buffer.bytes());
+        if bytes == 0 {
+            return Ok(());
+        }
+        let pieces = &batch.buffer.into_pieces();
+        // Data written under a lock must not be committed after the lock was lost.
+        let locked_in = file.lock_session();
+        let commit = |session: client::Session| async move {
+            if let Some(expired) = locked_in.filter(|id| *id != session.id()) {
+                return Err(client::ClientError::SessionOver { action: "write the locked file", session: expired });
+            }
+            match pieces.as_slice() {
+                [piece] if batch.appending => session.append(lin, piece.bytes.clone()).await.map(drop),
+                _ => session.write_ranges(lin, pieces.clone(), batch.mtime).await,
+            }
+        };
+        let result = self.sessions.run(commit).await;
+        // Before `in_flight` is cleared, so that no reader combines stale cache entries with a clean state.
+        self.invalidate(lin);
+        self.dirty_bytes.fetch_sub(bytes, Ordering::Relaxed);
+        let mut state = file.writes.lock();
+        state.in_flight = None;
+        if let Err(error) = result {
+            tracing::error!(%lin, bytes, %error, "write-back failed");
+            (state.failures, state.error) = (state.failures + 1, Some(error));
+        }
+        result
+    }
+
+    pub(crate) async fn flush_all(&self) -> Result<()> {
+        let dirty: Vec<_> = self.open_files.lock().values().filter(|file| file.pending().is_some()).cloned().collect();
+        let write_back = |file: Arc<OpenFile>| async move { self.write_back(&file).await };
+        let results: Vec<_> =
+            futures::stream::iter(dirty).map(write_back).buffer_unordered(FILES_IN_FLIGHT).collect().await;
+        results.into_iter().collect()
+    }
+
+    pub(crate) async fn write_back_periodically(self: Arc<Self>) {
+        let shutdown = self.tasks.shutdown();
+        while shutdown.unless_cancelled(self.clock.sleep(WRITE_BACK_INTERVAL)).await.is_some() {
+            let _ = self.flush_all().await;
+        }
+    }
+}
+
+/// Writes that commit together.
+struct Batch {
+    buffer: WriteBuffer,
+    appending: bool,
+    mtime: Timestamp,
+}
+
+impl OpenFile {
+    /// Takes the buffer and marks it as in flight. The caller holds the `write_back` lock.
+    fn take_batch(&self) -> Batch {
+        let mut state = self.writes.lock();
+        state.in_flight = state.buffer.span();
+        Batch { buffer: mem::take(&mut state.buffer), appending: state.appending, mtime: state.mtime }
+    }
+}
