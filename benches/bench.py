@@ -34,7 +34,7 @@ class Cluster:
             self.daemons.append(self.start(number, port, metrics_port))
         for number in range(1, self.nodes + 1):
             wait_until(lambda: answers(self.socket(number)), "an admin socket")
-        answer = json.loads(self.cli("--json", "cluster", "init", "--first-nodes", str(self.nodes)))
+        answer = json.loads(self.cli("--json", "cluster", "init", "--bootstrap-expect", str(self.nodes)))
         for number, token in zip(range(2, self.nodes + 1), answer["tokens"]):
             self.cli("cluster", "join", token, node=number)
         wait_until(lambda: json.loads(self.cli("--json", "cluster", "status"))["ready"], "a cluster that is ready")

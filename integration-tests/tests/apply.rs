@@ -1,4 +1,4 @@
-//! `holdfast apply`, and the unattended life of a cluster that was set up with it.
+//! `holdfast apply`, and unattended operation of a cluster configured with it.
 
 use std::fs;
 use std::time::Duration;
@@ -31,7 +31,7 @@ fn write_file(cluster: &Cluster, text: &str) -> String {
     cluster.path("backup.toml").display().to_string()
 }
 
-/// The position, from 1, of the node with an ID. Nodes join in order.
+/// Returns the 1-based index of the node with this ID. Nodes join in order.
 fn node_number(cli: &Cli, id: &Value) -> usize {
     let status = cli.json(&["cluster", "status"]).unwrap();
     1 + status["nodes"].as_array().unwrap().iter().position(|node| node["node"] == *id).unwrap()
@@ -74,8 +74,8 @@ fn scheduled_backups_reach_s3_through_failovers_and_restore_without_the_cluster(
     let leader = node_number(&cli, &cli.json(&["cluster", "status"]).unwrap()["leader"]);
     cluster.node(leader).kill().unwrap();
     put("second");
-    let (epoch, taken) = (newest_job(&cli)["epoch"].as_u64(), snapshots(&cli, "s-").len());
-    eventually("a later backup", || cli.json(&["policy", "show", "p"]).unwrap()["last_backup"].as_u64() > epoch);
+    let (backup, taken) = (newest_job(&cli)["backup"].as_u64(), snapshots(&cli, "s-").len());
+    eventually("a later backup", || cli.json(&["policy", "show", "p"]).unwrap()["last_backup"].as_u64() > backup);
     eventually("a later snapshot", || snapshots(&cli, "s-").len() > taken);
     // Names end in HHMMSSZ.
     let slot = |name: &String| name.rsplit_once('T').unwrap().1.strip_suffix('Z').unwrap().parse::<u32>().unwrap() / 2;

@@ -37,7 +37,7 @@ impl Fixture {
     }
 
     #[track_caller]
-    fn complains(&self, line: &str, code: i32, message: &str) {
+    fn assert_stderr(&self, line: &str, code: i32, message: &str) {
         let stderr = self.run(line, code).stderr;
         assert!(stderr.contains(message), "{line}: {stderr}");
     }
@@ -73,7 +73,7 @@ impl Fixture {
     }
 }
 
-/// Everything below a directory but directories, sorted.
+/// Returns all non-directories under `directory`, sorted.
 fn files(directory: &Path) -> Vec<PathBuf> {
     let expand = |entry: fs::DirEntry| {
         if entry.file_type().unwrap().is_dir() { files(&entry.path()) } else { vec![entry.path()] }
@@ -90,31 +90,31 @@ fn random(length: usize) -> Vec<u8> {
 }
 
 #[test]
-fn a_backup_holds_what_is_at_the_policys_paths_now() {
+fn backup_resolves_policy_paths_on_each_run() {
     let f = Fixture::new(1);
     f.put("/srv/a/first", b"1");
     f.ok("policy create p --site cloud /srv/a");
     assert_eq!(f.back_up_and_restore(), ["srv/a/first"]);
 
     f.ok("fs mv /srv/a /old");
-    f.complains("backup run p", 1, "/srv/a does not exist");
+    f.assert_stderr("backup run p", 1, "/srv/a does not exist");
     f.put("/srv/a/second", b"2");
     assert_eq!(f.back_up_and_restore(), ["srv/a/second"]);
 
     f.ok("fs mv /srv /moved");
     f.ok("fs ln -s moved /srv");
-    f.complains("backup run p", 1, "/srv is a symbolic link");
+    f.assert_stderr("backup run p", 1, "/srv is a symbolic link");
     f.ok("fs rm /srv");
     f.put("/srv/a", b"now a file");
     assert_eq!(f.back_up_and_restore(), ["srv/a"]);
 
     f.ok("fs rm /srv/a");
     f.ok("fs ln -s /old /srv/a");
-    f.complains("backup run p", 0, "the link is backed up, not its target");
+    f.assert_stderr("backup run p", 0, "the link is backed up, not its target");
 
     f.ok("policy update p /old /moved /moved/a /old");
     assert_eq!(f.back_up_and_restore(), ["moved/a/second", "old/first"]);
-    assert_eq!(f.restore("--epoch 1", 0), ["srv/a/first"]);
+    assert_eq!(f.restore("--backup 1", 0), ["srv/a/first"]);
     f.ok("repo check --kit ~/kit");
 }
 
@@ -124,7 +124,7 @@ fn directories_above_a_root_are_restored_with_their_metadata() {
     f.write("home/u/papers/draft", b"1");
     f.write("home/u/private", b"2");
     fs::set_permissions(f.0.path("home/u"), fs::Permissions::from_mode(0o750)).unwrap();
-    // Only root may do this; anyone else compares their own ids.
+    // Needs root; other users compare their own IDs.
     let _ = std::os::unix::fs::chown(f.0.path("home/u"), Some(1234), Some(1234));
     f.ok("fs put -r ~/home /home");
     f.ok("policy create p --site cloud /home/u/papers");
@@ -155,9 +155,10 @@ fn excludes_follow_changes_of_files_and_of_the_policy() {
     f.write("d/large", &[1; 1025]);
     f.write("patterns", b"# comment\n*.tmp\n!keep.tmp\n\n/d/src/secret\n");
     f.ok("fs put -r ~/d /d");
-    f.complains("policy create p --site cloud /d --exclude [a", 2, "\"[a\"");
-    f.ok("policy create p --site cloud /d --exclude /build --exclude-file ~/patterns --exclude-larger-than 1KiB --exclude-caches");
-    f.complains("policy update p --exclude [a", 2, "\"[a\"");
+    f.assert_stderr("policy create p --site cloud /d --exclude [a", 2, "\"[a\"");
+    f.ok("policy create p --site cloud /d --exclude /build --exclude-file ~/patterns --exclude-larger-than 1KiB \
+     --exclude-caches");
+    f.assert_stderr("policy update p --exclude [a", 2, "\"[a\"");
     let expected = ["d/cache/CACHEDIR.TAG", "d/fake/CACHEDIR.TAG", "d/fake/x", "d/fits", "d/keep.tmp", "d/src/build/o"];
     assert_eq!(f.back_up_and_restore(), expected);
 
@@ -171,16 +172,16 @@ fn excludes_follow_changes_of_files_and_of_the_policy() {
     f.ok("fs put -r ~/many /d/many");
     f.ok("backup run p");
     f.ok("fs mv /d/many /d/logs");
-    assert_eq!(f.json("backup run p")["lins_nominated"], 2, "a rename costs the directory and its parent");
+    assert_eq!(f.json("backup run p")["inodes_scanned"], 2, "a rename costs the directory and its parent");
 
-    // Most of the set goes, on purpose.
+    // Deliberately exclude most of the set.
     f.ok("policy update p --exclude */");
     assert_eq!(f.back_up_and_restore(), ["d/a.tmp", "d/keep.tmp"]);
     f.ok("repo check --kit ~/kit");
 }
 
 #[test]
-fn a_full_backup_depends_on_nothing_older() {
+fn full_backup_depends_on_no_older_backup() {
     let (f, content) = (Fixture::new(1), random(300_000));
     f.put("/d/kept", &content);
     f.put("/d/deleted", b"x");
@@ -189,33 +190,33 @@ fn a_full_backup_depends_on_nothing_older() {
     f.ok("fs rm /d/deleted");
     f.ok("backup run p --full");
     assert_eq!(f.restore("", 0), ["d/kept"]);
-    assert_eq!(f.restore("--epoch 1", 0), ["d/deleted", "d/kept"]);
+    assert_eq!(f.restore("--backup 1", 0), ["d/deleted", "d/kept"]);
 
     for lost in [&["objects"][..], &["objects", "tables", "mirror/tables"]] {
         for file in lost.iter().flat_map(|prefix| files(&f.0.path("repository").join(prefix))) {
             fs::remove_file(file).unwrap();
         }
-        f.complains("backup run p", 1, "backup run p --full");
+        f.assert_stderr("backup run p", 1, "backup run p --full");
         f.ok("backup run p --full");
         assert_eq!(f.json("backup run p")["bytes_uploaded"], 0);
         assert_eq!(f.restore("", 0), ["d/kept"]);
         assert!(fs::read(f.0.path("out/d/kept")).unwrap() == content);
     }
 
-    // An unreferenced object, as a failover leaves them, neither fails a job nor hides a loss.
+    // An unreferenced object, such as a failover leaves, neither fails a job nor hides a loss.
     let object = files(&f.0.path("repository/objects")).into_iter().next().unwrap();
     let (writer, sequence) = object.to_str().unwrap().rsplit_once('-').unwrap();
     fs::write(format!("{writer}-{}", "7".repeat(sequence.len())), random(900_000)).unwrap();
     f.ok("backup run p");
     fs::remove_file(&object).unwrap();
-    f.complains("backup run p", 1, "backup run p --full");
+    f.assert_stderr("backup run p", 1, "backup run p --full");
 }
 
 #[test]
-fn an_unreadable_file_makes_a_partial_backup() {
+fn unreadable_file_yields_a_partial_backup() {
     let (mut f, content) = (Fixture::new(1), random(300_000));
-    f.put("/d/rotten", &content);
-    f.put("/d/sound", b"x");
+    f.put("/d/corrupt", &content);
+    f.put("/d/intact", b"x");
     f.ok("policy create p --site cloud /d");
     for path in files(f.0.node(1).dir()).into_iter().filter(|path| path.is_file()) {
         let stored = fs::read(&path).unwrap_or_default();
@@ -224,22 +225,22 @@ fn an_unreadable_file_makes_a_partial_backup() {
         }
     }
     for _ in 0..2 {
-        f.complains("backup run p", 13, "cannot read /d/rotten");
+        f.assert_stderr("backup run p", 13, "cannot read /d/corrupt");
     }
     assert!(f.ok("backup list").contains("partial"));
     assert!(f.ok("repo list --kit ~/kit").contains("partial (1 unreadable)"));
-    f.complains("restore --kit ~/kit --dry-run ~/out", 0, "/d/rotten");
-    assert_eq!(f.restore("", 13), ["d/sound"]);
-    assert_eq!(f.restore("--path /d/sound", 0), ["sound"]);
+    f.assert_stderr("restore --kit ~/kit --dry-run ~/out", 0, "/d/corrupt");
+    assert_eq!(f.restore("", 13), ["d/intact"]);
+    assert_eq!(f.restore("--path /d/intact", 0), ["intact"]);
 
-    f.ok("fs rm /d/rotten");
-    f.put("/d/rotten", &content);
-    assert_eq!(f.back_up_and_restore(), ["d/rotten", "d/sound"]);
+    f.ok("fs rm /d/corrupt");
+    f.put("/d/corrupt", &content);
+    assert_eq!(f.back_up_and_restore(), ["d/corrupt", "d/intact"]);
     f.ok("repo check --kit ~/kit --deep");
 }
 
 #[test]
-fn a_throttled_backup_can_be_cancelled_or_sped_up() {
+fn throttled_backup_can_be_cancelled_or_sped_up() {
     let (f, content) = (Fixture::new(3), random(6 << 20));
     f.put("/d/file", &content);
     // At this rate the first object is due in hours.
@@ -251,7 +252,7 @@ fn a_throttled_backup_can_be_cancelled_or_sped_up() {
     };
     start();
     assert_eq!(f.json("backup cancel p")["phase"], "cancelled");
-    f.complains("backup cancel p", 3, "no running backup");
+    f.assert_stderr("backup cancel p", 3, "no running backup");
 
     start();
     assert_eq!(files(&f.0.path("repository/objects")).len(), 0);

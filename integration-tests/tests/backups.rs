@@ -1,4 +1,4 @@
-//! Backups come back when the cluster is gone, and damage is named.
+//! Restores without a cluster, and reporting of repository damage.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -7,8 +7,8 @@ use testkit::cluster::Cluster;
 use testkit::compare::{CompareOptions, compare};
 use testkit::tree::{TreeOptions, make};
 
-/// A cluster with a tree at `/tree`, a site and a policy; and what a person keeps: the kit and the passphrase.
-struct Protected {
+/// A cluster with a tree at `/tree`, a site and a policy, plus the recovery kit and passphrase.
+struct Fixture {
     cluster: Cluster,
     tree: PathBuf,
     repository: PathBuf,
@@ -16,7 +16,7 @@ struct Protected {
     passphrase: PathBuf,
 }
 
-impl Protected {
+impl Fixture {
     fn new() -> Self {
         let cluster = Cluster::formed(3).unwrap();
         let [tree, repository, kit, passphrase] =
@@ -26,9 +26,9 @@ impl Protected {
         fs::write(&passphrase, "correct horse battery staple\n").unwrap();
         let url = format!("file://{}", repository.display());
         let cli = cluster.cli(1);
-        cli.ok(&["fs", "put", "-r", &shown(&tree), "/tree"]).unwrap();
-        cli.ok(&["site", "add", "cloud", &url, "--passphrase-file", &shown(&passphrase)]).unwrap();
-        cli.ok(&["repo", "kit", "cloud", "--passphrase-file", &shown(&passphrase), "--output", &shown(&kit)]).unwrap();
+        cli.ok(&["fs", "put", "-r", &arg(&tree), "/tree"]).unwrap();
+        cli.ok(&["site", "add", "cloud", &url, "--passphrase-file", &arg(&passphrase)]).unwrap();
+        cli.ok(&["repo", "kit", "cloud", "--passphrase-file", &arg(&passphrase), "--output", &arg(&kit)]).unwrap();
         cli.ok(&["policy", "create", "daily", "--site", "cloud", "/tree"]).unwrap();
         Self { cluster, tree, repository, kit, passphrase }
     }
@@ -43,35 +43,35 @@ impl Protected {
     }
 }
 
-fn shown(path: &Path) -> String {
+fn arg(path: &Path) -> String {
     path.display().to_string()
 }
 
 #[test]
-fn a_backup_comes_back_when_the_cluster_is_gone() {
-    let mut protected = Protected::new();
-    protected.back_up();
-    protected.cluster.destroy().unwrap();
+fn backup_restores_after_the_cluster_is_destroyed() {
+    let mut fixture = Fixture::new();
+    fixture.back_up();
+    fixture.cluster.destroy().unwrap();
 
-    let target = protected.cluster.path("restored");
-    let command = ["restore", "--kit", &shown(&protected.kit), &shown(&target)];
-    protected.cluster.cli_without_cluster().ok(&command).unwrap();
+    let target = fixture.cluster.path("restored");
+    let command = ["restore", "--kit", &arg(&fixture.kit), &arg(&target)];
+    fixture.cluster.cli_without_cluster().ok(&command).unwrap();
 
-    let comparison = compare(&protected.tree, &target.join("tree"), CompareOptions::default()).unwrap();
+    let comparison = compare(&fixture.tree, &target.join("tree"), CompareOptions::default()).unwrap();
     assert_eq!(comparison.differences, []);
 }
 
 #[test]
-fn an_unchanged_tree_gives_a_second_backup_that_adds_little() {
-    let protected = Protected::new();
-    protected.back_up();
-    let first = bytes_below(&protected.repository);
-    protected.back_up();
-    let added = bytes_below(&protected.repository) - first;
+fn backup_of_an_unchanged_tree_is_small() {
+    let fixture = Fixture::new();
+    fixture.back_up();
+    let first = bytes_under(&fixture.repository);
+    fixture.back_up();
+    let added = bytes_under(&fixture.repository) - first;
     assert!(added < 64 << 10, "{added} bytes added to {first}");
 }
 
-/// Appends what a generator of lines writes, in calls of a command of its own.
+/// Appends `bytes` with a separate `fs append` process.
 fn append(cluster: &Cluster, path: &str, bytes: &[u8]) {
     let input = cluster.path("input");
     fs::write(&input, bytes).unwrap();
@@ -80,102 +80,102 @@ fn append(cluster: &Cluster, path: &str, bytes: &[u8]) {
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
 }
 
-/// P16: a file that grows by small appends is backed up as it is at each moment, whatever of it has been cut into blocks.
+/// Rule P16: a backup captures a file exactly as in its snapshot, whether appended bytes are still in the tail or have
+/// been flushed to blocks.
 #[test]
-fn a_log_that_grows_comes_back_as_each_snapshot_and_each_backup_had_it() {
-    let mut protected = Protected::new();
-    let (seed, mut log, mut moments) = (testkit::seed(), Vec::new(), Vec::new());
+fn appended_file_matches_each_snapshot_and_backup() {
+    let mut fixture = Fixture::new();
+    let (seed, mut log, mut versions) = (testkit::seed(), Vec::new(), Vec::new());
     for (round, appends) in [12, 3, 25].into_iter().enumerate() {
         for _ in 0..appends {
             let mut bytes = vec![0; usize::try_from(1 + seed.below(9000)).unwrap()];
             seed.fill(&mut bytes);
-            append(&protected.cluster, "/tree/grown.log", &bytes);
+            append(&fixture.cluster, "/tree/grown.log", &bytes);
             log.extend_from_slice(&bytes);
         }
-        protected.cluster.cli(1).ok(&["snapshot", "create", &format!("round-{round}")]).unwrap();
-        protected.back_up();
-        moments.push(log.clone());
+        fixture.cluster.cli(1).ok(&["snapshot", "create", &format!("round-{round}")]).unwrap();
+        fixture.back_up();
+        versions.push(log.clone());
     }
-    let cat =
-        |arguments: &[&str]| protected.cluster.cli(3).ok(&[&["fs", "cat", "/tree/grown.log"], arguments].concat());
-    for (round, expected) in moments.iter().enumerate() {
+    let cat = |arguments: &[&str]| fixture.cluster.cli(3).ok(&[&["fs", "cat", "/tree/grown.log"], arguments].concat());
+    for (round, expected) in versions.iter().enumerate() {
         assert!(cat(&["--at", &format!("round-{round}")]).unwrap() == *expected, "round {round}");
     }
     assert!(cat(&[]).unwrap() == log);
-    protected.cluster.destroy().unwrap();
+    fixture.cluster.destroy().unwrap();
 
-    let cli = protected.cluster.cli_without_cluster();
-    cli.ok(&["repo", "check", "--kit", &shown(&protected.kit), "--deep"]).unwrap();
-    for (epoch, expected) in (1..).zip(&moments) {
-        let target = protected.cluster.path(&format!("restored-{epoch}"));
-        let wanted = ["--epoch", &format!("{epoch}"), "--path", "/tree/grown.log"];
-        cli.ok(&[&["restore", "--kit", &shown(&protected.kit), &shown(&target)], &wanted[..]].concat()).unwrap();
-        assert!(fs::read(target.join("grown.log")).unwrap() == *expected, "backup {epoch}");
+    let cli = fixture.cluster.cli_without_cluster();
+    cli.ok(&["repo", "check", "--kit", &arg(&fixture.kit), "--deep"]).unwrap();
+    for (backup, expected) in (1..).zip(&versions) {
+        let target = fixture.cluster.path(&format!("restored-{backup}"));
+        let wanted = ["--backup", &format!("{backup}"), "--path", "/tree/grown.log"];
+        cli.ok(&[&["restore", "--kit", &arg(&fixture.kit), &arg(&target)], &wanted[..]].concat()).unwrap();
+        assert!(fs::read(target.join("grown.log")).unwrap() == *expected, "backup {backup}");
     }
 }
 
-/// A lost commit takes its own backup and no other; and nobody is given an older backup without having asked for it.
+/// A lost commit affects only its own backup, and an older backup is never substituted silently.
 #[test]
-fn a_damaged_newest_commit_is_named_and_the_backup_before_it_still_comes_back() {
-    let protected = Protected::new();
-    protected.back_up();
-    protected.back_up();
-    let commit = first_file_below(&protected.repository.join("commits"));
-    protected.damage_both_copies(&commit);
-    let target = protected.cluster.path("restored");
-    let cli = protected.cluster.cli_without_cluster();
+fn damaged_newest_commit_is_reported_and_older_backup_restores() {
+    let fixture = Fixture::new();
+    fixture.back_up();
+    fixture.back_up();
+    let commit = first_file_under(&fixture.repository.join("commits"));
+    fixture.damage_both_copies(&commit);
+    let target = fixture.cluster.path("restored");
+    let cli = fixture.cluster.cli_without_cluster();
 
-    let refused = cli.run(&["restore", "--kit", &shown(&protected.kit), &shown(&target)]).unwrap();
-    assert_eq!(refused.code, Some(7), "{}", refused.stderr);
+    let rejected = cli.run(&["restore", "--kit", &arg(&fixture.kit), &arg(&target)]).unwrap();
+    assert_eq!(rejected.code, Some(7), "{}", rejected.stderr);
     let name = commit.file_name().unwrap().to_string_lossy();
-    assert!(refused.stderr.contains(&*name) && refused.stderr.contains("--epoch 1"), "{}", refused.stderr);
+    assert!(rejected.stderr.contains(&*name) && rejected.stderr.contains("--backup 1"), "{}", rejected.stderr);
     assert!(!target.exists());
 
-    cli.ok(&["restore", "--kit", &shown(&protected.kit), "--epoch", "1", &shown(&target)]).unwrap();
-    let comparison = compare(&protected.tree, &target.join("tree"), CompareOptions::default()).unwrap();
+    // `--epoch` is an alias of `--backup`.
+    cli.ok(&["restore", "--kit", &arg(&fixture.kit), "--epoch", "1", &arg(&target)]).unwrap();
+    let comparison = compare(&fixture.tree, &target.join("tree"), CompareOptions::default()).unwrap();
     assert_eq!(comparison.differences, []);
 }
 
-/// A damaged table stops a restore, and what it says names the option that gets past it.
 #[test]
-fn a_damaged_table_is_named_with_the_way_past_it() {
-    let protected = Protected::new();
-    protected.back_up();
-    let table = first_file_below(&protected.repository.join("tables/inodes"));
-    protected.damage_both_copies(&table);
-    let (target, kit) = (protected.cluster.path("restored"), shown(&protected.kit));
-    let cli = protected.cluster.cli_without_cluster();
+fn damaged_table_error_suggests_rebuild_tables() {
+    let fixture = Fixture::new();
+    fixture.back_up();
+    let table = first_file_under(&fixture.repository.join("tables/inodes"));
+    fixture.damage_both_copies(&table);
+    let (target, kit) = (fixture.cluster.path("restored"), arg(&fixture.kit));
+    let cli = fixture.cluster.cli_without_cluster();
 
-    let refused = cli.run(&["restore", "--kit", &kit, &shown(&target)]).unwrap();
-    assert_eq!(refused.code, Some(7), "{}", refused.stderr);
+    let rejected = cli.run(&["restore", "--kit", &kit, &arg(&target)]).unwrap();
+    assert_eq!(rejected.code, Some(7), "{}", rejected.stderr);
     let name = table.file_name().unwrap().to_string_lossy();
-    assert!(refused.stderr.contains(&*name) && refused.stderr.contains("--rebuild-tables"), "{}", refused.stderr);
+    assert!(rejected.stderr.contains(&*name) && rejected.stderr.contains("--rebuild-tables"), "{}", rejected.stderr);
     assert!(!target.join("tree").exists());
 
-    let restored = cli.run(&["restore", "--kit", &kit, "--overwrite", "--rebuild-tables", &shown(&target)]).unwrap();
+    let restored = cli.run(&["restore", "--kit", &kit, "--overwrite", "--rebuild-tables", &arg(&target)]).unwrap();
     assert_eq!(restored.code, Some(0), "{}", restored.stderr);
-    assert!(restored.stderr.contains("made again"), "{}", restored.stderr);
-    let comparison = compare(&protected.tree, &target.join("tree"), CompareOptions::default()).unwrap();
+    assert!(restored.stderr.contains("rebuilt from"), "{}", restored.stderr);
+    let comparison = compare(&fixture.tree, &target.join("tree"), CompareOptions::default()).unwrap();
     assert_eq!(comparison.differences, []);
 }
 
 #[test]
-fn a_wrong_passphrase_is_refused_and_nothing_is_written() {
-    let protected = Protected::new();
-    protected.back_up();
-    fs::write(&protected.passphrase, "wrong\n").unwrap();
-    let target = protected.cluster.path("restored");
+fn wrong_passphrase_is_rejected_before_writing() {
+    let fixture = Fixture::new();
+    fixture.back_up();
+    fs::write(&fixture.passphrase, "wrong\n").unwrap();
+    let target = fixture.cluster.path("restored");
 
-    let url = format!("file://{}", protected.repository.display());
-    let command = ["restore", "--url", &url, "--passphrase-file", &shown(&protected.passphrase), &shown(&target)];
-    let output = protected.cluster.cli_without_cluster().run(&command).unwrap();
+    let url = format!("file://{}", fixture.repository.display());
+    let command = ["restore", "--url", &url, "--passphrase-file", &arg(&fixture.passphrase), &arg(&target)];
+    let output = fixture.cluster.cli_without_cluster().run(&command).unwrap();
 
     assert_eq!(output.code, Some(9), "{}", output.stderr);
     assert!(output.stderr.contains("passphrase"), "{}", output.stderr);
     assert!(!target.exists());
 }
 
-pub fn files_below(dir: &Path) -> Vec<PathBuf> {
+pub fn files_under(dir: &Path) -> Vec<PathBuf> {
     let mut found = Vec::new();
     let mut pending = vec![dir.to_owned()];
     while let Some(dir) = pending.pop() {
@@ -188,14 +188,14 @@ pub fn files_below(dir: &Path) -> Vec<PathBuf> {
     found
 }
 
-/// The first of the files in a directory, or the file itself.
-fn first_file_below(path: &Path) -> PathBuf {
+/// Returns the first file under `path`, or `path` itself if it is a file.
+fn first_file_under(path: &Path) -> PathBuf {
     if path.is_file() {
         return path.to_owned();
     }
-    files_below(path).into_iter().next().expect("a backup has objects of every kind")
+    files_under(path).into_iter().next().expect("a backup has objects of every kind")
 }
 
-fn bytes_below(dir: &Path) -> u64 {
-    files_below(dir).iter().map(|path| fs::metadata(path).unwrap().len()).sum()
+fn bytes_under(dir: &Path) -> u64 {
+    files_under(dir).iter().map(|path| fs::metadata(path).unwrap().len()).sum()
 }

@@ -1,4 +1,4 @@
-//! Clocks that are wrong, and clocks that are set while the nodes run (rule P2).
+//! Wrong clocks and clock jumps. Rule P2: cluster time follows the leader's clock only in bounded steps.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -11,33 +11,33 @@ use crate::schedules::{eventually, snapshots};
 
 const DEADLINE: Duration = Duration::from_secs(60);
 
-/// The wall clock of a node, which the library libfaketime shows to its process.
+/// A node's wall clock, faked with libfaketime.
 struct WallClock {
     setting: PathBuf,
 }
 
 impl WallClock {
-    fn of(node: &mut Daemon, library: &Path) -> Self {
+    fn install(node: &mut Daemon, library: &Path) -> Self {
         let clock = Self { setting: node.dir().join("clock") };
-        clock.set_off(0);
+        clock.set_offset(0);
         node.set_variable("LD_PRELOAD", library);
         node.set_variable("FAKETIME_TIMESTAMP_FILE", &clock.setting);
         node.set_variable("FAKETIME_NO_CACHE", "1");
-        // A clock that is set does not change how long anything takes.
+        // Setting the wall clock must not affect timeouts.
         node.set_variable("FAKETIME_DONT_FAKE_MONOTONIC", "1");
         node.set_variable("NO_FAKE_STAT", "1");
         clock
     }
 
-    /// Sets it so many hours off the true time.
-    fn set_off(&self, hours: i32) {
+    /// Offsets the clock from real time.
+    fn set_offset(&self, hours: i32) {
         let new = self.setting.with_extension("new");
         fs::write(&new, format!("{hours:+}h\n")).unwrap();
         fs::rename(new, &self.setting).unwrap();
     }
 }
 
-/// Three nodes with clocks of their own, unless this machine cannot give them any.
+/// Starts three nodes with fake clocks, or returns `None` if libfaketime is missing.
 fn cluster_with_clocks() -> Option<(Cluster, Vec<WallClock>)> {
     let dirs = fs::read_dir("/usr/lib").unwrap().map(|entry| entry.unwrap().path());
     let Some(library) = dirs.map(|dir| dir.join("faketime/libfaketimeMT.so.1")).find(|path| path.exists()) else {
@@ -45,11 +45,11 @@ fn cluster_with_clocks() -> Option<(Cluster, Vec<WallClock>)> {
         return None;
     };
     let mut clocks = Vec::new();
-    let mut cluster = Cluster::start_prepared(3, |node| clocks.push(WallClock::of(node, &library))).unwrap();
-    // The library leaves them behind when a process is killed. Those that run have them open.
+    let mut cluster = Cluster::start_prepared(3, |node| clocks.push(WallClock::install(node, &library))).unwrap();
+    // libfaketime leaks these files when a process is killed. Running processes keep them open.
     for pid in (1..=3).filter_map(|node| cluster.node(node).pid()) {
-        let _not_made = fs::remove_file(format!("/dev/shm/faketime_shm_{pid}"));
-        let _not_made = fs::remove_file(format!("/dev/shm/sem.faketime_sem_{pid}"));
+        let _ = fs::remove_file(format!("/dev/shm/faketime_shm_{pid}"));
+        let _ = fs::remove_file(format!("/dev/shm/sem.faketime_sem_{pid}"));
     }
     cluster.form().unwrap();
     Some((cluster, clocks))
@@ -62,7 +62,7 @@ fn schedules_catch_up_once_after_downtime_and_survive_clock_jumps() {
     let create = ["snapshot", "schedule", "create"];
     cli.ok(&[&create[..], &["yearly", "--schedule", "@every 366d", "--keep-last", "9"]].concat()).unwrap();
     cli.ok(&[&create[..], &["tick", "--schedule", "@every 1s"]].concat()).unwrap();
-    // The fast schedule shows that the scheduler has had several turns.
+    // The fast schedule shows that the scheduler has run several times.
     let yearly_runs = || {
         let before = snapshots(&cli, "tick-").len();
         eventually("more ticks", || snapshots(&cli, "tick-").len() >= before + 3);
@@ -71,13 +71,13 @@ fn schedules_catch_up_once_after_downtime_and_survive_clock_jumps() {
     assert_eq!(yearly_runs(), 0);
 
     (1..=3).for_each(|node| cluster.node(node).kill().unwrap());
-    clocks.iter().for_each(|clock| clock.set_off(2 * 366 * 24));
+    clocks.iter().for_each(|clock| clock.set_offset(2 * 366 * 24));
     (1..=3).for_each(|node| cluster.node(node).start().unwrap());
     assert_eq!(yearly_runs(), 1, "two slots were missed");
 
-    clocks.iter().for_each(|clock| clock.set_off(0));
+    clocks.iter().for_each(|clock| clock.set_offset(0));
     assert_eq!(yearly_runs(), 2, "schedules restart from a clock that was set back");
-    clocks.iter().for_each(|clock| clock.set_off(3 * 366 * 24));
+    clocks.iter().for_each(|clock| clock.set_offset(3 * 366 * 24));
     assert_eq!(yearly_runs(), 3);
     assert!(status(&cluster)["time_jump"].is_object());
 }
@@ -86,7 +86,7 @@ fn status(cluster: &Cluster) -> Value {
     cluster.cli(1).json(&["cluster", "status"]).unwrap()
 }
 
-/// Puts a file through each node, and reads it through the next one.
+/// Writes a file through each node and reads it through the next.
 fn assert_files_work(cluster: &Cluster, label: &str) {
     let local = cluster.path("local");
     for node in 1..=3 {
@@ -98,47 +98,48 @@ fn assert_files_work(cluster: &Cluster, label: &str) {
 }
 
 #[test]
-fn clocks_that_are_set_while_a_cluster_runs_are_shown_until_an_admin_accepts_the_time() {
+fn clock_jump_is_reported_until_accepted() {
     let Some((cluster, clocks)) = cluster_with_clocks() else { return };
     assert_files_work(&cluster, "before");
     let before = status(&cluster);
     assert_eq!(before["time_jump"], Value::Null, "{before}");
 
-    clocks.iter().for_each(|clock| clock.set_off(3));
+    clocks.iter().for_each(|clock| clock.set_offset(3));
     assert_files_work(&cluster, "during");
     let during = status(&cluster);
-    let (from, shown) = (during["time_jump"]["from"].as_str().unwrap(), during["time_jump"]["shown"].as_str().unwrap());
+    let (from, leader_clock) =
+        (during["time_jump"]["from"].as_str().unwrap(), during["time_jump"]["leader_clock"].as_str().unwrap());
     let state = during["state_time"].as_str().unwrap();
-    assert!(from < state && state < shown, "only a little of the jump is taken: {during}");
+    assert!(from < state && state < leader_clock, "cluster time advances only by a bounded step: {during}");
     assert_eq!(during["ready"], true, "{during}");
-    let said = String::from_utf8(cluster.cli(2).ok(&["cluster", "status"]).unwrap()).unwrap();
-    assert!(said.contains("holdfast cluster accept-time"), "{said}");
+    let text = String::from_utf8(cluster.cli(2).ok(&["cluster", "status"]).unwrap()).unwrap();
+    assert!(text.contains("holdfast cluster accept-time"), "{text}");
 
-    cluster.cli(3).ok(&["cluster", "accept-time", shown]).unwrap();
+    cluster.cli(3).ok(&["cluster", "accept-time", leader_clock]).unwrap();
     let after = status(&cluster);
     assert_eq!(after["time_jump"], Value::Null, "{after}");
-    assert!(after["state_time"].as_str().unwrap() >= shown, "{after}");
+    assert!(after["state_time"].as_str().unwrap() >= leader_clock, "{after}");
     assert_files_work(&cluster, "after");
     assert_eq!(status(&cluster)["time_jump"], Value::Null);
 }
 
 #[test]
-fn a_wrong_clock_matters_while_its_node_leads_and_is_forgotten_once_it_is_right() {
+fn only_the_leaders_clock_causes_a_jump_and_correction_clears_it() {
     let Some((cluster, clocks)) = cluster_with_clocks() else { return };
     let leader = |status: &Value| status["leader"].as_u64().unwrap() as usize;
-    let leads = leader(&status(&cluster));
+    let first_leader = leader(&status(&cluster));
     let clock_of = |node: usize| &clocks[node - 1];
-    clock_of(leads % 3 + 1).set_off(5);
-    clock_of((leads + 1) % 3 + 1).set_off(-5);
+    clock_of(first_leader % 3 + 1).set_offset(5);
+    clock_of((first_leader + 1) % 3 + 1).set_offset(-5);
     assert_files_work(&cluster, "others");
     let now = status(&cluster);
-    assert!(leader(&now) != leads || now["time_jump"].is_null(), "{now}");
+    assert!(leader(&now) != first_leader || now["time_jump"].is_null(), "{now}");
 
-    clocks.iter().for_each(|clock| clock.set_off(5));
+    clocks.iter().for_each(|clock| clock.set_offset(5));
     assert_files_work(&cluster, "leader");
     assert!(status(&cluster)["time_jump"].is_object());
-    clocks.iter().for_each(|clock| clock.set_off(0));
-    wait_for("the end of the jump", DEADLINE, || {
+    clocks.iter().for_each(|clock| clock.set_offset(0));
+    wait_for("the jump to clear", DEADLINE, || {
         assert_files_work(&cluster, "right");
         let now = status(&cluster);
         if now["time_jump"].is_null() { Ok(()) } else { Err(now.to_string()) }

@@ -1,4 +1,4 @@
-//! The command line as people and scripts meet it: on a terminal, in a pipe, interrupted, with odd names.
+//! CLI behaviour on terminals and pipes, under signals, and with unusual file names.
 
 use std::ffi::OsStr;
 use std::fs;
@@ -16,11 +16,11 @@ use testkit::compare::{CompareOptions, compare};
 
 const DEADLINE: Duration = Duration::from_secs(60);
 
-fn shown(path: &Path) -> String {
+fn arg(path: &Path) -> String {
     path.display().to_string()
 }
 
-/// Bytes that do not compress.
+/// Returns incompressible bytes.
 fn noise(length: usize) -> Vec<u8> {
     let mut state = 0x9e37_79b9_7f4a_7c15_u64;
     let mut next = || {
@@ -32,17 +32,17 @@ fn noise(length: usize) -> Vec<u8> {
     (0..length.div_ceil(8)).flat_map(|_| next()).take(length).collect()
 }
 
-/// A cluster of one node with a file `/big` that takes a while to copy, and the same file here.
+/// Returns a single-node cluster with a large file `/big`, and the path of a local copy.
 fn cluster_with_big_file() -> (Cluster, PathBuf) {
     let cluster = Cluster::formed(1).unwrap();
     let big = cluster.path("big");
     fs::write(&big, noise(150 << 20)).unwrap();
-    cluster.cli(1).ok(&["fs", "put", &shown(&big), "/big"]).unwrap();
+    cluster.cli(1).ok(&["fs", "put", &arg(&big), "/big"]).unwrap();
     (cluster, big)
 }
 
-/// What a terminal was told, as the lines that were on show at one time or another.
-fn lines_shown(transcript: &[u8]) -> Vec<String> {
+/// Returns every line that a terminal transcript displayed, without escape sequences.
+fn displayed_lines(transcript: &[u8]) -> Vec<String> {
     let text = String::from_utf8_lossy(transcript);
     let mut plain = String::new();
     let mut characters = text.chars();
@@ -56,34 +56,34 @@ fn lines_shown(transcript: &[u8]) -> Vec<String> {
 }
 
 #[test]
-fn progress_is_one_line_with_rate_and_rest_and_only_on_a_terminal() {
+fn progress_is_one_line_and_only_on_a_terminal() {
     let (cluster, big) = cluster_with_big_file();
-    let put = ["fs", "put", &shown(&big), "/again"];
+    let put = ["fs", "put", &arg(&big), "/again"];
 
     let on_terminal = cluster.cli(1).on_terminal(70, &put).output().unwrap();
     assert!(on_terminal.status.success());
-    let lines = lines_shown(&on_terminal.stdout);
+    let lines = displayed_lines(&on_terminal.stdout);
     let (summary, progress) = lines.split_last().unwrap();
     assert_eq!(summary.trim(), "1 file, 150.00 MiB");
     assert!(progress.iter().any(|line| line.contains(" of 150.00 MiB") && line.contains("MiB/s")), "{lines:?}");
-    // What a terminal shows of Ctrl-C has room behind the line, so that both can be cleared.
+    // Space is left for an echoed ^C, so that both can be cleared.
     assert!(lines.iter().all(|line| line.chars().count() <= 67), "{lines:?}");
     assert!(on_terminal.stdout.windows(4).any(|bytes| bytes == b"\x1b[2K"), "the line is cleared");
 
     let in_pipe = cluster.cli(1).run(&put).unwrap();
     assert_eq!((in_pipe.code, in_pipe.stderr.as_str()), (Some(0), ""));
-    let quiet = ["--quiet", "fs", "put", &shown(&big), "/again"];
+    let quiet = ["--quiet", "fs", "put", &arg(&big), "/again"];
     assert_eq!(cluster.cli(1).on_terminal(70, &quiet).output().unwrap().stdout, b"");
 }
 
-/// Waits until a process has written some of a big file. The file may have no name yet, so the process is looked at.
+/// Waits until a process has written 1 MiB. Uses its I/O counters, because the file may not have a name yet.
 fn wait_until_it_writes(process: &Child) {
     let written = || {
         let counters = fs::read_to_string(format!("/proc/{}/io", process.id())).unwrap_or_default();
         let line = counters.lines().find_map(|line| line.strip_prefix("wchar: ")).map(str::parse);
         line.and_then(Result::ok).unwrap_or(0_u64)
     };
-    wait_for("bytes that are written", DEADLINE, || if written() > 1 << 20 { Ok(()) } else { Err(written()) }).unwrap();
+    wait_for("the first writes", DEADLINE, || if written() > 1 << 20 { Ok(()) } else { Err(written()) }).unwrap();
 }
 
 fn interrupt(process: &Child) {
@@ -91,32 +91,32 @@ fn interrupt(process: &Child) {
 }
 
 #[test]
-fn an_interrupted_get_leaves_what_was_there_and_nothing_else() {
+fn interrupted_get_leaves_the_destination_unchanged() {
     let (cluster, _) = cluster_with_big_file();
     let dir = cluster.path("back");
     fs::create_dir(&dir).unwrap();
     fs::write(dir.join("big"), b"old").unwrap();
-    let mut get = cluster.cli(1).command(&["fs", "get", "/big", &shown(&dir)]);
+    let mut get = cluster.cli(1).command(&["fs", "get", "/big", &arg(&dir)]);
     let mut get = get.stdout(Stdio::null()).stderr(Stdio::piped()).spawn().unwrap();
     wait_until_it_writes(&get);
 
     interrupt(&get);
 
     let status = get.wait().unwrap();
-    let mut said = String::new();
-    get.stderr.take().unwrap().read_to_string(&mut said).unwrap();
-    assert_eq!(status.code(), Some(130), "{said}");
-    assert_eq!(said, "holdfast: interrupted\n");
+    let mut text = String::new();
+    get.stderr.take().unwrap().read_to_string(&mut text).unwrap();
+    assert_eq!(status.code(), Some(130), "{text}");
+    assert_eq!(text, "holdfast: interrupted\n");
     assert_eq!(fs::read(dir.join("big")).unwrap(), b"old");
-    assert_eq!(fs::read_dir(&dir).unwrap().count(), 1, "nothing temporary is left");
+    assert_eq!(fs::read_dir(&dir).unwrap().count(), 1, "no temporary files remain");
 }
 
 #[test]
-fn an_interrupted_put_leaves_no_file() {
+fn interrupted_put_leaves_no_file() {
     let cluster = Cluster::formed(1).unwrap();
     let mut put = cluster.cli(1).command(&["fs", "put", "-", "/stream"]);
     let mut put = put.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap();
-    // Standard input stays open: the put can only end because it is interrupted.
+    // Standard input stays open, so only the signal can stop the upload.
     put.stdin.as_mut().unwrap().write_all(&noise(20 << 20)).unwrap();
 
     interrupt(&put);
@@ -125,14 +125,13 @@ fn an_interrupted_put_leaves_no_file() {
     assert_eq!(cluster.cli(1).ok(&["fs", "ls", "/"]).unwrap(), b"");
 }
 
-/// Waits until a pipe holds as much as it can.
 fn wait_until_full(reader: &PipeReader) {
-    let held = || ioctl_fionread(reader).unwrap();
-    wait_for("a full pipe", DEADLINE, || if held() >= 65_536 { Ok(()) } else { Err(held()) }).unwrap();
+    let buffered = || ioctl_fionread(reader).unwrap();
+    wait_for("a full pipe", DEADLINE, || if buffered() >= 65_536 { Ok(()) } else { Err(buffered()) }).unwrap();
 }
 
 #[test]
-fn a_signal_ends_a_cat_whose_reader_does_not_read() {
+fn signal_terminates_cat_blocked_on_output() {
     let (cluster, _) = cluster_with_big_file();
     let (reader, writer) = std::io::pipe().unwrap();
     let mut cat = cluster.cli(1).command(&["fs", "cat", "/big"]).stdout(writer).spawn().unwrap();
@@ -140,40 +139,40 @@ fn a_signal_ends_a_cat_whose_reader_does_not_read() {
 
     kill_process(Pid::from_child(&cat), Signal::TERM).unwrap();
 
-    let ended = wait_for("the end of the cat", Duration::from_secs(10), || cat.try_wait().unwrap().ok_or("it runs"));
-    if ended.is_err() {
+    let exited = wait_for("cat to exit", Duration::from_secs(10), || cat.try_wait().unwrap().ok_or("still running"));
+    if exited.is_err() {
         cat.kill().unwrap();
         cat.wait().unwrap();
     }
-    assert_eq!(ended.unwrap().code(), Some(143));
+    assert_eq!(exited.unwrap().code(), Some(143));
 }
 
 #[test]
-fn a_cluster_whose_admin_cannot_be_kept_is_not_made() {
+fn init_fails_early_if_the_context_cannot_be_saved() {
     let cluster = Cluster::start(1).unwrap();
-    let home = configuration_of(&cluster);
+    let home = config_dir(&cluster);
     fs::create_dir_all(home.join("holdfast")).unwrap();
-    // The files of a new context go into a directory of its name.
+    // Block the directory where the new context's credentials would go.
     fs::write(home.join("holdfast/holdfast"), b"in the way").unwrap();
-    let init = ["cluster", "init", "--first-nodes", "1"];
+    let init = ["cluster", "init", "--bootstrap-expect", "1"];
 
-    let refused = cluster.cli(1).run(&init).unwrap();
-    assert_ne!(refused.code, Some(0));
-    assert!(refused.stderr.contains("holdfast/holdfast"), "{}", refused.stderr);
+    let rejected = cluster.cli(1).run(&init).unwrap();
+    assert_ne!(rejected.code, Some(0));
+    assert!(rejected.stderr.contains("holdfast/holdfast"), "{}", rejected.stderr);
 
     fs::remove_file(home.join("holdfast/holdfast")).unwrap();
     cluster.cli(1).ok(&init).unwrap();
 }
 
-/// Where the command lines of a cluster keep their configuration.
-fn configuration_of(cluster: &Cluster) -> PathBuf {
+/// Returns the CLI's configuration directory.
+fn config_dir(cluster: &Cluster) -> PathBuf {
     cluster.path("home/config")
 }
 
 #[test]
-fn one_path_that_fails_does_not_keep_the_others_from_their_turn() {
+fn failing_path_does_not_stop_the_others() {
     let cluster = Cluster::formed(1).unwrap();
-    let (cli, path) = (cluster.cli(1), |name: &str| shown(&cluster.path(name)));
+    let (cli, path) = (cluster.cli(1), |name: &str| arg(&cluster.path(name)));
     for name in ["a", "b"] {
         fs::write(cluster.path(name), name).unwrap();
     }
@@ -194,22 +193,22 @@ fn one_path_that_fails_does_not_keep_the_others_from_their_turn() {
     assert_eq!((get.code, fs::read(cluster.path("back/b")).unwrap()), (Some(1), b"b".to_vec()));
     assert_eq!(cli.run(&["fs", "rm", "/a", "/missing", "/b"]).unwrap().code, Some(1));
     assert_eq!(cli.ok(&["fs", "ls", "/"]).unwrap(), b"");
-    // A lone path tells by its exit code what was wrong.
+    // With a single path, the exit code identifies the error.
     assert_eq!(cli.run(&["fs", "rm", "/missing"]).unwrap().code, Some(3));
 }
 
 #[test]
-fn a_file_is_not_copied_into_a_directory_that_is_not_there() {
+fn get_does_not_create_a_missing_parent_directory() {
     let cluster = Cluster::formed(1).unwrap();
     fs::write(cluster.path("a"), b"a").unwrap();
-    cluster.cli(1).ok(&["fs", "put", &shown(&cluster.path("a")), "/a"]).unwrap();
-    let get = cluster.cli(1).run(&["fs", "get", "/a", &shown(&cluster.path("misspelt/a"))]).unwrap();
+    cluster.cli(1).ok(&["fs", "put", &arg(&cluster.path("a")), "/a"]).unwrap();
+    let get = cluster.cli(1).run(&["fs", "get", "/a", &arg(&cluster.path("misspelt/a"))]).unwrap();
     assert_eq!(get.code, Some(3), "{}", get.stderr);
     assert!(!cluster.path("misspelt").exists());
 }
 
 #[test]
-fn odd_names_and_kinds_come_back() {
+fn unusual_names_and_file_types_round_trip() {
     let cluster = Cluster::formed(1).unwrap();
     let (tree, back) = (cluster.path("tree"), cluster.path("back"));
     fs::create_dir(&tree).unwrap();
@@ -232,12 +231,12 @@ fn odd_names_and_kinds_come_back() {
     let device = Command::new("mknod").arg(tree.join("null")).args(["c", "1", "3"]).output().unwrap();
     let may_make_devices = device.status.success();
 
-    let put = cluster.cli(1).run(&["--json", "fs", "put", "-r", &shown(&tree), "/tree"]).unwrap();
+    let put = cluster.cli(1).run(&["--json", "fs", "put", "-r", &arg(&tree), "/tree"]).unwrap();
     assert_eq!(put.code, Some(0), "{}", put.stderr);
     let summary = String::from_utf8(put.stdout).unwrap();
     let special = if may_make_devices { 3 } else { 2 };
     assert!(summary.contains(&format!(r#""special_files":{special}"#)), "{summary}");
-    cluster.cli(1).ok(&["fs", "get", "-r", "/tree", &shown(&back)]).unwrap();
+    cluster.cli(1).ok(&["fs", "get", "-r", "/tree", &arg(&back)]).unwrap();
 
     let differences = compare(&tree, &back, CompareOptions::default()).unwrap().differences;
     assert!(differences.is_empty(), "{differences:?}");
@@ -246,13 +245,13 @@ fn odd_names_and_kinds_come_back() {
     assert!(fs::metadata(back.join("hole")).unwrap().blocks() < 100);
 
     let listed = cluster.cli(1).ok(&["fs", "ls", "/tree"]).unwrap();
-    assert!(listed.windows(2).any(|bytes| bytes == b"\xff\xfe"), "a pipe gets every byte");
+    assert!(listed.windows(2).any(|bytes| bytes == b"\xff\xfe"), "pipes receive raw bytes");
     let on_terminal = cluster.cli(1).on_terminal(80, &["fs", "ls", "/tree"]).output().unwrap().stdout;
-    assert!(!on_terminal.contains(&0x1b), "a terminal is not told what to do");
+    assert!(!on_terminal.contains(&0x1b), "escape sequences do not reach the terminal");
     assert!(String::from_utf8_lossy(&on_terminal).contains(r"\x1b[31mred"));
 }
 
-/// A command line of an ordinary user, to whom the way to the socket is opened; it is root's alone otherwise.
+/// Returns a command that runs as `nobody`, after making the admin socket accessible to that user.
 fn as_nobody(cluster: &Cluster, arguments: &[&str]) -> Command {
     for path in [cluster.dir().to_owned(), cluster.path("n1"), cluster.path("n1/admin.sock")] {
         fs::set_permissions(path, fs::Permissions::from_mode(0o777)).unwrap();
@@ -265,39 +264,39 @@ fn as_nobody(cluster: &Cluster, arguments: &[&str]) -> Command {
 }
 
 #[test]
-fn a_directory_that_cannot_be_made_does_not_keep_the_rest_from_coming() {
-    if !rustix_is_root() {
-        testkit::skip("only root can become another user");
+fn get_continues_after_a_directory_cannot_be_created() {
+    if !is_root() {
+        testkit::skip("switching users requires root");
         return;
     }
     let cluster = Cluster::formed(1).unwrap();
-    let (tree, theirs) = (cluster.path("tree"), cluster.path("theirs"));
+    let (tree, target) = (cluster.path("tree"), cluster.path("theirs"));
     for dir in ["a", "b", "c"] {
         fs::create_dir_all(tree.join(dir)).unwrap();
         fs::write(tree.join(dir).join("file"), dir).unwrap();
     }
-    cluster.cli(1).ok(&["fs", "put", "-r", &shown(&tree), "/tree"]).unwrap();
-    // What has the name of one is another's.
-    fs::create_dir_all(theirs.join("tree/b")).unwrap();
-    for dir in [&theirs, &theirs.join("tree")] {
+    cluster.cli(1).ok(&["fs", "put", "-r", &arg(&tree), "/tree"]).unwrap();
+    // `tree/b` already exists and belongs to root.
+    fs::create_dir_all(target.join("tree/b")).unwrap();
+    for dir in [&target, &target.join("tree")] {
         chown(dir, Some(65534), Some(65534)).unwrap();
     }
 
-    let mut get = as_nobody(&cluster, &["fs", "get", "-r", "/tree", &shown(&theirs)]);
-    let output = get.env("HOME", &theirs).output().unwrap();
+    let mut get = as_nobody(&cluster, &["fs", "get", "-r", "/tree", &arg(&target)]);
+    let output = get.env("HOME", &target).output().unwrap();
 
-    let said = String::from_utf8_lossy(&output.stderr);
-    assert_eq!(output.status.code(), Some(1), "{said}");
-    assert!(said.starts_with("holdfast: cannot make /tree/b: ") && said.lines().count() == 2, "{said}");
+    let text = String::from_utf8_lossy(&output.stderr);
+    assert_eq!(output.status.code(), Some(1), "{text}");
+    assert!(text.starts_with("holdfast: cannot make /tree/b: ") && text.lines().count() == 2, "{text}");
     for dir in ["a", "c"] {
-        assert_eq!(fs::read(theirs.join("tree").join(dir).join("file")).unwrap(), dir.as_bytes());
+        assert_eq!(fs::read(target.join("tree").join(dir).join("file")).unwrap(), dir.as_bytes());
     }
 }
 
 #[test]
-fn an_ordinary_user_is_told_once_what_could_not_be_set() {
-    if !rustix_is_root() {
-        testkit::skip("only root can become another user");
+fn unprivileged_get_summarizes_metadata_it_cannot_set() {
+    if !is_root() {
+        testkit::skip("switching users requires root");
         return;
     }
     let cluster = Cluster::formed(1).unwrap();
@@ -309,38 +308,38 @@ fn an_ordinary_user_is_told_once_what_could_not_be_set() {
         chown(&file, Some(1234), Some(1234)).unwrap();
         fs::set_permissions(&file, fs::Permissions::from_mode(mode)).unwrap();
     }
-    cluster.cli(1).ok(&["fs", "put", "-r", &shown(&tree), "/tree"]).unwrap();
-    let theirs = cluster.path("theirs");
-    fs::create_dir(&theirs).unwrap();
-    chown(&theirs, Some(65534), Some(65534)).unwrap();
+    cluster.cli(1).ok(&["fs", "put", "-r", &arg(&tree), "/tree"]).unwrap();
+    let target = cluster.path("theirs");
+    fs::create_dir(&target).unwrap();
+    chown(&target, Some(65534), Some(65534)).unwrap();
 
-    let mut get = as_nobody(&cluster, &["fs", "get", "-r", "/tree", &shown(&theirs.join("tree"))]);
-    let output = get.env("HOME", &theirs).output().unwrap();
+    let mut get = as_nobody(&cluster, &["fs", "get", "-r", "/tree", &arg(&target.join("tree"))]);
+    let output = get.env("HOME", &target).output().unwrap();
 
     assert_eq!(String::from_utf8_lossy(&output.stderr), "");
-    let said = String::from_utf8_lossy(&output.stdout);
-    assert_eq!(said.trim(), "3 files, 1 directory, 21 B; not permitted here: 4 owners, 1 set-id bit");
-    let modes = ["f0", "f1", "f2"].map(|name| theirs.join("tree").join(name).metadata().unwrap().mode() & 0o7777);
-    assert_eq!(modes, [0o640, 0o755, 0o444], "a set-id bit would lend the wrong user's rights");
+    let text = String::from_utf8_lossy(&output.stdout);
+    assert_eq!(text.trim(), "3 files, 1 directory, 21 B; no permission to set 4 owners, 1 set-id bit");
+    let modes = ["f0", "f1", "f2"].map(|name| target.join("tree").join(name).metadata().unwrap().mode() & 0o7777);
+    assert_eq!(modes, [0o640, 0o755, 0o444], "set-ID bits are dropped when the owner differs");
 }
 
-fn rustix_is_root() -> bool {
+fn is_root() -> bool {
     fs::metadata("/proc/self").is_ok_and(|metadata| metadata.uid() == 0)
 }
 
-/// Types at a terminal, each line when its question is there, and gives what the terminal showed, and the exit code.
-fn converse(mut on_terminal: Command, conversation: &[(&str, &[u8])]) -> (String, Option<i32>) {
+/// Types each answer when its prompt appears. Returns the terminal output and the exit code.
+fn interact(mut on_terminal: Command, answers: &[(&str, &[u8])]) -> (String, Option<i32>) {
     let mut process = on_terminal.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
     let (mut typing, mut screen) = (process.stdin.take().unwrap(), process.stdout.take().unwrap());
     let mut seen = Vec::new();
-    for (question, answer) in conversation {
+    for (prompt, answer) in answers {
         let from = seen.len();
-        while !String::from_utf8_lossy(&seen[from..]).contains(question) {
+        while !String::from_utf8_lossy(&seen[from..]).contains(prompt) {
             let mut byte = [0];
             assert_eq!(
                 screen.read(&mut byte).unwrap(),
                 1,
-                "{question:?} was not asked: {}",
+                "prompt {prompt:?} did not appear: {}",
                 String::from_utf8_lossy(&seen)
             );
             seen.push(byte[0]);
@@ -352,36 +351,37 @@ fn converse(mut on_terminal: Command, conversation: &[(&str, &[u8])]) -> (String
 }
 
 #[test]
-fn a_passphrase_is_asked_for_twice_and_never_shown() {
+fn new_passphrase_is_confirmed_and_never_echoed() {
     let cluster = Cluster::formed(1).unwrap();
     fs::create_dir(cluster.path("repository")).unwrap();
-    let url = format!("file://{}", shown(&cluster.path("repository")));
+    let url = format!("file://{}", arg(&cluster.path("repository")));
     let add = cluster.cli(1).on_terminal(200, &["site", "add", "cloud", &url]);
     let typed: &[u8] = b"correct horse battery\n";
 
-    let (screen, code) = converse(add, &[("Passphrase: ", typed), ("The same again: ", b"correct house battery\n")]);
+    let (screen, code) =
+        interact(add, &[("Passphrase: ", typed), ("Confirm passphrase: ", b"correct house battery\n")]);
     assert_eq!(code, Some(2), "{screen}");
-    assert!(screen.contains("the two are not the same"), "{screen}");
+    assert!(screen.contains("do not match"), "{screen}");
 
     let add = cluster.cli(1).on_terminal(200, &["site", "add", "cloud", &url]);
-    let (screen, code) = converse(add, &[("Passphrase: ", typed), ("The same again: ", typed)]);
+    let (screen, code) = interact(add, &[("Passphrase: ", typed), ("Confirm passphrase: ", typed)]);
     assert_eq!(code, Some(0), "{screen}");
     assert!(!screen.contains("horse"), "{screen}");
 
     let list = ["repo", "list", "--url", &url];
-    let (screen, code) = converse(cluster.cli(1).on_terminal(200, &list), &[("Passphrase: ", b"wrong passphrase\n")]);
+    let (screen, code) = interact(cluster.cli(1).on_terminal(200, &list), &[("Passphrase: ", b"wrong passphrase\n")]);
     assert_eq!(code, Some(9), "{screen}");
-    // Ctrl-C at the question: the terminal shows again what is typed.
+    // Ctrl-C at the prompt restores echo.
     let ask = cluster.cli(1).on_terminal_then(200, &list, "code=$?; stty -a | grep -wo -e '-*echo'; exit $code");
-    let (screen, code) = converse(ask, &[("Passphrase: ", b"\x03")]);
+    let (screen, code) = interact(ask, &[("Passphrase: ", b"\x03")]);
     assert_eq!(code, Some(130), "{screen}");
     assert!(screen.trim_end().ends_with("\necho"), "{screen:?}");
 }
 
 #[test]
-fn a_backup_is_listed_as_the_cluster_is_and_a_site_in_use_stays() {
+fn repo_ls_matches_fs_ls_and_site_in_use_cannot_be_removed() {
     let cluster = Cluster::formed(1).unwrap();
-    let (cli, path) = (cluster.cli(1), |name: &str| shown(&cluster.path(name)));
+    let (cli, path) = (cluster.cli(1), |name: &str| arg(&cluster.path(name)));
     fs::create_dir_all(cluster.path("tree/below")).unwrap();
     fs::write(cluster.path("tree/below/file"), b"content").unwrap();
     symlink("below/file", cluster.path("tree/link")).unwrap();
@@ -393,7 +393,7 @@ fn a_backup_is_listed_as_the_cluster_is_and_a_site_in_use_stays() {
     cli.ok(&["site", "add", "cloud", &url, "--passphrase-file", &path("passphrase")]).unwrap();
     cli.ok(&["repo", "kit", "cloud", "--passphrase-file", &path("passphrase"), "--output", &path("kit")]).unwrap();
     cli.ok(&["policy", "create", "daily", "--site", "cloud", "/a/tree"]).unwrap();
-    assert_eq!(cli.run(&["backup", "status"]).unwrap().code, Some(3), "there is none yet");
+    assert_eq!(cli.run(&["backup", "status"]).unwrap().code, Some(3), "no jobs yet");
     cli.ok(&["backup", "run", "daily"]).unwrap();
     assert_eq!(cli.json(&["backup", "status"]).unwrap()["phase"], "succeeded");
 
@@ -413,9 +413,9 @@ fn a_backup_is_listed_as_the_cluster_is_and_a_site_in_use_stays() {
     }
     assert_eq!(cli.run(&["repo", "ls", "--kit", &path("kit"), "/b"]).unwrap().code, Some(3));
 
-    let refused = cli.run(&["site", "remove", "cloud"]).unwrap();
-    assert_eq!(refused.code, Some(4));
-    assert!(refused.stderr.contains("daily"), "{}", refused.stderr);
+    let rejected = cli.run(&["site", "remove", "cloud"]).unwrap();
+    assert_eq!(rejected.code, Some(4));
+    assert!(rejected.stderr.contains("daily"), "{}", rejected.stderr);
     cli.ok(&["policy", "delete", "daily"]).unwrap();
     cli.ok(&["site", "remove", "cloud"]).unwrap();
     assert_eq!(cli.run(&["site", "test", "cloud"]).unwrap().code, Some(3));
@@ -423,7 +423,7 @@ fn a_backup_is_listed_as_the_cluster_is_and_a_site_in_use_stays() {
 }
 
 #[test]
-fn an_error_that_nobody_reads_still_ends_with_its_exit_code() {
+fn exit_code_survives_closed_stderr() {
     let cluster = Cluster::formed(1).unwrap();
     let (reader, writer) = std::io::pipe().unwrap();
     drop(reader);
@@ -432,9 +432,9 @@ fn an_error_that_nobody_reads_still_ends_with_its_exit_code() {
 }
 
 #[test]
-fn an_interrupted_restore_leaves_no_half_file_and_nothing_temporary() {
+fn interrupted_restore_leaves_no_partial_or_temporary_files() {
     let (cluster, _) = cluster_with_big_file();
-    let (cli, path) = (cluster.cli(1), |name: &str| shown(&cluster.path(name)));
+    let (cli, path) = (cluster.cli(1), |name: &str| arg(&cluster.path(name)));
     for dir in ["repository", "temporary"] {
         fs::create_dir(cluster.path(dir)).unwrap();
     }

@@ -1,17 +1,17 @@
-//! Every command that the program has does what it is for, and with `--json` prints JSON objects alone, one a line.
+//! Runs every command, and checks that with `--json` it prints only JSON objects, one per line.
 
 use std::collections::BTreeSet;
 use std::fs;
 
 use testkit::cluster::{Cli, Cluster, Output};
 
-/// Commands whose result is text or bytes as they are: no JSON is put around those.
+/// Commands whose output is raw text or bytes even with `--json`.
 const RAW: [&str; 3] = ["completions", "fs cat", "repo keys duckdb"];
 
-/// A life with all commands: on which node, the line, and what every object has that it prints. `DIR` is the directory of
-/// the test; `TOKEN` and `JOB` are those that an earlier line printed.
-const STORY: &[(usize, &str, &[&str])] = &[
-    (1, "cluster init --first-nodes 1", &["address", "cluster", "context", "tokens"]),
+/// The steps to run: node, command line, and the keys that every printed object must have. `DIR` is the test directory;
+/// `TOKEN` and `JOB` come from the output of earlier steps.
+const STEPS: &[(usize, &str, &[&str])] = &[
+    (1, "cluster init --bootstrap-expect 1", &["address", "cluster", "context", "tokens"]),
     (1, "cluster status --wait", &["cluster", "leader", "nodes", "ready"]),
     (1, "fs mkdir -p /a/b", &[]),
     (1, "fs put -r DIR/tree /a", &["bytes", "failed", "files"]),
@@ -19,8 +19,8 @@ const STORY: &[(usize, &str, &[&str])] = &[
     (1, "fs stat /a/tree/file /a/tree", &["lin", "path", "xattrs"]),
     (1, "fs locks /a /a/tree/file", &[]),
     (1, "fs df", &["capacity_bytes", "inodes"]),
-    (1, "quota set /a --bytes 1GiB --inodes 1000", &["bytes_allowed", "path", "state"]),
-    (1, "quota set --user 4242 --inodes 1", &["inodes_allowed", "state", "user"]),
+    (1, "quota set /a --bytes 1GiB --inodes 1000", &["bytes_limit", "path", "state"]),
+    (1, "quota set --user 4242 --inodes 1", &["inodes_limit", "state", "user"]),
     (1, "quota list", &["bytes_used", "inodes_used", "state"]),
     (1, "quota show /a", &["bytes_used", "path"]),
     (1, "fs df /a", &["available_bytes", "quota"]),
@@ -64,20 +64,20 @@ const STORY: &[(usize, &str, &[&str])] = &[
     (1, "backup status --wait", &["commit", "job", "phase"]),
     (1, "backup list --policy daily", &["commit", "job", "phase"]),
     (1, "repo kit --verify DIR/kit", &["backups", "repository"]),
-    (1, "repo list --kit DIR/kit", &["commit", "epoch", "roots"]),
+    (1, "repo list --kit DIR/kit", &["backup", "commit", "roots"]),
     (1, "repo ls -lR --kit DIR/kit /a", &["kind", "name", "path"]),
-    (1, "repo check --kit DIR/kit --deep", &["backups", "findings", "objects"]),
+    (1, "repo check --kit DIR/kit --deep", &["backups", "errors", "objects"]),
     (1, "repo keys duckdb --kit DIR/kit", &[]),
     (1, "restore --kit DIR/kit --dry-run DIR/nothing", &["bytes", "files", "requests"]),
     (1, "restore --kit DIR/kit --path /a/b/second DIR/one", &["bytes", "failed", "files"]),
     (1, "restore --kit DIR/kit DIR/all", &["bytes", "failed", "files"]),
     (1, "policy delete daily", &[]),
     (1, "site remove cloud", &["name", "url"]),
-    (1, "audit --since 1h", &["by", "action", "of", "refused", "revision", "through", "time"]),
+    (1, "audit --since 1h", &["action", "error", "node", "principal", "resource", "revision", "time"]),
     (1, "cluster accept-time 2026-01-02T03:04:05Z", &["state_time"]),
     (1, "cluster token", &["tokens"]),
     (2, "cluster join TOKEN", &["cluster", "node"]),
-    (1, "cluster replace 1 --dry-run", &["node", "takers"]),
+    (1, "cluster replace 1 --dry-run", &["node", "targets"]),
     (1, "context list", &["cluster", "current", "endpoints", "name"]),
     (1, "context use holdfast", &[]),
     (1, "context show holdfast", &["cluster", "current", "endpoints", "name"]),
@@ -85,22 +85,22 @@ const STORY: &[(usize, &str, &[&str])] = &[
     (1, "completions fish", &[]),
 ];
 
-/// The commands below one, as its own help lists them; those that have none below are what can be run.
-fn commands(cli: &Cli, family: &[&str]) -> Vec<String> {
-    let help = String::from_utf8(cli.ok(&[family, &["--help"]].concat()).unwrap()).unwrap();
-    let Some((_, list)) = help.split_once("\nCommands:\n") else { return vec![family.join(" ")] };
+/// Returns the leaf commands under `group`, according to `--help`.
+fn commands(cli: &Cli, group: &[&str]) -> Vec<String> {
+    let help = String::from_utf8(cli.ok(&[group, &["--help"]].concat()).unwrap()).unwrap();
+    let Some((_, list)) = help.split_once("\nCommands:\n") else { return vec![group.join(" ")] };
     let list = list.split("\n\n").next().unwrap();
     let names = list.lines().filter(|line| !line.starts_with("   ")).filter_map(|line| line.split_whitespace().next());
-    names.filter(|name| *name != "help").flat_map(|name| commands(cli, &[family, &[name]].concat())).collect()
+    names.filter(|name| *name != "help").flat_map(|name| commands(cli, &[group, &[name]].concat())).collect()
 }
 
-/// Which command a line runs.
+/// Returns the command that `line` runs.
 fn command_of(line: &str, all: &[String]) -> String {
     let found = all.iter().find(|command| line == **command || line.starts_with(&format!("{command} ")));
-    found.unwrap_or_else(|| panic!("{line} is no command of {all:?}")).clone()
+    found.unwrap_or_else(|| panic!("{line} matches none of {all:?}")).clone()
 }
 
-/// Looks at the objects that a line printed, and gives the first.
+/// Checks the objects that a command printed, and returns the first.
 fn objects(line: &str, output: &Output, fields: &[&str]) -> Option<serde_json::Value> {
     let text = String::from_utf8(output.stdout.clone()).unwrap();
     let parse = |object| serde_json::from_str(object).unwrap_or_else(|error| panic!("{line}: {error}: {object}"));
@@ -113,7 +113,7 @@ fn objects(line: &str, output: &Output, fields: &[&str]) -> Option<serde_json::V
 }
 
 #[test]
-fn every_command_works_and_prints_nothing_but_json_where_that_is_asked_for() {
+fn every_command_succeeds_and_prints_json() {
     let cluster = Cluster::start(2).unwrap();
     let dir = cluster.dir().display().to_string();
     let all = commands(cluster.cli_without_cluster(), &[]);
@@ -121,15 +121,15 @@ fn every_command_works_and_prints_nothing_but_json_where_that_is_asked_for() {
     fs::create_dir(cluster.path("bucket")).unwrap();
     fs::write(cluster.path("passphrase"), "correct horse battery staple\n").unwrap();
     fs::write(cluster.path("tree/file"), b"content").unwrap();
-    // A first backup that takes longer than the next command needs to cancel it.
+    // Make the first backup slow enough to be cancelled.
     let mut big = vec![0; 64 << 20];
     testkit::seed().fill(&mut big);
     fs::write(cluster.path("tree/big"), big).unwrap();
 
     let (mut ran, mut token, mut job) = (BTreeSet::new(), String::new(), String::new());
-    for &(node, line, fields) in STORY {
-        let typed = line.replace("DIR", &dir).replace("TOKEN", &token).replace("JOB", &job);
-        let arguments: Vec<&str> = std::iter::once("--json").chain(typed.split(' ')).collect();
+    for &(node, line, fields) in STEPS {
+        let expanded = line.replace("DIR", &dir).replace("TOKEN", &token).replace("JOB", &job);
+        let arguments: Vec<&str> = std::iter::once("--json").chain(expanded.split(' ')).collect();
         let output = cluster.cli(node).run(&arguments).unwrap();
         assert_eq!((output.code, output.stderr.as_str()), (Some(0), ""), "{line}");
         let command = command_of(line, &all);
@@ -142,7 +142,7 @@ fn every_command_works_and_prints_nothing_but_json_where_that_is_asked_for() {
         ran.insert(command);
     }
     let missing: Vec<_> = all.into_iter().filter(|command| !ran.contains(command)).collect();
-    assert_eq!(missing, [] as [String; 0], "no line runs these");
+    assert_eq!(missing, [] as [String; 0], "commands without a step");
     for copy in ["monday/file", "one/second", "all/a/b/second"] {
         assert_eq!(fs::read(cluster.path(copy)).unwrap(), b"content", "{copy}");
     }

@@ -1,4 +1,4 @@
-//! The disk below the blocks of a running node fails, and works again.
+//! Failure and recovery of a volume's disk while its node is running.
 
 use std::fs;
 use std::os::unix::fs::symlink;
@@ -11,10 +11,10 @@ use testkit::power::Medium;
 
 use crate::lossy_disk::LossyDisk;
 
-/// The third try to reopen a volume comes after a minute.
+/// The third attempt to reopen a volume happens after one minute.
 const DEADLINE: Duration = Duration::from_secs(180);
 
-/// Puts a file of some blocks through a node; its name says what is in it.
+/// Writes a multi-block file whose contents are derived from its name.
 fn put(cluster: &Cluster, node: usize, name: &str) {
     let local = cluster.path("local");
     fs::write(&local, name.repeat(400_000)).unwrap();
@@ -29,27 +29,27 @@ fn assert_reads(cluster: &Cluster, node: usize, names: &[String]) {
     }
 }
 
-/// The volumes that a node cannot use.
+/// Returns the failed volumes of a node.
 fn failed_volumes(cluster: &Cluster, node: usize) -> Vec<Value> {
     let status = cluster.cli(1).json(&["cluster", "status"]).unwrap();
     status["nodes"][node - 1]["failed_volumes"].as_array().unwrap().clone()
 }
 
-/// Waits until a node has tried to go on with a volume whose disk still fails.
-fn wait_for_a_try_that_fails(cluster: &mut Cluster, node: usize) {
-    let is_refused =
-        || if cluster.node(node).log().contains("is not reopened") { Ok(()) } else { Err("no try failed") };
-    wait_for("a try that fails", DEADLINE, is_refused).unwrap();
+/// Waits until a node has failed to reopen a volume.
+fn wait_for_failed_reopen(cluster: &mut Cluster, node: usize) {
+    let has_failed =
+        || if cluster.node(node).log().contains("is not reopened") { Ok(()) } else { Err("no failed attempt yet") };
+    wait_for("a failed reopen", DEADLINE, has_failed).unwrap();
 }
 
-fn wait_until_whole(cluster: &Cluster, node: usize) {
-    let is_whole =
-        || if failed_volumes(cluster, node).is_empty() { Ok(()) } else { Err("it is still shown as failed") };
-    wait_for("a volume that works again", DEADLINE, is_whole).unwrap();
+fn wait_until_recovered(cluster: &Cluster, node: usize) {
+    let has_recovered =
+        || if failed_volumes(cluster, node).is_empty() { Ok(()) } else { Err("still reported as failed") };
+    wait_for("the volume to recover", DEADLINE, has_recovered).unwrap();
 }
 
 #[test]
-fn a_volume_whose_disk_fails_and_works_again_goes_on_without_a_restart_and_loses_nothing() {
+fn failed_volume_recovers_without_restart_or_data_loss() {
     let seed = testkit::seed();
     let mut disk = match LossyDisk::new() {
         Err(error) if error.is_unavailable() => return testkit::skip(&error.to_string()),
@@ -66,19 +66,19 @@ fn a_volume_whose_disk_fails_and_works_again_goes_on_without_a_restart_and_loses
     put(&cluster, 2, "before");
 
     disk.set_medium(Medium::Fails);
-    wait_for("a volume that is shown as failed", DEADLINE, || {
+    wait_for("the volume to fail", DEADLINE, || {
         let name = format!("failing{}", names.len());
         put(&cluster, names.len() % 3 + 1, &name);
         names.push(name);
-        if failed_volumes(&cluster, 2).is_empty() { Err("it is not shown") } else { Ok(()) }
+        if failed_volumes(&cluster, 2).is_empty() { Err("not reported yet") } else { Ok(()) }
     })
     .unwrap();
     assert_reads(&cluster, 2, &names);
-    wait_for_a_try_that_fails(&mut cluster, 2);
+    wait_for_failed_reopen(&mut cluster, 2);
     disk.set_medium(Medium::Works);
-    wait_until_whole(&cluster, 2);
+    wait_until_recovered(&cluster, 2);
 
-    // Without the third node each block needs both others.
+    // With node 3 down, every write needs both remaining nodes.
     cluster.node(3).kill().unwrap();
     put(&cluster, 1, "after");
     names.push("after".to_owned());
@@ -94,7 +94,7 @@ fn a_volume_whose_disk_fails_and_works_again_goes_on_without_a_restart_and_loses
 }
 
 #[test]
-fn a_disk_that_takes_nothing_any_more_gives_what_it_has() {
+fn read_only_disk_still_serves_reads() {
     let disk = match LossyDisk::new() {
         Err(error) if error.is_unavailable() => return testkit::skip(&error.to_string()),
         disk => disk.unwrap(),
@@ -107,14 +107,14 @@ fn a_disk_that_takes_nothing_any_more_gives_what_it_has() {
     disk.set_medium(Medium::ReadOnly);
     fs::write(cluster.path("more"), vec![7; 2_000_000]).unwrap();
     let more = cluster.path("more").display().to_string();
-    let mut refused = cluster.cli(1).command(&["fs", "put", &more, "/more"]).stderr(Stdio::null()).spawn().unwrap();
-    wait_for_a_try_that_fails(&mut cluster, 1);
+    let mut blocked = cluster.cli(1).command(&["fs", "put", &more, "/more"]).stderr(Stdio::null()).spawn().unwrap();
+    wait_for_failed_reopen(&mut cluster, 1);
     assert_reads(&cluster, 1, &["before".to_owned()]);
-    refused.kill().unwrap();
-    refused.wait().unwrap();
+    blocked.kill().unwrap();
+    blocked.wait().unwrap();
 
     disk.set_medium(Medium::Works);
-    wait_until_whole(&cluster, 1);
+    wait_until_recovered(&cluster, 1);
     put(&cluster, 1, "after");
     assert_reads(&cluster, 1, &["before", "after"].map(str::to_owned));
     cluster.destroy().unwrap();

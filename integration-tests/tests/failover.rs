@@ -1,4 +1,4 @@
-//! A client goes on through another node when the one it talks to dies.
+//! Client failover when the connected node dies.
 
 use std::fs;
 use std::io::{Read, Write};
@@ -6,7 +6,7 @@ use std::process::Stdio;
 
 use testkit::cluster::{Cli, Cluster};
 
-/// A cluster of three, and a command line that knows all of its nodes, the first one first.
+/// Returns a three-node cluster and a CLI whose context lists all nodes, node 1 first.
 fn cluster() -> (Cluster, Cli) {
     let cluster = Cluster::formed(3).unwrap();
     let cli = cluster.cli_without_cluster().clone();
@@ -21,14 +21,14 @@ fn bytes() -> Vec<u8> {
 }
 
 #[test]
-fn a_put_outlives_the_node_that_it_talks_to() {
+fn put_survives_loss_of_the_connected_node() {
     let (mut cluster, cli) = cluster();
     let bytes = bytes();
     let (first, second) = bytes.split_at(bytes.len() / 2);
     let mut put = cli.command(&["fs", "put", "-", "/file"]);
     let mut put = put.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::piped()).spawn().unwrap();
     let mut input = put.stdin.take().unwrap();
-    // A pipe holds 64 KiB and the program a few MiB: once all of the first half is taken, blocks of it have been put.
+    // The pipe and the CLI buffer only a few MiB, so some blocks are stored by the time this returns.
     input.write_all(first).unwrap();
 
     cluster.node(1).kill().unwrap();
@@ -41,7 +41,7 @@ fn a_put_outlives_the_node_that_it_talks_to() {
 }
 
 #[test]
-fn a_read_outlives_the_node_that_it_talks_to() {
+fn read_survives_loss_of_the_connected_node() {
     let (mut cluster, cli) = cluster();
     let bytes = bytes();
     fs::write(cluster.path("file"), &bytes).unwrap();
@@ -49,7 +49,7 @@ fn a_read_outlives_the_node_that_it_talks_to() {
     let mut cat = cli.command(&["fs", "cat", "/file"]);
     let mut cat = cat.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
     let mut read = vec![0; 1_000_000];
-    // The rest stays in the cluster but for what is fetched ahead, since nobody takes it from the pipe.
+    // The pipe is not drained, so only the read-ahead has left the cluster.
     cat.stdout.as_mut().unwrap().read_exact(&mut read).unwrap();
 
     cluster.node(1).kill().unwrap();

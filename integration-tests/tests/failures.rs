@@ -1,4 +1,4 @@
-//! Nodes are killed, ended, and started again.
+//! Node crashes, shutdowns and restarts.
 
 use std::fs;
 use std::time::Duration;
@@ -7,8 +7,8 @@ use testkit::cluster::{Cluster, wait_for};
 
 const RECOVERY_DEADLINE: Duration = Duration::from_secs(60);
 
-/// Puts a file of some blocks and gives its bytes.
-fn put_some(cluster: &Cluster, node: usize, path: &str) -> Vec<u8> {
+/// Writes a multi-block file and returns its contents.
+fn put_file(cluster: &Cluster, node: usize, path: &str) -> Vec<u8> {
     let bytes = vec![path.len() as u8; 5_000_000];
     let local = cluster.path("local");
     fs::write(&local, &bytes).unwrap();
@@ -16,58 +16,58 @@ fn put_some(cluster: &Cluster, node: usize, path: &str) -> Vec<u8> {
     bytes
 }
 
-fn read_soon(cluster: &Cluster, node: usize, path: &str) -> Vec<u8> {
+fn read_with_retry(cluster: &Cluster, node: usize, path: &str) -> Vec<u8> {
     wait_for("a readable file", RECOVERY_DEADLINE, || cluster.cli(node).ok(&["fs", "cat", path])).unwrap()
 }
 
-/// Law 1, as far as one process goes: what was acknowledged is there when any one node is gone, the leader included.
+/// Invariant 1: acknowledged writes survive the loss of any minority of nodes, including the leader.
 #[test]
-fn the_loss_of_any_one_node_of_three_loses_no_acknowledged_file() {
+fn losing_any_one_of_three_nodes_loses_no_acknowledged_file() {
     let mut cluster = Cluster::formed(3).unwrap();
     for lost in 1..=3 {
         let path = format!("/file-{lost}");
-        let bytes = put_some(&cluster, lost, &path);
+        let bytes = put_file(&cluster, lost, &path);
 
         cluster.node(lost).kill().unwrap();
 
         let survivor = lost % 3 + 1;
-        assert!(read_soon(&cluster, survivor, &path) == bytes, "read through node {survivor}");
+        assert!(read_with_retry(&cluster, survivor, &path) == bytes, "read through node {survivor}");
         cluster.node(lost).start().unwrap();
         cluster.wait_until_ready().unwrap();
     }
 }
 
-/// Law 1: the loss of power on all nodes at once.
+/// Invariant 1: acknowledged writes survive a simultaneous crash of all nodes.
 #[test]
-fn a_cluster_whose_nodes_were_all_killed_at_once_comes_back_with_everything() {
+fn cluster_recovers_after_all_nodes_are_killed() {
     let mut cluster = Cluster::formed(3).unwrap();
-    let bytes = put_some(&cluster, 2, "/file");
+    let bytes = put_file(&cluster, 2, "/file");
     for node in 1..=3 {
         cluster.node(node).kill().unwrap();
     }
     for node in 1..=3 {
         cluster.node(node).start().unwrap();
     }
-    assert!(read_soon(&cluster, 1, "/file") == bytes);
-    assert!(read_soon(&cluster, 3, "/file") == bytes);
-    put_some(&cluster, 1, "/another");
+    assert!(read_with_retry(&cluster, 1, "/file") == bytes);
+    assert!(read_with_retry(&cluster, 3, "/file") == bytes);
+    put_file(&cluster, 1, "/another");
 }
 
 #[test]
-fn a_node_that_is_asked_to_end_ends_in_order_and_comes_back() {
+fn node_shuts_down_cleanly_and_restarts() {
     let mut cluster = Cluster::formed(3).unwrap();
-    let bytes = put_some(&cluster, 1, "/file");
+    let bytes = put_file(&cluster, 1, "/file");
 
     let status = cluster.node(1).terminate(Duration::from_secs(30)).unwrap();
 
     assert!(status.is_some_and(|status| status.success()), "{status:?}");
-    assert!(read_soon(&cluster, 2, "/file") == bytes);
+    assert!(read_with_retry(&cluster, 2, "/file") == bytes);
     cluster.node(1).start().unwrap();
-    assert!(read_soon(&cluster, 1, "/file") == bytes);
+    assert!(read_with_retry(&cluster, 1, "/file") == bytes);
 }
 
 #[test]
-fn a_second_process_on_the_directory_of_a_running_one_is_refused() {
+fn second_process_cannot_use_the_same_data_directory() {
     let mut cluster = Cluster::formed(1).unwrap();
     let log_before = cluster.node(1).log();
 
@@ -75,6 +75,6 @@ fn a_second_process_on_the_directory_of_a_running_one_is_refused() {
 
     assert_ne!(second.code(), Some(0));
     let log = cluster.node(1).log();
-    let said = log.strip_prefix(log_before.as_str()).unwrap_or(&log);
-    assert!(said.contains("lock"), "{said}");
+    let new_lines = log.strip_prefix(log_before.as_str()).unwrap_or(&log);
+    assert!(new_lines.contains("lock"), "{new_lines}");
 }

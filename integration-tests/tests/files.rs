@@ -1,4 +1,4 @@
-//! Files go in through one node and come out of another.
+//! File operations across nodes.
 
 use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt;
@@ -12,7 +12,7 @@ use testkit::compare::{CompareOptions, compare};
 use testkit::tree::{TreeOptions, make};
 
 #[test]
-fn a_file_written_through_one_node_is_read_through_another() {
+fn file_written_on_one_node_is_readable_on_the_others() {
     let cluster = Cluster::formed(3).unwrap();
     let bytes: Vec<u8> = (0..3_000_000_u32).map(|number| (number % 251) as u8).collect();
     fs::write(cluster.path("file"), &bytes).unwrap();
@@ -25,10 +25,10 @@ fn a_file_written_through_one_node_is_read_through_another() {
 }
 
 #[test]
-fn any_range_of_a_file_is_read_as_it_was_written() {
+fn arbitrary_ranges_read_back_correctly() {
     let (cluster, seed) = (Cluster::formed(1).unwrap(), testkit::seed());
     let (cli, local) = (cluster.cli(1), cluster.path("file"));
-    // Inline; and blocks, with a hole behind them.
+    // An inline file, and a file with blocks followed by a hole.
     for (written, size) in [(1000, 1000), (5_000_000, 7_000_000)] {
         let mut bytes = vec![0; written];
         seed.fill(&mut bytes);
@@ -36,8 +36,8 @@ fn any_range_of_a_file_is_read_as_it_was_written() {
         fs::File::options().write(true).open(&local).unwrap().set_len(size).unwrap();
         let (bytes, path) = (fs::read(&local).unwrap(), format!("/{size}"));
         cli.ok(&["fs", "put", &local.display().to_string(), &path]).unwrap();
-        let drawn = (0..12).map(|halved| (seed.below(size), seed.below(size) >> halved));
-        for (offset, length) in drawn.chain([(0, 0), (size - 1, u64::MAX), (size, 1), (u64::MAX, 1)]) {
+        let random = (0..12).map(|halved| (seed.below(size), seed.below(size) >> halved));
+        for (offset, length) in random.chain([(0, 0), (size - 1, u64::MAX), (size, 1), (u64::MAX, 1)]) {
             let read = cli.ok(&["fs", "cat", "--offset", &offset.to_string(), "--length", &length.to_string(), &path]);
             let [start, end] = [offset, offset.saturating_add(length)].map(|at| usize::try_from(at.min(size)).unwrap());
             assert!(read.unwrap() == bytes[start..end], "{length} bytes at {offset} of {size}");
@@ -46,7 +46,7 @@ fn any_range_of_a_file_is_read_as_it_was_written() {
 }
 
 #[test]
-fn a_tree_comes_out_as_it_went_in() {
+fn tree_round_trips() {
     let cluster = Cluster::formed(3).unwrap();
     let [tree, back] = ["tree", "back"].map(|name| cluster.path(name));
     make(&tree, TreeOptions { entries: 300, bytes_max: 16 << 20 }, &testkit::seed()).unwrap();
@@ -58,7 +58,7 @@ fn a_tree_comes_out_as_it_went_in() {
     assert_eq!(comparison.differences, []);
 }
 
-/// Puts the content of a directory into a directory that is there, and gets that back.
+/// Uploads the contents of `tree` into the existing `/tree`, then downloads it to `back`.
 fn put_again_and_get(cluster: &Cluster, tree: &Path, back: &Path) {
     let content = format!("{}/.", tree.display());
     cluster.cli(1).ok(&["fs", "put", "-r", &content, "/tree"]).unwrap();
@@ -66,7 +66,7 @@ fn put_again_and_get(cluster: &Cluster, tree: &Path, back: &Path) {
 }
 
 #[test]
-fn directories_that_are_there_become_as_those_that_are_put_onto_them() {
+fn put_updates_metadata_of_existing_directories() {
     let cluster = Cluster::formed(1).unwrap();
     let [tree, back] = ["tree", "back"].map(|name| cluster.path(name));
     let below = tree.join("below");
@@ -90,9 +90,9 @@ fn directories_that_are_there_become_as_those_that_are_put_onto_them() {
     assert_eq!(comparison.differences, []);
 }
 
-/// A directory with a quota takes no further name of a file that lies outside of it.
+/// A hard link cannot cross a quota boundary.
 #[test]
-fn a_name_whose_new_file_is_refused_keeps_its_old_one() {
+fn rejected_hard_link_keeps_the_existing_file() {
     let cluster = Cluster::formed(1).unwrap();
     let (cli, tree) = (cluster.cli(1), cluster.path("tree"));
     for dir in ["a", "b"] {
@@ -115,18 +115,18 @@ fn a_name_whose_new_file_is_refused_keeps_its_old_one() {
     assert_eq!(put.code, Some(1), "{}", put.stderr);
     let mut found = ["/tree/a/file", "/tree/b/file"].map(|path| cli.ok(&["fs", "cat", path]).unwrap());
     found.sort();
-    assert_eq!(found, [b"new", b"old"], "one of the two names has the file, the other one what it had");
-    assert_eq!(cli.ok(&["fs", "ls", "/tree/a", "/tree/b"]).unwrap(), b"file\nfile\n", "and no other name is left");
+    assert_eq!(found, [b"new", b"old"], "one name is replaced and the other is unchanged");
+    assert_eq!(cli.ok(&["fs", "ls", "/tree/a", "/tree/b"]).unwrap(), b"file\nfile\n", "no temporary names remain");
 }
 
-/// Files that take a removal some time.
+/// Enough files for their removal to take a while.
 const MANY: usize = 5000;
 
 #[test]
-fn a_tree_goes_as_a_whole_though_another_client_removes_a_part_of_it_meanwhile() {
+fn recursive_remove_tolerates_concurrent_removal() {
     let cluster = Cluster::formed(1).unwrap();
     let (cli, tree) = (cluster.cli(1), cluster.path("tree"));
-    // More directories than are listed ahead while the first one is emptied.
+    // More directories than `fs rm` prefetches.
     for number in 10..50 {
         fs::create_dir_all(tree.join(number.to_string())).unwrap();
     }
@@ -137,11 +137,11 @@ fn a_tree_goes_as_a_whole_though_another_client_removes_a_part_of_it_meanwhile()
 
     let mut removing = cli.command(&["fs", "rm", "-rf", "/tree"]).spawn().unwrap();
     let process = Pid::from_child(&removing);
-    // It runs between two looks only, so that it is still at the first directory when it is stopped for good.
-    let left = wait_for("the removal of the first files", Duration::from_secs(60), || {
+    // The process runs only between polls, so it is still in the first directory when it is finally stopped.
+    let remaining = wait_for("the removal of the first files", Duration::from_secs(60), || {
         kill_process(process, Signal::STOP).unwrap();
         match cli.ok(&["fs", "ls", "/tree/10"]).map(|names| names.iter().filter(|byte| **byte == b'\n').count()) {
-            Ok(left) if left < MANY => Ok(left),
+            Ok(remaining) if remaining < MANY => Ok(remaining),
             seen => {
                 kill_process(process, Signal::CONT).unwrap();
                 Err(format!("{seen:?}"))
@@ -152,13 +152,13 @@ fn a_tree_goes_as_a_whole_though_another_client_removes_a_part_of_it_meanwhile()
     kill_process(process, Signal::CONT).unwrap();
 
     let status = removing.wait().unwrap();
-    assert!(left.unwrap() > MANY / 5, "the last directory is found and not listed yet");
+    assert!(remaining.unwrap() > MANY / 5, "the last directory must not have been listed yet");
     assert_eq!((other.code, status.code()), (Some(0), Some(0)), "{}", other.stderr);
     assert_eq!(cli.ok(&["fs", "ls", "/"]).unwrap(), b"");
 }
 
 #[test]
-fn a_cluster_of_one_node_works_alone() {
+fn single_node_cluster_works() {
     let cluster = Cluster::formed(1).unwrap();
     fs::write(cluster.path("file"), b"alone").unwrap();
     cluster.cli(1).ok(&["fs", "put", &cluster.path("file").display().to_string(), "/file"]).unwrap();
@@ -166,13 +166,13 @@ fn a_cluster_of_one_node_works_alone() {
 }
 
 #[test]
-fn files_cannot_be_written_before_the_first_nodes_are_there() {
+fn writes_fail_until_bootstrap_completes() {
     let cluster = Cluster::start(1).unwrap();
-    cluster.cli(1).ok(&["cluster", "init", "--first-nodes", "3"]).unwrap();
+    cluster.cli(1).ok(&["cluster", "init", "--bootstrap-expect", "3"]).unwrap();
     fs::write(cluster.path("file"), vec![7; 100_000]).unwrap();
 
-    let refused = cluster.cli(1).run(&["fs", "put", &cluster.path("file").display().to_string(), "/file"]).unwrap();
+    let rejected = cluster.cli(1).run(&["fs", "put", &cluster.path("file").display().to_string(), "/file"]).unwrap();
 
-    assert_ne!(refused.code, Some(0));
-    assert!(refused.stderr.contains("1 of 3"), "{}", refused.stderr);
+    assert_ne!(rejected.code, Some(0));
+    assert!(rejected.stderr.contains("1 of 3"), "{}", rejected.stderr);
 }

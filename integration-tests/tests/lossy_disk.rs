@@ -1,4 +1,4 @@
-//! A disk of a node that loses its power, or fails.
+//! A mounted disk that can fail or lose power.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -9,12 +9,12 @@ use runtime::Seed;
 use tempfile::TempDir;
 use testkit::power::{Disk, Medium, Number, ROOT};
 
-/// Far more than is written: it is memory only as far as it is used, and the nodes keep a reserve.
+/// Generous, because nodes reserve free space. Only written data uses memory.
 const DISK_BYTES: u64 = 8 << 30;
 
-/// One disk of a node, mounted beside the directory of the cluster, which must be removable while it is mounted.
+/// A node's disk. It is mounted outside the cluster directory, so that the latter can be removed while it is mounted.
 pub struct LossyDisk {
-    // Dropped first: the directory goes when nothing is mounted there any more.
+    // Declared first, so that it is unmounted before the directory is removed.
     mount: Option<Mount>,
     dir: TempDir,
 }
@@ -26,36 +26,36 @@ impl LossyDisk {
         Ok(Self { mount: Some(mount), dir })
     }
 
-    /// Where it is mounted.
+    /// Returns the mount point.
     pub fn dir(&self) -> &Path {
         self.dir.path()
     }
 
-    /// Makes it fail below what runs on it, or work again.
+    /// Switches the disk between healthy, read-only and failing.
     pub fn set_medium(&self, medium: Medium) {
         self.mount.as_ref().unwrap().set_medium(medium);
     }
 
-    /// What is left of the disk takes its place.
+    /// Simulates a power loss and remounts what survives.
     pub fn lose_power(&mut self, seed: &Seed) {
         let mount = self.mount.take().unwrap();
-        let left = mount.disk().after_power_loss(seed);
+        let surviving = mount.disk().after_power_loss(seed);
         mount.unmount().unwrap();
-        self.mount = Some(Mount::new(left.clone(), self.dir.path()).unwrap());
-        assert_lists(self.dir.path(), &left, ROOT);
+        self.mount = Some(Mount::new(surviving.clone(), self.dir.path()).unwrap());
+        assert_listing_matches(self.dir.path(), &surviving, ROOT);
     }
 }
 
-/// The daemons find by listings what a crash has left, so those have to show what is left, and nothing else.
-fn assert_lists(dir: &Path, disk: &Disk, directory: Number) {
-    let left = disk.list(directory).unwrap();
+/// Checks that directory listings match the surviving state exactly, since crash recovery relies on them.
+fn assert_listing_matches(dir: &Path, disk: &Disk, directory: Number) {
+    let surviving = disk.list(directory).unwrap();
     let listed: BTreeSet<_> = fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().file_name()).collect();
-    assert!(listed.iter().eq(left.keys()), "{}: {listed:?} and not {left:?}", dir.display());
-    for (name, number) in left {
+    assert!(listed.iter().eq(surviving.keys()), "{}: listed {listed:?}, expected {surviving:?}", dir.display());
+    for (name, number) in surviving {
         let (path, is_directory) = (dir.join(name), disk.status(number).unwrap().is_directory);
         assert_eq!(path.metadata().unwrap().is_dir(), is_directory, "{}", path.display());
         if is_directory {
-            assert_lists(&path, disk, number);
+            assert_listing_matches(&path, disk, number);
         }
     }
 }

@@ -1,6 +1,6 @@
-//! Stories with real processes. One binary, so that it is linked once.
+//! End-to-end tests with real processes, in a single binary to save link time.
 
-#![allow(clippy::disallowed_methods, reason = "tests look at the real files and processes from outside")]
+#![allow(clippy::disallowed_methods, reason = "tests use real files and processes")]
 
 #[cfg(test)]
 mod apply;

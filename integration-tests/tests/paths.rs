@@ -1,15 +1,15 @@
-//! Paths in the cluster lead where POSIX has them lead (4.13): a `/` stands behind directories alone, only those have a `..`,
-//! and no path is empty. What is refused changes nothing.
+//! Pathname resolution follows POSIX (XBD 4.13): only directories accept a trailing `/` or `..`, and the empty path is
+//! invalid. Rejected operations change nothing.
 
 use std::fs;
 
 use testkit::cluster::Cluster;
 
 const NOT_FOUND: Option<i32> = Some(3);
-const WRONG: Option<i32> = Some(2);
+const INVALID: Option<i32> = Some(2);
 
-/// A cluster with the files `/file` and `/other`, which hold their names, a directory that is not empty, and a link to it; and
-/// the path of a local file.
+/// Returns a cluster and the path of a local file. The cluster has `/file` and `/other`, which contain their names, the
+/// non-empty directory `/full`, and the symlink `/link` to it.
 fn cluster() -> (Cluster, String) {
     let cluster = Cluster::formed(1).unwrap();
     let cli = cluster.cli(1);
@@ -26,32 +26,32 @@ fn cluster() -> (Cluster, String) {
 }
 
 #[test]
-fn what_no_directory_is_there_for_is_refused_and_replaces_nothing() {
+fn paths_that_require_a_directory_are_rejected_without_changes() {
     let (cluster, new) = cluster();
     let cli = cluster.cli(1);
     let before = cli.ok(&["fs", "ls", "-lR", "/"]).unwrap();
-    let refused: [(&[&str], Option<i32>); 19] = [
+    let rejected: [(&[&str], Option<i32>); 19] = [
         (&["put", &new, "/inbox/"], NOT_FOUND),
         (&["put", &new, "/inbox/."], NOT_FOUND),
-        (&["put", &new, "/file/"], WRONG),
-        (&["put", &new, "/file/."], WRONG),
-        (&["put", &new, "/file/../other"], WRONG),
+        (&["put", &new, "/file/"], INVALID),
+        (&["put", &new, "/file/."], INVALID),
+        (&["put", &new, "/file/../other"], INVALID),
         (&["put", &new, ""], NOT_FOUND),
         (&["mv", "/other", "/inbox/"], NOT_FOUND),
-        (&["mv", "/other", "/file/"], WRONG),
-        (&["mv", "/other/", "/moved"], WRONG),
+        (&["mv", "/other", "/file/"], INVALID),
+        (&["mv", "/other/", "/moved"], INVALID),
         (&["mv", "/full/file", ""], NOT_FOUND),
-        (&["mv", "--exchange", "/other/", "/file"], WRONG),
+        (&["mv", "--exchange", "/other/", "/file"], INVALID),
         (&["clone", "/other", "/inbox/"], NOT_FOUND),
-        (&["clone", "--replace", "/other", "/file/"], WRONG),
+        (&["clone", "--replace", "/other", "/file/"], INVALID),
         (&["ln", "-s", "file", "/inbox/"], NOT_FOUND),
         (&["append", "/inbox/"], NOT_FOUND),
-        (&["rm", "/file/"], WRONG),
-        (&["rm", "/file/../other"], WRONG),
-        (&["rm", "-r", "/link/"], WRONG),
-        (&["cat", "/file/"], WRONG),
+        (&["rm", "/file/"], INVALID),
+        (&["rm", "/file/../other"], INVALID),
+        (&["rm", "-r", "/link/"], INVALID),
+        (&["cat", "/file/"], INVALID),
     ];
-    for (line, code) in refused {
+    for (line, code) in rejected {
         let output = cli.run(&[&["fs"], line].concat()).unwrap();
         assert_eq!(output.code, code, "{line:?}: {}", output.stderr);
     }
@@ -62,7 +62,7 @@ fn what_no_directory_is_there_for_is_refused_and_replaces_nothing() {
 }
 
 #[test]
-fn a_slash_behind_a_directory_changes_nothing() {
+fn trailing_slash_on_a_directory_is_ignored() {
     let (cluster, new) = cluster();
     let cli = cluster.cli(1);
     cli.ok(&["fs", "put", &new, "/link/"]).unwrap();

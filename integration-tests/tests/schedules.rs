@@ -19,19 +19,19 @@ pub fn eventually(what: &str, mut condition: impl FnMut() -> bool) {
     wait_for(what, DEADLINE, check).unwrap();
 }
 
-/// The objects that a command prints with `--json`.
+/// Returns the objects that a command prints with `--json`.
 pub fn list(cli: &Cli, command: &[&str]) -> Vec<Value> {
     let output = cli.ok(&[&["--json"], command].concat()).unwrap();
     serde_json::Deserializer::from_slice(&output).into_iter().map(Result::unwrap).collect()
 }
 
-/// The names of the live snapshots with a prefix, oldest first.
+/// Returns the names of the live snapshots with a prefix, oldest first.
 pub fn snapshots(cli: &Cli, prefix: &str) -> Vec<String> {
     let live = list(cli, &["snapshot", "list"]).into_iter().filter(|snapshot| snapshot["state"] == "live");
     live.map(|snapshot| snapshot["name"].as_str().unwrap().to_owned()).filter(|name| name.starts_with(prefix)).collect()
 }
 
-/// One node with the directory `/data` and the site `cloud`, whose kit is not exported yet.
+/// Returns a single-node cluster with the directory `/data` and the site `cloud`, whose kit is not exported yet.
 fn cluster_with_site(configuration: &str) -> (Cluster, Cli) {
     let cluster = Cluster::start_prepared(1, |node| node.configure(configuration).unwrap()).unwrap();
     cluster.form().unwrap();

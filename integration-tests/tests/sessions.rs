@@ -1,4 +1,4 @@
-//! Sessions of the command line end with it, so that blocks which nobody published can be cleared away (rule P10).
+//! The CLI closes its session on exit. Rule P10: unpublished blocks are garbage collected once their session has ended.
 
 use std::fs;
 use std::io::Write;
@@ -10,16 +10,16 @@ use namespace::{SessionState, Store};
 use rustix::process::{Pid, Signal, kill_process};
 use testkit::cluster::{Cli, Cluster, wait_for};
 
-/// A put from standard input that has a session, and cannot end by itself.
-fn put_without_end(cli: &Cli) -> Child {
+/// Starts an upload from standard input that holds a session open indefinitely.
+fn start_endless_put(cli: &Cli) -> Child {
     let mut put = cli.command(&["fs", "put", "-", "/stream"]);
     let mut put = put.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap();
-    // A pipe holds 64 KiB: once all of it is taken, the session is open.
+    // A pipe holds 64 KiB, so the session is open by the time this returns.
     put.stdin.as_mut().unwrap().write_all(&vec![7; 4 << 20]).unwrap();
     put
 }
 
-/// The sessions that a node which does not run has in its state.
+/// Returns the sessions in the state store of a stopped node.
 fn open_sessions(node: &Path) -> Vec<SessionState> {
     let stores = node.join("data/raft/state");
     let current = fs::read_to_string(stores.join("CURRENT")).unwrap();
@@ -28,24 +28,24 @@ fn open_sessions(node: &Path) -> Vec<SessionState> {
 }
 
 #[test]
-fn a_command_that_fails_or_is_interrupted_ends_its_session_and_only_a_killed_one_does_not() {
+fn session_is_closed_on_failure_or_interrupt_but_not_on_kill() {
     let mut cluster = Cluster::formed(1).unwrap();
     let cli = cluster.cli(1);
     cli.ok(&["fs", "mkdir", "/a"]).unwrap();
-    let refused: [&[&str]; 4] = [
+    let failing: [&[&str]; 4] = [
         &["fs", "mkdir", "/a"],
         &["fs", "put", "/no/such/file", "/a"],
         &["fs", "mv", "/missing", "/b"],
         &["fs", "rm", "/missing"],
     ];
-    for line in refused {
+    for line in failing {
         let output = cli.run(line).unwrap();
         assert_ne!(output.code, Some(0), "{line:?}");
     }
-    let mut interrupted = put_without_end(&cli);
+    let mut interrupted = start_endless_put(&cli);
     kill_process(Pid::from_child(&interrupted), Signal::INT).unwrap();
     assert_eq!(interrupted.wait().unwrap().code(), Some(130));
-    let mut killed = put_without_end(&cli);
+    let mut killed = start_endless_put(&cli);
     killed.kill().unwrap();
     killed.wait().unwrap();
 
@@ -55,15 +55,15 @@ fn a_command_that_fails_or_is_interrupted_ends_its_session_and_only_a_killed_one
     assert_eq!(labels, [format!("holdfast, process {}", killed.id())]);
 }
 
-/// P8: nobody deletes a snapshot of which a clone is being made.
+/// Rule P8: a pinned snapshot cannot be deleted.
 #[test]
-fn a_clone_pins_its_snapshot_as_long_as_it_takes() {
+fn clone_pins_its_snapshot_while_running() {
     let cluster = Cluster::formed(1).unwrap();
     let cli = cluster.cli(1);
     fs::write(cluster.path("file"), vec![7; 1 << 20]).unwrap();
     cli.ok(&["fs", "put", &cluster.path("file").display().to_string(), "/file"]).unwrap();
     cli.ok(&["snapshot", "create", "monday"]).unwrap();
-    // A clone is so short that it may be over before anybody has looked.
+    // A clone may finish before the pin is observed, so retry.
     wait_for("a pin", Duration::from_secs(60), || {
         let clone = ["fs", "clone", "--replace", "--at", "monday", "/file", "/clone"];
         let mut clone = cli.command(&clone).stdout(Stdio::null()).spawn().unwrap();
@@ -72,7 +72,7 @@ fn a_clone_pins_its_snapshot_as_long_as_it_takes() {
             pins = pins.max(cli.json(&["snapshot", "list"]).unwrap()["pins"].as_u64().unwrap());
         }
         assert!(clone.wait().unwrap().success());
-        if pins > 0 { Ok(()) } else { Err("none was seen") }
+        if pins > 0 { Ok(()) } else { Err("no pin observed") }
     })
     .unwrap();
     cli.ok(&["snapshot", "delete", "monday"]).unwrap();

@@ -2,7 +2,8 @@
 
 use std::collections::BTreeSet;
 use std::fs;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
 use serde_json::{Value, json};
@@ -63,7 +64,7 @@ impl Fixture {
         self.ok("policy create daily --site cloud /tree");
     }
 
-    /// The first node's answers to: create once, can overwrite, can delete.
+    /// Returns the first node's probe results: conditional put, can overwrite, can delete.
     fn probed(&self) -> [bool; 3] {
         let row: Value = serde_json::from_str(self.ok("--json site test cloud").lines().next().unwrap()).unwrap();
         ["conditional_create", "can_overwrite", "can_delete"].map(|column| row[column].as_bool().unwrap())
@@ -95,7 +96,7 @@ fn site_at(store: &ObjectStore, endpoint: &str) -> String {
     format!("{} --endpoint {endpoint} --allow-http", store.url("nas"))
 }
 
-/// The S3 policy exactly as the documentation gives it.
+/// Returns the S3 policy exactly as documented.
 fn documented_policy() -> String {
     let page = fs::read_to_string("../docs/sites.md").unwrap();
     page.split_once("```json").unwrap().1.split_once("```").unwrap().0.to_owned()
@@ -146,7 +147,7 @@ fn s3_backup_and_restore_survive_a_bad_network() {
         Action::CutResponse,
         Action::LoseResponse,
     ];
-    // The first attempt of every distinct request meets a fault.
+    // The first attempt of every distinct request gets a fault.
     proxy.set(move |request| {
         match seen.insert(format!("{}{}{}", request.method, request.target, request.header("range"))) {
             true => faults[seed.below(faults.len() as u64) as usize].clone(),
@@ -228,13 +229,13 @@ fn least_privilege_credentials_rotate_during_a_job_and_reach_a_node_that_was_dow
 fn role_credentials_are_refreshed_when_rejected() {
     let Some(store) = ObjectStore::s3() else { return };
     let proxy = FaultProxy::start(&store.endpoint);
-    let (key, issued) = (store.variables.clone(), Arc::new(Mutex::new(0)));
+    let (key, issued) = (store.variables.clone(), Arc::new(AtomicU32::new(0)));
     let count = Arc::clone(&issued);
     let metadata = HttpServer::start(move |request, _| {
         if !request.target.ends_with("/role") && request.header("authorization") != "container-token" {
             return Response::new(200, "role");
         }
-        *count.lock().unwrap() += 1;
+        count.fetch_add(1, Ordering::SeqCst);
         let role = json!({"AccessKeyId": key[0].1, "SecretAccessKey": key[1].1, "Token": "", "Expiration": "2099-01-01T00:00:00Z"});
         Response::new(200, role.to_string())
     });
@@ -246,7 +247,7 @@ fn role_credentials_are_refreshed_when_rejected() {
     fixture.protect(&site_at(&store, &proxy.endpoint()));
     // Uploads are rejected until the node has fetched another token.
     let mut rejected = None;
-    proxy.set(move |request| match *issued.lock().unwrap() {
+    proxy.set(move |request| match issued.load(Ordering::SeqCst) {
         now if is_data_upload(request) && *rejected.get_or_insert(now) == now => {
             Action::Reply(Response::error(401, ""))
         }

@@ -1,4 +1,4 @@
-//! Everything that can end a command.
+//! The CLI's error type and its mapping to exit codes and JSON error codes.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -11,129 +11,121 @@ use site::SiteError;
 use thiserror::Error;
 use types::{Epoch, ErrorKind, NodeId};
 
-use crate::exit::Exit;
-use crate::stop::Signal;
+use crate::exit::{Exit, Signal};
 
-/// Why a command did not do what it should.
+/// An error that fails a command.
 #[derive(Debug, Error)]
 pub enum CliError {
-    /// The cluster, or the way to it.
+    /// A request to the cluster failed.
     #[error(transparent)]
     Client(#[from] ClientError),
-    /// What was being done when it failed.
+    /// An error prefixed with the path or resource that it concerns.
     #[error("{path}: {source}")]
     At { path: String, source: Box<CliError> },
-    /// A file of ours, such as the configuration.
+    /// I/O on one of the CLI's own files, such as the configuration.
     #[error(transparent)]
     File(#[from] FileError),
-    /// The directory that is written into.
+    /// Writing to the local target directory failed.
     #[error(transparent)]
     Target(#[from] TargetError),
-    /// A repository.
     #[error(transparent)]
     Repository(#[from] RepoError),
-    /// The newest backup is lost, and nobody said which of the older ones is wanted.
-    #[error("{source}; give --epoch {readable} for the newest of them")]
+    /// The newest backup is lost and no older one was selected.
+    #[error("{source}; use --backup {readable} for the newest readable backup")]
     NewestLost { source: RepoError, readable: Epoch },
-    /// A table is damaged, which stops a restore that was not told to make tables again.
-    #[error("{source}; give --rebuild-tables to make the table again from the objects of its backup")]
+    /// A table is damaged and `--rebuild-tables` was not given.
+    #[error("{source}; use --rebuild-tables to rebuild the table from the data objects")]
     DamagedTable { source: RepoError },
-    /// A site's URL leads to a repository that the cluster does not back up to.
+    /// The repository at a site's URL is not the one registered in the cluster.
     #[error(
         "{url} holds repository {found}, but the site's repository is {expected}: check what is mounted or stored there"
     )]
     OtherRepository { url: String, found: types::RepositoryId, expected: types::RepositoryId },
-    /// A restore.
     #[error(transparent)]
     Restore(#[from] RestoreError),
-    /// A site.
     #[error(transparent)]
     Site(#[from] SiteError),
-    /// A recovery kit.
+    /// A recovery kit is invalid.
     #[error("{}: {source}", file.display())]
     Kit { file: PathBuf, source: KitError },
-    /// A check found damage; each thing was printed.
-    #[error("check found {}, see above", crate::text::count(*findings, "error", "errors"))]
+    /// A check found damage, which has already been printed.
+    #[error("check found {}", plural(*findings, "error"))]
     DamageFound { findings: u64 },
-    /// A file of the user's.
+    /// I/O on one of the user's files.
     #[error("cannot {action} {}: {source}", path.display())]
     Local { action: &'static str, path: PathBuf, source: io::Error },
-    /// The configuration file cannot be used.
-    #[error("the configuration {} cannot be used: {reason}", file.display())]
+    #[error("invalid configuration {}: {reason}", file.display())]
     Configuration { file: PathBuf, reason: String },
-    /// Nothing says which cluster is meant.
     #[error(
-        "which cluster? Give --socket or --context, or make a context with `holdfast cluster init` ({} has no current one)",
+        "no cluster selected: use --socket or --context, or create a context with `holdfast cluster init` ({} has no \
+         current context)",
         file.display()
     )]
     NoCluster { file: PathBuf },
-    /// The command line makes no sense in a way that the parser cannot see.
+    /// A usage error that clap cannot detect.
     #[error("{message}")]
     Usage { message: String },
-    /// A name that nothing has.
-    #[error("there is no {what} {name:?}")]
-    NoRecord { what: &'static str, name: String },
-    /// Not one of what was asked for.
-    #[error("there is no {what}")]
-    Nothing { what: String },
-    /// A name that is taken.
-    #[error("there is already a {what} {name:?}: {advice}")]
+    /// A named resource does not exist.
+    #[error("{what} {name:?} not found")]
+    NotFound { what: &'static str, name: String },
+    /// Nothing matches the selection.
+    #[error("no {what}")]
+    NoMatch { what: String },
+    #[error("{what} {name:?} already exists: {advice}")]
     Exists { what: &'static str, name: String, advice: &'static str },
-    /// A site that is still needed.
     #[error(
-        "site {site:?} is used by the policies {policies}: delete them first with `holdfast policy delete`, or move them with `holdfast policy update --site`"
+        "site {site:?} is in use by these policies: {policies}; delete them with `holdfast policy delete` or move \
+         them with `holdfast policy update --site`"
     )]
     SiteInUse { site: String, policies: String },
-    /// What is lost with a node.
+    /// Replacing the node would lose data.
     #[error(
-        "node {node} has the only copy of {copies} blocks, whose files would be lost: bring it back until `holdfast \
-         cluster status` shows no missing copies, or give --accept-loss"
+        "node {node} has the only replica of {}, and replacing it would lose data: bring it back online until \
+         `holdfast cluster status` shows no missing replicas, or use --accept-loss", plural(*blocks, "block")
     )]
-    OnlyCopies { node: NodeId, copies: u64 },
-    /// Something was done in part; each failure was printed when it happened.
-    #[error("{failed} of {what} failed, see above")]
+    LastReplicas { node: NodeId, blocks: u64 },
+    /// Some items failed. Each failure has already been printed.
+    #[error("{} failed; see above", plural(*failed, what))]
     Partial { failed: u64, what: &'static str },
-    /// All that could not be restored is damaged in the repository; each failure was printed when it happened.
+    /// Every restore failure was caused by repository damage. Each has already been printed.
     #[error(
-        "{failed} of the paths are damaged in the repository, see above: `holdfast repo check` tells what is wrong"
+        "{} could not be restored because the repository is damaged: run `holdfast repo check` for details",
+        plural(*failed, "path")
     )]
     Damaged { failed: u64 },
     /// A backup lacks files that could not be read.
-    #[error("the backup is partial: {} could not be read; {advice}", crate::text::count(*files, "file", "files"))]
+    #[error("the backup is partial: {} could not be read; {advice}", plural(*files, "file"))]
     PartialBackup { files: u64, advice: &'static str },
-    /// The job ended without a backup.
-    #[error("backup job {job} {ending}")]
-    Job { job: u64, ending: String },
+    /// A job failed or was cancelled.
+    #[error("backup job {job} {outcome}")]
+    Job { job: u64, outcome: String },
     /// `status` found problems, which it has printed.
     #[error("attention needed: {subjects}")]
     Unhealthy { subjects: String },
-    /// No passphrase could be had.
-    #[error("no passphrase: {reason}")]
+    #[error("cannot read the passphrase: {reason}")]
     Passphrase { reason: &'static str },
-    /// Nodes cannot use a site.
-    #[error("{failed} of the nodes cannot use the site, see above")]
+    #[error("{} cannot use the site; see above", plural(*failed as u64, "node"))]
     SiteUnusable { failed: usize },
-    /// A signal asked for the end.
+    /// SIGINT or SIGTERM was received.
     #[error("{}", if *signal == Signal::Interrupt { "interrupted" } else { "terminated" })]
     Stopped { signal: Signal },
-    /// The reader of our output has gone, which is its right.
-    #[error("nobody reads the output")]
+    /// The reader closed standard output. This is not reported as a failure.
+    #[error("standard output is closed")]
     OutputClosed,
-    /// Standard output cannot be written.
-    #[error("cannot write the output: {source}")]
+    #[error("cannot write to standard output: {source}")]
     Output { source: io::Error },
-    /// The operating system gave no threads.
+    /// The async runtime or the signal handlers could not be set up.
     #[error("cannot start: {source}")]
     Start { source: io::Error },
 }
 
 impl CliError {
-    /// An error of a file of the user's.
+    /// Creates an error for an I/O operation on one of the user's files.
     pub fn local(action: &'static str, path: &Path, source: impl Into<io::Error>) -> Self {
         Self::Local { action, path: path.to_owned(), source: source.into() }
     }
 
-    /// Says which path an error is about, for those of the cluster that know LINs alone.
+    /// Returns a closure that prefixes cluster errors with `path`, since the cluster identifies files only by LIN.
     pub fn at<E: Into<Self>>(path: &FilePath) -> impl FnOnce(E) -> Self + use<E> {
         let path = path.to_string();
         move |error| match error.into() {
@@ -148,7 +140,7 @@ impl CliError {
         }
     }
 
-    /// How the program ends with it.
+    /// Returns the exit status for this error.
     pub fn exit(&self) -> Exit {
         match self {
             Self::Client(error) => error.kind().into(),
@@ -170,19 +162,19 @@ impl CliError {
                 Exit::Usage
             }
             Self::PartialBackup { .. } => Exit::PartialBackup,
-            Self::NoRecord { .. } | Self::Nothing { .. } => Exit::NotFound,
-            Self::Exists { .. } | Self::SiteInUse { .. } | Self::OnlyCopies { .. } => Exit::Conflict,
+            Self::NotFound { .. } | Self::NoMatch { .. } => Exit::NotFound,
+            Self::Exists { .. } | Self::SiteInUse { .. } | Self::LastReplicas { .. } => Exit::Conflict,
             Self::Partial { .. } | Self::Job { .. } | Self::Start { .. } => Exit::Failed,
             Self::Unhealthy { .. } => Exit::Failed,
             Self::SiteUnusable { .. } => Exit::Unavailable,
             Self::Stopped { signal: Signal::Interrupt } => Exit::Interrupted,
             Self::Stopped { signal: Signal::Terminate } => Exit::Terminated,
-            Self::OutputClosed => Exit::Done,
+            Self::OutputClosed => Exit::Success,
             Self::Output { source } => exit_of(source.kind()),
         }
     }
 
-    /// The cluster's stable name for it, or ours.
+    /// Returns the stable error code used in JSON output.
     pub fn code(&self) -> &str {
         match self {
             Self::Client(error) => error.code(),
@@ -198,10 +190,10 @@ impl CliError {
             Self::Configuration { .. } => "configuration",
             Self::NoCluster { .. } => "no_context",
             Self::Usage { .. } => "usage",
-            Self::NoRecord { .. } | Self::Nothing { .. } => "no_record",
+            Self::NotFound { .. } | Self::NoMatch { .. } => "no_record",
             Self::Exists { .. } => "record_exists",
             Self::SiteInUse { .. } => "site_in_use",
-            Self::OnlyCopies { .. } => "only_copies",
+            Self::LastReplicas { .. } => "last_replicas",
             Self::Partial { .. } => "partial",
             Self::PartialBackup { .. } => "partial_backup",
             Self::Damaged { .. } => "damaged",
@@ -215,8 +207,8 @@ impl CliError {
         }
     }
 
-    /// Whether one file failed while the next one may well succeed.
-    pub fn is_about_one_file(&self) -> bool {
+    /// Returns whether the error affects only one file, so that a command can continue with the next.
+    pub fn is_per_file(&self) -> bool {
         match self {
             Self::Local { .. } => true,
             Self::Client(ClientError::Refused { failure, .. }) => !matches!(
@@ -225,7 +217,7 @@ impl CliError {
             ),
             Self::Client(ClientError::Damaged { .. } | ClientError::BadExtent { .. }) => true,
             Self::Client(ClientError::Path(_) | ClientError::NotAFile { .. }) | Self::Usage { .. } => true,
-            Self::At { source, .. } => source.is_about_one_file(),
+            Self::At { source, .. } => source.is_per_file(),
             Self::Target(error) => error.kind() != ErrorKind::NoSpace,
             _ => false,
         }
@@ -238,7 +230,7 @@ impl From<PathError> for CliError {
     }
 }
 
-/// A wrong key is denied to everybody, so scripts see it apart from what is denied to them.
+/// Gives a wrong key its own exit code, so that scripts can distinguish it from denied access.
 fn exit_of_repository(error: &RepoError) -> Exit {
     match error {
         RepoError::WrongPassphrase { .. } | RepoError::WrongKey { .. } | RepoError::NeedsPrivateKey { .. } => {
@@ -246,6 +238,10 @@ fn exit_of_repository(error: &RepoError) -> Exit {
         }
         error => error.kind().into(),
     }
+}
+
+fn plural(count: u64, noun: &str) -> String {
+    format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
 }
 
 fn exit_of(kind: io::ErrorKind) -> Exit {
@@ -266,11 +262,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_the_cluster_says_of_a_lin_is_told_with_its_path() {
+    fn cluster_errors_are_prefixed_with_the_path_once() {
         let path = FilePath::new("/a/b".to_owned()).unwrap();
         let error = CliError::at(&path)(ClientError::BadExtent { lin: Lin(7), offset: 0 });
-        assert!(error.to_string().starts_with("/a/b: an extent of inode 7"), "{error}");
-        assert!(error.is_about_one_file());
+        assert!(error.to_string().starts_with("/a/b: "), "{error}");
+        assert!(error.is_per_file());
         let twice = CliError::at(&path)(error);
         assert_eq!(twice.to_string().matches("/a/b").count(), 1, "{twice}");
     }

@@ -1,72 +1,63 @@
-//! Exit codes: what a script can tell from them. The table is part of `--help` and of the README.
+//! Exit codes. The table also appears in `--help` and in `docs/cli.md`.
 
 use std::process::ExitCode;
 
 use types::ErrorKind;
 
-/// How the program ends.
+/// The exit status of the process. [`TABLE`] describes each value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Exit {
-    /// All was done.
-    Done,
-    /// Some of it was not done, or a fault of ours.
+    Success,
     Failed,
-    /// The command line or a request is wrong.
     Usage,
-    /// What was named is not there.
     NotFound,
-    /// What was to be made is there already, or the state does not allow it now.
     Conflict,
-    /// Not permitted.
     Denied,
-    /// No node answers, or it cannot serve now: try again later.
     Unavailable,
-    /// Stored bytes are not what was written.
     Corrupt,
-    /// There is no room.
     NoSpace,
-    /// The passphrase or key does not open the repository.
     WrongKey,
-    /// A check was carried out and found damage.
     DamageFound,
-    /// Made by a newer version.
     Unsupported,
-    /// A quota does not allow more.
     OverQuota,
-    /// A backup lacks files that could not be read.
     PartialBackup,
-    /// Stopped by Ctrl-C (SIGINT).
     Interrupted,
-    /// Stopped by SIGTERM.
     Terminated,
 }
 
-/// The table as people read it.
+/// The exit codes as shown by `--help`.
 pub const TABLE: &str = "Exit codes:
-   0  done
-   1  failed, or done only in part
-   2  wrong usage or request
+   0  success
+   1  failure or partial failure
+   2  invalid usage or request
    3  not found
-   4  exists already, or not possible in the present state
-   5  denied
-   6  unavailable: no node answers, or not now
-   7  damaged bytes
-   8  no space
+   4  already exists, or conflicts with the current state
+   5  permission denied
+   6  unavailable; retry later
+   7  corrupt data
+   8  no space left
    9  wrong passphrase or key
   10  a check found damage
-  11  made by a newer version
-  12  over quota
+  11  unsupported: written by a newer version
+  12  quota exceeded
   13  partial backup: some files were unreadable
  130  interrupted (SIGINT)
  143  terminated (SIGTERM)";
 
+/// A signal that requests termination.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Signal {
+    Interrupt,
+    Terminate,
+}
+
 impl Exit {
-    /// The number.
+    /// Returns the numeric exit code.
     pub const fn code(self) -> u8 {
         match self {
-            Self::Done => 0,
+            Self::Success => 0,
             Self::Failed => 1,
-            // What clap uses for wrong usage too.
+            // The same code as clap's.
             Self::Usage => 2,
             Self::NotFound => 3,
             Self::Conflict => 4,
@@ -79,7 +70,7 @@ impl Exit {
             Self::Unsupported => 11,
             Self::OverQuota => 12,
             Self::PartialBackup => 13,
-            // As shells have it: 128 and the number of the signal.
+            // Shell convention: 128 plus the signal number.
             Self::Interrupted => 130,
             Self::Terminated => 143,
         }
@@ -114,7 +105,7 @@ mod tests {
     use super::*;
 
     const ALL: [Exit; 16] = [
-        Exit::Done,
+        Exit::Success,
         Exit::Failed,
         Exit::Usage,
         Exit::NotFound,
@@ -133,24 +124,24 @@ mod tests {
     ];
 
     #[test]
-    fn the_printed_table_has_each_code_once_and_in_order() {
+    fn table_lists_each_code_once_in_order() {
         let printed: Vec<u8> =
             TABLE.lines().skip(1).map(|line| line.split_whitespace().next().unwrap().parse().unwrap()).collect();
         assert_eq!(printed, ALL.map(Exit::code));
     }
 
     #[test]
-    fn the_readme_has_the_same_table() {
-        let readme = include_str!("../../../README.md");
+    fn documentation_has_the_same_table() {
+        let page = include_str!("../../../docs/cli.md");
         let rows: Vec<_> = TABLE.lines().skip(1).filter_map(|line| line.trim().split_once("  ")).collect();
         assert_eq!(rows.len(), ALL.len());
         for (code, meaning) in rows {
-            assert!(readme.contains(&format!("| {code} | {} |\n", meaning.trim())), "{code}");
+            assert!(page.contains(&format!("| {code} | {} |\n", meaning.trim())), "{code}");
         }
     }
 
     #[test]
-    fn kinds_that_a_script_treats_differently_have_different_codes() {
+    fn error_kinds_have_distinct_codes() {
         let kinds = [
             ErrorKind::Internal,
             ErrorKind::InvalidRequest,

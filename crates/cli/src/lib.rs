@@ -1,35 +1,24 @@
-//! `holdfast`: the command line.
+//! `holdfast`, the command-line client.
 //!
-//! It talks to a cluster over gRPC, and reads, checks and restores repositories without one. It links no Raft and no
+//! It manages a cluster over gRPC, and reads, checks and restores repositories without one. It links neither Raft nor
 //! RocksDB.
+//!
+//! - `commands`: the argument definitions and one module per command group.
+//! - `transfer`: recursive uploads and downloads.
+//! - `ui`: text and JSON output, progress and prompts.
+//! - `config`: the configuration file and its contexts.
+//! - `app`, `invocation`, `signals`: process setup, the state of the running command, and shutdown.
 
-mod arguments;
+mod app;
 mod commands;
-mod context;
-pub mod decoders;
+mod config;
 mod error;
 mod exit;
-mod fs;
+#[cfg(feature = "fuzzing")]
+pub mod fuzzing;
 mod invocation;
-mod listing;
-mod output;
-mod passphrase;
-mod progress;
-mod stop;
-mod summary;
-mod text;
-mod tree;
+mod signals;
+mod transfer;
+mod ui;
 
-use std::process::ExitCode;
-
-use clap::Parser;
-
-/// Runs the program with its command line and gives its exit code.
-#[must_use]
-pub fn main() -> ExitCode {
-    wire::install_crypto_provider();
-    match arguments::Arguments::try_parse() {
-        Ok(arguments) => invocation::run(arguments).err().unwrap_or(exit::Exit::Done).into(),
-        Err(error) => invocation::refuse(&error),
-    }
-}
+pub use app::main;

@@ -1,4 +1,4 @@
-//! `holdfast`, the command line. What it does is in the library beside this file.
+//! Entry point of `holdfast`.
 
 use std::process::ExitCode;
 

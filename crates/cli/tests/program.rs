@@ -1,6 +1,6 @@
-//! The program as scripts meet it, where no cluster is needed.
+//! Tests of the `holdfast` binary that need no cluster.
 
-#![allow(clippy::disallowed_methods, reason = "tests look at the real program from outside")]
+#![allow(clippy::disallowed_methods, reason = "tests use real files and processes")]
 
 #[cfg(test)]
 mod tests {
@@ -33,7 +33,7 @@ mod tests {
     }
 
     #[test]
-    fn every_error_is_json_when_json_is_asked_for() {
+    fn json_flag_applies_to_all_errors() {
         let home = tempfile::tempdir().unwrap();
         let wrong_usage: [&[&str]; 4] = [
             &["--json", "nonsense"],
@@ -42,26 +42,26 @@ mod tests {
             &["--json", "fs", "mkdir", "-m9", "/"],
         ];
         for line in wrong_usage {
-            let refused = holdfast(home.path(), line);
-            assert_eq!(refused.status.code(), Some(2), "{line:?}");
-            let error = error_of(&refused);
+            let output = holdfast(home.path(), line);
+            assert_eq!(output.status.code(), Some(2), "{line:?}");
+            let error = error_of(&output);
             assert_eq!((&error["code"], &error["exit"]), (&"usage".into(), &2.into()), "{line:?}");
-            assert_eq!(refused.stdout, b"");
+            assert_eq!(output.stdout, b"");
         }
         let unreachable = holdfast(home.path(), &["--json", "--socket", "/nowhere", "cluster", "status"]);
         assert_eq!((unreachable.status.code(), &error_of(&unreachable)["exit"]), (Some(6), &6.into()));
     }
 
     #[test]
-    fn what_belongs_to_a_command_that_is_run_is_not_taken_for_a_wish_for_json() {
+    fn json_after_double_dash_is_not_a_flag() {
         let home = tempfile::tempdir().unwrap();
-        let refused = holdfast(home.path(), &["nonsense", "--", "--json"]);
-        assert_eq!(refused.status.code(), Some(2));
-        assert!(refused.stderr.starts_with(b"error: "));
+        let output = holdfast(home.path(), &["nonsense", "--", "--json"]);
+        assert_eq!(output.status.code(), Some(2));
+        assert!(output.stderr.starts_with(b"error: "));
     }
 
     #[test]
-    fn contexts_are_listed_chosen_and_removed() {
+    fn contexts_can_be_listed_selected_and_removed() {
         let home = tempfile::tempdir().unwrap();
         let dir = home.path().join(".config/holdfast");
         fs::create_dir_all(dir.join("home")).unwrap();
@@ -77,7 +77,7 @@ mod tests {
 
         assert_eq!(
             stdout(&["context", "list"]),
-            "   NAME  CLUSTER  NODES\n   away  c2       c:1\n*  home  c1       a:1 b:1\n"
+            "   NAME  CLUSTER  ENDPOINTS\n   away  c2       c:1\n*  home  c1       a:1 b:1\n"
         );
         stdout(&["context", "use", "away"]);
         assert!(stdout(&["context", "show", "away", "--json"]).contains(r#""current":true"#));
@@ -89,13 +89,13 @@ mod tests {
     }
 
     #[test]
-    fn the_version_tells_commit_protocol_and_formats() {
+    fn version_shows_commit_protocol_and_formats() {
         let home = tempfile::tempdir().unwrap();
-        let told = String::from_utf8(holdfast(home.path(), &["--version"]).stdout).unwrap();
-        let lines: Vec<_> = told.lines().collect();
-        let [name, commit, protocol, formats] = lines[..] else { panic!("{told}") };
+        let text = String::from_utf8(holdfast(home.path(), &["--version"]).stdout).unwrap();
+        let lines: Vec<_> = text.lines().collect();
+        let [name, commit, protocol, formats] = lines[..] else { panic!("{text}") };
         assert_eq!(name, concat!("holdfast ", env!("CARGO_PKG_VERSION")));
-        assert!(commit.strip_prefix("commit ").is_some_and(|commit| !commit.is_empty()), "{told}");
+        assert!(commit.strip_prefix("commit ").is_some_and(|commit| !commit.is_empty()), "{text}");
         assert_eq!(protocol, "protocol: holdfast.v1");
         let listed: Vec<_> = formats.strip_prefix("formats: ").unwrap().split(", ").map(str::to_owned).collect();
         let written = repo::FORMATS.map(|(format, version)| format!("{format} {version}"));
@@ -103,18 +103,18 @@ mod tests {
     }
 
     #[test]
-    fn completions_know_every_family_of_commands() {
+    fn completions_include_every_command_group() {
         let home = tempfile::tempdir().unwrap();
         for shell in ["bash", "zsh", "fish"] {
             let script = String::from_utf8(holdfast(home.path(), &["completions", shell]).stdout).unwrap();
-            for family in ["cluster", "fs", "snapshot", "site", "policy", "backup", "repo", "restore", "context"] {
-                assert!(script.contains(family), "{shell} lacks {family}");
+            for group in ["cluster", "fs", "snapshot", "site", "policy", "backup", "repo", "restore", "context"] {
+                assert!(script.contains(group), "{shell} lacks {group}");
             }
         }
     }
 
     #[test]
-    fn a_reader_that_goes_away_is_no_error_and_a_full_disk_is() {
+    fn closed_pipe_succeeds_and_full_disk_fails() {
         let home = tempfile::tempdir().unwrap();
         let mut command = Command::new(env!("CARGO_BIN_EXE_holdfast"));
         command.env("HOME", home.path()).args(["completions", "zsh"]);
@@ -127,8 +127,8 @@ mod tests {
         assert_eq!(command.stdout(full).stderr(Stdio::null()).status().unwrap().code(), Some(8));
     }
 
-    /// Waits for the end of a process, and gives its exit code; one that does not end is killed.
-    fn ends_within(limit: Duration, process: &mut Child) -> Option<i32> {
+    /// Waits for a process and returns its exit code. Kills it and panics on timeout.
+    fn wait_with_timeout(limit: Duration, process: &mut Child) -> Option<i32> {
         let begin = Instant::now();
         loop {
             if let Some(status) = process.try_wait().unwrap() {
@@ -137,45 +137,45 @@ mod tests {
             if begin.elapsed() > limit {
                 process.kill().unwrap();
                 process.wait().unwrap();
-                panic!("it still ran after {limit:?}");
+                panic!("still running after {limit:?}");
             }
             std::thread::sleep(Duration::from_millis(20));
         }
     }
 
     #[test]
-    fn a_signal_ends_what_waits_for_a_reader_that_does_not_read() {
+    fn signal_terminates_a_command_blocked_on_output() {
         let home = tempfile::tempdir().unwrap();
         for (signal, code) in [(Signal::TERM, 143), (Signal::INT, 130)] {
             let (reader, writer) = std::io::pipe().unwrap();
-            // Standard error goes the same way, as in `holdfast … 2>&1 | less`.
+            // Standard error shares the pipe, as in `holdfast … 2>&1 | less`.
             let mut command = Command::new(env!("CARGO_BIN_EXE_holdfast"));
             command.env("HOME", home.path()).args(["completions", "zsh"]).stderr(writer.try_clone().unwrap());
             let mut process = command.stdout(writer).spawn().unwrap();
             drop(command);
-            // The script is longer than a pipe holds.
+            // The completion script exceeds the pipe's capacity.
             let begin = Instant::now();
             while ioctl_fionread(&reader).unwrap() < 65_536 {
                 assert!(begin.elapsed() < Duration::from_secs(60), "the pipe is not full");
                 std::thread::sleep(Duration::from_millis(20));
             }
             kill_process(Pid::from_child(&process), signal).unwrap();
-            assert_eq!(ends_within(Duration::from_secs(10), &mut process), Some(code));
+            assert_eq!(wait_with_timeout(Duration::from_secs(10), &mut process), Some(code));
         }
     }
 
     #[test]
-    fn a_script_without_a_passphrase_is_told_how_to_give_one() {
+    fn missing_passphrase_error_lists_the_alternatives() {
         let home = tempfile::tempdir().unwrap();
         let mut command = Command::new("setsid");
         command.arg("--wait").arg(env!("CARGO_BIN_EXE_holdfast")).args(["repo", "list", "--url", "file:///tmp"]);
-        let refused = command.env("HOME", home.path()).stdin(Stdio::null()).output().unwrap();
-        assert_eq!(refused.status.code(), Some(2));
-        let said = String::from_utf8(refused.stderr).unwrap();
-        assert!(said.contains("--passphrase-file") && said.contains("$HOLDFAST_PASSPHRASE"), "{said}");
+        let output = command.env("HOME", home.path()).stdin(Stdio::null()).output().unwrap();
+        assert_eq!(output.status.code(), Some(2));
+        let stderr = String::from_utf8(output.stderr).unwrap();
+        assert!(stderr.contains("--passphrase-file") && stderr.contains("$HOLDFAST_PASSPHRASE"), "{stderr}");
     }
 
-    /// Makes a repository without backups in a directory, and gives its URL.
+    /// Creates an empty repository in `dir` and returns its URL.
     fn repository(dir: &Path) -> String {
         fs::create_dir(dir).unwrap();
         let (url, seed) = (format!("file://{}", dir.display()), Seed::from_os());
@@ -183,29 +183,29 @@ mod tests {
         let keys = KeyObject::create(repository, PASSPHRASE, PassphraseCost::LEAST, &seed).unwrap().object;
         let cluster = ClusterId(seed.uuid());
         let new = NewRepository { repository, cluster, generation: Generation(1), keys };
-        let made = async { Repository::create(&Site::open(&url).unwrap(), &new).await.map(drop) };
-        tokio::runtime::Runtime::new().unwrap().block_on(made).unwrap();
+        let create = async { Repository::create(&Site::open(&url).unwrap(), &new).await.map(drop) };
+        tokio::runtime::Runtime::new().unwrap().block_on(create).unwrap();
         url
     }
 
     #[test]
-    fn an_unreadable_bootstrap_is_reported_and_not_retried() {
+    fn unreadable_bootstrap_is_reported_without_retries() {
         let home = tempfile::tempdir().unwrap();
         let url = repository(&home.path().join("site"));
         let [bootstrap, aside, passphrase] =
             ["site/holdfast.json", "aside", "passphrase"].map(|name| home.path().join(name));
         fs::write(&passphrase, PASSPHRASE).unwrap();
-        // A link to itself: the system does not say that nothing is there, and not what is.
+        // A symlink loop makes the read fail with ELOOP rather than ENOENT.
         fs::rename(&bootstrap, &aside).unwrap();
         symlink("holdfast.json", &bootstrap).unwrap();
         let mut command = Command::new(env!("CARGO_BIN_EXE_holdfast"));
         command.env_clear().env("HOME", home.path()).args(["--json", "repo", "list", "--url", &url]);
         command.arg("--passphrase-file").arg(&passphrase).stdout(Stdio::piped()).stderr(Stdio::piped());
         let mut process = command.spawn().unwrap();
-        let mut told = String::new();
-        BufReader::new(process.stderr.as_mut().unwrap()).read_line(&mut told).unwrap();
-        serde_json::from_str::<serde_json::Value>(&told).unwrap_or_else(|error| panic!("{error}: {told}"));
-        assert!(!told.contains("tried again") && told.contains("holdfast.json"), "{told}");
+        let mut text = String::new();
+        BufReader::new(process.stderr.as_mut().unwrap()).read_line(&mut text).unwrap();
+        serde_json::from_str::<serde_json::Value>(&text).unwrap_or_else(|error| panic!("{error}: {text}"));
+        assert!(text.contains("\"warning\"") && text.contains("holdfast.json"), "{text}");
         assert_eq!(process.wait_with_output().unwrap().status.code(), Some(0));
     }
 }

@@ -98,7 +98,7 @@ fn objects_that_do_not_authenticate_are_skipped_whatever_version_they_claim() {
 }
 
 #[test]
-fn foreign_files_are_listed_and_harm_nothing() {
+fn foreign_files_are_listed_and_ignored() {
     let fixture = Fixture::with_backups(1);
     let own = fixture.objects("");
     fixture.shell(
@@ -134,8 +134,8 @@ fn another_repository_with_the_same_passphrase_is_not_mistaken_for_the_sites() {
     for (code, command) in
         [(4, "repo kit cloud --passphrase-file passphrase --output wrong"), (7, "restore --kit kit wrong")]
     {
-        let refusal = fixture.run(code, "", command).stderr;
-        ids.iter().for_each(|id| assert_contains(&refusal, id));
+        let error = fixture.run(code, "", command).stderr;
+        ids.iter().for_each(|id| assert_contains(&error, id));
         assert!(!fixture.cluster.path("wrong").exists());
     }
 }

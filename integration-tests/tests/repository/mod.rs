@@ -10,7 +10,7 @@ use std::process::Command;
 use testkit::cluster::{Cluster, Output};
 use testkit::compare::{CompareOptions, compare};
 
-use crate::backups::files_below;
+use crate::backups::files_under;
 
 /// One node with policy `p`, which backs up `/tree` to `repository`. Commands run in the cluster's directory.
 struct Fixture {
@@ -31,7 +31,7 @@ impl Fixture {
         fixture
     }
 
-    /// Makes backups that each add one file, `file-1` and so on.
+    /// Creates `count` backups that each add one file: `file-1`, `file-2` and so on.
     fn with_backups(count: usize) -> Self {
         let fixture = Self::new();
         for number in 1..=count {
@@ -56,7 +56,7 @@ impl Fixture {
         assert!(status.success(), "{script}");
     }
 
-    /// `holdfast ARGUMENTS`, started through `wrapper`. Both are split at spaces.
+    /// Builds `holdfast ARGUMENTS`, started through `wrapper`. Both are split at spaces.
     fn command(&self, wrapper: &str, arguments: &str) -> Command {
         let inner = self.cluster.cli(1).command(&arguments.split(' ').collect::<Vec<_>>());
         let mut command = Command::new("env");
@@ -99,10 +99,10 @@ impl Fixture {
         assert_eq!(comparison.differences, []);
     }
 
-    /// The names of the objects with a prefix, sorted.
+    /// Returns the sorted names of the objects with a prefix.
     fn objects(&self, prefix: &str) -> Vec<String> {
         let name = |path: PathBuf| path.strip_prefix(&self.repository).unwrap().display().to_string();
-        files_below(&self.repository).into_iter().map(name).filter(|name| name.starts_with(prefix)).collect()
+        files_under(&self.repository).into_iter().map(name).filter(|name| name.starts_with(prefix)).collect()
     }
 }
 

@@ -119,7 +119,7 @@ fn paths_longer_than_path_max_round_trip() {
 }
 
 #[test]
-fn put_warns_of_a_file_that_changes_behind_a_constant_mtime() {
+fn put_warns_when_a_file_changes_with_constant_mtime() {
     let fixture = Fixture::new();
     fixture.shell("head -c 32M /dev/urandom > large");
     let file = File::options().write(true).open(fixture.cluster.path("large")).unwrap();

@@ -1,51 +1,55 @@
-//! `holdfast backup`: run backups and see how they went.
+//! `holdfast backup`: runs and monitors backup jobs.
 
 use clap::Subcommand;
 use client::Client;
 use serde_json::{Value, json};
 use types::{Epoch, Job, JobId, JobPhase, Policy, Shrinkage, Timestamp};
 
-use super::find_policy;
+use super::{examples, find_policy};
 use crate::error::CliError;
 use crate::invocation::Invocation;
-use crate::output::complain;
-use crate::progress::Progress;
-use crate::text;
+use crate::ui::output::warn;
+use crate::ui::progress::Progress;
+use crate::ui::text;
 
-/// What to do with backups.
+/// Backup commands.
 #[derive(Debug, Subcommand)]
 pub enum Command {
     /// Run a backup and wait for it to finish
+    #[command(after_help = examples(&["holdfast backup run nightly", "holdfast backup run nightly --full --no-wait"]))]
     Run {
-        /// The policy
+        /// Policy name
         policy: String,
         /// Upload everything again, so that the backup depends on no earlier one
         #[arg(long)]
         full: bool,
-        /// Proceed even if most files of the last backup are gone
+        /// Proceed even if most files of the previous backup are gone
         #[arg(long)]
         accept_shrunk: bool,
-        /// Return as soon as it has started
+        /// Return as soon as the job has started
         #[arg(long)]
         no_wait: bool,
     },
     /// Show a job's progress, errors and warnings
+    #[command(after_help = examples(&["holdfast backup status", "holdfast backup status 7 --wait"]))]
     Status {
-        /// The job number [default: the newest job]
+        /// Job ID [default: the newest job]
         job: Option<u64>,
         /// Wait for the job to finish
         #[arg(long)]
         wait: bool,
     },
-    /// List jobs, the newest first
+    /// List jobs, newest first
+    #[command(after_help = examples(&["holdfast backup list --policy nightly"]))]
     List {
-        /// Only the jobs of this policy
+        /// List only the jobs of this policy
         #[arg(long)]
         policy: Option<String>,
     },
     /// Cancel a running backup
+    #[command(after_help = examples(&["holdfast backup cancel nightly", "holdfast backup cancel 7"]))]
     Cancel {
-        /// A job number, or the name of a policy
+        /// Job ID or policy name
         #[arg(value_name = "JOB|POLICY")]
         job: String,
     },
@@ -58,11 +62,11 @@ pub async fn run(command: Command, invocation: &mut Invocation) -> Result<(), Cl
             let policy = find_policy(&client, &policy).await?;
             let shrinkage = if accept_shrunk { Shrinkage::Accept } else { Shrinkage::Refuse };
             let job = client.run_backup(policy.id, shrinkage, full).await?;
-            if no_wait { show(&job, &client, invocation).await } else { await_end(&job, &client, invocation).await }
+            if no_wait { show(&job, &client, invocation).await } else { wait_for_job(&job, &client, invocation).await }
         }
         Command::Status { job, wait } => {
             let job = find(&client, job.map(JobId)).await?;
-            if wait { await_end(&job, &client, invocation).await } else { show(&job, &client, invocation).await }
+            if wait { wait_for_job(&job, &client, invocation).await } else { show(&job, &client, invocation).await }
         }
         Command::List { policy } => {
             let policies = client.policies().await?;
@@ -72,11 +76,11 @@ pub async fn run(command: Command, invocation: &mut Invocation) -> Result<(), Cl
             };
             let jobs = client.jobs(wanted).await?;
             let rows: Vec<_> = jobs.iter().map(|job| (cells(job, &policies), value(job, &policies))).collect();
-            let heads = [
-                "JOB", "POLICY", "BACKUP", "PHASE", "STARTED", "TOOK", "CHANGED", "READ", "UPLOADED", "OBJECTS",
+            let headings = [
+                "JOB", "POLICY", "BACKUP", "PHASE", "STARTED", "DURATION", "CHANGED", "READ", "UPLOADED", "OBJECTS",
                 "WARNINGS",
             ];
-            invocation.output.table(&heads, &rows)
+            invocation.output.table(&headings, &rows)
         }
         Command::Cancel { job } => {
             let job = client.cancel_job(job_to_cancel(&client, &job).await?).await?;
@@ -85,54 +89,54 @@ pub async fn run(command: Command, invocation: &mut Invocation) -> Result<(), Cl
     }
 }
 
-/// Resolves a job number, or a policy name to its running job.
+/// Resolves a job ID, or a policy name to its running job.
 async fn job_to_cancel(client: &Client, name: &str) -> Result<JobId, CliError> {
     let policy = match (find_policy(client, name).await, name.parse()) {
-        (Err(CliError::NoRecord { .. }), Ok(number)) => return Ok(JobId(number)),
+        (Err(CliError::NotFound { .. }), Ok(number)) => return Ok(JobId(number)),
         (policy, _) => policy?,
     };
     let running = client.jobs(Some(policy.id)).await?.into_iter().find(|job| !job.is_over());
-    running.map(|job| job.id).ok_or_else(|| CliError::Nothing { what: format!("running backup of policy {name:?}") })
+    running.map(|job| job.id).ok_or_else(|| CliError::NoMatch { what: format!("running backup of policy {name:?}") })
 }
 
 /// Finds a job, or the newest one.
 async fn find(client: &Client, id: Option<JobId>) -> Result<Job, CliError> {
     let found = client.jobs(None).await?.into_iter().find(|job| id.is_none_or(|id| job.id == id));
     found.ok_or_else(|| match id {
-        Some(id) => CliError::NoRecord { what: "job", name: id.to_string() },
-        None => CliError::Nothing { what: "job yet: start one with `holdfast backup run`".to_owned() },
+        Some(id) => CliError::NotFound { what: "job", name: id.to_string() },
+        None => CliError::NoMatch { what: "backup jobs yet: start one with `holdfast backup run`".to_owned() },
     })
 }
 
-/// Waits for a job. The command fails unless the job made a complete backup.
-async fn await_end(job: &Job, client: &Client, invocation: &mut Invocation) -> Result<(), CliError> {
+/// Waits for a job, and fails unless it produced a complete backup.
+async fn wait_for_job(job: &Job, client: &Client, invocation: &mut Invocation) -> Result<(), CliError> {
     let progress = Progress::new("backup", &invocation.output);
-    let job = client.follow_job(job.id, |job| progress.tell(line(job), job.totals.bytes_plain)).await?;
+    let job = client.follow_job(job.id, |job| progress.set_message(summary_line(job), job.totals.bytes_plain)).await?;
     progress.finish();
     let policies = client.policies().await?;
-    invocation.output.result(line(&job), &value(&job, &policies))?;
+    invocation.output.result(summary_line(&job), &value(&job, &policies))?;
     for warning in &job.totals.warnings {
-        complain(invocation.output.format(), "warning", warning);
+        warn(invocation.output.format(), warning);
     }
-    check_ending(&job)
+    check_outcome(&job)
 }
 
 async fn show(job: &Job, client: &Client, invocation: &mut Invocation) -> Result<(), CliError> {
     let policies = client.policies().await?;
-    invocation.output.result(lines(job, &policies), &value(job, &policies))
+    invocation.output.result(details(job, &policies), &value(job, &policies))
 }
 
-fn check_ending(job: &Job) -> Result<(), CliError> {
+fn check_outcome(job: &Job) -> Result<(), CliError> {
     if job.is_partial() {
-        let advice = "`holdfast restore --dry-run` has the full list, and the next backup will try again";
+        let advice = "`holdfast restore --dry-run` lists them, and the next backup will retry them";
         return Err(CliError::PartialBackup { files: job.totals.files_unreadable, advice });
     }
-    let ending = match &job.phase {
+    let outcome = match &job.phase {
         JobPhase::Failed(reason) => format!("failed: {reason}"),
         JobPhase::Cancelled => "was cancelled".to_owned(),
         JobPhase::Packing | JobPhase::Coalescing | JobPhase::Committing(_) | JobPhase::Succeeded(_) => return Ok(()),
     };
-    Err(CliError::Job { job: job.id.0, ending })
+    Err(CliError::Job { job: job.id.0, outcome })
 }
 
 const fn phase(job: &Job) -> &'static str {
@@ -147,17 +151,17 @@ const fn phase(job: &Job) -> &'static str {
     }
 }
 
-fn line(job: &Job) -> String {
+fn summary_line(job: &Job) -> String {
     let totals = &job.totals;
-    let took = job.finished.map(|finished| format!(" after {}", text::between(job.started, finished)));
+    let duration = job.finished.map(|finished| format!(" after {}", text::between(job.started, finished)));
     format!(
-        "job {}: backup {} {}{}; {} of {}, {} changed, {} read, {} uploaded in {}",
+        "job {}: backup {} {}{}; {} of {} done, {} changed, {} read, {} uploaded in {}",
         job.id,
         job.epoch,
         phase(job),
-        took.unwrap_or_default(),
+        duration.unwrap_or_default(),
         totals.units_done,
-        text::count(totals.units, "unit", "units"),
+        text::count(totals.units, "work unit", "work units"),
         text::count(totals.lins_changed, "inode", "inodes"),
         text::bytes(totals.bytes_plain),
         text::bytes(totals.bytes_uploaded),
@@ -165,10 +169,12 @@ fn line(job: &Job) -> String {
     )
 }
 
-/// The detailed status of a job.
-fn lines(job: &Job, policies: &[Policy]) -> String {
-    let mut lines =
-        vec![line(job), format!("  policy {}, started {}", policy_name(job, policies), text::time(job.started))];
+/// Formats the detailed status of a job.
+fn details(job: &Job, policies: &[Policy]) -> String {
+    let mut lines = vec![
+        summary_line(job),
+        format!("  policy {}, started {}", policy_name(job, policies), text::time(job.started)),
+    ];
     match &job.phase {
         JobPhase::Failed(reason) => lines.push(format!("  {reason}")),
         JobPhase::Packing | JobPhase::Coalescing | JobPhase::Committing(_) => {
@@ -209,12 +215,12 @@ fn value(job: &Job, policies: &[Policy]) -> Value {
         _ => None,
     };
     let reason = if let JobPhase::Failed(reason) = &job.phase { Some(reason) } else { None };
-    let by_node = totals.bytes_by_node.iter().map(|(node, bytes)| json!({ "node": node, "bytes_plain": bytes }));
+    let by_node = totals.bytes_by_node.iter().map(|(node, bytes)| json!({ "node": node, "bytes_read": bytes }));
     json!({
         "job": job.id,
         "policy": policy_name(job, policies),
         "set": job.set,
-        "epoch": job.epoch,
+        "backup": job.epoch,
         "base": job.base.map(Epoch::get),
         "phase": phase(job),
         "reason": reason,
@@ -224,10 +230,10 @@ fn value(job: &Job, policies: &[Policy]) -> Value {
         "coordinator": job.coordinator,
         "started": text::decimal(job.started),
         "finished": job.finished.map(|time: Timestamp| text::decimal(time)),
-        "lins_nominated": totals.lins_nominated,
-        "lins_changed": totals.lins_changed,
-        "lins_in_set": totals.lins_in_set,
-        "bytes_plain": totals.bytes_plain,
+        "inodes_scanned": totals.lins_nominated,
+        "inodes_changed": totals.lins_changed,
+        "inodes_total": totals.lins_in_set,
+        "bytes_read": totals.bytes_plain,
         "bytes_uploaded": totals.bytes_uploaded,
         "objects": totals.objects,
         "units": totals.units,
@@ -238,14 +244,54 @@ fn value(job: &Job, policies: &[Policy]) -> Value {
 
 #[cfg(test)]
 mod tests {
-    use super::super::sample::{job, policy};
+    use types::{Fence, JobTotals, NodeId, PolicyId, PolicySpec, SetDefinition, SetId, SiteId, SnapshotId};
+
     use super::*;
 
+    /// Returns a policy whose last backup is that of [`job`].
+    fn policy() -> Policy {
+        Policy {
+            id: PolicyId(2),
+            spec: PolicySpec::new("nightly", SiteId(1), &["/"]),
+            set: SetId(2),
+            base_definition: None,
+            base: Some(Epoch(3)),
+            base_snapshot: None,
+            base_lins: 0,
+            base_unreadable: Vec::new(),
+            needs_full: false,
+        }
+    }
+
+    /// Returns a job in the given phase that ran for five seconds.
+    fn job(phase: JobPhase) -> Job {
+        let time = |seconds| Timestamp { seconds, nanoseconds: 0 };
+        Job {
+            id: JobId(7),
+            policy: PolicyId(2),
+            site: SiteId(1),
+            set: SetId(2),
+            definition: SetDefinition::default(),
+            epoch: Epoch(3),
+            fence: Fence(1),
+            coordinator: NodeId(4),
+            takeovers: 0,
+            snapshot: SnapshotId(5),
+            base: None,
+            base_snapshot: None,
+            shrinkage: Shrinkage::Refuse,
+            phase,
+            totals: JobTotals::default(),
+            started: time(0),
+            finished: Some(time(5)),
+        }
+    }
+
     #[test]
-    fn the_status_of_a_job_that_failed_tells_why_and_of_one_that_runs_where() {
-        let failed = lines(&job(JobPhase::Failed("the mount is gone".to_owned())), &[policy()]);
+    fn status_shows_failure_reason_or_coordinator() {
+        let failed = details(&job(JobPhase::Failed("the mount is gone".to_owned())), &[policy()]);
         assert!(failed.starts_with("job 7: backup 3 failed after 5.0 s"), "{failed}");
         assert!(failed.ends_with("\n  policy nightly, started 1970-01-01T00:00:00Z\n  the mount is gone"), "{failed}");
-        assert!(lines(&job(JobPhase::Packing), &[]).ends_with("\n  coordinator: node 4"));
+        assert!(details(&job(JobPhase::Packing), &[]).ends_with("\n  coordinator: node 4"));
     }
 }

@@ -1,4 +1,4 @@
-//! `holdfast completions`: what a shell needs to complete our commands.
+//! `holdfast completions`: generates shell completion scripts.
 
 use clap::{Args, CommandFactory};
 use clap_complete::Shell;
@@ -6,16 +6,16 @@ use clap_complete::Shell;
 use crate::error::CliError;
 use crate::invocation::Invocation;
 
-/// Print completions for a shell, to be kept where it looks for them
+/// Arguments of `completions`.
 #[derive(Debug, Args)]
 pub struct Arguments {
-    /// The shell
+    /// Shell to generate the script for
     shell: Shell,
 }
 
 pub fn run(arguments: &Arguments, invocation: &mut Invocation) -> Result<(), CliError> {
     let mut script = Vec::new();
-    let mut command = crate::arguments::Arguments::command();
+    let mut command = super::Arguments::command();
     clap_complete::generate(arguments.shell, &mut command, "holdfast", &mut script);
     invocation.output.bytes(&script)
 }

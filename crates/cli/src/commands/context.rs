@@ -1,61 +1,69 @@
-//! `holdfast context`: the clusters that this configuration knows, and who we are there.
+//! `holdfast context`: manages the saved cluster addresses and credentials.
 
 use clap::Subcommand;
 use serde_json::{Value, json};
 
-use crate::context::{Context, Standing};
+use super::examples;
+use crate::config::Context;
 use crate::error::CliError;
 use crate::invocation::Invocation;
 
-/// What to do with contexts.
+/// Context commands.
 #[derive(Debug, Subcommand)]
 pub enum Command {
-    /// List contexts; the one that is used when none is named has a star
+    /// List contexts; * marks the current one
+    #[command(after_help = examples(&["holdfast context list"]))]
     List,
     /// Show a context
+    #[command(after_help = examples(&["holdfast context show office"]))]
     Show {
-        /// Its name
+        /// Context name
         name: String,
     },
-    /// Use this context when none is named
+    /// Set the current context
+    #[command(after_help = examples(&["holdfast context use office"]))]
     Use {
-        /// Its name
+        /// Context name
         name: String,
     },
-    /// Remove a context with its certificate and key; whoever has no other way in needs the socket of a node then
+    /// Remove a context and delete its certificate and key
+    ///
+    /// Without another context, the cluster can then be managed only through a node's admin socket.
+    #[command(after_help = examples(&["holdfast context remove office"]))]
     Remove {
-        /// Its name
+        /// Context name
         name: String,
     },
 }
 
 pub fn run(command: Command, invocation: &mut Invocation) -> Result<(), CliError> {
-    let all = match command {
-        Command::List => invocation.choice.all()?,
+    let contexts = match command {
+        Command::List => invocation.cluster.contexts()?,
         Command::Show { name } => {
-            let found: Vec<_> = invocation.choice.all()?.into_iter().filter(|(other, ..)| *other == name).collect();
+            let found: Vec<_> =
+                invocation.cluster.contexts()?.into_iter().filter(|(other, ..)| *other == name).collect();
             if found.is_empty() {
-                return Err(CliError::NoRecord { what: "context", name });
+                return Err(CliError::NotFound { what: "context", name });
             }
             found
         }
-        Command::Use { name } => return invocation.choice.make_current(&name),
-        Command::Remove { name } => return invocation.choice.remove(&name),
+        Command::Use { name } => return invocation.cluster.set_current(&name),
+        Command::Remove { name } => return invocation.cluster.remove(&name),
     };
-    let rows: Vec<_> = all.iter().map(|one| (cells(one), value(one))).collect();
-    invocation.output.table(&["", "NAME", "CLUSTER", "NODES"], &rows)
+    let rows: Vec<_> = contexts.iter().map(|entry| (cells(entry), value(entry))).collect();
+    invocation.output.table(&["", "NAME", "CLUSTER", "ENDPOINTS"], &rows)
 }
 
-fn cells((name, context, standing): &(String, Context, Standing)) -> Vec<String> {
-    let star = if *standing == Standing::Current { "*" } else { "" };
+fn cells((name, context, is_current): &(String, Context, bool)) -> Vec<String> {
+    let star = if *is_current { "*" } else { "" };
     vec![star.to_owned(), name.clone(), context.cluster.clone(), context.endpoints.join(" ")]
 }
 
-fn value((name, context, standing): &(String, Context, Standing)) -> Value {
+fn value((name, context, is_current): &(String, Context, bool)) -> Value {
     json!({
         "name": name,
         "cluster": context.cluster,
         "endpoints": context.endpoints,
-        "current": *standing == Standing::Current,
+        "current": *is_current,
     })
 }

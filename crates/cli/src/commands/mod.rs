@@ -1,40 +1,257 @@
-//! The commands by family, one file each.
+//! The command tree, with one module per command group.
+//!
+//! Doc comments on clap items are the help text, so they are imperative and have no final period. Every command has
+//! [`examples`], which a test parses.
 
-pub mod apply;
-pub mod audit;
-pub mod backup;
-pub mod cluster;
-pub mod completions;
-pub mod context;
-pub mod policy;
-pub mod quota;
-mod replace;
-pub mod repo;
-mod repo_ls;
-mod repository;
-pub mod restore;
-#[cfg(test)]
-mod sample;
+mod apply;
+mod audit;
+mod backup;
+mod cluster;
+mod completions;
+mod context;
+mod fs;
+mod policy;
+mod quota;
+mod repo;
+mod restore;
 mod settings;
-pub mod site;
-mod site_options;
-pub mod snapshot;
-mod snapshot_schedule;
-pub mod status;
+mod site;
+mod snapshot;
+mod status;
 
+use std::sync::LazyLock;
+
+use clap::builder::Styles;
+use clap::{Parser, Subcommand};
 use client::Client;
 use types::{Policy, Site};
+use wire::v1::namespace_server::SERVICE_NAME;
 
+use crate::config::ClusterOptions;
 use crate::error::CliError;
+use crate::exit;
+use crate::invocation::Invocation;
 
-/// Finds a site by its name.
-async fn find_site(client: &Client, name: &str) -> Result<Site, CliError> {
-    let found = client.sites().await?.into_iter().find(|site| site.name == name);
-    found.ok_or_else(|| CliError::NoRecord { what: "site", name: name.to_owned() })
+/// The text of `--version`: version, commit, protocol and repository formats.
+static LONG_VERSION: LazyLock<String> = LazyLock::new(|| {
+    let (version, commit) = (env!("CARGO_PKG_VERSION"), env!("HOLDFAST_COMMIT"));
+    let protocol = SERVICE_NAME.rsplit_once('.').map_or(SERVICE_NAME, |(package, _)| package);
+    let formats: Vec<_> = ::repo::FORMATS.iter().map(|(name, version)| format!("{name} {version}")).collect();
+    format!("{version}\ncommit {commit}\nprotocol: {protocol}\nformats: {}", formats.join(", "))
+});
+
+/// Manage a Holdfast cluster, its files and its backups
+#[derive(Debug, Parser)]
+#[command(name = "holdfast", version, long_version = LONG_VERSION.as_str())]
+#[command(after_help = examples(ROOT_EXAMPLES))]
+#[command(after_long_help = format!("{}\n\n{}", examples(ROOT_EXAMPLES), exit::TABLE))]
+pub struct Arguments {
+    #[command(flatten)]
+    pub cluster: ClusterOptions,
+    /// Print results and errors as JSON, one object per line
+    #[arg(long, global = true, help_heading = "Global options")]
+    pub json: bool,
+    /// Suppress progress and summaries
+    #[arg(short, long, global = true, help_heading = "Global options")]
+    pub quiet: bool,
+    #[command(subcommand)]
+    pub command: Command,
 }
 
-/// Finds a policy by its name.
+const ROOT_EXAMPLES: &[&str] =
+    &["holdfast apply -f backup.toml", "holdfast status", "holdfast restore --kit cloud.kit restored"];
+
+/// Top-level commands.
+#[derive(Debug, Subcommand)]
+pub enum Command {
+    /// Show the health of the cluster, backups and snapshots; exit with 1 if anything needs attention
+    #[command(after_help = examples(&["holdfast status", "holdfast status --json"]))]
+    Status,
+    /// Create or update the sites, policies and snapshot schedules declared in a file
+    #[command(after_help = format!("{}\n\n{}", examples(apply::EXAMPLES), apply::FILE_EXAMPLE))]
+    Apply(apply::Arguments),
+    /// Create a cluster and manage its nodes
+    #[command(subcommand)]
+    #[command(after_help = examples(&["holdfast cluster status"]))]
+    Cluster(cluster::Command),
+    /// Work with files in the cluster
+    #[command(subcommand)]
+    #[command(after_help = examples(&["holdfast fs put -r photos /photos", "holdfast fs ls -l /photos"]))]
+    Fs(fs::Command),
+    /// Manage snapshots and snapshot schedules
+    #[command(subcommand)]
+    #[command(after_help = examples(&["holdfast snapshot create monday"]))]
+    Snapshot(snapshot::Command),
+    /// Manage backup sites: buckets or directories that store backups
+    #[command(subcommand)]
+    #[command(after_help = examples(&["holdfast site add cloud s3://bucket/prefix"]))]
+    Site(site::Command),
+    /// Manage backup policies: what is backed up, to which site, and when
+    #[command(subcommand)]
+    #[command(after_help = examples(&["holdfast policy create nightly --site cloud /home --schedule '30 2 * * *'"]))]
+    Policy(policy::Command),
+    /// Manage user and directory quotas
+    #[command(subcommand)]
+    #[command(after_help = examples(&["holdfast quota set /photos --bytes 200GiB"]))]
+    Quota(quota::Command),
+    /// Run and monitor backup jobs
+    #[command(subcommand)]
+    #[command(after_help = examples(&["holdfast backup run nightly"]))]
+    Backup(backup::Command),
+    /// Show the audit log of administrative actions
+    #[command(after_help = examples(&[
+        "holdfast audit --since 7d --limit 20",
+        "holdfast audit --since 2026-01-31T12:00:00Z --before 1234",
+    ]))]
+    Audit(audit::Arguments),
+    /// Inspect and check a backup repository, and export its recovery kit
+    #[command(subcommand)]
+    #[command(after_help = examples(&["holdfast repo list --kit cloud.kit"]))]
+    Repo(repo::Command),
+    /// Restore a backup to a local directory; works without a cluster
+    #[command(after_help = examples(&[
+        "holdfast restore --kit cloud.kit restored",
+        "holdfast restore --kit cloud.kit --backup 2 --path /photos/2025 restored",
+        "holdfast restore --kit cloud.kit --url s3://moved/prefix --overwrite restored",
+        "holdfast restore --url s3://bucket/prefix --passphrase-file passphrase --dry-run restored",
+    ]))]
+    Restore(restore::Arguments),
+    /// Manage contexts: saved cluster addresses and credentials
+    #[command(subcommand)]
+    #[command(after_help = examples(&["holdfast context list"]))]
+    Context(context::Command),
+    /// Generate a shell completion script
+    #[command(after_help = examples(&[
+        "holdfast completions bash > ~/.local/share/bash-completion/completions/holdfast",
+    ]))]
+    Completions(completions::Arguments),
+}
+
+impl Command {
+    pub async fn run(self, invocation: &mut Invocation) -> Result<(), CliError> {
+        match self {
+            Self::Status => Box::pin(status::run(invocation)).await,
+            Self::Apply(arguments) => Box::pin(apply::run(arguments, invocation)).await,
+            Self::Cluster(command) => Box::pin(cluster::run(command, invocation)).await,
+            Self::Fs(command) => Box::pin(fs::run(command, invocation)).await,
+            Self::Snapshot(command) => Box::pin(snapshot::run(command, invocation)).await,
+            Self::Site(command) => Box::pin(site::run(command, invocation)).await,
+            Self::Policy(command) => Box::pin(policy::run(command, invocation)).await,
+            Self::Quota(command) => Box::pin(quota::run(command, invocation)).await,
+            Self::Backup(command) => Box::pin(backup::run(command, invocation)).await,
+            Self::Audit(arguments) => Box::pin(audit::run(arguments, invocation)).await,
+            Self::Repo(command) => Box::pin(repo::run(command, invocation)).await,
+            Self::Restore(arguments) => Box::pin(restore::run(arguments, invocation)).await,
+            Self::Context(command) => context::run(command, invocation),
+            Self::Completions(arguments) => completions::run(&arguments, invocation),
+        }
+    }
+}
+
+/// Formats shell command lines as the "Examples" section of a command's help.
+fn examples(lines: &[&str]) -> String {
+    let style = *Styles::default().get_header();
+    format!("{style}Examples:{style:#}\n  {}", lines.join("\n  "))
+}
+
+/// Finds a site by name.
+async fn find_site(client: &Client, name: &str) -> Result<Site, CliError> {
+    let found = client.sites().await?.into_iter().find(|site| site.name == name);
+    found.ok_or_else(|| CliError::NotFound { what: "site", name: name.to_owned() })
+}
+
+/// Finds a policy by name.
 async fn find_policy(client: &Client, name: &str) -> Result<Policy, CliError> {
     let found = client.policies().await?.into_iter().find(|policy| policy.spec.name == name);
-    found.ok_or_else(|| CliError::NoRecord { what: "policy", name: name.to_owned() })
+    found.ok_or_else(|| CliError::NotFound { what: "policy", name: name.to_owned() })
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::CommandFactory;
+
+    use super::*;
+
+    /// Splits the `holdfast` command in a shell line into words. Supports single quotes, pipes and redirection.
+    fn words(line: &str) -> Vec<&str> {
+        let command = line[line.find("holdfast").unwrap()..].split(['|', '<', '>']).next().unwrap();
+        let parts = command.split('\'').enumerate();
+        parts
+            .flat_map(|(index, part)| if index % 2 == 1 { vec![part] } else { part.split_whitespace().collect() })
+            .collect()
+    }
+
+    fn parse(line: &str) -> Result<Arguments, clap::Error> {
+        Arguments::try_parse_from(words(&format!("holdfast {line}")))
+    }
+
+    /// Returns `command` and all its descendants, each with its path of subcommand names.
+    fn all_commands(command: &clap::Command, path: &[String]) -> Vec<(Vec<String>, clap::Command)> {
+        let children = command
+            .get_subcommands()
+            .flat_map(|child| all_commands(child, &[path, &[child.get_name().to_owned()]].concat()));
+        std::iter::once((path.to_vec(), command.clone())).chain(children).collect()
+    }
+
+    #[test]
+    fn definition_is_consistent() {
+        Arguments::command().debug_assert();
+    }
+
+    #[test]
+    fn every_command_has_examples_that_parse() {
+        for (path, command) in all_commands(&Arguments::command(), &[]) {
+            let help = command.get_after_help().unwrap_or_else(|| panic!("{path:?} has no examples")).to_string();
+            let lines: Vec<_> = help.lines().skip(1).take_while(|line| !line.is_empty()).collect();
+            assert!(help.starts_with("Examples:\n") && !lines.is_empty(), "{path:?}: {help}");
+            for line in lines {
+                let matches = Arguments::command().try_get_matches_from(words(line));
+                let matches = matches.unwrap_or_else(|error| panic!("{line}: {error}"));
+                let invoked = path.iter().try_fold(&matches, |matches, name| matches.subcommand_matches(name));
+                assert!(invoked.is_some(), "{line} is not an example of {path:?}");
+            }
+        }
+    }
+
+    #[test]
+    fn every_command_and_option_has_help() {
+        for (path, command) in all_commands(&Arguments::command(), &[]) {
+            assert!(command.get_about().is_some(), "{path:?}");
+            for argument in command.get_arguments() {
+                assert!(argument.get_help().is_some(), "{path:?}: {}", argument.get_id());
+                assert_eq!(argument.is_global_set(), argument.get_help_heading() == Some("Global options"));
+            }
+        }
+    }
+
+    #[test]
+    fn aliases_and_global_options_parse() {
+        for line in ["restore --kit kit --epoch 2 out", "--json fs stat /a", "fs stat /a --json", "-q fs put a /a"] {
+            parse(line).unwrap_or_else(|error| panic!("{line}: {error}"));
+        }
+    }
+
+    #[test]
+    fn invalid_arguments_are_rejected() {
+        for line in [
+            "",
+            "cluster init --bootstrap-expect 2",
+            "--socket a --context b cluster status",
+            "fs mv /a",
+            "fs clone /a",
+            "fs clone /a /b /c",
+            "policy create daily --site cloud",
+            "restore restored/",
+            "restore --kit kit --passphrase-file p restored/",
+            "repo kit cloud",
+            "quota set --bytes 10GiB",
+            "quota show /photos --user 1000",
+            "audit --limit 0",
+            "audit --since soon",
+            "quota set /photos --bytes 10GB",
+            "site add cloud file:///mnt --passphrase secret",
+        ] {
+            assert!(parse(line).is_err(), "{line}");
+        }
+    }
 }

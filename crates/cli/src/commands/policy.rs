@@ -1,4 +1,4 @@
-//! `holdfast policy`: what is backed up, where to, and when.
+//! `holdfast policy`: manages backup policies, which define what is backed up, to which site, and when.
 
 use std::path::{Path, PathBuf};
 
@@ -8,21 +8,28 @@ use serde_json::{Value, json};
 use types::{PolicySpec, Site, SiteId};
 
 use super::settings::{self, Name, Pattern, Rate, RootPath, ScheduleFlags, Size};
-use super::{find_policy, find_site, status};
+use super::{examples, find_policy, find_site, status};
 use crate::error::CliError;
 use crate::invocation::Invocation;
-use crate::output::{Output, complain};
-
-const CREATE_EXAMPLE: &str = "Example:
-  holdfast policy create nightly --site cloud /home --schedule '30 2 * * *' --timezone Europe/Berlin --exclude '*.tmp'";
+use crate::ui::output::{Output, warn};
 
 /// Policy commands.
 #[derive(Debug, Subcommand)]
 pub enum Command {
     /// Create a policy
-    #[command(after_help = CREATE_EXAMPLE, mut_arg("site", |arg| arg.required(true)), mut_arg("paths", |arg| arg.required(true)))]
+    #[command(mut_arg("site", |arg| arg.required(true)), mut_arg("paths", |arg| arg.required(true)))]
+    #[command(after_help = examples(&[
+        "holdfast policy create nightly --site cloud /home --schedule '30 2 * * *' --timezone Europe/Berlin",
+        "holdfast policy create manual --site cloud /photos /mail --exclude '*.tmp'",
+    ]))]
     Create(Flags),
-    /// Change the given settings of a policy; paths and exclude patterns replace the previous lists
+    /// Change settings of a policy
+    ///
+    /// Paths and exclude patterns replace the previous lists.
+    #[command(after_help = examples(&[
+        "holdfast policy update nightly --bandwidth-limit 20MiB/s",
+        "holdfast policy update nightly --clear schedule,webhook",
+    ]))]
     Update {
         #[command(flatten)]
         flags: Flags,
@@ -30,24 +37,29 @@ pub enum Command {
         #[arg(long, value_name = "SETTING", value_delimiter = ',')]
         clear: Vec<Setting>,
     },
-    /// Stop starting scheduled backups; a running job continues
+    /// Pause scheduled backups; a running job continues
+    #[command(after_help = examples(&["holdfast policy pause nightly"]))]
     Pause {
         /// Policy name
         name: String,
     },
-    /// Start scheduled backups again, from the next slot
+    /// Resume scheduled backups from the next scheduled time
+    #[command(after_help = examples(&["holdfast policy resume nightly"]))]
     Resume {
         /// Policy name
         name: String,
     },
     /// List policies with their last success and next run
+    #[command(after_help = examples(&["holdfast policy list"]))]
     List,
     /// Show all settings of a policy
+    #[command(after_help = examples(&["holdfast policy show nightly"]))]
     Show {
         /// Policy name
         name: String,
     },
     /// Delete a policy and keep its backups
+    #[command(after_help = examples(&["holdfast policy delete nightly"]))]
     Delete {
         /// Policy name
         name: String,
@@ -61,12 +73,12 @@ pub struct Flags {
     name: Name,
     /// Directories or files in the cluster to back up
     paths: Vec<RootPath>,
-    /// Site that stores the backups
+    /// Store the backups at this site
     #[arg(long)]
     site: Option<String>,
     #[command(flatten)]
     schedule: ScheduleFlags,
-    /// Exclude what matches a gitignore pattern (repeatable)
+    /// Exclude paths that match a gitignore pattern (repeatable)
     #[arg(long, value_name = "PATTERN")]
     exclude: Vec<Pattern>,
     /// Read exclude patterns from a local file, once (repeatable)
@@ -78,7 +90,7 @@ pub struct Flags {
     /// Exclude the contents of directories that have a CACHEDIR.TAG
     #[arg(long)]
     exclude_caches: bool,
-    /// Limit the upload rate of all nodes together, such as 10MiB/s; 0 is unlimited
+    /// Limit the combined upload rate of all nodes, such as 10MiB/s; 0 is unlimited
     #[arg(long, value_name = "RATE")]
     bandwidth_limit: Option<Rate>,
 }
@@ -100,13 +112,13 @@ pub async fn run(command: Command, invocation: &mut Invocation) -> Result<(), Cl
     let name = match command {
         Command::Create(flags) => {
             let empty = PolicySpec::new(&flags.name.0, SiteId::default(), &[]);
-            client.create_policy(flags.over(empty, client).await?).await?.spec.name
+            client.create_policy(flags.apply_to(empty, client).await?).await?.spec.name
         }
         Command::Update { flags, clear } => {
             let name = flags.name.0.clone();
             let mut spec = find_policy(client, &name).await?.spec;
             clear.into_iter().for_each(|setting| setting.clear(&mut spec));
-            client.update_policy(flags.over(spec, client).await?).await?;
+            client.update_policy(flags.apply_to(spec, client).await?).await?;
             name
         }
         Command::Pause { ref name } | Command::Resume { ref name } => {
@@ -124,7 +136,7 @@ pub async fn run(command: Command, invocation: &mut Invocation) -> Result<(), Cl
 
 impl Flags {
     /// Returns `spec` with the given flags applied.
-    async fn over(self, mut spec: PolicySpec, client: &Client) -> Result<PolicySpec, CliError> {
+    async fn apply_to(self, mut spec: PolicySpec, client: &Client) -> Result<PolicySpec, CliError> {
         if let Some(site) = &self.site {
             spec.site = find_site(client, site).await?.id;
         }
@@ -143,7 +155,7 @@ impl Flags {
         set.exclude_caches |= self.exclude_caches;
         spec.bandwidth_limit =
             self.bandwidth_limit.map(|rate| rate.0).or(spec.bandwidth_limit).filter(|&rate| rate > 0);
-        spec.schedule = self.schedule.over(spec.schedule);
+        spec.schedule = self.schedule.apply_to(spec.schedule);
         Ok(spec)
     }
 }
@@ -175,7 +187,7 @@ fn read_patterns(file: &Path) -> Result<Vec<Pattern>, CliError> {
     lines.map(|(number, line)| line.parse().map_err(|reason| invalid(number, reason))).collect()
 }
 
-/// The name of a site, or its number if it has just been removed.
+/// Returns the name of a site, or its ID if it has just been removed.
 pub(super) fn site_name(id: SiteId, sites: &[Site]) -> String {
     sites.iter().find(|site| site.id == id).map_or_else(|| id.to_string(), |site| site.name.clone())
 }
@@ -186,13 +198,13 @@ async fn list(client: &Client, only: Option<&str>, output: &mut Output) -> Resul
     output.table(&[&["NAME"][..], &status::COLUMNS, &["SITE", "PATHS"]].concat(), &rows)?;
     if let (Some(_), Some(Value::String(problem))) = (only, rows.first().and_then(|(_, value)| value.get("problem"))) {
         output.flush()?;
-        complain(output.format(), "warning", problem);
+        warn(output.format(), problem);
     }
     Ok(())
 }
 
 async fn show(client: &Client, name: &str, output: &mut Output) -> Result<(), CliError> {
-    let missing = || CliError::NoRecord { what: "policy", name: name.to_owned() };
+    let missing = || CliError::NotFound { what: "policy", name: name.to_owned() };
     let (_, fields) = rows(client, Some(name)).await?.pop().ok_or_else(missing)?;
     let line = |(name, value): &(&str, Value)| {
         format!("{name:22}{}", value.as_str().map_or_else(|| value.to_string(), str::to_owned))
@@ -201,7 +213,7 @@ async fn show(client: &Client, name: &str, output: &mut Output) -> Result<(), Cl
     output.result(lines.join("\n"), &Value::from_iter(fields))
 }
 
-/// Table cells and all fields of each policy, or of the one named.
+/// Returns the table cells and fields of each policy, or of the named one.
 async fn rows(client: &Client, only: Option<&str>) -> Result<Vec<(Vec<String>, settings::Fields)>, CliError> {
     let (policies, sites) = (client.policies().await?, client.sites().await?);
     let statuses = client.schedule_status().await?.policies;

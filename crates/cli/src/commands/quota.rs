@@ -1,4 +1,4 @@
-//! `holdfast quota`: what users and directories may have.
+//! `holdfast quota`: manages user and directory quotas.
 
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStrExt;
@@ -9,46 +9,56 @@ use client::{Client, FilePath, LastLink, NamedQuota, printable};
 use serde_json::{Value, json};
 use types::{Account, Limits, Quota, QuotaState};
 
+use super::examples;
 use crate::error::CliError;
 use crate::invocation::Invocation;
-use crate::text;
+use crate::ui::text;
 
-/// What to do with quotas. A quota counts the lengths of files, holes included, and files of every kind; what only
-/// snapshots keep does not count.
+/// Quota commands.
 #[derive(Debug, Subcommand)]
 pub enum Command {
-    /// Set a quota, in place of the one that is there; what is not given is not limited
+    /// Set or replace a quota; omitted limits are unlimited
+    ///
+    /// A quota counts file lengths, including holes, and inodes of all types. Data that only snapshots reference is not
+    /// counted.
+    #[command(after_help = examples(&[
+        "holdfast quota set /photos --bytes 200GiB --inodes 1000000",
+        "holdfast quota set --user 1000 --bytes 5GiB",
+    ]))]
     Set {
         #[command(flatten)]
-        whose: Whose,
-        /// The most bytes: a number, or one with KiB, MiB, GiB or TiB
+        target: Target,
+        /// Limit the total file size, such as 200GiB
         #[arg(long, value_parser = text::parse_bytes)]
         bytes: Option<u64>,
-        /// The most files of every kind
+        /// Limit the number of inodes
         #[arg(long)]
         inodes: Option<u64>,
     },
-    /// Show a quota and what is used of it
+    /// Show a quota and its usage
+    #[command(after_help = examples(&["holdfast quota show /photos", "holdfast quota show --user 1000"]))]
     Show {
         #[command(flatten)]
-        whose: Whose,
+        target: Target,
     },
     /// List quotas
+    #[command(after_help = examples(&["holdfast quota list"]))]
     List,
     /// Remove a quota
+    #[command(after_help = examples(&["holdfast quota remove /photos"]))]
     Remove {
         #[command(flatten)]
-        whose: Whose,
+        target: Target,
     },
 }
 
-/// Whose quota it is.
+/// The directory or user that a quota applies to.
 #[derive(Debug, Args)]
 #[group(required = true, multiple = false)]
-pub struct Whose {
-    /// A directory: everything below it counts
+pub struct Target {
+    /// Directory; the quota covers its whole subtree
     path: Option<OsString>,
-    /// A user, by number: everything counts that the user owns
+    /// Select the quota of this user, which covers all files that the user owns
     #[arg(long, value_name = "UID")]
     user: Option<u32>,
 }
@@ -56,22 +66,22 @@ pub struct Whose {
 pub async fn run(command: Command, invocation: &mut Invocation) -> Result<(), CliError> {
     let client = invocation.connect().await?;
     let quotas = match command {
-        Command::Set { whose, bytes, inodes } => {
-            let account = whose.account(&client).await?;
+        Command::Set { target, bytes, inodes } => {
+            let account = target.account(&client).await?;
             vec![client.set_quota(account, Limits { bytes, inodes }).await?]
         }
-        Command::Show { whose } => vec![client.quota(whose.account(&client).await?).await?],
+        Command::Show { target } => vec![client.quota(target.account(&client).await?).await?],
         Command::List => client.quotas().await?,
-        Command::Remove { whose } => {
-            let account = whose.account(&client).await?;
+        Command::Remove { target } => {
+            let account = target.account(&client).await?;
             return Ok(client.remove_quota(account).await?);
         }
     };
     let rows: Vec<_> = quotas.iter().map(|quota| (cells(quota), value(quota))).collect();
-    invocation.output.table(&["OF", "BYTES", "ALLOWED", "INODES", "ALLOWED", "STATE"], &rows)
+    invocation.output.table(&["TARGET", "BYTES USED", "BYTES LIMIT", "INODES USED", "INODES LIMIT", "STATE"], &rows)
 }
 
-impl Whose {
+impl Target {
     async fn account(&self, client: &Client) -> Result<Account, CliError> {
         match (&self.path, self.user) {
             (Some(path), _) => {
@@ -79,7 +89,7 @@ impl Whose {
                 Ok(Account::Directory(client.resolve(&path, LastLink::Follow, None).await?.lin))
             }
             (None, Some(uid)) => Ok(Account::User(uid)),
-            (None, None) => Err(CliError::Usage { message: "name a directory, or a user with --user".to_owned() }),
+            (None, None) => Err(CliError::Usage { message: "specify a directory or --user".to_owned() }),
         }
     }
 }
@@ -93,14 +103,14 @@ const fn state(state: QuotaState) -> &'static str {
 
 fn cells(NamedQuota { quota, path }: &NamedQuota) -> Vec<String> {
     let Quota { account, limits, used_bytes, used_inodes, .. } = quota;
-    let whose = if path.is_empty() { account.to_string() } else { printable(path) };
-    let allowed = |limit: Option<String>| limit.unwrap_or_else(|| "-".to_owned());
+    let target = if path.is_empty() { account.to_string() } else { printable(path) };
+    let or_dash = |limit: Option<String>| limit.unwrap_or_else(|| "-".to_owned());
     vec![
-        whose,
+        target,
         text::bytes(*used_bytes),
-        allowed(limits.bytes.map(text::bytes)),
+        or_dash(limits.bytes.map(text::bytes)),
         used_inodes.to_string(),
-        allowed(limits.inodes.map(|limit| limit.to_string())),
+        or_dash(limits.inodes.map(|limit| limit.to_string())),
         state(quota.state).to_owned(),
     ]
 }
@@ -108,9 +118,9 @@ fn cells(NamedQuota { quota, path }: &NamedQuota) -> Vec<String> {
 fn value(NamedQuota { quota, path }: &NamedQuota) -> Value {
     let mut value = json!({
         "bytes_used": quota.used_bytes,
-        "bytes_allowed": quota.limits.bytes,
+        "bytes_limit": quota.limits.bytes,
         "inodes_used": quota.used_inodes,
-        "inodes_allowed": quota.limits.inodes,
+        "inodes_limit": quota.limits.inodes,
         "state": state(quota.state),
     });
     if let Some(object) = value.as_object_mut() {
@@ -132,16 +142,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_quota_is_told_with_its_path_or_its_user() {
+    fn quota_shows_its_path_or_user() {
         let limits = Limits { bytes: Some(2048), inodes: None };
         let state = QuotaState::Enforced;
         let quota = Quota { account: Account::User(7), limits, used_bytes: 1024, used_inodes: 3, state };
         let user = NamedQuota { quota, path: Bytes::new() };
         assert_eq!(cells(&user), ["user 7", "1.00 KiB", "2.00 KiB", "3", "-", "enforced"]);
-        assert_eq!((&value(&user)["user"], &value(&user)["inodes_allowed"]), (&json!(7), &Value::Null));
+        assert_eq!((&value(&user)["user"], &value(&user)["inodes_limit"]), (&json!(7), &Value::Null));
         let account = Account::Directory(Lin(9));
         let directory = NamedQuota { quota: Quota { account, ..quota }, path: Bytes::from_static(b"/a\n") };
-        assert!(!cells(&directory)[0].contains('\n'), "a terminal does not obey it");
+        assert!(!cells(&directory)[0].contains('\n'), "control characters are escaped");
         assert_eq!((&value(&directory)["path"], &value(&directory)["directory"]), (&json!("/a\n"), &json!(9)));
     }
 }

@@ -1,4 +1,4 @@
-//! `holdfast restore`: files back from a repository; no cluster has to live.
+//! `holdfast restore`: restores a backup to a local directory, without a cluster.
 
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStrExt;
@@ -12,50 +12,52 @@ use restore::{Existing, LocalTarget, Plan, Report, RestoreError, RestoreOptions,
 use runtime::{Clock, Files, Seed};
 use serde_json::json;
 
-use super::repository::{BackupSource, warn_of_damage};
+use super::repo::open::{BackupOptions, warn_about_damage};
 use crate::error::CliError;
 use crate::invocation::Invocation;
-use crate::output::{Output, complain};
-use crate::progress::Progress;
-use crate::summary::{Copied, add_warnings};
-use crate::text;
+use crate::ui::output::{Output, warn};
+use crate::ui::progress::Progress;
+use crate::ui::summary::{Copied, add_warnings};
+use crate::ui::text;
 
-/// How often the progress line is drawn anew.
+/// Refresh interval of the progress line.
 const TICK: Duration = Duration::from_millis(200);
 
-/// Get files back from a repository into a directory; needs no cluster
+/// Arguments of `restore`.
 #[derive(Debug, Args)]
 pub struct Arguments {
     #[command(flatten)]
-    source: BackupSource,
-    /// Restore this directory or file alone, by its path in the cluster; a directory becomes the target itself
+    source: BackupOptions,
+    /// Restore only this file or directory; a directory's contents go directly into the target
     #[arg(long)]
     path: Option<OsString>,
-    /// Write into a directory that is not empty: identical files are kept, others of the same name replaced
+    /// Allow a non-empty target: keep identical files and replace those that differ
     #[arg(long)]
     overwrite: bool,
-    /// Rebuild tables that have no intact copy from the data objects of their backups
+    /// Rebuild tables that have no intact copy from the data objects
     #[arg(long)]
     rebuild_tables: bool,
-    /// Only tell what would be restored
+    /// Show what would be restored without writing anything
     #[arg(long)]
     dry_run: bool,
-    /// The directory to restore into; made if it is not there
+    /// Directory to restore into; created if missing
     target: PathBuf,
 }
 
 pub async fn run(arguments: Arguments, invocation: &mut Invocation) -> Result<(), CliError> {
     // The restore adapts to whatever limit results.
     let _ = runtime::raise_open_files_limit();
-    // Nobody can have put anything there before.
+    // A random name, so that another user cannot create the directory in advance.
     let name = format!("holdfast-restore-{}", Seed::from_os().uuid());
     let spool = Spool(std::env::temp_dir().join(name));
-    let is_told = arguments.rebuild_tables;
-    restore(arguments, spool.0.clone(), invocation).await.map_err(|error| if is_told { error } else { way_out(error) })
+    let is_rebuilding = arguments.rebuild_tables;
+    restore(arguments, spool.0.clone(), invocation)
+        .await
+        .map_err(|error| if is_rebuilding { error } else { suggest_rebuild(error) })
 }
 
-/// Names the way past a damaged table.
-fn way_out(error: CliError) -> CliError {
+/// Adds a hint about `--rebuild-tables` to an error about a damaged table.
+fn suggest_rebuild(error: CliError) -> CliError {
     match error {
         CliError::Repository(source) | CliError::Restore(RestoreError::Repository(source))
             if source.is_about_a_table() =>
@@ -66,13 +68,12 @@ fn way_out(error: CliError) -> CliError {
     }
 }
 
-/// What of the list of names does not fit in memory, and tables that were made again. It goes with the restore, however
-/// that ends: done, failed, or interrupted.
+/// Temporary directory for spilled file lists and rebuilt tables. It is removed on drop, also after an error or signal.
 struct Spool(PathBuf);
 
 impl Drop for Spool {
     fn drop(&mut self) {
-        // It lies among temporary files, and is cleared away with those if it cannot be removed now.
+        // Best effort: the system eventually cleans its temporary directory.
         let _ = Files::real().remove_dir_all(&self.0);
     }
 }
@@ -80,7 +81,7 @@ impl Drop for Spool {
 async fn restore(arguments: Arguments, spool: PathBuf, invocation: &mut Invocation) -> Result<(), CliError> {
     let (mut repository, backup) = arguments.source.open(&invocation.output).await?;
     if arguments.rebuild_tables {
-        repository = rebuilt(repository, spool.join("tables"), invocation).await?;
+        repository = rebuild_tables(repository, spool.join("tables"), invocation).await?;
     }
     let source = Source { repository, set: backup.info().set, epoch: backup.info().epoch };
     let selection = match &arguments.path {
@@ -88,70 +89,70 @@ async fn restore(arguments: Arguments, spool: PathBuf, invocation: &mut Invocati
         None => Selection::Everything,
     };
     let plan = Plan::make(&source, &selection, &Files::real(), RestoreOptions::new(spool.join("names"))).await?;
-    warn_of_damage(&source.repository, &invocation.output);
+    warn_about_damage(&source.repository, &invocation.output);
     if arguments.dry_run {
         return show_plan(&plan.summary().await?, &mut invocation.output);
     }
     let existing = if arguments.overwrite { Existing::Overwrite } else { Existing::Refuse };
     let target = LocalTarget::open(&arguments.target, existing)?;
     let progress = Progress::new("restored", &invocation.output);
-    let report = watched(&plan, target, &progress).await?;
+    let report = run_with_progress(&plan, target, &progress).await?;
     for failed in &report.failures {
         progress.warn(format!("{}: {}", failed.path, failed.reason));
     }
     progress.finish();
-    warn_of_damage(&source.repository, &invocation.output);
+    warn_about_damage(&source.repository, &invocation.output);
     show_report(&report, &mut invocation.output)?;
     outcome(&report)
 }
 
-/// Makes damaged tables again, and tells which.
-async fn rebuilt(
+/// Rebuilds damaged tables and reports the result for each backup.
+async fn rebuild_tables(
     repository: Repository<Listed>,
     dir: PathBuf,
     invocation: &Invocation,
 ) -> Result<Repository<Listed>, CliError> {
     let options = RebuildOptions { files: Files::real(), seed: Seed::from_os(), dir };
-    let (repository, told) = repository.rebuild(&options).await?;
-    for Rebuilt { epoch, runs, failure } in told {
+    let (repository, results) = repository.rebuild(&options).await?;
+    for Rebuilt { epoch, runs, failure } in results {
         let (tables, are) =
             (text::count(runs.len() as u64, "table", "tables"), if runs.len() == 1 { "is" } else { "are" });
         let damage = format!("{tables} of backup {epoch} {are} damaged");
         let line = match failure {
-            None => format!("{damage}, and made again from its objects"),
-            Some(failure) => format!("{damage}, and cannot be made again: {failure}"),
+            None => format!("{damage}; rebuilt from its data objects"),
+            Some(failure) => format!("{damage} and cannot be rebuilt: {failure}"),
         };
-        complain(invocation.output.format(), "warning", &line);
+        warn(invocation.output.format(), &line);
     }
     Ok(repository)
 }
 
-/// Tells a restore that may succeed another time from one that cannot: the repository is damaged, and nothing else is
-/// wrong.
+/// Maps a report to an error. Failures caused only by repository damage get their own exit code, because retrying
+/// cannot help.
 const fn outcome(report: &Report) -> Result<(), CliError> {
     match (report.failed, report.damaged) {
         (0, _) => Ok(()),
         (files, _) if files == report.unreadable => {
-            Err(CliError::PartialBackup { files, advice: "choose another backup with --epoch" })
+            Err(CliError::PartialBackup { files, advice: "choose another backup with --backup" })
         }
         (failed, damaged) if failed == damaged => Err(CliError::Damaged { failed }),
-        (failed, _) => Err(CliError::Partial { failed, what: "the paths" }),
+        (failed, _) => Err(CliError::Partial { failed, what: "path" }),
     }
 }
 
-async fn watched(plan: &Plan, target: LocalTarget, progress: &Progress) -> Result<Report, RestoreError> {
+async fn run_with_progress(plan: &Plan, target: LocalTarget, progress: &Progress) -> Result<Report, RestoreError> {
     let (clock, state) = (Clock::real(), Arc::new(restore::Progress::default()));
     let mut running = Box::pin(restore::run(plan, target, Arc::clone(&state)));
-    // How much it is in all is counted beside the work, and only for somebody who sees it: it reads the tables again.
-    let mut counting = progress.is_shown().then(|| Box::pin(plan.summary()));
+    // Computing the total reads the tables a second time, so do it concurrently and only if progress is visible.
+    let mut counting = progress.is_visible().then(|| Box::pin(plan.summary()));
     loop {
         tokio::select! {
             done = &mut running => return done,
             summary = async { counting.as_mut()?.await.ok() }, if counting.is_some() => {
                 counting = None;
-                progress.expect(summary.map(|summary| summary.bytes));
+                progress.set_total(summary.map(|summary| summary.bytes));
             }
-            () = clock.sleep(TICK) => progress.reach(state.files(), state.bytes()),
+            () = clock.sleep(TICK) => progress.set_counts(state.files(), state.bytes()),
         }
     }
 }
@@ -160,22 +161,22 @@ fn show_plan(summary: &Summary, output: &mut Output) -> Result<(), CliError> {
     let Summary { directories, files, symlinks, specials, link_groups, bytes, requests, bytes_fetched, unreadable } =
         summary;
     for path in unreadable {
-        complain(output.format(), "warning", &format!("{path}: its content is not in this partial backup"));
+        warn(output.format(), &format!("{path}: contents missing from this partial backup"));
     }
     let value = json!({
         "directories": directories,
         "files": files,
         "symlinks": symlinks,
         "special_files": specials,
-        "files_with_several_names": link_groups,
+        "hard_linked_files": link_groups,
         "bytes": bytes,
         "unreadable": unreadable.len(),
         "requests": requests,
         "bytes_fetched": bytes_fetched,
     });
     let line = format!(
-        "{directories} directories, {files} files ({link_groups} with several names), {symlinks} symbolic links, \
-         {specials} special files, {}; reads {} in {requests} requests",
+        "would restore {directories} directories, {files} files ({link_groups} hard-linked), {symlinks} symbolic \
+         links, {specials} special files, {}; would download {} in {requests} requests",
         text::bytes(*bytes),
         text::bytes(*bytes_fetched)
     );
@@ -214,7 +215,7 @@ mod tests {
     use crate::exit::Exit;
 
     #[test]
-    fn only_damage_is_damage_and_all_else_is_done_in_part() {
+    fn exit_code_is_corrupt_only_if_all_failures_are_damage() {
         let outcome = |failed, damaged| outcome(&Report { failed, damaged, ..Report::default() });
         assert!(outcome(0, 0).is_ok());
         let exits = [(3, 3), (3, 2), (3, 0)].map(|(failed, damaged)| outcome(failed, damaged).unwrap_err().exit());

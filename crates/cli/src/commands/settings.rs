@@ -8,7 +8,7 @@ use serde::{Deserialize, Deserializer, de};
 use serde_json::{Value, json};
 use types::{PolicySpec, Retention, ScheduleSpec, SnapshotSchedule};
 
-use crate::text;
+use crate::ui::text;
 
 /// Defines values that are validated while they are parsed, so that clap names the flag and TOML the position.
 macro_rules! validated {
@@ -59,7 +59,7 @@ fn checked<T>(text: &str, result: Result<T, impl ToString>) -> Result<String, St
 
 fn root_path(text: &str) -> Result<String, String> {
     if FilePath::new(text.to_owned()).map_err(|error| error.to_string())?.goes_up() {
-        return Err(format!("{text} contains \"..\": give the path that it resolves to"));
+        return Err(format!("{text} contains \"..\": specify the resolved path"));
     }
     let names: Vec<_> = text.split('/').filter(|name| !matches!(*name, "" | ".")).collect();
     Ok(format!("/{}", names.join("/")))
@@ -68,10 +68,10 @@ fn root_path(text: &str) -> Result<String, String> {
 /// The flags that policies and snapshot schedules have in common.
 #[derive(Debug, Args)]
 pub struct ScheduleFlags {
-    /// When to run: a cron expression ('30 2 * * *'), '@daily', or an interval ('@every 15m')
+    /// Run on this schedule: a cron expression ('30 2 * * *'), '@daily' or an interval ('@every 15m')
     #[arg(long, value_name = "EXPRESSION")]
     pub schedule: Option<Expression>,
-    /// Time zone of the schedule, such as Europe/Berlin [default: UTC]
+    /// Evaluate the schedule in this time zone, such as Europe/Berlin [default: UTC]
     #[arg(long, value_name = "ZONE")]
     pub timezone: Option<TimeZone>,
     /// POST a JSON notification to this URL on failure and on recovery
@@ -81,7 +81,7 @@ pub struct ScheduleFlags {
 
 impl ScheduleFlags {
     /// Returns `spec` with the given flags applied.
-    pub fn over(self, spec: ScheduleSpec) -> ScheduleSpec {
+    pub fn apply_to(self, spec: ScheduleSpec) -> ScheduleSpec {
         ScheduleSpec {
             expression: self.schedule.map(|new| new.0).or(spec.expression),
             timezone: self.timezone.map(|new| new.0).or(spec.timezone),
@@ -94,7 +94,7 @@ impl ScheduleFlags {
 /// Settings in display order, named as in an `apply` file. Sizes are in bytes; unset values are null.
 pub type Fields = Vec<(&'static str, Value)>;
 
-/// The settings of a policy whose site has the name `site`.
+/// Returns the settings of a policy whose site is named `site`.
 pub fn policy_fields(spec: &PolicySpec, site: &str) -> Fields {
     let fields = vec![
         ("site", json!(site)),
@@ -107,13 +107,13 @@ pub fn policy_fields(spec: &PolicySpec, site: &str) -> Fields {
     [fields, schedule_fields(&spec.schedule)].concat()
 }
 
-/// The settings of a snapshot schedule.
+/// Returns the settings of a snapshot schedule.
 pub fn snapshot_schedule_fields(settings: &SnapshotSchedule) -> Fields {
     let rules = retention_rules(settings.retention).map(|(name, count)| (name, json!((count > 0).then_some(count))));
     [schedule_fields(&settings.schedule), rules.to_vec()].concat()
 }
 
-/// The settings of any schedule.
+/// Returns the settings common to all schedules.
 pub fn schedule_fields(spec: &ScheduleSpec) -> Fields {
     vec![
         ("schedule", json!(spec.expression)),
@@ -123,7 +123,7 @@ pub fn schedule_fields(spec: &ScheduleSpec) -> Fields {
     ]
 }
 
-/// The name and count of each retention rule.
+/// Returns the name and count of each retention rule.
 pub const fn retention_rules(rules: Retention) -> [(&'static str, u32); 6] {
     [
         ("keep_last", rules.last),
@@ -141,12 +141,12 @@ fn redact(webhook: &str) -> String {
     format!("{origin}/<redacted:{}>", fingerprint(webhook))
 }
 
-/// Stands in for a value that is too long or too sensitive to print.
+/// Returns a short hash to print in place of a long or sensitive value.
 pub fn fingerprint(text: &str) -> String {
     format!("{:.8}", blake3::hash(text.as_bytes()).to_hex())
 }
 
-/// Whether a field differs from its default, and so is worth showing.
+/// Returns whether a field differs from its default.
 pub fn is_set(value: &Value) -> bool {
     ![json!(null), json!(false), json!([]), json!("")].contains(value)
 }
@@ -156,7 +156,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn root_paths_are_normalized_and_must_not_go_up() {
+    fn root_path_normalizes_and_rejects_dot_dot() {
         assert_eq!(root_path("data/./srv//..not/").unwrap(), "/data/srv/..not");
         assert_eq!(root_path("/").unwrap(), "/");
         assert!(root_path("/data/../srv").unwrap_err().contains("/data/../srv"));

@@ -1,4 +1,4 @@
-//! `holdfast status`: one screen that says whether the data is protected.
+//! `holdfast status`: summarizes the health of the cluster, backups and snapshot schedules.
 
 use serde_json::{Value, json};
 use types::{Health, Timestamp};
@@ -8,16 +8,16 @@ use super::cluster;
 use super::settings::{self, Fields};
 use crate::error::CliError;
 use crate::invocation::Invocation;
-use crate::output::{Format, Output};
+use crate::ui::output::{Format, Output};
 
-/// The headings of [`cells`], after that of the name.
+/// Headings for [`cells`], excluding the name column.
 pub(super) const COLUMNS: [&str; 4] = ["STATUS", "SCHEDULE", "LAST SUCCESS", "NEXT RUN"];
 
 pub async fn run(invocation: &mut Invocation) -> Result<(), CliError> {
     let (client, output) = (invocation.connect().await?, &mut invocation.output);
     let cluster = client.status().await?;
     let health = cluster_health(&cluster);
-    // Without a leader the call could only time out.
+    // Without a leader the request would only time out.
     let schedules = if health == "unavailable" { None } else { Some(client.schedule_status().await?) };
     let is_known = schedules.is_some();
     let v1::ScheduleStatusResponse { policies, snapshot_schedules } = schedules.unwrap_or_default();
@@ -41,7 +41,7 @@ pub async fn run(invocation: &mut Invocation) -> Result<(), CliError> {
     } else {
         print_cluster(&cluster, health, output)?;
         if is_known && policies.is_empty() {
-            output.result("\nNothing is backed up: see `holdfast policy create --help`.", &Value::Null)?;
+            output.result("\nNo backup policies: see `holdfast policy create --help`.", &Value::Null)?;
         }
         sections.iter().try_for_each(|(kind, statuses)| print_section(kind, statuses, output))?;
     }
@@ -92,7 +92,7 @@ fn print_section(kind: &str, statuses: &[v1::ScheduleStatus], output: &mut Outpu
     Ok(())
 }
 
-/// The name and the [`COLUMNS`] of a schedule. Times are shown in its time zone.
+/// Returns the name and [`COLUMNS`] of a schedule, with times in its time zone.
 pub(super) fn cells(status: &v1::ScheduleStatus) -> Vec<String> {
     let spec = status.schedule.clone().unwrap_or_default();
     let zone = schedule::time_zone(spec.timezone.as_deref()).unwrap_or(jiff::tz::TimeZone::UTC);
@@ -113,7 +113,7 @@ pub(super) fn cells(status: &v1::ScheduleStatus) -> Vec<String> {
     ]
 }
 
-/// The status of a schedule for JSON output. Times are RFC 3339, in UTC.
+/// Returns the status of a schedule for JSON output. Times are RFC 3339, in UTC.
 pub(super) fn fields(status: &v1::ScheduleStatus) -> Fields {
     let time = |time: Option<_>| json!(time.map(|time| utc(time).to_string()));
     vec![

@@ -73,7 +73,7 @@ impl Cluster {
     /// When it does not form in time.
     pub fn form(&self) -> Result<(), ClusterError> {
         let nodes = self.daemons.len();
-        let answer = self.cli(1).json(&["cluster", "init", "--first-nodes", &nodes.to_string()])?;
+        let answer = self.cli(1).json(&["cluster", "init", "--bootstrap-expect", &nodes.to_string()])?;
         let tokens = answer.get("tokens").and_then(Value::as_array).cloned().unwrap_or_default();
         for (node, token) in (2..=nodes).zip(tokens.iter().filter_map(Value::as_str)) {
             self.cli(node).ok(&["cluster", "join", token])?;

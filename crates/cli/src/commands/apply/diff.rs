@@ -4,7 +4,7 @@ use serde_json::{Value, json};
 
 use crate::commands::settings::{Fields, is_set};
 use crate::error::CliError;
-use crate::output::Output;
+use crate::ui::output::Output;
 
 /// What `apply` does to a resource.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -12,7 +12,7 @@ pub enum Action {
     Create,
     Update,
     Unchanged,
-    /// It exists in the cluster only, and is left alone.
+    /// The resource exists in the cluster but not in the file. It is not modified.
     Undeclared,
 }
 
@@ -40,7 +40,7 @@ impl Diff {
         Self { kind, name: name.to_owned(), action, changes }
     }
 
-    /// A resource that the file does not mention.
+    /// Returns the diff of a resource that the file does not mention.
     pub fn undeclared(kind: &'static str, name: &str) -> Self {
         Self { kind, name: name.to_owned(), action: Action::Undeclared, changes: Vec::new() }
     }
@@ -51,7 +51,7 @@ impl Diff {
             Action::Create => ('+', "create", ""),
             Action::Update => ('~', "update", ""),
             Action::Unchanged => ('=', "unchanged", ": unchanged"),
-            Action::Undeclared => ('?', "undeclared", ": not in the file, left as it is"),
+            Action::Undeclared => ('?', "undeclared", ": not in the file, left unchanged"),
         };
         let mut lines = vec![format!("{sign} {kind} {name}{note}")];
         for (field, old, new) in changes {

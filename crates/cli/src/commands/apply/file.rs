@@ -101,7 +101,7 @@ impl Source {
         Ok(file)
     }
 
-    /// An error as `FILE:LINE:COLUMN: reason`. The line is not quoted, because it may contain a secret.
+    /// Formats an error as `FILE:LINE:COLUMN: reason`. The line is not quoted, because it may contain a secret.
     pub fn error(&self, span: Range<usize>, reason: impl Display) -> CliError {
         let lines = self.text.get(..span.start).unwrap_or(&self.text).split('\n');
         let (line, column) = lines.fold((0, 0), |(line, _), text| (line + 1, text.chars().count() + 1));
@@ -126,7 +126,7 @@ fn parse(text: &str) -> Result<Declarations, toml::de::Error> {
 }
 
 impl PolicyEntry {
-    /// The declared settings, except for the site, which may not have an ID yet.
+    /// Returns the declared settings, except for the site, which may not have an ID yet.
     pub fn into_spec(self, name: String, current: Option<&PolicySpec>) -> PolicySpec {
         let definition = SetDefinition {
             paths: self.paths.into_inner().into_iter().map(|path| path.0).collect(),
@@ -142,7 +142,7 @@ impl PolicyEntry {
 }
 
 impl ScheduleEntry {
-    /// The declared settings.
+    /// Returns the declared settings.
     pub fn into_spec(self, name: String, current: Option<&SnapshotSchedule>) -> SnapshotSchedule {
         let retention = Retention {
             last: self.keep_last.unwrap_or(0),
@@ -161,7 +161,7 @@ impl ScheduleEntry {
 /// A file that does not mention `paused` must not undo an operator's `pause`.
 fn schedule_spec(flags: ScheduleFlags, paused: Option<bool>, current: Option<&ScheduleSpec>) -> ScheduleSpec {
     let paused = paused.unwrap_or(current.is_some_and(|current| current.paused));
-    flags.over(ScheduleSpec { paused, ..ScheduleSpec::default() })
+    flags.apply_to(ScheduleSpec { paused, ..ScheduleSpec::default() })
 }
 
 #[cfg(test)]
@@ -169,7 +169,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_example_is_valid_with_and_without_its_optional_settings() {
+    fn example_file_parses_with_and_without_optional_settings() {
         let example = include_str!("../../../../../cluster-config/backup.toml");
         let uncommented =
             example.lines().map(|line| line.strip_prefix("# ").filter(|rest| rest.contains(" = ")).unwrap_or(line));

@@ -20,10 +20,13 @@ use super::site::{self, SiteSpec};
 use super::{find_site, policy, repo};
 use crate::error::CliError;
 use crate::invocation::Invocation;
-use crate::output::{Format, complain};
-use crate::passphrase::PassphraseSource;
+use crate::ui::output::{Format, warn};
+use crate::ui::passphrase::PassphraseSource;
 
-const EXAMPLE: &str = r#"Example file (keys are the options of `site add`, `policy create` and `snapshot schedule create`):
+pub const EXAMPLES: &[&str] = &["holdfast apply -f backup.toml --dry-run", "holdfast apply -f backup.toml"];
+
+pub const FILE_EXAMPLE: &str = r#"Example file; its keys are the options of `site add`, `policy create`
+and `snapshot schedule create`:
   [site.cloud]
   url = "s3://bucket/prefix"
   kit = "cloud.kit"
@@ -39,12 +42,11 @@ const EXAMPLE: &str = r#"Example file (keys are the options of `site add`, `poli
 
 /// Arguments of `apply`.
 #[derive(Debug, Args)]
-#[command(after_help = EXAMPLE)]
 pub struct Arguments {
-    /// TOML file, or - for standard input
+    /// Read this TOML file, or standard input for -
     #[arg(short, long)]
     file: PathBuf,
-    /// Show the differences and change nothing
+    /// Show the differences without applying them
     #[arg(long)]
     dry_run: bool,
     #[command(flatten)]
@@ -66,11 +68,11 @@ pub async fn run(arguments: Arguments, invocation: &mut Invocation) -> Result<()
     // Not an error: a new cluster is often configured before its data arrives.
     for path in declared.policy.values().flat_map(|policy| policy.paths.get_ref()) {
         if let Err(error) = policy::check_root(&client, &path.0).await {
-            complain(format, "warning", &format!("{error}; backups of {} will fail until this is fixed", path.0));
+            warn(format, &format!("{error}; backups of {} will fail until this is fixed", path.0));
         }
     }
     let steps = plan(&source, declared, &client).await?;
-    // A closed pipe ends other commands successfully; here it must not skip the changes.
+    // A closed pipe makes other commands exit successfully; here it must not skip the changes.
     let printed =
         steps.iter().try_for_each(|(diff, _)| diff.print(&mut invocation.output)).and(invocation.output.flush());
 
@@ -149,12 +151,12 @@ fn plan_site(name: &str, entry: SiteEntry, current: Option<&Site>) -> Result<(Di
             message: format!("site {name} is at {url}, and its URL cannot change: declare another site"),
         });
     }
-    if current.is_none() || options.names_credentials() {
+    if current.is_none() || options.specifies_credentials() {
         options.credentials(&spec.url.parse()?)?;
     }
     let was_exported = current.is_some_and(|site| site.state.kit_exported);
     if let Some(kit) = entry.kit.as_deref().filter(|_| !was_exported) {
-        repo::check_kit_path(kit)?;
+        repo::kit::check_kit_path(kit)?;
     }
     let old = current.map(|site| site_fields(&site.into(), was_exported));
     let diff = Diff::new("site", name, old, site_fields(&spec, was_exported || entry.kit.is_some()));
@@ -203,19 +205,21 @@ async fn execute(
             let passphrase = entry.passphrase_file.clone().map_or_else(|| passphrase.clone(), PassphraseSource::from);
             if action == Action::Create {
                 site::add(client, name, spec, &entry.options, &passphrase).await?;
-            } else if action == Action::Update || entry.options.names_credentials() || entry.options.proxy.is_some() {
-                // Only the nodes can tell whether credentials have changed.
+            } else if action == Action::Update || entry.options.specifies_credentials() || entry.options.proxy.is_some()
+            {
+                // Only the nodes can detect whether the credentials have changed.
                 let current = find_site(client, name).await?;
                 if site::update(client, &current, spec, &entry.options).await?.credentials != current.credentials {
-                    complain(format, "warning", &format!("site {name}: credentials rotated"));
+                    warn(format, &format!("site {name}: credentials rotated"));
                 }
             }
             match entry.kit {
                 _ if find_site(client, name).await?.state.kit_exported => {}
-                Some(kit) => repo::export(name, &kit, &passphrase, invocation).await?,
-                None => {
-                    complain(format, "warning", &format!("backups wait for `holdfast repo kit {name} --output FILE`"))
-                }
+                Some(kit) => repo::kit::export(name, &kit, &passphrase, invocation).await?,
+                None => warn(
+                    format,
+                    &format!("backups cannot start until you run `holdfast repo kit {name} --output FILE`"),
+                ),
             }
         }
         (Desired::Undeclared, _) | (_, Action::Unchanged) => {}

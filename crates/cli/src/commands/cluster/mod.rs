@@ -1,0 +1,315 @@
+//! `holdfast cluster`: bootstrap, membership and cluster status.
+
+mod replace;
+
+use std::time::Duration;
+
+use clap::Subcommand;
+use client::Client;
+use runtime::Clock;
+use serde_json::{Value, json};
+use types::Timestamp;
+use wire::v1;
+use zeroize::Zeroizing;
+
+use self::replace::Replace;
+use super::examples;
+use crate::config::AdminIdentity;
+use crate::error::CliError;
+use crate::invocation::Invocation;
+use crate::ui::output::Format;
+use crate::ui::text;
+
+/// Polling interval of `cluster status --wait`.
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+
+/// Cluster commands.
+#[derive(Debug, Subcommand)]
+pub enum Command {
+    /// Create a cluster on the node at --socket and save the admin credentials as a context
+    #[command(after_help = examples(&[
+        "holdfast --socket /run/holdfast/holdfastd.sock cluster init --bootstrap-expect 3",
+    ]))]
+    Init {
+        /// Wait for this many nodes (1, 3 or 5) before accepting writes
+        #[arg(long, value_name = "COUNT", default_value = "3", value_parser = parse_node_count)]
+        bootstrap_expect: u32,
+        /// Save the context under this name
+        #[arg(long, default_value = "holdfast")]
+        name: String,
+    },
+    /// Join the node at --socket to a cluster
+    #[command(after_help = examples(&["holdfast --socket /run/holdfast/holdfastd.sock cluster join TOKEN"]))]
+    Join {
+        /// One-time token from `cluster init` or `cluster token`
+        token: String,
+    },
+    /// Show the nodes, the leader and any problems
+    ///
+    /// Also updates the node addresses stored in the context.
+    #[command(after_help = examples(&["holdfast cluster status", "holdfast cluster status --wait"]))]
+    Status {
+        /// Wait until the cluster accepts writes
+        #[arg(long)]
+        wait: bool,
+    },
+    /// Create one-time join tokens
+    #[command(after_help = examples(&["holdfast cluster token --count 2"]))]
+    Token {
+        /// Create this many tokens
+        #[arg(long, default_value_t = 1)]
+        count: u32,
+    },
+    /// Move the replicas and the vote of a permanently lost node to other nodes
+    ///
+    /// The new replicas are backfilled from the surviving nodes. If the node is still online, only the replicas on its
+    /// failed volumes are moved.
+    #[command(after_help = examples(&[
+        "holdfast cluster replace 3 --dry-run",
+        "holdfast cluster replace 3 --with 4",
+        "holdfast cluster replace 2 --lost-volume 6ba7b810-9dad-11d1-80b4-00c04fd430c8",
+    ]))]
+    Replace(Replace),
+    /// Accept a clock jump reported by `cluster status`
+    ///
+    /// Cluster time follows the leader's clock, but runs at most ten minutes ahead of the time that is known to have
+    /// elapsed. After a longer outage of the whole cluster, or if a clock is set wrongly, cluster time advances slowly
+    /// from its last value and nothing expires by age. This lasts until the clock is corrected or you accept its time.
+    #[command(after_help = examples(&["holdfast cluster accept-time 2026-01-31T12:00:00Z"]))]
+    AcceptTime {
+        /// Leader's clock time, as shown by `cluster status`
+        #[arg(value_parser = text::parse_time)]
+        time: Timestamp,
+    },
+}
+
+pub async fn run(command: Command, invocation: &mut Invocation) -> Result<(), CliError> {
+    match command {
+        Command::Init { bootstrap_expect, name } => init(bootstrap_expect, &name, invocation).await,
+        Command::Join { token } => join(token, invocation).await,
+        Command::Status { wait } => {
+            let client = invocation.connect().await?;
+            let status = if wait { wait_until_ready(&client).await? } else { client.status().await? };
+            show_status(&status, invocation)
+        }
+        Command::Token { count } => {
+            let tokens = invocation.connect().await?.create_tokens(count).await?;
+            invocation.output.result(tokens.join("\n"), &json!({ "tokens": tokens }))
+        }
+        Command::Replace(arguments) => replace::run(arguments, invocation).await,
+        Command::AcceptTime { time } => {
+            let now = text::exact_time(invocation.connect().await?.accept_time(time).await?);
+            invocation.output.result(format!("cluster time is now {now}"), &json!({ "state_time": now }))
+        }
+    }
+}
+
+async fn init(bootstrap_expect: u32, name: &str, invocation: &mut Invocation) -> Result<(), CliError> {
+    require_socket(invocation)?;
+    // The admin key is issued only once, so check first that it can be saved.
+    invocation.cluster.prepare(name)?;
+    let admin = std::env::var("USER").unwrap_or_else(|_| "admin".to_owned());
+    let created =
+        invocation.connect().await?.initialize(v1::InitializeRequest { first_nodes: bootstrap_expect, admin }).await?;
+    let identity = AdminIdentity {
+        cluster: created.cluster.clone(),
+        endpoints: vec![created.address.clone()],
+        authority_pem: created.authority_pem,
+        certificate_pem: created.admin_certificate_pem,
+        key_pem: Zeroizing::new(created.admin_key_pem),
+    };
+    // Even if saving fails, the cluster now exists and its tokens must be printed.
+    let saved = invocation.cluster.add(name, identity);
+    let mut lines = vec![format!(
+        "created cluster {} at {} (expected nodes: {bootstrap_expect})",
+        created.cluster, created.address
+    )];
+    if let Ok(file) = &saved {
+        lines.push(format!("saved the admin credentials as context {name:?} in {}", file.display()));
+    }
+    if !created.tokens.is_empty() {
+        lines.push("run one of these commands on each of the other nodes:".to_owned());
+        lines.extend(created.tokens.iter().map(|token| format!("  holdfast --socket SOCKET cluster join {token}")));
+    }
+    let value = json!({
+        "cluster": created.cluster,
+        "address": created.address,
+        "context": saved.is_ok().then_some(name),
+        "config": saved.as_ref().ok(),
+        "tokens": created.tokens,
+    });
+    invocation.output.result(lines.join("\n"), &value)?;
+    saved.map(drop)
+}
+
+async fn join(token: String, invocation: &mut Invocation) -> Result<(), CliError> {
+    require_socket(invocation)?;
+    let joined = invocation.connect().await?.join(token).await?;
+    let line = format!("joined cluster {} as node {}", joined.cluster, joined.node);
+    invocation.output.result(line, &json!({ "node": joined.node, "cluster": joined.cluster }))
+}
+
+fn require_socket(invocation: &Invocation) -> Result<(), CliError> {
+    match invocation.cluster.socket {
+        Some(_) => Ok(()),
+        None => {
+            Err(CliError::Usage { message: "this command must run on the node itself: pass its --socket".to_owned() })
+        }
+    }
+}
+
+/// Polls until the cluster is ready.
+async fn wait_until_ready(client: &Client) -> Result<v1::ClusterStatus, CliError> {
+    let clock = Clock::real();
+    loop {
+        let status = client.status().await?;
+        if status.ready {
+            return Ok(status);
+        }
+        clock.sleep(POLL_INTERVAL).await;
+    }
+}
+
+fn show_status(status: &v1::ClusterStatus, invocation: &mut Invocation) -> Result<(), CliError> {
+    let addresses: Vec<_> = status.nodes.iter().filter_map(|node| Some(node.node.as_ref()?.address.clone())).collect();
+    invocation.cluster.update_endpoints(&status.cluster, &addresses)?;
+    if invocation.output.format() == Format::Json {
+        return invocation.output.result("", &value(status));
+    }
+    invocation.output.result(summary(status), &Value::Null)?;
+    let rows: Vec<_> = status.nodes.iter().map(|node| (cells(node, status), Value::Null)).collect();
+    invocation.output.table(&["NODE", "ADDRESS", "ROLE", "STATE", "DATA", "DISK USED", "CAPACITY"], &rows)?;
+    let warnings = status.warnings.iter().map(|warning| format!("! {warning}"));
+    warnings.chain(clock_jump_hint(status)).try_for_each(|line| invocation.output.result(line, &Value::Null))
+}
+
+/// Describes a clock jump, if any, and the command that accepts it.
+fn clock_jump_hint(status: &v1::ClusterStatus) -> Option<String> {
+    let (state, shown) = (format_time(status.state_time)?, format_time(status.time_jump?.shown)?);
+    Some(format!(
+        "  cluster time is {state}, but the leader's clock shows {shown}; if the clock is correct, run:\n  holdfast \
+         cluster accept-time {shown}"
+    ))
+}
+
+fn format_time(time: Option<v1::Timestamp>) -> Option<String> {
+    Some(text::exact_time(time?.try_into().ok()?))
+}
+
+fn summary(status: &v1::ClusterStatus) -> String {
+    let members = status.nodes.len();
+    let state = match status.ready {
+        true => "ready".to_owned(),
+        false => format!("bootstrapping, {members} of {} expected nodes have joined", status.first_nodes),
+    };
+    let leader = status.leader.map_or_else(|| "no leader".to_owned(), |leader| format!("leader is node {leader}"));
+    let reachable = status.nodes.iter().filter(|node| node.reachable).count();
+    format!("cluster {}: {state}; {reachable} of {members} nodes online, {leader}", status.cluster)
+}
+
+fn cells(node: &v1::NodeStatus, status: &v1::ClusterStatus) -> Vec<String> {
+    let record = node.node.clone().unwrap_or_default();
+    let role = match (node.role(), status.leader == Some(record.id)) {
+        (v1::NodeRole::Voter, true) => "leader",
+        (role, _) => role_name(role),
+    };
+    let state = state(node);
+    let used = node.capacity_bytes.saturating_sub(node.free_bytes);
+    let sizes = match node.reachable {
+        true => {
+            [text::bytes(node.block_bytes), percentage(used, node.capacity_bytes), text::bytes(node.capacity_bytes)]
+        }
+        false => ["?", "?", "?"].map(str::to_owned),
+    };
+    [vec![record.id.to_string(), record.address, role.to_owned(), state], sizes.to_vec()].concat()
+}
+
+fn state(node: &v1::NodeStatus) -> String {
+    let secrets = match &node.missing_secrets[..] {
+        [] => None,
+        missing => Some(format!("missing secrets: {}", missing.join(", "))),
+    };
+    let failed = match node.failed_volumes.len() {
+        0 => None,
+        count => {
+            Some(format!("{count} of {} volumes failed", node.node.as_ref().map_or(0, |record| record.volumes.len())))
+        }
+    };
+    let missing = match node.missing_copies {
+        0 => None,
+        count => Some(text::count(count, "missing replica", "missing replicas")),
+    };
+    let diverged = node.state_differs.then(|| "state diverged".to_owned());
+    match (node.reachable, [secrets, failed, missing, diverged].into_iter().flatten().collect::<Vec<_>>()) {
+        (false, _) => "offline".to_owned(),
+        (true, problems) if problems.is_empty() => "ok".to_owned(),
+        (true, problems) => problems.join("; "),
+    }
+}
+
+/// Formats a percentage, rounded down so that a nearly full disk is not shown as full.
+fn percentage(part: u64, total: u64) -> String {
+    let percent = (u128::from(part) * 100).checked_div(u128::from(total)).unwrap_or(0);
+    format!("{percent}%")
+}
+
+const fn role_name(role: v1::NodeRole) -> &'static str {
+    match role {
+        v1::NodeRole::Voter => "voter",
+        v1::NodeRole::Learner => "learner",
+        v1::NodeRole::Unspecified => "unknown",
+    }
+}
+
+pub(super) fn value(status: &v1::ClusterStatus) -> Value {
+    let node = |node: &v1::NodeStatus| {
+        let record = node.node.clone().unwrap_or_default();
+        json!({
+            "node": record.id,
+            "address": record.address,
+            "volumes": record.volumes,
+            "role": role_name(node.role()),
+            "reachable": node.reachable,
+            "capacity_bytes": node.capacity_bytes,
+            "free_bytes": node.free_bytes,
+            "block_bytes": node.block_bytes,
+            "missing_secrets": node.missing_secrets,
+            "missing_replicas": node.missing_copies,
+            "missing_since": format_time(node.missing_since),
+            "damaged_blocks": node.damaged_blocks,
+            "backfilling_groups": node.joining_groups,
+            "state_diverged": node.state_differs,
+            "unreconciled_volumes": node.unreconciled_volumes,
+            "failed_volumes": node.failed_volumes.iter().map(failed_volume).collect::<Vec<_>>(),
+        })
+    };
+    json!({
+        "cluster": status.cluster,
+        "answered_by": status.answered_by,
+        "leader": status.leader,
+        "term": status.term,
+        "applied_index": status.applied_index,
+        "bootstrap_expect": status.first_nodes,
+        "ready": status.ready,
+        "placement_groups": status.placement_groups,
+        "state_time": format_time(status.state_time),
+        "time_jump": status.time_jump.map(|jump| {
+            json!({ "from": format_time(jump.from), "leader_clock": format_time(jump.shown) })
+        }),
+        "nodes": status.nodes.iter().map(node).collect::<Vec<_>>(),
+        "warnings": status.warnings,
+    })
+}
+
+fn failed_volume(failed: &v1::FailedVolume) -> Value {
+    json!({ "volume": failed.volume, "directory": failed.dir, "reason": failed.reason })
+}
+
+fn parse_node_count(text: &str) -> Result<u32, String> {
+    match text.parse() {
+        Ok(count @ (1 | 3 | 5)) => Ok(count),
+        _ => {
+            Err("expected 1, 3 or 5: an even number of nodes tolerates no more failures than one node fewer".to_owned())
+        }
+    }
+}

@@ -1,0 +1,130 @@
+use std::ffi::OsString;
+use std::os::unix::ffi::OsStrExt;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use bytes::Bytes;
+use clap::Args;
+use client::{Client, FilePath, LastLink};
+use restore::{Existing, LocalTarget, RelativePath};
+use runtime::Tasks;
+use types::{FileKind, Name, SnapshotId};
+
+use super::{At, path, try_each_path};
+use crate::error::CliError;
+use crate::invocation::Invocation;
+use crate::transfer::{Download, DownloadReport};
+use crate::ui::output::Output;
+use crate::ui::progress::Progress;
+use crate::ui::summary::add_warnings;
+
+/// Arguments of `fs get`.
+#[derive(Debug, Args)]
+pub struct Arguments {
+    /// Sources in the cluster, then the local destination: an existing directory or a new path
+    #[arg(required = true, num_args = 2.., value_name = "PATH")]
+    paths: Vec<OsString>,
+    /// Copy directories recursively, preserving modes, owners, times, extended attributes, links and holes
+    #[arg(short, long)]
+    recursive: bool,
+    #[command(flatten)]
+    at: At,
+}
+
+pub async fn run(arguments: Arguments, invocation: &mut Invocation) -> Result<(), CliError> {
+    let Some((to, from)) = arguments.paths.split_last() else { return Ok(()) };
+    let to = Path::new(to);
+    if from.len() > 1 && !to.is_dir() {
+        let message = format!("{} is not a directory, but several sources were given", to.display());
+        return Err(CliError::Usage { message });
+    }
+    let reading = arguments.at.open("fs get", invocation).await?;
+    let (client, snapshot) = (reading.client.clone(), reading.snapshot);
+    let progress = Arc::new(Progress::new("downloaded", &invocation.output));
+    let tasks = invocation.tasks.clone();
+    let get = Get { client, tasks, snapshot, to, recursive: arguments.recursive, progress: Arc::clone(&progress) };
+    let mut total = DownloadReport::default();
+    let get_one = async |source: &OsString| get.source(source).await.map(|report| total.add(report));
+    let failed = try_each_path(from, get_one, |error| progress.warn(error)).await?;
+    total.failed += failed;
+    progress.finish();
+    show(&total, &mut invocation.output)?;
+    match total.failed {
+        0 => reading.finish().await,
+        failed => Err(CliError::Partial { failed, what: "file" }),
+    }
+}
+
+/// Shared state for downloading several sources to one destination.
+struct Get<'a> {
+    client: Client,
+    tasks: Tasks,
+    snapshot: Option<SnapshotId>,
+    to: &'a Path,
+    recursive: bool,
+    progress: Arc<Progress>,
+}
+
+impl Get<'_> {
+    async fn source(&self, source: &OsString) -> Result<DownloadReport, CliError> {
+        let source = path(source)?;
+        let found = self.client.resolve(&source, LastLink::Follow, self.snapshot).await?;
+        let is_directory = found.kind == FileKind::Directory;
+        if is_directory && !self.recursive {
+            return Err(CliError::Usage { message: format!("{source} is a directory: use --recursive") });
+        }
+        let (dir, relative) = local_destination(self.to, &source, is_directory)?;
+        let target = LocalTarget::open(&dir, Existing::Overwrite)?;
+        let (client, tasks) = (self.client.clone(), self.tasks.clone());
+        let download = Download::new(client, tasks, self.snapshot, target, Arc::clone(&self.progress));
+        download.run(found.lin, relative).await
+    }
+}
+
+/// Returns the local directory to open and the destination path relative to it.
+fn local_destination(to: &Path, source: &FilePath, is_directory: bool) -> Result<(PathBuf, RelativePath), CliError> {
+    let child = |name: &Name| RelativePath::root().join(name);
+    if to.is_dir() {
+        return Ok((to.to_owned(), source.last().map_or_else(RelativePath::root, child)));
+    }
+    if is_directory {
+        return Ok((to.to_owned(), RelativePath::root()));
+    }
+    // A trailing `/` denotes a directory, but `file_name` ignores it, so another file could be overwritten.
+    let text = to.as_os_str().as_bytes();
+    if text.ends_with(b"/") || text.ends_with(b"/.") {
+        let message = format!("{} is not an existing directory: create it, or remove the trailing slash", to.display());
+        return Err(CliError::Usage { message });
+    }
+    let invalid = || CliError::Usage { message: format!("{} is not a valid file name", to.display()) };
+    let name = to.file_name().ok_or_else(invalid)?;
+    let name = Name::new(Bytes::copy_from_slice(name.as_bytes())).map_err(|_| invalid())?;
+    let dir = to.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new("."));
+    // Do not create the parent of a single file: a missing parent is probably a typo.
+    dir.metadata().map_err(|error| CliError::local("write into", dir, error))?;
+    Ok((dir.to_owned(), child(&name)))
+}
+
+fn show(report: &DownloadReport, output: &mut Output) -> Result<(), CliError> {
+    let (mut line, mut value) = (report.copied.line(), report.copied.value());
+    add_warnings(&report.warnings, &mut line, &mut value);
+    value.insert("failed".to_owned(), report.failed.into());
+    output.summary(line, &value.into())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn destination_with_trailing_slash_is_never_a_file() {
+        let dir = tempfile::tempdir().unwrap();
+        let source = FilePath::new("/a").unwrap();
+        let resolve = |name: &str| local_destination(&dir.path().join(name), &source, false);
+        let found = resolve("b").unwrap();
+        assert_eq!(found, (dir.path().to_owned(), RelativePath::root().join(&Name::new("b").unwrap())));
+        for name in ["b/", "b/."] {
+            assert!(matches!(resolve(name), Err(CliError::Usage { .. })), "{name}");
+        }
+    }
+}

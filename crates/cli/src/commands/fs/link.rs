@@ -1,0 +1,50 @@
+use std::ffi::OsString;
+use std::os::unix::ffi::OsStrExt;
+
+use bytes::Bytes;
+use clap::Args;
+use client::{LastLink, Session};
+use types::{Change, Create, FileKind, NewInode};
+
+use super::destination::{Destination, Location};
+use super::{new_inode, path};
+use crate::error::CliError;
+use crate::invocation::Invocation;
+
+/// Arguments of `fs ln`.
+#[derive(Debug, Args)]
+pub struct Arguments {
+    /// Link target
+    target: OsString,
+    /// New path, or an existing directory
+    link: OsString,
+    /// Create a symbolic link; the target need not exist
+    #[arg(short, long)]
+    symbolic: bool,
+}
+
+pub async fn run(arguments: Arguments, invocation: &mut Invocation) -> Result<(), CliError> {
+    let session = invocation.open_session().await?;
+    let link = path(&arguments.link)?;
+    let destination = Destination::find(session.client(), &link).await?;
+    let last = arguments.target.as_bytes().rsplit(|&byte| byte == b'/').find(|part| !part.is_empty());
+    // Any non-directory type works here: neither kind of link can be a directory.
+    let location = destination.locate(last, FileKind::Symlink)?;
+    let change = match arguments.symbolic {
+        true => symbolic(&arguments.target, location),
+        false => hard(&session, &arguments.target, location).await?,
+    };
+    session.execute_one("create the link", change).await.map_err(CliError::at(&link))?;
+    Ok(session.close().await?)
+}
+
+fn symbolic(target: &OsString, location: Location) -> Change {
+    let target = Bytes::copy_from_slice(target.as_bytes());
+    let inode = NewInode { target, ..new_inode(FileKind::Symlink, 0o777) };
+    Change::Create(Create::new(location.parent, location.name, inode))
+}
+
+async fn hard(session: &Session, target: &OsString, location: Location) -> Result<Change, CliError> {
+    let found = session.client().resolve(&path(target)?, LastLink::Keep, None).await?;
+    Ok(Change::Link { lin: found.lin, parent: location.parent, name: location.name })
+}

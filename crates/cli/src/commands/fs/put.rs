@@ -1,0 +1,146 @@
+use std::ffi::OsString;
+use std::os::unix::ffi::OsStrExt;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use clap::Args;
+use client::Session;
+use runtime::Tasks;
+use types::{Create, FileKind};
+
+use super::destination::{Destination, Location};
+use super::{new_inode, path, try_each_path};
+use crate::error::CliError;
+use crate::invocation::Invocation;
+use crate::transfer::{Report, Upload, read_stream, write_all};
+use crate::ui::output::Output;
+use crate::ui::progress::Progress;
+use crate::ui::text;
+
+/// Arguments of `fs put`.
+#[derive(Debug, Args)]
+pub struct Arguments {
+    /// Local sources (- for standard input), then the destination: an existing directory or a new path
+    #[arg(required = true, num_args = 2.., value_name = "PATH")]
+    paths: Vec<OsString>,
+    /// Copy directories recursively, preserving modes, owners, times, extended attributes, links and holes
+    #[arg(short, long)]
+    recursive: bool,
+}
+
+pub async fn run(arguments: Arguments, invocation: &mut Invocation) -> Result<(), CliError> {
+    let Some((to, from)) = arguments.paths.split_last() else { return Ok(()) };
+    let session = invocation.open_session().await?;
+    let destination = Destination::find(session.client(), &path(to)?).await?;
+    destination.check_count(from.len())?;
+    let progress = Arc::new(Progress::new("uploaded", &invocation.output));
+    progress.set_total(total_size(from));
+    let upload = Upload::new(session.clone(), invocation.tasks.clone(), Arc::clone(&progress));
+    let tasks = invocation.tasks.clone();
+    let warnings = Arc::clone(&progress);
+    let mut put = Put { session, tasks, upload, destination, recursive: arguments.recursive, progress };
+    let mut streamed = 0;
+    let put_one = async |source: &OsString| put.source(source).await.map(|bytes| streamed += bytes);
+    let failed = try_each_path(from, put_one, |error| warnings.warn(error)).await?;
+    let Put { session, upload, progress, .. } = put;
+    let mut report = upload.finish().await?;
+    report.copied.files += from.iter().filter(|source| *source == "-").count() as u64;
+    report.copied.bytes += streamed;
+    report.failed += failed;
+    progress.finish();
+    session.close().await?;
+    show(&report, &mut invocation.output)?;
+    match report.failed {
+        0 => Ok(()),
+        failed => Err(CliError::Partial { failed, what: "file" }),
+    }
+}
+
+/// Returns the total size of the sources, if all are regular files.
+fn total_size(sources: &[OsString]) -> Option<u64> {
+    let size = |source: &OsString| {
+        let metadata = Path::new(source).symlink_metadata().ok()?;
+        metadata.is_file().then_some(metadata.len())
+    };
+    sources.iter().map(size).sum()
+}
+
+/// Shared state for uploading several sources to one destination.
+struct Put {
+    session: Session,
+    tasks: Tasks,
+    upload: Upload,
+    destination: Destination,
+    recursive: bool,
+    progress: Arc<Progress>,
+}
+
+impl Put {
+    /// Uploads one source and returns the number of bytes read from standard input.
+    async fn source(&mut self, source: &OsString) -> Result<u64, CliError> {
+        if source == "-" {
+            return self.standard_input().await;
+        }
+        let source = Path::new(source);
+        match (is_directory(source)?, self.recursive) {
+            (true, false) => {
+                let message = format!("{} is a directory: use --recursive", source.display());
+                return Err(CliError::Usage { message });
+            }
+            (true, true) => put_directory(&mut self.upload, source, &self.destination).await?,
+            (false, _) => {
+                let location = self.destination.locate(source.file_name().map(OsStrExt::as_bytes), FileKind::File)?;
+                self.upload.file(source, location.parent, location.name).await?;
+            }
+        }
+        Ok(0)
+    }
+
+    async fn standard_input(&self) -> Result<u64, CliError> {
+        let Location { parent, name } = self.destination.locate(None, FileKind::File)?;
+        let inode = new_inode(FileKind::File, 0o644);
+        let mut writer = self.session.write_file(Create { replace: true, ..Create::new(parent, name, inode) });
+        let tasks = &self.tasks;
+        let mut pieces = read_stream(tasks, PathBuf::from("standard input"));
+        match write_all(&mut writer, &mut pieces, &tasks.shutdown(), &self.progress).await {
+            Ok(()) => Ok(writer.finish().await?.size),
+            Err(error) => {
+                writer.abandon().await;
+                Err(error)
+            }
+        }
+    }
+}
+
+async fn put_directory(upload: &mut Upload, source: &Path, destination: &Destination) -> Result<(), CliError> {
+    match (destination, source_name(source)) {
+        // `put -r . /here`: the source has no name, so its contents go into the directory.
+        (Destination::Into(directory), None) => upload.entries(source.to_owned(), *directory).await,
+        (destination, name) => {
+            let Location { parent, name } = destination.locate(name, FileKind::Directory)?;
+            upload.directory(source.to_owned(), parent, name).await
+        }
+    }
+}
+
+/// Returns the last component of `source`, or `None` if it ends in `.` or `..` or is the root.
+fn source_name(source: &Path) -> Option<&[u8]> {
+    let bytes = source.as_os_str().as_bytes();
+    let ends_in_dot = bytes == b"." || bytes.ends_with(b"/.") || bytes.ends_with(b"/./");
+    source.file_name().filter(|_| !ends_in_dot).map(OsStrExt::as_bytes)
+}
+
+fn is_directory(path: &Path) -> Result<bool, CliError> {
+    let metadata = path.symlink_metadata().map_err(|error| CliError::local("read", path, error))?;
+    Ok(metadata.is_dir())
+}
+
+fn show(report: &Report, output: &mut Output) -> Result<(), CliError> {
+    let (mut line, mut value) = (report.copied.line(), report.copied.value());
+    value.insert("changed_while_read".to_owned(), report.changed.into());
+    value.insert("failed".to_owned(), report.failed.into());
+    if report.changed > 0 {
+        line.push_str(&format!("; {} changed while being read", text::count(report.changed, "file", "files")));
+    }
+    output.summary(line, &value.into())
+}

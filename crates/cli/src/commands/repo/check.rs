@@ -1,0 +1,120 @@
+//! `holdfast repo check`: verifies a repository and prints what is damaged.
+
+use clap::Args;
+use repo::{CheckDepth, CheckOptions, CheckReport, Finding, Uncommitted, check_without_key};
+use runtime::Files;
+use serde_json::{Value, json};
+use types::ErrorKind;
+
+use super::open::RepositoryOptions;
+use crate::error::CliError;
+use crate::invocation::Invocation;
+use crate::ui::text;
+
+/// Arguments of `repo check`.
+#[derive(Debug, Args)]
+pub struct Arguments {
+    #[command(flatten)]
+    repository: RepositoryOptions,
+    /// Check only the metadata and the existence and length of objects
+    #[arg(long, conflicts_with = "deep")]
+    quick: bool,
+    /// Also decrypt every block and verify its digest
+    #[arg(long)]
+    deep: bool,
+    /// Verify only the checksums of data objects, which needs no key
+    #[arg(long, conflicts_with_all = ["quick", "deep", "passphrase_file"])]
+    without_key: bool,
+}
+
+impl Arguments {
+    pub async fn run(self, invocation: &mut Invocation) -> Result<(), CliError> {
+        let report = match self.check().await {
+            // A repository too damaged to open is a finding, not a failure of the check.
+            Err(CliError::Repository(error)) if error.kind() == ErrorKind::Corrupt => {
+                let value = json!({ "message": error.to_string() });
+                invocation.output.result(error, &value)?;
+                return Err(CliError::DamageFound { findings: 1 });
+            }
+            report => report?,
+        };
+        for finding in &report.findings {
+            invocation.output.result(finding, &finding_value(finding))?;
+        }
+        for name in &report.foreign {
+            invocation
+                .output
+                .result(format!("{}: foreign file, ignored", name.escape_debug()), &json!({ "foreign": name }))?;
+        }
+        for epoch in &report.rebuildable {
+            let line = format!(
+                "the tables of backup {epoch} can be rebuilt from its data objects with `holdfast restore \
+                 --rebuild-tables`"
+            );
+            invocation.output.result(line, &json!({ "rebuildable": epoch }))?;
+        }
+        for Uncommitted { epoch, objects } in &report.uncommitted {
+            let line = format!(
+                "backup {epoch} has {} but no commit: its job is still running or has failed, or the commit is lost",
+                text::count(*objects, "object", "objects")
+            );
+            invocation.output.result(line, &json!({ "uncommitted": epoch, "objects": objects }))?;
+        }
+        show_report(&report, invocation)?;
+        match report.findings_total {
+            0 => Ok(()),
+            findings => Err(CliError::DamageFound { findings }),
+        }
+    }
+
+    async fn check(&self) -> Result<CheckReport, CliError> {
+        if self.without_key {
+            return Ok(check_without_key(&self.repository.site().await?).await?);
+        }
+        let depth = match (self.quick, self.deep) {
+            (true, _) => CheckDepth::Structure,
+            (_, true) => CheckDepth::Blocks,
+            _ => CheckDepth::Bytes,
+        };
+        let dir = std::env::temp_dir().join(format!("holdfast-check-{}", std::process::id()));
+        let options = CheckOptions::new(depth, Files::real(), dir);
+        Ok(self.repository.list().await?.check(&options).await?)
+    }
+}
+
+fn finding_value(finding: &Finding) -> Value {
+    let mut value = json!({ "name": finding.name(), "message": finding.what() });
+    if let (Finding::Rows(rows), Some(object)) = (finding, value.as_object_mut()) {
+        object.insert("backups".to_owned(), json!({ "first": rows.first, "last": rows.last }));
+        object.insert("table".to_owned(), json!(rows.table.name()));
+        object.insert("lin".to_owned(), json!(rows.lin));
+        object.insert("path".to_owned(), rows.path.as_deref().map_or(Value::Null, text::name));
+    }
+    value
+}
+
+fn show_report(report: &CheckReport, invocation: &mut Invocation) -> Result<(), CliError> {
+    let CheckReport { backups, runs, objects, rows, bytes, blocks, findings_total, .. } = report;
+    let value = json!({
+        "backups": backups,
+        "sorted_runs": runs,
+        "objects": objects,
+        "rows": rows,
+        "bytes": bytes,
+        "blocks": blocks,
+        "errors": findings_total,
+    });
+    let errors = match findings_total {
+        0 => "no errors".to_owned(),
+        found => text::count(*found, "error", "errors"),
+    };
+    let line = format!(
+        "checked {}, {}, {}, {}, {}: {errors}",
+        text::count(*backups, "backup", "backups"),
+        text::count(*runs, "table file", "table files"),
+        text::count(*objects, "object", "objects"),
+        text::count(*rows, "row", "rows"),
+        text::count(*blocks, "block", "blocks")
+    );
+    invocation.output.result(line, &value)
+}

@@ -1,0 +1,141 @@
+//! `holdfast repo ls`: lists the files in a backup, in the same format as `holdfast fs ls`.
+
+use std::ffi::OsString;
+use std::os::unix::ffi::OsStrExt;
+
+use clap::Args;
+use repo::{Backup, InodeRecord, RootRecord};
+use types::{Attributes, FileKind, Lin};
+
+use super::open::BackupOptions;
+use crate::error::CliError;
+use crate::invocation::Invocation;
+use crate::ui::listing::{self, ListEntry, Style};
+use crate::ui::output::{Output, warn};
+
+/// Arguments of `repo ls`.
+#[derive(Debug, Args)]
+pub struct Arguments {
+    #[command(flatten)]
+    source: BackupOptions,
+    /// Paths as they were in the cluster [default: the backed-up paths]
+    paths: Vec<OsString>,
+    /// Show mode, link count, owner, group, size and modification time
+    #[arg(short, long)]
+    long: bool,
+    /// List subdirectories recursively
+    #[arg(short = 'R', long)]
+    recursive: bool,
+}
+
+struct Lister<'a> {
+    backup: Backup,
+    output: &'a mut Output,
+    style: Style,
+}
+
+#[derive(Clone, Copy, Debug)]
+enum Depth {
+    One,
+    Tree,
+}
+
+impl Arguments {
+    pub async fn run(self, invocation: &mut Invocation) -> Result<(), CliError> {
+        let (_, backup) = self.source.open(&invocation.output).await?;
+        let style = if self.long { Style::Long } else { Style::Short };
+        let depth = if self.recursive { Depth::Tree } else { Depth::One };
+        let mut lister = Lister { backup, output: &mut invocation.output, style };
+        if self.paths.is_empty() {
+            return lister.roots(lister.backup.info().roots.clone()).await;
+        }
+        for path in &self.paths {
+            let path = path.as_bytes();
+            let missing = || CliError::NotFound { what: "path", name: path.escape_ascii().to_string() };
+            let entry = lister.backup.lookup(components(path)).await?.ok_or_else(missing)?;
+            lister.path(path, entry.lin, depth).await?;
+        }
+        Ok(())
+    }
+}
+
+impl Lister<'_> {
+    async fn roots(&mut self, roots: Vec<RootRecord>) -> Result<(), CliError> {
+        for root in roots {
+            self.show(&root.path, &root.path, root.lin).await?;
+        }
+        Ok(())
+    }
+
+    /// Lists a directory, or shows a single file.
+    async fn path(&mut self, path: &[u8], lin: Lin, depth: Depth) -> Result<(), CliError> {
+        let record = self.backup.inode(lin).await?.and_then(|row| row.inode);
+        if record.is_some_and(|record| record.kind != FileKind::Directory) {
+            return self.show(path, path, lin).await.map(drop);
+        }
+        match depth {
+            Depth::One => self.directory(path, lin).await.map(drop),
+            Depth::Tree => self.tree(path, lin).await,
+        }
+    }
+
+    /// Lists depth first, so that memory holds only the directories along one path and their siblings.
+    async fn tree(&mut self, path: &[u8], lin: Lin) -> Result<(), CliError> {
+        let mut stack = vec![(path.to_vec(), lin)];
+        while let Some((path, lin)) = stack.pop() {
+            listing::print_header(&path, self.output)?;
+            let mut subdirectories = self.directory(&path, lin).await?;
+            listing::print_footer(self.output)?;
+            subdirectories.reverse();
+            stack.append(&mut subdirectories);
+        }
+        Ok(())
+    }
+
+    async fn directory(&mut self, path: &[u8], lin: Lin) -> Result<Vec<(Vec<u8>, Lin)>, CliError> {
+        let mut directories = Vec::new();
+        let mut entries = self.backup.directory(lin).await?;
+        while let Some(row) = entries.next().await? {
+            let Some(entry) = row.entry else { continue };
+            let name = row.name.as_bytes();
+            let child = [path.strip_suffix(b"/").unwrap_or(path), name].join(&b'/');
+            if self.show(&child, name, entry.lin).await? == Some(FileKind::Directory) {
+                directories.push((child, entry.lin));
+            }
+        }
+        Ok(directories)
+    }
+
+    /// Prints a file and returns its type.
+    async fn show(&mut self, path: &[u8], name: &[u8], lin: Lin) -> Result<Option<FileKind>, CliError> {
+        let Some(record) = self.backup.inode(lin).await?.and_then(|row| row.inode) else { return Ok(None) };
+        let attributes = attributes(lin, &record);
+        let target = (record.kind == FileKind::Symlink).then_some(&record.target[..]);
+        let device = record.kind.is_device().then(|| std::str::from_utf8(&record.target).ok()?.parse().ok()).flatten();
+        ListEntry { path, name, attributes: &attributes, target, device }.show(self.style, self.output)?;
+        if self.backup.info().unreadable.contains(&lin) {
+            let warning = format!("{}: contents missing from this partial backup", String::from_utf8_lossy(path));
+            warn(self.output.format(), &warning);
+        }
+        Ok(Some(record.kind))
+    }
+}
+
+fn components(path: &[u8]) -> Vec<&[u8]> {
+    path.split(|&byte| byte == b'/').filter(|name| !name.is_empty()).collect()
+}
+
+const fn attributes(lin: Lin, record: &InodeRecord) -> Attributes {
+    Attributes {
+        lin,
+        kind: record.kind,
+        mode: record.mode,
+        uid: record.uid,
+        gid: record.gid,
+        nlink: record.nlink,
+        size: record.size,
+        atime: record.atime,
+        mtime: record.mtime,
+        ctime: record.ctime,
+    }
+}

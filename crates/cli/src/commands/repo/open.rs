@@ -1,0 +1,205 @@
+//! Options that select and unlock a repository and one of its backups.
+
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use clap::Args;
+use repo::{Backup, CatalogEntry, Commit, Listed, RecoveryKit, Repository, Unlock};
+use runtime::{Clock, Files, blocking};
+use site::settings::from_kit_url;
+use site::{Config, Retry, Site, SiteError};
+use types::Epoch;
+use zeroize::Zeroizing;
+
+use crate::commands::site::{AccessOptions, SiteOptions};
+use crate::error::CliError;
+use crate::ui::output::{Output, warn};
+use crate::ui::passphrase::{PassphraseSource, Prompt};
+
+/// Retries per request. With backoff they span about two minutes, so that a long restore survives a short outage.
+const RETRIES: u32 = 8;
+/// Retries while the site has never answered: about eight seconds.
+const RETRIES_BEFORE_CONTACT: u32 = 4;
+/// Initial backoff; it doubles with each retry.
+const RETRY_FIRST: Duration = Duration::from_millis(500);
+/// Request timeout: enough for the largest object at 2 Mbit/s.
+const REQUEST_DEADLINE: Duration = Duration::from_mins(5);
+
+/// Options that select a repository.
+#[derive(Clone, Debug, Args)]
+#[group(required = true, multiple = true, args = ["kit", "url"])]
+pub struct RepositoryOptions {
+    /// Locate and unlock the repository with this recovery kit
+    #[arg(long, value_name = "FILE", conflicts_with = "passphrase_file")]
+    kit: Option<PathBuf>,
+    /// Open the repository at this URL with its passphrase; with --kit, override the kit's URL
+    #[arg(long)]
+    url: Option<String>,
+    #[command(flatten)]
+    passphrase: PassphraseSource,
+    #[command(flatten)]
+    access: Box<AccessOptions>,
+}
+
+/// Options that select a backup in a repository.
+#[derive(Clone, Debug, Args)]
+pub struct BackupOptions {
+    #[command(flatten)]
+    repository: RepositoryOptions,
+    #[command(flatten)]
+    backup: BackupSelector,
+}
+
+#[derive(Clone, Debug, Default, Args)]
+struct BackupSelector {
+    /// Use the backup with this number [default: the newest]
+    #[arg(long = "backup", alias = "epoch", value_name = "NUMBER")]
+    epoch: Option<u64>,
+    /// Use a backup of this policy; required if the repository has several policies
+    #[arg(long)]
+    policy: Option<String>,
+}
+
+impl RepositoryOptions {
+    async fn unlock(&self) -> Result<Unlock, CliError> {
+        Ok(match &self.kit {
+            Some(file) => Unlock::Kit(read_kit(file)?),
+            None => Unlock::Passphrase(self.passphrase.read(Prompt::Once).await?),
+        })
+    }
+
+    /// Connects to the repository's site.
+    pub async fn site(&self) -> Result<Site, CliError> {
+        let in_kit = self.kit.as_deref().map(read_kit).transpose()?.map(|kit| kit.url);
+        let url = self.url.as_ref().or(in_kit.as_ref());
+        let url = url.ok_or_else(|| CliError::Usage { message: "specify --kit or --url".to_owned() })?;
+        open_site(url, in_kit.as_deref(), &self.access).await
+    }
+
+    /// Opens the repository and reads its commits.
+    pub async fn list(&self) -> Result<Repository<Listed>, CliError> {
+        Ok(Repository::open(&self.site().await?, self.unlock().await?).await?.list().await?)
+    }
+}
+
+impl BackupOptions {
+    /// Opens the repository and loads the backup, warning about any damage found.
+    pub async fn open(&self, output: &Output) -> Result<(Repository<Listed>, Backup), CliError> {
+        let (site, unlock) = (self.repository.site().await?, self.repository.unlock().await?);
+        let mut repository = Box::pin(Repository::open_head(&site, unlock)).await?;
+        warn_about_damage(&repository, output);
+        warn_about_suspects(&repository, output);
+        let backup = repository.load(&self.backup.find(&repository)?).await?;
+        Ok((repository, backup))
+    }
+}
+
+impl BackupSelector {
+    /// Finds the newest matching backup. Policies are matched by name, because a recreated policy has a new set ID.
+    fn find(&self, repository: &Repository<Listed>) -> Result<CatalogEntry, CliError> {
+        let mut matching = repository.head().map(Commit::catalog).unwrap_or_default();
+        matching.retain(|backup| {
+            self.epoch.is_none_or(|epoch| backup.epoch == Epoch(epoch))
+                && self.policy.as_ref().is_none_or(|policy| backup.policy == *policy)
+        });
+        self.check_not_lost(repository, matching.last())?;
+        let policies: BTreeSet<_> = matching.iter().map(|backup| backup.policy.as_str()).collect();
+        if policies.len() > 1 {
+            let policies = Vec::from_iter(policies).join(", ");
+            let message =
+                format!("the repository has backups of several policies: choose one with --policy ({policies})");
+            return Err(CliError::Usage { message });
+        }
+        matching.pop().ok_or_else(|| self.not_found())
+    }
+
+    /// Fails if the requested backup is known to be lost, so that an older one is never silently substituted.
+    fn check_not_lost(&self, repository: &Repository<Listed>, found: Option<&CatalogEntry>) -> Result<(), CliError> {
+        let is_requested = |lost: &&repo::LostBackup| match (self.epoch, found) {
+            (Some(epoch), None) => lost.epoch == Epoch(epoch),
+            (Some(_), Some(_)) => false,
+            (None, _) => repository.head().is_none_or(|head| lost.number > head.number),
+        };
+        match (repository.lost().iter().find(is_requested), found) {
+            (None, _) => Ok(()),
+            (Some(lost), None) => Err(lost.error().into()),
+            (Some(lost), Some(found)) => Err(CliError::NewestLost { source: lost.error(), readable: found.epoch }),
+        }
+    }
+
+    fn not_found(&self) -> CliError {
+        let of_policy = self.policy.as_ref().map(|policy| format!(" of policy {policy:?}")).unwrap_or_default();
+        let number = self.epoch.map(|epoch| format!(" {epoch}")).unwrap_or_default();
+        CliError::NoMatch {
+            what: format!(
+                "backup{number}{of_policy} in the repository: `holdfast repo list` shows the available backups"
+            ),
+        }
+    }
+}
+
+/// Opens a site with this user's credentials, timeouts and retries. A plain `url` inherits the settings in `kit_url` if
+/// both have the same provider.
+pub async fn open_site(url: &str, kit_url: Option<&str>, access: &AccessOptions) -> Result<Site, CliError> {
+    let (location, mut settings) = from_kit_url(url)?;
+    if let Some((original, remembered)) = kit_url.map(from_kit_url).transpose()?
+        && original.provider() == location.provider()
+        && settings == types::SiteSettings::default()
+    {
+        settings = remembered;
+    }
+    let options = SiteOptions::from(access.clone());
+    let (settings, url) = (options.settings(&location, settings)?, location.clone());
+    let load = move || Ok(Config { settings: settings.clone(), credentials: options.credentials(&url)? });
+    let retry = Retry::new(&Clock::real(), RETRIES, RETRY_FIRST).before_contact(RETRIES_BEFORE_CONTACT);
+    let open = || {
+        let (location, load) = (location.clone(), load.clone());
+        blocking(move || Site::connect(&location, load))
+    };
+    let site = retry.run("open the site", SiteError::kind, open).await?;
+    Ok(site.steady(REQUEST_DEADLINE, retry))
+}
+
+/// Warns about the damaged metadata skipped since the last call.
+pub fn warn_about_damage<S>(repository: &Repository<S>, output: &Output) {
+    for damage in repository.take_damage() {
+        warn(output.format(), &format_args!("warning: {damage}"));
+    }
+}
+
+/// Warns about unauthenticated objects that may be the damaged commit of a newer backup.
+pub fn warn_about_suspects(repository: &Repository<Listed>, output: &Output) {
+    for suspect in repository.suspects() {
+        let warning = format!(
+            "WARNING: THE NEWEST BACKUP MAY BE MISSING: {} is named like a newer commit but does not authenticate; \
+             unless it is \
+             a stray file, backup {} is lost",
+            suspect.commit, suspect.epoch
+        );
+        warn(output.format(), &warning);
+    }
+}
+
+/// Reads a recovery kit.
+pub fn read_kit(file: &Path) -> Result<RecoveryKit, CliError> {
+    let bytes = Zeroizing::new(Files::real().read(file)?);
+    let text = std::str::from_utf8(&bytes).unwrap_or_default();
+    text.parse().map_err(|source| CliError::Kit { file: file.to_owned(), source })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn missing_backup_error_repeats_the_selection() {
+        let message = |epoch, policy: Option<&str>| {
+            let choice = BackupSelector { epoch, policy: policy.map(str::to_owned) };
+            choice.not_found().to_string().split(" in the").next().unwrap_or_default().to_owned()
+        };
+        assert_eq!(message(None, None), "no backup");
+        assert_eq!(message(Some(4), None), "no backup 4");
+        assert_eq!(message(Some(4), Some("daily")), "no backup 4 of policy \"daily\"");
+    }
+}

@@ -1,0 +1,89 @@
+//! `holdfast snapshot`: manages cluster-wide snapshots.
+
+mod schedule;
+
+use clap::Subcommand;
+use serde_json::{Value, json};
+use types::{Snapshot, SnapshotState};
+
+use super::examples;
+use crate::error::CliError;
+use crate::invocation::Invocation;
+use crate::ui::text;
+
+/// Snapshot commands.
+#[derive(Debug, Subcommand)]
+pub enum Command {
+    /// Create a snapshot
+    #[command(after_help = examples(&["holdfast snapshot create monday"]))]
+    Create {
+        /// Snapshot name
+        name: String,
+    },
+    /// Manage snapshot schedules and retention
+    #[command(subcommand)]
+    #[command(after_help = examples(&[
+        "holdfast snapshot schedule create hourly --schedule '@every 1h' --keep-last 24",
+    ]))]
+    Schedule(schedule::Command),
+    /// List snapshots
+    #[command(after_help = examples(&["holdfast snapshot list"]))]
+    List,
+    /// Delete a snapshot; its space is reclaimed in the background
+    #[command(after_help = examples(&["holdfast snapshot delete monday"]))]
+    Delete {
+        /// Snapshot name
+        name: String,
+    },
+}
+
+pub async fn run(command: Command, invocation: &mut Invocation) -> Result<(), CliError> {
+    let client = invocation.connect().await?;
+    match command {
+        Command::Create { name } => {
+            let created = client.create_snapshot(&name).await?;
+            let line = format!("created snapshot {} at revision {}", created.name, created.revision);
+            invocation.output.result(line, &value(&created))
+        }
+        Command::Schedule(command) => schedule::run(command, &client, &mut invocation.output).await,
+        Command::List => {
+            let rows: Vec<_> =
+                client.snapshots().await?.iter().map(|snapshot| (cells(snapshot), value(snapshot))).collect();
+            invocation.output.table(&["NAME", "CREATED", "REVISION", "STATE", "PINS"], &rows)
+        }
+        Command::Delete { name } => {
+            let found = client.snapshots().await?.into_iter();
+            let found = found.filter(|snapshot| snapshot.state == SnapshotState::Live).find(|found| found.name == name);
+            let missing = || CliError::NotFound { what: "snapshot", name: name.clone() };
+            Ok(client.delete_snapshot(found.ok_or_else(missing)?.id).await?)
+        }
+    }
+}
+
+const fn state(state: SnapshotState) -> &'static str {
+    match state {
+        SnapshotState::Live => "live",
+        SnapshotState::Dying => "deleting",
+    }
+}
+
+fn cells(snapshot: &Snapshot) -> Vec<String> {
+    vec![
+        snapshot.name.clone(),
+        text::time(snapshot.created),
+        snapshot.revision.to_string(),
+        state(snapshot.state).to_owned(),
+        snapshot.pins.to_string(),
+    ]
+}
+
+fn value(snapshot: &Snapshot) -> Value {
+    json!({
+        "id": snapshot.id,
+        "name": snapshot.name,
+        "revision": snapshot.revision,
+        "created": text::decimal(snapshot.created),
+        "state": state(snapshot.state),
+        "pins": snapshot.pins,
+    })
+}

@@ -1,0 +1,373 @@
+//! The CLI configuration file and its contexts.
+//!
+//! A context holds the addresses of a cluster. Its certificates and private key (mode 0600) are stored in a directory
+//! named after it, next to the configuration file. Unknown keys are rejected, so that typos do not go unnoticed.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+
+use clap::Args;
+use runtime::Files;
+use serde::{Deserialize, Serialize};
+use wire::{Authority, ClientTls, Endpoint, Identity};
+use zeroize::Zeroizing;
+
+use crate::error::CliError;
+
+/// Admin socket of a packaged `holdfastd`.
+const DEFAULT_SOCKET: &str = "/run/holdfast/holdfastd.sock";
+const AUTHORITY_FILE: &str = "authority.pem";
+const CERTIFICATE_FILE: &str = "admin.pem";
+const KEY_FILE: &str = "admin.key";
+/// Temporary file used to test that a directory is writable.
+const PROBE_FILE: &str = ".probe";
+/// Exceeds the combined size of the key and certificates.
+const PROBE_LENGTH: usize = 16 << 10;
+const PUBLIC_MODE: u32 = 0o644;
+const SECRET_MODE: u32 = 0o600;
+
+/// Global options that select a cluster.
+#[derive(Clone, Debug, Default, Args)]
+#[command(next_help_heading = "Global options")]
+pub struct ClusterOptions {
+    /// Connect to the admin socket of a local node
+    #[arg(long, global = true, value_name = "PATH", env = "HOLDFAST_SOCKET", conflicts_with = "context")]
+    pub socket: Option<PathBuf>,
+    /// Use this context instead of the current one
+    #[arg(long, global = true, value_name = "NAME", env = "HOLDFAST_CONTEXT")]
+    pub context: Option<String>,
+    /// Use this configuration file [default: ~/.config/holdfast/config.toml]
+    #[arg(long, global = true, value_name = "FILE", env = "HOLDFAST_CONFIG")]
+    pub config: Option<PathBuf>,
+}
+
+/// The configuration file.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Configuration {
+    /// The context used when `--context` is not given.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub current: Option<String>,
+    /// Contexts by name.
+    #[serde(default)]
+    pub contexts: BTreeMap<String, Context>,
+}
+
+/// The identity and addresses of a cluster.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Context {
+    /// Cluster ID.
+    pub cluster: String,
+    /// Node addresses as `host:port`, tried in order.
+    pub endpoints: Vec<String>,
+}
+
+/// The admin credentials issued by `cluster init`.
+pub struct AdminIdentity {
+    pub cluster: String,
+    pub endpoints: Vec<String>,
+    pub authority_pem: String,
+    pub certificate_pem: String,
+    pub key_pem: Zeroizing<String>,
+}
+
+impl ClusterOptions {
+    /// Returns the endpoints to connect to: `--socket`, else the selected context, else the default socket.
+    pub fn endpoints(&self) -> Result<Vec<Endpoint>, CliError> {
+        if let Some(socket) = &self.socket {
+            return Ok(vec![Endpoint::Unix(socket.clone())]);
+        }
+        let file = self.file()?;
+        let configuration = Configuration::read(&file)?;
+        match self.context.as_ref().or(configuration.current.as_ref()) {
+            Some(name) => configuration.endpoints(&file, name),
+            None if Path::new(DEFAULT_SOCKET).exists() => Ok(vec![Endpoint::Unix(DEFAULT_SOCKET.into())]),
+            None => Err(CliError::NoCluster { file }),
+        }
+    }
+
+    /// Checks that a new context can be saved: the name is unused, and its directories are writable and have free
+    /// space.
+    pub fn prepare(&self, name: &str) -> Result<(), CliError> {
+        self.check_new(name)?;
+        let file = self.file()?;
+        let dir = dir(&file, name);
+        let files = Files::real();
+        files.create_dirs(&dir)?;
+        let probed = [Some(&*dir), file.parent()].into_iter().flatten().try_for_each(|dir| probe(&files, dir));
+        // `add` creates the directory again.
+        let _ = std::fs::remove_dir(&dir);
+        probed
+    }
+
+    fn check_new(&self, name: &str) -> Result<(), CliError> {
+        let is_dir_name = !name.is_empty() && !name.starts_with('.') && !name.contains('/');
+        if !is_dir_name {
+            return Err(CliError::Usage { message: format!("invalid context name {name:?}") });
+        }
+        match Configuration::read(&self.file()?)?.contexts.contains_key(name) {
+            true => Err(CliError::Exists {
+                what: "context",
+                name: name.to_owned(),
+                advice: "choose another name with --name",
+            }),
+            false => Ok(()),
+        }
+    }
+
+    /// Saves credentials as a new context and makes it current. The credential files are written first, so that the
+    /// configuration never refers to missing files.
+    pub fn add(&self, name: &str, identity: AdminIdentity) -> Result<PathBuf, CliError> {
+        let file = self.file()?;
+        let mut configuration = Configuration::read(&file)?;
+        let files = Files::real();
+        let dir = dir(&file, name);
+        files.create_dirs(&dir)?;
+        files.write_atomic(&dir.join(AUTHORITY_FILE), identity.authority_pem.as_bytes(), PUBLIC_MODE)?;
+        files.write_atomic(&dir.join(CERTIFICATE_FILE), identity.certificate_pem.as_bytes(), PUBLIC_MODE)?;
+        files.write_atomic(&dir.join(KEY_FILE), identity.key_pem.as_bytes(), SECRET_MODE)?;
+        let context = Context { cluster: identity.cluster, endpoints: identity.endpoints };
+        configuration.contexts.insert(name.to_owned(), context);
+        configuration.current = Some(name.to_owned());
+        configuration.write(&file)?;
+        Ok(file)
+    }
+
+    /// Returns all contexts, sorted by name, each with whether it is current.
+    pub fn contexts(&self) -> Result<Vec<(String, Context, bool)>, CliError> {
+        let Configuration { current, contexts } = Configuration::read(&self.file()?)?;
+        let is_current = |name: &String| current.as_ref() == Some(name);
+        Ok(contexts.into_iter().map(|(name, context)| (name.clone(), context, is_current(&name))).collect())
+    }
+
+    /// Sets the current context.
+    pub fn set_current(&self, name: &str) -> Result<(), CliError> {
+        let file = self.file()?;
+        let mut configuration = Configuration::read(&file)?;
+        configuration.get(name)?;
+        configuration.current = Some(name.to_owned());
+        configuration.write(&file)
+    }
+
+    /// Removes a context and its credentials. The configuration is updated first, so that it never refers to missing
+    /// files.
+    pub fn remove(&self, name: &str) -> Result<(), CliError> {
+        let file = self.file()?;
+        let mut configuration = Configuration::read(&file)?;
+        configuration.get(name)?;
+        configuration.contexts.remove(name);
+        configuration.current = configuration.current.filter(|current| current != name);
+        configuration.write(&file)?;
+        let (files, dir) = (Files::real(), dir(&file, name));
+        for file_name in [KEY_FILE, CERTIFICATE_FILE, AUTHORITY_FILE] {
+            files.remove_if_there(&dir.join(file_name))?;
+        }
+        // Fails, as intended, if the user has other files in the directory.
+        let _ = std::fs::remove_dir(&dir);
+        Ok(())
+    }
+
+    /// Stores the cluster's current node addresses in the context, so that it keeps working if the first node is lost.
+    pub fn update_endpoints(&self, cluster: &str, addresses: &[String]) -> Result<(), CliError> {
+        if self.socket.is_some() || addresses.is_empty() {
+            return Ok(());
+        }
+        let file = self.file()?;
+        let mut configuration = Configuration::read(&file)?;
+        let Some(name) = self.context.clone().or_else(|| configuration.current.clone()) else { return Ok(()) };
+        let found = configuration.contexts.get_mut(&name).filter(|context| context.cluster == cluster);
+        match found.filter(|context| context.endpoints != addresses) {
+            Some(context) => {
+                context.endpoints = addresses.to_vec();
+                configuration.write(&file)
+            }
+            None => Ok(()),
+        }
+    }
+
+    fn file(&self) -> Result<PathBuf, CliError> {
+        if let Some(file) = &self.config {
+            return Ok(file.clone());
+        }
+        let dir = match std::env::var_os("XDG_CONFIG_HOME").filter(|dir| !dir.is_empty()) {
+            Some(dir) => PathBuf::from(dir),
+            None => {
+                let home = std::env::var_os("HOME").filter(|dir| !dir.is_empty());
+                let missing = || CliError::Usage { message: "$HOME is not set: specify --config".to_owned() };
+                PathBuf::from(home.ok_or_else(missing)?).join(".config")
+            }
+        };
+        Ok(dir.join("holdfast/config.toml"))
+    }
+}
+
+impl Configuration {
+    /// Reads the file, treating a missing file as empty.
+    fn read(file: &Path) -> Result<Self, CliError> {
+        match Files::real().read(file) {
+            Err(error) if error.is_not_found() => Ok(Self::default()),
+            bytes => Self::decode(file, bytes?),
+        }
+    }
+
+    /// Parses the contents of the file.
+    pub fn decode(file: &Path, bytes: Vec<u8>) -> Result<Self, CliError> {
+        let invalid = |reason| CliError::Configuration { file: file.to_owned(), reason };
+        let text = String::from_utf8(bytes).map_err(|error| invalid(error.to_string()))?;
+        toml::from_str(&text).map_err(|error| invalid(error.to_string()))
+    }
+
+    /// Serializes the configuration.
+    pub fn encode(&self, file: &Path) -> Result<String, CliError> {
+        toml::to_string(self)
+            .map_err(|error| CliError::Configuration { file: file.to_owned(), reason: error.to_string() })
+    }
+
+    fn write(&self, file: &Path) -> Result<(), CliError> {
+        let text = self.encode(file)?;
+        if let Some(dir) = file.parent() {
+            Files::real().create_dirs(dir)?;
+        }
+        Ok(Files::real().write_atomic(file, text.as_bytes(), SECRET_MODE)?)
+    }
+
+    fn get(&self, name: &str) -> Result<&Context, CliError> {
+        self.contexts.get(name).ok_or_else(|| CliError::NotFound { what: "context", name: name.to_owned() })
+    }
+
+    fn endpoints(&self, file: &Path, name: &str) -> Result<Vec<Endpoint>, CliError> {
+        let context = self.get(name)?;
+        let dir = dir(file, name);
+        let identity =
+            Identity::new(read_text(&dir.join(CERTIFICATE_FILE))?.to_string(), read_text(&dir.join(KEY_FILE))?);
+        let tls = ClientTls {
+            server_name: format!("{}.holdfast", context.cluster),
+            authority: Authority(read_text(&dir.join(AUTHORITY_FILE))?.to_string()),
+            identity: Some(identity),
+        };
+        let endpoint = |address: &String| Endpoint::Tcp { address: address.clone(), tls: tls.clone() };
+        Ok(context.endpoints.iter().map(endpoint).collect())
+    }
+}
+
+/// Returns the directory that holds the credentials of a context.
+fn dir(file: &Path, name: &str) -> PathBuf {
+    file.parent().unwrap_or(Path::new(".")).join(name)
+}
+
+/// Writes and removes a file at least as large as the credentials.
+fn probe(files: &Files, dir: &Path) -> Result<(), CliError> {
+    let path = dir.join(PROBE_FILE);
+    files.write_atomic(&path, &[0; PROBE_LENGTH], SECRET_MODE)?;
+    Ok(files.remove(&path)?)
+}
+
+fn read_text(file: &Path) -> Result<Zeroizing<String>, CliError> {
+    let bytes = Files::real().read(file)?;
+    let text = String::from_utf8(bytes)
+        .map_err(|_| CliError::Configuration { file: file.to_owned(), reason: "not a PEM file".to_owned() })?;
+    Ok(Zeroizing::new(text))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::fs::PermissionsExt;
+
+    use super::*;
+
+    fn options(dir: &Path) -> ClusterOptions {
+        ClusterOptions { config: Some(dir.join("config.toml")), ..ClusterOptions::default() }
+    }
+
+    fn identity() -> AdminIdentity {
+        AdminIdentity {
+            cluster: "c".into(),
+            endpoints: vec!["n1:7400".into(), "n2:7400".into()],
+            authority_pem: "authority".into(),
+            certificate_pem: "certificate".into(),
+            key_pem: Zeroizing::new("key".into()),
+        }
+    }
+
+    #[test]
+    fn added_context_becomes_current() {
+        let dir = tempfile::tempdir().unwrap();
+        let options = options(dir.path());
+        assert!(matches!(options.endpoints(), Err(CliError::NoCluster { .. })));
+        options.check_new("home").unwrap();
+        options.add("home", identity()).unwrap();
+        let names: Vec<_> = options.endpoints().unwrap().iter().map(Endpoint::name).collect();
+        assert_eq!(names, ["n1:7400", "n2:7400"]);
+        let key = dir.path().join("home/admin.key");
+        assert_eq!(key.metadata().unwrap().permissions().mode() & 0o777, 0o600);
+        assert!(matches!(options.check_new("home"), Err(CliError::Exists { .. })));
+    }
+
+    #[test]
+    fn prepare_detects_an_unwritable_directory() {
+        let dir = tempfile::tempdir().unwrap();
+        let options = options(dir.path());
+        Files::real().write_atomic(&dir.path().join("home"), b"in the way", 0o600).unwrap();
+        let error = options.prepare("home").unwrap_err();
+        assert!(error.to_string().contains("home"), "{error}");
+        options.prepare("work").unwrap();
+        assert!(!dir.path().join("work").exists() && !dir.path().join(PROBE_FILE).exists());
+    }
+
+    #[test]
+    fn remove_deletes_the_key_and_clears_current() {
+        let dir = tempfile::tempdir().unwrap();
+        let options = options(dir.path());
+        options.add("home", identity()).unwrap();
+        options.add("work", identity()).unwrap();
+        assert!(matches!(options.set_current("nowhere"), Err(CliError::NotFound { .. })));
+        options.set_current("home").unwrap();
+        let contexts: Vec<_> =
+            options.contexts().unwrap().into_iter().map(|(name, _, is_current)| (name, is_current)).collect();
+        assert_eq!(contexts, [("work".to_owned(), false), ("home".to_owned(), true)]);
+
+        options.remove("home").unwrap();
+        assert!(!dir.path().join("home").exists());
+        assert!(matches!(options.endpoints(), Err(CliError::NoCluster { .. })));
+        options.check_new("home").unwrap();
+        assert!(matches!(options.remove("home"), Err(CliError::NotFound { .. })));
+        assert_eq!(options.contexts().unwrap().len(), 1);
+    }
+
+    #[test]
+    fn update_endpoints_ignores_other_clusters() {
+        let dir = tempfile::tempdir().unwrap();
+        let options = options(dir.path());
+        options.add("home", identity()).unwrap();
+        options.update_endpoints("another", &["x:1".into()]).unwrap();
+        options.update_endpoints("c", &["n2:7400".into(), "n3:7400".into()]).unwrap();
+        let names: Vec<_> = options.endpoints().unwrap().iter().map(Endpoint::name).collect();
+        assert_eq!(names, ["n2:7400", "n3:7400"]);
+    }
+
+    #[test]
+    fn context_name_cannot_escape_its_directory() {
+        let dir = tempfile::tempdir().unwrap();
+        for name in ["", "..", "a/b", ".hidden"] {
+            assert!(matches!(options(dir.path()).check_new(name), Err(CliError::Usage { .. })), "{name:?}");
+        }
+    }
+
+    #[test]
+    fn errors_name_unknown_keys_and_contexts() {
+        let dir = tempfile::tempdir().unwrap();
+        let file = dir.path().join("config.toml");
+        Files::real().write_atomic(&file, b"curent = \"home\"\n", 0o600).unwrap();
+        let error = options(dir.path()).endpoints().unwrap_err();
+        assert!(error.to_string().contains("curent"), "{error}");
+        Files::real().write_atomic(&file, b"current = \"work\"\n", 0o600).unwrap();
+        assert!(matches!(options(dir.path()).endpoints(), Err(CliError::NotFound { name, .. }) if name == "work"));
+    }
+
+    #[test]
+    fn socket_needs_no_configuration() {
+        let options = ClusterOptions { socket: Some("/n1.sock".into()), ..ClusterOptions::default() };
+        assert!(matches!(&options.endpoints().unwrap()[..], [Endpoint::Unix(path)] if path == Path::new("/n1.sock")));
+    }
+}

@@ -1,0 +1,113 @@
+//! Graceful shutdown on SIGINT and SIGTERM, so that no partly written files remain.
+//!
+//! A dedicated task receives signals and forwards them to the command. A command that is blocked writing to a stalled
+//! reader cannot respond; in that case the task exits the process itself.
+
+use std::time::Duration;
+
+use runtime::{Clock, OnError, Tasks};
+use tokio::signal::unix::{self, SignalKind};
+use tokio::sync::mpsc;
+
+use crate::error::CliError;
+use crate::exit::Signal;
+
+/// Time allowed for tasks to clean up. A second signal cuts it short.
+const GRACE: Duration = Duration::from_secs(5);
+/// Time allowed for the command to receive a signal. It takes longer only if it is blocked on output.
+const DELIVERY_TIMEOUT: Duration = Duration::from_secs(1);
+/// Time allowed after cleanup for closing the session.
+const EXIT_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// The command's end of the signal channel.
+pub struct Signals {
+    receiver: mpsc::Receiver<Signal>,
+}
+
+impl Signals {
+    /// Installs the signal handlers. `force_exit` is called if the command does not receive a signal or does not exit
+    /// in time.
+    pub fn watch(force_exit: impl FnOnce(Signal) + Send + 'static) -> Result<Self, CliError> {
+        let watch = |kind| unix::signal(kind).map_err(|source| CliError::Start { source });
+        let signals =
+            OsSignals { interrupt: watch(SignalKind::interrupt())?, terminate: watch(SignalKind::terminate())? };
+        // Capacity 1: a free slot shows that the previous signal was received.
+        let (sender, receiver) = mpsc::channel(1);
+        // Separate from the command's tasks, which are awaited on shutdown.
+        let tasks = Tasks::new("signals");
+        tasks.spawn("forward signals", OnError::Log, async move { force_exit(signals.forward(&sender).await) });
+        Ok(Self { receiver })
+    }
+
+    /// Runs `command`, cancelling it if a signal arrives.
+    pub async fn run_until_signal<T>(
+        &mut self,
+        command: impl Future<Output = Result<T, CliError>>,
+    ) -> Result<T, CliError> {
+        tokio::select! {
+            result = command => result,
+            Some(signal) = self.receiver.recv() => Err(CliError::Stopped { signal }),
+        }
+    }
+
+    /// Stops the remaining tasks and waits for them.
+    pub async fn drain(&mut self, tasks: &Tasks) {
+        tokio::select! {
+            // Tasks that miss the deadline are terminated with the process.
+            _ = tasks.close(GRACE) => {}
+            Some(_) = self.receiver.recv() => {}
+        }
+    }
+}
+
+struct OsSignals {
+    interrupt: unix::Signal,
+    terminate: unix::Signal,
+}
+
+impl OsSignals {
+    async fn next(&mut self) -> Signal {
+        tokio::select! {
+            _ = self.interrupt.recv() => Signal::Interrupt,
+            _ = self.terminate.recv() => Signal::Terminate,
+        }
+    }
+
+    /// Forwards signals to the command. Returns the first signal once the process is overdue to exit.
+    async fn forward(mut self, command: &mpsc::Sender<Signal>) -> Signal {
+        let clock = Clock::real();
+        let first = self.next().await;
+        match deliver(first, command, &clock).await {
+            Delivery::Received => {
+                if let Ok(second) = clock.timeout(GRACE, self.next()).await {
+                    deliver(second, command, &clock).await;
+                }
+                clock.sleep(EXIT_TIMEOUT).await;
+            }
+            Delivery::Finished => clock.sleep(DELIVERY_TIMEOUT).await,
+            Delivery::Blocked => {}
+        }
+        first
+    }
+}
+
+/// The result of forwarding a signal.
+enum Delivery {
+    Received,
+    /// The command is blocked in a system call.
+    Blocked,
+    /// The command has finished and is only flushing its output.
+    Finished,
+}
+
+async fn deliver(signal: Signal, command: &mpsc::Sender<Signal>, clock: &Clock) -> Delivery {
+    let received = async {
+        command.send(signal).await.ok()?;
+        command.reserve().await.ok().map(drop)
+    };
+    match clock.timeout(DELIVERY_TIMEOUT, received).await {
+        Ok(Some(())) => Delivery::Received,
+        Ok(None) => Delivery::Finished,
+        Err(_) => Delivery::Blocked,
+    }
+}

@@ -1,0 +1,125 @@
+//! Scans local directories on a blocking thread, ahead of the upload.
+
+use std::collections::HashSet;
+use std::ffi::OsString;
+use std::os::unix::ffi::OsStrExt;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+use runtime::{OnError, Tasks};
+use tokio::sync::mpsc;
+use types::Name;
+
+use super::long_path::with_short_path;
+use super::source::{self, FileId, LocalInode};
+use crate::error::CliError;
+
+/// Channel capacity. Each entry may hold up to 1 MiB of file data.
+const QUEUE_CAPACITY: usize = 64;
+
+/// A scanned directory entry.
+pub struct ScannedEntry {
+    /// Index of the parent directory in the window.
+    pub directory: usize,
+    pub name: Name,
+    pub path: PathBuf,
+    pub result: Result<LocalInode, CliError>,
+}
+
+/// Hard-linked files seen so far, so that their contents are read only once.
+#[derive(Clone, Default)]
+pub struct SeenFiles(Arc<Mutex<HashSet<FileId>>>);
+
+impl SeenFiles {
+    /// Records a file and returns whether it is new.
+    fn insert(&self, id: FileId) -> bool {
+        self.0.lock().insert(id)
+    }
+}
+
+/// Scans a window of directories. A directory that cannot be listed yields an error item.
+pub fn scan(
+    tasks: &Tasks,
+    window: Vec<PathBuf>,
+    seen_files: SeenFiles,
+) -> mpsc::Receiver<Result<ScannedEntry, CliError>> {
+    let (sender, receiver) = mpsc::channel(QUEUE_CAPACITY);
+    tasks.spawn_blocking("read directories", OnError::Log, move || {
+        for (directory, path) in window.iter().enumerate() {
+            if scan_one(directory, path, &seen_files, &sender).is_err() {
+                // The receiver was dropped.
+                return;
+            }
+        }
+    });
+    receiver
+}
+
+struct ReceiverClosed;
+
+fn scan_one(
+    directory: usize,
+    path: &Path,
+    seen_files: &SeenFiles,
+    sender: &mpsc::Sender<Result<ScannedEntry, CliError>>,
+) -> Result<(), ReceiverClosed> {
+    let send = |found| sender.blocking_send(found).map_err(|_| ReceiverClosed);
+    let names = match names(path) {
+        Ok(names) => names,
+        Err(error) => return send(Err(error)),
+    };
+    for name in names {
+        let path = path.join(&name);
+        let Ok(name) = Name::new(Bytes::copy_from_slice(name.as_bytes())) else { continue };
+        let result = load(&path, seen_files);
+        send(Ok(ScannedEntry { directory, name, path, result }))?;
+    }
+    Ok(())
+}
+
+/// Returns the entry names sorted, so that uploads are deterministic.
+fn names(path: &Path) -> Result<Vec<OsString>, CliError> {
+    let failed = |error| CliError::local("list", path, error);
+    let entries = with_short_path(path, Path::read_dir).map_err(failed)?;
+    let mut names = entries.map(|entry| Ok(entry?.file_name())).collect::<Result<Vec<_>, _>>().map_err(failed)?;
+    names.sort_unstable();
+    Ok(names)
+}
+
+fn load(path: &Path, seen_files: &SeenFiles) -> Result<LocalInode, CliError> {
+    let mut inode = source::inspect(path)?;
+    if inode.link_id.is_none_or(|id| seen_files.insert(id)) {
+        source::read(path, &mut inode)?;
+    }
+    Ok(inode)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn scan_is_ordered_and_reads_hard_linked_files_once() {
+        let dir = tempfile::tempdir().unwrap();
+        let files = runtime::Files::real();
+        files.write_atomic(&dir.path().join("a"), b"content", 0o600).unwrap();
+        std::fs::hard_link(dir.path().join("a"), dir.path().join("b")).unwrap();
+        std::os::unix::net::UnixListener::bind(dir.path().join("c")).unwrap();
+        let tasks = Tasks::new("test");
+        let mut found = scan(&tasks, vec![dir.path().to_owned(), "/nowhere".into()], SeenFiles::default());
+        let mut seen = Vec::new();
+        while let Some(found) = found.recv().await {
+            seen.push(match found {
+                Err(_) => "unlisted".to_owned(),
+                Ok(ScannedEntry { name, result, .. }) => match result {
+                    Err(_) => format!("{name} unreadable"),
+                    Ok(LocalInode { body: source::Body::Buffered(_), .. }) => format!("{name} buffered"),
+                    Ok(_) => format!("{name} none"),
+                },
+            });
+        }
+        assert_eq!(seen, ["a buffered", "b none", "c none", "unlisted"]);
+    }
+}

@@ -1,0 +1,104 @@
+//! Creates or updates directories in the cluster.
+
+use std::path::{Path, PathBuf};
+
+use client::{Parts, Session};
+use types::{AttributeChanges, Change, Create, ErrorKind, FileKind, Lin, Name, NewInode, Outcome};
+
+use super::metadata::metadata_changes;
+use super::tally::Tally;
+use crate::error::CliError;
+
+/// A directory that exists in the cluster and has yet to be filled.
+pub struct Directory {
+    pub path: PathBuf,
+    pub lin: Lin,
+    /// Times to set once all entries exist.
+    pub times: AttributeChanges,
+}
+
+/// A directory to create.
+pub struct NewDirectory {
+    pub path: PathBuf,
+    pub parent: Lin,
+    pub name: Name,
+    pub inode: NewInode,
+}
+
+/// Creates directories in one request. Existing directories are reused and their metadata is updated.
+pub async fn create_all(
+    session: &Session,
+    new: Vec<NewDirectory>,
+    tally: &mut Tally,
+) -> Result<Vec<Directory>, CliError> {
+    let create = |NewDirectory { parent, name, inode, .. }: &NewDirectory| {
+        let (parent, name, inode) = (*parent, name.clone(), inode.clone());
+        Change::Create(Create::new(parent, name, inode))
+    };
+    let results = session.execute(new.iter().map(create).collect()).await?;
+    let mut created = Vec::new();
+    for (new, result) in new.into_iter().zip(results) {
+        let lin = match result {
+            Ok(Outcome::Inode(attributes)) => Some(attributes.lin),
+            Err(failure) if failure.kind == ErrorKind::AlreadyExists => reuse(session, &new, tally).await?,
+            Ok(_) => None,
+            Err(failure) => {
+                tally.failed(&format!("{}: {failure}", new.path.display()));
+                None
+            }
+        };
+        let Some(lin) = lin else { continue };
+        tally.created(FileKind::Directory, 0);
+        created.push(Directory { times: times_of(&new.inode), path: new.path, lin });
+    }
+    Ok(created)
+}
+
+/// Reuses the existing directory with this name. Returns `None` if the name belongs to another type of file.
+async fn reuse(session: &Session, new: &NewDirectory, tally: &mut Tally) -> Result<Option<Lin>, CliError> {
+    let NewDirectory { path, parent, name, inode } = new;
+    let steps = session.client().lookup(*parent, std::slice::from_ref(name), None).await?;
+    let Some(found) = steps.last().filter(|found| found.kind == FileKind::Directory && found.lin != *parent) else {
+        tally.failed(&format!("{}: the destination exists and is not a directory", path.display()));
+        return Ok(None);
+    };
+    update_metadata(session, path, found.lin, inode, tally).await?;
+    Ok(Some(found.lin))
+}
+
+/// Updates the metadata of an existing directory, except its times.
+pub async fn update_metadata(
+    session: &Session,
+    path: &Path,
+    lin: Lin,
+    inode: &NewInode,
+    tally: &mut Tally,
+) -> Result<(), CliError> {
+    let parts = Parts { xattrs: true, content: false };
+    let current = session.client().describe(lin, parts, None).await?;
+    for failure in session.execute(metadata_changes(&current, inode)).await?.into_iter().filter_map(Result::err) {
+        tally.failed(&format!("{}: {failure}", path.display()));
+    }
+    Ok(())
+}
+
+/// Sets directory times, which were changed by creating entries.
+pub async fn set_times(
+    session: &Session,
+    times: Vec<(Lin, AttributeChanges)>,
+    tally: &mut Tally,
+) -> Result<(), CliError> {
+    let set = |(lin, changes): &(Lin, AttributeChanges)| Change::SetAttributes { lin: *lin, changes: changes.clone() };
+    let results = session.execute(times.iter().map(set).collect()).await?;
+    for ((lin, _), result) in times.iter().zip(results) {
+        if let Err(failure) = result {
+            tally.failed(&format!("cannot set the times of directory {lin}: {failure}"));
+        }
+    }
+    Ok(())
+}
+
+/// Returns the change that sets the times of `inode`.
+pub fn times_of(inode: &NewInode) -> AttributeChanges {
+    AttributeChanges { atime: inode.atime, mtime: inode.mtime, ..AttributeChanges::default() }
+}

@@ -1,0 +1,273 @@
+//! Copies a local tree into the cluster.
+//!
+//! Directories are processed in windows. A thread lists each window and reads its small files, which are sent in
+//! batches, several at a time; large files are streamed alongside. The window's subdirectories are then created in one
+//! request and queued. Directory times are set after all entries exist, and hard links are created last. Per-file
+//! errors are printed and counted, and the upload continues.
+
+mod directories;
+mod large;
+mod links;
+mod metadata;
+mod tally;
+
+pub use large::write_all;
+pub use tally::Report;
+
+use std::collections::VecDeque;
+use std::mem;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use client::{CHANGES_MAX, ChangeResult, ClientError, Pending, Session, SmallFile};
+use runtime::Tasks;
+use types::{AttributeChanges, Attributes, Create, FileKind, Lin, Name, Outcome};
+
+use self::directories::{Directory, NewDirectory, times_of};
+use self::links::{Links, PendingLink};
+use self::tally::Tally;
+use super::local::scan::{ScannedEntry, SeenFiles, scan};
+use super::local::source::{self, Body, FileId, LocalInode, Stamp};
+use crate::error::CliError;
+use crate::ui::progress::Progress;
+
+/// Directories scanned together.
+const WINDOW: usize = 128;
+/// Bytes per batch of small files, including metadata.
+const BATCH_BYTES: u64 = 8 << 20;
+/// Batches and large files in flight.
+const IN_FLIGHT: usize = 4;
+
+/// An upload in progress.
+pub struct Upload {
+    session: Session,
+    tasks: Tasks,
+    tally: Tally,
+    batch: Vec<SmallFile>,
+    origins: Vec<Origin>,
+    batch_bytes: u64,
+    in_flight: VecDeque<InFlight>,
+    links: Links,
+    seen_files: SeenFiles,
+}
+
+/// The source of a file in flight, kept to report its result.
+struct Origin {
+    path: PathBuf,
+    kind: FileKind,
+    bytes: u64,
+    stamp: Stamp,
+    link_id: Option<FileId>,
+}
+
+enum InFlight {
+    Batch(Vec<Origin>, Pending<Result<Vec<ChangeResult>, ClientError>>),
+    Large(Origin, Pending<Result<Attributes, CliError>>),
+    /// Directories whose times can be set, because all their entries precede this item in the queue.
+    Finished(Vec<(Lin, AttributeChanges)>),
+}
+
+impl Upload {
+    pub fn new(session: Session, tasks: Tasks, progress: Arc<Progress>) -> Self {
+        Self {
+            session,
+            tasks,
+            tally: Tally::new(progress),
+            batch: Vec::new(),
+            origins: Vec::new(),
+            batch_bytes: 0,
+            in_flight: VecDeque::new(),
+            links: Links::default(),
+            seen_files: SeenFiles::default(),
+        }
+    }
+
+    /// Uploads a single non-directory file.
+    pub async fn file(&mut self, path: &Path, parent: Lin, name: Name) -> Result<(), CliError> {
+        let mut inode = source::inspect(path)?;
+        source::read(path, &mut inode)?;
+        inode.link_id = None;
+        self.add(path.to_owned(), parent, name, inode, None).await
+    }
+
+    /// Uploads a directory as `name`, merging it into an existing directory of that name.
+    pub async fn directory(&mut self, path: PathBuf, parent: Lin, name: Name) -> Result<(), CliError> {
+        let LocalInode { inode, .. } = source::inspect(&path)?;
+        let created =
+            directories::create_all(&self.session, vec![NewDirectory { path, parent, name, inode }], &mut self.tally)
+                .await?;
+        self.trees(created).await
+    }
+
+    /// Uploads the contents and metadata of a directory into the existing directory `lin`.
+    pub async fn entries(&mut self, path: PathBuf, lin: Lin) -> Result<(), CliError> {
+        let LocalInode { inode, .. } = source::inspect(&path)?;
+        directories::update_metadata(&self.session, &path, lin, &inode, &mut self.tally).await?;
+        self.trees(vec![Directory { path, lin, times: times_of(&inode) }]).await
+    }
+
+    /// Waits for all uploads in flight, then creates the hard links.
+    pub async fn finish(mut self) -> Result<Report, CliError> {
+        self.flush().await?;
+        while !self.in_flight.is_empty() {
+            self.wait_for_oldest().await?;
+        }
+        links::create_all(&self.session, &mut self.links, &mut self.tally).await?;
+        directories::set_times(&self.session, self.links.take_times(), &mut self.tally).await?;
+        Ok(self.tally.report)
+    }
+
+    async fn trees(&mut self, mut stack: Vec<Directory>) -> Result<(), CliError> {
+        while !stack.is_empty() {
+            let window = stack.split_off(stack.len().saturating_sub(WINDOW));
+            let subdirectories = self.window(&window).await?;
+            self.flush().await?;
+            stack.extend(directories::create_all(&self.session, subdirectories, &mut self.tally).await?);
+            let times = window.into_iter().map(|directory| (directory.lin, directory.times)).collect();
+            self.in_flight.push_back(InFlight::Finished(times));
+        }
+        Ok(())
+    }
+
+    /// Uploads the files in `window` and returns the subdirectories to create.
+    async fn window(&mut self, window: &[Directory]) -> Result<Vec<NewDirectory>, CliError> {
+        let paths = window.iter().map(|directory| directory.path.clone()).collect();
+        let mut entries = scan(&self.tasks, paths, self.seen_files.clone());
+        let mut subdirectories = Vec::new();
+        while let Some(found) = entries.recv().await {
+            let ScannedEntry { directory, name, path, result } = match found {
+                Ok(found) => found,
+                Err(error) => {
+                    self.tally.failed(&error);
+                    continue;
+                }
+            };
+            let Some(directory) = window.get(directory) else { continue };
+            match result {
+                Err(error) => self.tally.failed(&error),
+                Ok(found) if found.inode.kind == FileKind::Directory => {
+                    subdirectories.push(NewDirectory { path, parent: directory.lin, name, inode: found.inode });
+                }
+                Ok(found) => self.add(path, directory.lin, name, found, Some(directory.times.clone())).await?,
+            }
+        }
+        Ok(subdirectories)
+    }
+
+    async fn add(
+        &mut self,
+        path: PathBuf,
+        parent: Lin,
+        name: Name,
+        found: LocalInode,
+        directory: Option<AttributeChanges>,
+    ) -> Result<(), CliError> {
+        let LocalInode { inode, link_id, body, stamp, has_changed } = found;
+        if has_changed {
+            self.tally.changed(&path);
+        }
+        if let Some(id) = link_id
+            && !self.links.register(id)
+        {
+            self.links.add(PendingLink { id, parent, name }, directory);
+            return Ok(());
+        }
+        let origin = Origin { path, kind: inode.kind, bytes: inode.size, stamp, link_id };
+        let pieces = match body {
+            Body::Large => {
+                return self.add_large(origin, Create { replace: true, ..Create::new(parent, name, inode) }).await;
+            }
+            Body::Buffered(pieces) => pieces,
+            Body::None => Vec::new(),
+        };
+        let file = SmallFile { parent, name, inode, pieces, replace: true };
+        self.batch_bytes += file.length();
+        self.batch.push(file);
+        self.origins.push(origin);
+        if self.batch.len() >= CHANGES_MAX || self.batch_bytes >= BATCH_BYTES {
+            self.flush().await?;
+        }
+        Ok(())
+    }
+
+    async fn add_large(&mut self, origin: Origin, target: Create) -> Result<(), CliError> {
+        self.wait_for_slot().await?;
+        let (session, progress) = (self.session.clone(), Arc::clone(&self.tally.progress));
+        let (tasks, path) = (self.tasks.clone(), origin.path.clone());
+        let copy = async move { large::copy(&session, &tasks, path, target, &progress).await };
+        self.in_flight.push_back(InFlight::Large(origin, Pending::start(&self.tasks, "upload a file", copy)));
+        Ok(())
+    }
+
+    /// Sends the current batch.
+    async fn flush(&mut self) -> Result<(), CliError> {
+        if self.batch.is_empty() {
+            return Ok(());
+        }
+        self.wait_for_slot().await?;
+        let (files, origins) = (mem::take(&mut self.batch), mem::take(&mut self.origins));
+        self.batch_bytes = 0;
+        let session = self.session.clone();
+        let send = async move { session.make_small_files(files).await };
+        self.in_flight.push_back(InFlight::Batch(origins, Pending::start(&self.tasks, "upload small files", send)));
+        Ok(())
+    }
+
+    async fn wait_for_slot(&mut self) -> Result<(), CliError> {
+        while self.in_flight.len() >= IN_FLIGHT {
+            self.wait_for_oldest().await?;
+        }
+        Ok(())
+    }
+
+    /// Waits for the oldest item in flight and records its result.
+    async fn wait_for_oldest(&mut self) -> Result<(), CliError> {
+        match self.in_flight.pop_front() {
+            None => {}
+            Some(InFlight::Batch(origins, pending)) => {
+                let results = pending.finish().await??;
+                for (origin, result) in origins.into_iter().zip(results) {
+                    self.count_small(&origin, result);
+                }
+            }
+            Some(InFlight::Large(origin, pending)) => match pending.finish().await? {
+                Ok(attributes) => {
+                    if source::has_changed(&origin.path, origin.stamp) {
+                        self.tally.changed(&origin.path);
+                    }
+                    self.count(&origin, &attributes);
+                }
+                Err(error) if error.is_per_file() => self.tally.failed(&with_path(&origin.path, error)),
+                Err(error) => return Err(error),
+            },
+            Some(InFlight::Finished(times)) => directories::set_times(&self.session, times, &mut self.tally).await?,
+        }
+        Ok(())
+    }
+
+    fn count_small(&mut self, origin: &Origin, result: ChangeResult) {
+        match result {
+            Ok(Outcome::Inode(attributes)) => {
+                self.tally.progress.add_bytes(origin.bytes);
+                self.count(origin, &attributes);
+            }
+            Ok(_) => self.tally.failed(&format!("{}: unexpected response from the cluster", origin.path.display())),
+            Err(failure) => self.tally.failed(&format!("{}: {failure}", origin.path.display())),
+        }
+    }
+
+    fn count(&mut self, origin: &Origin, created: &Attributes) {
+        self.tally.created(origin.kind, origin.bytes);
+        if let Some(id) = origin.link_id {
+            self.links.set_uploaded(id, created.lin);
+        }
+    }
+}
+
+/// Prefixes an error with `path`, unless it already includes it.
+fn with_path(path: &Path, error: CliError) -> String {
+    match error {
+        CliError::Local { .. } => error.to_string(),
+        error => format!("{}: {error}", path.display()),
+    }
+}

@@ -1,0 +1,10 @@
+//! Terminal input and output: results as text or JSON, progress, and passphrase prompts.
+//!
+//! Only results go to standard output. Warnings, errors and progress go to standard error.
+
+pub mod listing;
+pub mod output;
+pub mod passphrase;
+pub mod progress;
+pub mod summary;
+pub mod text;

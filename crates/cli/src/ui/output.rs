@@ -1,0 +1,156 @@
+//! Standard output and standard error. All results go through [`Output`]; a closed pipe makes the program exit quietly.
+
+use std::fmt::{self, Display};
+use std::io::{self, BufWriter, IsTerminal, Write};
+use std::mem;
+
+use client::printable;
+use comfy_table::{Table, presets};
+use serde_json::{Value, json};
+
+use crate::error::CliError;
+
+/// The output format.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Format {
+    /// Human-readable text.
+    Text,
+    /// One JSON object per line.
+    Json,
+}
+
+/// Whether `--quiet` was given.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Verbosity {
+    /// Includes progress and summaries.
+    Normal,
+    /// Only results, warnings and errors.
+    Quiet,
+}
+
+/// Buffered standard output.
+pub struct Output {
+    format: Format,
+    verbosity: Verbosity,
+    is_terminal: bool,
+    out: BufWriter<StandardOutput>,
+}
+
+/// Unbuffered standard output. The standard library's buffer is flushed at exit, which would block if the reader has
+/// stalled.
+struct StandardOutput;
+
+impl Write for StandardOutput {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        Ok(rustix::io::write(io::stdout(), bytes)?)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+impl Output {
+    pub fn new(format: Format, verbosity: Verbosity) -> Self {
+        Self { format, verbosity, is_terminal: io::stdout().is_terminal(), out: BufWriter::new(StandardOutput) }
+    }
+
+    pub const fn format(&self) -> Format {
+        self.format
+    }
+
+    pub const fn verbosity(&self) -> Verbosity {
+        self.verbosity
+    }
+
+    /// Writes a summary of what a command did. `--quiet` suppresses it in text output.
+    pub fn summary(&mut self, text: impl Display, value: &Value) -> Result<(), CliError> {
+        match (self.format, self.verbosity) {
+            (Format::Text, Verbosity::Quiet) => Ok(()),
+            _ => self.result(text, value),
+        }
+    }
+
+    /// Writes `text` or `value`, depending on the format.
+    pub fn result(&mut self, text: impl Display, value: &Value) -> Result<(), CliError> {
+        let written = match self.format {
+            Format::Text => writeln!(self.out, "{text}"),
+            Format::Json => writeln!(self.out, "{value}"),
+        };
+        written.map_err(error)
+    }
+
+    /// Writes aligned columns, or one JSON object per row.
+    pub fn table(&mut self, headings: &[&str], rows: &[(Vec<String>, Value)]) -> Result<(), CliError> {
+        if self.format == Format::Json {
+            return rows.iter().try_for_each(|(_, value)| writeln!(self.out, "{value}")).map_err(error);
+        }
+        writeln!(self.out, "{}", format_table(headings, rows.iter().map(|(cells, _)| cells))).map_err(error)
+    }
+
+    /// Writes raw bytes.
+    pub fn bytes(&mut self, bytes: &[u8]) -> Result<(), CliError> {
+        self.out.write_all(bytes).map_err(error)
+    }
+
+    /// Writes a file name. On a terminal, control characters and invalid UTF-8 are escaped to prevent escape sequence
+    /// injection; a pipe receives the raw bytes.
+    pub fn name(&mut self, name: &[u8]) -> Result<(), CliError> {
+        if !self.is_terminal {
+            return self.bytes(name);
+        }
+        self.bytes(printable(name).as_bytes())
+    }
+
+    /// Discards buffered output.
+    pub fn discard(&mut self) {
+        let buffered = mem::replace(&mut self.out, BufWriter::new(StandardOutput));
+        drop(buffered.into_parts());
+    }
+
+    /// Flushes buffered output.
+    pub fn flush(&mut self) -> Result<(), CliError> {
+        self.out.flush().map_err(error)
+    }
+}
+
+/// Prints a warning to standard error.
+pub fn warn(format: Format, text: &impl Display) {
+    match format {
+        Format::Text => print_stderr(format_args!("holdfast: {text}")),
+        Format::Json => print_stderr(format_args!("{}", json!({ "warning": { "message": text.to_string() } }))),
+    }
+}
+
+/// Writes a line to standard error, ignoring errors such as a closed pipe.
+pub fn print_stderr(line: fmt::Arguments<'_>) {
+    let _ = writeln!(io::stderr(), "{line}");
+}
+
+/// Formats a table with two spaces between columns and no borders.
+fn format_table<'a>(headings: &[&str], rows: impl Iterator<Item = &'a Vec<String>>) -> String {
+    let mut table = Table::new();
+    table.load_preset(presets::NOTHING).set_header(headings).add_rows(rows);
+    for column in table.column_iter_mut() {
+        column.set_padding((0, 2));
+    }
+    table.trim_fmt()
+}
+
+fn error(source: io::Error) -> CliError {
+    match source.kind() {
+        io::ErrorKind::BrokenPipe => CliError::OutputClosed,
+        _ => CliError::Output { source },
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn columns_fit_their_widest_cell() {
+        let rows = [["a", "1"], ["longer", "22"]].map(|row| row.map(str::to_owned).to_vec());
+        assert_eq!(format_table(&["NAME", "SIZE"], rows.iter()), "NAME    SIZE\na       1\nlonger  22");
+    }
+}

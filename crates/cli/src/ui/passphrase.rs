@@ -1,0 +1,152 @@
+//! Reads a passphrase from a file, the environment or the terminal. It is never an argument, because other processes
+//! can read those.
+
+use std::fs::File;
+use std::io::{self, BufRead, BufReader, Read, Write};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use clap::Args;
+use runtime::{Files, blocking};
+use rustix::fs::{Mode, OFlags};
+use rustix::termios::{LocalModes, OptionalActions, Termios, tcgetattr, tcsetattr};
+use zeroize::Zeroizing;
+
+use crate::error::CliError;
+
+const VARIABLE: &str = "HOLDFAST_PASSPHRASE";
+/// Anything longer is probably the wrong file.
+const LENGTH_MAX: usize = 4096;
+
+/// The `--passphrase-file` option.
+#[derive(Clone, Debug, Default, Args)]
+pub struct PassphraseSource {
+    /// Read the passphrase from the first line of this file [default: $HOLDFAST_PASSPHRASE, or a prompt]
+    #[arg(long, value_name = "FILE")]
+    passphrase_file: Option<PathBuf>,
+}
+
+/// How to prompt for a passphrase.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Prompt {
+    /// Prompt once, for an existing passphrase.
+    Once,
+    /// Prompt twice, for a new passphrase: a typo would make the repository unreadable.
+    Confirm,
+}
+
+impl From<PathBuf> for PassphraseSource {
+    fn from(file: PathBuf) -> Self {
+        Self { passphrase_file: Some(file) }
+    }
+}
+
+impl PassphraseSource {
+    /// Reads the passphrase. Fails if it is empty.
+    pub async fn read(&self, prompt: Prompt) -> Result<Zeroizing<String>, CliError> {
+        let found = match (&self.passphrase_file, std::env::var(VARIABLE)) {
+            (Some(file), _) => from_file(file)?,
+            (None, Ok(value)) => Zeroizing::new(value),
+            (None, Err(_)) => from_terminal(prompt).await?,
+        };
+        match found.is_empty() {
+            true => Err(CliError::Passphrase { reason: "it is empty" }),
+            false => Ok(found),
+        }
+    }
+}
+
+fn from_file(file: &Path) -> Result<Zeroizing<String>, CliError> {
+    let bytes = Zeroizing::new(Files::real().read(file)?);
+    if bytes.len() > LENGTH_MAX {
+        return Err(CliError::Passphrase { reason: "the file is too long" });
+    }
+    let text =
+        std::str::from_utf8(&bytes).map_err(|_| CliError::Passphrase { reason: "the file is not valid UTF-8" })?;
+    Ok(first_line(text))
+}
+
+fn first_line(text: &str) -> Zeroizing<String> {
+    Zeroizing::new(text.lines().next().unwrap_or_default().to_owned())
+}
+
+async fn from_terminal(prompt: Prompt) -> Result<Zeroizing<String>, CliError> {
+    let no_terminal =
+        |_| CliError::Passphrase { reason: "no terminal to prompt on; use --passphrase-file or $HOLDFAST_PASSPHRASE" };
+    let terminal = rustix::fs::open("/dev/tty", OFlags::RDWR | OFlags::CLOEXEC, Mode::empty()).map_err(no_terminal)?;
+    let terminal = Arc::new(File::from(terminal));
+    let first = read_hidden(&terminal, "Passphrase: ").await?;
+    if prompt == Prompt::Confirm && *read_hidden(&terminal, "Confirm passphrase: ").await? != *first {
+        return Err(CliError::Passphrase { reason: "the two entries do not match" });
+    }
+    Ok(first)
+}
+
+/// Prompts with echo disabled. The line is read on a blocking thread, so that a signal can cancel the prompt.
+async fn read_hidden(terminal: &Arc<File>, label: &str) -> Result<Zeroizing<String>, CliError> {
+    let guard = EchoGuard::new(terminal)?;
+    terminal.as_ref().write_all(label.as_bytes()).map_err(unreadable)?;
+    let reading = Arc::clone(terminal);
+    let line = blocking(move || {
+        let mut line = Zeroizing::new(String::new());
+        let read = BufReader::new(reading.as_ref().take(LENGTH_MAX as u64)).read_line(&mut line);
+        read.map(|_| line)
+    });
+    let line = line.await.map_err(unreadable)?;
+    drop(guard);
+    Ok(first_line(&line))
+}
+
+fn unreadable(_: io::Error) -> CliError {
+    CliError::Passphrase { reason: "terminal I/O failed" }
+}
+
+/// Disables terminal echo until dropped, so that echo is restored even if the prompt is cancelled.
+struct EchoGuard {
+    terminal: Arc<File>,
+    original: Termios,
+}
+
+impl EchoGuard {
+    fn new(terminal: &Arc<File>) -> Result<Self, CliError> {
+        let original = tcgetattr(terminal.as_ref()).map_err(|errno| unreadable(errno.into()))?;
+        let mut hidden = original.clone();
+        hidden.local_modes.remove(LocalModes::ECHO);
+        // Disable echo before the prompt appears, so that no input is ever displayed.
+        tcsetattr(terminal.as_ref(), OptionalActions::Flush, &hidden).map_err(|errno| unreadable(errno.into()))?;
+        Ok(Self { terminal: Arc::clone(terminal), original })
+    }
+}
+
+impl Drop for EchoGuard {
+    fn drop(&mut self) {
+        // Errors mean that the terminal is gone. The user's newline was not echoed, so print one.
+        let _ = tcsetattr(self.terminal.as_ref(), OptionalActions::Now, &self.original);
+        let _ = self.terminal.as_ref().write_all(b"\n");
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    async fn read(content: &[u8]) -> Result<Zeroizing<String>, CliError> {
+        let dir = tempfile::tempdir().unwrap();
+        let file = dir.path().join("passphrase");
+        Files::real().write_atomic(&file, content, 0o600).unwrap();
+        PassphraseSource { passphrase_file: Some(file) }.read(Prompt::Once).await
+    }
+
+    #[tokio::test]
+    async fn file_yields_its_first_line() {
+        assert_eq!(*read(b"correct horse\nbattery\n").await.unwrap(), "correct horse");
+        assert_eq!(*read(b" spaces count ").await.unwrap(), " spaces count ");
+    }
+
+    #[tokio::test]
+    async fn empty_long_or_binary_file_is_rejected() {
+        for content in [&b""[..], b"\nsecond", &[b'a'; 5000], b"\xff\xfe"] {
+            assert!(matches!(read(content).await, Err(CliError::Passphrase { .. })));
+        }
+    }
+}

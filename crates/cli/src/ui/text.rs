@@ -1,0 +1,229 @@
+//! Formatting and parsing of times, sizes and file attributes.
+
+use base64::Engine;
+use base64::prelude::BASE64_STANDARD;
+use serde_json::{Value, json};
+use types::{Attributes, Device, FileKind, Timestamp};
+
+/// Formats a time as RFC 3339 in UTC, truncated to the second.
+pub fn time(time: Timestamp) -> String {
+    exact_time(Timestamp { nanoseconds: 0, ..time })
+}
+
+/// Formats a time as RFC 3339 in UTC, with full precision.
+pub fn exact_time(time: Timestamp) -> String {
+    let nanoseconds = i32::try_from(time.nanoseconds).unwrap_or(0);
+    // File times can lie outside the calendar's range.
+    jiff::Timestamp::new(time.seconds, nanoseconds).map_or_else(|_| decimal(time), |time| time.to_string())
+}
+
+/// Formats the duration between two times, with tenths of a second below one minute.
+pub fn between(begin: Timestamp, end: Timestamp) -> String {
+    let tenths = |time: Timestamp| i128::from(time.seconds) * 10 + i128::from(time.nanoseconds / 100_000_000);
+    let tenths = (tenths(end) - tenths(begin)).max(0);
+    let (seconds, rest) = (tenths / 10, tenths % 10);
+    match seconds {
+        0..60 => format!("{seconds}.{rest} s"),
+        60..3600 => format!("{} min {} s", seconds / 60, seconds % 60),
+        _ => format!("{} h {} min", seconds / 3600, seconds / 60 % 60),
+    }
+}
+
+/// Formats a time as Unix seconds with nine decimals, as accepted by `touch -d @...`.
+pub fn decimal(time: Timestamp) -> String {
+    if time.seconds < 0 && time.nanoseconds > 0 {
+        // For example, -2 s + 0.75 s is -1.25 s.
+        format!("-{}.{:09}", -(time.seconds + 1), 1_000_000_000 - time.nanoseconds)
+    } else {
+        format!("{}.{:09}", time.seconds, time.nanoseconds)
+    }
+}
+
+/// Returns a file name or path as JSON: a string if it is UTF-8, otherwise `{"base64": ...}`.
+pub fn name(bytes: &[u8]) -> Value {
+    match std::str::from_utf8(bytes) {
+        Ok(text) => text.into(),
+        Err(_) => json!({ "base64": BASE64_STANDARD.encode(bytes) }),
+    }
+}
+
+/// Formats a byte count with a binary unit.
+pub fn bytes(count: u64) -> String {
+    indicatif::HumanBytes(count).to_string()
+}
+
+/// Formats a count with the singular or plural noun.
+pub fn count(count: u64, one: &str, many: &str) -> String {
+    format!("{} {}", indicatif::HumanCount(count), if count == 1 { one } else { many })
+}
+
+/// Returns the name of a file type.
+pub const fn kind(kind: FileKind) -> &'static str {
+    match kind {
+        FileKind::File => "file",
+        FileKind::Directory => "directory",
+        FileKind::Symlink => "symlink",
+        FileKind::Pipe => "pipe",
+        FileKind::Socket => "socket",
+        FileKind::CharDevice => "character device",
+        FileKind::BlockDevice => "block device",
+    }
+}
+
+/// Formats type and permissions as `ls -l` does.
+pub fn mode(attributes: &Attributes) -> String {
+    let kind = match attributes.kind {
+        FileKind::File => '-',
+        FileKind::Directory => 'd',
+        FileKind::Symlink => 'l',
+        FileKind::Pipe => 'p',
+        FileKind::Socket => 's',
+        FileKind::CharDevice => 'c',
+        FileKind::BlockDevice => 'b',
+    };
+    let mode = attributes.mode;
+    let special = |bit: u32, execute: u32, both: char, alone: char| match (mode & bit != 0, mode & execute != 0) {
+        (true, true) => both,
+        (true, false) => alone,
+        (false, true) => 'x',
+        (false, false) => '-',
+    };
+    let flag = |bit: u32, letter: char| if mode & bit != 0 { letter } else { '-' };
+    [
+        kind,
+        flag(0o400, 'r'),
+        flag(0o200, 'w'),
+        special(0o4000, 0o100, 's', 'S'),
+        flag(0o040, 'r'),
+        flag(0o020, 'w'),
+        special(0o2000, 0o010, 's', 'S'),
+        flag(0o004, 'r'),
+        flag(0o002, 'w'),
+        special(0o1000, 0o001, 't', 'T'),
+    ]
+    .iter()
+    .collect()
+}
+
+/// Formats the columns that precede the name in a long listing. Devices show their number instead of a size.
+pub fn long(attributes: &Attributes, device: Option<Device>) -> String {
+    let Attributes { nlink, uid, gid, mtime, .. } = attributes;
+    let size = device.map_or_else(|| attributes.size.to_string(), |device| device.to_string());
+    format!("{} {nlink:>3} {uid:>5} {gid:>5} {size:>12} {} ", mode(attributes), time(*mtime))
+}
+
+/// Returns file attributes as JSON. Times are decimal strings, because JSON numbers would lose precision.
+pub fn attributes(attributes: &Attributes) -> Value {
+    json!({
+        "lin": attributes.lin,
+        "kind": kind(attributes.kind),
+        "mode": format!("{:04o}", attributes.mode),
+        "uid": attributes.uid,
+        "gid": attributes.gid,
+        "nlink": attributes.nlink,
+        "size": attributes.size,
+        "atime": decimal(attributes.atime),
+        "mtime": decimal(attributes.mtime),
+        "ctime": decimal(attributes.ctime),
+    })
+}
+
+/// Parses an RFC 3339 time.
+pub fn parse_time(input: &str) -> Result<Timestamp, String> {
+    let time: jiff::Timestamp = input.parse().map_err(|error: jiff::Error| error.to_string())?;
+    let time = time.duration_since(jiff::Timestamp::UNIX_EPOCH);
+    let nanoseconds = u32::try_from(time.subsec_nanos()).map_err(|_| "the time is before 1970".to_owned())?;
+    Ok(Timestamp { seconds: time.as_secs(), nanoseconds })
+}
+
+/// Parses a byte count with an optional binary unit.
+pub fn parse_bytes(input: &str) -> Result<u64, String> {
+    let digits = input.trim_end_matches(|letter: char| letter.is_ascii_alphabetic());
+    let unit = input.strip_prefix(digits).unwrap_or_default();
+    let shift = match unit {
+        "" | "B" => Some(0),
+        "K" | "k" | "KiB" => Some(10),
+        "M" | "MiB" => Some(20),
+        "G" | "GiB" => Some(30),
+        "T" | "TiB" => Some(40),
+        _ => None,
+    };
+    let bytes = shift.zip(digits.parse::<u64>().ok()).and_then(|(shift, count)| count.checked_mul(1 << shift));
+    bytes.ok_or_else(|| {
+        "expected a whole number of bytes with an optional unit (KiB, MiB, GiB or TiB), such as 10GiB".to_owned()
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use types::Lin;
+
+    use super::*;
+
+    #[test]
+    fn decimal_is_exact_before_and_after_1970() {
+        let decimal = |seconds, nanoseconds| decimal(Timestamp { seconds, nanoseconds });
+        assert_eq!(decimal(1, 5), "1.000000005");
+        assert_eq!(decimal(-2, 750_000_000), "-1.250000000");
+        assert_eq!(decimal(-1, 999_999_999), "-0.000000001");
+        assert_eq!(decimal(-1, 0), "-1.000000000");
+    }
+
+    #[test]
+    fn duration_precision_depends_on_length() {
+        let at = |seconds, nanoseconds| Timestamp { seconds, nanoseconds };
+        assert_eq!(between(at(10, 900_000_000), at(12, 100_000_000)), "1.2 s");
+        assert_eq!(between(at(0, 0), at(125, 0)), "2 min 5 s");
+        assert_eq!(between(at(0, 0), at(7265, 0)), "2 h 1 min");
+        assert_eq!(between(at(5, 0), at(4, 0)), "0.0 s", "clock stepped backwards");
+    }
+
+    #[test]
+    fn times_are_truncated_and_may_exceed_the_calendar() {
+        let far = Timestamp { seconds: i64::MAX, nanoseconds: 1 };
+        assert_eq!(exact_time(far), format!("{}.000000001", i64::MAX));
+        let early = Timestamp { seconds: 0, nanoseconds: 1 };
+        assert_eq!(exact_time(early), "1970-01-01T00:00:00.000000001Z");
+        assert_eq!(time(early), "1970-01-01T00:00:00Z");
+    }
+
+    #[test]
+    fn mode_matches_ls() {
+        let with = |kind, bits| {
+            mode(&Attributes {
+                lin: Lin(1),
+                kind,
+                mode: bits,
+                uid: 0,
+                gid: 0,
+                nlink: 1,
+                size: 0,
+                atime: Timestamp::default(),
+                mtime: Timestamp::default(),
+                ctime: Timestamp::default(),
+            })
+        };
+        assert_eq!(with(FileKind::File, 0o4755), "-rwsr-xr-x");
+        assert_eq!(with(FileKind::Directory, 0o1777), "drwxrwxrwt");
+        assert_eq!(with(FileKind::File, 0o6640), "-rwSr-S---");
+        assert_eq!(with(FileKind::Symlink, 0o777), "lrwxrwxrwx");
+        assert_eq!(with(FileKind::Pipe, 0o600), "prw-------");
+        assert_eq!(with(FileKind::BlockDevice, 0o660), "brw-rw----");
+    }
+
+    #[test]
+    fn non_utf8_names_are_base64() {
+        assert_eq!(name(b"caf\xc3\xa9"), json!("caf\u{e9}"));
+        assert_eq!(name(b"\xff\xfe"), json!({ "base64": "//4=" }));
+    }
+
+    #[test]
+    fn parse_bytes_accepts_only_binary_units() {
+        assert_eq!(parse_bytes("0"), Ok(0));
+        assert_eq!(parse_bytes("10GiB"), Ok(10 << 30));
+        assert_eq!(parse_bytes("3KiB"), Ok(3072));
+        for invalid in ["", "GiB", "10GB", "10 GiB", "-1", "1.5GiB", "99999999TiB", "1é"] {
+            assert!(parse_bytes(invalid).is_err(), "{invalid}");
+        }
+    }
+}
