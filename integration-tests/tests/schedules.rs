@@ -70,7 +70,7 @@ fn assert_status(cli: &Cli, code: i32, expected: &str) {
 }
 
 #[test]
-fn a_failure_reaches_status_metrics_and_webhook_and_is_retried() {
+fn failure_reaches_status_metrics_and_webhook_and_is_retried() {
     let (mut cluster, cli) = cluster_with_site("");
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let webhook = format!("http://{}/secret-token", listener.local_addr().unwrap());

@@ -265,7 +265,7 @@ fn role_credentials_are_refreshed_when_rejected() {
 }
 
 #[test]
-fn the_kit_remembers_a_private_ca_but_not_the_proxy() {
+fn kit_remembers_a_private_ca_but_not_the_proxy() {
     let Some(store) = ObjectStore::minio_with_tls() else { return };
     let (fixture, proxy) = (Fixture::new(1, &store), FaultProxy::start(&store.endpoint));
     proxy.set(|request| match request.header("proxy-authorization") {
@@ -317,7 +317,7 @@ fn checksum_storage_class_and_archive_in_a_locked_bucket() {
 }
 
 #[test]
-fn a_store_without_conditional_writes_is_reported_and_safe() {
+fn store_without_conditional_writes_is_reported_and_safe() {
     const CONDITION: &str = "x-goog-if-generation-match";
     let store = ObjectStore::gcs();
     let (fixture, proxy) = (Fixture::new(1, &store), FaultProxy::start(&store.endpoint));

@@ -66,7 +66,7 @@ mod tests {
         let dir = home.path().join(".config/holdfast");
         fs::create_dir_all(dir.join("home")).unwrap();
         let text = "current = \"home\"\n[contexts.home]\ncluster = \"c1\"\nendpoints = [\"a:1\", \"b:1\"]\n\
-                    [contexts.away]\ncluster = \"c2\"\nendpoints = [\"c:1\"]\n";
+                    [contexts.work]\ncluster = \"c2\"\nendpoints = [\"c:1\"]\n";
         fs::write(dir.join("config.toml"), text).unwrap();
         fs::write(dir.join("home/admin.key"), "key").unwrap();
         let stdout = |arguments: &[&str]| {
@@ -77,10 +77,10 @@ mod tests {
 
         assert_eq!(
             stdout(&["context", "list"]),
-            "   NAME  CLUSTER  ENDPOINTS\n   away  c2       c:1\n*  home  c1       a:1 b:1\n"
+            "   NAME  CLUSTER  ENDPOINTS\n   work  c2       c:1\n*  home  c1       a:1 b:1\n"
         );
-        stdout(&["context", "use", "away"]);
-        assert!(stdout(&["context", "show", "away", "--json"]).contains(r#""current":true"#));
+        stdout(&["context", "use", "work"]);
+        assert!(stdout(&["context", "show", "work", "--json"]).contains(r#""current":true"#));
         stdout(&["context", "remove", "home"]);
         assert!(!dir.join("home").exists());
         for command in ["show", "use", "remove"] {

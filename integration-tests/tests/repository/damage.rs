@@ -45,7 +45,7 @@ fn no_single_object_destroys_more_than_the_file_data_inside_it() {
 }
 
 #[test]
-fn a_backup_reports_damaged_metadata_and_rewrites_missing_copies() {
+fn backup_reports_damaged_metadata_and_rewrites_missing_copies() {
     let fixture = Fixture::with_backups(1);
     for copy in ["", "mirror/"] {
         let kinds = ["holdfast.json", "keys/", "owner/", "commits/", "tables/inodes/", "tables/objects/"];
@@ -64,7 +64,7 @@ fn a_backup_reports_damaged_metadata_and_rewrites_missing_copies() {
 }
 
 #[test]
-fn a_backup_that_builds_on_lost_objects_is_not_a_plain_success() {
+fn backup_that_builds_on_lost_objects_is_not_a_plain_success() {
     let fixture = Fixture::with_backups(1);
     fixture.shell("rm repository/objects/*");
     assert_contains(&fixture.run(1, "", "backup run p").stderr, "data objects of backup 1");
@@ -141,7 +141,7 @@ fn another_repository_with_the_same_passphrase_is_not_mistaken_for_the_sites() {
 }
 
 #[test]
-fn a_recreated_policy_restores_the_newest_backup_of_its_name() {
+fn recreated_policy_restores_the_newest_backup_of_its_name() {
     let fixture = Fixture::with_backups(1);
     fixture.ok("policy delete p");
     fixture.ok("policy create p --site cloud /tree");

@@ -11,7 +11,7 @@ use serde_json::Value;
 use super::{Fixture, assert_contains, text};
 
 #[test]
-fn a_restore_needs_few_descriptors_and_few_requests() {
+fn restore_needs_few_descriptors_and_few_requests() {
     let fixture = Fixture::new();
     let seed = testkit::seed();
     for number in 0..1500 {
@@ -49,7 +49,7 @@ fn set_acl(path: &Path, kind: &str, owner: u16) -> rustix::io::Result<()> {
 }
 
 #[test]
-fn an_unprivileged_restore_sets_exactly_the_saved_xattrs_and_acls() {
+fn unprivileged_restore_sets_exactly_the_saved_xattrs_and_acls() {
     let fixture = Fixture::new();
     fixture.shell("mkdir out; cd tree; mkdir dir acl-dir; mkfifo fifo acl-fifo; echo x | tee dir/file > acl-file");
     if set_acl(&fixture.cluster.path("out"), "default", 4).is_err() {
@@ -91,7 +91,7 @@ fn overwrite_replaces_any_file_type_with_any_other() {
 }
 
 #[test]
-fn a_restore_whose_sync_fails_is_not_a_success() {
+fn restore_whose_sync_fails_is_not_a_success() {
     if !Command::new("strace").arg("true").output().is_ok_and(|output| output.status.success()) {
         return testkit::skip("strace is not available");
     }

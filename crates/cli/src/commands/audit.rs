@@ -65,7 +65,7 @@ fn time(record: &v1::AuditRecord) -> Option<Timestamp> {
 fn cells(record: &v1::AuditRecord) -> Vec<String> {
     let escape = |text: &str| client::printable(text.as_bytes());
     let result = match &record.refused {
-        Some(refused) => format!("rejected: {}", escape(&refused.message)),
+        Some(error) => format!("rejected: {}", escape(&error.message)),
         None => "ok".to_owned(),
     };
     vec![
@@ -87,7 +87,7 @@ fn value(record: &v1::AuditRecord) -> Value {
         Some(Principal::Node(node)) => json!({ "node": node }),
         None => Value::Null,
     };
-    let refused = record.refused.as_ref();
+    let error = record.refused.as_ref();
     json!({
         "revision": record.revision,
         "time": time(record).map(text::decimal),
@@ -96,7 +96,7 @@ fn value(record: &v1::AuditRecord) -> Value {
         "request_id": record.request,
         "action": record.action,
         "resource": record.object,
-        "error": refused.map(|refused| json!({ "code": refused.code, "message": refused.message })),
+        "error": error.map(|error| json!({ "code": error.code, "message": error.message })),
     })
 }
 
@@ -117,7 +117,7 @@ mod tests {
     #[test]
     fn record_shows_principal_and_error() {
         let principal_of = |principal| Some(v1::Principal { principal: Some(principal) });
-        let refused = v1::Error { code: "in_use".to_owned(), message: "it is in use".to_owned(), ..Default::default() };
+        let error = v1::Error { code: "in_use".to_owned(), message: "it is in use".to_owned(), ..Default::default() };
         let record = v1::AuditRecord {
             revision: 9,
             at: Some(v1::Timestamp { seconds: 7, nanoseconds: 0 }),
@@ -126,7 +126,7 @@ mod tests {
             request: "0123456789ab-1".to_owned(),
             action: "site.remove".to_owned(),
             object: "clo\nud".to_owned(),
-            refused: Some(refused),
+            refused: Some(error),
         };
         let cells = cells(&record);
         assert_eq!(cells[..5], ["9", "1970-01-01T00:00:07Z", "admin ada", "3", "site.remove"]);

@@ -173,8 +173,7 @@ pub fn warn_about_suspects(repository: &Repository<Listed>, output: &Output) {
     for suspect in repository.suspects() {
         let warning = format!(
             "WARNING: THE NEWEST BACKUP MAY BE MISSING: {} is named like a newer commit but does not authenticate; \
-             unless it is \
-             a stray file, backup {} is lost",
+             unless it is a stray file, backup {} is lost",
             suspect.commit, suspect.epoch
         );
         warn(output.format(), &warning);
