@@ -45,7 +45,7 @@ fn no_single_object_destroys_more_than_the_file_data_inside_it() {
 }
 
 #[test]
-fn a_backup_reports_damaged_metadata_and_rewrites_missing_copies() {
+fn backup_reports_damaged_metadata_and_rewrites_missing_copies() {
     let fixture = Fixture::with_backups(1);
     for copy in ["", "mirror/"] {
         let kinds = ["holdfast.json", "keys/", "owner/", "commits/", "tables/inodes/", "tables/objects/"];
@@ -64,7 +64,7 @@ fn a_backup_reports_damaged_metadata_and_rewrites_missing_copies() {
 }
 
 #[test]
-fn a_backup_that_builds_on_lost_objects_is_not_a_plain_success() {
+fn backup_that_builds_on_lost_objects_is_not_a_plain_success() {
     let fixture = Fixture::with_backups(1);
     fixture.shell("rm repository/objects/*");
     assert_contains(&fixture.run(1, "", "backup run p").stderr, "data objects of backup 1");
@@ -98,7 +98,7 @@ fn objects_that_do_not_authenticate_are_skipped_whatever_version_they_claim() {
 }
 
 #[test]
-fn foreign_files_are_listed_and_harm_nothing() {
+fn foreign_files_are_listed_and_ignored() {
     let fixture = Fixture::with_backups(1);
     let own = fixture.objects("");
     fixture.shell(
@@ -134,14 +134,14 @@ fn another_repository_with_the_same_passphrase_is_not_mistaken_for_the_sites() {
     for (code, command) in
         [(4, "repo kit cloud --passphrase-file passphrase --output wrong"), (7, "restore --kit kit wrong")]
     {
-        let refusal = fixture.run(code, "", command).stderr;
-        ids.iter().for_each(|id| assert_contains(&refusal, id));
+        let error = fixture.run(code, "", command).stderr;
+        ids.iter().for_each(|id| assert_contains(&error, id));
         assert!(!fixture.cluster.path("wrong").exists());
     }
 }
 
 #[test]
-fn a_recreated_policy_restores_the_newest_backup_of_its_name() {
+fn recreated_policy_restores_the_newest_backup_of_its_name() {
     let fixture = Fixture::with_backups(1);
     fixture.ok("policy delete p");
     fixture.ok("policy create p --site cloud /tree");
