@@ -25,6 +25,8 @@ mod files;
 #[cfg(test)]
 mod lossy_disk;
 #[cfg(test)]
+mod mount;
+#[cfg(test)]
 mod paths;
 #[cfg(test)]
 mod power;

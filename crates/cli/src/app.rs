@@ -56,6 +56,10 @@ fn run(arguments: Arguments, format: Format) -> Result<(), CliError> {
 
 /// Runs a command. If it fails or is interrupted, stops its tasks and closes its session.
 async fn execute(command: Command, invocation: &mut Invocation) -> Result<(), CliError> {
+    if matches!(command, Command::Mount(_)) {
+        // A mount stops cleanly on a signal, and must not be cut off while it commits buffered writes.
+        return command.run(invocation).await;
+    }
     let mut signals = Signals::watch(force_exit)?;
     let result = signals.run_until_signal(command.run(invocation)).await;
     if result.is_err() {

@@ -42,6 +42,8 @@ pub enum CliError {
     )]
     OtherRepository { url: String, found: types::RepositoryId, expected: types::RepositoryId },
     #[error(transparent)]
+    Mount(#[from] fuse::MountError),
+    #[error(transparent)]
     Restore(#[from] RestoreError),
     #[error(transparent)]
     Site(#[from] SiteError),
@@ -165,7 +167,7 @@ impl CliError {
             Self::NotFound { .. } | Self::NoMatch { .. } => Exit::NotFound,
             Self::Exists { .. } | Self::SiteInUse { .. } | Self::LastReplicas { .. } => Exit::Conflict,
             Self::Partial { .. } | Self::Job { .. } | Self::Start { .. } => Exit::Failed,
-            Self::Unhealthy { .. } => Exit::Failed,
+            Self::Unhealthy { .. } | Self::Mount(_) => Exit::Failed,
             Self::SiteUnusable { .. } => Exit::Unavailable,
             Self::Stopped { signal: Signal::Interrupt } => Exit::Interrupted,
             Self::Stopped { signal: Signal::Terminate } => Exit::Terminated,
@@ -185,6 +187,7 @@ impl CliError {
             Self::OtherRepository { .. } => "other_repository",
             Self::Restore(_) => "restore",
             Self::Site(_) => "site",
+            Self::Mount(_) => "mount",
             Self::Kit { .. } => "kit",
             Self::DamageFound { .. } => "damage_found",
             Self::Configuration { .. } => "configuration",

@@ -10,6 +10,7 @@ mod cluster;
 mod completions;
 mod context;
 mod fs;
+mod mount;
 mod policy;
 mod quota;
 mod repo;
@@ -74,6 +75,9 @@ pub enum Command {
     #[command(subcommand)]
     #[command(after_help = examples(&["holdfast cluster status"]))]
     Cluster(cluster::Command),
+    /// Mount the file system with FUSE; runs until it is unmounted or interrupted
+    #[command(after_help = examples(mount::EXAMPLES))]
+    Mount(mount::Arguments),
     /// Work with files in the cluster
     #[command(subcommand)]
     #[command(after_help = examples(&["holdfast fs put -r photos /photos", "holdfast fs ls -l /photos"]))]
@@ -133,6 +137,7 @@ impl Command {
             Self::Status => Box::pin(status::run(invocation)).await,
             Self::Apply(arguments) => Box::pin(apply::run(arguments, invocation)).await,
             Self::Cluster(command) => Box::pin(cluster::run(command, invocation)).await,
+            Self::Mount(arguments) => Box::pin(mount::run(arguments, invocation)).await,
             Self::Fs(command) => Box::pin(fs::run(command, invocation)).await,
             Self::Snapshot(command) => Box::pin(snapshot::run(command, invocation)).await,
             Self::Site(command) => Box::pin(site::run(command, invocation)).await,

@@ -1,0 +1,107 @@
+//! `holdfast mount`: serves the file system through FUSE until it is unmounted.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use clap::Args;
+use client::{Client, Options};
+use fuse::{Mount, MountOptions};
+use runtime::Clock;
+use serde_json::json;
+use tokio::signal::unix::{Signal, SignalKind, signal};
+use vfs::Vfs;
+use wire::Endpoint;
+
+use crate::error::CliError;
+use crate::invocation::Invocation;
+
+pub const EXAMPLES: &[&str] = &["holdfast mount /mnt/nas", "holdfast --context lab mount --read-only /mnt/lab"];
+
+/// Arguments of `mount`.
+#[derive(Debug, Args)]
+pub struct Arguments {
+    /// Directory to mount on
+    #[arg(value_name = "MOUNTPOINT")]
+    path: PathBuf,
+    /// Mount read-only
+    #[arg(long)]
+    read_only: bool,
+    /// Let other users access the mount, subject to file permissions [default for root]
+    #[arg(long)]
+    allow_other: bool,
+    /// Honour set-user-ID and set-group-ID bits
+    #[arg(long)]
+    suid: bool,
+    /// Allow device files to be opened
+    #[arg(long)]
+    dev: bool,
+    /// Fail a system call with EIO once the cluster has been unavailable for this long
+    #[arg(long, value_name = "DURATION", default_value = "2m", value_parser = timeout)]
+    timeout: Duration,
+}
+
+pub async fn run(arguments: Arguments, invocation: &mut Invocation) -> Result<(), CliError> {
+    let Arguments { path, read_only, allow_other, suid, dev, timeout } = arguments;
+    let watch = |kind| signal(kind).map_err(|source| CliError::Start { source });
+    let mut signals = [watch(SignalKind::interrupt())?, watch(SignalKind::terminate())?, watch(SignalKind::hangup())?];
+    let vfs = tokio::select! {
+        vfs = Box::pin(connect(invocation, timeout)) => vfs?,
+        () = any(&mut signals) => return Ok(()),
+    };
+    let allow_other = allow_other || rustix::process::geteuid().is_root();
+    let options = MountOptions { source: "holdfast".to_owned(), read_only, allow_other, suid, dev };
+    let served = async {
+        let mut mount = Mount::new(Arc::clone(&vfs), &path, &options, &invocation.tasks)?;
+        // A closed standard output is no reason to unmount.
+        let _ = invocation
+            .output
+            .summary(format_args!("mounted {}", path.display()), &json!({ "mounted": path.to_string_lossy() }));
+        let _ = invocation.output.flush();
+        tokio::select! {
+            result = mount.unmounted() => result?,
+            () = any(&mut signals) => mount.detach(),
+        }
+        Ok::<_, CliError>(())
+    };
+    let served = served.await;
+    let flushed = tokio::select! {
+        result = Box::pin(vfs.shutdown()) => result.map_err(|error| std::io::Error::from(error.0)),
+        () = any(&mut signals) => Err(std::io::ErrorKind::Interrupted.into()),
+    };
+    served.and(
+        flushed.map_err(|source| CliError::local("commit buffered writes and close the session of", &path, source)),
+    )
+}
+
+/// Connects to every node of the cluster, so that the mount can fail over to nodes that the context does not list.
+async fn connect(invocation: &Invocation, timeout: Duration) -> Result<Arc<Vfs>, CliError> {
+    let mut endpoints = invocation.cluster.endpoints()?;
+    if let Some(Endpoint::Tcp { tls, .. }) = endpoints.first().cloned() {
+        let nodes = invocation.connect().await?.status().await?.nodes;
+        for address in nodes.into_iter().filter_map(|status| Some(status.node?.address)) {
+            if !endpoints.iter().any(|known| known.name() == address) {
+                endpoints.push(Endpoint::Tcp { address, tls: tls.clone() });
+            }
+        }
+    }
+    let client =
+        Client::connect(Options { patience: timeout, ..Options::new(endpoints, invocation.tasks.clone()) }).await?;
+    let host = rustix::system::uname().nodename().to_string_lossy().into_owned();
+    let label = format!("mount on {host}, process {}", std::process::id());
+    Ok(Vfs::new(client, label, Clock::real(), invocation.tasks.clone()).await?)
+}
+
+async fn any([first, second, third]: &mut [Signal; 3]) {
+    tokio::select! {
+        _ = first.recv() => {}
+        _ = second.recv() => {}
+        _ = third.recv() => {}
+    }
+}
+
+fn timeout(input: &str) -> Result<Duration, String> {
+    let duration = input.parse::<jiff::SignedDuration>().ok().and_then(|duration| Duration::try_from(duration).ok());
+    let range = Duration::from_secs(1)..=Duration::from_hours(24);
+    duration.filter(|duration| range.contains(duration)).ok_or_else(|| "expected a duration from 1s to 24h".to_owned())
+}

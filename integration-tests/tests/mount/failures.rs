@@ -1,0 +1,97 @@
+//! Mounts under failures of nodes, clients and quotas.
+
+use std::process::Stdio;
+use std::time::Duration;
+
+use testkit::cluster::wait_for;
+
+use super::Fixture;
+
+#[test]
+fn write_back_error_reaches_fsync_and_close() {
+    let Some(fixture) = Fixture::new(1, &["a"]) else { return };
+    fixture.shell("mkdir a/limited; holdfast quota set /limited --bytes 1MiB");
+    fixture.python(
+        "
+        file = os.open('a/limited/file', os.O_WRONLY | os.O_CREAT)
+        os.write(file, bytes(1_000_000))
+        os.fsync(file)
+        os.write(file, bytes(100_000))
+        fails(errno.EDQUOT, os.fsync, file)
+        fails(errno.EDQUOT, os.close, file)
+        assert len(read('a/limited/file')) == 1_000_000
+        ",
+    );
+}
+
+#[test]
+fn programs_survive_the_death_of_their_node_and_the_backup_restores() {
+    let Some(mut fixture) = Fixture::new(3, &["a"]) else { return };
+    fixture.shell(
+        "mkdir tree bucket a/data; for file in $(seq 40); do head -c $((file * 9000)) /dev/urandom > tree/$file; done
+        export HOLDFAST_PASSPHRASE='correct horse battery'
+        holdfast site add cloud file://$PWD/bucket; holdfast repo kit cloud --output kit
+        holdfast policy create often --site cloud /data --schedule '@every 2s'",
+    );
+    let workload = "cd a/data; git init -q; for round in 1 2 3; do
+            tar -C ../.. -c tree | tar -x --one-top-level=$round; git add .
+            git -c user.name=test -c user.email=test@example.com commit -qm $round
+        done; git gc -q; git fsck --strict; diff -r ../../tree 1/tree";
+    let mut workload =
+        fixture.command("bash").args(["-eo", "pipefail", "-c", workload]).stdin(Stdio::null()).spawn().unwrap();
+    let started = fixture.cluster.path("a/data/1/tree");
+    wait_for("the workload", Duration::from_mins(1), || started.metadata()).unwrap();
+
+    // The first node is the leader, and the one that the mount is connected to.
+    fixture.cluster.node(1).kill().unwrap();
+
+    assert!(workload.wait().unwrap().success());
+    fixture.shell(
+        "holdfast policy pause often; for attempt in $(seq 120); do holdfast backup run often && break; sleep 1; done
+        holdfast restore --kit kit restored; diff -r a/data restored/data",
+    );
+}
+
+#[test]
+fn unavailable_cluster_gives_eio_and_the_mount_recovers() {
+    let Some(mut fixture) = Fixture::new(1, &[]) else { return };
+    fixture.mount("a", &["--timeout", "1s"]);
+    fixture.shell("echo hello > a/file");
+    fixture.cluster.node(1).kill().unwrap();
+    fixture.python("\n        fails(errno.EIO, os.mkdir, 'a/directory')");
+    fixture.cluster.node(1).start().unwrap();
+    fixture.cluster.wait_until_ready().unwrap();
+    fixture.shell("test $(cat a/file) = hello");
+}
+
+#[test]
+fn client_that_lost_its_lock_cannot_write() {
+    let Some(fixture) = Fixture::configured(1, "[sessions]\nlease_seconds = 3", &["a", "b"]) else { return };
+    fixture.python(
+        "
+        stalled = int(os.environ['PID_a'])
+        first, second = os.open('a/file', os.O_RDWR | os.O_CREAT), os.open('b/file', os.O_RDWR)
+        fcntl.lockf(first, fcntl.LOCK_EX)
+        os.kill(stalled, signal.SIGSTOP)
+        try:
+            fcntl.lockf(second, fcntl.LOCK_EX)
+            os.write(second, b'current')
+            os.close(second)
+        finally:
+            os.kill(stalled, signal.SIGCONT)
+        fails(errno.EIO, lambda: (os.write(first, b'stale'), os.fsync(first)))
+        assert read('a/file') == b'current'
+        ",
+    );
+}
+
+#[test]
+fn sigterm_commits_buffered_writes_and_unmounts() {
+    let Some(mut fixture) = Fixture::new(1, &["a"]) else { return };
+    let mut file = std::fs::File::create(fixture.cluster.path("a/file")).unwrap();
+    std::io::Write::write_all(&mut file, b"buffered").unwrap();
+    let mount = &mut fixture.mounts[0].1;
+    rustix::process::kill_process(rustix::process::Pid::from_child(mount), rustix::process::Signal::TERM).unwrap();
+    assert!(mount.wait().unwrap().success());
+    fixture.shell("fails mountpoint a; test $(holdfast fs cat /file) = buffered");
+}

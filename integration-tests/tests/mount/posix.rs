@@ -1,0 +1,120 @@
+//! File system semantics on a single mount.
+
+use super::Fixture;
+
+#[test]
+fn rsync_round_trips_every_file_type() {
+    let Some(fixture) = Fixture::new(1, &["a", "b"]) else { return };
+    fixture.shell(
+        "mkdir -p tree/sub/many; cd tree
+        head -c 20000000 /dev/urandom > large; echo small > small; touch empty; truncate -s 100M sparse; echo end >> sparse
+        (cd sub/many; seq 1100 | xargs touch)
+        ln small sub/link; ln -s ../small sub/symlink; mkfifo fifo; mknod device c 300 70000
+        chown 1234:99 small; chmod 4751 small; touch -d '1969-07-20 20:17:40.5' empty
+        setfacl -m u:1234:rw large; setfacl -dm g:99:rx sub
+        python3 -c 'import os, sys; os.setxattr(*map(os.fsencode, sys.argv[1:]))' large user.tag value
+        cd ..; rsync -aHAXS tree a/
+        test -z $(rsync -aHAXnic --delete tree/ b/tree/ | tee /dev/stderr)
+        test $(stat -c %y tree/empty b/tree/empty | uniq | wc -l) = 1
+        holdfast fs cat /tree/large | cmp - tree/large
+        rm -r a/tree; test -z $(ls -A a)",
+    );
+}
+
+#[test]
+fn random_operations_match_a_model() {
+    let Some(fixture) = Fixture::new(1, &["a", "b"]) else { return };
+    fixture.python(
+        "
+        model, file = bytearray(), os.open('a/file', os.O_RDWR | os.O_CREAT)
+        def store(offset, data):
+            model.extend(bytes(max(0, offset - len(model))))
+            model[offset:offset + len(data)] = data
+        for step in range(400):
+            offset, length = random.randrange(3_000_000), random.randrange(1, random.choice([100, 9000, 700_000]))
+            operation = random.choice('wwwrrtmhc')
+            if operation == 'w':
+                data = random.randbytes(length)
+                assert os.pwrite(file, data, offset) == length
+                store(offset, data)
+            elif operation == 'r':
+                os.posix_fadvise(file, 0, 0, os.POSIX_FADV_DONTNEED)
+                assert os.pread(file, length, offset) == model[offset:offset + length], step
+            elif operation == 't':
+                os.ftruncate(file, offset)
+                store(offset, b'')
+                del model[offset:]
+            elif operation == 'm' and offset + length <= len(model):
+                with mmap.mmap(file, 0) as mapping:
+                    mapping[offset:offset + length] = model[offset:offset + length] = random.randbytes(length)
+            elif operation == 'h' and offset + length <= len(model):
+                subprocess.run(['fallocate', '-p', '-o', str(offset), '-l', str(length), 'a/file'], check=True)
+                store(offset, bytes(length))
+            elif operation == 'c':
+                os.fsync(file)
+                assert read('b/file') == model, step
+            assert os.fstat(file).st_size == len(model), step
+        ",
+    );
+}
+
+#[test]
+fn permissions_and_acls_are_enforced() {
+    let Some(fixture) = Fixture::new(1, &["a"]) else { return };
+    fixture.shell(
+        "as() { setpriv --reuid $1 --regid $1 --clear-groups ${@:2}; }
+        cd a; echo secret > file; chmod 600 file
+        fails as 1234 cat file; fails as 1234 touch new
+        setfacl -m u:1234:r file; as 1234 cat file; test $(stat -c %a file) = 640
+        chmod 600 file; fails as 1234 cat file
+        mkdir shared; chgrp 99 shared; chmod 2777 shared; setfacl -dm u:1235:rwx shared
+        (umask 077; as 1234 mkdir shared/sub); as 1235 touch shared/sub/file
+        test $(stat -c %u:%g:%a shared/sub) = 1234:99:2777",
+    );
+}
+
+#[test]
+fn snapshots_are_browsable_hidden_and_read_only() {
+    let Some(fixture) = Fixture::new(1, &["a"]) else { return };
+    fixture.shell(
+        "cd a; mkdir docs; head -c 300000 /dev/urandom | tee ../original > docs/report
+        holdfast snapshot create monday; echo changed > docs/report; mkdir later
+        test $(ls -A docs) = report; test $(ls docs/.snapshot) = monday; test -z $(ls later/.snapshot)
+        cmp .snapshot/monday/docs/report ../original
+        fails touch docs/.snapshot/monday/new; fails rm docs/.snapshot/monday/report
+        cp docs/.snapshot/monday/report docs/report; cmp docs/report ../original",
+    );
+}
+
+#[test]
+fn copy_file_range_shares_blocks() {
+    let Some(fixture) = Fixture::new(1, &["a"]) else { return };
+    fixture.python(
+        "
+        def stored():
+            status = subprocess.check_output(['holdfast', 'cluster', 'status', '--json'])
+            return json.loads(status)['nodes'][0]['block_bytes']
+        data = random.randbytes(8_000_001)
+        with open('a/source', 'wb') as file:
+            file.write(data)
+        before = stored()
+        source, target = os.open('a/source', os.O_RDONLY), os.open('a/target', os.O_WRONLY | os.O_CREAT)
+        assert os.copy_file_range(source, target, 1 << 40) == len(data)
+        os.close(target)
+        assert read('a/target') == data
+        assert before >= len(data) and stored() - before < 100_000
+        ",
+    );
+}
+
+#[test]
+fn fstab_helper_mounts_in_the_background() {
+    let Some(fixture) = Fixture::new(1, &[]) else { return };
+    let helper = std::path::absolute("../packaging/mount.holdfast").unwrap();
+    fixture.shell(&format!(
+        "echo hello | holdfast fs put - /file; fails {0} - missing
+        mkdir m; {0} - m -o ro,_netdev; trap 'umount m' EXIT
+        test $(cat m/file) = hello; fails touch m/file",
+        helper.display()
+    ));
+}
