@@ -1,7 +1,7 @@
-//! The bandwidth limit of a policy.
+//! Enforces a policy's bandwidth limit.
 //!
-//! Before each upload a worker reserves the object's bytes with the coordinator, and waits until the limit has paid for
-//! them. The limit therefore holds across all nodes, however unevenly the work is spread, and for a backup of a single
+//! Before each upload, a worker reserves the object's size with the coordinator and waits for the returned delay. The
+//! limit therefore holds across all nodes, however unevenly the work is spread, and even for a backup of a single
 //! object. Requests themselves run at full speed, so no timeout depends on the limit.
 
 use std::num::NonZeroU64;
@@ -9,14 +9,14 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// How much unused time may be made up for, so that the time spent uploading does not lower the rate.
+/// Maximum idle time credited to later uploads, so that time spent uploading does not lower the rate.
 const CREDIT_MAX: Duration = Duration::from_secs(1);
-/// An object is a burst of this many seconds' worth of the limit.
+/// Target object size, in seconds of transfer at the limit.
 const OBJECT_SECONDS: u64 = 2;
 /// Below this length the cost per request would dominate.
 const OBJECT_LENGTH_MIN: usize = 1 << 20;
 
-/// The length in bytes at which objects are closed, under a limit in bytes per second.
+/// Returns the length in bytes at which objects are closed, given a limit in bytes per second.
 pub(crate) fn object_length(limit: Option<NonZeroU64>) -> usize {
     let length = limit.and_then(|limit| usize::try_from(limit.get().saturating_mul(OBJECT_SECONDS)).ok());
     length.unwrap_or(usize::MAX).max(OBJECT_LENGTH_MIN)

@@ -1,36 +1,35 @@
-//! Backs up a set of files and directories to a repository, by workers on all nodes.
+//! Backs up a set of files and directories to a repository, using workers on all nodes.
 //!
-//! The job itself is a state machine in the replicated state (`namespace`); this crate does the I/O that it commands.
+//! A job is a state machine in the replicated state (crate `namespace`); this crate performs its I/O. The [`Runner`] on
+//! each node starts a [`coordinator`] for the jobs assigned to it, and a [`worker`] for every job.
+//!
+//! 1. **Start.** One Raft operation picks the coordinator, issues its fencing token, takes the snapshot, and finds the
+//!    base: the last backup that the policy committed to the site.
+//! 2. **Plan** ([`plan`]). The change index yields the inodes that may differ, which are grouped into work units.
+//! 3. **Pack** ([`worker`]). Workers pull units, pack their blocks into encrypted objects, and upload them.
+//! 4. **Coalesce** ([`coordinator`]). The coordinator merges the objects' metadata into the backup's sorted runs.
+//! 5. **Commit** (`coordinator/commit.rs`). The commit is fixed in Raft, then written once to the site.
 
 mod bandwidth;
-mod coordinate;
-mod job_site;
+mod context;
+mod coordinator;
+#[cfg(test)]
+mod fixture;
+#[cfg(feature = "fuzzing")]
+pub mod fuzzing;
+mod messages;
 mod metrics;
 mod options;
-mod pack;
 mod plan;
 mod runner;
-mod set;
-mod surroundings;
-mod work;
+mod site_access;
 mod worker;
-#[cfg(test)]
-mod world;
 
-pub use coordinate::{Desk, Desks, Finding, Next, OwnError, Owner, Queues, Ticket};
+pub use context::{BackupContext, BlockReadError, BlockSource, Keys, PeerError, Peers, Sites, State, StateError};
+pub use coordinator::{Dispatcher, Dispatchers};
 pub use exclude::{ExcludeError, validate as validate_excludes};
-pub use job_site::OpenError;
+pub use messages::{PullRequest, PullResponse, Report, Reservation, WorkerId};
 pub use metrics::BackupMetrics;
 pub use options::Options;
-pub use pack::{Differ, Difference, Piece, Pieces};
-#[doc(hidden)]
-pub use plan::decoders;
-pub use plan::{
-    CutOptions, Holders, Item, Nomination, Place, PlanError, PlanTotals, Planner, SpoolReader, Unit, UnitName,
-    UnitSpool,
-};
+pub use plan::{Item, PlanError, PlanTotals, SpoolPosition, SpoolReader, Unit, UnitName, UnitOptions, UnitSpool};
 pub use runner::{Handle, Runner};
-pub use set::Membership;
-pub use surroundings::{BlockReadError, BlockSource, Keys, PeerError, Peers, Sites, State, StateError, Surroundings};
-pub use work::{Pull, Pulled, Report, Reservation, WorkerId};
-pub use worker::{Line, WorkError, Worker};

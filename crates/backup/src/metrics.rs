@@ -1,11 +1,10 @@
-//! What backups count.
+//! Backup metrics.
 
 use runtime::Metrics;
 use runtime::metrics::{Counter, Family, Gauge, Labels};
 use types::JobPhase;
 
-/// The figures of the backups of a process; made once. Counters are of this node: their sum over all nodes is the
-/// cluster's.
+/// The backup metrics of one process. Counters are per node; sum them for cluster totals.
 #[derive(Clone, Debug)]
 pub struct BackupMetrics {
     jobs: Family<Labels, Counter>,
@@ -18,22 +17,22 @@ pub struct BackupMetrics {
 }
 
 impl BackupMetrics {
-    /// Registers them.
+    /// Registers the metrics. Call once per process.
     #[must_use]
     pub fn new(metrics: &Metrics) -> Self {
         Self {
-            jobs: metrics.counters("backup_jobs", "Backup jobs that this node owned at their end, by outcome"),
-            queue: metrics.gauges("backup_queue_units", "Work units of this node's jobs that wait or are at workers"),
-            units: metrics.counter("backup_units", "Work units that this node has packed and uploaded"),
-            entries: metrics.counter("backup_entries", "Files, directories and links whose changes this node uploaded"),
-            read_bytes: metrics
-                .counter("backup_read_bytes", "Stored bytes of the blocks that this node read for backups"),
-            uploaded_bytes: metrics.counter("backup_uploaded_bytes", "Bytes of the objects that this node uploaded"),
-            objects: metrics.counter("backup_objects", "Objects that this node uploaded"),
+            jobs: metrics.counters("backup_jobs", "Finished backup jobs coordinated by this node, by outcome"),
+            queue: metrics
+                .gauges("backup_queue_units", "Waiting and assigned work units of the jobs coordinated by this node"),
+            units: metrics.counter("backup_units", "Work units packed and uploaded by this node"),
+            entries: metrics.counter("backup_entries", "Changed files, directories and links uploaded by this node"),
+            read_bytes: metrics.counter("backup_read_bytes", "Stored block bytes read for backups"),
+            uploaded_bytes: metrics.counter("backup_uploaded_bytes", "Object bytes uploaded by this node"),
+            objects: metrics.counter("backup_objects", "Objects uploaded by this node"),
         }
     }
 
-    /// Counts a job that has ended; one that is open counts for nothing.
+    /// Counts a finished job. Ignores open jobs.
     pub(crate) fn count_job(&self, phase: &JobPhase) {
         let outcome = match phase {
             JobPhase::Succeeded(_) => "succeeded",
@@ -44,27 +43,27 @@ impl BackupMetrics {
         self.jobs.get_or_create(&vec![("outcome", outcome.to_owned())]).inc();
     }
 
-    /// The queue of a policy's job; it is shown as empty once what is given back is dropped.
+    /// Returns the queue gauges of a policy's job.
     pub(crate) fn queue(&self, policy: &str) -> QueueGauges {
         let of = |state: &str| {
             let labels = vec![("policy", policy.to_owned()), ("state", state.to_owned())];
             self.queue.get_or_create(&labels).clone()
         };
-        QueueGauges { waiting: of("waiting"), at_worker: of("at_worker") }
+        QueueGauges { waiting: of("waiting"), assigned: of("assigned") }
     }
 }
 
-/// How many units of a job wait, and how many are at workers.
+/// The queue lengths of one job. Reset to zero on drop.
 #[derive(Debug)]
 pub struct QueueGauges {
     waiting: Gauge,
-    at_worker: Gauge,
+    assigned: Gauge,
 }
 
 impl QueueGauges {
-    pub(crate) fn set(&self, waiting: usize, at_worker: usize) {
+    pub(crate) fn set(&self, waiting: usize, assigned: usize) {
         self.waiting.set(i64::try_from(waiting).unwrap_or(i64::MAX));
-        self.at_worker.set(i64::try_from(at_worker).unwrap_or(i64::MAX));
+        self.assigned.set(i64::try_from(assigned).unwrap_or(i64::MAX));
     }
 }
 

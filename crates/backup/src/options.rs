@@ -1,4 +1,4 @@
-//! Settings of backups.
+//! Backup tuning parameters.
 
 use std::time::Duration;
 
@@ -6,65 +6,64 @@ use repo::ObjectOptions;
 use runtime::Clock;
 use site::Retry;
 
-use crate::plan::CutOptions;
+use crate::plan::UnitOptions;
 
-/// Settings of the backups that a node takes part in.
+/// A node's backup settings.
 #[derive(Clone, Copy, Debug)]
 pub struct Options {
-    /// How large units are.
-    pub cut: CutOptions,
-    /// How large upload objects get. One is filled, one waits and two are uploaded at a time: four times this is what a
-    /// worker holds in memory.
+    /// Work unit sizes.
+    pub units: UnitOptions,
+    /// Upload object sizes. A worker holds about four objects in memory: one being filled, one queued and two in
+    /// flight.
     pub objects: ObjectOptions,
-    /// Blocks that a worker reads at a time: enough to hide a disk's or a peer's latency.
+    /// Concurrent block reads per worker; enough to hide disk and network latency.
     pub reads_max: usize,
-    /// How often jobs are looked for, and workers without work ask again.
+    /// Interval at which the runner polls for jobs and idle workers poll for units.
     pub poll: Duration,
-    /// How often an owner notes its job's progress in the replicated state: each note is a log entry.
+    /// Interval between progress updates, each of which is a Raft entry.
     pub progress: Duration,
-    /// A job fails whose set has lost a larger share than this since its base, in percent, unless that is accepted
-    /// (rule P17). Half is more than any clean-up takes, and less than what a mistake or an intruder leaves.
+    /// Percentage of its inodes that a set may lose between backups before the job requires confirmation (P17). The
+    /// default exceeds a routine cleanup but catches accidental or malicious mass deletion.
     pub shrunk_percent_max: u64,
-    /// A set that had fewer files, directories and links than this is not compared: one directory less is too much of it.
+    /// Sets with fewer inodes skip that check, since removing one directory could trip it.
     pub shrunk_lins_min: u64,
-    /// How often a step that failed for a reason that may pass is tried again before the job fails; the pause doubles
-    /// from [`Options::retry_first`], so that ten are about four minutes.
+    /// Retries of a transient error before the job fails. The delay doubles from [`Options::retry_first`]; ten retries
+    /// take about four minutes.
     pub retries_max: u32,
-    /// The first pause before a step is tried again.
+    /// Delay before the first retry.
     pub retry_first: Duration,
-    /// How long a request to a site may take, before it counts as failed and is tried again: the largest object at
-    /// 2 Mbit/s, so that a slow line is not taken for one that hangs.
+    /// Timeout for one request to a site. Allows for the largest object at 2 Mbit/s.
     pub request_deadline: Duration,
-    /// How long opening a site and reading its bootstrap may take: that is a few hundred bytes.
+    /// Timeout for opening a site and reading its bootstrap object, which is a few hundred bytes.
     pub check_deadline: Duration,
-    /// How often an owner tries to put a commit that is fixed before it gives the job to another node that is there:
-    /// with the pauses some half a minute, since no other job of the site can commit meanwhile.
+    /// Attempts to upload a fixed commit before failing over. Kept to about half a minute, because no other job can
+    /// commit to the site meanwhile.
     pub commit_tries: u32,
-    /// What failed is not started again before this time after its start.
+    /// Minimum time between starts of a coordinator or worker for the same job.
     pub restart_pause: Duration,
-    /// How often a worker lets the owner of its job know that it is there.
-    pub sign_of_life: Duration,
-    /// A worker that the owner has not heard for so long loses its units: its node may be there, and not reach the
-    /// owner's. Signs of life go on while it packs and uploads, however long that takes.
-    pub worker_silence: Duration,
-    /// How long the owner of a job may be silent before the leader gives the job to another node.
-    pub owner_grace: Duration,
+    /// Interval between worker heartbeats.
+    pub heartbeat_interval: Duration,
+    /// Time without a request after which a worker loses its units, even if its node is alive. Heartbeats continue
+    /// during packing and uploading.
+    pub worker_timeout: Duration,
+    /// Time for which a coordinator may be offline before the leader reassigns its job.
+    pub coordinator_grace: Duration,
 }
 
 impl Options {
-    /// How often a worker asks a coordinator that is still starting or planning; every job waits for this.
+    /// Returns the pull interval while the coordinator is starting or planning. It adds to every job's latency.
     pub(crate) fn poll_for_work(&self) -> Duration {
         self.poll / 8
     }
 
-    /// Tries again what may pass by itself.
+    /// Returns the retry policy for transient errors.
     pub(crate) fn retry(&self, clock: &Clock) -> Retry {
         Retry::new(clock, self.retries_max, self.retry_first)
     }
 
-    /// Tries a commit that is fixed a few times, whatever the error is: it must not be given up (rule P22), and another
-    /// node may be able to put it.
-    pub(crate) fn retry_of_commit(&self, clock: &Clock) -> Retry {
+    /// Returns the retry policy for a fixed commit. It retries any error, because the commit must never be abandoned
+    /// (P22), but only briefly, because another node may succeed.
+    pub(crate) fn commit_retry(&self, clock: &Clock) -> Retry {
         Retry::new(clock, self.commit_tries.saturating_sub(1), self.retry_first).after_any_error()
     }
 }
@@ -72,7 +71,7 @@ impl Options {
 impl Default for Options {
     fn default() -> Self {
         Self {
-            cut: CutOptions::default(),
+            units: UnitOptions::default(),
             objects: ObjectOptions::default(),
             reads_max: 16,
             poll: Duration::from_millis(200),
@@ -85,9 +84,9 @@ impl Default for Options {
             check_deadline: Duration::from_secs(30),
             commit_tries: 6,
             restart_pause: Duration::from_secs(3),
-            sign_of_life: Duration::from_secs(5),
-            worker_silence: Duration::from_mins(1),
-            owner_grace: Duration::from_secs(5),
+            heartbeat_interval: Duration::from_secs(5),
+            worker_timeout: Duration::from_mins(1),
+            coordinator_grace: Duration::from_secs(5),
         }
     }
 }

@@ -1,8 +1,8 @@
-//! Runs, on every node, what the jobs in the replicated state command.
+//! Starts and stops coordinators and workers to match the open jobs in the replicated state.
 //!
-//! It looks at the open jobs of what this node has applied: the node that owns a job runs its owner, every node that has
-//! the repository's keys runs a worker, and the leader gives the job of a node that is gone to one that has the keys, under
-//! the next fence. What it starts it also stops: when a job has another owner, or has ended.
+//! The runner on each node polls its locally applied state. It runs a coordinator for each job assigned to the node,
+//! and a worker for each packing job whose keys it has. On the Raft leader, it also reassigns the jobs of offline
+//! coordinators.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -14,35 +14,37 @@ use tokio::time::Instant;
 use tracing::{debug, info, warn};
 use types::{Fence, Job, JobId, JobOperation, JobPhase, NodeId};
 
-use crate::coordinate::{Desks, Heir, Owner, find_heir, give_to, hand_on, pass_on};
-use crate::surroundings::{PeerError, StateError};
-use crate::work::{Pull, Pulled, Report, Reservation, WorkerId};
-use crate::worker::{Assignment, Line, WorkError, Worker};
-use crate::{Options, OwnError, Surroundings};
+use crate::context::{PeerError, StateError};
+use crate::coordinator::{
+    Coordinator, CoordinatorError, Dispatchers, Successor, fail_over_commit, fail_over_site, find_successor, transfer,
+};
+use crate::messages::{PullRequest, PullResponse, Report, Reservation, WorkerId};
+use crate::worker::{Assignment, CoordinatorClient, Worker, WorkerError};
+use crate::{BackupContext, Options};
 
-/// Takes calls of other nodes' workers. Clones are the same.
+/// Serves requests from workers on other nodes. Cheap to clone.
 #[derive(Clone)]
 pub struct Handle {
-    around: Surroundings,
+    context: BackupContext,
     options: Options,
-    desks: Desks,
+    dispatchers: Dispatchers,
 }
 
 impl Handle {
-    /// Gives a worker its next unit.
+    /// Assigns a worker its next unit.
     ///
     /// # Errors
-    /// This node does not own the job, or not under that fence.
-    pub async fn pull(&self, pull: Pull) -> Result<Pulled, PeerError> {
-        self.desks.pull(pull).await
+    /// This node does not coordinate the job under the request's fencing token.
+    pub async fn pull(&self, pull: PullRequest) -> Result<PullResponse, PeerError> {
+        self.dispatchers.pull(pull).await
     }
 
-    /// Notes what a worker reports; an object is in the replicated state when it returns.
+    /// Records a worker's report. A reported object is committed in Raft when this returns.
     ///
     /// # Errors
-    /// This node does not own the job, or not under that fence, or the object could not be noted.
+    /// This node does not coordinate the job under the report's fencing token, or the proposal failed.
     pub async fn report(&self, report: Report) -> Result<(), PeerError> {
-        self.desks.report(report).await
+        self.dispatchers.report(report).await
     }
 
     /// Reserves upload bandwidth and returns how long the worker must wait.
@@ -50,10 +52,10 @@ impl Handle {
     /// # Errors
     /// This node does not coordinate the job.
     pub fn reserve(&self, reservation: Reservation) -> Result<Duration, PeerError> {
-        self.desks.reserve(reservation)
+        self.dispatchers.reserve(reservation)
     }
 
-    /// Why this node cannot use a site: it is not there, hangs, or is another one. `None` if it can.
+    /// Probes a site and returns why this node cannot use it, or `None` if it can.
     pub async fn site_problem(&self, site: &types::Site) -> Option<String> {
         // Brief retries, so that one 503 does not disqualify the node.
         let options = Options {
@@ -62,209 +64,211 @@ impl Handle {
             check_deadline: self.options.check_deadline / 3,
             ..self.options
         };
-        self.around.open_site_patiently(site, &options).await.err().map(|error| error.finding())
+        self.context.open_site_with_retries(site, &options).await.err().map(|error| error.problem())
     }
 }
 
-/// The runner of one node.
+/// Runs one node's share of all backup jobs.
 pub struct Runner {
-    around: Surroundings,
+    context: BackupContext,
     options: Options,
-    desks: Desks,
+    dispatchers: Dispatchers,
     sequence: Arc<AtomicU64>,
     starts: u64,
-    owners: BTreeMap<JobId, Running>,
+    coordinators: BTreeMap<JobId, Running>,
     workers: BTreeMap<JobId, Running>,
-    /// Since when the owner of a job is silent, as this node sees it.
-    silent: BTreeMap<(JobId, NodeId), Instant>,
+    /// When this node first saw each job's coordinator offline.
+    offline: BTreeMap<(JobId, NodeId), Instant>,
 }
 
-/// An owner or a worker that was started.
+/// A started coordinator or worker.
 struct Running {
     fence: Fence,
     stop: Shutdown,
-    ended: Arc<AtomicBool>,
+    exited: Arc<AtomicBool>,
     since: Instant,
 }
 
-/// Says that a task has ended, however it ends.
-struct SayEnded(Arc<AtomicBool>);
+/// Sets a flag when a task exits or is cancelled.
+struct ExitGuard(Arc<AtomicBool>);
 
-impl Drop for SayEnded {
+impl Drop for ExitGuard {
     fn drop(&mut self) {
         self.0.store(true, Ordering::Release);
     }
 }
 
 impl Runner {
-    /// Makes the runner of a node, and the handle by which other nodes reach it.
+    /// Creates the runner and the handle that serves other nodes.
     #[must_use]
-    pub fn new(around: Surroundings, options: Options) -> (Self, Handle) {
-        let desks = Desks::new(around.node);
-        let handle = Handle { around: around.clone(), options, desks: desks.clone() };
+    pub fn new(context: BackupContext, options: Options) -> (Self, Handle) {
+        let dispatchers = Dispatchers::new(context.node);
+        let handle = Handle { context: context.clone(), options, dispatchers: dispatchers.clone() };
         let runner = Self {
-            around,
+            context,
             options,
-            desks,
+            dispatchers,
             sequence: Arc::default(),
             starts: 0,
-            owners: BTreeMap::new(),
+            coordinators: BTreeMap::new(),
             workers: BTreeMap::new(),
-            silent: BTreeMap::new(),
+            offline: BTreeMap::new(),
         };
         (runner, handle)
     }
 
-    /// Runs until the tasks' owner says stop. Owners and workers run in a group below `tasks`, whose close waits for
-    /// them; jobs that are open go on when the node starts again, or on another node.
+    /// Runs until `tasks` is shut down. Coordinators and workers are spawned in `tasks`. Open jobs resume after a
+    /// restart or on another node.
     pub async fn run(mut self, tasks: Tasks) {
         let shutdown = tasks.shutdown();
         while !shutdown.is_cancelled() {
-            let state = Arc::clone(&self.around.state);
+            let state = Arc::clone(&self.context.state);
             match runtime::blocking(move || Ok::<_, StateError>(state.view()?.open_jobs()?)).await {
-                Ok(jobs) => self.follow(&jobs, &tasks).await,
-                Err(error) => warn!(error = %error, "cannot look for jobs"),
+                Ok(jobs) => self.reconcile(&jobs, &tasks).await,
+                Err(error) => warn!(error = %error, "cannot list open backup jobs"),
             }
-            let pause = self.around.clock.sleep(self.options.poll);
+            let pause = self.context.clock.sleep(self.options.poll);
             if shutdown.unless_cancelled(pause).await.is_none() {
                 break;
             }
         }
-        self.owners.values().chain(self.workers.values()).for_each(|running| running.stop.cancel());
+        self.coordinators.values().chain(self.workers.values()).for_each(|running| running.stop.cancel());
     }
 
-    /// Starts and stops what the open jobs need.
-    async fn follow(&mut self, jobs: &[Job], tasks: &Tasks) {
-        self.count_ended(jobs).await;
-        let of = |id: &JobId| jobs.iter().find(|job| job.id == *id);
-        let node = self.around.node;
-        let began_before = self.around.clock.now().checked_sub(self.options.restart_pause);
-        stop_unless(&mut self.owners, began_before, |id, running| {
-            of(id).is_some_and(|job| job.coordinator == node && job.fence == running.fence)
+    async fn reconcile(&mut self, jobs: &[Job], tasks: &Tasks) {
+        self.count_finished(jobs).await;
+        let find_job = |id: &JobId| jobs.iter().find(|job| job.id == *id);
+        let node = self.context.node;
+        let started_before = self.context.clock.now().checked_sub(self.options.restart_pause);
+        stop_unless(&mut self.coordinators, started_before, |id, running| {
+            find_job(id).is_some_and(|job| job.coordinator == node && job.fence == running.fence)
         });
-        stop_unless(&mut self.workers, began_before, |id, _| of(id).is_some_and(|job| job.phase == JobPhase::Packing));
+        stop_unless(&mut self.workers, started_before, |id, _| {
+            find_job(id).is_some_and(|job| job.phase == JobPhase::Packing)
+        });
         for job in jobs {
-            if job.coordinator == node && !self.owners.contains_key(&job.id) {
-                self.start_owner(job, tasks);
+            if job.coordinator == node && !self.coordinators.contains_key(&job.id) {
+                self.start_coordinator(job, tasks);
             }
             if job.phase == JobPhase::Packing && !self.workers.contains_key(&job.id) {
                 self.start_worker(job, tasks);
             }
         }
-        if self.around.state.is_leader() {
-            self.replace_silent_owners(jobs).await;
+        if self.context.state.is_leader() {
+            self.replace_offline_coordinators(jobs).await;
         } else {
-            self.silent.clear();
+            self.offline.clear();
         }
     }
 
-    /// Counts the jobs of this node that have ended.
-    async fn count_ended(&self, open: &[Job]) {
+    /// Updates metrics for this node's finished jobs.
+    async fn count_finished(&self, open: &[Job]) {
         let is_over = |id: &&JobId| !open.iter().any(|job| job.id == **id);
-        for id in self.owners.keys().filter(is_over).copied() {
-            let state = Arc::clone(&self.around.state);
-            match runtime::blocking(move || Ok::<_, OwnError>(state.view()?.job(id)?)).await {
-                Ok(job) if job.coordinator == self.around.node => self.around.metrics.count_job(&job.phase),
+        for id in self.coordinators.keys().filter(is_over).copied() {
+            let state = Arc::clone(&self.context.state);
+            match runtime::blocking(move || Ok::<_, CoordinatorError>(state.view()?.job(id)?)).await {
+                Ok(job) if job.coordinator == self.context.node => self.context.metrics.count_job(&job.phase),
                 Ok(_) => {}
-                Err(error) => debug!(job = %id, error = %error, "a job that has ended is not counted"),
+                Err(error) => debug!(job = %id, error = %error, "cannot read a finished job for metrics"),
             }
         }
     }
 
-    fn start_owner(&mut self, job: &Job, tasks: &Tasks) {
-        let (running, ended) = self.running(job, tasks);
-        let (around, options, desks) = (self.around.clone(), self.options, self.desks.clone());
+    fn start_coordinator(&mut self, job: &Job, tasks: &Tasks) {
+        let (running, exited) = self.running(job, tasks);
+        let (context, options, dispatchers) = (self.context.clone(), self.options, self.dispatchers.clone());
         let (job, sequence, stop) = (job.clone(), Arc::clone(&self.sequence), running.stop.clone());
-        self.owners.insert(job.id, running);
-        info!(job = %job.id, fence = %job.fence, phase = phase(&job), "this node owns the job");
-        tasks.spawn(&format!("owner-{}", job.id), OnError::Log, async move {
-            let _ended = ended;
-            let own = async {
-                match Owner::new(around.clone(), options, desks, &job, sequence).await {
-                    Ok(owner) => owner.run(job.clone()).await,
-                    Err(OwnError::NoKeys { .. }) => hand_over(&around, &job).await,
-                    Err(error) => give_up(&around, &job, error).await,
+        self.coordinators.insert(job.id, running);
+        info!(job = %job.id, fence = %job.fence, phase = phase(&job), "coordinating backup job");
+        tasks.spawn(&format!("coordinator-{}", job.id), OnError::Log, async move {
+            let _exited = exited;
+            let coordinate = async {
+                match Coordinator::new(context.clone(), options, dispatchers, &job, sequence).await {
+                    Ok(coordinator) => coordinator.run(job.clone()).await,
+                    Err(CoordinatorError::NoKeys { .. }) => transfer_without_keys(&context, &job).await,
+                    Err(error) => handle_start_failure(&context, &job, error).await,
                 }
             };
-            stop.unless_cancelled(Box::pin(own)).await.unwrap_or(Ok(()))
+            stop.unless_cancelled(Box::pin(coordinate)).await.unwrap_or(Ok(()))
         });
     }
 
     fn start_worker(&mut self, job: &Job, tasks: &Tasks) {
         self.starts += 1;
-        let id = WorkerId { node: self.around.node, incarnation: self.around.incarnation, start: self.starts };
-        let (running, ended) = self.running(job, tasks);
-        let line = Line::new(self.around.clone(), self.options, self.desks.clone(), job.id, id);
-        let failed = line.clone();
-        let (around, options, sequence) = (self.around.clone(), self.options, Arc::clone(&self.sequence));
+        let id = WorkerId { node: self.context.node, incarnation: self.context.incarnation, start: self.starts };
+        let (running, exited) = self.running(job, tasks);
+        let client = CoordinatorClient::new(self.context.clone(), self.options, self.dispatchers.clone(), job.id, id);
+        let failed = client.clone();
+        let (context, options, sequence) = (self.context.clone(), self.options, Arc::clone(&self.sequence));
         let (job, stop) = (job.clone(), running.stop.clone());
         self.workers.insert(job.id, running);
         tasks.spawn(&format!("worker-{}", job.id), OnError::Log, async move {
-            let _ended = ended;
+            let _exited = exited;
             let work = async {
-                let id_of_job = job.id;
-                let worked = match make_worker(id, around, options, line, job, sequence).await {
+                let job_id = job.id;
+                let result = match create_worker(id, context, options, client, job, sequence).await {
                     Ok(Some(worker)) => worker.run().await,
                     Ok(None) => {
-                        debug!(job = %id_of_job, "this node has no keys for the job's repository and takes no part");
+                        debug!(job = %job_id, "no keys for the job's repository; not starting a worker");
                         failed.report_failure("the node has no keys for the repository".to_owned(), false).await;
                         Ok(())
                     }
                     Err(error) => Err(error),
                 };
-                if let Err(error) = &worked {
+                if let Err(error) = &result {
                     failed.report_failure(error.to_string(), error.is_rejection()).await;
                 }
-                worked
+                result
             };
             stop.unless_cancelled(Box::pin(work)).await.unwrap_or(Ok(()))
         });
     }
 
-    fn running(&self, job: &Job, tasks: &Tasks) -> (Running, SayEnded) {
-        let ended = Arc::new(AtomicBool::new(false));
-        let (stop, since) = (tasks.shutdown().child(), self.around.clock.now());
-        (Running { fence: job.fence, stop, ended: Arc::clone(&ended), since }, SayEnded(ended))
+    fn running(&self, job: &Job, tasks: &Tasks) -> (Running, ExitGuard) {
+        let exited = Arc::new(AtomicBool::new(false));
+        let (stop, since) = (tasks.shutdown().child(), self.context.clock.now());
+        (Running { fence: job.fence, stop, exited: Arc::clone(&exited), since }, ExitGuard(exited))
     }
 
-    /// Gives the jobs of owners that are silent for too long to nodes that can own them: to this one, which leads and so
-    /// is known to be there, or else to one that has the keys. If there is none now, it looks again after the same time.
-    async fn replace_silent_owners(&mut self, jobs: &[Job]) {
-        let now = self.around.clock.now();
-        let is_silent = |job: &Job| job.coordinator != self.around.node && !self.around.peers.is_alive(job.coordinator);
-        let silent: Vec<&Job> = jobs.iter().filter(|job| is_silent(job)).collect();
-        self.silent.retain(|key, _| silent.iter().any(|job| (job.id, job.coordinator) == *key));
-        for job in silent {
-            let since = self.silent.entry((job.id, job.coordinator)).or_insert(now);
-            if now.duration_since(*since) < self.options.owner_grace {
+    /// Reassigns jobs whose coordinator has been offline for the grace period, preferably to this node. Retries after
+    /// the same period if no node has the keys.
+    async fn replace_offline_coordinators(&mut self, jobs: &[Job]) {
+        let now = self.context.clock.now();
+        let is_offline =
+            |job: &Job| job.coordinator != self.context.node && !self.context.peers.is_alive(job.coordinator);
+        let offline: Vec<&Job> = jobs.iter().filter(|job| is_offline(job)).collect();
+        self.offline.retain(|key, _| offline.iter().any(|job| (job.id, job.coordinator) == *key));
+        for job in offline {
+            let since = self.offline.entry((job.id, job.coordinator)).or_insert(now);
+            if now.duration_since(*since) < self.options.coordinator_grace {
                 continue;
             }
             *since = now;
-            if let Err(error) = replace_owner(&self.around, job).await {
-                warn!(job = %job.id, error = %error, "cannot give the job another owner");
+            if let Err(error) = replace_coordinator(&self.context, job).await {
+                warn!(job = %job.id, error = %error, "cannot reassign the job");
             }
         }
     }
 }
 
-async fn replace_owner(around: &Surroundings, job: &Job) -> Result<(), OwnError> {
-    match find_heir(around, job).await? {
-        Heir::Node(heir) => {
-            give_to(around, job, heir).await?;
-            warn!(job = %job.id, lost = %job.coordinator, owner = %heir, "the job's owner is gone; another node takes it");
+async fn replace_coordinator(context: &BackupContext, job: &Job) -> Result<(), CoordinatorError> {
+    match find_successor(context, job).await? {
+        Successor::Node(successor) => {
+            transfer(context, job, successor).await?;
+            warn!(job = %job.id, lost = %job.coordinator, coordinator = %successor, "coordinator is offline; reassigned the job");
         }
-        Heir::Away | Heir::None => {
-            warn!(job = %job.id, lost = %job.coordinator, "the job's owner is gone, and no node that is there has keys");
+        Successor::Offline | Successor::None => {
+            warn!(job = %job.id, lost = %job.coordinator, "coordinator is offline, and no live node has the keys");
         }
     }
     Ok(())
 }
 
-/// Stops what is not needed any more, and forgets what has ended, so that it is started again if it is still needed;
-/// not sooner than a while after its last start, since it may end at once again.
+/// Cancels tasks that are no longer needed, and removes exited ones so that they are restarted. Tasks started after
+/// `started_before` are kept, to avoid a restart loop.
 fn stop_unless(
     running: &mut BTreeMap<JobId, Running>,
-    began_before: Option<Instant>,
+    started_before: Option<Instant>,
     is_needed: impl Fn(&JobId, &Running) -> bool,
 ) {
     running.retain(|id, running| {
@@ -272,64 +276,69 @@ fn stop_unless(
         if !needed {
             running.stop.cancel();
         }
-        let rests = began_before.is_none_or(|before| running.since > before);
-        needed && (rests || !running.ended.load(Ordering::Acquire))
+        let in_backoff = started_before.is_none_or(|before| running.since > before);
+        needed && (in_backoff || !running.exited.load(Ordering::Acquire))
     });
 }
 
-async fn make_worker(
+async fn create_worker(
     id: WorkerId,
-    around: Surroundings,
+    context: BackupContext,
     options: Options,
-    line: Line,
+    client: CoordinatorClient,
     job: Job,
     sequence: Arc<AtomicU64>,
-) -> Result<Option<Worker>, WorkError> {
-    let (on_thread, of_policy, of_site) = (around.clone(), job.policy, job.site);
+) -> Result<Option<Worker>, WorkerError> {
+    let (shared, policy_id, site_id) = (context.clone(), job.policy, job.site);
     let read = runtime::blocking(move || {
-        let view = on_thread.state.view()?;
-        let (policy, site_record) = (view.policy(of_policy)?, view.site(of_site)?);
-        let keys = on_thread.writer_keys(&site_record);
-        Ok::<_, WorkError>((policy, site_record, keys))
+        let view = shared.state.view()?;
+        let (policy, site_record) = (view.policy(policy_id)?, view.site(site_id)?);
+        let keys = shared.writer_keys(&site_record);
+        Ok::<_, WorkerError>((policy, site_record, keys))
     });
     let (policy, site_record, keys) = read.await?;
     let Some(keys) = keys else { return Ok(None) };
-    let site = around.steady(&around.open_site_patiently(&site_record, &options).await?, &options);
+    let site = context.with_retries(&context.open_site_with_retries(&site_record, &options).await?, &options);
     let assignment = Assignment { job, policy, site_record, site, keys, sequence };
-    runtime::blocking(move || Worker::new(id, around, options, line, assignment).map(Some)).await
+    runtime::blocking(move || Worker::new(id, context, options, client, assignment).map(Some)).await
 }
 
-/// Hands a job over that this node cannot own for want of keys. While nobody can take it, it stays as it is: the runner
-/// starts its owner again after a pause, and this looks again.
-async fn hand_over(around: &Surroundings, job: &Job) -> Result<(), OwnError> {
-    match find_heir(around, job).await? {
-        // The keys have come in the meantime.
-        Heir::Node(heir) if heir == around.node => Ok(()),
-        Heir::Node(heir) => {
-            give_to(around, job, heir).await?;
-            info!(job = %job.id, owner = %heir, "this node has no keys for the job and hands it over");
+/// Transfers a job for which this node has no keys. If no node can take it yet, the runner retries after a pause.
+async fn transfer_without_keys(context: &BackupContext, job: &Job) -> Result<(), CoordinatorError> {
+    match find_successor(context, job).await? {
+        // The keys have arrived in the meantime.
+        Successor::Node(successor) if successor == context.node => Ok(()),
+        Successor::Node(successor) => {
+            transfer(context, job, successor).await?;
+            info!(job = %job.id, coordinator = %successor, "no keys for the job; transferred it");
             Ok(())
         }
-        Heir::Away => {
-            warn!(job = %job.id, "the job waits for a node that has the keys of its repository");
+        Successor::Offline => {
+            warn!(job = %job.id, "waiting for a node that has the repository's keys");
             Ok(())
         }
-        Heir::None => give_up(around, job, OwnError::NoKeysAnywhere { site: job.site }).await,
+        Successor::None => {
+            handle_start_failure(context, job, CoordinatorError::NoKeysAnywhere { site: job.site }).await
+        }
     }
 }
 
-/// Ends a job whose owner cannot even begin. One whose commit is fixed goes to another node (rule P22), and so does one
-/// whose site this node alone cannot use; one for which the cluster did not answer stays as it is.
-async fn give_up(around: &Surroundings, job: &Job, error: OwnError) -> Result<(), OwnError> {
-    if error.is_of_the_cluster() {
+/// Handles a coordinator that could not start. Fails the job, unless the cluster is unavailable, the commit is fixed
+/// (and so must complete, P22), or another node can use the site.
+async fn handle_start_failure(
+    context: &BackupContext,
+    job: &Job,
+    error: CoordinatorError,
+) -> Result<(), CoordinatorError> {
+    if error.is_cluster_unavailable() {
         return Err(error);
     }
     if matches!(job.phase, JobPhase::Committing(_)) {
-        return hand_on(around, job, error).await;
+        return fail_over_commit(context, job, error).await;
     }
-    let Some(error) = pass_on(around, job, error).await? else { return Ok(()) };
+    let Some(error) = fail_over_site(context, job, error).await? else { return Ok(()) };
     let fail = JobOperation::Fail { job: job.id, fence: job.fence, reason: error.to_string() };
-    around.state.propose(fail).await?;
+    context.state.propose(fail).await?;
     Err(error)
 }
 

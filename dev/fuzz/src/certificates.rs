@@ -1,4 +1,4 @@
-//! Certificates, requests for some, and private keys.
+//! Targets for certificates, signing requests and private keys.
 
 use std::sync::LazyLock;
 
@@ -7,11 +7,11 @@ use types::{NodeId, Timestamp};
 
 use crate::samples;
 
-/// The authority whose certificate goes with the keys.
+/// The authority that fuzzed keys are loaded against.
 static AUTHORITY: LazyLock<Authority> =
     LazyLock::new(|| Authority::create(samples::cluster(), Timestamp::default()).expect("an authority"));
 
-/// Certificates and requests for some, as strangers send them, and private keys, as a node keeps them.
+/// Parses the input as a peer's certificate or signing request, and as a stored private key.
 pub(crate) fn read(bytes: &[u8]) {
     let _ = Principal::of_certificate(bytes, samples::cluster());
     if let Ok(certificate) = AuthorityCertificate::from_der(bytes) {
@@ -26,17 +26,17 @@ pub(crate) fn read(bytes: &[u8]) {
     private_key(&SecretText::new(text.to_owned()));
 }
 
-/// The key of a node, or of the authority.
+/// Parses a node or authority key.
 fn private_key(pem: &SecretText) {
     let Ok(key) = NodeKey::from_pem(pem) else { return };
     let again = NodeKey::from_pem(&key.to_pem()).map(|again| again.fingerprint());
-    assert_eq!(again.ok(), Some(key.fingerprint()), "a key comes back as it was");
+    assert_eq!(again.ok(), Some(key.fingerprint()), "the key round-trips");
     if let Ok(authority) = Authority::load(samples::cluster(), AUTHORITY.certificate().clone(), pem) {
         assert_eq!(authority.certificate(), AUTHORITY.certificate());
     }
 }
 
-/// One of each.
+/// Returns one example of each kind.
 pub(crate) fn examples() -> Vec<Vec<u8>> {
     let certificate = AUTHORITY.certificate();
     let key = NodeKey::generate().expect("a key");

@@ -1,10 +1,10 @@
-//! Everything that reads bytes from outside, as targets of a fuzzer (law 11).
+//! Fuzz targets for every parser of untrusted input (invariant 11: bad input yields a typed error, never a panic).
 //!
-//! Each [`Target`] takes any bytes. It must neither panic nor take more memory or time than its input may ask for, and
-//! what it accepts must come back as it was when it is encoded and read again. Its examples are real encodings, made by the
-//! code itself. Two things use the targets: `scripts/fuzz` runs them under libFuzzer, which looks for inputs that reach
-//! code that none before has reached; and a test of this crate runs the examples, and many mutations of them, in every run
-//! of the tests.
+//! A [`Target`] accepts arbitrary bytes. It must not panic or use time or memory out of proportion to its input, and
+//! anything it accepts must round-trip. Its examples are real encodings produced by the code under test.
+//!
+//! `scripts/fuzz` runs the targets under libFuzzer. This crate's tests also run the examples, and random mutations of
+//! them, in every test run.
 
 mod certificates;
 mod mutate;
@@ -22,15 +22,15 @@ pub use targets::{TARGETS, Target};
 mod tests {
     use super::*;
 
-    /// Mutations of each target in one round of the test.
+    /// Mutations per target and round.
     const MUTATIONS: u64 = 4000;
 
     #[test]
-    fn no_target_falls_over_its_examples_or_mutations_of_them() {
+    fn targets_survive_examples_and_mutations() {
         let seed = testkit::seed();
         for target in TARGETS {
             let examples = (target.examples)();
-            assert!(!examples.is_empty(), "{} begins with something", target.name);
+            assert!(!examples.is_empty(), "{} has no examples", target.name);
             examples.iter().for_each(|example| run(target, example));
             let seed = seed.child(target.name);
             for _ in 0..MUTATIONS * testkit::rounds(1) {
@@ -42,7 +42,7 @@ mod tests {
     /// `scripts/test` points `HOLDFAST_FUZZ_CORPORA` at the inputs that `scripts/fuzz` has collected on this machine.
     #[test]
     #[expect(clippy::disallowed_methods, reason = "reads the fuzzer's files")]
-    fn the_fuzz_corpora_replay() {
+    fn corpora_replay() {
         let root = std::path::PathBuf::from(std::env::var_os("HOLDFAST_FUZZ_CORPORA").unwrap_or_default());
         if !root.is_dir() {
             return testkit::skip("no corpus beyond the built-in seeds; scripts/fuzz collects one");
@@ -58,7 +58,7 @@ mod tests {
     }
 
     #[test]
-    fn each_target_has_a_name_of_its_own() {
+    fn target_names_are_unique() {
         let names: std::collections::BTreeSet<_> = TARGETS.iter().map(|target| target.name).collect();
         assert_eq!(names.len(), TARGETS.len());
     }

@@ -1,11 +1,11 @@
-//! Mutations of real encodings.
+//! Random mutations of valid encodings.
 
 use runtime::Seed;
 
-/// Numbers on which readers of lengths and counts fall over.
-const NUMBERS: [u64; 8] = [0, 1, 0x7f, 0xff, 0xffff, 0x7fff_ffff, 0xffff_ffff, u64::MAX];
+/// Boundary values for lengths and counts.
+const BOUNDARY_VALUES: [u64; 8] = [0, 1, 0x7f, 0xff, 0xffff, 0x7fff_ffff, 0xffff_ffff, u64::MAX];
 
-/// One of the examples, with a few mistakes in it.
+/// Returns a random example with one to four mutations applied.
 #[must_use]
 pub fn mutated(examples: &[Vec<u8>], seed: &Seed) -> Vec<u8> {
     let mut bytes = one_of(examples, seed).to_vec();
@@ -16,37 +16,37 @@ pub fn mutated(examples: &[Vec<u8>], seed: &Seed) -> Vec<u8> {
 }
 
 fn mutate(bytes: &mut Vec<u8>, examples: &[Vec<u8>], seed: &Seed) {
-    let place = below(seed, bytes.len() + 1);
+    let offset = below(seed, bytes.len() + 1);
     match seed.below(7) {
-        0 => bytes.truncate(place),
-        1 => drop(bytes.drain(place..(place + 1 + below(seed, 8)).min(bytes.len()).max(place))),
-        2 => drop(bytes.splice(place..place, seed.bytes::<4>())),
-        3 => flip(bytes, place, 1 << seed.below(8)),
-        4 => flip(bytes, place, seed.bytes::<1>()[0]),
-        5 => write_number(bytes, place, seed),
+        0 => bytes.truncate(offset),
+        1 => drop(bytes.drain(offset..(offset + 1 + below(seed, 8)).min(bytes.len()).max(offset))),
+        2 => drop(bytes.splice(offset..offset, seed.bytes::<4>())),
+        3 => flip(bytes, offset, 1 << seed.below(8)),
+        4 => flip(bytes, offset, seed.bytes::<1>()[0]),
+        5 => write_number(bytes, offset, seed),
         _ => {
             let other = one_of(examples, seed);
-            bytes.truncate(place);
+            bytes.truncate(offset);
             bytes.extend_from_slice(other.get(below(seed, other.len() + 1)..).unwrap_or_default());
         }
     }
 }
 
-fn flip(bytes: &mut [u8], place: usize, bits: u8) {
-    if let Some(byte) = bytes.get_mut(place) {
+fn flip(bytes: &mut [u8], offset: usize, bits: u8) {
+    if let Some(byte) = bytes.get_mut(offset) {
         *byte ^= bits;
     }
 }
 
-/// Writes a number of one to eight bytes over what is there, in either order.
-fn write_number(bytes: &mut [u8], place: usize, seed: &Seed) {
-    let number = NUMBERS.get(below(seed, NUMBERS.len())).copied().unwrap_or_default();
+/// Overwrites one to eight bytes with a boundary value, in either byte order.
+fn write_number(bytes: &mut [u8], offset: usize, seed: &Seed) {
+    let number = BOUNDARY_VALUES.get(below(seed, BOUNDARY_VALUES.len())).copied().unwrap_or_default();
     let width = 1 << seed.below(4);
     let mut written = number.to_le_bytes().into_iter().take(width).collect::<Vec<_>>();
     if seed.below(2) == 0 {
         written.reverse();
     }
-    bytes.iter_mut().skip(place).zip(written).for_each(|(byte, written)| *byte = written);
+    bytes.iter_mut().skip(offset).zip(written).for_each(|(byte, written)| *byte = written);
 }
 
 fn one_of<'a>(examples: &'a [Vec<u8>], seed: &Seed) -> &'a [u8] {
@@ -62,7 +62,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn mutations_differ_from_their_examples_and_replay() {
+    fn mutations_differ_and_are_reproducible() {
         let examples = [b"one example".to_vec(), b"and another one".to_vec()];
         let draw = |seed: Seed| (0..100).map(|_| mutated(&examples, &seed)).collect::<Vec<_>>();
         let drawn = draw(Seed::fixed(1));

@@ -1,8 +1,7 @@
-//! Panics that are stopped before the fuzzer sees them.
+//! Detects panics that are caught before the fuzzer sees them.
 //!
-//! The crate `parquet` panics on some bytes, and `repo` makes errors of that. It would make errors of its own mistakes in
-//! the same place as well, which is right for a node and wrong for a fuzzer. So whoever runs a target is told of each panic
-//! that began in this workspace, whether or not it was stopped.
+//! `repo` converts panics in `parquet` into errors, which would also hide its own bugs. A panic hook therefore records
+//! every panic that originates in this workspace, caught or not.
 
 use std::cell::RefCell;
 use std::panic::PanicHookInfo;
@@ -12,38 +11,38 @@ use std::sync::Once;
 use crate::Target;
 
 thread_local! {
-    /// The last panic of this thread that began in this workspace.
-    static OURS: RefCell<Option<String>> = const { RefCell::new(None) };
+    /// This thread's latest panic that originated in this workspace.
+    static WORKSPACE_PANIC: RefCell<Option<String>> = const { RefCell::new(None) };
 }
 
-/// Runs a target on some bytes.
+/// Runs a target on one input.
 ///
 /// # Panics
-/// The target does, or did and was stopped.
+/// The target panicked, even if the panic was caught.
 pub fn run(target: &Target, bytes: &[u8]) {
-    static WATCHED: Once = Once::new();
-    WATCHED.call_once(watch);
-    OURS.take();
+    static HOOK: Once = Once::new();
+    HOOK.call_once(install_hook);
+    WORKSPACE_PANIC.take();
     (target.run)(bytes);
-    let stopped = OURS.take();
-    assert!(stopped.is_none(), "a panic of ours was stopped: {}", stopped.unwrap_or_default());
+    let caught = WORKSPACE_PANIC.take();
+    assert!(caught.is_none(), "caught panic in workspace code: {}", caught.unwrap_or_default());
 }
 
-fn watch() {
-    let show = std::panic::take_hook();
+fn install_hook() {
+    let default_hook = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |panic| {
-        if began_in(panic, |file| Path::new(file).is_relative()) {
-            OURS.set(Some(panic.to_string()));
+        if originates_in(panic, |file| Path::new(file).is_relative()) {
+            WORKSPACE_PANIC.set(Some(panic.to_string()));
         }
-        if !began_in(panic, |file| file.contains("/parquet-")) {
-            show(panic);
+        if !originates_in(panic, |file| file.contains("/parquet-")) {
+            default_hook(panic);
         }
     }));
 }
 
-/// Cargo names the files of this workspace by their way from its top, and all others by their whole path.
-fn began_in(panic: &PanicHookInfo<'_>, is_there: impl Fn(&str) -> bool) -> bool {
-    panic.location().is_some_and(|place| is_there(place.file()))
+/// Cargo gives workspace files relative paths, and dependencies absolute ones.
+fn originates_in(panic: &PanicHookInfo<'_>, matches: impl Fn(&str) -> bool) -> bool {
+    panic.location().is_some_and(|location| matches(location.file()))
 }
 
 #[cfg(test)]
@@ -59,17 +58,17 @@ mod tests {
     }
 
     #[test]
-    fn a_panic_of_ours_that_is_stopped_makes_its_target_fall_over() {
+    fn caught_workspace_panic_fails_target() {
         let careless = target(|bytes| drop(catch_unwind(|| assert!(!bytes.is_empty(), "an oversight"))));
         run(&careless, b"some");
         let seen = catch_unwind(|| run(&careless, b"")).unwrap_err();
-        let said = seen.downcast_ref::<String>().unwrap();
-        assert!(said.contains("an oversight") && said.contains("panics.rs"), "{said}");
+        let message = seen.downcast_ref::<String>().unwrap();
+        assert!(message.contains("an oversight") && message.contains("panics.rs"), "{message}");
         run(&careless, b"some");
     }
 
     #[test]
-    fn a_panic_of_another_crate_that_is_stopped_is_none() {
+    fn caught_dependency_panic_is_ignored() {
         run(&target(|_| assert!(catch_unwind(|| Bytes::new().slice(1..)).is_err())), b"");
     }
 }

@@ -1,4 +1,4 @@
-//! Operations as clients and nodes propose them: real ones, from which the fuzzer begins.
+//! Valid operations of every kind, used to seed the fuzzer.
 
 use bytes::Bytes;
 use types::{
@@ -14,10 +14,9 @@ use uuid::Uuid;
 
 const TIME: Timestamp = Timestamp { seconds: 1_700_000_000, nanoseconds: 5 };
 
-// What operations make is numbered by their revisions, and the first one has revision 2. A test looks whether all of them
-// are done.
+// IDs are the revisions of the operations that create them, starting at 2. A test checks that all operations succeed.
 const SESSION: SessionId = SessionId(2);
-/// The first node has a number of its own.
+/// The first node always has ID 1.
 const NODES: [NodeId; 3] = [NodeId(1), NodeId(4), NodeId(5)];
 const SITE: SiteId = SiteId(7);
 const DIRECTORY: Lin = Lin(9);
@@ -26,17 +25,17 @@ const LINK: Lin = Lin(11);
 const BEFORE: SnapshotId = SnapshotId(15);
 const CLONE: Lin = Lin(22);
 const AFTER: SnapshotId = SnapshotId(33);
-const PASSING: Lin = Lin(36);
+const TEMPORARY: Lin = Lin(36);
 
-/// Operations of every kind.
+/// Returns a batch with operations of every kind.
 #[must_use]
 pub fn batch() -> Batch {
-    let mut operations = founding();
-    // From here on they come in the name of the session.
-    let founded = operations.len() as u64;
+    let mut operations = bootstrap();
+    // Later operations belong to the session.
+    let bootstrapped = operations.len() as u64;
     operations.extend(changes().into_iter().map(Operation::Change));
     backup(&mut operations);
-    copies(&mut operations);
+    replica_operations(&mut operations);
     jobs(&mut operations);
     removals(&mut operations);
     operations.extend([
@@ -54,37 +53,37 @@ pub fn batch() -> Batch {
     ]);
     let requests = (1..).zip(operations).map(|(sequence, operation)| {
         let key = RequestKey { session: SESSION, sequence, low_water: sequence.saturating_sub(2) };
-        Request { key: (sequence > founded).then_some(key), author: Some(author(sequence)), operation }
+        Request { key: (sequence > bootstrapped).then_some(key), author: Some(author(sequence)), operation }
     });
     Batch { proposed_at: TIME, requests: requests.collect() }
 }
 
-/// The same, and then some that are refused, which the state remembers.
+/// Returns [`batch`] followed by rejected operations, whose errors the state records.
 #[must_use]
-pub fn batch_with_refusals() -> Batch {
+pub fn batch_with_rejections() -> Batch {
     let mut batch = batch();
     let next = batch.requests.len() as u64 + 1;
     let changes = AttributeChanges { size: Some(u64::MAX), ..AttributeChanges::default() };
-    let refused = [
+    let rejected = [
         Operation::Change(Change::SetAttributes { lin: FILE, changes }),
         Operation::Register(Registration::RemoveSite { site: SITE }),
         Operation::Job(JobOperation::Cancel { job: JobId(1) }),
     ];
-    batch.requests.extend((next..).zip(refused).map(|(sequence, operation)| {
+    batch.requests.extend((next..).zip(rejected).map(|(sequence, operation)| {
         let key = RequestKey { session: SESSION, sequence, low_water: sequence.saturating_sub(2) };
         Request { key: Some(key), author: Some(author(sequence)), operation }
     }));
     batch
 }
 
-/// A comparison in the midst of a scan, after a node was found to differ.
+/// Returns a consistency check in mid-scan, with one divergent node.
 fn comparison() -> Comparison {
     let suspicion = Suspicion { is_outvoted: true, passes: 1 };
     Comparison { from: Bytes::from_static(&[1, 0, 0]), suspects: [(NodeId(4), suspicion)].into() }
 }
 
-/// A session, three nodes, placement groups over the first two, and a site.
-fn founding() -> Vec<Operation> {
+/// Creates a session, three nodes, a pool over the first two, and a site.
+fn bootstrap() -> Vec<Operation> {
     let [first, second, _] = NODES;
     let mut operations = vec![Operation::OpenSession { label: "fuzz".to_owned() }];
     operations.extend((1..=3).map(|number| Operation::Register(Registration::AddNode(new_node(number)))));
@@ -96,20 +95,20 @@ fn founding() -> Vec<Operation> {
     operations
 }
 
-/// The revision of the operation that was added last.
+/// Returns the revision of the last operation.
 fn last(operations: &[Operation]) -> u64 {
     operations.len() as u64 + 1
 }
 
-/// A policy, and its job with an upload object.
+/// Adds a policy and a job with one reported object.
 fn backup(operations: &mut Vec<Operation>) {
     let policy = create_policy(operations, "all");
     let (job, fence) = (start_job(operations, policy), Fence(1));
     operations.push(Operation::Job(JobOperation::Report { job, fence, object: object_report() }));
 }
 
-/// The jobs of another policy: one that another node takes and brings to its commit, and two that come to none. Each that is
-/// started or taken has the next fence.
+/// Adds a job that fails over and commits, one that fails, and one that is cancelled. Every start or takeover advances
+/// the fencing token.
 fn jobs(operations: &mut Vec<Operation>) {
     let [_, other, _] = NODES;
     let policy = create_policy(operations, "daily");
@@ -149,7 +148,7 @@ fn start_job(operations: &mut Vec<Operation>, policy: PolicyId) -> JobId {
     JobId(last(operations))
 }
 
-/// A session, a site and a policy that go as they have come, and a node that starts elsewhere.
+/// Creates and removes a session, a site and a policy, and restarts a node at a new address.
 fn removals(operations: &mut Vec<Operation>) {
     let [node, ..] = NODES;
     operations.push(Operation::OpenSession { label: "short".to_owned() });
@@ -169,8 +168,8 @@ fn removals(operations: &mut Vec<Operation>) {
     operations.push(Operation::Register(Registration::StartNode { node, address: "127.0.0.9:7400".to_owned() }));
 }
 
-/// A copy that is missing, and a replica that passes on.
-fn copies(operations: &mut Vec<Operation>) {
+/// Adds a lost replica and a replica reassignment.
+fn replica_operations(operations: &mut Vec<Operation>) {
     let [node, from, to] = NODES;
     let blocks = vec![block(1)];
     operations.push(Operation::Copies(CopyOperation::Made { node, blocks: blocks.clone() }));
@@ -191,13 +190,13 @@ fn author(request: u64) -> Author {
     Author { principal, through: NodeId(1), request: Some(format!("0123456789ab-{request}")) }
 }
 
-/// A change of each kind.
+/// Returns one change of each kind.
 #[must_use]
 pub fn changes() -> Vec<Change> {
-    [of_the_tree(), of_content(), of_a_session(), of_snapshots()].concat()
+    [tree_changes(), content_changes(), session_changes(), snapshot_changes()].concat()
 }
 
-fn of_the_tree() -> Vec<Change> {
+fn tree_changes() -> Vec<Change> {
     let content = Content::Extents(vec![new_extent(1, 5000)]);
     vec![
         create("directory", FileKind::Directory, Content::Empty),
@@ -220,7 +219,7 @@ fn of_the_tree() -> Vec<Change> {
     ]
 }
 
-fn of_content() -> Vec<Change> {
+fn content_changes() -> Vec<Change> {
     let (from, to, length, mtime) = (FILE, CLONE, 4096, Some(TIME));
     let line = Content::Inline(Bytes::from_static(b"a line\n"));
     vec![
@@ -239,7 +238,7 @@ fn of_content() -> Vec<Change> {
     ]
 }
 
-fn of_a_session() -> Vec<Change> {
+fn session_changes() -> Vec<Change> {
     let (kind, owner, mode) = (LockKind::Range, 1, LockMode::Exclusive);
     let lock = Lock { kind, owner, range: LockRange { start: 10, end: 20 }, mode };
     vec![
@@ -253,8 +252,8 @@ fn of_a_session() -> Vec<Change> {
     ]
 }
 
-/// A snapshot that goes, and a file that goes with its block, of which one holder has removed its copy.
-fn of_snapshots() -> Vec<Change> {
+/// Deletes a snapshot and a file, and acknowledges one freed replica of the file's block.
+fn snapshot_changes() -> Vec<Change> {
     let content = Content::Extents(vec![new_extent(5, 100)]);
     let [_, node, _] = NODES;
     vec![
@@ -262,7 +261,7 @@ fn of_snapshots() -> Vec<Change> {
         Change::DeleteSnapshot { snapshot: AFTER },
         Change::DropStep { snapshot: AFTER, rows_max: 10 },
         create("passing", FileKind::File, Content::Empty),
-        Change::Write { lin: PASSING, content, mtime: None },
+        Change::Write { lin: TEMPORARY, content, mtime: None },
         Change::Remove { parent: Lin::ROOT, name: name("passing"), expect: Removal::NotDirectory },
         Change::AcknowledgeFreed { node, copies: vec![FreedCopy { since: 0, block: block(5) }] },
     ]
@@ -272,13 +271,13 @@ fn name(text: &str) -> Name {
     Name::new(text.to_owned()).expect("a name")
 }
 
-/// A cluster, for what names one.
+/// Returns a fixed cluster ID.
 #[must_use]
 pub const fn cluster() -> ClusterId {
     ClusterId(Uuid::from_u128(11))
 }
 
-/// A repository, for what names one.
+/// Returns a fixed repository ID.
 #[must_use]
 pub const fn repository() -> RepositoryId {
     RepositoryId(Uuid::from_u128(13))
@@ -293,11 +292,11 @@ fn create(text: &str, kind: FileKind, content: Content) -> Change {
     let xattrs = vec![(Bytes::from_static(b"user.kind"), Bytes::from_static(b"fuzz"))];
     let inode =
         NewInode { kind, mode: 0o640, uid: 7, gid: 8, atime: None, mtime: Some(TIME), target, xattrs, content, size };
-    // One of them is held from its beginning.
+    // Devices are created with an open handle, to cover that flag.
     Change::Create(Create { hold: kind.is_device(), ..Create::new(Lin::ROOT, name(text), inode) })
 }
 
-/// A whole block at the begin of a file, which both holders have.
+/// Returns an extent for a full block at offset 0, acknowledged by both replicas.
 #[must_use]
 pub fn new_extent(sequence: u64, length: u32) -> NewExtent {
     let extent = Extent {
@@ -316,7 +315,6 @@ const fn block(sequence: u64) -> BlockId {
     BlockId { session: SESSION, sequence }
 }
 
-/// An upload object of a backup.
 #[must_use]
 fn object_report() -> ObjectReport {
     let [node, ..] = NODES;
@@ -351,8 +349,8 @@ mod tests {
 
     use super::*;
 
-    /// All kinds of operations, and of which one an operation is. A new one does not compile before it is in the list, and the
-    /// test fails before there is a sample of it.
+    /// Lists all operation kinds. A new kind fails to compile until it is listed, and fails the test until it has a
+    /// sample.
     macro_rules! kinds {
         ($($kind:pat,)+) => {
             const KINDS: &[&str] = &[$(stringify!($kind)),+];
@@ -427,18 +425,18 @@ mod tests {
     }
 
     #[test]
-    fn there_is_an_operation_of_every_kind() {
+    fn samples_cover_every_operation_kind() {
         let sampled: BTreeSet<_> = batch().requests.iter().map(|request| kind_of(&request.operation)).collect();
         let missing: Vec<_> = KINDS.iter().filter(|kind| !sampled.contains(*kind)).collect();
         assert!(missing.is_empty(), "{missing:?}");
     }
 
     #[test]
-    fn every_operation_is_done_and_the_refused_ones_are_refused() {
+    fn samples_succeed_or_are_rejected_as_intended() {
         let dir = tempfile::tempdir().unwrap();
         let store = Store::open(dir.path().join("state")).unwrap();
         let done = batch().requests.len();
-        for (index, request) in (1..).zip(batch_with_refusals().requests) {
+        for (index, request) in (1..).zip(batch_with_rejections().requests) {
             let operation = request.operation.clone();
             let batch = Some(Batch { proposed_at: TIME, requests: vec![request] });
             let entry = Entry { index, position: Bytes::from_static(b"here"), membership: None, batch };
@@ -449,16 +447,16 @@ mod tests {
     }
 
     #[test]
-    fn there_are_rows_of_every_family_and_of_every_kind_in_meta() {
+    fn samples_cover_every_column_family_and_meta_key() {
         let dir = tempfile::tempdir().unwrap();
-        let rows = namespace::decoders::row_examples(&dir.path().join("state"), &batch_with_refusals()).unwrap();
+        let rows = namespace::decoders::row_examples(&dir.path().join("state"), &batch_with_rejections()).unwrap();
         let families: BTreeSet<u8> = rows.iter().filter_map(|row| row.first().copied()).collect();
         let missing: Vec<_> = Family::ALL.into_iter().filter(|family| !families.contains(&family.tag())).collect();
         assert_eq!(missing, []);
-        // Behind the tag of the family and the length of the key.
+        // The key follows the family tag and the key length.
         for key in ["format", "progress", "comparison"] {
-            let is_there = |row: &Vec<u8>| row[0] == Family::Meta.tag() && row[2..].starts_with(key.as_bytes());
-            assert!(rows.iter().any(is_there), "{key}");
+            let has_key = |row: &Vec<u8>| row[0] == Family::Meta.tag() && row[2..].starts_with(key.as_bytes());
+            assert!(rows.iter().any(has_key), "{key}");
         }
     }
 }

@@ -1,4 +1,4 @@
-//! The targets.
+//! The list of fuzz targets.
 
 use bytes::Bytes;
 use prost::Message;
@@ -10,13 +10,13 @@ use wire::v1;
 
 use crate::{certificates, node_files, samples, spools};
 
-/// Something that reads bytes from outside.
+/// A parser of untrusted input.
 pub struct Target {
-    /// Its name on the command line.
+    /// The name used by `scripts/fuzz`.
     pub name: &'static str,
-    /// Reads any bytes.
+    /// Parses arbitrary bytes.
     pub run: fn(&[u8]),
-    /// Real encodings.
+    /// Returns valid encodings to seed the fuzzer.
     pub examples: fn() -> Vec<Vec<u8>>,
 }
 
@@ -50,7 +50,7 @@ pub const TARGETS: &[Target] = &[
     },
     Target { name: "wire-change", run: wire_change, examples: wire_changes },
     Target { name: "wire-record", run: wire_record, examples: wire_records },
-    Target { name: "block", run: block_form, examples: blocks },
+    Target { name: "block", run: stored_block, examples: blocks },
     Target {
         name: "volume-record",
         run: blockstore::decoders::record,
@@ -77,7 +77,7 @@ pub const TARGETS: &[Target] = &[
     Target { name: "paths", run: paths, examples: path_examples },
     Target { name: "certificates", run: certificates::read, examples: certificates::examples },
     Target { name: "configuration", run: node_files::configuration, examples: node_files::configurations },
-    Target { name: "node-files", run: node_files::kept, examples: node_files::kept_examples },
+    Target { name: "node-files", run: node_files::state_file, examples: node_files::state_file_examples },
     Target { name: "node-clock", run: node::decoders::clock, examples: || vec![node::decoders::clock_example()] },
     Target { name: "backup-work", run: node::decoders::work, examples: node::decoders::work_examples },
     Target { name: "stored-block", run: node::decoders::block, examples: || vec![node::decoders::block_example()] },
@@ -86,33 +86,33 @@ pub const TARGETS: &[Target] = &[
 
 fn namespace_rows() -> Vec<Vec<u8>> {
     let dir = dir();
-    namespace::decoders::row_examples(&dir.path().join("state"), &samples::batch_with_refusals())
+    namespace::decoders::row_examples(&dir.path().join("state"), &samples::batch_with_rejections())
         .expect("a new store works")
 }
 
-/// A whole segment of a volume, as it is, and with the checksums that it has to have.
+/// Parses a volume segment, both as given and with corrected checksums.
 fn volume_file(bytes: &[u8]) {
     for bytes in [bytes.to_vec(), blockstore::decoders::with_checksums(bytes)] {
-        blockstore::decoders::segment_file(node_files::file(&bytes)).expect("a file of ours can be read");
+        blockstore::decoders::segment_file(node_files::file(&bytes)).expect("the scratch file is readable");
     }
 }
 
 fn volume_files() -> Vec<Vec<u8>> {
     let dir = dir();
-    let file = Files::real().create(&dir.path().join("segment")).expect("a directory of ours");
-    blockstore::decoders::segment_file_examples(file).expect("a directory of ours")
+    let file = Files::real().create(&dir.path().join("segment")).expect("the scratch directory is writable");
+    blockstore::decoders::segment_file_examples(file).expect("the scratch directory is writable")
 }
 
-/// Reads a message, and checks that what it means comes back as it was.
+/// Decodes and converts a message, and checks that it round-trips.
 fn message<M, T>(bytes: &[u8])
 where
     M: Message + Default + TryFrom<T, Error: std::fmt::Debug>,
     T: TryFrom<M> + Clone + PartialEq + std::fmt::Debug,
 {
-    let Some(meaning) = M::decode(bytes).ok().and_then(|message| T::try_from(message).ok()) else { return };
-    let message = M::try_from(meaning.clone()).expect("what was read can be said");
+    let Some(value) = M::decode(bytes).ok().and_then(|message| T::try_from(message).ok()) else { return };
+    let message = M::try_from(value.clone()).expect("a decoded value encodes");
     let again = M::decode(&message.encode_to_vec()[..]).ok().and_then(|message| T::try_from(message).ok());
-    assert_eq!(again, Some(meaning), "it comes back as it was");
+    assert_eq!(again, Some(value), "the message round-trips");
 }
 
 fn wire_change(bytes: &[u8]) {
@@ -124,7 +124,7 @@ fn wire_changes() -> Vec<Vec<u8>> {
     changes.map(|change| change.encode_to_vec()).collect()
 }
 
-/// Every other message that is converted: it begins with what it is.
+/// Parses one of the other converted messages, selected by the first byte.
 fn wire_record(bytes: &[u8]) {
     let Some((kind, bytes)) = bytes.split_first() else { return };
     match kind {
@@ -145,27 +145,27 @@ fn wire_record(bytes: &[u8]) {
         14 => message::<v1::TakenLock, types::TakenLock>(bytes),
         15 => message::<v1::Pool, types::Pool>(bytes),
         16 => message::<v1::ReplicaChange, types::ReplicaChange>(bytes),
-        // A client reads it, and nobody says it again.
+        // Only decoded, never re-encoded.
         17 => drop(v1::ChangeResult::decode(bytes).map(client::ChangeResult::try_from)),
         18 => status(bytes),
         _ => {}
     }
 }
 
-/// What is told of a call that failed: a code of gRPC, and our error in its details.
+/// Parses a gRPC status code followed by error details.
 fn status(bytes: &[u8]) {
     let Some((code, details)) = bytes.split_first() else { return };
     let status = Status::with_details(Code::from_i32((*code).into()), "refused", Bytes::copy_from_slice(details));
     let failure = wire::Failure::from(status);
-    assert_eq!(wire::Failure::from(Status::from(failure.clone())), failure, "it comes back as it was");
+    assert_eq!(wire::Failure::from(Status::from(failure.clone())), failure, "the status round-trips");
 }
 
-/// The results of real operations, and the records that these have left.
+/// Returns the results of the sample operations and the records that they create.
 fn wire_records() -> Vec<Vec<u8>> {
     let dir = dir();
     let store = namespace::Store::open(dir.path().join("state")).expect("a new store works");
     let mut examples = wire_parts();
-    let Batch { proposed_at, requests } = samples::batch_with_refusals();
+    let Batch { proposed_at, requests } = samples::batch_with_rejections();
     for (index, request) in (1..).zip(requests) {
         let batch = Some(Batch { proposed_at, requests: vec![request] });
         let entry = namespace::Entry { index, position: Bytes::new(), membership: None, batch };
@@ -191,7 +191,7 @@ fn wire_records() -> Vec<Vec<u8>> {
     examples
 }
 
-/// What is no record of its own, or is told of nobody in a store that was just made.
+/// Returns examples of nested messages, and of those that the sample operations do not produce.
 fn wire_parts() -> Vec<Vec<u8>> {
     let new = samples::new_extent(1, 5000);
     let tail = types::Tail { offset: 5000, bytes: Bytes::from_static(b"a line") };
@@ -202,8 +202,8 @@ fn wire_parts() -> Vec<Vec<u8>> {
         mode: types::LockMode::Shared,
     };
     let taken = types::TakenLock { session: types::SessionId(2), lock };
-    let refused = wire::Failure::from(types::OperationError::Locked { lin: types::Lin(7), taken });
-    let status = Status::from(refused.clone());
+    let rejected = wire::Failure::from(types::OperationError::Locked { lin: types::Lin(7), taken });
+    let status = Status::from(rejected.clone());
     let replica = types::ReplicaChange {
         pg: types::PgId(1),
         version: types::PgVersion(2),
@@ -215,7 +215,7 @@ fn wire_parts() -> Vec<Vec<u8>> {
         record(1, &v1::Content::from(Content::Extents(vec![new.clone()]))),
         record(2, &v1::Extent::from(new.extent.clone())),
         record(3, &v1::NewExtent::from(new.clone())),
-        record(11, &v1::Error::from(refused)),
+        record(11, &v1::Error::from(rejected)),
         record(12, &v1::Run::from(types::Run::Block(new.extent))),
         record(12, &v1::Run::from(types::Run::Tail(tail))),
         record(14, &v1::TakenLock::from(taken)),
@@ -224,13 +224,13 @@ fn wire_parts() -> Vec<Vec<u8>> {
     ]
 }
 
-/// A message behind the number of its kind.
+/// Encodes a message after its selector byte.
 fn record(kind: u8, message: &impl Message) -> Vec<u8> {
     [&[kind], &message.encode_to_vec()[..]].concat()
 }
 
-/// The stored form of a block: two numbers say which range of it is read.
-fn block_form(bytes: &[u8]) {
+/// Parses a stored block, preceded by the offset and length of a range to decode.
+fn stored_block(bytes: &[u8]) {
     let Some(([a, b, c, d, e, f, g, h], stored)) = bytes.split_first_chunk::<8>() else { return };
     let (offset, length) = (u32::from_be_bytes([*a, *b, *c, *d]), u32::from_be_bytes([*e, *f, *g, *h]));
     let _ = block::check(stored);
@@ -255,13 +255,13 @@ fn blocks() -> Vec<Vec<u8>> {
     stored.map(|stored| [&range[..], &stored].concat()).collect()
 }
 
-/// The trailer of an upload object with its length before it.
+/// Returns an upload object's trailer, preceded by its length.
 fn trailers() -> Vec<Vec<u8>> {
     let options = repo::ObjectOptions { capacity: 1 << 20, bundle_length: 1 << 16 };
     let object = repo::ObjectWriter::new(writer(), samples::repository(), &writer_keys(), &Seed::fixed(2), options);
-    let mut object = object.expect("keys that fit");
-    object.add_inline(b"some bytes").expect("room");
-    vec![repo::decoders::trailer_example(&object.finish().expect("room").bytes)]
+    let mut object = object.expect("valid keys");
+    object.add_inline(b"some bytes").expect("the object has space");
+    vec![repo::decoders::trailer_example(&object.finish().expect("the object has space").bytes)]
 }
 
 fn commits() -> Vec<Vec<u8>> {
@@ -287,7 +287,7 @@ fn commits() -> Vec<Vec<u8>> {
     vec![postcard::to_stdvec(&commit).expect("plain values always encode")]
 }
 
-/// What a repository keeps as JSON.
+/// Parses the repository's JSON objects.
 fn repository_json(bytes: &[u8]) {
     let repository = samples::repository();
     if let Ok(bootstrap) = repo::Bootstrap::decode(bytes) {
@@ -307,17 +307,17 @@ fn repository_jsons() -> Vec<Vec<u8>> {
     ]
 }
 
-/// What people and other programs write as text: names of objects, sites, recovery kits, tokens.
+/// Parses textual input: object names, site URLs, recovery kits, tokens and IDs.
 fn texts(bytes: &[u8]) {
     let Ok(text) = std::str::from_utf8(bytes) else { return };
     if let Ok(name) = text.parse::<repo::names::Name>() {
-        assert_eq!(name.to_string(), text, "an object has one name");
+        assert_eq!(name.to_string(), text, "object names are canonical");
     }
     if let Ok(location) = text.parse::<site::Location>() {
         assert_eq!(location.to_string().parse::<site::Location>().ok(), Some(location));
     }
     if let Ok(kit) = text.parse::<repo::RecoveryKit>() {
-        assert!(kit.to_text().parse::<repo::RecoveryKit>().is_ok(), "a kit that was read can be printed and read");
+        assert!(kit.to_text().parse::<repo::RecoveryKit>().is_ok(), "the kit round-trips");
     }
     if let Ok(token) = text.parse::<auth::Token>() {
         assert!(token.encode().parse::<auth::Token>().is_ok());
@@ -351,7 +351,7 @@ fn text_examples() -> Vec<Vec<u8>> {
     texts.map(String::into_bytes).into()
 }
 
-/// Paths, as people type them for files of the cluster and of a backup.
+/// Parses user-supplied cluster and backup paths.
 fn paths(bytes: &[u8]) {
     if let Ok(path) = client::FilePath::new(bytes.to_vec()) {
         assert_eq!(path.as_bytes(), bytes);
@@ -361,7 +361,7 @@ fn paths(bytes: &[u8]) {
         let _ = (path.goes_up(), path.last(), path.to_string(), client::printable(bytes));
     }
     if let Ok(path) = restore::RelativePath::parse(bytes) {
-        assert!(path.components().all(|name| name != b".." && !name.is_empty()), "it leads out of the target");
+        assert!(path.components().all(|name| name != b".." && !name.is_empty()), "the path escapes the target");
         assert_eq!(restore::RelativePath::parse(path.as_bytes()).ok(), Some(path));
     }
 }
@@ -372,9 +372,9 @@ fn path_examples() -> Vec<Vec<u8>> {
         .into()
 }
 
-/// A directory for what a target has to have in files.
+/// Creates a scratch directory.
 pub(crate) fn dir() -> TempDir {
-    tempfile::tempdir().expect("a temporary directory is to be had")
+    tempfile::tempdir().expect("cannot create a temporary directory")
 }
 
 fn owner() -> repo::OwnerObject {

@@ -1,7 +1,6 @@
-//! Keys in an etcd cluster.
+//! An etcd `put` workload.
 //!
-//! Two messages of etcd's API are all that is needed, so they stand here: `PutRequest` and `PutResponse` of
-//! `etcdserverpb`, <https://etcd.io/docs/v3.4/dev-guide/api_reference_v3/>.
+//! Defines the two messages that it needs from `etcdserverpb`, <https://etcd.io/docs/v3.4/dev-guide/api_reference_v3/>.
 
 use anyhow::{Context, Result};
 use bytes::Bytes;
@@ -21,18 +20,18 @@ struct PutRequest {
     value: Bytes,
 }
 
-/// Its header is of no use here.
+/// The header field is ignored.
 #[derive(Clone, PartialEq, prost::Message)]
 struct PutResponse {}
 
-/// A client that puts keys of its own.
+/// A client that puts keys under its own prefix.
 pub struct KeyWriter {
     grpc: Grpc<Channel>,
     prefix: String,
     value: Bytes,
 }
 
-/// Connects clients, each with keys of its own that were never used before.
+/// Connects clients, each with a fresh key prefix.
 pub async fn writers(endpoints: &[String], clients: usize, value: &Bytes, seed: &Seed) -> Result<Vec<KeyWriter>> {
     let run = seed.uuid();
     let mut writers = Vec::with_capacity(clients);

@@ -1,4 +1,4 @@
-//! Clients of a Holdfast cluster: those that make small files, and those that change the ones they have.
+//! Holdfast workloads: creating small files, and churning a fixed set of files.
 
 use std::path::PathBuf;
 
@@ -11,25 +11,24 @@ use wire::Endpoint;
 
 use crate::load::Writer;
 
-/// A client that makes files in a directory of its own.
+/// A client that creates files in its own directory.
 pub struct FileWriter {
     session: Session,
     directory: Lin,
     value: Bytes,
 }
 
-/// A client that makes, writes, changes and renames files in a directory of its own, which never has more of them than
-/// `files` and one.
+/// A client that creates, writes, chmods and renames files in its own directory, keeping at most `files + 1` of them.
 pub struct ChurningWriter {
     session: Session,
     directory: Lin,
     value: Bytes,
     files: u64,
-    /// The file that was made last.
-    made: Lin,
+    /// The most recently created file.
+    current: Lin,
 }
 
-/// Connects clients that make files.
+/// Connects clients for the create workload.
 pub async fn writers(
     sockets: &[PathBuf],
     clients: usize,
@@ -41,7 +40,7 @@ pub async fn writers(
     Ok(opened.into_iter().map(|(session, directory)| FileWriter { session, directory, value: value.clone() }).collect())
 }
 
-/// Connects clients that change the files which they have.
+/// Connects clients for the churn workload.
 pub async fn churning_writers(
     sockets: &[PathBuf],
     clients: usize,
@@ -51,13 +50,12 @@ pub async fn churning_writers(
 ) -> Result<Vec<ChurningWriter>> {
     let writer = |(session, directory)| {
         let (value, files) = (value.clone(), files.max(1));
-        ChurningWriter { session, directory, value, files, made: Lin::ROOT }
+        ChurningWriter { session, directory, value, files, current: Lin::ROOT }
     };
     Ok(open(sockets, clients, seed, tasks).await?.into_iter().map(writer).collect())
 }
 
-/// Opens sessions, each with a directory of its own below a new one. Each begins with another node, and turns to the
-/// next when that one fails.
+/// Opens one session and directory per client. Clients start on different nodes and fail over to the others.
 async fn open(sockets: &[PathBuf], clients: usize, seed: &Seed, tasks: &Tasks) -> Result<Vec<(Session, Lin)>> {
     let mut opened = Vec::with_capacity(clients);
     let mut parent = None;
@@ -66,29 +64,29 @@ async fn open(sockets: &[PathBuf], clients: usize, seed: &Seed, tasks: &Tasks) -
         let session = connect(nodes, tasks).await?.open_session("load").await?;
         let parent = match parent {
             Some(parent) => parent,
-            None => *parent.insert(make_directory(&session, Lin::ROOT, &format!("load-{}", seed.uuid())).await?),
+            None => *parent.insert(create_directory(&session, Lin::ROOT, &format!("load-{}", seed.uuid())).await?),
         };
-        let directory = make_directory(&session, parent, &number.to_string()).await?;
+        let directory = create_directory(&session, parent, &number.to_string()).await?;
         opened.push((session, directory));
     }
     Ok(opened)
 }
 
-/// Connects to the first of these nodes that answers.
+/// Connects to the first responding node.
 pub async fn connect<'a>(sockets: impl Iterator<Item = &'a PathBuf>, tasks: &Tasks) -> Result<Client> {
     let endpoints = sockets.map(|socket| Endpoint::Unix(socket.clone())).collect();
     Ok(Client::connect(Options::new(endpoints, tasks.clone())).await?)
 }
 
-async fn make_directory(session: &Session, parent: Lin, name: &str) -> Result<Lin> {
+async fn create_directory(session: &Session, parent: Lin, name: &str) -> Result<Lin> {
     let create = create(parent, name, FileKind::Directory, Content::Empty)?;
-    lin_of(&session.execute_one("make a directory", Change::Create(create)).await?)
+    lin_of(&session.execute_one("create a directory", Change::Create(create)).await?)
 }
 
 fn lin_of(outcome: &Outcome) -> Result<Lin> {
     match outcome {
         Outcome::Inode(attributes) => Ok(attributes.lin),
-        other => bail!("a change of one file gave {other:?}"),
+        other => bail!("expected an inode, got {other:?}"),
     }
 }
 
@@ -100,31 +98,31 @@ fn create(parent: Lin, name: &str, kind: FileKind, content: Content) -> Result<C
 }
 
 fn named(name: &str) -> Result<Name> {
-    Name::new(name.to_owned()).context("a name of ours")
+    Name::new(name.to_owned()).context("invalid file name")
 }
 
 impl Writer for FileWriter {
     async fn write(&mut self, number: u64) -> Result<()> {
         let content = Content::Inline(self.value.clone());
         let create = create(self.directory, &number.to_string(), FileKind::File, content)?;
-        self.session.execute_one("make a file", Change::Create(create)).await?;
+        self.session.execute_one("create a file", Change::Create(create)).await?;
         Ok(())
     }
 }
 
-/// What a new file is called until it takes the place of an older one.
+/// A new file's name until it replaces an older file.
 const NEW: &str = "new";
 
 impl ChurningWriter {
-    /// The four changes of which each file is the outcome.
+    /// Returns the next of the four changes in each file's cycle.
     fn change(&self, number: u64) -> Result<Change> {
         let directory = self.directory;
         Ok(match number % 4 {
             0 => Change::Create(Create { replace: true, ..create(directory, NEW, FileKind::File, Content::Empty)? }),
-            1 => Change::Write { lin: self.made, content: Content::Inline(self.value.clone()), mtime: None },
+            1 => Change::Write { lin: self.current, content: Content::Inline(self.value.clone()), mtime: None },
             2 => {
                 let changes = AttributeChanges { mode: Some(0o600), ..AttributeChanges::default() };
-                Change::SetAttributes { lin: self.made, changes }
+                Change::SetAttributes { lin: self.current, changes }
             }
             _ => Change::Rename(Rename {
                 from_parent: directory,
@@ -141,7 +139,7 @@ impl Writer for ChurningWriter {
     async fn write(&mut self, number: u64) -> Result<()> {
         let outcome = self.session.execute_one("change a file", self.change(number)?).await?;
         if number.is_multiple_of(4) {
-            self.made = lin_of(&outcome)?;
+            self.current = lin_of(&outcome)?;
         }
         Ok(())
     }

@@ -1,4 +1,4 @@
-//! The load itself: clients that each wait for one answer before they ask again.
+//! A closed-loop load generator: each client has one operation in flight.
 
 use std::time::Duration;
 
@@ -8,66 +8,66 @@ use runtime::Clock;
 
 use crate::report::Report;
 
-/// Something that does one durable operation after the other.
+/// A client that performs durable operations in sequence.
 pub trait Writer {
-    /// Does the operation of this number; it is durable when this returns.
+    /// Performs operation `number` and returns once it is durable.
     async fn write(&mut self, number: u64) -> Result<()>;
 }
 
-/// How long, and how much at most.
+/// The duration and limits of a run.
 #[derive(Clone, Copy, Debug)]
 pub struct Load {
-    /// What is done before this has passed is not measured: connections, caches and a leader settle.
+    /// Unmeasured time for connections, caches and leadership to settle.
     pub warm_up: Duration,
-    /// How long is measured.
+    /// Length of the measurement window.
     pub measured: Duration,
-    /// The bound of each writer.
+    /// Maximum operations per writer.
     pub operations_max: u64,
 }
 
 impl Load {
-    /// Lets all writers work at once.
+    /// Runs all writers concurrently.
     ///
-    /// The rate is of the operations that ended within the measured time. The times are of those that began in it, however
-    /// long they took: whoever leaves out the ones that are not done at the end leaves out the slowest.
+    /// Throughput counts operations that finished in the window. Latency covers those that started in it, however long
+    /// they took, since dropping unfinished ones would hide the slowest.
     ///
     /// # Errors
-    /// An operation failed, or a writer came to its bound before the time was over, so that the rate would be too low.
+    /// An operation failed, or a writer reached its limit early, which would understate throughput.
     pub async fn run<W: Writer>(self, clock: &Clock, writers: Vec<W>) -> Result<Report> {
         let begin = clock.now() + self.warm_up;
         let end = begin + self.measured;
-        let works = writers.into_iter().map(|mut writer| async move {
-            let mut done = Done::default();
+        let runs = writers.into_iter().map(|mut writer| async move {
+            let mut done = Samples::default();
             for number in 0..self.operations_max {
-                let asked = clock.now();
-                if asked >= end {
+                let started = clock.now();
+                if started >= end {
                     return Ok(done);
                 }
                 writer.write(number).await?;
-                let answered = clock.now();
-                if asked >= begin {
-                    done.took.push(answered - asked);
+                let finished = clock.now();
+                if started >= begin {
+                    done.took.push(finished - started);
                 }
-                done.ended += usize::from((begin..end).contains(&answered));
+                done.completed += usize::from((begin..end).contains(&finished));
             }
             match clock.now() >= end {
                 true => Ok(done),
-                false => bail!("a client came to its {} operations before the time was over", self.operations_max),
+                false => bail!("a client reached its limit of {} operations before the run ended", self.operations_max),
             }
         });
-        let done: Vec<Done> = try_join_all(works).await?;
-        let operations = done.iter().map(|done| done.ended).sum();
+        let done: Vec<Samples> = try_join_all(runs).await?;
+        let operations = done.iter().map(|done| done.completed).sum();
         let took = done.iter().flat_map(|done| done.took.iter().copied()).collect();
         Ok(Report::new(done.len(), operations, self.measured, took))
     }
 }
 
-/// What one writer did.
+/// One writer's measurements.
 #[derive(Default)]
-struct Done {
-    /// Operations that ended within the measured time.
-    ended: usize,
-    /// How long those took that began in it.
+struct Samples {
+    /// Operations that finished in the window.
+    completed: usize,
+    /// Latencies of operations that started in the window.
     took: Vec<Duration>,
 }
 
@@ -75,10 +75,10 @@ struct Done {
 mod tests {
     use super::*;
 
-    /// Takes so long for each operation; fails at the fifth.
-    struct Steady(Clock, Duration);
+    /// Takes a fixed time per operation, and fails on the fifth.
+    struct FixedLatency(Clock, Duration);
 
-    impl Writer for Steady {
+    impl Writer for FixedLatency {
         async fn write(&mut self, number: u64) -> Result<()> {
             self.0.sleep(self.1).await;
             anyhow::ensure!(number < 4, "one too many");
@@ -89,34 +89,34 @@ mod tests {
     async fn run(measured_ms: u64, operations_max: u64) -> Result<Report> {
         let clock = Clock::real();
         let [warm_up, took, measured] = [100, 400, measured_ms].map(Duration::from_millis);
-        let writers = vec![Steady(clock.clone(), took), Steady(clock.clone(), took)];
+        let writers = vec![FixedLatency(clock.clone(), took), FixedLatency(clock.clone(), took)];
         Load { warm_up, measured, operations_max }.run(&clock, writers).await
     }
 
     #[tokio::test(start_paused = true)]
-    async fn the_rate_is_of_what_ended_in_the_time_and_the_times_are_of_what_began_in_it() {
+    async fn throughput_counts_finishes_and_latency_counts_starts() {
         let report = run(1000, 100).await.unwrap();
         assert_eq!((report.clients, report.operations), (2, 4), "at 400 and 800 ms; that at 1200 ms is too late");
         assert_eq!((report.median_us, report.max_us), (400_000, 400_000));
         let report = run(250, 100).await.unwrap();
-        assert_eq!((report.operations, report.max_us), (0, 0), "it began before and ended after");
+        assert_eq!((report.operations, report.max_us), (0, 0), "the operation spans the entire window");
     }
 
     #[tokio::test(start_paused = true)]
-    async fn what_lasts_beyond_the_end_counts_among_the_times() {
+    async fn latency_includes_operations_finishing_late() {
         let report = run(350, 100).await.unwrap();
         assert_eq!((report.operations, report.max_us), (2, 400_000));
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_bound_that_is_reached_too_early_is_an_error() {
+    async fn reaching_limit_early_is_an_error() {
         let error = run(1100, 2).await.unwrap_err();
-        assert_eq!(error.to_string(), "a client came to its 2 operations before the time was over");
+        assert_eq!(error.to_string(), "a client reached its limit of 2 operations before the run ended");
         assert_eq!(run(1100, 3).await.unwrap().operations, 4);
     }
 
     #[tokio::test(start_paused = true)]
-    async fn an_operation_that_fails_ends_the_run() {
+    async fn failed_operation_stops_run() {
         assert_eq!(run(60_000, 100).await.unwrap_err().to_string(), "one too many");
     }
 }

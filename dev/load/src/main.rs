@@ -1,13 +1,12 @@
-//! `holdfast-load`: durable operations by many clients at once, and how long they took.
+//! `holdfast-load`: measures throughput and latency of durable operations from many clients.
 //!
-//! Each client has a connection and a session of its own and waits for each answer before it sends the next request, as
-//! a gateway's client does. The same load can be put on etcd, whose `put` is the nearest that others have to a durable
-//! change of metadata: both answer once a majority has the operation on disk. `benches/durable` runs both side by side.
+//! Each client has its own connection and session, and one request in flight. The same load can target etcd, whose
+//! `put` is the closest equivalent of a metadata change: both return once a majority has synced the operation.
+//! `benches/durable` compares the two.
 //!
-//! Two commands need no such load: one makes a state store with very many files and measures it, without a cluster; the
-//! other compares what the nodes of a cluster tell of a snapshot.
+//! `store` benchmarks a large state store without a cluster, and `walk` compares a snapshot across nodes.
 
-#![allow(clippy::print_stdout, reason = "printing is what this program does")]
+#![allow(clippy::print_stdout, reason = "command-line tool")]
 
 mod etcd;
 mod holdfast;
@@ -27,7 +26,7 @@ use types::SnapshotId;
 
 use crate::load::Load;
 
-/// Puts a load of durable operations on a cluster, and prints as JSON how many there were and how long they took.
+/// Run durable operations against a cluster and print throughput and latency as JSON
 #[derive(Parser)]
 #[command(name = "holdfast-load", version)]
 struct Arguments {
@@ -35,22 +34,22 @@ struct Arguments {
     command: Command,
 }
 
-/// How much, and for how long.
+/// Load parameters.
 #[derive(Args)]
-struct Shape {
-    /// How many clients, each with one operation in flight
+struct LoadArguments {
+    /// Number of clients, each with one operation in flight
     #[arg(long, default_value_t = 1)]
     clients: usize,
-    /// How long is measured
+    /// Length of the measurement
     #[arg(long, default_value_t = 10)]
     seconds: u64,
-    /// How long the load lasts before anything is measured
+    /// Length of the unmeasured warm-up
     #[arg(long, default_value_t = 2)]
     warm_up_seconds: u64,
-    /// The bytes of each file or value
+    /// Size of each file or value
     #[arg(long, default_value_t = 256)]
     bytes: usize,
-    /// No client does more operations than this
+    /// Maximum operations per client
     #[arg(long, default_value_t = 1_000_000)]
     operations_max: u64,
 }
@@ -58,47 +57,47 @@ struct Shape {
 /// The nodes of a cluster.
 #[derive(Args)]
 struct Nodes {
-    /// The admin socket of a node; the clients are spread over those that are given
+    /// Admin socket of a node; repeat to spread clients over nodes
     #[arg(long = "socket", required = true)]
     sockets: Vec<PathBuf>,
 }
 
 #[derive(Subcommand)]
 enum Command {
-    /// Makes small files in a Holdfast cluster
+    /// Create small files in a Holdfast cluster
     Holdfast {
         #[command(flatten)]
-        shape: Shape,
+        arguments: LoadArguments,
         #[command(flatten)]
         nodes: Nodes,
     },
-    /// Makes, writes, changes, renames and replaces files in a Holdfast cluster, which gets no larger by it
+    /// Create, write, chmod and rename a fixed number of files in a Holdfast cluster
     Churn {
         #[command(flatten)]
-        shape: Shape,
+        arguments: LoadArguments,
         #[command(flatten)]
         nodes: Nodes,
-        /// The files of each client
+        /// Files per client
         #[arg(long, default_value_t = 200)]
         files: u64,
     },
-    /// Puts keys into an etcd cluster
+    /// Put keys into an etcd cluster
     Etcd {
         #[command(flatten)]
-        shape: Shape,
-        /// `http://host:port` of a member; the clients are spread over those that are given
+        arguments: LoadArguments,
+        /// `http://host:port` of a member; repeat to spread clients over members
         #[arg(long = "endpoint", required = true)]
         endpoints: Vec<String>,
     },
-    /// Walks a snapshot through each of the nodes, and fails if they do not tell the same of it
+    /// Walk a snapshot on each node and fail if the nodes differ
     Walk {
         #[command(flatten)]
         nodes: Nodes,
-        /// The number of the snapshot
+        /// Snapshot ID
         #[arg(long)]
         snapshot: u64,
     },
-    /// Makes a state store with many files and measures it, without a cluster
+    /// Build and benchmark a large state store, without a cluster
     Store(store::Plan),
 }
 
@@ -109,23 +108,23 @@ fn main() -> Result<()> {
 }
 
 async fn run(command: Command) -> Result<()> {
-    // What is stored differs from run to run, so that nothing of an earlier one helps.
+    // Use fresh data in every run, so that earlier runs cannot affect it.
     let (clock, seed, tasks) = (Clock::real(), Seed::from_os(), Tasks::new("load"));
     let report = match command {
-        Command::Holdfast { shape, nodes } => {
-            let value = value(&shape, &seed);
-            let writers = holdfast::writers(&nodes.sockets, shape.clients, &value, &seed, &tasks).await?;
-            load(&shape).run(&clock, writers).await?
+        Command::Holdfast { arguments, nodes } => {
+            let value = value(&arguments, &seed);
+            let writers = holdfast::writers(&nodes.sockets, arguments.clients, &value, &seed, &tasks).await?;
+            load(&arguments).run(&clock, writers).await?
         }
-        Command::Churn { shape, nodes, files } => {
-            let value = value(&shape, &seed);
+        Command::Churn { arguments, nodes, files } => {
+            let value = value(&arguments, &seed);
             let churn = (&value, files);
-            let writers = holdfast::churning_writers(&nodes.sockets, shape.clients, churn, &seed, &tasks).await?;
-            load(&shape).run(&clock, writers).await?
+            let writers = holdfast::churning_writers(&nodes.sockets, arguments.clients, churn, &seed, &tasks).await?;
+            load(&arguments).run(&clock, writers).await?
         }
-        Command::Etcd { shape, endpoints } => {
-            let value = value(&shape, &seed);
-            load(&shape).run(&clock, etcd::writers(&endpoints, shape.clients, &value, &seed).await?).await?
+        Command::Etcd { arguments, endpoints } => {
+            let value = value(&arguments, &seed);
+            load(&arguments).run(&clock, etcd::writers(&endpoints, arguments.clients, &value, &seed).await?).await?
         }
         Command::Walk { nodes, snapshot } => {
             let walked = walk::walk(&nodes.sockets, SnapshotId(snapshot), &tasks).await?;
@@ -138,16 +137,16 @@ async fn run(command: Command) -> Result<()> {
     Ok(())
 }
 
-fn value(shape: &Shape, seed: &Seed) -> Bytes {
-    let mut value = vec![0; shape.bytes];
+fn value(arguments: &LoadArguments, seed: &Seed) -> Bytes {
+    let mut value = vec![0; arguments.bytes];
     seed.fill(&mut value);
     value.into()
 }
 
-fn load(shape: &Shape) -> Load {
+fn load(arguments: &LoadArguments) -> Load {
     Load {
-        warm_up: Duration::from_secs(shape.warm_up_seconds),
-        measured: Duration::from_secs(shape.seconds),
-        operations_max: shape.operations_max,
+        warm_up: Duration::from_secs(arguments.warm_up_seconds),
+        measured: Duration::from_secs(arguments.seconds),
+        operations_max: arguments.operations_max,
     }
 }

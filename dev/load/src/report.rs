@@ -1,10 +1,10 @@
-//! What a run took.
+//! Benchmark results.
 
 use std::time::Duration;
 
 use serde::Serialize;
 
-/// What a run took; times in microseconds.
+/// The result of a run. Latencies are in microseconds.
 #[derive(Debug, Serialize)]
 pub struct Report {
     pub clients: usize,
@@ -17,10 +17,10 @@ pub struct Report {
 }
 
 impl Report {
-    /// Sums up how many operations ended within the measured time, and how long operations took.
-    pub fn new(clients: usize, operations: usize, measured: Duration, mut took: Vec<Duration>) -> Self {
-        took.sort_unstable();
-        let at = |percent| percentile(&took, percent);
+    /// Summarizes the operations completed in the window and the sampled latencies.
+    pub fn new(clients: usize, operations: usize, measured: Duration, mut latencies: Vec<Duration>) -> Self {
+        latencies.sort_unstable();
+        let at = |percent| percentile(&latencies, percent);
         Self {
             clients,
             operations,
@@ -33,7 +33,7 @@ impl Report {
     }
 }
 
-/// The smallest time that so many of a hundred did not exceed (nearest rank).
+/// Returns a nearest-rank percentile in microseconds.
 fn percentile(sorted: &[Duration], percent: usize) -> u64 {
     let rank = (sorted.len() * percent).div_ceil(100).max(1);
     sorted.get(rank - 1).map_or(0, |time| u64::try_from(time.as_micros()).unwrap_or(u64::MAX))
@@ -44,14 +44,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn percentiles_are_by_nearest_rank() {
+    fn percentiles_use_nearest_rank() {
         let report = Report::new(2, 200, Duration::from_secs(2), (1..=200).rev().map(Duration::from_micros).collect());
         assert_eq!((report.median_us, report.p95_us, report.p99_us, report.max_us), (100, 190, 198, 200));
         assert!((report.per_second - 100.0).abs() < f64::EPSILON);
     }
 
     #[test]
-    fn nothing_done_is_no_time() {
+    fn empty_run_reports_zeros() {
         let report = Report::new(1, 0, Duration::from_secs(1), Vec::new());
         assert_eq!((report.operations, report.median_us, report.max_us), (0, 0, 0));
     }

@@ -1,7 +1,6 @@
-//! The whole tree of a snapshot, as each node has it.
+//! Compares a snapshot's tree across nodes.
 //!
-//! A snapshot is read from the node's own state store, so what two nodes tell of one snapshot differs only if their
-//! states do.
+//! Each node serves snapshot reads from its own state store, so any difference means that the states have diverged.
 
 use std::path::PathBuf;
 
@@ -14,17 +13,17 @@ use types::{FileKind, Lin, SnapshotId};
 
 use crate::holdfast::connect;
 
-/// What a node told of a snapshot.
+/// A summary of one node's view of a snapshot.
 #[derive(Debug, PartialEq, Eq, Serialize)]
-pub struct Walked {
-    /// Everything in it, the root included.
+pub struct Summary {
+    /// Number of inodes, including the root.
     pub inodes: u64,
-    /// A hash of all names, attributes, extended attributes, and of where contents are.
+    /// A hash of all names, attributes, extended attributes and content locations.
     pub digest: String,
 }
 
-/// Walks a snapshot through each of the nodes, and pins it until that is done; fails if they differ.
-pub async fn walk(sockets: &[PathBuf], snapshot: SnapshotId, tasks: &Tasks) -> Result<Walked> {
+/// Pins a snapshot and walks it on each node. Fails if the nodes differ.
+pub async fn walk(sockets: &[PathBuf], snapshot: SnapshotId, tasks: &Tasks) -> Result<Summary> {
     let session = connect(sockets.iter(), tasks).await?.open_session("walk of a snapshot").await?;
     session.pin_snapshot(snapshot, "walk of a snapshot").await?;
     let walked = walk_all(sockets, snapshot, tasks).await;
@@ -32,14 +31,14 @@ pub async fn walk(sockets: &[PathBuf], snapshot: SnapshotId, tasks: &Tasks) -> R
     walked
 }
 
-async fn walk_all(sockets: &[PathBuf], snapshot: SnapshotId, tasks: &Tasks) -> Result<Walked> {
+async fn walk_all(sockets: &[PathBuf], snapshot: SnapshotId, tasks: &Tasks) -> Result<Summary> {
     let mut walks = Vec::with_capacity(sockets.len());
     for socket in sockets {
         let client = connect([socket].into_iter(), tasks).await?;
         walks.push((socket, walk_through(&client, snapshot).await?));
     }
     let first = walks.pop();
-    let Some((first_socket, first)) = first else { anyhow::bail!("no node to ask") };
+    let Some((first_socket, first)) = first else { anyhow::bail!("no nodes given") };
     for (socket, walked) in walks {
         let (one, other) = (socket.display(), first_socket.display());
         ensure!(walked == first, "the states differ at snapshot {snapshot}: {one} {walked:?}, {other} {first:?}");
@@ -47,7 +46,7 @@ async fn walk_all(sockets: &[PathBuf], snapshot: SnapshotId, tasks: &Tasks) -> R
     Ok(first)
 }
 
-async fn walk_through(client: &Client, snapshot: SnapshotId) -> Result<Walked> {
+async fn walk_through(client: &Client, snapshot: SnapshotId) -> Result<Summary> {
     let (mut hasher, mut inodes, mut directories) = (Hasher::new(), 1, vec![Lin::ROOT]);
     while let Some(directory) = directories.pop() {
         let mut after = None;
@@ -57,7 +56,7 @@ async fn walk_through(client: &Client, snapshot: SnapshotId) -> Result<Walked> {
             let parts = Parts { xattrs: true, content: true };
             let described = client.describe_all(&lins, parts, Some(snapshot)).await?;
             for (entry, inode) in entries.iter().zip(described) {
-                // As Rust prints it: this hash is compared with those of the same run only.
+                // The `Debug` format suffices, because hashes are only compared within one run.
                 hasher.update(format!("{directory} {entry:?} {:?}\n", inode?).as_bytes());
                 inodes += 1;
                 if entry.kind == FileKind::Directory {
@@ -70,5 +69,5 @@ async fn walk_through(client: &Client, snapshot: SnapshotId) -> Result<Walked> {
             }
         }
     }
-    Ok(Walked { inodes, digest: hasher.finalize().to_hex().to_string() })
+    Ok(Summary { inodes, digest: hasher.finalize().to_hex().to_string() })
 }

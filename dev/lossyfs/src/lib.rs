@@ -1,7 +1,7 @@
-//! A file system in memory that loses what was not synced when its power is cut.
+//! An in-memory FUSE file system that loses unsynced data on simulated power loss.
 //!
-//! It is mounted through FUSE, so that real processes, RocksDB among them, run on it; its disk can be copied while they
-//! do, and [`testkit::power`] tells what a loss of power would leave of it.
+//! Real processes, including RocksDB, run on it. Its disk can be cloned at any moment, and [`testkit::power`] computes
+//! what a power loss would leave.
 
 mod mount;
 

@@ -1,10 +1,10 @@
-//! The disk as a file system of this machine, through FUSE.
+//! Mounts a simulated disk through FUSE.
 
 use std::collections::BTreeMap;
 use std::ffi::{OsStr, OsString};
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use fuser::{
@@ -12,39 +12,36 @@ use fuser::{
     INodeNo, LockOwner, MountOption, OpenAccMode, OpenFlags, RenameFlags, ReplyAttr, ReplyCreate, ReplyData,
     ReplyDirectory, ReplyEmpty, ReplyEntry, ReplyOpen, ReplyStatfs, ReplyWrite, Request, TimeOrNow, WriteFlags,
 };
-use testkit::power::{Disk, Medium, Number, PAGE, Refusal, Taken};
+use parking_lot::{Mutex, MutexGuard};
+use testkit::power::{DeviceState, Disk, FsError, InodeNumber, OnConflict, PAGE};
 use thiserror::Error;
 
-/// Nothing changes but through this mount, so the kernel may believe what it was told; not for ever, because names
-/// that it looked up are checked again that way.
-const VALID: Duration = Duration::from_secs(1);
+/// Kernel cache lifetime. All changes go through this mount, so caching is safe; expiry still exercises lookups.
+const CACHE_TTL: Duration = Duration::from_secs(1);
 /// `FALLOC_FL_KEEP_SIZE` and `FALLOC_FL_PUNCH_HOLE` of `fallocate(2)`.
 const KEEP_SIZE: i32 = 1;
 const PUNCH_HOLE: i32 = 2;
-/// Two, so that one long write does not hold up everything.
+/// Two, so that one long write does not block everything.
 const THREADS: usize = 2;
 
-/// The disk cannot be mounted, or not unmounted.
+/// An error from mounting or unmounting.
 #[derive(Debug, Error)]
 #[error("cannot {action} the lossy file system at {path}: {source}")]
 pub struct MountError {
-    /// What was done.
     action: &'static str,
-    /// Where.
     path: PathBuf,
-    /// What the kernel said.
     source: io::Error,
 }
 
 impl MountError {
-    /// Whether this machine has no FUSE, or does not let us mount: nothing is wrong with us then.
+    /// Returns whether FUSE is missing or mounting is not permitted, in which case a test should skip.
     #[must_use]
     pub fn is_unavailable(&self) -> bool {
         matches!(self.source.kind(), io::ErrorKind::NotFound | io::ErrorKind::PermissionDenied)
     }
 }
 
-/// A mounted disk; it is unmounted when this is dropped. Whoever has files open in it must have ended by then.
+/// A mounted disk, unmounted on drop. Processes that use it must have exited by then.
 pub struct Mount {
     disk: Arc<Mutex<Disk>>,
     session: BackgroundSession,
@@ -52,10 +49,10 @@ pub struct Mount {
 }
 
 impl Mount {
-    /// Mounts a disk at a directory.
+    /// Mounts a disk on a directory.
     ///
     /// # Errors
-    /// When this machine has no FUSE, or we are not allowed to mount.
+    /// FUSE is missing, or mounting is not permitted.
     pub fn new(disk: Disk, path: &Path) -> Result<Self, MountError> {
         let disk = Arc::new(Mutex::new(disk));
         let mut config = Config::default();
@@ -67,44 +64,38 @@ impl Mount {
         Ok(Self { disk, session, path: path.to_owned() })
     }
 
-    /// The disk as it is at this moment; what runs on it goes on.
+    /// Returns a point-in-time clone of the disk.
     #[must_use]
     pub fn disk(&self) -> Disk {
-        lock(&self.disk).clone()
+        self.disk.lock().clone()
     }
 
-    /// Makes the medium fail below what runs on it, or work again.
-    pub fn set_medium(&self, medium: Medium) {
-        lock(&self.disk).set_medium(medium);
+    /// Simulates device failure or recovery.
+    pub fn set_device_state(&self, device_state: DeviceState) {
+        self.disk.lock().set_device_state(device_state);
     }
 
-    /// Unmounts it.
+    /// Unmounts the disk.
     ///
     /// # Errors
-    /// When a process still has files open in it.
+    /// A process still has files open on it.
     pub fn unmount(self) -> Result<(), MountError> {
         let Self { session, path, .. } = self;
         session.umount_and_join().map_err(|source| MountError { action: "unmount", path, source })
     }
 }
 
-/// Answers the kernel.
+/// The FUSE request handler.
 struct Lossy {
     disk: Arc<Mutex<Disk>>,
-    /// What those see who are reading a directory now.
     listings: Mutex<Listings>,
 }
 
-/// A directory is listed as it was when the reader began, whatever comes and goes meanwhile: whoever removes what it
-/// reads must not miss every other name.
+/// Directory contents as of each reader's first `readdir`, so that a reader that deletes as it goes skips no entry.
 #[derive(Default)]
 struct Listings {
-    open: BTreeMap<u64, Vec<(OsString, Number)>>,
+    open: BTreeMap<u64, Vec<(OsString, InodeNumber)>>,
     next: u64,
-}
-
-fn lock<T>(shared: &Mutex<T>) -> MutexGuard<'_, T> {
-    shared.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl Lossy {
@@ -113,25 +104,25 @@ impl Lossy {
     }
 
     fn disk(&self) -> MutexGuard<'_, Disk> {
-        lock(&self.disk)
+        self.disk.lock()
     }
 }
 
-fn number(inode: INodeNo) -> Number {
-    Number(inode.0)
+fn number(inode: INodeNo) -> InodeNumber {
+    InodeNumber(inode.0)
 }
 
-fn errno(refusal: Refusal) -> Errno {
-    match refusal {
-        Refusal::NotFound => Errno::ENOENT,
-        Refusal::Exists => Errno::EEXIST,
-        Refusal::NotDirectory => Errno::ENOTDIR,
-        Refusal::IsDirectory => Errno::EISDIR,
-        Refusal::NotEmpty => Errno::ENOTEMPTY,
-        Refusal::NoSpace => Errno::ENOSPC,
-        Refusal::Medium => Errno::EIO,
-        Refusal::ReadOnly => Errno::EROFS,
-        Refusal::Invalid => Errno::EINVAL,
+fn errno(error: FsError) -> Errno {
+    match error {
+        FsError::NotFound => Errno::ENOENT,
+        FsError::Exists => Errno::EEXIST,
+        FsError::NotDirectory => Errno::ENOTDIR,
+        FsError::IsDirectory => Errno::EISDIR,
+        FsError::NotEmpty => Errno::ENOTEMPTY,
+        FsError::NoSpace => Errno::ENOSPC,
+        FsError::Io => Errno::EIO,
+        FsError::ReadOnly => Errno::EROFS,
+        FsError::Invalid => Errno::EINVAL,
     }
 }
 
@@ -140,11 +131,10 @@ fn kind(is_directory: bool) -> FileType {
 }
 
 fn permissions(mode: u32) -> u16 {
-    // Twelve bits.
     (mode & 0o7777) as u16
 }
 
-fn attributes(disk: &Disk, number: Number) -> Result<FileAttr, Refusal> {
+fn attributes(disk: &Disk, number: InodeNumber) -> Result<FileAttr, FsError> {
     let status = disk.status(number)?;
     let time = SystemTime::UNIX_EPOCH;
     Ok(FileAttr {
@@ -166,17 +156,17 @@ fn attributes(disk: &Disk, number: Number) -> Result<FileAttr, Refusal> {
     })
 }
 
-fn reply_entry(reply: ReplyEntry, answer: Result<FileAttr, Refusal>) {
-    match answer {
-        Ok(attributes) => reply.entry(&VALID, &attributes, Generation(0)),
-        Err(refusal) => reply.error(errno(refusal)),
+fn reply_entry(reply: ReplyEntry, result: Result<FileAttr, FsError>) {
+    match result {
+        Ok(attributes) => reply.entry(&CACHE_TTL, &attributes, Generation(0)),
+        Err(error) => reply.error(errno(error)),
     }
 }
 
-fn reply_empty(reply: ReplyEmpty, answer: Result<(), Refusal>) {
-    match answer {
+fn reply_empty(reply: ReplyEmpty, result: Result<(), FsError>) {
+    match result {
         Ok(()) => reply.ok(),
-        Err(refusal) => reply.error(errno(refusal)),
+        Err(error) => reply.error(errno(error)),
     }
 }
 
@@ -189,8 +179,8 @@ impl Filesystem for Lossy {
 
     fn getattr(&self, _: &Request, inode: INodeNo, _: Option<FileHandle>, reply: ReplyAttr) {
         match attributes(&self.disk(), number(inode)) {
-            Ok(attributes) => reply.attr(&VALID, &attributes),
-            Err(refusal) => reply.error(errno(refusal)),
+            Ok(attributes) => reply.attr(&CACHE_TTL, &attributes),
+            Err(error) => reply.error(errno(error)),
         }
     }
 
@@ -216,25 +206,25 @@ impl Filesystem for Lossy {
         let moded = mode.map_or(Ok(()), |mode| disk.set_mode(number, permissions(mode)));
         let resized = moded.and_then(|()| length.map_or(Ok(()), |length| disk.resize(number, length)));
         match resized.and_then(|()| attributes(&disk, number)) {
-            Ok(attributes) => reply.attr(&VALID, &attributes),
-            Err(refusal) => reply.error(errno(refusal)),
+            Ok(attributes) => reply.attr(&CACHE_TTL, &attributes),
+            Err(error) => reply.error(errno(error)),
         }
     }
 
     fn mkdir(&self, _: &Request, parent: INodeNo, name: &OsStr, mode: u32, umask: u32, reply: ReplyEntry) {
         let mut disk = self.disk();
-        let made = disk.create_directory(number(parent), name, permissions(mode & !umask));
-        let answer = made.and_then(|made| attributes(&disk, made));
-        reply_entry(reply, answer);
+        let created = disk.create_directory(number(parent), name, permissions(mode & !umask));
+        let result = created.and_then(|created| attributes(&disk, created));
+        reply_entry(reply, result);
     }
 
     fn create(&self, _: &Request, parent: INodeNo, name: &OsStr, mode: u32, umask: u32, _: i32, reply: ReplyCreate) {
         let mut disk = self.disk();
-        let made = disk.create(number(parent), name, permissions(mode & !umask));
-        let opened = made.and_then(|made| disk.open(made).and_then(|()| attributes(&disk, made)));
+        let created = disk.create(number(parent), name, permissions(mode & !umask));
+        let opened = created.and_then(|created| disk.open(created).and_then(|()| attributes(&disk, created)));
         match opened {
-            Ok(attributes) => reply.created(&VALID, &attributes, Generation(0), FileHandle(0), FopenFlags::empty()),
-            Err(refusal) => reply.error(errno(refusal)),
+            Ok(attributes) => reply.created(&CACHE_TTL, &attributes, Generation(0), FileHandle(0), FopenFlags::empty()),
+            Err(error) => reply.error(errno(error)),
         }
     }
 
@@ -256,31 +246,31 @@ impl Filesystem for Lossy {
         flags: RenameFlags,
         reply: ReplyEmpty,
     ) {
-        let taken = match flags {
-            flags if flags.is_empty() => Taken::Replace,
-            RenameFlags::RENAME_NOREPLACE => Taken::Refuse,
+        let on_conflict = match flags {
+            flags if flags.is_empty() => OnConflict::Replace,
+            RenameFlags::RENAME_NOREPLACE => OnConflict::Fail,
             _ => return reply.error(Errno::EINVAL),
         };
         let (from, to) = ((number(parent), name), (number(new_parent), new_name));
-        reply_empty(reply, self.disk().rename(from, to, taken));
+        reply_empty(reply, self.disk().rename(from, to, on_conflict));
     }
 
     fn link(&self, _: &Request, inode: INodeNo, parent: INodeNo, name: &OsStr, reply: ReplyEntry) {
         let mut disk = self.disk();
         let linked = disk.link(number(inode), number(parent), name);
-        let answer = linked.and_then(|()| attributes(&disk, number(inode)));
-        reply_entry(reply, answer);
+        let result = linked.and_then(|()| attributes(&disk, number(inode)));
+        reply_entry(reply, result);
     }
 
     fn open(&self, _: &Request, inode: INodeNo, flags: OpenFlags, reply: ReplyOpen) {
         let mut disk = self.disk();
         let allowed = match flags.acc_mode() {
             OpenAccMode::O_RDONLY => Ok(()),
-            _ => disk.takes_changes(),
+            _ => disk.check_writable(),
         };
         match allowed.and_then(|()| disk.open(number(inode))) {
             Ok(()) => reply.opened(FileHandle(0), FopenFlags::empty()),
-            Err(refusal) => reply.error(errno(refusal)),
+            Err(error) => reply.error(errno(error)),
         }
     }
 
@@ -315,7 +305,7 @@ impl Filesystem for Lossy {
     ) {
         match self.disk().read(number(inode), offset, size.into()) {
             Ok(bytes) => reply.data(&bytes),
-            Err(refusal) => reply.error(errno(refusal)),
+            Err(error) => reply.error(errno(error)),
         }
     }
 
@@ -334,7 +324,7 @@ impl Filesystem for Lossy {
         match self.disk().write(number(inode), offset, data) {
             // The kernel sends a few pages at a time.
             Ok(()) => reply.written(u32::try_from(data.len()).unwrap_or(u32::MAX)),
-            Err(refusal) => reply.error(errno(refusal)),
+            Err(error) => reply.error(errno(error)),
         }
     }
 
@@ -353,10 +343,10 @@ impl Filesystem for Lossy {
             reply,
             match mode {
                 mode if mode == PUNCH_HOLE | KEEP_SIZE => disk.punch(number, offset, length),
-                // Pages are given out when they are written; that there is room is all that is promised.
+                // Pages are allocated on write, so preallocation is a no-op.
                 KEEP_SIZE => disk.status(number).map(drop),
                 0 => disk.status(number).and_then(|status| disk.resize(number, status.length.max(offset + length))),
-                _ => Err(Refusal::Invalid),
+                _ => Err(FsError::Invalid),
             },
         );
     }
@@ -370,27 +360,27 @@ impl Filesystem for Lossy {
     }
 
     fn opendir(&self, _: &Request, _: INodeNo, _: OpenFlags, reply: ReplyOpen) {
-        let mut listings = lock(&self.listings);
+        let mut listings = self.listings.lock();
         listings.next += 1;
         reply.opened(FileHandle(listings.next), FopenFlags::empty());
     }
 
     fn releasedir(&self, _: &Request, _: INodeNo, handle: FileHandle, _: OpenFlags, reply: ReplyEmpty) {
-        lock(&self.listings).open.remove(&handle.0);
+        self.listings.lock().open.remove(&handle.0);
         reply.ok();
     }
 
     fn readdir(&self, _: &Request, inode: INodeNo, handle: FileHandle, offset: u64, mut reply: ReplyDirectory) {
         let disk = self.disk();
-        let mut listings = lock(&self.listings);
+        let mut listings = self.listings.lock();
         if offset == 0 {
             match disk.list(number(inode)) {
                 Ok(entries) => listings.open.insert(handle.0, entries.into_iter().collect()),
-                Err(refusal) => return reply.error(errno(refusal)),
+                Err(error) => return reply.error(errno(error)),
             };
         }
         let entries = listings.open.get(&handle.0).map_or(&[][..], Vec::as_slice);
-        // An offset is the place in the listing of the next entry.
+        // An offset is the index of the next entry.
         for (next, (name, found)) in (1..).zip(entries).skip(usize::try_from(offset).unwrap_or(usize::MAX)) {
             let is_directory = disk.status(*found).is_ok_and(|status| status.is_directory);
             if reply.add(INodeNo(found.0), next, kind(is_directory), name) {

@@ -1,6 +1,6 @@
-//! The file system as programs see it.
+//! Tests through a real mount.
 
-#![allow(clippy::disallowed_methods, reason = "tests look at the real files from outside")]
+#![allow(clippy::disallowed_methods, reason = "tests use the real file system")]
 
 use std::collections::BTreeSet;
 use std::fs::{self, File, OpenOptions};
@@ -12,19 +12,19 @@ use lossyfs::Mount;
 use runtime::Seed;
 use testkit::power::Disk;
 
-/// A mount, unless this machine does not let us.
+/// Mounts a disk, or records a skip if FUSE is unavailable.
 fn mount(disk: Disk, at: &Path) -> Option<Mount> {
     match Mount::new(disk, at) {
         Err(error) if error.is_unavailable() => {
             testkit::skip(&error.to_string());
             None
         }
-        mounted => Some(mounted.expect("root mounts")),
+        mounted => Some(mounted.expect("the mount succeeds")),
     }
 }
 
 #[test]
-fn a_power_loss_takes_what_was_not_synced_and_nothing_else() {
+fn power_loss_drops_only_unsynced_data() {
     let dir = tempfile::tempdir().unwrap();
     let Some(mounted) = mount(Disk::new(64 << 20), dir.path()) else { return };
     let path = |name: &str| dir.path().join(name);
@@ -40,34 +40,34 @@ fn a_power_loss_takes_what_was_not_synced_and_nothing_else() {
     assert_eq!(fs::read(path("d/kept")).unwrap()[..8192], [8; 8192]);
     assert_eq!(fs::metadata(path("linked")).unwrap().nlink(), 2);
     drop(kept);
-    let cut = mounted.disk();
+    let crashed = mounted.disk();
     mounted.unmount().unwrap();
 
     let mut lost = 0;
     for seed in 0..16 {
-        let mounted = mount(cut.after_power_loss(&Seed::fixed(seed)), dir.path()).unwrap();
+        let mounted = mount(crashed.after_power_loss(&Seed::fixed(seed)), dir.path()).unwrap();
         let bytes = fs::read(path("linked")).unwrap();
         assert_eq!((bytes.len(), &bytes[8192..]), (100_000, &[7; 100_000 - 8192][..]), "seed {seed}");
         lost += usize::from(!path("d/lost").exists());
         mounted.unmount().unwrap();
     }
-    assert!((1..16).contains(&lost), "a name that nobody synced was lost {lost} times of 16");
+    assert!((1..16).contains(&lost), "an unsynced name was lost {lost} times out of 16");
 }
 
-/// The names in a directory, each of which can be looked up.
+/// Lists a directory and checks that every entry can be looked up.
 fn listed(dir: &Path) -> BTreeSet<String> {
     let entries = fs::read_dir(dir).expect("a directory");
     let found = entries.map(|entry| {
-        let entry = entry.expect("a whole listing");
-        let found = fs::symlink_metadata(entry.path()).expect("what is listed is there");
+        let entry = entry.expect("the listing succeeds");
+        let found = fs::symlink_metadata(entry.path()).expect("a listed entry exists");
         assert_eq!(entry.file_type().expect("a type in the listing"), found.file_type());
-        entry.file_name().into_string().expect("names of ours")
+        entry.file_name().into_string().expect("names are UTF-8")
     });
     found.collect()
 }
 
 #[test]
-fn a_listing_after_a_power_loss_has_the_names_that_are_left() {
+fn listing_after_power_loss_matches_surviving_names() {
     let dir = tempfile::tempdir().unwrap();
     let Some(mounted) = mount(Disk::new(1 << 20), dir.path()) else { return };
     let (directory, names) = (dir.path().join("d"), ["kept", "removed", "old name", "new name", "made"]);
@@ -79,12 +79,12 @@ fn a_listing_after_a_power_loss_has_the_names_that_are_left() {
     fs::rename(directory.join("old name"), directory.join("new name")).unwrap();
     File::create(directory.join("made")).unwrap();
     assert_eq!(listed(&directory), BTreeSet::from(["kept", "made", "new name"].map(str::to_owned)));
-    let cut = mounted.disk();
+    let crashed = mounted.disk();
     mounted.unmount().unwrap();
 
     let mut outcomes = BTreeSet::new();
     for seed in 0..64 {
-        let mounted = mount(cut.after_power_loss(&Seed::fixed(seed)), dir.path()).unwrap();
+        let mounted = mount(crashed.after_power_loss(&Seed::fixed(seed)), dir.path()).unwrap();
         let left = listed(&directory);
         let found = names.iter().filter(|name| directory.join(name).exists()).map(|name| (*name).to_owned());
         assert_eq!(left, found.collect(), "seed {seed}");
@@ -94,12 +94,12 @@ fn a_listing_after_a_power_loss_has_the_names_that_are_left() {
     }
     for name in &names[1..] {
         let having = outcomes.iter().filter(|left| left.contains(*name)).count();
-        assert!((1..outcomes.len()).contains(&having), "{name} is gone or there, by the seed: {outcomes:?}");
+        assert!((1..outcomes.len()).contains(&having), "{name} should survive for some seeds only: {outcomes:?}");
     }
 }
 
 #[test]
-fn holes_room_and_directories_are_as_elsewhere() {
+fn holes_enospc_and_directories_work() {
     let dir = tempfile::tempdir().unwrap();
     let Some(mounted) = mount(Disk::new(1 << 20), dir.path()) else { return };
     let path = |name: &str| dir.path().join(name);
@@ -126,9 +126,9 @@ fn holes_room_and_directories_are_as_elsewhere() {
     mounted.unmount().unwrap();
 }
 
-/// As `rm -r` and RocksDB do it: names are removed while the directory is read.
+/// `rm -r` and RocksDB delete entries while reading the directory.
 #[test]
-fn a_directory_whose_names_are_removed_while_it_is_read_is_empty_in_the_end() {
+fn deleting_during_readdir_skips_nothing() {
     let dir = tempfile::tempdir().unwrap();
     let Some(mounted) = mount(Disk::new(1 << 20), dir.path()) else { return };
     for number in 0..2000 {

@@ -1,39 +1,39 @@
-//! What can go wrong while a tree is made, changed or compared.
+//! Errors from generating, changing and comparing trees.
 
 use std::io;
 use std::path::{Path, PathBuf};
 
 use thiserror::Error;
 
-/// A failure of the operating system, with what was being done and to which file.
+/// An I/O error with its operation and path.
 #[derive(Debug, Error)]
 #[error("{operation} {}: {source}", path.display())]
 pub struct TestkitError {
-    /// What was being done, as a verb.
+    /// The operation that failed.
     pub operation: FileOperation,
-    /// To which file.
+    /// The file.
     pub path: PathBuf,
-    /// What the operating system said.
+    /// The underlying error.
     #[source]
     pub source: io::Error,
 }
 
-/// What is done to a file.
+/// A file operation, for error messages.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FileOperation {
-    /// Make a file, a directory or a link.
+    /// Create a file, directory or link.
     Create,
-    /// Read its bytes, its names or the target of a link.
+    /// Read content, entries or a link target.
     Read,
-    /// Write or cut its bytes.
+    /// Write or truncate.
     Write,
-    /// Look at its attributes.
+    /// Read attributes.
     Inspect,
-    /// Give it mode, owner, time or extended attributes.
-    Describe,
-    /// Give it another name.
+    /// Set mode, owner, times or extended attributes.
+    SetAttributes,
+    /// Rename.
     Rename,
-    /// Take it away.
+    /// Remove.
     Remove,
 }
 
@@ -44,16 +44,15 @@ impl std::fmt::Display for FileOperation {
             Self::Read => "read",
             Self::Write => "write",
             Self::Inspect => "inspect",
-            Self::Describe => "describe",
+            Self::SetAttributes => "set attributes of",
             Self::Rename => "rename",
             Self::Remove => "remove",
         })
     }
 }
 
-/// Names the file and the operation in an error.
+/// Adds the operation and path to an I/O error.
 pub(crate) trait Context<T> {
-    /// Says what was being done, and to which file.
     fn context(self, operation: FileOperation, path: &Path) -> Result<T, TestkitError>;
 }
 

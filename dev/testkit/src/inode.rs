@@ -1,4 +1,4 @@
-//! Reads and writes what a directory tree says about one inode, links not followed.
+//! Reads and sets inode attributes without following symlinks.
 
 use std::collections::BTreeMap;
 use std::ffi::{OsStr, OsString};
@@ -14,7 +14,7 @@ use crate::error::{Context, FileOperation, TestkitError};
 /// Extended attributes by name.
 pub(crate) type Xattrs = BTreeMap<OsString, Vec<u8>>;
 
-/// The type of an inode, for messages and comparison.
+/// Returns the file type's name.
 pub(crate) fn kind(metadata: &Metadata) -> &'static str {
     let kind = metadata.file_type();
     match () {
@@ -28,22 +28,21 @@ pub(crate) fn kind(metadata: &Metadata) -> &'static str {
     }
 }
 
-/// The attributes of a path itself.
 pub(crate) fn inspect(path: &Path) -> Result<Metadata, TestkitError> {
     std::fs::symlink_metadata(path).context(FileOperation::Inspect, path)
 }
 
-/// The mode bits that a mode can set: permissions, set-id and sticky.
+/// Returns the permission, set-id and sticky bits.
 pub(crate) fn mode(metadata: &Metadata) -> u32 {
     metadata.mode() & 0o7777
 }
 
-/// Seconds and nanoseconds of the last change of the content.
+/// Returns the mtime as seconds and nanoseconds.
 pub(crate) fn modified(metadata: &Metadata) -> (i64, i64) {
     (metadata.mtime(), metadata.mtime_nsec())
 }
 
-/// All extended attributes of the path itself that this process may see.
+/// Returns all extended attributes visible to this process.
 pub(crate) fn xattrs(path: &Path) -> Result<Xattrs, TestkitError> {
     let mut names = vec![0; rustix::fs::llistxattr_query(path).context(FileOperation::Inspect, path)?];
     let length = rustix::fs::llistxattr(path, names.as_mut_slice()).context(FileOperation::Inspect, path)?;
@@ -60,30 +59,28 @@ pub(crate) fn xattrs(path: &Path) -> Result<Xattrs, TestkitError> {
     Ok(found)
 }
 
-/// Sets an extended attribute of the path itself.
 pub(crate) fn set_xattr(path: &Path, name: &str, value: &[u8]) -> Result<(), TestkitError> {
-    rustix::fs::lsetxattr(path, name, value, XattrFlags::empty()).context(FileOperation::Describe, path)
+    rustix::fs::lsetxattr(path, name, value, XattrFlags::empty()).context(FileOperation::SetAttributes, path)
 }
 
-/// Sets permissions, set-id and sticky bits; not for symlinks, which have none.
+/// Sets the permission, set-id and sticky bits. Not for symlinks.
 pub(crate) fn set_mode(path: &Path, mode: u32) -> Result<(), TestkitError> {
     let permissions = std::fs::Permissions::from_mode(mode);
-    std::fs::set_permissions(path, permissions).context(FileOperation::Describe, path)
+    std::fs::set_permissions(path, permissions).context(FileOperation::SetAttributes, path)
 }
 
-/// Gives the path itself to a user and a group. Clears set-id bits, so it comes before [`set_mode`].
+/// Sets the owner. This clears the set-id bits, so call it before [`set_mode`].
 pub(crate) fn set_owner(path: &Path, user: u32, group: u32) -> Result<(), TestkitError> {
-    std::os::unix::fs::lchown(path, Some(user), Some(group)).context(FileOperation::Describe, path)
+    std::os::unix::fs::lchown(path, Some(user), Some(group)).context(FileOperation::SetAttributes, path)
 }
 
-/// Sets the time of the last change of the path itself, and the time of the last access with it.
+/// Sets mtime and atime.
 pub(crate) fn set_modified(path: &Path, seconds: i64, nanoseconds: i64) -> Result<(), TestkitError> {
     let time = Timespec { tv_sec: seconds, tv_nsec: nanoseconds };
     let times = Timestamps { last_access: time, last_modification: time };
-    rustix::fs::utimensat(CWD, path, &times, AtFlags::SYMLINK_NOFOLLOW).context(FileOperation::Describe, path)
+    rustix::fs::utimensat(CWD, path, &times, AtFlags::SYMLINK_NOFOLLOW).context(FileOperation::SetAttributes, path)
 }
 
-/// Whether this process is root, and may give files away.
 pub(crate) fn is_root() -> bool {
     rustix::process::geteuid().is_root()
 }

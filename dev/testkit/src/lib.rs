@@ -1,20 +1,16 @@
-//! What tests share: trees made from a seed, a comparison of two trees, clusters of real processes, and disks that lose
-//! their power.
+//! Shared test utilities.
 //!
-//! Five parts, each usable alone:
+//! - [`tree`] generates and modifies directory trees with awkward cases: non-UTF-8 names, holes, hard links, set-id
+//!   bits and times before 1970.
+//! - [`compare`] compares two trees, including metadata and holes.
+//! - [`cluster`] runs clusters of `holdfastd` processes on loopback.
+//! - [`cloud`] runs object stores on loopback and injects faults in front of them.
+//! - [`power`] simulates power loss on a disk.
 //!
-//! - [`tree`] makes a directory tree that holds everything a file system can hold and people forget (names that are not
-//!   UTF-8, holes, link groups, set-id bits, times before 1970), and changes one as a day's work would.
-//! - [`compare`] tells two trees apart: type, mode, owner, time, extended attributes, link groups, holes, bytes.
-//! - [`cluster`] starts `holdfastd` processes on loopback, waits for what they are to do, kills them, and never leaves
-//!   one behind.
-//! - [`cloud`] starts object stores on loopback, and injects faults in front of them.
-//! - [`power`] keeps the disk of every moment of a program, and tells what a loss of power may leave of it.
-//!
-//! This crate is for tests only. It works on real files, real processes and the real clock, and not through the crate
-//! `runtime`, because what it checks is what the operating system ends up with; but [`power`] stands behind `runtime`.
+//! Except for [`power`], which hooks into `runtime`, this crate uses real files, processes and clocks directly, because
+//! it checks what the operating system ends up with.
 
-#![allow(clippy::disallowed_methods, reason = "tests look at the real files, processes and clock from outside")]
+#![allow(clippy::disallowed_methods, reason = "tests use real files, processes and clocks")]
 
 pub mod cloud;
 pub mod cluster;

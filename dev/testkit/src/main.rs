@@ -1,6 +1,6 @@
 //! `holdfast-testkit`: generated trees, tree comparison and an S3 server, for scripts.
 
-#![allow(clippy::print_stdout, clippy::print_stderr, reason = "printing is what this program does")]
+#![allow(clippy::print_stdout, clippy::print_stderr, reason = "command-line tool")]
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -15,49 +15,49 @@ use testkit::cloud::{Action, FaultProxy, ObjectStore};
 use testkit::compare::{CompareOptions, compare};
 use testkit::tree::{TreeOptions, change, make};
 
-/// Makes, changes and compares directory trees.
+/// Generate, change and compare directory trees
 #[derive(Parser)]
 #[command(name = "holdfast-testkit", version)]
 enum Command {
-    /// Makes a tree in a directory that does not exist yet.
+    /// Generate a tree in a new directory.
     MakeTree {
-        /// The directory to make.
+        /// The directory to create.
         root: PathBuf,
-        /// What decides the tree.
+        /// Random seed.
         #[arg(long, default_value_t = 1)]
         seed: u64,
-        /// Directory entries to make.
+        /// Number of directory entries.
         #[arg(long, default_value_t = 1000)]
         entries: u64,
-        /// Bytes of data to write at most.
+        /// Maximum bytes of file data.
         #[arg(long, default_value_t = 64 << 20)]
         bytes_max: u64,
     },
-    /// Changes a tree as a day's work would, and tells what it did.
+    /// Apply random changes to a tree and print them.
     ChangeTree {
         /// The tree.
         root: PathBuf,
-        /// What decides the changes.
+        /// Random seed.
         #[arg(long, default_value_t = 1)]
         seed: u64,
-        /// How many.
+        /// Number of changes.
         #[arg(long, default_value_t = 26)]
         count: u64,
     },
-    /// Runs an S3 server until standard input closes.
+    /// Run an S3 server until standard input closes.
     ///
-    /// Prints its endpoint, a site URL and credentials as JSON. Each line of input is answered with the requests by
-    /// method since the previous one, and the total bytes uploaded.
+    /// Prints its endpoint, a site URL and credentials as JSON. For each line of input, prints the requests by method
+    /// since the previous line, and the total bytes uploaded.
     S3 {
         /// Milliseconds added to every request.
         #[arg(long, default_value_t = 0)]
         latency_ms: u64,
     },
-    /// Compares two trees, prints what differs, and fails if anything does.
+    /// Compare two trees, print the differences, and fail if there are any.
     CompareTrees {
         /// The original.
         left: PathBuf,
-        /// What came back.
+        /// The restored tree.
         right: PathBuf,
     },
 }

@@ -1,19 +1,18 @@
-//! Tests that this machine cannot run.
+//! Reports tests that cannot run on this machine.
 
 use std::fs::OpenOptions;
 use std::io::Write;
 
 const VARIABLE: &str = "HOLDFAST_SKIPS";
 
-/// Notes that the calling test cannot run here, and why; the test returns right after.
+/// Records that the calling test is skipped. The test should return right after.
 ///
-/// The line goes to the file that `HOLDFAST_SKIPS` names, because the test runner hides what a test prints; the script
-/// that runs all tests counts and shows these lines. Without that file it goes to standard error.
+/// The test runner hides output, so the reason is appended to the file named by `HOLDFAST_SKIPS`, which `scripts/test`
+/// summarizes. Without that variable, it goes to standard error.
 ///
 /// # Panics
-///
-/// When that file cannot be written: a skip that nobody sees is a lie.
-#[expect(clippy::print_stderr, reason = "there is nobody else to tell")]
+/// The file cannot be written. A skip must never go unnoticed.
+#[expect(clippy::print_stderr, reason = "fallback without a skip file")]
 pub fn skip(reason: &str) {
     let test = std::thread::current().name().unwrap_or("a test").to_owned();
     let line = format!("{test}: {reason}\n");
@@ -21,8 +20,7 @@ pub fn skip(reason: &str) {
         None => eprint!("skipped {line}"),
         Some(path) => {
             let file = OpenOptions::new().append(true).create(true).open(&path);
-            file.and_then(|mut file| file.write_all(line.as_bytes()))
-                .expect("the file of skipped tests can be written");
+            file.and_then(|mut file| file.write_all(line.as_bytes())).expect("the skip file is writable");
         }
     }
 }

@@ -1,87 +1,87 @@
-//! A small file system, to fill it.
+//! A small file system for out-of-space tests.
 
 use std::fs::OpenOptions;
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
-/// Other programs take the room in pieces of this.
+/// Size of each write to the filler file.
 const PIECE_BYTES: usize = 64 << 10;
 
-/// A file system of its own in memory, which lives as long as this does. It takes root; without, there is none.
+/// A private tmpfs that exists until dropped. Requires root.
 pub struct SmallDisk {
-    holder: Child,
+    process: Child,
     dir: PathBuf,
 }
 
 impl SmallDisk {
-    /// Mounts one of that many MiB on a directory, which is made, in a name space of its own.
+    /// Creates `dir` and mounts a tmpfs on it in a new mount namespace. Returns `None` if mounting is not permitted.
     ///
     /// # Panics
-    /// The directory cannot be made.
+    /// The directory cannot be created.
     #[must_use]
     pub fn mount(dir: &Path, mebibytes: u32) -> Option<Self> {
-        std::fs::create_dir_all(dir).expect("the directory of the small disk can be made");
-        // It ends when its input does, which is when the test ends, whichever way.
+        std::fs::create_dir_all(dir).expect("cannot create the mount point");
+        // `cat` keeps the namespace alive until its input closes, which happens however the test exits.
         let script = format!("mount -t tmpfs -o size={mebibytes}m tmpfs \"$0\" && echo mounted && cat");
-        let holder = Command::new("unshare")
+        let process = Command::new("unshare")
             .args(["--mount", "sh", "-c", &script])
             .arg(dir)
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
             .spawn();
-        let mut holder = holder.ok()?;
-        let mut said = String::new();
-        BufReader::new(holder.stdout.take()?).read_line(&mut said).ok()?;
-        let disk = Self { holder, dir: dir.to_owned() };
-        (said == "mounted\n").then_some(disk)
+        let mut process = process.ok()?;
+        let mut output = String::new();
+        BufReader::new(process.stdout.take()?).read_line(&mut output).ok()?;
+        let disk = Self { process, dir: dir.to_owned() };
+        (output == "mounted\n").then_some(disk)
     }
 
-    /// The process whose name space has the disk at its directory.
+    /// Returns the ID of the process whose mount namespace contains the disk.
     #[must_use]
-    pub fn holder(&self) -> u32 {
-        self.holder.id()
+    pub fn pid(&self) -> u32 {
+        self.process.id()
     }
 
-    /// A path of the file system as it is seen from outside of the name space.
+    /// Returns a path on the disk that is usable from outside the namespace.
     #[must_use]
     pub fn path(&self, name: &str) -> PathBuf {
-        let root = PathBuf::from(format!("/proc/{}/root", self.holder.id()));
+        let root = PathBuf::from(format!("/proc/{}/root", self.process.id()));
         root.join(self.dir.strip_prefix("/").unwrap_or(&self.dir)).join(name)
     }
 
-    /// Free bytes.
+    /// Returns the free space in bytes.
     ///
     /// # Panics
-    /// The file system does not say.
+    /// The query fails.
     #[must_use]
     pub fn free(&self) -> u64 {
-        runtime::Files::real().free_space(&self.path("")).expect("the small disk tells its room").free
+        runtime::Files::real().free_space(&self.path("")).expect("cannot query free space").free
     }
 
-    /// Lets somebody else take all but so many bytes.
+    /// Grows a filler file until at most `free` bytes remain.
     ///
     /// # Panics
-    /// Not even an empty file can be made.
-    pub fn leave(&self, free: u64) {
+    /// The filler cannot be created.
+    pub fn fill_until_free(&self, free: u64) {
         let filler = OpenOptions::new().create(true).append(true).open(self.path("filler"));
-        let mut filler = filler.expect("a file can be made on the small disk");
+        let mut filler = filler.expect("cannot create the filler file");
         let zeros = vec![0; PIECE_BYTES];
         while self.free() > free && filler.write_all(&zeros).is_ok() {}
     }
 
-    /// Gives back what [`SmallDisk::leave`] took.
+    /// Removes the filler file.
     ///
     /// # Panics
-    /// It took nothing.
+    /// There is no filler.
     pub fn remove_filler(&self) {
-        std::fs::remove_file(self.path("filler")).expect("the filler is there");
+        std::fs::remove_file(self.path("filler")).expect("the filler file exists");
     }
 }
 
 impl Drop for SmallDisk {
     fn drop(&mut self) {
-        let _already_gone = self.holder.kill();
-        let _reaped = self.holder.wait();
+        let _already_gone = self.process.kill();
+        let _reaped = self.process.wait();
     }
 }

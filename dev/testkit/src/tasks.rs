@@ -14,7 +14,7 @@ struct JoinOnExit(Vec<Tasks>);
 impl Drop for JoinOnExit {
     fn drop(&mut self) {
         let is_idle = || self.0.iter().all(|tasks| tasks.running().is_empty()).then_some(()).ok_or("running");
-        let _ = wait_for("the test's threads to end", JOIN_TIMEOUT, is_idle);
+        let _ = wait_for("the test's threads to exit", JOIN_TIMEOUT, is_idle);
     }
 }
 

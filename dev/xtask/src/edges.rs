@@ -1,17 +1,17 @@
-//! Compares who uses whom with the written table.
+//! Checks crate dependencies against `edges.toml`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::{Context, Result};
 use serde::Deserialize;
 
-use crate::finding::Finding;
+use crate::Finding;
 use crate::metadata::Metadata;
 use crate::tree::Tree;
 
 const TABLE: &str = "dev/xtask/edges.toml";
 
-/// The written table: levels, edges, and what must not be pulled in.
+/// The contents of `edges.toml`.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Table {
@@ -28,7 +28,7 @@ struct Crate {
     uses: BTreeSet<String>,
 }
 
-/// Crates from outside that only some of ours may name.
+/// External crates that only some workspace crates may depend on directly.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Named {
@@ -40,21 +40,20 @@ struct Named {
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Forbidden {
-    /// A crate of ours, or `*` for all.
+    /// A workspace crate, or `*` for all.
     from: String,
     crates: BTreeSet<String>,
     reason: String,
 }
 
 impl Table {
-    /// Reads the table of this tree.
     pub(crate) fn read(tree: &Tree) -> Result<Self> {
         let file = tree.file(TABLE).with_context(|| format!("find {TABLE}"))?;
         toml::from_str(&file.text).with_context(|| format!("parse {TABLE}"))
     }
 }
 
-/// Finds edges that the table lacks or has in vain, and rows that point to their own level or above.
+/// Finds undeclared edges, unused edges, and edges that do not point to a lower level.
 pub(crate) fn check_edges(table: &Table, metadata: &Metadata) -> Vec<Finding> {
     let actual = metadata.edges();
     let mut findings = check_levels(table);
@@ -63,15 +62,14 @@ pub(crate) fn check_edges(table: &Table, metadata: &Metadata) -> Vec<Finding> {
     }
     for (name, uses) in &actual {
         let Some(row) = table.crates.get(*name) else {
-            findings.push(Finding::at(format!("crates/{name}"), format!("has no row in {TABLE}")));
+            findings.push(Finding::at(name.to_string(), format!("has no row in {TABLE}")));
             continue;
         };
         for used in uses.iter().filter(|used| !row.uses.contains(**used)) {
-            findings
-                .push(Finding::at(format!("crates/{name}"), format!("uses `{used}`, which {TABLE} does not allow")));
+            findings.push(Finding::at(name.to_string(), format!("uses `{used}`, which {TABLE} does not allow")));
         }
-        for idle in row.uses.iter().filter(|allowed| !uses.contains(allowed.as_str())) {
-            findings.push(Finding::at(TABLE, format!("`{name}` does not use `{idle}`: remove the edge")));
+        for unused in row.uses.iter().filter(|allowed| !uses.contains(allowed.as_str())) {
+            findings.push(Finding::at(TABLE, format!("`{name}` does not use `{unused}`: remove the edge")));
         }
     }
     findings
@@ -94,8 +92,7 @@ fn check_levels(table: &Table) -> Vec<Finding> {
     findings
 }
 
-/// Finds manifests, tests included, that name a crate from outside which is not theirs to name; and leave to name one
-/// that nobody uses.
+/// Finds direct dependencies, including dev-dependencies, on restricted crates, and unused permissions.
 pub(crate) fn check_named(table: &Table, metadata: &Metadata) -> Vec<Finding> {
     let named = metadata.named();
     let mut findings = Vec::new();
@@ -103,17 +100,18 @@ pub(crate) fn check_named(table: &Table, metadata: &Metadata) -> Vec<Finding> {
         let names = |of: &BTreeSet<&str>| rule.crates.iter().find(|wanted| of.contains(wanted.as_str())).cloned();
         for (name, foreign) in named.iter().filter_map(|(name, all)| Some((*name, names(all)?))) {
             if !rule.by.contains(name) {
-                findings.push(Finding::at(format!("crates/{name}"), format!("names `{foreign}`, but {}", rule.reason)));
+                findings.push(Finding::at(name.to_string(), format!("depends on `{foreign}`, but {}", rule.reason)));
             }
         }
-        for idle in rule.by.iter().filter(|by| named.get(by.as_str()).and_then(names).is_none()) {
-            findings.push(Finding::at(TABLE, format!("`{idle}` names none of {:?}: remove the leave", rule.crates)));
+        for unused in rule.by.iter().filter(|by| named.get(by.as_str()).and_then(names).is_none()) {
+            findings
+                .push(Finding::at(TABLE, format!("`{unused}` uses none of {:?}: remove it from `by`", rule.crates)));
         }
     }
     findings
 }
 
-/// Finds crates from outside that must not be in a tree of ours, and says how they got there.
+/// Finds forbidden transitive dependencies and the path to each.
 pub(crate) fn check_forbidden(table: &Table, metadata: &Metadata) -> Vec<Finding> {
     let all = metadata.edges();
     let mut findings = Vec::new();
@@ -121,8 +119,8 @@ pub(crate) fn check_forbidden(table: &Table, metadata: &Metadata) -> Vec<Finding
         let from: Vec<&str> = if rule.from == "*" { all.keys().copied().collect() } else { vec![&rule.from] };
         for (name, wanted) in from.iter().flat_map(|name| rule.crates.iter().map(move |wanted| (name, wanted))) {
             if let Some(path) = metadata.path_to(name, wanted) {
-                let message = format!("pulls in `{wanted}` by {}, but {}", path.join(" -> "), rule.reason);
-                findings.push(Finding::at(format!("crates/{name}"), message));
+                let message = format!("depends on `{wanted}` via {}, but {}", path.join(" -> "), rule.reason);
+                findings.push(Finding::at(name.to_string(), message));
             }
         }
     }
@@ -160,7 +158,7 @@ mod tests {
     }
 
     #[test]
-    fn a_table_that_says_what_is_true_passes() {
+    fn accurate_table_passes() {
         let table = table(
             "fs = { level = 1, uses = [\"types\"] }\ntypes = { level = 0, uses = [] }\nkit = { level = 2, uses = [] }",
         );
@@ -169,48 +167,48 @@ mod tests {
     }
 
     #[test]
-    fn an_edge_that_is_not_written_down_is_found() {
+    fn finds_undeclared_edge() {
         let table =
             table("fs = { level = 1, uses = [] }\ntypes = { level = 0, uses = [] }\nkit = { level = 2, uses = [] }");
         let metadata = Metadata::parse(METADATA.as_bytes()).unwrap();
         assert_eq!(
             messages(&check_edges(&table, &metadata)),
-            format!("crates/fs: uses `types`, which {TABLE} does not allow")
+            format!("fs: uses `types`, which {TABLE} does not allow")
         );
     }
 
     #[test]
-    fn an_edge_upwards_an_idle_edge_and_a_missing_row_are_found() {
+    fn finds_upward_edge_unused_edge_and_missing_row() {
         let table = table("fs = { level = 0, uses = [\"types\", \"kit\"] }\ntypes = { level = 0, uses = [] }");
         let metadata = Metadata::parse(METADATA.as_bytes()).unwrap();
         let found = messages(&check_edges(&table, &metadata));
         assert!(found.contains("`fs` at level 0 uses `types` at level 0"), "{found}");
         assert!(found.contains("`fs` does not use `kit`: remove the edge"), "{found}");
-        assert!(found.contains("crates/kit: has no row"), "{found}");
+        assert!(found.contains("kit: has no row"), "{found}");
     }
 
     #[test]
-    fn only_who_may_names_a_crate_and_a_leave_that_nobody_uses_is_found() {
+    fn finds_restricted_dependency_and_unused_permission() {
         let rule = |by: &str| {
             let rows = "types = { level = 0, uses = [] }";
-            let named = format!("[[named]]\ncrates = [\"deep\"]\nby = [\"{by}\"]\nreason = \"it has a face\"\n");
+            let named = format!("[[named]]\ncrates = [\"deep\"]\nby = [\"{by}\"]\nreason = \"it is wrapped\"\n");
             let table: Table = toml::from_str(&format!("forbidden = []\n[crates]\n{rows}\n{named}")).unwrap();
             messages(&check_named(&table, &Metadata::parse(METADATA.as_bytes()).unwrap()))
         };
         assert_eq!(rule("types"), "");
         let found = rule("fs");
-        assert!(found.contains("crates/types: names `deep`, but it has a face"), "{found}");
-        assert!(found.contains("`fs` names none of"), "{found}");
+        assert!(found.contains("types: depends on `deep`, but it is wrapped"), "{found}");
+        assert!(found.contains("`fs` uses none of"), "{found}");
     }
 
     #[test]
-    fn a_forbidden_crate_is_found_with_the_way_to_it() {
+    fn finds_forbidden_crate_with_path() {
         let table = table("");
         let metadata = Metadata::parse(METADATA.as_bytes()).unwrap();
         let found = messages(&check_forbidden(&table, &metadata));
         let expected =
-            "crates/fs: pulls in `openssl` by holdfast-fs -> holdfast-types -> deep -> openssl, but there is ring";
+            "fs: depends on `openssl` via holdfast-fs -> holdfast-types -> deep -> openssl, but there is ring";
         assert!(found.contains(expected), "{found}");
-        assert!(!found.contains("crates/kit"), "{found}");
+        assert!(!found.contains("kit:"), "{found}");
     }
 }

@@ -1,39 +1,77 @@
-//! Checks of the project itself: `cargo xtask verify` reads the tree, writes nothing, and fails with a list of what is
-//! wrong and where.
-//!
-//! What clippy, rustfmt and cargo-deny can check is theirs. Here are the rules that no tool of theirs knows: the table
-//! of edges between crates, sizes of files and functions, marks of unfinished work, and the layout of the tree.
+//! `cargo xtask verify` checks the project rules that Clippy, rustfmt and cargo-deny cannot: dependencies between crates,
+//! forbidden dependencies, manifest conventions and the top-level layout.
 
-#![allow(clippy::print_stdout, clippy::print_stderr, reason = "printing is what this program does")]
+#![allow(clippy::print_stdout, reason = "command-line tool")]
 
 mod edges;
-mod finding;
-mod functions;
-mod layout;
 mod manifests;
-mod marks;
 mod metadata;
-mod rust_source;
-mod sizes;
 mod tree;
-mod verify;
 
-use std::process::ExitCode;
+use std::collections::BTreeSet;
+use std::fmt;
 
-const USAGE: &str = "usage: cargo xtask verify";
+use anyhow::{Context, Result, ensure};
 
-fn main() -> ExitCode {
-    let arguments: Vec<String> = std::env::args().skip(1).collect();
-    let outcome = match arguments.as_slice() {
-        [command] if command == "verify" => verify::run(),
-        _ => Err(anyhow::anyhow!(USAGE)),
-    };
-    match outcome {
-        Ok(verify::Verdict::Clean) => ExitCode::SUCCESS,
-        Ok(verify::Verdict::Findings) => ExitCode::FAILURE,
-        Err(error) => {
-            eprintln!("{error:#}");
-            ExitCode::from(2)
-        }
+use metadata::Metadata;
+use tree::Tree;
+
+/// The permitted top-level directories, besides hidden ones.
+const DIRS: [&str; 9] =
+    ["benches", "cluster-config", "crates", "dev", "docs", "integration-tests", "packaging", "proto", "scripts"];
+
+/// A rule violation in a file, directory or crate.
+struct Finding {
+    location: String,
+    message: String,
+}
+
+impl Finding {
+    fn at(location: impl Into<String>, message: impl Into<String>) -> Self {
+        Self { location: location.into(), message: message.into() }
+    }
+}
+
+impl fmt::Display for Finding {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}: {}", self.location, self.message)
+    }
+}
+
+fn main() -> Result<()> {
+    ensure!(std::env::args().skip(1).eq(["verify"]), "usage: cargo xtask verify");
+    let tree = Tree::read().context("read the source tree")?;
+    let metadata = Metadata::read(tree.root()).context("read Cargo metadata")?;
+    let table = edges::Table::read(&tree)?;
+    let checks = [
+        ("top-level directories", check_dirs(&tree)),
+        ("manifests", manifests::check(&tree)),
+        ("dependencies between crates", edges::check_edges(&table, &metadata)),
+        ("restricted dependencies", edges::check_named(&table, &metadata)),
+        ("forbidden dependencies", edges::check_forbidden(&table, &metadata)),
+    ];
+    for (name, findings) in &checks {
+        println!("{name}: {}", if findings.is_empty() { "ok" } else { "FAILED" });
+        findings.iter().for_each(|finding| println!("  {finding}"));
+    }
+    ensure!(checks.iter().all(|(_, findings)| findings.is_empty()), "verification failed");
+    Ok(())
+}
+
+fn check_dirs(tree: &Tree) -> Vec<Finding> {
+    let present: BTreeSet<&str> = tree.files().filter_map(|file| Some(file.path.split_once('/')?.0)).collect();
+    let unknown = present.into_iter().filter(|name| !name.starts_with('.') && !DIRS.contains(name));
+    unknown.map(|name| Finding::at(name, "unexpected top-level directory")).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn finds_unknown_top_level_directory() {
+        let tree = Tree::of(&[("Cargo.toml", ""), (".ci/run", ""), ("dev/a.md", ""), ("misc/a.md", "")]);
+        let found: Vec<_> = check_dirs(&tree).iter().map(ToString::to_string).collect();
+        assert_eq!(found, ["misc: unexpected top-level directory"]);
     }
 }

@@ -1,4 +1,4 @@
-//! What cargo knows about the workspace: packages, and who depends on whom.
+//! The workspace's dependency graph, from `cargo metadata`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -15,7 +15,6 @@ pub(crate) struct Metadata {
     resolve: Resolve,
 }
 
-/// One package of the workspace or from outside.
 #[derive(Deserialize)]
 pub(crate) struct Package {
     id: String,
@@ -23,7 +22,6 @@ pub(crate) struct Package {
     dependencies: Vec<Dependency>,
 }
 
-/// One line of a manifest's tables of dependencies.
 #[derive(Deserialize)]
 struct Dependency {
     name: String,
@@ -42,7 +40,7 @@ struct Node {
 }
 
 impl Metadata {
-    /// Asks cargo, for the platform that Holdfast runs on.
+    /// Runs `cargo metadata` for the supported platform.
     pub(crate) fn read(root: &Path) -> Result<Self> {
         let cargo = std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
         let output = Command::new(cargo)
@@ -54,12 +52,12 @@ impl Metadata {
         Self::parse(&output.stdout)
     }
 
-    /// Reads what `cargo metadata` printed.
+    /// Parses the output of `cargo metadata`.
     pub(crate) fn parse(json: &[u8]) -> Result<Self> {
         serde_json::from_slice(json).context("parse the output of cargo metadata")
     }
 
-    /// Our crates by their short names, each with the short names of ours that it uses outside tests.
+    /// Returns each workspace crate's non-dev dependencies within the workspace, by short name.
     pub(crate) fn edges(&self) -> BTreeMap<&str, BTreeSet<&str>> {
         let members: Vec<&Package> =
             self.packages.iter().filter(|package| self.workspace_members.contains(&package.id)).collect();
@@ -76,13 +74,13 @@ impl Metadata {
         edges
     }
 
-    /// Our crates by their short names, each with all that its manifest names, for tests too.
+    /// Returns each workspace crate's direct dependencies, including dev-dependencies.
     pub(crate) fn named(&self) -> BTreeMap<&str, BTreeSet<&str>> {
         let members = self.packages.iter().filter(|package| self.workspace_members.contains(&package.id));
         members.map(|package| (short_name(&package.name), package.names())).collect()
     }
 
-    /// The path by which a crate of ours gets one from outside, tests included, if it gets it at all.
+    /// Returns the shortest dependency path from a workspace crate to `wanted`, including dev-dependencies.
     pub(crate) fn path_to(&self, from: &str, wanted: &str) -> Option<Vec<&str>> {
         let names: BTreeMap<&str, &str> =
             self.packages.iter().map(|package| (package.id.as_str(), package.name.as_str())).collect();
@@ -117,7 +115,7 @@ impl Package {
     }
 }
 
-/// The name of a crate as its directory has it.
+/// Returns a package's directory name.
 fn short_name(package: &str) -> &str {
     package.strip_prefix("holdfast-").unwrap_or(package)
 }

@@ -1,19 +1,19 @@
-//! Why there is no plan.
+//! Planning errors.
 
 use namespace::{Failure, StoreError};
 use runtime::FileError;
 use thiserror::Error;
 use types::ErrorKind;
 
-/// Why there is no plan for a job.
+/// An error while planning a job.
 #[derive(Debug, Error)]
 pub enum PlanError {
-    /// A path of the policy does not resolve (rule P17). A backup without it would look as if its files had been deleted.
-    #[error("cannot back up {path}: {reason}; put it back, or change the paths with `holdfast policy update`")]
+    /// A root path does not resolve. The job fails (P17), since a backup without it would record its files as deleted.
+    #[error("cannot back up {path}: {reason}; restore the path, or change the policy with `holdfast policy update`")]
     MissingRoot {
         /// The path.
         path: String,
-        /// Which component is wrong, and how.
+        /// The component that failed to resolve, and why.
         reason: String,
     },
     /// An exclude pattern is invalid.
@@ -22,16 +22,16 @@ pub enum PlanError {
     /// The tree cannot be read.
     #[error("cannot read the tree: {0}")]
     Tree(#[from] Failure),
-    /// The spool of units cannot be written or read.
-    #[error("cannot use the list of work units: {0}")]
+    /// The unit spool cannot be written or read.
+    #[error("cannot access the work unit spool: {0}")]
     Spool(#[from] FileError),
-    /// A unit in the spool is not what was written.
-    #[error("the list of work units is damaged at byte {offset}")]
-    Damaged {
-        /// Where.
+    /// A spooled unit does not decode.
+    #[error("the work unit spool is corrupt at byte {offset}")]
+    Corrupt {
+        /// The unit's offset in the spool.
         offset: u64,
     },
-    /// The job was stopped while the plan was made.
+    /// The job was stopped during planning.
     #[error("the job was stopped")]
     Stopped,
 }
@@ -43,7 +43,7 @@ impl From<StoreError> for PlanError {
 }
 
 impl PlanError {
-    /// What the caller can do about it.
+    /// Returns the error's category.
     #[must_use]
     pub fn kind(&self) -> ErrorKind {
         match self {
@@ -52,7 +52,7 @@ impl PlanError {
             Self::Tree(failure) => failure.kind(),
             Self::Spool(error) if error.is_no_space() => ErrorKind::NoSpace,
             Self::Spool(_) | Self::Stopped => ErrorKind::Unavailable,
-            Self::Damaged { .. } => ErrorKind::Corrupt,
+            Self::Corrupt { .. } => ErrorKind::Corrupt,
         }
     }
 }

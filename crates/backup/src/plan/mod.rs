@@ -1,17 +1,28 @@
-//! From two snapshots to work units.
+//! Turns the difference between two snapshots into work units.
+//!
+//! [`membership`] decides which inodes are in the backup set, the [`planner`] nominates those that may have changed, and
+//! the [`unit_builder`] groups them into units. Large files are split by range, and each unit prefers the node that
+//! stores its blocks. Units wait in a [`spool`] until a worker pulls them.
 
-mod cut;
-pub mod decoders;
 mod error;
-mod holders;
+mod membership;
+mod pieces;
 mod planner;
-mod spool;
+mod replica_map;
+mod roots;
+pub mod spool;
 mod unit;
+mod unit_builder;
 mod walk;
 
-pub use cut::{CutOptions, Cutter, Nomination};
 pub use error::PlanError;
-pub use holders::Holders;
+pub use membership::Membership;
+pub(crate) use membership::optional;
+pub use pieces::{Piece, Pieces};
 pub use planner::{PlanTotals, Planner};
-pub use spool::{Place, SpoolReader, UnitSpool};
+use replica_map::ReplicaMap;
+pub(crate) use roots::{path_of, resolve_roots};
+pub use spool::{SpoolPosition, SpoolReader, UnitSpool};
 pub use unit::{Item, Unit, UnitName};
+pub use unit_builder::UnitOptions;
+use unit_builder::{Nomination, UnitBuilder};

@@ -1,7 +1,7 @@
-//! Units on disk while they wait.
+//! Spools waiting units to disk.
 //!
-//! A plan may have more items than fit into memory, and is made faster than it is worked off. The spool is a file of
-//! this process: a new owner of the job makes its own, so nothing is synced and nothing is recovered.
+//! Planning outpaces packing, and a plan may not fit in memory. The spool is private to the process: a new coordinator
+//! builds its own, so it is never synced or recovered.
 
 use std::path::Path;
 
@@ -9,11 +9,11 @@ use runtime::{File, FileError, Files};
 
 use super::{PlanError, Unit};
 
-/// Where a unit lies in the spool.
+/// The location of a unit in the spool.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Place {
-    pub(super) offset: u64,
-    pub(super) length: usize,
+pub struct SpoolPosition {
+    pub(crate) offset: u64,
+    pub(crate) length: usize,
 }
 
 /// A file of units. Dropping it removes the file.
@@ -25,28 +25,28 @@ pub struct UnitSpool {
 }
 
 impl UnitSpool {
-    /// Makes an empty spool at that path, in place of what a process before this one left there.
+    /// Creates an empty spool, replacing any leftover file at `path`.
     ///
     /// # Errors
-    /// The file cannot be made.
+    /// The file cannot be created.
     pub fn create(files: &Files, path: &Path) -> Result<Self, FileError> {
         files.remove_if_there(path)?;
         Ok(Self { files: files.clone(), file: files.create(path)?, end: 0 })
     }
 
-    /// Adds a unit.
+    /// Appends a unit.
     ///
     /// # Errors
-    /// The disk is full or broken.
-    pub fn push(&mut self, unit: &Unit) -> Result<Place, PlanError> {
+    /// The write failed.
+    pub fn push(&mut self, unit: &Unit) -> Result<SpoolPosition, PlanError> {
         let bytes = encode(unit);
         self.file.write_all_at(self.end, &bytes)?;
-        let place = Place { offset: self.end, length: bytes.len() };
+        let position = SpoolPosition { offset: self.end, length: bytes.len() };
         self.end += bytes.len() as u64;
-        Ok(place)
+        Ok(position)
     }
 
-    /// Gives a reader that can be used while units are added.
+    /// Returns a reader that can be used while units are appended.
     #[must_use]
     pub fn reader(&self) -> SpoolReader {
         SpoolReader { file: self.file.clone() }
@@ -55,29 +55,28 @@ impl UnitSpool {
 
 impl Drop for UnitSpool {
     fn drop(&mut self) {
-        // What cannot be removed now is replaced by the next spool of that path.
+        // A leftover file is replaced by the next spool at this path.
         let _ = self.files.remove_if_there(self.file.path());
     }
 }
 
-/// Reads units of a spool.
+/// Reads units from a spool.
 #[derive(Clone, Debug)]
 pub struct SpoolReader {
-    pub(super) file: File,
+    pub(crate) file: File,
 }
 
 impl SpoolReader {
     /// Reads a unit.
     ///
     /// # Errors
-    /// The disk is broken.
-    pub fn read(&self, place: Place) -> Result<Unit, PlanError> {
-        let bytes = self.file.read_exact_at(place.offset, place.length)?;
-        postcard::from_bytes(&bytes).map_err(|_| PlanError::Damaged { offset: place.offset })
+    /// The read failed, or the data is corrupt.
+    pub fn read(&self, position: SpoolPosition) -> Result<Unit, PlanError> {
+        let bytes = self.file.read_exact_at(position.offset, position.length)?;
+        postcard::from_bytes(&bytes).map_err(|_| PlanError::Corrupt { offset: position.offset })
     }
 }
 
-/// The bytes of a unit.
-pub(super) fn encode(unit: &Unit) -> Vec<u8> {
-    postcard::to_stdvec(unit).expect("plain data is always serialisable into memory")
+pub(crate) fn encode(unit: &Unit) -> Vec<u8> {
+    postcard::to_stdvec(unit).expect("plain data always serializes")
 }

@@ -1,43 +1,43 @@
-//! Pieces of work: what one worker does between two pulls.
+//! Work units: the work that a worker receives from one pull.
 
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
 use types::{Lin, NodeId};
 
-/// A LIN, or a range of a large one, whose changes are to be packed.
+/// An inode, or a range of a large file, whose changes need packing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Item {
-    /// The LIN.
+    /// The inode.
     pub lin: Lin,
-    /// Extents that begin from here on belong to the item. The item that begins at 0 carries attributes and names.
+    /// The item covers extents that start at or after this offset. The item at offset 0 also covers the metadata.
     pub from: u64,
-    /// Extents that begin from here on belong to the next item; `None` if this is the last one.
+    /// The offset at which the next item starts, or `None` for the last one.
     pub until: Option<u64>,
 }
 
 impl Item {
-    /// All of a LIN.
+    /// Returns an item that covers the entire inode.
     #[must_use]
     pub const fn whole(lin: Lin) -> Self {
         Self { lin, from: 0, until: None }
     }
 
-    /// Whether the LIN's attributes, names and the like are this item's.
+    /// Returns whether the item covers the inode's attributes and names.
     #[must_use]
     pub const fn has_metadata(&self) -> bool {
         self.from == 0
     }
 
-    /// Whether an extent that begins at that offset belongs to the item.
+    /// Returns whether the item covers an extent that starts at `offset`.
     #[must_use]
-    pub fn holds(&self, offset: u64) -> bool {
+    pub fn covers(&self, offset: u64) -> bool {
         offset >= self.from && self.until.is_none_or(|until| offset < until)
     }
 }
 
-/// The name of a unit: two units of one name have the same items, so a unit that an earlier owner of the job saw
-/// reported is not packed again, and one that was cut otherwise is never mistaken for it.
+/// A hash of a unit's items. Lets a new coordinator skip reported units without confusing units that were split
+/// differently.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct UnitName(String);
 
@@ -54,13 +54,13 @@ impl UnitName {
         Self(format!("{:016x}-{}", first.get(), &hash.as_str().get(..32).unwrap_or_default()))
     }
 
-    /// Takes a name from a report.
+    /// Wraps a name from a report.
     #[must_use]
     pub fn from_report(text: &str) -> Self {
         Self(text.to_owned())
     }
 
-    /// The name as text.
+    /// Returns the name as a string.
     #[must_use]
     pub fn as_str(&self) -> &str {
         &self.0
@@ -73,21 +73,21 @@ impl fmt::Display for UnitName {
     }
 }
 
-/// A piece of work.
+/// A unit of work.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Unit {
-    /// Its name.
+    /// The name derived from `items`.
     pub name: UnitName,
-    /// What is to be packed, in directory order.
+    /// The items to pack, in directory order.
     pub items: Vec<Item>,
-    /// Bytes of content, as far as the plan can tell.
+    /// Estimated content size in bytes.
     pub bytes: u64,
-    /// The node that holds most of it; of several the one with the least work.
+    /// The node that stores most of the content.
     pub preferred: Option<NodeId>,
 }
 
 impl Unit {
-    /// Makes a unit of items, and names it.
+    /// Creates a unit and derives its name.
     #[must_use]
     pub fn new(items: Vec<Item>, bytes: u64, preferred: Option<NodeId>) -> Self {
         Self { name: UnitName::of(&items), items, bytes, preferred }
@@ -99,7 +99,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_unit_is_named_by_its_items_alone() {
+    fn name_depends_only_on_items() {
         let items = vec![Item::whole(Lin(7)), Item { lin: Lin(8), from: 0, until: Some(9) }];
         let unit = Unit::new(items.clone(), 1, None);
         assert_eq!(unit.name, Unit::new(items.clone(), 2, Some(NodeId(3))).name);
@@ -109,11 +109,11 @@ mod tests {
     }
 
     #[test]
-    fn the_ranges_of_a_lin_share_out_its_extents() {
+    fn ranges_partition_extents() {
         let ranges =
             [(0, Some(100)), (100, Some(200)), (200, None)].map(|(from, until)| Item { lin: Lin(1), from, until });
         for offset in [0, 99, 100, 199, 200, u64::MAX] {
-            assert_eq!(ranges.iter().filter(|range| range.holds(offset)).count(), 1, "{offset}");
+            assert_eq!(ranges.iter().filter(|range| range.covers(offset)).count(), 1, "{offset}");
         }
         assert_eq!(ranges.map(|range| range.has_metadata()), [true, false, false]);
     }

@@ -1,44 +1,43 @@
-//! Walks of subtrees, in directory order: a directory, then its files, then its directories.
+//! Walks subtrees in directory order: a directory's entries first, then its subdirectories.
 
 use namespace::{DirectoryEntry, View};
 use types::{FileKind, Lin, Name};
 
-use super::PlanError;
-use crate::set::if_there;
+use super::{PlanError, optional};
 
-/// Entries that are read at a time.
+/// Entries read per page.
 const PAGE: usize = 1024;
 
-/// What a walk has come to.
+/// An inode reached by a walk.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Visit {
-    /// The LIN.
+    /// The inode.
     pub lin: Lin,
     /// Its kind.
     pub kind: FileKind,
-    /// The directory and name by which it was found; `None` for the root of the walk.
+    /// The parent and name through which it was reached; `None` for the root of the walk.
     pub link: Option<(Lin, Name)>,
 }
 
-/// Whether a walk goes on below what it has come to.
+/// Whether to descend into a visited directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Descent {
-    /// Into the directory.
+    /// Visit its entries.
     Into,
-    /// Past it.
-    Past,
+    /// Skip its entries.
+    Skip,
 }
 
-/// Calls `visit` for a LIN and all that is below it. A LIN with several names comes once for each.
+/// Calls `visit` for `root` and its descendants, once per hard link.
 ///
 /// # Errors
-/// Those of `visit`, or the store failed.
+/// `visit` or the store failed.
 pub fn walk(
     view: &View,
     root: Lin,
     mut visit: impl FnMut(&Visit) -> Result<Descent, PlanError>,
 ) -> Result<(), PlanError> {
-    let Some(attributes) = if_there(view.attributes(root))? else { return Ok(()) };
+    let Some(attributes) = optional(view.attributes(root))? else { return Ok(()) };
     let mut directories = Vec::new();
     let found = Visit { lin: root, kind: attributes.kind, link: None };
     if visit(&found)? == Descent::Into && found.kind == FileKind::Directory {

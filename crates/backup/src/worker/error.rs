@@ -1,4 +1,4 @@
-//! Why a worker stopped.
+//! Worker errors.
 
 use namespace::Failure;
 use repo::RepoError;
@@ -6,12 +6,12 @@ use site::SiteError;
 use thiserror::Error;
 use types::ErrorKind;
 
-use crate::OpenError;
-use crate::surroundings::{PeerError, StateError};
+use crate::context::{PeerError, StateError};
+use crate::site_access::OpenError;
 
-/// Why a worker stopped before its job's end.
+/// An error that stops a worker before its job finishes.
 #[derive(Debug, Error)]
-pub enum WorkError {
+pub enum WorkerError {
     /// The tree cannot be read.
     #[error("cannot read the tree: {0}")]
     Tree(#[from] Failure),
@@ -21,41 +21,26 @@ pub enum WorkError {
     /// The backup set cannot be evaluated.
     #[error(transparent)]
     Set(#[from] crate::PlanError),
-    /// Something cannot be packed.
+    /// Packing failed.
     #[error(transparent)]
     Pack(#[from] RepoError),
-    /// The site failed.
+    /// A request to the site failed.
     #[error(transparent)]
     Site(#[from] SiteError),
-    /// The site is not there, or is another one.
+    /// The site is unreachable or holds a different repository.
     #[error(transparent)]
     Open(#[from] OpenError),
-    /// The owner of the job refuses what it is told.
+    /// The coordinator permanently rejected a request.
     #[error(transparent)]
-    Owner(#[from] PeerError),
-    /// Another part of the worker stopped first.
+    Coordinator(#[from] PeerError),
+    /// Another pipeline stage stopped first.
     #[error("the worker was stopped")]
     Stopped,
 }
 
-impl WorkError {
-    /// Whether an object store refused an upload for a reason that retrying does not fix.
+impl WorkerError {
+    /// Returns whether an object store permanently rejected an upload.
     pub(crate) fn is_rejection(&self) -> bool {
         matches!(self, Self::Site(SiteError::Request { kind, .. }) if *kind != ErrorKind::Unavailable)
-    }
-
-    /// What the caller can do about it.
-    #[must_use]
-    pub fn kind(&self) -> ErrorKind {
-        match self {
-            Self::Tree(failure) => failure.kind(),
-            Self::State(error) => error.kind(),
-            Self::Set(error) => error.kind(),
-            Self::Pack(error) => error.kind(),
-            Self::Site(error) => error.kind(),
-            Self::Open(error) => error.kind(),
-            Self::Owner(error) => error.kind,
-            Self::Stopped => ErrorKind::Unavailable,
-        }
     }
 }

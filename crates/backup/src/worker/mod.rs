@@ -1,47 +1,55 @@
-//! The part of a backup that runs on every node: finds what of a unit has changed, and packs and uploads it.
+//! Packs and uploads work units. Every node that has the repository's keys runs one worker per job.
+//!
+//! A worker pulls a unit through its [`client`] and runs it through the [`pipeline`]: [`diff`] finds the changes,
+//! blocks are read from the nearest replica, and the [`packer`] seals them into upload objects, bundling small files.
+//! The [`uploader`] sends each full object, with its metadata tables in the footer, and reports it. A worker that fails
+//! or misses heartbeats loses its units to other workers.
 
+mod client;
+mod diff;
 mod error;
-mod line;
-mod pack_unit;
+mod packer;
+mod pipeline;
 mod uploader;
 
-pub use error::WorkError;
-pub use line::Line;
+pub use client::CoordinatorClient;
+pub use error::WorkerError;
 
 use std::collections::HashSet;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64};
-use std::sync::{Arc, Mutex, PoisonError};
 
+use parking_lot::Mutex;
 use repo::{RepoError, Writer, WriterKeys};
 use site::Site;
 use tokio::sync::mpsc;
 use types::{Fence, Job, Policy};
 
-use crate::pack::{Differ, Packed, Packer, PackerOptions};
-use crate::plan::UnitName;
-use crate::set::Membership;
-use crate::work::{Pulled, WorkerId};
-use crate::{Options, Surroundings};
+use crate::messages::{PullResponse, WorkerId};
+use crate::plan::{Membership, UnitName};
+use crate::{BackupContext, Options};
+use diff::Differ;
+use packer::{Packed, Packer, PackerOptions};
 use uploader::Uploader;
 
 /// One node's worker for one job.
 pub struct Worker {
     id: WorkerId,
-    around: Surroundings,
+    context: BackupContext,
     options: Options,
     job: Job,
     generation: types::Generation,
     uploads: Option<u32>,
-    line: Line,
+    client: CoordinatorClient,
     differ: Arc<Mutex<Differ>>,
     packer: Arc<Mutex<Packer>>,
     site: Site,
     packed: HashSet<UnitName>,
-    /// Set once waiting for a replica was in vain, so that the worker does not wait again for every block.
+    /// Set after retries for an offline replica were exhausted, so that later blocks do not wait again.
     replicas_offline: AtomicBool,
 }
 
-/// What a worker is made of besides its node's surroundings.
+/// The job-specific inputs of a worker.
 pub struct Assignment {
     /// The job.
     pub job: Job,
@@ -53,24 +61,24 @@ pub struct Assignment {
     pub site: Site,
     /// The repository's keys.
     pub keys: WriterKeys,
-    /// Counts the objects of this process.
+    /// The process-wide object counter.
     pub sequence: Arc<AtomicU64>,
 }
 
 impl Worker {
-    /// Makes a worker.
+    /// Creates a worker.
     ///
     /// # Errors
     /// The job's snapshots cannot be read.
     pub fn new(
         id: WorkerId,
-        around: Surroundings,
+        context: BackupContext,
         options: Options,
-        line: Line,
+        client: CoordinatorClient,
         assignment: Assignment,
-    ) -> Result<Self, WorkError> {
+    ) -> Result<Self, WorkerError> {
         let Assignment { job, policy, site_record, site, keys, sequence } = assignment;
-        let view = around.state.view()?;
+        let view = context.state.view()?;
         let (now, base) = Membership::of_job(&view, &job, &policy)?;
         let packer = PackerOptions {
             repository: site_record.repository,
@@ -79,14 +87,14 @@ impl Worker {
             epoch: job.epoch,
             objects: options.objects,
         };
-        let seed = around.seed.clone();
+        let seed = context.seed.clone();
         Ok(Self {
             id,
-            around,
+            context,
             options,
             generation: site_record.generation,
             uploads: site_record.settings.upload_concurrency,
-            line,
+            client,
             differ: Arc::new(Mutex::new(Differ::new(now, base, &policy.base_unreadable))),
             packer: Arc::new(Mutex::new(Packer::new(packer, seed, sequence))),
             site,
@@ -96,50 +104,50 @@ impl Worker {
         })
     }
 
-    /// Works until the job has no more units, or ends.
+    /// Runs until the job has no more units or stops packing.
     ///
     /// # Errors
-    /// What cannot be packed, uploaded or reported; units that were not reported go back to the owner's queue.
-    pub async fn run(mut self) -> Result<(), WorkError> {
+    /// Packing, uploading or reporting failed. The coordinator requeues unreported units.
+    pub async fn run(mut self) -> Result<(), WorkerError> {
         let (sender, receiver) = mpsc::channel(1);
-        let (site, line, metrics) = (self.site.clone(), self.line.clone(), self.around.metrics.clone());
-        let uploader = Uploader { node: self.id.node, site, line, metrics };
-        let line = self.line.clone();
+        let (site, client, metrics) = (self.site.clone(), self.client.clone(), self.context.metrics.clone());
+        let uploader = Uploader { node: self.id.node, site, client, metrics };
+        let client = self.client.clone();
         let uploads = self.uploads;
         let working = async { futures::try_join!(self.work(sender), uploader.run(receiver, uploads)) };
         tokio::select! {
-            worked = working => worked.map(drop),
-            Err(error) = line.give_signs_of_life() => Err(error),
+            result = working => result.map(drop),
+            Err(error) = client.send_heartbeats() => Err(error),
         }
     }
 
-    async fn work(&mut self, sender: mpsc::Sender<Packed>) -> Result<(), WorkError> {
+    async fn work(&mut self, sender: mpsc::Sender<Packed>) -> Result<(), WorkerError> {
         for number in 0.. {
-            let Some((fence, pulled)) = self.line.pull(number).await? else { return Ok(()) };
+            let Some((fence, pulled)) = self.client.pull(number).await? else { return Ok(()) };
             match pulled {
-                Pulled::Unit(unit) if self.packed.contains(&unit.name) => {
-                    // It was given back and came again: its rows are in an object already, and one has a key once.
+                PullResponse::Unit(unit) if self.packed.contains(&unit.name) => {
+                    // The unit was requeued and reassigned to this worker. Packing it again would duplicate row keys.
                     self.complete(unit.name, &sender).await?;
                 }
-                Pulled::Unit(unit) => {
+                PullResponse::Unit(unit) => {
                     let name = unit.name.clone();
                     self.pack_unit(unit, self.writer(fence), &sender).await?;
                     self.packed.insert(name.clone());
                     self.complete(name, &sender).await?;
                 }
-                Pulled::Later => self.around.clock.sleep(self.options.poll_for_work()).await,
-                Pulled::Drain => {
+                PullResponse::Later => self.context.clock.sleep(self.options.poll_for_work()).await,
+                PullResponse::Drain => {
                     self.flush(&sender).await?;
-                    self.around.clock.sleep(self.options.poll).await;
+                    self.context.clock.sleep(self.options.poll).await;
                 }
-                Pulled::Finished => return Ok(()),
+                PullResponse::Finished => return Ok(()),
             }
         }
         Ok(())
     }
 
-    /// Notes a unit as packed; what is full is sent on its way.
-    async fn complete(&self, name: UnitName, sender: &mpsc::Sender<Packed>) -> Result<(), WorkError> {
+    /// Marks a unit as packed, and queues the object for upload if it is full.
+    async fn complete(&self, name: UnitName, sender: &mpsc::Sender<Packed>) -> Result<(), WorkerError> {
         let complete = |packer: &mut Packer| {
             packer.complete_unit(name);
             packer.take_full()
@@ -147,8 +155,8 @@ impl Worker {
         self.take(complete, sender).await
     }
 
-    /// Sends what is packed on its way, however little.
-    async fn flush(&self, sender: &mpsc::Sender<Packed>) -> Result<(), WorkError> {
+    /// Queues the pending output for upload, however small.
+    async fn flush(&self, sender: &mpsc::Sender<Packed>) -> Result<(), WorkerError> {
         self.take(Packer::take, sender).await
     }
 
@@ -156,11 +164,11 @@ impl Worker {
         &self,
         take: impl FnOnce(&mut Packer) -> Result<Option<Packed>, RepoError> + Send + 'static,
         sender: &mpsc::Sender<Packed>,
-    ) -> Result<(), WorkError> {
+    ) -> Result<(), WorkerError> {
         let packer = Arc::clone(&self.packer);
-        let taken = runtime::blocking(move || take(&mut packer.lock().unwrap_or_else(PoisonError::into_inner))).await?;
+        let taken = runtime::blocking(move || take(&mut packer.lock())).await?;
         match taken {
-            Some(packed) => sender.send(packed).await.map_err(|_| WorkError::Stopped),
+            Some(packed) => sender.send(packed).await.map_err(|_| WorkerError::Stopped),
             None => Ok(()),
         }
     }

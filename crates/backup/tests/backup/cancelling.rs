@@ -1,4 +1,4 @@
-//! Jobs that an admin ends, in each of their phases.
+//! Cancelling jobs in each phase.
 
 use std::sync::Arc;
 
@@ -13,7 +13,7 @@ fn cancel(cluster: &Cluster, job: &Job) -> Result<(), OperationError> {
     cluster.shared.try_apply(Operation::Job(JobOperation::Cancel { job: job.id })).map(drop)
 }
 
-/// The cancelled job stays cancelled and makes no backup; the next one of its policy does.
+/// Checks that the job stays cancelled without creating a backup, and that the policy's next job succeeds.
 async fn check_cancelled(cluster: Cluster, job: &Job, policy: &Policy, data: Lin) {
     assert_eq!(cluster.view().job(job.id).unwrap().phase, JobPhase::Cancelled);
     cancel(&cluster, job).unwrap();
@@ -25,7 +25,7 @@ async fn check_cancelled(cluster: Cluster, job: &Job, policy: &Policy, data: Lin
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_job_whose_units_are_with_workers_is_cancelled() {
+async fn cancel_while_packing() {
     let (mut cluster, data, policy) = with_policy().await;
     let worker = cluster.nodes[2];
     cluster.shared.faults.stall(worker);
@@ -38,10 +38,10 @@ async fn a_job_whose_units_are_with_workers_is_cancelled() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_job_whose_tables_are_being_merged_is_cancelled() {
+async fn cancel_while_coalescing() {
     let (mut cluster, data, policy) = with_policy().await;
     let gate = Arc::new(Gate::closed("tables/"));
-    cluster.decorate_site(|inner| gate.before(inner));
+    cluster.decorate_site(|inner| gate.wrap(inner));
     cluster.start_all(small());
     let job = cluster.start_job(&policy, cluster.nodes[0]);
     let merging = cluster.wait(&job, |job| job.is_over() || job.phase == JobPhase::Coalescing).await;
@@ -52,16 +52,16 @@ async fn a_job_whose_tables_are_being_merged_is_cancelled() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_job_whose_commit_is_fixed_is_not_cancelled_any_more() {
+async fn cancel_is_rejected_after_commit_is_fixed() {
     let (mut cluster, data, policy) = with_policy().await;
     let gate = Arc::new(Gate::closed("commits/"));
-    cluster.decorate_site(|inner| gate.before(inner));
+    cluster.decorate_site(|inner| gate.wrap(inner));
     cluster.start_all(small());
     let job = cluster.start_job(&policy, cluster.nodes[0]);
     cluster.wait(&job, |job| matches!(job.phase, JobPhase::Committing(_))).await;
-    let refused = cancel(&cluster, &job).unwrap_err();
+    let rejected = cancel(&cluster, &job).unwrap_err();
     let text = format!("job {} cannot be cancelled: its commit is fixed and must not be given up any more", job.id);
-    assert_eq!(refused.to_string(), text);
+    assert_eq!(rejected.to_string(), text);
     gate.open();
     let done = cluster.succeed(&job).await;
     check(&cluster, &done, &cluster.view(), data).await;

@@ -1,4 +1,4 @@
-//! The cluster's configuration, as it is read back from a repository.
+//! The cluster configuration saved in a repository.
 
 use serde_json::{Value, json};
 use types::{Account, Limits, Lin, Operation, QuotaOperation};
@@ -7,7 +7,7 @@ use crate::cluster::Cluster;
 use crate::tree::small;
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_epoch_keeps_the_sites_the_policies_and_the_quotas_of_its_time() {
+async fn backup_saves_sites_policies_and_quotas() {
     let mut cluster = Cluster::new().await;
     let data = cluster.mkdir(Lin::ROOT, "data");
     let home = cluster.mkdir(data, "home");

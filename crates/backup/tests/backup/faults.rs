@@ -1,57 +1,56 @@
-//! What goes wrong between the nodes when a test says so.
+//! Fault injection.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Condvar, Mutex};
 
-use backup::{Pulled, Report, StateError};
+use backup::{PullResponse, Report, StateError};
 use bytes::Bytes;
 use types::{BlockId, JobOperation, NodeId, ObjectReport};
 
-/// The faults of all nodes, and what their workers were given.
+/// Injected faults and request counters for all nodes.
 #[derive(Default)]
 pub struct Faults {
-    /// Answers with units that get lost on their way to the worker.
-    lost_answers: Mutex<u64>,
-    /// Whether commits are too large for an entry of the log.
+    /// Number of pull responses still to drop.
+    responses_to_drop: Mutex<u64>,
+    /// Whether commits exceed the Raft entry size limit.
     has_small_log: AtomicBool,
     /// Nodes whose keystore has no keys.
     keyless: Mutex<BTreeSet<NodeId>>,
-    /// Nodes whose keystore has keys that are not the repository's.
+    /// Nodes whose keys do not match the repository.
     wrong_keys: Mutex<BTreeSet<NodeId>>,
-    /// Nodes whose mount of the site hangs: whoever opens it waits.
+    /// Nodes on which opening the site blocks.
     hung_mounts: Mutex<BTreeSet<NodeId>>,
     mounts_changed: Condvar,
-    /// Nodes that wait for their disks for ever.
+    /// Nodes whose block reads never complete.
     stalled: Mutex<BTreeSet<NodeId>>,
-    /// Nodes whose calls of other nodes are lost, while they answer to those of others.
+    /// Nodes whose outgoing requests are dropped. They still serve incoming ones.
     muted: Mutex<BTreeSet<NodeId>>,
     units_given: Mutex<BTreeMap<NodeId, u64>>,
-    asked_for_keys: Mutex<u64>,
-    /// Whose first object is never noted, and then its name.
-    refused: Mutex<Option<(NodeId, Option<String>)>>,
-    most_units_noted: Mutex<usize>,
-    /// A block whose stored bytes come damaged.
+    key_queries: Mutex<u64>,
+    /// The node whose first object is always rejected, and that object's name once known.
+    rejected: Mutex<Option<(NodeId, Option<String>)>>,
+    max_units_recorded: Mutex<usize>,
+    /// A block that is corrupted on read.
     damaged: Mutex<Option<BlockId>>,
 }
 
 impl Faults {
-    /// Loses the next answers that carry a unit.
-    pub fn lose_answers(&self, number: u64) {
-        *self.lost_answers.lock().unwrap() = number;
+    /// Drops the next `number` pull responses that carry a unit.
+    pub fn drop_responses(&self, number: u64) {
+        *self.responses_to_drop.lock().unwrap() = number;
     }
 
-    /// Answers that are still to be lost.
-    pub fn answers_to_lose(&self) -> u64 {
-        *self.lost_answers.lock().unwrap()
+    pub fn responses_to_drop(&self) -> u64 {
+        *self.responses_to_drop.lock().unwrap()
     }
 
-    /// Whether the answer to a pull arrives; one that does is counted.
-    pub fn arrives(&self, at: NodeId, pulled: &Pulled) -> bool {
-        if !matches!(pulled, Pulled::Unit(_)) {
+    /// Returns whether a pull response is delivered, and counts it if so.
+    pub fn is_delivered(&self, at: NodeId, pulled: &PullResponse) -> bool {
+        if !matches!(pulled, PullResponse::Unit(_)) {
             return true;
         }
-        let mut lost = self.lost_answers.lock().unwrap();
+        let mut lost = self.responses_to_drop.lock().unwrap();
         if *lost > 0 {
             *lost -= 1;
             return false;
@@ -60,60 +59,57 @@ impl Faults {
         true
     }
 
-    /// Units that a node's worker was given by another node.
+    /// Returns the number of units that a node pulled from other nodes.
     pub fn units_given(&self, node: NodeId) -> u64 {
         self.units_given.lock().unwrap().get(&node).copied().unwrap_or(0)
     }
 
-    /// Lets the first object of a node be refused, however often it is reported.
-    pub fn refuse_first_object(&self, of: NodeId) {
-        *self.refused.lock().unwrap() = Some((of, None));
+    /// Rejects every report of the node's first object.
+    pub fn reject_first_object(&self, of: NodeId) {
+        *self.rejected.lock().unwrap() = Some((of, None));
     }
 
-    /// Whether a report is refused for good.
-    pub fn refuses(&self, from: NodeId, report: &Report) -> bool {
+    pub fn rejects(&self, from: NodeId, report: &Report) -> bool {
         let Some(object) = &report.object else { return false };
-        match &mut *self.refused.lock().unwrap() {
+        match &mut *self.rejected.lock().unwrap() {
             Some((node, name)) if *node == from => *name.get_or_insert_with(|| object.name.clone()) == object.name,
             _ => false,
         }
     }
 
-    /// Whether an object was refused.
-    pub fn has_refused(&self) -> bool {
-        matches!(&*self.refused.lock().unwrap(), Some((_, Some(_))))
+    pub fn has_rejected(&self) -> bool {
+        matches!(&*self.rejected.lock().unwrap(), Some((_, Some(_))))
     }
 
-    pub fn note(&self, object: &ObjectReport) {
-        let mut most = self.most_units_noted.lock().unwrap();
+    pub fn record(&self, object: &ObjectReport) {
+        let mut most = self.max_units_recorded.lock().unwrap();
         *most = (*most).max(object.units.len());
     }
 
-    /// The most units that an object was noted with.
-    pub fn most_units_noted(&self) -> usize {
-        *self.most_units_noted.lock().unwrap()
+    /// Returns the largest number of units recorded with one object.
+    pub fn max_units_recorded(&self) -> usize {
+        *self.max_units_recorded.lock().unwrap()
     }
 
-    /// Makes commits too large for an entry of the log.
+    /// Makes commits exceed the Raft entry size limit.
     pub fn shrink_log(&self) {
         self.has_small_log.store(true, Ordering::Relaxed);
     }
 
-    /// Refuses a step that does not fit into the log.
-    pub fn fits(&self, step: &JobOperation) -> Result<(), StateError> {
-        let is_commit = matches!(step, JobOperation::FixCommit { .. });
+    /// Rejects an operation that exceeds the Raft entry size limit.
+    pub fn fits(&self, operation: &JobOperation) -> Result<(), StateError> {
+        let is_commit = matches!(operation, JobOperation::FixCommit { .. });
         if is_commit && self.has_small_log.load(Ordering::Relaxed) {
-            return Err(StateError::TooLarge { source: "9 MiB are more than 8 MiB".into() });
+            return Err(StateError::TooLarge { source: "9 MiB exceeds 8 MiB".into() });
         }
         Ok(())
     }
 
-    /// Takes the keys away from a node.
-    pub fn take_keys(&self, node: NodeId) {
+    pub fn remove_keys(&self, node: NodeId) {
         self.keyless.lock().unwrap().insert(node);
     }
 
-    /// Gives a node the keys of another repository.
+    /// Gives a node keys that do not match the repository.
     pub fn change_keys(&self, node: NodeId) {
         self.wrong_keys.lock().unwrap().insert(node);
     }
@@ -122,38 +118,38 @@ impl Faults {
         self.wrong_keys.lock().unwrap().contains(&node)
     }
 
-    /// Lets everyone who opens the site on a node wait.
+    /// Makes opening the site block on a node.
     pub fn hang_mount(&self, node: NodeId) {
         self.hung_mounts.lock().unwrap().insert(node);
     }
 
-    /// Lets all go on who wait for a mount.
+    /// Unblocks all hung mounts.
     pub fn recover_mounts(&self) {
         self.hung_mounts.lock().unwrap().clear();
         self.mounts_changed.notify_all();
     }
 
-    /// Blocks the thread as long as the node's mount hangs.
+    /// Blocks while the node's mount is hung.
     pub fn wait_for_mount(&self, node: NodeId) {
         let hung = self.hung_mounts.lock().unwrap();
         drop(self.mounts_changed.wait_while(hung, |hung| hung.contains(&node)).unwrap());
     }
 
-    /// Answers a node that looks for one that has keys.
-    pub fn ask_for_keys(&self, node: NodeId) -> bool {
-        *self.asked_for_keys.lock().unwrap() += 1;
+    /// Serves and counts a `has_keys` query.
+    pub fn query_keys(&self, node: NodeId) -> bool {
+        *self.key_queries.lock().unwrap() += 1;
         self.has_keys(node) && !self.has_wrong_keys(node)
     }
 
-    pub fn asked_for_keys(&self) -> u64 {
-        *self.asked_for_keys.lock().unwrap()
+    pub fn key_queries(&self) -> u64 {
+        *self.key_queries.lock().unwrap()
     }
 
     pub fn has_keys(&self, node: NodeId) -> bool {
         !self.keyless.lock().unwrap().contains(&node)
     }
 
-    /// Damages a block on its way to whoever reads it.
+    /// Corrupts a block on every read.
     pub fn damage(&self, block: BlockId) {
         *self.damaged.lock().unwrap() = Some(block);
     }
@@ -162,7 +158,7 @@ impl Faults {
         self.damaged.lock().unwrap().take_if(|damaged| *damaged == block);
     }
 
-    /// The stored bytes of a block as they come.
+    /// Applies any injected corruption to a block's stored bytes.
     pub fn as_read(&self, block: BlockId, stored: Bytes) -> Bytes {
         if *self.damaged.lock().unwrap() != Some(block) {
             return stored;
@@ -172,17 +168,16 @@ impl Faults {
         stored.into()
     }
 
-    /// Lets a node wait for its disk for ever.
+    /// Makes a node's block reads hang.
     pub fn stall(&self, node: NodeId) {
         self.stalled.lock().unwrap().insert(node);
     }
 
-    /// Loses all calls that a node makes from now on.
+    /// Drops all of a node's outgoing requests.
     pub fn mute(&self, node: NodeId) {
         self.muted.lock().unwrap().insert(node);
     }
 
-    /// Lets its calls through again.
     pub fn unmute(&self, node: NodeId) {
         self.muted.lock().unwrap().remove(&node);
     }
@@ -191,7 +186,7 @@ impl Faults {
         self.muted.lock().unwrap().contains(&node)
     }
 
-    /// Lets its disk answer from now on.
+    /// Lets a node's future block reads complete.
     pub fn recover(&self, node: NodeId) {
         self.stalled.lock().unwrap().remove(&node);
     }

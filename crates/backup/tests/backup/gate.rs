@@ -1,4 +1,4 @@
-//! A site that takes no objects of some names until it is told to.
+//! A site backend that blocks uploads by name prefix.
 
 use std::io;
 use std::ops::Range;
@@ -8,13 +8,13 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use bytes::Bytes;
 use site::{Listed, Medium, Operation, Put, Reply, SiteError};
 
-/// Keeps objects whose names begin with a prefix from being put.
+/// Fails uploads under a prefix while closed.
 #[derive(Debug)]
 pub struct Gate {
     prefix: &'static str,
     is_open: AtomicBool,
-    refused: AtomicU64,
-    /// Puts that are still to hang for ever.
+    rejected: AtomicU64,
+    /// Number of uploads still to hang forever.
     to_hang: AtomicU64,
 }
 
@@ -26,20 +26,18 @@ struct Gated {
 
 impl Gate {
     pub fn closed(prefix: &'static str) -> Self {
-        Self { prefix, is_open: AtomicBool::new(false), refused: AtomicU64::new(0), to_hang: AtomicU64::new(0) }
+        Self { prefix, is_open: AtomicBool::new(false), rejected: AtomicU64::new(0), to_hang: AtomicU64::new(0) }
     }
 
-    /// An open one, in which the first puts hang for ever.
+    /// Returns an open gate whose first `puts` uploads hang forever.
     pub fn with_hanging_puts(prefix: &'static str, puts: u64) -> Self {
-        Self { prefix, is_open: AtomicBool::new(true), refused: AtomicU64::new(0), to_hang: AtomicU64::new(puts) }
+        Self { prefix, is_open: AtomicBool::new(true), rejected: AtomicU64::new(0), to_hang: AtomicU64::new(puts) }
     }
 
-    /// Puts that were refused.
-    pub fn refused(&self) -> u64 {
-        self.refused.load(Ordering::Relaxed)
+    pub fn rejected(&self) -> u64 {
+        self.rejected.load(Ordering::Relaxed)
     }
 
-    /// Puts that have not come yet, of those that are to hang.
     pub fn puts_to_hang(&self) -> u64 {
         self.to_hang.load(Ordering::Relaxed)
     }
@@ -54,7 +52,7 @@ impl Gate {
         self.is_open.store(true, Ordering::Relaxed);
     }
 
-    pub fn before(self: &Arc<Self>, inner: Arc<dyn Medium>) -> Arc<dyn Medium> {
+    pub fn wrap(self: &Arc<Self>, inner: Arc<dyn Medium>) -> Arc<dyn Medium> {
         Arc::new(Gated { gate: Arc::clone(self), inner })
     }
 }
@@ -69,10 +67,10 @@ impl Medium for Gated {
         {
             return self.inner.put_new(name, bytes);
         }
-        self.gate.refused.fetch_add(1, Ordering::Relaxed);
+        self.gate.rejected.fetch_add(1, Ordering::Relaxed);
         let cause = Box::new(io::Error::new(io::ErrorKind::ConnectionReset, "the gate is closed"));
-        let refused = SiteError::Store { site: "gated".into(), name: name.into(), operation: Operation::Put, cause };
-        Box::pin(async { Err(refused) })
+        let rejected = SiteError::Store { site: "gated".into(), name: name.into(), operation: Operation::Put, cause };
+        Box::pin(async { Err(rejected) })
     }
 
     fn get<'a>(&'a self, name: &'a str) -> Reply<'a, Bytes> {

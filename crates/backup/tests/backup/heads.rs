@@ -1,4 +1,4 @@
-//! What lies among the commits at the site when a backup begins.
+//! Stray and corrupt objects under `commits/`.
 
 use std::path::PathBuf;
 
@@ -9,7 +9,7 @@ use crate::bytes;
 use crate::cluster::Cluster;
 use crate::tree::small;
 
-/// A cluster with one backup, and the files that its next one would take.
+/// Returns a cluster with one backup and a pending change.
 async fn backed_up_once() -> (Cluster, Policy) {
     let mut cluster = Cluster::new().await;
     let data = cluster.mkdir(Lin::ROOT, "data");
@@ -25,7 +25,7 @@ fn commits(cluster: &Cluster) -> PathBuf {
     cluster.dir.path().join("site/commits")
 }
 
-/// The file of the only commit.
+/// Returns the path of the only commit.
 fn only_commit(cluster: &Cluster) -> PathBuf {
     let names = Files::real().list(&commits(cluster)).unwrap();
     assert_eq!(names.len(), 1);
@@ -37,15 +37,15 @@ fn write(path: &std::path::Path, bytes: &[u8]) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_name_among_the_commits_that_is_no_commits_is_passed_by() {
+async fn non_commit_name_is_ignored() {
     let (cluster, policy) = backed_up_once().await;
-    write(&commits(&cluster).join(".DS_Store"), b"somebody looked at the directory");
+    write(&commits(&cluster).join(".DS_Store"), b"desktop metadata");
     cluster.back_up(&policy).await;
     cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_twin_of_the_newest_commit_that_does_not_open_is_passed_by() {
+async fn unauthentic_duplicate_of_head_is_ignored() {
     let (cluster, policy) = backed_up_once().await;
     let commit = only_commit(&cluster);
     let name = commit.file_name().unwrap().to_str().unwrap().to_owned();
@@ -56,25 +56,27 @@ async fn a_twin_of_the_newest_commit_that_does_not_open_is_passed_by() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn more_stray_commit_names_than_a_listing_page_do_not_block_backups() {
+async fn many_stray_commit_names_do_not_block_backups() {
     let (cluster, policy) = backed_up_once().await;
     let commit = only_commit(&cluster);
     let name = commit.file_name().unwrap().to_str().unwrap().to_owned();
-    let twins: Vec<_> = (1..=16_u64)
-        .map(|twin| commit.with_file_name(format!("{}{:016x}", &name[..name.len() - 16], (1_u64 << 40) + twin)))
+    let duplicates: Vec<_> = (1..=16_u64)
+        .map(|duplicate| {
+            commit.with_file_name(format!("{}{:016x}", &name[..name.len() - 16], (1_u64 << 40) + duplicate))
+        })
         .collect();
-    twins.iter().for_each(|twin| write(twin, b"junk"));
+    duplicates.iter().for_each(|duplicate| write(duplicate, b"junk"));
     cluster.back_up(&policy).await;
     cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_damaged_head_is_told_before_anything_is_packed() {
+async fn corrupt_head_fails_job_before_packing() {
     let (cluster, policy) = backed_up_once().await;
     let commit = only_commit(&cluster);
-    let sound = Files::real().read(&commit).unwrap();
-    let mut damaged = sound.clone();
-    damaged[sound.len() / 2] ^= 1;
+    let intact = Files::real().read(&commit).unwrap();
+    let mut damaged = intact.clone();
+    damaged[intact.len() / 2] ^= 1;
     write(&commit, &damaged);
     write(&cluster.dir.path().join("site/mirror/commits").join(commit.file_name().unwrap()), &damaged);
     let fetched = cluster.blocks_fetched();
@@ -82,10 +84,10 @@ async fn a_damaged_head_is_told_before_anything_is_packed() {
     let reason = cluster.fail(&job).await;
     let job = cluster.view().job(job.id).unwrap();
     let name = commit.file_name().unwrap().to_str().unwrap();
-    assert!(reason.contains(name) && reason.contains("put it back from a copy"), "{reason}");
+    assert!(reason.contains(name) && reason.contains("restore it from a copy"), "{reason}");
     assert_eq!((cluster.blocks_fetched() - fetched, job.totals.objects), (0, 0), "nothing was packed");
 
-    write(&commit, &sound);
+    write(&commit, &intact);
     cluster.back_up(&policy).await;
     cluster.stop().await;
 }

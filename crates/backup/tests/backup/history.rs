@@ -16,9 +16,9 @@ const ROUNDS: usize = 20;
 const INITIAL_CHANGES: u64 = 200;
 const CHANGES_MAX: u64 = 30;
 
-/// A directory or a name that exists.
+/// An existing directory entry.
 #[derive(Clone, Debug)]
-struct Place {
+struct Dirent {
     parent: Lin,
     name: Name,
     lin: Lin,
@@ -32,7 +32,7 @@ struct History {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn every_backup_of_a_random_history_comes_back() {
+async fn random_history_restores_match_model() {
     let mut cluster = Cluster::new().await;
     let policy = cluster.policy("nightly", &[(Lin::ROOT, "/")]);
     cluster.start_all(backup::Options { shrunk_lins_min: u64::MAX, ..small() });
@@ -40,7 +40,7 @@ async fn every_backup_of_a_random_history_comes_back() {
     let mut definition = policy.spec.definition.clone();
     let mut backups: Vec<(Job, Tree)> = Vec::new();
     for round in 0..ROUNDS {
-        // Few changes to a large tree, so that much enters and leaves the set without changing itself.
+        // Make few changes to a large tree, so that many inodes enter and leave the set unmodified.
         for _ in 0..if round == 0 { INITIAL_CHANGES } else { history.seed.below(CHANGES_MAX) } {
             history.change().await;
         }
@@ -84,60 +84,60 @@ impl History {
     }
 
     /// Creates a cache tag, or rewrites one in place; half of them get a wrong signature.
-    async fn tag(&mut self, parent: Lin, places: &[Place]) {
+    async fn tag(&mut self, parent: Lin, entries: &[Dirent]) {
         let content = *self.pick(&[SIGNATURE, b"Signature: none"]);
-        let tags: Vec<_> = places.iter().filter(|place| place.name.as_bytes() == TAG.as_bytes()).collect();
+        let tags: Vec<_> = entries.iter().filter(|dirent| dirent.name.as_bytes() == TAG.as_bytes()).collect();
         if tags.iter().all(|tag| tag.parent != parent) && (tags.is_empty() || self.seed.below(3) == 0) {
             self.cluster.file(parent, TAG, content).await;
         } else {
             let write =
                 Change::Write { lin: self.pick(&tags).lin, content: Content::Inline(content.into()), mtime: None };
-            // Refused if a rename has put a directory there.
+            // Rejected if a rename has put a directory there.
             let _ = self.cluster.shared.try_apply(Operation::Change(write));
         }
     }
 
-    /// Makes a random change; one that the tree refuses changes nothing.
+    /// Attempts a random change.
     async fn change(&mut self) {
-        let places = self.places();
+        let entries = self.entries();
         let directories: Vec<Lin> = std::iter::once(Lin::ROOT)
-            .chain(places.iter().filter(|place| place.kind == FileKind::Directory).map(|place| place.lin))
+            .chain(entries.iter().filter(|dirent| dirent.kind == FileKind::Directory).map(|dirent| dirent.lin))
             .collect();
         let parent = *self.pick(&directories);
-        let place = if places.is_empty() { None } else { Some(self.pick(&places).clone()) };
-        let change = match (self.seed.below(18), place) {
+        let dirent = if entries.is_empty() { None } else { Some(self.pick(&entries).clone()) };
+        let change = match (self.seed.below(18), dirent) {
             (0 | 1, _) | (_, None) => return self.make_directory(parent),
             (2..=4, _) => return self.make_file(parent).await,
-            (12 | 13, _) => return self.tag(parent, &places).await,
-            (5, Some(place)) => self.write(&place).await,
-            (6, Some(place)) => {
+            (12 | 13, _) => return self.tag(parent, &entries).await,
+            (5, Some(dirent)) => self.write(&dirent).await,
+            (6, Some(dirent)) => {
                 let changes = AttributeChanges { size: Some(self.seed.below(900_000)), ..AttributeChanges::default() };
-                Change::SetAttributes { lin: place.lin, changes }
+                Change::SetAttributes { lin: dirent.lin, changes }
             }
-            (7, Some(place)) => {
+            (7, Some(dirent)) => {
                 let mode = Some(0o600 + u32::try_from(self.seed.below(0o177)).unwrap());
-                Change::SetAttributes { lin: place.lin, changes: AttributeChanges { mode, ..Default::default() } }
+                Change::SetAttributes { lin: dirent.lin, changes: AttributeChanges { mode, ..Default::default() } }
             }
-            (8, Some(place)) => Change::Link { lin: place.lin, parent, name: self.name(parent) },
-            (9, Some(place)) => {
-                let directory = place.kind == FileKind::Directory;
+            (8, Some(dirent)) => Change::Link { lin: dirent.lin, parent, name: self.name(parent) },
+            (9, Some(dirent)) => {
+                let directory = dirent.kind == FileKind::Directory;
                 let expect = if directory { Removal::Directory } else { Removal::NotDirectory };
-                Change::Remove { parent: place.parent, name: place.name, expect }
+                Change::Remove { parent: dirent.parent, name: dirent.name, expect }
             }
-            (10 | 11, Some(place)) => {
+            (10 | 11, Some(dirent)) => {
                 let mut bytes = vec![0; usize::try_from(self.seed.below(9000)).unwrap()];
                 self.seed.fill(&mut bytes);
-                Change::Append(Append { lin: place.lin, content: Content::Inline(bytes.into()), mtime: None })
+                Change::Append(Append { lin: dirent.lin, content: Content::Inline(bytes.into()), mtime: None })
             }
-            (_, Some(place)) => {
+            (_, Some(dirent)) => {
                 let mode = if self.seed.below(3) == 0 { RenameMode::Exchange } else { RenameMode::Replace };
-                let other = self.pick(&places).clone();
+                let other = self.pick(&entries).clone();
                 let onto = self.seed.below(2) == 0;
                 let (to_parent, to_name) = if onto { (other.parent, other.name) } else { (parent, self.name(parent)) };
-                Change::Rename(Rename { from_parent: place.parent, from_name: place.name, to_parent, to_name, mode })
+                Change::Rename(Rename { from_parent: dirent.parent, from_name: dirent.name, to_parent, to_name, mode })
             }
         };
-        // What the tree refuses (a directory below itself, a directory that is not empty) is part of the game.
+        // Invalid changes, such as moving a directory below itself, are expected and have no effect.
         let _ = self.cluster.shared.try_apply(Operation::Change(change));
     }
 
@@ -153,17 +153,17 @@ impl History {
         self.cluster.file(parent, &name, &content).await;
     }
 
-    async fn write(&mut self, place: &Place) -> Change {
+    async fn write(&mut self, dirent: &Dirent) -> Change {
         let mut content = vec![0; 1 + usize::try_from(self.seed.below(50_000)).unwrap()];
         self.seed.fill(&mut content);
         let content = self.cluster.content(self.seed.below(600_000), &content).await;
-        Change::Write { lin: place.lin, content, mtime: None }
+        Change::Write { lin: dirent.lin, content, mtime: None }
     }
 
-    /// Every entry of the file system.
-    fn places(&self) -> Vec<Place> {
+    /// Lists every entry in the file system.
+    fn entries(&self) -> Vec<Dirent> {
         let view = self.cluster.view();
-        let mut places: BTreeMap<(Lin, Name), Place> = BTreeMap::new();
+        let mut entries: BTreeMap<(Lin, Name), Dirent> = BTreeMap::new();
         let mut waiting = vec![Lin::ROOT];
         while let Some(parent) = waiting.pop() {
             for entry in view.read_directory(parent, None, usize::MAX).unwrap() {
@@ -171,14 +171,14 @@ impl History {
                     waiting.push(entry.lin);
                 }
 
-                let place = Place { parent, name: entry.name.clone(), lin: entry.lin, kind: entry.kind };
-                places.insert((parent, entry.name), place);
+                let dirent = Dirent { parent, name: entry.name.clone(), lin: entry.lin, kind: entry.kind };
+                entries.insert((parent, entry.name), dirent);
             }
         }
-        places.into_values().collect()
+        entries.into_values().collect()
     }
 
-    /// An unused name, preferably one that the patterns know.
+    /// Returns an unused name, preferably one that the patterns match.
     fn name(&mut self, parent: Lin) -> Name {
         let name = Name::new(*self.pick(&["a", "b", "c", "build", "x.tmp", "keep.tmp"])).unwrap();
         if self.cluster.view().lookup(parent, &name).is_err() {

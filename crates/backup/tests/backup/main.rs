@@ -1,22 +1,22 @@
-//! Backups of a real state store and a real volume to a real repository, and back.
+//! End-to-end backup and restore against a real state store, volume and repository.
 
 #![allow(
     clippy::unwrap_used,
     clippy::indexing_slicing,
     clippy::panic,
-    reason = "clippy allows them in tests, and not in what tests share"
+    reason = "clippy exempts tests, but not their helpers"
 )]
 
 mod cancelling;
 mod cluster;
 mod configuration;
-mod dishonest;
+mod failover;
 mod faults;
-mod figures;
+mod forged_digests;
 mod gate;
-mod handing_over;
 mod heads;
 mod history;
+mod metrics;
 mod model;
 mod partial;
 mod shrinking;
@@ -56,7 +56,7 @@ fn bytes(cluster: &Cluster, length: usize) -> Vec<u8> {
     bytes
 }
 
-/// A cluster with a tree, and a policy that backs it up; gives the root of its set.
+/// Returns a cluster with a populated tree, the tree's root, and a policy for it.
 async fn with_policy() -> (Cluster, Lin, Policy) {
     let mut cluster = Cluster::new().await;
     let data = grow(&mut cluster).await;
@@ -64,7 +64,7 @@ async fn with_policy() -> (Cluster, Lin, Policy) {
     (cluster, data, policy)
 }
 
-/// A tree with small and large files, holes, links; gives the root of the set.
+/// Creates a tree with small and large files, holes and links. Returns the root of the set.
 async fn grow(cluster: &mut Cluster) -> Lin {
     let data = cluster.mkdir(Lin::ROOT, "data");
     let outside = cluster.mkdir(Lin::ROOT, "outside");
@@ -93,7 +93,7 @@ async fn grow(cluster: &mut Cluster) -> Lin {
     data
 }
 
-/// Checks a finished job against the cluster as its snapshot has it.
+/// Restores a job's backup and compares it with `view`.
 async fn check(cluster: &Cluster, job: &Job, view: &namespace::View, root: Lin) {
     let expected = of_cluster(cluster, view, root).await;
     assert_same(&expected, &restored(cluster, job, "/data").await);
@@ -101,7 +101,7 @@ async fn check(cluster: &Cluster, job: &Job, view: &namespace::View, root: Lin) 
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_is_backed_up_comes_back_and_the_next_backup_takes_only_what_changed() {
+async fn backup_restores_and_incremental_uploads_only_changes() {
     let (mut cluster, data, policy) = with_policy().await;
     cluster.start_all(small());
 
@@ -111,7 +111,7 @@ async fn what_is_backed_up_comes_back_and_the_next_backup_takes_only_what_change
     assert!(first.totals.units > 10 && first.totals.units_done == first.totals.units);
     assert_eq!(first.totals.bytes_by_node.iter().map(|(_, bytes)| bytes).sum::<u64>(), first.totals.bytes_plain);
 
-    // A new file, a changed one, one in place of another, one gone, a renamed directory.
+    // Create, modify, replace and delete a file, and rename a directory.
     let view = cluster.view();
     let at = |parent, text: &str| view.lookup(parent, &name(text)).unwrap().lin;
     let (d1, d2) = (at(data, "d1"), at(data, "d2"));
@@ -138,7 +138,7 @@ async fn what_is_backed_up_comes_back_and_the_next_backup_takes_only_what_change
     let third = cluster.back_up(&policy).await;
     let repository = cluster.repository().await;
     let info = repository.backups().iter().find(|backup| backup.epoch == third.epoch).unwrap();
-    assert_eq!((info.totals.objects, info.totals.rows), (0, [0; 5]), "nothing changed, and yet there is a backup");
+    assert_eq!((info.totals.objects, info.totals.rows), (0, [0; 5]), "an unchanged set still commits a backup");
     check(&cluster, &third, &at_second, data).await;
     let again = Job { id: types::JobId(u64::MAX), ..first };
     check(&cluster, &again, &at_first, data).await;
@@ -146,7 +146,7 @@ async fn what_is_backed_up_comes_back_and_the_next_backup_takes_only_what_change
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_clone_is_backed_up_and_restored_as_a_file_of_its_own() {
+async fn clone_is_restored_as_independent_file() {
     let (mut cluster, data, policy) = with_policy().await;
     cluster.start_all(small());
     let view = cluster.view();
@@ -157,7 +157,7 @@ async fn a_clone_is_backed_up_and_restored_as_a_file_of_its_own() {
     cluster.back_up(&policy).await;
     let before = cluster.view();
 
-    // Of a file that the first backup has, of one that no backup ever has, and of one that is kept inline.
+    // Clone a file that is in the first backup, one that is in no backup, and an inline file.
     let clones = [("large", large), ("unseen", unseen), ("inline", at(d1, "f2"))].map(|(to, from)| {
         let clone = cluster.create(data, to, FileKind::File, Content::Empty, 0, "");
         clone_whole(&cluster, from, clone);
@@ -182,7 +182,7 @@ fn clone_whole(cluster: &Cluster, from: Lin, to: Lin) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_enters_and_leaves_the_set_comes_and_goes_with_all_below_it() {
+async fn subtree_moves_into_and_out_of_set() {
     let mut cluster = Cluster::new().await;
     let data = grow(&mut cluster).await;
     let outside = cluster.view().lookup(Lin::ROOT, &name("outside")).unwrap().lin;
@@ -194,7 +194,7 @@ async fn what_enters_and_leaves_the_set_comes_and_goes_with_all_below_it() {
     let second = cluster.back_up(&policy).await;
     check(&cluster, &second, &cluster.view(), data).await;
 
-    // While it is outside, a file of it shrinks: its old extents must not come back with it.
+    // Truncate a file while it is outside the set. Its old extents must not reappear when it returns.
     let d4 = cluster.view().lookup(outside, &name("d4")).unwrap().lin;
     let f7 = cluster.view().lookup(d4, &name("f7")).unwrap().lin;
     for size in [100, 2_000_000] {
@@ -208,7 +208,7 @@ async fn what_enters_and_leaves_the_set_comes_and_goes_with_all_below_it() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_loss_of_the_owner_costs_no_object_that_was_reported() {
+async fn coordinator_loss_keeps_reported_objects() {
     let (mut cluster, data, policy) = with_policy().await;
     let lost = cluster.nodes[1];
     cluster.start(lost, small());
@@ -238,9 +238,9 @@ async fn the_loss_of_the_owner_costs_no_object_that_was_reported() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_owner_whose_node_lags_behind_misses_no_object() {
+async fn lagging_coordinator_misses_no_object() {
     let (mut cluster, data, policy) = with_policy().await;
-    cluster.let_nodes_lag();
+    cluster.enable_lag();
     cluster.start_all(small());
     let job = cluster.back_up(&policy).await;
     assert!(job.totals.objects > 1);
@@ -249,7 +249,7 @@ async fn an_owner_whose_node_lags_behind_misses_no_object() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_worker_that_is_lost_gives_its_units_back() {
+async fn lost_worker_units_are_requeued() {
     let (mut cluster, data, policy) = with_policy().await;
     cluster.start_all(small());
     let job = cluster.start_job(&policy, cluster.nodes[0]);
@@ -261,7 +261,7 @@ async fn a_worker_that_is_lost_gives_its_units_back() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_missing_root_fails_the_job_and_leaves_the_base() {
+async fn missing_root_fails_job_and_keeps_base() {
     let mut cluster = Cluster::new().await;
     let root = cluster.mkdir(Lin::ROOT, "gone");
     let policy = cluster.policy("nightly", &[(root, "/gone")]);
@@ -276,7 +276,7 @@ async fn a_missing_root_fails_the_job_and_leaves_the_base() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_strange_commit_at_the_site_stops_the_next_job() {
+async fn unexpected_head_fails_next_job() {
     let mut cluster = Cluster::new().await;
     let data = cluster.mkdir(Lin::ROOT, "data");
     let policy = cluster.policy("nightly", &[(data, "/data")]);
@@ -293,7 +293,7 @@ async fn a_strange_commit_at_the_site_stops_the_next_job() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_cancelled_job_stops_and_the_next_one_succeeds() {
+async fn job_after_cancellation_succeeds() {
     let (mut cluster, data, policy) = with_policy().await;
     cluster.start_all(small());
     let job = cluster.start_job(&policy, cluster.nodes[0]);
@@ -305,7 +305,7 @@ async fn a_cancelled_job_stops_and_the_next_one_succeeds() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_site_that_fails_now_and_then_costs_time_and_nothing_else() {
+async fn backup_survives_intermittent_site_errors() {
     let (mut cluster, data, policy) = with_policy().await;
     let seed = cluster.seed.clone();
     cluster.decorate_site(|inner| {
@@ -320,16 +320,16 @@ async fn a_site_that_fails_now_and_then_costs_time_and_nothing_else() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_commit_that_is_fixed_is_put_by_the_next_owner_as_it_is() {
+async fn successor_uploads_fixed_commit_unchanged() {
     let (mut cluster, data, policy) = with_policy().await;
     let gate = Arc::new(Gate::closed("commits/"));
-    cluster.decorate_site(|inner| gate.before(inner));
+    cluster.decorate_site(|inner| gate.wrap(inner));
     let lost = cluster.nodes[1];
     cluster.start(lost, small());
     let job = cluster.start_job(&policy, lost);
     let fixed = cluster.wait(&job, |job| matches!(job.phase, JobPhase::Committing(_))).await;
     cluster.kill(lost).await;
-    assert!(cluster.repository().await.backups().is_empty(), "before the commit there is no backup");
+    assert!(cluster.repository().await.backups().is_empty(), "no backup exists before the commit");
 
     gate.open();
     cluster.start(cluster.nodes[0], small());
@@ -346,7 +346,7 @@ async fn a_commit_that_is_fixed_is_put_by_the_next_owner_as_it_is() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_commit_that_does_not_fit_into_the_log_fails_the_job() {
+async fn oversized_commit_fails_job() {
     let mut cluster = Cluster::new().await;
     let data = cluster.mkdir(Lin::ROOT, "data");
     let policy = cluster.policy("nightly", &[(data, "/data")]);

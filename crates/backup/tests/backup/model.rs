@@ -1,4 +1,4 @@
-//! An independent model of what a set definition selects. It works on whole paths and uses no glob library.
+//! An independent model of set selection. It works on full paths and uses no glob library.
 
 use std::collections::BTreeSet;
 

@@ -7,7 +7,7 @@ use crate::tree::{restore_into, small};
 use crate::{bytes, check};
 
 #[tokio::test(flavor = "multi_thread")]
-async fn only_the_unreadable_extent_is_retried_until_it_can_be_read() {
+async fn only_unreadable_extent_is_retried() {
     let mut cluster = Cluster::new().await;
     let data = cluster.mkdir(Lin::ROOT, "data");
     let file = cluster.file(data, "large", &bytes(&cluster, 2_400_000)).await;
@@ -39,7 +39,7 @@ async fn only_the_unreadable_extent_is_retried_until_it_can_be_read() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_new_coordinator_knows_what_was_unreadable_before_it_took_over() {
+async fn successor_inherits_unreadable_extents() {
     let mut cluster = Cluster::new().await;
     let data = cluster.mkdir(Lin::ROOT, "data");
     let lost = cluster.file(data, "a", &bytes(&cluster, 500_000)).await;

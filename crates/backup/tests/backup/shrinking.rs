@@ -1,4 +1,4 @@
-//! Sets of which most is gone (rule P17): the job fails, unless an admin says that it is meant.
+//! A job fails if its set lost most of its inodes, unless an administrator confirms (P17).
 
 use types::{Change, Job, Lin, Removal, Shrinkage};
 
@@ -6,7 +6,7 @@ use crate::cluster::Cluster;
 use crate::tree::small;
 use crate::{check, name, rename};
 
-/// A set of a directory with two directories, each with files, and a backup of it.
+/// Creates and backs up a set with two directories of `files` files each.
 async fn backed_up(files: usize) -> (Cluster, Lin, types::Policy, Job) {
     let mut cluster = Cluster::new().await;
     let data = cluster.mkdir(Lin::ROOT, "data");
@@ -23,18 +23,18 @@ async fn backed_up(files: usize) -> (Cluster, Lin, types::Policy, Job) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_set_of_which_most_is_gone_fails_its_job_until_that_is_accepted() {
+async fn shrunk_set_fails_until_accepted() {
     let (cluster, data, policy, first) = backed_up(60).await;
     assert_eq!(first.totals.lins_in_set, 124);
     assert_eq!(cluster.view().policy(policy.id).unwrap().base_lins, 124);
-    // One half is moved out as a whole, and two files of the other are removed.
+    // Move one directory out of the set, and remove two files from the other.
     rename(&cluster, (data, "a"), (Lin::ROOT, "a"));
     let b = cluster.view().lookup(data, &name("b")).unwrap().lin;
     for file in ["f7", "f8"] {
         cluster.change(Change::Remove { parent: b, name: name(file), expect: Removal::NotDirectory });
     }
-    let refused = cluster.start_job(&policy, cluster.nodes[0]);
-    let reason = cluster.fail(&refused).await;
+    let rejected = cluster.start_job(&policy, cluster.nodes[0]);
+    let reason = cluster.fail(&rejected).await;
     assert!(reason.contains("from 124 to 61") && reason.contains("--accept-shrunk"), "{reason}");
     assert_eq!(cluster.repository().await.backups().len(), 1);
 
@@ -43,14 +43,14 @@ async fn a_set_of_which_most_is_gone_fails_its_job_until_that_is_accepted() {
     assert_eq!(accepted.totals.lins_in_set, 61);
     check(&cluster, &accepted, &cluster.view(), data).await;
 
-    // The next one compares with what is there now.
+    // The next job compares against the new size.
     let next = cluster.back_up(&policy).await;
     assert_eq!(next.totals.lins_in_set, 61);
     cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_set_that_keeps_half_or_was_small_may_shrink() {
+async fn moderate_shrinkage_and_small_sets_are_allowed() {
     let (cluster, data, policy, _) = backed_up(60).await;
     let a = cluster.view().lookup(data, &name("a")).unwrap().lin;
     for number in 0..60 {
@@ -58,6 +58,6 @@ async fn a_set_that_keeps_half_or_was_small_may_shrink() {
     }
     assert_eq!(cluster.back_up(&policy).await.totals.lins_in_set, 64);
     rename(&cluster, (data, "b"), (Lin::ROOT, "b"));
-    assert_eq!(cluster.back_up(&policy).await.totals.lins_in_set, 3, "64 are too few to be compared");
+    assert_eq!(cluster.back_up(&policy).await.totals.lins_in_set, 3, "a set of 64 is below the minimum for the check");
     cluster.stop().await;
 }

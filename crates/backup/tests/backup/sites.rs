@@ -1,5 +1,4 @@
-//! Sites that are not what the cluster takes them for, or not on every node: a directory whose mount is gone or hangs, one
-//! into which somebody else writes.
+//! Sites that are unmounted, hung or written by another cluster, on some or all nodes.
 
 use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
@@ -17,8 +16,8 @@ use crate::gate::Gate;
 use crate::tree::small;
 use crate::{check, with_policy};
 
-/// Puts an authentic commit that is newer than all of the cluster's, as another cluster would. Returns its name.
-async fn put_strange_commit(cluster: &Cluster, site: &Site) -> String {
+/// Uploads an authentic commit newer than any of this cluster's, as another cluster would. Returns its name.
+async fn put_foreign_commit(cluster: &Cluster, site: &Site) -> String {
     let (generation, epoch, fence) = (Generation(1), Epoch(9), Fence(9));
     let commit = Commit {
         repository: REPOSITORY,
@@ -43,7 +42,7 @@ async fn put_strange_commit(cluster: &Cluster, site: &Site) -> String {
     commit.name().to_string()
 }
 
-/// Takes the mount of the site away from a node: what it finds is the empty directory below. Gives the directory.
+/// Simulates an unmount on one node. Returns the empty mount point that the node now sees.
 fn unmount(cluster: &Cluster, node: NodeId) -> PathBuf {
     let dir = cluster.dir.path().join(format!("mount-point-{node}"));
     Files::real().create_dirs(&dir).unwrap();
@@ -55,11 +54,11 @@ fn is_empty(dir: &Path) -> bool {
     Files::real().list(dir).unwrap().is_empty()
 }
 
-/// Runs a job on one node until its commit is fixed, and loses the node before it can put it. Opening the gate lets
-/// commits through.
-async fn lost_before_its_commit(cluster: &mut Cluster, policy: &Policy, lost: NodeId) -> (Job, Arc<Gate>) {
+/// Runs a job until its commit is fixed, then kills the coordinator before the upload. The returned gate blocks
+/// commits.
+async fn kill_before_commit(cluster: &mut Cluster, policy: &Policy, lost: NodeId) -> (Job, Arc<Gate>) {
     let gate = Arc::new(Gate::closed("commits/"));
-    cluster.decorate_site(|inner| gate.before(inner));
+    cluster.decorate_site(|inner| gate.wrap(inner));
     cluster.start(lost, small());
     let job = cluster.start_job(policy, lost);
     let fixed = cluster.wait(&job, |job| matches!(job.phase, JobPhase::Committing(_))).await;
@@ -68,10 +67,10 @@ async fn lost_before_its_commit(cluster: &mut Cluster, policy: &Policy, lost: No
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_fixed_commit_does_not_go_into_a_directory_whose_mount_is_gone() {
+async fn fixed_commit_is_not_written_to_empty_mount_point() {
     let (mut cluster, data, policy) = with_policy().await;
     let [unmounted, lost, mounted] = cluster.nodes[..] else { panic!("three nodes") };
-    let (fixed, gate) = lost_before_its_commit(&mut cluster, &policy, lost).await;
+    let (fixed, gate) = kill_before_commit(&mut cluster, &policy, lost).await;
     let dir = unmount(&cluster, unmounted);
     gate.open();
     cluster.start(unmounted, small());
@@ -84,10 +83,10 @@ async fn a_fixed_commit_does_not_go_into_a_directory_whose_mount_is_gone() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_job_whose_owner_has_another_directory_goes_to_a_node_that_has_the_right_one() {
+async fn job_fails_over_to_node_with_site_mounted() {
     let (mut cluster, data, policy) = with_policy().await;
-    let [unmounted, too, mounted] = cluster.nodes[..] else { panic!("three nodes") };
-    let dirs = [unmounted, too].map(|node| unmount(&cluster, node));
+    let [unmounted, also_unmounted, mounted] = cluster.nodes[..] else { panic!("three nodes") };
+    let dirs = [unmounted, also_unmounted].map(|node| unmount(&cluster, node));
     // Earlier jobs raise the site's fence, which must not count against this one.
     for _ in 0..40 {
         let job = cluster.start_job(&policy, mounted).id;
@@ -103,7 +102,7 @@ async fn a_job_whose_owner_has_another_directory_goes_to_a_node_that_has_the_rig
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_job_fails_if_no_node_that_is_there_has_the_right_directory_and_says_what_each_has() {
+async fn job_fails_with_each_nodes_problem_if_none_has_site() {
     let (mut cluster, _, policy) = with_policy().await;
     let [first, second, gone] = cluster.nodes[..] else { panic!("three nodes") };
     let dirs = [first, second].map(|node| unmount(&cluster, node));
@@ -121,16 +120,16 @@ async fn a_job_fails_if_no_node_that_is_there_has_the_right_directory_and_says_w
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_job_waits_for_a_node_to_say_whether_it_can_use_the_site() {
+async fn job_waits_for_site_probe() {
     let (mut cluster, data, policy) = with_policy().await;
-    let [unmounted, too, mounted] = cluster.nodes[..] else { panic!("three nodes") };
-    for node in [unmounted, too] {
+    let [unmounted, also_unmounted, mounted] = cluster.nodes[..] else { panic!("three nodes") };
+    for node in [unmounted, also_unmounted] {
         unmount(&cluster, node);
     }
     cluster.shared.faults.mute(unmounted);
     cluster.start_all(small());
     let job = cluster.start_job(&policy, unmounted);
-    let waits = cluster.wait(&job, |job| job.is_over() || cluster.shared.faults.asked_for_keys() > 6).await;
+    let waits = cluster.wait(&job, |job| job.is_over() || cluster.shared.faults.key_queries() > 6).await;
     assert_eq!((waits.phase, waits.fence), (JobPhase::Packing, job.fence));
     cluster.shared.faults.unmute(unmounted);
     let done = cluster.succeed(&job).await;
@@ -140,10 +139,10 @@ async fn a_job_waits_for_a_node_to_say_whether_it_can_use_the_site() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_job_that_every_node_only_says_it_can_end_goes_around_no_longer_than_it_may() {
+async fn takeovers_are_bounded() {
     let (mut cluster, _, policy) = with_policy().await;
     let gate = Arc::new(Gate::closed("tables/"));
-    cluster.decorate_site(|inner| gate.before(inner));
+    cluster.decorate_site(|inner| gate.wrap(inner));
     cluster.start_all(Options { retries_max: 0, ..small() });
     let job = cluster.start_job(&policy, cluster.nodes[0]);
     let reason = cluster.fail(&job).await;
@@ -152,15 +151,14 @@ async fn a_job_that_every_node_only_says_it_can_end_goes_around_no_longer_than_i
     cluster.stop().await;
 }
 
-/// Runs a job whose site's path leads to an empty directory, as an unmount leaves it, from the moment on in which an object of
-/// that prefix is put. It must fail, and the directory stay empty.
-async fn lose_the_mount_at(prefix: &'static str) {
+/// Simulates an unmount during the first upload under `prefix`. The job must fail and leave the mount point empty.
+async fn unmount_during(prefix: &'static str) {
     let (mut cluster, _, policy) = with_policy().await;
     let gate = Arc::new(Gate::closed(prefix));
-    cluster.decorate_site(|inner| gate.before(inner));
+    cluster.decorate_site(|inner| gate.wrap(inner));
     cluster.start_all(small());
     let job = cluster.start_job(&policy, cluster.nodes[0]);
-    cluster.wait(&job, |job| job.is_over() || gate.refused() > 0).await;
+    cluster.wait(&job, |job| job.is_over() || gate.rejected() > 0).await;
     let (files, site) = (Files::real(), cluster.dir.path().join("site"));
     files.rename(&site, &cluster.dir.path().join("elsewhere")).unwrap();
     files.create_dirs(&site).unwrap();
@@ -172,40 +170,40 @@ async fn lose_the_mount_at(prefix: &'static str) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn no_object_goes_into_the_directory_below_a_mount_that_is_lost_while_objects_are_packed() {
-    lose_the_mount_at("objects/").await;
+async fn unmount_while_packing_writes_nothing() {
+    unmount_during("objects/").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn no_commit_is_fixed_if_the_mount_went_away_after_objects_were_packed() {
-    lose_the_mount_at("state/").await;
+async fn unmount_after_packing_prevents_commit() {
+    unmount_during("state/").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_job_whose_owner_loses_its_mount_goes_on_at_another_node() {
+async fn job_fails_over_when_coordinator_loses_mount() {
     let (mut cluster, data, policy) = with_policy().await;
-    let owner = cluster.nodes[0];
+    let coordinator = cluster.nodes[0];
     let [mount, below] = ["mount", "below"].map(|name| cluster.dir.path().join(name));
     Files::real().create_dirs(&below).unwrap();
     symlink(cluster.dir.path().join("site"), &mount).unwrap();
     let site = Site::open(&format!("file://{}", mount.display())).unwrap();
     let gate = Arc::new(Gate::closed("objects/"));
-    cluster.replace_site_of(owner, Site::over(site.url(), gate.before(site.medium())));
+    cluster.replace_site_of(coordinator, Site::over(site.url(), gate.wrap(site.medium())));
     cluster.start_all(small());
-    let job = cluster.start_job(&policy, owner);
-    cluster.wait(&job, |job| job.is_over() || gate.refused() > 0).await;
+    let job = cluster.start_job(&policy, coordinator);
+    cluster.wait(&job, |job| job.is_over() || gate.rejected() > 0).await;
     Files::real().remove(&mount).unwrap();
     symlink(&below, &mount).unwrap();
     gate.open();
     let done = cluster.succeed(&job).await;
-    assert_ne!(done.coordinator, owner);
+    assert_ne!(done.coordinator, coordinator);
     assert!(is_empty(&below));
     check(&cluster, &done, &cluster.view(), data).await;
     cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_whose_mount_is_gone_leaves_the_work_to_the_others() {
+async fn unmounted_node_leaves_work_to_others() {
     let (mut cluster, data, policy) = with_policy().await;
     let dir = unmount(&cluster, cluster.nodes[2]);
     cluster.start_all(small());
@@ -216,24 +214,24 @@ async fn a_node_whose_mount_is_gone_leaves_the_work_to_the_others() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_owner_that_cannot_put_its_commit_hands_the_job_on() {
+async fn job_fails_over_when_commit_upload_fails() {
     let (mut cluster, data, policy) = with_policy().await;
-    let owner = cluster.nodes[0];
+    let coordinator = cluster.nodes[0];
     let site = Site::open(&cluster.site_record.url).unwrap();
     let gate = Arc::new(Gate::closed("commits/"));
-    cluster.replace_site_of(owner, Site::over(site.url(), gate.before(site.medium())));
+    cluster.replace_site_of(coordinator, Site::over(site.url(), gate.wrap(site.medium())));
     cluster.start_all(small());
     let done = cluster.back_up(&policy).await;
-    assert_ne!(done.coordinator, owner);
+    assert_ne!(done.coordinator, coordinator);
     check(&cluster, &done, &cluster.view(), data).await;
     cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn puts_that_hang_cost_time_and_nothing_else() {
+async fn hung_uploads_are_retried() {
     let (mut cluster, data, policy) = with_policy().await;
     let gate = Arc::new(Gate::with_hanging_puts("", 4));
-    cluster.decorate_site(|inner| gate.before(inner));
+    cluster.decorate_site(|inner| gate.wrap(inner));
     cluster.start_all(small());
     let done = cluster.back_up(&policy).await;
     assert_eq!(gate.puts_to_hang(), 0);
@@ -242,7 +240,7 @@ async fn puts_that_hang_cost_time_and_nothing_else() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_mount_that_hangs_on_every_node_fails_the_job_and_does_not_hold_it() {
+async fn job_fails_if_mount_hangs_everywhere() {
     let (mut cluster, _, policy) = with_policy().await;
     cluster.nodes.iter().for_each(|node| cluster.shared.faults.hang_mount(*node));
     cluster.start_all(Options { retries_max: 1, ..small() });
@@ -250,7 +248,7 @@ async fn a_mount_that_hangs_on_every_node_fails_the_job_and_does_not_hold_it() {
     let reason = cluster.fail(&job).await;
     for node in &cluster.nodes {
         assert!(
-            reason.contains(&format!("node {node}: {} did not answer within", cluster.site_record.url)),
+            reason.contains(&format!("node {node}: {} did not respond within", cluster.site_record.url)),
             "{reason}"
         );
     }
@@ -259,43 +257,43 @@ async fn a_mount_that_hangs_on_every_node_fails_the_job_and_does_not_hold_it() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_strange_commit_that_came_while_objects_were_packed_stops_the_job() {
+async fn foreign_commit_during_packing_fails_job() {
     let (mut cluster, _, policy) = with_policy().await;
     let gate = Arc::new(Gate::closed("tables/"));
-    cluster.decorate_site(|inner| gate.before(inner));
+    cluster.decorate_site(|inner| gate.wrap(inner));
     cluster.start_all(small());
     let job = cluster.start_job(&policy, cluster.nodes[0]);
     cluster.wait(&job, |job| job.phase == JobPhase::Coalescing).await;
     let site = Site::open(&cluster.site_record.url).unwrap();
-    let strange = put_strange_commit(&cluster, &site).await;
+    let foreign = put_foreign_commit(&cluster, &site).await;
     gate.open();
     let reason = cluster.fail(&job).await;
-    assert!(reason.contains(&strange), "{reason}");
+    assert!(reason.contains(&foreign), "{reason}");
     cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_fixed_commit_is_not_put_upon_a_strange_one() {
+async fn fixed_commit_is_not_uploaded_over_foreign_commit() {
     let (mut cluster, data, policy) = with_policy().await;
     let [first, lost, second] = cluster.nodes[..] else { panic!("three nodes") };
-    let (fixed, gate) = lost_before_its_commit(&mut cluster, &policy, lost).await;
+    let (fixed, gate) = kill_before_commit(&mut cluster, &policy, lost).await;
     let site = Site::open(&cluster.site_record.url).unwrap();
-    let strange = put_strange_commit(&cluster, &site).await;
+    let foreign = put_foreign_commit(&cluster, &site).await;
     gate.open();
     cluster.start(first, small());
     cluster.start(second, small());
-    // The leader takes it, and hands it on when it finds the strange commit there again and again.
+    // The leader takes over, keeps finding the foreign commit, and transfers the job again.
     let twice = Fence(fixed.fence.0 + 2);
     let waits = cluster.wait(&fixed, |job| job.is_over() || job.fence >= twice).await;
     assert_eq!(waits.phase, fixed.phase);
-    site.delete(&strange).await.unwrap();
+    site.delete(&foreign).await.unwrap();
     let done = cluster.succeed(&fixed).await;
     check(&cluster, &done, &cluster.view(), data).await;
     cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_restore_outlives_a_site_whose_every_request_fails_a_few_times() {
+async fn restore_survives_flaky_site() {
     let (mut cluster, data, policy) = with_policy().await;
     cluster.start_all(small());
     let done = cluster.back_up(&policy).await;

@@ -1,4 +1,4 @@
-//! Workers that lose an answer, their node, their process or their keys: no unit stays with them.
+//! Units are reassigned when a worker loses a response, its node, its process or its keys.
 
 use std::time::Duration;
 
@@ -11,25 +11,25 @@ use crate::tree::small;
 use crate::{check, with_policy};
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_unit_whose_answer_was_lost_is_given_to_its_worker_again() {
+async fn unit_is_redelivered_after_lost_response() {
     let (mut cluster, data, policy) = with_policy().await;
-    let owner = cluster.nodes[0];
-    cluster.shared.faults.lose_answers(3);
+    let coordinator = cluster.nodes[0];
+    cluster.shared.faults.drop_responses(3);
     cluster.start_all(small());
-    let job = cluster.start_job(&policy, owner);
+    let job = cluster.start_job(&policy, coordinator);
     let done = cluster.succeed(&job).await;
-    assert_eq!(cluster.shared.faults.answers_to_lose(), 0);
+    assert_eq!(cluster.shared.faults.responses_to_drop(), 0);
     check(&cluster, &done, &cluster.view(), data).await;
     cluster.stop().await;
 }
 
-/// Starts a job whose worker on the last node holds a unit and never ends it.
+/// Starts a job in which the last node's worker stalls on a unit.
 async fn with_a_stalled_worker(options: Options) -> (Cluster, Job, Lin, NodeId) {
     let (mut cluster, data, policy) = with_policy().await;
-    let (owner, stalled) = (cluster.nodes[0], cluster.nodes[2]);
+    let (coordinator, stalled) = (cluster.nodes[0], cluster.nodes[2]);
     cluster.shared.faults.stall(stalled);
     cluster.start_all(options);
-    let job = cluster.start_job(&policy, owner);
+    let job = cluster.start_job(&policy, coordinator);
     cluster.wait(&job, |job| cluster.shared.faults.units_given(stalled) > 0 || job.is_over()).await;
     let left = |job: &Job| job.totals.units - job.totals.units_done;
     let held = |job: &Job| job.totals.units > 0 && left(job) == cluster.shared.faults.units_given(stalled);
@@ -39,7 +39,7 @@ async fn with_a_stalled_worker(options: Options) -> (Cluster, Job, Lin, NodeId) 
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_units_that_a_dead_worker_holds_are_packed_by_others() {
+async fn dead_worker_units_are_reassigned() {
     let (mut cluster, job, data, stalled) = with_a_stalled_worker(small()).await;
     cluster.kill(stalled).await;
     let done = cluster.succeed(&job).await;
@@ -48,9 +48,9 @@ async fn the_units_that_a_dead_worker_holds_are_packed_by_others() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_units_of_a_process_come_back_when_its_successor_asks() {
+async fn restarted_worker_releases_old_units() {
     let (mut cluster, job, data, stalled) = with_a_stalled_worker(small()).await;
-    // Too fast for anyone to take the node for dead.
+    // Restart without the node appearing offline.
     cluster.shared.faults.recover(stalled);
     cluster.restart(stalled, small()).await;
     let done = cluster.succeed(&job).await;
@@ -59,9 +59,9 @@ async fn the_units_of_a_process_come_back_when_its_successor_asks() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_units_of_a_process_come_back_though_its_successor_has_no_keys() {
+async fn keyless_restart_releases_old_units() {
     let (mut cluster, job, data, stalled) = with_a_stalled_worker(small()).await;
-    cluster.shared.faults.take_keys(stalled);
+    cluster.shared.faults.remove_keys(stalled);
     cluster.restart(stalled, small()).await;
     let done = cluster.succeed(&job).await;
     check(&cluster, &done, &cluster.view(), data).await;
@@ -69,19 +69,19 @@ async fn the_units_of_a_process_come_back_though_its_successor_has_no_keys() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_report_that_is_refused_for_good_costs_a_worker_and_not_the_job() {
+async fn rejected_report_fails_worker_but_not_job() {
     let (mut cluster, data, policy) = with_policy().await;
-    cluster.shared.faults.refuse_first_object(cluster.nodes[1]);
+    cluster.shared.faults.reject_first_object(cluster.nodes[1]);
     cluster.start_all(small());
     let job = cluster.start_job(&policy, cluster.nodes[0]);
     let done = cluster.succeed(&job).await;
-    assert!(cluster.shared.faults.has_refused());
+    assert!(cluster.shared.faults.has_rejected());
     check(&cluster, &done, &cluster.view(), data).await;
     cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_file_of_many_empty_ranges_makes_no_report_without_bounds() {
+async fn sparse_file_reports_are_bounded() {
     let mut cluster = Cluster::new().await;
     let data = cluster.mkdir(Lin::ROOT, "data");
     let sparse = cluster.file(data, "sparse", &[7; 5000]).await;
@@ -89,24 +89,24 @@ async fn a_file_of_many_empty_ranges_makes_no_report_without_bounds() {
     cluster.change(Change::SetAttributes { lin: sparse, changes });
     let policy = cluster.policy("nightly", &[(data, "/data")]);
     let mut options = small();
-    options.cut.range_length = 1000;
-    options.cut.items_max = 1;
+    options.units.range_length = 1000;
+    options.units.items_max = 1;
     cluster.start(cluster.nodes[0], options);
     let job = cluster.start_job(&policy, cluster.nodes[0]);
     let done = cluster.succeed(&job).await;
     assert!(done.totals.units > 3000, "{:?}", done.totals);
-    let most = cluster.shared.faults.most_units_noted();
-    assert!((1..=1000).contains(&most), "an object was noted with {most} units");
+    let most = cluster.shared.faults.max_units_recorded();
+    assert!((1..=1000).contains(&most), "an object was recorded with {most} units");
     check(&cluster, &done, &cluster.view(), data).await;
     cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_units_of_a_worker_that_cannot_reach_the_owner_are_packed_by_others() {
+async fn partitioned_worker_units_are_reassigned() {
     let silence = Duration::from_millis(500);
-    let options = Options { worker_silence: silence, sign_of_life: silence / 10, ..small() };
+    let options = Options { worker_timeout: silence, heartbeat_interval: silence / 10, ..small() };
     let (cluster, job, data, stalled) = with_a_stalled_worker(options).await;
-    // The owner can reach its node, and so takes it for alive.
+    // The coordinator can still reach the node, and considers it alive.
     cluster.shared.faults.mute(stalled);
     let done = cluster.succeed(&job).await;
     check(&cluster, &done, &cluster.view(), data).await;
@@ -114,9 +114,9 @@ async fn the_units_of_a_worker_that_cannot_reach_the_owner_are_packed_by_others(
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_worker_that_takes_long_keeps_its_units_while_it_gives_signs_of_life() {
+async fn slow_worker_keeps_units_while_heartbeating() {
     let silence = Duration::from_secs(3);
-    let options = Options { worker_silence: silence, sign_of_life: silence / 100, ..small() };
+    let options = Options { worker_timeout: silence, heartbeat_interval: silence / 100, ..small() };
     let (cluster, job, _, stalled) = with_a_stalled_worker(options).await;
     Clock::real().sleep(silence * 2).await;
     let now = cluster.view().job(job.id).unwrap();

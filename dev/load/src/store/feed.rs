@@ -1,4 +1,4 @@
-//! A store that is fed as a log feeds it.
+//! Applies generated log entries to a state store.
 
 use anyhow::{Context, Result, anyhow, bail};
 use bytes::Bytes;
@@ -10,21 +10,21 @@ use types::{
     Snapshot, SnapshotId, Timestamp, VolumeId,
 };
 
-/// Requests of one entry: what a busy leader collects.
+/// Requests per entry, as batched by a busy leader.
 pub const ENTRY_REQUESTS: u64 = 500;
 /// Placement groups of the pool.
 const GROUPS: u32 = 64;
-/// Bytes of a file that lies in its inode.
+/// Size of an inline file.
 const INLINE_BYTES: usize = 200;
-/// Bytes of a file that lies in a block.
+/// Size of a file stored in a block.
 const BLOCK_BYTES: u32 = 300_000;
 
-/// A state with a client's session in it.
+/// A state store with one client session.
 pub struct Feed {
     pub state: BareState,
     seed: Seed,
     session: SessionId,
-    /// Entries so far.
+    /// Entries applied so far.
     entries: u64,
     /// The session's next request.
     sequence: u64,
@@ -33,7 +33,7 @@ pub struct Feed {
 }
 
 impl Feed {
-    /// Forms a cluster in an empty state and opens a session.
+    /// Bootstraps a cluster in an empty state and opens a session.
     pub fn new(state: BareState, seed: Seed) -> Result<Self> {
         let mut feed = Self { state, seed, session: SessionId(0), entries: 0, sequence: 1, block: 0 };
         let mut nodes = Vec::new();
@@ -45,28 +45,28 @@ impl Feed {
             };
             match feed.run(Operation::Register(Registration::AddNode(node)))? {
                 Outcome::Node(node) => nodes.push(node.id),
-                other => bail!("adding a node gave {other:?}"),
+                other => bail!("expected a node, got {other:?}"),
             }
         }
         feed.run(Operation::Register(Registration::FormPool { replicas: 3, groups: GROUPS, nodes }))?;
         match feed.run(Operation::OpenSession { label: "load".to_owned() })? {
             Outcome::Session(session) => feed.session = session,
-            other => bail!("opening a session gave {other:?}"),
+            other => bail!("expected a session, got {other:?}"),
         }
         Ok(feed)
     }
 
-    /// Makes a directory in the root.
-    pub fn make_directory(&mut self, name: &str) -> Result<Lin> {
+    /// Creates a directory in the root.
+    pub fn create_directory(&mut self, name: &str) -> Result<Lin> {
         let create = create(Lin::ROOT, name, FileKind::Directory, Content::Empty, 0)?;
         let outcomes = self.change(vec![create])?;
-        outcomes.first().and_then(lin_of).context("a directory has an inode")
+        outcomes.first().and_then(lin_of).context("expected an inode")
     }
 
-    /// Makes files in a directory by one entry. One half lies in the inodes, the other in one block each.
-    pub fn make_files(&mut self, directory: Lin, numbers: std::ops::Range<u64>) -> Result<()> {
+    /// Creates files in one entry: half inline, half with one block each.
+    pub fn create_files(&mut self, directory: Lin, numbers: std::ops::Range<u64>) -> Result<()> {
         let creates = numbers.map(|number| {
-            let content = if number.is_multiple_of(2) { self.inline() } else { self.in_a_block() };
+            let content = if number.is_multiple_of(2) { self.inline() } else { self.block_content() };
             let size = if number.is_multiple_of(2) { INLINE_BYTES as u64 } else { u64::from(BLOCK_BYTES) };
             create(directory, &file_name(number), FileKind::File, content, size)
         });
@@ -85,11 +85,11 @@ impl Feed {
     pub fn snapshot(&mut self, name: &str) -> Result<Snapshot> {
         match self.change(vec![Change::CreateSnapshot { name: name.to_owned() }])?.pop() {
             Some(Outcome::Snapshot(snapshot)) => Ok(snapshot),
-            other => bail!("taking a snapshot gave {other:?}"),
+            other => bail!("expected a snapshot, got {other:?}"),
         }
     }
 
-    /// Drops a snapshot and everything that only it sees.
+    /// Deletes a snapshot and frees the rows that only it references.
     pub fn drop_snapshot(&mut self, snapshot: SnapshotId) -> Result<()> {
         self.change(vec![Change::DeleteSnapshot { snapshot }])?;
         loop {
@@ -104,7 +104,7 @@ impl Feed {
         Content::Inline(Bytes::copy_from_slice(&self.seed.bytes::<INLINE_BYTES>()))
     }
 
-    fn in_a_block(&mut self) -> Content {
+    fn block_content(&mut self) -> Content {
         let block = BlockId { session: self.session, sequence: self.block };
         let pg = PgId(1 + u32::try_from(self.block % u64::from(GROUPS)).unwrap_or_default());
         self.block += 1;
@@ -114,7 +114,7 @@ impl Feed {
         Content::Extents(vec![NewExtent { extent, pg_version: PgVersion(1), acknowledged: ReplicaSet(0b111) }])
     }
 
-    /// Applies changes of the session by one entry; every one has to succeed.
+    /// Applies changes in one entry, and fails if any is rejected.
     fn change(&mut self, changes: Vec<Change>) -> Result<Vec<Outcome>> {
         let low_water = self.sequence;
         self.sequence += changes.len() as u64;
@@ -127,7 +127,7 @@ impl Feed {
     }
 
     fn run(&mut self, operation: Operation) -> Result<Outcome> {
-        self.apply(vec![Request { key: None, author: None, operation }])?.pop().context("an operation has a result")
+        self.apply(vec![Request { key: None, author: None, operation }])?.pop().context("expected a result")
     }
 
     fn apply(&mut self, requests: Vec<Request>) -> Result<Vec<Outcome>> {
@@ -135,11 +135,10 @@ impl Feed {
         let entry = self.entries;
         let proposed_at = Timestamp { seconds: i64::try_from(entry)?, nanoseconds: 0 };
         let results = self.state.apply(Batch { proposed_at, requests })?;
-        results.into_iter().map(|result| result.map_err(|refused| anyhow!("entry {entry}: {refused}"))).collect()
+        results.into_iter().map(|result| result.map_err(|error| anyhow!("entry {entry}: {error}"))).collect()
     }
 }
 
-/// What the file of that number is called.
 pub fn file_name(number: u64) -> String {
     format!("file-{number:08}")
 }
@@ -151,6 +150,6 @@ fn lin_of(outcome: &Outcome) -> Option<Lin> {
 fn create(parent: Lin, name: &str, kind: FileKind, content: Content, size: u64) -> Result<Change> {
     let mode = if kind == FileKind::Directory { 0o755 } else { 0o644 };
     let inode = NewInode { uid: 1000, gid: 1000, content, size, ..NewInode::new(kind, mode) };
-    let name = Name::new(name.to_owned()).context("a name of ours")?;
+    let name = Name::new(name.to_owned()).context("invalid file name")?;
     Ok(Change::Create(Create::new(parent, name, inode)))
 }

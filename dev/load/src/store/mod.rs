@@ -1,11 +1,9 @@
-//! A state store with very many files, made as a member of a cluster makes it, and what it costs.
+//! Benchmarks a state store with very many files.
 //!
-//! Every file is made by a client's request in an entry of a log, which goes through `BareState::apply`; nothing is written
-//! behind the store's back. So the rate is what one member's state store takes, without log and network. A copy of the state
-//! goes the way that it goes between two members, but for the network.
+//! Files are created by client requests applied through `BareState::apply`, so the rate is that of one node's state
+//! store without log or network. Raft snapshots take their normal path, except for the network.
 //!
-//! A run that shows what must not be ends with an error: a difference that reads more than follows from the changes, or memory
-//! that grows with the files.
+//! The run fails if a snapshot diff reads more rows than its changes justify, or if memory grows with the file count.
 
 mod feed;
 
@@ -22,42 +20,42 @@ use types::{Lin, Name};
 
 use feed::{ENTRY_REQUESTS, Feed, file_name};
 
-/// Files of each directory but the first.
+/// Files in every directory but the first.
 const DIRECTORY_FILES: u64 = 1000;
-/// Files that change between two snapshots.
+/// Files changed between two snapshots.
 const CHANGED: u64 = 100;
-/// Rows of which the difference of these has to read fewer, however many files there are.
+/// Limit on the rows read by their diff, regardless of the file count.
 const ROWS_READ_BOUND: u64 = 20 * CHANGED;
-/// After so many files a difference of snapshots is measured, besides the end.
+/// File counts at which a diff is measured, in addition to the end.
 const MILESTONES: [u64; 2] = [100_000, 1_000_000];
-/// How long look-ups are counted.
-const LOOK_UPS: Duration = Duration::from_secs(5);
-/// Entries of one page of a listing.
+/// Duration of the lookup benchmark.
+const LOOKUP_DURATION: Duration = Duration::from_secs(5);
+/// Entries per listing page.
 const PAGE: usize = 4096;
-/// Lines of progress.
+/// Number of progress lines.
 const LINES: u64 = 20;
-/// Memory that the process may have had at most, in MiB: about twice what two stores of ten million files took.
+/// Peak memory limit in MiB: about twice that of two stores of ten million files.
 const MEMORY_BOUND: u64 = 1024;
 
-/// Which store is made.
+/// Parameters of the benchmark.
 #[derive(Args)]
 pub struct Plan {
-    /// A directory that is not there yet: it gets the state and a copy of it, and is removed at the end
+    /// Scratch directory; must not exist, and is removed afterwards
     #[arg(long)]
     dir: PathBuf,
-    /// How many files
+    /// Number of files
     #[arg(long, default_value_t = 1_000_000)]
     files: u64,
-    /// How many of them lie in one directory
+    /// Number of files in the largest directory
     #[arg(long, default_value_t = 1_000_000)]
     largest: u64,
-    /// What the contents are drawn from
+    /// Seed for file contents
     #[arg(long, default_value_t = 1)]
     seed: u64,
 }
 
-/// A store that grows, and where its files are.
-struct Filled<'a> {
+/// The store under test and its directories.
+struct Benchmark<'a> {
     plan: &'a Plan,
     clock: &'a Clock,
     feed: Feed,
@@ -65,10 +63,10 @@ struct Filled<'a> {
     directories: Vec<Lin>,
 }
 
-/// Makes the store, measures it, prints, and removes it.
+/// Builds, benchmarks and removes the store, printing the results.
 pub fn measure(plan: &Plan, clock: &Clock) -> Result<()> {
     let files = Files::real();
-    ensure!(!files.exists(&plan.dir)?, "{} is there: name a new directory", plan.dir.display());
+    ensure!(!files.exists(&plan.dir)?, "{} already exists: choose a new directory", plan.dir.display());
     files.create_dirs(&plan.dir)?;
     let measured = measure_in(plan, clock, &files);
     files.remove_dir_all(&plan.dir)?;
@@ -77,38 +75,38 @@ pub fn measure(plan: &Plan, clock: &Clock) -> Result<()> {
 
 fn measure_in(plan: &Plan, clock: &Clock, files: &Files) -> Result<()> {
     let feed = Feed::new(BareState::open(&plan.dir.join("member"))?, Seed::fixed(plan.seed))?;
-    let mut filled = Filled { plan, clock, feed, files: 0, directories: Vec::new() };
-    filled.fill(files)?;
-    let (flush, flushed) = timed(clock, || filled.feed.state.store().flush());
+    let mut benchmark = Benchmark { plan, clock, feed, files: 0, directories: Vec::new() };
+    benchmark.fill(files)?;
+    let (flush, flushed) = timed(clock, || benchmark.feed.state.store().flush());
     flushed?;
     println!("flush: {:.2} s", flush.as_secs_f64());
     let bytes = dir_bytes(files, &plan.dir)?;
-    println!("store: {} MiB, {:.0} bytes a file", bytes >> 20, bytes as f64 / filled.files as f64);
-    filled.difference()?;
-    filled.look_ups()?;
-    filled.listing()?;
-    filled.copies()?;
+    println!("store: {} MiB, {:.0} bytes per file", bytes >> 20, bytes as f64 / benchmark.files as f64);
+    benchmark.difference()?;
+    benchmark.lookups()?;
+    benchmark.listing()?;
+    benchmark.raft_snapshot()?;
     let memory = Memory::read(files)?;
     println!("memory at the end: {memory}");
-    ensure!(memory.most < MEMORY_BOUND, "the process had {memory}, and should have less than {MEMORY_BOUND} MiB");
+    ensure!(memory.peak < MEMORY_BOUND, "memory exceeds the limit of {MEMORY_BOUND} MiB: {memory}");
     Ok(())
 }
 
-impl Filled<'_> {
+impl Benchmark<'_> {
     fn fill(&mut self, files: &Files) -> Result<()> {
-        let began = self.clock.now();
+        let started = self.clock.now();
         let line = (self.plan.files / LINES).max(ENTRY_REQUESTS);
-        let (mut next_line, mut line_began, mut line_files, mut directory_end) = (line, began, 0, 0);
+        let (mut next_line, mut line_began, mut line_files, mut directory_end) = (line, started, 0, 0);
         while self.files < self.plan.files {
             if self.files == directory_end {
                 let number = self.directories.len();
-                self.directories.push(self.feed.make_directory(&format!("directory-{number:06}"))?);
+                self.directories.push(self.feed.create_directory(&format!("directory-{number:06}"))?);
                 directory_end += if number == 0 { self.plan.largest.max(1) } else { DIRECTORY_FILES };
             }
-            let directory = *self.directories.last().context("there is a directory")?;
+            let directory = *self.directories.last().context("no directory was created")?;
             let milestone = MILESTONES.into_iter().find(|milestone| *milestone > self.files).unwrap_or(u64::MAX);
             let end = (self.files + ENTRY_REQUESTS).min(directory_end).min(self.plan.files).min(milestone);
-            self.feed.make_files(directory, self.files..end)?;
+            self.feed.create_files(directory, self.files..end)?;
             self.files = end;
             if end == milestone && end < self.plan.files {
                 self.difference()?;
@@ -116,16 +114,16 @@ impl Filled<'_> {
             if end >= next_line {
                 let rate = (end - line_files) as f64 / self.clock.now().duration_since(line_began).as_secs_f64();
                 let bytes = dir_bytes(files, &self.plan.dir)?;
-                println!("{end} files, {rate:.0} a second now, {} MiB on disk, {}", bytes >> 20, Memory::read(files)?);
+                println!("{end} files, {rate:.0}/s, {} MiB on disk, {}", bytes >> 20, Memory::read(files)?);
                 (next_line, line_began, line_files) = (next_line + line, self.clock.now(), end);
             }
         }
-        let took = self.clock.now().duration_since(began).as_secs_f64();
-        println!("fill: {} files in {took:.1} s, {:.0} a second", self.files, self.files as f64 / took);
+        let took = self.clock.now().duration_since(started).as_secs_f64();
+        println!("fill: {} files in {took:.1} s, {:.0}/s", self.files, self.files as f64 / took);
         Ok(())
     }
 
-    /// Two snapshots with some changes between them, and their difference.
+    /// Measures the diff of two snapshots with a few changes between them.
     fn difference(&mut self) -> Result<()> {
         let view = self.feed.state.store().view()?;
         let step = (self.files / CHANGED).max(1);
@@ -144,48 +142,48 @@ impl Filled<'_> {
         let page = page?;
         ensure!(page.changes.len() == changed.len(), "{} changes of {}", page.changes.len(), changed.len());
         println!(
-            "difference: {} changed of {} files, {} rows read, {:.2} ms; a snapshot takes {:.2} ms",
+            "diff: {} changed of {} files, {} rows read, {:.2} ms; snapshot creation: {:.2} ms",
             changed.len(),
             self.files,
             page.rows_read,
             compared.as_secs_f64() * 1e3,
             taken.as_secs_f64() * 1e3,
         );
-        ensure!(page.rows_read < ROWS_READ_BOUND, "the difference of {CHANGED} files read {} rows", page.rows_read);
+        ensure!(page.rows_read < ROWS_READ_BOUND, "the diff of {CHANGED} files read {} rows", page.rows_read);
         drop(view);
         self.feed.drop_snapshot(base.id)?;
         self.feed.drop_snapshot(to.id)
     }
 
-    /// Names that are drawn are looked up, with what `stat` tells of them.
-    fn look_ups(&self) -> Result<()> {
+    /// Measures random lookups followed by `stat`.
+    fn lookups(&self) -> Result<()> {
         let (view, seed) = (self.feed.state.store().view()?, Seed::fixed(self.plan.seed).child("look-ups"));
-        let (began, mut count) = (self.clock.now(), 0_u64);
-        while self.clock.now().duration_since(began) < LOOK_UPS {
+        let (started, mut count) = (self.clock.now(), 0_u64);
+        while self.clock.now().duration_since(started) < LOOKUP_DURATION {
             for _ in 0..100 {
                 let lin = self.lin(&view, seed.below(self.files))?;
                 view.attributes(lin)?;
             }
             count += 100;
         }
-        let took = self.clock.now().duration_since(began).as_secs_f64();
-        println!("look-ups of a drawn name and its attributes: {:.0} a second", count as f64 / took);
+        let took = self.clock.now().duration_since(started).as_secs_f64();
+        println!("random lookup and stat: {:.0}/s", count as f64 / took);
         Ok(())
     }
 
-    /// The largest directory is listed.
+    /// Measures listing the largest directory.
     fn listing(&self) -> Result<()> {
         let view = self.feed.state.store().view()?;
-        let directory = *self.directories.first().context("there is a directory")?;
+        let directory = *self.directories.first().context("no directory was created")?;
         let (took, entries) = timed(self.clock, || list(&view, directory));
-        let (entries, made) = (entries?, self.plan.largest.max(1).min(self.files));
+        let (entries, created) = (entries?, self.plan.largest.max(1).min(self.files));
         println!("listing of a directory with {entries} entries: {:.2} s", took.as_secs_f64());
-        ensure!(entries == made, "{made} files were made in it");
+        ensure!(entries == created, "expected {created} entries");
         Ok(())
     }
 
-    /// A copy of the state, as it is sent to a member that is too far behind, and what that one does with it.
-    fn copies(&self) -> Result<()> {
+    /// Measures creating, transferring and installing a Raft snapshot.
+    fn raft_snapshot(&self) -> Result<()> {
         let (took, copy) = timed(self.clock, || self.feed.state.copy());
         let copy = copy?;
         println!("checkpoint: {:.2} s", took.as_secs_f64());
@@ -193,20 +191,20 @@ impl Filled<'_> {
         println!("digests of its {} MiB: {:.1} s", bytes? >> 20, took.as_secs_f64());
         let member = BareState::open(&self.plan.dir.join("other"))?;
         let (took, received) = timed(self.clock, || member.receive(&copy));
-        let received = received?.context("the disk did not keep the copy as it was")?;
-        println!("received in pieces, checked and synced: {:.1} s", took.as_secs_f64());
+        let received = received?.context("the received snapshot is corrupt")?;
+        println!("received, verified and synced: {:.1} s", took.as_secs_f64());
         let (took, installed) = timed(self.clock, || member.install(received));
         installed?;
         println!("installed: {:.2} s", took.as_secs_f64());
         let (copied, own) = (member.store().view()?, self.feed.state.store().view()?);
-        ensure!(copied.dump_digest()? == own.dump_digest()?, "the copy holds other rows");
+        ensure!(copied.dump_digest()? == own.dump_digest()?, "the installed snapshot differs from the source");
         Ok(())
     }
 
     fn lin(&self, view: &View, number: u64) -> Result<Lin> {
         let beyond = number.checked_sub(self.plan.largest.max(1));
-        let place = beyond.map_or(0, |beyond| 1 + beyond / DIRECTORY_FILES);
-        let directory = self.directories.get(usize::try_from(place)?).context("every file has a directory")?;
+        let index = beyond.map_or(0, |beyond| 1 + beyond / DIRECTORY_FILES);
+        let directory = self.directories.get(usize::try_from(index)?).context("file number out of range")?;
         Ok(view.lookup(*directory, &Name::new(file_name(number))?)?.lin)
     }
 }
@@ -223,7 +221,7 @@ fn list(view: &View, directory: Lin) -> Result<u64> {
     }
 }
 
-/// The bytes of all files of a directory. One that goes meanwhile does not count.
+/// Returns the total size of the files below a directory, ignoring any deleted meanwhile.
 fn dir_bytes(files: &Files, dir: &Path) -> Result<u64> {
     let mut bytes = 0;
     for entry in files.list(dir)? {
@@ -235,10 +233,10 @@ fn dir_bytes(files: &Files, dir: &Path) -> Result<u64> {
     Ok(bytes)
 }
 
-/// The memory of the process, in MiB.
+/// Resident memory in MiB.
 struct Memory {
     now: u64,
-    most: u64,
+    peak: u64,
 }
 
 impl Memory {
@@ -248,30 +246,30 @@ impl Memory {
             let value = status.lines().find_map(|line| line.strip_prefix(key))?;
             Some(value.trim().strip_suffix(" kB")?.parse::<u64>().ok()? >> 10)
         };
-        let (now, most) = (mib("VmRSS:"), mib("VmHWM:"));
-        Ok(Self { now: now.context("find VmRSS")?, most: most.context("find VmHWM")? })
+        let (now, peak) = (mib("VmRSS:"), mib("VmHWM:"));
+        Ok(Self { now: now.context("find VmRSS")?, peak: peak.context("find VmHWM")? })
     }
 }
 
 impl fmt::Display for Memory {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} MiB resident, {} MiB at most", self.now, self.most)
+        write!(f, "{} MiB resident, {} MiB peak", self.now, self.peak)
     }
 }
 
 fn timed<T>(clock: &Clock, work: impl FnOnce() -> T) -> (Duration, T) {
-    let began = clock.now();
+    let started = clock.now();
     let done = work();
-    (clock.now().duration_since(began), done)
+    (clock.now().duration_since(started), done)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    /// The first directory is longer than a page, and there are others.
+    /// The first directory spans several pages, and is not the only one.
     #[test]
-    fn a_small_store_passes_all_that_a_large_one_has_to() {
+    fn small_store_passes() {
         let parent = tempfile::tempdir().unwrap();
         let plan = Plan { dir: parent.path().join("store"), files: 7500, largest: 5000, seed: 1 };
         measure(&plan, &Clock::real()).unwrap();

@@ -2,8 +2,8 @@
 //! The available emulators implement only the JSON API.
 
 use std::collections::BTreeMap;
-use std::sync::Mutex;
 
+use parking_lot::Mutex;
 use url::form_urlencoded;
 
 use super::{BUCKET, HttpServer, Request, Response};
@@ -16,7 +16,7 @@ const PAGE_MAX: usize = 4;
 pub fn start() -> HttpServer {
     let objects = Mutex::default();
     HttpServer::start(move |request, body| {
-        let response = respond(&mut objects.lock().expect("no handler panicked"), request, body);
+        let response = respond(&mut objects.lock(), request, body);
         response.with("etag", "\"1\"").with("last-modified", "Thu, 01 Jan 2026 00:00:00 GMT")
     })
 }

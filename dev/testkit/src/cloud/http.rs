@@ -17,13 +17,13 @@ pub struct Request {
 }
 
 impl Request {
-    /// A header's value, or the empty string.
+    /// Returns a header's value, or the empty string.
     #[must_use]
     pub fn header(&self, name: &str) -> &str {
         self.headers.get(name).map_or("", String::as_str)
     }
 
-    /// The length of the body in bytes.
+    /// Returns the body length in bytes.
     #[must_use]
     pub fn length(&self) -> u64 {
         self.header("content-length").parse().unwrap_or(0)
@@ -47,7 +47,7 @@ pub struct Response {
 }
 
 impl Response {
-    /// A response with this status and body.
+    /// Creates a response.
     #[must_use]
     pub fn new(status: u16, body: impl Into<Vec<u8>>) -> Self {
         let body = body.into();
@@ -57,7 +57,7 @@ impl Response {
         }
     }
 
-    /// An error in the XML form that the providers share.
+    /// Creates an error in the XML form that the providers share.
     #[must_use]
     pub fn error(status: u16, code: &str) -> Self {
         Self::new(status, format!("<Error><Code>{code}</Code></Error>"))
@@ -68,8 +68,8 @@ impl Response {
     }
 }
 
-/// Reads the body of `request` and sends what `respond` makes of it.
-pub(super) fn answer(
+/// Reads the request body and sends the response from `respond`.
+pub(super) fn serve(
     request: &Request,
     mut client: BufReader<TcpStream>,
     respond: impl FnOnce(Vec<u8>) -> Response,
@@ -87,10 +87,10 @@ pub struct HttpServer {
 }
 
 impl HttpServer {
-    /// Answers each request and its body with `respond`.
+    /// Starts a server that handles each request with `respond`.
     #[must_use]
     pub fn start(respond: impl Fn(&Request, Vec<u8>) -> Response + Send + Sync + 'static) -> Self {
-        Self::raw(move |request, client| answer(&request, client, |body| respond(&request, body)))
+        Self::raw(move |request, client| serve(&request, client, |body| respond(&request, body)))
     }
 
     pub(super) fn raw(
@@ -108,7 +108,7 @@ impl HttpServer {
         Self { listener }
     }
 
-    /// `http://127.0.0.1:PORT`.
+    /// Returns `http://127.0.0.1:PORT`.
     #[must_use]
     pub fn endpoint(&self) -> String {
         format!("http://{}", self.listener.local_addr().expect("the listener is bound"))

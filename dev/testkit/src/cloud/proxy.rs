@@ -2,25 +2,27 @@
 
 use std::io::{self, BufReader, Read as _, Write as _};
 use std::net::{Shutdown, TcpStream};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
-use super::http::{HttpServer, Request, Response, answer};
+use parking_lot::Mutex;
+
+use super::http::{HttpServer, Request, Response, serve};
 
 /// What the proxy does with a request.
 #[derive(Clone, Debug)]
 pub enum Action {
-    /// Passes it on.
+    /// Forwards it.
     Forward,
-    /// Passes it on after a delay.
+    /// Forwards it after a delay.
     Delay(Duration),
-    /// Answers in the server's place.
+    /// Responds without contacting the server.
     Reply(Response),
-    /// Passes on half of its body, then disconnects.
+    /// Forwards half of the request body, then disconnects.
     CutRequest,
-    /// Passes on half of the response, then disconnects.
+    /// Forwards half of the response, then disconnects.
     CutResponse,
-    /// Lets the server carry it out, and drops the response.
+    /// Forwards the request and drops the response.
     LoseResponse,
 }
 
@@ -43,37 +45,33 @@ impl FaultProxy {
         let state = Arc::new(Mutex::new(State { rule: Box::new(|_| Action::Forward), requests: Vec::new() }));
         let shared = Arc::clone(&state);
         let server = HttpServer::raw(move |mut request, client| {
-            lock(&shared).requests.push(request.clone());
-            let action = (lock(&shared).rule)(&mut request);
+            shared.lock().requests.push(request.clone());
+            let action = (shared.lock().rule)(&mut request);
             relay(request, client, &upstream, action)
         });
         Self { server, state }
     }
 
-    /// `http://127.0.0.1:PORT`.
+    /// Returns `http://127.0.0.1:PORT`.
     #[must_use]
     pub fn endpoint(&self) -> String {
         self.server.endpoint()
     }
 
-    /// From now on, `rule` decides about each request and may edit it.
+    /// Sets the rule that chooses the action for each request, and may edit it.
     pub fn set(&self, rule: impl FnMut(&mut Request) -> Action + Send + 'static) {
-        lock(&self.state).rule = Box::new(rule);
+        self.state.lock().rule = Box::new(rule);
     }
 
-    /// The requests received since the last call.
+    /// Returns the requests received since the last call.
     pub fn take_requests(&self) -> Vec<Request> {
-        std::mem::take(&mut lock(&self.state).requests)
+        std::mem::take(&mut self.state.lock().requests)
     }
-}
-
-fn lock(state: &Mutex<State>) -> MutexGuard<'_, State> {
-    state.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 fn relay(mut request: Request, client: BufReader<TcpStream>, upstream: &str, action: Action) -> io::Result<()> {
     match action {
-        Action::Reply(response) => return answer(&request, client, |_| response),
+        Action::Reply(response) => return serve(&request, client, |_| response),
         Action::Delay(delay) => std::thread::sleep(delay),
         _ => {}
     }

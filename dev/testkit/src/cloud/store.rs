@@ -15,7 +15,7 @@ use crate::cluster::{free_ports, wait_for};
 
 /// The name of the bucket or container.
 pub const BUCKET: &str = "backups";
-/// In the form that Garage requires; the other servers take any.
+/// In the form that Garage requires; the other servers accept any.
 const KEY_ID: &str = "GK0123456789abcdef01234567";
 /// Valid both as hex, for Garage, and as base64, for Azurite.
 const SECRET: &str = "5ec2e75ec2e75ec2e75ec2e75ec2e75ec2e75ec2e75ec2e75ec2e75ec2e75ec2";
@@ -39,32 +39,32 @@ pub struct ObjectStore {
 }
 
 impl ObjectStore {
-    /// The S3 server named by `HOLDFAST_S3_SERVER`; by default MinIO, or else moto.
+    /// Starts the S3 server named by `HOLDFAST_S3_SERVER`; by default MinIO, or else moto.
     #[must_use]
     pub fn s3() -> Option<Self> {
         let default = if program("minio").exists() { "minio" } else { "moto" };
         Self::launch(&std::env::var("HOLDFAST_S3_SERVER").unwrap_or_else(|_| default.to_owned()), "http")
     }
 
-    /// MinIO, for tests that need signatures and policies enforced.
+    /// Starts MinIO, for tests that need signatures and policies enforced.
     #[must_use]
     pub fn minio() -> Option<Self> {
         Self::launch("minio", "http")
     }
 
-    /// MinIO over TLS, with the certificate in [`Self::ca_file`].
+    /// Starts MinIO with TLS, using the certificate in [`Self::ca_file`].
     #[must_use]
     pub fn minio_with_tls() -> Option<Self> {
         Self::launch("minio", "https")
     }
 
-    /// Azurite, Microsoft's emulator of Blob Storage.
+    /// Starts Azurite, Microsoft's Blob Storage emulator.
     #[must_use]
     pub fn azure() -> Option<Self> {
         Self::launch("azurite", "http")
     }
 
-    /// A stub of Google Cloud Storage.
+    /// Starts a Google Cloud Storage stub.
     #[must_use]
     pub fn gcs() -> Self {
         let stub = gcs::start();
@@ -75,13 +75,13 @@ impl ObjectStore {
         store
     }
 
-    /// The site URL of a prefix in the bucket.
+    /// Returns the site URL of a prefix in the bucket.
     #[must_use]
     pub fn url(&self, prefix: &str) -> String {
         format!("{}://{BUCKET}/{prefix}", self.scheme)
     }
 
-    /// The path of the certificate that a server with TLS presents.
+    /// Returns the path of the server's TLS certificate.
     #[must_use]
     pub fn ca_file(&self) -> String {
         self.path("public.crt")
@@ -113,7 +113,7 @@ impl ObjectStore {
         output(curl.arg(url))
     }
 
-    /// An account SAS for Azurite with these permission letters (Azure REST API, "Create an account SAS").
+    /// Returns an account SAS for Azurite with these permission letters (Azure REST API, "Create an account SAS").
     #[must_use]
     pub fn azure_sas(permissions: &str) -> String {
         let (expiry, version) = ("2099-01-01T00:00:00Z", "2019-12-12");
@@ -134,7 +134,7 @@ impl ObjectStore {
         vec![("AWS_ACCESS_KEY_ID", name.to_owned()), ("AWS_SECRET_ACCESS_KEY", secret)]
     }
 
-    /// Runs MinIO's client, to which this server is `store`.
+    /// Runs MinIO's client, with this server under the alias `store`.
     pub fn mc(&self, arguments: &str) {
         let host = self.endpoint.replace("://", &format!("://{KEY_ID}:{SECRET}@"));
         output(self.command("mc", arguments).env("MC_HOST_store", host)).expect("mc succeeds");

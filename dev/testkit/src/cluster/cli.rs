@@ -1,4 +1,4 @@
-//! The command line, as a test uses it.
+//! Runs the `holdfast` CLI from tests.
 
 use std::ffi::OsStr;
 use std::path::{Path, PathBuf};
@@ -8,7 +8,7 @@ use serde_json::Value;
 
 use super::ClusterError;
 
-/// Runs `holdfast` with an environment of its own, against one node's admin socket or against no cluster.
+/// Runs `holdfast` in an isolated environment, optionally against a node's admin socket.
 #[derive(Clone, Debug)]
 pub struct Cli {
     program: PathBuf,
@@ -17,31 +17,31 @@ pub struct Cli {
     variables: Vec<(String, String)>,
 }
 
-/// What one call gave.
+/// The result of one command.
 #[derive(Clone, Debug)]
 pub struct Output {
-    /// The exit code, if it was not killed.
+    /// The exit code, or `None` if killed by a signal.
     pub code: Option<i32>,
-    /// What it printed.
+    /// Standard output.
     pub stdout: Vec<u8>,
-    /// What it complained about.
+    /// Standard error.
     pub stderr: String,
 }
 
 impl Cli {
-    /// A command line that knows no cluster; configuration and state go to `home`.
+    /// Creates a runner without a cluster. Configuration and state are stored in `home`.
     #[must_use]
     pub fn without_cluster(program: &Path, home: &Path) -> Self {
         Self { program: program.to_owned(), home: home.to_owned(), socket: None, variables: Vec::new() }
     }
 
-    /// The same, against the admin socket of a node.
+    /// Returns a runner that connects to the given admin socket.
     #[must_use]
     pub fn on(&self, socket: &Path) -> Self {
         Self { socket: Some(socket.to_owned()), ..self.clone() }
     }
 
-    /// The same, with these environment variables, such as an object store's credentials.
+    /// Returns a runner with these environment variables, such as an object store's credentials.
     #[must_use]
     pub fn with_variables(&self, variables: &[(&str, String)]) -> Self {
         Self {
@@ -50,54 +50,53 @@ impl Cli {
         }
     }
 
-    /// A command that is not started yet, for a test that wants to say more about how it runs.
+    /// Builds a command without starting it.
     #[must_use]
     pub fn command<S: AsRef<OsStr>>(&self, arguments: &[S]) -> Command {
         let mut command = Command::new(&self.program);
         if let Some(socket) = &self.socket {
             command.arg("--socket").arg(socket);
         }
-        self.at_home(command.args(arguments).stdin(Stdio::null()));
+        self.set_environment(command.args(arguments).stdin(Stdio::null()));
         command
     }
 
-    /// The same on a terminal of that many columns: `script` makes one, obeys what comes on its standard input as a
-    /// person's typing, and gives what is shown.
+    /// Builds a command that runs on a pseudo-terminal, using `script`. Its standard input is typed into the terminal,
+    /// and its output is what the terminal shows.
     #[must_use]
     pub fn on_terminal<S: AsRef<OsStr>>(&self, columns: u16, arguments: &[S]) -> Command {
         self.on_terminal_then(columns, arguments, "")
     }
 
-    /// The same, with commands of the shell that follow on the same terminal.
+    /// Like [`Self::on_terminal`], followed by shell commands on the same terminal.
     #[must_use]
     pub fn on_terminal_then<S: AsRef<OsStr>>(&self, columns: u16, arguments: &[S], after: &str) -> Command {
         let quoted = |text: &OsStr| format!("'{}'", text.to_string_lossy().replace('\'', r"'\''"));
         let command = self.command(arguments);
         let words: Vec<String> = std::iter::once(command.get_program()).chain(command.get_args()).map(quoted).collect();
-        // The shell lives on when what it runs is interrupted.
+        // Keep the shell alive when the command is interrupted.
         let line = format!("trap : INT; stty columns {columns} rows 24; {}\n{after}", words.join(" "));
-        // Whoever waits for a question that never comes is not to wait for ever.
+        // Bound the wait for a prompt that never appears.
         let mut script = Command::new("timeout");
         script.args(["--foreground", "60", "script"]);
-        self.at_home(script.args(["--quiet", "--flush", "--return", "--command", &line, "/dev/null"]));
+        self.set_environment(script.args(["--quiet", "--flush", "--return", "--command", &line, "/dev/null"]));
         script.env("TERM", "xterm").env("SHELL", "/bin/sh").stdin(Stdio::null());
         script
     }
 
-    fn at_home(&self, command: &mut Command) {
+    fn set_environment(&self, command: &mut Command) {
         crate::cloud::isolate(command).envs(self.variables.clone());
         command.env("HOME", &self.home).env("XDG_CONFIG_HOME", self.home.join("config"));
     }
 
-    /// Runs a command to its end, whatever that is.
+    /// Runs a command to completion, whatever its exit code.
     ///
     /// # Errors
-    ///
-    /// [`ClusterError::Process`] when it cannot be started.
+    /// [`ClusterError::Process`] if it cannot be started.
     pub fn run<S: AsRef<OsStr>>(&self, arguments: &[S]) -> Result<Output, ClusterError> {
         let output = self.command(arguments).output();
         let output = output.map_err(|source| ClusterError::Process {
-            doing: "start",
+            action: "start",
             program: "holdfast".to_owned(),
             source,
         })?;
@@ -108,34 +107,32 @@ impl Cli {
         })
     }
 
-    /// Runs a command that is to succeed, and gives what it printed.
+    /// Runs a command and returns its standard output.
     ///
     /// # Errors
-    ///
-    /// [`ClusterError::Command`] when it does not succeed.
+    /// [`ClusterError::Command`] if it fails.
     pub fn ok<S: AsRef<OsStr>>(&self, arguments: &[S]) -> Result<Vec<u8>, ClusterError> {
         let output = self.run(arguments)?;
         if output.code == Some(0) {
             return Ok(output.stdout);
         }
-        Err(ClusterError::Command { arguments: shown(arguments), code: output.code, stderr: output.stderr })
+        Err(ClusterError::Command { arguments: joined(arguments), code: output.code, stderr: output.stderr })
     }
 
-    /// Runs a command with `--json` that is to succeed, and gives the value that it printed.
+    /// Runs a command with `--json` and parses its output.
     ///
     /// # Errors
-    ///
-    /// [`ClusterError::Command`] when it does not succeed, [`ClusterError::Json`] when it prints something else.
+    /// [`ClusterError::Command`] if it fails, or [`ClusterError::Json`] if the output is not JSON.
     pub fn json<S: AsRef<OsStr>>(&self, arguments: &[S]) -> Result<Value, ClusterError> {
         let mut with_json = vec![OsStr::new("--json")];
         with_json.extend(arguments.iter().map(AsRef::as_ref));
         let printed = self.ok(&with_json)?;
-        serde_json::from_slice(&printed).map_err(|source| ClusterError::Json { arguments: shown(arguments), source })
+        serde_json::from_slice(&printed).map_err(|source| ClusterError::Json { arguments: joined(arguments), source })
     }
 }
 
-fn shown<S: AsRef<OsStr>>(arguments: &[S]) -> String {
-    let shown: Vec<String> =
+fn joined<S: AsRef<OsStr>>(arguments: &[S]) -> String {
+    let joined: Vec<String> =
         arguments.iter().map(|argument| argument.as_ref().to_string_lossy().into_owned()).collect();
-    shown.join(" ")
+    joined.join(" ")
 }

@@ -14,13 +14,13 @@ use rustix::process::{Pid, Signal};
 use super::dir::NodeDir;
 use super::{ClusterError, wait_for};
 
-/// How long a node may take until its admin socket answers; a machine under load is slow.
+/// Time allowed for the admin socket to accept connections; generous for loaded machines.
 const START_DEADLINE: Duration = Duration::from_secs(60);
 
-/// How many lines of a log an error shows.
+/// Log lines included in errors.
 const LOG_LINES_SHOWN: usize = 30;
 
-/// A node under test: its directory, and its process while it runs.
+/// A node under test: its directory and, while running, its process.
 #[derive(Debug)]
 pub struct Daemon {
     number: usize,
@@ -35,16 +35,15 @@ impl Daemon {
         Self { number, program, dir, environment: Vec::new(), process: None }
     }
 
-    /// Gives the process a variable of its environment from its next start on.
+    /// Sets an environment variable for subsequent starts.
     pub fn set_variable(&mut self, name: &str, value: impl Into<OsString>) {
         self.environment.push((name.to_owned(), value.into()));
     }
 
-    /// Adds tables of TOML to its configuration from its next start on.
+    /// Appends TOML tables to the configuration for subsequent starts.
     ///
     /// # Errors
-    ///
-    /// [`ClusterError::File`] when that cannot be written.
+    /// [`ClusterError::File`] if the file cannot be written.
     pub fn configure(&mut self, tables: &str) -> Result<(), ClusterError> {
         let path = self.dir.configuration();
         let written =
@@ -52,41 +51,39 @@ impl Daemon {
         written.map_err(|source| self.dir.error("write", &path, source))
     }
 
-    /// The value of a metric without labels; none if the node does not tell it.
+    /// Scrapes one metric, or returns `None` if the node does not export it.
     #[must_use]
-    pub fn figure(&self, name: &str) -> Option<u64> {
+    pub fn metric(&self, name: &str) -> Option<u64> {
         let mut stream = TcpStream::connect((Ipv4Addr::LOCALHOST, self.dir.metrics_port)).ok()?;
         stream.write_all(b"GET /metrics HTTP/1.1\r\nHost: node\r\nConnection: close\r\n\r\n").ok()?;
-        let figures = std::io::read_to_string(stream).ok()?;
-        figures.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' ')?.parse().ok())
+        let metrics = std::io::read_to_string(stream).ok()?;
+        metrics.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' ')?.parse().ok())
     }
 
-    /// Starts the process and waits until its admin socket answers.
+    /// Starts the process and waits for its admin socket.
     ///
     /// # Errors
-    ///
-    /// [`ClusterError::Ended`] when it ends instead, with the end of its log.
+    /// [`ClusterError::Exited`] if the process exits first.
     pub fn start(&mut self) -> Result<(), ClusterError> {
         self.process = Some(self.spawn()?);
         self.wait_for_socket()
     }
 
-    /// Starts one more process on the same directory, which is to refuse that, and gives how it ended.
+    /// Starts a second process on the same directory, which should refuse to run, and returns its exit status.
     ///
     /// # Errors
-    ///
-    /// [`ClusterError::Deadline`] when it does not end.
+    /// [`ClusterError::Deadline`] if it keeps running.
     pub fn start_another(&self) -> Result<ExitStatus, ClusterError> {
         let mut another = self.spawn()?;
-        let ended = wait_for("the end of a second process", START_DEADLINE, || match another.try_wait() {
+        let exited = wait_for("the second process to exit", START_DEADLINE, || match another.try_wait() {
             Ok(Some(status)) => Ok(status),
-            Ok(None) => Err("it runs".to_owned()),
+            Ok(None) => Err("still running".to_owned()),
             Err(error) => Err(error.to_string()),
         });
-        if ended.is_err() {
+        if exited.is_err() {
             another.kill().and_then(|()| another.wait()).map_err(|source| self.process_error("kill", source))?;
         }
-        ended
+        exited
     }
 
     fn spawn(&self) -> Result<Child, ClusterError> {
@@ -107,43 +104,40 @@ impl Daemon {
 
     fn wait_for_socket(&mut self) -> Result<(), ClusterError> {
         let socket = self.socket();
-        wait_for("an answer from the admin socket", START_DEADLINE, || match self.ended() {
+        wait_for("the admin socket", START_DEADLINE, || match self.exit_status() {
             Ok(None) => UnixStream::connect(&socket).map(|_| Ok(())).map_err(|error| error.to_string()),
-            Ok(Some(status)) => Ok(Err(self.ended_error(status, "its admin socket"))),
+            Ok(Some(status)) => Ok(Err(self.exited_error(status, "its admin socket"))),
             Err(error) => Ok(Err(error)),
         })?
     }
 
-    /// How the process ended, if it has.
+    /// Returns the exit status, if the process has exited.
     ///
     /// # Errors
-    ///
-    /// [`ClusterError::Process`] when the operating system does not tell.
-    pub fn ended(&mut self) -> Result<Option<ExitStatus>, ClusterError> {
+    /// [`ClusterError::Process`] if the wait fails.
+    pub fn exit_status(&mut self) -> Result<Option<ExitStatus>, ClusterError> {
         let Some(process) = &mut self.process else { return Ok(None) };
         process.try_wait().map_err(|source| ClusterError::Process {
-            doing: "wait for",
+            action: "wait for",
             program: "holdfastd".to_owned(),
             source,
         })
     }
 
-    /// Kills the process as a loss of power would, as far as the process is concerned, and waits until it is gone.
+    /// Sends SIGKILL and waits for the process to exit.
     ///
     /// # Errors
-    ///
-    /// [`ClusterError::Process`] when the operating system refuses.
+    /// [`ClusterError::Process`] if the signal or the wait fails.
     pub fn kill(&mut self) -> Result<(), ClusterError> {
         let Some(mut process) = self.process.take() else { return Ok(()) };
         process.kill().map_err(|source| self.process_error("kill", source))?;
         process.wait().map(|_| ()).map_err(|source| self.process_error("wait for", source))
     }
 
-    /// Asks the process to end (SIGTERM), and gives how it ended.
+    /// Sends SIGTERM and returns the exit status.
     ///
     /// # Errors
-    ///
-    /// [`ClusterError::Deadline`] when it does not end in time; it still runs then.
+    /// [`ClusterError::Deadline`] if the process is still running at the deadline.
     pub fn terminate(&mut self, deadline: Duration) -> Result<Option<ExitStatus>, ClusterError> {
         let Some(process) = &self.process else { return Ok(None) };
         let pid = i32::try_from(process.id()).ok().and_then(Pid::from_raw);
@@ -151,64 +145,63 @@ impl Daemon {
             rustix::process::kill_process(pid, Signal::TERM)
                 .map_err(|errno| self.process_error("terminate", errno.into()))?;
         }
-        let status = wait_for("the end of a node", deadline, || match self.ended() {
+        let status = wait_for("the node to exit", deadline, || match self.exit_status() {
             Ok(Some(status)) => Ok(Ok(status)),
-            Ok(None) => Err("it runs"),
+            Ok(None) => Err("still running"),
             Err(error) => Ok(Err(error)),
         })??;
         self.process = None;
         Ok(Some(status))
     }
 
-    /// The process, while it runs.
+    /// Returns the process ID while running.
     #[must_use]
     pub fn pid(&self) -> Option<u32> {
         self.process.as_ref().map(Child::id)
     }
 
-    /// The path of the admin socket.
+    /// Returns the path of the admin socket.
     #[must_use]
     pub fn socket(&self) -> PathBuf {
         self.dir.socket()
     }
 
-    /// The directory that holds everything of this node.
+    /// Returns the node's directory.
     #[must_use]
     pub fn dir(&self) -> &Path {
         self.dir.root()
     }
 
-    /// Everything that the node has logged, over all its starts.
+    /// Returns the node's log, across all starts.
     #[must_use]
     pub fn log(&self) -> String {
         self.dir.logged()
     }
 
-    /// The last lines of the log.
+    /// Returns the last lines of the log.
     #[must_use]
-    pub fn log_end(&self) -> String {
+    pub fn log_tail(&self) -> String {
         let log = self.log();
         let lines: Vec<&str> = log.lines().collect();
         lines.get(lines.len().saturating_sub(LOG_LINES_SHOWN)..).unwrap_or_default().join("\n")
     }
 
-    /// Its number, counted from 1.
+    /// Returns the node's number, starting at 1.
     #[must_use]
     pub fn number(&self) -> usize {
         self.number
     }
 
-    fn ended_error(&self, status: ExitStatus, waiting_for: &'static str) -> ClusterError {
-        ClusterError::Ended { node: self.number, status, waiting_for, log_end: self.log_end() }
+    fn exited_error(&self, status: ExitStatus, waiting_for: &'static str) -> ClusterError {
+        ClusterError::Exited { node: self.number, status, waiting_for, log_tail: self.log_tail() }
     }
 
-    fn process_error(&self, doing: &'static str, source: std::io::Error) -> ClusterError {
-        ClusterError::Process { doing, program: format!("holdfastd of node {}", self.number), source }
+    fn process_error(&self, action: &'static str, source: std::io::Error) -> ClusterError {
+        ClusterError::Process { action, program: format!("holdfastd of node {}", self.number), source }
     }
 }
 
 impl Drop for Daemon {
-    /// No test leaves a process behind.
     fn drop(&mut self) {
         if let Some(mut process) = self.process.take() {
             let _already_gone = process.kill();

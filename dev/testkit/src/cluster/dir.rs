@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use super::ClusterError;
 
-/// Where one node keeps what.
+/// The paths and ports of one node.
 #[derive(Clone, Debug)]
 pub(super) struct NodeDir {
     root: PathBuf,
@@ -13,12 +13,12 @@ pub(super) struct NodeDir {
 }
 
 impl NodeDir {
-    /// Makes the directory and the configuration in it. Everything is relative to the configuration file.
+    /// Creates the directory and a configuration with paths relative to it.
     pub(super) fn create(root: PathBuf, port: u16, metrics_port: u16) -> Result<Self, ClusterError> {
         let dir = Self { root, metrics_port };
-        fs::create_dir_all(&dir.root).map_err(|source| dir.error("make", &dir.root, source))?;
+        fs::create_dir_all(&dir.root).map_err(|source| dir.error("create", &dir.root, source))?;
         let configuration = format!(
-            "data = \"data\"\n\
+            "data_dir = \"data\"\n\
              volumes = [\"volume\"]\n\
              [network]\nlisten = \"127.0.0.1:{port}\"\nadvertise = \"127.0.0.1:{port}\"\n\
              [admin]\nsocket = \"admin.sock\"\n\
@@ -45,12 +45,12 @@ impl NodeDir {
         self.root.join("log")
     }
 
-    /// What the node has logged so far; what is not there yet counts as nothing.
+    /// Returns the log, or an empty string if there is none yet.
     pub(super) fn logged(&self) -> String {
         fs::read(self.log()).map(|bytes| String::from_utf8_lossy(&bytes).into_owned()).unwrap_or_default()
     }
 
-    pub(super) fn error(&self, doing: &'static str, path: &Path, source: std::io::Error) -> ClusterError {
-        ClusterError::File { doing, path: path.to_owned(), source }
+    pub(super) fn error(&self, action: &'static str, path: &Path, source: std::io::Error) -> ClusterError {
+        ClusterError::File { action, path: path.to_owned(), source }
     }
 }

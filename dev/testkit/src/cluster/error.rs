@@ -1,4 +1,4 @@
-//! What can go wrong with a cluster of processes.
+//! Test cluster errors.
 
 use std::io;
 use std::path::PathBuf;
@@ -7,82 +7,82 @@ use std::time::Duration;
 
 use thiserror::Error;
 
-/// Why a cluster under test did not do what it was to do.
+/// An error from a test cluster.
 #[derive(Debug, Error)]
 pub enum ClusterError {
     /// A program has not been built.
-    #[error("{} is not there: build it with `cargo build --workspace --bins`", path.display())]
+    #[error("{} does not exist: build it with `cargo build --workspace --bins`", path.display())]
     MissingProgram {
-        /// Where it should be.
+        /// The expected path.
         path: PathBuf,
     },
-    /// The test's own files could not be written or read.
-    #[error("{doing} {}: {source}", path.display())]
+    /// A file operation failed.
+    #[error("{action} {}: {source}", path.display())]
     File {
-        /// What was being done.
-        doing: &'static str,
-        /// To which file.
+        /// The operation.
+        action: &'static str,
+        /// The file.
         path: PathBuf,
-        /// What the operating system said.
+        /// The underlying error.
         #[source]
         source: io::Error,
     },
     /// A process could not be started or waited for.
-    #[error("{doing} {program}: {source}")]
+    #[error("{action} {program}: {source}")]
     Process {
-        /// What was being done.
-        doing: &'static str,
-        /// With which program.
+        /// The operation.
+        action: &'static str,
+        /// The program.
         program: String,
-        /// What the operating system said.
+        /// The underlying error.
         #[source]
         source: io::Error,
     },
-    /// A daemon ended while it was being waited for.
-    #[error("node {node} ended ({status}) while {waiting_for} was awaited; its log ends:\n{log_end}")]
-    Ended {
-        /// Which, from 1.
+    /// A daemon exited unexpectedly.
+    #[error("node {node} exited ({status}) while waiting for {waiting_for}; end of its log:\n{log_tail}")]
+    Exited {
+        /// The node's number, starting at 1.
         node: usize,
-        /// How it ended.
+        /// The exit status.
         status: ExitStatus,
-        /// What was awaited.
+        /// The awaited condition.
         waiting_for: &'static str,
-        /// The last lines that it logged.
-        log_end: String,
+        /// The last lines of its log.
+        log_tail: String,
     },
-    /// A condition did not come true in time.
-    #[error("{waiting_for} did not come true within {waited:?}; last seen: {last_seen}")]
+    /// A wait timed out.
+    #[error("timed out after {waited:?} waiting for {waiting_for}; last seen: {last_seen}")]
     Deadline {
         /// The condition.
         waiting_for: String,
-        /// How long it was given.
+        /// The timeout.
         waited: Duration,
-        /// What was the case instead.
+        /// The last observed state.
         last_seen: String,
     },
-    /// The command line failed.
-    #[error("holdfast {arguments} ended with {code:?}: {stderr}")]
+    /// A CLI command failed.
+    #[error("holdfast {arguments} exited with {code:?}: {stderr}")]
     Command {
-        /// What it was asked.
+        /// The arguments.
         arguments: String,
-        /// Its exit code, if it was not killed.
+        /// The exit code, or `None` if killed by a signal.
         code: Option<i32>,
-        /// What it said.
+        /// Standard error.
         stderr: String,
     },
-    /// The command line was asked for JSON and gave something else.
-    #[error("holdfast {arguments} printed no JSON: {source}")]
+    /// A CLI command printed invalid JSON.
+    #[error("holdfast {arguments} printed invalid JSON: {source}")]
     Json {
-        /// What it was asked.
+        /// The arguments.
         arguments: String,
-        /// What is wrong with the text.
+        /// The parse error.
         #[source]
         source: serde_json::Error,
     },
-    /// A port or a free one could not be found.
+    /// No free port was found.
     #[error("no free port on loopback after {tries} tries")]
     NoPort {
-        /// How many were tried.
+        /// The number of attempts.
         tries: u32,
     },
 }

@@ -1,11 +1,9 @@
 //! Clusters of real `holdfastd` processes on loopback.
 //!
-//! A cluster lives in a directory of its own under the system's temporary directory: one directory per node with configuration,
-//! data, volume, admin socket and log. Ports are picked below the range from which the kernel gives ports to clients.
-//! Everything that was started is killed when the [`Cluster`] is dropped, and when a test fails, the ends of the logs
-//! are printed.
+//! Each node has a temporary directory with its configuration, data, volume, admin socket and log. Dropping the
+//! [`Cluster`] kills all processes and, if the test failed, prints the end of each log.
 //!
-//! Waiting is for a condition, with a deadline, and never for a length of time.
+//! Tests wait for conditions with a deadline ([`wait_for`]), never for a fixed time.
 
 mod cli;
 mod daemon;

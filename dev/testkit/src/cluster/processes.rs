@@ -10,37 +10,35 @@ use super::dir::NodeDir;
 use super::ports::free_ports;
 use super::{Cli, ClusterError, Daemon, Programs, wait_for};
 
-/// How long forming may take: elections, catching up and placement groups, on a machine under load.
+/// Time allowed for elections, catch-up and pool creation on a loaded machine.
 const FORM_DEADLINE: Duration = Duration::from_secs(120);
 
-/// Nodes on loopback, in a directory that goes with them.
+/// Nodes on loopback, with a temporary directory.
 #[derive(Debug)]
 pub struct Cluster {
-    // Dropped in this order: no process may still write into a directory that is being removed.
+    // Field order matters: the processes must exit before their directory is removed.
     daemons: Vec<Daemon>,
     cli: Cli,
     dir: TempDir,
 }
 
 impl Cluster {
-    /// Starts processes that belong to no cluster yet.
+    /// Starts processes that are not in a cluster yet.
     ///
     /// # Errors
-    ///
-    /// When a program is missing or does not start.
+    /// A program is missing or fails to start.
     pub fn start(nodes: usize) -> Result<Self, ClusterError> {
         Self::start_prepared(nodes, |_| ())
     }
 
-    /// As [`Cluster::start`]; `prepare` is given each node before it is started.
+    /// Like [`Cluster::start`], but calls `prepare` on each node before starting it.
     ///
     /// # Errors
-    ///
-    /// As [`Cluster::start`].
+    /// As for [`Cluster::start`].
     pub fn start_prepared(nodes: usize, mut prepare: impl FnMut(&mut Daemon)) -> Result<Self, ClusterError> {
         let programs = Programs::find()?;
         let dir = tempfile::Builder::new().prefix("holdfast-test-").tempdir();
-        let dir = dir.map_err(|source| ClusterError::File { doing: "make", path: std::env::temp_dir(), source })?;
+        let dir = dir.map_err(|source| ClusterError::File { action: "create", path: std::env::temp_dir(), source })?;
         let ports = free_ports(nodes * 2)?;
         let mut daemons = Vec::new();
         for (number, pair) in (1..).zip(ports.chunks_exact(2)) {
@@ -55,99 +53,94 @@ impl Cluster {
         Ok(Self { daemons, cli, dir })
     }
 
-    /// Starts processes and makes them one cluster that files can be written to.
+    /// Starts processes and forms a writable cluster.
     ///
     /// # Errors
-    ///
-    /// When a program is missing, does not start, or the cluster does not form in time.
+    /// A program is missing or fails to start, or the cluster does not form in time.
     pub fn formed(nodes: usize) -> Result<Self, ClusterError> {
         let cluster = Self::start(nodes)?;
         cluster.form()?;
         Ok(cluster)
     }
 
-    /// Makes the processes that were started one cluster that files can be written to.
+    /// Forms a writable cluster from the started processes.
     ///
     /// # Errors
-    ///
-    /// When it does not form in time.
+    /// The cluster does not form in time.
     pub fn form(&self) -> Result<(), ClusterError> {
         let nodes = self.daemons.len();
-        let answer = self.cli(1).json(&["cluster", "init", "--first-nodes", &nodes.to_string()])?;
-        let tokens = answer.get("tokens").and_then(Value::as_array).cloned().unwrap_or_default();
+        let response = self.cli(1).json(&["cluster", "init", "--bootstrap-expect", &nodes.to_string()])?;
+        let tokens = response.get("tokens").and_then(Value::as_array).cloned().unwrap_or_default();
         for (node, token) in (2..=nodes).zip(tokens.iter().filter_map(Value::as_str)) {
             self.cli(node).ok(&["cluster", "join", token])?;
         }
         self.wait_until_ready()
     }
 
-    /// Waits until the first node says that files can be written.
+    /// Waits until the first node reports the cluster as ready.
     ///
     /// # Errors
-    ///
-    /// [`ClusterError::Deadline`] when it does not.
+    /// [`ClusterError::Deadline`] on timeout.
     pub fn wait_until_ready(&self) -> Result<(), ClusterError> {
-        wait_for("a cluster that is ready", FORM_DEADLINE, || {
+        wait_for("the cluster to be ready", FORM_DEADLINE, || {
             let status = self.cli(1).json(&["cluster", "status"]).map_err(|error| error.to_string())?;
             if status.get("ready") == Some(&Value::Bool(true)) { Ok(()) } else { Err(status.to_string()) }
         })
     }
 
-    /// The command line, speaking to the admin socket of a node, counted from 1.
+    /// Returns a CLI connected to a node, numbered from 1.
     #[must_use]
     pub fn cli(&self, node: usize) -> Cli {
         self.cli.on(&self.dir.path().join(format!("n{node}")).join("admin.sock"))
     }
 
-    /// The command line without any cluster, as after a disaster.
+    /// Returns a CLI without a cluster, as used for disaster recovery.
     #[must_use]
     pub fn cli_without_cluster(&self) -> &Cli {
         &self.cli
     }
 
-    /// A node, counted from 1.
+    /// Returns a node, numbered from 1.
     ///
     /// # Panics
-    ///
-    /// When there is no such node.
+    /// There is no such node.
     pub fn node(&mut self, number: usize) -> &mut Daemon {
-        self.daemons.iter_mut().find(|daemon| daemon.number() == number).expect("a test names nodes that it started")
+        self.daemons.iter_mut().find(|daemon| daemon.number() == number).expect("no such node")
     }
 
-    /// A path in the directory of the cluster, for a test's own files.
+    /// Returns a path in the cluster's directory for the test's own files.
     #[must_use]
     pub fn path(&self, name: &str) -> PathBuf {
         self.dir.path().join(name)
     }
 
-    /// The directory of the cluster.
+    /// Returns the cluster's directory.
     #[must_use]
     pub fn dir(&self) -> &Path {
         self.dir.path()
     }
 
-    /// Kills every node and removes what it had: nothing of the cluster is left but the test's own files.
+    /// Kills every node and deletes its data, leaving only the test's own files.
     ///
     /// # Errors
-    ///
-    /// When a process or a directory resists.
+    /// A process cannot be killed, or a directory cannot be removed.
     pub fn destroy(&mut self) -> Result<(), ClusterError> {
         for mut daemon in std::mem::take(&mut self.daemons) {
             daemon.kill()?;
             let path = daemon.dir().to_owned();
-            std::fs::remove_dir_all(&path).map_err(|source| ClusterError::File { doing: "remove", path, source })?;
+            std::fs::remove_dir_all(&path).map_err(|source| ClusterError::File { action: "remove", path, source })?;
         }
         Ok(())
     }
 }
 
 impl Drop for Cluster {
-    /// When a test fails, what the nodes logged is most of what one has.
+    /// Prints the nodes' logs if the test is failing.
     #[expect(clippy::print_stderr, reason = "the test runner shows it when the test fails")]
     fn drop(&mut self) {
         if std::thread::panicking() {
             for daemon in &self.daemons {
-                eprintln!("log of node {} ends:\n{}\n", daemon.number(), daemon.log_end());
+                eprintln!("end of the log of node {}:\n{}\n", daemon.number(), daemon.log_tail());
             }
         }
     }

@@ -4,26 +4,24 @@ use std::path::{Path, PathBuf};
 
 use super::ClusterError;
 
-/// Where the two programs are.
+/// The paths of the product binaries.
 #[derive(Clone, Debug)]
 pub struct Programs {
     /// The daemon.
     pub holdfastd: PathBuf,
-    /// The command line.
+    /// The CLI.
     pub holdfast: PathBuf,
 }
 
 impl Programs {
-    /// Finds them in `HOLDFAST_PROGRAMS`, or where cargo puts them: a test runs from `deps`, they lie in the directory
-    /// above.
+    /// Finds the binaries in `HOLDFAST_PROGRAMS`, or in Cargo's output directory.
     ///
     /// # Errors
-    ///
-    /// [`ClusterError::MissingProgram`], because cargo does not build the programs of other packages for a test.
+    /// [`ClusterError::MissingProgram`] if one is not built. Cargo does not build other packages' binaries for a test.
     pub fn find() -> Result<Self, ClusterError> {
         let dir = match std::env::var_os("HOLDFAST_PROGRAMS") {
             Some(dir) => PathBuf::from(dir),
-            None => built_beside(&std::env::current_exe().unwrap_or_default()),
+            None => output_dir(&std::env::current_exe().unwrap_or_default()),
         };
         let found = |name: &str| {
             let path = dir.join(name);
@@ -33,7 +31,7 @@ impl Programs {
     }
 }
 
-fn built_beside(test: &Path) -> PathBuf {
+fn output_dir(test: &Path) -> PathBuf {
     let dir = test.parent().unwrap_or(Path::new(""));
     let above = if dir.ends_with("deps") { dir.parent() } else { None };
     above.unwrap_or(dir).to_owned()

@@ -5,29 +5,27 @@ use std::time::{Duration, Instant};
 
 use super::ClusterError;
 
-/// How long to wait before looking again: short against what tests wait for, long against a look.
-const INTERVAL: Duration = Duration::from_millis(25);
+const POLL_INTERVAL: Duration = Duration::from_millis(25);
 
-/// Looks again and again until `look` gives a value, and gives that; `Err` from `look` says what is the case instead.
+/// Calls `poll` until it returns `Ok`. An `Err` describes the current state.
 ///
 /// # Errors
-///
-/// [`ClusterError::Deadline`] when the time is over, with what was last the case.
+/// [`ClusterError::Deadline`] on timeout, with the last state seen.
 pub fn wait_for<T, E: Display>(
     waiting_for: &str,
     deadline: Duration,
-    mut look: impl FnMut() -> Result<T, E>,
+    mut poll: impl FnMut() -> Result<T, E>,
 ) -> Result<T, ClusterError> {
     let start = Instant::now();
     loop {
-        let last_seen = match look() {
+        let last_seen = match poll() {
             Ok(value) => return Ok(value),
             Err(seen) => seen.to_string(),
         };
         if start.elapsed() >= deadline {
             return Err(ClusterError::Deadline { waiting_for: waiting_for.to_owned(), waited: deadline, last_seen });
         }
-        std::thread::sleep(INTERVAL);
+        std::thread::sleep(POLL_INTERVAL);
     }
 }
 
@@ -36,18 +34,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_condition_that_comes_true_ends_the_wait() {
-        let mut looks = 0;
-        let value = wait_for("three looks", Duration::from_secs(10), || {
-            looks += 1;
-            if looks < 3 { Err(format!("{looks} looks")) } else { Ok(looks) }
+    fn returns_once_condition_holds() {
+        let mut polls = 0;
+        let value = wait_for("three polls", Duration::from_secs(10), || {
+            polls += 1;
+            if polls < 3 { Err(format!("{polls} polls")) } else { Ok(polls) }
         });
         assert_eq!(value.unwrap(), 3);
     }
 
     #[test]
-    fn a_condition_that_does_not_come_true_is_named_with_what_was_seen() {
+    fn timeout_names_condition_and_last_state() {
         let error = wait_for("rain", Duration::ZERO, || Err::<(), _>("sun")).unwrap_err();
-        assert_eq!(error.to_string(), "rain did not come true within 0ns; last seen: sun");
+        assert_eq!(error.to_string(), "timed out after 0ns waiting for rain; last seen: sun");
     }
 }

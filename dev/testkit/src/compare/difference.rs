@@ -1,26 +1,26 @@
-//! What two trees do not have in common.
+//! Differences between two trees.
 
 use std::fmt;
 use std::os::unix::ffi::OsStrExt;
 use std::path::PathBuf;
 
-/// One path that is not the same on both sides, and in what.
+/// One difference at one path.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Difference {
-    /// The path, from the roots.
+    /// The path, relative to the roots.
     pub path: PathBuf,
-    /// What is not the same.
+    /// The aspect that differs.
     pub aspect: Aspect,
-    /// How it is on the left.
+    /// The value on the left.
     pub left: String,
-    /// How it is on the right.
+    /// The value on the right.
     pub right: String,
 }
 
-/// What can differ.
+/// An aspect in which two paths can differ.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Aspect {
-    /// The path is on one side only.
+    /// The path exists on one side only.
     Presence,
     /// File, directory, symlink and so on.
     Kind,
@@ -28,11 +28,11 @@ pub enum Aspect {
     Mode,
     /// User and group.
     Owner,
-    /// The time of the last change of the content, in nanoseconds.
+    /// The modification time, to the nanosecond.
     Modified,
     /// Names and values of extended attributes.
     Xattrs,
-    /// Which other paths name the same file.
+    /// The other hard links to the same file.
     LinkGroup,
     /// The target of a symlink, or the number of a device.
     Target,

@@ -1,4 +1,4 @@
-//! Where a file has data on disk, and where it has holes.
+//! Finds the data ranges and holes of a file.
 
 use std::fs::File;
 use std::io;
@@ -7,7 +7,7 @@ use std::ops::Range;
 use rustix::fs::SeekFrom;
 use rustix::io::Errno;
 
-/// The ranges of a file that hold data, rounded out to `granularity`, in order and apart. Leaves the file at its start.
+/// Returns the file's data ranges, sorted, disjoint and rounded outward to `granularity`. Rewinds the file.
 pub(super) fn data_ranges(file: &File, length: u64, granularity: u64) -> io::Result<Vec<Range<u64>>> {
     let mut ranges: Vec<Range<u64>> = Vec::new();
     let mut offset = 0;
@@ -29,7 +29,7 @@ pub(super) fn data_ranges(file: &File, length: u64, granularity: u64) -> io::Res
     Ok(ranges)
 }
 
-/// How many bytes of `ranges` no range of `cover` holds; both in order and apart.
+/// Returns the number of bytes in `ranges` that are not in `cover`. Both must be sorted and disjoint.
 pub(super) fn uncovered(ranges: &[Range<u64>], cover: &[Range<u64>]) -> u64 {
     let total: u64 = ranges.iter().map(|range| range.end - range.start).sum();
     let shared: u64 = ranges.iter().flat_map(|range| cover.iter().map(move |other| overlap(range, other))).sum();
@@ -47,7 +47,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn data_between_holes_is_found() {
+    fn finds_data_between_holes() {
         let file = tempfile::tempfile().unwrap();
         file.set_len(1 << 20).unwrap();
         file.write_all_at(b"data", 300_000).unwrap();
@@ -56,14 +56,14 @@ mod tests {
     }
 
     #[test]
-    fn a_file_of_one_hole_has_no_data() {
+    fn fully_sparse_file_has_no_data() {
         let file = tempfile::tempfile().unwrap();
         file.set_len(1 << 20).unwrap();
         assert_eq!(data_ranges(&file, 1 << 20, 4096).unwrap(), []);
     }
 
     #[test]
-    fn what_no_range_covers_is_counted() {
+    fn counts_uncovered_bytes() {
         assert_eq!(uncovered(&[0..10, 20..30], &[5..8, 9..25]), 11);
         assert_eq!(uncovered(&[0..10, 12..13], &[0..4, 6..10]), 3);
         assert_eq!(uncovered(&[0..10, 12..13], &[0..11, 12..20]), 0);

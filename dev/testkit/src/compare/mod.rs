@@ -1,7 +1,6 @@
-//! Tells two trees apart: type, mode, owner, time, extended attributes, link groups, holes, bytes.
+//! Compares two trees: type, mode, owner, mtime, extended attributes, hard links, holes and content.
 //!
-//! Not compared: times of access and of the last change of the inode, inode numbers, and how a directory is laid out,
-//! because nobody can restore them.
+//! Ignores atime, ctime, inode numbers and directory layout, which a restore cannot reproduce.
 
 mod difference;
 mod holes;

@@ -21,7 +21,7 @@ pub(super) struct Side<'a> {
     pub(super) metadata: &'a Metadata,
 }
 
-/// Collects what differs at one path.
+/// Collects the differences at one path.
 pub(super) struct Pair<'a> {
     relative: &'a Path,
     left: Side<'a>,
@@ -34,11 +34,11 @@ impl<'a> Pair<'a> {
         Self { relative, left, right, differences: Vec::new() }
     }
 
-    /// Compares everything but link groups, which need the whole trees.
+    /// Compares everything except hard links, which need the entire trees.
     pub(super) fn compare(mut self, options: CompareOptions) -> Result<Vec<Difference>, TestkitError> {
         let kinds = [&self.left, &self.right].map(|side| inode::kind(side.metadata));
         if kinds[0] != kinds[1] {
-            self.note(Aspect::Kind, kinds.map(str::to_owned));
+            self.record(Aspect::Kind, kinds.map(str::to_owned));
             return Ok(self.differences);
         }
         self.compare_attributes()?;
@@ -48,36 +48,36 @@ impl<'a> Pair<'a> {
             "symlink" => self.compare_targets()?,
             _ => {
                 let devices = [&self.left, &self.right].map(|side| format!("device {:#x}", side.metadata.rdev()));
-                self.note_if_different(Aspect::Target, devices);
+                self.record_if_different(Aspect::Target, devices);
             }
         }
         Ok(self.differences)
     }
 
-    fn note(&mut self, aspect: Aspect, [left, right]: [String; 2]) {
+    fn record(&mut self, aspect: Aspect, [left, right]: [String; 2]) {
         self.differences.push(Difference { path: self.relative.to_owned(), aspect, left, right });
     }
 
-    fn note_if_different(&mut self, aspect: Aspect, sides: [String; 2]) {
+    fn record_if_different(&mut self, aspect: Aspect, sides: [String; 2]) {
         if sides[0] != sides[1] {
-            self.note(aspect, sides);
+            self.record(aspect, sides);
         }
     }
 
     fn compare_attributes(&mut self) -> Result<(), TestkitError> {
         let sides = [self.left.metadata, self.right.metadata];
-        // Linux gives every symlink all permissions; there is nothing to keep.
+        // On Linux, symlink permissions are fixed.
         if !self.left.metadata.is_symlink() {
-            self.note_if_different(Aspect::Mode, sides.map(|metadata| format!("{:04o}", inode::mode(metadata))));
+            self.record_if_different(Aspect::Mode, sides.map(|metadata| format!("{:04o}", inode::mode(metadata))));
         }
-        self.note_if_different(Aspect::Owner, sides.map(|metadata| format!("{}:{}", metadata.uid(), metadata.gid())));
+        self.record_if_different(Aspect::Owner, sides.map(|metadata| format!("{}:{}", metadata.uid(), metadata.gid())));
         let time = |metadata: &Metadata| {
             let (seconds, nanoseconds) = inode::modified(metadata);
             format!("{seconds}.{nanoseconds:09}")
         };
-        self.note_if_different(Aspect::Modified, sides.map(time));
-        let xattrs = [shown_xattrs(self.left.path)?, shown_xattrs(self.right.path)?];
-        self.note_if_different(Aspect::Xattrs, xattrs);
+        self.record_if_different(Aspect::Modified, sides.map(time));
+        let xattrs = [format_xattrs(self.left.path)?, format_xattrs(self.right.path)?];
+        self.record_if_different(Aspect::Xattrs, xattrs);
         Ok(())
     }
 
@@ -87,14 +87,14 @@ impl<'a> Pair<'a> {
             Ok(target.as_os_str().as_bytes().escape_ascii().to_string())
         };
         let targets = [target(self.left.path)?, target(self.right.path)?];
-        self.note_if_different(Aspect::Target, targets);
+        self.record_if_different(Aspect::Target, targets);
         Ok(())
     }
 
     fn compare_files(&mut self, options: CompareOptions) -> Result<(), TestkitError> {
         let lengths = [self.left.metadata.len(), self.right.metadata.len()];
         if lengths[0] != lengths[1] {
-            self.note(Aspect::Length, lengths.map(|length| length.to_string()));
+            self.record(Aspect::Length, lengths.map(|length| length.to_string()));
             return Ok(());
         }
         if lengths[0] == 0 {
@@ -113,7 +113,7 @@ impl<'a> Pair<'a> {
         };
         let (left, right) = (ranges(left, &self.left)?, ranges(right, &self.right)?);
         if uncovered(&right, &left) > 0 {
-            self.note(Aspect::Holes, [format!("data in {left:?}"), format!("data in {right:?}")]);
+            self.record(Aspect::Holes, [format!("data in {left:?}"), format!("data in {right:?}")]);
         }
         Ok(())
     }
@@ -126,7 +126,7 @@ impl<'a> Pair<'a> {
             read_chunk(right, &mut b).context(FileOperation::Read, self.right.path)?;
             if a != b {
                 let at = offset + a.iter().zip(&b).take_while(|(a, b)| a == b).count();
-                self.note(Aspect::Bytes, [&a, &b].map(|bytes| format!("{:?} at {at}", bytes.get(at - offset))));
+                self.record(Aspect::Bytes, [&a, &b].map(|bytes| format!("{:?} at {at}", bytes.get(at - offset))));
                 return Ok(());
             }
             if a.is_empty() {
@@ -142,8 +142,8 @@ fn read_chunk(file: &mut File, chunk: &mut Vec<u8>) -> std::io::Result<usize> {
     file.take(CHUNK as u64).read_to_end(chunk)
 }
 
-/// The extended attributes as one line, long values by their length and a sum.
-fn shown_xattrs(path: &Path) -> Result<String, TestkitError> {
+/// Formats the extended attributes as one line.
+fn format_xattrs(path: &Path) -> Result<String, TestkitError> {
     let xattrs = inode::xattrs(path)?;
     let shown =
         xattrs.iter().map(|(name, value)| format!("{}={}", name.as_bytes().escape_ascii(), value.escape_ascii()));

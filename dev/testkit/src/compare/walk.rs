@@ -11,84 +11,83 @@ use super::pair::{Pair, Side};
 use crate::error::{Context, FileOperation, TestkitError};
 use crate::inode;
 
-/// How close two trees must be.
+/// Comparison tolerances.
 #[derive(Clone, Copy, Debug)]
 pub struct CompareOptions {
-    /// Holes are compared in steps of this many bytes: the block of the coarser of the two file systems.
+    /// Granularity of hole comparison in bytes: the larger block size of the two file systems.
     pub hole_granularity: u64,
 }
 
 impl Default for CompareOptions {
-    /// Steps of 4 KiB, the block of the usual file systems.
+    /// Uses 4 KiB, the usual file system block size.
     fn default() -> Self {
         Self { hole_granularity: 4096 }
     }
 }
 
-/// What a comparison saw.
+/// The result of a comparison.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Comparison {
-    /// Paths that both trees have, the roots included.
+    /// Paths present in both trees, including the root.
     pub entries: u64,
     /// Apparent bytes of the files compared.
     pub bytes: u64,
-    /// What is not the same, in the order of paths.
+    /// The differences, in path order.
     pub differences: Vec<Difference>,
 }
 
-/// Compares the tree at `left`, the original, with the one at `right`.
+/// Compares the original tree at `left` with the one at `right`.
 ///
 /// # Errors
-///
-/// What the operating system refused. A difference is no error.
+/// A system call failed. Differences are not errors.
 pub fn compare(left: &Path, right: &Path, options: CompareOptions) -> Result<Comparison, TestkitError> {
-    let mut walk = Walk { roots: [left, right], options, groups: LinkGroups::default(), seen: Comparison::default() };
+    let mut walk = Walk { roots: [left, right], options, groups: LinkGroups::default(), result: Comparison::default() };
     let mut pending = vec![PathBuf::new()];
     while let Some(relative) = pending.pop() {
         pending.extend(walk.pair(&relative)?.into_iter().rev());
     }
-    Ok(walk.seen)
+    Ok(walk.result)
 }
 
 struct Walk<'a> {
     roots: [&'a Path; 2],
     options: CompareOptions,
     groups: LinkGroups,
-    seen: Comparison,
+    result: Comparison,
 }
 
 impl Walk<'_> {
-    /// Compares one path that both sides have, and gives the paths inside to go on with.
+    /// Compares a path present on both sides, and returns its common children.
     fn pair(&mut self, relative: &Path) -> Result<Vec<PathBuf>, TestkitError> {
         let paths =
             self.roots.map(|root| if relative.as_os_str().is_empty() { root.to_owned() } else { root.join(relative) });
         let metadata = [inode::inspect(&paths[0])?, inode::inspect(&paths[1])?];
-        self.seen.entries += 1;
+        self.result.entries += 1;
         if metadata[0].is_file() {
-            self.seen.bytes += metadata[0].len();
+            self.result.bytes += metadata[0].len();
         }
         let left = Side { path: &paths[0], metadata: &metadata[0] };
         let right = Side { path: &paths[1], metadata: &metadata[1] };
         let found = Pair::new(relative, left, right).compare(self.options)?;
-        self.seen.differences.extend(found);
-        self.seen.differences.extend(self.groups.compare(relative, &metadata));
+        self.result.differences.extend(found);
+        self.result.differences.extend(self.groups.compare(relative, &metadata));
         if metadata.iter().all(Metadata::is_dir) { self.children(relative, &paths) } else { Ok(Vec::new()) }
     }
 
     fn children(&mut self, relative: &Path, paths: &[PathBuf; 2]) -> Result<Vec<PathBuf>, TestkitError> {
         let (left, right) = (names(&paths[0])?, names(&paths[1])?);
         for name in left.difference(&right) {
-            self.note_presence(relative.join(name), ["present", "missing"]);
+            self.record_presence(relative.join(name), ["present", "missing"]);
         }
         for name in right.difference(&left) {
-            self.note_presence(relative.join(name), ["missing", "present"]);
+            self.record_presence(relative.join(name), ["missing", "present"]);
         }
         Ok(left.intersection(&right).map(|name| relative.join(name)).collect())
     }
 
-    fn note_presence(&mut self, path: PathBuf, sides: [&str; 2]) {
+    fn record_presence(&mut self, path: PathBuf, sides: [&str; 2]) {
         let [left, right] = sides.map(str::to_owned);
-        self.seen.differences.push(Difference { path, aspect: Aspect::Presence, left, right });
+        self.result.differences.push(Difference { path, aspect: Aspect::Presence, left, right });
     }
 }
 
@@ -97,8 +96,8 @@ fn names(directory: &Path) -> Result<BTreeSet<OsString>, TestkitError> {
     Ok(listing.context(FileOperation::Read, directory)?.iter().map(fs::DirEntry::file_name).collect())
 }
 
-/// Files with several names: each is known by the first of its paths that both sides have, in the order of the walk.
-/// Two trees have the same groups when every path has the same first one.
+/// Identifies each hard-linked file by its first common path in walk order. Two trees have the same link groups if
+/// every path maps to the same first path.
 #[derive(Default)]
 struct LinkGroups {
     first_paths: [HashMap<(u64, u64), PathBuf>; 2],
@@ -125,8 +124,8 @@ mod tests {
 
     use super::*;
 
-    /// Two equal trees, then one side changed; what the comparison says about it.
-    fn aspects_after(spoil: impl Fn(&Path)) -> Vec<Aspect> {
+    /// Creates two equal trees, modifies one, and returns the aspects that differ.
+    fn aspects_after(modify: impl Fn(&Path)) -> Vec<Aspect> {
         let dir = tempfile::tempdir().unwrap();
         let roots = ["left", "right"].map(|name| dir.path().join(name));
         for root in &roots {
@@ -139,7 +138,7 @@ mod tests {
             sparse.set_len(1 << 20).unwrap();
             sparse.write_all_at(b"x", 500_000).unwrap();
         }
-        spoil(&roots[1]);
+        modify(&roots[1]);
         for root in &roots {
             for path in ["d/file", "d/link", "d", "other", "symlink", "sparse", ""] {
                 let path = root.join(path);
@@ -153,40 +152,40 @@ mod tests {
     }
 
     #[test]
-    fn equal_trees_have_no_difference() {
+    fn equal_trees_match() {
         assert_eq!(aspects_after(|_| {}), []);
     }
 
     #[test]
-    fn a_missing_and_a_further_path_are_seen() {
+    fn detects_missing_and_extra_paths() {
         assert_eq!(aspects_after(|root| fs::remove_file(root.join("other")).unwrap()), [Aspect::Presence]);
         assert_eq!(aspects_after(|root| fs::write(root.join("more"), b"").unwrap()), [Aspect::Presence]);
     }
 
     #[test]
-    fn another_kind_is_seen() {
-        let spoil = |root: &Path| {
+    fn detects_kind() {
+        let modify = |root: &Path| {
             fs::remove_file(root.join("other")).unwrap();
             fs::create_dir(root.join("other")).unwrap();
         };
-        assert_eq!(aspects_after(spoil), [Aspect::Kind]);
+        assert_eq!(aspects_after(modify), [Aspect::Kind]);
     }
 
     #[test]
-    fn another_mode_is_seen() {
+    fn detects_mode() {
         assert_eq!(aspects_after(|root| inode::set_mode(&root.join("d"), 0o1755).unwrap()), [Aspect::Mode]);
     }
 
     #[test]
-    fn another_owner_is_seen() {
+    fn detects_owner() {
         if !inode::is_root() {
-            return crate::skip("only root can give files away");
+            return crate::skip("chown requires root");
         }
         assert_eq!(aspects_after(|root| inode::set_owner(&root.join("symlink"), 1, 2).unwrap()), [Aspect::Owner]);
     }
 
     #[test]
-    fn a_time_that_is_one_nanosecond_off_is_seen() {
+    fn detects_one_nanosecond_mtime_difference() {
         let dir = tempfile::tempdir().unwrap();
         let roots = ["left", "right"].map(|name| dir.path().join(name));
         for (nanoseconds, root) in (7..).zip(&roots) {
@@ -199,22 +198,22 @@ mod tests {
     }
 
     #[test]
-    fn another_extended_attribute_is_seen() {
-        let spoil = |root: &Path| inode::set_xattr(&root.join("other"), "user.a", b"b").unwrap();
-        assert_eq!(aspects_after(spoil), [Aspect::Xattrs]);
+    fn detects_xattr() {
+        let modify = |root: &Path| inode::set_xattr(&root.join("other"), "user.a", b"b").unwrap();
+        assert_eq!(aspects_after(modify), [Aspect::Xattrs]);
     }
 
     #[test]
-    fn a_broken_link_group_is_seen() {
-        let spoil = |root: &Path| {
+    fn detects_broken_hard_link() {
+        let modify = |root: &Path| {
             fs::remove_file(root.join("d/link")).unwrap();
             fs::copy(root.join("d/file"), root.join("d/link")).unwrap();
         };
-        assert_eq!(aspects_after(spoil), [Aspect::LinkGroup]);
+        assert_eq!(aspects_after(modify), [Aspect::LinkGroup]);
     }
 
     #[test]
-    fn another_target_another_length_and_another_byte_are_seen() {
+    fn detects_target_length_and_content() {
         let retarget = |root: &Path| {
             fs::remove_file(root.join("symlink")).unwrap();
             symlink("elsewhere", root.join("symlink")).unwrap();
@@ -228,7 +227,7 @@ mod tests {
     }
 
     #[test]
-    fn a_filled_hole_is_seen_and_a_further_one_is_not() {
+    fn detects_filled_hole_but_allows_extra_hole() {
         let fill = |root: &Path| {
             let file = fs::OpenOptions::new().write(true).open(root.join("sparse")).unwrap();
             file.write_all_at(&[0; 100_000], 100_000).unwrap();

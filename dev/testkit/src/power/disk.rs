@@ -1,34 +1,33 @@
-//! The disk: files, directories, and what is left of them when the power goes.
+//! An in-memory file system that tracks which changes are durable.
 
 use std::collections::BTreeMap;
 use std::ffi::OsStr;
 
 use runtime::Seed;
 
-use super::Refusal;
-use super::fate::Fate;
+use super::FsError;
 use super::file::{FileBody, PAGE};
 use super::names::{Entries, Names, Step};
+use super::survival::Survival;
 
-/// Names one file or directory for its life; never used again.
+/// Identifies a file or directory. Never reused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Number(pub u64);
+pub struct InodeNumber(pub u64);
 
-/// The directory at the top.
-pub const ROOT: Number = Number(1);
+/// The root directory.
+pub const ROOT: InodeNumber = InodeNumber(1);
 
-/// What a number stands for.
 #[derive(Clone, Debug)]
 struct Node {
     /// Permission bits.
     mode: u16,
-    /// How often it is open: it then stays without a name.
+    /// Open handles, which keep an unlinked file alive.
     opens: u64,
-    /// None for a directory.
+    /// `None` for a directory.
     body: Option<FileBody>,
 }
 
-/// What `stat` tells.
+/// The result of `stat`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Status {
     /// Whether it is a directory.
@@ -37,107 +36,107 @@ pub struct Status {
     pub mode: u16,
     /// Length in bytes.
     pub length: u64,
-    /// Pages on the disk.
+    /// Allocated pages.
     pub pages: u64,
-    /// Names.
+    /// Number of hard links.
     pub names: usize,
 }
 
-/// What a rename does if the new name is taken.
+/// What a rename does if the target exists.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Taken {
-    /// It is replaced.
+pub enum OnConflict {
+    /// Replace the target.
     Replace,
-    /// The rename is refused.
-    Refuse,
+    /// Fail with `EEXIST`.
+    Fail,
 }
 
-/// Whether the medium does what it is there for.
+/// The health of the simulated device.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Medium {
-    /// It does.
-    Works,
-    /// It gives bytes and takes nothing, neither bytes nor names: what file systems make of a disk that has failed.
+pub enum DeviceState {
+    /// Reads and writes succeed.
+    Healthy,
+    /// Reads succeed and all changes fail, as after a file system remounts a failed disk read-only.
     ReadOnly,
-    /// It gives no bytes and takes none. Writes and names still come as far as the memory of the kernel.
-    Fails,
+    /// Reads and syncs fail. Writes still succeed into the page cache.
+    Failed,
 }
 
-/// A disk. A copy is cheap: it shares the pages.
+/// A simulated disk. Clones are cheap because they share pages.
 #[derive(Clone, Debug)]
 pub struct Disk {
-    nodes: BTreeMap<Number, Node>,
+    nodes: BTreeMap<InodeNumber, Node>,
     names: Names,
     next: u64,
     capacity_pages: u64,
     syncs: u64,
-    medium: Medium,
+    device_state: DeviceState,
 }
 
 impl Disk {
-    /// An empty disk of so many bytes.
+    /// Creates an empty disk.
     #[must_use]
     pub fn new(capacity_bytes: u64) -> Self {
         let root = Node { mode: 0o755, opens: 0, body: None };
         let nodes = BTreeMap::from([(ROOT, root)]);
         let capacity_pages = capacity_bytes / PAGE;
-        Self { nodes, names: Names::default(), next: 2, capacity_pages, syncs: 0, medium: Medium::Works }
+        Self { nodes, names: Names::default(), next: 2, capacity_pages, syncs: 0, device_state: DeviceState::Healthy }
     }
 
-    /// Makes the medium fail, or work again.
-    pub fn set_medium(&mut self, medium: Medium) {
-        self.medium = medium;
+    /// Simulates device failure or recovery.
+    pub fn set_device_state(&mut self, device_state: DeviceState) {
+        self.device_state = device_state;
     }
 
-    /// Whether files can be changed, as whoever opens one to write asks first.
+    /// Checks that the disk is writable, as opening a file for writing does.
     ///
     /// # Errors
-    /// When the medium takes nothing.
-    pub fn takes_changes(&self) -> Result<(), Refusal> {
-        if self.medium == Medium::ReadOnly { Err(Refusal::ReadOnly) } else { Ok(()) }
+    /// The disk is read-only.
+    pub fn check_writable(&self) -> Result<(), FsError> {
+        if self.device_state == DeviceState::ReadOnly { Err(FsError::ReadOnly) } else { Ok(()) }
     }
 
-    /// What is left when the power goes now. The seed decides what happens to bytes and names that were not synced.
+    /// Returns the disk as it could be after a power loss now. `seed` decides which unsynced changes survive.
     #[must_use]
     pub fn after_power_loss(&self, seed: &Seed) -> Self {
         let names = self.names.after_power_loss(seed, |number| self.directory(number).is_ok());
         let mut left = Self { names, ..self.clone() };
-        let fate = Fate::draw(seed);
+        let survival = Survival::draw(seed);
         for node in left.nodes.values_mut() {
             node.opens = 0;
-            node.body = node.body.as_ref().map(|body| body.after_power_loss(&fate));
+            node.body = node.body.as_ref().map(|body| body.after_power_loss(&survival));
         }
         left.names.forget_unreachable(ROOT);
         left.forget_unreachable();
         left
     }
 
-    /// How often something was synced so far.
+    /// Returns the number of successful syncs.
     #[must_use]
     pub fn syncs(&self) -> u64 {
         self.syncs
     }
 
-    /// Its size, and what is free of it, in pages of 4 KiB.
+    /// Returns the total and free space, in 4 KiB pages.
     #[must_use]
     pub fn space(&self) -> (u64, u64) {
         (self.capacity_pages, self.capacity_pages.saturating_sub(self.used()))
     }
 
-    /// What a name in a directory means.
+    /// Looks up a name in a directory.
     ///
     /// # Errors
-    /// When there is none, or no such directory.
-    pub fn lookup(&self, parent: Number, name: &OsStr) -> Result<Number, Refusal> {
+    /// The directory or the name does not exist.
+    pub fn lookup(&self, parent: InodeNumber, name: &OsStr) -> Result<InodeNumber, FsError> {
         self.directory(parent)?;
-        self.names.get(parent, name).ok_or(Refusal::NotFound)
+        self.names.get(parent, name).ok_or(FsError::NotFound)
     }
 
-    /// What `stat` tells.
+    /// Returns an inode's attributes.
     ///
     /// # Errors
-    /// When it is not there.
-    pub fn status(&self, number: Number) -> Result<Status, Refusal> {
+    /// The inode does not exist.
+    pub fn status(&self, number: InodeNumber) -> Result<Status, FsError> {
         let node = self.node(number)?;
         let (length, pages) = node.body.as_ref().map_or((0, 0), |body| (body.length(), body.pages()));
         Ok(Status {
@@ -149,55 +148,55 @@ impl Disk {
         })
     }
 
-    /// The names in a directory.
+    /// Lists a directory.
     ///
     /// # Errors
-    /// When it is not one.
-    pub fn list(&self, directory: Number) -> Result<Entries, Refusal> {
+    /// The inode is not a directory.
+    pub fn list(&self, directory: InodeNumber) -> Result<Entries, FsError> {
         self.directory(directory)?;
         Ok(self.names.of(directory).cloned().unwrap_or_default())
     }
 
-    /// Makes an empty file.
+    /// Creates an empty file.
     ///
     /// # Errors
-    /// When the name is taken, or the parent is no directory.
-    pub fn create(&mut self, parent: Number, name: &OsStr, mode: u16) -> Result<Number, Refusal> {
-        self.make(parent, name, Node { mode, opens: 0, body: Some(FileBody::default()) })
+    /// The name exists, or the parent is not a directory.
+    pub fn create(&mut self, parent: InodeNumber, name: &OsStr, mode: u16) -> Result<InodeNumber, FsError> {
+        self.create_node(parent, name, Node { mode, opens: 0, body: Some(FileBody::default()) })
     }
 
-    /// Makes a directory.
+    /// Creates a directory.
     ///
     /// # Errors
-    /// As [`Disk::create`].
-    pub fn create_directory(&mut self, parent: Number, name: &OsStr, mode: u16) -> Result<Number, Refusal> {
-        self.make(parent, name, Node { mode, opens: 0, body: None })
+    /// As for [`Disk::create`].
+    pub fn create_directory(&mut self, parent: InodeNumber, name: &OsStr, mode: u16) -> Result<InodeNumber, FsError> {
+        self.create_node(parent, name, Node { mode, opens: 0, body: None })
     }
 
-    fn make(&mut self, parent: Number, name: &OsStr, node: Node) -> Result<Number, Refusal> {
+    fn create_node(&mut self, parent: InodeNumber, name: &OsStr, node: Node) -> Result<InodeNumber, FsError> {
         self.check_free(parent, name)?;
-        let number = Number(self.next);
+        let number = InodeNumber(self.next);
         self.next += 1;
         self.step(Step::one(parent, name, Some(number)))?;
         self.nodes.insert(number, node);
         Ok(number)
     }
 
-    /// Gives a file another name.
+    /// Creates a hard link.
     ///
     /// # Errors
-    /// When the name is taken, or it is a directory.
-    pub fn link(&mut self, number: Number, parent: Number, name: &OsStr) -> Result<(), Refusal> {
+    /// The name exists, or the inode is a directory.
+    pub fn link(&mut self, number: InodeNumber, parent: InodeNumber, name: &OsStr) -> Result<(), FsError> {
         self.body(number)?;
         self.check_free(parent, name)?;
         self.step(Step::one(parent, name, Some(number)))
     }
 
-    /// Removes the name of a file.
+    /// Unlinks a file.
     ///
     /// # Errors
-    /// When it is not there, or that of a directory.
-    pub fn unlink(&mut self, parent: Number, name: &OsStr) -> Result<(), Refusal> {
+    /// The name does not exist or refers to a directory.
+    pub fn unlink(&mut self, parent: InodeNumber, name: &OsStr) -> Result<(), FsError> {
         self.body(self.lookup(parent, name)?)?;
         self.step(Step::one(parent, name, None))
     }
@@ -205,22 +204,27 @@ impl Disk {
     /// Removes an empty directory.
     ///
     /// # Errors
-    /// When it is not there, not empty or no directory.
-    pub fn remove_directory(&mut self, parent: Number, name: &OsStr) -> Result<(), Refusal> {
+    /// The name does not exist or is not an empty directory.
+    pub fn remove_directory(&mut self, parent: InodeNumber, name: &OsStr) -> Result<(), FsError> {
         self.check_empty(self.lookup(parent, name)?)?;
         self.step(Step::one(parent, name, None))
     }
 
-    /// Moves a name. That a directory is not moved below itself is the kernel's concern.
+    /// Renames an entry. Relies on the kernel to reject moving a directory below itself.
     ///
     /// # Errors
-    /// As POSIX's `rename`.
-    pub fn rename(&mut self, from: (Number, &OsStr), to: (Number, &OsStr), taken: Taken) -> Result<(), Refusal> {
+    /// As for POSIX `rename`.
+    pub fn rename(
+        &mut self,
+        from: (InodeNumber, &OsStr),
+        to: (InodeNumber, &OsStr),
+        on_conflict: OnConflict,
+    ) -> Result<(), FsError> {
         let moved = self.lookup(from.0, from.1)?;
         match self.lookup(to.0, to.1) {
-            Err(Refusal::NotFound) => {}
-            Err(refusal) => return Err(refusal),
-            Ok(_) if taken == Taken::Refuse => return Err(Refusal::Exists),
+            Err(FsError::NotFound) => {}
+            Err(error) => return Err(error),
+            Ok(_) if on_conflict == OnConflict::Fail => return Err(FsError::Exists),
             Ok(same) if same == moved => return Ok(()),
             Ok(replaced) if self.directory(moved).is_ok() => self.check_empty(replaced)?,
             Ok(replaced) => self.body(replaced).map(drop)?,
@@ -228,44 +232,44 @@ impl Disk {
         self.step(Step::one(from.0, from.1, None).and(to.0, to.1, Some(moved)))
     }
 
-    /// The bytes of a range of a file.
+    /// Reads a range of a file.
     ///
     /// # Errors
-    /// When it is not a file, or the medium fails.
-    pub fn read(&self, number: Number, offset: u64, length: u64) -> Result<Vec<u8>, Refusal> {
-        match self.medium {
-            Medium::Works | Medium::ReadOnly => Ok(self.body(number)?.read(offset, length)),
-            Medium::Fails => Err(Refusal::Medium),
+    /// The inode is not a file, or the device has failed.
+    pub fn read(&self, number: InodeNumber, offset: u64, length: u64) -> Result<Vec<u8>, FsError> {
+        match self.device_state {
+            DeviceState::Healthy | DeviceState::ReadOnly => Ok(self.body(number)?.read(offset, length)),
+            DeviceState::Failed => Err(FsError::Io),
         }
     }
 
-    /// Writes bytes to a file.
+    /// Writes to a file, entirely or not at all.
     ///
     /// # Errors
-    /// When it is not a file, or the disk is full; nothing is written then.
-    pub fn write(&mut self, number: Number, offset: u64, bytes: &[u8]) -> Result<(), Refusal> {
+    /// The inode is not a file, or the disk is full.
+    pub fn write(&mut self, number: InodeNumber, offset: u64, bytes: &[u8]) -> Result<(), FsError> {
         let new = self.body(number)?.new_pages(offset, bytes.len() as u64);
         if new > self.space().1 {
-            return Err(Refusal::NoSpace);
+            return Err(FsError::NoSpace);
         }
         self.body_mut(number)?.write(offset, bytes);
         Ok(())
     }
 
-    /// Makes zeros of a range.
+    /// Punches a hole.
     ///
     /// # Errors
-    /// When it is not a file.
-    pub fn punch(&mut self, number: Number, offset: u64, length: u64) -> Result<(), Refusal> {
+    /// The inode is not a file.
+    pub fn punch(&mut self, number: InodeNumber, offset: u64, length: u64) -> Result<(), FsError> {
         self.body_mut(number)?.punch(offset, length);
         Ok(())
     }
 
-    /// Sets the length of a file.
+    /// Sets a file's length.
     ///
     /// # Errors
-    /// When it is not a file.
-    pub fn resize(&mut self, number: Number, length: u64) -> Result<(), Refusal> {
+    /// The inode is not a file.
+    pub fn resize(&mut self, number: InodeNumber, length: u64) -> Result<(), FsError> {
         self.body_mut(number)?.resize(length);
         Ok(())
     }
@@ -273,22 +277,22 @@ impl Disk {
     /// Sets permission bits.
     ///
     /// # Errors
-    /// When it is not there.
-    pub fn set_mode(&mut self, number: Number, mode: u16) -> Result<(), Refusal> {
-        self.nodes.get_mut(&number).ok_or(Refusal::NotFound)?.mode = mode;
+    /// The inode does not exist.
+    pub fn set_mode(&mut self, number: InodeNumber, mode: u16) -> Result<(), FsError> {
+        self.nodes.get_mut(&number).ok_or(FsError::NotFound)?.mode = mode;
         Ok(())
     }
 
-    /// Makes bytes and length of a file, or the names in a directory, survive.
+    /// Makes a file's content and length, or a directory's entries, durable.
     ///
     /// # Errors
-    /// When it is not there, or the medium fails. What a file should have kept is then not kept by the next sync either,
-    /// unless it is written again.
-    pub fn sync(&mut self, number: Number) -> Result<(), Refusal> {
-        let body = &mut self.nodes.get_mut(&number).ok_or(Refusal::NotFound)?.body;
-        if self.medium != Medium::Works {
+    /// The inode does not exist, or the device is not healthy. Later syncs do not persist the affected pages unless
+    /// they are rewritten.
+    pub fn sync(&mut self, number: InodeNumber) -> Result<(), FsError> {
+        let body = &mut self.nodes.get_mut(&number).ok_or(FsError::NotFound)?.body;
+        if self.device_state != DeviceState::Healthy {
             body.iter_mut().for_each(FileBody::drop_unsynced);
-            return Err(Refusal::Medium);
+            return Err(FsError::Io);
         }
         match body {
             Some(body) => body.sync(),
@@ -301,61 +305,61 @@ impl Disk {
         Ok(())
     }
 
-    /// Keeps a file while it is open, whatever becomes of its names.
+    /// Opens a handle, which keeps the file alive after it is unlinked.
     ///
     /// # Errors
-    /// When it is not there.
-    pub fn open(&mut self, number: Number) -> Result<(), Refusal> {
-        self.nodes.get_mut(&number).ok_or(Refusal::NotFound)?.opens += 1;
+    /// The inode does not exist.
+    pub fn open(&mut self, number: InodeNumber) -> Result<(), FsError> {
+        self.nodes.get_mut(&number).ok_or(FsError::NotFound)?.opens += 1;
         Ok(())
     }
 
-    /// The end of an [`Disk::open`].
-    pub fn close(&mut self, number: Number) {
+    /// Closes a handle from [`Disk::open`].
+    pub fn close(&mut self, number: InodeNumber) {
         if let Some(node) = self.nodes.get_mut(&number) {
             node.opens = node.opens.saturating_sub(1);
         }
     }
 
-    fn node(&self, number: Number) -> Result<&Node, Refusal> {
-        self.nodes.get(&number).ok_or(Refusal::NotFound)
+    fn node(&self, number: InodeNumber) -> Result<&Node, FsError> {
+        self.nodes.get(&number).ok_or(FsError::NotFound)
     }
 
-    fn body(&self, number: Number) -> Result<&FileBody, Refusal> {
-        self.node(number)?.body.as_ref().ok_or(Refusal::IsDirectory)
+    fn body(&self, number: InodeNumber) -> Result<&FileBody, FsError> {
+        self.node(number)?.body.as_ref().ok_or(FsError::IsDirectory)
     }
 
-    fn step(&mut self, step: Step) -> Result<(), Refusal> {
-        self.takes_changes()?;
+    fn step(&mut self, step: Step) -> Result<(), FsError> {
+        self.check_writable()?;
         self.names.step(step);
         Ok(())
     }
 
-    fn body_mut(&mut self, number: Number) -> Result<&mut FileBody, Refusal> {
-        self.takes_changes()?;
-        self.nodes.get_mut(&number).ok_or(Refusal::NotFound)?.body.as_mut().ok_or(Refusal::IsDirectory)
+    fn body_mut(&mut self, number: InodeNumber) -> Result<&mut FileBody, FsError> {
+        self.check_writable()?;
+        self.nodes.get_mut(&number).ok_or(FsError::NotFound)?.body.as_mut().ok_or(FsError::IsDirectory)
     }
 
-    fn directory(&self, number: Number) -> Result<(), Refusal> {
+    fn directory(&self, number: InodeNumber) -> Result<(), FsError> {
         match self.node(number)?.body {
             None => Ok(()),
-            Some(_) => Err(Refusal::NotDirectory),
+            Some(_) => Err(FsError::NotDirectory),
         }
     }
 
-    fn check_free(&self, parent: Number, name: &OsStr) -> Result<(), Refusal> {
+    fn check_free(&self, parent: InodeNumber, name: &OsStr) -> Result<(), FsError> {
         match self.lookup(parent, name) {
-            Ok(_) => Err(Refusal::Exists),
-            Err(Refusal::NotFound) => self.directory(parent),
-            Err(refusal) => Err(refusal),
+            Ok(_) => Err(FsError::Exists),
+            Err(FsError::NotFound) => self.directory(parent),
+            Err(error) => Err(error),
         }
     }
 
-    fn check_empty(&self, number: Number) -> Result<(), Refusal> {
+    fn check_empty(&self, number: InodeNumber) -> Result<(), FsError> {
         self.directory(number)?;
         match self.names.of(number).is_none_or(Entries::is_empty) {
             true => Ok(()),
-            false => Err(Refusal::NotEmpty),
+            false => Err(FsError::NotEmpty),
         }
     }
 
@@ -363,7 +367,7 @@ impl Disk {
         self.nodes.values().filter_map(|node| node.body.as_ref()).map(FileBody::pages).sum()
     }
 
-    /// Drops what has no name, cannot get one back by a loss of power, and is not open.
+    /// Frees inodes that are closed, unlinked, and cannot be relinked by a power loss.
     fn forget_unreachable(&mut self) {
         let referenced = self.names.referenced();
         self.nodes.retain(|number, node| *number == ROOT || node.opens > 0 || referenced.contains(number));
@@ -378,20 +382,20 @@ mod tests {
         OsStr::new(text)
     }
 
-    /// Writes a file as those do who must not lose the old one: a new file, synced, renamed, the directory synced.
+    /// Replaces a file by write and rename, syncing only the steps listed in `synced`.
     fn replace(disk: &mut Disk, bytes: &[u8], synced: &[&str]) {
         let new = disk.create(ROOT, name("new"), 0o644).unwrap();
         disk.write(new, 0, bytes).unwrap();
         if synced.contains(&"file") {
             disk.sync(new).unwrap();
         }
-        disk.rename((ROOT, name("new")), (ROOT, name("file")), Taken::Replace).unwrap();
+        disk.rename((ROOT, name("new")), (ROOT, name("file")), OnConflict::Replace).unwrap();
         if synced.contains(&"directory") {
             disk.sync(ROOT).unwrap();
         }
     }
 
-    /// The contents of `file` that a loss of power may leave.
+    /// Returns every content of `file` that a power loss may leave.
     fn outcomes(disk: &Disk) -> Vec<Option<Vec<u8>>> {
         let left = (0..200).map(|seed| {
             let left = disk.after_power_loss(&Seed::fixed(seed));
@@ -404,7 +408,7 @@ mod tests {
     }
 
     #[test]
-    fn a_careful_replacement_leaves_the_old_or_the_new_file() {
+    fn synced_replace_leaves_old_or_new_file() {
         let mut disk = Disk::new(1 << 20);
         replace(&mut disk, b"old", &["file", "directory"]);
         assert_eq!(outcomes(&disk), [Some(b"old".to_vec())]);
@@ -413,7 +417,7 @@ mod tests {
     }
 
     #[test]
-    fn a_replacement_that_is_not_synced_can_lose_both() {
+    fn unsynced_replace_can_lose_both() {
         let mut disk = Disk::new(1 << 20);
         replace(&mut disk, b"old", &["file", "directory"]);
         replace(&mut disk, b"new!", &["directory"]);
@@ -421,10 +425,10 @@ mod tests {
     }
 
     #[test]
-    fn a_full_disk_refuses_and_frees_what_is_removed_for_good() {
+    fn full_disk_rejects_writes_and_frees_durably_removed_files() {
         let mut disk = Disk::new(2 * PAGE);
         let file = disk.create(ROOT, name("file"), 0o644).unwrap();
-        assert_eq!(disk.write(file, 0, &[1; 3 * PAGE as usize]), Err(Refusal::NoSpace));
+        assert_eq!(disk.write(file, 0, &[1; 3 * PAGE as usize]), Err(FsError::NoSpace));
         disk.write(file, 0, &[1; 2 * PAGE as usize]).unwrap();
         disk.write(file, 5, b"in place").unwrap();
         assert_eq!(disk.space(), (2, 0));
@@ -434,12 +438,12 @@ mod tests {
     }
 
     #[test]
-    fn what_is_left_is_a_tree_and_nothing_beside_it_takes_room() {
+    fn power_loss_leaves_tree_without_leaks() {
         let mut disk = Disk::new(1 << 20);
         let moved = disk.create_directory(ROOT, name("a"), 0o755).unwrap();
         disk.sync(ROOT).unwrap();
         for (from, to) in [("a", "b"), ("b", "c")] {
-            disk.rename((ROOT, name(from)), (ROOT, name(to)), Taken::Refuse).unwrap();
+            disk.rename((ROOT, name(from)), (ROOT, name(to)), OnConflict::Fail).unwrap();
         }
         let new = disk.create_directory(ROOT, name("new"), 0o755).unwrap();
         let file = disk.create(new, name("file"), 0o644).unwrap();
@@ -460,19 +464,19 @@ mod tests {
     }
 
     #[test]
-    fn names_follow_posix() {
+    fn namespace_follows_posix() {
         let mut disk = Disk::new(1 << 20);
         let directory = disk.create_directory(ROOT, name("d"), 0o755).unwrap();
         let file = disk.create(directory, name("f"), 0o644).unwrap();
-        assert_eq!(disk.create(directory, name("f"), 0o644), Err(Refusal::Exists));
-        assert_eq!(disk.create(file, name("x"), 0o644), Err(Refusal::NotDirectory));
-        assert_eq!(disk.remove_directory(ROOT, name("d")), Err(Refusal::NotEmpty));
-        assert_eq!(disk.unlink(ROOT, name("d")), Err(Refusal::IsDirectory));
+        assert_eq!(disk.create(directory, name("f"), 0o644), Err(FsError::Exists));
+        assert_eq!(disk.create(file, name("x"), 0o644), Err(FsError::NotDirectory));
+        assert_eq!(disk.remove_directory(ROOT, name("d")), Err(FsError::NotEmpty));
+        assert_eq!(disk.unlink(ROOT, name("d")), Err(FsError::IsDirectory));
         disk.link(file, ROOT, name("g")).unwrap();
         assert_eq!(disk.status(file).unwrap().names, 2);
-        assert_eq!(disk.rename((ROOT, name("g")), (directory, name("f")), Taken::Refuse), Err(Refusal::Exists));
-        assert_eq!(disk.rename((ROOT, name("g")), (ROOT, name("d")), Taken::Replace), Err(Refusal::IsDirectory));
-        assert_eq!(disk.rename((ROOT, name("d")), (ROOT, name("g")), Taken::Replace), Err(Refusal::NotDirectory));
+        assert_eq!(disk.rename((ROOT, name("g")), (directory, name("f")), OnConflict::Fail), Err(FsError::Exists));
+        assert_eq!(disk.rename((ROOT, name("g")), (ROOT, name("d")), OnConflict::Replace), Err(FsError::IsDirectory));
+        assert_eq!(disk.rename((ROOT, name("d")), (ROOT, name("g")), OnConflict::Replace), Err(FsError::NotDirectory));
         disk.unlink(directory, name("f")).unwrap();
         disk.remove_directory(ROOT, name("d")).unwrap();
         assert_eq!(disk.list(ROOT).unwrap().len(), 1);

@@ -1,34 +1,34 @@
-//! The bytes of one file: as they are now, and as they were since they were last synced.
+//! A file's current content and its versions since the last sync.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
-use super::fate::Fate;
+use super::survival::Survival;
 
-/// What is usually kept or lost as one, in bytes.
+/// The usual unit of writeback, in bytes.
 pub const PAGE: u64 = 4096;
-/// What is always kept or lost as one, in bytes.
+/// The unit of atomic writes, in bytes.
 const SECTOR: usize = 512;
-/// Earlier states of one page, or of the length, that are remembered: the synced one and the newest of the others.
+/// Earlier versions kept per page or length: the synced one and the most recent others.
 const EARLIER_MAX: usize = 6;
 
 type Page = Arc<[u8; PAGE as usize]>;
 
-/// The bytes of one file. Copies share their pages.
+/// The content of one file. Clones share pages.
 #[derive(Clone, Debug, Default)]
 pub struct FileBody {
     now: Image,
-    /// The states of pages that were changed since the last sync, the synced one first; none is a page of zeros.
+    /// Earlier versions of dirty pages, starting with the synced one. `None` is a zero page.
     earlier: BTreeMap<u64, VecDeque<Option<Page>>>,
     /// The lengths since the last sync, the synced one first; empty if it did not change.
     lengths: VecDeque<u64>,
-    /// Pages that a sync has failed to write, and that nobody has written since.
+    /// Pages that a failed sync dropped and that have not been rewritten since.
     dropped: BTreeSet<u64>,
 }
 
 #[derive(Clone, Debug, Default)]
 struct Image {
-    /// Pages by number; one that is not there is all zeros.
+    /// Pages by index. Missing pages read as zeros.
     pages: BTreeMap<u64, Page>,
     length: u64,
 }
@@ -40,7 +40,7 @@ struct Part {
     end: usize,
 }
 
-/// Cuts a range at the borders of pages.
+/// Splits a range at page boundaries.
 fn parts(offset: u64, length: u64) -> impl Iterator<Item = Part> {
     let end = offset.saturating_add(length);
     let pages = if length == 0 { 0..0 } else { offset / PAGE..end.div_ceil(PAGE) };
@@ -69,11 +69,11 @@ impl Image {
         }
     }
 
-    /// Sets the length; what lies beyond reads as zeros if the file grows again.
+    /// Sets the length. Truncated bytes read as zeros if the file grows again.
     fn resize(&mut self, length: u64) {
-        let border = length.div_ceil(PAGE);
-        let _ = self.pages.split_off(&border);
-        parts(length, border * PAGE - length).for_each(|part| self.zero(&part));
+        let boundary = length.div_ceil(PAGE);
+        let _ = self.pages.split_off(&boundary);
+        parts(length, boundary * PAGE - length).for_each(|part| self.zero(&part));
         self.length = length;
     }
 
@@ -86,22 +86,21 @@ impl Image {
 }
 
 impl FileBody {
-    /// Its length in bytes.
     pub fn length(&self) -> u64 {
         self.now.length
     }
 
-    /// How many pages it takes.
+    /// Returns the number of allocated pages.
     pub fn pages(&self) -> u64 {
         self.now.pages.len() as u64
     }
 
-    /// How many pages a write would add.
+    /// Returns the number of pages that a write would allocate.
     pub fn new_pages(&self, offset: u64, length: u64) -> u64 {
         parts(offset, length).filter(|part| !self.now.pages.contains_key(&part.page)).count() as u64
     }
 
-    /// The bytes of a range; fewer at the end of the file.
+    /// Reads a range, stopping at the end of the file.
     pub fn read(&self, offset: u64, length: u64) -> Vec<u8> {
         let length = self.now.length.saturating_sub(offset).min(length);
         let mut bytes = Vec::new();
@@ -114,7 +113,7 @@ impl FileBody {
         bytes
     }
 
-    /// Writes, and makes the file longer if need be.
+    /// Writes, extending the file if necessary.
     pub fn write(&mut self, offset: u64, mut bytes: &[u8]) {
         let end = offset + bytes.len() as u64;
         for part in parts(offset, bytes.len() as u64) {
@@ -129,7 +128,7 @@ impl FileBody {
         }
     }
 
-    /// Makes zeros of a range, within the length.
+    /// Zeroes a range without changing the length.
     pub fn punch(&mut self, offset: u64, length: u64) {
         for part in parts(offset, self.now.length.saturating_sub(offset).min(length)) {
             self.remember_page(part.page);
@@ -137,7 +136,7 @@ impl FileBody {
         }
     }
 
-    /// Sets the length. Cutting makes zeros of the rest of a page, which may come to the medium before the length does.
+    /// Sets the length. Truncation zeroes the rest of the last page, which may reach the disk before the length does.
     pub fn resize(&mut self, length: u64) {
         let first = self.now.length.min(length) / PAGE;
         let changed: Vec<u64> = self.now.pages.range(first..).map(|(number, _)| *number).collect();
@@ -146,25 +145,25 @@ impl FileBody {
         self.now.resize(length);
     }
 
-    /// Makes bytes and length as they are now survive, but for pages that an earlier sync has dropped.
+    /// Makes the content and length durable, except for pages that a failed sync dropped.
     pub fn sync(&mut self) {
         self.earlier.retain(|number, _| self.dropped.contains(number));
         self.lengths.clear();
     }
 
-    /// A sync that fails. The kernel takes the pages for clean from then on, so that no later sync writes them.
+    /// Simulates a failed sync. As on Linux, the pages are marked clean, so later syncs skip them.
     pub fn drop_unsynced(&mut self) {
         self.dropped.extend(self.earlier.keys());
     }
 
-    /// What is left when the power goes.
-    pub fn after_power_loss(&self, fate: &Fate<'_>) -> Self {
+    /// Returns the content after a power loss.
+    pub fn after_power_loss(&self, survival: &Survival<'_>) -> Self {
         let mut left = self.now.clone();
         for (number, earlier) in &self.earlier {
             let now = self.now.pages.get(number).cloned();
-            left.set_page(*number, page_after(fate, earlier, &now));
+            left.set_page(*number, page_after(survival, earlier, &now));
         }
-        left.resize(*fate.state(&self.lengths, &self.now.length));
+        left.resize(*survival.state(&self.lengths, &self.now.length));
         Self { now: left, ..Self::default() }
     }
 
@@ -179,7 +178,7 @@ impl FileBody {
     }
 }
 
-/// Notes a state that is about to be replaced.
+/// Records a version that is about to be overwritten.
 fn remember<T>(earlier: &mut VecDeque<T>, state: T) {
     earlier.push_back(state);
     if earlier.len() > EARLIER_MAX {
@@ -187,18 +186,18 @@ fn remember<T>(earlier: &mut VecDeque<T>, state: T) {
     }
 }
 
-/// A page in one of its states, or torn between two.
-fn page_after(fate: &Fate<'_>, earlier: &VecDeque<Option<Page>>, now: &Option<Page>) -> Option<Page> {
-    let whole = fate.state(earlier, now);
-    if !fate.tears() {
-        return whole.clone();
+/// Returns one version of a page, or a torn mix of two.
+fn page_after(survival: &Survival<'_>, earlier: &VecDeque<Option<Page>>, now: &Option<Page>) -> Option<Page> {
+    let version = survival.state(earlier, now);
+    if !survival.tears() {
+        return version.clone();
     }
-    let other = fate.state(earlier, now);
+    let other = survival.state(earlier, now);
     let zeros = [0; PAGE as usize];
-    let mut page = whole.as_deref().copied().unwrap_or(zeros);
+    let mut page = version.as_deref().copied().unwrap_or(zeros);
     let other = other.as_deref().unwrap_or(&zeros);
     for (sector, theirs) in page.chunks_mut(SECTOR).zip(other.chunks(SECTOR)) {
-        if fate.survives() {
+        if survival.survives() {
             sector.copy_from_slice(theirs);
         }
     }
@@ -216,18 +215,18 @@ mod tests {
     fn losses(file: &FileBody) -> impl Iterator<Item = Vec<u8>> {
         (0..200).map(|seed| {
             let seed = Seed::fixed(seed);
-            file.after_power_loss(&Fate::draw(&seed)).read(0, u64::MAX)
+            file.after_power_loss(&Survival::draw(&seed)).read(0, u64::MAX)
         })
     }
 
-    /// What a page is filled with; `None` if it is torn, which it must be at sectors.
+    /// Returns a page's fill byte, or `None` if it is torn. Asserts that it tears only at sector boundaries.
     fn fill(page: &[u8]) -> Option<u8> {
         assert!(page.chunks(SECTOR).all(|sector| sector.iter().all(|byte| *byte == sector[0])));
         page.iter().all(|byte| *byte == page[0]).then_some(page[0])
     }
 
     #[test]
-    fn reads_give_what_was_written_with_zeros_between() {
+    fn reads_return_writes_and_zero_filled_gaps() {
         let mut file = FileBody::default();
         file.write(PAGE - 2, b"abcd");
         file.write(3 * PAGE, b"e");
@@ -240,7 +239,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_cut_off_does_not_come_back() {
+    fn truncated_bytes_do_not_reappear() {
         let mut file = FileBody::default();
         file.write(0, &[7; 2 * PAGE_LENGTH]);
         file.resize(10);
@@ -250,7 +249,7 @@ mod tests {
     }
 
     #[test]
-    fn synced_bytes_survive_and_others_may_not_in_any_order() {
+    fn synced_pages_survive_and_others_vary_independently() {
         let mut file = FileBody::default();
         file.write(0, &[1; 4 * PAGE_LENGTH]);
         file.sync();
@@ -268,7 +267,7 @@ mod tests {
     }
 
     #[test]
-    fn a_page_that_was_written_twice_may_be_left_as_it_was_in_between() {
+    fn intermediate_page_versions_can_survive() {
         let mut file = FileBody::default();
         file.write(0, &[1; PAGE_LENGTH]);
         file.sync();
@@ -283,7 +282,7 @@ mod tests {
     }
 
     #[test]
-    fn a_sync_after_one_that_failed_brings_only_what_was_written_again() {
+    fn sync_after_failure_persists_only_rewritten_pages() {
         let mut file = FileBody::default();
         file.write(0, &[1; 2 * PAGE_LENGTH]);
         file.sync();
@@ -296,7 +295,7 @@ mod tests {
     }
 
     #[test]
-    fn a_length_that_was_not_synced_may_be_lost_in_either_direction() {
+    fn unsynced_truncate_may_be_lost() {
         let mut file = FileBody::default();
         file.write(0, b"0123456789");
         file.sync();

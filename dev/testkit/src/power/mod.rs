@@ -1,40 +1,43 @@
-//! A disk that loses what was not synced when its power is cut.
+//! A simulated disk that loses unsynced changes on power loss.
 //!
-//! Killing a process loses nothing that it wrote: the kernel has it. Only a disk that forgets shows whether a program
-//! synced what it relied upon. [`Disk::after_power_loss`] gives one of the many states that a loss of power may leave;
-//! the seed says which. There are two ways to have a disk: a [`Recorder`] mirrors what a program does through
-//! `runtime::Files`, and keeps the disk of every moment; the crate `lossyfs` mounts one, for whole processes.
+//! Killing a process loses nothing that it wrote, because the kernel still has it. Only a disk that drops unsynced data
+//! shows whether a program syncs what it relies on. [`Disk::after_power_loss`] returns one of the possible outcomes,
+//! chosen by a seed. A [`Recorder`] mirrors a program's `runtime::Files` calls onto a disk and keeps every intermediate
+//! state; the `lossyfs` crate mounts a disk for entire processes.
 //!
-//! **What survives** is what POSIX promises, and beyond that what a seed decides:
-//! - `fsync` and `fdatasync` of a file keep its bytes and its length, and *not* its name.
-//! - `fsync` of a directory keeps the names in it, and what happened to the same names before.
-//! - A page (4 KiB) of a file that was written since the last sync is left in one of its states since then, or torn
-//!   between two of them at a border of sectors (512 bytes), each page and the length by itself: data comes to the
-//!   medium in any order, and before or after the length.
-//! - Of the changes of names since the last syncs of their directories, either a beginning survives, as in the journals
-//!   of ext4 and XFS, or any of them, as POSIX allows. A rename is one change.
-//! - The odds are drawn anew for each loss, for bytes and for names: nothing survives, all does, or something between. So
-//!   the corners, an old name with new bytes among them, come as often as mixtures.
+//! # Durability model
 //!
-//! The medium may also fail and work again ([`Disk::set_medium`]). As on Linux, a sync that failed is not made up for by the
-//! next one: that succeeds, and brings only what was written since.
+//! POSIX guarantees hold, and the seed decides the rest:
 //!
-//! That programs are to be checked against every state that their system calls allow, and not against a few crashes, is
-//! from ALICE (Pillai et al., *All File Systems Are Not Created Equal*, OSDI 2014).
+//! - `fsync` and `fdatasync` of a file persist its content and length, but *not* its name.
+//! - `fsync` of a directory persists its entries, and earlier changes to the same names.
+//! - A 4 KiB page written since the last sync reverts to any of its versions since then, or tears between two of them
+//!   at a 512-byte sector boundary. Pages and the length are independent of each other.
+//! - Of the unsynced directory operations, either a prefix survives (as with the ext4 and XFS journals) or any subset
+//!   (as POSIX allows). A rename is atomic.
+//! - Each power loss picks survival probabilities for data and for names separately, including all and nothing, so that
+//!   corner cases such as an old name with new data are common.
 //!
-//! **What it is not.** It loses no more than that: what was synced stays whole. Permission bits are kept at once, for
-//! nothing of ours relies on the order of those. There are no symbolic links, special files or extended attributes, and
-//! of the states that one page had between two syncs only a few are remembered.
+//! The device can also fail and recover ([`Disk::set_device_state`]). As on Linux, the sync after a failed one succeeds but
+//! persists only what was written since.
+//!
+//! The approach of checking all permitted crash states follows ALICE (Pillai et al., *All File Systems Are Not Created
+//! Equal*, OSDI 2014).
+//!
+//! # Limits
+//!
+//! Synced data is never corrupted, and permission changes are immediately durable. There are no symlinks, special files
+//! or extended attributes. Only a few versions of each page are kept between syncs.
 
 mod disk;
-mod fate;
+mod error;
 mod file;
 mod names;
 mod recorder;
-mod refusal;
+mod survival;
 
-pub use disk::{Disk, Medium, Number, ROOT, Status, Taken};
+pub use disk::{DeviceState, Disk, InodeNumber, OnConflict, ROOT, Status};
+pub use error::FsError;
 pub use file::PAGE;
 pub use names::Entries;
 pub use recorder::{Moment, Recorder, dir};
-pub use refusal::Refusal;

@@ -1,92 +1,92 @@
-//! The names in directories: as they are now, and what is left of them when the power goes.
+//! Directory entries, and the operations on them that are not yet durable.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::{OsStr, OsString};
 
 use runtime::Seed;
 
-use super::Number;
-use super::fate::Fate;
+use super::InodeNumber;
+use super::survival::Survival;
 
-/// The names of one directory.
-pub type Entries = BTreeMap<OsString, Number>;
+/// The entries of one directory.
+pub type Entries = BTreeMap<OsString, InodeNumber>;
 
-/// Names come and go in steps; each happens as a whole.
+/// An atomic directory operation.
 #[derive(Clone, Debug)]
-pub struct Step(Vec<(Number, OsString, Option<Number>)>);
+pub struct Step(Vec<(InodeNumber, OsString, Option<InodeNumber>)>);
 
 impl Step {
-    /// A name that now means a file, or no longer does.
-    pub fn one(directory: Number, name: &OsStr, meaning: Option<Number>) -> Self {
-        Self(vec![(directory, name.to_owned(), meaning)])
+    /// Sets an entry, or removes it if `target` is `None`.
+    pub fn one(directory: InodeNumber, name: &OsStr, target: Option<InodeNumber>) -> Self {
+        Self(vec![(directory, name.to_owned(), target)])
     }
 
-    /// And another name, in the same step.
+    /// Adds another entry change to the same operation.
     #[must_use]
-    pub fn and(mut self, directory: Number, name: &OsStr, meaning: Option<Number>) -> Self {
-        self.0.push((directory, name.to_owned(), meaning));
+    pub fn and(mut self, directory: InodeNumber, name: &OsStr, target: Option<InodeNumber>) -> Self {
+        self.0.push((directory, name.to_owned(), target));
         self
     }
 
-    /// What it gives a name.
-    fn named(&self) -> impl Iterator<Item = Number> {
-        self.0.iter().filter_map(|(_, _, meaning)| *meaning)
+    /// Returns the inodes that the operation links.
+    fn named(&self) -> impl Iterator<Item = InodeNumber> {
+        self.0.iter().filter_map(|(_, _, target)| *target)
     }
 
-    /// The names that it changes.
-    fn names(&self) -> impl Iterator<Item = (Number, &OsStr)> {
+    /// Returns the entries that the operation changes.
+    fn names(&self) -> impl Iterator<Item = (InodeNumber, &OsStr)> {
         self.0.iter().map(|(directory, name, _)| (*directory, name.as_os_str()))
     }
 }
 
-/// All names. A directory is made by its first step.
+/// All directories. One is created implicitly by its first operation.
 #[derive(Clone, Debug, Default)]
 pub struct Names {
-    now: BTreeMap<Number, Entries>,
-    synced: BTreeMap<Number, Entries>,
-    /// Steps that are not synced, the oldest first.
+    now: BTreeMap<InodeNumber, Entries>,
+    synced: BTreeMap<InodeNumber, Entries>,
+    /// Unsynced operations, oldest first.
     pending: Vec<Step>,
 }
 
-fn apply(directories: &mut BTreeMap<Number, Entries>, step: &Step) {
-    for (directory, name, meaning) in &step.0 {
+fn apply(directories: &mut BTreeMap<InodeNumber, Entries>, step: &Step) {
+    for (directory, name, target) in &step.0 {
         let entries = directories.entry(*directory).or_default();
-        match meaning {
+        match target {
             Some(number) => entries.insert(name.clone(), *number),
             None => entries.remove(name),
         };
     }
 }
 
-fn unname(directories: &mut BTreeMap<Number, Entries>, number: Number) {
+fn unlink_all(directories: &mut BTreeMap<InodeNumber, Entries>, number: InodeNumber) {
     directories.values_mut().for_each(|entries| entries.retain(|_, found| *found != number));
 }
 
 impl Names {
-    /// The names in a directory.
-    pub fn of(&self, directory: Number) -> Option<&Entries> {
+    /// Returns a directory's entries.
+    pub fn of(&self, directory: InodeNumber) -> Option<&Entries> {
         self.now.get(&directory)
     }
 
-    /// What a name means.
-    pub fn get(&self, directory: Number, name: &OsStr) -> Option<Number> {
+    /// Looks up an entry.
+    pub fn get(&self, directory: InodeNumber, name: &OsStr) -> Option<InodeNumber> {
         self.now.get(&directory)?.get(name).copied()
     }
 
-    /// Takes a step.
+    /// Applies an operation.
     pub fn step(&mut self, step: Step) {
         apply(&mut self.now, &step);
         self.pending.push(step);
     }
 
-    /// How many names a file has.
-    pub fn count(&self, number: Number) -> usize {
+    /// Returns an inode's link count.
+    pub fn count(&self, number: InodeNumber) -> usize {
         self.now.values().flat_map(Entries::values).filter(|found| **found == number).count()
     }
 
-    /// Makes the names of a directory survive. A rename survives as a whole, and with it what happened before to the
-    /// name that it changed elsewhere; nothing else in that other directory does.
-    pub fn sync(&mut self, directory: Number) {
+    /// Makes a directory's entries durable. A rename across directories persists atomically, along with earlier changes
+    /// to the other name, but nothing else in the other directory does.
+    pub fn sync(&mut self, directory: InodeNumber) {
         let mut settled = BTreeSet::new();
         let mut kept = vec![false; self.pending.len()];
         for (step, kept) in self.pending.iter().zip(&mut kept).rev() {
@@ -104,33 +104,33 @@ impl Names {
         }
     }
 
-    /// Whatever has a name now, or may have one after a loss of power.
-    pub fn referenced(&self) -> BTreeSet<Number> {
+    /// Returns the inodes that are linked now or could be after a power loss.
+    pub fn referenced(&self) -> BTreeSet<InodeNumber> {
         let named = self.now.values().chain(self.synced.values()).flat_map(Entries::values).copied();
         let pending = self.pending.iter().flat_map(Step::named);
         named.chain(pending).collect()
     }
 
-    /// What is left when the power goes: what was synced, and of the other steps the first ones, as a journal keeps
-    /// them, or any, as POSIX allows. A directory that was moved more than once still has one name.
-    pub fn after_power_loss(&self, seed: &Seed, is_directory: impl Fn(Number) -> bool) -> Self {
-        let fate = Fate::draw(seed);
+    /// Returns the synced entries plus a prefix (journal) or subset (POSIX) of the pending operations. A directory that
+    /// was moved several times keeps exactly one name.
+    pub fn after_power_loss(&self, seed: &Seed, is_directory: impl Fn(InodeNumber) -> bool) -> Self {
+        let survival = Survival::draw(seed);
         let mut left = self.synced.clone();
         let mut keep = |step: &Step| {
-            step.named().filter(|number| is_directory(*number)).for_each(|number| unname(&mut left, number));
+            step.named().filter(|number| is_directory(*number)).for_each(|number| unlink_all(&mut left, number));
             apply(&mut left, step);
         };
         if seed.below(2) == 0 {
-            let count = usize::try_from(fate.up_to(self.pending.len() as u64)).unwrap_or(usize::MAX);
+            let count = usize::try_from(survival.up_to(self.pending.len() as u64)).unwrap_or(usize::MAX);
             self.pending.iter().take(count).for_each(&mut keep);
         } else {
-            self.pending.iter().filter(|_| fate.survives()).for_each(&mut keep);
+            self.pending.iter().filter(|_| survival.survives()).for_each(&mut keep);
         }
         Self { now: left.clone(), synced: left, pending: Vec::new() }
     }
 
-    /// Drops the names that no path from the top leads to: those in a directory that has lost its own.
-    pub fn forget_unreachable(&mut self, top: Number) {
+    /// Drops directories that are not reachable from `top`.
+    pub fn forget_unreachable(&mut self, top: InodeNumber) {
         let mut next = vec![top];
         let mut reachable = BTreeSet::new();
         while let Some(directory) = next.pop() {
@@ -147,9 +147,9 @@ impl Names {
 mod tests {
     use super::*;
 
-    const A: Number = Number(10);
-    const B: Number = Number(11);
-    const FILE: Number = Number(12);
+    const A: InodeNumber = InodeNumber(10);
+    const B: InodeNumber = InodeNumber(11);
+    const FILE: InodeNumber = InodeNumber(12);
 
     fn name(text: &str) -> &OsStr {
         OsStr::new(text)
@@ -160,7 +160,7 @@ mod tests {
     }
 
     #[test]
-    fn a_name_survives_only_the_sync_of_its_directory() {
+    fn entry_is_durable_only_after_its_directory_syncs() {
         let mut names = Names::default();
         names.step(Step::one(A, name("x"), Some(FILE)));
         names.sync(B);
@@ -171,7 +171,7 @@ mod tests {
     }
 
     #[test]
-    fn a_rename_survives_with_what_made_its_file_and_as_a_whole() {
+    fn rename_persists_atomically_with_its_source() {
         let mut names = Names::default();
         names.step(Step::one(A, name("other"), Some(FILE)));
         names.step(Step::one(A, name("x"), Some(FILE)));
@@ -182,21 +182,24 @@ mod tests {
         names.sync(B);
         assert!(losses(&names).all(|left| both(&left) == (None, Some(FILE))));
         let others: BTreeSet<_> = losses(&names).map(|left| left.get(A, name("other"))).collect();
-        assert_eq!(others, BTreeSet::from([None, Some(FILE)]), "nobody synced the other directory");
+        assert_eq!(others, BTreeSet::from([None, Some(FILE)]), "the other directory was not synced");
     }
 
     #[test]
-    fn steps_that_were_not_synced_survive_from_the_first_on_or_in_any_choice() {
+    fn unsynced_operations_survive_as_prefix_or_subset() {
         let mut names = Names::default();
         for number in 0..6 {
-            names.step(Step::one(A, name(&number.to_string()), Some(Number(20 + number))));
+            names.step(Step::one(A, name(&number.to_string()), Some(InodeNumber(20 + number))));
         }
         let survivors = |left: Names| (0..6).map(|number| left.get(A, name(&number.to_string())).is_some()).collect();
         let outcomes: BTreeSet<Vec<bool>> = losses(&names).map(survivors).collect();
         for count in 0..=6 {
-            let beginning: Vec<_> = (0..6).map(|number| number < count).collect();
-            assert!(outcomes.contains(&beginning), "the first {count}");
+            let prefix: Vec<_> = (0..6).map(|number| number < count).collect();
+            assert!(outcomes.contains(&prefix), "the first {count}");
         }
-        assert!(outcomes.iter().any(|left| !left[0] && left[5]), "a later one without an earlier one");
+        assert!(
+            outcomes.iter().any(|left| !left[0] && left[5]),
+            "a later operation can survive without an earlier one"
+        );
     }
 }

@@ -1,4 +1,4 @@
-//! The disk of every moment of a program that works through `runtime::Files`.
+//! Records every disk state of a program that uses `runtime::Files`.
 
 use std::collections::BTreeMap;
 use std::ffi::OsStr;
@@ -6,27 +6,28 @@ use std::io;
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::thread::ThreadId;
 
+use parking_lot::{Mutex, MutexGuard};
 use runtime::{Change, FileOperation, Files, Watch};
 use tempfile::TempDir;
 
-use super::disk::{Disk, Number, ROOT, Taken};
-use super::refusal::Refusal;
+use super::disk::{Disk, InodeNumber, OnConflict, ROOT};
+use super::error::FsError;
 
-/// Enough for any test: the real disk is the one that may be full.
+/// Effectively unlimited.
 const CAPACITY_BYTES: u64 = 1 << 40;
 const FILE_MODE: u16 = 0o600;
 const DIR_MODE: u16 = 0o700;
 
-/// How many changes the disk had seen. Whoever was answered before this was answered before all later changes.
+/// A point in a recording: the number of changes so far.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Moment(usize);
 
-/// Mirrors what happens to a directory through the [`Files`] that it gives, and keeps the disk of every moment.
+/// Mirrors the changes made through [`Recorder::files`] and keeps the disk state after each one.
 ///
-/// What others do to the directory, RocksDB among them, it does not see: for its disk that never was.
+/// Changes made by other means, such as RocksDB's own I/O, are not recorded.
 #[derive(Debug)]
 pub struct Recorder {
     root: PathBuf,
@@ -36,28 +37,28 @@ pub struct Recorder {
 #[derive(Debug)]
 struct State {
     disk: Disk,
-    /// The disk before each change, and what the change was to.
+    /// The disk before each change, and the changed path.
     history: Vec<(Disk, PathBuf)>,
-    /// The syncs that are going on, and how much had happened when they began.
+    /// Syncs in flight, with their thread and the history length at their start.
     syncs: BTreeMap<PathBuf, (ThreadId, usize)>,
 }
 
-/// A directory for a disk to be recorded in or laid out: in memory, if this machine has a directory there. What is to survive is
-/// in the mirror, and there is no need to wait for the syncs of a real disk.
+/// Creates a temporary directory for a recording, in memory if possible. Durability is simulated, so real syncs would
+/// only waste time.
 ///
 /// # Panics
-/// When no temporary directory is to be had.
+/// The directory cannot be created.
 #[must_use]
 pub fn dir() -> TempDir {
     let in_memory = tempfile::tempdir_in("/dev/shm");
-    in_memory.or_else(|_| tempfile::tempdir()).expect("a temporary directory is to be had")
+    in_memory.or_else(|_| tempfile::tempdir()).expect("cannot create a temporary directory")
 }
 
 impl Moment {
-    /// The moment before anything happened.
+    /// The moment before any change.
     pub const FIRST: Self = Self(0);
 
-    /// The moment so many changes later.
+    /// Returns the moment `changes` changes later.
     #[must_use]
     pub const fn later(self, changes: u64) -> Self {
         Self(self.0 + changes as usize)
@@ -65,18 +66,18 @@ impl Moment {
 }
 
 impl Recorder {
-    /// Records what happens in a directory that is empty now.
+    /// Starts recording an empty directory.
     #[must_use]
     pub fn new(root: &Path) -> Arc<Self> {
         Self::of(root, Disk::new(CAPACITY_BYTES))
     }
 
-    /// Lays a disk out in an empty directory, and records what happens to it there: for the second loss of power, in the
-    /// middle of a recovery.
+    /// Writes a disk's contents into an empty directory and starts recording there, for example to lose power again
+    /// during recovery.
     ///
     /// # Errors
-    /// The real disk's.
-    pub fn lay_out(root: &Path, disk: Disk) -> io::Result<Arc<Self>> {
+    /// Writing the real files failed.
+    pub fn materialize(root: &Path, disk: Disk) -> io::Result<Arc<Self>> {
         write_dir(&disk, ROOT, root)?;
         Ok(Self::of(root, disk))
     }
@@ -86,42 +87,42 @@ impl Recorder {
         Arc::new(Self { root: root.to_owned(), state: Mutex::new(state) })
     }
 
-    /// The way to the directory that is recorded.
+    /// Returns the file API whose changes are recorded.
     #[must_use]
     pub fn files(self: &Arc<Self>) -> Files {
         Files::watched(Arc::clone(self) as Arc<dyn Watch>)
     }
 
-    /// Now.
+    /// Returns the current moment.
     #[must_use]
     pub fn now(&self) -> Moment {
         Moment(self.state().history.len())
     }
 
-    /// The disk of a moment, with what was not synced then; the disk of now if the moment is not over.
+    /// Returns the disk at a moment, including unsynced changes. A future moment yields the current disk.
     #[must_use]
     pub fn disk(&self, moment: Moment) -> Disk {
         let state = self.state();
         state.history.get(moment.0).map_or(&state.disk, |(disk, _)| disk).clone()
     }
 
-    /// Every moment from one on.
+    /// Returns all moments from `first` to now.
     pub fn moments_from(&self, first: Moment) -> impl Iterator<Item = Moment> + use<> {
         (first.0..=self.now().0).map(Moment)
     }
 
-    /// Looks whether the directory has each file of the mirror with the same bytes. If not, something happened in a way that
-    /// cannot be recorded, and no conclusion from the recording holds.
+    /// Verifies that the real directory matches the mirror. A mismatch means that an unrecorded change has invalidated
+    /// the recording.
     ///
     /// # Errors
-    /// The first file that differs or cannot be read.
+    /// Names the first file that differs or cannot be read.
     pub fn check_mirror(&self) -> io::Result<()> {
         let disk = self.disk(self.now());
         compare_dir(&disk, ROOT, &self.root)
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 }
 
@@ -143,34 +144,34 @@ impl Watch for Recorder {
         }
         let before = state.disk.clone();
         state.history.push((before, change.path().to_owned()));
-        // A file that lost its name while it was open has no way to come back: what happens to it is of no concern.
+        // Changes to an unlinked open file cannot survive, so `NotFound` is ignored.
         let outcome = mirror(&mut state.disk, change, path, &self.root);
-        debug_assert!(matches!(outcome, Ok(()) | Err(Refusal::NotFound)), "{change:?}: {outcome:?}");
+        debug_assert!(matches!(outcome, Ok(()) | Err(FsError::NotFound)), "{change:?}: {outcome:?}");
     }
 }
 
 impl State {
-    /// A sync is told when it is over. What it covers is certain only if nothing happened to its file meanwhile.
+    /// Syncs are recorded on completion, which is accurate only if the file did not change meanwhile.
     fn check_sync(&mut self, path: &Path) {
         let (thread, begun) = self.syncs.remove(path).unwrap_or((std::thread::current().id(), 0));
         let during = self.history.get(begun..).unwrap_or_default();
         let meanwhile = during.iter().any(|(_, changed)| changed == path || changed.parent() == Some(path));
         assert!(
             thread == std::thread::current().id() && !meanwhile,
-            "{} was changed while it was synced: what of it is safe cannot be told",
+            "{} changed during its sync, so its durable state is unknown",
             path.display()
         );
     }
 }
 
-fn mirror(disk: &mut Disk, change: Change<'_>, path: &Path, root: &Path) -> Result<(), Refusal> {
+fn mirror(disk: &mut Disk, change: Change<'_>, path: &Path, root: &Path) -> Result<(), FsError> {
     match change {
-        Change::MadeDirs(_) => make_dirs(disk, path).map(drop),
+        Change::MadeDirs(_) => create_dirs(disk, path).map(drop),
         Change::Opened(_) => {
-            let (dir, name) = place(disk, path)?;
+            let (dir, name) = split_path(disk, path)?;
             match disk.create(dir, name, FILE_MODE) {
-                Err(Refusal::Exists) => Ok(()),
-                made => made.map(drop),
+                Err(FsError::Exists) => Ok(()),
+                created => created.map(drop),
             }
         }
         Change::Wrote { offset, bytes, .. } => disk.write(find(disk, path)?, offset, bytes),
@@ -178,12 +179,12 @@ fn mirror(disk: &mut Disk, change: Change<'_>, path: &Path, root: &Path) -> Resu
         Change::Punched { offset, length, .. } => disk.punch(find(disk, path)?, offset, length),
         Change::Synced(_) | Change::SyncedDir(_) => disk.sync(find(disk, path)?),
         Change::Renamed { to, .. } => {
-            let to = to.strip_prefix(root).map_err(|_| Refusal::Invalid)?;
-            let (from, to) = (place(disk, path)?, place(disk, to)?);
-            disk.rename(from, to, Taken::Replace)
+            let to = to.strip_prefix(root).map_err(|_| FsError::Invalid)?;
+            let (from, to) = (split_path(disk, path)?, split_path(disk, to)?);
+            disk.rename(from, to, OnConflict::Replace)
         }
         Change::Removed(_) => {
-            let (dir, name) = place(disk, path)?;
+            let (dir, name) = split_path(disk, path)?;
             remove(disk, dir, name)
         }
     }
@@ -193,25 +194,25 @@ fn names(path: &Path) -> impl Iterator<Item = &OsStr> {
     path.iter().filter(|name| name.as_bytes() != b".")
 }
 
-fn find(disk: &Disk, path: &Path) -> Result<Number, Refusal> {
+fn find(disk: &Disk, path: &Path) -> Result<InodeNumber, FsError> {
     names(path).try_fold(ROOT, |dir, name| disk.lookup(dir, name))
 }
 
-/// The directory that a path lies in, and its name there.
-fn place<'p>(disk: &Disk, path: &'p Path) -> Result<(Number, &'p OsStr), Refusal> {
-    let name = path.file_name().ok_or(Refusal::Invalid)?;
+/// Returns a path's parent directory and final name.
+fn split_path<'p>(disk: &Disk, path: &'p Path) -> Result<(InodeNumber, &'p OsStr), FsError> {
+    let name = path.file_name().ok_or(FsError::Invalid)?;
     Ok((find(disk, path.parent().unwrap_or(Path::new("")))?, name))
 }
 
-fn make_dirs(disk: &mut Disk, path: &Path) -> Result<Number, Refusal> {
+fn create_dirs(disk: &mut Disk, path: &Path) -> Result<InodeNumber, FsError> {
     names(path).try_fold(ROOT, |dir, name| match disk.lookup(dir, name) {
-        Err(Refusal::NotFound) => disk.create_directory(dir, name, DIR_MODE),
+        Err(FsError::NotFound) => disk.create_directory(dir, name, DIR_MODE),
         found => found,
     })
 }
 
-/// Removes a file, or a directory with all in it.
-fn remove(disk: &mut Disk, dir: Number, name: &OsStr) -> Result<(), Refusal> {
+/// Removes a file or a directory tree.
+fn remove(disk: &mut Disk, dir: InodeNumber, name: &OsStr) -> Result<(), FsError> {
     let number = disk.lookup(dir, name)?;
     if !disk.status(number)?.is_directory {
         return disk.unlink(dir, name);
@@ -222,7 +223,7 @@ fn remove(disk: &mut Disk, dir: Number, name: &OsStr) -> Result<(), Refusal> {
     disk.remove_directory(dir, name)
 }
 
-fn write_dir(disk: &Disk, dir: Number, path: &Path) -> io::Result<()> {
+fn write_dir(disk: &Disk, dir: InodeNumber, path: &Path) -> io::Result<()> {
     visit(disk, dir, path, &mut |disk, number, path| {
         if disk.status(number).is_ok_and(|status| status.is_directory) {
             std::fs::create_dir(path)?;
@@ -233,33 +234,33 @@ fn write_dir(disk: &Disk, dir: Number, path: &Path) -> io::Result<()> {
     })
 }
 
-fn compare_dir(disk: &Disk, dir: Number, path: &Path) -> io::Result<()> {
+fn compare_dir(disk: &Disk, dir: InodeNumber, path: &Path) -> io::Result<()> {
     visit(disk, dir, path, &mut |disk, number, path| {
         if disk.status(number).is_ok_and(|status| status.is_directory) {
             return std::fs::symlink_metadata(path).map(drop);
         }
         match std::fs::read(path)? == bytes_of(disk, number)? {
             true => Ok(()),
-            false => Err(io::Error::other(format!("{} is not what was recorded", path.display()))),
+            false => Err(io::Error::other(format!("{} differs from the recording", path.display()))),
         }
     })
 }
 
-type Visit<'a> = &'a mut dyn FnMut(&Disk, Number, &Path) -> io::Result<()>;
+type Visit<'a> = &'a mut dyn FnMut(&Disk, InodeNumber, &Path) -> io::Result<()>;
 
-/// Shows each file and directory below a directory with its path, directories before what is in them.
-fn visit(disk: &Disk, dir: Number, path: &Path, show: Visit<'_>) -> io::Result<()> {
+/// Calls `visitor` for everything below a directory, parents first.
+fn visit(disk: &Disk, dir: InodeNumber, path: &Path, visitor: Visit<'_>) -> io::Result<()> {
     for (name, number) in disk.list(dir).map_err(io::Error::other)? {
         let path = path.join(&name);
-        show(disk, number, &path)?;
+        visitor(disk, number, &path)?;
         if disk.status(number).is_ok_and(|status| status.is_directory) {
-            visit(disk, number, &path, show)?;
+            visit(disk, number, &path, visitor)?;
         }
     }
     Ok(())
 }
 
-fn bytes_of(disk: &Disk, number: Number) -> io::Result<Vec<u8>> {
+fn bytes_of(disk: &Disk, number: InodeNumber) -> io::Result<Vec<u8>> {
     disk.read(number, 0, u64::MAX).map_err(io::Error::other)
 }
 
@@ -271,26 +272,26 @@ mod tests {
 
     use super::*;
 
-    /// A number in a file that is to be replaced without ever being lost.
+    /// A strategy for durably replacing a file's value.
     type Save = fn(&Files, &Path, u8) -> Result<(), runtime::FileError>;
 
     const VALUES: u8 = 4;
 
-    /// What a writer promised that a loss of power did not keep: the value that was answered last, and what is there.
-    fn broken_promises(save: Save) -> BTreeSet<(u8, Option<Vec<u8>>)> {
+    /// Returns each durability violation as the last acknowledged value and the content found after a power loss.
+    fn violations(save: Save) -> BTreeSet<(u8, Option<Vec<u8>>)> {
         let dir = dir();
         let path = dir.path().join("value");
         let recorder = Recorder::new(dir.path());
         let files = recorder.files();
-        let mut answered = Vec::new();
+        let mut acknowledged = Vec::new();
         for value in 1..=VALUES {
             save(&files, &path, value).unwrap();
-            answered.push((recorder.now(), value));
+            acknowledged.push((recorder.now(), value));
         }
         recorder.check_mirror().unwrap();
         let mut broken = BTreeSet::new();
         for moment in recorder.moments_from(Moment::FIRST) {
-            let promised = answered.iter().rev().find(|(at, _)| *at <= moment).map_or(0, |(_, value)| *value);
+            let promised = acknowledged.iter().rev().find(|(at, _)| *at <= moment).map_or(0, |(_, value)| *value);
             for seed in 0..60 {
                 let left = recorder.disk(moment).after_power_loss(&Seed::fixed(seed));
                 let found = find(&left, Path::new("value")).ok().map(|file| left.read(file, 0, 9000).unwrap());
@@ -312,36 +313,36 @@ mod tests {
     }
 
     #[test]
-    fn a_careful_writer_keeps_what_it_promised() {
-        assert!(broken_promises(|files, path, value| files.write_atomic(path, &[value; 9000], 0o600)).is_empty());
+    fn atomic_write_is_durable() {
+        assert!(violations(|files, path, value| files.write_atomic(path, &[value; 9000], 0o600)).is_empty());
     }
 
     #[test]
-    fn a_writer_that_does_not_sync_the_directory_after_its_rename_is_caught() {
-        let broken = broken_promises(|files, path, value| {
+    fn detects_missing_directory_sync() {
+        let broken = violations(|files, path, value| {
             write_new(files, path, value)?.sync_data()?;
             files.rename(&path.with_extension("new"), path)
         });
         assert!(broken.contains(&(1, None)), "the file is lost");
-        assert!(broken.contains(&(3, Some(vec![1; 9000]))), "an older one is back");
+        assert!(broken.contains(&(3, Some(vec![1; 9000]))), "an older version reappears");
         let torn = |bytes: &Vec<u8>| bytes.len() != 9000 || bytes.iter().any(|byte| *byte != bytes[0]);
-        assert!(!broken.iter().any(|(_, found)| found.as_ref().is_some_and(torn)), "but each is whole");
+        assert!(!broken.iter().any(|(_, found)| found.as_ref().is_some_and(torn)), "no version is torn");
     }
 
     #[test]
-    fn a_writer_that_does_not_sync_the_file_before_its_rename_is_caught() {
-        let broken = broken_promises(|files, path, value| {
+    fn detects_missing_file_sync() {
+        let broken = violations(|files, path, value| {
             write_new(files, path, value)?;
             files.rename(&path.with_extension("new"), path)?;
             files.sync_dir(path.parent().unwrap_or(path))
         });
-        assert!(broken.iter().any(|(_, found)| *found == Some(Vec::new())), "the classic: an empty file");
-        assert!(broken.iter().any(|(_, found)| *found == Some(vec![0; 9000])), "and one of zeros");
+        assert!(broken.iter().any(|(_, found)| *found == Some(Vec::new())), "an empty file");
+        assert!(broken.iter().any(|(_, found)| *found == Some(vec![0; 9000])), "a zero-filled file");
     }
 
     #[test]
-    fn a_writer_in_place_is_caught() {
-        let broken = broken_promises(|files, path, value| {
+    fn detects_in_place_write() {
+        let broken = violations(|files, path, value| {
             let file = files.open_write(path)?;
             file.write_all_at(0, &[value; 9000])?;
             file.sync_data()?;
@@ -352,7 +353,7 @@ mod tests {
     }
 
     #[test]
-    fn directories_that_were_made_survive_with_what_is_synced_in_them() {
+    fn created_directories_survive_with_synced_contents() {
         let root = dir();
         let recorder = Recorder::new(root.path());
         let deep = root.path().join("a/b/c");
@@ -365,14 +366,14 @@ mod tests {
     }
 
     #[test]
-    fn directories_that_a_killed_process_has_made_survive_once_the_next_one_counts_on_them() {
+    fn directories_left_by_killed_process_are_synced_by_next() {
         let first = dir();
         let recorder = Recorder::new(first.path());
         recorder.files().create_dirs(&first.path().join("a/b/c")).unwrap();
         for moment in recorder.moments_from(Moment::FIRST) {
             for seed in 0..20 {
                 let root = dir();
-                let next = Recorder::lay_out(root.path(), recorder.disk(moment)).unwrap();
+                let next = Recorder::materialize(root.path(), recorder.disk(moment)).unwrap();
                 let deep = root.path().join("a/b/c");
                 next.files().create_dirs(&deep).unwrap();
                 next.files().write_atomic(&deep.join("file"), b"kept", 0o600).unwrap();
@@ -383,7 +384,7 @@ mod tests {
     }
 
     #[test]
-    fn a_disk_is_laid_out_as_it_was_recorded() {
+    fn materialized_disk_matches_recording() {
         let (before, after) = (dir(), dir());
         let recorder = Recorder::new(before.path());
         let files = recorder.files();
@@ -399,7 +400,7 @@ mod tests {
         files.rename(&before.path().join("a"), &before.path().join("z")).unwrap();
         recorder.check_mirror().unwrap();
 
-        let again = Recorder::lay_out(after.path(), recorder.disk(recorder.now())).unwrap();
+        let again = Recorder::materialize(after.path(), recorder.disk(recorder.now())).unwrap();
         again.check_mirror().unwrap();
         let bytes = again.files().read(&after.path().join("z/b/file")).unwrap();
         assert_eq!((bytes.len(), &bytes[..4096], &bytes[4999..]), (5006, &[0; 4096][..], &b"\x07behind"[..]));

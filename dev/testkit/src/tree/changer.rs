@@ -1,4 +1,4 @@
-//! Changes a tree as a day's work would.
+//! Applies random changes to a tree.
 
 use std::ffi::OsString;
 use std::fmt;
@@ -9,47 +9,47 @@ use std::path::{Path, PathBuf};
 
 use runtime::Seed;
 
-use super::{content, maker};
+use super::{content, generator};
 use crate::error::{Context, FileOperation, TestkitError};
 use crate::inode;
 
-/// One thing that was done, and to which path.
+/// One applied change.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Change {
-    /// What.
+    /// The kind of change.
     pub kind: ChangeKind,
-    /// The path, as it was called before.
+    /// The affected path, before the change.
     pub path: PathBuf,
 }
 
-/// What can be done to a tree.
+/// A kind of change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ChangeKind {
-    /// A new file.
+    /// A file was created.
     New,
-    /// Bytes overwritten in the middle of a file.
+    /// Part of a file was overwritten.
     Edited,
-    /// Bytes added at its end.
+    /// A file was appended to.
     Appended,
-    /// Bytes cut off its end.
+    /// A file was truncated.
     Truncated,
-    /// A file under another name in another directory.
+    /// A file was moved.
     RenamedFile,
-    /// A directory under another name, with everything in it.
+    /// A directory was renamed.
     RenamedDirectory,
-    /// A file gone.
+    /// A file was deleted.
     DeletedFile,
-    /// A directory gone, with everything in it.
+    /// A directory tree was deleted.
     DeletedDirectory,
-    /// Other permissions.
+    /// Permissions were changed.
     Mode,
-    /// Another owner, where this process may do that.
+    /// The owner was changed, if running as root.
     Owner,
-    /// Another time.
+    /// The mtime was changed.
     Time,
-    /// An extended attribute set.
+    /// An extended attribute was set.
     Xattr,
-    /// A further name of a file.
+    /// A hard link was created.
     HardLink,
 }
 
@@ -75,18 +75,17 @@ impl fmt::Display for Change {
     }
 }
 
-/// Makes `count` changes below `root` and tells them. Every kind comes in turn, so thirteen show all of them, as far as
-/// the tree has something to change.
+/// Applies up to `count` changes below `root` and returns them. Cycles through all thirteen kinds, skipping those for
+/// which the tree has no target.
 ///
 /// # Errors
-///
-/// What the operating system refused.
+/// A system call failed.
 pub fn change(root: &Path, count: u64, seed: &Seed) -> Result<Vec<Change>, TestkitError> {
-    let mut changer = Changer { seed, root, directories: Vec::new(), files: Vec::new(), made: 0 };
-    changer.look_again()?;
+    let mut changer = Changer { seed, root, directories: Vec::new(), files: Vec::new(), counter: 0 };
+    changer.rescan()?;
     let mut changes = Vec::new();
     for kind in KINDS.iter().cycle().copied().take(usize::try_from(count).unwrap_or(usize::MAX)) {
-        if let Some(path) = changer.one(kind)? {
+        if let Some(path) = changer.apply(kind)? {
             changes.push(Change { kind, path: path.strip_prefix(root).unwrap_or(&path).to_owned() });
         }
     }
@@ -96,23 +95,23 @@ pub fn change(root: &Path, count: u64, seed: &Seed) -> Result<Vec<Change>, Testk
 struct Changer<'a> {
     seed: &'a Seed,
     root: &'a Path,
-    /// Without the root.
+    /// Excludes the root.
     directories: Vec<PathBuf>,
     files: Vec<PathBuf>,
-    made: u64,
+    counter: u64,
 }
 
 impl Changer<'_> {
-    /// Does one thing, or nothing if the tree has no file or directory for it.
-    fn one(&mut self, kind: ChangeKind) -> Result<Option<PathBuf>, TestkitError> {
+    /// Applies one change, unless the tree has no target for it.
+    fn apply(&mut self, kind: ChangeKind) -> Result<Option<PathBuf>, TestkitError> {
         match kind {
             ChangeKind::New => self.create().map(Some),
-            ChangeKind::RenamedDirectory | ChangeKind::DeletedDirectory => self.one_directory(kind),
-            _ => self.one_file(kind),
+            ChangeKind::RenamedDirectory | ChangeKind::DeletedDirectory => self.change_directory(kind),
+            _ => self.change_file(kind),
         }
     }
 
-    fn one_file(&mut self, kind: ChangeKind) -> Result<Option<PathBuf>, TestkitError> {
+    fn change_file(&mut self, kind: ChangeKind) -> Result<Option<PathBuf>, TestkitError> {
         if self.files.is_empty() {
             return Ok(None);
         }
@@ -135,15 +134,15 @@ impl Changer<'_> {
                 fs::remove_file(&path).context(FileOperation::Remove, &path)?;
                 self.files.swap_remove(index);
             }
-            ChangeKind::Owner => maker::describe_owner(&path, self.seed)?,
-            ChangeKind::Time => maker::describe_time(&path, self.seed)?,
+            ChangeKind::Owner => generator::randomize_owner(&path, self.seed)?,
+            ChangeKind::Time => generator::randomize_time(&path, self.seed)?,
             ChangeKind::Xattr => inode::set_xattr(&path, "user.changed", &self.seed.bytes::<16>())?,
             _ => inode::set_mode(&path, inode::mode(&inode::inspect(&path)?) ^ 0o011)?,
         }
         Ok(Some(path))
     }
 
-    fn one_directory(&mut self, kind: ChangeKind) -> Result<Option<PathBuf>, TestkitError> {
+    fn change_directory(&mut self, kind: ChangeKind) -> Result<Option<PathBuf>, TestkitError> {
         if self.directories.is_empty() {
             return Ok(None);
         }
@@ -153,11 +152,11 @@ impl Changer<'_> {
         if kind == ChangeKind::DeletedDirectory {
             fs::remove_dir_all(&path).context(FileOperation::Remove, &path)?;
         } else {
-            self.made += 1;
-            let name = OsString::from(format!("moved directory {}", self.made));
+            self.counter += 1;
+            let name = OsString::from(format!("moved directory {}", self.counter));
             fs::rename(&path, path.with_file_name(name)).context(FileOperation::Rename, &path)?;
         }
-        self.look_again()?;
+        self.rescan()?;
         Ok(Some(path))
     }
 
@@ -165,7 +164,7 @@ impl Changer<'_> {
         let path = self.new_path("new");
         let length = content::length(self.seed, 4 << 20);
         fs::write(&path, content::bytes(self.seed, length)).context(FileOperation::Write, &path)?;
-        maker::describe(&path, self.seed)?;
+        generator::randomize_file(&path, self.seed)?;
         self.files.push(path.clone());
         Ok(path)
     }
@@ -182,19 +181,19 @@ impl Changer<'_> {
         outcome.context(FileOperation::Write, path)
     }
 
-    /// A path that is free, in any directory.
+    /// Returns an unused path in a random directory.
     fn new_path(&mut self, word: &str) -> PathBuf {
-        self.made += 1;
+        self.counter += 1;
         let index = self.index_below(self.directories.len() + 1);
-        self.directories.get(index).map_or(self.root, PathBuf::as_path).join(format!("{word} {}", self.made))
+        self.directories.get(index).map_or(self.root, PathBuf::as_path).join(format!("{word} {}", self.counter))
     }
 
     fn index_below(&self, count: usize) -> usize {
         usize::try_from(self.seed.below(count as u64)).unwrap_or_default()
     }
 
-    /// Lists the tree, in an order that depends on nothing but names.
-    fn look_again(&mut self) -> Result<(), TestkitError> {
+    /// Lists the tree in a deterministic order.
+    fn rescan(&mut self) -> Result<(), TestkitError> {
         self.directories.clear();
         self.files.clear();
         let mut pending = vec![self.root.to_owned()];
@@ -224,7 +223,7 @@ mod tests {
     use crate::tree::{TreeOptions, make};
 
     #[test]
-    fn every_kind_of_change_happens_and_the_comparison_sees_them() {
+    fn all_change_kinds_are_applied_and_detected() {
         let dir = tempfile::tempdir().unwrap();
         let seed = crate::seed();
         let number = seed.u64();

@@ -1,4 +1,4 @@
-//! What is in the files of a made tree.
+//! Generates file content.
 
 use std::fs::File;
 use std::os::unix::fs::FileExt;
@@ -11,10 +11,10 @@ use crate::error::{Context, FileOperation, TestkitError};
 const KIB: u64 = 1024;
 const MIB: u64 = 1024 * KIB;
 
-/// Lengths on both sides of the borders that the product knows: inline data, bundles, blocks, frames.
-const BORDERS: [u64; 7] = [4 * KIB, 64 * KIB, 128 * KIB, 256 * KIB, MIB, 4 * MIB, 5 * MIB];
+/// The product's size thresholds: inline data, frames, bundles and blocks.
+const THRESHOLDS: [u64; 7] = [4 * KIB, 64 * KIB, 128 * KIB, 256 * KIB, MIB, 4 * MIB, 5 * MIB];
 
-/// A length for a new file of at most `length_max` bytes: mostly small, sometimes one off a border.
+/// Returns a random length up to `length_max`: usually small, sometimes within one byte of a threshold.
 pub(super) fn length(seed: &Seed, length_max: u64) -> u64 {
     let length = match seed.below(20) {
         0 => 0,
@@ -24,15 +24,15 @@ pub(super) fn length(seed: &Seed, length_max: u64) -> u64 {
         17 => seed.below(6 * MIB),
         _ => {
             let pick = usize::try_from(seed.below(7)).unwrap_or_default();
-            BORDERS.get(pick).copied().unwrap_or(MIB) - 1 + seed.below(3)
+            THRESHOLDS.get(pick).copied().unwrap_or(MIB) - 1 + seed.below(3)
         }
     };
     length.min(length_max)
 }
 
-/// Bytes that compress as real files do: some not at all, some well, some to nothing.
+/// Returns bytes that are incompressible, text-like or all zeros.
 pub(super) fn bytes(seed: &Seed, length: u64) -> Vec<u8> {
-    let mut bytes = vec![0; usize::try_from(length).expect("a made file fits in memory")];
+    let mut bytes = vec![0; usize::try_from(length).expect("a generated file fits in memory")];
     match seed.below(5) {
         0 => {}
         1 | 2 => seed.fill(&mut bytes),
@@ -47,7 +47,7 @@ pub(super) fn bytes(seed: &Seed, length: u64) -> Vec<u8> {
     bytes
 }
 
-/// Writes a file of the given length that is mostly holes, and gives back how many bytes of data it has.
+/// Writes a mostly sparse file and returns the number of data bytes written.
 pub(super) fn write_sparse(path: &Path, seed: &Seed, length: u64) -> Result<u64, TestkitError> {
     let file = File::create_new(path).context(FileOperation::Create, path)?;
     file.set_len(length).context(FileOperation::Write, path)?;
@@ -55,7 +55,7 @@ pub(super) fn write_sparse(path: &Path, seed: &Seed, length: u64) -> Result<u64,
     for _ in 0..seed.below(4) {
         let offset = seed.below(length);
         let mut data = bytes(seed, seed.below(96 * KIB).min(length - offset));
-        // Zeros that are data are told from holes by their allocation only; keep the two apart here.
+        // Avoid zero bytes, so that data is distinguishable from holes by content.
         data.iter_mut().for_each(|byte| *byte |= 1);
         file.write_all_at(&data, offset).context(FileOperation::Write, path)?;
         written += data.len() as u64;

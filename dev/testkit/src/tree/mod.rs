@@ -1,9 +1,9 @@
-//! Directory trees from a seed: made, and changed.
+//! Generates and modifies directory trees from a seed.
 
 mod changer;
 mod content;
-mod maker;
+mod generator;
 mod names;
 
 pub use changer::{Change, change};
-pub use maker::{TreeOptions, TreeSummary, make};
+pub use generator::{TreeOptions, TreeSummary, make};

@@ -1,4 +1,4 @@
-//! Names that a file system allows and programs trip over.
+//! Valid file names that often break programs.
 
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStringExt;
@@ -8,12 +8,12 @@ use runtime::Seed;
 /// The longest name of a directory entry on Linux, in bytes.
 const NAME_LENGTH_MAX: usize = 255;
 
-/// A name for entry number `number` of its directory; the number makes it unique there.
+/// Returns a random name, made unique by `number`.
 pub(super) fn name(number: u64, seed: &Seed) -> OsString {
     let plain = format!("{number:05}");
     let bytes = match seed.below(16) {
         0 => format!("größe {plain} 日本語.txt").into_bytes(),
-        // The same word in both forms of Unicode: two names that look alike and are not.
+        // The same word in NFD and NFC: distinct names that look identical.
         1 => format!("{plain}-cafe\u{301}").into_bytes(),
         2 => format!("{plain}-caf\u{e9}").into_bytes(),
         3 => [b"\xff\xfe\x80-".as_slice(), plain.as_bytes()].concat(),

@@ -1,12 +1,12 @@
 //! Nominates the inodes whose rows may differ from the base, and groups them into work units.
 //!
 //! Without a base, a walk of the set nominates everything. With one, the change index nominates changed inodes, and the
-//! files that the base could not read are added. An unchanged inode can enter or leave the set too, but only in a
-//! directory that was *rescoped*: moved, tagged as a cache, or affected by a new definition. Just those are walked.
+//! files that the base could not read are added. An unchanged inode can also enter or leave the set, but only below a
+//! *rescoped* directory: one that was moved, tagged as a cache, or affected by a new definition. Only those are walked.
 //!
-//! No inode is nominated twice, although none is remembered: walks skip what the index covers, and take a hard-linked
-//! file at the first affected name. The same snapshots give the same units, so a new coordinator can skip finished ones.
-//! Workers find the actual differences.
+//! No inode is nominated twice, without keeping a visited set: walks skip what the index covers, and take a hard-linked
+//! file at its first affected name. The same snapshots yield the same units, so a new coordinator can skip finished
+//! ones. Workers compute the actual differences.
 
 use std::collections::BTreeSet;
 
@@ -14,30 +14,29 @@ use namespace::{Failure, View};
 use types::{FileKind, Job, Lin, Name, NodeId, Policy};
 
 use super::walk::{Descent, Visit, walk};
-use super::{CutOptions, Cutter, Holders, Nomination, PlanError, Unit};
-use crate::set::{Membership, if_there, resolve_roots};
+use super::{Membership, Nomination, PlanError, ReplicaMap, Unit, UnitBuilder, UnitOptions, optional, resolve_roots};
 
-/// Rows of the change index that are read at a time.
+/// Change index rows read per page.
 const PAGE: usize = 4096;
-/// Nominations that are sorted together: some 32 MiB.
-const CHUNK: usize = 1 << 18;
+/// Nominations sorted per batch: about 32 MiB.
+const BATCH: usize = 1 << 18;
 
-/// What a plan found.
+/// Statistics of a plan.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct PlanTotals {
-    /// LINs that were nominated.
+    /// Inodes nominated.
     pub lins: u64,
-    /// Units.
+    /// Units planned.
     pub units: u64,
-    /// Bytes of content in the units.
+    /// Content bytes in those units.
     pub bytes: u64,
-    /// LINs that entered the set since the base; without one all that are in it.
+    /// Inodes that entered the set since the base; all of them for a full backup.
     pub lins_entered: u64,
-    /// LINs that left the set since the base, because they were removed or moved out of it.
+    /// Inodes that were deleted or moved out of the set since the base.
     pub lins_left: u64,
 }
 
-/// Makes the plan of one job. Its calls block.
+/// Plans one job. All calls block.
 pub struct Planner<'a> {
     now: Membership,
     base: Option<Membership>,
@@ -46,14 +45,14 @@ pub struct Planner<'a> {
     retries: BTreeSet<Lin>,
     changes: View,
     job: Job,
-    holders: Holders,
-    cutter: Cutter,
-    chunk: Vec<Candidate>,
+    replicas: ReplicaMap,
+    builder: UnitBuilder,
+    batch: Vec<Candidate>,
     totals: PlanTotals,
     emit: &'a mut dyn FnMut(Unit) -> Result<(), PlanError>,
 }
 
-/// A nomination with its place in directory order.
+/// A nomination, ordered by parent directory and name.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Candidate {
     link: Option<(Lin, Name)>,
@@ -62,7 +61,7 @@ struct Candidate {
 }
 
 impl<'a> Planner<'a> {
-    /// Prepares the plan of a job over one view, which must see the job; units are given to `emit`.
+    /// Creates a planner that passes units to `emit`. `view` must include the job.
     ///
     /// # Errors
     /// [`PlanError::MissingRoot`], or the store failed.
@@ -70,7 +69,7 @@ impl<'a> Planner<'a> {
         view: &View,
         job: &Job,
         policy: &Policy,
-        options: CutOptions,
+        options: UnitOptions,
         emit: &'a mut dyn FnMut(Unit) -> Result<(), PlanError>,
     ) -> Result<Self, PlanError> {
         let (now, base) = Membership::of_job(view, job, policy)?;
@@ -83,25 +82,25 @@ impl<'a> Planner<'a> {
             base,
             changes: view.clone(),
             job: job.clone(),
-            holders: Holders::load(view)?,
-            cutter: Cutter::new(options, &nodes),
-            chunk: Vec::new(),
+            replicas: ReplicaMap::load(view)?,
+            builder: UnitBuilder::new(options, &nodes),
+            batch: Vec::new(),
             totals: PlanTotals::default(),
             emit,
         })
     }
 
-    /// Makes the plan.
+    /// Emits all units.
     ///
     /// # Errors
-    /// Those of `emit`, or the store failed.
+    /// `emit` or the store failed.
     pub fn run(mut self) -> Result<PlanTotals, PlanError> {
         match self.base.take() {
             Some(mut base) => self.nominate_differences(&mut base)?,
             None => walk(&self.now.view().clone(), Lin::ROOT, |found| self.nominate_member(found))?,
         }
-        let Self { cutter, mut totals, emit, .. } = self;
-        if let Some(unit) = cutter.finish() {
+        let Self { builder, mut totals, emit, .. } = self;
+        if let Some(unit) = builder.finish() {
             totals.count(&unit);
             emit(unit)?;
         }
@@ -111,15 +110,15 @@ impl<'a> Planner<'a> {
     /// Visits an entry during a full backup.
     fn nominate_member(&mut self, found: &Visit) -> Result<Descent, PlanError> {
         if let Some((parent, name)) = &found.link
-            && !self.now.holds_entry(*parent, name, found.lin)?
+            && !self.now.contains_entry(*parent, name, found.lin)?
         {
-            return Ok(Descent::Past);
+            return Ok(Descent::Skip);
         }
         let attributes = self.now.view().attributes(found.lin)?;
         let is_hard_linked = found.kind != FileKind::Directory && attributes.nlink > 1;
         if !is_hard_linked || self.now.links(found.lin)?.first() == found.link.as_ref() {
             self.totals.count_move(false, true);
-            self.cut(found.lin, if found.kind == FileKind::File { attributes.size } else { 0 })?;
+            self.push(found.lin, if found.kind == FileKind::File { attributes.size } else { 0 })?;
         }
         Ok(Descent::Into)
     }
@@ -148,7 +147,7 @@ impl<'a> Planner<'a> {
             }
             after = page.next;
             if after.is_none() {
-                return self.cut_chunk();
+                return self.flush_batch();
             }
         }
     }
@@ -166,7 +165,7 @@ impl<'a> Planner<'a> {
         self.nominate(base, lin)?;
         // A directory that was created or removed has no unchanged entries.
         let is_directory = |view: &View| {
-            let attributes = if_there(view.attributes(lin))?;
+            let attributes = optional(view.attributes(lin))?;
             Ok::<_, Failure>(attributes.is_some_and(|found| found.kind == FileKind::Directory && found.nlink > 0))
         };
         if is_directory(base.view())? && is_directory(self.now.view())? && self.is_rescoped(base, lin)? {
@@ -179,24 +178,25 @@ impl<'a> Planner<'a> {
     fn nominate_affected(&mut self, base: &mut Membership, found: &Visit) -> Result<Descent, PlanError> {
         let Visit { lin, kind, link: Some(ref link) } = *found else { return Ok(Descent::Into) };
         if self.has_changed(base, lin)? || self.retries.contains(&lin) {
-            return Ok(Descent::Past);
+            return Ok(Descent::Skip);
         }
         let is_directory = kind == FileKind::Directory;
-        let is_affected = if base.holds_entry(link.0, &link.1, lin)? == self.now.holds_entry(link.0, &link.1, lin)? {
-            is_directory && base.holds_all_entries(lin)? != self.now.holds_all_entries(lin)?
-        } else {
-            let [before, now] = [base.links(lin)?, self.now.links(lin)?].map(BTreeSet::from_iter);
-            before.symmetric_difference(&now).next() == Some(link)
-        };
+        let is_affected =
+            if base.contains_entry(link.0, &link.1, lin)? == self.now.contains_entry(link.0, &link.1, lin)? {
+                is_directory && base.contains_all_entries(lin)? != self.now.contains_all_entries(lin)?
+            } else {
+                let [before, now] = [base.links(lin)?, self.now.links(lin)?].map(BTreeSet::from_iter);
+                before.symmetric_difference(&now).next() == Some(link)
+            };
         if is_affected {
             self.nominate(base, lin)?;
         }
-        Ok(if is_directory && self.is_rescoped(base, lin)? { Descent::Into } else { Descent::Past })
+        Ok(if is_directory && self.is_rescoped(base, lin)? { Descent::Into } else { Descent::Skip })
     }
 
-    /// Whether the change index lists the inode.
+    /// Returns whether the change index lists the inode.
     fn has_changed(&self, base: &Membership, lin: Lin) -> Result<bool, Failure> {
-        let revision = |view: &View| Ok::<_, Failure>(if_there(view.file(lin))?.map(|file| file.changed));
+        let revision = |view: &View| Ok::<_, Failure>(optional(view.file(lin))?.map(|file| file.changed));
         Ok(revision(base.view())? != revision(self.now.view())?)
     }
 
@@ -213,22 +213,22 @@ impl<'a> Planner<'a> {
         if link.is_none() && lin != Lin::ROOT {
             return Ok(());
         }
-        let attributes = if_there(self.now.view().attributes(lin))?;
+        let attributes = optional(self.now.view().attributes(lin))?;
         let file = attributes.filter(|attributes| attributes.kind == FileKind::File);
-        self.chunk.push(Candidate { link, lin, bytes: file.map_or(0, |attributes| attributes.size) });
-        if self.chunk.len() >= CHUNK { self.cut_chunk() } else { Ok(()) }
+        self.batch.push(Candidate { link, lin, bytes: file.map_or(0, |attributes| attributes.size) });
+        if self.batch.len() >= BATCH { self.flush_batch() } else { Ok(()) }
     }
 
-    fn cut_chunk(&mut self) -> Result<(), PlanError> {
-        let mut chunk = std::mem::take(&mut self.chunk);
-        chunk.sort_unstable();
-        chunk.into_iter().try_for_each(|candidate| self.cut(candidate.lin, candidate.bytes))
+    fn flush_batch(&mut self) -> Result<(), PlanError> {
+        let mut batch = std::mem::take(&mut self.batch);
+        batch.sort_unstable();
+        batch.into_iter().try_for_each(|candidate| self.push(candidate.lin, candidate.bytes))
     }
 
-    fn cut(&mut self, lin: Lin, bytes: u64) -> Result<(), PlanError> {
-        let holders = if bytes == 0 { Vec::new() } else { self.holders.of(self.now.view(), lin)? };
+    fn push(&mut self, lin: Lin, bytes: u64) -> Result<(), PlanError> {
+        let replicas = if bytes == 0 { Vec::new() } else { self.replicas.of(self.now.view(), lin)? };
         self.totals.lins += 1;
-        for unit in self.cutter.push(&Nomination { lin, bytes, holders }) {
+        for unit in self.builder.push(&Nomination { lin, bytes, replicas }) {
             self.totals.count(&unit);
             (self.emit)(unit)?;
         }
@@ -237,7 +237,7 @@ impl<'a> Planner<'a> {
 }
 
 impl PlanTotals {
-    /// The number of inodes in the set, given their number at the base.
+    /// Returns the number of inodes in the set, given their number at the base.
     #[must_use]
     pub const fn lins_in_set(&self, at_base: u64) -> u64 {
         at_base.saturating_add(self.lins_entered).saturating_sub(self.lins_left)

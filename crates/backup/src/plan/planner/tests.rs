@@ -1,4 +1,4 @@
-//! Plans over a real store: what is nominated, and what is not.
+//! Planner tests against a real store.
 
 use std::collections::BTreeSet;
 
@@ -8,8 +8,8 @@ use types::{
 };
 
 use super::Planner;
-use crate::plan::{CutOptions, Item, PlanError, Unit};
-use crate::world::World;
+use crate::fixture::Fixture;
+use crate::plan::{Item, PlanError, Unit, UnitOptions};
 
 fn job(base: Option<SnapshotId>, snapshot: SnapshotId) -> Job {
     Job {
@@ -33,7 +33,7 @@ fn job(base: Option<SnapshotId>, snapshot: SnapshotId) -> Job {
     }
 }
 
-fn units(world: &World, roots: &[&str], job: &Job, options: CutOptions) -> Result<Vec<Unit>, PlanError> {
+fn units(fixture: &Fixture, roots: &[&str], job: &Job, options: UnitOptions) -> Result<Vec<Unit>, PlanError> {
     let mut units = Vec::new();
     let mut emit = |unit| {
         units.push(unit);
@@ -44,12 +44,12 @@ fn units(world: &World, roots: &[&str], job: &Job, options: CutOptions) -> Resul
         definition: SetDefinition { paths: policy.spec.definition.paths.clone(), ..job.definition.clone() },
         ..job.clone()
     };
-    Planner::new(&world.view(), &job, &policy, options, &mut emit)?.run()?;
+    Planner::new(&fixture.view(), &job, &policy, options, &mut emit)?.run()?;
     Ok(units)
 }
 
-fn nominated(world: &World, roots: &[&str], base: Option<SnapshotId>, snapshot: SnapshotId) -> Vec<Lin> {
-    let units = units(world, roots, &job(base, snapshot), CutOptions::default()).unwrap();
+fn nominated(fixture: &Fixture, roots: &[&str], base: Option<SnapshotId>, snapshot: SnapshotId) -> Vec<Lin> {
+    let units = units(fixture, roots, &job(base, snapshot), UnitOptions::default()).unwrap();
     units.into_iter().flat_map(|unit| unit.items).map(|item| item.lin).collect()
 }
 
@@ -58,182 +58,182 @@ fn set(lins: &[Lin]) -> BTreeSet<Lin> {
 }
 
 #[test]
-fn without_a_base_all_of_the_set_is_nominated_once_in_directory_order() {
-    let mut world = World::new();
-    let (inside, outside) = (world.mkdir(Lin::ROOT, "in"), world.mkdir(Lin::ROOT, "out"));
-    let b = world.mkdir(inside, "b");
-    let below = world.file(b, "x", b"1");
-    let a = world.file(inside, "a", b"2");
-    world.file(outside, "no", b"3");
-    world.link(a, b, "also");
-    world.link(a, outside, "half");
-    let snapshot = world.snapshot("s");
-    assert_eq!(nominated(&world, &["/in"], None, snapshot), [Lin::ROOT, inside, a, b, below]);
+fn full_backup_nominates_set_once_in_directory_order() {
+    let mut fixture = Fixture::new();
+    let (inside, outside) = (fixture.mkdir(Lin::ROOT, "in"), fixture.mkdir(Lin::ROOT, "out"));
+    let b = fixture.mkdir(inside, "b");
+    let below = fixture.file(b, "x", b"1");
+    let a = fixture.file(inside, "a", b"2");
+    fixture.file(outside, "no", b"3");
+    fixture.link(a, b, "also");
+    fixture.link(a, outside, "half");
+    let snapshot = fixture.snapshot("s");
+    assert_eq!(nominated(&fixture, &["/in"], None, snapshot), [Lin::ROOT, inside, a, b, below]);
 }
 
 #[test]
-fn a_set_of_several_roots_takes_what_they_share_once() {
-    let mut world = World::new();
-    let a = world.mkdir(Lin::ROOT, "a");
-    let b = world.mkdir(a, "b");
-    let file = world.file(b, "f", b"1");
-    let alone = world.file(Lin::ROOT, "alone", b"2");
-    let snapshot = world.snapshot("s");
-    let all = nominated(&world, &["/a/b", "/a", "/alone"], None, snapshot);
+fn overlapping_roots_are_nominated_once() {
+    let mut fixture = Fixture::new();
+    let a = fixture.mkdir(Lin::ROOT, "a");
+    let b = fixture.mkdir(a, "b");
+    let file = fixture.file(b, "f", b"1");
+    let alone = fixture.file(Lin::ROOT, "alone", b"2");
+    let snapshot = fixture.snapshot("s");
+    let all = nominated(&fixture, &["/a/b", "/a", "/alone"], None, snapshot);
     assert_eq!(set(&all), set(&[Lin::ROOT, a, b, file, alone]));
     assert_eq!(all.len(), 5);
 }
 
 #[test]
-fn with_a_base_only_what_changed_within_the_set_is_nominated() {
-    let mut world = World::new();
-    let (inside, outside) = (world.mkdir(Lin::ROOT, "in"), world.mkdir(Lin::ROOT, "out"));
-    let kept = world.file(inside, "kept", b"1");
-    let changed = world.file(inside, "changed", b"1");
-    let gone = world.file(inside, "gone", b"1");
-    let other = world.file(outside, "other", b"1");
-    let base = world.snapshot("base");
-    world.chmod(changed, 0o600);
-    world.chmod(other, 0o600);
-    world.remove(inside, "gone", Removal::NotDirectory);
-    let new = world.create(inside, "new", FileKind::Symlink, Content::Empty, 0);
-    let fleeting = world.file(inside, "fleeting", b"1");
-    world.remove(inside, "fleeting", Removal::NotDirectory);
-    let snapshot = world.snapshot("s");
-    world.chmod(kept, 0o600);
-    let lins = set(&nominated(&world, &["/in"], Some(base), snapshot));
+fn incremental_nominates_only_changes_in_set() {
+    let mut fixture = Fixture::new();
+    let (inside, outside) = (fixture.mkdir(Lin::ROOT, "in"), fixture.mkdir(Lin::ROOT, "out"));
+    let kept = fixture.file(inside, "kept", b"1");
+    let changed = fixture.file(inside, "changed", b"1");
+    let gone = fixture.file(inside, "gone", b"1");
+    let other = fixture.file(outside, "other", b"1");
+    let base = fixture.snapshot("base");
+    fixture.chmod(changed, 0o600);
+    fixture.chmod(other, 0o600);
+    fixture.remove(inside, "gone", Removal::NotDirectory);
+    let new = fixture.create(inside, "new", FileKind::Symlink, Content::Empty, 0);
+    let temporary = fixture.file(inside, "fleeting", b"1");
+    fixture.remove(inside, "fleeting", Removal::NotDirectory);
+    let snapshot = fixture.snapshot("s");
+    fixture.chmod(kept, 0o600);
+    let lins = set(&nominated(&fixture, &["/in"], Some(base), snapshot));
     assert_eq!(lins, set(&[inside, changed, gone, new]));
-    assert!(!lins.contains(&fleeting));
+    assert!(!lins.contains(&temporary));
 }
 
 #[test]
-fn a_directory_that_enters_or_leaves_the_set_brings_all_below_it() {
-    let mut world = World::new();
-    let (inside, outside) = (world.mkdir(Lin::ROOT, "in"), world.mkdir(Lin::ROOT, "out"));
-    let entering = world.mkdir(outside, "entering");
-    let entering_below = world.mkdir(entering, "d");
-    let entering_file = world.file(entering_below, "f", b"1");
-    let leaving = world.mkdir(inside, "leaving");
-    let leaving_file = world.file(leaving, "f", b"1");
-    let staying = world.mkdir(inside, "staying");
-    let staying_file = world.file(staying, "f", b"1");
-    let base = world.snapshot("base");
-    world.rename(outside, "entering", inside, "entered");
-    world.rename(inside, "leaving", outside, "left");
-    world.rename(inside, "staying", inside, "stayed");
-    let snapshot = world.snapshot("s");
-    let lins = set(&nominated(&world, &["/in"], Some(base), snapshot));
+fn directory_crossing_set_boundary_nominates_subtree() {
+    let mut fixture = Fixture::new();
+    let (inside, outside) = (fixture.mkdir(Lin::ROOT, "in"), fixture.mkdir(Lin::ROOT, "out"));
+    let entering = fixture.mkdir(outside, "entering");
+    let entering_below = fixture.mkdir(entering, "d");
+    let entering_file = fixture.file(entering_below, "f", b"1");
+    let leaving = fixture.mkdir(inside, "leaving");
+    let leaving_file = fixture.file(leaving, "f", b"1");
+    let staying = fixture.mkdir(inside, "staying");
+    let staying_file = fixture.file(staying, "f", b"1");
+    let base = fixture.snapshot("base");
+    fixture.rename(outside, "entering", inside, "entered");
+    fixture.rename(inside, "leaving", outside, "left");
+    fixture.rename(inside, "staying", inside, "stayed");
+    let snapshot = fixture.snapshot("s");
+    let lins = set(&nominated(&fixture, &["/in"], Some(base), snapshot));
     assert_eq!(lins, set(&[inside, entering, entering_below, entering_file, leaving, leaving_file, staying]));
     assert!(!lins.contains(&staying_file), "a rename within the set costs one LIN");
 }
 
 #[test]
-fn no_lin_is_nominated_twice_whatever_moves_together() {
-    let mut world = World::new();
-    let (inside, outside) = (world.mkdir(Lin::ROOT, "in"), world.mkdir(Lin::ROOT, "out"));
-    let a = world.mkdir(outside, "a");
-    let b = world.mkdir(a, "b");
-    let c = world.mkdir(b, "c");
-    let file = world.file(c, "f", b"1");
-    world.link(file, b, "f2");
-    let leaving = world.mkdir(inside, "leaving");
-    world.link(file, leaving, "f3");
-    let base = world.snapshot("base");
-    world.rename(outside, "a", inside, "a");
-    world.rename(inside, "leaving", outside, "left");
-    world.chmod(b, 0o700);
-    let snapshot = world.snapshot("s");
-    let lins = nominated(&world, &["/in"], Some(base), snapshot);
+fn combined_moves_nominate_each_inode_once() {
+    let mut fixture = Fixture::new();
+    let (inside, outside) = (fixture.mkdir(Lin::ROOT, "in"), fixture.mkdir(Lin::ROOT, "out"));
+    let a = fixture.mkdir(outside, "a");
+    let b = fixture.mkdir(a, "b");
+    let c = fixture.mkdir(b, "c");
+    let file = fixture.file(c, "f", b"1");
+    fixture.link(file, b, "f2");
+    let leaving = fixture.mkdir(inside, "leaving");
+    fixture.link(file, leaving, "f3");
+    let base = fixture.snapshot("base");
+    fixture.rename(outside, "a", inside, "a");
+    fixture.rename(inside, "leaving", outside, "left");
+    fixture.chmod(b, 0o700);
+    let snapshot = fixture.snapshot("s");
+    let lins = nominated(&fixture, &["/in"], Some(base), snapshot);
     assert_eq!(set(&lins), set(&[inside, a, b, c, file, leaving]));
     assert_eq!(lins.len(), 6);
 }
 
 #[test]
-fn a_file_with_a_name_outside_is_nominated_when_its_name_inside_goes() {
-    let mut world = World::new();
-    let (inside, outside) = (world.mkdir(Lin::ROOT, "in"), world.mkdir(Lin::ROOT, "out"));
-    let half = world.file(inside, "half", b"1");
-    world.link(half, outside, "half");
-    let base = world.snapshot("base");
-    world.remove(inside, "half", Removal::NotDirectory);
-    let left = world.snapshot("left");
-    world.link(half, inside, "again");
-    let back = world.snapshot("back");
-    assert_eq!(set(&nominated(&world, &["/in"], Some(base), left)), set(&[inside, half]));
-    assert_eq!(set(&nominated(&world, &["/in"], Some(left), back)), set(&[inside, half]));
+fn unlinking_last_name_in_set_nominates_file() {
+    let mut fixture = Fixture::new();
+    let (inside, outside) = (fixture.mkdir(Lin::ROOT, "in"), fixture.mkdir(Lin::ROOT, "out"));
+    let half = fixture.file(inside, "half", b"1");
+    fixture.link(half, outside, "half");
+    let base = fixture.snapshot("base");
+    fixture.remove(inside, "half", Removal::NotDirectory);
+    let left = fixture.snapshot("left");
+    fixture.link(half, inside, "again");
+    let back = fixture.snapshot("back");
+    assert_eq!(set(&nominated(&fixture, &["/in"], Some(base), left)), set(&[inside, half]));
+    assert_eq!(set(&nominated(&fixture, &["/in"], Some(left), back)), set(&[inside, half]));
 }
 
 #[test]
-fn a_file_that_is_held_without_a_name_is_in_no_set() {
-    let mut world = World::new();
-    let inside = world.mkdir(Lin::ROOT, "in");
-    let (held, root) = (world.file(inside, "held", b"1"), world.file(Lin::ROOT, "root", b"1"));
-    let base = world.snapshot("base");
-    let fleeting = world.file(inside, "fleeting", b"1");
-    for (parent, name, lin) in [(inside, "held", held), (inside, "fleeting", fleeting), (Lin::ROOT, "root", root)] {
-        world.hold(lin);
-        world.remove(parent, name, Removal::NotDirectory);
-        world.chmod(lin, 0o600);
+fn open_unlinked_file_is_not_in_set() {
+    let mut fixture = Fixture::new();
+    let inside = fixture.mkdir(Lin::ROOT, "in");
+    let (held, root) = (fixture.file(inside, "held", b"1"), fixture.file(Lin::ROOT, "root", b"1"));
+    let base = fixture.snapshot("base");
+    let temporary = fixture.file(inside, "fleeting", b"1");
+    for (parent, name, lin) in [(inside, "held", held), (inside, "fleeting", temporary), (Lin::ROOT, "root", root)] {
+        fixture.open_handle(lin);
+        fixture.remove(parent, name, Removal::NotDirectory);
+        fixture.chmod(lin, 0o600);
     }
-    let snapshot = world.snapshot("s");
-    assert_eq!(nominated(&world, &["/in"], None, snapshot), [Lin::ROOT, inside]);
-    let changed = set(&nominated(&world, &["/in"], Some(base), snapshot));
-    assert_eq!(changed, set(&[Lin::ROOT, inside, held]), "that the base has a file is told, as of one that is gone");
-    let refused = units(&world, &["/in", "/root"], &job(Some(base), snapshot), CutOptions::default());
-    assert!(matches!(refused, Err(PlanError::MissingRoot { ref path, .. }) if path == "/root"), "{refused:?}");
+    let snapshot = fixture.snapshot("s");
+    assert_eq!(nominated(&fixture, &["/in"], None, snapshot), [Lin::ROOT, inside]);
+    let changed = set(&nominated(&fixture, &["/in"], Some(base), snapshot));
+    assert_eq!(changed, set(&[Lin::ROOT, inside, held]), "a file in the base is nominated as deleted");
+    let result = units(&fixture, &["/in", "/root"], &job(Some(base), snapshot), UnitOptions::default());
+    assert!(matches!(result, Err(PlanError::MissingRoot { ref path, .. }) if path == "/root"), "{result:?}");
 }
 
 #[test]
-fn a_directory_that_is_held_without_a_name_is_in_no_set() {
-    let mut world = World::new();
-    let inside = world.mkdir(Lin::ROOT, "in");
-    let held = world.mkdir(inside, "held");
-    let file = world.file(held, "f", b"1");
-    let base = world.snapshot("base");
-    world.hold(held);
-    world.remove(held, "f", Removal::NotDirectory);
-    world.remove(inside, "held", Removal::Directory);
-    let snapshot = world.snapshot("s");
-    assert_eq!(nominated(&world, &["/in"], None, snapshot), [Lin::ROOT, inside]);
-    let changed = nominated(&world, &["/in"], Some(base), snapshot);
+fn open_unlinked_directory_is_not_in_set() {
+    let mut fixture = Fixture::new();
+    let inside = fixture.mkdir(Lin::ROOT, "in");
+    let held = fixture.mkdir(inside, "held");
+    let file = fixture.file(held, "f", b"1");
+    let base = fixture.snapshot("base");
+    fixture.open_handle(held);
+    fixture.remove(held, "f", Removal::NotDirectory);
+    fixture.remove(inside, "held", Removal::Directory);
+    let snapshot = fixture.snapshot("s");
+    assert_eq!(nominated(&fixture, &["/in"], None, snapshot), [Lin::ROOT, inside]);
+    let changed = nominated(&fixture, &["/in"], Some(base), snapshot);
     assert_eq!((set(&changed), changed.len()), (set(&[inside, held, file]), 3));
-    let refused = units(&world, &["/in/held"], &job(Some(base), snapshot), CutOptions::default());
-    assert!(matches!(refused, Err(PlanError::MissingRoot { ref path, .. }) if path == "/in/held"), "{refused:?}");
+    let result = units(&fixture, &["/in/held"], &job(Some(base), snapshot), UnitOptions::default());
+    assert!(matches!(result, Err(PlanError::MissingRoot { ref path, .. }) if path == "/in/held"), "{result:?}");
 }
 
 #[test]
-fn a_missing_root_fails_the_plan_and_is_named() {
-    let mut world = World::new();
-    world.mkdir(Lin::ROOT, "in");
-    world.remove(Lin::ROOT, "in", Removal::Directory);
-    let snapshot = world.snapshot("s");
-    let refused = units(&world, &["/in"], &job(None, snapshot), CutOptions::default());
-    assert!(matches!(refused, Err(PlanError::MissingRoot { path, .. }) if path == "/in"));
+fn missing_root_fails_with_its_path() {
+    let mut fixture = Fixture::new();
+    fixture.mkdir(Lin::ROOT, "in");
+    fixture.remove(Lin::ROOT, "in", Removal::Directory);
+    let snapshot = fixture.snapshot("s");
+    let result = units(&fixture, &["/in"], &job(None, snapshot), UnitOptions::default());
+    assert!(matches!(result, Err(PlanError::MissingRoot { path, .. }) if path == "/in"));
 }
 
 #[test]
-fn changes_after_the_snapshot_do_not_change_the_plan() {
-    let mut world = World::new();
-    let root = world.mkdir(Lin::ROOT, "in");
-    let files: Vec<_> = (0..50).map(|number| world.file(root, &format!("f{number}"), b"1")).collect();
-    let base = world.snapshot("base");
-    files.iter().step_by(2).for_each(|&lin| world.chmod(lin, 0o600));
-    let snapshot = world.snapshot("s");
-    let options = CutOptions { items_max: 7, ..CutOptions::default() };
-    let first = units(&world, &["/in"], &job(Some(base), snapshot), options).unwrap();
-    files.iter().for_each(|&lin| world.chmod(lin, 0o644));
-    let again = units(&world, &["/in"], &job(Some(base), snapshot), options).unwrap();
+fn changes_after_snapshot_do_not_affect_plan() {
+    let mut fixture = Fixture::new();
+    let root = fixture.mkdir(Lin::ROOT, "in");
+    let files: Vec<_> = (0..50).map(|number| fixture.file(root, &format!("f{number}"), b"1")).collect();
+    let base = fixture.snapshot("base");
+    files.iter().step_by(2).for_each(|&lin| fixture.chmod(lin, 0o600));
+    let snapshot = fixture.snapshot("s");
+    let options = UnitOptions { items_max: 7, ..UnitOptions::default() };
+    let first = units(&fixture, &["/in"], &job(Some(base), snapshot), options).unwrap();
+    files.iter().for_each(|&lin| fixture.chmod(lin, 0o644));
+    let again = units(&fixture, &["/in"], &job(Some(base), snapshot), options).unwrap();
     assert_eq!(first, again);
     assert_eq!(first.iter().map(|unit| unit.items.len()).sum::<usize>(), 25);
 }
 
 #[test]
-fn a_large_file_becomes_several_units() {
-    let mut world = World::new();
-    let root = world.mkdir(Lin::ROOT, "in");
-    let large = world.create(root, "large", FileKind::File, Content::Empty, 600 << 20);
-    let snapshot = world.snapshot("s");
-    let units = units(&world, &["/in"], &job(None, snapshot), CutOptions::default()).unwrap();
+fn large_file_spans_several_units() {
+    let mut fixture = Fixture::new();
+    let root = fixture.mkdir(Lin::ROOT, "in");
+    let large = fixture.create(root, "large", FileKind::File, Content::Empty, 600 << 20);
+    let snapshot = fixture.snapshot("s");
+    let units = units(&fixture, &["/in"], &job(None, snapshot), UnitOptions::default()).unwrap();
     let items: Vec<_> = units.iter().flat_map(|unit| &unit.items).filter(|item| item.lin == large).collect();
     assert_eq!(items.len(), 3);
     assert!(units.len() >= 3);
@@ -241,21 +241,21 @@ fn a_large_file_becomes_several_units() {
 }
 
 #[test]
-fn nested_cache_tags_that_are_rewritten_in_place_nominate_their_directories_once() {
-    let mut world = World::new();
-    let outer = world.mkdir(Lin::ROOT, "outer");
-    let inner = world.mkdir(outer, "inner");
-    let tags = [outer, inner].map(|directory| world.file(directory, "CACHEDIR.TAG", b""));
-    let blob = world.file(inner, "blob", b"1");
-    world.file(Lin::ROOT, "unaffected", b"1");
-    let base = world.snapshot("base");
+fn rewritten_nested_cache_tags_nominate_directories_once() {
+    let mut fixture = Fixture::new();
+    let outer = fixture.mkdir(Lin::ROOT, "outer");
+    let inner = fixture.mkdir(outer, "inner");
+    let tags = [outer, inner].map(|directory| fixture.file(directory, "CACHEDIR.TAG", b""));
+    let blob = fixture.file(inner, "blob", b"1");
+    fixture.file(Lin::ROOT, "unaffected", b"1");
+    let base = fixture.snapshot("base");
     for lin in tags {
         let content = Content::Inline("Signature: 8a477f597d28d172789f06886806bc55".into());
-        world.apply(Operation::Change(Change::Write { lin, content, mtime: None }));
+        fixture.apply(Operation::Change(Change::Write { lin, content, mtime: None }));
     }
-    let mut job = job(Some(base), world.snapshot("s"));
+    let mut job = job(Some(base), fixture.snapshot("s"));
     job.definition.exclude_caches = true;
-    let units = units(&world, &["/"], &job, CutOptions::default()).unwrap();
+    let units = units(&fixture, &["/"], &job, UnitOptions::default()).unwrap();
     let lins: Vec<_> = units[0].items.iter().map(|item| item.lin).collect();
     assert_eq!(lins, [outer, tags[0], inner, tags[1], blob]);
 }

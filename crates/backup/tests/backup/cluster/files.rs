@@ -1,4 +1,4 @@
-//! Files of the cluster, as a client makes and reads them.
+//! Creates and reads files as a client would.
 
 use blockstore::NewBlock;
 use bytes::Bytes;
@@ -19,13 +19,13 @@ impl Cluster {
         self.create(parent, name, FileKind::Symlink, Content::Empty, 0, target)
     }
 
-    /// Makes a file: inline if it is short, else in blocks on the volume.
+    /// Creates a file: inline if short, otherwise in blocks.
     pub async fn file(&mut self, parent: Lin, name: &str, content: &[u8]) -> Lin {
         let stored = self.content(0, content).await;
         self.create(parent, name, FileKind::File, stored, content.len() as u64, "")
     }
 
-    /// Puts bytes as blocks, to be published at an offset of a file.
+    /// Stores bytes as blocks and returns content to publish at `offset`.
     pub async fn content(&mut self, offset: u64, content: &[u8]) -> Content {
         if content.len() <= 1000 && offset == 0 {
             return Content::Inline(Bytes::copy_from_slice(content));
@@ -56,8 +56,8 @@ impl Cluster {
         Content::Extents(extents)
     }
 
-    /// Puts bytes as a block that is said to have that digest, as a client does that lies.
-    pub async fn content_claiming(&mut self, content: &[u8], digest: types::Digest) -> Content {
+    /// Stores a block under a forged digest, as a malicious client could.
+    pub async fn content_with_digest(&mut self, content: &[u8], digest: types::Digest) -> Content {
         let group = self.view().placement_groups().unwrap().remove(0);
         self.sequence += 1;
         let id = BlockId { session: self.session, sequence: self.sequence };
@@ -81,7 +81,7 @@ impl Cluster {
         }
     }
 
-    /// Reads a whole file of a view, block by block.
+    /// Reads an entire file from a view.
     pub async fn read(&self, view: &View, lin: Lin) -> Vec<u8> {
         let file = view.file(lin).unwrap();
         let mut content = vec![0; usize::try_from(file.attributes.size).unwrap()];

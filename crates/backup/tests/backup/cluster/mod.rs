@@ -1,4 +1,4 @@
-//! Three nodes in one process: one state store that all of them see at once, one volume, one repository in a directory.
+//! Three in-process nodes that share one state store, one volume and one directory repository.
 
 mod files;
 mod node;
@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use backup::{BackupMetrics, Options, Runner, Surroundings};
+use backup::{BackupContext, BackupMetrics, Options, Runner};
 use blockstore::{BlockStore, BlockStoreMetrics, Outside};
 use namespace::{Store, View};
 use repo::{KeyObject, NewRepository, PassphraseCost, Repository, SealedState};
@@ -46,9 +46,9 @@ impl Cluster {
         let dir = tempfile::tempdir().unwrap();
         let (seed, tasks) = (Seed::from_os(), testkit::tasks());
         let store = Store::open(dir.path().join("state")).unwrap();
-        let place = dir.path().join("site");
-        std::fs::create_dir(&place).unwrap();
-        let site = Site::open(&format!("file://{}", place.display())).unwrap();
+        let site_dir = dir.path().join("site");
+        std::fs::create_dir(&site_dir).unwrap();
+        let site = Site::open(&format!("file://{}", site_dir.display())).unwrap();
         let keys = KeyObject::create(REPOSITORY, "a long passphrase", PassphraseCost::LEAST, &seed).unwrap();
         let other_keys = KeyObject::create(REPOSITORY, "another passphrase", PassphraseCost::LEAST, &seed).unwrap();
         let new = NewRepository {
@@ -144,23 +144,23 @@ impl Cluster {
         self.shared.view()
     }
 
-    /// Lets the nodes apply late what the leader has answered.
-    pub fn let_nodes_lag(&self) {
+    /// Makes the nodes' local views lag behind the leader.
+    pub fn enable_lag(&self) {
         self.shared.lags.store(true, Ordering::Relaxed);
     }
 
-    /// Puts a decorator between the nodes and the site.
+    /// Wraps the site's backend for all nodes.
     pub fn decorate_site(&self, decorate: impl FnOnce(Arc<dyn Medium>) -> Arc<dyn Medium>) {
         let mut site = self.shared.site.lock().unwrap();
         *site = Site::over(site.url(), decorate(site.medium()));
     }
 
-    /// Lets a node find something else at the site's URL.
+    /// Makes one node see a different site at the same URL.
     pub fn replace_site_of(&self, node: NodeId, site: Site) {
         self.shared.sites_of.lock().unwrap().insert(node, site);
     }
 
-    /// Blocks that were read for backups.
+    /// Returns the number of block reads so far.
     pub fn blocks_fetched(&self) -> u64 {
         self.shared.fetched.load(Ordering::Relaxed)
     }
@@ -183,8 +183,8 @@ impl Cluster {
     /// Starts the runner of a node.
     pub fn start(&mut self, node: NodeId, options: Options) {
         self.starts += 1;
-        let around = self.surroundings(node, Incarnation(self.starts));
-        let (runner, handle) = Runner::new(around, options);
+        let context = self.context(node, Incarnation(self.starts));
+        let (runner, handle) = Runner::new(context, options);
         let mut handles = self.shared.handles.lock().unwrap();
         handles.retain(|(id, _)| *id != node);
         handles.push((node, handle));
@@ -194,17 +194,17 @@ impl Cluster {
         self.running.push((node, tasks));
     }
 
-    /// What a node's backups run in.
-    pub fn surroundings(&self, node: NodeId, incarnation: Incarnation) -> Surroundings {
-        let of = Arc::new(Node { id: node, shared: Arc::clone(&self.shared) });
-        Surroundings {
+    /// Builds a node's backup context.
+    pub fn context(&self, node: NodeId, incarnation: Incarnation) -> BackupContext {
+        let host = Arc::new(Node { id: node, shared: Arc::clone(&self.shared) });
+        BackupContext {
             node,
             incarnation,
-            state: of.clone(),
-            peers: of.clone(),
-            blocks: of.clone(),
-            keys: of.clone(),
-            sites: of,
+            state: host.clone(),
+            peers: host.clone(),
+            blocks: host.clone(),
+            keys: host.clone(),
+            sites: host,
             clock: Clock::real(),
             seed: self.seed.clone(),
             files: Files::real(),
@@ -217,17 +217,17 @@ impl Cluster {
         self.nodes.clone().into_iter().for_each(|node| self.start(node, options));
     }
 
-    /// Ends a node's runner as a crash does: others no longer reach it.
+    /// Simulates a crash: stops the runner and makes the node unreachable.
     pub async fn kill(&mut self, node: NodeId) {
         self.shared.dead.lock().unwrap().insert(node);
-        self.end(node).await;
+        self.stop_node(node).await;
         let alive = self.nodes.iter().find(|id| !self.shared.dead.lock().unwrap().contains(id)).copied();
         self.shared.leader.store(alive.unwrap().0, Ordering::Relaxed);
     }
 
-    /// Ends a node's runner and starts it again, so fast that others take it for alive all the while.
+    /// Restarts a runner without the node appearing offline.
     pub async fn restart(&mut self, node: NodeId, options: Options) {
-        self.end(node).await;
+        self.stop_node(node).await;
         self.start(node, options);
     }
 
@@ -237,7 +237,7 @@ impl Cluster {
         self.start(node, options);
     }
 
-    async fn end(&mut self, node: NodeId) {
+    async fn stop_node(&mut self, node: NodeId) {
         let at = self.running.iter().position(|(id, _)| *id == node).unwrap();
         let (_, tasks) = self.running.remove(at);
         tasks.close(Duration::from_secs(20)).await.unwrap();
@@ -266,17 +266,17 @@ impl Cluster {
             }
             clock.sleep(Duration::from_millis(10)).await;
         }
-        panic!("job {} stays as it is: {:?}", job.id, self.view().job(job.id));
+        panic!("timed out waiting for job {}: {:?}", job.id, self.view().job(job.id));
     }
 
-    /// Waits for the end of a job, which must be a backup.
+    /// Waits for a job to finish and asserts that it succeeded.
     pub async fn succeed(&self, job: &Job) -> Job {
         let job = self.wait(job, Job::is_over).await;
         assert!(matches!(job.phase, JobPhase::Succeeded(_)), "{:?}", job.phase);
         job
     }
 
-    /// Waits for the end of a job, which must be a failure, and gives its reason.
+    /// Waits for a job to fail and returns the reason.
     pub async fn fail(&self, job: &Job) -> String {
         match self.wait(job, Job::is_over).await.phase {
             JobPhase::Failed(reason) => reason,
@@ -284,14 +284,14 @@ impl Cluster {
         }
     }
 
-    /// Runs a job to its success.
+    /// Runs a job and asserts that it succeeds.
     pub async fn back_up(&self, policy: &Policy) -> Job {
         let job = self.succeed(&self.start_job(policy, self.nodes[0])).await;
         self.check_rows().await;
         job
     }
 
-    /// Compares the rows of all backups with each other.
+    /// Checks the rows of all backups for consistency.
     pub async fn check_rows(&self) {
         let dir = self.dir.path().join("check");
         let options = repo::CheckOptions::new(repo::CheckDepth::Structure, Files::real(), dir);
@@ -306,7 +306,7 @@ impl Cluster {
         Repository::open(&site, unlock).await.unwrap().list().await.unwrap()
     }
 
-    /// What the epoch of a job keeps of the cluster.
+    /// Reads the cluster configuration saved with a job's backup.
     pub async fn configuration(&self, job: &Job) -> Vec<u8> {
         let repository = self.repository().await;
         let backup = repository.at(job.set, job.epoch).unwrap();
@@ -316,7 +316,7 @@ impl Cluster {
         SealedState::open(writer, REPOSITORY, &self.shared.keys.keys.writer, &bytes).unwrap()
     }
 
-    /// Ends everything.
+    /// Stops all nodes.
     pub async fn stop(self) {
         self.tasks.close(Duration::from_secs(20)).await.unwrap();
     }

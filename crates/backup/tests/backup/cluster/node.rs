@@ -1,4 +1,4 @@
-//! What the nodes of a test share, and each node's side of it.
+//! Test implementations of the traits in a node's backup context.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -6,8 +6,8 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use backup::{
-    BlockReadError, BlockSource, Handle, Keys, PeerError, Peers, Pull, Pulled, Report, Reservation, Sites, State,
-    StateError,
+    BlockReadError, BlockSource, Handle, Keys, PeerError, Peers, PullRequest, PullResponse, Report, Reservation, Sites,
+    State, StateError,
 };
 use blockstore::BlockStore;
 use bytes::Bytes;
@@ -23,7 +23,7 @@ use types::{
 use super::REPOSITORY;
 use crate::faults::Faults;
 
-/// What all nodes share.
+/// State shared by all nodes.
 pub struct Shared {
     pub(super) store: Store,
     pub(super) applied: Mutex<u64>,
@@ -31,19 +31,19 @@ pub struct Shared {
     pub keys: NewKeys,
     pub(super) other_keys: NewKeys,
     pub(super) site: Mutex<Site>,
-    /// What single nodes find at the site's URL, where it is something else.
+    /// Per-node overrides of the site.
     pub(super) sites_of: Mutex<BTreeMap<NodeId, Site>>,
     pub(super) leader: AtomicU64,
     pub(super) dead: Mutex<BTreeSet<NodeId>>,
     pub(super) handles: Mutex<Vec<(NodeId, Handle)>>,
     pub(super) fetched: AtomicU64,
     pub(super) lags: AtomicBool,
-    /// What the nodes have applied, while they lag behind the leader.
+    /// The stale view that nodes see while lagging.
     pub(super) lagging: Mutex<Option<View>>,
     pub faults: Faults,
 }
 
-/// One node's side of it.
+/// One node's view of the shared state.
 pub struct Node {
     pub(super) id: NodeId,
     pub(super) shared: Arc<Shared>,
@@ -59,7 +59,7 @@ impl Shared {
         self.store.apply(&[entry]).unwrap().remove(0).remove(0)
     }
 
-    /// Loses a block on the volume.
+    /// Deletes a block from the volume.
     pub async fn lose_block(&self, block: BlockId) {
         self.blocks.remove(vec![block]).await.unwrap();
     }
@@ -68,10 +68,10 @@ impl Shared {
         self.store.view().unwrap()
     }
 
-    /// From the first report on until the commit is fixed, a lagging node applies nothing.
-    fn lag_at(&self, step: &JobOperation) {
+    /// Freezes the local view from the first report until the commit is fixed.
+    fn lag_at(&self, operation: &JobOperation) {
         let mut lagging = self.lagging.lock().unwrap();
-        match step {
+        match operation {
             JobOperation::Report { .. } if self.lags.load(Ordering::Relaxed) && lagging.is_none() => {
                 *lagging = Some(self.view());
             }
@@ -81,7 +81,7 @@ impl Shared {
     }
 
     fn handle(&self, node: NodeId) -> Result<Handle, PeerError> {
-        let reason = "it is down".to_owned();
+        let reason = "node is down".to_owned();
         let down = PeerError { node, kind: ErrorKind::Unavailable, reason };
         if self.dead.lock().unwrap().contains(&node) {
             return Err(down);
@@ -92,24 +92,24 @@ impl Shared {
 }
 
 impl Node {
-    /// Another node, unless this one's calls are lost.
+    /// Returns another node's handle, unless this node's requests are being dropped.
     fn reach(&self, node: NodeId) -> Result<Handle, PeerError> {
         if self.shared.faults.is_muted(self.id) {
-            return Err(PeerError { node, kind: ErrorKind::Unavailable, reason: "the call was lost".to_owned() });
+            return Err(PeerError { node, kind: ErrorKind::Unavailable, reason: "request dropped".to_owned() });
         }
         self.shared.handle(node)
     }
 }
 
 impl State for Node {
-    fn propose(&self, step: JobOperation) -> BoxFuture<'_, Result<Outcome, StateError>> {
+    fn propose(&self, operation: JobOperation) -> BoxFuture<'_, Result<Outcome, StateError>> {
         Box::pin(async move {
-            self.shared.faults.fits(&step)?;
-            self.shared.lag_at(&step);
-            if let JobOperation::Report { object, .. } = &step {
-                self.shared.faults.note(object);
+            self.shared.faults.fits(&operation)?;
+            self.shared.lag_at(&operation);
+            if let JobOperation::Report { object, .. } = &operation {
+                self.shared.faults.record(object);
             }
-            Ok(self.shared.try_apply(Operation::Job(step))?)
+            Ok(self.shared.try_apply(Operation::Job(operation))?)
         })
     }
 
@@ -130,31 +130,31 @@ impl State for Node {
 }
 
 impl Peers for Node {
-    fn pull(&self, owner: NodeId, pull: Pull) -> BoxFuture<'_, Result<Pulled, PeerError>> {
+    fn pull(&self, coordinator: NodeId, pull: PullRequest) -> BoxFuture<'_, Result<PullResponse, PeerError>> {
         Box::pin(async move {
-            let pulled = self.reach(owner)?.pull(pull).await?;
-            let reason = "its answer was lost".to_owned();
-            let lost = PeerError { node: owner, kind: ErrorKind::Unavailable, reason };
-            if self.shared.faults.arrives(self.id, &pulled) { Ok(pulled) } else { Err(lost) }
+            let pulled = self.reach(coordinator)?.pull(pull).await?;
+            let reason = "response dropped".to_owned();
+            let lost = PeerError { node: coordinator, kind: ErrorKind::Unavailable, reason };
+            if self.shared.faults.is_delivered(self.id, &pulled) { Ok(pulled) } else { Err(lost) }
         })
     }
 
-    fn report(&self, owner: NodeId, report: Report) -> BoxFuture<'_, Result<(), PeerError>> {
+    fn report(&self, coordinator: NodeId, report: Report) -> BoxFuture<'_, Result<(), PeerError>> {
         Box::pin(async move {
-            if self.shared.faults.refuses(self.id, &report) {
-                let reason = "it cannot be noted".to_owned();
-                return Err(PeerError { node: owner, kind: ErrorKind::InvalidRequest, reason });
+            if self.shared.faults.rejects(self.id, &report) {
+                let reason = "injected rejection".to_owned();
+                return Err(PeerError { node: coordinator, kind: ErrorKind::InvalidRequest, reason });
             }
-            self.reach(owner)?.report(report).await
+            self.reach(coordinator)?.report(report).await
         })
     }
 
-    fn reserve(&self, owner: NodeId, reservation: Reservation) -> BoxFuture<'_, Result<Duration, PeerError>> {
-        Box::pin(async move { self.reach(owner)?.reserve(reservation) })
+    fn reserve(&self, coordinator: NodeId, reservation: Reservation) -> BoxFuture<'_, Result<Duration, PeerError>> {
+        Box::pin(async move { self.reach(coordinator)?.reserve(reservation) })
     }
 
     fn has_keys(&self, node: NodeId, _: types::Site) -> BoxFuture<'_, Result<bool, PeerError>> {
-        Box::pin(async move { self.shared.handle(node).map(|_| self.shared.faults.ask_for_keys(node)) })
+        Box::pin(async move { self.shared.handle(node).map(|_| self.shared.faults.query_keys(node)) })
     }
 
     fn site_problem(&self, node: NodeId, site: types::Site) -> BoxFuture<'_, Result<Option<String>, PeerError>> {
@@ -175,7 +175,7 @@ impl BlockSource for Node {
                 std::future::pending::<()>().await;
             }
             let found = self.shared.blocks.get(block).await.ok().flatten();
-            let reason = "there is no such block".to_owned();
+            let reason = "no such block".to_owned();
             let stored = found.map(|found| self.shared.faults.as_read(block, found.stored));
             stored.ok_or(BlockReadError { block, kind: ErrorKind::NotFound, reason })
         })

@@ -1,0 +1,203 @@
+//! The services that the host node provides to backup jobs.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::future::BoxFuture;
+use namespace::{Failure, StoreError, View};
+use repo::WriterKeys;
+use runtime::{Clock, Files, Seed};
+use site::{Retry, Site, SiteError};
+use thiserror::Error;
+use types::{ErrorKind, Extent, Incarnation, JobOperation, NodeId, OperationError, Outcome, RepositoryId};
+
+use crate::messages::{PullRequest, PullResponse, Report, Reservation};
+use crate::{BackupMetrics, Options};
+
+/// Access to the replicated state.
+pub trait State: Send + Sync + 'static {
+    /// Proposes a job operation through Raft.
+    fn propose(&self, operation: JobOperation) -> BoxFuture<'_, Result<Outcome, StateError>>;
+
+    /// Returns a linearizable view (P4).
+    ///
+    /// The coordinator must base its decisions on this view. Its node may lag behind the leader, and an object missing
+    /// from a stale view would silently be missing from the backup.
+    fn latest(&self) -> BoxFuture<'_, Result<View, StateError>>;
+
+    /// Returns the locally applied state, which may be stale.
+    ///
+    /// # Errors
+    /// The state cannot be read.
+    fn view(&self) -> Result<View, StateError>;
+
+    /// Returns whether this node is the Raft leader, which monitors coordinators.
+    fn is_leader(&self) -> bool;
+}
+
+/// An error from proposing to or reading the replicated state.
+#[derive(Debug, Error)]
+pub enum StateError {
+    /// The state machine rejected the operation.
+    #[error(transparent)]
+    Rejected(#[from] OperationError),
+    /// The outcome is unknown: there was no leader, or the response was lost.
+    #[error("the cluster is unavailable: {source}")]
+    Unavailable {
+        /// The underlying error.
+        source: Box<dyn std::error::Error + Send + Sync>,
+    },
+    /// The operation exceeds the maximum size of a Raft entry, so retrying cannot help.
+    #[error(
+        "a job operation exceeds the Raft entry size limit: {source}; the repository has too many parts for this \
+         release: add a new site and back up there"
+    )]
+    TooLarge {
+        /// The underlying error, which includes the size.
+        source: Box<dyn std::error::Error + Send + Sync>,
+    },
+    /// The state cannot be read.
+    #[error("cannot read the cluster state: {0}")]
+    Read(#[from] StoreError),
+}
+
+impl StateError {
+    /// Returns the error's category.
+    #[must_use]
+    pub const fn kind(&self) -> ErrorKind {
+        match self {
+            Self::Rejected(error) => error.kind(),
+            Self::Unavailable { .. } => ErrorKind::Unavailable,
+            Self::TooLarge { .. } => ErrorKind::InvalidRequest,
+            Self::Read(error) => error.kind(),
+        }
+    }
+}
+
+impl From<Failure> for StateError {
+    fn from(failure: Failure) -> Self {
+        match failure {
+            Failure::Refused(error) => Self::Rejected(error),
+            Failure::Store(error) => Self::Read(error),
+        }
+    }
+}
+
+/// Requests to other nodes.
+pub trait Peers: Send + Sync + 'static {
+    /// Requests a unit from a job's coordinator.
+    fn pull(&self, coordinator: NodeId, pull: PullRequest) -> BoxFuture<'_, Result<PullResponse, PeerError>>;
+
+    /// Sends a report to a job's coordinator.
+    fn report(&self, coordinator: NodeId, report: Report) -> BoxFuture<'_, Result<(), PeerError>>;
+
+    /// Reserves upload bandwidth with a job's coordinator; returns how long to wait.
+    fn reserve(&self, coordinator: NodeId, reservation: Reservation) -> BoxFuture<'_, Result<Duration, PeerError>>;
+
+    /// Returns whether a node has repository keys that match the site's fingerprint.
+    fn has_keys(&self, node: NodeId, site: types::Site) -> BoxFuture<'_, Result<bool, PeerError>>;
+
+    /// Returns why a node cannot use a site, or `None` if it can.
+    fn site_problem(&self, node: NodeId, site: types::Site) -> BoxFuture<'_, Result<Option<String>, PeerError>>;
+
+    /// Returns whether a node has responded within the last few seconds.
+    fn is_alive(&self, node: NodeId) -> bool;
+}
+
+/// A failed request to another node.
+#[derive(Debug, Error)]
+#[error("request to node {node} failed: {reason}")]
+pub struct PeerError {
+    /// The node.
+    pub node: NodeId,
+    /// The error's category. `Conflict` means that the node does not coordinate the job under that fencing token.
+    pub kind: ErrorKind,
+    /// The error message.
+    pub reason: String,
+}
+
+/// Reads blocks from any replica.
+pub trait BlockSource: Send + Sync + 'static {
+    /// Reads the stored frames of an extent's block, preferring a local replica.
+    fn read(&self, extent: &Extent) -> BoxFuture<'_, Result<Bytes, BlockReadError>>;
+}
+
+/// No replica of a block could be read.
+#[derive(Debug, Error)]
+#[error("cannot read any replica of block {block}: {reason}")]
+pub struct BlockReadError {
+    /// The block.
+    pub block: types::BlockId,
+    /// The error's category.
+    pub kind: ErrorKind,
+    /// The errors from the replica nodes.
+    pub reason: String,
+}
+
+/// Access to this node's keystore.
+pub trait Keys: Send + Sync + 'static {
+    /// Returns a repository's write keys. A node without them gets no work for that repository (P32).
+    fn writer_keys(&self, repository: RepositoryId) -> Option<WriterKeys>;
+}
+
+/// Opens sites with this node's credentials.
+pub trait Sites: Send + Sync + 'static {
+    /// Opens a site from its record.
+    ///
+    /// # Errors
+    /// The URL is invalid, or the directory does not exist.
+    fn open(&self, site: &types::Site) -> Result<Site, SiteError>;
+}
+
+/// Everything that backup jobs need from their node.
+#[derive(Clone)]
+pub struct BackupContext {
+    /// This node.
+    pub node: NodeId,
+    /// This process's incarnation, which is part of object names.
+    pub incarnation: Incarnation,
+    /// The replicated state.
+    pub state: Arc<dyn State>,
+    /// The other nodes.
+    pub peers: Arc<dyn Peers>,
+    /// Block reads.
+    pub blocks: Arc<dyn BlockSource>,
+    /// The keystore.
+    pub keys: Arc<dyn Keys>,
+    /// Site access.
+    pub sites: Arc<dyn Sites>,
+    /// The time source.
+    pub clock: Clock,
+    /// The randomness source.
+    pub seed: Seed,
+    /// The local file system.
+    pub files: Files,
+    /// Backup metrics.
+    pub metrics: BackupMetrics,
+    /// Scratch directory for spools. Its contents need not survive a restart.
+    pub dir: PathBuf,
+}
+
+impl BackupContext {
+    /// Returns the site's write keys, or `None` if they are missing or do not match the site's fingerprint.
+    pub(crate) fn writer_keys(&self, site: &types::Site) -> Option<WriterKeys> {
+        let keys = self.keys.writer_keys(site.repository)?;
+        if keys.fingerprint() == site.keys_fingerprint {
+            return Some(keys);
+        }
+        tracing::warn!(site = %site.name, "ignoring keys that do not match the site's fingerprint");
+        None
+    }
+
+    /// Wraps a site with the configured request deadline and retries.
+    pub(crate) fn with_retries(&self, site: &Site, options: &Options) -> Site {
+        site.steady(options.request_deadline, options.retry(&self.clock))
+    }
+
+    /// Wraps a site with the configured request deadline, without retries.
+    pub(crate) fn with_deadline(&self, site: &Site, options: &Options) -> Site {
+        site.steady(options.request_deadline, Retry::new(&self.clock, 0, options.retry_first))
+    }
+}

@@ -1,0 +1,225 @@
+//! Commits a backup to the repository.
+//!
+//! The commit is two-phase (P22). [`Coordinator::fix_commit`] records its name and exact bytes in Raft.
+//! [`Coordinator::commit`] then uploads those bytes and their mirror, reads them back, and confirms in Raft. The backup
+//! exists once the commit object does. A fixed commit is never abandoned or rebuilt, because it may already be at the
+//! site: every successor repeats the same upload.
+
+use std::sync::atomic::Ordering;
+
+use repo::{
+    CatalogEntry, CoalesceContext, CoalesceOptions, Coalesced, Commit, ParentReference, RepoError, RootRecord,
+    RunReference, SealedState,
+};
+use site::Site;
+use tracing::info;
+use types::{
+    CommitReference, CommitTicket, Epoch, ErrorKind, Job, JobOperation, JobPhase, ObjectReport, SetDefinition,
+};
+
+use super::configuration::Configuration;
+use super::omissions::unreadable_files;
+use super::{Coordinator, CoordinatorError};
+use crate::context::StateError;
+use crate::plan::resolve_roots;
+use crate::site_access::OpenError;
+
+/// Sequence numbers reserved for the sorted runs of one merge.
+const RUNS_MAX: u64 = 1 << 20;
+
+/// The parent reference, and the parent's sorted runs, voided epochs and catalog.
+type Inherited = (Option<ParentReference>, Vec<RunReference>, Vec<Epoch>, Vec<CatalogEntry>);
+
+impl Coordinator {
+    /// Verifies that the site's newest commit is the one recorded in Raft (P21), or this job's fixed commit, which an
+    /// earlier coordinator may have uploaded.
+    pub(super) async fn check_head(&self, job: &Job, site: &Site) -> Result<(), CoordinatorError> {
+        let before = self.site_record().await?;
+        let found = repo::newest_commit(site, self.record.repository, &self.keys).await?;
+        let record = self.site_record().await?;
+        let name = |record: &types::Site| record.state.head.as_ref().map(|head| head.name.clone());
+        let known = name(&record);
+        // Another job's commit may be uploaded but unconfirmed, or confirmed between the two reads.
+        let is_other_job = record.state.pending.is_some_and(|pending| pending != job.id);
+        if found == known || found == name(&before) || is_other_job || is_own(job, found.as_deref()) {
+            return Ok(());
+        }
+        if let Some(known) = &known {
+            match Commit::read(site, known, self.record.repository, &self.keys).await {
+                Ok(_) | Err(RepoError::Missing { .. }) => {}
+                Err(source) if source.is_damage() => {
+                    return Err(CoordinatorError::CorruptHead { site: record.name, source });
+                }
+                Err(error) => return Err(error.into()),
+            }
+        }
+        let text = |name: Option<String>| name.unwrap_or_else(|| "none".to_owned());
+        Err(CoordinatorError::UnexpectedHead { site: record.name, found: text(found), known: text(known) })
+    }
+
+    /// Verifies that the site still holds the expected repository.
+    pub(super) async fn check_site(&self) -> Result<(), CoordinatorError> {
+        let retry = self.options.retry(&self.context.clock);
+        let check = || self.context.check_site(&self.record, &self.bare, &self.options);
+        Ok(retry.run("check the site", OpenError::kind, check).await?)
+    }
+
+    /// Merges the objects' footer tables into the epoch's sorted runs.
+    pub(super) async fn merge(&self, job: &Job, objects: &[ObjectReport]) -> Result<Coalesced, CoordinatorError> {
+        let writer = self.writer(job);
+        self.sequence.fetch_add(RUNS_MAX, Ordering::Relaxed);
+        let dir = self.context.dir.join(format!("job-{}.merge", job.id));
+        let context = CoalesceContext {
+            site: &self.site,
+            repository: self.record.repository,
+            keys: &self.keys,
+            seed: &self.context.seed,
+            files: &self.context.files,
+            dir: &dir,
+        };
+        let mut coalesced = repo::coalesce(context, writer, objects, CoalesceOptions::default()).await?;
+        coalesced.totals.bytes_plain = objects.iter().map(|object| object.bytes_plain).sum();
+        Ok(coalesced)
+    }
+
+    /// Builds the commit on the site's head and fixes it in Raft.
+    ///
+    /// Waits while another job's commit is pending, and rebuilds if the head moves. If the commit is already fixed,
+    /// because a response was lost, returns the job unchanged.
+    pub(super) async fn fix_commit(&self, job: &Job, coalesced: Coalesced) -> Result<Job, CoordinatorError> {
+        loop {
+            let record = self.site_record().await?;
+            let now = self.now(job.id).await?;
+            if now.phase != job.phase || now.fence != job.fence {
+                return Ok(now);
+            }
+            if record.state.pending.is_some_and(|pending| pending != job.id) {
+                self.context.clock.sleep(self.options.poll).await;
+                continue;
+            }
+            let parent = record.state.head;
+            let (head, commit) = futures::join!(
+                Box::pin(self.check_head(job, &self.site)),
+                Box::pin(self.build_commit(job, &coalesced, parent.as_ref()))
+            );
+            let commit = head.and(commit)?;
+            let ticket = CommitTicket {
+                commit: CommitReference { number: commit.number, name: commit.name().to_string() },
+                bytes: commit.seal(&self.keys, &self.context.seed)?,
+            };
+            // Everything that the commit references must have gone to the same repository as the commit will.
+            self.check_site().await?;
+            let parent = parent.map(|parent| parent.number);
+            let operation = JobOperation::FixCommit { job: job.id, fence: job.fence, parent, ticket };
+            match self.propose(operation).await {
+                Err(error) if is_conflict(&error) && self.head_moved(parent).await? => {}
+                other => return other,
+            }
+        }
+    }
+
+    /// Uploads the fixed commit and confirms it in Raft. On failure, another node takes over.
+    pub(super) async fn commit(&self, job: &Job, ticket: &CommitTicket) -> Result<Job, CoordinatorError> {
+        let put = || self.put_commit(job, ticket);
+        self.options.commit_retry(&self.context.clock).run("upload the commit", CoordinatorError::kind, put).await?;
+        info!(job = %job.id, commit = %ticket.commit.name, "committed");
+        self.propose(JobOperation::Confirm { job: job.id, fence: job.fence }).await
+    }
+
+    /// Uploads the commit and reads it back, after checking the repository's identity and head.
+    async fn put_commit(&self, job: &Job, ticket: &CommitTicket) -> Result<(), CoordinatorError> {
+        let (name, site) = (ticket.commit.name.as_str(), self.context.with_deadline(&self.bare, &self.options));
+        let (identity, head) = futures::join!(
+            self.context.check_site(&self.record, &site, &self.options),
+            Box::pin(self.check_head(job, &site))
+        );
+        // Report a wrong site first, since it would explain an unexpected head.
+        identity?;
+        head?;
+        site.put_same(name, ticket.bytes.clone()).await?;
+        let [_, mirror] = repo::mirror::names(name);
+        let (read, _) = futures::try_join!(site.get(name), site.put_same(&mirror, ticket.bytes.clone()))?;
+        Ok(Commit::open(name, self.record.repository, &self.keys, &read).map(drop)?)
+    }
+
+    async fn build_commit(
+        &self,
+        job: &Job,
+        coalesced: &Coalesced,
+        head: Option<&CommitReference>,
+    ) -> Result<Commit, CoordinatorError> {
+        let (parent, mut runs, voids, earlier) = match head {
+            Some(head) => self.parent(head).await?,
+            None => Inherited::default(),
+        };
+        runs.extend(coalesced.runs.iter().cloned());
+        runs.sort_by_key(|run| (run.table, run.level, run.writer));
+        let snapshot = self.context.state.latest().await?.snapshot(job.snapshot)?;
+        Ok(Commit {
+            repository: self.record.repository,
+            number: head.map_or(1, |head| head.number.saturating_add(1)),
+            writer: self.writer(job),
+            parent,
+            set: job.set,
+            policy: self.policy.spec.name.clone(),
+            definition_hash: definition_hash(&job.definition),
+            roots: self.roots(job).await?,
+            unreadable: unreadable_files(&job.totals),
+            snapshot_time: snapshot.created,
+            base: job.base,
+            runs,
+            totals: coalesced.totals,
+            voids,
+            earlier,
+            state: Some(self.put_configuration(job).await?),
+        })
+    }
+
+    /// Resolves the set's root paths in the job's snapshot.
+    async fn roots(&self, job: &Job) -> Result<Vec<RootRecord>, CoordinatorError> {
+        let (view, job) = (self.context.state.latest().await?, job.clone());
+        let roots = runtime::blocking(move || resolve_roots(&view.at(job.snapshot)?, &job.definition.paths)).await?;
+        Ok(roots.into_iter().map(|root| RootRecord { lin: root.lin, path: root.path.into() }).collect())
+    }
+
+    async fn parent(&self, head: &CommitReference) -> Result<Inherited, CoordinatorError> {
+        let (commit, reference) = Commit::read(&self.site, &head.name, self.record.repository, &self.keys).await?;
+        let catalog = commit.catalog();
+        Ok((Some(reference), commit.runs, commit.voids, catalog))
+    }
+
+    async fn put_configuration(&self, job: &Job) -> Result<repo::StateReference, CoordinatorError> {
+        let view = self.context.state.latest().await?;
+        let configuration = runtime::blocking(move || Configuration::of(&view)).await?;
+        let plain = serde_json::to_vec(&configuration).expect("the configuration serializes to JSON");
+        let (seed, repository) = (&self.context.seed, self.record.repository);
+        let sealed = SealedState::seal(self.writer(job), repository, &self.keys, seed, &plain)?;
+        repo::mirror::put(&self.site, &sealed.name, sealed.bytes).await?;
+        Ok(sealed.reference)
+    }
+
+    /// Reads the site's record from the replicated state.
+    pub(super) async fn site_record(&self) -> Result<types::Site, CoordinatorError> {
+        let (view, id) = (self.context.state.latest().await?, self.record.id);
+        runtime::blocking(move || Ok(view.site(id)?)).await
+    }
+
+    async fn head_moved(&self, parent: Option<u64>) -> Result<bool, CoordinatorError> {
+        let state = self.site_record().await?.state;
+        Ok(state.pending.is_some() || state.head.map(|head| head.number) != parent)
+    }
+}
+
+/// Returns whether `found` is the commit that the job has fixed.
+fn is_own(job: &Job, found: Option<&str>) -> bool {
+    matches!(&job.phase, JobPhase::Committing(ticket) if found == Some(ticket.commit.name.as_str()))
+}
+
+fn is_conflict(error: &CoordinatorError) -> bool {
+    matches!(error, CoordinatorError::State(StateError::Rejected(rejected)) if rejected.kind() == ErrorKind::Conflict)
+}
+
+fn definition_hash(definition: &SetDefinition) -> [u8; 32] {
+    let encoded = postcard::to_stdvec(definition).expect("plain data always serializes");
+    blake3::derive_key("holdfast backup set definition v2", &encoded)
+}

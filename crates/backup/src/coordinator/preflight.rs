@@ -1,0 +1,39 @@
+//! Verifies the repository before a job builds on it.
+
+use repo::Preflight;
+use repo::mirror::Damage;
+use types::Job;
+
+use super::{Coordinator, CoordinatorError};
+
+/// A commit lists every earlier backup, in about 400 bytes each, and must fit into a Raft entry of 8 MiB.
+const BACKUPS_WARNING: usize = 10_000;
+
+impl Coordinator {
+    /// Fails if the new backup could not be restored. Otherwise returns warnings, the most serious first.
+    pub(super) async fn preflight(&self, job: &Job) -> Result<Vec<String>, CoordinatorError> {
+        let head = self.site_record().await?.state.head.map(|head| head.name);
+        let (repository, policy) = (self.record.repository, &self.policy.spec.name);
+        let preflight = Preflight::run(&self.site, repository, &self.keys, head.as_deref(), job.set);
+        let (checked, found) = futures::join!(self.check_head(job, &self.site), preflight);
+        checked?;
+        let Preflight { mut damage, mut lost_runs, incomplete, backups } = found?;
+        if let Some(run) = lost_runs.pop() {
+            return Err(CoordinatorError::LostRun { run, policy: policy.clone() });
+        }
+        if let Some(&epoch) = incomplete.first() {
+            return Err(CoordinatorError::LostObjects { epoch, policy: policy.clone() });
+        }
+        damage.sort_by_key(|damage| (damage.has_intact_copy, damage.is_repaired));
+        let size = (backups >= BACKUPS_WARNING).then(|| {
+            format!("the site holds {backups} backups and fails at about 20,000: move its policies to a new site")
+        });
+        Ok(size.into_iter().chain(damage.iter().map(warning)).collect())
+    }
+}
+
+fn warning(damage: &Damage) -> String {
+    let is_repairable = damage.has_intact_copy && !damage.is_repaired;
+    let advice = if is_repairable { "; delete this copy and the next backup will rewrite it" } else { "" };
+    format!("repository damage: {damage}{advice}")
+}

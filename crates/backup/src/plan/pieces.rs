@@ -1,0 +1,110 @@
+//! Iterates over a file's content in a snapshot.
+
+use std::collections::VecDeque;
+
+use bytes::Bytes;
+use namespace::{Failure, Runs, StoredContent, View};
+use types::{Extent, Lin, Run, Tail};
+
+use super::Item;
+
+/// Extents and tails read per page.
+const PAGE: usize = 1024;
+
+/// A range of a file and the location of its bytes.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Piece {
+    /// Bytes stored in the replicated state: inline file content, or a tail not yet written to a block.
+    Inline {
+        /// The file offset.
+        offset: u64,
+        /// The bytes.
+        bytes: Bytes,
+    },
+    /// A range of a block.
+    Block(Extent),
+}
+
+impl Piece {
+    /// Returns the file offset in bytes.
+    #[must_use]
+    pub const fn offset(&self) -> u64 {
+        match self {
+            Self::Inline { offset, .. } => *offset,
+            Self::Block(extent) => extent.offset,
+        }
+    }
+}
+
+/// The pieces that belong to an item, in offset order.
+pub struct Pieces {
+    view: View,
+    item: Item,
+    page: VecDeque<Piece>,
+    next: Option<u64>,
+}
+
+impl Pieces {
+    /// Starts at the item's first piece.
+    ///
+    /// # Errors
+    /// The inode does not exist, or the store failed.
+    pub fn new(view: &View, item: Item) -> Result<Self, Failure> {
+        let (mut page, mut next) = (VecDeque::new(), None);
+        match view.content(item.lin)? {
+            StoredContent::Inline(bytes) if item.covers(0) && !bytes.is_empty() => {
+                page.push_back(Piece::Inline { offset: 0, bytes });
+            }
+            StoredContent::Extents => next = Some(item.from),
+            StoredContent::Inline(_)
+            | StoredContent::Entries
+            | StoredContent::Target(_)
+            | StoredContent::Nothing
+            | StoredContent::Device(_) => {}
+        }
+        Ok(Self { view: view.clone(), item, page, next })
+    }
+
+    /// Returns an empty sequence, for an inode that is absent or outside the set.
+    #[must_use]
+    pub fn none(view: &View, lin: Lin) -> Self {
+        Self { view: view.clone(), item: Item::whole(lin), page: VecDeque::new(), next: None }
+    }
+
+    /// Returns the next piece without consuming it.
+    ///
+    /// # Errors
+    /// The store failed.
+    pub fn peek(&mut self) -> Result<Option<&Piece>, Failure> {
+        while self.page.is_empty() && self.next.is_some() {
+            self.read_page()?;
+        }
+        Ok(self.page.front())
+    }
+
+    /// Consumes the next piece.
+    ///
+    /// # Errors
+    /// The store failed.
+    pub fn take(&mut self) -> Result<Option<Piece>, Failure> {
+        self.peek()?;
+        Ok(self.page.pop_front())
+    }
+
+    fn read_page(&mut self) -> Result<(), Failure> {
+        let Some(from) = self.next.take() else { return Ok(()) };
+        let Runs { runs, next, .. } = self.view.runs(self.item.lin, from, PAGE)?;
+        self.next = next.filter(|&next| self.item.until.is_none_or(|until| next < until));
+        self.page.extend(runs.into_iter().map(Piece::from).filter(|piece| self.item.covers(piece.offset())));
+        Ok(())
+    }
+}
+
+impl From<Run> for Piece {
+    fn from(run: Run) -> Self {
+        match run {
+            Run::Block(extent) => Self::Block(extent),
+            Run::Tail(Tail { offset, bytes }) => Self::Inline { offset, bytes },
+        }
+    }
+}

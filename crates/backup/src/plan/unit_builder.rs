@@ -1,0 +1,183 @@
+//! Groups nominated inodes into work units. Deterministic: the same sequence of inodes yields the same units.
+
+use std::collections::BTreeMap;
+
+use types::{Lin, NodeId};
+
+use super::{Item, Unit};
+
+/// Maximum ranges per file. Bounds the plan for sparse files, which can be 8 EiB long.
+const RANGES_MAX: u64 = 4096;
+
+/// Size limits for work units.
+#[derive(Clone, Copy, Debug)]
+pub struct UnitOptions {
+    /// Content bytes at which a unit is closed. About one object, so that a lost worker costs about one upload.
+    pub bytes_target: u64,
+    /// Longer files are split into ranges of this many bytes. Matches the range that one placement group stores, so
+    /// that each range can be packed locally.
+    pub range_length: u64,
+    /// Items at which a unit is closed regardless of content, since metadata rows are work too.
+    pub items_max: usize,
+}
+
+impl Default for UnitOptions {
+    fn default() -> Self {
+        Self { bytes_target: 64 << 20, range_length: 256 << 20, items_max: 2000 }
+    }
+}
+
+/// An inode that may have changed.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Nomination {
+    /// The inode.
+    pub lin: Lin,
+    /// Content size in bytes.
+    pub bytes: u64,
+    /// The replica nodes of its first block; empty if it has no blocks.
+    pub replicas: Vec<NodeId>,
+}
+
+/// Builds units from nominations in directory order.
+#[derive(Debug)]
+pub struct UnitBuilder {
+    options: UnitOptions,
+    items: Vec<Item>,
+    bytes: u64,
+    bytes_by_node: BTreeMap<NodeId, u64>,
+    assigned: BTreeMap<NodeId, u64>,
+}
+
+impl UnitBuilder {
+    /// Creates a builder that balances units across `nodes` where locality does not decide.
+    #[must_use]
+    pub fn new(options: UnitOptions, nodes: &[NodeId]) -> Self {
+        let assigned = nodes.iter().map(|&node| (node, 0)).collect();
+        Self { options, items: Vec::new(), bytes: 0, bytes_by_node: BTreeMap::new(), assigned }
+    }
+
+    /// Adds a nomination and returns the units that it completes.
+    pub fn push(&mut self, nomination: &Nomination) -> Vec<Unit> {
+        let range_length = self.options.range_length.max(nomination.bytes.div_ceil(RANGES_MAX));
+        if nomination.bytes <= range_length {
+            let item = Item::whole(nomination.lin);
+            return self.add(item, nomination.bytes, &nomination.replicas).into_iter().collect();
+        }
+        let ranges = nomination.bytes.div_ceil(range_length);
+        (0..ranges)
+            .filter_map(|number| {
+                let from = number * range_length;
+                let last = number + 1 == ranges;
+                let length = if last { nomination.bytes - from } else { range_length };
+                let until = (!last).then(|| from + range_length);
+                self.add(Item { lin: nomination.lin, from, until }, length, &nomination.replicas)
+            })
+            .collect()
+    }
+
+    /// Returns the final, partial unit.
+    #[must_use]
+    pub fn finish(mut self) -> Option<Unit> {
+        self.flush()
+    }
+
+    fn add(&mut self, item: Item, bytes: u64, replicas: &[NodeId]) -> Option<Unit> {
+        self.items.push(item);
+        self.bytes = self.bytes.saturating_add(bytes);
+        for node in replicas {
+            let stored = self.bytes_by_node.entry(*node).or_default();
+            *stored = stored.saturating_add(bytes);
+        }
+        let full = self.bytes >= self.options.bytes_target || self.items.len() >= self.options.items_max;
+        if full { self.flush() } else { None }
+    }
+
+    fn flush(&mut self) -> Option<Unit> {
+        if self.items.is_empty() {
+            return None;
+        }
+        let preferred = self.preferred();
+        // Count one byte per item, so that metadata-only units are balanced too.
+        let work = self.bytes.saturating_add(self.items.len() as u64);
+        if let Some(assigned) = preferred.and_then(|node| self.assigned.get_mut(&node)) {
+            *assigned = assigned.saturating_add(work);
+        }
+        self.bytes_by_node.clear();
+        Some(Unit::new(std::mem::take(&mut self.items), std::mem::take(&mut self.bytes), preferred))
+    }
+
+    /// Returns the node that stores most of the unit, breaking ties by least assigned work.
+    fn preferred(&self) -> Option<NodeId> {
+        let stored = |node: &NodeId| self.bytes_by_node.get(node).copied().unwrap_or(0);
+        let best = self.assigned.keys().map(stored).max()?;
+        self.assigned
+            .iter()
+            .filter(|(node, _)| stored(node) == best)
+            .min_by_key(|(_, assigned)| **assigned)
+            .map(|(node, _)| *node)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const NODES: [NodeId; 3] = [NodeId(1), NodeId(2), NodeId(3)];
+
+    fn nominate(lin: u64, bytes: u64, replicas: &[NodeId]) -> Nomination {
+        Nomination { lin: Lin(lin), bytes, replicas: replicas.to_vec() }
+    }
+
+    fn build(options: UnitOptions, nominations: &[Nomination]) -> Vec<Unit> {
+        let mut builder = UnitBuilder::new(options, &NODES);
+        let mut units: Vec<_> = nominations.iter().flat_map(|nomination| builder.push(nomination)).collect();
+        units.extend(builder.finish());
+        units
+    }
+
+    #[test]
+    fn units_cover_all_items_within_limits() {
+        let options = UnitOptions { bytes_target: 1000, range_length: 4000, items_max: 10 };
+        let nominations: Vec<_> = (0..200).map(|lin| nominate(lin, (lin * 37) % 700, &NODES)).collect();
+        let units = build(options, &nominations);
+        let lins: Vec<_> = units.iter().flat_map(|unit| unit.items.iter().map(|item| item.lin)).collect();
+        assert_eq!(lins, (0..200).map(Lin).collect::<Vec<_>>());
+        assert!(units.iter().all(|unit| unit.items.len() <= 10 && unit.bytes < 1000 + 700));
+    }
+
+    #[test]
+    fn large_file_is_split_into_covering_ranges() {
+        let options = UnitOptions { bytes_target: 1000, range_length: 4000, items_max: 10 };
+        let units = build(options, &[nominate(5, 9000, &NODES)]);
+        let ranges: Vec<_> = units.iter().flat_map(|unit| &unit.items).map(|item| (item.from, item.until)).collect();
+        assert_eq!(ranges, [(0, Some(4000)), (4000, Some(8000)), (8000, None)]);
+        assert_eq!(units.iter().map(|unit| unit.bytes).sum::<u64>(), 9000);
+    }
+
+    #[test]
+    fn plan_is_bounded_for_maximum_length_files() {
+        let longest = i64::MAX.cast_unsigned();
+        let units = build(UnitOptions::default(), &[1, 2, 3].map(|lin| nominate(lin, longest, &NODES)));
+        let items: Vec<_> = units.iter().flat_map(|unit| &unit.items).collect();
+        assert!(items.len() <= 3 * 4096);
+        assert!(items.windows(2).all(|pair| pair[0].lin != pair[1].lin || pair[0].until == Some(pair[1].from)));
+        assert_eq!(items.iter().filter(|item| item.until.is_none()).count(), 3);
+    }
+
+    #[test]
+    fn fully_replicated_content_is_spread_evenly() {
+        let options = UnitOptions { bytes_target: 1000, range_length: 4000, items_max: 10 };
+        let nominations: Vec<_> = (0..300).map(|lin| nominate(lin, 1000, &NODES)).collect();
+        let units = build(options, &nominations);
+        for node in NODES {
+            assert_eq!(units.iter().filter(|unit| unit.preferred == Some(node)).count(), 100);
+        }
+    }
+
+    #[test]
+    fn unit_prefers_node_storing_most_of_it() {
+        let options = UnitOptions { bytes_target: 1000, range_length: 4000, items_max: 10 };
+        let units = build(options, &[nominate(1, 100, &NODES[..1]), nominate(2, 900, &NODES[2..])]);
+        assert_eq!(units.iter().map(|unit| unit.preferred).collect::<Vec<_>>(), [Some(NodeId(3))]);
+    }
+}

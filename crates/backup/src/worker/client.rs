@@ -1,0 +1,189 @@
+//! A worker's client for its job's coordinator.
+//!
+//! The client looks up the coordinator before each request and retries during a failover, so packed work survives a
+//! change of coordinator.
+
+use std::convert::Infallible;
+use std::num::NonZeroU64;
+use std::time::Duration;
+
+use types::{ErrorKind, Fence, JobId, JobPhase, NodeId};
+
+use super::WorkerError;
+use crate::context::{PeerError, StateError};
+use crate::coordinator::Dispatchers;
+use crate::messages::{PullRequest, PullResponse, Report, Reservation, WorkerId};
+use crate::plan::optional;
+
+use crate::{BackupContext, Options};
+
+/// Sends a worker's requests to the current coordinator.
+#[derive(Clone)]
+pub struct CoordinatorClient {
+    context: BackupContext,
+    options: Options,
+    dispatchers: Dispatchers,
+    job: JobId,
+    worker: WorkerId,
+}
+
+impl CoordinatorClient {
+    /// Creates a client. Requests go directly to `dispatchers` while this node is the coordinator.
+    #[must_use]
+    pub const fn new(
+        context: BackupContext,
+        options: Options,
+        dispatchers: Dispatchers,
+        job: JobId,
+        worker: WorkerId,
+    ) -> Self {
+        Self { context, options, dispatchers, job, worker }
+    }
+
+    /// Requests a unit and returns it with the coordinator's fencing token, or `None` once the job has stopped packing.
+    /// `number` identifies the request across retries.
+    ///
+    /// # Errors
+    /// The state cannot be read, or the coordinator returned a permanent error.
+    pub async fn pull(&self, number: u64) -> Result<Option<(Fence, PullResponse)>, WorkerError> {
+        while let Some((coordinator, fence)) = self.coordinator().await? {
+            let pull = PullRequest { job: self.job, fence, worker: self.worker, number };
+            let pulled = if coordinator == self.context.node {
+                self.dispatchers.pull(pull).await
+            } else {
+                self.context.peers.pull(coordinator, pull).await
+            };
+            match pulled {
+                Ok(pulled) => return Ok(Some((fence, pulled))),
+                Err(error) => self.pause_if_transient(error).await?,
+            }
+        }
+        Ok(None)
+    }
+
+    /// Sends a report, retrying until it is recorded or the job has stopped packing.
+    ///
+    /// # Errors
+    /// The state cannot be read, or the coordinator returned a permanent error.
+    pub async fn report(&self, mut report: Report) -> Result<(), WorkerError> {
+        while let Some((coordinator, fence)) = self.coordinator().await? {
+            report.fence = fence;
+            let reported = if coordinator == self.context.node {
+                self.dispatchers.report(report.clone()).await
+            } else {
+                self.context.peers.report(coordinator, report.clone()).await
+            };
+            match reported {
+                Ok(()) => return Ok(()),
+                Err(error) => self.pause_if_transient(error).await?,
+            }
+        }
+        Ok(())
+    }
+
+    /// Waits until the policy's bandwidth limit allows an upload, following changes of the limit.
+    pub(super) async fn wait_for_bandwidth(&self, bytes: u64) -> Result<(), WorkerError> {
+        let clock = &self.context.clock;
+        while let Some(limit) = self.bandwidth_limit().await? {
+            let wait = self.reserve(Reservation { job: self.job, bytes, limit }).await?;
+            let changed = async {
+                while self.bandwidth_limit().await? == Some(limit) {
+                    clock.sleep(self.options.poll).await;
+                }
+                Ok::<_, StateError>(())
+            };
+            match clock.timeout(wait, changed).await {
+                Ok(changed) => changed?,
+                Err(_due) => break,
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the policy's current limit, in bytes per second.
+    pub(super) async fn bandwidth_limit(&self) -> Result<Option<NonZeroU64>, StateError> {
+        let (state, id) = (self.context.state.clone(), self.job);
+        runtime::blocking(move || {
+            let view = state.view()?;
+            Ok(view.policy(view.job(id)?.policy)?.spec.bandwidth_limit.and_then(NonZeroU64::new))
+        })
+        .await
+    }
+
+    async fn reserve(&self, reservation: Reservation) -> Result<Duration, WorkerError> {
+        while let Some((coordinator, _)) = self.coordinator().await? {
+            let reserved = if coordinator == self.context.node {
+                self.dispatchers.reserve(reservation)
+            } else {
+                self.context.peers.reserve(coordinator, reservation).await
+            };
+            match reserved {
+                Ok(wait) => return Ok(wait),
+                Err(error) => self.pause_if_transient(error).await?,
+            }
+        }
+        Err(WorkerError::Stopped)
+    }
+
+    /// Sends heartbeats until dropped.
+    ///
+    /// # Errors
+    /// The state cannot be read, or the coordinator returned a permanent error.
+    pub async fn send_heartbeats(&self) -> Result<Infallible, WorkerError> {
+        loop {
+            self.context.clock.sleep(self.options.heartbeat_interval).await;
+            self.report(self.empty_report()).await?;
+        }
+    }
+
+    /// Reports why the worker failed or could not start.
+    pub async fn report_failure(&self, reason: String, rejected: bool) {
+        let report = Report { failure: Some(reason), rejected, ..self.empty_report() };
+        if let Err(error) = self.report(report).await {
+            tracing::debug!(job = %self.job, error = %error, "cannot report a worker failure");
+        }
+    }
+
+    /// Returns an empty report. The fencing token is filled in when it is sent.
+    #[must_use]
+    pub const fn empty_report(&self) -> Report {
+        let (job, worker) = (self.job, self.worker);
+        Report {
+            job,
+            fence: Fence(0),
+            worker,
+            object: None,
+            units: Vec::new(),
+            lins: 0,
+            failure: None,
+            rejected: false,
+        }
+    }
+
+    async fn coordinator(&self) -> Result<Option<(NodeId, Fence)>, StateError> {
+        let (state, id) = (self.context.state.clone(), self.job);
+        runtime::blocking(move || {
+            // A deleted job is finished, but a read error must propagate, or a report would be dropped.
+            let job = optional(state.view()?.job(id)).map_err(StateError::from)?;
+            Ok(job.filter(|job| job.phase == JobPhase::Packing).map(|job| (job.coordinator, job.fence)))
+        })
+        .await
+    }
+
+    /// Pauses before a retry if the error is transient, and returns it otherwise.
+    async fn pause_if_transient(&self, error: PeerError) -> Result<(), WorkerError> {
+        tracing::debug!(job = %self.job, node = %error.node, error = %error, "request to the coordinator failed");
+        match error.kind {
+            // A connection that breaks mid-request surfaces as `Internal`.
+            ErrorKind::Unavailable
+            | ErrorKind::NotLeader
+            | ErrorKind::Conflict
+            | ErrorKind::NoSpace
+            | ErrorKind::Internal => {
+                self.context.clock.sleep(self.options.poll_for_work()).await;
+                Ok(())
+            }
+            _ => Err(error.into()),
+        }
+    }
+}
