@@ -255,7 +255,7 @@ async fn replace_coordinator(context: &BackupContext, job: &Job) -> Result<(), C
     match find_successor(context, job).await? {
         Successor::Node(successor) => {
             transfer(context, job, successor).await?;
-            warn!(job = %job.id, lost = %job.coordinator, coordinator = %successor, "coordinator is offline; reassigned the job");
+            warn!(job = %job.id, lost = %job.coordinator, coordinator = %successor, "reassigned an offline node's job");
         }
         Successor::Offline | Successor::None => {
             warn!(job = %job.id, lost = %job.coordinator, "coordinator is offline, and no live node has the keys");

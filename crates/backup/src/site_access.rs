@@ -1,6 +1,6 @@
 //! Opens a job's site and verifies its identity.
 //!
-//! A URL does not prove that the repository is there: an unmounted mount point is an empty directory that accepts
+//! A URL does not prove that the repository is mounted: an unmounted mount point is an empty directory that accepts
 //! writes. The bootstrap object is therefore checked before the first upload and again before the commit.
 
 use std::sync::Arc;

@@ -1,5 +1,5 @@
-//! `cargo xtask verify` checks the project rules that Clippy, rustfmt and cargo-deny cannot: dependencies between crates,
-//! forbidden dependencies, manifest conventions and the top-level layout.
+//! `cargo xtask verify` checks the project rules that Clippy, rustfmt and cargo-deny cannot: dependencies between
+//! crates, forbidden dependencies, manifest conventions and the top-level layout.
 
 #![allow(clippy::print_stdout, reason = "command-line tool")]
 

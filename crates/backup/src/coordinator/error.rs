@@ -84,8 +84,8 @@ pub enum CoordinatorError {
     },
     /// The set lost most of its inodes since the last backup, which requires confirmation (P17).
     #[error(
-        "the set of policy {policy:?} shrank from {before} to {now} files, directories and links since its last backup: \
-         if this is intended, run `holdfast backup run {policy} --accept-shrunk`"
+        "the set of policy {policy:?} shrank from {before} to {now} files, directories and links since its last \
+         backup: if this is intended, run `holdfast backup run {policy} --accept-shrunk`"
     )]
     Shrunk {
         /// The policy name.
@@ -119,7 +119,8 @@ pub enum CoordinatorError {
     },
     /// An incremental backup would depend on a sorted run that has no intact copy.
     #[error(
-        "both copies of {run} are damaged or missing, and this backup would depend on it: run `holdfast backup run {policy} --full`"
+        "both copies of {run} are damaged or missing, and this backup would depend on it: run `holdfast backup run \
+         {policy} --full`"
     )]
     LostRun {
         /// The sorted run.

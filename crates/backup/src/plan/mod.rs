@@ -1,7 +1,7 @@
 //! Turns the difference between two snapshots into work units.
 //!
-//! [`membership`] decides which inodes are in the backup set, the [`planner`] nominates those that may have changed, and
-//! the [`unit_builder`] groups them into units. Large files are split by range, and each unit prefers the node that
+//! [`membership`] decides which inodes are in the backup set, the [`planner`] nominates those that may have changed,
+//! and the [`unit_builder`] groups them into units. Large files are split by range, and each unit prefers the node that
 //! stores its blocks. Units wait in a [`spool`] until a worker pulls them.
 
 mod error;

@@ -20,7 +20,10 @@ async fn backup_saves_sites_policies_and_quotas() {
     let job = cluster.back_up(&policy).await;
     cluster.apply(Operation::Quota(QuotaOperation::Remove { account: Account::User(1000) }));
     let kept: Value = serde_json::from_slice(&cluster.configuration(&job).await).unwrap();
-    assert_eq!((&kept["sites"][0]["name"], &kept["policies"][0]["spec"]["name"]), (&json!("away"), &json!("nightly")));
+    assert_eq!(
+        (&kept["sites"][0]["name"], &kept["policies"][0]["spec"]["name"]),
+        (&json!("offsite"), &json!("nightly"))
+    );
     let quotas = json!([
         { "account": { "Directory": home }, "path": "/data/home", "limits": { "bytes": 1 << 30, "inodes": null } },
         { "account": { "User": 1000 }, "path": null, "limits": { "bytes": null, "inodes": 7 } },

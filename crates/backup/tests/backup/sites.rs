@@ -111,7 +111,7 @@ async fn job_fails_with_each_nodes_problem_if_none_has_site() {
     let job = cluster.start_job(&policy, first);
     let reason = cluster.fail(&job).await;
     let found = |node| format!("node {node}: {} holds no repository: it has no holdfast.json", cluster.site_record.url);
-    for part in ["\"away\"", &REPOSITORY.to_string(), &found(first), &found(second), "mount there"] {
+    for part in ["\"offsite\"", &REPOSITORY.to_string(), &found(first), &found(second), "mount there"] {
         assert!(reason.contains(part), "{part}: {reason}");
     }
     assert!(!reason.contains(&format!("node {gone}")), "{reason}");

@@ -18,8 +18,8 @@
 //! - Each power loss picks survival probabilities for data and for names separately, including all and nothing, so that
 //!   corner cases such as an old name with new data are common.
 //!
-//! The device can also fail and recover ([`Disk::set_device_state`]). As on Linux, the sync after a failed one succeeds but
-//! persists only what was written since.
+//! The device can also fail and recover ([`Disk::set_device_state`]). As on Linux, the sync after a failed one succeeds
+//! but persists only what was written since.
 //!
 //! The approach of checking all permitted crash states follows ALICE (Pillai et al., *All File Systems Are Not Created
 //! Equal*, OSDI 2014).

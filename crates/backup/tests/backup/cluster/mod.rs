@@ -83,7 +83,7 @@ impl Cluster {
             sites_of: Mutex::default(),
             faults: Faults::default(),
         };
-        let mut proposed = types::Site::proposed("away".into(), site.url().into(), REPOSITORY, Generation(1));
+        let mut proposed = types::Site::proposed("offsite".into(), site.url().into(), REPOSITORY, Generation(1));
         proposed.data_key_public = shared.keys.keys.writer.data_public;
         proposed.keys_fingerprint = shared.keys.keys.writer.fingerprint();
         let mut cluster = Self {
