@@ -1,4 +1,4 @@
-//! What it costs to give a block its stored form, and to read it: digest, compression, checksums.
+//! Measures block encoding and decoding: digest, compression and checksums.
 
 #![allow(clippy::unwrap_used, clippy::panic, missing_docs, reason = "a bench fails by panicking")]
 
@@ -6,12 +6,12 @@ use block::{Encoded, check, decode, decode_range, encode};
 use criterion::{Criterion, Throughput, criterion_group, criterion_main};
 use runtime::Seed;
 
-/// The average length of a block that is cut out of a large file.
+/// The average chunk length of a large file.
 const LENGTH: usize = 1 << 20;
 const RANGE_LENGTH: u32 = 4096;
 
-/// Plain bytes that zstd can do nothing with, such as those of photos, and some that it makes a third of.
-fn plains() -> [(&'static str, Vec<u8>); 2] {
+/// Returns incompressible input and text that compresses to about a third.
+fn inputs() -> [(&'static str, Vec<u8>); 2] {
     let seed = Seed::fixed(1);
     let mut noise = vec![0; LENGTH];
     seed.fill(&mut noise);
@@ -21,8 +21,8 @@ fn plains() -> [(&'static str, Vec<u8>); 2] {
     [("noise", noise), ("text", text)]
 }
 
-fn forms(criterion: &mut Criterion) {
-    for (name, plain) in plains() {
+fn codec(criterion: &mut Criterion) {
+    for (name, plain) in inputs() {
         let Encoded { stored, digest, .. } = encode(&plain).unwrap();
         let mut group = criterion.benchmark_group(format!("block of 1 MiB of {name}"));
         group.throughput(Throughput::Bytes(LENGTH as u64));
@@ -30,12 +30,12 @@ fn forms(criterion: &mut Criterion) {
         group.bench_function("check", |bencher| bencher.iter(|| check(&stored).unwrap()));
         group.bench_function("decode", |bencher| bencher.iter(|| decode(&stored, &digest).unwrap()));
         group.throughput(Throughput::Bytes(u64::from(RANGE_LENGTH)));
-        group.bench_function("decode 4 KiB of it", |bencher| {
+        group.bench_function("decode 4 KiB range", |bencher| {
             bencher.iter(|| decode_range(&stored, 500_000, RANGE_LENGTH).unwrap());
         });
         group.finish();
     }
 }
 
-criterion_group!(benches, forms);
+criterion_group!(benches, codec);
 criterion_main!(benches);

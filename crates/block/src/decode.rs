@@ -1,4 +1,4 @@
-//! From the stored form to plain bytes, and the checks on the way.
+//! Verification and decoding of stored blocks.
 
 use bytes::Bytes;
 use types::Digest;
@@ -7,69 +7,69 @@ use zstd::bulk::Decompressor;
 use crate::table::Frame;
 use crate::{BlockError, FrameTable};
 
-/// The digest of plain bytes.
+/// Returns the BLAKE3 digest of uncompressed data.
 #[must_use]
 pub fn digest(plain: &[u8]) -> Digest {
     Digest(*blake3::hash(plain).as_bytes())
 }
 
-/// How many plain bytes a stored block has. Checks the head, not the frames.
+/// Returns the uncompressed length of a stored block. Verifies the head but not the frames.
 ///
 /// # Errors
-/// The head is damaged or of another version.
+/// The head is corrupt or has an unknown version.
 pub fn plain_length(stored: &[u8]) -> Result<u32, BlockError> {
     Ok(FrameTable::parse(stored)?.plain_length())
 }
 
-/// Checks the stored bytes by their CRC-32s, for those who move them (law 3).
+/// Verifies the CRC-32s of a stored block without decompressing it. Call this when moving stored bytes.
 ///
 /// # Errors
-/// They are not what was encoded.
+/// The block is corrupt or has an unknown version.
 pub fn check(stored: &[u8]) -> Result<(), BlockError> {
-    let table = whole_table(stored)?;
-    table.frames().iter().try_for_each(|frame| checked(frame, stored, 0).map(drop))
+    let table = block_table(stored)?;
+    table.frames().iter().try_for_each(|frame| verified_frame(frame, stored, 0).map(drop))
 }
 
-/// Makes the plain bytes of a whole block and checks their digest (law 3).
+/// Decodes a complete block and verifies its digest.
 ///
 /// # Errors
-/// The stored bytes are not what was encoded, or the block is another one.
+/// The block is corrupt or its digest differs from `expected`.
 pub fn decode(stored: &[u8], expected: &Digest) -> Result<Bytes, BlockError> {
-    let table = whole_table(stored)?;
-    let plain = open(table.frames(), stored, 0)?;
+    let table = block_table(stored)?;
+    let plain = read_frames(table.frames(), stored, 0)?;
     let found = digest(&plain);
     if found == *expected { Ok(plain.into()) } else { Err(BlockError::WrongDigest { expected: *expected, found }) }
 }
 
-/// Makes a range of a block's plain bytes, and opens only the frames that hold it, each checked by its CRC-32.
+/// Decodes a byte range of a block. Only the frames that overlap the range are verified and decompressed.
 ///
 /// # Errors
-/// The range lies outside of the block, or the bytes that it needs are not what was encoded.
+/// The range is out of bounds, or the head or a needed frame is corrupt.
 pub fn decode_range(stored: &[u8], offset: u32, length: u32) -> Result<Bytes, BlockError> {
-    let table = whole_table(stored)?;
+    let table = block_table(stored)?;
     decode_frames(&table, offset, length, stored, 0)
 }
 
-/// Makes a range of a block's plain bytes from its excerpt: the head of the stored form, and behind it the frames of
-/// [`FrameTable::stored_range`] alone. Each is checked by its CRC-32.
+/// Decodes a byte range from an excerpt: the block's head followed by only the frames in [`FrameTable::stored_range`].
+/// Verifies the CRC-32 of each frame.
 ///
 /// # Errors
-/// The range lies outside of the block, or the bytes are not its excerpt.
+/// The range is out of bounds, or the excerpt is corrupt or does not match the range.
 pub fn decode_excerpt(excerpt: &[u8], offset: u32, length: u32) -> Result<Bytes, BlockError> {
-    let (table, left_out) = excerpt_table(excerpt, offset, length)?;
-    decode_frames(&table, offset, length, excerpt, left_out)
+    let (table, omitted) = excerpt_table(excerpt, offset, length)?;
+    decode_frames(&table, offset, length, excerpt, omitted)
 }
 
-/// Checks the excerpt of a range by its CRC-32s, for those who move it (law 3).
+/// Verifies the CRC-32s of an excerpt without decompressing it.
 ///
 /// # Errors
-/// As [`decode_excerpt`].
+/// See [`decode_excerpt`].
 pub fn check_excerpt(excerpt: &[u8], offset: u32, length: u32) -> Result<(), BlockError> {
-    let (table, left_out) = excerpt_table(excerpt, offset, length)?;
-    table.frames_of(offset, length)?.iter().try_for_each(|frame| checked(frame, excerpt, left_out).map(drop))
+    let (table, omitted) = excerpt_table(excerpt, offset, length)?;
+    table.frames_of(offset, length)?.iter().try_for_each(|frame| verified_frame(frame, excerpt, omitted).map(drop))
 }
 
-/// The table of an excerpt that has exactly the length of its range, and how many bytes are left out behind its head.
+/// Checks the excerpt's length and returns its table and the number of bytes omitted after the head.
 fn excerpt_table(excerpt: &[u8], offset: u32, length: u32) -> Result<(FrameTable, usize), BlockError> {
     let table = FrameTable::parse(excerpt)?;
     let (head, frames) = (FrameTable::head_length(table.plain_length()), table.stored_range(offset, length)?);
@@ -77,27 +77,27 @@ fn excerpt_table(excerpt: &[u8], offset: u32, length: u32) -> Result<(FrameTable
     if expected == found { Ok((table, frames.start - head)) } else { Err(BlockError::WrongLength { expected, found }) }
 }
 
-/// The table of a stored block that has exactly the length that it says.
-fn whole_table(stored: &[u8]) -> Result<FrameTable, BlockError> {
+/// Parses the table and checks that the block has exactly the length it declares.
+fn block_table(stored: &[u8]) -> Result<FrameTable, BlockError> {
     let table = FrameTable::parse(stored)?;
     let (expected, found) = (table.stored_length(), stored.len());
     if expected == found { Ok(table) } else { Err(BlockError::WrongLength { expected, found }) }
 }
 
-/// The frames lie in `part` by `begin` bytes earlier than in the stored block.
-fn decode_frames(table: &FrameTable, offset: u32, length: u32, part: &[u8], begin: usize) -> Result<Bytes, BlockError> {
+/// `omitted` is the number of stored bytes missing from `part` before the first needed frame.
+fn decode_frames(table: &FrameTable, offset: u32, length: u32, part: &[u8], omitted: usize) -> Result<Bytes, BlockError> {
     let frames = table.frames_of(offset, length)?;
-    let plain = Bytes::from(open(frames, part, begin)?);
+    let plain = Bytes::from(read_frames(frames, part, omitted)?);
     let skipped = frames.first().map_or(0, |first| offset as usize - first.plain_offset);
     Ok(plain.slice(skipped..skipped + length as usize))
 }
 
-/// Opens neighbouring frames into one buffer.
-fn open(frames: &[Frame], part: &[u8], begin: usize) -> Result<Vec<u8>, BlockError> {
+/// Verifies and decompresses consecutive frames into one buffer.
+fn read_frames(frames: &[Frame], part: &[u8], omitted: usize) -> Result<Vec<u8>, BlockError> {
     let mut plain = Vec::with_capacity(frames.iter().map(|frame| frame.plain_length).sum());
     let mut decompressor = None;
     for frame in frames {
-        let stored = checked(frame, part, begin)?;
+        let stored = verified_frame(frame, part, omitted)?;
         if frame.is_raw() {
             plain.extend_from_slice(stored);
         } else {
@@ -107,9 +107,9 @@ fn open(frames: &[Frame], part: &[u8], begin: usize) -> Result<Vec<u8>, BlockErr
     Ok(plain)
 }
 
-/// The stored bytes of a frame, checked.
-fn checked<'a>(frame: &Frame, part: &'a [u8], begin: usize) -> Result<&'a [u8], BlockError> {
-    let range = frame.stored.start.saturating_sub(begin)..frame.stored.end.saturating_sub(begin);
+/// Returns a frame's stored bytes after verifying their CRC-32.
+fn verified_frame<'a>(frame: &Frame, part: &'a [u8], omitted: usize) -> Result<&'a [u8], BlockError> {
+    let range = frame.stored.start.saturating_sub(omitted)..frame.stored.end.saturating_sub(omitted);
     let stored = part.get(range.clone()).ok_or(BlockError::WrongLength { expected: range.end, found: part.len() })?;
     let (expected, found) = (frame.crc, crc32fast::hash(stored));
     if expected == found { Ok(stored) } else { Err(BlockError::FrameDamaged { frame: frame.index, expected, found }) }

@@ -1,96 +1,96 @@
-//! What can be wrong with a block.
+//! Block encoding and decoding errors.
 
 use std::io;
 
 use thiserror::Error;
 use types::{Digest, ErrorKind};
 
-/// A block cannot be encoded, or its stored bytes are not what was encoded.
+/// An error from encoding, verifying or decoding a block.
 #[derive(Debug, Error)]
 pub enum BlockError {
-    /// More plain bytes than a block may have.
-    #[error("a block of {length} bytes is too long: at most {limit}")]
+    /// The data exceeds the maximum block length.
+    #[error("block length {length} exceeds the limit of {limit} bytes")]
     TooLong {
-        /// The plain length, in bytes.
+        /// The uncompressed length in bytes.
         length: usize,
         /// The limit, in bytes.
         limit: usize,
     },
-    /// The range does not lie within the block.
-    #[error("the range of {length} bytes at {offset} is outside of a block of {plain_length} bytes")]
+    /// The requested range is out of bounds.
+    #[error("range of {length} bytes at offset {offset} is outside a block of {plain_length} bytes")]
     OutOfRange {
-        /// Where the range begins in the plain bytes.
+        /// The start of the range in the uncompressed data.
         offset: u32,
-        /// Its length, in bytes.
+        /// The length of the range in bytes.
         length: u32,
-        /// The block's plain length, in bytes.
+        /// The uncompressed block length in bytes.
         plain_length: u32,
     },
-    /// A stored form of a later release.
-    #[error("the stored form has version {version}, which this release does not know")]
+    /// The block was written by a newer release.
+    #[error("unsupported block format version {version}")]
     UnknownVersion {
-        /// The first byte.
+        /// The version byte.
         version: u8,
     },
-    /// The stored bytes end too early, or go on after the last frame.
-    #[error("the stored block has {found} bytes and should have {expected}")]
+    /// The block is truncated or has trailing bytes.
+    #[error("stored block has {found} bytes, expected {expected}")]
     WrongLength {
-        /// How many bytes there should be, as far as is known.
+        /// The expected length; a lower bound if the head is truncated.
         expected: usize,
-        /// How many there are.
+        /// The actual length.
         found: usize,
     },
-    /// The header or the frame table is not what was written.
-    #[error("the frame table is damaged: its checksum is {found:08x} and should be {expected:08x}")]
+    /// The checksum of the header and frame table does not match.
+    #[error("frame table is corrupt: checksum is {found:08x}, expected {expected:08x}")]
     TableDamaged {
-        /// The CRC-32 that was stored.
+        /// The stored CRC-32.
         expected: u32,
-        /// The CRC-32 of the bytes.
+        /// The computed CRC-32.
         found: u32,
     },
-    /// The frame table has the right checksum and yet makes no sense.
-    #[error("the frame table gives frame {frame} {stored_length} stored bytes for {plain_length} plain ones")]
+    /// The frame table has a valid checksum but an impossible frame length.
+    #[error("frame {frame} has invalid stored length {stored_length} for {plain_length} uncompressed bytes")]
     BadFrameLength {
         /// The frame's index.
         frame: usize,
-        /// Its stored length, in bytes.
+        /// The stored frame length in bytes.
         stored_length: usize,
-        /// Its plain length, in bytes.
+        /// The uncompressed frame length in bytes.
         plain_length: usize,
     },
-    /// A frame is not what was written.
-    #[error("frame {frame} is damaged: its checksum is {found:08x} and should be {expected:08x}")]
+    /// The checksum of a frame does not match.
+    #[error("frame {frame} is corrupt: checksum is {found:08x}, expected {expected:08x}")]
     FrameDamaged {
         /// The frame's index.
         frame: usize,
         /// The CRC-32 in the table.
         expected: u32,
-        /// The CRC-32 of the bytes.
+        /// The computed CRC-32.
         found: u32,
     },
-    /// A frame has the right checksum and yet does not decompress to its length.
+    /// A frame has a valid checksum but does not decompress to its declared length.
     #[error("frame {frame} does not decompress to {plain_length} bytes")]
     FrameUnreadable {
         /// The frame's index.
         frame: usize,
-        /// Its plain length, in bytes.
+        /// The declared uncompressed length in bytes.
         plain_length: usize,
-        /// What zstd says; none if it gave fewer bytes.
+        /// The zstd error, or `None` if the output was too short.
         #[source]
         source: Option<io::Error>,
     },
-    /// The plain bytes are not those that the block was made of.
-    #[error("the block has the digest {found} and should have {expected}")]
+    /// The decoded data does not match the expected digest.
+    #[error("block digest is {found}, expected {expected}")]
     WrongDigest {
-        /// The digest that was asked for.
+        /// The expected digest.
         expected: Digest,
-        /// The digest of the plain bytes.
+        /// The computed digest.
         found: Digest,
     },
 }
 
 impl BlockError {
-    /// What the caller can do about it.
+    /// Returns the error category.
     #[must_use]
     pub const fn kind(&self) -> ErrorKind {
         match self {

@@ -1,23 +1,28 @@
-//! Blocks: cutting a stream into them, and their stored form.
+//! Content-defined chunking and the stored block format.
 //!
-//! A file's bytes are cut where their content says so ([`Cutter`]), so that an insertion moves few borders. Each piece is
-//! encoded once ([`encode()`]); from then on its stored bytes travel as they are, to replicas, through repair and into
-//! backups. The stored form is independent zstd frames behind a table with a CRC-32 each (rule P16): whoever moves stored
-//! bytes calls [`check`], whoever makes plain bytes of a whole block calls [`decode()`], which checks the digest, and a
-//! small read opens few frames ([`decode_range`]) and needs no others ([`decode_excerpt`]). `FORMAT.md` has the bytes.
+//! [`Chunker`] splits a file at content-defined boundaries, so an insertion changes few chunks. The client encodes each
+//! chunk once ([`encode()`]); replication, repair and backup then copy the stored bytes unchanged.
 //!
-//! Pure: no I/O, no clock, no randomness. Nothing that comes from outside makes it panic or allocate more than a block.
+//! A stored block is a frame table followed by independent zstd frames, each with a CRC-32 (see `FORMAT.md`). Every
+//! consumer verifies what it uses (invariant 3):
+//!
+//! - [`check`] verifies the CRC-32s, for code that only moves stored bytes.
+//! - [`decode()`] decodes a complete block and verifies its digest.
+//! - [`decode_range`] and [`decode_excerpt`] verify and decode only the frames that a small read needs.
+//!
+//! The crate does no I/O. Untrusted input never causes a panic or an allocation larger than one block.
 
-mod cutter;
+mod chunker;
 mod decode;
 mod encode;
 mod error;
-mod formats;
 mod table;
 
-pub use cutter::{CUT_LENGTH_AVERAGE, CUT_LENGTH_MAX, CUT_LENGTH_MIN, Cutter, CutterOptions};
+pub use chunker::{CHUNK_LENGTH_AVERAGE, CHUNK_LENGTH_MAX, CHUNK_LENGTH_MIN, Chunker, ChunkerOptions};
 pub use decode::{check, check_excerpt, decode, decode_excerpt, decode_range, digest, plain_length};
 pub use encode::{Encoded, encode};
 pub use error::BlockError;
-pub use formats::FORMATS;
 pub use table::{FRAME_LENGTH, FrameTable, STORED_LENGTH_MAX};
+
+/// The names and versions of this crate's formats, as shown by `--version`.
+pub const FORMATS: [(&str, u32); 1] = [("stored block", table::VERSION as u32)];

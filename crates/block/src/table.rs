@@ -1,4 +1,4 @@
-//! The head of a stored block: header, frame table and their checksum.
+//! The head of a stored block: header, frame table and checksum.
 
 use std::ops::Range;
 
@@ -6,9 +6,9 @@ use types::BLOCK_LENGTH_MAX;
 
 use crate::BlockError;
 
-/// The plain bytes of a frame; the last one of a block may have fewer.
+/// Uncompressed frame length in bytes. The last frame of a block may be shorter.
 pub const FRAME_LENGTH: usize = 64 << 10;
-/// The most stored bytes of a block.
+/// Maximum length of a stored block in bytes.
 pub const STORED_LENGTH_MAX: usize = head_length(PLAIN_LENGTH_MAX) + PLAIN_LENGTH_MAX;
 
 pub(crate) const PLAIN_LENGTH_MAX: usize = BLOCK_LENGTH_MAX as usize;
@@ -18,45 +18,41 @@ const HEADER_LENGTH: usize = 5;
 const ROW_LENGTH: usize = 8;
 const CHECKSUM_LENGTH: usize = 4;
 
-/// How many bytes header, table and checksum take for a block of that many plain bytes.
 const fn head_length(plain_length: usize) -> usize {
     HEADER_LENGTH + plain_length.div_ceil(FRAME_LENGTH) * ROW_LENGTH + CHECKSUM_LENGTH
 }
 
-/// Where the frames of a stored block are, checked: the lengths are those of a block that can exist.
+/// The validated frame layout of a stored block.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct FrameTable {
     plain_length: usize,
     frames: Vec<Frame>,
 }
 
-/// One frame.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Frame {
-    /// Its place in the block.
     pub(crate) index: usize,
-    /// Where its plain bytes begin in the block's plain bytes.
+    /// Offset in the block's uncompressed data.
     pub(crate) plain_offset: usize,
-    /// How many plain bytes it has.
     pub(crate) plain_length: usize,
-    /// Where its stored bytes are in the stored block.
+    /// Byte range in the stored block.
     pub(crate) stored: Range<usize>,
-    /// The CRC-32 of its stored bytes.
+    /// CRC-32 of the stored bytes.
     pub(crate) crc: u32,
 }
 
 impl Frame {
-    /// Whether the stored bytes are the plain ones.
+    /// Returns whether the frame is stored uncompressed.
     pub(crate) const fn is_raw(&self) -> bool {
         self.stored.end - self.stored.start == self.plain_length
     }
 }
 
 impl FrameTable {
-    /// Reads the head of a stored block from its first bytes; all of the block may follow.
+    /// Parses the head of a stored block. Bytes after the head are ignored.
     ///
     /// # Errors
-    /// The bytes are too few, damaged, or of another version.
+    /// The head is truncated, corrupt or has an unknown version.
     pub fn parse(bytes: &[u8]) -> Result<Self, BlockError> {
         let plain_length = parse_header(bytes)?;
         let head = bytes.get(..head_length(plain_length)).ok_or_else(|| too_short(bytes, head_length(plain_length)))?;
@@ -64,29 +60,29 @@ impl FrameTable {
         Self::from_rows(plain_length, rows.as_chunks::<ROW_LENGTH>().0)
     }
 
-    /// How many first bytes [`FrameTable::parse`] needs for a block of that plain length.
+    /// Returns how many bytes [`FrameTable::parse`] needs for a block of the given uncompressed length.
     #[must_use]
     pub const fn head_length(plain_length: u32) -> usize {
         head_length(plain_length as usize)
     }
 
-    /// The plain length of the whole block, in bytes.
+    /// Returns the uncompressed block length in bytes.
     #[must_use]
-    #[expect(clippy::cast_possible_truncation, reason = "checked to be a block's length, which has 23 bits")]
+    #[expect(clippy::cast_possible_truncation, reason = "validated to be at most BLOCK_LENGTH_MAX")]
     pub const fn plain_length(&self) -> u32 {
         self.plain_length as u32
     }
 
-    /// The stored length of the whole block, in bytes.
+    /// Returns the stored block length in bytes.
     #[must_use]
     pub fn stored_length(&self) -> usize {
         self.frames.last().map_or(head_length(self.plain_length), |frame| frame.stored.end)
     }
 
-    /// Which stored bytes hold a range of the plain bytes.
+    /// Returns the stored byte range of the frames that overlap an uncompressed range.
     ///
     /// # Errors
-    /// The range does not lie within the block.
+    /// The range is out of bounds.
     pub fn stored_range(&self, offset: u32, length: u32) -> Result<Range<usize>, BlockError> {
         let frames = self.frames_of(offset, length)?;
         let (first, last) = (frames.first(), frames.last());
@@ -98,7 +94,7 @@ impl FrameTable {
         &self.frames
     }
 
-    /// The frames that hold a range of the plain bytes.
+    /// Returns the frames that overlap an uncompressed range.
     pub(crate) fn frames_of(&self, offset: u32, length: u32) -> Result<&[Frame], BlockError> {
         let (begin, end) = (offset as usize, offset as usize + length as usize);
         let frames = if length == 0 { 0..0 } else { begin / FRAME_LENGTH..end.div_ceil(FRAME_LENGTH) };
@@ -119,7 +115,7 @@ impl FrameTable {
     }
 }
 
-/// Writes the head for frames that are already in their stored form.
+/// Encodes the head for already compressed frames.
 pub(crate) fn write_head(plain_length: usize, frames: &[impl AsRef<[u8]>]) -> Vec<u8> {
     let mut head = Vec::with_capacity(head_length(plain_length));
     head.push(VERSION);
@@ -134,7 +130,7 @@ pub(crate) fn write_head(plain_length: usize, frames: &[impl AsRef<[u8]>]) -> Ve
 }
 
 fn length_bytes(length: usize) -> [u8; 4] {
-    u32::try_from(length).expect("lengths within a block have 23 bits").to_le_bytes()
+    u32::try_from(length).expect("block lengths fit in u32").to_le_bytes()
 }
 
 fn parse_header(bytes: &[u8]) -> Result<usize, BlockError> {
@@ -147,7 +143,7 @@ fn parse_header(bytes: &[u8]) -> Result<usize, BlockError> {
     if length > PLAIN_LENGTH_MAX { Err(BlockError::TooLong { length, limit: PLAIN_LENGTH_MAX }) } else { Ok(length) }
 }
 
-/// The rows of a head whose checksum is right.
+/// Verifies the head's checksum and returns the table rows.
 fn checked_rows(head: &[u8]) -> Result<&[u8], BlockError> {
     let (covered, checksum) =
         head.split_last_chunk::<CHECKSUM_LENGTH>().ok_or_else(|| too_short(head, head_length(0)))?;
