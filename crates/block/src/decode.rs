@@ -85,7 +85,13 @@ fn block_table(stored: &[u8]) -> Result<FrameTable, BlockError> {
 }
 
 /// `omitted` is the number of stored bytes missing from `part` before the first needed frame.
-fn decode_frames(table: &FrameTable, offset: u32, length: u32, part: &[u8], omitted: usize) -> Result<Bytes, BlockError> {
+fn decode_frames(
+    table: &FrameTable,
+    offset: u32,
+    length: u32,
+    part: &[u8],
+    omitted: usize,
+) -> Result<Bytes, BlockError> {
     let frames = table.frames_of(offset, length)?;
     let plain = Bytes::from(read_frames(frames, part, omitted)?);
     let skipped = frames.first().map_or(0, |first| offset as usize - first.plain_offset);

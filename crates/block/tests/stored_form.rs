@@ -44,17 +44,26 @@ proptest! {
     }
 
     #[test]
-    fn detects_truncation_and_trailing_bytes(plain in plain(), truncated in any::<prop::sample::Index>(), extra in 1..9_usize) {
+    fn detects_truncation_and_trailing_bytes(
+        plain in plain(),
+        truncated in any::<prop::sample::Index>(),
+        extra in 1..9_usize,
+    ) {
         let encoded = encode(&plain).unwrap();
         let stored = encoded.stored.to_vec();
         let truncated = &stored[..truncated.index(stored.len())];
-        prop_assert!(check(truncated).is_err() && decode(truncated, &encoded.digest).is_err() && decode_range(truncated, 0, 0).is_err());
+        prop_assert!(check(truncated).is_err() && decode(truncated, &encoded.digest).is_err());
+        prop_assert!(decode_range(truncated, 0, 0).is_err());
         let longer = [&stored[..], &vec![0; extra]].concat();
         prop_assert!(check(&longer).is_err() && decode(&longer, &encoded.digest).is_err());
     }
 
     #[test]
-    fn range_decode_matches_slice(plain in plain(), a in any::<prop::sample::Index>(), b in any::<prop::sample::Index>()) {
+    fn range_decode_matches_slice(
+        plain in plain(),
+        a in any::<prop::sample::Index>(),
+        b in any::<prop::sample::Index>(),
+    ) {
         let encoded = encode(&plain).unwrap();
         let (a, b) = (a.index(plain.len() + 1), b.index(plain.len() + 1));
         let (begin, end) = (a.min(b), a.max(b));
