@@ -1,4 +1,4 @@
-//! Time: a steady clock for waiting and a wall clock for showing.
+//! Monotonic time for timeouts and wall-clock time for display.
 
 use std::fmt;
 use std::future::Future;
@@ -12,16 +12,16 @@ use tokio::time::{Instant, Interval, MissedTickBehavior};
 
 const NANOSECONDS: i128 = 1_000_000_000;
 
-/// A moment on the wall clock, as seconds and nanoseconds since 1970-01-01 UTC.
+/// A wall-clock time, in seconds and nanoseconds since the Unix epoch.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct WallTime {
     /// Whole seconds; negative before 1970.
     pub seconds: i64,
-    /// The rest, below 10⁹.
+    /// The fractional part, below 10⁹.
     pub nanoseconds: u32,
 }
 
-/// Where time comes from. Waiting follows tokio's clock, which tests and simulations pause; clones share one source.
+/// The time source. Timers use tokio's clock, which tests can pause. Clones share one source.
 #[derive(Clone, Debug)]
 pub struct Clock {
     wall: Wall,
@@ -33,22 +33,22 @@ enum Wall {
     Simulated { begin: Instant, start: WallTime, jumped_ns: Arc<AtomicI64>, suspended_ns: Arc<AtomicU64> },
 }
 
-/// The time given to something is over.
+/// The error returned when [`Clock::timeout`] expires.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 #[error("timed out after {limit:?}")]
 pub struct TimedOut {
-    /// How long it was given.
+    /// The timeout that expired.
     pub limit: Duration,
 }
 
 impl WallTime {
-    /// Nanoseconds since 1970-01-01 UTC.
+    /// Returns nanoseconds since the Unix epoch.
     #[must_use]
     pub fn as_nanoseconds(self) -> i128 {
         i128::from(self.seconds) * NANOSECONDS + i128::from(self.nanoseconds)
     }
 
-    /// The inverse of [`WallTime::as_nanoseconds`]; saturates at the ends of the range.
+    /// Converts nanoseconds since the Unix epoch, saturating on overflow.
     #[must_use]
     pub fn from_nanoseconds(total: i128) -> Self {
         let seconds = total.div_euclid(NANOSECONDS);
@@ -65,13 +65,13 @@ impl fmt::Display for WallTime {
 }
 
 impl Clock {
-    /// The machine's clock.
+    /// Returns the system clock.
     #[must_use]
     pub const fn real() -> Self {
         Self { wall: Wall::System }
     }
 
-    /// A wall clock that begins at `start` and follows tokio's time, paused or not.
+    /// Creates a clock whose wall time begins at `start` and advances with tokio's clock.
     #[must_use]
     pub fn simulated(start: WallTime) -> Self {
         let clock = Self::real();
@@ -79,45 +79,45 @@ impl Clock {
         Self { wall: Wall::Simulated { begin: clock.now(), start, jumped_ns, suspended_ns } }
     }
 
-    /// Sets a simulated wall clock forward or back, as an operator or a broken time server would; a real one stays.
+    /// Steps a simulated wall clock forward or back, as an operator or NTP might. No effect on the system clock.
     pub fn jump(&self, nanoseconds: i64) {
         if let Wall::Simulated { jumped_ns, .. } = &self.wall {
             jumped_ns.fetch_add(nanoseconds, Ordering::Relaxed);
         }
     }
 
-    /// Lets time pass during which the machine of a simulated clock is suspended: its steady clock stands still.
+    /// Simulates a machine suspend: wall time advances but monotonic time does not. No effect on the system clock.
     pub fn suspend(&self, duration: Duration) {
         if let Wall::Simulated { suspended_ns, .. } = &self.wall {
             suspended_ns.fetch_add(u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX), Ordering::Relaxed);
         }
     }
 
-    /// How long the machine was suspended so far, as far as it can tell: time that the steady clock leaves out.
+    /// Returns the total time the machine has been suspended (`CLOCK_BOOTTIME` minus `CLOCK_MONOTONIC`).
     ///
-    /// It may be too little by what passes between two instructions.
+    /// The two clocks are read in sequence, so the result may be slightly low.
     #[must_use]
     pub fn suspended(&self) -> Duration {
         match &self.wall {
             Wall::System => {
                 let since_boot = clock_gettime(ClockId::Boottime);
-                let steady = clock_gettime(ClockId::Monotonic);
-                Duration::try_from(since_boot - steady).unwrap_or_default()
+                let monotonic = clock_gettime(ClockId::Monotonic);
+                Duration::try_from(since_boot - monotonic).unwrap_or_default()
             }
             Wall::Simulated { suspended_ns, .. } => Duration::from_nanos(suspended_ns.load(Ordering::Relaxed)),
         }
     }
 
-    /// The steady time now: never goes back, means nothing on another machine.
+    /// Returns the monotonic time, which is not comparable across machines.
     #[must_use]
-    #[expect(clippy::disallowed_methods, reason = "this is the replacement that the ban names")]
+    #[expect(clippy::disallowed_methods, reason = "this is the approved wrapper")]
     pub fn now(&self) -> Instant {
         Instant::now()
     }
 
-    /// The time of day, which may be wrong and may jump: for people, never for order (law 6).
+    /// Returns the wall-clock time. It may be wrong or jump, so never use it to order events.
     #[must_use]
-    #[expect(clippy::disallowed_methods, reason = "this is the replacement that the ban names")]
+    #[expect(clippy::disallowed_methods, reason = "this is the approved wrapper")]
     pub fn wall(&self) -> WallTime {
         match &self.wall {
             Wall::System => WallTime::from_nanoseconds(since_epoch(SystemTime::now())),
@@ -130,26 +130,27 @@ impl Clock {
         }
     }
 
-    /// Waits that long.
-    #[expect(clippy::disallowed_methods, reason = "this is the replacement that the ban names")]
+    /// Sleeps for `duration`.
+    #[expect(clippy::disallowed_methods, reason = "this is the approved wrapper")]
     pub async fn sleep(&self, duration: Duration) {
         tokio::time::sleep(duration).await;
     }
 
-    /// Waits until that steady time.
+    /// Sleeps until `deadline`.
     pub async fn sleep_until(&self, deadline: Instant) {
         tokio::time::sleep_until(deadline).await;
     }
 
-    /// Gives the future that long, then drops it.
+    /// Runs `future` for at most `limit`, then drops it.
     ///
     /// # Errors
-    /// The time was over before the future was ready.
+    /// [`TimedOut`] if the future did not complete in time.
     pub async fn timeout<F: Future>(&self, limit: Duration, future: F) -> Result<F::Output, TimedOut> {
         tokio::time::timeout(limit, future).await.map_err(|_| TimedOut { limit })
     }
 
-    /// Ticks at that period, the first time at once. Ticks that were missed are not made up for. Zero counts as 1 ns.
+    /// Creates an interval whose first tick is immediate and that does not catch up on missed ticks. A zero period is
+    /// treated as 1 ns.
     #[must_use]
     pub fn interval(&self, period: Duration) -> Interval {
         let mut interval = tokio::time::interval(period.max(Duration::from_nanos(1)));
@@ -172,7 +173,7 @@ mod tests {
     const START: WallTime = WallTime { seconds: 1_000, nanoseconds: 5 };
 
     #[tokio::test(start_paused = true)]
-    async fn a_simulated_wall_clock_follows_paused_time() {
+    async fn simulated_wall_clock_follows_paused_time() {
         let clock = Clock::simulated(START);
         assert_eq!(clock.wall(), START);
         clock.sleep(Duration::from_secs(3600)).await;
@@ -180,7 +181,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_jump_moves_the_wall_clock_and_not_the_steady_one() {
+    async fn jump_moves_only_wall_clock() {
         let clock = Clock::simulated(START);
         let before = clock.now();
         clock.clone().jump(-6);
@@ -189,7 +190,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_suspension_moves_the_wall_clock_and_is_told_of() {
+    async fn suspend_moves_wall_clock_and_is_reported() {
         let clock = Clock::simulated(START);
         let (before, hour) = (clock.now(), Duration::from_secs(3600));
         assert_eq!(clock.suspended(), Duration::ZERO);
@@ -199,27 +200,27 @@ mod tests {
     }
 
     #[test]
-    fn a_machine_that_is_not_suspended_tells_of_no_suspension() {
+    fn running_machine_reports_no_suspend() {
         let clock = Clock::real();
-        let most = || (0..1000).map(|_| clock.suspended()).max().expect("some");
-        let (before, after) = (most(), most());
+        let sample = || (0..1000).map(|_| clock.suspended()).max().unwrap();
+        let (before, after) = (sample(), sample());
         assert!(before.abs_diff(after) < Duration::from_millis(50), "{before:?} and {after:?}");
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_timeout_drops_what_takes_too_long() {
+    async fn timeout_expires() {
         let limit = Duration::from_millis(5);
         let ended = Clock::real().timeout(limit, std::future::pending::<()>()).await;
         assert_eq!(ended, Err(TimedOut { limit }));
     }
 
     #[test]
-    fn the_real_wall_clock_is_past_2020() {
+    fn real_wall_clock_is_past_2020() {
         assert!(Clock::real().wall().seconds > 1_577_836_800);
     }
 
     #[test]
-    fn nanoseconds_go_there_and_back_on_both_sides_of_1970() {
+    fn nanoseconds_round_trip_around_epoch() {
         for total in [0, 1, -1, 999_999_999, -1_000_000_001, 5_000_000_000] {
             assert_eq!(WallTime::from_nanoseconds(total).as_nanoseconds(), total);
         }

@@ -1,45 +1,30 @@
-//! The door to the outside: tasks, time, randomness, files, sockets, logs and metrics.
+//! Access to the operating system: tasks, time, randomness, files, sockets, logging and metrics.
 //!
-//! Everything in Holdfast that starts a task, reads a clock, draws a random number or touches a file or a socket does it
-//! through this crate (rule P35), so that a simulation can stand behind it. `clippy.toml` refuses the direct ways and
-//! names the replacement. Two exceptions are known: RocksDB's own I/O, and the sockets and files inside `object_store`.
+//! All Holdfast code spawns tasks, reads clocks, draws random numbers and does I/O through this crate, so that tests
+//! can substitute a simulation (rule P35). `clippy.toml` disallows the direct APIs and names their replacements. The
+//! exceptions are I/O inside RocksDB and `object_store`.
 //!
-//! This crate knows no word of the domain and depends on no other crate of the workspace.
+//! This crate has no domain knowledge and depends on no other workspace crate.
 
-mod blocking;
 mod budget;
-mod causes;
 mod clock;
-mod directory_entry;
-mod file;
-mod file_error;
+mod error_chain;
 mod files;
-mod held_dir;
 mod lock;
 pub mod metrics;
 pub mod net;
-mod open_files;
 mod seed;
-mod shutdown;
-mod task_end;
 mod tasks;
 pub mod telemetry;
-mod watch;
 
-pub use blocking::blocking;
 pub use budget::{ByteBudget, BytePermit};
-pub use causes::with_causes;
 pub use clock::{Clock, TimedOut, WallTime};
-pub use directory_entry::{DirectoryEntry, EntryKind};
-pub use file::File;
-pub use file_error::{FileError, FileOperation};
-pub use files::{Files, Space};
-pub use held_dir::HeldDir;
+pub use error_chain::error_chain;
+pub use files::{
+    DirHandle, DirectoryEntry, EntryKind, File, FileChange, FileError, FileHook, FileOperation, Files, Space,
+    raise_open_files_limit,
+};
 pub use lock::{LockError, LockGuard};
 pub use metrics::Metrics;
-pub use open_files::raise_open_files_limit;
 pub use seed::Seed;
-pub use shutdown::Shutdown;
-pub use task_end::TaskEnd;
-pub use tasks::{OnError, Stuck, TaskFailure, Tasks};
-pub use watch::{Change, Watch};
+pub use tasks::{CloseTimeout, OnError, Shutdown, TaskFailure, TaskOutput, Tasks, blocking};

@@ -1,4 +1,4 @@
-//! A lock that tells two processes apart.
+//! Exclusive file locks between processes.
 
 use std::path::PathBuf;
 
@@ -6,9 +6,9 @@ use thiserror::Error;
 
 use crate::FileError;
 
-/// The hold on a locked file; dropping it, or the end of the process, lets it go.
+/// An exclusive file lock, released on drop or process exit.
 #[derive(Debug)]
-#[must_use = "dropping it lets the lock go"]
+#[must_use = "dropping the guard releases the lock"]
 pub struct LockGuard {
     pub(crate) _file: std::fs::File,
 }
@@ -17,7 +17,7 @@ pub struct LockGuard {
 #[derive(Debug, Error)]
 pub enum LockError {
     /// Another process holds the lock.
-    #[error("{} is locked: another process uses this directory", path.display())]
+    #[error("{} is locked: another process is using this directory", path.display())]
     Held {
         /// The lock file.
         path: PathBuf,

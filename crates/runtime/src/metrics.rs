@@ -1,11 +1,12 @@
-//! Numbers about the process, in Prometheus' text format (OpenMetrics 1.0).
+//! Process metrics in the Prometheus text format (OpenMetrics 1.0).
 //!
-//! A component takes its metrics from here once, when it starts, and keeps them: counting is then one atomic addition.
-//! Names end in their unit (`_bytes`, `_seconds`); the exporter adds `_total` to counters itself.
+//! Components register their metrics once at startup and keep the handles, so an update is one atomic operation. Names
+//! end in their unit (`_bytes`, `_seconds`); the exporter appends `_total` to counters.
 
 use std::fmt;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use prometheus_client::encoding::text::encode;
 use prometheus_client::registry::{Metric, Registry};
 
@@ -15,69 +16,65 @@ pub use prometheus_client::metrics::family::Family;
 pub use prometheus_client::metrics::gauge::Gauge;
 pub use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
 
-/// Labels as name and value, for families whose labels are known when the component starts.
+/// Label names and values.
 pub type Labels = Vec<(&'static str, String)>;
 
-/// All metrics of the process; clones are the same.
+/// The metrics registry. Clones share it.
 #[derive(Clone, Default)]
 pub struct Metrics {
     registry: Arc<Mutex<Registry>>,
 }
 
 impl Metrics {
-    /// Makes an empty set. All names get the prefix `holdfast_`.
+    /// Creates an empty registry that prefixes all names with `holdfast_`.
     #[must_use]
     pub fn new() -> Self {
         Self { registry: Arc::new(Mutex::new(Registry::with_prefix("holdfast"))) }
     }
 
-    /// A number that only grows.
+    /// Registers a counter.
     #[must_use]
     pub fn counter(&self, name: &str, help: &str) -> Counter {
         self.add(name, help, Counter::default())
     }
 
-    /// A number that grows and shrinks.
+    /// Registers a gauge.
     #[must_use]
     pub fn gauge(&self, name: &str, help: &str) -> Gauge {
         self.add(name, help, Gauge::default())
     }
 
-    /// How long something takes, in seconds from 0.1 ms to about 100 s.
+    /// Registers a histogram of durations in seconds, with buckets from 0.1 ms to about 100 s.
     #[must_use]
     pub fn durations(&self, name: &str, help: &str) -> Histogram {
         self.add(name, help, Histogram::new(exponential_buckets(0.0001, 2.0, 21)))
     }
 
-    /// Counters told apart by labels.
+    /// Registers a family of labelled counters.
     #[must_use]
     pub fn counters(&self, name: &str, help: &str) -> Family<Labels, Counter> {
         self.add(name, help, Family::default())
     }
 
-    /// Gauges told apart by labels.
+    /// Registers a family of labelled gauges.
     #[must_use]
     pub fn gauges(&self, name: &str, help: &str) -> Family<Labels, Gauge> {
         self.add(name, help, Family::default())
     }
 
-    /// Adds a metric of any kind and gives it back.
+    /// Registers a metric of any type and returns it.
     pub fn add<M: Metric + Clone>(&self, name: &str, help: &str, metric: M) -> M {
-        // The exporter ends the help text with a full stop itself.
-        self.registry().register(name, help.trim_end_matches('.'), metric.clone());
+        // The exporter appends its own full stop.
+        self.registry.lock().register(name, help.trim_end_matches('.'), metric.clone());
         metric
     }
 
-    /// All metrics as text.
+    /// Renders all metrics in the text format.
     #[must_use]
     pub fn text(&self) -> String {
         let mut text = String::new();
-        encode(&mut text, &self.registry()).expect("writing to a string does not fail");
+        encode(&mut text, &self.registry.lock()).expect("writing to a String cannot fail");
         text
-    }
-
-    fn registry(&self) -> MutexGuard<'_, Registry> {
-        self.registry.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -92,7 +89,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_text_has_names_help_labels_and_values() {
+    fn renders_names_help_labels_and_values() {
         let metrics = Metrics::new();
         metrics.counter("puts", "Blocks put.").inc_by(3);
         metrics.gauges("free_bytes", "Free space").get_or_create(&vec![("volume", "a".to_owned())]).set(7);

@@ -1,4 +1,4 @@
-//! Sockets.
+//! TCP and Unix sockets.
 
 use std::io;
 use std::net::SocketAddr;
@@ -8,26 +8,26 @@ use std::path::{Path, PathBuf};
 use thiserror::Error;
 use tokio::net::{TcpListener, TcpStream, UnixListener, UnixStream};
 
-/// A socket could not be opened.
+/// A failed socket operation.
 #[derive(Debug, Error)]
 #[error("cannot {operation} {address}: {source}")]
 pub struct NetError {
     /// The address or path.
     pub address: String,
-    /// What was being done.
+    /// The operation that failed.
     pub operation: NetOperation,
-    /// The system's answer.
+    /// The OS error.
     pub source: io::Error,
 }
 
-/// What was being done with a socket.
+/// A socket operation, as reported in errors.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum NetOperation {
     /// Listening.
     Listen,
     /// Connecting.
     Connect,
-    /// Taking a socket's name away.
+    /// Unlinking a Unix socket.
     Remove,
 }
 
@@ -36,25 +36,25 @@ impl std::fmt::Display for NetOperation {
         f.write_str(match self {
             Self::Listen => "listen on",
             Self::Connect => "connect to",
-            Self::Remove => "remove the socket",
+            Self::Remove => "remove socket",
         })
     }
 }
 
-/// Listens on a TCP address; port 0 takes any free one.
+/// Listens on a TCP address. Port 0 selects a free port.
 ///
 /// # Errors
-/// The system's, with address and operation.
-#[expect(clippy::disallowed_methods, reason = "this is the replacement that the ban names")]
+/// Returns the OS error with the address.
+#[expect(clippy::disallowed_methods, reason = "this is the approved wrapper")]
 pub async fn listen(address: SocketAddr) -> Result<TcpListener, NetError> {
     TcpListener::bind(address).await.map_err(|source| error(address, NetOperation::Listen, source))
 }
 
-/// Connects to `host:port`, without waiting for more bytes before it sends (`TCP_NODELAY`).
+/// Connects to `host:port` and sets `TCP_NODELAY`.
 ///
 /// # Errors
-/// The system's, with address and operation.
-#[expect(clippy::disallowed_methods, reason = "this is the replacement that the ban names")]
+/// Returns the OS error with the address.
+#[expect(clippy::disallowed_methods, reason = "this is the approved wrapper")]
 pub async fn connect(address: &str) -> Result<TcpStream, NetError> {
     let connected = TcpStream::connect(address).await;
     let stream = connected.map_err(|source| error(address, NetOperation::Connect, source))?;
@@ -62,27 +62,28 @@ pub async fn connect(address: &str) -> Result<TcpStream, NetError> {
     Ok(stream)
 }
 
-/// The longest path of a Unix socket that can be listened on, in bytes: the system takes 107 (`unix(7)`), and the socket
-/// first has a name that is one longer.
+/// Maximum path length for [`listen_unix`] in bytes: the 107 of `unix(7)`, less one for the temporary name.
 pub const UNIX_PATH_MAX: usize = 106;
 
-/// The name of a Unix socket, for as long as it is served.
+/// The file system entry of a listening Unix socket.
 #[derive(Debug)]
-pub struct SocketName {
+pub struct SocketPath {
     path: PathBuf,
     device: u64,
     inode: u64,
 }
 
-impl SocketName {
-    /// Removes the name, unless another process has put its own socket there since.
+impl SocketPath {
+    /// Unlinks the socket, unless another process has since replaced it.
     ///
     /// # Errors
-    /// The system's, with path and operation.
-    #[expect(clippy::disallowed_methods, reason = "a socket is no file of our data")]
+    /// Returns the OS error with the path and operation.
+    #[expect(clippy::disallowed_methods, reason = "sockets are not data files")]
     pub fn remove(&self) -> Result<(), NetError> {
         let removed = match std::fs::symlink_metadata(&self.path) {
-            Ok(there) if (there.dev(), there.ino()) == (self.device, self.inode) => std::fs::remove_file(&self.path),
+            Ok(current) if (current.dev(), current.ino()) == (self.device, self.inode) => {
+                std::fs::remove_file(&self.path)
+            }
             Ok(_) => Ok(()),
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
             Err(error) => Err(error),
@@ -91,42 +92,42 @@ impl SocketName {
     }
 }
 
-/// Listens on a Unix socket of that mode, in place of one that an earlier process left. Nobody can connect before the
-/// mode is set: the socket gets its name only after.
+/// Listens on a Unix socket with the given mode, replacing a stale socket. The socket is bound under a temporary name
+/// and renamed after `chmod`, so its path never has the wrong permissions.
 ///
 /// # Errors
-/// The system's, with path and operation. A socket that somebody answers at is in use.
-pub fn listen_unix(path: &Path, mode: u32) -> Result<(UnixListener, SocketName), NetError> {
+/// Returns `AddrInUse` if another process is listening on `path`; otherwise the OS error.
+pub fn listen_unix(path: &Path, mode: u32) -> Result<(UnixListener, SocketPath), NetError> {
     bind_unix(path, mode).map_err(|source| error(path.display(), NetOperation::Listen, source))
 }
 
 /// Connects to a Unix socket.
 ///
 /// # Errors
-/// The system's, with path and operation.
+/// Returns the OS error with the path and operation.
 pub async fn connect_unix(path: &Path) -> Result<UnixStream, NetError> {
     UnixStream::connect(path).await.map_err(|source| error(path.display(), NetOperation::Connect, source))
 }
 
-#[expect(clippy::disallowed_methods, reason = "a socket is no file of our data")]
-fn bind_unix(path: &Path, mode: u32) -> io::Result<(UnixListener, SocketName)> {
+#[expect(clippy::disallowed_methods, reason = "sockets are not data files")]
+fn bind_unix(path: &Path, mode: u32) -> io::Result<(UnixListener, SocketPath)> {
     if std::os::unix::net::UnixStream::connect(path).is_ok() {
-        return Err(io::Error::new(io::ErrorKind::AddrInUse, "another process serves it"));
+        return Err(io::Error::new(io::ErrorKind::AddrInUse, "another process is listening on it"));
     }
-    let unready = unready_name(path);
-    match std::fs::remove_file(&unready) {
+    let temporary = temporary_path(path);
+    match std::fs::remove_file(&temporary) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
         _ => {}
     }
-    let listener = UnixListener::bind(&unready)?;
-    std::fs::set_permissions(&unready, std::fs::Permissions::from_mode(mode))?;
-    let made = std::fs::symlink_metadata(&unready)?;
-    std::fs::rename(&unready, path)?;
-    Ok((listener, SocketName { path: path.to_owned(), device: made.dev(), inode: made.ino() }))
+    let listener = UnixListener::bind(&temporary)?;
+    std::fs::set_permissions(&temporary, std::fs::Permissions::from_mode(mode))?;
+    let metadata = std::fs::symlink_metadata(&temporary)?;
+    std::fs::rename(&temporary, path)?;
+    Ok((listener, SocketPath { path: path.to_owned(), device: metadata.dev(), inode: metadata.ino() }))
 }
 
-/// As short as it can be, because of [`UNIX_PATH_MAX`].
-fn unready_name(path: &Path) -> PathBuf {
+/// Adds only one byte; see [`UNIX_PATH_MAX`].
+fn temporary_path(path: &Path) -> PathBuf {
     let mut name = path.as_os_str().to_owned();
     name.push("~");
     name.into()
@@ -143,7 +144,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn bytes_go_over_tcp() {
+    async fn tcp_round_trip() {
         let listener = listen(([127, 0, 0, 1], 0).into()).await.unwrap();
         let address = listener.local_addr().unwrap().to_string();
         let (client, server) = tokio::join!(connect(&address), listener.accept());
@@ -154,7 +155,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_unix_socket_has_its_mode_and_replaces_an_old_one() {
+    async fn unix_socket_sets_mode_and_replaces_stale_socket() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("admin.sock");
         drop(listen_unix(&path, 0o600).unwrap());
@@ -165,23 +166,23 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_socket_that_is_served_is_not_taken_over_and_not_removed_by_who_had_it_before() {
+    async fn live_socket_is_not_replaced_or_removed() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("admin.sock");
         let (first, name) = listen_unix(&path, 0o600).unwrap();
-        let refused = listen_unix(&path, 0o600).unwrap_err();
-        assert_eq!(refused.source.kind(), io::ErrorKind::AddrInUse, "{refused}");
+        let rejected = listen_unix(&path, 0o600).unwrap_err();
+        assert_eq!(rejected.source.kind(), io::ErrorKind::AddrInUse, "{rejected}");
         drop(first);
         let (_second, name_of_second) = listen_unix(&path, 0o600).unwrap();
         name.remove().unwrap();
-        assert!(path.exists(), "it is another's by now");
+        assert!(path.exists(), "the path now belongs to the second listener");
         name_of_second.remove().unwrap();
         assert!(!path.exists());
         name_of_second.remove().unwrap();
     }
 
     #[tokio::test]
-    async fn the_longest_path_can_be_listened_on_and_a_longer_one_not() {
+    async fn unix_path_length_limit() {
         let dir = tempfile::tempdir().unwrap();
         let length = dir.path().as_os_str().len() + 1;
         let path = |total: usize| dir.path().join("s".repeat(total - length));

@@ -1,12 +1,13 @@
-//! Randomness, from the operating system or from a number that replays it.
+//! Random numbers from the operating system or from a reproducible seed.
 
 use std::fmt;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use ring::rand::{SecureRandom, SystemRandom};
 use uuid::Uuid;
 
-/// Where random numbers come from. Clones draw from the same stream; [`Seed::child`] begins a stream of its own.
+/// A source of random numbers. Clones share one stream; [`Seed::child`] derives an independent one.
 #[derive(Clone)]
 pub struct Seed {
     source: Source,
@@ -19,13 +20,13 @@ enum Source {
 }
 
 impl Seed {
-    /// The operating system's generator, fit for keys.
+    /// Returns the operating system's generator, which is suitable for keys.
     #[must_use]
     pub fn from_os() -> Self {
         Self { source: Source::System(SystemRandom::new()) }
     }
 
-    /// A generator that gives the same numbers for the same seed: for tests and simulations, never for keys.
+    /// Creates a deterministic generator for tests and simulations. Never use it for keys.
     #[must_use]
     pub fn fixed(seed: u64) -> Self {
         Self::from_key(blake3::derive_key("holdfast runtime fixed seed", &seed.to_le_bytes()))
@@ -36,8 +37,8 @@ impl Seed {
         Self { source: Source::Fixed { key, stream: Arc::new(Mutex::new(stream)) } }
     }
 
-    /// A source for one purpose. Of a fixed seed the child depends on the name alone, not on what was drawn before, so
-    /// that one component's draws do not shift another's; the same name gives the same stream.
+    /// Derives a named source. With a fixed seed the result depends only on the seed and the name, so draws in one
+    /// component do not affect another.
     #[must_use]
     pub fn child(&self, name: &str) -> Self {
         match &self.source {
@@ -46,17 +47,15 @@ impl Seed {
         }
     }
 
-    /// Fills the buffer.
+    /// Fills `buffer` with random bytes.
     pub fn fill(&self, buffer: &mut [u8]) {
         match &self.source {
-            Source::System(system) => {
-                system.fill(buffer).expect("getrandom(2) does not fail on a kernel that we run on")
-            }
-            Source::Fixed { stream, .. } => stream.lock().unwrap_or_else(PoisonError::into_inner).fill(buffer),
+            Source::System(system) => system.fill(buffer).expect("getrandom(2) cannot fail on supported kernels"),
+            Source::Fixed { stream, .. } => stream.lock().fill(buffer),
         }
     }
 
-    /// Random bytes, as many as the array has.
+    /// Returns `N` random bytes.
     #[must_use]
     pub fn bytes<const N: usize>(&self) -> [u8; N] {
         let mut bytes = [0; N];
@@ -64,19 +63,19 @@ impl Seed {
         bytes
     }
 
-    /// Any number.
+    /// Returns a random `u64`.
     #[must_use]
     pub fn u64(&self) -> u64 {
         u64::from_le_bytes(self.bytes())
     }
 
-    /// A number below `bound`; zero if the bound is zero. The bias is below bound / 2⁶⁴.
+    /// Returns a number in `0..bound`, or zero if `bound` is zero. The bias is less than `bound` / 2⁶⁴.
     #[must_use]
     pub fn below(&self, bound: u64) -> u64 {
         ((u128::from(self.u64()) * u128::from(bound)) >> 64) as u64
     }
 
-    /// A random UUID (version 4).
+    /// Returns a random (version 4) UUID.
     #[must_use]
     pub fn uuid(&self) -> Uuid {
         uuid::Builder::from_random_bytes(self.bytes()).into_uuid()
@@ -97,7 +96,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_fixed_seed_replays() {
+    fn fixed_seed_is_reproducible() {
         let draw = |seed: u64| {
             let source = Seed::fixed(seed);
             [source.u64(), source.u64(), source.below(1000), source.child("a").u64()]
@@ -107,7 +106,7 @@ mod tests {
     }
 
     #[test]
-    fn a_child_does_not_depend_on_what_was_drawn_before() {
+    fn child_is_independent_of_earlier_draws() {
         let source = Seed::fixed(7);
         let before = source.child("network").u64();
         let _ = source.u64();
@@ -122,7 +121,7 @@ mod tests {
     }
 
     #[test]
-    fn below_stays_below() {
+    fn below_respects_bound() {
         let source = Seed::fixed(7);
         assert!((0..1000).all(|_| source.below(3) < 3));
         assert_eq!(source.below(0), 0);

@@ -1,4 +1,4 @@
-//! Logs: structured, to standard error.
+//! Structured logging to standard error.
 
 use std::io::IsTerminal as _;
 use std::str::FromStr;
@@ -8,47 +8,47 @@ use tracing_subscriber::filter::{EnvFilter, ParseError};
 use tracing_subscriber::fmt::format::FmtSpan;
 use tracing_subscriber::util::{SubscriberInitExt, TryInitError};
 
-/// How log lines look.
+/// The log output format.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum LogFormat {
-    /// Lines for people.
+    /// Human-readable lines.
     #[default]
     Text,
-    /// One JSON object a line, for machines.
+    /// One JSON object per line.
     Json,
 }
 
-/// What is logged and how.
+/// Logging configuration.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TelemetryOptions {
-    /// The look of a line.
+    /// The output format.
     pub format: LogFormat,
-    /// What is logged, in the syntax of `RUST_LOG`: a level, or `target=level` pairs with commas between.
+    /// A filter in `RUST_LOG` syntax: a level, or comma-separated `target=level` pairs.
     pub filter: String,
 }
 
-/// Logging could not be started.
+/// Logging could not be initialized.
 #[derive(Debug, Error)]
 pub enum TelemetryError {
-    /// The filter is not in the syntax.
-    #[error("cannot understand the log filter {filter:?}")]
+    /// The filter is invalid.
+    #[error("invalid log filter {filter:?}")]
     Filter {
         /// The filter.
         filter: String,
-        /// What is wrong with it.
+        /// The parse error.
         #[source]
         source: ParseError,
     },
-    /// It was started before.
-    #[error("logging was already started")]
+    /// A global subscriber is already installed.
+    #[error("logging is already initialized")]
     Started(#[from] TryInitError),
 }
 
-/// Not a log format.
+/// An unrecognized log format name.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
-#[error("no log format {name:?}: use \"text\" or \"json\"")]
-pub struct NoLogFormat {
-    /// What was given.
+#[error("unknown log format {name:?}: use \"text\" or \"json\"")]
+pub struct UnknownLogFormat {
+    /// The rejected name.
     pub name: String,
 }
 
@@ -59,26 +59,26 @@ impl Default for TelemetryOptions {
 }
 
 impl FromStr for LogFormat {
-    type Err = NoLogFormat;
+    type Err = UnknownLogFormat;
 
     fn from_str(name: &str) -> Result<Self, Self::Err> {
         match name {
             "text" => Ok(Self::Text),
             "json" => Ok(Self::Json),
-            _ => Err(NoLogFormat { name: name.to_owned() }),
+            _ => Err(UnknownLogFormat { name: name.to_owned() }),
         }
     }
 }
 
-/// Starts logging for the whole process. Whoever logs takes care that no secret is among the fields (rule P32).
+/// Installs the global logger. Nothing is redacted: callers must keep secrets out of log fields (rule P32).
 ///
 /// # Errors
-/// The filter is not in the syntax, or logging was started before.
+/// The filter is invalid, or logging is already initialized.
 pub fn init(options: &TelemetryOptions) -> Result<(), TelemetryError> {
     let lines = tracing_subscriber::fmt()
         .with_env_filter(parse(&options.filter)?)
         .with_span_events(FmtSpan::NONE)
-        // Colours are for eyes: in a file or a journal they are noise.
+        // Keep escape codes out of files and the journal.
         .with_ansi(std::io::stderr().is_terminal())
         .with_writer(std::io::stderr);
     match options.format {
@@ -88,10 +88,10 @@ pub fn init(options: &TelemetryOptions) -> Result<(), TelemetryError> {
     Ok(())
 }
 
-/// Checks a filter without starting anything.
+/// Validates a log filter.
 ///
 /// # Errors
-/// The filter is not in the syntax.
+/// The filter is invalid.
 pub fn check_filter(filter: &str) -> Result<(), TelemetryError> {
     parse(filter).map(drop)
 }
@@ -105,20 +105,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_bad_filter_is_named() {
+    fn error_names_invalid_filter() {
         let error = check_filter("info,raft=loudest").unwrap_err();
         assert!(error.to_string().contains("raft=loudest"), "{error}");
         assert!(check_filter("info,raft=debug").is_ok());
     }
 
     #[test]
-    fn an_unknown_format_is_named() {
+    fn error_names_unknown_format() {
         assert_eq!("json".parse(), Ok(LogFormat::Json));
-        assert_eq!("xml".parse::<LogFormat>(), Err(NoLogFormat { name: "xml".to_owned() }));
+        assert_eq!("xml".parse::<LogFormat>(), Err(UnknownLogFormat { name: "xml".to_owned() }));
     }
 
     #[test]
-    fn logging_is_started_once() {
+    fn second_init_fails() {
         let options = TelemetryOptions { format: LogFormat::Json, filter: "off".to_owned() };
         assert!(init(&options).is_ok());
         assert!(matches!(init(&options), Err(TelemetryError::Started(_))));

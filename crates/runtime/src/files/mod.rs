@@ -1,8 +1,17 @@
-//! Files and directories of our own data.
+//! File system access for Holdfast's own data.
 //!
-//! A directory entry is safe only once its directory was synced: whoever creates, renames or removes a file that matters calls
-//! [`Files::sync_dir`] after it. [`Files::write_atomic`] does all of it in the right order. All calls block: in a task,
-//! run them through [`crate::blocking()`].
+//! A directory entry is durable only after its directory is synced, so call [`Files::sync_dir`] after creating,
+//! renaming or removing a file that matters. [`Files::write_atomic`] performs the complete sequence. Tests inject
+//! faults and record writes through a [`FileHook`].
+//!
+//! All methods block; call them through [`crate::blocking()`] from async code.
+
+mod dir_handle;
+mod entry;
+mod error;
+mod file;
+mod hook;
+mod limit;
 
 use std::fs::OpenOptions;
 use std::io::{self, Write};
@@ -12,193 +21,201 @@ use std::sync::Arc;
 
 use rustix::fs::statvfs;
 
-use crate::file_error::Locate;
-use crate::watch::Watched;
-use crate::{Change, DirectoryEntry, File, FileError, FileOperation, HeldDir, LockError, LockGuard, Watch};
+pub use self::dir_handle::DirHandle;
+pub use self::entry::{DirectoryEntry, EntryKind};
+use self::error::ErrorContext;
+pub use self::error::{FileError, FileOperation};
+pub use self::file::File;
+use self::hook::OptionalHook;
+pub use self::hook::{FileChange, FileHook};
+pub use self::limit::raise_open_files_limit;
+use crate::{LockError, LockGuard};
 
-/// The mode of directories that hold our data.
 const DIR_MODE: u32 = 0o700;
-/// The mode of files that hold our data.
 const FILE_MODE: u32 = 0o600;
 
-/// The disk; cheap to clone.
+/// A handle to the file system; cheap to clone.
 #[derive(Clone, Debug, Default)]
 pub struct Files {
-    watched: Watched,
+    hook: OptionalHook,
 }
 
-/// The room of a file system, in bytes.
+/// File system capacity in bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Space {
-    /// What we may still use.
+    /// Bytes available to unprivileged users.
     pub free: u64,
-    /// All of it.
+    /// Total size.
     pub total: u64,
 }
 
-#[expect(clippy::disallowed_methods, reason = "this is the replacement that the bans name")]
+#[expect(clippy::disallowed_methods, reason = "this is the approved wrapper")]
 impl Files {
-    /// The machine's disks.
+    /// Returns the real file system.
     #[must_use]
     pub fn real() -> Self {
         Self::default()
     }
 
-    /// The machine's disks, each operation shown to `watch` first.
+    /// Returns the real file system with `hook` called around every operation.
     #[must_use]
-    pub fn watched(watch: Arc<dyn Watch>) -> Self {
-        Self { watched: Watched(Some(watch)) }
+    pub fn with_hook(hook: Arc<dyn FileHook>) -> Self {
+        Self { hook: OptionalHook(Some(hook)) }
     }
 
-    /// Makes a directory of mode 0700 and those above it that are missing. They are there for good when this returns: what is
-    /// synced into a directory whose own name is lost is lost with it.
+    /// Creates a directory and any missing parents with mode 0700, and syncs their entries. Without that sync, a crash
+    /// could lose the directory along with files already synced inside it.
     ///
     /// # Errors
-    /// The system's, with path and operation.
+    /// Returns the OS error with the path and operation.
     pub fn create_dirs(&self, path: &Path) -> Result<(), FileError> {
         let is_missing = |dir: &&Path| !dir.as_os_str().is_empty() && dir.symlink_metadata().is_err();
         let mut missing: Vec<&Path> = path.ancestors().take_while(is_missing).collect();
         match missing.last() {
-            Some(first) => self.sync_name(dir_of(first))?,
-            // It is there, or something that is no directory.
+            Some(first) => self.sync_entry(parent_dir(first))?,
+            // The path exists but may not be a directory; let `create_dir` check.
             None => missing.push(path),
         }
         missing.into_iter().rev().try_for_each(|dir| self.create_dir(dir))
     }
 
-    /// Each directory is safe before the next one is made in it. So of those that are there only the last one may not be:
-    /// whoever made it may have been killed.
+    /// Each directory is synced before its child is created. After a killed process, only the deepest existing
+    /// directory can therefore be unsynced.
     fn create_dir(&self, dir: &Path) -> Result<(), FileError> {
-        self.change(Change::MadeDirs(dir), || std::fs::DirBuilder::new().recursive(true).mode(DIR_MODE).create(dir))?;
-        self.sync_name(dir)
+        self.change(FileChange::CreatedDirs(dir), || {
+            std::fs::DirBuilder::new().recursive(true).mode(DIR_MODE).create(dir)
+        })?;
+        self.sync_entry(dir)
     }
 
-    /// Makes the name of a directory survive, unless it lies where we may not look: then it is none that we have made.
-    fn sync_name(&self, dir: &Path) -> Result<(), FileError> {
-        match self.sync_dir(dir_of(dir)) {
+    /// Syncs the directory's entry in its parent. An unreadable parent is skipped: this process cannot have created the
+    /// entry.
+    fn sync_entry(&self, dir: &Path) -> Result<(), FileError> {
+        match self.sync_dir(parent_dir(dir)) {
             Err(error) if error.io_kind() == io::ErrorKind::PermissionDenied => Ok(()),
             done => done,
         }
     }
 
-    /// Reads a whole file.
+    /// Reads an entire file.
     ///
     /// # Errors
-    /// The system's, with path and operation.
+    /// Returns the OS error with the path and operation.
     pub fn read(&self, path: &Path) -> Result<Vec<u8>, FileError> {
         self.run(FileOperation::Read, path, || std::fs::read(path))
     }
 
-    /// Reads a whole file that is replaced by [`Files::write_atomic`], and makes sure that it stays what it is now: whoever
-    /// wrote it may have been killed before the directory was synced, and then a loss of power would bring the old one back.
+    /// Reads a file written by [`Files::write_atomic`] and syncs its directory.
+    ///
+    /// The writer may have been killed between the rename and the directory sync. Without this sync, a power loss could
+    /// restore the old contents after the caller has acted on the new ones.
     ///
     /// # Errors
-    /// The system's, with path and operation.
-    pub fn read_for_good(&self, path: &Path) -> Result<Vec<u8>, FileError> {
+    /// Returns the OS error with the path and operation.
+    pub fn read_durable(&self, path: &Path) -> Result<Vec<u8>, FileError> {
         let bytes = self.read(path)?;
-        self.sync_dir(dir_of(path))?;
+        self.sync_dir(parent_dir(path))?;
         Ok(bytes)
     }
 
-    /// Replaces a file so that after a crash it has the old bytes or the new ones, and on return the new ones for good:
-    /// temporary file beside it, sync, rename, sync of the directory.
+    /// Replaces a file atomically and durably: writes a temporary file, syncs it, renames it and syncs the directory.
     ///
     /// # Errors
-    /// The system's, with path and operation; the old file is then still there.
+    /// Returns the OS error with the path and operation. The file then has either its old or its new contents.
     pub fn write_atomic(&self, path: &Path, bytes: &[u8], mode: u32) -> Result<(), FileError> {
-        let temporary = beside(path);
+        let temporary = temporary_path(path);
         let written = self.write_new(&temporary, bytes, mode).and_then(|()| self.rename(&temporary, path));
         if written.is_err() {
-            // The first error is the one to report.
+            // Best effort: report the original error.
             let _ = self.remove(&temporary);
         }
         written?;
-        self.sync_dir(dir_of(path))
+        self.sync_dir(parent_dir(path))
     }
 
     fn write_new(&self, path: &Path, bytes: &[u8], mode: u32) -> Result<(), FileError> {
         // A file left by a crash may have another mode.
-        self.remove_if_there(path)?;
+        self.remove_if_exists(path)?;
         let mut options = OpenOptions::new();
         options.write(true).create_new(true).mode(mode);
-        let mut file = self.change(Change::Opened(path), || options.open(path))?;
-        self.change(Change::Wrote { path, offset: 0, bytes }, || file.write_all(bytes))?;
-        self.change(Change::Synced(path), || file.sync_all())
+        let mut file = self.change(FileChange::Opened(path), || options.open(path))?;
+        self.change(FileChange::Wrote { path, offset: 0, bytes }, || file.write_all(bytes))?;
+        self.change(FileChange::Synced(path), || file.sync_all())
     }
 
-    /// Opens a file that is there, for reading.
+    /// Opens an existing file for reading.
     ///
     /// # Errors
-    /// The system's, with path and operation.
+    /// Returns the OS error with the path and operation.
     pub fn open_read(&self, path: &Path) -> Result<File, FileError> {
         self.open(path, OpenOptions::new().read(true))
     }
 
-    /// Opens a file that is there, for reading and writing.
+    /// Opens an existing file for reading and writing.
     ///
     /// # Errors
-    /// The system's, with path and operation.
+    /// Returns the OS error with the path and operation.
     pub fn open_update(&self, path: &Path) -> Result<File, FileError> {
         self.open(path, OpenOptions::new().read(true).write(true))
     }
 
-    /// Opens a file for reading and writing; makes it, with mode 0600, if it is not there.
+    /// Opens a file for reading and writing, creating it with mode 0600 if needed.
     ///
     /// # Errors
-    /// The system's, with path and operation.
+    /// Returns the OS error with the path and operation.
     pub fn open_write(&self, path: &Path) -> Result<File, FileError> {
         self.open(path, OpenOptions::new().read(true).write(true).create(true).mode(FILE_MODE))
     }
 
-    /// Makes a file of mode 0600 that must not be there yet, and opens it for reading and writing.
+    /// Creates a new file with mode 0600 and opens it for reading and writing.
     ///
     /// # Errors
-    /// The system's, with path and operation; [`FileError::is_already_there`] if it is there.
+    /// Returns the OS error with the path and operation. See also [`FileError::is_already_exists`].
     pub fn create(&self, path: &Path) -> Result<File, FileError> {
         self.open(path, OpenOptions::new().read(true).write(true).create_new(true).mode(FILE_MODE))
     }
 
     fn open(&self, path: &Path, options: &OpenOptions) -> Result<File, FileError> {
-        let inner = self.change(Change::Opened(path), || options.open(path))?;
-        Ok(File::new(inner, path, self.watched.clone()))
+        let inner = self.change(FileChange::Opened(path), || options.open(path))?;
+        Ok(File::new(inner, path, self.hook.clone()))
     }
 
-    /// Renames a file or directory; replaces a file of the new name.
+    /// Renames a file or directory, replacing any file at `to`.
     ///
     /// # Errors
-    /// The system's, with path and operation.
+    /// Returns the OS error with the path and operation.
     pub fn rename(&self, from: &Path, to: &Path) -> Result<(), FileError> {
-        self.change(Change::Renamed { from, to }, || std::fs::rename(from, to))
+        self.change(FileChange::Renamed { from, to }, || std::fs::rename(from, to))
     }
 
     /// Removes a file.
     ///
     /// # Errors
-    /// The system's, with path and operation.
+    /// Returns the OS error with the path and operation.
     pub fn remove(&self, path: &Path) -> Result<(), FileError> {
-        self.change(Change::Removed(path), || std::fs::remove_file(path))
+        self.change(FileChange::Removed(path), || std::fs::remove_file(path))
     }
 
-    /// Removes a file unless it is not there.
+    /// Removes a file if it exists.
     ///
     /// # Errors
-    /// The system's, with path and operation.
-    pub fn remove_if_there(&self, path: &Path) -> Result<(), FileError> {
-        absent_is_fine(self.remove(path))
+    /// Returns the OS error with the path and operation.
+    pub fn remove_if_exists(&self, path: &Path) -> Result<(), FileError> {
+        ignore_not_found(self.remove(path))
     }
 
-    /// Removes a directory and all in it, unless it is not there.
+    /// Removes a directory recursively if it exists.
     ///
     /// # Errors
-    /// The system's, with path and operation.
+    /// Returns the OS error with the path and operation.
     pub fn remove_dir_all(&self, path: &Path) -> Result<(), FileError> {
-        absent_is_fine(self.change(Change::Removed(path), || std::fs::remove_dir_all(path)))
+        ignore_not_found(self.change(FileChange::Removed(path), || std::fs::remove_dir_all(path)))
     }
 
     /// Lists a directory, sorted by name.
     ///
     /// # Errors
-    /// The system's, with path and operation.
+    /// Returns the OS error with the path and operation.
     pub fn list(&self, path: &Path) -> Result<Vec<DirectoryEntry>, FileError> {
         let mut entries: Vec<_> =
             self.run(FileOperation::List, path, || std::fs::read_dir(path)?.map(entry).collect())?;
@@ -206,26 +223,26 @@ impl Files {
         Ok(entries)
     }
 
-    /// Brings a directory's entries to the medium.
+    /// Makes a directory's entries durable.
     ///
     /// # Errors
-    /// The system's, with path and operation.
+    /// Returns the OS error with the path and operation.
     pub fn sync_dir(&self, path: &Path) -> Result<(), FileError> {
-        self.change(Change::SyncedDir(path), || std::fs::File::open(path)?.sync_all())
+        self.change(FileChange::SyncedDir(path), || std::fs::File::open(path)?.sync_all())
     }
 
-    /// Holds a directory open, so that it can be told from another one that takes its place.
+    /// Opens a directory handle that can detect when the path is replaced or unmounted.
     ///
     /// # Errors
-    /// The system's, with path and operation.
-    pub fn hold_dir(&self, path: &Path) -> Result<HeldDir, FileError> {
-        self.run(FileOperation::Open, path, || HeldDir::open(path, self.watched.clone()))
+    /// Returns the OS error with the path and operation.
+    pub fn open_dir(&self, path: &Path) -> Result<DirHandle, FileError> {
+        self.run(FileOperation::Open, path, || DirHandle::open(path, self.hook.clone()))
     }
 
-    /// Whether something is at that path; a symbolic link counts as itself.
+    /// Returns whether the path exists, without following symbolic links.
     ///
     /// # Errors
-    /// The system's, with path and operation, if it cannot be told.
+    /// Returns the OS error with the path and operation.
     pub fn exists(&self, path: &Path) -> Result<bool, FileError> {
         match self.run(FileOperation::Inspect, path, || path.symlink_metadata()) {
             Ok(_) => Ok(true),
@@ -234,10 +251,10 @@ impl Files {
         }
     }
 
-    /// The permission bits of a file or directory.
+    /// Returns the permission bits of a file or directory.
     ///
     /// # Errors
-    /// The system's, with path and operation.
+    /// Returns the OS error with the path and operation.
     pub fn mode(&self, path: &Path) -> Result<u32, FileError> {
         let metadata = self.run(FileOperation::Inspect, path, || path.symlink_metadata())?;
         Ok(metadata.permissions().mode() & 0o7777)
@@ -246,21 +263,21 @@ impl Files {
     /// Sets the permission bits of a file or directory.
     ///
     /// # Errors
-    /// The system's, with path and operation.
+    /// Returns the OS error with the path and operation.
     pub fn set_mode(&self, path: &Path, mode: u32) -> Result<(), FileError> {
         let permissions = std::fs::Permissions::from_mode(mode);
         self.run(FileOperation::SetMode, path, || std::fs::set_permissions(path, permissions))
     }
 
-    /// Locks a file for this process alone (`flock`), and makes it if it is not there. It does not wait.
+    /// Takes an exclusive `flock` without waiting, creating the file if needed.
     ///
     /// # Errors
-    /// Another process holds it, or the system's.
+    /// [`LockError::Held`] if another process has the lock; otherwise the OS error.
     pub fn lock(&self, path: &Path) -> Result<LockGuard, LockError> {
         let mut options = OpenOptions::new();
         options.write(true).create(true).truncate(false).mode(FILE_MODE);
         let file = self.run(FileOperation::Lock, path, || options.open(path))?;
-        self.watched.after(Change::Opened(path));
+        self.hook.after(FileChange::Opened(path));
         match file.try_lock() {
             Ok(()) => Ok(LockGuard { _file: file }),
             Err(std::fs::TryLockError::WouldBlock) => Err(LockError::Held { path: path.to_owned() }),
@@ -268,20 +285,20 @@ impl Files {
         }
     }
 
-    /// The room of the file system that the path lies on.
+    /// Returns the free and total space of the file system that contains `path`.
     ///
     /// # Errors
-    /// The system's, with path and operation.
+    /// Returns the OS error with the path and operation.
     pub fn free_space(&self, path: &Path) -> Result<Space, FileError> {
         let found = self.run(FileOperation::FreeSpace, path, || Ok(statvfs(path)?))?;
         let bytes = |blocks: u64| blocks.saturating_mul(found.f_frsize);
         Ok(Space { free: bytes(found.f_bavail), total: bytes(found.f_blocks) })
     }
 
-    /// Runs what changes or syncs something, and tells so.
-    fn change<T>(&self, change: Change<'_>, work: impl FnOnce() -> io::Result<T>) -> Result<T, FileError> {
+    /// Runs a modification or sync and reports it to the hook.
+    fn change<T>(&self, change: FileChange<'_>, work: impl FnOnce() -> io::Result<T>) -> Result<T, FileError> {
         let done = self.run(change.operation(), change.path(), work)?;
-        self.watched.after(change);
+        self.hook.after(change);
         Ok(done)
     }
 
@@ -291,7 +308,7 @@ impl Files {
         path: &Path,
         work: impl FnOnce() -> io::Result<T>,
     ) -> Result<T, FileError> {
-        self.watched.before(operation, path).and_then(|()| work()).at(path, operation)
+        self.hook.before(operation, path).and_then(|()| work()).at(path, operation)
     }
 }
 
@@ -300,21 +317,21 @@ fn entry(found: io::Result<std::fs::DirEntry>) -> io::Result<DirectoryEntry> {
     Ok(DirectoryEntry { name: found.file_name(), path: found.path(), kind: found.file_type()?.into() })
 }
 
-fn absent_is_fine(result: Result<(), FileError>) -> Result<(), FileError> {
+fn ignore_not_found(result: Result<(), FileError>) -> Result<(), FileError> {
     match result {
         Err(error) if error.is_not_found() => Ok(()),
         other => other,
     }
 }
 
-/// The temporary file that becomes `path`; always the same one, so that what a crash left is found and replaced.
-fn beside(path: &Path) -> PathBuf {
+/// The name is deterministic, so the next write replaces a temporary file left by a crash.
+fn temporary_path(path: &Path) -> PathBuf {
     let mut name = path.file_name().unwrap_or_default().to_owned();
     name.push(".new");
     path.with_file_name(name)
 }
 
-fn dir_of(path: &Path) -> &Path {
+fn parent_dir(path: &Path) -> &Path {
     path.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new("."))
 }
 

@@ -1,12 +1,12 @@
-use std::sync::Mutex;
+use parking_lot::Mutex;
 
 use super::*;
 
 fn dir() -> tempfile::TempDir {
-    tempfile::tempdir().expect("a temporary directory is to be had")
+    tempfile::tempdir().unwrap()
 }
 
-/// Remembers the operations, and fails those of one kind.
+/// Records operations and fails those of one kind.
 struct Recorder {
     seen: Mutex<Vec<FileOperation>>,
     failing: Option<FileOperation>,
@@ -18,30 +18,30 @@ impl Recorder {
     }
 }
 
-impl Watch for Recorder {
+impl FileHook for Recorder {
     fn before(&self, operation: FileOperation, _: &Path) -> io::Result<()> {
-        self.seen.lock().unwrap().push(operation);
+        self.seen.lock().push(operation);
         if self.failing == Some(operation) { Err(io::ErrorKind::StorageFull.into()) } else { Ok(()) }
     }
 }
 
 #[test]
-fn an_atomic_write_syncs_the_file_before_the_rename_and_the_directory_after() {
+fn atomic_write_syncs_file_then_renames_then_syncs_directory() {
     let dir = dir();
     let recorder = Recorder::failing(None);
-    Files::watched(recorder.clone()).write_atomic(&dir.path().join("a"), b"new", 0o600).unwrap();
-    let seen = recorder.seen.lock().unwrap().clone();
+    Files::with_hook(recorder.clone()).write_atomic(&dir.path().join("a"), b"new", 0o600).unwrap();
+    let seen = recorder.seen.lock().clone();
     use FileOperation::{Open, Remove, Rename, Sync, SyncDir, Write};
     assert_eq!(seen, [Remove, Open, Write, Sync, Rename, SyncDir]);
 }
 
 #[test]
-fn an_atomic_write_that_fails_leaves_the_old_bytes_and_no_temporary_file() {
+fn failed_atomic_write_keeps_old_contents_and_cleans_up() {
     let dir = dir();
     let path = dir.path().join("a");
     Files::real().write_atomic(&path, b"old", 0o600).unwrap();
     for failing in [FileOperation::Write, FileOperation::Sync, FileOperation::Rename] {
-        let files = Files::watched(Recorder::failing(Some(failing)));
+        let files = Files::with_hook(Recorder::failing(Some(failing)));
         let error = files.write_atomic(&path, b"new", 0o600).unwrap_err();
         assert!(error.is_no_space() && error.operation == failing);
         assert_eq!(Files::real().read(&path).unwrap(), b"old");
@@ -50,7 +50,7 @@ fn an_atomic_write_that_fails_leaves_the_old_bytes_and_no_temporary_file() {
 }
 
 #[test]
-fn an_atomic_write_replaces_what_a_crash_left_and_its_mode() {
+fn atomic_write_replaces_leftover_temporary_file() {
     let dir = dir();
     let path = dir.path().join("key");
     let files = Files::real();
@@ -68,7 +68,7 @@ fn errors_name_path_and_operation() {
 }
 
 #[test]
-fn a_lock_is_held_once_and_free_after_the_drop() {
+fn lock_is_exclusive_and_released_on_drop() {
     let dir = dir();
     let path = dir.path().join("lock");
     let files = Files::real();
@@ -79,7 +79,7 @@ fn a_lock_is_held_once_and_free_after_the_drop() {
 }
 
 #[test]
-fn a_file_is_read_and_written_by_position() {
+fn positional_reads_and_writes() {
     let dir = dir();
     let file = Files::real().create(&dir.path().join("a")).unwrap();
     file.write_all_at(4, b"late").unwrap();
@@ -88,13 +88,13 @@ fn a_file_is_read_and_written_by_position() {
     assert_eq!(file.read_exact_at(2, 4).unwrap(), b"onla");
     let mut buffer = [0; 16];
     assert_eq!(file.read_at(6, &mut buffer).unwrap(), 2);
-    assert!(file.read_exact_at(6, 3).unwrap_err().is_too_short());
+    assert!(file.read_exact_at(6, 3).unwrap_err().is_unexpected_eof());
     file.set_len(4).unwrap();
     assert_eq!(file.len().unwrap(), 4);
 }
 
 #[test]
-fn a_punched_hole_reads_as_zeros_and_the_length_stays() {
+fn punched_hole_reads_as_zeros() {
     let dir = dir();
     let file = Files::real().open_write(&dir.path().join("a")).unwrap();
     file.write_all_at(0, &[7; 3 * 4096]).unwrap();
@@ -104,7 +104,7 @@ fn a_punched_hole_reads_as_zeros_and_the_length_stays() {
 }
 
 #[test]
-fn allocated_space_does_not_change_the_length() {
+fn allocate_keeps_length() {
     let dir = dir();
     let file = Files::real().create(&dir.path().join("a")).unwrap();
     file.allocate(1 << 20).unwrap();
@@ -112,36 +112,35 @@ fn allocated_space_does_not_change_the_length() {
 }
 
 #[test]
-fn what_exists_must_not_be_created_and_what_is_absent_may_be_removed() {
+fn create_is_exclusive_and_remove_is_idempotent() {
     let dir = dir();
     let files = Files::real();
     let deep = dir.path().join("b/c");
     files.create_dirs(&deep).unwrap();
     assert_eq!(files.mode(&deep).unwrap(), 0o700);
     drop(files.create(&deep.join("file")).unwrap());
-    assert!(files.create(&deep.join("file")).unwrap_err().is_already_there());
+    assert!(files.create(&deep.join("file")).unwrap_err().is_already_exists());
     assert!(files.open_update(&deep.join("other")).unwrap_err().is_not_found());
     files.remove_dir_all(&dir.path().join("b")).unwrap();
     assert!(!files.exists(&deep).unwrap());
     files.remove_dir_all(&deep).unwrap();
-    files.remove_if_there(&deep.join("file")).unwrap();
+    files.remove_if_exists(&deep.join("file")).unwrap();
 }
 
 #[test]
-fn a_listing_is_sorted_and_tells_kinds() {
+fn list_is_sorted_and_reports_kinds() {
     let dir = dir();
     let files = Files::real();
     files.create_dirs(&dir.path().join("b")).unwrap();
     drop(files.create(&dir.path().join("a")).unwrap());
     std::os::unix::fs::symlink("a", dir.path().join("c")).unwrap();
     let kinds: Vec<_> = files.list(dir.path()).unwrap().into_iter().map(|entry| (entry.name, entry.kind)).collect();
-    let expected =
-        [("a", crate::EntryKind::File), ("b", crate::EntryKind::Directory), ("c", crate::EntryKind::Symlink)];
+    let expected = [("a", EntryKind::File), ("b", EntryKind::Directory), ("c", EntryKind::Symlink)];
     assert_eq!(kinds, expected.map(|(name, kind)| (name.into(), kind)));
 }
 
 #[test]
-fn there_is_no_more_free_space_than_space() {
+fn free_space_is_within_total() {
     let space = Files::real().free_space(dir().path()).unwrap();
     assert!(space.free > 0 && space.free <= space.total);
 }

@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread::ThreadId;
 
-use runtime::{Change, FileOperation, Files, Watch};
+use runtime::{FileChange, FileHook, FileOperation, Files};
 use tempfile::TempDir;
 
 use super::disk::{Disk, Number, ROOT, Taken};
@@ -89,7 +89,7 @@ impl Recorder {
     /// The way to the directory that is recorded.
     #[must_use]
     pub fn files(self: &Arc<Self>) -> Files {
-        Files::watched(Arc::clone(self) as Arc<dyn Watch>)
+        Files::with_hook(Arc::clone(self) as Arc<dyn FileHook>)
     }
 
     /// Now.
@@ -125,7 +125,7 @@ impl Recorder {
     }
 }
 
-impl Watch for Recorder {
+impl FileHook for Recorder {
     fn before(&self, operation: FileOperation, path: &Path) -> io::Result<()> {
         if matches!(operation, FileOperation::Sync | FileOperation::SyncDir) {
             let mut state = self.state();
@@ -135,10 +135,10 @@ impl Watch for Recorder {
         Ok(())
     }
 
-    fn after(&self, change: Change<'_>) {
+    fn after(&self, change: FileChange<'_>) {
         let Ok(path) = change.path().strip_prefix(&self.root) else { return };
         let mut state = self.state();
-        if let Change::Synced(path) | Change::SyncedDir(path) = change {
+        if let FileChange::Synced(path) | FileChange::SyncedDir(path) = change {
             state.check_sync(path);
         }
         let before = state.disk.clone();
@@ -163,26 +163,26 @@ impl State {
     }
 }
 
-fn mirror(disk: &mut Disk, change: Change<'_>, path: &Path, root: &Path) -> Result<(), Refusal> {
+fn mirror(disk: &mut Disk, change: FileChange<'_>, path: &Path, root: &Path) -> Result<(), Refusal> {
     match change {
-        Change::MadeDirs(_) => make_dirs(disk, path).map(drop),
-        Change::Opened(_) => {
+        FileChange::CreatedDirs(_) => make_dirs(disk, path).map(drop),
+        FileChange::Opened(_) => {
             let (dir, name) = place(disk, path)?;
             match disk.create(dir, name, FILE_MODE) {
                 Err(Refusal::Exists) => Ok(()),
                 made => made.map(drop),
             }
         }
-        Change::Wrote { offset, bytes, .. } => disk.write(find(disk, path)?, offset, bytes),
-        Change::Resized { length, .. } => disk.resize(find(disk, path)?, length),
-        Change::Punched { offset, length, .. } => disk.punch(find(disk, path)?, offset, length),
-        Change::Synced(_) | Change::SyncedDir(_) => disk.sync(find(disk, path)?),
-        Change::Renamed { to, .. } => {
+        FileChange::Wrote { offset, bytes, .. } => disk.write(find(disk, path)?, offset, bytes),
+        FileChange::Resized { length, .. } => disk.resize(find(disk, path)?, length),
+        FileChange::Punched { offset, length, .. } => disk.punch(find(disk, path)?, offset, length),
+        FileChange::Synced(_) | FileChange::SyncedDir(_) => disk.sync(find(disk, path)?),
+        FileChange::Renamed { to, .. } => {
             let to = to.strip_prefix(root).map_err(|_| Refusal::Invalid)?;
             let (from, to) = (place(disk, path)?, place(disk, to)?);
             disk.rename(from, to, Taken::Replace)
         }
-        Change::Removed(_) => {
+        FileChange::Removed(_) => {
             let (dir, name) = place(disk, path)?;
             remove(disk, dir, name)
         }

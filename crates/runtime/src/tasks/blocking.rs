@@ -1,11 +1,11 @@
-//! Work that blocks, kept off the threads that run tasks.
+//! Runs blocking work off the async executor threads.
 
 use tracing::Span;
 
-/// Runs work that blocks (disk, compression, hashing) on a thread of its own, within the caller's tracing span.
+/// Runs blocking work (disk I/O, compression, hashing) on the blocking pool, in the caller's tracing span.
 ///
-/// A panic in the work goes on in the caller. If the caller is dropped, work that has begun still runs to its end.
-#[expect(clippy::disallowed_methods, reason = "this is the replacement that the ban names")]
+/// A panic propagates to the caller. Dropping the future does not cancel work that has started.
+#[expect(clippy::disallowed_methods, reason = "this is the approved wrapper")]
 pub async fn blocking<T, F>(work: F) -> T
 where
     T: Send + 'static,
@@ -16,7 +16,7 @@ where
         Ok(value) => value,
         Err(error) => match error.try_into_panic() {
             Ok(panic) => std::panic::resume_unwind(panic),
-            // The executor is being dropped, and this caller with it.
+            // The runtime is shutting down and will drop this future.
             Err(_) => std::future::pending().await,
         },
     }
@@ -27,13 +27,13 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn the_value_comes_back() {
+    async fn returns_value() {
         assert_eq!(blocking(|| 6 * 7).await, 42);
     }
 
     #[tokio::test]
     #[should_panic(expected = "lost")]
-    async fn a_panic_goes_on_in_the_caller() {
+    async fn propagates_panic() {
         blocking(|| panic!("lost")).await;
     }
 }

@@ -1,9 +1,9 @@
-//! What a listing of a directory gives.
+//! Directory listing entries.
 
 use std::ffi::OsString;
 use std::path::PathBuf;
 
-/// What kind of thing a directory entry names.
+/// The file type of a directory entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum EntryKind {
     /// A regular file.
@@ -19,11 +19,11 @@ pub enum EntryKind {
 /// One entry of a directory.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct DirectoryEntry {
-    /// The entry's own name.
+    /// The file name.
     pub name: OsString,
-    /// The directory's path with the name.
+    /// The directory path joined with the name.
     pub path: PathBuf,
-    /// What it names.
+    /// The file type.
     pub kind: EntryKind,
 }
 

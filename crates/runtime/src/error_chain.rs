@@ -1,10 +1,10 @@
-//! An error as a person reads it.
+//! Error formatting.
 
 use std::error::Error;
 
-/// An error with all its causes in one line, each said once: many errors have the text of their cause in their own.
+/// Formats an error and its sources on one line, skipping any source whose message is already included.
 #[must_use]
-pub fn with_causes(error: &dyn Error) -> String {
+pub fn error_chain(error: &dyn Error) -> String {
     let mut line = error.to_string();
     let mut next = error.source();
     while let Some(cause) = next {
@@ -34,8 +34,8 @@ mod tests {
     struct Top(#[source] Middle);
 
     #[test]
-    fn each_cause_is_said_once() {
-        assert_eq!(with_causes(&Top(Middle(Bottom))), "the top: the middle: the bottom");
-        assert_eq!(with_causes(&Bottom), "the bottom");
+    fn skips_repeated_sources() {
+        assert_eq!(error_chain(&Top(Middle(Bottom))), "the top: the middle: the bottom");
+        assert_eq!(error_chain(&Bottom), "the bottom");
     }
 }

@@ -1,4 +1,4 @@
-//! Errors of files: always with the path and what was being done.
+//! File errors that carry the path and the operation.
 
 use std::fmt;
 use std::io;
@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use thiserror::Error;
 
-/// What was being done to a file or directory.
+/// A file system operation, as reported in errors and to a [`crate::FileHook`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum FileOperation {
     /// Opening or creating a file.
@@ -15,21 +15,21 @@ pub enum FileOperation {
     Read,
     /// Writing.
     Write,
-    /// Bringing the file's bytes to the medium.
+    /// Syncing a file.
     Sync,
-    /// Bringing the directory's entries to the medium.
+    /// Syncing a directory.
     SyncDir,
     /// Setting the length.
     SetLength,
-    /// Reserving space.
+    /// Preallocating space.
     Allocate,
-    /// Giving a range back to the file system.
+    /// Deallocating a range.
     PunchHole,
-    /// Asking for attributes.
+    /// Reading metadata (`stat`).
     Inspect,
     /// Setting the mode.
     SetMode,
-    /// Making directories.
+    /// Creating directories.
     CreateDir,
     /// Renaming.
     Rename,
@@ -39,56 +39,56 @@ pub enum FileOperation {
     List,
     /// Locking.
     Lock,
-    /// Asking for free space.
+    /// Querying free space (`statvfs`).
     FreeSpace,
 }
 
-/// An operation on a file failed.
+/// A failed file system operation.
 #[derive(Debug, Error)]
 #[error("cannot {operation} {}: {source}", path.display())]
 pub struct FileError {
     /// The file or directory.
     pub path: PathBuf,
-    /// What was being done.
+    /// The operation that failed.
     pub operation: FileOperation,
-    /// The system's answer.
+    /// The OS error.
     pub source: io::Error,
 }
 
 impl FileError {
-    /// The system's class of error.
+    /// Returns the kind of the OS error.
     #[must_use]
     pub fn io_kind(&self) -> io::ErrorKind {
         self.source.kind()
     }
 
-    /// Whether the file or directory is not there.
+    /// Returns whether the path does not exist.
     #[must_use]
     pub fn is_not_found(&self) -> bool {
         self.io_kind() == io::ErrorKind::NotFound
     }
 
-    /// Whether it is there already.
+    /// Returns whether the path already exists.
     #[must_use]
-    pub fn is_already_there(&self) -> bool {
+    pub fn is_already_exists(&self) -> bool {
         self.io_kind() == io::ErrorKind::AlreadyExists
     }
 
-    /// Whether there is no room, on the disk or in the quota.
+    /// Returns whether the disk is full or a quota is exceeded.
     #[must_use]
     pub fn is_no_space(&self) -> bool {
         matches!(self.io_kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
     }
 
-    /// Whether the medium does not give or take the bytes (`EIO`).
+    /// Returns whether the device reported an I/O error (`EIO`).
     #[must_use]
-    pub fn is_medium(&self) -> bool {
+    pub fn is_eio(&self) -> bool {
         self.source.raw_os_error() == Some(rustix::io::Errno::IO.raw_os_error())
     }
 
-    /// Whether the file ended before the bytes that were asked for.
+    /// Returns whether a read reached the end of the file early.
     #[must_use]
-    pub fn is_too_short(&self) -> bool {
+    pub fn is_unexpected_eof(&self) -> bool {
         self.io_kind() == io::ErrorKind::UnexpectedEof
     }
 }
@@ -100,28 +100,28 @@ impl fmt::Display for FileOperation {
             Self::Read => "read",
             Self::Write => "write",
             Self::Sync => "sync",
-            Self::SyncDir => "sync the directory",
+            Self::SyncDir => "sync directory",
             Self::SetLength => "set the length of",
             Self::Allocate => "allocate space for",
-            Self::PunchHole => "punch a hole into",
-            Self::Inspect => "inspect",
+            Self::PunchHole => "punch a hole in",
+            Self::Inspect => "stat",
             Self::SetMode => "set the mode of",
-            Self::CreateDir => "create the directory",
+            Self::CreateDir => "create directory",
             Self::Rename => "rename",
             Self::Remove => "remove",
             Self::List => "list",
             Self::Lock => "lock",
-            Self::FreeSpace => "find the free space of",
+            Self::FreeSpace => "query free space of",
         })
     }
 }
 
-/// Adds path and operation to an error of the system.
-pub(crate) trait Locate<T> {
+/// Adds the path and operation to an OS error.
+pub(crate) trait ErrorContext<T> {
     fn at(self, path: &Path, operation: FileOperation) -> Result<T, FileError>;
 }
 
-impl<T, E: Into<io::Error>> Locate<T> for Result<T, E> {
+impl<T, E: Into<io::Error>> ErrorContext<T> for Result<T, E> {
     fn at(self, path: &Path, operation: FileOperation) -> Result<T, FileError> {
         self.map_err(|source| FileError { path: path.to_owned(), operation, source: source.into() })
     }

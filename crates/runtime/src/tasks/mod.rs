@@ -1,8 +1,12 @@
-//! Tasks that have a name and an owner.
+//! Named, supervised tasks.
 //!
-//! A group owns its tasks and those of its children. Each task says what its error means; a panic always ends the
-//! process in order, since state that it left half-changed must not be built on. Closing a group says stop to all of it,
-//! waits, and reports by name what did not end.
+//! Tasks belong to a tree of groups. Each task declares whether its error is fatal. A panic always triggers a graceful
+//! shutdown of the process, because it may have left shared state inconsistent. Closing a group cancels its tasks and
+//! those of its children, waits for them, and names any that did not exit.
+
+mod blocking;
+mod output;
+mod shutdown;
 
 use std::any::Any;
 use std::collections::BTreeMap;
@@ -10,46 +14,49 @@ use std::fmt;
 use std::future::Future;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use futures::FutureExt;
+use parking_lot::Mutex;
 use thiserror::Error;
 use tokio::sync::Notify;
 use tracing::{Instrument, Span, error, error_span, warn};
 
-use crate::{Shutdown, TaskEnd};
+pub use self::blocking::blocking;
+pub use self::output::TaskOutput;
+pub use self::shutdown::Shutdown;
 
-/// What the error of a task means.
+/// What to do when a task returns an error.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum OnError {
-    /// The process cannot go on without it: the root is told to stop, and the process ends in order.
-    EndProcess,
-    /// It concerns one piece of work only: it is logged.
+    /// Shut the process down gracefully by cancelling the root group.
+    Exit,
+    /// Log the error and continue.
     Log,
 }
 
-/// Why the process was told to end.
+/// The task failure that caused the process to shut down.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 #[error("task {task} failed: {reason}")]
 pub struct TaskFailure {
-    /// The task, with the groups above it.
+    /// The task's path, including its groups.
     pub task: String,
-    /// Its error with all causes, or its panic.
+    /// The error chain or panic message.
     pub reason: String,
 }
 
-/// Tasks were still running when the deadline came.
+/// Tasks were still running when the deadline of [`Tasks::close`] expired.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 #[error("still running after {deadline:?}: {}", names.join(", "))]
-pub struct Stuck {
-    /// The time they were given.
+pub struct CloseTimeout {
+    /// The deadline that expired.
     pub deadline: Duration,
-    /// The tasks, with the groups above them.
+    /// The paths of the running tasks.
     pub names: Vec<String>,
 }
 
-/// A group of tasks; clones are the same group.
+/// A group of tasks. Clones share the group.
 #[derive(Clone)]
 pub struct Tasks {
     group: Arc<Group>,
@@ -64,7 +71,7 @@ struct Group {
     idle: Notify,
 }
 
-/// What all groups of one tree share.
+/// State shared by all groups of a tree.
 #[derive(Default)]
 struct Process {
     shutdown: Shutdown,
@@ -72,8 +79,8 @@ struct Process {
     started: AtomicU64,
 }
 
-/// A task's entry in its group and in all groups above; taken out when the task ends, however it ends.
-struct Entry {
+/// Registers a task in its group and all ancestors until dropped.
+struct Registration {
     group: Arc<Group>,
     number: u64,
     name: Arc<str>,
@@ -81,14 +88,14 @@ struct Entry {
 }
 
 impl Tasks {
-    /// Makes the root of a tree of groups.
+    /// Creates a root group.
     #[must_use]
     pub fn new(name: &str) -> Self {
         let process = Arc::<Process>::default();
         Self { group: Arc::new(Group::new(name.to_owned(), process.shutdown.clone(), None, process)) }
     }
 
-    /// Makes a group below this one, which can be closed alone.
+    /// Creates a child group that can be closed on its own.
     #[must_use]
     pub fn child(&self, name: &str) -> Self {
         let path = format!("{}/{name}", self.group.path);
@@ -97,72 +104,72 @@ impl Tasks {
         Self { group: Arc::new(group) }
     }
 
-    /// The word that tells this group's tasks to stop.
+    /// Returns this group's shutdown signal.
     #[must_use]
     pub fn shutdown(&self) -> Shutdown {
         self.group.shutdown.clone()
     }
 
-    /// The first failure that told the process to end.
+    /// Returns the first fatal task failure, if any.
     #[must_use]
     pub fn failure(&self) -> Option<TaskFailure> {
         self.group.process.failure.get().cloned()
     }
 
-    /// The tasks that run now, of this group and those below.
+    /// Returns the paths of the running tasks in this group and its descendants.
     #[must_use]
     pub fn running(&self) -> Vec<String> {
-        self.group.running().values().map(ToString::to_string).collect()
+        self.group.running.lock().values().map(ToString::to_string).collect()
     }
 
-    /// Starts a task. It has to watch [`Tasks::shutdown`] itself: nothing is torn away in the middle.
-    #[expect(clippy::disallowed_methods, reason = "this is the replacement that the ban names")]
+    /// Spawns a task. Tasks are never aborted, so it must watch [`Tasks::shutdown`] itself.
+    #[expect(clippy::disallowed_methods, reason = "this is the approved wrapper")]
     pub fn spawn<F>(&self, name: &str, on_error: OnError, future: F)
     where
-        F: Future<Output: TaskEnd> + Send + 'static,
+        F: Future<Output: TaskOutput> + Send + 'static,
     {
-        let entry = Entry::new(&self.group, name, on_error);
-        let span = entry.span();
-        let task = async move { entry.end(AssertUnwindSafe(future).catch_unwind().await) };
+        let registration = Registration::new(&self.group, name, on_error);
+        let span = registration.span();
+        let task = async move { registration.finish(AssertUnwindSafe(future).catch_unwind().await) };
         tokio::spawn(task.instrument(span));
     }
 
-    /// Starts work that blocks and ends soon, on a thread of the executor's pool.
-    #[expect(clippy::disallowed_methods, reason = "this is the replacement that the ban names")]
+    /// Spawns short blocking work on the blocking pool.
+    #[expect(clippy::disallowed_methods, reason = "this is the approved wrapper")]
     pub fn spawn_blocking<F, T>(&self, name: &str, on_error: OnError, work: F)
     where
         F: FnOnce() -> T + Send + 'static,
-        T: TaskEnd,
+        T: TaskOutput,
     {
-        let entry = Entry::new(&self.group, name, on_error);
-        tokio::task::spawn_blocking(move || entry.run(work));
+        let registration = Registration::new(&self.group, name, on_error);
+        tokio::task::spawn_blocking(move || registration.run(work));
     }
 
-    /// Starts work that blocks as long as the process lives, on a thread of its own.
+    /// Spawns long-lived blocking work on a dedicated thread.
     ///
     /// # Errors
-    /// The system gives no more threads.
+    /// The operating system could not create the thread.
     pub fn spawn_thread<F, T>(&self, name: &str, on_error: OnError, work: F) -> std::io::Result<()>
     where
         F: FnOnce() -> T + Send + 'static,
-        T: TaskEnd,
+        T: TaskOutput,
     {
-        let entry = Entry::new(&self.group, name, on_error);
-        std::thread::Builder::new().name(name.to_owned()).spawn(move || entry.run(work)).map(drop)
+        let registration = Registration::new(&self.group, name, on_error);
+        std::thread::Builder::new().name(name.to_owned()).spawn(move || registration.run(work)).map(drop)
     }
 
-    /// Says stop to this group and those below, and waits until their tasks have ended. Not from one of those tasks: it
-    /// would wait for itself.
+    /// Cancels this group and its descendants and waits for their tasks to exit. Calling it from one of those tasks
+    /// always times out.
     ///
     /// # Errors
-    /// Some had not ended by the deadline; they are named and go on running.
-    pub async fn close(&self, deadline: Duration) -> Result<(), Stuck> {
+    /// [`CloseTimeout`] names the tasks still running at the deadline; they are not aborted.
+    pub async fn close(&self, deadline: Duration) -> Result<(), CloseTimeout> {
         self.group.shutdown.cancel();
         let ended = tokio::time::timeout(deadline, self.group.wait_idle()).await;
-        ended.map_err(|_| Stuck { deadline, names: self.running() })
+        ended.map_err(|_| CloseTimeout { deadline, names: self.running() })
     }
 
-    /// Waits until no task of this group and those below runs, without saying stop.
+    /// Waits until this group and its descendants have no running tasks, without cancelling them.
     pub async fn wait_idle(&self) {
         self.group.wait_idle().await;
     }
@@ -179,14 +186,10 @@ impl Group {
         Self { path, shutdown, parent, process, running: Mutex::default(), idle: Notify::new() }
     }
 
-    fn running(&self) -> MutexGuard<'_, BTreeMap<u64, Arc<str>>> {
-        self.running.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     async fn wait_idle(&self) {
         loop {
             let idle = self.idle.notified();
-            if self.running().is_empty() {
+            if self.running.lock().is_empty() {
                 return;
             }
             idle.await;
@@ -199,19 +202,19 @@ impl Group {
 }
 
 impl Process {
-    fn end(&self, failure: TaskFailure) {
-        error!(task = %failure.task, reason = %failure.reason, "the process ends because a task failed");
+    fn fail(&self, failure: TaskFailure) {
+        error!(task = %failure.task, reason = %failure.reason, "shutting down because a task failed");
         let _ = self.failure.set(failure);
         self.shutdown.cancel();
     }
 }
 
-impl Entry {
+impl Registration {
     fn new(group: &Arc<Group>, name: &str, on_error: OnError) -> Self {
         let number = group.process.started.fetch_add(1, Ordering::Relaxed);
         let name: Arc<str> = format!("{}/{name}", group.path).into();
         for group in group.with_ancestors() {
-            group.running().insert(number, Arc::clone(&name));
+            group.running.lock().insert(number, Arc::clone(&name));
         }
         Self { group: Arc::clone(group), number, name, on_error }
     }
@@ -220,22 +223,22 @@ impl Entry {
         error_span!("task", name = %self.name)
     }
 
-    fn run<T: TaskEnd>(self, work: impl FnOnce() -> T) {
-        let end = self.span().in_scope(|| catch_unwind(AssertUnwindSafe(work)));
-        self.end(end);
+    fn run<T: TaskOutput>(self, work: impl FnOnce() -> T) {
+        let outcome = self.span().in_scope(|| catch_unwind(AssertUnwindSafe(work)));
+        self.finish(outcome);
     }
 
-    fn end<T: TaskEnd>(self, end: Result<T, Box<dyn Any + Send>>) {
-        match end {
-            Ok(end) => end.failure().into_iter().for_each(|reason| self.failed(reason)),
-            Err(panic) => self.group.process.end(self.failure(format!("panic: {}", message(panic.as_ref())))),
+    fn finish<T: TaskOutput>(self, outcome: Result<T, Box<dyn Any + Send>>) {
+        match outcome {
+            Ok(outcome) => outcome.failure().into_iter().for_each(|reason| self.failed(reason)),
+            Err(panic) => self.group.process.fail(self.failure(format!("panic: {}", panic_message(panic.as_ref())))),
         }
     }
 
     fn failed(&self, reason: String) {
         match self.on_error {
-            OnError::EndProcess => self.group.process.end(self.failure(reason)),
-            OnError::Log => warn!(%reason, "the task failed"),
+            OnError::Exit => self.group.process.fail(self.failure(reason)),
+            OnError::Log => warn!(%reason, "task failed"),
         }
     }
 
@@ -244,10 +247,10 @@ impl Entry {
     }
 }
 
-impl Drop for Entry {
+impl Drop for Registration {
     fn drop(&mut self) {
         for group in self.group.with_ancestors() {
-            let mut running = group.running();
+            let mut running = group.running.lock();
             running.remove(&self.number);
             if running.is_empty() {
                 group.idle.notify_waiters();
@@ -256,7 +259,7 @@ impl Drop for Entry {
     }
 }
 
-fn message(panic: &(dyn Any + Send)) -> &str {
+fn panic_message(panic: &(dyn Any + Send)) -> &str {
     let text = panic.downcast_ref::<&str>().copied();
     text.or_else(|| panic.downcast_ref::<String>().map(String::as_str)).unwrap_or("no message")
 }
@@ -276,36 +279,36 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn close_waits_for_tasks_of_the_groups_below() {
+    async fn close_waits_for_child_groups() {
         let root = Tasks::new("node");
         let child = root.child("blocks");
-        child.spawn("writer", OnError::EndProcess, wait_for(child.shutdown()));
+        child.spawn("writer", OnError::Exit, wait_for(child.shutdown()));
         assert_eq!(root.running(), ["node/blocks/writer"]);
         assert_eq!(root.close(DEADLINE).await, Ok(()));
         assert!(root.running().is_empty() && child.running().is_empty());
     }
 
     #[tokio::test(start_paused = true)]
-    async fn close_names_what_is_stuck() {
+    async fn close_names_stuck_tasks() {
         let root = Tasks::new("node");
         root.child("raft").spawn("ticker", OnError::Log, std::future::pending::<()>());
         root.spawn("server", OnError::Log, wait_for(root.shutdown()));
         let names = vec!["node/raft/ticker".to_owned()];
-        assert_eq!(root.close(DEADLINE).await, Err(Stuck { deadline: DEADLINE, names }));
+        assert_eq!(root.close(DEADLINE).await, Err(CloseTimeout { deadline: DEADLINE, names }));
     }
 
     #[tokio::test]
-    async fn an_error_that_matters_stops_the_whole_tree() {
+    async fn fatal_error_cancels_all_groups() {
         let root = Tasks::new("node");
         let (raft, blocks) = (root.child("raft"), root.child("blocks"));
-        raft.spawn("core", OnError::EndProcess, async { Err::<(), _>(std::io::Error::other("disk gone")) });
+        raft.spawn("core", OnError::Exit, async { Err::<(), _>(std::io::Error::other("disk gone")) });
         blocks.shutdown().cancelled().await;
         let failure = TaskFailure { task: "node/raft/core".to_owned(), reason: "disk gone".to_owned() };
         assert_eq!(blocks.failure(), Some(failure));
     }
 
     #[tokio::test]
-    async fn an_error_that_is_only_logged_stops_nothing() {
+    async fn logged_error_cancels_nothing() {
         let root = Tasks::new("node");
         root.spawn("connection", OnError::Log, async { Err::<(), _>("reset") });
         root.wait_idle().await;
@@ -314,7 +317,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_panic_ends_the_process_in_order_whatever_was_declared() {
+    async fn panic_is_always_fatal() {
         let root = Tasks::new("node");
         root.spawn("connection", OnError::Log, broken());
         root.shutdown().cancelled().await;
@@ -323,24 +326,23 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn closing_a_group_leaves_its_siblings_alone() {
+    async fn close_does_not_affect_siblings() {
         let root = Tasks::new("node");
         let (raft, blocks) = (root.child("raft"), root.child("blocks"));
-        raft.spawn("core", OnError::EndProcess, wait_for(raft.shutdown()));
-        blocks.spawn("writer", OnError::EndProcess, wait_for(blocks.shutdown()));
+        raft.spawn("core", OnError::Exit, wait_for(raft.shutdown()));
+        blocks.spawn("writer", OnError::Exit, wait_for(blocks.shutdown()));
         assert_eq!(raft.close(DEADLINE).await, Ok(()));
         assert_eq!(root.running(), ["node/blocks/writer"]);
     }
 
     #[tokio::test]
-    async fn threads_and_blocking_work_are_waited_for() {
+    async fn close_waits_for_threads_and_blocking_work() {
         let root = Tasks::new("node");
         let (release, released) = std::sync::mpsc::sync_channel::<()>(0);
-        root.spawn_thread("sync", OnError::EndProcess, move || released.recv().map_err(|error| error.to_string()))
-            .expect("a thread is to be had");
+        root.spawn_thread("sync", OnError::Exit, move || released.recv().map_err(|error| error.to_string())).unwrap();
         root.spawn_blocking("scrub", OnError::Log, || ());
         assert!(root.running().contains(&"node/sync".to_owned()));
-        release.send(()).expect("the thread waits");
+        release.send(()).unwrap();
         assert_eq!(root.close(DEADLINE).await, Ok(()));
         assert_eq!(root.failure(), None);
     }

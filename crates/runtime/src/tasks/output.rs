@@ -1,24 +1,24 @@
-//! What a task may return.
+//! Task return types.
 
 use std::error::Error;
 
-use crate::with_causes;
+use crate::error_chain;
 
-/// What a task ends with: nothing, or a result whose error is reported for it.
-pub trait TaskEnd {
-    /// The whole chain of the error in one line, if there is one.
+/// The return type of a task: `()`, or a `Result` whose error is handled according to [`crate::OnError`].
+pub trait TaskOutput {
+    /// Returns the formatted error chain if the task failed.
     fn failure(self) -> Option<String>;
 }
 
-impl TaskEnd for () {
+impl TaskOutput for () {
     fn failure(self) -> Option<String> {
         None
     }
 }
 
-impl<E: Into<Box<dyn Error + Send + Sync>>> TaskEnd for Result<(), E> {
+impl<E: Into<Box<dyn Error + Send + Sync>>> TaskOutput for Result<(), E> {
     fn failure(self) -> Option<String> {
-        self.err().map(|error| with_causes(error.into().as_ref()))
+        self.err().map(|error| error_chain(error.into().as_ref()))
     }
 }
 
@@ -31,7 +31,7 @@ mod tests {
     struct Outer(#[source] std::fmt::Error);
 
     #[test]
-    fn the_causes_are_in_the_line() {
+    fn failure_includes_sources() {
         let line = Err::<(), _>(Outer(std::fmt::Error)).failure();
         assert_eq!(line, Some(format!("outer: {}", std::fmt::Error)));
         assert_eq!(Ok::<(), Outer>(()).failure(), None);

@@ -1,50 +1,50 @@
-//! The word to stop.
+//! Cooperative cancellation.
 
 use std::future::Future;
 
 use tokio_util::sync::CancellationToken;
 
-/// Tells tasks to stop. Clones are the same word; a child hears its parent's, the parent does not hear the child's.
+/// A shutdown signal. Clones share it; cancellation propagates to children but not to the parent.
 #[derive(Clone, Debug, Default)]
 pub struct Shutdown {
     token: CancellationToken,
 }
 
 impl Shutdown {
-    /// Makes a word of its own.
+    /// Creates an independent signal.
     #[must_use]
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// Makes a part that can be stopped alone.
+    /// Creates a child signal that can also be cancelled on its own.
     #[must_use]
     pub fn child(&self) -> Self {
         Self { token: self.token.child_token() }
     }
 
-    /// Says stop.
+    /// Requests shutdown.
     pub fn cancel(&self) {
         self.token.cancel();
     }
 
-    /// Whether stop was said.
+    /// Returns whether shutdown was requested.
     #[must_use]
     pub fn is_cancelled(&self) -> bool {
         self.token.is_cancelled()
     }
 
-    /// Waits until stop is said.
+    /// Waits until shutdown is requested.
     pub async fn cancelled(&self) {
         self.token.cancelled().await;
     }
 
-    /// Waits until stop is said, for servers that want a future of their own.
+    /// Returns a `'static` future that completes when shutdown is requested.
     pub fn cancelled_owned(&self) -> impl Future<Output = ()> + Send + 'static {
         self.token.clone().cancelled_owned()
     }
 
-    /// Runs the future until it is ready, or drops it when stop is said, which gives `None`.
+    /// Runs `future` to completion, or drops it and returns `None` if shutdown is requested first.
     pub async fn unless_cancelled<F: Future>(&self, future: F) -> Option<F::Output> {
         tokio::select! {
             biased;
@@ -59,7 +59,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_child_hears_its_parent_and_not_the_other_way_round() {
+    async fn cancellation_propagates_only_to_children() {
         let parent = Shutdown::new();
         let (first, second) = (parent.child(), parent.child());
         first.cancel();
@@ -69,7 +69,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn work_is_dropped_when_stop_is_said() {
+    async fn unless_cancelled_drops_future() {
         let shutdown = Shutdown::new();
         assert_eq!(shutdown.unless_cancelled(async { 1 }).await, Some(1));
         shutdown.cancel();

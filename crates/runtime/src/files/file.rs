@@ -6,13 +6,13 @@ use std::sync::Arc;
 
 use rustix::fs::{FallocateFlags, fallocate};
 
-use crate::file_error::Locate;
-use crate::watch::Watched;
-use crate::{Change, FileError, FileOperation};
+use super::error::ErrorContext;
+use super::hook::OptionalHook;
+use crate::{FileChange, FileError, FileOperation};
 
-/// An open file. Clones are the same file; positions are given with each call, so that threads can share it.
+/// An open file with positional I/O. Clones share the descriptor and can be used from several threads.
 ///
-/// Its calls block: in a task, run them through [`crate::blocking()`].
+/// All methods block; call them through [`crate::blocking()`] from async code.
 #[derive(Clone, Debug)]
 pub struct File {
     open: Arc<Open>,
@@ -22,106 +22,108 @@ pub struct File {
 struct Open {
     inner: std::fs::File,
     path: Box<Path>,
-    watched: Watched,
+    hook: OptionalHook,
 }
 
 impl File {
-    pub(crate) fn new(inner: std::fs::File, path: &Path, watched: Watched) -> Self {
-        Self { open: Arc::new(Open { inner, path: path.into(), watched }) }
+    pub(crate) fn new(inner: std::fs::File, path: &Path, hook: OptionalHook) -> Self {
+        Self { open: Arc::new(Open { inner, path: path.into(), hook }) }
     }
 
-    /// Where it was opened.
+    /// Returns the path the file was opened with.
     #[must_use]
     pub fn path(&self) -> &Path {
         &self.open.path
     }
 
-    /// How many bytes it has.
+    /// Returns the file length in bytes.
     ///
     /// # Errors
-    /// The system's, with path and operation.
+    /// Returns the OS error with the path and operation.
     pub fn len(&self) -> Result<u64, FileError> {
         self.run(FileOperation::Inspect, |file| file.metadata().map(|metadata| metadata.len()))
     }
 
-    /// Whether it has no bytes.
+    /// Returns whether the file is empty.
     ///
     /// # Errors
-    /// The system's, with path and operation.
+    /// Returns the OS error with the path and operation.
     pub fn is_empty(&self) -> Result<bool, FileError> {
         Ok(self.len()? == 0)
     }
 
-    /// Reads up to the buffer's length from that offset; less only at the end of the file.
+    /// Reads into `buffer` from `offset` and returns the count, which is short only at end of file.
     ///
     /// # Errors
-    /// The system's, with path and operation.
+    /// Returns the OS error with the path and operation.
     pub fn read_at(&self, offset: u64, buffer: &mut [u8]) -> Result<usize, FileError> {
         self.run(FileOperation::Read, |file| read_up_to(file, offset, buffer))
     }
 
-    /// Reads exactly that many bytes from that offset.
+    /// Reads exactly `length` bytes from `offset`.
     ///
     /// # Errors
-    /// The system's, with path and operation; [`FileError::is_too_short`] if the file ends before.
+    /// Returns the OS error with the path and operation. See also [`FileError::is_unexpected_eof`].
     pub fn read_exact_at(&self, offset: u64, length: usize) -> Result<Vec<u8>, FileError> {
         let mut buffer = vec![0; length];
         self.run(FileOperation::Read, |file| file.read_exact_at(&mut buffer, offset))?;
         Ok(buffer)
     }
 
-    /// Writes all bytes at that offset. They are not safe before a sync.
+    /// Writes all of `bytes` at `offset`. The data is not durable until synced.
     ///
     /// # Errors
-    /// The system's, with path and operation; part of the bytes may have been written.
+    /// Returns the OS error with the path and operation. A prefix may have been written.
     pub fn write_all_at(&self, offset: u64, bytes: &[u8]) -> Result<(), FileError> {
-        let change = Change::Wrote { path: self.path(), offset, bytes };
+        let change = FileChange::Wrote { path: self.path(), offset, bytes };
         self.change(change, |file| file.write_all_at(bytes, offset))
     }
 
-    /// Brings the bytes and the length to the medium (`fdatasync`). After an error nothing is known about what was
-    /// written since the last sync, and another sync proves nothing: the file has to be opened again and checked.
+    /// Makes the data and length durable (`fdatasync`).
+    ///
+    /// After a failure, writes since the last sync are in an unknown state, and a later successful sync does not cover
+    /// them. Reopen and verify the file.
     ///
     /// # Errors
-    /// The system's, with path and operation.
+    /// Returns the OS error with the path and operation.
     pub fn sync_data(&self) -> Result<(), FileError> {
-        self.change(Change::Synced(self.path()), std::fs::File::sync_data)
+        self.change(FileChange::Synced(self.path()), std::fs::File::sync_data)
     }
 
-    /// Cuts the file or extends it by a hole.
+    /// Truncates the file or extends it with a hole.
     ///
     /// # Errors
-    /// The system's, with path and operation.
+    /// Returns the OS error with the path and operation.
     pub fn set_len(&self, length: u64) -> Result<(), FileError> {
-        self.change(Change::Resized { path: self.path(), length }, |file| file.set_len(length))
+        self.change(FileChange::Resized { path: self.path(), length }, |file| file.set_len(length))
     }
 
-    /// Reserves disk space for that many bytes from the start, without a change of the file's length.
+    /// Preallocates the first `length` bytes without changing the file length.
     ///
     /// # Errors
-    /// The system's, with path and operation; [`FileError::is_no_space`] if there is no room.
+    /// Returns the OS error with the path and operation. See also [`FileError::is_no_space`].
     pub fn allocate(&self, length: u64) -> Result<(), FileError> {
         self.run(FileOperation::Allocate, |file| fallocate(file, FallocateFlags::KEEP_SIZE, 0, length))
     }
 
-    /// Gives the range back to the file system; it then reads as zeros and the length stays.
+    /// Deallocates a range, which then reads as zeros. The file length is unchanged.
     ///
     /// # Errors
-    /// The system's, with path and operation.
+    /// Returns the OS error with the path and operation.
     pub fn punch_hole(&self, offset: u64, length: u64) -> Result<(), FileError> {
         let flags = FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE;
-        let change = Change::Punched { path: self.path(), offset, length };
+        let change = FileChange::Punched { path: self.path(), offset, length };
         self.change(change, |file| fallocate(file, flags, offset, length))
     }
 
-    /// Runs what changes or syncs the file, and tells so.
+    /// Runs a write or sync and reports it to the hook.
     fn change<E: Into<std::io::Error>>(
         &self,
-        change: Change<'_>,
+        change: FileChange<'_>,
         work: impl FnOnce(&std::fs::File) -> Result<(), E>,
     ) -> Result<(), FileError> {
         self.run(change.operation(), work)?;
-        self.open.watched.after(change);
+        self.open.hook.after(change);
         Ok(())
     }
 
@@ -130,7 +132,7 @@ impl File {
         operation: FileOperation,
         work: impl FnOnce(&std::fs::File) -> Result<T, E>,
     ) -> Result<T, FileError> {
-        self.open.watched.before(operation, self.path()).at(self.path(), operation)?;
+        self.open.hook.before(operation, self.path()).at(self.path(), operation)?;
         work(&self.open.inner).at(self.path(), operation)
     }
 }

@@ -1,11 +1,11 @@
-//! How many files and sockets the process may have open.
+//! The open file limit (`RLIMIT_NOFILE`).
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
-/// Raises the soft limit of open files to the hard one, and gives the limit that holds then.
+/// Raises the soft `RLIMIT_NOFILE` to the hard limit and returns the resulting limit.
 ///
-/// Shells and systemd start a process with 1,024 for the sake of `select`, and leave it to one that does without to take more
-/// (systemd.exec(5), `LimitNOFILE`).
+/// Shells and systemd default to 1,024 for compatibility with `select`, and expect programs that do not use it to raise
+/// the limit themselves (`LimitNOFILE` in systemd.exec(5)).
 #[must_use]
 pub fn raise_open_files_limit() -> u64 {
     let Rlimit { current, maximum } = getrlimit(Resource::Nofile);

@@ -1,0 +1,116 @@
+//! Fault injection and recording of file operations, for tests.
+
+use std::fmt;
+use std::io;
+use std::path::Path;
+use std::sync::Arc;
+
+use crate::FileOperation;
+
+/// Intercepts file operations, so that tests can count, fail or block them, or record them to simulate power loss.
+pub trait FileHook: Send + Sync {
+    /// Runs before each operation.
+    ///
+    /// # Errors
+    /// An error is returned to the caller, and the operation is skipped.
+    fn before(&self, operation: FileOperation, path: &Path) -> io::Result<()>;
+
+    /// Runs after each successful modification or sync, before it returns to the caller.
+    fn after(&self, _change: FileChange<'_>) {}
+}
+
+/// A completed modification or sync.
+#[derive(Clone, Copy, Debug)]
+pub enum FileChange<'a> {
+    /// A directory and its missing parents were created.
+    CreatedDirs(&'a Path),
+    /// A file was opened, and possibly created.
+    Opened(&'a Path),
+    /// Bytes were written to a file.
+    Wrote {
+        /// The path the file was opened with.
+        path: &'a Path,
+        /// The start offset.
+        offset: u64,
+        /// The data.
+        bytes: &'a [u8],
+    },
+    /// A file was truncated or extended.
+    Resized {
+        /// The path the file was opened with.
+        path: &'a Path,
+        /// The new length.
+        length: u64,
+    },
+    /// A range was deallocated and now reads as zeros.
+    Punched {
+        /// The path the file was opened with.
+        path: &'a Path,
+        /// The start offset.
+        offset: u64,
+        /// The length in bytes.
+        length: u64,
+    },
+    /// The data and length of the file opened with this path are durable.
+    Synced(&'a Path),
+    /// The entries of this directory are durable.
+    SyncedDir(&'a Path),
+    /// A file or directory was renamed.
+    Renamed {
+        /// The old path.
+        from: &'a Path,
+        /// The new path.
+        to: &'a Path,
+    },
+    /// A file or directory tree was removed.
+    Removed(&'a Path),
+}
+
+impl<'a> FileChange<'a> {
+    /// Returns the operation that caused this change.
+    #[must_use]
+    pub const fn operation(self) -> FileOperation {
+        match self {
+            Self::CreatedDirs(_) => FileOperation::CreateDir,
+            Self::Opened(_) => FileOperation::Open,
+            Self::Wrote { .. } => FileOperation::Write,
+            Self::Resized { .. } => FileOperation::SetLength,
+            Self::Punched { .. } => FileOperation::PunchHole,
+            Self::Synced(_) => FileOperation::Sync,
+            Self::SyncedDir(_) => FileOperation::SyncDir,
+            Self::Renamed { .. } => FileOperation::Rename,
+            Self::Removed(_) => FileOperation::Remove,
+        }
+    }
+
+    /// Returns the affected path; for a rename, the old one.
+    #[must_use]
+    pub const fn path(self) -> &'a Path {
+        match self {
+            Self::CreatedDirs(path) | Self::Opened(path) | Self::Synced(path) => path,
+            Self::SyncedDir(path) | Self::Removed(path) | Self::Renamed { from: path, .. } => path,
+            Self::Wrote { path, .. } | Self::Resized { path, .. } | Self::Punched { path, .. } => path,
+        }
+    }
+}
+
+#[derive(Clone, Default)]
+pub(crate) struct OptionalHook(pub(crate) Option<Arc<dyn FileHook>>);
+
+impl OptionalHook {
+    pub(crate) fn before(&self, operation: FileOperation, path: &Path) -> io::Result<()> {
+        self.0.as_ref().map_or(Ok(()), |hook| hook.before(operation, path))
+    }
+
+    pub(crate) fn after(&self, change: FileChange<'_>) {
+        if let Some(hook) = &self.0 {
+            hook.after(change);
+        }
+    }
+}
+
+impl fmt::Debug for OptionalHook {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(if self.0.is_some() { "Some(hook)" } else { "None" })
+    }
+}
