@@ -1,4 +1,4 @@
-//! What it costs to append entries to the log and to sync them, beside what the disk itself takes for as many bytes.
+//! Measures log append and sync, against a plain write and `fdatasync` of the same size.
 
 #![allow(clippy::unwrap_used, missing_docs, reason = "a bench fails by panicking")]
 
@@ -9,14 +9,14 @@ use consensus::BareLog;
 use criterion::{Criterion, Throughput, criterion_group, criterion_main};
 use runtime::Files;
 
-/// How many entries are appended together, and the length of each: of few operations, of many, and of a large batch.
+/// Entries per append, and bytes per entry.
 const APPENDS: [(usize, usize); 4] = [(1, 300), (8, 300), (64, 300), (1, 1 << 20)];
-/// Bytes of an entry in the log before its body: as `FORMAT.md` has them.
+/// The record header length from `FORMAT.md`.
 const HEADER_LENGTH: usize = 48;
 
 fn appends(criterion: &mut Criterion) {
     for (count, length) in APPENDS {
-        // What is written goes with each round: a fast disk takes gigabytes in these seconds.
+        // Use a new directory per case: a fast disk writes gigabytes during one.
         let dir = tempfile::tempdir().unwrap();
         let mut log = BareLog::create(&dir.path().join("log")).unwrap();
         let file = Files::real().create(&dir.path().join("plain")).unwrap();

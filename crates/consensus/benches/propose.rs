@@ -1,5 +1,5 @@
-//! What durable proposals cost a member that is alone, beside what the disk itself takes to sync as many bytes: those of
-//! callers that come at once go into one entry, which is appended to the log, synced, and applied.
+//! Measures concurrent proposals on a single-member group (batch, append, sync, apply), against a plain write and
+//! `fdatasync` of the same size.
 
 #![allow(clippy::unwrap_used, clippy::panic, missing_docs, reason = "a bench fails by panicking")]
 
@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use consensus::{Handle, MessageKind, Options, Surroundings, Transport, TransportError, create, start};
+use consensus::{Context, Handle, MessageKind, Options, Transport, TransportError, create, start};
 use criterion::{Criterion, Throughput, criterion_group, criterion_main};
 use futures::future::{BoxFuture, join_all};
 use runtime::{Clock, Files, Metrics, Tasks};
@@ -15,14 +15,14 @@ use tempfile::TempDir;
 use tokio::runtime::Runtime;
 use types::{AttributeChanges, Change, Lin, NodeId, Operation, Request};
 
-/// Bytes of an entry in the log before its requests, and of one request: as `FORMAT.md` has them.
+/// Per-entry and per-request sizes in the log, from `FORMAT.md`.
 const HEADER_LENGTH: usize = 48 + 12;
 const REQUEST_LENGTH: usize = 11;
 
-/// A group of one has nobody to talk to.
-struct Nobody;
+/// The transport of a single-member group.
+struct NoPeers;
 
-impl Transport for Nobody {
+impl Transport for NoPeers {
     fn send<'a>(
         &'a self,
         node: NodeId,
@@ -31,7 +31,7 @@ impl Transport for Nobody {
         _: Bytes,
         _: Duration,
     ) -> BoxFuture<'a, Result<Bytes, TransportError>> {
-        let (address, reason) = (address.to_owned(), "there is nobody".to_owned());
+        let (address, reason) = (address.to_owned(), "no peers".to_owned());
         Box::pin(async move { Err(TransportError::Unreachable { node, address, reason }) })
     }
 }
@@ -40,14 +40,14 @@ async fn group_of_one(dir: &TempDir) -> Handle {
     let (raft, marker) = (dir.path().join("raft"), dir.path().join("raft.marker"));
     let options = Options::new(NodeId(1), "127.0.0.1:1".to_owned(), raft, marker);
     create(&options, &Files::real()).unwrap();
-    let surroundings = Surroundings {
+    let context = Context {
         tasks: Tasks::new("bench"),
         clock: Clock::real(),
         files: Files::real(),
         metrics: Metrics::new(),
-        transport: Arc::new(Nobody),
+        transport: Arc::new(NoPeers),
     };
-    let handle = start(options, surroundings).await.unwrap();
+    let handle = start(options, context).await.unwrap();
     handle.initialize().await.unwrap();
     handle
 }
@@ -71,7 +71,7 @@ fn proposals(criterion: &mut Criterion) {
     let mut end = 0;
     for callers in [1_usize, 8, 64] {
         group.throughput(Throughput::Elements(callers as u64));
-        group.bench_function(format!("{callers} at once"), |bencher| {
+        group.bench_function(format!("{callers} concurrent"), |bencher| {
             bencher.iter(|| runtime.block_on(join_all((0..callers).map(|_| propose(&handle)))));
         });
         group.bench_function(format!("plain file, fdatasync, as many bytes as {callers}"), |bencher| {

@@ -1,4 +1,4 @@
-//! Why consensus failed.
+//! The crate's error type.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -7,139 +7,140 @@ use thiserror::Error;
 use types::{ErrorKind, NodeId};
 
 use crate::log::LogError;
+use crate::raft::Fatal;
 use crate::state::StateError;
 
-/// Why consensus failed.
+/// A consensus error.
 ///
-/// A request that failed was certainly not applied, unless [`ConsensusError::maybe_applied`] says that it may have been.
-/// Then only a request with a [`types::RequestKey`] may be sent again: it gives its first result.
+/// A failed request was not applied unless [`ConsensusError::maybe_applied`] returns true. In that case it is safe to
+/// retry only if it has a [`types::RequestKey`], which makes a retry return the original result.
 #[derive(Debug, Error)]
 pub enum ConsensusError {
-    /// There was no leader, or none that answered, for the whole deadline. Nothing was proposed.
-    #[error("no leader was found within {waited:?}: a majority of the voters has to be up and reach each other")]
+    /// No leader was reachable before the deadline. Nothing was proposed.
+    #[error("no leader within {waited:?}: a majority of voters must be running and able to reach each other")]
     NoLeader {
-        /// How long it was looked for.
+        /// The time waited.
         waited: Duration,
     },
-    /// There is a leader, and it, or this node itself, did not get on for the whole deadline. Nothing was proposed.
-    #[error("no answer within {waited:?}: the leader or this node is overloaded, or its disk hangs")]
+    /// A leader exists, but it or this node made no progress before the deadline. Nothing was proposed.
+    #[error("no response within {waited:?}: the leader or this node is overloaded or has a hung disk")]
     Stalled {
-        /// How long it was waited for.
+        /// The time waited.
         waited: Duration,
     },
-    /// This node does not lead.
-    #[error("this node does not lead; {}", leader_hint(*leader))]
+    /// This node is not the leader.
+    #[error("this node is not the leader; {}", leader_hint(*leader))]
     NotLeader {
-        /// Who leads, if this node knows.
+        /// The current leader, if known.
         leader: Option<NodeId>,
     },
-    /// The proposal went out and its result did not come back: it may have been applied, or still be.
-    #[error("the outcome is unknown: the leader changed or fell silent before it answered")]
+    /// The proposal was sent but no result arrived. It may have been applied, or may be applied later.
+    #[error("outcome unknown: the leader changed or stopped responding before it replied")]
     OutcomeUnknown,
-    /// The queue of proposals was full for the whole deadline. Nothing was proposed.
-    #[error("the queue of proposals was full for {waited:?}")]
+    /// The proposal queue stayed full until the deadline. Nothing was proposed.
+    #[error("proposal queue was full for {waited:?}")]
     Overloaded {
-        /// How long a place was waited for.
+        /// The time waited.
         waited: Duration,
     },
-    /// A single proposal is larger than a log entry may be.
-    #[error("a proposal of {bytes} bytes and {requests} requests is larger than one log entry may be")]
+    /// A single proposal exceeds the limits of a log entry.
+    #[error("proposal of {bytes} bytes and {requests} requests exceeds the log entry limit")]
     TooLarge {
-        /// Its encoded length.
+        /// The encoded length in bytes.
         bytes: usize,
-        /// How many requests it has.
+        /// The number of requests.
         requests: usize,
     },
-    /// A change of membership that the group does not allow, now or at all.
-    #[error("the membership cannot be changed: {reason}")]
+    /// The membership change is not allowed in the current configuration.
+    #[error("cannot change membership: {reason}")]
     Membership {
-        /// What is in the way.
+        /// Why it was rejected.
         reason: String,
     },
-    /// Another change of the membership has to be done first.
-    #[error("the membership is being changed: {reason}")]
+    /// Another membership change must complete first.
+    #[error("membership change in progress: {reason}")]
     ChangeInProgress {
-        /// What is in the way.
+        /// Why it was rejected.
         reason: String,
     },
-    /// The node belongs to a group already.
+    /// The node is already a member of a group.
     #[error("node {node} already belongs to a group")]
     AlreadyInitialized {
         /// The node.
         node: NodeId,
     },
-    /// Leadership was offered to the other voters, and none of them has taken it.
+    /// No other voter accepted a leadership transfer.
     #[error("no other voter took over leadership within {waited:?}")]
     TransferFailed {
-        /// How long it was waited for.
+        /// The time waited.
         waited: Duration,
     },
-    /// The Raft core has stopped; the process is about to.
+    /// The Raft core has stopped, and the process is shutting down.
     #[error("consensus has stopped: {reason}")]
     Stopped {
-        /// Why.
+        /// The cause.
         reason: String,
     },
-    /// A message is for another node: its sender has an old address.
-    #[error("a message for node {to} arrived at node {node}")]
+    /// A message was addressed to another node, because the sender has a stale address.
+    #[error("message for node {to} arrived at node {node}")]
     WrongNode {
-        /// The receiver that it names.
+        /// The intended recipient.
         to: NodeId,
         /// This node.
         node: NodeId,
     },
-    /// A message that cannot be decoded.
-    #[error("a malformed {what} message")]
+    /// A message could not be decoded.
+    #[error("malformed {what} message")]
     Malformed {
-        /// What it should be.
+        /// The expected message type.
         what: &'static str,
     },
-    /// A message in a version that this program does not know.
-    #[error("messages of version {version} are not known here: this program is older than its peer")]
+    /// A message uses an unsupported protocol version.
+    #[error("unsupported Raft message version {version}: the peer runs a different release")]
     UnknownVersion {
         /// The version.
         version: u8,
     },
-    /// This node is a member, which has a log from the first moment on, and it is not there (rule P6).
+    /// A member's log or vote is missing. It must not vote again under its old id (rule P6).
     #[error(
-        "{} is missing, although node {node} is a member and had it: a node that lost its log must not vote; \
-         move its data and its volumes away, and let it join as a new node with a new token",
+        "{} is missing, but node {node} is a cluster member; a node that lost its Raft log must not vote. Move its \
+         data directory and volumes aside and join it as a new node with a new token",
         missing.display()
     )]
     LogLost {
         /// The node.
         node: NodeId,
-        /// What is not there.
+        /// The missing path.
         missing: PathBuf,
     },
-    /// The log ends before an entry that was synced to it and committed: the disk lost what it had confirmed.
+    /// The log ends before a committed entry that had been synced: the disk lost acknowledged writes.
     #[error(
-        "the log ends at entry {last:?}, and {} says that entry {committed} was synced to it: the disk lost what it had \
-         confirmed, and a node that lost entries must not vote; move its data and its volumes away, and let it join as \
-         a new node with a new token. If it is the only voter, remove that file to go on with what is left",
+        "Raft log ends at entry {last:?}, but {} shows that entry {committed} was synced: the disk lost acknowledged \
+         writes, so this node must not vote. Move its data directory and volumes aside and join it as a new node with \
+         a new token. If it is the only voter, remove that file to continue with the remaining entries",
         hint.display()
     )]
     EntriesLost {
-        /// The last entry that is there.
+        /// The last entry present.
         last: Option<u64>,
-        /// The last entry that was known to be committed.
+        /// The last entry known to be committed.
         committed: u64,
-        /// What says so.
+        /// The commit hint file.
         hint: PathBuf,
     },
-    /// A node that is to become a member has a log already (rule P6).
-    #[error("{} is there already, and a new member begins with an empty log: move it away", path.display())]
+    /// A new member must start with an empty log, but one exists.
+    #[error("{} already exists, but a new member must start with an empty log: move it aside", path.display())]
     LogExists {
-        /// What is there.
+        /// The existing path.
         path: PathBuf,
     },
-    /// There is a log and no marker: it is not known whose log it is (rule P6).
+    /// A log exists without its marker, so its owner is unknown.
     #[error(
-        "{} is missing, although there is a log: put it back, or remove the log and let this node join as a new one",
+        "{} is missing, but a Raft log exists: restore the file, or remove the log and join as a new node",
         marker.display()
     )]
     MarkerLost {
-        /// What is not there.
+        /// The missing marker.
         marker: PathBuf,
     },
     /// The directory belongs to another node.
@@ -147,34 +148,34 @@ pub enum ConsensusError {
     ForeignDir {
         /// This node.
         node: NodeId,
-        /// Whose it is.
+        /// The node named in the marker.
         found: NodeId,
-        /// What says so.
+        /// The marker file.
         marker: PathBuf,
     },
-    /// The state store ends before the log begins: it was lost, or one of the two is from another time.
+    /// The state store ends before the log begins: it was lost, or one of the two was restored from an older copy.
     #[error(
-        "the state store of node {node} {}, and its log begins after entry {purged}: the state cannot be made from them, \
-         and has to come from the other nodes. Move this node's data and its volumes away, let it join as a new node \
-         with a new token, and give that one the place of the old one with `holdfast cluster replace {node}`",
-        reach(*applied)
+        "state store of node {node} {}, but its log begins after entry {purged}, so the state cannot be rebuilt \
+         locally. Move its data directory and volumes aside, join it as a new node with a new token, then run \
+         `holdfast cluster replace {node}`",
+        describe_applied(*applied)
     )]
     StateBehindLog {
         /// The node.
         node: NodeId,
-        /// The last entry of the state store.
+        /// The last entry applied to the state store.
         applied: Option<u64>,
-        /// The last entry that the log has dropped.
+        /// The last purged entry.
         purged: u64,
     },
-    /// The options contradict each other.
+    /// The options are inconsistent.
     #[error("invalid consensus options: {reason}")]
     Options {
-        /// How.
+        /// The inconsistency.
         reason: String,
     },
     /// The log failed.
-    #[error("the log failed: {0}")]
+    #[error("Raft log failed: {0}")]
     Log(#[from] LogError),
     /// The state store failed.
     #[error(transparent)]
@@ -182,7 +183,7 @@ pub enum ConsensusError {
 }
 
 impl ConsensusError {
-    /// What the caller can do about it.
+    /// Returns the error category.
     #[must_use]
     pub fn kind(&self) -> ErrorKind {
         match self {
@@ -211,21 +212,24 @@ impl ConsensusError {
         }
     }
 
-    /// Whether the requests may have been applied, or may yet be.
+    /// Returns whether the requests may have been applied, or may be applied later.
     ///
-    /// While this is false they may be sent again as they are; else only those that have a key.
+    /// If so, only requests with a key are safe to retry.
     #[must_use]
     pub fn maybe_applied(&self) -> bool {
         matches!(self, Self::OutcomeUnknown | Self::Stopped { .. })
     }
 }
 
-/// Says how far a state store is.
-fn reach(applied: Option<u64>) -> String {
+fn describe_applied(applied: Option<u64>) -> String {
     applied.map_or_else(|| "is empty".to_owned(), |entry| format!("ends at entry {entry}"))
 }
 
-/// Says where to go.
 fn leader_hint(leader: Option<NodeId>) -> String {
-    leader.map_or_else(|| "no leader is known".to_owned(), |node| format!("node {node} does"))
+    leader.map_or_else(|| "the leader is node {node}".to_owned(), |node| format!("node {node} does"))
+}
+
+/// Converts a fatal openraft error.
+pub(crate) fn stopped(fatal: &Fatal) -> ConsensusError {
+    ConsensusError::Stopped { reason: fatal.to_string() }
 }

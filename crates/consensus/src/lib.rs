@@ -1,69 +1,66 @@
-//! One Raft group: the order of all operations, and the replicated state that follows from it.
+//! A Raft group that orders all metadata operations and applies them to the `namespace` state machine.
 //!
-//! What it is: a log of our own ([`log`]), the state store of `namespace` behind the log, and a [`Handle`] with which
-//! the rest of a node proposes, reads and changes the membership. openraft decides who leads and what is committed; it
-//! is named in this crate and nowhere else. What it is not: it knows no operation, no address but the members', and no
-//! socket; messages go through a [`Transport`].
+//! openraft provides elections and replication, and no other crate depends on it. The rest of a node uses a [`Handle`]
+//! to propose, read and change membership, and supplies a [`Transport`] for messages.
 //!
-//! **Order of durable steps.** A proposal is collected with others into one entry, the entry is synced in the logs of a
-//! majority, then applied on each node by one write to its state store. That store has no log of its own: a crash takes
-//! it back to its last flush, and the entries since then are applied again. So an entry leaves the log only when a flush
-//! that began after it was applied has succeeded (rule P5).
+//! | module | role |
+//! | --- | --- |
+//! | `member` | the running member: startup, [`Handle`], routing to the leader, message server, log purging |
+//! | `propose` | group commit, and forwarding from followers |
+//! | `read` | read index batching and leader leases |
+//! | `leader` | leadership transfer, stall detection, membership changes |
+//! | `net` | [`Transport`], wire messages, openraft's network client |
+//! | `apply` | openraft's state machine interface, and replay at startup |
+//! | `snapshot` | caching and receiving Raft snapshots; tracking of lagging members |
+//! | `state` | the current RocksDB store, its checkpoints and its replacement |
+//! | `log` | the Raft log, vote and commit hint on disk |
+//! | `raft` | openraft type configuration and shared types |
 //!
-//! **Crash.** At each step either the entry is in the logs of a majority, and is applied, or it is not, and the caller
-//! was told nothing. A caller whose request has a key asks again and gets the first result.
+//! # Durability
 //!
-//! **Limits.** See [`Options`]: queue, bytes in flight, entry size, entries in flight, log kept.
+//! Proposals are batched into an entry, synced to the logs of a majority, and then applied on each node in one write
+//! batch. The state store has no WAL: a crash reverts it to its last flush, and later entries are replayed from the
+//! log. An entry is therefore purged only after a flush that began after it was applied has succeeded (rule P5).
+//!
+//! A client that saw no result may retry a request with a key, and receives the original result if it was applied.
+//! [`Options`] bounds the queues, entry size, entries in flight and retained log.
 
-mod behind;
-mod collect;
-#[cfg(test)]
-mod conformance;
-#[doc(hidden)]
-pub mod decoders;
+mod apply;
 mod error;
-mod formats;
-mod forward;
-mod handle;
-mod handover;
-mod lease;
+#[cfg(feature = "fuzzing")]
+#[doc(hidden)]
+pub mod fuzzing;
+mod leader;
 mod log;
 mod member;
-mod membership;
-mod message;
 mod metrics;
-#[cfg(test)]
-mod moment_tests;
-mod network;
+mod net;
 mod options;
-mod payload;
-mod pipeline;
-mod position;
-mod progress;
 mod propose;
-mod raft_types;
+mod raft;
 mod read;
-mod replay;
-mod retention;
-mod route;
-mod serve;
-mod stall;
-mod start;
+mod snapshot;
 mod state;
-mod status;
-mod transport;
-mod watch;
 
 pub use error::ConsensusError;
-pub use formats::FORMATS;
-pub use handle::{Handle, RequestResult};
 #[doc(hidden)]
 pub use log::BareLog;
 pub use log::LogError;
+pub use member::Handle;
+pub use member::start::{Context, create, start};
+pub use net::{MessageKind, Transport, TransportError};
 pub use options::{Batching, Options, Retention, Timing};
-pub use start::{Surroundings, create, start};
-pub use state::StateError;
+pub use raft::RequestResult;
+pub use raft::status::{Member, Role, Status, Vote};
 #[doc(hidden)]
-pub use state::{BareCopy, BareState};
-pub use status::{Member, Role, Status, Vote};
-pub use transport::{MessageKind, Transport, TransportError};
+pub use snapshot::{BareSnapshot, BareState};
+pub use state::StateError;
+
+/// The names and versions of this crate's disk and wire formats, as shown by `--version`.
+pub const FORMATS: [(&str, u32); 5] = [
+    ("Raft log segment", log::SEGMENT_VERSION as u32),
+    ("Raft log record", log::RECORD_VERSION as u32),
+    ("Raft vote", log::VOTE_VERSION as u32),
+    ("Raft entry", raft::payload::VERSION as u32),
+    ("Raft message", net::message::VERSION as u32),
+];

@@ -1,8 +1,8 @@
-//! What consensus counts.
+//! Prometheus metrics.
 
 use runtime::metrics::{Counter, Gauge, Histogram};
 
-/// What the log counts.
+/// Metrics of the log.
 #[derive(Clone, Debug)]
 pub(crate) struct LogMetrics {
     pub syncs: Counter,
@@ -13,7 +13,7 @@ pub(crate) struct LogMetrics {
     pub purged_index: Gauge,
 }
 
-/// What proposals, reads and the state store count.
+/// Metrics of proposals, reads, apply and snapshots.
 #[derive(Clone, Debug)]
 pub(crate) struct Metrics {
     pub proposals: Counter,
@@ -35,23 +35,22 @@ pub(crate) struct Metrics {
     pub snapshots_sent: Counter,
     pub snapshot_bytes: Counter,
     pub snapshots_installed: Counter,
-    pub snapshots_refused: Counter,
+    pub snapshots_rejected: Counter,
 }
 
 impl LogMetrics {
     pub fn new(metrics: &runtime::Metrics) -> Self {
         Self {
-            syncs: metrics.counter("raft_log_syncs", "Calls of fdatasync by the log's writer."),
-            sync_seconds: metrics.durations("raft_log_sync_seconds", "Time of a sync of the log."),
+            syncs: metrics.counter("raft_log_syncs", "Number of fdatasync calls by the log writer."),
+            sync_seconds: metrics.durations("raft_log_sync_seconds", "Duration of a log sync."),
             entries: metrics.counter("raft_log_entries", "Entries written to the log."),
             bytes: metrics.counter("raft_log_bytes", "Bytes written to the log."),
-            purges: metrics.counter("raft_log_purges", "Times that entries were dropped from the front of the log."),
-            purged_index: metrics.gauge("raft_purged_index", "The last entry that is dropped from the log."),
+            purges: metrics.counter("raft_log_purges", "Number of log purges."),
+            purged_index: metrics.gauge("raft_purged_index", "Index of the last purged entry."),
         }
     }
 
-    /// Tells which entry was dropped last.
-    pub fn show_purged(&self, index: u64) {
+    pub fn publish_purged(&self, index: u64) {
         self.purged_index.set(i64::try_from(index).unwrap_or(i64::MAX));
     }
 }
@@ -60,34 +59,34 @@ impl Metrics {
     pub fn new(metrics: &runtime::Metrics) -> Self {
         Self {
             proposals: metrics.counter("raft_proposals", "Requests proposed by this node as leader."),
-            proposed_entries: metrics.counter("raft_proposed_entries", "Entries into which they were collected."),
+            proposed_entries: metrics.counter("raft_proposed_entries", "Log entries proposed by this node as leader."),
             proposal_wait_seconds: metrics
-                .durations("raft_proposal_wait_seconds", "Time for which the oldest request of an entry waited for it."),
+                .durations("raft_proposal_wait_seconds", "Queue time of the oldest request in each entry."),
             entry_seconds: metrics
-                .durations("raft_entry_seconds", "Time from an entry's proposal until its results were there."),
-            forwarded: metrics.counter("raft_forwarded_proposals", "Requests handed to the leader."),
-            forward_messages: metrics.counter("raft_forward_messages", "Messages in which they were handed over."),
+                .durations("raft_entry_seconds", "Time from proposing an entry to receiving its results."),
+            forwarded: metrics.counter("raft_forwarded_proposals", "Requests forwarded to the leader."),
+            forward_messages: metrics.counter("raft_forward_messages", "Batched messages forwarded to the leader."),
             replication_seconds: metrics.durations(
                 "raft_replication_seconds",
-                "Time from sending entries to a member until it had synced them and answered.",
+                "Round-trip time of an append request with entries, including the follower's sync.",
             ),
             reads: metrics.counter("raft_reads", "Linearizable reads."),
-            read_rounds: metrics.counter("raft_read_rounds", "Rounds that served them."),
-            leased_reads: metrics.counter("raft_leased_reads", "Rounds that this node spared as leader by its lease."),
+            read_rounds: metrics.counter("raft_read_rounds", "Read index requests, each serving a batch of reads."),
+            leased_reads: metrics.counter("raft_leased_reads", "Read index requests served from the leader lease."),
             applied_entries: metrics.counter("raft_applied_entries", "Entries applied to the state store."),
-            applied_operations: metrics.counter("raft_applied_operations", "Operations in them."),
-            apply_seconds: metrics.durations("raft_apply_seconds", "Time of one write to the state store."),
-            applied_index: metrics.gauge("raft_applied_index", "The last entry that is applied."),
+            applied_operations: metrics.counter("raft_applied_operations", "Operations applied to the state store."),
+            apply_seconds: metrics.durations("raft_apply_seconds", "Duration of one state store write batch."),
+            applied_index: metrics.gauge("raft_applied_index", "Index of the last applied entry."),
             state_digest: metrics.gauge(
                 "raft_state_digest",
-                "The first 48 bits of the chained hash of all writes: one number on all members with one applied index.",
+                "First 48 bits of the chained hash of all writes; equal on members with the same applied index.",
             ),
-            snapshots_built: metrics.counter("raft_snapshots_built", "Copies made of the state."),
-            snapshots_sent: metrics.counter("raft_snapshots_sent", "State snapshots sent to members."),
-            snapshot_bytes: metrics.counter("raft_snapshot_bytes_sent", "Bytes of state snapshots sent to members."),
-            snapshots_installed: metrics.counter("raft_snapshots_installed", "State snapshots installed."),
-            snapshots_refused: metrics
-                .counter("raft_snapshots_refused", "Times that there was no room for a state that the leader offered."),
+            snapshots_built: metrics.counter("raft_snapshots_built", "Raft snapshots created."),
+            snapshots_sent: metrics.counter("raft_snapshots_sent", "Raft snapshots sent to members."),
+            snapshot_bytes: metrics.counter("raft_snapshot_bytes_sent", "Bytes of Raft snapshots sent to members."),
+            snapshots_installed: metrics.counter("raft_snapshots_installed", "Raft snapshots installed."),
+            snapshots_rejected: metrics
+                .counter("raft_snapshots_rejected", "Raft snapshot offers rejected for lack of free space."),
         }
     }
 }

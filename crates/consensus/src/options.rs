@@ -1,91 +1,90 @@
-//! What steers a member of the Raft group.
+//! Configuration of a Raft member.
 
 use std::path::PathBuf;
 use std::time::Duration;
 
 use types::NodeId;
 
-/// What steers a member of the Raft group. Every field but the first four has a default that is argued here.
+/// Configuration of a Raft member. [`Options::new`] supplies defaults for all but the first four fields.
 #[derive(Clone, Debug)]
 pub struct Options {
-    /// The number of this node, allocated from the log; [`NodeId`] 1 founds the cluster.
+    /// This node's id. Node 1 bootstraps the cluster; other ids are allocated through the log.
     pub node: NodeId,
-    /// `host:port` at which the other members reach this node, as it is written into the membership.
+    /// The `host:port` at which other members reach this node, as recorded in the membership.
     pub address: String,
-    /// Where log, vote and state store lie; [`create`](crate::create) makes it.
+    /// The directory of the log, vote and state store; created by [`create`](crate::create).
     pub dir: PathBuf,
-    /// A file outside `dir`, beside the node's identity, that says that this node has a log. Without it a node that
-    /// lost its directory would vote a second time in a term in which it has voted already (rule P6).
+    /// A file outside `dir` that records that this node has a log. Without it, a node that lost `dir` could vote twice
+    /// in one term (rule P6).
     pub marker: PathBuf,
     /// Elections, heartbeats and deadlines.
     pub timing: Timing,
-    /// How proposals are collected.
+    /// Limits on proposal batching.
     pub batching: Batching,
-    /// How much log is kept.
+    /// Log retention.
     pub retention: Retention,
-    /// The length at which a segment of the log is closed.
+    /// The size in bytes at which a log segment is sealed.
     pub segment_bytes: u64,
-    /// Free bytes of the disk below which no state is taken from the leader: a node that cannot write its log ends, and
-    /// cannot start.
+    /// Free bytes that a received snapshot must leave for the log. A node that cannot write its log exits and cannot
+    /// restart.
     pub reserve_bytes: u64,
 }
 
 /// Elections, heartbeats and deadlines.
 #[derive(Clone, Copy, Debug)]
 pub struct Timing {
-    /// Between two heartbeats of a leader: four fit into the shortest election timeout.
+    /// The leader's heartbeat interval; four should fit into `election_min`.
     pub heartbeat: Duration,
-    /// The shortest wait for a heartbeat before an election; long enough that a slow `fdatasync` starts none.
+    /// The minimum election timeout; long enough that a slow `fdatasync` does not trigger an election.
     pub election_min: Duration,
-    /// The longest wait for a heartbeat before an election.
+    /// The maximum election timeout.
     pub election_max: Duration,
-    /// How long a proposal or a read looks for a leader, and waits for its answer, before it gives up.
+    /// The total time allowed for a proposal or read, including leader discovery.
     pub request_deadline: Duration,
-    /// How long one message to another member may take, beside the time that its bytes need on a slow link.
+    /// The timeout of one peer message, excluding its transfer time on a slow link.
     pub message_deadline: Duration,
-    /// How long one chunk of a state snapshot, or its installation, may take.
+    /// The timeout of one snapshot chunk or installation.
     pub snapshot_deadline: Duration,
 }
 
-/// How proposals are collected into log entries.
+/// Limits on batching proposals into log entries.
 #[derive(Clone, Copy, Debug)]
 pub struct Batching {
-    /// Proposals that may wait; the next caller waits for a place. As many again may have been passed over by quick ones.
+    /// Maximum queued proposals before callers block. As many again may be deferred in favour of quick ones.
     pub queue_requests: usize,
-    /// Bytes of proposals that may wait or be in flight; the next caller waits for room.
+    /// Maximum bytes queued or in flight before callers block.
     pub queue_bytes: u64,
-    /// Requests in one log entry: bounds the time for which one entry occupies the state machine.
+    /// Maximum requests per entry, which bounds the time to apply it.
     pub entry_requests: usize,
-    /// Bytes of one log entry. It also bounds one call of `propose`.
+    /// Maximum bytes per entry, and therefore per `propose` call.
     pub entry_bytes: usize,
-    /// Entries that are proposed and not yet applied. While all are in flight, new requests collect for the next.
+    /// Maximum entries proposed but not yet applied. New requests accumulate while the limit is reached.
     pub entries_in_flight: usize,
 }
 
-/// How much log is kept behind the state store.
+/// How much applied log is retained.
 ///
-/// A member that fell behind further than this is sent the whole state, and the log behind that is kept for it, as far as
-/// its bytes allow; so is one that gets on, and too slowly for these. The distance is also the guard against the race of
-/// purge and apply in the Raft core: see `ARCHITECTURE.md`.
+/// A member that lags further is sent a snapshot, and the log after that snapshot is retained up to `log_bytes`. The
+/// margin also guards against a race between purge and apply in openraft (its issue 2116).
 #[derive(Clone, Copy, Debug)]
 pub struct Retention {
-    /// Applied entries that are kept.
+    /// Applied entries to retain.
     pub keep_entries: u64,
-    /// Entries beyond those that have to come together before they are purged.
+    /// Minimum entries per purge.
     pub purge_entries: u64,
-    /// Bytes of log from which on entries are purged whatever their number.
+    /// The log size in bytes above which entries are purged regardless of `keep_entries`.
     pub log_bytes: u64,
-    /// Applied entries that are kept even if the log has too many bytes.
+    /// Applied entries to retain even above `log_bytes`.
     pub keep_entries_min: u64,
-    /// How long entries are kept for a member that was being sent the state, while it does not get on: it may be started
-    /// again, and its link come back.
-    pub patience: Duration,
-    /// Between two looks at the log.
+    /// How long the log is retained for a member that stops making progress during or after a snapshot transfer, to
+    /// allow for a restart or a network outage.
+    pub catch_up_timeout: Duration,
+    /// The interval between purge checks.
     pub period: Duration,
 }
 
 impl Options {
-    /// The options with which a node should run.
+    /// Returns the production defaults.
     #[must_use]
     pub fn new(node: NodeId, address: String, dir: PathBuf, marker: PathBuf) -> Self {
         Self {
@@ -97,7 +96,7 @@ impl Options {
             batching: Batching::default(),
             retention: Retention::default(),
             segment_bytes: 64 << 20,
-            // Four segments of the log.
+            // Four log segments.
             reserve_bytes: 256 << 20,
         }
     }
@@ -123,14 +122,14 @@ impl Default for Batching {
             queue_bytes: 64 << 20,
             entry_requests: 2048,
             entry_bytes: 8 << 20,
-            // One at the disks and one behind it. With more each carries less, and costs as much.
+            // One being synced and one queued. More would make entries smaller at the same cost each.
             entries_in_flight: 2,
         }
     }
 }
 
 impl Retention {
-    /// Keeps so many applied entries, and purges when a fifth of them has come together beyond.
+    /// Retains `keep_entries` applied entries and purges in steps of a fifth of that.
     #[must_use]
     pub fn of_entries(keep_entries: u64) -> Self {
         Self {
@@ -138,7 +137,7 @@ impl Retention {
             purge_entries: (keep_entries / 5).max(1),
             log_bytes: 2 << 30,
             keep_entries_min: keep_entries.min(2_000),
-            patience: Duration::from_secs(120),
+            catch_up_timeout: Duration::from_secs(120),
             period: Duration::from_secs(10),
         }
     }

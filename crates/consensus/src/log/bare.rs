@@ -1,4 +1,4 @@
-//! The log without its queue and its readers, for the bench that measures it (`benches/append.rs`), and for nobody else.
+//! Direct access to the log segments for `benches/append.rs`.
 
 use std::path::Path;
 
@@ -9,32 +9,32 @@ use types::NodeId;
 use super::LogError;
 use super::journal::Journal;
 use super::record::{Kind, Record};
-use crate::position::Position;
+use crate::raft::position::Position;
 
-/// As long as those of a member, by default.
+/// The default of [`crate::Options::segment_bytes`].
 const SEGMENT_BYTES: u64 = 64 << 20;
 
-/// A log that its owner writes, one append after the other.
+/// A synchronous log without the writer thread or readers.
 pub struct BareLog {
     journal: Journal,
-    /// The number of the next entry.
+    /// The next entry's index.
     next: u64,
 }
 
 impl BareLog {
-    /// Makes an empty log in a directory that is empty or not there.
+    /// Creates an empty log in an empty or missing directory.
     ///
     /// # Errors
-    /// The files cannot be made.
+    /// The files cannot be created.
     pub fn create(dir: &Path) -> Result<Self, LogError> {
         let journal = Journal::create(&Files::real(), dir, NodeId(1), SEGMENT_BYTES)?;
         Ok(Self { journal, next: 1 })
     }
 
-    /// Appends an entry for each body; all of them are on the medium when this returns.
+    /// Appends one entry per body and syncs.
     ///
     /// # Errors
-    /// The disk fails, or a body is longer than the log takes.
+    /// An I/O error occurred, or a body exceeds the record limit.
     pub fn append(&mut self, bodies: &[Bytes]) -> Result<(), LogError> {
         let record = |(index, body): (u64, &Bytes)| Record {
             position: Position { term: 1, leader: 1, index },

@@ -1,7 +1,7 @@
-//! How far the log is known to be committed: a hint that lets a restarted node apply again what it had applied.
+//! The commit hint: the last known committed position, which lets a restarted node replay its log without a leader.
 //!
-//! It is written in place, in one of two slots in turn, and never synced for its own sake: losing it costs nothing but
-//! that the node waits for a leader before it shows what it showed before.
+//! It is overwritten in place, alternating between two slots, and never synced. If it is lost, the node waits for a
+//! leader before applying those entries again.
 
 use std::path::Path;
 
@@ -9,12 +9,11 @@ use runtime::{File, Files};
 
 use super::LogError;
 use super::fields::{put_u32, put_u64, take_u32, take_u64};
-use crate::position::Position;
+use crate::raft::position::Position;
 
 const MAGIC: [u8; 4] = *b"HFLC";
 pub(super) const SLOT_LENGTH: usize = 64;
 
-/// The file with the two slots.
 #[derive(Debug)]
 pub(super) struct CommittedFile {
     file: File,
@@ -22,7 +21,7 @@ pub(super) struct CommittedFile {
 }
 
 impl CommittedFile {
-    /// Opens the file, made if it is not there, and reads the newer of the slots that are whole.
+    /// Opens or creates the file, and returns the position in the newest valid slot.
     pub fn open(files: &Files, path: &Path) -> Result<(Self, Option<Position>), LogError> {
         let file = files.open_write(path)?;
         let mut bytes = vec![0; 2 * SLOT_LENGTH];
@@ -33,14 +32,14 @@ impl CommittedFile {
         Ok((Self { file, written }, newest.map(|(_, position)| position)))
     }
 
-    /// Notes a position; it survives the end of the process, though not of the machine.
+    /// Records a position. It survives a process crash but not necessarily a power loss.
     pub fn write(&mut self, position: Position) -> Result<(), LogError> {
         self.written += 1;
         Ok(self.file.write_all_at((self.written % 2) * SLOT_LENGTH as u64, &encode(self.written, position))?)
     }
 }
 
-/// A slot: the position, and how often one was noted.
+/// Encodes a slot; `written` is the sequence number of the write.
 pub(super) fn encode(written: u64, position: Position) -> Vec<u8> {
     let mut out = MAGIC.to_vec();
     put_u32(&mut out, 1);
@@ -67,18 +66,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_newest_whole_slot_counts() {
-        let dir = tempfile::tempdir().expect("a directory");
+    fn newest_valid_slot_wins() {
+        let dir = tempfile::tempdir().unwrap();
         let (files, path) = (Files::real(), dir.path().join("committed"));
         let position = |index| Position { term: 1, leader: 1, index };
-        let (mut file, found) = CommittedFile::open(&files, &path).expect("opened");
+        let (mut file, found) = CommittedFile::open(&files, &path).unwrap();
         assert_eq!(found, None);
         for index in 1..=3 {
-            file.write(position(index)).expect("written");
+            file.write(position(index)).unwrap();
         }
-        assert_eq!(CommittedFile::open(&files, &path).expect("opened").1, Some(position(3)));
+        assert_eq!(CommittedFile::open(&files, &path).unwrap().1, Some(position(3)));
 
-        files.open_write(&path).expect("opened").write_all_at(SLOT_LENGTH as u64 + 20, &[0xff]).expect("harmed");
-        assert_eq!(CommittedFile::open(&files, &path).expect("opened").1, Some(position(2)));
+        files.open_write(&path).unwrap().write_all_at(SLOT_LENGTH as u64 + 20, &[0xff]).unwrap();
+        assert_eq!(CommittedFile::open(&files, &path).unwrap().1, Some(position(2)));
     }
 }

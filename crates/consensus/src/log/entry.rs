@@ -1,13 +1,12 @@
-//! Entries as records, and back.
+//! Conversion between openraft entries and log records.
 
 use bytes::Bytes;
 use openraft::entry::RaftEntry;
 
 use super::record::{Kind, Record};
-use crate::position::{self, MembershipRecord};
-use crate::raft_types::{Entry, EntryPayload, Payload};
+use crate::raft::position::{self, MembershipRecord};
+use crate::raft::{Entry, EntryPayload, Payload};
 
-/// The record of an entry.
 pub(super) fn to_record(entry: &Entry) -> Record {
     let (kind, body) = match &entry.payload {
         EntryPayload::Blank => (Kind::Blank, Bytes::new()),
@@ -19,7 +18,7 @@ pub(super) fn to_record(entry: &Entry) -> Record {
     Record { position: entry.log_id().into(), kind, body }
 }
 
-/// The entry of a record; `None` if its membership is not one.
+/// Returns `None` if the record holds an invalid membership.
 pub(super) fn from_record(record: Record) -> Option<Entry> {
     let payload = match record.kind {
         Kind::Blank => EntryPayload::Blank,

@@ -1,4 +1,4 @@
-//! Why the log failed.
+//! Log errors.
 
 use std::path::PathBuf;
 
@@ -6,71 +6,71 @@ use runtime::FileError;
 use thiserror::Error;
 use types::ErrorKind;
 
-/// Why the log failed.
+/// An error from the Raft log.
 #[derive(Debug, Error)]
 pub enum LogError {
     /// A file operation failed.
     #[error(transparent)]
     File(#[from] FileError),
-    /// Bytes that were durable are not what was written.
-    #[error("{} is damaged at byte {offset}, in a part that was synced: restore this node from the others", path.display())]
+    /// Previously synced data is corrupt.
+    #[error("{} has corrupt synced data at byte {offset}: rebuild this node from the others", path.display())]
     Damaged {
         /// The segment.
         path: PathBuf,
-        /// Where the damage begins.
+        /// The byte offset of the corruption.
         offset: u64,
     },
-    /// A file is not what its name says.
-    #[error("{} is not a {what} of the log, or of a version that this program does not know", path.display())]
+    /// A file has the wrong format, version or owner.
+    #[error("{} is not a valid Raft log {what} for this node, or has an unsupported version", path.display())]
     Foreign {
         /// The file.
         path: PathBuf,
-        /// What it should be.
+        /// The expected file type.
         what: &'static str,
     },
     /// A segment between two others is missing.
-    #[error("the log has a gap: {} does not begin after entry {expected}", path.display())]
+    #[error("gap in the log: {} does not start after entry {expected}", path.display())]
     Gap {
         /// The segment after the gap.
         path: PathBuf,
         /// The last entry before the gap.
         expected: u64,
     },
-    /// An entry that should be there is not.
+    /// An expected entry is missing.
     #[error("entry {index} is missing")]
     Missing {
-        /// The entry.
+        /// The entry index.
         index: u64,
     },
-    /// An entry does not follow the last one.
+    /// An entry's index does not follow the previous one.
     #[error("entry {given} cannot follow entry {last:?}")]
     NotConsecutive {
-        /// The entry.
+        /// The entry index.
         given: u64,
-        /// The last entry.
+        /// The previous index.
         last: Option<u64>,
     },
-    /// An entry is larger than the log takes.
-    #[error("entry {index} has {bytes} bytes, more than the log takes")]
+    /// An entry exceeds the maximum record length.
+    #[error("entry {index} of {bytes} bytes exceeds the record limit")]
     TooLarge {
-        /// The entry.
+        /// The entry index.
         index: u64,
-        /// Its length.
+        /// The length in bytes.
         bytes: usize,
     },
-    /// An earlier error left the log in an unknown state; it has to be opened again.
-    #[error("the log takes no more writes since it failed: {reason}")]
+    /// An earlier error left the log in an unknown state; it must be reopened.
+    #[error("log is read-only after an earlier error: {reason}")]
     Failed {
         /// The first error.
         reason: String,
     },
-    /// The log's writer has ended.
-    #[error("the log is closed")]
+    /// The writer thread has exited.
+    #[error("log is closed")]
     Closed,
 }
 
 impl LogError {
-    /// What the caller can do about it.
+    /// Returns the error category.
     #[must_use]
     pub fn kind(&self) -> ErrorKind {
         match self {

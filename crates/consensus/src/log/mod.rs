@@ -1,21 +1,21 @@
-//! The Raft log: segment files with checksummed records, the vote, and how far the log is committed.
+//! The Raft log: segment files of checksummed records, the vote, and the commit hint.
 //!
-//! What: [`LogStore`] is what openraft writes to and reads from; `FORMAT.md` has the bytes. Relies on: `fdatasync`
-//! brings a file's bytes and length to the medium, `rename` within a directory is atomic, a synced directory keeps its
-//! entries.
+//! [`LogStore`] implements openraft's storage traits; `FORMAT.md` specifies the files and the assumptions about the
+//! disk. All writes go through one thread, in order. An entry is acknowledged after the `fdatasync` that follows its
+//! write, and a vote after its file is atomically replaced.
 //!
-//! **Order of durable steps.** All writes go through one thread, in order; an entry is acknowledged after the sync that
-//! follows its write, a vote after its file was replaced and synced. **Crash.** An unfinished write at the end of the
-//! last segment is cut off when the log is opened; damage anywhere else, or in what a later record shows to have been
-//! durable, is an error: the log never silently loses what it acknowledged. **Limits.** Records up to 64 MiB, segments
-//! under 4 GiB, a queue of 1024 writes, 32 MiB of entries in memory.
+//! On open, a torn tail in the last segment is truncated. Corruption anywhere else, or in data that a later record
+//! shows was synced, is an error: the log never silently drops acknowledged entries.
+//!
+//! Limits: 64 MiB per record, under 4 GiB per segment, 1,024 queued writes, 32 MiB of cached entries.
 
 mod bare;
 mod committed_file;
-pub(crate) mod decoders;
 mod entry;
 mod error;
 mod fields;
+#[cfg(feature = "fuzzing")]
+pub(crate) mod fuzzing;
 mod journal;
 mod record;
 mod segment;

@@ -1,13 +1,13 @@
-//! The log, the vote and the hint against the loss of power at any moment (laws 1 and 2, rule P6).
+//! Power-loss tests for the log, vote and commit hint (invariant 1: acknowledged writes survive power loss).
 //!
-//! A history of random commands runs on a recorded disk. Of every moment of it, and of every moment of a recovery, the
-//! disk loses its power in some way; then the log is opened. What was answered before is there, in one of the states that
-//! the commands made one after the other; nothing that was never written is.
+//! A random command history runs on a recording disk. Power loss is simulated at every point of the history and during
+//! recovery. The reopened log must match a model state at or after the last acknowledged command.
 
 use std::path::Path;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use runtime::{Clock, Files, Metrics, Seed};
 use testkit::power::{self, Disk, Moment, Recorder};
 use tokio::sync::{mpsc, oneshot};
@@ -21,31 +21,31 @@ use super::tests::contents;
 use super::vote_file::{VoteFile, VoteRecord};
 use super::writer::{Command, Writer};
 use crate::metrics::LogMetrics;
-use crate::position::Position;
-use crate::progress::Progress;
+use crate::raft::BusyTimer;
+use crate::raft::position::Position;
 use crate::{Options, create};
 
 const NODE: NodeId = NodeId(3);
-/// Some pages, so that a segment is torn in its middle and there are many.
+/// A few pages, so that there are many segments and writes can tear within one.
 const SEGMENT_BYTES: u64 = 12 << 10;
 const GROUPS: u64 = 40;
-/// Of so many losses of power one comes during the recovery from another.
+/// One in this many recoveries is interrupted by a second power loss.
 const SECOND_LOSSES: u64 = 6;
 
-/// What the log should be read as, were everything written as it was ordered.
+/// The model of the log's contents.
 #[derive(Clone, Debug, Default)]
 struct State {
-    /// The last entry of a state that was installed: there is nothing before it.
+    /// The last entry of an installed snapshot; the log has nothing before it.
     base: Option<Position>,
     entries: Vec<Record>,
-    /// How far the front may be gone.
+    /// The highest position that may have been purged.
     purged: Option<Position>,
     vote: Option<VoteRecord>,
 }
 
-/// What an opened log shows.
+/// The contents of a reopened log.
 #[derive(Debug, PartialEq)]
-struct Found {
+struct Recovered {
     purged: Option<Position>,
     entries: Vec<Record>,
     vote: Option<VoteRecord>,
@@ -61,8 +61,8 @@ impl State {
         self.last().map_or(0, |last| last.index + 1)
     }
 
-    /// Whether a log may be found like this: its end must be exact, its front may reach back to what was purged.
-    fn agrees(&self, found: &Found) -> bool {
+    /// The end must match exactly; the front may still include purged entries.
+    fn matches(&self, found: &Recovered) -> bool {
         let before = |first: usize| match first.checked_sub(1) {
             Some(before) => self.entries.get(before).map(|record| record.position),
             None => self.base,
@@ -74,18 +74,18 @@ impl State {
     }
 }
 
-/// The commands so far, and what they promised.
+/// The commands issued so far and their acknowledgements.
 struct History {
     seed: Seed,
     term: u64,
     bodies: u64,
     committed: Option<Position>,
     hints: Vec<Option<Position>>,
-    /// The states one after the other; each entry that comes or goes makes one.
-    states: Vec<State>,
-    /// From which moment on which of the states, or a later one, must be found.
-    answered: Arc<Mutex<Vec<(Moment, usize)>>>,
-    /// Who was asked for something that is answered when its group is done.
+    /// Successive model states, one per appended or removed entry.
+    store: Vec<State>,
+    /// For each acknowledgement, its moment and the earliest state allowed from then on.
+    acknowledged: Arc<Mutex<Vec<(Moment, usize)>>>,
+    /// Commands that are acknowledged when their group completes.
     waiting: Vec<(oneshot::Receiver<Result<(), super::LogError>>, usize)>,
 }
 
@@ -97,20 +97,20 @@ impl History {
             bodies: 0,
             committed: None,
             hints: vec![None],
-            states: vec![State::default()],
-            answered: Arc::default(),
+            store: vec![State::default()],
+            acknowledged: Arc::default(),
             waiting: Vec::new(),
         }
     }
 
     fn state(&self) -> &State {
-        self.states.last().expect("the empty log is one")
+        self.store.last().unwrap()
     }
 
     fn change(&mut self, change: impl FnOnce(&mut State)) {
         let mut state = self.state().clone();
         change(&mut state);
-        self.states.push(state);
+        self.store.push(state);
     }
 
     fn command(&mut self, recorder: &Arc<Recorder>) -> Command {
@@ -127,38 +127,39 @@ impl History {
     fn append(&mut self, recorder: &Arc<Recorder>) -> Command {
         let count = 1 + self.seed.below(6);
         let records: Vec<_> = (0..count).map(|_| self.record()).collect();
-        let (recorder, answered, reached) = (Arc::clone(recorder), Arc::clone(&self.answered), self.states.len() - 1);
+        let (recorder, acknowledged, reached) =
+            (Arc::clone(recorder), Arc::clone(&self.acknowledged), self.store.len() - 1);
         let done = move |result: Result<(), super::LogError>| {
-            result.expect("the disk is fine");
-            answered.lock().expect("no panic").push((recorder.now(), reached));
+            result.unwrap();
+            acknowledged.lock().push((recorder.now(), reached));
         };
         Command::Append { records, done: Box::new(done) }
     }
 
-    /// The next entry; no two have the same bytes, and some are longer than a page.
+    /// Returns the next entry. Bodies are unique, and some span pages.
     fn record(&mut self) -> Record {
         self.bodies += 1;
-        let length = 8 + self.seed.below([60, 900, 6000][usize::try_from(self.bodies % 3).expect("small")]);
-        let mut body = self.bodies.to_le_bytes().repeat(usize::try_from(length / 8 + 1).expect("short"));
-        body.truncate(usize::try_from(length).expect("short"));
+        let length = 8 + self.seed.below([60, 900, 6000][usize::try_from(self.bodies % 3).unwrap()]);
+        let mut body = self.bodies.to_le_bytes().repeat(usize::try_from(length / 8 + 1).unwrap());
+        body.truncate(usize::try_from(length).unwrap());
         let position = Position { term: self.term, leader: 1, index: self.state().next_index() };
         let record = Record { position, kind: Kind::Batch, body: Bytes::from(body) };
         self.change(|state| state.entries.push(record.clone()));
         record
     }
 
-    /// Takes back entries that are not committed, as a node does whose leader has others.
+    /// Truncates uncommitted entries, as a follower does after a conflict.
     fn truncate(&mut self) -> Command {
         let first = self.state().base.map_or(0, |base| base.index + 1);
         let kept = self.committed.or(self.state().base).map_or(0, |settled| settled.index + 1) - first;
         let length = self.state().entries.len() as u64;
-        let left = kept + self.seed.below(length - kept + 1);
-        for _ in left..length {
+        let remaining = kept + self.seed.below(length - kept + 1);
+        for _ in remaining..length {
             self.change(|state| drop(state.entries.pop()));
         }
         self.term += 1;
         let after = self.state().last().map(|last| last.index);
-        self.answer_with_the_group(|done| Command::Truncate { after, done })
+        self.acknowledge_with_group(|done| Command::Truncate { after, done })
     }
 
     fn purge(&mut self) -> Command {
@@ -166,14 +167,14 @@ impl History {
         let settled =
             self.state().entries.iter().map(|record| record.position).filter(|at| at.index <= committed.index);
         let settled: Vec<_> = settled.collect();
-        let Some(&upto) = settled.get(usize::try_from(self.seed.below(settled.len() as u64)).expect("small")) else {
+        let Some(&upto) = settled.get(usize::try_from(self.seed.below(settled.len() as u64)).unwrap()) else {
             return self.vote();
         };
         self.change(|state| state.purged = state.purged.max(Some(upto)));
-        self.answer_with_the_group(|done| Command::Purge { upto, done })
+        self.acknowledge_with_group(|done| Command::Purge { upto, done })
     }
 
-    /// Purges beyond the end, as a node does that was sent the state.
+    /// Purges past the end, as a follower does after installing a snapshot.
     fn install(&mut self) -> Command {
         if self.seed.below(3) > 0 {
             return self.vote();
@@ -182,15 +183,15 @@ impl History {
         let upto = Position { term: self.term, leader: 1, index: self.state().next_index() + 10 };
         self.committed = Some(upto);
         let vote = self.state().vote;
-        self.states.push(State { base: Some(upto), entries: Vec::new(), purged: Some(upto), vote });
-        self.answer_with_the_group(|done| Command::Purge { upto, done })
+        self.store.push(State { base: Some(upto), entries: Vec::new(), purged: Some(upto), vote });
+        self.acknowledge_with_group(|done| Command::Purge { upto, done })
     }
 
     fn vote(&mut self) -> Command {
         self.term += 1;
         let vote = VoteRecord { term: self.term, leader: 1 + self.seed.below(3), elected: self.seed.below(2) == 0 };
         self.change(|state| state.vote = Some(vote));
-        self.answer_with_the_group(|done| Command::Vote { vote, done })
+        self.acknowledge_with_group(|done| Command::Vote { vote, done })
     }
 
     fn hint(&mut self) -> Command {
@@ -200,34 +201,34 @@ impl History {
         Command::Committed { position: last }
     }
 
-    fn answer_with_the_group(
+    fn acknowledge_with_group(
         &mut self,
         command: impl FnOnce(oneshot::Sender<Result<(), super::LogError>>) -> Command,
     ) -> Command {
-        let (done, answer) = oneshot::channel();
-        self.waiting.push((answer, self.states.len() - 1));
+        let (done, response) = oneshot::channel();
+        self.waiting.push((response, self.store.len() - 1));
         command(done)
     }
 
-    fn group_is_done(&mut self, now: Moment) {
-        for (answer, reached) in self.waiting.drain(..) {
-            answer.blocking_recv().expect("an answer").expect("the disk is fine");
-            self.answered.lock().expect("no panic").push((now, reached));
+    fn finish_group(&mut self, now: Moment) {
+        for (response, reached) in self.waiting.drain(..) {
+            response.blocking_recv().unwrap().unwrap();
+            self.acknowledged.lock().push((now, reached));
         }
     }
 
-    /// The states that may be found at a moment.
+    /// Returns the states allowed at `moment`.
     fn possible(&self, moment: Moment) -> &[State] {
-        let answered = self.answered.lock().expect("no panic");
-        let reached = answered.iter().filter(|(at, _)| *at <= moment).map(|(_, reached)| *reached).max();
-        &self.states[reached.unwrap_or(0)..]
+        let acknowledged = self.acknowledged.lock();
+        let reached = acknowledged.iter().filter(|(at, _)| *at <= moment).map(|(_, reached)| *reached).max();
+        &self.store[reached.unwrap_or(0)..]
     }
 
-    fn check(&self, moment: Moment, found: &Found) {
+    fn check(&self, moment: Moment, found: &Recovered) {
         let possible = self.possible(moment);
         assert!(
-            possible.iter().any(|state| state.agrees(found)),
-            "found {:?} to {:?}, {:?}; the earliest that is allowed: {:?} to {:?}, {:?}",
+            possible.iter().any(|state| state.matches(found)),
+            "found {:?} to {:?}, {:?}; earliest allowed: {:?} to {:?}, {:?}",
             found.purged,
             found.last(),
             found.vote,
@@ -235,13 +236,13 @@ impl History {
             possible[0].last(),
             possible[0].vote,
         );
-        assert!(self.hints.contains(&found.hint), "{:?} was never noted", found.hint);
+        assert!(self.hints.contains(&found.hint), "hint {:?} was never written", found.hint);
         let index = |position: Option<Position>| position.map(|position| position.index);
-        assert!(index(found.hint) <= index(found.last()), "noted as committed, and not there: {:?}", found.hint);
+        assert!(index(found.hint) <= index(found.last()), "hint {:?} is past the end of the log", found.hint);
     }
 }
 
-impl Found {
+impl Recovered {
     fn last(&self) -> Option<Position> {
         self.entries.last().map(|record| record.position).or(self.purged)
     }
@@ -259,62 +260,65 @@ fn parts(root: &Path) -> LogDir {
 fn writer(files: &Files, root: &Path) -> Writer {
     let parts = parts(root);
     Writer {
-        journal: Journal::open(files, &parts.segments, NODE, SEGMENT_BYTES).expect("the log opens"),
+        journal: Journal::open(files, &parts.segments, NODE, SEGMENT_BYTES).unwrap(),
         vote: VoteFile::new(files, parts.vote, NODE),
-        committed: CommittedFile::open(files, &parts.committed).expect("the hint opens").0,
+        committed: CommittedFile::open(files, &parts.committed).unwrap().0,
         metrics: LogMetrics::new(&Metrics::new()),
         clock: Clock::real(),
-        progress: Progress::default(),
+        progress: BusyTimer::default(),
         failed: None,
     }
 }
 
-/// Opens what is there; gives what it shows, and the log itself.
-fn open(files: &Files, root: &Path) -> (Found, Journal) {
+/// Opens the log and returns its contents and journal.
+fn open(files: &Files, root: &Path) -> (Recovered, Journal) {
     let parts = parts(root);
-    assert_eq!(parts.missing(files).expect("a look"), None, "the marker says that all of it is there");
-    let journal = Journal::open(files, &parts.segments, NODE, SEGMENT_BYTES).expect("what is left opens");
-    let vote = VoteFile::new(files, parts.vote, NODE).read().expect("what is left opens");
-    let (_, hint) = CommittedFile::open(files, &parts.committed).expect("the hint opens");
+    assert_eq!(parts.missing(files).unwrap(), None, "the marker implies a complete log");
+    let journal = Journal::open(files, &parts.segments, NODE, SEGMENT_BYTES).unwrap();
+    let vote = VoteFile::new(files, parts.vote, NODE).read().unwrap();
+    let (_, hint) = CommittedFile::open(files, &parts.committed).unwrap();
     let purged = journal.table().read().purged;
-    (Found { purged, entries: contents(&journal), vote, hint }, journal)
+    (Recovered { purged, entries: contents(&journal), vote, hint }, journal)
 }
 
-/// One history on a recorded disk.
+/// Runs one random history on a recording disk.
 fn run(seed: &Seed) -> (tempfile::TempDir, Arc<Recorder>, History) {
     let dir = power::dir();
     let recorder = Recorder::new(dir.path());
     let files = recorder.files();
     let mut history = History::new(seed);
-    create(&options(dir.path()), &files).expect("an empty log");
+    create(&options(dir.path()), &files).unwrap();
     let mut running = writer(&files, dir.path());
     for _ in 0..GROUPS {
         let count = 1 + seed.below(6);
         let (sender, mut queue) = mpsc::channel(16);
         for _ in 0..count {
-            sender.try_send(history.command(&recorder)).expect("room");
+            sender.try_send(history.command(&recorder)).unwrap();
         }
-        let first = queue.try_recv().expect("a command");
+        let first = queue.try_recv().unwrap();
         running.run_group(first, &mut queue);
-        history.group_is_done(recorder.now());
+        history.finish_group(recorder.now());
         if seed.below(8) == 0 {
             drop(running);
             running = writer(&files, dir.path());
         }
     }
-    recorder.check_mirror().expect("the recording is true");
+    recorder.check_mirror().unwrap();
     (dir, recorder, history)
 }
 
-/// The power goes; the log is opened, and then the power goes again: during that, or after it has taken one more entry.
+/// Simulates power loss and recovery, sometimes with a second loss during recovery or after one more append.
 fn lose_power(disk: &Disk, history: &History, moment: Moment, seed: &Seed) {
-    let left = disk.after_power_loss(seed);
+    let remaining = disk.after_power_loss(seed);
     let dir = power::dir();
     let root = dir.path();
-    let recorder = Recorder::lay_out(root, left).expect("laid out");
+    let recorder = Recorder::lay_out(root, remaining).unwrap();
     let files = recorder.files();
-    if !files.exists(&options(root).marker).expect("a look") {
-        assert!(history.possible(moment).len() == history.states.len(), "something was promised without a marker");
+    if !files.exists(&options(root).marker).unwrap() {
+        assert!(
+            history.possible(moment).len() == history.store.len(),
+            "a write was acknowledged before the marker was durable"
+        );
         return;
     }
     let (found, mut journal) = open(&files, root);
@@ -327,20 +331,20 @@ fn lose_power(disk: &Disk, history: &History, moment: Moment, seed: &Seed) {
     let index = found.last().map_or(0, |last| last.index + 1);
     let position = Position { term: u64::MAX, leader: 1, index };
     let more = Record { position, kind: Kind::Blank, body: Bytes::new() };
-    journal.append(std::slice::from_ref(&more)).expect("written");
-    journal.sync().expect("synced");
+    journal.append(std::slice::from_ref(&more)).unwrap();
+    journal.sync().unwrap();
     let during = Moment::FIRST.later(seed.below(recorder.moments_from(Moment::FIRST).count() as u64));
     for again in [during, opened, recorder.now()] {
-        let place = power::dir();
-        let left = Recorder::lay_out(place.path(), recorder.disk(again).after_power_loss(seed)).expect("laid out");
-        let (mut second, _) = open(&left.files(), place.path());
+        let scratch = power::dir();
+        let remaining = Recorder::lay_out(scratch.path(), recorder.disk(again).after_power_loss(seed)).unwrap();
+        let (mut second, _) = open(&remaining.files(), scratch.path());
         if again >= opened {
-            // What an opened log has shown stays, be it that nobody was promised it.
+            // Whatever a reopened log exposed must persist, even if it was never acknowledged.
             assert_eq!(second.purged, found.purged);
             if second.entries.last() == Some(&more) {
                 second.entries.pop();
             } else {
-                assert!(again < recorder.now(), "what was synced after the recovery is lost");
+                assert!(again < recorder.now(), "entry synced after recovery was lost");
             }
             assert_eq!((&second.entries, second.vote), (&found.entries, found.vote));
         } else {
@@ -349,26 +353,26 @@ fn lose_power(disk: &Disk, history: &History, moment: Moment, seed: &Seed) {
     }
 }
 
-/// The process is killed, which loses nothing yet; the log is opened, and then the power goes.
+/// Simulates a process kill, then recovery, then power loss.
 fn kill(disk: &Disk, history: &History, moment: Moment, seed: &Seed) {
     let dir = power::dir();
-    let recorder = Recorder::lay_out(dir.path(), disk.clone()).expect("laid out");
+    let recorder = Recorder::lay_out(dir.path(), disk.clone()).unwrap();
     let files = recorder.files();
-    if !files.exists(&options(dir.path()).marker).expect("a look") {
+    if !files.exists(&options(dir.path()).marker).unwrap() {
         return;
     }
     let (shown, _) = open(&files, dir.path());
     history.check(moment, &shown);
-    let place = power::dir();
-    let left = recorder.disk(recorder.now()).after_power_loss(seed);
-    let left = Recorder::lay_out(place.path(), left).expect("laid out");
-    let (found, _) = open(&left.files(), place.path());
-    assert_eq!(found.vote, shown.vote, "the vote by which the node went on");
+    let scratch = power::dir();
+    let remaining = recorder.disk(recorder.now()).after_power_loss(seed);
+    let remaining = Recorder::lay_out(scratch.path(), remaining).unwrap();
+    let (found, _) = open(&remaining.files(), scratch.path());
+    assert_eq!(found.vote, shown.vote, "the vote read at startup must persist");
     assert_eq!((found.purged, found.entries), (shown.purged, shown.entries));
 }
 
 #[test]
-fn log_and_vote_keep_what_they_promised_whatever_a_loss_of_power_leaves() {
+fn acknowledged_writes_survive_power_loss() {
     let root = testkit::seed();
     for round in 0..testkit::rounds(2) {
         let seed = root.child(&format!("round {round}"));
@@ -383,7 +387,7 @@ fn log_and_vote_keep_what_they_promised_whatever_a_loss_of_power_leaves() {
             kill(&disk, &history, moment, &seed.child(&format!("{moment:?}, killed")));
         }
         let last = history.state();
-        println!("round {round}: {losses} losses, {} states, last entry {:?}", history.states.len(), last.last());
-        assert!(losses > 500 && history.states.len() > 100, "a history that is worth its name");
+        println!("round {round}: {losses} losses, {} states, last entry {:?}", history.store.len(), last.last());
+        assert!(losses > 500 && history.store.len() > 100, "history is too short");
     }
 }

@@ -1,24 +1,22 @@
-//! One record of the log: see `FORMAT.md`.
+//! The log record format; see `FORMAT.md`.
 //!
-//! The checksum of a record's header covers the node, the segment and the offset too, though they are not stored. So a
-//! header is one only where it was written: bytes of a log that somebody stores as a small file lie in an entry as they
-//! are, and never look like records.
+//! The header checksum also covers the node id, segment number and offset, which are not stored. A header is therefore
+//! valid only where it was written, and a copy of a log stored as inline file data cannot be mistaken for records.
 
 use bytes::Bytes;
 use types::NodeId;
 
 use super::fields::{put_u32, put_u64, take_u32, take_u64};
-use crate::position::Position;
+use crate::raft::position::Position;
 
-/// Bytes of a record before its body.
 pub(crate) const HEADER_LENGTH: usize = 48;
-/// The largest body: far above what [`crate::Batching`] lets through, far below what would exhaust memory.
+/// Far above the [`crate::Batching`] limits, but small enough to allocate safely.
 pub(crate) const BODY_LENGTH_MAX: usize = 64 << 20;
 
 const MAGIC: [u8; 4] = *b"HFLR";
 pub(crate) const VERSION: u8 = 2;
 
-/// An entry as the log keeps it.
+/// A log entry as stored on disk.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Record {
     pub position: Position,
@@ -26,10 +24,10 @@ pub(crate) struct Record {
     pub body: Bytes,
 }
 
-/// What the body of a record is.
+/// The type of a record's body.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Kind {
-    /// Nothing: the first entry of a leader.
+    /// The empty entry that starts a leader's term.
     Blank,
     /// An encoded batch.
     Batch,
@@ -37,49 +35,48 @@ pub(crate) enum Kind {
     Membership,
 }
 
-/// What the header of a record says.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Header {
     pub position: Position,
     pub kind: Kind,
     pub body_length: u32,
     pub body_crc: u32,
-    /// How much of the segment was durable when the record was written. A damaged record below such a mark was
-    /// acknowledged once, and so is no cut tail.
+    /// The synced length of the segment when this record was written. Corruption below this offset affects acknowledged
+    /// data, so it cannot be a torn tail.
     pub durable: u32,
 }
 
-/// Where a record begins.
+/// The location of a record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Place {
+pub(crate) struct Location {
     pub node: NodeId,
-    /// The number of the segment.
+    /// The segment number.
     pub segment: u64,
     pub offset: u64,
 }
 
 impl Record {
-    /// Bytes that it takes in a segment.
+    /// Returns the encoded length in bytes.
     pub fn length(&self) -> usize {
         HEADER_LENGTH + self.body.len()
     }
 
-    /// Appends header and body, for that place.
-    pub fn encode(&self, place: Place, durable: u32, out: &mut Vec<u8>) {
+    /// Appends the record to `out`, checksummed for `location`.
+    pub fn encode(&self, location: Location, durable: u32, out: &mut Vec<u8>) {
         let header = Header {
             position: self.position,
             kind: self.kind,
-            body_length: u32::try_from(self.body.len()).expect("the body's length was checked on append"),
+            body_length: u32::try_from(self.body.len()).expect("body length is checked on append"),
             body_crc: crc32fast::hash(&self.body),
             durable,
         };
-        header.encode(place, out);
+        header.encode(location, out);
         out.extend_from_slice(&self.body);
     }
 }
 
 impl Header {
-    fn encode(&self, place: Place, out: &mut Vec<u8>) {
+    fn encode(&self, location: Location, out: &mut Vec<u8>) {
         let start = out.len();
         out.extend_from_slice(&MAGIC);
         out.extend_from_slice(&[VERSION, self.kind.code(), 0, 0]);
@@ -89,15 +86,15 @@ impl Header {
         put_u32(out, self.body_length);
         put_u32(out, self.body_crc);
         put_u32(out, self.durable);
-        let crc = place.checksum(out.get(start..).unwrap_or_default());
+        let crc = location.checksum(out.get(start..).unwrap_or_default());
         put_u32(out, crc);
     }
 
-    /// Reads the header of the record at that place; `None` if the bytes are not one of there.
-    pub fn decode(bytes: &[u8], place: Place) -> Option<Self> {
+    /// Decodes a header; returns `None` unless it is valid at `location`.
+    pub fn decode(bytes: &[u8], location: Location) -> Option<Self> {
         let bytes = bytes.get(..HEADER_LENGTH)?;
         let (checked, crc) = bytes.split_at_checked(HEADER_LENGTH - 4)?;
-        if place.checksum(checked) != take_u32(crc, 0)? {
+        if location.checksum(checked) != take_u32(crc, 0)? {
             return None;
         }
         let (magic, version, kind) = (bytes.get(..4)?, *bytes.get(4)?, Kind::from_code(*bytes.get(5)?)?);
@@ -113,26 +110,25 @@ impl Header {
         Some(Self { position, kind, body_length, body_crc: take_u32(bytes, 36)?, durable: take_u32(bytes, 40)? })
     }
 
-    /// All headers in bytes that begin at a place.
-    pub fn all_in(bytes: &[u8], start: Place) -> impl Iterator<Item = Self> {
+    /// Finds all valid headers in `bytes`, which begin at `start`.
+    pub fn scan(bytes: &[u8], start: Location) -> impl Iterator<Item = Self> {
         let windows = bytes.windows(HEADER_LENGTH).enumerate().filter(|(_, window)| window.starts_with(&MAGIC));
-        windows.filter_map(move |(skipped, window)| Self::decode(window, start.later(skipped)))
+        windows.filter_map(move |(skipped, window)| Self::decode(window, start.advanced_by(skipped)))
     }
 
-    /// Makes the record, if the body is the one that was written.
+    /// Builds the record if `body` matches the header's length and checksum.
     pub fn with_body(&self, body: Bytes) -> Option<Record> {
         let same = body.len() == self.body_length as usize && crc32fast::hash(&body) == self.body_crc;
         same.then_some(Record { position: self.position, kind: self.kind, body })
     }
 }
 
-impl Place {
-    /// The place so many bytes further on.
-    pub const fn later(self, bytes: usize) -> Self {
+impl Location {
+    pub const fn advanced_by(self, bytes: usize) -> Self {
         Self { offset: self.offset + bytes as u64, ..self }
     }
 
-    /// The checksum of a header that lies here.
+    /// Computes the checksum of a header at this location.
     pub fn checksum(self, covered: &[u8]) -> u32 {
         let mut hasher = crc32fast::Hasher::new();
         for field in [self.node.get(), self.segment, self.offset] {
@@ -166,7 +162,7 @@ impl Kind {
 mod tests {
     use super::*;
 
-    const PLACE: Place = Place { node: NodeId(2), segment: 5, offset: 640 };
+    const LOCATION: Location = Location { node: NodeId(2), segment: 5, offset: 640 };
 
     fn record() -> Record {
         let position = Position { term: 7, leader: 3, index: 41 };
@@ -174,40 +170,42 @@ mod tests {
     }
 
     #[test]
-    fn a_record_comes_back_at_its_place_and_nowhere_else() {
+    fn record_decodes_only_at_its_location() {
         let mut bytes = Vec::new();
-        record().encode(PLACE, 640, &mut bytes);
+        record().encode(LOCATION, 640, &mut bytes);
         assert_eq!(bytes.len(), record().length());
-        let header = Header::decode(&bytes, PLACE).expect("a header");
+        let header = Header::decode(&bytes, LOCATION).unwrap();
         assert_eq!(header.durable, 640);
         assert_eq!(header.with_body(Bytes::copy_from_slice(&bytes[HEADER_LENGTH..])), Some(record()));
-        for elsewhere in [Place { node: NodeId(3), ..PLACE }, Place { segment: 6, ..PLACE }, PLACE.later(1)] {
+        for elsewhere in
+            [Location { node: NodeId(3), ..LOCATION }, Location { segment: 6, ..LOCATION }, LOCATION.advanced_by(1)]
+        {
             assert_eq!(Header::decode(&bytes, elsewhere), None);
         }
     }
 
     #[test]
-    fn every_flipped_bit_is_noticed() {
+    fn detects_any_bit_flip() {
         let mut bytes = Vec::new();
-        record().encode(PLACE, 0, &mut bytes);
+        record().encode(LOCATION, 0, &mut bytes);
         for bit in 0..bytes.len() * 8 {
-            let mut harmed = bytes.clone();
-            harmed[bit / 8] ^= 1 << (bit % 8);
-            let body = Bytes::copy_from_slice(&harmed[HEADER_LENGTH..]);
-            let found = Header::decode(&harmed, PLACE).and_then(|header| header.with_body(body));
+            let mut corrupt = bytes.clone();
+            corrupt[bit / 8] ^= 1 << (bit % 8);
+            let body = Bytes::copy_from_slice(&corrupt[HEADER_LENGTH..]);
+            let found = Header::decode(&corrupt, LOCATION).and_then(|header| header.with_body(body));
             assert_eq!(found, None, "bit {bit}");
         }
     }
 
     #[test]
-    fn headers_are_found_behind_rubbish() {
+    fn scan_finds_headers_after_garbage() {
         let mut bytes = b"HFLR is not enough".to_vec();
         for durable in [7, 8] {
-            let place = PLACE.later(bytes.len());
-            record().encode(place, durable, &mut bytes);
+            let location = LOCATION.advanced_by(bytes.len());
+            record().encode(location, durable, &mut bytes);
         }
-        let found = |bytes: &[u8]| Header::all_in(bytes, PLACE).map(|header| header.durable).collect::<Vec<_>>();
+        let found = |bytes: &[u8]| Header::scan(bytes, LOCATION).map(|header| header.durable).collect::<Vec<_>>();
         assert_eq!(found(&bytes), [7, 8]);
-        assert_eq!(found(&bytes[..bytes.len() - record().body.len() - 1]), [7], "half a header is none");
+        assert_eq!(found(&bytes[..bytes.len() - record().body.len() - 1]), [7], "a partial header is ignored");
     }
 }

@@ -1,4 +1,4 @@
-//! One file of the log, and where its records lie.
+//! A log segment file and its record index.
 
 use std::path::{Path, PathBuf};
 
@@ -9,66 +9,63 @@ use types::NodeId;
 
 use super::LogError;
 use super::fields::{put_u32, put_u64, take_u32, take_u64};
-use super::record::{HEADER_LENGTH, Header, Place, Record};
-use crate::position::Position;
+use super::record::{HEADER_LENGTH, Header, Location, Record};
+use crate::raft::position::Position;
 
-/// Bytes of a segment before its first record.
 pub(super) const SEGMENT_HEADER_LENGTH: usize = 64;
 
 const MAGIC: [u8; 4] = *b"HFLS";
 pub(crate) const VERSION: u8 = 2;
 
-/// One file of the log. Its records follow each other without a gap.
+/// One file of the log, holding consecutive records.
 #[derive(Debug)]
 pub(super) struct Segment {
     pub number: u64,
-    /// Whose log it is part of.
     node: NodeId,
     pub file: File,
-    /// The last entry that is not in the log when this segment is its first.
+    /// The entry immediately before this segment.
     pub previous: Option<Position>,
-    /// Why it begins after that entry.
     pub origin: Origin,
-    /// The place of the last record.
+    /// The position of the last record.
     pub last: Option<Position>,
-    /// Where its bytes end.
+    /// The length in bytes.
     pub end: u64,
-    /// How many of them are durable.
+    /// The synced length in bytes.
     pub synced: u64,
-    /// The number of its first entry, once it has one.
+    /// The index of the first entry; meaningless while the segment is empty.
     first: u64,
-    /// Where each record begins.
+    /// The byte offset of each record.
     offsets: Vec<u32>,
 }
 
-/// Bytes of a segment that hold records.
+/// A byte range of a segment that holds complete records.
 #[derive(Clone, Debug)]
 pub(super) struct Span {
     pub file: File,
-    pub start: Place,
+    pub start: Location,
     pub length: usize,
 }
 
-/// Why a segment begins where it does.
+/// Why a segment was created.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Origin {
-    /// The segment before it was full.
+    /// The previous segment was full.
     Continues,
-    /// Everything up to its entry before was purged, be it in the log or not.
-    Anew,
+    /// The log was purged up to or past its end; older segments are obsolete.
+    Reset,
 }
 
-/// Whether a segment may end in an unfinished write.
+/// Whether a segment may end in a torn write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Tail {
-    /// Damage may be the tail of a write that a crash cut off.
-    MayBeCut,
-    /// Everything was synced before the next segment was made.
-    IsWhole,
+pub(super) enum SegmentState {
+    /// The last segment: corruption at its end may be a torn write.
+    Active,
+    /// Fully synced before the next segment was created.
+    Sealed,
 }
 
 impl Segment {
-    /// Makes an empty segment, durably.
+    /// Durably creates an empty segment.
     pub fn create(
         files: &Files,
         dir: &Path,
@@ -86,11 +83,11 @@ impl Segment {
         Self { number, node, file, previous, origin, last: None, end, synced: end, first: 0, offsets: Vec::new() }
     }
 
-    /// Opens a segment and checks every record of it.
-    pub fn open(files: &Files, path: &Path, number: u64, node: NodeId, tail: Tail) -> Result<Self, LogError> {
+    /// Opens a segment and verifies every record.
+    pub fn open(files: &Files, path: &Path, number: u64, node: NodeId, state: SegmentState) -> Result<Self, LogError> {
         let bytes = Bytes::from(files.read(path)?);
         if bytes.len() < SEGMENT_HEADER_LENGTH {
-            // It had its header before it had its name.
+            // Segments are created atomically with their header, so this is not a torn write.
             return Err(LogError::Damaged { path: path.into(), offset: bytes.len() as u64 });
         }
         let foreign = || LogError::Foreign { path: path.into(), what: "segment" };
@@ -98,53 +95,55 @@ impl Segment {
         let mut segment = Self::empty(number, node, files.open_write(path)?, previous, origin);
         segment.scan(&bytes)?;
         if segment.end < bytes.len() as u64 {
-            segment.cut_tail(&bytes, tail)?;
+            segment.truncate_torn_tail(&bytes, state)?;
         }
-        match tail {
-            Tail::MayBeCut => segment.make_durable(&bytes)?,
-            Tail::IsWhole => segment.synced = segment.end,
+        match state {
+            SegmentState::Active => segment.make_durable(&bytes)?,
+            SegmentState::Sealed => segment.synced = segment.end,
         }
         Ok(segment)
     }
 
-    /// Takes in the records up to the first that is not whole.
+    /// Indexes the records up to the first invalid one.
     fn scan(&mut self, bytes: &Bytes) -> Result<(), LogError> {
-        let start = self.place(0);
+        let start = self.location(0);
         while let Some((header, record)) = record_at(bytes, start, self.end) {
             self.check_follows(header.position)?;
-            self.note(header.position, record.length());
+            self.push(header.position, record.length());
             self.synced = self.synced.max(u64::from(header.durable));
         }
         Ok(())
     }
 
-    /// Makes durable what no record says was durable. These bytes may have come from the page cache alone: the process
-    /// was killed before its sync, or the sync failed, after which the kernel takes the pages for clean and no later
-    /// sync writes them. So they are written again, the same bytes, before anybody counts them as ours.
+    /// Rewrites and syncs the bytes not known to be durable.
+    ///
+    /// They may exist only in the page cache: the process was killed before syncing, or a sync failed, after which
+    /// Linux marks the pages clean and later syncs skip them.
     fn make_durable(&mut self, bytes: &Bytes) -> Result<(), LogError> {
-        let unsure = usize::try_from(self.synced).ok().zip(usize::try_from(self.end).ok());
-        if let Some(unsure) = unsure.and_then(|(synced, end)| bytes.get(synced..end)).filter(|bytes| !bytes.is_empty())
+        let unsynced = usize::try_from(self.synced).ok().zip(usize::try_from(self.end).ok());
+        if let Some(unsynced) =
+            unsynced.and_then(|(synced, end)| bytes.get(synced..end)).filter(|bytes| !bytes.is_empty())
         {
-            self.file.write_all_at(self.synced, unsure)?;
+            self.file.write_all_at(self.synced, unsynced)?;
             self.file.sync_data()?;
         }
         self.synced = self.end;
         Ok(())
     }
 
-    /// Cuts what a crash left of an unfinished write, unless the damage lies in what was durable.
-    fn cut_tail(&mut self, bytes: &Bytes, tail: Tail) -> Result<(), LogError> {
+    /// Truncates a torn tail, or fails if the corruption is in synced data.
+    fn truncate_torn_tail(&mut self, bytes: &Bytes, state: SegmentState) -> Result<(), LogError> {
         let damaged = LogError::Damaged { path: self.file.path().into(), offset: self.end };
         let rest = bytes.get(self.end as usize..).unwrap_or_default();
-        if tail == Tail::IsWhole || was_durable(rest, self.place(self.end)) {
+        if state == SegmentState::Sealed || was_durable(rest, self.location(self.end)) {
             return Err(damaged);
         }
-        warn!(segment = %self.file.path().display(), kept = self.end, cut = rest.len(), "cut an unfinished write");
+        warn!(segment = %self.file.path().display(), kept = self.end, dropped = rest.len(), "truncating torn write");
         self.file.set_len(self.end)?;
         Ok(self.file.sync_data()?)
     }
 
-    /// Refuses an entry that does not follow the last one.
+    /// Rejects an entry whose index does not follow the last one.
     pub fn check_follows(&self, position: Position) -> Result<(), LogError> {
         let last = self.last.or(self.previous);
         match last {
@@ -155,8 +154,8 @@ impl Segment {
         }
     }
 
-    /// Notes a record that was written at the end.
-    pub fn note(&mut self, position: Position, length: usize) {
+    /// Indexes a record written at the end of the segment.
+    pub fn push(&mut self, position: Position, length: usize) {
         if self.offsets.is_empty() {
             self.first = position.index;
         }
@@ -165,23 +164,23 @@ impl Segment {
         self.end += length as u64;
     }
 
-    /// Drops the records after an entry, durably.
+    /// Durably removes the records after `index`.
     ///
-    /// The file is replaced, not cut. When the power goes while a file is being cut, the old length may be left with zeros
-    /// up to the end of the page that the cut is in, for XFS writes these before the length: the records behind them would
-    /// then say that what is zero was durable once.
+    /// The file is replaced rather than truncated in place. XFS zeroes the rest of the last page before it updates the
+    /// length, so a power loss could leave zeros followed by old records, which would look like corruption of synced
+    /// data.
     pub fn truncate_after(&mut self, files: &Files, index: Option<u64>) -> Result<(), LogError> {
         let keep = index.map_or(0, |index| (index + 1).saturating_sub(self.first) as usize);
-        let Some(&cut) = self.offsets.get(keep) else { return Ok(()) };
+        let Some(&length) = self.offsets.get(keep) else { return Ok(()) };
         let last = match keep.checked_sub(1).and_then(|kept| self.offsets.get(kept)) {
             Some(&offset) => Some(self.header(u64::from(offset))?.position),
             None => None,
         };
         let path = self.file.path().to_owned();
-        files.write_atomic(&path, &self.file.read_exact_at(0, cut as usize)?, 0o600)?;
+        files.write_atomic(&path, &self.file.read_exact_at(0, length as usize)?, 0o600)?;
         self.file = files.open_write(&path)?;
         self.offsets.truncate(keep);
-        self.end = u64::from(cut);
+        self.end = u64::from(length);
         self.synced = self.end;
         self.last = last;
         Ok(())
@@ -189,21 +188,20 @@ impl Segment {
 
     fn header(&self, offset: u64) -> Result<Header, LogError> {
         let bytes = self.file.read_exact_at(offset, HEADER_LENGTH)?;
-        Header::decode(&bytes, self.place(offset))
+        Header::decode(&bytes, self.location(offset))
             .ok_or_else(|| LogError::Damaged { path: self.file.path().into(), offset })
     }
 
-    /// The place of what lies at an offset of this segment.
-    pub const fn place(&self, offset: u64) -> Place {
-        Place { node: self.node, segment: self.number, offset }
+    pub const fn location(&self, offset: u64) -> Location {
+        Location { node: self.node, segment: self.number, offset }
     }
 
-    /// The number of its first entry.
     pub fn first_index(&self) -> Option<u64> {
         (!self.offsets.is_empty()).then_some(self.first)
     }
 
-    /// The bytes of the entries `from..until` that it has, at most about `bytes_max` but at least one entry.
+    /// Returns the span of this segment's entries in `from..until` and the index after it. The span is limited to about
+    /// `bytes_max` but holds at least one entry.
     pub fn span(&self, from: u64, until: u64, bytes_max: usize) -> Option<(Span, u64)> {
         let at = |index: u64| Some(self.offsets.get(usize::try_from(index - self.first).ok()?).copied());
         if from < self.first || from - self.first >= self.offsets.len() as u64 {
@@ -217,19 +215,19 @@ impl Segment {
             next = from + (next - from).div_ceil(2);
         }
         let length = usize::try_from(begin(next)? - start).ok()?;
-        Some((Span { file: self.file.clone(), start: self.place(start), length }, next))
+        Some((Span { file: self.file.clone(), start: self.location(start), length }, next))
     }
 }
 
 impl Span {
-    /// Reads and checks the records.
+    /// Reads and verifies the records.
     pub fn read(&self) -> Result<Vec<Record>, LogError> {
         let bytes = Bytes::from(self.file.read_exact_at(self.start.offset, self.length)?);
         let mut records = Vec::new();
         let mut offset = 0;
         while offset < self.length {
             let damaged =
-                || LogError::Damaged { path: self.file.path().into(), offset: self.start.later(offset).offset };
+                || LogError::Damaged { path: self.file.path().into(), offset: self.start.advanced_by(offset).offset };
             let (_, record) = record_at(&bytes, self.start, offset as u64).ok_or_else(damaged)?;
             offset += record.length();
             records.push(record);
@@ -238,33 +236,32 @@ impl Span {
     }
 }
 
-/// The record that begins so far behind a place at which the bytes begin, if it is whole.
-pub(super) fn record_at(bytes: &Bytes, start: Place, offset: u64) -> Option<(Header, Record)> {
+/// Decodes the record at `offset` in `bytes`, which begin at `start`, if it is intact.
+pub(super) fn record_at(bytes: &Bytes, start: Location, offset: u64) -> Option<(Header, Record)> {
     let offset = usize::try_from(offset).ok()?;
-    let header = Header::decode(bytes.get(offset..)?, start.later(offset))?;
+    let header = Header::decode(bytes.get(offset..)?, start.advanced_by(offset))?;
     let body = offset.checked_add(HEADER_LENGTH)?;
     let end = body.checked_add(header.body_length as usize)?;
     (end <= bytes.len()).then(|| header.with_body(bytes.slice(body..end)))?.map(|record| (header, record))
 }
 
-/// Whether a later record says that what lies at `start`, where `rest` begins, was durable when it was written.
-pub(super) fn was_durable(rest: &[u8], start: Place) -> bool {
-    Header::all_in(rest, start).any(|header| u64::from(header.durable) > start.offset)
+/// Returns whether any record in `rest` shows that the data at `start`, where `rest` begins, had been synced.
+pub(super) fn was_durable(rest: &[u8], start: Location) -> bool {
+    Header::scan(rest, start).any(|header| u64::from(header.durable) > start.offset)
 }
 
-/// Where the segment of that number lies.
 pub(super) fn path_of(dir: &Path, number: u64) -> PathBuf {
     dir.join(format!("{number:016x}.log"))
 }
 
-/// The number of the segment of that file name.
+/// Parses a segment file name.
 pub(super) fn number_of(name: &str) -> Option<u64> {
     let digits = name.strip_suffix(".log").filter(|digits| digits.len() == 16)?;
     u64::from_str_radix(digits, 16).ok()
 }
 
 pub(super) fn encode_header(node: NodeId, previous: Option<Position>, origin: Origin) -> Vec<u8> {
-    let flags = u8::from(previous.is_some()) | u8::from(origin == Origin::Anew) << 1;
+    let flags = u8::from(previous.is_some()) | u8::from(origin == Origin::Reset) << 1;
     let mut out = MAGIC.to_vec();
     out.extend_from_slice(&[VERSION, flags, 0, 0]);
     let position = previous.unwrap_or(Position { term: 0, leader: 0, index: 0 });
@@ -277,13 +274,13 @@ pub(super) fn encode_header(node: NodeId, previous: Option<Position>, origin: Or
     out
 }
 
-/// The entry before the segment and why it begins there, if these bytes begin a segment of that node.
+/// Returns the previous entry and the origin, if `bytes` begin with a valid header for `node`.
 pub(super) fn decode_header(bytes: &[u8], node: NodeId) -> Option<(Option<Position>, Origin)> {
     let (checked, crc) = bytes.get(..SEGMENT_HEADER_LENGTH)?.split_at_checked(SEGMENT_HEADER_LENGTH - 4)?;
-    let sound = crc32fast::hash(checked) == take_u32(crc, 0)?;
+    let intact = crc32fast::hash(checked) == take_u32(crc, 0)?;
     let ours = bytes.get(..4)? == MAGIC && *bytes.get(4)? == VERSION && take_u64(bytes, 8)? == node.get();
     let position = Position { index: take_u64(bytes, 16)?, term: take_u64(bytes, 24)?, leader: take_u64(bytes, 32)? };
     let flags = *bytes.get(5)?;
-    let origin = if flags & 2 == 0 { Origin::Continues } else { Origin::Anew };
-    (sound && ours).then_some(((flags & 1 != 0).then_some(position), origin))
+    let origin = if flags & 2 == 0 { Origin::Continues } else { Origin::Reset };
+    (intact && ours).then_some(((flags & 1 != 0).then_some(position), origin))
 }

@@ -1,15 +1,16 @@
-//! The log as openraft uses it.
+//! openraft's log storage traits over the journal.
 
 use std::fmt::Debug;
 use std::io;
 use std::ops::{Bound, RangeBounds};
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::{Stream, StreamExt, stream};
 use openraft::storage::{RaftLogReader, RaftLogStorage};
 use openraft::{OptionalSend, RaftTypeConfig};
+use parking_lot::{RwLock, RwLockReadGuard, RwLockWriteGuard};
 use runtime::{Clock, Files, OnError, Tasks, blocking};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
@@ -19,18 +20,17 @@ use super::LogError;
 use super::committed_file::CommittedFile;
 use super::entry::{from_record, to_record};
 use super::journal::{Journal, SharedTable, numbers_in};
-use super::tail::Tail;
+use super::tail::TailCache;
 use super::vote_file::{VoteFile, VoteRecord};
 use super::writer::{Command, QUEUE, Writer};
 use crate::metrics::LogMetrics;
-use crate::position::Position;
-use crate::progress::Progress;
-use crate::raft_types::{Entry, Group, IoFlushed, LeaderId, LogId, LogState, Vote};
+use crate::raft::position::Position;
+use crate::raft::{BusyTimer, Entry, IoFlushed, LeaderId, LogId, LogState, TypeConfig, Vote};
 
-/// Bytes that are read at once: one message of replication, or one step of applying.
+/// The maximum size of one read, which bounds a replication message and an apply step.
 const CHUNK_BYTES: usize = 8 << 20;
 
-/// Where the parts of a log lie.
+/// The paths of a log's files.
 #[derive(Clone, Debug)]
 pub(crate) struct LogDir {
     pub segments: PathBuf,
@@ -38,22 +38,22 @@ pub(crate) struct LogDir {
     pub committed: PathBuf,
 }
 
-/// The log; clones are the same log.
+/// The Raft log. Clones share it.
 #[derive(Clone)]
 pub(crate) struct LogStore {
     shared: Arc<Shared>,
 }
 
 struct Shared {
-    tail: RwLock<Tail>,
+    tail: RwLock<TailCache>,
     table: SharedTable,
     vote: RwLock<Option<Vote>>,
     committed: RwLock<Option<Position>>,
     writer: mpsc::Sender<Command>,
-    progress: Progress,
+    progress: BusyTimer,
 }
 
-/// What a log is opened with.
+/// The parameters of [`LogStore::open`].
 pub(crate) struct LogOptions {
     pub node: NodeId,
     pub segment_bytes: u64,
@@ -64,18 +64,17 @@ pub(crate) struct LogOptions {
 }
 
 impl LogDir {
-    /// The parts of the log in a directory.
     pub fn new(dir: &Path) -> Self {
         Self { segments: dir.join("log"), vote: dir.join("vote"), committed: dir.join("committed") }
     }
 
-    /// Makes an empty log. Blocks.
+    /// Creates an empty log. Blocks.
     pub fn create(&self, files: &Files, node: NodeId, segment_bytes: u64) -> Result<(), LogError> {
         Journal::create(files, &self.segments, node, segment_bytes)?;
         VoteFile::new(files, self.vote.clone(), node).write(None)
     }
 
-    /// The first part that is missing. Blocks.
+    /// Returns the first required path that is missing. Blocks.
     pub fn missing(&self, files: &Files) -> Result<Option<&Path>, LogError> {
         if !files.exists(&self.segments)? || numbers_in(files, &self.segments)?.is_empty() {
             return Ok(Some(&self.segments));
@@ -85,7 +84,7 @@ impl LogDir {
 }
 
 impl LogStore {
-    /// Opens a log that is there and starts its writer. Blocks: every record is checked.
+    /// Opens an existing log, verifies every record and starts the writer thread. Blocks.
     pub fn open(dir: &LogDir, options: LogOptions) -> Result<Self, LogError> {
         let LogOptions { node, segment_bytes, files, clock, tasks, metrics } = options;
         let journal = Journal::open(&files, &dir.segments, node, segment_bytes)?;
@@ -98,18 +97,16 @@ impl LogStore {
             (table.first(), table.last(), table.purged)
         };
         if let Some(purged) = purged {
-            metrics.show_purged(purged.index);
+            metrics.publish_purged(purged.index);
         }
         let (writer, queue) = mpsc::channel(QUEUE);
-        let progress = Progress::default();
+        let progress = BusyTimer::default();
         let shared_progress = progress.clone();
         let thread =
             Writer { journal, vote: vote_file, committed: committed_file, metrics, clock, progress, failed: None };
-        tasks
-            .spawn_thread("log-writer", OnError::EndProcess, move || thread.run(queue))
-            .map_err(|_| LogError::Closed)?;
+        tasks.spawn_thread("log-writer", OnError::Exit, move || thread.run(queue)).map_err(|_| LogError::Closed)?;
         let shared = Shared {
-            tail: RwLock::new(Tail::new(first, last, purged)),
+            tail: RwLock::new(TailCache::new(first, last, purged)),
             table,
             vote: RwLock::new(vote),
             committed: RwLock::new(committed),
@@ -119,56 +116,57 @@ impl LogStore {
         Ok(Self { shared: Arc::new(shared) })
     }
 
-    /// The last entry that was dropped from the front.
+    /// Returns the last purged position.
     pub fn purged(&self) -> Option<Position> {
         self.tail().purged
     }
 
-    /// The last entry, also one that was dropped from the front.
+    /// Returns the last position, even if it was purged.
     pub fn last(&self) -> Option<Position> {
         let tail = self.tail();
         tail.last.max(tail.purged)
     }
 
-    /// The last entry that is known to be committed. It was synced to this log before it was noted.
+    /// Returns the last known committed position. The hint is persisted only after that entry is synced.
     pub fn committed(&self) -> Option<Position> {
-        *self.shared.committed.read().unwrap_or_else(PoisonError::into_inner)
+        *self.shared.committed.read()
     }
 
-    /// How far the log is known to be committed, and is there. A state that was installed may end behind the log, until that
-    /// is purged up to it.
+    /// Returns the committed position, capped at the end of the log. An installed snapshot can be ahead of the log
+    /// until the next purge.
     pub fn applicable(&self) -> Option<Position> {
         self.committed().min(self.tail().last)
     }
 
-    /// How long the disk has been at what it does for the log now.
-    pub fn write_lasts(&self, now: Instant) -> Duration {
-        self.shared.progress.lasts(now)
+    /// Returns how long the current disk write has been running.
+    pub fn busy_for(&self, now: Instant) -> Duration {
+        self.shared.progress.elapsed(now)
     }
 
-    /// Bytes of all segments.
+    /// Returns the total size of all segments.
     pub fn bytes(&self) -> u64 {
         self.shared.table.read().bytes()
     }
 
-    /// The number of the last entry with at least so many bytes of log behind it.
+    /// See [`SegmentTable::index_with_bytes_behind`].
     pub fn index_with_bytes_behind(&self, bytes: u64) -> Option<u64> {
         self.shared.table.read().index_with_bytes_behind(bytes)
     }
 
-    fn tail(&self) -> RwLockReadGuard<'_, Tail> {
-        self.shared.tail.read().unwrap_or_else(PoisonError::into_inner)
+    fn tail(&self) -> RwLockReadGuard<'_, TailCache> {
+        self.shared.tail.read()
     }
 
-    fn tail_mut(&self) -> RwLockWriteGuard<'_, Tail> {
-        self.shared.tail.write().unwrap_or_else(PoisonError::into_inner)
+    fn tail_mut(&self) -> RwLockWriteGuard<'_, TailCache> {
+        self.shared.tail.write()
     }
 
     fn vote(&self) -> Option<Vote> {
-        *self.shared.vote.read().unwrap_or_else(PoisonError::into_inner)
+        *self.shared.vote.read()
     }
 
-    /// The first entries of a range, at most about `CHUNK_BYTES` but at least one; none if the log holds none of it.
+    /// Reads a prefix of `from..until`: up to about `CHUNK_BYTES`, but at least one entry if the log has any in the
+    /// range.
     pub async fn chunk(&self, from: u64, until: u64) -> Result<Vec<Entry>, LogError> {
         loop {
             let (from, until, purged) = {
@@ -184,7 +182,7 @@ impl LogStore {
             };
             let truncations = self.shared.table.read().truncations;
             let read = self.read_disk(from, until).await;
-            // Bytes that were truncated or purged while they were read say nothing: look again what is there.
+            // A concurrent truncation or purge explains a read error, so retry.
             let stale = self.shared.table.read().truncations != truncations || self.tail().purged != purged;
             match read {
                 Err(_) if stale => {}
@@ -212,12 +210,12 @@ impl LogStore {
     }
 }
 
-impl RaftLogReader<Group> for LogStore {
+impl RaftLogReader<TypeConfig> for LogStore {
     async fn try_get_log_entries<RB>(&mut self, range: RB) -> Result<Vec<Entry>, io::Error>
     where
         RB: RangeBounds<u64> + Clone + Debug + OptionalSend,
     {
-        // All of them are wanted, whatever their bytes. What may be long is read otherwise: see `replay`.
+        // This read is unbounded; `apply::replay` keeps openraft from using it for long ranges.
         let (mut from, until) = bounds(&range);
         let mut entries = Vec::new();
         loop {
@@ -253,7 +251,7 @@ impl RaftLogReader<Group> for LogStore {
     }
 }
 
-impl RaftLogStorage<Group> for LogStore {
+impl RaftLogStorage<TypeConfig> for LogStore {
     type LogReader = Self;
 
     async fn get_log_state(&mut self) -> Result<LogState, io::Error> {
@@ -268,14 +266,14 @@ impl RaftLogStorage<Group> for LogStore {
     async fn save_vote(&mut self, vote: &Vote) -> Result<(), io::Error> {
         let record = VoteRecord::from(*vote);
         self.write(|done| Command::Vote { vote: record, done }).await?;
-        *self.shared.vote.write().unwrap_or_else(PoisonError::into_inner) = Some(*vote);
+        *self.shared.vote.write() = Some(*vote);
         Ok(())
     }
 
     async fn save_committed(&mut self, committed: Option<LogId>) -> Result<(), io::Error> {
         let Some(committed) = committed else { return Ok(()) };
         let position = Position::from(committed);
-        *self.shared.committed.write().unwrap_or_else(PoisonError::into_inner) = Some(position);
+        *self.shared.committed.write() = Some(position);
         let command = Command::Committed { position };
         Ok(self.shared.writer.send(command).await.map_err(|_| LogError::Closed)?)
     }
@@ -286,7 +284,7 @@ impl RaftLogStorage<Group> for LogStore {
 
     async fn append<I>(&mut self, entries: I, callback: IoFlushed) -> Result<(), io::Error>
     where
-        I: IntoIterator<Item = <Group as RaftTypeConfig>::Entry> + OptionalSend,
+        I: IntoIterator<Item = <TypeConfig as RaftTypeConfig>::Entry> + OptionalSend,
         I::IntoIter: OptionalSend,
     {
         let entries: Vec<Entry> = entries.into_iter().collect();
@@ -328,7 +326,7 @@ impl From<VoteRecord> for Vote {
     }
 }
 
-/// The first number of a range, and the one after its last.
+/// Converts to a half-open range.
 fn bounds(range: &impl RangeBounds<u64>) -> (u64, u64) {
     let from = match range.start_bound() {
         Bound::Included(&from) => from,

@@ -1,50 +1,48 @@
-//! The end of the log in memory: what is not written yet, and what was written last.
+//! An in-memory cache of unwritten and recently written entries.
 
 use std::collections::VecDeque;
 
 use openraft::entry::RaftEntry;
 
-use crate::position::Position;
-use crate::raft_types::{Entry, EntryPayload};
+use crate::raft::position::Position;
+use crate::raft::{Entry, EntryPayload};
 
-/// Bytes of written entries that are kept: enough for followers that keep up, and for applying.
+/// Enough to serve the state machine and followers that keep up.
 const CACHE_BYTES: usize = 32 << 20;
 
-/// The end of the log in memory, and where the log begins and ends for its readers.
+/// The cached end of the log, and the log's bounds as seen by readers.
 #[derive(Debug, Default)]
-pub(super) struct Tail {
-    /// The last entries of the log, without a gap.
+pub(super) struct TailCache {
+    /// A contiguous suffix of the log.
     entries: VecDeque<Entry>,
     bytes: usize,
-    /// The place of the last entry, or of the last purged one.
+    /// The last position, even if it was purged.
     pub last: Option<Position>,
-    /// The last entry that was dropped from the front.
+    /// The last purged position.
     pub purged: Option<Position>,
-    /// The number of the first entry that the log holds, or will hold.
+    /// The index of the first retained entry, which may not exist yet.
     first: u64,
 }
 
-impl Tail {
+impl TailCache {
     pub fn new(first: u64, last: Option<Position>, purged: Option<Position>) -> Self {
         Self { first, last, purged, ..Self::default() }
     }
 
-    /// The number after the last entry.
+    /// Returns the index after the last entry.
     pub fn end(&self) -> u64 {
         self.last.map_or(0, |last| last.index + 1)
     }
 
-    /// The number of the first entry in memory.
     pub fn first_cached(&self) -> u64 {
         self.end() - self.entries.len() as u64
     }
 
-    /// The number of the first entry that the log holds, or will hold.
     pub fn first(&self) -> u64 {
         self.first
     }
 
-    /// Takes in new entries; forgets old ones that are written: those below `written`.
+    /// Appends entries and evicts old ones, but only those below the index `written`.
     pub fn append(&mut self, entries: &[Entry], written: u64) {
         if let Some(entry) = entries.first().filter(|_| self.end() <= self.first) {
             self.first = entry.index();
@@ -59,7 +57,7 @@ impl Tail {
         }
     }
 
-    /// The entries of a range that lies in memory, at most about `bytes_max` but at least one.
+    /// Returns a prefix of a cached range: up to about `bytes_max`, but at least one entry.
     pub fn range(&self, from: u64, until: u64, bytes_max: usize) -> Vec<Entry> {
         let skipped = usize::try_from(from.saturating_sub(self.first_cached())).unwrap_or(usize::MAX);
         let count = usize::try_from(until.saturating_sub(from)).unwrap_or(usize::MAX);
@@ -72,7 +70,7 @@ impl Tail {
         self.entries.iter().skip(skipped).take(count).take_while(within).cloned().collect()
     }
 
-    /// Forgets the entries after one, or all.
+    /// Removes the entries after `last`, or all entries if it is `None`.
     pub fn truncate_after(&mut self, last: Option<Position>) {
         let keep = last.map_or(0, |last| last.index + 1);
         while self.entries.back().is_some_and(|entry| entry.index() >= keep) {
@@ -81,7 +79,7 @@ impl Tail {
         self.last = last.max(self.purged);
     }
 
-    /// Forgets the entries up to one.
+    /// Removes the entries up to and including `upto`.
     pub fn purge(&mut self, upto: Position) {
         while self.entries.front().is_some_and(|entry| entry.index() <= upto.index) {
             self.pop_front();
@@ -98,7 +96,7 @@ impl Tail {
     }
 }
 
-/// About how much memory an entry takes.
+/// Estimates an entry's memory use.
 fn weight(entry: &Entry) -> usize {
     let payload = match &entry.payload {
         EntryPayload::Normal(payload) => payload.0.len(),

@@ -1,4 +1,4 @@
-//! The vote, in a file of its own that is replaced atomically and synced before the vote is given.
+//! The persistent vote, replaced atomically and synced before the vote is granted.
 
 use std::path::PathBuf;
 
@@ -12,7 +12,7 @@ const MAGIC: [u8; 4] = *b"HFLV";
 pub(crate) const VERSION: u8 = 1;
 const LENGTH: usize = 40;
 
-/// For whom this node voted, in which term, and whether that node was elected.
+/// The term and candidate of this node's vote, and whether the candidate was elected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct VoteRecord {
     pub term: u64,
@@ -20,7 +20,6 @@ pub(crate) struct VoteRecord {
     pub elected: bool,
 }
 
-/// The file of the vote.
 #[derive(Clone, Debug)]
 pub(super) struct VoteFile {
     files: Files,
@@ -33,7 +32,7 @@ impl VoteFile {
         Self { files: files.clone(), path, node }
     }
 
-    /// Replaces the vote, durably; `None` says that this node has never voted.
+    /// Durably replaces the vote. `None` means that this node has never voted.
     pub fn write(&self, vote: Option<VoteRecord>) -> Result<(), LogError> {
         Ok(self.files.write_atomic(&self.path, &self.encode(vote), 0o600)?)
     }
@@ -51,20 +50,20 @@ impl VoteFile {
         out
     }
 
-    /// Reads the vote, by which this node goes on: it may give the same vote again without another write.
+    /// Reads the vote and ensures it is durable, since the node may grant it again without another write.
     pub fn read(&self) -> Result<Option<VoteRecord>, LogError> {
-        let bytes = self.files.read_for_good(&self.path)?;
+        let bytes = self.files.read_durable(&self.path)?;
         self.decode(&bytes).ok_or_else(|| LogError::Foreign { path: self.path.clone(), what: "vote" })
     }
 
-    #[expect(clippy::option_option, reason = "the outer says whether it is a vote file, the inner is the vote")]
+    #[expect(clippy::option_option, reason = "the outer None is an invalid file, the inner None is no vote")]
     pub fn decode(&self, bytes: &[u8]) -> Option<Option<VoteRecord>> {
         let (checked, crc) = bytes.split_at_checked(LENGTH - 4)?;
-        let sound = bytes.len() == LENGTH && crc32fast::hash(checked) == take_u32(crc, 0)?;
+        let intact = bytes.len() == LENGTH && crc32fast::hash(checked) == take_u32(crc, 0)?;
         let ours = bytes.get(..4)? == MAGIC && *bytes.get(4)? == VERSION && take_u64(bytes, 8)? == self.node.get();
         let flags = *bytes.get(5)?;
         let vote = VoteRecord { term: take_u64(bytes, 16)?, leader: take_u64(bytes, 24)?, elected: flags & 2 != 0 };
-        (sound && ours).then_some((flags & 1 != 0).then_some(vote))
+        (intact && ours).then_some((flags & 1 != 0).then_some(vote))
     }
 }
 
@@ -73,21 +72,21 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_vote_comes_back_and_damage_is_an_error() {
-        let dir = tempfile::tempdir().expect("a directory");
+    fn round_trips_and_rejects_corruption() {
+        let dir = tempfile::tempdir().unwrap();
         let files = Files::real();
         let file = VoteFile::new(&files, dir.path().join("vote"), NodeId(2));
-        file.write(None).expect("written");
-        assert_eq!(file.read().expect("read"), None);
+        file.write(None).unwrap();
+        assert_eq!(file.read().unwrap(), None);
         let vote = VoteRecord { term: 9, leader: 2, elected: true };
-        file.write(Some(vote)).expect("written");
-        assert_eq!(file.read().expect("read"), Some(vote));
+        file.write(Some(vote)).unwrap();
+        assert_eq!(file.read().unwrap(), Some(vote));
 
         let other = VoteFile::new(&files, file.path.clone(), NodeId(3));
         assert!(matches!(other.read(), Err(LogError::Foreign { .. })), "the vote of another node");
-        let mut bytes = files.read(&file.path).expect("read");
+        let mut bytes = files.read(&file.path).unwrap();
         bytes[17] ^= 4;
-        files.write_atomic(&file.path, &bytes, 0o600).expect("written");
+        files.write_atomic(&file.path, &bytes, 0o600).unwrap();
         assert!(matches!(file.read(), Err(LogError::Foreign { .. })), "a flipped bit");
     }
 }

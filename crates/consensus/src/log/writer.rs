@@ -1,8 +1,8 @@
-//! The thread that writes the log.
+//! The log writer thread.
 //!
-//! Every write of the log and of the vote goes through one queue, in order. What waits when a write begins is written
-//! with it and shares its `fdatasync`: under load a sync carries many entries, and an idle log syncs at once. After an
-//! error nothing more is written until the log is opened again: what the disk then holds is unknown.
+//! All log and vote writes pass through one ordered queue. Appends that are queued together share an `fdatasync`, so an
+//! idle log syncs immediately and a busy one batches. After an error the disk's contents are unknown, and all writes
+//! fail until the log is reopened.
 
 use std::time::Duration;
 
@@ -16,18 +16,17 @@ use super::journal::Journal;
 use super::record::Record;
 use super::vote_file::{VoteFile, VoteRecord};
 use crate::metrics::LogMetrics;
-use crate::position::Position;
-use crate::progress::Progress;
+use crate::raft::BusyTimer;
+use crate::raft::position::Position;
 
-/// Writes that may wait: RaftCore waits for a place then, and so does every proposal.
+/// Queue capacity. When it is full, the Raft core and all proposals block.
 pub(super) const QUEUE: usize = 1024;
-/// Bytes that share one sync: more would only delay the first of them.
+/// Maximum bytes per sync; larger groups would only delay their first entry.
 const GROUP_BYTES: usize = 16 << 20;
 
 /// Called once the write is durable, or has failed.
 pub(super) type Done = Box<dyn FnOnce(Result<(), LogError>) + Send>;
 
-/// One write.
 pub(super) enum Command {
     Append { records: Vec<Record>, done: Done },
     Truncate { after: Option<u64>, done: oneshot::Sender<Result<(), LogError>> },
@@ -36,27 +35,27 @@ pub(super) enum Command {
     Committed { position: Position },
 }
 
-/// What the thread owns.
+/// The state of the writer thread.
 pub(super) struct Writer {
     pub journal: Journal,
     pub vote: VoteFile,
     pub committed: CommittedFile,
     pub metrics: LogMetrics,
     pub clock: Clock,
-    pub progress: Progress,
+    pub progress: BusyTimer,
     pub failed: Option<String>,
 }
 
 impl Writer {
-    /// Writes until all senders are gone.
+    /// Processes commands until all senders are dropped.
     pub fn run(mut self, mut queue: mpsc::Receiver<Command>) {
         while let Some(command) = queue.blocking_recv() {
             self.run_group(command, &mut queue);
         }
     }
 
-    /// Writes one command and those that wait behind it. Entries share a sync until a write of another kind comes
-    /// between them; the hint how far they are committed does not.
+    /// Processes `first` and the commands queued after it. Consecutive appends share a sync; commit hints do not
+    /// interrupt them.
     pub fn run_group(&mut self, first: Command, queue: &mut mpsc::Receiver<Command>) {
         let mut appended = Vec::new();
         let mut committed = None;
@@ -85,25 +84,25 @@ impl Writer {
         self.metrics.bytes.inc_by(bytes as u64);
         self.finish(&mut appended);
         if let Some(position) = committed {
-            self.note_committed(position);
+            self.write_commit_hint(position);
         }
     }
 
-    /// Writes the hint how far the log is committed; it is worth no sync, and only the newest of a group is written.
-    fn note_committed(&mut self, position: Position) {
+    /// Writes the commit hint, without a sync.
+    fn write_commit_hint(&mut self, position: Position) {
         if let Err(error) = self.attempt(|writer| writer.committed.write(position)) {
-            error!(%error, "cannot note the committed entry");
+            error!(%error, "cannot write the commit hint");
         }
     }
 
-    /// Syncs what was appended and tells those who wait for it.
+    /// Syncs the appended entries and runs their callbacks.
     fn finish(&mut self, appended: &mut Vec<Done>) {
         if appended.is_empty() {
             return;
         }
-        let began = self.clock.now();
+        let started = self.clock.now();
         let synced = self.attempt(|writer| writer.journal.sync());
-        self.metrics.synced(self.clock.now().saturating_duration_since(began));
+        self.metrics.synced(self.clock.now().saturating_duration_since(started));
         let reason = synced.err().map(|error| error.to_string());
         for done in appended.drain(..) {
             done(reason.clone().map_or(Ok(()), |reason| Err(LogError::Failed { reason })));
@@ -114,29 +113,29 @@ impl Writer {
         match command {
             Command::Append { done, .. } => done(Err(LogError::Closed)),
             Command::Truncate { after, done } => {
-                answer(done, self.attempt(|writer| writer.journal.truncate_after(after)));
+                reply(done, self.attempt(|writer| writer.journal.truncate_after(after)));
             }
-            Command::Purge { upto, done } => answer(done, self.purge(upto)),
-            Command::Vote { vote, done } => answer(done, self.attempt(|writer| writer.vote.write(Some(vote)))),
-            Command::Committed { position } => self.note_committed(position),
+            Command::Purge { upto, done } => reply(done, self.purge(upto)),
+            Command::Vote { vote, done } => reply(done, self.attempt(|writer| writer.vote.write(Some(vote)))),
+            Command::Committed { position } => self.write_commit_hint(position),
         }
     }
 
-    /// Drops segments one by one: each is a write of its own, however many there are.
+    /// Removes segments as separate writes, so that a long purge does not look like a stall.
     fn purge(&mut self, upto: Position) -> Result<(), LogError> {
         let purged = self.attempt(|writer| writer.journal.detach(upto))?;
         purged.iter().try_for_each(|segment| self.attempt(|writer| writer.journal.remove(segment)))?;
         self.metrics.purges.inc();
-        self.metrics.show_purged(upto.index);
+        self.metrics.publish_purged(upto.index);
         Ok(())
     }
 
-    /// Does one write, unless an earlier one has failed.
+    /// Performs one write, unless an earlier one failed.
     fn attempt<T>(&mut self, write: impl FnOnce(&mut Self) -> Result<T, LogError>) -> Result<T, LogError> {
         if let Some(reason) = &self.failed {
             return Err(LogError::Failed { reason: reason.clone() });
         }
-        // Under load the queue is never empty: that the disk gets on shows in each write, not in the writer's idleness.
+        // Time each write: under load the queue is never empty, so idleness is no sign of progress.
         self.progress.begin(self.clock.now());
         let written = write(self);
         self.progress.end();
@@ -147,8 +146,8 @@ impl Writer {
     }
 }
 
-/// The one who asked may have gone; that is not the log's concern.
-fn answer(done: oneshot::Sender<Result<(), LogError>>, result: Result<(), LogError>) {
+/// Replies, ignoring a dropped receiver.
+fn reply(done: oneshot::Sender<Result<(), LogError>>, result: Result<(), LogError>) {
     let _ = done.send(result);
 }
 

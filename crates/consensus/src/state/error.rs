@@ -1,4 +1,4 @@
-//! Why the state store failed.
+//! State store and snapshot errors.
 
 use std::path::PathBuf;
 
@@ -7,73 +7,72 @@ use runtime::FileError;
 use thiserror::Error;
 use types::ErrorKind;
 
-/// Why the state store failed.
+/// An error from the state store or a Raft snapshot.
 #[derive(Debug, Error)]
 pub enum StateError {
     /// A file operation failed.
     #[error(transparent)]
     File(#[from] FileError),
-    /// The store itself failed.
+    /// The `namespace` store failed.
     #[error(transparent)]
     Store(#[from] StoreError),
-    /// The pointer to the current store is not one.
+    /// The `CURRENT` file is invalid.
     #[error("{} does not name a state store", path.display())]
     Pointer {
-        /// The pointer.
+        /// The path of the file.
         path: PathBuf,
     },
-    /// An entry carries something else than a batch.
-    #[error("entry {index} carries no batch of a version that this program knows")]
+    /// An entry's payload cannot be decoded.
+    #[error("entry {index} is malformed or has an unsupported version")]
     Payload {
-        /// The entry.
+        /// The entry index.
         index: u64,
     },
-    /// What the store keeps for consensus is not what consensus wrote.
-    #[error("the state store's own place in the log is damaged")]
+    /// The applied position or membership in the store cannot be decoded.
+    #[error("applied log position in the state store is corrupt")]
     Position,
-    /// A copy was taken once and asked for twice.
-    #[error("the copy of the state was handed out already")]
-    CopyTaken,
-    /// A received state is not the one that was announced.
-    #[error("the received state ends at entry {found:?}, not at entry {announced:?}")]
+    /// A snapshot builder was used twice.
+    #[error("snapshot was already taken from its builder")]
+    SnapshotTaken,
+    /// A received snapshot does not match its manifest.
+    #[error("received snapshot ends at entry {found:?}, expected {announced:?}")]
     WrongState {
-        /// The last entry in it.
+        /// The last entry in the snapshot.
         found: Option<u64>,
-        /// The last entry that was announced.
+        /// The last entry according to the manifest.
         announced: Option<u64>,
     },
-    /// A part of a received state is not what was announced.
-    #[error("a part of the received state {file:?} is damaged or out of place")]
+    /// A snapshot chunk is corrupt or out of order, or its file name is invalid.
+    #[error("chunk of snapshot file {file:?} is corrupt or out of order")]
     Chunk {
-        /// The file.
+        /// The file name.
         file: String,
     },
-    /// A state that the leader sends would take room that the log needs.
+    /// Receiving a snapshot would use space reserved for the log.
     #[error(
-        "there is no room for a state snapshot: {missing} bytes are to come and {free} are free, of which {reserve} are \
-         kept for the log"
+        "not enough space for a Raft snapshot: {missing} bytes needed, {free} free, {reserve} reserved for the log"
     )]
-    NoRoom {
-        /// Bytes that are still to come.
+    NoSpace {
+        /// Bytes not yet received.
         missing: u64,
         /// Free bytes.
         free: u64,
-        /// How many of them are to stay free.
+        /// Bytes that must remain free.
         reserve: u64,
     },
 }
 
 impl StateError {
-    /// What the caller can do about it.
+    /// Returns the error category.
     #[must_use]
     pub fn kind(&self) -> ErrorKind {
         match self {
             Self::File(error) if error.is_no_space() => ErrorKind::NoSpace,
-            Self::NoRoom { .. } => ErrorKind::NoSpace,
+            Self::NoSpace { .. } => ErrorKind::NoSpace,
             Self::File(_) => ErrorKind::Unavailable,
             Self::Store(error) => error.kind(),
             Self::Payload { .. } => ErrorKind::Unsupported,
-            Self::CopyTaken => ErrorKind::Internal,
+            Self::SnapshotTaken => ErrorKind::Internal,
             Self::Pointer { .. } | Self::Position | Self::WrongState { .. } | Self::Chunk { .. } => ErrorKind::Corrupt,
         }
     }

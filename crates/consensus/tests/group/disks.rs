@@ -1,21 +1,23 @@
-//! Disks that fail, hang, or are slow.
+//! Failing, hung and slow disks.
 
 use std::io;
 use std::path::Path;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Condvar, Mutex};
 use std::time::Duration;
 
 use futures::future::join_all;
-use runtime::{Clock, FileOperation, Files, Watch};
+use parking_lot::{Condvar, Mutex};
+use runtime::{Clock, FileHook, FileOperation, Files};
 use types::{ErrorKind, NodeId};
 
-use crate::world::{
-    Net, Node, PATIENCE, Setup, agree, create, has_file, leader, make, one_far_behind, read, three, three_with,
+use crate::fixture::{
+    Net, Node, Setup, TIMEOUT, assert_converged, create, create_file, group_with_lagging_member, has_file, leader,
+    read, start_three, start_three_with,
 };
 
-/// A disk on which one kind of operation on some paths hangs while it is held.
-struct Holdable {
+/// Blocks one kind of operation on matching paths while held.
+struct HangingDisk {
     operation: FileOperation,
     part: &'static str,
     state: Mutex<State>,
@@ -25,52 +27,52 @@ struct Holdable {
 #[derive(Default)]
 struct State {
     held: bool,
-    /// Operations that hang or hung.
-    caught: u64,
+    /// The number of operations blocked so far.
+    blocked: u64,
 }
 
-impl Holdable {
+impl HangingDisk {
     fn new(operation: FileOperation, part: &'static str) -> Arc<Self> {
         Arc::new(Self { operation, part, state: Mutex::default(), changed: Condvar::new() })
     }
 
     fn files(self: &Arc<Self>) -> Files {
-        Files::watched(Arc::clone(self) as Arc<dyn Watch>)
+        Files::with_hook(Arc::clone(self) as Arc<dyn FileHook>)
     }
 
     fn set(&self, held: bool) {
-        self.state.lock().expect("no panic").held = held;
+        self.state.lock().held = held;
         self.changed.notify_all();
     }
 
-    fn caught(&self) -> u64 {
-        self.state.lock().expect("no panic").caught
+    fn blocked(&self) -> u64 {
+        self.state.lock().blocked
     }
 
-    async fn wait_until_caught(&self) {
+    async fn wait_until_blocked(&self) {
         let clock = Clock::real();
-        let caught = async {
-            while self.caught() == 0 {
+        let blocked = async {
+            while self.blocked() == 0 {
                 clock.sleep(Duration::from_millis(10)).await;
             }
         };
-        clock.timeout(PATIENCE, caught).await.expect("the disk hangs");
+        clock.timeout(TIMEOUT, blocked).await.unwrap();
     }
 }
 
-impl Watch for Holdable {
+impl FileHook for HangingDisk {
     fn before(&self, operation: FileOperation, path: &Path) -> io::Result<()> {
         if operation == self.operation && path.to_string_lossy().contains(self.part) {
-            let mut state = self.state.lock().expect("no panic");
-            state.caught += u64::from(state.held);
-            drop(self.changed.wait_while(state, |state| state.held).expect("no panic"));
+            let mut state = self.state.lock();
+            state.blocked += u64::from(state.held);
+            self.changed.wait_while(&mut state, |state| state.held);
         }
         Ok(())
     }
 }
 
-/// Releases the disk however the test ends: a thread that hangs would keep the process from ending.
-struct Release(Arc<Holdable>);
+/// Releases the disk on drop, because a blocked thread would prevent process exit.
+struct Release(Arc<HangingDisk>);
 
 impl Drop for Release {
     fn drop(&mut self) {
@@ -79,14 +81,14 @@ impl Drop for Release {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_voter_whose_vote_hangs_holds_up_nobody_but_itself() {
-    let (net, disk) = (Net::default(), Holdable::new(FileOperation::Sync, "raft/vote"));
+async fn hung_vote_write_blocks_only_that_voter() {
+    let (net, disk) = (Net::default(), HangingDisk::new(FileOperation::Sync, "raft/vote"));
     let _release = Release(Arc::clone(&disk));
     let (setup, first) = (Setup::default(), Setup { files: disk.files(), ..Setup::default() });
-    let nodes = three_with(&net, &setup, &first).await;
-    make(&nodes[0], "before").await;
+    let nodes = start_three_with(&net, &setup, &first).await;
+    create_file(&nodes[0], "before").await;
 
-    // It follows somebody else now, and hangs when it has to write for whom.
+    // The first node blocks when it persists its vote for the next leader.
     disk.set(true);
     let handing_over = async {
         net.isolate(NodeId(1));
@@ -95,88 +97,88 @@ async fn a_voter_whose_vote_hangs_holds_up_nobody_but_itself() {
         next
     };
     assert_ne!(handing_over.await, NodeId(1));
-    disk.wait_until_caught().await;
+    disk.wait_until_blocked().await;
     for number in 0..20 {
-        make(&nodes[1], &format!("file {number}")).await;
+        create_file(&nodes[1], &format!("file {number}")).await;
     }
-    assert!(!has_file(&nodes[0].handle.local_view().expect("a view"), "file 0"), "it hangs");
+    assert!(!has_file(&nodes[0].handle.local_view().unwrap(), "file 0"), "the node must be blocked");
 
     disk.set(false);
     nodes[0].wait_for_file("file 19").await;
-    agree(&nodes.iter().collect::<Vec<_>>()).await;
+    assert_converged(&nodes.iter().collect::<Vec<_>>()).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_leader_whose_state_store_hangs_hands_over() {
-    let (net, disk) = (Net::default(), Holdable::new(FileOperation::Remove, "state/store-00000001"));
+async fn leader_with_hung_state_store_transfers_leadership() {
+    let (net, disk) = (Net::default(), HangingDisk::new(FileOperation::Remove, "state/store-00000001"));
     let release = Release(Arc::clone(&disk));
-    let (nodes, third, setup) = one_far_behind(&net).await;
-    // The third is sent the state. The first entry that it applies behind that removes the store before, and hangs.
+    let (nodes, third, setup) = group_with_lagging_member(&net).await;
+    // The third node installs a snapshot. Its next apply removes the previous store and blocks.
     disk.set(true);
-    let third = Node::start_in(&net, 3, third, &Setup { files: disk.files(), ..setup }).await.expect("a member");
+    let third = Node::start_in(&net, 3, third, &Setup { files: disk.files(), ..setup }).await.unwrap();
     let clock = Clock::real();
     let installed = async {
         while third.metric("raft_snapshots_installed_total") == 0 {
             clock.sleep(Duration::from_millis(10)).await;
         }
     };
-    clock.timeout(PATIENCE, installed).await.expect("a state in time");
-    make(&nodes[0], "behind it").await;
-    disk.wait_until_caught().await;
+    clock.timeout(TIMEOUT, installed).await.expect("timed out");
+    create_file(&nodes[0], "after snapshot").await;
+    disk.wait_until_blocked().await;
     let old = leader(&nodes.iter().collect::<Vec<_>>()).await;
     for node in nodes.iter().filter(|node| node.id != old) {
         net.isolate(node.id);
     }
-    let leads = nodes.iter().find(|node| node.id == old).expect("the leader");
+    let leads = nodes.iter().find(|node| node.id == old).unwrap();
     let follows = leads.handle.wait_status(|status| {
         let matched = status.members.iter().find(|member| member.node == NodeId(3)).and_then(|member| member.matched);
         matched == status.last_log
     });
-    Clock::real().timeout(PATIENCE, follows).await.expect("its log gets on").expect("running");
-    // The best of those that are reached takes over: the third.
-    leads.handle.transfer_leadership(PATIENCE).await.expect("handed over");
+    Clock::real().timeout(TIMEOUT, follows).await.unwrap().unwrap();
+    // The third node is the only reachable successor.
+    leads.handle.transfer_leadership(TIMEOUT).await.unwrap();
     net.heal();
 
-    // It leads, and tells nobody what became of anything, until it hands over.
+    // It leads but applies nothing, until it detects the stall.
     assert_ne!(leader(&[&nodes[0], &nodes[1]]).await, NodeId(3));
     for number in 0..5 {
-        make(&nodes[0], &format!("after {number}")).await;
+        create_file(&nodes[0], &format!("after {number}")).await;
     }
-    assert!(!has_file(&third.handle.local_view().expect("a view"), "after 0"), "it hangs");
+    assert!(!has_file(&third.handle.local_view().unwrap(), "after 0"), "the node must be blocked");
     drop(release);
     third.wait_for_file("after 4").await;
-    agree(&[&nodes[0], &nodes[1], &third]).await;
+    assert_converged(&[&nodes[0], &nodes[1], &third]).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_leader_whose_disk_hangs_hands_over() {
-    let (net, setup, disk) = (Net::default(), Setup::default(), Holdable::new(FileOperation::Sync, ""));
+async fn leader_with_hung_log_transfers_leadership() {
+    let (net, setup, disk) = (Net::default(), Setup::default(), HangingDisk::new(FileOperation::Sync, ""));
     let _release = Release(Arc::clone(&disk));
-    let nodes = three_with(&net, &setup, &Setup { files: disk.files(), ..setup.clone() }).await;
-    make(&nodes[0], "before").await;
+    let nodes = start_three_with(&net, &setup, &Setup { files: disk.files(), ..setup.clone() }).await;
+    create_file(&nodes[0], "before").await;
     assert!(nodes[0].handle.is_leader());
 
     disk.set(true);
     let (hanging, next) = futures::join!(nodes[0].handle.propose(vec![create("hanging")]), async {
         let next = leader(&[&nodes[1], &nodes[2]]).await;
-        make(&nodes[1], "after").await;
+        create_file(&nodes[1], "after").await;
         disk.set(false);
         next
     });
     assert_ne!(next, NodeId(1));
-    // It was in the log of the others, so whoever leads applies it; the caller learns either that or that it may be.
+    // The followers have the entry, so it commits; the caller sees success or an unknown outcome.
     assert!(hanging.map_or_else(|error| error.maybe_applied(), |results| results[0].is_ok()));
     nodes[0].wait_for_file("after").await;
-    agree(&nodes.iter().collect::<Vec<_>>()).await;
+    assert_converged(&nodes.iter().collect::<Vec<_>>()).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn reads_on_a_node_whose_disk_hangs_end_in_time_and_come_back_with_the_disk() {
-    let (net, disk) = (Net::default(), Holdable::new(FileOperation::Sync, ""));
+async fn reads_time_out_on_hung_disk_and_recover() {
+    let (net, disk) = (Net::default(), HangingDisk::new(FileOperation::Sync, ""));
     let _release = Release(Arc::clone(&disk));
     let setup = Setup { request_deadline: Duration::from_secs(4), ..Setup::default() };
-    let nodes = three_with(&net, &setup, &Setup { files: disk.files(), ..setup.clone() }).await;
-    make(&nodes[0], "before").await;
+    let nodes = start_three_with(&net, &setup, &Setup { files: disk.files(), ..setup.clone() }).await;
+    create_file(&nodes[0], "before").await;
 
     disk.set(true);
     let (hanging, next) = futures::join!(nodes[0].handle.propose(vec![create("hanging")]), async {
@@ -184,32 +186,32 @@ async fn reads_on_a_node_whose_disk_hangs_end_in_time_and_come_back_with_the_dis
     });
     assert!(hanging.map_or_else(|error| error.maybe_applied(), |results| results[0].is_ok()));
     assert_ne!(next, NodeId(1));
-    // The core of the first node hangs now, in the vote that it has to write for the new leader.
+    // The first node's core is now blocked persisting its vote for the new leader.
     let clock = Clock::real();
     let (reads, change) = futures::join!(
-        clock.timeout(PATIENCE, join_all((0..20).map(|_| nodes[0].handle.read()))),
-        clock.timeout(PATIENCE, nodes[0].handle.add_learner(NodeId(7), "nowhere:1")),
+        clock.timeout(TIMEOUT, join_all((0..20).map(|_| nodes[0].handle.read()))),
+        clock.timeout(TIMEOUT, nodes[0].handle.add_learner(NodeId(7), "nowhere:1")),
     );
-    for read in reads.expect("every read ends") {
+    for read in reads.unwrap() {
         assert!(read.is_ok() || read.is_err_and(|error| error.kind() == ErrorKind::Unavailable));
     }
-    drop(change.expect("a change of the membership ends"));
-    make(&nodes[1], "after").await;
+    drop(change.unwrap());
+    create_file(&nodes[1], "after").await;
 
     disk.set(false);
     nodes[0].wait_for_file("after").await;
-    let view = clock.timeout(PATIENCE, read(&nodes[0])).await.expect("no reader waits for ever");
+    let view = clock.timeout(TIMEOUT, read(&nodes[0])).await.unwrap();
     assert!(has_file(&view, "after"));
-    agree(&nodes.iter().collect::<Vec<_>>()).await;
+    assert_converged(&nodes.iter().collect::<Vec<_>>()).await;
 }
 
-/// A disk whose syncs fail once it is broken.
+/// Fails all syncs once broken.
 #[derive(Default)]
-struct Breakable {
+struct FailingDisk {
     broken: AtomicBool,
 }
 
-impl Watch for Breakable {
+impl FileHook for FailingDisk {
     fn before(&self, operation: FileOperation, _path: &Path) -> io::Result<()> {
         let fails = operation == FileOperation::Sync && self.broken.load(Ordering::SeqCst);
         if fails { Err(io::Error::other("the disk is broken")) } else { Ok(()) }
@@ -217,33 +219,33 @@ impl Watch for Breakable {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_member_whose_log_fails_ends_its_process_and_acknowledges_nothing() {
-    let disk = Arc::new(Breakable::default());
-    let files = Files::watched(Arc::clone(&disk) as Arc<dyn Watch>);
+async fn log_failure_shuts_down_without_acknowledging() {
+    let disk = Arc::new(FailingDisk::default());
+    let files = Files::with_hook(Arc::clone(&disk) as Arc<dyn FileHook>);
     let (net, setup) = (Net::default(), Setup { files, request_deadline: Duration::from_secs(5), ..Setup::default() });
     let node = Node::start(&net, 1, &setup).await;
-    node.handle.initialize().await.expect("a group of one");
-    make(&node, "before").await;
+    node.handle.initialize().await.unwrap();
+    create_file(&node, "before").await;
     disk.broken.store(true, Ordering::SeqCst);
-    let error = node.handle.propose(vec![create("lost")]).await.expect_err("no sync");
+    let error = node.handle.propose(vec![create("lost")]).await.unwrap_err();
     assert_eq!(error.kind(), ErrorKind::Unavailable);
     let ended = node.tasks.shutdown();
-    Clock::real().timeout(PATIENCE, ended.cancelled()).await.expect("the process was told to end");
-    let failure = node.tasks.failure().expect("a failure");
+    Clock::real().timeout(TIMEOUT, ended.cancelled()).await.unwrap();
+    let failure = node.tasks.failure().unwrap();
     assert!(failure.reason.contains("the disk is broken"), "{failure}");
-    assert!(!has_file(&node.handle.local_view().expect("a view"), "lost"));
+    assert!(!has_file(&node.handle.local_view().unwrap(), "lost"));
 }
 
-/// A disk whose syncs take long, each on its own.
+/// Delays every sync.
 pub struct Slow(pub Duration);
 
-impl Watch for Slow {
+impl FileHook for Slow {
     fn before(&self, operation: FileOperation, _path: &Path) -> io::Result<()> {
         if operation == FileOperation::Sync {
-            // Nobody wakes it: this is a wait for the time alone.
+            // Never notified: this is a blocking sleep.
             let never = Mutex::new(());
             if !self.0.is_zero() {
-                drop(Condvar::new().wait_timeout(never.lock().expect("no panic"), self.0).expect("no panic"));
+                Condvar::new().wait_for(&mut never.lock(), self.0);
             }
         }
         Ok(())
@@ -251,13 +253,13 @@ impl Watch for Slow {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_slow_disk_that_gets_on_costs_no_leader_its_place() {
-    let (net, files) = (Net::default(), Files::watched(Arc::new(Slow(Duration::from_millis(200)))));
-    let nodes = three(&net, &Setup { files, ..Setup::default() }).await;
+async fn slow_disk_does_not_trigger_election() {
+    let (net, files) = (Net::default(), Files::with_hook(Arc::new(Slow(Duration::from_millis(200)))));
+    let nodes = start_three(&net, &Setup { files, ..Setup::default() }).await;
     let (leading, term) = (nodes[0].handle.status().leader, nodes[0].handle.status().term);
     let clock = Clock::real();
     let end = clock.now() + Duration::from_secs(8);
-    // Enough that something always waits for the log: its writer is never idle.
+    // Enough writers that the log writer is never idle.
     let writers = (0..64_u64).map(|writer| {
         let (node, clock) = (&nodes[writer as usize % 3], clock.clone());
         async move {
@@ -266,7 +268,7 @@ async fn a_slow_disk_that_gets_on_costs_no_leader_its_place() {
                     return;
                 }
                 clock.sleep(Duration::from_millis(writer)).await;
-                make(node, &format!("{writer} {number}")).await;
+                create_file(node, &format!("{writer} {number}")).await;
             }
         }
     });

@@ -1,22 +1,23 @@
-//! A network within the process that can be cut, slowed down, and made to lose answers.
+//! An in-process network with partitions, delays and dropped responses.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use consensus::{ConsensusError, Handle, MessageKind, Transport, TransportError};
 use futures::future::BoxFuture;
+use parking_lot::{Mutex, MutexGuard};
 use runtime::{Clock, OnError, Tasks};
 use tokio::sync::oneshot;
 use types::NodeId;
 
-use crate::world::PATIENCE;
+use crate::fixture::TIMEOUT;
 
-/// What follows version and receiver in a message that has a member install a state.
+/// The postcard tag of `Message::Install`, which follows the version and recipient bytes.
 const INSTALL: u8 = 6;
 
-/// The members that run, and what lies between them.
+/// The running members and the injected faults.
 #[derive(Clone, Default)]
 pub struct Net {
     state: Arc<Mutex<NetState>>,
@@ -24,82 +25,82 @@ pub struct Net {
 
 #[derive(Default)]
 struct NetState {
-    /// Each message that a member deals with holds it, too.
+    /// Each message being served also holds a reference.
     members: BTreeMap<NodeId, Arc<Handle>>,
     isolated: BTreeSet<NodeId>,
-    /// Pairs that do not reach each other.
-    cut: BTreeSet<(NodeId, NodeId)>,
-    /// Reached by everything but log entries.
-    starved: BTreeSet<NodeId>,
-    /// Answer, and reach nobody themselves.
+    /// Partitioned pairs.
+    partition: BTreeSet<(NodeId, NodeId)>,
+    /// Members that receive everything except log entries.
+    entries_dropped_to: BTreeSet<NodeId>,
+    /// Members that respond but whose own requests are dropped.
     mute: BTreeSet<NodeId>,
-    /// Neither answers nor asks, and no connection to it ends: its host stands still.
+    /// Members whose host is frozen: connections stay open, but nothing is sent or answered.
     frozen: BTreeSet<NodeId>,
-    /// Forwarded requests are carried out, and their answers lost.
-    deaf: bool,
-    /// Messages about state snapshots that come through yet, if that is bounded.
+    /// Whether responses to forwarded requests are dropped.
+    drops_responses: bool,
+    /// The number of snapshot messages still allowed, if limited.
     snapshot_messages: Option<u64>,
-    /// Whether the others wait, and how many have.
+    /// Whether further snapshot messages block instead of failing.
     snapshots_wait: bool,
     waiting: u64,
-    /// Whether requests to install a state are under way until all is healed.
+    /// Whether install requests block until healed.
     installations_wait: bool,
-    /// Whether the answer to the next installation of a state is lost.
+    /// Whether the next install response is dropped.
     loses_installation: bool,
-    /// Bytes that a member is sent in a second, each message by itself.
+    /// Link speed to a member in bytes per second, applied per message.
     rates: BTreeMap<NodeId, u32>,
-    /// Log entries to these members are under way until all is healed.
+    /// Log entries to these members block until healed.
     held: BTreeSet<NodeId>,
-    /// So are requests to the leader that have this text.
+    /// Forwarded requests that contain this text block until healed.
     held_text: Option<&'static str>,
 }
 
 impl Net {
-    /// Lets a member take part.
+    /// Connects a member.
     pub fn join(&self, node: NodeId, member: Handle) {
         self.state().members.insert(node, Arc::new(member));
     }
 
-    /// Lets nothing more through to a member; gives what each message holds that it deals with yet.
+    /// Disconnects a member. The returned `Arc` is shared with messages still being served.
     pub fn leave(&self, node: NodeId) -> Option<Arc<Handle>> {
         self.state().members.remove(&node)
     }
 
     fn state(&self) -> MutexGuard<'_, NetState> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
-    /// Cuts a member off from all others.
+    /// Partitions a member from all others.
     pub fn isolate(&self, node: NodeId) {
         self.state().isolated.insert(node);
     }
 
-    /// Cuts two members off from each other.
-    pub fn cut(&self, one: NodeId, other: NodeId) {
-        self.state().cut.extend([(one, other), (other, one)]);
+    /// Partitions two members from each other.
+    pub fn partition(&self, one: NodeId, other: NodeId) {
+        self.state().partition.extend([(one, other), (other, one)]);
     }
 
-    /// Keeps log entries from a member; everything else reaches it.
-    pub fn starve(&self, node: NodeId) {
-        self.state().starved.insert(node);
+    /// Drops log entries to a member, but no other messages.
+    pub fn drop_entries(&self, node: NodeId) {
+        self.state().entries_dropped_to.insert(node);
     }
 
-    /// Lets a member answer, and loses whatever it sends itself.
+    /// Drops a member's requests, but not its responses.
     pub fn mute(&self, node: NodeId) {
         self.state().mute.insert(node);
     }
 
-    /// Makes a member stand still, as far as the others can tell.
+    /// Simulates a frozen host.
     pub fn freeze(&self, node: NodeId) {
         self.state().frozen.insert(node);
     }
 
-    /// Joins all members again.
+    /// Removes all partitions and delays.
     pub fn heal(&self) {
         let mut state = self.state();
         state.isolated.clear();
-        state.cut.clear();
-        state.starved.clear();
+        state.partition.clear();
+        state.entries_dropped_to.clear();
         state.mute.clear();
         state.frozen.clear();
         state.rates.clear();
@@ -109,30 +110,30 @@ impl Net {
         state.installations_wait = false;
     }
 
-    /// Lets so many messages about state snapshots through, and no more.
-    pub fn cut_snapshots_after(&self, messages: u64) {
+    /// Drops snapshot messages after the first `messages`.
+    pub fn drop_snapshots_after(&self, messages: u64) {
         let mut state = self.state();
         (state.snapshot_messages, state.snapshots_wait) = (Some(messages), false);
     }
 
-    /// Lets so many messages about state snapshots through, and the others wait until all is healed.
+    /// Blocks snapshot messages after the first `messages` until healed.
     pub fn hold_snapshots_after(&self, messages: u64) {
         let mut state = self.state();
         (state.snapshot_messages, state.snapshots_wait, state.waiting) = (Some(messages), true, 0);
     }
 
-    /// Has requests to install a state wait until all is healed.
+    /// Blocks install requests until healed.
     pub fn hold_installations(&self) {
         self.state().installations_wait = true;
     }
 
-    /// Loses the answer to the next installation of a state, and lets one message about state snapshots through after it.
-    pub fn lose_installation(&self) {
+    /// Drops the next install response, and then allows one more snapshot message.
+    pub fn drop_install_response(&self) {
         self.state().loses_installation = true;
     }
 
-    /// Whether the answer to a message about a state snapshot is lost.
-    fn loses_answer(&self, installs: bool) -> bool {
+    /// Decides whether to drop the response to a snapshot message.
+    fn drops_install_response(&self, installs: bool) -> bool {
         let mut state = self.state();
         let loses = installs && std::mem::take(&mut state.loses_installation);
         if loses {
@@ -141,7 +142,7 @@ impl Net {
         loses
     }
 
-    /// Waits until so many messages about state snapshots are held.
+    /// Waits until that many snapshot messages are blocked.
     pub async fn wait_for_held(&self, messages: u64) {
         let clock = Clock::real();
         let held = async {
@@ -149,20 +150,20 @@ impl Net {
                 clock.sleep(Duration::from_millis(10)).await;
             }
         };
-        clock.timeout(PATIENCE, held).await.expect("they are sent");
+        clock.timeout(TIMEOUT, held).await.unwrap();
     }
 
-    /// Keeps log entries on their way to a member.
+    /// Blocks log entries to a member until healed.
     pub fn hold_entries(&self, node: NodeId) {
         self.state().held.insert(node);
     }
 
-    /// Keeps requests that have this text on their way to the leader.
+    /// Blocks forwarded requests that contain `text` until healed.
     pub fn hold_requests(&self, text: &'static str) {
         self.state().held_text = Some(text);
     }
 
-    /// Whether a message is still to be under way.
+    /// Returns whether a message is blocked.
     fn holds(&self, to: NodeId, kind: MessageKind, message: &[u8]) -> bool {
         let state = self.state();
         let has = |text: &str| message.windows(text.len()).any(|part| part == text.as_bytes());
@@ -173,44 +174,44 @@ impl Net {
         }
     }
 
-    /// Makes the link to a member slow.
+    /// Limits the link speed to a member.
     pub fn slow_down(&self, node: NodeId, bytes_per_second: u32) {
         self.state().rates.insert(node, bytes_per_second);
     }
 
-    /// Whether as many messages about state snapshots came through as may.
-    pub fn snapshots_are_cut(&self) -> bool {
+    /// Returns whether the allowance of snapshot messages is used up.
+    pub fn snapshots_are_blocked(&self) -> bool {
         self.state().snapshot_messages == Some(0)
     }
 
-    /// Loses the answers of forwarded requests, or no longer.
-    pub fn lose_answers(&self) {
-        self.state().deaf = true;
+    /// Drops responses to forwarded requests.
+    pub fn drop_responses(&self) {
+        self.state().drops_responses = true;
     }
 
-    /// Brings answers again.
-    pub fn bring_answers(&self) {
-        self.state().deaf = false;
+    /// Stops dropping responses.
+    pub fn restore_responses(&self) {
+        self.state().drops_responses = false;
     }
 
-    fn is_still(&self, from: NodeId, to: NodeId) -> bool {
+    fn is_frozen(&self, from: NodeId, to: NodeId) -> bool {
         let state = self.state();
         state.frozen.contains(&from) || state.frozen.contains(&to)
     }
 
     fn route(&self, from: NodeId, to: NodeId, kind: MessageKind) -> Option<Arc<Handle>> {
         let state = self.state();
-        let starved = kind == MessageKind::Replication && state.starved.contains(&to);
-        let cut = starved
+        let entries_dropped_to = kind == MessageKind::Replication && state.entries_dropped_to.contains(&to);
+        let partition = entries_dropped_to
             || state.mute.contains(&from)
-            || state.cut.contains(&(from, to))
+            || state.partition.contains(&(from, to))
             || state.isolated.contains(&from)
             || state.isolated.contains(&to);
-        state.members.get(&to).filter(|_| !cut).cloned()
+        state.members.get(&to).filter(|_| !partition).cloned()
     }
 
-    /// Whether a message about a state snapshot comes through.
-    fn takes_snapshot(&self) -> bool {
+    /// Consumes one allowed snapshot message, if any is left.
+    fn admit_snapshot_message(&self) -> bool {
         match &mut self.state().snapshot_messages {
             None => true,
             Some(0) => false,
@@ -221,7 +222,7 @@ impl Net {
         }
     }
 
-    /// Lets a message about a state snapshot through, or not, or has it wait.
+    /// Admits, drops or blocks a snapshot message.
     async fn passes_snapshot(&self, clock: &Clock, installs: bool) -> bool {
         let is_held = || installs && self.state().installations_wait;
         if is_held() {
@@ -230,52 +231,52 @@ impl Net {
         while is_held() {
             clock.sleep(Duration::from_millis(10)).await;
         }
-        if self.takes_snapshot() {
+        if self.admit_snapshot_message() {
             return true;
         }
         if !self.state().snapshots_wait {
             return false;
         }
         self.state().waiting += 1;
-        while !self.takes_snapshot() {
+        while !self.admit_snapshot_message() {
             clock.sleep(Duration::from_millis(10)).await;
         }
         true
     }
 
-    /// How long a message is on its way to a member, if that counts.
-    fn travel(&self, to: NodeId, bytes: usize) -> Option<Duration> {
+    /// Returns the transfer time on a rate-limited link.
+    fn transfer_time(&self, to: NodeId, bytes: usize) -> Option<Duration> {
         let rate = *self.state().rates.get(&to)?;
         Some(Duration::from_secs(bytes as u64) / rate)
     }
 }
 
-/// The network as one member sees it.
-pub struct Wire {
+/// One member's transport.
+pub struct MemberTransport {
     pub from: NodeId,
     pub net: Net,
     pub clock: Clock,
     pub tasks: Tasks,
 }
 
-impl Wire {
-    /// Has a member deal with a message. A part of a state is written whether or not its sender still waits, so the member is
-    /// held until that is done.
+impl MemberTransport {
+    /// Serves a message. Snapshot writes continue after the sender times out, so they run in a task that keeps the
+    /// member alive.
     async fn deliver(&self, member: Arc<Handle>, kind: MessageKind, message: Bytes) -> Result<Bytes, ConsensusError> {
         if kind != MessageKind::Snapshot {
             return member.serve(message).await;
         }
-        let (reply, answer) = oneshot::channel();
+        let (reply, response) = oneshot::channel();
         self.tasks.spawn("deliver", OnError::Log, async move { drop(reply.send(member.serve(message).await)) });
-        match answer.await {
+        match response.await {
             Ok(served) => served,
-            // The test is over.
+            // The test has ended.
             Err(_) => std::future::pending().await,
         }
     }
 }
 
-impl Transport for Wire {
+impl Transport for MemberTransport {
     fn send<'a>(
         &'a self,
         to: NodeId,
@@ -295,34 +296,34 @@ impl Transport for Wire {
             };
             let passes = passes.unwrap_or(false);
             let Some(member) = self.net.route(self.from, to, kind).filter(|_| passes) else {
-                return Err(TransportError::Unreachable { node: to, address, reason: "cut".into() });
+                return Err(TransportError::Unreachable { node: to, address, reason: "partitioned".into() });
             };
-            let still = self.net.is_still(self.from, to);
-            let travel = self.net.travel(to, message.len());
-            let answering = async {
-                if let Some(travel) = travel {
-                    self.clock.sleep(travel).await;
+            let frozen = self.net.is_frozen(self.from, to);
+            let transfer_time = self.net.transfer_time(to, message.len());
+            let serving = async {
+                if let Some(transfer_time) = transfer_time {
+                    self.clock.sleep(transfer_time).await;
                 }
                 while self.net.holds(to, kind, &message) {
                     self.clock.sleep(Duration::from_millis(10)).await;
                 }
-                if still {
+                if frozen {
                     drop(member);
                     return std::future::pending().await;
                 }
                 self.deliver(member, kind, message).await
             };
-            let served = self.clock.timeout(deadline, answering).await;
+            let served = self.clock.timeout(deadline, serving).await;
             let lost = |reason: &str| TransportError::NoAnswer { node: to, address, reason: reason.into() };
-            let deaf = match kind {
-                MessageKind::Forward => self.net.state().deaf,
-                _ => self.net.loses_answer(installs),
+            let drops_responses = match kind {
+                MessageKind::Forward => self.net.state().drops_responses,
+                _ => self.net.drops_install_response(installs),
             };
             match served {
-                Err(_) => Err(lost("too late")),
-                Ok(_) if deaf || self.net.route(self.from, to, kind).is_none() => Err(lost("lost")),
-                Ok(Err(error)) => Err(TransportError::Refused { node: to, reason: error.to_string() }),
-                Ok(Ok(answer)) => Ok(answer),
+                Err(_) => Err(lost("timed out")),
+                Ok(_) if drops_responses || self.net.route(self.from, to, kind).is_none() => Err(lost("lost")),
+                Ok(Err(error)) => Err(TransportError::Rejected { node: to, reason: error.to_string() }),
+                Ok(Ok(response)) => Ok(response),
             }
         })
     }

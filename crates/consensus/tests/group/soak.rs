@@ -1,8 +1,8 @@
-//! Purges close behind what is applied, under load, while members fall behind and come back.
+//! Aggressive purging under load while members are partitioned and return.
 //!
-//! The Raft core of the pinned version once panicked when a queued application met entries that a purge had dropped in
-//! the meantime. `HOLDFAST_SOAK_SECONDS` and `HOLDFAST_SOAK_KEEP` make this longer and sharper, `HOLDFAST_SOAK_SYNC_MS`
-//! makes the disks slower; `HOLDFAST_SEED` repeats a run's choices.
+//! openraft has been reported to panic when a queued apply refers to purged entries (its issue 2116).
+//! `HOLDFAST_SOAK_SECONDS`, `HOLDFAST_SOAK_KEEP` and `HOLDFAST_SOAK_SYNC_MS` set the duration, retained entries and
+//! sync delay; `HOLDFAST_SEED` replays a run's random choices.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,10 +13,10 @@ use runtime::{Clock, Files, Seed};
 use testkit::number;
 
 use crate::disks::Slow;
-use crate::world::{Net, Node, Setup, agree, create, three};
+use crate::fixture::{Net, Node, Setup, assert_converged, create, start_three};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_core_survives_purges_close_behind_what_is_applied() {
+async fn core_survives_aggressive_purging() {
     let (seconds, keep) = (number("HOLDFAST_SOAK_SECONDS", 6), number("HOLDFAST_SOAK_KEEP", 200));
     let sync = Duration::from_millis(number("HOLDFAST_SOAK_SYNC_MS", 0));
     let seed = testkit::seed();
@@ -28,15 +28,15 @@ async fn the_core_survives_purges_close_behind_what_is_applied() {
             period: Duration::from_millis(10),
             ..Retention::default()
         },
-        // One request an entry, so that there are many.
+        // One request per entry, to produce many entries.
         batching: Batching { entry_requests: 1, entries_in_flight: 256, ..Batching::default() },
         segment_bytes: 16 << 10,
         request_deadline: Duration::from_secs(10),
-        files: Files::watched(Arc::new(Slow(sync))),
+        files: Files::with_hook(Arc::new(Slow(sync))),
         ..Setup::default()
     };
     let net = Net::default();
-    let nodes = three(&net, &setup).await;
+    let nodes = start_three(&net, &setup).await;
     let clock = Clock::real();
     let end = clock.now() + Duration::from_secs(seconds);
 
@@ -45,14 +45,14 @@ async fn the_core_survives_purges_close_behind_what_is_applied() {
     net.heal();
 
     let healed = clock.now();
-    agree(&nodes.iter().collect::<Vec<_>>()).await;
+    assert_converged(&nodes.iter().collect::<Vec<_>>()).await;
     let term = nodes[0].handle.status().term;
-    println!("all agree {:?} after the last cut was healed, in term {term}", clock.now() - healed);
+    println!("converged {:?} after the last partition healed, in term {term}", clock.now() - healed);
     for node in &nodes {
         assert!(node.handle.status().running, "the core of node {} died", node.id);
         assert_eq!(node.tasks.failure(), None, "node {}", node.id);
         println!(
-            "node {}: {} entries applied, purged up to {:?}, {} states installed",
+            "node {}: {} entries applied, purged up to {:?}, {} snapshots installed",
             node.id,
             node.metric("raft_applied_entries_total"),
             node.handle.status().purged,
@@ -62,20 +62,20 @@ async fn the_core_survives_purges_close_behind_what_is_applied() {
     println!("{} requests acknowledged in {seconds} s", written.iter().sum::<u64>());
 }
 
-/// Makes files through one member until the end; counts those that were acknowledged.
+/// Creates files through one member until `end`, and returns how many were acknowledged.
 async fn write(node: &Node, writer: usize, end: tokio::time::Instant) -> u64 {
     let (clock, mut acknowledged) = (Clock::real(), 0);
     for sequence in 0_u64.. {
         if clock.now() >= end {
             break;
         }
-        let made = node.handle.propose(vec![create(&format!("{writer}-{sequence}"))]).await;
-        acknowledged += u64::from(made.is_ok());
+        let created = node.handle.propose(vec![create(&format!("{writer}-{sequence}"))]).await;
+        acknowledged += u64::from(created.is_ok());
     }
     acknowledged
 }
 
-/// Cuts one member after the other off for a while.
+/// Repeatedly isolates a random member.
 async fn disturb(net: &Net, nodes: &[Node], seed: Seed, end: tokio::time::Instant) {
     let clock = Clock::real();
     while clock.now() < end {

@@ -1,4 +1,4 @@
-//! The log against crashes and damage.
+//! Crash and corruption tests for the journal.
 
 mod writing;
 
@@ -6,10 +6,11 @@ use std::collections::BTreeSet;
 use std::ffi::OsString;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use bytes::Bytes;
-use runtime::{FileOperation, Files, Watch};
+use parking_lot::Mutex;
+use runtime::{FileHook, FileOperation, Files};
 use tempfile::TempDir;
 use types::NodeId;
 
@@ -17,7 +18,7 @@ use super::LogError;
 use super::journal::Journal;
 use super::record::{HEADER_LENGTH, Kind, Record};
 use super::segment::{SEGMENT_HEADER_LENGTH, path_of};
-use crate::position::Position;
+use crate::raft::position::Position;
 
 const NODE: NodeId = NodeId(1);
 const BODY: usize = 16;
@@ -36,7 +37,7 @@ fn records(range: std::ops::Range<u64>) -> Vec<Record> {
     range.map(record).collect()
 }
 
-/// A log whose segments hold `per_segment` records.
+/// A log directory with a fixed number of records per segment.
 struct Log {
     dir: TempDir,
     segment_bytes: u64,
@@ -44,7 +45,7 @@ struct Log {
 
 impl Log {
     fn new(per_segment: u64) -> Self {
-        Self { dir: tempfile::tempdir().expect("a directory"), segment_bytes: HEADER + per_segment * RECORD }
+        Self { dir: tempfile::tempdir().unwrap(), segment_bytes: HEADER + per_segment * RECORD }
     }
 
     fn path(&self) -> &Path {
@@ -52,7 +53,7 @@ impl Log {
     }
 
     fn create(&self) -> Journal {
-        Journal::create(&Files::real(), self.path(), NODE, self.segment_bytes).expect("an empty log")
+        Journal::create(&Files::real(), self.path(), NODE, self.segment_bytes).unwrap()
     }
 
     fn open(&self) -> Result<Journal, LogError> {
@@ -64,174 +65,173 @@ impl Log {
     }
 
     fn segments(&self) -> usize {
-        Files::real().list(self.path()).expect("a list").len()
+        Files::real().list(self.path()).unwrap().len()
     }
 
     fn bytes(&self, number: u64) -> Vec<u8> {
-        Files::real().read(&self.segment(number)).expect("the segment")
+        Files::real().read(&self.segment(number)).unwrap()
     }
 
     fn replace(&self, number: u64, bytes: &[u8]) {
-        Files::real().write_atomic(&self.segment(number), bytes, 0o600).expect("written");
+        Files::real().write_atomic(&self.segment(number), bytes, 0o600).unwrap();
     }
 }
 
-/// All records that a log holds.
+/// Reads all records of a log.
 pub(super) fn contents(journal: &Journal) -> Vec<Record> {
     let table = journal.table();
     let (mut found, mut from) = (Vec::new(), table.read().first());
     let end = table.read().end();
     while from < end {
-        let (span, next) = table.read().span(from, end, 1 << 20).expect("entries up to the end");
-        found.extend(span.read().expect("whole records"));
+        let (span, next) = table.read().span(from, end, 1 << 20).unwrap();
+        found.extend(span.read().unwrap());
         from = next;
     }
     found
 }
 
-/// Drops all entries up to one from the front.
 fn purge(journal: &mut Journal, upto: Position) -> Result<(), LogError> {
     journal.detach(upto)?.iter().try_for_each(|segment| journal.remove(segment))
 }
 
 #[test]
-fn entries_come_back_over_segments_and_restarts() {
+fn entries_survive_segment_rolls_and_reopen() {
     let log = Log::new(3);
     let mut journal = log.create();
-    journal.append(&records(0..4)).expect("written");
-    journal.append(&records(4..10)).expect("written");
-    journal.sync().expect("synced");
+    journal.append(&records(0..4)).unwrap();
+    journal.append(&records(4..10)).unwrap();
+    journal.sync().unwrap();
     assert_eq!(contents(&journal), records(0..10));
     drop(journal);
-    let reopened = log.open().expect("opened");
+    let reopened = log.open().unwrap();
     assert_eq!(contents(&reopened), records(0..10));
     assert_eq!(reopened.table().read().last(), Some(position(9)));
     assert!(log.segments() >= 3, "several segments");
 }
 
 #[test]
-fn reads_are_bounded_but_give_at_least_one_entry() {
+fn reads_are_bounded_but_never_empty() {
     let log = Log::new(100);
     let mut journal = log.create();
-    journal.append(&records(0..20)).expect("written");
+    journal.append(&records(0..20)).unwrap();
     let table = journal.table();
-    let count = |bytes| table.read().span(5, 20, bytes).map(|(span, next)| (span.read().expect("read").len(), next));
+    let count = |bytes| table.read().span(5, 20, bytes).map(|(span, next)| (span.read().unwrap().len(), next));
     assert_eq!(count(1), Some((1, 6)));
     assert_eq!(count(1 << 20), Some((15, 20)));
-    let (some, next) = count(4 * RECORD as usize).expect("entries");
+    let (some, next) = count(4 * RECORD as usize).unwrap();
     assert!((1..=4).contains(&some) && next == 5 + some as u64, "{some} entries");
 }
 
 #[test]
-fn a_gap_is_refused() {
+fn append_rejects_index_gap() {
     let mut journal = Log::new(3).create();
-    journal.append(&records(5..7)).expect("an empty log may begin anywhere");
-    let refused = journal.append(&records(8..9));
-    assert!(matches!(refused, Err(LogError::NotConsecutive { given: 8, last: Some(6) })), "{refused:?}");
+    journal.append(&records(5..7)).unwrap();
+    let rejected = journal.append(&records(8..9));
+    assert!(matches!(rejected, Err(LogError::NotConsecutive { given: 8, last: Some(6) })), "{rejected:?}");
 }
 
 #[test]
-fn an_unfinished_write_is_cut_at_every_byte() {
+fn torn_tail_is_truncated_at_any_length() {
     let log = Log::new(100);
     let mut journal = log.create();
-    journal.append(&records(0..2)).expect("written");
-    journal.sync().expect("synced");
-    journal.append(&records(2..4)).expect("written, not synced");
+    journal.append(&records(0..2)).unwrap();
+    journal.sync().unwrap();
+    journal.append(&records(2..4)).unwrap();
     drop(journal);
-    let whole = log.bytes(1);
+    let intact = log.bytes(1);
     let synced = HEADER + 2 * RECORD;
-    for length in synced..=whole.len() as u64 {
-        log.replace(1, &whole[..length as usize]);
+    for length in synced..=intact.len() as u64 {
+        log.replace(1, &intact[..length as usize]);
         let kept = 2 + (length - synced) / RECORD;
-        assert_eq!(contents(&log.open().expect("opened")), records(0..kept), "cut at {length}");
-        let mut again = log.open().expect("opened again");
-        again.append(&records(kept..kept + 1)).expect("goes on");
+        assert_eq!(contents(&log.open().unwrap()), records(0..kept), "truncated at {length}");
+        let mut again = log.open().unwrap();
+        again.append(&records(kept..kept + 1)).unwrap();
         assert_eq!(contents(&again), records(0..kept + 1));
     }
 }
 
-/// A small file lies in its entry as it is, and may be a copy of a log: what that says was durable is not said here.
+/// Inline file data can contain a copy of a log; its `durable` fields must be ignored.
 #[test]
-fn an_unfinished_write_is_cut_though_a_file_in_it_has_records() {
+fn embedded_log_records_do_not_prevent_tail_truncation() {
     let copied = Log::new(100);
     let mut journal = copied.create();
     for index in 0..9 {
-        journal.append(&records(index..index + 1)).expect("written");
-        journal.sync().expect("synced");
+        journal.append(&records(index..index + 1)).unwrap();
+        journal.sync().unwrap();
     }
     drop(journal);
 
     let log = Log::new(100);
     let mut journal = log.create();
-    journal.append(&records(0..2)).expect("written");
-    journal.sync().expect("synced");
+    journal.append(&records(0..2)).unwrap();
+    journal.sync().unwrap();
     let entry = Record { body: copied.bytes(1).into(), ..record(2) };
-    journal.append(std::slice::from_ref(&entry)).expect("written, not synced");
+    journal.append(std::slice::from_ref(&entry)).unwrap();
     drop(journal);
-    let whole = log.bytes(1);
+    let intact = log.bytes(1);
     for missing in [1, entry.length() / 2] {
-        log.replace(1, &whole[..whole.len() - missing]);
-        assert_eq!(contents(&log.open().expect("opened")), records(0..2), "without the last {missing} bytes");
+        log.replace(1, &intact[..intact.len() - missing]);
+        assert_eq!(contents(&log.open().unwrap()), records(0..2), "without the last {missing} bytes");
     }
 }
 
 #[test]
-fn pages_of_an_unfinished_write_may_be_missing_in_any_order() {
+fn torn_tail_may_contain_holes() {
     let log = Log::new(100);
     let mut journal = log.create();
-    journal.append(&records(0..2)).expect("written");
-    journal.sync().expect("synced");
-    journal.append(&records(2..5)).expect("written, not synced");
+    journal.append(&records(0..2)).unwrap();
+    journal.sync().unwrap();
+    journal.append(&records(2..5)).unwrap();
     drop(journal);
     let mut bytes = log.bytes(1);
     let hole = (HEADER + 2 * RECORD) as usize;
     bytes[hole..hole + RECORD as usize].fill(0);
     log.replace(1, &bytes);
-    assert_eq!(contents(&log.open().expect("opened")), records(0..2));
+    assert_eq!(contents(&log.open().unwrap()), records(0..2));
 }
 
 #[test]
-fn damage_in_what_was_synced_is_an_error() {
+fn corruption_in_synced_data_is_an_error() {
     let log = Log::new(100);
     let mut journal = log.create();
     for index in 0..3 {
-        journal.append(&records(index..index + 1)).expect("written");
-        journal.sync().expect("synced");
+        journal.append(&records(index..index + 1)).unwrap();
+        journal.sync().unwrap();
     }
     drop(journal);
-    let whole = log.bytes(1);
+    let intact = log.bytes(1);
     for damaged in 0..2 {
-        let mut bytes = whole.clone();
+        let mut bytes = intact.clone();
         bytes[(HEADER + damaged * RECORD) as usize + HEADER_LENGTH] ^= 1;
         log.replace(1, &bytes);
         let offset = HEADER + damaged * RECORD;
-        let refused = log.open().err();
-        assert!(matches!(&refused, Some(LogError::Damaged { offset: at, .. }) if *at == offset), "{refused:?}");
+        let rejected = log.open().err();
+        assert!(matches!(&rejected, Some(LogError::Damaged { offset: at, .. }) if *at == offset), "{rejected:?}");
     }
 }
 
 #[test]
-fn a_closed_segment_that_is_cut_short_is_damaged_wherever_it_is_cut() {
+fn truncated_sealed_segment_is_corrupt() {
     let log = Log::new(2);
     let mut journal = log.create();
-    journal.append(&records(0..5)).expect("written");
-    journal.sync().expect("synced");
+    journal.append(&records(0..5)).unwrap();
+    journal.sync().unwrap();
     drop(journal);
     for number in [1, 2] {
-        let whole = log.bytes(number);
+        let intact = log.bytes(number);
         for length in [0, HEADER - 1, HEADER, HEADER + 1, HEADER + RECORD, HEADER + 2 * RECORD - 1] {
-            log.replace(number, &whole[..length as usize]);
-            let refused = log.open().err();
-            let named = matches!(&refused, Some(LogError::Damaged { path, .. }) if *path == log.segment(number));
-            assert!(named, "segment {number}, cut at {length}: {refused:?}");
+            log.replace(number, &intact[..length as usize]);
+            let rejected = log.open().err();
+            let named = matches!(&rejected, Some(LogError::Damaged { path, .. }) if *path == log.segment(number));
+            assert!(named, "segment {number}, truncated at {length}: {rejected:?}");
         }
-        log.replace(number, &whole);
+        log.replace(number, &intact);
     }
-    assert_eq!(contents(&log.open().expect("opened")), records(0..5));
+    assert_eq!(contents(&log.open().unwrap()), records(0..5));
 }
 
 #[test]
-fn the_segments_of_another_node_are_refused() {
+fn rejects_segments_of_another_node() {
     let log = Log::new(2);
     drop(log.create());
     let other = Journal::open(&Files::real(), log.path(), NodeId(2), 1000);
@@ -239,74 +239,74 @@ fn the_segments_of_another_node_are_refused() {
 }
 
 #[test]
-fn a_missing_segment_is_an_error() {
+fn missing_segment_is_an_error() {
     let log = Log::new(2);
     let mut journal = log.create();
-    journal.append(&records(0..7)).expect("written");
-    journal.sync().expect("synced");
+    journal.append(&records(0..7)).unwrap();
+    journal.sync().unwrap();
     drop(journal);
-    Files::real().remove(&log.segment(2)).expect("removed");
-    let refused = log.open().err();
-    assert!(matches!(refused, Some(LogError::Gap { expected: 1, .. })), "{refused:?}");
+    Files::real().remove(&log.segment(2)).unwrap();
+    let rejected = log.open().err();
+    assert!(matches!(rejected, Some(LogError::Gap { expected: 1, .. })), "{rejected:?}");
 }
 
 #[test]
-fn truncating_reaches_back_over_segments() {
+fn truncate_spans_segments() {
     for after in 0..9 {
         let log = Log::new(3);
         let mut journal = log.create();
-        journal.append(&records(0..9)).expect("written");
-        journal.sync().expect("synced");
-        journal.truncate_after(Some(after)).expect("truncated");
+        journal.append(&records(0..9)).unwrap();
+        journal.sync().unwrap();
+        journal.truncate_after(Some(after)).unwrap();
         assert_eq!(contents(&journal), records(0..after + 1));
         drop(journal);
-        let mut journal = log.open().expect("opened");
+        let mut journal = log.open().unwrap();
         assert_eq!(contents(&journal), records(0..after + 1));
         let other = Record { position: Position { term: 2, leader: 3, index: after + 1 }, ..record(after + 1) };
-        journal.append(std::slice::from_ref(&other)).expect("another entry in its place");
+        journal.append(std::slice::from_ref(&other)).unwrap();
         assert_eq!(contents(&journal).last(), Some(&other));
     }
 }
 
 #[test]
-fn purging_drops_whole_segments_only() {
+fn purge_removes_only_complete_segments() {
     let log = Log::new(3);
     let mut journal = log.create();
-    journal.append(&records(0..9)).expect("written");
-    journal.sync().expect("synced");
-    purge(&mut journal, position(4)).expect("purged");
-    assert_eq!(contents(&journal), records(5..9), "what is purged is not read");
-    assert_eq!(log.segments(), 2, "the segment of entry 5 stays");
+    journal.append(&records(0..9)).unwrap();
+    journal.sync().unwrap();
+    purge(&mut journal, position(4)).unwrap();
+    assert_eq!(contents(&journal), records(5..9), "purged entries are not readable");
+    assert_eq!(log.segments(), 2, "the segment with entry 5 remains");
     drop(journal);
-    let reopened = log.open().expect("opened");
-    assert_eq!(reopened.table().read().purged, Some(position(2)), "what is there is there again");
+    let reopened = log.open().unwrap();
+    assert_eq!(reopened.table().read().purged, Some(position(2)), "entries in remaining segments reappear");
     assert_eq!(contents(&reopened), records(3..9));
 }
 
 #[test]
-fn purging_past_the_end_begins_a_new_log() {
+fn purge_past_end_resets_log() {
     let log = Log::new(3);
     let mut journal = log.create();
-    journal.append(&records(0..5)).expect("written");
-    journal.sync().expect("synced");
+    journal.append(&records(0..5)).unwrap();
+    journal.sync().unwrap();
     let oldest = log.bytes(1);
-    purge(&mut journal, position(20)).expect("purged");
+    purge(&mut journal, position(20)).unwrap();
     drop(journal);
     log.replace(1, &oldest);
-    let mut journal = log.open().expect("the crash left a segment over");
-    assert_eq!(log.segments(), 1, "which is removed");
+    let mut journal = log.open().unwrap();
+    assert_eq!(log.segments(), 1, "the leftover segment is removed");
     assert_eq!(journal.table().read().last(), Some(position(20)));
-    journal.append(&records(21..23)).expect("goes on");
+    journal.append(&records(21..23)).unwrap();
     assert_eq!(contents(&journal), records(21..23));
 }
 
-/// Notes removals of files (their names), and between them the syncs of the directory.
+/// Records removed file names (`Some`) and directory syncs (`None`).
 #[derive(Default)]
 struct Removals(Mutex<Vec<Option<OsString>>>);
 
-impl Watch for Removals {
+impl FileHook for Removals {
     fn before(&self, operation: FileOperation, path: &Path) -> io::Result<()> {
-        let mut seen = self.0.lock().expect("no panic");
+        let mut seen = self.0.lock();
         match operation {
             FileOperation::Remove => seen.push(path.file_name().map(OsString::from)),
             FileOperation::SyncDir => seen.push(None),
@@ -316,76 +316,75 @@ impl Watch for Removals {
     }
 }
 
-/// Until the directory is synced, a crash may undo any of the removals and keep the others.
+/// A crash may persist any subset of the removals since the last directory sync.
 #[test]
-fn a_crash_in_a_purge_leaves_no_gap_whichever_removals_it_keeps() {
+fn crash_during_purge_leaves_no_gap() {
     let log = Log::new(2);
     let mut journal = log.create();
-    journal.append(&records(0..12)).expect("written");
-    journal.sync().expect("synced");
+    journal.append(&records(0..12)).unwrap();
+    journal.sync().unwrap();
     drop(journal);
     let before: Vec<_> = (1..=log.segments() as u64).map(|number| (number, log.bytes(number))).collect();
     let removals = Arc::new(Removals::default());
-    let files = Files::watched(Arc::clone(&removals) as Arc<dyn Watch>);
-    let mut journal = Journal::open(&files, log.path(), NODE, log.segment_bytes).expect("opened");
-    removals.0.lock().expect("no panic").clear();
-    purge(&mut journal, position(9)).expect("purged");
+    let files = Files::with_hook(Arc::clone(&removals) as Arc<dyn FileHook>);
+    let mut journal = Journal::open(&files, log.path(), NODE, log.segment_bytes).unwrap();
+    removals.0.lock().clear();
+    purge(&mut journal, position(9)).unwrap();
 
-    let seen = removals.0.lock().expect("no panic").clone();
-    assert!(seen.iter().flatten().count() >= 4, "several segments go: {seen:?}");
+    let seen = removals.0.lock().clone();
+    assert!(seen.iter().flatten().count() >= 4, "expected several removals: {seen:?}");
     for crash in 0..=seen.len() {
-        let (mut gone, mut unsynced) = (BTreeSet::new(), Vec::new());
+        let (mut removed, mut unsynced) = (BTreeSet::new(), Vec::new());
         for event in &seen[..crash] {
             match event {
                 Some(name) => unsynced.push(name.clone()),
-                None => gone.extend(unsynced.drain(..)),
+                None => removed.extend(unsynced.drain(..)),
             }
         }
         for kept in 0..1_u32 << unsynced.len() {
-            let lost = (0..unsynced.len()).filter(|place| kept >> place & 1 == 1).map(|place| unsynced[place].clone());
-            let gone: BTreeSet<_> = gone.iter().cloned().chain(lost).collect();
+            let lost = (0..unsynced.len()).filter(|bit| kept >> bit & 1 == 1).map(|bit| unsynced[bit].clone());
+            let removed: BTreeSet<_> = removed.iter().cloned().chain(lost).collect();
             let after = Log::new(2);
             for (number, bytes) in &before {
-                if !after.segment(*number).file_name().is_some_and(|name| gone.contains(name)) {
+                if !after.segment(*number).file_name().is_some_and(|name| removed.contains(name)) {
                     after.replace(*number, bytes);
                 }
             }
-            let opened = after.open().unwrap_or_else(|error| panic!("after a crash without {gone:?}: {error}"));
+            let opened = after.open().unwrap_or_else(|error| panic!("after a crash without {removed:?}: {error}"));
             let first = contents(&opened).first().map_or(12, |first| first.position.index);
-            assert!(first <= 10, "what is not purged is there");
+            assert!(first <= 10, "unpurged entries must remain");
             assert_eq!(contents(&opened), records(first..12));
         }
     }
 }
 
-/// Notes writes to files and their syncs.
+/// Records file writes and syncs.
 #[derive(Default)]
 struct Writes(Mutex<Vec<FileOperation>>);
 
-impl Watch for Writes {
+impl FileHook for Writes {
     fn before(&self, operation: FileOperation, _path: &Path) -> io::Result<()> {
         if matches!(operation, FileOperation::Write | FileOperation::Sync) {
-            self.0.lock().expect("no panic").push(operation);
+            self.0.lock().push(operation);
         }
         Ok(())
     }
 }
 
-/// A process that was killed between its write and its sync leaves bytes that only the page cache may have; a sync that
-/// failed leaves pages that no later sync writes.
+/// After a kill or a failed sync, unsynced bytes may exist only in the page cache.
 #[test]
-fn what_was_not_synced_before_a_restart_is_written_and_synced_before_it_counts() {
+fn open_rewrites_and_syncs_unsynced_tail() {
     let log = Log::new(100);
     let mut journal = log.create();
-    journal.append(&records(0..3)).expect("written");
-    journal.sync().expect("synced");
-    journal.append(&records(3..5)).expect("written");
+    journal.append(&records(0..3)).unwrap();
+    journal.sync().unwrap();
+    journal.append(&records(3..5)).unwrap();
     drop(journal);
     let before = log.bytes(1);
     let writes = Arc::new(Writes::default());
-    let files = Files::watched(Arc::clone(&writes) as Arc<dyn Watch>);
-    let journal = Journal::open(&files, log.path(), NODE, log.segment_bytes).expect("opened");
-    assert_eq!(*writes.0.lock().expect("no panic"), [FileOperation::Write, FileOperation::Sync]);
+    let files = Files::with_hook(Arc::clone(&writes) as Arc<dyn FileHook>);
+    let journal = Journal::open(&files, log.path(), NODE, log.segment_bytes).unwrap();
+    assert_eq!(*writes.0.lock(), [FileOperation::Write, FileOperation::Sync]);
     assert_eq!(contents(&journal), records(0..5));
-    assert_eq!(log.bytes(1), before, "the same bytes");
+    assert_eq!(log.bytes(1), before, "contents must not change");
 }

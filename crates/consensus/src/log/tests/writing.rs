@@ -1,4 +1,4 @@
-//! The thread that writes the log, on a disk that counts its operations and may fail one of them.
+//! Tests of the writer thread on a disk that counts and fails operations.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -6,7 +6,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use runtime::{Clock, FileOperation, Files, Metrics, Tasks, Watch};
+use runtime::{Clock, FileHook, FileOperation, Files, Metrics, Tasks};
 use tokio::sync::{mpsc, oneshot};
 
 use super::{Log, NODE, contents, position, records};
@@ -16,9 +16,9 @@ use crate::log::journal::Journal;
 use crate::log::vote_file::{VoteFile, VoteRecord};
 use crate::log::writer::{Command, Writer};
 use crate::metrics::LogMetrics;
-use crate::progress::Progress;
+use crate::raft::BusyTimer;
 
-/// Counts the syncs of files, and fails the operation of one number.
+/// Counts syncs, and fails the operation numbered `fails`.
 #[derive(Default)]
 struct Disk {
     syncs: AtomicU64,
@@ -26,7 +26,7 @@ struct Disk {
     fails: Option<u64>,
 }
 
-impl Watch for Disk {
+impl FileHook for Disk {
     fn before(&self, operation: FileOperation, _path: &Path) -> io::Result<()> {
         let number = self.operations.fetch_add(1, Ordering::SeqCst);
         if operation == FileOperation::Sync {
@@ -43,7 +43,7 @@ fn writer(log: &Log, files: &Files, metrics: &Metrics) -> Result<Writer, LogErro
         committed: CommittedFile::open(files, &log.path().join("committed"))?.0,
         metrics: LogMetrics::new(metrics),
         clock: Clock::real(),
-        progress: Progress::default(),
+        progress: BusyTimer::default(),
         failed: None,
     })
 }
@@ -59,19 +59,19 @@ fn append(index: u64, done: &Arc<AtomicU64>) -> Command {
 }
 
 #[test]
-fn entries_that_wait_together_share_a_sync() {
+fn queued_appends_share_one_sync() {
     let log = Log::new(1000);
     drop(log.create());
     let disk = Arc::new(Disk::default());
-    let files = Files::watched(Arc::clone(&disk) as Arc<dyn Watch>);
+    let files = Files::with_hook(Arc::clone(&disk) as Arc<dyn FileHook>);
     let metrics = Metrics::new();
-    let writer = writer(&log, &files, &metrics).expect("a writer");
+    let writer = writer(&log, &files, &metrics).unwrap();
     let (sender, queue) = mpsc::channel(100);
     let done = Arc::new(AtomicU64::new(0));
     for index in 0..50 {
-        sender.try_send(append(index, &done)).expect("room");
-        // A hint between them, as under load: it is not worth a sync.
-        sender.try_send(Command::Committed { position: position(index) }).expect("room");
+        sender.try_send(append(index, &done)).unwrap();
+        // Interleaved commit hints, as under load, must not cause syncs.
+        sender.try_send(Command::Committed { position: position(index) }).unwrap();
     }
     drop(sender);
     let before = disk.syncs.load(Ordering::SeqCst);
@@ -80,19 +80,19 @@ fn entries_that_wait_together_share_a_sync() {
     assert_eq!(disk.syncs.load(Ordering::SeqCst) - before, 1, "one fdatasync for fifty appends");
     assert!(metrics.text().contains("holdfast_raft_log_syncs_total 1\n"), "{}", metrics.text());
     assert!(metrics.text().contains("holdfast_raft_log_entries_total 50\n"), "{}", metrics.text());
-    let (_, committed) = CommittedFile::open(&files, &log.path().join("committed")).expect("opened");
+    let (_, committed) = CommittedFile::open(&files, &log.path().join("committed")).unwrap();
     assert_eq!(committed, Some(position(49)), "the newest hint");
 }
 
 #[test]
-fn what_is_purged_is_told_when_it_is_gone() {
+fn purge_updates_metrics() {
     let log = Log::new(2);
     drop(log.create());
     let metrics = Metrics::new();
-    let mut writer = writer(&log, &Files::real(), &metrics).expect("a writer");
+    let mut writer = writer(&log, &Files::real(), &metrics).unwrap();
     let (sender, mut queue) = mpsc::channel(100);
-    sender.try_send(Command::Append { records: records(0..9), done: Box::new(|_| {}) }).expect("room");
-    let first = queue.try_recv().expect("a command");
+    sender.try_send(Command::Append { records: records(0..9), done: Box::new(|_| {}) }).unwrap();
+    let first = queue.try_recv().unwrap();
     writer.run_group(first, &mut queue);
     assert!(metrics.text().contains("holdfast_raft_purged_index 0\n"), "{}", metrics.text());
     writer.run_group(Command::Purge { upto: position(5), done: oneshot::channel().0 }, &mut queue);
@@ -101,50 +101,49 @@ fn what_is_purged_is_told_when_it_is_gone() {
 }
 
 #[test]
-fn a_vote_waits_for_the_entries_before_it() {
+fn vote_is_ordered_after_earlier_appends() {
     let log = Log::new(1000);
     drop(log.create());
     let disk = Arc::new(Disk::default());
-    let files = Files::watched(Arc::clone(&disk) as Arc<dyn Watch>);
-    let writer = writer(&log, &files, &Metrics::new()).expect("a writer");
+    let files = Files::with_hook(Arc::clone(&disk) as Arc<dyn FileHook>);
+    let writer = writer(&log, &files, &Metrics::new()).unwrap();
     let (sender, queue) = mpsc::channel(100);
     let done = Arc::new(AtomicU64::new(0));
     let (voted, vote) = oneshot::channel();
-    sender.try_send(append(0, &done)).expect("room");
+    sender.try_send(append(0, &done)).unwrap();
     let record = VoteRecord { term: 2, leader: 1, elected: false };
-    sender.try_send(Command::Vote { vote: record, done: voted }).expect("room");
-    sender.try_send(append(1, &done)).expect("room");
+    sender.try_send(Command::Vote { vote: record, done: voted }).unwrap();
+    sender.try_send(append(1, &done)).unwrap();
     drop(sender);
     let before = disk.syncs.load(Ordering::SeqCst);
     writer.run(queue);
-    vote.blocking_recv().expect("an answer").expect("saved");
+    vote.blocking_recv().unwrap().unwrap();
     assert_eq!(disk.syncs.load(Ordering::SeqCst) - before, 3, "entry, vote, entry");
-    assert_eq!(VoteFile::new(&files, log.path().join("vote"), NODE).read().expect("read"), Some(record));
+    assert_eq!(VoteFile::new(&files, log.path().join("vote"), NODE).read().unwrap(), Some(record));
 }
 
-/// Whichever file operation fails: what was acknowledged is there after a restart, and nothing is acknowledged after
-/// the failure.
+/// For each possible failing operation, acknowledged entries survive a reopen and nothing later is acknowledged.
 #[test]
-fn no_failing_operation_loses_what_was_acknowledged() {
+fn io_error_never_loses_acknowledged_entries() {
     let mut outcomes = BTreeSet::new();
     for fails in 0..120 {
         let log = Log::new(2);
         drop(log.create());
-        let files = Files::watched(Arc::new(Disk { fails: Some(fails), ..Disk::default() }));
+        let files = Files::with_hook(Arc::new(Disk { fails: Some(fails), ..Disk::default() }));
         let Ok(writer) = writer(&log, &files, &Metrics::new()) else { continue };
         let done = Arc::new(AtomicU64::new(0));
         let (sender, queue) = mpsc::channel(100);
         for index in 0..8 {
-            sender.try_send(append(index, &done)).expect("room");
-            sender.try_send(Command::Committed { position: position(index) }).expect("room");
-            // A vote ends the group, so that there are many syncs.
+            sender.try_send(append(index, &done)).unwrap();
+            sender.try_send(Command::Committed { position: position(index) }).unwrap();
+            // A vote ends the group, which forces a sync per entry.
             let vote = VoteRecord { term: index, leader: 1, elected: false };
-            sender.try_send(Command::Vote { vote, done: oneshot::channel().0 }).expect("room");
+            sender.try_send(Command::Vote { vote, done: oneshot::channel().0 }).unwrap();
         }
         drop(sender);
         writer.run(queue);
         let acknowledged = done.load(Ordering::SeqCst);
-        let found = contents(&log.open().expect("opened"));
+        let found = contents(&log.open().unwrap());
         assert!(found.len() as u64 >= acknowledged, "operation {fails}: {acknowledged} acknowledged");
         assert_eq!(found, records(0..found.len() as u64), "operation {fails}");
         outcomes.insert(acknowledged);
@@ -153,17 +152,17 @@ fn no_failing_operation_loses_what_was_acknowledged() {
 }
 
 #[test]
-fn the_writer_is_a_thread_that_ends_with_its_last_sender() {
+fn writer_thread_exits_with_last_sender() {
     let log = Log::new(10);
     drop(log.create());
     let tasks = Tasks::new("test");
-    let writer = writer(&log, &Files::real(), &Metrics::new()).expect("a writer");
+    let writer = writer(&log, &Files::real(), &Metrics::new()).unwrap();
     let (sender, queue) = mpsc::channel(10);
-    tasks.spawn_thread("writer", runtime::OnError::EndProcess, move || writer.run(queue)).expect("a thread");
+    tasks.spawn_thread("writer", runtime::OnError::Exit, move || writer.run(queue)).unwrap();
     let done = Arc::new(AtomicU64::new(0));
-    sender.blocking_send(append(0, &done)).expect("sent");
+    sender.blocking_send(append(0, &done)).unwrap();
     drop(sender);
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     runtime.block_on(tasks.wait_idle());
     assert_eq!(done.load(Ordering::SeqCst), 1);
 }

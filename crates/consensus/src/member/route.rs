@@ -1,0 +1,317 @@
+//! Routes requests to the leader and retries them.
+//!
+//! Every request completes by its deadline. A read is retried after [`crate::Timing::message_deadline`], since a leader
+//! with a hung disk is replaced in that time. An idempotent proposal is retried as soon as the leader changes, but not
+//! merely because the leader is slow, which would add to its load.
+
+use std::time::Duration;
+
+use tokio::time::Instant;
+use types::NodeId;
+
+use crate::member::LocalMember;
+use crate::net::message::{Message, Response, decode_response, encode_message};
+use crate::raft::payload::EncodedRequests;
+use crate::raft::{Change, Rejection, RequestResult};
+use crate::{ConsensusError, MessageKind, TransportError};
+
+/// The delay between retries.
+const RETRY_DELAY: Duration = Duration::from_millis(50);
+
+/// Whether a request with an unknown outcome may be retried.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Retry {
+    /// A repeat has no effect or returns the original result.
+    Idempotent,
+    /// Retry only if the request is known not to have been proposed.
+    AtMostOnce,
+}
+
+/// A request that only the leader can serve.
+#[derive(Debug)]
+pub(crate) enum LeaderRequest {
+    Propose(EncodedRequests),
+    ReadIndex(ReadMode),
+    Change(Change),
+}
+
+/// How the leader confirms its leadership for a read index.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum ReadMode {
+    /// A quorum round.
+    Quorum,
+    /// Its lease, falling back to a quorum round.
+    Lease,
+}
+
+impl LeaderRequest {
+    /// Returns the rejection to report when no response arrives.
+    const fn no_response(&self) -> Rejection {
+        match self {
+            Self::ReadIndex(_) => Rejection::Stalled,
+            Self::Propose(_) | Self::Change(_) => Rejection::OutcomeUnknown,
+        }
+    }
+}
+
+/// The result of a [`LeaderRequest`].
+#[derive(Debug)]
+pub(crate) enum LeaderResponse {
+    Results(Vec<RequestResult>),
+    Index(u64),
+    Done,
+}
+
+/// The retry state of one request.
+struct Attempts {
+    retry: Retry,
+    last: Rejection,
+}
+
+impl Attempts {
+    fn new(retry: Retry) -> Self {
+        Self { retry, last: Rejection::NotLeader { leader: None } }
+    }
+
+    /// Records a rejection. Returns it as an error if a retry would be useless or unsafe.
+    fn record(&mut self, rejection: Rejection) -> Result<(), Rejection> {
+        match rejection {
+            Rejection::OutcomeUnknown if self.retry == Retry::Idempotent => {
+                self.last = Rejection::OutcomeUnknown;
+                Ok(())
+            }
+            // Once an attempt may have been applied, no later rejection can rule that out.
+            rejection if self.last == Rejection::OutcomeUnknown => {
+                if is_transient(&rejection) {
+                    Ok(())
+                } else {
+                    Err(Rejection::OutcomeUnknown)
+                }
+            }
+            rejection if is_transient(&rejection) => {
+                self.last = rejection;
+                Ok(())
+            }
+            rejection => Err(rejection),
+        }
+    }
+}
+
+/// Returns whether a retry, here or on another leader, may succeed.
+fn is_transient(rejection: &Rejection) -> bool {
+    match rejection {
+        Rejection::NotLeader { .. }
+        | Rejection::Unreachable
+        | Rejection::Busy { .. }
+        | Rejection::Stalled
+        | Rejection::ProgressUnknown { .. } => true,
+        Rejection::OutcomeUnknown
+        | Rejection::Overloaded
+        | Rejection::TooLarge { .. }
+        | Rejection::Membership { .. } => false,
+    }
+}
+
+impl LocalMember {
+    /// Runs a request on the leader, retrying until the deadline while that is safe.
+    pub async fn run_on_leader(&self, request: &LeaderRequest, retry: Retry) -> Result<LeaderResponse, ConsensusError> {
+        let waited = self.options.timing.request_deadline;
+        let deadline = self.clock.now() + waited;
+        let mut attempts = Attempts::new(retry);
+        loop {
+            // Boxed to keep the futures of all proposals and reads small.
+            match Box::pin(self.attempt(request, retry, deadline)).await {
+                Ok(response) => return Ok(response),
+                Err(rejection) => attempts.record(rejection).map_err(|rejection| self.failure(rejection, waited))?,
+            }
+            if self.clock.now() + RETRY_DELAY >= deadline {
+                return Err(self.failure(attempts.last, waited));
+            }
+            self.wait_for_leader(deadline).await?;
+        }
+    }
+
+    async fn attempt(
+        &self,
+        request: &LeaderRequest,
+        retry: Retry,
+        deadline: Instant,
+    ) -> Result<LeaderResponse, Rejection> {
+        let leader = *self.leader.borrow();
+        match (leader, request) {
+            (Some(leader), _) if leader == self.options.node => self.run_locally(request, deadline).await,
+            (Some(_), LeaderRequest::Propose(requests)) if retry == Retry::Idempotent => {
+                self.metrics.forwarded.inc_by(requests.count as u64);
+                Ok(LeaderResponse::Results(
+                    self.forwarder.submit(requests.clone(), self.transport.request_name(), deadline).await?,
+                ))
+            }
+            (Some(leader), _) => {
+                let members = self.status().members;
+                let address = members.iter().find(|member| member.node == leader).map(|member| &member.address);
+                let address = address.ok_or(Rejection::NotLeader { leader: None })?;
+                let sent = self.run_remotely(request, leader, address, deadline);
+                match retry {
+                    Retry::AtMostOnce => sent.await,
+                    Retry::Idempotent => tokio::select! {
+                        biased;
+                        response = sent => response,
+                        () = self.leader_changed(Some(leader)) => Err(request.no_response()),
+                    },
+                }
+            }
+            (None, _) => Err(Rejection::NotLeader { leader: None }),
+        }
+    }
+
+    /// Runs a request on this node as the leader.
+    async fn run_locally(&self, request: &LeaderRequest, deadline: Instant) -> Result<LeaderResponse, Rejection> {
+        match request {
+            LeaderRequest::Propose(requests) => {
+                Ok(LeaderResponse::Results(self.proposer.submit(requests.clone(), None, deadline).await?))
+            }
+            LeaderRequest::ReadIndex(mode) => {
+                Ok(LeaderResponse::Index(self.read_index_as_leader(*mode, deadline).await?))
+            }
+            LeaderRequest::Change(change) => {
+                let changed = self.clock.timeout(self.remaining(deadline), self.change_as_leader(change)).await;
+                changed.unwrap_or(Err(Rejection::OutcomeUnknown)).map(|()| LeaderResponse::Done)
+            }
+        }
+    }
+
+    /// Obtains a read index as the leader.
+    async fn read_index_as_leader(&self, mode: ReadMode, deadline: Instant) -> Result<u64, Rejection> {
+        let limit = self.remaining(deadline).min(self.options.timing.message_deadline);
+        let confirmed = async {
+            if mode == ReadMode::Lease
+                && let Some(index) = self.lease.index().await?
+            {
+                self.metrics.leased_reads.inc();
+                return Ok(index);
+            }
+            self.leader_rounds.join().await
+        };
+        self.clock.timeout(limit, confirmed).await.unwrap_or(Err(Rejection::Stalled))
+    }
+
+    fn remaining(&self, deadline: Instant) -> Duration {
+        deadline.saturating_duration_since(self.clock.now())
+    }
+
+    async fn run_remotely(
+        &self,
+        request: &LeaderRequest,
+        leader: NodeId,
+        address: &str,
+        deadline: Instant,
+    ) -> Result<LeaderResponse, Rejection> {
+        let message = match request {
+            LeaderRequest::Propose(requests) => {
+                self.metrics.forwarded.inc_by(requests.count as u64);
+                Message::Propose { count: requests.count as u64, bytes: requests.bytes.clone() }
+            }
+            LeaderRequest::ReadIndex(ReadMode::Quorum) => Message::ReadIndex,
+            LeaderRequest::ReadIndex(ReadMode::Lease) => Message::ReadLeased,
+            LeaderRequest::Change(change) => Message::Change(change.clone()),
+        };
+        let remaining = self.remaining(deadline);
+        let limit = match request {
+            LeaderRequest::ReadIndex(_) => remaining.min(self.options.timing.message_deadline),
+            LeaderRequest::Propose(_) | LeaderRequest::Change(_) => remaining,
+        };
+        let bytes = encode_message(leader, &message);
+        let sent = self.transport.send(leader, address, MessageKind::Forward, bytes, limit).await;
+        let response = match sent {
+            Ok(bytes) => decode_response(&bytes).map_err(|_| Rejection::OutcomeUnknown)?,
+            Err(TransportError::Unreachable { .. } | TransportError::Rejected { .. }) => {
+                return Err(Rejection::Unreachable);
+            }
+            Err(TransportError::NoAnswer { .. }) => return Err(request.no_response()),
+        };
+        match response {
+            Response::Proposed(results) => results.map(LeaderResponse::Results),
+            Response::ReadIndex(index) => index.map(LeaderResponse::Index),
+            Response::Changed(done) => done.map(|()| LeaderResponse::Done),
+            _ => Err(Rejection::OutcomeUnknown),
+        }
+    }
+
+    /// Waits for a leader change, or for [`RETRY_DELAY`] if a leader is known.
+    async fn wait_for_leader(&self, deadline: Instant) -> Result<(), ConsensusError> {
+        let started = *self.leader.borrow();
+        let limit = if started.is_some() { RETRY_DELAY } else { self.remaining(deadline) };
+        // The caller retries whether or not this times out.
+        let _ = self.clock.timeout(limit, self.leader_changed(started)).await;
+        self.check_running()
+    }
+
+    /// Waits until the known leader differs from `known`, or the core stops.
+    async fn leader_changed(&self, known: Option<NodeId>) {
+        // The channel closes when the core stops, which the caller checks.
+        let _ = self.leader.clone().wait_for(|leader| *leader != known).await;
+    }
+
+    /// Runs a forwarded request if this node is the leader. Requests are never forwarded twice.
+    pub async fn run_forwarded(&self, request: &LeaderRequest) -> Result<LeaderResponse, Rejection> {
+        if !self.is_leader() {
+            return Err(Rejection::NotLeader { leader: self.status().leader });
+        }
+        Box::pin(self.run_locally(request, self.clock.now() + self.options.timing.request_deadline)).await
+    }
+
+    /// Converts a rejection to the public error.
+    pub fn failure(&self, rejection: Rejection, waited: Duration) -> ConsensusError {
+        match rejection {
+            Rejection::NotLeader { .. } | Rejection::Unreachable => ConsensusError::NoLeader { waited },
+            Rejection::OutcomeUnknown => ConsensusError::OutcomeUnknown,
+            Rejection::Stalled => ConsensusError::Stalled { waited },
+            Rejection::Overloaded => ConsensusError::Overloaded { waited },
+            Rejection::TooLarge { bytes, requests } => {
+                ConsensusError::TooLarge { bytes: bytes as usize, requests: requests as usize }
+            }
+            Rejection::Busy { reason } => ConsensusError::ChangeInProgress { reason },
+            Rejection::Membership { reason } => ConsensusError::Membership { reason },
+            unknown @ Rejection::ProgressUnknown { .. } => ConsensusError::Membership { reason: unknown.to_string() },
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn rejections() -> [Rejection; 8] {
+        [
+            Rejection::NotLeader { leader: None },
+            Rejection::Unreachable,
+            Rejection::Overloaded,
+            Rejection::TooLarge { bytes: 1, requests: 1 },
+            Rejection::Busy { reason: "another change".into() },
+            Rejection::Membership { reason: "it is no member".into() },
+            Rejection::Stalled,
+            Rejection::ProgressUnknown { node: NodeId(4) },
+        ]
+    }
+
+    #[test]
+    fn unknown_outcome_is_never_downgraded() {
+        for rejection in rejections() {
+            let mut attempts = Attempts::new(Retry::Idempotent);
+            attempts.record(Rejection::OutcomeUnknown).unwrap();
+            let reported = attempts.record(rejection.clone()).err().unwrap_or(attempts.last);
+            assert_eq!(reported, Rejection::OutcomeUnknown, "after: {rejection}");
+        }
+    }
+
+    #[test]
+    fn definite_rejection_is_reported() {
+        for rejection in rejections() {
+            let mut attempts = Attempts::new(Retry::AtMostOnce);
+            let reported = attempts.record(rejection.clone()).err().unwrap_or(attempts.last);
+            assert_eq!(reported, rejection);
+        }
+        let mut attempts = Attempts::new(Retry::AtMostOnce);
+        assert_eq!(attempts.record(Rejection::OutcomeUnknown), Err(Rejection::OutcomeUnknown), "must not be retried");
+    }
+}

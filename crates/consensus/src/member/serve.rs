@@ -1,0 +1,157 @@
+//! Handles messages from other members.
+
+use bytes::Bytes;
+use futures::future::try_join_all;
+use openraft::async_runtime::watch::WatchReceiver;
+use openraft::errors::RaftError;
+use runtime::blocking;
+use types::ErrorKind;
+
+use crate::ConsensusError;
+use crate::apply::snapshot_of;
+use crate::error::stopped;
+use crate::member::LocalMember;
+use crate::member::route::{LeaderRequest, LeaderResponse, ReadMode};
+use crate::net::message::{Message, Part, Response, decode_message, encode_response};
+use crate::raft::payload::EncodedRequests;
+use crate::raft::{AppendResponse, Rejection, Reply, TypeConfig, Vote, VoteRequest, VoteResponse, heartbeat};
+use crate::snapshot::Chunk;
+use crate::state::Manifest;
+
+impl LocalMember {
+    /// Handles one message and returns the encoded response.
+    pub async fn serve(&self, message: Bytes) -> Result<Bytes, ConsensusError> {
+        let response = match decode_message(self.options.node, &message)? {
+            Message::Append(request) => {
+                Response::Append(self.raft.append_entries(request).await.map_err(core_stopped)?)
+            }
+            Message::Vote(request) | Message::PreVote(request) if self.must_withhold_vote(&request) => {
+                Response::Vote(VoteResponse::new(self.raft.metrics().borrow_watched().vote, None, false))
+            }
+            Message::Vote(request) => Response::Vote(self.raft.vote(request).await.map_err(core_stopped)?),
+            Message::PreVote(request) => Response::Vote(self.raft.pre_vote(request).await.map_err(core_stopped)?),
+            Message::TransferLeader(request) => {
+                let response = self.raft.handle_transfer_leader(request).await;
+                Response::TransferLeader(response.map_err(|fatal| stopped(&fatal))?)
+            }
+            Message::Offer { vote, manifest } => self.handle_offer(vote, manifest).await?,
+            Message::Chunk { transfer, file, offset, crc, bytes } => {
+                self.handle_chunk(transfer, file as usize, offset, crc, bytes).await?
+            }
+            Message::Install { vote, transfer } => self.install(vote, transfer).await?,
+            Message::Propose { count, bytes } => self.propose_for(count as usize, bytes).await?,
+            Message::ReadIndex => self.read_index_for(ReadMode::Quorum).await?,
+            Message::ReadLeased => self.read_index_for(ReadMode::Lease).await?,
+            Message::Change(change) => {
+                Response::Changed(self.forwarded(&LeaderRequest::Change(change)).await?.map(drop))
+            }
+            Message::ProposeAll(parts) => self.propose_all(parts).await?,
+        };
+        Ok(encode_response(&response))
+    }
+
+    async fn propose_for(&self, count: usize, bytes: Bytes) -> Result<Response, ConsensusError> {
+        Ok(Response::Proposed(self.propose_part(proposal(count, bytes)?).await?))
+    }
+
+    /// Proposes several callers' requests and returns one reply per caller.
+    async fn propose_all(&self, parts: Vec<Part>) -> Result<Response, ConsensusError> {
+        if parts.len() > self.options.batching.entry_requests {
+            return Err(ConsensusError::Malformed { what: "proposal list" });
+        }
+        for Part { name, count, .. } in &parts {
+            // The RPC has its own request id, so log those of the original requests.
+            tracing::debug!(request = name.as_deref(), count, "received forwarded requests");
+        }
+        let parts = parts.into_iter().map(|part| proposal(part.count as usize, part.bytes));
+        let parts = parts.collect::<Result<Vec<_>, _>>()?;
+        let replies = try_join_all(parts.into_iter().map(|part| self.propose_part(part))).await?;
+        Ok(Response::ProposedAll(replies))
+    }
+
+    async fn propose_part(&self, requests: EncodedRequests) -> Result<Reply, ConsensusError> {
+        Ok(match self.forwarded(&LeaderRequest::Propose(requests)).await? {
+            Ok(LeaderResponse::Results(results)) => Ok(results),
+            other => Err(rejection_of(other)),
+        })
+    }
+
+    async fn read_index_for(&self, mode: ReadMode) -> Result<Response, ConsensusError> {
+        let index = match self.forwarded(&LeaderRequest::ReadIndex(mode)).await? {
+            Ok(LeaderResponse::Index(index)) => Ok(index),
+            other => Err(rejection_of(other)),
+        };
+        // The follower now waits for this commit, so send the notification immediately.
+        self.read_requested.send_replace(());
+        Ok(Response::ReadIndex(index))
+    }
+
+    /// Returns whether a leader's lease may still rely on this node from before its restart (see [`crate::read`]). A
+    /// leadership transfer gives up that lease.
+    fn must_withhold_vote(&self, request: &VoteRequest) -> bool {
+        !request.leadership_transfer && self.clock.now() < self.votes_from
+    }
+
+    async fn forwarded(&self, request: &LeaderRequest) -> Result<Result<LeaderResponse, Rejection>, ConsensusError> {
+        self.check_running()?;
+        Ok(self.run_forwarded(request).await)
+    }
+
+    async fn handle_offer(&self, vote: Vote, manifest: Manifest) -> Result<Response, ConsensusError> {
+        // The leader treats any response as an acknowledgement of its leadership, so check the vote first.
+        if let AppendResponse::HigherVote(higher) =
+            self.raft.append_entries(heartbeat(vote)).await.map_err(core_stopped)?
+        {
+            return Ok(Response::Installed(Some(higher)));
+        }
+        // Already installed; the earlier response was lost.
+        if manifest.position.is_none_or(|last| last.index < *self.applied_end.borrow()) {
+            return Ok(Response::Installed(Some(vote)));
+        }
+        let receiver = self.receiver.clone();
+        let offered = blocking(move || receiver.offer(manifest)).await;
+        if offered.as_ref().is_err_and(|error| error.kind() == ErrorKind::NoSpace) {
+            self.metrics.snapshots_rejected.inc();
+        }
+        let (transfer, have) = offered?;
+        Ok(Response::Offered { transfer, have })
+    }
+
+    async fn handle_chunk(
+        &self,
+        transfer: u64,
+        file: usize,
+        offset: u64,
+        crc: u32,
+        bytes: Bytes,
+    ) -> Result<Response, ConsensusError> {
+        let receiver = self.receiver.clone();
+        let accepted = blocking(move || receiver.chunk(&Chunk { transfer, file, offset, crc, bytes: &bytes })).await?;
+        Ok(Response::ChunkAccepted(accepted))
+    }
+
+    async fn install(&self, vote: Vote, transfer: u64) -> Result<Response, ConsensusError> {
+        let receiver = self.receiver.clone();
+        let Some(received) = blocking(move || receiver.finish(transfer)).await? else {
+            return Ok(Response::Installed(None));
+        };
+        let snapshot = snapshot_of(received)?;
+        let installed = self.raft.install_full_snapshot(vote, snapshot).await.map_err(|fatal| stopped(&fatal))?;
+        Ok(Response::Installed(Some(installed.vote)))
+    }
+}
+
+/// Validates forwarded requests, which enter the log without re-encoding.
+fn proposal(count: usize, bytes: Bytes) -> Result<EncodedRequests, ConsensusError> {
+    EncodedRequests::received(count, bytes).ok_or(ConsensusError::Malformed { what: "proposal" })
+}
+
+/// Returns the rejection; a response of the wrong type counts as an unknown outcome.
+fn rejection_of(response: Result<LeaderResponse, Rejection>) -> Rejection {
+    response.err().unwrap_or(Rejection::OutcomeUnknown)
+}
+
+/// These calls fail only if the core has stopped.
+fn core_stopped(error: RaftError<TypeConfig>) -> ConsensusError {
+    ConsensusError::Stopped { reason: error.to_string() }
+}

@@ -1,0 +1,267 @@
+//! Creation and startup of a member.
+
+use std::path::Path;
+use std::sync::Arc;
+
+use openraft::{Config, SnapshotPolicy};
+use runtime::{Clock, Files, Tasks, blocking};
+use tokio::sync::watch;
+use types::NodeId;
+
+use crate::apply::{Raft, StateMachine, apply_committed};
+use crate::error::stopped;
+use crate::leader::{LeaderTransfer, MembershipChanger, StallDetector};
+use crate::log::{LogDir, LogOptions, LogStore};
+use crate::member::LocalMember;
+use crate::member::monitor::monitor_core;
+use crate::member::purge::{Flush, LogPurger};
+use crate::metrics::{LogMetrics, Metrics};
+use crate::net::Network;
+use crate::propose;
+use crate::propose::ForwardSender;
+use crate::raft::BusyTimer;
+use crate::read::{Lease, ReadBatcher, leader_round};
+use crate::snapshot::{LaggingMembers, SnapshotCache, SnapshotReceiver};
+use crate::state::StateStore;
+use crate::{ConsensusError, Handle, Options, Timing, Transport};
+
+/// Maximum entries per replication message; the log limits their bytes.
+const MESSAGE_ENTRIES: u64 = 1024;
+/// Capacity of the Raft core's queue of votes, appends and reads. Proposals are limited earlier.
+const CORE_QUEUE: u64 = 4096;
+
+/// The services that a member needs from its process.
+#[derive(Clone)]
+pub struct Context {
+    /// The parent task group. A failure of the Raft core shuts down the process through it.
+    pub tasks: Tasks,
+    /// The time source.
+    pub clock: Clock,
+    /// The file system.
+    pub files: Files,
+    /// The metrics registry.
+    pub metrics: runtime::Metrics,
+    /// The connection to other members.
+    pub transport: Arc<dyn Transport>,
+}
+
+/// Creates a new member's empty log and then its marker. Blocks.
+///
+/// Call this before the node joins a group: from then on a missing log means that a vote may have been lost (rule P6).
+/// [`start`] rejects the remains of an interrupted call; remove them before retrying.
+///
+/// # Errors
+/// A log or marker already exists, or an I/O error occurred.
+pub fn create(options: &Options, files: &Files) -> Result<(), ConsensusError> {
+    for path in [&options.marker, &options.dir] {
+        if files.exists(path).map_err(crate::LogError::from)? {
+            return Err(ConsensusError::LogExists { path: path.clone() });
+        }
+    }
+    files.create_dirs(&options.dir).map_err(crate::LogError::from)?;
+    LogDir::new(&options.dir).create(files, options.node, options.segment_bytes)?;
+    write_marker(files, &options.marker, options.node)
+}
+
+/// Starts a member whose log was made by [`create`]: opens the log and state store, replays committed entries and joins
+/// the protocol.
+///
+/// A new node stays idle until it bootstraps a group ([`Handle::initialize`]) or a leader adds it.
+///
+/// # Errors
+/// The log or state store is corrupt, missing, or belongs to another node.
+pub async fn start(options: Options, context: Context) -> Result<Handle, ConsensusError> {
+    start_with_flush(options, context, |store| Arc::new(move || store.flush())).await
+}
+
+/// Like [`start`], with an injectable state store flush.
+pub(crate) async fn start_with_flush(
+    options: Options,
+    context: Context,
+    flush: impl FnOnce(StateStore) -> Flush,
+) -> Result<Handle, ConsensusError> {
+    let config = Arc::new(config(&options)?);
+    let context = Context { tasks: context.tasks.child("consensus"), ..context };
+    let (log_config, log_context) = (options.clone(), context.clone());
+    let (log, store) = blocking(move || open(&log_config, &log_context)).await?;
+    let Context { tasks, clock, files, metrics, transport } = context;
+    let metrics = Metrics::new(&metrics);
+    let Options { node, timing, retention, .. } = options;
+    let lagging = LaggingMembers::new(clock.clone(), retention.catch_up_timeout);
+    let (cache, applying) = (SnapshotCache::new(clock.clone()), BusyTimer::default());
+    let mut machine =
+        StateMachine::new(store.clone(), cache.clone(), clock.clone(), metrics.clone(), applying.clone())?;
+    apply_committed(&log, &mut machine).await?;
+    let applied_end = machine.applied_end.subscribe();
+    let (read_requested, read_requests) = watch::channel(());
+    let network = Network::new(&transport, timing, &clock, &metrics, read_requests, &lagging);
+    let raft = Raft::new(node.get(), config, network, log.clone(), machine).await.map_err(|fatal| stopped(&fatal))?;
+
+    let leader = monitor_core(&tasks, &raft);
+    let receiver = Arc::new(SnapshotReceiver::new(files, store.clone(), clock.clone(), options.reserve_bytes));
+    let purger = LogPurger {
+        retention,
+        raft: raft.clone(),
+        log: log.clone(),
+        flush: flush(store.clone()),
+        cache,
+        lagging,
+        receiver: Arc::clone(&receiver),
+        clock: clock.clone(),
+        requested: None,
+    };
+    purger.start(&tasks);
+    let leader_transfer = LeaderTransfer::new(node, raft.clone(), clock.clone(), tasks.clone(), timing);
+    StallDetector { leader_transfer: leader_transfer.clone(), log, applying, clock: clock.clone(), timing }
+        .start(&tasks);
+    let proposer = propose::start(&tasks, raft.clone(), clock.clone(), options.batching, metrics.clone());
+    let forwarder = ForwardSender::new(&options, &raft, &leader, &transport, &metrics).start(&tasks, &clock);
+    let leader_rounds = leader_rounds(&tasks, &raft, &clock, timing);
+    let changes = MembershipChanger::start(raft.clone(), &tasks, &clock, timing);
+    let lease = Lease::new(node, raft.clone(), clock.clone(), timing.election_min);
+    Ok(Handle::new(Arc::new(LocalMember {
+        votes_from: clock.now() + timing.election_min,
+        options,
+        clock,
+        tasks,
+        metrics,
+        transport,
+        raft,
+        leader,
+        store: store,
+        receiver,
+        proposer,
+        forwarder,
+        leader_rounds,
+        lease,
+        leader_transfer,
+        changes,
+        applied_end,
+        read_requested,
+    })))
+}
+
+/// The core times a round out after `election_max`. One that takes twice as long never reached the core, which must be
+/// blocked in a log write.
+fn leader_rounds(tasks: &Tasks, raft: &Raft, clock: &Clock, timing: Timing) -> ReadBatcher {
+    let raft = raft.clone();
+    ReadBatcher::start(tasks, "leader-reads", clock.clone(), timing.election_max * 2, move |_| {
+        let raft = raft.clone();
+        async move { leader_round(&raft).await }
+    })
+}
+
+/// Builds the openraft configuration.
+fn config(options: &Options) -> Result<Config, ConsensusError> {
+    let timing = &options.timing;
+    let milliseconds = |duration: std::time::Duration| u64::try_from(duration.as_millis()).unwrap_or(u64::MAX);
+    let config = Config {
+        cluster_name: "holdfast".to_owned(),
+        heartbeat_interval: milliseconds(timing.heartbeat),
+        election_timeout_min: milliseconds(timing.election_min),
+        election_timeout_max: milliseconds(timing.election_max),
+        install_snapshot_timeout: milliseconds(timing.snapshot_deadline),
+        max_payload_entries: MESSAGE_ENTRIES,
+        // Send a snapshot only if the entries a member needs were purged.
+        replication_lag_threshold: u64::MAX,
+        // `LogPurger` triggers snapshots and purges.
+        snapshot_policy: SnapshotPolicy::Never,
+        max_in_snapshot_log_to_keep: u64::MAX,
+        api_channel_size: Some(CORE_QUEUE),
+        enable_pre_vote: Some(true),
+        // A leader replicates entries before syncing them, so after a crash its followers may hold entries of its term
+        // that it lost. Resuming that term would reuse their log ids. Its commit index may also be stale.
+        enable_leader_restore: Some(false),
+        // Followers that hear a leader grant no votes, so a leader without a quorum pauses long enough for an election.
+        quorum_loss_probe_interval: Some(milliseconds(timing.election_max * 2)),
+        // A follower whose disk silently lost synced entries votes regardless, so repair it quickly. Otherwise openraft
+        // would send it nothing usable until the next term, or panic in a debug build.
+        allow_log_reversion: Some(true),
+        ..Config::default()
+    };
+    config.validate().map_err(|error| ConsensusError::Options { reason: error.to_string() })
+}
+
+/// Opens the log and the state store, creating the latter if needed. Blocks.
+fn open(options: &Options, context: &Context) -> Result<(LogStore, StateStore), ConsensusError> {
+    let Context { tasks, clock, files, metrics, .. } = context.clone();
+    let state = options.dir.join("state");
+    StateStore::free_space_for_log(&files, &state, options.reserve_bytes)?;
+    let log_options = LogOptions {
+        node: options.node,
+        segment_bytes: options.segment_bytes,
+        files,
+        clock,
+        tasks,
+        metrics: LogMetrics::new(&metrics),
+    };
+    let log = open_log(options, log_options)?;
+    let store = StateStore::open(&context.files, &state)?;
+    let applied = store.applied()?.position.map(|position| position.index);
+    check_committed(&log, applied, options)?;
+    match log.purged().map(|purged| purged.index) {
+        Some(purged) if applied.is_none_or(|applied| applied < purged) => {
+            Err(ConsensusError::StateBehindLog { node: options.node, applied, purged })
+        }
+        _ => Ok((log, store)),
+    }
+}
+
+/// Rejects a log that lost synced entries. The commit hint is written after its entries are synced, and committed
+/// entries are never truncated, so the hint is ahead only if the disk lost data.
+fn check_committed(log: &LogStore, applied: Option<u64>, options: &Options) -> Result<(), ConsensusError> {
+    let last = log.last().map(|last| last.index).max(applied);
+    match log.committed() {
+        Some(committed) if last.is_none_or(|last| last < committed.index) => {
+            let hint = LogDir::new(&options.dir).committed;
+            Err(ConsensusError::EntriesLost { last, committed: committed.index, hint })
+        }
+        _ => Ok(()),
+    }
+}
+
+/// Opens the log after checking it against the marker.
+///
+/// Both were created before the node could vote, so a member that lacks either may have lost a vote (rule P6).
+fn open_log(options: &Options, log_options: LogOptions) -> Result<LogStore, ConsensusError> {
+    let files = log_options.files.clone();
+    let dir = LogDir::new(&options.dir);
+    let missing = dir.missing(&files)?.map(Path::to_owned);
+    match read_marker(&files, &options.marker)? {
+        Some(found) if found != options.node => {
+            Err(ConsensusError::ForeignDir { node: options.node, found, marker: options.marker.clone() })
+        }
+        Some(node) => match missing {
+            Some(missing) => Err(ConsensusError::LogLost { node, missing }),
+            None => Ok(LogStore::open(&dir, log_options)?),
+        },
+        None => Err(match missing {
+            Some(missing) => ConsensusError::LogLost { node: options.node, missing },
+            None => ConsensusError::MarkerLost { marker: options.marker.clone() },
+        }),
+    }
+}
+
+const MARKER: &str = "this node has a Raft log; node ";
+
+fn read_marker(files: &Files, path: &Path) -> Result<Option<NodeId>, ConsensusError> {
+    let bytes = match files.read_durable(path) {
+        Err(error) if error.is_not_found() => return Ok(None),
+        other => other.map_err(crate::LogError::from)?,
+    };
+    let foreign = || crate::LogError::Foreign { path: path.to_owned(), what: "marker" };
+    Ok(Some(decode_marker(&bytes).ok_or_else(foreign)?))
+}
+
+fn write_marker(files: &Files, path: &Path, node: NodeId) -> Result<(), ConsensusError> {
+    Ok(files.write_atomic(path, encode_marker(node).as_bytes(), 0o600).map_err(crate::LogError::from)?)
+}
+
+pub(crate) fn encode_marker(node: NodeId) -> String {
+    format!("{MARKER}{node}\n")
+}
+
+/// Returns the node id in a marker file.
+pub(crate) fn decode_marker(bytes: &[u8]) -> Option<NodeId> {
+    std::str::from_utf8(bytes).ok()?.strip_prefix(MARKER)?.trim_end().parse().ok()
+}

@@ -1,0 +1,268 @@
+//! openraft's network traits over a [`Transport`], including the sending side of snapshot transfer.
+
+use std::future::Future;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::future::{BoxFuture, ready};
+use futures::stream::BoxStream;
+use futures::{FutureExt, Stream, StreamExt, stream};
+use openraft::errors::ReplicationClosed;
+use openraft::network::RPCOption;
+use openraft::raft::SnapshotResponse;
+use openraft::{BasicNode, OptionalSend, RaftNetworkFactory, RaftNetworkV2};
+use runtime::{Clock, blocking};
+use tokio::sync::watch;
+use types::NodeId;
+
+use crate::apply::{SharedCheckpoint, Snapshot};
+use crate::metrics::Metrics;
+use crate::net::message::{Message, Response, decode_response, encode_message};
+use crate::net::pipeline::{self, CommitDelay};
+use crate::options::Timing;
+use crate::raft::{
+    AppendRequest, AppendResponse, RpcError, StreamAppendResult, StreamingError, TransferRequest, TransferResponse,
+    TypeConfig, Unreachable, Vote, VoteRequest, VoteResponse, heartbeat,
+};
+use crate::snapshot::{CHUNK_BYTES, LaggingMembers};
+use crate::state::{Checkpoint, FileEntry};
+use crate::{MessageKind, Transport};
+
+/// Snapshot files sent concurrently, to hide latency.
+const FILES_IN_FLIGHT: usize = 4;
+/// The slowest supported link, 1 Mbit/s. A message's deadline is extended by its transfer time at this rate; otherwise
+/// an 8 MiB catch-up message could time out forever.
+const BYTES_PER_SECOND_MIN: u32 = 125_000;
+
+/// Creates clients for other members.
+#[derive(Clone)]
+pub(crate) struct Network {
+    transport: Arc<dyn Transport>,
+    timing: Timing,
+    clock: Clock,
+    metrics: Metrics,
+    /// Signalled when a follower requests a read index.
+    read_requested: watch::Receiver<()>,
+    lagging: LaggingMembers,
+}
+
+/// A client for one member.
+pub(crate) struct Peer {
+    network: Network,
+    node: NodeId,
+    address: String,
+    /// The channel for append requests; heartbeats have their own.
+    appends: MessageKind,
+}
+
+impl RaftNetworkFactory<TypeConfig> for Network {
+    type Network = Peer;
+
+    async fn new_client(&mut self, target: u64, node: &BasicNode) -> Peer {
+        self.peer(target, node, MessageKind::Replication)
+    }
+
+    async fn new_heartbeat_client(&mut self, target: u64, node: &BasicNode) -> Peer {
+        self.peer(target, node, MessageKind::Heartbeat)
+    }
+}
+
+impl Network {
+    pub fn new(
+        transport: &Arc<dyn Transport>,
+        timing: Timing,
+        clock: &Clock,
+        metrics: &Metrics,
+        read_requested: watch::Receiver<()>,
+        lagging: &LaggingMembers,
+    ) -> Self {
+        let (transport, lagging) = (Arc::clone(transport), lagging.clone());
+        Self { transport, timing, clock: clock.clone(), metrics: metrics.clone(), read_requested, lagging }
+    }
+
+    fn peer(&self, target: u64, node: &BasicNode, appends: MessageKind) -> Peer {
+        Peer { network: self.clone(), node: NodeId(target), address: node.addr.clone(), appends }
+    }
+}
+
+impl Peer {
+    /// Sends a message and extracts the expected response. Every failure maps to `Unreachable`, so openraft backs off.
+    async fn call<T>(
+        &self,
+        kind: MessageKind,
+        message: Message,
+        deadline: Duration,
+        expected: impl FnOnce(Response) -> Option<T>,
+    ) -> Result<T, Unreachable> {
+        let bytes = encode_message(self.node, &message);
+        let deadline = deadline + Duration::from_secs(bytes.len() as u64) / BYTES_PER_SECOND_MIN;
+        let sent = self.network.transport.send(self.node, &self.address, kind, bytes, deadline).await;
+        let response = decode_response(&sent.map_err(|error| Unreachable::new(&error))?);
+        let response = response.map_err(|error| Unreachable::new(&error))?;
+        expected(response)
+            .ok_or_else(|| Unreachable::from_string(format!("unexpected response from node {}", self.node)))
+    }
+
+    async fn append(&self, request: AppendRequest, option: &RPCOption) -> Result<AppendResponse, RpcError> {
+        // Only heartbeats use openraft's short timeout; replication requests can be large.
+        let deadline = match self.appends {
+            MessageKind::Heartbeat => option.soft_ttl(),
+            _ => self.network.timing.message_deadline,
+        };
+        let (carries_entries, started) = (!request.entries.is_empty(), self.network.clock.now());
+        let previous = request.prev_log_id.as_ref().map(|previous| previous.index);
+        let response = tokio::select! {
+            biased;
+            response = self.call(self.appends, Message::Append(request), deadline, append_response) => response?,
+            // Heartbeats are never abandoned.
+            () = self.network.lagging.abandoned(previous), if self.appends == MessageKind::Replication => {
+                return Err(Unreachable::from_string("replication abandoned: the log exceeds its size limit").into());
+            }
+        };
+        if carries_entries {
+            let took = self.network.clock.now().saturating_duration_since(started);
+            self.network.metrics.replication_seconds.observe(took.as_secs_f64());
+        }
+        Ok(response)
+    }
+
+    /// Sends a heartbeat and waits for the response.
+    async fn probe(&self, vote: Vote) -> Result<AppendResponse, Unreachable> {
+        let deadline = self.network.timing.message_deadline;
+        self.call(MessageKind::Heartbeat, Message::Append(heartbeat(vote)), deadline, append_response).await
+    }
+
+    async fn send_snapshot(&self, vote: Vote, checkpoint: &Arc<Checkpoint>) -> Result<Vote, Unreachable> {
+        // openraft retries while a member is offline. Probe first, to avoid retaining the log and hashing files for it.
+        if let AppendResponse::HigherVote(higher) = self.probe(vote).await? {
+            return Ok(higher);
+        }
+        let mut guard =
+            self.network.lagging.begin_transfer(self.node, checkpoint.position().map_or(0, |last| last.index));
+        let described = Arc::clone(checkpoint);
+        let manifest =
+            blocking(move || described.manifest().cloned()).await.map_err(|error| Unreachable::new(&error))?;
+        let offer = Message::Offer { vote, manifest: manifest.clone() };
+        let response = self.call_snapshot(offer).await?;
+        guard.mark_accepted();
+        checkpoint.mark_used();
+        let (transfer, have) = match response {
+            Response::Offered { transfer, have } => (transfer, have),
+            // The member has a higher vote or already has this state.
+            Response::Installed(Some(vote)) => return Ok(vote),
+            _ => return Err(Unreachable::from_string("unexpected response to a snapshot offer")),
+        };
+        let mut files = Vec::new();
+        for (number, (entry, have)) in (0..).zip(manifest.files.iter().zip(have)) {
+            files.push(self.send_file(checkpoint, entry, transfer, number, have).boxed());
+        }
+        let mut files = stream::iter(files).buffer_unordered(FILES_IN_FLIGHT);
+        while let Some(sent) = files.next().await {
+            sent?;
+        }
+        match self.call_snapshot(Message::Install { vote, transfer }).await? {
+            Response::Installed(Some(vote)) => {
+                self.network.metrics.snapshots_sent.inc();
+                Ok(vote)
+            }
+            _ => Err(Unreachable::from_string("snapshot was not installed and must be offered again")),
+        }
+    }
+
+    /// Sends a file from offset `have`, one chunk at a time, because chunks must arrive in order.
+    async fn send_file(
+        &self,
+        checkpoint: &Checkpoint,
+        entry: &FileEntry,
+        transfer: u64,
+        number: u64,
+        have: u64,
+    ) -> Result<(), Unreachable> {
+        let file = checkpoint.open_file(&entry.name).map_err(|error| Unreachable::new(&error))?;
+        let mut offset = have;
+        while offset < entry.length {
+            let (file, length) = (file.clone(), CHUNK_BYTES.min(entry.length - offset));
+            let read = blocking(move || file.read_exact_at(offset, length as usize)).await;
+            let bytes = Bytes::from(read.map_err(|error| Unreachable::new(&error))?);
+            let crc = crc32fast::hash(&bytes);
+            let chunk = Message::Chunk { transfer, file: number, offset, crc, bytes };
+            self.network.metrics.snapshot_bytes.inc_by(length);
+            match self.call_snapshot(chunk).await? {
+                Response::ChunkAccepted(true) => {
+                    offset += length;
+                    checkpoint.mark_used();
+                }
+                _ => {
+                    checkpoint.record_rejection(entry, offset + length);
+                    return Err(Unreachable::from_string(
+                        "snapshot transfer was interrupted and must be offered again",
+                    ));
+                }
+            }
+        }
+        Ok(())
+    }
+
+    async fn call_snapshot(&self, message: Message) -> Result<Response, Unreachable> {
+        self.call(MessageKind::Snapshot, message, self.network.timing.snapshot_deadline, Some).await
+    }
+}
+
+fn append_response(response: Response) -> Option<AppendResponse> {
+    if let Response::Append(response) = response { Some(response) } else { None }
+}
+
+impl RaftNetworkV2<TypeConfig> for Peer {
+    type SnapshotData = SharedCheckpoint;
+
+    async fn append_entries(&mut self, rpc: AppendRequest, option: RPCOption) -> Result<AppendResponse, RpcError> {
+        self.append(rpc, &option).await
+    }
+
+    fn stream_append<'s, S>(
+        &'s mut self,
+        input: S,
+        option: RPCOption,
+    ) -> BoxFuture<'s, Result<BoxStream<'s, Result<StreamAppendResult, RpcError>>, RpcError>>
+    where
+        S: Stream<Item = AppendRequest> + OptionalSend + Unpin + 'static,
+    {
+        let peer = &*self;
+        let delay = CommitDelay::new(self.network.clock.clone(), self.network.read_requested.clone());
+        let responses = pipeline::responses(input, delay, move |request| {
+            let option = option.clone();
+            async move { peer.append(request, &option).await }.boxed()
+        });
+        ready(Ok(responses.boxed())).boxed()
+    }
+
+    async fn vote(&mut self, rpc: VoteRequest, option: RPCOption) -> Result<VoteResponse, RpcError> {
+        let expected = |response| if let Response::Vote(response) = response { Some(response) } else { None };
+        Ok(self.call(MessageKind::Heartbeat, Message::Vote(rpc), option.soft_ttl(), expected).await?)
+    }
+
+    async fn pre_vote(&mut self, rpc: VoteRequest, option: RPCOption) -> Result<VoteResponse, RpcError> {
+        let expected = |response| if let Response::Vote(response) = response { Some(response) } else { None };
+        Ok(self.call(MessageKind::Heartbeat, Message::PreVote(rpc), option.soft_ttl(), expected).await?)
+    }
+
+    async fn full_snapshot(
+        &mut self,
+        vote: Vote,
+        snapshot: Snapshot,
+        cancel: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
+        _option: RPCOption,
+    ) -> Result<SnapshotResponse<TypeConfig>, StreamingError> {
+        tokio::select! {
+            biased;
+            closed = cancel => Err(StreamingError::Closed(closed)),
+            sent = self.send_snapshot(vote, &snapshot.snapshot) => Ok(SnapshotResponse::new(sent?)),
+        }
+    }
+
+    async fn transfer_leader(&mut self, req: TransferRequest, option: RPCOption) -> Result<TransferResponse, RpcError> {
+        let expected = |response| if let Response::TransferLeader(response) = response { Some(response) } else { None };
+        Ok(self.call(MessageKind::Heartbeat, Message::TransferLeader(req), option.soft_ttl(), expected).await?)
+    }
+}

@@ -1,0 +1,147 @@
+//! The wire format between members: a version byte, the recipient's id and a postcard body.
+//!
+//! Messages embed openraft types, so an openraft upgrade that changes their encoding needs a new version.
+
+use bytes::Bytes;
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use types::NodeId;
+
+use crate::ConsensusError;
+use crate::raft::{
+    AppendRequest, AppendResponse, Change, Rejection, Reply, TransferRequest, TransferResponse, Vote, VoteRequest,
+    VoteResponse,
+};
+use crate::state::Manifest;
+
+pub(crate) const VERSION: u8 = 4;
+
+/// A request from one member to another.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) enum Message {
+    Append(AppendRequest),
+    Vote(VoteRequest),
+    PreVote(VoteRequest),
+    TransferLeader(TransferRequest),
+    /// Offers a snapshot.
+    Offer {
+        vote: Vote,
+        manifest: Manifest,
+    },
+    /// Carries part of a snapshot file.
+    Chunk {
+        transfer: u64,
+        file: u64,
+        offset: u64,
+        crc: u32,
+        bytes: Bytes,
+    },
+    /// Asks the recipient to install a fully transferred snapshot.
+    Install {
+        vote: Vote,
+        transfer: u64,
+    },
+    /// Forwards one caller's encoded requests to the leader.
+    Propose {
+        count: u64,
+        bytes: Bytes,
+    },
+    /// Requests a read index, confirmed by a quorum round.
+    ReadIndex,
+    /// Forwards a membership change to the leader.
+    Change(Change),
+    /// Requests a read index, using the leader's lease if it is valid.
+    ReadLeased,
+    /// Forwards several callers' requests to the leader.
+    ProposeAll(Vec<Part>),
+}
+
+/// One caller's requests within [`Message::ProposeAll`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Part {
+    /// The client's request id, for tracing.
+    pub name: Option<String>,
+    /// The number of requests.
+    pub count: u64,
+    /// The encoded requests.
+    pub bytes: Bytes,
+}
+
+/// The response to a [`Message`].
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) enum Response {
+    Append(AppendResponse),
+    Vote(VoteResponse),
+    TransferLeader(TransferResponse),
+    /// The transfer id, and the bytes of each file already received.
+    Offered {
+        transfer: u64,
+        have: Vec<u64>,
+    },
+    /// False if the chunk was unexpected or completed a file with the wrong digest. The leader must then offer again.
+    ChunkAccepted(bool),
+    /// The recipient's vote after installing the snapshot or finding it unnecessary; `None` if the transfer is
+    /// incomplete.
+    Installed(Option<Vote>),
+    Proposed(Reply),
+    ReadIndex(Result<u64, Rejection>),
+    Changed(Result<(), Rejection>),
+    /// One reply per [`Part`].
+    ProposedAll(Vec<Reply>),
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+struct Envelope<M> {
+    to: u64,
+    message: M,
+}
+
+pub(crate) fn encode_message(to: NodeId, message: &Message) -> Bytes {
+    encode(&Envelope { to: to.get(), message })
+}
+
+/// Decodes a message and checks that it is addressed to `node`.
+pub(crate) fn decode_message(node: NodeId, bytes: &[u8]) -> Result<Message, ConsensusError> {
+    let Envelope { to, message } = decode::<Envelope<Message>>(bytes, "member")?;
+    if to == node.get() { Ok(message) } else { Err(ConsensusError::WrongNode { to: NodeId(to), node }) }
+}
+
+pub(crate) fn encode_response(response: &Response) -> Bytes {
+    encode(response)
+}
+
+pub(crate) fn decode_response(bytes: &[u8]) -> Result<Response, ConsensusError> {
+    decode(bytes, "response")
+}
+
+fn encode(value: &impl Serialize) -> Bytes {
+    postcard::to_extend(value, vec![VERSION]).expect("plain values always encode").into()
+}
+
+fn decode<T: DeserializeOwned>(bytes: &[u8], what: &'static str) -> Result<T, ConsensusError> {
+    match bytes.split_first() {
+        Some((&VERSION, body)) => postcard::from_bytes(body).map_err(|_| ConsensusError::Malformed { what }),
+        Some((&version, _)) => Err(ConsensusError::UnknownVersion { version }),
+        None => Err(ConsensusError::Malformed { what }),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn rejects_message_for_another_node() {
+        let bytes = encode_message(NodeId(2), &Message::ReadIndex);
+        assert!(matches!(decode_message(NodeId(2), &bytes), Ok(Message::ReadIndex)));
+        let wrong = decode_message(NodeId(3), &bytes);
+        assert!(matches!(wrong, Err(ConsensusError::WrongNode { to: NodeId(2), node: NodeId(3) })));
+    }
+
+    #[test]
+    fn invalid_bytes_return_typed_errors() {
+        assert!(matches!(decode_message(NodeId(1), &[]), Err(ConsensusError::Malformed { .. })));
+        assert!(matches!(decode_message(NodeId(1), &[9, 1]), Err(ConsensusError::UnknownVersion { version: 9 })));
+        assert!(matches!(decode_response(&[VERSION, 200, 200]), Err(ConsensusError::Malformed { .. })));
+    }
+}

@@ -1,0 +1,13 @@
+//! Communication between members: the [`Transport`] interface, the wire messages and openraft's network client.
+//!
+//! Incoming messages are handled by [`crate::Handle::serve`].
+
+mod client;
+pub(crate) mod message;
+mod pipeline;
+mod transport;
+
+pub(crate) use client::Network;
+#[cfg(test)]
+pub(crate) use transport::NoPeers;
+pub use transport::{MessageKind, Transport, TransportError};

@@ -1,0 +1,360 @@
+//! The append stream to one follower, which coalesces commit notifications.
+//!
+//! openraft announces each commit in an empty append request unless it has entries to send. Any later request carries
+//! the same information, so the notification is held for up to [`COMMIT_WAIT`]. For a single writer this halves the
+//! number of messages. It is sent immediately when a follower requests a read index, because that follower is about to
+//! wait for the commit.
+//!
+//! Entries do not wait for the response to an empty request: reordering is harmless, since a follower never moves its
+//! log or commit index back for one. Requests with entries are sent one at a time, to keep them in order. At most
+//! [`COMMITS_MAX`] requests are in flight.
+//!
+//! A successful response is passed to openraft only if no newer request has been accepted, so that it cannot be
+//! mistaken for a response to the newer one.
+
+use std::time::Duration;
+
+use futures::future::{BoxFuture, pending};
+use futures::stream::{self, FuturesOrdered};
+use futures::{FutureExt, Stream, StreamExt};
+use openraft::entry::RaftEntry;
+use runtime::Clock;
+use tokio::sync::watch;
+
+use crate::raft::{AppendRequest, AppendResponse, RpcError, StreamAppendResult};
+
+/// Maximum requests in flight, so that they do not pile up for an unresponsive follower.
+const COMMITS_MAX: usize = 4;
+/// Several round trips of a single writer, but much less than a heartbeat.
+const COMMIT_WAIT: Duration = Duration::from_millis(5);
+
+/// The outcome of one request.
+struct Completion {
+    /// The value of `accepted` when the request was sent.
+    number: u64,
+    carried_entries: bool,
+    result: Result<StreamAppendResult, RpcError>,
+    /// Whether later requests are still valid.
+    can_continue: bool,
+}
+
+struct Pipeline<'s, S, F> {
+    input: S,
+    send: F,
+    calls: FuturesOrdered<BoxFuture<'s, Completion>>,
+    /// The number of requests read from the input.
+    accepted: u64,
+    /// A delayed commit notification.
+    held: Option<AppendRequest>,
+    delay: CommitDelay,
+    entries_in_flight: bool,
+    ended: bool,
+}
+
+/// Decides when a delayed commit notification must be sent.
+pub(crate) struct CommitDelay {
+    clock: Clock,
+    /// Signalled when a follower requests a read index.
+    read_requested: watch::Receiver<()>,
+    /// Not reset until it fires, to avoid registering a timer for every entry.
+    timer: Option<BoxFuture<'static, ()>>,
+}
+
+impl CommitDelay {
+    pub fn new(clock: Clock, read_requested: watch::Receiver<()>) -> Self {
+        Self { clock, read_requested, timer: None }
+    }
+
+    /// Waits for the timer or a read index request.
+    async fn elapsed(&mut self) {
+        let timer = self.timer.get_or_insert_with(|| {
+            let clock = self.clock.clone();
+            async move { clock.sleep(COMMIT_WAIT).await }.boxed()
+        });
+        let read_requested = async {
+            // The sender is dropped at shutdown.
+            if self.read_requested.changed().await.is_err() {
+                pending().await
+            }
+        };
+        tokio::select! {
+            () = timer => self.timer = None,
+            () = read_requested => {}
+        }
+    }
+}
+
+/// Sends the requests and yields the responses in order, ending after the first failure.
+pub(crate) fn responses<'s, S, F>(
+    input: S,
+    delay: CommitDelay,
+    send: F,
+) -> impl Stream<Item = Result<StreamAppendResult, RpcError>> + Send + 's
+where
+    S: Stream<Item = AppendRequest> + Send + Unpin + 's,
+    F: Fn(AppendRequest) -> BoxFuture<'s, Result<AppendResponse, RpcError>> + Send + 's,
+{
+    let calls = FuturesOrdered::new();
+    let pipeline =
+        Pipeline { input, send, calls, accepted: 0, held: None, delay, entries_in_flight: false, ended: false };
+    stream::unfold(pipeline, |mut pipeline| async move { Some((pipeline.next().await?, pipeline)) })
+}
+
+impl<'s, S, F> Pipeline<'s, S, F>
+where
+    S: Stream<Item = AppendRequest> + Send + Unpin,
+    F: Fn(AppendRequest) -> BoxFuture<'s, Result<AppendResponse, RpcError>> + Send + 's,
+{
+    async fn next(&mut self) -> Option<Result<StreamAppendResult, RpcError>> {
+        loop {
+            let can_send = !self.ended && !self.entries_in_flight && self.calls.len() < COMMITS_MAX;
+            tokio::select! {
+                biased;
+                Some(completion) = self.calls.next(), if !self.calls.is_empty() => {
+                    if let Some(result) = self.complete(completion) {
+                        return Some(result);
+                    }
+                }
+                request = self.input.next(), if can_send => self.accept(request),
+                () = self.delay.elapsed(), if self.held.is_some() => self.send_held(),
+                else => return None,
+            }
+        }
+    }
+
+    /// Sends a request with entries, which supersedes any held notification, or holds an empty one.
+    fn accept(&mut self, request: Option<AppendRequest>) {
+        self.accepted += u64::from(request.is_some());
+        match request {
+            Some(request) if request.entries.is_empty() => self.held = Some(request),
+            Some(request) => {
+                self.held = None;
+                self.send(request);
+            }
+            None => {
+                self.ended = true;
+                self.send_held();
+            }
+        }
+    }
+
+    fn send_held(&mut self) {
+        if let Some(commit) = self.held.take() {
+            self.send(commit);
+        }
+    }
+
+    fn send(&mut self, request: AppendRequest) {
+        let (number, carried_entries) = (self.accepted, !request.entries.is_empty());
+        self.entries_in_flight |= carried_entries;
+        let previous = request.prev_log_id;
+        let last = request.entries.last().map(|entry| entry.log_id()).or(previous);
+        let sent = (self.send)(request);
+        self.calls.push_back(Box::pin(async move {
+            match sent.await {
+                Ok(response) => {
+                    let fully_matched =
+                        !matches!(&response, AppendResponse::PartialSuccess(reached) if *reached != last);
+                    let result = response.into_stream_result(previous, last);
+                    Completion {
+                        number,
+                        carried_entries,
+                        can_continue: fully_matched && result.is_ok(),
+                        result: Ok(result),
+                    }
+                }
+                Err(error) => Completion { number, carried_entries, can_continue: false, result: Err(error) },
+            }
+        }));
+    }
+
+    /// Suppresses a success unless it is for the newest request. openraft timestamps an acknowledgement with the newest
+    /// request that ends at the same index, and leases and reads depend on that time (rule P4).
+    fn complete(&mut self, completion: Completion) -> Option<Result<StreamAppendResult, RpcError>> {
+        self.entries_in_flight &= !completion.carried_entries;
+        if !completion.can_continue {
+            self.ended = true;
+            self.held = None;
+            self.calls.clear();
+            return Some(completion.result);
+        }
+        (completion.number == self.accepted).then_some(completion.result)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::atomic::{AtomicUsize, Ordering};
+
+    use futures::SinkExt;
+    use futures::channel::mpsc;
+    use tokio::sync::Notify;
+
+    use super::*;
+    use crate::raft::position::Position;
+    use crate::raft::{Entry, EntryPayload, LeaderId, LogId, Unreachable, Vote};
+
+    fn id(index: u64) -> LogId {
+        Position { term: 1, leader: 1, index }.into()
+    }
+
+    /// Builds a request with `entries` entries after `previous`.
+    fn append(previous: u64, entries: u64) -> AppendRequest {
+        let entry = |index| Entry::new(id(index), EntryPayload::Blank);
+        AppendRequest {
+            vote: Vote { leader_id: LeaderId { term: 1, node_id: 1 }, committed: true },
+            prev_log_id: Some(id(previous)),
+            entries: (previous + 1..=previous + entries).map(entry).collect(),
+            leader_commit: Some(id(previous)),
+        }
+    }
+
+    fn delay() -> (watch::Sender<()>, CommitDelay) {
+        let (read_requests, read_requested) = watch::channel(());
+        (read_requests, CommitDelay::new(Clock::real(), read_requested))
+    }
+
+    async fn collect(responses: impl Stream<Item = Result<StreamAppendResult, RpcError>>) -> Vec<Option<u64>> {
+        let index = |response: Result<StreamAppendResult, RpcError>| response.ok()?.ok()?.map(|reached| reached.index);
+        let responses = responses.map(index).collect();
+        Clock::real().timeout(Duration::from_secs(60), responses).await.unwrap()
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn commit_is_coalesced_with_following_entries() {
+        let sent = AtomicUsize::new(0);
+        let (_read_requests, delay) = delay();
+        let requests = stream::iter([append(7, 0), append(7, 0), append(7, 2)]);
+        let responses = responses(requests, delay, |_| {
+            sent.fetch_add(1, Ordering::SeqCst);
+            async { Ok(AppendResponse::Success) }.boxed()
+        });
+        assert_eq!(collect(responses).await, [Some(9)]);
+        assert_eq!(sent.load(Ordering::SeqCst), 1, "one message");
+    }
+
+    /// Measures the delay of a commit notification that no entries follow.
+    async fn commit_delay(trigger: impl FnOnce(&watch::Sender<()>)) -> Duration {
+        let (read_requests, delay) = delay();
+        let (mut sender, requests) = mpsc::channel(1);
+        sender.send(append(7, 0)).await.unwrap();
+        let mut responses = Box::pin(responses(requests, delay, |_| async { Ok(AppendResponse::Success) }.boxed()));
+        trigger(&read_requests);
+        let (clock, started) = (Clock::real(), Clock::real().now());
+        assert!(responses.next().await.is_some(), "sent while the input is still open");
+        clock.now() - started
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn commit_is_sent_after_delay_or_on_read() {
+        let waited = commit_delay(|_| {}).await;
+        assert!((COMMIT_WAIT..2 * COMMIT_WAIT).contains(&waited), "{waited:?}");
+        assert_eq!(commit_delay(|read_requests| read_requests.send_replace(())).await, Duration::ZERO);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn commit_is_sent_immediately_at_end_of_input() {
+        let (_read_requests, delay) = delay();
+        let started = Clock::real().now();
+        let responses =
+            responses(stream::iter([append(7, 0)]), delay, |_| async { Ok(AppendResponse::Success) }.boxed());
+        assert_eq!(collect(responses).await, [Some(7)]);
+        assert_eq!(Clock::real().now() - started, Duration::ZERO);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn entries_do_not_wait_for_commit_response() {
+        let (entries_sent, commit_sent) = (Notify::new(), Notify::new());
+        let (_read_requests, delay) = delay();
+        let (mut sender, requests) = mpsc::channel(1);
+        let responses = responses(requests, delay, |request| {
+            let (entries_sent, commit_sent) = (&entries_sent, &commit_sent);
+            async move {
+                if request.entries.is_empty() {
+                    commit_sent.notify_one();
+                    entries_sent.notified().await;
+                } else {
+                    entries_sent.notify_one();
+                }
+                Ok(AppendResponse::Success)
+            }
+            .boxed()
+        });
+        let sending = async {
+            sender.send(append(7, 0)).await.unwrap();
+            commit_sent.notified().await;
+            sender.send(append(7, 2)).await.unwrap();
+            drop(sender);
+        };
+        let (completion, ()) = tokio::join!(collect(responses), sending);
+        assert_eq!(completion, [Some(9)], "the newest response covers both");
+    }
+
+    /// Otherwise a deposed leader could take an old response as confirmation of a notification it has not yet sent.
+    #[tokio::test(start_paused = true)]
+    async fn response_is_suppressed_while_newer_request_is_held() {
+        let (_read_requests, delay) = delay();
+        let (mut sender, requests) = mpsc::channel(2);
+        let (sent, held_back) = (AtomicUsize::new(0), Notify::new());
+        let mut responses = Box::pin(responses(requests, delay, |_| {
+            let number = sent.fetch_add(1, Ordering::SeqCst);
+            let held_back = &held_back;
+            async move {
+                if number == 0 {
+                    held_back.notified().await;
+                }
+                Ok(AppendResponse::Success)
+            }
+            .boxed()
+        }));
+        sender.send(append(7, 0)).await.unwrap();
+        assert!(responses.next().now_or_never().is_none(), "no response yet");
+        let clock = Clock::real();
+        assert!(clock.timeout(2 * COMMIT_WAIT, responses.next()).await.is_err(), "the first is in flight");
+        sender.send(append(7, 0)).await.unwrap();
+        assert!(responses.next().now_or_never().is_none(), "the second is held");
+        held_back.notify_one();
+        assert!(responses.next().now_or_never().is_none(), "the first response is suppressed");
+        assert_eq!(sent.load(Ordering::SeqCst), 1);
+        assert!(responses.next().await.is_some(), "the second response is delivered");
+        assert_eq!(sent.load(Ordering::SeqCst), 2);
+    }
+
+    #[tokio::test]
+    async fn one_request_with_entries_in_flight() {
+        let in_flight = AtomicUsize::new(0);
+        let (_read_requests, delay) = delay();
+        let requests = stream::iter([append(0, 1), append(1, 1), append(2, 0), append(2, 1)]);
+        let responses = responses(requests, delay, |request| {
+            let in_flight = &in_flight;
+            async move {
+                let entries = usize::from(!request.entries.is_empty());
+                assert_eq!(in_flight.fetch_add(entries, Ordering::SeqCst) * entries, 0, "two requests with entries");
+                tokio::task::yield_now().await;
+                in_flight.fetch_sub(entries, Ordering::SeqCst);
+                Ok(AppendResponse::Success)
+            }
+            .boxed()
+        });
+        assert_eq!(collect(responses).await, [Some(1), Some(2), Some(3)]);
+    }
+
+    #[tokio::test]
+    async fn stream_ends_after_first_failure() {
+        for failure in [
+            Ok(AppendResponse::Conflict),
+            Ok(AppendResponse::PartialSuccess(Some(id(4)))),
+            Err(Unreachable::from_string("partitioned").into()),
+        ] {
+            let (_read_requests, delay) = delay();
+            let requests = stream::iter([append(2, 1), append(3, 2), append(5, 0), append(5, 1)]);
+            let reached = failure.as_ref().ok().filter(|failure| !failure.is_conflict()).map(|_| 4);
+            let responses = responses(requests, delay, |request: AppendRequest| {
+                let failure = failure.clone();
+                let second = request.prev_log_id == Some(id(3));
+                async move { if second { failure } else { Ok(AppendResponse::Success) } }.boxed()
+            });
+            assert_eq!(collect(responses).await, [Some(3), reached]);
+        }
+    }
+}

@@ -1,0 +1,32 @@
+//! A timer for stall detection.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::{Mutex, MutexGuard};
+use tokio::time::Instant;
+
+/// Measures how long the current operation has been running. Clones share the state.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct BusyTimer {
+    started: Arc<Mutex<Option<Instant>>>,
+}
+
+impl BusyTimer {
+    pub fn begin(&self, now: Instant) {
+        *self.started() = Some(now);
+    }
+
+    pub fn end(&self) {
+        *self.started() = None;
+    }
+
+    /// Returns the duration of the current operation, or zero when idle.
+    pub fn elapsed(&self, now: Instant) -> Duration {
+        self.started().map_or(Duration::ZERO, |started| now.saturating_duration_since(started))
+    }
+
+    fn started(&self) -> MutexGuard<'_, Option<Instant>> {
+        self.started.lock()
+    }
+}

@@ -1,0 +1,128 @@
+//! Lease reads, which skip the quorum round (rule P4).
+//!
+//! A voter that has heard from its leader grants no other vote for an election timeout. The leader therefore knows that
+//! it is the only one for that long after *sending* a message that a majority acknowledged. openraft tracks these times
+//! and withholds votes. This module and the message server close the remaining gaps:
+//!
+//! - A restarted voter forgets the last heartbeat, so it grants no vote for the minimum election timeout after startup.
+//!   openraft does not campaign earlier either.
+//! - The monotonic clock stops during a machine suspend, so a suspend invalidates earlier acknowledgements. This is
+//!   checked before and after obtaining the read index.
+//! - Clocks drift, so the lease lasts only 4/5 of the minimum election timeout.
+//! - A leader that is no longer a voter has no lease, because its successor need not wait.
+//!
+//! A leader stops serving lease reads when it starts a leadership transfer or learns of another leader.
+//!
+//! # Limits
+//!
+//! A hypervisor pause that stops all clocks cannot be detected. If another leader is elected during the pause, lease
+//! reads can miss its writes for the remainder of the lease. Use them only for data that clients cache anyway.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use openraft::LinearizerOption;
+use openraft::async_runtime::watch::WatchReceiver;
+use openraft::errors::{LinearizableReadError, RaftError};
+use parking_lot::Mutex;
+use runtime::Clock;
+use tokio::time::Instant;
+use types::NodeId;
+
+use crate::apply::Raft;
+use crate::raft::{Rejection, not_leader};
+
+/// Smaller differences are noise from reading two clocks in sequence.
+const TOLERANCE: Duration = Duration::from_millis(50);
+
+/// This node's leader lease; cheap to clone.
+#[derive(Clone)]
+pub(crate) struct Lease {
+    node: NodeId,
+    raft: Raft,
+    clock: Clock,
+    length: Duration,
+    detector: Arc<SuspendDetector>,
+}
+
+impl Lease {
+    pub fn new(node: NodeId, raft: Raft, clock: Clock, election_min: Duration) -> Self {
+        let detector = Arc::new(SuspendDetector::new(&clock));
+        Self { node, raft, clock, length: election_min * 4 / 5, detector }
+    }
+
+    /// Returns the read index, or `None` if the lease is not valid and a quorum round is needed.
+    pub async fn index(&self) -> Result<Option<u64>, Rejection> {
+        let awake = self.detector.awake_for(&self.clock);
+        let age_max = self.length.min(awake);
+        if age_max.is_zero() || !self.is_voter() {
+            return Ok(None);
+        }
+        let option = LinearizerOption::new(Some(age_max), false).with_wait_timeout(Duration::ZERO);
+        let index = match self.raft.get_read_linearizer(option).await {
+            Ok(linearizer) => linearizer.read_log_id().index(),
+            Err(RaftError::APIError(LinearizableReadError::ForwardToLeader(forward))) => {
+                return Err(not_leader(forward.leader_id));
+            }
+            Err(RaftError::APIError(LinearizableReadError::QuorumNotEnough(_))) => return Ok(None),
+            Err(RaftError::Fatal(_)) => return Err(Rejection::NotLeader { leader: None }),
+        };
+        let still_valid = self.detector.awake_for(&self.clock) >= awake && self.is_voter();
+        Ok(still_valid.then_some(index))
+    }
+
+    fn is_voter(&self) -> bool {
+        let metrics = self.raft.metrics();
+        let metrics = metrics.borrow_watched();
+        metrics.membership_config.membership().voter_ids().any(|voter| voter == self.node.get())
+    }
+}
+
+/// Detects machine suspends.
+struct SuspendDetector {
+    last: Mutex<LastSuspend>,
+}
+
+struct LastSuspend {
+    suspended: Duration,
+    /// When a suspend was last detected, or when tracking began.
+    at: Instant,
+}
+
+impl SuspendDetector {
+    fn new(clock: &Clock) -> Self {
+        Self { last: Mutex::new(LastSuspend { suspended: clock.suspended(), at: clock.now() }) }
+    }
+
+    /// Returns the monotonic time since the last detected suspend.
+    fn awake_for(&self, clock: &Clock) -> Duration {
+        let (suspended, now) = (clock.suspended(), clock.now());
+        let mut last = self.last.lock();
+        if suspended > last.suspended + TOLERANCE {
+            *last = LastSuspend { suspended, at: now };
+        }
+        now.saturating_duration_since(last.at)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use runtime::WallTime;
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn suspend_resets_awake_time() {
+        let clock = Clock::simulated(WallTime::default());
+        let detector = SuspendDetector::new(&clock);
+        let second = Duration::from_secs(1);
+        clock.sleep(second).await;
+        assert_eq!(detector.awake_for(&clock), second);
+        clock.suspend(TOLERANCE);
+        assert_eq!(detector.awake_for(&clock), second, "within the tolerance");
+        clock.suspend(Duration::from_secs(3600));
+        assert_eq!(detector.awake_for(&clock), Duration::ZERO);
+        clock.sleep(second).await;
+        assert_eq!(detector.awake_for(&clock), second);
+    }
+}

@@ -1,0 +1,190 @@
+//! Lagging members: full disks, slow links, and their effect on log retention.
+
+use std::time::Duration;
+
+use consensus::Retention;
+use runtime::Clock;
+use types::{Change, Content, NodeId, Operation, Request};
+
+use crate::fixture::{
+    Net, Node, Setup, TIMEOUT, assert_converged, create, create_file, group_with_lagging_member, start_three,
+};
+
+/// Retains almost no log.
+fn short_retention() -> Setup {
+    let retention =
+        Retention { keep_entries: 5, purge_entries: 5, period: Duration::from_millis(20), ..Retention::default() };
+    Setup { retention, segment_bytes: 1 << 10, ..Setup::default() }
+}
+
+/// Starts a single-member group whose early log entries are purged.
+async fn purged_group(net: &Net, setup: &Setup) -> Node {
+    let first = Node::start(net, 1, setup).await;
+    first.handle.initialize().await.unwrap();
+    for number in 0..60 {
+        create_file(&first, &format!("file {number}")).await;
+    }
+    let purged = first.handle.wait_status(|status| status.purged > Some(30));
+    Clock::real().timeout(TIMEOUT, purged).await.expect("timed out").unwrap();
+    first
+}
+
+/// Returns a request that creates a file with 4 KiB of inline data.
+fn create_small(name: &str) -> Request {
+    let mut request = create(name);
+    if let Operation::Change(Change::Create(create)) = &mut request.operation {
+        (create.inode.size, create.inode.content) = (4096, Content::Inline(vec![7; 4096].into()));
+    }
+    request
+}
+
+/// Waits until a counter is nonzero.
+async fn wait_for_metric(node: &Node, name: &str) {
+    let clock = Clock::real();
+    let counted = async {
+        while node.metric(name) == 0 {
+            clock.sleep(Duration::from_millis(10)).await;
+        }
+    };
+    clock.timeout(TIMEOUT, counted).await.unwrap_or_else(|_| panic!("{name} of node {} stays 0", node.id));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn member_without_space_lags_until_space_is_freed() {
+    let (net, setup) = (Net::default(), short_retention());
+    let first = purged_group(&net, &setup).await;
+    let full = Setup { reserve_bytes: u64::MAX, ..setup.clone() };
+    let second = Node::start(&net, 2, &full).await;
+    first.handle.add_learner(NodeId(2), "node-2:1").await.unwrap();
+    wait_for_metric(&second, "raft_snapshots_rejected_total").await;
+    assert_eq!(second.metric("raft_snapshots_installed_total"), 0);
+    create_file(&first, "meanwhile").await;
+
+    let second = second.restart(&setup).await;
+    second.wait_for_file("meanwhile").await;
+    assert_converged(&[&first, &second]).await;
+}
+
+/// At 256 KiB/s this entry takes four seconds, longer than the base message deadline of three.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn large_entry_crosses_slow_link() {
+    let (net, setup) = (Net::default(), Setup::default());
+    let nodes = start_three(&net, &setup).await;
+    net.slow_down(NodeId(3), 256 << 10);
+    let requests = (0..256).map(|number| create_small(&format!("file {number}"))).collect();
+    let results = nodes[0].handle.propose(requests).await.unwrap();
+    assert!(results.iter().all(Result::is_ok), "{results:?}");
+    nodes[2].wait_for_file("file 255").await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn snapshot_files_are_sent_concurrently() {
+    let (net, setup) = (Net::default(), short_retention());
+    let first = purged_group(&net, &setup).await;
+    // Let only the offer through.
+    net.hold_snapshots_after(1);
+    let second = Node::start(&net, 2, &setup).await;
+    first.handle.add_learner(NodeId(2), "node-2:1").await.unwrap();
+    net.wait_for_held(2).await;
+    net.heal();
+    second.wait_for_file("file 59").await;
+    assert_converged(&[&first, &second]).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn log_is_retained_during_snapshot_transfer() {
+    let (net, setup) = (Net::default(), short_retention());
+    let first = purged_group(&net, &setup).await;
+    net.hold_snapshots_after(0);
+    let second = Node::start(&net, 2, &setup).await;
+    first.handle.add_learner(NodeId(2), "node-2:1").await.unwrap();
+    net.wait_for_held(1).await;
+    for number in 0..200 {
+        create_file(&first, &format!("later {number}")).await;
+    }
+    net.heal();
+    second.wait_for_file("later 199").await;
+    assert_converged(&[&first, &second]).await;
+    assert_eq!(second.metric("one snapshot must suffice"), 1, "it needs no other");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn log_is_retained_during_slow_install() {
+    let timeout = Duration::from_secs(3);
+    let retention = Retention { catch_up_timeout: timeout, ..short_retention().retention };
+    let (net, setup) = (Net::default(), Setup { retention, ..short_retention() });
+    let first = purged_group(&net, &setup).await;
+    net.hold_installations();
+    let second = Node::start(&net, 2, &setup).await;
+    first.handle.add_learner(NodeId(2), "node-2:1").await.unwrap();
+    net.wait_for_held(1).await;
+    Clock::real().sleep(timeout).await;
+    for number in 0..200 {
+        create_file(&first, &format!("later {number}")).await;
+    }
+    net.heal();
+    second.wait_for_file("later 199").await;
+    assert_converged(&[&first, &second]).await;
+    assert_eq!(second.metric("one snapshot must suffice"), 1, "it needs no other");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn snapshot_is_not_resent_after_lost_install_response() {
+    let (net, setup) = (Net::default(), Setup::default());
+    // With default retention it purges no further, so it creates no new snapshot.
+    let first = purged_group(&net, &short_retention()).await.restart(&setup).await;
+    net.drop_install_response();
+    let second = Node::start(&net, 2, &setup).await;
+    first.handle.add_learner(NodeId(2), "node-2:1").await.unwrap();
+    second.wait_for_file("file 59").await;
+    create_file(&first, "after snapshot").await;
+    second.wait_for_file("after snapshot").await;
+    assert!(net.snapshots_are_blocked(), "the response was not dropped");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn offline_member_does_not_block_purge() {
+    let net = Net::default();
+    let (nodes, third, setup) = group_with_lagging_member(&net).await;
+    // Allow several snapshot attempts.
+    Clock::real().sleep(Duration::from_secs(3)).await;
+    let last = nodes[0].handle.status().last_log.unwrap();
+    for number in 0..60 {
+        create_file(&nodes[0], &format!("later {number}")).await;
+    }
+    for node in &nodes {
+        node.wait_for_purge(last).await;
+    }
+
+    let third = Node::start_in(&net, 3, third, &setup).await.unwrap();
+    third.wait_for_file("later 59").await;
+    assert_converged(&[&nodes[0], &nodes[1], &third]).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn slow_member_cannot_grow_log_without_bound() {
+    let retention = Retention {
+        log_bytes: 32 << 10,
+        keep_entries_min: 5,
+        period: Duration::from_millis(20),
+        ..Retention::of_entries(100_000)
+    };
+    // Keep in-flight requests from timing out.
+    let setup = Setup { retention, segment_bytes: 2 << 10, message_deadline: 2 * TIMEOUT, ..Setup::default() };
+    let net = Net::default();
+    let nodes = start_three(&net, &setup).await;
+    create_file(&nodes[0], "before").await;
+    let before = nodes[0].handle.status().last_log;
+    net.hold_entries(NodeId(3));
+    for number in 0..40 {
+        let results = nodes[0].handle.propose(vec![create_small(&format!("file {number}"))]).await.unwrap();
+        assert!(results.iter().all(Result::is_ok), "{results:?}");
+    }
+    let purged = nodes[0].handle.wait_status(|status| status.purged > before);
+    Clock::real().timeout(TIMEOUT, purged).await.expect("timed out").unwrap();
+
+    net.heal();
+    nodes[2].wait_for_file("file 39").await;
+    assert_converged(&nodes.iter().collect::<Vec<_>>()).await;
+    assert!(nodes[2].metric("raft_snapshots_installed_total") > 0, "the member must need a snapshot");
+}
