@@ -1,0 +1,349 @@
+//! Named, supervised tasks.
+//!
+//! Tasks belong to a tree of groups. Each task declares whether its error is fatal. A panic always triggers a graceful
+//! shutdown of the process, because it may have left shared state inconsistent. Closing a group cancels its tasks and
+//! those of its children, waits for them, and names any that did not exit.
+
+mod blocking;
+mod output;
+mod shutdown;
+
+use std::any::Any;
+use std::collections::BTreeMap;
+use std::fmt;
+use std::future::Future;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use futures::FutureExt;
+use parking_lot::Mutex;
+use thiserror::Error;
+use tokio::sync::Notify;
+use tracing::{Instrument, Span, error, error_span, warn};
+
+pub use self::blocking::blocking;
+pub use self::output::TaskOutput;
+pub use self::shutdown::Shutdown;
+
+/// What to do when a task returns an error.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum OnError {
+    /// Shut the process down gracefully by cancelling the root group.
+    Exit,
+    /// Log the error and continue.
+    Log,
+}
+
+/// The task failure that caused the process to shut down.
+#[derive(Clone, Debug, PartialEq, Eq, Error)]
+#[error("task {task} failed: {reason}")]
+pub struct TaskFailure {
+    /// The task's path, including its groups.
+    pub task: String,
+    /// The error chain or panic message.
+    pub reason: String,
+}
+
+/// Tasks were still running when the deadline of [`Tasks::close`] expired.
+#[derive(Clone, Debug, PartialEq, Eq, Error)]
+#[error("still running after {deadline:?}: {}", names.join(", "))]
+pub struct CloseTimeout {
+    /// The deadline that expired.
+    pub deadline: Duration,
+    /// The paths of the running tasks.
+    pub names: Vec<String>,
+}
+
+/// A group of tasks. Clones share the group.
+#[derive(Clone)]
+pub struct Tasks {
+    group: Arc<Group>,
+}
+
+struct Group {
+    path: String,
+    shutdown: Shutdown,
+    parent: Option<Arc<Group>>,
+    process: Arc<Process>,
+    running: Mutex<BTreeMap<u64, Arc<str>>>,
+    idle: Notify,
+}
+
+/// State shared by all groups of a tree.
+#[derive(Default)]
+struct Process {
+    shutdown: Shutdown,
+    failure: OnceLock<TaskFailure>,
+    started: AtomicU64,
+}
+
+/// Registers a task in its group and all ancestors until dropped.
+struct Registration {
+    group: Arc<Group>,
+    number: u64,
+    name: Arc<str>,
+    on_error: OnError,
+}
+
+impl Tasks {
+    /// Creates a root group.
+    #[must_use]
+    pub fn new(name: &str) -> Self {
+        let process = Arc::<Process>::default();
+        Self { group: Arc::new(Group::new(name.to_owned(), process.shutdown.clone(), None, process)) }
+    }
+
+    /// Creates a child group that can be closed on its own.
+    #[must_use]
+    pub fn child(&self, name: &str) -> Self {
+        let path = format!("{}/{name}", self.group.path);
+        let parent = Some(Arc::clone(&self.group));
+        let group = Group::new(path, self.group.shutdown.child(), parent, Arc::clone(&self.group.process));
+        Self { group: Arc::new(group) }
+    }
+
+    /// Returns this group's shutdown signal.
+    #[must_use]
+    pub fn shutdown(&self) -> Shutdown {
+        self.group.shutdown.clone()
+    }
+
+    /// Returns the first fatal task failure, if any.
+    #[must_use]
+    pub fn failure(&self) -> Option<TaskFailure> {
+        self.group.process.failure.get().cloned()
+    }
+
+    /// Returns the paths of the running tasks in this group and its descendants.
+    #[must_use]
+    pub fn running(&self) -> Vec<String> {
+        self.group.running.lock().values().map(ToString::to_string).collect()
+    }
+
+    /// Spawns a task. Tasks are never aborted, so it must watch [`Tasks::shutdown`] itself.
+    #[expect(clippy::disallowed_methods, reason = "this is the approved wrapper")]
+    pub fn spawn<F>(&self, name: &str, on_error: OnError, future: F)
+    where
+        F: Future<Output: TaskOutput> + Send + 'static,
+    {
+        let registration = Registration::new(&self.group, name, on_error);
+        let span = registration.span();
+        let task = async move { registration.finish(AssertUnwindSafe(future).catch_unwind().await) };
+        tokio::spawn(task.instrument(span));
+    }
+
+    /// Spawns short blocking work on the blocking pool.
+    #[expect(clippy::disallowed_methods, reason = "this is the approved wrapper")]
+    pub fn spawn_blocking<F, T>(&self, name: &str, on_error: OnError, work: F)
+    where
+        F: FnOnce() -> T + Send + 'static,
+        T: TaskOutput,
+    {
+        let registration = Registration::new(&self.group, name, on_error);
+        tokio::task::spawn_blocking(move || registration.run(work));
+    }
+
+    /// Spawns long-lived blocking work on a dedicated thread.
+    ///
+    /// # Errors
+    /// The operating system could not create the thread.
+    pub fn spawn_thread<F, T>(&self, name: &str, on_error: OnError, work: F) -> std::io::Result<()>
+    where
+        F: FnOnce() -> T + Send + 'static,
+        T: TaskOutput,
+    {
+        let registration = Registration::new(&self.group, name, on_error);
+        std::thread::Builder::new().name(name.to_owned()).spawn(move || registration.run(work)).map(drop)
+    }
+
+    /// Cancels this group and its descendants and waits for their tasks to exit. Calling it from one of those tasks
+    /// always times out.
+    ///
+    /// # Errors
+    /// [`CloseTimeout`] names the tasks still running at the deadline; they are not aborted.
+    pub async fn close(&self, deadline: Duration) -> Result<(), CloseTimeout> {
+        self.group.shutdown.cancel();
+        let ended = tokio::time::timeout(deadline, self.group.wait_idle()).await;
+        ended.map_err(|_| CloseTimeout { deadline, names: self.running() })
+    }
+
+    /// Waits until this group and its descendants have no running tasks, without cancelling them.
+    pub async fn wait_idle(&self) {
+        self.group.wait_idle().await;
+    }
+}
+
+impl fmt::Debug for Tasks {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Tasks").field("path", &self.group.path).field("running", &self.running()).finish()
+    }
+}
+
+impl Group {
+    fn new(path: String, shutdown: Shutdown, parent: Option<Arc<Self>>, process: Arc<Process>) -> Self {
+        Self { path, shutdown, parent, process, running: Mutex::default(), idle: Notify::new() }
+    }
+
+    async fn wait_idle(&self) {
+        loop {
+            let idle = self.idle.notified();
+            if self.running.lock().is_empty() {
+                return;
+            }
+            idle.await;
+        }
+    }
+
+    fn with_ancestors(self: &Arc<Self>) -> impl Iterator<Item = &Arc<Self>> {
+        std::iter::successors(Some(self), |group| group.parent.as_ref())
+    }
+}
+
+impl Process {
+    fn fail(&self, failure: TaskFailure) {
+        error!(task = %failure.task, reason = %failure.reason, "shutting down because a task failed");
+        let _ = self.failure.set(failure);
+        self.shutdown.cancel();
+    }
+}
+
+impl Registration {
+    fn new(group: &Arc<Group>, name: &str, on_error: OnError) -> Self {
+        let number = group.process.started.fetch_add(1, Ordering::Relaxed);
+        let name: Arc<str> = format!("{}/{name}", group.path).into();
+        for group in group.with_ancestors() {
+            group.running.lock().insert(number, Arc::clone(&name));
+        }
+        Self { group: Arc::clone(group), number, name, on_error }
+    }
+
+    fn span(&self) -> Span {
+        error_span!("task", name = %self.name)
+    }
+
+    fn run<T: TaskOutput>(self, work: impl FnOnce() -> T) {
+        let outcome = self.span().in_scope(|| catch_unwind(AssertUnwindSafe(work)));
+        self.finish(outcome);
+    }
+
+    fn finish<T: TaskOutput>(self, outcome: Result<T, Box<dyn Any + Send>>) {
+        match outcome {
+            Ok(outcome) => outcome.failure().into_iter().for_each(|reason| self.failed(reason)),
+            Err(panic) => self.group.process.fail(self.failure(format!("panic: {}", panic_message(panic.as_ref())))),
+        }
+    }
+
+    fn failed(&self, reason: String) {
+        match self.on_error {
+            OnError::Exit => self.group.process.fail(self.failure(reason)),
+            OnError::Log => warn!(%reason, "task failed"),
+        }
+    }
+
+    fn failure(&self, reason: String) -> TaskFailure {
+        TaskFailure { task: self.name.to_string(), reason }
+    }
+}
+
+impl Drop for Registration {
+    fn drop(&mut self) {
+        for group in self.group.with_ancestors() {
+            let mut running = group.running.lock();
+            running.remove(&self.number);
+            if running.is_empty() {
+                group.idle.notify_waiters();
+            }
+        }
+    }
+}
+
+fn panic_message(panic: &(dyn Any + Send)) -> &str {
+    let text = panic.downcast_ref::<&str>().copied();
+    text.or_else(|| panic.downcast_ref::<String>().map(String::as_str)).unwrap_or("no message")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const DEADLINE: Duration = Duration::from_secs(1);
+
+    async fn wait_for(shutdown: Shutdown) {
+        shutdown.cancelled().await;
+    }
+
+    async fn broken() {
+        panic!("index out of range");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn close_waits_for_child_groups() {
+        let root = Tasks::new("node");
+        let child = root.child("blocks");
+        child.spawn("writer", OnError::Exit, wait_for(child.shutdown()));
+        assert_eq!(root.running(), ["node/blocks/writer"]);
+        assert_eq!(root.close(DEADLINE).await, Ok(()));
+        assert!(root.running().is_empty() && child.running().is_empty());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn close_names_stuck_tasks() {
+        let root = Tasks::new("node");
+        root.child("raft").spawn("ticker", OnError::Log, std::future::pending::<()>());
+        root.spawn("server", OnError::Log, wait_for(root.shutdown()));
+        let names = vec!["node/raft/ticker".to_owned()];
+        assert_eq!(root.close(DEADLINE).await, Err(CloseTimeout { deadline: DEADLINE, names }));
+    }
+
+    #[tokio::test]
+    async fn fatal_error_cancels_all_groups() {
+        let root = Tasks::new("node");
+        let (raft, blocks) = (root.child("raft"), root.child("blocks"));
+        raft.spawn("core", OnError::Exit, async { Err::<(), _>(std::io::Error::other("disk gone")) });
+        blocks.shutdown().cancelled().await;
+        let failure = TaskFailure { task: "node/raft/core".to_owned(), reason: "disk gone".to_owned() };
+        assert_eq!(blocks.failure(), Some(failure));
+    }
+
+    #[tokio::test]
+    async fn logged_error_cancels_nothing() {
+        let root = Tasks::new("node");
+        root.spawn("connection", OnError::Log, async { Err::<(), _>("reset") });
+        root.wait_idle().await;
+        assert!(!root.shutdown().is_cancelled());
+        assert_eq!(root.failure(), None);
+    }
+
+    #[tokio::test]
+    async fn panic_is_always_fatal() {
+        let root = Tasks::new("node");
+        root.spawn("connection", OnError::Log, broken());
+        root.shutdown().cancelled().await;
+        assert_eq!(root.failure().map(|failure| failure.reason), Some("panic: index out of range".to_owned()));
+        assert_eq!(root.close(DEADLINE).await, Ok(()));
+    }
+
+    #[tokio::test]
+    async fn close_does_not_affect_siblings() {
+        let root = Tasks::new("node");
+        let (raft, blocks) = (root.child("raft"), root.child("blocks"));
+        raft.spawn("core", OnError::Exit, wait_for(raft.shutdown()));
+        blocks.spawn("writer", OnError::Exit, wait_for(blocks.shutdown()));
+        assert_eq!(raft.close(DEADLINE).await, Ok(()));
+        assert_eq!(root.running(), ["node/blocks/writer"]);
+    }
+
+    #[tokio::test]
+    async fn close_waits_for_threads_and_blocking_work() {
+        let root = Tasks::new("node");
+        let (release, released) = std::sync::mpsc::sync_channel::<()>(0);
+        root.spawn_thread("sync", OnError::Exit, move || released.recv().map_err(|error| error.to_string())).unwrap();
+        root.spawn_blocking("scrub", OnError::Log, || ());
+        assert!(root.running().contains(&"node/sync".to_owned()));
+        release.send(()).unwrap();
+        assert_eq!(root.close(DEADLINE).await, Ok(()));
+        assert_eq!(root.failure(), None);
+    }
+}
