@@ -1,11 +1,10 @@
-//! Which node a data directory is (rule P6).
+//! The identity file, which binds a data directory to a cluster, a node ID and a set of volumes (rule P6: a node
+//! without its identity must join as a new node, and never votes with an old log).
 //!
-//! The identity file lies beside log and vote, and names the volumes. A node that finds none, or another one, is a new
-//! node: it never votes with what it finds.
-//!
-//! **Order.** The file is written twice. As [`MembershipState::Joining`] before anything else of a membership is on
-//! disk, and as [`MembershipState::Member`] after everything is. Nothing was acknowledged to anybody before the second
-//! write, so a directory that is found joining may be emptied and the node may join anew. A directory that holds a log and no identity is refused: a person must say what it is.
+//! The file is written twice: as [`MembershipState::Joining`] before any other membership state, and as
+//! [`MembershipState::Member`] after all of it. Nothing is acknowledged before the second write, so a directory found
+//! in the joining state can be cleared and the join retried. A directory with a Raft log but no identity file is
+//! rejected and needs an operator.
 
 use std::fmt;
 use std::path::{Path, PathBuf};
@@ -16,54 +15,55 @@ use thiserror::Error;
 use types::{ClusterId, ErrorKind, NodeId, VolumeId};
 
 pub(crate) const FORMAT: u32 = 1;
-/// The name of the file in the data directory.
+/// File name within the data directory.
 pub const IDENTITY_FILE: &str = "identity.toml";
 
-/// Who the node is.
+/// A node's identity.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Identity {
     format: u32,
-    /// Whether joining came to its end.
+    /// Whether the join has completed.
     pub state: MembershipState,
-    /// The cluster.
+    /// The cluster ID.
     pub cluster: ClusterId,
-    /// The node's number in it; zero while it is joining and has none.
+    /// The node ID, or zero until the join has assigned one.
     pub node: NodeId,
-    /// How many first nodes form the cluster.
-    pub first_nodes: u16,
-    /// The volumes, in the order of the configuration.
+    /// The number of nodes that the cluster is bootstrapped with.
+    #[serde(rename = "first_nodes")]
+    pub bootstrap_expect: u16,
+    /// The volumes, in configuration order.
     pub volumes: Vec<VolumeId>,
 }
 
-/// Whether joining came to its end.
+/// Whether a node has finished joining.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum MembershipState {
-    /// Files of the membership are being written; none of them counts yet.
+    /// The join is in progress. Other membership files may be incomplete.
     Joining,
     /// The node is a member.
     Member,
 }
 
-/// Why an identity could not be read, written or accepted.
+/// An error reading or writing the identity file.
 #[derive(Debug, Error)]
 pub enum IdentityError {
-    /// A file could not be read or written.
-    #[error("cannot keep the node's identity")]
+    /// A file operation failed.
+    #[error("cannot access the identity file")]
     File(#[from] FileError),
-    /// The file is not what was written.
-    #[error("the identity file {path:?} is malformed: {reason}")]
+    /// The file cannot be parsed.
+    #[error("identity file {path:?} is malformed: {reason}")]
     Malformed {
         /// The file.
         path: PathBuf,
-        /// What is wrong with it.
+        /// The parse error.
         reason: String,
     },
 }
 
 impl IdentityError {
-    /// What the caller can do about it.
+    /// Returns the error's category.
     #[must_use]
     pub const fn kind(&self) -> ErrorKind {
         match self {
@@ -74,13 +74,13 @@ impl IdentityError {
 }
 
 impl Identity {
-    /// The identity of a node that begins to join.
+    /// Creates an identity in the joining state.
     #[must_use]
-    pub const fn joining(cluster: ClusterId, node: NodeId, first_nodes: u16, volumes: Vec<VolumeId>) -> Self {
-        Self { format: FORMAT, state: MembershipState::Joining, cluster, node, first_nodes, volumes }
+    pub const fn joining(cluster: ClusterId, node: NodeId, bootstrap_expect: u16, volumes: Vec<VolumeId>) -> Self {
+        Self { format: FORMAT, state: MembershipState::Joining, cluster, node, bootstrap_expect, volumes }
     }
 
-    /// The same identity, as of a member.
+    /// Marks the join as complete.
     #[must_use]
     pub fn into_member(self) -> Self {
         Self { state: MembershipState::Member, ..self }
@@ -93,7 +93,7 @@ impl fmt::Display for Identity {
     }
 }
 
-/// The identity files of one node.
+/// A node's identity file.
 #[derive(Clone, Debug)]
 pub struct IdentityFile {
     files: Files,
@@ -101,13 +101,13 @@ pub struct IdentityFile {
 }
 
 impl IdentityFile {
-    /// The identity in a data directory.
+    /// Refers to the identity file in the data directory `dir`.
     #[must_use]
     pub const fn new(files: Files, dir: PathBuf) -> Self {
         Self { files, dir }
     }
 
-    /// Reads the node's identity; `None` if it has none.
+    /// Reads the identity, or returns `None` if the file does not exist.
     pub fn read(&self) -> Result<Option<Identity>, IdentityError> {
         let path = self.dir.join(IDENTITY_FILE);
         let identity: Option<Identity> = read_toml(&self.files, &path)?;
@@ -117,7 +117,7 @@ impl IdentityFile {
         }
     }
 
-    /// Writes the node's identity and syncs it.
+    /// Writes the identity atomically and durably.
     pub fn write(&self, identity: &Identity) -> Result<(), IdentityError> {
         write_toml(&self.files, &self.dir.join(IDENTITY_FILE), identity)
     }
@@ -139,7 +139,7 @@ fn write_toml<T: Serialize>(files: &Files, path: &Path, value: &T) -> Result<(),
 }
 
 fn unknown_format(path: &Path, format: u32) -> IdentityError {
-    IdentityError::Malformed { path: path.to_owned(), reason: format!("format {format} is not known") }
+    IdentityError::Malformed { path: path.to_owned(), reason: format!("unsupported format {format}") }
 }
 
 #[cfg(test)]
@@ -152,7 +152,7 @@ mod tests {
     }
 
     #[test]
-    fn an_identity_comes_back_and_none_is_none() {
+    fn identity_round_trips() {
         let dir = tempfile::tempdir().unwrap();
         let file = IdentityFile::new(Files::real(), dir.path().to_owned());
         assert_eq!(file.read().unwrap(), None);
@@ -161,7 +161,7 @@ mod tests {
     }
 
     #[test]
-    fn unknown_keys_and_formats_are_refused() {
+    fn rejects_unknown_keys_and_formats() {
         let dir = tempfile::tempdir().unwrap();
         let file = IdentityFile::new(Files::real(), dir.path().to_owned());
         let text = toml::to_string(&identity()).unwrap();
@@ -171,9 +171,9 @@ mod tests {
         }
     }
 
-    /// A node must come back as who it was, or as who it was about to become.
+    /// After a power loss, the file must hold the last completed write or the one in flight.
     #[test]
-    fn an_identity_that_was_written_is_there_whatever_a_loss_of_power_leaves() {
+    fn identity_survives_power_loss() {
         use testkit::power::{Moment, Recorder, dir};
 
         let seed = testkit::seed();
@@ -188,27 +188,27 @@ mod tests {
         recorder.check_mirror().unwrap();
 
         for moment in recorder.moments_from(Moment::FIRST) {
-            let sure = written.iter().filter(|at| **at <= moment).count();
-            let possible = [sure.checked_sub(1).map(|last| &states[last]), states.get(sure)];
+            let completed = written.iter().filter(|at| **at <= moment).count();
+            let possible = [completed.checked_sub(1).map(|last| &states[last]), states.get(completed)];
             for loss in 0..20 {
                 let root = testkit::power::dir();
                 let seed = seed.child(&format!("{moment:?}, loss {loss}"));
                 let left = recorder.disk(moment).after_power_loss(&seed);
                 let left = Recorder::lay_out(root.path(), left).unwrap();
                 let found = IdentityFile::new(left.files(), data(root.path())).read().unwrap();
-                let is_none = found.is_none() && sure == 0;
+                let is_none = found.is_none() && completed == 0;
                 assert!(
                     is_none || possible.into_iter().flatten().any(|state| found.as_ref() == Some(state)),
                     "{found:?}"
                 );
 
-                // A process that is killed loses nothing. Whoever the next one found that it is, it stays.
+                // After a process kill, an identity that the next process reads must also be durable.
                 let (root, left) = (testkit::power::dir(), testkit::power::dir());
                 let killed = Recorder::lay_out(root.path(), recorder.disk(moment)).unwrap();
-                let shown = IdentityFile::new(killed.files(), data(root.path())).read().unwrap();
+                let observed = IdentityFile::new(killed.files(), data(root.path())).read().unwrap();
                 let disk = killed.disk(killed.now()).after_power_loss(&seed);
                 let files = Recorder::lay_out(left.path(), disk).unwrap().files();
-                assert_eq!(IdentityFile::new(files, data(left.path())).read().unwrap(), shown);
+                assert_eq!(IdentityFile::new(files, data(left.path())).read().unwrap(), observed);
             }
         }
     }

@@ -1,10 +1,8 @@
-//! The keystore: what a node knows and nobody else may read (rule P32).
+//! A node's on-disk secrets (rule P32: secrets never enter Raft, logs, metrics or `--json` output).
 //!
-//! A directory of mode 0700 with one file a secret, each of mode 0600 and written atomically. Nothing in it ever goes to
-//! Raft, a log, a metric or `--json`; over the wire it goes only through mutual TLS to a node that needs it. Raft holds
-//! fingerprints, by which a node can tell that it lacks a key or has the wrong one.
-//!
-//! The bytes of each file are described in `FORMAT.md`.
+//! The keystore is a directory of mode 0700 with one atomically written file of mode 0600 per secret. Secrets travel
+//! only over mutual TLS, to nodes that need them. Raft stores fingerprints, so that a node can detect a missing or
+//! wrong key. `FORMAT.md` describes the files.
 
 use std::path::PathBuf;
 
@@ -12,7 +10,6 @@ use runtime::{FileError, Files};
 use thiserror::Error;
 use types::{ClusterId, ErrorKind, RepositoryId};
 
-use crate::pki::{from_hex, hex};
 use crate::{Authority, AuthorityCertificate, Credentials, PkiError, Secret, SecretText};
 
 const AUTHORITY_CERTIFICATE: &str = "authority.crt";
@@ -23,40 +20,38 @@ const GEAR_SEED: &str = "gear.seed";
 const CREDENTIALS_PREFIX: &str = "credentials-";
 const REPOSITORY_PREFIX: &str = "repository-";
 const REPOSITORY_SUFFIX: &str = ".keys";
-/// The first word of each secret file that is not PEM, with its version.
+/// Versioned prefix of hex-encoded secret files.
 const SECRET_HEADER: &str = "holdfast-secret-1";
 
-/// Why a secret could not be kept or read.
+/// An error reading or writing the keystore.
 #[derive(Debug, Error)]
 pub enum KeystoreError {
-    /// A file could not be read or written.
-    #[error("cannot use the keystore")]
+    /// A file operation failed.
+    #[error("cannot access the keystore")]
     File(#[from] FileError),
-    /// A file is not what was written.
-    #[error("the keystore file {path:?} is malformed: {reason}")]
+    /// A file cannot be parsed.
+    #[error("keystore file {path:?} is malformed: {reason}")]
     Malformed {
         /// The file.
         path: PathBuf,
-        /// What is wrong with it; never its content.
+        /// The parse error. It never includes file content.
         reason: String,
     },
-    /// Others than the owner can read a file.
-    #[error(
-        "the keystore file {path:?} has mode {mode:o}: others can read it; set it to 600, and change what they know"
-    )]
+    /// A file is accessible to its group or to others.
+    #[error("keystore file {path:?} has insecure mode {mode:o}: set it to 600 and rotate the secret")]
     Exposed {
         /// The file.
         path: PathBuf,
         /// Its mode.
         mode: u32,
     },
-    /// A certificate or a key is wrong.
-    #[error("the keystore holds a wrong key or certificate")]
+    /// A stored key or certificate is invalid.
+    #[error("keystore contains an invalid key or certificate")]
     Pki(#[from] PkiError),
 }
 
 impl KeystoreError {
-    /// What the caller can do about it.
+    /// Returns the error's category.
     #[must_use]
     pub const fn kind(&self) -> ErrorKind {
         match self {
@@ -68,11 +63,11 @@ impl KeystoreError {
     }
 }
 
-/// The keys of a repository that nodes hold (rules P28 and P29), as the crate `repo` lays them out: the public data key,
-/// the metadata key, the digest key.
+/// The repository keys that nodes hold, as laid out by the `repo` crate: public data key, metadata key and digest key.
+/// They allow writing backups but not reading file data (rules P28 and P29).
 pub type RepositoryKeys = Secret<96>;
 
-/// The keystore of one node. Its methods use files, so they belong on a blocking thread.
+/// A node's keystore. All methods block on file I/O.
 #[derive(Clone, Debug)]
 pub struct Keystore {
     files: Files,
@@ -80,30 +75,30 @@ pub struct Keystore {
 }
 
 impl Keystore {
-    /// Opens the keystore, and makes its directory if there is none.
+    /// Opens the keystore, creating its directory if necessary.
     pub fn open(files: Files, dir: PathBuf) -> Result<Self, KeystoreError> {
         files.create_dirs(&dir)?;
         files.set_mode(&dir, 0o700)?;
         Ok(Self { files, dir })
     }
 
-    /// Keeps the authority's certificate.
+    /// Stores the CA certificate.
     pub fn put_authority_certificate(&self, certificate: &AuthorityCertificate) -> Result<(), KeystoreError> {
         self.put(AUTHORITY_CERTIFICATE, certificate.pem().as_bytes())
     }
 
-    /// Reads the authority's certificate.
+    /// Reads the CA certificate.
     pub fn authority_certificate(&self) -> Result<Option<AuthorityCertificate>, KeystoreError> {
         let text = self.text(AUTHORITY_CERTIFICATE)?;
         Ok(text.map(|text| AuthorityCertificate::from_pem(text.expose())).transpose()?)
     }
 
-    /// Keeps the authority's private key; only voters do.
+    /// Stores the CA private key. Only voters hold it.
     pub fn put_authority_key(&self, key: &SecretText) -> Result<(), KeystoreError> {
         self.put(AUTHORITY_KEY, key.expose().as_bytes())
     }
 
-    /// Puts the authority together, if this node has its key.
+    /// Loads the CA, or returns `None` if this node lacks its key.
     pub fn authority(&self, cluster: ClusterId) -> Result<Option<Authority>, KeystoreError> {
         let (Some(certificate), Some(key)) = (self.authority_certificate()?, self.text(AUTHORITY_KEY)?) else {
             return Ok(None);
@@ -111,28 +106,28 @@ impl Keystore {
         Ok(Some(Authority::load(cluster, certificate, &key)?))
     }
 
-    /// Keeps the node's own private key before it is certified, so that a join that is tried again is the same join.
+    /// Stores the node's private key before it is certified, so that a retried join uses the same key.
     pub fn put_node_key(&self, key: &SecretText) -> Result<(), KeystoreError> {
         self.put(NODE_KEY, key.expose().as_bytes())
     }
 
-    /// Reads the node's own private key, certified or not.
+    /// Reads the node's private key, whether or not it is certified.
     pub fn node_key(&self) -> Result<Option<SecretText>, KeystoreError> {
         self.text(NODE_KEY)
     }
 
-    /// Whether this node has the authority's private key.
+    /// Returns whether this node has the CA private key.
     pub fn has_authority_key(&self) -> Result<bool, KeystoreError> {
         Ok(self.files.exists(&self.dir.join(AUTHORITY_KEY))?)
     }
 
-    /// Keeps the node's own certificate and key.
+    /// Stores the node's certificate chain and private key.
     pub fn put_node(&self, credentials: &Credentials) -> Result<(), KeystoreError> {
         self.put(NODE_KEY, credentials.key_pem.expose().as_bytes())?;
         self.put(NODE_CHAIN, credentials.chain_pem.as_bytes())
     }
 
-    /// Reads the node's own certificate and key.
+    /// Reads the node's certificate chain and private key.
     pub fn node(&self) -> Result<Option<Credentials>, KeystoreError> {
         let (Some(chain), Some(key_pem)) = (self.text(NODE_CHAIN)?, self.text(NODE_KEY)?) else {
             return Ok(None);
@@ -140,33 +135,33 @@ impl Keystore {
         Ok(Some(Credentials { chain_pem: chain.expose().to_owned(), key_pem }))
     }
 
-    /// Keeps the seed of the gear table, by which files are cut into blocks.
+    /// Stores the seed of the FastCDC gear table.
     pub fn put_gear_seed(&self, seed: &Secret<8>) -> Result<(), KeystoreError> {
         self.put_secret(GEAR_SEED, seed.expose())
     }
 
-    /// Reads the seed of the gear table.
+    /// Reads the seed of the FastCDC gear table.
     pub fn gear_seed(&self) -> Result<Option<Secret<8>>, KeystoreError> {
         self.secret(GEAR_SEED)
     }
 
-    /// Keeps the keys of a repository.
+    /// Stores a repository's keys.
     pub fn put_repository(&self, repository: RepositoryId, keys: &RepositoryKeys) -> Result<(), KeystoreError> {
         self.put_secret(&repository_file(repository), keys.expose())
     }
 
-    /// Reads the keys of a repository.
+    /// Reads a repository's keys.
     pub fn repository(&self, repository: RepositoryId) -> Result<Option<RepositoryKeys>, KeystoreError> {
         self.secret(&repository_file(repository))
     }
 
-    /// The repositories whose keys the node has.
+    /// Lists the repositories whose keys are stored.
     pub fn repositories(&self) -> Result<Vec<RepositoryId>, KeystoreError> {
         let entries = self.files.list(&self.dir)?;
         Ok(entries.iter().filter_map(|entry| entry.name.to_str().and_then(repository_of_file)).collect())
     }
 
-    /// Stores one version of a site's credentials, as the crate `site` encodes them.
+    /// Stores one version of a site's credentials, as encoded by the `site` crate.
     pub fn put_site_credentials(&self, id: u64, json: &[u8]) -> Result<(), KeystoreError> {
         self.put(&format!("{CREDENTIALS_PREFIX}{id}"), json)
     }
@@ -181,7 +176,7 @@ impl Keystore {
         Ok(self.files.remove_if_there(&self.dir.join(format!("{CREDENTIALS_PREFIX}{id}")))?)
     }
 
-    /// The IDs of all stored site credentials.
+    /// Lists the IDs of all stored site credentials.
     pub fn site_credential_ids(&self) -> Result<Vec<u64>, KeystoreError> {
         let entries = self.files.list(&self.dir)?;
         Ok(entries
@@ -191,7 +186,7 @@ impl Keystore {
     }
 
     fn put_secret(&self, name: &str, bytes: &[u8]) -> Result<(), KeystoreError> {
-        let text = SecretText::new(format!("{SECRET_HEADER} {}\n", hex(bytes)));
+        let text = SecretText::new(format!("{SECRET_HEADER} {}\n", hex::encode(bytes)));
         self.put(name, text.expose().as_bytes())
     }
 
@@ -200,9 +195,11 @@ impl Keystore {
         let malformed = |reason: String| KeystoreError::Malformed { path: self.dir.join(name), reason };
         let (header, digits) = text.expose().trim_end().split_once(' ').unwrap_or_default();
         if header != SECRET_HEADER {
-            return Err(malformed(format!("it does not begin with {SECRET_HEADER:?}")));
+            return Err(malformed(format!("expected header {SECRET_HEADER:?}")));
         }
-        let bytes = from_hex(digits).ok_or_else(|| malformed(format!("it does not hold {LENGTH} bytes in hex")))?;
+        let mut bytes = [0; LENGTH];
+        hex::decode_to_slice(digits, &mut bytes)
+            .map_err(|_| malformed(format!("expected {LENGTH} hex-encoded bytes")))?;
         Ok(Some(Secret::new(bytes)))
     }
 
@@ -219,7 +216,7 @@ impl Keystore {
         if mode & 0o077 != 0 {
             return Err(KeystoreError::Exposed { path, mode });
         }
-        let malformed = |_| KeystoreError::Malformed { path: path.clone(), reason: "it is not text".to_owned() };
+        let malformed = |_| KeystoreError::Malformed { path: path.clone(), reason: "invalid UTF-8".to_owned() };
         String::from_utf8(self.files.read(&path)?).map(|text| Some(SecretText::new(text))).map_err(malformed)
     }
 }
@@ -245,7 +242,7 @@ mod tests {
     }
 
     #[test]
-    fn everything_comes_back_and_only_its_owner_can_read_it() {
+    fn secrets_round_trip_with_private_modes() {
         let dir = tempfile::tempdir().unwrap();
         let keystore = keystore(&dir);
         let cluster = ClusterId(uuid::Uuid::from_u128(1));
@@ -257,7 +254,7 @@ mod tests {
         let keys = RepositoryKeys::new([3; 96]);
 
         keystore.put_authority_certificate(authority.certificate()).unwrap();
-        assert!(keystore.authority(cluster).unwrap().is_none(), "without its key there is no authority");
+        assert!(keystore.authority(cluster).unwrap().is_none(), "the CA key is not stored yet");
         keystore.put_authority_key(&authority.key_pem()).unwrap();
         keystore.put_node(&node).unwrap();
         keystore.put_gear_seed(&Secret::new([7; 8])).unwrap();
@@ -277,7 +274,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_that_others_can_read_is_refused() {
+    fn rejects_group_readable_file() {
         let dir = tempfile::tempdir().unwrap();
         let keystore = keystore(&dir);
         keystore.put_gear_seed(&Secret::new([7; 8])).unwrap();
@@ -286,7 +283,7 @@ mod tests {
     }
 
     #[test]
-    fn a_damaged_file_is_named_and_its_content_is_not() {
+    fn parse_error_names_file_but_not_content() {
         let dir = tempfile::tempdir().unwrap();
         let keystore = keystore(&dir);
         for damaged in ["holdfast-secret-1 abcdef\n", "holdfast-secret-9 0102030405060708\n", ""] {

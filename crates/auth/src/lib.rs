@@ -1,43 +1,41 @@
-//! Who belongs to the cluster: its certificate authority, the identity and the keys of a node, joining, and which role
-//! may call which method.
+//! Authentication and authorization: the cluster's certificate authority (CA), node identity and secrets, join tokens
+//! and per-method access control.
 //!
-//! - [`Authority`] signs; [`Credentials`] are what a node or an admin presents; [`Principal`] is what a certificate says
-//!   once TLS has verified it (rule P33).
-//! - [`Token`] and [`TokenBook`] let a node in exactly once; [`fetch_authority`] finds the cluster behind a token's
-//!   address without trusting anything but the token.
-//! - [`Keystore`] holds what must never reach Raft, a log or a metric (rule P32).
-//! - [`Identity`] says which node a data directory is (rule P6).
-//! - [`Reception`] ends handshakes that do not end themselves, and tells strangers from those with a certificate.
-//! - [`RolePolicy`] and [`GateLayer`] refuse every call that no rule allows.
+//! - `pki`: the [`Authority`] issues [`Credentials`] to nodes and admins. A [`Principal`] is the subject of a verified
+//!   certificate.
+//! - `join`: a one-time [`Token`], tracked in the [`TokenStore`], admits one node. [`fetch_authority`] authenticates
+//!   the cluster from the token alone.
+//! - `tls`: the [`Acceptor`] performs handshakes and limits unauthenticated peers.
+//! - `authz`: the [`Authorizer`] rejects every RPC that the [`RolePolicy`] does not allow.
+//! - `keystore`: the [`Keystore`] holds secrets, which never enter Raft, logs or metrics.
+//! - `identity`: the [`Identity`] binds a data directory to a node.
 //!
-//! It knows nothing of Raft or of blocks, so that the security of the door can be read on its own.
+//! The crate does not depend on Raft or block storage, so it can be audited on its own.
 
-mod formats;
-mod gate;
+mod authz;
 mod identity;
+mod join;
 mod keystore;
-mod pinned;
 mod pki;
-mod presented;
-mod reception;
-mod refusals;
-mod role_policy;
 mod secret;
-mod token;
-mod token_book;
+mod tls;
 
-pub use formats::FORMATS;
-pub use gate::{Caller, Door, GateLayer, GateService, KnownKey, Membership};
+pub use authz::{Access, Authorizer, AuthorizerLayer, Caller, KnownKey, Listener, Membership, RolePolicy, Rule};
 pub use identity::{Identity, IdentityError, IdentityFile, MembershipState};
+pub use join::{
+    Expiry, PinnedError, Token, TokenError, TokenStore, TokenStoreError, fetch_authority, token_fingerprint,
+};
 pub use keystore::{Keystore, KeystoreError, RepositoryKeys};
-pub use pinned::{PinnedError, fetch_authority};
 pub use pki::{
     Authority, AuthorityCertificate, Credentials, KeyFingerprint, NodeKey, PkiError, Principal, Role, cluster_name,
     node_name,
 };
-pub use presented::Presented;
-pub use reception::{Arrival, Arrivals, Reception, ReceptionLimits};
-pub use role_policy::{Access, RolePolicy, Rule};
 pub use secret::{Secret, SecretText};
-pub use token::{Token, TokenError, token_fingerprint};
-pub use token_book::{Expiry, TokenBook, TokenBookError};
+pub use tls::{Acceptor, AcceptorLimits, ConnectionQueues, PeerCertificate, TlsConnection};
+
+/// Names and versions of the persistent formats, for `--version`.
+pub const FORMATS: [(&str, u32); 3] = [
+    ("identity", identity::FORMAT),
+    ("token store", join::token_store::FORMAT),
+    ("join token", join::token::VERSION as u32),
+];

@@ -4,18 +4,18 @@ use std::fmt;
 
 use zeroize::{Zeroize, ZeroizeOnDrop};
 
-/// Secret bytes of fixed length. Its `Debug` hides them and dropping it wipes them.
+/// Fixed-length secret bytes, redacted in `Debug` output and zeroed on drop.
 #[derive(Clone, PartialEq, Eq, Zeroize, ZeroizeOnDrop)]
 pub struct Secret<const LENGTH: usize>([u8; LENGTH]);
 
 impl<const LENGTH: usize> Secret<LENGTH> {
-    /// Takes the bytes over.
+    /// Wraps `bytes`.
     #[must_use]
     pub const fn new(bytes: [u8; LENGTH]) -> Self {
         Self(bytes)
     }
 
-    /// Shows the bytes to code that needs them; the name is there to be searched for in reviews.
+    /// Returns the secret. The name makes uses easy to audit.
     #[must_use]
     pub const fn expose(&self) -> &[u8; LENGTH] {
         &self.0
@@ -28,18 +28,18 @@ impl<const LENGTH: usize> fmt::Debug for Secret<LENGTH> {
     }
 }
 
-/// Secret text, such as a private key in PEM. Its `Debug` hides it and dropping it wipes it.
+/// Secret text such as a PEM private key, redacted in `Debug` output and zeroed on drop.
 #[derive(Clone, PartialEq, Eq, Zeroize, ZeroizeOnDrop)]
 pub struct SecretText(String);
 
 impl SecretText {
-    /// Takes the text over.
+    /// Wraps `text`.
     #[must_use]
     pub const fn new(text: String) -> Self {
         Self(text)
     }
 
-    /// Shows the text to code that needs it.
+    /// Returns the secret.
     #[must_use]
     pub fn expose(&self) -> &str {
         &self.0
@@ -57,7 +57,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn debug_shows_nothing_of_a_secret() {
+    fn debug_redacts_secrets() {
         assert_eq!(format!("{:?}", Secret::new([0x41; 4])), "<4 secret bytes>");
         assert_eq!(format!("{:?}", SecretText::new("AAAA".to_owned())), "<secret text>");
     }

@@ -1,4 +1,4 @@
-//! The table of rules against the protocol's own description.
+//! Checks the access rules against the proto files.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -6,17 +6,17 @@ use std::path::Path;
 use auth::{Access, Caller, RolePolicy};
 use types::NodeId;
 
-/// The paths of all methods in `/proto`.
+/// Returns the gRPC paths of all methods in the proto files.
 fn methods_of_protocol() -> BTreeSet<String> {
     let root = Path::new("../../proto");
     let files: Vec<_> = runtime::Files::real()
         .list(&root.join("holdfast/v1"))
-        .expect("the protocol's directory can be read")
+        .expect("list proto directory")
         .into_iter()
         .filter(|entry| entry.path.extension().is_some_and(|extension| extension == "proto"))
         .map(|entry| entry.path)
         .collect();
-    let descriptors = protox::compile(files, [root]).expect("the protocol compiles");
+    let descriptors = protox::compile(files, [root]).expect("compile proto files");
     let mut methods = BTreeSet::new();
     for file in &descriptors.file {
         for service in &file.service {
@@ -29,7 +29,7 @@ fn methods_of_protocol() -> BTreeSet<String> {
 }
 
 #[test]
-fn every_method_of_the_protocol_has_exactly_one_rule_and_no_rule_is_left_over() {
+fn every_method_has_exactly_one_rule() {
     let ruled: Vec<String> = RolePolicy::rules().map(|rule| rule.method.to_owned()).collect();
     let distinct: BTreeSet<String> = ruled.iter().cloned().collect();
     assert_eq!(ruled.len(), distinct.len(), "a method has two rules");
@@ -39,7 +39,7 @@ fn every_method_of_the_protocol_has_exactly_one_rule_and_no_rule_is_left_over() 
 }
 
 #[test]
-fn joining_is_the_only_method_open_without_a_certificate() {
+fn only_join_is_public() {
     let policy = RolePolicy::of_protocol();
     let open: Vec<_> =
         methods_of_protocol().into_iter().filter(|method| policy.allows(method, &Caller::Anonymous)).collect();
@@ -47,7 +47,7 @@ fn joining_is_the_only_method_open_without_a_certificate() {
 }
 
 #[test]
-fn what_moves_secrets_blocks_or_raft_between_nodes_is_for_nodes_alone() {
+fn peer_methods_require_node_role() {
     let policy = RolePolicy::of_protocol();
     let callers = [Caller::Local { uid: 0 }, Caller::Admin { name: "root".to_owned() }, Caller::Anonymous];
     for method in methods_of_protocol() {
@@ -60,7 +60,7 @@ fn what_moves_secrets_blocks_or_raft_between_nodes_is_for_nodes_alone() {
 }
 
 #[test]
-fn making_and_joining_a_cluster_is_done_on_the_node_itself() {
+fn init_and_join_require_local_socket() {
     let rules: Vec<_> =
         RolePolicy::rules().filter(|rule| rule.access == Access::Local).map(|rule| rule.method).collect();
     assert_eq!(rules, ["/holdfast.v1.Cluster/Initialize", "/holdfast.v1.Cluster/Join"]);
@@ -69,7 +69,7 @@ fn making_and_joining_a_cluster_is_done_on_the_node_itself() {
 }
 
 #[test]
-fn a_method_without_a_rule_is_refused_to_everybody() {
+fn unknown_methods_are_denied() {
     let policy = RolePolicy::of_protocol();
     let callers = [
         Caller::Local { uid: 0 },

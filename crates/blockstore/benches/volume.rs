@@ -1,4 +1,4 @@
-//! Puts to a volume and gets from it, beside what the disk itself gives for as many bytes in a plain file.
+//! Put and get throughput of a volume, with plain file I/O of the same size as the baseline.
 
 #![allow(clippy::unwrap_used, clippy::panic, missing_docs, reason = "a bench fails by panicking")]
 
@@ -7,7 +7,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use block::{Encoded, encode};
-use blockstore::{BlockStore, BlockStoreMetrics, NewBlock, Options, Outside, StoredBlock};
+use blockstore::{BlockStore, BlockStoreMetrics, Context, NewBlock, Options, StoredBlock};
 use criterion::{BatchSize, BenchmarkId, Criterion, Throughput, criterion_group, criterion_main};
 use runtime::{File, Files, Metrics, Seed, Tasks};
 use rustix::fs::{Advice, Mode, OFlags, fadvise, open};
@@ -15,18 +15,18 @@ use tempfile::TempDir;
 use tokio::runtime::Runtime;
 use types::{BlockId, PgId, SessionId};
 
-/// The lengths of blocks of small and of large files, and how many of them are put together.
+/// Block length and blocks per put.
 const PUTS: [(usize, usize); 4] = [(4 << 10, 1), (4 << 10, 64), (1 << 20, 1), (1 << 20, 16)];
 
-/// The lengths of blocks that are read.
+/// Block lengths for gets.
 const GETS: [usize; 2] = [4 << 10, 1 << 20];
 
-/// A volume in a temporary directory, whose blocks are noise: what is stored is as long as what was put.
+/// A volume in a temporary directory. Blocks are incompressible, so stored and plain sizes match.
 struct Volume {
     runtime: Runtime,
     store: BlockStore,
     seed: Seed,
-    /// The number of the last block.
+    /// Sequence number of the most recent block.
     last: Cell<u64>,
     dir: TempDir,
 }
@@ -34,18 +34,18 @@ struct Volume {
 impl Volume {
     fn new() -> Self {
         let (runtime, dir, seed) = (Runtime::new().unwrap(), tempfile::tempdir().unwrap(), Seed::fixed(1));
-        let outside = Outside {
+        let context = Context {
             files: Files::real(),
             tasks: Tasks::new("bench"),
             seed: seed.clone(),
             metrics: BlockStoreMetrics::new(&Metrics::new()),
         };
         let options = Options { reserve_bytes: 0, ..Options::new(dir.path()) };
-        let store = runtime.block_on(BlockStore::open(options, outside)).unwrap();
+        let store = runtime.block_on(BlockStore::open(options, context)).unwrap();
         Self { runtime, store, seed, last: Cell::new(0), dir }
     }
 
-    /// Blocks that are not there yet.
+    /// Returns blocks with unused IDs.
     fn blocks(&self, length: usize, count: usize) -> Vec<NewBlock> {
         let mut plain = vec![0; length];
         let block = |_| {
@@ -94,7 +94,7 @@ fn puts(criterion: &mut Criterion) {
     }
 }
 
-/// Reads come from the page cache on both sides: what differs is the work on top of the disk.
+/// Both sides read from the page cache, so this measures software overhead.
 fn gets(criterion: &mut Criterion) {
     let volume = Volume::new();
     let dir = tempfile::tempdir().unwrap();
@@ -112,8 +112,8 @@ fn gets(criterion: &mut Criterion) {
     group.finish();
 }
 
-/// Reads come from the disk on both sides: before each one, the pages of the files are dropped.
-fn gets_from_the_disk(criterion: &mut Criterion) {
+/// Both sides read from disk: the page cache is dropped before each read.
+fn uncached_gets(criterion: &mut Criterion) {
     let volume = Volume::new();
     let dir = tempfile::tempdir().unwrap();
     let segments = volume.dir.path().join("segments");
@@ -132,14 +132,14 @@ fn gets_from_the_disk(criterion: &mut Criterion) {
     group.finish();
 }
 
-/// A block among others of its length, and a plain file with as many bytes as it has in its stored form.
+/// Stores a block among others of the same length, and creates a plain file of its stored size.
 fn block_and_file(volume: &Volume, dir: &Path, length: usize) -> (BlockId, File, usize) {
     let blocks = volume.blocks(length, 16);
     let (id, stored) = (blocks.first().unwrap().id, blocks.first().unwrap().stored.clone());
     volume.put(blocks);
     let file = Files::real().create(&dir.join(length.to_string())).unwrap();
     file.write_all_at(0, &stored).unwrap();
-    // Pages that are not on the disk yet cannot be dropped.
+    // Dirty pages cannot be dropped.
     file.sync_data().unwrap();
     (id, file, stored.len())
 }
@@ -148,7 +148,7 @@ fn with_length(what: &str, length: usize) -> BenchmarkId {
     BenchmarkId::new(what, format!("{} KiB", length >> 10))
 }
 
-/// Makes the next read of any file in a directory come from the disk.
+/// Evicts the files in `dir` from the page cache.
 fn drop_pages(dir: &Path) {
     for entry in Files::real().list(dir).unwrap() {
         let file = open(&entry.path, OFlags::RDONLY, Mode::empty()).unwrap();
@@ -158,8 +158,8 @@ fn drop_pages(dir: &Path) {
 
 criterion_group! {
     name = benches;
-    // All of it takes less than two minutes.
+    // Keeps the full run under two minutes.
     config = Criterion::default().warm_up_time(Duration::from_secs(1)).measurement_time(Duration::from_secs(2));
-    targets = puts, gets, gets_from_the_disk
+    targets = puts, gets, uncached_gets
 }
 criterion_main!(benches);

@@ -1,172 +1,182 @@
-//! Gives back segments of which less than half is needed: what is needed is copied to the end of the log, and the file is
-//! removed.
+//! Segment compaction: copies live records out of closed segments that are less than half live, then deletes the files.
 //!
-//! It goes in rounds through the closed segments, oldest first, in steps that the caller paces. What is needed of a segment
-//! is the blocks whose row points there, and the tombstones that are the last word on their block while an older segment
-//! still has a record of it. Each copied block is read as a whole and checked by its CRC-32. One that is bad goes into
-//! quarantine, one that the disk does not give stays in doubt; either keeps its segment, which is met again in the next
-//! round, after a put has written the block anew or another read has got it.
+//! A pass visits closed segments oldest first, in steps paced by the caller. A segment's live records are the blocks
+//! that the index points to, and the tombstones that still shadow a record in an older segment. Every copied block is
+//! verified by its CRC-32. A corrupt block is quarantined and an unreadable one becomes suspect; either keeps the
+//! segment in place until a later pass, after the block has been rewritten or read successfully.
 //!
-//! # Order of durable steps, and a crash at each
+//! # Crash consistency
 //!
-//! 1. Copies are appended and synced, then the rows change, then the old records get holes: as for any put that replaces a
-//!    block. A crash leaves both; the copy is the later record, and the rest is copied in another round.
-//! 2. When nothing in the segment is needed, the index is flushed. From here on no index that a crash leaves needs it.
-//! 3. The segment is recorded as gone. From here on nobody reads it; the next open goes on with what follows.
-//! 4. The index forgets the segment, and which dead records it had; tombstones that only kept those from counting are
-//!    needless now. It is flushed, so that nothing of the segment is in an index whose segment is removed.
-//! 5. The file is removed.
+//! 1. Append and sync the copies, update the index, then punch out the old records, as for any overwriting put. A crash
+//!    leaves both records, and the later one wins.
+//! 2. Once the segment has no live records, flush the index, so that no index recovered after a crash refers to it.
+//! 3. Record the segment as retired. If the process crashes after this, the next open finishes the remaining steps.
+//! 4. Drop the segment and its dead records from the index, along with tombstones that shadowed only those. Flush
+//!    again, so that the index never mentions a deleted segment.
+//! 5. Delete the file.
 //!
-//! A reader that looked up a block before it was copied finds a hole or no file, looks again, and finds the copy.
+//! A reader that races with compaction finds a hole or a missing file, repeats the index lookup and finds the copy.
 //!
 //! # Limits
 //!
-//! A step reads so many bytes and so many records; the bytes count among those that wait to be written. Copying may use
-//! half of the reserve.
+//! Each step reads a bounded number of bytes and records, charged to the write queue's budget. Compaction may use half
+//! of the free space reserve.
 
 use types::BlockId;
 
 use crate::BlockStoreError;
+use crate::format::record::{RecordHeader, RecordKind};
+use crate::format::segment::{SEGMENT_HEADER_LENGTH, SegmentNumber};
 use crate::index::{Index, Row};
-use crate::reader::{Reader, whole_payload};
-use crate::record::{RecordHeader, RecordKind};
-use crate::segment::{SEGMENT_HEADER_LENGTH, SegmentNumber};
-use crate::segment_files::SegmentFiles;
+use crate::read::{Reader, read_payload};
+use crate::segments::{STEP_RECORDS, ScanItem, Segment};
 use crate::store::BlockStore;
-use crate::walk::{Found, Segment};
-use crate::writer::{Carried, Command, NewRecord};
+use crate::writer::{Command, NewRecord, Relocation};
 
-/// Records that one step looks at.
-const STEP_RECORDS: usize = 4096;
-
-/// How far a round is.
+/// Position within a compaction pass.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct CompactionPoint(Phase);
+pub struct CompactionCursor(Phase);
 
-/// What one step did.
+/// Result of one compaction step.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Compacted {
-    /// Bytes of the records that it copied.
+pub struct CompactionStep {
+    /// Bytes of records copied.
     pub copied_bytes: u64,
-    /// Segments that it removed.
+    /// Segments deleted.
     pub segments_removed: u64,
-    /// Where to go on; none at the end of the round.
-    pub next: Option<CompactionPoint>,
+    /// Cursor for the next step, or `None` at the end of the pass.
+    pub next: Option<CompactionCursor>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Phase {
-    /// Looks for the next segment that is worth it.
+    /// Finding the next sparse segment.
     Search { after: Option<SegmentNumber> },
-    /// Copies what is needed.
+    /// Copying live records.
     Copy { segment: SegmentNumber, offset: u64 },
-    /// Nobody reads the segment any more; its dead records are forgotten.
+    /// Dropping a retired segment's dead records from the index.
     Forget { segment: SegmentNumber, offset: u64 },
 }
 
-/// What one step found to be needed.
+/// Live records read in one step.
 #[derive(Default)]
-struct Part {
+struct LiveRecords {
     blocks: Vec<(Row, NewRecord)>,
     tombstones: Vec<BlockId>,
     bytes: u64,
-    /// Where to go on; none at the end of the segment.
+    /// Offset to resume at, or `None` at the end of the segment.
     next: Option<u64>,
-    /// A block that cannot be copied.
+    /// Error for a block that could not be copied.
     bad: Option<BlockStoreError>,
 }
 
 impl BlockStore {
-    /// Does one step of a round that copies what is needed out of segments of which less than half is, about so many
-    /// bytes, and removes them. A round begins without a point. A step that fails can be done again; a round that is not
-    /// brought to its end costs nothing.
+    /// Runs one compaction step, copying about `bytes_max` bytes. Pass `None` to start a pass. A failed step can be
+    /// retried, and a pass can be abandoned at any point.
     ///
     /// # Errors
-    /// There is no room even in the reserve, the volume takes no writes, or the disk failed.
-    pub async fn compact(&self, point: Option<CompactionPoint>, bytes_max: u64) -> Result<Compacted, BlockStoreError> {
-        let _alone = self.compactions().acquire_owned().await;
-        match point.map_or(Phase::Search { after: None }, |point| point.0) {
+    /// The reserve is exhausted, the volume is not writable, or I/O failed.
+    pub async fn compact(
+        &self,
+        cursor: Option<CompactionCursor>,
+        bytes_max: u64,
+    ) -> Result<CompactionStep, BlockStoreError> {
+        let _exclusive = self.compactions().acquire_owned().await;
+        match cursor.map_or(Phase::Search { after: None }, |cursor| cursor.0) {
             Phase::Search { after } => self.search(after).await,
             Phase::Copy { segment, offset } => self.copy(segment, offset, bytes_max).await,
             Phase::Forget { segment, offset } => self.forget(segment, offset).await,
         }
     }
 
-    async fn search(&self, after: Option<SegmentNumber>) -> Result<Compacted, BlockStoreError> {
+    async fn search(&self, after: Option<SegmentNumber>) -> Result<CompactionStep, BlockStoreError> {
         let found = self.read(move |reader| next_sparse(&reader.index, after)).await?;
-        Ok(found.map_or_else(Compacted::default, |segment| {
-            Compacted::next(Phase::Copy { segment, offset: SEGMENT_HEADER_LENGTH })
+        Ok(found.map_or_else(CompactionStep::default, |segment| {
+            CompactionStep::next(Phase::Copy { segment, offset: SEGMENT_HEADER_LENGTH })
         }))
     }
 
-    async fn copy(&self, segment: SegmentNumber, offset: u64, bytes_max: u64) -> Result<Compacted, BlockStoreError> {
+    async fn copy(
+        &self,
+        segment: SegmentNumber,
+        offset: u64,
+        bytes_max: u64,
+    ) -> Result<CompactionStep, BlockStoreError> {
         let permit = self.in_flight().acquire(bytes_max).await;
-        let read = self.read(move |reader| Part::read(reader, segment, offset, bytes_max)).await;
-        let Some(part) = self.unless_unreadable(segment, read)? else { return Ok(Compacted::behind(segment)) };
-        let Part { blocks, tombstones, bytes, next, bad } = part;
+        let read = self.read(move |reader| LiveRecords::read(reader, segment, offset, bytes_max)).await;
+        let Some(live) = self.skip_unreadable(segment, read)? else {
+            return Ok(CompactionStep::after_segment(segment));
+        };
+        let LiveRecords { blocks, tombstones, bytes, next, bad } = live;
         if !blocks.is_empty() || !tombstones.is_empty() {
-            self.ask(|reply| Command::Carry(Carried { from: segment, blocks, tombstones, permit, reply })).await?;
+            self.submit(|reply| Command::Relocate(Relocation { from: segment, blocks, tombstones, permit, reply }))
+                .await?;
         }
         let next = match (bad, next) {
             (Some(error), _) => {
-                tracing::warn!(volume = %self.volume(), segment = segment.0, %error, "a segment is kept for a block in it");
+                tracing::warn!(volume = %self.volume(), segment = segment.0, %error, "segment not compacted: it contains a bad block");
                 Phase::Search { after: Some(segment) }
             }
             (None, Some(offset)) => Phase::Copy { segment, offset },
-            (None, None) => self.give_up(segment).await?,
+            (None, None) => self.retire(segment).await?,
         };
-        Ok(Compacted { copied_bytes: bytes, ..Compacted::next(next) })
+        Ok(CompactionStep { copied_bytes: bytes, ..CompactionStep::next(next) })
     }
 
-    /// Records a segment as gone, unless something in it is needed that the walk did not meet.
-    async fn give_up(&self, segment: SegmentNumber) -> Result<Phase, BlockStoreError> {
-        let is_gone = self.read(move |reader| reader.give_up(segment)).await?;
-        if is_gone {
+    /// Retires a segment, unless it has live records that the scan missed.
+    async fn retire(&self, segment: SegmentNumber) -> Result<Phase, BlockStoreError> {
+        let is_retired = self.read(move |reader| reader.retire(segment)).await?;
+        if is_retired {
             return Ok(Phase::Forget { segment, offset: SEGMENT_HEADER_LENGTH });
         }
-        self.rescue(segment).await?;
+        self.handle_unscanned(segment).await?;
         Ok(Phase::Search { after: Some(segment) })
     }
 
-    /// Handles what is needed and lies behind damaged headers, where no walk finds it. Each block is read once more, which
-    /// puts it into quarantine if it is bad; tombstones need no reading.
-    async fn rescue(&self, segment: SegmentNumber) -> Result<(), BlockStoreError> {
+    /// Handles live records that a scan cannot find because their headers are corrupt. Blocks are read through the
+    /// index, which quarantines corrupt ones; tombstones are rewritten from the index.
+    async fn handle_unscanned(&self, segment: SegmentNumber) -> Result<(), BlockStoreError> {
         let tombstones = self
             .read(move |reader| {
-                for id in reader.index.blocks_behind(segment, 0)? {
+                for id in reader.index.blocks_past(segment, 0)? {
                     if let Err(error) = reader.payload(id) {
-                        tracing::warn!(segment = segment.0, %error, "a segment is kept for a block in it");
+                        tracing::warn!(segment = segment.0, %error, "segment not compacted: it contains a bad block");
                     }
                 }
                 reader.index.tombstones_in(segment)
             })
             .await?;
         let permit = self.in_flight().acquire(0).await;
-        self.ask(|reply| Command::Carry(Carried { from: segment, blocks: Vec::new(), tombstones, permit, reply })).await
+        self.submit(|reply| {
+            Command::Relocate(Relocation { from: segment, blocks: Vec::new(), tombstones, permit, reply })
+        })
+        .await
     }
 
-    async fn forget(&self, segment: SegmentNumber, offset: u64) -> Result<Compacted, BlockStoreError> {
-        let read = self.read(move |reader| dead_blocks(&reader.segments, segment, offset)).await;
-        let Some((ids, next)) = self.unless_unreadable(segment, read)? else { return Ok(Compacted::behind(segment)) };
-        self.ask(|reply| Command::FillGraves { segment, ids, reply }).await?;
+    async fn forget(&self, segment: SegmentNumber, offset: u64) -> Result<CompactionStep, BlockStoreError> {
+        let read = self.read(move |reader| reader.segments.block_ids(segment, offset)).await;
+        let Some((ids, next)) = self.skip_unreadable(segment, read)? else {
+            return Ok(CompactionStep::after_segment(segment));
+        };
+        self.submit(|reply| Command::DropDeadRecords { segment, ids, reply }).await?;
         if let Some(offset) = next {
-            return Ok(Compacted::next(Phase::Forget { segment, offset }));
+            return Ok(CompactionStep::next(Phase::Forget { segment, offset }));
         }
-        self.ask(|reply| Command::Forget { segment, reply }).await?;
-        self.read(move |reader| remove(&reader.index, &reader.segments, segment)).await?;
-        tracing::debug!(volume = %self.volume(), segment = segment.0, "a segment is removed");
-        Ok(Compacted { segments_removed: 1, ..Compacted::behind(segment) })
+        self.submit(|reply| Command::Forget { segment, reply }).await?;
+        self.read(move |reader| reader.segments.remove_retired(&reader.index, segment)).await?;
+        tracing::debug!(volume = %self.volume(), segment = segment.0, "deleted compacted segment");
+        Ok(CompactionStep { segments_removed: 1, ..CompactionStep::after_segment(segment) })
     }
 
-    /// A segment that cannot be read, or is lost, is no reason to leave the others as they are.
-    fn unless_unreadable<T>(
+    /// Turns a file error into `None`, so that one unreadable or lost segment does not stop the pass.
+    fn skip_unreadable<T>(
         &self,
         segment: SegmentNumber,
         read: Result<T, BlockStoreError>,
     ) -> Result<Option<T>, BlockStoreError> {
         match read {
             Err(BlockStoreError::File(error)) => {
-                tracing::warn!(volume = %self.volume(), segment = segment.0, %error, "a segment is kept: it cannot be read");
+                tracing::warn!(volume = %self.volume(), segment = segment.0, %error, "segment not compacted: read failed");
                 Ok(None)
             }
             read => read.map(Some),
@@ -174,37 +184,37 @@ impl BlockStore {
     }
 }
 
-impl Compacted {
+impl CompactionStep {
     fn next(phase: Phase) -> Self {
-        Self { next: Some(CompactionPoint(phase)), ..Self::default() }
+        Self { next: Some(CompactionCursor(phase)), ..Self::default() }
     }
 
-    fn behind(segment: SegmentNumber) -> Self {
+    fn after_segment(segment: SegmentNumber) -> Self {
         Self::next(Phase::Search { after: Some(segment) })
     }
 }
 
-impl Part {
+impl LiveRecords {
     fn read(reader: &Reader, number: SegmentNumber, from: u64, bytes_max: u64) -> Result<Self, BlockStoreError> {
         let segment = reader.segments.get(number)?;
-        let mut part = Self::default();
-        for found in segment.walk(from)?.take(STEP_RECORDS) {
+        let mut live = Self::default();
+        for found in segment.scan(from)?.take(STEP_RECORDS) {
             let found = found?;
-            if let Found::Record { offset, header } = &found {
-                part.take(reader, &segment, *offset, header)?;
+            if let ScanItem::Record { offset, header } = &found {
+                live.collect(reader, &segment, *offset, header)?;
             }
-            part.next = Some(found.end());
-            if part.bytes >= bytes_max || part.bad.is_some() {
-                return Ok(part);
+            live.next = Some(found.end());
+            if live.bytes >= bytes_max || live.bad.is_some() {
+                return Ok(live);
             }
         }
         let end = segment.file.len()?;
-        part.next = part.next.filter(|next| *next < end);
-        Ok(part)
+        live.next = live.next.filter(|next| *next < end);
+        Ok(live)
     }
 
-    /// Takes a record if it is needed.
-    fn take(
+    /// Collects the record if it is live.
+    fn collect(
         &mut self,
         reader: &Reader,
         segment: &Segment,
@@ -213,17 +223,17 @@ impl Part {
     ) -> Result<(), BlockStoreError> {
         let (id, number) = (header.id, segment.id.number);
         if header.kind == RecordKind::Tombstone {
-            self.tombstones.extend(reader.index.tombstone(id)?.filter(|place| *place == number).map(|_| id));
+            self.tombstones.extend(reader.index.tombstone(id)?.filter(|location| *location == number).map(|_| id));
             return Ok(());
         }
-        let is_needed = |row: &Row| row.is_held() && row.place() == (number, offset);
-        let Some(row) = reader.index.row(id)?.filter(is_needed) else { return Ok(()) };
-        match whole_payload(segment, id, &row) {
+        let is_live = |row: &Row| row.is_live() && row.location() == (number, offset);
+        let Some(row) = reader.index.row(id)?.filter(is_live) else { return Ok(()) };
+        match read_payload(segment, id, &row) {
             Ok(payload) => {
                 self.bytes += row.record_length();
                 self.blocks.push((row, NewRecord { header: *header, payload }));
             }
-            // Otherwise it was removed or replaced meanwhile.
+            // If the row has changed, the block was concurrently removed or replaced.
             Err(failure) if reader.index.row(id)? == Some(row) => self.bad = Some(reader.failed(id, row, failure)),
             Err(_) => {}
         }
@@ -232,75 +242,25 @@ impl Part {
 }
 
 impl Reader {
-    /// Records a segment as gone if nothing in it is needed. Nothing in a closed segment is ever needed again.
-    fn give_up(&self, number: SegmentNumber) -> Result<bool, BlockStoreError> {
-        if !self.index.segment_use(number)?.is_vacant() {
+    /// Retires a closed segment if it has no live records. A closed segment never gains live records.
+    fn retire(&self, number: SegmentNumber) -> Result<bool, BlockStoreError> {
+        if !self.index.segment_use(number)?.is_dead() {
             return Ok(false);
         }
         self.index.flush()?;
-        self.segments.record_gone(number)?;
+        self.segments.retire(number)?;
         Ok(true)
     }
 }
 
-/// Ends what a crash left of a segment that is recorded as gone. The index does not know it any more if it was rebuilt.
-pub(crate) fn finish(index: &Index, segments: &SegmentFiles, number: SegmentNumber) -> Result<(), BlockStoreError> {
-    let mut offset = Some(SEGMENT_HEADER_LENGTH);
-    while let Some(from) = offset {
-        let (ids, next) = dead_blocks(segments, number, from)?;
-        fill_graves(index, number, &ids)?;
-        offset = next;
-    }
-    forget(index, number)?;
-    remove(index, segments, number)
-}
-
-pub(crate) fn fill_graves(index: &Index, number: SegmentNumber, ids: &[BlockId]) -> Result<(), BlockStoreError> {
-    let mut changes = index.changes();
-    ids.iter().try_for_each(|id| changes.fill_grave(*id, number))?;
-    changes.commit()
-}
-
-pub(crate) fn forget(index: &Index, number: SegmentNumber) -> Result<(), BlockStoreError> {
-    let mut changes = index.changes();
-    changes.forget(number);
-    changes.commit()
-}
-
-fn remove(index: &Index, segments: &SegmentFiles, number: SegmentNumber) -> Result<(), BlockStoreError> {
-    index.flush()?;
-    Ok(segments.remove(number)?)
-}
-
-/// The first closed segment behind `after` of which less than half is needed.
+/// Returns the first closed segment after `after` that is less than half live.
 fn next_sparse(index: &Index, after: Option<SegmentNumber>) -> Result<Option<SegmentNumber>, BlockStoreError> {
     let Some(covered) = index.covered()? else { return Ok(None) };
-    for found in index.segments_behind(after) {
+    for found in index.segments_after(after) {
         let (number, used) = found?;
         if number < covered.segment && used.is_sparse() {
             return Ok(Some(number));
         }
     }
     Ok(None)
-}
-
-/// Blocks that have records in some part of a segment, and where to go on.
-fn dead_blocks(
-    segments: &SegmentFiles,
-    number: SegmentNumber,
-    from: u64,
-) -> Result<(Vec<BlockId>, Option<u64>), BlockStoreError> {
-    let segment = segments.get(number)?;
-    let length = segment.file.len()?;
-    let (mut ids, mut end) = (Vec::new(), from);
-    for found in segment.walk(from)?.take(STEP_RECORDS) {
-        let found = found?;
-        end = found.end();
-        if let Found::Record { header, .. } = found
-            && header.kind == RecordKind::Block
-        {
-            ids.push(header.id);
-        }
-    }
-    Ok((ids, Some(end).filter(|end| *end < length && *end > from)))
 }

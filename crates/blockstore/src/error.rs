@@ -1,4 +1,4 @@
-//! What can go wrong with a volume.
+//! Block store errors.
 
 use std::path::PathBuf;
 
@@ -7,149 +7,150 @@ use runtime::{FileError, LockError};
 use thiserror::Error;
 use types::{BlockId, Digest, ErrorKind, VolumeId};
 
-/// A volume could not do what was asked.
+/// An error from a volume operation.
 #[derive(Debug, Error)]
 pub enum BlockStoreError {
-    /// A file of the volume.
+    /// A file operation failed.
     #[error(transparent)]
     File(#[from] FileError),
-    /// Another process has the volume open.
+    /// The volume could not be locked, usually because another process has it open.
     #[error(transparent)]
     Lock(#[from] LockError),
-    /// The index.
+    /// A RocksDB operation on the index failed.
     #[error("cannot {operation} the index {}: {source}", path.display())]
     Index {
-        /// Its directory.
+        /// The index directory.
         path: PathBuf,
-        /// What was being done.
+        /// The operation that failed.
         operation: &'static str,
-        /// What RocksDB says.
+        /// The RocksDB error.
         source: rocksdb::Error,
     },
-    /// The index was closed because its disk failed, and did not open again.
-    #[error("the index {} is closed since its disk failed", path.display())]
+    /// The index was closed after a disk error and could not be reopened.
+    #[error("index {} is closed after a disk error", path.display())]
     IndexClosed {
-        /// Its directory.
+        /// The index directory.
         path: PathBuf,
     },
-    /// A file of the index is not what was written. No block is lost by that.
-    #[error("the index {} is damaged, and will be rebuilt from the segments: {reason}", path.display())]
+    /// The index is corrupt. No blocks are lost: it is rebuilt from the segments.
+    #[error("index {} is damaged and will be rebuilt from the segments: {reason}", path.display())]
     IndexDamaged {
-        /// Its directory.
+        /// The index directory.
         path: PathBuf,
-        /// What RocksDB says.
+        /// The RocksDB error message.
         reason: String,
     },
-    /// A row of the index is not one that this release writes.
-    #[error("the index {} has a row that cannot be read: remove the directory, and it is rebuilt", path.display())]
+    /// An index row could not be parsed.
+    #[error("index {} has a malformed row: remove the directory to rebuild it", path.display())]
     IndexRow {
-        /// Its directory.
+        /// The index directory.
         path: PathBuf,
     },
-    /// There are segments, and no file that says whose they are (rule P6).
-    #[error("{} holds segments and no identity: it is no volume that can be used", dir.display())]
+    /// The directory has segments but no identity file (rule P6: volumes are identified by UUID).
+    #[error("{} has segments but no volume identity file and cannot be used", dir.display())]
     NoIdentity {
-        /// The volume's directory.
+        /// The volume directory.
         dir: PathBuf,
     },
-    /// The identity file is not one.
-    #[error("{} is no identity of a volume: {reason}", path.display())]
+    /// The identity file is malformed.
+    #[error("invalid volume identity file {}: {reason}", path.display())]
     BadIdentity {
         /// The identity file.
         path: PathBuf,
-        /// What is wrong with it.
+        /// Why parsing failed.
         reason: &'static str,
     },
-    /// The directory holds another volume than the one that should be there (rule P6).
-    #[error("{} holds {found} and should hold volume {expected}", dir.display())]
-    OtherVolume {
-        /// The volume's directory.
+    /// The directory does not contain the expected volume (rule P6: volumes are identified by UUID).
+    #[error("{} contains {found}, expected volume {expected}", dir.display())]
+    VolumeMismatch {
+        /// The volume directory.
         dir: PathBuf,
-        /// The volume that should be there.
+        /// The expected volume.
         expected: VolumeId,
-        /// The one that is; none if the directory is empty.
+        /// What the directory contains.
         found: FoundVolume,
     },
-    /// The bytes of a put are no block.
-    #[error("block {id} is refused")]
+    /// A put supplied bytes that are not a valid encoded block.
+    #[error("invalid block {id}")]
     BadBlock {
         /// The block.
         id: BlockId,
-        /// What is wrong with its bytes.
+        /// The validation error.
         source: BlockError,
     },
-    /// The id is taken by other bytes (rule P11).
-    #[error("block {id} is held with digest {held} and was put with {given}")]
-    OtherDigest {
+    /// The ID is in use for different content (rule P11: a block ID has one digest).
+    #[error("block {id} already exists with digest {stored}; rejected a put with digest {given}")]
+    DigestMismatch {
         /// The block.
         id: BlockId,
-        /// The digest of the block that is held.
-        held: Digest,
+        /// The digest of the existing block.
+        stored: Digest,
         /// The digest in the put.
         given: Digest,
     },
-    /// There is no room.
-    #[error("volume {volume} has {free} bytes free; {needed} are needed and {reserve} stay reserved")]
+    /// The volume is out of space.
+    #[error("volume {volume} is full: {needed} bytes needed, {free} free, {reserve} reserved")]
     NoSpace {
         /// The volume.
         volume: VolumeId,
-        /// What is free, in bytes.
+        /// Free bytes.
         free: u64,
-        /// What the put needs, in bytes.
+        /// Bytes that the write needs.
         needed: u64,
-        /// What puts leave alone, in bytes.
+        /// Reserved bytes, which the write may not use.
         reserve: u64,
     },
-    /// The bytes on the disk are not those of the block.
-    #[error("block {id} in segment {segment} at {offset} is damaged")]
+    /// The block failed verification.
+    #[error("block {id} in segment {segment} at offset {offset} is damaged")]
     Damaged {
         /// The block.
         id: BlockId,
-        /// The segment.
+        /// The segment number.
         segment: u64,
-        /// Where its record begins.
+        /// The record's offset in the segment.
         offset: u64,
-        /// What is wrong.
+        /// The check that failed.
         source: Damage,
     },
-    /// The block was found damaged before, and no good copy was put since.
-    #[error("block {id} is quarantined: its bytes were found damaged, and still are")]
+    /// The block is quarantined and still fails verification.
+    #[error("block {id} is damaged and quarantined")]
     Quarantined {
         /// The block.
         id: BlockId,
     },
-    /// The disk did not give the block's bytes now; nothing is known against them.
-    #[error("block {id} cannot be read from this disk now")]
+    /// Reading the block failed with an I/O error, which may be transient.
+    #[error("cannot read block {id}")]
     Unreadable {
         /// The block.
         id: BlockId,
-        /// The system's answer.
+        /// The I/O error.
         source: FileError,
     },
-    /// A range of a block's plain bytes could not be made.
-    #[error("cannot read a part of block {id}")]
+    /// The requested range is not within the block.
+    #[error("cannot read a range of block {id}")]
     Range {
         /// The block.
         id: BlockId,
-        /// Why not.
+        /// The cause.
         source: BlockError,
     },
-    /// The thread that writes could not be started.
-    #[error("cannot start the writer of volume {volume}")]
+    /// The writer thread could not be started.
+    #[error("cannot start the writer thread of volume {volume}")]
     Thread {
         /// The volume.
         volume: VolumeId,
-        /// The system's answer.
+        /// The OS error.
         source: std::io::Error,
     },
-    /// A write or sync failed; what the medium holds is not known before the volume is opened again.
+    /// A write or sync failed, so the on-disk state is unknown until the volume is reopened.
     #[error(
-        "volume {volume} takes no more writes since one failed ({reason}): the node tries it again for a while; then check the disk and restart the node"
+        "volume {volume} is read-only after a write error ({reason}): the node will try to reopen it; \
+         if that fails, check the disk and restart the node"
     )]
     Unwritable {
         /// The volume.
         volume: VolumeId,
-        /// The error of then.
+        /// The original error message.
         reason: String,
     },
     /// The volume was closed.
@@ -160,40 +161,40 @@ pub enum BlockStoreError {
     },
 }
 
-/// What is wrong with the bytes of one block.
+/// The check that a damaged block failed.
 #[derive(Debug, Error)]
 pub enum Damage {
-    /// The record's header is not one, or not of this place.
-    #[error("its header is damaged")]
+    /// The record header is corrupt, or was written for another location.
+    #[error("invalid record header")]
     Header,
-    /// It is the record of another block.
-    #[error("its place holds block {found}")]
+    /// The record belongs to another block.
+    #[error("record belongs to block {found}")]
     OtherBlock {
-        /// The block that is there.
+        /// The block in the record.
         found: BlockId,
     },
-    /// The payload's checksum is wrong.
-    #[error("its checksum is {found:08x} and should be {expected:08x}")]
+    /// The payload fails its CRC-32.
+    #[error("checksum mismatch: expected {expected:08x}, found {found:08x}")]
     Payload {
         /// The CRC-32 in the header.
         expected: u32,
-        /// The CRC-32 of the bytes.
+        /// The CRC-32 of the payload as read.
         found: u32,
     },
-    /// Its segment is gone, or ends before it.
-    #[error("its bytes are not there")]
+    /// The segment file is missing or truncated.
+    #[error("segment is missing or truncated")]
     Missing(#[source] FileError),
-    /// The stored form is not whole.
-    #[error("its stored form is damaged")]
+    /// The payload is not a valid encoded block.
+    #[error("invalid block encoding")]
     Block(#[from] BlockError),
 }
 
-/// What lies in a directory where a volume should be.
+/// The contents of a directory that was expected to contain another volume.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FoundVolume {
-    /// Nothing.
+    /// No volume.
     Nothing,
-    /// That volume.
+    /// A different volume.
     Volume(VolumeId),
 }
 
@@ -207,22 +208,22 @@ impl std::fmt::Display for FoundVolume {
 }
 
 impl BlockStoreError {
-    /// Whether the disk or what it holds is at fault, so that only this volume cannot be used. The others say that the
-    /// directory is somebody else's, or that the process lacks something.
+    /// Returns whether the disk or its contents caused the error, so that other volumes remain usable. Returns `false`
+    /// for invalid requests, lack of space, misconfiguration and process-level failures.
     #[must_use]
-    pub const fn is_of_the_disk(&self) -> bool {
+    pub const fn is_disk_fault(&self) -> bool {
         match self {
             Self::File(_) | Self::Lock(LockError::File(_)) | Self::Index { .. } | Self::IndexRow { .. } => true,
             Self::NoIdentity { .. } | Self::BadIdentity { .. } => true,
             Self::IndexClosed { .. } | Self::IndexDamaged { .. } => true,
-            Self::OtherVolume { found, .. } => matches!(found, FoundVolume::Nothing),
+            Self::VolumeMismatch { found, .. } => matches!(found, FoundVolume::Nothing),
             Self::Damaged { .. } | Self::Quarantined { .. } | Self::Unreadable { .. } | Self::Unwritable { .. } => true,
             Self::Lock(LockError::Held { .. }) | Self::Thread { .. } | Self::Closed { .. } => false,
-            Self::BadBlock { .. } | Self::OtherDigest { .. } | Self::NoSpace { .. } | Self::Range { .. } => false,
+            Self::BadBlock { .. } | Self::DigestMismatch { .. } | Self::NoSpace { .. } | Self::Range { .. } => false,
         }
     }
 
-    /// What the caller can do about it.
+    /// Returns the error's category.
     #[must_use]
     pub fn kind(&self) -> ErrorKind {
         match self {
@@ -230,8 +231,8 @@ impl BlockStoreError {
             Self::File(_) | Self::Lock(LockError::File(_)) | Self::Index { .. } | Self::Thread { .. } => {
                 ErrorKind::Internal
             }
-            Self::Lock(LockError::Held { .. }) | Self::OtherDigest { .. } => ErrorKind::Conflict,
-            Self::NoIdentity { .. } | Self::OtherVolume { .. } => ErrorKind::Conflict,
+            Self::Lock(LockError::Held { .. }) | Self::DigestMismatch { .. } => ErrorKind::Conflict,
+            Self::NoIdentity { .. } | Self::VolumeMismatch { .. } => ErrorKind::Conflict,
             Self::BadIdentity { .. } | Self::IndexRow { .. } => ErrorKind::Corrupt,
             Self::Damaged { .. } | Self::Quarantined { .. } => ErrorKind::Corrupt,
             Self::BadBlock { source, .. } | Self::Range { source, .. } => source.kind(),

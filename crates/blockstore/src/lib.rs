@@ -1,70 +1,67 @@
-//! The blocks on one node's disk.
+//! Local block storage. A volume is a directory of append-only segment files and a RocksDB index.
 //!
-//! A volume is a directory of append-only segments and an index. A put is appended to the newest segment; many puts share
-//! one `fdatasync`, and none is answered before its own. The index (RocksDB, without a log of its own) says where each
-//! block is; whatever it lost with the power is read back from the segments, all of it if need be. `FORMAT.md` has the
-//! bytes.
+//! Puts are appended to the newest segment and group-committed: many share one `fdatasync`, and none is acknowledged
+//! before it. The index has no WAL. Whatever it loses in a crash is replayed from the segments, and it can be rebuilt
+//! from them entirely. `FORMAT.md` specifies the on-disk layout.
 //!
-//! # Order of durable steps, and a crash at each
+//! # Crash consistency
 //!
-//! 1. Records are written. A crash leaves a cut tail, which the next open removes: nobody was answered.
-//! 2. The segment is synced. A crash from here on keeps the blocks; the next open finds them behind the index.
-//! 3. The index changes in memory. 4. The callers are answered. 5. RocksDB flushes when it likes, and after each segment.
+//! 1. Write the records. A crash leaves a torn tail, which was never acknowledged and is truncated at the next open.
+//! 2. Sync the segment. From here on the blocks survive a crash.
+//! 3. Update the index in memory, then acknowledge.
+//! 4. RocksDB flushes in the background, and after each segment is closed.
 //!
-//! A removal is a tombstone record that goes the same way; then its bytes are given back by a hole. A crash between the
-//! two leaves the bytes in use until the segment is removed: one of which less than half is needed is copied forward,
-//! which has an order of its own (`compaction`).
+//! A removal appends a tombstone in the same way and then punches a hole over the payload. Compaction reclaims the
+//! remaining space.
 //!
-//! # Damage
+//! # Failures
 //!
-//! Each batch of records says how far the segment was synced before it was written. A bad record behind the last such
-//! mark is a cut tail; one before it was promised to somebody, and is reported. A block whose bytes are bad when they are
-//! read is quarantined: it is no longer held, is listed, and a new put replaces it; a later read or scrub that finds it
-//! good, down to its digest, makes it held again. A read that the disk does not answer is an error and no damage; until
-//! another one gets the whole block, it is not told as held, and a put writes it anew. After a
-//! failed write or sync the volume takes no more until it is opened again, as a whole or in place ([`BlockStore::reopen`]),
-//! since nobody knows what the medium has (`fsync` tells once).
+//! - Each record stores the offset up to which its segment was synced. A bad record past the highest such offset is a
+//!   torn tail; one before it is reported as damage.
+//! - A block that fails verification is *quarantined*. It counts as missing until a put replaces it, or until a later
+//!   read or scrub verifies its digest.
+//! - A block whose read fails with an I/O error is *suspect*. It counts as missing until it is read completely or
+//!   rewritten.
+//! - After a failed write or sync the volume is read-only until [`BlockStore::reopen`] or a restart. `fsync` reports an
+//!   error only once, so retrying it proves nothing.
 //!
 //! # Limits
 //!
-//! Bytes waiting to be written, the size of a batch, open segment files and the records of one segment in memory while
-//! it is replayed are bounded. A part of the free space is left to the rest of the node.
+//! Queued bytes, batch size, concurrent reads, open segment files and replay memory are bounded. Puts leave a reserve
+//! of free space for the rest of the node.
 
-mod broken;
 mod compaction;
-#[doc(hidden)]
-pub mod decoders;
-mod doubts;
 mod error;
-mod fields;
-mod formats;
-mod gone;
-mod identity;
+mod fault;
+mod format;
+#[cfg(feature = "fuzzing")]
+pub mod fuzzing;
 mod index;
-mod lost;
 mod metrics;
 mod options;
-mod reader;
+mod read;
 mod reconciliation;
-mod record;
 mod recovery;
 mod scrub;
-mod scrub_progress;
-mod segment;
-mod segment_files;
+mod segments;
 mod store;
-mod usage;
-mod volume_file;
-mod walk;
 mod writer;
 
-pub use compaction::{Compacted, CompactionPoint};
+pub use compaction::{CompactionCursor, CompactionStep};
 pub use error::{BlockStoreError, Damage, FoundVolume};
-pub use formats::FORMATS;
 pub use metrics::BlockStoreMetrics;
-pub use options::{Options, Outside};
+pub use options::{Context, Options};
+pub use read::ScrubDepth;
 pub use recovery::{DamagedRange, Recovery};
-pub use scrub::{BadBlock, ScrubDepth, Scrubbed};
-pub use scrub_progress::ScrubProgress;
-pub use store::{BlockStore, NewBlock, StoredBlock};
-pub use usage::Usage;
+pub use scrub::{BadBlock, ScrubProgress, ScrubReport};
+pub use store::{BlockStore, NewBlock, StoredBlock, Usage};
+
+/// Names and versions of the on-disk formats, for `--version`.
+pub const FORMATS: [(&str, u32); 6] = [
+    ("volume", format::identity::VERSION as u32),
+    ("segment", format::segment::VERSION as u32),
+    ("retired segments", format::retired::VERSION as u32),
+    ("block record", format::record::VERSION as u32),
+    ("scrub progress", scrub::progress::VERSION as u32),
+    ("block index", index::ROW_VERSION as u32),
+];

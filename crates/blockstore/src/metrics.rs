@@ -1,10 +1,10 @@
-//! What volumes count.
+//! Volume metrics.
 
 use runtime::Metrics;
 use runtime::metrics::{Counter, Family, Gauge, Labels};
 use types::VolumeId;
 
-/// The counters of all volumes of a process; made once.
+/// Metric families shared by all volumes of a process.
 #[derive(Clone, Debug)]
 pub struct BlockStoreMetrics {
     puts: Family<Labels, Counter>,
@@ -23,56 +23,50 @@ pub struct BlockStoreMetrics {
 }
 
 impl BlockStoreMetrics {
-    /// Registers the counters.
+    /// Registers the metric families. Call it once per registry.
     #[must_use]
     pub fn new(metrics: &Metrics) -> Self {
         Self {
             puts: metrics.counters("volume_puts", "Blocks written"),
             put_bytes: metrics.counters("volume_put_bytes", "Stored bytes of the blocks written"),
             removals: metrics.counters("volume_removals", "Blocks removed"),
-            syncs: metrics.counters("volume_syncs", "Times a segment was synced"),
-            quarantined: metrics.counters("volume_quarantined", "Blocks whose bytes were found to be bad"),
-            dead_bytes: metrics
-                .gauges("volume_dead_bytes", "Bytes of records that are not needed, in segments that are"),
-            copied_bytes: metrics
-                .counters("volume_copied_bytes", "Bytes of records copied out of segments that are hardly needed"),
-            segments_removed: metrics
-                .counters("volume_segments_removed", "Segments removed after nothing in them was needed"),
-            reopened: metrics.counters("volume_reopened", "Times that a volume took writes again after one had failed"),
-            quarantined_blocks: metrics
-                .gauges("volume_quarantined_blocks", "Blocks whose bytes are bad and that no good copy has replaced"),
-            scrubbed_blocks: metrics.counters("volume_scrubbed_blocks", "Blocks read through and found good"),
-            scrubbed_bytes: metrics.counters("volume_scrubbed_bytes", "Stored bytes of the blocks read through"),
-            scrub_completed: metrics.gauges(
-                "volume_scrub_completed_timestamp_seconds",
-                "When all blocks had been read through last, in Unix time",
-            ),
+            syncs: metrics.counters("volume_syncs", "Segment fdatasync calls"),
+            quarantined: metrics.counters("volume_quarantined", "Blocks quarantined after failing verification"),
+            dead_bytes: metrics.gauges("volume_dead_bytes", "Bytes of dead records in segments awaiting compaction"),
+            copied_bytes: metrics.counters("volume_copied_bytes", "Bytes of live records copied by compaction"),
+            segments_removed: metrics.counters("volume_segments_removed", "Segments deleted by compaction"),
+            reopened: metrics.counters("volume_reopened", "Successful reopens after a write error or index corruption"),
+            quarantined_blocks: metrics.gauges("volume_quarantined_blocks", "Blocks currently in quarantine"),
+            scrubbed_blocks: metrics.counters("volume_scrubbed_blocks", "Blocks verified by scrub"),
+            scrubbed_bytes: metrics.counters("volume_scrubbed_bytes", "Stored bytes verified by scrub"),
+            scrub_completed: metrics
+                .gauges("volume_scrub_completed_timestamp_seconds", "Unix time of the last completed scrub pass"),
         }
     }
 
     pub(crate) fn of(&self, volume: VolumeId) -> VolumeMetrics {
         let labels = vec![("volume", volume.to_string())];
-        let one = |family: &Family<Labels, Counter>| family.get_or_create(&labels).clone();
+        let counter = |family: &Family<Labels, Counter>| family.get_or_create(&labels).clone();
         let gauge = |family: &Family<Labels, Gauge>| family.get_or_create(&labels).clone();
         VolumeMetrics {
-            puts: one(&self.puts),
-            put_bytes: one(&self.put_bytes),
-            removals: one(&self.removals),
-            syncs: one(&self.syncs),
-            quarantined: one(&self.quarantined),
+            puts: counter(&self.puts),
+            put_bytes: counter(&self.put_bytes),
+            removals: counter(&self.removals),
+            syncs: counter(&self.syncs),
+            quarantined: counter(&self.quarantined),
             dead_bytes: gauge(&self.dead_bytes),
-            copied_bytes: one(&self.copied_bytes),
-            segments_removed: one(&self.segments_removed),
-            reopened: one(&self.reopened),
+            copied_bytes: counter(&self.copied_bytes),
+            segments_removed: counter(&self.segments_removed),
+            reopened: counter(&self.reopened),
             quarantined_blocks: gauge(&self.quarantined_blocks),
-            scrubbed_blocks: one(&self.scrubbed_blocks),
-            scrubbed_bytes: one(&self.scrubbed_bytes),
+            scrubbed_blocks: counter(&self.scrubbed_blocks),
+            scrubbed_bytes: counter(&self.scrubbed_bytes),
             scrub_completed: gauge(&self.scrub_completed),
         }
     }
 }
 
-/// The counters of one volume.
+/// Metrics of one volume.
 #[derive(Clone, Debug)]
 pub(crate) struct VolumeMetrics {
     pub(crate) puts: Counter,

@@ -1,4 +1,4 @@
-//! What a volume is opened with.
+//! Volume configuration and dependencies.
 
 use std::path::PathBuf;
 
@@ -7,30 +7,30 @@ use types::VolumeId;
 
 use crate::BlockStoreMetrics;
 
-/// How a volume is kept.
+/// Volume configuration.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Options {
-    /// The volume's directory; an empty or absent one becomes a new volume.
+    /// The volume directory. An empty or missing directory becomes a new volume.
     pub dir: PathBuf,
-    /// The volume that must be there (rule P6); none takes any, and makes a new one.
+    /// The volume that `dir` must contain. `None` accepts any volume, or creates one.
     pub expected: Option<VolumeId>,
-    /// A segment is closed before it grows beyond this, in bytes.
+    /// Size at which a segment is closed, in bytes. A single larger record gets a segment of its own.
     pub segment_bytes: u64,
-    /// Free space that puts leave alone, so that removals and the Raft log go on when the disk is full, in bytes.
+    /// Free bytes that puts may not use, so that removals and the Raft log keep working on a full disk.
     pub reserve_bytes: u64,
-    /// How much the records of held blocks may take, in bytes, for a disk that is not the volume's alone.
+    /// Limit on the bytes of live records, for a disk shared with other data.
     pub capacity_bytes: Option<u64>,
-    /// How much is written under one sync, in bytes: more makes puts wait longer for each other.
+    /// Target bytes per group commit. Larger batches increase put latency.
     pub batch_bytes: u64,
-    /// How much may wait to be written, in bytes.
+    /// Maximum bytes queued for the writer.
     pub queue_bytes: u64,
-    /// Reads at a time. Each holds a thread; a disk that hangs holds no more of them, and leaves the rest of the process
-    /// its own.
+    /// Maximum concurrent reads. Each occupies a blocking thread, so this bounds the threads that a hung disk can tie
+    /// up.
     pub reads_max: usize,
 }
 
 impl Options {
-    /// The usual ones for a directory.
+    /// Returns the default options for `dir`.
     #[must_use]
     pub fn new(dir: impl Into<PathBuf>) -> Self {
         Self {
@@ -46,15 +46,15 @@ impl Options {
     }
 }
 
-/// What a volume needs from the process around it.
+/// Process-level dependencies of a volume.
 #[derive(Clone, Debug)]
-pub struct Outside {
-    /// The disk.
+pub struct Context {
+    /// File system access.
     pub files: Files,
-    /// The owner of the writer.
+    /// The task group that owns the writer thread.
     pub tasks: Tasks,
-    /// Where the id of a new volume comes from.
+    /// Randomness for the ID of a new volume.
     pub seed: Seed,
-    /// Where it counts.
+    /// Metric families.
     pub metrics: BlockStoreMetrics,
 }

@@ -1,4 +1,4 @@
-//! The handle of a volume.
+//! [`BlockStore`], the handle of an open volume.
 
 use std::fmt;
 use std::path::PathBuf;
@@ -10,47 +10,82 @@ use runtime::{ByteBudget, Files, OnError, Seed, Tasks, blocking};
 use tokio::sync::{Semaphore, mpsc, oneshot};
 use types::{BlockId, BlockPart, Digest, PgId, VolumeId};
 
-use crate::broken::Broken;
-use crate::doubts::Doubts;
-use crate::identity::{self, HasSegments, Wanted, identify};
+use crate::fault::FaultLatch;
+use crate::format::identity::{self, Expectation, HasSegments, identify};
+use crate::format::record::{RecordHeader, RecordKind};
+use crate::format::segment::SEGMENT_HEADER_LENGTH;
 use crate::index::Reconciled;
 use crate::metrics::VolumeMetrics;
-use crate::reader::Reader;
-use crate::record::{RecordHeader, RecordKind};
+use crate::read::Reader;
 use crate::recovery::{Recovered, recover};
-use crate::segment::SEGMENT_HEADER_LENGTH;
-use crate::segment_files::SegmentFiles;
+use crate::segments::{SegmentFiles, SuspectRecords};
 use crate::writer::{Command, Log, NewRecord, Put, Reply, Writer};
-use crate::{BlockStoreError, Options, Outside, Recovery, ScrubDepth, Scrubbed, Usage, reconciliation};
+use crate::{BlockStoreError, Context, Options, Recovery};
 
-/// Commands that wait for the writer; their bytes have a bound of their own.
+/// Capacity of the writer's queue. Queued bytes are bounded separately.
 const QUEUE_COMMANDS: usize = 256;
 
-/// A block to be kept.
+/// A block to store.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NewBlock {
-    /// The block.
+    /// The block ID.
     pub id: BlockId,
-    /// The placement group that it was put to.
+    /// The placement group that it belongs to.
     pub pg: PgId,
-    /// The digest of its plain bytes.
+    /// The BLAKE3 digest of its plain bytes.
     pub digest: Digest,
-    /// Its stored form.
+    /// The encoded block.
     pub stored: Bytes,
 }
 
-/// A block that is kept.
+/// A block read from a volume.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct StoredBlock {
-    /// The placement group that it was put to.
+    /// The placement group that it belongs to.
     pub pg: PgId,
-    /// The digest of its plain bytes.
+    /// The BLAKE3 digest of its plain bytes.
     pub digest: Digest,
-    /// Its stored form, or the excerpt that was asked for, checked by CRC-32.
+    /// The encoded block or the requested excerpt, verified by CRC-32.
     pub stored: Bytes,
 }
 
-/// The blocks on one disk; clones are the same volume.
+/// Space usage of a volume.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Usage {
+    /// Live blocks.
+    pub blocks: u64,
+    /// Bytes of live records, including headers.
+    pub live_bytes: u64,
+    /// Bytes of dead records. Most have already been returned to the file system by hole punching.
+    pub dead_bytes: u64,
+    /// Blocks in quarantine.
+    pub quarantined_blocks: u64,
+    /// Segment files.
+    pub segments: u64,
+    /// Bytes of unacknowledged puts.
+    pub queued_bytes: u64,
+    /// Free bytes in the file system.
+    pub free_bytes: u64,
+    /// Size of the file system in bytes.
+    pub total_bytes: u64,
+    /// Free bytes that puts may not use.
+    pub reserve_bytes: u64,
+    /// Limit on live bytes; the size of the file system if none is configured.
+    pub capacity_bytes: u64,
+    /// Whether the volume has been reconciled since the last possible loss.
+    pub is_reconciled: bool,
+}
+
+impl Usage {
+    /// Returns the bytes available to puts.
+    #[must_use]
+    pub fn available_bytes(&self) -> u64 {
+        let on_disk = self.free_bytes.saturating_sub(self.reserve_bytes);
+        on_disk.min(self.capacity_bytes.saturating_sub(self.live_bytes))
+    }
+}
+
+/// An open volume. Clones share it.
 #[derive(Clone)]
 pub struct BlockStore {
     inner: Arc<Inner>,
@@ -65,72 +100,72 @@ struct Inner {
     writer: mpsc::Sender<Command>,
     in_flight: ByteBudget,
     reads: Arc<Semaphore>,
-    /// One compaction at a time.
+    /// Serializes compaction steps.
     compactions: Arc<Semaphore>,
     metrics: VolumeMetrics,
     recovery: Recovery,
-    broken: Broken,
+    fault: FaultLatch,
 }
 
 impl BlockStore {
-    /// Opens a volume, or makes one in an empty directory, and recovers what a crash left.
+    /// Opens a volume and runs crash recovery, or creates a volume in an empty directory.
     ///
     /// # Errors
-    /// The directory is another volume, in use, or cannot be read; or the process was told to stop before all was recovered.
-    pub async fn open(options: Options, outside: Outside) -> Result<Self, BlockStoreError> {
-        blocking(move || open(options, outside)).await
+    /// The directory contains another volume, is locked or cannot be read, or shutdown interrupted recovery.
+    pub async fn open(options: Options, context: Context) -> Result<Self, BlockStoreError> {
+        blocking(move || open(options, context)).await
     }
 
-    /// Which volume this is.
+    /// Returns the volume ID.
     #[must_use]
     pub fn volume(&self) -> VolumeId {
         self.inner.volume
     }
 
-    /// What was found when it was opened.
+    /// Returns what recovery found when the volume was opened.
     #[must_use]
     pub fn recovery(&self) -> &Recovery {
         &self.inner.recovery
     }
 
-    /// Whether puts and removals are taken, or a write has failed since the volume was opened.
+    /// Checks that the volume accepts puts and removals.
     ///
     /// # Errors
-    /// One has, and why; or the index was found damaged, so that any may.
-    pub fn takes_writes(&self) -> Result<(), BlockStoreError> {
+    /// A write has failed or the index is corrupt, and the volume has not been reopened since.
+    pub fn check_writable(&self) -> Result<(), BlockStoreError> {
         self.inner.reader.index.check()?;
-        let refused = |reason| BlockStoreError::Unwritable { volume: self.volume(), reason };
-        self.inner.broken.reason().map_or(Ok(()), |reason| Err(refused(reason)))
+        let unwritable = |reason| BlockStoreError::Unwritable { volume: self.volume(), reason };
+        self.inner.fault.reason().map_or(Ok(()), |reason| Err(unwritable(reason)))
     }
 
-    /// Takes writes again after one has failed: the segments' files are opened again, what no record says was synced is
-    /// written and synced anew, and the index learns of it, all as after a crash. Reads go on meanwhile. A put or removal
-    /// that failed may turn out to be there. An index that was found damaged is rebuilt, for which reads wait. Nothing
-    /// happens if all is well.
+    /// Makes the volume writable again after a failure, by running crash recovery online. Does nothing on a healthy
+    /// volume.
+    ///
+    /// Reads continue, except during an index rebuild. A put or removal that failed may turn out to have taken effect.
     ///
     /// # Errors
-    /// The disk fails still, or has lost what it had synced; the volume still takes no writes.
+    /// The disk is still failing or has lost synced data. The volume stays read-only.
     pub async fn reopen(&self) -> Result<(), BlockStoreError> {
-        self.ask(|reply| Command::Reopen { reply }).await
+        self.submit(|reply| Command::Reopen { reply }).await
     }
 
-    /// Keeps blocks: all of them are on the medium when this returns. A block that is held already is fine, unless the
-    /// disk did not give it when it was last read: then it is written anew.
+    /// Stores blocks durably. Blocks that already exist are skipped, unless they are quarantined, suspect or in another
+    /// placement group.
     ///
     /// # Errors
-    /// A block's bytes are none, its id is taken by other bytes, there is no room, or the disk failed. Of a put that is
-    /// refused some blocks may be kept.
+    /// A block is invalid, its ID exists with another digest, the volume is full, or I/O failed. Some blocks of a
+    /// failed put may have been stored.
     pub async fn put(&self, blocks: Vec<NewBlock>) -> Result<(), BlockStoreError> {
         let bytes = blocks.iter().map(|block| block.stored.len() as u64).sum();
         let permit = self.inner.in_flight.acquire(bytes).await;
-        let records = blocking(move || blocks.into_iter().map(check).collect::<Result<Vec<_>, _>>()).await?;
-        self.ask(|reply| Command::Put(Put { records, permit, reply })).await
+        let records = blocking(move || blocks.into_iter().map(validate).collect::<Result<Vec<_>, _>>()).await?;
+        self.submit(|reply| Command::Put(Put { records, permit, reply })).await
     }
 
-    /// The block in its stored form, or the excerpt of a range of it: then only the frames that hold that are read.
+    /// Reads an encoded block, or only the frames that cover the requested range. Returns `None` if it does not exist.
     ///
     /// # Errors
-    /// The range lies outside of the block, the bytes are damaged, or the disk failed.
+    /// The range is outside the block, the block is damaged, or I/O failed.
     pub async fn get(&self, part: impl Into<BlockPart>) -> Result<Option<StoredBlock>, BlockStoreError> {
         let BlockPart { id, range } = part.into();
         let read = move |reader: &Reader| range.map_or_else(|| reader.payload(id), |range| reader.excerpt(id, range));
@@ -138,34 +173,33 @@ impl BlockStore {
         Ok(found.map(|(row, stored)| StoredBlock { pg: row.pg, digest: row.digest, stored }))
     }
 
-    /// Whether the block is held, and not in quarantine. One that the disk did not give is read again, and is not held
-    /// if that fails too.
+    /// Returns whether the block exists and is not quarantined. A suspect block is reread, and counts only if that
+    /// succeeds.
     ///
     /// # Errors
     /// The index cannot be read.
-    pub async fn holds(&self, id: BlockId) -> Result<bool, BlockStoreError> {
-        self.read(move |reader| reader.holds(id)).await
+    pub async fn contains(&self, id: BlockId) -> Result<bool, BlockStoreError> {
+        self.read(move |reader| reader.contains(id)).await
     }
 
-    /// Those of the blocks that have not been removed, in the order given; quarantined ones are among them.
+    /// Returns those of `ids` that exist, including quarantined ones, in the given order.
     ///
     /// # Errors
     /// The index cannot be read.
-    pub async fn remaining(&self, ids: Vec<BlockId>) -> Result<Vec<BlockId>, BlockStoreError> {
+    pub async fn existing(&self, ids: Vec<BlockId>) -> Result<Vec<BlockId>, BlockStoreError> {
         self.read(move |reader| {
-            let mut remaining = Vec::new();
+            let mut existing = Vec::new();
             for id in ids {
                 if reader.index.row(id)?.is_some() {
-                    remaining.push(id);
+                    existing.push(id);
                 }
             }
-            Ok(remaining)
+            Ok(existing)
         })
         .await
     }
 
-    /// Up to `limit` held blocks of a placement group behind `after`, in order, without those that the disk did not give
-    /// when they were last read.
+    /// Lists up to `limit` blocks of a placement group after `after`, in order, omitting quarantined and suspect ones.
     ///
     /// # Errors
     /// The index cannot be read.
@@ -173,7 +207,7 @@ impl BlockStore {
         self.read(move |reader| reader.ids(pg, after, limit)).await
     }
 
-    /// Up to `limit` blocks behind `after`, held and quarantined, in order.
+    /// Lists up to `limit` blocks after `after`, in order, including quarantined ones.
     ///
     /// # Errors
     /// The index cannot be read.
@@ -181,8 +215,7 @@ impl BlockStore {
         self.read(move |reader| reader.index.all_ids(after, limit)).await
     }
 
-    /// Up to `limit` blocks behind `after` whose bytes were found damaged, in order. A new put replaces them; a read
-    /// or scrub that finds them good makes them held again.
+    /// Lists up to `limit` quarantined blocks after `after`, in order.
     ///
     /// # Errors
     /// The index cannot be read.
@@ -190,69 +223,50 @@ impl BlockStore {
         self.read(move |reader| reader.index.quarantined(after, limit)).await
     }
 
-    /// Up to `limit` blocks behind `after` that the disk did not give when they were last read, in order. A read that gets
-    /// the whole block, or a new put, makes them held again.
+    /// Lists up to `limit` blocks after `after` whose last read failed or timed out, in order.
     #[must_use]
-    pub fn in_doubt(&self, after: Option<BlockId>, limit: usize) -> Vec<BlockId> {
-        self.inner.reader.doubts.blocks(after, limit)
+    pub fn suspect_blocks(&self, after: Option<BlockId>, limit: usize) -> Vec<BlockId> {
+        self.inner.reader.suspects.blocks(after, limit)
     }
 
-    /// Counts a block as one that the disk does not give, because somebody has waited for it long enough: it is not held
-    /// before a read gets all of it, and a put writes it anew. Gives whether it counts as one now: a block may be gone, and
-    /// of too many nothing is kept.
+    /// Marks a block as suspect after a read timed out. It counts as missing until it is read completely or rewritten.
+    /// Returns `false` if the block does not exist or the suspect set is full.
     ///
     /// # Errors
     /// The index cannot be read.
-    pub async fn doubt(&self, id: BlockId) -> Result<bool, BlockStoreError> {
-        self.read(move |reader| reader.doubt(id)).await
+    pub async fn mark_suspect(&self, id: BlockId) -> Result<bool, BlockStoreError> {
+        self.read(move |reader| reader.mark_suspect(id)).await
     }
 
-    /// How many reads of blocks the disk has answered so far, with bytes or with an error, and whether or not somebody still
-    /// waited. While that number stays as it is and somebody waits, the disk hangs.
+    /// Returns the number of completed block reads, including failed and abandoned ones. If it does not advance while
+    /// reads are pending, the disk is hung.
     #[must_use]
-    pub fn answers(&self) -> u64 {
-        self.inner.reader.answers.load(Ordering::Relaxed)
+    pub fn completed_reads(&self) -> u64 {
+        self.inner.reader.completed_reads.load(Ordering::Relaxed)
     }
 
-    /// Lets go of blocks for good, and gives their space back. Whether anybody still needs them is the caller's business
-    /// (rule P9). Those that are not here are passed over.
+    /// Durably removes blocks and reclaims their space, ignoring unknown IDs. The caller must ensure that they are
+    /// unreferenced (rule P9: the replicated state decides what is freed).
     ///
     /// # Errors
-    /// The disk failed; some blocks may be gone.
+    /// I/O failed. Some blocks may have been removed.
     pub async fn remove(&self, ids: Vec<BlockId>) -> Result<(), BlockStoreError> {
-        self.ask(|reply| Command::Remove { ids, reply }).await
+        self.submit(|reply| Command::Remove { ids, reply }).await
     }
 
-    /// Checks up to `limit` blocks behind `after`. Bad ones are quarantined and listed; those that the disk does not give
-    /// are listed only; those in quarantine are looked at again, and held if they are good.
+    /// Returns the space usage, and updates the usage gauges.
     ///
     /// # Errors
-    /// The index cannot be read.
-    pub async fn scrub(
-        &self,
-        after: Option<BlockId>,
-        limit: usize,
-        depth: ScrubDepth,
-    ) -> Result<Scrubbed, BlockStoreError> {
-        let scrubbed = self.read(move |reader| reader.scrub(after, limit, depth)).await?;
-        self.inner.metrics.scrubbed_blocks.inc_by(scrubbed.blocks);
-        self.inner.metrics.scrubbed_bytes.inc_by(scrubbed.bytes);
-        Ok(scrubbed)
-    }
-
-    /// How full the volume is.
-    ///
-    /// # Errors
-    /// The index or the disk cannot be read.
+    /// The index or the file system statistics cannot be read.
     pub async fn usage(&self) -> Result<Usage, BlockStoreError> {
         let inner = Arc::clone(&self.inner);
         self.read(move |_| inner.usage()).await
     }
 
-    /// Finishes what was put before, flushes the index and stops. Nothing is lost without it; but the next open is slower, and
-    /// the volume has to be compared with what it should hold.
+    /// Completes queued writes, flushes the index and stops the writer. Skipping this loses no data, but the next open
+    /// is slower and requires reconciliation.
     pub async fn close(&self) {
-        // It is closed already if nobody takes the command.
+        // Sending fails only if the writer has already stopped.
         let _ = self.inner.writer.send(Command::Close).await;
         self.inner.tasks.wait_idle().await;
     }
@@ -261,8 +275,7 @@ impl BlockStore {
         Arc::clone(&self.inner.compactions)
     }
 
-    /// The disk, and the volume's directory on it.
-    pub(crate) fn place(&self) -> (Files, PathBuf) {
+    pub(crate) fn files_and_dir(&self) -> (Files, PathBuf) {
         (self.inner.files.clone(), self.inner.options.dir.clone())
     }
 
@@ -270,16 +283,16 @@ impl BlockStore {
         &self.inner.metrics
     }
 
-    /// The bytes that may wait to be written.
+    /// Returns the budget for bytes queued to the writer.
     pub(crate) fn in_flight(&self) -> &ByteBudget {
         &self.inner.in_flight
     }
 
-    pub(crate) async fn ask(&self, command: impl FnOnce(Reply) -> Command) -> Result<(), BlockStoreError> {
+    pub(crate) async fn submit(&self, command: impl FnOnce(Reply) -> Command) -> Result<(), BlockStoreError> {
         let closed = || BlockStoreError::Closed { volume: self.inner.volume };
-        let (reply, answer) = oneshot::channel();
+        let (reply, response) = oneshot::channel();
         self.inner.writer.send(command(Reply(reply))).await.map_err(|_| closed())?;
-        answer.await.map_err(|_| closed())?
+        response.await.map_err(|_| closed())?
     }
 
     pub(crate) async fn read<T: Send + 'static>(
@@ -287,10 +300,10 @@ impl BlockStore {
         work: impl FnOnce(&Reader) -> Result<T, BlockStoreError> + Send + 'static,
     ) -> Result<T, BlockStoreError> {
         let reader = self.inner.reader.clone();
-        let place = Arc::clone(&self.inner.reads).acquire_owned().await;
+        let permit = Arc::clone(&self.inner.reads).acquire_owned().await;
         blocking(move || {
-            // The place is taken until the disk has answered, whether or not anybody still waits for it.
-            let _place = place;
+            // Hold the permit until the I/O returns, even if the caller has gone away.
+            let _permit = permit;
             work(&reader)
         })
         .await
@@ -310,7 +323,7 @@ impl Inner {
             dead_bytes,
             quarantined_blocks: used.quarantined,
             segments,
-            waiting_bytes: self.in_flight.taken(),
+            queued_bytes: self.in_flight.taken(),
             free_bytes: space.free,
             total_bytes: space.total,
             reserve_bytes: self.options.reserve_bytes,
@@ -326,26 +339,26 @@ impl fmt::Debug for BlockStore {
     }
 }
 
-fn open(options: Options, outside: Outside) -> Result<BlockStore, BlockStoreError> {
-    let Outside { files, tasks, seed, metrics } = outside;
+fn open(options: Options, context: Context) -> Result<BlockStore, BlockStoreError> {
+    let Context { files, tasks, seed, metrics } = context;
     if options.expected.is_some() {
-        // The directory of a disk that is not mounted stays as empty as it is.
-        look_for_volume(&files, &options, &seed)?;
+        // Check first, so that nothing is created under the mount point of an unmounted disk.
+        identify_volume(&files, &options, &seed)?;
     }
     files.create_dirs(&options.dir.join("segments"))?;
     let lock = Arc::new(files.lock(&options.dir.join("lock"))?);
-    let is_new = !identity::is_there(&files, &options.dir)?;
-    let volume = look_for_volume(&files, &options, &seed)?;
+    let is_new = !identity::exists(&files, &options.dir)?;
+    let volume = identify_volume(&files, &options, &seed)?;
     let tasks = tasks.child("volume");
     let Recovered { index, segments, active, recovery } = recover(&files, &options.dir, volume, &tasks.shutdown())?;
     if is_new {
-        reconciliation::note_new(&index)?;
+        index.mark_new_volume_reconciled()?;
     }
 
-    let (index, doubts) = (Arc::new(index), Arc::new(Doubts::default()));
+    let (index, suspects) = (Arc::new(index), Arc::new(SuspectRecords::default()));
     let (writer, queue) = mpsc::channel(QUEUE_COMMANDS);
     let log = Log::new(Arc::clone(&segments), active, options.segment_bytes);
-    let (broken, metrics) = (log.broken(), metrics.of(volume));
+    let (fault, metrics) = (log.fault(), metrics.of(volume));
     let thread = Writer {
         volume,
         options: options.clone(),
@@ -353,7 +366,7 @@ fn open(options: Options, outside: Outside) -> Result<BlockStore, BlockStoreErro
         index: Arc::clone(&index),
         log,
         segments: Arc::clone(&segments),
-        doubts: Arc::clone(&doubts),
+        suspects: Arc::clone(&suspects),
         metrics: metrics.clone(),
         stop: tasks.shutdown(),
         queue,
@@ -363,7 +376,7 @@ fn open(options: Options, outside: Outside) -> Result<BlockStore, BlockStoreErro
     };
     start(&tasks, thread, writer.downgrade()).map_err(|source| BlockStoreError::Thread { volume, source })?;
     let in_flight = ByteBudget::new(options.queue_bytes);
-    let reader = Reader { index, segments, doubts, answers: Arc::default(), writer: writer.clone() };
+    let reader = Reader { index, segments, suspects, completed_reads: Arc::default(), writer: writer.clone() };
     let reads = Arc::new(Semaphore::new(options.reads_max));
     let compactions = Arc::new(Semaphore::new(1));
     let inner = Inner {
@@ -378,43 +391,42 @@ fn open(options: Options, outside: Outside) -> Result<BlockStore, BlockStoreErro
         compactions,
         metrics,
         recovery,
-        broken,
+        fault,
     };
     Ok(BlockStore { inner: Arc::new(inner) })
 }
 
-/// Finds out which volume the directory is; one that is none yet becomes a new one, unless another is expected.
-fn look_for_volume(files: &Files, options: &Options, seed: &Seed) -> Result<VolumeId, BlockStoreError> {
+fn identify_volume(files: &Files, options: &Options, seed: &Seed) -> Result<VolumeId, BlockStoreError> {
     let has_segments = match SegmentFiles::list(files, &options.dir.join("segments")) {
         Ok(segments) if segments.is_empty() => HasSegments::No,
         Ok(_) => HasSegments::Yes,
         Err(error) if error.is_not_found() => HasSegments::No,
         Err(error) => return Err(error.into()),
     };
-    identify(files, &options.dir, &Wanted { expected: options.expected, has_segments }, seed)
+    identify(files, &options.dir, &Expectation { expected: options.expected, has_segments }, seed)
 }
 
-/// Starts the writer, and what tells it when the process ends.
+/// Starts the writer thread, and a task that stops it at shutdown.
 fn start(tasks: &Tasks, writer: Writer, commands: mpsc::WeakSender<Command>) -> std::io::Result<()> {
     let shutdown = tasks.shutdown();
-    let ended = shutdown.clone();
+    let stopped = shutdown.clone();
     tasks.spawn_thread("writer", OnError::Log, move || {
         let result = writer.run();
-        ended.cancel();
+        stopped.cancel();
         result
     })?;
     tasks.spawn("closer", OnError::Log, async move {
         shutdown.cancelled().await;
         if let Some(commands) = commands.upgrade() {
-            // It is closed already if nobody takes the command.
+            // Sending fails only if the writer has already stopped.
             let _ = commands.send(Command::Close).await;
         }
     });
     Ok(())
 }
 
-/// Checks what somebody wants to be kept (law 3).
-fn check(new: NewBlock) -> Result<NewRecord, BlockStoreError> {
+/// Verifies a block's checksums before it is stored (invariant 3: stored bytes are checked whenever they move).
+fn validate(new: NewBlock) -> Result<NewRecord, BlockStoreError> {
     let NewBlock { id, pg, digest, stored } = new;
     let plain_length = block::check(&stored).and_then(|()| block::plain_length(&stored));
     let plain_length = plain_length.map_err(|source| BlockStoreError::BadBlock { id, source })?;
@@ -424,7 +436,7 @@ fn check(new: NewBlock) -> Result<NewRecord, BlockStoreError> {
         pg,
         digest,
         plain_length,
-        payload_length: u32::try_from(stored.len()).expect("a checked block has at most 4 MiB and its head"),
+        payload_length: u32::try_from(stored.len()).expect("a valid block is little more than 4 MiB"),
         payload_crc: crc32fast::hash(&stored),
         synced_before: 0,
     };

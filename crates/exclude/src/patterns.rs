@@ -62,13 +62,14 @@ impl Excludes {
         Ok(Self { groups: groups.collect::<Result<_, _>>()?, depend_on_path })
     }
 
-    /// Whether any pattern looks at more than the last component of a path.
+    /// Returns whether any pattern matches more than the last component of a path.
     #[must_use]
     pub const fn depend_on_path(&self) -> bool {
         self.depend_on_path
     }
 
-    /// Whether the last matching pattern excludes an absolute path, whose first `root_length` bytes name its root.
+    /// Returns whether the last matching pattern excludes an absolute path, whose first `root_length` bytes name its
+    /// root.
     #[must_use]
     pub fn matches(&self, path: &[u8], root_length: usize, is_directory: bool) -> bool {
         let verdict = self.groups.iter().rev().find_map(|group| {

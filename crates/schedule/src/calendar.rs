@@ -57,7 +57,7 @@ impl Calendar {
         }
     }
 
-    /// The calendar of a schedule; `None` if it runs on demand only.
+    /// Returns the calendar of a schedule, or `None` if it runs on demand only.
     ///
     /// # Errors
     /// The expression or the time zone is invalid.
@@ -68,7 +68,7 @@ impl Calendar {
         }
     }
 
-    /// The first slot strictly after `time`; `None` at the end of the representable range.
+    /// Returns the first slot strictly after `time`, or `None` at the end of the representable range.
     #[must_use]
     pub fn next_after(&self, time: Timestamp) -> Option<Timestamp> {
         let seconds = match &self.0 {

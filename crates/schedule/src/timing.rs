@@ -12,7 +12,7 @@ const BACKOFF_MAX: Duration = Duration::from_hours(1);
 /// A run has until the following slot to succeed, within these bounds.
 const GRACE_MIN: Duration = Duration::from_secs(30);
 const GRACE_MAX: Duration = Duration::from_hours(24);
-/// A clock this far behind the cursor was set back. Less is taken for skew between leaders, and must repeat no slot.
+/// A clock this far behind the cursor was set back. A smaller gap is skew between leaders, and must not repeat a slot.
 const SKEW_MAX: Duration = Duration::from_mins(10);
 
 /// The deadlines of a schedule at one moment. Both are `None` if it is paused or runs on demand only.
@@ -76,7 +76,7 @@ mod tests {
     }
 
     #[test]
-    fn a_clock_that_was_set_back_does_not_stop_runs_and_skew_repeats_none() {
+    fn clock_rollback_does_not_stop_runs_and_skew_repeats_none() {
         let state = ScheduleState { cursor: at(400 * DAY), ..ScheduleState::default() };
         let next = |now| Timing::of(&every("1d"), &state, at(now)).unwrap().next_run.unwrap().seconds;
         assert_eq!(next(400 * DAY - 60), 401 * DAY);

@@ -17,7 +17,7 @@ pub struct Credentials {
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Identity {
-    /// Whatever each process finds for itself: its environment and files, then its workload or instance role.
+    /// Each process discovers its own: environment and files first, then its workload or instance role.
     Ambient,
     /// An AWS access key.
     AwsKey {
@@ -46,13 +46,13 @@ pub enum Identity {
 }
 
 impl Credentials {
-    /// The JSON form, for requests and keystores.
+    /// Encodes the credentials as JSON, for requests and keystores.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
         serde_json::to_vec(self).expect("strings serialize to JSON")
     }
 
-    /// The inverse of [`Self::encode`]; empty input is the default.
+    /// Decodes the output of [`Self::encode`]. Empty input yields the default.
     ///
     /// # Errors
     /// [`SiteError::Config`], without the parser's message, which may quote a secret.

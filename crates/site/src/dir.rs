@@ -1,17 +1,15 @@
-//! A directory as a site.
+//! The `file://` backend, built on `object_store`'s local file system with syncing enabled.
 //!
-//! Relies on `object_store`'s local file system with syncing on. Order of durable steps of a put: write a staging file
-//! beside the object's place, sync it, hard-link it to the name (which fails if the name is taken, so of two writers one
-//! wins), sync the directory, remove the staging file. A crash before the link leaves a staging file, which no listing
-//! shows; after the link the object is there and whole. A put that finds the name taken syncs the directory too: the
-//! writer before it may have died between its link and its sync.
+//! A put writes and syncs a staging file, hard-links it to the final name, syncs the directory and removes the staging
+//! file. The link fails if the name exists, so exactly one of several writers wins. A crash before the link leaves a
+//! staging file, which listings skip. A put that finds the name taken also syncs the directory, since the earlier
+//! writer may have crashed between link and sync.
 //!
-//! The directory is held open, and is proven to be the one at its path before and after each put, and before anything is
-//! told to be absent: below a mount point whose mount is gone lies an empty directory that takes objects gladly. An unmount
-//! that is not forced fails while the directory is held; of one that is, a put that runs at that very moment may leave its
-//! object in the wrong directory, but fails.
+//! A lost mount exposes an empty, writable mount point. To detect that, the directory is held open and compared with
+//! its path before and after each put, and before reporting an object as missing. The open descriptor also blocks a
+//! normal unmount. A put that races with a forced unmount may leave its object in the wrong directory, but fails.
 //!
-//! A delete is not synced: an object that comes back after a power cut is deleted again by the next run of the reaper.
+//! Deletes are not synced. An object that reappears after a power loss can be deleted again.
 
 use std::collections::BinaryHeap;
 use std::error::Error;
@@ -29,9 +27,9 @@ use runtime::{FileError, Files, HeldDir, blocking};
 use walkdir::WalkDir;
 
 use crate::error::is_symlink_loop;
-use crate::{Listed, Medium, Operation, Put, READ_LENGTH_MAX, Reply, SiteError};
+use crate::{Backend, Listed, Operation, Put, READ_LENGTH_MAX, Reply, SiteError};
 
-/// Keeps objects as files in a directory, `/` in names as subdirectories.
+/// Stores objects as files in a directory. Slashes in names create subdirectories.
 #[derive(Debug)]
 pub struct Dir {
     site: String,
@@ -42,10 +40,10 @@ pub struct Dir {
 }
 
 impl Dir {
-    /// Opens a directory that is there.
+    /// Opens an existing directory.
     ///
     /// # Errors
-    /// [`SiteError::Dir`]: there is no such directory, or it cannot be read.
+    /// [`SiteError::Dir`] if it does not exist or cannot be read.
     pub fn open(path: &Path) -> Result<Self, SiteError> {
         let (site, files) = (format!("file://{}", path.display()), Files::real());
         let held = files.hold_dir(path).map_err(|cause| dir_error(&site, cause))?;
@@ -53,8 +51,8 @@ impl Dir {
         Ok(Self { site, path: path.to_owned(), held: Arc::new(held), store: store.with_fsync(true), files })
     }
 
-    /// Makes sure that the path still leads to the directory that was opened.
-    async fn prove(&self) -> Result<(), SiteError> {
+    /// Checks that the path still refers to the directory that was opened.
+    async fn check_mount(&self) -> Result<(), SiteError> {
         let held = Arc::clone(&self.held);
         match blocking(move || held.is_in_place()).await {
             Ok(true) => Ok(()),
@@ -64,36 +62,37 @@ impl Dir {
     }
 
     fn object_path(&self, name: &str) -> Result<ObjectPath, SiteError> {
-        // `#` marks staging files, and a path that is parsed to another text would give one object two names.
+        // `#` is reserved for staging files. Names that parsing would normalize are rejected, so that objects have no
+        // aliases.
         let path = ObjectPath::parse(name).ok().filter(|path| path.as_ref() == name && !name.contains('#'));
         let bad = || SiteError::BadName { site: self.site.clone(), name: name.to_owned() };
         path.filter(|_| !name.is_empty()).ok_or_else(bad)
     }
 
-    async fn failed(&self, operation: Operation, name: &str, cause: StoreError) -> SiteError {
+    async fn map_error(&self, operation: Operation, name: &str, cause: StoreError) -> SiteError {
         let (site, name) = (self.site.clone(), name.to_owned());
         match cause {
-            StoreError::NotFound { .. } => self.prove().await.err().unwrap_or(SiteError::NotFound { site, name }),
+            StoreError::NotFound { .. } => self.check_mount().await.err().unwrap_or(SiteError::NotFound { site, name }),
             cause => SiteError::Store { site, name, operation, cause: Box::new(cause) },
         }
     }
 
     async fn put(&self, name: &str, bytes: Bytes) -> Result<Put, SiteError> {
         let path = self.object_path(name)?;
-        self.prove().await?;
+        self.check_mount().await?;
         let put = match self.store.put_opts(&path, PutPayload::from(bytes), PutMode::Create.into()).await {
             Ok(_) => Put::Created,
             Err(StoreError::AlreadyExists { .. }) => {
-                self.settle(name).await?;
-                Put::AlreadyThere
+                self.sync_parent(name).await?;
+                Put::AlreadyExists
             }
-            Err(cause) => return Err(self.failed(Operation::Put, name, cause).await),
+            Err(cause) => return Err(self.map_error(Operation::Put, name, cause).await),
         };
-        self.prove().await.map(|()| put)
+        self.check_mount().await.map(|()| put)
     }
 
-    /// Makes an entry durable that somebody else has made.
-    async fn settle(&self, name: &str) -> Result<(), SiteError> {
+    /// Syncs the directory entry of an object created by another writer.
+    async fn sync_parent(&self, name: &str) -> Result<(), SiteError> {
         let directory = self.path.join(name).parent().map_or_else(|| self.path.clone(), Path::to_owned);
         let files = self.files.clone();
         let synced = blocking(move || files.sync_dir(&directory)).await;
@@ -107,17 +106,17 @@ impl Dir {
 
     async fn range(&self, name: &str, range: Range<u64>) -> Result<Bytes, SiteError> {
         let path = self.object_path(name)?;
-        let outside = |range| SiteError::OutOfRange { site: self.site.clone(), name: name.to_owned(), range };
+        let out_of_range = |range| SiteError::OutOfRange { site: self.site.clone(), name: name.to_owned(), range };
         if range.start >= range.end {
-            return Err(outside(range));
+            return Err(out_of_range(range));
         }
         let wanted = range.end - range.start;
         match self.store.get_range(&path, range.clone()).await {
             Ok(bytes) if bytes.len() as u64 == wanted => Ok(bytes),
-            Ok(_) => Err(outside(range)),
+            Ok(_) => Err(out_of_range(range)),
             Err(cause) => match self.size_of(name).await {
-                Ok(size) if size < range.end => Err(outside(range)),
-                _ => Err(self.failed(Operation::GetRange, name, cause).await),
+                Ok(size) if size < range.end => Err(out_of_range(range)),
+                _ => Err(self.map_error(Operation::GetRange, name, cause).await),
             },
         }
     }
@@ -126,23 +125,23 @@ impl Dir {
         let path = self.object_path(name)?;
         match self.store.head(&path).await {
             Ok(meta) => Ok(meta.size),
-            Err(cause) => Err(self.failed(Operation::Size, name, cause).await),
+            Err(cause) => Err(self.map_error(Operation::Size, name, cause).await),
         }
     }
 
-    async fn listed(&self, prefix: &str, after: Option<&str>, limit: usize) -> Result<Vec<Listed>, SiteError> {
+    async fn list_page(&self, prefix: &str, after: Option<&str>, limit: usize) -> Result<Vec<Listed>, SiteError> {
         let directory = prefix.rsplit_once('/').map(|(directory, _)| self.object_path(directory)).transpose()?;
         let (root, start) = (self.path.clone(), self.path.join(directory.unwrap_or_default().as_ref()));
         let (name, after) = (prefix.to_owned(), after.map(str::to_owned));
         let wanted = move |found: &str| found.starts_with(&name) && Some(found) > after.as_deref();
-        let listed = blocking(move || first_files(&root, &start, wanted, limit)).await;
-        self.prove().await?;
+        let entries = blocking(move || first_files(&root, &start, wanted, limit)).await;
+        self.check_mount().await?;
         let (site, name) = (self.site.clone(), prefix.to_owned());
-        listed.map_err(|cause| SiteError::Store { site, name, operation: Operation::List, cause: Box::new(cause) })
+        entries.map_err(|cause| SiteError::Store { site, name, operation: Operation::List, cause: Box::new(cause) })
     }
 }
 
-/// The `limit` smallest wanted names under `start`, relative to `root`. Invalid UTF-8 is replaced.
+/// Returns the `limit` smallest wanted names under `start`, relative to `root`. Invalid UTF-8 is replaced.
 fn first_files(root: &Path, start: &Path, wanted: impl Fn(&str) -> bool, limit: usize) -> walkdir::Result<Vec<Listed>> {
     let mut smallest = BinaryHeap::new();
     for entry in WalkDir::new(start).follow_links(true) {
@@ -171,7 +170,7 @@ fn first_files(root: &Path, start: &Path, wanted: impl Fn(&str) -> bool, limit: 
     Ok(smallest.into_sorted_vec().into_iter().map(|(name, size)| Listed { name, size }).collect())
 }
 
-impl Medium for Dir {
+impl Backend for Dir {
     /// Directories are unsorted, so every page costs a walk of the whole prefix.
     fn page_max(&self) -> usize {
         250_000
@@ -185,7 +184,7 @@ impl Medium for Dir {
         async move {
             match self.store.put(&self.object_path(name)?, bytes.into()).await {
                 Ok(_) => Ok(()),
-                Err(cause) => Err(self.failed(Operation::Put, name, cause).await),
+                Err(cause) => Err(self.map_error(Operation::Put, name, cause).await),
             }
         }
         .boxed()
@@ -196,7 +195,7 @@ impl Medium for Dir {
             let path = self.object_path(name)?;
             let found = match self.store.get(&path).await {
                 Ok(found) => found,
-                Err(cause) => return Err(self.failed(Operation::Get, name, cause).await),
+                Err(cause) => return Err(self.map_error(Operation::Get, name, cause).await),
             };
             if found.meta.size > READ_LENGTH_MAX {
                 let (site, length) = (self.site.clone(), found.meta.size);
@@ -204,7 +203,7 @@ impl Medium for Dir {
             }
             match found.bytes().await {
                 Ok(bytes) => Ok(bytes),
-                Err(cause) => Err(self.failed(Operation::Get, name, cause).await),
+                Err(cause) => Err(self.map_error(Operation::Get, name, cause).await),
             }
         }
         .boxed()
@@ -219,14 +218,14 @@ impl Medium for Dir {
     }
 
     fn list<'a>(&'a self, prefix: &'a str, after: Option<&'a str>, limit: usize) -> Reply<'a, Vec<Listed>> {
-        self.listed(prefix, after, limit).boxed()
+        self.list_page(prefix, after, limit).boxed()
     }
 
     fn delete<'a>(&'a self, name: &'a str) -> Reply<'a, ()> {
         async move {
             match self.store.delete(&self.object_path(name)?).await {
                 Ok(()) | Err(StoreError::NotFound { .. }) => Ok(()),
-                Err(cause) => Err(self.failed(Operation::Delete, name, cause).await),
+                Err(cause) => Err(self.map_error(Operation::Delete, name, cause).await),
             }
         }
         .boxed()

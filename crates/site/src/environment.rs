@@ -243,7 +243,7 @@ mod tests {
     }
 
     #[test]
-    fn an_azure_connection_string_gives_key_account_and_endpoint() {
+    fn azure_connection_string_sets_key_account_and_endpoint() {
         let environment = environment(&[(
             "AZURE_STORAGE_CONNECTION_STRING",
             "AccountName=a;AccountKey=aw==;BlobEndpoint=https://h/a;",

@@ -1,4 +1,4 @@
-//! What can go wrong at a site.
+//! Site errors.
 
 use std::error::Error;
 use std::fmt;
@@ -12,18 +12,18 @@ use types::ErrorKind;
 
 const URL_FORMS: &str = "s3://bucket/prefix, az://container/prefix, gs://bucket/prefix or file:///absolute/path";
 
-/// What was asked of a site.
+/// A type of request to a site.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub enum Operation {
-    /// Put an object that is not there.
+    /// Create an object.
     Put,
     /// Read an object.
     Get,
     /// Read a range of an object.
     GetRange,
-    /// Ask for an object's size.
+    /// Get an object's size.
     Size,
-    /// List names.
+    /// List objects.
     List,
     /// Delete an object.
     Delete,
@@ -42,71 +42,71 @@ impl fmt::Display for Operation {
     }
 }
 
-/// Why a site could not do what it was asked. Every variant names the site, and the object where there is one.
+/// An error from a site. Variants name the site and, where applicable, the object.
 #[derive(Debug, Error)]
 pub enum SiteError {
-    /// The text is not the URL of a site.
-    #[error("{url:?} is not the URL of a site: {reason}; write {URL_FORMS}")]
-    NotAUrl {
-        /// The text.
+    /// The site URL is malformed.
+    #[error("invalid site URL {url:?}: {reason}; use {URL_FORMS}")]
+    InvalidUrl {
+        /// The URL.
         url: String,
-        /// What is wrong with it.
+        /// The parse error.
         reason: &'static str,
     },
     /// An unknown URL scheme.
-    #[error("sites of kind {scheme:?} are not supported ({url}); write {URL_FORMS}")]
+    #[error("unsupported site scheme {scheme:?} in {url}; use {URL_FORMS}")]
     Unsupported {
         /// The URL.
         url: String,
         /// Its scheme.
         scheme: String,
     },
-    /// The directory of a `file://` site cannot be used. It is never made: where something should be mounted and is not, a
-    /// backup would go to the wrong disk.
+    /// The directory of a `file://` site cannot be opened. It is never created automatically, because a missing mount
+    /// would then send backups to the wrong disk.
     #[error(
-        "the directory of site {site} cannot be used ({}): mount what belongs there, or make it first",
+        "cannot use the directory of site {site} ({}): mount or create it first",
         with_causes(cause.as_ref())
     )]
     Dir {
         /// The site.
         site: String,
-        /// Why not. The text has it with all its own causes; it is no source, so that nobody tells it again.
+        /// The cause. It is part of the message rather than the `source`, so that it is printed once.
         cause: Box<dyn Error + Send + Sync>,
     },
-    /// The path of a `file://` site leads to another directory than when the site was opened.
-    #[error(
-        "the directory of site {site} is not the one that it was: its mount was lost, or something else was mounted"
-    )]
+    /// The path of a `file://` site no longer refers to the directory that was opened.
+    #[error("the directory of site {site} was replaced: check that its file system is still mounted")]
     Replaced {
         /// The site.
         site: String,
     },
-    /// The name is not one that every object store takes.
-    #[error("{name:?} is not the name of an object at site {site}")]
+    /// The object name is not portable across object stores.
+    #[error("invalid object name {name:?} at site {site}")]
     BadName {
         /// The site.
         site: String,
         /// The name.
         name: String,
     },
-    /// There is no such object.
-    #[error("there is no object {name} at site {site}")]
+    /// The object does not exist.
+    #[error("object {name} not found at site {site}")]
     NotFound {
         /// The site.
         site: String,
         /// The object.
         name: String,
     },
-    /// An object of that name is there, with other bytes.
-    #[error("object {name} is already at site {site}, with other bytes: another writer uses this repository")]
+    /// The object already exists with different content.
+    #[error(
+        "object {name} already exists at site {site} with different content: another writer is using this repository"
+    )]
     Different {
         /// The site.
         site: String,
         /// The object.
         name: String,
     },
-    /// The object is shorter than the range that was asked for.
-    #[error("object {name} at site {site} has no bytes {}..{}: it was cut, or is another one", range.start, range.end)]
+    /// The object is shorter than the requested range.
+    #[error("range {}..{} is outside object {name} at site {site}: it was truncated or replaced", range.start, range.end)]
     OutOfRange {
         /// The site.
         site: String,
@@ -115,28 +115,26 @@ pub enum SiteError {
         /// The range in bytes.
         range: Range<u64>,
     },
-    /// More is to be read at once than any object of ours has.
-    #[error(
-        "object {name} at site {site} is too long to be one of a repository: {length} bytes were to be read at once"
-    )]
+    /// The read exceeds [`crate::READ_LENGTH_MAX`].
+    #[error("cannot read {length} bytes of object {name} at site {site}: too large for a repository object")]
     TooLong {
         /// The site.
         site: String,
         /// The object.
         name: String,
-        /// How many bytes were to be read.
+        /// The length of the read in bytes.
         length: u64,
     },
-    /// The store failed.
+    /// The backend failed.
     #[error("cannot {operation} {name} at site {site}: {}", with_causes(cause.as_ref()))]
     Store {
         /// The site.
         site: String,
         /// The object, or the prefix of a listing.
         name: String,
-        /// What was asked.
+        /// The request.
         operation: Operation,
-        /// Why it failed. The text has it with all its own causes; it is no source, so that nobody tells it again.
+        /// The cause. It is part of the message rather than the `source`, so that it is printed once.
         cause: Box<dyn Error + Send + Sync>,
     },
     /// A request to an object store failed.
@@ -172,12 +170,12 @@ pub enum SiteError {
     /// A setting or a source of credentials is invalid.
     #[error("{0}")]
     Config(String),
-    /// The store does not keep a promise that repositories rely on.
-    #[error("site {site} cannot keep a repository: {broken}")]
+    /// The store lacks a guarantee that repositories rely on.
+    #[error("site {site} cannot store a repository: {broken}")]
     Probe {
         /// The site.
         site: String,
-        /// The promise that it broke.
+        /// The failed check.
         broken: &'static str,
     },
 }
@@ -187,13 +185,13 @@ impl SiteError {
         Self::Config(message.into())
     }
 
-    /// What the caller can do about it.
+    /// Returns the error's category.
     #[must_use]
     pub fn kind(&self) -> ErrorKind {
         match self {
             Self::Request { kind, .. } => *kind,
             Self::NoCredentials { .. } => ErrorKind::Denied,
-            Self::Config(_) | Self::NotAUrl { .. } | Self::BadName { .. } => ErrorKind::InvalidRequest,
+            Self::Config(_) | Self::InvalidUrl { .. } | Self::BadName { .. } => ErrorKind::InvalidRequest,
             Self::Unsupported { .. } | Self::Probe { .. } => ErrorKind::Unsupported,
             Self::NotFound { .. } => ErrorKind::NotFound,
             Self::Archived { .. } | Self::Different { .. } | Self::Replaced { .. } => ErrorKind::Conflict,
@@ -203,8 +201,7 @@ impl SiteError {
     }
 }
 
-/// Looks for the operating system's answer in the chain of causes: a full disk and a missing right need other hands
-/// than a network that is down.
+/// Classifies an error by the OS error among its causes. Anything unrecognized is treated as transient.
 fn kind_of_cause(cause: &(dyn Error + 'static)) -> ErrorKind {
     let mut next = Some(cause);
     while let Some(error) = next {

@@ -64,7 +64,7 @@ impl FromStr for Location {
             }
             _ => Err("it has no scheme"),
         };
-        parsed.map_err(|reason| SiteError::NotAUrl { url: url.to_owned(), reason })
+        parsed.map_err(|reason| SiteError::InvalidUrl { url: url.to_owned(), reason })
     }
 }
 

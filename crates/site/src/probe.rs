@@ -1,4 +1,4 @@
-//! Tests what a store does, and what the credentials may do there.
+//! Probes a store's behaviour and the permissions of its credentials.
 
 use bytes::Bytes;
 use types::ErrorKind;
@@ -10,11 +10,11 @@ pub const PROBE_PREFIX: &str = "probe/";
 /// What a probe observed at a usable site.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ProbeReport {
-    /// Whether the store refused to create an existing object. Writers never share a name, so this is only a safeguard.
+    /// Whether the store rejected creating an existing object. Writers never share a name, so this is only a safeguard.
     pub conditional_create: bool,
     /// Whether an existing object could be replaced.
     pub can_overwrite: bool,
-    /// Whether an object could be deleted. Credentials for backups should not allow it (law 9).
+    /// Whether an object could be deleted. Backup credentials should not allow it (invariant 9: writers cannot delete).
     pub can_delete: bool,
 }
 
@@ -32,7 +32,7 @@ pub(crate) async fn probe(site: &Site, token: &str) -> Result<ProbeReport, SiteE
     require(listed.iter().any(|listed| listed.name == name), "its listing omits a new object")?;
 
     let second = if_permitted(site.put_new(&name, Bytes::from_static(b"second")).await)?;
-    if_permitted(site.medium().overwrite(&name, b"overwritten").await)?;
+    if_permitted(site.backend().overwrite(&name, b"overwritten").await)?;
     Ok(ProbeReport {
         conditional_create: second != Some(Put::Created),
         can_overwrite: site.get(&name).await? != content,
@@ -40,7 +40,7 @@ pub(crate) async fn probe(site: &Site, token: &str) -> Result<ProbeReport, SiteE
     })
 }
 
-/// Stores refuse by policy, retention rule or missing feature, each with its own status, so any permanent error counts.
+/// Stores reject by policy, retention rule or missing feature, each with its own status, so any permanent error counts.
 fn if_permitted<T>(result: Result<T, SiteError>) -> Result<Option<T>, SiteError> {
     match result {
         Err(error) if matches!(error.kind(), ErrorKind::Denied | ErrorKind::InvalidRequest) => Ok(None),

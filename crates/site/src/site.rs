@@ -1,4 +1,4 @@
-//! A site: a medium with a name.
+//! [`Site`], a backend and its URL.
 
 use std::fmt;
 use std::ops::Range;
@@ -8,27 +8,27 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use crate::cloud::Cloud;
-use crate::steady::Steady;
-use crate::{Config, Dir, Location, Medium, ProbeReport, Retry, SiteError, probe};
+use crate::retry::Retrying;
+use crate::{Backend, Config, Dir, Location, ProbeReport, Retry, SiteError, probe};
 
-/// Where a repository keeps file data. Only these objects take the site's storage class; metadata stays in the default.
+/// The prefix of file data objects. Only these use the site's storage class; metadata uses the default class.
 pub const DATA_PREFIX: &str = "objects/";
 
-/// The most objects that one listing gives; what the large object stores give per request.
+/// Objects per listing page, as in the major object stores.
 pub const LIST_LIMIT_MAX: usize = 1000;
 
-/// The most bytes that are read at once: objects that are read whole, and the parts of longer ones, are far shorter. What
-/// claims to be longer is not ours, and is not read into memory to find that out.
+/// The largest single read in bytes. Repository reads are far smaller, so a larger object is rejected without loading
+/// it.
 pub const READ_LENGTH_MAX: u64 = 1 << 30;
 
-/// What became of a put.
+/// The outcome of a put.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Put {
-    /// The object is there now, and durable.
+    /// The object was created and is durable.
     Created,
-    /// An object of that name was there before; nothing was changed. After a put that was tried again it may be the
-    /// caller's own: [`Site::put_same`] finds out.
-    AlreadyThere,
+    /// The object already existed and is unchanged. After a retry it may be the caller's own; [`Site::put_same`] checks
+    /// that.
+    AlreadyExists,
 }
 
 /// An object in a listing.
@@ -40,11 +40,11 @@ pub struct Listed {
     pub size: u64,
 }
 
-/// A place that keeps backups. Clones share everything.
+/// A backup destination. Clones share the backend.
 #[derive(Clone)]
 pub struct Site {
     url: Arc<str>,
-    medium: Arc<dyn Medium>,
+    backend: Arc<dyn Backend>,
 }
 
 impl Site {
@@ -67,119 +67,119 @@ impl Site {
         location: &Location,
         load: impl Fn() -> Result<Config, SiteError> + Send + Sync + 'static,
     ) -> Result<Self, SiteError> {
-        let backend: Arc<dyn Medium> = match location {
+        let backend: Arc<dyn Backend> = match location {
             Location::File(path) => Arc::new(Dir::open(path)?),
             Location::Bucket(bucket) => Arc::new(Cloud::open(bucket.clone(), Arc::new(load))?),
         };
         Ok(Self::over(&location.to_string(), backend))
     }
 
-    /// Gives a medium a name: for tests, simulations and decorators.
+    /// Creates a site from a backend, for tests and decorators.
     #[must_use]
-    pub fn over(url: &str, medium: Arc<dyn Medium>) -> Self {
-        Self { url: url.into(), medium }
+    pub fn over(url: &str, backend: Arc<dyn Backend>) -> Self {
+        Self { url: url.into(), backend }
     }
 
     /// Adds retries to every request, and a `deadline` to each attempt unless the backend detects stalls itself.
     #[must_use]
-    pub fn steady(&self, deadline: Duration, retry: Retry) -> Self {
-        let (site, inner) = (Arc::clone(&self.url), self.medium());
+    pub fn with_retries(&self, deadline: Duration, retry: Retry) -> Self {
+        let (site, inner) = (Arc::clone(&self.url), self.backend());
         Self {
             url: Arc::clone(&self.url),
-            medium: Arc::new(Steady { site, inner, deadline, retry, contacted: false.into() }),
+            backend: Arc::new(Retrying { site, inner, deadline, retry, contacted: false.into() }),
         }
     }
 
-    /// The URL.
+    /// Returns the site's URL.
     #[must_use]
     pub fn url(&self) -> &str {
         &self.url
     }
 
-    /// The medium, to be wrapped in a decorator.
+    /// Returns the backend, for wrapping in a decorator.
     #[must_use]
-    pub fn medium(&self) -> Arc<dyn Medium> {
-        Arc::clone(&self.medium)
+    pub fn backend(&self) -> Arc<dyn Backend> {
+        Arc::clone(&self.backend)
     }
 
-    /// Puts an object, unless there is one of that name. When it returns, the object is durable.
+    /// Durably creates an object unless the name exists.
     ///
     /// # Errors
-    /// The store failed; the object may be there all the same.
+    /// The request failed. The object may have been created anyway.
     pub async fn put_new(&self, name: &str, bytes: Bytes) -> Result<Put, SiteError> {
-        self.medium.put_new(name, bytes).await
+        self.backend.put_new(name, bytes).await
     }
 
-    /// Makes sure that exactly these bytes are there under that name, whoever put them (rule P22): a put that was tried
-    /// again after a lost answer finds its own object.
+    /// Creates an object, or verifies that the existing one is identical. This makes a put safe to retry after a lost
+    /// response, as backup commits require (rule P22).
     ///
     /// # Errors
-    /// [`SiteError::Different`] if other bytes are there; or the store failed.
+    /// [`SiteError::Different`] if the object has other content, or the request failed.
     pub async fn put_same(&self, name: &str, bytes: Bytes) -> Result<Put, SiteError> {
-        let put = self.medium.put_new(name, bytes.clone()).await?;
-        if put == Put::AlreadyThere && self.medium.get(name).await? != bytes {
+        let put = self.backend.put_new(name, bytes.clone()).await?;
+        if put == Put::AlreadyExists && self.backend.get(name).await? != bytes {
             return Err(SiteError::Different { site: self.url.to_string(), name: name.to_owned() });
         }
         Ok(put)
     }
 
-    /// Reads a whole object.
+    /// Reads an object.
     ///
     /// # Errors
-    /// [`SiteError::NotFound`], [`SiteError::TooLong`], or the store failed.
+    /// [`SiteError::NotFound`], [`SiteError::TooLong`], or the request failed.
     pub async fn get(&self, name: &str) -> Result<Bytes, SiteError> {
-        self.medium.get(name).await
+        self.backend.get(name).await
     }
 
-    /// Reads exactly that range of an object.
+    /// Reads exactly `range` of an object.
     ///
     /// # Errors
-    /// [`SiteError::NotFound`], [`SiteError::OutOfRange`] if the object is shorter, [`SiteError::TooLong`] if more is
-    /// wanted than is ever read at once, or the store failed.
+    /// [`SiteError::NotFound`], [`SiteError::OutOfRange`] if the object is too short, [`SiteError::TooLong`] if the
+    /// range exceeds [`READ_LENGTH_MAX`], or the request failed.
     pub async fn get_range(&self, name: &str, range: Range<u64>) -> Result<Bytes, SiteError> {
         let length = range.end.saturating_sub(range.start);
         if length > READ_LENGTH_MAX {
             return Err(SiteError::TooLong { site: self.url.to_string(), name: name.to_owned(), length });
         }
-        self.medium.get_range(name, range).await
+        self.backend.get_range(name, range).await
     }
 
-    /// Gives an object's size in bytes.
+    /// Returns an object's size in bytes.
     ///
     /// # Errors
-    /// [`SiteError::NotFound`], or the store failed.
+    /// [`SiteError::NotFound`], or the request failed.
     pub async fn size(&self, name: &str) -> Result<u64, SiteError> {
-        self.medium.size(name).await
+        self.backend.size(name).await
     }
 
-    /// Gives the next objects in the order of their names, at most `limit` and [`Site::page_max`]. Fewer than that means
-    /// that there are no more.
+    /// Lists objects after `after` in name order, up to the smaller of `limit` and [`Site::page_max`]. A shorter result
+    /// is the last page.
     ///
     /// # Errors
-    /// The store failed.
+    /// The request failed.
     pub async fn list(&self, prefix: &str, after: Option<&str>, limit: usize) -> Result<Vec<Listed>, SiteError> {
-        self.medium.list(prefix, after, limit.min(self.page_max())).await
+        self.backend.list(prefix, after, limit.min(self.page_max())).await
     }
 
-    /// The most objects that one listing returns: [`LIST_LIMIT_MAX`] for object stores, more for a directory.
+    /// Returns the largest page size: [`LIST_LIMIT_MAX`] for object stores, more for a directory.
     #[must_use]
     pub fn page_max(&self) -> usize {
-        self.medium.page_max()
+        self.backend.page_max()
     }
 
-    /// Deletes an object. The reaper is its only caller (law 9).
+    /// Deletes an object. Backups never call this (invariant 9: writers need no delete permission).
     ///
     /// # Errors
-    /// The store failed.
+    /// The request failed.
     pub async fn delete(&self, name: &str) -> Result<(), SiteError> {
-        self.medium.delete(name).await
+        self.backend.delete(name).await
     }
 
-    /// Tries out the promises of [`Medium`] with an object of its own under `probe/`, named by `token`, and says what it
-    /// found. The object stays if this identity may not delete; it is then harmless.
+    /// Tests the [`Backend`] guarantees and the credentials' permissions, using the object `probe/<token>`. The object
+    /// remains if deletion is not permitted.
     ///
     /// # Errors
-    /// [`SiteError::Probe`] names the promise that was broken; or the store failed.
+    /// [`SiteError::Probe`] names the failed check, or a request failed.
     pub async fn probe(&self, token: &str) -> Result<ProbeReport, SiteError> {
         probe::probe(self, token).await
     }

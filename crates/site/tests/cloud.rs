@@ -25,7 +25,7 @@ fn connect(store: &ObjectStore, endpoint: &str, edit: impl FnOnce(&mut Config)) 
     let mut config = Config { settings, credentials: Credentials { identity: Some(identity), proxy_login: None } };
     edit(&mut config);
     let site = Site::connect(&store.url("my site").parse().unwrap(), move || Ok(config.clone())).unwrap();
-    site.steady(Duration::from_mins(1), Retry::new(&Clock::real(), 5, Duration::from_millis(10)))
+    site.with_retries(Duration::from_mins(1), Retry::new(&Clock::real(), 5, Duration::from_millis(10)))
 }
 
 async fn conforms(store: &ObjectStore) {
@@ -37,14 +37,14 @@ async fn conforms(store: &ObjectStore) {
     );
     // moto checks the condition, but not atomically.
     if conditional_create && store.server != "moto" {
-        conformance::check(site.medium()).await;
+        conformance::check(site.backend()).await;
     } else {
-        conformance::check_unconditional(site.medium()).await;
+        conformance::check_unconditional(site.backend()).await;
     }
 
     store.request("PUT", "/my%20site/keys/Icon%0D").unwrap();
     for foreign in ["/", "/keys/", "/keys/dir/", "/keys/a%01", "/keys/b//c", "/keys/%FF", "/keys/%3C%26", "2/keys/x"] {
-        // Each server refuses some of these. Azurite and moto accept U+0001, but then fail their own listings.
+        // Each server rejects some of these. Azurite and moto accept U+0001, but then fail their own listings.
         if !(matches!(store.server.as_str(), "azurite" | "moto") && foreign.ends_with("%01")) {
             drop(store.request("PUT", &format!("/my%20site{foreign}")));
         }
@@ -102,7 +102,7 @@ async fn s3_requests_survive_each_transient_fault() {
             if *attempt % 2 == 0 { fault.clone() } else { Action::Forward }
         });
         let put = site.put_same(&name, content.clone()).await.unwrap();
-        assert!(number > 0 || put == Put::AlreadyThere || store.server == "garage", "the first attempt landed");
+        assert!(number > 0 || put == Put::AlreadyExists || store.server == "garage", "the first attempt landed");
         assert!(site.get(&name).await.unwrap() == content);
         assert!(site.get_range(&name, 7..500_000).await.unwrap() == content.slice(7..500_000));
         assert_eq!(site.list(&name, None, 5).await.unwrap().len(), 1);

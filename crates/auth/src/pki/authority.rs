@@ -13,14 +13,14 @@ use types::{ClusterId, NodeId, Timestamp};
 use super::{Credentials, NodeKey, PkiError, Principal, Role, cluster_name, node_name, sha256};
 use crate::SecretText;
 
-/// Clocks of the nodes may differ: a certificate is valid from a day before it was made.
+/// Certificates are backdated to tolerate clock skew between nodes.
 const BACKDATED: Duration = Duration::days(1);
-/// The authority outlives what it signs.
+/// Longer than the certificates that it signs.
 const AUTHORITY_LIFETIME: Duration = Duration::days(30 * 365);
-/// There is no renewal yet, so a certificate lasts as long as the hardware.
+/// Renewal is not implemented, so certificates must outlast the hardware.
 const CERTIFICATE_LIFETIME: Duration = Duration::days(10 * 365);
 
-/// The authority's certificate: public, and what everybody pins.
+/// The public CA certificate.
 #[derive(Clone, PartialEq, Eq)]
 pub struct AuthorityCertificate {
     der: CertificateDer<'static>,
@@ -28,30 +28,30 @@ pub struct AuthorityCertificate {
 }
 
 impl AuthorityCertificate {
-    /// Takes a certificate in DER.
+    /// Parses a DER certificate.
     pub fn from_der(der: &[u8]) -> Result<Self, PkiError> {
         super::principal::check_certificate(der)?;
         Ok(Self { der: der.to_vec().into(), pem: super::certificate_pem(der) })
     }
 
-    /// Reads a certificate in PEM.
+    /// Parses a PEM certificate.
     pub fn from_pem(pem: &str) -> Result<Self, PkiError> {
         Self::from_der(&super::certificate_of_pem(pem)?)
     }
 
-    /// The certificate in DER.
+    /// Returns the DER encoding.
     #[must_use]
     pub const fn der(&self) -> &CertificateDer<'static> {
         &self.der
     }
 
-    /// The certificate in PEM.
+    /// Returns the PEM encoding.
     #[must_use]
     pub fn pem(&self) -> &str {
         &self.pem
     }
 
-    /// SHA-256 of the certificate: the pin in a join token.
+    /// Returns the SHA-256 of the DER encoding, which join tokens pin.
     #[must_use]
     pub fn pin(&self) -> [u8; 32] {
         sha256(&self.der)
@@ -60,11 +60,11 @@ impl AuthorityCertificate {
 
 impl fmt::Debug for AuthorityCertificate {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "AuthorityCertificate({})", super::hex(&self.pin()))
+        write!(f, "AuthorityCertificate({})", hex::encode(self.pin()))
     }
 }
 
-/// The certificate authority with its private key; only voters have it (rule P32).
+/// The CA, including its private key. Only voters hold it.
 pub struct Authority {
     cluster: ClusterId,
     certificate: AuthorityCertificate,
@@ -72,7 +72,7 @@ pub struct Authority {
 }
 
 impl Authority {
-    /// Makes the authority of a new cluster.
+    /// Creates the CA of a new cluster.
     pub fn create(cluster: ClusterId, now: Timestamp) -> Result<Self, PkiError> {
         let key = NodeKey::generate()?.into_pair();
         let mut params = CertificateParams::default();
@@ -80,50 +80,49 @@ impl Authority {
         params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
         (params.not_before, params.not_after) = validity(now, AUTHORITY_LIFETIME)?;
-        let certificate = params
-            .self_signed(&key)
-            .map_err(|source| PkiError::Make { what: "the authority's certificate", source })?;
+        let certificate =
+            params.self_signed(&key).map_err(|source| PkiError::Generate { what: "the CA certificate", source })?;
         let certificate = AuthorityCertificate::from_der(certificate.der())?;
         Ok(Self { cluster, certificate, issuer: Issuer::new(params, key) })
     }
 
-    /// Puts an authority together again from its certificate and its private key.
+    /// Loads a CA from its certificate and private key, which must match.
     pub fn load(cluster: ClusterId, certificate: AuthorityCertificate, key_pem: &SecretText) -> Result<Self, PkiError> {
         let key = NodeKey::from_pem(key_pem)?;
         if super::principal::key_fingerprint(&certificate.der)? != key.fingerprint() {
-            return Err(PkiError::KeyMismatch { what: "the authority's certificate" });
+            return Err(PkiError::KeyMismatch { what: "the CA certificate" });
         }
         let issuer = Issuer::from_ca_cert_der(&certificate.der, key.into_pair())
-            .map_err(|source| PkiError::Make { what: "the authority", source })?;
+            .map_err(|source| PkiError::Generate { what: "the CA issuer", source })?;
         Ok(Self { cluster, certificate, issuer })
     }
 
-    /// The public certificate.
+    /// Returns the CA certificate.
     #[must_use]
     pub const fn certificate(&self) -> &AuthorityCertificate {
         &self.certificate
     }
 
-    /// The private key, for the keystores of voters.
+    /// Returns the private key, for distribution to voters.
     #[must_use]
     pub fn key_pem(&self) -> SecretText {
         SecretText::new(self.issuer.key().serialize_pem())
     }
 
-    /// Reads a signing request and proves that its sender holds the key; gives the fingerprint to register.
-    pub fn examine(request: &str) -> Result<super::KeyFingerprint, PkiError> {
+    /// Verifies the signature of a certificate signing request (PKCS#10, PEM) and returns its key's fingerprint.
+    pub fn verify_request(request: &str) -> Result<super::KeyFingerprint, PkiError> {
         parse_request(request)
             .map(|request| super::KeyFingerprint::of_public_key(&request.public_key.subject_public_key_info()))
     }
 
-    /// Signs a node's request (PKCS#10, PEM) and gives the certificate in PEM. Of the request only the public key is
-    /// used: names and rights are the authority's to give.
+    /// Signs a node's request (PKCS#10, PEM) and returns the PEM certificate. Only the public key is taken from the
+    /// request; the CA chooses the names and key usages.
     pub fn sign_node(&self, request: &str, node: NodeId, serial: [u8; 16], now: Timestamp) -> Result<String, PkiError> {
         let request = parse_request(request)?;
         self.sign(&request.public_key, &Role::Node(node), serial, now)
     }
 
-    /// Makes an admin's key and certificate.
+    /// Generates a key and certificate for an admin.
     pub fn issue_admin(&self, name: &str, serial: [u8; 16], now: Timestamp) -> Result<Credentials, PkiError> {
         let key = NodeKey::generate()?;
         let certificate = self.sign(key.pair(), &Role::Admin(name.to_owned()), serial, now)?;
@@ -153,7 +152,7 @@ impl Authority {
         params
             .signed_by(public_key, &self.issuer)
             .map(|certificate| certificate.pem())
-            .map_err(|source| PkiError::Make { what: "a certificate", source })
+            .map_err(|source| PkiError::Generate { what: "a certificate", source })
     }
 }
 
@@ -177,7 +176,7 @@ fn subject(cluster: ClusterId, unit: &str, name: &str) -> DistinguishedName {
 }
 
 fn dns_name(name: String) -> Result<SanType, PkiError> {
-    name.try_into().map(SanType::DnsName).map_err(|source| PkiError::Make { what: "a DNS name", source })
+    name.try_into().map(SanType::DnsName).map_err(|source| PkiError::Generate { what: "a DNS name", source })
 }
 
 fn validity(now: Timestamp, lifetime: Duration) -> Result<(OffsetDateTime, OffsetDateTime), PkiError> {
@@ -188,7 +187,8 @@ fn validity(now: Timestamp, lifetime: Duration) -> Result<(OffsetDateTime, Offse
     Ok((from, until))
 }
 
-/// A serial number is a positive integer of at most 20 bytes (RFC 5280, 4.1.2.2): the highest bit is cleared.
+/// Clears the top bit, since serial numbers must be positive (RFC 5280, section 4.1.2.2), and sets the next for a fixed
+/// length.
 fn positive_serial(mut serial: [u8; 16]) -> SerialNumber {
     if let Some(first) = serial.first_mut() {
         *first = (*first & 0x7f) | 0x40;
@@ -207,11 +207,11 @@ mod tests {
     }
 
     #[test]
-    fn a_signed_node_is_recognised_by_role_and_key() {
+    fn node_certificate_carries_role_and_key() {
         let authority = Authority::create(cluster(1), NOW).unwrap();
         let key = NodeKey::generate().unwrap();
         let request = key.signing_request().unwrap();
-        assert_eq!(Authority::examine(&request).unwrap(), key.fingerprint());
+        assert_eq!(Authority::verify_request(&request).unwrap(), key.fingerprint());
         let certificate = authority.sign_node(&request, NodeId(7), [0xff; 16], NOW).unwrap();
         let certificate = super::super::certificate_of_pem(&certificate).unwrap();
         let principal = Principal::of_certificate(&certificate, cluster(1)).unwrap();
@@ -220,17 +220,17 @@ mod tests {
     }
 
     #[test]
-    fn an_authority_that_was_stored_signs_as_before() {
-        let made = Authority::create(cluster(1), NOW).unwrap();
-        let loaded = Authority::load(cluster(1), made.certificate().clone(), &made.key_pem()).unwrap();
+    fn loaded_authority_can_sign() {
+        let created = Authority::create(cluster(1), NOW).unwrap();
+        let loaded = Authority::load(cluster(1), created.certificate().clone(), &created.key_pem()).unwrap();
         let admin = loaded.issue_admin("root", [1; 16], NOW).unwrap();
         let principal = Principal::of_certificate(&admin.certificate().unwrap(), cluster(1)).unwrap();
         assert_eq!(principal.role, Role::Admin("root".to_owned()));
-        assert!(admin.chain_pem.contains(made.certificate().pem()));
+        assert!(admin.chain_pem.contains(created.certificate().pem()));
     }
 
     #[test]
-    fn a_key_of_another_authority_is_refused() {
+    fn load_rejects_mismatched_key() {
         let one = Authority::create(cluster(1), NOW).unwrap();
         let other = Authority::create(cluster(1), NOW).unwrap();
         let mixed = Authority::load(cluster(1), one.certificate().clone(), &other.key_pem());
@@ -238,18 +238,18 @@ mod tests {
     }
 
     #[test]
-    fn a_request_whose_signature_was_changed_is_refused() {
+    fn rejects_request_with_bad_signature() {
         let authority = Authority::create(cluster(1), NOW).unwrap();
         let requests = [(); 2].map(|()| NodeKey::generate().unwrap().signing_request().unwrap());
         let [body, other] = requests.each_ref().map(|request| request.lines().collect::<Vec<_>>());
-        // The signature is at the end: the body of one with the last lines of the other.
+        // The signature comes last, so splice in the other request's final lines.
         let mixed = [&body[..body.len() - 2], &other[other.len() - 2..]].concat().join("\n");
         let signed = authority.sign_node(&mixed, NodeId(1), [1; 16], NOW);
         assert!(matches!(signed, Err(PkiError::Malformed { .. })), "{signed:?}");
     }
 
     #[test]
-    fn a_certificate_of_another_cluster_names_nobody_here() {
+    fn rejects_certificate_of_other_cluster() {
         let authority = Authority::create(cluster(1), NOW).unwrap();
         let admin = authority.issue_admin("root", [1; 16], NOW).unwrap();
         let principal = Principal::of_certificate(&admin.certificate().unwrap(), cluster(2));

@@ -1,44 +1,44 @@
-//! What can be wrong with keys and certificates.
+//! Key and certificate errors.
 
 use thiserror::Error;
 use types::ErrorKind;
 
-/// Why a key or a certificate could not be made, read or accepted.
+/// An error generating, parsing or accepting a key or certificate.
 #[derive(Debug, Error)]
 pub enum PkiError {
-    /// A key or certificate could not be generated or signed.
-    #[error("cannot make {what}")]
-    Make {
-        /// What it was to be.
+    /// Key generation or signing failed.
+    #[error("cannot generate {what}")]
+    Generate {
+        /// The object being generated.
         what: &'static str,
-        /// Why not.
+        /// The cause.
         #[source]
         source: rcgen::Error,
     },
-    /// Text or bytes are not what they should be.
+    /// The input cannot be parsed.
     #[error("{what} is malformed: {reason}")]
     Malformed {
-        /// What it should be.
+        /// The expected kind of object.
         what: &'static str,
-        /// What is wrong with it.
+        /// The parse error.
         reason: String,
     },
-    /// The certificate was made by another cluster's authority, or for another cluster.
-    #[error("the certificate belongs to {found:?}, not to cluster {expected}")]
+    /// The certificate was issued for a different cluster.
+    #[error("certificate belongs to {found:?}, not to cluster {expected}")]
     OtherCluster {
-        /// The cluster that was expected.
+        /// The expected cluster.
         expected: types::ClusterId,
-        /// What the certificate names.
+        /// The organization in the certificate's subject.
         found: String,
     },
-    /// The certificate's subject names no role that this version knows.
-    #[error("the certificate of {subject:?} names no role")]
+    /// The certificate's subject has no known role.
+    #[error("certificate subject {subject:?} has no known role")]
     NoRole {
-        /// The subject as printed by the parser.
+        /// The subject.
         subject: String,
     },
-    /// The key and the certificate do not belong together.
-    #[error("the private key does not belong to {what}")]
+    /// The private key does not match the certificate.
+    #[error("private key does not match {what}")]
     KeyMismatch {
         /// The certificate.
         what: &'static str,
@@ -46,11 +46,11 @@ pub enum PkiError {
 }
 
 impl PkiError {
-    /// What the caller can do about it.
+    /// Returns the error's category.
     #[must_use]
     pub const fn kind(&self) -> ErrorKind {
         match self {
-            Self::Make { .. } => ErrorKind::Internal,
+            Self::Generate { .. } => ErrorKind::Internal,
             Self::Malformed { .. } | Self::KeyMismatch { .. } => ErrorKind::InvalidRequest,
             Self::OtherCluster { .. } | Self::NoRole { .. } => ErrorKind::Denied,
         }

@@ -1,4 +1,4 @@
-//! Who a verified certificate stands for.
+//! The mapping between certificate subjects and roles.
 
 use types::{ClusterId, NodeId};
 use x509_parser::certificate::X509Certificate;
@@ -6,19 +6,19 @@ use x509_parser::prelude::FromDer;
 
 use super::{KeyFingerprint, PkiError};
 
-/// What the holder of a certificate is.
+/// The role that a certificate grants.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Role {
-    /// A node of the cluster.
+    /// A cluster node.
     Node(NodeId),
     /// An admin, by name.
     Admin(String),
 }
 
-/// The holder of a certificate that TLS has verified against the cluster's authority.
+/// The subject of a certificate that TLS has verified against the cluster's CA.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Principal {
-    /// What it is.
+    /// The subject's role.
     pub role: Role,
     /// The fingerprint of its public key.
     pub fingerprint: KeyFingerprint,
@@ -29,16 +29,16 @@ const UNIT_ADMIN: &str = "admin";
 const NODE_PREFIX: &str = "node-";
 
 impl Principal {
-    /// Reads the subject of a certificate (DER). It does not verify the certificate: TLS has done that.
+    /// Parses the subject of a DER certificate. The caller must already have verified the certificate.
     pub fn of_certificate(der: &[u8], cluster: ClusterId) -> Result<Self, PkiError> {
         let certificate = parse(der)?;
         let subject = certificate.subject();
         let text = |attribute: Option<&x509_parser::x509::AttributeTypeAndValue<'_>>| {
             attribute.and_then(|value| value.as_str().ok()).unwrap_or_default().to_owned()
         };
-        let organisation = text(subject.iter_organization().next());
-        if organisation != cluster.to_string() {
-            return Err(PkiError::OtherCluster { expected: cluster, found: organisation });
+        let organization = text(subject.iter_organization().next());
+        if organization != cluster.to_string() {
+            return Err(PkiError::OtherCluster { expected: cluster, found: organization });
         }
         let unit = text(subject.iter_organizational_unit().next());
         let name = text(subject.iter_common_name().next());
@@ -47,7 +47,7 @@ impl Principal {
         Ok(Self { role, fingerprint })
     }
 
-    /// The organisational unit and the common name that stand for a role.
+    /// Returns the organizational unit and common name for a role.
     pub(super) fn subject_of(role: &Role) -> (&'static str, String) {
         match role {
             Role::Node(node) => (UNIT_NODE, format!("{NODE_PREFIX}{node}")),
@@ -64,12 +64,12 @@ impl Principal {
     }
 }
 
-/// The fingerprint of the key that a certificate (DER) certifies.
+/// Returns the fingerprint of the public key in a DER certificate.
 pub(super) fn key_fingerprint(der: &[u8]) -> Result<KeyFingerprint, PkiError> {
     Ok(KeyFingerprint::of_public_key(parse(der)?.public_key().raw))
 }
 
-/// Fails unless the bytes are one certificate and nothing else.
+/// Checks that `der` is exactly one certificate.
 pub(super) fn check_certificate(der: &[u8]) -> Result<(), PkiError> {
     parse(der).map(|_| ())
 }
@@ -77,7 +77,7 @@ pub(super) fn check_certificate(der: &[u8]) -> Result<(), PkiError> {
 fn parse(der: &[u8]) -> Result<X509Certificate<'_>, PkiError> {
     let malformed = |reason: String| PkiError::Malformed { what: "certificate", reason };
     let (rest, certificate) = X509Certificate::from_der(der).map_err(|error| malformed(error.to_string()))?;
-    if rest.is_empty() { Ok(certificate) } else { Err(malformed(format!("{} bytes follow it", rest.len()))) }
+    if rest.is_empty() { Ok(certificate) } else { Err(malformed(format!("{} trailing bytes", rest.len()))) }
 }
 
 #[cfg(test)]
@@ -85,7 +85,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_subject_tells_the_role_back() {
+    fn role_round_trips_through_subject() {
         for role in [Role::Node(NodeId(u64::MAX)), Role::Admin("node-3".to_owned())] {
             let (unit, name) = Principal::subject_of(&role);
             assert_eq!(Principal::role_of(unit, &name), Some(role));
@@ -95,7 +95,7 @@ mod tests {
     }
 
     #[test]
-    fn bytes_after_a_certificate_are_refused() {
+    fn rejects_malformed_certificate() {
         assert!(matches!(check_certificate(b"no certificate"), Err(PkiError::Malformed { .. })));
     }
 }

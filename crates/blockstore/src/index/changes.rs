@@ -1,4 +1,4 @@
-//! Changes of the index that are made as one.
+//! Atomic index updates.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -6,28 +6,28 @@ use std::collections::btree_map::Entry;
 use rocksdb::WriteBatch;
 use types::BlockId;
 
-use super::{Covered, Index, Reconciled, Row, RowState, SegmentUse, keys, row};
+use super::{Index, LogPosition, Reconciled, Row, RowState, SegmentUse, keys, row};
 use crate::BlockStoreError;
-use crate::segment::SegmentNumber;
+use crate::format::segment::SegmentNumber;
 
-/// Changes that see each other, and that nobody else sees before they are committed.
+/// A write batch that reads its own writes. Other readers see nothing until it is committed.
 pub(crate) struct Changes<'a> {
     index: &'a Index,
     rows: BTreeMap<BlockId, Change>,
-    graves: BTreeMap<(BlockId, SegmentNumber), Grave>,
+    dead_records: BTreeMap<(BlockId, SegmentNumber), DeadRecord>,
     tombstones: BTreeMap<BlockId, Option<SegmentNumber>>,
     uses: BTreeMap<SegmentNumber, SegmentUse>,
     forgotten: Vec<SegmentNumber>,
-    covered: Option<Covered>,
+    covered: Option<LogPosition>,
     reconciled: Option<Reconciled>,
-    compared_seconds: Option<i64>,
+    reconciled_seconds: Option<i64>,
     closed: Option<Closed>,
 }
 
-/// Whether the volume is closed, and where its log ends then.
+/// An update of the clean shutdown marker.
 #[derive(Clone, Copy)]
 enum Closed {
-    At(Covered),
+    At(LogPosition),
     No,
 }
 
@@ -36,11 +36,11 @@ struct Change {
     after: Option<Row>,
 }
 
-/// Whether a segment has dead records of a block.
+/// An update of the marker that a segment contains dead records of a block.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Grave {
-    Dug,
-    Filled,
+enum DeadRecord {
+    Added,
+    Dropped,
 }
 
 impl<'a> Changes<'a> {
@@ -48,28 +48,27 @@ impl<'a> Changes<'a> {
         Self {
             index,
             rows: BTreeMap::new(),
-            graves: BTreeMap::new(),
+            dead_records: BTreeMap::new(),
             tombstones: BTreeMap::new(),
             uses: BTreeMap::new(),
             forgotten: Vec::new(),
             covered: None,
             reconciled: None,
-            compared_seconds: None,
+            reconciled_seconds: None,
             closed: None,
         }
     }
 
-    /// What the index will say about a block.
+    /// Returns a block's row, including pending changes.
     pub(crate) fn row(&self, id: BlockId) -> Result<Option<Row>, BlockStoreError> {
         self.rows.get(&id).map_or_else(|| self.index.row(id), |change| Ok(change.after))
     }
 
-    /// Where the index will say that the tombstone of a block is, if one is needed.
+    /// Returns the segment of a block's live tombstone, including pending changes.
     pub(crate) fn tombstone(&self, id: BlockId) -> Result<Option<SegmentNumber>, BlockStoreError> {
         self.tombstones.get(&id).map_or_else(|| self.index.tombstone(id), |changed| Ok(*changed))
     }
 
-    /// Says where a block is.
     pub(crate) fn set(&mut self, id: BlockId, row: Row) -> Result<(), BlockStoreError> {
         if self.replace(id, Some(row))?.is_none() {
             self.drop_tombstone(id)?;
@@ -77,79 +76,76 @@ impl<'a> Changes<'a> {
         Ok(())
     }
 
-    /// Says that a block is gone, by a tombstone in that segment. It is needed for as long as there are older records.
+    /// Removes a block. Its tombstone, written to segment `tombstone`, stays live while dead records of the block
+    /// exist.
     pub(crate) fn remove(&mut self, id: BlockId, tombstone: SegmentNumber) -> Result<(), BlockStoreError> {
         self.replace(id, None)?;
         self.drop_tombstone(id)?;
-        if self.has_grave(id)? {
+        if self.has_dead_record(id)? {
             self.segment_use(tombstone)?.tombstones += 1;
             self.tombstones.insert(id, Some(tombstone));
         }
         Ok(())
     }
 
-    /// Says that a segment has no records of a block any more: it is gone. If it was the last one with dead records, the
-    /// tombstone is needless.
-    pub(crate) fn fill_grave(&mut self, id: BlockId, number: SegmentNumber) -> Result<(), BlockStoreError> {
-        self.graves.insert((id, number), Grave::Filled);
-        if self.has_grave(id)? { Ok(()) } else { self.drop_tombstone(id) }
+    /// Drops a block's dead records in a retired segment, and its tombstone if those were the last.
+    pub(crate) fn drop_dead_record(&mut self, id: BlockId, number: SegmentNumber) -> Result<(), BlockStoreError> {
+        self.dead_records.insert((id, number), DeadRecord::Dropped);
+        if self.has_dead_record(id)? { Ok(()) } else { self.drop_tombstone(id) }
     }
 
-    /// Forgets a segment that is gone.
+    /// Drops a retired segment's usage counters.
     pub(crate) fn forget(&mut self, number: SegmentNumber) {
         self.forgotten.push(number);
     }
 
-    /// Says how far the segments are in the index with these changes.
-    pub(crate) fn cover(&mut self, covered: Covered) -> Result<(), BlockStoreError> {
+    /// Advances the log position that the index covers.
+    pub(crate) fn cover(&mut self, covered: LogPosition) -> Result<(), BlockStoreError> {
         self.segment_use(covered.segment)?.length = covered.offset;
         self.covered = Some(covered);
         Ok(())
     }
 
-    /// Says that a segment has lost its end.
+    /// Records that a segment file was found truncated.
     pub(crate) fn shorten(&mut self, number: SegmentNumber, length: u64) -> Result<(), BlockStoreError> {
         self.segment_use(number)?.length = length;
         Ok(())
     }
 
-    /// Says whether what is here has been compared with what should be.
     pub(crate) const fn reconcile(&mut self, reconciled: Reconciled) {
         self.reconciled = Some(reconciled);
     }
 
-    /// Says when a comparison with what should be here was through.
-    pub(crate) const fn compare(&mut self, seconds: i64) {
-        self.compared_seconds = Some(seconds);
+    pub(crate) const fn set_reconciled_seconds(&mut self, seconds: i64) {
+        self.reconciled_seconds = Some(seconds);
     }
 
-    /// Says that the volume is closed, and where its log ends.
-    pub(crate) const fn close(&mut self, end: Covered) {
+    /// Sets the clean shutdown marker to the end of the log.
+    pub(crate) const fn close(&mut self, end: LogPosition) {
         self.closed = Some(Closed::At(end));
     }
 
-    /// Says that the volume is open.
+    /// Clears the clean shutdown marker.
     pub(crate) const fn open(&mut self) {
         self.closed = Some(Closed::No);
     }
 
-    /// Gives the changes so far, and goes on with none.
+    /// Returns the pending changes, leaving `self` empty.
     pub(crate) fn take(&mut self) -> Self {
         let index = self.index;
         std::mem::replace(self, Self::new(index))
     }
 
-    /// Makes the changes.
     pub(crate) fn commit(self) -> Result<(), BlockStoreError> {
         let mut batch = WriteBatch::default();
         for (id, change) in &self.rows {
             change.before.iter().for_each(|row| remove(&mut batch, *id, row));
             change.after.iter().for_each(|row| insert(&mut batch, *id, row));
         }
-        for ((id, number), grave) in &self.graves {
-            match grave {
-                Grave::Dug => batch.put(keys::grave(*id, *number), []),
-                Grave::Filled => batch.delete(keys::grave(*id, *number)),
+        for ((id, number), dead_record) in &self.dead_records {
+            match dead_record {
+                DeadRecord::Added => batch.put(keys::dead_record(*id, *number), []),
+                DeadRecord::Dropped => batch.delete(keys::dead_record(*id, *number)),
             }
         }
         for (id, tombstone) in &self.tombstones {
@@ -168,7 +164,9 @@ impl<'a> Changes<'a> {
             Some(None) => batch.delete(keys::RECONCILED),
             None => {}
         }
-        self.compared_seconds.iter().for_each(|seconds| batch.put(keys::COMPARED, row::moment_to_bytes(*seconds)));
+        self.reconciled_seconds
+            .iter()
+            .for_each(|seconds| batch.put(keys::RECONCILED_AT, row::timestamp_to_bytes(*seconds)));
         match self.closed {
             Some(Closed::At(end)) => batch.put(keys::CLOSED, end.to_bytes()),
             Some(Closed::No) => batch.delete(keys::CLOSED),
@@ -177,19 +175,19 @@ impl<'a> Changes<'a> {
         self.index.write(batch)
     }
 
-    /// Changes the row of a block, and gives the one before.
+    /// Replaces a block's row and returns the previous one.
     fn replace(&mut self, id: BlockId, after: Option<Row>) -> Result<Option<Row>, BlockStoreError> {
         let replaced = self.row(id)?;
         if let Some(row) = replaced {
             self.segment_use(row.segment)?.subtract(&row);
-            if after.is_none_or(|after| after.place() != row.place()) {
-                self.graves.insert((id, row.segment), Grave::Dug);
+            if after.is_none_or(|after| after.location() != row.location()) {
+                self.dead_records.insert((id, row.segment), DeadRecord::Added);
             }
         }
         if let Some(row) = after {
             self.segment_use(row.segment)?.add(&row);
         }
-        // What was there first is what the index still has.
+        // `before` must remain the committed row across repeated replacements.
         self.rows.entry(id).or_insert(Change { before: replaced, after }).after = after;
         Ok(replaced)
     }
@@ -203,13 +201,13 @@ impl<'a> Changes<'a> {
         Ok(())
     }
 
-    fn has_grave(&self, id: BlockId) -> Result<bool, BlockStoreError> {
-        let changed = self.graves.range((id, SegmentNumber(0))..=(id, SegmentNumber(u64::MAX)));
-        if changed.map(|(_, grave)| grave).any(|grave| *grave == Grave::Dug) {
+    fn has_dead_record(&self, id: BlockId) -> Result<bool, BlockStoreError> {
+        let changed = self.dead_records.range((id, SegmentNumber(0))..=(id, SegmentNumber(u64::MAX)));
+        if changed.map(|(_, dead_record)| dead_record).any(|dead_record| *dead_record == DeadRecord::Added) {
             return Ok(true);
         }
-        let graves = self.index.graves(id)?;
-        Ok(graves.into_iter().any(|number| !self.graves.contains_key(&(id, number))))
+        let dead_records = self.index.dead_records(id)?;
+        Ok(dead_records.into_iter().any(|number| !self.dead_records.contains_key(&(id, number))))
     }
 
     fn segment_use(&mut self, number: SegmentNumber) -> Result<&mut SegmentUse, BlockStoreError> {
@@ -223,7 +221,7 @@ impl<'a> Changes<'a> {
 fn insert(batch: &mut WriteBatch, id: BlockId, row: &Row) {
     batch.put(keys::block(id), row.to_bytes());
     match row.state {
-        RowState::Held => batch.put(keys::in_group(row.pg, id), []),
+        RowState::Live => batch.put(keys::in_group(row.pg, id), []),
         RowState::Quarantined => batch.put(keys::quarantined(id), []),
     }
 }
@@ -231,7 +229,7 @@ fn insert(batch: &mut WriteBatch, id: BlockId, row: &Row) {
 fn remove(batch: &mut WriteBatch, id: BlockId, row: &Row) {
     batch.delete(keys::block(id));
     match row.state {
-        RowState::Held => batch.delete(keys::in_group(row.pg, id)),
+        RowState::Live => batch.delete(keys::in_group(row.pg, id)),
         RowState::Quarantined => batch.delete(keys::quarantined(id)),
     }
 }

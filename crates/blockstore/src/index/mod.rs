@@ -1,68 +1,68 @@
-//! Where each block is: RocksDB without a log of its own.
+//! The block index: a RocksDB database that maps block IDs to record locations.
 //!
-//! One family, so that what a crash leaves is the state at one moment, and [`Covered`] in it says which records of the
-//! segments that state holds. Only the writer changes it.
+//! It has one column family and no WAL; the segments are its log. After a crash it is therefore a consistent earlier
+//! state, and its [`LogPosition`] tells recovery where to resume replay. Only the writer thread modifies it.
 //!
-//! After some errors of the disk RocksDB takes nothing before it is opened anew. [`Index::replace`] does that while the
-//! volume is in use: whoever wants to read the index waits until the new one has all that the old one had.
+//! After some I/O errors RocksDB rejects writes until it is reopened. [`Index::replace`] does that online, and readers
+//! block until the new instance has caught up.
 //!
 //! | key | value |
 //! | --- | --- |
-//! | `b`, block id | [`Row`] |
-//! | `p`, placement group, block id | nothing: the held blocks of the group |
-//! | `q`, block id | nothing: the quarantined blocks |
+//! | `b`, block ID | [`Row`] |
+//! | `p`, placement group, block ID | empty: live blocks by placement group |
+//! | `q`, block ID | empty: quarantined blocks |
 //! | `s`, segment number | [`SegmentUse`] |
-//! | `g`, block id, segment number | nothing: that segment has a dead record of the block |
-//! | `t`, block id | the segment of the tombstone that keeps those from counting |
-//! | `m`, `covered` | [`Covered`] |
+//! | `g`, block ID, segment number | empty: the segment has a dead record of the block |
+//! | `t`, block ID | segment of the tombstone that shadows those dead records |
+//! | `m`, `covered` | [`LogPosition`] up to which records are indexed |
 //! | `m`, `reconciled` | [`Reconciled`] |
-//! | `m`, `compared` | when a comparison with what should be here was through last |
-//! | `m`, `closed` | [`Covered`]: where the log ended when the volume was closed; nothing while it is open |
+//! | `m`, `compared` | time of the last completed reconciliation |
+//! | `m`, `closed` | [`LogPosition`] of the end of the log at clean shutdown; absent while open |
 
 mod changes;
-pub(crate) mod decoders;
 mod entries;
 mod keys;
-mod row;
+mod reconciliation;
+pub(crate) mod row;
 
 use std::path::{Path, PathBuf};
-use std::sync::{PoisonError, RwLock};
 
+use parking_lot::RwLock;
 use rocksdb::{BlockBasedOptions, DB, DBCompressionType, IteratorMode, ReadOptions, WriteBatch};
 use runtime::Files;
 use types::{BlockId, PgId};
 
 pub(crate) use self::changes::Changes;
 use self::entries::{Entries, successor};
-pub(crate) use self::row::{Covered, Reconciled, Row, RowState, SegmentUse, VERSION as ROW_VERSION};
+pub(crate) use self::reconciliation::ReconcileEvent;
+pub(crate) use self::row::{LogPosition, Reconciled, Row, RowState, SegmentUse, VERSION as ROW_VERSION};
 use crate::BlockStoreError;
-use crate::broken::Broken;
-use crate::segment::SegmentNumber;
+use crate::fault::FaultLatch;
+use crate::format::segment::SegmentNumber;
 
-/// RocksDB's own files that may be open.
 const OPEN_FILES_MAX: i32 = 128;
 const WRITE_BUFFER_BYTES: usize = 16 << 20;
-/// About one false positive in a hundred.
+/// About 1% false positives.
 const BLOOM_BITS_PER_KEY: f64 = 10.0;
 
 type KeyValue = (Box<[u8]>, Box<[u8]>);
 
 #[derive(Debug)]
 pub(crate) struct Index {
-    /// None once it was closed and did not open again.
+    /// `None` after a failed [`Index::replace`].
     db: RwLock<Option<DB>>,
     path: PathBuf,
-    damage: Broken,
+    damage: FaultLatch,
 }
 
 impl Index {
-    /// Opens the index, or makes one that covers nothing.
+    /// Opens the index, creating an empty one if necessary.
     pub(crate) fn open(path: &Path) -> Result<Self, BlockStoreError> {
-        let db = DB::open(&options(), path).map_err(|source| failed(path, "open", source))?;
-        Ok(Self { db: RwLock::new(Some(db)), path: path.to_owned(), damage: Broken::default() })
+        let db = DB::open(&options(), path).map_err(|source| index_error(path, "open", source))?;
+        Ok(Self { db: RwLock::new(Some(db)), path: path.to_owned(), damage: FaultLatch::default() })
     }
 
-    /// Throws the index away and begins an empty one.
+    /// Deletes the index and returns an empty one.
     pub(crate) fn reset(self, files: &Files) -> Result<Self, BlockStoreError> {
         let path = self.path.clone();
         drop(self);
@@ -70,180 +70,192 @@ impl Index {
         Self::open(&path)
     }
 
-    /// Fails from when RocksDB has come upon damage until the index is replaced. It reads its tables as they are needed.
+    /// Fails if RocksDB has reported corruption since the index was opened. Tables are read lazily, so that can happen
+    /// at any time.
     pub(crate) fn check(&self) -> Result<(), BlockStoreError> {
         let damaged = |reason| BlockStoreError::IndexDamaged { path: self.path.clone(), reason };
         self.damage.reason().map_or(Ok(()), |reason| Err(damaged(reason)))
     }
 
-    /// Closes the index, and takes over the one that `open` gives. Everybody else waits meanwhile. If there is none, the
-    /// index stays closed until this is done again.
+    /// Closes the database and replaces it with the one that `open` returns, blocking all other access meanwhile. On
+    /// failure the index stays closed until the next attempt.
     pub(crate) fn replace<T>(
         &self,
         open: impl FnOnce() -> Result<(Self, T), BlockStoreError>,
     ) -> Result<T, BlockStoreError> {
-        let mut db = self.db.write().unwrap_or_else(PoisonError::into_inner);
+        let mut db = self.db.write();
         *db = None;
         let (new, found) = open()?;
-        *db = new.db.into_inner().unwrap_or_else(PoisonError::into_inner);
-        self.damage.end();
+        *db = new.db.into_inner();
+        self.damage.clear();
         Ok(found)
     }
 
-    /// What the index says about a block.
     pub(crate) fn row(&self, id: BlockId) -> Result<Option<Row>, BlockStoreError> {
-        self.get(&keys::block(id))?.map(|bytes| Row::parse(&bytes).ok_or_else(|| self.unreadable())).transpose()
+        self.get(&keys::block(id))?.map(|bytes| Row::parse(&bytes).ok_or_else(|| self.malformed_row())).transpose()
     }
 
-    /// Whether another release wrote it.
-    pub(crate) fn is_of_another_version(&self) -> Result<bool, BlockStoreError> {
+    /// Returns whether the index was written in a different format version.
+    pub(crate) fn has_other_version(&self) -> Result<bool, BlockStoreError> {
         Ok(self.get(keys::COVERED)?.is_some_and(|bytes| !row::has_version(&bytes)))
     }
 
-    /// How far the segments are in this index.
-    pub(crate) fn covered(&self) -> Result<Option<Covered>, BlockStoreError> {
-        self.place(keys::COVERED)
+    /// Returns the log position up to which records are indexed.
+    pub(crate) fn covered(&self) -> Result<Option<LogPosition>, BlockStoreError> {
+        self.log_position(keys::COVERED)
     }
 
-    /// Where the log ended when the volume was closed; none if it was not, or is open.
-    pub(crate) fn closed(&self) -> Result<Option<Covered>, BlockStoreError> {
-        self.place(keys::CLOSED)
+    /// Returns the end of the log at clean shutdown, or `None` after a crash or while the volume is open.
+    pub(crate) fn closed(&self) -> Result<Option<LogPosition>, BlockStoreError> {
+        self.log_position(keys::CLOSED)
     }
 
-    /// Whether what is here has been compared with what should be.
     pub(crate) fn reconciled(&self) -> Result<Reconciled, BlockStoreError> {
         let bytes = self.get(keys::RECONCILED)?;
-        bytes.map_or(Ok(Reconciled::No), |bytes| Reconciled::parse(&bytes).ok_or_else(|| self.unreadable()))
+        bytes.map_or(Ok(Reconciled::No), |bytes| Reconciled::parse(&bytes).ok_or_else(|| self.malformed_row()))
     }
 
-    /// When that was through last, in seconds of Unix time.
-    pub(crate) fn compared_seconds(&self) -> Result<Option<i64>, BlockStoreError> {
-        let bytes = self.get(keys::COMPARED)?;
-        bytes.map(|bytes| row::parse_moment(&bytes).ok_or_else(|| self.unreadable())).transpose()
+    /// Returns the Unix time of the last completed reconciliation, in seconds.
+    pub(crate) fn reconciled_seconds(&self) -> Result<Option<i64>, BlockStoreError> {
+        let bytes = self.get(keys::RECONCILED_AT)?;
+        bytes.map(|bytes| row::parse_timestamp(&bytes).ok_or_else(|| self.malformed_row())).transpose()
     }
 
-    /// How much of a segment is in use.
     pub(crate) fn segment_use(&self, number: SegmentNumber) -> Result<SegmentUse, BlockStoreError> {
         let bytes = self.get(&keys::segment(number))?;
-        bytes.map_or(Ok(SegmentUse::default()), |bytes| SegmentUse::parse(&bytes).ok_or_else(|| self.unreadable()))
+        bytes.map_or(Ok(SegmentUse::default()), |bytes| SegmentUse::parse(&bytes).ok_or_else(|| self.malformed_row()))
     }
 
-    /// How much of all segments is in use, and how many there are.
+    /// Returns the number of segments and their combined usage.
     pub(crate) fn total_use(&self) -> Result<(u64, SegmentUse), BlockStoreError> {
         let mut total = (0, SegmentUse::default());
-        for entry in self.segments_behind(None) {
+        for entry in self.segments_after(None) {
             total = (total.0 + 1, total.1.plus(entry?.1));
         }
         Ok(total)
     }
 
-    /// How much of each segment behind `after` is in use, in order.
-    pub(crate) fn segments_behind(
+    /// Returns the usage of each segment after `after`, in order.
+    pub(crate) fn segments_after(
         &self,
         after: Option<SegmentNumber>,
     ) -> impl Iterator<Item = Result<(SegmentNumber, SegmentUse), BlockStoreError>> {
         let begin = after.map_or_else(|| keys::SEGMENTS.to_vec(), |number| successor(&keys::segment(number)));
         self.entries(begin, keys::SEGMENTS, usize::MAX).map(|entry| {
             let (key, value) = entry?;
-            keys::segment_of(&key).zip(SegmentUse::parse(&value)).ok_or_else(|| self.unreadable())
+            keys::segment_of(&key).zip(SegmentUse::parse(&value)).ok_or_else(|| self.malformed_row())
         })
     }
 
-    /// The segment of the tombstone that is the last word on a block, if older records of the block are there.
+    /// Returns the segment of a removed block's tombstone, if it still shadows dead records.
     pub(crate) fn tombstone(&self, id: BlockId) -> Result<Option<SegmentNumber>, BlockStoreError> {
         let bytes = self.get(&keys::tombstone(id))?;
-        bytes.map(|bytes| row::parse_tombstone(&bytes).ok_or_else(|| self.unreadable())).transpose()
+        bytes.map(|bytes| row::parse_tombstone(&bytes).ok_or_else(|| self.malformed_row())).transpose()
     }
 
-    /// The segments that have dead records of a block.
-    pub(crate) fn graves(&self, id: BlockId) -> Result<Vec<SegmentNumber>, BlockStoreError> {
-        let prefix = keys::graves(id);
+    /// Returns the segments that contain dead records of a block.
+    pub(crate) fn dead_records(&self, id: BlockId) -> Result<Vec<SegmentNumber>, BlockStoreError> {
+        let prefix = keys::dead_records(id);
         let entries = self.entries(prefix.clone(), &prefix, usize::MAX);
-        entries.map(|entry| keys::segment_of(&entry?.0).ok_or_else(|| self.unreadable())).collect()
+        entries.map(|entry| keys::segment_of(&entry?.0).ok_or_else(|| self.malformed_row())).collect()
     }
 
-    /// All blocks, held and quarantined, in order, with what the index says about them.
+    /// Returns all live and quarantined blocks, in order.
     pub(crate) fn blocks(&self) -> impl Iterator<Item = Result<(BlockId, Row), BlockStoreError>> {
         self.entries(keys::BLOCKS.to_vec(), keys::BLOCKS, usize::MAX).map(|entry| {
             let (key, value) = entry?;
-            keys::block_of(&key).zip(Row::parse(&value)).ok_or_else(|| self.unreadable())
+            keys::block_of(&key).zip(Row::parse(&value)).ok_or_else(|| self.malformed_row())
         })
     }
 
-    /// The blocks whose record is in a segment and ends behind an offset, held and quarantined. It looks at all blocks.
-    pub(crate) fn blocks_behind(&self, number: SegmentNumber, offset: u64) -> Result<Vec<BlockId>, BlockStoreError> {
-        self.ids_where(keys::BLOCKS, |value| Row::parse(value).map(|row| row.is_behind(number, offset)))
+    /// Returns the blocks whose records in a segment end past `offset`. Scans all blocks.
+    pub(crate) fn blocks_past(&self, number: SegmentNumber, offset: u64) -> Result<Vec<BlockId>, BlockStoreError> {
+        self.ids_where(keys::BLOCKS, |value| Row::parse(value).map(|row| row.extends_past(number, offset)))
     }
 
-    /// The blocks whose tombstone is in a segment. It looks at all tombstones.
+    /// Returns the blocks whose tombstones are in a segment. Scans all tombstones.
     pub(crate) fn tombstones_in(&self, number: SegmentNumber) -> Result<Vec<BlockId>, BlockStoreError> {
         self.ids_where(keys::TOMBSTONES, |value| row::parse_tombstone(value).map(|segment| segment == number))
     }
 
-    /// The held blocks of a placement group behind `after`, in order.
+    /// Lists the live blocks of a placement group after `after`, in order.
     pub(crate) fn ids(&self, pg: PgId, after: Option<BlockId>, limit: usize) -> Result<Vec<BlockId>, BlockStoreError> {
         let begin = after.map_or_else(|| keys::group(pg).to_vec(), |id| successor(&keys::in_group(pg, id)));
         self.ids_in(begin, &keys::group(pg), limit)
     }
 
-    /// The blocks behind `after`, held and quarantined, in order.
+    /// Lists live and quarantined blocks after `after`, in order.
     pub(crate) fn all_ids(&self, after: Option<BlockId>, limit: usize) -> Result<Vec<BlockId>, BlockStoreError> {
         let begin = after.map_or_else(|| keys::BLOCKS.to_vec(), |id| successor(&keys::block(id)));
         self.ids_in(begin, keys::BLOCKS, limit)
     }
 
-    /// The quarantined blocks behind `after`, in order.
+    /// Lists quarantined blocks after `after`, in order.
     pub(crate) fn quarantined(&self, after: Option<BlockId>, limit: usize) -> Result<Vec<BlockId>, BlockStoreError> {
         let begin = after.map_or_else(|| keys::QUARANTINED.to_vec(), |id| successor(&keys::quarantined(id)));
         self.ids_in(begin, keys::QUARANTINED, limit)
     }
 
-    /// Begins changes that are made as one.
+    /// Starts an atomic update.
     pub(crate) fn changes(&self) -> Changes<'_> {
         Changes::new(self)
     }
 
-    /// Brings everything to the medium.
-    pub(crate) fn flush(&self) -> Result<(), BlockStoreError> {
-        self.ask("flush", DB::flush)
+    /// Drops the dead records that blocks `ids` have in a retired segment.
+    pub(crate) fn drop_dead_records(&self, number: SegmentNumber, ids: &[BlockId]) -> Result<(), BlockStoreError> {
+        let mut changes = self.changes();
+        ids.iter().try_for_each(|id| changes.drop_dead_record(*id, number))?;
+        changes.commit()
     }
 
-    /// Lets RocksDB bring everything to the medium in the background.
+    /// Drops a retired segment's usage counters.
+    pub(crate) fn forget_segment(&self, number: SegmentNumber) -> Result<(), BlockStoreError> {
+        let mut changes = self.changes();
+        changes.forget(number);
+        changes.commit()
+    }
+
+    /// Flushes the memtable and waits for completion.
+    pub(crate) fn flush(&self) -> Result<(), BlockStoreError> {
+        self.with_db("flush", DB::flush)
+    }
+
+    /// Starts a background flush.
     pub(crate) fn begin_flush(&self) -> Result<(), BlockStoreError> {
         let mut options = rocksdb::FlushOptions::default();
         options.set_wait(false);
-        self.ask("flush", |db| db.flush_opt(&options))
+        self.with_db("flush", |db| db.flush_opt(&options))
     }
 
     fn write(&self, batch: WriteBatch) -> Result<(), BlockStoreError> {
-        self.ask("change", |db| db.write_without_wal(batch))
+        self.with_db("write", |db| db.write_without_wal(batch))
     }
 
-    fn place(&self, key: &[u8]) -> Result<Option<Covered>, BlockStoreError> {
-        self.get(key)?.map(|bytes| Covered::parse(&bytes).ok_or_else(|| self.unreadable())).transpose()
+    fn log_position(&self, key: &[u8]) -> Result<Option<LogPosition>, BlockStoreError> {
+        self.get(key)?.map(|bytes| LogPosition::parse(&bytes).ok_or_else(|| self.malformed_row())).transpose()
     }
 
     fn get(&self, key: &[u8]) -> Result<Option<Vec<u8>>, BlockStoreError> {
-        self.ask("read", |db| db.get(key))
+        self.with_db("read", |db| db.get(key))
     }
 
-    fn ask<T>(
+    fn with_db<T>(
         &self,
         operation: &'static str,
         work: impl FnOnce(&DB) -> Result<T, rocksdb::Error>,
     ) -> Result<T, BlockStoreError> {
-        let db = self.db.read().unwrap_or_else(PoisonError::into_inner);
+        let db = self.db.read();
         let db = db.as_ref().ok_or_else(|| BlockStoreError::IndexClosed { path: self.path.clone() })?;
-        let done = work(db).map_err(|source| failed(&self.path, operation, source));
-        if let Err(BlockStoreError::IndexDamaged { reason, .. }) = &done {
-            self.damage.begin(reason);
+        let result = work(db).map_err(|source| index_error(&self.path, operation, source));
+        if let Err(BlockStoreError::IndexDamaged { reason, .. }) = &result {
+            self.damage.set(reason);
         }
-        done
+        result
     }
 
     fn ids_in(&self, begin: Vec<u8>, prefix: &[u8], limit: usize) -> Result<Vec<BlockId>, BlockStoreError> {
         self.entries(begin, prefix, limit)
-            .map(|entry| entry.and_then(|(key, _)| keys::block_of(&key).ok_or_else(|| self.unreadable())))
+            .map(|entry| entry.and_then(|(key, _)| keys::block_of(&key).ok_or_else(|| self.malformed_row())))
             .collect()
     }
 
@@ -255,14 +267,13 @@ impl Index {
         let mut ids = Vec::new();
         for entry in self.entries(prefix.to_vec(), prefix, usize::MAX) {
             let (key, value) = entry?;
-            if is_wanted(&value).ok_or_else(|| self.unreadable())? {
-                ids.push(keys::block_of(&key).ok_or_else(|| self.unreadable())?);
+            if is_wanted(&value).ok_or_else(|| self.malformed_row())? {
+                ids.push(keys::block_of(&key).ok_or_else(|| self.malformed_row())?);
             }
         }
         Ok(ids)
     }
 
-    /// The entries from `begin` on that have the prefix.
     fn entries(&self, begin: Vec<u8>, prefix: &[u8], limit: usize) -> Entries<'_> {
         Entries::new(self, begin, prefix, limit)
     }
@@ -271,10 +282,10 @@ impl Index {
         let mut options = ReadOptions::default();
         options.set_iterate_range(rocksdb::PrefixRange(prefix));
         let from = IteratorMode::From(begin, rocksdb::Direction::Forward);
-        self.ask("list", |db| db.iterator_opt(from, options).take(limit).collect())
+        self.with_db("list", |db| db.iterator_opt(from, options).take(limit).collect())
     }
 
-    fn unreadable(&self) -> BlockStoreError {
+    fn malformed_row(&self) -> BlockStoreError {
         BlockStoreError::IndexRow { path: self.path.clone() }
     }
 }
@@ -292,10 +303,10 @@ fn options() -> rocksdb::Options {
     options
 }
 
-fn failed(path: &Path, operation: &'static str, source: rocksdb::Error) -> BlockStoreError {
-    // RocksDB's C interface tells of a file that is not there in words alone.
-    let lacks_file = source.as_ref().starts_with("IO error: No such file or directory");
-    if source.kind() == rocksdb::ErrorKind::Corruption || lacks_file {
+fn index_error(path: &Path, operation: &'static str, source: rocksdb::Error) -> BlockStoreError {
+    // RocksDB's C API reports a missing file only in the message text.
+    let is_missing_file = source.as_ref().starts_with("IO error: No such file or directory");
+    if source.kind() == rocksdb::ErrorKind::Corruption || is_missing_file {
         return BlockStoreError::IndexDamaged { path: path.to_owned(), reason: source.into_string() };
     }
     BlockStoreError::Index { path: path.to_owned(), operation, source }

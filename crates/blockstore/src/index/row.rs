@@ -1,20 +1,20 @@
-//! Values of the index. Each begins with its version.
+//! Index values. Each starts with a version byte.
 
 use types::{Digest, PgId, VolumeId};
 use uuid::Uuid;
 
-use crate::fields::Fields;
-use crate::record::{RECORD_HEADER_LENGTH, RecordHeader, record_length};
-use crate::segment::SegmentNumber;
+use crate::format::fields::Fields;
+use crate::format::record::{RECORD_HEADER_LENGTH, RecordHeader, record_length};
+use crate::format::segment::SegmentNumber;
 
 pub(crate) const VERSION: u8 = 2;
 
-/// Where a block is, and what is known of it without reading it.
+/// A block's location and metadata.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Row {
     pub(crate) state: RowState,
     pub(crate) segment: SegmentNumber,
-    /// Where its record begins.
+    /// Offset of the record in the segment.
     pub(crate) offset: u64,
     pub(crate) payload_length: u32,
     pub(crate) plain_length: u32,
@@ -22,42 +22,41 @@ pub(crate) struct Row {
     pub(crate) digest: Digest,
 }
 
-/// Whether the block can be had.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum RowState {
-    Held,
-    /// Its bytes were found to be bad.
+    Live,
+    /// The block failed verification.
     Quarantined,
 }
 
-/// How much of a segment is in use.
+/// Usage counters of a segment.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct SegmentUse {
     pub(crate) live_blocks: u64,
-    /// With headers and padding.
+    /// Includes record headers and padding.
     pub(crate) live_bytes: u64,
-    /// Blocks in quarantine, which are not among the live ones.
+    /// Quarantined blocks; not included in `live_blocks`.
     pub(crate) quarantined: u64,
-    /// Tombstones that are the last word on their block while older records of it are there.
+    /// Tombstones that still shadow dead records.
     pub(crate) tombstones: u64,
-    /// All that was ever written to it, unless it has lost its end.
+    /// Total bytes written, or the file's length if it was found truncated.
     pub(crate) length: u64,
 }
 
-/// Whether what the volume holds has been compared with what it should hold (rule P14).
+/// Whether the volume has been checked for missing replicas (rule P14: reconcile after any possible loss).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Reconciled {
-    /// Not since the index was begun, or something may have been lost.
+    /// The index is new, or blocks may have been lost since the last reconciliation.
     No,
-    /// That is under way, and nothing was lost since it began.
-    Begun,
-    /// And nothing was lost since.
+    /// In progress, with no loss since it started.
+    Running,
+    /// Complete, with no loss since.
     Yes,
 }
 
-/// The records up to here are in the index; or, when the volume was closed, this was all that there was.
+/// A position in a volume's log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Covered {
+pub(crate) struct LogPosition {
     pub(crate) volume: VolumeId,
     pub(crate) segment: SegmentNumber,
     pub(crate) offset: u64,
@@ -66,7 +65,7 @@ pub(crate) struct Covered {
 impl Row {
     pub(crate) const fn of(header: &RecordHeader, segment: SegmentNumber, offset: u64) -> Self {
         Self {
-            state: RowState::Held,
+            state: RowState::Live,
             segment,
             offset,
             payload_length: header.payload_length,
@@ -76,25 +75,25 @@ impl Row {
         }
     }
 
-    pub(crate) fn is_held(&self) -> bool {
-        self.state == RowState::Held
+    pub(crate) fn is_live(&self) -> bool {
+        self.state == RowState::Live
     }
 
     pub(crate) const fn record_length(&self) -> u64 {
         record_length(self.payload_length)
     }
 
-    /// Whether its record is in that segment and ends behind an offset.
-    pub(crate) fn is_behind(&self, segment: SegmentNumber, offset: u64) -> bool {
+    /// Returns whether the record is in `segment` and ends past `offset`.
+    pub(crate) fn extends_past(&self, segment: SegmentNumber, offset: u64) -> bool {
         self.segment == segment && self.offset.saturating_add(self.record_length()) > offset
     }
 
-    /// Where its record begins: no other record ever has the same place.
-    pub(crate) const fn place(&self) -> (SegmentNumber, u64) {
+    /// Returns the record's location. Locations are never reused.
+    pub(crate) const fn location(&self) -> (SegmentNumber, u64) {
         (self.segment, self.offset)
     }
 
-    pub(super) fn to_bytes(self) -> Vec<u8> {
+    pub(crate) fn to_bytes(self) -> Vec<u8> {
         let mut bytes = vec![VERSION, matches!(self.state, RowState::Quarantined).into()];
         bytes.extend_from_slice(&self.segment.0.to_le_bytes());
         bytes.extend_from_slice(&self.offset.to_le_bytes());
@@ -105,10 +104,10 @@ impl Row {
         bytes
     }
 
-    pub(super) fn parse(bytes: &[u8]) -> Option<Self> {
+    pub(crate) fn parse(bytes: &[u8]) -> Option<Self> {
         let mut fields = versioned(bytes)?;
         let state = match fields.u8()? {
-            0 => RowState::Held,
+            0 => RowState::Live,
             1 => RowState::Quarantined,
             _ => return None,
         };
@@ -136,20 +135,20 @@ impl SegmentUse {
         }
     }
 
-    /// Whether nothing in the segment is needed any more.
-    pub(crate) const fn is_vacant(&self) -> bool {
+    /// Returns whether the segment can be retired.
+    pub(crate) const fn is_dead(&self) -> bool {
         self.live_blocks == 0 && self.quarantined == 0 && self.tombstones == 0
     }
 
-    /// Whether less than half of the segment is needed. One with a block in quarantine is not counted: it could not be
-    /// removed, so that copying the others would give nothing back.
+    /// Returns whether less than half of the segment is live. A segment with a quarantined block cannot be deleted, so
+    /// compacting it would reclaim nothing.
     pub(crate) const fn is_sparse(&self) -> bool {
         let needed = self.live_bytes + self.tombstones * RECORD_HEADER_LENGTH as u64;
         self.quarantined == 0 && needed * 2 < self.length
     }
 
     pub(super) fn add(&mut self, row: &Row) {
-        if row.is_held() {
+        if row.is_live() {
             self.live_blocks += 1;
             self.live_bytes += row.record_length();
         } else {
@@ -158,7 +157,7 @@ impl SegmentUse {
     }
 
     pub(super) fn subtract(&mut self, row: &Row) {
-        if row.is_held() {
+        if row.is_live() {
             self.live_blocks = self.live_blocks.saturating_sub(1);
             self.live_bytes = self.live_bytes.saturating_sub(row.record_length());
         } else {
@@ -166,7 +165,7 @@ impl SegmentUse {
         }
     }
 
-    pub(super) fn to_bytes(self) -> Vec<u8> {
+    pub(crate) fn to_bytes(self) -> Vec<u8> {
         let mut bytes = vec![VERSION];
         for number in [self.live_blocks, self.live_bytes, self.quarantined, self.tombstones, self.length] {
             bytes.extend_from_slice(&number.to_le_bytes());
@@ -174,7 +173,7 @@ impl SegmentUse {
         bytes
     }
 
-    pub(super) fn parse(bytes: &[u8]) -> Option<Self> {
+    pub(crate) fn parse(bytes: &[u8]) -> Option<Self> {
         let mut fields = versioned(bytes)?;
         let used = Self {
             live_blocks: fields.u64()?,
@@ -188,20 +187,20 @@ impl SegmentUse {
 }
 
 impl Reconciled {
-    /// Where the answer is no, the index has no such value.
-    pub(super) fn to_bytes(self) -> Option<Vec<u8>> {
+    /// Returns `None` for [`Self::No`], which is represented by an absent key.
+    pub(crate) fn to_bytes(self) -> Option<Vec<u8>> {
         let byte = match self {
             Self::No => return None,
-            Self::Begun => 1,
+            Self::Running => 1,
             Self::Yes => 2,
         };
         Some(vec![VERSION, byte])
     }
 
-    pub(super) fn parse(bytes: &[u8]) -> Option<Self> {
+    pub(crate) fn parse(bytes: &[u8]) -> Option<Self> {
         let mut fields = versioned(bytes)?;
         let reconciled = match fields.u8()? {
-            1 => Self::Begun,
+            1 => Self::Running,
             2 => Self::Yes,
             _ => return None,
         };
@@ -209,8 +208,8 @@ impl Reconciled {
     }
 }
 
-impl Covered {
-    pub(super) fn to_bytes(self) -> Vec<u8> {
+impl LogPosition {
+    pub(crate) fn to_bytes(self) -> Vec<u8> {
         let mut bytes = vec![VERSION];
         bytes.extend_from_slice(self.volume.0.as_bytes());
         bytes.extend_from_slice(&self.segment.0.to_le_bytes());
@@ -218,7 +217,7 @@ impl Covered {
         bytes
     }
 
-    pub(super) fn parse(bytes: &[u8]) -> Option<Self> {
+    pub(crate) fn parse(bytes: &[u8]) -> Option<Self> {
         let mut fields = versioned(bytes)?;
         let covered = Self {
             volume: VolumeId(Uuid::from_bytes(fields.take()?)),
@@ -229,28 +228,26 @@ impl Covered {
     }
 }
 
-/// Whether a value was written by this release.
-pub(super) fn has_version(bytes: &[u8]) -> bool {
+/// Returns whether a value has the current format version.
+pub(crate) fn has_version(bytes: &[u8]) -> bool {
     versioned(bytes).is_some()
 }
 
-/// The segment of a tombstone, as a value.
-pub(super) fn tombstone_to_bytes(segment: SegmentNumber) -> Vec<u8> {
+pub(crate) fn tombstone_to_bytes(segment: SegmentNumber) -> Vec<u8> {
     [&[VERSION][..], &segment.0.to_le_bytes()].concat()
 }
 
-pub(super) fn parse_tombstone(bytes: &[u8]) -> Option<SegmentNumber> {
+pub(crate) fn parse_tombstone(bytes: &[u8]) -> Option<SegmentNumber> {
     let mut fields = versioned(bytes)?;
     let segment = SegmentNumber(fields.u64()?);
     fields.0.is_empty().then_some(segment)
 }
 
-/// A moment in seconds of Unix time, as a value.
-pub(super) fn moment_to_bytes(seconds: i64) -> Vec<u8> {
+pub(crate) fn timestamp_to_bytes(seconds: i64) -> Vec<u8> {
     [&[VERSION][..], &seconds.to_le_bytes()].concat()
 }
 
-pub(super) fn parse_moment(bytes: &[u8]) -> Option<i64> {
+pub(crate) fn parse_timestamp(bytes: &[u8]) -> Option<i64> {
     let mut fields = versioned(bytes)?;
     let seconds = fields.i64()?;
     fields.0.is_empty().then_some(seconds)
@@ -266,7 +263,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn values_come_back_and_cut_or_longer_ones_do_not() {
+    fn values_round_trip_and_reject_wrong_lengths() {
         let state = RowState::Quarantined;
         let (segment, pg) = (SegmentNumber(2), PgId(6));
         let row = Row { state, segment, offset: 3, payload_length: 4, plain_length: 5, pg, digest: Digest([7; 32]) };
@@ -280,18 +277,18 @@ mod tests {
         assert_eq!(SegmentUse::parse(&used.to_bytes()), Some(used));
         assert_eq!(SegmentUse::parse(&longer(used.to_bytes())), None);
 
-        let covered = Covered { volume: VolumeId(Uuid::from_u128(1)), segment, offset: 9 };
-        assert_eq!(Covered::parse(&covered.to_bytes()), Some(covered));
-        assert_eq!(Covered::parse(&longer(covered.to_bytes())), None);
+        let covered = LogPosition { volume: VolumeId(Uuid::from_u128(1)), segment, offset: 9 };
+        assert_eq!(LogPosition::parse(&covered.to_bytes()), Some(covered));
+        assert_eq!(LogPosition::parse(&longer(covered.to_bytes())), None);
 
-        let begun = Reconciled::Begun.to_bytes().unwrap();
-        assert_eq!(Reconciled::parse(&begun), Some(Reconciled::Begun));
+        let begun = Reconciled::Running.to_bytes().unwrap();
+        assert_eq!(Reconciled::parse(&begun), Some(Reconciled::Running));
         assert_eq!((Reconciled::parse(&longer(begun)), Reconciled::No.to_bytes()), (None, None));
 
         assert_eq!(parse_tombstone(&tombstone_to_bytes(segment)), Some(segment));
         assert_eq!(parse_tombstone(&longer(tombstone_to_bytes(segment))), None);
 
-        assert_eq!(parse_moment(&moment_to_bytes(-7)), Some(-7));
-        assert_eq!(parse_moment(&longer(moment_to_bytes(-7))), None);
+        assert_eq!(parse_timestamp(&timestamp_to_bytes(-7)), Some(-7));
+        assert_eq!(parse_timestamp(&longer(timestamp_to_bytes(-7))), None);
     }
 }

@@ -1,4 +1,4 @@
-//! What the writer is asked for.
+//! Commands for the writer thread.
 
 use bytes::Bytes;
 use runtime::BytePermit;
@@ -6,63 +6,81 @@ use tokio::sync::oneshot;
 use types::BlockId;
 
 use crate::BlockStoreError;
-use crate::index::{Row, RowState};
-use crate::reconciliation::Search;
-use crate::record::RecordHeader;
-use crate::segment::SegmentNumber;
+use crate::format::record::RecordHeader;
+use crate::format::segment::SegmentNumber;
+use crate::index::{ReconcileEvent, Row, RowState};
 
-/// One thing to do.
 pub(crate) enum Command {
-    /// Make blocks durable.
+    /// Store blocks.
     Put(Put),
-    /// Let go of blocks.
-    Remove { ids: Vec<BlockId>, reply: Reply },
-    /// Copy what is needed out of a segment.
-    Carry(Carried),
-    /// Forget that a segment has dead records of blocks: it is gone.
-    FillGraves { segment: SegmentNumber, ids: Vec<BlockId>, reply: Reply },
-    /// Forget a segment that is gone.
-    Forget { segment: SegmentNumber, reply: Reply },
-    /// Take a block out of those that are held, because its bytes are bad, or back, because they are good.
-    Judge { id: BlockId, row: Row, state: RowState },
-    /// Note how far the comparison with what should be here is.
-    Reconcile { search: Search, reply: Reply },
-    /// Look for segments that have lost something.
-    MissLost { reply: Reply },
-    /// Find the end of the log again after a write or sync has failed.
-    Reopen { reply: Reply },
-    /// Stop.
+    /// Remove blocks.
+    Remove {
+        ids: Vec<BlockId>,
+        reply: Reply,
+    },
+    /// Copy live records out of a segment.
+    Relocate(Relocation),
+    /// Drop a retired segment's dead records from the index.
+    DropDeadRecords {
+        segment: SegmentNumber,
+        ids: Vec<BlockId>,
+        reply: Reply,
+    },
+    /// Drop a retired segment from the index.
+    Forget {
+        segment: SegmentNumber,
+        reply: Reply,
+    },
+    /// Quarantine a block, or release it from quarantine.
+    SetState {
+        id: BlockId,
+        row: Row,
+        state: RowState,
+    },
+    /// Update the reconciliation state.
+    Reconcile {
+        event: ReconcileEvent,
+        reply: Reply,
+    },
+    /// Check for missing or truncated segments.
+    DetectLostSegments {
+        reply: Reply,
+    },
+    /// Recover after a failed write or sync.
+    Reopen {
+        reply: Reply,
+    },
     Close,
 }
 
-/// Blocks that are made durable together.
+/// The blocks of one put.
 pub(crate) struct Put {
     pub(crate) records: Vec<NewRecord>,
-    /// The right to hold their bytes in memory.
+    /// Accounts for the memory of `records`.
     pub(crate) permit: BytePermit,
     pub(crate) reply: Reply,
 }
 
-/// What is copied out of a segment together.
-pub(crate) struct Carried {
+/// Live records to copy out of a segment.
+pub(crate) struct Relocation {
     pub(crate) from: SegmentNumber,
-    /// With the rows that they were read by: one that is another by now is not copied.
+    /// Each with the row that it was read from. A block whose row has since changed is skipped.
     pub(crate) blocks: Vec<(Row, NewRecord)>,
-    /// Blocks whose tombstones are there.
+    /// Blocks whose live tombstones are in the segment.
     pub(crate) tombstones: Vec<BlockId>,
-    /// The right to hold the bytes in memory.
+    /// Accounts for the memory of `blocks`.
     pub(crate) permit: BytePermit,
     pub(crate) reply: Reply,
 }
 
-/// A checked block.
+/// A validated block, ready to append.
 #[derive(Debug)]
 pub(crate) struct NewRecord {
     pub(crate) header: RecordHeader,
     pub(crate) payload: Bytes,
 }
 
-/// Where the answer goes.
+/// The response channel of a command.
 pub(crate) struct Reply(pub(crate) oneshot::Sender<Result<(), BlockStoreError>>);
 
 impl Put {
@@ -76,8 +94,8 @@ impl Put {
 }
 
 impl Reply {
-    pub(crate) fn send(self, answer: Result<(), BlockStoreError>) {
-        // Nobody waits any more if the caller was dropped.
-        let _ = self.0.send(answer);
+    pub(crate) fn send(self, result: Result<(), BlockStoreError>) {
+        // The caller may have been cancelled.
+        let _ = self.0.send(result);
     }
 }

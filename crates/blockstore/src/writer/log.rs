@@ -1,71 +1,66 @@
-//! The segments as one log that grows at its end.
+//! The append-only log formed by the segments.
 //!
-//! After a failed write or sync it is broken: what the medium holds is not known, and a second sync would tell success
-//! about pages that the kernel has dropped. A write for which the disk is too full breaks nothing: what was not synced is
-//! cut off again. What was synced stays, so the index learns of it before the next segment is made, for which there may be
-//! no room.
+//! A failed write or sync makes the log read-only: the on-disk state is unknown, and a second sync would report success
+//! for pages that the kernel has dropped. A write that fails with `ENOSPC` is instead rolled back to the last sync.
+//! Synced records cannot be rolled back, so they are indexed before creating the next segment, which may fail too.
 
 use std::sync::Arc;
 
 use runtime::{FileError, FileOperation};
 
-use super::ActiveSegment;
 use crate::BlockStoreError;
-use crate::broken::Broken;
-use crate::index::{Changes, Covered, Index, Row};
-use crate::record::RecordHeader;
-use crate::segment::{SEGMENT_HEADER_LENGTH, SegmentHeader};
-use crate::segment_files::SegmentFiles;
+use crate::fault::FaultLatch;
+use crate::format::record::RecordHeader;
+use crate::format::segment::{SEGMENT_HEADER_LENGTH, SegmentHeader};
+use crate::index::{Changes, Index, LogPosition, Row};
+use crate::segments::{ActiveSegment, SegmentFiles};
 
-/// The end of the log.
 pub(crate) struct Log {
     segments: Arc<SegmentFiles>,
     active: ActiveSegment,
     segment_bytes: u64,
     failure: Option<Failure>,
-    /// Why nothing can be written any more, for those who only want to know.
-    broken: Broken,
+    /// The fault, shared with other threads.
+    fault: FaultLatch,
     syncs: u64,
 }
 
-/// Why nothing was made durable.
+/// Why a write was not made durable.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Failure {
-    /// There is no room for this one.
+    /// The disk is full. Later writes may succeed.
     NoSpace { needed: u64 },
-    /// Nothing can be written before the volume is opened again.
-    Broken { reason: String },
+    /// The log is read-only until the volume is reopened.
+    ReadOnly { reason: String },
 }
 
 impl Log {
     pub(crate) fn new(segments: Arc<SegmentFiles>, active: ActiveSegment, segment_bytes: u64) -> Self {
-        Self { segments, active, segment_bytes, failure: None, broken: Broken::default(), syncs: 0 }
+        Self { segments, active, segment_bytes, failure: None, fault: FaultLatch::default(), syncs: 0 }
     }
 
-    /// Where it says why nothing can be written any more, once that is so.
-    pub(crate) fn broken(&self) -> Broken {
-        self.broken.clone()
+    pub(crate) fn fault(&self) -> FaultLatch {
+        self.fault.clone()
     }
 
-    /// Whether nothing can be written before the volume is opened again.
-    pub(crate) const fn is_broken(&self) -> bool {
+    pub(crate) const fn is_read_only(&self) -> bool {
         self.failure.is_some()
     }
 
-    /// Goes on at the end of the log that was found again.
+    /// Resumes writing after recovery.
     pub(crate) fn resume(&mut self, active: ActiveSegment) {
         self.active = active;
         self.failure = None;
-        self.broken.end();
+        self.fault.clear();
     }
 
-    /// Whether a record of that length belongs into the next segment.
+    /// Returns whether a record of `more` bytes needs a new segment.
     pub(crate) fn is_full(&self, more: u64) -> bool {
         let length = self.active.length();
         length > SEGMENT_HEADER_LENGTH && length + more > self.segment_bytes
     }
 
-    /// Appends a record to the active segment, and says where it is.
+    /// Appends a record to the active segment and returns its index row.
     pub(crate) fn append(&mut self, header: RecordHeader, payload: &[u8]) -> Result<Row, Failure> {
         self.check()?;
         let appended = self.active.append(header, payload);
@@ -73,47 +68,47 @@ impl Log {
         Ok(Row::of(&header, self.active.number(), offset))
     }
 
-    /// Syncs what was appended and then makes the changes of the index. A failure stays until [`Log::make_durable`].
-    pub(crate) fn settle(&mut self, mut changes: Changes<'_>) -> Result<(), Failure> {
+    /// Syncs appended records, then commits `changes`. A failure is sticky until [`Log::make_durable`].
+    pub(crate) fn commit(&mut self, mut changes: Changes<'_>) -> Result<(), Failure> {
         self.check()?;
         self.sync()?;
         let covered = changes.cover(self.covered()).and_then(|()| changes.commit());
-        covered.map_err(|error| self.break_off(&error))
+        covered.map_err(|error| self.fail_index(&error))
     }
 
-    /// Closes the active segment, whose records are all settled, and begins the next.
+    /// Closes the active segment, which must be fully committed, and starts the next.
     pub(crate) fn begin_segment(&mut self, index: &Index) -> Result<(), Failure> {
         let (closed, length) = (self.active.number(), self.active.length());
-        let id = self.segments.id(self.segments.number_behind(Some(closed)));
+        let id = self.segments.id(self.segments.next_number(Some(closed)));
         let header = SegmentHeader { id, previous_length: if id.number == closed.next() { length } else { 0 } };
         let segment = self.segments.create(header).map_err(|error| self.fail(&error, SEGMENT_HEADER_LENGTH))?;
         self.active = ActiveSegment::new(segment, SEGMENT_HEADER_LENGTH);
-        // What is closed need not be replayed at the next open.
-        index.begin_flush().map_err(|error| self.break_off(&error))
+        // Flushing now saves replaying the closed segment after a crash.
+        index.begin_flush().map_err(|error| self.fail_index(&error))
     }
 
-    /// Goes on in a new segment, or not at all: a file that has lost its name still takes writes, and nobody finds them again.
-    pub(crate) fn leave_lost_segment(&mut self, index: &Index) {
+    /// Switches to a new segment, or makes the log read-only. An unlinked file still accepts writes, which would be
+    /// lost.
+    pub(crate) fn abandon_lost_segment(&mut self, index: &Index) {
         let lost = self.active.number().0;
-        // Any other failure has broken the log already.
-        if let Err(Failure::NoSpace { .. }) = self.begin_segment(index).and_then(|()| self.settle(index.changes())) {
-            self.remember(Failure::Broken {
-                reason: format!("segment {lost} is lost, and there is no room for another"),
+        // Any other failure has already made the log read-only.
+        if let Err(Failure::NoSpace { .. }) = self.begin_segment(index).and_then(|()| self.commit(index.changes())) {
+            self.set_failure(Failure::ReadOnly {
+                reason: format!("segment {lost} is lost and there is no space for a new one"),
             });
         }
     }
 
-    /// Settles what was appended, or forgets what was not settled before.
+    /// Commits appended records, or rolls them back if the disk is full.
     pub(crate) fn make_durable(&mut self, changes: Changes<'_>) -> Result<(), Failure> {
-        let done = self.settle(changes);
+        let result = self.commit(changes);
         if let Some(Failure::NoSpace { .. }) = self.failure {
             self.recover_from_full();
         }
-        done
+        result
     }
 
-    /// Brings the index to the medium, and with it where the log ends: by that the next open knows that nothing is lost.
-    /// After a failure nobody can say so.
+    /// Flushes the index. Writes the clean shutdown marker first, unless a write has failed.
     pub(crate) fn close(&self, index: &Index) -> Result<(), BlockStoreError> {
         if self.failure.is_none() && self.active.is_synced() {
             let mut changes = index.changes();
@@ -123,12 +118,12 @@ impl Log {
         index.flush()
     }
 
-    /// How many bytes were appended and are not in the file yet, at most.
+    /// Returns the number of buffered bytes.
     pub(crate) const fn unwritten(&self) -> u64 {
         self.active.unwritten()
     }
 
-    /// How often a segment was synced since this was asked last.
+    /// Returns and resets the sync count.
     pub(crate) fn take_syncs(&mut self) -> u64 {
         std::mem::take(&mut self.syncs)
     }
@@ -146,37 +141,37 @@ impl Log {
         self.active.sync().map_err(|error| self.fail(&error, needed))
     }
 
-    /// Where the log ends.
-    pub(crate) fn covered(&self) -> Covered {
+    /// Returns the end of the log.
+    pub(crate) fn covered(&self) -> LogPosition {
         let id = self.segments.id(self.active.number());
-        Covered { volume: id.volume, segment: id.number, offset: self.active.length() }
+        LogPosition { volume: id.volume, segment: id.number, offset: self.active.length() }
     }
 
     fn fail(&mut self, error: &FileError, needed: u64) -> Failure {
         let failure = if error.is_no_space() && error.operation != FileOperation::Sync {
             Failure::NoSpace { needed }
         } else {
-            Failure::Broken { reason: error.to_string() }
+            Failure::ReadOnly { reason: error.to_string() }
         };
-        self.remember(failure)
+        self.set_failure(failure)
     }
 
-    fn break_off(&mut self, error: &BlockStoreError) -> Failure {
-        self.remember(Failure::Broken { reason: error.to_string() })
+    fn fail_index(&mut self, error: &BlockStoreError) -> Failure {
+        self.set_failure(Failure::ReadOnly { reason: error.to_string() })
     }
 
-    fn remember(&mut self, failure: Failure) -> Failure {
-        if let Failure::Broken { reason } = &failure {
-            tracing::error!(%reason, "the volume takes no more writes");
-            self.broken.begin(reason);
+    fn set_failure(&mut self, failure: Failure) -> Failure {
+        if let Failure::ReadOnly { reason } = &failure {
+            tracing::error!(%reason, "volume is now read-only");
+            self.fault.set(reason);
         }
         self.failure.insert(failure).clone()
     }
 
     fn recover_from_full(&mut self) {
         self.failure = None;
-        if let Err(error) = self.active.cut_back() {
-            self.remember(Failure::Broken { reason: error.to_string() });
+        if let Err(error) = self.active.roll_back() {
+            self.set_failure(Failure::ReadOnly { reason: error.to_string() });
         }
     }
 }

@@ -1,12 +1,11 @@
-//! The one thread that changes a volume.
+//! The writer thread, which performs all modifications of a volume.
 //!
-//! It takes what waits in its queue, up to a bound, and makes it durable under one sync; while the medium is busy with
-//! that, the next ones gather. Callers are answered after the sync and after the index has changed.
+//! It group-commits: queued puts are appended as one batch under a single sync, while the next batch accumulates.
+//! Callers are acknowledged after the sync and the index update.
 
-mod active;
-mod carry;
 mod command;
 mod log;
+mod relocate;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -15,18 +14,15 @@ use runtime::{Files, LockGuard, Shutdown};
 use tokio::sync::mpsc;
 use types::{BlockId, Digest, VolumeId};
 
-pub(crate) use self::active::ActiveSegment;
-pub(crate) use self::command::{Carried, Command, NewRecord, Put, Reply};
+pub(crate) use self::command::{Command, NewRecord, Put, Relocation, Reply};
 pub(crate) use self::log::{Failure, Log};
-use crate::doubts::Doubts;
+use crate::format::record::RecordHeader;
 use crate::index::{Changes, Index, Row, RowState};
 use crate::metrics::VolumeMetrics;
-use crate::record::RecordHeader;
-use crate::recovery::{Recovery, resume};
-use crate::segment_files::SegmentFiles;
-use crate::{BlockStoreError, Options, lost, reconciliation};
+use crate::recovery::{Recovery, lost, resume};
+use crate::segments::{SegmentFiles, SuspectRecords};
+use crate::{BlockStoreError, Options};
 
-/// The thread's state.
 pub(crate) struct Writer {
     pub(crate) volume: VolumeId,
     pub(crate) options: Options,
@@ -34,22 +30,22 @@ pub(crate) struct Writer {
     pub(crate) index: Arc<Index>,
     pub(crate) log: Log,
     pub(crate) segments: Arc<SegmentFiles>,
-    pub(crate) doubts: Arc<Doubts>,
+    pub(crate) suspects: Arc<SuspectRecords>,
     pub(crate) metrics: VolumeMetrics,
-    /// Said when the process ends, also in the middle of a recovery.
+    /// Cancelled at shutdown; interrupts online recovery.
     pub(crate) stop: Shutdown,
     pub(crate) queue: mpsc::Receiver<Command>,
-    /// A command that was taken from the queue and did not fit the batch.
+    /// A dequeued command that did not fit into the previous batch.
     pub(crate) next: Option<Command>,
-    /// Bytes of the batch that the index does not count yet.
+    /// Bytes in the current batch that the index does not count yet.
     pub(crate) uncounted: u64,
     pub(crate) _lock: Arc<LockGuard>,
 }
 
-/// What is made durable together.
+/// Changes committed under one sync.
 struct Batch<'a> {
     changes: Changes<'a>,
-    /// Records that it makes void.
+    /// Records that the batch supersedes.
     dead: Vec<Row>,
 }
 
@@ -60,18 +56,20 @@ impl<'a> Batch<'a> {
 }
 
 impl Writer {
-    /// Works until the volume is closed or nobody can send any more.
+    /// Processes commands until [`Command::Close`], or until all senders are dropped.
     pub(crate) fn run(mut self) -> Result<(), BlockStoreError> {
         while let Some(command) = self.next.take().or_else(|| self.queue.blocking_recv()) {
             match command {
                 Command::Put(first) => self.put(first),
                 Command::Remove { ids, reply } => reply.send(self.remove(&ids)),
-                Command::Carry(carried) => self.carry(carried),
-                Command::FillGraves { segment, ids, reply } => reply.send(self.fill_graves(segment, &ids)),
+                Command::Relocate(carried) => self.relocate(carried),
+                Command::DropDeadRecords { segment, ids, reply } => {
+                    reply.send(self.index.drop_dead_records(segment, &ids))
+                }
                 Command::Forget { segment, reply } => reply.send(self.forget(segment)),
-                Command::Judge { id, row, state } => self.judge(id, &row, state),
-                Command::Reconcile { search, reply } => reply.send(reconciliation::note(&self.index, search)),
-                Command::MissLost { reply } => reply.send(self.miss_lost()),
+                Command::SetState { id, row, state } => self.set_state(id, &row, state),
+                Command::Reconcile { event, reply } => reply.send(self.index.record_reconciliation(event)),
+                Command::DetectLostSegments { reply } => reply.send(self.detect_lost_segments()),
                 Command::Reopen { reply } => reply.send(self.reopen()),
                 Command::Close => break,
             }
@@ -96,11 +94,11 @@ impl Writer {
         }
     }
 
-    /// The first put and those that wait behind it, as much as one sync should carry.
+    /// Collects queued puts into a batch of about `batch_bytes`.
     ///
-    /// No block is in a batch twice. The later record would replace the earlier one, whose bytes are then given back;
-    /// after a crash before the next sync nothing would tell the hole from a write that never finished, and all that was
-    /// acknowledged behind it would be cut off with it.
+    /// A block never appears twice in a batch. The second record would supersede the first, whose payload is then
+    /// punched out. After a crash that hole would look like a torn write, and recovery would truncate the acknowledged
+    /// records after it.
     fn gather(&mut self, first: Put) -> Vec<Put> {
         let mut bytes = first.bytes();
         let mut ids: BTreeSet<BlockId> = first.ids().collect();
@@ -121,10 +119,10 @@ impl Writer {
         batch
     }
 
-    /// Appends the blocks of a put that are not held yet; none if one of them is refused.
+    /// Appends the new blocks of a put. Appends nothing if the digest or space check fails.
     fn append_put(&mut self, records: Vec<NewRecord>, batch: &mut Batch<'_>) -> Result<(), BlockStoreError> {
         let fresh = self.fresh(records, &batch.changes)?;
-        self.check_room(fresh.iter().map(|record| record.header.record_length()).sum())?;
+        self.check_space(fresh.iter().map(|record| record.header.record_length()).sum())?;
         for NewRecord { header, payload } in fresh {
             let row = self.append(header, &payload, batch)?;
             self.uncounted += header.record_length();
@@ -136,9 +134,8 @@ impl Writer {
         Ok(())
     }
 
-    /// The records of a put that have to be written, once each: those that are not held, are in doubt, or are for another
-    /// placement group. The latter happens when a writer turns to another group with a block that some of its holders
-    /// have already.
+    /// Returns the deduplicated records that must be written: new, quarantined or suspect blocks, and blocks moving to
+    /// another placement group, as when a client retries a partly replicated put on a different group.
     fn fresh(&self, records: Vec<NewRecord>, changes: &Changes<'_>) -> Result<Vec<NewRecord>, BlockStoreError> {
         let mut seen = BTreeMap::new();
         let mut fresh = Vec::new();
@@ -147,33 +144,33 @@ impl Writer {
             let row = changes.row(id)?;
             let known = seen.get(&id).copied().or(row.map(|row| row.digest));
             check_digest(id, known, given)?;
-            let counts = |row: Row| row.is_held() && row.pg == record.header.pg && !self.doubts.has(&row);
-            if !row.is_some_and(counts) && seen.insert(id, given).is_none() {
+            let is_current = |row: Row| row.is_live() && row.pg == record.header.pg && !self.suspects.contains(&row);
+            if !row.is_some_and(is_current) && seen.insert(id, given).is_none() {
                 fresh.push(record);
             }
         }
         Ok(fresh)
     }
 
-    /// Writes tombstones for the blocks that are there, and gives their space back once those are safe.
+    /// Writes tombstones for existing blocks, then punches out their records.
     fn remove(&mut self, ids: &[BlockId]) -> Result<(), BlockStoreError> {
         let index = Arc::clone(&self.index);
         let mut batch = Batch::new(&index);
         let appended = ids.iter().try_for_each(|id| self.append_tombstone(*id, &mut batch));
         if batch.dead.is_empty() && appended.is_ok() {
-            // Nothing of these is here, which a volume that takes no writes can say as well.
+            // Nothing to write, so succeed even on a read-only volume.
             return Ok(());
         }
-        // Also after an error, so that no tombstone waits in the log for the next batch.
+        // Commit even after an error, so that no appended tombstone leaks into the next batch.
         self.make_durable(batch).map_err(|failure| self.error(&failure))?;
         appended
     }
 
-    /// Gives the space of records back that were replaced or removed.
-    fn bury(&self, dead: &[Row]) {
+    /// Reclaims the space of replaced or removed records.
+    fn reclaim(&self, dead: &[Row]) {
         for row in dead {
-            self.segments.give_back(row);
-            self.doubts.end(row);
+            self.segments.punch_hole(row);
+            self.suspects.remove(row);
         }
     }
 
@@ -187,14 +184,14 @@ impl Writer {
         Ok(())
     }
 
-    fn judge(&self, id: BlockId, read: &Row, state: RowState) {
-        if let Err(error) = self.try_judge(id, read, state) {
-            tracing::error!(volume = %self.volume, block = %id, %error, ?state, "the state of a block is not changed");
+    fn set_state(&self, id: BlockId, read: &Row, state: RowState) {
+        if let Err(error) = self.try_set_state(id, read, state) {
+            tracing::error!(volume = %self.volume, block = %id, %error, ?state, "cannot update block state");
         }
     }
 
-    /// Says whether a block is held, unless it has changed since it was read.
-    fn try_judge(&self, id: BlockId, read: &Row, state: RowState) -> Result<(), BlockStoreError> {
+    /// Sets a block's state, unless its row has changed since it was read.
+    fn try_set_state(&self, id: BlockId, read: &Row, state: RowState) -> Result<(), BlockStoreError> {
         let mut changes = self.index.changes();
         if changes.row(id)? == Some(*read) {
             changes.set(id, Row { state, ..*read })?;
@@ -205,55 +202,55 @@ impl Writer {
         changes.commit()
     }
 
-    /// Appends a record, in a new segment if the active one is full.
+    /// Appends a record, starting a new segment if the active one is full.
     fn append(&mut self, header: RecordHeader, payload: &[u8], batch: &mut Batch<'_>) -> Result<Row, BlockStoreError> {
         let is_full = self.log.is_full(header.record_length());
-        let has_room = if is_full { self.begin_segment(batch) } else { Ok(()) };
-        let appended = has_room.and_then(|()| self.log.append(header, payload));
+        let ready = if is_full { self.begin_segment(batch) } else { Ok(()) };
+        let appended = ready.and_then(|()| self.log.append(header, payload));
         appended.map_err(|failure| self.error(&failure))
     }
 
-    /// Makes durable what a batch has so far, and goes on in a new segment.
+    /// Commits the batch so far and starts a new segment.
     fn begin_segment(&mut self, batch: &mut Batch<'_>) -> Result<(), Failure> {
-        self.log.settle(batch.changes.take())?;
-        self.bury(&std::mem::take(&mut batch.dead));
+        self.log.commit(batch.changes.take())?;
+        self.reclaim(&std::mem::take(&mut batch.dead));
         self.uncounted = 0;
         self.log.begin_segment(&self.index)
     }
 
-    /// One sync for all that was appended, then the index; and then the space of what is void is given back.
+    /// Syncs the batch, commits it to the index, then reclaims superseded records.
     fn make_durable(&mut self, batch: Batch<'_>) -> Result<(), Failure> {
-        let done = self.log.make_durable(batch.changes);
+        let result = self.log.make_durable(batch.changes);
         self.metrics.syncs.inc_by(self.log.take_syncs());
-        if done.is_ok() {
-            self.bury(&batch.dead);
+        if result.is_ok() {
+            self.reclaim(&batch.dead);
         }
-        done
+        result
     }
 
-    /// It is done here because nobody else gives segments blocks, or takes the last one from them.
-    fn miss_lost(&mut self) -> Result<(), BlockStoreError> {
+    /// Runs on the writer thread, so that segment usage cannot change during the check.
+    fn detect_lost_segments(&mut self) -> Result<(), BlockStoreError> {
         let numbers = SegmentFiles::list(&self.files, &self.options.dir.join("segments"))?;
         let end = self.log.covered();
-        if !self.log.is_broken() && lost::length_of(&self.segments, &numbers, end.segment)? < end.offset {
-            self.log.leave_lost_segment(&self.index);
+        if !self.log.is_read_only() && lost::length_of(&self.segments, &numbers, end.segment)? < end.offset {
+            self.log.abandon_lost_segment(&self.index);
         }
-        lost::miss_lost_segments(&self.index, &self.segments, &numbers, &mut Recovery::default())
+        lost::detect_lost_segments(&self.index, &self.segments, &numbers, &mut Recovery::default())
     }
 
-    /// What an open does, but for the index, which is at the state before what failed and stays, unless it is damaged.
+    /// Runs recovery online. The index is kept unless it has failed.
     fn reopen(&mut self) -> Result<(), BlockStoreError> {
-        if !self.log.is_broken() && self.index.check().is_ok() {
+        if !self.log.is_read_only() && self.index.check().is_ok() {
             return Ok(());
         }
         let active = resume(&self.files, &self.options.dir, &self.index, &self.segments, &self.stop)?;
         self.log.resume(active);
         self.metrics.reopened.inc();
-        tracing::info!(volume = %self.volume, "the volume takes writes again");
-        self.doubts.end_dead(&self.index)
+        tracing::info!(volume = %self.volume, "volume is writable again");
+        self.suspects.remove_dead(&self.index)
     }
 
-    fn check_room(&self, needed: u64) -> Result<(), BlockStoreError> {
+    fn check_space(&self, needed: u64) -> Result<(), BlockStoreError> {
         if needed == 0 {
             return Ok(());
         }
@@ -281,14 +278,14 @@ impl Writer {
         let (volume, reserve) = (self.volume, self.options.reserve_bytes);
         match failure {
             Failure::NoSpace { needed } => BlockStoreError::NoSpace { volume, free: 0, needed: *needed, reserve },
-            Failure::Broken { reason } => BlockStoreError::Unwritable { volume, reason: reason.clone() },
+            Failure::ReadOnly { reason } => BlockStoreError::Unwritable { volume, reason: reason.clone() },
         }
     }
 }
 
 fn check_digest(id: BlockId, known: Option<Digest>, given: Digest) -> Result<(), BlockStoreError> {
-    match known.filter(|held| *held != given) {
-        Some(held) => Err(BlockStoreError::OtherDigest { id, held, given }),
+    match known.filter(|stored| *stored != given) {
+        Some(stored) => Err(BlockStoreError::DigestMismatch { id, stored, given }),
         None => Ok(()),
     }
 }

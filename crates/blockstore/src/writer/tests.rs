@@ -10,7 +10,7 @@ use uuid::Uuid;
 
 use super::*;
 use crate::BlockStoreMetrics;
-use crate::record::RecordKind;
+use crate::format::record::RecordKind;
 use crate::recovery::{Recovered, recover};
 
 #[derive(Default)]
@@ -18,7 +18,7 @@ struct SegmentSyncs(AtomicU64);
 
 impl Watch for SegmentSyncs {
     fn before(&self, operation: FileOperation, path: &Path) -> io::Result<()> {
-        let is_segment = path.extension().is_some_and(|ending| ending == "segment");
+        let is_segment = path.extension().is_some_and(|extension| extension == "segment");
         self.0.fetch_add((is_segment && operation == FileOperation::Sync).into(), Ordering::Relaxed);
         Ok(())
     }
@@ -37,7 +37,7 @@ fn writer(dir: &Path, files: &Files, queue: mpsc::Receiver<Command>) -> Writer {
         log: Log::new(Arc::clone(&segments), active, options.segment_bytes),
         options,
         segments,
-        doubts: Arc::default(),
+        suspects: Arc::default(),
         metrics: BlockStoreMetrics::new(&Metrics::new()).of(volume),
         stop: Shutdown::new(),
         queue,
@@ -62,79 +62,79 @@ fn record(sequence: u64, length: usize) -> NewRecord {
     NewRecord { header, payload }
 }
 
-/// Fills the queue before the writer runs, so that all of it waits together.
+/// Queues all puts before starting the writer. Returns the number of syncs and the results.
 async fn run_with(puts: u64, length: usize) -> (u64, Vec<Result<(), BlockStoreError>>) {
     let dir = tempfile::tempdir().unwrap();
     let syncs = Arc::new(SegmentSyncs::default());
     let (sender, queue) = mpsc::channel(64);
     let writer = writer(dir.path(), &Files::watched(syncs.clone()), queue);
     let before = syncs.0.load(Ordering::Relaxed);
-    let mut answers = Vec::new();
+    let mut responses = Vec::new();
     for sequence in 0..puts {
-        let (reply, answer) = oneshot::channel();
+        let (reply, response) = oneshot::channel();
         let permit = ByteBudget::new(1).acquire(0).await;
         let put = Put { records: vec![record(sequence, length)], permit, reply: Reply(reply) };
         assert!(sender.try_send(Command::Put(put)).is_ok());
-        answers.push(answer);
+        responses.push(response);
     }
     assert!(sender.try_send(Command::Close).is_ok());
     let metrics = writer.metrics.clone();
     runtime::blocking(move || writer.run()).await.unwrap();
     assert_eq!(metrics.syncs.get(), syncs.0.load(Ordering::Relaxed) - before);
     let mut results = Vec::new();
-    for answer in answers {
-        results.push(answer.await.unwrap());
+    for response in responses {
+        results.push(response.await.unwrap());
     }
     (metrics.syncs.get(), results)
 }
 
 #[tokio::test]
-async fn puts_that_wait_together_share_one_sync() {
-    let (syncs, answers) = run_with(50, 1000).await;
+async fn queued_puts_share_one_sync() {
+    let (syncs, responses) = run_with(50, 1000).await;
     assert_eq!(syncs, 1);
-    assert!(answers.len() == 50 && answers.iter().all(Result::is_ok));
+    assert!(responses.len() == 50 && responses.iter().all(Result::is_ok));
 }
 
 #[tokio::test]
-async fn a_batch_has_a_bound() {
-    let (syncs, answers) = run_with(8, 512 << 10).await;
+async fn batch_size_is_bounded() {
+    let (syncs, responses) = run_with(8, 512 << 10).await;
     assert_eq!(syncs, 4);
-    assert!(answers.iter().all(Result::is_ok));
+    assert!(responses.iter().all(Result::is_ok));
 }
 
-/// Queues a put of each record, all of them before the writer runs, and gives the volume's directory.
+/// Queues one put per record before starting the writer, and returns the volume directory.
 async fn volume_after(records: Vec<NewRecord>) -> tempfile::TempDir {
     let dir = tempfile::tempdir().unwrap();
     let (sender, queue) = mpsc::channel(64);
     let writer = writer(dir.path(), &Files::real(), queue);
-    let mut answers = Vec::new();
+    let mut responses = Vec::new();
     for record in records {
-        let (reply, answer) = oneshot::channel();
+        let (reply, response) = oneshot::channel();
         let permit = ByteBudget::new(1).acquire(0).await;
         assert!(sender.try_send(Command::Put(Put { records: vec![record], permit, reply: Reply(reply) })).is_ok());
-        answers.push(answer);
+        responses.push(response);
     }
     assert!(sender.try_send(Command::Close).is_ok());
     runtime::blocking(move || writer.run()).await.unwrap();
-    for answer in answers {
-        answer.await.unwrap().unwrap();
+    for response in responses {
+        response.await.unwrap().unwrap();
     }
     dir
 }
 
 #[tokio::test]
-async fn a_block_put_twice_at_once_cuts_off_nothing_behind_it() {
+async fn duplicate_put_does_not_truncate_later_records() {
     let moved = record(1, 64 << 10);
     let header = RecordHeader { pg: PgId(2), ..moved.header };
     let again = NewRecord { header, payload: moved.payload.clone() };
     let dir = volume_after(vec![moved, again, record(2, 64 << 10)]).await;
 
-    // The index had not been flushed when the power went: what is left is what the segments say.
+    // Simulate a power loss before the index was flushed.
     let files = Files::real();
     files.remove_dir_all(&dir.path().join("index")).unwrap();
     let Recovered { index, .. } = recover(&files, dir.path(), VolumeId(Uuid::from_u128(1)), &Shutdown::new()).unwrap();
     for (sequence, pg) in [(1, PgId(2)), (2, PgId(1))] {
         let row = index.changes().row(BlockId { session: SessionId(1), sequence }).unwrap();
-        assert_eq!(row.map(|row| (row.pg, row.is_held())), Some((pg, true)), "block {sequence}");
+        assert_eq!(row.map(|row| (row.pg, row.is_live())), Some((pg, true)), "block {sequence}");
     }
 }

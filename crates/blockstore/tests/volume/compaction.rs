@@ -1,4 +1,4 @@
-//! Segments of which little is needed are copied and removed, and nothing else is lost by it.
+//! Compaction deletes sparse segments without losing or resurrecting blocks.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -13,10 +13,10 @@ use types::{BlockId, PgId};
 
 use crate::support::{
     Dir, EIO, EOPNOTSUPP, Failing, RECORD_HEADER_LENGTH, SEGMENT_BYTES, SEGMENT_HEADER_LENGTH, STEP_BYTES,
-    assert_holds, close, compact, compact_once, flip, id, noisy_block, read_range,
+    assert_contains, close, compact, compact_once, flip, id, noisy_block, read_range,
 };
 
-/// Six of them fill a segment.
+/// Six blocks of this length fill a segment.
 const LENGTH: usize = 10_000;
 const PER_SEGMENT: u64 = 6;
 
@@ -34,75 +34,75 @@ async fn remove(store: &BlockStore, sequences: impl IntoIterator<Item = u64>) {
     store.remove(sequences.into_iter().map(id).collect()).await.unwrap();
 }
 
-async fn held(store: &BlockStore) -> Vec<BlockId> {
+async fn live_ids(store: &BlockStore) -> Vec<BlockId> {
     store.ids(PgId(1), None, 10_000).await.unwrap()
 }
 
-/// Opens the volume without its index, which must tell nothing as lost.
+/// Rebuilds the index, and asserts that recovery reports no loss.
 async fn rebuilt(dir: &Dir) -> BlockStore {
-    dir.lose_index();
+    dir.delete_index();
     let store = dir.open().await;
-    assert_eq!((store.recovery().cut_bytes, &store.recovery().damaged[..]), (0, &[][..]));
+    assert_eq!((store.recovery().truncated_bytes, &store.recovery().damaged[..]), (0, &[][..]));
     store
 }
 
 #[tokio::test]
-async fn a_segment_that_is_hardly_needed_is_copied_and_removed() {
+async fn sparse_segments_are_compacted() {
     let dir = Dir::new();
     let store = dir.open().await;
     put(&store, 0..4 * PER_SEGMENT + 1).await;
-    // One block of the first segment is needed, five of the second, none of the third.
+    // Leave one live block in the first segment, five in the second and none in the third.
     remove(&store, (1..PER_SEGMENT).chain([PER_SEGMENT]).chain(2 * PER_SEGMENT..3 * PER_SEGMENT)).await;
-    let before = (held(&store).await, dir.segments(), store.usage().await.unwrap());
+    let before = (live_ids(&store).await, dir.segments(), store.usage().await.unwrap());
 
     assert_eq!(compact(&store).await, 2);
-    assert_eq!(held(&store).await, before.0);
+    assert_eq!(live_ids(&store).await, before.0);
     assert_eq!(dir.segments().len(), before.1.len() - 2);
     assert!(!before.1[0].exists() && before.1[1].exists() && !before.1[2].exists());
     let after = store.usage().await.unwrap();
     assert_eq!((after.blocks, after.live_bytes), (before.2.blocks, before.2.live_bytes));
     assert!(before.2.dead_bytes > after.dead_bytes + 10 * LENGTH as u64, "{after:?}");
-    assert_eq!(compact(&store).await, 0, "what is left is needed");
+    assert_eq!(compact(&store).await, 0, "no sparse segments remain");
     let expected: Vec<_> = blocks(0..25).into_iter().filter(|block| before.0.contains(&block.id)).collect();
-    assert_holds(&store, &expected).await;
+    assert_contains(&store, &expected).await;
     close(store).await;
 
     let store = rebuilt(&dir).await;
-    assert_eq!(held(&store).await, before.0);
-    assert_holds(&store, &expected).await;
+    assert_eq!(live_ids(&store).await, before.0);
+    assert_contains(&store, &expected).await;
     assert_eq!(store.usage().await.unwrap().live_bytes, after.live_bytes);
 }
 
 #[tokio::test]
-async fn a_removed_block_stays_removed_when_the_segment_of_its_tombstone_goes() {
+async fn removed_block_stays_removed_when_tombstone_is_relocated() {
     let dir = Dir::new();
     let store = dir.open().await;
-    // The first segment is needed, but for one block. The tombstone comes into the second one, which is not.
+    // The first segment has one dead block. Its tombstone lands in the second, which becomes sparse.
     put(&store, 0..PER_SEGMENT + 1).await;
     remove(&store, [3]).await;
     put(&store, PER_SEGMENT + 1..3 * PER_SEGMENT).await;
     remove(&store, PER_SEGMENT..2 * PER_SEGMENT).await;
     let (first, second) = (dir.segments()[0].clone(), dir.segments()[1].clone());
-    let before = held(&store).await;
+    let before = live_ids(&store).await;
     assert_eq!(compact(&store).await, 1);
     assert!(first.exists() && !second.exists());
     close(store).await;
 
     let store = rebuilt(&dir).await;
-    assert_eq!(held(&store).await, before);
-    assert!(!store.holds(id(3)).await.unwrap());
-    // And when its tombstone is the only thing that is needed of the segments behind.
+    assert_eq!(live_ids(&store).await, before);
+    assert!(!store.contains(id(3)).await.unwrap());
+    // Also when the tombstone is the only live record in the later segments.
     remove(&store, 2 * PER_SEGMENT..3 * PER_SEGMENT).await;
     put(&store, 100..100 + PER_SEGMENT).await;
     remove(&store, 100..100 + PER_SEGMENT).await;
     compact(&store).await;
     close(store).await;
     let store = rebuilt(&dir).await;
-    assert_eq!(held(&store).await, [0, 1, 2, 4, 5].map(id));
+    assert_eq!(live_ids(&store).await, [0, 1, 2, 4, 5].map(id));
 }
 
 #[tokio::test]
-async fn tombstones_go_with_the_last_record_that_they_keep_from_counting() {
+async fn tombstones_are_dropped_with_last_dead_record() {
     let dir = Dir::new();
     let store = dir.open().await;
     for round in 0..4 {
@@ -114,15 +114,15 @@ async fn tombstones_go_with_the_last_record_that_they_keep_from_counting() {
     put(&store, 1000..1000 + 2 * PER_SEGMENT).await;
     remove(&store, 1000..1000 + 2 * PER_SEGMENT).await;
     compact(&store).await;
-    assert_eq!(dir.segments().len(), 1, "only the newest segment is there");
+    assert_eq!(dir.segments().len(), 1, "only the active segment remains");
     let usage = store.usage().await.unwrap();
     assert!(usage.dead_bytes <= SEGMENT_BYTES, "{usage:?}");
     close(store).await;
-    assert!(held(&rebuilt(&dir).await).await.is_empty());
+    assert!(live_ids(&rebuilt(&dir).await).await.is_empty());
 }
 
 #[tokio::test]
-async fn a_block_that_was_put_again_after_its_removal_is_there_whatever_goes() {
+async fn reinserted_block_survives_compaction() {
     let dir = Dir::new();
     let store = dir.open().await;
     put(&store, 0..PER_SEGMENT).await;
@@ -133,26 +133,26 @@ async fn a_block_that_was_put_again_after_its_removal_is_there_whatever_goes() {
     remove(&store, (10..10 + PER_SEGMENT).chain(20..20 + 2 * PER_SEGMENT)).await;
     put(&store, 40..40 + PER_SEGMENT).await;
     assert!(compact(&store).await >= 2);
-    let before = held(&store).await;
+    let before = live_ids(&store).await;
     assert!(before.contains(&id(0)));
     close(store).await;
     let store = rebuilt(&dir).await;
-    assert_eq!(held(&store).await, before);
-    assert_holds(&store, &blocks(0..1)).await;
+    assert_eq!(live_ids(&store).await, before);
+    assert_contains(&store, &blocks(0..1)).await;
 }
 
 #[tokio::test]
-async fn a_step_copies_no_more_than_it_may() {
+async fn step_respects_byte_limit() {
     let dir = Dir::new();
     let store = dir.open().await;
     put(&store, 0..2 * PER_SEGMENT).await;
     remove(&store, 2..PER_SEGMENT).await;
-    let (mut point, mut copied) = (None, Vec::new());
+    let (mut cursor, mut copied) = (None, Vec::new());
     loop {
-        let step = store.compact(point, 1).await.unwrap();
+        let step = store.compact(cursor, 1).await.unwrap();
         copied.push(step.copied_bytes);
-        point = step.next;
-        if point.is_none() {
+        cursor = step.next;
+        if cursor.is_none() {
             break;
         }
     }
@@ -161,7 +161,7 @@ async fn a_step_copies_no_more_than_it_may() {
     assert!(record < STEP_BYTES);
 }
 
-/// Six blocks in the first segment, of which the third and the fifth are needed; the second segment is needed.
+/// Creates a volume whose first segment has two live blocks out of six (2 and 4) and whose second is fully live.
 async fn sparse(dir: &Dir) -> BlockStore {
     let store = dir.open().await;
     put(&store, 0..2 * PER_SEGMENT + 1).await;
@@ -175,19 +175,19 @@ fn offset_of(index: u64) -> u64 {
 }
 
 #[tokio::test]
-async fn a_bad_block_is_quarantined_and_keeps_its_segment_until_it_is_put_anew() {
-    // In the payload, and in the header, behind which no walk finds the record.
-    for place in [RECORD_HEADER_LENGTH + 100, 30] {
+async fn damaged_block_pins_segment_until_rewritten() {
+    // Corrupt the payload, or the header, which hides the record from scans.
+    for offset in [RECORD_HEADER_LENGTH + 100, 30] {
         let dir = Dir::new();
         let store = sparse(&dir).await;
         let first = dir.segments()[0].clone();
-        flip(&dir.files, &first, offset_of(2) + place);
+        flip(&dir.files, &first, offset_of(2) + offset);
         assert_eq!(compact(&store).await, 0);
         assert!(first.exists());
-        assert_holds(&store, &[noisy_block(4, LENGTH)]).await;
+        assert_contains(&store, &[noisy_block(4, LENGTH)]).await;
         let listed = store.scrub(None, 100, ScrubDepth::Digests).await.unwrap().bad;
         assert_eq!(listed.iter().map(|bad| bad.id).collect::<Vec<_>>(), [id(2)]);
-        // By now the writer has heard of it.
+        // This put is queued after the quarantine request.
         store.put(vec![noisy_block(99, 10)]).await.unwrap();
         assert_eq!(store.quarantined(None, 9).await.unwrap(), [id(2)]);
         assert!(matches!(store.get(id(2)).await, Err(BlockStoreError::Quarantined { .. })));
@@ -196,15 +196,15 @@ async fn a_bad_block_is_quarantined_and_keeps_its_segment_until_it_is_put_anew()
         store.put(vec![noisy_block(2, LENGTH)]).await.unwrap();
         assert_eq!(compact(&store).await, 1);
         assert!(!first.exists());
-        let before = held(&store).await;
-        assert_holds(&store, &[noisy_block(2, LENGTH), noisy_block(4, LENGTH)]).await;
+        let before = live_ids(&store).await;
+        assert_contains(&store, &[noisy_block(2, LENGTH), noisy_block(4, LENGTH)]).await;
         close(store).await;
-        assert_eq!(held(&rebuilt(&dir).await).await, before);
+        assert_eq!(live_ids(&rebuilt(&dir).await).await, before);
     }
 }
 
 #[tokio::test]
-async fn a_tombstone_behind_a_damaged_header_is_not_forgotten() {
+async fn tombstone_with_damaged_header_is_preserved() {
     let dir = Dir::new();
     let store = dir.open().await;
     put(&store, 0..PER_SEGMENT + 1).await;
@@ -213,20 +213,20 @@ async fn a_tombstone_behind_a_damaged_header_is_not_forgotten() {
     put(&store, PER_SEGMENT + 1..3 * PER_SEGMENT).await;
     remove(&store, PER_SEGMENT..2 * PER_SEGMENT).await;
     flip(&dir.files, &dir.segments()[1], tombstone + 30);
-    assert_eq!(compact(&store).await, 0, "it is met in the next round");
+    assert_eq!(compact(&store).await, 0, "the segment is deleted in the next pass");
     assert_eq!(compact(&store).await, 1);
-    let before = held(&store).await;
+    let before = live_ids(&store).await;
     close(store).await;
     let store = rebuilt(&dir).await;
-    assert_eq!(held(&store).await, before);
-    assert!(!store.holds(id(3)).await.unwrap());
+    assert_eq!(live_ids(&store).await, before);
+    assert!(!store.contains(id(3)).await.unwrap());
 }
 
 #[tokio::test]
-async fn a_block_that_the_disk_does_not_give_keeps_its_segment_and_is_no_damage() {
+async fn unreadable_block_pins_segment_without_quarantine() {
     let dir = Dir::new();
     close(sparse(&dir).await).await;
-    // Headers of records are still read, as pages of zeros: what is not found by the walk is looked for in the index.
+    // Unreadable headers scan as zeros, so compaction finds the blocks through the index.
     let disk = Arc::new(Failing::default());
     let store = dir.open_watched(disk.clone()).await;
     disk.set(Some((FileOperation::Read, EIO)));
@@ -234,11 +234,11 @@ async fn a_block_that_the_disk_does_not_give_keeps_its_segment_and_is_no_damage(
     disk.set(None);
     assert!(store.quarantined(None, 9).await.unwrap().is_empty());
     assert_eq!(compact(&store).await, 1);
-    assert_holds(&store, &[noisy_block(2, LENGTH), noisy_block(4, LENGTH)]).await;
+    assert_contains(&store, &[noisy_block(2, LENGTH), noisy_block(4, LENGTH)]).await;
 }
 
 #[tokio::test]
-async fn space_comes_back_on_a_file_system_without_holes() {
+async fn compaction_reclaims_space_without_hole_punching() {
     let dir = Dir::new();
     let store = dir.open_watched(Arc::new(Failing::with(FileOperation::PunchHole, EOPNOTSUPP))).await;
     put(&store, 0..2 * PER_SEGMENT).await;
@@ -246,13 +246,13 @@ async fn space_comes_back_on_a_file_system_without_holes() {
     remove(&store, [0, 1, 3, 5]).await;
     assert_eq!(compact(&store).await, 1);
     assert!(!first.exists());
-    assert_holds(&store, &[noisy_block(2, LENGTH), noisy_block(4, LENGTH)]).await;
+    assert_contains(&store, &[noisy_block(2, LENGTH), noisy_block(4, LENGTH)]).await;
     close(store).await;
-    assert_eq!(held(&rebuilt(&dir).await).await.len() as u64, 2 * PER_SEGMENT - 4);
+    assert_eq!(live_ids(&rebuilt(&dir).await).await.len() as u64, 2 * PER_SEGMENT - 4);
 }
 
 #[tokio::test]
-async fn a_volume_that_takes_no_writes_is_not_compacted() {
+async fn read_only_volume_is_not_compacted() {
     let dir = Dir::new();
     close(sparse(&dir).await).await;
     let disk = Arc::new(Failing::default());
@@ -261,12 +261,11 @@ async fn a_volume_that_takes_no_writes_is_not_compacted() {
     assert!(matches!(compact_once(&store).await, Err(BlockStoreError::Unwritable { .. })));
     disk.set(None);
     assert!(matches!(compact_once(&store).await, Err(BlockStoreError::Unwritable { .. })));
-    assert_holds(&store, &[noisy_block(2, LENGTH), noisy_block(4, LENGTH)]).await;
+    assert_contains(&store, &[noisy_block(2, LENGTH), noisy_block(4, LENGTH)]).await;
 }
 
-/// A block is read while it moves from segment to segment.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_reader_of_a_block_that_is_copied_never_fails() {
+async fn reads_succeed_during_relocation() {
     let dir = Dir::new();
     let store = dir.open().await;
     put(&store, 0..PER_SEGMENT).await;
@@ -277,9 +276,9 @@ async fn a_reader_of_a_block_that_is_copied_never_fails() {
     let reader = tokio::task::JoinSet::from_iter([async move {
         let mut reads = 0;
         while !ended.load(Ordering::Relaxed) {
-            let found = reading.get(id(0)).await.expect("it can be read").expect("it is there");
+            let found = reading.get(id(0)).await.expect("read failed").expect("block is missing");
             assert_eq!(found.stored, wanted.stored);
-            assert_eq!(read_range(&reading, id(0), 0, 1).await.expect("a part too").map(|part| part.len()), Some(1));
+            assert_eq!(read_range(&reading, id(0), 0, 1).await.expect("range read").map(|part| part.len()), Some(1));
             reads += 1;
         }
         reads
@@ -295,9 +294,9 @@ async fn a_reader_of_a_block_that_is_copied_never_fails() {
     assert!(!dir.path().join("segments/0000000000000001.segment").exists());
 }
 
-/// Puts and removals go on while segments are copied, and come between the reading of a block and its copy.
+/// Puts and removals race with compaction, between reading a block and appending its copy.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_changes_while_it_is_copied_is_as_it_was_changed() {
+async fn concurrent_writes_win_over_relocation() {
     let dir = Dir::new();
     let store = dir.open().await;
     let mut expected = BTreeSet::new();
@@ -321,28 +320,28 @@ async fn what_changes_while_it_is_copied_is_as_it_was_changed() {
         futures::future::join(changing, compact(&store)).await;
     }
     let expected: Vec<_> = expected.into_iter().collect();
-    assert_eq!(held(&store).await, expected);
+    assert_eq!(live_ids(&store).await, expected);
     close(store).await;
-    assert_eq!(held(&rebuilt(&dir).await).await, expected);
+    assert_eq!(live_ids(&rebuilt(&dir).await).await, expected);
 }
 
-/// Holds up a read of a segment until it is told to go on.
+/// Blocks a segment read until released.
 #[derive(Default)]
-struct Gate {
-    /// Reads that are let through before.
+struct ReadBarrier {
+    /// Countdown to the read that blocks.
     left: Mutex<Option<u32>>,
-    is_held: AtomicBool,
+    is_blocked: AtomicBool,
     changed: Condvar,
 }
 
-impl Watch for Gate {
+impl Watch for ReadBarrier {
     fn before(&self, operation: FileOperation, path: &Path) -> io::Result<()> {
-        let is_segment = path.extension().is_some_and(|ending| ending == "segment");
+        let is_segment = path.extension().is_some_and(|extension| extension == "segment");
         if operation == FileOperation::Read && is_segment {
             let mut left = self.left.lock().unwrap();
             if let Some(reads) = left.as_mut() {
                 *reads = reads.saturating_sub(1);
-                self.is_held.store(*reads == 0, Ordering::Relaxed);
+                self.is_blocked.store(*reads == 0, Ordering::Relaxed);
                 let _open = self.changed.wait_while(left, |left| *left == Some(0)).unwrap();
             }
         }
@@ -351,34 +350,34 @@ impl Watch for Gate {
 }
 
 #[tokio::test]
-async fn a_block_that_is_removed_between_its_reading_and_its_copy_stays_removed() {
+async fn block_removed_during_relocation_stays_removed() {
     let dir = Dir::new();
-    let gate = Arc::new(Gate::default());
-    let store = dir.open_watched(gate.clone()).await;
+    let barrier = Arc::new(ReadBarrier::default());
+    let store = dir.open_watched(barrier.clone()).await;
     put(&store, 0..PER_SEGMENT + 1).await;
     remove(&store, 1..PER_SEGMENT - 1).await;
-    let point = store.compact(None, STEP_BYTES).await.unwrap().next;
-    // The header and the payload of the first block are read, and the header behind it is not.
-    *gate.left.lock().unwrap() = Some(3);
+    let cursor = store.compact(None, STEP_BYTES).await.unwrap().next;
+    // Let the first block's header and payload through, and block on the next header.
+    *barrier.left.lock().unwrap() = Some(3);
     let removal = async {
-        while !gate.is_held.load(Ordering::Relaxed) {
+        while !barrier.is_blocked.load(Ordering::Relaxed) {
             tokio::task::yield_now().await;
         }
         remove(&store, [0]).await;
-        *gate.left.lock().unwrap() = None;
-        gate.changed.notify_all();
+        *barrier.left.lock().unwrap() = None;
+        barrier.changed.notify_all();
     };
-    let (step, ()) = futures::future::join(store.compact(point, STEP_BYTES), removal).await;
+    let (step, ()) = futures::future::join(store.compact(cursor, STEP_BYTES), removal).await;
     assert!(step.unwrap().copied_bytes > 0);
-    assert!(!store.holds(id(0)).await.unwrap());
+    assert!(!store.contains(id(0)).await.unwrap());
     assert_eq!(compact(&store).await, 1);
-    assert_eq!(held(&store).await, [PER_SEGMENT - 1, PER_SEGMENT].map(id));
+    assert_eq!(live_ids(&store).await, [PER_SEGMENT - 1, PER_SEGMENT].map(id));
     close(store).await;
-    assert_eq!(held(&rebuilt(&dir).await).await, [PER_SEGMENT - 1, PER_SEGMENT].map(id));
+    assert_eq!(live_ids(&rebuilt(&dir).await).await, [PER_SEGMENT - 1, PER_SEGMENT].map(id));
 }
 
 #[tokio::test]
-async fn a_segment_that_was_lost_is_still_told_beside_those_that_are_gone() {
+async fn lost_segment_is_distinguished_from_retired_ones() {
     let dir = Dir::new();
     let store = sparse(&dir).await;
     put(&store, 20..20 + 2 * PER_SEGMENT).await;
@@ -387,13 +386,13 @@ async fn a_segment_that_was_lost_is_still_told_beside_those_that_are_gone() {
     let segments = dir.segments();
     let length = segments[1].metadata().unwrap().len();
     dir.files.remove(&segments[1]).unwrap();
-    dir.lose_index();
+    dir.delete_index();
     let store = dir.open().await;
     assert_eq!(store.recovery().damaged, [DamagedRange { segment: 3, begin: 0, end: length }]);
 }
 
 #[tokio::test]
-async fn a_segment_that_was_lost_does_not_keep_the_others() {
+async fn lost_segment_does_not_block_compaction() {
     let dir = Dir::new();
     let store = sparse(&dir).await;
     remove(&store, PER_SEGMENT..2 * PER_SEGMENT - 1).await;
@@ -403,24 +402,24 @@ async fn a_segment_that_was_lost_does_not_keep_the_others() {
     let store = dir.open().await;
     assert_eq!(compact(&store).await, 1);
     assert!(!segments[1].exists());
-    assert_holds(&store, &[noisy_block(2 * PER_SEGMENT - 1, LENGTH), noisy_block(2 * PER_SEGMENT, LENGTH)]).await;
-    assert!(matches!(store.get(id(2)).await, Err(BlockStoreError::Quarantined { .. })), "it is not silently gone");
+    assert_contains(&store, &[noisy_block(2 * PER_SEGMENT - 1, LENGTH), noisy_block(2 * PER_SEGMENT, LENGTH)]).await;
+    assert!(matches!(store.get(id(2)).await, Err(BlockStoreError::Quarantined { .. })), "loss is reported");
 }
 
 #[tokio::test]
-async fn a_damaged_record_of_the_segments_that_are_gone_costs_no_block() {
+async fn corrupt_retired_list_loses_no_blocks() {
     let dir = Dir::new();
     let store = sparse(&dir).await;
     assert_eq!(compact(&store).await, 1);
-    let before = held(&store).await;
+    let before = live_ids(&store).await;
     close(store).await;
     flip(&dir.files, &dir.path().join("gone"), 20);
-    for lose_index in [false, true] {
-        if lose_index {
-            dir.lose_index();
+    for delete_index in [false, true] {
+        if delete_index {
+            dir.delete_index();
         }
         let store = dir.open().await;
-        assert_eq!(held(&store).await, before);
+        assert_eq!(live_ids(&store).await, before);
         put(&store, 50..51).await;
         remove(&store, [50]).await;
         close(store).await;
@@ -428,22 +427,22 @@ async fn a_damaged_record_of_the_segments_that_are_gone_costs_no_block() {
 }
 
 #[tokio::test]
-async fn an_index_from_before_gives_the_same() {
+async fn stale_index_is_rebuilt_after_compaction() {
     let dir = Dir::new();
     close(sparse(&dir).await).await;
     let earlier = dir.copy();
     let store = dir.open().await;
     assert_eq!(compact(&store).await, 1);
-    let before = held(&store).await;
+    let before = live_ids(&store).await;
     close(store).await;
-    dir.put_back_index_of(&earlier);
+    dir.restore_index_from(&earlier);
     let store = dir.open().await;
     assert_eq!(store.recovery().damaged, []);
-    assert_eq!(held(&store).await, before);
-    assert_holds(&store, &[noisy_block(2, LENGTH), noisy_block(4, LENGTH)]).await;
+    assert_eq!(live_ids(&store).await, before);
+    assert_contains(&store, &[noisy_block(2, LENGTH), noisy_block(4, LENGTH)]).await;
 }
 
-/// Counts operations on segments and the record of those that are gone.
+/// Records renames, removals and directory syncs.
 #[derive(Default)]
 struct Order(Mutex<Vec<(FileOperation, String)>>);
 
@@ -458,7 +457,7 @@ impl Watch for Order {
 }
 
 #[tokio::test]
-async fn a_segment_is_recorded_as_gone_for_good_before_it_is_removed() {
+async fn segment_is_durably_retired_before_deletion() {
     let dir = Dir::new();
     close(sparse(&dir).await).await;
     let order = Arc::new(Order::default());

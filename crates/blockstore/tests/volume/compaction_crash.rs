@@ -1,4 +1,4 @@
-//! Crashes and failures at every operation of a compaction.
+//! Crashes and I/O errors at every step of a compaction.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -11,12 +11,11 @@ use blockstore::{BlockStore, NewBlock};
 use runtime::{FileOperation, Files, Seed, Watch};
 use types::PgId;
 
-use crate::support::{Dir, assert_holds, close, compact, compact_once, id, noisy_block};
+use crate::support::{Dir, assert_contains, close, compact, compact_once, id, noisy_block};
 
 const LENGTH: usize = 10_000;
 
-/// Of each kind of segment one: needed but for a block whose tombstone lies elsewhere, hardly needed, with that tombstone,
-/// and empty.
+/// Creates one segment of each kind: mostly live, sparse with a tombstone for the first, and entirely dead.
 async fn prepare(store: &BlockStore) {
     put(store, 0..7).await;
     remove(store, 3..4).await;
@@ -25,10 +24,10 @@ async fn prepare(store: &BlockStore) {
     remove(store, 12..23).await;
 }
 
-/// What a prepared volume holds.
+/// Returns the blocks left by [`prepare`].
 fn expected() -> Vec<NewBlock> {
-    let is_held = |sequence: &u64| !(*sequence == 3 || (6..10).contains(sequence) || (12..23).contains(sequence));
-    (0..25).filter(is_held).map(|sequence| noisy_block(sequence, LENGTH)).collect()
+    let is_live = |sequence: &u64| !(*sequence == 3 || (6..10).contains(sequence) || (12..23).contains(sequence));
+    (0..25).filter(is_live).map(|sequence| noisy_block(sequence, LENGTH)).collect()
 }
 
 async fn put(store: &BlockStore, range: Range<u64>) {
@@ -41,78 +40,77 @@ async fn remove(store: &BlockStore, range: Range<u64>) {
     store.remove(range.map(id).collect()).await.unwrap();
 }
 
-/// The volume opens without damage, with and without its index, holds what it should, and can be compacted.
+/// Checks that the volume opens undamaged with and without its index, has the expected blocks, and can be compacted.
 async fn check(dir: &Dir, what: &str) {
-    for lose_index in [false, true] {
-        if lose_index {
-            dir.lose_index();
+    for delete_index in [false, true] {
+        if delete_index {
+            dir.delete_index();
         }
         let store = dir.open().await;
-        check_answers(&store, &format!("{what}, index lost: {lose_index}")).await;
-        if lose_index {
+        check_contents(&store, &format!("{what}, index lost: {delete_index}")).await;
+        if delete_index {
             compact(&store).await;
-            check_answers(&store, &format!("{what}, and compacted")).await;
+            check_contents(&store, &format!("{what}, and compacted")).await;
         }
         close(store).await;
     }
 }
 
-async fn check_answers(store: &BlockStore, what: &str) {
+async fn check_contents(store: &BlockStore, what: &str) {
     assert_eq!(store.recovery().damaged, [], "{what}");
     let ids: Vec<_> = expected().iter().map(|block| block.id).collect();
     assert_eq!(store.ids(PgId(1), None, 100).await.unwrap(), ids, "{what}");
-    assert_holds(store, &expected()).await;
+    assert_contains(store, &expected()).await;
     assert!(store.quarantined(None, 9).await.unwrap().is_empty(), "{what}");
 }
 
-/// More operations than there are.
 const NEVER: u64 = u64::MAX;
 
-/// Fails one operation on files of the volume, and those behind it if it is to.
+/// Fails the nth mutating file operation, and optionally all later ones.
 struct FailsAt {
     left: AtomicU64,
-    and_all_behind: bool,
+    is_permanent: bool,
 }
 
 impl Watch for FailsAt {
     fn before(&self, operation: FileOperation, _path: &Path) -> io::Result<()> {
-        if !changes(operation) {
+        if !is_mutation(operation) {
             return Ok(());
         }
         let left = self.left.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |left| Some(left.saturating_sub(1)));
         match left {
             Ok(1) => Err(io::ErrorKind::Other.into()),
-            Ok(0) if self.and_all_behind => Err(io::ErrorKind::Other.into()),
+            Ok(0) if self.is_permanent => Err(io::ErrorKind::Other.into()),
             _ => Ok(()),
         }
     }
 }
 
-const fn changes(operation: FileOperation) -> bool {
+const fn is_mutation(operation: FileOperation) -> bool {
     !matches!(operation, FileOperation::Read | FileOperation::Inspect | FileOperation::FreeSpace | FileOperation::List)
 }
 
 #[tokio::test]
-async fn a_compaction_that_fails_at_any_operation_loses_nothing() {
+async fn io_error_at_any_step_loses_nothing() {
     let prepared = Dir::new();
     let store = prepared.open().await;
     prepare(&store).await;
     close(store).await;
-    for and_all_behind in [false, true] {
+    for is_permanent in [false, true] {
         for operation in 1_u64.. {
             let dir = prepared.copy();
-            let disk = Arc::new(FailsAt { left: AtomicU64::new(NEVER), and_all_behind });
+            let disk = Arc::new(FailsAt { left: AtomicU64::new(NEVER), is_permanent });
             let store = dir.open_watched(Arc::clone(&disk) as Arc<dyn Watch>).await;
             disk.left.store(operation, Ordering::Relaxed);
             let mut failed = false;
             for _ in 0..4 {
                 failed |= compact_once(&store).await.is_err();
             }
-            let is_through = disk.left.load(Ordering::Relaxed) > 0;
+            let completed = disk.left.load(Ordering::Relaxed) > 0;
             close(store).await;
             check(&dir, &format!("operation {operation} failed, compaction: {failed}")).await;
-            if is_through {
-                assert!(operation > 10, "a compaction has more operations");
+            if completed {
+                assert!(operation > 10, "too few operations were exercised");
                 break;
             }
         }
@@ -121,7 +119,7 @@ async fn a_compaction_that_fails_at_any_operation_loses_nothing() {
 
 type Image = BTreeMap<PathBuf, Vec<u8>>;
 
-/// A disk that can tell what would be there after a loss of power.
+/// Captures the disk images that a power loss could leave.
 struct Power {
     dir: PathBuf,
     seed: Seed,
@@ -129,9 +127,9 @@ struct Power {
 }
 
 struct State {
-    /// What is there for good, by path within the directory.
+    /// Durable file contents, by relative path.
     durable: Image,
-    /// What has begun, and is through when the next one begins.
+    /// The last operation started. It has completed by the time the next one starts.
     pending: Option<(FileOperation, PathBuf)>,
     images: Vec<(String, Image)>,
 }
@@ -145,7 +143,7 @@ impl Power {
         self.state.lock().unwrap().take().unwrap().images
     }
 
-    /// The files of the volume but for its index, as they are now.
+    /// Returns the current files, excluding the index.
     fn current(&self) -> Image {
         let files = Files::real();
         let segments = files.list(&self.dir.join("segments")).unwrap().into_iter();
@@ -157,7 +155,7 @@ impl Power {
             .collect()
     }
 
-    /// Each file as it is for good, or as it is now, or in the case of one that grows something between.
+    /// Picks the durable or current version of each file at random, and tears appended data.
     fn mixed(&self, durable: &Image, current: &Image) -> Image {
         let mut mixed = Image::new();
         for path in durable.keys().chain(current.keys()).collect::<BTreeSet<_>>() {
@@ -175,7 +173,7 @@ impl Power {
 }
 
 impl State {
-    /// The operation before is through by now.
+    /// Applies the effect of the pending operation.
     fn settle(&mut self, current: &Image, dir: &Path) {
         match self.pending.take() {
             Some((FileOperation::Sync, path)) => {
@@ -189,8 +187,8 @@ impl State {
                 self.durable.retain(|path, _| path.parent() != Some(inside) || current.contains_key(path));
                 let here = current.iter().filter(|(path, _)| path.parent() == Some(inside));
                 for (path, bytes) in here {
-                    // What is renamed was synced before under its other name.
-                    let is_segment = path.extension().is_some_and(|ending| ending == "segment");
+                    // Renamed files were synced under their temporary names.
+                    let is_segment = path.extension().is_some_and(|extension| extension == "segment");
                     if !is_segment || !self.durable.contains_key(path) {
                         self.durable.insert(path.clone(), bytes.clone());
                     }
@@ -204,24 +202,24 @@ impl State {
 impl Watch for Power {
     fn before(&self, operation: FileOperation, path: &Path) -> io::Result<()> {
         let mut state = self.state.lock().unwrap();
-        let Some(state) = state.as_mut().filter(|_| changes(operation)) else { return Ok(()) };
+        let Some(state) = state.as_mut().filter(|_| is_mutation(operation)) else { return Ok(()) };
         let current = self.current();
         state.settle(&current, &self.dir);
         let name = format!("before {operation} {}", path.file_name().unwrap_or_default().display());
         let mixed = self.mixed(&state.durable, &current);
         state.images.extend([
-            (format!("{name}, nothing of what was not synced"), state.durable.clone()),
-            (format!("{name}, something of it"), mixed),
-            (format!("{name}, all of it"), current),
+            (format!("{name}, no unsynced writes"), state.durable.clone()),
+            (format!("{name}, some unsynced writes"), mixed),
+            (format!("{name}, all unsynced writes"), current),
         ]);
         state.pending = Some((operation, path.to_owned()));
         Ok(())
     }
 }
 
-/// A rebuild from the segments alone gives the same at every moment, and so does an index from before.
+/// Every image must recover to the same blocks, from a stale index or by a rebuild.
 #[tokio::test]
-async fn a_loss_of_power_at_any_operation_of_a_compaction_loses_nothing() {
+async fn power_loss_at_any_step_loses_nothing() {
     let dir = Dir::new();
     let store = dir.open().await;
     prepare(&store).await;
@@ -243,20 +241,20 @@ async fn a_loss_of_power_at_any_operation_of_a_compaction_loses_nothing() {
         for (path, bytes) in image {
             crashed.files.create(&crashed.path().join(path)).unwrap().write_all_at(0, &bytes).unwrap();
         }
-        crashed.put_back_index_of(&earlier);
+        crashed.restore_index_from(&earlier);
         check(&crashed, &what).await;
     }
 }
 
-/// Takes a copy of the whole volume before a segment is removed.
-struct Copied {
+/// Copies the volume just before a segment is deleted.
+struct CopyBeforeDelete {
     dir: Mutex<Option<Dir>>,
     copy: Mutex<Option<Dir>>,
 }
 
-impl Watch for Copied {
+impl Watch for CopyBeforeDelete {
     fn before(&self, operation: FileOperation, path: &Path) -> io::Result<()> {
-        if operation == FileOperation::Remove && path.extension().is_some_and(|ending| ending == "segment") {
+        if operation == FileOperation::Remove && path.extension().is_some_and(|extension| extension == "segment") {
             let dir = self.dir.lock().unwrap();
             *self.copy.lock().unwrap() = dir.as_ref().map(Dir::copy);
         }
@@ -265,13 +263,13 @@ impl Watch for Copied {
 }
 
 #[tokio::test]
-async fn an_index_that_a_crash_leaves_knows_nothing_of_a_segment_that_is_removed() {
+async fn index_is_flushed_before_segment_deletion() {
     let dir = Dir::new();
     let store = dir.open().await;
     put(&store, 0..7).await;
     remove(&store, 1..6).await;
     close(store).await;
-    let (options, disk) = (dir.options(), Arc::new(Copied { dir: Mutex::default(), copy: Mutex::default() }));
+    let (options, disk) = (dir.options(), Arc::new(CopyBeforeDelete { dir: Mutex::default(), copy: Mutex::default() }));
     *disk.dir.lock().unwrap() = Some(dir);
     let store = Dir::new().open_with(options, Files::watched(Arc::clone(&disk) as Arc<dyn Watch>)).await.unwrap();
     assert_eq!(compact(&store).await, 1);
@@ -285,7 +283,7 @@ async fn an_index_that_a_crash_leaves_knows_nothing_of_a_segment_that_is_removed
         }
         let store = crashed.open().await;
         assert_eq!((store.recovery().replayed_records, store.recovery().damaged_bytes), (0, 0));
-        assert_holds(&store, &[noisy_block(0, LENGTH), noisy_block(6, LENGTH)]).await;
+        assert_contains(&store, &[noisy_block(0, LENGTH), noisy_block(6, LENGTH)]).await;
         assert!(!crashed.path().join("segments/0000000000000001.segment").exists());
         assert_eq!(store.usage().await.unwrap().segments, 1);
         close(store).await;

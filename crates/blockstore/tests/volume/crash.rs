@@ -8,7 +8,7 @@ use runtime::{FileOperation, Files, Seed, Watch};
 use types::{BlockId, PgId};
 
 use crate::support::{
-    Dir, RECORD_HEADER_LENGTH, SEGMENT_BYTES, SEGMENT_HEADER_LENGTH, assert_holds, block_of, close, flip, id,
+    Dir, RECORD_HEADER_LENGTH, SEGMENT_BYTES, SEGMENT_HEADER_LENGTH, assert_contains, block_of, close, flip, id,
     noisy_block,
 };
 
@@ -17,22 +17,22 @@ fn blocks(range: std::ops::Range<u64>) -> Vec<NewBlock> {
 }
 
 #[tokio::test]
-async fn all_is_there_when_the_index_is_lost() {
+async fn missing_index_is_rebuilt() {
     let dir = Dir::new();
     let store = dir.open().await;
     let all = blocks(0..40);
     store.put(all.clone()).await.unwrap();
     store.remove(vec![id(5)]).await.unwrap();
     close(store).await;
-    dir.lose_index();
+    dir.delete_index();
     let store = dir.open().await;
     assert_eq!(store.recovery().replayed_records, 41);
     assert_eq!(store.ids(PgId(1), None, 99).await.unwrap().len(), 39);
-    assert_holds(&store, &all[6..]).await;
+    assert_contains(&store, &all[6..]).await;
 }
 
 #[tokio::test]
-async fn all_is_there_when_the_index_is_damaged() {
+async fn corrupt_index_is_rebuilt() {
     let dir = Dir::new();
     let store = dir.open().await;
     let all = blocks(0..10);
@@ -40,11 +40,11 @@ async fn all_is_there_when_the_index_is_damaged() {
     close(store).await;
     let current = dir.path().join("index/CURRENT");
     dir.files.write_atomic(&current, b"no manifest\n", 0o600).unwrap();
-    assert_holds(&dir.open().await, &all).await;
+    assert_contains(&dir.open().await, &all).await;
 }
 
 #[tokio::test]
-async fn an_index_that_is_behind_catches_up() {
+async fn stale_index_catches_up() {
     let dir = Dir::new();
     let store = dir.open().await;
     let all = blocks(0..30);
@@ -55,15 +55,15 @@ async fn an_index_that_is_behind_catches_up() {
     store.put(all[10..].to_vec()).await.unwrap();
     store.remove(vec![id(0)]).await.unwrap();
     close(store).await;
-    dir.put_back_index_of(&earlier);
+    dir.restore_index_from(&earlier);
     let store = dir.open().await;
     assert_eq!(store.recovery().replayed_records, 21);
-    assert_holds(&store, &all[1..]).await;
-    assert!(!store.holds(id(0)).await.unwrap());
+    assert_contains(&store, &all[1..]).await;
+    assert!(!store.contains(id(0)).await.unwrap());
 }
 
 #[tokio::test]
-async fn what_the_newest_segment_has_lost_at_its_end_is_told_once_and_can_be_put_again() {
+async fn truncated_active_segment_is_reported_once_and_repairable() {
     let dir = Dir::new();
     let store = dir.open().await;
     let all = blocks(0..3);
@@ -75,23 +75,23 @@ async fn what_the_newest_segment_has_lost_at_its_end_is_told_once_and_can_be_put
     let store = dir.open().await;
     let lost = DamagedRange { segment: 1, begin: length - 100, end: length };
     assert_eq!(store.recovery().damaged, [lost]);
-    assert_holds(&store, &all[..2]).await;
-    assert!(!store.holds(id(2)).await.unwrap());
-    assert_eq!(store.quarantined(None, 9).await.unwrap(), [id(2)], "somebody has to know that it is missing");
+    assert_contains(&store, &all[..2]).await;
+    assert!(!store.contains(id(2)).await.unwrap());
+    assert_eq!(store.quarantined(None, 9).await.unwrap(), [id(2)], "the lost block is quarantined");
 
     store.put(all.clone()).await.unwrap();
     close(store).await;
     let store = dir.open().await;
     assert_eq!(store.recovery().damaged, []);
-    assert_holds(&store, &all).await;
+    assert_contains(&store, &all).await;
     close(store).await;
-    dir.lose_index();
-    assert_holds(&dir.open().await, &all).await;
+    dir.delete_index();
+    assert_contains(&dir.open().await, &all).await;
 }
 
-/// Every kind of place where the medium may have stopped within the last record.
+/// Tears the last record at each kind of boundary.
 #[tokio::test]
-async fn a_tail_that_was_cut_anywhere_is_removed_and_the_rest_stays() {
+async fn torn_tail_is_truncated() {
     let dir = Dir::new();
     let store = dir.open().await;
     store.put(blocks(0..3)).await.unwrap();
@@ -101,32 +101,32 @@ async fn a_tail_that_was_cut_anywhere_is_removed_and_the_rest_stays() {
     let store = dir.open().await;
     store.put(vec![block_of(3, b"the last one, whose length is no multiple of eight")]).await.unwrap();
     close(store).await;
-    dir.put_back_index_of(&earlier);
+    dir.restore_index_from(&earlier);
     let end = dir.last_segment().metadata().unwrap().len();
 
     let header = begin + RECORD_HEADER_LENGTH;
     for cut in [begin, begin + 1, begin + 8, header - 1, header, header + 1, end - 9, end - 8, end - 1] {
         let crashed = dir.copy();
         crashed.files.open_update(&crashed.last_segment()).unwrap().set_len(cut).unwrap();
-        check_that_the_last_one_is_gone(&crashed, cut - begin).await;
+        assert_last_block_truncated(&crashed, cut - begin).await;
     }
     for zeroed_from in [begin, begin + 40, header, header + 20] {
         let crashed = dir.copy();
         let zeros = vec![0; usize::try_from(end - zeroed_from).unwrap()];
         let file = crashed.files.open_update(&crashed.last_segment()).unwrap();
         file.write_all_at(zeroed_from, &zeros).unwrap();
-        check_that_the_last_one_is_gone(&crashed, end - begin).await;
+        assert_last_block_truncated(&crashed, end - begin).await;
     }
-    assert!(dir.open().await.holds(id(3)).await.unwrap());
+    assert!(dir.open().await.contains(id(3)).await.unwrap());
 }
 
-/// Notes writes to segments, their syncs, and those of directories.
+/// Records segment writes, segment syncs and directory syncs.
 #[derive(Default)]
 struct Writes(Mutex<Vec<FileOperation>>);
 
 impl Watch for Writes {
     fn before(&self, operation: FileOperation, path: &Path) -> io::Result<()> {
-        let of_segment = path.extension().is_some_and(|ending| ending == "segment")
+        let of_segment = path.extension().is_some_and(|extension| extension == "segment")
             && matches!(operation, FileOperation::Write | FileOperation::Sync);
         if of_segment || (operation == FileOperation::SyncDir && path.ends_with("segments")) {
             self.0.lock().unwrap().push(operation);
@@ -135,10 +135,10 @@ impl Watch for Writes {
     }
 }
 
-/// A process that was killed between its write and its sync leaves bytes that only the page cache may have; a sync that
-/// failed leaves pages that no later sync writes.
+/// After a kill between write and sync, data may exist only in the page cache. After a failed sync, later syncs skip
+/// it.
 #[tokio::test]
-async fn the_last_batch_is_written_and_synced_again_before_the_index_learns_of_it() {
+async fn recovery_rewrites_and_syncs_last_batch() {
     let dir = Dir::new();
     close(dir.open().await).await;
     let earlier = dir.copy();
@@ -146,7 +146,7 @@ async fn the_last_batch_is_written_and_synced_again_before_the_index_learns_of_i
     store.put(blocks(0..3)).await.unwrap();
     store.put(blocks(3..5)).await.unwrap();
     close(store).await;
-    dir.put_back_index_of(&earlier);
+    dir.restore_index_from(&earlier);
     let before = dir.files.read(&dir.last_segment()).unwrap();
 
     let writes = Arc::new(Writes::default());
@@ -154,71 +154,71 @@ async fn the_last_batch_is_written_and_synced_again_before_the_index_learns_of_i
     let seen = writes.0.lock().unwrap().clone();
     let [header, batch] = [FileOperation::Write; 2];
     assert_eq!(seen, [header, batch, FileOperation::Sync, FileOperation::SyncDir]);
-    assert_eq!(dir.files.read(&dir.last_segment()).unwrap(), before, "the same bytes");
+    assert_eq!(dir.files.read(&dir.last_segment()).unwrap(), before, "content is unchanged");
     assert_eq!(store.recovery().replayed_records, 5);
-    assert_holds(&store, &blocks(0..5)).await;
+    assert_contains(&store, &blocks(0..5)).await;
 }
 
-async fn check_that_the_last_one_is_gone(crashed: &Dir, cut_bytes: u64) {
+async fn assert_last_block_truncated(crashed: &Dir, truncated_bytes: u64) {
     let store = crashed.open().await;
-    assert_eq!((store.recovery().cut_bytes, store.recovery().damaged_bytes), (cut_bytes, 0));
-    assert_holds(&store, &blocks(0..3)).await;
-    assert!(!store.holds(id(3)).await.unwrap());
+    assert_eq!((store.recovery().truncated_bytes, store.recovery().damaged_bytes), (truncated_bytes, 0));
+    assert_contains(&store, &blocks(0..3)).await;
+    assert!(!store.contains(id(3)).await.unwrap());
     store.put(blocks(3..5)).await.unwrap();
     close(store).await;
-    crashed.lose_index();
+    crashed.delete_index();
     let store = crashed.open().await;
-    assert_eq!((store.recovery().cut_bytes, store.recovery().damaged_bytes), (0, 0));
-    assert_holds(&store, &blocks(0..5)).await;
+    assert_eq!((store.recovery().truncated_bytes, store.recovery().damaged_bytes), (0, 0));
+    assert_contains(&store, &blocks(0..5)).await;
 }
 
-/// The medium may write a later part of a batch and not an earlier one.
+/// The disk may persist the writes of a batch out of order.
 #[tokio::test]
-async fn what_lies_behind_the_first_hole_of_an_unsynced_batch_is_cut_too() {
+async fn unsynced_batch_is_truncated_at_first_bad_record() {
     let dir = Dir::new();
     close(dir.open().await).await;
     let earlier = dir.copy();
     let store = dir.open().await;
     store.put(blocks(0..4)).await.unwrap();
     close(store).await;
-    dir.put_back_index_of(&earlier);
+    dir.restore_index_from(&earlier);
     let second = SEGMENT_HEADER_LENGTH + record_length(&blocks(0..1)[0]);
     flip(&dir.files, &dir.last_segment(), second + 30);
     let store = dir.open().await;
     assert_eq!(store.recovery().damaged_bytes, 0);
-    assert_eq!(store.recovery().cut_bytes, 3 * record_length(&blocks(0..1)[0]));
+    assert_eq!(store.recovery().truncated_bytes, 3 * record_length(&blocks(0..1)[0]));
     assert_eq!(store.ids(PgId(1), None, 9).await.unwrap(), [id(0)]);
 }
 
 #[tokio::test]
-async fn a_bad_record_among_synced_ones_is_told_and_not_cut() {
+async fn damaged_synced_record_is_reported_not_truncated() {
     let dir = Dir::new();
     let store = dir.open().await;
     for block in blocks(0..4) {
         store.put(vec![block]).await.unwrap();
     }
     close(store).await;
-    dir.lose_index();
+    dir.delete_index();
     let length = record_length(&blocks(0..1)[0]);
     let second = SEGMENT_HEADER_LENGTH + length;
     flip(&dir.files, &dir.last_segment(), second + 30);
     let store = dir.open().await;
     let damaged = DamagedRange { segment: 1, begin: second, end: second + length };
-    assert_eq!((store.recovery().cut_bytes, &store.recovery().damaged[..]), (0, &[damaged][..]));
+    assert_eq!((store.recovery().truncated_bytes, &store.recovery().damaged[..]), (0, &[damaged][..]));
     assert_eq!(store.ids(PgId(1), None, 9).await.unwrap(), [0, 2, 3].map(id));
     store.put(blocks(1..2)).await.unwrap();
-    assert_holds(&store, &blocks(0..4)).await;
+    assert_contains(&store, &blocks(0..4)).await;
 }
 
 #[tokio::test]
-async fn a_segment_that_lost_its_end_or_its_name_is_told() {
+async fn truncated_or_missing_segment_is_reported() {
     let dir = Dir::new();
     let store = dir.open().await;
     store.put(blocks(0..20)).await.unwrap();
     close(store).await;
     let segments = dir.segments();
     let second = segments[1].metadata().unwrap().len();
-    dir.lose_index();
+    dir.delete_index();
 
     let cut = dir.copy();
     cut.files.open_update(&cut.segments()[1]).unwrap().set_len(second - 8).unwrap();
@@ -231,28 +231,28 @@ async fn a_segment_that_lost_its_end_or_its_name_is_told() {
     dir.files.remove(&segments[1]).unwrap();
     let store = dir.open().await;
     assert_eq!(store.recovery().damaged, [DamagedRange { segment: 2, begin: 0, end: second }]);
-    assert!(store.holds(id(0)).await.unwrap() && store.holds(id(19)).await.unwrap());
+    assert!(store.contains(id(0)).await.unwrap() && store.contains(id(19)).await.unwrap());
 }
 
 #[tokio::test]
-async fn a_segment_that_was_being_made_is_made_again() {
+async fn incomplete_segment_is_deleted() {
     let dir = Dir::new();
     let store = dir.open().await;
     store.put(blocks(0..2)).await.unwrap();
     close(store).await;
-    let unborn = dir.path().join("segments/0000000000000002.segment");
+    let incomplete = dir.path().join("segments/0000000000000002.segment");
     for length in [0, 1, 55, 56] {
-        dir.files.open_write(&unborn).unwrap().set_len(length).unwrap();
+        dir.files.open_write(&incomplete).unwrap().set_len(length).unwrap();
         let store = dir.open().await;
-        assert!(!dir.files.exists(&unborn).unwrap());
-        assert_holds(&store, &blocks(0..2)).await;
+        assert!(!dir.files.exists(&incomplete).unwrap());
+        assert_contains(&store, &blocks(0..2)).await;
         close(store).await;
     }
 }
 
-/// Somebody stores a segment file as a file of theirs; damage before it must not bring its records to life.
+/// A segment stored as file data must not be parsed as records when the enclosing header is corrupt.
 #[tokio::test]
-async fn records_within_a_payload_are_none() {
+async fn records_inside_payload_are_ignored() {
     let dir = Dir::new();
     let store = dir.open().await;
     store.put(blocks(0..2)).await.unwrap();
@@ -261,73 +261,73 @@ async fn records_within_a_payload_are_none() {
     store.put(vec![block_of(10, &segment)]).await.unwrap();
     store.remove(vec![id(0), id(1)]).await.unwrap();
     close(store).await;
-    dir.lose_index();
+    dir.delete_index();
     flip(&dir.files, &dir.last_segment(), begin + 30);
     let store = dir.open().await;
     assert!(store.recovery().damaged_bytes > segment.len() as u64);
     assert!(store.ids(PgId(1), None, 9).await.unwrap().is_empty());
 }
 
-/// Takes a picture of the segments before each sync: all that was synced, and a random part of what was not.
-struct Camera {
+/// Captures a crash image before each sync: all synced data and a random prefix of the rest.
+struct CrashImages {
     dir: std::path::PathBuf,
-    answered: Mutex<BTreeSet<BlockId>>,
-    pictures: Mutex<Vec<Picture>>,
+    acknowledged: Mutex<BTreeSet<BlockId>>,
+    images: Mutex<Vec<Image>>,
     seed: Seed,
 }
 
-struct Picture {
+struct Image {
     segments: Vec<(std::ffi::OsString, Vec<u8>)>,
-    answered: BTreeSet<BlockId>,
+    acknowledged: BTreeSet<BlockId>,
 }
 
-impl Camera {
-    fn take(&self) -> Picture {
-        // First those who were answered: who comes later may or may not be in the picture.
-        let answered = self.answered.lock().unwrap().clone();
+impl CrashImages {
+    fn take(&self) -> Image {
+        // Read the acknowledged set first: later acknowledgements may be missing from the image.
+        let acknowledged = self.acknowledged.lock().unwrap().clone();
         let files = Files::real();
         let entries = files.list(&self.dir.join("segments")).unwrap();
         let segments = entries.into_iter().map(|entry| (entry.name, files.read(&entry.path).unwrap())).collect();
-        Picture { segments, answered }
+        Image { segments, acknowledged }
     }
 }
 
-impl Watch for Camera {
+impl Watch for CrashImages {
     fn before(&self, operation: FileOperation, path: &Path) -> io::Result<()> {
-        if operation == FileOperation::Sync && path.extension().is_some_and(|ending| ending == "segment") {
-            let mut picture = self.take();
-            let mut pictures = self.pictures.lock().unwrap();
-            let synced = pictures.last().and_then(|before| before.segments.last().cloned());
-            let (name, bytes) = picture.segments.last_mut().unwrap();
+        if operation == FileOperation::Sync && path.extension().is_some_and(|extension| extension == "segment") {
+            let mut image = self.take();
+            let mut images = self.images.lock().unwrap();
+            let synced = images.last().and_then(|before| before.segments.last().cloned());
+            let (name, bytes) = image.segments.last_mut().unwrap();
             let synced = synced.filter(|(before, _)| before == name).map_or(0, |(_, bytes)| bytes.len());
             let unsynced = bytes.len().saturating_sub(synced);
-            pictures.push(self.take());
+            images.push(self.take());
             bytes.truncate(synced + usize::try_from(self.seed.below(unsynced as u64 + 1)).unwrap());
-            let whole = pictures.len() - 1;
-            pictures.insert(whole, picture);
+            let last = images.len() - 1;
+            images.insert(last, image);
         }
         Ok(())
     }
 }
 
-/// Law 1: what was answered survives the loss of power at any sync.
+/// Invariant 1: acknowledged writes survive power loss.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_was_answered_survives_the_loss_of_power_at_any_sync() {
+async fn acknowledged_puts_survive_power_loss_at_any_sync() {
     let dir = Dir::new();
     close(dir.open().await).await;
-    let camera = Arc::new(Camera {
+    let capture = Arc::new(CrashImages {
         dir: dir.path().to_owned(),
-        answered: Mutex::default(),
-        pictures: Mutex::default(),
+        acknowledged: Mutex::default(),
+        images: Mutex::default(),
         seed: testkit::seed(),
     });
-    let store = dir.open_watched(camera.clone()).await;
+    let store = dir.open_watched(capture.clone()).await;
     let writers = (0..4).map(|writer| {
-        let (store, camera) = (store.clone(), Arc::clone(&camera));
+        let (store, capture) = (store.clone(), Arc::clone(&capture));
         async move {
             for sequence in (writer * 100)..(writer * 100 + 12) {
                 store.put(vec![noisy_block(sequence, 3000)]).await.unwrap();
-                camera.answered.lock().unwrap().insert(id(sequence));
+                capture.acknowledged.lock().unwrap().insert(id(sequence));
             }
         }
     });
@@ -336,20 +336,20 @@ async fn what_was_answered_survives_the_loss_of_power_at_any_sync() {
     running.join_all().await;
     close(store).await;
 
-    let pictures = std::mem::take(&mut *camera.pictures.lock().unwrap());
-    assert!(pictures.len() >= 20);
-    for picture in pictures {
+    let images = std::mem::take(&mut *capture.images.lock().unwrap());
+    assert!(images.len() >= 20);
+    for image in images {
         let crashed = Dir::new();
         crashed.files.create_dirs(&crashed.path().join("segments")).unwrap();
         let identity = dir.files.read(&dir.path().join("volume")).unwrap();
         crashed.files.write_atomic(&crashed.path().join("volume"), &identity, 0o600).unwrap();
-        for (name, bytes) in picture.segments {
+        for (name, bytes) in image.segments {
             crashed.files.create(&crashed.path().join("segments").join(name)).unwrap().write_all_at(0, &bytes).unwrap();
         }
         let store = crashed.open().await;
         assert_eq!(store.recovery().damaged_bytes, 0);
-        for block in picture.answered {
-            assert_holds(&store, &[noisy_block(block.sequence, 3000)]).await;
+        for block in image.acknowledged {
+            assert_contains(&store, &[noisy_block(block.sequence, 3000)]).await;
         }
         close(store).await;
     }
@@ -360,6 +360,6 @@ fn record_length(block: &NewBlock) -> u64 {
 }
 
 #[test]
-fn the_tests_cross_segments() {
+fn test_blocks_span_several_segments() {
     assert!(20 * record_length(&blocks(0..1)[0]) > 3 * SEGMENT_BYTES);
 }

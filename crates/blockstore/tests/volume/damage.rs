@@ -8,14 +8,14 @@ use runtime::{FileOperation, Files, Watch};
 use types::{Digest, ErrorKind, PgId};
 
 use crate::support::{
-    Dir, RECORD_HEADER_LENGTH, SEGMENT_HEADER_LENGTH, assert_holds, block_of, close, flip, id, noise, noisy_block,
+    Dir, RECORD_HEADER_LENGTH, SEGMENT_HEADER_LENGTH, assert_contains, block_of, close, flip, id, noise, noisy_block,
     read_range,
 };
 
 const FIRST_PAYLOAD: u64 = SEGMENT_HEADER_LENGTH + RECORD_HEADER_LENGTH;
 
 #[tokio::test]
-async fn a_damaged_block_is_an_error_then_in_quarantine_and_a_new_put_heals_it() {
+async fn damaged_block_is_quarantined_until_rewritten() {
     let dir = Dir::new();
     let store = dir.open().await;
     let all = [noisy_block(1, 10_000), noisy_block(2, 10_000)];
@@ -25,28 +25,28 @@ async fn a_damaged_block_is_an_error_then_in_quarantine_and_a_new_put_heals_it()
     let error = store.get(id(1)).await.unwrap_err();
     assert!(matches!(error, BlockStoreError::Damaged { source: Damage::Payload { .. }, .. }), "{error}");
     assert_eq!(error.kind(), ErrorKind::Corrupt);
-    // The next put waits behind the note about the damage.
+    // This put is queued after the quarantine request.
     store.put(vec![noisy_block(3, 10)]).await.unwrap();
     assert!(matches!(store.get(id(1)).await, Err(BlockStoreError::Quarantined { .. })));
-    assert!(!store.holds(id(1)).await.unwrap());
+    assert!(!store.contains(id(1)).await.unwrap());
     assert_eq!(store.quarantined(None, 9).await.unwrap(), [id(1)]);
     assert_eq!(store.ids(PgId(1), None, 9).await.unwrap(), [2, 3].map(id));
     assert_eq!(store.usage().await.unwrap().blocks, 2);
 
-    let refused = store.put(vec![block_of(1, b"something else")]).await.unwrap_err();
-    assert!(matches!(refused, BlockStoreError::OtherDigest { .. }), "{refused}");
+    let rejected = store.put(vec![block_of(1, b"something else")]).await.unwrap_err();
+    assert!(matches!(rejected, BlockStoreError::DigestMismatch { .. }), "{rejected}");
     store.put(all.to_vec()).await.unwrap();
-    assert_holds(&store, &all).await;
+    assert_contains(&store, &all).await;
     assert!(store.quarantined(None, 9).await.unwrap().is_empty());
     assert_eq!(store.usage().await.unwrap().blocks, 3);
     close(store).await;
 
-    dir.lose_index();
-    assert_holds(&dir.open().await, &all).await;
+    dir.delete_index();
+    assert_contains(&dir.open().await, &all).await;
 }
 
 #[tokio::test]
-async fn quarantine_survives_a_reopen_and_ends_with_a_removal() {
+async fn quarantine_survives_reopen_and_ends_on_removal() {
     let dir = Dir::new();
     let store = dir.open().await;
     store.put(vec![noisy_block(1, 1000)]).await.unwrap();
@@ -61,7 +61,7 @@ async fn quarantine_survives_a_reopen_and_ends_with_a_removal() {
 }
 
 #[tokio::test]
-async fn a_damaged_header_and_a_missing_end_are_found() {
+async fn detects_corrupt_header_and_truncation() {
     let dir = Dir::new();
     let store = dir.open().await;
     store.put(vec![noisy_block(1, 1000), noisy_block(2, 1000)]).await.unwrap();
@@ -75,7 +75,7 @@ async fn a_damaged_header_and_a_missing_end_are_found() {
 }
 
 #[tokio::test]
-async fn a_range_is_given_as_long_as_its_own_frames_are_good() {
+async fn range_read_verifies_only_its_own_frames() {
     let dir = Dir::new();
     let store = dir.open().await;
     let plain = noise(1, 200_000);
@@ -87,7 +87,7 @@ async fn a_range_is_given_as_long_as_its_own_frames_are_good() {
 }
 
 #[tokio::test]
-async fn a_scrub_goes_through_all_blocks_and_lists_the_bad_ones() {
+async fn scrub_lists_damaged_blocks() {
     let dir = Dir::new();
     let store = dir.open().await;
     let all: Vec<_> = (1..=10).map(|sequence| noisy_block(sequence, 1000)).collect();
@@ -108,7 +108,7 @@ async fn a_scrub_goes_through_all_blocks_and_lists_the_bad_ones() {
 }
 
 #[tokio::test]
-async fn only_a_deep_scrub_finds_a_block_that_was_wrong_from_the_start() {
+async fn only_deep_scrub_detects_wrong_digest() {
     let dir = Dir::new();
     let store = dir.open().await;
     let wrong = NewBlock { digest: Digest([7; 32]), ..noisy_block(1, 1000) };
@@ -118,7 +118,6 @@ async fn only_a_deep_scrub_finds_a_block_that_was_wrong_from_the_start() {
     assert_eq!(deep.bad.iter().map(|bad| bad.id).collect::<Vec<_>>(), [id(1)]);
 }
 
-/// A volume of four segments, and its blocks.
 async fn four_segments() -> (Dir, BlockStore, Vec<NewBlock>) {
     let dir = Dir::new();
     let store = dir.open().await;
@@ -128,7 +127,7 @@ async fn four_segments() -> (Dir, BlockStore, Vec<NewBlock>) {
     (dir, store, all)
 }
 
-/// A volume that has lost one of its four segments, and the blocks that were put there.
+/// Creates a volume of four segments and deletes one of them.
 async fn with_a_lost_segment(lost: usize) -> (Dir, Vec<NewBlock>) {
     let (dir, store, all) = four_segments().await;
     close(store).await;
@@ -136,97 +135,97 @@ async fn with_a_lost_segment(lost: usize) -> (Dir, Vec<NewBlock>) {
     (dir, all)
 }
 
-/// Cuts the last hundred bytes off a segment, which belong to one block.
-fn cut_end(dir: &Dir, segment: usize) {
+/// Truncates a segment by 100 bytes, which damages its last block.
+fn truncate_segment(dir: &Dir, segment: usize) {
     let path = dir.segments().remove(segment);
     let length = path.metadata().unwrap().len();
     dir.files.open_update(&path).unwrap().set_len(length - 100).unwrap();
 }
 
 #[tokio::test]
-async fn what_a_closed_segment_has_lost_at_its_end_is_missed_at_the_next_open_and_told_once() {
+async fn truncated_closed_segment_is_reported_once() {
     let (dir, store, all) = four_segments().await;
     close(store).await;
-    cut_end(&dir, 1);
+    truncate_segment(&dir, 1);
     let store = dir.open().await;
     let lost = store.quarantined(None, 99).await.unwrap();
     assert_eq!((lost.len(), store.recovery().damaged_bytes), (1, 100));
     assert!(!store.is_reconciled().await.unwrap());
-    let held: Vec<_> = all.into_iter().filter(|block| !lost.contains(&block.id)).collect();
-    assert_holds(&store, &held).await;
+    let live: Vec<_> = all.into_iter().filter(|block| !lost.contains(&block.id)).collect();
+    assert_contains(&store, &live).await;
     close(store).await;
     assert_eq!(dir.open().await.recovery().damaged_bytes, 0);
 }
 
 #[tokio::test]
-async fn what_segments_lose_while_the_volume_is_open_is_missed_when_somebody_looks() {
+async fn segment_loss_is_detected_while_open() {
     let (dir, store, all) = four_segments().await;
-    store.miss_lost_segments().await.unwrap();
+    store.detect_lost_segments().await.unwrap();
     assert!(store.is_reconciled().await.unwrap() && store.quarantined(None, 99).await.unwrap().is_empty());
-    cut_end(&dir, 0);
+    truncate_segment(&dir, 0);
     dir.files.remove(&dir.segments()[1]).unwrap();
-    store.miss_lost_segments().await.unwrap();
+    store.detect_lost_segments().await.unwrap();
     let lost = store.quarantined(None, 99).await.unwrap();
     assert!(lost.len() > 4 && !store.is_reconciled().await.unwrap(), "{lost:?}");
     store.put(all.clone()).await.unwrap();
-    assert_holds(&store, &all).await;
+    assert_contains(&store, &all).await;
 }
 
 #[tokio::test]
-async fn nothing_more_is_put_into_the_newest_segment_once_it_is_missed() {
+async fn writes_move_off_lost_active_segment() {
     let (dir, store, all) = four_segments().await;
     dir.files.remove(&dir.last_segment()).unwrap();
-    store.miss_lost_segments().await.unwrap();
+    store.detect_lost_segments().await.unwrap();
     let more = [noisy_block(99, 100)];
     store.put(more.to_vec()).await.unwrap();
-    assert_holds(&store, &more).await;
+    assert_contains(&store, &more).await;
     store.put(all.clone()).await.unwrap();
     close(store).await;
-    assert_holds(&dir.open().await, &[&all[..], &more].concat()).await;
+    assert_contains(&dir.open().await, &[&all[..], &more].concat()).await;
 }
 
 #[tokio::test]
-async fn the_blocks_of_a_segment_that_is_gone_are_damaged_and_can_be_put_again() {
+async fn blocks_of_lost_segment_are_repairable() {
     let (dir, all) = with_a_lost_segment(1).await;
     let store = dir.open().await;
     let bad = store.scrub(None, 99, ScrubDepth::Checksums).await.unwrap().bad;
     assert!(bad.len() > 3 && bad.iter().all(|bad| bad.error.kind() == ErrorKind::Corrupt));
     store.put(all.clone()).await.unwrap();
-    assert_holds(&store, &all).await;
+    assert_contains(&store, &all).await;
 }
 
 #[tokio::test]
-async fn the_blocks_of_a_lost_segment_are_not_told_as_held_before_anybody_reads_them() {
+async fn blocks_of_lost_segment_are_quarantined_at_open() {
     let (dir, all) = with_a_lost_segment(1).await;
     let store = dir.open().await;
     let lost = store.quarantined(None, 99).await.unwrap();
     assert!(lost.len() > 3 && store.recovery().damaged_bytes > 30_000, "{:?}", store.recovery());
     for block in &all {
-        assert_eq!(store.holds(block.id).await.unwrap(), !lost.contains(&block.id));
+        assert_eq!(store.contains(block.id).await.unwrap(), !lost.contains(&block.id));
     }
     store.put(all.clone()).await.unwrap();
-    assert_holds(&store, &all).await;
+    assert_contains(&store, &all).await;
     close(store).await;
     let store = dir.open().await;
-    assert_eq!(store.recovery().damaged_bytes, 0, "it is told once");
-    assert_holds(&store, &all).await;
+    assert_eq!(store.recovery().damaged_bytes, 0, "loss is reported once");
+    assert_contains(&store, &all).await;
 }
 
 #[tokio::test]
-async fn the_blocks_of_all_lost_segments_are_missed_and_those_of_the_others_stay() {
+async fn only_blocks_of_lost_segments_are_quarantined() {
     let (dir, all) = with_a_lost_segment(2).await;
     dir.files.remove(&dir.segments()[0]).unwrap();
     let store = dir.open().await;
     assert_eq!(store.recovery().damaged.iter().map(|range| range.segment).collect::<Vec<_>>(), [1, 3]);
     let lost = store.quarantined(None, 99).await.unwrap();
     assert!(lost.contains(&all[0].id) && !lost.contains(&all[19].id), "{lost:?}");
-    let held: Vec<_> = all.into_iter().filter(|block| !lost.contains(&block.id)).collect();
-    assert_eq!((lost.len() + held.len(), store.ids(PgId(1), None, 99).await.unwrap().len()), (20, held.len()));
-    assert_holds(&store, &held).await;
+    let live: Vec<_> = all.into_iter().filter(|block| !lost.contains(&block.id)).collect();
+    assert_eq!((lost.len() + live.len(), store.ids(PgId(1), None, 99).await.unwrap().len()), (20, live.len()));
+    assert_contains(&store, &live).await;
 }
 
 #[tokio::test]
-async fn the_blocks_of_the_newest_segment_are_missed_when_it_is_lost() {
+async fn blocks_of_lost_active_segment_are_quarantined() {
     let (dir, all) = with_a_lost_segment(3).await;
     let store = dir.open().await;
     assert_eq!(store.quarantined(None, 99).await.unwrap(), [18, 19].map(id));
@@ -235,15 +234,15 @@ async fn the_blocks_of_the_newest_segment_are_missed_when_it_is_lost() {
     close(store).await;
     let store = dir.open().await;
     assert_eq!(store.recovery().damaged, []);
-    assert_holds(&store, &all).await;
+    assert_contains(&store, &all).await;
     close(store).await;
-    dir.lose_index();
+    dir.delete_index();
     let store = dir.open().await;
     assert_eq!(store.recovery().damaged.iter().map(|range| range.segment).collect::<Vec<_>>(), [4]);
-    assert_holds(&store, &all).await;
+    assert_contains(&store, &all).await;
 }
 
-/// Does not give what one read of a segment asks for, nor when it is asked again at once.
+/// Fails the nth segment read and its immediate retry.
 struct BadSector {
     read: u64,
     reads: AtomicU64,
@@ -251,7 +250,7 @@ struct BadSector {
 
 impl Watch for BadSector {
     fn before(&self, operation: FileOperation, path: &Path) -> io::Result<()> {
-        let is_segment = path.extension().is_some_and(|ending| ending == "segment");
+        let is_segment = path.extension().is_some_and(|extension| extension == "segment");
         if !is_segment || operation != FileOperation::Read {
             return Ok(());
         }
@@ -261,45 +260,46 @@ impl Watch for BadSector {
 }
 
 #[tokio::test]
-async fn a_bad_sector_keeps_at_most_one_block_from_a_rebuild_and_cuts_nothing() {
+async fn bad_sector_loses_at_most_one_block_in_rebuild() {
     let dir = Dir::new();
     let store = dir.open().await;
     for sequence in 1..=4 {
         store.put(vec![noisy_block(sequence, 1000)]).await.unwrap();
     }
     close(store).await;
-    let (mut lost, mut refused) = (0, 0);
+    let (mut lost, mut rejected) = (0, 0);
     for read in 0..20 {
         let copy = dir.copy();
-        copy.lose_index();
+        copy.delete_index();
         let disk = Arc::new(BadSector { read, reads: AtomicU64::default() });
         match copy.open_with(copy.options(), Files::watched(disk)).await {
             Ok(store) => {
-                let held = store.ids(PgId(1), None, 9).await.unwrap().len();
-                assert!(held >= 3, "read {read}: {held}");
-                assert_eq!((held == 4, store.recovery().cut_bytes), (store.recovery().damaged_bytes < 1000, 0));
-                lost += 4 - held;
+                let live = store.ids(PgId(1), None, 9).await.unwrap().len();
+                assert!(live >= 3, "read {read}: {live}");
+                assert_eq!((live == 4, store.recovery().truncated_bytes), (store.recovery().damaged_bytes < 1000, 0));
+                lost += 4 - live;
                 close(store).await;
             }
-            Err(BlockStoreError::File(error)) if error.is_medium() => refused += 1,
+            Err(BlockStoreError::File(error)) if error.is_medium() => rejected += 1,
             Err(error) => panic!("read {read}: {error}"),
         }
-        // The tail is not cut for what could not be seen.
+        // Unreadable data must not be truncated.
         assert_eq!(copy.last_segment().metadata().unwrap().len(), dir.last_segment().metadata().unwrap().len());
     }
-    assert!(lost >= 4 && (1..=4).contains(&refused), "{lost} {refused}");
+    assert!(lost >= 4 && (1..=4).contains(&rejected), "{lost} {rejected}");
 }
 
-/// Gives nothing of the segments as long as it is told so.
+/// Fails all segment reads while enabled.
 #[derive(Default)]
-struct Cable {
-    is_loose: AtomicBool,
+struct ReadErrors {
+    enabled: AtomicBool,
 }
 
-impl Watch for Cable {
+impl Watch for ReadErrors {
     fn before(&self, operation: FileOperation, path: &Path) -> io::Result<()> {
-        let is_read = operation == FileOperation::Read && path.extension().is_some_and(|ending| ending == "segment");
-        if is_read && self.is_loose.load(Ordering::Relaxed) {
+        let is_read =
+            operation == FileOperation::Read && path.extension().is_some_and(|extension| extension == "segment");
+        if is_read && self.enabled.load(Ordering::Relaxed) {
             return Err(io::Error::from_raw_os_error(5));
         }
         Ok(())
@@ -307,31 +307,31 @@ impl Watch for Cable {
 }
 
 #[tokio::test]
-async fn an_error_that_passes_costs_no_copy() {
+async fn transient_read_error_does_not_quarantine() {
     let dir = Dir::new();
-    let cable = Arc::new(Cable::default());
-    let store = dir.open_watched(cable.clone()).await;
+    let errors = Arc::new(ReadErrors::default());
+    let store = dir.open_watched(errors.clone()).await;
     let all = [noisy_block(1, 10_000), noisy_block(2, 10_000)];
     store.put(all.to_vec()).await.unwrap();
 
-    cable.is_loose.store(true, Ordering::Relaxed);
-    let whole = store.get(id(1)).await.unwrap_err();
+    errors.enabled.store(true, Ordering::Relaxed);
+    let full = store.get(id(1)).await.unwrap_err();
     let part = read_range(&store, id(1), 5, 100).await.unwrap_err();
-    for error in [whole, part] {
+    for error in [full, part] {
         assert!(matches!(&error, BlockStoreError::Unreadable { id: found, .. } if *found == id(1)), "{error}");
         assert_eq!(error.kind(), ErrorKind::Unavailable);
     }
     let scrubbed = store.scrub(None, 9, ScrubDepth::Checksums).await.unwrap();
     assert_eq!((scrubbed.blocks, scrubbed.bad.iter().map(|bad| bad.id).collect::<Vec<_>>()), (0, vec![id(1), id(2)]));
 
-    cable.is_loose.store(false, Ordering::Relaxed);
-    // The put waits behind whatever the reads have told the writer.
+    errors.enabled.store(false, Ordering::Relaxed);
+    // This put is queued after any quarantine request.
     store.put(vec![noisy_block(3, 10)]).await.unwrap();
     assert!(store.quarantined(None, 9).await.unwrap().is_empty());
-    assert_holds(&store, &all).await;
+    assert_contains(&store, &all).await;
 }
 
-/// A segment that lies on bad sectors.
+/// Fails all reads of one segment.
 struct BadSectors(PathBuf);
 
 impl Watch for BadSectors {
@@ -344,7 +344,7 @@ impl Watch for BadSectors {
 }
 
 #[tokio::test]
-async fn a_block_that_the_disk_does_not_give_is_not_told_as_held_and_a_put_writes_it_anew() {
+async fn unreadable_block_counts_as_missing_until_rewritten() {
     let dir = Dir::new();
     let store = dir.open().await;
     let all = [1, 2, 3].map(|sequence| noisy_block(sequence, 40_000));
@@ -352,75 +352,75 @@ async fn a_block_that_the_disk_does_not_give_is_not_told_as_held_and_a_put_write
     close(store).await;
     let first = dir.segments().remove(0);
     let store = dir.open_watched(Arc::new(BadSectors(first))).await;
-    assert!(store.holds(id(1)).await.unwrap(), "nobody has read it yet");
+    assert!(store.contains(id(1)).await.unwrap(), "not read yet");
     let before = store.usage().await.unwrap();
 
     let error = store.get(id(1)).await.unwrap_err();
     assert!(matches!(error, BlockStoreError::Unreadable { .. }), "{error}");
-    assert!(!store.holds(id(1)).await.unwrap());
-    assert_eq!(store.ids(PgId(1), None, 2).await.unwrap(), [2, 3].map(id), "as many as were asked for");
-    assert_eq!(store.remaining(vec![id(1)]).await.unwrap(), [id(1)], "it is not removed");
+    assert!(!store.contains(id(1)).await.unwrap());
+    assert_eq!(store.ids(PgId(1), None, 2).await.unwrap(), [2, 3].map(id), "the page is full");
+    assert_eq!(store.existing(vec![id(1)]).await.unwrap(), [id(1)], "still indexed");
 
     store.put(all.to_vec()).await.unwrap();
-    assert_holds(&store, &all).await;
-    assert!(store.holds(id(1)).await.unwrap());
+    assert_contains(&store, &all).await;
+    assert!(store.contains(id(1)).await.unwrap());
     assert_eq!(store.ids(PgId(1), None, 9).await.unwrap(), [1, 2, 3].map(id));
     let after = store.usage().await.unwrap();
     let one_record = after.dead_bytes - before.dead_bytes;
-    assert!((40_000..80_000).contains(&one_record), "only what cannot be read is written anew: {one_record} bytes");
+    assert!((40_000..80_000).contains(&one_record), "expected one rewritten record, got {one_record} dead bytes");
     assert_eq!((after.blocks, after.live_bytes), (before.blocks, before.live_bytes));
 }
 
 #[tokio::test]
-async fn a_block_that_is_read_again_is_held_and_not_written_anew() {
+async fn successful_reread_clears_suspect_mark() {
     let dir = Dir::new();
-    let cable = Arc::new(Cable::default());
-    let store = dir.open_watched(cable.clone()).await;
+    let errors = Arc::new(ReadErrors::default());
+    let store = dir.open_watched(errors.clone()).await;
     let block = noisy_block(1, 10_000);
     store.put(vec![block.clone()]).await.unwrap();
-    cable.is_loose.store(true, Ordering::Relaxed);
+    errors.enabled.store(true, Ordering::Relaxed);
     store.get(id(1)).await.unwrap_err();
-    assert!(!store.holds(id(1)).await.unwrap());
-    cable.is_loose.store(false, Ordering::Relaxed);
+    assert!(!store.contains(id(1)).await.unwrap());
+    errors.enabled.store(false, Ordering::Relaxed);
 
-    assert!(store.holds(id(1)).await.unwrap());
+    assert!(store.contains(id(1)).await.unwrap());
     store.put(vec![block.clone()]).await.unwrap();
     assert_eq!(store.usage().await.unwrap().dead_bytes, 0);
-    assert_holds(&store, &[block]).await;
+    assert_contains(&store, &[block]).await;
 }
 
 #[tokio::test]
-async fn a_quarantined_block_whose_bytes_are_right_again_is_held_again() {
+async fn intact_block_is_released_from_quarantine() {
     let dir = Dir::new();
     let store = dir.open().await;
     let all = [noisy_block(1, 10_000), noisy_block(2, 10_000)];
     store.put(all.to_vec()).await.unwrap();
-    let place = FIRST_PAYLOAD + 5_000;
+    let offset = FIRST_PAYLOAD + 5_000;
 
-    flip(&dir.files, &dir.last_segment(), place);
+    flip(&dir.files, &dir.last_segment(), offset);
     assert_eq!(store.scrub(None, 9, ScrubDepth::Checksums).await.unwrap().bad.len(), 1);
     store.put(vec![noisy_block(3, 10)]).await.unwrap();
-    assert_eq!(store.scrub(None, 9, ScrubDepth::Checksums).await.unwrap().bad.len(), 1, "it is still bad");
+    assert_eq!(store.scrub(None, 9, ScrubDepth::Checksums).await.unwrap().bad.len(), 1, "still damaged");
     assert_eq!(store.quarantined(None, 9).await.unwrap(), [id(1)]);
-    flip(&dir.files, &dir.last_segment(), place);
+    flip(&dir.files, &dir.last_segment(), offset);
     assert!(store.scrub(None, 9, ScrubDepth::Checksums).await.unwrap().bad.is_empty());
     store.put(vec![noisy_block(4, 10)]).await.unwrap();
     assert!(store.quarantined(None, 9).await.unwrap().is_empty());
-    assert_eq!((store.holds(id(1)).await.unwrap(), store.usage().await.unwrap().blocks), (true, 4));
+    assert_eq!((store.contains(id(1)).await.unwrap(), store.usage().await.unwrap().blocks), (true, 4));
 
-    flip(&dir.files, &dir.last_segment(), place);
+    flip(&dir.files, &dir.last_segment(), offset);
     assert!(store.get(id(1)).await.is_err());
     close(store).await;
-    flip(&dir.files, &dir.last_segment(), place);
+    flip(&dir.files, &dir.last_segment(), offset);
     let store = dir.open().await;
-    assert!(!store.holds(id(1)).await.unwrap());
-    assert_holds(&store, &all).await;
+    assert!(!store.contains(id(1)).await.unwrap());
+    assert_contains(&store, &all).await;
     close(store).await;
-    assert!(dir.open().await.holds(id(1)).await.unwrap());
+    assert!(dir.open().await.contains(id(1)).await.unwrap());
 }
 
 #[tokio::test]
-async fn a_range_of_a_quarantined_block_is_given_only_if_the_whole_block_is_right() {
+async fn range_read_of_quarantined_block_verifies_entire_block() {
     let dir = Dir::new();
     let store = dir.open().await;
     let plain = noise(1, 200_000);
@@ -436,28 +436,28 @@ async fn a_range_of_a_quarantined_block_is_given_only_if_the_whole_block_is_righ
 }
 
 #[tokio::test]
-async fn a_block_that_was_wrong_from_the_start_stays_in_quarantine() {
+async fn block_with_wrong_digest_stays_quarantined() {
     let dir = Dir::new();
     let store = dir.open().await;
     let wrong = NewBlock { digest: Digest([7; 32]), ..noisy_block(1, 1000) };
     store.put(vec![wrong]).await.unwrap();
     assert_eq!(store.scrub(None, 9, ScrubDepth::Digests).await.unwrap().bad.len(), 1);
     store.put(vec![noisy_block(2, 10)]).await.unwrap();
-    // Its checksums are right, and its digest is not.
+    // The checksums are valid but the digest is not.
     assert!(matches!(store.get(id(1)).await, Err(BlockStoreError::Quarantined { .. })));
     assert_eq!(store.scrub(None, 9, ScrubDepth::Checksums).await.unwrap().bad.len(), 1);
 }
 
-/// A read that comes between the removal and the hole must not take the block for damaged.
+/// A read that races with hole punching must not report damage.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_block_that_goes_and_comes_while_it_is_read_is_never_damaged() {
+async fn concurrent_removal_is_not_reported_as_damage() {
     let dir = Dir::new();
     let store = dir.open().await;
     let block = noisy_block(1, 40_000);
     let (reading, wanted) = (store.clone(), block.stored.clone());
     let reader = tokio::task::JoinSet::from_iter([async move {
         for _ in 0..400 {
-            let found = reading.get(id(1)).await.expect("it is there as a whole, or not at all");
+            let found = reading.get(id(1)).await.expect("block must be intact or absent");
             assert!(found.is_none_or(|found| found.stored == wanted));
         }
     }]);
@@ -470,14 +470,14 @@ async fn a_block_that_goes_and_comes_while_it_is_read_is_never_damaged() {
 }
 
 #[tokio::test]
-async fn how_far_a_scrub_is_survives_a_reopen_and_a_lost_index() {
+async fn scrub_progress_survives_index_loss() {
     let dir = Dir::new();
     let store = dir.open().await;
     assert_eq!(store.scrub_progress().await.unwrap(), None);
-    let progress = ScrubProgress { after: Some(id(7)), bytes: 8, began_seconds: 9, completed_seconds: Some(10) };
-    store.keep_scrub_progress(progress).await.unwrap();
+    let progress = ScrubProgress { after: Some(id(7)), bytes: 8, started_seconds: 9, completed_seconds: Some(10) };
+    store.save_scrub_progress(progress).await.unwrap();
     close(store).await;
-    dir.lose_index();
+    dir.delete_index();
     let store = dir.open().await;
     assert_eq!(store.scrub_progress().await.unwrap(), Some(progress));
     flip(&dir.files, &dir.path().join("scrub"), 30);

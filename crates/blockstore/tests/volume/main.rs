@@ -1,6 +1,6 @@
-//! Facts about a volume, by its public face and the bytes on the disk.
+//! Black-box tests of a volume, through its public API and its files.
 
-#![allow(clippy::indexing_slicing, clippy::print_stdout, clippy::unwrap_used, reason = "all of this is a test")]
+#![allow(clippy::indexing_slicing, clippy::print_stdout, clippy::unwrap_used, reason = "test code")]
 
 mod basics;
 mod compaction;
@@ -8,8 +8,8 @@ mod compaction_crash;
 mod crash;
 mod damage;
 mod full_disk;
-mod histories;
 mod index;
+mod model;
 mod power;
-mod reconciling;
+mod reconciliation;
 mod support;

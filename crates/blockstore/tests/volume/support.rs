@@ -1,30 +1,27 @@
-//! A volume in a temporary directory, and ways to hurt it.
+//! Volume fixtures and fault injection.
 
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 
-use blockstore::{BlockStore, BlockStoreError, BlockStoreMetrics, NewBlock, Options, Outside};
+use blockstore::{BlockStore, BlockStoreError, BlockStoreMetrics, Context, NewBlock, Options};
 use bytes::Bytes;
 use runtime::{EntryKind, FileError, FileOperation, Files, Metrics, Seed, Tasks, Watch};
 use tempfile::TempDir;
 use types::{BlockId, BlockPart, BlockRange, PgId, SessionId};
 
-/// Small, so that a test crosses segments.
+/// Small, so that tests span several segments.
 pub const SEGMENT_BYTES: u64 = 64 << 10;
-/// The length of a segment's header, as `FORMAT.md` has it.
+/// From `FORMAT.md`.
 pub const SEGMENT_HEADER_LENGTH: u64 = 56;
-/// The length of a record's header, as `FORMAT.md` has it.
+/// From `FORMAT.md`.
 pub const RECORD_HEADER_LENGTH: u64 = 88;
 
-/// The medium does not give or take the bytes.
 pub const EIO: i32 = 5;
-/// The disk is full.
 pub const ENOSPC: i32 = 28;
-/// The file system does not do that.
 pub const EOPNOTSUPP: i32 = 95;
 
-/// Fails an operation on segments with an error of the system, while it is told to.
+/// Fails one kind of operation on segment files with the configured errno.
 #[derive(Default)]
 pub struct Failing(Mutex<Option<(FileOperation, i32)>>);
 
@@ -40,7 +37,7 @@ impl Failing {
 
 impl Watch for Failing {
     fn before(&self, operation: FileOperation, path: &Path) -> io::Result<()> {
-        let is_segment = path.extension().is_some_and(|ending| ending == "segment");
+        let is_segment = path.extension().is_some_and(|extension| extension == "segment");
         match *self.0.lock().unwrap() {
             Some((failing, error)) if is_segment && failing == operation => Err(io::Error::from_raw_os_error(error)),
             _ => Ok(()),
@@ -48,7 +45,7 @@ impl Watch for Failing {
     }
 }
 
-/// A directory that holds, or will hold, a volume.
+/// A temporary volume directory.
 pub struct Dir {
     dir: TempDir,
     pub files: Files,
@@ -56,7 +53,7 @@ pub struct Dir {
 
 impl Dir {
     pub fn new() -> Self {
-        Self { dir: tempfile::tempdir().expect("a temporary directory is to be had"), files: Files::real() }
+        Self { dir: tempfile::tempdir().expect("create temporary directory"), files: Files::real() }
     }
 
     pub fn path(&self) -> &Path {
@@ -68,15 +65,15 @@ impl Dir {
     }
 
     pub async fn open(&self) -> BlockStore {
-        self.open_with(self.options(), Files::real()).await.expect("the volume opens")
+        self.open_with(self.options(), Files::real()).await.expect("open volume")
     }
 
     pub async fn open_watched(&self, watch: Arc<dyn Watch>) -> BlockStore {
-        self.open_with(self.options(), Files::watched(watch)).await.expect("the volume opens")
+        self.open_with(self.options(), Files::watched(watch)).await.expect("open volume")
     }
 
     pub async fn open_with(&self, options: Options, files: Files) -> Result<BlockStore, BlockStoreError> {
-        BlockStore::open(options, outside(files, testkit::tasks())).await
+        BlockStore::open(options, context(files, testkit::tasks())).await
     }
 
     pub fn segments(&self) -> Vec<PathBuf> {
@@ -85,16 +82,16 @@ impl Dir {
     }
 
     pub fn last_segment(&self) -> PathBuf {
-        self.segments().pop().expect("there is a segment")
+        self.segments().pop().expect("volume has a segment")
     }
 
-    pub fn lose_index(&self) {
+    pub fn delete_index(&self) {
         self.files.remove_dir_all(&self.path().join("index")).unwrap();
     }
 
-    /// The same volume in a directory of its own.
+    /// Copies the volume to a new directory.
     pub fn copy(&self) -> Self {
-        // RocksDB compacts the index of an open volume when it likes: a copy during which files came or went is of no moment.
+        // RocksDB may compact in the background. Retry if its files changed during the copy.
         let index = || self.files.list(&self.path().join("index")).ok();
         loop {
             let (before, copy) = (index(), Self::new());
@@ -106,14 +103,14 @@ impl Dir {
     }
 
     /// Replaces the index with that of an earlier copy.
-    pub fn put_back_index_of(&self, earlier: &Self) {
-        self.lose_index();
+    pub fn restore_index_from(&self, earlier: &Self) {
+        self.delete_index();
         copy_tree(&self.files, &earlier.path().join("index"), &self.path().join("index")).unwrap();
     }
 }
 
-pub fn outside(files: Files, tasks: Tasks) -> Outside {
-    Outside { files, tasks, seed: Seed::from_os(), metrics: BlockStoreMetrics::new(&Metrics::new()) }
+pub fn context(files: Files, tasks: Tasks) -> Context {
+    Context { files, tasks, seed: Seed::from_os(), metrics: BlockStoreMetrics::new(&Metrics::new()) }
 }
 
 pub async fn close(store: BlockStore) {
@@ -125,58 +122,58 @@ pub fn id(sequence: u64) -> BlockId {
     BlockId { session: SessionId(1), sequence }
 }
 
-/// Bytes that one step of a compaction copies, or one record more.
+/// Byte limit of a compaction step.
 pub const STEP_BYTES: u64 = 16 << 10;
 
-/// Goes through all segments once, and gives how many were removed.
+/// Runs one compaction pass and returns the number of deleted segments.
 pub async fn compact_once(store: &BlockStore) -> Result<u64, BlockStoreError> {
-    let (mut point, mut removed) = (None, 0);
+    let (mut cursor, mut removed) = (None, 0);
     loop {
-        let step = store.compact(point, STEP_BYTES).await?;
+        let step = store.compact(cursor, STEP_BYTES).await?;
         removed += step.segments_removed;
-        point = step.next;
-        if point.is_none() {
+        cursor = step.next;
+        if cursor.is_none() {
             return Ok(removed);
         }
     }
 }
 
-/// Goes through all segments until there is nothing more to do.
+/// Runs compaction passes until one deletes nothing.
 pub async fn compact(store: &BlockStore) -> u64 {
     let mut removed = 0;
     loop {
-        match compact_once(store).await.expect("it is compacted") {
+        match compact_once(store).await.expect("compaction failed") {
             0 => return removed,
             more => removed += more,
         }
     }
 }
 
-/// Bytes that do not compress, the same for the same seed.
+/// Returns deterministic incompressible bytes.
 pub fn noise(seed: u64, length: usize) -> Vec<u8> {
     let mut bytes = vec![0; length];
     Seed::fixed(seed).fill(&mut bytes);
     bytes
 }
 
-/// A block of that many plain bytes that do not compress.
+/// Returns an incompressible block of `length` plain bytes.
 pub fn noisy_block(sequence: u64, length: usize) -> NewBlock {
     block_of(sequence, &noise(sequence, length))
 }
 
 pub fn block_of(sequence: u64, plain: &[u8]) -> NewBlock {
-    let encoded = block::encode(plain).expect("it is short enough");
+    let encoded = block::encode(plain).expect("encode block");
     NewBlock { id: id(sequence), pg: PgId(1), digest: encoded.digest, stored: encoded.stored }
 }
 
-pub async fn assert_holds(store: &BlockStore, blocks: &[NewBlock]) {
+pub async fn assert_contains(store: &BlockStore, blocks: &[NewBlock]) {
     for block in blocks {
-        let found = store.get(block.id).await.expect("it can be read").expect("it is there");
+        let found = store.get(block.id).await.expect("read failed").expect("block is missing");
         assert_eq!((found.pg, found.digest, &found.stored), (block.pg, block.digest, &block.stored));
     }
 }
 
-/// The plain bytes of a range of a block.
+/// Reads and decodes a range of a block.
 pub async fn read_range(
     store: &BlockStore,
     id: BlockId,
@@ -184,7 +181,7 @@ pub async fn read_range(
     length: u32,
 ) -> Result<Option<Bytes>, BlockStoreError> {
     let found = store.get(BlockPart { id, range: Some(BlockRange { offset, length }) }).await?;
-    Ok(found.map(|found| block::decode_excerpt(&found.stored, offset, length).expect("the volume has checked it")))
+    Ok(found.map(|found| block::decode_excerpt(&found.stored, offset, length).expect("excerpt was verified")))
 }
 
 pub fn flip(files: &Files, path: &Path, offset: u64) {

@@ -19,7 +19,7 @@ pub enum Class {
     NoObject,
     Exists,
     OutOfRange,
-    /// The response has this many bytes, more than is ever read at once.
+    /// The response has this many bytes, which exceeds the read limit.
     TooLong(u64),
     Archived,
     OverQuota,
@@ -83,7 +83,7 @@ fn classify(status: u16, code: &str, detail: &str) -> (Class, &'static str) {
         (403, _) => (Class::Denied, "access is denied: check the credentials and their permissions"),
         (407, _) => (Class::Denied, "check the user name and password in --proxy"),
         (400 | 409, _) if mentions("immutable") || mentions("worm") => (Class::Denied, "the object is locked"),
-        // The upload was cut or damaged in transit, or raced with another one.
+        // The upload was truncated or corrupted in transit, or raced with another one.
         (
             _,
             "RequestTimeout"

@@ -11,30 +11,31 @@ mod transport;
 
 use std::fmt;
 use std::ops::Range;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
 use object_store::path::Path;
 use object_store::{Attribute, ObjectStoreExt as _, PutMode, PutOptions};
+use parking_lot::Mutex;
 use runtime::{Clock, blocking};
 use types::{ErrorKind, SiteSettings};
 
 use self::fault::{Class, Fault};
 use self::providers::Client;
 use crate::probe::PROBE_PREFIX;
-use crate::{Bucket, Credentials, DATA_PREFIX, Listed, Medium, Operation, Put, Reply, SiteError};
+use crate::{Backend, Bucket, Credentials, DATA_PREFIX, Listed, Operation, Put, Reply, SiteError};
 
 /// The delay before each attempt with reloaded credentials. The second gives a rotation time to reach this node.
 const REFRESH_DELAYS: [Duration; 2] = [Duration::ZERO, Duration::from_millis(300)];
 
-/// What it takes to use an object store, besides its URL.
+/// The configuration of an object store, apart from its URL.
 #[derive(Clone, Default, PartialEq, Eq)]
 pub struct Config {
-    /// The public part.
+    /// Non-secret settings.
     pub settings: SiteSettings,
-    /// The secret part.
+    /// Secrets.
     pub credentials: Credentials,
 }
 
@@ -68,7 +69,7 @@ impl Cloud {
     {
         let mut delays = REFRESH_DELAYS.into_iter();
         loop {
-            let client = Arc::clone(&self.client.lock().unwrap_or_else(PoisonError::into_inner));
+            let client = Arc::clone(&self.client.lock());
             let fault = match send(Arc::clone(&client)).await {
                 Ok(value) => {
                     self.authenticated.store(true, Ordering::Relaxed);
@@ -97,7 +98,7 @@ impl Cloud {
             (Some(&config) != unless.as_ref()).then(|| Client::new(&bucket, config)).transpose()
         };
         match blocking(build).await {
-            Ok(Some(client)) => *self.client.lock().unwrap_or_else(PoisonError::into_inner) = Arc::new(client),
+            Ok(Some(client)) => *self.client.lock() = Arc::new(client),
             Ok(None) => {}
             Err(error) => tracing::warn!(site = %self.bucket, %error, "cannot reload the site's configuration"),
         }
@@ -152,7 +153,7 @@ impl Cloud {
             let conditional = PutOptions { mode: PutMode::Create, ..options.clone() };
             match client.store.put_opts(&path, bytes.clone().into(), conditional).await.map_err(Fault::from) {
                 Err(Fault { class: Class::NotImplemented, .. }) => {}
-                Err(Fault { class: Class::Exists, .. }) => return Ok(Put::AlreadyThere),
+                Err(Fault { class: Class::Exists, .. }) => return Ok(Put::AlreadyExists),
                 result => return result.map(|_| Put::Created),
             }
         }
@@ -163,7 +164,7 @@ impl Cloud {
     }
 }
 
-impl Medium for Cloud {
+impl Backend for Cloud {
     fn put_new<'a>(&'a self, name: &'a str, bytes: Bytes) -> Reply<'a, Put> {
         Box::pin(
             self.on_object(Operation::Put, name, move |client, path| self.create(client, path, name, bytes.clone())),

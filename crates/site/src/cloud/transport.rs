@@ -33,17 +33,17 @@ const METADATA_TIMEOUT: Duration = Duration::from_secs(1);
 /// The granularity of upload progress.
 const CHUNK_LENGTH: usize = 64 << 10;
 
-/// Makes the HTTP clients of one site: one for the store, and one for its token service, if any.
+/// Creates the HTTP clients of one site: one for the store, and one for its token service, if any.
 #[derive(Clone)]
 pub struct Connector {
     /// Requests to any other origin are for tokens.
     pub endpoint: Url,
     pub ca_certificates: Vec<String>,
-    /// With its password.
+    /// The proxy URL, including any password.
     pub proxy: Option<String>,
     /// `AWS_CONTAINER_AUTHORIZATION_TOKEN`, which `object_store` can only read from a file.
     pub container_token: Option<HeaderValue>,
-    /// What to advise when there is no token.
+    /// Advice to show when no token can be obtained.
     pub credentials_help: &'static str,
 }
 

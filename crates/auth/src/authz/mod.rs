@@ -1,0 +1,276 @@
+//! Authorization: a tower layer that identifies each caller and enforces the [`RolePolicy`].
+//!
+//! TLS verifies a client's certificate chain before any request is read. A client without a certificate, such as a
+//! joining node, is [`Caller::Anonymous`] and may call only public methods.
+//!
+//! A node's certificate must also match the key in its node record, which shuts out removed and replaced nodes. A node
+//! that may simply be newer than the local state is admitted, because it could be the leader that delivers that state.
+
+mod rejection_log;
+mod role_policy;
+
+use std::fmt;
+use std::future::{Ready, ready};
+use std::sync::Arc;
+use std::task::{Context, Poll};
+
+use futures::future::Either;
+use runtime::Clock;
+use tonic::Status;
+use tonic::transport::server::UdsConnectInfo;
+use tower::{Layer, Service};
+use types::{ClusterId, NodeId};
+
+use self::rejection_log::RejectionLog;
+pub use self::role_policy::{Access, RolePolicy, Rule};
+use crate::{PeerCertificate, Principal, Role};
+
+/// The identity of a caller. Services find it in the request extensions.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Caller {
+    /// An admin connected through the node's Unix socket.
+    Local {
+        /// The peer's user ID, from the socket credentials.
+        uid: u32,
+    },
+    /// An admin with a certificate.
+    Admin {
+        /// The common name in the certificate.
+        name: String,
+    },
+    /// A cluster node.
+    Node {
+        /// The node's ID.
+        node: NodeId,
+    },
+    /// An unauthenticated peer.
+    Anonymous,
+}
+
+impl fmt::Display for Caller {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Local { uid } => write!(f, "user {uid} on this node"),
+            Self::Admin { name } => write!(f, "admin {name:?}"),
+            Self::Node { node } => write!(f, "node {node}"),
+            Self::Anonymous => f.write_str("unauthenticated peer"),
+        }
+    }
+}
+
+/// The local view of cluster membership.
+pub trait Membership: Send + Sync {
+    /// Looks up a node's registered key.
+    fn key_of(&self, node: NodeId) -> KnownKey;
+}
+
+/// The result of looking up a node's key.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum KnownKey {
+    /// The fingerprint of the registered key.
+    Registered(String),
+    /// The node may be registered in log entries that have not been applied locally, for example just after joining.
+    Pending,
+    /// The node is not registered.
+    None,
+}
+
+/// The listener that requests arrive on.
+#[derive(Clone)]
+pub enum Listener {
+    /// The Unix socket, mode 0600.
+    Local,
+    /// The TCP port with mutual TLS.
+    Network {
+        /// The cluster whose certificates are accepted.
+        cluster: ClusterId,
+        /// The cluster's nodes.
+        membership: Arc<dyn Membership>,
+    },
+}
+
+/// Wraps services in an [`Authorizer`].
+#[derive(Clone)]
+pub struct AuthorizerLayer {
+    policy: Arc<RolePolicy>,
+    listener: Listener,
+    rejections: Arc<RejectionLog>,
+}
+
+impl AuthorizerLayer {
+    /// Creates the layer for one listener.
+    #[must_use]
+    pub fn new(policy: RolePolicy, listener: Listener, clock: Clock) -> Self {
+        Self { policy: Arc::new(policy), listener, rejections: Arc::new(RejectionLog::new(clock)) }
+    }
+
+    /// Identifies the caller and checks that it may call `method`.
+    fn authorize(&self, method: &str, extensions: &http::Extensions) -> Result<Caller, Status> {
+        let caller = self.caller(extensions)?;
+        if self.policy.allows(method, &caller) {
+            return Ok(caller);
+        }
+        let message = format!("{caller} may not call {method}");
+        Err(match caller {
+            Caller::Anonymous => {
+                Status::unauthenticated(format!("{message}: present a client certificate issued by this cluster"))
+            }
+            _ => Status::permission_denied(message),
+        })
+    }
+
+    fn caller(&self, extensions: &http::Extensions) -> Result<Caller, Status> {
+        let Listener::Network { cluster, membership } = &self.listener else { return local_caller(extensions) };
+        match extensions.get::<PeerCertificate>().and_then(|certificate| certificate.principal(*cluster)) {
+            None => Ok(Caller::Anonymous),
+            Some(Ok(principal)) => caller_of(principal, membership.as_ref()),
+            Some(Err(reason)) => Err(Status::permission_denied(reason)),
+        }
+    }
+}
+
+fn local_caller(extensions: &http::Extensions) -> Result<Caller, Status> {
+    let credentials = extensions.get::<UdsConnectInfo>().and_then(|socket| socket.peer_cred);
+    let uid =
+        credentials.ok_or_else(|| Status::permission_denied("cannot read the Unix socket's peer credentials"))?.uid();
+    Ok(Caller::Local { uid })
+}
+
+/// Maps a verified certificate to a caller, rejecting nodes whose key is not the registered one.
+fn caller_of(principal: &Principal, membership: &dyn Membership) -> Result<Caller, Status> {
+    let node = match &principal.role {
+        Role::Admin(name) => return Ok(Caller::Admin { name: name.clone() }),
+        Role::Node(node) => *node,
+    };
+    match membership.key_of(node) {
+        KnownKey::Registered(key) if key != principal.fingerprint.as_str() => {
+            Err(Status::permission_denied(format!("node {node} is registered with a different key")))
+        }
+        KnownKey::None => Err(Status::permission_denied(format!("node {node} is not registered in the cluster"))),
+        KnownKey::Registered(_) | KnownKey::Pending => Ok(Caller::Node { node }),
+    }
+}
+
+impl<S> Layer<S> for AuthorizerLayer {
+    type Service = Authorizer<S>;
+
+    fn layer(&self, inner: S) -> Authorizer<S> {
+        Authorizer { layer: self.clone(), inner }
+    }
+}
+
+/// A service that authorizes each request before passing it on.
+#[derive(Clone)]
+pub struct Authorizer<S> {
+    layer: AuthorizerLayer,
+    inner: S,
+}
+
+impl<S, RequestBody, ResponseBody> Service<http::Request<RequestBody>> for Authorizer<S>
+where
+    S: Service<http::Request<RequestBody>, Response = http::Response<ResponseBody>>,
+    ResponseBody: Default,
+{
+    type Response = S::Response;
+    type Error = S::Error;
+    /// The inner service's response, or an immediate rejection.
+    type Future = Either<S::Future, Ready<Result<S::Response, S::Error>>>;
+
+    fn poll_ready(&mut self, context: &mut Context<'_>) -> Poll<Result<(), S::Error>> {
+        self.inner.poll_ready(context)
+    }
+
+    fn call(&mut self, mut request: http::Request<RequestBody>) -> Self::Future {
+        match self.layer.authorize(request.uri().path(), request.extensions()) {
+            Ok(caller) => {
+                request.extensions_mut().insert(caller);
+                Either::Left(self.inner.call(request))
+            }
+            Err(status) => {
+                self.layer.rejections.log(status.message());
+                Either::Right(ready(Ok(status.into_http())))
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::convert::Infallible;
+
+    use tokio::net::UnixStream;
+    use tonic::transport::server::Connected as _;
+
+    use super::*;
+    use crate::KeyFingerprint;
+
+    /// A membership with one registered node, and node 9 pending.
+    struct Registered(NodeId, KeyFingerprint);
+
+    impl Membership for Registered {
+        fn key_of(&self, node: NodeId) -> KnownKey {
+            match node {
+                node if node == self.0 => KnownKey::Registered(self.1.as_str().to_owned()),
+                NodeId(9) => KnownKey::Pending,
+                _ => KnownKey::None,
+            }
+        }
+    }
+
+    fn fingerprint(number: u8) -> KeyFingerprint {
+        KeyFingerprint::of_public_key(&[number])
+    }
+
+    fn node(node: u64, key: u8) -> Principal {
+        Principal { role: Role::Node(NodeId(node)), fingerprint: fingerprint(key) }
+    }
+
+    #[test]
+    fn rejects_node_with_wrong_key() {
+        let membership = Registered(NodeId(1), fingerprint(1));
+        assert_eq!(caller_of(&node(1, 1), &membership).unwrap(), Caller::Node { node: NodeId(1) });
+        assert_eq!(caller_of(&node(1, 2), &membership).unwrap_err().code(), tonic::Code::PermissionDenied);
+    }
+
+    #[test]
+    fn rejects_unregistered_node_unless_pending() {
+        let membership = Registered(NodeId(1), fingerprint(1));
+        assert_eq!(caller_of(&node(2, 2), &membership).unwrap_err().code(), tonic::Code::PermissionDenied);
+        assert_eq!(caller_of(&node(9, 2), &membership).unwrap(), Caller::Node { node: NodeId(9) });
+    }
+
+    async fn status_of(listener: Listener, path: &str) -> Option<tonic::Code> {
+        let inner = tower::service_fn(|request: http::Request<()>| async move {
+            assert!(request.extensions().get::<Caller>().is_some(), "request has no caller");
+            Ok::<_, Infallible>(http::Response::new(()))
+        });
+        let mut request = http::Request::builder().uri(path).body(()).unwrap();
+        if matches!(listener, Listener::Local) {
+            let (end, _other_end) = UnixStream::pair().unwrap();
+            request.extensions_mut().insert(end.connect_info());
+        }
+        let layer = AuthorizerLayer::new(RolePolicy::of_protocol(), listener, Clock::real()).layer(inner);
+        let response = tower::ServiceExt::oneshot(layer, request).await.unwrap();
+        Status::from_header_map(response.headers()).map(|status| status.code())
+    }
+
+    #[tokio::test]
+    async fn unauthenticated_peer_may_only_join() {
+        let network = || Listener::Network {
+            cluster: ClusterId(uuid::Uuid::from_u128(1)),
+            membership: Arc::new(Registered(NodeId(1), fingerprint(1))),
+        };
+        for rule in RolePolicy::rules() {
+            let rejected = status_of(network(), rule.method).await == Some(tonic::Code::Unauthenticated);
+            assert_eq!(rejected, rule.method != "/holdfast.v1.Enrolment/Join", "{}", rule.method);
+        }
+    }
+
+    #[tokio::test]
+    async fn local_listener_grants_admin_role_only() {
+        assert_eq!(status_of(Listener::Local, "/holdfast.v1.Cluster/Initialize").await, None);
+        let rejected = Some(tonic::Code::PermissionDenied);
+        assert_eq!(status_of(Listener::Local, "/holdfast.v1.Raft/Exchange").await, rejected);
+        assert_eq!(status_of(Listener::Local, "/holdfast.v1.Unheard/Of").await, rejected);
+    }
+}

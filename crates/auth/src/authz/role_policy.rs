@@ -1,0 +1,141 @@
+//! The access control table for RPC methods.
+//!
+//! Methods without a rule are denied. A test compares the table with the proto files, so every new method needs an
+//! explicit rule.
+
+use std::collections::HashMap;
+
+use crate::Caller;
+
+/// Who may call a method.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Access {
+    /// Any client, even without a certificate. The request carries its own credentials.
+    Anyone,
+    /// An admin on the node's Unix socket.
+    Local,
+    /// An admin, with a certificate or on the Unix socket.
+    Admin,
+    /// A cluster node.
+    Node,
+    /// A node or an admin.
+    Member,
+}
+
+/// The access rule for one method.
+#[derive(Clone, Copy, Debug)]
+pub struct Rule {
+    /// The gRPC path: `/package.Service/Method`.
+    pub method: &'static str,
+    /// Who may call it.
+    pub access: Access,
+}
+
+const fn rule(method: &'static str, access: Access) -> Rule {
+    Rule { method, access }
+}
+
+/// Every method of the protocol.
+const RULES: &[Rule] = &[
+    rule("/holdfast.v1.Enrolment/Join", Access::Anyone),
+    rule("/holdfast.v1.Cluster/Initialize", Access::Local),
+    rule("/holdfast.v1.Cluster/CreateTokens", Access::Admin),
+    rule("/holdfast.v1.Cluster/Join", Access::Local),
+    rule("/holdfast.v1.Cluster/Status", Access::Member),
+    rule("/holdfast.v1.Cluster/AcceptTime", Access::Admin),
+    rule("/holdfast.v1.Cluster/PlanReplacement", Access::Admin),
+    rule("/holdfast.v1.Cluster/ReassignReplicas", Access::Admin),
+    rule("/holdfast.v1.Cluster/Announce", Access::Node),
+    rule("/holdfast.v1.Namespace/OpenSession", Access::Member),
+    rule("/holdfast.v1.Namespace/CloseSession", Access::Member),
+    rule("/holdfast.v1.Namespace/RaiseBlockMark", Access::Member),
+    rule("/holdfast.v1.Namespace/Execute", Access::Member),
+    rule("/holdfast.v1.Namespace/Lookup", Access::Member),
+    rule("/holdfast.v1.Namespace/Describe", Access::Member),
+    rule("/holdfast.v1.Namespace/ReadDirectory", Access::Member),
+    rule("/holdfast.v1.Namespace/ReadRuns", Access::Member),
+    rule("/holdfast.v1.Namespace/SeekFile", Access::Member),
+    rule("/holdfast.v1.Namespace/TestLock", Access::Member),
+    rule("/holdfast.v1.Namespace/ListLocks", Access::Member),
+    rule("/holdfast.v1.Namespace/ListLinks", Access::Member),
+    rule("/holdfast.v1.Namespace/StatFs", Access::Member),
+    rule("/holdfast.v1.Namespace/PlacementGroups", Access::Member),
+    rule("/holdfast.v1.Blocks/Replicate", Access::Member),
+    rule("/holdfast.v1.Blocks/Fetch", Access::Member),
+    rule("/holdfast.v1.Blocks/Put", Access::Node),
+    rule("/holdfast.v1.Blocks/Get", Access::Node),
+    rule("/holdfast.v1.Snapshots/Create", Access::Admin),
+    rule("/holdfast.v1.Snapshots/List", Access::Admin),
+    rule("/holdfast.v1.Snapshots/Delete", Access::Admin),
+    rule("/holdfast.v1.Sites/Add", Access::Admin),
+    rule("/holdfast.v1.Sites/Update", Access::Admin),
+    rule("/holdfast.v1.Sites/List", Access::Admin),
+    rule("/holdfast.v1.Sites/Remove", Access::Admin),
+    rule("/holdfast.v1.Sites/Test", Access::Member),
+    rule("/holdfast.v1.Sites/ReadKeyObjects", Access::Admin),
+    rule("/holdfast.v1.Sites/KitExported", Access::Admin),
+    rule("/holdfast.v1.Policies/Create", Access::Admin),
+    rule("/holdfast.v1.Policies/Update", Access::Admin),
+    rule("/holdfast.v1.Policies/List", Access::Admin),
+    rule("/holdfast.v1.Policies/Delete", Access::Admin),
+    rule("/holdfast.v1.Schedules/Create", Access::Admin),
+    rule("/holdfast.v1.Schedules/Update", Access::Admin),
+    rule("/holdfast.v1.Schedules/List", Access::Admin),
+    rule("/holdfast.v1.Schedules/Delete", Access::Admin),
+    rule("/holdfast.v1.Schedules/Status", Access::Admin),
+    rule("/holdfast.v1.Quotas/Set", Access::Admin),
+    rule("/holdfast.v1.Quotas/Show", Access::Admin),
+    rule("/holdfast.v1.Quotas/List", Access::Admin),
+    rule("/holdfast.v1.Quotas/Remove", Access::Admin),
+    rule("/holdfast.v1.Backups/Run", Access::Admin),
+    rule("/holdfast.v1.Backups/Watch", Access::Admin),
+    rule("/holdfast.v1.Backups/List", Access::Admin),
+    rule("/holdfast.v1.Backups/Cancel", Access::Admin),
+    rule("/holdfast.v1.Audit/List", Access::Admin),
+    rule("/holdfast.v1.Raft/Exchange", Access::Node),
+    rule("/holdfast.v1.Work/Pull", Access::Node),
+    rule("/holdfast.v1.Work/Report", Access::Node),
+    rule("/holdfast.v1.Work/Reserve", Access::Node),
+    rule("/holdfast.v1.Keys/Install", Access::Node),
+    rule("/holdfast.v1.Keys/Fetch", Access::Node),
+    rule("/holdfast.v1.Keys/List", Access::Node),
+];
+
+/// The access rules, indexed by method.
+#[derive(Clone, Debug)]
+pub struct RolePolicy {
+    rules: HashMap<&'static str, Access>,
+}
+
+impl RolePolicy {
+    /// Returns the policy for the Holdfast API.
+    #[must_use]
+    pub fn of_protocol() -> Self {
+        Self { rules: RULES.iter().map(|rule| (rule.method, rule.access)).collect() }
+    }
+
+    /// Returns all rules in table order.
+    pub fn rules() -> impl Iterator<Item = &'static Rule> {
+        RULES.iter()
+    }
+
+    /// Returns whether `caller` may call `method`. Unknown methods are denied.
+    #[must_use]
+    pub fn allows(&self, method: &str, caller: &Caller) -> bool {
+        self.rules.get(method).is_some_and(|access| access.admits(caller))
+    }
+}
+
+impl Access {
+    /// Returns whether this access level includes `caller`.
+    #[must_use]
+    pub const fn admits(self, caller: &Caller) -> bool {
+        match self {
+            Self::Anyone => true,
+            Self::Local => matches!(caller, Caller::Local { .. }),
+            Self::Admin => matches!(caller, Caller::Local { .. } | Caller::Admin { .. }),
+            Self::Node => matches!(caller, Caller::Node { .. }),
+            Self::Member => !matches!(caller, Caller::Anonymous),
+        }
+    }
+}

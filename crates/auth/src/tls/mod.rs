@@ -1,0 +1,240 @@
+//! The TLS acceptor: performs handshakes and routes connections by whether the client authenticated.
+//!
+//! A client with a certificate from the cluster's CA may stay connected indefinitely. Handshakes and unauthenticated
+//! connections (joining nodes, or attackers) are limited in number and duration, so that they cannot exhaust memory,
+//! file descriptors or tasks. A connection over either limit is closed immediately, since queueing it would hold the
+//! same resources.
+
+mod peer_certificate;
+
+use std::io;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use futures::FutureExt as _;
+use futures::future::BoxFuture;
+use runtime::{Clock, OnError, Tasks};
+use rustls::pki_types::pem::PemObject as _;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use rustls::server::WebPkiClientVerifier;
+use rustls::{RootCertStore, ServerConfig};
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
+use tokio_rustls::TlsAcceptor;
+use tokio_rustls::server::TlsStream;
+use tonic::transport::server::Connected;
+
+pub use self::peer_certificate::PeerCertificate;
+use crate::{AuthorityCertificate, Credentials, PkiError};
+
+/// The ALPN identifier of HTTP/2 (RFC 9113, section 3.2).
+const ALPN_HTTP2: &[u8] = b"h2";
+/// Delay after a failed `accept`, which usually means that file descriptors are exhausted.
+const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
+
+/// Limits on unauthenticated connections.
+#[derive(Clone, Copy, Debug)]
+pub struct AcceptorLimits {
+    /// Maximum concurrent handshakes.
+    pub handshakes_max: usize,
+    /// Maximum duration of a handshake.
+    pub handshake_timeout: Duration,
+    /// Maximum concurrent connections without a client certificate.
+    pub unauthenticated_max: usize,
+    /// Maximum lifetime of such a connection.
+    pub unauthenticated_timeout: Duration,
+}
+
+/// Destinations for established connections.
+#[derive(Clone)]
+pub struct ConnectionQueues {
+    /// Connections with a certificate from the cluster's CA.
+    pub authenticated: mpsc::Sender<TlsConnection>,
+    /// Connections without a client certificate.
+    pub unauthenticated: mpsc::Sender<TlsConnection>,
+}
+
+/// Accepts TLS connections on one port.
+pub struct Acceptor {
+    tls: TlsAcceptor,
+    limits: AcceptorLimits,
+    clock: Clock,
+    handshakes: Arc<Semaphore>,
+    unauthenticated: Arc<Semaphore>,
+}
+
+impl Acceptor {
+    /// Creates an acceptor that presents `credentials` and trusts client certificates issued by `authority`.
+    ///
+    /// # Errors
+    /// The credentials or the CA certificate are invalid.
+    pub fn new(
+        credentials: &Credentials,
+        authority: &AuthorityCertificate,
+        limits: AcceptorLimits,
+        clock: Clock,
+    ) -> Result<Self, PkiError> {
+        let tls = TlsAcceptor::from(Arc::new(server_config(credentials, authority)?));
+        let semaphore = |count| Arc::new(Semaphore::new(count));
+        let (handshakes, unauthenticated) = (semaphore(limits.handshakes_max), semaphore(limits.unauthenticated_max));
+        Ok(Self { tls, limits, clock, handshakes, unauthenticated })
+    }
+
+    /// Accepts connections until `tasks` shuts down.
+    pub async fn run(self: Arc<Self>, listener: TcpListener, tasks: Tasks, queues: ConnectionQueues) {
+        let shutdown = tasks.shutdown();
+        while let Some(accepted) = shutdown.unless_cancelled(listener.accept()).await {
+            match (accepted, Arc::clone(&self.handshakes).try_acquire_owned()) {
+                (Ok((stream, _)), Ok(permit)) => {
+                    let (this, queues, shutdown) = (Arc::clone(&self), queues.clone(), shutdown.clone());
+                    tasks.spawn("handshake", OnError::Log, async move {
+                        shutdown.unless_cancelled(this.establish(stream, permit, &queues)).await;
+                    });
+                }
+                (Ok((_, peer)), Err(_)) => tracing::debug!(%peer, "connection closed: too many concurrent handshakes"),
+                (Err(error), _) => {
+                    tracing::warn!(%error, "cannot accept connection");
+                    self.clock.sleep(ACCEPT_RETRY_DELAY).await;
+                }
+            }
+        }
+    }
+
+    async fn establish(&self, stream: TcpStream, _permit: OwnedSemaphorePermit, queues: &ConnectionQueues) {
+        let peer = stream.peer_addr().ok();
+        match self.handshake(stream).await {
+            Ok(stream) if is_authenticated(&stream) => {
+                // Sending fails only during shutdown.
+                let _stopping = queues.authenticated.send(TlsConnection { stream, lease: None }).await;
+            }
+            Ok(stream) => match self.lease() {
+                Some(lease) => {
+                    let _stopping = queues.unauthenticated.send(TlsConnection { stream, lease: Some(lease) }).await;
+                }
+                None => tracing::debug!(?peer, "connection closed: too many unauthenticated peers"),
+            },
+            Err(error) => tracing::debug!(?peer, %error, "TLS handshake failed"),
+        }
+    }
+
+    async fn handshake(&self, stream: TcpStream) -> io::Result<TlsStream<TcpStream>> {
+        stream.set_nodelay(true)?;
+        let timed_out = |_| io::Error::from(io::ErrorKind::TimedOut);
+        self.clock.timeout(self.limits.handshake_timeout, self.tls.accept(stream)).await.map_err(timed_out)?
+    }
+
+    /// Reserves an unauthenticated connection slot, if one is free.
+    fn lease(&self) -> Option<Lease> {
+        let permit = Arc::clone(&self.unauthenticated).try_acquire_owned().ok()?;
+        let (clock, unauthenticated_timeout) = (self.clock.clone(), self.limits.unauthenticated_timeout);
+        Some(Lease { expiry: Some(async move { clock.sleep(unauthenticated_timeout).await }.boxed()), _permit: permit })
+    }
+}
+
+fn is_authenticated(stream: &TlsStream<TcpStream>) -> bool {
+    stream.get_ref().1.peer_certificates().is_some_and(|chain| !chain.is_empty())
+}
+
+fn server_config(credentials: &Credentials, authority: &AuthorityCertificate) -> Result<ServerConfig, PkiError> {
+    let unusable = |reason: String| PkiError::Malformed { what: "the node's TLS identity", reason };
+    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let mut roots = RootCertStore::empty();
+    roots.add(authority.der().clone()).map_err(|error| unusable(error.to_string()))?;
+    let verifier = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), Arc::clone(&provider))
+        .allow_unauthenticated()
+        .build()
+        .map_err(|error| unusable(error.to_string()))?;
+    let chain = CertificateDer::pem_slice_iter(credentials.chain_pem.as_bytes()).collect::<Result<_, _>>();
+    let chain = chain.map_err(|error| unusable(error.to_string()))?;
+    let key = PrivateKeyDer::from_pem_slice(credentials.key_pem.expose().as_bytes());
+    let key = key.map_err(|error| unusable(error.to_string()))?;
+    let mut config = ServerConfig::builder_with_provider(provider)
+        .with_safe_default_protocol_versions()
+        .map(|builder| builder.with_client_cert_verifier(verifier))
+        .and_then(|builder| builder.with_single_cert(chain, key))
+        .map_err(|error| unusable(error.to_string()))?;
+    config.alpn_protocols.push(ALPN_HTTP2.to_vec());
+    Ok(config)
+}
+
+/// An established TLS connection.
+pub struct TlsConnection {
+    stream: TlsStream<TcpStream>,
+    /// Set for unauthenticated connections.
+    lease: Option<Lease>,
+}
+
+/// A time-limited slot for an unauthenticated connection.
+struct Lease {
+    /// `None` once expired.
+    expiry: Option<BoxFuture<'static, ()>>,
+    _permit: OwnedSemaphorePermit,
+}
+
+impl TlsConnection {
+    /// Fails if the lease has expired; otherwise registers the task to be woken at expiry.
+    fn check_lease(&mut self, context: &mut Context<'_>) -> io::Result<()> {
+        let Some(lease) = &mut self.lease else { return Ok(()) };
+        let is_expired = lease.expiry.as_mut().is_none_or(|expiry| expiry.poll_unpin(context).is_ready());
+        if !is_expired {
+            return Ok(());
+        }
+        lease.expiry = None;
+        Err(io::Error::new(io::ErrorKind::TimedOut, "unauthenticated connection timed out"))
+    }
+}
+
+impl AsyncRead for TlsConnection {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        self.check_lease(context)?;
+        Pin::new(&mut self.stream).poll_read(context, buffer)
+    }
+}
+
+impl AsyncWrite for TlsConnection {
+    fn poll_write(mut self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+        self.check_lease(context)?;
+        Pin::new(&mut self.stream).poll_write(context, bytes)
+    }
+
+    fn poll_write_vectored(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        slices: &[io::IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        self.check_lease(context)?;
+        Pin::new(&mut self.stream).poll_write_vectored(context, slices)
+    }
+
+    fn is_write_vectored(&self) -> bool {
+        self.stream.is_write_vectored()
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        self.check_lease(context)?;
+        Pin::new(&mut self.stream).poll_flush(context)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        self.check_lease(context)?;
+        Pin::new(&mut self.stream).poll_shutdown(context)
+    }
+}
+
+impl Connected for TlsConnection {
+    type ConnectInfo = PeerCertificate;
+
+    fn connect_info(&self) -> PeerCertificate {
+        PeerCertificate::new(self.stream.get_ref().1.peer_certificates())
+    }
+}
+
+#[cfg(test)]
+mod tests;

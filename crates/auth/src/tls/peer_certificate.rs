@@ -1,0 +1,65 @@
+//! The client certificate of a connection.
+
+use std::sync::{Arc, OnceLock};
+
+use rustls::pki_types::CertificateDer;
+use types::ClusterId;
+
+use crate::Principal;
+
+/// A connection's client certificate, if any. Clones share a cache, so it is parsed once per connection.
+#[derive(Clone, Debug, Default)]
+pub struct PeerCertificate {
+    certificate: Option<Arc<Certificate>>,
+}
+
+#[derive(Debug)]
+struct Certificate {
+    der: CertificateDer<'static>,
+    principal: OnceLock<Result<Principal, String>>,
+}
+
+impl PeerCertificate {
+    /// Takes the leaf of the chain that the client presented.
+    #[must_use]
+    pub fn new(chain: Option<&[CertificateDer<'_>]>) -> Self {
+        let leaf = chain.and_then(<[_]>::first).map(|der| der.clone().into_owned());
+        Self { certificate: leaf.map(|der| Arc::new(Certificate { der, principal: OnceLock::new() })) }
+    }
+
+    /// Returns the certificate's principal in `cluster` or the reason it is invalid, or `None` if there is no
+    /// certificate.
+    pub(crate) fn principal(&self, cluster: ClusterId) -> Option<Result<&Principal, &str>> {
+        let Certificate { der, principal } = &**self.certificate.as_ref()?;
+        let read = || Principal::of_certificate(der, cluster).map_err(|error| error.to_string());
+        Some(principal.get_or_init(read).as_ref().map_err(String::as_str))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use types::Timestamp;
+
+    use super::*;
+    use crate::{Authority, Role};
+
+    const CLUSTER: ClusterId = ClusterId(uuid::Uuid::from_u128(1));
+
+    #[test]
+    fn certificate_is_parsed_once_per_connection() {
+        let authority = Authority::create(CLUSTER, Timestamp::default()).unwrap();
+        let admin = authority.issue_admin("ada", [2; 16], Timestamp::default()).unwrap();
+        let connection = PeerCertificate::new(Some(&[admin.certificate().unwrap()]));
+        let read = |call: &PeerCertificate| std::ptr::from_ref(call.principal(CLUSTER).unwrap().unwrap());
+        let (one, other) = (connection.clone(), connection.clone());
+        assert_eq!(one.principal(CLUSTER).unwrap().unwrap().role, Role::Admin("ada".to_owned()));
+        assert_eq!(read(&one), read(&other));
+    }
+
+    #[test]
+    fn handles_missing_and_malformed_certificates() {
+        assert!(PeerCertificate::new(None).principal(CLUSTER).is_none());
+        let malformed = PeerCertificate::new(Some(&[CertificateDer::from(vec![1, 2, 3])]));
+        assert!(malformed.principal(CLUSTER).unwrap().is_err());
+    }
+}

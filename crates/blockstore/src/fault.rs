@@ -1,0 +1,25 @@
+//! Shared fault state of a volume component.
+
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+
+/// Records the first fault until it is cleared. Clones share state.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct FaultLatch {
+    reason: Arc<Mutex<Option<String>>>,
+}
+
+impl FaultLatch {
+    pub(crate) fn reason(&self) -> Option<String> {
+        self.reason.lock().clone()
+    }
+
+    pub(crate) fn set(&self, reason: &str) {
+        self.reason.lock().get_or_insert_with(|| reason.to_owned());
+    }
+
+    pub(crate) fn clear(&self) {
+        *self.reason.lock() = None;
+    }
+}

@@ -1,0 +1,125 @@
+//! The volume identity file (rule P6: volumes are identified by UUID, not by path).
+//!
+//! It is written once, before the first segment. A directory that has segments but no identity file has lost the file
+//! or was assembled by hand, so it is rejected instead of being assigned a new UUID.
+
+use std::path::Path;
+
+use runtime::{FileError, Files, Seed};
+use types::VolumeId;
+
+use crate::BlockStoreError;
+use crate::error::FoundVolume;
+use crate::format::envelope::FileType;
+
+pub(crate) const VERSION: u8 = 1;
+const FILE_TYPE: FileType = FileType { magic: *b"HFVO", version: VERSION };
+const FILE_MODE: u32 = 0o600;
+const FILE_NAME: &str = "volume";
+
+/// Constraints on the volume in a directory.
+pub(crate) struct Expectation {
+    pub(crate) expected: Option<VolumeId>,
+    pub(crate) has_segments: HasSegments,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum HasSegments {
+    Yes,
+    No,
+}
+
+pub(crate) fn exists(files: &Files, dir: &Path) -> Result<bool, FileError> {
+    files.exists(&dir.join(FILE_NAME))
+}
+
+/// Returns the ID of the volume in `dir`, creating an identity if the directory is new and none is expected.
+pub(crate) fn identify(
+    files: &Files,
+    dir: &Path,
+    wanted: &Expectation,
+    seed: &Seed,
+) -> Result<VolumeId, BlockStoreError> {
+    let path = dir.join(FILE_NAME);
+    let found = if files.exists(&path)? { Some(read(files, &path)?) } else { None };
+    let other = |expected, found| BlockStoreError::VolumeMismatch { dir: dir.to_owned(), expected, found };
+    match (found, wanted.expected) {
+        (Some(found), Some(expected)) if found != expected => Err(other(expected, FoundVolume::Volume(found))),
+        (Some(found), _) => Ok(found),
+        (None, _) if wanted.has_segments == HasSegments::Yes => {
+            Err(BlockStoreError::NoIdentity { dir: dir.to_owned() })
+        }
+        (None, Some(expected)) => Err(other(expected, FoundVolume::Nothing)),
+        (None, None) => write(files, &path, VolumeId(seed.uuid())),
+    }
+}
+
+fn write(files: &Files, path: &Path, volume: VolumeId) -> Result<VolumeId, BlockStoreError> {
+    files.write_atomic(path, &encode(volume), FILE_MODE)?;
+    Ok(volume)
+}
+
+pub(crate) fn encode(volume: VolumeId) -> Vec<u8> {
+    FILE_TYPE.encode([0; 3], volume, &[])
+}
+
+fn read(files: &Files, path: &Path) -> Result<VolumeId, BlockStoreError> {
+    let bytes = files.read_for_good(path)?;
+    parse(&bytes).map_err(|reason| BlockStoreError::BadIdentity { path: path.to_owned(), reason })
+}
+
+pub(crate) fn parse(bytes: &[u8]) -> Result<VolumeId, &'static str> {
+    let opened = FILE_TYPE.decode(bytes)?;
+    if opened.body.0.is_empty() { Ok(opened.volume) } else { Err("unexpected trailing bytes") }
+}
+
+#[cfg(test)]
+mod tests {
+    use uuid::Uuid;
+
+    use super::*;
+    use crate::format::envelope::tests::assert_detects_corruption;
+
+    fn identify_dir(
+        dir: &Path,
+        expected: Option<VolumeId>,
+        has_segments: HasSegments,
+    ) -> Result<VolumeId, BlockStoreError> {
+        identify(&Files::real(), dir, &Expectation { expected, has_segments }, &Seed::from_os())
+    }
+
+    #[test]
+    fn identity_is_stable() {
+        let dir = tempfile::tempdir().unwrap();
+        let created = identify_dir(dir.path(), None, HasSegments::No).unwrap();
+        assert_eq!(identify_dir(dir.path(), Some(created), HasSegments::Yes).unwrap(), created);
+    }
+
+    #[test]
+    fn rejects_unexpected_or_missing_volume() {
+        let dir = tempfile::tempdir().unwrap();
+        let expected = Some(VolumeId(Uuid::from_u128(7)));
+        let nothing = identify_dir(dir.path(), expected, HasSegments::No);
+        assert!(matches!(nothing, Err(BlockStoreError::VolumeMismatch { found: FoundVolume::Nothing, .. })));
+        let created = identify_dir(dir.path(), None, HasSegments::No).unwrap();
+        let other = identify_dir(dir.path(), expected, HasSegments::No);
+        assert!(
+            matches!(other, Err(BlockStoreError::VolumeMismatch { found, .. }) if found == FoundVolume::Volume(created))
+        );
+    }
+
+    #[test]
+    fn rejects_segments_without_identity() {
+        let dir = tempfile::tempdir().unwrap();
+        let refused = identify_dir(dir.path(), None, HasSegments::Yes);
+        assert!(matches!(refused, Err(BlockStoreError::NoIdentity { .. })));
+    }
+
+    #[test]
+    fn detects_bit_flips_and_truncation() {
+        let dir = tempfile::tempdir().unwrap();
+        identify_dir(dir.path(), None, HasSegments::No).unwrap();
+        let good = Files::real().read(&dir.path().join("volume")).unwrap();
+        assert_detects_corruption(&good, |bytes| parse(bytes).ok());
+    }
+}

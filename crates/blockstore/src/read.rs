@@ -1,0 +1,288 @@
+//! The read path: looks up blocks, reads them and verifies their checksums.
+//!
+//! A block can be removed or relocated, and its payload punched out, between the index lookup and the read. A failed
+//! check therefore counts as damage only if the row is unchanged afterwards; otherwise the read is retried. An I/O
+//! error is not damage: the record becomes suspect, and the caller tries another replica.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use block::{BlockError, FrameTable};
+use bytes::Bytes;
+use runtime::FileError;
+use tokio::sync::mpsc;
+use types::{BlockId, BlockRange, ErrorKind, PgId};
+
+use crate::format::record::{RECORD_HEADER_LENGTH, RecordHeader, RecordKind};
+use crate::index::{Index, Row, RowState};
+use crate::segments::{Segment, SegmentFiles, SuspectRecords};
+use crate::writer::Command;
+use crate::{BlockStoreError, Damage};
+
+/// How thoroughly a block is verified.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ScrubDepth {
+    /// Verifies record and frame CRC-32s, which detects media corruption.
+    Checksums,
+    /// Also decompresses the block and verifies its digest, which detects software errors.
+    Digests,
+}
+
+#[derive(Clone, Debug)]
+pub(crate) struct Reader {
+    pub(crate) index: Arc<Index>,
+    pub(crate) segments: Arc<SegmentFiles>,
+    pub(crate) suspects: Arc<SuspectRecords>,
+    /// Completed record reads, successful or not.
+    pub(crate) completed_reads: Arc<AtomicU64>,
+    /// For quarantine updates, since only the writer modifies the index.
+    pub(crate) writer: mpsc::Sender<Command>,
+}
+
+impl Reader {
+    /// Reads a block's stored bytes and verifies the record's CRC-32.
+    pub(crate) fn payload(&self, id: BlockId) -> Result<Option<(Row, Bytes)>, BlockStoreError> {
+        let found = self.read_with_retry(id, |segment, row| read_payload(segment, id, row))?;
+        if let Some((row, _)) = &found {
+            self.suspects.remove(row);
+        }
+        Ok(found)
+    }
+
+    /// Returns whether the block is live and readable. Rereads a suspect record.
+    pub(crate) fn contains(&self, id: BlockId) -> Result<bool, BlockStoreError> {
+        let Some(row) = self.index.row(id)?.filter(Row::is_live) else { return Ok(false) };
+        if !self.suspects.contains(&row) {
+            return Ok(true);
+        }
+        match self.payload(id) {
+            Ok(found) => Ok(found.is_some()),
+            Err(BlockStoreError::Unreadable { .. } | BlockStoreError::Damaged { .. }) => Ok(false),
+            Err(BlockStoreError::Quarantined { .. }) => Ok(false),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Returns whether the block is live and not suspect, without reading it.
+    pub(crate) fn is_available(&self, id: BlockId) -> Result<bool, BlockStoreError> {
+        Ok(self.index.row(id)?.is_some_and(|row| row.is_live() && !self.suspects.contains(&row)))
+    }
+
+    /// Lists up to `limit` live, non-suspect blocks of a placement group after `after`.
+    pub(crate) fn ids(&self, pg: PgId, after: Option<BlockId>, limit: usize) -> Result<Vec<BlockId>, BlockStoreError> {
+        let (mut ids, mut after) = (Vec::new(), after);
+        while ids.len() < limit {
+            let page = self.index.ids(pg, after, limit - ids.len())?;
+            let Some(last) = page.last() else { break };
+            after = Some(*last);
+            for id in page {
+                if !self.is_suspect(id)? {
+                    ids.push(id);
+                }
+            }
+        }
+        Ok(ids)
+    }
+
+    fn is_suspect(&self, id: BlockId) -> Result<bool, BlockStoreError> {
+        if self.suspects.is_empty() {
+            return Ok(false);
+        }
+        Ok(self.index.row(id)?.is_some_and(|row| self.suspects.contains(&row)))
+    }
+
+    /// Reads only the frames that cover `range`, and verifies their CRC-32s.
+    pub(crate) fn excerpt(&self, id: BlockId, range: BlockRange) -> Result<Option<(Row, Bytes)>, BlockStoreError> {
+        self.read_with_retry(id, |segment, row| excerpt(segment, id, row, range))
+    }
+
+    /// Runs `read`, retrying if the block was concurrently relocated or removed.
+    fn read_with_retry<T>(
+        &self,
+        id: BlockId,
+        read: impl Fn(&Segment, &Row) -> Result<T, ReadFailure>,
+    ) -> Result<Option<(Row, T)>, BlockStoreError> {
+        while let Some(row) = self.index.row(id)? {
+            let result = self.read_row(id, &row, &read);
+            self.completed_reads.fetch_add(1, Ordering::Relaxed);
+            match result {
+                Ok(value) => return Ok(Some((row, value))),
+                Err(ReadFailure::InvalidRange(source)) => return Err(BlockStoreError::Range { id, source }),
+                Err(failure) if self.index.row(id)? == Some(row) => return Err(self.failed(id, row, failure)),
+                Err(_) => {}
+            }
+        }
+        Ok(None)
+    }
+
+    /// Reads a record. A quarantined one is first verified in full and released if intact, since the earlier corruption
+    /// may have happened in transit.
+    fn read_row<T>(
+        &self,
+        id: BlockId,
+        row: &Row,
+        read: impl Fn(&Segment, &Row) -> Result<T, ReadFailure>,
+    ) -> Result<T, ReadFailure> {
+        let segment = self.segments.get(row.segment)?;
+        if !row.is_live() {
+            verify(row, &read_payload(&segment, id, row)?, ScrubDepth::Digests)?;
+            tracing::info!(block = %id, segment = row.segment.0, offset = row.offset, "released block from quarantine: digest verified");
+            self.set_state(id, *row, RowState::Live);
+        }
+        read(&segment, row)
+    }
+
+    pub(crate) fn failed(&self, id: BlockId, row: Row, failure: ReadFailure) -> BlockStoreError {
+        match failure {
+            ReadFailure::Damage(_) if !row.is_live() => BlockStoreError::Quarantined { id },
+            ReadFailure::Damage(damage) => self.damaged(id, row, damage),
+            ReadFailure::Io(source) => {
+                self.mark_record_suspect(id, &row);
+                BlockStoreError::Unreadable { id, source }
+            }
+            ReadFailure::InvalidRange(source) => BlockStoreError::Range { id, source },
+        }
+    }
+
+    /// Marks a block whose read timed out as suspect, and returns whether it is now marked.
+    pub(crate) fn mark_suspect(&self, id: BlockId) -> Result<bool, BlockStoreError> {
+        let Some(row) = self.index.row(id)? else { return Ok(false) };
+        self.mark_record_suspect(id, &row);
+        Ok(self.suspects.contains(&row))
+    }
+
+    fn mark_record_suspect(&self, id: BlockId, row: &Row) {
+        self.suspects.insert(id, row);
+        // A concurrent overwrite or removal may have cleared the mark before it was set.
+        if self.index.row(id).is_ok_and(|now| now != Some(*row)) {
+            self.suspects.remove(row);
+        }
+    }
+
+    /// Asks the writer to quarantine the block, and returns the error.
+    pub(crate) fn damaged(&self, id: BlockId, row: Row, source: Damage) -> BlockStoreError {
+        tracing::error!(block = %id, segment = row.segment.0, offset = row.offset, error = %source, "block is damaged");
+        self.set_state(id, row, RowState::Quarantined);
+        BlockStoreError::Damaged { id, segment: row.segment.0, offset: row.offset, source }
+    }
+
+    fn set_state(&self, id: BlockId, row: Row, state: RowState) {
+        // If the queue is full, the next read or scrub repeats the request.
+        let _ = self.writer.try_send(Command::SetState { id, row, state });
+    }
+}
+
+/// Why reading a record failed.
+#[derive(Debug)]
+pub(crate) enum ReadFailure {
+    /// Verification failed.
+    Damage(Damage),
+    /// An I/O error, which says nothing about the stored bytes.
+    Io(FileError),
+    /// The requested range is outside the block.
+    InvalidRange(BlockError),
+}
+
+impl From<FileError> for ReadFailure {
+    fn from(error: FileError) -> Self {
+        if error.is_not_found() || error.is_too_short() {
+            Self::Damage(Damage::Missing(error))
+        } else {
+            Self::Io(error)
+        }
+    }
+}
+
+impl From<Damage> for ReadFailure {
+    fn from(damage: Damage) -> Self {
+        Self::Damage(damage)
+    }
+}
+
+impl From<BlockError> for ReadFailure {
+    fn from(error: BlockError) -> Self {
+        Self::Damage(error.into())
+    }
+}
+
+/// Verifies a block's stored bytes.
+pub(crate) fn verify(row: &Row, stored: &[u8], depth: ScrubDepth) -> Result<(), Damage> {
+    match depth {
+        ScrubDepth::Checksums => block::check(stored)?,
+        ScrubDepth::Digests => drop(block::decode(stored, &row.digest)?),
+    }
+    Ok(())
+}
+
+/// Reads a record's payload and verifies its CRC-32.
+pub(crate) fn read_payload(segment: &Segment, id: BlockId, row: &Row) -> Result<Bytes, ReadFailure> {
+    let (header, payload) = read_prefix(segment, id, row, row.payload_length as usize)?;
+    let (expected, found) = (header.payload_crc, crc32fast::hash(&payload));
+    if expected == found { Ok(payload) } else { Err(Damage::Payload { expected, found }.into()) }
+}
+
+fn excerpt(segment: &Segment, id: BlockId, row: &Row, range: BlockRange) -> Result<Bytes, ReadFailure> {
+    let BlockRange { offset, length } = range;
+    let head_length = FrameTable::head_length(row.plain_length).min(row.payload_length as usize);
+    let (_, head) = read_prefix(segment, id, row, head_length)?;
+    let table = FrameTable::parse(&head)?;
+    let stored = table.stored_range(offset, length).map_err(|error| match error.kind() {
+        ErrorKind::InvalidRequest => ReadFailure::InvalidRange(error),
+        _ => error.into(),
+    })?;
+    let begin = row.offset + (RECORD_HEADER_LENGTH + stored.start) as u64;
+    let excerpt = [head.as_ref(), &segment.file.read_exact_at(begin, stored.len())?].concat();
+    block::check_excerpt(&excerpt, offset, length)?;
+    Ok(excerpt.into())
+}
+
+/// Reads a record's header and the first `length` bytes of its payload.
+fn read_prefix(segment: &Segment, id: BlockId, row: &Row, length: usize) -> Result<(RecordHeader, Bytes), ReadFailure> {
+    let record = Bytes::from(segment.file.read_exact_at(row.offset, RECORD_HEADER_LENGTH + length)?);
+    let header = RecordHeader::parse(&record, segment.location(row.offset)).ok_or(Damage::Header)?;
+    if header.id != id || header.kind != RecordKind::Block {
+        return Err(Damage::OtherBlock { found: header.id }.into());
+    }
+    if header.payload_length != row.payload_length {
+        return Err(Damage::Header.into());
+    }
+    Ok((header, record.slice(RECORD_HEADER_LENGTH..)))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::path::Path;
+
+    use runtime::{Files, Metrics, Seed};
+    use types::SessionId;
+
+    use super::*;
+    use crate::{BlockStore, BlockStoreMetrics, Context, NewBlock, Options};
+
+    #[tokio::test]
+    async fn removed_record_does_not_become_suspect() {
+        let dir = tempfile::tempdir().unwrap();
+        let metrics = BlockStoreMetrics::new(&Metrics::new());
+        let context = Context { files: Files::real(), tasks: testkit::tasks(), seed: Seed::from_os(), metrics };
+        let options = Options { reserve_bytes: 0, ..Options::new(dir.path()) };
+        let store = BlockStore::open(options, context).await.unwrap();
+        let id = BlockId { session: SessionId(1), sequence: 1 };
+        let encoded = block::encode(&[7; 1000]).unwrap();
+        let new = NewBlock { id, pg: PgId(1), digest: encoded.digest, stored: encoded.stored };
+        store.put(vec![new]).await.unwrap();
+        let row = store.read(move |reader| reader.index.row(id)).await.unwrap().unwrap();
+        let fail = || {
+            store.read(move |reader| {
+                let error = Files::real().read(Path::new("/no/such/file")).unwrap_err();
+                Ok(reader.failed(id, row, ReadFailure::Io(error)))
+            })
+        };
+
+        fail().await.unwrap();
+        assert_eq!(store.suspect_blocks(None, 2), [id]);
+        store.remove(vec![id]).await.unwrap();
+        fail().await.unwrap();
+        assert_eq!(store.suspect_blocks(None, 2), []);
+        store.close().await;
+    }
+}

@@ -1,0 +1,121 @@
+//! Persistent scrub progress.
+//!
+//! It has its own file because the index rolls back in a crash and is rebuilt after corruption, which is when a timely
+//! scrub matters most. Losing the file only restarts the pass.
+
+use std::path::PathBuf;
+
+use runtime::Files;
+use types::{BlockId, VolumeId};
+
+use crate::BlockStoreError;
+use crate::format::envelope::{Envelope, FileType};
+use crate::store::BlockStore;
+
+pub(crate) const VERSION: u8 = 1;
+const FILE_TYPE: FileType = FileType { magic: *b"HFSC", version: VERSION };
+const FILE_MODE: u32 = 0o600;
+
+/// Progress of a scrub pass. Times are Unix seconds.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct ScrubProgress {
+    /// The last block checked, or `None` at the start of the pass.
+    pub after: Option<BlockId>,
+    /// Stored bytes read in this pass.
+    pub bytes: u64,
+    /// When the pass started, or is scheduled to start.
+    pub started_seconds: i64,
+    /// When the last full pass completed.
+    pub completed_seconds: Option<i64>,
+}
+
+impl BlockStore {
+    /// Loads the saved scrub progress. Returns `None` if it is missing or corrupt.
+    ///
+    /// # Errors
+    /// The file cannot be read.
+    pub async fn scrub_progress(&self) -> Result<Option<ScrubProgress>, BlockStoreError> {
+        let (files, path, volume) = self.progress_file();
+        let read = self.read(move |_| match files.read(&path) {
+            Ok(bytes) => {
+                let progress = ScrubProgress::parse(&bytes, volume);
+                if progress.is_none() {
+                    tracing::warn!(path = %path.display(), "scrub progress file is corrupt; restarting the pass");
+                }
+                Ok(progress)
+            }
+            Err(error) if error.is_not_found() => Ok(None),
+            Err(error) => Err(error.into()),
+        });
+        let progress = read.await?;
+        self.update_completed_metric(progress);
+        Ok(progress)
+    }
+
+    /// Durably saves the scrub progress.
+    ///
+    /// # Errors
+    /// The file cannot be written.
+    pub async fn save_scrub_progress(&self, progress: ScrubProgress) -> Result<(), BlockStoreError> {
+        let (files, path, volume) = self.progress_file();
+        self.read(move |_| Ok(files.write_atomic(&path, &progress.to_bytes(volume), FILE_MODE)?)).await?;
+        self.update_completed_metric(Some(progress));
+        Ok(())
+    }
+
+    fn progress_file(&self) -> (Files, PathBuf, VolumeId) {
+        let (files, dir) = self.files_and_dir();
+        (files, dir.join("scrub"), self.volume())
+    }
+
+    fn update_completed_metric(&self, progress: Option<ScrubProgress>) {
+        if let Some(seconds) = progress.and_then(|progress| progress.completed_seconds) {
+            self.metrics().scrub_completed.set(seconds);
+        }
+    }
+}
+
+impl ScrubProgress {
+    pub(crate) fn to_bytes(self, volume: VolumeId) -> Vec<u8> {
+        let flags = [self.after.is_some(), self.completed_seconds.is_some(), false].map(u8::from);
+        let body = [
+            &self.after.map_or([0; 16], BlockId::to_bytes)[..],
+            &self.bytes.to_le_bytes(),
+            &self.started_seconds.to_le_bytes(),
+            &self.completed_seconds.unwrap_or_default().to_le_bytes(),
+        ];
+        FILE_TYPE.encode(flags, volume, &body.concat())
+    }
+
+    pub(crate) fn parse(bytes: &[u8], volume: VolumeId) -> Option<Self> {
+        let Envelope { flags: [has_after, has_completed, _], body: mut fields, .. } =
+            FILE_TYPE.decode_for(bytes, volume)?;
+        let after = Some(BlockId::from_bytes(fields.take()?)).filter(|_| has_after == 1);
+        let bytes = fields.u64()?;
+        let started_seconds = fields.i64()?;
+        let completed_seconds = Some(fields.i64()?).filter(|_| has_completed == 1);
+        fields.0.is_empty().then_some(Self { after, bytes, started_seconds, completed_seconds })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use types::SessionId;
+    use uuid::Uuid;
+
+    use super::*;
+    use crate::format::envelope::tests::assert_detects_corruption;
+
+    #[test]
+    fn round_trips_and_rejects_corrupt_or_foreign_files() {
+        let volume = VolumeId(Uuid::from_u128(7));
+        let after = Some(BlockId { session: SessionId(3), sequence: 4 });
+        let started = ScrubProgress { after, bytes: 5, started_seconds: -6, completed_seconds: Some(7) };
+        for progress in [ScrubProgress::default(), started] {
+            let bytes = progress.to_bytes(volume);
+            assert_eq!(ScrubProgress::parse(&bytes, volume), Some(progress));
+            assert_eq!(ScrubProgress::parse(&bytes, VolumeId(Uuid::from_u128(8))), None);
+            assert_detects_corruption(&bytes, |bytes| ScrubProgress::parse(bytes, volume));
+        }
+    }
+}

@@ -1,0 +1,79 @@
+//! The writer's part of compaction.
+
+use std::sync::Arc;
+
+use types::BlockId;
+
+use super::{Batch, NewRecord, Relocation, Writer};
+use crate::BlockStoreError;
+use crate::format::record::RecordHeader;
+use crate::format::segment::SegmentNumber;
+use crate::index::Row;
+
+impl Writer {
+    /// Rewrites live records at the end of the log and punches out the originals.
+    pub(super) fn relocate(&mut self, relocation: Relocation) {
+        let Relocation { from, blocks, tombstones, permit, reply } = relocation;
+        let result = self.try_relocate(from, blocks, &tombstones);
+        drop(permit);
+        reply.send(result);
+    }
+
+    fn try_relocate(
+        &mut self,
+        from: SegmentNumber,
+        blocks: Vec<(Row, NewRecord)>,
+        tombstones: &[BlockId],
+    ) -> Result<(), BlockStoreError> {
+        let lengths = blocks.iter().map(|(row, _)| row.record_length());
+        self.check_compaction_space(lengths.sum())?;
+        let index = Arc::clone(&self.index);
+        let mut batch = Batch::new(&index);
+        let appended =
+            self.append_blocks(blocks, &mut batch).and_then(|()| self.append_tombstones(from, tombstones, &mut batch));
+        // Commit even after an error, so that no appended record leaks into the next batch.
+        self.make_durable(batch).map_err(|failure| self.error(&failure))?;
+        appended
+    }
+
+    /// Appends the blocks whose rows have not changed since they were read.
+    fn append_blocks(&mut self, blocks: Vec<(Row, NewRecord)>, batch: &mut Batch<'_>) -> Result<(), BlockStoreError> {
+        for (read, NewRecord { header, payload }) in blocks {
+            if batch.changes.row(header.id)? == Some(read) {
+                let row = self.append(header, &payload, batch)?;
+                batch.changes.set(header.id, row)?;
+                batch.dead.push(read);
+                self.metrics.copied_bytes.inc_by(read.record_length());
+            }
+        }
+        Ok(())
+    }
+
+    /// Appends the tombstones that are still live and still in segment `from`.
+    fn append_tombstones(
+        &mut self,
+        from: SegmentNumber,
+        ids: &[BlockId],
+        batch: &mut Batch<'_>,
+    ) -> Result<(), BlockStoreError> {
+        for id in ids {
+            if batch.changes.tombstone(*id)? == Some(from) {
+                let tombstone = self.append(RecordHeader::tombstone(*id), &[], batch)?;
+                batch.changes.remove(*id, tombstone.segment)?;
+            }
+        }
+        Ok(())
+    }
+
+    pub(super) fn forget(&self, segment: SegmentNumber) -> Result<(), BlockStoreError> {
+        self.index.forget_segment(segment)?;
+        self.metrics.segments_removed.inc();
+        Ok(())
+    }
+
+    /// Compaction frees more than it writes, so it may use half of the reserve. The other half is for removals and the
+    /// rest of the node.
+    fn check_compaction_space(&self, needed: u64) -> Result<(), BlockStoreError> {
+        self.check_free(needed, self.options.reserve_bytes / 2)
+    }
+}

@@ -1,0 +1,119 @@
+//! When a volume requires reconciliation.
+
+use blockstore::BlockStore;
+
+use crate::support::{Dir, close, noisy_block};
+
+const LENGTH: usize = 1000;
+
+async fn put(store: &BlockStore, sequence: u64) {
+    store.put(vec![noisy_block(sequence, LENGTH)]).await.unwrap();
+}
+
+#[tokio::test]
+async fn rebuilt_index_requires_reconciliation() {
+    let dir = Dir::new();
+    let store = dir.open().await;
+    assert!(store.is_reconciled().await.unwrap(), "a new volume is reconciled");
+    put(&store, 1).await;
+    close(store).await;
+    dir.delete_index();
+    let store = dir.open().await;
+    assert!(!store.is_reconciled().await.unwrap() && !store.usage().await.unwrap().is_reconciled);
+    store.begin_reconciliation().await.unwrap();
+    close(store).await;
+
+    let store = dir.open().await;
+    assert!(!store.is_reconciled().await.unwrap(), "reconciliation did not complete");
+    store.end_reconciliation(7).await.unwrap();
+    assert!(store.usage().await.unwrap().is_reconciled);
+    close(store).await;
+    assert!(dir.open().await.is_reconciled().await.unwrap());
+}
+
+#[tokio::test]
+async fn loss_invalidates_running_reconciliation() {
+    let dir = Dir::new();
+    let store = dir.open().await;
+    put(&store, 1).await;
+    store.begin_reconciliation().await.unwrap();
+    close(store).await;
+    dir.delete_index();
+    let store = dir.open().await;
+    store.end_reconciliation(7).await.unwrap();
+    assert!(!store.is_reconciled().await.unwrap());
+}
+
+/// On power loss a disk may drop synced records. If the cut falls on a record boundary, the log looks intact.
+#[tokio::test]
+async fn unclean_shutdown_requires_reconciliation() {
+    let dir = Dir::new();
+    let end = || dir.last_segment().metadata().unwrap().len();
+    let store = dir.open().await;
+    put(&store, 1).await;
+    close(store).await;
+    let mut ends = vec![end()];
+    let store = dir.open().await;
+    for sequence in [2, 3] {
+        put(&store, sequence).await;
+        ends.push(end());
+    }
+    for (blocks, end) in (1..).zip(ends) {
+        // A copy of an open volume is a crash image.
+        let crashed = dir.copy();
+        crashed.files.open_update(&crashed.last_segment()).unwrap().set_len(end).unwrap();
+        let store = crashed.open().await;
+        assert_eq!((store.recovery().truncated_bytes, store.recovery().damaged_bytes), (0, 0));
+        assert_eq!(store.usage().await.unwrap().blocks, blocks);
+        assert!(!store.is_reconciled().await.unwrap(), "{blocks} blocks are left");
+        close(store).await;
+    }
+    close(store).await;
+    assert!(dir.open().await.is_reconciled().await.unwrap(), "the original was closed cleanly");
+}
+
+#[tokio::test]
+async fn changed_log_end_requires_reconciliation() {
+    let older_index = Dir::new();
+    let store = older_index.open().await;
+    put(&store, 1).await;
+    close(store).await;
+    let earlier = older_index.copy();
+    let first = older_index.last_segment().metadata().unwrap().len();
+    let store = older_index.open().await;
+    put(&store, 2).await;
+    close(store).await;
+    let lost_end = older_index.copy();
+    older_index.restore_index_from(&earlier);
+    lost_end.files.open_update(&lost_end.last_segment()).unwrap().set_len(first).unwrap();
+
+    for dir in [older_index, lost_end] {
+        let store = dir.open().await;
+        assert!(!store.is_reconciled().await.unwrap());
+        close(store).await;
+    }
+}
+
+#[tokio::test]
+async fn reconciliation_time_survives_reopen() {
+    let dir = Dir::new();
+    let store = dir.open().await;
+    assert_eq!(store.reconciled_seconds().await.unwrap(), None);
+    store.end_reconciliation(1_700_000_000).await.unwrap();
+    assert!(store.is_reconciled().await.unwrap());
+    close(store).await;
+    assert_eq!(dir.open().await.reconciled_seconds().await.unwrap(), Some(1_700_000_000));
+}
+
+#[tokio::test]
+async fn require_reconciliation_invalidates_running_one() {
+    let dir = Dir::new();
+    let store = dir.open().await;
+    store.begin_reconciliation().await.unwrap();
+    store.require_reconciliation().await.unwrap();
+    store.end_reconciliation(7).await.unwrap();
+    assert_eq!((store.is_reconciled().await.unwrap(), store.reconciled_seconds().await.unwrap()), (false, None));
+    store.begin_reconciliation().await.unwrap();
+    store.end_reconciliation(8).await.unwrap();
+    assert_eq!((store.is_reconciled().await.unwrap(), store.reconciled_seconds().await.unwrap()), (true, Some(8)));
+}

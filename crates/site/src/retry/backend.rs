@@ -1,0 +1,86 @@
+//! Timeouts and retries for single requests.
+//!
+//! A backup or a restore makes thousands of requests, so each is retried on its own. A retried put may find its own
+//! object, which [`crate::Site::put_same`] recognizes. A put that timed out may still land later, with the same bytes.
+//! A thread that hangs on a mount cannot be cancelled and is abandoned.
+
+use std::io;
+use std::ops::Range;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use bytes::Bytes;
+
+use crate::{Backend, Listed, Operation, Put, Reply, Retry, SiteError};
+
+/// Adds a deadline and retries to every request.
+#[derive(Debug)]
+pub struct Retrying {
+    pub(crate) site: Arc<str>,
+    pub(crate) inner: Arc<dyn Backend>,
+    pub(crate) deadline: Duration,
+    pub(crate) retry: Retry,
+    /// Whether any request has succeeded.
+    pub(crate) contacted: AtomicBool,
+}
+
+impl Retrying {
+    async fn request<'a, T>(
+        &self,
+        operation: Operation,
+        name: &str,
+        request: impl Fn() -> Reply<'a, T>,
+    ) -> Result<T, SiteError> {
+        let attempt = || async {
+            if self.inner.detects_stalls() {
+                return request().await;
+            }
+            let result = self.retry.clock().timeout(self.deadline, request()).await;
+            result.unwrap_or_else(|_| Err(self.timeout_error(operation, name)))
+        };
+        let retry = self.retry.given_contact(self.contacted.load(Ordering::Relaxed));
+        let result = retry.run(&format!("{operation} {name}"), SiteError::kind, attempt).await;
+        result.inspect(|_| self.contacted.store(true, Ordering::Relaxed))
+    }
+
+    fn timeout_error(&self, operation: Operation, name: &str) -> SiteError {
+        let reason = format!("timed out after {:?}", self.deadline);
+        let cause = Box::new(io::Error::new(io::ErrorKind::TimedOut, reason));
+        SiteError::Store { site: self.site.to_string(), name: name.to_owned(), operation, cause }
+    }
+}
+
+impl Backend for Retrying {
+    fn page_max(&self) -> usize {
+        self.inner.page_max()
+    }
+
+    fn put_new<'a>(&'a self, name: &'a str, bytes: Bytes) -> Reply<'a, Put> {
+        Box::pin(self.request(Operation::Put, name, move || self.inner.put_new(name, bytes.clone())))
+    }
+
+    fn overwrite<'a>(&'a self, name: &'a str, bytes: &'static [u8]) -> Reply<'a, ()> {
+        Box::pin(self.request(Operation::Put, name, move || self.inner.overwrite(name, bytes)))
+    }
+
+    fn get<'a>(&'a self, name: &'a str) -> Reply<'a, Bytes> {
+        Box::pin(self.request(Operation::Get, name, || self.inner.get(name)))
+    }
+
+    fn get_range<'a>(&'a self, name: &'a str, range: Range<u64>) -> Reply<'a, Bytes> {
+        Box::pin(self.request(Operation::GetRange, name, move || self.inner.get_range(name, range.clone())))
+    }
+
+    fn size<'a>(&'a self, name: &'a str) -> Reply<'a, u64> {
+        Box::pin(self.request(Operation::Size, name, || self.inner.size(name)))
+    }
+
+    fn list<'a>(&'a self, prefix: &'a str, after: Option<&'a str>, limit: usize) -> Reply<'a, Vec<Listed>> {
+        Box::pin(self.request(Operation::List, prefix, move || self.inner.list(prefix, after, limit)))
+    }
+
+    fn delete<'a>(&'a self, name: &'a str) -> Reply<'a, ()> {
+        Box::pin(self.request(Operation::Delete, name, || self.inner.delete(name)))
+    }
+}

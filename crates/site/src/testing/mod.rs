@@ -1,0 +1,12 @@
+//! Test support: an in-memory backend, fault injection, request counting and the conformance suite.
+
+pub mod conformance;
+mod faulty;
+mod flaky;
+mod memory;
+mod recording;
+
+pub use faulty::{FaultPlan, Faulty};
+pub use flaky::Flaky;
+pub use memory::Memory;
+pub use recording::{Recording, Requests};
