@@ -114,7 +114,7 @@ impl BlockStore {
         }
         let next = match (bad, next) {
             (Some(error), _) => {
-                tracing::warn!(volume = %self.volume(), segment = segment.0, %error, "segment not compacted: it contains a bad block");
+                tracing::warn!(volume = %self.volume(), segment = segment.0, %error, "bad block; skipping segment");
                 Phase::Search { after: Some(segment) }
             }
             (None, Some(offset)) => Phase::Copy { segment, offset },
@@ -140,7 +140,7 @@ impl BlockStore {
             .read(move |reader| {
                 for id in reader.index.blocks_past(segment, 0)? {
                     if let Err(error) = reader.payload(id) {
-                        tracing::warn!(segment = segment.0, %error, "segment not compacted: it contains a bad block");
+                        tracing::warn!(segment = segment.0, %error, "bad block; skipping segment");
                     }
                 }
                 reader.index.tombstones_in(segment)
@@ -176,7 +176,7 @@ impl BlockStore {
     ) -> Result<Option<T>, BlockStoreError> {
         match read {
             Err(BlockStoreError::File(error)) => {
-                tracing::warn!(volume = %self.volume(), segment = segment.0, %error, "segment not compacted: read failed");
+                tracing::warn!(volume = %self.volume(), segment = segment.0, %error, "skipping unreadable segment");
                 Ok(None)
             }
             read => read.map(Some),

@@ -126,7 +126,7 @@ impl Reader {
         let segment = self.segments.get(row.segment)?;
         if !row.is_live() {
             verify(row, &read_payload(&segment, id, row)?, ScrubDepth::Digests)?;
-            tracing::info!(block = %id, segment = row.segment.0, offset = row.offset, "released block from quarantine: digest verified");
+            tracing::info!(block = %id, segment = row.segment.0, offset = row.offset, "quarantined block is intact");
             self.set_state(id, *row, RowState::Live);
         }
         read(&segment, row)

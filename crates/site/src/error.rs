@@ -106,7 +106,7 @@ pub enum SiteError {
         name: String,
     },
     /// The object is shorter than the requested range.
-    #[error("range {}..{} is outside object {name} at site {site}: it was truncated or replaced", range.start, range.end)]
+    #[error("range {}..{} is outside object {name} at site {site}: truncated or replaced", range.start, range.end)]
     OutOfRange {
         /// The site.
         site: String,

@@ -111,8 +111,8 @@ mod tests {
     #[test]
     fn rejects_segments_without_identity() {
         let dir = tempfile::tempdir().unwrap();
-        let refused = identify_dir(dir.path(), None, HasSegments::Yes);
-        assert!(matches!(refused, Err(BlockStoreError::NoIdentity { .. })));
+        let rejected = identify_dir(dir.path(), None, HasSegments::Yes);
+        assert!(matches!(rejected, Err(BlockStoreError::NoIdentity { .. })));
     }
 
     #[test]

@@ -155,7 +155,7 @@ impl SegmentFiles {
         match punched {
             Err(error) if error.io_kind() == ErrorKind::Unsupported => {
                 self.punch_unsupported.store(true, Ordering::Relaxed);
-                tracing::warn!(volume = %self.volume, %error, "hole punching is unsupported; only compaction will reclaim space");
+                tracing::warn!(volume = %self.volume, %error, "no hole punching; relying on compaction");
             }
             Err(error) => {
                 tracing::warn!(volume = %self.volume, %error, "cannot punch out a dead record");

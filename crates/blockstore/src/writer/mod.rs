@@ -62,7 +62,7 @@ impl Writer {
             match command {
                 Command::Put(first) => self.put(first),
                 Command::Remove { ids, reply } => reply.send(self.remove(&ids)),
-                Command::Relocate(carried) => self.relocate(carried),
+                Command::Relocate(relocation) => self.relocate(relocation),
                 Command::DropDeadRecords { segment, ids, reply } => {
                     reply.send(self.index.drop_dead_records(segment, &ids))
                 }
