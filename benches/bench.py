@@ -1,4 +1,4 @@
-"""What the comparisons share: a cluster of three daemons on loopback, programs, and their environment."""
+"""Shared benchmark support: a three-node loopback cluster, builds and process helpers."""
 
 import json
 import os
@@ -15,7 +15,7 @@ ROOT = Path(__file__).resolve().parent.parent
 
 
 class Cluster:
-    """Holdfast's daemons in directories below one, talking over loopback."""
+    """Holdfast daemons on loopback, each with a subdirectory of `directory`."""
 
     nodes = 3
 
@@ -26,18 +26,18 @@ class Cluster:
         self.metrics_ports = []
         self.daemons = []
 
-    def form(self):
-        """Starts the daemons and makes them one cluster."""
+    def bootstrap(self):
+        """Starts the daemons and waits until the cluster is ready."""
         for number in range(1, self.nodes + 1):
             port, metrics_port = free_ports(2)
             self.metrics_ports.append(metrics_port)
             self.daemons.append(self.start(number, port, metrics_port))
         for number in range(1, self.nodes + 1):
-            wait_until(lambda: answers(self.socket(number)), "an admin socket")
-        answer = json.loads(self.cli("--json", "cluster", "init", "--first-nodes", str(self.nodes)))
-        for number, token in zip(range(2, self.nodes + 1), answer["tokens"]):
+            wait_until(lambda: is_listening(self.socket(number)), "the admin socket")
+        response = json.loads(self.cli("--json", "cluster", "init", "--bootstrap-expect", str(self.nodes)))
+        for number, token in zip(range(2, self.nodes + 1), response["tokens"]):
             self.cli("cluster", "join", token, node=number)
-        wait_until(lambda: json.loads(self.cli("--json", "cluster", "status"))["ready"], "a cluster that is ready")
+        wait_until(lambda: json.loads(self.cli("--json", "cluster", "status"))["ready"], "the cluster to become ready")
 
     def node(self, number):
         return self.directory / f"n{number}"
@@ -49,14 +49,14 @@ class Cluster:
         directory = self.node(number)
         directory.mkdir()
         (directory / "holdfastd.toml").write_text(
-            f'data = "data"\nvolumes = ["volume"]\n'
+            f'data_dir = "data"\nvolumes = ["volume"]\n'
             f'[network]\nlisten = "127.0.0.1:{port}"\nadvertise = "127.0.0.1:{port}"\n'
             f'[admin]\nsocket = "admin.sock"\n[metrics]\nlisten = "127.0.0.1:{metrics_port}"\n{self.settings}'
         )
         return self.launch(number)
 
     def launch(self, number):
-        """Starts the daemon of a node that has its configuration."""
+        """Starts the daemon of an already configured node."""
         directory = self.node(number)
         with open(directory / "log", "ab") as log:
             return subprocess.Popen(
@@ -74,18 +74,18 @@ class Cluster:
 
 
 def scrape(port):
-    """All figures of an endpoint for Prometheus, by name."""
-    figures = {}
-    with urllib.request.urlopen(f"http://127.0.0.1:{port}/metrics", timeout=10) as answer:
-        for line in answer.read().decode().splitlines():
+    """Returns the samples of a Prometheus endpoint, by name."""
+    samples = {}
+    with urllib.request.urlopen(f"http://127.0.0.1:{port}/metrics", timeout=10) as response:
+        for line in response.read().decode().splitlines():
             if line and not line.startswith("#"):
                 name, value = line.rsplit(" ", 1)
-                figures[name] = figures.get(name, 0.0) + float(value)
-    return figures
+                samples[name] = samples.get(name, 0.0) + float(value)
+    return samples
 
 
 def stop(processes):
-    """Ends processes of ours and waits for them."""
+    """Terminates child processes and waits for them."""
     for process in processes:
         process.terminate()
     for process in processes:
@@ -93,7 +93,7 @@ def stop(processes):
 
 
 def free_ports(count):
-    """Ports below the range from which the kernel gives ports to clients."""
+    """Returns unused ports below the ephemeral range."""
     found = []
     while len(found) < count:
         port = random.randrange(20_000, 32_000)
@@ -106,7 +106,7 @@ def free_ports(count):
     return found
 
 
-def answers(path):
+def is_listening(path):
     with socket.socket(socket.AF_UNIX) as probe:
         try:
             probe.connect(str(path))
@@ -119,15 +119,15 @@ def wait_until(condition, what):
     deadline = time.monotonic() + 120
     while not condition():
         if time.monotonic() > deadline:
-            raise SystemExit(f"waited in vain for {what}")
+            raise SystemExit(f"timed out waiting for {what}")
         time.sleep(0.05)
 
 
 def run(command, environment=None):
-    done = subprocess.run(command, env=environment, capture_output=True, text=True)
-    if done.returncode != 0:
-        raise SystemExit(f"{command} ended with {done.returncode}:\n{done.stdout}{done.stderr}")
-    return done.stdout
+    result = subprocess.run(command, env=environment, capture_output=True, text=True)
+    if result.returncode != 0:
+        raise SystemExit(f"{command} exited with {result.returncode}:\n{result.stdout}{result.stderr}")
+    return result.stdout
 
 
 def cache():
@@ -139,21 +139,21 @@ def programs():
 
 
 def build(*packages):
-    """Builds programs of these packages with `--release`, unless HOLDFAST_PROGRAMS names a directory of them."""
+    """Builds release binaries, unless HOLDFAST_PROGRAMS names a directory of prebuilt ones."""
     if os.environ.get("HOLDFAST_PROGRAMS"):
         return
     chosen = [argument for package in packages for argument in ("-p", package)]
     subprocess.run(["cargo", "build", "--quiet", "--locked", "--release", "--bins", *chosen], cwd=ROOT, check=True)
 
 
-def take_environment(script):
-    """Starts the script again with the environment of the other scripts, unless it has that; it ends in order on SIGTERM."""
+def init_environment(script):
+    """Re-executes the script under scripts/env if necessary, and installs a SIGTERM handler."""
     if "HOLDFAST_CACHE" not in os.environ:
         command = f'. "{ROOT}/scripts/env" && exec "$0" "$@"'
         os.execvp("bash", ["bash", "-c", command, sys.executable, script, *sys.argv[1:]])
-    signal.signal(signal.SIGTERM, ended)
+    signal.signal(signal.SIGTERM, exit_on_signal)
 
 
-def ended(number, _frame):
-    """Unwinds when the script is told to end, so that daemons and directories go as they do at its own end."""
+def exit_on_signal(number, _frame):
+    """Exits through an exception, so that daemons and temporary directories are cleaned up."""
     raise SystemExit(128 + number)
