@@ -29,7 +29,7 @@ mod paths;
 #[cfg(test)]
 mod power;
 #[cfg(test)]
-mod readme;
+mod guides;
 #[cfg(test)]
 mod repository;
 #[cfg(test)]

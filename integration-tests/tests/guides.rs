@@ -1,4 +1,4 @@
-//! The lines of the README do what they say, as they stand, one after the other in one shell.
+//! Runs the commands of the guides verbatim, in one shell.
 
 use std::fs;
 use std::io::{BufRead, BufReader, Lines, Write};
@@ -7,25 +7,23 @@ use std::process::{Child, ChildStdin, ChildStdout, Command, Stdio};
 
 use testkit::cluster::{Programs, free_ports};
 
-const README: &str = include_str!("../../README.md");
-/// The block of commands in "Use it" that is run; the one before it builds the programs.
-const USE_IT: usize = 1;
-const THE_WORST_DAY: usize = 0;
+const GETTING_STARTED: &str = include_str!("../../docs/getting-started.md");
+const RESTORE: &str = include_str!("../../docs/restore.md");
 
-/// The commands of a block of a section.
-fn lines(section: &str, block: usize) -> Vec<&'static str> {
-    let (_, text) = README.split_once(&format!("\n## {section}\n")).unwrap();
-    let block = text.split("```").nth(2 * block + 1).unwrap();
-    let lines: Vec<_> = block.lines().filter(|line| !line.trim().is_empty()).collect();
+/// Returns the commands of the block that a guide marks as tested.
+fn lines(guide: &str) -> Vec<&str> {
+    let (_, text) = guide.split_once("<!-- An integration test runs this block").unwrap();
+    let block = text.split("```").nth(1).unwrap();
+    let lines: Vec<_> = block.lines().skip(1).filter(|line| !line.trim().is_empty()).collect();
     assert!(lines.len() >= 5 && lines.iter().any(|line| line.starts_with("holdfast ")), "{lines:?}");
     lines
 }
 
-/// A shell as a person's, which takes line by line.
+/// A bash process that is fed one line at a time.
 struct Shell {
     process: Child,
-    typed: Option<ChildStdin>,
-    printed: Lines<BufReader<ChildStdout>>,
+    stdin: Option<ChildStdin>,
+    stdout: Lines<BufReader<ChildStdout>>,
 }
 
 impl Shell {
@@ -37,19 +35,19 @@ impl Shell {
         bash.current_dir(checkout).env("HOME", home).env("PATH", path).env_remove("XDG_CONFIG_HOME");
         bash.env("HOLDFAST_PASSPHRASE", "correct horse battery").stdin(Stdio::piped()).stdout(Stdio::piped());
         let mut process = bash.spawn().unwrap();
-        let (typed, printed) = (process.stdin.take(), BufReader::new(process.stdout.take().unwrap()).lines());
-        let mut shell = Self { process, typed, printed };
-        // However the test ends, no node is left.
+        let (stdin, stdout) = (process.stdin.take(), BufReader::new(process.stdout.take().unwrap()).lines());
+        let mut shell = Self { process, stdin, stdout };
+        // Kills the nodes even if the test fails.
         shell.run("trap 'kill -9 $(jobs -p) 2> /dev/null' EXIT");
         shell
     }
 
-    /// Runs a line, which is to succeed, and gives what it printed.
+    /// Runs a line, asserts that it succeeds, and returns its output.
     fn run(&mut self, line: &str) -> Vec<String> {
-        let typed = self.typed.as_mut().unwrap();
-        writeln!(typed, "{line}\necho \"=== $?\"").unwrap();
+        let stdin = self.stdin.as_mut().unwrap();
+        writeln!(stdin, "{line}\necho \"=== $?\"").unwrap();
         let mut printed = Vec::new();
-        for next in self.printed.by_ref() {
+        for next in self.stdout.by_ref() {
             let next = next.unwrap();
             match next.strip_prefix("=== ") {
                 Some("0") => return printed,
@@ -57,18 +55,18 @@ impl Shell {
                 None => printed.push(next),
             }
         }
-        panic!("{line}: the shell has ended")
+        panic!("{line}: the shell exited")
     }
 }
 
 impl Drop for Shell {
     fn drop(&mut self) {
-        drop(self.typed.take());
+        drop(self.stdin.take());
         let _reaped = self.process.wait();
     }
 }
 
-/// The examples, as they lie in a checkout, but with ports that nobody uses.
+/// Copies the example configurations, substituting free ports.
 fn copy_examples(checkout: &Path) {
     let ports = free_ports(6).unwrap();
     let dir = checkout.join("cluster-config");
@@ -86,7 +84,7 @@ fn copy_examples(checkout: &Path) {
 }
 
 #[test]
-fn the_commands_of_the_readme_run_as_written() {
+fn guides_run_as_written() {
     let dir = tempfile::tempdir().unwrap();
     let (home, checkout) = (dir.path().join("home"), dir.path().join("checkout"));
     copy_examples(&checkout);
@@ -95,12 +93,12 @@ fn the_commands_of_the_readme_run_as_written() {
     let mut shell = Shell::start(&home, &checkout);
 
     let mut tokens = Vec::<String>::new();
-    for line in lines("Use it", USE_IT) {
+    for line in lines(GETTING_STARTED) {
         let token = if line.contains("TOKEN") { tokens.remove(0) } else { String::new() };
         let printed = shell.run(&line.replace("TOKEN", &token));
         tokens.extend(printed.iter().filter_map(|line| Some(line.split_once("cluster join ")?.1.to_owned())));
     }
-    for line in lines("The worst day", THE_WORST_DAY) {
+    for line in lines(RESTORE) {
         shell.run(line);
     }
 
@@ -108,5 +106,5 @@ fn the_commands_of_the_readme_run_as_written() {
     for restored in ["restored/photos/one", "older/one"] {
         assert!(fs::read(trial.join(restored)).unwrap() == vec![1; 100_000], "{restored}");
     }
-    assert_eq!(fs::read_dir(&checkout).unwrap().count(), 1, "nothing of the trial lies in the checkout");
+    assert_eq!(fs::read_dir(&checkout).unwrap().count(), 1, "the guides must not write into the checkout");
 }
