@@ -1,41 +1,40 @@
-//! What can go wrong with a repository.
+//! Repository errors.
 
 use runtime::FileError;
 use site::SiteError;
 use thiserror::Error;
 use types::{Epoch, ErrorKind, RepositoryId, SetId};
 
-use crate::ObjectNumber;
-use crate::names::{BOOTSTRAP_NAME, TABLES_PREFIX};
+use crate::names::{BOOTSTRAP_NAME, ObjectNumber, TABLES_PREFIX};
 
-/// Why something in a repository could not be written or read. Every variant names the object that it is about, once.
+/// An error reading or writing a repository. Each message names the affected object once.
 #[derive(Debug, Error)]
 pub enum RepoError {
-    /// The site failed.
+    /// A site request failed.
     #[error(transparent)]
     Site(#[from] SiteError),
-    /// There is no repository at the site.
-    #[error("there is no repository at {site}: it has no holdfast.json")]
+    /// The site holds no repository.
+    #[error("no repository at {site}: holdfast.json not found")]
     NoRepository {
-        /// The site.
+        /// Site URL.
         site: String,
     },
-    /// The bytes of an object are not what was written.
-    #[error("{name} is damaged: {what}")]
+    /// An object is corrupt.
+    #[error("{name} is damaged: {reason}")]
     Damaged {
         /// The object.
         name: String,
-        /// What is wrong with it.
-        what: &'static str,
+        /// Description of the corruption.
+        reason: &'static str,
     },
-    /// An object was written by another version of the format.
-    #[error("{name} has format version {found}; this program reads version {supported}: use a newer program")]
+    /// An object has an unsupported format version.
+    #[error("{name} has format version {found}, but this release reads version {supported}: upgrade Holdfast")]
     Version {
         /// The object.
         name: String,
-        /// Its version.
+        /// The object's version.
         found: u32,
-        /// The version that this program reads.
+        /// The supported version.
         supported: u32,
     },
     /// An object belongs to another repository.
@@ -43,53 +42,53 @@ pub enum RepoError {
     Foreign {
         /// The object.
         name: String,
-        /// The repository that it names.
+        /// The repository ID in the object.
         found: RepositoryId,
-        /// The repository that is being read.
+        /// The ID of the repository being read.
         expected: RepositoryId,
     },
-    /// A part of a repository is not there.
-    #[error("{name} is missing; {needed_by} needs it")]
+    /// A required object does not exist.
+    #[error("{name} is missing (required by {needed_by})")]
     Missing {
         /// The object.
         name: String,
-        /// What names it.
+        /// The object or operation that requires it.
         needed_by: String,
     },
-    /// The passphrase does not open the repository's keys.
-    #[error("the passphrase does not open {name}: check it, or give the recovery kit")]
+    /// The passphrase does not decrypt the private key.
+    #[error("wrong passphrase for {name}: check the passphrase, or use the recovery kit")]
     WrongPassphrase {
         /// The key object.
         name: String,
     },
-    /// The private key, or the metadata keys, are those of another repository.
-    #[error("the key does not belong to the repository: it does not fit {name}")]
+    /// The private key or writer keys belong to another repository.
+    #[error("the key belongs to another repository: it does not match {name}")]
     WrongKey {
         /// The key object.
         name: String,
     },
-    /// Reading blocks takes the private key.
-    #[error("{name} cannot be read without the private key: give the passphrase or the recovery kit")]
+    /// Reading file data requires the private key.
+    #[error("{name} cannot be read without the private key: supply the passphrase or the recovery kit")]
     NeedsPrivateKey {
         /// The object.
         name: String,
     },
-    /// The passphrase is too short to protect anything.
-    #[error("a passphrase needs at least {least} characters")]
+    /// The passphrase is too short.
+    #[error("the passphrase must have at least {min} characters")]
     ShortPassphrase {
-        /// The least length in characters.
-        least: usize,
+        /// Minimum length in characters.
+        min: usize,
     },
-    /// Two clusters own the repository.
-    #[error("two clusters own the repository: {first} and {second}; adopt it with the one that is to go on")]
+    /// Two clusters claim the same owner generation.
+    #[error("two clusters own the repository ({first} and {second}): adopt it from the cluster that should keep it")]
     TwoOwners {
         /// One owner object.
         first: String,
         /// The other.
         second: String,
     },
-    /// Two commits of one generation and number: two clusters wrote as one owner (rule P22).
-    #[error("the repository has forked: {first} and {second} have the same number; no backup may start")]
+    /// Two commits share a generation and number, so two clusters wrote as the same owner.
+    #[error("the repository has forked: {first} and {second} have the same number; no backup can start")]
     Fork {
         /// One commit.
         first: String,
@@ -97,7 +96,7 @@ pub enum RepoError {
         second: String,
     },
     /// The repository has no such backup.
-    #[error("the repository has no backup {epoch} of set {set}: `holdfast repo list` shows what it has")]
+    #[error("the repository has no backup {epoch} of set {set}: run `holdfast repo list` to see its backups")]
     NoBackup {
         /// The backup.
         epoch: Epoch,
@@ -105,28 +104,28 @@ pub enum RepoError {
         set: SetId,
     },
     /// The commit of a backup is missing or damaged.
-    #[error("backup {epoch} cannot be read: {name}: {what}; `holdfast repo list` shows those that can")]
+    #[error("backup {epoch} cannot be read: {name}: {reason}; run `holdfast repo list` to see readable backups")]
     LostBackup {
         /// The backup.
         epoch: Epoch,
-        /// Its commit.
+        /// Name of the commit.
         name: String,
-        /// What is wrong with it.
-        what: String,
+        /// Why the commit is unreadable.
+        reason: String,
     },
-    /// A row points to an object that nobody knows.
-    #[error("a row of {name} points to object {number}, which the repository does not have")]
+    /// A row references an object that is not in the `objects` table.
+    #[error("a row of {name} references unknown object {number}")]
     UnknownObject {
-        /// The object whose row it is.
+        /// The object containing the row.
         name: String,
-        /// The number.
+        /// The unknown object number.
         number: ObjectNumber,
     },
-    /// Rows that are being merged do not fit in memory, and the directory for them cannot be used.
-    #[error("cannot keep rows while they are merged: {0}")]
+    /// The temporary files of an external sort cannot be written or read.
+    #[error("cannot spill sorted rows to disk: {0}")]
     Spool(#[from] FileError),
-    /// A limit of the format was met.
-    #[error("{name} would exceed a limit of the format: {limit}")]
+    /// A format limit would be exceeded.
+    #[error("{name} would exceed a format limit: {limit}")]
     Limit {
         /// The object.
         name: String,
@@ -136,46 +135,43 @@ pub enum RepoError {
 }
 
 impl RepoError {
-    pub(crate) fn damaged(name: impl ToString, what: &'static str) -> Self {
-        Self::Damaged { name: name.to_string(), what }
+    pub(crate) fn damaged(name: impl ToString, reason: &'static str) -> Self {
+        Self::Damaged { name: name.to_string(), reason }
     }
 
-    /// Says who needs an object that is not there; every other error stays as it is.
+    /// Converts a site error, classifying absent and wrongly sized objects as repository damage.
     pub(crate) fn missing(error: SiteError, needed_by: impl ToString) -> Self {
         match error {
             SiteError::NotFound { name, .. } => Self::Missing { name, needed_by: needed_by.to_string() },
-            SiteError::OutOfRange { name, .. } => Self::Damaged { name, what: "it is shorter than it was" },
-            SiteError::TooLong { name, .. } => Self::Damaged { name, what: "it is longer than the format allows" },
+            SiteError::OutOfRange { name, .. } => Self::Damaged { name, reason: "truncated" },
+            SiteError::TooLong { name, .. } => Self::Damaged { name, reason: "larger than the format allows" },
             error => Self::Site(error),
         }
     }
 
-    /// The object that is wrong, and what is wrong with it, for those who write the two in separate places; `None` if
-    /// the error is not about one object that is wrong.
+    /// Splits the error into an object name and a description. Returns `None` unless it concerns one damaged object.
     #[must_use]
     pub fn finding(&self) -> Option<(&str, String)> {
         Some(match self {
-            Self::NoRepository { .. } => (BOOTSTRAP_NAME, "it is missing; every reader needs it".to_owned()),
-            Self::Damaged { name, what } => (name, (*what).to_owned()),
-            Self::LostBackup { name, what, .. } => (name, what.clone()),
-            Self::Missing { name, needed_by } => (name, format!("it is missing; {needed_by} needs it")),
-            Self::Foreign { name, found, .. } => (name, format!("it belongs to another repository, {found}")),
+            Self::NoRepository { .. } => (BOOTSTRAP_NAME, "missing (required by all readers)".to_owned()),
+            Self::Damaged { name, reason } => (name, (*reason).to_owned()),
+            Self::LostBackup { name, reason, .. } => (name, reason.clone()),
+            Self::Missing { name, needed_by } => (name, format!("missing (required by {needed_by})")),
+            Self::Foreign { name, found, .. } => (name, format!("belongs to another repository, {found}")),
             Self::Version { name, found, .. } => {
-                (name, format!("it claims format version {found}: damaged, or written by another release"))
+                (name, format!("unsupported format version {found}: damaged, or written by another release"))
             }
-            Self::UnknownObject { name, number } => {
-                (name, format!("a row points to object {number}, which the repository does not have"))
-            }
+            Self::UnknownObject { name, number } => (name, format!("a row references unknown object {number}")),
             _ => return None,
         })
     }
 
-    /// What is wrong, without the object's name where possible.
+    /// Returns the description, without the object name where possible.
     pub(crate) fn reason(&self) -> String {
-        self.finding().map_or_else(|| self.to_string(), |(_, what)| what)
+        self.finding().map_or_else(|| self.to_string(), |(_, reason)| reason)
     }
 
-    /// Whether an object is missing or not authentic, as opposed to unreachable. An unknown version counts: the version
+    /// Returns whether an object is missing or not authentic, as opposed to unreachable. An unknown version counts: the version
     /// field is read before authentication, so it proves nothing.
     #[must_use]
     pub fn is_damage(&self) -> bool {
@@ -186,13 +182,13 @@ impl RepoError {
         matches!(self, Self::Missing { .. })
     }
 
-    /// Whether it is about a damaged or missing table, whose rows the objects of its backup have too.
+    /// Returns whether a run is damaged or missing. Such runs can be rebuilt from the upload objects' footers.
     #[must_use]
-    pub fn is_about_a_table(&self) -> bool {
+    pub fn is_table_damage(&self) -> bool {
         self.kind() == ErrorKind::Corrupt && self.finding().is_some_and(|(name, _)| name.starts_with(TABLES_PREFIX))
     }
 
-    /// What the caller can do about it.
+    /// Returns the error category.
     #[must_use]
     pub fn kind(&self) -> ErrorKind {
         match self {
@@ -221,7 +217,7 @@ pub(crate) fn unless_damaged<T>(result: Result<T, RepoError>) -> Result<Option<T
     }
 }
 
-/// Verifies a whole object against the BLAKE3 that a commit records for it.
+/// Verifies an entire object against the BLAKE3 recorded in a commit.
 pub(crate) fn verify_hash(name: &str, bytes: &[u8], hash: [u8; 32]) -> Result<(), RepoError> {
-    if blake3::hash(bytes) == hash { Ok(()) } else { Err(RepoError::damaged(name, "its hash does not match")) }
+    if blake3::hash(bytes) == hash { Ok(()) } else { Err(RepoError::damaged(name, "hash mismatch")) }
 }

@@ -1,4 +1,4 @@
-//! What the JSON objects of a repository have in common: they are laid out for people, and have a format version.
+//! Encoding of the repository's JSON objects, which are pretty-printed and carry a format version.
 
 use bytes::Bytes;
 use serde::de::DeserializeOwned;
@@ -11,13 +11,12 @@ struct Versioned {
     format_version: u32,
 }
 
-/// The bytes of an object.
 pub(crate) fn encode(object: &impl Serialize) -> Bytes {
-    serde_json::to_vec_pretty(object).expect("plain values of ours become JSON").into()
+    serde_json::to_vec_pretty(object).expect("repository objects are always serializable").into()
 }
 
-/// The inverse of [`encode`]; `malformed` says what the object is not. It looks at the version before anything else: a
-/// later version may have fields that this program does not know.
+/// Decodes an object, reporting `malformed` if it does not match `T`. The version is checked first, because a later
+/// version may have unknown fields.
 pub(crate) fn decode<T: DeserializeOwned>(
     name: &str,
     bytes: &[u8],
@@ -25,7 +24,7 @@ pub(crate) fn decode<T: DeserializeOwned>(
     malformed: &'static str,
 ) -> Result<T, RepoError> {
     let head: Result<Versioned, _> = serde_json::from_slice(bytes);
-    let found = head.map_err(|_| RepoError::damaged(name, "it is not JSON with a format version"))?.format_version;
+    let found = head.map_err(|_| RepoError::damaged(name, "not JSON with a format version"))?.format_version;
     if found != supported {
         return Err(RepoError::Version { name: name.to_owned(), found, supported });
     }

@@ -1,68 +1,76 @@
-//! The repository at a site: objects, tables, keys, commits, and how they are read.
+//! The backup repository format: upload objects, tables, keys and commits.
 //!
-//! A repository is all that a site keeps for one cluster or a succession of clusters. It is write-once (law 6), it is
-//! sealed except for a small bootstrap and the check trailers (law 8), and with its key alone, without any cluster,
-//! everything in it can be read. `FORMAT.md` has every byte.
+//! A repository holds one cluster's backups at a site. Objects are never overwritten (invariant 6), and everything
+//! except a small bootstrap and the check trailers is encrypted (invariant 8). It can be read with its key alone,
+//! without a cluster. `FORMAT.md` specifies the bytes.
 //!
-//! Writing, in the order of durable steps (rule P22):
-//! 1. workers put upload objects: blocks, and in each object's footer the rows that belong to them ([`ObjectWriter`]);
-//! 2. the coordinator merges all footers into the epoch's runs and puts them ([`coalesce()`]);
-//! 3. it puts one commit, which names all runs ([`Commit`]). Before that, readers see nothing of 1 and 2.
+//! A backup is written in three durable steps:
+//! 1. Workers upload objects that hold blocks, with the corresponding table rows in a footer ([`ObjectWriter`]).
+//! 2. The coordinator merges all footers into sorted runs and uploads them ([`coalesce()`]).
+//! 3. The coordinator uploads one [`Commit`] that lists all live runs. Only now is the backup visible.
 //!
-//! A crash before 3 leaves objects that no commit names; they harm nobody. After it, the backup is there.
+//! A crash before step 3 leaves only unreferenced objects, which readers ignore.
 //!
-//! Reading: [`Repository::open`] with a passphrase, a private key, a recovery kit or a node's keys; then
-//! [`Repository::list`], then [`Repository::at`] one backup.
+//! To read, call [`Repository::open`] with a passphrase, private key, recovery kit or a node's keys, then
+//! [`Repository::list`], then [`Repository::at`].
 //!
-//! What is deliberately absent: a lock, an object that is overwritten, an index that must be loaded, a clock.
+//! The format needs no locks, no clock and no index that must be loaded into memory.
 
-mod bootstrap;
+mod check;
 mod coalesce;
-mod commit;
-mod concurrent;
-#[doc(hidden)]
-pub mod decoders;
 mod error;
-mod formats;
-mod hex;
+#[cfg(any(test, feature = "fuzzing"))]
+#[doc(hidden)]
+pub mod fuzzing;
 mod json;
 mod keys;
-mod listing;
 mod merge;
-mod object;
-mod owner;
-mod repository;
-mod rows;
-mod run;
-mod sealed;
-mod state;
-
+mod metadata;
 pub mod mirror;
 pub mod names;
+mod object;
+mod repository;
+mod requests;
+mod rows;
+mod run;
+pub mod sort;
 
-pub use bootstrap::Bootstrap;
+pub use check::{
+    CheckDepth, CheckOptions, CheckReport, Finding, Inconsistency, RowFinding, Uncommitted, check_without_key,
+};
 pub use coalesce::{CoalesceContext, CoalesceOptions, Coalesced, coalesce};
-pub use commit::{COMMIT_VERSION, CatalogEntry, Commit, CommitTotals, ParentReference, RootRecord, StateReference};
 pub use error::RepoError;
-pub use formats::FORMATS;
 pub use keys::{
     KeyObject, KitError, NewKeys, PASSPHRASE_LENGTH_MIN, PassphraseCost, PrivateKey, ReaderKeys, RecoveryKit, Secret,
     WrappedKey, WriterKeys,
 };
+pub use metadata::bootstrap::Bootstrap;
+pub use metadata::commit::{
+    COMMIT_VERSION, CatalogEntry, Commit, CommitTotals, ParentReference, RootRecord, StateReference,
+};
+pub use metadata::owner::OwnerObject;
+pub use metadata::state::SealedState;
 pub use names::Writer;
 pub use object::{
     BlockIdentity, OBJECT_VERSION, ObjectKey, ObjectOptions, ObjectReader, ObjectWriter, OpenedSlot, STRIPE_LENGTH,
     SealedObject, StoredBlock, Trailer,
 };
-pub use owner::OwnerObject;
 pub use repository::{
-    Backup, BackupInfo, CheckDepth, CheckOptions, CheckReport, Finding, Listed, LostBackup, Misfit, NewRepository,
-    Opened, Preflight, RebuildOptions, Rebuilt, Repository, RowFinding, RowStream, Uncommitted, Unlock,
-    check_without_key, newest_commit,
+    Backup, BackupInfo, Listed, LostBackup, NewRepository, Opened, Preflight, RebuildOptions, Rebuilt, Repository,
+    RowStream, Unlock, newest_commit,
 };
 pub use rows::{
     BlockRow, EntryRecord, EntryRow, ExtentRecord, ExtentRow, InodeRecord, InodeRow, KeyedDigest, Location,
     MemberCodec, ObjectNumber, ObjectRow, Row, Table, Version,
 };
 pub use run::{RunOptions, RunReference};
-pub use state::SealedState;
+
+/// The repository formats and their versions, for `--version`. Blocks use the cluster's block format.
+pub const FORMATS: [(&str, u32); 6] = [
+    ("repository", metadata::bootstrap::VERSION),
+    ("repository key", keys::KEY_VERSION),
+    ("repository owner", metadata::owner::VERSION),
+    ("upload object", OBJECT_VERSION as u32),
+    ("commit", COMMIT_VERSION as u32),
+    block::FORMATS[0],
+];

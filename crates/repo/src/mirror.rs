@@ -5,17 +5,18 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::TryStreamExt;
+use parking_lot::Mutex;
 use site::{Site, SiteError};
 use types::ErrorKind;
 
 use crate::names::{MIRROR_PREFIX, Name};
-use crate::{RepoError, listing};
+use crate::{RepoError, requests};
 
-/// The names of the primary and the mirror copy of an object, or the two forms of a prefix.
+/// Returns the primary and mirror names of an object or prefix.
 #[must_use]
 pub fn names(name: &str) -> [String; 2] {
     [name.to_owned(), format!("{MIRROR_PREFIX}{name}")]
@@ -24,7 +25,7 @@ pub fn names(name: &str) -> [String; 2] {
 /// Stores both copies. Idempotent.
 ///
 /// # Errors
-/// As [`Site::put_same`]; either copy may have been stored.
+/// Same as [`Site::put_same`]; either copy may have been stored.
 pub async fn put(site: &Site, name: &str, bytes: Bytes) -> Result<(), SiteError> {
     let [primary, mirror] = names(name);
     futures::try_join!(site.put_same(&primary, bytes.clone()), site.put_same(&mirror, bytes)).map(drop)
@@ -35,8 +36,8 @@ pub async fn put(site: &Site, name: &str, bytes: Bytes) -> Result<(), SiteError>
 pub struct Damage {
     /// The object's name at the site, including `mirror/` for a mirror copy.
     pub name: String,
-    /// What is wrong with it.
-    pub what: String,
+    /// Description of the damage.
+    pub reason: String,
     /// Whether the other copy is intact, so that nothing is lost.
     pub has_intact_copy: bool,
     /// Whether it has since been rewritten from the other copy.
@@ -50,7 +51,7 @@ impl fmt::Display for Damage {
             (false, true) => "its other copy is intact",
             (false, false) => "skipped",
         };
-        write!(f, "{}: {} ({outcome})", self.name, self.what)
+        write!(f, "{}: {} ({outcome})", self.name, self.reason)
     }
 }
 
@@ -60,19 +61,19 @@ pub(crate) struct DamageLog(Arc<Mutex<BTreeMap<String, Damage>>>);
 
 impl DamageLog {
     pub(crate) fn record(&self, name: &str, error: &RepoError, has_intact_copy: bool) {
-        let what = if error.is_missing() { "it is missing".to_owned() } else { error.reason() };
-        let damage = Damage { name: name.to_owned(), what, has_intact_copy, is_repaired: false };
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).insert(name.to_owned(), damage);
+        let reason = if error.is_missing() { "missing".to_owned() } else { error.reason() };
+        let damage = Damage { name: name.to_owned(), reason, has_intact_copy, is_repaired: false };
+        self.0.lock().insert(name.to_owned(), damage);
     }
 
     pub(crate) fn mark_repaired(&self, name: &str) {
-        if let Some(damage) = self.0.lock().unwrap_or_else(PoisonError::into_inner).get_mut(name) {
+        if let Some(damage) = self.0.lock().get_mut(name) {
             damage.is_repaired = true;
         }
     }
 
     pub(crate) fn take(&self) -> Vec<Damage> {
-        std::mem::take(&mut *self.0.lock().unwrap_or_else(PoisonError::into_inner)).into_values().collect()
+        std::mem::take(&mut *self.0.lock()).into_values().collect()
     }
 
     /// Picks the intact copy and records the other. With none intact, returns the more informative error.
@@ -109,7 +110,7 @@ pub(crate) async fn read_either<T, F: Future<Output = Result<T, RepoError>>>(
     log.choose(name, [Err(error), second])
 }
 
-/// Reads one copy whole.
+/// Reads one entire copy.
 pub(crate) async fn get(site: &Site, copy: &str) -> Result<Bytes, RepoError> {
     site.get(copy).await.map_err(|error| RepoError::missing(error, "the repository"))
 }
@@ -126,17 +127,17 @@ impl Copies {
         Self { name, contents: futures::join!(get(site, &primary), get(site, &mirror)).into() }
     }
 
-    /// The contents of the copies that could be read.
+    /// Returns the contents of the copies that could be read.
     pub(crate) fn contents(&self) -> impl Iterator<Item = &Bytes> {
         self.contents.iter().flatten()
     }
 
-    /// The error of a copy that the site failed to deliver.
+    /// Returns the error of a copy that a site request failed to deliver.
     pub(crate) fn site_error(self) -> Option<RepoError> {
         self.contents.into_iter().filter_map(Result::err).find(|error| !error.is_damage())
     }
 
-    /// The name of a copy that does not exist.
+    /// Returns the name of a copy that does not exist.
     pub(crate) fn missing(&self) -> Option<String> {
         let mut copies = names(&self.name).into_iter().zip(&self.contents);
         copies.find(|(_, read)| read.as_ref().is_err_and(RepoError::is_missing)).map(|(name, _)| name)
@@ -158,7 +159,7 @@ pub(crate) type Sizes = BTreeMap<String, [Option<u64>; 2]>;
 /// Lists the objects under a prefix that have at least one copy. Foreign names are left out.
 pub(crate) async fn list(site: &Site, prefix: &str) -> Result<Sizes, SiteError> {
     let [primary, mirror] =
-        names(prefix).map(|prefix| listing::all(site, prefix, site.page_max()).try_collect::<Vec<_>>());
+        names(prefix).map(|prefix| requests::list_all(site, prefix, site.page_max()).try_collect::<Vec<_>>());
     let (primary, mirror) = futures::try_join!(primary, mirror)?;
     let mut sizes = Sizes::new();
     for object in primary.into_iter().chain(mirror) {

@@ -1,4 +1,4 @@
-//! Why a restore could not be planned or had to stop.
+//! Errors that abort a restore.
 
 use repo::RepoError;
 use runtime::FileError;
@@ -7,43 +7,43 @@ use types::{ErrorKind, NameError};
 
 use crate::TargetError;
 
-/// Why a restore could not be planned, or had to stop. What concerns single files is in the report instead.
+/// An error that aborts a restore. Failures of single files go in the [`Report`](crate::Report) instead.
 #[derive(Debug, Error)]
 pub enum RestoreError {
     /// The repository cannot be read.
     #[error(transparent)]
     Repository(#[from] RepoError),
-    /// The target cannot be written at all.
+    /// The target directory is unusable.
     #[error(transparent)]
     Target(#[from] TargetError),
     /// The backup has no such path.
-    #[error("the backup has no {path}: `holdfast repo ls` shows what it has")]
+    #[error("{path} is not in the backup: run `holdfast repo ls` to list its contents")]
     NoPath {
         /// The path.
         path: String,
     },
-    /// The text is not a path.
-    #[error("{path:?} is not a path: {source}")]
-    NotAPath {
-        /// The text.
+    /// The selected path is invalid.
+    #[error("invalid path {path:?}: {source}")]
+    InvalidPath {
+        /// The rejected path.
         path: String,
-        /// What is wrong with it.
+        /// Why it is invalid.
         source: NameError,
     },
-    /// The list of names does not fit in memory, and the directory for it cannot be used.
-    #[error("cannot keep the list of names: {0}")]
+    /// The temporary file for sorting directory entries cannot be written or read.
+    #[error("cannot spill file names to disk: {0}")]
     Spool(#[from] FileError),
 }
 
 impl RestoreError {
-    /// What the caller can do about it.
+    /// Returns the error category.
     #[must_use]
     pub fn kind(&self) -> ErrorKind {
         match self {
             Self::Repository(error) => error.kind(),
             Self::Target(error) => error.kind(),
             Self::NoPath { .. } => ErrorKind::NotFound,
-            Self::NotAPath { .. } => ErrorKind::InvalidRequest,
+            Self::InvalidPath { .. } => ErrorKind::InvalidRequest,
             Self::Spool(error) if error.is_no_space() => ErrorKind::NoSpace,
             Self::Spool(_) => ErrorKind::Unavailable,
         }

@@ -1,10 +1,12 @@
-//! Restores from a repository: plan, then run, into a target.
+//! Restores a backup to a local directory, using only the repository and its key.
 //!
-//! Needs nothing but the repository and its key; no cluster has to live. It knows neither how a repository lays out its
-//! objects (`repo`) nor how a site is reached (`site`).
+//! [`Plan::build`] resolves the selection and sorts its entries by LIN. [`run()`] then restores the files into a
+//! [`LocalTarget`] in *windows*: batches of up to 16,384 files or 64 MiB. Each window's reads are sorted by object and
+//! offset and merged, with up to 32 in flight overall. Every block is verified against its digest, and the target is
+//! synced before success is reported.
 //!
-//! Limits: the selected directories are kept in memory, some 100 bytes each; the names of files beyond a bound go to a
-//! directory; content is in memory a few windows at a time (see [`RestoreOptions`]).
+//! Memory use is about 100 bytes per selected directory plus a few windows of data; file names spill to disk.
+//! Concurrency scales down with `RLIMIT_NOFILE` (see [`RestoreOptions`]).
 
 mod error;
 mod metadata;
@@ -19,8 +21,6 @@ mod target;
 pub use error::RestoreError;
 pub use metadata::{Metadata, Warnings};
 pub use options::RestoreOptions;
-#[doc(hidden)]
-pub use plan::decoders;
 pub use plan::{Plan, Source, Summary};
 pub use relative_path::RelativePath;
 pub use report::{FailedPath, Progress, Report};

@@ -1,12 +1,12 @@
-//! What a restored file of any kind carries besides its content.
+//! File metadata to restore.
 
 use bytes::Bytes;
 use types::{FileKind, Timestamp};
 
-/// The metadata of one inode as a restore sets it.
+/// The metadata that a restore applies to an inode.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Metadata {
-    /// Its kind.
+    /// File type.
     pub kind: FileKind,
     /// Permission, set-id and sticky bits.
     pub mode: u32,
@@ -14,34 +14,34 @@ pub struct Metadata {
     pub uid: u32,
     /// Group.
     pub gid: u32,
-    /// Last access.
+    /// Access time.
     pub atime: Timestamp,
-    /// Last change of the content.
+    /// Modification time.
     pub mtime: Timestamp,
-    /// Extended attributes: names with their values.
+    /// Extended attributes as (name, value).
     pub xattrs: Vec<(Bytes, Bytes)>,
 }
 
-/// Metadata that the target did not take, by reason; the restore goes on, and its report shows the numbers.
+/// Counts of metadata that could not be applied. These do not fail the restore.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Warnings {
     /// Owners or groups that only a privileged user may set.
     pub owners: u64,
-    /// Extended attributes that the user may not set, or that the target's file system does not have.
+    /// Extended attributes that the user may not set or the file system does not support.
     pub xattrs: u64,
-    /// Set-id bits left out because the owner could not be set: they would lend the wrong user's rights.
+    /// Set-ID bits dropped because the owner could not be set; they would grant the wrong user's privileges.
     pub set_id_bits: u64,
 }
 
 impl Warnings {
-    /// Adds those of another inode.
+    /// Adds `other` to these counts.
     pub fn add(&mut self, other: Self) {
         self.owners += other.owners;
         self.xattrs += other.xattrs;
         self.set_id_bits += other.set_id_bits;
     }
 
-    /// How many there are in all.
+    /// Returns the sum of all counts.
     #[must_use]
     pub const fn total(&self) -> u64 {
         self.owners + self.xattrs + self.set_id_bits

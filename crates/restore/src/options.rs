@@ -7,9 +7,9 @@ use rustix::process::{Resource, getrlimit};
 /// How a restore uses memory, connections and file descriptors.
 #[derive(Clone, Debug)]
 pub struct RestoreOptions {
-    /// Directory for lists of names that do not fit in memory.
+    /// Scratch directory for file names that do not fit in memory. If used, it is deleted afterwards.
     pub spool: PathBuf,
-    /// Bytes of names kept in memory.
+    /// Memory limit for sorting file names, in bytes.
     pub names_in_memory: usize,
     /// Files per window. The reads of a window are sorted and merged, so larger windows need fewer requests.
     pub window_files: usize,
@@ -26,7 +26,7 @@ pub struct RestoreOptions {
 }
 
 impl RestoreOptions {
-    /// The defaults, scaled down to fit the process's `RLIMIT_NOFILE`.
+    /// Returns the defaults, scaled down to fit the process's `RLIMIT_NOFILE`.
     #[must_use]
     pub fn new(spool: PathBuf) -> Self {
         Self {
@@ -44,7 +44,7 @@ impl RestoreOptions {
     }
 }
 
-/// `RLIMIT_NOFILE / divisor`, within `1..=max`.
+/// Returns `RLIMIT_NOFILE / divisor`, clamped to `1..=max`.
 pub(crate) fn descriptor_share(divisor: u64, max: usize) -> usize {
     let limit = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
     usize::try_from(limit / divisor).unwrap_or(max).clamp(1, max)

@@ -1,27 +1,27 @@
-//! Paths below the directory that is restored into.
+//! Paths relative to the restore target.
 
 use std::fmt;
 
 use bytes::{BufMut, Bytes, BytesMut};
 use types::{Name, NameError};
 
-/// A path below the target's root: names joined by `/`, none of which is `.` or `..`; the root itself is empty.
+/// A path relative to the target directory. The target itself is the empty path.
 ///
-/// It can only be made of [`Name`]s, so no path leads out of the target, whatever a repository says.
+/// Components are valid [`Name`]s, never `.` or `..`, so a malicious repository cannot escape the target.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct RelativePath(Bytes);
 
 impl RelativePath {
-    /// The target's root.
+    /// Returns the target's root.
     #[must_use]
     pub const fn root() -> Self {
         Self(Bytes::new())
     }
 
-    /// Takes an absolute or relative path apart; repeated and final slashes count once.
+    /// Parses an absolute or relative path, ignoring leading, trailing and repeated slashes.
     ///
     /// # Errors
-    /// [`NameError`] tells which component is no name.
+    /// [`NameError`] if a component is not a valid name.
     pub fn parse(path: &[u8]) -> Result<Self, NameError> {
         path.split(|&byte| byte == b'/').filter(|part| !part.is_empty()).try_fold(Self::root(), |path, part| {
             let name = Name::new(Bytes::copy_from_slice(part))?;
@@ -29,7 +29,7 @@ impl RelativePath {
         })
     }
 
-    /// The path of an entry of the directory at this path.
+    /// Appends a component.
     #[must_use]
     pub fn join(&self, name: &Name) -> Self {
         if self.0.is_empty() {
@@ -42,24 +42,24 @@ impl RelativePath {
         Self(joined.freeze())
     }
 
-    /// The path of the directory that holds this entry, and the entry's name; `None` for the root.
+    /// Splits the path into parent and final component. Returns `None` for the root.
     #[must_use]
     pub fn split(&self) -> Option<(Self, &[u8])> {
         if self.0.is_empty() {
             return None;
         }
-        let cut = self.0.iter().rposition(|&byte| byte == b'/');
-        let parent = cut.map_or_else(Bytes::new, |cut| self.0.slice(..cut));
-        let name = cut.map_or(&self.0[..], |cut| self.0.get(cut + 1..).unwrap_or_default());
+        let slash = self.0.iter().rposition(|&byte| byte == b'/');
+        let parent = slash.map_or_else(Bytes::new, |slash| self.0.slice(..slash));
+        let name = slash.map_or(&self.0[..], |slash| self.0.get(slash + 1..).unwrap_or_default());
         Some((Self(parent), name))
     }
 
-    /// The names from the root to this entry.
+    /// Returns the components, from the root down.
     pub fn components(&self) -> impl Iterator<Item = &[u8]> {
         self.0.split(|&byte| byte == b'/').filter(|part| !part.is_empty())
     }
 
-    /// This path as seen from one above it; `None` if it does not lie below that.
+    /// Returns this path relative to `from`, or `None` unless `from` is a proper ancestor.
     #[must_use]
     pub fn below(&self, from: &Self) -> Option<Self> {
         match from.as_bytes() {
@@ -71,7 +71,7 @@ impl RelativePath {
         }
     }
 
-    /// The bytes of the path, without a leading slash.
+    /// Returns the bytes of the path, without a leading slash.
     #[must_use]
     pub fn as_bytes(&self) -> &[u8] {
         &self.0
@@ -89,7 +89,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_path_is_taken_apart_and_put_together_again() {
+    fn parse_split_and_join() {
         let path = RelativePath::parse(b"/a//b\xff/c/").unwrap();
         assert_eq!(path.as_bytes(), b"a/b\xff/c");
         assert_eq!(path.components().collect::<Vec<_>>(), [&b"a"[..], b"b\xff", b"c"]);
@@ -103,7 +103,7 @@ mod tests {
     }
 
     #[test]
-    fn a_path_is_seen_from_those_above_it_alone() {
+    fn below_requires_proper_ancestor() {
         let path = |text: &str| RelativePath::parse(text.as_bytes()).unwrap();
         assert_eq!(path("/data/projects").below(&RelativePath::root()), Some(path("data/projects")));
         assert_eq!(path("/data/projects").below(&path("/data")), Some(path("projects")));
@@ -115,7 +115,7 @@ mod tests {
     }
 
     #[test]
-    fn no_path_leads_out_of_the_target() {
+    fn rejects_paths_that_escape_target() {
         for outside in [&b"../x"[..], b"a/../../x", b"a/./b", b"a\0b"] {
             assert!(RelativePath::parse(outside).is_err(), "{outside:?}");
         }

@@ -1,4 +1,4 @@
-//! What a restore did.
+//! Restore results and progress.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -10,12 +10,12 @@ use crate::{RelativePath, TargetError, Warnings};
 /// Failures that are listed one by one; the rest are counted.
 const FAILURES_MAX: usize = 10_000;
 
-/// What a restore did. It was complete if nothing failed.
+/// The outcome of a restore.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Report {
-    /// Files that were restored, each with all its names counted once.
+    /// Regular files restored, counting hard links once.
     pub files: u64,
-    /// Of them, files whose content was there already.
+    /// Restored files whose existing content was already correct.
     pub files_kept: u64,
     /// Directories.
     pub directories: u64,
@@ -23,36 +23,36 @@ pub struct Report {
     pub symlinks: u64,
     /// Pipes, sockets and devices.
     pub specials: u64,
-    /// Further names of files.
+    /// Additional hard links created.
     pub links: u64,
-    /// Bytes that were written.
+    /// Bytes written.
     pub bytes_written: u64,
-    /// Bytes that were there already.
+    /// Bytes reused from existing files.
     pub bytes_kept: u64,
-    /// Range reads.
+    /// Range requests made.
     pub requests: u64,
-    /// Bytes that they gave.
+    /// Bytes fetched from the site.
     pub bytes_fetched: u64,
-    /// Metadata that the target did not take.
+    /// Metadata that could not be applied.
     pub warnings: Warnings,
-    /// What could not be restored; the first ten thousand.
+    /// The first 10,000 failed paths.
     pub failures: Vec<FailedPath>,
-    /// How many paths could not be restored in all.
+    /// Total number of failed paths.
     pub failed: u64,
-    /// Of them, those that failed because the repository is damaged: trying again does not help.
+    /// Failures caused by repository damage, which a retry cannot fix.
     pub damaged: u64,
-    /// Of the failed paths, those whose content the backup lacks because it is partial.
+    /// Failures caused by content missing from a partial backup.
     pub unreadable: u64,
 }
 
-/// A path that could not be restored. What was there before is there still, and nothing else.
+/// A path that could not be restored. Any existing file at that path is unchanged.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct FailedPath {
     /// The path in the target.
     pub path: RelativePath,
-    /// Why; it does not name the path again.
+    /// The reason, without the path.
     pub reason: String,
-    /// What the user can do about it.
+    /// Error category.
     pub kind: ErrorKind,
 }
 
@@ -64,9 +64,9 @@ pub(crate) struct Failure {
 }
 
 impl Failure {
-    /// The tables of the backup do not fit one another.
-    pub(crate) fn tables(what: &str) -> Self {
-        Self { reason: format!("{what}: the tables are damaged"), kind: ErrorKind::Corrupt }
+    /// Creates a failure caused by inconsistent tables.
+    pub(crate) fn tables(reason: &str) -> Self {
+        Self { reason: format!("{reason}: the tables are damaged"), kind: ErrorKind::Corrupt }
     }
 
     pub(crate) fn repository(error: &RepoError) -> Self {
@@ -79,7 +79,7 @@ impl Failure {
 }
 
 impl Report {
-    /// Whether everything was restored.
+    /// Returns whether everything was restored.
     #[must_use]
     pub const fn is_complete(&self) -> bool {
         self.failed == 0
@@ -87,7 +87,7 @@ impl Report {
 
     pub(crate) fn skip_unreadable(&mut self, path: &RelativePath) {
         self.unreadable += 1;
-        let reason = "not restored: it was unreadable when this backup was made".to_owned();
+        let reason = "not restored: the file was unreadable when this backup was taken".to_owned();
         self.fail(path, Failure { reason, kind: ErrorKind::NotFound });
     }
 
@@ -100,7 +100,7 @@ impl Report {
     }
 }
 
-/// How far a restore is, for whoever watches.
+/// Live progress counters of a restore.
 #[derive(Debug, Default)]
 pub struct Progress {
     files: AtomicU64,
@@ -108,13 +108,13 @@ pub struct Progress {
 }
 
 impl Progress {
-    /// Files of every kind but directories that are done, whether they succeeded or not.
+    /// Returns the number of non-directories processed, including failures.
     #[must_use]
     pub fn files(&self) -> u64 {
         self.files.load(Ordering::Relaxed)
     }
 
-    /// Bytes of content that are in place.
+    /// Returns the bytes of file data written or reused.
     #[must_use]
     pub fn bytes(&self) -> u64 {
         self.bytes.load(Ordering::Relaxed)

@@ -1,15 +1,13 @@
-//! Merging the footers of an epoch's objects into its runs (step 4 of a backup).
+//! Coalescing: merges the footers of a backup's upload objects into sorted runs.
 //!
-//! Relies on: every object's rows are sorted, and the list of objects is final (Raft holds it once the job is sealed).
-//! The numbers of the objects follow from that list alone, so another owner of the job comes to the same rows.
+//! Each footer must be sorted and the object list final (Raft fixes it when the job is sealed). Object numbers depend
+//! only on that list, so a successor coordinator produces the same rows.
 //!
-//! The merge is streaming, and what it holds does not grow with the number of objects. So many objects as may be open at
-//! once are merged directly: in memory are, for one table at a time, a read-ahead and a page of each object's footer, a
-//! row group of rows, and one run of encoded bytes. More objects are merged part by part into sorted files of this
-//! machine ([`spool`]), and those, as often as it takes, into the runs. A crash leaves runs that no commit names, and
-//! files that the next merge in that directory removes.
+//! Memory use does not grow with the number of objects. If all objects can be open together they are merged directly,
+//! one table at a time, holding one page and a read-ahead buffer per footer, one row group and one encoded run.
+//! Otherwise they are merged in batches into temporary files ([`spool`]), in as many passes as needed. A crash leaves
+//! only unreferenced runs, and temporary files that the next merge in that directory removes.
 
-pub(crate) mod decoders;
 mod spool;
 
 use std::collections::BTreeMap;
@@ -20,51 +18,50 @@ use site::Site;
 use types::{Epoch, ObjectReport, RepositoryId};
 
 use self::spool::Spool;
-pub(crate) use self::spool::{SpooledRows, put_row};
-use crate::concurrent::try_all;
-use crate::merge::{Merge, NumberedFooter, Source};
+use crate::merge::{NumberedFooter, RowMerge, RowSource};
 use crate::names::{Name, Writer};
 use crate::object::{Directory, FooterCursor, ObjectReader};
+use crate::requests::try_all;
 use crate::rows::{BlockRow, EntryRow, ExtentRow, InodeRow, ObjectNumber, ObjectRow, Row, Table};
 use crate::run::{FinishedRun, RunOptions, RunReference, RunWriter};
+use crate::sort::SpillDir;
 use crate::{CommitTotals, RepoError, WriterKeys, mirror};
 
-/// Bytes fetched along with an object's trailer: the whole footer of a few thousand files.
+/// Bytes fetched along with an object's trailer; enough for the footer of a few thousand files.
 const FOOTER_READ_AHEAD: u64 = 512 << 10;
-/// Finished runs are held back up to this many bytes, so that small ones are uploaded in one round trip.
+/// Finished runs are buffered up to this many bytes, so that small ones are uploaded concurrently.
 const PENDING_LENGTH_MAX: usize = 16 << 20;
-/// Inputs that are merged at once however long their pages are: with fewer a merge would not get to an end.
-const INPUTS_LEAST: usize = 2;
+/// Minimum merge fan-in, regardless of page size. With fewer inputs a pass would make no progress.
+const FAN_IN_MIN: usize = 2;
 
-/// Where a merge reads and writes, and with which keys.
+/// The resources that [`coalesce`] uses.
 #[derive(Clone, Copy, Debug)]
 pub struct CoalesceContext<'a> {
-    /// The site.
+    /// Site holding the upload objects.
     pub site: &'a Site,
-    /// The repository at the site.
+    /// Repository ID.
     pub repository: RepositoryId,
-    /// The keys of its footers and runs.
+    /// Keys for reading footers and encrypting runs.
     pub keys: &'a WriterKeys,
-    /// Where the salts of runs come from.
+    /// Source of the runs' salts.
     pub seed: &'a Seed,
-    /// The files of this machine.
+    /// Local file system.
     pub files: &'a Files,
-    /// A directory for this merge alone, used if there are more objects than may be open at once. Whatever is in it is
-    /// removed before and after.
+    /// Scratch directory, used if the objects cannot all be open together. Its contents are deleted.
     pub dir: &'a Path,
 }
 
-/// How a merge uses memory.
+/// Memory limits for [`coalesce`].
 #[derive(Clone, Copy, Debug)]
 pub struct CoalesceOptions {
-    /// How runs are cut.
+    /// Size limits of the output runs.
     pub runs: RunOptions,
-    /// Bytes that the read-ahead of all inputs together may take.
+    /// Total read-ahead across all inputs, in bytes.
     pub read_ahead: u64,
-    /// Objects, or sorted files, that are open at once: some 10 KiB each, besides their pages.
+    /// Maximum merge fan-in (objects or spilled runs). Each input needs about 10 KiB plus one page.
     pub inputs_max: usize,
-    /// Bytes that the longest pages of all inputs together may have, plain. A page is longer than 64 KiB only where an
-    /// inode's extended attributes are.
+    /// Limit on the sum of each input's largest decompressed page, in bytes. Only an inode with large extended
+    /// attributes makes a page exceed 64 KiB.
     pub pages_length: u64,
 }
 
@@ -75,32 +72,32 @@ impl Default for CoalesceOptions {
 }
 
 impl CoalesceOptions {
-    /// How many of the next inputs, with pages of these lengths, may be open at once.
-    fn fitting(&self, lengths: impl Iterator<Item = u64>) -> usize {
+    /// Returns how many inputs can be merged together, given each one's largest page in bytes.
+    fn fan_in(&self, lengths: impl Iterator<Item = u64>) -> usize {
         let mut total = 0_u64;
         let within = |length: &u64| {
             total = total.saturating_add(*length);
             total <= self.pages_length
         };
-        lengths.take(self.inputs_max).take_while(within).count().max(INPUTS_LEAST)
+        lengths.take(self.inputs_max).take_while(within).count().max(FAN_IN_MIN)
     }
 }
 
-/// What a merge has put.
+/// The result of [`coalesce`].
 #[derive(Clone, Debug, Default)]
 pub struct Coalesced {
-    /// The runs, all of them at the site.
+    /// The uploaded runs.
     pub runs: Vec<RunReference>,
-    /// What the commit says of the backup; `bytes_plain` is the sum of the reports.
+    /// Totals for the commit. `bytes_plain` is summed from the object reports.
     pub totals: CommitTotals,
-    /// The most objects, or sorted files, that were open at once.
+    /// The largest fan-in of any pass.
     pub open_max: usize,
 }
 
-/// The runs of one epoch in the making.
+/// State of one epoch's merge.
 struct EpochMerge<'a> {
     context: CoalesceContext<'a>,
-    /// Where runs go.
+    /// Destination of the runs.
     to: &'a Site,
     options: CoalesceOptions,
     writer: Writer,
@@ -109,36 +106,36 @@ struct EpochMerge<'a> {
     pending: Vec<FinishedRun>,
 }
 
-/// The objects of an epoch, sorted by their names, with the numbers that follow from that.
-struct Listed<'a> {
+/// An epoch's objects in name order, which determines their numbers.
+struct ObjectList<'a> {
     objects: Vec<(Writer, &'a ObjectReport)>,
     numbers: BTreeMap<Writer, ObjectNumber>,
 }
 
-/// An opened object.
-struct Numbered {
+struct OpenObject {
     reader: ObjectReader,
     directory: Directory,
     row: ObjectRow,
     references: Vec<ObjectNumber>,
 }
 
-/// The rows of some inputs, by table. Sources of one table are sorted, and those of later objects come later.
+/// Sorted merge inputs for each table, in object order.
 #[derive(Default)]
 struct Sources {
-    inodes: Vec<Source<InodeRow>>,
-    entries: Vec<Source<EntryRow>>,
-    extents: Vec<Source<ExtentRow>>,
-    blocks: Vec<Source<BlockRow>>,
-    objects: Vec<Source<ObjectRow>>,
+    inodes: Vec<RowSource<InodeRow>>,
+    entries: Vec<RowSource<EntryRow>>,
+    extents: Vec<RowSource<ExtentRow>>,
+    blocks: Vec<RowSource<BlockRow>>,
+    objects: Vec<RowSource<ObjectRow>>,
 }
 
-/// Merges the footers of all objects of an epoch and puts the runs, beginning with the sequence number of `writer`. A
-/// caller that tries again begins with a number that it has not used: salts are random, so the bytes are others.
+/// Merges the footers of an epoch's objects and uploads the resulting runs, numbered from `writer.sequence`.
+///
+/// A retry must start at an unused sequence number: salts are random, so the same name would get different bytes.
 ///
 /// # Errors
-/// An object is missing or damaged, a row points to an object that is not in the list, or the site failed; or the directory
-/// cannot be used.
+/// An object is missing or damaged, a row references an object that is not in `objects`, a site request fails, or the
+/// scratch directory is unusable.
 pub async fn coalesce(
     context: CoalesceContext<'_>,
     writer: Writer,
@@ -148,7 +145,7 @@ pub async fn coalesce(
     coalesce_into(context, context.site, writer, objects, options).await
 }
 
-/// The same, with the runs put elsewhere.
+/// Like [`coalesce`], but writes the runs to the site `to`.
 pub(crate) async fn coalesce_into(
     context: CoalesceContext<'_>,
     to: &Site,
@@ -156,20 +153,20 @@ pub(crate) async fn coalesce_into(
     objects: &[ObjectReport],
     options: CoalesceOptions,
 ) -> Result<Coalesced, RepoError> {
-    let listed = Listed::number(writer.epoch, objects)?;
+    let listed = ObjectList::new(writer.epoch, objects)?;
     let mut epoch = EpochMerge { context, to, options, writer, coalesced: Coalesced::default(), pending: Vec::new() };
     let totals = &mut epoch.coalesced.totals;
     totals.bytes_plain = objects.iter().map(|report| report.bytes_plain).sum();
     totals.bytes_uploaded = listed.objects.iter().map(|(_, report)| report.size).sum();
     totals.objects = listed.objects.len() as u64;
-    let mut spool = Spool::create(context.files, context.dir).await?;
-    for listed_part in listed.objects.chunks(options.inputs_max.max(INPUTS_LEAST)) {
-        let read_ahead = FOOTER_READ_AHEAD.min(options.read_ahead / 4 / listed_part.len() as u64);
-        let mut opened = open(&context, &listed, listed_part, read_ahead).await?;
+    let mut spool = Spool::new(SpillDir::cleared(context.files, context.dir).await?);
+    for batch in listed.objects.chunks(options.inputs_max.max(FAN_IN_MIN)) {
+        let read_ahead = FOOTER_READ_AHEAD.min(options.read_ahead / 4 / batch.len() as u64);
+        let mut opened = open(&context, &listed, batch, read_ahead).await?;
         while !opened.is_empty() {
-            let fitting = options.fitting(opened.iter().map(Numbered::longest_page)).min(opened.len());
-            let rest = opened.split_off(fitting);
-            epoch.opened(opened.len());
+            let fan_in = options.fan_in(opened.iter().map(OpenObject::largest_page)).min(opened.len());
+            let rest = opened.split_off(fan_in);
+            epoch.record_fan_in(opened.len());
             let sources = epoch.footers(&opened);
             if opened.len() == listed.objects.len() {
                 return epoch.write(sources).await;
@@ -179,65 +176,65 @@ pub(crate) async fn coalesce_into(
         }
     }
     loop {
-        let fitting = options.fitting(spool.lengths()).min(spool.parts());
-        epoch.opened(fitting);
-        if fitting == spool.parts() {
-            return epoch.write(spool.sources(0..fitting, options.read_ahead)).await;
+        let fan_in = options.fan_in(spool.largest_rows.iter().copied()).min(spool.batches());
+        epoch.record_fan_in(fan_in);
+        if fan_in == spool.batches() {
+            return epoch.write(spool.sources(0..fan_in, options.read_ahead)).await;
         }
-        spool = spool.reduce(&options, |open| epoch.opened(open)).await?;
+        spool = spool.reduce(&options, |open| epoch.record_fan_in(open)).await?;
     }
 }
 
-impl<'a> Listed<'a> {
-    fn number(epoch: Epoch, reports: &'a [ObjectReport]) -> Result<Self, RepoError> {
+impl<'a> ObjectList<'a> {
+    fn new(epoch: Epoch, reports: &'a [ObjectReport]) -> Result<Self, RepoError> {
         let mut by_writer = BTreeMap::new();
         for report in reports {
             let Ok(Name::Object(writer)) = report.name.parse() else {
-                return Err(RepoError::damaged(&report.name, "it is not the name of an upload object"));
+                return Err(RepoError::damaged(&report.name, "not an upload object name"));
             };
             by_writer.insert(writer, report);
         }
         let mut numbers = BTreeMap::new();
         for (ordinal, (writer, report)) in by_writer.iter().enumerate() {
-            let limit = || RepoError::Limit { name: report.name.clone(), limit: "2^24 objects in an epoch" };
+            let limit = || RepoError::Limit { name: report.name.clone(), limit: "at most 2^24 objects per backup" };
             numbers.insert(*writer, ObjectNumber::new(epoch, ordinal).ok_or_else(limit)?);
         }
         Ok(Self { objects: by_writer.into_iter().collect(), numbers })
     }
 
-    fn of(&self, object: &Writer, needed_by: &ObjectReport) -> Result<ObjectNumber, RepoError> {
+    fn number_of(&self, object: &Writer, needed_by: &ObjectReport) -> Result<ObjectNumber, RepoError> {
         let unknown =
             || RepoError::Missing { name: Name::Object(*object).to_string(), needed_by: needed_by.name.clone() };
         self.numbers.get(object).copied().ok_or_else(unknown)
     }
 }
 
-/// Opens objects, in their order.
+/// Opens a batch of objects concurrently, preserving their order.
 async fn open(
     context: &CoalesceContext<'_>,
-    listed: &Listed<'_>,
+    listed: &ObjectList<'_>,
     part: &[(Writer, &ObjectReport)],
     read_ahead: u64,
-) -> Result<Vec<Numbered>, RepoError> {
+) -> Result<Vec<OpenObject>, RepoError> {
     let opened = part.iter().map(|(writer, report)| async move {
         let reader =
             ObjectReader::open_sized(context.site, *writer, context.repository, report.size, read_ahead).await?;
         let directory = reader.directory(context.keys).await?;
-        let references = directory.references.iter().map(|object| listed.of(object, report));
+        let references = directory.references.iter().map(|object| listed.number_of(object, report));
         let references = references.collect::<Result<_, _>>()?;
-        let row = reader.row(listed.of(writer, report)?, report.hash);
-        Ok(Numbered { reader, directory, row, references })
+        let row = reader.row(listed.number_of(writer, report)?, report.hash);
+        Ok(OpenObject { reader, directory, row, references })
     });
     try_all(opened.collect()).await
 }
 
-impl Numbered {
-    fn longest_page(&self) -> u64 {
+impl OpenObject {
+    fn largest_page(&self) -> u64 {
         self.directory.pages.iter().map(|page| u64::from(page.plain_length)).max().unwrap_or(0)
     }
 
-    fn footer<R: Row>(&self, keys: &WriterKeys, read_ahead: u64) -> Source<R> {
-        Source::Footer(Box::new(NumberedFooter {
+    fn footer<R: Row>(&self, keys: &WriterKeys, read_ahead: u64) -> RowSource<R> {
+        RowSource::Footer(Box::new(NumberedFooter {
             cursor: FooterCursor::new(self.reader.clone(), keys, &self.directory, read_ahead),
             name: self.reader.name().to_owned(),
             number: self.row.number,
@@ -247,11 +244,11 @@ impl Numbered {
 }
 
 impl EpochMerge<'_> {
-    fn opened(&mut self, inputs: usize) {
+    fn record_fan_in(&mut self, inputs: usize) {
         self.coalesced.open_max = self.coalesced.open_max.max(inputs);
     }
 
-    fn footers(&self, objects: &[Numbered]) -> Sources {
+    fn footers(&self, objects: &[OpenObject]) -> Sources {
         let (keys, read_ahead) = (self.context.keys, self.options.read_ahead / (objects.len().max(1) as u64));
         let rows: Vec<ObjectRow> = objects.iter().map(|object| object.row.clone()).collect();
         Sources {
@@ -259,7 +256,7 @@ impl EpochMerge<'_> {
             entries: objects.iter().map(|object| object.footer(keys, read_ahead)).collect(),
             extents: objects.iter().map(|object| object.footer(keys, read_ahead)).collect(),
             blocks: objects.iter().map(|object| object.footer(keys, read_ahead)).collect(),
-            objects: vec![Source::Held(rows.into_iter())],
+            objects: vec![RowSource::Memory(rows.into_iter())],
         }
     }
 
@@ -274,11 +271,11 @@ impl EpochMerge<'_> {
         Ok(self.coalesced)
     }
 
-    async fn write_table<R: Row>(&mut self, sources: Vec<Source<R>>) -> Result<(), RepoError> {
-        let mut merge = Merge::new(sources).await?;
+    async fn write_table<R: Row>(&mut self, sources: Vec<RowSource<R>>) -> Result<(), RepoError> {
+        let mut merge = RowMerge::new(sources).await?;
         let (keys, seed) = (self.context.keys, self.context.seed);
         let mut runs = RunWriter::new(self.writer, 0, keys, seed, self.options.runs);
-        while let Some(row) = merge.next_last().await? {
+        while let Some(row) = merge.next_deduplicated().await? {
             if let Some(run) = runs.push(row).await? {
                 self.put(run).await?;
             }
@@ -291,8 +288,8 @@ impl EpochMerge<'_> {
 
     async fn put(&mut self, run: FinishedRun) -> Result<(), RepoError> {
         let table = run.reference.table;
-        let place = Table::ALL.iter().position(|known| *known == table);
-        if let Some(rows) = place.and_then(|place| self.coalesced.totals.rows.get_mut(place)) {
+        let index = Table::ALL.iter().position(|known| *known == table);
+        if let Some(rows) = index.and_then(|index| self.coalesced.totals.rows.get_mut(index)) {
             *rows += run.reference.rows;
         }
         self.writer = self.writer.with_sequence(run.reference.writer.sequence + 1);

@@ -4,32 +4,31 @@ use ring::aead::{AES_256_GCM, Aad, LessSafeKey, Nonce, UnboundKey};
 
 use super::Secret;
 
-/// What sealing adds to the bytes.
+/// Bytes that encryption appends.
 pub(crate) const TAG_LENGTH: usize = 16;
-/// The length of a nonce.
 pub(crate) const NONCE_LENGTH: usize = 12;
 
-/// The bytes do not open: they were changed, or the key or the context is another one.
+/// Authentication failed: the ciphertext, key or associated data is wrong.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Rejected;
 
-/// Seals and opens under one key. Whoever calls it sees to it that no nonce seals two different texts.
+/// An AES-256-GCM key. Callers must never reuse a nonce for a different plaintext.
 pub(crate) struct Sealer(LessSafeKey);
 
 impl Sealer {
     pub(crate) fn new(key: &Secret) -> Self {
-        let key = UnboundKey::new(&AES_256_GCM, key.expose()).expect("a secret has the length of an AES-256 key");
+        let key = UnboundKey::new(&AES_256_GCM, key.expose()).expect("a secret is a valid AES-256 key");
         Self(LessSafeKey::new(key))
     }
 
-    /// Seals the bytes in place and appends the tag.
+    /// Encrypts in place and appends the tag. `context` is the associated data.
     pub(crate) fn seal(&self, nonce: [u8; NONCE_LENGTH], context: &[u8], bytes: &mut Vec<u8>) {
         let nonce = Nonce::assume_unique_for_key(nonce);
         let sealed = self.0.seal_in_place_append_tag(nonce, Aad::from(context), bytes);
-        sealed.expect("nothing here is longer than the 64 GiB that AES-GCM seals");
+        sealed.expect("input is below the 64 GiB limit of AES-GCM");
     }
 
-    /// Opens the bytes in place and removes the tag.
+    /// Authenticates and decrypts in place, and removes the tag.
     pub(crate) fn open(&self, nonce: [u8; NONCE_LENGTH], context: &[u8], bytes: &mut Vec<u8>) -> Result<(), Rejected> {
         let nonce = Nonce::assume_unique_for_key(nonce);
         let plain_length = self.0.open_in_place(nonce, Aad::from(context), bytes).map_err(|_| Rejected)?.len();

@@ -15,22 +15,22 @@ use zeroize::Zeroizing;
 use super::aead::Rejected;
 use super::{PrivateKey, Secret};
 
-/// An object's key, wrapped: the encapsulated X25519 key (32 bytes) and the sealed key (48 bytes).
+/// A wrapped object key: the encapsulated X25519 key (32 bytes), then the encrypted key (48 bytes).
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(try_from = "Vec<u8>", into = "Vec<u8>")]
 pub struct WrappedKey([u8; Self::LENGTH]);
 
 impl WrappedKey {
-    /// Its length in bytes.
+    /// Length in bytes.
     pub const LENGTH: usize = 80;
 
-    /// Takes bytes as a wrapped key.
+    /// Returns `None` unless `bytes` has exactly [`Self::LENGTH`] bytes.
     #[must_use]
     pub fn from_bytes(bytes: &[u8]) -> Option<Self> {
         bytes.try_into().ok().map(Self)
     }
 
-    /// The bytes.
+    /// Returns the bytes.
     #[must_use]
     pub const fn as_bytes(&self) -> &[u8; Self::LENGTH] {
         &self.0
@@ -41,7 +41,7 @@ impl TryFrom<Vec<u8>> for WrappedKey {
     type Error = &'static str;
 
     fn try_from(bytes: Vec<u8>) -> Result<Self, Self::Error> {
-        Self::from_bytes(&bytes).ok_or("a wrapped key has 80 bytes")
+        Self::from_bytes(&bytes).ok_or("a wrapped key must be 80 bytes long")
     }
 }
 
@@ -57,7 +57,7 @@ impl fmt::Debug for WrappedKey {
     }
 }
 
-/// Lends a seed to code that wants a generator of `rand_core`.
+/// Adapts a [`Seed`] to the `rand_core` traits.
 struct SeedGenerator<'a>(&'a Seed);
 
 impl TryRng for SeedGenerator<'_> {
@@ -79,16 +79,15 @@ impl TryRng for SeedGenerator<'_> {
 
 impl TryCryptoRng for SeedGenerator<'_> {}
 
-/// The public half of a private key.
-pub(super) fn public_of(private: &PrivateKey) -> [u8; 32] {
+pub(super) fn public_key(private: &PrivateKey) -> [u8; 32] {
     let private = <X25519HkdfSha256 as Kem>::PrivateKey::from_bytes(private.expose());
-    let private = private.expect("every 32 bytes are a private key of X25519");
+    let private = private.expect("any 32 bytes are a valid X25519 private key");
     X25519HkdfSha256::sk_to_pk(&private).to_bytes().into()
 }
 
-/// Seals a text to a public key; only its private half opens it. The encapsulated key comes first in the result.
+/// Encrypts to a public key. Returns the encapsulated key followed by the ciphertext.
 ///
-/// The public key of 32 zero bytes and its like, with which anyone could open the text, are rejected.
+/// Rejects low-order public keys, such as all zeros, which would let anyone decrypt.
 pub(super) fn seal_to(
     public: &[u8; 32],
     purpose: &str,
@@ -110,7 +109,7 @@ pub(super) fn seal_to(
     Ok([&encapsulated.to_bytes()[..], &sealed].concat())
 }
 
-/// Opens what [`seal_to`] has sealed.
+/// Decrypts the output of [`seal_to`].
 pub(super) fn open_with(
     private: &PrivateKey,
     purpose: &str,
@@ -133,7 +132,7 @@ pub(super) fn open_with(
 
 const OBJECT_KEY: &str = "holdfast repository object key v1";
 
-/// Wraps an object's key, bound to repository, name and salt of the object by `context`.
+/// Wraps an object key. `context` binds it to the object's repository, name and salt.
 pub(crate) fn wrap_object_key(
     public: &[u8; 32],
     context: &[u8],
@@ -144,7 +143,6 @@ pub(crate) fn wrap_object_key(
     WrappedKey::from_bytes(&sealed).ok_or(Rejected)
 }
 
-/// Unwraps an object's key.
 pub(crate) fn unwrap_object_key(private: &PrivateKey, context: &[u8], key: &WrappedKey) -> Result<Secret, Rejected> {
     let plain = open_with(private, OBJECT_KEY, context, key.as_bytes())?;
     plain.as_slice().try_into().map(Secret::new).map_err(|_| Rejected)

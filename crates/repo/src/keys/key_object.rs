@@ -1,7 +1,7 @@
-//! Key objects (`keys/`): the private key, wrapped under a passphrase.
+//! Key objects (`keys/`): the private key, encrypted under a passphrase.
 //!
-//! They are JSON, so that someone who has only the bucket can tell what they are. The name ends in a checksum of the
-//! content, which lets a node detect damage and keeps damage from being reported as a wrong passphrase.
+//! They are JSON, so that they are recognizable from the bucket alone. The name ends in a checksum of the content,
+//! which lets a node detect damage and keeps damage from being reported as a wrong passphrase.
 
 use bytes::Bytes;
 use runtime::Seed;
@@ -10,20 +10,20 @@ use types::{ClusterId, RepositoryId};
 use zeroize::Zeroizing;
 
 use super::aead::NONCE_LENGTH;
-use super::hpke::public_of;
+use super::hex_array::Hex;
+use super::hpke::public_key;
 use super::{PassphraseCost, PrivateKey, ReaderKeys, Sealer, Secret};
-use crate::hex::Hex;
 use crate::names::Name;
 use crate::{RepoError, json};
 
-/// The version of key objects.
+/// Key object format version.
 pub(crate) const VERSION: u32 = 2;
-/// The least length of a passphrase, in characters: short enough to be typed, long enough that Argon2id protects it.
+/// Minimum passphrase length, in characters.
 pub const PASSPHRASE_LENGTH_MIN: usize = 8;
 
 const PRIVATE_KEY: &str = "holdfast repository private key v1";
 
-/// A key object.
+/// A repository's public key and passphrase-encrypted private key.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct KeyObject {
@@ -33,7 +33,6 @@ pub struct KeyObject {
     passphrase: WrappedByPassphrase,
 }
 
-/// The private key under a passphrase.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct WrappedByPassphrase {
@@ -43,17 +42,17 @@ struct WrappedByPassphrase {
     private_key: Hex<48>,
 }
 
-/// The keys of a new repository, and the object that keeps them.
+/// The keys of a new repository and the object that stores them.
 #[derive(Clone, Debug)]
 pub struct NewKeys {
     /// All keys.
     pub keys: ReaderKeys,
-    /// What goes to `keys/`.
+    /// The object to upload under `keys/`.
     pub object: KeyObject,
 }
 
 impl KeyObject {
-    /// Makes the keys of a new repository. Without the passphrase and the recovery kit nobody reads it again.
+    /// Generates the keys of a new repository. If both passphrase and recovery kit are lost, so is the data.
     ///
     /// # Errors
     /// [`RepoError::ShortPassphrase`], or [`RepoError::Limit`] if the cost is out of bounds.
@@ -64,7 +63,7 @@ impl KeyObject {
         seed: &Seed,
     ) -> Result<NewKeys, RepoError> {
         if passphrase.chars().count() < PASSPHRASE_LENGTH_MIN {
-            return Err(RepoError::ShortPassphrase { least: PASSPHRASE_LENGTH_MIN });
+            return Err(RepoError::ShortPassphrase { min: PASSPHRASE_LENGTH_MIN });
         }
         let private = PrivateKey::new(Secret::random(seed));
         let limit = || RepoError::Limit { name: "the passphrase".into(), limit: "4 GiB, 64 passes, 64 lanes" };
@@ -75,32 +74,32 @@ impl KeyObject {
         Ok(NewKeys { keys, object })
     }
 
-    /// Its name as key object `number`, written by `cluster`.
+    /// Returns the object name for key object `number`, written by `cluster`.
     #[must_use]
     pub fn name(&self, number: u64, cluster: ClusterId) -> Name {
         Name::Keys { number, cluster, checksum: checksum(&self.encode()) }
     }
 
-    /// The repository. Not authenticated until the object is opened.
+    /// Returns the repository ID, which is not authenticated until the object is opened.
     #[must_use]
     pub const fn repository(&self) -> RepositoryId {
         self.repository
     }
 
-    /// The public half of the data key. It is not authenticated until the object is opened.
+    /// Returns the public data key, which is not authenticated until the object is opened.
     #[must_use]
     pub const fn data_public_key(&self) -> &[u8; 32] {
         &self.data_public_key.0
     }
 
-    /// Opens the object with the passphrase. It takes the time and the memory that Argon2id was told to take.
+    /// Decrypts the private key. Blocks while Argon2id runs at the stored cost.
     ///
     /// # Errors
-    /// [`RepoError::WrongPassphrase`], or [`RepoError::Damaged`].
+    /// [`RepoError::WrongPassphrase`] or [`RepoError::Damaged`].
     pub fn open_with_passphrase(&self, name: &str, passphrase: &str) -> Result<ReaderKeys, RepoError> {
         let wrapped = &self.passphrase;
         let key = wrapped.argon2id.derive(passphrase, &wrapped.salt.0);
-        let key = key.ok_or_else(|| RepoError::damaged(name, "its passphrase cost is out of bounds"))?;
+        let key = key.ok_or_else(|| RepoError::damaged(name, "passphrase cost is out of bounds"))?;
         let mut private = Zeroizing::new(wrapped.private_key.0.to_vec());
         let context = context(self.repository, &self.data_public_key.0);
         let opened = Sealer::new(&key).open(wrapped.nonce.0, &context, &mut private);
@@ -109,21 +108,21 @@ impl KeyObject {
         Ok(ReaderKeys::derive(PrivateKey::new(Secret::new(private))))
     }
 
-    /// The bytes that go to the site.
+    /// Encodes the object as JSON.
     #[must_use]
     pub fn encode(&self) -> Bytes {
         json::encode(self)
     }
 
-    /// The inverse of [`KeyObject::encode`]. Verifies the checksum in the name.
+    /// Decodes the output of [`KeyObject::encode`] and verifies the checksum in `name`.
     ///
     /// # Errors
     /// [`RepoError::Damaged`] or [`RepoError::Version`].
     pub fn decode(name: &str, bytes: &[u8]) -> Result<Self, RepoError> {
-        let object = json::decode(name, bytes, VERSION, "it is not a key object")?;
+        let object = json::decode(name, bytes, VERSION, "invalid key object")?;
         match name.parse() {
             Ok(Name::Keys { checksum: expected, .. }) if expected == checksum(bytes) => Ok(object),
-            _ => Err(RepoError::damaged(name, "its checksum does not match")),
+            _ => Err(RepoError::damaged(name, "checksum mismatch")),
         }
     }
 }
@@ -139,8 +138,8 @@ impl WrappedByPassphrase {
         let (salt, nonce) = (seed.bytes(), seed.bytes());
         let key = cost.derive(passphrase, &salt)?;
         let mut sealed = private.expose().to_vec();
-        Sealer::new(&key).seal(nonce, &context(repository, &public_of(private)), &mut sealed);
-        let private_key = Hex::from_slice(&sealed).expect("32 bytes are sealed to 48");
+        Sealer::new(&key).seal(nonce, &context(repository, &public_key(private)), &mut sealed);
+        let private_key = Hex::from_slice(&sealed).expect("a 32-byte key encrypts to 48 bytes");
         Some(Self { argon2id: cost, salt: Hex(salt), nonce: Hex(nonce), private_key })
     }
 }
@@ -151,7 +150,7 @@ fn checksum(bytes: &[u8]) -> u64 {
     u64::from_be_bytes(prefix)
 }
 
-/// What keys are bound to: this repository and its public key.
+/// Returns the associated data that binds the private key to its repository and public key.
 fn context(repository: RepositoryId, public: &[u8; 32]) -> Vec<u8> {
     [PRIVATE_KEY.as_bytes(), repository.0.as_bytes(), public].concat()
 }
@@ -170,11 +169,11 @@ mod tests {
     }
 
     fn new_keys() -> NewKeys {
-        KeyObject::create(REPOSITORY, "correct horse", PassphraseCost::LEAST, &Seed::fixed(1)).unwrap()
+        KeyObject::create(REPOSITORY, "correct horse", PassphraseCost::MIN, &Seed::fixed(1)).unwrap()
     }
 
     #[test]
-    fn the_passphrase_alone_and_the_private_key_alone_open_everything() {
+    fn passphrase_or_private_key_yields_all_keys() {
         let NewKeys { keys, object } = new_keys();
         let object = KeyObject::decode(&name_of(&object), &object.encode()).unwrap();
         for opened in
@@ -186,16 +185,16 @@ mod tests {
     }
 
     #[test]
-    fn wrong_secrets_are_refused() {
+    fn rejects_wrong_and_short_passphrases() {
         let object = new_keys().object;
         let error = object.open_with_passphrase("keys/1", "wrong horse").unwrap_err();
         assert!(matches!(error, RepoError::WrongPassphrase { .. }), "{error}");
-        let short = KeyObject::create(REPOSITORY, "short", PassphraseCost::LEAST, &Seed::fixed(1)).unwrap_err();
+        let short = KeyObject::create(REPOSITORY, "short", PassphraseCost::MIN, &Seed::fixed(1)).unwrap_err();
         assert_eq!(short.kind(), ErrorKind::InvalidRequest);
     }
 
     #[test]
-    fn a_repository_cannot_ask_for_any_amount_of_memory() {
+    fn rejects_excessive_argon2_cost() {
         let mut object = new_keys().object;
         object.passphrase.argon2id.memory_kib = u32::MAX;
         let error = object.open_with_passphrase("keys/1", "correct horse").unwrap_err();
@@ -203,7 +202,7 @@ mod tests {
     }
 
     #[test]
-    fn every_flipped_bit_is_detected_without_a_secret() {
+    fn detects_any_bit_flip_without_a_secret() {
         let object = new_keys().object;
         let (name, bytes) = (name_of(&object), object.encode());
         for bit in 0..bytes.len() * 8 {
@@ -214,7 +213,7 @@ mod tests {
     }
 
     #[test]
-    fn debug_shows_no_secret() {
+    fn debug_hides_secrets() {
         let NewKeys { keys, .. } = new_keys();
         let text = format!("{keys:?}");
         for secret in [keys.private.expose(), keys.writer.metadata.expose(), keys.writer.digest.expose()] {

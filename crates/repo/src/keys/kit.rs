@@ -1,4 +1,4 @@
-//! The recovery kit: what must survive the cluster.
+//! The recovery kit, which is stored outside the cluster.
 
 use std::fmt;
 use std::str::FromStr;
@@ -7,42 +7,42 @@ use runtime::Seed;
 use thiserror::Error;
 use types::{ErrorKind, RepositoryId};
 
+use super::hex_array::Hex;
 use super::{PrivateKey, Secret};
-use crate::hex::Hex;
 
 const TITLE: &str = "Holdfast recovery kit, version 1";
 
-/// What restores a repository when everything else is gone: where it is, which one, and its private key. It is written
-/// as text that can be printed and typed.
+/// Everything needed to restore without the cluster: site URL, repository ID and private key. Its text form can be
+/// printed and typed back in.
 #[derive(Clone)]
 pub struct RecoveryKit {
-    /// The URL of the repository's site.
+    /// Site URL.
     pub url: String,
-    /// The repository.
+    /// Repository ID.
     pub repository: RepositoryId,
-    /// The private half of its data key.
+    /// Private data key.
     pub private: PrivateKey,
 }
 
-/// Why a text is not a recovery kit.
+/// An error parsing a recovery kit.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum KitError {
-    /// The first line is another one.
-    #[error("this is not a recovery kit: its first line should be {TITLE:?}")]
+    /// The title line is missing.
+    #[error("not a recovery kit: the first line must be {TITLE:?}")]
     NotAKit,
     /// A line is missing or malformed.
-    #[error("the recovery kit has no line {field:?} that can be read")]
+    #[error("the recovery kit's {field:?} line is missing or malformed")]
     Line {
-        /// What the line begins with.
+        /// The line's label.
         field: &'static str,
     },
-    /// The checksum is that of another text: something was mistyped.
-    #[error("the checksum of the recovery kit is wrong: compare it with the original, letter by letter")]
+    /// The checksum does not match, usually because of a typo.
+    #[error("recovery kit checksum mismatch: compare the kit with the original for typos")]
     Checksum,
 }
 
 impl KitError {
-    /// What the caller can do about it.
+    /// Returns the error category.
     #[must_use]
     pub const fn kind(&self) -> ErrorKind {
         ErrorKind::InvalidRequest
@@ -50,14 +50,14 @@ impl KitError {
 }
 
 impl RecoveryKit {
-    /// The text of the kit. It holds the private key: it belongs on paper or in a safe, never in a log.
+    /// Formats the kit. The text contains the private key and must never be logged.
     #[must_use]
     pub fn to_text(&self) -> String {
         let key = Hex(*self.private.expose()).to_string();
         let groups: Vec<&str> = key.as_bytes().chunks(8).filter_map(|group| std::str::from_utf8(group).ok()).collect();
         let (first, second) = groups.split_at(groups.len() / 2);
         format!(
-            "{TITLE}\n\nWhoever has this key can read every backup in the repository. Keep it away from the cluster.\n\n\
+            "{TITLE}\n\nAnyone with this key can read every backup in the repository. Keep it away from the cluster.\n\n\
              repository url: {}\nrepository id:  {}\nprivate key:    {}\n                {}\nchecksum:       {}\n",
             self.url,
             self.repository,
@@ -67,7 +67,7 @@ impl RecoveryKit {
         )
     }
 
-    /// Draws no secret: it is for tests of the callers that only need some kit.
+    /// Returns an arbitrary kit for tests.
     #[doc(hidden)]
     #[must_use]
     pub fn example(seed: &Seed) -> Self {
@@ -93,16 +93,16 @@ impl FromStr for RecoveryKit {
         }
         let line = |field: &'static str| value(text, field).ok_or(KitError::Line { field });
         let repository = line("repository id")?.parse().map_err(|_| KitError::Line { field: "repository id" })?;
-        let key = digits(&line("private key")?).and_then(|digits| Hex::parse(&digits));
+        let key = Hex::parse(&digits(&line("private key")?));
         let private = PrivateKey::new(Secret::new(key.ok_or(KitError::Line { field: "private key" })?.0));
-        let checksum = digits(&line("checksum")?).and_then(|digits| Hex::parse(&digits));
+        let checksum = Hex::parse(&digits(&line("checksum")?));
         let kit = Self { url: line("repository url")?, repository, private };
         let checksum = checksum.ok_or(KitError::Line { field: "checksum" })?;
         if checksum == kit.checksum() { Ok(kit) } else { Err(KitError::Checksum) }
     }
 }
 
-/// The value of a field: what follows its colon, and lines that go on without a colon.
+/// Returns the text after a field's colon, joined with any continuation lines (those without a colon).
 fn value(text: &str, field: &str) -> Option<String> {
     let mut lines = text.lines().skip_while(|line| line.split(':').next().map(str::trim) != Some(field));
     let (_, first) = lines.next()?.split_once(':')?;
@@ -110,9 +110,9 @@ fn value(text: &str, field: &str) -> Option<String> {
     Some(std::iter::once(first).chain(more).map(str::trim).collect::<Vec<_>>().join(" "))
 }
 
-/// Hex digits as people type them: spaces and capitals do not matter.
-fn digits(text: &str) -> Option<String> {
-    Some(text.split_whitespace().collect::<String>().to_lowercase())
+/// Normalizes typed hex digits by dropping whitespace and lowercasing.
+fn digits(text: &str) -> String {
+    text.split_whitespace().collect::<String>().to_lowercase()
 }
 
 impl fmt::Debug for RecoveryKit {
@@ -126,7 +126,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_kit_comes_back_from_its_text_however_it_is_typed() {
+    fn text_round_trips_with_any_whitespace() {
         let kit = RecoveryKit::example(&Seed::fixed(1));
         let text = kit.to_text();
         for typed in [text.clone(), text.replace('\n', "\r\n"), format!("\n{text}\n"), text.replace("  ", " ")] {
@@ -137,7 +137,7 @@ mod tests {
     }
 
     #[test]
-    fn a_mistyped_digit_is_found() {
+    fn detects_mistyped_digit() {
         let text = RecoveryKit::example(&Seed::fixed(1)).to_text();
         let start = text.find("private key:").unwrap() + 16;
         for (place, digit) in text.char_indices().skip(start).filter(|(_, digit)| digit.is_ascii_hexdigit()) {
@@ -149,7 +149,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_kit_is_refused_with_the_reason() {
+    fn reports_reason_for_invalid_kit() {
         assert_eq!("".parse::<RecoveryKit>().unwrap_err(), KitError::NotAKit);
         let text = RecoveryKit::example(&Seed::fixed(1)).to_text();
         let without_key = text.replace("private key", "key");

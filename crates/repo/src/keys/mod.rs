@@ -1,18 +1,20 @@
-//! Who can read a repository, and with what.
+//! Repository keys and cryptographic primitives.
 //!
-//! - The *data key* is an X25519 pair. Nodes hold the public half: each upload object has a random key of its own, which
-//!   they wrap to it (HPKE), so that they can write and not read. The private half lives with people.
-//! - The *metadata key* is symmetric: all tables, footers and commits are sealed under keys derived from it. Nodes hold
-//!   it, since they list and merge.
-//! - The *digest key* makes digests in tables keyed (rule P29); it never changes in the life of a repository.
+//! - The *data key* is an X25519 pair. Each upload object has its own random key, wrapped to the public half with HPKE.
+//!   Nodes hold only the public half, so they can write file data but not read it.
+//! - The *metadata key* is symmetric. Tables, footers and commits are encrypted under keys derived from it. Nodes need
+//!   it to list and merge.
+//! - The *digest key* keys the block digests in tables, so that they reveal nothing about content (rule P29). It never
+//!   changes.
 //!
 //! The metadata and digest keys are derived one-way from the private key. The recovery kit is the private key on paper
-//! and so holds every key; a key object in `keys/` holds it wrapped under a passphrase (Argon2id).
+//! and so yields every key; a key object in `keys/` stores it encrypted under a passphrase (Argon2id).
 //!
-//! No type here shows its secret in `Debug`, and all of them wipe it when they are dropped.
+//! Secrets are hidden from `Debug` and zeroized on drop.
 
 mod aead;
 mod derive;
+mod hex_array;
 mod hpke;
 mod key_object;
 mod kit;
@@ -29,4 +31,4 @@ pub use key_object::{KeyObject, NewKeys, PASSPHRASE_LENGTH_MIN};
 pub use kit::{KitError, RecoveryKit};
 pub use passphrase::PassphraseCost;
 pub use secret::{PrivateKey, Secret};
-pub use sets::{ReaderKeys, WriterKeys};
+pub use sets::{KeyedDigest, ReaderKeys, WriterKeys};

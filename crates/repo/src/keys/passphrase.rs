@@ -1,11 +1,11 @@
-//! From a passphrase to a key.
+//! Passphrase key derivation (Argon2id).
 
 use argon2::{Algorithm, Argon2, Params, Version};
 use serde::{Deserialize, Serialize};
 
 use super::Secret;
 
-/// What Argon2id costs. It is stored with what it protects, so that it can be raised later.
+/// Argon2id parameters. They are stored in the key object, so that they can be raised later.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct PassphraseCost {
@@ -13,7 +13,7 @@ pub struct PassphraseCost {
     pub memory_kib: u32,
     /// Passes over the memory.
     pub passes: u32,
-    /// Lanes.
+    /// Degree of parallelism.
     pub lanes: u32,
 }
 
@@ -21,16 +21,16 @@ impl PassphraseCost {
     /// The second recommended option of RFC 9106, section 4: 64 MiB, three passes, four lanes.
     pub const RECOMMENDED: Self = Self { memory_kib: 64 << 10, passes: 3, lanes: 4 };
 
-    /// The least that Argon2 takes: for tests, which do not keep secrets.
-    pub const LEAST: Self = Self { memory_kib: 8, passes: 1, lanes: 1 };
+    /// The lowest cost that Argon2 accepts. For tests only.
+    pub const MIN: Self = Self { memory_kib: 8, passes: 1, lanes: 1 };
 
-    /// A repository is not trusted to ask for any amount of memory and time.
-    const MOST: Self = Self { memory_kib: 4 << 20, passes: 64, lanes: 64 };
+    /// Upper bound, because the parameters in a repository are untrusted.
+    const MAX: Self = Self { memory_kib: 4 << 20, passes: 64, lanes: 64 };
 
     /// Derives a key from a passphrase; `None` if the cost is out of bounds.
     pub(super) fn derive(self, passphrase: &str, salt: &[u8; 16]) -> Option<Secret> {
-        let most = Self::MOST;
-        if self.memory_kib > most.memory_kib || self.passes > most.passes || self.lanes > most.lanes {
+        let max = Self::MAX;
+        if self.memory_kib > max.memory_kib || self.passes > max.passes || self.lanes > max.lanes {
             return None;
         }
         let parameters = Params::new(self.memory_kib, self.passes, self.lanes, Some(32)).ok()?;

@@ -1,22 +1,22 @@
-//! Secrets that wipe themselves and are never printed.
+//! Secrets that are zeroized on drop and never printed.
 
 use std::fmt;
 
 use runtime::Seed;
 use zeroize::{Zeroize, ZeroizeOnDrop};
 
-/// A secret of 32 bytes.
+/// A 32-byte secret.
 #[derive(Clone, Zeroize, ZeroizeOnDrop)]
 pub struct Secret([u8; 32]);
 
 impl Secret {
-    /// Takes the bytes as a secret; the caller wipes its own copy.
+    /// Wraps the bytes. The caller must zeroize its own copy.
     #[must_use]
     pub const fn new(bytes: [u8; 32]) -> Self {
         Self(bytes)
     }
 
-    /// Draws a secret.
+    /// Generates a random secret.
     #[must_use]
     pub fn random(seed: &Seed) -> Self {
         let mut secret = Self([0; 32]);
@@ -24,7 +24,7 @@ impl Secret {
         secret
     }
 
-    /// The bytes, for a keystore or a derivation: never for a log, a message or the Raft log (rule P32).
+    /// Returns the raw bytes. They must never reach a log, a message or the Raft log (rule P32).
     #[must_use]
     pub const fn expose(&self) -> &[u8; 32] {
         &self.0
@@ -37,18 +37,18 @@ impl fmt::Debug for Secret {
     }
 }
 
-/// The private half of a repository's data key. It opens everything in the repository.
+/// The private half of a repository's data key. It decrypts everything in the repository.
 #[derive(Clone, Debug)]
 pub struct PrivateKey(pub(super) Secret);
 
 impl PrivateKey {
-    /// Takes 32 bytes as a private key; every 32 bytes are one.
+    /// Wraps a secret. Any 32 bytes are a valid key.
     #[must_use]
     pub const fn new(secret: Secret) -> Self {
         Self(secret)
     }
 
-    /// The bytes, for the recovery kit.
+    /// Returns the raw bytes, for the recovery kit.
     #[must_use]
     pub const fn expose(&self) -> &[u8; 32] {
         self.0.expose()

@@ -1,13 +1,15 @@
-//! The two halves of a repository's keys.
+//! The key sets of writers and readers.
 
+use std::fmt;
+
+use serde::{Deserialize, Serialize};
 use types::Digest;
 use zeroize::Zeroizing;
 
-use super::hpke::public_of;
+use super::hpke::public_key;
 use super::{PrivateKey, Secret};
-use crate::KeyedDigest;
 
-/// What a node holds: enough to write, list and merge, and not to read a file.
+/// The keys that nodes hold. They suffice to write, list and merge, but not to read file data.
 #[derive(Clone, Debug)]
 pub struct WriterKeys {
     /// The public half of the data key.
@@ -19,13 +21,13 @@ pub struct WriterKeys {
 }
 
 impl WriterKeys {
-    /// A block's digest as tables have it.
+    /// Returns the keyed form of a block digest, as stored in tables.
     #[must_use]
     pub fn keyed(&self, digest: &Digest) -> KeyedDigest {
         KeyedDigest(*blake3::keyed_hash(self.digest.expose(), &digest.0).as_bytes())
     }
 
-    /// BLAKE3 of the keys: what Raft holds, so that a node can tell whether its keystore has the right ones.
+    /// Returns a BLAKE3 fingerprint of the keys. Raft stores it, so that a node can validate its keystore.
     #[must_use]
     pub fn fingerprint(&self) -> [u8; 32] {
         let mut hasher = blake3::Hasher::new_derive_key("holdfast repository keys fingerprint v1");
@@ -33,13 +35,13 @@ impl WriterKeys {
         *hasher.finalize().as_bytes()
     }
 
-    /// The keys as a keystore file holds them: public key, metadata key, digest key.
+    /// Serializes the keys for the keystore: public key, metadata key, digest key.
     #[must_use]
     pub fn to_bytes(&self) -> Zeroizing<Vec<u8>> {
         Zeroizing::new([&self.data_public[..], self.metadata.expose(), self.digest.expose()].concat())
     }
 
-    /// The inverse of [`WriterKeys::to_bytes`]; `None` if the length is wrong.
+    /// Parses the output of [`WriterKeys::to_bytes`]. Returns `None` if the length is wrong.
     #[must_use]
     pub fn from_bytes(bytes: &[u8]) -> Option<Self> {
         let (data_public, rest) = bytes.split_first_chunk::<32>()?;
@@ -49,10 +51,10 @@ impl WriterKeys {
     }
 }
 
-/// What a restore or a deep verification is given for its time.
+/// All keys of a repository, as needed by a restore or a block-level check.
 #[derive(Clone, Debug)]
 pub struct ReaderKeys {
-    /// What nodes hold too.
+    /// The keys that nodes also hold.
     pub writer: WriterKeys,
     /// The private half of the data key.
     pub private: PrivateKey,
@@ -64,10 +66,27 @@ impl ReaderKeys {
     pub fn derive(private: PrivateKey) -> Self {
         let derive = |context| Secret::new(blake3::derive_key(context, private.expose()));
         let writer = WriterKeys {
-            data_public: public_of(&private),
+            data_public: public_key(&private),
             metadata: derive("holdfast repository metadata key v1"),
             digest: derive("holdfast repository digest key v1"),
         };
         Self { writer, private }
+    }
+}
+
+/// A block digest keyed with the repository's digest key. Equal blocks have equal values, but without the key the value
+/// reveals nothing about the content (rule P29).
+#[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+pub struct KeyedDigest(pub [u8; 32]);
+
+impl fmt::Display for KeyedDigest {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&hex::encode(self.0))
+    }
+}
+
+impl fmt::Debug for KeyedDigest {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        fmt::Display::fmt(self, f)
     }
 }

@@ -1,29 +1,28 @@
-//! The directory of an object's footer: where slots and pages are, and which other objects its rows point to.
+//! The footer directory: an index of an object's slots, pages and references.
 
 use serde::{Deserialize, Serialize};
 
 use crate::Table;
 use crate::names::Writer;
 
-/// What an object holds.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Directory {
-    /// The sealed slots, by their numbers.
+    /// Indexed by slot number.
     pub(crate) slots: Vec<SlotPlace>,
-    /// The pages of rows, table by table in the order of [`Table::ALL`], within a table in the order of the rows.
+    /// Ordered by table (as in [`Table::ALL`]), then by key.
     pub(crate) pages: Vec<PagePlace>,
-    /// The objects to which rows point by the numbers 1, 2, …
+    /// Other objects that rows reference by the local numbers 1, 2, …
     pub(crate) references: Vec<Writer>,
 }
 
-/// Where a sealed slot is.
+/// Byte range of a sealed slot.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct SlotPlace {
     pub(crate) offset: u64,
     pub(crate) length: u32,
 }
 
-/// Where a page of rows is.
+/// Location and size of a page of rows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct PagePlace {
     pub(crate) table: Table,
@@ -31,8 +30,7 @@ pub(crate) struct PagePlace {
     pub(crate) offset: u64,
     /// Length of the sealed page.
     pub(crate) sealed_length: u32,
-    /// Length of the opened and decompressed page.
+    /// Length after decryption and decompression.
     pub(crate) plain_length: u32,
-    /// How many rows it holds.
     pub(crate) rows: u32,
 }

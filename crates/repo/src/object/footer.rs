@@ -1,4 +1,4 @@
-//! The rows in an object: pages, each sealed apart, so that a merge over many objects holds one page of each.
+//! Object footers. Rows are stored in separately encrypted pages, so a merge holds only one page per object.
 
 use std::collections::VecDeque;
 
@@ -13,28 +13,28 @@ use crate::keys::{Sealer, WriterKeys, derive};
 use crate::rows::Row;
 use crate::{RepoError, Table};
 
-/// Plain bytes of a page at which no further row is added to it.
+/// A page is closed once its plaintext reaches this many bytes.
 const PAGE_LENGTH: usize = 64 << 10;
-/// The most plain bytes of the attributes of one inode: each is a name and a value with their lengths before them.
+/// Maximum encoded size of one inode's extended attributes, including length prefixes.
 const XATTRS_LENGTH_MAX: usize = XATTRS_MAX * (XATTR_NAME_LENGTH_MAX + XATTR_VALUE_LENGTH_MAX + 2 + 3);
-/// The most plain bytes of a page or a directory: rows that do not fill a page, and the longest of all rows, an inode
-/// with all the attributes that it may have, whose other fields and target are shorter than a page.
+/// Maximum plaintext size of a page or directory: an almost full page plus the largest row. That is an inode with
+/// maximal extended attributes, whose other fields fit in one page.
 const PAGE_LENGTH_MAX: usize = XATTRS_LENGTH_MAX + 2 * PAGE_LENGTH;
-/// The most rows of a page: each has at least a byte, and none is added to so many bytes.
+/// Every row takes at least one byte.
 const PAGE_ROWS_MAX: usize = PAGE_LENGTH;
 const ZSTD_LEVEL: i32 = 3;
-/// The directory's place among the nonces of the footer's key; pages count from 0.
-pub(super) const DIRECTORY_NONCE: u32 = u32::MAX;
+/// Nonce index of the directory. Pages count from 0.
+pub(crate) const DIRECTORY_NONCE: u32 = u32::MAX;
 
-/// Seals and opens the parts of one object's footer. Its key is derived from the metadata key, the object's name and a
-/// random salt, so a nonce only has to be unlike the others in the same footer.
+/// Encrypts and decrypts one object's footer. The key is derived from the metadata key, the object name and a random
+/// salt, so nonces need only be unique within the footer.
 pub(crate) struct FooterKey {
     sealer: Sealer,
     repository: RepositoryId,
 }
 
 impl FooterKey {
-    pub(super) fn new(keys: &WriterKeys, repository: RepositoryId, salt: &[u8; 16], name: &str) -> Self {
+    pub(crate) fn new(keys: &WriterKeys, repository: RepositoryId, salt: &[u8; 16], name: &str) -> Self {
         let key = derive(&keys.metadata, salt, "holdfast repository object footer v1", name);
         Self { sealer: Sealer::new(&key), repository }
     }
@@ -44,8 +44,8 @@ impl FooterKey {
         [0, 0, 0, 0, 0, 0, 0, 0, a, b, c, d]
     }
 
-    pub(super) fn seal(&self, index: u32, plain: &[u8]) -> Vec<u8> {
-        let mut bytes = zstd::bulk::compress(plain, ZSTD_LEVEL).expect("zstd compresses whatever fits in memory");
+    pub(crate) fn seal(&self, index: u32, plain: &[u8]) -> Vec<u8> {
+        let mut bytes = zstd::bulk::compress(plain, ZSTD_LEVEL).expect("in-memory zstd compression cannot fail");
         self.sealer.seal(Self::nonce(index), self.repository.0.as_bytes(), &mut bytes);
         bytes
     }
@@ -53,69 +53,68 @@ impl FooterKey {
     fn open(&self, index: u32, sealed: &[u8], length_max: usize) -> Result<Vec<u8>, &'static str> {
         let mut bytes = sealed.to_vec();
         let opened = self.sealer.open(Self::nonce(index), self.repository.0.as_bytes(), &mut bytes);
-        opened.map_err(|_| "a part of its footer does not open: it was changed, or the metadata key is another one")?;
+        opened.map_err(|_| "footer authentication failed (modified data or wrong metadata key)")?;
         if length_max > PAGE_LENGTH_MAX {
-            return Err("a page of its footer is larger than the format allows");
+            return Err("footer page is larger than the format allows");
         }
-        zstd::bulk::decompress(&bytes, length_max).map_err(|_| "a part of its footer does not decompress")
+        zstd::bulk::decompress(&bytes, length_max).map_err(|_| "footer decompression failed")
     }
 
-    /// Seals the directory; its plain length comes first, in clear. The error is the limit that it would exceed.
-    pub(super) fn seal_directory(&self, directory: &Directory) -> Result<Vec<u8>, &'static str> {
+    /// Seals the directory, prefixed with its plaintext length in the clear. The error names the exceeded limit.
+    pub(crate) fn seal_directory(&self, directory: &Directory) -> Result<Vec<u8>, &'static str> {
         let plain = encode(directory);
         let length = plain_length(&plain)?.to_be_bytes();
         Ok([&length[..], &self.seal(DIRECTORY_NONCE, &plain)].concat())
     }
 
-    pub(super) fn open_directory(&self, sealed: &[u8]) -> Result<Directory, &'static str> {
-        let (length, sealed) = sealed.split_first_chunk().ok_or("its directory is cut")?;
-        let length = usize::try_from(u32::from_be_bytes(*length)).map_err(|_| "its directory is too large")?;
+    pub(crate) fn open_directory(&self, sealed: &[u8]) -> Result<Directory, &'static str> {
+        let (length, sealed) = sealed.split_first_chunk().ok_or("footer directory is truncated")?;
+        let length = usize::try_from(u32::from_be_bytes(*length)).map_err(|_| "footer directory is too large")?;
         let plain = self.open(DIRECTORY_NONCE, sealed, length)?;
-        postcard::from_bytes(&plain).map_err(|_| "its directory is malformed")
+        postcard::from_bytes(&plain).map_err(|_| "footer directory is malformed")
     }
 
-    /// Opens a page.
-    pub(super) fn open_page<R: DeserializeOwned>(
+    pub(crate) fn open_page<R: DeserializeOwned>(
         &self,
         index: u32,
         page: &PagePlace,
         sealed: &[u8],
     ) -> Result<Vec<R>, &'static str> {
-        let length = usize::try_from(page.plain_length).map_err(|_| "a page of its footer is too large")?;
+        let length = usize::try_from(page.plain_length).map_err(|_| "footer page is too large")?;
         let count = usize::try_from(page.rows).ok().filter(|count| *count <= PAGE_ROWS_MAX);
-        let count = count.ok_or("a page of its footer has more rows than the format allows")?;
+        let count = count.ok_or("footer page has more rows than the format allows")?;
         let plain = self.open(index, sealed, length)?;
         let mut rest = &plain[..];
         let mut rows = Vec::new();
         while rows.len() < count {
-            let (row, after) = postcard::take_from_bytes(rest).map_err(|_| "a row of its footer is malformed")?;
+            let (row, after) = postcard::take_from_bytes(rest).map_err(|_| "footer row is malformed")?;
             rows.push(row);
             rest = after;
         }
-        if rest.is_empty() { Ok(rows) } else { Err("a page of its footer has more rows than its directory says") }
+        if rest.is_empty() { Ok(rows) } else { Err("footer page has more rows than the directory records") }
     }
 }
 
-/// The length of a page or directory if it can be read again.
+/// Returns the length of a page or directory, or an error if readers would reject it.
 fn plain_length(plain: &[u8]) -> Result<u32, &'static str> {
     let length = u32::try_from(plain.len()).ok().filter(|_| plain.len() <= PAGE_LENGTH_MAX);
-    length.ok_or("a row as long as that of an inode with all extended attributes that it may have")
+    length.ok_or("a row cannot be larger than an inode with maximal extended attributes")
 }
 
-pub(super) fn encode<T: Serialize>(value: &T) -> Vec<u8> {
-    postcard::to_stdvec(value).expect("plain values of ours have no part that postcard refuses")
+pub(crate) fn encode<T: Serialize>(value: &T) -> Vec<u8> {
+    postcard::to_stdvec(value).expect("rows are always serializable")
 }
 
 /// Appends sealed pages of rows to an object.
-pub(super) struct PageWriter<'a> {
-    pub(super) key: &'a FooterKey,
-    pub(super) body: &'a mut Vec<u8>,
-    pub(super) pages: Vec<PagePlace>,
+pub(crate) struct PageWriter<'a> {
+    pub(crate) key: &'a FooterKey,
+    pub(crate) body: &'a mut Vec<u8>,
+    pub(crate) pages: Vec<PagePlace>,
 }
 
 impl PageWriter<'_> {
-    /// Writes sorted rows as pages of one table. The error is the limit that a row would exceed.
-    pub(super) fn table<R: Row>(&mut self, rows: &[R]) -> Result<(), &'static str> {
+    /// Writes one table's sorted rows as pages. The error names the exceeded limit.
+    pub(crate) fn table<R: Row>(&mut self, rows: &[R]) -> Result<(), &'static str> {
         let (mut plain, mut count) = (Vec::new(), 0);
         for row in rows {
             plain.extend_from_slice(&encode(row));
@@ -130,12 +129,12 @@ impl PageWriter<'_> {
 
     fn page(&mut self, table: Table, plain: &[u8], rows: u32) -> Result<(), &'static str> {
         let plain_length = plain_length(plain)?;
-        let index = u32::try_from(self.pages.len()).expect("pages are fewer than the bytes of an object");
+        let index = u32::try_from(self.pages.len()).expect("an object has fewer than 2^32 pages");
         let sealed = self.key.seal(index, plain);
         self.pages.push(PagePlace {
             table,
             offset: self.body.len() as u64,
-            sealed_length: u32::try_from(sealed.len()).expect("zstd adds little to what it cannot compress"),
+            sealed_length: u32::try_from(sealed.len()).expect("a sealed page is smaller than 4 GiB"),
             plain_length,
             rows,
         });
@@ -144,34 +143,33 @@ impl PageWriter<'_> {
     }
 }
 
-/// Walks the rows of one table in one object's footer, in their order, with one read of several pages in memory.
+/// Iterates over one table's rows in an object's footer, in key order.
 pub(crate) struct FooterCursor<R> {
     reader: ObjectReader,
     key: FooterKey,
     pages: VecDeque<(u32, PagePlace)>,
-    /// Sealed bytes of the pages that were read ahead, and where they begin in the object.
-    ahead: Bytes,
-    ahead_offset: u64,
+    /// Read-ahead buffer of sealed pages, starting at object offset `buffer_offset`.
+    buffer: Bytes,
+    buffer_offset: u64,
     read_ahead: u64,
     rows: std::vec::IntoIter<R>,
 }
 
 impl<R: Row> FooterCursor<R> {
-    /// Begins at the first row. A read takes as many whole pages as fit into `read_ahead` bytes, at least one.
+    /// Creates a cursor. Each read fetches as many pages as fit in `read_ahead` bytes, and at least one.
     pub(crate) fn new(reader: ObjectReader, keys: &WriterKeys, directory: &Directory, read_ahead: u64) -> Self {
         let pages = (0..).zip(&directory.pages).filter(|(_, page)| page.table == R::TABLE);
         Self {
             key: reader.footer_key(keys),
             pages: pages.map(|(index, page)| (index, *page)).collect(),
             reader,
-            ahead: Bytes::new(),
-            ahead_offset: 0,
+            buffer: Bytes::new(),
+            buffer_offset: 0,
             read_ahead,
             rows: Vec::new().into_iter(),
         }
     }
 
-    /// The next row.
     pub(crate) async fn next(&mut self) -> Result<Option<R>, RepoError> {
         loop {
             if let Some(row) = self.rows.next() {
@@ -180,25 +178,25 @@ impl<R: Row> FooterCursor<R> {
             let Some((index, page)) = self.pages.pop_front() else { return Ok(None) };
             let sealed = self.sealed(&page).await?;
             let rows = self.key.open_page(index, &page, &sealed);
-            self.rows = rows.map_err(|what| RepoError::damaged(self.reader.name(), what))?.into_iter();
+            self.rows = rows.map_err(|reason| RepoError::damaged(self.reader.name(), reason))?.into_iter();
         }
     }
 
     async fn sealed(&mut self, page: &PagePlace) -> Result<Bytes, RepoError> {
-        if self.held(page).is_none() {
+        if self.buffered(page).is_none() {
             let end_of = |page: &PagePlace| page.offset.saturating_add(u64::from(page.sealed_length));
             let limit = page.offset.saturating_add(self.read_ahead);
             let following = self.pages.iter().map(|(_, page)| end_of(page)).take_while(|end| *end <= limit);
             let end = following.last().unwrap_or(0).max(end_of(page));
-            self.ahead = self.reader.read(page.offset..end).await?;
-            self.ahead_offset = page.offset;
+            self.buffer = self.reader.read(page.offset..end).await?;
+            self.buffer_offset = page.offset;
         }
-        self.held(page).ok_or_else(|| RepoError::damaged(self.reader.name(), "a page of its footer lies outside of it"))
+        self.buffered(page).ok_or_else(|| RepoError::damaged(self.reader.name(), "footer page is out of bounds"))
     }
 
-    fn held(&self, page: &PagePlace) -> Option<Bytes> {
-        let start = usize::try_from(page.offset.checked_sub(self.ahead_offset)?).ok()?;
+    fn buffered(&self, page: &PagePlace) -> Option<Bytes> {
+        let start = usize::try_from(page.offset.checked_sub(self.buffer_offset)?).ok()?;
         let end = start.checked_add(usize::try_from(page.sealed_length).ok()?)?;
-        (end <= self.ahead.len()).then(|| self.ahead.slice(start..end))
+        (end <= self.buffer.len()).then(|| self.buffer.slice(start..end))
     }
 }

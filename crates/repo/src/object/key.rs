@@ -8,7 +8,7 @@ use crate::names::{Name, Writer};
 use crate::rows::{Location, ObjectRow};
 use crate::{KeyedDigest, RepoError, WriterKeys};
 
-/// The unwrapped key of one upload object: opens its slots.
+/// The unwrapped key of one upload object, which decrypts its slots.
 #[derive(Debug)]
 pub struct ObjectKey {
     name: String,
@@ -17,15 +17,15 @@ pub struct ObjectKey {
 }
 
 impl ObjectKey {
-    /// Unwraps the key of an object.
+    /// Unwraps an object's key.
     ///
     /// # Errors
-    /// [`RepoError::Damaged`]: row or trailer were changed, or belong to an object of another name or repository.
+    /// [`RepoError::Damaged`] if the row was modified or belongs to another object or repository.
     pub fn unwrap(row: &ObjectRow, repository: RepositoryId, private: &PrivateKey) -> Result<Self, RepoError> {
-        Self::of(&row.writer, repository, row.salt, &row.wrapped_key, private)
+        Self::from_parts(&row.writer, repository, row.salt, &row.wrapped_key, private)
     }
 
-    pub(super) fn of(
+    pub(super) fn from_parts(
         writer: &Writer,
         repository: RepositoryId,
         salt: [u8; 16],
@@ -36,22 +36,22 @@ impl ObjectKey {
         let context = key_context(repository, &salt, &name);
         match unwrap_object_key(private, &context, wrapped) {
             Ok(key) => Ok(Self { name, key, context: SlotContext { repository, salt } }),
-            Err(_) => Err(RepoError::damaged(name, "its key does not unwrap")),
+            Err(_) => Err(RepoError::damaged(name, "cannot unwrap the object key")),
         }
     }
 
-    /// Opens a sealed slot as it was read from the object.
+    /// Decrypts a sealed slot.
     ///
     /// # Errors
-    /// [`RepoError::Damaged`] names the object and says what is wrong with the slot.
+    /// [`RepoError::Damaged`] if the slot is corrupt.
     pub fn open(&self, slot: u32, sealed: &[u8]) -> Result<OpenedSlot, RepoError> {
-        self.context.open(&self.key, slot, sealed).map_err(|what| RepoError::damaged(&self.name, what))
+        self.context.open(&self.key, slot, sealed).map_err(|reason| RepoError::damaged(&self.name, reason))
     }
 
-    /// Takes a member out of an opened slot and checks its digest.
+    /// Extracts a block from an opened slot and verifies its digest.
     ///
     /// # Errors
-    /// [`RepoError::Damaged`] names the object and says what is wrong with the member.
+    /// [`RepoError::Damaged`] if the block is corrupt.
     pub fn member(
         &self,
         slot: &OpenedSlot,
@@ -59,11 +59,11 @@ impl ObjectKey {
         digest: &KeyedDigest,
         keys: &WriterKeys,
     ) -> Result<bytes::Bytes, RepoError> {
-        slot.member(location, digest, keys).map_err(|what| RepoError::damaged(&self.name, what))
+        slot.member(location, digest, keys).map_err(|reason| RepoError::damaged(&self.name, reason))
     }
 }
 
-/// What an object's wrapped key is bound to.
+/// Returns the associated data that binds a wrapped key to its object.
 pub(super) fn key_context(repository: RepositoryId, salt: &[u8; 16], name: &str) -> Vec<u8> {
     [repository.0.as_bytes(), salt, name.as_bytes()].concat()
 }

@@ -1,13 +1,15 @@
-//! Upload objects: sealed blocks, a sealed footer of rows, a clear check trailer.
+//! Upload objects: encrypted blocks, an encrypted footer of rows, and a cleartext check trailer.
 //!
-//! An object is made in memory by one worker ([`ObjectWriter`]) and put once. From the end to the beginning: the
-//! trailer is clear and lets anyone check the bytes; the footer holds the rows that the worker has to tell and opens
-//! with the metadata key; the slots hold the blocks and open with the object's own key, which only the repository's
-//! private key unwraps. `FORMAT.md` has the bytes.
+//! One worker builds an object in memory ([`ObjectWriter`]) and uploads it once. Each part needs a different key:
+//! - *Slots* hold a large block or a bundle of small ones (its *members*). They are encrypted with the object's own
+//!   key, which only the repository's private key unwraps.
+//! - The *footer* holds the worker's table rows and is encrypted with the metadata key.
+//! - The *trailer* holds checksums and needs no key.
+//!
+//! `FORMAT.md` specifies the layout.
 
-pub(crate) mod decoders;
-mod directory;
-mod footer;
+pub(crate) mod directory;
+pub(crate) mod footer;
 mod key;
 mod parts;
 mod reader;
@@ -18,7 +20,6 @@ mod writer;
 
 pub use key::ObjectKey;
 pub use reader::ObjectReader;
-pub(crate) use reader::slice_of_tail;
 pub use slot::OpenedSlot;
 pub use stored_block::{BlockIdentity, StoredBlock};
 pub use trailer::{STRIPE_LENGTH, Trailer};
@@ -26,7 +27,6 @@ pub use writer::{ObjectOptions, ObjectWriter, SealedObject};
 
 pub(crate) use directory::Directory;
 pub(crate) use footer::FooterCursor;
-pub(crate) use slot::SEALED_LENGTH_MAX;
 
-/// The version of the format of upload objects.
+/// Upload object format version.
 pub const OBJECT_VERSION: u8 = 1;

@@ -1,6 +1,6 @@
-//! Fixed-width parts of byte buffers, numbers big-endian.
+//! Parsing of fixed-width, big-endian fields.
 
-/// Takes fixed-width parts from the front of a slice; `None` when it is too short.
+/// Consumes fields from the front of a slice. Methods return `None` if it is too short.
 pub(super) struct Parts<'a>(pub(super) &'a [u8]);
 
 impl<'a> Parts<'a> {

@@ -12,13 +12,14 @@ use super::key::ObjectKey;
 use super::trailer::{STRIPE_LENGTH, Trailer};
 use crate::keys::PrivateKey;
 use crate::names::{Name, Writer};
+use crate::requests::slice_of_tail;
 use crate::rows::{ObjectNumber, ObjectRow};
 use crate::{RepoError, WriterKeys};
 
-/// Stripes that are read with one request when an object is checked.
+/// Stripes fetched per request by [`ObjectReader::check`].
 const STRIPES_PER_READ: usize = 8;
 
-/// One upload object at a site, its trailer read and checked.
+/// An upload object whose trailer has been read and verified.
 #[derive(Clone, Debug)]
 pub struct ObjectReader {
     site: Site,
@@ -30,10 +31,10 @@ pub struct ObjectReader {
 }
 
 impl ObjectReader {
-    /// Reads the trailer of an object; no key is needed.
+    /// Reads an object's trailer. Needs no key.
     ///
     /// # Errors
-    /// The object is missing, damaged, of another version or of another repository.
+    /// The object is missing or damaged, has an unsupported version, or belongs to another repository.
     pub async fn open(site: &Site, writer: Writer, repository: RepositoryId) -> Result<Self, RepoError> {
         let size = site.size(&Name::Object(writer).to_string()).await;
         Self::open_sized(site, writer, repository, size.map_err(|error| RepoError::missing(error, "a commit"))?, 0)
@@ -49,7 +50,7 @@ impl ObjectReader {
         read_ahead: u64,
     ) -> Result<Self, RepoError> {
         let name = Name::Object(writer).to_string();
-        let short = || RepoError::damaged(&name, "it is shorter than a trailer");
+        let short = || RepoError::damaged(&name, "too short to hold a trailer");
         let trailer_start = size.checked_sub(Trailer::length_for(size)).ok_or_else(short)?;
         let tail = site.get_range(&name, trailer_start.saturating_sub(read_ahead)..size).await;
         let tail = tail.map_err(|error| RepoError::missing(error, "a commit"))?;
@@ -61,19 +62,19 @@ impl ObjectReader {
         Ok(Self { site: site.clone(), writer, name, trailer, tail })
     }
 
-    /// The object's name.
+    /// Returns the object's name.
     #[must_use]
     pub fn name(&self) -> &str {
         &self.name
     }
 
-    /// Its trailer.
+    /// Returns the trailer.
     #[must_use]
     pub const fn trailer(&self) -> &Trailer {
         &self.trailer
     }
 
-    /// The row of the table `objects` that tells of it.
+    /// Returns the object's row in the `objects` table.
     #[must_use]
     pub fn row(&self, number: ObjectNumber, hash: [u8; 32]) -> ObjectRow {
         ObjectRow {
@@ -86,10 +87,10 @@ impl ObjectReader {
         }
     }
 
-    /// Reads every stripe and compares its CRC: no key is needed. Gives the BLAKE3 of the whole object.
+    /// Verifies the CRC of every stripe and returns the object's BLAKE3. Needs no key.
     ///
     /// # Errors
-    /// [`RepoError::Damaged`], or the site failed.
+    /// [`RepoError::Damaged`], or a site request failed.
     pub async fn check(&self) -> Result<[u8; 32], RepoError> {
         let mut hasher = blake3::Hasher::new();
         let body = self.trailer.body_length();
@@ -98,7 +99,7 @@ impl ObjectReader {
             let end = body.min(offset + (crcs.len() * STRIPE_LENGTH) as u64);
             let bytes = self.read(offset..end).await?;
             if !bytes.chunks(STRIPE_LENGTH).map(crc32fast::hash).eq(crcs.iter().copied()) {
-                return Err(RepoError::damaged(&self.name, "a stripe has a wrong CRC"));
+                return Err(RepoError::damaged(&self.name, "stripe CRC mismatch"));
             }
             hasher.update(&bytes);
             offset = end;
@@ -110,16 +111,22 @@ impl ObjectReader {
     /// Unwraps the object's key.
     ///
     /// # Errors
-    /// [`RepoError::Damaged`]: the wrapped key was changed, or the private key is another one.
+    /// [`RepoError::Damaged`] if the wrapped key was modified or the private key is wrong.
     pub fn key(&self, private: &PrivateKey) -> Result<ObjectKey, RepoError> {
-        ObjectKey::of(&self.writer, self.trailer.repository, self.trailer.salt, &self.trailer.wrapped_key, private)
+        ObjectKey::from_parts(
+            &self.writer,
+            self.trailer.repository,
+            self.trailer.salt,
+            &self.trailer.wrapped_key,
+            private,
+        )
     }
 
     /// Reads the directory of the footer.
     pub(crate) async fn directory(&self, keys: &WriterKeys) -> Result<Directory, RepoError> {
         let start = self.trailer.directory_offset;
         let sealed = self.read(start..start.saturating_add(u64::from(self.trailer.directory_length))).await?;
-        self.footer_key(keys).open_directory(&sealed).map_err(|what| RepoError::damaged(&self.name, what))
+        self.footer_key(keys).open_directory(&sealed).map_err(|reason| RepoError::damaged(&self.name, reason))
     }
 
     pub(super) fn footer_key(&self, keys: &WriterKeys) -> FooterKey {
@@ -134,11 +141,4 @@ impl ObjectReader {
         let bytes = self.site.get_range(&self.name, range).await;
         bytes.map_err(|error| RepoError::missing(error, "a commit"))
     }
-}
-
-/// A range of an object of `size` bytes, if it lies within `tail`, the object's last bytes.
-pub(crate) fn slice_of_tail(tail: &Bytes, size: u64, range: &Range<u64>) -> Option<Bytes> {
-    let start = size.checked_sub(tail.len() as u64)?;
-    let index = |offset: u64| usize::try_from(offset.checked_sub(start)?).ok();
-    tail.get(index(range.start)?..index(range.end)?).map(|slice| tail.slice_ref(slice))
 }

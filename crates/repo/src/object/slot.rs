@@ -1,7 +1,7 @@
-//! Slots: what is sealed as one piece in an upload object.
+//! Slots: the unit of encryption in an upload object.
 //!
-//! A sealed slot is codec (1 byte), opened length (4), nonce (12), sealed text, tag (16). Codec and length are clear and
-//! authenticated, so that a reader knows how much it will get before it opens anything.
+//! A sealed slot consists of codec (1 byte), opened length (4), nonce (12), ciphertext and tag (16). Codec and length
+//! are authenticated cleartext, so a reader knows the output size before it decrypts.
 
 use bytes::Bytes;
 use types::{BLOCK_LENGTH_MAX, RepositoryId};
@@ -9,20 +9,14 @@ use types::{BLOCK_LENGTH_MAX, RepositoryId};
 use super::OBJECT_VERSION;
 use super::parts::Parts;
 use crate::keys::{Sealer, Secret, TAG_LENGTH, WriterKeys, slot_nonce};
-use crate::rows::{KeyedDigest, Location, MemberCodec};
+use crate::rows::{KeyedDigest, Location, MemberCodec, SLOT_LENGTH_MAX};
 
-/// The most bytes of an opened slot: a block that does not compress, with its frame table, or a bundle.
-pub(super) const SLOT_LENGTH_MAX: usize = 8 << 20;
-
-/// The most bytes of a sealed slot: zstd adds less than a 128th to what it cannot compress; head and tag are 33 bytes.
-pub(crate) const SEALED_LENGTH_MAX: usize = SLOT_LENGTH_MAX + SLOT_LENGTH_MAX / 128 + 64;
-
-/// How the text of a slot is stored.
+/// Compression of a slot's payload.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum SlotCodec {
-    /// As it is: its members are compressed already.
+    /// Uncompressed, because the members are already compressed.
     Plain,
-    /// As one zstd frame: inline data is compressed together (rule P31).
+    /// One zstd frame, used to compress the inline data of many files together.
     Zstd,
 }
 
@@ -43,7 +37,7 @@ impl SlotCodec {
     }
 }
 
-/// What every slot of an object shares.
+/// Associated data common to all slots of an object.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct SlotContext {
     pub(super) repository: RepositoryId,
@@ -51,83 +45,83 @@ pub(super) struct SlotContext {
 }
 
 impl SlotContext {
-    /// What is authenticated with a slot: with it, a slot that is moved to another place, object or repository does not
-    /// open (rule P29).
-    fn authenticated(&self, slot: u32, codec: SlotCodec, text_length: usize, opened_length: u32) -> Vec<u8> {
-        let text_length = u32::try_from(text_length).unwrap_or(u32::MAX);
+    /// Returns a slot's associated data. A slot moved to another position, object or repository fails authentication
+    /// (rule P29).
+    fn associated_data(&self, slot: u32, codec: SlotCodec, payload_length: usize, opened_length: u32) -> Vec<u8> {
+        let payload_length = u32::try_from(payload_length).unwrap_or(u32::MAX);
         let mut context = vec![OBJECT_VERSION];
         context.extend_from_slice(self.repository.0.as_bytes());
         context.extend_from_slice(&self.salt);
         context.extend_from_slice(&slot.to_be_bytes());
         context.push(codec.code());
-        context.extend_from_slice(&text_length.to_be_bytes());
+        context.extend_from_slice(&payload_length.to_be_bytes());
         context.extend_from_slice(&opened_length.to_be_bytes());
         context
     }
 
-    /// Seals a slot.
     pub(super) fn seal(
         &self,
         key: &Secret,
         slot: u32,
         codec: SlotCodec,
-        mut text: Vec<u8>,
+        mut payload: Vec<u8>,
         opened_length: u32,
     ) -> Vec<u8> {
-        let nonce = slot_nonce(key, slot, blake3::hash(&text).as_bytes());
-        let context = self.authenticated(slot, codec, text.len(), opened_length);
-        Sealer::new(key).seal(nonce, &context, &mut text);
-        [&[codec.code()][..], &opened_length.to_be_bytes(), &nonce, &text].concat()
+        let nonce = slot_nonce(key, slot, blake3::hash(&payload).as_bytes());
+        let context = self.associated_data(slot, codec, payload.len(), opened_length);
+        Sealer::new(key).seal(nonce, &context, &mut payload);
+        [&[codec.code()][..], &opened_length.to_be_bytes(), &nonce, &payload].concat()
     }
 
-    /// Opens a slot; the error says what is wrong with it.
+    /// Decrypts and decompresses a slot. The error describes the damage.
     pub(super) fn open(&self, key: &Secret, slot: u32, sealed: &[u8]) -> Result<OpenedSlot, &'static str> {
         let mut parts = Parts(sealed);
-        let codec = parts.u8().and_then(SlotCodec::from_code).ok_or("a slot has an unknown codec")?;
-        let opened_length = parts.u32().ok_or("a slot is cut")?;
-        let nonce = *parts.array().ok_or("a slot is cut")?;
-        let mut text = parts.0.to_vec();
-        let text_length = text.len().checked_sub(TAG_LENGTH).ok_or("a slot is cut")?;
-        let context = self.authenticated(slot, codec, text_length, opened_length);
-        let opened = Sealer::new(key).open(nonce, &context, &mut text);
-        opened.map_err(|_| "a slot does not open: its bytes were changed or moved")?;
+        let codec = parts.u8().and_then(SlotCodec::from_code).ok_or("unknown slot codec")?;
+        let opened_length = parts.u32().ok_or("slot is truncated")?;
+        let nonce = *parts.array().ok_or("slot is truncated")?;
+        let mut payload = parts.0.to_vec();
+        let payload_length = payload.len().checked_sub(TAG_LENGTH).ok_or("slot is truncated")?;
+        let context = self.associated_data(slot, codec, payload_length, opened_length);
+        let opened = Sealer::new(key).open(nonce, &context, &mut payload);
+        opened.map_err(|_| "slot authentication failed (modified or moved data)")?;
         let length = usize::try_from(opened_length).ok().filter(|length| *length <= SLOT_LENGTH_MAX);
-        let length = length.ok_or("a slot is larger than the format allows")?;
+        let length = length.ok_or("slot is larger than the format allows")?;
         let bytes = match codec {
-            SlotCodec::Plain => text,
-            SlotCodec::Zstd => zstd::bulk::decompress(&text, length).map_err(|_| "a slot does not decompress")?,
+            SlotCodec::Plain => payload,
+            SlotCodec::Zstd => zstd::bulk::decompress(&payload, length).map_err(|_| "slot decompression failed")?,
         };
-        if bytes.len() == length { Ok(OpenedSlot { bytes: bytes.into() }) } else { Err("a slot has a wrong length") }
+        if bytes.len() == length { Ok(OpenedSlot { bytes: bytes.into() }) } else { Err("slot length mismatch") }
     }
 }
 
-/// The bytes of an opened slot: one or many members.
+/// A decrypted slot, holding one or more members.
 #[derive(Clone, Debug)]
 pub struct OpenedSlot {
     bytes: Bytes,
 }
 
 impl OpenedSlot {
-    /// Gives the plain bytes of a member, checked against its digest (law 3); the error says what is wrong with it.
+    /// Returns a member's plaintext after verifying its digest (invariant 3). The error describes the damage.
     pub(crate) fn member(
         &self,
         location: &Location,
         digest: &KeyedDigest,
         keys: &WriterKeys,
     ) -> Result<Bytes, &'static str> {
-        let stored = self.stored(location).ok_or("a member lies outside of its slot")?;
+        let stored = self.stored(location).ok_or("block extends beyond its slot")?;
         if location.plain_length > BLOCK_LENGTH_MAX {
-            return Err("a member is longer than a block");
+            return Err("block is larger than the format allows");
         }
         let plain = match location.codec {
             MemberCodec::Plain => stored,
-            MemberCodec::Frames => block::decode_range(&stored, 0, location.plain_length)
-                .map_err(|_| "the frames of a member are damaged")?,
+            MemberCodec::Frames => {
+                block::decode_range(&stored, 0, location.plain_length).map_err(|_| "block frames are damaged")?
+            }
         };
         if plain.len() as u64 != u64::from(location.plain_length) {
-            return Err("a member has a wrong length");
+            return Err("block length mismatch");
         }
-        if keys.keyed(&block::digest(&plain)) == *digest { Ok(plain) } else { Err("a member has a wrong digest") }
+        if keys.keyed(&block::digest(&plain)) == *digest { Ok(plain) } else { Err("block digest mismatch") }
     }
 
     fn stored(&self, location: &Location) -> Option<Bytes> {

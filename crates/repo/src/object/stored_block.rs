@@ -1,19 +1,19 @@
-//! A block on its way into an object.
+//! Blocks as input to an object writer.
 
 use types::Digest;
 
-/// A block as the block store keeps it.
+/// A block in the block store's encoding.
 #[derive(Clone, Copy, Debug)]
 pub struct StoredBlock<'a> {
     pub(super) identity: BlockIdentity,
     pub(super) stored: &'a [u8],
 }
 
-/// What tells blocks apart. Two blocks are shared only if this is equal.
+/// The deduplication key of a block.
 ///
-/// The digest and the length alone are what a client said when it published the block, and nobody has compared them with
-/// the bytes since: a client that gave other bytes the digest of a file that is still to come would put them in its place
-/// in every backup. So the stored bytes must be equal as well.
+/// Digest and length are unverified claims of the client that published the block. If they sufficed, a client could
+/// publish other bytes under the digest of a future file and replace that file's content in every backup. The stored
+/// bytes must therefore match too.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct BlockIdentity {
     pub(super) digest: Digest,
@@ -23,14 +23,14 @@ pub struct BlockIdentity {
 }
 
 impl<'a> StoredBlock<'a> {
-    /// Takes a block's stored bytes with the digest and length that its plain bytes are said to have.
+    /// Wraps a block's stored bytes with the claimed digest and length of its plaintext.
     #[must_use]
     pub fn new(digest: Digest, plain_length: u32, stored: &'a [u8]) -> Self {
         let hash = *blake3::hash(stored).as_bytes();
         Self { identity: BlockIdentity { digest, plain_length, stored: hash }, stored }
     }
 
-    /// What tells it apart.
+    /// Returns the block's deduplication key.
     #[must_use]
     pub const fn identity(&self) -> BlockIdentity {
         self.identity

@@ -1,17 +1,17 @@
-//! The check trailer: what anyone may know of an object, and enough to check its bytes without a key (rule P30).
+//! The cleartext check trailer, which lets anyone verify an object's bytes without a key (rule P30).
 //!
-//! | bytes | what |
+//! | bytes | field |
 //! | --- | --- |
-//! | 4 × n | CRC-32 of each stripe of 1 MiB of what is before the trailer |
+//! | 4 × n | CRC-32 of each 1 MiB stripe before the trailer |
 //! | 80 | wrapped key |
 //! | 16 | salt |
 //! | 16 | repository id |
-//! | 8 | length of the whole object |
+//! | 8 | object size |
 //! | 8 | offset of the footer's pages |
 //! | 8 | offset of the footer's directory |
 //! | 4 | length of the directory |
 //! | 4 | n |
-//! | 4 | CRC-32 of the trailer so far |
+//! | 4 | CRC-32 of the preceding trailer fields |
 //! | 1 | version |
 //! | 7 | magic `HFtrail` |
 
@@ -23,50 +23,49 @@ use super::parts::Parts;
 use crate::RepoError;
 use crate::keys::WrappedKey;
 
-/// Bytes under one CRC-32, whatever the borders of blocks.
+/// Bytes covered by one CRC-32, regardless of block boundaries.
 pub const STRIPE_LENGTH: usize = 1 << 20;
 
 const MAGIC: &[u8; 7] = b"HFtrail";
-/// What comes after the trailer's own CRC.
+/// Length of the fields after the trailer's own CRC.
 const END_LENGTH: usize = 1 + MAGIC.len();
-/// The trailer without its stripes.
+/// Length of the trailer without the stripe CRCs.
 const FIXED_LENGTH: usize = WrappedKey::LENGTH + 16 + 16 + 8 + 8 + 8 + 4 + 4 + 4 + END_LENGTH;
 
-/// The clear trailer of an upload object.
+/// The cleartext trailer of an upload object.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Trailer {
     /// The object's key, wrapped.
     pub wrapped_key: WrappedKey,
     /// The salt of the object's keys.
     pub salt: [u8; 16],
-    /// The repository.
+    /// Repository ID.
     pub repository: RepositoryId,
-    /// The length of the whole object, in bytes.
+    /// Object size in bytes.
     pub length: u64,
-    /// Where the footer's pages begin.
+    /// Offset of the footer's first page.
     pub footer_offset: u64,
-    /// Where the footer's directory begins.
+    /// Offset of the footer's directory.
     pub directory_offset: u64,
-    /// The length of the directory.
+    /// Length of the directory in bytes.
     pub directory_length: u32,
     /// CRC-32 of each stripe, up to the trailer.
     pub stripes: Vec<u32>,
 }
 
 impl Trailer {
-    /// The length of the trailer of an object of that size: the stripes cover what is before the trailer, and each adds
-    /// four bytes to it.
-    pub(super) fn length_for(object_size: u64) -> u64 {
+    /// Returns the trailer length for a given total object size. Each stripe of the body adds four bytes.
+    pub(crate) fn length_for(object_size: u64) -> u64 {
         let fixed = FIXED_LENGTH as u64;
         fixed + 4 * object_size.saturating_sub(fixed).div_ceil(STRIPE_LENGTH as u64 + 4)
     }
 
-    /// The length of the trailer after that many bytes.
-    pub(super) const fn length_after(body: usize) -> usize {
+    /// Returns the trailer length for a body of `body` bytes.
+    pub(crate) const fn length_after(body: usize) -> usize {
         FIXED_LENGTH + 4 * body.div_ceil(STRIPE_LENGTH)
     }
 
-    pub(super) fn encode(&self) -> Vec<u8> {
+    pub(crate) fn encode(&self) -> Vec<u8> {
         let mut bytes: Vec<u8> = self.stripes.iter().flat_map(|crc| crc.to_be_bytes()).collect();
         bytes.extend_from_slice(self.wrapped_key.as_bytes());
         bytes.extend_from_slice(&self.salt);
@@ -82,24 +81,28 @@ impl Trailer {
         bytes
     }
 
-    /// Takes the last bytes of an object of that size as its trailer.
-    pub(super) fn parse(name: &str, object_size: u64, tail: &[u8]) -> Result<Self, RepoError> {
-        let damaged = |what| RepoError::damaged(name, what);
-        let (checked, end) = tail.split_last_chunk::<END_LENGTH>().ok_or_else(|| damaged("its trailer is cut"))?;
+    /// Parses and validates the trailer of an object of `object_size` bytes.
+    pub(crate) fn parse(name: &str, object_size: u64, tail: &[u8]) -> Result<Self, RepoError> {
+        let damaged = |reason| RepoError::damaged(name, reason);
+        let (checked, end) = tail.split_last_chunk::<END_LENGTH>().ok_or_else(|| damaged("trailer is truncated"))?;
         let [version, magic @ ..] = end;
         if magic != MAGIC {
-            return Err(damaged("it does not end in a trailer"));
+            return Err(damaged("trailer magic not found"));
         }
         if *version != OBJECT_VERSION {
             let (found, supported) = (u32::from(*version), u32::from(OBJECT_VERSION));
             return Err(RepoError::Version { name: name.to_owned(), found, supported });
         }
-        let (checked, crc) = checked.split_last_chunk().ok_or_else(|| damaged("its trailer is cut"))?;
+        let (checked, crc) = checked.split_last_chunk().ok_or_else(|| damaged("trailer is truncated"))?;
         if crc32fast::hash(checked) != u32::from_be_bytes(*crc) {
-            return Err(damaged("its trailer has a wrong CRC"));
+            return Err(damaged("trailer CRC mismatch"));
         }
-        let trailer = Self::parse_checked(checked).ok_or_else(|| damaged("its trailer is malformed"))?;
-        if trailer.fits(object_size) { Ok(trailer) } else { Err(damaged("its trailer does not fit its length")) }
+        let trailer = Self::parse_checked(checked).ok_or_else(|| damaged("trailer is malformed"))?;
+        if trailer.is_consistent(object_size) {
+            Ok(trailer)
+        } else {
+            Err(damaged("trailer does not match the object size"))
+        }
     }
 
     fn parse_checked(checked: &[u8]) -> Option<Self> {
@@ -120,7 +123,7 @@ impl Trailer {
         (rest.is_empty() && usize::try_from(parts.u32()?) == Ok(trailer.stripes.len())).then_some(trailer)
     }
 
-    fn fits(&self, object_size: u64) -> bool {
+    fn is_consistent(&self, object_size: u64) -> bool {
         let body = self.body_length();
         self.length == object_size
             && self.stripes.len() as u64 == body.div_ceil(STRIPE_LENGTH as u64)
@@ -128,7 +131,7 @@ impl Trailer {
             && self.directory_offset.checked_add(u64::from(self.directory_length)) == Some(body)
     }
 
-    /// The length of what is before the trailer.
+    /// Returns the number of bytes before the trailer.
     #[must_use]
     pub fn body_length(&self) -> u64 {
         self.length.saturating_sub(FIXED_LENGTH as u64 + 4 * self.stripes.len() as u64)
@@ -140,7 +143,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_length_of_a_trailer_follows_from_the_size_of_its_object() {
+    fn trailer_length_follows_from_object_size() {
         for body in [0, 1, 100, STRIPE_LENGTH - 1, STRIPE_LENGTH, STRIPE_LENGTH + 1, 64 * STRIPE_LENGTH, 64_123_457] {
             let trailer = Trailer::length_after(body);
             assert_eq!(Trailer::length_for((body + trailer) as u64), trailer as u64, "{body}");

@@ -1,4 +1,4 @@
-//! Making an upload object.
+//! Building an upload object.
 
 use std::collections::HashMap;
 
@@ -6,31 +6,31 @@ use bytes::Bytes;
 use runtime::Seed;
 use types::{Digest, RepositoryId};
 
+use super::OBJECT_VERSION;
 use super::directory::{Directory, SlotPlace};
 use super::footer::{FooterKey, PageWriter};
 use super::key::key_context;
 use super::slot::{SlotCodec, SlotContext};
 use super::stored_block::{BlockIdentity, StoredBlock};
 use super::trailer::{STRIPE_LENGTH, Trailer};
-use super::{OBJECT_VERSION, slot};
 use crate::keys::{Secret, WrappedKey, wrap_object_key};
 use crate::names::{Name, Writer};
 use crate::rows::{
     BlockRow, EntryRow, ExtentRow, InodeRecord, InodeRow, KeyedDigest, Location, MemberCodec, ObjectNumber, ObjectRow,
-    Row,
+    Row, SLOT_LENGTH_MAX,
 };
 use crate::{RepoError, WriterKeys};
 
 const MAGIC: &[u8; 7] = b"HFobjct";
-/// Bytes that a row is taken for when an object's length is estimated, besides its names, targets and xattrs.
+/// Estimated size of a row in bytes, excluding names, link targets and extended attributes.
 const ROW_LENGTH: usize = 100;
 
-/// How large objects and bundles get.
+/// Target sizes of objects and bundles.
 #[derive(Clone, Copy, Debug)]
 pub struct ObjectOptions {
-    /// An object of this length is full. One request should carry it, and a store's price per request should not matter.
+    /// Size in bytes at which an object is full. It should fit in one request yet amortize the per-request price.
     pub capacity: usize,
-    /// A bundle of this length is sealed: a member is read by reading its whole bundle.
+    /// Size in bytes at which a bundle is sealed. Reading one member fetches the entire bundle.
     pub bundle_length: usize,
 }
 
@@ -40,7 +40,7 @@ impl Default for ObjectOptions {
     }
 }
 
-/// An object in the making. It holds at most its capacity and one block in memory.
+/// Builds an upload object in memory, using at most its capacity plus one block.
 pub struct ObjectWriter {
     writer: Writer,
     name: String,
@@ -54,22 +54,22 @@ pub struct ObjectWriter {
     slots: Vec<SlotPlace>,
     frames: Bundle,
     inline: Bundle,
-    held: HashMap<Held, Location>,
+    members: HashMap<MemberKey, Location>,
     references: Vec<Writer>,
     rows: Rows,
     bytes_plain: u64,
 }
 
-/// What the object holds: a block is shared only if all of it is the same, see [`BlockIdentity`].
+/// Key for deduplication within the object; see [`BlockIdentity`].
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
-struct Held {
+struct MemberKey {
     digest: KeyedDigest,
     plain_length: u32,
     stored: [u8; 32],
     codec: MemberCodec,
 }
 
-/// Members that wait to be sealed as one slot. The slot has its number from the first member on.
+/// Members that will be sealed as one slot. The slot number is reserved when the first one is added.
 #[derive(Default)]
 struct Bundle {
     slot: Option<u32>,
@@ -84,28 +84,28 @@ struct Rows {
     length: usize,
 }
 
-/// A finished object: its bytes, and what is to be reported of it.
+/// A finished upload object.
 #[derive(Clone, Debug)]
 pub struct SealedObject {
-    /// Who wrote it: its name is `objects/<writer>`.
+    /// The writer. The object is named `objects/<writer>`.
     pub writer: Writer,
-    /// Its name.
+    /// Object name.
     pub name: String,
-    /// Its bytes.
+    /// Object contents.
     pub bytes: Bytes,
-    /// BLAKE3 of its bytes.
+    /// BLAKE3 of `bytes`.
     pub hash: [u8; 32],
-    /// Plain bytes of the blocks in it.
+    /// Uncompressed size of its blocks, in bytes.
     pub bytes_plain: u64,
     row: ObjectRow,
     slots: Vec<SlotPlace>,
 }
 
 impl ObjectWriter {
-    /// Begins an object. Key and salt are drawn from the seed.
+    /// Starts an object with a random key and salt.
     ///
     /// # Errors
-    /// The repository's public key is not one.
+    /// [`RepoError::WrongKey`] if the repository's public key is invalid.
     pub fn new(
         writer: Writer,
         repository: RepositoryId,
@@ -134,96 +134,95 @@ impl ObjectWriter {
             slots: Vec::new(),
             frames: Bundle::default(),
             inline: Bundle::default(),
-            held: HashMap::new(),
+            members: HashMap::new(),
             references: Vec::new(),
             rows: Rows::default(),
             bytes_plain: 0,
         })
     }
 
-    /// The object's name.
+    /// Returns the object's name.
     #[must_use]
     pub fn name(&self) -> &str {
         &self.name
     }
 
-    /// About how long the object would be if it was finished now.
+    /// Returns the estimated size of the object if it were finished now, in bytes.
     #[must_use]
     pub fn length(&self) -> usize {
         self.body.len() + self.frames.bytes.len() + self.inline.bytes.len() + self.rows.length
     }
 
-    /// Whether nothing more should be added.
+    /// Returns whether the object has reached its capacity.
     #[must_use]
     pub fn is_full(&self) -> bool {
         self.length() >= self.options.capacity
     }
 
-    /// Whether nothing was added.
+    /// Returns whether the object has no blocks and no rows.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.slots.is_empty() && self.rows.length == 0
     }
 
-    /// Adds a block of a large file as a slot of its own: its frames as the block store keeps them. A block that the
-    /// object holds already is not added again.
+    /// Adds a block of a large file in its own slot, unless the object already contains it.
     ///
-    /// The location is to go into rows of this object as it is; for rows of another one see [`SealedObject::locate`].
+    /// The returned location is valid in this object's rows. For rows of another object, see [`SealedObject::locate`].
     ///
     /// # Errors
-    /// [`RepoError::Limit`]: the block is longer than a slot may be.
+    /// [`RepoError::Limit`] if the block exceeds the maximum slot size.
     pub fn add_block(&mut self, block: &StoredBlock<'_>) -> Result<Location, RepoError> {
-        let held = self.held_as(block.identity, MemberCodec::Frames);
-        if let Some(location) = self.held.get(&held) {
+        let member = self.member_key(block.identity, MemberCodec::Frames);
+        if let Some(location) = self.members.get(&member) {
             return Ok(*location);
         }
         let stored_length = self.slot_length(block.stored.len())?;
         let number = self.reserve();
         self.seal(number, SlotCodec::Plain, block.stored.to_vec(), stored_length);
-        Ok(self.place(held, number, 0, stored_length))
+        Ok(self.record_member(member, number, 0, stored_length))
     }
 
-    /// Adds the frames of a small file's block to the open bundle (rule P31).
+    /// Adds a block of a small file to the open bundle.
     ///
     /// # Errors
-    /// As [`ObjectWriter::add_block`].
+    /// Same as [`ObjectWriter::add_block`].
     pub fn add_small_block(&mut self, block: &StoredBlock<'_>) -> Result<Location, RepoError> {
-        let held = self.held_as(block.identity, MemberCodec::Frames);
-        if let Some(location) = self.held.get(&held) {
+        let member = self.member_key(block.identity, MemberCodec::Frames);
+        if let Some(location) = self.members.get(&member) {
             return Ok(*location);
         }
         let stored_length = self.slot_length(block.stored.len())?;
-        let (number, offset) = self.bundle(MemberCodec::Frames, block.stored);
-        Ok(self.place(held, number, offset, stored_length))
+        let (number, offset) = self.append_to_bundle(MemberCodec::Frames, block.stored);
+        Ok(self.record_member(member, number, offset, stored_length))
     }
 
-    /// Adds bytes of a file that lie in the state, inline or as a tail; such are compressed together (rule P31).
+    /// Adds inline file data or a tail. Such data is bundled and compressed together.
     ///
     /// # Errors
-    /// As [`ObjectWriter::add_block`].
+    /// Same as [`ObjectWriter::add_block`].
     pub fn add_inline(&mut self, plain: &[u8]) -> Result<(KeyedDigest, Location), RepoError> {
         let length = self.slot_length(plain.len())?;
         let block = StoredBlock::new(block::digest(plain), length, plain);
-        let held = self.held_as(block.identity, MemberCodec::Plain);
-        if let Some(location) = self.held.get(&held) {
-            return Ok((held.digest, *location));
+        let member = self.member_key(block.identity, MemberCodec::Plain);
+        if let Some(location) = self.members.get(&member) {
+            return Ok((member.digest, *location));
         }
-        let (number, offset) = self.bundle(MemberCodec::Plain, plain);
-        Ok((held.digest, self.place(held, number, offset, length)))
+        let (number, offset) = self.append_to_bundle(MemberCodec::Plain, plain);
+        Ok((member.digest, self.record_member(member, number, offset, length)))
     }
 
-    fn held_as(&self, identity: BlockIdentity, codec: MemberCodec) -> Held {
+    fn member_key(&self, identity: BlockIdentity, codec: MemberCodec) -> MemberKey {
         let BlockIdentity { digest, plain_length, stored } = identity;
-        Held { digest: self.keys.keyed(&digest), plain_length, stored, codec }
+        MemberKey { digest: self.keys.keyed(&digest), plain_length, stored, codec }
     }
 
-    /// A block's digest as rows have it.
+    /// Returns the keyed form of a block digest, as stored in rows.
     #[must_use]
     pub fn keyed(&self, digest: &Digest) -> KeyedDigest {
         self.keys.keyed(digest)
     }
 
-    /// Gives the number by which rows of this object point to another object of the same epoch.
+    /// Returns the local number by which this object's rows can reference another object of the same epoch.
     pub fn reference(&mut self, object: Writer) -> ObjectNumber {
         let known = self.references.iter().position(|reference| *reference == object);
         let index = known.unwrap_or_else(|| {
@@ -251,10 +250,10 @@ impl ObjectWriter {
         self.rows.extents.push(row);
     }
 
-    /// Seals what is open, writes footer and trailer, and gives the object.
+    /// Seals the open bundles and appends footer and trailer.
     ///
     /// # Errors
-    /// [`RepoError::Limit`]: two rows of one table have the same key, or a row is longer than any inode's may be.
+    /// [`RepoError::Limit`] if two rows of a table have the same key or a row is too large.
     pub fn finish(mut self) -> Result<SealedObject, RepoError> {
         self.seal_bundle(MemberCodec::Frames);
         self.seal_bundle(MemberCodec::Plain);
@@ -301,11 +300,11 @@ impl ObjectWriter {
 
     fn write_rows(&mut self, key: &FooterKey) -> Result<Directory, RepoError> {
         let Rows { mut inodes, mut entries, mut extents, .. } = std::mem::take(&mut self.rows);
-        let located = |location: &mut Location| *location = place_of(&self.slots, *location);
+        let located = |location: &mut Location| *location = resolve(&self.slots, *location);
         extents.iter_mut().filter_map(|row| row.extent.as_mut()).for_each(|extent| located(&mut extent.location));
-        let held = self.held.drain();
+        let members = self.members.drain();
         let mut blocks: Vec<BlockRow> =
-            held.map(|(held, location)| BlockRow { digest: held.digest, location }).collect();
+            members.map(|(member, location)| BlockRow { digest: member.digest, location }).collect();
         blocks.iter_mut().for_each(|row| located(&mut row.location));
         let mut pages = PageWriter { key, body: &mut self.body, pages: Vec::new() };
         let limit = |limit| RepoError::Limit { name: self.name.clone(), limit };
@@ -318,34 +317,34 @@ impl ObjectWriter {
     }
 
     fn slot_length(&self, length: usize) -> Result<u32, RepoError> {
-        let fitting = u32::try_from(length).ok().filter(|_| length <= slot::SLOT_LENGTH_MAX);
-        fitting.ok_or_else(|| self.limit("8 MiB in a slot"))
+        let valid = u32::try_from(length).ok().filter(|_| length <= SLOT_LENGTH_MAX);
+        valid.ok_or_else(|| self.limit("at most 8 MiB per slot"))
     }
 
     fn limit(&self, limit: &'static str) -> RepoError {
         RepoError::Limit { name: self.name.clone(), limit }
     }
 
-    /// Numbers a slot that is still to be sealed.
+    /// Reserves a slot number.
     fn reserve(&mut self) -> u32 {
         self.slots.push(SlotPlace::default());
-        u32::try_from(self.slots.len() - 1).expect("a slot has at least a byte, and an object fits in memory")
+        u32::try_from(self.slots.len() - 1).expect("an object has fewer than 2^32 slots")
     }
 
     fn seal(&mut self, number: u32, codec: SlotCodec, text: Vec<u8>, opened_length: u32) {
         let context = SlotContext { repository: self.repository, salt: self.salt };
         let sealed = context.seal(&self.key, number, codec, text, opened_length);
-        let place = self.slots.get_mut(number as usize).expect("the slot was reserved");
-        place.offset = self.body.len() as u64;
-        place.length = u32::try_from(sealed.len()).expect("a slot has 8 MiB at most");
+        let range = self.slots.get_mut(number as usize).expect("the slot was reserved");
+        range.offset = self.body.len() as u64;
+        range.length = u32::try_from(sealed.len()).expect("a slot is at most 8 MiB");
         self.body.extend_from_slice(&sealed);
     }
 
-    /// Puts a member into the bundle of its kind; a full bundle is sealed first.
-    fn bundle(&mut self, codec: MemberCodec, member: &[u8]) -> (u32, u32) {
-        let length_max = self.options.bundle_length.min(slot::SLOT_LENGTH_MAX);
-        let held = self.bundle_of(codec).bytes.len();
-        if held > 0 && held + member.len() > length_max {
+    /// Appends a member to the bundle for its codec, sealing a full one first. Returns slot and offset.
+    fn append_to_bundle(&mut self, codec: MemberCodec, member: &[u8]) -> (u32, u32) {
+        let length_max = self.options.bundle_length.min(SLOT_LENGTH_MAX);
+        let used = self.bundle_of(codec).bytes.len();
+        if used > 0 && used + member.len() > length_max {
             self.seal_bundle(codec);
         }
         let number = match self.bundle_of(codec).slot {
@@ -354,7 +353,7 @@ impl ObjectWriter {
         };
         let bundle = self.bundle_of(codec);
         bundle.slot = Some(number);
-        let offset = u32::try_from(bundle.bytes.len()).expect("a bundle has 8 MiB at most");
+        let offset = u32::try_from(bundle.bytes.len()).expect("a bundle is at most 8 MiB");
         bundle.bytes.extend_from_slice(member);
         (number, offset)
     }
@@ -369,18 +368,18 @@ impl ObjectWriter {
     fn seal_bundle(&mut self, codec: MemberCodec) {
         let Bundle { slot, bytes } = std::mem::take(self.bundle_of(codec));
         let Some(number) = slot else { return };
-        let opened_length = u32::try_from(bytes.len()).expect("a bundle has 8 MiB at most");
+        let opened_length = u32::try_from(bytes.len()).expect("a bundle is at most 8 MiB");
         match codec {
             MemberCodec::Frames => self.seal(number, SlotCodec::Plain, bytes, opened_length),
             MemberCodec::Plain => {
-                let text = zstd::bulk::compress(&bytes, 3).expect("zstd compresses whatever fits in memory");
+                let text = zstd::bulk::compress(&bytes, 3).expect("in-memory zstd compression cannot fail");
                 self.seal(number, SlotCodec::Zstd, text, opened_length);
             }
         }
     }
 
-    /// Notes where a member is. Where its slot begins is known when the slot is sealed.
-    fn place(&mut self, held: Held, slot: u32, offset: u32, stored_length: u32) -> Location {
+    /// Records a member's location. The slot's byte range is filled in after the slot is sealed.
+    fn record_member(&mut self, member: MemberKey, slot: u32, offset: u32, stored_length: u32) -> Location {
         let location = Location {
             object: ObjectNumber::OWN,
             slot,
@@ -388,39 +387,39 @@ impl ObjectWriter {
             slot_length: 0,
             offset,
             stored_length,
-            plain_length: held.plain_length,
-            codec: held.codec,
+            plain_length: member.plain_length,
+            codec: member.codec,
         };
-        self.held.insert(held, location);
+        self.members.insert(member, location);
         self.rows.length += ROW_LENGTH;
-        self.bytes_plain += u64::from(held.plain_length);
+        self.bytes_plain += u64::from(member.plain_length);
         location
     }
 }
 
-/// Completes the location of a member of the object itself.
-fn place_of(slots: &[SlotPlace], location: Location) -> Location {
+/// Fills in the slot's byte range if `location` refers to this object.
+fn resolve(slots: &[SlotPlace], location: Location) -> Location {
     let own = (location.object == ObjectNumber::OWN).then(|| slots.get(location.slot as usize)).flatten();
-    own.map_or(location, |place| Location { slot_offset: place.offset, slot_length: place.length, ..location })
+    own.map_or(location, |range| Location { slot_offset: range.offset, slot_length: range.length, ..location })
 }
 
-/// Sorts rows by their keys; two rows of one key would be two truths.
+/// Sorts rows by key and rejects duplicate keys.
 fn sorted<'a, R: Row>(rows: &'a mut [R], name: &str) -> Result<&'a [R], RepoError> {
     rows.sort_by_cached_key(Row::key);
-    let twice = rows.windows(2).any(|pair| matches!(pair, [a, b] if a.key() == b.key()));
-    let limit = "one row for a key in an object";
-    if twice { Err(RepoError::Limit { name: name.to_owned(), limit }) } else { Ok(rows) }
+    let has_duplicate = rows.windows(2).any(|pair| matches!(pair, [a, b] if a.key() == b.key()));
+    let limit = "one row per key in an object";
+    if has_duplicate { Err(RepoError::Limit { name: name.to_owned(), limit }) } else { Ok(rows) }
 }
 
 impl SealedObject {
-    /// Turns a location that this object's writer gave into one for rows of another object, which points here by
+    /// Converts a location returned by this object's writer for use in another object, which references this one as
     /// `number` (see [`ObjectWriter::reference`]).
     #[must_use]
     pub fn locate(&self, location: Location, number: ObjectNumber) -> Location {
-        Location { object: number, ..place_of(&self.slots, location) }
+        Location { object: number, ..resolve(&self.slots, location) }
     }
 
-    /// The row of the table `objects` that tells of it.
+    /// Returns the object's row in the `objects` table.
     #[must_use]
     pub fn row(&self, number: ObjectNumber) -> ObjectRow {
         ObjectRow { number, ..self.row.clone() }

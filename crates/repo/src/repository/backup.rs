@@ -1,48 +1,48 @@
-//! One backup: its rows and its blocks.
+//! Reading the rows and blocks of one backup.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::ops::Range;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use types::{Epoch, FileKind, Lin, Name, SetId};
 
 use super::rebuild::LocalRuns;
-use super::stream::{RowStream, Sight};
+use super::stream::{RowStream, Visibility};
 use super::{BackupInfo, Listed, LostBackup, Repository, Shared};
 use crate::RepoError;
-use crate::commit::Commit;
-use crate::concurrent::{REQUESTS_MAX, try_all};
 use crate::error::unless_damaged;
-use crate::merge::{Merge, Source};
+use crate::merge::{RowMerge, RowSource};
+use crate::metadata::commit::Commit;
 use crate::object::{ObjectKey, OpenedSlot};
+use crate::requests::{REQUESTS_MAX, try_all};
 use crate::rows::{
     EntryRecord, EntryRow, ExtentRow, InodeRow, KeyedDigest, Location, ObjectNumber, ObjectRow, Row, Table, Version,
 };
-use crate::run::{GroupCache, RunReader, RunReference, RunRows};
+use crate::run::{GroupCache, RunCursor, RunReader, RunReference};
 
-/// Objects whose rows and keys are kept; a restore reads them one after the other.
+/// Capacity of the object row and key cache. A restore reads objects mostly in order.
 const OBJECTS_MAX: usize = 4096;
 
-/// One backup of a listed repository. Clones share caches. It reads through the runs of the newest commit, whatever its
-/// own age.
+/// A read-only view of one backup, through the runs of the newest commit. Clones share caches.
 #[derive(Clone)]
 pub struct Backup {
     shared: Arc<Shared>,
     runs: Arc<RunSet>,
     info: Arc<BackupInfo>,
-    sight: Sight,
+    visibility: Visibility,
 }
 
-/// The runs of a commit, opened when they are first needed.
-pub(super) struct RunSet {
+/// A commit's runs, opened on first use.
+pub(crate) struct RunSet {
     runs: Vec<RunReference>,
-    /// Where those of them are that are not at the site.
+    /// Rebuilt runs, which are read from local disk.
     local: Option<Arc<LocalRuns>>,
     readers: Mutex<BTreeMap<RunKey, ReaderSlot>>,
     groups: Arc<GroupCache>,
-    objects: Mutex<BTreeMap<ObjectNumber, KnownObject>>,
+    objects: Mutex<BTreeMap<ObjectNumber, CachedObject>>,
 }
 
 type RunKey = crate::names::Name;
@@ -50,23 +50,19 @@ type RunKey = crate::names::Name;
 type ReaderSlot = Arc<futures::lock::Mutex<Option<Arc<RunReader>>>>;
 
 #[derive(Clone)]
-struct KnownObject {
+struct CachedObject {
     row: Arc<ObjectRow>,
     key: Option<Arc<ObjectKey>>,
 }
 
-fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 impl RunSet {
-    pub(super) fn new(runs: Vec<RunReference>, local: Option<Arc<LocalRuns>>) -> Self {
+    pub(crate) fn new(runs: Vec<RunReference>, local: Option<Arc<LocalRuns>>) -> Self {
         Self { runs, local, readers: Mutex::default(), groups: Arc::default(), objects: Mutex::default() }
     }
 
-    /// Opens a run, unless it is open.
-    pub(super) async fn reader(&self, shared: &Shared, reference: &RunReference) -> Result<Arc<RunReader>, RepoError> {
-        let slot = Arc::clone(locked(&self.readers).entry(reference.name()).or_default());
+    /// Returns the reader for a run, opening it on first use.
+    pub(crate) async fn reader(&self, shared: &Shared, reference: &RunReference) -> Result<Arc<RunReader>, RepoError> {
+        let slot = Arc::clone(self.readers.lock().entry(reference.name()).or_default());
         let mut slot = slot.lock().await;
         if let Some(reader) = &*slot {
             return Ok(Arc::clone(reader));
@@ -76,52 +72,52 @@ impl RunSet {
         Ok(Arc::clone(slot.insert(Arc::new(Box::pin(open).await?))))
     }
 
-    /// What the commit says of the runs.
-    pub(super) fn references(&self) -> &[RunReference] {
+    pub(crate) fn references(&self) -> &[RunReference] {
         &self.runs
     }
 
-    /// Merges the rows of a table whose keys begin with these numbers.
-    async fn merge<R: Row>(&self, shared: &Shared, key: &[u64], use_: Use) -> Result<Merge<R>, RepoError> {
-        self.merge_some(shared, key, use_, |_| true).await
+    /// Merges the rows of a table that match a key prefix.
+    async fn merge<R: Row>(&self, shared: &Shared, key: &[u64], access: Access) -> Result<RowMerge<R>, RepoError> {
+        self.merge_filtered(shared, key, access, |_| true).await
     }
 
-    /// The row of an upload object, which is in a run of its own epoch until runs are merged.
+    /// Looks up an upload object's row. At level 0, only its own epoch's runs can contain it.
     async fn object(&self, shared: &Shared, number: ObjectNumber) -> Result<Option<ObjectRow>, RepoError> {
-        let may_hold = |run: &RunReference| run.level > 0 || run.writer.epoch == number.epoch();
-        self.merge_some(shared, &[number.0], Use::Lookup, may_hold).await?.next().await
+        let may_contain = |run: &RunReference| run.level > 0 || run.writer.epoch == number.epoch();
+        self.merge_filtered(shared, &[number.0], Access::Lookup, may_contain).await?.next().await
     }
 
-    /// Merges such rows of some runs.
-    pub(super) async fn merge_some<R: Row>(
+    /// Like [`Self::merge`], restricted to the runs that `may_contain` accepts.
+    pub(crate) async fn merge_filtered<R: Row>(
         &self,
         shared: &Shared,
         key: &[u64],
-        use_: Use,
-        may_hold: impl Fn(&RunReference) -> bool,
-    ) -> Result<Merge<R>, RepoError> {
-        let cache = matches!(use_, Use::Lookup).then(|| Arc::clone(&self.groups));
-        let runs = self.runs.iter().filter(|run| run.table == R::TABLE && may_hold(run));
+        access: Access,
+        may_contain: impl Fn(&RunReference) -> bool,
+    ) -> Result<RowMerge<R>, RepoError> {
+        let cache = matches!(access, Access::Lookup).then(|| Arc::clone(&self.groups));
+        let runs = self.runs.iter().filter(|run| run.table == R::TABLE && may_contain(run));
         let readers = try_all(runs.map(|run| self.reader(shared, run)).collect()).await?;
-        let sources = readers.into_iter().map(|reader| Source::Run(RunRows::new(reader, key, cache.clone()))).collect();
-        Merge::new(sources).await
+        let sources =
+            readers.into_iter().map(|reader| RowSource::Run(RunCursor::new(reader, key, cache.clone()))).collect();
+        RowMerge::new(sources).await
     }
 }
 
-/// What rows are read for.
+/// Access pattern, which determines whether row groups are cached.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Use {
-    /// Everything is read once.
+pub(crate) enum Access {
+    /// One sequential pass; bypasses the cache.
     Scan,
-    /// Some rows, near those that were read before.
+    /// Point lookups with locality.
     Lookup,
 }
 
 impl Repository<Listed> {
-    /// Looks at one backup.
+    /// Opens a backup.
     ///
     /// # Errors
-    /// [`RepoError::NoBackup`], or [`RepoError::LostBackup`].
+    /// [`RepoError::NoBackup`] or [`RepoError::LostBackup`].
     pub fn at(&self, set: SetId, epoch: Epoch) -> Result<Backup, RepoError> {
         let found = self.backups().iter().find(|backup| backup.set == set && backup.epoch == epoch);
         let (Some(info), Some(head)) = (found, &self.state.head) else {
@@ -133,27 +129,27 @@ impl Repository<Listed> {
             shared: Arc::clone(&self.shared),
             runs: Arc::new(RunSet::new(self.runs_of(&head.commit, set, epoch), self.state.local.clone())),
             info: Arc::new(info.clone()),
-            sight: Sight { set, epoch, voids },
+            visibility: Visibility { set, epoch, voids },
         })
     }
 
-    /// The runs that may hold rows of a backup. Those of later epochs, and of other sets, are not even opened: what is
-    /// wrong with them harms the backups that need them and no others.
+    /// Returns the runs that may contain rows of a backup. Runs of later epochs and other sets are never opened, so
+    /// damage to them cannot affect it.
     fn runs_of(&self, head: &Commit, set: SetId, epoch: Epoch) -> Vec<RunReference> {
         let foreign: BTreeSet<Epoch> =
             head.catalog().iter().filter(|other| other.set != set).map(|other| other.epoch).collect();
         let is_by_set = |table| matches!(table, Table::Inodes | Table::Entries | Table::Extents);
-        let may_hold = |run: &&RunReference| {
+        let may_contain = |run: &&RunReference| {
             let written = run.writer.epoch;
             run.level > 0 || (written <= epoch && !(is_by_set(run.table) && foreign.contains(&written)))
         };
         let runs = self.state.local.as_ref().map_or(&head.runs, |local| &local.runs);
-        runs.iter().filter(may_hold).copied().collect()
+        runs.iter().filter(may_contain).copied().collect()
     }
 }
 
 impl Backup {
-    /// What the repository says of it.
+    /// Returns the backup's summary.
     #[must_use]
     pub fn info(&self) -> &BackupInfo {
         &self.info
@@ -162,7 +158,7 @@ impl Backup {
     /// Opens the runs of the tables that a restore reads, concurrently, instead of table by table on first use.
     ///
     /// # Errors
-    /// The site failed. A damaged run fails only the reads that need it.
+    /// A site request failed. A damaged run fails only the reads that need it.
     pub async fn prefetch(&self) -> Result<(), RepoError> {
         let runs = self.runs.references();
         let with_data: BTreeSet<_> =
@@ -177,50 +173,50 @@ impl Backup {
         try_all(runs.iter().filter(is_needed).map(open).collect()).await.map(drop)
     }
 
-    /// All inodes, in the order of their LINs.
+    /// Scans all inodes in LIN order.
     ///
     /// # Errors
-    /// A run is missing or damaged, or the site failed.
+    /// A run is missing or damaged, or a site request failed.
     pub async fn inodes(&self) -> Result<RowStream<InodeRow>, RepoError> {
-        self.rows(&[], Use::Scan).await
+        self.rows(&[], Access::Scan).await
     }
 
-    /// All directory entries, in the order of directory and name.
+    /// Scans all directory entries, ordered by directory and name.
     ///
     /// # Errors
-    /// As [`Backup::inodes`].
+    /// Same as [`Backup::inodes`].
     pub async fn entries(&self) -> Result<RowStream<EntryRow>, RepoError> {
-        self.rows(&[], Use::Scan).await
+        self.rows(&[], Access::Scan).await
     }
 
-    /// All extents, in the order of LIN and offset. Extents of a LIN that has no inode in this backup mean nothing.
+    /// Scans all extents, ordered by LIN and offset. Callers must ignore extents whose inode is not in this backup.
     ///
     /// # Errors
-    /// As [`Backup::inodes`].
+    /// Same as [`Backup::inodes`].
     pub async fn extents(&self) -> Result<RowStream<ExtentRow>, RepoError> {
-        self.rows(&[], Use::Scan).await
+        self.rows(&[], Access::Scan).await
     }
 
-    /// One inode.
+    /// Looks up an inode.
     ///
     /// # Errors
-    /// As [`Backup::inodes`].
+    /// Same as [`Backup::inodes`].
     pub async fn inode(&self, lin: Lin) -> Result<Option<InodeRow>, RepoError> {
-        self.rows(&[lin.0], Use::Lookup).await?.next().await
+        self.rows(&[lin.0], Access::Lookup).await?.next().await
     }
 
-    /// The entries of one directory, in the order of their names.
+    /// Lists a directory in name order.
     ///
     /// # Errors
-    /// As [`Backup::inodes`].
+    /// Same as [`Backup::inodes`].
     pub async fn directory(&self, directory: Lin) -> Result<RowStream<EntryRow>, RepoError> {
-        self.rows(&[directory.0], Use::Lookup).await
+        self.rows(&[directory.0], Access::Lookup).await
     }
 
-    /// One directory entry.
+    /// Looks up a directory entry.
     ///
     /// # Errors
-    /// As [`Backup::inodes`].
+    /// Same as [`Backup::inodes`].
     pub async fn entry(&self, directory: Lin, name: &Name) -> Result<Option<EntryRow>, RepoError> {
         let mut entries = self.directory(directory).await?;
         while let Some(entry) = entries.next().await? {
@@ -234,7 +230,7 @@ impl Backup {
     /// Resolves the components of an absolute path, without following symbolic links.
     ///
     /// # Errors
-    /// As [`Backup::inodes`].
+    /// Same as [`Backup::inodes`].
     pub async fn lookup(&self, components: Vec<&[u8]>) -> Result<Option<EntryRecord>, RepoError> {
         let mut found = Some(EntryRecord { lin: Lin::ROOT, kind: FileKind::Directory });
         for component in components {
@@ -244,66 +240,66 @@ impl Backup {
         Ok(found)
     }
 
-    /// The extents of one file, in their order.
+    /// Lists a file's extents in offset order.
     ///
     /// # Errors
-    /// As [`Backup::inodes`].
+    /// Same as [`Backup::inodes`].
     pub async fn extents_of(&self, lin: Lin) -> Result<RowStream<ExtentRow>, RepoError> {
-        self.rows(&[lin.0], Use::Lookup).await
+        self.rows(&[lin.0], Access::Lookup).await
     }
 
-    async fn rows<R: Version>(&self, key: &[u64], use_: Use) -> Result<RowStream<R>, RepoError> {
-        let key: Vec<u64> = std::iter::once(self.sight.set.0).chain(key.iter().copied()).collect();
-        Ok(RowStream::new(self.runs.merge(&self.shared, &key, use_).await?, self.sight.clone()))
+    async fn rows<R: Version>(&self, key: &[u64], access: Access) -> Result<RowStream<R>, RepoError> {
+        let key: Vec<u64> = std::iter::once(self.visibility.set.0).chain(key.iter().copied()).collect();
+        Ok(RowStream::new(self.runs.merge(&self.shared, &key, access).await?, self.visibility.clone()))
     }
 
-    /// The row of an upload object.
+    /// Looks up an upload object's row.
     ///
     /// # Errors
-    /// [`RepoError::UnknownObject`]; or a run is missing or damaged, or the site failed.
+    /// [`RepoError::UnknownObject`], or as for [`Backup::inodes`].
     pub async fn object(&self, number: ObjectNumber) -> Result<Arc<ObjectRow>, RepoError> {
-        Ok(self.known(number).await?.row)
+        Ok(self.cached(number).await?.row)
     }
 
-    async fn known(&self, number: ObjectNumber) -> Result<KnownObject, RepoError> {
-        if let Some(known) = locked(&self.runs.objects).get(&number) {
-            return Ok(known.clone());
+    async fn cached(&self, number: ObjectNumber) -> Result<CachedObject, RepoError> {
+        if let Some(cached) = self.runs.objects.lock().get(&number) {
+            return Ok(cached.clone());
         }
         let unknown = || RepoError::UnknownObject { name: self.info.commit.clone(), number };
         let row = self.runs.object(&self.shared, number).await?.ok_or_else(unknown)?;
         let private = self.shared.private.as_ref();
         let key = private.map(|private| ObjectKey::unwrap(&row, self.shared.id, private)).transpose()?;
-        let known = KnownObject { row: Arc::new(row), key: key.map(Arc::new) };
-        let mut objects = locked(&self.runs.objects);
+        let cached = CachedObject { row: Arc::new(row), key: key.map(Arc::new) };
+        let mut objects = self.runs.objects.lock();
         if objects.len() >= OBJECTS_MAX {
             objects.pop_first();
         }
-        objects.insert(number, known.clone());
-        Ok(known)
+        objects.insert(number, cached.clone());
+        Ok(cached)
     }
 
-    /// Reads a range of an upload object: one or more sealed slots.
+    /// Reads a byte range of an upload object, covering one or more sealed slots.
     ///
     /// # Errors
-    /// The object is missing or shorter than it was, or the site failed.
+    /// The object is missing or truncated, or a site request failed.
     pub async fn fetch(&self, object: ObjectNumber, range: Range<u64>) -> Result<Bytes, RepoError> {
         let row = self.object(object).await?;
         let bytes = self.shared.site.get_range(&crate::names::Name::Object(row.writer).to_string(), range).await;
         bytes.map_err(|error| RepoError::missing(error, &self.info.commit))
     }
 
-    /// Opens the sealed slot of a location, as [`Backup::fetch`] gave it.
+    /// Decrypts a slot read with [`Backup::fetch`].
     ///
     /// # Errors
-    /// [`RepoError::Damaged`], or [`RepoError::NeedsPrivateKey`].
+    /// [`RepoError::Damaged`] or [`RepoError::NeedsPrivateKey`].
     pub async fn open_slot(&self, location: &Location, sealed: &[u8]) -> Result<OpenedSlot, RepoError> {
         self.key(location.object).await?.open(location.slot, sealed)
     }
 
-    /// Takes a block out of an opened slot and checks its digest.
+    /// Extracts a block from an opened slot and verifies its digest.
     ///
     /// # Errors
-    /// [`RepoError::Damaged`], or [`RepoError::NeedsPrivateKey`].
+    /// [`RepoError::Damaged`] or [`RepoError::NeedsPrivateKey`].
     pub async fn member(
         &self,
         slot: &OpenedSlot,
@@ -313,13 +309,16 @@ impl Backup {
         self.key(location.object).await?.member(slot, location, digest, &self.shared.keys)
     }
 
-    /// Reads one block: fetches its slot, opens it, and checks the block's digest.
+    /// Fetches, decrypts and verifies one block.
     ///
     /// # Errors
-    /// As [`Backup::fetch`], [`Backup::open_slot`] and [`Backup::member`].
+    /// Same as [`Backup::fetch`], [`Backup::open_slot`] and [`Backup::member`].
     pub async fn block(&self, location: &Location, digest: &KeyedDigest) -> Result<Bytes, RepoError> {
         if !location.is_within_limits() {
-            return Err(RepoError::damaged(&self.info.commit, "a row points to a block longer than the format allows"));
+            return Err(RepoError::damaged(
+                &self.info.commit,
+                "a row references a block larger than the format allows",
+            ));
         }
         let end = location.slot_offset.saturating_add(u64::from(location.slot_length));
         let sealed = self.fetch(location.object, location.slot_offset..end).await?;
@@ -328,7 +327,7 @@ impl Backup {
     }
 
     async fn key(&self, object: ObjectNumber) -> Result<Arc<ObjectKey>, RepoError> {
-        let KnownObject { row, key } = self.known(object).await?;
+        let CachedObject { row, key } = self.cached(object).await?;
         let name = || crate::names::Name::Object(row.writer).to_string();
         key.ok_or_else(|| RepoError::NeedsPrivateKey { name: name() })
     }
@@ -336,6 +335,6 @@ impl Backup {
 
 impl fmt::Debug for Backup {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "Backup({} of set {})", self.sight.epoch, self.sight.set)
+        write!(f, "Backup({} of set {})", self.visibility.epoch, self.visibility.set)
     }
 }

@@ -1,4 +1,4 @@
-//! Reading the tables without us: SQL for DuckDB.
+//! SQL that lets DuckDB read the tables without Holdfast.
 
 use std::fmt::Write;
 
@@ -6,20 +6,20 @@ use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 
 use super::{Listed, Repository};
-use crate::rows::Table;
-use crate::run::{RunReference, schema_of};
+use crate::rows::{Table, schema_of};
+use crate::run::RunReference;
 
 impl Repository<Listed> {
-    /// Gives statements that let DuckDB read every table as of the newest commit: the key of each run, a view per table
-    /// that unites its runs, and the table `voids`. `FORMAT.md` has the SQL that resolves versions over them.
+    /// Returns DuckDB statements that expose every table as of the newest commit: a key per run, a view per table, and
+    /// the table `voids`. `FORMAT.md` has the SQL that resolves row versions.
     ///
-    /// The text holds keys: whoever has it reads names and attributes, and no content. `dir` is where the repository
-    /// lies for DuckDB, a path or a URL without a slash at its end.
+    /// The output contains keys that reveal names and attributes, but no file data. `dir` is the repository's path or
+    /// URL as seen by DuckDB, without a trailing slash.
     #[must_use]
     pub fn duckdb_statements(&self, dir: &str) -> String {
-        let mut text = String::from("-- Holdfast: these statements hold keys.\n");
-        // DuckDB 2.0.0 fails with "Computed AES tag differs" when it filters within an encrypted row group as it reads,
-        // whoever wrote the file; filtering afterwards gives the same rows.
+        let mut text = String::from("-- Holdfast: these statements contain secret keys.\n");
+        // DuckDB 2.0.0 fails with "Computed AES tag differs" when it pushes a filter into an encrypted row group,
+        // regardless of the writer. Filtering afterwards returns the same rows.
         line(
             &mut text,
             format_args!("SET disabled_optimizers = 'filter_pushdown,join_filter_pushdown,statistics_propagation';"),
@@ -44,7 +44,7 @@ impl Repository<Listed> {
 }
 
 fn line(text: &mut String, arguments: std::fmt::Arguments<'_>) {
-    writeln!(text, "{arguments}").expect("a string takes all text");
+    writeln!(text, "{arguments}").expect("writing to a String cannot fail");
 }
 
 fn read(run: &RunReference, dir: &str) -> String {
@@ -52,7 +52,7 @@ fn read(run: &RunReference, dir: &str) -> String {
     format!("SELECT * FROM read_parquet({path}, encryption_config = {{footer_key: {key}}})")
 }
 
-/// A run's name, short enough to be read: table and what makes its writer unique.
+/// Returns a unique name for a run's key.
 fn key_name(run: &RunReference) -> String {
     format!("{}/{:02x}/{}", run.table, run.level, run.writer)
 }
@@ -61,14 +61,14 @@ fn quoted(text: &str) -> String {
     format!("'{}'", text.replace('\'', "''"))
 }
 
-/// A view of the table's columns without rows, for a table that has no run yet.
+/// Returns an empty query with the table's columns, for a table that has no runs yet.
 fn no_rows(table: Table) -> String {
     let lines = schema_of(table).lines();
     let columns = lines.filter_map(|line| line.trim().strip_prefix("required ")).filter_map(column);
     format!("SELECT {} WHERE false", columns.collect::<Vec<_>>().join(", "))
 }
 
-/// A column of the schema as SQL.
+/// Translates a Parquet column definition into a typed SQL `NULL`.
 fn column(text: &str) -> Option<String> {
     let (kind, rest) = text.split_once(' ')?;
     let name = rest.split([' ', ';']).next()?;
@@ -88,7 +88,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_table_without_runs_still_has_its_columns() {
+    fn empty_table_view_has_all_columns() {
         let sql = no_rows(Table::Objects);
         assert!(
             sql.starts_with("SELECT NULL::UBIGINT AS object, NULL::VARCHAR AS name, NULL::UBIGINT AS size"),

@@ -1,6 +1,6 @@
-//! The commits of a repository.
+//! Listing commits and verifying their chain.
 //!
-//! The head is the newest commit that authenticates. A commit with no intact copy costs its own backup and no other.
+//! The head is the newest commit that authenticates. If a commit has no intact copy, only its own backup is lost.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -9,16 +9,16 @@ use types::{Epoch, Lin, SetId, Timestamp};
 
 use super::rebuild::LocalRuns;
 use super::{Backup, Opened, Repository, Shared};
-use crate::commit::{CatalogEntry, Commit, CommitTotals, ParentReference, RootRecord, StateReference};
-use crate::concurrent::{REQUESTS_MAX, try_all};
+use crate::metadata::commit::{CatalogEntry, Commit, CommitTotals, ParentReference, RootRecord, StateReference};
 use crate::names::{COMMITS_PREFIX, Name, Writer};
+use crate::requests::{REQUESTS_MAX, try_all};
 use crate::{RepoError, mirror};
 
 /// Commits fetched at once when only the head is wanted. Recent backups are the ones usually restored, and fetching
 /// their commits along with the head adds no round trip.
 const RECENT: usize = 4;
 
-/// The chain of commits was read and checked.
+/// State of a [`Repository`] whose commit chain has been read and verified.
 #[derive(Clone, Debug)]
 pub struct Listed {
     pub(super) head: Option<Arc<Head>>,
@@ -26,26 +26,26 @@ pub struct Listed {
     lost: Arc<Vec<LostBackup>>,
     suspects: Arc<Vec<LostBackup>>,
     /// Every commit name at the site, newest first.
-    pub(super) names: Arc<Vec<CommitName>>,
-    /// Runs that were made again.
+    pub(crate) names: Arc<Vec<CommitName>>,
+    /// Rebuilt runs, if any.
     pub(super) local: Option<Arc<LocalRuns>>,
 }
 
-/// The newest commit that can be read.
+/// The newest readable commit.
 #[derive(Debug)]
 pub(super) struct Head {
     pub(super) commit: Commit,
     pub(super) reference: ParentReference,
 }
 
-/// What a repository says of one of its backups.
+/// Summary of a backup, taken from its commit.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct BackupInfo {
-    /// Its number.
+    /// Backup number.
     pub epoch: Epoch,
-    /// Its set.
+    /// Backup set.
     pub set: SetId,
-    /// The policy that made it.
+    /// Name of the policy that created it.
     pub policy: String,
     /// The name of its commit.
     pub commit: String,
@@ -55,33 +55,33 @@ pub struct BackupInfo {
     pub roots: Vec<RootRecord>,
     /// Files whose extents are incomplete because the source could not be read. If there are any, the backup is partial.
     pub unreadable: BTreeSet<Lin>,
-    /// The state time of its snapshot.
+    /// Cluster time at which the source snapshot was taken.
     pub snapshot_time: Timestamp,
-    /// The backup on which it builds.
+    /// The base of an incremental backup; `None` for a full backup.
     pub base: Option<Epoch>,
-    /// What it added.
+    /// Amounts added by this backup.
     pub totals: CommitTotals,
-    /// The cluster's configuration at that time.
+    /// The saved cluster configuration.
     pub state: Option<StateReference>,
 }
 
 /// A backup whose commit is missing or damaged.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LostBackup {
-    /// Its number, which its commit's name tells.
+    /// Backup number, taken from the commit's name.
     pub epoch: Epoch,
     /// The name of its commit.
     pub commit: String,
     /// The number of its commit.
     pub number: u64,
-    /// What is wrong with the commit.
-    pub what: String,
+    /// Why the commit is unreadable.
+    pub reason: String,
 }
 
 /// A parsed commit name. Newer commits sort first.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct CommitName {
-    pub(super) name: String,
+pub(crate) struct CommitName {
+    pub(crate) name: String,
     number: u64,
     writer: Writer,
 }
@@ -93,21 +93,21 @@ impl CommitName {
         Some(Self { name: name.to_string(), number, writer })
     }
 
-    /// Whether both claim the same position in the chain.
-    pub(super) fn is_rival_of(&self, other: &Self) -> bool {
+    /// Returns whether both claim the same position in the chain.
+    pub(super) fn conflicts_with(&self, other: &Self) -> bool {
         (self.writer.generation, self.number) == (other.writer.generation, other.number)
     }
 
-    /// Fails if two of these sorted, authentic commits are rivals (rule P22).
-    pub(super) fn refuse_fork(authentic: &[Self]) -> Result<(), RepoError> {
-        match authentic.array_windows().find(|[first, second]| first.is_rival_of(second)) {
+    /// Fails if two of these sorted, authentic commits claim the same position in the chain.
+    pub(super) fn check_no_fork(authentic: &[Self]) -> Result<(), RepoError> {
+        match authentic.array_windows().find(|[first, second]| first.conflicts_with(second)) {
             Some([first, second]) => Err(RepoError::Fork { first: first.name.clone(), second: second.name.clone() }),
             None => Ok(()),
         }
     }
 
-    fn lost(&self, what: String) -> LostBackup {
-        LostBackup { epoch: self.writer.epoch, commit: self.name.clone(), number: self.number, what }
+    fn lost(&self, reason: String) -> LostBackup {
+        LostBackup { epoch: self.writer.epoch, commit: self.name.clone(), number: self.number, reason }
     }
 }
 
@@ -118,32 +118,36 @@ impl From<&ParentReference> for CommitName {
 }
 
 /// A commit without its run list, which only the head needs and which would make memory quadratic in history.
-struct Link {
+struct ChainLink {
     info: BackupInfo,
     reference: ParentReference,
     parent: Option<ParentReference>,
 }
 
 /// The commits fetched so far; for those that do not authenticate, the reason.
-type Links = BTreeMap<CommitName, Result<Link, String>>;
+type ChainLinks = BTreeMap<CommitName, Result<ChainLink, String>>;
 
-/// Follows parent references from the head until it meets `unread`, the newest commit that was not fetched. Commits that
-/// the chain does not reach do not count (rule P22).
-fn walk(head: &ParentReference, mut links: Links, unread: Option<&CommitName>) -> (Vec<BackupInfo>, Vec<LostBackup>) {
+/// Follows parent references from the head until it meets `unread`, the newest commit that was not fetched. Commits
+/// outside the chain are ignored.
+fn walk(
+    head: &ParentReference,
+    mut links: ChainLinks,
+    unread: Option<&CommitName>,
+) -> (Vec<BackupInfo>, Vec<LostBackup>) {
     let (mut backups, mut lost) = (Vec::new(), Vec::new());
     let mut next = Some((CommitName::from(head), None));
     while let Some((name, hash)) = next.filter(|(name, _)| unread.is_none_or(|unread| name < unread)) {
-        let what = match links.remove(&name) {
+        let reason = match links.remove(&name) {
             Some(Ok(link)) if hash.is_none_or(|hash| hash == link.reference.hash) => {
                 backups.push(link.info);
                 next = link.parent.map(|parent| ((&parent).into(), Some(parent.hash)));
                 continue;
             }
-            Some(Ok(_)) => "its hash is not the one that the next commit records".to_owned(),
-            Some(Err(what)) => what,
-            None => "it is missing".to_owned(),
+            Some(Ok(_)) => "hash does not match the next commit's parent reference".to_owned(),
+            Some(Err(reason)) => reason,
+            None => "missing".to_owned(),
         };
-        lost.push(name.lost(what));
+        lost.push(name.lost(reason));
         // Guess the parent. An older generation's commit with as high a number comes from a cluster that was fenced.
         let older = links.range(&name..).filter(|(other, _)| other.number < name.number);
         let parent = older.min_by_key(|(other, link)| (!other.number, link.is_err()));
@@ -153,11 +157,11 @@ fn walk(head: &ParentReference, mut links: Links, unread: Option<&CommitName>) -
 }
 
 impl Shared {
-    /// Reads a commit. The outer error is the site's; the inner one says why no copy is usable.
+    /// Reads a commit. The outer error is a site failure; the inner one describes why no copy is usable.
     async fn commit(&self, name: &CommitName) -> Result<Result<Head, String>, RepoError> {
         match Commit::read_logged(&self.site, &name.name, self.id, &self.keys, &self.damage).await {
             Ok((commit, reference)) => Ok(Ok(Head { commit, reference })),
-            Err(error) if error.is_missing() => Ok(Err("it is missing".to_owned())),
+            Err(error) if error.is_missing() => Ok(Err("missing".to_owned())),
             Err(error) if error.is_damage() => Ok(Err(error.reason())),
             Err(error) => Err(error),
         }
@@ -169,14 +173,14 @@ impl Repository<Opened> {
     /// [lost](Repository::lost).
     ///
     /// # Errors
-    /// [`RepoError::Fork`], or the site failed.
+    /// [`RepoError::Fork`], or a site request failed.
     pub async fn list(self) -> Result<Repository<Listed>, RepoError> {
         self.list_until(REQUESTS_MAX, |_, _| false).await
     }
 
-    /// Reads only as many commits as it takes to find the head and any rival of it.
+    /// Reads only enough commits to find the head and detect a fork.
     pub(super) async fn list_recent(self) -> Result<Repository<Listed>, RepoError> {
-        self.list_until(RECENT, |head, next| !head.is_rival_of(next)).await
+        self.list_until(RECENT, |head, next| !head.conflicts_with(next)).await
     }
 
     /// Reads commits, newest first and `batch` at a time, until `is_enough(head, next commit)`.
@@ -187,7 +191,7 @@ impl Repository<Opened> {
     ) -> Result<Repository<Listed>, RepoError> {
         let sizes = mirror::list(&self.shared.site, COMMITS_PREFIX).await?;
         let names: Vec<_> = sizes.keys().filter_map(|name| CommitName::parse(name)).collect();
-        let (mut head, mut links, mut authentic) = (None, Links::new(), Vec::new());
+        let (mut head, mut links, mut authentic) = (None, ChainLinks::new(), Vec::new());
         for batch in names.chunks(batch) {
             if authentic.first().zip(batch.first()).is_some_and(|(head, next)| is_enough(head, next)) {
                 break;
@@ -196,17 +200,18 @@ impl Repository<Opened> {
             for (name, read) in batch.iter().zip(commits) {
                 let link = read.map(|read| {
                     let (reference, parent) = (read.reference.clone(), read.commit.parent.clone());
-                    let info = BackupInfo::of(&read.commit);
+                    let info = BackupInfo::from_commit(&read.commit);
                     authentic.push(name.clone());
                     head.get_or_insert(read);
-                    Link { info, reference, parent }
+                    ChainLink { info, reference, parent }
                 });
                 links.insert(name.clone(), link);
             }
         }
-        CommitName::refuse_fork(&authentic)?;
+        CommitName::check_no_fork(&authentic)?;
 
-        let newer = links.iter().take_while(|(name, _)| authentic.first().is_none_or(|head| !head.is_rival_of(name)));
+        let newer =
+            links.iter().take_while(|(name, _)| authentic.first().is_none_or(|head| !head.conflicts_with(name)));
         let newer = newer.filter_map(|(name, link)| Some(name.lost(link.as_ref().err()?.clone())));
         let has_both_copies = |lost: &LostBackup| matches!(sizes.get(&lost.commit), Some([Some(_), Some(_)]));
         let (mut lost, suspects): (Vec<_>, Vec<_>) = newer.partition(has_both_copies);
@@ -224,7 +229,7 @@ impl Repository<Opened> {
 }
 
 impl BackupInfo {
-    fn of(commit: &Commit) -> Self {
+    fn from_commit(commit: &Commit) -> Self {
         Self {
             epoch: commit.epoch(),
             set: commit.set,
@@ -242,40 +247,41 @@ impl BackupInfo {
 }
 
 impl LostBackup {
-    /// As an error, for whoever asks for this very backup.
+    /// Returns the error to report when this backup is requested.
     #[must_use]
     pub fn error(&self) -> RepoError {
-        RepoError::LostBackup { epoch: self.epoch, name: self.commit.clone(), what: self.what.clone() }
+        RepoError::LostBackup { epoch: self.epoch, name: self.commit.clone(), reason: self.reason.clone() }
     }
 }
 
 impl Repository<Listed> {
-    /// The newest commit that can be read; `None` if there is none.
+    /// Returns the newest readable commit, if any.
     #[must_use]
     pub fn head(&self) -> Option<&Commit> {
         self.state.head.as_ref().map(|head| &head.commit)
     }
 
-    /// The newest commit as the parent of the next one.
+    /// Returns the parent reference for the next commit.
     #[must_use]
     pub fn head_reference(&self) -> Option<&ParentReference> {
         self.state.head.as_ref().map(|head| &head.reference)
     }
 
-    /// The backups whose commits were read, newest first: all of them after [`Repository::list`].
+    /// Returns the backups whose commits were read, newest first: all of them after [`Repository::list`].
     #[must_use]
     pub fn backups(&self) -> &[BackupInfo] {
         &self.state.backups
     }
 
-    /// Backups whose commits are missing or damaged, newest first. Of a newest commit that is gone nothing tells.
+    /// Returns the backups whose commits are missing or damaged, newest first. Deletion of the newest commit leaves no
+    /// trace and is not detected.
     #[must_use]
     pub fn lost(&self) -> &[LostBackup] {
         &self.state.lost
     }
 
-    /// Lone objects that are named like a commit newer than the head but do not authenticate. Each is either a stray file
-    /// or the damaged last copy of a newer backup.
+    /// Returns single-copy objects that are named like a commit newer than the head but do not authenticate. Each is
+    /// either a stray file or the damaged last copy of a newer backup.
     #[must_use]
     pub fn suspects(&self) -> &[LostBackup] {
         &self.state.suspects
@@ -284,7 +290,7 @@ impl Repository<Listed> {
     /// Like [`Repository::at`], but first fetches the backup's commit if it has not been read yet.
     ///
     /// # Errors
-    /// [`RepoError::LostBackup`] or [`RepoError::Missing`] if the commit has no intact copy, or the site failed.
+    /// [`RepoError::LostBackup`] or [`RepoError::Missing`] if the commit has no intact copy, or a site request failed.
     pub async fn load(&mut self, backup: &CatalogEntry) -> Result<Backup, RepoError> {
         let CatalogEntry { set, epoch, .. } = *backup;
         match self.at(set, epoch) {
@@ -298,10 +304,10 @@ impl Repository<Listed> {
                 Ok(read) => {
                     let backups = Arc::make_mut(&mut self.state.backups);
                     let position = backups.partition_point(|newer| newer.number > name.number);
-                    backups.insert(position, BackupInfo::of(&read.commit));
+                    backups.insert(position, BackupInfo::from_commit(&read.commit));
                     return self.at(set, epoch);
                 }
-                Err(what) => failure = name.lost(what).error(),
+                Err(reason) => failure = name.lost(reason).error(),
             }
         }
         Err(failure)
@@ -327,7 +333,7 @@ mod tests {
         Writer { generation, epoch: Epoch(epoch), fence, node, incarnation, sequence: 0 }
     }
 
-    /// A commit that adds a run to those of the one before it.
+    /// Builds a commit with one more run than its parent.
     fn commit(number: u64, parent: Option<ParentReference>) -> Commit {
         let run = |epoch| RunReference {
             table: Table::Inodes,
@@ -359,10 +365,10 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn of_all_commits_but_the_newest_no_runs_are_kept() {
+    async fn retains_run_list_only_for_head() {
         let site = Site::over("memory", Arc::new(Memory::default()));
         let seed = Seed::fixed(1);
-        let keys = KeyObject::create(ID, "a long passphrase", PassphraseCost::LEAST, &seed).unwrap().keys.writer;
+        let keys = KeyObject::create(ID, "a long passphrase", PassphraseCost::MIN, &seed).unwrap().keys.writer;
         let mut parent = None;
         for number in 1..=300 {
             let commit = commit(number, parent);

@@ -1,7 +1,9 @@
-//! Reading a repository, in steps that the types keep in order: open it, list its commits, look at one backup.
+//! The read path: open a repository, list its commits, then read one backup. A type state enforces that order.
+//!
+//! This module also covers repository creation, pre-backup verification ([`preflight`]), rebuilding damaged runs
+//! ([`rebuild`]) and SQL export ([`export`]).
 
-mod backup;
-mod check;
+pub(crate) mod backup;
 mod export;
 mod list;
 mod newest;
@@ -9,10 +11,9 @@ mod open;
 mod preflight;
 mod rebuild;
 mod stream;
-mod verify;
+pub(crate) mod verify;
 
 pub use backup::Backup;
-pub use check::{CheckDepth, CheckOptions, CheckReport, Finding, Misfit, RowFinding, Uncommitted, check_without_key};
 pub use list::{BackupInfo, Listed, LostBackup};
 pub use newest::newest_commit;
 pub use open::{NewRepository, Opened, Unlock};
@@ -28,25 +29,25 @@ use types::RepositoryId;
 use crate::mirror::{Damage, DamageLog};
 use crate::{PrivateKey, WriterKeys};
 
-/// A repository at a site. `S` says how much of it was read: [`Opened`] or [`Listed`].
+/// A repository at a site. `S` is its state: [`Opened`] or [`Listed`].
 #[derive(Clone, Debug)]
 pub struct Repository<S = Opened> {
-    shared: Arc<Shared>,
-    state: S,
+    pub(crate) shared: Arc<Shared>,
+    pub(crate) state: S,
 }
 
-/// What every view of a repository needs.
+/// State shared by all views of a repository.
 #[derive(Debug)]
-struct Shared {
-    site: Site,
-    id: RepositoryId,
-    keys: WriterKeys,
-    private: Option<PrivateKey>,
+pub(crate) struct Shared {
+    pub(crate) site: Site,
+    pub(crate) id: RepositoryId,
+    pub(crate) keys: WriterKeys,
+    pub(crate) private: Option<PrivateKey>,
     damage: DamageLog,
 }
 
 impl<S> Repository<S> {
-    /// The repository.
+    /// Returns the repository ID.
     #[must_use]
     pub fn id(&self) -> RepositoryId {
         self.shared.id
@@ -58,19 +59,19 @@ impl<S> Repository<S> {
         self.shared.damage.take()
     }
 
-    /// Where it is.
+    /// Returns the site.
     #[must_use]
     pub fn site(&self) -> &Site {
         &self.shared.site
     }
 
-    /// What its writers hold.
+    /// Returns the writer keys.
     #[must_use]
     pub fn keys(&self) -> &WriterKeys {
         &self.shared.keys
     }
 
-    /// The private key, if the repository was opened with it.
+    /// Returns the private key, if the repository was opened with it.
     #[must_use]
     pub fn private_key(&self) -> Option<&PrivateKey> {
         self.shared.private.as_ref()

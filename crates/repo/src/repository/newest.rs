@@ -1,4 +1,4 @@
-//! The newest commit at a site, for the writer of the next one.
+//! Finding the newest commit before writing the next one.
 
 use futures::TryStreamExt;
 use site::Site;
@@ -6,7 +6,7 @@ use types::{ErrorKind, RepositoryId};
 
 use super::list::CommitName;
 use crate::names::COMMITS_PREFIX;
-use crate::{Commit, RepoError, WriterKeys, listing, mirror};
+use crate::{Commit, RepoError, WriterKeys, mirror, requests};
 
 /// Names per listing request. The newest sort first, so one page nearly always suffices.
 const PAGE: usize = 16;
@@ -15,7 +15,7 @@ const PAGE: usize = 16;
 /// others are skipped.
 ///
 /// # Errors
-/// [`RepoError::Fork`], or the site failed.
+/// [`RepoError::Fork`], or a site request failed.
 pub async fn newest_commit(
     site: &Site,
     repository: RepositoryId,
@@ -26,11 +26,11 @@ pub async fn newest_commit(
     newest.extend(mirrored);
     newest.sort_unstable();
     newest.dedup();
-    CommitName::refuse_fork(&newest)?;
+    CommitName::check_no_fork(&newest)?;
     Ok(newest.into_iter().next().map(|commit| commit.name))
 }
 
-/// The authentic commits with the highest generation and number under one prefix.
+/// Returns the authentic commits with the highest generation and number under one prefix.
 async fn newest_under(
     site: &Site,
     prefix: String,
@@ -38,10 +38,10 @@ async fn newest_under(
     keys: &WriterKeys,
 ) -> Result<Vec<CommitName>, RepoError> {
     let mut newest: Vec<CommitName> = Vec::new();
-    let mut objects = listing::all(site, prefix, PAGE);
+    let mut objects = requests::list_all(site, prefix, PAGE);
     while let Some(object) = objects.try_next().await? {
         let Some(commit) = CommitName::parse(&object.name) else { continue };
-        if newest.first().is_some_and(|found| !found.is_rival_of(&commit)) {
+        if newest.first().is_some_and(|found| !found.conflicts_with(&commit)) {
             break;
         }
         match Commit::read(site, &commit.name, repository, keys).await {

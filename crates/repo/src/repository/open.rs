@@ -16,39 +16,39 @@ use crate::mirror::{self, Copies, DamageLog};
 use crate::names::{BOOTSTRAP_NAME, COMMITS_PREFIX, KEYS_PREFIX, OWNER_PREFIX};
 use crate::{Bootstrap, OwnerObject, PrivateKey, ReaderKeys, RecoveryKit, RepoError, WriterKeys};
 
-/// The keys fit the repository; nothing else was read.
+/// State of a [`Repository`] whose keys have been verified but whose commits have not been read.
 #[derive(Clone, Copy, Debug)]
 pub struct Opened;
 
-/// What opens a repository.
+/// A credential that opens a repository.
 #[derive(Clone, Debug)]
 pub enum Unlock {
-    /// The passphrase: everything can be read.
+    /// The passphrase. Grants full read access.
     Passphrase(Zeroizing<String>),
-    /// The private key: everything can be read.
+    /// The private key. Grants full read access.
     PrivateKey(PrivateKey),
-    /// The recovery kit: everything can be read.
+    /// The recovery kit. Grants full read access.
     Kit(RecoveryKit),
-    /// The keys that nodes hold: tables can be read, blocks cannot.
+    /// A node's keys. They can read tables but not file data.
     Writer(WriterKeys),
 }
 
-/// What a new repository begins with.
+/// Parameters of a new repository.
 #[derive(Clone, Debug)]
 pub struct NewRepository {
-    /// Its id, drawn by the caller.
+    /// A random ID chosen by the caller.
     pub repository: RepositoryId,
-    /// The cluster that is to own it.
+    /// The owning cluster.
     pub cluster: ClusterId,
-    /// The cluster's number as owner: 1 for a new repository.
+    /// Owner generation; 1 for a new repository.
     pub generation: Generation,
-    /// Who can open it.
+    /// The initial key object.
     pub keys: KeyObject,
 }
 
 impl NewRepository {
-    /// Names and contents of the initial objects, in upload order. The bootstrap comes first, so that only one of two
-    /// concurrent creators gets any further.
+    /// Returns the names and contents of the initial objects, in upload order. The bootstrap comes first, so that only
+    /// one of two concurrent creators proceeds.
     #[must_use]
     pub fn objects(&self) -> Vec<(String, Bytes)> {
         let owner = OwnerObject::new(self.repository, self.generation, self.cluster);
@@ -65,7 +65,7 @@ impl Repository<Opened> {
     /// Creates a repository at a site. Idempotent.
     ///
     /// # Errors
-    /// [`site::SiteError::Different`] if the site holds another repository, or the site failed.
+    /// [`site::SiteError::Different`] if the site holds another repository, or a site request failed.
     pub async fn create(site: &Site, new: &NewRepository) -> Result<(), RepoError> {
         for (name, bytes) in new.objects() {
             site.put_same(&name, bytes).await?;
@@ -74,18 +74,18 @@ impl Repository<Opened> {
     }
 
     /// Opens a repository. A kit needs neither bootstrap nor key object; any other secret needs one intact key object.
-    /// What is damaged is skipped: see [`Repository::take_damage`].
+    /// Damaged objects are skipped; see [`Repository::take_damage`].
     ///
     /// # Errors
-    /// [`RepoError::NoRepository`]; [`RepoError::Foreign`] for the kit of another repository; the secret is wrong; no key
-    /// object is intact; or the site failed.
+    /// [`RepoError::NoRepository`]; [`RepoError::Foreign`] for the kit of another repository; the secret is wrong; no
+    /// key object is intact; or a site request failed.
     pub async fn open(site: &Site, unlock: Unlock) -> Result<Self, RepoError> {
         let headers = Headers::fetch(site).await?;
         let repository = match unlock {
             Unlock::Kit(kit) => Self::with_kit(site, kit),
             unlock => match headers.unlock(site, &unlock).await {
                 Ok(repository) => repository,
-                // The key object that fits may be one that could not be fetched.
+                // The matching key object may be one that could not be fetched.
                 Err(error) => return Err(headers.keys.into_iter().find_map(Copies::site_error).unwrap_or(error)),
             },
         };
@@ -97,7 +97,7 @@ impl Repository<Opened> {
     /// [catalog](crate::Commit::catalog) of the head and pass it to [`Repository::load`].
     ///
     /// # Errors
-    /// As [`Repository::open`] and [`Repository::list`].
+    /// Same as [`Repository::open`] and [`Repository::list`].
     pub async fn open_head(site: &Site, unlock: Unlock) -> Result<Repository<Listed>, RepoError> {
         let Unlock::Kit(kit) = unlock else { return Self::open(site, unlock).await?.list_recent().await };
         let repository = Self::with_kit(site, kit);
@@ -118,7 +118,7 @@ impl Repository<Opened> {
     /// Reads the newest intact owner object.
     ///
     /// # Errors
-    /// [`RepoError::TwoOwners`]; none is intact; or the site failed.
+    /// [`RepoError::TwoOwners`]; none is intact; or a site request failed.
     pub async fn owner(&self) -> Result<OwnerObject, RepoError> {
         match Verifier::read_only(&self.shared).owners().await?[..] {
             [] => Err(RepoError::Missing { name: OWNER_PREFIX.into(), needed_by: BOOTSTRAP_NAME.into() }),
@@ -146,7 +146,7 @@ impl Headers {
     /// Tries the secret on each intact key object, newest first.
     async fn unlock(&self, site: &Site, unlock: &Unlock) -> Result<Repository, RepoError> {
         let bootstraps: Vec<_> = self.bootstrap.contents().filter_map(|bytes| Bootstrap::decode(bytes).ok()).collect();
-        let (mut refusal, mut damage) = (None, None);
+        let (mut rejection, mut damage) = (None, None);
         for copies in &self.keys {
             let object = match copies.contents().map(|bytes| KeyObject::decode(&copies.name, bytes)).reduce(Result::or)
             {
@@ -162,13 +162,13 @@ impl Headers {
                 let (site, name, unlock) = (site.clone(), copies.name.clone(), unlock.clone());
                 match blocking(move || unlock_with(&site, name, &object, unlock)).await {
                     Ok(repository) => return Ok(repository),
-                    Err(error) => refusal.get_or_insert(error),
+                    Err(error) => rejection.get_or_insert(error),
                 };
             }
         }
-        Err(refusal.or(damage).unwrap_or_else(|| match self.bootstrap.contents().next() {
+        Err(rejection.or(damage).unwrap_or_else(|| match self.bootstrap.contents().next() {
             Some(_) => {
-                RepoError::Missing { name: KEYS_PREFIX.into(), needed_by: "opening without the recovery kit".into() }
+                RepoError::Missing { name: KEYS_PREFIX.into(), needed_by: "any reader without the recovery kit".into() }
             }
             None => RepoError::NoRepository { site: site.url().to_owned() },
         }))

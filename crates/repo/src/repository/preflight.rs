@@ -1,4 +1,4 @@
-//! What a backup job verifies before it builds on a repository.
+//! Verification that a backup job runs before it builds on a repository.
 //!
 //! Bootstrap, keys, owners and the head commit are read in full. Runs, states, older commits and upload objects are
 //! compared with listings, which finds missing and truncated objects at one request per thousand. A bounded random
@@ -10,19 +10,19 @@ use futures::TryStreamExt;
 use site::Site;
 use types::{Epoch, RepositoryId, SetId};
 
-use super::backup::{RunSet, Use};
+use super::backup::{Access, RunSet};
 use super::verify::Verifier;
 use super::{Repository, Shared};
-use crate::concurrent::try_all;
 use crate::error::unless_damaged;
 use crate::mirror::{self, Damage};
 use crate::names::{COMMITS_PREFIX, Name, OBJECTS_PREFIX, STATE_PREFIX, TABLES_PREFIX};
+use crate::requests::try_all;
 use crate::rows::ObjectRow;
-use crate::{RepoError, RunReference, Table, WriterKeys, listing};
+use crate::{RepoError, RunReference, Table, WriterKeys, requests};
 
-/// The sample has at most this many runs...
+/// Maximum number of runs in the sample.
 const SAMPLE_RUNS: usize = 32;
-/// ...and no run is added to its first one beyond this many bytes.
+/// Maximum total size of the sample in bytes. The first run is always included.
 const SAMPLE_LENGTH: u64 = 8 << 20;
 
 /// The findings of the verification before a backup.
@@ -39,10 +39,10 @@ pub struct Preflight {
 }
 
 impl Preflight {
-    /// Verifies what a new backup of `set` would depend on. `head` names the newest confirmed commit.
+    /// Verifies the objects that a new backup of `set` would depend on. `head` names the newest confirmed commit.
     ///
     /// # Errors
-    /// Both copies of the head are damaged, or the site failed.
+    /// Both copies of the head are damaged, or a site request failed.
     pub async fn run(
         site: &Site,
         id: RepositoryId,
@@ -120,10 +120,10 @@ impl Preflight {
     }
 }
 
-/// Total size of the upload objects at the site, by backup.
+/// Returns the total size of each backup's upload objects at the site.
 async fn stored_bytes(site: &Site) -> Result<BTreeMap<Epoch, u64>, RepoError> {
     let mut totals = BTreeMap::new();
-    let mut objects = listing::all(site, OBJECTS_PREFIX.into(), site.page_max());
+    let mut objects = requests::list_all(site, OBJECTS_PREFIX.into(), site.page_max());
     while let Some(object) = objects.try_next().await? {
         if let Ok(Name::Object(writer)) = object.name.parse() {
             *totals.entry(writer.epoch).or_default() += object.size;
@@ -132,14 +132,14 @@ async fn stored_bytes(site: &Site) -> Result<BTreeMap<Epoch, u64>, RepoError> {
     Ok(totals)
 }
 
-/// Whether all objects in a backup's table of objects exist with their sizes.
+/// Returns whether every object in a backup's `objects` table exists with the recorded size.
 async fn has_objects(shared: &Shared, runs: &[RunReference], epoch: Epoch) -> Result<bool, RepoError> {
     let runs: Vec<_> = runs.iter().filter(|run| run.writer.epoch == epoch).copied().collect();
     let Some(run) = runs.first() else { return Ok(true) };
     let prefix = format!("{OBJECTS_PREFIX}{:016x}-{:016x}-", run.writer.generation.0, epoch.0);
-    let objects = listing::all(&shared.site, prefix, shared.site.page_max());
+    let objects = requests::list_all(&shared.site, prefix, shared.site.page_max());
     let sizes: BTreeMap<_, _> = objects.map_ok(|object| (object.name, object.size)).try_collect().await?;
-    let mut rows = RunSet::new(runs, None).merge_some::<ObjectRow>(shared, &[], Use::Scan, |_| true).await?;
+    let mut rows = RunSet::new(runs, None).merge_filtered::<ObjectRow>(shared, &[], Access::Scan, |_| true).await?;
     while let Some(row) = rows.next().await? {
         if sizes.get(&Name::Object(row.writer).to_string()) != Some(&row.size) {
             return Ok(false);
@@ -148,7 +148,8 @@ async fn has_objects(shared: &Shared, runs: &[RunReference], epoch: Epoch) -> Re
     Ok(true)
 }
 
-/// The sample changes only when the set gains a run, so the retry of a failed job cannot miss what that job found.
+/// Picks a pseudorandom sample. It changes only when the set gains a run, so a retry finds the same damage as the job
+/// that failed.
 fn sample(mut runs: Vec<RunReference>) -> Vec<RunReference> {
     let key = runs.iter().max_by_key(|run| run.writer).map(|newest| newest.hash).unwrap_or_default();
     runs.sort_by_cached_key(|run| *blake3::keyed_hash(&key, &run.hash).as_bytes());

@@ -7,85 +7,85 @@ use types::ErrorKind;
 
 use super::Shared;
 use super::open::Headers;
-use crate::concurrent::try_all;
 use crate::error::{unless_damaged, verify_hash};
 use crate::mirror::{self, Copies};
 use crate::names::{KEYS_PREFIX, Name, OWNER_PREFIX, Writer};
+use crate::requests::try_all;
 use crate::{Bootstrap, Commit, KeyObject, OwnerObject, RepoError, SealedState};
 
-/// Verifies objects and records what is wrong in the repository's damage log.
+/// Verifies objects and records failures in the repository's damage log.
 #[derive(Clone, Copy)]
-pub(super) struct Verifier<'a> {
+pub(crate) struct Verifier<'a> {
     shared: &'a Shared,
     repairs: bool,
 }
 
 /// Fetches every object under a prefix, newest first.
-pub(super) async fn fetch_series(site: &Site, prefix: &str) -> Result<Vec<Copies>, RepoError> {
+pub(crate) async fn fetch_series(site: &Site, prefix: &str) -> Result<Vec<Copies>, RepoError> {
     let names = mirror::list(site, prefix).await?.into_keys();
     try_all(names.map(|name| Copies::fetch(site, name).map(Ok)).collect()).await
 }
 
 impl<'a> Verifier<'a> {
-    pub(super) const fn read_only(shared: &'a Shared) -> Self {
+    pub(crate) const fn read_only(shared: &'a Shared) -> Self {
         Self { shared, repairs: false }
     }
 
     /// Also uploads a missing copy from the intact one. A damaged copy stays, since writers never overwrite or delete.
-    pub(super) const fn repairing(shared: &'a Shared) -> Self {
+    pub(crate) const fn repairing(shared: &'a Shared) -> Self {
         Self { shared, repairs: true }
     }
 
     /// Verifies bootstrap, key objects and owner objects. Fails only if the site does.
-    pub(super) async fn headers(self) -> Result<(), RepoError> {
+    pub(crate) async fn headers(self) -> Result<(), RepoError> {
         let (headers, _) = futures::try_join!(Headers::fetch(&self.shared.site), self.owners())?;
         unless_damaged(self.bootstrap(headers.bootstrap).await)?;
         self.keys(headers.keys).await.map(drop)
     }
 
-    pub(super) async fn bootstrap(self, copies: Copies) -> Result<(), RepoError> {
+    pub(crate) async fn bootstrap(self, copies: Copies) -> Result<(), RepoError> {
         self.verify(copies, |_, bytes| Bootstrap::new(self.shared.id).verify(bytes)).await
     }
 
     /// Returns whether any key object is intact.
-    pub(super) async fn keys(self, objects: Vec<Copies>) -> Result<bool, RepoError> {
+    pub(crate) async fn keys(self, objects: Vec<Copies>) -> Result<bool, RepoError> {
         let decode = |name: &str, bytes: &Bytes| {
             let object = KeyObject::decode(name, bytes)?;
             let is_ours =
                 object.repository() == self.shared.id && *object.data_public_key() == self.shared.keys.data_public;
-            if is_ours { Ok(()) } else { Err(RepoError::damaged(name, "it holds the key of another repository")) }
+            if is_ours { Ok(()) } else { Err(RepoError::damaged(name, "holds the key of another repository")) }
         };
         let none = "no key object is intact, so only the recovery kit opens this repository";
         Ok(!self.series(KEYS_PREFIX, none, objects, decode).await?.is_empty())
     }
 
     /// Returns the intact owner objects, newest first.
-    pub(super) async fn owners(self) -> Result<Vec<OwnerObject>, RepoError> {
+    pub(crate) async fn owners(self) -> Result<Vec<OwnerObject>, RepoError> {
         let objects = fetch_series(&self.shared.site, OWNER_PREFIX).await?;
         let decode = |name: &str, bytes: &Bytes| OwnerObject::decode(name, bytes, self.shared.id);
         self.series(OWNER_PREFIX, "no owner object is intact", objects, decode).await
     }
 
-    pub(super) async fn commit(self, name: String) -> Result<Commit, RepoError> {
+    pub(crate) async fn commit(self, name: String) -> Result<Commit, RepoError> {
         let Shared { site, id, keys, .. } = self.shared;
         self.verify(Copies::fetch(site, name).await, |name, bytes| Commit::open(name, *id, keys, bytes)).await
     }
 
     /// Records a commit outside the chain if it does not authenticate. Its mirror may still be in flight, and nothing
     /// depends on it, so one intact copy suffices and errors are not returned.
-    pub(super) async fn unconfirmed_commit(self, name: &str) {
+    pub(crate) async fn unconfirmed_commit(self, name: &str) {
         let Shared { site, id, keys, damage, .. } = self.shared;
         let _ = Commit::read_logged(site, name, *id, keys, damage).await;
     }
 
-    pub(super) async fn state(self, writer: Writer) -> Result<(), RepoError> {
+    pub(crate) async fn state(self, writer: Writer) -> Result<(), RepoError> {
         let Shared { site, id, keys, .. } = self.shared;
         let copies = Copies::fetch(site, Name::State(writer).to_string()).await;
         self.verify(copies, |_, bytes| SealedState::open(writer, *id, keys, bytes).map(drop)).await
     }
 
     /// Verifies a run or a state against its BLAKE3.
-    pub(super) async fn hashed(self, name: String, hash: [u8; 32]) -> Result<(), RepoError> {
+    pub(crate) async fn hashed(self, name: String, hash: [u8; 32]) -> Result<(), RepoError> {
         self.verify(Copies::fetch(&self.shared.site, name).await, |name, bytes| verify_hash(name, bytes, hash)).await
     }
 

@@ -5,12 +5,12 @@ use types::Epoch;
 
 use super::{KeyedDigest, Location, ObjectNumber, Row, Table};
 
-/// A copy of a block in an upload object.
+/// The location of a block in an upload object.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BlockRow {
-    /// The digest of its plain bytes.
+    /// Keyed digest of the block's plaintext.
     pub digest: KeyedDigest,
-    /// Where it is.
+    /// Location of the block.
     pub location: Location,
 }
 

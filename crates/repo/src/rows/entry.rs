@@ -10,24 +10,24 @@ use super::{ObjectNumber, Row, Table, Version};
 pub struct EntryRow {
     /// The backup set.
     pub set: SetId,
-    /// The directory.
+    /// The parent directory.
     pub parent: Lin,
-    /// The name in it.
+    /// The entry's name.
     pub name: Name,
-    /// The first backup that holds this version.
+    /// The first backup that contains this version.
     pub from: Epoch,
-    /// The object that brought the row; set by coalescing.
+    /// The object whose footer supplied the row; set by coalescing.
     pub seq: ObjectNumber,
-    /// What the name stands for; `None` if it is gone.
+    /// The entry's target; `None` in a tombstone.
     pub entry: Option<EntryRecord>,
 }
 
-/// What a name stands for.
+/// The target of a directory entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EntryRecord {
     /// The inode.
     pub lin: Lin,
-    /// Its kind.
+    /// The inode's file type.
     pub kind: FileKind,
 }
 
@@ -52,7 +52,7 @@ impl Row for EntryRow {
         [self.set.0, self.parent.0, 0]
     }
 
-    fn length(&self) -> usize {
+    fn memory_size(&self) -> usize {
         size_of::<Self>() + self.name.as_bytes().len()
     }
 

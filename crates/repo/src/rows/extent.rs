@@ -5,33 +5,33 @@ use types::{Epoch, Lin, SetId};
 
 use super::{KeyedDigest, Location, ObjectNumber, Row, Table, Version};
 
-/// A version of an extent. Within one backup the extents of a file do not overlap; what none of them covers is a hole.
+/// A version of an extent. Within one backup a file's extents do not overlap, and gaps between them are holes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ExtentRow {
     /// The backup set.
     pub set: SetId,
     /// The file.
     pub lin: Lin,
-    /// Where it begins in the file, in bytes.
+    /// Offset in the file, in bytes.
     pub offset: u64,
-    /// The first backup that holds this version.
+    /// The first backup that contains this version.
     pub from: Epoch,
-    /// The object that brought the row; set by coalescing.
+    /// The object whose footer supplied the row; set by coalescing.
     pub seq: ObjectNumber,
-    /// Where the bytes are; `None` if no extent begins at that offset any more.
+    /// The extent; `None` in a tombstone.
     pub extent: Option<ExtentRecord>,
 }
 
-/// Where the bytes of a range of a file are.
+/// Maps a range of a file to a range of a block.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ExtentRecord {
     /// The length of the range, in bytes.
     pub length: u32,
-    /// The digest of the whole block's plain bytes.
+    /// Keyed digest of the entire block's plaintext.
     pub digest: KeyedDigest,
-    /// Where the range begins in the block's plain bytes.
+    /// Offset of the range in the block's plaintext, in bytes.
     pub block_offset: u32,
-    /// Where the block was when the row was written; the table `blocks` knows better if it has moved since.
+    /// Location of the block when the row was written. If blocks are ever moved, the `blocks` table is authoritative.
     pub location: Location,
 }
 

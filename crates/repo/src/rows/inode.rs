@@ -13,18 +13,18 @@ pub struct InodeRow {
     pub set: SetId,
     /// The inode.
     pub lin: Lin,
-    /// The first backup that holds this version.
+    /// The first backup that contains this version.
     pub from: Epoch,
-    /// The object that brought the row; set by coalescing.
+    /// The object whose footer supplied the row; set by coalescing.
     pub seq: ObjectNumber,
-    /// The attributes; `None` if the inode is gone. A gone inode's extents are gone with it and need no rows.
+    /// The attributes; `None` in a tombstone, which implicitly deletes the inode's extents too.
     pub inode: Option<InodeRecord>,
 }
 
-/// The attributes of an inode as a backup keeps them.
+/// The attributes of a backed-up inode.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct InodeRecord {
-    /// Its kind.
+    /// File type.
     pub kind: FileKind,
     /// Permission, set-id and sticky bits.
     pub mode: u32,
@@ -32,20 +32,20 @@ pub struct InodeRecord {
     pub uid: u32,
     /// Group.
     pub gid: u32,
-    /// Entries inside of the backup set that name it; for a directory 2 plus its subdirectories, or
-    /// [`InodeRecord::UNCOUNTED`] (rule P17).
+    /// Number of links within the backup set. For a directory, 2 plus its subdirectories, or
+    /// [`InodeRecord::UNCOUNTED`].
     pub nlink: u32,
     /// Length in bytes.
     pub size: u64,
-    /// Last access.
+    /// Access time.
     pub atime: Timestamp,
-    /// Last change of the content.
+    /// Modification time.
     pub mtime: Timestamp,
-    /// Last change of anything.
+    /// Status change time.
     pub ctime: Timestamp,
-    /// The target of a symbolic link; of a device its number, as [`types::Device`] writes it; empty for others.
+    /// A symbolic link's target, or a device's number as formatted by [`types::Device`]. Otherwise empty.
     pub target: Bytes,
-    /// Extended attributes: names with their values, sorted by name.
+    /// Extended attributes as (name, value), sorted by name.
     pub xattrs: Vec<(Bytes, Bytes)>,
 }
 
@@ -53,7 +53,7 @@ impl InodeRecord {
     /// The `nlink` of a directory that may have entries outside the backup set. Its `size` counts those too.
     pub const UNCOUNTED: u32 = 1;
 
-    /// Bytes of the target and of the extended attributes, which may be much longer than all else.
+    /// Returns the memory used by the target and extended attributes, in bytes. It can far exceed the fixed fields.
     #[must_use]
     pub fn variable_length(&self) -> usize {
         let xattrs = self.xattrs.iter().map(|(name, value)| size_of::<(Bytes, Bytes)>() + name.len() + value.len());
@@ -82,7 +82,7 @@ impl Row for InodeRow {
         [self.set.0, self.lin.0, 0]
     }
 
-    fn length(&self) -> usize {
+    fn memory_size(&self) -> usize {
         size_of::<Self>() + self.inode.as_ref().map_or(0, InodeRecord::variable_length)
     }
 

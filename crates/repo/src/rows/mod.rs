@@ -1,121 +1,80 @@
-//! The rows of the repository's tables.
+//! Table rows and their Parquet schemas.
 //!
-//! Rows of `inodes`, `entries` and `extents` are versions: the version of a key with the largest `from` at or before an
-//! epoch says what that backup holds, and a version without a value says that the key is gone from that epoch on. So a
-//! worker writes what changed and need not know when the version before began.
+//! Rows of `inodes`, `entries` and `extents` are versioned. A backup sees, for each key, the version with the largest
+//! `from` at or before its epoch; a version without a value is a tombstone. A worker therefore writes only what changed
+//! and never has to look up the previous version.
 
 mod block;
+mod column;
 mod entry;
 mod extent;
 mod inode;
 mod location;
 mod object;
+mod schema;
 
 pub use block::BlockRow;
+pub(crate) use column::{Column, ColumnRow, Columns};
 pub use entry::{EntryRecord, EntryRow};
 pub use extent::{ExtentRecord, ExtentRow};
 pub use inode::{InodeRecord, InodeRow};
-pub use location::{KeyedDigest, Location, MemberCodec, ObjectNumber};
+pub(crate) use location::SLOT_LENGTH_MAX;
+pub use location::{Location, MemberCodec};
 pub use object::ObjectRow;
+pub(crate) use schema::{GROUP_LENGTH_MAX, schema_of};
 
 use std::fmt;
-use std::str::FromStr;
 
+use serde::Serialize;
 use serde::de::DeserializeOwned;
-use serde::{Deserialize, Serialize};
 use types::{Epoch, SetId};
 
-use crate::run::ColumnRow;
+pub use crate::keys::KeyedDigest;
+pub use crate::names::{ObjectNumber, Table};
 
-/// The tables of a repository.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-pub enum Table {
-    /// LIN → attributes.
-    Inodes,
-    /// Directory and name → LIN.
-    Entries,
-    /// LIN and offset → where the bytes are.
-    Extents,
-    /// Digest → where the block is.
-    Blocks,
-    /// Number → upload object.
-    Objects,
-}
-
-impl Table {
-    /// All tables, in the order in which an object's footer and a commit name them.
-    pub const ALL: [Self; 5] = [Self::Inodes, Self::Entries, Self::Extents, Self::Blocks, Self::Objects];
-
-    /// Its name, as it is in object names and in exported views.
-    #[must_use]
-    pub const fn name(self) -> &'static str {
-        match self {
-            Self::Inodes => "inodes",
-            Self::Entries => "entries",
-            Self::Extents => "extents",
-            Self::Blocks => "blocks",
-            Self::Objects => "objects",
-        }
-    }
-}
-
-impl fmt::Display for Table {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(self.name())
-    }
-}
-
-impl FromStr for Table {
-    type Err = ();
-
-    fn from_str(text: &str) -> Result<Self, ()> {
-        Self::ALL.into_iter().find(|table| table.name() == text).ok_or(())
-    }
-}
-
-/// A row of a table. The bound on the crate-private trait keeps its Parquet columns beside its fields.
+/// A table row. The crate-private supertrait maps it to Parquet columns.
 pub trait Row:
     ColumnRow + Clone + fmt::Debug + PartialEq + Serialize + DeserializeOwned + Send + Sync + 'static
 {
-    /// What the rows of a table are sorted by, before `from` and `seq`.
+    /// The primary sort key, followed by `from` and `seq`.
     type Key: Ord + Clone + fmt::Debug + Send + Sync;
 
     /// The table.
     const TABLE: Table;
 
-    /// The key.
+    /// Returns the key.
     fn key(&self) -> Self::Key;
 
-    /// The first backup that the row tells of.
+    /// Returns the first backup that contains the row.
     fn from(&self) -> Epoch;
 
-    /// The number of the object whose footer brought the row; of two rows of one key and epoch the larger one counts.
+    /// Returns the object whose footer supplied the row. Between rows of equal key and epoch, the larger number wins.
     fn seq(&self) -> ObjectNumber;
 
-    /// The numbers with which the key begins, as many as the table has leading columns of numbers; the rest is zero.
+    /// Returns the key's leading integer columns, padded with zeros.
     #[doc(hidden)]
     fn key_numbers(&self) -> [u64; 3];
 
-    /// Bytes that it takes in memory, about.
+    /// Returns the approximate memory footprint in bytes.
     #[doc(hidden)]
-    fn length(&self) -> usize {
+    fn memory_size(&self) -> usize {
         size_of::<Self>()
     }
 
-    /// Notes the object that brought the row, where it does not follow from the key.
+    /// Records the object that supplied the row, unless the key implies it.
     #[doc(hidden)]
     fn set_seq(&mut self, _: ObjectNumber) {}
 
-    /// Where the bytes are to which the row points, if it does.
+    /// Returns the block location in the row, if it has one.
     #[doc(hidden)]
     fn location_mut(&mut self) -> Option<&mut Location> {
         None
     }
 
-    /// Sets what only coalescing knows: the number of the object that brought the row, and of the one that it points
-    /// to; the error is a number that nobody knows.
+    /// Sets `seq` and replaces a footer-local object reference with its global number. The error is the reference that
+    /// could not be resolved.
     #[doc(hidden)]
-    fn number(
+    fn assign_numbers(
         &mut self,
         seq: ObjectNumber,
         numbers: &dyn Fn(ObjectNumber) -> Option<ObjectNumber>,
@@ -128,11 +87,11 @@ pub trait Row:
     }
 }
 
-/// A row that is a version of a key within a backup set.
+/// A versioned row within a backup set.
 pub trait Version: Row {
-    /// The backup set.
+    /// Returns the backup set.
     fn set(&self) -> SetId;
 
-    /// Whether the key is gone from that epoch on.
+    /// Returns whether this version is a tombstone.
     fn is_removal(&self) -> bool;
 }

@@ -7,20 +7,20 @@ use super::{ObjectNumber, Row, Table};
 use crate::keys::WrappedKey;
 use crate::names::Writer;
 
-/// An upload object. Salt and wrapped key are those of its trailer, so that a block can be read without asking for it.
+/// An upload object. Salt and wrapped key duplicate its trailer, which saves a request when reading a block.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ObjectRow {
-    /// Its number.
+    /// Object number.
     pub number: ObjectNumber,
-    /// Its name: `objects/<writer>`.
+    /// The writer. The object is named `objects/<writer>`.
     pub writer: Writer,
-    /// Its length in bytes.
+    /// Size in bytes.
     pub size: u64,
-    /// BLAKE3 of the whole object.
+    /// BLAKE3 of the entire object.
     pub hash: [u8; 32],
     /// The salt of its keys.
     pub salt: [u8; 16],
-    /// Its key, wrapped to the repository's public data key.
+    /// The object key, wrapped to the repository's public data key.
     pub wrapped_key: WrappedKey,
 }
 

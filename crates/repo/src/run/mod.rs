@@ -1,28 +1,24 @@
-//! Runs: sorted tables in encrypted Parquet, readable by DuckDB and Arrow with one key per file.
+//! Runs: sorted tables stored as encrypted Parquet, which DuckDB and Arrow can read with one key per file.
 //!
-//! A run is written once, streaming, a row group at a time, and cut into several objects where it would become too long
-//! for one request. Readers take a row group at a time with one ranged read. The `parquet` crate decrypts columns only
-//! through Arrow, which we do without: [`decrypt`] opens the modules of a column chunk (Parquet Modular Encryption,
-//! `AES_GCM_V1`) and hands plain pages to the crate's own decoder.
+//! A table is written one row group at a time and split into several runs so that each fits in one request. Readers
+//! fetch a row group with one range request.
+//!
+//! The `parquet` crate decrypts columns only through its Arrow reader, which would add minutes to a clean build.
+//! [`decrypt`] therefore decrypts column chunks itself and passes plaintext pages to the crate's decoder.
+//!
+//! Every page is authenticated before it is parsed, but under a key that all nodes hold. [`thrift`] and [`pages`] keep
+//! a run from a compromised or faulty node from hanging or aborting the process that reads it.
 
-mod column;
-mod columns;
-pub(crate) mod decoders;
-mod decrypt;
+mod cursor;
+pub(crate) mod decrypt;
 mod pages;
-mod reader;
+pub(crate) mod reader;
 mod reference;
-mod rows;
-mod thrift;
-mod writer;
+pub(crate) mod thrift;
+pub(crate) mod writer;
 
-pub(crate) use column::{Column, ColumnRow, Columns};
-pub(crate) use reader::{RunReader, schema_of};
+pub(crate) use cursor::{GroupCache, RunCursor};
+pub(crate) use reader::RunReader;
 pub use reference::RunReference;
-pub(crate) use rows::{GroupCache, RunRows};
 pub use writer::RunOptions;
 pub(crate) use writer::{FinishedRun, RunWriter};
-
-/// The most bytes of a row group, as decompressed pages and as values. A key is no promise: whoever holds the metadata key may
-/// write a few bytes that become any number. A writer stays well below it.
-const GROUP_LENGTH_MAX: usize = 256 << 20;

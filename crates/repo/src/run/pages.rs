@@ -1,12 +1,12 @@
-//! The pages of a column, as far as they can be believed.
+//! Validation of untrusted Parquet pages.
 
 use parquet::basic::Encoding;
 use parquet::column::page::{Page, PageMetadata, PageReader};
 use parquet::errors::ParquetError;
 
-/// Refuses pages that say to have more values than their row group has rows, which none of ours does: the crate `parquet`
-/// makes room for all values of a dictionary before it looks for them, and a few bytes can promise gigabytes. So it does
-/// for a count inside of a page of deltas, an encoding that runs do not have.
+/// Rejects pages that declare more values than their row group has rows, or that use an encoding we never write.
+/// `parquet` allocates for the declared size of a dictionary or delta page up front, so a few bytes could request
+/// gigabytes.
 pub(super) struct BoundedPages<P> {
     pages: P,
     rows: usize,
@@ -22,10 +22,10 @@ impl<P: PageReader> PageReader for BoundedPages<P> {
     fn get_next_page(&mut self) -> Result<Option<Page>, ParquetError> {
         let Some(page) = self.pages.get_next_page()? else { return Ok(None) };
         if usize::try_from(page.num_values()).is_ok_and(|values| values > self.rows) {
-            return Err(ParquetError::General("a page has more values than its row group has rows".into()));
+            return Err(ParquetError::General("page has more values than its row group has rows".into()));
         }
         if !matches!(page.encoding(), Encoding::PLAIN | Encoding::RLE_DICTIONARY) {
-            return Err(ParquetError::General("a page is neither plain nor of a dictionary".into()));
+            return Err(ParquetError::General("unsupported page encoding".into()));
         }
         Ok(Some(page))
     }

@@ -18,37 +18,37 @@ use parquet::schema::types::SchemaDescriptor;
 use runtime::blocking;
 use site::Site;
 
+use super::RunReference;
 use super::decrypt::{END_LENGTH, Modules, footer_length};
 use super::pages::BoundedPages;
-use super::thrift::{behind_metadata, take_page};
-use super::{Column, ColumnRow as _, Columns, GROUP_LENGTH_MAX, RunReference};
+use super::thrift::{skip_metadata, take_page};
 use crate::RepoError;
 use crate::error::verify_hash;
 use crate::keys::WriterKeys;
 use crate::mirror::{self, DamageLog};
 use crate::names::Name;
-use crate::object::slice_of_tail;
-use crate::rows::{BlockRow, EntryRow, ExtentRow, InodeRow, ObjectRow, Row, Table};
+use crate::requests::slice_of_tail;
+use crate::rows::{Column, Columns, GROUP_LENGTH_MAX, Row, Table, schema_of};
 
-/// Runs up to this many bytes are read whole: transferring them takes less time than a second round trip.
-const WHOLE_LENGTH_MAX: u64 = 2 << 20;
-/// What the first read of a run's end takes: most footers are in it.
+/// Runs up to this many bytes are read in one request, which is faster than a second round trip.
+const SINGLE_READ_LENGTH_MAX: u64 = 2 << 20;
+/// Bytes first read from the end of a larger run; enough for most footers.
 const TAIL_LENGTH: u64 = 64 << 10;
-/// The most rows of a row group, and so the most that a reader makes room for at once.
+/// Maximum rows per row group, which bounds a reader's allocations.
 const GROUP_ROWS_MAX: usize = 1 << 20;
 
-const MALFORMED: &str = "a column is malformed";
-pub(super) const TOO_LARGE: &str = "a row group is larger than the format allows";
+const MALFORMED: &str = "malformed column";
+pub(crate) const TOO_LARGE: &str = "row group is larger than the format allows";
 
-/// An opened run: its footer, and what opens its pages.
+/// An open run: its Parquet metadata and decryptor.
 pub(crate) struct RunReader {
     site: Site,
     reference: RunReference,
     name: String,
     metadata: ParquetMetaData,
     modules: Modules,
-    /// The verified content of a run that was read whole; otherwise empty.
-    whole: Bytes,
+    /// The verified contents of a small run; empty for a large one.
+    contents: Bytes,
     log: DamageLog,
 }
 
@@ -73,49 +73,47 @@ impl RunReader {
     ) -> Result<Self, RepoError> {
         let (name, size) = (reference.name().to_string(), reference.size);
         let missing = |error| RepoError::missing(error, "a commit");
-        let start = if size <= WHOLE_LENGTH_MAX { 0 } else { size - TAIL_LENGTH };
+        let start = if size <= SINGLE_READ_LENGTH_MAX { 0 } else { size - TAIL_LENGTH };
         let mut tail = site.get_range(&copy, start..size).await.map_err(missing)?;
-        let mut whole = Bytes::new();
+        let mut contents = Bytes::new();
         if start == 0 {
             verify_hash(&name, &tail, reference.hash)?;
-            whole = tail.clone();
+            contents = tail.clone();
         }
-        let length = footer_length(&tail).ok_or_else(|| RepoError::damaged(&name, "it does not end as a run does"))?;
+        let length = footer_length(&tail).ok_or_else(|| RepoError::damaged(&name, "Parquet magic not found"))?;
         let needed = (length as u64).saturating_add(END_LENGTH as u64);
         if needed > size {
-            return Err(RepoError::damaged(name, "its footer is longer than it is"));
+            return Err(RepoError::damaged(name, "footer length exceeds the file size"));
         }
         if needed > tail.len() as u64 {
             tail = site.get_range(&copy, size - needed..size).await.map_err(missing)?;
         }
         let footer = tail.len().checked_sub(length + END_LENGTH).and_then(|start| tail.get(start..start + length));
         let opened = Modules::open_footer(&reference.key(keys), footer.unwrap_or_default());
-        let (modules, metadata) = opened.map_err(|what| RepoError::damaged(&name, what))?;
+        let (modules, metadata) = opened.map_err(|reason| RepoError::damaged(&name, reason))?;
         let metadata = decode_metadata(reference.table, &metadata);
-        let metadata = metadata.map_err(|_| RepoError::damaged(&name, "its metadata is malformed"))?;
+        let metadata = metadata.map_err(|_| RepoError::damaged(&name, "malformed Parquet metadata"))?;
         if rows_of(&metadata) != Some(reference.rows) {
-            return Err(RepoError::damaged(name, "it does not have the rows that the commit says"));
+            return Err(RepoError::damaged(name, "row count does not match the commit"));
         }
-        Ok(Self { site: site.clone(), reference: *reference, name, metadata, modules, whole, log: log.clone() })
+        Ok(Self { site: site.clone(), reference: *reference, name, metadata, modules, contents, log: log.clone() })
     }
 
-    /// Its name.
     pub(crate) const fn name(&self) -> Name {
         self.reference.name()
     }
 
-    /// How many row groups it has.
+    /// Returns the number of row groups.
     pub(crate) fn groups(&self) -> usize {
         self.metadata.num_row_groups()
     }
 
-    /// Whether a row group may hold rows whose leading key numbers are these, by its statistics.
-    pub(crate) fn may_hold(&self, group: usize, key: &[u64]) -> bool {
+    /// Returns whether a row group's statistics allow it to contain the key prefix.
+    pub(crate) fn may_contain(&self, group: usize, key: &[u64]) -> bool {
         let Some(columns) = self.metadata.row_groups().get(group).map(RowGroupMetaData::columns) else { return false };
         let bounds: Option<Vec<(u64, u64)>> = columns.iter().take(key.len()).map(bounds).collect();
-        // Bounds of each column apart: (1, 9) and (3, 2) give 1..=3 and 2..=9, which holds more than the keys between.
-        bounds
-            .is_none_or(|bounds| bounds.iter().zip(key).all(|((least, most), number)| (least..=most).contains(&number)))
+        // Per-column bounds are conservative: keys (1, 9) and (3, 2) yield 1..=3 and 2..=9.
+        bounds.is_none_or(|bounds| bounds.iter().zip(key).all(|((min, max), number)| (min..=max).contains(&number)))
     }
 
     /// Reads and decodes a row group.
@@ -124,13 +122,13 @@ impl RunReader {
     }
 
     async fn group_of_copy<R: Row>(self: Arc<Self>, copy: String, group: usize) -> Result<Vec<R>, RepoError> {
-        let damaged = |what| RepoError::damaged(&self.name, what);
+        let damaged = |reason| RepoError::damaged(&self.name, reason);
         if R::TABLE != self.reference.table {
-            return Err(damaged("it holds another table"));
+            return Err(damaged("run belongs to another table"));
         }
-        let metadata = self.metadata.row_groups().get(group).ok_or_else(|| damaged("it lacks a row group"))?;
-        let range = range_of(metadata).ok_or_else(|| damaged("a row group lies outside of it"))?;
-        let bytes = match slice_of_tail(&self.whole, self.reference.size, &range) {
+        let metadata = self.metadata.row_groups().get(group).ok_or_else(|| damaged("row group is missing"))?;
+        let range = range_of(metadata).ok_or_else(|| damaged("row group is out of bounds"))?;
+        let bytes = match slice_of_tail(&self.contents, self.reference.size, &range) {
             Some(bytes) => Ok(bytes),
             None => self.site.get_range(&copy, range.clone()).await,
         };
@@ -140,66 +138,55 @@ impl RunReader {
     }
 
     fn decode<R: Row>(&self, group: usize, start: u64, bytes: &Bytes) -> Result<Vec<R>, &'static str> {
-        let metadata = self.metadata.row_groups().get(group).ok_or("it lacks a row group")?;
+        let metadata = self.metadata.row_groups().get(group).ok_or("row group is missing")?;
         decode_group(metadata, |index, chunk| {
-            let sealed = slice_of(bytes, start, chunk).ok_or("a column lies outside of its row group")?;
+            let sealed = slice_of(bytes, start, chunk).ok_or("column extends beyond its row group")?;
             let has_dictionary = chunk.dictionary_page_offset().is_some();
             self.modules.open_chunk(group, index, has_dictionary, &sealed).map(Bytes::from)
         })
     }
 }
 
-/// Decodes the rows of a group, given what opens the pages of each column.
-pub(super) fn decode_group<R: Row>(
+/// Decodes a row group. `open_chunk` returns the decrypted pages of a column.
+pub(crate) fn decode_group<R: Row>(
     metadata: &RowGroupMetaData,
     open_chunk: impl Fn(usize, &ColumnChunkMetaData) -> Result<Bytes, &'static str>,
 ) -> Result<Vec<R>, &'static str> {
     let rows = usize::try_from(metadata.num_rows()).ok().filter(|rows| *rows <= GROUP_ROWS_MAX);
     let rows = rows.ok_or(TOO_LARGE)?;
-    let (mut columns, mut room) = (Vec::new(), GROUP_LENGTH_MAX);
+    let (mut columns, mut budget) = (Vec::new(), GROUP_LENGTH_MAX);
     for (index, chunk) in metadata.columns().iter().enumerate() {
         let plain = open_chunk(index, chunk)?;
         let mut pages = plain.as_ref();
         while !pages.is_empty() {
             let (length, rest) = take_page(pages).ok_or(MALFORMED)?;
-            (room, pages) = (room.checked_sub(length).ok_or(TOO_LARGE)?, rest);
+            (budget, pages) = (budget.checked_sub(length).ok_or(TOO_LARGE)?, rest);
         }
-        columns.push(guarded(|| read_column(chunk, plain, rows)).map_err(|_| MALFORMED)?);
+        columns.push(catch_panic(|| read_column(chunk, plain, rows)).map_err(|_| MALFORMED)?);
     }
-    // Each row gets its own copy of what a dictionary has once.
+    // Dictionary values are copied for every row that uses them.
     if columns.iter().map(Column::variable_length).sum::<usize>() > GROUP_LENGTH_MAX {
         return Err(TOO_LARGE);
     }
     let rows = R::from_columns(Columns(columns.into_iter()), rows);
-    rows.ok_or("its columns are not those of its table")
+    rows.ok_or("columns do not match the table schema")
 }
 
-/// Decodes the metadata of a run. The schema is that of its table, whatever the run says: the crate `parquet` would make
-/// room for as many columns as a schema promises, and a few bytes can promise gigabytes.
-pub(super) fn decode_metadata(table: Table, metadata: &[u8]) -> Result<ParquetMetaData, ParquetError> {
-    behind_metadata(metadata).ok_or_else(|| ParquetError::General("the metadata is malformed".into()))?;
-    guarded(|| {
+/// Decodes a run's metadata, substituting the table's known schema. `parquet` would allocate for however many columns
+/// the file declares.
+pub(crate) fn decode_metadata(table: Table, metadata: &[u8]) -> Result<ParquetMetaData, ParquetError> {
+    skip_metadata(metadata).ok_or_else(|| ParquetError::General("malformed metadata".into()))?;
+    catch_panic(|| {
         let schema = SchemaDescriptor::new(Arc::new(parse_message_type(schema_of(table))?));
         let options = ParquetMetaDataOptions::new().with_schema(Arc::new(schema));
         ParquetMetaDataReader::decode_metadata_with_options(metadata, Some(&options))
     })
 }
 
-/// The Parquet schema of a table.
-pub(crate) const fn schema_of(table: Table) -> &'static str {
-    match table {
-        Table::Inodes => InodeRow::SCHEMA,
-        Table::Entries => EntryRow::SCHEMA,
-        Table::Extents => ExtentRow::SCHEMA,
-        Table::Blocks => BlockRow::SCHEMA,
-        Table::Objects => ObjectRow::SCHEMA,
-    }
-}
-
-/// Has the crate `parquet` decode something. It panics on some bytes that no writer makes, such as a page that uses a
-/// dictionary which is not there. Here that is damage like any other: nothing is kept of what it had begun.
-fn guarded<T>(decode: impl FnOnce() -> Result<T, ParquetError>) -> Result<T, ParquetError> {
-    let panicked = |_| Err(ParquetError::General("the decoder gave up".into()));
+/// Runs a `parquet` decoder and converts a panic into an error. It panics on some invalid input, such as a page that
+/// references a missing dictionary. Partial results are discarded.
+fn catch_panic<T>(decode: impl FnOnce() -> Result<T, ParquetError>) -> Result<T, ParquetError> {
+    let panicked = |_| Err(ParquetError::General("decoder panicked".into()));
     catch_unwind(AssertUnwindSafe(decode)).unwrap_or_else(panicked)
 }
 
@@ -207,22 +194,22 @@ fn rows_of(metadata: &ParquetMetaData) -> Option<u64> {
     u64::try_from(metadata.file_metadata().num_rows()).ok()
 }
 
-/// Least and largest value of a column of unsigned numbers, if the file tells.
-pub(super) fn bounds(chunk: &ColumnChunkMetaData) -> Option<(u64, u64)> {
+/// Returns the minimum and maximum of a `u64` column, if it has statistics.
+pub(crate) fn bounds(chunk: &ColumnChunkMetaData) -> Option<(u64, u64)> {
     match chunk.statistics()? {
         Statistics::Int64(numbers) => Some((numbers.min_opt()?.cast_unsigned(), numbers.max_opt()?.cast_unsigned())),
         _ => None,
     }
 }
 
-/// Where a chunk lies in the file. `byte_range` of the crate panics on numbers that no file has.
-pub(super) fn chunk_range(chunk: &ColumnChunkMetaData) -> Option<Range<u64>> {
+/// Returns a chunk's byte range in the file. `ColumnChunkMetaData::byte_range` would panic on negative values.
+pub(crate) fn chunk_range(chunk: &ColumnChunkMetaData) -> Option<Range<u64>> {
     let first = chunk.dictionary_page_offset().unwrap_or(i64::MAX).min(chunk.data_page_offset());
     let start = u64::try_from(first).ok()?;
     Some(start..start.checked_add(u64::try_from(chunk.compressed_size()).ok()?)?)
 }
 
-pub(super) fn range_of(group: &RowGroupMetaData) -> Option<Range<u64>> {
+pub(crate) fn range_of(group: &RowGroupMetaData) -> Option<Range<u64>> {
     let ranges: Option<Vec<Range<u64>>> = group.columns().iter().map(chunk_range).collect();
     let ranges = ranges?;
     Some(ranges.iter().map(|range| range.start).min()?..ranges.iter().map(|range| range.end).max()?)
@@ -235,9 +222,9 @@ fn slice_of(bytes: &Bytes, start: u64, chunk: &ColumnChunkMetaData) -> Option<By
     (to <= bytes.len()).then(|| bytes.slice(from..to))
 }
 
-/// Decodes a chunk whose pages are plain now; its metadata is adjusted to say so.
+/// Decodes a decrypted chunk, adjusting its metadata to the plaintext's offsets and size.
 fn read_column(chunk: &ColumnChunkMetaData, plain: Bytes, rows: usize) -> Result<Column, ParquetError> {
-    let length = i64::try_from(plain.len()).map_err(|_| ParquetError::General("a chunk is too long".into()))?;
+    let length = i64::try_from(plain.len()).map_err(|_| ParquetError::General("column chunk is too large".into()))?;
     let has_dictionary = chunk.dictionary_page_offset().is_some();
     let adjusted = chunk
         .clone()
@@ -253,7 +240,7 @@ fn read_column(chunk: &ColumnChunkMetaData, plain: Bytes, rows: usize) -> Result
         ColumnReader::Int64ColumnReader(reader) => values(reader, rows).map(Column::Int64),
         ColumnReader::ByteArrayColumnReader(reader) => values(reader, rows).map(Column::Bytes),
         ColumnReader::FixedLenByteArrayColumnReader(reader) => values(reader, rows).map(Column::Fixed),
-        _ => Err(ParquetError::General("no table has a column of that type".into())),
+        _ => Err(ParquetError::General("unsupported column type".into())),
     }
 }
 
@@ -262,7 +249,7 @@ fn values<T: DataType>(mut reader: ColumnReaderImpl<T>, rows: usize) -> Result<V
     while values.len() < rows {
         let (records, ..) = reader.read_records(rows - values.len(), None, None, &mut values)?;
         if records == 0 {
-            return Err(ParquetError::EOF("a column has fewer values than its row group has rows".into()));
+            return Err(ParquetError::EOF("column has fewer values than its row group has rows".into()));
         }
     }
     Ok(values)

@@ -1,4 +1,4 @@
-//! What a commit says of a run.
+//! References to runs.
 
 use serde::{Deserialize, Serialize};
 
@@ -6,34 +6,34 @@ use crate::keys::{Secret, WriterKeys, derive};
 use crate::names::{Name, Writer};
 use crate::rows::Table;
 
-/// A run that a commit names.
+/// A commit's record of a run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RunReference {
-    /// The table whose rows it holds.
+    /// The table that the run belongs to.
     pub table: Table,
-    /// How often its rows were merged.
+    /// Merge level; 0 for runs written by a single backup.
     pub level: u8,
-    /// Who wrote it.
+    /// The writer.
     pub writer: Writer,
-    /// Its length in bytes.
+    /// Size in bytes.
     pub size: u64,
-    /// BLAKE3 of its bytes.
+    /// BLAKE3 of the file.
     pub hash: [u8; 32],
     /// The salt of its key.
     pub salt: [u8; 16],
-    /// How many rows it holds.
+    /// Number of rows.
     pub rows: u64,
 }
 
 impl RunReference {
-    /// The run's name.
+    /// Returns the run's name.
     #[must_use]
     pub const fn name(&self) -> Name {
         Name::Run { table: self.table, level: self.level, writer: self.writer }
     }
 
-    /// The AES-256 key of the run's Parquet file: derived from the metadata key, the run's name and its salt (rule P28).
-    /// With it and nothing of ours DuckDB and Arrow read the file.
+    /// Derives the AES-256 key of the Parquet file from the metadata key and the run's name and salt. DuckDB and Arrow
+    /// need only this key to read the file (rule P28).
     #[must_use]
     pub fn key(&self, keys: &WriterKeys) -> Secret {
         derive(&keys.metadata, &self.salt, "holdfast repository run v1", &self.name().to_string())

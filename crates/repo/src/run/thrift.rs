@@ -1,8 +1,8 @@
-//! A look at Thrift before the crate `parquet` reads it.
+//! Validates Thrift structures before the `parquet` crate parses them.
 //!
-//! That crate passes over a list which it does not know value by value, whether or not bytes are left for them: seven bytes
-//! keep it busy for seconds. Here each value takes a byte at least. And it reads a field that it knows as Parquet defines it,
-//! whatever type the field says it has. Here the two must agree, so both readers see the same values in the same bytes.
+//! That crate skips an unknown list element by element even when no input is left, so seven bytes can keep it busy for
+//! seconds. Here every element must consume at least one byte. It also reads known fields as their defined type,
+//! ignoring the type on the wire. Here the two must agree, so that both parsers see the same structure.
 //!
 //! Sources: <https://github.com/apache/thrift/blob/master/doc/specs/thrift-compact-protocol.md> and
 //! <https://github.com/apache/parquet-format/blob/master/src/main/thrift/parquet.thrift>.
@@ -21,23 +21,23 @@ const BINARY: u8 = 8;
 const LIST: u8 = 9;
 const STRUCT: u8 = 12;
 
-/// The header of a field of 32 bits that has the next number.
-pub(super) const NUMBER_NEXT: u8 = 1 << 4 | I32;
-/// Some times as deep as the structures of Parquet are.
+/// Header of an `i32` field whose ID follows the previous field's.
+pub(crate) const NUMBER_NEXT: u8 = 1 << 4 | I32;
+/// Nesting limit; several times the depth of any Parquet structure.
 const DEPTH_MAX: u8 = 32;
 
-/// What Parquet defines a value to be.
+/// The type of a value according to `parquet.thrift`.
 #[derive(Clone, Copy)]
 enum Type {
-    /// The crate `parquet` passes over it by the type that it says it has.
+    /// `parquet` skips the value according to its wire type.
     Unknown,
     Bool,
-    /// Of any width, or an enumeration: all are varints.
+    /// An integer of any width, or an enum. All are varints.
     Int,
     Double,
     Binary,
     List(&'static Self),
-    /// Or a union. Its fields by their numbers, from 1; those beyond are unknown.
+    /// A struct or union, with fields listed by ID from 1. Higher IDs are unknown.
     Struct(&'static [Self]),
 }
 
@@ -51,7 +51,7 @@ const DATA_PAGE_V2: Type = Struct(&[Int, Int, Int, Int, Int, Int, Bool, STATISTI
 
 const FILE_METADATA: Type = Struct(&[
     Int,                        // version
-    Unknown,                    // schema: a reader brings its own
+    Unknown,                    // schema (the reader supplies its own)
     Int,                        // num_rows
     List(&ROW_GROUP),           // row_groups
     List(&KEY_VALUE),           // key_value_metadata
@@ -86,35 +86,35 @@ const COLUMN_METADATA: Type = Struct(&[
     Struct(&[Struct(&[Double; 8]), List(&Int)]), // geospatial_statistics
 ]);
 
-/// What follows the `FileMetaData` at the front, if that is well-formed.
-pub(super) fn behind_metadata(bytes: &[u8]) -> Option<&[u8]> {
-    behind(STRUCT, FILE_METADATA, bytes, DEPTH_MAX)
+/// Skips a `FileMetaData`. Returns `None` if it is malformed.
+pub(crate) fn skip_metadata(bytes: &[u8]) -> Option<&[u8]> {
+    skip(STRUCT, FILE_METADATA, bytes, DEPTH_MAX)
 }
 
-/// Takes a page from the front, if its header is well-formed, and gives the bytes that it says to have when it is decompressed.
-pub(super) fn take_page(bytes: &[u8]) -> Option<(usize, &[u8])> {
+/// Skips a page. Returns its declared uncompressed size and the remaining input, or `None` if the header is malformed.
+pub(crate) fn take_page(bytes: &[u8]) -> Option<(usize, &[u8])> {
     let (_kind, rest) = take_next_number(bytes)?;
     let (plain_length, rest) = take_next_number(rest)?;
     let (stored_length, _) = take_next_number(rest)?;
-    Some((plain_length, behind(STRUCT, PAGE_HEADER, bytes, DEPTH_MAX)?.get(stored_length..)?))
+    Some((plain_length, skip(STRUCT, PAGE_HEADER, bytes, DEPTH_MAX)?.get(stored_length..)?))
 }
 
-/// Takes a field of 32 bits that is not negative.
+/// Parses the next field as a non-negative `i32`.
 fn take_next_number(bytes: &[u8]) -> Option<(usize, &[u8])> {
     let (zigzag, rest) = take_varint(bytes.strip_prefix(&[NUMBER_NEXT])?).filter(|(zigzag, _)| zigzag % 2 == 0)?;
     Some((usize::try_from(zigzag / 2).ok()?, rest))
 }
 
-/// Takes a varint from the front; one that is longer than any of 32 bits is `None`.
-pub(super) fn take_varint(bytes: &[u8]) -> Option<(u64, &[u8])> {
+/// Parses a varint of at most five bytes.
+pub(crate) fn take_varint(bytes: &[u8]) -> Option<(u64, &[u8])> {
     let length = bytes.iter().position(|byte| *byte < 0x80).filter(|length| *length < 5)?;
     let (digits, rest) = bytes.split_at_checked(length + 1)?;
     let number = digits.iter().rev().fold(0, |number, digit| number << 7 | u64::from(digit & 0x7f));
     Some((number, rest))
 }
 
-/// What follows a value that says to be of a kind. Neither metadata nor pages have sets, maps, or lists of booleans.
-fn behind(kind: u8, defined: Type, bytes: &[u8], depth: u8) -> Option<&[u8]> {
+/// Skips a value of wire type `kind`. Rejects sets, maps and boolean lists, which Parquet metadata does not use.
+fn skip(kind: u8, defined: Type, bytes: &[u8], depth: u8) -> Option<&[u8]> {
     let depth = depth.checked_sub(1)?;
     match (kind, defined) {
         (BYTE, Unknown) => bytes.get(1..),
@@ -123,36 +123,36 @@ fn behind(kind: u8, defined: Type, bytes: &[u8], depth: u8) -> Option<&[u8]> {
         (BINARY, Binary | Unknown) => {
             take_varint(bytes).and_then(|(length, rest)| rest.get(usize::try_from(length).ok()?..))
         }
-        (LIST, List(element)) => behind_list(*element, bytes, depth),
-        (LIST, Unknown) => behind_list(Unknown, bytes, depth),
-        (STRUCT, Struct(fields)) => behind_fields(fields, bytes, depth),
-        (STRUCT, Unknown) => behind_fields(&[], bytes, depth),
+        (LIST, List(element)) => skip_list(*element, bytes, depth),
+        (LIST, Unknown) => skip_list(Unknown, bytes, depth),
+        (STRUCT, Struct(fields)) => skip_fields(fields, bytes, depth),
+        (STRUCT, Unknown) => skip_fields(&[], bytes, depth),
         _ => None,
     }
 }
 
-fn behind_list(element: Type, bytes: &[u8], depth: u8) -> Option<&[u8]> {
+fn skip_list(element: Type, bytes: &[u8], depth: u8) -> Option<&[u8]> {
     let (header, rest) = bytes.split_first()?;
     let (count, rest) = match header >> 4 {
         0x0f => take_varint(rest)?,
-        few => (few.into(), rest),
+        count => (count.into(), rest),
     };
-    (0..count).try_fold(rest, |rest, _| behind(header & 0x0f, element, rest, depth))
+    (0..count).try_fold(rest, |rest, _| skip(header & 0x0f, element, rest, depth))
 }
 
-fn behind_fields<'a>(fields: &[Type], mut bytes: &'a [u8], depth: u8) -> Option<&'a [u8]> {
+fn skip_fields<'a>(fields: &[Type], mut bytes: &'a [u8], depth: u8) -> Option<&'a [u8]> {
     let mut fields = fields.iter().copied();
     loop {
         let (header, rest) = bytes.split_first()?;
-        let (step, kind) = (header >> 4, header & 0x0f);
+        let (delta, kind) = (header >> 4, header & 0x0f);
         if kind == STOP {
             return Some(rest);
         }
-        // Without a step from the field before, a number would follow, which may be that of a field that has been.
-        let defined = fields.nth(step.checked_sub(1)?.into()).unwrap_or(Unknown);
+        // A zero delta introduces an explicit field ID, which could repeat an earlier field.
+        let defined = fields.nth(delta.checked_sub(1)?.into()).unwrap_or(Unknown);
         bytes = match (kind, defined) {
             (TRUE | FALSE, Bool | Unknown) => rest,
-            _ => behind(kind, defined, rest, depth)?,
+            _ => skip(kind, defined, rest, depth)?,
         };
     }
 }

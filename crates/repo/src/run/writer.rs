@@ -12,23 +12,23 @@ use parquet::file::writer::{SerializedColumnWriter, SerializedFileWriter};
 use parquet::schema::parser::parse_message_type;
 use runtime::{Seed, blocking};
 
-use super::{Column, ColumnRow, GROUP_LENGTH_MAX, RunReference};
+use super::RunReference;
 use crate::RepoError;
 use crate::keys::WriterKeys;
 use crate::names::{Name, Writer};
-use crate::rows::Row;
+use crate::rows::{Column, ColumnRow, GROUP_LENGTH_MAX, Row};
 
-/// Bytes of rows at which a row group is written however few rows it has: extended attributes may be long.
+/// A row group is flushed at this many bytes regardless of its row count, because extended attributes can be large.
 const GROUP_LENGTH: usize = GROUP_LENGTH_MAX / 4;
-/// About twice the longest inode of a namespace. A longer row might make a row group that readers refuse.
+/// About twice the largest valid inode. A larger row could produce a row group that readers reject.
 const ROW_LENGTH_MAX: usize = GROUP_LENGTH_MAX / 2;
 
-/// How runs are cut.
+/// Size limits for runs.
 #[derive(Clone, Copy, Debug)]
 pub struct RunOptions {
-    /// Rows in a row group: what a reader holds in memory, and the least that a lookup reads.
+    /// Rows per row group, which is the unit of reading and caching.
     pub rows_per_group: usize,
-    /// A run that is longer than this is finished, and the table goes on in another one.
+    /// Size in bytes at which a run is closed and the next one started.
     pub length: usize,
 }
 
@@ -38,19 +38,17 @@ impl Default for RunOptions {
     }
 }
 
-/// A finished run, to be put under its name.
+/// An encoded run, ready for upload.
 pub(crate) struct FinishedRun {
-    /// What the commit says of it.
     pub(crate) reference: RunReference,
-    /// Its bytes.
     pub(crate) bytes: Bytes,
 }
 
-/// Writes sorted rows of one table as one or more runs. It holds one row group of rows and one run in memory; a row
-/// group has at most 64 MiB and one row.
+/// Writes one table's sorted rows as one or more runs. Holds one encoded run and one row group (at most 64 MiB plus one
+/// row) in memory.
 ///
-/// Keys and nonces inside of the Parquet file come from the operating system's generator through `parquet`, and are the
-/// one thing in a repository that a seed does not decide.
+/// `parquet` takes its nonces from the operating system, so runs are the only objects that a fixed seed does not
+/// reproduce.
 pub(crate) struct RunWriter<'a, R> {
     writer: Writer,
     level: u8,
@@ -58,7 +56,7 @@ pub(crate) struct RunWriter<'a, R> {
     seed: &'a Seed,
     options: RunOptions,
     rows: Vec<R>,
-    /// Bytes of the rows.
+    /// Memory footprint of `rows`, in bytes.
     length: usize,
     file: Option<OpenFile>,
 }
@@ -70,20 +68,20 @@ struct OpenFile {
 }
 
 impl<'a, R: Row> RunWriter<'a, R> {
-    /// Begins with the sequence number of `writer`; further runs take the numbers after it.
+    /// Creates a writer whose runs are numbered consecutively from `writer.sequence`.
     pub(crate) fn new(writer: Writer, level: u8, keys: &'a WriterKeys, seed: &'a Seed, options: RunOptions) -> Self {
         Self { writer, level, keys, seed, options, rows: Vec::new(), length: 0, file: None }
     }
 
-    /// Adds a row; rows come sorted by key, `from` and `seq`. Gives a run whenever one is full.
+    /// Adds a row, which must sort after the previous one by key, `from` and `seq`. Returns a run when one is full.
     pub(crate) async fn push(&mut self, row: R) -> Result<Option<FinishedRun>, RepoError> {
         if self.rows.last().is_some_and(|last| order(last) >= order(&row)) {
-            return Err(RepoError::Limit { name: R::TABLE.to_string(), limit: "rows come in order, each once" });
+            return Err(RepoError::Limit { name: R::TABLE.to_string(), limit: "rows must be sorted and unique" });
         }
-        if row.length() > ROW_LENGTH_MAX {
-            return Err(RepoError::Limit { name: R::TABLE.to_string(), limit: "a row has at most 128 MiB" });
+        if row.memory_size() > ROW_LENGTH_MAX {
+            return Err(RepoError::Limit { name: R::TABLE.to_string(), limit: "at most 128 MiB per row" });
         }
-        self.length += row.length();
+        self.length += row.memory_size();
         self.rows.push(row);
         if self.rows.len() < self.options.rows_per_group && self.length < GROUP_LENGTH {
             return Ok(None);
@@ -93,7 +91,7 @@ impl<'a, R: Row> RunWriter<'a, R> {
         if length < self.options.length { Ok(None) } else { self.close().await }
     }
 
-    /// Gives the last run, if there are rows left.
+    /// Flushes the remaining rows and returns the last run, if any.
     pub(crate) async fn finish(mut self) -> Result<Option<FinishedRun>, RepoError> {
         if !self.rows.is_empty() {
             self.flush().await?;
@@ -101,7 +99,7 @@ impl<'a, R: Row> RunWriter<'a, R> {
         self.close().await
     }
 
-    /// Encoding a row group takes long enough to hold up everything else on its thread.
+    /// Encodes the buffered rows as a row group, on the blocking pool because it is CPU-heavy.
     async fn flush(&mut self) -> Result<(), RepoError> {
         let rows = std::mem::take(&mut self.rows);
         self.length = 0;
@@ -115,7 +113,7 @@ impl<'a, R: Row> RunWriter<'a, R> {
             file.reference.rows += rows.len() as u64;
             Ok::<_, ParquetError>(file)
         });
-        self.file = Some(written.await.map_err(|_| refused(name))?);
+        self.file = Some(written.await.map_err(|_| encoding_error(name))?);
         Ok(())
     }
 
@@ -123,7 +121,7 @@ impl<'a, R: Row> RunWriter<'a, R> {
         let (table, level, writer, salt) = (R::TABLE, self.level, self.writer, self.seed.bytes());
         let reference = RunReference { table, level, writer, size: 0, hash: [0; 32], salt, rows: 0 };
         let key = reference.key(self.keys).expose().to_vec();
-        let parquet = open_parquet::<R>(key, salt).map_err(|_| refused(reference.name()))?;
+        let parquet = open_parquet::<R>(key, salt).map_err(|_| encoding_error(reference.name()))?;
         Ok(OpenFile { parquet, reference })
     }
 
@@ -134,30 +132,29 @@ impl<'a, R: Row> RunWriter<'a, R> {
             let bytes = parquet.into_inner()?;
             Ok::<_, ParquetError>((*blake3::hash(&bytes).as_bytes(), bytes))
         });
-        let (hash, bytes) = closed.await.map_err(|_| refused(reference.name()))?;
+        let (hash, bytes) = closed.await.map_err(|_| encoding_error(reference.name()))?;
         (reference.size, reference.hash) = (bytes.len() as u64, hash);
         Ok(Some(FinishedRun { reference, bytes: bytes.into() }))
     }
 }
 
-/// What rows of a table are sorted by.
 fn order<R: Row>(row: &R) -> impl Ord + use<R> {
     (row.key(), Row::from(row), row.seq())
 }
 
-fn refused(name: Name) -> RepoError {
-    RepoError::Limit { name: name.to_string(), limit: "what Parquet can write" }
+fn encoding_error(name: Name) -> RepoError {
+    RepoError::Limit { name: name.to_string(), limit: "Parquet encoding failed" }
 }
 
-pub(super) fn open_parquet<R: ColumnRow>(
+pub(crate) fn open_parquet<R: ColumnRow>(
     key: Vec<u8>,
     salt: [u8; 16],
 ) -> Result<SerializedFileWriter<Vec<u8>>, ParquetError> {
     let schema = Arc::new(parse_message_type(R::SCHEMA)?);
-    // Who has the metadata key and the file alone finds the salt in it, and with the name the key.
+    // Storing the salt lets a holder of the metadata key derive the file key without the commit.
     let encryption = FileEncryptionProperties::builder(key).with_footer_key_metadata(salt.to_vec()).build()?;
     let properties = WriterProperties::builder()
-        // The next version goes on with deltas when a dictionary is full, and readers refuse those.
+        // Version 2 falls back to delta encoding when a dictionary fills up, which our reader rejects.
         .set_writer_version(WriterVersion::PARQUET_1_0)
         .set_compression(Compression::ZSTD(ZstdLevel::try_new(3)?))
         .set_statistics_enabled(EnabledStatistics::Chunk)
@@ -169,13 +166,13 @@ pub(super) fn open_parquet<R: ColumnRow>(
     SerializedFileWriter::new(Vec::new(), schema, Arc::new(properties))
 }
 
-pub(super) fn write_group<R: ColumnRow>(
+pub(crate) fn write_group<R: ColumnRow>(
     parquet: &mut SerializedFileWriter<Vec<u8>>,
     rows: &[R],
 ) -> Result<(), ParquetError> {
     let mut group = parquet.next_row_group()?;
     for column in R::to_columns(rows) {
-        let missing = || ParquetError::General("the schema has fewer columns".into());
+        let missing = || ParquetError::General("more columns than the schema defines".into());
         let mut writer = group.next_column()?.ok_or_else(missing)?;
         write_column(&mut writer, &column)?;
         writer.close()?;

@@ -1,4 +1,4 @@
-//! Others read the tables with the keys alone: DuckDB and PyArrow.
+//! DuckDB and PyArrow can read the tables with only the exported keys.
 
 use std::fmt::Write;
 use std::path::Path;
@@ -8,18 +8,18 @@ use repo::Repository;
 use runtime::Files;
 use types::{Epoch, Lin};
 
-use crate::world::{SET, Tree, World};
+use crate::fixture::{Fixture, SET, Tree};
 
-/// The SQL of `FORMAT.md`, unchanged.
+/// Returns the SQL block in `FORMAT.md`.
 fn documented_sql() -> &'static str {
     let format = include_str!("../../FORMAT.md");
     let (_, rest) = format.split_once("```sql\n").unwrap();
     rest.split_once("```").unwrap().0
 }
 
-/// Puts a repository's objects into a directory.
-fn lay_out(world: &World, dir: &Path) {
-    for (name, bytes) in world.memory.contents() {
+/// Copies the repository's objects into a directory.
+fn write_to_dir(fixture: &Fixture, dir: &Path) {
+    for (name, bytes) in fixture.memory.contents() {
         let path = dir.join(name);
         Files::real().create_dirs(path.parent().unwrap()).unwrap();
         Files::real().write_atomic(&path, &bytes, 0o600).unwrap();
@@ -27,9 +27,9 @@ fn lay_out(world: &World, dir: &Path) {
 }
 
 #[tokio::test]
-async fn the_statements_name_every_run_and_its_key() {
-    let (world, _) = World::with_two_backups(60).await;
-    let repository = world.open().await.list().await.unwrap();
+async fn statements_include_every_run_and_key() {
+    let (fixture, _) = Fixture::with_two_backups(60).await;
+    let repository = fixture.open().await.list().await.unwrap();
     let text = repository.duckdb_statements("/srv/it's");
     let runs = &repository.head().unwrap().runs;
     assert_eq!(text.matches("PRAGMA add_parquet_key(").count(), runs.len());
@@ -39,16 +39,16 @@ async fn the_statements_name_every_run_and_its_key() {
     assert_eq!(text.matches("CREATE OR REPLACE VIEW").count(), 5);
 }
 
-/// What a backup holds, one line a row, as the SQL below prints it.
+/// Formats a backup's rows the way the script below prints them.
 async fn expected(repository: &Repository<repo::Listed>, epoch: u64, tree: &Tree) -> String {
     let backup = repository.at(SET, Epoch(epoch)).unwrap();
     let mut text = String::new();
-    for (lin, facts) in tree.inodes() {
+    for (lin, attributes) in tree.inodes() {
         let xattrs = "0006757365722e610000000200ff0006757365722e6200000000";
-        writeln!(text, "inode {lin} {} 4294967295 2541 -3 {xattrs}", facts.size).unwrap();
+        writeln!(text, "inode {lin} {} 4294967295 2541 -3 {xattrs}", attributes.size).unwrap();
     }
     for ((parent, name), lin) in &tree.entries {
-        let name: String = name.as_bytes().iter().map(|byte| format!("{byte:02x}")).collect();
+        let name = hex::encode(name.as_bytes());
         writeln!(text, "entry {parent} {name} {lin}").unwrap();
     }
     for lin in tree.files.keys() {
@@ -90,21 +90,21 @@ for path, key in re.findall(r"read_parquet\('(.*?)', encryption_config = \{foote
     total += pq.ParquetFile(path, decryption_properties=properties).read().num_rows
     try:
         pq.ParquetFile(path)
-        sys.exit("it opens without a key")
+        sys.exit("run opened without a key")
     except OSError:
         pass
 print(total)
 "#;
 
 #[tokio::test]
-async fn duckdb_and_arrow_read_what_we_read() {
+async fn duckdb_and_arrow_read_same_rows() {
     let Ok(python) = std::env::var("HOLDFAST_PYTHON") else {
-        return testkit::skip("HOLDFAST_PYTHON names no Python with duckdb and pyarrow; scripts/test makes one");
+        return testkit::skip("set HOLDFAST_PYTHON to a Python with duckdb and pyarrow (scripts/test does)");
     };
-    let (world, trees) = World::with_two_backups(61).await;
+    let (fixture, trees) = Fixture::with_two_backups(61).await;
     let dir = tempfile::tempdir().unwrap();
-    lay_out(&world, dir.path());
-    let repository = world.open().await.list().await.unwrap();
+    write_to_dir(&fixture, dir.path());
+    let repository = fixture.open().await.list().await.unwrap();
     let path = |name: &str, text: &str| {
         let path = dir.path().join(name);
         Files::real().write_atomic(&path, text.as_bytes(), 0o600).unwrap();

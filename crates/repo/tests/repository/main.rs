@@ -1,23 +1,23 @@
-//! Repositories, written and read as nodes and people do.
+//! Integration tests for writing and reading repositories.
 
 #![allow(
     clippy::unwrap_used,
     clippy::expect_used,
     clippy::indexing_slicing,
     clippy::panic,
-    reason = "clippy allows them in tests, and not in what tests share"
+    reason = "clippy allows these in test functions, but not in shared helpers"
 )]
 
 mod check;
 mod damage;
 mod export;
+mod fixture;
+mod invalid;
 mod joins;
 mod keys;
 mod limits;
 mod merging;
 mod model;
 mod rebuild;
-mod refusals;
 mod requests;
 mod round_trip;
-mod world;

@@ -1,4 +1,4 @@
-//! Merging the footers of many objects, some at a time.
+//! Multi-pass coalescing with limited fan-in.
 
 use bytes::Bytes;
 use repo::{
@@ -7,17 +7,17 @@ use repo::{
 };
 use types::{Epoch, FileKind, Lin, Name, ObjectReport, Timestamp};
 
-use crate::world::{ROOT, SET, World, check};
+use crate::fixture::{Fixture, ROOT, SET, check};
 
 const OBJECTS: u64 = 23;
 const EPOCH: Epoch = Epoch(1);
 
-/// Objects whose rows overlap: each tells of files that others tell of too, and points to a block of the one before it.
-async fn overlapping_objects(world: &World) -> Vec<ObjectReport> {
+/// Uploads objects with overlapping keys, each of which references a block in the previous one.
+async fn overlapping_objects(fixture: &Fixture) -> Vec<ObjectReport> {
     let mut reports: Vec<ObjectReport> = vec![];
     let mut before = None;
     for sequence in 0..OBJECTS {
-        let mut object = world.object(1, sequence);
+        let mut object = fixture.object(1, sequence);
         if sequence == 0 {
             object.add_inode(root(40));
         }
@@ -39,7 +39,7 @@ async fn overlapping_objects(world: &World) -> Vec<ObjectReport> {
         let (seq, extent) = (ObjectNumber::OWN, Some(pointed));
         object.add_extent(ExtentRow { set: SET, lin: Lin(10), offset: sequence * 5, from: EPOCH, seq, extent });
         let sealed = object.finish().unwrap();
-        reports.push(world.put(&sealed).await);
+        reports.push(fixture.put(&sealed).await);
         before = Some((sealed, digest, location));
     }
     reports
@@ -67,7 +67,6 @@ fn inode(lin: Lin, sequence: u64) -> InodeRow {
     InodeRow { set: SET, lin, from: EPOCH, seq: ObjectNumber::OWN, inode: Some(inode) }
 }
 
-/// The directory in which all names lie.
 fn root(names: u64) -> InodeRow {
     let mut row = inode(ROOT, 0);
     let inode = row.inode.as_mut().unwrap();
@@ -89,21 +88,21 @@ async fn rows_of(backup: &Backup) -> (Vec<InodeRow>, Vec<EntryRow>, Vec<ExtentRo
 }
 
 #[tokio::test]
-async fn many_objects_are_merged_some_at_a_time_and_come_to_the_same_rows() {
+async fn fan_in_does_not_change_merged_rows() {
     let mut found = vec![];
     for (inputs_max, open_max) in [(1024, 23), (22, 22), (3, 3), (0, 2)] {
-        let mut world = World::new(80).await;
-        let reports = overlapping_objects(&world).await;
-        world.options.inputs_max = inputs_max;
-        let merged = world.merge(&world.site, world.writer(1, 1 << 20), &reports).await.unwrap();
-        assert_eq!(merged.open_max, open_max, "open at once");
-        assert!(!world.dir.path().join("merge").exists(), "nothing is left behind");
+        let mut fixture = Fixture::new(80).await;
+        let reports = overlapping_objects(&fixture).await;
+        fixture.options.inputs_max = inputs_max;
+        let merged = fixture.merge(&fixture.site, fixture.writer(1, 1 << 20), &reports).await.unwrap();
+        assert_eq!(merged.open_max, open_max, "fan-in");
+        assert!(!fixture.dir.path().join("merge").exists(), "scratch directory was not removed");
 
-        let commit = world.commit(1, None, &reports).await;
+        let commit = fixture.commit(1, None, &reports).await;
         assert_eq!(commit.totals.rows, [41, 40, OBJECTS, OBJECTS, OBJECTS]);
         let bytes_uploaded = reports.iter().map(|report| report.size).sum();
         assert_eq!((commit.totals.objects, commit.totals.bytes_uploaded), (OBJECTS, bytes_uploaded));
-        let repository = world.open().await.list().await.unwrap();
+        let repository = fixture.open().await.list().await.unwrap();
         assert!(check(&repository, CheckDepth::Blocks).await.unwrap().is_clean());
         found.push(rows_of(&repository.at(SET, EPOCH).unwrap()).await);
     }
@@ -113,11 +112,11 @@ async fn many_objects_are_merged_some_at_a_time_and_come_to_the_same_rows() {
 }
 
 #[tokio::test]
-async fn long_pages_let_fewer_objects_be_open_at_once() {
-    let mut world = World::new(81).await;
-    let reports = overlapping_objects(&world).await;
-    world.options.pages_length = 4_000;
-    let merged = world.merge(&world.site, world.writer(1, 1 << 20), &reports).await.unwrap();
-    assert!((2..10).contains(&merged.open_max), "{} of {OBJECTS} were open at once", merged.open_max);
+async fn large_pages_reduce_fan_in() {
+    let mut fixture = Fixture::new(81).await;
+    let reports = overlapping_objects(&fixture).await;
+    fixture.options.pages_length = 4_000;
+    let merged = fixture.merge(&fixture.site, fixture.writer(1, 1 << 20), &reports).await.unwrap();
+    assert!((2..10).contains(&merged.open_max), "fan-in was {} of {OBJECTS}", merged.open_max);
     assert_eq!(merged.totals.rows, [41, 40, OBJECTS, OBJECTS, OBJECTS]);
 }

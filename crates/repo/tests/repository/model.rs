@@ -1,4 +1,4 @@
-//! Random histories: whatever is backed up, each backup stays what it was when it was made.
+//! Randomized backup histories and injected site faults.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -8,9 +8,9 @@ use runtime::Seed;
 use site::{FaultPlan, Faulty, Medium, Site};
 use types::{Lin, Name};
 
-use crate::world::{ROOT, Tree, World, check, read};
+use crate::fixture::{Fixture, ROOT, Tree, check, read};
 
-/// Changes a tree as people do. LINs are never used again.
+/// Applies random changes to a tree. LINs are never reused.
 fn change(tree: &mut Tree, next: &mut u64, seed: &Seed) {
     for _ in 0..seed.below(30) {
         let known = tree.files.keys().nth(usize::try_from(seed.below(40)).unwrap()).copied();
@@ -35,7 +35,7 @@ fn change(tree: &mut Tree, next: &mut u64, seed: &Seed) {
             _ => drop(tree.entries.insert(key, lin)),
         }
     }
-    // Names of what is gone go too, and what has no name gets one.
+    // Drop dangling entries and link orphaned files.
     let Tree { files, entries } = tree;
     entries.retain(|_, lin| files.contains_key(lin));
     let named: BTreeSet<Lin> = entries.values().copied().collect();
@@ -46,14 +46,14 @@ fn change(tree: &mut Tree, next: &mut u64, seed: &Seed) {
 }
 
 #[tokio::test]
-async fn every_backup_of_a_random_history_comes_back() {
+async fn random_history_round_trips() {
     let seed = testkit::seed();
-    let mut world = World::new(seed.u64()).await;
+    let mut fixture = Fixture::new(seed.u64()).await;
     let (mut history, mut next) = (vec![Tree::default()], 10);
     for epoch in 1..=7_u64 {
         let rows_per_group = usize::try_from(1 + seed.below(20)).unwrap();
         let length = usize::try_from(1 + seed.below(20_000)).unwrap();
-        world.options = CoalesceOptions {
+        fixture.options = CoalesceOptions {
             runs: RunOptions { rows_per_group, length },
             read_ahead: seed.below(100_000),
             inputs_max: usize::try_from(seed.below(5)).unwrap(),
@@ -62,10 +62,10 @@ async fn every_backup_of_a_random_history_comes_back() {
         let before = history.last().unwrap();
         let mut after = before.clone();
         change(&mut after, &mut next, &seed);
-        world.back_up(epoch, (epoch > 1).then_some(epoch - 1), before, &after).await;
+        fixture.back_up(epoch, (epoch > 1).then_some(epoch - 1), before, &after).await;
         history.push(after);
     }
-    let repository = world.open().await.list().await.unwrap();
+    let repository = fixture.open().await.list().await.unwrap();
     for (epoch, tree) in (1..).zip(&history[1..]) {
         assert_eq!(read(&repository, epoch).await.unwrap(), *tree, "epoch {epoch}");
     }
@@ -73,25 +73,25 @@ async fn every_backup_of_a_random_history_comes_back() {
     assert!(report.is_clean(), "{:?}", report.findings);
 }
 
-/// The same, with a site that refuses requests and loses answers: every step is tried again until it succeeds.
+/// Returns the site rejects requests and loses replies, and the merge is retried under new names.
 #[tokio::test]
-async fn a_merge_over_a_faulty_site_is_tried_again_with_new_names_and_harms_nothing() {
+async fn merge_retries_on_faulty_site_are_harmless() {
     let seed = testkit::seed();
-    let (world, trees) = World::with_two_backups_of(seed.u64(), 20, &[0, 100, 5000, 200_000]).await;
-    let mut object = world.object(3, 0);
+    let (fixture, trees) = Fixture::with_two_backups_of(seed.u64(), 20, &[0, 100, 5000, 200_000]).await;
+    let mut object = fixture.object(3, 0);
     let (digest, location) = object.add_inline(b"third").unwrap();
     let (from, seq) = (types::Epoch(3), repo::ObjectNumber::OWN);
     let extent = repo::ExtentRecord { length: 5, digest, block_offset: 0, location };
-    let (set, lin) = (crate::world::SET, Lin(1000));
+    let (set, lin) = (crate::fixture::SET, Lin(1000));
     object.add_extent(repo::ExtentRow { set, lin, offset: 0, from, seq, extent: Some(extent) });
-    let reports = [world.put(&object.finish().unwrap()).await];
+    let reports = [fixture.put(&object.finish().unwrap()).await];
     let plan = FaultPlan { refused_per_mille: 50, reply_lost_per_mille: 100 };
-    let medium = Arc::clone(&world.memory) as Arc<dyn Medium>;
+    let medium = Arc::clone(&fixture.memory) as Arc<dyn Medium>;
     let faulty = Site::over("faulty", Arc::new(Faulty::new(medium, seed, plan)));
     let mut merged = 0;
     for attempt in 0..40 {
-        let writer = world.writer(3, 1000 + attempt * 100);
-        let result = world.merge(&faulty, writer, &reports).await;
+        let writer = fixture.writer(3, 1000 + attempt * 100);
+        let result = fixture.merge(&faulty, writer, &reports).await;
         match result {
             Ok(coalesced) => {
                 assert_eq!(coalesced.totals.rows, [0, 0, 1, 1, 1]);
@@ -100,9 +100,9 @@ async fn a_merge_over_a_faulty_site_is_tried_again_with_new_names_and_harms_noth
             Err(error) => assert_eq!(error.kind(), types::ErrorKind::Unavailable, "{error}"),
         }
     }
-    assert!(merged > 0, "some attempt succeeds");
-    let repository = world.open().await.list().await.unwrap();
+    assert!(merged > 0, "no attempt succeeded");
+    let repository = fixture.open().await.list().await.unwrap();
     for (epoch, tree) in [1, 2].into_iter().zip(&trees) {
-        assert_eq!(read(&repository, epoch).await.unwrap(), *tree, "runs that no commit names mean nothing");
+        assert_eq!(read(&repository, epoch).await.unwrap(), *tree, "unreferenced runs must be ignored");
     }
 }

@@ -1,4 +1,4 @@
-//! The selected directories: where each is in the target. They are kept in memory, some 100 bytes each.
+//! Maps the selected directories to target paths. Held in memory, at about 100 bytes each.
 
 use std::collections::BTreeMap;
 
@@ -6,24 +6,24 @@ use types::{Lin, Name};
 
 use crate::RelativePath;
 
-/// The deepest path that is believed: a longer one can only come from damaged tables.
+/// A deeper path is treated as a cycle in damaged tables.
 const DEPTH_MAX: usize = 1 << 16;
 
-/// Why a directory has no place in the target: the tables are damaged.
+/// Why a directory in damaged tables has no path.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Adrift {
-    /// No directory from which the selection goes down is above it.
-    Nowhere,
-    /// It lies below itself.
-    Circle,
+pub enum PathError {
+    /// An ancestor is missing.
+    Detached,
+    /// The ancestors form a cycle.
+    Cycle,
 }
 
-impl Adrift {
-    /// What is wrong with what is in the directory.
-    pub const fn what(self) -> &'static str {
+impl PathError {
+    /// Returns the failure reason for entries under the directory.
+    pub const fn reason(self) -> &'static str {
         match self {
-            Self::Nowhere => "its directory is missing",
-            Self::Circle => "its directory lies below itself",
+            Self::Detached => "parent directory is missing",
+            Self::Cycle => "directory cycle",
         }
     }
 }
@@ -36,56 +36,54 @@ pub struct Directories {
 }
 
 impl Directories {
-    /// Begins with the directory that becomes the target. Without one, the entries of `/` go there.
+    /// Creates an empty map. `top` is the directory that becomes the target; `None` means `/`.
     #[must_use]
     pub const fn new(top: Option<Lin>) -> Self {
         Self { parents: BTreeMap::new(), top }
     }
 
-    /// Adds a directory by its name in another one. Whether it was not known before.
+    /// Adds a directory. Returns whether it is new.
     pub fn add(&mut self, lin: Lin, parent: Lin, name: Name) -> bool {
         self.parents.insert(lin, (parent, name)).is_none() && self.top != Some(lin)
     }
 
-    /// Whether the directory is selected.
+    /// Returns whether the directory is selected.
     #[must_use]
     pub fn contains(&self, lin: Lin) -> bool {
         self.parents.contains_key(&lin) || self.top == Some(lin)
     }
 
-    /// How many there are.
     #[must_use]
     pub fn len(&self) -> usize {
         self.all().count()
     }
 
-    /// The directories.
     pub fn all(&self) -> impl Iterator<Item = Lin> {
         let top = self.top.iter().filter(|lin| !self.parents.contains_key(lin));
         self.parents.keys().chain(top).copied()
     }
 
-    /// Where a directory is in the target.
+    /// Returns a directory's path in the target.
     ///
     /// # Errors
-    /// [`Adrift`]: it has no place there.
-    pub fn path(&self, lin: Lin) -> Result<RelativePath, Adrift> {
+    /// The directory is not connected to the top of the selection.
+    pub fn path(&self, lin: Lin) -> Result<RelativePath, PathError> {
         let mut names = Vec::new();
         let mut at = lin;
         while let Some((parent, name)) = self.parents.get(&at) {
             if names.len() >= DEPTH_MAX {
-                return Err(Adrift::Circle);
+                return Err(PathError::Cycle);
             }
             names.push(name);
             at = *parent;
         }
         if at != self.top.unwrap_or(Lin::ROOT) {
-            return Err(Adrift::Nowhere);
+            return Err(PathError::Detached);
         }
         Ok(names.iter().rev().fold(RelativePath::root(), |path, name| path.join(name)))
     }
 
-    /// All directories with their paths, each after the one that it lies in.
+    /// Returns all reachable directories with their paths, parents first.
     #[must_use]
     pub fn paths(&self) -> Vec<(RelativePath, Lin)> {
         let mut paths: Vec<_> = self.all().filter_map(|lin| Some((self.path(lin).ok()?, lin))).collect();
@@ -93,11 +91,11 @@ impl Directories {
         paths
     }
 
-    /// The directories that have no place, by their names alone, and why.
-    pub fn adrift(&self) -> impl Iterator<Item = (RelativePath, Adrift)> {
+    /// Returns the bare name of each unreachable directory, with the reason.
+    pub fn unreachable(&self) -> impl Iterator<Item = (RelativePath, PathError)> {
         self.parents.iter().filter_map(|(lin, (_, name))| {
-            let adrift = self.path(*lin).err()?;
-            Some((RelativePath::root().join(name), adrift))
+            let unreachable = self.path(*lin).err()?;
+            Some((RelativePath::root().join(name), unreachable))
         })
     }
 }
@@ -111,23 +109,23 @@ mod tests {
     }
 
     #[test]
-    fn paths_go_up_to_where_the_selection_begins() {
+    fn paths_are_relative_to_selection() {
         let mut directories = Directories::new(Some(Lin(2)));
         directories.add(Lin(5), Lin(4), name("c"));
         directories.add(Lin(4), Lin(2), name("b"));
         directories.add(Lin(9), Lin(8), name("elsewhere"));
         assert_eq!(directories.path(Lin(5)).unwrap(), RelativePath::parse(b"b/c").unwrap());
-        assert_eq!(directories.path(Lin(9)), Err(Adrift::Nowhere));
+        assert_eq!(directories.path(Lin(9)), Err(PathError::Detached));
         let lins: Vec<_> = directories.paths().into_iter().map(|(_, lin)| lin).collect();
         assert_eq!(lins, [Lin(2), Lin(4), Lin(5)]);
     }
 
     #[test]
-    fn a_directory_below_itself_is_found_out() {
+    fn detects_cycle() {
         let mut directories = Directories::default();
         directories.add(Lin(5), Lin(6), name("a"));
         directories.add(Lin(6), Lin(5), name("b"));
-        assert_eq!(directories.path(Lin(5)), Err(Adrift::Circle));
-        assert_eq!((directories.paths().len(), directories.adrift().count()), (0, 2));
+        assert_eq!(directories.path(Lin(5)), Err(PathError::Cycle));
+        assert_eq!((directories.paths().len(), directories.unreachable().count()), (0, 2));
     }
 }

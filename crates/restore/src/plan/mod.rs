@@ -1,32 +1,31 @@
-//! What a restore will do, before it does anything.
+//! Restore planning.
 //!
-//! Directories are found first, with the names of all else; then files come in windows, in the order of their LINs:
-//! that is about the order in which they were made and packed. A window is small enough to be held in memory, and each
-//! range of an object is read once for it.
+//! Planning collects the directories and sorts all other entries by LIN, because the repository orders entries by
+//! parent but inodes and extents by LIN. Files are then produced in windows, in LIN order, which approximates the order
+//! in which they were created and packed. A window fits in memory and reads each object range once.
 
-pub mod decoders;
 mod directories;
-mod links;
 mod ranges;
 mod rows;
 mod window;
 
 pub(crate) use directories::Directories;
-pub(crate) use ranges::{Range, Slot, Wanted, ranges};
+pub(crate) use ranges::{Piece, Range, Slot, ranges};
 pub(crate) use window::{Part, PlannedFile, PlannedSpecial, PlannedSymlink, Window, Windows, metadata};
 
 use std::collections::VecDeque;
 
-use links::{Link, LinkSorter, SortedLinks};
+use repo::sort::{Sortable, Sorted, Sorter, SpillDir};
 use repo::{Backup, EntryRecord, EntryRow, Listed, Repository, WriterKeys};
 use rows::Rows;
 use runtime::Files;
-use types::{Epoch, FileKind, Lin, SetId};
+use serde::{Deserialize, Serialize};
+use types::{Epoch, FileKind, Lin, Name, SetId};
 
-use crate::selection::Placement;
+use crate::selection::ResolvedSelection;
 use crate::{RelativePath, RestoreError, RestoreOptions, Selection};
 
-/// What is to be restored, and from where.
+/// The backup to restore from.
 #[derive(Clone, Debug)]
 pub struct Source {
     /// The repository.
@@ -37,46 +36,47 @@ pub struct Source {
     pub epoch: Epoch,
 }
 
-/// The plan of a restore.
+/// A resolved selection, ready to be summarized or [run](crate::run()).
 #[derive(Debug)]
 pub struct Plan {
     pub(crate) backup: Backup,
     pub(crate) keys: WriterKeys,
     pub(crate) options: RestoreOptions,
     pub(crate) directories: Directories,
-    placement: Placement,
-    links: SortedLinks,
+    resolved: ResolvedSelection,
+    links: Sorted<Link>,
 }
 
-/// What a plan comes to.
+/// Totals of a plan, as for a dry run.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Summary {
     /// Directories.
     pub directories: u64,
-    /// Files, each with all its names counted once.
+    /// Regular files, counting hard links once.
     pub files: u64,
     /// Symbolic links.
     pub symlinks: u64,
     /// Pipes, sockets and devices.
     pub specials: u64,
-    /// Files that have more than one name.
+    /// Files with more than one hard link.
     pub link_groups: u64,
     /// Bytes of content, without holes.
     pub bytes: u64,
-    /// Ranges of objects that are read, each with one request.
+    /// Range requests needed.
     pub requests: u64,
-    /// Bytes of those ranges.
+    /// Total size of those requests, in bytes.
     pub bytes_fetched: u64,
     /// Selected paths whose content a partial backup lacks.
     pub unreadable: Vec<RelativePath>,
 }
 
 impl Plan {
-    /// Finds what is selected. Reads the tables of names, or of a selected part only the pages that it needs.
+    /// Resolves a selection. A full restore scans the `entries` table; a partial one reads only the row groups it
+    /// needs.
     ///
     /// # Errors
-    /// The backup or the path is not there, or the repository cannot be read.
-    pub async fn make(
+    /// The backup or path does not exist, or the repository cannot be read.
+    pub async fn build(
         source: &Source,
         selection: &Selection,
         files: &Files,
@@ -84,22 +84,22 @@ impl Plan {
     ) -> Result<Self, RestoreError> {
         let backup = source.repository.at(source.set, source.epoch)?;
         backup.prefetch().await?;
-        let placement = selection.place(&backup).await?;
-        let mut names = Names {
-            directories: Directories::new(placement.directory),
-            sorter: LinkSorter::new(files, &options.spool, options.names_in_memory),
+        let resolved = selection.resolve(&backup).await?;
+        let mut collector = EntryCollector {
+            directories: Directories::new(resolved.directory),
+            sorter: Sorter::new(&SpillDir::new(files, &options.spool), options.names_in_memory),
         };
-        if placement.whole {
-            names.scan(&backup).await?;
+        if resolved.is_full {
+            collector.scan(&backup).await?;
         } else {
-            names.walk(&backup).await?;
+            collector.walk(&backup).await?;
         }
-        let Names { directories, sorter } = names;
+        let EntryCollector { directories, sorter } = collector;
         let (keys, links) = (source.repository.keys().clone(), sorter.finish());
-        Ok(Self { backup, keys, options, directories, placement, links })
+        Ok(Self { backup, keys, options, directories, resolved, links })
     }
 
-    /// Counts what the plan comes to. Reads the tables of inodes and extents, but no blocks.
+    /// Computes the plan's totals. Reads the `inodes` and `extents` tables, but no file data.
     ///
     /// # Errors
     /// The repository cannot be read.
@@ -124,13 +124,12 @@ impl Plan {
         Ok(summary)
     }
 
-    /// Begins with the first window.
     pub(crate) async fn windows(&self) -> Result<Windows<'_>, RestoreError> {
-        let rows = if self.placement.whole { Rows::scan(&self.backup).await? } else { Rows::lookup(&self.backup) };
+        let rows = if self.resolved.is_full { Rows::scan(&self.backup).await? } else { Rows::lookup(&self.backup) };
         Ok(Windows::new(
             &self.directories,
-            &self.placement,
-            self.links.read()?,
+            &self.resolved,
+            self.links.read().await?,
             rows,
             &self.backup.info().unreadable,
             &self.options,
@@ -138,41 +137,55 @@ impl Plan {
     }
 }
 
-/// The names of the backup, as they are read.
-struct Names {
-    directories: Directories,
-    sorter: LinkSorter,
+/// A directory entry for a non-directory, ordered by target inode.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+struct Link {
+    lin: Lin,
+    parent: Lin,
+    name: Name,
 }
 
-impl Names {
-    /// Reads all names of the backup.
+impl Sortable for Link {
+    fn memory_size(&self) -> usize {
+        size_of::<Self>() + self.name.as_bytes().len()
+    }
+}
+
+/// Collects the selected directory entries.
+struct EntryCollector {
+    directories: Directories,
+    sorter: Sorter<Link>,
+}
+
+impl EntryCollector {
+    /// Adds every entry in the backup.
     async fn scan(&mut self, backup: &Backup) -> Result<(), RestoreError> {
         let mut entries = backup.entries().await?;
         while let Some(row) = entries.next().await? {
-            self.add(row)?;
+            self.add(row).await?;
         }
         Ok(())
     }
 
-    /// Reads the names below the selected directories.
+    /// Adds the entries under the selected directory, breadth first.
     async fn walk(&mut self, backup: &Backup) -> Result<(), RestoreError> {
-        let mut waiting: VecDeque<_> = self.directories.all().collect();
-        while let Some(directory) = waiting.pop_front() {
+        let mut queue: VecDeque<_> = self.directories.all().collect();
+        while let Some(directory) = queue.pop_front() {
             let mut entries = backup.directory(directory).await?;
             while let Some(row) = entries.next().await? {
-                waiting.extend(self.add(row)?);
+                queue.extend(self.add(row).await?);
             }
         }
         Ok(())
     }
 
-    /// Adds a name; gives the directory that was not known before.
-    fn add(&mut self, EntryRow { parent, name, entry, .. }: EntryRow) -> Result<Option<Lin>, RestoreError> {
+    /// Adds an entry. Returns its LIN if it is a newly found directory.
+    async fn add(&mut self, EntryRow { parent, name, entry, .. }: EntryRow) -> Result<Option<Lin>, RestoreError> {
         let Some(EntryRecord { lin, kind }) = entry else { return Ok(None) };
         if kind == FileKind::Directory {
             return Ok(self.directories.add(lin, parent, name).then_some(lin));
         }
-        self.sorter.push(Link { lin, parent, name })?;
+        self.sorter.push(Link { lin, parent, name }).await?;
         Ok(None)
     }
 }

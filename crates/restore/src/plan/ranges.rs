@@ -1,4 +1,4 @@
-//! Which ranges of which objects a window needs.
+//! Merges a window's slots into range requests.
 
 use std::collections::BTreeMap;
 
@@ -12,44 +12,42 @@ use crate::RestoreOptions;
 pub struct Range {
     /// The object.
     pub object: ObjectNumber,
-    /// Where it begins, in bytes.
+    /// Start offset in bytes.
     pub start: u64,
-    /// Where it ends, in bytes.
+    /// End offset in bytes, exclusive.
     pub end: u64,
-    /// The wanted slots in it, in order.
+    /// The needed slots, in offset order.
     pub slots: Vec<Slot>,
 }
 
 /// A sealed slot.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Slot {
-    /// Where it is; the member's part of it is that of any of the pieces.
+    /// Location of any one member; only the slot fields are used.
     pub location: Location,
-    /// What is wanted of it.
-    pub pieces: Vec<Wanted>,
+    /// The extents to write from this slot.
+    pub pieces: Vec<Piece>,
 }
 
-/// A piece of a file that a slot holds.
+/// A file extent stored in a slot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Wanted {
-    /// The file's place in the window.
+pub struct Piece {
+    /// Index into the window's parts.
     pub part: usize,
-    /// Where the piece begins in the file, in bytes.
+    /// File offset in bytes.
     pub offset: u64,
-    /// Where its bytes are.
     pub extent: ExtentRecord,
 }
 
-/// Sorts what a window wants by object and place, and puts slots that lie close together into one range. Every slot is
-/// in one range, and every range is read once.
+/// Sorts a window's slots by object and offset and merges nearby ones. Each slot is in exactly one range.
 pub fn ranges(parts: &[Part], options: &RestoreOptions) -> Vec<Range> {
     let mut slots: BTreeMap<(ObjectNumber, u64), Slot> = BTreeMap::new();
-    for (part, of) in parts.iter().enumerate() {
-        for (offset, extent) in &of.extents {
+    for (index, part) in parts.iter().enumerate() {
+        for (offset, extent) in &part.extents {
             let location = extent.location;
             let slot = slots.entry((location.object, location.slot_offset));
             let slot = slot.or_insert_with(|| Slot { location, pieces: Vec::new() });
-            slot.pieces.push(Wanted { part, offset: *offset, extent: *extent });
+            slot.pieces.push(Piece { part: index, offset: *offset, extent: *extent });
         }
     }
     let mut ranges: Vec<Range> = Vec::new();
@@ -106,7 +104,7 @@ mod tests {
     }
 
     #[test]
-    fn neighbours_are_read_together_and_nothing_twice() {
+    fn merges_adjacent_slots_and_reads_each_once() {
         let options = RestoreOptions { gap_length: 50, range_length: 300, ..RestoreOptions::new(PathBuf::new()) };
         let parts = [
             part(&[extent(1, 100), extent(0, 0), extent(1, 0)]),
@@ -117,9 +115,9 @@ mod tests {
         let number = |ordinal| ObjectNumber::new(Epoch(1), ordinal).unwrap();
         let expected = [(number(0), 0, 100), (number(1), 0, 200), (number(1), 240, 340), (number(1), 400, 600)];
         assert_eq!(spans[..2], expected[..2]);
-        assert_eq!(spans.len(), 4, "240..340 would make the range before it too long, 400 lies beyond the gap");
+        assert_eq!(spans.len(), 4, "240..340 exceeds the range length, and 400 exceeds the gap");
         let pieces: usize = found.iter().flat_map(|range| &range.slots).map(|slot| slot.pieces.len()).sum();
         assert_eq!(pieces, 7);
-        assert_eq!(found[1].slots[1].pieces.len(), 2, "a slot that two files want is read once");
+        assert_eq!(found[1].slots[1].pieces.len(), 2, "a slot shared by two files is read once");
     }
 }

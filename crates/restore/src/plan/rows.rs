@@ -1,4 +1,4 @@
-//! Inodes and extents of the selected LINs, which are asked for in ascending order.
+//! Reads the inodes and extents of the selected files. LINs must be requested in ascending order.
 
 use repo::{Backup, ExtentRecord, ExtentRow, InodeRecord, InodeRow, RowStream};
 use types::{FileKind, Lin};
@@ -6,44 +6,40 @@ use types::{FileKind, Lin};
 use super::Directories;
 use crate::RestoreError;
 
-/// The rows of a backup, read in the order of their LINs.
 pub enum Rows {
-    /// Everything is selected: each table is read once from end to end.
+    /// Full restore: each table is scanned once.
     Scan(Box<Scan>),
-    /// A part is selected: only its rows are looked up.
+    /// Partial restore: rows are looked up by LIN.
     Lookup(Box<Lookup>),
 }
 
-/// Two tables that are read side by side.
+/// Parallel cursors over `inodes` and `extents`.
 pub struct Scan {
     inodes: RowStream<InodeRow>,
     extents: RowStream<ExtentRow>,
     inode: Option<InodeRow>,
     extent: Option<ExtentRow>,
-    /// Directories that were passed by.
+    /// Directory inodes skipped so far.
     directories: Vec<(Lin, InodeRecord)>,
 }
 
-/// The rows of one LIN at a time.
 pub struct Lookup {
     backup: Backup,
     extents: Option<(Lin, RowStream<ExtentRow>)>,
 }
 
 impl Rows {
-    /// Begins before the first LIN.
     pub async fn scan(backup: &Backup) -> Result<Self, RestoreError> {
         let (mut inodes, mut extents) = futures::try_join!(backup.inodes(), backup.extents())?;
         let (inode, extent) = (inodes.next().await?, extents.next().await?);
         Ok(Self::Scan(Box::new(Scan { inodes, extents, inode, extent, directories: Vec::new() })))
     }
 
-    /// Looks rows up.
     pub fn lookup(backup: &Backup) -> Self {
         Self::Lookup(Box::new(Lookup { backup: backup.clone(), extents: None }))
     }
 
-    /// The inode of a LIN that is not below one that was asked for before.
+    /// Returns an inode. `lin` must not be less than in the previous call.
     pub async fn inode(&mut self, lin: Lin) -> Result<Option<InodeRecord>, RestoreError> {
         match self {
             Self::Scan(scan) => scan.inode(lin).await,
@@ -51,7 +47,7 @@ impl Rows {
         }
     }
 
-    /// The next extent of that LIN.
+    /// Returns the next extent of `lin`, with its file offset.
     pub async fn extent(&mut self, lin: Lin) -> Result<Option<(u64, ExtentRecord)>, RestoreError> {
         let row = match self {
             Self::Scan(scan) => scan.extent(lin).await?,
@@ -60,7 +56,7 @@ impl Rows {
         Ok(row.and_then(|row| Some((row.offset, row.extent?))))
     }
 
-    /// The inodes of the selected directories; after all others were asked for.
+    /// Returns the inodes of the selected directories. Call after all other inodes have been read.
     pub async fn directories(self, selected: &Directories) -> Result<Vec<(Lin, InodeRecord)>, RestoreError> {
         let mut found = Vec::new();
         match self {

@@ -1,67 +1,63 @@
-//! The selected files, some at a time.
+//! Splits the selected files into windows of bounded size.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use repo::sort::SortedReader;
 use repo::{ExtentRecord, InodeRecord};
 use types::{Device, FileKind, Lin};
 
 use super::Directories;
-use super::links::LinkReader;
+use super::Link;
 use super::rows::Rows;
-use crate::selection::Placement;
+use crate::selection::ResolvedSelection;
 use crate::{Metadata, RelativePath, RestoreError, RestoreOptions};
 
-/// A file that is to be restored.
+/// A regular file to restore.
 #[derive(Clone, Debug)]
 pub struct PlannedFile {
-    /// Its number in the cluster.
     pub lin: Lin,
-    /// Where it goes, under all its names; the first is made, the others are linked to it.
+    /// Target paths. The file is created at the first and hard-linked to the others.
     pub paths: Vec<RelativePath>,
-    /// What it carries besides its content.
     pub metadata: Metadata,
-    /// Its length in bytes; what no extent covers is a hole.
+    /// Size in bytes. Ranges without an extent are holes.
     pub size: u64,
 }
 
-/// A symbolic link that is to be restored.
+/// A symbolic link to restore.
 #[derive(Clone, Debug)]
 pub struct PlannedSymlink {
-    /// Where it goes, under all its names.
+    /// Target paths, one per hard link.
     pub paths: Vec<RelativePath>,
-    /// What it carries.
     pub metadata: Metadata,
-    /// Its target.
     pub target: bytes::Bytes,
 }
 
-/// A pipe, a socket or a device that is to be restored.
+/// A pipe, socket or device to restore.
 #[derive(Clone, Debug)]
 pub struct PlannedSpecial {
-    /// Where it goes, under all its names.
+    /// Target paths, one per hard link.
     pub paths: Vec<RelativePath>,
-    /// What it carries.
     pub metadata: Metadata,
-    /// What it stands for; nothing in particular, of a pipe or a socket.
+    /// Device number; unused for pipes and sockets.
     pub device: Device,
 }
 
-/// A file, or as much of it as one window takes.
+/// The portion of a file that belongs to one window.
 #[derive(Clone, Debug)]
 pub struct Part {
-    /// The file.
     pub file: Arc<PlannedFile>,
     /// Extents with their offsets in the file, in order.
     pub extents: Vec<(u64, ExtentRecord)>,
-    /// Whether the file begins here.
+    /// Whether this is the file's first part.
     pub is_first: bool,
-    /// Whether the file ends here.
+    /// Whether this is the file's last part.
     pub is_last: bool,
 }
 
 impl Part {
-    /// Whether this is a whole file with at most one extent, which can be created, written and closed in one step.
+    /// Returns whether this is an entire file with at most one extent, which can be created, written and closed in one
+    /// step.
     #[must_use]
     pub const fn is_single(&self) -> bool {
         self.is_first && self.is_last && self.extents.len() <= 1
@@ -71,45 +67,45 @@ impl Part {
 /// Files that are restored together.
 #[derive(Clone, Debug, Default)]
 pub struct Window {
-    /// Files. Only the first may have begun in an earlier window, and only the last may go on in a later one.
+    /// Only the first part can continue from the previous window, and only the last into the next.
     pub parts: Vec<Part>,
     /// Symbolic links.
     pub symlinks: Vec<PlannedSymlink>,
     /// Pipes, sockets and devices.
     pub specials: Vec<PlannedSpecial>,
-    /// Names that the tables cannot tell how to restore, and why.
+    /// Paths that cannot be restored because the tables are inconsistent, with the reason.
     pub failures: Vec<(RelativePath, &'static str)>,
-    /// Parts with several extents.
+    /// Number of parts with several extents.
     open_files: usize,
-    /// Names of files whose content a partial backup lacks.
+    /// Paths whose content is missing from a partial backup.
     pub unreadable: Vec<RelativePath>,
 }
 
-/// Gives the windows of a plan.
+/// Iterates over the windows of a plan.
 pub struct Windows<'a> {
     directories: &'a Directories,
-    placed: Option<(Lin, RelativePath)>,
-    links: LinkReader<'a>,
+    selected_file: Option<(Lin, RelativePath)>,
+    links: SortedReader<Link>,
     rows: Rows,
     unreadable: &'a BTreeSet<Lin>,
     options: &'a RestoreOptions,
-    /// A file whose extents were not all given yet, and the next of them.
+    /// The file that continues into the next window, and its next extent.
     open: Option<(Arc<PlannedFile>, (u64, ExtentRecord))>,
 }
 
 impl<'a> Windows<'a> {
     pub(super) fn new(
         directories: &'a Directories,
-        placement: &'a Placement,
-        links: LinkReader<'a>,
+        resolved: &'a ResolvedSelection,
+        links: SortedReader<Link>,
         rows: Rows,
         unreadable: &'a BTreeSet<Lin>,
         options: &'a RestoreOptions,
     ) -> Self {
-        Self { directories, placed: placement.file.clone(), links, rows, unreadable, options, open: None }
+        Self { directories, selected_file: resolved.file.clone(), links, rows, unreadable, options, open: None }
     }
 
-    /// The next window.
+    /// Returns the next window.
     ///
     /// # Errors
     /// The repository cannot be read.
@@ -123,17 +119,17 @@ impl<'a> Windows<'a> {
             && window.len() < self.options.window_files
             && window.open_files < self.options.window_open_files
         {
-            let Some((lin, paths)) = self.next_lin(&mut window)? else { break };
+            let Some((lin, paths)) = self.next_lin(&mut window).await? else { break };
             match self.rows.inode(lin).await? {
                 Some(inode) => self.add(&mut window, &mut bytes, lin, paths, inode).await?,
-                None => window.failures.extend(paths.into_iter().map(|path| (path, "its inode is missing"))),
+                None => window.failures.extend(paths.into_iter().map(|path| (path, "inode is missing"))),
             }
         }
         let is_empty = window.len() == 0;
         Ok((!is_empty).then_some(window))
     }
 
-    /// The inodes of the selected directories; after the last window.
+    /// Returns the inodes of the selected directories. Call after the last window.
     ///
     /// # Errors
     /// The repository cannot be read.
@@ -141,19 +137,20 @@ impl<'a> Windows<'a> {
         self.rows.directories(self.directories).await
     }
 
-    /// The next LIN with all its paths.
-    fn next_lin(&mut self, window: &mut Window) -> Result<Option<(Lin, Vec<RelativePath>)>, RestoreError> {
-        let placed = self.placed.as_ref().map(|(lin, _)| *lin);
-        let Some(lin) = self.links.peek().into_iter().chain(placed).min() else { return Ok(None) };
+    /// Returns the next LIN with all its paths.
+    async fn next_lin(&mut self, window: &mut Window) -> Result<Option<(Lin, Vec<RelativePath>)>, RestoreError> {
+        let selected_file = self.selected_file.as_ref().map(|(lin, _)| *lin);
+        let Some(lin) = self.links.peek().map(|link| link.lin).into_iter().chain(selected_file).min() else {
+            return Ok(None);
+        };
         let mut paths = Vec::new();
-        while self.links.peek() == Some(lin) {
-            let Some(link) = self.links.take()? else { break };
+        while let Some(link) = self.links.next_if(|link| link.lin == lin).await? {
             match self.directories.path(link.parent) {
                 Ok(directory) => paths.push(directory.join(&link.name)),
-                Err(adrift) => window.failures.push((RelativePath::root().join(&link.name), adrift.what())),
+                Err(error) => window.failures.push((RelativePath::root().join(&link.name), error.reason())),
             }
         }
-        paths.extend(self.placed.take_if(|(placed, _)| *placed == lin).map(|(_, path)| path));
+        paths.extend(self.selected_file.take_if(|(selected_file, _)| *selected_file == lin).map(|(_, path)| path));
         Ok(Some((lin, paths)))
     }
 
@@ -183,7 +180,9 @@ impl<'a> Windows<'a> {
                 }
             }
             FileKind::Directory => {
-                window.failures.extend(paths.into_iter().map(|path| (path, "it is a directory and a file at once")));
+                window
+                    .failures
+                    .extend(paths.into_iter().map(|path| (path, "entry is not a directory, but its inode is")));
             }
             FileKind::Pipe | FileKind::Socket => {
                 window.specials.push(PlannedSpecial { paths, metadata, device: Device::default() });
@@ -191,14 +190,14 @@ impl<'a> Windows<'a> {
             FileKind::CharDevice | FileKind::BlockDevice => match device(&target) {
                 Some(device) => window.specials.push(PlannedSpecial { paths, metadata, device }),
                 None => {
-                    window.failures.extend(paths.into_iter().map(|path| (path, "it is a device without a number")));
+                    window.failures.extend(paths.into_iter().map(|path| (path, "invalid device number")));
                 }
             },
         }
         Ok(())
     }
 
-    /// Adds as many extents of a file as the window takes.
+    /// Adds as many of a file's extents as fit in the window.
     async fn add_file(
         &mut self,
         window: &mut Window,
@@ -230,12 +229,11 @@ impl Window {
     }
 }
 
-/// The device that the target of an inode names.
+/// Parses the device number stored in an inode's `target`.
 fn device(target: &[u8]) -> Option<Device> {
     std::str::from_utf8(target).ok()?.parse().ok()
 }
 
-/// What of an inode a restore sets.
 pub(crate) fn metadata(inode: InodeRecord) -> Metadata {
     let InodeRecord { kind, mode, uid, gid, atime, mtime, xattrs, .. } = inode;
     Metadata { kind, mode, uid, gid, atime, mtime, xattrs }

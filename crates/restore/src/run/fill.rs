@@ -1,4 +1,4 @@
-//! Brings the content of a window: reads ranges, opens slots, writes pieces.
+//! Fetches, decrypts and writes a window's data.
 
 use std::sync::Arc;
 
@@ -10,7 +10,7 @@ use types::ErrorKind;
 use super::Restore;
 use super::open_file::{OpenFile, OpenWindow, Sink};
 use crate::RestoreError;
-use crate::plan::{Range, Slot, Wanted, ranges};
+use crate::plan::{Piece, Range, Slot, ranges};
 use crate::report::Failure;
 
 impl Restore {
@@ -25,11 +25,11 @@ impl Restore {
         Ok(window.files)
     }
 
-    /// Reads a range; where it cannot be read because a part of it is damaged, slot by slot what is left of it.
+    /// Restores one range. If the object is truncated, retries slot by slot to salvage the rest.
     async fn fill_range(self: Arc<Self>, range: Range, files: Arc<Vec<Sink>>) -> Result<(), RestoreError> {
         let error = match self.backup.fetch(range.object, range.start..range.end).await {
             Ok(fetched) => return self.fill_from(range, fetched, files).await,
-            Err(error) => stop_unless_local(error)?,
+            Err(error) => abort_unless_corrupt(error)?,
         };
         if range.slots.len() < 2 || !matches!(error, RepoError::Damaged { .. }) {
             fail_all(&files, range.slots.iter().flat_map(|slot| &slot.pieces), &error);
@@ -43,13 +43,13 @@ impl Restore {
                     let range = Range { object, start, end, slots: vec![slot] };
                     Arc::clone(&self).fill_from(range, fetched, Arc::clone(&files)).await?;
                 }
-                Err(error) => fail_all(&files, &slot.pieces, &stop_unless_local(error)?),
+                Err(error) => fail_all(&files, &slot.pieces, &abort_unless_corrupt(error)?),
             }
         }
         Ok(())
     }
 
-    /// Writes what a range gave.
+    /// Decodes and writes a fetched range.
     async fn fill_from(
         self: Arc<Self>,
         range: Range,
@@ -57,13 +57,13 @@ impl Restore {
         files: Arc<Vec<Sink>>,
     ) -> Result<(), RestoreError> {
         self.count_fetched(fetched.len() as u64);
-        // Opening, decoding and writing keep a thread busy for long; the futures within wait for nothing but the row
-        // and the key of the object, which the first slot brings.
+        // Decryption, decoding and writing are CPU- and disk-bound. The inner futures only await the object's row and
+        // key, which are cached after the first slot.
         runtime::blocking(move || {
             range.slots.iter().try_for_each(|slot| {
                 let filled = futures::executor::block_on(self.fill_slot(slot, range.start, &fetched, &files))?;
                 filled.or_else(|error| {
-                    fail_all(&files, &slot.pieces, &stop_unless_local(error)?);
+                    fail_all(&files, &slot.pieces, &abort_unless_corrupt(error)?);
                     Ok(())
                 })
             })
@@ -77,7 +77,7 @@ impl Restore {
         report.bytes_fetched += bytes;
     }
 
-    /// Writes the pieces of a slot. The inner error is that of the slot.
+    /// Writes the pieces of a slot. The inner error affects only this slot.
     async fn fill_slot(
         &self,
         slot: &Slot,
@@ -92,12 +92,12 @@ impl Restore {
             Ok(opened) => opened,
             Err(error) => return Ok(Err(error)),
         };
-        // Pieces of one block follow each other: it is decoded once.
+        // Consecutive pieces of the same block are decoded once.
         let mut decoded: Option<(repo::KeyedDigest, Bytes)> = None;
         for piece in &slot.pieces {
             let Some(file) = files.get(piece.part) else { continue };
-            let known = decoded.as_ref().filter(|(digest, _)| *digest == piece.extent.digest);
-            let block = match known {
+            let cached = decoded.as_ref().filter(|(digest, _)| *digest == piece.extent.digest);
+            let block = match cached {
                 Some((_, block)) => Ok(block.clone()),
                 None => self.backup.member(&opened, &piece.extent.location, &piece.extent.digest).await,
             };
@@ -106,27 +106,27 @@ impl Restore {
                     self.write(file, piece, &block)?;
                     decoded = Some((piece.extent.digest, block));
                 }
-                Err(error) => file.fail(Failure::repository(&stop_unless_local(error)?)),
+                Err(error) => file.fail(Failure::repository(&abort_unless_corrupt(error)?)),
             }
         }
         Ok(Ok(()))
     }
 
-    fn write(&self, file: &Sink, piece: &Wanted, block: &Bytes) -> Result<(), RestoreError> {
+    fn write(&self, file: &Sink, piece: &Piece, block: &Bytes) -> Result<(), RestoreError> {
         let from = piece.extent.block_offset as usize;
         let Some(bytes) = block.get(from..from.saturating_add(piece.extent.length as usize)) else {
-            file.fail(Failure::tables("one of its extents lies outside of its block"));
+            file.fail(Failure::tables("an extent ends past the end of its block"));
             return Ok(());
         };
         self.write_extent(file, bytes, piece.offset)
     }
 }
 
-fn fail_all<'a>(files: &[Sink], pieces: impl IntoIterator<Item = &'a Wanted>, error: &RepoError) {
+fn fail_all<'a>(files: &[Sink], pieces: impl IntoIterator<Item = &'a Piece>, error: &RepoError) {
     pieces.into_iter().filter_map(|piece| files.get(piece.part)).for_each(|file| file.fail(Failure::repository(error)));
 }
 
-/// Damage concerns the files that it touches; what else a repository says concerns all of them.
-fn stop_unless_local(error: RepoError) -> Result<RepoError, RestoreError> {
+/// Returns corruption errors, which fail only the affected files. Any other repository error aborts the restore.
+fn abort_unless_corrupt(error: RepoError) -> Result<RepoError, RestoreError> {
     if error.kind() == ErrorKind::Corrupt { Ok(error) } else { Err(error.into()) }
 }

@@ -10,9 +10,10 @@
 mod fill;
 mod open_file;
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use futures::{TryStreamExt, stream};
+use parking_lot::{Mutex, MutexGuard};
 use repo::{Backup, WriterKeys};
 use tokio::sync::Semaphore;
 use types::{ErrorKind, Lin};
@@ -21,10 +22,10 @@ use crate::plan::{Plan, metadata};
 use crate::report::Failure;
 use crate::{LocalTarget, Progress, RelativePath, Report, RestoreError, RestoreOptions, TargetError};
 
-/// Windows that are worked on at a time: while one waits for its last range, the next ones read.
+/// Windows in flight, so that later ones fetch while an earlier one waits for its last range.
 const WINDOWS_MAX: usize = 3;
 
-/// What all windows of a restore share.
+/// State shared by all windows.
 struct Restore {
     backup: Backup,
     keys: WriterKeys,
@@ -36,10 +37,10 @@ struct Restore {
     reads: Semaphore,
 }
 
-/// Carries out a plan.
+/// Executes a plan.
 ///
 /// # Errors
-/// The repository or the target as a whole failed. What concerns single files is in the report.
+/// The repository or the target became unusable. Failures of single files go in the report instead.
 pub async fn run(plan: &Plan, target: LocalTarget, progress: Arc<Progress>) -> Result<Report, RestoreError> {
     let restore = Arc::new(Restore {
         backup: plan.backup.clone(),
@@ -51,11 +52,11 @@ pub async fn run(plan: &Plan, target: LocalTarget, progress: Arc<Progress>) -> R
         reads: Semaphore::new(plan.options.reads_max),
     });
     let paths = plan.directories.paths();
-    for (path, adrift) in plan.directories.adrift() {
-        restore.report().fail(&path, Failure::tables(adrift.what()));
+    for (path, error) in plan.directories.unreachable() {
+        restore.report().fail(&path, Failure::tables(error.reason()));
     }
-    let (making, made) = (Arc::clone(&restore), paths.clone());
-    runtime::blocking(move || making.make_directories(&made)).await?;
+    let (creating, to_create) = (Arc::clone(&restore), paths.clone());
+    runtime::blocking(move || creating.create_directories(&to_create)).await?;
     let directories = restore_files(&restore, plan).await?;
     let finishing = Arc::clone(&restore);
     runtime::blocking(move || finishing.finish_directories(&paths, directories)).await?;
@@ -65,7 +66,7 @@ pub async fn run(plan: &Plan, target: LocalTarget, progress: Arc<Progress>) -> R
     Ok(report)
 }
 
-/// Restores all files, and gives the inodes of the directories.
+/// Restores all non-directories and returns the directory inodes.
 async fn restore_files(restore: &Arc<Restore>, plan: &Plan) -> Result<Vec<(Lin, repo::InodeRecord)>, RestoreError> {
     let mut windows = plan.windows().await?;
     let opened = stream::try_unfold((&mut windows, None), |(windows, carried)| async move {
@@ -87,11 +88,11 @@ async fn restore_files(restore: &Arc<Restore>, plan: &Plan) -> Result<Vec<(Lin, 
 
 impl Restore {
     fn report(&self) -> MutexGuard<'_, Report> {
-        self.report.lock().unwrap_or_else(PoisonError::into_inner)
+        self.report.lock()
     }
 
-    /// Notes a failure of one path, unless nothing more can succeed.
-    fn note(&self, path: &RelativePath, error: TargetError) -> Result<(), RestoreError> {
+    /// Records the failure of one path, or aborts if the disk is full.
+    fn record_failure(&self, path: &RelativePath, error: TargetError) -> Result<(), RestoreError> {
         if error.kind() == ErrorKind::NoSpace {
             return Err(error.into());
         }
@@ -99,32 +100,32 @@ impl Restore {
         Ok(())
     }
 
-    fn make_directories(&self, paths: &[(RelativePath, Lin)]) -> Result<(), RestoreError> {
+    fn create_directories(&self, paths: &[(RelativePath, Lin)]) -> Result<(), RestoreError> {
         for (path, _) in paths {
-            if let Err(error) = self.make_with_ancestors(path) {
-                self.note(path, error)?;
+            if let Err(error) = self.create_with_ancestors(path) {
+                self.record_failure(path, error)?;
             }
         }
         Ok(())
     }
 
-    /// Makes a directory; those above a root of the set are not in the backup and are made with it.
-    fn make_with_ancestors(&self, path: &RelativePath) -> Result<(), TargetError> {
-        self.within_ancestors(path, || self.target.make_directory(path))
+    /// Creates a directory and any missing ancestors.
+    fn create_with_ancestors(&self, path: &RelativePath) -> Result<(), TargetError> {
+        self.with_ancestors(path, || self.target.create_directory(path))
     }
 
-    /// Makes an entry, and the directories above it if they are not there.
-    fn within_ancestors<T>(
+    /// Calls `create`, retrying after creating any missing ancestors.
+    fn with_ancestors<T>(
         &self,
         path: &RelativePath,
-        mut make: impl FnMut() -> Result<T, TargetError>,
+        mut create: impl FnMut() -> Result<T, TargetError>,
     ) -> Result<T, TargetError> {
-        match make() {
+        match create() {
             Err(TargetError::Entry { source: rustix::io::Errno::NOENT, .. }) => {
                 if let Some((parent, _)) = path.split() {
-                    self.make_with_ancestors(&parent)?;
+                    self.create_with_ancestors(&parent)?;
                 }
-                make()
+                create()
             }
             other => other,
         }
@@ -139,7 +140,7 @@ impl Restore {
         for (path, lin) in paths.iter().rev() {
             let found = inodes.binary_search_by_key(lin, |(lin, _)| *lin).ok().and_then(|at| inodes.get(at));
             let Some((_, inode)) = found else {
-                self.report().fail(path, Failure::tables("its inode is missing"));
+                self.report().fail(path, Failure::tables("inode is missing"));
                 continue;
             };
             match self.target.finish_directory(path, &metadata(inode.clone())) {
@@ -148,7 +149,7 @@ impl Restore {
                     report.directories += 1;
                     report.warnings.add(warnings);
                 }
-                Err(error) => self.note(path, error)?,
+                Err(error) => self.record_failure(path, error)?,
             }
         }
         Ok(())

@@ -1,4 +1,4 @@
-//! Files of a window: opened before their content comes, finished after it.
+//! Opening a window's files before their data arrives, and finishing them afterwards.
 
 use std::sync::{Arc, OnceLock};
 
@@ -12,11 +12,11 @@ use crate::{Found, LocalFile, LocalTarget, NewFile, RelativePath, RestoreError, 
 /// A file that is being restored.
 pub(super) struct OpenFile {
     plan: Arc<PlannedFile>,
-    /// What was there and may hold some of the content.
+    /// The existing file at the path, whose content may be reusable.
     old: Option<LocalFile>,
-    /// What takes its place; `None` as long as what was there may stay.
+    /// The replacement; `None` while the existing file still matches.
     new: Option<NewFile>,
-    /// Up to where content and holes are accounted for, in bytes.
+    /// Offset up to which the existing file has been compared, in bytes.
     position: u64,
     /// The first reason why the file cannot be restored.
     failure: Arc<OnceLock<Failure>>,
@@ -65,7 +65,7 @@ impl OpenFile {
         self.failure.get().is_some()
     }
 
-    /// Begins a file in place of the one that was there, with what of that one is right so far.
+    /// Starts a replacement file and copies the already verified prefix of `old` into it.
     fn rewrite(&mut self, target: &LocalTarget, old: Option<&LocalFile>) -> Result<(), TargetError> {
         let (None, Some(path)) = (&self.new, self.plan.paths.first()) else { return Ok(()) };
         let new = target.new_file(path)?;
@@ -89,14 +89,14 @@ impl Restore {
         for path in &window.unreadable {
             self.report().skip_unreadable(path);
         }
-        for (path, what) in &window.failures {
-            self.report().fail(path, Failure::tables(what));
+        for (path, reason) in &window.failures {
+            self.report().fail(path, Failure::tables(reason));
         }
         for symlink in &window.symlinks {
-            self.make_symlink(symlink)?;
+            self.create_symlink(symlink)?;
         }
         for special in &window.specials {
-            self.make_special(special)?;
+            self.create_special(special)?;
         }
         let mut opened = OpenWindow::default();
         for mut part in window.parts {
@@ -136,7 +136,7 @@ impl Restore {
         let (None, Some(path)) = (sink.failure.get(), sink.plan.paths.first()) else { return Ok(()) };
         let written = match &sink.handle {
             Some(handle) => handle.write_at(bytes, offset).map(|()| None),
-            None => self.within_ancestors(path, || self.target.new_file(path)).and_then(|new| {
+            None => self.with_ancestors(path, || self.target.new_file(path)).and_then(|new| {
                 if offset + (bytes.len() as u64) < sink.plan.size {
                     new.set_length(sink.plan.size)?;
                 }
@@ -156,37 +156,41 @@ impl Restore {
         Ok(())
     }
 
-    fn make_symlink(&self, symlink: &PlannedSymlink) -> Result<(), RestoreError> {
+    fn create_symlink(&self, symlink: &PlannedSymlink) -> Result<(), RestoreError> {
         let PlannedSymlink { paths, metadata, target } = symlink;
-        self.make_at_once(paths, |path| self.target.make_symlink(path, target, metadata), |report| report.symlinks += 1)
+        self.create_and_link(
+            paths,
+            |path| self.target.create_symlink(path, target, metadata),
+            |report| report.symlinks += 1,
+        )
     }
 
-    fn make_special(&self, special: &PlannedSpecial) -> Result<(), RestoreError> {
+    fn create_special(&self, special: &PlannedSpecial) -> Result<(), RestoreError> {
         let PlannedSpecial { paths, metadata, device } = special;
-        self.make_at_once(
+        self.create_and_link(
             paths,
-            |path| self.target.make_special(path, *device, metadata),
+            |path| self.target.create_special(path, *device, metadata),
             |report| report.specials += 1,
         )
     }
 
-    /// Makes a file that is whole at once under its first name, and links the others to it.
-    fn make_at_once(
+    /// Creates a file that has no data at its first path and hard-links the others.
+    fn create_and_link(
         &self,
         paths: &[RelativePath],
-        make: impl Fn(&RelativePath) -> Result<Warnings, TargetError>,
+        create: impl Fn(&RelativePath) -> Result<Warnings, TargetError>,
         count: impl FnOnce(&mut Report),
     ) -> Result<(), RestoreError> {
         let Some((first, others)) = paths.split_first() else { return Ok(()) };
         self.progress.add_file();
-        match self.within_ancestors(first, || make(first)) {
+        match self.with_ancestors(first, || create(first)) {
             Ok(warnings) => {
                 let mut report = self.report();
                 count(&mut report);
                 report.warnings.add(warnings);
             }
             Err(error) => {
-                let failure = Failure::target(first, &stop_if_full(error)?);
+                let failure = Failure::target(first, &abort_if_full(error)?);
                 paths.iter().for_each(|path| self.report().fail(path, failure.clone()));
                 return Ok(());
             }
@@ -195,9 +199,9 @@ impl Restore {
     }
 
     fn link(&self, first: &RelativePath, path: &RelativePath) -> Result<(), RestoreError> {
-        match self.within_ancestors(path, || self.target.link(first, path)) {
+        match self.with_ancestors(path, || self.target.link(first, path)) {
             Ok(()) => self.report().links += 1,
-            Err(error) => self.note(path, error)?,
+            Err(error) => self.record_failure(path, error)?,
         }
         Ok(())
     }
@@ -205,13 +209,13 @@ impl Restore {
     fn open_file(&self, plan: &Arc<PlannedFile>, is_deferred: bool) -> Result<OpenFile, RestoreError> {
         let mut file = OpenFile::unopened(plan);
         let path = file.plan.paths.first().cloned().unwrap_or_default();
-        if let Err(error) = self.within_ancestors(&path, || self.begin(&mut file, is_deferred)) {
+        if let Err(error) = self.with_ancestors(&path, || self.begin(&mut file, is_deferred)) {
             file.fail(failure_of(plan, error)?);
         }
         Ok(file)
     }
 
-    /// Looks at what is there; begins a new file unless that may stay.
+    /// Inspects the existing file, and starts a replacement unless it may be kept.
     fn begin(&self, file: &mut OpenFile, is_deferred: bool) -> Result<(), TargetError> {
         let Some(path) = file.plan.paths.first() else { return Ok(()) };
         match self.target.find_file(path, &file.plan.paths)? {
@@ -226,7 +230,7 @@ impl Restore {
         file.rewrite(&self.target, None)
     }
 
-    /// Checks the extents of a part; takes out those that what was there has, too.
+    /// Validates a part's extents and removes those that the existing file already contains.
     fn prepare(&self, file: &mut OpenFile, part: &mut Part) -> Result<(), TargetError> {
         if file.has_failed() {
             return Ok(());
@@ -236,35 +240,36 @@ impl Restore {
             end(*offset, extent.length).is_some_and(|end| end <= file.plan.size)
         };
         if !part.extents.iter().all(fits) {
-            file.fail(Failure::tables("one of its extents lies beyond its end"));
+            file.fail(Failure::tables("an extent ends past the end of the file"));
             return Ok(());
         }
         if !part.extents.iter().all(|(_, extent)| extent.location.is_within_limits()) {
-            file.fail(Failure::tables("one of its blocks is longer than the format allows"));
+            file.fail(Failure::tables("a block is larger than the format allows"));
             return Ok(());
         }
         let Some(old) = file.old.take() else { return Ok(()) };
-        let wanted = self.compare(file, part, &old)?;
-        part.extents = wanted;
-        // It is of no more use once all of it was compared, unless it stays; fewer files are open without it.
+        let to_fetch = self.compare(file, part, &old)?;
+        part.extents = to_fetch;
+        // Release the descriptor once the old file is fully compared, unless the file is being kept.
         file.old = (!part.is_last || file.new.is_none()).then_some(old);
         Ok(())
     }
 
-    /// Compares what was there with a part, and begins a new file at the first difference. Gives what is to be brought.
+    /// Compares the existing file with a part, starting a replacement at the first difference. Returns the extents to
+    /// fetch.
     fn compare(
         &self,
         file: &mut OpenFile,
         part: &mut Part,
         old: &LocalFile,
     ) -> Result<Vec<(u64, repo::ExtentRecord)>, TargetError> {
-        let mut wanted = Vec::with_capacity(part.extents.len());
+        let mut to_fetch = Vec::with_capacity(part.extents.len());
         for (offset, extent) in part.extents.drain(..) {
             if file.new.is_none() && !old.is_zero(file.position..offset)? {
                 file.rewrite(&self.target, Some(old))?;
             }
             file.position = file.position.max(offset);
-            if let Some(bytes) = self.in_place(old, offset, &extent)? {
+            if let Some(bytes) = self.reusable_bytes(old, offset, &extent)? {
                 if let Some(new) = &file.new {
                     new.write_at(&bytes, offset)?;
                 }
@@ -272,18 +277,18 @@ impl Restore {
                 self.progress.add_bytes(u64::from(extent.length));
             } else {
                 file.rewrite(&self.target, Some(old))?;
-                wanted.push((offset, extent));
+                to_fetch.push((offset, extent));
             }
             file.position = file.position.max(offset + u64::from(extent.length));
         }
         if part.is_last && file.new.is_none() && !old.is_zero(file.position..file.plan.size)? {
             file.rewrite(&self.target, Some(old))?;
         }
-        Ok(wanted)
+        Ok(to_fetch)
     }
 
-    /// The bytes of an extent, if what was there has them. Only whole blocks can be told by their digest.
-    fn in_place(
+    /// Returns an extent's bytes if the existing file has them. Only an entire block can be verified by its digest.
+    fn reusable_bytes(
         &self,
         old: &LocalFile,
         offset: u64,
@@ -296,15 +301,15 @@ impl Restore {
         Ok((self.keys.keyed(&block::digest(&bytes)) == extent.digest).then_some(bytes))
     }
 
-    /// Gives a complete file its metadata and names, or reports its failure.
+    /// Applies a complete file's metadata and links it into place, or reports its failure.
     pub(super) fn finish_file(&self, file: OpenFile) -> Result<(), RestoreError> {
         let OpenFile { plan, old, new, failure, .. } = file;
         let Some((first, others)) = plan.paths.split_first() else { return Ok(()) };
         let is_kept = new.is_none();
         let finished = match (failure.get().cloned(), new, old) {
             (Some(failure), ..) => Err(failure),
-            (None, Some(new), _) => self.finished(first, self.target.finish_file(new, &plan.metadata))?,
-            (None, None, Some(old)) => self.finished(first, old.finish(&plan.metadata))?,
+            (None, Some(new), _) => self.classify(first, self.target.finish_file(new, &plan.metadata))?,
+            (None, None, Some(old)) => self.classify(first, old.finish(&plan.metadata))?,
             // A single part, finished when it was written.
             (None, None, None) => return Ok(()),
         };
@@ -324,24 +329,24 @@ impl Restore {
         others.iter().try_for_each(|path| self.link(first, path))
     }
 
-    /// Tells an error that concerns the file from one that ends the restore.
-    fn finished<T>(
+    /// Separates per-file failures (inner error) from those that abort the restore (outer error).
+    fn classify<T>(
         &self,
         path: &RelativePath,
         outcome: Result<T, TargetError>,
     ) -> Result<Result<T, Failure>, RestoreError> {
         outcome.map_or_else(
-            |error| stop_if_full(error).map(|error| Err(Failure::target(path, &error))),
+            |error| abort_if_full(error).map(|error| Err(Failure::target(path, &error))),
             |value| Ok(Ok(value)),
         )
     }
 }
 
 fn failure_of(plan: &PlannedFile, error: TargetError) -> Result<Failure, RestoreError> {
-    Ok(Failure::target(&plan.paths.first().cloned().unwrap_or_default(), &stop_if_full(error)?))
+    Ok(Failure::target(&plan.paths.first().cloned().unwrap_or_default(), &abort_if_full(error)?))
 }
 
-/// A full disk ends the restore; all else concerns one file.
-fn stop_if_full(error: TargetError) -> Result<TargetError, RestoreError> {
+/// Aborts the restore if the disk is full. Any other error affects only one file.
+fn abort_if_full(error: TargetError) -> Result<TargetError, RestoreError> {
     if error.kind() == ErrorKind::NoSpace { Err(error.into()) } else { Ok(error) }
 }

@@ -1,4 +1,4 @@
-//! What an inode of the target carries besides its content.
+//! Applying owner, mode, times and extended attributes.
 
 use std::os::fd::BorrowedFd;
 use std::path::Path;
@@ -47,8 +47,8 @@ pub(super) fn set_metadata(
     Ok(warnings)
 }
 
-/// Replaces all extended attributes, including ACLs inherited from the target. Returns how many were refused. Clobbers the
-/// mode.
+/// Replaces all extended attributes, including ACLs inherited from the target. Returns how many were rejected. Clobbers
+/// the mode.
 fn replace_xattrs(inode: Inode<'_>, wanted: &[(Bytes, Bytes)]) -> io::Result<u64> {
     let present = inode.xattr_names();
     if present.is_empty() && wanted.is_empty() {
@@ -103,7 +103,7 @@ impl Inode<'_> {
         }
     }
 
-    /// The names of its extended attributes, each terminated by NUL.
+    /// Returns the names of its extended attributes, each terminated by NUL.
     fn xattr_names(self) -> Vec<u8> {
         let length = match self {
             Self::Open(handle) => fs::flistxattr_query(handle),
@@ -120,7 +120,7 @@ impl Inode<'_> {
     }
 }
 
-/// Whether the user was allowed to; any other failure is an error.
+/// Returns `Ok(false)` if the user lacks the privilege, and passes other errors on.
 fn permitted(result: io::Result<()>) -> io::Result<bool> {
     match result {
         Ok(()) => Ok(true),
@@ -129,9 +129,8 @@ fn permitted(result: io::Result<()>) -> io::Result<bool> {
     }
 }
 
-/// Whether the user was allowed to set an extended attribute and the file system has it and room for it; any other
-/// failure is an error. Room is no matter of the disk alone: ext4 has 4 KiB for all attributes of a file together, where
-/// a cluster has 64 MiB.
+/// Returns `Ok(false)` if an extended attribute is forbidden, unsupported or too large. `ENOSPC` need not mean a full
+/// disk: ext4 allows 4 KiB of attributes per file, while Holdfast allows 64 MiB.
 pub(super) fn supported(result: io::Result<()>) -> io::Result<bool> {
     match result {
         Err(
@@ -141,8 +140,8 @@ pub(super) fn supported(result: io::Result<()>) -> io::Result<bool> {
     }
 }
 
-/// Sets owner and group. The largest number is nobody's: the system takes it for one that is to stay as it is, and a file
-/// with set-id bits would stay with whoever restores.
+/// Sets owner and group, and returns whether both were set. An ID of `u32::MAX` counts as a failure: chown(2) reads it
+/// as "unchanged", which would leave a set-ID file owned by the restoring user.
 pub(super) fn set_owner(
     metadata: &Metadata,
     set: impl Fn(Option<Uid>, Option<Gid>) -> io::Result<()>,
@@ -154,7 +153,7 @@ pub(super) fn set_owner(
     if permitted(set(uid, gid))? {
         return Ok(true);
     }
-    // A user who cannot give the file away may still be a member of its group.
+    // An unprivileged user may still be able to set the group.
     permitted(set(None, gid)).map(|_| false)
 }
 

@@ -1,4 +1,4 @@
-//! Why the target could not be written.
+//! Errors writing to the target.
 
 use std::path::PathBuf;
 
@@ -11,42 +11,42 @@ use crate::RelativePath;
 /// Why an operation on the target failed.
 #[derive(Debug, Error)]
 pub enum TargetError {
-    /// The directory holds something and overwriting was not asked for.
+    /// The directory is not empty and overwriting was not requested.
     #[error("the target {} is not empty: choose an empty directory, or allow overwriting", path.display())]
     NotEmpty {
         /// The directory.
         path: PathBuf,
     },
-    /// The directory itself cannot be made or opened.
+    /// The target directory cannot be created, opened or synced.
     #[error("cannot {action} the target {}: {source}", path.display())]
     Root {
         /// The directory.
         path: PathBuf,
-        /// What was tried.
+        /// The failed operation.
         action: &'static str,
-        /// What the system said.
+        /// The OS error.
         source: Errno,
     },
-    /// Something below the directory could not be made or changed.
+    /// An entry in the target cannot be created or modified.
     #[error("cannot {action} {path}: {source}")]
     Entry {
-        /// Where.
+        /// The entry's path.
         path: RelativePath,
-        /// What was tried.
+        /// The failed operation.
         action: &'static str,
-        /// What the system said.
+        /// The OS error.
         source: Errno,
     },
-    /// Something of another kind is in the way and is not removed, because it may hold files.
+    /// A non-empty directory occupies the path. It is never removed.
     #[error("cannot restore {path}: a directory is in the way")]
     DirectoryInTheWay {
-        /// Where.
+        /// The entry's path.
         path: RelativePath,
     },
 }
 
 impl TargetError {
-    /// What went wrong, for those who name that path themselves.
+    /// Returns the message without the path `at`, for callers that print the path themselves.
     #[must_use]
     pub fn reason(&self, at: &RelativePath) -> String {
         match self {
@@ -56,7 +56,7 @@ impl TargetError {
         }
     }
 
-    /// What the caller can do about it.
+    /// Returns the error category.
     #[must_use]
     pub fn kind(&self) -> ErrorKind {
         match self {

@@ -1,4 +1,4 @@
-//! Files of the target: those that were there, and those that are being written.
+//! Open files in the target, both existing and new.
 
 use std::ffi::OsString;
 use std::ops::{Deref, Range};
@@ -12,37 +12,37 @@ use super::TargetError;
 use super::attributes::{Inode, set_metadata};
 use crate::{Metadata, RelativePath, Warnings};
 
-/// Bytes that are compared or copied at a time.
-const STEP: u64 = 1 << 20;
+/// Bytes compared or copied per read.
+const CHUNK_LENGTH: u64 = 1 << 20;
 
-/// A regular file that is open.
+/// An open regular file.
 #[derive(Debug)]
 pub struct LocalFile {
     pub(super) handle: OwnedFd,
     pub(super) path: RelativePath,
 }
 
-/// A file that is being written. It gets its name when it is finished ([`super::LocalTarget::finish_file`]) and takes
-/// the place of what was there at once; until then what was there stays as it is. Dropped before that, it is gone.
+/// A file being written. [`super::LocalTarget::finish_file`] atomically replaces any existing file with it. If it is
+/// dropped first, it is deleted and the existing file is untouched.
 #[derive(Debug)]
 pub struct NewFile {
     pub(super) file: Arc<LocalFile>,
-    /// Where it lies meanwhile, if the file system has no files without names.
+    /// The temporary name, on file systems without `O_TMPFILE`.
     pub(super) temporary: Option<Temporary>,
 }
 
-/// A name that is not the final one.
+/// A temporary name that is unlinked on drop.
 #[derive(Debug)]
 pub(super) struct Temporary {
     pub(super) parent: Arc<OwnedFd>,
-    /// `None` once it is another one's.
+    /// `None` once the file has been renamed.
     pub(super) name: Option<OsString>,
 }
 
 impl Drop for Temporary {
     fn drop(&mut self) {
         if let Some(name) = &self.name {
-            // What cannot be removed now is of no use, and under a name of ours.
+            // Best effort: a leftover is recognizable by its prefix.
             let _ = fs::unlinkat(&self.parent, name, AtFlags::empty());
         }
     }
@@ -57,7 +57,7 @@ impl Deref for NewFile {
 }
 
 impl NewFile {
-    /// The file, for a thread that outlives its writer's patience: what such a thread still writes, nobody sees.
+    /// Returns a shared handle for writer threads. Writes after the `NewFile` is dropped are never visible.
     #[must_use]
     pub fn file(&self) -> Arc<LocalFile> {
         Arc::clone(&self.file)
@@ -65,19 +65,19 @@ impl NewFile {
 }
 
 impl LocalFile {
-    /// Its length in bytes.
+    /// Returns the size in bytes.
     ///
     /// # Errors
-    /// Fails if the disk is broken.
+    /// Fails on an I/O error.
     pub fn length(&self) -> Result<u64, TargetError> {
-        let stat = fs::fstat(&self.handle).map_err(|source| self.error("look at", source))?;
+        let stat = fs::fstat(&self.handle).map_err(|source| self.error("stat", source))?;
         Ok(u64::try_from(stat.st_size).unwrap_or_default())
     }
 
     /// Writes bytes at an offset.
     ///
     /// # Errors
-    /// Fails if the disk is full or broken.
+    /// Fails on an I/O error or a full disk.
     pub fn write_at(&self, mut bytes: &[u8], mut offset: u64) -> Result<(), TargetError> {
         while !bytes.is_empty() {
             let written = match io::pwrite(&self.handle, bytes, offset) {
@@ -92,10 +92,10 @@ impl LocalFile {
         Ok(())
     }
 
-    /// Reads a range; bytes beyond the end are missing from the answer.
+    /// Reads a range. The result is shorter if the range extends past the end of the file.
     ///
     /// # Errors
-    /// Fails if the disk is broken.
+    /// Fails on an I/O error.
     pub fn read_at(&self, offset: u64, length: usize) -> Result<Vec<u8>, TargetError> {
         let mut bytes = vec![0; length];
         let mut filled = 0;
@@ -111,48 +111,49 @@ impl LocalFile {
         Ok(bytes)
     }
 
-    /// Sets the length; what is added is a hole.
+    /// Truncates the file or extends it with a hole.
     ///
     /// # Errors
-    /// Fails if the file cannot be that long.
+    /// Fails if the file system does not support that size.
     pub fn set_length(&self, length: u64) -> Result<(), TargetError> {
         fs::ftruncate(&self.handle, length).map_err(|source| self.error("set length of", source))
     }
 
-    /// Whether a range reads as zeros. Takes as long as there is data in it, however long its holes are.
+    /// Returns whether a range contains only zeros. Holes are skipped without being read.
     ///
     /// # Errors
-    /// Fails if the disk is broken.
+    /// Fails on an I/O error.
     pub fn is_zero(&self, range: Range<u64>) -> Result<bool, TargetError> {
-        self.steps(range, |_, bytes| Ok(bytes.iter().all(|byte| *byte == 0)))
+        self.for_each_chunk(range, |_, bytes| Ok(bytes.iter().all(|byte| *byte == 0)))
     }
 
-    /// Copies what is before an offset to another file, its holes as holes.
+    /// Copies the first `end` bytes to `other`, preserving holes.
     ///
     /// # Errors
-    /// Fails if the disk is full or broken.
+    /// Fails on an I/O error or a full disk.
     pub fn copy_to(&self, other: &Self, end: u64) -> Result<(), TargetError> {
-        self.steps(0..end, |offset, bytes| other.write_at(&bytes, offset).map(|()| true)).map(drop)
+        self.for_each_chunk(0..end, |offset, bytes| other.write_at(&bytes, offset).map(|()| true)).map(drop)
     }
 
-    /// Reads the data of a range piece by piece, until one is refused. Whether none was.
-    fn steps(
+    /// Passes the data in a range to `visit` in chunks until it returns `false`. Returns whether it accepted all of
+    /// them.
+    fn for_each_chunk(
         &self,
         range: Range<u64>,
-        mut take: impl FnMut(u64, Vec<u8>) -> Result<bool, TargetError>,
+        mut visit: impl FnMut(u64, Vec<u8>) -> Result<bool, TargetError>,
     ) -> Result<bool, TargetError> {
         let mut at = range.start;
-        while let Some(data) = self.data(at..range.end)? {
+        while let Some(data) = self.next_data(at..range.end)? {
             at = data.start;
             while at < data.end {
-                let length = usize::try_from(STEP.min(data.end - at)).unwrap_or_default();
+                let length = usize::try_from(CHUNK_LENGTH.min(data.end - at)).unwrap_or_default();
                 let bytes = self.read_at(at, length)?;
                 if bytes.is_empty() {
-                    return Ok(true); // it has become shorter
+                    return Ok(true); // The file was truncated concurrently.
                 }
                 let offset = at;
                 at += bytes.len() as u64;
-                if !take(offset, bytes)? {
+                if !visit(offset, bytes)? {
                     return Ok(false);
                 }
             }
@@ -160,8 +161,8 @@ impl LocalFile {
         Ok(true)
     }
 
-    /// The first data in a range; where a file system does not tell of holes, all of it.
-    fn data(&self, range: Range<u64>) -> Result<Option<Range<u64>>, TargetError> {
+    /// Returns the first data region in a range, or the entire range if `SEEK_DATA` is unsupported.
+    fn next_data(&self, range: Range<u64>) -> Result<Option<Range<u64>>, TargetError> {
         if range.is_empty() {
             return Ok(None);
         }
@@ -178,10 +179,10 @@ impl LocalFile {
         Ok(Some(start..hole.min(range.end)))
     }
 
-    /// Sets owner, extended attributes, mode and times; the content must be complete.
+    /// Sets owner, extended attributes, mode and times. Call after the last write.
     ///
     /// # Errors
-    /// Fails if the file refuses its mode or times.
+    /// Fails if the mode or times cannot be set.
     pub fn finish(&self, metadata: &Metadata) -> Result<Warnings, TargetError> {
         set_metadata(Inode::Open(self.handle.as_fd()), &self.path, metadata)
     }

@@ -1,13 +1,12 @@
-//! A directory of this machine as the target of a restore. All calls to the operating system are in this module.
+//! A local directory as the restore target.
 //!
-//! Every entry is reached from the directory's own handle, name by name, without following symbolic links: neither a link
-//! that was in the directory nor one that the backup brings can lead a write out of it. Directories are made with mode
-//! 0700 and get their own metadata last, so that a restore by an ordinary user can fill what will be read-only.
+//! Paths are resolved one component at a time from the target's descriptor, without following symbolic links, so
+//! neither an existing nor a restored link can redirect a write outside the target. Directories are created with mode
+//! 0700 and get their final metadata last, so an unprivileged user can restore read-only directories.
 //!
-//! A file is written where nobody sees it, without a name where the file system has that, and takes the place of what
-//! was there when it is complete, in one step. So do links. What fails leaves what was there as it was, and of a restore
-//! that is cut off nothing half-written remains; on a file system without nameless files it leaves files whose names
-//! begin with `.holdfast-`.
+//! Files are written anonymously (`O_TMPFILE`) and, like links, replace any existing entry atomically once complete. A
+//! failed or interrupted restore therefore leaves no partial files. Without `O_TMPFILE` it may leave temporary files
+//! named `.holdfast-*`.
 //!
 //! Nothing is durable before [`LocalTarget::sync`].
 
@@ -17,10 +16,11 @@ use std::mem::MaybeUninit;
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use runtime::Seed;
 use rustix::fs::{self, AtFlags, CWD, FileType, Mode, OFlags, Stat, XattrFlags};
 use rustix::io::{self, Errno};
@@ -36,19 +36,19 @@ const HANDLES_MAX: usize = 128;
 const DIRECTORY: OFlags = OFlags::DIRECTORY.union(OFlags::NOFOLLOW).union(OFlags::CLOEXEC).union(OFlags::PATH);
 const WORKING_MODE: Mode = Mode::RWXU;
 pub(super) const FILE_MODE: Mode = Mode::RUSR.union(Mode::WUSR);
-/// How the operating system names what a process has open.
-pub(super) const OPEN_FILES: &str = "/proc/self/fd";
+/// Gives a path to each open descriptor (proc(5)).
+pub(super) const PROC_SELF_FD: &str = "/proc/self/fd";
 
-/// What to do with what is already in the target.
+/// How to treat existing contents of the target.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Existing {
-    /// The target must be empty or not be there yet.
-    Refuse,
-    /// Files in the way are replaced, identical ones are kept; what the backup does not have is left alone.
+    /// The target must be empty or not exist.
+    Reject,
+    /// Differing files are replaced and identical ones kept. Files that are not in the backup are left alone.
     Overwrite,
 }
 
-/// A directory that is restored into.
+/// A local directory to restore into.
 #[derive(Debug)]
 pub struct LocalTarget {
     root: Arc<OwnedFd>,
@@ -59,48 +59,49 @@ pub struct LocalTarget {
     file_systems: Mutex<HashMap<u64, Arc<OwnedFd>>>,
     existing: Existing,
     pub(super) unfinished: Unfinished,
-    /// Makes names of ours unlike all others: drawn once, and counted.
+    /// Random value that, with the counter below, makes temporary names unique.
     token: u64,
-    names: AtomicU64,
+    counter: AtomicU64,
 }
 
-/// Where a file lies until it has its name.
+/// How incomplete files are stored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Unfinished {
-    /// Nowhere, if the file system has that (`O_TMPFILE`).
-    Nameless,
-    /// Under a name of its own.
+    /// Without a name, if the file system supports `O_TMPFILE`.
+    Anonymous,
+    /// Under a temporary name.
     Named,
 }
 
-/// What is there where a file is restored.
+/// The existing file at a path being restored.
 #[derive(Debug)]
 pub enum Found {
-    /// No file.
+    /// No readable regular file.
     Nothing,
-    /// A file that the user may change and that has no names but those of the restored one: it may stay.
+    /// A file that the user may modify and whose hard links all belong to the restored file. It can be kept.
     Own(LocalFile),
-    /// Another file: its content is of use, and it must not be changed.
+    /// Any other file. Its content can be reused, but it must not be modified.
     Foreign(LocalFile),
 }
 
 impl LocalTarget {
-    /// Opens the directory, and makes it if it is not there. Its parent must exist.
+    /// Opens the directory, creating it if needed. Its parent must exist.
     ///
     /// # Errors
-    /// [`TargetError::NotEmpty`] if it holds something that must not be overwritten.
+    /// [`TargetError::NotEmpty`] if it has entries and `existing` forbids that; [`TargetError::Root`] if it cannot be
+    /// created or opened.
     pub fn open(path: &Path, existing: Existing) -> Result<Self, TargetError> {
         let fail = |action| move |source| TargetError::Root { path: path.to_owned(), action, source };
-        match create_directory(CWD, path.as_os_str()) {
+        match mkdir_writable(CWD, path.as_os_str()) {
             Ok(()) | Err(Errno::EXIST) => {}
-            Err(source) => return Err(fail("make")(source)),
+            Err(source) => return Err(fail("create")(source)),
         }
         let flags = OFlags::DIRECTORY | OFlags::CLOEXEC;
         let root = fs::open(path, flags | OFlags::RDONLY, Mode::empty()).map_err(fail("open"))?;
-        if existing == Existing::Refuse && !is_empty(&root).map_err(fail("list"))? {
+        if existing == Existing::Reject && !is_empty(&root).map_err(fail("list"))? {
             return Err(TargetError::NotEmpty { path: path.to_owned() });
         }
-        let has_names = fs::access(OPEN_FILES, fs::Access::EXISTS).is_ok();
+        let has_procfs = fs::access(PROC_SELF_FD, fs::Access::EXISTS).is_ok();
         let (device, root) = (fs::fstat(&root).map_err(fail("open"))?.st_dev, Arc::new(root));
         Ok(Self {
             file_systems: Mutex::new([(device, Arc::clone(&root))].into()),
@@ -109,21 +110,21 @@ impl LocalTarget {
             handles_max: descriptor_share(8, HANDLES_MAX),
             path: path.to_owned(),
             handles: Mutex::default(),
-            unfinished: if has_names { Unfinished::Nameless } else { Unfinished::Named },
+            unfinished: if has_procfs { Unfinished::Anonymous } else { Unfinished::Named },
             token: Seed::from_os().u64(),
-            names: AtomicU64::new(0),
+            counter: AtomicU64::new(0),
         })
     }
 
-    /// The directory.
+    /// Returns the directory.
     #[must_use]
     pub fn path(&self) -> &Path {
         &self.path
     }
 
-    /// Whether the target is known to have been empty when it was opened.
+    /// Returns whether the target is known to have been empty when it was opened.
     pub(crate) fn was_empty(&self) -> bool {
-        self.existing == Existing::Refuse
+        self.existing == Existing::Reject
     }
 
     /// Makes everything written so far durable, with one `syncfs` per file system instead of one `fsync` per file.
@@ -131,33 +132,33 @@ impl LocalTarget {
     /// # Errors
     /// Writeback failed since the target was opened (reported by Linux 5.8 and later).
     pub fn sync(&self) -> Result<(), TargetError> {
-        let file_systems = self.file_systems.lock().unwrap_or_else(PoisonError::into_inner);
+        let file_systems = self.file_systems.lock();
         let synced = file_systems.values().try_for_each(fs::syncfs);
         synced.map_err(|source| TargetError::Root { path: self.path.clone(), action: "sync", source })
     }
 
-    /// Makes a directory in which the restore can write; one that is there is kept.
+    /// Creates a writable directory, or makes an existing one writable.
     ///
     /// # Errors
-    /// Fails if something else is in the way that cannot be removed.
-    pub fn make_directory(&self, path: &RelativePath) -> Result<(), TargetError> {
-        let fail = |source| TargetError::Entry { path: path.clone(), action: "make", source };
+    /// Fails if another file occupies the path and cannot be removed.
+    pub fn create_directory(&self, path: &RelativePath) -> Result<(), TargetError> {
+        let fail = |source| TargetError::Entry { path: path.clone(), action: "create", source };
         let Some((parent, name)) = path.split() else {
             let stat = fs::fstat(&self.root).map_err(fail)?;
             return fs::fchmod(&self.root, Mode::from_raw_mode(stat.st_mode) | WORKING_MODE).map_err(fail);
         };
         let parent = self.directory(&parent)?;
         let name = OsStr::from_bytes(name);
-        match create_directory(parent.as_fd(), name) {
+        match mkdir_writable(parent.as_fd(), name) {
             Ok(()) => return Ok(()),
             Err(Errno::EXIST) => {}
             Err(source) => return Err(fail(source)),
         }
-        match kind_at(parent.as_fd(), name).map_err(fail)? {
+        match stat_at(parent.as_fd(), name).map_err(fail)? {
             Some(stat) if FileType::from_raw_mode(stat.st_mode).is_dir() => {
                 let mode = Mode::from_raw_mode(stat.st_mode) | WORKING_MODE;
                 fs::chmodat(&parent, name, mode, AtFlags::empty()).map_err(fail)?;
-                let mut file_systems = self.file_systems.lock().unwrap_or_else(PoisonError::into_inner);
+                let mut file_systems = self.file_systems.lock();
                 if let Entry::Vacant(mount) = file_systems.entry(stat.st_dev) {
                     let handle = fs::openat(&parent, name, DIRECTORY - OFlags::PATH, Mode::empty()).map_err(fail)?;
                     mount.insert(Arc::new(handle));
@@ -165,9 +166,9 @@ impl LocalTarget {
                 Ok(())
             }
             _ => {
-                // Made before anything is removed: a full disk costs nothing.
+                // Create first, so that a full disk does not destroy the existing entry.
                 let temporary = self.temporary_name();
-                create_directory(parent.as_fd(), &temporary).map_err(fail)?;
+                mkdir_writable(parent.as_fd(), &temporary).map_err(fail)?;
                 let removed = fs::unlinkat(&parent, name, AtFlags::empty());
                 let named = removed.and_then(|()| fs::renameat(&parent, &temporary, &parent, name));
                 if named.is_err() {
@@ -178,37 +179,41 @@ impl LocalTarget {
         }
     }
 
-    /// Opens the file at a path for reading, if there is one; `names` are all that the restored file will have.
+    /// Opens the existing file at `path` for reading. `names` lists all hard links of the file being restored.
     ///
     /// # Errors
-    /// Fails if the directory cannot be opened.
+    /// Fails if the parent directory cannot be opened.
     pub fn find_file(&self, path: &RelativePath, names: &[RelativePath]) -> Result<Found, TargetError> {
         let (parent, name) = self.parent_and_name(path)?;
-        let there = kind_at(parent.as_fd(), name).ok().flatten();
-        let Some(there) = there.filter(|stat| FileType::from_raw_mode(stat.st_mode).is_file()) else {
+        let existing = stat_at(parent.as_fd(), name).ok().flatten();
+        let Some(existing) = existing.filter(|stat| FileType::from_raw_mode(stat.st_mode).is_file()) else {
             return Ok(Found::Nothing);
         };
         let flags = OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
         let Ok(handle) = fs::openat(&parent, name, flags, Mode::empty()) else { return Ok(Found::Nothing) };
         let file = LocalFile { handle, path: path.clone() };
         let user = rustix::process::geteuid();
-        let may_change = user.is_root() || user.as_raw() == there.st_uid;
-        Ok(if may_change && self.has_no_other_names(&there, names)? { Found::Own(file) } else { Found::Foreign(file) })
+        let may_change = user.is_root() || user.as_raw() == existing.st_uid;
+        Ok(if may_change && self.has_no_other_names(&existing, names)? {
+            Found::Own(file)
+        } else {
+            Found::Foreign(file)
+        })
     }
 
-    /// Makes an empty file that is to be at a path.
+    /// Creates an empty file that [`Self::finish_file`] will move to `path`.
     ///
     /// # Errors
     /// Fails if the file cannot be created.
     pub fn new_file(&self, path: &RelativePath) -> Result<NewFile, TargetError> {
-        let fail = |source| TargetError::Entry { path: path.clone(), action: "make", source };
+        let fail = |source| TargetError::Entry { path: path.clone(), action: "create", source };
         let (parent, _) = self.parent_and_name(path)?;
         let file = |handle| Arc::new(LocalFile { handle, path: path.clone() });
         let flags = OFlags::RDWR | OFlags::CLOEXEC;
-        if self.unfinished == Unfinished::Nameless {
+        if self.unfinished == Unfinished::Anonymous {
             match fs::openat(&parent, ".", flags | OFlags::TMPFILE, FILE_MODE) {
                 Ok(handle) => return Ok(NewFile { file: file(handle), temporary: None }),
-                // `EISDIR` is the answer of a kernel that does not know the flag.
+                // Kernels that predate `O_TMPFILE` return `EISDIR`.
                 Err(Errno::OPNOTSUPP | Errno::ISDIR) => {}
                 Err(source) => return Err(fail(source)),
             }
@@ -218,10 +223,11 @@ impl LocalTarget {
         Ok(NewFile { file: file(handle), temporary: Some(Temporary { parent, name: Some(name) }) })
     }
 
-    /// Gives a file its metadata, and then its name, in place of whatever is there; its content must be complete.
+    /// Applies metadata to a complete file and atomically moves it to its path.
     ///
     /// # Errors
-    /// Fails if the file refuses its mode or times, or a non-empty directory is in the way. What was there is there still.
+    /// Fails if the mode or times cannot be set, or a non-empty directory occupies the path. The existing entry is then
+    /// unchanged.
     pub fn finish_file(&self, file: NewFile, metadata: &Metadata) -> Result<Warnings, TargetError> {
         let NewFile { file, temporary } = file;
         let warnings = file.finish(metadata)?;
@@ -234,58 +240,59 @@ impl LocalTarget {
                 renamed
             }
             None => {
-                let open = format!("{OPEN_FILES}/{}", file.handle.as_raw_fd());
+                let open = format!("{PROC_SELF_FD}/{}", file.handle.as_raw_fd());
                 self.put(&parent, name, |name| fs::linkat(CWD, &open, &parent, name, AtFlags::SYMLINK_FOLLOW))
             }
         };
-        named.map(|()| warnings).map_err(|source| in_the_way(&file.path, "name", source))
+        named.map(|()| warnings).map_err(|source| rename_error(&file.path, "link", source))
     }
 
-    /// Makes a symbolic link with its metadata, in place of whatever is there.
+    /// Creates a symbolic link with its metadata, replacing any existing entry.
     ///
     /// # Errors
-    /// Fails if a non-empty directory is in the way or the link cannot be made. What was there is there still.
-    pub fn make_symlink(
+    /// Fails if the link cannot be created or a non-empty directory occupies the path. The existing entry is then
+    /// unchanged.
+    pub fn create_symlink(
         &self,
         path: &RelativePath,
         target: &[u8],
         metadata: &Metadata,
     ) -> Result<Warnings, TargetError> {
-        let make = |parent: &OwnedFd, name: &OsStr| fs::symlinkat(OsStr::from_bytes(target), parent, name);
-        self.make_complete(path, make, |parent, name| finish_symlink(parent, name, path, metadata))
+        let create = |parent: &OwnedFd, name: &OsStr| fs::symlinkat(OsStr::from_bytes(target), parent, name);
+        self.create_atomically(path, create, |parent, name| finish_symlink(parent, name, path, metadata))
     }
 
-    /// Makes an entry under a name of ours, has it finished there, and gives it its own name in place of whatever is
-    /// there.
-    pub(super) fn make_complete(
+    /// Creates and finishes an entry under a temporary name, then renames it to `path`.
+    pub(super) fn create_atomically(
         &self,
         path: &RelativePath,
-        make: impl FnOnce(&OwnedFd, &OsStr) -> io::Result<()>,
+        create: impl FnOnce(&OwnedFd, &OsStr) -> io::Result<()>,
         finish: impl FnOnce(&OwnedFd, &OsStr) -> Result<Warnings, TargetError>,
     ) -> Result<Warnings, TargetError> {
         let (parent, name) = self.parent_and_name(path)?;
         let temporary = self.temporary_name();
-        let fail = |source| TargetError::Entry { path: path.clone(), action: "make", source };
-        make(&parent, &temporary).map_err(fail)?;
-        let mut made = Temporary { parent: Arc::clone(&parent), name: Some(temporary.clone()) };
+        let fail = |source| TargetError::Entry { path: path.clone(), action: "create", source };
+        create(&parent, &temporary).map_err(fail)?;
+        let mut guard = Temporary { parent: Arc::clone(&parent), name: Some(temporary.clone()) };
         let warnings = finish(&parent, &temporary)?;
-        replace(&parent, &temporary, name).map_err(|source| in_the_way(path, "make", source))?;
-        made.name = None;
+        replace(&parent, &temporary, name).map_err(|source| rename_error(path, "create", source))?;
+        guard.name = None;
         Ok(warnings)
     }
 
-    /// Gives the file at `first` another name, in place of whatever is there.
+    /// Hard-links `path` to the file at `first`, replacing any existing entry.
     ///
     /// # Errors
-    /// Fails if a non-empty directory is in the way or the target has no hard links. What was there is there still.
+    /// Fails if hard links are unsupported or a non-empty directory occupies the path. The existing entry is then
+    /// unchanged.
     pub fn link(&self, first: &RelativePath, path: &RelativePath) -> Result<(), TargetError> {
-        let fail = |source| in_the_way(path, "link", source);
+        let fail = |source| rename_error(path, "link", source);
         let (first_parent, first_name) = self.parent_and_name(first)?;
         let (parent, name) = self.parent_and_name(path)?;
-        let first_inode = kind_at(first_parent.as_fd(), first_name).map_err(fail)?;
-        let there = kind_at(parent.as_fd(), name).map_err(fail)?;
-        if let (Some(first_inode), Some(there)) = (first_inode, there)
-            && is_same_inode(&first_inode, &there)
+        let first_inode = stat_at(first_parent.as_fd(), first_name).map_err(fail)?;
+        let existing = stat_at(parent.as_fd(), name).map_err(fail)?;
+        if let (Some(first_inode), Some(existing)) = (first_inode, existing)
+            && is_same_inode(&first_inode, &existing)
         {
             return Ok(());
         }
@@ -293,15 +300,14 @@ impl LocalTarget {
         self.put(&parent, name, link).map_err(fail)
     }
 
-    /// Makes an entry of that name. If the name is taken, the entry is made under another one and renamed, so that there
-    /// is always one of the two.
-    fn put(&self, parent: &OwnedFd, name: &OsStr, make: impl Fn(&OsStr) -> io::Result<()>) -> io::Result<()> {
-        match make(name) {
+    /// Creates an entry. If the name exists, replaces it atomically through a temporary name.
+    fn put(&self, parent: &OwnedFd, name: &OsStr, create: impl Fn(&OsStr) -> io::Result<()>) -> io::Result<()> {
+        match create(name) {
             Err(Errno::EXIST) => {}
             other => return other,
         }
         let temporary = self.temporary_name();
-        make(&temporary)?;
+        create(&temporary)?;
         let renamed = replace(parent, &temporary, name);
         if renamed.is_err() {
             let _ = fs::unlinkat(parent, &temporary, AtFlags::empty());
@@ -310,14 +316,14 @@ impl LocalTarget {
     }
 
     fn temporary_name(&self) -> OsString {
-        let number = self.names.fetch_add(1, Ordering::Relaxed);
+        let number = self.counter.fetch_add(1, Ordering::Relaxed);
         format!(".holdfast-{:016x}-{number}", self.token).into()
     }
 
-    /// Sets a directory's metadata; its entries must be complete, since each of them moves its times.
+    /// Sets a directory's metadata. Call after its entries are complete, because adding one updates its times.
     ///
     /// # Errors
-    /// Fails if the directory is gone or refuses its mode or times.
+    /// Fails if the directory is missing, or its mode or times cannot be set.
     pub fn finish_directory(&self, path: &RelativePath, metadata: &Metadata) -> Result<Warnings, TargetError> {
         let fail = |source| TargetError::Entry { path: path.clone(), action: "open", source };
         let flags = OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC | OFlags::RDONLY;
@@ -339,14 +345,14 @@ impl LocalTarget {
 
     fn directory(&self, path: &RelativePath) -> Result<Arc<OwnedFd>, TargetError> {
         let Some((parent, name)) = path.split() else { return Ok(self.root.clone()) };
-        if let Some(handle) = self.handles.lock().unwrap_or_else(PoisonError::into_inner).get(path) {
+        if let Some(handle) = self.handles.lock().get(path) {
             return Ok(handle.clone());
         }
         let parent = self.walk(&parent)?;
         let handle = fs::openat(parent, OsStr::from_bytes(name), DIRECTORY, Mode::empty())
             .map_err(|source| TargetError::Entry { path: path.clone(), action: "open", source })?;
         let handle = Arc::new(handle);
-        let mut handles = self.handles.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut handles = self.handles.lock();
         if handles.len() >= self.handles_max {
             handles.clear();
         }
@@ -354,12 +360,12 @@ impl LocalTarget {
         Ok(handle)
     }
 
-    /// Opens a directory name by name, from the root or from the deepest ancestor whose handle is kept.
+    /// Opens a directory component by component, starting at its deepest cached ancestor.
     fn walk(&self, path: &RelativePath) -> Result<Arc<OwnedFd>, TargetError> {
         let (mut known, mut names) = (path.clone(), Vec::new());
         let mut handle = loop {
             let Some((parent, name)) = known.split() else { break self.root.clone() };
-            if let Some(handle) = self.handles.lock().unwrap_or_else(PoisonError::into_inner).get(&known) {
+            if let Some(handle) = self.handles.lock().get(&known) {
                 break handle.clone();
             }
             names.push(Bytes::copy_from_slice(name));
@@ -373,23 +379,23 @@ impl LocalTarget {
         Ok(handle)
     }
 
-    /// Whether all names of a file are names of the file to be restored: changing it changes nothing else.
-    fn has_no_other_names(&self, there: &Stat, names: &[RelativePath]) -> Result<bool, TargetError> {
-        if there.st_nlink == 1 {
+    /// Returns whether every hard link of `existing` is in `names`, so that modifying it affects nothing else.
+    fn has_no_other_names(&self, existing: &Stat, names: &[RelativePath]) -> Result<bool, TargetError> {
+        if existing.st_nlink == 1 {
             return Ok(true);
         }
         let mut shared = 0;
         for other in names {
             let (parent, name) = self.parent_and_name(other)?;
-            let same = kind_at(parent.as_fd(), name).ok().flatten().is_some_and(|stat| is_same_inode(&stat, there));
+            let same = stat_at(parent.as_fd(), name).ok().flatten().is_some_and(|stat| is_same_inode(&stat, existing));
             shared += u64::from(same);
         }
-        Ok(shared == there.st_nlink)
+        Ok(shared == existing.st_nlink)
     }
 }
 
 /// Creates a directory that its owner can fill, whatever the umask or the parent's default ACL allows.
-fn create_directory(parent: BorrowedFd<'_>, name: &OsStr) -> io::Result<()> {
+fn mkdir_writable(parent: BorrowedFd<'_>, name: &OsStr) -> io::Result<()> {
     fs::mkdirat(parent, name, WORKING_MODE)?;
     let mode = Mode::from_raw_mode(fs::statat(parent, name, AtFlags::SYMLINK_NOFOLLOW)?.st_mode);
     if mode.contains(WORKING_MODE) { Ok(()) } else { fs::chmodat(parent, name, mode | WORKING_MODE, AtFlags::empty()) }
@@ -418,12 +424,12 @@ fn finish_symlink(
     if !set_owner(metadata, set).map_err(fail("set owner of"))? {
         warnings.owners += 1;
     }
-    // `lsetxattr` has no form for a handle: the handle's own name leads to the directory, and the last name is not
+    // `lsetxattr` has no `*at` variant, so reach the parent through `/proc/self/fd`. The final component is not
     // followed.
-    let mut through = PathBuf::from(format!("{OPEN_FILES}/{}", parent.as_raw_fd()));
-    through.push(name);
+    let mut proc_path = PathBuf::from(format!("{PROC_SELF_FD}/{}", parent.as_raw_fd()));
+    proc_path.push(name);
     for (key, value) in &metadata.xattrs {
-        let set = fs::lsetxattr(&through, &key[..], value, XattrFlags::empty());
+        let set = fs::lsetxattr(&proc_path, &key[..], value, XattrFlags::empty());
         if !supported(set).map_err(fail("set extended attribute of"))? {
             warnings.xattrs += 1;
         }
@@ -432,8 +438,8 @@ fn finish_symlink(
     Ok(warnings)
 }
 
-/// What a rename over a directory says in the system's words.
-fn in_the_way(path: &RelativePath, action: &'static str, source: Errno) -> TargetError {
+/// Maps the errors of renaming over a directory to [`TargetError::DirectoryInTheWay`].
+fn rename_error(path: &RelativePath, action: &'static str, source: Errno) -> TargetError {
     match source {
         Errno::ISDIR | Errno::NOTEMPTY | Errno::EXIST => TargetError::DirectoryInTheWay { path: path.clone() },
         source => TargetError::Entry { path: path.clone(), action, source },
@@ -451,7 +457,7 @@ fn is_empty(directory: &OwnedFd) -> io::Result<bool> {
     Ok(true)
 }
 
-fn kind_at(parent: BorrowedFd<'_>, name: &OsStr) -> io::Result<Option<Stat>> {
+fn stat_at(parent: BorrowedFd<'_>, name: &OsStr) -> io::Result<Option<Stat>> {
     match fs::statat(parent, name, AtFlags::SYMLINK_NOFOLLOW) {
         Ok(stat) => Ok(Some(stat)),
         Err(Errno::NOENT) => Ok(None),

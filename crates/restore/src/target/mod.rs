@@ -1,4 +1,4 @@
-//! Where a restore writes to.
+//! The restore target. All system calls that write the restored tree are in this module.
 
 mod attributes;
 mod error;

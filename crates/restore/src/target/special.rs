@@ -1,4 +1,4 @@
-//! Pipes, sockets and devices of the target.
+//! Creating pipes, sockets and devices.
 
 use std::ffi::OsStr;
 use std::os::fd::{AsRawFd, OwnedFd};
@@ -9,28 +9,27 @@ use types::{Device, FileKind};
 
 use super::TargetError;
 use super::attributes::{Inode, set_metadata};
-use super::local::{FILE_MODE, LocalTarget, OPEN_FILES};
+use super::local::{FILE_MODE, LocalTarget, PROC_SELF_FD};
 use crate::{Metadata, RelativePath, Warnings};
 
 impl LocalTarget {
-    /// Makes a pipe, a socket or a device with its metadata, in place of whatever is there.
+    /// Creates a pipe, socket or device with its metadata, replacing any existing entry.
     ///
     /// # Errors
-    /// Fails if a directory is in the way or the user may not make it, as devices want a privileged one. What was there
-    /// is there still.
-    pub fn make_special(
+    /// Fails if a non-empty directory occupies the path, or without the privilege to create devices. The existing entry
+    /// is then unchanged.
+    pub fn create_special(
         &self,
         path: &RelativePath,
         device: Device,
         metadata: &Metadata,
     ) -> Result<Warnings, TargetError> {
         let (kind, number) = (file_type(metadata.kind), fs::makedev(device.major, device.minor));
-        let make = |parent: &OwnedFd, name: &OsStr| fs::mknodat(parent, name, kind, FILE_MODE, number);
-        self.make_complete(path, make, |parent, name| finish(parent, name, path, metadata))
+        let create = |parent: &OwnedFd, name: &OsStr| fs::mknodat(parent, name, kind, FILE_MODE, number);
+        self.create_atomically(path, create, |parent, name| finish(parent, name, path, metadata))
     }
 }
 
-/// What the system calls a kind of file.
 const fn file_type(kind: FileKind) -> FileType {
     match kind {
         FileKind::File => FileType::RegularFile,
@@ -43,12 +42,11 @@ const fn file_type(kind: FileKind) -> FileType {
     }
 }
 
-/// Sets owner, extended attributes, mode and times. The file is never opened, for that could wait for a peer or wake a
-/// device: a handle stands for its name alone, and what is done through the handle's own name is done to it.
+/// Applies metadata through an `O_PATH` descriptor. A real open could block on a pipe or activate a device.
 fn finish(parent: &OwnedFd, name: &OsStr, path: &RelativePath, metadata: &Metadata) -> Result<Warnings, TargetError> {
     let fail = |action| move |source| TargetError::Entry { path: path.clone(), action, source };
     let flags = OFlags::PATH | OFlags::NOFOLLOW | OFlags::CLOEXEC;
-    let handle = fs::openat(parent, name, flags, Mode::empty()).map_err(fail("look at"))?;
-    let through = PathBuf::from(format!("{OPEN_FILES}/{}", handle.as_raw_fd()));
-    set_metadata(Inode::At(&through), path, metadata)
+    let handle = fs::openat(parent, name, flags, Mode::empty()).map_err(fail("open"))?;
+    let proc_path = PathBuf::from(format!("{PROC_SELF_FD}/{}", handle.as_raw_fd()));
+    set_metadata(Inode::At(&proc_path), path, metadata)
 }

@@ -1,4 +1,4 @@
-//! The target against a real file system.
+//! Tests of [`LocalTarget`] on a real file system.
 
 use std::os::unix::fs::{FileTypeExt, MetadataExt, PermissionsExt, symlink};
 use std::path::Path;
@@ -32,7 +32,6 @@ fn new_file(target: &LocalTarget, at: &str) -> NewFile {
     target.new_file(&path(at)).unwrap()
 }
 
-/// Makes a file of that content.
 fn put(target: &LocalTarget, at: &str, content: &[u8]) {
     let file = new_file(target, at);
     file.write_at(content, 0).unwrap();
@@ -51,17 +50,17 @@ fn bytes_of(path: &Path) -> Vec<u8> {
 }
 
 #[test]
-fn a_tree_is_written_with_its_metadata() {
+fn writes_tree_with_metadata() {
     let dir = tempfile::tempdir().unwrap();
-    let target = LocalTarget::open(&dir.path().join("out"), Existing::Refuse).unwrap();
-    target.make_directory(&path("d")).unwrap();
+    let target = LocalTarget::open(&dir.path().join("out"), Existing::Reject).unwrap();
+    target.create_directory(&path("d")).unwrap();
     let file = new_file(&target, "d/f");
     file.set_length(1 << 20).unwrap();
     file.write_at(b"tail", (1 << 20) - 4).unwrap();
-    assert_eq!(names_in(&target.path().join("d")), [""; 0], "nobody sees it before it is finished");
+    assert_eq!(names_in(&target.path().join("d")), [""; 0], "an unfinished file must be invisible");
     target.finish_file(file, &metadata(FileKind::File, 0o4440)).unwrap();
     target.link(&path("d/f"), &path("d/g")).unwrap();
-    target.make_symlink(&path("d/s"), b"../\xff", &metadata(FileKind::Symlink, 0o777)).unwrap();
+    target.create_symlink(&path("d/s"), b"../\xff", &metadata(FileKind::Symlink, 0o777)).unwrap();
     target.finish_directory(&path("d"), &metadata(FileKind::Directory, 0o500)).unwrap();
 
     let out = target.path().join("d");
@@ -76,18 +75,18 @@ fn a_tree_is_written_with_its_metadata() {
 }
 
 #[test]
-fn a_directory_that_holds_something_is_refused_unless_overwriting_is_allowed() {
+fn non_empty_target_requires_overwrite() {
     let dir = tempfile::tempdir().unwrap();
     let out = dir.path().join("out");
-    let target = LocalTarget::open(&out, Existing::Refuse).unwrap();
+    let target = LocalTarget::open(&out, Existing::Reject).unwrap();
     put(&target, "f", b"");
-    assert!(matches!(LocalTarget::open(&out, Existing::Refuse), Err(TargetError::NotEmpty { .. })));
+    assert!(matches!(LocalTarget::open(&out, Existing::Reject), Err(TargetError::NotEmpty { .. })));
     let target = LocalTarget::open(&out, Existing::Overwrite).unwrap();
     assert!(matches!(target.find_file(&path("f"), &[path("f")]).unwrap(), Found::Own(_)));
 }
 
 #[test]
-fn no_symbolic_link_in_the_target_leads_a_write_out_of_it() {
+fn symlinks_cannot_redirect_writes() {
     let dir = tempfile::tempdir().unwrap();
     let (out, outside) = (dir.path().join("out"), dir.path().join("outside"));
     let target = LocalTarget::open(&out, Existing::Overwrite).unwrap();
@@ -96,7 +95,7 @@ fn no_symbolic_link_in_the_target_leads_a_write_out_of_it() {
     symlink(outside.join("f"), out.join("f")).unwrap();
 
     assert!(matches!(target.new_file(&path("d/f")), Err(TargetError::Entry { .. })));
-    target.make_directory(&path("d")).unwrap();
+    target.create_directory(&path("d")).unwrap();
     put(&target, "d/f", b"inside");
     put(&target, "f", b"inside");
 
@@ -106,7 +105,7 @@ fn no_symbolic_link_in_the_target_leads_a_write_out_of_it() {
 }
 
 #[test]
-fn a_file_that_shares_its_content_with_a_name_elsewhere_is_another_ones() {
+fn file_with_external_hard_link_is_foreign() {
     let dir = tempfile::tempdir().unwrap();
     let out = dir.path().join("out");
     let target = LocalTarget::open(&out, Existing::Overwrite).unwrap();
@@ -118,28 +117,31 @@ fn a_file_that_shares_its_content_with_a_name_elsewhere_is_another_ones() {
     put(&target, "f", b"new");
     target.link(&path("f"), &path("g")).unwrap();
     assert_eq!(bytes_of(&dir.path().join("elsewhere")), b"old");
-    assert!(matches!(target.find_file(&path("f"), &names).unwrap(), Found::Own(_)), "both names are its own");
+    assert!(
+        matches!(target.find_file(&path("f"), &names).unwrap(), Found::Own(_)),
+        "both links belong to the restored file"
+    );
 }
 
 #[test]
-fn a_directory_in_the_way_is_an_error_that_names_it_and_leaves_nothing_behind() {
+fn directory_conflict_fails_cleanly() {
     let dir = tempfile::tempdir().unwrap();
-    for unfinished in [Unfinished::Nameless, Unfinished::Named] {
+    for unfinished in [Unfinished::Anonymous, Unfinished::Named] {
         let mut target = LocalTarget::open(dir.path(), Existing::Overwrite).unwrap();
         target.unfinished = unfinished;
         let file = new_file(&target, "d");
-        target.make_directory(&path("d")).unwrap();
-        target.make_directory(&path("d/e")).unwrap();
+        target.create_directory(&path("d")).unwrap();
+        target.create_directory(&path("d/e")).unwrap();
         put(&target, "f", b"");
-        let refusals = [
+        let errors = [
             target.finish_file(file, &metadata(FileKind::File, 0o600)).err(),
-            target.make_symlink(&path("d"), b"x", &metadata(FileKind::Symlink, 0o777)).err(),
+            target.create_symlink(&path("d"), b"x", &metadata(FileKind::Symlink, 0o777)).err(),
             target.link(&path("f"), &path("d")).err(),
         ];
-        for refused in refusals {
+        for error in errors {
             assert!(
-                matches!(&refused, Some(TargetError::DirectoryInTheWay { path: at }) if *at == path("d")),
-                "{refused:?}"
+                matches!(&error, Some(TargetError::DirectoryInTheWay { path: at }) if *at == path("d")),
+                "{error:?}"
             );
         }
         assert_eq!(names_in(dir.path()), ["d", "f"]);
@@ -148,9 +150,9 @@ fn a_directory_in_the_way_is_an_error_that_names_it_and_leaves_nothing_behind() 
 }
 
 #[test]
-fn what_was_there_is_replaced_in_one_step_with_or_without_nameless_files() {
+fn replaces_atomically_with_or_without_tmpfile() {
     let dir = tempfile::tempdir().unwrap();
-    for unfinished in [Unfinished::Nameless, Unfinished::Named] {
+    for unfinished in [Unfinished::Anonymous, Unfinished::Named] {
         let mut target = LocalTarget::open(dir.path(), Existing::Overwrite).unwrap();
         target.unfinished = unfinished;
         put(&target, "f", b"old");
@@ -166,9 +168,9 @@ fn what_was_there_is_replaced_in_one_step_with_or_without_nameless_files() {
 }
 
 #[test]
-fn a_file_whose_attributes_find_no_room_is_kept_and_the_attributes_are_counted() {
+fn oversized_xattrs_are_warnings() {
     let dir = tempfile::tempdir().unwrap();
-    let target = LocalTarget::open(dir.path(), Existing::Refuse).unwrap();
+    let target = LocalTarget::open(dir.path(), Existing::Reject).unwrap();
     let mut wanted = metadata(FileKind::File, 0o644);
     let xattr = |number: usize| (Bytes::from(format!("user.{number}")), Bytes::from(vec![7; 65_536]));
     wanted.xattrs = (0..300).map(xattr).collect();
@@ -178,31 +180,31 @@ fn a_file_whose_attributes_find_no_room_is_kept_and_the_attributes_are_counted()
     let mut list = vec![0; 65_536];
     let length = rustix::fs::listxattr(dir.path().join("f"), &mut list[..]).unwrap_or(0);
     let taken = list[..length].split(|byte| *byte == 0).filter(|name| name.starts_with(b"user.")).count();
-    assert_eq!(warnings.xattrs + taken as u64, 300, "ext4 has room for none of them, XFS for all");
+    assert_eq!(warnings.xattrs + taken as u64, 300, "ext4 stores none of them, XFS all");
     assert_eq!(bytes_of(&dir.path().join("f")), b"content");
 }
 
 #[test]
-fn a_path_deeper_than_path_max_is_written() {
+fn writes_path_longer_than_path_max() {
     let dir = tempfile::tempdir().unwrap();
-    let target = LocalTarget::open(dir.path(), Existing::Refuse).unwrap();
+    let target = LocalTarget::open(dir.path(), Existing::Reject).unwrap();
     let name = "n".repeat(250);
     let mut deep = RelativePath::root();
     for _ in 0..20 {
         deep = deep.join(&types::Name::new(name.clone()).unwrap());
-        target.make_directory(&deep).unwrap();
+        target.create_directory(&deep).unwrap();
     }
     let file = deep.join(&types::Name::new("f").unwrap());
     assert!(file.as_bytes().len() > 4096);
     let handle = target.new_file(&file).unwrap();
     handle.write_at(b"deep", 0).unwrap();
     target.finish_file(handle, &metadata(FileKind::File, 0o600)).unwrap();
-    let Found::Own(handle) = target.find_file(&file, &[]).unwrap() else { panic!("is not there") };
+    let Found::Own(handle) = target.find_file(&file, &[]).unwrap() else { panic!("file not found") };
     assert_eq!(handle.read_at(0, 10).unwrap(), b"deep");
 }
 
 #[test]
-fn holes_are_compared_and_copied_without_reading_them() {
+fn compare_and_copy_skip_holes() {
     let dir = tempfile::tempdir().unwrap();
     let target = LocalTarget::open(dir.path(), Existing::Overwrite).unwrap();
     let length = 1 << 40;
@@ -222,7 +224,7 @@ fn holes_are_compared_and_copied_without_reading_them() {
 }
 
 #[test]
-fn attributes_that_a_kept_file_had_before_go() {
+fn kept_file_loses_stale_xattrs() {
     let dir = tempfile::tempdir().unwrap();
     let target = LocalTarget::open(dir.path(), Existing::Overwrite).unwrap();
     let mut wanted = metadata(FileKind::File, 0o644);
@@ -232,7 +234,7 @@ fn attributes_that_a_kept_file_had_before_go() {
         return; // This file system has no extended attributes.
     }
     wanted.xattrs = vec![(Bytes::from_static(b"user.new"), Bytes::from_static(b"2"))];
-    let Found::Own(file) = target.find_file(&path("f"), &[path("f")]).unwrap() else { panic!("not there") };
+    let Found::Own(file) = target.find_file(&path("f"), &[path("f")]).unwrap() else { panic!("file not found") };
     file.finish(&wanted).unwrap();
     let mut list = [0; 256];
     let length = rustix::fs::listxattr(dir.path().join("f"), &mut list[..]).unwrap();
@@ -241,32 +243,32 @@ fn attributes_that_a_kept_file_had_before_go() {
 }
 
 #[test]
-fn pipes_and_sockets_take_the_place_of_what_was_there_and_are_never_opened() {
+fn creates_pipes_and_sockets_without_opening() {
     let dir = tempfile::tempdir().unwrap();
     let target = LocalTarget::open(dir.path(), Existing::Overwrite).unwrap();
     put(&target, "p", b"a file was here");
     runtime::Files::real().create_dirs(&dir.path().join("d/not empty")).unwrap();
     for (kind, at) in [(FileKind::Pipe, "p"), (FileKind::Socket, "s")] {
-        let warnings = target.make_special(&path(at), Device::default(), &metadata(kind, 0o4642)).unwrap();
+        let warnings = target.create_special(&path(at), Device::default(), &metadata(kind, 0o4642)).unwrap();
         assert_eq!(warnings.total(), 0);
         let stat = dir.path().join(at).symlink_metadata().unwrap();
         let is_kind = if kind == FileKind::Pipe { stat.file_type().is_fifo() } else { stat.file_type().is_socket() };
         assert!(is_kind, "{kind:?}");
         assert_eq!((stat.mode() & 0o7777, stat.atime(), stat.atime_nsec()), (0o4642, 5, 6));
         assert_eq!((stat.mtime(), stat.mtime_nsec()), (-77, 123_456_789));
-        let refused = target.make_special(&path("d"), Device::default(), &metadata(kind, 0o600)).unwrap_err();
-        assert!(matches!(refused, TargetError::DirectoryInTheWay { .. }), "{refused}");
+        let error = target.create_special(&path("d"), Device::default(), &metadata(kind, 0o600)).unwrap_err();
+        assert!(matches!(error, TargetError::DirectoryInTheWay { .. }), "{error}");
     }
     assert_eq!(names_in(dir.path()), ["d", "p", "s"]);
 }
 
 #[test]
-fn a_device_is_made_with_its_number_by_whoever_may_make_one() {
+fn creates_devices_if_privileged() {
     let dir = tempfile::tempdir().unwrap();
-    let target = LocalTarget::open(dir.path(), Existing::Refuse).unwrap();
+    let target = LocalTarget::open(dir.path(), Existing::Reject).unwrap();
     let device = Device { major: 1, minor: 300 };
     for (kind, at) in [(FileKind::CharDevice, "c"), (FileKind::BlockDevice, "b")] {
-        match target.make_special(&path(at), device, &metadata(kind, 0o600)) {
+        match target.create_special(&path(at), device, &metadata(kind, 0o600)) {
             Ok(_) => {
                 let stat = dir.path().join(at).symlink_metadata().unwrap();
                 let kinds = (stat.file_type().is_char_device(), stat.file_type().is_block_device());

@@ -1,4 +1,4 @@
-//! Files of many extents and long holes.
+//! Sparse and heavily fragmented files.
 
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
@@ -7,15 +7,15 @@ use restore::{Existing, Report};
 use runtime::Files;
 use types::FileKind;
 
-use crate::world::{Options, Tree, World};
+use crate::fixture::{Fixture, Options, Tree};
 
-/// Bytes of an extent, and from one to the next: some lie in one block of the disk, because disks that discard what is
-/// freed take half a minute to remove a file of so many pieces.
+/// Extent length and spacing in bytes. Several extents share a disk block, because with online discard deleting a more
+/// fragmented file takes half a minute.
 const EXTENT: usize = 40;
 const STRIDE: u64 = 256;
-/// Where the first extent begins: a hole comes before it.
+/// Offset of the first extent.
 const FIRST: u64 = 1 << 20;
-/// Length of the hole after the last.
+/// Length of the trailing hole.
 const LAST_HOLE: u64 = 100_000;
 const TERABYTE: u64 = 1 << 40;
 
@@ -69,42 +69,42 @@ fn check(data: &Path) {
     }
 }
 
-async fn restore(world: &World, existing: Existing, options: Options) -> Report {
-    let (_, report) = world.restore(Some("/srv/data"), existing, options).await;
+async fn restore(fixture: &Fixture, existing: Existing, options: Options) -> Report {
+    let (_, report) = fixture.restore(Some("/srv/data"), existing, options).await;
     assert_eq!(report.failed, 0, "{:?}", report.failures);
     report
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn files_of_many_extents_and_of_nothing_but_holes_come_back() {
-    let world = World::of(b"/srv/data", fill).await;
-    let report = restore(&world, Existing::Refuse, Options::Usual).await;
-    check(&world.out());
+async fn restores_fragmented_and_sparse_files() {
+    let fixture = Fixture::of(b"/srv/data", fill).await;
+    let report = restore(&fixture, Existing::Reject, Options::Default).await;
+    check(&fixture.out());
     assert_eq!(report.bytes_written, 14_500 * EXTENT as u64 + 17, "no zeros are written");
 
-    let kept = restore(&world, Existing::Overwrite, Options::Usual).await;
+    let kept = restore(&fixture, Existing::Overwrite, Options::Default).await;
     assert_eq!((kept.files_kept, kept.bytes_written), (5, 0));
 
     let files = Files::real();
-    let wrong = files.open_write(&world.out().join("of 12000")).unwrap();
+    let wrong = files.open_write(&fixture.out().join("of 12000")).unwrap();
     wrong.write_all_at(FIRST + 11_000 * STRIDE, b"wrong").unwrap();
-    files.open_write(&world.out().join("hole")).unwrap().write_all_at(TERABYTE / 3, b"not a hole").unwrap();
-    let repaired = restore(&world, Existing::Overwrite, Options::Usual).await;
+    files.open_write(&fixture.out().join("hole")).unwrap().write_all_at(TERABYTE / 3, b"not a hole").unwrap();
+    let repaired = restore(&fixture, Existing::Overwrite, Options::Default).await;
     assert_eq!((repaired.files_kept, repaired.bytes_written), (3, EXTENT as u64));
-    check(&world.out());
+    check(&fixture.out());
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_file_of_many_extents_that_no_window_holds_comes_back() {
-    let world = World::of(b"/srv/data", fill).await;
-    restore(&world, Existing::Refuse, Options::Tiny).await;
-    check(&world.out());
+async fn restores_file_spanning_many_windows() {
+    let fixture = Fixture::of(b"/srv/data", fill).await;
+    restore(&fixture, Existing::Reject, Options::Tiny).await;
+    check(&fixture.out());
     let files = Files::real();
     for number in [3, 11_000] {
-        let file = files.open_write(&world.out().join("of 12000")).unwrap();
+        let file = files.open_write(&fixture.out().join("of 12000")).unwrap();
         file.write_all_at(FIRST + number * STRIDE, b"wrong").unwrap();
     }
-    let repaired = restore(&world, Existing::Overwrite, Options::Tiny).await;
+    let repaired = restore(&fixture, Existing::Overwrite, Options::Tiny).await;
     assert_eq!((repaired.files_kept, repaired.bytes_written), (4, 2 * EXTENT as u64));
-    check(&world.out());
+    check(&fixture.out());
 }

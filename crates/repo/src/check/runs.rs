@@ -1,0 +1,77 @@
+//! Tracks the head commit's damaged runs and the backups that they affect.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use types::{Epoch, SetId};
+
+use super::objects::LostEpochs;
+use crate::RepoError;
+use crate::merge::RowMerge;
+use crate::metadata::commit::Commit;
+use crate::repository::backup::{Access, RunSet};
+use crate::repository::{BackupInfo, Listed, Repository};
+use crate::rows::{Row, Table};
+use crate::run::RunReference;
+
+pub(super) struct Runs<'a> {
+    repository: &'a Repository<Listed>,
+    set: RunSet,
+    damaged: Vec<RunReference>,
+    /// The set of each backup.
+    sets: BTreeMap<Epoch, SetId>,
+}
+
+impl<'a> Runs<'a> {
+    pub(super) fn new(repository: &'a Repository<Listed>, head: &Commit) -> Self {
+        let sets = repository.backups().iter().map(|backup| (backup.epoch, backup.set)).collect();
+        Self { repository, set: RunSet::new(head.runs.clone(), None), damaged: Vec::new(), sets }
+    }
+
+    pub(super) async fn open(&self, reference: &RunReference) -> Result<(), RepoError> {
+        self.set.reader(&self.repository.shared, reference).await.map(drop)
+    }
+
+    /// Excludes a run from all merges.
+    pub(super) fn exclude(&mut self, reference: RunReference) {
+        self.damaged.push(reference);
+    }
+
+    /// Excludes the run that `error` names. Returns `false` if there is none or it was already excluded.
+    pub(super) fn exclude_for(&mut self, error: &RepoError) -> bool {
+        let Some((name, _)) = error.finding() else { return false };
+        let named = |run: &&RunReference| run.name().to_string() == name;
+        let found = self.set.references().iter().find(named).filter(|run| !self.damaged.contains(run)).copied();
+        self.damaged.extend(found);
+        found.is_some()
+    }
+
+    /// Merges a table's rows from all runs that are not excluded.
+    pub(super) async fn merge<R: Row>(&self) -> Result<RowMerge<R>, RepoError> {
+        let is_intact = |run: &RunReference| !self.damaged.contains(run);
+        self.set.merge_filtered(&self.repository.shared, &[], Access::Scan, is_intact).await
+    }
+
+    /// Returns whether all runs that may contain a backup's inodes, entries or extents are readable.
+    pub(super) fn is_complete(&self, backup: &BackupInfo) -> bool {
+        let in_other_set = |epoch: &Epoch| self.sets.get(epoch).is_some_and(|set| *set != backup.set);
+        !self.damaged.iter().any(|run| {
+            let written = run.writer.epoch;
+            let is_tree_table = matches!(run.table, Table::Inodes | Table::Entries | Table::Extents);
+            is_tree_table && (run.level > 0 || (written <= backup.epoch && !in_other_set(&written)))
+        })
+    }
+
+    /// Returns the epochs that have a damaged level 0 run.
+    pub(super) fn damaged_epochs(&self) -> impl Iterator<Item = Epoch> {
+        let epochs: BTreeSet<Epoch> =
+            self.damaged.iter().filter(|run| run.level == 0).map(|run| run.writer.epoch).collect();
+        epochs.into_iter()
+    }
+
+    /// Returns the epochs for which some rows of `table` are unreadable.
+    pub(super) fn lost(&self, table: Table) -> LostEpochs {
+        let lost: Vec<_> = self.damaged.iter().filter(|run| run.table == table).collect();
+        let epochs = lost.iter().map(|run| run.writer.epoch).collect();
+        LostEpochs { epochs, any: lost.iter().any(|run| run.level > 0) }
+    }
+}

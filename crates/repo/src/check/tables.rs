@@ -1,0 +1,102 @@
+//! Drives the object checks and table joins.
+
+use super::Workspace;
+use super::cycles;
+use super::entries::Entries;
+use super::findings::Findings;
+use super::locations::BlockJoin;
+use super::objects::Objects;
+use super::runs::Runs;
+use super::timeline::Timeline;
+
+use super::tree::TreeJoin;
+use super::versions::Versions;
+use super::{Check, CheckDepth};
+use crate::RepoError;
+use crate::names::Name;
+use crate::object::ObjectReader;
+use crate::repository::BackupInfo;
+use crate::rows::{ObjectRow, Table};
+
+impl Check<'_> {
+    /// Checks all objects, then joins the rows of every backup whose runs are intact.
+    ///
+    /// # Errors
+    /// A run turned out to be damaged, or a site request failed.
+    pub(super) async fn tables(&mut self, runs: &Runs<'_>, space: &Workspace) -> Result<(), RepoError> {
+        let repository = self.repository;
+        let objects = self.objects(runs).await?;
+        self.report.rebuildable = runs.damaged_epochs().filter(|epoch| objects.is_complete(*epoch)).collect();
+        let (intact, broken): (Vec<_>, Vec<_>) =
+            repository.backups().iter().partition::<Vec<&BackupInfo>, _>(|backup| runs.is_complete(backup));
+        for backup in broken {
+            self.report.finding(&backup.commit, "rows not checked: a required run is unreadable");
+        }
+        let voids = repository.head().map_or(&[][..], |head| &head.voids);
+        let timeline = Timeline::new(intact.into_iter(), voids);
+        self.report.backups = timeline.backups();
+
+        let mut findings = Findings::default();
+        let mut entries = Versions::new(runs.merge().await?, &timeline).await?;
+        let sorted = Entries::read(&mut entries, space).await?;
+        cycles::find(&sorted.edges, space, &mut findings).await?;
+        let tree = TreeJoin {
+            objects: &objects,
+            inodes: Versions::new(runs.merge().await?, &timeline).await?,
+            extents: Versions::new(runs.merge().await?, &timeline).await?,
+            links: sorted.links.read().await?,
+            changes: sorted.changes.read().await?,
+            roots: timeline.roots().peekable(),
+            references: space.sorter(),
+            findings: &mut findings,
+        };
+        let (references, rows) = tree.join().await?;
+        self.report.rows += entries.rows() + rows;
+
+        let (rows, lost) = (runs.merge().await?, runs.lost(Table::Blocks));
+        let blocks = BlockJoin { rows, objects: &objects, lost: &lost, last: None, report: &mut self.report };
+        let references = references.finish();
+        blocks.join(references.read().await?, &mut findings).await?;
+        drop(references);
+        let total = findings.total;
+        self.report.add_row_findings(findings.findings(&timeline, &sorted.links).await?, total);
+        Ok(())
+    }
+
+    /// Checks every upload object in the `objects` table.
+    async fn objects(&mut self, runs: &Runs<'_>) -> Result<Objects, RepoError> {
+        let mut objects = Objects::new(runs.lost(Table::Objects));
+        let mut rows = runs.merge::<ObjectRow>().await?;
+        while let Some(row) = rows.next().await? {
+            self.report.rows += 1;
+            self.report.objects += 1;
+            let checked = self.object(&row).await;
+            let slots_end = self.report.record_error(Name::Object(row.writer), checked)?;
+            match slots_end {
+                Some(end) => objects.add(row.number, end),
+                None => objects.add_damaged(row.number, row.size),
+            }
+        }
+        Ok(objects)
+    }
+
+    /// Checks an object and returns the end offset of its slots.
+    async fn object(&mut self, row: &ObjectRow) -> Result<u64, RepoError> {
+        let shared = &self.repository.shared;
+        let reader = ObjectReader::open(&shared.site, row.writer, shared.id).await?;
+        let damaged = |reason| Err(RepoError::damaged(reader.name(), reason));
+        if reader.row(row.number, row.hash) != *row {
+            return damaged("trailer does not match the objects table");
+        }
+        if self.depth >= CheckDepth::Bytes {
+            self.report.bytes += row.size;
+            if reader.check().await? != row.hash {
+                return damaged("hash mismatch");
+            }
+        }
+        if self.depth == CheckDepth::Blocks {
+            self.blocks(&reader, row).await?;
+        }
+        Ok(reader.trailer().footer_offset)
+    }
+}

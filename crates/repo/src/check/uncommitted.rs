@@ -1,0 +1,46 @@
+//! Objects of backups that have no commit.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use futures::TryStreamExt;
+use site::LIST_LIMIT_MAX;
+use types::Epoch;
+
+use super::Check;
+use crate::names::Name;
+use crate::{RepoError, requests};
+
+/// The objects of a backup that has no commit. Its job may be running or abandoned, or the commit may have been
+/// deleted; the repository alone cannot distinguish these.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Uncommitted {
+    /// Backup number.
+    pub epoch: Epoch,
+    /// Number of objects.
+    pub objects: u64,
+}
+
+/// Maximum number of uncommitted backups listed in a report.
+const UNCOMMITTED_MAX: usize = 1000;
+
+impl Check<'_> {
+    /// Lists the whole site, reporting foreign files and the newest backups that have objects but no commit.
+    pub(super) async fn uncommitted(&mut self) -> Result<(), RepoError> {
+        let (backups, lost) = (self.repository.backups(), self.repository.lost());
+        let committed: BTreeSet<Epoch> =
+            backups.iter().map(|backup| backup.epoch).chain(lost.iter().map(|lost| lost.epoch)).collect();
+        let mut counts = BTreeMap::<Epoch, u64>::new();
+        let mut objects = requests::list_all(self.repository.site(), String::new(), LIST_LIMIT_MAX);
+        while let Some(object) = objects.try_next().await? {
+            let Some(Name::Object(writer)) = self.report.classify(&object.name) else { continue };
+            if !committed.contains(&writer.epoch) {
+                *counts.entry(writer.epoch).or_default() += 1;
+            }
+            if counts.len() > UNCOMMITTED_MAX {
+                counts.pop_first();
+            }
+        }
+        self.report.uncommitted = counts.into_iter().map(|(epoch, objects)| Uncommitted { epoch, objects }).collect();
+        Ok(())
+    }
+}

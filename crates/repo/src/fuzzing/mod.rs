@@ -1,0 +1,26 @@
+//! Fuzz targets and seed inputs for everything this crate parses from a site or from its temporary files.
+
+mod object;
+mod run;
+mod spill;
+
+pub use object::{footer, footer_examples, trailer, trailer_example};
+pub use run::{run, run_examples, run_part, run_part_examples};
+pub use spill::{spooled_row_examples, spooled_rows};
+
+use runtime::Seed;
+use types::RepositoryId;
+use uuid::Uuid;
+
+use crate::keys::WriterKeys;
+use crate::metadata::commit::{Commit, KIND};
+
+const NAME: &str = "commits/decoded";
+
+/// Seals arbitrary plaintext as a commit, as any holder of the metadata key could, and opens it.
+pub fn commit(plain: &[u8]) {
+    let repository = RepositoryId(Uuid::from_u128(1));
+    let keys = WriterKeys::from_bytes(&[5; 96]).expect("96 bytes hold three keys");
+    let sealed = KIND.seal(NAME, repository, &keys, &Seed::fixed(1), plain).expect("input is within the size limit");
+    let _ = Commit::open(NAME, repository, &keys, &sealed);
+}

@@ -1,0 +1,47 @@
+//! Compact identifiers of upload objects.
+
+use std::fmt;
+
+use serde::{Deserialize, Serialize};
+use types::Epoch;
+
+/// Width of the ordinal in an [`ObjectNumber`], which limits the objects per epoch.
+const ORDINAL_BITS: u32 = 24;
+
+/// Identifies an upload object by its epoch and its position among that epoch's sorted object names.
+///
+/// Footers are written before those positions are known, so they use local numbers: 0 is the object itself, and n is
+/// the footer's n-th reference.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+pub struct ObjectNumber(pub u64);
+
+impl ObjectNumber {
+    /// In a footer, the object itself.
+    pub const OWN: Self = Self(0);
+
+    /// Combines an epoch and an ordinal. Returns `None` for epoch 0, or beyond 2²⁴ objects or 2⁴⁰ epochs.
+    #[must_use]
+    pub fn new(epoch: Epoch, ordinal: usize) -> Option<Self> {
+        let ordinal = u64::try_from(ordinal).ok().filter(|ordinal| ordinal >> ORDINAL_BITS == 0)?;
+        let high = epoch.0.checked_mul(1 << ORDINAL_BITS)?;
+        (epoch.0 > 0).then_some(Self(high | ordinal))
+    }
+
+    /// Returns the object's epoch, or zero for a local number.
+    #[must_use]
+    pub const fn epoch(self) -> Epoch {
+        Epoch(self.0 >> ORDINAL_BITS)
+    }
+
+    /// Returns whether the number is local to one footer.
+    #[must_use]
+    pub const fn is_local(self) -> bool {
+        self.0 >> ORDINAL_BITS == 0
+    }
+}
+
+impl fmt::Display for ObjectNumber {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}.{}", self.0 >> ORDINAL_BITS, self.0 & ((1 << ORDINAL_BITS) - 1))
+    }
+}

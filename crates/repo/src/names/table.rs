@@ -1,0 +1,52 @@
+//! Table identifiers.
+
+use std::fmt;
+use std::str::FromStr;
+
+use serde::{Deserialize, Serialize};
+
+/// The tables of a repository.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+pub enum Table {
+    /// LIN → attributes.
+    Inodes,
+    /// Directory and name → LIN.
+    Entries,
+    /// LIN and offset → block range.
+    Extents,
+    /// Digest → block location.
+    Blocks,
+    /// Number → upload object.
+    Objects,
+}
+
+impl Table {
+    /// All tables, in the order used by footers and commits.
+    pub const ALL: [Self; 5] = [Self::Inodes, Self::Entries, Self::Extents, Self::Blocks, Self::Objects];
+
+    /// Returns the name used in object names and exported views.
+    #[must_use]
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Inodes => "inodes",
+            Self::Entries => "entries",
+            Self::Extents => "extents",
+            Self::Blocks => "blocks",
+            Self::Objects => "objects",
+        }
+    }
+}
+
+impl fmt::Display for Table {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(self.name())
+    }
+}
+
+impl FromStr for Table {
+    type Err = ();
+
+    fn from_str(text: &str) -> Result<Self, ()> {
+        Self::ALL.into_iter().find(|table| table.name() == text).ok_or(())
+    }
+}

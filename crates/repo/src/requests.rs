@@ -1,0 +1,36 @@
+//! Helpers for site requests: bounded concurrency, paginated listings and cached ranges.
+
+use std::ops::Range;
+
+use bytes::Bytes;
+use futures::stream::{self, BoxStream};
+use futures::{StreamExt, TryStreamExt};
+use site::{Listed, Site, SiteError};
+
+/// Requests in flight. Each takes a socket or a file descriptor.
+pub(crate) const REQUESTS_MAX: usize = 32;
+
+/// Runs the futures, [`REQUESTS_MAX`] at a time, and returns their results in order or the first error.
+///
+/// Takes a `Vec` because a borrowing closure held across an await would keep callers from being `Send`.
+pub(crate) async fn try_all<T, E>(futures: Vec<impl Future<Output = Result<T, E>>>) -> Result<Vec<T>, E> {
+    stream::iter(futures).buffered(REQUESTS_MAX).try_collect().await
+}
+
+/// Streams the objects under a prefix in name order, requesting `page` names at a time as they are consumed.
+pub(crate) fn list_all(site: &Site, prefix: String, page: usize) -> BoxStream<'_, Result<Listed, SiteError>> {
+    let pages = stream::try_unfold(Some((prefix, None::<String>)), move |next| async move {
+        let Some((prefix, after)) = next else { return Ok::<_, SiteError>(None) };
+        let objects = site.list(&prefix, after.as_deref(), page).await?;
+        let next = objects.last().filter(|_| objects.len() == page).map(|last| (prefix, Some(last.name.clone())));
+        Ok(Some((stream::iter(objects).map(Ok), next)))
+    });
+    pages.try_flatten().boxed()
+}
+
+/// Returns `range` of an object of `size` bytes, if it is contained in `tail`, the object's last bytes.
+pub(crate) fn slice_of_tail(tail: &Bytes, size: u64, range: &Range<u64>) -> Option<Bytes> {
+    let start = size.checked_sub(tail.len() as u64)?;
+    let index = |offset: u64| usize::try_from(offset.checked_sub(start)?).ok();
+    tail.get(index(range.start)?..index(range.end)?).map(|slice| tail.slice_ref(slice))
+}
