@@ -171,8 +171,8 @@ impl RepoError {
         self.finding().map_or_else(|| self.to_string(), |(_, reason)| reason)
     }
 
-    /// Returns whether an object is missing or not authentic, as opposed to unreachable. An unknown version counts: the version
-    /// field is read before authentication, so it proves nothing.
+    /// Returns whether an object is missing or not authentic, as opposed to unreachable. An unknown version counts: the
+    /// version field is read before authentication, so it proves nothing.
     #[must_use]
     pub fn is_damage(&self) -> bool {
         self.kind() == ErrorKind::Corrupt || matches!(self, Self::Version { .. })

@@ -21,7 +21,7 @@ pub struct RestoreOptions {
     pub range_length: u64,
     /// Unwanted bytes between two slots that are read to save a request.
     pub gap_length: u64,
-    /// Ranges being fetched or written at once. Times `range_length`, this bounds buffered data.
+    /// Ranges being fetched or written concurrently. With `range_length`, this bounds buffered data.
     pub reads_max: usize,
 }
 

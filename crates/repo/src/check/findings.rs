@@ -49,7 +49,7 @@ impl Findings {
     }
 
     /// Records an inconsistency in a directory entry.
-    pub(super) fn name(&mut self, set: SetId, span: Span, link: &Link, inconsistency: Inconsistency) {
+    pub(super) fn entry(&mut self, set: SetId, span: Span, link: &Link, inconsistency: Inconsistency) {
         let (lin, name) = (link.parent, Some(link.name.clone()));
         self.add(Record { set, span, table: Table::Entries, lin, name, inconsistency });
     }
@@ -62,7 +62,7 @@ impl Findings {
     }
 
     /// Returns the findings, with a path for each one that is reachable from a root.
-    pub(super) async fn findings(
+    pub(super) async fn resolve_paths(
         self,
         timeline: &Timeline<'_>,
         links: &Sorted<Link>,

@@ -40,7 +40,7 @@ enum Bounds {
 }
 
 impl Objects {
-    pub(super) const fn without(lost: LostEpochs) -> Self {
+    pub(super) const fn new(lost: LostEpochs) -> Self {
         Self { known: Vec::new(), lost, damaged: BTreeSet::new() }
     }
 

@@ -106,8 +106,8 @@ pub struct CheckReport {
     pub rebuildable: Vec<Epoch>,
     /// Backups that have objects but no commit, oldest first. They are not findings, because the job may be running.
     pub uncommitted: Vec<Uncommitted>,
-    /// Files at the site that are no part of a repository, such as `.DS_Store`; the first [`CheckReport::FINDINGS_MAX`].
-    /// They are harmless and not findings.
+    /// Files at the site that are not part of a repository, such as `.DS_Store`; the first
+    /// [`CheckReport::FINDINGS_MAX`]. They are harmless and not findings.
     pub foreign: Vec<String>,
 }
 

@@ -59,7 +59,7 @@ impl Check<'_> {
         blocks.join(references.read().await?, &mut findings).await?;
         drop(references);
         let total = findings.total;
-        self.report.add_row_findings(findings.findings(&timeline, &sorted.links).await?, total);
+        self.report.add_row_findings(findings.resolve_paths(&timeline, &sorted.links).await?, total);
         Ok(())
     }
 

@@ -7,11 +7,11 @@ use std::iter::Peekable;
 
 use types::FileKind;
 
-use super::boundaries::BlockReference;
 use super::entries::{CountChange, CountDeltas, Counts, Link};
 use super::extents::ExtentEnds;
 use super::findings::Findings;
 use super::inconsistency::Inconsistency;
+use super::locations::BlockReference;
 use super::objects::Objects;
 use super::timeline::{InodeKey, Span};
 use super::versions::{Versions, Visible};
@@ -143,11 +143,11 @@ impl<'a, R: Iterator<Item = (InodeKey, &'a [Span])>> TreeJoin<'a, R> {
     fn check_link(&mut self, link: &Link, history: &History) {
         let (set, lin) = link.inode_key;
         for part in history.gaps(link.span) {
-            self.findings.name(set, part, link, Inconsistency::NoInode { lin });
+            self.findings.entry(set, part, link, Inconsistency::NoInode { lin });
         }
         for (part, version) in history.overlapping(link.span) {
             if version.kind != link.kind {
-                self.findings.name(
+                self.findings.entry(
                     set,
                     part,
                     link,

@@ -24,7 +24,7 @@ pub struct Uncommitted {
 const UNCOMMITTED_MAX: usize = 1000;
 
 impl Check<'_> {
-    /// Lists the whole site, reporting foreign files and the newest backups that have objects but no commit.
+    /// Lists the entire site, reporting foreign files and the newest backups that have objects but no commit.
     pub(super) async fn uncommitted(&mut self) -> Result<(), RepoError> {
         let (backups, lost) = (self.repository.backups(), self.repository.lost());
         let committed: BTreeSet<Epoch> =

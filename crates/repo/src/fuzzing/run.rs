@@ -287,14 +287,14 @@ mod tests {
         assert_eq!(inodes_with_fields(&LIST), MALFORMED);
     }
 
-    /// Returns the dictionary's encoding field claims to be a 4-byte binary. `parquet` would read an integer, then a list.
+    /// The dictionary's encoding field claims to be a 4-byte binary. `parquet` would read an integer, then a list.
     #[test]
     fn rejects_list_hidden_in_page_header() {
         let hidden = [0x18, 4, 0xf9, 0xf1, 0xff, 0x7f, 0, 0];
         assert_eq!(inodes_with("lin", |pages| replaced(pages, &[0x15, 0, 0x12, 0, 0], &hidden)), MALFORMED);
     }
 
-    /// Returns the version field claims to be a binary, which contains a list and a second version field.
+    /// The version field claims to be a binary, which contains a list and a second version field.
     #[test]
     fn rejects_list_hidden_in_metadata() {
         let hidden = [&[0x18, 9], &LIST[..], &[0x05, 2, 2]].concat();

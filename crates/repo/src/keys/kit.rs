@@ -57,7 +57,7 @@ impl RecoveryKit {
         let groups: Vec<&str> = key.as_bytes().chunks(8).filter_map(|group| std::str::from_utf8(group).ok()).collect();
         let (first, second) = groups.split_at(groups.len() / 2);
         format!(
-            "{TITLE}\n\nAnyone with this key can read every backup in the repository. Keep it away from the cluster.\n\n\
+            "{TITLE}\n\nAnyone with this key can read all backups in the repository. Keep it away from the cluster.\n\n\
              repository url: {}\nrepository id:  {}\nprivate key:    {}\n                {}\nchecksum:       {}\n",
             self.url,
             self.repository,

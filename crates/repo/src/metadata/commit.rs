@@ -44,7 +44,8 @@ pub struct Commit {
     pub definition_hash: [u8; 32],
     /// The roots of the set.
     pub roots: Vec<RootRecord>,
-    /// Files whose extents are incomplete because the source could not be read. If there are any, the backup is partial.
+    /// Files whose extents are incomplete because the source could not be read. If there are any, the backup is
+    /// partial.
     pub unreadable: BTreeSet<Lin>,
     /// Cluster time at which the source snapshot was taken.
     pub snapshot_time: Timestamp,

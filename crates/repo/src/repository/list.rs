@@ -14,8 +14,8 @@ use crate::names::{COMMITS_PREFIX, Name, Writer};
 use crate::requests::{REQUESTS_MAX, try_all};
 use crate::{RepoError, mirror};
 
-/// Commits fetched at once when only the head is wanted. Recent backups are the ones usually restored, and fetching
-/// their commits along with the head adds no round trip.
+/// Commits fetched concurrently when only the head is wanted. Recent backups are the ones usually restored, and
+/// fetching their commits along with the head adds no round trip.
 const RECENT: usize = 4;
 
 /// State of a [`Repository`] whose commit chain has been read and verified.
@@ -53,7 +53,8 @@ pub struct BackupInfo {
     pub number: u64,
     /// The roots of the set.
     pub roots: Vec<RootRecord>,
-    /// Files whose extents are incomplete because the source could not be read. If there are any, the backup is partial.
+    /// Files whose extents are incomplete because the source could not be read. If there are any, the backup is
+    /// partial.
     pub unreadable: BTreeSet<Lin>,
     /// Cluster time at which the source snapshot was taken.
     pub snapshot_time: Timestamp,

@@ -120,7 +120,7 @@ async fn duckdb_and_arrow_read_same_rows() {
     for (epoch, tree) in [("1", &trees[0]), ("2", &trees[1])] {
         let found = run(PYTHON, &[statements.as_ref(), documented.as_ref(), epoch.as_ref(), dir.path().as_ref()]);
         let wanted = expected(&repository, epoch.parse().unwrap(), tree).await;
-        assert_eq!(found, wanted, "epoch {epoch}");
+        assert_eq!(found, wanted, "backup {epoch}");
         assert!(wanted.lines().count() > 100 && tree.files.contains_key(&Lin((1 << 56) + 10)));
     }
     let rows: u64 = repository.head().unwrap().runs.iter().map(|run| run.rows).sum();

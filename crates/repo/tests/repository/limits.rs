@@ -75,7 +75,7 @@ async fn maximal_xattrs_round_trip() {
     assert!(report.is_clean(), "{:?}", report.findings);
 }
 
-/// Returns the namespace cannot produce such an inode, but a failed backup is better than an unreadable one.
+/// The namespace cannot produce such an inode, but a failed backup is better than an unreadable one.
 #[tokio::test]
 async fn writer_rejects_oversized_row() {
     let fixture = Fixture::new(71).await;

@@ -67,13 +67,13 @@ async fn random_history_round_trips() {
     }
     let repository = fixture.open().await.list().await.unwrap();
     for (epoch, tree) in (1..).zip(&history[1..]) {
-        assert_eq!(read(&repository, epoch).await.unwrap(), *tree, "epoch {epoch}");
+        assert_eq!(read(&repository, epoch).await.unwrap(), *tree, "backup {epoch}");
     }
     let report = check(&repository, CheckDepth::Blocks).await.unwrap();
     assert!(report.is_clean(), "{:?}", report.findings);
 }
 
-/// Returns the site rejects requests and loses replies, and the merge is retried under new names.
+/// The site rejects requests and loses replies, and the merge is retried under new names.
 #[tokio::test]
 async fn merge_retries_on_faulty_site_are_harmless() {
     let seed = testkit::seed();

@@ -1,7 +1,8 @@
 //! Executes a plan into a directory.
 //!
-//! Directories are created first. Files then pass through a pipeline, a window at a time: open, fill, finish. A file gets
-//! its metadata and names only when complete. Directories get their metadata last, deepest first, and the target is synced.
+//! Directories are created first. Files then pass through a pipeline, a window at a time: open, fill, finish. A file
+//! gets its metadata and names only when complete. Directories get their metadata last, deepest first, and the target
+//! is synced.
 //!
 //! A failure of one file is reported and leaves whatever was at its path. The restore stops only when nothing more can
 //! succeed: the site is down, the key is missing, or the disk is full. An interrupted restore is resumed with

@@ -79,8 +79,8 @@ impl OpenFile {
 }
 
 impl Restore {
-    /// Restores everything that needs no data and prepares the rest. `carried` is the file that continues from the previous
-    /// window; the one that continues into the next is returned.
+    /// Restores everything that needs no data and prepares the rest. `carried` is the file that continues from the
+    /// previous window; the one that continues into the next is returned.
     pub(super) fn open_window(
         &self,
         window: Window,

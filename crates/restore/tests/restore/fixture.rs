@@ -361,7 +361,7 @@ impl Tree {
     }
 }
 
-/// Reads a whole file.
+/// Reads an entire file.
 pub fn read(path: &Path) -> Vec<u8> {
     Files::real().read(path).unwrap()
 }
