@@ -41,19 +41,23 @@ impl Session {
         // A block that the range has split begins up to its length before, and ends up to that behind.
         let block: u64 = BLOCK_LENGTH_MAX.into();
         let page = self.client().read_runs(lin, window_of(start).saturating_sub(block), None).await?;
-        let mut parts = Vec::new();
+        let mut merged = Vec::new();
         for window in BTreeSet::from([window_of(start), window_of(end.saturating_sub(1))]) {
-            parts.extend(match reaches(&page, window.saturating_add(WINDOW_LENGTH)) {
-                true => crowd(&page.runs, window),
-                false => crowd(&self.client().read_runs(lin, window, None).await?.runs, window),
-            });
+            // Merging the first window trims any extent that crosses into the second. The remainder is newer than
+            // `page`, so a rewrite based on `page` would be rejected: list the extents again.
+            let current = match merged.is_empty() && reaches(&page, window.saturating_add(WINDOW_LENGTH)) {
+                true => &page,
+                false => &self.client().read_runs(lin, window, None).await?,
+            };
+            if let Some(runs) = crowd(&current.runs, window) {
+                merged.extend_from_slice(&runs);
+                self.rewrite_runs(lin, current.changed, runs).await?;
+            }
         }
         if reaches(&page, end.saturating_add(block)) {
-            parts.extend(remains(&page.runs, start, end));
-        }
-        for part in apart(parts) {
-            // As of the first page: what was read later and is younger is refused.
-            self.rewrite_runs(lin, page.changed, part).await?;
+            for run in remains(&page.runs, start, end, &merged) {
+                self.rewrite_runs(lin, page.changed, vec![run]).await?;
+            }
         }
         Ok(())
     }
@@ -137,7 +141,7 @@ fn length(runs: &[Run]) -> u64 {
 }
 
 /// The runs at the ends of a range that was written whose blocks have less than a quarter left, each by itself.
-fn remains(runs: &[Run], start: u64, end: u64) -> Vec<Vec<Run>> {
+fn remains(runs: &[Run], start: u64, end: u64, merged: &[Run]) -> Vec<Run> {
     let block_of =
         |run: &Run| if let Run::Block(extent) = run { Some((extent.block, extent.block_length)) } else { None };
     let of_block = |block: BlockId| runs.iter().filter(move |run| block_of(run).is_some_and(|(of, _)| of == block));
@@ -150,19 +154,8 @@ fn remains(runs: &[Run], start: u64, end: u64) -> Vec<Vec<Run>> {
         .map(|(block, _)| block)
         .collect();
     given_up.dedup();
-    given_up.into_iter().flat_map(of_block).map(|run| vec![run.clone()]).collect()
-}
-
-/// Parts without those that overlap an earlier one.
-fn apart(parts: Vec<Vec<Run>>) -> Vec<Vec<Run>> {
-    let mut kept: Vec<Vec<Run>> = Vec::new();
-    for part in parts {
-        let overlaps = |other: &Vec<Run>| part.iter().any(|run| other.iter().any(|with| run.overlaps(with)));
-        if !kept.iter().any(overlaps) {
-            kept.push(part);
-        }
-    }
-    kept
+    let is_unmerged = |run: &&Run| !merged.iter().any(|other| other.overlaps(run));
+    given_up.into_iter().flat_map(of_block).filter(is_unmerged).cloned().collect()
 }
 
 #[cfg(test)]
@@ -231,17 +224,15 @@ mod tests {
             let before = run(100_000 - u64::from(length), length, 1, whole);
             [before, run(100_000, 5000, 2, 5000), run(105_000, 100, 1, whole), run(105_100, 10, 3, 10)]
         };
-        let given_up: Vec<_> =
-            remains(&left(80_000, 400_000), 100_000, 105_000).iter().map(|part| places(part)).collect();
-        assert_eq!(given_up, [[(20_000, 100_000)], [(105_000, 105_100)]]);
-        assert_eq!(remains(&left(99_900, 400_000), 100_000, 105_000), [] as [Vec<Run>; 0], "a quarter is left");
-        assert_eq!(remains(&left(800, 4000), 100_000, 105_000), [] as [Vec<Run>; 0], "it is short");
+        let found = |runs: &[Run]| places(&remains(runs, 100_000, 105_000, &[]));
+        assert_eq!(found(&left(80_000, 400_000)), [(20_000, 100_000), (105_000, 105_100)]);
+        assert_eq!(found(&left(99_900, 400_000)), [], "a quarter is still in use");
+        assert_eq!(found(&left(800, 4000)), [], "the block is too small");
     }
 
     #[test]
-    fn parts_that_overlap_are_rewritten_once() {
-        let (all, one) = (runs(&[10, 10, 10]), runs(&[10]));
-        assert_eq!(apart(vec![all.clone(), one.clone()]), vec![all.clone()]);
-        assert_eq!(apart(vec![one.clone(), all]), vec![one]);
+    fn merged_extents_are_not_rewritten_twice() {
+        let file = [run(0, 1000, 1, 400_000), run(1000, 5000, 2, 5000), run(6000, 100, 1, 400_000)];
+        assert_eq!(places(&remains(&file, 1000, 6000, &file[1..])), [(0, 1000)]);
     }
 }
