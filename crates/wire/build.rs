@@ -3,7 +3,7 @@
 use std::error::Error;
 use std::path::Path;
 
-/// One file per service, and the words that they share.
+/// One file per service, plus the shared messages.
 const FILES: [&str; 16] = [
     "types",
     "error",
@@ -24,14 +24,12 @@ const FILES: [&str; 16] = [
 ];
 
 fn main() -> Result<(), Box<dyn Error>> {
-    // Relative to this crate, where cargo runs build scripts: clones share build directories, and a path that one of them
-    // compiled in is wrong in the next.
+    // Keep the path relative: checkouts share build directories, so an absolute path could point into another checkout.
     let root = Path::new("../../proto");
     println!("cargo::rerun-if-changed={}", root.display());
     let files: Vec<_> = FILES.iter().map(|name| root.join(format!("holdfast/v1/{name}.proto"))).collect();
     let descriptors = protox::compile(files, [root])?;
-    // Bytes instead of Vec<u8>: a block is taken from the message without being copied. BTreeMap instead of HashMap: the
-    // same error always prints the same.
+    // `Bytes` avoids copying blocks out of messages; `BTreeMap` makes errors print deterministically.
     tonic_prost_build::configure()
         .bytes(".")
         .btree_map(".")

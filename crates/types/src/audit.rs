@@ -1,4 +1,4 @@
-//! The audit log: who administered what, and what came of it.
+//! The audit log of administrative actions and their results.
 
 use std::fmt;
 
@@ -6,27 +6,27 @@ use serde::{Deserialize, Serialize};
 
 use crate::{NodeId, OperationError, Revision, Timestamp};
 
-/// On whose behalf a request comes, as the node that took it has made sure.
+/// The authenticated origin of a request.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Author {
-    /// Who it is.
+    /// Who sent the request.
     pub principal: Principal,
-    /// The node that took the request.
-    pub through: NodeId,
-    /// The name that the request has in the logs of the nodes, if it has one. Tried again it has the same.
-    pub request: Option<String>,
+    /// The node that received and authenticated the request.
+    pub node: NodeId,
+    /// The request ID, which appears in node logs and is the same across retries.
+    pub request_id: Option<String>,
 }
 
-/// Who asks for something.
+/// An authenticated identity.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Principal {
-    /// An admin with a certificate, by the name in it.
+    /// An administrator, identified by the name in the client certificate.
     Admin(String),
-    /// A user of the node itself, by number, for whom the system opened the admin's socket.
+    /// A local user connected to the admin socket, identified by UID.
     User(u32),
-    /// Whoever has a join token, by the token's fingerprint.
+    /// The bearer of a join token, identified by the token's fingerprint.
     Token(String),
-    /// A node, of its own accord.
+    /// A node acting on its own behalf.
     Node(NodeId),
 }
 
@@ -43,14 +43,14 @@ impl fmt::Display for Principal {
 
 macro_rules! actions {
     ($($(#[$doc:meta])* $action:ident = $name:literal,)+) => {
-        /// What administers the cluster. Each has a name that never changes, for those who search the log.
+        /// An administrative action.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
         pub enum Action {
             $($(#[$doc])* $action,)+
         }
 
         impl Action {
-            /// Its name.
+            /// Returns the stable name under which the action appears in the audit log.
             #[must_use]
             pub const fn name(self) -> &'static str {
                 match self {
@@ -61,19 +61,19 @@ macro_rules! actions {
     };
 }
 
-// New ones come last: rows have their numbers.
+// Variants are stored by index: add new ones at the end.
 actions! {
-    /// A node was registered, by its address; with that its key counts.
+    /// A node was registered, and its key became trusted.
     AddNode = "node.add",
-    /// A node came to another address.
+    /// A node's address changed.
     MoveNode = "node.move",
-    /// A node was given a vote.
+    /// A learner was promoted to voter.
     PromoteNode = "node.promote",
-    /// Placement groups were made over the first nodes.
+    /// The first pool was created on the bootstrap nodes.
     FormPool = "pool.form",
-    /// Join tokens were made, by their fingerprints.
-    MakeTokens = "token.make",
-    /// An admin was given a certificate, by the name in it.
+    /// Join tokens were created.
+    CreateTokens = "token.create",
+    /// An administrator certificate was issued.
     CertifyAdmin = "admin.certify",
     /// A site was added.
     AddSite = "site.add",
@@ -81,27 +81,27 @@ actions! {
     RemoveSite = "site.remove",
     /// The recovery kit of a site was exported.
     ExportKit = "kit.export",
-    /// A policy was made.
+    /// A policy was created.
     CreatePolicy = "policy.create",
     /// A policy was deleted.
     DeletePolicy = "policy.delete",
-    /// A backup was started, by its policy.
+    /// A backup was started.
     StartBackup = "backup.start",
-    /// A backup was cancelled, by its policy and job.
+    /// A backup was cancelled.
     CancelBackup = "backup.cancel",
     /// A snapshot was taken.
     CreateSnapshot = "snapshot.create",
     /// A snapshot was deleted.
     DeleteSnapshot = "snapshot.delete",
-    /// A quota was set, with its limits.
+    /// A quota was set.
     SetQuota = "quota.set",
     /// A quota was removed.
     RemoveQuota = "quota.remove",
-    /// A jump of the clocks was accepted.
+    /// A clock jump was accepted.
     AcceptTime = "time.accept",
-    /// Replicas of a node that is lost were given to others.
+    /// The replicas of a lost node were reassigned.
     ReassignReplicas = "node.replace",
-    /// The vote of a node was taken.
+    /// A voter was demoted to learner.
     DemoteNode = "node.demote",
     /// A policy was changed, paused or resumed.
     UpdatePolicy = "policy.update",
@@ -115,33 +115,33 @@ actions! {
     UpdateSite = "site.update",
 }
 
-/// An action and what it was done to.
+/// An action and the resource that it targets.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Act {
-    /// What was done.
+pub struct AuditEvent {
+    /// The action.
     pub action: Action,
-    /// What it was done to, by the names that admins know.
-    pub object: String,
+    /// The resource, by its user-visible name.
+    pub resource: String,
 }
 
-/// What the audit log has of an operation.
+/// An entry of the audit log.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AuditRecord {
     /// State time of the operation.
     pub at: Timestamp,
-    /// On whose behalf; nobody was named where there is none.
+    /// The origin of the request, if known.
     pub author: Option<Author>,
-    /// What was asked for.
-    pub act: Act,
-    /// Why it was refused, if it was.
-    pub refused: Option<OperationError>,
+    /// What was requested.
+    pub event: AuditEvent,
+    /// The error, if the operation was rejected.
+    pub error: Option<OperationError>,
 }
 
-/// The oldest operations that the audit log had, and has no more.
+/// Describes the oldest records, which were dropped to keep the audit log bounded.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Forgotten {
-    /// How many.
+pub struct AuditTruncation {
+    /// The number of dropped records.
     pub records: u64,
-    /// The last of them.
+    /// The revision of the newest dropped record.
     pub until: Revision,
 }

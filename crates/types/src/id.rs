@@ -1,4 +1,4 @@
-//! Identifiers. Each is a type of its own, so that no two can be confused; conversions are named.
+//! Identifiers, as distinct newtypes so that they cannot be mixed up.
 
 use std::fmt;
 use std::str::FromStr;
@@ -13,13 +13,13 @@ macro_rules! number {
         pub struct $name(pub $inner);
 
         impl $name {
-            /// The number itself.
+            /// Returns the raw value.
             #[must_use]
             pub const fn get(self) -> $inner {
                 self.0
             }
 
-            /// The next number; saturates at the largest.
+            /// Returns the next value, saturating at the maximum.
             #[must_use]
             pub const fn next(self) -> Self {
                 Self(self.0.saturating_add(1))
@@ -65,19 +65,19 @@ macro_rules! uuid_number {
 }
 
 number! {
-    /// Logical inode number; never reused. The group number is in its eight highest bits.
+    /// A logical inode number; never reused. The top eight bits are the Raft group.
     Lin(u64)
 }
 number! {
-    /// The number of an operation in the order of the Raft log: the file system's only clock of order.
+    /// The position of an operation in the Raft log's total order. One log entry holds many operations.
     Revision(u64)
 }
 number! {
-    /// A client's session, given by the state machine; unique over all clusters that a restore or an adoption makes.
+    /// A client session. Unique even across clusters created by restoring or adopting a repository.
     SessionId(u64)
 }
 number! {
-    /// A member of the cluster; allocated from the log, never reused. Zero means none.
+    /// A cluster member; never reused. Zero means none.
     NodeId(u64)
 }
 number! {
@@ -85,11 +85,11 @@ number! {
     PgId(u32)
 }
 number! {
-    /// The number of a placement group's membership.
+    /// The version of a placement group's membership.
     PgVersion(u64)
 }
 number! {
-    /// A pool: placement groups of one replica count and one rank.
+    /// A pool: placement groups with the same replica count.
     PoolId(u32)
 }
 number! {
@@ -97,7 +97,7 @@ number! {
     SnapshotId(u64)
 }
 number! {
-    /// A place in the cloud that keeps backups.
+    /// A backup destination.
     SiteId(u64)
 }
 number! {
@@ -105,11 +105,11 @@ number! {
     PolicyId(u64)
 }
 number! {
-    /// A snapshot schedule, or the schedule of the policy with the same number.
+    /// A snapshot schedule, or the schedule of the policy with the same ID.
     ScheduleId(u64)
 }
 number! {
-    /// A backup set; it keeps its number when its definition changes.
+    /// A backup set. Its ID survives changes to its definition.
     SetId(u64)
 }
 number! {
@@ -117,23 +117,23 @@ number! {
     JobId(u64)
 }
 number! {
-    /// The number of one backup in a repository, given at the start of its job.
+    /// The number of a backup within its repository, assigned when its job starts.
     Epoch(u64)
 }
 number! {
-    /// Tells one owner of a job from the owner before it.
+    /// A fencing token that distinguishes a job's coordinator from its predecessors.
     Fence(u64)
 }
 number! {
-    /// The number of the cluster that owns a repository.
+    /// Distinguishes the successive clusters that own a repository.
     Generation(u64)
 }
 number! {
-    /// The number that Raft gives a process at each start.
+    /// Distinguishes the successive processes of a node; assigned through Raft at each start.
     Incarnation(u64)
 }
 uuid_number! {
-    /// The cluster, named once by `cluster init` or `repo adopt`.
+    /// A cluster, assigned by `cluster init` or `repo adopt`.
     ClusterId
 }
 uuid_number! {
@@ -141,7 +141,7 @@ uuid_number! {
     RepositoryId
 }
 uuid_number! {
-    /// A volume: one disk, or one directory of one, that holds blocks.
+    /// A volume: a disk or directory that stores blocks.
     VolumeId
 }
 
@@ -150,25 +150,25 @@ impl Lin {
     pub const ROOT: Self = Self(1);
 }
 
-/// A block: the session that cut it and a sequence number within that session.
+/// The unique ID of a block.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct BlockId {
-    /// The session of the client that cut the block.
+    /// The session that created the block.
     pub session: SessionId,
     /// The block's number within its session.
     pub sequence: u64,
 }
 
 impl BlockId {
-    /// Sixteen bytes, big-endian, so that ids sort by session and then by sequence.
+    /// Encodes the ID big-endian, so that byte order matches the order of IDs.
     #[must_use]
     pub fn to_bytes(self) -> [u8; 16] {
         ((u128::from(self.session.0) << 64) | u128::from(self.sequence)).to_be_bytes()
     }
 
-    /// The inverse of [`BlockId::to_bytes`].
+    /// Decodes the output of [`BlockId::to_bytes`].
     #[must_use]
-    #[expect(clippy::cast_possible_truncation, reason = "the halves of the number are taken on purpose")]
+    #[expect(clippy::cast_possible_truncation, reason = "splits the number into its two halves")]
     pub fn from_bytes(bytes: [u8; 16]) -> Self {
         let number = u128::from_be_bytes(bytes);
         Self { session: SessionId((number >> 64) as u64), sequence: number as u64 }
@@ -181,7 +181,7 @@ impl fmt::Display for BlockId {
     }
 }
 
-/// A BLAKE3 digest of plain bytes.
+/// A BLAKE3 digest of uncompressed bytes.
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Digest(pub [u8; 32]);
 
@@ -202,7 +202,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn block_id_bytes_sort_like_the_id_and_come_back() {
+    fn block_id_encoding_preserves_order_and_round_trips() {
         let ids = [(0, 1), (0, u64::MAX), (1, 0), (u64::MAX, 7)]
             .map(|(session, sequence)| BlockId { session: SessionId(session), sequence });
         assert!(ids.windows(2).all(|pair| pair[0].to_bytes() < pair[1].to_bytes()));

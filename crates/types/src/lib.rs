@@ -1,65 +1,53 @@
-//! The words of Holdfast as types: identifiers, attributes, extents, operations and their outcomes.
+//! The domain types shared by all Holdfast crates: identifiers, the file system, cluster and backup models, and the
+//! operations and errors of the replicated state machine.
 //!
-//! No I/O, no clock and no randomness live here. The glossary in `ARCHITECTURE.md` is the list of these words; one word
-//! names one thing. What is persisted or sent has its byte format elsewhere: in `wire` for messages between processes,
-//! in `namespace` for the log and the state store, in `repo` for what lies at a site.
+//! This crate does no I/O and has no clock or randomness. Most types are persisted through serde by position, so the
+//! order of their fields and variants is part of the format in `crates/namespace/FORMAT.md`. The `wire` crate defines
+//! their gRPC representation.
 
-mod attributes;
 mod audit;
 mod backup;
-mod block_part;
-mod change;
 mod cluster;
-mod comparison;
-mod copy;
-mod errno;
 mod error;
-mod error_kind;
-mod extent;
+mod fs;
 mod id;
-mod lock;
-mod name;
 mod operation;
-mod policy;
-mod quota;
-mod range;
-mod refusal;
-mod schedule;
-mod site_settings;
+mod time;
 
-pub use attributes::{AttributeChanges, Attributes, Device, FileKind, NoDevice, Timestamp};
-pub use audit::{Act, Action, AuditRecord, Author, Forgotten, Principal};
-pub use backup::{CommitReference, CommitTicket, Job, JobPhase, JobTotals, ObjectReport, Shrinkage, Site, SiteState};
-pub use block_part::{BlockPart, BlockRange};
-pub use change::{Change, Content, Create, NewInode, Removal, Rename, RenameMode, XattrMode};
-pub use cluster::{Node, PlacementGroup, Pool, Replica, ReplicaChange, ReplicaState, Snapshot, SnapshotState};
-pub use comparison::{Comparison, Suspicion};
-pub use copy::{CopyOperation, FreedCopy, ShortCopy};
-pub use errno::Errno;
-pub use error::OperationError;
-pub use error_kind::ErrorKind;
-pub use extent::{
-    BLOCK_LENGTH_MAX, Extent, INLINE_LENGTH_MAX, NewExtent, PublishedExtent, ReplicaSet, Run, Seek, TAIL_LENGTH_MAX,
-    Tail,
+pub use audit::{Action, AuditEvent, AuditRecord, AuditTruncation, Author, Principal};
+pub use backup::job::{CommitReference, CommitTicket, Job, JobPhase, JobTotals, ObjectReport, Shrinkage};
+pub use backup::policy::{Policy, PolicySpec, SetDefinition};
+pub use backup::schedule::{
+    Health, Retention, RunFailure, Schedule, ScheduleOperation, ScheduleSpec, ScheduleState, ScheduledRun,
+    ScheduledTask, SnapshotSchedule,
 };
+pub use backup::site::{Site, SiteSettings, SiteState};
+pub use cluster::consistency::{ConsistencyCheck, Divergence};
+pub use cluster::replica::{FreedReplica, ReplicaOperation, UnderReplicatedBlock};
+pub use cluster::topology::{Node, PlacementGroup, Pool, Replica, ReplicaChange, ReplicaState};
+pub use error::OperationError;
+pub use error::detail::{
+    CloneFault, CommitPart, ExtentFault, JobStep, PhaseFault, Quantity, RecordKind, UnknownNumber, UseKind,
+};
+pub use error::errno::Errno;
+pub use error::kind::ErrorKind;
+pub use fs::attributes::{AttributeChanges, Attributes, Device, FileKind, ParseDeviceError};
+pub use fs::change::{Change, Content, Create, NewInode, Removal, Rename, RenameMode, XattrMode};
+pub use fs::extent::{
+    BLOCK_LENGTH_MAX, BlockPart, BlockRange, Extent, FileExtent, INLINE_LENGTH_MAX, NewExtent, PublishedExtent,
+    ReplicaSet, Seek, TAIL_LENGTH_MAX, Tail,
+};
+pub use fs::lock::{HeldLock, Lock, LockKind, LockMode, LockRange};
+pub use fs::name::{
+    NAME_LENGTH_MAX, Name, NameError, SYMLINK_LENGTH_MAX, XATTR_CAPABILITY, XATTR_NAME_LENGTH_MAX,
+    XATTR_VALUE_LENGTH_MAX, XATTRS_MAX,
+};
+pub use fs::quota::{Account, Limits, Quota, QuotaOperation, QuotaState, Resource};
+pub use fs::range::{Append, CLONE_ALIGNMENT, Clearing, CloneRange, Rewrite};
+pub use fs::snapshot::{Snapshot, SnapshotState};
 pub use id::{
     BlockId, ClusterId, Digest, Epoch, Fence, Generation, Incarnation, JobId, Lin, NodeId, PgId, PgVersion, PolicyId,
     PoolId, RepositoryId, Revision, ScheduleId, SessionId, SetId, SiteId, SnapshotId, VolumeId,
 };
-pub use lock::{Lock, LockKind, LockMode, LockRange, TakenLock};
-pub use name::{
-    NAME_LENGTH_MAX, Name, NameError, SYMLINK_LENGTH_MAX, XATTR_CAPABILITY, XATTR_NAME_LENGTH_MAX,
-    XATTR_VALUE_LENGTH_MAX, XATTRS_MAX,
-};
 pub use operation::{Batch, JobOperation, NewNode, Operation, Outcome, Registration, Request, RequestKey};
-pub use policy::{Policy, PolicySpec, SetDefinition};
-pub use quota::{Account, Limits, Quota, QuotaOperation, QuotaState, Resource};
-pub use range::{Append, CLONE_ALIGNMENT, Clearing, CloneRange, Rewrite};
-pub use refusal::{
-    CloneFault, CommitPart, ExtentFault, JobStep, PhaseFault, Quantity, RecordKind, UnknownNumber, UseKind,
-};
-pub use schedule::{
-    Health, Retention, RunFailure, Schedule, ScheduleOperation, ScheduleSpec, ScheduleState, ScheduledRun,
-    ScheduledTask, SnapshotSchedule,
-};
-pub use site_settings::SiteSettings;
+pub use time::Timestamp;

@@ -1,141 +1,140 @@
-//! Operations on the replicated state, and what they give back.
+//! Operations on the replicated state, and their outcomes.
 //!
-//! An operation carries everything that its application needs: times and identifiers come in with it, because the state
-//! machine has neither clock nor randomness. Its revision is its place in the log.
+//! The state machine is deterministic, so an operation carries every time and random value needed to apply it.
 
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    Act, Attributes, Author, Change, CommitTicket, Comparison, CopyOperation, Fence, Generation, Incarnation, Job,
-    JobId, JobTotals, Node, NodeId, ObjectReport, Policy, PolicySpec, QuotaOperation, ReplicaChange, RepositoryId,
-    ScheduleOperation, SessionId, Site, SiteId, Snapshot, Timestamp, VolumeId,
+    Attributes, AuditEvent, Author, Change, CommitTicket, ConsistencyCheck, Fence, Incarnation, Job, JobId, JobTotals,
+    Node, NodeId, ObjectReport, Policy, PolicySpec, QuotaOperation, ReplicaChange, ReplicaOperation, ScheduleOperation,
+    SessionId, Site, SiteId, Snapshot, Timestamp, VolumeId,
 };
 
-/// What one log entry holds: the operations of many clients, each with its own result.
+/// The contents of one log entry: operations of many clients, each with its own result.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Batch {
-    /// The leader's wall clock when it proposed the batch; state time follows it in bounded steps (rule P2).
+    /// The leader's wall clock when it proposed the batch. State time, the state machine's monotonic clock, follows it
+    /// in bounded steps (rule P2).
     pub proposed_at: Timestamp,
     /// The operations, in order.
     pub requests: Vec<Request>,
 }
 
-/// One operation of one client.
+/// An operation and its origin.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Request {
-    /// What makes it repeatable; internal operations that are safe to repeat have none.
+    /// The deduplication key; `None` for internal operations that are idempotent.
     pub key: Option<RequestKey>,
-    /// On whose behalf it comes, for the audit log; what a client does to files needs none.
+    /// The origin to record in the audit log; not needed for file operations.
     pub author: Option<Author>,
-    /// What is to be done.
+    /// The operation.
     pub operation: Operation,
 }
 
-/// Identifies a request, so that one tried again gives the first result (rule P3).
+/// Identifies a request, so that a retry returns the original result (rule P3).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RequestKey {
     /// The client's session.
     pub session: SessionId,
-    /// The number of the operation within the session, from 1.
+    /// The sequence number within the session, starting at 1.
     pub sequence: u64,
-    /// Every result below this number has reached the client and need not be remembered.
+    /// The client has received all results below this sequence number, so they can be discarded.
     pub low_water: u64,
 }
 
-/// What can be done to the replicated state.
+/// An operation on the replicated state.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Operation {
-    /// Opens a session. Gives [`Outcome::Session`].
+    /// Opens a session. Returns [`Outcome::Session`].
     OpenSession {
-        /// Whose it is, for the audit log and for people.
+        /// A human-readable description of the client.
         label: String,
     },
-    /// Ends a session; blocks that it cut and never published become orphans (rule P10), and it holds no file any more. If
-    /// it held many, some are left: it is ended again for them.
+    /// Closes a session and its open handles, and orphans its unpublished blocks. A session with many handles must be
+    /// closed repeatedly, because each operation closes a bounded number.
     CloseSession {
-        /// Which.
+        /// The session.
         session: SessionId,
     },
-    /// Says that every block of the session below the mark is published or given up for good (rule P10).
+    /// Raises the session's block mark. Every block below the mark has been published or abandoned, so the unreferenced
+    /// ones can be garbage collected (rule P10).
     RaiseBlockMark {
-        /// Whose.
+        /// The session.
         session: SessionId,
-        /// The new mark; a lower one than before changes nothing.
+        /// The new mark; ignored if lower than the current one.
         mark: u64,
     },
-    /// A change of the file system.
+    /// A file system mutation.
     Change(Change),
-    /// A change of the cluster's own records.
+    /// A change to the cluster's configuration.
     Register(Registration),
     /// A step of a backup job.
     Job(JobOperation),
-    /// Counts a tick, by which leases and quarantines are measured (rule P2). Gives [`Outcome::Done`].
+    /// Advances the tick counter that measures leases and quarantines. Returns [`Outcome::Done`].
     Tick {
-        /// The count that whoever proposes it has seen for a whole period. Nothing happens if it is another by now, so
-        /// two that propose the same tick count it once, and no two ticks are closer than a period.
+        /// The count that the proposer has observed for a full period. The tick is ignored if the count has changed, so
+        /// that ticks are always at least one period apart.
         after: u64,
     },
-    /// Counts steady time, by which the leaders' clocks are judged (rule P2). Gives [`Outcome::Done`].
+    /// Accounts for elapsed monotonic time, which bounds how far state time may advance (rule P2). Returns
+    /// [`Outcome::Done`].
     CountTime {
-        /// What was counted before, as a point in state time. Nothing happens if it is another by now.
+        /// The state time accounted for so far. The operation is ignored if it has changed.
         after: Timestamp,
-        /// For how long whoever proposes it has seen that on his own steady clock: so much has passed for sure.
+        /// How long the proposer has observed `after` on its monotonic clock, in milliseconds.
         length_ms: u32,
     },
-    /// Takes a jump of the leaders' clocks that an admin has looked at (rule P2). Gives [`Outcome::Done`], also if there
-    /// is none to take.
+    /// Accepts a pending clock jump, if any, on an administrator's request. Returns [`Outcome::Done`].
     AcceptTime {
-        /// The time that he was shown: a clock that shows a much later one by now is not believed after all.
+        /// The time that the administrator was shown. The operation is rejected if the clock is now far ahead of it.
         shown: Timestamp,
     },
-    /// A change of the quotas.
+    /// A quota operation.
     Quota(QuotaOperation),
-    /// Leaves a record in the audit log, of an act that the state machine has no part in. Gives [`Outcome::Done`].
-    Note(Act),
-    /// A change of what is known of the copies of blocks.
-    Copies(CopyOperation),
-    /// Compares the states of the nodes. Gives [`Outcome::Done`].
-    Compare(Comparison),
-    /// A change of a schedule.
+    /// Records an action performed outside the state machine in the audit log. Returns [`Outcome::Done`].
+    Audit(AuditEvent),
+    /// An update to the set of missing replicas.
+    Replicas(ReplicaOperation),
+    /// Starts a consistency check of all nodes' state. Returns [`Outcome::Done`].
+    CheckConsistency(ConsistencyCheck),
+    /// A schedule operation.
     Schedule(ScheduleOperation),
 }
 
-/// A change of the cluster's own records.
+/// A change to the cluster's configuration: nodes, pools, sites and policies.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Registration {
-    /// Adds a node; its number is the revision of this operation, so it is never reused. Gives [`Outcome::Node`].
-    /// One that is tried again with the same key fingerprint gives the first number.
+    /// Registers a node. Returns [`Outcome::Node`]; a retry with the same key fingerprint returns the same node.
     AddNode(NewNode),
-    /// A process started on the node. Gives [`Outcome::Incarnation`].
+    /// Records that a node's process has started. Returns [`Outcome::Incarnation`].
     StartNode {
         /// The node.
         node: NodeId,
-        /// Where it is reached now.
+        /// Its current address.
         address: String,
     },
-    /// Makes the first pool: placement groups over the volumes of the given nodes. Gives [`Outcome::Done`]; nothing
-    /// happens if there is a pool.
+    /// Creates the first pool on the volumes of the given nodes, unless a pool exists. Returns [`Outcome::Done`].
     FormPool {
-        /// Copies of every block.
+        /// The number of replicas of each block.
         replicas: u16,
-        /// How many placement groups.
+        /// The number of placement groups.
         groups: u32,
         /// The nodes, each with at least one volume.
         nodes: Vec<NodeId>,
     },
-    /// Gives replicas of placement groups to nodes that had none there, all or none: their holders are lost (rule P13).
-    /// Refused where nobody else has everything. Gives [`Outcome::Done`].
+    /// Atomically reassigns lost replicas to other nodes. Rejected if a group would lose its last active replica.
+    /// Returns [`Outcome::Done`].
     ReassignReplicas {
-        /// The replicas, one of each placement group at most.
+        /// The reassignments, at most one per placement group.
         replicas: Vec<ReplicaChange>,
     },
-    /// Adds a site whose repository has been made. Gives [`Outcome::Site`].
+    /// Adds a site whose repository has been initialized. Returns [`Outcome::Site`].
     AddSite(Box<Site>),
-    /// Replaces a site's labels and settings. Gives [`Outcome::Site`].
+    /// Replaces a site's labels and settings. Returns [`Outcome::Site`].
     UpdateSite {
         /// The site.
         site: SiteId,
-        /// The organisation that runs it.
+        /// The organisation that operates it.
         organisation: String,
         /// Its physical location.
         location: String,
@@ -144,32 +143,33 @@ pub enum Registration {
         /// The ID of new credentials; `None` keeps the current ones.
         credentials: Option<u64>,
     },
-    /// Removes a site that no policy uses. Gives [`Outcome::Done`].
+    /// Removes a site that no policy uses. Returns [`Outcome::Done`].
     RemoveSite {
-        /// Which.
+        /// The site.
         site: SiteId,
     },
-    /// Says that the recovery kit of a site was exported. Gives [`Outcome::Done`].
+    /// Records that a site's recovery kit was exported. Returns [`Outcome::Done`].
     KitExported {
-        /// Which.
+        /// The site.
         site: SiteId,
     },
-    /// Makes a policy and its backup set. Gives [`Outcome::Policy`].
+    /// Creates a policy and its backup set. Returns [`Outcome::Policy`].
     CreatePolicy(PolicySpec),
     /// Replaces the settings of the policy with the same name. Returns [`Outcome::Done`]. A change of site starts a new
-    /// backup set, and is refused while a job is running.
+    /// backup set, and is rejected while a job is running.
     UpdatePolicy(PolicySpec),
-    /// Deletes a policy that has no open job, and unpins its base. Backups stay. Gives [`Outcome::Done`].
+    /// Deletes a policy that has no running job and unpins its base snapshot. Its backups are kept. Returns
+    /// [`Outcome::Done`].
     DeletePolicy {
-        /// Which.
+        /// The policy.
         policy: crate::PolicyId,
     },
 }
 
-/// A node that joins.
+/// A node to register.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NewNode {
-    /// `host:port` at which it is reached.
+    /// The `host:port` that it advertises.
     pub address: String,
     /// Its volumes.
     pub volumes: Vec<VolumeId>,
@@ -177,141 +177,120 @@ pub struct NewNode {
     pub key_fingerprint: String,
 }
 
-/// A step of a backup job. All but the first name the fence of the job's owner; an older one is refused.
+/// A step of a backup job. Steps that carry a stale fencing token are rejected.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum JobOperation {
-    /// Starts a job: gives it an epoch and a fence, takes its snapshot and pins it. Refused while the policy has an
-    /// open job (rule P20), and before the recovery kit of its site was exported (rule P28). Gives [`Outcome::Job`].
+    /// Starts a job: assigns its epoch and fencing token, and takes and pins its snapshot. Rejected while the policy
+    /// has a running job, or if the site's recovery kit has not been exported. Returns [`Outcome::Job`].
     Start {
         /// The policy.
         policy: crate::PolicyId,
-        /// The node that is to own the job.
+        /// The first coordinator.
         coordinator: NodeId,
-        /// What becomes of it if its set shrank.
+        /// What to do if the backup set has shrunk sharply.
         shrinkage: crate::Shrinkage,
         /// Whether to upload everything again, into a new set that depends on no earlier backup.
         full: bool,
     },
-    /// Gives an open job to another node under the next fence. Gives [`Outcome::Job`].
-    Take {
+    /// Transfers a running job to a new coordinator, with a new fencing token. Returns [`Outcome::Job`].
+    TakeOver {
         /// The job.
         job: JobId,
-        /// The fence of the owner before, as the caller knows it.
+        /// The previous coordinator's fencing token.
         fence: Fence,
-        /// The new owner.
+        /// The new coordinator.
         coordinator: NodeId,
     },
-    /// Notes an object that is in the repository. Noting it again changes nothing. Gives [`Outcome::Done`].
+    /// Records an uploaded object; idempotent. Returns [`Outcome::Done`].
     Report {
         /// The job.
         job: JobId,
-        /// The owner's fence.
+        /// The coordinator's fencing token.
         fence: Fence,
         /// The object.
         object: ObjectReport,
     },
-    /// Notes progress. Gives [`Outcome::Done`].
+    /// Updates the progress counters. Returns [`Outcome::Done`].
     Progress {
         /// The job.
         job: JobId,
-        /// The owner's fence.
+        /// The coordinator's fencing token.
         fence: Fence,
-        /// What it did so far.
+        /// The new totals.
         totals: JobTotals,
     },
-    /// All objects are reported: from now on no more are. Gives [`Outcome::Job`].
+    /// Ends the packing phase; no more objects can be reported. Returns [`Outcome::Job`].
     Seal {
         /// The job.
         job: JobId,
-        /// The owner's fence.
+        /// The coordinator's fencing token.
         fence: Fence,
     },
-    /// Fixes name and bytes of the commit. Refused unless its base is the policy's last commit at the site, its parent
-    /// the site's head, and no other commit is pending there (rules P20 and P22). Gives [`Outcome::Job`].
-    FixCommit {
+    /// Records the commit's name and bytes before it is uploaded (rule P22). Rejected unless the job's base is the
+    /// policy's last backup, `parent` is the site's head, and the site has no other pending commit. Returns
+    /// [`Outcome::Job`].
+    PrepareCommit {
         /// The job.
         job: JobId,
-        /// The owner's fence.
+        /// The coordinator's fencing token.
         fence: Fence,
-        /// The commit on which this one builds; `None` for the repository's first.
+        /// The number of the parent commit; `None` for the repository's first.
         parent: Option<u64>,
-        /// Name and bytes.
+        /// The commit.
         ticket: CommitTicket,
     },
-    /// The commit has been put and read back: it becomes the site's head, and the job's snapshot the policy's base.
-    /// Gives [`Outcome::Job`].
+    /// Records that the commit was uploaded and verified. It becomes the site's head, and the job's snapshot becomes
+    /// the policy's base. Returns [`Outcome::Job`].
     Confirm {
         /// The job.
         job: JobId,
-        /// The owner's fence.
+        /// The coordinator's fencing token.
         fence: Fence,
     },
-    /// Ends a job whose commit is not fixed. Gives [`Outcome::Job`].
+    /// Fails a job whose commit is not yet prepared. Returns [`Outcome::Job`].
     Fail {
         /// The job.
         job: JobId,
-        /// The owner's fence.
+        /// The coordinator's fencing token.
         fence: Fence,
-        /// Why.
+        /// The error message.
         reason: String,
     },
-    /// An admin ends a job whose commit is not fixed, whoever owns it. Gives [`Outcome::Job`].
+    /// Cancels a job whose commit is not yet prepared. Returns [`Outcome::Job`].
     Cancel {
         /// The job.
         job: JobId,
     },
-    /// Forgets some objects of a job that has ended: the commit names them, or nobody does. Gives
-    /// [`Outcome::Remaining`].
+    /// Deletes a batch of a finished job's object reports. Returns [`Outcome::Remaining`].
     ForgetObjects {
         /// The job.
         job: JobId,
-        /// At most so many objects.
+        /// The batch size.
         rows_max: u32,
     },
 }
 
-/// What an operation that was carried out gives back.
+/// The result of a successful operation.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Outcome {
-    /// Nothing but that it is done.
+    /// No value.
     Done,
     /// The new session.
     Session(SessionId),
-    /// The inode as it is after the operation.
+    /// The inode's attributes after the operation.
     Inode(Attributes),
     /// The new snapshot.
     Snapshot(Snapshot),
-    /// How much is left to do: 0 or 1 and more.
+    /// The amount of work left for further operations; 0 when complete.
     Remaining(u64),
     /// The node.
     Node(Node),
-    /// The number of the process.
+    /// The incarnation assigned to the process.
     Incarnation(Incarnation),
-    /// The site with its number.
+    /// The site, with its assigned ID.
     Site(Site),
     /// The policy.
     Policy(Policy),
-    /// The job as it is after the operation.
+    /// The job after the operation.
     Job(Job),
-}
-
-impl Site {
-    /// A site as `AddSite` takes it: its number and state are given by the state machine.
-    #[must_use]
-    pub fn proposed(name: String, url: String, repository: RepositoryId, generation: Generation) -> Self {
-        Self {
-            id: SiteId(0),
-            name,
-            url,
-            settings: Box::default(),
-            credentials: None,
-            organisation: String::new(),
-            location: String::new(),
-            repository,
-            generation,
-            data_key_public: [0; 32],
-            keys_fingerprint: [0; 32],
-            state: crate::SiteState::default(),
-        }
-    }
 }

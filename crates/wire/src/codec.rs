@@ -1,4 +1,4 @@
-//! How messages are written and read: as protobuf, into buffers that are as long as most messages.
+//! A protobuf codec with buffers sized for small messages.
 
 use std::marker::PhantomData;
 
@@ -6,13 +6,13 @@ use prost::Message;
 use tonic::codec::{BufferSettings, Codec};
 use tonic_prost::ProstCodec;
 
-/// With how many bytes a buffer begins; longer messages let it grow. tonic takes 8 KiB for each request and each
-/// answer, where most have some hundred bytes. Memory below a kilobyte the allocator has at hand.
+/// The initial buffer size in bytes. tonic's default is 8 KiB per message, but most messages are a few hundred bytes,
+/// and allocations under 1 KiB take the allocator's fast path.
 const BUFFER_LENGTH: usize = 1000;
-/// From how many bytes on the messages of a stream wait for no further ones: as tonic has it.
+/// The number of buffered bytes at which a stream is flushed (tonic's default).
 const WRITE_LENGTH: usize = 32 << 10;
 
-/// Writes messages of type `T` and reads those of type `U`.
+/// Encodes messages of type `T` and decodes messages of type `U`.
 pub(crate) struct Protobuf<T, U> {
     messages: PhantomData<(T, U)>,
 }

@@ -1,4 +1,4 @@
-//! Where a peer is, and how a channel to it is made.
+//! Peer addresses and connection setup.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -12,66 +12,65 @@ use types::ErrorKind;
 
 use crate::{ClientTls, Connection, Failure, code};
 
-/// The longest time that a call may take; the caller sets shorter ones where it knows better.
+/// The upper bound on the duration of any RPC. Callers usually set shorter timeouts.
 pub const REQUEST_TIMEOUT_MAX: Duration = Duration::from_secs(300);
-/// A peer in the same building answers to a handshake in milliseconds; one that is busy with a start takes seconds.
+/// A handshake on a LAN takes milliseconds, but a node that is starting may take seconds.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
-/// Idle connections are probed, so that a peer that lost its power is noticed.
+/// Idle connections are pinged to detect peers that have lost power.
 const PING_INTERVAL: Duration = Duration::from_secs(10);
-/// Longer than any stall of a node that works at its limit.
+/// Long enough to tolerate stalls of a fully loaded node.
 const PING_TIMEOUT: Duration = Duration::from_secs(20);
-/// HTTP/2's own 64 KiB would stop a block of 4 MiB sixty times.
+/// The HTTP/2 default of 64 KiB would stall a 4 MiB block about sixty times.
 const STREAM_WINDOW: u32 = 8 << 20;
-/// Several blocks in flight at once.
+/// Allows several blocks in flight.
 const CONNECTION_WINDOW: u32 = 32 << 20;
-/// What the heads of answers may refer back to: room for what all of them say, and a date. A server made with h2
-/// remembers the date of each second while there is room, and goes through all of them to find the newest: HTTP/2's own
-/// 4 KiB have room for sixty.
+/// The HPACK table size for responses: enough for the constant headers and one date. An h2 server adds a `date` entry
+/// every second and searches them linearly; the default 4 KiB would accumulate sixty.
 const HEADER_TABLE: u32 = 256;
 
-/// Where a peer is.
+/// The address of a peer.
 #[derive(Clone, Debug)]
 pub enum Endpoint {
-    /// On this machine: the socket's mode is what protects it.
+    /// A local Unix socket, protected by its file mode.
     Unix(PathBuf),
-    /// On the network, with mutual TLS.
+    /// A TCP address, protected by mutual TLS.
     Tcp {
         /// `host:port`.
         address: String,
-        /// Whom to expect, and who to be.
+        /// The expected server and the client's identity.
         tls: ClientTls,
     },
 }
 
-/// A channel could not be made.
+/// The error returned when a connection cannot be established.
 #[derive(Debug, Error)]
 pub enum ConnectError {
-    /// The address is not one.
-    #[error("{address:?} is not host:port")]
+    /// The address is malformed.
+    #[error("invalid address {address:?}: expected HOST:PORT")]
     Address {
         /// The address.
         address: String,
     },
-    /// Certificate, key or authority cannot be used.
-    #[error("the TLS identity for {address} cannot be used: {source}")]
+    /// The certificate, key or CA certificate is unusable.
+    #[error("invalid TLS configuration for {address}: {source}")]
     Identity {
-        /// Where it was to be used.
+        /// The peer.
         address: String,
-        /// What is wrong with it.
+        /// The underlying error.
         source: tonic::transport::Error,
     },
-    /// The peer was not reached, or is not whom we expect.
+    /// The peer is unreachable or failed authentication.
     #[error("cannot reach {address}: {reason}")]
     Unreachable {
         /// The peer.
         address: String,
-        /// Every cause, the outermost first.
+        /// The root cause.
         reason: String,
     },
 }
 
 impl ConnectError {
-    /// What the caller can do about it.
+    /// Returns the error's category.
     #[must_use]
     pub const fn kind(&self) -> ErrorKind {
         match self {
@@ -88,7 +87,7 @@ impl From<ConnectError> for Failure {
 }
 
 impl Endpoint {
-    /// The address or path, for messages.
+    /// Returns the address or path, for use in messages.
     #[must_use]
     pub fn name(&self) -> String {
         match self {
@@ -97,10 +96,10 @@ impl Endpoint {
         }
     }
 
-    /// Connects now, so that a peer that is not there is known at once.
+    /// Connects immediately.
     ///
     /// # Errors
-    /// [`ConnectError`] names the peer and tells what is wrong.
+    /// Fails if the address or TLS configuration is invalid, or the peer is unreachable.
     pub async fn connect(&self) -> Result<Connection, ConnectError> {
         let prepared = self.prepare()?;
         let channel = match self.clone() {
@@ -112,10 +111,10 @@ impl Endpoint {
         channel.map(Connection::new).map_err(|error| self.unreachable(&error))
     }
 
-    /// Makes a channel that connects at its first call, and again whenever the connection was lost.
+    /// Creates a channel that connects on first use and reconnects as needed.
     ///
     /// # Errors
-    /// [`ConnectError`] when address or identity cannot be used.
+    /// Fails if the address or TLS configuration is invalid.
     pub fn connect_lazily(&self) -> Result<Connection, ConnectError> {
         let prepared = self.prepare()?;
         let channel: Channel = match self.clone() {
@@ -129,7 +128,7 @@ impl Endpoint {
 
     fn prepare(&self) -> Result<TonicEndpoint, ConnectError> {
         let endpoint = match self {
-            // The URI of a Unix socket is never looked at; gRPC wants one for its authority header.
+            // The URI only supplies the `:authority` header that gRPC requires.
             Self::Unix(_) => TonicEndpoint::from_static("http://node.holdfast"),
             Self::Tcp { address, tls } => TonicEndpoint::from_shared(format!("https://{address}"))
                 .map_err(|_| ConnectError::Address { address: address.clone() })?
@@ -148,12 +147,12 @@ impl Endpoint {
     }
 
     fn unreachable(&self, error: &tonic::transport::Error) -> ConnectError {
-        ConnectError::Unreachable { address: self.name(), reason: causes(error) }
+        ConnectError::Unreachable { address: self.name(), reason: root_cause(error) }
     }
 }
 
-/// The innermost cause is what a person needs; tonic's own layers all say "transport error".
-fn causes(error: &dyn std::error::Error) -> String {
+/// Returns the innermost error message; tonic's own layers only say "transport error".
+fn root_cause(error: &dyn std::error::Error) -> String {
     let mut innermost = error;
     while let Some(source) = innermost.source() {
         innermost = source;

@@ -1,11 +1,11 @@
-//! Who a process is to its peers, and whom it believes (rule P33).
+//! Client-side mutual TLS configuration.
 
 use std::fmt;
 
 use tonic::transport::{Certificate, ClientTlsConfig, Identity as TonicIdentity};
 use zeroize::Zeroizing;
 
-/// The cluster's authority: its certificate in PEM. Nothing else is believed, the system's roots included.
+/// The cluster's CA certificate in PEM. It is the only trust anchor; system roots are ignored.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Authority(pub String);
 
@@ -17,13 +17,13 @@ pub struct Identity {
 }
 
 impl Identity {
-    /// Takes a certificate and its private key.
+    /// Creates an identity from a certificate and its private key.
     #[must_use]
     pub fn new(certificate_pem: String, key_pem: Zeroizing<String>) -> Self {
         Self { certificate_pem, key_pem }
     }
 
-    /// The certificate, in PEM.
+    /// Returns the certificate in PEM.
     #[must_use]
     pub fn certificate_pem(&self) -> &str {
         &self.certificate_pem
@@ -40,14 +40,14 @@ impl fmt::Debug for Identity {
     }
 }
 
-/// How a client makes sure of its peer, and shows who it is itself.
+/// The TLS settings of a client.
 #[derive(Clone, Debug)]
 pub struct ClientTls {
-    /// The name that the peer's certificate must have: `<cluster>.holdfast`, or `node-<id>.<cluster>.holdfast`.
+    /// The name required in the server's certificate: `<cluster>.holdfast` or `node-<id>.<cluster>.holdfast`.
     pub server_name: String,
-    /// Who must have signed it.
+    /// The CA that must have signed the server's certificate.
     pub authority: Authority,
-    /// Who the client is; a node that enrols is nobody yet.
+    /// The client certificate; `None` for a node that is still enrolling.
     pub identity: Option<Identity>,
 }
 
@@ -63,8 +63,8 @@ impl ClientTls {
     }
 }
 
-/// Makes ring the process's one provider of cryptography for TLS. To be called first in `main`; again, it does nothing.
+/// Installs `ring` as the process-wide rustls provider. Call it at the start of `main`; later calls have no effect.
 pub fn install_crypto_provider() {
-    // The error says that a provider is installed already, which is what is wanted.
+    // Fails only if a provider is already installed.
     let _ = rustls::crypto::ring::default_provider().install_default();
 }

@@ -1,4 +1,4 @@
-//! What is wrong with a message that came in.
+//! Validation of received messages.
 
 use bytes::Bytes;
 use thiserror::Error;
@@ -7,43 +7,43 @@ use uuid::Uuid;
 
 use crate::Failure;
 
-/// A message does not mean anything. Fields have the names that they have in `/proto`.
+/// A received message is malformed. Field names are those in `proto/`.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum InvalidMessage {
-    /// A field that every such message has is missing.
-    #[error("the field {field} is missing")]
+    /// A required field is missing.
+    #[error("required field {field} is missing")]
     Missing {
         /// The field.
         field: &'static str,
     },
-    /// A number of an enumeration that this program does not know.
-    #[error("the field {field} has the unknown value {value}")]
+    /// An enum field has an unknown value.
+    #[error("field {field} has unknown value {value}")]
     Unknown {
         /// The field.
         field: &'static str,
-        /// Its number.
+        /// The value received.
         value: i32,
     },
-    /// A field of fixed length has another one.
-    #[error("the field {field} is {found} bytes long, not {expected}")]
+    /// A fixed-length field has the wrong length.
+    #[error("field {field} is {found} bytes long, expected {expected}")]
     Length {
         /// The field.
         field: &'static str,
-        /// The length that it has.
+        /// The actual length.
         found: usize,
-        /// The length that it must have.
+        /// The required length.
         expected: usize,
     },
-    /// A number is beyond what the field can mean.
-    #[error("the field {field} is out of range: {value}")]
+    /// A numeric field is out of range.
+    #[error("field {field} is out of range: {value}")]
     Range {
         /// The field.
         field: &'static str,
         /// Its value.
         value: u64,
     },
-    /// A field is not a file name.
-    #[error("the field {field} is not a name: {source}")]
+    /// A field is not a valid file name.
+    #[error("field {field}: {source}")]
     Name {
         /// The field.
         field: &'static str,
@@ -51,23 +51,23 @@ pub enum InvalidMessage {
         source: NameError,
     },
     /// A field is not a UUID.
-    #[error("the field {field} is not a UUID: {text:?}")]
+    #[error("field {field} is not a UUID: {text:?}")]
     Uuid {
         /// The field.
         field: &'static str,
-        /// What it is.
+        /// The value received.
         text: String,
     },
-    /// A value that this service does not carry.
-    #[error("{what} does not travel in this message")]
-    NotCarried {
+    /// The value has no representation in this message.
+    #[error("{what} cannot be sent in this message")]
+    Unrepresentable {
         /// The value.
         what: &'static str,
     },
 }
 
 impl InvalidMessage {
-    /// What the caller can do about it.
+    /// Returns the error's category.
     #[must_use]
     pub const fn kind(&self) -> ErrorKind {
         ErrorKind::InvalidRequest
@@ -86,37 +86,43 @@ impl From<InvalidMessage> for tonic::Status {
     }
 }
 
-/// Takes a field that must be there.
+/// Unwraps a required field.
 pub fn required<T>(field: &'static str, value: Option<T>) -> Result<T, InvalidMessage> {
     value.ok_or(InvalidMessage::Missing { field })
 }
 
-/// Takes a field of 32 bytes.
+/// Converts a field that must be 32 bytes long.
 pub fn bytes32(field: &'static str, value: &Bytes) -> Result<[u8; 32], InvalidMessage> {
     value[..].try_into().map_err(|_| InvalidMessage::Length { field, found: value.len(), expected: 32 })
 }
 
-/// Takes a field of at most sixteen bits.
+/// Converts a field that must fit in 16 bits.
 pub fn small(field: &'static str, value: u32) -> Result<u16, InvalidMessage> {
     value.try_into().map_err(|_| InvalidMessage::Range { field, value: value.into() })
 }
 
-/// Takes a field that is a UUID in text.
+/// Parses a UUID field.
+///
+/// # Errors
+/// Fails if the text is not a UUID.
 pub fn uuid(field: &'static str, text: &str) -> Result<Uuid, InvalidMessage> {
     Uuid::parse_str(text).map_err(|_| InvalidMessage::Uuid { field, text: text.to_owned() })
 }
 
-/// Takes a field that is a file name.
+/// Validates a file name field.
 pub fn name(field: &'static str, bytes: Bytes) -> Result<types::Name, InvalidMessage> {
     types::Name::new(bytes).map_err(|source| InvalidMessage::Name { field, source })
 }
 
-/// Takes a time that must be there.
+/// Converts a required timestamp.
+///
+/// # Errors
+/// Fails if it is missing or out of range.
 pub fn time(field: &'static str, value: Option<crate::v1::Timestamp>) -> Result<Timestamp, InvalidMessage> {
     required(field, value)?.try_into()
 }
 
-/// Takes a time that may be there.
+/// Converts an optional timestamp.
 pub fn optional_time(value: Option<crate::v1::Timestamp>) -> Result<Option<Timestamp>, InvalidMessage> {
     value.map(Timestamp::try_from).transpose()
 }
@@ -124,7 +130,7 @@ pub fn optional_time(value: Option<crate::v1::Timestamp>) -> Result<Option<Times
 /// Converts each element of a repeated field.
 ///
 /// # Errors
-/// The first that does not mean anything.
+/// Returns the error of the first invalid element.
 pub fn each<From, To>(values: Vec<From>) -> Result<Vec<To>, InvalidMessage>
 where
     To: TryFrom<From, Error = InvalidMessage>,

@@ -1,10 +1,10 @@
-//! What goes over the wire: the messages of `/proto`, their conversions, errors, and channels between processes.
+//! The gRPC protocol: code generated from `proto/`, conversions to and from the `types` crate, errors and channels.
 //!
-//! **Relies on** HTTP/2 over mutual TLS (rustls with ring, rule P33), or over a Unix socket of mode 0600 on the node
-//! itself. **Checks** every message that comes in: conversion to the crate `types` is a `TryFrom` that names the field
-//! which is missing or out of range; nothing from outside panics (law 11). **Bounds**: a message is at most
-//! [`MESSAGE_LENGTH_MAX`] long in both directions, most requests far less; a call lasts at most [`REQUEST_TIMEOUT_MAX`],
-//! and a peer that does not answer to HTTP/2 pings is given up.
+//! The transport is HTTP/2 over mutual TLS, or over a Unix socket with mode 0600 on the node itself. Received messages
+//! are untrusted: every conversion is a `TryFrom` that names the invalid field and never panics.
+//!
+//! A message is at most [`MESSAGE_LENGTH_MAX`] bytes long, an RPC lasts at most [`REQUEST_TIMEOUT_MAX`], and
+//! connections to peers that stop answering HTTP/2 pings are closed.
 
 mod codec;
 mod connection;
@@ -24,4 +24,4 @@ pub use failure::{Failure, code};
 pub use identity::{Authority, ClientTls, Identity, install_crypto_provider};
 pub use invalid::{InvalidMessage, each, time, uuid};
 pub use pool::ChannelPool;
-pub use request_id::{HEADER as REQUEST_HEADER, NamingChannel, RequestId};
+pub use request_id::{HEADER as REQUEST_HEADER, RequestId, RequestIdChannel};

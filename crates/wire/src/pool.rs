@@ -1,15 +1,15 @@
-//! One channel to each peer node.
+//! A cache of channels to peer nodes.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, PoisonError};
 
+use parking_lot::Mutex;
 use types::{ClusterId, NodeId};
 
 use crate::{Authority, ClientTls, ConnectError, Connection, Endpoint, Identity};
 
-/// Channels by node. Each connects at its first call and again when it was lost; a node that moved gets a new one.
+/// One lazily connected channel per node, replaced when the node's address changes.
 ///
-/// It holds one channel for each member that was ever called, so its bound is the size of the cluster.
+/// Its size is bounded by the size of the cluster.
 #[derive(Debug)]
 pub struct ChannelPool {
     cluster: ClusterId,
@@ -19,19 +19,18 @@ pub struct ChannelPool {
 }
 
 impl ChannelPool {
-    /// A pool for a process that is `identity` in the cluster.
+    /// Creates an empty pool whose channels authenticate as `identity`.
     #[must_use]
     pub const fn new(cluster: ClusterId, authority: Authority, identity: Identity) -> Self {
         Self { cluster, authority, identity, channels: Mutex::new(BTreeMap::new()) }
     }
 
-    /// The channel to a node at `address`. The peer must have the certificate of exactly that node.
+    /// Returns the channel to `node`, which must present that node's certificate.
     ///
     /// # Errors
-    /// [`ConnectError`] when the address is not one; whether the peer is there is seen at the first call.
+    /// Fails if the address is malformed. An unreachable peer is only detected by the first RPC.
     pub fn get(&self, node: NodeId, address: &str) -> Result<Connection, ConnectError> {
-        // Nothing can panic while the lock is held; if it ever does, the map is still whole.
-        let mut channels = self.channels.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut channels = self.channels.lock();
         if let Some((known, connection)) = channels.get(&node)
             && known == address
         {
@@ -42,9 +41,9 @@ impl ChannelPool {
         Ok(connection)
     }
 
-    /// Drops the channel to a node, for instance after it left.
+    /// Drops the channel to a node, for example after it has left the cluster.
     pub fn forget(&self, node: NodeId) {
-        self.channels.lock().unwrap_or_else(PoisonError::into_inner).remove(&node);
+        self.channels.lock().remove(&node);
     }
 
     fn endpoint(&self, node: NodeId, address: &str) -> Endpoint {

@@ -1,4 +1,4 @@
-//! Files whose metadata is long.
+//! Files with very large metadata.
 
 use bytes::Bytes;
 use client::SmallFile;
@@ -14,21 +14,21 @@ fn with_xattrs(file: SmallFile, count: usize) -> SmallFile {
 }
 
 #[tokio::test]
-async fn a_group_of_files_is_cut_where_their_metadata_fills_an_entry_of_the_log() {
+async fn batch_is_split_to_fit_log_entries() {
     let cluster = Cluster::start();
     let session = cluster.session().await;
     let file = |number| with_xattrs(small(&format!("file-{number}"), content(number, 100)), 10);
 
-    let results = session.make_small_files((0..40).map(file).collect()).await.unwrap();
+    let results = session.create_small_files((0..40).map(file).collect()).await.unwrap();
 
     assert!(results.iter().all(Result::is_ok), "{results:?}");
     assert_eq!((results.len(), cluster.state().files.len()), (40, 40));
     let longest = cluster.state().longest_request;
-    assert!(longest < 8 << 20, "a request of {longest} bytes is more than an entry holds");
+    assert!(longest < 8 << 20, "a request of {longest} bytes exceeds a log entry");
 }
 
 #[tokio::test]
-async fn a_file_that_no_entry_can_hold_is_refused_and_the_others_are_made() {
+async fn oversized_file_is_rejected_and_others_are_created() {
     let cluster = Cluster::start();
     let session = cluster.session().await;
     let files = vec![
@@ -37,7 +37,7 @@ async fn a_file_that_no_entry_can_hold_is_refused_and_the_others_are_made() {
         small("after", content(3, 10_000)),
     ];
 
-    let results = session.make_small_files(files).await.unwrap();
+    let results = session.create_small_files(files).await.unwrap();
 
     let codes: Vec<_> = results.iter().map(|result| result.as_ref().err().map(|failure| &failure.code[..])).collect();
     assert_eq!(codes, [None, Some(code::TOO_LARGE), None]);
@@ -45,7 +45,7 @@ async fn a_file_that_no_entry_can_hold_is_refused_and_the_others_are_made() {
 }
 
 #[tokio::test]
-async fn a_long_file_that_no_entry_can_hold_is_refused() {
+async fn oversized_streamed_file_is_rejected() {
     let cluster = Cluster::start();
     let session = cluster.session().await;
     let large = with_xattrs(small("too large", Vec::new()), 200);

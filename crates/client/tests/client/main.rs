@@ -1,12 +1,12 @@
-//! The client against a node that plays a whole cluster, and does wrong when it is told to.
+//! Tests of the client against a fake cluster with fault injection.
 
-#![expect(clippy::panic, clippy::unwrap_used, reason = "the harness of tests fails by panics as the tests do")]
+#![expect(clippy::panic, clippy::unwrap_used, reason = "test helpers report failures by panicking")]
 
-mod cloning;
+mod clone;
 mod cluster;
 mod large_changes;
-mod placing;
-mod publishing;
-mod putting;
-mod reading;
+mod placement;
+mod publish;
+mod put;
+mod read;
 mod sessions;

@@ -17,18 +17,18 @@ impl From<Principal> for v1::Principal {
 
 impl From<(Revision, AuditRecord)> for v1::AuditRecord {
     fn from((revision, record): (Revision, AuditRecord)) -> Self {
-        let AuditRecord { at, author, act, refused } = record;
-        let through = author.as_ref().map_or(0, |author| author.through.0);
-        let (principal, request) = author.map(|author| (author.principal, author.request)).unzip();
+        let AuditRecord { at, author, event, error } = record;
+        let node = author.as_ref().map_or(0, |author| author.node.0);
+        let (principal, request_id) = author.map(|author| (author.principal, author.request_id)).unzip();
         Self {
             revision: revision.0,
             at: Some(at.into()),
             principal: principal.map(Into::into),
-            through,
-            request: request.flatten().unwrap_or_default(),
-            action: act.action.name().to_owned(),
-            object: act.object,
-            refused: refused.map(|refused| Failure::from(refused).into()),
+            node,
+            request_id: request_id.flatten().unwrap_or_default(),
+            action: event.action.name().to_owned(),
+            resource: event.resource,
+            error: error.map(|error| Failure::from(error).into()),
         }
     }
 }

@@ -157,14 +157,14 @@ impl From<v1::JobTotals> for JobTotals {
 impl From<JobPhase> for v1::JobPhase {
     fn from(phase: JobPhase) -> Self {
         let phase = match phase {
-            JobPhase::Packing => Phase::Packing(v1::Nothing {}),
-            JobPhase::Coalescing => Phase::Coalescing(v1::Nothing {}),
+            JobPhase::Packing => Phase::Packing(v1::Empty {}),
+            JobPhase::Coalescing => Phase::Coalescing(v1::Empty {}),
             JobPhase::Committing(ticket) => {
                 Phase::Committing(v1::CommitTicket { commit: Some(ticket.commit.into()), bytes: ticket.bytes })
             }
             JobPhase::Succeeded(commit) => Phase::Succeeded(commit.into()),
             JobPhase::Failed(reason) => Phase::Failed(reason),
-            JobPhase::Cancelled => Phase::Cancelled(v1::Nothing {}),
+            JobPhase::Cancelled => Phase::Cancelled(v1::Empty {}),
         };
         Self { phase: Some(phase) }
     }
@@ -175,15 +175,15 @@ impl TryFrom<v1::JobPhase> for JobPhase {
 
     fn try_from(phase: v1::JobPhase) -> Result<Self, InvalidMessage> {
         Ok(match required("phase", phase.phase)? {
-            Phase::Packing(v1::Nothing {}) => Self::Packing,
-            Phase::Coalescing(v1::Nothing {}) => Self::Coalescing,
+            Phase::Packing(v1::Empty {}) => Self::Packing,
+            Phase::Coalescing(v1::Empty {}) => Self::Coalescing,
             Phase::Committing(ticket) => Self::Committing(CommitTicket {
                 commit: required("committing.commit", ticket.commit)?.into(),
                 bytes: ticket.bytes,
             }),
             Phase::Succeeded(commit) => Self::Succeeded(commit.into()),
             Phase::Failed(reason) => Self::Failed(reason),
-            Phase::Cancelled(v1::Nothing {}) => Self::Cancelled,
+            Phase::Cancelled(v1::Empty {}) => Self::Cancelled,
         })
     }
 }
@@ -229,7 +229,7 @@ impl TryFrom<v1::Job> for Job {
             snapshot: SnapshotId(job.snapshot),
             base: job.base.map(Epoch),
             base_snapshot: job.base_snapshot.map(SnapshotId),
-            shrinkage: if job.accept_shrunk { Shrinkage::Accept } else { Shrinkage::Refuse },
+            shrinkage: if job.accept_shrunk { Shrinkage::Accept } else { Shrinkage::Reject },
             phase: required("job.phase", job.phase)?.try_into()?,
             totals: required("job.totals", job.totals)?.into(),
             started: time("started", job.started)?,

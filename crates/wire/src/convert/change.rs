@@ -40,11 +40,11 @@ impl TryFrom<Change> for v1::Change {
                 mtime: mtime.map(Into::into),
             }),
             Change::Clone(clone) => Kind::Clone(clone.into()),
-            Change::Hold { lin } => Kind::Hold(v1::Hold { lin: lin.0 }),
-            Change::Release { lin } => Kind::Release(v1::Release { lin: lin.0 }),
+            Change::OpenHandle { lin } => Kind::OpenHandle(v1::OpenHandle { lin: lin.0 }),
+            Change::CloseHandle { lin } => Kind::CloseHandle(v1::CloseHandle { lin: lin.0 }),
             Change::Append(append) => Kind::Append(append.into()),
             Change::Rewrite(rewrite) => Kind::Rewrite(rewrite.into()),
-            Change::Lock { lin, lock } => Kind::Lock(v1::TakeLock { lin: lin.0, lock: Some(lock.into()) }),
+            Change::Lock { lin, lock } => Kind::Lock(v1::AcquireLock { lin: lin.0, lock: Some(lock.into()) }),
             Change::Unlock { lin, kind, owner, range } => {
                 Kind::Unlock(v1::Unlock { lin: lin.0, kind: kind.number(), owner, range: Some(range.into()) })
             }
@@ -52,18 +52,18 @@ impl TryFrom<Change> for v1::Change {
                 Kind::PinSnapshot(v1::PinSnapshot { snapshot: snapshot.get(), label })
             }
             Change::UnpinSnapshot { snapshot } => Kind::UnpinSnapshot(v1::UnpinSnapshot { snapshot: snapshot.get() }),
-            Change::CreateSnapshot { .. } => return Err(not_carried("CreateSnapshot")),
-            Change::DeleteSnapshot { .. } => return Err(not_carried("DeleteSnapshot")),
-            Change::DropStep { .. } => return Err(not_carried("DropStep")),
-            Change::AcknowledgeFreed { .. } => return Err(not_carried("AcknowledgeFreed")),
+            Change::CreateSnapshot { .. } => return Err(unrepresentable("CreateSnapshot")),
+            Change::DeleteSnapshot { .. } => return Err(unrepresentable("DeleteSnapshot")),
+            Change::DropStep { .. } => return Err(unrepresentable("DropStep")),
+            Change::AcknowledgeFreed { .. } => return Err(unrepresentable("AcknowledgeFreed")),
         };
         Ok(Self { change: Some(kind) })
     }
 }
 
-/// Snapshots are taken and deleted by a service of their own, and housekeeping is the nodes' own business.
-const fn not_carried(what: &'static str) -> InvalidMessage {
-    InvalidMessage::NotCarried { what }
+/// Snapshots have their own service, and maintenance operations are internal to the nodes.
+const fn unrepresentable(what: &'static str) -> InvalidMessage {
+    InvalidMessage::Unrepresentable { what }
 }
 
 impl TryFrom<v1::Change> for Change {
@@ -105,8 +105,8 @@ impl TryFrom<v1::Change> for Change {
                 mtime: optional_time(clear.mtime)?,
             },
             Kind::Clone(clone) => Self::Clone(clone.try_into()?),
-            Kind::Hold(hold) => Self::Hold { lin: Lin(hold.lin) },
-            Kind::Release(release) => Self::Release { lin: Lin(release.lin) },
+            Kind::OpenHandle(open) => Self::OpenHandle { lin: Lin(open.lin) },
+            Kind::CloseHandle(release) => Self::CloseHandle { lin: Lin(release.lin) },
             Kind::Append(append) => Self::Append(append.try_into()?),
             Kind::Rewrite(rewrite) => Self::Rewrite(rewrite.try_into()?),
             Kind::PinSnapshot(pin) => Self::PinSnapshot { snapshot: SnapshotId(pin.snapshot), label: pin.label },
@@ -129,7 +129,7 @@ impl From<Create> for v1::Create {
             name: create.name.to_bytes(),
             inode: Some(create.inode.into()),
             replace: create.replace,
-            hold: create.hold,
+            open: create.open,
         }
     }
 }
@@ -143,7 +143,7 @@ impl TryFrom<v1::Create> for Create {
             name: name("create.name", create.name)?,
             inode: required("create.inode", create.inode)?.try_into()?,
             replace: create.replace,
-            hold: create.hold,
+            open: create.open,
         })
     }
 }

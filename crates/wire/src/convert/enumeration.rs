@@ -1,13 +1,16 @@
-//! Enumerations: zero and unknown numbers are refused, whatever prost makes of them.
+//! Enum conversions that reject zero and unknown values.
 
 use crate::{InvalidMessage, v1};
 
-/// An enumeration of the crate `types` that has a number on the wire.
+/// An enum of the `types` crate that has a protobuf representation.
 pub trait Numbered: Sized {
-    /// The value of a number that came in.
+    /// Converts a received value.
+    ///
+    /// # Errors
+    /// Returns an error that names `field` if the value is zero or unknown.
     fn from_number(field: &'static str, number: i32) -> Result<Self, InvalidMessage>;
 
-    /// The number to send.
+    /// Returns the protobuf value.
     fn number(self) -> i32;
 }
 
@@ -31,8 +34,8 @@ macro_rules! numbered {
 }
 
 numbered!(FileKind: File, Directory, Symlink, Pipe, Socket, CharDevice, BlockDevice);
-numbered!(ReplicaState: Joining, Full);
-numbered!(SnapshotState: Live, Dying);
+numbered!(ReplicaState: Backfilling, Active);
+numbered!(SnapshotState: Live, Deleting);
 numbered!(Removal: NotDirectory, Directory);
 numbered!(Clearing: KeepLength, Extend);
 numbered!(Seek: Data, Hole);

@@ -1,5 +1,5 @@
 use types::{
-    BlockId, BlockRange, Content, Digest, Extent, NewExtent, PgId, PgVersion, ReplicaSet, Run, SessionId, Tail,
+    BlockId, BlockRange, Content, Digest, Extent, FileExtent, NewExtent, PgId, PgVersion, ReplicaSet, SessionId, Tail,
 };
 
 use crate::invalid::{bytes32, each, required, small};
@@ -60,23 +60,23 @@ impl TryFrom<v1::Extent> for Extent {
     }
 }
 
-impl From<Run> for v1::Run {
-    fn from(run: Run) -> Self {
-        let run = match run {
-            Run::Block(extent) => v1::run::Run::Block(extent.into()),
-            Run::Tail(Tail { offset, bytes }) => v1::run::Run::Tail(v1::Tail { offset, bytes }),
+impl From<FileExtent> for v1::FileExtent {
+    fn from(extent: FileExtent) -> Self {
+        let data = match extent {
+            FileExtent::Block(extent) => v1::file_extent::Data::Block(extent.into()),
+            FileExtent::Tail(Tail { offset, bytes }) => v1::file_extent::Data::Tail(v1::Tail { offset, bytes }),
         };
-        Self { run: Some(run) }
+        Self { data: Some(data) }
     }
 }
 
-impl TryFrom<v1::Run> for Run {
+impl TryFrom<v1::FileExtent> for FileExtent {
     type Error = InvalidMessage;
 
-    fn try_from(run: v1::Run) -> Result<Self, InvalidMessage> {
-        Ok(match required("run", run.run)? {
-            v1::run::Run::Block(extent) => Self::Block(extent.try_into()?),
-            v1::run::Run::Tail(v1::Tail { offset, bytes }) => Self::Tail(Tail { offset, bytes }),
+    fn try_from(extent: v1::FileExtent) -> Result<Self, InvalidMessage> {
+        Ok(match required("data", extent.data)? {
+            v1::file_extent::Data::Block(extent) => Self::Block(extent.try_into()?),
+            v1::file_extent::Data::Tail(v1::Tail { offset, bytes }) => Self::Tail(Tail { offset, bytes }),
         })
     }
 }
@@ -102,7 +102,7 @@ impl TryFrom<v1::NewExtent> for NewExtent {
 impl From<Content> for v1::Content {
     fn from(content: Content) -> Self {
         let kind = match content {
-            Content::Empty => Kind::Empty(v1::Nothing {}),
+            Content::Empty => Kind::Empty(v1::Empty {}),
             Content::Inline(bytes) => Kind::Inline(bytes),
             Content::Extents(extents) => {
                 Kind::Extents(v1::NewExtents { extents: extents.into_iter().map(Into::into).collect() })
@@ -118,7 +118,7 @@ impl TryFrom<v1::Content> for Content {
 
     fn try_from(content: v1::Content) -> Result<Self, InvalidMessage> {
         Ok(match required("content", content.content)? {
-            Kind::Empty(v1::Nothing {}) => Self::Empty,
+            Kind::Empty(v1::Empty {}) => Self::Empty,
             Kind::Inline(bytes) => Self::Inline(bytes),
             Kind::Extents(new) => Self::Extents(each(new.extents)?),
             Kind::Device(device) => Self::Device(device.into()),

@@ -1,4 +1,4 @@
-use types::{Lock, LockKind, LockMode, LockRange, SessionId, TakenLock};
+use types::{HeldLock, Lock, LockKind, LockMode, LockRange, SessionId};
 
 use super::enumeration::Numbered;
 use crate::invalid::required;
@@ -35,16 +35,16 @@ impl TryFrom<v1::Lock> for Lock {
     }
 }
 
-impl From<TakenLock> for v1::TakenLock {
-    fn from(taken: TakenLock) -> Self {
-        Self { session: taken.session.0, lock: Some(taken.lock.into()), label: String::new() }
+impl From<HeldLock> for v1::HeldLock {
+    fn from(held: HeldLock) -> Self {
+        Self { session: held.session.0, lock: Some(held.lock.into()), label: String::new() }
     }
 }
 
-impl TryFrom<v1::TakenLock> for TakenLock {
+impl TryFrom<v1::HeldLock> for HeldLock {
     type Error = InvalidMessage;
 
-    fn try_from(taken: v1::TakenLock) -> Result<Self, InvalidMessage> {
-        Ok(Self { session: SessionId(taken.session), lock: required("taken.lock", taken.lock)?.try_into()? })
+    fn try_from(held: v1::HeldLock) -> Result<Self, InvalidMessage> {
+        Ok(Self { session: SessionId(held.session), lock: required("lock", held.lock)?.try_into()? })
     }
 }

@@ -1,4 +1,4 @@
-//! Conversions between the messages and the crate `types`: outward by `From`, inward by a checking `TryFrom`.
+//! Conversions between protobuf messages and the `types` crate: `From` to send, a validating `TryFrom` to receive.
 
 mod attributes;
 mod audit;

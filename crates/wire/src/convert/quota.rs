@@ -38,7 +38,7 @@ impl From<v1::Limits> for Limits {
     }
 }
 
-/// Without the path, which whoever sends it has to look up.
+/// Leaves `path` empty for the service to fill in.
 impl From<Quota> for v1::Quota {
     fn from(quota: Quota) -> Self {
         Self {

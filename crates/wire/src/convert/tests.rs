@@ -1,10 +1,10 @@
 use bytes::Bytes;
 use types::{
     Account, Append, AttributeChanges, Attributes, BlockId, Change, Clearing, CloneRange, CommitReference,
-    CommitTicket, Content, Create, Device, Digest, Epoch, Extent, Fence, FileKind, Generation, Job, JobId, JobPhase,
-    JobTotals, Limits, Lin, Lock, LockKind, LockMode, LockRange, Name, NewExtent, NewInode, Node, NodeId,
+    CommitTicket, Content, Create, Device, Digest, Epoch, Extent, Fence, FileExtent, FileKind, Generation, Job, JobId,
+    JobPhase, JobTotals, Limits, Lin, Lock, LockKind, LockMode, LockRange, Name, NewExtent, NewInode, Node, NodeId,
     OperationError, Outcome, PgId, PgVersion, PlacementGroup, Policy, PolicyId, PolicySpec, Pool, PoolId, Quota,
-    QuotaState, Removal, Rename, RenameMode, Replica, ReplicaSet, ReplicaState, RepositoryId, Revision, Rewrite, Run,
+    QuotaState, Removal, Rename, RenameMode, Replica, ReplicaSet, ReplicaState, RepositoryId, Revision, Rewrite,
     SessionId, SetDefinition, SetId, Shrinkage, Site, SiteId, SiteState, Snapshot, SnapshotId, SnapshotState, Tail,
     Timestamp, VolumeId, XattrMode,
 };
@@ -67,12 +67,12 @@ fn create(content: Content) -> Change {
         content,
         size: 9,
     };
-    let hold = inode.content == Content::Empty;
-    Change::Create(Create { replace: !hold, hold, ..Create::new(Lin::ROOT, name("file"), inode) })
+    let open = inode.content == Content::Empty;
+    Change::Create(Create { replace: !open, open, ..Create::new(Lin::ROOT, name("file"), inode) })
 }
 
 #[test]
-fn every_change_of_a_client_comes_back_as_it_was() {
+fn client_changes_round_trip() {
     let (lin, parent) = (Lin(2), Lin(1));
     let range = LockRange { start: 3, end: 9 };
     let lock = Lock { kind: LockKind::Range, owner: 5, range, mode: LockMode::Exclusive };
@@ -81,12 +81,12 @@ fn every_change_of_a_client_comes_back_as_it_was() {
         Change::Remove { parent, name: name("r"), expect: Removal::Directory },
         Change::SetAttributes { lin, changes: AttributeChanges { size: Some(0), ..Default::default() } },
         Change::SetXattr { lin, name: "user.x".into(), value: "v".into(), mode: XattrMode::Create },
-        Change::Hold { lin },
+        Change::OpenHandle { lin },
         Change::PinSnapshot { snapshot: SnapshotId(4), label: "reader".into() },
         Change::UnpinSnapshot { snapshot: SnapshotId(4) },
         Change::Lock { lin, lock },
         Change::Unlock { lin, kind: LockKind::Whole, owner: u64::MAX, range: LockRange::ALL },
-        Change::Release { lin },
+        Change::CloseHandle { lin },
         Change::RemoveXattr { lin, name: "user.x".into() },
         Change::ClearRange { lin, offset: 1, length: u64::MAX, clearing: Clearing::KeepLength, mtime: None },
         Change::ClearRange { lin, offset: 0, length: 2, clearing: Clearing::Extend, mtime: Some(time(5)) },
@@ -112,7 +112,7 @@ fn every_change_of_a_client_comes_back_as_it_was() {
 }
 
 #[test]
-fn quotas_come_back_as_they_were() {
+fn quotas_round_trip() {
     for account in [Account::Directory(Lin(u64::MAX)), Account::User(u32::MAX)] {
         assert_eq!(Account::try_from(v1::Account::from(account)), Ok(account));
         let limits = Limits { bytes: Some(0), inodes: None };
@@ -125,7 +125,7 @@ fn quotas_come_back_as_they_were() {
 }
 
 #[test]
-fn every_kind_of_file_has_a_number_of_its_own() {
+fn file_kinds_have_distinct_numbers() {
     let kinds = [
         FileKind::File,
         FileKind::Directory,
@@ -142,22 +142,22 @@ fn every_kind_of_file_has_a_number_of_its_own() {
 }
 
 #[test]
-fn housekeeping_does_not_travel_as_a_change_of_a_client() {
+fn maintenance_changes_cannot_be_sent() {
     let step = Change::DropStep { snapshot: SnapshotId(1), rows_max: 1 };
-    assert_eq!(v1::Change::try_from(step), Err(InvalidMessage::NotCarried { what: "DropStep" }));
+    assert_eq!(v1::Change::try_from(step), Err(InvalidMessage::Unrepresentable { what: "DropStep" }));
 }
 
 #[test]
-fn runs_come_back_as_they_were() {
+fn file_extents_round_trip() {
     let tail = Tail { offset: 7, bytes: Bytes::from_static(b"a\0b") };
-    for run in [Run::Block(extent()), Run::Tail(tail)] {
-        assert_eq!(Run::try_from(v1::Run::from(run.clone())).unwrap(), run);
+    for file_extent in [FileExtent::Block(extent()), FileExtent::Tail(tail)] {
+        assert_eq!(FileExtent::try_from(v1::FileExtent::from(file_extent.clone())).unwrap(), file_extent);
     }
-    assert_eq!(Run::try_from(v1::Run::default()), Err(InvalidMessage::Missing { field: "run" }));
+    assert_eq!(FileExtent::try_from(v1::FileExtent::default()), Err(InvalidMessage::Missing { field: "data" }));
 }
 
 #[test]
-fn a_broken_message_names_its_field() {
+fn invalid_message_names_its_field() {
     assert_eq!(Change::try_from(v1::Change::default()), Err(InvalidMessage::Missing { field: "change" }));
     let mut message: v1::Extent = extent().into();
     message.digest = Bytes::from_static(b"short");
@@ -173,18 +173,18 @@ fn a_broken_message_names_its_field() {
 }
 
 #[test]
-fn results_of_changes_keep_outcome_and_error_apart() {
+fn change_results_round_trip() {
     for outcome in [Outcome::Done, Outcome::Inode(attributes()), Outcome::Remaining(4)] {
         let message = v1::ChangeResult::from(Ok(outcome.clone()));
         assert_eq!(Result::<Outcome, Failure>::try_from(message).unwrap(), Ok(outcome));
     }
-    let refused = OperationError::NotEmpty { lin: Lin(4) };
-    let message = v1::ChangeResult::from(Err(refused.clone()));
-    assert_eq!(Result::<Outcome, Failure>::try_from(message).unwrap(), Err(Failure::from(refused)));
+    let error = OperationError::NotEmpty { lin: Lin(4) };
+    let message = v1::ChangeResult::from(Err(error.clone()));
+    assert_eq!(Result::<Outcome, Failure>::try_from(message).unwrap(), Err(Failure::from(error)));
 }
 
 #[test]
-fn records_of_the_cluster_come_back_as_they_were() {
+fn cluster_records_round_trip() {
     let volume = VolumeId(Uuid::from_u128(77));
     let node = Node {
         id: NodeId(1),
@@ -196,7 +196,7 @@ fn records_of_the_cluster_come_back_as_they_were() {
     assert_eq!(Node::try_from(v1::Node::from(node.clone())).unwrap(), node);
     let pool = Pool { id: PoolId(1), replicas: 3 };
     assert_eq!(Pool::try_from(v1::Pool::from(pool.clone())).unwrap(), pool);
-    let replicas = vec![Replica { node: NodeId(1), volume, state: ReplicaState::Joining }];
+    let replicas = vec![Replica { node: NodeId(1), volume, state: ReplicaState::Backfilling }];
     let group = PlacementGroup { id: PgId(1), pool: PoolId(1), version: PgVersion(2), replicas };
     assert_eq!(PlacementGroup::try_from(v1::PlacementGroup::from(group.clone())).unwrap(), group);
     let snapshot = Snapshot {
@@ -204,14 +204,14 @@ fn records_of_the_cluster_come_back_as_they_were() {
         name: "monday".into(),
         revision: Revision(4),
         created: time(1),
-        state: SnapshotState::Dying,
+        state: SnapshotState::Deleting,
         pins: 2,
     };
     assert_eq!(Snapshot::try_from(v1::Snapshot::from(snapshot.clone())).unwrap(), snapshot);
 }
 
 #[test]
-fn records_of_backups_come_back_as_they_were() {
+fn backup_records_round_trip() {
     let commit = CommitReference { number: 3, name: "commits/3".into() };
     let mut site = Site::proposed("s".into(), "file:///s".into(), RepositoryId(Uuid::from_u128(5)), Generation(1));
     site.state = SiteState {

@@ -1,4 +1,4 @@
-//! The service of blocks.
+//! The fake `Blocks` service.
 
 use block::FrameTable;
 use tonic::{Request, Response, Status};
@@ -8,10 +8,10 @@ use wire::{Failure, v1};
 
 use super::Node;
 
-/// So few that a client has to ask again.
-const ANSWER_BLOCKS: usize = 5;
+/// Small, to force clients to request the remainder.
+const RESPONSE_BLOCKS: usize = 5;
 
-/// The excerpt of a range, if one is asked for.
+/// Returns the excerpt for a range request, or the whole block.
 fn part_of(whole: v1::StoredBlock, range: v1::BlockRange) -> v1::StoredBlock {
     let Some(BlockRange { offset, length }) = range.into() else { return whole };
     let table = FrameTable::parse(&whole.stored).unwrap();
@@ -34,13 +34,13 @@ impl Blocks for Node {
     async fn fetch(&self, request: Request<v1::FetchRequest>) -> Result<Response<v1::FetchResponse>, Status> {
         let v1::FetchRequest { ids, pg, ranges } = request.into_inner();
         let state = self.state();
-        let left = ids.len().saturating_sub(ANSWER_BLOCKS);
-        let blocks = ids.into_iter().zip(ranges).take(ANSWER_BLOCKS).map(|(id, range)| {
+        let remaining = ids.len().saturating_sub(RESPONSE_BLOCKS);
+        let blocks = ids.into_iter().zip(ranges).take(RESPONSE_BLOCKS).map(|(id, range)| {
             let missing = || Failure::new(ErrorKind::NotFound, "no_block", format!("no node has {id:?}"));
-            state.copy(id.into(), PgId(pg)).map(|block| part_of(block, range)).ok_or_else(missing)
+            state.replica(id.into(), PgId(pg)).map(|block| part_of(block, range)).ok_or_else(missing)
         });
         let blocks = blocks.collect::<Result<_, _>>()?;
-        Ok(Response::new(v1::FetchResponse { blocks, left: u32::try_from(left).unwrap() }))
+        Ok(Response::new(v1::FetchResponse { blocks, remaining: u32::try_from(remaining).unwrap() }))
     }
 
     async fn put(&self, _request: Request<v1::PutRequest>) -> Result<Response<v1::PutResponse>, Status> {

@@ -1,13 +1,14 @@
-//! One node that plays a cluster of four placement groups: as strict as the state machine where these tests look.
+//! A fake single-node cluster with four placement groups, which enforces the rules that these tests exercise.
 
 mod blocks;
 mod namespace;
 mod state;
 
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
 use std::time::Duration;
 
 use client::{Client, Options, Piece, Session, SmallFile};
+use parking_lot::{Mutex, MutexGuard};
 use runtime::{Clock, OnError, Tasks};
 use tokio_stream::wrappers::UnixListenerStream;
 use tonic::transport::Server;
@@ -18,14 +19,13 @@ use wire::{Endpoint, MESSAGE_LENGTH_MAX};
 
 pub use state::{File, State};
 
-/// A cluster, and how to reach it.
 pub struct Cluster {
     node: Node,
     dir: tempfile::TempDir,
     tasks: Tasks,
 }
 
-/// The node; clones are the same one.
+/// The fake node; clones share its state.
 #[derive(Clone)]
 pub struct Node {
     state: Arc<Mutex<State>>,
@@ -33,12 +33,11 @@ pub struct Node {
 
 impl Node {
     fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap()
+        self.state.lock()
     }
 }
 
 impl Cluster {
-    /// A cluster whose node listens.
     pub fn start() -> Self {
         let dir = tempfile::tempdir().unwrap();
         let (listener, _name) = runtime::net::listen_unix(&dir.path().join("socket"), 0o600).unwrap();
@@ -54,25 +53,24 @@ impl Cluster {
         Self { node, dir, tasks }
     }
 
-    /// What the node has, to look at and to order faults.
+    /// Returns the node's state, for inspection and fault injection.
     pub fn state(&self) -> MutexGuard<'_, State> {
         self.node.state()
     }
 
-    /// A client of it.
     pub async fn client(&self) -> Client {
         let endpoint = Endpoint::Unix(self.dir.path().join("socket"));
-        let patience = Duration::from_secs(20);
-        let options = Options { patience, ..Options::new(vec![endpoint], self.tasks.clone()) };
+        let retry_timeout = Duration::from_secs(20);
+        let options = Options { retry_timeout, ..Options::new(vec![endpoint], self.tasks.clone()) };
         Client::connect(options).await.unwrap()
     }
 
-    /// A session of a client of its own.
+    /// Opens a session on a new client.
     pub async fn session(&self) -> Session {
         self.client().await.open_session("test").await.unwrap()
     }
 
-    /// Waits until the node is in some state.
+    /// Waits until the node's state satisfies `condition`.
     pub async fn until(&self, what: &str, condition: impl Fn(&State) -> bool) {
         let clock = Clock::real();
         let reached = async {
@@ -81,31 +79,31 @@ impl Cluster {
             }
         };
         let waited = clock.timeout(Duration::from_secs(20), reached).await;
-        waited.unwrap_or_else(|_| panic!("{what} did not come to be"));
+        waited.unwrap_or_else(|_| panic!("timed out waiting for {what}"));
     }
 }
 
-/// A file below the root that is to be streamed.
+/// Returns the arguments to create a file in the root directory.
 pub fn target(name: &str) -> Create {
     let inode = NewInode::new(FileKind::File, 0o644);
     Create::new(Lin::ROOT, Name::new(name.to_owned()).unwrap(), inode)
 }
 
-/// A file below the root that has blocks, and is made at once.
+/// Returns a small file in the root directory.
 pub fn small(name: &str, bytes: Vec<u8>) -> SmallFile {
     let inode = NewInode { size: bytes.len() as u64, ..NewInode::new(FileKind::File, 0o644) };
     let pieces = vec![Piece { offset: 0, bytes: bytes.into() }];
     SmallFile { parent: Lin::ROOT, name: Name::new(name.to_owned()).unwrap(), inode, pieces, replace: false }
 }
 
-/// Bytes that do not repeat and are the same for the same seed.
+/// Returns deterministic pseudorandom bytes.
 pub fn content(seed: u64, length: usize) -> Vec<u8> {
     let mut bytes = vec![0; length];
     runtime::Seed::fixed(seed).fill(&mut bytes);
     bytes
 }
 
-/// Reads a file below the root, holes as zeros.
+/// Reads a whole file, with holes as zeros.
 pub async fn read(client: &Client, lin: Lin) -> Vec<u8> {
     let mut reader = client.read_file(lin, None).await.unwrap();
     let mut bytes = vec![0; usize::try_from(reader.size()).unwrap()];

@@ -1,8 +1,8 @@
-//! The service of the namespace, as far as files below the root go.
+//! The fake `Namespace` service, which supports only files in the root directory.
 
 use prost::Message as _;
 use tonic::{Request, Response, Status};
-use types::{Change, OperationError, Outcome, PgId, PgVersion, Run, SessionId};
+use types::{Change, FileExtent, OperationError, Outcome, PgId, PgVersion, SessionId};
 use wire::v1::namespace_server::Namespace;
 use wire::v1::stored_content::Content;
 use wire::v1::{self, describe_result};
@@ -72,77 +72,80 @@ impl Namespace for Node {
     }
 
     async fn lookup(&self, _request: Request<v1::LookupRequest>) -> Result<Response<v1::LookupResponse>, Status> {
-        Err(Status::unimplemented("no test looks names up"))
+        Err(Status::unimplemented("not needed by these tests"))
     }
 
     async fn read_directory(
         &self,
         _request: Request<v1::ReadDirectoryRequest>,
     ) -> Result<Response<v1::ReadDirectoryResponse>, Status> {
-        Err(Status::unimplemented("no test lists a directory"))
+        Err(Status::unimplemented("not needed by these tests"))
     }
 
-    async fn read_runs(&self, request: Request<v1::ReadRunsRequest>) -> Result<Response<v1::ReadRunsResponse>, Status> {
-        let v1::ReadRunsRequest { lin, offset, .. } = request.into_inner();
+    async fn list_extents(
+        &self,
+        request: Request<v1::ListExtentsRequest>,
+    ) -> Result<Response<v1::ListExtentsResponse>, Status> {
+        let v1::ListExtentsRequest { lin, offset, .. } = request.into_inner();
         let state = self.state();
         let file = state.files.values().find(|file| file.lin.0 == lin).unwrap();
-        let runs = runs(file).filter(|run| run.end() > offset).map(Into::into).collect();
+        let extents = extents(file).filter(|extent| extent.end() > offset).map(Into::into).collect();
         let (changed, size) = (file.changed, file.size);
-        Ok(Response::new(v1::ReadRunsResponse { runs, changed, size, ..Default::default() }))
+        Ok(Response::new(v1::ListExtentsResponse { extents, changed, size, ..Default::default() }))
     }
 
     async fn seek_file(
         &self,
         _request: Request<v1::SeekFileRequest>,
     ) -> Result<Response<v1::SeekFileResponse>, Status> {
-        Err(Status::unimplemented("no test searches a file"))
+        Err(Status::unimplemented("not needed by these tests"))
     }
 
     async fn test_lock(
         &self,
         _request: Request<v1::TestLockRequest>,
     ) -> Result<Response<v1::TestLockResponse>, Status> {
-        Err(Status::unimplemented("no test looks for locks"))
+        Err(Status::unimplemented("not needed by these tests"))
     }
 
     async fn list_locks(
         &self,
         _request: Request<v1::ListLocksRequest>,
     ) -> Result<Response<v1::ListLocksResponse>, Status> {
-        Err(Status::unimplemented("no test lists locks"))
+        Err(Status::unimplemented("not needed by these tests"))
     }
 
     async fn list_links(
         &self,
         _request: Request<v1::ListLinksRequest>,
     ) -> Result<Response<v1::ListLinksResponse>, Status> {
-        Err(Status::unimplemented("no test lists links"))
+        Err(Status::unimplemented("not needed by these tests"))
     }
 
     async fn stat_fs(&self, _request: Request<v1::StatFsRequest>) -> Result<Response<v1::StatFsResponse>, Status> {
-        Err(Status::unimplemented("no test asks for room"))
+        Err(Status::unimplemented("not needed by these tests"))
     }
 }
 
 fn inode(file: &File) -> v1::Inode {
-    let runs = runs(file).map(Into::into).collect();
+    let extents = extents(file).map(Into::into).collect();
     let content = match file.extents.is_empty() {
         true => Content::Inline(file.inline.clone()),
-        false => Content::Runs(v1::Runs { runs }),
+        false => Content::Extents(v1::FileExtents { extents }),
     };
     let content = Some(v1::StoredContent { content: Some(content), next_offset: None, ..Default::default() });
     v1::Inode { attributes: Some(attributes(file).into()), content, ..Default::default() }
 }
 
-fn runs(file: &File) -> impl Iterator<Item = Run> {
-    file.extents.values().map(|new| Run::Block(new.extent.clone()))
+fn extents(file: &File) -> impl Iterator<Item = FileExtent> {
+    file.extents.values().map(|new| FileExtent::Block(new.extent.clone()))
 }
 
 fn group(id: PgId, version: PgVersion) -> v1::PlacementGroup {
     let replica = |node: u64| v1::Replica {
         node,
         volume: format!("6ba7b810-9dad-11d1-80b4-00c04fd430c{node}"),
-        state: v1::ReplicaState::Full.into(),
+        state: v1::ReplicaState::Active.into(),
     };
     v1::PlacementGroup { id: id.0, pool: 1, version: version.0, replicas: (1..=3).map(replica).collect() }
 }

@@ -1,4 +1,4 @@
-//! What the cluster knows, and what it does with changes.
+//! The fake cluster's state machine.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -10,57 +10,56 @@ use types::{
 };
 use wire::{Failure, v1};
 
-/// A file, by its name below the root.
+/// A file in the root directory.
 #[derive(Clone, Debug, PartialEq)]
 pub struct File {
     pub lin: Lin,
     pub inline: Bytes,
     pub extents: BTreeMap<u64, NewExtent>,
     pub size: u64,
-    /// How often it was changed.
+    /// The number of changes so far.
     pub changed: u64,
 }
 
-/// Where a copy lies: in which version of which group.
+/// A version of a placement group.
 pub type Place = (PgId, PgVersion);
 
 #[derive(Debug)]
 pub struct State {
-    /// The versions of the groups.
     pub groups: BTreeMap<PgId, PgVersion>,
-    /// All copies that were ever taken.
-    pub copies: BTreeMap<(BlockId, Place), v1::StoredBlock>,
+    /// Every block ever stored.
+    pub replicas: BTreeMap<(BlockId, Place), v1::StoredBlock>,
     pub files: BTreeMap<Bytes, File>,
     pub sessions: BTreeMap<SessionId, Blocks>,
-    /// So many puts take their blocks and then have no quorum.
+    /// The number of upcoming writes that store their blocks but report no quorum.
     pub puts_without_quorum: usize,
-    /// So often all groups get another membership before a change with extents is looked at.
-    pub moves: usize,
-    /// So many changes with extents are refused because a full replica has been lost.
+    /// The number of upcoming publications before which every group changes its version.
+    pub version_bumps: usize,
+    /// The number of upcoming publications to reject for a lost replica.
     pub losses: usize,
-    /// How many gaps a session may have.
+    /// The maximum number of gaps per session.
     pub gaps_max: usize,
-    /// To what length a quota lets a file be extended.
+    /// The file size above which a resize exceeds the quota.
     pub length_max: u64,
-    /// How many extents one operation clones.
-    pub cloned_at_once: usize,
-    /// How many operations have cloned.
+    /// The number of extents cloned per operation.
+    pub extents_per_clone: usize,
+    /// The number of clone operations so far.
     pub clones: usize,
-    /// Before which of them another client exchanges what these two files hold.
+    /// The clone operations before which the contents of these two files are swapped.
     pub exchanges: Option<(Range<usize>, [Lin; 2])>,
-    /// Refusals by their codes.
-    pub refusals: BTreeMap<String, usize>,
-    /// Bytes of the longest request for changes.
+    /// Rejection counts by error code.
+    pub rejections: BTreeMap<String, usize>,
+    /// The size of the largest `Execute` request, in bytes.
     pub longest_request: usize,
     pub most_blocks_of_a_put: usize,
     next: u64,
 }
 
-/// The blocks of a session.
+/// The block state of a session.
 #[derive(Debug, Default)]
 pub struct Blocks {
     pub mark: u64,
-    /// Those above the mark that are published.
+    /// Published sequence numbers above the mark.
     pub published: BTreeSet<u64>,
     results: BTreeMap<u64, Result<Outcome, OperationError>>,
 }
@@ -69,18 +68,18 @@ impl Default for State {
     fn default() -> Self {
         Self {
             groups: (1..=4).map(|pg| (PgId(pg), PgVersion(1))).collect(),
-            copies: BTreeMap::new(),
+            replicas: BTreeMap::new(),
             files: BTreeMap::new(),
             sessions: BTreeMap::new(),
             puts_without_quorum: 0,
-            moves: 0,
+            version_bumps: 0,
             losses: 0,
             gaps_max: 4096,
             length_max: u64::MAX,
-            cloned_at_once: 4096,
+            extents_per_clone: 4096,
             clones: 0,
             exchanges: None,
-            refusals: BTreeMap::new(),
+            rejections: BTreeMap::new(),
             longest_request: 0,
             most_blocks_of_a_put: 0,
             next: 1,
@@ -104,7 +103,7 @@ impl Blocks {
         Ok(())
     }
 
-    /// Ranges of published blocks above the mark.
+    /// Counts the ranges of published blocks above the mark.
     fn gaps(&self) -> usize {
         self.published.iter().filter(|&&sequence| !self.published.contains(&(sequence - 1))).count()
     }
@@ -129,31 +128,31 @@ impl State {
         self.sessions.get_mut(&session).unwrap().raise(mark);
     }
 
-    /// The extents of a file in their order.
+    /// Returns a file's extents in order.
     pub fn extents(&self, name: &str) -> Vec<NewExtent> {
         self.files.get(name.as_bytes()).unwrap().extents.values().cloned().collect()
     }
 
-    /// How often changes were refused with a code.
-    pub fn refused(&self, code: &str) -> usize {
-        self.refusals.get(code).copied().unwrap_or_default()
+    /// Returns how many changes were rejected with `code`.
+    pub fn rejected(&self, code: &str) -> usize {
+        self.rejections.get(code).copied().unwrap_or_default()
     }
 
-    /// Carries out a change, or gives the result that it had before.
+    /// Applies a change, or returns its cached result.
     pub fn execute(&mut self, session: SessionId, sequence: u64, change: &Change) -> Result<Outcome, OperationError> {
         let Some(blocks) = self.sessions.get(&session) else { return Err(OperationError::NoSession { session }) };
         if let Some(first) = blocks.results.get(&sequence) {
             return first.clone();
         }
-        let result = self.carry_out(session, change);
-        if let Err(refused) = &result {
-            *self.refusals.entry(Failure::from(refused).code).or_default() += 1;
+        let result = self.apply(session, change);
+        if let Err(rejected) = &result {
+            *self.rejections.entry(Failure::from(rejected).code).or_default() += 1;
         }
         self.sessions.get_mut(&session).unwrap().results.insert(sequence, result.clone());
         result
     }
 
-    fn carry_out(&mut self, session: SessionId, change: &Change) -> Result<Outcome, OperationError> {
+    fn apply(&mut self, session: SessionId, change: &Change) -> Result<Outcome, OperationError> {
         match change {
             Change::Create(Create { name, inode, .. }) => {
                 let (inline, extents) = self.content(session, &inode.content)?;
@@ -196,7 +195,7 @@ impl State {
                 self.files.remove(name.as_bytes());
                 Ok(Outcome::Done)
             }
-            other => panic!("no test makes {other:?}"),
+            other => panic!("unsupported change {other:?}"),
         }
     }
 
@@ -210,7 +209,7 @@ impl State {
         Ok(Outcome::Inode(attributes(file)))
     }
 
-    /// From one offset to the same one, as whoever clones a file does.
+    /// Supports only equal source and destination offsets.
     fn clone_range(&mut self, clone: &CloneRange) -> Result<Outcome, OperationError> {
         let number = self.clones;
         self.clones += 1;
@@ -221,10 +220,10 @@ impl State {
         let (start, end) = (clone.from_offset, clone.from_offset + clone.length);
         let source = self.file(clone.from).clone();
         if end > source.size || (end < source.size && !clone.length.is_multiple_of(CLONE_ALIGNMENT)) {
-            return Err(OperationError::NotCloneable { lin: clone.from, reason: CloneFault::Uneven });
+            return Err(OperationError::NotCloneable { lin: clone.from, reason: CloneFault::Unaligned });
         }
         let mut ahead = source.extents.range(start..end);
-        let shared: Vec<_> = ahead.by_ref().take(self.cloned_at_once).collect();
+        let shared: Vec<_> = ahead.by_ref().take(self.extents_per_clone).collect();
         let reached = ahead.next().map_or(end, |(offset, _)| *offset);
         let target = self.changed(clone.to);
         target.extents.extend(shared.into_iter().map(|(offset, new)| (*offset, new.clone())));
@@ -232,7 +231,7 @@ impl State {
         Ok(Outcome::Remaining(end - reached))
     }
 
-    /// Exchanges what two files hold.
+    /// Swaps the contents of two files.
     fn exchange(&mut self, files: [Lin; 2]) {
         let [one, other] = files.map(|lin| self.file(lin).clone());
         for (lin, held) in [(one.lin, other.clone()), (other.lin, one)] {
@@ -245,7 +244,7 @@ impl State {
         self.files.values().find(|file| file.lin == lin).unwrap()
     }
 
-    /// A file that is about to change.
+    /// Returns a file for modification, and counts the change.
     fn changed(&mut self, lin: Lin) -> &mut File {
         let file = self.files.values_mut().find(|file| file.lin == lin).unwrap();
         file.changed += 1;
@@ -261,45 +260,45 @@ impl State {
             Content::Empty => return Ok((Bytes::new(), BTreeMap::new())),
             Content::Inline(bytes) => return Ok((bytes.clone(), BTreeMap::new())),
             Content::Extents(extents) => extents,
-            Content::Device(_) => panic!("no test makes a device"),
+            Content::Device(_) => panic!("devices are not supported"),
         };
-        if self.moves > 0 {
-            self.moves -= 1;
+        if self.version_bumps > 0 {
+            self.version_bumps -= 1;
             self.groups.values_mut().for_each(|version| version.0 += 1);
         }
         assert!(extents.is_sorted_by_key(|new| new.extent.offset), "extents are sorted: {extents:?}");
         for new in extents {
-            self.check_copies(new)?;
+            self.check_replicas(new)?;
         }
         if self.losses > 0 {
             self.losses -= 1;
             let block = extents.first().unwrap().extent.block;
-            return Err(OperationError::TooFewCopies { block, acknowledged: 1, needed: 2 });
+            return Err(OperationError::TooFewReplicas { block, acknowledged: 1, needed: 2 });
         }
         let gaps_max = self.gaps_max;
         let blocks = self.sessions.get_mut(&session).unwrap();
         let (mark, published) = (blocks.mark, blocks.published.clone());
         for new in extents {
-            if let Err(refused) = blocks.claim(new.extent.block, gaps_max, session) {
+            if let Err(rejected) = blocks.claim(new.extent.block, gaps_max, session) {
                 (blocks.mark, blocks.published) = (mark, published);
-                return Err(refused);
+                return Err(rejected);
             }
         }
         Ok((Bytes::new(), extents.iter().map(|new| (new.extent.offset, new.clone())).collect()))
     }
 
-    fn check_copies(&self, new: &NewExtent) -> Result<(), OperationError> {
+    fn check_replicas(&self, new: &NewExtent) -> Result<(), OperationError> {
         let (pg, given) = (new.extent.pg, new.pg_version);
         let current = *self.groups.get(&pg).unwrap();
         if given != current {
             return Err(OperationError::StalePlacement { pg, given, current });
         }
-        let copy = self.copies.get(&(new.extent.block, (pg, given)));
-        assert!(copy.is_some(), "block {} is published and was never put to {pg}", new.extent.block);
+        let replica = self.replicas.get(&(new.extent.block, (pg, given)));
+        assert!(replica.is_some(), "block {} was published but never stored in {pg}", new.extent.block);
         Ok(())
     }
 
-    /// Takes blocks into a version of a group.
+    /// Stores blocks in a version of a placement group.
     pub fn put(&mut self, place: Place, blocks: Vec<v1::StoredBlock>) -> Result<(), Failure> {
         let (pg, given) = place;
         let current = *self.groups.get(&pg).unwrap();
@@ -308,19 +307,19 @@ impl State {
         }
         self.most_blocks_of_a_put = self.most_blocks_of_a_put.max(blocks.len());
         for block in blocks {
-            self.copies.insert((block.id.unwrap().into(), place), block);
+            self.replicas.insert((block.id.unwrap().into(), place), block);
         }
         if self.puts_without_quorum > 0 {
             self.puts_without_quorum -= 1;
-            return Err(Failure::new(ErrorKind::Unavailable, wire::code::TOO_FEW_COPIES, "ordered by the test"));
+            return Err(Failure::new(ErrorKind::Unavailable, wire::code::TOO_FEW_REPLICAS, "injected failure"));
         }
         Ok(())
     }
 
-    /// A copy of a block in any version of a group.
-    pub fn copy(&self, block: BlockId, pg: PgId) -> Option<v1::StoredBlock> {
-        let mut copies = self.copies.iter();
-        copies.find(|((id, (group, _)), _)| *id == block && *group == pg).map(|(_, copy)| copy.clone())
+    /// Returns a block from any version of a placement group.
+    pub fn replica(&self, block: BlockId, pg: PgId) -> Option<v1::StoredBlock> {
+        let mut replicas = self.replicas.iter();
+        replicas.find(|((id, (group, _)), _)| *id == block && *group == pg).map(|(_, replica)| replica.clone())
     }
 
     fn number(&mut self) -> u64 {

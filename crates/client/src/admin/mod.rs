@@ -1,0 +1,328 @@
+//! Administrative RPCs: membership, snapshots, sites, policies, jobs, schedules, quotas and the audit log.
+
+pub(crate) mod audit;
+pub(crate) mod quotas;
+pub(crate) mod schedules;
+
+use std::time::Duration;
+
+use types::{
+    Job, JobId, NodeId, PgId, Policy, PolicyId, PolicySpec, ReplicaChange, Shrinkage, Site, SiteId, Snapshot,
+    SnapshotId, Timestamp, VolumeId,
+};
+use wire::{Connection, InvalidMessage, each, v1};
+
+use crate::connection::router::TimeoutClass;
+use crate::{Client, ClientError};
+
+const JOBS_PER_CALL: u32 = 1024;
+const REPLICAS_PER_CALL: usize = 1024;
+/// The delay before reconnecting to a job's stream, so that a node that is shutting down has time to exit.
+const FOLLOW_PAUSE: Duration = Duration::from_millis(500);
+
+/// A plan for moving the replicas of a lost node.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Replacement {
+    /// The reassignments.
+    pub replicas: Vec<ReplicaChange>,
+    /// Placement groups for which no replacement node is available.
+    pub unassigned: Vec<PgId>,
+    /// The number of blocks known to have no other replica.
+    pub last_replicas: u64,
+}
+
+impl Client {
+    /// Creates a cluster on the node at the other end of the admin socket.
+    ///
+    /// # Errors
+    /// `Conflict` if the node already belongs to a cluster.
+    pub async fn initialize(&self, request: v1::InitializeRequest) -> Result<v1::InitializeResponse, ClientError> {
+        let send = |to: Connection| async move { to.cluster().initialize(request).await };
+        self.router().call_once("initialize the cluster", send).await
+    }
+
+    /// Joins the node at the other end of the admin socket to the token's cluster.
+    ///
+    /// # Errors
+    /// `Denied` if the token is used or unknown; `Conflict` if the node already belongs to a cluster.
+    pub async fn join(&self, token: String) -> Result<v1::JoinClusterResponse, ClientError> {
+        let send = |to: Connection| async move { to.cluster().join(v1::JoinClusterRequest { token }).await };
+        self.router().call_once("join the cluster", send).await
+    }
+
+    /// Creates single-use join tokens.
+    ///
+    /// # Errors
+    /// Fails if the cluster rejects the request.
+    pub async fn create_tokens(&self, count: u32) -> Result<Vec<String>, ClientError> {
+        let request = v1::CreateTokensRequest { count };
+        let send = |to: Connection| async move { to.cluster().create_tokens(request).await };
+        // Retrying is safe: tokens from a lost response are never disclosed, and expire.
+        Ok(self.router().call("create join tokens", send).await?.tokens)
+    }
+
+    /// Returns the cluster's members, leader and problems.
+    ///
+    /// # Errors
+    /// Fails if no node responds.
+    pub async fn status(&self) -> Result<v1::ClusterStatus, ClientError> {
+        let send = |to: Connection| async move { to.cluster().status(v1::ClusterStatusRequest {}).await };
+        self.router().call("get the cluster status", send).await
+    }
+
+    /// Accepts the clock jump reported by [`Client::status`], and returns the new state time.
+    ///
+    /// # Errors
+    /// `Conflict` if the leader's clock is now far ahead of `shown`.
+    pub async fn accept_time(&self, shown: Timestamp) -> Result<Timestamp, ClientError> {
+        let action = "accept the time";
+        let request = v1::AcceptTimeRequest { shown: Some(shown.into()) };
+        let send = |to: Connection| async move { to.cluster().accept_time(request).await };
+        checked(action, wire::time("state_time", self.router().call(action, send).await?.state_time))
+    }
+
+    /// Plans where to move the replicas of a lost node or its lost volumes. A volume that hangs or is still opening
+    /// counts as lost only if it is in `lost_volumes`.
+    ///
+    /// # Errors
+    /// `NotFound` if the node does not exist.
+    pub async fn plan_replacement(
+        &self,
+        node: NodeId,
+        with: Option<NodeId>,
+        lost_volumes: &[VolumeId],
+    ) -> Result<Replacement, ClientError> {
+        let action = "plan the replacement";
+        let lost_volumes = lost_volumes.iter().map(VolumeId::to_string).collect();
+        let request = &v1::PlanReplacementRequest { node: node.0, with: with.map(NodeId::get), lost_volumes };
+        let send = |to: Connection| async move { to.cluster().plan_replacement(request.clone()).await };
+        let v1::ReplacementPlan { replicas, unassigned, last_replicas } = self.router().call(action, send).await?;
+        let unassigned = unassigned.into_iter().map(PgId).collect();
+        Ok(Replacement { replicas: checked(action, each(replicas))?, unassigned, last_replicas })
+    }
+
+    /// Applies a replacement plan.
+    ///
+    /// # Errors
+    /// `Conflict` if any of its placement groups has changed since planning.
+    pub async fn reassign_replicas(&self, replicas: Vec<ReplicaChange>) -> Result<(), ClientError> {
+        for replicas in replicas.chunks(REPLICAS_PER_CALL) {
+            let request =
+                v1::ReassignReplicasRequest { replicas: replicas.iter().map(|&replica| replica.into()).collect() };
+            let send = |to: Connection| {
+                let request = request.clone();
+                async move { to.cluster().reassign_replicas(request).await }
+            };
+            self.router().call("replace the node", send).await?;
+        }
+        Ok(())
+    }
+
+    /// Creates a snapshot.
+    ///
+    /// # Errors
+    /// `AlreadyExists` if the name is in use.
+    pub async fn create_snapshot(&self, name: &str) -> Result<Snapshot, ClientError> {
+        let action = "create the snapshot";
+        let request = v1::CreateSnapshotRequest { name: name.to_owned() };
+        let send = |to: Connection| {
+            let request = request.clone();
+            async move { to.snapshots().create(request).await }
+        };
+        checked(action, self.router().call(action, send).await?.try_into())
+    }
+
+    /// Lists all snapshots.
+    ///
+    /// # Errors
+    /// Fails if no node responds.
+    pub async fn snapshots(&self) -> Result<Vec<Snapshot>, ClientError> {
+        let action = "list the snapshots";
+        let send = |to: Connection| async move { to.snapshots().list(v1::ListSnapshotsRequest {}).await };
+        checked(action, each(self.router().call(action, send).await?.snapshots))
+    }
+
+    /// Marks a snapshot for deletion.
+    ///
+    /// # Errors
+    /// `Conflict` if it is pinned.
+    pub async fn delete_snapshot(&self, snapshot: SnapshotId) -> Result<(), ClientError> {
+        let request = v1::DeleteSnapshotRequest { snapshot: snapshot.0 };
+        let send = |to: Connection| async move { to.snapshots().delete(request).await };
+        self.router().call("delete the snapshot", send).await.map(drop)
+    }
+
+    /// Adds a site with a new repository.
+    ///
+    /// # Errors
+    /// `AlreadyExists` if the name is in use or the location already holds a repository.
+    pub async fn add_site(&self, request: v1::AddSiteRequest) -> Result<Site, ClientError> {
+        let action = "add the site";
+        let send = |to: Connection| {
+            let request = request.clone();
+            async move { to.sites().add(request).await }
+        };
+        checked(action, self.router().call_within(TimeoutClass::Long, action, send).await?.try_into())
+    }
+
+    /// Changes a site's settings or credentials.
+    ///
+    /// # Errors
+    /// Fails, without changing anything, if the site is unusable with the new values.
+    pub async fn update_site(&self, request: v1::UpdateSiteRequest) -> Result<Site, ClientError> {
+        let action = "update the site";
+        let send = |to: Connection| {
+            let request = request.clone();
+            async move { to.sites().update(request).await }
+        };
+        checked(action, self.router().call_within(TimeoutClass::Long, action, send).await?.try_into())
+    }
+
+    /// Lists all sites.
+    ///
+    /// # Errors
+    /// Fails if no node responds.
+    pub async fn sites(&self) -> Result<Vec<Site>, ClientError> {
+        let action = "list the sites";
+        let send = |to: Connection| async move { to.sites().list(v1::ListSitesRequest {}).await };
+        checked(action, each(self.router().call(action, send).await?.sites))
+    }
+
+    /// Removes a site and leaves its repository in place.
+    ///
+    /// # Errors
+    /// `Conflict` if a policy uses it.
+    pub async fn remove_site(&self, site: SiteId) -> Result<(), ClientError> {
+        let request = v1::RemoveSiteRequest { site: site.0 };
+        let send = |to: Connection| async move { to.sites().remove(request).await };
+        self.router().call("remove the site", send).await.map(drop)
+    }
+
+    /// Tests a site from every node, and returns each node's result.
+    ///
+    /// # Errors
+    /// Fails if no node responds.
+    pub async fn test_site(&self, site: SiteId) -> Result<Vec<v1::SiteTest>, ClientError> {
+        let request = v1::TestSiteRequest { site: site.0 };
+        let send = |to: Connection| async move { to.sites().test(request).await };
+        Ok(self.router().call_within(TimeoutClass::Long, "test the site", send).await?.nodes)
+    }
+
+    /// Reads a repository's bootstrap and key objects through a node.
+    ///
+    /// # Errors
+    /// The node cannot read the site.
+    pub async fn key_objects(&self, site: SiteId) -> Result<v1::ReadKeyObjectsResponse, ClientError> {
+        let request = v1::ReadKeyObjectsRequest { site: site.0 };
+        let send = |to: Connection| async move { to.sites().read_key_objects(request).await };
+        self.router().call_within(TimeoutClass::Long, "read the repository's keys", send).await
+    }
+
+    /// Records that a site's recovery kit was exported.
+    ///
+    /// # Errors
+    /// Fails if no node responds.
+    pub async fn kit_exported(&self, site: SiteId) -> Result<(), ClientError> {
+        let request = v1::KitExportedRequest { site: site.0 };
+        let send = |to: Connection| async move { to.sites().kit_exported(request).await };
+        self.router().call("record the export of the recovery kit", send).await.map(drop)
+    }
+
+    /// Creates a policy.
+    ///
+    /// # Errors
+    /// `AlreadyExists` if the name is in use.
+    pub async fn create_policy(&self, spec: PolicySpec) -> Result<Policy, ClientError> {
+        let request = &v1::CreatePolicyRequest { spec: Some(spec.into()) };
+        let send = |to: Connection| async move { to.policies().create(request.clone()).await };
+        self.router().call("create the policy", send).await.map(Into::into)
+    }
+
+    /// Replaces all settings of the policy with the same name.
+    ///
+    /// # Errors
+    /// `NotFound` if there is no such policy; `Conflict` if the site changes while a job is running.
+    pub async fn update_policy(&self, spec: PolicySpec) -> Result<(), ClientError> {
+        let request = &v1::UpdatePolicyRequest { spec: Some(spec.into()) };
+        let send = |to: Connection| async move { to.policies().update(request.clone()).await };
+        self.router().call("update the policy", send).await.map(drop)
+    }
+
+    /// Lists all policies.
+    ///
+    /// # Errors
+    /// Fails if no node responds.
+    pub async fn policies(&self) -> Result<Vec<Policy>, ClientError> {
+        let send = |to: Connection| async move { to.policies().list(v1::ListPoliciesRequest {}).await };
+        let policies = self.router().call("list the policies", send).await?.policies;
+        Ok(policies.into_iter().map(Into::into).collect())
+    }
+
+    /// Deletes a policy and keeps its backups.
+    ///
+    /// # Errors
+    /// `Conflict` if it has a running job.
+    pub async fn delete_policy(&self, policy: PolicyId) -> Result<(), ClientError> {
+        let request = v1::DeletePolicyRequest { policy: policy.0 };
+        let send = |to: Connection| async move { to.policies().delete(request).await };
+        self.router().call("delete the policy", send).await.map(drop)
+    }
+
+    /// Starts a backup. A `full` one uploads everything again and depends on no earlier backup.
+    ///
+    /// # Errors
+    /// `Conflict` if the policy has a running job or the site's recovery kit has not been exported.
+    pub async fn run_backup(&self, policy: PolicyId, shrinkage: Shrinkage, full: bool) -> Result<Job, ClientError> {
+        let action = "start the backup";
+        let accept_shrunk = shrinkage == Shrinkage::Accept;
+        let request = v1::RunBackupRequest { policy: policy.0, accept_shrunk, full };
+        let send = |to: Connection| async move { to.backups().run(request).await };
+        checked(action, self.router().call(action, send).await?.try_into())
+    }
+
+    /// Lists jobs, newest first, optionally of one policy only.
+    ///
+    /// # Errors
+    /// Fails if no node responds.
+    pub async fn jobs(&self, policy: Option<PolicyId>) -> Result<Vec<Job>, ClientError> {
+        let action = "list the jobs";
+        let request = v1::ListBackupsRequest { policy: policy.map(PolicyId::get), limit: JOBS_PER_CALL };
+        let send = |to: Connection| async move { to.backups().list(request).await };
+        checked(action, each(self.router().call(action, send).await?.jobs))
+    }
+
+    /// Cancels a job.
+    ///
+    /// # Errors
+    /// `Conflict` if it has finished or started to commit.
+    pub async fn cancel_job(&self, job: JobId) -> Result<Job, ClientError> {
+        let action = "cancel the job";
+        let send = |to: Connection| async move { to.backups().cancel(v1::CancelBackupRequest { job: job.0 }).await };
+        checked(action, self.router().call(action, send).await?.try_into())
+    }
+
+    /// Calls `show` with each state of a job until it finishes, reconnecting as needed.
+    ///
+    /// # Errors
+    /// Fails if no node responds within the retry timeout.
+    pub async fn follow_job(&self, job: JobId, mut show: impl FnMut(&Job)) -> Result<Job, ClientError> {
+        let action = "follow the job";
+        loop {
+            let send = |to: Connection| async move { to.backups().watch(v1::WatchBackupRequest { job: job.0 }).await };
+            let mut states = self.router().call(action, send).await?;
+            // A stream error means that the node went offline. The next call fails over or reports the error.
+            while let Ok(Some(state)) = states.message().await {
+                let state: Job = checked(action, state.try_into())?;
+                show(&state);
+                if state.is_finished() {
+                    return Ok(state);
+                }
+            }
+            self.shared.clock.sleep(FOLLOW_PAUSE).await;
+        }
+    }
+}
+
+fn checked<T>(action: &'static str, response: Result<T, InvalidMessage>) -> Result<T, ClientError> {
+    response.map_err(|source| ClientError::InvalidResponse { action, source })
+}

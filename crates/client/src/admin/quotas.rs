@@ -1,0 +1,81 @@
+//! User and directory quotas.
+
+use bytes::Bytes;
+use types::{Account, Limits, Quota};
+use wire::{Connection, InvalidMessage, v1};
+
+use crate::{Client, ClientError};
+
+const QUOTAS_PER_CALL: u32 = 1024;
+
+/// A quota and the path of its directory.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct NamedQuota {
+    /// The quota.
+    pub quota: Quota,
+    /// The directory's path; empty for a user quota, or if the path exceeds `PATH_MAX`.
+    pub path: Bytes,
+}
+
+impl Client {
+    /// Creates a quota or changes its limits.
+    ///
+    /// # Errors
+    /// `NotFound` if the directory does not exist; `InvalidRequest` if it is not a directory.
+    pub async fn set_quota(&self, account: Account, limits: Limits) -> Result<NamedQuota, ClientError> {
+        let action = "set the quota";
+        let request = v1::SetQuotaRequest { account: Some(account.into()), limits: Some(limits.into()) };
+        let send = |to: Connection| async move { to.quotas().set(request).await };
+        named(action, self.router().call(action, send).await?)
+    }
+
+    /// Returns a quota and its usage.
+    ///
+    /// # Errors
+    /// `NotFound` if the account has no quota.
+    pub async fn quota(&self, account: Account) -> Result<NamedQuota, ClientError> {
+        let action = "get the quota";
+        let request = v1::ShowQuotaRequest { account: Some(account.into()) };
+        let send = |to: Connection| async move { to.quotas().show(request).await };
+        named(action, self.router().call(action, send).await?)
+    }
+
+    /// Lists directory quotas by LIN, then user quotas by UID.
+    ///
+    /// # Errors
+    /// Fails if no node responds.
+    pub async fn quotas(&self) -> Result<Vec<NamedQuota>, ClientError> {
+        let action = "list the quotas";
+        let mut quotas: Vec<NamedQuota> = Vec::new();
+        loop {
+            let after = quotas.last().map(|last| last.quota.account.into());
+            let request = v1::ListQuotasRequest { after, limit: QUOTAS_PER_CALL };
+            let send = |to: Connection| async move { to.quotas().list(request).await };
+            let page = self.router().call(action, send).await?.quotas;
+            let is_last = page.len() < QUOTAS_PER_CALL as usize;
+            for quota in page {
+                quotas.push(named(action, quota)?);
+            }
+            if is_last {
+                return Ok(quotas);
+            }
+        }
+    }
+
+    /// Removes a quota.
+    ///
+    /// # Errors
+    /// `NotFound` if the account has no quota.
+    pub async fn remove_quota(&self, account: Account) -> Result<(), ClientError> {
+        let request = v1::RemoveQuotaRequest { account: Some(account.into()) };
+        let send = |to: Connection| async move { to.quotas().remove(request).await };
+        self.router().call("remove the quota", send).await.map(drop)
+    }
+}
+
+fn named(action: &'static str, mut quota: v1::Quota) -> Result<NamedQuota, ClientError> {
+    let path = std::mem::take(&mut quota.path);
+    let quota =
+        Quota::try_from(quota).map_err(|source: InvalidMessage| ClientError::InvalidResponse { action, source })?;
+    Ok(NamedQuota { quota, path })
+}

@@ -1,0 +1,168 @@
+//! Fetching blocks, and moving unpublished blocks to another placement group.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use runtime::blocking;
+use types::{BlockId, BlockPart, Digest, Extent, PgId};
+use wire::{Failure, InvalidMessage, v1};
+
+use crate::blocks::publish::Unpublished;
+use crate::blocks::put::EncodedBlock;
+use crate::connection::placement::Group;
+use crate::connection::router::TimeoutClass;
+use crate::error::{check_count, served};
+use crate::{Client, ClientError, PlacementKey, Session};
+
+/// The number of blocks requested per RPC. The node may return fewer to bound the response size.
+const REQUEST_IDS: usize = 1024;
+/// The uncompressed bytes moved per batch.
+const STEP_LENGTH: u64 = 8 << 20;
+
+const FETCH: &str = "fetch blocks";
+
+/// A block as returned by a node.
+pub(crate) struct Fetched {
+    /// The digest that the node has recorded for the block.
+    pub digest: Digest,
+    /// The stored form, or an excerpt of it for a range request.
+    pub stored: Bytes,
+}
+
+impl Client {
+    /// Fetches blocks, or ranges of blocks, from one placement group.
+    pub(crate) async fn fetch_blocks(
+        &self,
+        parts: &[BlockPart],
+        pg: PgId,
+    ) -> Result<BTreeMap<BlockId, Fetched>, ClientError> {
+        let mut blocks = BTreeMap::new();
+        let mut pending = parts;
+        while !pending.is_empty() {
+            let parts = pending.get(..REQUEST_IDS).unwrap_or(pending);
+            let ids = parts.iter().map(|part| part.id.into()).collect();
+            let ranges = parts.iter().map(|part| part.range.into()).collect();
+            let request = v1::FetchRequest { ids, ranges, pg: pg.0 };
+            let send = |to: wire::Connection| {
+                let request = request.clone();
+                async move { to.blocks().fetch(request).await }
+            };
+            let response = self.router().call_within(TimeoutClass::Transfer, FETCH, send).await?;
+            let served = served(FETCH, parts, response.remaining)?;
+            check_count(FETCH, response.blocks.len(), served.len())?;
+            for (part, block) in served.iter().zip(response.blocks) {
+                blocks.insert(part.id, fetched(part.id, block)?);
+            }
+            pending = pending.get(served.len()..).unwrap_or_default();
+        }
+        Ok(blocks)
+    }
+}
+
+fn fetched(expected: BlockId, block: v1::StoredBlock) -> Result<Fetched, ClientError> {
+    let missing = |field| ClientError::InvalidResponse { action: FETCH, source: InvalidMessage::Missing { field } };
+    let found = BlockId::from(block.id.ok_or_else(|| missing("id"))?);
+    let digest = Digest(block.digest.as_ref().try_into().map_err(|_| missing("digest"))?);
+    if found == expected {
+        Ok(Fetched { digest, stored: block.stored })
+    } else {
+        Err(ClientError::WrongBlock { found, expected })
+    }
+}
+
+impl Session {
+    /// Stores again, under new IDs, the blocks whose placement caused `failure`. The other blocks are returned
+    /// unchanged.
+    pub(crate) async fn put_again(
+        &self,
+        blocks: Vec<Unpublished>,
+        failure: &Failure,
+        round: u32,
+        key: impl Fn(u64) -> PlacementKey,
+    ) -> Result<Vec<Unpublished>, ClientError> {
+        let client = self.client();
+        let placement = client.router().retry("list the placement groups", |_| client.placement()).await?;
+        let is_stale =
+            |block: &Unpublished| !placement.has(Group { id: block.new.extent.pg, version: block.new.pg_version });
+        let cause = if blocks.iter().any(is_stale) { Cause::GroupsChanged } else { Cause::of(failure, &blocks) };
+        let must_move = |block: &Unpublished| match cause {
+            Cause::GroupsChanged => is_stale(block),
+            Cause::NoQuorum(pg) => block.new.extent.pg == pg,
+            Cause::Unknown => true,
+        };
+        // Retry the same group if only its version changed; use the next group if it lacks a quorum.
+        let first = if cause == Cause::GroupsChanged { 0 } else { round };
+        let (mut done, mut step, mut length) = (Vec::with_capacity(blocks.len()), Vec::new(), 0);
+        for block in blocks {
+            if !must_move(&block) {
+                done.push(block);
+                continue;
+            }
+            length += u64::from(block.new.extent.block_length);
+            step.push(block);
+            if length >= STEP_LENGTH {
+                done.extend(self.move_blocks(std::mem::take(&mut step), first, &key).await?);
+                length = 0;
+            }
+        }
+        done.extend(self.move_blocks(step, first, &key).await?);
+        done.sort_by_key(|block| block.new.extent.offset);
+        Ok(done)
+    }
+
+    /// Reads blocks back and stores them under new IDs.
+    async fn move_blocks(
+        &self,
+        blocks: Vec<Unpublished>,
+        first: u32,
+        key: &impl Fn(u64) -> PlacementKey,
+    ) -> Result<Vec<Unpublished>, ClientError> {
+        let mut groups = BTreeMap::<PgId, Vec<BlockPart>>::new();
+        for extent in blocks.iter().map(|block| &block.new.extent) {
+            groups.entry(extent.pg).or_default().push(extent.block.into());
+        }
+        let mut stored = BTreeMap::new();
+        for (pg, parts) in groups {
+            stored.extend(self.client().fetch_blocks(&parts, pg).await?);
+        }
+        let extents: Vec<_> =
+            blocks.iter().map(|block| (block.new.extent.clone(), key(block.new.extent.offset))).collect();
+        let verify = move || {
+            extents.into_iter().map(|(extent, key)| read_back(&extent, key, &stored)).collect::<Result<Vec<_>, _>>()
+        };
+        let encoded = blocking(verify).await?;
+        self.put_encoded(encoded, first).await
+    }
+}
+
+/// The reason why blocks must be stored again.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Cause {
+    /// The membership of some placement groups has changed.
+    GroupsChanged,
+    /// This group is unchanged, but too few of its replicas have the block.
+    NoQuorum(PgId),
+    /// The error does not identify any of the blocks.
+    Unknown,
+}
+
+impl Cause {
+    fn of(failure: &Failure, blocks: &[Unpublished]) -> Self {
+        let named = failure.fields.get("block");
+        let block = blocks.iter().find(|block| named.is_some_and(|name| *name == block.new.extent.block.to_string()));
+        block.map_or(Self::Unknown, |block| Self::NoQuorum(block.new.extent.pg))
+    }
+}
+
+/// Verifies the checksums of a fetched block and prepares it for storing again.
+fn read_back(
+    extent: &Extent,
+    key: PlacementKey,
+    stored: &BTreeMap<BlockId, Fetched>,
+) -> Result<EncodedBlock, ClientError> {
+    let &Extent { offset, block, digest, pg, block_length: length, .. } = extent;
+    let missing = ClientError::WrongBlock { found: BlockId::default(), expected: block };
+    let stored = stored.get(&block).ok_or(missing)?.stored.clone();
+    block::check(&stored).map_err(|source| ClientError::DamagedReplica { block, pg, source })?;
+    Ok(EncodedBlock { offset, key, digest, length, stored })
+}

@@ -1,0 +1,240 @@
+//! Encoding blocks and writing them to placement groups.
+//!
+//! A block gets a new ID for each placement group, and each group version, that it is sent to. Replicas left by a
+//! failed attempt therefore have IDs that are never published, so they can be collected as orphans (rule P10), and an
+//! ID never refers to two placements (rule P11).
+
+use std::collections::BTreeMap;
+use std::mem;
+
+use block::{CUT_LENGTH_MIN, Cutter, CutterOptions};
+use bytes::Bytes;
+use futures::future::try_join_all;
+use runtime::blocking;
+use types::{Digest, ErrorKind, Extent, NewExtent, PgVersion, ReplicaSet};
+use wire::{InvalidMessage, code, v1};
+
+use crate::blocks::publish::Unpublished;
+use crate::connection::placement::Group;
+use crate::connection::router::TimeoutClass;
+use crate::session::block_ids::Reserved;
+use crate::{ClientError, PlacementKey, Session};
+
+/// The number of placement groups to try before reporting that the cluster is full.
+const GROUPS_TRIED: u32 = 4;
+/// A request is closed once it holds this many stored bytes.
+const REQUEST_LENGTH: usize = 8 << 20;
+/// The maximum number of blocks per request. Sparse files can produce many tiny blocks.
+const REQUEST_BLOCKS: usize = 1024;
+
+const PUT: &str = "put blocks";
+
+/// A chunk of a file, before encoding.
+#[derive(Clone, Debug)]
+pub struct PlainBlock {
+    /// The file offset.
+    pub offset: u64,
+    /// Between 1 byte and 4 MiB.
+    pub plain: Bytes,
+    /// Selects the placement group.
+    pub key: PlacementKey,
+}
+
+/// An encoded block.
+#[derive(Clone, Debug)]
+pub struct EncodedBlock {
+    /// The file offset.
+    pub offset: u64,
+    /// Selects the placement group.
+    pub key: PlacementKey,
+    /// The digest of the uncompressed bytes.
+    pub digest: Digest,
+    /// The uncompressed length.
+    pub length: u32,
+    /// The stored form.
+    pub stored: Bytes,
+}
+
+impl Session {
+    /// Stores contiguous chunks that start at `offset`.
+    pub(crate) async fn put_chunks(
+        &self,
+        mut offset: u64,
+        bytes: Vec<Bytes>,
+        key: impl Fn(u64) -> PlacementKey,
+    ) -> Result<Vec<Unpublished>, ClientError> {
+        let mut blocks = Vec::with_capacity(bytes.len());
+        for plain in bytes {
+            let length = plain.len() as u64;
+            blocks.push(PlainBlock { offset, plain, key: key(offset) });
+            offset = offset.saturating_add(length);
+        }
+        self.put_blocks(blocks).await
+    }
+
+    /// Encodes and stores blocks. Returns their extents, in order, ready to publish.
+    pub(crate) async fn put_blocks(&self, blocks: Vec<PlainBlock>) -> Result<Vec<Unpublished>, ClientError> {
+        self.put_encoded(blocking(move || encode(blocks)).await, 0).await
+    }
+
+    /// Stores encoded blocks, starting `first` groups after each block's preferred placement group.
+    pub(crate) async fn put_encoded(
+        &self,
+        blocks: Vec<EncodedBlock>,
+        first: u32,
+    ) -> Result<Vec<Unpublished>, ClientError> {
+        let client = self.client();
+        let placement = client.router().retry("list the placement groups", |_| client.placement()).await?;
+        let mut groups = BTreeMap::<_, Vec<(usize, EncodedBlock)>>::new();
+        for (index, block) in blocks.into_iter().enumerate() {
+            groups.entry(placement.choose(block.key, first)?.id).or_default().push((index, block));
+        }
+        let requests = groups.into_values().flat_map(requests);
+        let put = try_join_all(requests.map(|request| self.put_request(request, first))).await?;
+        let mut put: Vec<_> = put.into_iter().flatten().collect();
+        put.sort_by_key(|(index, _)| *index);
+        Ok(put.into_iter().map(|(_, unpublished)| unpublished).collect())
+    }
+
+    /// Stores a batch of blocks in one placement group, moving the whole batch to another group on failure.
+    async fn put_request(
+        &self,
+        blocks: Vec<(usize, EncodedBlock)>,
+        first: u32,
+    ) -> Result<Vec<(usize, Unpublished)>, ClientError> {
+        let (indices, blocks): (Vec<_>, Vec<_>) = blocks.into_iter().unzip();
+        let Some(key) = blocks.first().map(|block| block.key) else { return Ok(Vec::new()) };
+        let mut batch = PutBatch { session: self, key, blocks, to: None };
+        let mut retries = self.client().router().retries(PUT);
+        loop {
+            match batch.send_with_fallback(first.saturating_add(retries.number())).await {
+                Ok(acknowledged) => return Ok(indices.into_iter().zip(batch.accepted(acknowledged)).collect()),
+                // The placement map is stale. The retry refreshes it and assigns new block IDs.
+                Err(error) if error.code() == code::STALE_PLACEMENT => retries.retry_after(error).await?,
+                Err(error) => retries.retry_if_transient(error).await?,
+            }
+        }
+    }
+}
+
+/// A batch of blocks that is sent to successive placement groups until one accepts it.
+struct PutBatch<'a> {
+    session: &'a Session,
+    key: PlacementKey,
+    blocks: Vec<EncodedBlock>,
+    /// The group of the latest attempt, and the block IDs used for it.
+    to: Option<(Group, Vec<Reserved>)>,
+}
+
+impl PutBatch<'_> {
+    /// Falls back to other placement groups, which may be on other disks, when one is out of space.
+    async fn send_with_fallback(&mut self, attempt: u32) -> Result<ReplicaSet, ClientError> {
+        let mut response = self.replicate(attempt).await;
+        for skip in 1..GROUPS_TRIED {
+            match response {
+                Err(error) if error.kind() == ErrorKind::NoSpace => {
+                    response = self.replicate(attempt.saturating_add(skip)).await;
+                }
+                response => return response,
+            }
+        }
+        response
+    }
+
+    async fn replicate(&mut self, attempt: u32) -> Result<ReplicaSet, ClientError> {
+        let client = self.session.client();
+        let group = client.placement().await?.choose(self.key, attempt)?;
+        let request =
+            v1::ReplicateRequest { pg: group.id.0, pg_version: group.version.0, blocks: self.messages(group) };
+        let send = |to: wire::Connection| async move { to.blocks().replicate(request).await };
+        let response = client.router().attempt_within(TimeoutClass::Transfer, PUT, send).await;
+        let response = response.inspect_err(|_| client.shared.placement.forget())?;
+        let wrong =
+            |field, value| ClientError::InvalidResponse { action: PUT, source: InvalidMessage::Range { field, value } };
+        if PgVersion(response.pg_version) != group.version {
+            return Err(wrong("pg_version", response.pg_version));
+        }
+        let acknowledged = u16::try_from(response.acknowledged);
+        Ok(ReplicaSet(acknowledged.map_err(|_| wrong("acknowledged", response.acknowledged.into()))?))
+    }
+
+    /// Builds the messages for `group`, reserving new IDs if the group or its version has changed.
+    fn messages(&mut self, group: Group) -> Vec<v1::StoredBlock> {
+        if self.to.as_ref().is_none_or(|(last, _)| *last != group) {
+            let ids = self.session.block_ids();
+            self.to = Some((group, self.blocks.iter().map(|_| ids.reserve()).collect()));
+        }
+        let ids = self.to.iter().flat_map(|(_, ids)| ids);
+        ids.zip(&self.blocks).map(|(reserved, block)| block.message(reserved)).collect()
+    }
+
+    /// Returns the extents after the latest attempt has succeeded.
+    fn accepted(&mut self, acknowledged: ReplicaSet) -> Vec<Unpublished> {
+        let Some((group, ids)) = self.to.take() else { return Vec::new() };
+        let blocks = mem::take(&mut self.blocks);
+        let unpublished = |(block, reserved): (EncodedBlock, Reserved)| {
+            let new = NewExtent { extent: block.extent(group, &reserved), pg_version: group.version, acknowledged };
+            Unpublished { new, _reserved: reserved }
+        };
+        blocks.into_iter().zip(ids).map(unpublished).collect()
+    }
+}
+
+/// Splits the blocks of one group into requests of bounded size.
+fn requests(blocks: Vec<(usize, EncodedBlock)>) -> Vec<Vec<(usize, EncodedBlock)>> {
+    let mut requests = Vec::new();
+    let (mut request, mut length) = (Vec::new(), 0);
+    for (index, block) in blocks {
+        length += block.stored.len();
+        request.push((index, block));
+        if length >= REQUEST_LENGTH || request.len() >= REQUEST_BLOCKS {
+            requests.push(mem::take(&mut request));
+            length = 0;
+        }
+    }
+    if !request.is_empty() {
+        requests.push(request);
+    }
+    requests
+}
+
+/// Splits a buffer into content-defined chunks. A buffer below the minimum chunk size is not scanned.
+pub fn chunk(bytes: &Bytes, gear_seed: u64) -> Vec<Bytes> {
+    if bytes.is_empty() {
+        return Vec::new();
+    }
+    if bytes.len() <= CUT_LENGTH_MIN {
+        return vec![bytes.clone()];
+    }
+    let mut chunker = Cutter::new(CutterOptions { seed: gear_seed });
+    let mut pieces = chunker.push(bytes);
+    pieces.extend(chunker.finish());
+    pieces
+}
+
+fn encode(blocks: Vec<PlainBlock>) -> Vec<EncodedBlock> {
+    let encode = |PlainBlock { offset, plain, key }| {
+        let encoded = block::encode(&plain).expect("chunks never exceed the maximum block length");
+        EncodedBlock { offset, key, digest: encoded.digest, length: encoded.plain_length, stored: encoded.stored }
+    };
+    blocks.into_iter().map(encode).collect()
+}
+
+impl EncodedBlock {
+    fn message(&self, reserved: &Reserved) -> v1::StoredBlock {
+        let id = reserved.id().into();
+        v1::StoredBlock { id: Some(id), digest: self.digest.0.to_vec().into(), stored: self.stored.clone() }
+    }
+
+    fn extent(&self, group: Group, reserved: &Reserved) -> Extent {
+        Extent {
+            offset: self.offset,
+            length: self.length,
+            block: reserved.id(),
+            block_offset: 0,
+            block_length: self.length,
+            digest: self.digest,
+            pg: group.id,
+        }
+    }
+}

@@ -1,0 +1,75 @@
+//! The connection to a cluster: endpoint failover, retries and the cached placement map.
+
+pub(crate) mod background;
+pub(crate) mod placement;
+pub(crate) mod router;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use runtime::{Clock, Seed, Tasks};
+use wire::Endpoint;
+
+use crate::ClientError;
+use crate::connection::placement::PlacementTable;
+use crate::connection::router::{Limits, Router};
+
+/// The configuration of a [`Client`].
+#[derive(Clone, Debug)]
+pub struct Options {
+    /// The nodes to connect to, in failover order.
+    pub endpoints: Vec<Endpoint>,
+    /// How long to retry an RPC. It should outlast a leader election and a node restart.
+    pub retry_timeout: Duration,
+    /// The time source.
+    pub clock: Clock,
+    /// The source of randomness for backoff jitter and request IDs.
+    pub seed: Seed,
+    /// The owner of background tasks.
+    pub tasks: Tasks,
+}
+
+impl Options {
+    /// Returns defaults for interactive use, with a retry timeout of 30 seconds.
+    #[must_use]
+    pub fn new(endpoints: Vec<Endpoint>, tasks: Tasks) -> Self {
+        Self { endpoints, retry_timeout: Duration::from_secs(30), clock: Clock::real(), seed: Seed::from_os(), tasks }
+    }
+}
+
+/// A connection to the cluster; clones share it.
+#[derive(Clone)]
+pub struct Client {
+    pub(crate) shared: Arc<Shared>,
+}
+
+pub struct Shared {
+    pub router: Router,
+    pub placement: PlacementTable,
+    pub clock: Clock,
+    pub tasks: Tasks,
+}
+
+impl Client {
+    /// Connects to the first reachable endpoint.
+    ///
+    /// # Errors
+    /// Returns the last endpoint's [`ClientError::Connect`] if none is reachable.
+    pub async fn connect(options: Options) -> Result<Self, ClientError> {
+        let Options { endpoints, retry_timeout, clock, seed, tasks } = options;
+        let router = Router::new(endpoints, Limits::with_retry_timeout(retry_timeout), clock.clone(), seed);
+        router.connect_any().await?;
+        let shared = Shared { router, placement: PlacementTable::default(), clock, tasks };
+        Ok(Self { shared: Arc::new(shared) })
+    }
+
+    pub(crate) fn router(&self) -> &Router {
+        &self.shared.router
+    }
+}
+
+impl std::fmt::Debug for Client {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Client").finish_non_exhaustive()
+    }
+}

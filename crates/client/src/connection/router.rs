@@ -1,0 +1,445 @@
+//! Endpoint failover, timeouts and retries.
+//!
+//! A hung node may keep answering pings, so each attempt has its own timeout, after which the next node is tried. All
+//! attempts share a request ID, by which the cluster deduplicates administrative requests. Requests to initialize or
+//! join a cluster cannot be deduplicated: they are sent once, and a lost response is reported as an unknown outcome.
+
+use std::future::Future;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use runtime::{Clock, Seed};
+use tokio::time::Instant;
+use tonic::{Response, Status};
+use tracing::debug;
+use wire::{ConnectError, Connection, Endpoint, Failure, RequestId};
+
+use crate::ClientError;
+
+/// The initial backoff. It doubles up to the duration of a leader election.
+const BACKOFF_MIN: Duration = Duration::from_millis(50);
+const BACKOFF_MAX: Duration = Duration::from_secs(2);
+
+/// Longer than a node waits for a leader, so that the node's own error arrives first.
+const CALL_MAX: Duration = Duration::from_secs(20);
+/// Allows a few MiB of blocks to cross a slow link.
+const TRANSFER_MAX: Duration = Duration::from_secs(60);
+/// Allows a node to probe a site and have all other nodes do the same.
+const LONG_MAX: Duration = Duration::from_secs(180);
+
+/// The timeout class of one attempt.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum TimeoutClass {
+    /// An ordinary RPC.
+    Call,
+    /// A block transfer.
+    Transfer,
+    /// An RPC that accesses a site.
+    Long,
+}
+
+/// The timeouts of a router.
+#[derive(Clone, Copy, Debug)]
+pub struct Limits {
+    /// The total time to keep retrying.
+    pub retry_timeout: Duration,
+    /// [`TimeoutClass::Call`].
+    pub call: Duration,
+    /// [`TimeoutClass::Transfer`].
+    pub transfer: Duration,
+    /// [`TimeoutClass::Long`].
+    pub long: Duration,
+}
+
+impl Limits {
+    /// Returns the default per-attempt timeouts with the given retry timeout.
+    pub const fn with_retry_timeout(retry_timeout: Duration) -> Self {
+        Self { retry_timeout, call: CALL_MAX, transfer: TRANSFER_MAX, long: LONG_MAX }
+    }
+
+    const fn of(&self, class: TimeoutClass) -> Duration {
+        match class {
+            TimeoutClass::Call => self.call,
+            TimeoutClass::Transfer => self.transfer,
+            TimeoutClass::Long => self.long,
+        }
+    }
+}
+
+/// Maintains a connection to one endpoint, and fails over to the next.
+pub struct Router {
+    endpoints: Vec<Endpoint>,
+    limits: Limits,
+    clock: Clock,
+    seed: Seed,
+    current: Mutex<Current>,
+}
+
+/// Counts failovers, so that concurrent failures of one endpoint cause only one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct Failovers(u64);
+
+struct Current {
+    failovers: Failovers,
+    endpoint: usize,
+    connection: Option<Connection>,
+}
+
+impl Router {
+    pub fn new(endpoints: Vec<Endpoint>, limits: Limits, clock: Clock, seed: Seed) -> Self {
+        let current = Mutex::new(Current { failovers: Failovers(0), endpoint: 0, connection: None });
+        Self { endpoints, limits, clock, seed, current }
+    }
+
+    pub const fn retry_timeout(&self) -> Duration {
+        self.limits.retry_timeout
+    }
+
+    /// Connects to the first reachable endpoint, trying each once.
+    pub async fn connect_any(&self) -> Result<(), ClientError> {
+        let mut last = None;
+        for _ in &self.endpoints {
+            let failovers = self.failovers();
+            match self.connection().await {
+                Ok(_) => return Ok(()),
+                Err(error) => last = Some(error),
+            }
+            self.fail_over(failovers);
+        }
+        Err(last.unwrap_or_else(no_endpoint))
+    }
+
+    /// Sends a request that is safe to retry, until it succeeds, fails permanently or the retry timeout expires.
+    pub async fn call<T, F, Fut>(&self, action: &'static str, send: F) -> Result<T, ClientError>
+    where
+        F: Fn(Connection) -> Fut,
+        Fut: Future<Output = Result<Response<T>, Status>>,
+    {
+        self.call_within(TimeoutClass::Call, action, send).await
+    }
+
+    /// Like [`Router::call`], with a different per-attempt timeout.
+    pub async fn call_within<T, F, Fut>(
+        &self,
+        class: TimeoutClass,
+        action: &'static str,
+        send: F,
+    ) -> Result<T, ClientError>
+    where
+        F: Fn(Connection) -> Fut,
+        Fut: Future<Output = Result<Response<T>, Status>>,
+    {
+        // All attempts share one request ID, for log correlation and deduplication.
+        let id = RequestId::current().unwrap_or_else(|| RequestId::new(self.seed.u64(), 1));
+        let retries = Box::pin(self.retry(action, |_| self.attempt_within(class, action, &send)));
+        id.scope(retries).await
+    }
+
+    /// Retries `attempt` on transient errors until the retry timeout expires. It receives the attempt number, starting
+    /// at 0.
+    pub async fn retry<T, F, Fut>(&self, action: &'static str, attempt: F) -> Result<T, ClientError>
+    where
+        F: Fn(u32) -> Fut,
+        Fut: Future<Output = Result<T, ClientError>>,
+    {
+        let mut retries = self.retries(action);
+        loop {
+            match attempt(retries.number()).await {
+                Ok(response) => return Ok(response),
+                Err(error) => retries.retry_if_transient(error).await?,
+            }
+        }
+    }
+
+    /// Returns the retry state for a caller that runs its own retry loop.
+    pub fn retries(&self, action: &'static str) -> Retries<'_> {
+        let deadline = self.clock.now() + self.limits.retry_timeout;
+        Retries { router: self, action, failovers: self.failovers(), deadline, backoff: BACKOFF_MIN, number: 0 }
+    }
+
+    /// Sends a request at most once, to the first reachable endpoint.
+    pub async fn call_once<T, F, Fut>(&self, action: &'static str, send: F) -> Result<T, ClientError>
+    where
+        F: FnOnce(Connection) -> Fut,
+        Fut: Future<Output = Result<Response<T>, Status>>,
+    {
+        self.connect_any().await?;
+        let failovers = self.failovers();
+        let response = self.attempt_within(TimeoutClass::Long, action, send).await.map_err(ClientError::or_unknown);
+        // Do not make the next request wait for the same node.
+        response.inspect_err(|error| {
+            if matches!(error, ClientError::OutcomeUnknown { .. }) {
+                self.fail_over(failovers);
+            }
+        })
+    }
+
+    /// Makes a single attempt, without retries or failover.
+    pub async fn attempt_within<T, F, Fut>(
+        &self,
+        class: TimeoutClass,
+        action: &'static str,
+        send: F,
+    ) -> Result<T, ClientError>
+    where
+        F: FnOnce(Connection) -> Fut,
+        Fut: Future<Output = Result<Response<T>, Status>>,
+    {
+        let limit = self.limits.of(class);
+        let endpoint = self.current.lock().endpoint;
+        let sent = self.clock.timeout(limit, async {
+            let response = send(self.connection().await?).await.map(Response::into_inner);
+            response.map_err(|status| ClientError::Rejected { action, failure: Failure::from(status) })
+        });
+        sent.await.unwrap_or_else(|_| {
+            let endpoint = self.endpoints.get(endpoint).map(Endpoint::name).unwrap_or_default();
+            Err(ClientError::Timeout { action, endpoint, limit })
+        })
+    }
+
+    async fn connection(&self) -> Result<Connection, ClientError> {
+        let endpoint = {
+            let current = self.current.lock();
+            if let Some(connection) = &current.connection {
+                return Ok(connection.clone());
+            }
+            current.endpoint
+        };
+        let connection = self.endpoints.get(endpoint).ok_or_else(no_endpoint)?.connect().await?;
+        let mut current = self.current.lock();
+        // Another task may have connected or failed over meanwhile; this connection is still usable.
+        if current.endpoint == endpoint {
+            current.connection.get_or_insert_with(|| connection.clone());
+        }
+        Ok(connection)
+    }
+
+    /// Switches to the next endpoint, unless a concurrent failure already did. A single endpoint keeps its channel,
+    /// which reconnects by itself.
+    fn fail_over(&self, failed: Failovers) {
+        let mut current = self.current.lock();
+        if self.endpoints.len() > 1 && current.failovers == failed {
+            current.failovers = Failovers(failed.0 + 1);
+            current.endpoint = (current.endpoint + 1) % self.endpoints.len();
+            current.connection = None;
+        }
+    }
+
+    fn failovers(&self) -> Failovers {
+        self.current.lock().failovers
+    }
+
+    /// Returns a random delay between half of `backoff` and all of it, to spread out retries.
+    fn jittered(&self, backoff: Duration) -> Duration {
+        let half = backoff / 2;
+        let spread = u64::try_from(half.as_micros()).unwrap_or(u64::MAX);
+        half + Duration::from_micros(self.seed.below(spread))
+    }
+}
+
+/// The retry state of one request.
+pub struct Retries<'a> {
+    router: &'a Router,
+    action: &'static str,
+    failovers: Failovers,
+    deadline: Instant,
+    backoff: Duration,
+    number: u32,
+}
+
+impl Retries<'_> {
+    /// Returns the attempt number, starting at 0.
+    pub const fn number(&self) -> u32 {
+        self.number
+    }
+
+    /// Fails over and backs off after a transient error.
+    ///
+    /// # Errors
+    /// Returns `error` if it is permanent or the retry timeout has expired.
+    pub async fn retry_if_transient(&mut self, error: ClientError) -> Result<(), ClientError> {
+        if error.is_transient() { self.retry_after(error).await } else { Err(error) }
+    }
+
+    /// Fails over and backs off, whatever the error.
+    ///
+    /// # Errors
+    /// Returns `error` if the retry timeout has expired, unless a node hung and others have not been tried yet.
+    pub async fn retry_after(&mut self, error: ClientError) -> Result<(), ClientError> {
+        let router = self.router;
+        let expired = router.clock.now() + self.backoff >= self.deadline;
+        let others_left = (self.number as usize + 1) < router.endpoints.len();
+        let timed_out = matches!(error, ClientError::Timeout { .. });
+        if expired && !(timed_out && others_left) {
+            return Err(error);
+        }
+        debug!(action = self.action, %error, "retrying");
+        router.fail_over(self.failovers);
+        router.clock.sleep(router.jittered(self.backoff)).await;
+        self.backoff = (self.backoff * 2).min(BACKOFF_MAX);
+        self.failovers = router.failovers();
+        self.number += 1;
+        Ok(())
+    }
+}
+
+fn no_endpoint() -> ClientError {
+    ConnectError::Address { address: String::new() }.into()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::path::{Path, PathBuf};
+    use std::sync::atomic::{AtomicU32, Ordering};
+
+    use tokio::net::UnixListener;
+    use types::{ErrorKind, OperationError, PgId, PgVersion};
+
+    use super::*;
+
+    const LIMITS: Limits = Limits {
+        retry_timeout: Duration::from_secs(10),
+        call: Duration::from_millis(100),
+        transfer: Duration::from_millis(100),
+        long: Duration::from_millis(100),
+    };
+
+    /// Nodes that accept connections but never respond.
+    struct Hung {
+        dir: tempfile::TempDir,
+        _listeners: Vec<UnixListener>,
+    }
+
+    impl Hung {
+        fn new(names: &[&str]) -> Self {
+            let dir = tempfile::tempdir().unwrap();
+            let listen = |name: &&str| runtime::net::listen_unix(&socket(dir.path(), name), 0o600).unwrap().0;
+            let listeners = names.iter().map(listen).collect();
+            Self { dir, _listeners: listeners }
+        }
+
+        fn router(&self, names: &[&str], retry_timeout: Duration) -> Router {
+            let endpoint = |name: &&str| Endpoint::Unix(socket(self.dir.path(), name));
+            let endpoints = names.iter().map(endpoint).collect();
+            Router::new(endpoints, Limits { retry_timeout, ..LIMITS }, Clock::real(), Seed::fixed(1))
+        }
+    }
+
+    fn socket(dir: &Path, name: &str) -> PathBuf {
+        dir.join(name)
+    }
+
+    /// Counts the attempt and never responds.
+    async fn never(sent: &AtomicU32) -> Result<Response<()>, Status> {
+        sent.fetch_add(1, Ordering::Relaxed);
+        std::future::pending().await
+    }
+
+    fn name_of(error: &ClientError) -> String {
+        match error {
+            ClientError::Timeout { endpoint, .. } => {
+                Path::new(endpoint).file_name().unwrap().to_str().unwrap().to_owned()
+            }
+            other => panic!("{other}"),
+        }
+    }
+
+    #[tokio::test]
+    async fn call_fails_over_from_hung_node() {
+        let hung = Hung::new(&["a", "b"]);
+        let router = hung.router(&["a", "b"], LIMITS.retry_timeout);
+        let sent = AtomicU32::new(0);
+        let send = |_| async {
+            match sent.fetch_add(1, Ordering::Relaxed) {
+                0 => std::future::pending().await,
+                _ => Ok(Response::new("response")),
+            }
+        };
+        assert_eq!(router.call("query", send).await.unwrap(), "response");
+        assert_eq!(router.current.lock().endpoint, 1, "the router failed over");
+    }
+
+    #[tokio::test]
+    async fn every_node_is_tried_even_after_retry_timeout() {
+        let hung = Hung::new(&["a", "b", "c"]);
+        let router = hung.router(&["a", "b", "c"], Duration::from_millis(1));
+        let sent = AtomicU32::new(0);
+        let error = router.call("query", |_| never(&sent)).await.unwrap_err();
+        assert_eq!((name_of(&error).as_str(), sent.into_inner()), ("c", 3));
+    }
+
+    #[tokio::test]
+    async fn call_once_reports_unknown_outcome_without_retrying() {
+        let hung = Hung::new(&["a", "b"]);
+        let router = hung.router(&["a", "b"], LIMITS.retry_timeout);
+        let sent = AtomicU32::new(0);
+        let error = router.call_once("create", |_| never(&sent)).await.unwrap_err();
+        assert!(
+            matches!(&error, ClientError::OutcomeUnknown { reason, .. } if reason.contains("/a within")),
+            "{error}"
+        );
+        assert_eq!(sent.load(Ordering::Relaxed), 1);
+        assert_eq!(router.current.lock().endpoint, 1, "the next request goes to another node");
+        let lost = |_| async { Err::<Response<()>, _>(Status::unavailable("connection reset")) };
+        let error = router.call_once("create", lost).await.unwrap_err();
+        assert!(matches!(&error, ClientError::OutcomeUnknown { reason, .. } if reason.contains("reset")), "{error}");
+        let rejected =
+            |_| async { Err::<Response<()>, _>(Status::from(Failure::new(ErrorKind::Unavailable, "no", "no"))) };
+        let error = router.call_once("create", rejected).await.unwrap_err();
+        assert!(matches!(error, ClientError::Rejected { .. }), "{error}");
+    }
+
+    #[tokio::test]
+    async fn retry_reuses_request_id_on_next_node() {
+        let hung = Hung::new(&["a", "b"]);
+        let router = hung.router(&["a", "b"], LIMITS.retry_timeout);
+        let names = Mutex::new(Vec::new());
+        let send = |_| async {
+            let mut names = names.lock();
+            names.push((router.current.lock().endpoint, RequestId::current().unwrap()));
+            if names.len() > 1 { Ok(Response::new("created")) } else { Err(Status::unavailable("connection reset")) }
+        };
+        assert_eq!(router.call("create", send).await.unwrap(), "created");
+        let names = names.into_inner();
+        let [(0, first), (1, second)] = &names[..] else { panic!("{names:?}") };
+        assert_eq!(first, second);
+    }
+
+    /// The cluster caches a rejection, so a retry would only return it again.
+    #[tokio::test]
+    async fn rejection_is_not_retried() {
+        let hung = Hung::new(&["a"]);
+        let router = hung.router(&["a"], LIMITS.retry_timeout);
+        let sent = AtomicU32::new(0);
+        let rejected = |_| async {
+            sent.fetch_add(1, Ordering::Relaxed);
+            let stale = OperationError::StalePlacement { pg: PgId(1), given: PgVersion(1), current: PgVersion(2) };
+            Err::<Response<()>, _>(Status::from(Failure::from(stale)))
+        };
+        let error = router.call("replace the node", rejected).await.unwrap_err();
+        assert_eq!((error.kind(), sent.into_inner()), (ErrorKind::Conflict, 1));
+    }
+
+    #[tokio::test]
+    async fn call_once_skips_unreachable_node() {
+        let hung = Hung::new(&["b"]);
+        let router = hung.router(&["a", "b"], LIMITS.retry_timeout);
+        let response = router.call_once("create", |_| async { Ok(Response::new("created")) }).await;
+        assert_eq!(response.unwrap(), "created");
+    }
+
+    #[test]
+    fn concurrent_failures_cause_one_failover() {
+        let endpoints = ["a", "b", "c"].map(|path| Endpoint::Unix(path.into())).to_vec();
+        let router = Router::new(endpoints, Limits::with_retry_timeout(BACKOFF_MAX), Clock::real(), Seed::from_os());
+        let endpoint = || router.current.lock().endpoint;
+        let failed = [router.failovers(), router.failovers(), router.failovers()];
+        for failovers in failed {
+            router.fail_over(failovers);
+        }
+        assert_eq!(endpoint(), 1, "three failures of one node must not cycle back to it");
+        router.fail_over(router.failovers());
+        router.fail_over(router.failovers());
+        assert_eq!(endpoint(), 0);
+    }
+}

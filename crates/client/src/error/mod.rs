@@ -1,0 +1,221 @@
+//! Client errors.
+
+pub(crate) mod path;
+
+use std::time::Duration;
+
+use thiserror::Error;
+use types::{BlockId, ErrorKind, Lin, PgId, SessionId};
+use wire::{ConnectError, Failure, InvalidMessage, code};
+
+use self::path::PathError;
+
+/// The error returned by client operations.
+#[derive(Debug, Error)]
+pub enum ClientError {
+    /// No node is reachable.
+    #[error("{source}")]
+    Connect {
+        /// The error from the last endpoint tried.
+        #[from]
+        source: ConnectError,
+    },
+    /// The cluster rejected the request.
+    #[error("cannot {action}: {failure}")]
+    Rejected {
+        /// The attempted action.
+        action: &'static str,
+        /// The cluster's error.
+        failure: Failure,
+    },
+    /// The session's lease has expired.
+    #[error(
+        "cannot {action}: session {session} expired because the client was out of contact for too long; changes in \
+         flight may or may not have been applied, so check before running the command again"
+    )]
+    SessionExpired {
+        /// The attempted action.
+        action: &'static str,
+        /// The session.
+        session: SessionId,
+    },
+    /// A node did not respond in time; the request can be retried.
+    #[error("cannot {action}: no response from {endpoint} within {limit:?}")]
+    Timeout {
+        /// The attempted action.
+        action: &'static str,
+        /// The node.
+        endpoint: String,
+        /// The timeout.
+        limit: Duration,
+    },
+    /// A request to initialize or join a cluster got no response, and is not safe to retry.
+    #[error(
+        "the request to {action} may or may not have succeeded: {reason}; run `holdfast cluster status` with the \
+         same --socket to check"
+    )]
+    OutcomeUnknown {
+        /// The attempted action.
+        action: &'static str,
+        /// Why there was no response.
+        reason: String,
+    },
+    /// The response is malformed.
+    #[error("cannot {action}: invalid response: {source}; check that client and cluster run the same version")]
+    InvalidResponse {
+        /// The attempted action.
+        action: &'static str,
+        /// What is wrong with the response.
+        source: InvalidMessage,
+    },
+    /// The response has the wrong number of results.
+    #[error("cannot {action}: invalid response: got {found} results, expected {expected}")]
+    ResponseCount {
+        /// The attempted action.
+        action: &'static str,
+        /// The number of results received.
+        found: usize,
+        /// The number of results requested.
+        expected: usize,
+    },
+    /// A path is invalid or cannot be resolved.
+    #[error(transparent)]
+    Path(#[from] PathError),
+    /// No placement group can accept writes.
+    #[error("no placement group has a write quorum of active replicas: see `holdfast cluster status`")]
+    NoPlacement,
+    /// A block failed verification.
+    #[error("block {block} of inode {lin} in placement group {pg} is damaged: {source}")]
+    Damaged {
+        /// The file.
+        lin: Lin,
+        /// The block.
+        block: BlockId,
+        /// Its placement group.
+        pg: PgId,
+        /// The verification error.
+        source: block::BlockError,
+    },
+    /// An unpublished block failed verification when it was read back to be moved.
+    #[error("block {block} read back from placement group {pg} is damaged: {source}")]
+    DamagedReplica {
+        /// The block.
+        block: BlockId,
+        /// Its placement group.
+        pg: PgId,
+        /// The verification error.
+        source: block::BlockError,
+    },
+    /// A node returned the wrong block.
+    #[error("a node returned block {found} instead of {expected}")]
+    WrongBlock {
+        /// The block received.
+        found: BlockId,
+        /// The block requested.
+        expected: BlockId,
+    },
+    /// An extent points outside its block.
+    #[error("the extent of inode {lin} at offset {offset} points outside its block")]
+    BadExtent {
+        /// The file.
+        lin: Lin,
+        /// The file offset.
+        offset: u64,
+    },
+    /// The file was truncated or replaced during a read.
+    #[error("inode {lin} was truncated while it was being read: read it again")]
+    FileChanged {
+        /// The file.
+        lin: Lin,
+    },
+    /// The source file changed during every attempt to clone it.
+    #[error("inode {lin} keeps changing while it is being cloned: take a snapshot and clone from that")]
+    CloneConflict {
+        /// The file.
+        lin: Lin,
+    },
+    /// The inode is not a regular file.
+    #[error("inode {lin} is not a regular file")]
+    NotAFile {
+        /// The inode.
+        lin: Lin,
+    },
+    /// A background task was cancelled by shutdown.
+    #[error("interrupted by shutdown")]
+    Interrupted,
+}
+
+impl ClientError {
+    /// Returns the error's category.
+    #[must_use]
+    pub fn kind(&self) -> ErrorKind {
+        match self {
+            Self::Connect { source } => source.kind(),
+            Self::Rejected { failure, .. } => failure.kind,
+            Self::InvalidResponse { .. } | Self::ResponseCount { .. } | Self::WrongBlock { .. } => ErrorKind::Internal,
+            Self::Path(error) => error.kind(),
+            Self::SessionExpired { .. } | Self::FileChanged { .. } | Self::CloneConflict { .. } => ErrorKind::Conflict,
+            Self::Timeout { .. } | Self::OutcomeUnknown { .. } | Self::NoPlacement | Self::Interrupted => {
+                ErrorKind::Unavailable
+            }
+            Self::Damaged { .. } | Self::DamagedReplica { .. } | Self::BadExtent { .. } => ErrorKind::Corrupt,
+            Self::NotAFile { .. } => ErrorKind::InvalidRequest,
+        }
+    }
+
+    /// Returns the stable error code. For a rejection, this is the cluster's code.
+    #[must_use]
+    pub fn code(&self) -> &str {
+        match self {
+            Self::Connect { .. } => code::TRANSPORT,
+            Self::Rejected { failure, .. } => &failure.code,
+            Self::SessionExpired { .. } => code::NO_SESSION,
+            Self::Timeout { .. } => "timeout",
+            Self::OutcomeUnknown { .. } => "outcome_unknown",
+            Self::InvalidResponse { .. } | Self::ResponseCount { .. } | Self::WrongBlock { .. } => "invalid_response",
+            Self::Path(error) => error.code(),
+            Self::NoPlacement => "no_placement",
+            Self::Damaged { .. } | Self::DamagedReplica { .. } => "damaged_block",
+            Self::BadExtent { .. } => "bad_extent",
+            Self::FileChanged { .. } => "file_changed",
+            Self::CloneConflict { .. } => "clone_conflict",
+            Self::NotAFile { .. } => "wrong_kind",
+            Self::Interrupted => "interrupted",
+        }
+    }
+
+    /// Returns whether a retry may succeed.
+    pub(crate) fn is_transient(&self) -> bool {
+        match self {
+            Self::Connect { source } => source.kind() == ErrorKind::Unavailable,
+            // The node has already retried a site that is down.
+            Self::Rejected { failure, .. } => failure.is_transient() && failure.code != "site",
+            Self::NoPlacement | Self::Timeout { .. } => true,
+            _ => false,
+        }
+    }
+
+    /// Converts timeouts and lost connections into [`Self::OutcomeUnknown`], for requests that are not safe to retry.
+    pub(crate) fn or_unknown(self) -> Self {
+        match self {
+            Self::Timeout { action, endpoint, limit } => {
+                Self::OutcomeUnknown { action, reason: format!("no response from {endpoint} within {limit:?}") }
+            }
+            Self::Rejected { action, failure } if failure.code == code::TRANSPORT && failure.is_transient() => {
+                Self::OutcomeUnknown { action, reason: failure.message }
+            }
+            other => other,
+        }
+    }
+}
+
+/// Returns the non-empty prefix of `requested` that a partial response covers.
+pub fn served<'a, T>(action: &'static str, requested: &'a [T], remaining: u32) -> Result<&'a [T], ClientError> {
+    let count = requested.len().saturating_sub(remaining as usize);
+    let part = requested.get(..count).filter(|part| !part.is_empty());
+    part.ok_or(ClientError::ResponseCount { action, found: 0, expected: requested.len() })
+}
+
+pub fn check_count(action: &'static str, found: usize, expected: usize) -> Result<(), ClientError> {
+    if found == expected { Ok(()) } else { Err(ClientError::ResponseCount { action, found, expected }) }
+}

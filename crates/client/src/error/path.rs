@@ -1,0 +1,92 @@
+//! Errors of path parsing and resolution.
+
+use thiserror::Error;
+use types::{ErrorKind, NameError};
+
+/// The maximum number of symbolic links followed per path, as in Linux (`path_resolution(7)`).
+pub(crate) const LINKS_MAX: usize = 40;
+/// The longest path, in bytes (`PATH_MAX` of Linux).
+pub(crate) const PATH_LENGTH_MAX: usize = 4096;
+
+/// A path is invalid or cannot be resolved.
+#[derive(Clone, Debug, PartialEq, Eq, Error)]
+pub enum PathError {
+    /// The path is empty (`ENOENT`).
+    #[error("the path is empty: use `/` for the root directory")]
+    Empty,
+    /// A component is not a valid file name.
+    #[error("{path}: {source}")]
+    Name {
+        /// The path.
+        path: String,
+        /// What is wrong with the component.
+        source: NameError,
+    },
+    /// The path is too long (`ENAMETOOLONG`).
+    #[error("{begin}...: path is too long: {length} bytes, but the limit is {PATH_LENGTH_MAX}")]
+    TooLong {
+        /// Its first bytes.
+        begin: String,
+        /// Its length in bytes.
+        length: usize,
+    },
+    /// The path has no final name to create, move or remove.
+    #[error("{path}: cannot create, move or remove the root directory or `..`")]
+    Root {
+        /// The path.
+        path: String,
+    },
+    /// A component does not exist.
+    #[error("{path}: {missing:?} does not exist")]
+    NotFound {
+        /// The path.
+        path: String,
+        /// The missing component.
+        missing: String,
+    },
+    /// The path ends in `/`, but the file to be created is not a directory.
+    #[error("{path}: no such directory: create it first, or remove the trailing `/`")]
+    NoDirectory {
+        /// The path.
+        path: String,
+    },
+    /// A component followed by `/` is not a directory.
+    #[error("{path}: {name:?} is not a directory")]
+    NotDirectory {
+        /// The path.
+        path: String,
+        /// The component.
+        name: String,
+    },
+    /// Too many symbolic links were followed (`ELOOP`).
+    #[error("{path}: too many levels of symbolic links (more than {LINKS_MAX})")]
+    TooManyLinks {
+        /// The path.
+        path: String,
+    },
+}
+
+impl PathError {
+    /// Returns the stable error code, which matches the cluster's for equivalent errors.
+    #[must_use]
+    pub const fn code(&self) -> &'static str {
+        match self {
+            Self::Empty => "empty_path",
+            Self::Name { .. } => "bad_name",
+            Self::TooLong { .. } => "path_too_long",
+            Self::Root { .. } => "root",
+            Self::NotFound { .. } | Self::NoDirectory { .. } => "no_entry",
+            Self::NotDirectory { .. } => "not_directory",
+            Self::TooManyLinks { .. } => "too_many_symlinks",
+        }
+    }
+
+    /// Returns the error's category.
+    #[must_use]
+    pub const fn kind(&self) -> ErrorKind {
+        match self {
+            Self::Empty | Self::NotFound { .. } | Self::NoDirectory { .. } => ErrorKind::NotFound,
+            _ => ErrorKind::InvalidRequest,
+        }
+    }
+}

@@ -1,0 +1,115 @@
+//! Atomic appends.
+//!
+//! The state machine chooses the offset, so concurrent appends never overlap. Appends under 64 KiB go to the file's
+//! *tail* in the replicated state. When the tail is full, the appending client flushes it to a block with a conditional
+//! rewrite; losing that race to another client is harmless. Larger appends, and small ones that the tail cannot accept,
+//! are written as blocks.
+
+use bytes::Bytes;
+use types::{Append, Attributes, Change, Content, FileExtent, Lin, NewExtent, Outcome, TAIL_LENGTH_MAX, Tail};
+use wire::{Failure, InvalidMessage, code};
+
+use crate::blocks::put::chunk;
+use crate::namespace::Parts;
+use crate::{ClientError, PlacementKey, Session};
+
+const APPEND: &str = "append to the file";
+/// The number of tail flushes after which a contended small append is written as a block instead.
+const FLUSHES_MAX: usize = 8;
+
+impl Session {
+    /// Appends up to a few MiB atomically, and returns the offset at which they were written.
+    ///
+    /// # Errors
+    /// `NotFound` if the file does not exist; `InvalidRequest` if it is not a regular file.
+    pub async fn append(&self, lin: Lin, bytes: Bytes) -> Result<u64, ClientError> {
+        let length = bytes.len() as u64;
+        if let Some(appended) = self.append_to_tail(lin, &bytes).await? {
+            return append_offset(appended, length);
+        }
+        let start = append_offset(self.append_blocks(lin, bytes).await?, length)?;
+        self.merge_around(lin, start, start.saturating_add(length)).await;
+        Ok(start)
+    }
+
+    /// Appends to the file's tail, flushing it if necessary. Returns `None` if the bytes must go to a block instead.
+    async fn append_to_tail(&self, lin: Lin, bytes: &Bytes) -> Result<Option<Outcome>, ClientError> {
+        let attempts = if bytes.len() < TAIL_LENGTH_MAX { FLUSHES_MAX } else { 0 };
+        for _ in 0..attempts {
+            let append = Change::Append(Append { lin, content: Content::Inline(bytes.clone()), mtime: None });
+            match self.execute_one(APPEND, append).await {
+                Err(ClientError::Rejected { failure, .. }) if failure.code == code::TAIL_FULL => {
+                    if self.flush_tails(lin, first_tail(&failure)?).await? == 0 {
+                        break;
+                    }
+                }
+                appended => return appended.map(Some),
+            }
+        }
+        Ok(None)
+    }
+
+    async fn append_blocks(&self, lin: Lin, bytes: Bytes) -> Result<Outcome, ClientError> {
+        // The size is only a placement hint, so it may be stale.
+        let end = self.client().describe(lin, Parts::default(), None).await?.attributes.size;
+        let key = |offset: u64| PlacementKey::of_file(lin, end.saturating_add(offset));
+        let extents = self.put_chunks(0, chunk(&bytes, self.gear_seed()), key).await?;
+        let append = |new: Vec<NewExtent>| Change::Append(Append { lin, content: Content::Extents(new), mtime: None });
+        self.publish(APPEND, extents, append, key).await
+    }
+
+    /// Flushes the tails at or after `from` to blocks, skipping any that change concurrently. Returns how many were
+    /// found.
+    async fn flush_tails(&self, lin: Lin, from: u64) -> Result<usize, ClientError> {
+        let page = self.client().list_extents(lin, from, None).await?;
+        let tails = joined_tails(page.extents);
+        let count = tails.len();
+        for Tail { offset, bytes } in tails {
+            let end = offset + bytes.len() as u64;
+            self.rewrite(lin, page.changed, offset, chunk(&bytes, self.gear_seed())).await?;
+            self.merge_around(lin, offset, end).await;
+        }
+        Ok(count)
+    }
+}
+
+/// Concatenates adjacent tails.
+fn joined_tails(extents: Vec<FileExtent>) -> Vec<Tail> {
+    let mut joined: Vec<(u64, Vec<u8>)> = Vec::new();
+    for extent in extents {
+        let FileExtent::Tail(Tail { offset, bytes }) = extent else { continue };
+        match joined.last_mut() {
+            Some((begin, before)) if *begin + before.len() as u64 == offset => before.extend_from_slice(&bytes),
+            _ => joined.push((offset, bytes.into())),
+        }
+    }
+    joined.into_iter().map(|(offset, bytes)| Tail { offset, bytes: bytes.into() }).collect()
+}
+
+/// Extracts the offset to flush from a `tail_full` error.
+fn first_tail(full: &Failure) -> Result<u64, ClientError> {
+    let missing = ClientError::InvalidResponse { action: APPEND, source: InvalidMessage::Missing { field: "from" } };
+    full.fields.get("from").and_then(|from| from.parse().ok()).ok_or(missing)
+}
+
+/// Computes the offset of the appended bytes from the new file size.
+fn append_offset(appended: Outcome, length: u64) -> Result<u64, ClientError> {
+    let bad = |source| ClientError::InvalidResponse { action: APPEND, source };
+    let Outcome::Inode(Attributes { size, .. }) = appended else {
+        return Err(bad(InvalidMessage::Missing { field: "inode" }));
+    };
+    size.checked_sub(length).ok_or_else(|| bad(InvalidMessage::Range { field: "size", value: size }))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn adjacent_tails_are_joined() {
+        let extent = |offset, bytes: &'static [u8]| FileExtent::Tail(Tail { offset, bytes: Bytes::from_static(bytes) });
+        let joined = joined_tails(vec![extent(3, b"a"), extent(4, b"bc"), extent(7, b"d"), extent(8, b"e")]);
+        let expected = [(3, Bytes::from_static(b"abc")), (7, Bytes::from_static(b"de"))];
+        assert_eq!(joined, expected.map(|(offset, bytes)| Tail { offset, bytes }));
+    }
+}

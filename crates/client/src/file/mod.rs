@@ -1,0 +1,11 @@
+//! File I/O: reading, creating, overwriting, appending, cloning and defragmenting.
+
+pub(crate) mod append;
+pub(crate) mod clone;
+pub(crate) mod merge;
+pub(crate) mod overwrite;
+pub(crate) mod reader;
+pub(crate) mod small;
+pub(crate) mod sparse;
+pub(crate) mod temporary;
+pub(crate) mod writer;

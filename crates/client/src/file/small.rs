@@ -1,0 +1,214 @@
+//! Batched creation of small files: a few block writes and one metadata request for many files.
+
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
+use types::{Change, Content, Create, FileKind, INLINE_LENGTH_MAX, Lin, Name, NewInode};
+
+use crate::blocks::publish::{PublishRetries, Remedy, Unpublished};
+use crate::blocks::put::{PlainBlock, chunk};
+use crate::session::block_ids::ReportMark;
+use crate::{ChangeResult, ClientError, Piece, PlacementKey, Session};
+
+/// Files of this size or larger should be streamed with a [`crate::FileWriter`]. Smaller ones are placed by directory.
+pub const SMALL_FILE_LENGTH_MAX: u64 = 1 << 20;
+/// A file, directory or symbolic link to create, with all its data in memory.
+#[derive(Clone, Debug)]
+pub struct SmallFile {
+    /// The directory.
+    pub parent: Lin,
+    /// The name of the new entry.
+    pub name: Name,
+    /// The inode to create. A regular file's content comes from `pieces`.
+    pub inode: NewInode,
+    /// The file data, sorted by offset. Gaps are holes.
+    pub pieces: Vec<Piece>,
+    /// Whether an existing non-directory of that name is replaced.
+    pub replace: bool,
+}
+
+/// A file that has not been created yet.
+struct PendingFile {
+    /// Its position in the batch.
+    index: usize,
+    file: SmallFile,
+    /// Set once its blocks are stored; cleared if they must be stored again.
+    content: Option<Prepared>,
+}
+
+/// File content that is ready to publish.
+enum Prepared {
+    /// Blocks that have been stored.
+    Extents(Vec<Unpublished>),
+    /// Content that needs no blocks.
+    WithoutBlocks(Content),
+}
+
+impl Session {
+    /// Creates files, each with its own result. Pass at most [`crate::CHANGES_MAX`] files and about 8 MiB per call.
+    ///
+    /// # Errors
+    /// Fails if blocks cannot be stored or the outcome is unknown.
+    pub async fn create_small_files(&self, files: Vec<SmallFile>) -> Result<Vec<ChangeResult>, ClientError> {
+        let mut results: Vec<Option<ChangeResult>> = files.iter().map(|_| None).collect();
+        let files = files.into_iter().enumerate();
+        let mut remaining: Vec<_> = files.map(|(index, file)| PendingFile { index, file, content: None }).collect();
+        let mut retries = PublishRetries::new(self);
+        while !remaining.is_empty() {
+            self.prepare(&mut remaining).await?;
+            let outcomes = self.execute(remaining.iter().map(PendingFile::create).collect()).await?;
+            let mut rejected = Vec::new();
+            let mut remedies = BTreeSet::new();
+            for (mut pending, outcome) in remaining.into_iter().zip(outcomes) {
+                if let Some(remedy) = retries.remedy(&outcome) {
+                    pending.content = pending.content.filter(|_| remedy != Remedy::PutAgain);
+                    remedies.insert(remedy);
+                    rejected.push(pending);
+                } else if let Some(result) = results.get_mut(pending.index) {
+                    *result = Some(outcome);
+                }
+            }
+            remaining = rejected;
+            for remedy in remedies {
+                retries.prepare(remedy).await;
+            }
+        }
+        self.raise_block_mark(ReportMark::Lazily).await;
+        Ok(results.into_iter().flatten().collect())
+    }
+
+    /// Stores the blocks of the files that are not prepared yet.
+    async fn prepare(&self, files: &mut [PendingFile]) -> Result<(), ClientError> {
+        let mut blocks = Vec::new();
+        let mut counts = Vec::new();
+        let mut unprepared: Vec<_> = files.iter_mut().filter(|pending| pending.content.is_none()).collect();
+        for pending in &unprepared {
+            let of_file = pending.file.blocks(self.gear_seed());
+            counts.push(of_file.len());
+            blocks.extend(of_file);
+        }
+        let mut put = self.put_blocks(blocks).await?.into_iter();
+        for (pending, count) in unprepared.iter_mut().zip(counts) {
+            pending.content = Some(match count {
+                0 => Prepared::WithoutBlocks(pending.file.content_without_blocks()),
+                count => Prepared::Extents(put.by_ref().take(count).collect()),
+            });
+        }
+        Ok(())
+    }
+}
+
+impl PendingFile {
+    fn create(&self) -> Change {
+        let content = match &self.content {
+            Some(Prepared::Extents(extents)) => {
+                Content::Extents(extents.iter().map(|extent| extent.new.clone()).collect())
+            }
+            Some(Prepared::WithoutBlocks(content)) => content.clone(),
+            None => Content::Empty,
+        };
+        self.file.create(content)
+    }
+}
+
+impl SmallFile {
+    /// Returns the bytes held in memory: content, name, link target and extended attributes.
+    #[must_use]
+    pub fn length(&self) -> u64 {
+        let pieces: usize = self.pieces.iter().map(|piece| piece.bytes.len()).sum();
+        let xattrs: usize = self.inode.xattrs.iter().map(|(name, value)| name.len() + value.len()).sum();
+        (pieces + xattrs + self.name.as_bytes().len() + self.inode.target.len()) as u64
+    }
+
+    fn is_inline(&self) -> bool {
+        self.inode.size <= INLINE_LENGTH_MAX as u64
+    }
+
+    fn blocks(&self, gear_seed: u64) -> Vec<PlainBlock> {
+        if self.is_inline() {
+            return Vec::new();
+        }
+        let key = PlacementKey::of_directory(self.parent);
+        let mut blocks = Vec::new();
+        for piece in &self.pieces {
+            let mut offset = piece.offset;
+            for plain in chunk(&piece.bytes, gear_seed) {
+                let length = plain.len() as u64;
+                blocks.push(PlainBlock { offset, plain, key });
+                offset += length;
+            }
+        }
+        blocks
+    }
+
+    fn content_without_blocks(&self) -> Content {
+        if self.inode.kind != FileKind::File {
+            return self.inode.content.clone();
+        }
+        match self.is_inline() && !self.pieces.is_empty() {
+            true => Content::Inline(assemble_inline(&self.pieces, self.inode.size)),
+            false => Content::Empty,
+        }
+    }
+
+    fn create(&self, content: Content) -> Change {
+        let inode = NewInode { content, ..self.inode.clone() };
+        Change::Create(Create { replace: self.replace, ..Create::new(self.parent, self.name.clone(), inode) })
+    }
+}
+
+/// Assembles inline content, filling holes with zeros.
+pub fn assemble_inline(pieces: &[Piece], size: u64) -> Bytes {
+    let mut whole = vec![0; usize::try_from(size).unwrap_or(INLINE_LENGTH_MAX).min(INLINE_LENGTH_MAX)];
+    for piece in pieces {
+        let target = usize::try_from(piece.offset).ok().and_then(|begin| whole.get_mut(begin..));
+        let Some(target) = target else { continue };
+        let length = target.len().min(piece.bytes.len());
+        if let (Some(to), Some(from)) = (target.get_mut(..length), piece.bytes.get(..length)) {
+            to.copy_from_slice(from);
+        }
+    }
+    whole.into()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn file(size: u64, pieces: Vec<Piece>) -> SmallFile {
+        let inode = NewInode { size, ..NewInode::new(FileKind::File, 0o644) };
+        SmallFile { parent: Lin::ROOT, name: Name::new("f").unwrap(), inode, pieces, replace: false }
+    }
+
+    fn piece(offset: u64, bytes: &'static [u8]) -> Piece {
+        Piece { offset, bytes: Bytes::from_static(bytes) }
+    }
+
+    #[test]
+    fn small_file_is_inline_with_zeroed_holes() {
+        let file = file(8, vec![piece(1, b"ab"), piece(6, b"c")]);
+        assert!(file.blocks(1).is_empty());
+        assert_eq!(file.content_without_blocks(), Content::Inline(Bytes::from_static(b"\0ab\0\0\0c\0")));
+    }
+
+    #[test]
+    fn fully_sparse_file_has_no_content() {
+        assert_eq!(file(0, Vec::new()).content_without_blocks(), Content::Empty);
+        assert_eq!(file(1 << 19, Vec::new()).content_without_blocks(), Content::Empty);
+    }
+
+    #[test]
+    fn blocks_cover_data_and_skip_holes() {
+        static BYTES: [u8; 700_000] = [7; 700_000];
+        let file = file(1 << 20, vec![piece(4096, &BYTES[..5000]), piece(300_000, &BYTES)]);
+        let blocks = file.blocks(1);
+        let mut covered: Vec<(u64, u64)> = Vec::new();
+        for block in &blocks {
+            match covered.last_mut() {
+                Some((_, end)) if *end == block.offset => *end += block.plain.len() as u64,
+                _ => covered.push((block.offset, block.offset + block.plain.len() as u64)),
+            }
+        }
+        assert_eq!(covered, [(4096, 9096), (300_000, 1_000_000)]);
+    }
+}

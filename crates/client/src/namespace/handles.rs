@@ -1,0 +1,43 @@
+//! Open handles, which keep unlinked inodes alive.
+
+use types::{Attributes, Change, Create, Lin, Outcome};
+use wire::InvalidMessage;
+
+use crate::{ClientError, Session};
+
+impl Session {
+    /// Creates a file and opens a handle atomically, like `open(2)` with `O_CREAT`.
+    ///
+    /// # Errors
+    /// `AlreadyExists` if the name is in use and `replace` is not set; `Conflict` if the session has too many handles;
+    /// or any other error of a create.
+    pub async fn create_and_open(&self, create: Create) -> Result<Attributes, ClientError> {
+        self.execute_open("create the file", Change::Create(Create { open: true, ..create })).await
+    }
+
+    /// Opens a handle on an inode, which stays accessible by LIN after it is unlinked, until the handle is closed or
+    /// the session ends. A removed directory is empty and accepts no new entries.
+    ///
+    /// A session has at most one handle per inode, so a gateway must count its own references.
+    ///
+    /// # Errors
+    /// `NotFound` if the inode does not exist; `Conflict` if the session has too many handles.
+    pub async fn open_handle(&self, lin: Lin) -> Result<Attributes, ClientError> {
+        self.execute_open("open the file", Change::OpenHandle { lin }).await
+    }
+
+    async fn execute_open(&self, action: &'static str, change: Change) -> Result<Attributes, ClientError> {
+        match self.execute_one(action, change).await? {
+            Outcome::Inode(attributes) => Ok(attributes),
+            _ => Err(ClientError::InvalidResponse { action, source: InvalidMessage::Missing { field: "inode" } }),
+        }
+    }
+
+    /// Closes the session's handle. An unlinked inode is deleted with its last handle.
+    ///
+    /// # Errors
+    /// Fails if the RPC fails.
+    pub async fn close_handle(&self, lin: Lin) -> Result<(), ClientError> {
+        self.execute_one("close the file", Change::CloseHandle { lin }).await.map(drop)
+    }
+}

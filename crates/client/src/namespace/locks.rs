@@ -1,0 +1,71 @@
+//! Advisory locks on files.
+
+use types::{Change, HeldLock, Lin, Lock, LockKind, LockRange};
+use wire::{Connection, InvalidMessage, v1};
+
+use crate::{Client, ClientError, Session};
+
+/// A lock and the label of the session that holds it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct NamedLock {
+    /// The lock.
+    pub held: HeldLock,
+    /// The label of its session.
+    pub label: String,
+}
+
+impl Session {
+    /// Acquires a lock without blocking, replacing the owner's locks on that range. The lock survives leader changes
+    /// and lasts until it is released or the session ends.
+    ///
+    /// POSIX releases a process's byte-range locks when it closes any descriptor of the file. A gateway implements that
+    /// by unlocking [`LockRange::ALL`].
+    ///
+    /// # Errors
+    /// `Conflict` if there are too many locks or, with the code `locked`, if another lock conflicts; see
+    /// [`Session::conflicting_lock`].
+    pub async fn lock(&self, lin: Lin, lock: Lock) -> Result<(), ClientError> {
+        self.execute_one("lock the file", Change::Lock { lin, lock }).await.map(drop)
+    }
+
+    /// Releases the owner's locks on a range.
+    ///
+    /// # Errors
+    /// Fails if the RPC fails.
+    pub async fn unlock(&self, lin: Lin, kind: LockKind, owner: u64, range: LockRange) -> Result<(), ClientError> {
+        self.execute_one("unlock the file", Change::Unlock { lin, kind, owner, range }).await.map(drop)
+    }
+
+    /// Returns a lock that conflicts with `wanted`, if any (`F_GETLK`).
+    ///
+    /// # Errors
+    /// `NotFound` if the file does not exist.
+    pub async fn conflicting_lock(&self, lin: Lin, wanted: Lock) -> Result<Option<HeldLock>, ClientError> {
+        let action = "test the lock";
+        let request = v1::TestLockRequest { lin: lin.0, session: self.id().0, lock: Some(wanted.into()) };
+        let send = |to: Connection| async move { to.namespace().test_lock(request).await };
+        let held = self.client().router().call(action, send).await?.conflict;
+        let held: Result<_, InvalidMessage> = held.map(HeldLock::try_from).transpose();
+        held.map_err(|source| ClientError::InvalidResponse { action, source })
+    }
+}
+
+impl Client {
+    /// Lists the locks on an inode: byte-range locks by start offset, then whole-file locks.
+    ///
+    /// # Errors
+    /// `NotFound` if the inode does not exist.
+    pub async fn locks(&self, lin: Lin) -> Result<Vec<NamedLock>, ClientError> {
+        let action = "list the locks";
+        let request = v1::ListLocksRequest { lin: lin.0 };
+        let send = |to: Connection| async move { to.namespace().list_locks(request).await };
+        let locks = self.router().call(action, send).await?.locks.into_iter().map(named);
+        let locks: Result<_, InvalidMessage> = locks.collect();
+        locks.map_err(|source| ClientError::InvalidResponse { action, source })
+    }
+}
+
+fn named(mut lock: v1::HeldLock) -> Result<NamedLock, InvalidMessage> {
+    let label = std::mem::take(&mut lock.label);
+    Ok(NamedLock { held: lock.try_into()?, label })
+}

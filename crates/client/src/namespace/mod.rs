@@ -1,0 +1,220 @@
+//! Namespace operations: lookups, directory listings, path resolution, locks, open handles and snapshot pins.
+//!
+//! Reads take an optional snapshot; without one, they read the live file system.
+
+pub(crate) mod handles;
+pub(crate) mod inode;
+pub(crate) mod locks;
+pub(crate) mod path;
+pub(crate) mod pins;
+
+use bytes::Bytes;
+use types::{Attributes, Lin, Name, Revision, SnapshotId};
+use wire::{InvalidMessage, each, v1};
+
+use crate::error::{check_count, served};
+use crate::namespace::inode::{Described, described, entry};
+use crate::{Client, ClientError, Entry, ExtentPage, Inode, StatFs};
+
+/// Directory entries per RPC, at about 100 bytes each.
+const DIRECTORY_PAGE: u32 = 1024;
+/// Extents per RPC.
+const EXTENT_PAGE: u32 = 2048;
+
+/// Selects the optional parts of an [`Inode`] to read.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Parts {
+    /// Extended attributes.
+    pub xattrs: bool,
+    /// The inline content or the first page of extents.
+    pub content: bool,
+}
+
+impl Client {
+    /// Resolves names starting at a directory. Returns the attributes of `start` and of each name, stopping at the
+    /// first non-directory.
+    ///
+    /// # Errors
+    /// `NotFound` if an entry does not exist.
+    pub async fn lookup(
+        &self,
+        start: Lin,
+        names: &[Name],
+        snapshot: Option<SnapshotId>,
+    ) -> Result<Vec<Attributes>, ClientError> {
+        let action = "look up";
+        let request = v1::LookupRequest {
+            start: start.0,
+            names: names.iter().map(Name::to_bytes).collect(),
+            snapshot: snapshot.map(SnapshotId::get),
+        };
+        let send = |to: wire::Connection| {
+            let request = request.clone();
+            async move { to.namespace().lookup(request).await }
+        };
+        let steps = self.router().call(action, send).await?.steps;
+        each(steps).map_err(|source| ClientError::InvalidResponse { action, source })
+    }
+
+    /// Reads one inode.
+    ///
+    /// # Errors
+    /// `NotFound` if it does not exist.
+    pub async fn describe(&self, lin: Lin, parts: Parts, at: Option<SnapshotId>) -> Result<Inode, ClientError> {
+        let action = "stat";
+        let results = self.describe_all(&[lin], parts, at).await?;
+        let found = results.len();
+        let result = results.into_iter().next().ok_or(ClientError::ResponseCount { action, found, expected: 1 })?;
+        result.map_err(|failure| ClientError::Rejected { action, failure })
+    }
+
+    /// Reads up to 1024 inodes, in order, each with its own result.
+    ///
+    /// Large results take several RPCs, so they are only mutually consistent when read from a snapshot.
+    ///
+    /// # Errors
+    /// Fails if an RPC fails.
+    pub async fn describe_all(
+        &self,
+        lins: &[Lin],
+        parts: Parts,
+        snapshot: Option<SnapshotId>,
+    ) -> Result<Vec<Result<Inode, wire::Failure>>, ClientError> {
+        let mut inodes = Vec::with_capacity(lins.len());
+        let mut pending = lins;
+        while !pending.is_empty() {
+            let request = v1::DescribeRequest {
+                lins: pending.iter().map(|lin| lin.get()).collect(),
+                snapshot: snapshot.map(SnapshotId::get),
+                with_xattrs: parts.xattrs,
+                with_content: parts.content,
+                xattrs_after: Bytes::new(),
+            };
+            let page = self.describe_page(request).await?;
+            pending = pending.get(page.len()..).unwrap_or_default();
+            for described in page {
+                inodes.push(match described {
+                    Ok(described) => self.with_all_xattrs(described, snapshot).await?,
+                    Err(failure) => Err(failure),
+                });
+            }
+        }
+        Ok(inodes)
+    }
+
+    /// Reads a non-empty prefix of the requested inodes.
+    async fn describe_page(
+        &self,
+        request: v1::DescribeRequest,
+    ) -> Result<Vec<Result<Described, wire::Failure>>, ClientError> {
+        let action = "stat";
+        let send = |to: wire::Connection| {
+            let request = request.clone();
+            async move { to.namespace().describe(request).await }
+        };
+        let response = self.router().call(action, send).await?;
+        check_count(action, response.results.len(), served(action, &request.lins, response.remaining)?.len())?;
+        let described = response.results.into_iter().map(described).collect::<Result<Vec<_>, InvalidMessage>>();
+        described.map_err(|source| ClientError::InvalidResponse { action, source })
+    }
+
+    /// Fetches any extended attributes that did not fit in the first response.
+    async fn with_all_xattrs(
+        &self,
+        Described { mut inode, mut more_xattrs }: Described,
+        snapshot: Option<SnapshotId>,
+    ) -> Result<Result<Inode, wire::Failure>, ClientError> {
+        while more_xattrs {
+            let after = inode.xattrs.last().map(|(name, _)| name.clone()).unwrap_or_default();
+            let request = v1::DescribeRequest {
+                lins: vec![inode.attributes.lin.get()],
+                snapshot: snapshot.map(SnapshotId::get),
+                with_xattrs: true,
+                with_content: false,
+                xattrs_after: after.clone(),
+            };
+            let page = match self.describe_page(request).await?.pop() {
+                Some(Ok(page)) => page,
+                Some(Err(failure)) => return Ok(Err(failure)),
+                None => break,
+            };
+            // Require progress, so that a faulty node cannot cause an infinite loop.
+            let advanced = page.inode.xattrs.first().is_some_and(|(name, _)| *name > after);
+            more_xattrs = page.more_xattrs && advanced;
+            inode.xattrs.extend(page.inode.xattrs);
+        }
+        Ok(Ok(inode))
+    }
+
+    /// Returns the page of directory entries that follows `after`, with attributes, and whether more follow.
+    ///
+    /// # Errors
+    /// `NotFound` if the inode does not exist; `InvalidRequest` if it is not a directory.
+    pub async fn read_directory(
+        &self,
+        lin: Lin,
+        after: Option<&Name>,
+        snapshot: Option<SnapshotId>,
+    ) -> Result<(Vec<Entry>, bool), ClientError> {
+        let action = "list the directory";
+        let request = v1::ReadDirectoryRequest {
+            lin: lin.0,
+            after: after.map(Name::to_bytes).unwrap_or_default(),
+            limit: DIRECTORY_PAGE,
+            snapshot: snapshot.map(SnapshotId::get),
+            with_attributes: true,
+        };
+        let send = |to: wire::Connection| {
+            let request = request.clone();
+            async move { to.namespace().read_directory(request).await }
+        };
+        let page = self.router().call(action, send).await?;
+        if page.more && page.entries.is_empty() {
+            return Err(ClientError::ResponseCount { action, found: 0, expected: DIRECTORY_PAGE as usize });
+        }
+        let entries = page.entries.into_iter().map(entry).collect::<Result<Vec<_>, InvalidMessage>>();
+        Ok((entries.map_err(|source| ClientError::InvalidResponse { action, source })?, page.more))
+    }
+
+    /// Returns a page of a file's extents, starting at `offset`.
+    ///
+    /// # Errors
+    /// `NotFound` if the file does not exist.
+    pub async fn list_extents(
+        &self,
+        lin: Lin,
+        offset: u64,
+        snapshot: Option<SnapshotId>,
+    ) -> Result<ExtentPage, ClientError> {
+        let action = "list the extents";
+        let request =
+            v1::ListExtentsRequest { lin: lin.0, offset, limit: EXTENT_PAGE, snapshot: snapshot.map(SnapshotId::get) };
+        let send = |to: wire::Connection| async move { to.namespace().list_extents(request).await };
+        let page = self.router().call(action, send).await?;
+        let extents = each(page.extents).map_err(|source| ClientError::InvalidResponse { action, source })?;
+        Ok(ExtentPage {
+            extents,
+            next_offset: page.next_offset,
+            changed: Revision(page.changed),
+            size: page.size,
+            since: Revision(page.since),
+        })
+    }
+
+    /// Returns the capacity and usage of the file system, or of the tightest quota that covers `directory`.
+    ///
+    /// # Errors
+    /// Fails if the RPC fails or the inode is not a directory.
+    pub async fn stat_fs(&self, directory: Option<Lin>) -> Result<StatFs, ClientError> {
+        let request = v1::StatFsRequest { directory: directory.map(Lin::get) };
+        let send = |to: wire::Connection| async move { to.namespace().stat_fs(request).await };
+        let response = self.router().call("get file system usage", send).await?;
+        Ok(StatFs {
+            capacity_bytes: response.capacity_bytes,
+            available_bytes: response.available_bytes,
+            used_bytes: response.used_bytes,
+            inodes: response.inodes,
+            quota: response.quota.map(Lin),
+        })
+    }
+}

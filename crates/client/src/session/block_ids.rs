@@ -1,0 +1,132 @@
+//! Block ID allocation and the session's block mark.
+//!
+//! An ID is reserved before its block is stored, and the reservation lives until the block is published or abandoned.
+//! The block mark is the lowest reserved ID; the cluster may garbage collect unreferenced blocks below it (rule P10).
+//! Even a session with too many gaps accepts the block at the mark, so some writer always makes progress.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+use types::{BlockId, SessionId};
+
+/// How far the mark may advance before it is reported. Each report costs a Raft operation.
+const MARK_STEP: u64 = 4096;
+
+/// When to report the block mark to the cluster.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ReportMark {
+    /// Once it has advanced by [`MARK_STEP`].
+    Lazily,
+    /// As soon as it has advanced.
+    Now,
+}
+
+/// Allocates the block IDs of a session.
+#[derive(Debug)]
+pub struct BlockIds {
+    session: SessionId,
+    numbers: Mutex<Numbers>,
+}
+
+#[derive(Debug)]
+struct Numbers {
+    next: u64,
+    /// Sequence numbers that may still be published; bounded by the writes in flight.
+    reserved: BTreeSet<u64>,
+    /// The highest mark that the cluster has acknowledged.
+    reported: u64,
+}
+
+impl Numbers {
+    /// Returns the sequence number below which every block is published or abandoned.
+    fn mark(&self) -> u64 {
+        self.reserved.first().copied().unwrap_or(self.next)
+    }
+}
+
+/// A reserved block ID. Drop it once the block is published or abandoned.
+#[derive(Debug)]
+pub struct Reserved {
+    ids: Arc<BlockIds>,
+    sequence: u64,
+}
+
+impl Reserved {
+    pub fn id(&self) -> BlockId {
+        BlockId { session: self.ids.session, sequence: self.sequence }
+    }
+}
+
+impl Drop for Reserved {
+    fn drop(&mut self) {
+        self.ids.numbers.lock().reserved.remove(&self.sequence);
+    }
+}
+
+impl BlockIds {
+    pub fn new(session: SessionId) -> Arc<Self> {
+        Arc::new(Self { session, numbers: Mutex::new(Numbers { next: 1, reserved: BTreeSet::new(), reported: 1 }) })
+    }
+
+    /// Reserves the next ID.
+    pub fn reserve(self: &Arc<Self>) -> Reserved {
+        let mut numbers = self.numbers.lock();
+        let sequence = numbers.next;
+        numbers.next += 1;
+        numbers.reserved.insert(sequence);
+        Reserved { ids: Arc::clone(self), sequence }
+    }
+
+    pub fn mark(&self) -> u64 {
+        self.numbers.lock().mark()
+    }
+
+    /// Returns the mark if it is due to be reported.
+    pub fn mark_to_report(&self, when: ReportMark) -> Option<u64> {
+        let numbers = self.numbers.lock();
+        let step = match when {
+            ReportMark::Lazily => MARK_STEP,
+            ReportMark::Now => 1,
+        };
+        let mark = numbers.mark();
+        (mark >= numbers.reported.saturating_add(step)).then_some(mark)
+    }
+
+    /// Records that the cluster has acknowledged a mark.
+    pub fn reported(&self, mark: u64) {
+        let mut numbers = self.numbers.lock();
+        numbers.reported = numbers.reported.max(mark);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn mark_is_lowest_reserved_id() {
+        let ids = BlockIds::new(SessionId(7));
+        let [first, second, third] = [ids.reserve(), ids.reserve(), ids.reserve()];
+        assert_eq!(second.id(), BlockId { session: SessionId(7), sequence: 2 });
+        assert_eq!(ids.mark_to_report(ReportMark::Now), None);
+        drop(second);
+        assert_eq!(ids.mark_to_report(ReportMark::Now), None, "the first ID is still reserved");
+        drop(first);
+        assert_eq!(ids.mark_to_report(ReportMark::Now), Some(3));
+        drop(third);
+        assert_eq!(ids.mark_to_report(ReportMark::Now), Some(4));
+    }
+
+    #[test]
+    fn unacknowledged_mark_is_reported_again() {
+        let ids = BlockIds::new(SessionId(1));
+        (0..MARK_STEP).for_each(|_| drop(ids.reserve()));
+        let mark = ids.mark_to_report(ReportMark::Lazily).unwrap();
+        assert_eq!(ids.mark_to_report(ReportMark::Lazily), Some(mark), "the report was not acknowledged");
+        ids.reported(mark);
+        drop(ids.reserve());
+        assert_eq!(ids.mark_to_report(ReportMark::Lazily), None);
+        assert_eq!(ids.mark_to_report(ReportMark::Now), Some(mark + 1));
+    }
+}

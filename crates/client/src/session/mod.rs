@@ -1,0 +1,318 @@
+//! Sessions, which make changes exactly-once: a retried change returns its original result (invariant 5).
+//!
+//! Each change has a sequence number, and the cluster caches the results of a sliding window of them. A session also
+//! allocates block IDs, and renews its lease in the background while it is open.
+
+pub(crate) mod batch;
+pub(crate) mod block_ids;
+pub(crate) mod lease;
+
+use std::collections::BTreeSet;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use runtime::{OnError, Shutdown};
+use tokio::sync::{Notify, Semaphore};
+use tracing::{debug, warn};
+use types::{Change, Outcome, SessionId};
+use wire::{Failure, InvalidMessage, code, v1};
+
+use crate::error::check_count;
+use crate::session::batch::{Batch, batches};
+use crate::session::block_ids::{BlockIds, ReportMark};
+use crate::session::lease::Lease;
+use crate::{Client, ClientError};
+
+/// The maximum number of changes per request; a fraction of the result window, so that requests can overlap.
+pub const CHANGES_MAX: usize = 256;
+const REQUESTS_IN_FLIGHT: usize = 4;
+/// The number of results that the cluster caches per session, which bounds the span of sequence numbers in flight.
+const WINDOW: u64 = 1024;
+
+const EXECUTE: &str = "apply changes";
+
+/// The result of one change.
+pub type ChangeResult = Result<Outcome, Failure>;
+
+/// A client session; clones share it. Call [`Session::close`] so that unpublished blocks can be garbage collected
+/// promptly.
+#[derive(Clone)]
+pub struct Session {
+    shared: Arc<Shared>,
+}
+
+struct Shared {
+    client: Client,
+    id: SessionId,
+    gear_seed: u64,
+    numbers: Mutex<Sequences>,
+    completed: Notify,
+    blocks: Arc<BlockIds>,
+    requests: Semaphore,
+    lease: Arc<Lease>,
+    /// Stops the keepalive task.
+    ended: Shutdown,
+}
+
+impl Drop for Shared {
+    fn drop(&mut self) {
+        self.ended.cancel();
+    }
+}
+
+/// Allocates sequence numbers and tracks the batches in flight.
+#[derive(Debug)]
+struct Sequences {
+    next: u64,
+    in_flight: BTreeSet<u64>,
+}
+
+impl Sequences {
+    /// Allocates `count` numbers and returns the first, or `None` if they would exceed the window.
+    fn take(&mut self, count: u64) -> Option<u64> {
+        let first = self.next;
+        if first + count > self.low_water() + WINDOW {
+            return None;
+        }
+        self.next += count;
+        self.in_flight.insert(first);
+        Some(first)
+    }
+
+    /// Returns the number below which every result has been received or abandoned.
+    fn low_water(&self) -> u64 {
+        self.in_flight.first().copied().unwrap_or(self.next)
+    }
+}
+
+/// A batch of sequence numbers in flight, released on drop.
+struct InFlight<'a> {
+    shared: &'a Shared,
+    first: u64,
+    low_water: u64,
+}
+
+impl Drop for InFlight<'_> {
+    fn drop(&mut self) {
+        self.shared.numbers.lock().in_flight.remove(&self.first);
+        self.shared.completed.notify_waiters();
+    }
+}
+
+impl Shared {
+    /// Allocates sequence numbers, waiting for space in the window.
+    async fn begin(&self, count: usize) -> InFlight<'_> {
+        loop {
+            // Register before checking, so that a wakeup between the check and the wait is not lost.
+            let completed = self.completed.notified();
+            if let Some(taken) = self.try_begin(count) {
+                return taken;
+            }
+            completed.await;
+        }
+    }
+
+    /// Reports a block mark, which also renews the lease.
+    async fn report_block_mark(&self, mark: u64) -> Result<(), ClientError> {
+        let request = v1::RaiseBlockMarkRequest { session: self.id.0, mark };
+        let send = |to: wire::Connection| async move { to.namespace().raise_block_mark(request).await };
+        let sent = self.lease.now();
+        self.client.router().call("renew the session", send).await?;
+        self.blocks.reported(mark);
+        self.lease.renew(sent);
+        Ok(())
+    }
+
+    fn try_begin(&self, count: usize) -> Option<InFlight<'_>> {
+        let mut numbers = self.numbers.lock();
+        let first = numbers.take(count as u64)?;
+        Some(InFlight { shared: self, first, low_water: numbers.low_water() })
+    }
+}
+
+impl Client {
+    /// Opens a session. The label identifies the client to administrators.
+    ///
+    /// # Errors
+    /// Fails if no node responds or the cluster is still bootstrapping.
+    pub async fn open_session(&self, label: &str) -> Result<Session, ClientError> {
+        let request = v1::OpenSessionRequest { label: label.to_owned() };
+        let send = |to: wire::Connection| {
+            let request = request.clone();
+            async move { to.namespace().open_session(request).await }
+        };
+        let opened = self.router().call("open a session", send).await?;
+        let shared = Shared {
+            client: self.clone(),
+            id: SessionId(opened.session),
+            gear_seed: opened.gear_seed,
+            numbers: Mutex::new(Sequences { next: 1, in_flight: BTreeSet::new() }),
+            completed: Notify::new(),
+            blocks: BlockIds::new(SessionId(opened.session)),
+            requests: Semaphore::new(REQUESTS_IN_FLIGHT),
+            lease: Arc::new(Lease::new(self.shared.clock.clone(), Duration::from_millis(opened.lease_ms))),
+            ended: self.shared.tasks.shutdown().child(),
+        };
+        let shared = Arc::new(shared);
+        let keep_alive = keep_alive(Arc::downgrade(&shared), shared.ended.clone());
+        self.shared.tasks.spawn("session", OnError::Log, keep_alive);
+        Ok(Session { shared })
+    }
+}
+
+impl Session {
+    /// Returns the session ID.
+    #[must_use]
+    pub fn id(&self) -> SessionId {
+        self.shared.id
+    }
+
+    /// Returns the client that opened the session.
+    #[must_use]
+    pub fn client(&self) -> &Client {
+        &self.shared.client
+    }
+
+    /// Returns the secret seed of the cluster's FastCDC gear table.
+    pub(crate) fn gear_seed(&self) -> u64 {
+        self.shared.gear_seed
+    }
+
+    pub(crate) fn block_ids(&self) -> &Arc<BlockIds> {
+        &self.shared.blocks
+    }
+
+    /// Reports the block mark if it is due. A failure only delays garbage collection, so it is just logged.
+    pub(crate) async fn raise_block_mark(&self, when: ReportMark) {
+        let Some(mark) = self.shared.blocks.mark_to_report(when) else { return };
+        if let Err(error) = self.shared.report_block_mark(mark).await {
+            debug!(%error, mark, "failed to raise the block mark");
+        }
+    }
+
+    /// Applies changes in order. Each has its own result, and a rejection does not stop later changes. A change too
+    /// large for a log entry is rejected locally.
+    ///
+    /// Up to [`CHANGES_MAX`] small changes share a request and are normally applied back to back. Under load, other
+    /// clients' operations may be interleaved before an expensive change, which is anything but a create, link,
+    /// attribute change or empty append.
+    ///
+    /// # Errors
+    /// Fails if no node responds within the retry timeout, in which case the outcome is unknown.
+    pub async fn execute(&self, changes: Vec<Change>) -> Result<Vec<ChangeResult>, ClientError> {
+        let mut results = Vec::with_capacity(changes.len());
+        let batches = batches(changes).map_err(|source| ClientError::InvalidResponse { action: EXECUTE, source })?;
+        for batch in batches {
+            match batch {
+                Batch::Request(changes) => results.extend(self.execute_batch(changes).await?),
+                Batch::TooLarge(failure) => results.push(Err(failure)),
+            }
+        }
+        Ok(results)
+    }
+
+    /// Applies one change.
+    ///
+    /// # Errors
+    /// As for [`Session::execute`], and if the change is rejected.
+    pub async fn execute_one(&self, action: &'static str, change: Change) -> Result<Outcome, ClientError> {
+        let results = self.execute(vec![change]).await?;
+        let result = results.into_iter().next().ok_or(ClientError::ResponseCount { action, found: 0, expected: 1 })?;
+        result.map_err(|failure| ClientError::Rejected { action, failure })
+    }
+
+    async fn execute_batch(&self, changes: Vec<v1::Change>) -> Result<Vec<ChangeResult>, ClientError> {
+        let action = EXECUTE;
+        let shared = &*self.shared;
+        let count = changes.len();
+        // The semaphore is never closed.
+        let _permit = shared.requests.acquire().await.map_err(|_| ClientError::Interrupted)?;
+        let numbers = shared.begin(count).await;
+        let request = numbered(shared.id, &numbers, changes);
+        let send = |to: wire::Connection| {
+            let request = request.clone();
+            async move { to.namespace().execute(request).await }
+        };
+        let sent = shared.lease.now();
+        let response = shared.client.router().call(action, send).await?;
+        check_count(action, response.results.len(), count)?;
+        let results =
+            response.results.into_iter().map(ChangeResult::try_from).collect::<Result<Vec<_>, InvalidMessage>>();
+        let results = results.map_err(|source| ClientError::InvalidResponse { action, source })?;
+        // The first change renews the lease, so either all changes see an expired session or none does.
+        let expired = |result: &ChangeResult| matches!(result, Err(failure) if failure.code == code::NO_SESSION);
+        if results.iter().any(expired) {
+            return Err(ClientError::SessionExpired { action, session: shared.id });
+        }
+        shared.lease.renew(sent);
+        Ok(results)
+    }
+
+    /// Closes the session.
+    ///
+    /// # Errors
+    /// Fails if no node responds.
+    pub async fn close(self) -> Result<(), ClientError> {
+        let session = self.shared.id.0;
+        self.shared.ended.cancel();
+        let send = |to: wire::Connection| async move {
+            to.namespace().close_session(v1::CloseSessionRequest { session }).await
+        };
+        self.shared.client.router().call("close the session", send).await.map(drop)
+    }
+}
+
+/// Renews an idle session's lease until the session is closed, dropped or expired.
+async fn keep_alive(session: Weak<Shared>, ended: Shutdown) {
+    loop {
+        // Do not keep the session alive while sleeping.
+        let Some(lease) = session.upgrade().map(|shared| Arc::clone(&shared.lease)) else { return };
+        if ended.unless_cancelled(lease.pause()).await.is_none() {
+            return;
+        }
+        let Some(shared) = session.upgrade().filter(|shared| shared.lease.is_due()) else { continue };
+        match ended.unless_cancelled(shared.report_block_mark(shared.blocks.mark())).await {
+            None => return,
+            Some(Ok(())) => {}
+            Some(Err(error)) if error.code() == code::NO_SESSION => {
+                warn!(session = %shared.id, "session expired: the client was out of contact for too long");
+                return;
+            }
+            Some(Err(error)) => debug!(%error, "failed to renew the session"),
+        }
+    }
+}
+
+fn numbered(session: SessionId, numbers: &InFlight<'_>, changes: Vec<v1::Change>) -> v1::ExecuteRequest {
+    let number = |(sequence, change)| v1::NumberedChange { sequence, change: Some(change) };
+    let changes = (numbers.first..).zip(changes).map(number).collect();
+    v1::ExecuteRequest { session: session.0, low_water: numbers.low_water, changes }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn low_water_stays_below_batches_in_flight() {
+        let mut numbers = Sequences { next: 1, in_flight: BTreeSet::new() };
+        assert_eq!((numbers.take(10), numbers.low_water()), (Some(1), 1));
+        assert_eq!((numbers.take(5), numbers.low_water()), (Some(11), 1));
+        numbers.in_flight.remove(&1);
+        assert_eq!(numbers.low_water(), 11);
+        numbers.in_flight.remove(&11);
+        assert_eq!(numbers.low_water(), 16);
+    }
+
+    #[test]
+    fn sequence_numbers_stay_within_window() {
+        let mut numbers = Sequences { next: 1, in_flight: BTreeSet::new() };
+        let batches: Vec<_> = std::iter::from_fn(|| numbers.take(256)).collect();
+        assert_eq!(batches, [1, 257, 513, 769]);
+        numbers.in_flight.remove(&257);
+        assert_eq!(numbers.take(1), None, "the first batch is still in flight");
+        numbers.in_flight.remove(&1);
+        assert_eq!(numbers.take(512), Some(1025));
+    }
+}

@@ -1,0 +1,93 @@
+//! Sites: backup destinations.
+
+use serde::{Deserialize, Serialize};
+
+use crate::{CommitReference, Epoch, Fence, Generation, JobId, RepositoryId, SiteId};
+
+/// A backup destination and the repository stored there.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Site {
+    /// The site ID.
+    pub id: SiteId,
+    /// The name, unique in the cluster.
+    pub name: String,
+    /// An `s3://`, `az://`, `gs://` or `file://` URL.
+    pub url: String,
+    /// How to reach and use the store.
+    pub settings: Box<SiteSettings>,
+    /// The random ID of its current credentials in the keystores; `None` for a directory.
+    pub credentials: Option<u64>,
+    /// The organisation that operates it.
+    pub organisation: String,
+    /// Its physical location.
+    pub location: String,
+    /// The repository at the site.
+    pub repository: RepositoryId,
+    /// The generation under which this cluster owns the repository.
+    pub generation: Generation,
+    /// The public half of the repository's data key (X25519).
+    pub data_key_public: [u8; 32],
+    /// BLAKE3 of the metadata and digest keys, against which a node verifies its keystore.
+    pub keys_fingerprint: [u8; 32],
+    /// Counters and the newest commit.
+    pub state: SiteState,
+}
+
+impl Site {
+    /// Returns a site to be registered. The state machine assigns its ID and state.
+    #[must_use]
+    pub fn proposed(name: String, url: String, repository: RepositoryId, generation: Generation) -> Self {
+        Self {
+            id: SiteId(0),
+            name,
+            url,
+            settings: Box::default(),
+            credentials: None,
+            organisation: String::new(),
+            location: String::new(),
+            repository,
+            generation,
+            data_key_public: [0; 32],
+            keys_fingerprint: [0; 32],
+            state: SiteState::default(),
+        }
+    }
+}
+
+/// The part of a site's record that jobs update.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SiteState {
+    /// The last epoch assigned to a job.
+    pub epoch: Epoch,
+    /// The last fencing token issued.
+    pub fence: Fence,
+    /// The newest commit that is known to be in the repository.
+    pub head: Option<CommitReference>,
+    /// The job whose commit is prepared but not yet confirmed. A prepared commit is never abandoned (rule P22).
+    pub pending: Option<JobId>,
+    /// Whether the recovery kit has been exported. No backup may start until it has (rule P28).
+    pub kit_exported: bool,
+}
+
+/// The settings of a site besides its URL; `None` selects the default. They hold no secrets.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SiteSettings {
+    /// The base URL of the service, without the bucket.
+    pub endpoint: Option<String>,
+    /// The S3 region.
+    pub region: Option<String>,
+    /// The Azure storage account.
+    pub account: Option<String>,
+    /// Whether the endpoint may be plain HTTP.
+    pub allow_http: bool,
+    /// Certificates to trust besides the system's, each as DER in base64.
+    pub ca_certificates: Vec<String>,
+    /// The URL of an HTTP proxy, without user name and password.
+    pub proxy: Option<String>,
+    /// The storage class of data objects, as the provider spells it.
+    pub storage_class: Option<String>,
+    /// The S3 upload checksum: `crc64nvme`, `sha256` or `none`.
+    pub checksum: Option<String>,
+    /// Uploads in flight per node and job.
+    pub upload_concurrency: Option<u32>,
+}

@@ -1,0 +1,5 @@
+//! The cluster model: topology, replica bookkeeping and state consistency checks.
+
+pub(crate) mod consistency;
+pub(crate) mod replica;
+pub(crate) mod topology;

@@ -1,0 +1,199 @@
+//! The mapping from state machine errors to POSIX error numbers.
+
+use crate::{NameError, OperationError, Quantity, RecordKind, UseKind};
+
+/// A POSIX error number, as defined by Linux on x86-64 and ARM.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub struct Errno(i32);
+
+impl Errno {
+    /// Operation not permitted.
+    pub const EPERM: Self = Self(1);
+    /// No such file or directory.
+    pub const ENOENT: Self = Self(2);
+    /// No such process; for quotas, no such quota.
+    pub const ESRCH: Self = Self(3);
+    /// Argument list too long; for extended attributes, the value is too long.
+    pub const E2BIG: Self = Self(7);
+    /// Try again.
+    pub const EAGAIN: Self = Self(11);
+    /// Device or resource busy.
+    pub const EBUSY: Self = Self(16);
+    /// File exists.
+    pub const EEXIST: Self = Self(17);
+    /// Invalid cross-device link.
+    pub const EXDEV: Self = Self(18);
+    /// Not a directory.
+    pub const ENOTDIR: Self = Self(20);
+    /// Is a directory.
+    pub const EISDIR: Self = Self(21);
+    /// Invalid argument.
+    pub const EINVAL: Self = Self(22);
+    /// Too many open files in system.
+    pub const ENFILE: Self = Self(23);
+    /// File too large.
+    pub const EFBIG: Self = Self(27);
+    /// No space left on device.
+    pub const ENOSPC: Self = Self(28);
+    /// Too many links.
+    pub const EMLINK: Self = Self(31);
+    /// Numerical result out of range; for extended attributes, the name is too long.
+    pub const ERANGE: Self = Self(34);
+    /// File name too long.
+    pub const ENAMETOOLONG: Self = Self(36);
+    /// No locks available.
+    pub const ENOLCK: Self = Self(37);
+    /// Directory not empty.
+    pub const ENOTEMPTY: Self = Self(39);
+    /// No data available; for extended attributes, no such attribute.
+    pub const ENODATA: Self = Self(61);
+    /// Stale file handle.
+    pub const ESTALE: Self = Self(116);
+    /// Disk quota exceeded.
+    pub const EDQUOT: Self = Self(122);
+
+    /// Returns the raw error number.
+    #[must_use]
+    pub const fn number(self) -> i32 {
+        self.0
+    }
+
+    /// Wraps a raw error number; returns `None` unless it is positive.
+    #[must_use]
+    pub fn from_number(number: i32) -> Option<Self> {
+        (number > 0).then_some(Self(number))
+    }
+}
+
+impl OperationError {
+    /// Returns the error number that a POSIX gateway should report to the application.
+    ///
+    /// `None` means that the application is not at fault. The gateway should recover as the message suggests, for
+    /// example by splitting a write or storing a block again, and report `EIO` if that fails.
+    #[must_use]
+    pub const fn errno(&self) -> Option<Errno> {
+        Some(match self {
+            // Both are recoverable: retry the truncate shortly, or store the blocks again.
+            Self::InUse { by: UseKind::Truncations, .. }
+            | Self::NoRecord { what: RecordKind::PlacementGroup | RecordKind::Pool, .. } => return None,
+            Self::DirectoryLink { .. } => Errno::EPERM,
+            Self::NoEntry { .. } | Self::Unlinked { .. } | Self::NoRecord { .. } | Self::Name(NameError::Empty) => {
+                Errno::ENOENT
+            }
+            Self::NoInode { .. } => Errno::ESTALE,
+            Self::EntryExists { .. } | Self::XattrExists { .. } | Self::RecordExists { .. } => Errno::EEXIST,
+            Self::NotDirectory { .. } => Errno::ENOTDIR,
+            Self::IsDirectory { .. } => Errno::EISDIR,
+            Self::NotEmpty { .. } => Errno::ENOTEMPTY,
+            Self::WrongKind { .. }
+            | Self::WrongContent { .. }
+            | Self::Cycle { .. }
+            | Self::NotCloneable { .. }
+            | Self::Name(NameError::Reserved { .. }) => Errno::EINVAL,
+            Self::TooManyLinks { .. } => Errno::EMLINK,
+            Self::TooDeep { .. } | Self::Name(NameError::TooLong { .. }) => Errno::ENAMETOOLONG,
+            Self::OutOfRange { what, .. } => return what.errno(),
+            Self::NoXattr { .. } => Errno::ENODATA,
+            Self::InUse { .. } | Self::SnapshotPinned { .. } => Errno::EBUSY,
+            Self::OverQuota { .. } => Errno::EDQUOT,
+            // `mv` falls back to copying, and the copy has no quotas.
+            Self::CrossesQuota { .. } | Self::QuotaTooDeep { .. } => Errno::EXDEV,
+            Self::NoQuota { .. } => Errno::ESRCH,
+            Self::TooManyOpenHandles { .. } | Self::TooManyPins { .. } => Errno::ENFILE,
+            Self::Locked { .. } => Errno::EAGAIN,
+            Self::TooManyLocks { .. } | Self::TooManyLocksOfSession { .. } => Errno::ENOLCK,
+            Self::MalformedExtents { .. }
+            | Self::NoSession { .. }
+            | Self::OutsideWindow { .. }
+            | Self::SessionFull { .. }
+            | Self::TooManySessions { .. }
+            | Self::StaleBlock { .. }
+            | Self::StalePlacement { .. }
+            | Self::TooFewReplicas { .. }
+            | Self::NotInBlocks { .. }
+            | Self::TailFull { .. }
+            | Self::RangeChanged { .. }
+            | Self::Fenced { .. }
+            | Self::WrongPhase { .. }
+            | Self::WrongCommit { .. }
+            | Self::NoRecoveryKit { .. }
+            | Self::NoNode { .. }
+            | Self::NoReplica { .. }
+            | Self::HasReplica { .. }
+            | Self::LastActiveReplica { .. }
+            | Self::TimeNotAccepted { .. } => return None,
+        })
+    }
+}
+
+impl Quantity {
+    /// Returns the error number for an argument that exceeds this limit.
+    const fn errno(self) -> Option<Errno> {
+        Some(match self {
+            Self::FileLength => Errno::EFBIG,
+            Self::TargetLength | Self::NameLength => Errno::ENAMETOOLONG,
+            Self::XattrNameLength => Errno::ERANGE,
+            Self::XattrValueLength => Errno::E2BIG,
+            Self::Xattrs | Self::Snapshots => Errno::ENOSPC,
+            Self::Nanoseconds | Self::LabelLength | Self::LockStart | Self::WholeLockStart => Errno::EINVAL,
+            Self::ContentEnd
+            | Self::Extents
+            | Self::ReplacedExtents
+            | Self::InlineLength
+            | Self::AppendedLength
+            | Self::BaseRevision
+            | Self::Roots
+            | Self::Replicas
+            | Self::PlacementGroups
+            | Self::Reassignments
+            | Self::ReplicasOfGroup
+            | Self::Blocks
+            | Self::BlockNumber => return None,
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::{Error, ErrorKind};
+
+    use super::*;
+
+    /// The mapping itself is tested in the `namespace` crate, together with the stored format of errors.
+    #[test]
+    #[cfg(target_os = "linux")]
+    fn numbers_match_linux() {
+        for (errno, kind) in [
+            (Errno::EPERM, ErrorKind::PermissionDenied),
+            (Errno::ENOENT, ErrorKind::NotFound),
+            (Errno::E2BIG, ErrorKind::ArgumentListTooLong),
+            (Errno::EAGAIN, ErrorKind::WouldBlock),
+            (Errno::EBUSY, ErrorKind::ResourceBusy),
+            (Errno::EEXIST, ErrorKind::AlreadyExists),
+            (Errno::EXDEV, ErrorKind::CrossesDevices),
+            (Errno::ENOTDIR, ErrorKind::NotADirectory),
+            (Errno::EISDIR, ErrorKind::IsADirectory),
+            (Errno::EINVAL, ErrorKind::InvalidInput),
+            (Errno::EFBIG, ErrorKind::FileTooLarge),
+            (Errno::ENOSPC, ErrorKind::StorageFull),
+            (Errno::EMLINK, ErrorKind::TooManyLinks),
+            (Errno::ENAMETOOLONG, ErrorKind::InvalidFilename),
+            (Errno::ENOTEMPTY, ErrorKind::DirectoryNotEmpty),
+            (Errno::ESTALE, ErrorKind::StaleNetworkFileHandle),
+            (Errno::EDQUOT, ErrorKind::QuotaExceeded),
+        ] {
+            assert_eq!(Error::from_raw_os_error(errno.number()).kind(), kind, "{errno:?}");
+        }
+        // `std::io::ErrorKind` has no variants for these.
+        for (errno, text) in [
+            (Errno::ESRCH, "No such process"),
+            (Errno::ENFILE, "Too many open files in system"),
+            (Errno::ERANGE, "Numerical result out of range"),
+            (Errno::ENOLCK, "No locks available"),
+            (Errno::ENODATA, "No data available"),
+        ] {
+            let message = Error::from_raw_os_error(errno.number()).to_string();
+            assert!(message.starts_with(text), "{errno:?}: {message}");
+        }
+    }
+}

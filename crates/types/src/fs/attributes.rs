@@ -1,0 +1,140 @@
+//! File attributes, as reported by `stat(2)`.
+
+use std::fmt;
+use std::str::FromStr;
+
+use serde::{Deserialize, Serialize};
+use thiserror::Error;
+
+use crate::{Lin, Timestamp};
+
+/// The type of a file.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+pub enum FileKind {
+    /// A regular file.
+    File,
+    /// A directory.
+    Directory,
+    /// A symbolic link.
+    Symlink,
+    /// A named pipe (FIFO).
+    Pipe,
+    /// A Unix domain socket.
+    Socket,
+    /// A character device.
+    CharDevice,
+    /// A block device.
+    BlockDevice,
+}
+
+impl FileKind {
+    /// Returns whether files of this type have a [`Device`] number.
+    #[must_use]
+    pub const fn is_device(self) -> bool {
+        matches!(self, Self::CharDevice | Self::BlockDevice)
+    }
+}
+
+impl fmt::Display for FileKind {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::File => "regular file",
+            Self::Directory => "directory",
+            Self::Symlink => "symbolic link",
+            Self::Pipe => "named pipe",
+            Self::Socket => "socket",
+            Self::CharDevice => "character device",
+            Self::BlockDevice => "block device",
+        })
+    }
+}
+
+/// A device number (`st_rdev`), formatted as `major:minor`.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+pub struct Device {
+    /// Identifies the driver.
+    pub major: u32,
+    /// Identifies the device within the driver.
+    pub minor: u32,
+}
+
+impl fmt::Display for Device {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}:{}", self.major, self.minor)
+    }
+}
+
+impl FromStr for Device {
+    type Err = ParseDeviceError;
+
+    fn from_str(text: &str) -> Result<Self, ParseDeviceError> {
+        let number = |digits: &str| digits.parse().map_err(|_| ParseDeviceError);
+        let (major, minor) = text.split_once(':').ok_or(ParseDeviceError)?;
+        Ok(Self { major: number(major)?, minor: number(minor)? })
+    }
+}
+
+/// The error returned when parsing a [`Device`] fails.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
+#[error("invalid device number: expected MAJOR:MINOR")]
+pub struct ParseDeviceError;
+
+/// The attributes of an inode at one revision.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Attributes {
+    /// The inode number.
+    pub lin: Lin,
+    /// The file type, which never changes.
+    pub kind: FileKind,
+    /// Permission, set-id and sticky bits: the twelve lowest bits of `st_mode`.
+    pub mode: u32,
+    /// Owner.
+    pub uid: u32,
+    /// Group.
+    pub gid: u32,
+    /// The hard link count; for a directory, 2 plus the number of subdirectories.
+    pub nlink: u32,
+    /// The file length in bytes, a symbolic link's target length, or a directory's entry count; 0 for special files.
+    pub size: u64,
+    /// The access time. Only clients set it; reads do not update it.
+    pub atime: Timestamp,
+    /// The modification time.
+    pub mtime: Timestamp,
+    /// The status change time, in state time.
+    pub ctime: Timestamp,
+}
+
+/// Attributes to set; `None` leaves an attribute unchanged.
+///
+/// Like a write, a change of size or owner removes [`crate::XATTR_CAPABILITY`] and, unless `mode` is also given, clears
+/// the set-id bits.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AttributeChanges {
+    /// Permission, set-id and sticky bits.
+    pub mode: Option<u32>,
+    /// Owner.
+    pub uid: Option<u32>,
+    /// Group.
+    pub gid: Option<u32>,
+    /// The new length in bytes. Shrinking truncates the file; growing leaves a hole.
+    pub size: Option<u64>,
+    /// The access time. Setting it updates `ctime`, as `utimensat(2)` does.
+    pub atime: Option<Timestamp>,
+    /// The modification time.
+    pub mtime: Option<Timestamp>,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn device_round_trips_through_text() {
+        let device = Device { major: 8, minor: u32::MAX };
+        assert_eq!(device.to_string(), "8:4294967295");
+        assert_eq!(device.to_string().parse(), Ok(device));
+        for text in ["", "8", "8:", ":1", "8:1:2", "-1:0", "8:4294967296"] {
+            assert_eq!(text.parse::<Device>(), Err(ParseDeviceError), "{text:?}");
+        }
+    }
+}

@@ -1,0 +1,290 @@
+//! File system mutations.
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use super::range::{Append, Clearing, CloneRange, Rewrite};
+use crate::{
+    AttributeChanges, Device, FileKind, FreedReplica, Lin, Lock, LockKind, LockRange, Name, NewExtent, NodeId,
+    SnapshotId, Timestamp,
+};
+
+/// A file system mutation.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Change {
+    /// Creates an inode with its attributes and content. Returns [`crate::Outcome::Inode`].
+    Create(Create),
+    /// Creates a hard link to a non-directory. Returns [`crate::Outcome::Inode`].
+    Link {
+        /// The inode.
+        lin: Lin,
+        /// The directory of the new name.
+        parent: Lin,
+        /// The new name.
+        name: Name,
+    },
+    /// Removes a directory entry, and the inode with its last link. Returns [`crate::Outcome::Done`].
+    Remove {
+        /// The directory.
+        parent: Lin,
+        /// The name.
+        name: Name,
+        /// The expected file type.
+        expect: Removal,
+    },
+    /// Renames a directory entry. Returns [`crate::Outcome::Done`].
+    Rename(Rename),
+    /// Sets attributes; a smaller size truncates, a larger one leaves a hole. Returns [`crate::Outcome::Inode`].
+    SetAttributes {
+        /// The inode.
+        lin: Lin,
+        /// The attributes to set.
+        changes: AttributeChanges,
+    },
+    /// Sets an extended attribute. Returns [`crate::Outcome::Done`].
+    SetXattr {
+        /// The inode.
+        lin: Lin,
+        /// Its name, with the namespace prefix (`user.`, `trusted.`, …).
+        name: Bytes,
+        /// Its value.
+        value: Bytes,
+        /// Whether the attribute must or must not exist already.
+        mode: XattrMode,
+    },
+    /// Removes an extended attribute. Returns [`crate::Outcome::Done`].
+    RemoveXattr {
+        /// The inode.
+        lin: Lin,
+        /// Its name.
+        name: Bytes,
+    },
+    /// Replaces ranges of a file by published extents, or its whole content by inline bytes. Returns
+    /// [`crate::Outcome::Inode`].
+    Write {
+        /// The file.
+        lin: Lin,
+        /// The new content. Extents replace what they cover and leave the rest; inline bytes replace everything.
+        content: Content,
+        /// The new modification time; defaults to state time.
+        mtime: Option<Timestamp>,
+    },
+    /// Creates a snapshot. Returns [`crate::Outcome::Snapshot`].
+    CreateSnapshot {
+        /// Its name.
+        name: String,
+    },
+    /// Marks a snapshot for deletion; rejected while it is pinned. Returns [`crate::Outcome::Done`].
+    DeleteSnapshot {
+        /// The snapshot.
+        snapshot: SnapshotId,
+    },
+    /// Drops a batch of rows of a deleted snapshot. Returns [`crate::Outcome::Remaining`], which is 0 once the snapshot
+    /// is gone.
+    DropStep {
+        /// The snapshot.
+        snapshot: SnapshotId,
+        /// The batch size, at most 10,000.
+        rows_max: u32,
+    },
+    /// Records that a node has removed its replicas of freed blocks, which stay queued until then (rule P9). Returns
+    /// [`crate::Outcome::Done`].
+    AcknowledgeFreed {
+        /// The node.
+        node: NodeId,
+        /// The removed replicas.
+        replicas: Vec<FreedReplica>,
+    },
+    /// Punches a hole. A large range may be cleared only in part: [`crate::Outcome::Remaining`] returns the number of
+    /// bytes at its end that need another operation.
+    ClearRange {
+        /// The file.
+        lin: Lin,
+        /// The first byte.
+        offset: u64,
+        /// The length in bytes; the range may extend past the end of the file.
+        length: u64,
+        /// The effect on the file's length.
+        clearing: Clearing,
+        /// The new modification time; defaults to state time.
+        mtime: Option<Timestamp>,
+    },
+    /// Shares the blocks of one range with another. A large range may be cloned only in part:
+    /// [`crate::Outcome::Remaining`] returns the number of bytes at its end that need another operation.
+    Clone(CloneRange),
+    /// Opens a handle for the requesting session, which keeps the inode alive after its last link is removed. A removed
+    /// directory is empty and accepts no new entries. Returns [`crate::Outcome::Inode`].
+    OpenHandle {
+        /// The inode.
+        lin: Lin,
+    },
+    /// Closes the session's handle, if it has one. An unlinked inode is deleted with its last handle. Returns
+    /// [`crate::Outcome::Done`].
+    CloseHandle {
+        /// The inode.
+        lin: Lin,
+    },
+    /// Appends atomically: concurrent appends never overlap. Returns [`crate::Outcome::Inode`], whose size is the end
+    /// of the appended content.
+    Append(Append),
+    /// Moves a range to new blocks with the same bytes, unless it has changed since it was read. Readers see no
+    /// difference. Returns [`crate::Outcome::Inode`].
+    Rewrite(Rewrite),
+    /// Acquires a lock, replacing the owner's locks on that range. A conflict is an error; the operation never blocks.
+    /// Returns [`crate::Outcome::Done`].
+    Lock {
+        /// The file.
+        lin: Lin,
+        /// The lock.
+        lock: Lock,
+    },
+    /// Releases the owner's locks on a range, if any. Returns [`crate::Outcome::Done`].
+    Unlock {
+        /// The file.
+        lin: Lin,
+        /// The lock type.
+        kind: LockKind,
+        /// The lock owner within the session.
+        owner: u64,
+        /// The range to unlock.
+        range: LockRange,
+    },
+    /// Prevents deletion of a snapshot until the session unpins it or ends. Returns [`crate::Outcome::Snapshot`].
+    PinSnapshot {
+        /// The snapshot.
+        snapshot: SnapshotId,
+        /// A human-readable reason for the pin.
+        label: String,
+    },
+    /// Removes the session's pin, if it has one. Returns [`crate::Outcome::Done`].
+    UnpinSnapshot {
+        /// The snapshot.
+        snapshot: SnapshotId,
+    },
+}
+
+/// The arguments of [`Change::Create`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Create {
+    /// The directory.
+    pub parent: Lin,
+    /// The name of the new entry.
+    pub name: Name,
+    /// The inode to create.
+    pub inode: NewInode,
+    /// Whether to replace an existing non-directory atomically instead of failing.
+    pub replace: bool,
+    /// Whether to open a handle in the same operation; see [`Change::OpenHandle`].
+    pub open: bool,
+}
+
+impl Create {
+    /// Returns an exclusive create that opens no handle.
+    #[must_use]
+    pub const fn new(parent: Lin, name: Name, inode: NewInode) -> Self {
+        Self { parent, name, inode, replace: false, open: false }
+    }
+}
+
+/// The attributes and content of a new inode.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct NewInode {
+    /// The file type.
+    pub kind: FileKind,
+    /// Permission, set-id and sticky bits.
+    pub mode: u32,
+    /// Owner.
+    pub uid: u32,
+    /// Group.
+    pub gid: u32,
+    /// The access time; defaults to state time.
+    pub atime: Option<Timestamp>,
+    /// The modification time; defaults to state time.
+    pub mtime: Option<Timestamp>,
+    /// The target of a symbolic link; empty for other types.
+    pub target: Bytes,
+    /// Extended attributes, as name-value pairs.
+    pub xattrs: Vec<(Bytes, Bytes)>,
+    /// The content of a regular file or the number of a device; [`Content::Empty`] for other types.
+    pub content: Content,
+    /// The file length in bytes. Ranges that no extent covers are holes.
+    pub size: u64,
+}
+
+impl NewInode {
+    /// Returns an empty inode owned by root, with default timestamps.
+    #[must_use]
+    pub const fn new(kind: FileKind, mode: u32) -> Self {
+        Self {
+            kind,
+            mode,
+            uid: 0,
+            gid: 0,
+            atime: None,
+            mtime: None,
+            target: Bytes::new(),
+            xattrs: Vec::new(),
+            content: Content::Empty,
+            size: 0,
+        }
+    }
+}
+
+/// The content of a file, or of ranges within it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Content {
+    /// No data.
+    Empty,
+    /// At most [`crate::INLINE_LENGTH_MAX`] bytes, stored in the inode.
+    Inline(Bytes),
+    /// Ranges of blocks, sorted by offset, without overlap.
+    Extents(Vec<NewExtent>),
+    /// The device number of a device file.
+    Device(Device),
+}
+
+/// The file type that a removal expects.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Removal {
+    /// Anything but a directory, as `unlink` does.
+    NotDirectory,
+    /// An empty directory, as `rmdir` does.
+    Directory,
+}
+
+/// The arguments of [`Change::Rename`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Rename {
+    /// The source directory.
+    pub from_parent: Lin,
+    /// The old name.
+    pub from_name: Name,
+    /// The destination directory.
+    pub to_parent: Lin,
+    /// The new name.
+    pub to_name: Name,
+    /// What to do if the destination exists.
+    pub mode: RenameMode,
+}
+
+/// What a rename does if the destination exists; see `renameat2(2)`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum RenameMode {
+    /// Replace it, as `rename(2)` does.
+    Replace,
+    /// Fail (`RENAME_NOREPLACE`).
+    NoReplace,
+    /// Swap the two entries, both of which must exist (`RENAME_EXCHANGE`).
+    Exchange,
+}
+
+/// The flags of `setxattr(2)`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum XattrMode {
+    /// Create or replace the attribute.
+    Any,
+    /// Fail if it exists (`XATTR_CREATE`).
+    Create,
+    /// Fail unless it exists (`XATTR_REPLACE`).
+    Replace,
+}

@@ -1,0 +1,10 @@
+//! The file system model: inodes, extents, locks, quotas, snapshots and the changes that apply to them.
+
+pub(crate) mod attributes;
+pub(crate) mod change;
+pub(crate) mod extent;
+pub(crate) mod lock;
+pub(crate) mod name;
+pub(crate) mod quota;
+pub(crate) mod range;
+pub(crate) mod snapshot;

@@ -1,0 +1,119 @@
+//! User and directory quotas.
+
+use std::fmt;
+
+use serde::{Deserialize, Serialize};
+
+use crate::Lin;
+
+/// An entity whose usage is tracked.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+pub enum Account {
+    /// Everything below a directory, excluding the directory itself.
+    Directory(Lin),
+    /// Everything owned by a UID.
+    User(u32),
+}
+
+impl fmt::Display for Account {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Directory(lin) => write!(f, "directory {lin}"),
+            Self::User(uid) => write!(f, "user {uid}"),
+        }
+    }
+}
+
+/// A resource that a quota limits.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+pub enum Resource {
+    /// The sum of file lengths.
+    Bytes,
+    /// The number of inodes.
+    Inodes,
+}
+
+impl fmt::Display for Resource {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Bytes => "bytes",
+            Self::Inodes => "inodes",
+        })
+    }
+}
+
+/// The hard limits of a quota. A quota without limits only tracks usage.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Limits {
+    /// The maximum sum of file lengths, including holes.
+    pub bytes: Option<u64>,
+    /// The maximum number of inodes.
+    pub inodes: Option<u64>,
+}
+
+impl fmt::Display for Limits {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match (self.bytes, self.inodes) {
+            (Some(bytes), Some(inodes)) => write!(f, "{bytes} bytes, {inodes} inodes"),
+            (Some(bytes), None) => write!(f, "{bytes} bytes"),
+            (None, Some(inodes)) => write!(f, "{inodes} inodes"),
+            (None, None) => f.write_str("no limit"),
+        }
+    }
+}
+
+/// Whether a quota is enforced.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum QuotaState {
+    /// Existing usage is still being counted; limits are not enforced yet.
+    Counting,
+    /// Operations that would exceed a limit are rejected.
+    Enforced,
+}
+
+/// A quota and its current usage.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Quota {
+    /// The account that it applies to.
+    pub account: Account,
+    /// The limits.
+    pub limits: Limits,
+    /// The sum of file lengths, including holes; saturates at `u64::MAX`.
+    pub used_bytes: u64,
+    /// The number of inodes.
+    pub used_inodes: u64,
+    /// Whether it is enforced.
+    pub state: QuotaState,
+}
+
+impl Quota {
+    /// Returns the bytes left under the limit, or `None` if there is no limit.
+    #[must_use]
+    pub fn free_bytes(&self) -> Option<u64> {
+        self.limits.bytes.map(|limit| limit.saturating_sub(self.used_bytes))
+    }
+}
+
+/// An operation on quotas.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum QuotaOperation {
+    /// Creates a quota or changes its limits. A new quota on a non-empty directory is enforced only once the existing
+    /// usage has been counted. Returns [`Outcome::Done`](crate::Outcome::Done).
+    Set {
+        /// The account.
+        account: Account,
+        /// The limits.
+        limits: Limits,
+    },
+    /// Removes a quota. Returns [`Outcome::Done`](crate::Outcome::Done).
+    Remove {
+        /// The account.
+        account: Account,
+    },
+    /// Counts a batch of entries below directories whose quota was set or removed. Returns
+    /// [`Outcome::Remaining`](crate::Outcome::Remaining), which is 0 once counting is complete.
+    Count {
+        /// The batch size, at most 10,000.
+        entries_max: u32,
+    },
+}
