@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use prost::Message;
 use thiserror::Error;
 use tonic::{Code, Status};
+use tonic_types::{ErrorInfo, StatusExt as _};
 use types::{Errno, ErrorKind, OperationError};
 
 use crate::convert::Numbered;
@@ -52,6 +52,11 @@ pub mod code {
 
 /// The field that holds the request ID.
 const REQUEST: &str = "request";
+/// The `ErrorInfo` domain.
+const DOMAIN: &str = "holdfast";
+/// The `ErrorInfo` metadata keys of the category and the POSIX error number.
+const KIND: &str = "errorKind";
+const ERRNO: &str = "errno";
 
 /// An error as sent over the wire. Callers branch on `kind` and, where that is too coarse, on `code`.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
@@ -223,18 +228,32 @@ impl TryFrom<v1::Error> for Failure {
     }
 }
 
+/// Encodes the error as a `google.rpc.Status` with one `ErrorInfo` detail (AIP-193).
 impl From<Failure> for Status {
-    fn from(failure: Failure) -> Self {
-        let (code, message) = (grpc_code(failure.kind), failure.message.clone());
-        Self::with_details(code, message, v1::Error::from(failure).encode_to_vec().into())
+    fn from(Failure { kind, code, message, mut fields, errno }: Failure) -> Self {
+        let kind_name = v1::ErrorKind::try_from(kind.number()).unwrap_or_default().as_str_name();
+        fields.insert(KIND.to_owned(), kind_name.to_owned());
+        fields.extend(errno.map(|errno| (ERRNO.to_owned(), errno.number().to_string())));
+        let (reason, domain) = (code.to_ascii_uppercase(), DOMAIN.to_owned());
+        let info = ErrorInfo { reason, domain, metadata: fields.into_iter().collect() };
+        Self::with_error_details_vec(grpc_code(kind), message, [info.into()])
     }
+}
+
+/// Decodes a status that has a valid `ErrorInfo` of our domain.
+fn decode(status: &Status) -> Option<Failure> {
+    let info = status.get_details_error_info().filter(|info| info.domain == DOMAIN)?;
+    let mut fields: BTreeMap<_, _> = info.metadata.into_iter().collect();
+    let kind = v1::ErrorKind::from_str_name(&fields.remove(KIND)?)?;
+    let kind = ErrorKind::from_number(KIND, kind.into()).ok()?;
+    let errno = fields.remove(ERRNO).and_then(|errno| errno.parse().ok()).and_then(Errno::from_number);
+    Some(Failure { kind, code: info.reason.to_ascii_lowercase(), message: status.message().to_owned(), fields, errno })
 }
 
 /// A status that did not originate in Holdfast, such as a lost connection, is classified by its gRPC code.
 impl From<Status> for Failure {
     fn from(status: Status) -> Self {
-        let decoded = v1::Error::decode(status.details()).ok().filter(|_| !status.details().is_empty());
-        let failure = decoded.and_then(|error| Self::try_from(error).ok()).unwrap_or_else(|| {
+        let failure = decode(&status).unwrap_or_else(|| {
             let message = match std::error::Error::source(&status) {
                 Some(source) => format!("{}: {source}", status.message()),
                 None => status.message().to_owned(),
@@ -370,7 +389,20 @@ mod tests {
     fn malformed_details_are_ignored() {
         let status = Status::with_details(Code::NotFound, "gone", vec![0xff, 0x13, 0x37].into());
         assert_eq!(Failure::from(status).kind, ErrorKind::NotFound);
-        let unknown = v1::Error { kind: 99, ..Default::default() }.encode_to_vec();
-        assert_eq!(Failure::from(Status::with_details(Code::DataLoss, "x", unknown.into())).kind, ErrorKind::Corrupt);
+        for (domain, kind) in [(DOMAIN, "ERROR_KIND_NEW"), ("example.com", "ERROR_KIND_DENIED")] {
+            let info = ErrorInfo::new("REASON", domain, [(KIND.to_owned(), kind.to_owned())]);
+            let failure = Failure::from(Status::with_error_details_vec(Code::DataLoss, "x", [info.into()]));
+            assert_eq!((failure.kind, failure.code.as_str()), (ErrorKind::Corrupt, code::TRANSPORT));
+        }
+    }
+
+    #[test]
+    fn status_carries_standard_error_info() {
+        let status = Status::from(Failure::from(OperationError::NoEntry { parent: Lin(1), name: "a".to_owned() }));
+        let info = status.get_details_error_info().unwrap();
+        assert_eq!((status.code(), &info.reason[..], &info.domain[..]), (Code::NotFound, "NO_ENTRY", "holdfast"));
+        for (key, value) in [("parent", "1"), ("name", "a"), ("errno", "2"), ("errorKind", "ERROR_KIND_NOT_FOUND")] {
+            assert_eq!(info.metadata[key], value);
+        }
     }
 }
