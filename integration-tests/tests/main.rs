@@ -23,13 +23,13 @@ mod failures;
 #[cfg(test)]
 mod files;
 #[cfg(test)]
+mod guides;
+#[cfg(test)]
 mod lossy_disk;
 #[cfg(test)]
 mod paths;
 #[cfg(test)]
 mod power;
-#[cfg(test)]
-mod guides;
 #[cfg(test)]
 mod repository;
 #[cfg(test)]

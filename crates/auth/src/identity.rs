@@ -128,7 +128,7 @@ fn read_toml<T: serde::de::DeserializeOwned>(files: &Files, path: &Path) -> Resu
         return Ok(None);
     }
     let malformed = |reason: String| IdentityError::Malformed { path: path.to_owned(), reason };
-    let text = String::from_utf8(files.read_for_good(path)?).map_err(|error| malformed(error.to_string()))?;
+    let text = String::from_utf8(files.read_durable(path)?).map_err(|error| malformed(error.to_string()))?;
     toml::from_str(&text).map(Some).map_err(|error| malformed(error.to_string()))
 }
 
@@ -194,7 +194,7 @@ mod tests {
                 let root = testkit::power::dir();
                 let seed = seed.child(&format!("{moment:?}, loss {loss}"));
                 let left = recorder.disk(moment).after_power_loss(&seed);
-                let left = Recorder::lay_out(root.path(), left).unwrap();
+                let left = Recorder::materialize(root.path(), left).unwrap();
                 let found = IdentityFile::new(left.files(), data(root.path())).read().unwrap();
                 let is_none = found.is_none() && completed == 0;
                 assert!(
@@ -204,10 +204,10 @@ mod tests {
 
                 // After a process kill, an identity that the next process reads must also be durable.
                 let (root, left) = (testkit::power::dir(), testkit::power::dir());
-                let killed = Recorder::lay_out(root.path(), recorder.disk(moment)).unwrap();
+                let killed = Recorder::materialize(root.path(), recorder.disk(moment)).unwrap();
                 let observed = IdentityFile::new(killed.files(), data(root.path())).read().unwrap();
                 let disk = killed.disk(killed.now()).after_power_loss(&seed);
-                let files = Recorder::lay_out(left.path(), disk).unwrap().files();
+                let files = Recorder::materialize(left.path(), disk).unwrap().files();
                 assert_eq!(IdentityFile::new(files, data(left.path())).read().unwrap(), observed);
             }
         }

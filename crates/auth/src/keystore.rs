@@ -173,7 +173,7 @@ impl Keystore {
 
     /// Deletes one version of a site's credentials.
     pub fn remove_site_credentials(&self, id: u64) -> Result<(), KeystoreError> {
-        Ok(self.files.remove_if_there(&self.dir.join(format!("{CREDENTIALS_PREFIX}{id}")))?)
+        Ok(self.files.remove_if_exists(&self.dir.join(format!("{CREDENTIALS_PREFIX}{id}")))?)
     }
 
     /// Lists the IDs of all stored site credentials.

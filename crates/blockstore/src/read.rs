@@ -185,7 +185,7 @@ pub(crate) enum ReadFailure {
 
 impl From<FileError> for ReadFailure {
     fn from(error: FileError) -> Self {
-        if error.is_not_found() || error.is_too_short() {
+        if error.is_not_found() || error.is_unexpected_eof() {
             Self::Damage(Damage::Missing(error))
         } else {
             Self::Io(error)

@@ -323,7 +323,7 @@ impl Inner {
             dead_bytes,
             quarantined_blocks: used.quarantined,
             segments,
-            queued_bytes: self.in_flight.taken(),
+            queued_bytes: self.in_flight.used(),
             free_bytes: space.free,
             total_bytes: space.total,
             reserve_bytes: self.options.reserve_bytes,

@@ -161,7 +161,7 @@ impl ClusterOptions {
         configuration.write(&file)?;
         let (files, dir) = (Files::real(), dir(&file, name));
         for file_name in [KEY_FILE, CERTIFICATE_FILE, AUTHORITY_FILE] {
-            files.remove_if_there(&dir.join(file_name))?;
+            files.remove_if_exists(&dir.join(file_name))?;
         }
         // Fails, as intended, if the user has other files in the directory.
         let _ = std::fs::remove_dir(&dir);

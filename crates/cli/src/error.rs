@@ -130,10 +130,10 @@ impl CliError {
         let path = path.to_string();
         move |error| match error.into() {
             Self::Client(
-                error @ (ClientError::Refused { .. }
+                error @ (ClientError::Rejected { .. }
                 | ClientError::Damaged { .. }
                 | ClientError::BadExtent { .. }
-                | ClientError::KeepsChanging { .. }
+                | ClientError::CloneConflict { .. }
                 | ClientError::NotAFile { .. }),
             ) => Self::At { path, source: Box::new(error.into()) },
             error => error,
@@ -211,7 +211,7 @@ impl CliError {
     pub fn is_per_file(&self) -> bool {
         match self {
             Self::Local { .. } => true,
-            Self::Client(ClientError::Refused { failure, .. }) => !matches!(
+            Self::Client(ClientError::Rejected { failure, .. }) => !matches!(
                 failure.kind,
                 ErrorKind::Unavailable | ErrorKind::NotLeader | ErrorKind::NoSpace | ErrorKind::Denied
             ),

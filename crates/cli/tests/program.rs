@@ -180,7 +180,7 @@ mod tests {
         fs::create_dir(dir).unwrap();
         let (url, seed) = (format!("file://{}", dir.display()), Seed::from_os());
         let repository = RepositoryId(seed.uuid());
-        let keys = KeyObject::create(repository, PASSPHRASE, PassphraseCost::LEAST, &seed).unwrap().object;
+        let keys = KeyObject::create(repository, PASSPHRASE, PassphraseCost::MIN, &seed).unwrap().object;
         let cluster = ClusterId(seed.uuid());
         let new = NewRepository { repository, cluster, generation: Generation(1), keys };
         let create = async { Repository::create(&Site::open(&url).unwrap(), &new).await.map(drop) };

@@ -23,7 +23,7 @@ use futures::FutureExt;
 use object_store::local::LocalFileSystem;
 use object_store::path::Path as ObjectPath;
 use object_store::{Error as StoreError, ObjectStore, ObjectStoreExt, PutMode, PutPayload};
-use runtime::{FileError, Files, HeldDir, blocking};
+use runtime::{DirHandle, FileError, Files, blocking};
 use walkdir::WalkDir;
 
 use crate::error::is_symlink_loop;
@@ -34,7 +34,7 @@ use crate::{Backend, Listed, Operation, Put, READ_LENGTH_MAX, Reply, SiteError};
 pub struct Dir {
     site: String,
     path: PathBuf,
-    held: Arc<HeldDir>,
+    held: Arc<DirHandle>,
     store: LocalFileSystem,
     files: Files,
 }
@@ -46,7 +46,7 @@ impl Dir {
     /// [`SiteError::Dir`] if it does not exist or cannot be read.
     pub fn open(path: &Path) -> Result<Self, SiteError> {
         let (site, files) = (format!("file://{}", path.display()), Files::real());
-        let held = files.hold_dir(path).map_err(|cause| dir_error(&site, cause))?;
+        let held = files.open_dir(path).map_err(|cause| dir_error(&site, cause))?;
         let store = LocalFileSystem::new_with_prefix(path).map_err(|cause| dir_error(&site, cause))?;
         Ok(Self { site, path: path.to_owned(), held: Arc::new(held), store: store.with_fsync(true), files })
     }
@@ -54,7 +54,7 @@ impl Dir {
     /// Checks that the path still refers to the directory that was opened.
     async fn check_mount(&self) -> Result<(), SiteError> {
         let held = Arc::clone(&self.held);
-        match blocking(move || held.is_in_place()).await {
+        match blocking(move || held.is_at_path()).await {
             Ok(true) => Ok(()),
             Ok(false) => Err(SiteError::Replaced { site: self.site.clone() }),
             Err(cause) => Err(dir_error(&self.site, cause)),

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use ini::Ini;
-use runtime::{Files, with_causes};
+use runtime::{Files, error_chain};
 use types::SiteSettings;
 
 use crate::settings::read_certificates;
@@ -190,7 +190,7 @@ fn read_section(file: &Path, name: &str) -> Result<Variables, SiteError> {
 }
 
 fn read_text(file: &Path) -> Result<String, SiteError> {
-    let bytes = Files::real().read(file).map_err(|error| SiteError::config(with_causes(&error)))?;
+    let bytes = Files::real().read(file).map_err(|error| SiteError::config(error_chain(&error)))?;
     String::from_utf8(bytes).map_err(|_| SiteError::config(format!("{file:?} is not a text file")))
 }
 

@@ -5,7 +5,7 @@ use std::fmt;
 use std::io;
 use std::ops::Range;
 
-use runtime::with_causes;
+use runtime::error_chain;
 use rustix::io::Errno;
 use thiserror::Error;
 use types::ErrorKind;
@@ -65,7 +65,7 @@ pub enum SiteError {
     /// would then send backups to the wrong disk.
     #[error(
         "cannot use the directory of site {site} ({}): mount or create it first",
-        with_causes(cause.as_ref())
+        error_chain(cause.as_ref())
     )]
     Dir {
         /// The site.
@@ -126,7 +126,7 @@ pub enum SiteError {
         length: u64,
     },
     /// The backend failed.
-    #[error("cannot {operation} {name} at site {site}: {}", with_causes(cause.as_ref()))]
+    #[error("cannot {operation} {name} at site {site}: {}", error_chain(cause.as_ref()))]
     Store {
         /// The site.
         site: String,

@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
-use runtime::{Files, with_causes};
+use runtime::{Files, error_chain};
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject as _;
 use types::SiteSettings;
@@ -89,7 +89,7 @@ pub fn split_proxy(url: &str) -> (String, String) {
 /// # Errors
 /// [`SiteError::Config`]: the file is unreadable, or does not hold one to eight certificates.
 pub fn read_certificates(path: &Path) -> Result<Vec<String>, SiteError> {
-    let pem = Files::real().read(path).map_err(|error| SiteError::config(with_causes(&error)))?;
+    let pem = Files::real().read(path).map_err(|error| SiteError::config(error_chain(&error)))?;
     let certificates: Vec<_> = CertificateDer::pem_slice_iter(&pem).collect::<Result<_, _>>().unwrap_or_default();
     if !(1..=CA_CERTIFICATES_MAX).contains(&certificates.len()) {
         return Err(SiteError::config(format!("{path:?} must hold 1 to {CA_CERTIFICATES_MAX} PEM certificates")));

@@ -64,7 +64,7 @@ pub(crate) fn encode(volume: VolumeId) -> Vec<u8> {
 }
 
 fn read(files: &Files, path: &Path) -> Result<VolumeId, BlockStoreError> {
-    let bytes = files.read_for_good(path)?;
+    let bytes = files.read_durable(path)?;
     parse(&bytes).map_err(|reason| BlockStoreError::BadIdentity { path: path.to_owned(), reason })
 }
 

@@ -129,7 +129,7 @@ impl Segment {
     /// not prevent the volume from opening.
     fn read(&self, offset: u64, buffer: &mut [u8]) -> Result<usize, FileError> {
         match self.file.read_at(offset, buffer) {
-            Err(error) if error.is_medium() => self.read_pages(offset, buffer),
+            Err(error) if error.is_eio() => self.read_pages(offset, buffer),
             result => result,
         }
     }
@@ -139,7 +139,7 @@ impl Segment {
         let begin = offset;
         for page in buffer.chunks_mut(PAGE_BYTES as usize) {
             offset += match self.file.read_at(offset, page) {
-                Err(error) if error.is_medium() => page.len(),
+                Err(error) if error.is_eio() => page.len(),
                 result => result?,
             } as u64;
         }

@@ -3,7 +3,7 @@ use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
-use runtime::{ByteBudget, FileOperation, Metrics, Watch};
+use runtime::{ByteBudget, FileHook, FileOperation, Metrics};
 use tokio::sync::oneshot;
 use types::{PgId, SessionId};
 use uuid::Uuid;
@@ -16,7 +16,7 @@ use crate::recovery::{Recovered, recover};
 #[derive(Default)]
 struct SegmentSyncs(AtomicU64);
 
-impl Watch for SegmentSyncs {
+impl FileHook for SegmentSyncs {
     fn before(&self, operation: FileOperation, path: &Path) -> io::Result<()> {
         let is_segment = path.extension().is_some_and(|extension| extension == "segment");
         self.0.fetch_add((is_segment && operation == FileOperation::Sync).into(), Ordering::Relaxed);
@@ -67,7 +67,7 @@ async fn run_with(puts: u64, length: usize) -> (u64, Vec<Result<(), BlockStoreEr
     let dir = tempfile::tempdir().unwrap();
     let syncs = Arc::new(SegmentSyncs::default());
     let (sender, queue) = mpsc::channel(64);
-    let writer = writer(dir.path(), &Files::watched(syncs.clone()), queue);
+    let writer = writer(dir.path(), &Files::with_hook(syncs.clone()), queue);
     let before = syncs.0.load(Ordering::Relaxed);
     let mut responses = Vec::new();
     for sequence in 0..puts {

@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Condvar, Mutex};
 
 use blockstore::{BlockStore, BlockStoreError, DamagedRange, NewBlock, ScrubDepth};
-use runtime::{FileOperation, Watch};
+use runtime::{FileHook, FileOperation};
 use types::{BlockId, PgId};
 
 use crate::support::{
@@ -334,7 +334,7 @@ struct ReadBarrier {
     changed: Condvar,
 }
 
-impl Watch for ReadBarrier {
+impl FileHook for ReadBarrier {
     fn before(&self, operation: FileOperation, path: &Path) -> io::Result<()> {
         let is_segment = path.extension().is_some_and(|extension| extension == "segment");
         if operation == FileOperation::Read && is_segment {
@@ -446,7 +446,7 @@ async fn stale_index_is_rebuilt_after_compaction() {
 #[derive(Default)]
 struct Order(Mutex<Vec<(FileOperation, String)>>);
 
-impl Watch for Order {
+impl FileHook for Order {
     fn before(&self, operation: FileOperation, path: &Path) -> io::Result<()> {
         let name = path.file_name().unwrap_or_default().to_string_lossy().into_owned();
         if matches!(operation, FileOperation::Rename | FileOperation::Remove | FileOperation::SyncDir) {
@@ -461,7 +461,7 @@ async fn segment_is_durably_retired_before_deletion() {
     let dir = Dir::new();
     close(sparse(&dir).await).await;
     let order = Arc::new(Order::default());
-    let store = dir.open_watched(Arc::clone(&order) as Arc<dyn Watch>).await;
+    let store = dir.open_watched(Arc::clone(&order) as Arc<dyn FileHook>).await;
     order.0.lock().unwrap().clear();
     assert_eq!(compact(&store).await, 1);
     let operations: Vec<_> = order.0.lock().unwrap().iter().map(|(operation, _)| *operation).collect();

@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
 use blockstore::{BlockStore, NewBlock};
-use runtime::{FileOperation, Files, Seed, Watch};
+use runtime::{FileHook, FileOperation, Files, Seed};
 use types::PgId;
 
 use crate::support::{Dir, assert_contains, close, compact, compact_once, id, noisy_block};
@@ -72,7 +72,7 @@ struct FailsAt {
     is_permanent: bool,
 }
 
-impl Watch for FailsAt {
+impl FileHook for FailsAt {
     fn before(&self, operation: FileOperation, _path: &Path) -> io::Result<()> {
         if !is_mutation(operation) {
             return Ok(());
@@ -100,7 +100,7 @@ async fn io_error_at_any_step_loses_nothing() {
         for operation in 1_u64.. {
             let dir = prepared.copy();
             let disk = Arc::new(FailsAt { left: AtomicU64::new(NEVER), is_permanent });
-            let store = dir.open_watched(Arc::clone(&disk) as Arc<dyn Watch>).await;
+            let store = dir.open_watched(Arc::clone(&disk) as Arc<dyn FileHook>).await;
             disk.left.store(operation, Ordering::Relaxed);
             let mut failed = false;
             for _ in 0..4 {
@@ -199,7 +199,7 @@ impl State {
     }
 }
 
-impl Watch for Power {
+impl FileHook for Power {
     fn before(&self, operation: FileOperation, path: &Path) -> io::Result<()> {
         let mut state = self.state.lock().unwrap();
         let Some(state) = state.as_mut().filter(|_| is_mutation(operation)) else { return Ok(()) };
@@ -227,7 +227,7 @@ async fn power_loss_at_any_step_loses_nothing() {
     let earlier = dir.copy();
     let seed = testkit::seed();
     let disk = Arc::new(Power { dir: dir.path().to_owned(), seed, state: Mutex::default() });
-    let store = dir.open_watched(Arc::clone(&disk) as Arc<dyn Watch>).await;
+    let store = dir.open_watched(Arc::clone(&disk) as Arc<dyn FileHook>).await;
     disk.begin();
     assert!(compact(&store).await >= 2);
     let mut images = disk.end();
@@ -252,7 +252,7 @@ struct CopyBeforeDelete {
     copy: Mutex<Option<Dir>>,
 }
 
-impl Watch for CopyBeforeDelete {
+impl FileHook for CopyBeforeDelete {
     fn before(&self, operation: FileOperation, path: &Path) -> io::Result<()> {
         if operation == FileOperation::Remove && path.extension().is_some_and(|extension| extension == "segment") {
             let dir = self.dir.lock().unwrap();
@@ -271,7 +271,7 @@ async fn index_is_flushed_before_segment_deletion() {
     close(store).await;
     let (options, disk) = (dir.options(), Arc::new(CopyBeforeDelete { dir: Mutex::default(), copy: Mutex::default() }));
     *disk.dir.lock().unwrap() = Some(dir);
-    let store = Dir::new().open_with(options, Files::watched(Arc::clone(&disk) as Arc<dyn Watch>)).await.unwrap();
+    let store = Dir::new().open_with(options, Files::with_hook(Arc::clone(&disk) as Arc<dyn FileHook>)).await.unwrap();
     assert_eq!(compact(&store).await, 1);
     close(store).await;
 

@@ -4,7 +4,7 @@ use std::path::Path;
 use std::sync::{Arc, Mutex};
 
 use blockstore::{DamagedRange, NewBlock};
-use runtime::{FileOperation, Files, Seed, Watch};
+use runtime::{FileHook, FileOperation, Files, Seed};
 use types::{BlockId, PgId};
 
 use crate::support::{
@@ -124,7 +124,7 @@ async fn torn_tail_is_truncated() {
 #[derive(Default)]
 struct Writes(Mutex<Vec<FileOperation>>);
 
-impl Watch for Writes {
+impl FileHook for Writes {
     fn before(&self, operation: FileOperation, path: &Path) -> io::Result<()> {
         let of_segment = path.extension().is_some_and(|extension| extension == "segment")
             && matches!(operation, FileOperation::Write | FileOperation::Sync);
@@ -150,7 +150,7 @@ async fn recovery_rewrites_and_syncs_last_batch() {
     let before = dir.files.read(&dir.last_segment()).unwrap();
 
     let writes = Arc::new(Writes::default());
-    let store = dir.open_watched(Arc::clone(&writes) as Arc<dyn Watch>).await;
+    let store = dir.open_watched(Arc::clone(&writes) as Arc<dyn FileHook>).await;
     let seen = writes.0.lock().unwrap().clone();
     let [header, batch] = [FileOperation::Write; 2];
     assert_eq!(seen, [header, batch, FileOperation::Sync, FileOperation::SyncDir]);
@@ -292,7 +292,7 @@ impl CrashImages {
     }
 }
 
-impl Watch for CrashImages {
+impl FileHook for CrashImages {
     fn before(&self, operation: FileOperation, path: &Path) -> io::Result<()> {
         if operation == FileOperation::Sync && path.extension().is_some_and(|extension| extension == "segment") {
             let mut image = self.take();

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use blockstore::{BlockStore, BlockStoreError, Damage, NewBlock, ScrubDepth, ScrubProgress};
-use runtime::{FileOperation, Files, Watch};
+use runtime::{FileHook, FileOperation, Files};
 use types::{Digest, ErrorKind, PgId};
 
 use crate::support::{
@@ -248,7 +248,7 @@ struct BadSector {
     reads: AtomicU64,
 }
 
-impl Watch for BadSector {
+impl FileHook for BadSector {
     fn before(&self, operation: FileOperation, path: &Path) -> io::Result<()> {
         let is_segment = path.extension().is_some_and(|extension| extension == "segment");
         if !is_segment || operation != FileOperation::Read {
@@ -272,7 +272,7 @@ async fn bad_sector_loses_at_most_one_block_in_rebuild() {
         let copy = dir.copy();
         copy.delete_index();
         let disk = Arc::new(BadSector { read, reads: AtomicU64::default() });
-        match copy.open_with(copy.options(), Files::watched(disk)).await {
+        match copy.open_with(copy.options(), Files::with_hook(disk)).await {
             Ok(store) => {
                 let live = store.ids(PgId(1), None, 9).await.unwrap().len();
                 assert!(live >= 3, "read {read}: {live}");
@@ -280,7 +280,7 @@ async fn bad_sector_loses_at_most_one_block_in_rebuild() {
                 lost += 4 - live;
                 close(store).await;
             }
-            Err(BlockStoreError::File(error)) if error.is_medium() => rejected += 1,
+            Err(BlockStoreError::File(error)) if error.is_eio() => rejected += 1,
             Err(error) => panic!("read {read}: {error}"),
         }
         // Unreadable data must not be truncated.
@@ -295,7 +295,7 @@ struct ReadErrors {
     enabled: AtomicBool,
 }
 
-impl Watch for ReadErrors {
+impl FileHook for ReadErrors {
     fn before(&self, operation: FileOperation, path: &Path) -> io::Result<()> {
         let is_read =
             operation == FileOperation::Read && path.extension().is_some_and(|extension| extension == "segment");
@@ -334,7 +334,7 @@ async fn transient_read_error_does_not_quarantine() {
 /// Fails all reads of one segment.
 struct BadSectors(PathBuf);
 
-impl Watch for BadSectors {
+impl FileHook for BadSectors {
     fn before(&self, operation: FileOperation, path: &Path) -> io::Result<()> {
         if operation == FileOperation::Read && path == self.0 {
             return Err(io::Error::from_raw_os_error(5));

@@ -216,7 +216,7 @@ async fn full_disk_is_compacted_using_reserve() {
     const RESERVE: u64 = 8 << 20;
     let options =
         Options { segment_bytes: 4 * SEGMENT_BYTES, reserve_bytes: RESERVE, ..Options::new(disk.path("volume")) };
-    let files = Files::watched(Arc::new(Failing::with(FileOperation::PunchHole, EOPNOTSUPP)));
+    let files = Files::with_hook(Arc::new(Failing::with(FileOperation::PunchHole, EOPNOTSUPP)));
     let store = BlockStore::open(options, context(files, testkit::tasks())).await.unwrap();
     let (mut blocks, mut rejected) = (Vec::new(), None);
     while rejected.is_none() {
@@ -233,7 +233,7 @@ async fn full_disk_is_compacted_using_reserve() {
     store.put(vec![more.clone()]).await.expect_err("removal frees no space");
 
     // Another writer uses half of the reserve. Compaction must leave the rest for removals.
-    disk.leave(RESERVE / 2);
+    disk.fill_until_free(RESERVE / 2);
     let too_full = compact_once(&store).await.unwrap_err();
     assert_eq!(too_full.kind(), ErrorKind::NoSpace, "{too_full}");
     store.remove(vec![kept[0].id]).await.expect("removals still succeed");

@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex};
 
 use blockstore::{BlockStore, BlockStoreError, NewBlock, Options};
 use lossyfs::Mount;
-use runtime::{FileOperation, Files, Seed, Watch};
+use runtime::{FileHook, FileOperation, Files, Seed};
 use testkit::power::{Disk, Recorder};
 use types::BlockId;
 
@@ -115,7 +115,7 @@ impl CapturedDisk {
     }
 }
 
-impl Watch for CapturedDisk {
+impl FileHook for CapturedDisk {
     fn before(&self, operation: FileOperation, _path: &Path) -> io::Result<()> {
         if matches!(operation, FileOperation::Sync | FileOperation::PunchHole | FileOperation::Remove) {
             self.disks.lock().unwrap().push(self.mount.disk());
@@ -143,7 +143,7 @@ async fn change(store: &BlockStore, contents: &mut Contents, seed: &Seed) {
 /// Recovers `disk` after a power loss. Returns its blocks, and whether the surviving index covered any of them.
 async fn recover_after_power_loss(disk: &Disk, seed: &Seed) -> (Contents, bool) {
     let root = testkit::power::dir();
-    drop(Recorder::lay_out(root.path(), disk.after_power_loss(seed)).unwrap());
+    drop(Recorder::materialize(root.path(), disk.after_power_loss(seed)).unwrap());
     let store = open(Files::real(), root.path()).await;
     assert_eq!(store.recovery().damaged, [], "unexpected damage");
     let mut contents = Contents::new();
@@ -164,7 +164,7 @@ async fn index_agrees_with_segments_after_power_loss() {
         mount => mount.unwrap(),
     };
     let captured = Arc::new(CapturedDisk { mount, disks: Mutex::default() });
-    let store = open(Files::watched(captured.clone()), root.path()).await;
+    let store = open(Files::with_hook(captured.clone()), root.path()).await;
     let (mut contents, mut compacted, mut with_index) = (Contents::new(), 0, 0);
     for step in 0..STEPS * testkit::rounds(1) {
         let (before, losses) = (contents.clone(), seed.child(&format!("step {step}")));

@@ -134,7 +134,7 @@ async fn recover(
     moment: Moment,
 ) -> (tempfile::TempDir, Arc<Recorder>, BlockStore, Contents) {
     let dir = dir();
-    let recorder = Recorder::lay_out(dir.path(), left).unwrap();
+    let recorder = Recorder::materialize(dir.path(), left).unwrap();
     let expected = history.volume.filter(|(created, _)| *created <= moment).map(|(_, volume)| volume);
     let store = open(recorder.files(), Options { expected, ..options(dir.path()) }).await;
     let contents = history.check(&store, moment).await;

@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex};
 
 use blockstore::{BlockStore, BlockStoreError, BlockStoreMetrics, Context, NewBlock, Options};
 use bytes::Bytes;
-use runtime::{EntryKind, FileError, FileOperation, Files, Metrics, Seed, Tasks, Watch};
+use runtime::{EntryKind, FileError, FileHook, FileOperation, Files, Metrics, Seed, Tasks};
 use tempfile::TempDir;
 use types::{BlockId, BlockPart, BlockRange, PgId, SessionId};
 
@@ -35,7 +35,7 @@ impl Failing {
     }
 }
 
-impl Watch for Failing {
+impl FileHook for Failing {
     fn before(&self, operation: FileOperation, path: &Path) -> io::Result<()> {
         let is_segment = path.extension().is_some_and(|extension| extension == "segment");
         match *self.0.lock().unwrap() {
@@ -68,8 +68,8 @@ impl Dir {
         self.open_with(self.options(), Files::real()).await.expect("open volume")
     }
 
-    pub async fn open_watched(&self, watch: Arc<dyn Watch>) -> BlockStore {
-        self.open_with(self.options(), Files::watched(watch)).await.expect("open volume")
+    pub async fn open_watched(&self, watch: Arc<dyn FileHook>) -> BlockStore {
+        self.open_with(self.options(), Files::with_hook(watch)).await.expect("open volume")
     }
 
     pub async fn open_with(&self, options: Options, files: Files) -> Result<BlockStore, BlockStoreError> {

@@ -32,8 +32,8 @@ pub async fn run(arguments: Arguments, invocation: &mut Invocation) -> Result<()
     let rows: Vec<_> = log.records.iter().map(|record| (cells(record), value(record))).collect();
     invocation.output.table(&["REVISION", "TIME", "PRINCIPAL", "NODE", "ACTION", "RESOURCE", "RESULT"], &rows)?;
     let is_last_page = log.records.len() < limit as usize;
-    if is_last_page && since.is_none() && log.forgotten > 0 {
-        let v1::ListAuditResponse { forgotten, forgotten_until, .. } = log;
+    if is_last_page && since.is_none() && log.truncated > 0 {
+        let v1::ListAuditResponse { truncated: forgotten, truncated_until: forgotten_until, .. } = log;
         let line = format!("older events were dropped from the log ({forgotten}, up to revision {forgotten_until})");
         invocation.output.result(line, &json!({ "dropped": forgotten, "dropped_until": forgotten_until }))?;
     }
@@ -64,7 +64,7 @@ fn time(record: &v1::AuditRecord) -> Option<Timestamp> {
 
 fn cells(record: &v1::AuditRecord) -> Vec<String> {
     let escape = |text: &str| client::printable(text.as_bytes());
-    let result = match &record.refused {
+    let result = match &record.error {
         Some(error) => format!("rejected: {}", escape(&error.message)),
         None => "ok".to_owned(),
     };
@@ -72,9 +72,9 @@ fn cells(record: &v1::AuditRecord) -> Vec<String> {
         record.revision.to_string(),
         time(record).map_or_else(|| "-".to_owned(), text::time),
         escape(&principal_name(record)),
-        record.through.to_string(),
+        record.node.to_string(),
         record.action.clone(),
-        escape(&record.object),
+        escape(&record.resource),
         result,
     ]
 }
@@ -87,15 +87,15 @@ fn value(record: &v1::AuditRecord) -> Value {
         Some(Principal::Node(node)) => json!({ "node": node }),
         None => Value::Null,
     };
-    let error = record.refused.as_ref();
+    let error = record.error.as_ref();
     json!({
         "revision": record.revision,
         "time": time(record).map(text::decimal),
         "principal": principal,
-        "node": record.through,
-        "request_id": record.request,
+        "node": record.node,
+        "request_id": record.request_id,
         "action": record.action,
-        "resource": record.object,
+        "resource": record.resource,
         "error": error.map(|error| json!({ "code": error.code, "message": error.message })),
     })
 }
@@ -122,11 +122,11 @@ mod tests {
             revision: 9,
             at: Some(v1::Timestamp { seconds: 7, nanoseconds: 0 }),
             principal: principal_of(Principal::Admin("ada".to_owned())),
-            through: 3,
-            request: "0123456789ab-1".to_owned(),
+            node: 3,
+            request_id: "0123456789ab-1".to_owned(),
             action: "site.remove".to_owned(),
-            object: "clo\nud".to_owned(),
-            refused: Some(error),
+            resource: "clo\nud".to_owned(),
+            error: Some(error),
         };
         let cells = cells(&record);
         assert_eq!(cells[..5], ["9", "1970-01-01T00:00:07Z", "admin ada", "3", "site.remove"]);
@@ -134,7 +134,7 @@ mod tests {
         assert_eq!(cells[6], "rejected: it is in use");
         let value = value(&record);
         assert_eq!((&value["principal"]["admin"], &value["error"]["code"]), (&json!("ada"), &json!("in_use")));
-        let accepted = v1::AuditRecord { refused: None, principal: principal_of(Principal::User(0)), ..record };
+        let accepted = v1::AuditRecord { error: None, principal: principal_of(Principal::User(0)), ..record };
         assert_eq!((principal_name(&accepted), self::value(&accepted)["error"].is_null()), ("user 0".to_owned(), true));
     }
 }

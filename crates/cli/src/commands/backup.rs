@@ -60,7 +60,7 @@ pub async fn run(command: Command, invocation: &mut Invocation) -> Result<(), Cl
     match command {
         Command::Run { policy, full, accept_shrunk, no_wait } => {
             let policy = find_policy(&client, &policy).await?;
-            let shrinkage = if accept_shrunk { Shrinkage::Accept } else { Shrinkage::Refuse };
+            let shrinkage = if accept_shrunk { Shrinkage::Accept } else { Shrinkage::Reject };
             let job = client.run_backup(policy.id, shrinkage, full).await?;
             if no_wait { show(&job, &client, invocation).await } else { wait_for_job(&job, &client, invocation).await }
         }
@@ -95,7 +95,7 @@ async fn job_to_cancel(client: &Client, name: &str) -> Result<JobId, CliError> {
         (Err(CliError::NotFound { .. }), Ok(number)) => return Ok(JobId(number)),
         (policy, _) => policy?,
     };
-    let running = client.jobs(Some(policy.id)).await?.into_iter().find(|job| !job.is_over());
+    let running = client.jobs(Some(policy.id)).await?.into_iter().find(|job| !job.is_finished());
     running.map(|job| job.id).ok_or_else(|| CliError::NoMatch { what: format!("running backup of policy {name:?}") })
 }
 
@@ -279,7 +279,7 @@ mod tests {
             snapshot: SnapshotId(5),
             base: None,
             base_snapshot: None,
-            shrinkage: Shrinkage::Refuse,
+            shrinkage: Shrinkage::Reject,
             phase,
             totals: JobTotals::default(),
             started: time(0),

@@ -60,7 +60,7 @@ pub async fn run(arguments: Arguments, invocation: &mut Invocation) -> Result<()
 fn suggest_rebuild(error: CliError) -> CliError {
     match error {
         CliError::Repository(source) | CliError::Restore(RestoreError::Repository(source))
-            if source.is_about_a_table() =>
+            if source.is_table_damage() =>
         {
             CliError::DamagedTable { source }
         }
@@ -88,12 +88,12 @@ async fn restore(arguments: Arguments, spool: PathBuf, invocation: &mut Invocati
         Some(path) => Selection::Path(path.as_bytes().to_vec()),
         None => Selection::Everything,
     };
-    let plan = Plan::make(&source, &selection, &Files::real(), RestoreOptions::new(spool.join("names"))).await?;
+    let plan = Plan::build(&source, &selection, &Files::real(), RestoreOptions::new(spool.join("names"))).await?;
     warn_about_damage(&source.repository, &invocation.output);
     if arguments.dry_run {
         return show_plan(&plan.summary().await?, &mut invocation.output);
     }
-    let existing = if arguments.overwrite { Existing::Overwrite } else { Existing::Refuse };
+    let existing = if arguments.overwrite { Existing::Overwrite } else { Existing::Reject };
     let target = LocalTarget::open(&arguments.target, existing)?;
     let progress = Progress::new("restored", &invocation.output);
     let report = run_with_progress(&plan, target, &progress).await?;

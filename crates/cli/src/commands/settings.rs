@@ -58,7 +58,7 @@ fn checked<T>(text: &str, result: Result<T, impl ToString>) -> Result<String, St
 }
 
 fn root_path(text: &str) -> Result<String, String> {
-    if FilePath::new(text.to_owned()).map_err(|error| error.to_string())?.goes_up() {
+    if FilePath::new(text.to_owned()).map_err(|error| error.to_string())?.has_parent_component() {
         return Err(format!("{text} contains \"..\": specify the resolved path"));
     }
     let names: Vec<_> = text.split('/').filter(|name| !matches!(*name, "" | ".")).collect();

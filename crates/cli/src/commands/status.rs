@@ -54,7 +54,7 @@ fn cluster_health(cluster: &v1::ClusterStatus) -> &'static str {
     let now = cluster.state_time.unwrap_or_default().seconds;
     let is_degraded = |node: &v1::NodeStatus| {
         !node.reachable
-            || node.state_differs
+            || node.diverged
             || !node.failed_volumes.is_empty()
             || node.damaged_blocks > 0
             || node.missing_since.is_some_and(|since| now - since.seconds > REPAIR_GRACE_SECONDS)

@@ -151,19 +151,19 @@ impl Download {
         match inode.attributes.kind {
             FileKind::Directory => {
                 let (target, at) = (Arc::clone(&self.target), path.clone());
-                blocking(move || target.make_directory(&at)).await?;
+                blocking(move || target.create_directory(&at)).await?;
                 self.directories.push((path.clone(), metadata));
                 return Ok(Some((path, lin)));
             }
             FileKind::Symlink => {
                 let (target, at) = (Arc::clone(&self.target), path.clone());
-                let result = blocking(move || target.make_symlink(&at, &inode.target, &metadata)).await;
+                let result = blocking(move || target.create_symlink(&at, &inode.target, &metadata)).await;
                 self.record(&path, result, |copied| copied.symlinks += 1)?;
             }
             FileKind::Pipe | FileKind::Socket | FileKind::CharDevice | FileKind::BlockDevice => {
                 let (target, at) = (Arc::clone(&self.target), path.clone());
                 let device = inode.device.unwrap_or_default();
-                let result = blocking(move || target.make_special(&at, device, &metadata)).await;
+                let result = blocking(move || target.create_special(&at, device, &metadata)).await;
                 self.record(&path, result, |copied| copied.specials += 1)?;
             }
             FileKind::File => self.file(path, inode, metadata).await?,

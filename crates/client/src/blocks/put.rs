@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 use std::mem;
 
-use block::{CUT_LENGTH_MIN, Cutter, CutterOptions};
+use block::{CHUNK_LENGTH_MIN, Chunker, ChunkerOptions};
 use bytes::Bytes;
 use futures::future::try_join_all;
 use runtime::blocking;
@@ -203,10 +203,10 @@ pub fn chunk(bytes: &Bytes, gear_seed: u64) -> Vec<Bytes> {
     if bytes.is_empty() {
         return Vec::new();
     }
-    if bytes.len() <= CUT_LENGTH_MIN {
+    if bytes.len() <= CHUNK_LENGTH_MIN {
         return vec![bytes.clone()];
     }
-    let mut chunker = Cutter::new(CutterOptions { seed: gear_seed });
+    let mut chunker = Chunker::new(ChunkerOptions { seed: gear_seed });
     let mut pieces = chunker.push(bytes);
     pieces.extend(chunker.finish());
     pieces

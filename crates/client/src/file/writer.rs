@@ -10,7 +10,7 @@
 use std::collections::VecDeque;
 use std::mem;
 
-use block::{Cutter, CutterOptions};
+use block::{Chunker, ChunkerOptions};
 use bytes::Bytes;
 use types::{Attributes, Change, Content, Create, INLINE_LENGTH_MAX, NewExtent, Outcome};
 use wire::InvalidMessage;
@@ -43,7 +43,7 @@ pub struct FileWriter {
     position: u64,
     size: u64,
     /// Boxed because it contains a 4 KiB table.
-    chunker: Box<Cutter>,
+    chunker: Box<Chunker>,
     /// The file offset of the next chunk.
     chunk_offset: u64,
     pieces: Vec<Piece>,
@@ -249,8 +249,8 @@ impl FileWriter {
     }
 }
 
-fn new_chunker(session: &Session) -> Box<Cutter> {
-    Box::new(Cutter::new(CutterOptions { seed: session.gear_seed() }))
+fn new_chunker(session: &Session) -> Box<Chunker> {
+    Box::new(Chunker::new(ChunkerOptions { seed: session.gear_seed() }))
 }
 
 fn attributes(outcome: Outcome) -> Result<Attributes, ClientError> {

@@ -121,7 +121,7 @@ impl Drop for SpillFile {
     fn drop(&mut self) {
         if let Some(file) = &self.file {
             // Frees the space early. On failure the file is removed with its directory.
-            let _ = self.dir.files.remove_if_there(file.path());
+            let _ = self.dir.files.remove_if_exists(file.path());
         }
     }
 }

@@ -84,8 +84,8 @@ impl Fixture {
     /// Creates an empty repository.
     pub async fn new(seed: u64) -> Self {
         let memory = Arc::new(Memory::default());
-        let recording = Arc::new(Recording::new(Arc::clone(&memory) as Arc<dyn site::Medium>));
-        let site = Site::over("memory", Arc::clone(&recording) as Arc<dyn site::Medium>);
+        let recording = Arc::new(Recording::new(Arc::clone(&memory) as Arc<dyn site::Backend>));
+        let site = Site::over("memory", Arc::clone(&recording) as Arc<dyn site::Backend>);
         let seed = Seed::fixed(seed);
         let keys = KeyObject::create(REPOSITORY, PASSPHRASE, PassphraseCost::MIN, &seed).unwrap();
         let new = NewRepository {

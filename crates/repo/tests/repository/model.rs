@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use repo::{CheckDepth, CoalesceOptions, RunOptions};
 use runtime::Seed;
-use site::{FaultPlan, Faulty, Medium, Site};
+use site::{Backend, FaultPlan, Faulty, Site};
 use types::{Lin, Name};
 
 use crate::fixture::{Fixture, ROOT, Tree, check, read};
@@ -85,8 +85,8 @@ async fn merge_retries_on_faulty_site_are_harmless() {
     let (set, lin) = (crate::fixture::SET, Lin(1000));
     object.add_extent(repo::ExtentRow { set, lin, offset: 0, from, seq, extent: Some(extent) });
     let reports = [fixture.put(&object.finish().unwrap()).await];
-    let plan = FaultPlan { refused_per_mille: 50, reply_lost_per_mille: 100 };
-    let medium = Arc::clone(&fixture.memory) as Arc<dyn Medium>;
+    let plan = FaultPlan { rejected_per_mille: 50, reply_lost_per_mille: 100 };
+    let medium = Arc::clone(&fixture.memory) as Arc<dyn Backend>;
     let faulty = Site::over("faulty", Arc::new(Faulty::new(medium, seed, plan)));
     let mut merged = 0;
     for attempt in 0..40 {

@@ -3,7 +3,7 @@
 use std::error::Error;
 
 use http::{HeaderMap, StatusCode};
-use runtime::with_causes;
+use runtime::error_chain;
 use thiserror::Error;
 
 /// What a failure means for the caller.
@@ -111,7 +111,7 @@ impl From<reqwest::Error> for Fault {
     fn from(error: reqwest::Error) -> Self {
         let origin = error.url().map(|url| format!("{}: ", url.origin().ascii_serialization())).unwrap_or_default();
         let class = if error.is_builder() { Class::Misconfigured } else { Class::Transient };
-        let text = origin + &with_causes(&error.without_url());
+        let text = origin + &error_chain(&error.without_url());
         // By text, because these causes are private types or hidden inside nested `io::Error`s.
         let permanent = [
             ("invalid peer certificate", "check the host name, and pass a private CA with --ca-file"),

@@ -306,7 +306,7 @@ mod tests {
 
     fn write_new(files: &Files, path: &Path, value: u8) -> Result<runtime::File, runtime::FileError> {
         let new = path.with_extension("new");
-        files.remove_if_there(&new)?;
+        files.remove_if_exists(&new)?;
         let file = files.create(&new)?;
         file.write_all_at(0, &[value; 9000])?;
         Ok(file)

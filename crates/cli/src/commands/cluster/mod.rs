@@ -109,8 +109,11 @@ async fn init(bootstrap_expect: u32, name: &str, invocation: &mut Invocation) ->
     // The admin key is issued only once, so check first that it can be saved.
     invocation.cluster.prepare(name)?;
     let admin = std::env::var("USER").unwrap_or_else(|_| "admin".to_owned());
-    let created =
-        invocation.connect().await?.initialize(v1::InitializeRequest { first_nodes: bootstrap_expect, admin }).await?;
+    let created = invocation
+        .connect()
+        .await?
+        .initialize(v1::InitializeRequest { bootstrap_expect: bootstrap_expect, admin })
+        .await?;
     let identity = AdminIdentity {
         cluster: created.cluster.clone(),
         endpoints: vec![created.address.clone()],
@@ -200,7 +203,7 @@ fn summary(status: &v1::ClusterStatus) -> String {
     let members = status.nodes.len();
     let state = match status.ready {
         true => "ready".to_owned(),
-        false => format!("bootstrapping, {members} of {} expected nodes have joined", status.first_nodes),
+        false => format!("bootstrapping, {members} of {} expected nodes have joined", status.bootstrap_expect),
     };
     let leader = status.leader.map_or_else(|| "no leader".to_owned(), |leader| format!("leader is node {leader}"));
     let reachable = status.nodes.iter().filter(|node| node.reachable).count();
@@ -235,11 +238,11 @@ fn state(node: &v1::NodeStatus) -> String {
             Some(format!("{count} of {} volumes failed", node.node.as_ref().map_or(0, |record| record.volumes.len())))
         }
     };
-    let missing = match node.missing_copies {
+    let missing = match node.missing_replicas {
         0 => None,
         count => Some(text::count(count, "missing replica", "missing replicas")),
     };
-    let diverged = node.state_differs.then(|| "state diverged".to_owned());
+    let diverged = node.diverged.then(|| "state diverged".to_owned());
     match (node.reachable, [secrets, failed, missing, diverged].into_iter().flatten().collect::<Vec<_>>()) {
         (false, _) => "offline".to_owned(),
         (true, problems) if problems.is_empty() => "ok".to_owned(),
@@ -274,11 +277,11 @@ pub(super) fn value(status: &v1::ClusterStatus) -> Value {
             "free_bytes": node.free_bytes,
             "block_bytes": node.block_bytes,
             "missing_secrets": node.missing_secrets,
-            "missing_replicas": node.missing_copies,
+            "missing_replicas": node.missing_replicas,
             "missing_since": format_time(node.missing_since),
             "damaged_blocks": node.damaged_blocks,
-            "backfilling_groups": node.joining_groups,
-            "state_diverged": node.state_differs,
+            "backfilling_groups": node.backfilling_groups,
+            "state_diverged": node.diverged,
             "unreconciled_volumes": node.unreconciled_volumes,
             "failed_volumes": node.failed_volumes.iter().map(failed_volume).collect::<Vec<_>>(),
         })
@@ -289,7 +292,7 @@ pub(super) fn value(status: &v1::ClusterStatus) -> Value {
         "leader": status.leader,
         "term": status.term,
         "applied_index": status.applied_index,
-        "bootstrap_expect": status.first_nodes,
+        "bootstrap_expect": status.bootstrap_expect,
         "ready": status.ready,
         "placement_groups": status.placement_groups,
         "state_time": format_time(status.state_time),

@@ -43,8 +43,8 @@ pub async fn run(arguments: Replace, invocation: &mut Invocation) -> Result<(), 
     if plan.replicas.is_empty() {
         return Err(CliError::NoMatch { what: format!("replica on node {node} can be moved to another node") });
     }
-    if plan.only_copies > 0 && !accept_loss {
-        return Err(CliError::LastReplicas { node, blocks: plan.only_copies });
+    if plan.last_replicas > 0 && !accept_loss {
+        return Err(CliError::LastReplicas { node, blocks: plan.last_replicas });
     }
     // Make the plan visible before it takes effect.
     invocation.output.flush()?;
@@ -64,7 +64,7 @@ fn targets(plan: &Replacement) -> BTreeMap<NodeId, u64> {
 
 fn plan_lines(node: NodeId, plan: &Replacement) -> Vec<String> {
     let groups = |count| text::count(count, "placement group", "placement groups");
-    let lost = (plan.replicas.len() + plan.left.len()) as u64;
+    let lost = (plan.replicas.len() + plan.unassigned.len()) as u64;
     if lost == 0 {
         return vec![format!(
             "node {node} has no lost replicas: it stores none, or it is online and its volumes are healthy or may \
@@ -73,17 +73,17 @@ fn plan_lines(node: NodeId, plan: &Replacement) -> Vec<String> {
     }
     let mut lines = vec![format!("node {node} has lost its replicas of {}", groups(lost))];
     lines.extend(targets(plan).into_iter().map(|(target, count)| format!("  move {} to node {target}", groups(count))));
-    if !plan.left.is_empty() {
-        let left = groups(plan.left.len() as u64);
+    if !plan.unassigned.is_empty() {
+        let left = groups(plan.unassigned.len() as u64);
         lines.push(format!(
             "! cannot move {left}: this needs a node that has no replica of the group, and a complete replica to copy \
              from"
         ));
     }
-    if plan.only_copies > 0 {
+    if plan.last_replicas > 0 {
         lines.push(format!(
             "! node {node} has the only replica of {}",
-            text::count(plan.only_copies, "block", "blocks")
+            text::count(plan.last_replicas, "block", "blocks")
         ));
     }
     lines
@@ -95,8 +95,8 @@ fn plan_value(node: NodeId, plan: &Replacement) -> Value {
     json!({
         "node": node,
         "targets": targets.collect::<Vec<_>>(),
-        "unassigned_groups": plan.left,
-        "last_replica_blocks": plan.only_copies,
+        "unassigned_groups": plan.unassigned,
+        "last_replica_blocks": plan.last_replicas,
     })
 }
 
@@ -113,8 +113,8 @@ mod tests {
             |pg, to| ReplicaChange { pg: PgId(pg), version: PgVersion(1), from: NodeId(3), to: NodeId(to), volume };
         let plan = Replacement {
             replicas: vec![replica(1, 9), replica(2, 4), replica(3, 9)],
-            left: vec![PgId(7)],
-            only_copies: 1,
+            unassigned: vec![PgId(7)],
+            last_replicas: 1,
         };
         let lines = [
             "node 3 has lost its replicas of 4 placement groups",
@@ -125,7 +125,7 @@ mod tests {
             "! node 3 has the only replica of 1 block",
         ];
         assert_eq!(plan_lines(NodeId(3), &plan), lines);
-        let nothing = Replacement { replicas: Vec::new(), left: Vec::new(), only_copies: 0 };
+        let nothing = Replacement { replicas: Vec::new(), unassigned: Vec::new(), last_replicas: 0 };
         assert!(plan_lines(NodeId(3), &nothing)[0].starts_with("node 3 has no lost replicas"));
     }
 }

@@ -60,6 +60,6 @@ async fn create_file(session: &Session, path: &FilePath) -> Result<Lin, ClientEr
     let create = Create::new(parent, name, new_inode(FileKind::File, 0o644));
     match session.execute_one(CREATE, Change::Create(create)).await? {
         Outcome::Inode(created) => Ok(created.lin),
-        _ => Err(ClientError::BadAnswer { action: CREATE, source: InvalidMessage::Missing { field: "inode" } }),
+        _ => Err(ClientError::InvalidResponse { action: CREATE, source: InvalidMessage::Missing { field: "inode" } }),
     }
 }

@@ -42,7 +42,7 @@ pub async fn run(arguments: Arguments, invocation: &mut Invocation) -> Result<()
     let inode = NewInode { mode: source.mode & PERMISSIONS, ..new_inode(FileKind::File, 0) };
     let target = Create { replace: arguments.replace, ..Create::new(parent, name, inode) };
     let created = session.clone_file(source.lin, snapshot, target).await.map_err(|error| {
-        let path = if matches!(error, ClientError::KeepsChanging { .. }) { &from } else { &to };
+        let path = if matches!(error, ClientError::CloneConflict { .. }) { &from } else { &to };
         CliError::at(path)(error)
     })?;
     session.close().await?;

@@ -46,28 +46,28 @@ fn end(range: LockRange) -> Option<u64> {
 }
 
 fn cells(path: &FilePath, named: &NamedLock) -> Vec<String> {
-    let Lock { kind: lock_kind, owner, range, mode } = named.taken.lock;
+    let Lock { kind: lock_kind, owner, range, mode } = named.held.lock;
     let last = end(range).map_or_else(String::new, |end| end.saturating_sub(1).to_string());
     vec![
         path.to_string(),
         kind(lock_kind).to_owned(),
         mode.to_string(),
         format!("{}-{last}", range.start),
-        named.taken.session.to_string(),
+        named.held.session.to_string(),
         owner.to_string(),
         named.label.clone(),
     ]
 }
 
 fn value(path: &FilePath, named: &NamedLock) -> Value {
-    let Lock { kind: lock_kind, owner, range, mode } = named.taken.lock;
+    let Lock { kind: lock_kind, owner, range, mode } = named.held.lock;
     json!({
         "path": text::name(path.as_bytes()),
         "kind": kind(lock_kind),
         "mode": mode.to_string(),
         "start": range.start,
         "end": end(range),
-        "session": named.taken.session,
+        "session": named.held.session,
         "owner": owner,
         "label": named.label,
     })
@@ -75,13 +75,13 @@ fn value(path: &FilePath, named: &NamedLock) -> Value {
 
 #[cfg(test)]
 mod tests {
-    use types::{LockMode, SessionId, TakenLock};
+    use types::{HeldLock, LockMode, SessionId};
 
     use super::*;
 
     fn named(kind: LockKind, range: LockRange) -> NamedLock {
         let lock = Lock { kind, owner: 7, range, mode: LockMode::Shared };
-        NamedLock { taken: TakenLock { session: SessionId(12), lock }, label: "gateway".into() }
+        NamedLock { held: HeldLock { session: SessionId(12), lock }, label: "gateway".into() }
     }
 
     #[test]

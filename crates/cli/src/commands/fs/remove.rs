@@ -153,7 +153,7 @@ impl Remover<'_> {
         for failure in results.into_iter().filter_map(Result::err) {
             // Another client may have removed it first.
             if failure.kind != ErrorKind::NotFound {
-                return Err(ClientError::Refused { action: REMOVE, failure });
+                return Err(ClientError::Rejected { action: REMOVE, failure });
             }
         }
         Ok(())

@@ -83,7 +83,7 @@ impl Arguments {
 }
 
 fn finding_value(finding: &Finding) -> Value {
-    let mut value = json!({ "name": finding.name(), "message": finding.what() });
+    let mut value = json!({ "name": finding.name(), "message": finding.reason() });
     if let (Finding::Rows(rows), Some(object)) = (finding, value.as_object_mut()) {
         object.insert("backups".to_owned(), json!({ "first": rows.first, "last": rows.last }));
         object.insert("table".to_owned(), json!(rows.table.name()));

@@ -158,7 +158,7 @@ pub async fn open_site(url: &str, kit_url: Option<&str>, access: &AccessOptions)
         blocking(move || Site::connect(&location, load))
     };
     let site = retry.run("open the site", SiteError::kind, open).await?;
-    Ok(site.steady(REQUEST_DEADLINE, retry))
+    Ok(site.with_retries(REQUEST_DEADLINE, retry))
 }
 
 /// Warns about the damaged metadata skipped since the last call.

@@ -63,7 +63,7 @@ pub async fn run(command: Command, invocation: &mut Invocation) -> Result<(), Cl
 const fn state(state: SnapshotState) -> &'static str {
     match state {
         SnapshotState::Live => "live",
-        SnapshotState::Dying => "deleting",
+        SnapshotState::Deleting => "deleting",
     }
 }
 

@@ -88,7 +88,7 @@ async fn create_batch(session: &Session, batch: Vec<(PendingLink, Lin)>, tally: 
     for ((pending, lin), result) in batch.iter().zip(results) {
         let result = match result {
             Err(failure) if failure.kind == ErrorKind::AlreadyExists => {
-                session.link_in_place(*lin, pending.parent, pending.name.clone()).await?
+                session.link_replacing(*lin, pending.parent, pending.name.clone()).await?
             }
             result => result,
         };

@@ -208,7 +208,7 @@ impl Upload {
         let (files, origins) = (mem::take(&mut self.batch), mem::take(&mut self.origins));
         self.batch_bytes = 0;
         let session = self.session.clone();
-        let send = async move { session.make_small_files(files).await };
+        let send = async move { session.create_small_files(files).await };
         self.in_flight.push_back(InFlight::Batch(origins, Pending::start(&self.tasks, "upload small files", send)));
         Ok(())
     }
