@@ -1,9 +1,8 @@
-//! What every user owns and what directories with a quota hold, as operations change it, and what a quota refuses.
+//! Usage accounting for users and directories.
 //!
-//! Every user has a row, so that a quota of one takes effect at once; a directory has one while it has a quota, or
-//! while what it held then is being counted elsewhere. An operation first does all of its work and is judged by what
-//! comes of it: it is refused if an account has more than before, and more than its quota allows. So a file that is
-//! replaced makes room for its successor, and whoever is over quota can still remove, truncate and rename.
+//! Usage is tracked for every user, so a new user quota takes effect immediately. A directory has a usage row only
+//! while it has a quota, or while the recount after the quota's removal is in progress. Operations accumulate their
+//! charges in the transaction; [`super::enforcement`] checks and writes them when the operation completes.
 
 use types::{Account, Lin, OperationError, Resource};
 
@@ -13,113 +12,105 @@ use crate::rows::{QuotaCounts, QuotaRow, Used};
 use crate::tables::{Quotas, Usages};
 use crate::transaction::Transaction;
 
-/// Whose an inode is, and how long if it is a file.
+/// What one inode is charged, and to which user.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Holding {
-    /// The owner.
     pub uid: u32,
-    /// The length of a file; 0 of everything else.
+    /// The size of a regular file; 0 for other kinds.
     pub bytes: u64,
 }
 
-/// An account in the midst of an operation.
+/// An account's usage during one operation.
 #[derive(Clone, Copy)]
-pub struct Counted {
-    /// What it had when the operation began.
+pub struct PendingUsage {
+    /// Usage at the start of the operation.
     stored: Used,
-    /// What came to it that nobody asked for, and that no quota refuses.
-    tolerated: Used,
-    /// What it has by now.
+    /// Charges that count toward usage but must not cause a rejection.
+    exempt: Used,
+    /// Current usage.
     now: Used,
 }
 
-/// Whether an operation can be refused for what it adds.
+/// Whether quota limits apply to an operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Judgement {
-    /// It can: it is somebody's wish.
+    /// Reject the operation if it exceeds a limit.
     Enforced,
-    /// It cannot: it counts what is there already.
-    Counted,
+    /// Only update usage: the operation accounts for data that already exists.
+    Skip,
 }
 
 impl Holding {
-    /// What it counts: one inode with its bytes.
     pub const fn used(self) -> Used {
         Used { inodes: 1, bytes: self.bytes as u128 }
     }
 }
 
 impl Used {
-    /// Both together.
-    pub const fn plus(self, more: Self) -> Self {
-        Self { inodes: self.inodes.saturating_add(more.inodes), bytes: self.bytes.saturating_add(more.bytes) }
+    pub const fn plus(self, other: Self) -> Self {
+        Self { inodes: self.inodes.saturating_add(other.inodes), bytes: self.bytes.saturating_add(other.bytes) }
     }
 
-    /// What is left without some of it.
-    pub const fn minus(self, less: Self) -> Self {
-        Self { inodes: self.inodes.saturating_sub(less.inodes), bytes: self.bytes.saturating_sub(less.bytes) }
+    pub const fn minus(self, other: Self) -> Self {
+        Self { inodes: self.inodes.saturating_sub(other.inodes), bytes: self.bytes.saturating_sub(other.bytes) }
     }
 }
 
 impl QuotaRow {
-    /// Whether all that was there when a directory got the quota is counted.
+    /// Returns whether the initial recount for this directory quota has finished.
     pub const fn is_counted(&self, counts: QuotaCounts) -> bool {
         counts.recounts == 0 || self.since.0 < counts.recounting_since.0
     }
 }
 
 impl Transaction<'_> {
-    /// What an account has by now.
+    /// Returns an account's usage, including the current operation's charges.
     pub fn used(&self, account: Account) -> Result<Used, StoreError> {
         match self.accounts.get(&account) {
-            Some(counted) => Ok(counted.now),
+            Some(pending) => Ok(pending.now),
             None => Ok(self.row::<Usages>(&account)?.unwrap_or_default()),
         }
     }
 
-    /// Adds to what a user owns.
     pub fn charge_user(&mut self, uid: u32, amount: Used) -> Result<(), StoreError> {
-        let counted = self.counted(Account::User(uid))?;
-        counted.now = counted.now.plus(amount);
+        let pending = self.pending(Account::User(uid))?;
+        pending.now = pending.now.plus(amount);
         Ok(())
     }
 
-    /// Takes from what a user owns.
     pub fn credit_user(&mut self, uid: u32, amount: Used) -> Result<(), StoreError> {
-        let counted = self.counted(Account::User(uid))?;
-        counted.now = counted.now.minus(amount);
+        let pending = self.pending(Account::User(uid))?;
+        pending.now = pending.now.minus(amount);
         Ok(())
     }
 
-    /// Adds to what directories hold.
     pub fn charge_directories(&mut self, directories: &[Lin], amount: Used) -> Result<(), StoreError> {
         for &lin in directories {
-            let counted = self.counted(Account::Directory(lin))?;
-            counted.now = counted.now.plus(amount);
+            let pending = self.pending(Account::Directory(lin))?;
+            pending.now = pending.now.plus(amount);
         }
         Ok(())
     }
 
-    /// Adds to what directories hold, whatever their quotas allow.
+    /// Charges directories without enforcing their limits on this amount.
     pub fn tolerate(&mut self, directories: &[Lin], amount: Used) -> Result<(), StoreError> {
         self.charge_directories(directories, amount)?;
         for &lin in directories {
-            let counted = self.counted(Account::Directory(lin))?;
-            counted.tolerated = counted.tolerated.plus(amount);
+            let pending = self.pending(Account::Directory(lin))?;
+            pending.exempt = pending.exempt.plus(amount);
         }
         Ok(())
     }
 
-    /// Takes from what directories hold.
     pub fn credit_directories(&mut self, directories: &[Lin], amount: Used) -> Result<(), StoreError> {
         for &lin in directories {
-            let counted = self.counted(Account::Directory(lin))?;
-            counted.now = counted.now.minus(amount);
+            let pending = self.pending(Account::Directory(lin))?;
+            pending.now = pending.now.minus(amount);
         }
         Ok(())
     }
 
-    /// Counts what became of an inode that was there before the operation.
+    /// Updates usage after an existing inode changed owner or size.
     pub fn recount_inode(&mut self, lin: Lin, before: Holding, now: Holding) -> Result<(), StoreError> {
         if before == now {
             return Ok(());
@@ -134,28 +125,27 @@ impl Transaction<'_> {
         Ok(())
     }
 
-    /// Writes what the operation has counted, unless a quota refuses it.
-    pub fn settle_accounts(&mut self, judgement: Judgement) -> Result<(), Failure> {
-        for (account, counted) in std::mem::take(&mut self.accounts) {
-            if judgement == Judgement::Enforced {
-                self.judge(account, &counted)?;
+    /// Checks the operation's charges against the quotas, then writes the usage rows.
+    pub fn settle_accounts(&mut self, enforcement: Judgement) -> Result<(), Failure> {
+        for (account, pending) in std::mem::take(&mut self.accounts) {
+            if enforcement == Judgement::Enforced {
+                self.enforce_quota(account, &pending)?;
             }
-            if counted.now == counted.stored {
+            if pending.now == pending.stored {
                 continue;
             }
-            if counted.now == Used::default() {
+            if pending.now == Used::default() {
                 self.delete::<Usages>(&account);
                 self.forget_scope_of_gone(account)?;
             } else {
-                self.put::<Usages>(&account, &counted.now);
+                self.put::<Usages>(&account, &pending.now);
             }
         }
         Ok(())
     }
 
-    /// Refuses what a quota does not allow.
-    fn judge(&self, account: Account, counted: &Counted) -> Result<(), Failure> {
-        let (before, now) = (counted.stored.plus(counted.tolerated), counted.now);
+    fn enforce_quota(&self, account: Account, pending: &PendingUsage) -> Result<(), Failure> {
+        let (before, now) = (pending.stored.plus(pending.exempt), pending.now);
         let counts = self.progress.quotas;
         let quotas = match account {
             Account::Directory(_) => counts.directories,
@@ -168,20 +158,19 @@ impl Transaction<'_> {
         if matches!(account, Account::Directory(_)) && !quota.is_counted(counts) {
             return Ok(());
         }
-        expect_allowed(account, Resource::Bytes, quota.limits.bytes, (before.bytes, now.bytes))?;
+        check_limit(account, Resource::Bytes, quota.limits.bytes, (before.bytes, now.bytes))?;
         let inodes = (before.inodes.into(), now.inodes.into());
-        Ok(expect_allowed(account, Resource::Inodes, quota.limits.inodes, inodes)?)
+        Ok(check_limit(account, Resource::Inodes, quota.limits.inodes, inodes)?)
     }
 
-    fn counted(&mut self, account: Account) -> Result<&mut Counted, StoreError> {
+    fn pending(&mut self, account: Account) -> Result<&mut PendingUsage, StoreError> {
         let used = self.used(account)?;
-        let untouched = Counted { stored: used, tolerated: Used::default(), now: used };
+        let untouched = PendingUsage { stored: used, exempt: Used::default(), now: used };
         Ok(self.accounts.entry(account).or_insert(untouched))
     }
 }
 
-/// Refuses what grows beyond its limit.
-fn expect_allowed(
+fn check_limit(
     account: Account,
     resource: Resource,
     limit: Option<u64>,
@@ -196,7 +185,7 @@ fn expect_allowed(
     }
 }
 
-/// A number of bytes for people: the largest stands for those that are larger.
+/// Converts a byte count for reporting, saturating at `u64::MAX`.
 pub fn saturated(bytes: u128) -> u64 {
     u64::try_from(bytes).unwrap_or(u64::MAX)
 }

@@ -1,75 +1,72 @@
-//! What the operations of one log entry may look at together.
+//! The apply budget: a limit on the rows that one log entry may touch.
 //!
-//! All nodes apply one entry after the other, so an entry that takes long holds up everybody. Each operation has its limits,
-//! but an entry may have two thousand of them, and a few bytes may ask for many rows. So rows are counted, and once there were
-//! too many, the entry ends before the next operation that may look at many more. What is left of it is as if it had not come:
-//! the leader proposes it again, before all that came later but what is quick. Nobody is refused because of what others ask for
-//! at the same time.
+//! Entries are applied serially, so a slow entry stalls the cluster. Each operation is bounded, but an entry can carry
+//! 2048 of them and a small request can touch many rows. Once the budget is spent, the entry stops before the next
+//! operation that is not [quick](is_quick). The remaining operations have no effect, and the leader proposes them again
+//! ahead of later non-quick work. Rejecting them instead would penalize clients for each other's load, and the
+//! rejection would be cached.
 //!
-//! What operations leave to later ones is worked off at the end of each entry: as many rows as its own operations have looked
-//! at or made, and some more. So as long as something is left, no more rows come to be than go.
+//! Each entry ends with a share of deferred work (dropping orphan extents, block GC): as many rows as its operations
+//! touched, plus a fixed amount. The backlog therefore shrinks at least as fast as it grows.
 //!
-//! What is counted follows from the state and the log alone, and not from what a node has in memory or how entries are
-//! packed into batches: all nodes end an entry at the same operation.
+//! Costs depend only on the state and the log, never on caches or write batch boundaries, so every node stops an entry
+//! at the same operation.
 
 use types::{Append, AttributeChanges, Change, Content, Create, FileKind, NewInode, Operation};
 
-/// Rows after which an entry ends: four times as many as one write may replace. A write batch ends behind the entry with which it
-/// has as many.
+/// Row budget of one entry: four times the extents that one write may replace. Also the size at which a write batch is
+/// closed.
 pub const ROWS_MAX: usize = 1 << 18;
-/// Rows of what is left that an entry looks at for each of its operations, besides as many as these have looked at.
+/// Extra rows of deferred work per operation in the entry.
 const SHARE: usize = 256;
-/// Operations of an entry for which it does so.
+/// Maximum number of operations that earn [`SHARE`].
 const SHARES_MAX: usize = 16;
 
-/// Rows that may be looked at, and how many were.
+/// A row limit and the rows spent against it.
 #[derive(Clone, Copy, Debug)]
 pub struct Allowance {
-    most: usize,
-    taken: usize,
+    limit: usize,
+    spent: usize,
     operations: usize,
 }
 
 impl Default for Allowance {
-    /// That of an entry which begins.
     fn default() -> Self {
-        Self { most: ROWS_MAX, taken: 0, operations: 0 }
+        Self { limit: ROWS_MAX, spent: 0, operations: 0 }
     }
 }
 
 impl Allowance {
-    /// Counts the next operation.
     pub const fn begin(&mut self) {
         self.operations += 1;
     }
 
-    /// Counts rows that are looked at, or that come to be.
-    pub const fn take(&mut self, rows: usize) {
-        self.taken = self.taken.saturating_add(rows);
+    /// Accounts for rows read or created.
+    pub const fn charge(&mut self, rows: usize) {
+        self.spent = self.spent.saturating_add(rows);
     }
 
-    /// How many rows were looked at, or have come to be.
-    pub const fn taken(&self) -> usize {
-        self.taken
+    pub const fn spent(&self) -> usize {
+        self.spent
     }
 
-    /// How many rows may still be looked at. An operation that has begun goes on without any.
-    pub const fn left(&self) -> usize {
-        self.most.saturating_sub(self.taken)
+    /// Returns the unspent rows. An operation that has started runs to completion even at zero.
+    pub const fn remaining(&self) -> usize {
+        self.limit.saturating_sub(self.spent)
     }
 
-    /// What the entry may look at when its operations are done, to work off what was left.
-    pub fn share(&self) -> Self {
-        let most = self.taken.saturating_add(SHARE * self.operations.min(SHARES_MAX));
-        Self { most, taken: 0, operations: 0 }
+    /// Returns the budget for the deferred work at the end of the entry.
+    pub fn deferred_share(&self) -> Self {
+        let limit = self.spent.saturating_add(SHARE * self.operations.min(SHARES_MAX));
+        Self { limit, spent: 0, operations: 0 }
     }
 }
 
-/// Whether an operation is quick, whatever the state has. A few bytes may also ask for thousands of rows: whatever replaces or
-/// cuts something drops its extents, and whoever makes or moves a directory looks at all directories above.
+/// Returns whether an operation touches few rows regardless of the state. Anything that replaces or truncates data is
+/// not quick (it drops extents), nor is creating or moving a directory (it walks all ancestors).
 ///
-/// It decides where an entry ends, so all members have to agree on it. What renews a session is quick as ticks are, which it must
-/// not come behind: they end sessions that nobody renews.
+/// This decides where an entry stops, so all members must agree on it. Session renewals are quick so that ticks, which
+/// expire sessions, cannot overtake them.
 #[must_use]
 pub fn is_quick(operation: &Operation) -> bool {
     match operation {

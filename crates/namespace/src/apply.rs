@@ -1,9 +1,12 @@
-//! Applying log entries: one write batch for all that are given, unless they are too much work for one (rules P1 to P3).
+//! Applies Raft log entries to the state.
 //!
-//! Each operation is counted, carried out over what the batch has written so far, and kept or undone as a whole. Its
-//! result is remembered in the same batch, so a request that comes again finds it wherever the first one was cut off. What
-//! administers the cluster leaves a row in the audit log there, too. An entry that is too much work ends early: see
-//! [`crate::allowance`].
+//! [`Store`] is the entry point, and [`dispatch`] routes each operation to the module that implements it. An operation
+//! gets the next revision, sees the writes of earlier operations in its batch (rule P1), and commits or rolls back as a
+//! unit. Its result and its audit record go into the same write batch, so a retry always finds the original result
+//! (rule P3). An entry that exhausts its [budget](crate::storage::budget) stops early.
+//!
+//! Rejections are part of the state (cached results, audit log), so they hold numeric codes rather than messages: two
+//! releases that word an error differently must still produce identical rows.
 
 use types::{Act, Batch, Operation, OperationError, Outcome, Request};
 
@@ -17,11 +20,11 @@ use crate::session::FirstResult;
 use crate::store::{Entry, MembershipChange, Results};
 use crate::transaction::{Carried, Transaction};
 
-/// What became of a request: its result, or what is wrong with the store.
-type Done = Result<FirstResult, StoreError>;
+/// A request's result, or a store failure.
+type RequestResult = Result<FirstResult, StoreError>;
 
-/// Applies entries to a store in one write batch, the first one at least, and the others until the batch is full. Gives what the
-/// next ones go on from, and the results of those that were applied.
+/// Applies entries in one write batch until it is full, and always at least one. Returns the state for the next batch
+/// and the results of the applied entries.
 pub fn entries(
     database: &Database,
     carried: Carried,
@@ -42,7 +45,7 @@ pub fn entries(
 
 fn apply_entry(tx: &mut Transaction<'_>, entry: &Entry) -> Result<Results, StoreError> {
     let progress = &mut tx.progress;
-    // Index 0 is the consensus' own first entry, which a new store has not seen yet.
+    // Index 0 is Raft's initial entry, which a new store has not applied yet.
     if entry.index <= progress.index && progress.position.is_some() {
         return Err(StoreError::OutOfOrder { index: entry.index, applied: progress.index });
     }
@@ -50,16 +53,16 @@ fn apply_entry(tx: &mut Transaction<'_>, entry: &Entry) -> Result<Results, Store
     progress.position = Some(entry.position.clone());
     if let Some(change) = &entry.membership {
         progress.membership = Some(change.record.clone());
-        record_change(tx, change)?;
+        audit_membership_change(tx, change)?;
     }
     let results = entry.batch.as_ref().map_or_else(|| Ok(Vec::new()), |batch| apply_batch(tx, batch))?;
     tx.end_entry();
     Ok(results)
 }
 
-/// Records what was done to the nodes with a change of the membership: with the change itself, so that it is known
-/// whoever leads next. Before the first operation there is no state time, and nothing to administer.
-fn record_change(tx: &mut Transaction<'_>, change: &MembershipChange) -> Result<(), StoreError> {
+/// Writes the audit records of a membership change in the same entry as the change, so that they survive a leader
+/// change. Skipped before the first operation, when state time is not yet initialized.
+fn audit_membership_change(tx: &mut Transaction<'_>, change: &MembershipChange) -> Result<(), StoreError> {
     if tx.revision() == GENESIS {
         return Ok(());
     }
@@ -73,8 +76,8 @@ fn record_change(tx: &mut Transaction<'_>, change: &MembershipChange) -> Result<
 
 fn apply_batch(tx: &mut Transaction<'_>, batch: &Batch) -> Result<Results, StoreError> {
     match tx.revision() {
-        GENESIS => tx.progress.time.found(batch.proposed_at),
-        _ => tx.progress.time.show(batch.proposed_at),
+        GENESIS => tx.progress.time.reset(batch.proposed_at),
+        _ => tx.progress.time.observe(batch.proposed_at),
     }
     tx.leader_clock = batch.proposed_at;
     let mut results = Vec::with_capacity(batch.requests.len());
@@ -89,42 +92,43 @@ fn apply_batch(tx: &mut Transaction<'_>, batch: &Batch) -> Result<Results, Store
     Ok(results)
 }
 
-fn apply_request(tx: &mut Transaction<'_>, request: &Request) -> Done {
+fn apply_request(tx: &mut Transaction<'_>, request: &Request) -> RequestResult {
     tx.begin(request.key.map(|key| key.session));
-    let Some(key) = request.key else { return attempt(tx, request) };
-    match settle(tx, |tx| tx.admit(key))? {
+    let Some(key) = request.key else { return execute(tx, request) };
+    match atomically(tx, |tx| tx.admit(key))? {
         Ok(None) => {}
         Ok(Some(first)) => return Ok(first),
-        Err(refused) => return Ok(Err(refused)),
+        Err(rejection) => return Ok(Err(rejection)),
     }
-    let result = attempt(tx, request)?;
-    settle(tx, |tx| tx.remember(key, &result))?.map_or_else(|refused| Ok(Err(refused)), |()| Ok(result))
+    let result = execute(tx, request)?;
+    atomically(tx, |tx| tx.remember(key, &result))?.map_or_else(|rejection| Ok(Err(rejection)), |()| Ok(result))
 }
 
-fn attempt(tx: &mut Transaction<'_>, request: &Request) -> Done {
+fn execute(tx: &mut Transaction<'_>, request: &Request) -> RequestResult {
     match act_of(tx, &request.operation)? {
-        Some(act) => administer(tx, request, act),
-        None => settle(tx, |tx| ops::perform(tx, &request.operation)),
+        Some(act) => apply_admin(tx, request, act),
+        None => atomically(tx, |tx| ops::perform(tx, &request.operation)),
     }
 }
 
-/// Carries out what administers the cluster, and records what came of it; what was done before is not done again.
-fn administer(tx: &mut Transaction<'_>, request: &Request, act: Act) -> Done {
+/// Runs an admin operation and audits its outcome. A retried request returns its original result.
+fn apply_admin(tx: &mut Transaction<'_>, request: &Request, act: Act) -> RequestResult {
     let author = request.author.as_ref();
-    // What is noted has been done by then, each time, whatever its request is called.
+    // A note reports an action performed outside the state machine, so it is recorded even if its request id was seen
+    // before.
     if !matches!(request.operation, Operation::Note(_))
         && let Some(first) = tx.first_result(author, &act, &request.operation)?
     {
         return Ok(first);
     }
-    let result = settle(tx, |tx| ops::perform(tx, &request.operation))?;
+    let result = atomically(tx, |tx| ops::perform(tx, &request.operation))?;
     tx.record_act(author, act, &result)?;
     tx.commit();
     Ok(result)
 }
 
-/// Keeps what a step wrote, or undoes it if the step was refused.
-fn settle<T>(
+/// Commits the step's writes, or rolls them back if it is rejected.
+fn atomically<T>(
     tx: &mut Transaction<'_>,
     step: impl FnOnce(&mut Transaction<'_>) -> Result<T, Failure>,
 ) -> Result<Result<T, OperationError>, StoreError> {
@@ -133,9 +137,9 @@ fn settle<T>(
             tx.commit();
             Ok(Ok(done))
         }
-        Err(Failure::Refused(refused)) => {
+        Err(Failure::Refused(rejection)) => {
             tx.rollback();
-            Ok(Err(refused))
+            Ok(Err(rejection))
         }
         Err(Failure::Store(error)) => Err(error),
     }
@@ -163,22 +167,22 @@ mod tests {
     }
 
     #[test]
-    fn a_write_batch_ends_behind_an_entry_that_was_much_work() {
+    fn write_batch_closes_after_expensive_entry() {
         let (_dir, store, session) = store_with_session();
         let create = Create::new(Lin::ROOT, Name::new("log").unwrap(), NewInode::new(FileKind::File, 0o644));
-        let Ok(Outcome::Inode(made)) = apply(&store, 2, request(Change::Create(create))).0 else { panic!("no file") };
-        let (lin, content) = (made.lin, Content::Inline(vec![7; TAIL_LENGTH_MAX].into()));
+        let Ok(Outcome::Inode(created)) = apply(&store, 2, request(Change::Create(create))).0 else { panic!("no file") };
+        let (lin, content) = (created.lin, Content::Inline(vec![7; TAIL_LENGTH_MAX].into()));
         apply(&store, 3, request(Change::Append(Append { lin, content, mtime: None }))).0.unwrap();
-        // It looks at the whole tail, which is shorter than the range.
+        // Scans the entire tail, which is shorter than the range.
         let length = u32::try_from(TAIL_LENGTH_MAX).unwrap() + 1;
         let (block, digest) = (BlockId { session, sequence: 1 }, Digest::default());
         let extent = Extent { offset: 0, length, block, block_offset: 0, block_length: length, digest, pg: PgId(1) };
         let extents = vec![NewExtent { extent, pg_version: PgVersion(1), acknowledged: ReplicaSet(1) }];
         let as_of = store.view().unwrap().revision();
-        let much = request(Change::Rewrite(Rewrite { lin, offset: 0, length: length.into(), as_of, extents }));
-        let little = request(Change::SetAttributes { lin, changes: AttributeChanges::default() });
+        let expensive = request(Change::Rewrite(Rewrite { lin, offset: 0, length: length.into(), as_of, extents }));
+        let cheap = request(Change::SetAttributes { lin, changes: AttributeChanges::default() });
 
-        let heavy = |index| entry(index, vec![much.clone(); 1300]);
+        let heavy = |index| entry(index, vec![expensive.clone(); 1300]);
         let results = store.apply(&[heavy(4), heavy(5), heavy(6)]).unwrap();
         assert!(results.len() == 3 && results.iter().all(|results| (900..1300).contains(&results.len())));
 
@@ -187,12 +191,12 @@ mod tests {
             entries(store.database(), carried, given).unwrap().1.len()
         };
         assert_eq!(in_one_batch(&[heavy(7), heavy(8), heavy(9)]), 1);
-        let light = |index| entry(index, vec![little.clone()]);
+        let light = |index| entry(index, vec![cheap.clone()]);
         assert_eq!(in_one_batch(&[light(10), light(11), light(12)]), 3);
     }
 
     #[test]
-    fn a_write_batch_ends_behind_an_entry_whose_short_requests_wrote_many_bytes() {
+    fn write_batch_closes_at_byte_limit() {
         let (_dir, store, _) = store_with_session();
         let inode = NewInode {
             content: Content::Inline(vec![7; 4096].into()),
@@ -200,12 +204,12 @@ mod tests {
             ..NewInode::new(FileKind::File, 0o644)
         };
         let create = Create::new(Lin::ROOT, Name::new("inline").unwrap(), inode);
-        let Ok(Outcome::Inode(made)) = apply(&store, 2, request(Change::Create(create))).0 else { panic!("no file") };
+        let Ok(Outcome::Inode(created)) = apply(&store, 2, request(Change::Create(create))).0 else { panic!("no file") };
         let chmod = |mode| {
             let changes = AttributeChanges { mode: Some(mode), ..AttributeChanges::default() };
-            request(Change::SetAttributes { lin: made.lin, changes })
+            request(Change::SetAttributes { lin: created.lin, changes })
         };
-        // Each writes 8 MiB.
+        // Each entry writes 8 MiB.
         let given: Vec<_> = (3..9).map(|index| entry(index, (0..2048).map(chmod).collect())).collect();
         let carried = Carried::new(meta::progress(store.database()).unwrap());
         assert_eq!(entries(store.database(), carried, &given).unwrap().1.len(), 4);

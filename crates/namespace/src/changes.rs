@@ -1,27 +1,27 @@
-//! What a change index tells of a LIN.
+//! The flags stored in the change index.
 
 use std::fmt;
 use std::ops::BitOr;
 
-/// What changed of a LIN since some revision. A set bit may also stand for an earlier change, a clear one never hides a
-/// change.
+/// The aspects of a LIN that changed since some revision. Conservative: a set flag may reflect an earlier change, but a
+/// clear flag guarantees that there was none.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Hash)]
 pub struct ChangeFlags(u8);
 
 impl ChangeFlags {
-    /// Mode, owner, times, size, or the number of links or entries.
+    /// Mode, owner, times, size, link count or entry count.
     pub const ATTRIBUTES: Self = Self(1);
-    /// The bytes of a file.
+    /// File data.
     pub const CONTENT: Self = Self(1 << 1);
-    /// The names of the LIN itself: added, removed or moved.
+    /// A link to this LIN was added, removed or renamed.
     pub const LINKS: Self = Self(1 << 2);
     /// Extended attributes.
     pub const XATTRS: Self = Self(1 << 3);
-    /// The LIN was made.
+    /// The LIN was created.
     pub const CREATED: Self = Self(1 << 4);
     /// The LIN was removed.
     pub const REMOVED: Self = Self(1 << 5);
-    /// Every bit: nothing is known, so everything may have changed.
+    /// All flags: anything may have changed.
     pub const ALL: Self = Self((1 << 6) - 1);
 
     const NAMES: [(Self, &'static str); 6] = [
@@ -33,13 +33,13 @@ impl ChangeFlags {
         (Self::REMOVED, "removed"),
     ];
 
-    /// Whether all bits of another value are set.
+    /// Returns whether all flags in `other` are set.
     #[must_use]
     pub const fn contains(self, other: Self) -> bool {
         self.0 & other.0 == other.0
     }
 
-    /// The value without the bits of another one.
+    /// Returns these flags with those in `other` cleared.
     #[must_use]
     pub const fn without(self, other: Self) -> Self {
         Self(self.0 & !other.0)
@@ -49,7 +49,7 @@ impl ChangeFlags {
         self.0
     }
 
-    /// Bits that are not known are dropped.
+    /// Ignores unknown bits.
     pub(crate) const fn from_bits(bits: u8) -> Self {
         Self(bits & Self::ALL.0)
     }

@@ -1,4 +1,7 @@
-//! The states that are compared with those of other nodes, and what is known of earlier comparisons.
+//! State consistency checks between nodes.
+//!
+//! The leader periodically proposes a check. Each node captures a view at exactly that log entry and reports its
+//! hashes, so that divergence can be detected by majority.
 
 use serde::{Deserialize, Serialize};
 use types::{Comparison, Operation};
@@ -6,29 +9,29 @@ use types::{Comparison, Operation};
 use crate::store::Entry;
 use crate::view::View;
 
-/// The state after an entry that asks for a comparison, and nothing of what comes behind it.
+/// The state immediately after an entry that requested a consistency check.
 #[derive(Clone)]
 pub struct Compared {
-    /// The state.
+    /// The state at that entry.
     pub view: View,
-    /// What was asked.
-    pub comparison: Comparison,
+    /// The request.
+    pub check: Comparison,
 }
 
-/// The last comparison: a row of the state, so that every node has it, whenever it started and however it got its state.
+/// The most recent consistency check. It is replicated state, so it survives restarts and Raft snapshot installs.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LastComparison {
-    /// The entry that asked for it; 0 if there was none.
+    /// The log index of the request, or 0 if there has been none.
     pub index: u64,
-    /// What was asked.
-    pub comparison: Comparison,
+    /// The request.
+    pub check: Comparison,
 }
 
-/// The comparison that an entry asks for with so many of its requests; the last one, should they be several.
-pub fn asked(entry: &Entry, first: usize) -> Option<&Comparison> {
+/// Returns the last consistency check among the `first` requests of an entry.
+pub fn requested(entry: &Entry, first: usize) -> Option<&Comparison> {
     let requests = entry.batch.iter().flat_map(|batch| batch.requests.iter().take(first).rev());
     requests.map(|request| &request.operation).find_map(|operation| match operation {
-        Operation::Compare(comparison) => Some(comparison),
+        Operation::Compare(check) => Some(check),
         _ => None,
     })
 }

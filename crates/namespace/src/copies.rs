@@ -1,11 +1,9 @@
-//! Which holders lack their copy of a block (rules P12 and P16).
+//! Tracks missing replicas: the exact repair queue (rule P12).
 //!
-//! What is missing has a row from each side. `short` leads from a block to the nodes that lack it, so that the rows go
-//! with the block. `repair` leads from a node to the blocks that it is to fetch, those first of which the fewest copies
-//! are left. `backlog` counts the rows of each node, so that nobody has to, and says since when there have been some.
+//! Each missing replica has two rows. [`Short`] is keyed by block, so that its rows can be deleted with the block.
+//! [`Repairs`] is keyed by node and orders blocks by fewest remaining replicas. [`Backlogs`] counts each node's rows.
 //!
-//! All changes go through one function, which replaces what is said of one block. It takes in nobody but those who have
-//! a replica now.
+//! All updates go through [`Transaction::set_lacking`], which ignores nodes outside the placement group.
 
 use std::collections::BTreeSet;
 
@@ -20,25 +18,22 @@ use crate::rows::{BacklogRow, Present};
 use crate::tables::{Backlogs, Blocks, Pgs, Repairs, Short};
 use crate::transaction::Transaction;
 
-/// Blocks that one operation names: more would hold up everything behind it in the log.
+/// Maximum blocks per operation, to bound apply time.
 const BLOCKS_MAX: usize = 1024;
 
-/// Whether a node has its copy of a block.
+/// Whether a node has its replica of a block.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CopyState {
-    /// It has.
-    Made,
-    /// It lacks it.
+    Present,
     Missing,
 }
 
-/// Carries an operation on copies out.
 pub fn perform(tx: &mut Transaction<'_>, operation: &CopyOperation) -> Result<Outcome, Failure> {
     match operation {
         CopyOperation::Made { node, blocks } => {
             check_count(blocks)?;
             for &block in blocks {
-                tx.note_copy(block, *node, CopyState::Made)?;
+                tx.note_copy(block, *node, CopyState::Present)?;
             }
         }
         CopyOperation::Lost { node, blocks } => {
@@ -60,66 +55,66 @@ fn check_count(blocks: &[BlockId]) -> Result<(), OperationError> {
 }
 
 impl Transaction<'_> {
-    /// Notes whether a node has its copy of a block, if that is in use.
+    /// Records whether a node has its replica of a block. Ignores dead blocks.
     pub fn note_copy(&mut self, block: BlockId, node: NodeId, state: CopyState) -> Result<(), StoreError> {
         let Some(pg) = self.row::<Blocks>(&block)? else { return Ok(()) };
         let Some(group) = self.row::<Pgs>(&pg)? else { return Ok(()) };
-        let mut lacking = self.lacking(&group, block)?;
+        let mut missing = self.missing(&group, block)?;
         match state {
-            CopyState::Made => lacking.remove(&node),
-            CopyState::Missing => lacking.insert(node),
+            CopyState::Present => missing.remove(&node),
+            CopyState::Missing => missing.insert(node),
         };
-        self.set_lacking(&group, block, &lacking)
+        self.set_lacking(&group, block, &missing)
     }
 
-    fn lacking(&self, group: &PlacementGroup, block: BlockId) -> Result<BTreeSet<NodeId>, StoreError> {
+    fn missing(&self, group: &PlacementGroup, block: BlockId) -> Result<BTreeSet<NodeId>, StoreError> {
         let rows = self.rows::<Short>(KeyRange::prefix(short_prefix(group.id, block)));
-        rows.map(|row| row.map(|(key, _)| key.holder)).collect()
+        rows.map(|row| row.map(|(key, _)| key.node)).collect()
     }
 
-    /// Says who lacks a block, in the place of what was said before.
+    /// Replaces the set of nodes that are missing a block.
     pub fn set_lacking(
         &mut self,
         group: &PlacementGroup,
         block: BlockId,
-        lacking: &BTreeSet<NodeId>,
+        missing: &BTreeSet<NodeId>,
     ) -> Result<(), StoreError> {
-        let before = self.lacking(group, block)?;
-        let seated = |node: &&NodeId| group.replica_of(**node).is_some();
-        let after: BTreeSet<NodeId> = lacking.iter().filter(seated).copied().collect();
+        let before = self.missing(group, block)?;
+        let is_member = |node: &&NodeId| group.replica_of(**node).is_some();
+        let after: BTreeSet<NodeId> = missing.iter().filter(is_member).copied().collect();
         if before == after {
             return Ok(());
         }
         let pg = group.id;
-        let key = |lacking: &BTreeSet<NodeId>, node| RepairKey { node, left: copies_left(group, lacking), pg, block };
+        let key = |missing: &BTreeSet<NodeId>, node| RepairKey { node, replicas_left: copies_left(group, missing), pg, block };
         for &node in &before {
             self.delete::<Repairs>(&key(&before, node));
             if !after.contains(&node) {
-                self.delete::<Short>(&ShortKey { pg, block, holder: node });
-                self.count_lacking(node, -1)?;
+                self.delete::<Short>(&ShortKey { pg, block, node });
+                self.adjust_backlog(node, -1)?;
             }
         }
         for &node in &after {
             self.put::<Repairs>(&key(&after, node), &Present);
             if !before.contains(&node) {
-                self.put::<Short>(&ShortKey { pg, block, holder: node }, &Present);
-                self.count_lacking(node, 1)?;
+                self.put::<Short>(&ShortKey { pg, block, node }, &Present);
+                self.adjust_backlog(node, 1)?;
             }
         }
         Ok(())
     }
 
-    fn count_lacking(&mut self, node: NodeId, by: i64) -> Result<(), StoreError> {
-        let backlog = self.row::<Backlogs>(&node)?.unwrap_or(BacklogRow { copies: 0, since: self.now() });
-        match backlog.copies.saturating_add_signed(by) {
+    fn adjust_backlog(&mut self, node: NodeId, delta: i64) -> Result<(), StoreError> {
+        let backlog = self.row::<Backlogs>(&node)?.unwrap_or(BacklogRow { replicas: 0, since: self.now() });
+        match backlog.replicas.saturating_add_signed(delta) {
             0 => self.delete::<Backlogs>(&node),
-            copies => self.put::<Backlogs>(&node, &BacklogRow { copies, ..backlog }),
+            replicas => self.put::<Backlogs>(&node, &BacklogRow { replicas, ..backlog }),
         }
         Ok(())
     }
 }
 
-/// How many copies of a block there are, if these holders lack it.
-pub fn copies_left(group: &PlacementGroup, lacking: &BTreeSet<NodeId>) -> u8 {
-    u8::try_from(group.replicas.len().saturating_sub(lacking.len())).unwrap_or(u8::MAX)
+/// Returns how many replicas of a block remain if the given nodes are missing it.
+pub fn copies_left(group: &PlacementGroup, missing: &BTreeSet<NodeId>) -> u8 {
+    u8::try_from(group.replicas.len().saturating_sub(missing.len())).unwrap_or(u8::MAX)
 }

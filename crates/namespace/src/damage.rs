@@ -1,5 +1,4 @@
-//! Rows that no operation wrote, as a bad disk or a faulty program leaves them: for tests of what finds them, and for
-//! nobody else.
+//! Fault injection for tests of corruption detection.
 
 use std::path::Path;
 
@@ -8,10 +7,10 @@ use rocksdb::WriteBatch;
 use crate::database::Database;
 use crate::{Family, StoreError};
 
-/// Puts a row into a store that nobody has open.
+/// Writes a raw row into a closed store.
 ///
 /// # Errors
-/// The store cannot be opened or written.
+/// Fails if the store cannot be opened or written.
 pub fn put_row(dir: &Path, family: Family, key: &[u8], value: &[u8]) -> Result<(), StoreError> {
     let database = Database::open(dir)?;
     let mut batch = WriteBatch::default();

@@ -1,4 +1,4 @@
-//! RocksDB: how it is opened, and rows read from a fixed state of it.
+//! RocksDB configuration, snapshots and iterators.
 
 use std::cmp::Ordering;
 use std::path::Path;
@@ -15,46 +15,42 @@ use crate::error::StoreError;
 use crate::family::Family;
 use crate::keys::KeyRange;
 
-/// Bytes of one family's memtable; with `atomic_flush` the first full one takes all others along.
+/// Memtable size per family. With `atomic_flush`, one full memtable flushes all families.
 const MEMTABLE_BYTES: usize = 32 << 20;
-/// Bytes of all memtables together: one that is full is flushed, and with it all others.
+/// Total size of all memtables.
 const MEMTABLES_BYTES: usize = 128 << 20;
-/// Blocks that stay in memory, over all families.
+/// Block cache size, shared by all families.
 const CACHE_BYTES: usize = 128 << 20;
-/// The part of a memtable that tells at once which names are not in it: two bytes for each, about.
+/// Fraction of the `dentry` memtable used for its Bloom filter: about two bytes per name.
 const NAMES_BLOOM_RATIO: f64 = 0.02;
-/// Files kept open: a bound on memory and descriptors.
+/// Bounds memory and file descriptors.
 const OPEN_FILES_MAX: i32 = 1024;
 
-/// A key with its value.
 pub type Pair = (Vec<u8>, Vec<u8>);
-/// Rows of one family in the order of their keys.
+/// An iterator over the rows of one family.
 pub type Pairs<'a> = Box<dyn Iterator<Item = Result<Pair, StoreError>> + 'a>;
 
-/// Rows as bytes: a fixed state of the store, or the state that operations are being applied to.
+/// Raw read access to a database, a snapshot of it, or a transaction.
 pub trait Rows {
-    /// The value of a key.
     fn get(&self, family: Family, key: &[u8]) -> Result<Option<Vec<u8>>, StoreError>;
-    /// The rows of a range, one after the other.
+    /// Iterates over a range in either direction.
     fn walk(&self, family: Family, range: KeyRange, direction: Direction) -> Pairs<'_>;
 
-    /// The rows of a range, in the order of their keys.
+    /// Iterates over a range in ascending key order.
     fn scan(&self, family: Family, range: KeyRange) -> Pairs<'_> {
         self.walk(family, range, Direction::Up)
     }
 }
 
-/// Which way a range is walked.
+/// Iteration order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Direction {
-    /// From the smallest key on.
     Up,
-    /// From the largest key on.
     Down,
 }
 
 impl Direction {
-    /// Which of two keys comes first.
+    /// Compares two keys in iteration order.
     pub fn compare(self, one: &[u8], other: &[u8]) -> Ordering {
         match self {
             Self::Up => one.cmp(other),
@@ -69,7 +65,7 @@ pub struct Database {
 }
 
 impl Database {
-    /// Opens or makes the store in a directory whose parent exists.
+    /// Opens or creates the database. The parent directory must exist.
     pub fn open(dir: &Path) -> Result<Self, StoreError> {
         let mut options = Options::default();
         options.create_if_missing(true);
@@ -82,7 +78,7 @@ impl Database {
         let family_options = family_options();
         let families = Family::ALL.map(|family| {
             let mut options = family_options.clone();
-            // Whatever is made has a name that is looked for first and not there.
+            // Every create first looks up a name that does not exist.
             if family == Family::Dentry {
                 options.set_memtable_whole_key_filtering(true);
                 options.set_memtable_prefix_bloom_ratio(NAMES_BLOOM_RATIO);
@@ -93,14 +89,14 @@ impl Database {
         Ok(Self { db })
     }
 
-    /// Writes one batch without the WAL: the Raft log is the WAL (rule P5).
+    /// Writes a batch without the RocksDB WAL; the Raft log serves as the WAL (rule P5).
     pub fn write(&self, batch: WriteBatch) -> Result<(), StoreError> {
         let mut options = WriteOptions::default();
         options.disable_wal(true);
         self.db.write_opt(batch, &options).map_err(failed(self.db.path(), "writing a batch"))
     }
 
-    /// Makes everything written so far durable, over all families at once.
+    /// Atomically flushes all families to disk.
     pub fn flush(&self) -> Result<(), StoreError> {
         let mut options = FlushOptions::default();
         options.set_wait(true);
@@ -109,14 +105,14 @@ impl Database {
         self.db.flush_cfs_opt(&families, &options).map_err(failed(self.db.path(), "flushing"))
     }
 
-    /// Makes a copy that shares its files, in a directory that does not exist yet.
+    /// Creates a hard-linked checkpoint in a directory that must not exist.
     pub fn checkpoint(&self, dir: &Path) -> Result<(), StoreError> {
         let checkpoint = Checkpoint::new(&self.db).map_err(failed(self.db.path(), "preparing a checkpoint"))?;
-        checkpoint.create_checkpoint(dir).map_err(failed(self.db.path(), "making a checkpoint"))
+        checkpoint.create_checkpoint(dir).map_err(failed(self.db.path(), "creating a checkpoint"))
     }
 
-    /// The rows of a range, one after the other, for who has a better way over many that are deleted: where there are more
-    /// than so many before the next one, the walk ends with an error that [`is_cut_short`] knows.
+    /// Iterates over a range, but fails with an error recognized by [`is_cut_short`] on meeting more than `deleted_max`
+    /// consecutive tombstones.
     pub fn walk_briefly(&self, family: Family, range: KeyRange, direction: Direction, deleted_max: u64) -> Pairs<'_> {
         let mut options = bounded(range);
         options.set_max_skippable_internal_keys(deleted_max);
@@ -124,30 +120,29 @@ impl Database {
         Box::new(Cursor::start(iterator, direction, self.db.path()))
     }
 
-    /// The handle of a family.
     pub fn family(&self, family: Family) -> &ColumnFamily {
-        self.db.cf_handle(family.name()).expect("every family is opened with the store")
+        self.db.cf_handle(family.name()).expect("all families are opened with the database")
     }
 }
 
-/// A store with other families than ours, open for reading alone: opening it in full would add what it lacks, and the
-/// program that it belongs to could open it no more.
+/// A read-only handle to a store with a different set of column families. Opening it read-write would add our families
+/// and lock out the release that wrote it.
 pub struct Foreign {
     db: DB,
 }
 
 impl Foreign {
-    /// Opens what is in the directory, if that is a store and has other families.
+    /// Opens the directory if it holds a store with different column families.
     pub fn open(dir: &Path) -> Result<Option<Self>, StoreError> {
         let options = Options::default();
-        // A directory without a store, or one that cannot be read, is for the one that opens it in full.
+        // Leave missing or unreadable stores to `Database::open`.
         let Ok(mut found) = DB::list_cf(&options, dir) else { return Ok(None) };
-        // Every store has it, and nothing is in it.
+        // The default family always exists and is unused.
         found.retain(|name| name != DEFAULT_COLUMN_FAMILY_NAME);
         found.sort_unstable();
         let mut ours = Family::ALL.map(Family::name);
         ours.sort_unstable();
-        // One whose making was cut short has no format yet.
+        // A store without `meta` was interrupted during creation and has no format yet.
         if found == ours || !found.iter().any(|name| name == Family::Meta.name()) {
             return Ok(None);
         }
@@ -155,9 +150,8 @@ impl Foreign {
         Ok(Some(Self { db: db.map_err(failed(dir, "opening"))? }))
     }
 
-    /// The value of a key of `meta`.
     pub fn meta(&self, key: &[u8]) -> Result<Option<Vec<u8>>, StoreError> {
-        let family = self.db.cf_handle(Family::Meta.name()).expect("the family is opened with the store");
+        let family = self.db.cf_handle(Family::Meta.name()).expect("meta was opened with the database");
         self.db.get_cf(family, key).map_err(failed(self.db.path(), "reading a row"))
     }
 }
@@ -173,26 +167,25 @@ impl Rows for Database {
     }
 }
 
-/// Whether a walk came to more deleted rows than it was to pass.
+/// Returns whether an iterator stopped at its tombstone limit.
 pub fn is_cut_short(error: &StoreError) -> bool {
     matches!(error, StoreError::Database { cause, .. } if cause.kind() == ErrorKind::Incomplete)
 }
 
 self_cell!(
-    struct Held {
+    struct OwnedSnapshot {
         owner: Arc<Database>,
         #[covariant]
         dependent: Snapshot,
     }
 );
 
-/// The rows of one moment, whatever is written after it.
-pub struct Frozen(Held);
+/// A RocksDB snapshot that keeps its database open.
+pub struct Frozen(OwnedSnapshot);
 
 impl Frozen {
-    /// Holds the state of this moment.
     pub fn new(database: Arc<Database>) -> Self {
-        Self(Held::new(database, |database| database.db.snapshot()))
+        Self(OwnedSnapshot::new(database, |database| database.db.snapshot()))
     }
 }
 
@@ -210,24 +203,24 @@ impl Rows for Frozen {
     }
 }
 
-/// Walks one range of one family.
+/// An iterator over one key range.
 struct Cursor<'a> {
     iterator: DBRawIterator<'a>,
     direction: Direction,
-    /// That of the store, for errors.
+    /// The store's directory, for error messages.
     dir: &'a Path,
-    /// Whether the row that the iterator stands on has been given.
-    is_given: bool,
+    /// Whether the current row has been returned.
+    yielded: bool,
 }
 
 impl<'a> Cursor<'a> {
-    /// The iterator has the bounds of the range.
+    /// `iterator` must already have the range's bounds.
     fn start(mut iterator: DBRawIterator<'a>, direction: Direction, dir: &'a Path) -> Self {
         match direction {
             Direction::Up => iterator.seek_to_first(),
             Direction::Down => iterator.seek_to_last(),
         }
-        Self { iterator, direction, dir, is_given: false }
+        Self { iterator, direction, dir, yielded: false }
     }
 }
 
@@ -235,17 +228,17 @@ impl Iterator for Cursor<'_> {
     type Item = Result<Pair, StoreError>;
 
     fn next(&mut self) -> Option<Self::Item> {
-        // A step passes every row that is deleted up to the next one that is not, so it waits until somebody wants that.
-        if self.is_given {
+        // Advance lazily: a step skips all tombstones up to the next live row, which can be expensive.
+        if self.yielded {
             match self.direction {
                 Direction::Up => self.iterator.next(),
                 Direction::Down => self.iterator.prev(),
             }
         }
-        self.is_given = true;
+        self.yielded = true;
         match self.iterator.item() {
             Some((key, value)) => Some(Ok((key.to_vec(), value.to_vec()))),
-            // An iterator that is not valid has come to its end, or has failed.
+            // An invalid iterator is either exhausted or has failed.
             None => self.iterator.status().err().map(|cause| Err(failed(self.dir, "scanning rows")(cause))),
         }
     }
@@ -284,7 +277,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_walk_passes_the_deleted_rows_behind_a_row_when_the_next_one_is_wanted_and_not_before() {
+    fn iterator_skips_tombstones_lazily() {
         let dir = tempfile::tempdir().unwrap();
         let database = Database::open(&dir.path().join("state")).unwrap();
         let mut batch = WriteBatch::default();
@@ -301,11 +294,11 @@ mod tests {
             counted.reset();
             let mut rows = database.walk(Family::Xattr, range, direction);
             assert_eq!(rows.next().unwrap().unwrap(), (vec![100], vec![1]));
-            let passed = counted.metric(PerfMetric::InternalDeleteSkippedCount);
+            let skipped = counted.metric(PerfMetric::InternalDeleteSkippedCount);
             assert!(rows.next().is_none() && rows.next().is_none());
-            let in_all = counted.metric(PerfMetric::InternalDeleteSkippedCount);
+            let total = counted.metric(PerfMetric::InternalDeleteSkippedCount);
             set_perf_stats(PerfStatsLevel::Disable);
-            assert!(passed <= 1 && in_all >= 99, "{direction:?}: {passed}, then {in_all}");
+            assert!(skipped <= 1 && total >= 99, "{direction:?}: {skipped}, then {total}");
         }
     }
 }

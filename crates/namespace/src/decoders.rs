@@ -1,4 +1,4 @@
-//! What this crate reads from its store, as a function of bytes: for the fuzzer (crate `fuzz`), and for nobody else.
+//! Fuzz targets for the key and row decoders.
 
 use std::path::Path;
 
@@ -16,10 +16,10 @@ use crate::rows::{self, Dated, OrphanRow, ProgressRow, SearchRow, Searched};
 use crate::tables::{Orphans, READERS, Searches, Table};
 use crate::{Entry, Store, StoreError};
 
-/// Bytes of a birth, with which keys of a history end.
+/// Length of the birth revision at the end of a history key.
 const BIRTH_LENGTH: usize = 8;
 
-/// A row: the tag of its family, the length of its key, key and value. It may be of the head or of a history.
+/// Decodes one row, given as family tag, key length, key and value.
 pub fn row(bytes: &[u8]) {
     let Some(([tag, key_length], rest)) = bytes.split_first_chunk::<2>() else { return };
     let (key, value) = rest.split_at(usize::from(*key_length).min(rest.len()));
@@ -31,11 +31,11 @@ pub fn row(bytes: &[u8]) {
     let _ = rows::revision_and_rest(value);
 }
 
-/// Every row of a store to which these operations were applied, one entry of the log each, and those of which it would need
-/// thousands of extents to leave any.
+/// Returns a seed corpus: all rows of a store after applying `batch` one request per entry, plus deferred-work rows
+/// that would otherwise take thousands of extents to produce.
 ///
 /// # Errors
-/// The store failed.
+/// Fails if the store in `dir` cannot be created, written or read.
 pub fn row_examples(dir: &Path, batch: &Batch) -> Result<Vec<Vec<u8>>, StoreError> {
     let store = Store::open(dir)?;
     for (index, request) in (1..).zip(&batch.requests) {
@@ -44,7 +44,7 @@ pub fn row_examples(dir: &Path, batch: &Batch) -> Result<Vec<Vec<u8>>, StoreErro
         store.apply(&[entry])?;
     }
     let database = store.database();
-    let mut examples = left_rows();
+    let mut examples = deferred_work_rows();
     for family in Family::ALL {
         for pair in database.scan(family, KeyRange::all()) {
             let (key, value) = pair?;
@@ -54,29 +54,28 @@ pub fn row_examples(dir: &Path, batch: &Batch) -> Result<Vec<Vec<u8>>, StoreErro
     Ok(examples)
 }
 
-/// Rows of what operations leave to later entries.
-fn left_rows() -> Vec<Vec<u8>> {
+/// Returns sample orphan and search rows.
+fn deferred_work_rows() -> Vec<Vec<u8>> {
     let (content, block) =
         (ContentKey { lin: Lin(10), since: Revision(14) }, BlockId { session: SessionId(2), sequence: 1 });
     let orphans = OrphanKey { content, death: Revision(30) };
-    let place = PlaceKey { block, content, start: BLOCK_LENGTH_MAX.into() };
+    let mapping = PlaceKey { block, content, start: BLOCK_LENGTH_MAX.into() };
     let from = ExtentKey { content, offset: 4096 }.encode();
     let search = SearchRow { pg: PgId(1), block_length: 5000, searched: Searched::Head, from };
-    let left = [example_of::<Orphans>(&orphans, &OrphanRow { from: 4096 }), example_of::<Searches>(&place, &search)];
-    left.into_iter().flatten().collect()
+    let deferred = [example_of::<Orphans>(&orphans, &OrphanRow { from: 4096 }), example_of::<Searches>(&mapping, &search)];
+    deferred.into_iter().flatten().collect()
 }
 
 fn example_of<T: Table>(key: &T::Key, row: &T::Row) -> Option<Vec<u8>> {
     example(T::FAMILY, &key.encode(), &rows::encode(row))
 }
 
-/// A row as the target takes it; none if its key is too long for that.
+/// Encodes a row as input for [`row`]; `None` if the key is too long.
 fn example(family: Family, key: &[u8], value: &[u8]) -> Option<Vec<u8>> {
     let key_length = u8::try_from(key.len()).ok()?;
     Some([&[family.tag(), key_length], key, value].concat())
 }
 
-/// Reads a key and a row as those of a table.
 pub(crate) fn read<T: Table>(key: &[u8], value: &[u8]) {
     read_key::<T::Key>(key);
     if let Some((key, _)) = key.split_last_chunk::<BIRTH_LENGTH>() {
@@ -86,10 +85,10 @@ pub(crate) fn read<T: Table>(key: &[u8], value: &[u8]) {
     read_row::<Dated<T::Row>>(value);
 }
 
-/// A key has one encoding: what is read comes back as it was, or there would be two rows of one thing.
+/// Asserts that key encodings are canonical; otherwise one entity could have two rows.
 fn read_key<K: Key>(bytes: &[u8]) {
     if let Some(key) = K::decode(bytes) {
-        assert_eq!(key.encode(), bytes, "a key comes back as it was");
+        assert_eq!(key.encode(), bytes, "key does not round-trip");
     }
 }
 
@@ -97,5 +96,5 @@ fn read_row<R: Serialize + DeserializeOwned>(bytes: &[u8]) {
     let Ok(row) = rows::decode::<R>(bytes) else { return };
     let again = rows::encode(&row);
     let twice = rows::decode::<R>(&again).map(|row| rows::encode(&row));
-    assert_eq!(twice.as_ref(), Ok(&again), "a row comes back as it was");
+    assert_eq!(twice.as_ref(), Ok(&again), "row does not round-trip");
 }

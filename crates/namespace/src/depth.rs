@@ -1,8 +1,7 @@
-//! How deep directories lie: the walk up from one has to end, and soon.
+//! Bounded walks from a directory up to the root.
 //!
-//! Whoever makes or moves a directory walks up from where it is to go, over thousands of others if it lies that deep. An
-//! entry can ask for that a thousand times. So each directory is looked up once for all operations of an entry: it is
-//! remembered where it lies, until it is moved. The others stay where they are, whatever is moved.
+//! Creating or moving a directory walks all its ancestors, and one log entry can request that a thousand times. Parents
+//! are therefore cached for the duration of an entry; a rename invalidates only the directory it moves.
 
 use types::{Lin, OperationError};
 
@@ -11,12 +10,12 @@ use crate::history::Moment;
 use crate::transaction::Transaction;
 use crate::tree;
 
-/// Directories above one another below which no directory is made or moved. Each needs two bytes of a path, so a path of
-/// 4096 bytes, as long as Linux takes, never leads there. What is in a directory when it is moved comes to lie deeper.
+/// Maximum depth at which a directory can be created or moved to. Each level takes at least two bytes of a path, so no
+/// path within Linux's `PATH_MAX` gets this deep. Descendants of a moved directory may end up deeper.
 const DEPTH_MAX: usize = 4096;
 
 impl Transaction<'_> {
-    /// Walks up from a directory to the root. Refuses one that lies too deep for another one in it.
+    /// Visits a directory and its ancestors. Fails if the directory is too deep to take a subdirectory.
     pub fn walk_up(&mut self, from: Lin, visit: impl Fn(Lin) -> Result<(), OperationError>) -> Result<(), Failure> {
         let mut above = from;
         for _ in 0..=DEPTH_MAX {
@@ -29,7 +28,7 @@ impl Transaction<'_> {
         Err(OperationError::TooDeep { lin: from, limit: DEPTH_MAX as u64 }.into())
     }
 
-    /// The directory that a directory lies in; `None` for the root.
+    /// Returns a directory's parent, or `None` for the root.
     pub fn directory_above(&mut self, lin: Lin) -> Result<Option<Lin>, StoreError> {
         if let Some(&above) = self.parents.get(&lin) {
             return Ok(above);

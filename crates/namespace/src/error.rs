@@ -1,112 +1,112 @@
-//! What can go wrong in the store, kept apart from what the replicated state refuses.
+//! Error types. Store failures are local to a node; rejections are deterministic results of the replicated state.
 
 use std::path::{Path, PathBuf};
 
 use thiserror::Error;
 use types::{ErrorKind, OperationError};
 
-/// A failure of the store itself. After one in `apply` the process must stop: the state is behind its log.
+/// A failure of the local store. If `apply` returns one, the process must exit: the state has fallen behind the log.
 #[derive(Debug, Error)]
 pub enum StoreError {
     /// RocksDB failed.
-    #[error("the state store {} {} ({step} failed: {cause}){}", dir.display(), trouble.told(), trouble.way_out())]
+    #[error("the state store {} {} ({step} failed: {cause}){}", dir.display(), fault.summary(), fault.remedy())]
     Database {
-        /// The directory of the store.
+        /// The store's directory.
         dir: PathBuf,
-        /// What was being done.
+        /// The action that failed.
         step: &'static str,
-        /// What is wrong, as far as it is known.
-        trouble: Trouble,
-        /// What RocksDB says; it names the file. The text has it; it is no source, so that nobody tells it again.
+        /// The classified cause.
+        fault: Trouble,
+        /// The RocksDB error, which names the file. Included in the message rather than as a source, so that it is
+        /// printed once.
         cause: rocksdb::Error,
     },
-    /// A key or a row is not what this program writes.
-    #[error("the state store is damaged: {family} row {key}: {reason}")]
+    /// A key or row is invalid.
+    #[error("the state store is corrupt: {family} row {key}: {reason}")]
     Corrupt {
         /// The column family.
         family: &'static str,
-        /// The key in hexadecimal digits.
+        /// The key in hexadecimal.
         key: String,
-        /// What is wrong.
+        /// Why the row is invalid.
         reason: String,
     },
-    /// The store was written in a format that this program does not know.
-    #[error("the state store has format {found}; this program knows {known}: run the release that wrote it")]
+    /// The store has an unsupported format version.
+    #[error("the state store has format {found}, but this release supports {known}: run the release that wrote it")]
     Unsupported {
         /// The store's format.
         found: u32,
-        /// The newest format that is known.
+        /// The supported format.
         known: u32,
     },
-    /// A log entry was applied before.
-    #[error("log entry {index} comes after entry {applied} was applied")]
+    /// A log entry was applied out of order.
+    #[error("cannot apply log entry {index}: entry {applied} is already applied")]
     OutOfOrder {
         /// The entry's index.
         index: u64,
-        /// The last index that was applied.
+        /// The last applied index.
         applied: u64,
     },
-    /// A write failed before, so nothing is applied until the store is opened again.
-    #[error("the state store stopped after a failed write: open it again")]
+    /// An earlier write failed; the store must be reopened.
+    #[error("the state store stopped after a failed write: restart the node")]
     Stopped,
 }
 
-/// What keeps RocksDB from its work. Each needs something else from an admin.
+/// The cause of a RocksDB failure, classified by what the admin must do.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Trouble {
-    /// A file is missing, or its bytes are not those that were written.
-    Damage,
+    /// A file is missing or corrupt.
+    Corruption,
     /// The disk is full.
     NoSpace,
-    /// The disk does not give or take bytes.
-    Disk,
+    /// The disk returned an I/O error.
+    Io,
     /// Anything else.
     Other,
 }
 
-/// What RocksDB's errors begin with, which is all that there is to tell them apart; the first that fits holds.
-const BEGINNINGS: [(&str, Trouble); 4] = [
-    ("Corruption: ", Trouble::Damage),
-    ("IO error: No such file or directory", Trouble::Damage),
+/// RocksDB errors can only be classified by message prefix. The first match wins.
+const PREFIXES: [(&str, Trouble); 4] = [
+    ("Corruption: ", Trouble::Corruption),
+    ("IO error: No such file or directory", Trouble::Corruption),
     ("IO error: No space left on device", Trouble::NoSpace),
-    ("IO error: ", Trouble::Disk),
+    ("IO error: ", Trouble::Io),
 ];
 
 impl Trouble {
-    fn of(said: &str) -> Self {
-        let found = BEGINNINGS.into_iter().find(|(beginning, _)| said.starts_with(beginning));
-        found.map_or(Self::Other, |(_, trouble)| trouble)
+    fn of(message: &str) -> Self {
+        let found = PREFIXES.into_iter().find(|(prefix, _)| message.starts_with(prefix));
+        found.map_or(Self::Other, |(_, fault)| fault)
     }
 
-    const fn told(self) -> &'static str {
+    const fn summary(self) -> &'static str {
         match self {
-            Self::Damage => "is damaged",
-            Self::NoSpace => "has no room on its disk",
-            Self::Disk => "cannot use its disk",
+            Self::Corruption => "is corrupt",
+            Self::NoSpace => "is out of disk space",
+            Self::Io => "hit a disk I/O error",
             Self::Other => "failed",
         }
     }
 
-    /// What an admin can do.
-    const fn way_out(self) -> &'static str {
+    /// Returns the remedy to append to the error message.
+    const fn remedy(self) -> &'static str {
         match self {
-            Self::Damage => {
-                ": stop the node, move that directory away and start the node again; it makes the store anew if its log has \
-                 all of it, and else says how another node takes its place (`holdfast cluster replace`)"
+            Self::Corruption => {
+                ": stop the node, move that directory aside and restart; the node rebuilds the store if its Raft log is \\N                 complete, and otherwise must be replaced (`holdfast cluster replace`)"
             }
-            Self::NoSpace => ": give it room, and start the node again",
-            Self::Disk => ": put the disk right, and start the node again",
+            Self::NoSpace => ": free up disk space and restart the node",
+            Self::Io => ": repair or replace the disk and restart the node",
             Self::Other => "",
         }
     }
 }
 
 impl StoreError {
-    /// What the caller can do about it.
+    /// Returns the error category.
     #[must_use]
     pub const fn kind(&self) -> ErrorKind {
         match self {
-            // Whatever is wrong with the files of this node, another one can answer.
+            // The failure is local, so another node can serve the request.
             Self::Database { .. } | Self::Stopped => ErrorKind::Unavailable,
             Self::Corrupt { .. } => ErrorKind::Corrupt,
             Self::Unsupported { .. } => ErrorKind::Unsupported,
@@ -114,27 +114,27 @@ impl StoreError {
         }
     }
 
-    /// Says what RocksDB was doing in which directory.
+    /// Wraps and classifies a RocksDB error.
     pub(crate) fn database(dir: &Path, step: &'static str, cause: rocksdb::Error) -> Self {
-        let trouble = match Trouble::of(cause.as_ref()) {
-            // Another store has taken its place, and somebody still reads this one.
-            Trouble::Damage if !dir.exists() => Trouble::Other,
-            trouble => trouble,
+        let fault = match Trouble::of(cause.as_ref()) {
+            // A Raft snapshot replaced this store while a reader still had it open.
+            Trouble::Corruption if !dir.exists() => Trouble::Other,
+            fault => fault,
         };
-        Self::Database { dir: dir.to_owned(), step, trouble, cause }
+        Self::Database { dir: dir.to_owned(), step, fault, cause }
     }
 
-    /// Names the row whose bytes are wrong.
+    /// Returns the error for an invalid row.
     pub(crate) fn corrupt(family: &'static str, key: &[u8], reason: impl ToString) -> Self {
-        let key = key.iter().map(|byte| format!("{byte:02x}")).collect();
+        let key = hex::encode(key);
         Self::Corrupt { family, key, reason: reason.to_string() }
     }
 }
 
-/// Why a read or an operation gave no result.
+/// The error of a read or an operation.
 #[derive(Debug, Error)]
 pub enum Failure {
-    /// The state does not have or does not allow it.
+    /// The state rejected the request.
     #[error(transparent)]
     Refused(#[from] OperationError),
     /// The store failed.
@@ -143,7 +143,7 @@ pub enum Failure {
 }
 
 impl Failure {
-    /// What the caller can do about it.
+    /// Returns the error category.
     #[must_use]
     pub const fn kind(&self) -> ErrorKind {
         match self {
@@ -158,15 +158,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_full_disk_and_one_that_fails_are_no_damage() {
-        for (said, trouble) in [
-            ("Corruption: block checksum mismatch: stored = 1, computed = 2  in /s/000012.sst", Trouble::Damage),
-            ("IO error: No such file or directory: While open a file for random read: /s/000012.sst", Trouble::Damage),
+    fn classifies_rocksdb_errors() {
+        for (message, fault) in [
+            ("Corruption: block checksum mismatch: stored = 1, computed = 2  in /s/000012.sst", Trouble::Corruption),
+            ("IO error: No such file or directory: While open a file for random read: /s/000012.sst", Trouble::Corruption),
             ("IO error: No space left on device: While appending to file: /s/000012.sst", Trouble::NoSpace),
-            ("IO error: While pread offset 0 len 4096: /s/000012.sst: Input/output error", Trouble::Disk),
+            ("IO error: While pread offset 0 len 4096: /s/000012.sst: Input/output error", Trouble::Io),
             ("Resource busy: ", Trouble::Other),
         ] {
-            assert_eq!(Trouble::of(said), trouble, "{said}");
+            assert_eq!(Trouble::of(message), fault, "{message}");
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Extents and tails as operations change them.
+//! Updates to a file's extent map.
 
 use types::{BLOCK_LENGTH_MAX, FreedCopy, NodeId, Quantity, Revision};
 
@@ -13,40 +13,36 @@ use crate::tables::{Extents, Freed};
 use crate::transaction::{Retired, Transaction};
 use crate::tree;
 
-/// The weight of extents that are looked at together.
+/// Total weight of the extents read per batch.
 const PAGE: usize = 1024;
 
-/// A range of a file, the end excluded.
+/// A half-open byte range of a file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct FileRange {
-    /// The first byte.
     pub start: u64,
-    /// The byte after the last one.
     pub end: u64,
 }
 
-/// The first extents and tails of some, orphans included: as many as one step handles.
+/// A bounded batch of extents, including orphans.
 pub struct First {
-    /// The rows.
-    pub runs: Vec<KeyAndVersion<Extents>>,
-    /// What they weigh.
+    pub extents: Vec<KeyAndVersion<Extents>>,
     pub weight: usize,
-    /// Where the last one ends, if there may be more.
+    /// The end offset of the last extent, if more may follow.
     pub end: Option<u64>,
 }
 
 impl First {
-    /// Takes rows until they weigh so much; at least one if there is any.
+    /// Collects extents until their weight reaches `weight_max`; at least one, if any exist.
     pub fn of(
         all: impl Iterator<Item = Result<KeyAndVersion<Extents>, StoreError>>,
         weight_max: usize,
     ) -> Result<Self, StoreError> {
-        let mut first = Self { runs: Vec::new(), weight: 0, end: None };
+        let mut first = Self { extents: Vec::new(), weight: 0, end: None };
         for found in all {
             let (key, version) = found?;
             first.weight += version.row.weight();
             let end = end_of(key.offset, &version.row);
-            first.runs.push((key, version));
+            first.extents.push((key, version));
             if first.weight >= weight_max {
                 first.end = Some(end);
                 break;
@@ -56,73 +52,71 @@ impl First {
     }
 }
 
-/// The front of a range that became a hole.
+/// The prefix of a range that was cleared.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Front {
-    /// Where it ends.
+pub struct Cleared {
     pub end: u64,
-    /// The weight of what was there.
-    pub met: usize,
+    /// Total weight of the extents removed.
+    pub weight: usize,
 }
 
 impl Transaction<'_> {
-    /// Makes a range of a file a hole, for who knows what was taken from the content: that may be much, and an operation may
-    /// clear thousands of ranges. Extents that reach out of it keep what lies outside. Gives the weight of those that it met;
-    /// more than `limit` are refused.
+    /// Punches a hole, trimming extents that straddle the range. Returns the weight of the extents affected, and fails
+    /// if it exceeds `limit`. The caller passes `truncations` because one operation may clear thousands of ranges.
     pub fn clear_range(
         &mut self,
         content: ContentKey,
-        taken: &Taken,
+        truncations: &Taken,
         range: FileRange,
         limit: usize,
     ) -> Result<usize, Failure> {
         if range.start >= range.end {
             return Ok(0);
         }
-        let (mut from, mut met) = (self.first_key_in(content, range)?, 0);
+        let (mut from, mut weight) = (self.first_key_in(content, range)?, 0);
         while from.offset < range.end {
-            let front = self.clear_from(from, range, taken, PAGE)?;
-            // Nothing lies across the end of the last one: there is no need to look back, over all that is gone.
-            from.offset = front.end;
-            met += front.met;
-            if met > limit {
-                return Err(out_of_range(Quantity::ReplacedExtents, met, EXTENTS_MAX).into());
+            let cleared = self.clear_from(from, range, truncations, PAGE)?;
+            // No extent straddles this offset, so there is no need to seek back over the new tombstones.
+            from.offset = cleared.end;
+            weight += cleared.weight;
+            if weight > limit {
+                return Err(out_of_range(Quantity::ReplacedExtents, weight, EXTENTS_MAX).into());
             }
         }
-        Ok(met)
+        Ok(weight)
     }
 
-    /// Makes a range of a file a hole, from its front on, until what is met weighs so much.
-    pub fn clear_front(&mut self, content: ContentKey, range: FileRange, limit: usize) -> Result<Front, StoreError> {
+    /// Punches a hole from the start of a range until extents of total weight `limit` are affected.
+    pub fn clear_front(&mut self, content: ContentKey, range: FileRange, limit: usize) -> Result<Cleared, StoreError> {
         if range.start >= range.end {
-            return Ok(Front { end: range.end, met: 0 });
+            return Ok(Cleared { end: range.end, weight: 0 });
         }
-        let taken = self.taken(content)?;
-        self.clear_from(self.first_key_in(content, range)?, range, &taken, limit)
+        let truncations = self.truncations(content)?;
+        self.clear_from(self.first_key_in(content, range)?, range, &truncations, limit)
     }
 
-    /// The same for who knows the first key that matters.
+    /// Like [`Self::clear_front`], starting at a known key.
     fn clear_from(
         &mut self,
         from: ExtentKey,
         range: FileRange,
-        taken: &Taken,
+        truncations: &Taken,
         limit: usize,
-    ) -> Result<Front, StoreError> {
-        let First { runs, weight: met, end } = self.first_between(from, range.end, limit)?;
-        self.allowance.take(met);
+    ) -> Result<Cleared, StoreError> {
+        let First { extents, weight: weight, end } = self.first_between(from, range.end, limit)?;
+        self.allowance.take(weight);
         let end = end.map_or(range.end, |end| end.min(range.end));
-        for (key, extent) in runs {
-            match taken.death(key.offset, extent.revision) {
+        for (key, extent) in extents {
+            match truncations.death(key.offset, extent.revision) {
                 Some(death) => self.drop_extent(key, &extent.row, death)?,
-                None => self.cut(key, &extent.row, range)?,
+                None => self.trim_extent(key, &extent.row, range)?,
             }
         }
-        Ok(Front { end, met })
+        Ok(Cleared { end, weight })
     }
 
-    /// Removes an extent and puts back what lies outside of a range.
-    pub fn cut(&mut self, key: ExtentKey, row: &RunRow, range: FileRange) -> Result<(), StoreError> {
+    /// Replaces an extent with its parts outside `range`.
+    pub fn trim_extent(&mut self, key: ExtentKey, row: &RunRow, range: FileRange) -> Result<(), StoreError> {
         let ExtentKey { content, offset } = key;
         self.drop_extent(key, row, self.revision())?;
         if let Some(left) = piece(offset, row, offset, range.start) {
@@ -134,30 +128,30 @@ impl Transaction<'_> {
         Ok(())
     }
 
-    /// The first extents and tails of a content that begin at an offset or behind it.
+    /// Returns the first extents that start at or after a key.
     pub fn first_from(&self, from: ExtentKey, weight_max: usize) -> Result<First, StoreError> {
-        let behind = KeyRange::prefix(from.content.encode()).from(&from);
-        First::of(versions::<Extents>(self, Moment::Head, behind), weight_max)
+        let rest = KeyRange::prefix(from.content.encode()).from(&from);
+        First::of(versions::<Extents>(self, Moment::Head, rest), weight_max)
     }
 
-    /// The first extents and tails that have a byte in a range.
+    /// Returns the first extents that overlap a range.
     pub fn first_in(&self, content: ContentKey, range: FileRange, weight_max: usize) -> Result<First, StoreError> {
         self.first_between(self.first_key_in(content, range)?, range.end, weight_max)
     }
 
-    /// The first extents and tails from a key on that begin before an offset.
+    /// Returns the first extents that start between a key and `end`.
     fn first_between(&self, from: ExtentKey, end: u64, weight_max: usize) -> Result<First, StoreError> {
         let keys = KeyRange { start: from.encode(), end: Some(ExtentKey { offset: end, ..from }.encode()) };
         First::of(versions::<Extents>(self, Moment::Head, keys), weight_max)
     }
 
-    /// The first key at which something may lie that has a byte in a range.
+    /// Returns the lowest key whose extent can overlap a range.
     fn first_key_in(&self, content: ContentKey, range: FileRange) -> Result<ExtentKey, StoreError> {
         let start = ExtentKey { content, offset: range.start };
         Ok(tree::run_across(self, Moment::Head, start)?.map_or(start, |(key, _)| key))
     }
 
-    /// Drops an extent as of an operation.
+    /// Deletes an extent as of revision `death`.
     pub fn drop_extent(&mut self, key: ExtentKey, row: &RunRow, death: Revision) -> Result<(), StoreError> {
         if self.delete_version_as_of::<Extents>(&key, death)? == Retired::Gone {
             self.lose_run(key, row);
@@ -165,25 +159,25 @@ impl Transaction<'_> {
         Ok(())
     }
 
-    /// Forgets copies that a holder has taken out of use.
-    pub fn acknowledge_freed(&mut self, holder: NodeId, copies: &[FreedCopy]) {
-        for &copy in copies {
-            self.delete::<Freed>(&FreedKey { holder, copy });
+    /// Removes freed replicas that a node has deleted from its queue.
+    pub fn acknowledge_freed(&mut self, node: NodeId, replicas: &[FreedCopy]) {
+        for &replica in replicas {
+            self.delete::<Freed>(&FreedKey { node, replica });
         }
     }
 }
 
-/// Where an extent ends.
+/// Returns an extent's end offset in the file.
 pub const fn end_of(offset: u64, row: &RunRow) -> u64 {
     offset.saturating_add(row.length())
 }
 
-/// The part of an extent or a tail that lies in a range of the file, if any.
+/// Returns the part of an extent within `start..end`, if any.
 pub fn piece(offset: u64, row: &RunRow, start: u64, end: u64) -> Option<RunRow> {
     let end = end.min(end_of(offset, row));
     let skipped = u32::try_from(start.saturating_sub(offset)).ok()?;
     let length = u32::try_from(end.checked_sub(start)?).ok().filter(|&length| length > 0)?;
-    debug_assert!(skipped <= BLOCK_LENGTH_MAX, "no run is longer than a block");
+    debug_assert!(skipped <= BLOCK_LENGTH_MAX, "an extent is never longer than a block");
     Some(match row {
         RunRow::Block(row) => {
             RunRow::Block(ExtentRow { length, block_offset: row.block_offset.checked_add(skipped)?, ..row.clone() })
@@ -214,7 +208,7 @@ mod tests {
         })
     }
 
-    fn piece_of_block(start: u64, end: u64) -> ExtentRow {
+    fn block_slice(start: u64, end: u64) -> ExtentRow {
         match piece(1000, &row(), start, end) {
             Some(RunRow::Block(row)) => row,
             other => panic!("{other:?}"),
@@ -222,15 +216,15 @@ mod tests {
     }
 
     #[test]
-    fn a_piece_keeps_its_bytes_of_the_block_and_the_blocks_birth() {
-        let left = piece_of_block(1000, 1040);
+    fn slice_keeps_block_offset_and_birth() {
+        let left = block_slice(1000, 1040);
         assert_eq!((left.length, left.block_offset, left.block_born), (40, 7, Revision(3)));
-        let right = piece_of_block(1040, 1100);
+        let right = block_slice(1040, 1100);
         assert_eq!((right.length, right.block_offset, right.block_born), (60, 47, Revision(3)));
     }
 
     #[test]
-    fn a_piece_of_a_tail_keeps_the_bytes_that_lie_in_it() {
+    fn slice_of_tail_keeps_its_bytes() {
         let tail = RunRow::Tail(Bytes::from_static(b"0123456789"));
         let kept = |start, end| piece(1000, &tail, start, end);
         assert_eq!(kept(1000, 1003), Some(RunRow::Tail(Bytes::from_static(b"012"))));
@@ -239,7 +233,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_is_left_of_an_extent_that_is_covered() {
+    fn empty_slice_is_none() {
         assert_eq!(piece(1000, &row(), 1000, 1000), None);
         assert_eq!(piece(1000, &row(), 1000, 900), None);
         assert_eq!(piece(1000, &row(), 1100, 1100), None);

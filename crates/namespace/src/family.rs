@@ -1,16 +1,16 @@
 //! The column families of the state store.
 
-/// A column family. The number of a variant is its tag in deadlist keys and in the chained hash: it never changes.
+/// A column family. The discriminant is its tag in deadlist keys and in the state hash, and must never change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[repr(u8)]
 pub enum Family {
-    /// Single rows about the store.
+    /// Store metadata.
     Meta = 0,
     /// LIN → inode.
     Inode = 1,
     /// Directory, name → LIN, kind.
     Dentry = 2,
-    /// LIN, directory, name: the way back up.
+    /// LIN, directory, name: the reverse index of directory entries.
     Link = 3,
     /// LIN, content, offset → extent.
     Extent = 4,
@@ -26,21 +26,21 @@ pub enum Family {
     ExtentHistory = 9,
     /// Old versions of extended attributes.
     XattrHistory = 10,
-    /// Revision, LIN → what changed.
+    /// Revision, LIN → change flags.
     Changed = 11,
-    /// Snapshot, family, history key: what dies with the snapshot.
+    /// Snapshot, family, history key: rows to release when the snapshot is deleted.
     Deadlist = 12,
     /// Snapshots.
     Snapshot = 13,
-    /// Sessions of clients.
+    /// Client sessions.
     Session = 14,
-    /// Session, sequence → result.
+    /// Session, sequence → cached result.
     Remembered = 15,
-    /// Copies that a holder lacks.
+    /// PG, block, node: missing replicas.
     Short = 16,
-    /// Copies that a holder is to delete.
+    /// Node, tick, block: replicas to delete.
     Freed = 17,
-    /// Members of the cluster.
+    /// Cluster members.
     Node = 18,
     /// Placement groups.
     Pg = 19,
@@ -54,45 +54,45 @@ pub enum Family {
     Job = 23,
     /// Job, name → upload object.
     JobObject = 24,
-    /// Policy, job: the jobs of a policy.
+    /// Policy, job: each policy's jobs.
     PolicyJob = 25,
-    /// Kind, name → number.
+    /// Kind, name → id.
     Name = 26,
-    /// LIN, content, operation → from where on it took the extents.
+    /// LIN, content, revision → offset from which extents await deletion.
     Orphan = 27,
-    /// Blocks that an extent of the head or of the history uses.
+    /// Live blocks: those used by an extent in the head or the history.
     Block = 28,
-    /// Block, content, start: the places of blocks that clones gave more than one.
+    /// Block, content, start: the mappings of cloned blocks.
     Reference = 29,
-    /// LIN, session: who holds a file.
+    /// LIN, session: open handles.
     Open = 30,
-    /// LIN, kind, session, owner, offset → a lock.
+    /// LIN, kind, session, owner, offset → lock.
     Lock = 31,
-    /// Quotas of directories and users.
+    /// Directory and user quotas.
     Quota = 32,
-    /// What directories with a quota hold, and what every user owns.
+    /// Usage per user and per directory quota.
     Usage = 33,
-    /// LIN → the nearest directory above it that has a quota.
+    /// LIN → nearest ancestor with a quota.
     Scope = 40,
-    /// Directories whose entries are to be counted, and how far they are.
+    /// Directories awaiting a quota recount, with their cursors.
     Recount = 41,
-    /// Session, LIN: what a session holds.
+    /// Session, LIN: open handles by session.
     Held = 42,
-    /// Session, LIN, kind: where a session has locks.
+    /// Session, LIN, kind: locks by session.
     Locked = 43,
-    /// Snapshot, session: which snapshots sessions pin.
+    /// Snapshot, session: snapshot pins.
     Pin = 44,
-    /// Operation → who administered what, and what came of it.
+    /// Revision → audit record.
     Audit = 45,
-    /// Block, content, start: where uses of a block are searched, and how far that is.
+    /// Block, content, start → cursor of a pending search for uses of the block.
     Search = 46,
-    /// Node, copies left, PG, block: what a holder lacks.
+    /// Node, replicas left, PG, block: each node's repair queue.
     Repair = 47,
-    /// How much each node lacks.
+    /// Node → number of missing replicas.
     Backlog = 48,
-    /// Replicas that passed to others and are not full yet.
-    Joining = 49,
-    /// Directory, levels, one in it: the ways down to directories with quotas.
+    /// Revision → reassigned replicas that are still backfilling.
+    Backfill = 49,
+    /// Directory, depth, child: paths down to directory quotas.
     QuotaWay = 50,
     /// Settings of snapshot schedules.
     SnapshotSchedule = 51,
@@ -101,7 +101,7 @@ pub enum Family {
 }
 
 impl Family {
-    /// All families, in the order of their tags.
+    /// All families in tag order.
     pub const ALL: [Self; 47] = [
         Self::Meta,
         Self::Inode,
@@ -146,13 +146,13 @@ impl Family {
         Self::Search,
         Self::Repair,
         Self::Backlog,
-        Self::Joining,
+        Self::Backfill,
         Self::QuotaWay,
         Self::SnapshotSchedule,
         Self::ScheduleState,
     ];
 
-    /// The name in RocksDB.
+    /// Returns the RocksDB column family name.
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
@@ -199,20 +199,20 @@ impl Family {
             Self::Search => "search",
             Self::Repair => "repair",
             Self::Backlog => "backlog",
-            Self::Joining => "joining",
+            Self::Backfill => "joining",
             Self::QuotaWay => "quota_way",
             Self::SnapshotSchedule => "snapshot_schedule",
             Self::ScheduleState => "schedule_state",
         }
     }
 
-    /// The tag in keys and hashes.
+    /// Returns the tag used in keys and hashes.
     #[must_use]
     pub const fn tag(self) -> u8 {
         self as u8
     }
 
-    /// The inverse of [`Family::tag`].
+    /// Returns the family with the given tag.
     #[must_use]
     pub fn from_tag(tag: u8) -> Option<Self> {
         Self::ALL.into_iter().find(|family| family.tag() == tag)
@@ -224,11 +224,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_tag_names_its_family() {
+    fn tags_round_trip() {
         for family in Family::ALL {
             assert_eq!(Family::from_tag(family.tag()), Some(family));
         }
-        assert!(Family::ALL.is_sorted_by_key(|family| family.tag()), "in the order of their tags");
+        assert!(Family::ALL.is_sorted_by_key(|family| family.tag()), "ALL must be in tag order");
         assert_eq!(Family::from_tag(39), None);
     }
 }

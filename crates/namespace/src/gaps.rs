@@ -1,12 +1,11 @@
-//! Gaps: stretches of keys where the database has nothing but rows that are deleted.
+//! A cache of key ranges known to contain only tombstones.
 //!
-//! It keeps a mark for each of them until it writes its files anew, and a walk passes the marks one by one. A file of a
-//! million short extents leaves a million marks, and whoever clears it in steps, cuts it again or writes into the hole
-//! comes by each time. So a walk that passes many notes from where to where they lie, and the next one leaps over them.
-//! Rows that the batch in hand has written over are passed in the same way, and count as gone.
+//! RocksDB keeps tombstones until compaction, and iterators skip them one by one. Deleting a file of a million extents
+//! leaves a million tombstones that each later step would scan again. An iterator that skips many therefore records the
+//! range, and later ones seek past it. Rows deleted by the current batch count as tombstones too.
 //!
-//! **What keeps it true.** A row comes into a gap when a batch is written that puts it, or when an operation is undone that
-//! had written over it. Both part the gap there. What is deleted needs no care.
+//! A range must be split when a key in it becomes live: when a batch that puts the key is written, or when a rollback
+//! restores it. Deletions need no invalidation.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -15,26 +14,25 @@ use crate::database::Direction;
 use crate::family::Family;
 use crate::keys::{KeyRange, next_key};
 
-/// Gaps that are known at most; with one more, all are forgotten.
+/// Maximum number of ranges; on overflow the cache is cleared.
 const GAPS_MAX: usize = 4096;
 
-/// The gaps that are known: the end of each, itself excluded, by its first key. One that has no end goes on to the last key
-/// that there can be. No two touch.
+/// Disjoint, non-adjacent ranges per family, as start key → exclusive end (`None` if unbounded).
 #[derive(Debug, Default)]
 pub struct Gaps {
     families: BTreeMap<Family, BTreeMap<Vec<u8>, Option<Vec<u8>>>>,
 }
 
 impl Gaps {
-    /// Takes the gap off a range that a walk would begin in.
-    pub fn leap(&self, family: Family, range: &mut KeyRange, direction: Direction) {
+    /// Narrows `range` past the gap, if any, in which iteration would start.
+    pub fn skip(&self, family: Family, range: &mut KeyRange, direction: Direction) {
         let Some(gaps) = self.families.get(&family) else { return };
         match direction {
             Direction::Up => {
                 let gap = gaps.range::<[u8], _>((Bound::Unbounded, Bound::Included(&range.start[..]))).next_back();
                 match gap {
                     Some((_, Some(end))) if *end > range.start => range.start.clone_from(end),
-                    // Nothing is left of the range.
+                    // The gap covers the rest of the range.
                     Some((_, None)) => range.end = Some(range.start.clone()),
                     _ => {}
                 }
@@ -50,7 +48,7 @@ impl Gaps {
         }
     }
 
-    /// The part of a range that a walk comes to before the next gap. The range has keys, and begins in no gap.
+    /// Returns the part of `range` before the next gap. `range` must be non-empty and must not start in a gap.
     pub fn up_to_next(&self, family: Family, range: &KeyRange, direction: Direction) -> KeyRange {
         let mut part = range.clone();
         let Some(gaps) = self.families.get(&family) else { return part };
@@ -62,7 +60,7 @@ impl Gaps {
                 }
             }
             Direction::Down => {
-                // One without an end would be the gap that the walk begins in.
+                // An unbounded gap would contain the starting point.
                 if let Some((_, Some(end))) = gaps.range::<[u8], _>((Bound::Unbounded, end)).next_back()
                     && *end > range.start
                 {
@@ -73,8 +71,8 @@ impl Gaps {
         part
     }
 
-    /// Notes that there is nothing in a range.
-    pub fn learn(&mut self, family: Family, empty: KeyRange) {
+    /// Records that a range has no live rows.
+    pub fn record(&mut self, family: Family, empty: KeyRange) {
         if empty.is_empty() {
             return;
         }
@@ -97,8 +95,8 @@ impl Gaps {
         self.insert(family, KeyRange { start, end });
     }
 
-    /// Follows a row that comes to be, or comes back.
-    pub fn part(&mut self, family: Family, key: &[u8]) {
+    /// Splits the gap, if any, that contains a key which became live.
+    pub fn split_at(&mut self, family: Family, key: &[u8]) {
         let Some(gaps) = self.families.get_mut(&family) else { return };
         let gap = gaps.range::<[u8], _>((Bound::Unbounded, Bound::Included(key))).next_back();
         let gap = gap.filter(|(_, end)| end.as_deref().is_none_or(|end| end > key));
@@ -119,7 +117,7 @@ impl Gaps {
     }
 }
 
-/// Whether a gap that ends there goes as far as another end.
+/// Returns whether `end` is at or after `other`, where `None` is unbounded.
 fn reaches(end: Option<&[u8]>, other: Option<&[u8]>) -> bool {
     end.is_none_or(|end| other.is_some_and(|other| end >= other))
 }

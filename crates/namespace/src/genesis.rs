@@ -1,4 +1,4 @@
-//! The state before the first log entry, the same on every node.
+//! The initial state, identical on every node.
 
 use rocksdb::WriteBatch;
 use types::{Account, FileKind, Lin, Revision, Timestamp};
@@ -11,10 +11,10 @@ use crate::keys::{ChangedKey, Key as _};
 use crate::meta::{FORMAT, FORMAT_KEY, PROGRESS_KEY};
 use crate::rows::{Body, ChangedRow, Dated, InodeRow, ProgressRow, Usage, Used, encode};
 
-/// The revision of the root directory. The first operation comes after it.
+/// The revision of the initial state. The first operation gets the next one.
 pub const GENESIS: Revision = Revision(1);
 
-/// Writes the root directory and makes it durable.
+/// Writes and flushes the initial state: an empty root directory.
 pub fn write(database: &Database) -> Result<(), StoreError> {
     let root = Dated { revision: GENESIS, row: root() };
     let changed = ChangedRow { flags: ChangeFlags::CREATED.bits() };

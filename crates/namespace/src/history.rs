@@ -1,8 +1,9 @@
-//! Rows as they are, and as a snapshot sees them (rules P7 and P8).
+//! Multi-version reads: rows at the head or as of a snapshot.
 //!
-//! A row in the head carries its birth. A row that dies while a snapshot sees it goes to the history under its key and
-//! its birth, with its death. The versions of one key have lifetimes that do not overlap, so at most one of them is
-//! seen at any revision: the head's if it was born by then, else the one in the history that spans the revision.
+//! The head is kept apart from the history so that the common read is one point lookup. A head row carries its birth
+//! revision. A row that is replaced or removed while a snapshot sees it moves to the history, keyed by key and birth,
+//! and carries its death revision (rule P8). The lifetimes of a key's versions never overlap, so a read at revision R
+//! sees the head row if it was born by R, and otherwise the history row that spans R, if any.
 
 use std::cmp::Ordering;
 use std::iter::Peekable;
@@ -16,27 +17,26 @@ use crate::read::{decode_key, decode_row};
 use crate::rows::Dated;
 use crate::tables::{Table, Versioned};
 
-/// The state that is read.
+/// The version of the file system to read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Moment {
-    /// The newest one.
+    /// The current state.
     Head,
-    /// The one after this operation; a live snapshot must hold it.
+    /// The state at this revision, which must be that of a live snapshot.
     At(Revision),
 }
 
-/// A version of a row: its birth and what it holds.
+/// A row with its birth revision.
 pub type Version<T> = Dated<<T as Table>::Row>;
 
-/// Versions with their keys, in order.
+/// An iterator over keys and versions.
 pub type Versions<'a, T> = Box<dyn Iterator<Item = Keyed<T>> + 'a>;
 
-/// A version with its key.
 pub type KeyAndVersion<T> = (<T as Table>::Key, Version<T>);
 
 type Keyed<T> = Result<KeyAndVersion<T>, StoreError>;
 
-/// The version of a key that is seen at a moment.
+/// Returns the version of a key visible at `moment`.
 pub fn version<T: Versioned>(rows: &impl Rows, moment: Moment, key: &T::Key) -> Result<Option<Version<T>>, StoreError> {
     let key = key.encode();
     let head = rows.get(T::FAMILY, &key)?;
@@ -45,23 +45,23 @@ pub fn version<T: Versioned>(rows: &impl Rows, moment: Moment, key: &T::Key) -> 
     if let Some(head) = head.filter(|head| head.revision <= at) {
         return Ok(Some(head));
     }
-    // Lives do not overlap: only the version that was born last by then can be seen, however many there are.
+    // Lifetimes do not overlap, so only the latest version born by then can be visible.
     let born_by_then = KeyRange { end: Some(history_key(&key, at.next())), start: key };
     let Some(last) = rows.walk(T::HISTORY, born_by_then, Direction::Down).next() else { return Ok(None) };
     Ok(old_version::<T>(last, at)?.1)
 }
 
-/// The versions of a range of keys that are seen at a moment, in the order of their keys.
+/// Iterates over the visible versions in a range, in ascending key order.
 pub fn versions<'a, T: Versioned + 'a>(rows: &'a impl Rows, moment: Moment, range: KeyRange) -> Versions<'a, T> {
-    Box::new(passed::<T>(rows, moment, range, Direction::Up).filter_map(seen::<T>))
+    Box::new(scan_versions::<T>(rows, moment, range, Direction::Up).filter_map(visible::<T>))
 }
 
-/// The versions of a range of keys that are seen at a moment, the largest key first.
+/// Iterates over the visible versions in a range, in descending key order.
 pub fn versions_down<'a, T: Versioned + 'a>(rows: &'a impl Rows, moment: Moment, range: KeyRange) -> Versions<'a, T> {
-    Box::new(passed::<T>(rows, moment, range, Direction::Down).filter_map(seen::<T>))
+    Box::new(scan_versions::<T>(rows, moment, range, Direction::Down).filter_map(visible::<T>))
 }
 
-/// The version with the largest key of a range that is seen at a moment.
+/// Returns the visible version with the largest key in a range.
 pub fn last_version<T: Versioned>(
     rows: &impl Rows,
     moment: Moment,
@@ -70,15 +70,15 @@ pub fn last_version<T: Versioned>(
     versions_down::<T>(rows, moment, range).next().transpose()
 }
 
-/// What a walk comes by: a key, and its version if that is seen.
+/// A scanned key, with its version if that is visible.
 pub type Passed<T> = Result<(<T as Table>::Key, Option<Version<T>>), StoreError>;
 
-fn seen<T: Versioned>(passed: Passed<T>) -> Option<Keyed<T>> {
-    passed.map(|(key, version)| version.map(|version| (key, version))).transpose()
+fn visible<T: Versioned>(scan_versions: Passed<T>) -> Option<Keyed<T>> {
+    scan_versions.map(|(key, version)| version.map(|version| (key, version))).transpose()
 }
 
-/// Every row that is looked at for a range of keys, in the order of the walk: whoever has to end counts them.
-pub fn passed<'a, T: Versioned + 'a>(
+/// Iterates over all rows in a range, visible or not, so that callers can bound their work.
+pub fn scan_versions<'a, T: Versioned + 'a>(
     rows: &'a impl Rows,
     moment: Moment,
     range: KeyRange,
@@ -90,7 +90,7 @@ pub fn passed<'a, T: Versioned + 'a>(
     Box::new(Merge { head: head.peekable(), old: old.peekable(), direction }.map(keyed::<T>))
 }
 
-/// The bytes of a key in the head, and its version if that is seen.
+/// An encoded head key, with its version if that is visible.
 type Stored<T> = Result<(Vec<u8>, Option<Version<T>>), StoreError>;
 
 fn keyed<T: Versioned>(row: Stored<T>) -> Passed<T> {
@@ -101,11 +101,11 @@ fn keyed<T: Versioned>(row: Stored<T>) -> Passed<T> {
 fn head_version<T: Versioned>(pair: Result<Pair, StoreError>, moment: Moment) -> Stored<T> {
     let (key, value) = pair?;
     let version: Version<T> = decode_row(T::FAMILY, &key, &value)?;
-    let is_seen = match moment {
+    let is_visible = match moment {
         Moment::Head => true,
         Moment::At(at) => version.revision <= at,
     };
-    Ok((key, is_seen.then_some(version)))
+    Ok((key, is_visible.then_some(version)))
 }
 
 fn old_version<T: Versioned>(pair: Result<Pair, StoreError>, at: Revision) -> Stored<T> {
@@ -115,24 +115,24 @@ fn old_version<T: Versioned>(pair: Result<Pair, StoreError>, at: Revision) -> St
         return Ok((head_key.to_vec(), None));
     }
     let old: Version<T> = decode_row(T::HISTORY, &key, &value)?;
-    let is_seen = old.revision > at;
-    Ok((head_key.to_vec(), is_seen.then_some(Dated { revision: birth, row: old.row })))
+    let is_visible = old.revision > at;
+    Ok((head_key.to_vec(), is_visible.then_some(Dated { revision: birth, row: old.row })))
 }
 
-/// The head's key and the birth that a history key consists of.
+/// Splits a history key into the head key and the birth revision.
 pub fn split_history_key<T: Versioned>(key: &[u8]) -> Result<(&[u8], Revision), StoreError> {
     let (head, birth) = key
         .split_last_chunk::<8>()
-        .ok_or_else(|| StoreError::corrupt(T::HISTORY.name(), key, "this is no key of the family"))?;
+        .ok_or_else(|| StoreError::corrupt(T::HISTORY.name(), key, "malformed key"))?;
     Ok((head, Revision(u64::from_be_bytes(*birth))))
 }
 
-/// The key of an old version.
+/// Returns the history key of a version.
 pub fn history_key(key: &[u8], birth: Revision) -> Vec<u8> {
     [key, &birth.0.to_be_bytes()].concat()
 }
 
-/// Two streams of different keys, merged in the order of the walk.
+/// Merges head and history rows in iteration order.
 struct Merge<A: Iterator, B: Iterator> {
     head: Peekable<A>,
     old: Peekable<B>,
@@ -164,7 +164,7 @@ mod tests {
     use crate::session::tests::{apply, store_with_session};
 
     #[test]
-    fn an_inode_is_found_in_a_snapshot_without_a_look_at_its_other_versions() {
+    fn snapshot_lookup_skips_other_versions() {
         let (_dir, store, _) = store_with_session();
         let (mut index, mut snapshots) = (1, Vec::new());
         let mut change = |change| {
@@ -186,10 +186,10 @@ mod tests {
             let mut counted = PerfContext::default();
             counted.reset();
             let found = then.attributes(Lin::ROOT).unwrap().mode;
-            let passed = counted.metric(PerfMetric::InternalKeySkippedCount);
+            let scan_versions = counted.metric(PerfMetric::InternalKeySkippedCount);
             set_perf_stats(PerfStatsLevel::Disable);
             assert_eq!(found, mode);
-            assert!(passed <= 2, "{passed} versions were passed for the one of {mode}");
+            assert!(scan_versions <= 2, "skipped {scan_versions} versions to find mode {mode}");
         }
     }
 }

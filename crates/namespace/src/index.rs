@@ -1,9 +1,9 @@
-//! Upkeep of the change index (rule P19).
+//! Maintains the change index, which lets a snapshot diff cost O(changes).
 //!
-//! A LIN has one row, under a revision at or before its last change and after every live snapshot that does not see
-//! that change. So a change moves the row only if a snapshot was taken since; else its bits are merged in place. The
-//! inode holds the row's revision. A removed LIN leaves its row as a tombstone, which dies with the last snapshot that
-//! sees the LIN.
+//! Each LIN has one row, keyed by a revision at or before its last change and after every live snapshot that predates
+//! that change. A change therefore moves the row only if a snapshot was taken since (rule P19), and otherwise merges
+//! its flags in place. The inode stores the row's revision. A removed LIN leaves a tombstone, which is deleted with the
+//! last snapshot that sees the LIN.
 
 use types::{Lin, Revision};
 
@@ -17,13 +17,13 @@ use crate::tables::Changes;
 use crate::transaction::Transaction;
 
 impl Transaction<'_> {
-    /// Notes a new LIN; gives the revision of its row.
+    /// Indexes a new LIN and returns its row's revision.
     pub fn index_new(&mut self, lin: Lin) -> Revision {
         self.put_changed(self.revision(), lin, ChangeFlags::CREATED);
         self.revision()
     }
 
-    /// Notes a change of a LIN whose row is under a revision; gives the revision under which it is now.
+    /// Records a change to a LIN indexed at revision `row`, and returns the row's new revision.
     pub fn index_change(&mut self, lin: Lin, row: Revision, flags: ChangeFlags) -> Result<Revision, StoreError> {
         let before = self.changed_flags(row, lin)?;
         let snapshots = self.live_snapshots()?;
@@ -34,18 +34,18 @@ impl Transaction<'_> {
             }
             return Ok(row);
         }
-        // Every live snapshot sees what the old bits stand for, unless one is older than the row.
+        // The old flags matter only to snapshots older than the row.
         let needed = snapshots.first().is_some_and(|oldest| oldest.0 < row.0);
         self.delete::<Changes>(&ChangedKey { revision: row, lin });
         self.put_changed(self.revision(), lin, if needed { before | flags } else { flags });
         Ok(self.revision())
     }
 
-    /// Leaves a tombstone for a removed LIN, if a snapshot sees it.
+    /// Leaves a tombstone for a removed LIN if a snapshot sees it.
     pub fn index_removal(&mut self, lin: Lin, row: Revision) -> Result<(), StoreError> {
         let revision = self.index_change(lin, row, ChangeFlags::REMOVED)?;
         let key = ChangedKey { revision, lin };
-        // A LIN is the revision of its making.
+        // A LIN equals its creation revision.
         let birth = Revision(lin.0);
         match self.newest_snapshot()? {
             Some(newest) if birth.0 <= newest.0 => {

@@ -1,12 +1,12 @@
-//! Holders that take the replicas of others (rule P13).
+//! Replica reassignment and backfill.
 //!
-//! A replica passes to another node under a new version of its placement group, and is *joining* from then on: it gets
-//! what is put, and does not count. What was published before, its node lacks. There is no list of a group's blocks, so
-//! the blocks in use are walked in bounded steps, and each one of the group is noted as missing there. From then on it
-//! is a missing copy like any other: it is fetched in the order of what is most endangered, counted, and forgotten when
-//! its block is freed. Once all are noted and none is missing any more, the replica is full.
+//! Reassigning a replica bumps the placement group's version and marks the new replica as backfilling: it receives
+//! writes but does not count toward quorums (rule P13). There is no per-group block list, so all live blocks are
+//! scanned in bounded steps, and those of the group are queued as missing on the new node. Ordinary repair then copies
+//! them. The scan also removes the repair rows of the replaced node.
 //!
-//! The walk takes away, too, what was noted as missing on the node that had the replica before.
+//! The replica becomes active when the scan is complete and its queue is empty. This follows from replicated state
+//! alone; progress tracked by the node itself could not be trusted after a disk swap.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -25,31 +25,31 @@ use crate::rows::{JoiningRow, Noted};
 use crate::tables::{Blocks, Joinings, Nodes, Pgs, Repairs};
 use crate::transaction::Transaction;
 
-/// Replicas that one operation gives to others: they are in one row.
+/// Maximum replicas per reassignment; they share one row.
 const REPLICAS_MAX: usize = 1024;
-/// Blocks that one step looks at.
+/// Maximum blocks scanned per step.
 const BLOCKS_MAX: u32 = 10_000;
 
-/// Gives replicas to other nodes, all or none.
+/// Atomically reassigns replicas to other nodes.
 pub fn reassign_replicas(tx: &mut Transaction<'_>, changes: &[ReplicaChange]) -> Result<Outcome, Failure> {
     if changes.len() > REPLICAS_MAX {
         return Err(out_of_range(Quantity::Reassignments, changes.len(), REPLICAS_MAX).into());
     }
-    refuse_two_of_a_group(changes)?;
+    reject_duplicate_groups(changes)?;
     for change in changes {
         replace_replica(tx, change)?;
     }
     if !changes.is_empty() {
-        forget_joining(tx, changes)?;
+        cancel_backfills(tx, changes)?;
         let replicas = changes.iter().map(|change| (change.pg, change.to)).collect();
-        tx.put::<Joinings>(&tx.revision(), &JoiningRow { replicas, noted: Noted::UpTo(None) });
+        tx.put::<Joinings>(&tx.revision(), &JoiningRow { replicas, scan: Noted::UpTo(None) });
     }
     Ok(Outcome::Done)
 }
 
-/// Refuses two replicas of one placement group at once: what is noted of an operation has one new holder for each group, and
-/// another one would join for ever.
-fn refuse_two_of_a_group(changes: &[ReplicaChange]) -> Result<(), OperationError> {
+/// Rejects two changes to one placement group: a backfill row tracks one node per group, so the other would never
+/// finish.
+fn reject_duplicate_groups(changes: &[ReplicaChange]) -> Result<(), OperationError> {
     let mut groups = BTreeSet::new();
     if changes.iter().all(|change| groups.insert(change.pg)) {
         return Ok(());
@@ -57,15 +57,15 @@ fn refuse_two_of_a_group(changes: &[ReplicaChange]) -> Result<(), OperationError
     Err(out_of_range(Quantity::ReplicasOfGroup, 2, 1))
 }
 
-/// Forgets nodes that lose a replica before it was full: one that gets it back later lacks everything anew. There are
-/// fewer rows than replicas that are not full.
-fn forget_joining(tx: &mut Transaction<'_>, changes: &[ReplicaChange]) -> Result<(), StoreError> {
+/// Cancels the backfills of replicas that are reassigned again; a node that later regains one starts over. There is at
+/// most one row per backfilling replica.
+fn cancel_backfills(tx: &mut Transaction<'_>, changes: &[ReplicaChange]) -> Result<(), StoreError> {
     let rows = tx.rows::<Joinings>(KeyRange::all()).collect::<Result<Vec<_>, _>>()?;
-    for (since, mut joining) in rows {
-        let before = joining.replicas.len();
-        joining.replicas.retain(|pg, node| !changes.iter().any(|change| (change.pg, change.from) == (*pg, *node)));
-        if joining.replicas.len() < before {
-            put_joining(tx, since, &joining);
+    for (since, mut backfill) in rows {
+        let before = backfill.replicas.len();
+        backfill.replicas.retain(|pg, node| !changes.iter().any(|change| (change.pg, change.from) == (*pg, *node)));
+        if backfill.replicas.len() < before {
+            put_backfill(tx, since, &backfill);
         }
     }
     Ok(())
@@ -95,26 +95,26 @@ fn replace_replica(tx: &mut Transaction<'_>, change: &ReplicaChange) -> Result<(
     Ok(())
 }
 
-/// Goes on with the replicas that an operation gave to others; gives how many are not full yet.
+/// Advances the backfill started at revision `since`, and returns how many of its replicas are still backfilling.
 pub fn join_step(tx: &mut Transaction<'_>, since: Revision, blocks_max: u32) -> Result<Outcome, Failure> {
     if blocks_max > BLOCKS_MAX {
         return Err(out_of_range(Quantity::Blocks, blocks_max as usize, BLOCKS_MAX as usize).into());
     }
-    let Some(mut joining) = tx.row::<Joinings>(&since)? else { return Ok(Outcome::Remaining(0)) };
-    match joining.noted {
-        Noted::UpTo(after) => joining.noted = note_missing(tx, &joining.replicas, after, blocks_max.max(1) as usize)?,
-        Noted::All => fill_replicas(tx, &mut joining.replicas)?,
+    let Some(mut backfill) = tx.row::<Joinings>(&since)? else { return Ok(Outcome::Remaining(0)) };
+    match backfill.scan {
+        Noted::UpTo(after) => backfill.scan = queue_missing(tx, &backfill.replicas, after, blocks_max.max(1) as usize)?,
+        Noted::All => activate_replicas(tx, &mut backfill.replicas)?,
     }
-    put_joining(tx, since, &joining);
-    Ok(Outcome::Remaining(joining.replicas.len() as u64))
+    put_backfill(tx, since, &backfill);
+    Ok(Outcome::Remaining(backfill.replicas.len() as u64))
 }
 
-fn put_joining(tx: &mut Transaction<'_>, since: Revision, joining: &JoiningRow) {
-    if joining.replicas.is_empty() { tx.delete::<Joinings>(&since) } else { tx.put::<Joinings>(&since, joining) }
+fn put_backfill(tx: &mut Transaction<'_>, since: Revision, backfill: &JoiningRow) {
+    if backfill.replicas.is_empty() { tx.delete::<Joinings>(&since) } else { tx.put::<Joinings>(&since, backfill) }
 }
 
-/// Notes the next blocks of the groups as missing at who joins them.
-fn note_missing(
+/// Queues the next blocks of the backfilling groups for repair.
+fn queue_missing(
     tx: &mut Transaction<'_>,
     replicas: &BTreeMap<PgId, NodeId>,
     after: Option<BlockId>,
@@ -131,8 +131,8 @@ fn note_missing(
     Ok(last.map_or(Noted::All, |last| Noted::UpTo(Some(last))))
 }
 
-/// Makes those replicas full whose nodes lack nothing any more.
-fn fill_replicas(tx: &mut Transaction<'_>, replicas: &mut BTreeMap<PgId, NodeId>) -> Result<(), StoreError> {
+/// Activates the replicas that are no longer missing any block.
+fn activate_replicas(tx: &mut Transaction<'_>, replicas: &mut BTreeMap<PgId, NodeId>) -> Result<(), StoreError> {
     for (pg, node) in replicas.clone() {
         let Some(mut group) = tx.row::<Pgs>(&pg)? else { continue };
         if lacks_any(tx, &group, node)? {
@@ -147,11 +147,11 @@ fn fill_replicas(tx: &mut Transaction<'_>, replicas: &mut BTreeMap<PgId, NodeId>
     Ok(())
 }
 
-/// Whether a node is known to lack a block of a group.
+/// Returns whether a node has a block of this group in its repair queue.
 pub fn lacks_any(rows: &impl Rows, group: &PlacementGroup, node: NodeId) -> Result<bool, StoreError> {
-    for left in 0..=u8::try_from(group.replicas.len()).unwrap_or(u8::MAX) {
-        let lacking = rows.rows::<Repairs>(KeyRange::prefix(repairs_of_group(node, left, group.id))).next();
-        if lacking.transpose()?.is_some() {
+    for replicas_left in 0..=u8::try_from(group.replicas.len()).unwrap_or(u8::MAX) {
+        let missing = rows.rows::<Repairs>(KeyRange::prefix(repairs_of_group(node, replicas_left, group.id))).next();
+        if missing.transpose()?.is_some() {
             return Ok(true);
         }
     }

@@ -1,26 +1,36 @@
-//! The replicated state machine: the tree with its snapshots and its change index, and the cluster's own records.
+//! The replicated state machine: the file system tree, its snapshots, and the cluster's own records.
 //!
-//! Every node feeds the same log to a [`Store`] and so has the same rows: nothing here reads a clock, draws a random
-//! number or depends on the order of a hash map. Reads go through a [`View`], which does not move.
+//! Every node applies the same Raft log to a [`Store`] and so holds identical rows. Nothing here reads a clock, uses
+//! randomness or depends on hash map order. Reads go through an immutable [`View`].
 //!
-//! # What it relies on
-//! RocksDB's atomic batches, snapshots and `atomic_flush`; entries that come in the order of the log, each once; times
-//! and keys that came in with the operations. It is not the log: it runs without a WAL.
+//! # Layout
+//! Each module imports only from those listed above it.
 //!
-//! # Order of durable steps
-//! One call of [`Store::apply`] is one batch in memory, or several if there is much work, or the state in between is to be
-//! compared; how far it goes is a row of each batch. [`Store::flush`] makes all families durable at once, and gives the index up to which the
-//! log may be purged then.
+//! | module | contents |
+//! | --- | --- |
+//! | `schema` | column families, keys and rows |
+//! | `storage` | RocksDB access, versioned reads, the apply transaction and its budget |
+//! | `session` | client sessions, open handles, advisory locks |
+//! | `quota` | usage accounting and quota enforcement |
+//! | `snapshot` | snapshots, pins, the change index |
+//! | `blocks` | block publication, garbage collection, missing replicas |
+//! | `topology` | nodes, placement groups, backfill |
+//! | `fs` | file system operations |
+//! | `backup` | sites, policies, schedules, jobs |
+//! | `audit` | the audit log |
+//! | `check` | the invariant checker (fsck) |
+//! | `view` | the read API |
+//! | `apply` | [`Store`]: log entries in, results out |
 //!
-//! # A crash
-//! Before a flush has succeeded, the store comes back as the flush before it left it, and the log has the rest. In the
-//! midst of a batch, nothing of the batch is there. While a checkpoint is made, its directory is incomplete and to be
-//! removed by whoever wanted it.
+//! # Durability
+//! The store runs without a WAL and relies on RocksDB's atomic batches and `atomic_flush`. Each write batch includes
+//! the applied index. [`Store::flush`] makes all families durable together and returns the index up to which the log
+//! may be purged. After a crash the store reverts to the last completed flush, and the log supplies the rest. A
+//! checkpoint interrupted by a crash is incomplete, and its creator must remove it.
 //!
 //! # Limits
-//! A batch is held in memory twice. How many rows its entries may touch is bounded here; how many bytes they carry is the
-//! caller's to bound. FORMAT.md beside this crate has the limits of
-//! what is stored, and every key, row and invariant.
+//! A batch is held in memory twice. This crate bounds the rows that an entry may touch; the caller must bound its size
+//! in bytes. FORMAT.md lists all keys, rows, limits and invariants.
 
 mod accounts;
 mod allowance;

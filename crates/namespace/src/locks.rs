@@ -1,12 +1,10 @@
-//! Advisory locks: ranges of bytes as `fcntl` has them, whole files as `flock` has them.
+//! Advisory locks: `fcntl` byte-range locks and `flock` whole-file locks.
 //!
-//! A lock is taken at once or refused with the one that is in its way. Nobody waits in here, so nothing can wait in a
-//! circle either: to look for circles (`EDEADLK`) is left to whoever lets clients wait. The owner is a number that the
-//! client gives, within its session. The locks of one owner never overlap: one that is taken replaces what the owner has
-//! there, and neighbours of one mode become one.
+//! A lock is granted immediately or rejected with the conflicting lock. Nothing waits here, so deadlock detection
+//! (`EDEADLK`) is left to the layer that blocks clients. Owners are client-chosen ids within a session. An owner's
+//! locks never overlap: a new lock replaces the owner's locks in its range, and adjacent locks of the same mode merge.
 //!
-//! Locks go with the session: from the operation on that ends it, and from the tick on with which its lease runs out, they
-//! stand in nobody's way. Their rows are cleared away later, in steps.
+//! Locks stop conflicting as soon as their session ends or its lease expires. Their rows are deleted later, in steps.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -20,61 +18,61 @@ use crate::rows::{LockRow, Present};
 use crate::tables::{Locked, Locks, Sessions};
 use crate::transaction::Transaction;
 
-/// Locks of one kind on one file: a lock that is taken is compared with all of them.
+/// Maximum locks of one kind per file; each new lock is compared with all of them.
 pub const LOCKS_OF_FILE_MAX: u64 = 4096;
-/// Locks by which a file has more after one change: one in the midst of another makes three of it.
-const ADDED_AT_ONCE_MAX: u64 = 2;
-/// Locks of one session: a bound on what its end leaves to do.
+/// Maximum locks added by one change: locking the middle of a range splits it in three.
+const ADDED_PER_CHANGE_MAX: u64 = 2;
+/// Maximum locks per session; bounds the cleanup after it ends.
 pub const LOCKS_OF_SESSION_MAX: u64 = 65_536;
-/// Locks that one operation clears away after the end of a session, and those of one kind on one file more.
-const FORGOTTEN_AT_ONCE_MAX: usize = 4096;
+/// Locks of an ended session deleted per operation, rounded up to a complete file.
+const DELETED_PER_STEP_MAX: usize = 4096;
 
-/// The locks of one owner by their first bytes: apart from each other, neighbours of different modes.
-type Stretches = BTreeMap<u64, LockRow>;
+/// One owner's locks by start offset: disjoint, with adjacent ranges in different modes.
+type OwnerLocks = BTreeMap<u64, LockRow>;
 
 impl Transaction<'_> {
-    /// Takes a lock for an owner of the calling session, in the place of what the owner has there.
+    /// Acquires a lock for the calling session, replacing the owner's locks in that range.
     pub fn lock(&mut self, lin: Lin, lock: &Lock) -> Result<Outcome, Failure> {
         let &Lock { kind, owner, range, mode } = lock;
         check_range(kind, range)?;
         let owner = LockOwner { lin, kind, session: self.calling_session()?, owner };
         self.inode(lin)?;
-        let all = self.locks_that_leave_room(lin, kind)?;
+        let all = self.load_locks(lin, kind)?;
         if let Some(taken) = conflict(&all, owner, range, mode, |id| has_locks(self, self.progress.ticks, id))? {
             return Err(OperationError::Locked { lin, taken }.into());
         }
         self.replace_locks(&all, owner, range, Some(mode))
     }
 
-    /// Gives up what an owner of the calling session has locked of a range.
+    /// Releases an owner's locks in a range.
     pub fn unlock(&mut self, lin: Lin, kind: LockKind, owner: u64, range: LockRange) -> Result<Outcome, Failure> {
         check_range(kind, range)?;
         let owner = LockOwner { lin, kind, session: self.calling_session()?, owner };
-        let all = self.locks_that_leave_room(lin, kind)?;
+        let all = self.load_locks(lin, kind)?;
         self.replace_locks(&all, owner, range, None)
     }
 
-    /// All locks of a kind on a file. Before they are too many for one more, those that count no more are cleared away: so
-    /// they are never in the way of others, and never make the walk over all of them longer.
-    fn locks_that_leave_room(&mut self, lin: Lin, kind: LockKind) -> Result<Vec<(LockKey, LockRow)>, StoreError> {
+    /// Loads all locks of one kind on a file. Near the limit, first deletes those of dead sessions so that they cannot
+    /// exhaust it.
+    fn load_locks(&mut self, lin: Lin, kind: LockKind) -> Result<Vec<(LockKey, LockRow)>, StoreError> {
         let all = locks_on(self, lin, kind)?;
         self.allowance.take(all.len());
-        if all.len() as u64 + ADDED_AT_ONCE_MAX <= LOCKS_OF_FILE_MAX {
+        if all.len() as u64 + ADDED_PER_CHANGE_MAX <= LOCKS_OF_FILE_MAX {
             return Ok(all);
         }
         let sessions: BTreeSet<SessionId> = all.iter().map(|(key, _)| key.owner.session).collect();
-        let mut over = BTreeSet::new();
+        let mut dead = BTreeSet::new();
         for session in sessions {
             if !has_locks(self, self.progress.ticks, session)? {
-                over.insert(session);
+                dead.insert(session);
             }
         }
-        let (gone, left): (Vec<_>, Vec<_>) = all.into_iter().partition(|(key, _)| over.contains(&key.owner.session));
-        self.forget_locks(gone.into_iter().map(|(key, _)| key).collect())?;
+        let (gone, left): (Vec<_>, Vec<_>) = all.into_iter().partition(|(key, _)| dead.contains(&key.owner.session));
+        self.delete_locks(gone.into_iter().map(|(key, _)| key).collect())?;
         Ok(left)
     }
 
-    /// Gives a range of an owner another mode, or none.
+    /// Sets or clears an owner's lock mode in a range.
     fn replace_locks(
         &mut self,
         all: &[(LockKey, LockRow)],
@@ -83,14 +81,14 @@ impl Transaction<'_> {
         mode: Option<LockMode>,
     ) -> Result<Outcome, Failure> {
         let own = all.iter().filter(|(key, _)| key.owner == owner);
-        let before: Stretches = own.map(|(key, row)| (key.start, *row)).collect();
+        let before: OwnerLocks = own.map(|(key, row)| (key.start, *row)).collect();
         let now = replaced(&before, range, mode);
         if now.len() != before.len() {
             let mut session = self.session(owner.session)?;
             session.locks = session.locks.saturating_sub(before.len() as u64).saturating_add(now.len() as u64);
             if now.len() > before.len() {
                 let of_file = all.len().saturating_sub(before.len()).saturating_add(now.len());
-                expect_room(owner, of_file as u64, session.locks)?;
+                check_limits(owner, of_file as u64, session.locks)?;
             }
             self.put::<Sessions>(&owner.session, &session);
         }
@@ -100,12 +98,12 @@ impl Transaction<'_> {
         for (&start, row) in now.iter().filter(|(start, row)| before.get(start) != Some(row)) {
             self.put::<Locks>(&LockKey { owner, start }, row);
         }
-        self.note_locked(owner.locked())?;
+        self.update_lock_index(owner.locked())?;
         Ok(Outcome::Done)
     }
 
-    /// Keeps the list of where a session has locks.
-    fn note_locked(&mut self, key: LockedKey) -> Result<(), Failure> {
+    /// Updates the session's lock index.
+    fn update_lock_index(&mut self, key: LockedKey) -> Result<(), Failure> {
         let any = self.rows::<Locks>(KeyRange::prefix(key.locks())).next().transpose()?.is_some();
         match (any, self.row::<Locked>(&key)?.is_some()) {
             (true, false) => self.put::<Locked>(&key, &Present),
@@ -115,41 +113,41 @@ impl Transaction<'_> {
         Ok(())
     }
 
-    /// Clears some locks away of a session that has ended.
+    /// Deletes a bounded number of an ended session's locks.
     pub fn forget_some_locks(&mut self, session: SessionId) -> Result<(), StoreError> {
-        // One walk: each that began anew would step over what those before it have deleted.
-        let locked = self.rows::<Locked>(KeyRange::prefix(session.encode())).take(FORGOTTEN_AT_ONCE_MAX);
+        // Scan once: a new iterator per file would skip the tombstones of the previous ones.
+        let locked = self.rows::<Locked>(KeyRange::prefix(session.encode())).take(DELETED_PER_STEP_MAX);
         let locked: Vec<LockedKey> = locked.map(|row| row.map(|(key, _)| key)).collect::<Result<_, _>>()?;
-        let mut forgotten = 0;
+        let mut deleted = 0;
         for key in locked {
-            if forgotten >= FORGOTTEN_AT_ONCE_MAX {
+            if deleted >= DELETED_PER_STEP_MAX {
                 break;
             }
             let locks = self.lock_keys(key.locks())?;
             locks.iter().for_each(|lock| self.delete::<Locks>(lock));
             self.delete::<Locked>(&key);
-            forgotten += locks.len();
+            deleted += locks.len();
         }
         Ok(())
     }
 
-    /// Forgets all locks on what is removed.
+    /// Deletes all locks on a deleted inode.
     pub fn forget_locks_on(&mut self, lin: Lin) -> Result<(), StoreError> {
         let locks = self.lock_keys(lin.encode())?;
-        self.forget_locks(locks)
+        self.delete_locks(locks)
     }
 
-    /// Forgets locks: of each session and kind all those on a file, or none.
-    fn forget_locks(&mut self, locks: Vec<LockKey>) -> Result<(), StoreError> {
-        let mut fewer: BTreeMap<SessionId, u64> = BTreeMap::new();
+    /// Deletes locks. For each session, file and kind, `locks` must contain all of them or none.
+    fn delete_locks(&mut self, locks: Vec<LockKey>) -> Result<(), StoreError> {
+        let mut removed: BTreeMap<SessionId, u64> = BTreeMap::new();
         for key in locks {
             self.delete::<Locks>(&key);
             self.delete::<Locked>(&key.owner.locked());
-            *fewer.entry(key.owner.session).or_default() += 1;
+            *removed.entry(key.owner.session).or_default() += 1;
         }
-        for (id, fewer) in fewer {
+        for (id, removed) in removed {
             if let Some(mut session) = self.row::<Sessions>(&id)? {
-                session.locks = session.locks.saturating_sub(fewer);
+                session.locks = session.locks.saturating_sub(removed);
                 self.put::<Sessions>(&id, &session);
             }
         }
@@ -164,33 +162,32 @@ impl Transaction<'_> {
     }
 }
 
-/// All locks of a kind on a file, also those that count no more.
+/// Returns all locks of one kind on a file, including those of dead sessions.
 pub fn locks_on(rows: &impl Rows, lin: Lin, kind: LockKind) -> Result<Vec<(LockKey, LockRow)>, StoreError> {
     rows.rows::<Locks>(KeyRange::prefix(locks_of_file(lin, kind))).collect()
 }
 
-/// The lock that stands in the way of one that an owner wants: of several, the one that begins first.
+/// Returns the conflicting lock with the lowest start offset, if any.
 pub fn conflict(
     all: &[(LockKey, LockRow)],
-    wants: LockOwner,
+    requester: LockOwner,
     range: LockRange,
     mode: LockMode,
-    counts: impl Fn(SessionId) -> Result<bool, StoreError>,
+    is_live: impl Fn(SessionId) -> Result<bool, StoreError>,
 ) -> Result<Option<TakenLock>, StoreError> {
     let mut first: Option<TakenLock> = None;
     for (key, row) in all {
-        let taken = taken(key, row);
+        let taken = held_lock(key, row);
         let earlier = first.is_none_or(|first| taken.lock.range.start < first.lock.range.start);
-        let in_the_way = key.owner != wants && !row.mode.bears(mode) && taken.lock.range.meets(range);
-        if in_the_way && earlier && counts(key.owner.session)? {
+        let conflicts = key.owner != requester && !row.mode.bears(mode) && taken.lock.range.meets(range);
+        if conflicts && earlier && is_live(key.owner.session)? {
             first = Some(taken);
         }
     }
     Ok(first)
 }
 
-/// Refuses a lock if its file or its session would have too many with it.
-const fn expect_room(owner: LockOwner, of_file: u64, of_session: u64) -> Result<(), OperationError> {
+const fn check_limits(owner: LockOwner, of_file: u64, of_session: u64) -> Result<(), OperationError> {
     if of_file > LOCKS_OF_FILE_MAX {
         return Err(OperationError::TooManyLocks { lin: owner.lin, limit: LOCKS_OF_FILE_MAX });
     }
@@ -201,21 +198,20 @@ const fn expect_room(owner: LockOwner, of_file: u64, of_session: u64) -> Result<
     Ok(())
 }
 
-/// Whether the locks of a session count: it is there, and its lease has not run out.
+/// Returns whether a session's locks are in effect: it exists and its lease has not expired.
 pub fn has_locks(rows: &impl Rows, ticks: u64, session: SessionId) -> Result<bool, StoreError> {
     Ok(rows.row::<Sessions>(&session)?.is_some_and(|session| !session.has_expired(ticks)))
 }
 
-/// A lock in the words of the protocol.
-pub const fn taken(key: &LockKey, row: &LockRow) -> TakenLock {
+pub const fn held_lock(key: &LockKey, row: &LockRow) -> TakenLock {
     let LockOwner { kind, session, owner, .. } = key.owner;
     let range = LockRange { start: key.start, end: row.end };
     TakenLock { session, lock: Lock { kind, owner, range, mode: row.mode } }
 }
 
-/// What an owner has after a range got another mode, or none.
-fn replaced(before: &Stretches, range: LockRange, mode: Option<LockMode>) -> Stretches {
-    let mut parts = Stretches::new();
+/// Returns an owner's locks after setting or clearing the mode of a range.
+fn replaced(before: &OwnerLocks, range: LockRange, mode: Option<LockMode>) -> OwnerLocks {
+    let mut parts = OwnerLocks::new();
     for (&start, &LockRow { end, mode }) in before {
         if start < range.start {
             parts.insert(start, LockRow { end: end.min(range.start), mode });
@@ -225,7 +221,7 @@ fn replaced(before: &Stretches, range: LockRange, mode: Option<LockMode>) -> Str
         }
     }
     parts.extend(mode.map(|mode| (range.start, LockRow { end: range.end, mode })));
-    let mut joined = Stretches::new();
+    let mut joined = OwnerLocks::new();
     for (start, row) in parts {
         match joined.values_mut().next_back() {
             Some(last) if last.end == start && last.mode == row.mode => last.end = row.end,
@@ -235,7 +231,7 @@ fn replaced(before: &Stretches, range: LockRange, mode: Option<LockMode>) -> Str
     joined
 }
 
-/// A lock of no byte is none, and one of the whole file is about all of it (`EINVAL`).
+/// Rejects an empty range, or a partial range for a whole-file lock (`EINVAL`).
 fn check_range(kind: LockKind, range: LockRange) -> Result<(), OperationError> {
     let out_of_range = |what, value, limit| OperationError::OutOfRange { what, value, limit };
     match kind {
@@ -259,42 +255,42 @@ mod tests {
     const BYTES: u64 = 12;
     const MODES: [Option<LockMode>; 3] = [None, Some(LockMode::Shared), Some(LockMode::Exclusive)];
 
-    fn bytes(stretches: &Stretches) -> Vec<Option<LockMode>> {
-        let has = |byte| stretches.iter().find(|&(&start, row)| start <= byte && byte < row.end);
+    fn bytes(locks: &OwnerLocks) -> Vec<Option<LockMode>> {
+        let has = |byte| locks.iter().find(|&(&start, row)| start <= byte && byte < row.end);
         (0..BYTES).map(|byte| has(byte).map(|(_, row)| row.mode)).collect()
     }
 
     #[test]
-    fn replacing_a_range_is_what_it_is_byte_by_byte() {
+    fn replace_matches_per_byte_model() {
         let seed = Seed::fixed(7);
-        let mut stretches = Stretches::new();
+        let mut locks = OwnerLocks::new();
         let mut expected = vec![None; BYTES as usize];
         for _ in 0..2000 {
             let start = seed.below(BYTES);
             let range = LockRange { start, end: start + 1 + seed.below(BYTES - start) };
             let mode = MODES[seed.below(3) as usize];
-            stretches = replaced(&stretches, range, mode);
+            locks = replaced(&locks, range, mode);
             expected[range.start as usize..range.end as usize].fill(mode);
-            assert_eq!(bytes(&stretches), expected, "{range:?} {mode:?}");
-            let pairs = stretches.iter().zip(stretches.iter().skip(1));
-            let mut apart = pairs
+            assert_eq!(bytes(&locks), expected, "{range:?} {mode:?}");
+            let pairs = locks.iter().zip(locks.iter().skip(1));
+            let mut disjoint = pairs
                 .map(|((_, one), (start, other))| one.end < *start || (one.end == *start && one.mode != other.mode));
-            assert!(apart.all(|apart| apart), "{stretches:?}");
+            assert!(disjoint.all(|disjoint| disjoint), "{locks:?}");
         }
     }
 
     #[test]
-    fn a_file_and_a_session_have_so_many_locks_and_no_more() {
+    fn locks_per_file_and_session_are_limited() {
         let owner = LockOwner { lin: Lin(2), kind: LockKind::Range, session: SessionId(3), owner: 1 };
-        assert_eq!(expect_room(owner, LOCKS_OF_FILE_MAX, LOCKS_OF_SESSION_MAX), Ok(()));
+        assert_eq!(check_limits(owner, LOCKS_OF_FILE_MAX, LOCKS_OF_SESSION_MAX), Ok(()));
         for (of_file, of_session) in [(LOCKS_OF_FILE_MAX + 1, 5000), (1, LOCKS_OF_SESSION_MAX + 1)] {
-            let refused = expect_room(owner, of_file, of_session).unwrap_err();
-            assert_eq!(refused.kind(), ErrorKind::Conflict, "{refused}");
+            let error = check_limits(owner, of_file, of_session).unwrap_err();
+            assert_eq!(error.kind(), ErrorKind::Conflict, "{error}");
         }
     }
 
     #[test]
-    fn a_range_has_a_byte_and_that_of_a_whole_file_has_all() {
+    fn rejects_invalid_ranges() {
         let range = |start, end| LockRange { start, end };
         assert!(check_range(LockKind::Range, range(4, 5)).is_ok());
         assert!(check_range(LockKind::Range, range(4, 4)).is_err());

@@ -1,4 +1,4 @@
-//! The rows of `meta`: the format of the store, how far it is, and the last comparison with other nodes.
+//! The `meta` family: format version, apply progress and the last consistency check.
 
 use std::path::Path;
 
@@ -9,22 +9,22 @@ use crate::family::Family;
 use crate::read::decode_row;
 use crate::rows::ProgressRow;
 
-/// The format of the whole store, as FORMAT.md describes it. A store of an older one lacks rows without which this
-/// program would take blocks for unpublished, or has them in another form.
+/// The store's format version; see FORMAT.md. Other versions are rejected, since missing rows could make live blocks
+/// look unreferenced.
 pub const FORMAT: u32 = 7;
-/// The key of the format: four bytes, big-endian, whatever the version of rows is.
+/// Key of the format version, stored as a big-endian `u32` independent of the row encoding.
 pub const FORMAT_KEY: &[u8] = b"format";
-/// The key of [`ProgressRow`].
+/// Key of the [`ProgressRow`].
 pub const PROGRESS_KEY: &[u8] = b"progress";
-/// The key of [`LastComparison`].
+/// Key of the [`LastComparison`].
 pub const COMPARISON_KEY: &[u8] = b"comparison";
 
-/// The format of a store, checked; `None` if the store is new.
+/// Returns the validated format version, or `None` for a new store.
 pub fn format(rows: &impl Rows) -> Result<Option<u32>, StoreError> {
     checked(rows.get(Family::Meta, FORMAT_KEY)?)
 }
 
-/// Refuses the store in a directory if its format is another, before anything of it is changed.
+/// Rejects a store of another format without modifying it.
 pub fn refuse_another_format(dir: &Path) -> Result<(), StoreError> {
     Foreign::open(dir)?.map_or(Ok(()), |store| checked(store.meta(FORMAT_KEY)?).map(drop))
 }
@@ -34,22 +34,22 @@ fn checked(value: Option<Vec<u8>>) -> Result<Option<u32>, StoreError> {
     let bytes: [u8; 4] = value
         .as_slice()
         .try_into()
-        .map_err(|_| StoreError::corrupt(Family::Meta.name(), FORMAT_KEY, "a format has four bytes"))?;
+        .map_err(|_| StoreError::corrupt(Family::Meta.name(), FORMAT_KEY, "format version is not 4 bytes long"))?;
     match u32::from_be_bytes(bytes) {
         FORMAT => Ok(Some(FORMAT)),
         found => Err(StoreError::Unsupported { found, known: FORMAT }),
     }
 }
 
-/// How far the store is.
+/// Reads the progress row.
 pub fn progress(rows: &impl Rows) -> Result<ProgressRow, StoreError> {
     let value = rows
         .get(Family::Meta, PROGRESS_KEY)?
-        .ok_or_else(|| StoreError::corrupt(Family::Meta.name(), PROGRESS_KEY, "the row is not there"))?;
+        .ok_or_else(|| StoreError::corrupt(Family::Meta.name(), PROGRESS_KEY, "row is missing"))?;
     decode_row(Family::Meta, PROGRESS_KEY, &value)
 }
 
-/// The last comparison. A state without that row has had none, or from a program that left no row.
+/// Reads the last consistency check, or the default if there has been none.
 pub fn last_comparison(rows: &impl Rows) -> Result<LastComparison, StoreError> {
     let value = rows.get(Family::Meta, COMPARISON_KEY)?;
     value.map_or_else(|| Ok(LastComparison::default()), |value| decode_row(Family::Meta, COMPARISON_KEY, &value))
@@ -65,7 +65,7 @@ mod tests {
     use crate::database::Database;
 
     #[test]
-    fn a_store_without_the_rows_of_blocks_in_use_is_refused() {
+    fn rejects_old_format() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("state");
         drop(Store::open(&path).unwrap());
@@ -75,13 +75,13 @@ mod tests {
         database.write(batch).unwrap();
         database.flush().unwrap();
         drop(database);
-        let refused = Store::open(&path).err().map(|error| error.kind());
-        assert_eq!(refused, Some(ErrorKind::Unsupported));
+        let error = Store::open(&path).err().map(|error| error.kind());
+        assert_eq!(error, Some(ErrorKind::Unsupported));
     }
 
-    /// The program that wrote a store opens it only if it knows all families.
+    /// Adding our column families would lock out the release that wrote the store.
     #[test]
-    fn a_store_of_another_format_is_refused_as_it_is() {
+    fn rejects_other_format_without_modifying_store() {
         let dir = tempfile::tempdir().unwrap();
         let mut options = Options::default();
         options.create_if_missing(true);
@@ -93,8 +93,8 @@ mod tests {
             database.put_cf(database.cf_handle(families[0]).unwrap(), FORMAT_KEY, format.to_be_bytes()).unwrap();
             drop(database);
             let before = DB::list_cf(&options, &path).unwrap();
-            let refused = Store::open(&path).err().map(|error| error.kind());
-            assert_eq!(refused, Some(ErrorKind::Unsupported), "{format}");
+            let error = Store::open(&path).err().map(|error| error.kind());
+            assert_eq!(error, Some(ErrorKind::Unsupported), "{format}");
             assert_eq!(DB::list_cf(&options, &path).unwrap(), before);
         }
     }

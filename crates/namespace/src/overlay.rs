@@ -1,7 +1,7 @@
-//! The writes of a batch before they are written, over the state that they change.
+//! The pending writes of a batch, layered over the database.
 //!
-//! Reads see the batch's own writes. The writes of one operation are staged: a rollback undoes them, a commit keeps
-//! them and adds them to a hash.
+//! Reads see the batch's own writes. Each operation's writes are staged until it commits, which adds them to the state
+//! hash, or rolls back.
 
 use std::cell::RefCell;
 use std::cmp::Ordering;
@@ -16,40 +16,40 @@ use crate::database::{Database, Direction, Pair, Pairs, Rows, is_cut_short};
 use crate::error::StoreError;
 use crate::family::Family;
 use crate::keys::{KeyRange, next_key};
-use crate::known::KnownRows;
+use crate::cache::KnownRows;
 
-/// Rows that a walk passes one after the other though they are gone, before it looks for a way around.
-const PASSED_MAX: u64 = 256;
+/// Consecutive deleted rows that an iterator skips before it consults the tombstone cache.
+const SKIPPED_MAX: u64 = 256;
 
-/// A value that was put, or none for a row that was deleted.
+/// A written value, or `None` for a deletion.
 type Value = Option<Vec<u8>>;
 
-/// The writes of a batch, over the state that they change.
+/// A write batch with read-your-writes and per-operation rollback.
 pub struct Overlay<'a> {
     base: &'a Database,
-    /// Rows of the base, and gaps among them.
-    known: RefCell<KnownRows>,
+    /// Caches rows of `base`.
+    cache: RefCell<KnownRows>,
     written: BTreeMap<Family, Written>,
     staged: Vec<Staged>,
 }
 
-/// What the batch has written in one family. What it has deleted is apart, so that no walk passes it.
+/// The batch's writes to one family. Deletions are kept separately so that iterators need not skip them.
 #[derive(Default)]
 struct Written {
     put: BTreeMap<Vec<u8>, Vec<u8>>,
     deleted: BTreeSet<Vec<u8>>,
 }
 
-/// A write of the current operation.
+/// An undo record of the current operation.
 struct Staged {
     family: Family,
     key: Vec<u8>,
-    /// What the batch had written there before, if anything.
+    /// The batch's previous write to this key, if any.
     before: Option<Value>,
 }
 
 impl Written {
-    /// Puts or deletes a row; gives what was written there before, if anything.
+    /// Puts or deletes a row and returns the previous write to it, if any.
     fn write(&mut self, key: Vec<u8>, value: Value) -> Option<Value> {
         let was_deleted = self.deleted.remove(&key);
         let put_before = match value {
@@ -70,9 +70,8 @@ impl Written {
 }
 
 impl<'a> Overlay<'a> {
-    /// Nothing written yet.
-    pub const fn new(base: &'a Database, known: KnownRows) -> Self {
-        Self { base, known: RefCell::new(known), written: BTreeMap::new(), staged: Vec::new() }
+    pub const fn new(base: &'a Database, cache: KnownRows) -> Self {
+        Self { base, cache: RefCell::new(cache), written: BTreeMap::new(), staged: Vec::new() }
     }
 
     /// Puts or deletes a row.
@@ -89,13 +88,13 @@ impl<'a> Overlay<'a> {
                 written.write(key, before);
             } else {
                 written.forget(&key);
-                // The base may have a row there, which is seen again.
-                self.known.get_mut().gaps.part(family, &key);
+                // The rollback may expose a row of the base.
+                self.cache.get_mut().gaps.split_at(family, &key);
             }
         }
     }
 
-    /// Keeps the writes since the last commit and hashes them, in the order in which they were made.
+    /// Commits the staged writes and hashes them in order.
     pub fn commit(&mut self, hasher: &mut Hasher) {
         for Staged { family, key, .. } in self.staged.drain(..) {
             let value = self.written.get(&family).and_then(|written| written.put.get(&key));
@@ -103,25 +102,25 @@ impl<'a> Overlay<'a> {
         }
     }
 
-    /// Everything that was committed, as one batch, and what is known of the base once that is written.
+    /// Returns the committed writes as a batch, and the cache as it will be once that is written.
     pub fn into_batch(self) -> (KnownRows, WriteBatch) {
-        let (mut known, mut batch) = (self.known.into_inner(), WriteBatch::default());
+        let (mut cache, mut batch) = (self.cache.into_inner(), WriteBatch::default());
         for (family, Written { put, deleted }) in self.written {
             let handle = self.base.family(family);
             for (key, value) in put {
                 batch.put_cf(handle, &key, &value);
-                known.follow(family, &key, Some(value));
+                cache.apply_write(family, &key, Some(value));
             }
             for key in deleted {
                 batch.delete_cf(handle, &key);
-                known.follow(family, &key, None);
+                cache.apply_write(family, &key, None);
             }
         }
-        (known, batch)
+        (cache, batch)
     }
 }
 
-/// Hashes a row, or its absence, so that no two lists of rows give the same bytes.
+/// Hashes a row or a deletion with an unambiguous encoding.
 pub fn hash_row(hasher: &mut Hasher, family: Family, key: &[u8], value: Option<&[u8]>) {
     hasher.update(&[family.tag(), u8::from(value.is_some())]);
     for bytes in [key, value.unwrap_or_default()] {
@@ -140,13 +139,13 @@ impl Rows for Overlay<'_> {
                 return Ok(None);
             }
         }
-        let mut known = self.known.borrow_mut();
-        if let Some(value) = known.get(family, key) {
+        let mut cache = self.cache.borrow_mut();
+        if let Some(value) = cache.get(family, key) {
             return Ok(Some(value.clone()));
         }
         let value = self.base.get(family, key)?;
         if let Some(value) = &value {
-            known.learn(family, key, value);
+            cache.fill(family, key, value);
         }
         Ok(value)
     }
@@ -163,19 +162,18 @@ impl Rows for Overlay<'_> {
             Direction::Up => Box::new(put),
             Direction::Down => Box::new(put.rev()),
         };
-        Box::new(Over { base: base.peekable(), put: put.peekable(), direction })
+        Box::new(Merged { base: base.peekable(), put: put.peekable(), direction })
     }
 }
 
-/// Rows of the base that the batch has not deleted, in the order of a walk. Many that are gone are passed once: from then on
-/// the gap is known.
+/// Iterates over the base rows that the batch has not deleted, recording and skipping long tombstone ranges.
 struct BaseRows<'a> {
     overlay: &'a Overlay<'a>,
     deleted: Option<&'a BTreeSet<Vec<u8>>>,
     family: Family,
     direction: Direction,
-    /// What lies behind the last row that was given.
-    left: KeyRange,
+    /// The part of the range not yet visited.
+    remaining: KeyRange,
     rows: Pairs<'a>,
 }
 
@@ -183,45 +181,45 @@ impl<'a> BaseRows<'a> {
     fn start(overlay: &'a Overlay<'a>, family: Family, range: KeyRange, direction: Direction) -> Self {
         let deleted = overlay.written.get(&family).map(|written| &written.deleted);
         let rows = Box::new(std::iter::empty());
-        let mut started = Self { overlay, deleted, family, direction, left: range, rows };
-        started.go_on();
+        let mut started = Self { overlay, deleted, family, direction, remaining: range, rows };
+        started.restart();
         started
     }
 
-    /// Begins with what is left, behind the gap that it may begin in.
-    fn go_on(&mut self) {
+    /// Restarts the iterator on the remaining range, skipping a leading gap.
+    fn restart(&mut self) {
         let Self { overlay, family, direction, .. } = *self;
-        overlay.known.borrow().gaps.leap(family, &mut self.left, direction);
-        self.rows = match self.left.is_empty() {
+        overlay.cache.borrow().gaps.skip(family, &mut self.remaining, direction);
+        self.rows = match self.remaining.is_empty() {
             true => Box::new(std::iter::empty()),
-            false => overlay.base.walk_briefly(family, self.left.clone(), direction, PASSED_MAX),
+            false => overlay.base.walk_briefly(family, self.remaining.clone(), direction, SKIPPED_MAX),
         };
     }
 
-    /// Searches the next row behind many that are gone, and notes where those are.
+    /// Finds the next live row after many deleted ones, and records the gap.
     fn search(&mut self) -> Result<Option<Pair>, StoreError> {
         let Self { overlay, family, direction, .. } = *self;
         loop {
-            overlay.known.borrow().gaps.leap(family, &mut self.left, direction);
-            if self.left.is_empty() {
+            overlay.cache.borrow().gaps.skip(family, &mut self.remaining, direction);
+            if self.remaining.is_empty() {
                 self.rows = Box::new(std::iter::empty());
                 return Ok(None);
             }
-            let part = overlay.known.borrow().gaps.up_to_next(family, &self.left, direction);
+            let part = overlay.cache.borrow().gaps.up_to_next(family, &self.remaining, direction);
             let mut rows = overlay.base.walk(family, part.clone(), direction);
-            let is_there = |row: &Result<Pair, _>| row.as_ref().map_or(true, |(key, _)| !self.is_deleted(key));
-            let Some((key, value)) = rows.find(is_there).transpose()? else {
-                self.leave(&part);
-                overlay.known.borrow_mut().gaps.learn(family, part);
+            let is_live = |row: &Result<Pair, _>| row.as_ref().map_or(true, |(key, _)| !self.is_deleted(key));
+            let Some((key, value)) = rows.find(is_live).transpose()? else {
+                self.advance_over(&part);
+                overlay.cache.borrow_mut().gaps.record(family, part);
                 continue;
             };
-            let passed = match direction {
+            let skipped = match direction {
                 Direction::Up => KeyRange { start: part.start, end: Some(key.clone()) },
                 Direction::Down => KeyRange { start: next_key(&key), end: part.end },
             };
-            overlay.known.borrow_mut().gaps.learn(family, passed);
-            self.pass(&key);
-            self.go_on();
+            overlay.cache.borrow_mut().gaps.record(family, skipped);
+            self.advance_past(&key);
+            self.restart();
             return Ok(Some((key, value)));
         }
     }
@@ -230,20 +228,20 @@ impl<'a> BaseRows<'a> {
         self.deleted.is_some_and(|deleted| deleted.contains(key))
     }
 
-    /// Takes a row off what is left, and all before it.
-    fn pass(&mut self, key: &[u8]) {
+    /// Advances the remaining range past `key`.
+    fn advance_past(&mut self, key: &[u8]) {
         match self.direction {
-            Direction::Up => self.left.start = next_key(key),
-            Direction::Down => self.left.end = Some(key.to_vec()),
+            Direction::Up => self.remaining.start = next_key(key),
+            Direction::Down => self.remaining.end = Some(key.to_vec()),
         }
     }
 
-    /// Takes the front off what is left.
-    fn leave(&mut self, front: &KeyRange) {
+    /// Advances the remaining range past `front`.
+    fn advance_over(&mut self, front: &KeyRange) {
         match (self.direction, &front.end) {
-            (Direction::Up, Some(end)) => self.left.start.clone_from(end),
-            (Direction::Up, None) => self.left.end = Some(Vec::new()),
-            (Direction::Down, _) => self.left.end = Some(front.start.clone()),
+            (Direction::Up, Some(end)) => self.remaining.start.clone_from(end),
+            (Direction::Up, None) => self.remaining.end = Some(Vec::new()),
+            (Direction::Down, _) => self.remaining.end = Some(front.start.clone()),
         }
     }
 }
@@ -252,11 +250,11 @@ impl Iterator for BaseRows<'_> {
     type Item = Result<Pair, StoreError>;
 
     fn next(&mut self) -> Option<Self::Item> {
-        for _ in 0..=PASSED_MAX {
+        for _ in 0..=SKIPPED_MAX {
             match self.rows.next() {
                 Some(Ok((key, _))) if self.is_deleted(&key) => {}
                 Some(Ok((key, value))) => {
-                    self.pass(&key);
+                    self.advance_past(&key);
                     return Some(Ok((key, value)));
                 }
                 Some(Err(error)) if is_cut_short(&error) => break,
@@ -269,14 +267,14 @@ impl Iterator for BaseRows<'_> {
 
 type PutRows<'a> = Box<dyn Iterator<Item = (&'a Vec<u8>, &'a Vec<u8>)> + 'a>;
 
-/// Rows of the base with what was put over them.
-struct Over<'a> {
+/// Merges the base rows with the batch's puts.
+struct Merged<'a> {
     base: Peekable<BaseRows<'a>>,
     put: Peekable<PutRows<'a>>,
     direction: Direction,
 }
 
-impl Iterator for Over<'_> {
+impl Iterator for Merged<'_> {
     type Item = Result<Pair, StoreError>;
 
     fn next(&mut self) -> Option<Self::Item> {
@@ -308,8 +306,8 @@ mod tests {
         overlay.walk(FAMILY, range, direction).map(Result::unwrap).collect()
     }
 
-    /// Every range over the keys, both ways, is that of a plain map.
-    fn is(overlay: &Overlay<'_>, expected: &BTreeMap<Vec<u8>, Vec<u8>>) {
+    /// Asserts that all ranges match `expected` in both directions.
+    fn assert_matches(overlay: &Overlay<'_>, expected: &BTreeMap<Vec<u8>, Vec<u8>>) {
         for start in 0..10_u8 {
             for end in start..10 {
                 let range = KeyRange { start: vec![start], end: Some(vec![end]) };
@@ -326,7 +324,7 @@ mod tests {
     }
 
     #[test]
-    fn a_walk_sees_what_was_written_over_the_base_until_it_is_undone() {
+    fn reads_see_writes_until_rollback() {
         let dir = tempfile::tempdir().unwrap();
         let database = Database::open(&dir.path().join("state")).unwrap();
         let mut expected = BTreeMap::new();
@@ -339,7 +337,7 @@ mod tests {
         database.write(below.into_batch().1).unwrap();
 
         let mut overlay = Overlay::new(&database, KnownRows::default());
-        is(&overlay, &expected);
+        assert_matches(&overlay, &expected);
         for (key, value) in [(0, Some(1)), (3, None), (4, Some(1)), (5, Some(1)), (7, None), (8, None), (9, Some(1))] {
             let value = value.map(|value| vec![key, value]);
             overlay.write(FAMILY, vec![key], value.clone());
@@ -348,22 +346,22 @@ mod tests {
                 None => expected.remove(&vec![key]),
             };
         }
-        is(&overlay, &expected);
+        assert_matches(&overlay, &expected);
         overlay.commit(&mut Hasher::new());
         for key in 0..10 {
             overlay.write(FAMILY, vec![key], (key % 2 == 0).then(|| vec![9]));
             overlay.write(FAMILY, vec![key], (key % 3 == 0).then(|| vec![9]));
         }
         overlay.rollback();
-        is(&overlay, &expected);
+        assert_matches(&overlay, &expected);
     }
 
     fn key(number: u64) -> Vec<u8> {
         number.to_be_bytes().to_vec()
     }
 
-    /// Some range of keys, both ways, is that of a plain map.
-    fn part_is(overlay: &Overlay<'_>, expected: &BTreeMap<Vec<u8>, Vec<u8>>, ends: [u64; 2]) {
+    /// Asserts that one range matches `expected` in both directions.
+    fn assert_range_matches(overlay: &Overlay<'_>, expected: &BTreeMap<Vec<u8>, Vec<u8>>, ends: [u64; 2]) {
         let [start, end] = [ends[0].min(ends[1]), ends[0].max(ends[1])].map(key);
         let mut pairs: Vec<Pair> =
             expected.range(start.clone()..end.clone()).map(|(k, v)| (k.clone(), v.clone())).collect();
@@ -379,17 +377,17 @@ mod tests {
     }
 
     #[test]
-    fn walks_leap_over_long_gaps_and_over_nothing_that_is_there() {
+    fn gap_skipping_never_hides_live_rows() {
         const KEYS: u64 = 3000;
         let dir = tempfile::tempdir().unwrap();
         let database = Database::open(&dir.path().join("state")).unwrap();
         let seed = Seed::fixed(1);
-        let (mut known, mut expected) = (KnownRows::default(), BTreeMap::new());
+        let (mut cache, mut expected) = (KnownRows::default(), BTreeMap::new());
         for _ in 0..12 {
-            let mut overlay = Overlay::new(&database, known);
+            let mut overlay = Overlay::new(&database, cache);
             for _ in 0..8 {
                 let mut changed = expected.clone();
-                // A run of rows is deleted or put, or some are put far from each other.
+                // Delete or put a contiguous range, or put sparse keys.
                 let (value, step) =
                     [(None, 1), (None, 1), (Some(vec![1]), 1), (Some(vec![2]), 97)][seed.below(4) as usize].clone();
                 let start = seed.below(KEYS);
@@ -400,24 +398,23 @@ mod tests {
                         None => changed.remove(&key(number)),
                     };
                 }
-                part_is(&overlay, &changed, [seed.below(KEYS), seed.below(KEYS)]);
+                assert_range_matches(&overlay, &changed, [seed.below(KEYS), seed.below(KEYS)]);
                 if seed.below(3) == 0 {
                     overlay.rollback();
                 } else {
                     overlay.commit(&mut Hasher::new());
                     expected = changed;
                 }
-                part_is(&overlay, &expected, [seed.below(KEYS), seed.below(KEYS)]);
+                assert_range_matches(&overlay, &expected, [seed.below(KEYS), seed.below(KEYS)]);
             }
             let (next, batch) = overlay.into_batch();
             database.write(batch).unwrap();
-            known = next;
+            cache = next;
         }
     }
 
-    /// How many deleted rows are passed by walks, up and down, that begin or end in the midst of them: a hundred from there up
-    /// to such an end, if there is one, as many back, and as many down.
-    fn passed_by_walks(overlay: &Overlay<'_>, end: Option<&Vec<u8>>) -> u64 {
+    /// Returns the deleted rows skipped by 300 scans that start or end among them.
+    fn tombstones_skipped(overlay: &Overlay<'_>, end: Option<&Vec<u8>>) -> u64 {
         set_perf_stats(PerfStatsLevel::EnableCount);
         let mut counted = PerfContext::default();
         counted.reset();
@@ -428,13 +425,13 @@ mod tests {
                 assert!(rows(overlay, range.clone(), direction).is_empty());
             }
         }
-        let passed = counted.metric(PerfMetric::NextOnMemtableCount) + counted.metric(PerfMetric::PrevOnMemtableCount);
+        let skipped = counted.metric(PerfMetric::NextOnMemtableCount) + counted.metric(PerfMetric::PrevOnMemtableCount);
         set_perf_stats(PerfStatsLevel::Disable);
-        passed
+        skipped
     }
 
     #[test]
-    fn walks_pass_what_is_gone_once_however_many_they_are() {
+    fn repeated_scans_skip_tombstones_once() {
         let dir = tempfile::tempdir().unwrap();
         let database = Database::open(&dir.path().join("state")).unwrap();
         let write_all = |value: Option<Vec<u8>>| {
@@ -447,16 +444,16 @@ mod tests {
         };
         database.write(write_all(Some(vec![1])).into_batch().1).unwrap();
 
-        // There is nothing behind them, so that the walks come to the end of the family.
+        // No live rows follow, so the scans reach the end of the family.
         let ends = [Some(key(20_000)), None];
         for end in &ends {
-            let passed = passed_by_walks(&write_all(None), end.as_ref());
-            assert!((10_000..50_000).contains(&passed), "{passed} rows that the batch has deleted, up to {end:?}");
+            let skipped = tombstones_skipped(&write_all(None), end.as_ref());
+            assert!((10_000..50_000).contains(&skipped), "skipped {skipped} rows deleted by the batch, up to {end:?}");
         }
         database.write(write_all(None).into_batch().1).unwrap();
         for end in &ends {
-            let passed = passed_by_walks(&Overlay::new(&database, KnownRows::default()), end.as_ref());
-            assert!((10_000..50_000).contains(&passed), "{passed} rows that are deleted, up to {end:?}");
+            let skipped = tombstones_skipped(&Overlay::new(&database, KnownRows::default()), end.as_ref());
+            assert!((10_000..50_000).contains(&skipped), "skipped {skipped} tombstones, up to {end:?}");
         }
     }
 }

@@ -1,10 +1,10 @@
-//! Where blocks are used (rule P7).
+//! Tracks where blocks are used, without reference counts (rule P7).
 //!
-//! A *place* of a block is a content, and where in it the block's first byte lies or would lie. A block is published in
-//! one place. The rows that use it there, in the head and in the history, begin within the block's length from there on:
-//! so whether one is left is found by a scan of that range alone. A clone gives a block further places, and from then on
-//! each of its places has a row in `reference`. A place that lost its last use loses that row, and the block dies with its
-//! last place. The places are named and not counted: to name one again does no harm, and a check can look at each.
+//! A *mapping* is a block's position in a file: a content generation and the offset of the block's first byte. A block
+//! is published with one mapping. All extents that use the mapping, in the head or the history, start within one block
+//! length of that offset, so a bounded range scan finds them. Cloning adds mappings; from then on each of the block's
+//! mappings has a `reference` row. The block dies with its last mapping. Unlike counts, these rows are idempotent to
+//! write and can be verified individually.
 
 use types::{BLOCK_LENGTH_MAX, BlockId, Revision};
 
@@ -18,15 +18,13 @@ use crate::rows::{Dated, ExtentRow, Present, RunRow};
 use crate::tables::{Extents, References, Table as _, Versioned as _};
 use crate::transaction::Transaction;
 
-/// The key of a place of a block.
+/// A mapping of a block into a file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct PlaceKey {
-    /// The block.
     pub block: BlockId,
-    /// What has it.
     pub content: ContentKey,
-    /// Where it begins there, plus the length of the longest block: only the end of a block may be used at the beginning
-    /// of a file.
+    /// The file offset of the block's first byte plus `BLOCK_LENGTH_MAX`. The bias keeps it non-negative when a file
+    /// starts with the end of a block.
     pub start: u64,
 }
 
@@ -44,13 +42,13 @@ impl Key for PlaceKey {
 }
 
 impl PlaceKey {
-    /// The place of which an extent uses a part.
+    /// Returns the mapping that an extent uses.
     pub fn of(key: ExtentKey, row: &ExtentRow) -> Self {
         let start = key.offset.saturating_add(u64::from(BLOCK_LENGTH_MAX.saturating_sub(row.block_offset)));
         Self { block: row.block, content: key.content, start }
     }
 
-    /// The keys of all rows that may use the block here.
+    /// Returns the key range of all extents that can use this mapping.
     pub fn range(&self, block_length: u32) -> KeyRange {
         let end = self.start.saturating_add(block_length.into());
         let key = |shifted: u64| {
@@ -61,22 +59,18 @@ impl PlaceKey {
     }
 }
 
-/// A row of an extent, of the head or of the history. Tails have no block, and so no place.
+/// An extent, in the head or the history, that uses a block.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Use {
-    /// Which of both.
     pub family: Family,
-    /// Its key there.
     pub key: Vec<u8>,
-    /// The operation that wrote it.
+    /// The revision that wrote the extent.
     pub birth: Revision,
-    /// Where it has its block.
-    pub place: PlaceKey,
-    /// The row.
+    pub mapping: PlaceKey,
     pub row: ExtentRow,
 }
 
-/// The rows of extents in a range of their keys: those of the head, then those of the history.
+/// Iterates over the block extents in a key range: first the head, then the history.
 pub fn uses(rows: &impl Rows, range: KeyRange) -> impl Iterator<Item = Result<Use, StoreError>> + '_ {
     let families = [Extents::FAMILY, Extents::HISTORY];
     families.into_iter().flat_map(move |family| {
@@ -84,32 +78,32 @@ pub fn uses(rows: &impl Rows, range: KeyRange) -> impl Iterator<Item = Result<Us
     })
 }
 
-/// The use of a block that a row is; a tail is none.
+/// Decodes an extent row; `None` for a tail.
 pub fn decoded(family: Family, pair: Result<Pair, StoreError>) -> Result<Option<Use>, StoreError> {
     let (key, value) = pair?;
     let Dated { revision, row }: Dated<RunRow> = decode_row(family, &key, &value)?;
     let RunRow::Block(row) = row else { return Ok(None) };
     let (head_key, birth) =
         if family == Extents::HISTORY { split_history_key::<Extents>(&key)? } else { (&key[..], revision) };
-    let place = PlaceKey::of(decode_key(family, head_key)?, &row);
-    Ok(Some(Use { family, key, birth, place, row }))
+    let mapping = PlaceKey::of(decode_key(family, head_key)?, &row);
+    Ok(Some(Use { family, key, birth, mapping, row }))
 }
 
-/// The first row that uses a block in a place.
-pub fn first_use(rows: &impl Rows, place: PlaceKey, block_length: u32) -> Result<Option<Use>, StoreError> {
-    let of_place = |found: &Result<Use, _>| found.as_ref().map_or(true, |found| found.place == place);
-    uses(rows, place.range(block_length)).find(of_place).transpose()
+/// Returns the first extent that uses a mapping.
+pub fn first_use(rows: &impl Rows, mapping: PlaceKey, block_length: u32) -> Result<Option<Use>, StoreError> {
+    let uses_mapping = |found: &Result<Use, _>| found.as_ref().map_or(true, |found| found.mapping == mapping);
+    uses(rows, mapping.range(block_length)).find(uses_mapping).transpose()
 }
 
 impl Transaction<'_> {
-    /// Notes that a row of an extent is gone for good. With a tail goes nothing else.
+    /// Queues the mapping of a permanently deleted extent for garbage collection.
     pub fn lose_run(&mut self, key: ExtentKey, row: &RunRow) {
         if let RunRow::Block(row) = row {
-            self.lost.insert(PlaceKey::of(key, row), row.clone());
+            self.released.insert(PlaceKey::of(key, row), row.clone());
         }
     }
 
-    /// Notes the loss of an extent or a tail that was in the history; gives what it weighs.
+    /// Like [`Self::lose_run`], for an encoded history row. Returns its weight.
     pub fn lose_old_extent(&mut self, history_key: &[u8], value: &[u8]) -> Result<usize, StoreError> {
         let row: Dated<RunRow> = decode_row(Extents::HISTORY, history_key, value)?;
         let (key, _) = split_history_key::<Extents>(history_key)?;
@@ -117,7 +111,7 @@ impl Transaction<'_> {
         Ok(row.row.weight())
     }
 
-    /// Puts an extent of a block that another place has already.
+    /// Inserts a cloned extent and records both mappings of its block.
     pub fn share(&mut self, from: PlaceKey, key: ExtentKey, row: ExtentRow) -> Result<(), StoreError> {
         let to = PlaceKey::of(key, &row);
         if from != to {
@@ -145,39 +139,39 @@ mod tests {
     }
 
     #[test]
-    fn the_key_of_a_place_comes_back_from_its_bytes() {
+    fn mapping_key_round_trips() {
         let (key, row) = extent(0, 40);
-        let place = PlaceKey::of(key, &row);
-        assert_eq!(PlaceKey::decode(&place.encode()), Some(place));
-        assert_eq!(PlaceKey::decode(&place.encode()[1..]), None);
+        let mapping = PlaceKey::of(key, &row);
+        assert_eq!(PlaceKey::decode(&mapping.encode()), Some(mapping));
+        assert_eq!(PlaceKey::decode(&mapping.encode()[1..]), None);
     }
 
     #[test]
-    fn extents_have_one_place_if_the_block_begins_at_one_offset_of_one_content() {
-        let place = |offset, block_offset| {
+    fn extents_with_same_block_origin_share_mapping() {
+        let mapping = |offset, block_offset| {
             let (key, row) = extent(offset, block_offset);
             PlaceKey::of(key, &row)
         };
-        assert_eq!(place(1000, 0), place(1070, 70));
-        assert_ne!(place(1000, 0), place(1001, 0));
-        assert_ne!(place(0, 0), place(0, 1), "a block may begin before the file does");
-        assert_ne!(place(1000, 0).content.since, Revision(7));
+        assert_eq!(mapping(1000, 0), mapping(1070, 70));
+        assert_ne!(mapping(1000, 0), mapping(1001, 0));
+        assert_ne!(mapping(0, 0), mapping(0, 1), "a block may start before the file");
+        assert_ne!(mapping(1000, 0).content.since, Revision(7));
     }
 
     #[test]
-    fn the_range_of_a_place_holds_every_row_of_it_and_none_behind_its_block() {
+    fn range_covers_exactly_the_block() {
         for (offset, block_offset) in [(1000, 0), (1090, 90), (0, 40), (59, 99), (u64::MAX >> 1, 0)] {
             let (key, row) = extent(offset, block_offset);
             let range = PlaceKey::of(key, &row).range(LENGTH);
-            let holds = |offset| {
+            let contains = |offset| {
                 let key = ExtentKey { offset, ..key }.encode();
                 key >= range.start && range.end.as_ref().is_some_and(|end| key < *end)
             };
-            assert!(holds(offset), "{offset} {block_offset}");
+            assert!(contains(offset), "{offset} {block_offset}");
             let last = offset + u64::from(LENGTH - 1 - block_offset);
-            assert!(holds(last) && !holds(last + 1), "{offset} {block_offset}");
+            assert!(contains(last) && !contains(last + 1), "{offset} {block_offset}");
             if let Some(start) = offset.checked_sub(block_offset.into()) {
-                assert!(holds(start) && start.checked_sub(1).is_none_or(|before| !holds(before)));
+                assert!(contains(start) && start.checked_sub(1).is_none_or(|before| !contains(before)));
             }
         }
     }

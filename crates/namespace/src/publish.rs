@@ -1,4 +1,5 @@
-//! Publishing of blocks: who may, and with how many copies (rules P7, P10 and P12).
+//! Validates block publication: each block is published once, by a live session (rule P10), and only after a write
+//! quorum has stored it (rule P12).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,40 +17,40 @@ use crate::rows::{ExtentRow, RunRow, SessionRow};
 use crate::tables::{Blocks, Extents, Pgs, Pools, Sessions};
 use crate::transaction::Transaction;
 
-/// The longest file, as POSIX' signed offsets have it.
+/// Maximum file size: the largest POSIX `off_t`.
 const FILE_LENGTH_MAX: u64 = i64::MAX.unsigned_abs();
-/// Extents of one operation, and extents that they may replace: more would hold up everything behind it in the log.
+/// Maximum extents written, and extents replaced, per operation; bounds apply time.
 pub const EXTENTS_MAX: usize = 65_536;
 
 impl Transaction<'_> {
-    /// Puts extents in the place of what a file holds where they are. Gives the end of the last one.
+    /// Publishes new blocks and writes their extents over the existing data. Returns the end offset of the last extent.
     pub fn publish(&mut self, content: ContentKey, extents: &[NewExtent]) -> Result<u64, Failure> {
         check_shape(extents)?;
         self.claim_blocks(extents)?;
         self.allowance.take(extents.len());
-        let taken = self.taken(content)?;
+        let truncations = self.truncations(content)?;
         let mut replaced = 0;
         for new in extents {
-            let pg = self.check_copies(new)?;
-            self.note_missing_copies(new, &pg)?;
+            let pg = self.check_quorum(new)?;
+            self.queue_missing_replicas(new, &pg)?;
             let extent = &new.extent;
             let range = FileRange { start: extent.offset, end: end_of(extent) };
-            replaced += self.clear_range(content, &taken, range, EXTENTS_MAX - replaced)?;
+            replaced += self.clear_range(content, &truncations, range, EXTENTS_MAX - replaced)?;
             let row = RunRow::Block(ExtentRow::new(extent, self.revision()));
             self.put_version::<Extents>(&ExtentKey { content, offset: extent.offset }, row)?;
         }
         Ok(extents.last().map_or(0, |last| end_of(&last.extent)))
     }
 
-    /// Marks the blocks as published in their sessions. A block of an ended session, below its session's mark or
-    /// published before is refused (rule P10): a second publication would make its uses impossible to find (rule P7).
+    /// Marks blocks as published. Rejects a block whose session has ended, that is below the session's block mark, or
+    /// that was already published: garbage collection could not find a second mapping.
     fn claim_blocks(&mut self, extents: &[NewExtent]) -> Result<(), Failure> {
         let mut sessions: BTreeMap<SessionId, SessionRow> = BTreeMap::new();
         let mut before: Option<&Extent> = None;
         for NewExtent { extent, .. } in extents {
-            let again = before.is_some_and(|before| before.block == extent.block);
+            let same_block = before.is_some_and(|before| before.block == extent.block);
             before = Some(extent);
-            if again {
+            if same_block {
                 continue;
             }
             let id = extent.block.session;
@@ -69,16 +70,16 @@ impl Transaction<'_> {
         Ok(())
     }
 
-    /// Checks that enough full replicas have the block, of the membership as it is now.
-    fn check_copies(&self, new: &NewExtent) -> Result<PlacementGroup, Failure> {
+    /// Checks that a majority of active replicas acknowledged the block under the current group version.
+    fn check_quorum(&self, new: &NewExtent) -> Result<PlacementGroup, Failure> {
         let id = new.extent.pg;
         let pg = self.row::<Pgs>(&id)?.ok_or_else(|| no_record(RecordKind::PlacementGroup, id))?;
         if pg.version != new.pg_version {
             return Err(OperationError::StalePlacement { pg: id, given: new.pg_version, current: pg.version }.into());
         }
         let pool = self.row::<Pools>(&pg.pool)?.ok_or_else(|| no_record(RecordKind::Pool, pg.pool))?;
-        let full = pg.replicas.iter().enumerate().filter(|(_, replica)| replica.state == ReplicaState::Full);
-        let acknowledged = full.filter(|&(index, _)| new.acknowledged.contains(index)).count();
+        let active = pg.replicas.iter().enumerate().filter(|(_, replica)| replica.state == ReplicaState::Full);
+        let acknowledged = active.filter(|&(index, _)| new.acknowledged.contains(index)).count();
         let acknowledged = u16::try_from(acknowledged).unwrap_or(u16::MAX);
         let needed = pool.replicas / 2 + 1;
         if acknowledged < needed {
@@ -87,15 +88,15 @@ impl Transaction<'_> {
         Ok(pg)
     }
 
-    /// Queues the copies that holders did not acknowledge for repair.
-    fn note_missing_copies(&mut self, new: &NewExtent, pg: &PlacementGroup) -> Result<(), StoreError> {
+    /// Queues repair for the replicas that did not acknowledge the block.
+    fn queue_missing_replicas(&mut self, new: &NewExtent, pg: &PlacementGroup) -> Result<(), StoreError> {
         let missing = pg.replicas.iter().enumerate().filter(|&(index, _)| !new.acknowledged.contains(index));
-        let lacking: BTreeSet<_> = missing.map(|(_, replica)| replica.node).collect();
-        if lacking.is_empty() { Ok(()) } else { self.set_lacking(pg, new.extent.block, &lacking) }
+        let nodes: BTreeSet<_> = missing.map(|(_, replica)| replica.node).collect();
+        if nodes.is_empty() { Ok(()) } else { self.set_lacking(pg, new.extent.block, &nodes) }
     }
 }
 
-/// A length that a file can have.
+/// Validates a file size.
 pub fn check_length(size: u64) -> Result<u64, OperationError> {
     if size <= FILE_LENGTH_MAX {
         return Ok(size);
@@ -103,7 +104,7 @@ pub fn check_length(size: u64) -> Result<u64, OperationError> {
     Err(OperationError::OutOfRange { what: Quantity::FileLength, value: size, limit: FILE_LENGTH_MAX })
 }
 
-/// Checks what can be told from the extents alone.
+/// Validates extents without consulting the state.
 pub fn check_shape(extents: &[NewExtent]) -> Result<(), OperationError> {
     if extents.len() > EXTENTS_MAX {
         return Err(out_of_range(Quantity::Extents, extents.len(), EXTENTS_MAX));
@@ -119,7 +120,7 @@ pub fn check_shape(extents: &[NewExtent]) -> Result<(), OperationError> {
     Ok(())
 }
 
-/// Why an extent is none.
+/// Returns the error, if any, in a single extent.
 fn misfit(extent: &Extent) -> Option<ExtentFault> {
     if extent.length == 0 {
         Some(ExtentFault::Empty)
@@ -132,15 +133,15 @@ fn misfit(extent: &Extent) -> Option<ExtentFault> {
     }
 }
 
-/// Why an extent cannot follow another one.
+/// Returns the reason, if any, why `extent` cannot follow `before`.
 fn mismatch(before: &Extent, extent: &Extent) -> Option<ExtentFault> {
     if extent.offset < end_of(before) {
         return Some(ExtentFault::Overlap);
     }
     let start = |extent: &Extent| i128::from(extent.offset) - i128::from(extent.block_offset);
-    let facts = |extent: &Extent| (extent.block_length, extent.digest, extent.pg, start(extent));
+    let block_metadata = |extent: &Extent| (extent.block_length, extent.digest, extent.pg, start(extent));
     let same_block = before.block == extent.block;
-    (same_block && facts(before) != facts(extent)).then_some(ExtentFault::OtherPlace)
+    (same_block && block_metadata(before) != block_metadata(extent)).then_some(ExtentFault::OtherPlace)
 }
 
 const fn end_of(extent: &Extent) -> u64 {
@@ -161,14 +162,14 @@ mod tests {
     }
 
     #[test]
-    fn extents_that_are_sorted_and_lie_in_their_blocks_are_well_formed() {
+    fn accepts_sorted_extents_within_blocks() {
         assert_eq!(check_shape(&[new(0, 100, 1, 0), new(100, 50, 2, 50), new(1000, 1, 3, 99)]), Ok(()));
         assert_eq!(check_shape(&[new(0, 10, 1, 0), new(20, 10, 1, 20)]), Ok(()), "one block around a hole");
     }
 
     #[test]
-    fn malformed_extents_are_refused() {
-        let refused: [&[NewExtent]; 6] = [
+    fn rejects_malformed_extents() {
+        let result: [&[NewExtent]; 6] = [
             &[new(0, 0, 1, 0)],
             &[new(0, 50, 1, 51)],
             &[new(0, 10, 1, u32::MAX)],
@@ -176,18 +177,18 @@ mod tests {
             &[new(50, 50, 1, 0), new(0, 50, 2, 0)],
             &[new(0, 50, 1, 0), new(50, 50, 1, 0)],
         ];
-        for extents in refused {
-            let refused = check_shape(extents);
-            assert!(matches!(refused, Err(OperationError::MalformedExtents { .. })), "{extents:?}: {refused:?}");
+        for extents in result {
+            let result = check_shape(extents);
+            assert!(matches!(result, Err(OperationError::MalformedExtents { .. })), "{extents:?}: {result:?}");
         }
     }
 
     #[test]
-    fn an_extent_beyond_the_longest_file_is_out_of_range() {
+    fn rejects_extent_past_maximum_file_size() {
         assert_eq!(check_shape(&[new(FILE_LENGTH_MAX - 10, 10, 1, 0)]), Ok(()));
         for offset in [FILE_LENGTH_MAX - 9, u64::MAX] {
-            let refused = check_shape(&[new(offset, 10, 1, 0)]);
-            assert!(matches!(refused, Err(OperationError::OutOfRange { .. })), "{offset}: {refused:?}");
+            let result = check_shape(&[new(offset, 10, 1, 0)]);
+            assert!(matches!(result, Err(OperationError::OutOfRange { .. })), "{offset}: {result:?}");
         }
     }
 }

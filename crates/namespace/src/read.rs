@@ -1,4 +1,4 @@
-//! Typed reads over rows of bytes.
+//! Typed reads on top of [`Rows`].
 
 use crate::database::Rows;
 use crate::error::StoreError;
@@ -7,16 +7,16 @@ use crate::keys::{Key, KeyRange};
 use crate::rows;
 use crate::tables::Table;
 
-/// Typed reads of tables.
+/// Typed access to unversioned tables.
 pub trait Read: Rows {
-    /// The row of a key in a table without versions.
+    /// Looks up one row.
     fn row<T: Table>(&self, key: &T::Key) -> Result<Option<T::Row>, StoreError> {
         let key = key.encode();
         let value = self.get(T::FAMILY, &key)?;
         value.map(|value| decode_row(T::FAMILY, &key, &value)).transpose()
     }
 
-    /// The rows of a range in a table without versions.
+    /// Iterates over a key range.
     fn rows<T: Table>(&self, range: KeyRange) -> impl Iterator<Item = Result<(T::Key, T::Row), StoreError>> {
         self.scan(T::FAMILY, range).map(|pair| {
             let (key, value) = pair?;
@@ -27,12 +27,12 @@ pub trait Read: Rows {
 
 impl<R: Rows + ?Sized> Read for R {}
 
-/// A key from bytes of the store.
+/// Decodes a stored key, reporting failure as corruption.
 pub fn decode_key<K: Key>(family: Family, key: &[u8]) -> Result<K, StoreError> {
-    K::decode(key).ok_or_else(|| StoreError::corrupt(family.name(), key, "this is no key of the family"))
+    K::decode(key).ok_or_else(|| StoreError::corrupt(family.name(), key, "malformed key"))
 }
 
-/// A row from bytes of the store.
+/// Decodes a stored row, reporting failure as corruption.
 pub fn decode_row<R: serde::de::DeserializeOwned>(family: Family, key: &[u8], value: &[u8]) -> Result<R, StoreError> {
     rows::decode(value).map_err(|reason| StoreError::corrupt(family.name(), key, reason))
 }
@@ -47,7 +47,7 @@ mod tests {
     use crate::tables::Sessions;
 
     #[test]
-    fn a_row_that_cannot_be_decoded_is_an_error_that_names_it() {
+    fn decode_error_names_the_row() {
         let dir = tempfile::tempdir().unwrap();
         let database = Database::open(&dir.path().join("state")).unwrap();
         let mut batch = WriteBatch::default();
@@ -58,6 +58,6 @@ mod tests {
         assert_eq!(error.kind(), ErrorKind::Corrupt);
         assert!(error.to_string().contains("session row 0000000000000102"), "{error}");
         let error = database.rows::<Sessions>(KeyRange::prefix([1])).next().unwrap().unwrap_err();
-        assert!(error.to_string().contains("session row 0102: this is no key"), "{error}");
+        assert!(error.to_string().contains("session row 0102: malformed key"), "{error}");
     }
 }

@@ -1,4 +1,6 @@
-//! What the rows hold, and how they become bytes: a version byte, then postcard.
+//! Row types and their encoding: a version byte followed by postcard.
+//!
+//! Field and variant order are part of the on-disk format.
 
 use std::collections::BTreeMap;
 
@@ -13,109 +15,94 @@ use types::{
 
 use crate::time::StateTime;
 
-/// The version of every row; the first byte of its value.
+/// The first byte of every row.
 pub const ROW_VERSION: u8 = 1;
 
-/// Bytes that nearly every row has room in. It is written field by field, and would be moved each time it outgrows its room.
-const USUAL_LENGTH: usize = 128;
+/// Initial buffer capacity; avoids reallocation for nearly all rows.
+const INITIAL_CAPACITY: usize = 128;
 
-/// A row as bytes.
+/// Encodes a row.
 pub fn encode(row: &impl Serialize) -> Vec<u8> {
-    postcard::to_extend(&(ROW_VERSION, row), Vec::with_capacity(USUAL_LENGTH))
-        .expect("plain data is always serialisable into memory")
+    postcard::to_extend(&(ROW_VERSION, row), Vec::with_capacity(INITIAL_CAPACITY))
+        .expect("serializing to memory cannot fail")
 }
 
-/// A row from its bytes.
-///
-/// # Errors
-/// Says what is wrong with the bytes.
+/// Decodes a row, or describes why it is invalid.
 pub fn decode<R: DeserializeOwned>(bytes: &[u8]) -> Result<R, String> {
     match bytes.split_first() {
         Some((&ROW_VERSION, body)) => match postcard::take_from_bytes(body) {
             Ok((row, [])) => Ok(row),
-            Ok((_, rest)) => Err(format!("{} bytes too many", rest.len())),
+            Ok((_, rest)) => Err(format!("{} trailing bytes", rest.len())),
             Err(error) => Err(error.to_string()),
         },
-        Some((version, _)) => Err(format!("row version {version} is not known")),
-        None => Err("the row is empty".to_owned()),
+        Some((version, _)) => Err(format!("unknown row version {version}")),
+        None => Err("row is empty".to_owned()),
     }
 }
 
-/// The revision at the front of a [`Dated`] row's bytes, and the bytes of the row itself.
-///
-/// # Errors
-/// Says what is wrong with the bytes.
+/// Splits an encoded [`Dated`] row into its revision and its undecoded body.
 pub fn revision_and_rest(bytes: &[u8]) -> Result<(Revision, &[u8]), String> {
     match bytes.split_first() {
         Some((&ROW_VERSION, body)) => postcard::take_from_bytes(body).map_err(|error| error.to_string()),
-        Some((version, _)) => Err(format!("row version {version} is not known")),
-        None => Err("the row is empty".to_owned()),
+        Some((version, _)) => Err(format!("unknown row version {version}")),
+        None => Err("row is empty".to_owned()),
     }
 }
 
-/// The bytes of a [`Dated`] row, from the bytes of the row itself.
+/// Encodes a [`Dated`] row from a revision and an already encoded body.
 pub fn with_revision(revision: Revision, row: &[u8]) -> Vec<u8> {
     [&encode(&revision), row].concat()
 }
 
-/// A row that has a birth (in the head) or a death (in the history).
+/// A versioned row.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Dated<R> {
-    /// In the head the revision that wrote the row, in a history the one that replaced or removed it.
+    /// In the head, the revision that wrote the row; in the history, the one that replaced or removed it.
     pub revision: Revision,
-    /// The row.
     pub row: R,
 }
 
 /// An inode.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct InodeRow {
-    /// Its kind, fixed for life.
     pub kind: FileKind,
     /// Permission, set-id and sticky bits.
     pub mode: u32,
-    /// Owner.
     pub uid: u32,
-    /// Group.
     pub gid: u32,
-    /// Directory entries that name it; for a directory 2 plus its subdirectories.
+    /// The link count; for a directory, 2 plus its subdirectories.
     pub nlink: u32,
-    /// Length in bytes; of a directory the number of its entries.
+    /// Size in bytes; for a directory, the number of entries.
     pub size: u64,
-    /// Extended attributes that it has: to count them would be to read them.
+    /// The number of extended attributes, stored to avoid scanning them.
     pub xattrs: u32,
-    /// Last access.
     pub atime: Timestamp,
-    /// Last change of the content.
     pub mtime: Timestamp,
-    /// Last change of anything.
     pub ctime: Timestamp,
-    /// The revision under which the change index has this LIN.
+    /// The revision of this LIN's change index row.
     pub changed: Revision,
-    /// What it holds.
     pub body: Body,
 }
 
-/// What an inode holds besides its attributes.
+/// The kind-specific content of an inode.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Body {
-    /// A directory: its entries are rows of their own.
+    /// A directory; its entries are separate rows.
     Directory,
     /// The target of a symbolic link.
     Target(Bytes),
-    /// The first bytes of a file, which ends in a hole if it is longer. It has no extents.
+    /// A file without extents. Any size beyond these bytes is a hole.
     Inline(Bytes),
-    /// A file whose bytes are in the extents of the content that began with this operation; what none of them covers
-    /// is a hole.
+    /// A file whose extents belong to the content generation started at this revision. Uncovered ranges are holes.
     Extents(Revision),
-    /// A pipe or a socket, which live in the memory of the machine that opens them.
+    /// A FIFO or socket.
     Nothing,
-    /// The device that a special file stands for.
+    /// A character or block device.
     Device(Device),
 }
 
 impl InodeRow {
-    /// The inode, if it is that of a regular file.
+    /// Returns the inode if it is a regular file.
     pub fn expect_file(self, lin: Lin) -> Result<Self, OperationError> {
         match self.kind {
             FileKind::File => Ok(self),
@@ -124,7 +111,6 @@ impl InodeRow {
         }
     }
 
-    /// What `stat` tells.
     pub const fn attributes(&self, lin: Lin) -> Attributes {
         Attributes {
             lin,
@@ -144,36 +130,33 @@ impl InodeRow {
 /// A directory entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EntryRow {
-    /// What it names.
     pub lin: Lin,
-    /// The kind of that.
     pub kind: FileKind,
 }
 
-/// A row whose key says everything.
+/// The empty value of an index row.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Present;
 
-/// Bytes that an extent takes in the store, with its key and its block's row, or somewhat more.
+/// An upper estimate of an extent's stored size, including its key and its block's row.
 const EXTENT_LENGTH: usize = 256;
 
-/// How many extents so many bytes are as good as.
+/// Converts bytes to weight: the apply cost, measured in extents.
 pub const fn weight_of(length: usize) -> usize {
     length / EXTENT_LENGTH
 }
 
-/// A range of a file that is no hole.
+/// A range of file data.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum RunRow {
-    /// Its bytes are in a block.
+    /// Data stored in a block.
     Block(ExtentRow),
-    /// Its bytes are here, until they are cut into a block (rule P16): at least one, at most
-    /// [`crate::tails::ROW_LENGTH_MAX`].
+    /// Appended data stored in the row until the client flushes it to a block: 1 to
+    /// [`crate::fs::tails::ROW_LENGTH_MAX`] bytes.
     Tail(Bytes),
 }
 
 impl RunRow {
-    /// Its length in bytes.
     pub const fn length(&self) -> u64 {
         match self {
             Self::Block(extent) => extent.length as u64,
@@ -181,7 +164,7 @@ impl RunRow {
         }
     }
 
-    /// How many extents it is as good as, for what handles so many of them and no more: a long tail is that of many.
+    /// Returns the apply cost; a long tail counts as several extents.
     pub const fn weight(&self) -> usize {
         match self {
             Self::Block(_) => 1,
@@ -189,7 +172,7 @@ impl RunRow {
         }
     }
 
-    /// The run with its place in the file.
+    /// Converts the row to an extent at a file offset.
     pub fn at(self, offset: u64) -> Run {
         match self {
             Self::Block(extent) => Run::Block(extent.at(offset).extent),
@@ -201,24 +184,22 @@ impl RunRow {
 /// A range of a block.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ExtentRow {
-    /// Length of the range in bytes.
+    /// Length in bytes.
     pub length: u32,
-    /// The block that holds the bytes.
     pub block: BlockId,
-    /// Where the range begins in the block.
+    /// Offset of the range within the block.
     pub block_offset: u32,
-    /// Plain length of the whole block.
+    /// Uncompressed length of the block.
     pub block_length: u32,
-    /// Digest of the whole block.
+    /// Digest of the uncompressed block.
     pub digest: Digest,
-    /// Whose replicas hold the block.
     pub pg: PgId,
     /// The revision at which the block was first published (rule P7).
     pub block_born: Revision,
 }
 
 impl ExtentRow {
-    /// The row of an extent, without its place in the file.
+    /// Converts an extent to a row; its file offset goes in the key.
     pub const fn new(extent: &Extent, block_born: Revision) -> Self {
         Self {
             length: extent.length,
@@ -231,7 +212,7 @@ impl ExtentRow {
         }
     }
 
-    /// The extent at its place in the file.
+    /// Converts the row to an extent at a file offset.
     pub const fn at(&self, offset: u64) -> PublishedExtent {
         let extent = Extent {
             offset,
@@ -246,237 +227,223 @@ impl ExtentRow {
     }
 }
 
-/// What changed of a LIN, as a row of the change index.
+/// A change index row.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ChangedRow {
     /// The bits of [`crate::ChangeFlags`].
     pub flags: u8,
 }
 
-/// A snapshot with what only the store needs to know of it.
+/// A snapshot and its internal state.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SnapshotRow {
-    /// The snapshot.
     pub snapshot: Snapshot,
-    /// Whether whoever took it needs it no more: it goes with the last session that pins it.
+    /// Whether its creator has released it; it is then deleted with its last session pin.
     pub is_released: bool,
     /// The snapshot schedule that took it, and whose retention applies to it.
     pub schedule: Option<ScheduleId>,
 }
 
-/// Extents that an operation took from their file and that are not dropped yet.
+/// The cursor of a truncation whose extents await deletion.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OrphanRow {
-    /// Where they begin: all before are dropped.
+    /// The offset of the first extent not yet dropped.
     pub from: u64,
 }
 
-/// A search for uses of a block in a place that lost one.
+/// The cursor of a search for remaining uses of a block mapping.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SearchRow {
-    /// The placement group of the block.
     pub pg: PgId,
-    /// Its plain length: its uses begin within it.
+    /// Uncompressed length of the block, which bounds the search.
     pub block_length: u32,
-    /// Which rows are being searched.
+    /// The table being searched.
     pub searched: Searched,
-    /// The key to go on with; empty if none of them was looked at.
+    /// The key to resume from; empty at the start of a table.
     pub from: Vec<u8>,
 }
 
-/// Rows of extents that are searched, one after the other.
+/// The extent tables, in search order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Searched {
-    /// Those of the head.
     Head,
-    /// The old ones.
     History,
 }
 
-/// A client's session.
+/// A client session.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SessionRow {
-    /// Whose it is.
+    /// Identifies the client to admins.
     pub label: String,
-    /// State time of its opening.
+    /// State time when the session was opened.
     pub opened: Timestamp,
-    /// State time when its low-water mark last rose.
+    /// State time when `low_water` last advanced.
     pub used: Timestamp,
-    /// The count of ticks when it was last heard of, from which its lease runs.
+    /// The tick of the last lease renewal.
     pub renewed: u64,
-    /// Results below this number are forgotten.
+    /// Results of requests below this sequence number have been discarded.
     pub low_water: u64,
-    /// Blocks below this number are published or given up for good.
+    /// All blocks below this sequence number are published or abandoned.
     pub block_mark: u64,
-    /// Files that it holds.
-    pub holds: u64,
-    /// Locks that it has.
+    /// Number of open handles.
+    pub handles: u64,
+    /// Number of locks.
     pub locks: u64,
-    /// Snapshots that it pins, sorted.
+    /// Pinned snapshots, sorted.
     pub pins: Vec<SnapshotId>,
-    /// Blocks from the mark on that are published: ranges, the end excluded, sorted, apart from each other.
+    /// Published blocks above the mark, as sorted, disjoint, half-open ranges.
     pub published: Vec<(u64, u64)>,
 }
 
-/// A result to be given again.
+/// A result cached for retries.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RememberedRow {
-    /// The first result.
     pub result: Result<Outcome, OperationError>,
 }
 
-/// A copy to be deleted.
+/// A replica to delete.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FreedRow {
-    /// The placement group of the block.
     pub pg: PgId,
-    /// When the block died.
+    /// The revision at which the block died.
     pub revision: Revision,
 }
 
-/// The copies that a node lacks.
+/// The size of a node's repair queue.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BacklogRow {
-    /// How many.
-    pub copies: u64,
-    /// State time since which it has always lacked some.
+    pub replicas: u64,
+    /// State time since which the queue has been non-empty.
     pub since: Timestamp,
 }
 
-/// Replicas that an operation gave to other nodes and that are not full yet.
+/// The replicas of one reassignment that are still backfilling.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct JoiningRow {
-    /// Who has got the replica of each placement group.
+    /// The new node of each placement group.
     pub replicas: BTreeMap<PgId, NodeId>,
-    /// How far it is noted what they lack.
-    pub noted: Noted,
+    /// Progress of the scan that queues their blocks for repair.
+    pub scan: Noted,
 }
 
-/// Which blocks were looked at.
+/// Progress of a backfill's block scan.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Noted {
-    /// Those up to this one.
+    /// The last block scanned, if any.
     UpTo(Option<BlockId>),
-    /// All.
-    All,
+    Complete,
 }
 
-/// A policy with what only the store needs to know of it.
+/// A policy and its internal state.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PolicyRow {
-    /// The policy.
     pub policy: Policy,
-    /// Its job that has not ended.
+    /// The running job, if any.
     pub open_job: Option<JobId>,
 }
 
-/// The one row of `meta` that tells how far the store is.
+/// The apply position and global counters, written with every batch.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ProgressRow {
-    /// The last log entry that was applied.
+    /// The last applied log index.
     pub index: u64,
-    /// Its position in the consensus' own words.
+    /// The log id of that entry, opaque to this crate.
     pub position: Option<Bytes>,
-    /// The last membership in the consensus' own words.
+    /// The last Raft membership, opaque to this crate.
     pub membership: Option<Bytes>,
-    /// The last operation.
+    /// The revision of the last operation.
     pub revision: Revision,
-    /// State time.
     pub time: StateTime,
     /// Chained hash of all writes of all entries.
     pub digest: [u8; 32],
-    /// What the tree holds.
+    /// Total file system usage.
     pub usage: Usage,
     /// Rows in `orphan`.
     pub orphans: u64,
     /// Rows in `search`.
     pub searches: u64,
-    /// Ticks so far.
+    /// Ticks so far; session leases are measured in these.
     pub ticks: u64,
-    /// What there is of quotas.
     pub quotas: QuotaCounts,
-    /// What there is of the audit log.
     pub audit: AuditCounts,
 }
 
 impl ProgressRow {
-    /// Whether operations have left something to later ones.
+    /// Returns whether orphans or block searches are pending.
     pub const fn has_leftovers(&self) -> bool {
         self.orphans > 0 || self.searches > 0
     }
 }
 
-/// What there is of quotas, so that an operation need not look where there are none.
+/// Quota counters, which let operations skip lookups when there are no quotas.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct QuotaCounts {
-    /// Quotas of directories.
+    /// Number of directory quotas.
     pub directories: u64,
-    /// Quotas of users.
+    /// Number of user quotas.
     pub users: u64,
     /// Rows in `recount`.
     pub recounts: u64,
-    /// The operation since which there has always been one, if there is any.
+    /// The revision since which `recounts` has been nonzero.
     pub recounting_since: Revision,
 }
 
-/// What there is of the audit log, so that an operation knows when there is too much.
+/// Audit log counters, used for retention.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AuditCounts {
     /// Rows in `audit`.
     pub records: u64,
-    /// Bytes of their keys and values.
+    /// Total bytes of their keys and values.
     pub bytes: u64,
-    /// The oldest ones, which are there no more.
+    /// Summary of the pruned records.
     pub forgotten: Forgotten,
 }
 
-/// A pin of a snapshot by a session.
+/// A session's pin on a snapshot.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PinRow {
-    /// What the session does with the snapshot.
+    /// The purpose of the pin, shown to admins.
     pub label: String,
 }
 
-/// A lock, which begins where its key says.
+/// A lock; its start offset is in the key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LockRow {
-    /// The byte after the last one.
+    /// The exclusive end offset.
     pub end: u64,
-    /// Who else may have the bytes.
     pub mode: LockMode,
 }
 
 /// A quota.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct QuotaRow {
-    /// What is allowed.
     pub limits: Limits,
-    /// The operation that set it first.
+    /// The revision at which the quota was first set.
     pub since: Revision,
 }
 
-/// What an account has.
+/// The usage of one account.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Used {
-    /// Files of every kind.
+    /// Inodes of all kinds.
     pub inodes: u64,
-    /// The lengths of the files among them, holes included. Two files may have more together than 64 bits hold.
+    /// Total file size, holes included. Two sparse files can overflow 64 bits.
     pub bytes: u128,
 }
 
-/// A directory whose entries are to be counted.
+/// The cursor of a directory's quota recount.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RecountRow {
-    /// All up to this name are.
+    /// The last entry counted.
     pub after: Option<Name>,
 }
 
-/// What the tree holds at its head.
+/// Total usage of the file system at the head.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Usage {
-    /// Files of every kind.
+    /// Inodes of all kinds.
     pub inodes: u64,
-    /// The lengths of all files together, holes included, modulo 2⁶⁴.
+    /// Total file size in bytes, holes included, modulo 2⁶⁴.
     pub bytes: u64,
 }
 
@@ -487,20 +454,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_row_comes_back_and_a_damaged_one_says_why() {
+    fn rows_round_trip_and_report_decode_errors() {
         let row = EntryRow { lin: Lin(7), kind: FileKind::File };
         let bytes = encode(&row);
         assert_eq!(decode::<EntryRow>(&bytes), Ok(row));
-        assert_eq!(decode::<EntryRow>(&[]), Err("the row is empty".to_owned()));
-        assert_eq!(decode::<EntryRow>(&[9, 1]), Err("row version 9 is not known".to_owned()));
-        assert_eq!(decode::<EntryRow>(&[&bytes[..], &[0]].concat()), Err("1 bytes too many".to_owned()));
+        assert_eq!(decode::<EntryRow>(&[]), Err("row is empty".to_owned()));
+        assert_eq!(decode::<EntryRow>(&[9, 1]), Err("unknown row version 9".to_owned()));
+        assert_eq!(decode::<EntryRow>(&[&bytes[..], &[0]].concat()), Err("1 trailing bytes".to_owned()));
         assert!(decode::<EntryRow>(&bytes[..2]).is_err());
     }
 
     #[test]
-    fn a_remembered_refusal_has_numbers_for_words_and_an_unknown_one_is_no_row() {
-        let refused = OperationError::OutOfRange { what: Quantity::FileLength, value: 9, limit: 8 };
-        let row = RememberedRow { result: Err(refused) };
+    fn cached_rejection_uses_numeric_codes() {
+        let rejection = OperationError::OutOfRange { what: Quantity::FileLength, value: 9, limit: 8 };
+        let row = RememberedRow { result: Err(rejection) };
         let mut bytes = encode(&row);
         assert_eq!(bytes, [ROW_VERSION, 1, 10, Quantity::FileLength.number(), 9, 8]);
         assert_eq!(decode::<RememberedRow>(&bytes), Ok(row));
@@ -509,7 +476,7 @@ mod tests {
     }
 
     #[test]
-    fn a_dated_row_takes_another_revision_without_being_decoded() {
+    fn revision_is_replaced_without_decoding() {
         let row = EntryRow { lin: Lin(7), kind: FileKind::File };
         let bytes = encode(&Dated { revision: Revision(300), row });
         let (birth, rest) = revision_and_rest(&bytes).unwrap();

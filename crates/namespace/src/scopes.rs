@@ -1,19 +1,20 @@
-//! For which directories' quotas an inode counts.
+//! Scopes: which directory quotas an inode counts toward.
 //!
-//! The *scope* of an inode is the nearest directory above it that has a quota. It is noted for each inode, so a change
-//! of a file finds the accounts that it counts for without a walk: its scope, the scope of that, and so on up. What a
-//! directory with a quota holds is always exactly what the noted scopes say.
+//! An inode's *scope* is its nearest ancestor with a quota. Following scopes upward yields all enclosing quotas without
+//! walking the tree, and a directory's usage always equals the total of the inodes whose scope chain includes it. The
+//! scope is a separate, unversioned row: storing it in the inode would make a new quota rewrite every inode below it,
+//! and the next backup rescan them all.
 //!
-//! A quota that is set on a directory with entries, or removed from one, changes the scope of all below. The directory
-//! is put on the list `recount`, and steps of a bounded number of entries give each entry the scope that belongs into
-//! its directory; a directory that gets another one is put on the list itself. So at any time, whatever the users do in
-//! between: an entry has the scope that belongs into its directory, or the directory is on the list and the entry ahead
-//! of it there. What moves takes the scope of the place that it goes to. What lies below it keeps the one of the place that
-//! it came from until it is counted, and so may count for a directory that it has left, and through that for those above.
-//! So a directory that is removed meanwhile keeps its own scope as long as anything counts for it.
+//! **Recounts.** Setting or removing a quota on a non-empty directory queues it in `recount`. Bounded steps then fix
+//! each entry's scope and queue the subdirectories whose scope changed. At all times an entry either has the correct
+//! scope or lies ahead of its directory's cursor. A new quota is enforced only after the recount.
 //!
-//! Such a place takes in no other directory until it is counted. That could be the one for which the place still counts, or
-//! have it below itself: it would come to count for itself, and the way up would have no end.
+//! **Moves.** A move between scopes is allowed only if its usage can be transferred in one step: a file with one link,
+//! an empty directory, or a directory with its own quota. Anything else fails with `EXDEV`, as between XFS projects.
+//!
+//! **Moves during a recount.** A moved directory takes its new scope immediately, but its descendants keep the old one
+//! until they are recounted. A removed directory therefore keeps its scope row while anything is still charged to it.
+//! No directory may be moved into a subtree with such stale scopes, since that could create a scope cycle.
 
 use std::collections::BTreeSet;
 
@@ -31,37 +32,37 @@ use crate::tables::{Entries, Inodes, Quotas, Recounts, Scopes};
 use crate::transaction::Transaction;
 use crate::tree;
 
-/// Whether the quotas at the place where an inode comes to count may refuse it.
+/// Whether the destination's quotas can reject a scope change.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Arrival {
-    /// It was moved there.
-    Wished,
-    /// Another of its names was removed, and a removal is never refused.
-    Tolerated,
+    /// The inode was moved or linked there.
+    Enforced,
+    /// Another link to the inode was removed; unlink must never fail on a quota.
+    Exempt,
 }
 
 impl Transaction<'_> {
-    /// The nearest directory above an inode that has a quota.
+    /// Returns an inode's nearest ancestor with a quota.
     pub fn scope(&self, lin: Lin) -> Result<Option<Lin>, StoreError> {
-        if self.counts_directories() { self.row::<Scopes>(&lin) } else { Ok(None) }
+        if self.tracks_scopes() { self.row::<Scopes>(&lin) } else { Ok(None) }
     }
 
-    /// The scope of what is made in a directory.
+    /// Returns the scope for entries of a directory.
     pub fn scope_in(&self, directory: Lin) -> Result<Option<Lin>, StoreError> {
         if self.has_quota(directory)? { Ok(Some(directory)) } else { self.scope(directory) }
     }
 
-    /// A scope and all those above it, the nearest first.
+    /// Returns a scope and all enclosing scopes, nearest first.
     pub fn directories_above(&self, scope: Option<Lin>) -> Result<Vec<Lin>, StoreError> {
         let mut above = Vec::new();
-        let (mut next, mut passed) = (scope, None);
+        let (mut next, mut marker) = (scope, None);
         while let Some(lin) = next {
-            if next == passed {
-                return Err(StoreError::corrupt(Family::Scope.name(), &lin.encode(), "the way up is a cycle"));
+            if next == marker {
+                return Err(StoreError::corrupt(Family::Scope.name(), &lin.encode(), "scope chain contains a cycle"));
             }
-            // A mark at twice the way each time: sooner or later it lies on the cycle, if there is one, and is met again.
+            // Brent's cycle detection: move the marker at each power of two.
             if above.len().is_power_of_two() {
-                passed = next;
+                marker = next;
             }
             above.push(lin);
             next = self.scope(lin)?;
@@ -69,7 +70,7 @@ impl Transaction<'_> {
         Ok(above)
     }
 
-    /// Counts a new inode.
+    /// Charges a new inode to its owner and its scope chain.
     pub fn enter_scope(&mut self, lin: Lin, holding: Holding, scope: Option<Lin>) -> Result<(), StoreError> {
         self.charge_user(holding.uid, holding.used())?;
         let Some(scope) = scope else { return Ok(()) };
@@ -78,25 +79,25 @@ impl Transaction<'_> {
         self.charge_directories(&above, holding.used())
     }
 
-    /// Counts an inode for no directory any more that has lost its last name.
+    /// Removes an inode that lost its last link from all directory quotas.
     pub fn leave_directories(&mut self, lin: Lin, holding: Holding) -> Result<(), StoreError> {
-        if !self.counts_directories() {
+        if !self.tracks_scopes() {
             return Ok(());
         }
         let above = self.directories_above(self.scope(lin)?)?;
         self.credit_directories(&above, holding.used())?;
-        if !above.is_empty() && !self.is_counted_for(lin)? {
+        if !above.is_empty() && !self.has_stale_usage(lin)? {
             self.delete::<Scopes>(&lin);
         }
         self.end_recount(lin)
     }
 
-    /// Whether something counts for what is removed: it was moved out of there and is not counted elsewhere yet.
-    fn is_counted_for(&self, lin: Lin) -> Result<bool, StoreError> {
+    /// Returns whether a removed directory is still charged for entries that were moved out and await a recount.
+    fn has_stale_usage(&self, lin: Lin) -> Result<bool, StoreError> {
         Ok(self.progress.quotas.recounts > 0 && self.used(Account::Directory(lin))? != Used::default())
     }
 
-    /// Forgets the scope of a directory that was removed, now that nothing counts for it any more.
+    /// Deletes a removed directory's scope row once its usage reaches zero.
     pub fn forget_scope_of_gone(&mut self, account: Account) -> Result<(), StoreError> {
         if let Account::Directory(lin) = account
             && self.row::<Scopes>(&lin)?.is_some()
@@ -107,35 +108,35 @@ impl Transaction<'_> {
         Ok(())
     }
 
-    /// Gives what moves the scope of the place that it goes to, or refuses the move.
+    /// Transfers a renamed inode to the destination's scope, or rejects the move.
     pub fn move_scope(&mut self, lin: Lin, from: Lin, to: Lin) -> Result<(), Failure> {
-        if !self.counts_directories() {
+        if !self.tracks_scopes() {
             return Ok(());
         }
         let (old, new) = (self.scope_in(from)?, self.scope_in(to)?);
         let inode = self.inode(lin)?;
         let is_directory = inode.row.kind == FileKind::Directory;
         let may_move = old == new
-            || self.moves_whole(&inode)?
-            || self.comes_under_uncounted(old, new)?
-            || (!is_directory && self.comes_under_uncounted(new, old)?);
-        // Within its directory nothing comes to lie below anything else.
-        if !may_move || (is_directory && from != to && self.counts_elsewhere(to)?) {
+            || self.is_transferable(&inode)?
+            || self.encloses_unenforced(old, new)?
+            || (!is_directory && self.encloses_unenforced(new, old)?);
+        // A rename within one directory cannot create a scope cycle.
+        if !may_move || (is_directory && from != to && self.has_stale_scope(to)?) {
             return Err(OperationError::CrossesQuota { lin }.into());
         }
         if is_directory {
             self.move_quotas(lin, from, to)?;
         }
-        Ok(self.rescope(lin, &inode.row, new, Arrival::Wished)?)
+        Ok(self.rescope(lin, &inode.row, new, Arrival::Enforced)?)
     }
 
-    /// Whether a directory, or one above it, still counts for one that it does not lie below. Whoever moves a directory
-    /// there has walked up from it before: the way has a bound.
-    fn counts_elsewhere(&mut self, directory: Lin) -> Result<bool, StoreError> {
+    /// Returns whether a directory or an ancestor has a scope that is not one of its ancestors. The walk is bounded
+    /// because the caller has already checked the directory's depth.
+    fn has_stale_scope(&mut self, directory: Lin) -> Result<bool, StoreError> {
         if self.progress.quotas.recounts == 0 {
             return Ok(false);
         }
-        // Scopes that are still to be met on the way.
+        // Scopes not yet seen among the ancestors.
         let mut scopes = BTreeSet::new();
         let mut next = Some(directory);
         while let Some(lin) = next {
@@ -147,9 +148,9 @@ impl Transaction<'_> {
         Ok(!scopes.is_empty())
     }
 
-    /// Whether one step counts all of an inode elsewhere: a file with one name, an empty directory, or one whose quota
-    /// has counted everything that it holds.
-    fn moves_whole(&self, inode: &Inode) -> Result<bool, StoreError> {
+    /// Returns whether an inode's usage can be transferred in one step: a file with one link, an empty directory, or a
+    /// directory with a fully counted quota.
+    fn is_transferable(&self, inode: &Inode) -> Result<bool, StoreError> {
         if inode.row.kind != FileKind::Directory {
             return Ok(inode.row.nlink <= 1);
         }
@@ -159,9 +160,9 @@ impl Transaction<'_> {
         Ok(self.progress.quotas.recounts == 0 && self.has_quota(inode.lin)?)
     }
 
-    /// Refuses a name for a file in a directory to whose scope it does not belong.
+    /// Rejects a hard link across quota scopes.
     pub fn link_scope(&mut self, inode: &Inode, parent: Lin) -> Result<(), Failure> {
-        if !self.counts_directories() {
+        if !self.tracks_scopes() {
             return Ok(());
         }
         let new = self.scope_in(parent)?;
@@ -169,20 +170,19 @@ impl Transaction<'_> {
             (1, Some(only)) => self.scope_in(only)?,
             _ => self.scope(inode.lin)?,
         };
-        if old == new || self.comes_under_uncounted(old, new)? {
-            return Ok(self.rescope(inode.lin, &inode.row, new, Arrival::Wished)?);
+        if old == new || self.encloses_unenforced(old, new)? {
+            return Ok(self.rescope(inode.lin, &inode.row, new, Arrival::Enforced)?);
         }
-        // It goes on where its other names are.
-        if self.comes_under_uncounted(new, old)? {
+        // Keep the scope of the existing links.
+        if self.encloses_unenforced(new, old)? {
             return Ok(());
         }
         Err(OperationError::CrossesQuota { lin: inode.lin }.into())
     }
 
-    /// Whether one scope lies above another with nothing in between but quotas that are not enforced yet, or not any more.
-    /// Below a directory that is being counted some scopes are still those from before; whoever works there does not
-    /// notice.
-    fn comes_under_uncounted(&self, outer: Option<Lin>, inner: Option<Lin>) -> Result<bool, StoreError> {
+    /// Returns whether `outer` encloses `inner` with no enforced quota between them. This hides stale scopes from users
+    /// during a recount.
+    fn encloses_unenforced(&self, outer: Option<Lin>, inner: Option<Lin>) -> Result<bool, StoreError> {
         let counts = self.progress.quotas;
         if counts.recounts == 0 {
             return Ok(false);
@@ -198,35 +198,35 @@ impl Transaction<'_> {
         Ok(outer.is_none())
     }
 
-    /// Lets a file that lost a name count where its first other name is, so that it never counts where it has none. What
-    /// has no name at all counts for its owner alone.
+    /// Moves a file that lost a link to the scope of its first remaining link. Without links it counts only toward its
+    /// owner.
     pub fn unlink_scope(&mut self, inode: &Inode) -> Result<(), StoreError> {
-        if !self.counts_directories() {
+        if !self.tracks_scopes() {
             return Ok(());
         }
         let Some(parent) = tree::parent(self, Moment::Head, inode.lin)? else {
             return self.leave_directories(inode.lin, inode.row.holding());
         };
         let scope = self.scope_in(parent)?;
-        self.rescope(inode.lin, &inode.row, scope, Arrival::Tolerated)
+        self.rescope(inode.lin, &inode.row, scope, Arrival::Exempt)
     }
 
-    /// Lets an inode with all that counts for it count in another scope. The entries of a directory without a quota
-    /// follow in steps.
+    /// Transfers an inode, and all usage charged to it, to another scope. The entries of a directory without a quota
+    /// follow by recount.
     fn rescope(&mut self, lin: Lin, row: &InodeRow, scope: Option<Lin>, arrival: Arrival) -> Result<(), StoreError> {
         let before = self.scope(lin)?;
         if before == scope {
             return Ok(());
         }
-        let mut whole = row.holding().used();
+        let mut total = row.holding().used();
         if row.kind == FileKind::Directory {
-            whole = whole.plus(self.used(Account::Directory(lin))?);
+            total = total.plus(self.used(Account::Directory(lin))?);
         }
         let (above, new) = (self.directories_above(before)?, self.directories_above(scope)?);
-        self.credit_directories(&above, whole)?;
+        self.credit_directories(&above, total)?;
         match arrival {
-            Arrival::Wished => self.charge_directories(&new, whole)?,
-            Arrival::Tolerated => self.tolerate(&new, whole)?,
+            Arrival::Enforced => self.charge_directories(&new, total)?,
+            Arrival::Exempt => self.tolerate(&new, total)?,
         }
         match scope {
             Some(scope) => self.put::<Scopes>(&lin, &scope),
@@ -238,7 +238,7 @@ impl Transaction<'_> {
         Ok(())
     }
 
-    /// Puts a directory on the list of those whose entries are to be counted, from its first entry on.
+    /// Queues a directory for a recount from its first entry.
     pub fn begin_recount(&mut self, directory: Lin) -> Result<(), StoreError> {
         if self.row::<Recounts>(&directory)?.is_none() {
             let revision = self.revision();
@@ -260,18 +260,18 @@ impl Transaction<'_> {
         Ok(())
     }
 
-    /// Counts some entries of the directories on the list.
+    /// Recounts up to `limit` entries of the queued directories.
     pub fn recount_entries(&mut self, limit: usize) -> Result<(), Failure> {
         let mut left = limit;
         while left > 0 {
             let Some((directory, row)) = self.rows::<Recounts>(KeyRange::all()).next().transpose()? else { break };
-            // One without entries is a step too.
+            // An empty directory also counts as one step.
             left -= self.recount_directory(directory, &row, left)?.max(1);
         }
         Ok(())
     }
 
-    /// Counts some entries of a directory on the list; gives how many.
+    /// Recounts up to `limit` entries of one directory and returns how many.
     fn recount_directory(&mut self, directory: Lin, row: &RecountRow, limit: usize) -> Result<usize, Failure> {
         let scope = self.scope_in(directory)?;
         let mut range = KeyRange::prefix(directory.encode());
@@ -281,7 +281,7 @@ impl Transaction<'_> {
         let entries: Vec<_> = versions::<Entries>(self, Moment::Head, range).take(limit).collect::<Result<_, _>>()?;
         for (_, entry) in &entries {
             let inode = self.inode(entry.row.lin)?;
-            self.rescope(inode.lin, &inode.row, scope, Arrival::Wished)?;
+            self.rescope(inode.lin, &inode.row, scope, Arrival::Enforced)?;
         }
         match entries.last() {
             Some((last, _)) if entries.len() == limit => {
@@ -292,8 +292,8 @@ impl Transaction<'_> {
         Ok(entries.len())
     }
 
-    /// Whether any inode has a scope.
-    const fn counts_directories(&self) -> bool {
+    /// Returns whether any inode can have a scope.
+    const fn tracks_scopes(&self) -> bool {
         self.progress.quotas.directories > 0 || self.progress.quotas.recounts > 0
     }
 }
@@ -306,7 +306,7 @@ mod tests {
     use crate::transaction::Carried;
 
     #[test]
-    fn a_way_up_of_any_length_is_no_cycle_and_each_cycle_is_found() {
+    fn scope_chain_detects_cycles_at_any_length() {
         let dir = tempfile::tempdir().unwrap();
         let database = Database::open(&dir.path().join("state")).unwrap();
         let quotas = QuotaCounts { directories: 1, ..QuotaCounts::default() };

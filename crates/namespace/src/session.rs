@@ -1,8 +1,11 @@
-//! Sessions: a request that is repeated gives its first result, and a block is published once (rules P3 and P10).
+//! Client sessions, with their open [`handles`] and advisory [`locks`].
 //!
-//! A session has a lease, which is measured in ticks that come with the log (rule P2). Each of its requests renews it, with
-//! one write a tick at most. One whose lease has run out is over for good, whether or not its rows are still there: nothing
-//! renews it, and everything that names it is refused. So whoever sees that, in however old a state, may end it.
+//! Sessions provide exactly-once semantics: a retried request returns its cached result (rule P3), and a block id can
+//! be published only once (rule P10).
+//!
+//! A session's lease is measured in ticks, which arrive through the log. Any request renews it, with at most one write
+//! per tick. Expiry is final: an expired session cannot be renewed and all its requests are rejected, so it is safe to
+//! close a session that appears expired in a stale view.
 
 use std::ops::Range;
 
@@ -17,27 +20,25 @@ use crate::rows::{RememberedRow, SessionRow};
 use crate::tables::{Remembered, Sessions};
 use crate::transaction::Transaction;
 
-/// Requests of one session that may be under way at once, and so the results that are remembered of it.
+/// Maximum in-flight requests, and therefore cached results, per session.
 pub const WINDOW: u64 = 1024;
-/// Gaps that a session may leave between published blocks above its mark: a bound on its row.
+/// Maximum gaps between a session's published blocks; bounds the size of its row.
 pub const GAPS_MAX: usize = 4096;
 
-/// Sessions of all clients together: each has results, files and locks that are remembered for it until its lease runs out.
-/// A cluster of thousands of clients has so many only if each of them opens one after the other and closes none.
+/// Maximum sessions in the cluster. Even thousands of clients reach this only by leaking sessions.
 const SESSIONS_MAX: u64 = 65_536;
 
-/// Numbers whose results are deleted one by one, whether they are there or not, when they are given up: to begin a walk
-/// costs as much as several deletions.
-const DELETED_UNSEEN_MAX: u64 = 8;
+/// Up to this many results are deleted blindly by key, which is cheaper than creating an iterator.
+const BLIND_DELETES_MAX: u64 = 8;
 
-/// Ticks that a session outlives the one in which it was last heard of.
+/// Ticks after its last renewal until a session expires.
 pub const LEASE_TICKS: u64 = 60;
 
-/// The result that a request had when it was carried out.
+/// The deterministic result of an operation.
 pub type FirstResult = Result<Outcome, OperationError>;
 
 impl Transaction<'_> {
-    /// Opens a session; its number is the revision of the operation.
+    /// Opens a session, using the current revision as its id.
     pub fn open_session(&mut self, label: &str) -> Result<SessionId, Failure> {
         if self.sessions()? >= SESSIONS_MAX {
             return Err(OperationError::TooManySessions { limit: SESSIONS_MAX }.into());
@@ -50,13 +51,13 @@ impl Transaction<'_> {
         Ok(id)
     }
 
-    /// Ends a session, forgets its results, pins and locks, and lets it hold no file. One that has ended stays ended; one that
-    /// had much is ended again until nothing is left of it.
+    /// Ends a session and drops its results, pins, locks and handles. Locks and handles are dropped in batches, so this
+    /// is repeated until none remain.
     pub fn close_session(&mut self, id: SessionId) -> Result<(), Failure> {
         if let Some(row) = self.row::<Sessions>(&id)? {
-            // No result is left below the mark, and none of a session that has ended.
+            // No results exist below the low-water mark.
             let first = RememberedKey { session: id, sequence: row.low_water };
-            self.forget(id, KeyRange::prefix(id.encode()).from(&first))?;
+            self.delete_results(id, KeyRange::prefix(id.encode()).from(&first))?;
             self.unpin_all(id)?;
             self.delete::<Sessions>(&id);
             self.opened_sessions -= 1;
@@ -66,7 +67,7 @@ impl Transaction<'_> {
         self.release_some(id)
     }
 
-    /// Says that all blocks of a session below a mark are published or given up.
+    /// Records that all of a session's blocks below `mark` are published or abandoned.
     pub fn raise_block_mark(&mut self, id: SessionId, mark: u64) -> Result<(), Failure> {
         let mut row = self.session(id)?;
         row.raise_block_mark(mark);
@@ -75,23 +76,23 @@ impl Transaction<'_> {
         Ok(())
     }
 
-    /// Counts a tick, unless it was counted before.
+    /// Advances the tick counter if it still equals `after`, so that duplicates are ignored.
     pub fn tick(&mut self, after: u64) {
         if self.progress.ticks == after {
             self.progress.ticks = after.saturating_add(1);
         }
     }
 
-    /// The first result of a request that was carried out before. Of a new one takes the low-water mark.
+    /// Renews the lease and returns the cached result if the request is a retry. Otherwise advances the low-water mark.
     pub fn admit(&mut self, key: RequestKey) -> Result<Option<FirstResult>, Failure> {
         let mut row = self.session(key.session)?;
         if row.renewed != self.progress.ticks {
             row.renewed = self.progress.ticks;
             self.put::<Sessions>(&key.session, &row);
         }
-        let remembered = RememberedKey { session: key.session, sequence: key.sequence };
+        let result_key = RememberedKey { session: key.session, sequence: key.sequence };
         if key.sequence <= self.last_result(key.session)?
-            && let Some(row) = self.row::<Remembered>(&remembered)?
+            && let Some(row) = self.row::<Remembered>(&result_key)?
         {
             return Ok(Some(row.result));
         }
@@ -101,35 +102,35 @@ impl Transaction<'_> {
             return Err(OperationError::OutsideWindow { session: key.session, sequence: key.sequence }.into());
         }
         if low_water > row.low_water {
-            let given_up = row.low_water..low_water;
+            let discarded = row.low_water..low_water;
             row.low_water = low_water;
             row.used = self.now();
             self.put::<Sessions>(&key.session, &row);
-            self.give_up(key.session, given_up)?;
+            self.discard_results(key.session, discarded)?;
         }
         Ok(None)
     }
 
-    /// Forgets the results of requests with these numbers.
-    fn give_up(&mut self, session: SessionId, numbers: Range<u64>) -> Result<(), Failure> {
-        let remembered = |sequence| RememberedKey { session, sequence };
-        if numbers.end - numbers.start > DELETED_UNSEEN_MAX {
-            // Not from the session's first number on: the range would walk over all that was ever forgotten.
-            let range = KeyRange::all().from(&remembered(numbers.start)).until(&remembered(numbers.end));
-            return self.forget(session, range);
+    /// Discards the cached results in a range of sequence numbers.
+    fn discard_results(&mut self, session: SessionId, numbers: Range<u64>) -> Result<(), Failure> {
+        let result_key = |sequence| RememberedKey { session, sequence };
+        if numbers.end - numbers.start > BLIND_DELETES_MAX {
+            // Start at the old mark to avoid scanning the tombstones of earlier results.
+            let range = KeyRange::all().from(&result_key(numbers.start)).until(&result_key(numbers.end));
+            return self.delete_results(session, range);
         }
-        // Nearly all of them are there: a request that was given up had an answer.
-        for key in numbers.map(remembered) {
+        // Nearly all of these keys exist.
+        for key in numbers.map(result_key) {
             self.delete::<Remembered>(&key);
         }
         Ok(())
     }
 
-    /// Remembers a result, unless the operation ended its own session.
+    /// Caches a result, unless the operation closed its own session.
     pub fn remember(&mut self, key: RequestKey, result: &FirstResult) -> Result<(), Failure> {
         if self.row::<Sessions>(&key.session)?.is_some() {
-            let remembered = RememberedKey { session: key.session, sequence: key.sequence };
-            self.put::<Remembered>(&remembered, &RememberedRow { result: result.clone() });
+            let result_key = RememberedKey { session: key.session, sequence: key.sequence };
+            self.put::<Remembered>(&result_key, &RememberedRow { result: result.clone() });
             if let Some(last) = self.last_results.get_mut(&key.session) {
                 *last = key.sequence.max(*last);
             }
@@ -137,8 +138,8 @@ impl Transaction<'_> {
         Ok(())
     }
 
-    /// The highest number of a session that may have a result. Nearly every request has a higher one, and so is new without
-    /// a look-up of what is not there, which would take longer than any other that a small operation needs.
+    /// Returns the highest sequence number that may have a cached result. New requests are above it and skip a negative
+    /// lookup, which would dominate the cost of a small operation.
     fn last_result(&mut self, session: SessionId) -> Result<u64, StoreError> {
         if let Some(&last) = self.last_results.get(&session) {
             return Ok(last);
@@ -152,19 +153,19 @@ impl Transaction<'_> {
         Ok(last)
     }
 
-    /// A session whose lease has not run out.
+    /// Returns a session if it exists and has not expired.
     pub fn live_session(&self, id: SessionId) -> Result<Option<SessionRow>, StoreError> {
         let ticks = self.progress.ticks;
         Ok(self.row::<Sessions>(&id)?.filter(|row| !row.has_expired(ticks)))
     }
 
-    /// A session that is not over.
+    /// Like [`Self::live_session`], but fails with `NoSession`.
     pub fn session(&self, id: SessionId) -> Result<SessionRow, Failure> {
         Ok(self.live_session(id)?.ok_or(OperationError::NoSession { session: id })?)
     }
 
-    /// Forgets results of a session: at most a window of them.
-    fn forget(&mut self, session: SessionId, range: KeyRange) -> Result<(), Failure> {
+    /// Deletes a range of cached results; at most [`WINDOW`] exist.
+    fn delete_results(&mut self, session: SessionId, range: KeyRange) -> Result<(), Failure> {
         let keys: Vec<_> =
             self.rows::<Remembered>(range).map(|row| row.map(|(key, _)| key)).collect::<Result<_, _>>()?;
         for key in keys {
@@ -176,7 +177,6 @@ impl Transaction<'_> {
 }
 
 impl SessionRow {
-    /// One that has done nothing yet.
     const fn new(label: String, opened: Timestamp, ticks: u64) -> Self {
         Self {
             label,
@@ -185,33 +185,33 @@ impl SessionRow {
             renewed: ticks,
             low_water: 1,
             block_mark: 0,
-            holds: 0,
+            handles: 0,
             locks: 0,
             pins: Vec::new(),
             published: Vec::new(),
         }
     }
 
-    /// Whether the lease has run out at a count of ticks.
+    /// Returns whether the lease has expired at the given tick.
     pub const fn has_expired(&self, ticks: u64) -> bool {
         ticks.saturating_sub(self.renewed) > LEASE_TICKS
     }
 
-    /// Whether a block is published or given up, so that nobody can publish it any more.
+    /// Returns whether a block is already published or abandoned.
     pub fn has_claimed(&self, sequence: u64) -> bool {
         let published = self.published.partition_point(|&(start, _)| start <= sequence);
         let last = published.checked_sub(1).and_then(|last| self.published.get(last));
         sequence < self.block_mark || last.is_some_and(|&(_, end)| sequence < end)
     }
 
-    /// Marks a block as published; one below the mark, or one that is published already, is refused.
+    /// Marks a block as published. Fails if it already is, or is below the mark.
     ///
-    /// The block at the mark raises it, and one beside a range lengthens that. So whatever gaps there are, the oldest
-    /// block of the session can always be published, once those before it are published or given up.
+    /// Publishing the block at the mark raises the mark and needs no new range, so a session at the gap limit can
+    /// always make progress with its oldest block.
     pub fn claim(&mut self, block: BlockId) -> Result<(), OperationError> {
         let sequence = block.sequence;
-        let after = sequence.checked_add(1).ok_or_else(|| no_block(sequence))?;
-        // The range that would follow one that begins with the block.
+        let after = sequence.checked_add(1).ok_or_else(|| invalid_sequence(sequence))?;
+        // Index of the first range after this block.
         let next = self.published.partition_point(|&(start, _)| start <= sequence);
         let before = next.checked_sub(1).and_then(|index| self.published.get(index)).copied();
         if sequence < self.block_mark || before.is_some_and(|(_, end)| sequence < end) {
@@ -238,7 +238,7 @@ impl SessionRow {
         Ok(())
     }
 
-    /// Raises the block mark, and takes in what is published from there on; a lower one changes nothing.
+    /// Raises the block mark, absorbing adjacent published ranges. Never lowers it.
     fn raise_block_mark(&mut self, mark: u64) {
         self.block_mark = self.block_mark.max(mark);
         let reached = self.published.iter().take_while(|(start, _)| *start <= self.block_mark).count();
@@ -248,8 +248,8 @@ impl SessionRow {
     }
 }
 
-/// The number after a block's has to be a number too.
-const fn no_block(sequence: u64) -> OperationError {
+/// `u64::MAX` is not a valid sequence number, because ranges are half-open.
+const fn invalid_sequence(sequence: u64) -> OperationError {
     OperationError::OutOfRange { what: Quantity::BlockNumber, value: sequence, limit: u64::MAX - 1 }
 }
 
@@ -265,7 +265,6 @@ pub mod tests {
     use crate::tables::Table as _;
     use crate::{Entry, Store};
 
-    /// One that has done nothing yet.
     pub fn session() -> SessionRow {
         SessionRow::new(String::new(), Timestamp::default(), 0)
     }
@@ -275,25 +274,25 @@ pub mod tests {
     }
 
     #[test]
-    fn a_block_is_claimed_once_and_neighbours_share_a_range() {
+    fn claim_is_exclusive_and_merges_ranges() {
         let mut row = session();
         for sequence in [5, 7, 1, 6, 0] {
             row.claim(block(sequence)).unwrap();
         }
-        assert_eq!((row.block_mark, &row.published[..]), (2, &[(5, 8)][..]), "the first ones have raised the mark");
+        assert_eq!((row.block_mark, &row.published[..]), (2, &[(5, 8)][..]), "blocks 0 and 1 raise the mark");
         for sequence in [0, 1, 5, 6, 7] {
             assert_eq!(row.claim(block(sequence)), Err(OperationError::StaleBlock { block: block(sequence) }));
         }
     }
 
     #[test]
-    fn a_raised_mark_forgets_what_is_below_it() {
+    fn raising_mark_absorbs_ranges() {
         let mut row = session();
         for sequence in [1, 3, 4, 10] {
             row.claim(block(sequence)).unwrap();
         }
         row.raise_block_mark(3);
-        assert_eq!((row.block_mark, &row.published[..]), (5, &[(10, 11)][..]), "and what is published behind it");
+        assert_eq!((row.block_mark, &row.published[..]), (5, &[(10, 11)][..]), "the mark absorbs the adjacent range");
         row.raise_block_mark(1);
         assert_eq!(row.block_mark, 5);
         row.raise_block_mark(11);
@@ -301,56 +300,55 @@ pub mod tests {
     }
 
     #[test]
-    fn gaps_have_a_bound_and_filling_one_is_always_possible() {
+    fn gaps_are_limited_but_can_be_filled() {
         let mut row = session();
         for gap in 1..=GAPS_MAX as u64 {
             row.claim(block(2 * gap)).unwrap();
         }
         let beyond = 2 * GAPS_MAX as u64 + 2;
-        let refused = row.claim(block(beyond)).unwrap_err();
-        assert_eq!(refused.kind(), ErrorKind::Unavailable, "to be tried again: {refused}");
+        let error = row.claim(block(beyond)).unwrap_err();
+        assert_eq!(error.kind(), ErrorKind::Unavailable, "must be retryable: {error}");
         row.claim(block(3)).unwrap();
         row.claim(block(beyond)).unwrap();
     }
 
     #[test]
-    fn the_oldest_block_is_always_taken_so_that_no_session_jams() {
+    fn oldest_block_is_accepted_at_gap_limit() {
         let mut row = session();
         row.raise_block_mark(1);
         for gap in 1..=GAPS_MAX as u64 {
             row.claim(block(10 * gap)).unwrap();
         }
         row.claim(block(5)).unwrap_err();
-        // Its neighbours are not published, and there is no room for another gap.
+        // That block needed a new range, but the limit is reached.
         for oldest in 1..10 {
             row.claim(block(oldest)).unwrap();
             assert_eq!(row.claim(block(oldest)), Err(OperationError::StaleBlock { block: block(oldest) }));
         }
-        assert_eq!((row.block_mark, row.published.len()), (11, GAPS_MAX - 1), "the mark has taken in the first range");
+        assert_eq!((row.block_mark, row.published.len()), (11, GAPS_MAX - 1), "the mark absorbed the first range");
         row.claim(block(15)).unwrap();
     }
 
     #[test]
-    fn the_last_number_is_no_block() {
+    fn rejects_maximum_block_sequence() {
         let mut row = session();
-        let refused = row.claim(block(u64::MAX)).unwrap_err();
-        assert_eq!(refused.kind(), ErrorKind::InvalidRequest, "{refused}");
+        let error = row.claim(block(u64::MAX)).unwrap_err();
+        assert_eq!(error.kind(), ErrorKind::InvalidRequest, "{error}");
         row.claim(block(u64::MAX - 1)).unwrap();
         assert_eq!(row.published, [(u64::MAX - 1, u64::MAX)]);
         row.raise_block_mark(u64::MAX);
         assert_eq!(row.claim(block(u64::MAX)).unwrap_err().kind(), ErrorKind::InvalidRequest);
     }
 
-    /// Applies one operation, and gives how many rows that are gone the store walked over for it, and how many walks it
-    /// began.
+    /// Applies one request. Returns its result, the tombstones skipped and the iterator seeks.
     pub fn apply(store: &Store, index: u64, request: Request) -> (FirstResult, u64, u64) {
         let batch = Some(Batch { proposed_at: Timestamp::default(), requests: vec![request] });
         let entry = Entry { index, position: Bytes::from_static(b"position"), membership: None, batch };
         let mut counted = PerfContext::default();
         counted.reset();
         let result = store.apply(&[entry]).unwrap().remove(0).remove(0);
-        let (gone, walks) = (PerfMetric::InternalDeleteSkippedCount, PerfMetric::SeekOnMemtableCount);
-        (result, counted.metric(gone), counted.metric(walks))
+        let (tombstones, seeks) = (PerfMetric::InternalDeleteSkippedCount, PerfMetric::SeekOnMemtableCount);
+        (result, counted.metric(tombstones), counted.metric(seeks))
     }
 
     pub fn store_with_session() -> (tempfile::TempDir, Store, SessionId) {
@@ -366,7 +364,7 @@ pub mod tests {
     }
 
     #[test]
-    fn a_cluster_has_so_many_sessions_and_room_for_another_one_when_one_ends() {
+    fn sessions_are_limited() {
         let dir = tempfile::tempdir().unwrap();
         let store = Store::open(dir.path().join("state")).unwrap();
         let mut batch = WriteBatch::default();
@@ -389,34 +387,34 @@ pub mod tests {
             assert_eq!(run(Operation::CloseSession { session }), Ok(Outcome::Done));
         }
         run(open()).unwrap();
-        assert_eq!(run(open()), full, "a session that is ended twice makes room for one");
+        assert_eq!(run(open()), full, "closing a session twice must free only one slot");
     }
 
     #[test]
-    fn the_last_request_of_a_session_and_its_end_cost_no_more_than_the_first() {
+    fn request_and_close_cost_does_not_grow_with_session_age() {
         let (_dir, store, session) = store_with_session();
         set_perf_stats(PerfStatsLevel::EnableCount);
         for sequence in 1..=500 {
             let key = Some(RequestKey { session, sequence, low_water: sequence });
             let operation = Operation::RaiseBlockMark { session, mark: sequence };
-            let (result, gone, walks) = apply(&store, sequence + 1, Request { key, author: None, operation });
+            let (result, tombstones, seeks) = apply(&store, sequence + 1, Request { key, author: None, operation });
             assert_eq!(result, Ok(Outcome::Done));
-            assert!(gone <= 4, "request {sequence} walked over {gone} rows that were forgotten before");
-            assert_eq!(walks, 0, "request {sequence} gives one number up, which takes no walk");
+            assert!(tombstones <= 4, "request {sequence} skipped {tombstones} tombstones");
+            assert_eq!(seeks, 0, "request {sequence} needs no iterator to discard one result");
         }
         let close = Request { key: None, author: None, operation: Operation::CloseSession { session } };
-        let (result, gone, _) = apply(&store, 502, close);
+        let (result, tombstones, _) = apply(&store, 502, close);
         assert_eq!(result, Ok(Outcome::Done));
-        assert!(gone <= 4, "the end of the session walked over {gone} rows that were forgotten before");
+        assert!(tombstones <= 4, "closing the session skipped {tombstones} tombstones");
         set_perf_stats(PerfStatsLevel::Disable);
     }
 
     #[test]
-    fn a_request_is_known_again_whatever_came_before_it_and_after_a_restart() {
+    fn retry_is_recognized_out_of_order_and_after_restart() {
         let (dir, store, session) = store_with_session();
         let run = |store: &Store, index, sequence| {
             let key = Some(RequestKey { session, sequence, low_water: 1 });
-            // Each that is carried out gives another session.
+            // Each execution would return a different session id.
             let operation = Operation::OpenSession { label: "s".into() };
             apply(store, index, Request { key, author: None, operation }).0
         };
@@ -431,8 +429,8 @@ pub mod tests {
     }
 
     #[test]
-    fn whatever_the_step_of_a_mark_all_results_below_it_are_forgotten() {
-        for step in 1..=2 * DELETED_UNSEEN_MAX {
+    fn low_water_mark_discards_all_earlier_results() {
+        for step in 1..=2 * BLIND_DELETES_MAX {
             let (_dir, store, session) = store_with_session();
             let requests = (1..=step).map(|sequence| (sequence, 1)).chain([(step + 1, step + 1)]);
             for (index, (sequence, low_water)) in (2..).zip(requests) {

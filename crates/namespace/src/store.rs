@@ -1,9 +1,10 @@
-//! The store: the one that applies log entries, and makes views.
+//! The public handle that applies log entries and creates views.
 
 use std::path::Path;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use types::{Act, Author, Batch, OperationError, Outcome};
 
 use crate::apply;
@@ -16,72 +17,70 @@ use crate::rows::ProgressRow;
 use crate::transaction::Carried;
 use crate::view::View;
 
-/// A log entry, with what the consensus wants to find again after a restart.
+/// A Raft log entry, with the metadata that Raft needs back after a restart.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Entry {
-    /// Its index in the log.
+    /// The log index.
     pub index: u64,
-    /// Its position in the consensus' own words.
+    /// The log id, opaque to this crate.
     pub position: Bytes,
-    /// The membership that it sets.
+    /// The membership change, if any.
     pub membership: Option<MembershipChange>,
-    /// The operations; an entry of the consensus' own has none.
+    /// The operations; `None` for Raft's internal entries.
     pub batch: Option<Batch>,
 }
 
-/// A membership that an entry sets.
+/// A Raft membership change.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct MembershipChange {
-    /// The membership in the consensus' own words.
+    /// The new membership, opaque to this crate.
     pub record: Bytes,
-    /// On whose behalf it changed.
+    /// The principal that requested the change.
     pub author: Option<Author>,
-    /// What was done to the nodes with that, for the audit log. Each act is an operation.
+    /// Audit events for the change. Each consumes a revision.
     pub acts: Vec<Act>,
 }
 
-/// How far a store is.
+/// The apply position of a store.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Applied {
-    /// The last log entry; 0 if there was none.
+    /// The last applied log index, or 0.
     pub index: u64,
-    /// Its position in the consensus' own words.
+    /// The log id of that entry, opaque to this crate.
     pub position: Option<Bytes>,
-    /// The last membership in the consensus' own words.
+    /// The last membership, opaque to this crate.
     pub membership: Option<Bytes>,
 }
 
-/// The results of the operations of one log entry, in their order.
+/// The results of one log entry's operations, in order.
 ///
-/// There is one for the first operation at least. If they are fewer than the operations, these were too much work for one
-/// entry: it has ended before one that is not quick ([`crate::is_quick`]), and the others are as if they had not come. Who
-/// proposed them proposes them again.
+/// The first operation always has a result. Fewer results than operations mean that the entry exhausted its apply
+/// budget before an operation that is not [quick](crate::is_quick). The remaining operations had no effect and must be
+/// proposed again.
 pub type Results = Vec<Result<Outcome, OperationError>>;
 
-/// The replicated state machine on one node. Cheap to clone; all calls block, so async callers go through
-/// `runtime::blocking`.
+/// One node's copy of the replicated state machine. Cheap to clone. All methods block; call them from async code
+/// through `runtime::blocking`.
 #[derive(Clone)]
 pub struct Store {
     database: Arc<Database>,
     writer: Arc<Mutex<Writer>>,
-    /// The state that is to be compared, until somebody takes it. It has a lock of its own, so that nobody waits for a
-    /// write to ask for it.
-    compared: Arc<Mutex<Option<Compared>>>,
+    /// Locked separately, so that polling for it does not wait for apply.
+    pending_check: Arc<Mutex<Option<Compared>>>,
 }
 
-/// What applying needs to itself.
+/// State owned by the apply path.
 struct Writer {
-    /// What the last batch left behind.
     carried: Carried,
-    /// Set by a failed write: memory and disk may differ from then on.
+    /// Set after a failed write, when memory and disk may disagree.
     stopped: bool,
 }
 
 impl Store {
-    /// Opens the store in a directory, or makes one there; the directory's parent must exist.
+    /// Opens or creates a store. The parent directory must exist.
     ///
     /// # Errors
-    /// The directory cannot be opened, is open already, or holds a store of another format.
+    /// Fails if the directory cannot be opened, is already in use, or holds a store of another format.
     pub fn open(dir: impl AsRef<Path>) -> Result<Self, StoreError> {
         meta::refuse_another_format(dir.as_ref())?;
         let database = Arc::new(Database::open(dir.as_ref())?);
@@ -90,19 +89,19 @@ impl Store {
         }
         let progress = meta::progress(&*database)?;
         let writer = Arc::new(Mutex::new(Writer { carried: Carried::new(progress), stopped: false }));
-        Ok(Self { database, writer, compared: Arc::default() })
+        Ok(Self { database, writer, pending_check: Arc::default() })
     }
 
-    /// Applies log entries in one write batch, and gives the results of each entry's operations. Behind entries that were much
-    /// work a new batch begins, so that no more of it is in memory; and behind one that asks for a comparison: see
-    /// [`Store::take_compared`].
+    /// Applies log entries and returns each entry's results. Starts a new write batch when one is full, and after an
+    /// entry that requests a consistency check (see [`Store::take_compared`]).
     ///
-    /// A batch is in memory only: after a crash the store is at the last [`Store::flush`], and the log has the rest.
+    /// The writes are not durable: after a crash the store reverts to the last [`Store::flush`] and the log is
+    /// replayed.
     ///
     /// # Errors
-    /// The store failed. The batches before that are applied, and nothing more will be until it is opened again.
+    /// Fails on a store error. Earlier batches remain applied, and all later calls fail until the store is reopened.
     pub fn apply(&self, entries: &[Entry]) -> Result<Vec<Results>, StoreError> {
-        let mut writer = self.writer();
+        let mut writer = self.writer.lock();
         if writer.stopped {
             return Err(StoreError::Stopped);
         }
@@ -113,7 +112,7 @@ impl Store {
 
     fn apply_batches(&self, writer: &mut Writer, entries: &[Entry]) -> Result<Vec<Results>, StoreError> {
         let mut results = Vec::with_capacity(entries.len());
-        for mut left in entries.split_inclusive(|entry| comparison::asked(entry, usize::MAX).is_some()) {
+        for mut left in entries.split_inclusive(|entry| consistency::requested(entry, usize::MAX).is_some()) {
             let (last, mut done) = (left.last(), 0);
             while !left.is_empty() {
                 let (carried, of_batch) = apply::entries(&self.database, writer.carried.take(), left)?;
@@ -122,91 +121,88 @@ impl Store {
                 done = of_batch.last().map_or(0, Vec::len);
                 results.extend(of_batch);
             }
-            if let Some(comparison) = last.and_then(|last| comparison::asked(last, done)) {
-                // While the writer is locked, nothing comes behind the entry.
-                let compared = Compared { view: self.view()?, comparison: comparison.clone() };
-                *self.compared() = Some(compared);
+            if let Some(check) = last.and_then(|last| consistency::requested(last, done)) {
+                // The writer lock guarantees that the view is exactly at this entry.
+                let pending_check = Compared { view: self.view()?, check: check.clone() };
+                *self.pending_check.lock() = Some(pending_check);
             }
         }
         Ok(results)
     }
 
-    /// Takes the state after the last entry that asked for a comparison, if nobody has taken it yet. Only the newest one is
-    /// kept: whoever is late compares nothing else, and nothing piles up.
+    /// Takes the state captured for the latest consistency check, if any. An older capture that was never taken is
+    /// discarded.
     #[must_use]
     pub fn take_compared(&self) -> Option<Compared> {
-        self.compared().take()
+        self.pending_check.lock().take()
     }
 
-    /// How far the store is.
+    /// Returns the apply position.
     #[must_use]
     pub fn applied(&self) -> Applied {
-        let writer = self.writer();
+        let writer = self.writer.lock();
         let ProgressRow { index, position, membership, .. } = writer.carried.progress.clone();
         Applied { index, position, membership }
     }
 
-    /// The chained hash of all writes so far, as [`View::digest`] has it.
+    /// Returns the chained hash of all writes; see [`View::digest`].
     #[must_use]
     pub fn digest(&self) -> [u8; 32] {
-        self.writer().carried.progress.digest
+        self.writer.lock().carried.progress.digest
     }
 
-    /// Whether operations have left something to later ones, as [`View::has_leftovers`] tells.
+    /// Returns whether deferred work is pending; see [`View::has_leftovers`].
     #[must_use]
     pub fn has_leftovers(&self) -> bool {
-        self.writer().carried.progress.has_leftovers()
+        self.writer.lock().carried.progress.has_leftovers()
     }
 
-    /// Makes what is applied durable, and gives the index that the log may be purged up to: the one that was applied
-    /// before the flush began (rule P5).
+    /// Makes applied entries durable. Returns the index up to which the log may be purged: the last one applied before
+    /// the flush started (rule P5).
     ///
     /// # Errors
-    /// The store failed; nothing may be purged.
+    /// Fails if the flush fails; the log must then not be purged.
     pub fn flush(&self) -> Result<u64, StoreError> {
         self.flush_by(Database::flush)
     }
 
-    /// The same by any flush. Others may apply entries while it runs, which it need not have.
+    /// Takes the flush as a parameter, so that tests can apply entries while it runs.
     fn flush_by(&self, flush: impl FnOnce(&Database) -> Result<(), StoreError>) -> Result<u64, StoreError> {
-        let index = self.writer().carried.progress.index;
+        let index = self.writer.lock().carried.progress.index;
         flush(&self.database)?;
         Ok(index)
     }
 
-    /// Makes a durable copy of the store between two batches, in a directory that does not exist yet, and says how far the
-    /// copy is. It shares files with the store where the file system can. [`Store::open`] opens it.
+    /// Creates a durable checkpoint between two batches and returns its apply position. Files are hard-linked where
+    /// possible, and [`Store::open`] can open the result.
     ///
     /// # Errors
-    /// The directory is there, or the store failed.
+    /// Fails if `dir` already exists, or on a store error.
     pub fn checkpoint(&self, dir: impl AsRef<Path>) -> Result<Applied, StoreError> {
-        // Most of the flush happens before the lock, so that applying waits for the rest of it only.
+        // Flush before locking, so that apply waits only for the remainder.
         self.database.flush()?;
-        let writer = self.writer();
+        let writer = self.writer.lock();
         self.database.checkpoint(dir.as_ref())?;
         let ProgressRow { index, position, membership, .. } = writer.carried.progress.clone();
         Ok(Applied { index, position, membership })
     }
 
-    /// The state of this moment, for reading.
+    /// Returns a consistent read view of the current state.
     ///
     /// # Errors
-    /// The store failed.
+    /// Fails if the store cannot be read.
     pub fn view(&self) -> Result<View, StoreError> {
         View::new(Arc::clone(&self.database))
     }
 
-    /// The rows as they are.
     pub(crate) fn database(&self) -> &Database {
         &self.database
     }
 
-    /// It is replaced and taken as a whole.
-    fn compared(&self) -> MutexGuard<'_, Option<Compared>> {
-        self.compared.lock().unwrap_or_else(PoisonError::into_inner)
+    fn pending_check(&self) -> MutexGuard<'_, Option<Compared>> {
+        self.pending_check.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// A panic while applying leaves nothing half done: the progress is replaced as a whole, after the write.
     fn writer(&self) -> MutexGuard<'_, Writer> {
         self.writer.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -218,9 +214,9 @@ mod tests {
 
     use crate::session::tests::{apply, store_with_session};
 
-    /// Rule P5: the log is purged up to the index that a flush gives.
+    /// The log is purged up to the returned index, so it must not include unflushed entries.
     #[test]
-    fn a_flush_gives_the_index_before_it_whatever_is_applied_while_it_runs() {
+    fn flush_excludes_entries_applied_concurrently() {
         let (_dir, store, _) = store_with_session();
         let flushed = store.flush_by(|database| {
             database.flush()?;

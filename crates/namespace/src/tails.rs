@@ -1,7 +1,7 @@
-//! Tails: small appends that lie in rows of the state until they are cut into a block (rule P16).
+//! Tails: small appends stored in the state until the client flushes them to a block (rule P16).
 //!
-//! They lie in rows of 4 KiB, of which the last one is made longer by the next append. So an append of a line costs a few
-//! KiB and not the whole tail, and a tail has a few rows and not one a line.
+//! Tails are split into 4 KiB rows, and an append extends the last row. Appending a line thus rewrites a few KiB rather
+//! than the entire tail, without creating a row per line.
 
 use bytes::Bytes;
 use types::{OperationError, TAIL_LENGTH_MAX};
@@ -17,17 +17,17 @@ use crate::rows::{Body, RunRow};
 use crate::tables::Extents;
 use crate::transaction::Transaction;
 
-/// The most bytes of one row, as many as an inode keeps: a cut in the midst of one writes the rest of it again.
+/// Maximum bytes per tail row, the same as for inline data. Bounds the cost of trimming one.
 pub const ROW_LENGTH_MAX: usize = 4096;
-/// Runs at the end of a file that have no more than [`TAIL_LENGTH_MAX`] bytes in tails. Whatever is written into a file
-/// between appends, the bytes that it has in tails are few for the extents that it has.
-const LOOKED_BACK_AT: usize = 32;
-/// Rows among which they are searched: what was cut off and is not dropped yet lies between them.
+/// The last this many extents of a file may hold at most [`TAIL_LENGTH_MAX`] bytes of tails. This bounds tail bytes
+/// relative to the extent count, even if appends alternate with writes.
+const WINDOW_EXTENTS: usize = 32;
+/// Maximum rows scanned to find those extents among orphans.
 const SEARCHED_MAX: usize = 1024;
 
 impl Transaction<'_> {
-    /// The content of a file that extents and tails can be put into. Inline bytes become the first tail of a new one: so
-    /// whoever writes need not know them, and nobody is refused because somebody else has written a few bytes first.
+    /// Converts an inline file to extents and returns its content generation. The inline data becomes the first tail,
+    /// so writers need not know it and do not conflict with a concurrent small write.
     pub fn out_of_the_inode(&mut self, inode: &mut Inode) -> Result<ContentKey, Failure> {
         let (lin, fresh) = (inode.lin, self.revision());
         let since = match &inode.row.body {
@@ -43,26 +43,26 @@ impl Transaction<'_> {
         Ok(ContentKey { lin, since })
     }
 
-    /// Puts bytes behind the end of a content.
+    /// Appends bytes as a tail at offset `end`.
     pub fn append_tail(&mut self, content: ContentKey, end: u64, bytes: &Bytes) -> Result<(), Failure> {
         let range = FileRange { start: end, end: end + bytes.len() as u64 };
-        let taken = self.taken(content)?;
-        self.clear_range(content, &taken, range, EXTENTS_MAX)?;
-        let Some(last) = self.last_runs(content, &taken, end)? else {
+        let truncations = self.truncations(content)?;
+        self.clear_range(content, &truncations, range, EXTENTS_MAX)?;
+        let Some(last) = self.last_extents(content, &truncations, end)? else {
             self.allowance.take(SEARCHED_MAX);
             return Err(OperationError::TailFull { lin: content.lin, from: end }.into());
         };
-        let tails = || last.iter().filter(|(_, run)| is_tail(run));
-        // What this operation has brought out of the inode could not be cut before.
+        let tails = || last.iter().filter(|(_, extent)| is_tail(extent));
+        // Data just moved out of the inode is exempt: the client had no chance to flush it.
         let is_fresh = content.since == self.revision();
-        let held: u64 = if is_fresh { 0 } else { tails().map(|(_, run)| run.length()).sum() };
-        if held + bytes.len() as u64 > TAIL_LENGTH_MAX as u64 {
+        let tail_bytes: u64 = if is_fresh { 0 } else { tails().map(|(_, extent)| extent.length()).sum() };
+        if tail_bytes + bytes.len() as u64 > TAIL_LENGTH_MAX as u64 {
             let from = tails().last().map_or(end, |(key, _)| key.offset);
             return Err(OperationError::TailFull { lin: content.lin, from }.into());
         }
         match last.first() {
-            Some((key, run @ RunRow::Tail(before)))
-                if end_of(key.offset, run) == end && before.len() < ROW_LENGTH_MAX =>
+            Some((key, extent @ RunRow::Tail(before)))
+                if end_of(key.offset, extent) == end && before.len() < ROW_LENGTH_MAX =>
             {
                 self.put_tails(*key, &[&before[..], bytes].concat().into())
             }
@@ -70,7 +70,7 @@ impl Transaction<'_> {
         }
     }
 
-    /// Puts bytes into as many rows as they take.
+    /// Stores bytes in as many tail rows as needed.
     fn put_tails(&mut self, first: ExtentKey, bytes: &Bytes) -> Result<(), Failure> {
         for start in (0..bytes.len()).step_by(ROW_LENGTH_MAX) {
             let key = ExtentKey { offset: first.offset + start as u64, ..first };
@@ -81,25 +81,24 @@ impl Transaction<'_> {
         Ok(())
     }
 
-    /// The last runs before an offset, the last one first. None if they are not found: then nobody knows how many bytes lie
-    /// in tails.
-    fn last_runs(
+    /// Returns the last extents before `end`, last first, or `None` if the scan limit is reached.
+    fn last_extents(
         &self,
         content: ContentKey,
-        taken: &Taken,
+        truncations: &Taken,
         end: u64,
     ) -> Result<Option<Vec<(ExtentKey, RunRow)>>, StoreError> {
         let before = KeyRange::prefix(content.encode()).until(&ExtentKey { content, offset: end });
         let mut last = Vec::new();
         for (searched, found) in versions_down::<Extents>(self, Moment::Head, before).enumerate() {
-            if last.len() == LOOKED_BACK_AT {
+            if last.len() == WINDOW_EXTENTS {
                 break;
             }
             if searched == SEARCHED_MAX {
                 return Ok(None);
             }
             let (key, version) = found?;
-            if taken.death(key.offset, version.revision).is_none() {
+            if truncations.death(key.offset, version.revision).is_none() {
                 last.push((key, version.row));
             }
         }
@@ -107,6 +106,6 @@ impl Transaction<'_> {
     }
 }
 
-const fn is_tail(run: &RunRow) -> bool {
-    matches!(run, RunRow::Tail(_))
+const fn is_tail(extent: &RunRow) -> bool {
+    matches!(extent, RunRow::Tail(_))
 }

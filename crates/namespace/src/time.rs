@@ -1,83 +1,82 @@
-//! State time: what the state machine takes of the leaders' clocks (rule P2).
+//! State time: a monotonic clock derived from the leaders' wall clocks, with bounded steps (rule P2).
 //!
-//! Each batch comes with its leader's clock, which a broken time server or a person can set to anything. Clocks that go
-//! back are no danger: state time stands still until they have caught up. One that jumps forward would make what is kept
-//! for a time seem old at once. So state time never goes further ahead than [`TIME_SLACK`] of what has passed for sure:
-//! of what was taken until the last count, and of the counts since. A count is an operation of the leader's, by his steady
-//! clock. Of a larger jump the slack is taken, and from then on time goes by counts alone, until the clocks show a time that
-//! it has reached, or an admin takes the jump. Operations go on meanwhile. Whatever removes by age waits while there is a
+//! Each batch carries its leader's clock, which may be arbitrarily wrong. If the clock goes back, state time pauses. A
+//! forward jump would expire retained data early, so state time may lead *confirmed time* by at most [`TIME_SLACK`].
+//! The leader advances confirmed time with `CountTime` operations measured on its monotonic clock.
+//!
+//! After a larger jump, state time advances by the slack and then only with confirmed time, until the clocks agree with
+//! it again or an admin accepts the jump. Operations continue meanwhile, but age-based deletion waits while there is a
 //! [`TimeJump`].
 //!
-//! **Limits.** A clock that runs too fast is not noticed until it gains the slack between two counts.
+//! A clock that runs fast goes undetected unless it gains the entire slack between two `CountTime` operations.
 
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use types::{OperationError, Timestamp};
 
-/// How far state time may be ahead of what has passed for sure. It covers counts that come late, and a group that was
-/// without a leader for some minutes; it is short of the hour by which clocks are set wrong when summer time ends.
+/// How far state time may lead confirmed time. Covers late updates and a few minutes without a leader, but not a
+/// one-hour daylight saving error.
 pub const TIME_SLACK: Duration = Duration::from_secs(600);
 
-/// State time, and what it rests on.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StateTime {
-    /// State time itself; it never goes back.
+    /// State time; never decreases.
     pub now: Timestamp,
-    /// What has passed for sure: state time at the last count, or more if the clocks were behind what was counted.
-    pub sure: Timestamp,
-    /// The jump that is not believed.
+    /// Confirmed time: state time at the last update, or later if the clocks lag the measured time.
+    pub confirmed: Timestamp,
+    /// The pending clock jump, if any.
     pub jump: Option<TimeJump>,
 }
 
-/// A jump of the leaders' clocks that is not believed.
+/// A forward jump of the leader's clock that has not been accepted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TimeJump {
-    /// State time before it.
+    /// State time before the jump.
     pub from: Timestamp,
-    /// What the last leader's clock showed.
-    pub shown: Timestamp,
+    /// The latest reading of the leader's clock.
+    pub leader_clock: Timestamp,
 }
 
 impl StateTime {
-    /// Takes the clock of the first batch of all: there is nothing yet to compare it with.
-    pub fn found(&mut self, shown: Timestamp) {
-        *self = Self { now: shown, sure: shown, jump: None };
+    /// Sets state time unconditionally.
+    pub fn reset(&mut self, leader_clock: Timestamp) {
+        *self = Self { now: leader_clock, confirmed: leader_clock, jump: None };
     }
 
-    /// Takes what a leader's clock shows, as far as it is believed.
-    pub fn show(&mut self, shown: Timestamp) {
-        let limit = self.sure.plus(TIME_SLACK);
+    /// Advances state time toward the leader's clock, within the slack.
+    pub fn observe(&mut self, leader_clock: Timestamp) {
+        let limit = self.confirmed.plus(TIME_SLACK);
         match &mut self.jump {
-            Some(_) if shown <= self.now => self.jump = None,
-            Some(jump) => jump.shown = shown,
-            None if shown <= limit => self.now = self.now.max(shown),
+            Some(_) if leader_clock <= self.now => self.jump = None,
+            Some(jump) => jump.leader_clock = leader_clock,
+            None if leader_clock <= limit => self.now = self.now.max(leader_clock),
             None => {
-                self.jump = Some(TimeJump { from: self.now, shown });
+                self.jump = Some(TimeJump { from: self.now, leader_clock });
                 self.now = self.now.max(limit);
             }
         }
     }
 
-    /// Counts time that has passed for sure, unless it was counted before.
+    /// Adds measured time if confirmed time still equals `after`, so that duplicates are ignored.
     pub fn count(&mut self, after: Timestamp, length: Duration) {
-        if self.sure != after {
+        if self.confirmed != after {
             return;
         }
-        self.sure = self.sure.plus(length);
+        self.confirmed = self.confirmed.plus(length);
         match self.jump {
-            None => self.sure = self.sure.max(self.now),
-            Some(jump) => self.now = self.now.max(self.sure.plus(TIME_SLACK).min(jump.shown)),
+            None => self.confirmed = self.confirmed.max(self.now),
+            Some(jump) => self.now = self.now.max(self.confirmed.plus(TIME_SLACK).min(jump.leader_clock)),
         }
     }
 
-    /// Takes a jump after all, if the clock shows about the time that was accepted.
+    /// Accepts the pending jump, unless the clock is more than the slack beyond `accepted`.
     pub fn accept(&mut self, accepted: Timestamp) -> Result<(), OperationError> {
         let Some(jump) = self.jump else { return Ok(()) };
-        if jump.shown > accepted.plus(TIME_SLACK) {
-            return Err(OperationError::TimeNotAccepted { seconds: jump.shown.seconds });
+        if jump.leader_clock > accepted.plus(TIME_SLACK) {
+            return Err(OperationError::TimeNotAccepted { seconds: jump.leader_clock.seconds });
         }
-        self.found(self.now.max(jump.shown));
+        self.reset(self.now.max(jump.leader_clock));
         Ok(())
     }
 }
@@ -95,77 +94,76 @@ mod tests {
         Timestamp { seconds, nanoseconds: 0 }
     }
 
-    fn founded(seconds: i64) -> StateTime {
+    fn starting_at(seconds: i64) -> StateTime {
         let mut time = StateTime::default();
-        time.found(at(seconds));
+        time.reset(at(seconds));
         time
     }
 
     #[test]
-    fn of_a_jump_the_slack_is_taken_and_from_then_on_what_is_counted() {
-        let mut time = founded(1000);
-        time.show(at(1000 + SLACK + 1));
-        let jump = Some(TimeJump { from: at(1000), shown: at(1000 + SLACK + 1) });
+    fn jump_advances_by_slack_then_by_measured_time() {
+        let mut time = starting_at(1000);
+        time.observe(at(1000 + SLACK + 1));
+        let jump = Some(TimeJump { from: at(1000), leader_clock: at(1000 + SLACK + 1) });
         assert_eq!((time.now, time.jump), (at(1000 + SLACK), jump));
         for _ in 0..100 {
-            time.show(at(1_000_000));
+            time.observe(at(1_000_000));
         }
-        assert_eq!(time.now, at(1000 + SLACK), "more entries bring no more");
-        time.count(time.sure, MINUTE);
+        assert_eq!(time.now, at(1000 + SLACK), "further entries must not advance time");
+        time.count(time.confirmed, MINUTE);
         assert_eq!(time.now, at(1060 + SLACK));
         assert_eq!(time.jump.map(|jump| jump.from), Some(at(1000)));
     }
 
     #[test]
-    fn a_clock_that_goes_back_stops_time_and_what_passes_meanwhile_is_no_jump() {
-        let mut time = founded(100_000);
+    fn backward_clock_pauses_time_and_recovery_is_no_jump() {
+        let mut time = starting_at(100_000);
         for minute in 0..60 {
-            time.show(at(96_400 + 60 * minute));
+            time.observe(at(96_400 + 60 * minute));
             assert_eq!((time.now, time.jump), (at(100_000), None));
-            time.count(time.sure, MINUTE);
+            time.count(time.confirmed, MINUTE);
         }
-        time.show(at(103_600));
-        assert_eq!((time.now, time.jump), (at(103_600), None), "the hour has passed: it was counted");
+        time.observe(at(103_600));
+        assert_eq!((time.now, time.jump), (at(103_600), None), "the hour was confirmed");
     }
 
     #[test]
-    fn time_that_two_count_passes_once() {
-        let mut time = founded(1000);
+    fn duplicate_count_is_ignored() {
+        let mut time = starting_at(1000);
         time.count(at(1000), MINUTE);
         time.count(at(1000), 100 * MINUTE);
-        assert_eq!(time.sure, at(1060));
+        assert_eq!(time.confirmed, at(1060));
     }
 
     #[test]
-    fn a_jump_that_is_taken_back_is_forgotten() {
-        let mut time = founded(1000);
-        time.show(at(500_000));
-        time.show(at(1003));
-        assert_eq!((time.now, time.jump), (at(1000 + SLACK), None), "what was taken stays taken");
+    fn reverted_jump_is_cleared() {
+        let mut time = starting_at(1000);
+        time.observe(at(500_000));
+        time.observe(at(1003));
+        assert_eq!((time.now, time.jump), (at(1000 + SLACK), None), "state time never goes back");
     }
 
     #[test]
-    fn an_admin_takes_the_jump_that_he_was_shown_and_no_other() {
-        let mut time = founded(1000);
-        time.show(at(500_000));
+    fn accept_requires_matching_time() {
+        let mut time = starting_at(1000);
+        time.observe(at(500_000));
         let before = time;
         assert_eq!(time.accept(at(500_000 - SLACK - 1)), Err(OperationError::TimeNotAccepted { seconds: 500_000 }));
         assert_eq!(time, before);
-        time.show(at(500_100));
+        time.observe(at(500_100));
         time.accept(at(500_000)).unwrap();
-        assert_eq!((time.now, time.sure, time.jump), (at(500_100), at(500_100), None));
+        assert_eq!((time.now, time.confirmed, time.jump), (at(500_100), at(500_100), None));
         time.accept(at(1)).unwrap();
         assert_eq!(time.now, at(500_100), "nothing is left to accept");
     }
 
-    /// One leader after the other, each with a clock of its own that is right, or wrong by up to a year either way; true
-    /// time goes on, and most of it is counted.
+    /// Successive leaders have clocks that are correct or off by up to a year, and most real time is confirmed.
     #[test]
-    fn no_history_of_clocks_moves_time_by_more_than_passed_and_a_slack_for_each_leader() {
+    fn drift_is_bounded_by_one_slack_per_leader() {
         for random in testkit::seeds(200) {
-            let (mut truth, mut leaders) = (10_000_000, 1);
+            let (mut real_time, mut leaders) = (10_000_000, 1);
             let mut offset = 0;
-            let mut time = founded(truth);
+            let mut time = starting_at(real_time);
             let (begin, mut before) = (time, time);
             for _ in 0..2000 {
                 match random.below(20) {
@@ -175,35 +173,35 @@ mod tests {
                         offset = if random.below(2) == 0 { 0 } else { year };
                     }
                     1..8 => {
-                        truth += 60 + random.below(6) as i64;
-                        time.count(time.sure, MINUTE);
+                        real_time += 60 + random.below(6) as i64;
+                        time.count(time.confirmed, MINUTE);
                     }
                     _ => {
-                        truth += random.below(3) as i64;
-                        time.show(at(truth + offset));
+                        real_time += random.below(3) as i64;
+                        time.observe(at(real_time + offset));
                     }
                 }
-                assert!(time.now >= before.now, "it went back: {before:?}, {time:?}");
+                assert!(time.now >= before.now, "time went back: {before:?}, {time:?}");
                 let passed = time.now.seconds_after(begin.now);
-                let allowed = truth - begin.now.seconds + leaders * (SLACK + 60);
-                assert!(passed <= allowed as u64, "{passed} s, and {allowed} s at most: {time:?}");
+                let allowed = real_time - begin.now.seconds + leaders * (SLACK + 60);
+                assert!(passed <= allowed as u64, "advanced {passed} s, at most {allowed} s allowed: {time:?}");
                 before = time;
             }
         }
     }
 
     #[test]
-    fn right_clocks_are_believed_whenever_they_show() {
+    fn correct_clocks_never_cause_a_jump() {
         let random = Seed::fixed(7);
-        let mut truth = 0;
-        let mut time = founded(truth);
+        let mut real_time = 0;
+        let mut time = starting_at(real_time);
         for round in 0..10_000 {
-            // Counts may be late by half, and nobody may have anything to say for many of them.
-            truth += 60 + random.below(30) as i64;
-            time.count(time.sure, MINUTE);
+            // Updates may be 50% late, with long idle periods between observations.
+            real_time += 60 + random.below(30) as i64;
+            time.count(time.confirmed, MINUTE);
             if round % 20 == 0 || random.below(5) == 0 {
-                time.show(at(truth));
-                assert_eq!((time.now, time.jump), (at(truth), None));
+                time.observe(at(real_time));
+                assert_eq!((time.now, time.jump), (at(real_time), None));
             }
         }
     }

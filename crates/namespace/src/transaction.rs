@@ -1,4 +1,6 @@
-//! The state that operations are being applied to.
+//! The transaction that operations read and write during apply.
+//!
+//! The feature modules (`fs`, `quota`, `session` and so on) extend [`Transaction`] with their own methods.
 
 use std::collections::BTreeMap;
 
@@ -6,7 +8,7 @@ use blake3::Hasher;
 use rocksdb::WriteBatch;
 use types::{Account, Lin, Revision, SessionId, SnapshotId, SnapshotState, Timestamp};
 
-use crate::accounts::Counted;
+use crate::accounts::PendingUsage;
 use crate::allowance::{Allowance, ROWS_MAX};
 use crate::comparison::LastComparison;
 use crate::database::{Database, Direction, Pairs, Rows};
@@ -14,7 +16,7 @@ use crate::error::StoreError;
 use crate::family::Family;
 use crate::history::history_key;
 use crate::keys::{DeadKey, Key, KeyRange};
-use crate::known::KnownRows;
+use crate::KNOWN::KnownRows;
 use crate::meta::{COMPARISON_KEY, PROGRESS_KEY};
 use crate::overlay::Overlay;
 use crate::places::PlaceKey;
@@ -24,83 +26,80 @@ use crate::rows::{
 };
 use crate::tables::{Deadlist, Snapshots, Table, Versioned};
 
-/// Bytes of rows behind which a write batch ends, with the entry that has written them. A short request may write many: one
-/// that changes a file's mode writes its inline bytes again.
+/// Bytes written after which the batch closes at the end of the entry. Small requests can write a lot: `chmod` rewrites
+/// a file's inline data.
 const BYTES_MAX: usize = 32 << 20;
 
-/// What one batch leaves to the next, so that nobody has to read it again.
+/// Progress and caches carried from one batch to the next.
 #[derive(Debug)]
 pub struct Carried {
-    /// How far the store is.
     pub progress: ProgressRow,
-    /// The live snapshots, oldest first, if they have been read.
+    /// The live snapshots, oldest first, if loaded.
     pub snapshots: Option<Vec<SnapshotId>>,
-    /// How many sessions there are, if they have been counted.
+    /// The number of sessions, if counted.
     pub sessions: Option<u64>,
-    /// Rows that were read.
-    pub known: KnownRows,
-    /// The highest number of each session that may have a result, if that has been looked for.
+    pub cache: KnownRows,
+    /// Per session, the highest sequence number that may have a cached result, if known.
     pub last_results: BTreeMap<SessionId, u64>,
 }
 
 impl Carried {
-    /// From here on, with nothing read yet.
     pub fn new(progress: ProgressRow) -> Self {
-        Self { progress, snapshots: None, sessions: None, known: KnownRows::default(), last_results: BTreeMap::new() }
+        Self { progress, snapshots: None, sessions: None, cache: KnownRows::default(), last_results: BTreeMap::new() }
     }
 
-    /// Hands all of it to a batch. What stays is true if that is never written, and all that has to be.
+    /// Moves the state out for a batch. What remains is valid if that batch fails or panics.
     pub fn take(&mut self) -> Self {
         let next = Self::new(self.progress.clone());
         std::mem::replace(self, next)
     }
 }
 
-/// The state in the midst of a batch. An operation ends with [`Transaction::commit`] or [`Transaction::rollback`].
+/// A write batch in progress. Each operation ends with [`Transaction::commit`] or [`Transaction::rollback`].
 pub struct Transaction<'a> {
     overlay: Overlay<'a>,
-    /// How far the store will be with this batch.
+    /// The progress row to be written with this batch.
     pub progress: ProgressRow,
     /// The leader's wall clock when it proposed the entry. Unlike state time it may jump either way.
     pub leader_clock: Timestamp,
-    /// What there was when the operation began.
+    /// Counters at the start of the operation, for rollback.
     before: Counts,
-    /// The live snapshots, oldest first, once they have been read.
+    /// The live snapshots, oldest first, if loaded.
     snapshots: Option<Vec<SnapshotId>>,
-    /// Whether the operation has changed one.
+    /// Whether the operation wrote a snapshot row.
     changes_snapshots: bool,
-    /// How many sessions there were when the operation began, once they have been counted.
+    /// The number of sessions at the start of the operation, if counted.
     sessions: Option<u64>,
-    /// How many the operation has opened, less those that it has ended.
+    /// Sessions opened minus sessions closed by the operation.
     pub opened_sessions: i64,
-    /// The highest number of each session that may have a result, once it has been looked for.
+    /// Per session, the highest sequence number that may have a cached result, if known.
     pub last_results: BTreeMap<SessionId, u64>,
-    /// Rows of extents that the operation removed for good, one for each place of a block.
-    pub lost: BTreeMap<PlaceKey, ExtentRow>,
-    /// The session in whose name the operation is carried out; none for one of the cluster's own.
+    /// Block mappings that lost an extent in this operation and await garbage collection.
+    pub released: BTreeMap<PlaceKey, ExtentRow>,
+    /// The session that issued the operation; `None` for internal operations.
     pub caller: Option<SessionId>,
-    /// What the operation has counted, until it is settled.
-    pub accounts: BTreeMap<Account, Counted>,
-    /// The last comparison that the batch asks for, if it asks for any.
-    pub compared: Option<LastComparison>,
-    /// What the entry may still look at.
+    /// The operation's quota charges, until they are settled.
+    pub accounts: BTreeMap<Account, PendingUsage>,
+    /// The last consistency check requested in this batch.
+    pub consistency_check: Option<LastComparison>,
+    /// The current entry's apply budget.
     pub allowance: Allowance,
-    /// Rows that were looked at on earlier allowances.
+    /// Rows spent from earlier budgets in this batch.
     rows: usize,
-    /// Bytes of all keys and values that were written, whether or not they still stand.
+    /// Bytes written in this batch, including those rolled back or overwritten.
     bytes: usize,
-    /// In which directory others lie, as far as operations of the entry have looked; the root lies in none.
+    /// Parent directories looked up during this entry; `None` for the root.
     pub parents: BTreeMap<Lin, Option<Lin>>,
     hasher: Hasher,
 }
 
 impl<'a> Transaction<'a> {
-    /// Starts a batch over a state.
+    /// Starts a batch.
     pub fn new(database: &'a Database, carried: Carried) -> Self {
-        let Carried { progress, snapshots, sessions, known, last_results } = carried;
+        let Carried { progress, snapshots, sessions, cache, last_results } = carried;
         let before = Counts::of(&progress);
         Self {
-            overlay: Overlay::new(database, known),
+            overlay: Overlay::new(database, cache),
             progress,
             leader_clock: Timestamp::default(),
             before,
@@ -109,10 +108,10 @@ impl<'a> Transaction<'a> {
             sessions,
             opened_sessions: 0,
             last_results,
-            lost: BTreeMap::new(),
+            released: BTreeMap::new(),
             caller: None,
             accounts: BTreeMap::new(),
-            compared: None,
+            consistency_check: None,
             allowance: Allowance::default(),
             rows: 0,
             bytes: 0,
@@ -121,37 +120,36 @@ impl<'a> Transaction<'a> {
         }
     }
 
-    /// The operation that is being applied.
+    /// Returns the revision of the current operation.
     pub const fn revision(&self) -> Revision {
         self.progress.revision
     }
 
-    /// State time.
     pub const fn now(&self) -> Timestamp {
         self.progress.time.now
     }
 
-    /// Counts the next operation, whether it will succeed or not (rule P1).
+    /// Starts an operation. It consumes a revision even if it is rejected (rule P1).
     pub fn begin(&mut self, caller: Option<SessionId>) {
         self.caller = caller;
         self.allowance.begin();
         self.progress.revision = self.progress.revision.next();
     }
 
-    /// Gives the next allowance.
-    pub fn allow(&mut self, allowance: Allowance) {
+    /// Replaces the budget, adding what was spent to the batch's total.
+    pub fn set_budget(&mut self, allowance: Allowance) {
         let before = std::mem::replace(&mut self.allowance, allowance);
-        self.rows = self.rows.saturating_add(before.taken());
+        self.rows = self.rows.saturating_add(before.spent());
     }
 
-    /// Whether the batch has as much in it as it should: all of it is in memory until it is written.
+    /// Returns whether the batch should be written, to bound memory.
     pub const fn is_full(&self) -> bool {
         self.rows >= ROWS_MAX || self.bytes >= BYTES_MAX
     }
 
-    /// Keeps what was written since the last commit.
+    /// Commits the current operation's writes to the batch.
     pub fn commit(&mut self) {
-        debug_assert!(self.accounts.is_empty(), "what was counted is settled");
+        debug_assert!(self.accounts.is_empty(), "quota charges must be settled before commit");
         self.overlay.commit(&mut self.hasher);
         self.changes_snapshots = false;
         let opened = std::mem::take(&mut self.opened_sessions);
@@ -159,55 +157,55 @@ impl<'a> Transaction<'a> {
         self.before = Counts::of(&self.progress);
     }
 
-    /// Undoes what was written since the last commit.
+    /// Rolls back the current operation's writes.
     pub fn rollback(&mut self) {
         self.overlay.rollback();
-        self.before.put_back(&mut self.progress);
+        self.before.restore(&mut self.progress);
         if std::mem::take(&mut self.changes_snapshots) {
             self.snapshots = None;
         }
         self.opened_sessions = 0;
-        self.lost.clear();
+        self.released.clear();
         self.accounts.clear();
     }
 
-    /// Ends a log entry: chains the hash of its writes to that of the entries before it.
+    /// Ends a log entry and chains the hash of its writes into the state digest.
     pub fn end_entry(&mut self) {
         let writes = std::mem::take(&mut self.hasher).finalize();
         let chained = [&self.progress.digest[..], writes.as_bytes()].concat();
         self.progress.digest = *blake3::hash(&chained).as_bytes();
-        self.allow(Allowance::default());
+        self.set_budget(Allowance::default());
         self.parents.clear();
     }
 
-    /// Everything that was committed, with the rows of `meta`: how far the store is, and the last comparison. Neither is in
-    /// the chained hash: the first one holds it, and an older program leaves the second one out.
+    /// Returns the state for the next batch and the writes of this one. The `meta` rows are added here and excluded
+    /// from the digest, which one of them contains.
     pub fn finish(mut self) -> (Carried, WriteBatch) {
-        if let Some(compared) = &self.compared {
-            self.overlay.write(Family::Meta, COMPARISON_KEY.to_vec(), Some(encode(compared)));
+        if let Some(consistency_check) = &self.consistency_check {
+            self.overlay.write(Family::Meta, COMPARISON_KEY.to_vec(), Some(encode(consistency_check)));
         }
         self.overlay.write(Family::Meta, PROGRESS_KEY.to_vec(), Some(encode(&self.progress)));
         let Self { progress, snapshots, sessions, last_results, overlay, .. } = self;
-        let (known, batch) = overlay.into_batch();
-        (Carried { progress, snapshots, sessions, known, last_results }, batch)
+        let (cache, batch) = overlay.into_batch();
+        (Carried { progress, snapshots, sessions, cache, last_results }, batch)
     }
 
-    /// Writes a row of a table without versions.
+    /// Writes a row of an unversioned table.
     pub fn put<T: Table>(&mut self, key: &T::Key, row: &T::Row) {
         self.write(T::FAMILY, key.encode(), Some(encode(row)));
     }
 
-    /// Deletes a row of a table without versions.
+    /// Deletes a row of an unversioned table.
     pub fn delete<T: Table>(&mut self, key: &T::Key) {
         self.write(T::FAMILY, key.encode(), None);
     }
 
-    /// Deletes a row by the bytes of its key.
+    /// Deletes a row by its encoded key.
     pub fn delete_raw(&mut self, family: Family, key: Vec<u8>) {
         self.write(family, key, None);
     }
 
-    /// Writes a row of the head; the one before it goes to the history if a snapshot sees it.
+    /// Writes a head row, moving the previous version to the history if a snapshot sees it.
     pub fn put_version<T: Versioned>(&mut self, key: &T::Key, row: T::Row) -> Result<(), StoreError> {
         let key = key.encode();
         self.retire::<T>(&key, self.revision())?;
@@ -216,12 +214,12 @@ impl<'a> Transaction<'a> {
         Ok(())
     }
 
-    /// Removes a row of the head; it goes to the history if a snapshot sees it. Tells whether one does.
+    /// Deletes a head row, moving it to the history if a snapshot sees it.
     pub fn delete_version<T: Versioned>(&mut self, key: &T::Key) -> Result<Retired, StoreError> {
         self.delete_version_as_of::<T>(key, self.revision())
     }
 
-    /// Removes a row that nothing of the head has referred to since an earlier operation.
+    /// Like [`Self::delete_version`], for a row that became unreachable at the earlier revision `death`.
     pub fn delete_version_as_of<T: Versioned>(&mut self, key: &T::Key, death: Revision) -> Result<Retired, StoreError> {
         let key = key.encode();
         let retired = self.retire::<T>(&key, death)?;
@@ -229,8 +227,8 @@ impl<'a> Transaction<'a> {
         Ok(retired)
     }
 
-    /// Keeps the head's row for the newest snapshot that sees it: the newest one before its death, if the row was born
-    /// by then (rule P8). Its bytes move as they are, with the death in the birth's place.
+    /// Copies a head row to the history if the newest snapshot before `death` sees it, and adds it to that snapshot's
+    /// deadlist (rule P8). The row's body is not decoded.
     fn retire<T: Versioned>(&mut self, key: &[u8], death: Revision) -> Result<Retired, StoreError> {
         let newest = self.live_snapshots()?.iter().rev().find(|snapshot| snapshot.0 < death.0).copied();
         let Some(newest) = newest else { return Ok(Retired::Gone) };
@@ -246,17 +244,15 @@ impl<'a> Transaction<'a> {
         Ok(Retired::Kept)
     }
 
-    /// Notes that a row dies with a snapshot.
     pub fn put_dead(&mut self, key: DeadKey) {
         self.put::<Deadlist>(&key, &Present);
     }
 
-    /// The newest live snapshot.
     pub fn newest_snapshot(&mut self) -> Result<Option<SnapshotId>, StoreError> {
         Ok(self.live_snapshots()?.last().copied())
     }
 
-    /// The live snapshots, oldest first.
+    /// Returns the live snapshots, oldest first.
     pub fn live_snapshots(&mut self) -> Result<&[SnapshotId], StoreError> {
         if self.snapshots.is_none() {
             let rows = self.overlay.rows::<Snapshots>(KeyRange::all());
@@ -269,7 +265,7 @@ impl<'a> Transaction<'a> {
         Ok(self.snapshots.as_deref().unwrap_or_default())
     }
 
-    /// How many sessions there were when the operation began; it has changed none yet when they are counted.
+    /// Returns the number of sessions. Must be called before the operation opens or closes one.
     pub fn sessions(&mut self) -> Result<u64, StoreError> {
         if let Some(sessions) = self.sessions {
             return Ok(sessions);
@@ -290,7 +286,7 @@ impl<'a> Transaction<'a> {
     }
 }
 
-/// What the progress counts of the rows that operations write.
+/// The progress counters that a rollback restores.
 #[derive(Clone, Copy)]
 struct Counts {
     usage: Usage,
@@ -305,18 +301,18 @@ impl Counts {
         Self { usage, orphans, searches, quotas }
     }
 
-    const fn put_back(self, progress: &mut ProgressRow) {
+    const fn restore(self, progress: &mut ProgressRow) {
         let Self { usage, orphans, searches, quotas } = self;
         (progress.usage, progress.orphans, progress.searches, progress.quotas) = (usage, orphans, searches, quotas);
     }
 }
 
-/// What became of a row of the head that was removed.
+/// What happened to a deleted head row.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Retired {
-    /// A snapshot sees it, so the history has it.
+    /// It moved to the history for a snapshot.
     Kept,
-    /// Nobody sees it any more.
+    /// It was deleted permanently.
     Gone,
 }
 
@@ -338,14 +334,14 @@ mod tests {
     use crate::session::tests::{apply, store_with_session};
 
     #[test]
-    fn the_snapshots_are_read_once_and_not_for_each_change() {
+    fn snapshot_list_is_cached_across_operations() {
         let (_dir, store, _) = store_with_session();
         let mut index = 1;
         let mut change = |change| {
             index += 1;
-            let (result, _, walks) =
+            let (result, _, seeks) =
                 apply(&store, index, Request { key: None, author: None, operation: Operation::Change(change) });
-            (result, walks)
+            (result, seeks)
         };
         let changes = AttributeChanges { mode: Some(0o700), ..AttributeChanges::default() };
         let set = |lin| Change::SetAttributes { lin, changes: changes.clone() };
@@ -354,7 +350,7 @@ mod tests {
         set_perf_stats(PerfStatsLevel::EnableCount);
         let missing = Lin(99);
         assert_eq!(change(set(missing)), (Err(OperationError::NoInode { lin: missing }), 0));
-        assert_eq!(change(set(Lin::ROOT)).1, 0, "not after a refusal either");
+        assert_eq!(change(set(Lin::ROOT)).1, 0, "a rejection must not invalidate the cache");
         let (taken, _) = change(Change::CreateSnapshot { name: "second".into() });
         assert!(matches!(taken, Ok(Outcome::Snapshot(_))), "{taken:?}");
         change(set(Lin::ROOT)).0.unwrap();

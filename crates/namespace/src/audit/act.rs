@@ -1,4 +1,4 @@
-//! Which operations administer the cluster, and by what names admins know what they are done to.
+//! Maps admin operations to audit events.
 
 use std::collections::BTreeSet;
 
@@ -15,13 +15,13 @@ use crate::tables::{Jobs, Names, Nodes, Policies, Pools, Sites, Snapshots};
 use crate::transaction::Transaction;
 use crate::tree;
 
-/// The act that an operation is, named before it is carried out, because the names may be gone after it. `None` is what
-/// clients do to files, what nodes do to keep things going, and what finds everything as it is to be.
+/// Returns the audit event for an operation, or `None` for file operations, internal housekeeping and no-ops.
 ///
-/// What is not there has no name, and is called by its number.
+/// Call this before applying the operation, which may delete the names it looks up. An unknown resource is identified
+/// by its id.
 pub fn act_of(tx: &Transaction<'_>, operation: &Operation) -> Result<Option<Act>, StoreError> {
     let (action, object) = match operation {
-        Operation::Register(registration) => return of_registration(tx, registration),
+        Operation::Register(registration) => return registration_event(tx, registration),
         Operation::Job(JobOperation::Start { policy, .. }) => (Action::StartBackup, policy_name(tx, *policy)?),
         Operation::Job(JobOperation::Cancel { job }) => (Action::CancelBackup, job_name(tx, *job)?),
         Operation::Change(Change::CreateSnapshot { name }) => (Action::CreateSnapshot, name.clone()),
@@ -53,7 +53,7 @@ pub fn act_of(tx: &Transaction<'_>, operation: &Operation) -> Result<Option<Act>
     Ok(Some(Act { action, object }))
 }
 
-fn of_registration(tx: &Transaction<'_>, registration: &Registration) -> Result<Option<Act>, StoreError> {
+fn registration_event(tx: &Transaction<'_>, registration: &Registration) -> Result<Option<Act>, StoreError> {
     let (action, object) = match registration {
         Registration::AddNode(node) => {
             let key = NameKey { named: Named::Fingerprint, name: node.key_fingerprint.clone() };
@@ -63,16 +63,16 @@ fn of_registration(tx: &Transaction<'_>, registration: &Registration) -> Result<
             (Action::AddNode, node.address.clone())
         }
         Registration::StartNode { node, address } => match tx.row::<Nodes>(node)? {
-            Some(known) if known.address != *address => (Action::MoveNode, moved(*node, &known.address, address)),
+            Some(known) if known.address != *address => (Action::MoveNode, describe_move(*node, &known.address, address)),
             _ => return Ok(None),
         },
         Registration::FormPool { .. } if tx.rows::<Pools>(KeyRange::all()).next().transpose()?.is_some() => {
             return Ok(None);
         }
         Registration::FormPool { replicas, groups, nodes } => {
-            (Action::FormPool, format!("{groups} placement groups of {replicas} copies on {} nodes", nodes.len()))
+            (Action::FormPool, format!("{groups} placement groups with {replicas} replicas on {} nodes", nodes.len()))
         }
-        Registration::ReassignReplicas { replicas } => (Action::ReassignReplicas, passed(replicas)),
+        Registration::ReassignReplicas { replicas } => (Action::ReassignReplicas, describe_reassignment(replicas)),
         Registration::AddSite(site) => (Action::AddSite, site.name.clone()),
         Registration::UpdateSite { site, .. } => (Action::UpdateSite, site_name(tx, *site)?),
         Registration::RemoveSite { site } => (Action::RemoveSite, site_name(tx, *site)?),
@@ -84,12 +84,12 @@ fn of_registration(tx: &Transaction<'_>, registration: &Registration) -> Result<
     Ok(Some(Act { action, object }))
 }
 
-fn moved(node: NodeId, from: &str, to: &str) -> String {
+fn describe_move(node: NodeId, from: &str, to: &str) -> String {
     format!("node {node} from {from} to {to}")
 }
 
-/// Whose replicas pass to whom, and how many placement groups that is about.
-fn passed(replicas: &[ReplicaChange]) -> String {
+/// Summarizes a reassignment: the number of placement groups, and the source and target nodes.
+fn describe_reassignment(replicas: &[ReplicaChange]) -> String {
     let nodes = |node: fn(&ReplicaChange) -> NodeId| {
         let nodes: BTreeSet<NodeId> = replicas.iter().map(node).collect();
         nodes.iter().map(NodeId::to_string).collect::<Vec<_>>().join(", ")
@@ -115,7 +115,7 @@ fn job_name(tx: &Transaction<'_>, id: JobId) -> Result<String, StoreError> {
     Ok(format!("{}, job {id}", policy_name(tx, job.policy)?))
 }
 
-/// A user by number, or a directory by its path, if it has one that can be used.
+/// Names a user by uid and a directory by its path, or by LIN if it has no usable path.
 fn account_name(tx: &Transaction<'_>, account: Account) -> Result<String, StoreError> {
     let Account::Directory(lin) = account else { return Ok(account.to_string()) };
     Ok(match tree::names_down_to(tx, Moment::Head, lin)? {

@@ -1,4 +1,4 @@
-//! What an act gave, for whoever asks for it once more.
+//! Reconstructs the result of a retried admin request from its audit record.
 
 use types::{
     AuditRecord, Change, JobId, JobOperation, Operation, Outcome, PolicyId, RecordKind, Registration, Revision, SiteId,
@@ -12,7 +12,8 @@ use crate::session::FirstResult;
 use crate::tables::{Jobs, Policies, Sites};
 use crate::transaction::Transaction;
 
-/// Whether a result can be given again. That of a node that starts cannot: each of its processes has a number of its own.
+/// Returns whether [`result_of`] can reconstruct this result. Node starts cannot be replayed: each process needs its
+/// own incarnation.
 pub const fn is_whole(result: &FirstResult) -> bool {
     matches!(
         result,
@@ -20,8 +21,8 @@ pub const fn is_whole(result: &FirstResult) -> bool {
     )
 }
 
-/// What an operation gave, from the record that it left. What it made has the record's revision for its number: a site, a
-/// policy or a job is given as it is now, or refused if it is gone.
+/// Rebuilds an operation's result from its audit record. A site, policy or job is returned in its current state, or
+/// reported as not found if it has been deleted since.
 pub fn result_of(
     tx: &Transaction<'_>,
     operation: &Operation,

@@ -1,20 +1,18 @@
-//! The audit log: a row for each operation that administers the cluster, whatever came of it.
+//! The audit log: one record per admin operation, successful or rejected.
 //!
-//! On whose behalf an operation comes is said by the node that took the request; nothing of it is looked up here (law 4).
-//! The row is in the same batch as what was done, so neither is there without the other. What a client does to files leaves
-//! none: it would double what each of them costs.
+//! The node that received the request supplies the principal; the state machine looks nothing up (invariant 4:
+//! determinism). A record is written in the same batch as the operation. File operations are not audited, because that
+//! would double their cost.
 //!
-//! **Tried again.** A request with a key gives its first result, as all do (rule P3), and leaves no second row. Admins have
-//! no sessions; their requests have names, under which the logs of the nodes have them. One that comes again under its
-//! name gives what the first one gave: that it was done, why it was refused, or what it made, which has the number of the
-//! row. A note is of what has been done, and done again if it comes again: so nobody hides an act behind the name of another
-//! one.
+//! **Retries.** A session request returns its cached result (rule P3) and writes no second record. Admin requests have
+//! no session but carry a request id; a retry with the same id, principal and action returns the original result. Notes
+//! are always recorded, so that an action cannot be hidden by reusing a request id.
 //!
-//! **Limits.** [`RECORDS_MAX`] and [`BYTES_MAX`]; the oldest rows go with the operation that writes a new one, and
-//! [`Forgotten`](types::Forgotten) tells how many have gone, and until when.
+//! **Retention.** Beyond [`RECORDS_MAX`] or [`BYTES_MAX`], each new record prunes the oldest ones. The progress row
+//! counts what was pruned.
 
-mod act;
-mod again;
+mod event;
+mod replay;
 
 use types::{Act, AuditRecord, Author, Operation, Principal, Revision};
 
@@ -26,21 +24,21 @@ use crate::session::FirstResult;
 use crate::tables::{AuditLog, Names};
 use crate::transaction::Transaction;
 
-pub use act::act_of;
+pub use event::act_of;
 
-/// Records that are kept: of a hundred acts a day, those of almost three years.
+/// Records retained: almost three years at 100 events a day.
 const RECORDS_MAX: u64 = 100_000;
-/// Bytes of keys and rows that are kept: as many records as may be, if they have 300 bytes each; most have half of that.
+/// Bytes retained, keys included. Allows 300 bytes per record; most need half that.
 const BYTES_MAX: u64 = 32 << 20;
-/// Rows that one operation drops at most: as many as the longest that it may write takes the place of.
+/// Records pruned per operation: enough to offset the largest possible record.
 const DROPPED_AT_ONCE_MAX: usize = 100;
-/// The longest name of an object, in bytes: that of as many tokens as are made at once.
+/// Maximum bytes of a resource name; fits the largest batch of join tokens.
 const OBJECT_LENGTH_MAX: usize = 1024;
-/// The longest name of a principal or a request, in bytes.
+/// Maximum bytes of a principal name or request id.
 const NAME_LENGTH_MAX: usize = 255;
 
 impl Transaction<'_> {
-    /// The first result of an operation that is an act and is asked for again, if it can be given again.
+    /// Returns the original result if this admin request is a retry.
     pub fn first_result(
         &self,
         author: Option<&Author>,
@@ -54,43 +52,43 @@ impl Transaction<'_> {
             same_author && first.act.action == act.action
         };
         let first = self.row::<AuditLog>(&revision)?.filter(is_same);
-        first.map(|first| again::result_of(self, operation, revision, first)).transpose()
+        first.map(|first| replay::result_of(self, operation, revision, first)).transpose()
     }
 
-    /// Writes down what came of an act, in the place of the oldest records if there are too many.
+    /// Appends an audit record and prunes the oldest records beyond the retention limits.
     pub fn record_act(&mut self, author: Option<&Author>, act: Act, result: &FirstResult) -> Result<(), StoreError> {
         let record = AuditRecord {
             at: self.now(),
             author: author.cloned().map(bounded),
-            act: Act { object: shortened(act.object, OBJECT_LENGTH_MAX), ..act },
+            act: Act { object: truncated(act.object, OBJECT_LENGTH_MAX), ..act },
             refused: result.as_ref().err().cloned(),
         };
         let revision = self.revision();
         let key = record.author.as_ref().and_then(request_key);
-        if let Some(key) = key.filter(|_| again::is_whole(result)) {
+        if let Some(key) = key.filter(|_| replay::is_whole(result)) {
             self.put::<Names>(&key, &revision.0);
         }
         self.put::<AuditLog>(&revision, &record);
         self.progress.audit.records += 1;
         self.progress.audit.bytes += length(revision, &record);
-        self.forget_oldest()
+        self.prune_oldest()
     }
 
-    fn forget_oldest(&mut self) -> Result<(), StoreError> {
+    fn prune_oldest(&mut self) -> Result<(), StoreError> {
         for _ in 0..DROPPED_AT_ONCE_MAX {
             let audit = self.progress.audit;
             if audit.records <= RECORDS_MAX && audit.bytes <= BYTES_MAX {
                 break;
             }
-            // Not from the first key on: the range would walk over all that was ever dropped.
+            // Start after the pruned range to avoid scanning its tombstones.
             let rest = KeyRange::all().after(&audit.forgotten.until);
             let Some((revision, record)) = self.rows::<AuditLog>(rest).next().transpose()? else { break };
-            self.forget_record(revision, &record)?;
+            self.prune_record(revision, &record)?;
         }
         Ok(())
     }
 
-    fn forget_record(&mut self, revision: Revision, record: &AuditRecord) -> Result<(), StoreError> {
+    fn prune_record(&mut self, revision: Revision, record: &AuditRecord) -> Result<(), StoreError> {
         if let Some(key) = record.author.as_ref().and_then(request_key)
             && self.row::<Names>(&key)? == Some(revision.0)
         {
@@ -106,20 +104,20 @@ impl Transaction<'_> {
     }
 }
 
-/// Bytes that a record takes.
+/// Returns the stored size of a record in bytes.
 pub fn length(revision: Revision, record: &AuditRecord) -> u64 {
     (revision.encode().len() + encode(record).len()) as u64
 }
 
-/// The key under which the name of a request leads to its record.
+/// Returns the name index key that maps a request id to its record.
 pub fn request_key(author: &Author) -> Option<NameKey> {
-    // A name with a zero byte could not be read again.
+    // Keys are NUL-terminated, so such an id could not be decoded.
     let name = author.request.as_ref().filter(|name| !name.contains('\0'))?;
     Some(NameKey { named: Named::Request, name: name.clone() })
 }
 
 fn bounded(author: Author) -> Author {
-    let name = |name| shortened(name, NAME_LENGTH_MAX);
+    let name = |name| truncated(name, NAME_LENGTH_MAX);
     let principal = match author.principal {
         Principal::Admin(admin) => Principal::Admin(name(admin)),
         Principal::Token(fingerprint) => Principal::Token(name(fingerprint)),
@@ -128,8 +126,8 @@ fn bounded(author: Author) -> Author {
     Author { principal, request: author.request.map(name), ..author }
 }
 
-/// The beginning of a text that is too long.
-fn shortened(mut text: String, length_max: usize) -> String {
+/// Truncates text to `length_max` bytes, marking the cut with an ellipsis.
+fn truncated(mut text: String, length_max: usize) -> String {
     const ELLIPSIS: &str = "…";
     if text.len() > length_max {
         text.truncate(text.floor_char_boundary(length_max - ELLIPSIS.len()));

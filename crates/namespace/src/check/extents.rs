@@ -1,4 +1,4 @@
-//! Extents and tails: within their file and their block, apart from each other.
+//! Checks extent bounds and overlap.
 
 use types::BLOCK_LENGTH_MAX;
 
@@ -16,66 +16,66 @@ use crate::rows::{Body, RunRow};
 use crate::tables::{Extents, Inodes, Orphans};
 use crate::tails::ROW_LENGTH_MAX;
 
-/// What is known of a content while its extents are looked at, which lie together.
-struct Known {
+/// State cached while scanning the extents of one content generation.
+struct ContentState {
     content: ContentKey,
-    taken: Taken,
-    /// The inode, if it has this content.
+    truncations: Taken,
+    /// The inode, if this is its current content.
     inode: Option<Version<Inodes>>,
 }
 
-impl Known {
+impl ContentState {
     fn of(rows: &impl Rows, content: ContentKey) -> Result<Self, StoreError> {
         let inode = version::<Inodes>(rows, Moment::Head, &content.lin)?;
         let inode = inode.filter(|inode| inode.row.body == Body::Extents(content.since));
-        Ok(Self { content, taken: Taken::of(rows, content)?, inode })
+        Ok(Self { content, truncations: Taken::of(rows, content)?, inode })
     }
 }
 
 impl<R: Rows> Checker<'_, R> {
-    /// Extents lie within their file, in order and apart; those of no file are orphans.
+    /// Checks that extents lie within their file and do not overlap, and that any extent without a file is an orphan.
     pub(super) fn extents(&mut self) -> Result<(), StoreError> {
-        let mut before: Option<(Known, u64)> = None;
+        let mut before: Option<(ContentState, u64)> = None;
         for row in versions::<Extents>(self.rows, Moment::Head, KeyRange::all()) {
             let (key, extent) = row?;
             let (bytes, end) = (key.encode(), end_of(key.offset, &extent.row));
-            let (known, reached) = match before {
-                Some((known, reached)) if known.content == key.content => (known, reached),
-                _ => (Known::of(self.rows, key.content)?, 0),
+            let (state, reached) = match before {
+                Some((state, reached)) if state.content == key.content => (state, reached),
+                _ => (ContentState::of(self.rows, key.content)?, 0),
             };
-            match &known.inode {
-                _ if known.taken.death(key.offset, extent.revision).is_some() => {}
+            match &state.inode {
+                _ if state.truncations.death(key.offset, extent.revision).is_some() => {}
                 Some(inode) => {
-                    self.expect(end <= inode.row.size, Family::Extent, &bytes, "it reaches beyond its file");
+                    self.expect(end <= inode.row.size, Family::Extent, &bytes, "extent reaches past the end of the file");
                     self.expect(extent.revision <= inode.revision, Family::Extent, &bytes, UNNOTED);
                 }
-                None => self.fault(Family::Extent, &bytes, "it is of no file, and no orphan"),
+                None => self.fault(Family::Extent, &bytes, "extent belongs to no file and is not an orphan"),
             }
-            self.expect(reached <= key.offset, Family::Extent, &bytes, "it overlaps the one before it");
+            self.expect(reached <= key.offset, Family::Extent, &bytes, "extent overlaps its predecessor");
             if let Some(reason) = misfit(&extent.row) {
                 self.fault(Family::Extent, &bytes, reason);
             }
-            before = Some((known, end));
+            before = Some((state, end));
         }
         let orphans = self.rows.rows::<Orphans>(KeyRange::all()).count() as u64;
         let counted = meta::progress(self.rows)?.orphans;
-        let reason = format!("there are {orphans} orphans and not {counted}");
+        let reason = format!("found {orphans} orphan ranges, counter says {counted}");
         self.expect(counted == orphans, Family::Meta, meta::PROGRESS_KEY, reason);
         Ok(())
     }
 }
 
-/// What is wrong with an extent or a tail by itself: the one lies within its block, the other has as many bytes as a row may.
-pub(super) fn misfit(run: &RunRow) -> Option<&'static str> {
-    match run {
+/// Returns the error, if any, in a single extent: it must fit its block, or the row limit if it is a tail.
+pub(super) fn misfit(extent_row: &RunRow) -> Option<&'static str> {
+    match extent_row {
         RunRow::Block(row) => {
             let end = u64::from(row.block_offset) + u64::from(row.length);
             let fits = row.length > 0 && end <= u64::from(row.block_length) && row.block_length <= BLOCK_LENGTH_MAX;
-            (!fits).then_some("it does not lie within its block")
+            (!fits).then_some("extent does not fit its block")
         }
         RunRow::Tail(tail) => {
             let fits = (1..=ROW_LENGTH_MAX).contains(&tail.len());
-            (!fits).then_some("its bytes are none, or more than a row has")
+            (!fits).then_some("tail is empty or exceeds the row limit")
         }
     }
 }

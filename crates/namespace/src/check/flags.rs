@@ -1,8 +1,7 @@
-//! What the change index tells of a LIN: its bits cover every change that some live snapshot does not see.
+//! Checks that the change index flags cover every change made after a live snapshot.
 //!
-//! Each row names an operation that changed the LIN: one of the head when it was written, one of a history when it was
-//! replaced or removed. A bit is kept as long as there is a live snapshot from before its change, so the oldest one
-//! decides which bits there have to be.
+//! Head rows carry the revision that wrote them and history rows the one that replaced them. A flag must stay set while
+//! any live snapshot predates the change, so the oldest snapshot determines the required flags.
 
 use types::{Lin, Revision};
 
@@ -18,43 +17,43 @@ use crate::read::{Read as _, decode_key, decode_row};
 use crate::rows::InodeRow;
 use crate::tables::{Changes, Entries, Extents, Inodes, Links, Versioned, Xattrs};
 
-/// Why a row is no good whose change has no bit: a backup would not look for it.
-const UNTOLD: &str = "the change index does not tell that it changed";
+/// A backup would miss such a change.
+const NOT_FLAGGED: &str = "change is not flagged in the change index";
 
 impl<R: Rows> Checker<'_, R> {
-    /// What was made, removed or changed since the oldest live snapshot has its bit.
+    /// Checks that everything created, removed or changed since the oldest live snapshot is flagged.
     pub(super) fn flags(&mut self) -> Result<(), StoreError> {
         let oldest = self.live.first().map(|oldest| Revision(oldest.0));
-        self.lives(oldest)?;
+        self.lifecycle_flags(oldest)?;
         let Some(oldest) = oldest else { return Ok(()) };
-        self.told::<Entries>(oldest, ChangeFlags::ATTRIBUTES, |key| key.parent)?;
-        self.told::<Links>(oldest, ChangeFlags::LINKS, |key| key.lin)?;
-        self.told::<Xattrs>(oldest, ChangeFlags::XATTRS, |key| key.lin)?;
-        self.told::<Extents>(oldest, ChangeFlags::CONTENT, |key| key.content.lin)?;
-        self.inodes_told(oldest)
+        self.flagged::<Entries>(oldest, ChangeFlags::ATTRIBUTES, |key| key.parent)?;
+        self.flagged::<Links>(oldest, ChangeFlags::LINKS, |key| key.lin)?;
+        self.flagged::<Xattrs>(oldest, ChangeFlags::XATTRS, |key| key.lin)?;
+        self.flagged::<Extents>(oldest, ChangeFlags::CONTENT, |key| key.content.lin)?;
+        self.inodes_flagged(oldest)
     }
 
-    /// Of each LIN it is told whether it was removed, and that it was made if a snapshot is older.
-    fn lives(&mut self, oldest: Option<Revision>) -> Result<(), StoreError> {
+    /// Checks the `CREATED` and `REMOVED` flags.
+    fn lifecycle_flags(&mut self, oldest: Option<Revision>) -> Result<(), StoreError> {
         for row in self.rows.rows::<Changes>(KeyRange::all()) {
             let (key, row) = row?;
             let flags = ChangeFlags::from_bits(row.flags);
-            let is_there = version::<Inodes>(self.rows, Moment::Head, &key.lin)?.is_some();
-            let removed = flags.contains(ChangeFlags::REMOVED) != is_there;
-            self.expect(removed, Family::Changed, &key.encode(), "it does not tell whether the LIN was removed");
+            let exists = version::<Inodes>(self.rows, Moment::Head, &key.lin)?.is_some();
+            let removed = flags.contains(ChangeFlags::REMOVED) != exists;
+            self.expect(removed, Family::Changed, &key.encode(), "REMOVED flag does not match the inode table");
             let is_new = oldest.is_some_and(|oldest| oldest.0 < key.lin.0);
             let created = flags.contains(ChangeFlags::CREATED) || !is_new;
-            self.expect(created, Family::Changed, &key.encode(), "it does not tell that the LIN was made");
-            if let Some(oldest) = oldest.filter(|_| !is_there) {
-                let changed = self.changes_of_gone(key.lin, oldest)?;
-                self.expect(flags.contains(changed), Family::Changed, &key.encode(), UNTOLD);
+            self.expect(created, Family::Changed, &key.encode(), "CREATED flag is missing");
+            if let Some(oldest) = oldest.filter(|_| !exists) {
+                let changed = self.changes_before_removal(key.lin, oldest)?;
+                self.expect(flags.contains(changed), Family::Changed, &key.encode(), NOT_FLAGGED);
             }
         }
         Ok(())
     }
 
-    /// Each row that was written, replaced or removed since a snapshot has its bit.
-    fn told<T: Versioned>(
+    /// Checks that each row written, replaced or removed since `oldest` is flagged.
+    fn flagged<T: Versioned>(
         &mut self,
         oldest: Revision,
         flags: ChangeFlags,
@@ -69,16 +68,16 @@ impl<R: Rows> Checker<'_, R> {
                 }
                 let head_key = if family == T::HISTORY { split_history_key::<T>(&key)?.0 } else { &key[..] };
                 let lin = lin_of(&decode_key::<T::Key>(family, head_key)?);
-                // What a LIN was made with is told by that.
-                let told = changed.0 == lin.0 || self.bits(lin)?.contains(flags);
-                self.expect(told, family, &key, UNTOLD);
+                // Rows created with the LIN are covered by `CREATED`.
+                let flagged = changed.0 == lin.0 || self.bits(lin)?.contains(flags);
+                self.expect(flagged, family, &key, NOT_FLAGGED);
             }
         }
         Ok(())
     }
 
-    /// What differs between an inode and its old versions has its bits.
-    fn inodes_told(&mut self, oldest: Revision) -> Result<(), StoreError> {
+    /// Checks that differences between an inode and its old versions are flagged.
+    fn inodes_flagged(&mut self, oldest: Revision) -> Result<(), StoreError> {
         for pair in self.rows.scan(Inodes::HISTORY, KeyRange::all()) {
             let (key, value) = pair?;
             let old: Version<Inodes> = decode_row(Inodes::HISTORY, &key, &value)?;
@@ -87,15 +86,15 @@ impl<R: Rows> Checker<'_, R> {
             }
             let lin: Lin = decode_key(Inodes::HISTORY, split_history_key::<Inodes>(&key)?.0)?;
             let Some(inode) = version::<Inodes>(self.rows, Moment::Head, &lin)? else { continue };
-            let told = self.bits(lin)?.contains(difference(&old.row, &inode.row));
-            self.expect(told, Inodes::HISTORY, &key, UNTOLD);
+            let flagged = self.bits(lin)?.contains(difference(&old.row, &inode.row));
+            self.expect(flagged, Inodes::HISTORY, &key, NOT_FLAGGED);
         }
         Ok(())
     }
 
-    /// What became of a LIN between the oldest snapshot and its removal, as far as old rows tell. The removal has a bit of its
-    /// own: what went with the LIN went last.
-    fn changes_of_gone(&self, lin: Lin, oldest: Revision) -> Result<ChangeFlags, StoreError> {
+    /// Returns the changes to a removed LIN between `oldest` and its removal, as far as the history shows. Rows that
+    /// died with the LIN are covered by `REMOVED`.
+    fn changes_before_removal(&self, lin: Lin, oldest: Revision) -> Result<ChangeFlags, StoreError> {
         let kinds = [
             (self.last_changes::<Entries>(lin)?, ChangeFlags::ATTRIBUTES),
             (self.last_changes::<Links>(lin)?, ChangeFlags::LINKS),
@@ -104,7 +103,7 @@ impl<R: Rows> Checker<'_, R> {
         ];
         let removal = kinds.iter().map(|(last, _)| last.death).max().unwrap_or_default();
         let changed = kinds.into_iter().filter(|(last, _)| last.before(removal) > oldest);
-        Ok(changed.fold(self.differences_of_gone(lin, oldest)?, |all, (_, flags)| all | flags))
+        Ok(changed.fold(self.inode_changes_before_removal(lin, oldest)?, |all, (_, flags)| all | flags))
     }
 
     fn last_changes<T: Versioned>(&self, lin: Lin) -> Result<LastChanges, StoreError> {
@@ -112,7 +111,7 @@ impl<R: Rows> Checker<'_, R> {
         for pair in self.rows.scan(T::HISTORY, KeyRange::prefix(lin.encode())) {
             let (key, value) = pair?;
             let (_, birth) = split_history_key::<T>(&key)?;
-            // What a LIN was made with is told by that.
+            // Rows created with the LIN are covered by `CREATED`.
             if birth.0 != lin.0 {
                 last.birth = last.birth.max(birth);
             }
@@ -126,8 +125,8 @@ impl<R: Rows> Checker<'_, R> {
         Ok(last)
     }
 
-    /// What differs between the old versions of an inode that is gone, from the oldest snapshot on.
-    fn differences_of_gone(&self, lin: Lin, oldest: Revision) -> Result<ChangeFlags, StoreError> {
+    /// Returns the differences between the old versions of a removed inode since `oldest`.
+    fn inode_changes_before_removal(&self, lin: Lin, oldest: Revision) -> Result<ChangeFlags, StoreError> {
         let (mut differing, mut before) = (ChangeFlags::default(), None);
         for pair in self.rows.scan(Inodes::HISTORY, KeyRange::prefix(lin.encode())) {
             let (key, value) = pair?;
@@ -140,7 +139,7 @@ impl<R: Rows> Checker<'_, R> {
         Ok(differing)
     }
 
-    /// The bits of a LIN that is there. One that is gone, or that the index does not have, is told elsewhere.
+    /// Returns a LIN's flags, or all flags if its inode or index row is missing, which other checks report.
     fn bits(&self, lin: Lin) -> Result<ChangeFlags, StoreError> {
         let Some(inode) = version::<Inodes>(self.rows, Moment::Head, &lin)? else { return Ok(ChangeFlags::ALL) };
         let row = self.rows.row::<Changes>(&ChangedKey { revision: inode.row.changed, lin })?;
@@ -148,25 +147,23 @@ impl<R: Rows> Checker<'_, R> {
     }
 }
 
-/// The last operations that changed rows of one kind that belong to a LIN, as far as these are old.
+/// The latest revisions at which a LIN's history rows in one table changed.
 #[derive(Clone, Copy, Default)]
 struct LastChanges {
-    /// The last one that wrote such a row.
     birth: Revision,
-    /// The last one that replaced or removed some.
     death: Revision,
-    /// The last one before that.
+    /// The latest death before `death`.
     earlier_death: Revision,
 }
 
 impl LastChanges {
-    /// The last one before the LIN was removed.
+    /// Returns the latest change before the LIN's removal.
     fn before(self, removal: Revision) -> Revision {
         self.birth.max(if self.death < removal { self.death } else { self.earlier_death })
     }
 }
 
-/// What differs between two versions of an inode. `ctime` moves with every change, whatever that is.
+/// Compares two versions of an inode, ignoring `ctime`, which every change updates.
 fn difference(before: &InodeRow, now: &InodeRow) -> ChangeFlags {
     let attributes = |row: &InodeRow| (row.mode, row.uid, row.gid, row.nlink, row.size, row.atime, row.mtime);
     let differing = [

@@ -1,7 +1,7 @@
-//! What snapshots see: old versions, the lists of what dies with a snapshot, and the change index.
+//! Checks old row versions, snapshot deadlists and the change index.
 //!
-//! Each dead row is on the list of one snapshot. To ask all snapshots for each row would take too long: the rows are weighed
-//! against the lists.
+//! Each dead row must be on exactly one deadlist. Probing every snapshot per row would be too slow, so rows and
+//! deadlists are compared as multisets.
 
 use std::collections::BTreeMap;
 
@@ -19,45 +19,45 @@ use crate::read::{Read as _, decode_key, decode_row};
 use crate::rows::{Dated, revision_and_rest};
 use crate::tables::{Changes, Deadlist, Entries, Extents, Inodes, Links, Snapshots, Versioned, Xattrs};
 
-/// Where dead rows are; tombstones are in the change index.
+/// Families that hold dead rows. Tombstones of removed LINs are in the change index instead.
 const HISTORIES: [Family; 5] = [Inodes::HISTORY, Entries::HISTORY, Links::HISTORY, Extents::HISTORY, Xattrs::HISTORY];
 
 impl<R: Rows> Checker<'_, R> {
-    /// A row of the change index is that of a living inode, or a tombstone that some snapshot needs.
+    /// Checks that each change index row belongs to a live inode or is a tombstone on a deadlist.
     pub(super) fn changes(&mut self) -> Result<(), StoreError> {
         for row in self.rows.rows::<Changes>(KeyRange::all()) {
             let (key, _) = row?;
             match version::<Inodes>(self.rows, Moment::Head, &key.lin)? {
                 Some(inode) => {
                     let current = inode.row.changed == key.revision;
-                    self.expect(current, Family::Changed, &key.encode(), "the inode has another row");
+                    self.expect(current, Family::Changed, &key.encode(), "inode points to a different change index row");
                 }
-                None => self.dead.add(&on_a_list(Family::Changed, &tombstone(key))),
+                None => self.dead.add(&dead_row_id(Family::Changed, &tombstone(key))),
             }
         }
         Ok(())
     }
 
-    /// Every old version died before the next one was born, and is right by itself. The inode of the LIN that it belongs to
-    /// was saved when it came and when it went.
+    /// Checks that old versions are valid and do not overlap in time, and that the owning inode was updated at each
+    /// birth and death.
     pub(super) fn history<T: Versioned>(
         &mut self,
         lin_of: fn(&T::Key) -> Lin,
         misfit: fn(&T::Row) -> Option<&'static str>,
     ) -> Result<(), StoreError> {
         let mut before: Option<(Vec<u8>, Revision)> = None;
-        // What belongs to a LIN lies together.
+        // The rows of one LIN are adjacent.
         let mut inode = Lives::default();
         for pair in self.rows.scan(T::HISTORY, KeyRange::all()) {
             let (key, value) = pair?;
             let (head_key, birth) = split_history_key::<T>(&key)?;
             let typed = decode_key::<T::Key>(T::HISTORY, head_key)?;
             let Dated { revision: death, row }: Version<T> = decode_row(T::HISTORY, &key, &value)?;
-            let apart = before.is_none_or(|(before, death)| before != head_key || death <= birth);
-            self.expect(apart && birth < death, T::HISTORY, &key, "it lives at the same time as the one before it");
+            let disjoint = before.is_none_or(|(before, death)| before != head_key || death <= birth);
+            self.expect(disjoint && birth < death, T::HISTORY, &key, "lifetime overlaps the previous version");
             let head = version::<T>(self.rows, Moment::Head, &typed)?;
             let over = head.is_none_or(|head| death <= head.revision);
-            self.expect(over, T::HISTORY, &key, "it lives at the same time as the row of the head");
+            self.expect(over, T::HISTORY, &key, "lifetime overlaps the head version");
             if let Some(reason) = misfit(&row) {
                 self.fault(T::HISTORY, &key, reason);
             }
@@ -67,37 +67,37 @@ impl<R: Rows> Checker<'_, R> {
             }
             let saved = [birth, death].into_iter().all(|change| inode.was_saved_by(change, &self.live));
             self.expect(saved, T::HISTORY, &key, UNNOTED);
-            self.dead.add(&on_a_list(T::HISTORY, &key));
+            self.dead.add(&dead_row_id(T::HISTORY, &key));
             before = Some((head_key.to_vec(), death));
         }
         Ok(())
     }
 
-    /// A deadlist belongs to a snapshot, and names rows that are dead and that this snapshot sees last.
+    /// Checks that each deadlist entry names a dead row, under the newest snapshot that sees it.
     pub(super) fn deadlist(&mut self) -> Result<(), StoreError> {
         for row in self.rows.rows::<Deadlist>(KeyRange::all()) {
             let (key, _) = row?;
             let bytes = key.encode();
             let snapshot = self.rows.row::<Snapshots>(&key.snapshot)?;
-            self.expect(snapshot.is_some(), Family::Deadlist, &bytes, "its snapshot is not there");
-            self.expect(key.birth.0 <= key.snapshot.0, Family::Deadlist, &bytes, "its snapshot does not see the row");
+            self.expect(snapshot.is_some(), Family::Deadlist, &bytes, "snapshot does not exist");
+            self.expect(key.birth.0 <= key.snapshot.0, Family::Deadlist, &bytes, "row is newer than the snapshot");
             let death = self.death(&key)?;
-            self.expect(death.is_some(), Family::Deadlist, &bytes, "it names no row that is dead");
+            self.expect(death.is_some(), Family::Deadlist, &bytes, "entry does not name a dead row");
             let outlived = death.is_none_or(|death| key.snapshot.0 < death.0);
-            self.expect(outlived, Family::Deadlist, &bytes, "the row had died before its snapshot was taken");
+            self.expect(outlived, Family::Deadlist, &bytes, "row died before the snapshot was taken");
             let next = self.live.get(self.live.partition_point(|live| *live <= key.snapshot)).copied();
             if let Some(next) = next.filter(|next| death.is_some_and(|death| next.0 < death.0)) {
-                self.fault(Family::Deadlist, &bytes, format!("snapshot {next}, which is younger, sees the row, too"));
+                self.fault(Family::Deadlist, &bytes, format!("row is also visible in newer snapshot {next}"));
             }
-            // One that names nothing has been told, and is in nobody's stead.
+            // A dangling entry is already reported and must not cancel out another row.
             if death.is_some() {
-                self.dead.take(&on_a_list(key.family, &history_key(&key.key, key.birth)));
+                self.dead.subtract(&dead_row_id(key.family, &history_key(&key.key, key.birth)));
             }
         }
-        self.dead.left_over().map_or(Ok(()), |sum| self.count_lists(sum))
+        self.dead.left_over().map_or(Ok(()), |bucket| self.count_lists(bucket))
     }
 
-    /// When a row died that a list names, if it is there and dead. A tombstone is one of the change index since the removal.
+    /// Returns the death revision of the row that a deadlist entry names, if it exists and is dead.
     fn death(&self, dead: &DeadKey) -> Result<Option<Revision>, StoreError> {
         if dead.family == Family::Changed {
             let key: ChangedKey = decode_key(dead.family, &dead.key)?;
@@ -114,13 +114,13 @@ impl<R: Rows> Checker<'_, R> {
         value.map(|value| revision_of(dead.family, &row_key, &value)).transpose()
     }
 
-    /// Counts the lists of the dead rows of one sum, and tells those that are not on one.
-    fn count_lists(&mut self, sum: usize) -> Result<(), StoreError> {
+    /// Reports the dead rows in one bucket that are not on exactly one deadlist.
+    fn count_lists(&mut self, bucket: usize) -> Result<(), StoreError> {
         let mut lists: BTreeMap<(Family, Vec<u8>), u64> = BTreeMap::new();
         for family in HISTORIES {
             for pair in self.rows.scan(family, KeyRange::all()) {
                 let (key, _) = pair?;
-                if sum_of(&on_a_list(family, &key)) == sum {
+                if sum_of(&dead_row_id(family, &key)) == bucket {
                     lists.insert((family, key), 0);
                 }
             }
@@ -128,7 +128,7 @@ impl<R: Rows> Checker<'_, R> {
         for row in self.rows.rows::<Changes>(KeyRange::all()) {
             let (key, _) = row?;
             let dead = tombstone(key);
-            if sum_of(&on_a_list(Family::Changed, &dead)) == sum
+            if sum_of(&dead_row_id(Family::Changed, &dead)) == bucket
                 && version::<Inodes>(self.rows, Moment::Head, &key.lin)?.is_none()
             {
                 lists.insert((Family::Changed, dead), 0);
@@ -142,28 +142,28 @@ impl<R: Rows> Checker<'_, R> {
         }
         for ((family, dead), count) in lists.into_iter().filter(|(_, count)| *count != 1) {
             let key = match dead.split_last_chunk::<8>() {
-                // The change index has no births in its keys.
+                // Change index keys have no birth suffix.
                 Some((key, _)) if family == Family::Changed => key,
                 _ => &dead[..],
             };
-            self.fault(family, key, format!("{count} snapshots have it on their lists"));
+            self.fault(family, key, format!("row is on {count} deadlists, expected 1"));
         }
         Ok(())
     }
 }
 
-/// The revision of a row that has one: its birth in the head, its death in a history.
+/// Returns a versioned row's revision: its birth in the head, its death in the history.
 pub(super) fn revision_of(family: Family, key: &[u8], value: &[u8]) -> Result<Revision, StoreError> {
     let revision = revision_and_rest(value).map(|(revision, _)| revision);
     revision.map_err(|reason| StoreError::corrupt(family.name(), key, reason))
 }
 
-/// How a list names a tombstone: as if it were a row that was born with the LIN.
+/// Returns a tombstone's key in deadlist form, with the LIN's creation as its birth.
 fn tombstone(key: ChangedKey) -> Vec<u8> {
     history_key(&key.encode(), Revision(key.lin.0))
 }
 
-/// What lists have of a dead row, whichever snapshot's they are.
-fn on_a_list(family: Family, key: &[u8]) -> Vec<u8> {
+/// Returns a dead row's identity, independent of the snapshot that lists it.
+fn dead_row_id(family: Family, key: &[u8]) -> Vec<u8> {
     [&[family.tag()][..], key].concat()
 }

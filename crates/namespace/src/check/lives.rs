@@ -1,4 +1,4 @@
-//! When the versions of an inode lived, and whether it was saved with what belongs to it.
+//! The lifetimes of an inode's versions.
 
 use types::{Lin, Revision, SnapshotId};
 
@@ -9,17 +9,15 @@ use crate::history::{Moment, split_history_key, version};
 use crate::keys::{Key as _, KeyRange};
 use crate::tables::{Inodes, Versioned as _};
 
-/// The versions of an inode: there are no more than snapshots, and one.
+/// All versions of one inode: at most one per snapshot, plus the head.
 #[derive(Default)]
 pub struct Lives {
-    /// Whose they are.
     pub lin: Lin,
-    /// When they were born and died, oldest first. That of the head has not died.
+    /// Birth and death of each version, oldest first. The head has no death.
     versions: Vec<(Revision, Option<Revision>)>,
 }
 
 impl Lives {
-    /// Those of the head and of the history.
     pub fn of(rows: &impl Rows, lin: Lin) -> Result<Self, StoreError> {
         let mut versions = Vec::new();
         for pair in rows.scan(Inodes::HISTORY, KeyRange::prefix(lin.encode())) {
@@ -32,8 +30,8 @@ impl Lives {
         Ok(Self { lin, versions })
     }
 
-    /// Whether the inode was saved by an operation that changed what belongs to it. Then the next live snapshot, or else the
-    /// head, sees the version that was born by that, or a later one, or none any more.
+    /// Returns whether the inode was updated by the operation at `change`. If so, the next live snapshot (or the head)
+    /// sees a version at least that new, or none.
     pub fn was_saved_by(&self, change: Revision, live: &[SnapshotId]) -> bool {
         let next = live.get(live.partition_point(|snapshot| snapshot.0 < change.0));
         let at = next.map_or(u64::MAX, |snapshot| snapshot.0);

@@ -1,17 +1,17 @@
-//! The invariants of the store, checked row by row. FORMAT.md names each of them.
+//! Consistency check (fsck) of the invariants listed in FORMAT.md.
 //!
-//! The check reads every row a few times and looks up what it refers to. It needs memory for the faults, of which it keeps a
-//! bounded number, a few megabytes, and one sum of each user and of each directory with a quota.
+//! The check reads every row a few times and follows its references. It uses a few megabytes of memory, plus one
+//! counter per user and per directory quota, and reports a bounded number of inconsistencies.
 
 mod audit;
-mod balance;
+mod set_checksum;
 mod blocks;
-mod copies;
+mod replicas;
 mod extents;
 mod flags;
 mod history;
-mod holds;
-mod lives;
+mod handles;
+mod inode_versions;
 mod locks;
 mod pins;
 mod quotas;
@@ -35,19 +35,19 @@ use crate::read::Read as _;
 use crate::rows::Usage;
 use crate::tables::{Entries, Extents, Inodes, Links, Snapshots, Xattrs};
 
-/// Faults that are told; a store with more is no better known by them.
+/// Maximum number of inconsistencies reported.
 const FAULTS_MAX: usize = 100;
-/// Why a row is no good that came or went when its inode was not saved: two snapshots would look the same.
-const UNNOTED: &str = "its inode was not saved with it";
+/// Diffs compare inode versions, so they would miss such a change.
+const UNNOTED: &str = "row changed without an update of its inode";
 
-/// A row that breaks an invariant.
+/// A row that violates an invariant.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Fault {
-    /// Where the row is.
+    /// The column family of the row.
     pub family: Family,
-    /// Its key, in hexadecimal digits.
+    /// The row's key in hexadecimal.
     pub key: String,
-    /// What is wrong.
+    /// A description of the violation.
     pub reason: String,
 }
 
@@ -57,7 +57,7 @@ impl fmt::Display for Fault {
     }
 }
 
-/// Checks every invariant; gives the first faults.
+/// Checks all invariants and returns the first inconsistencies found.
 pub fn check(rows: &impl Rows) -> Result<Vec<Fault>, StoreError> {
     let mut checker = Checker {
         rows,
@@ -85,14 +85,14 @@ pub fn check(rows: &impl Rows) -> Result<Vec<Fault>, StoreError> {
     checker.blocks()?;
     checker.references()?;
     checker.freed()?;
-    checker.short()?;
+    checker.missing_replicas()?;
     checker.repairs()?;
-    checker.joining()?;
+    checker.backfilling()?;
     checker.sessions()?;
-    checker.holds()?;
+    checker.handles()?;
     checker.locks()?;
     checker.pins()?;
-    checker.remembered()?;
+    checker.cached_results()?;
     checker.claimed()?;
     checker.audit()?;
     checker.names()?;
@@ -102,7 +102,7 @@ pub fn check(rows: &impl Rows) -> Result<Vec<Fault>, StoreError> {
     Ok(checker.faults)
 }
 
-/// The live snapshots, oldest first: at most 10,000.
+/// Returns the live snapshots, oldest first (at most 10,000).
 fn live(rows: &impl Rows) -> Result<Vec<SnapshotId>, StoreError> {
     let snapshots = rows.rows::<Snapshots>(KeyRange::all());
     let live = snapshots.filter(|row| row.as_ref().map_or(true, |(_, row)| row.snapshot.state == SnapshotState::Live));
@@ -112,11 +112,11 @@ fn live(rows: &impl Rows) -> Result<Vec<SnapshotId>, StoreError> {
 struct Checker<'a, R> {
     rows: &'a R,
     faults: Vec<Fault>,
-    /// What the inodes add up to.
+    /// Total usage of the inodes scanned.
     usage: Usage,
-    /// What they add up to for each account.
+    /// Usage of the inodes scanned, per account.
     sums: Sums,
-    /// Rows that are dead, less those that snapshots have on their lists.
+    /// Dead rows minus deadlist entries.
     dead: Balance,
     /// The live snapshots, oldest first.
     live: Vec<SnapshotId>,
@@ -125,13 +125,13 @@ struct Checker<'a, R> {
 impl<R: Rows> Checker<'_, R> {
     fn fault(&mut self, family: Family, key: &[u8], reason: impl ToString) {
         if self.faults.len() < FAULTS_MAX {
-            let key = key.iter().map(|byte| format!("{byte:02x}")).collect();
+            let key = hex::encode(key);
             self.faults.push(Fault { family, key, reason: reason.to_string() });
         }
     }
 
-    fn expect(&mut self, holds: bool, family: Family, key: &[u8], reason: impl ToString) {
-        if !holds {
+    fn expect(&mut self, ok: bool, family: Family, key: &[u8], reason: impl ToString) {
+        if !ok {
             self.fault(family, key, reason);
         }
     }

@@ -1,4 +1,4 @@
-//! Pins of snapshots: sessions know of theirs, and what nobody needs is gone.
+//! Checks snapshot pins and the release of unused snapshots.
 
 use types::{Action, Revision, SnapshotId, SnapshotState};
 
@@ -13,49 +13,49 @@ use crate::read::Read as _;
 use crate::tables::{AuditLog, Pins, Sessions, Snapshots};
 
 impl<R: Rows> Checker<'_, R> {
-    /// Every pin is on the list of its session, and keeps its snapshot as long as that is not over.
+    /// Checks that pins and session rows agree, and that a live session's pinned snapshots are live.
     pub(super) fn pins(&mut self) -> Result<(), StoreError> {
         let ticks = meta::progress(self.rows)?.ticks;
         for row in self.rows.rows::<Pins>(KeyRange::all()) {
             let (key, _) = row?;
             let (bytes, session) = (key.encode(), self.rows.row::<Sessions>(&key.session)?);
             let listed = session.as_ref().is_some_and(|session| session.pins.contains(&key.snapshot));
-            self.expect(listed, Family::Pin, &bytes, "its session does not know of it");
-            let is_over = session.is_none_or(|session| session.has_expired(ticks));
+            self.expect(listed, Family::Pin, &bytes, "pin is missing from the session row");
+            let is_expired = session.is_none_or(|session| session.has_expired(ticks));
             let is_live = self.live.binary_search(&key.snapshot).is_ok();
-            self.expect(is_over || is_live, Family::Pin, &bytes, "its snapshot is not there any more");
+            self.expect(is_expired || is_live, Family::Pin, &bytes, "pinned snapshot is not live");
         }
         for row in self.rows.rows::<Sessions>(KeyRange::all()) {
             let (id, session) = row?;
             let sorted = session.pins.is_sorted_by(|one, other| one < other) && session.pins.len() <= PINS_MAX;
-            self.expect(sorted, Family::Session, &id.encode(), "its pins are not in order");
+            self.expect(sorted, Family::Session, &id.encode(), "pin list is unsorted or too long");
             for snapshot in session.pins {
-                let there = self.rows.row::<Pins>(&PinKey { snapshot, session: id })?.is_some();
-                self.expect(there, Family::Session, &id.encode(), format!("it does not pin snapshot {snapshot}"));
+                let exists = self.rows.row::<Pins>(&PinKey { snapshot, session: id })?.is_some();
+                self.expect(exists, Family::Session, &id.encode(), format!("no pin row for snapshot {snapshot}"));
             }
         }
         self.released()
     }
 
-    /// A snapshot that is needed by sessions alone is pinned by one, and that of a job which needs it no more is such a one, or is
-    /// being dropped. What is being dropped is needed by no policy and no job.
+    /// Checks that a released snapshot survives only while pinned, that jobs release their snapshots, and that no
+    /// policy or job references a dying snapshot.
     fn released(&mut self) -> Result<(), StoreError> {
         for row in self.rows.rows::<Snapshots>(KeyRange::all()) {
             let (id, row) = row?;
             let is_dying = row.snapshot.state == SnapshotState::Dying;
-            let is_missed = is_dying && row.snapshot.pins > 0;
-            self.expect(!is_missed, Family::Snapshot, &id.encode(), "it is being dropped, and somebody needs it");
+            let is_referenced = is_dying && row.snapshot.pins > 0;
+            self.expect(!is_referenced, Family::Snapshot, &id.encode(), "dying snapshot is still referenced");
             let is_needed = !row.is_released || row.snapshot.pins > 0 || is_dying;
-            let is_read = self.rows.rows::<Pins>(KeyRange::prefix(id.encode())).next().is_some();
-            self.expect(is_needed || is_read, Family::Snapshot, &id.encode(), "nobody needs it any more");
-            let is_spare = !row.is_released && row.snapshot.pins == 0 && !is_dying;
-            let is_left = is_spare && self.was_taken_by_job(id)?;
-            self.expect(!is_left, Family::Snapshot, &id.encode(), "the job that took it needs it no more");
+            let is_pinned = self.rows.rows::<Pins>(KeyRange::prefix(id.encode())).next().is_some();
+            self.expect(is_needed || is_pinned, Family::Snapshot, &id.encode(), "released snapshot has no pins but is still live");
+            let is_unreferenced = !row.is_released && row.snapshot.pins == 0 && !is_dying;
+            let is_leaked = is_unreferenced && self.was_taken_by_job(id)?;
+            self.expect(!is_leaked, Family::Snapshot, &id.encode(), "unreferenced job snapshot was not released");
         }
         Ok(())
     }
 
-    /// Whether a job took a snapshot, as far as the audit log reaches back: both have the number of one operation.
+    /// Returns whether the audit log shows that a backup job took this snapshot.
     fn was_taken_by_job(&self, id: SnapshotId) -> Result<bool, StoreError> {
         let record = self.rows.row::<AuditLog>(&Revision(id.0))?;
         Ok(record.is_some_and(|record| record.act.action == Action::StartBackup))

@@ -1,4 +1,4 @@
-//! Sessions: the results that they remember, and the blocks that they have published.
+//! Checks sessions, their cached results and their published blocks.
 
 use types::SessionId;
 
@@ -14,40 +14,41 @@ use crate::session::{GAPS_MAX, WINDOW};
 use crate::tables::{Blocks, Remembered, Sessions};
 
 impl<R: Rows> Checker<'_, R> {
-    /// A session was heard of in the past, and its published ranges are sorted, apart, and above its mark.
+    /// Checks that leases were renewed in the past and that published ranges are sorted, disjoint and above the block
+    /// mark.
     pub(super) fn sessions(&mut self) -> Result<(), StoreError> {
         let ticks = meta::progress(self.rows)?.ticks;
         for row in self.rows.rows::<Sessions>(KeyRange::all()) {
             let (id, session) = row?;
-            let (key, heard) = (id.encode(), session.renewed <= ticks);
-            self.expect(heard, Family::Session, &key, "it was heard of in a tick that is to come");
+            let (key, is_past) = (id.encode(), session.renewed <= ticks);
+            self.expect(is_past, Family::Session, &key, "lease renewed at a future tick");
             let mut above = session.block_mark;
-            let mut apart = session.published.len() <= GAPS_MAX;
+            let mut valid = session.published.len() <= GAPS_MAX;
             for (start, end) in session.published {
-                apart &= above < start && start < end;
+                valid &= above < start && start < end;
                 above = end;
             }
-            self.expect(apart, Family::Session, &key, "its published blocks are not ranges above its mark");
+            self.expect(valid, Family::Session, &key, "published block ranges are invalid");
         }
         Ok(())
     }
 
-    /// A result is remembered for a session that is there, within its window.
-    pub(super) fn remembered(&mut self) -> Result<(), StoreError> {
+    /// Checks that each cached result lies within an existing session's window.
+    pub(super) fn cached_results(&mut self) -> Result<(), StoreError> {
         for row in self.rows.rows::<Remembered>(KeyRange::all()) {
             let (key, _) = row?;
             let session = self.rows.row::<Sessions>(&key.session)?;
             let window = session.map(|session| session.low_water..session.low_water.saturating_add(WINDOW));
             let inside = window.is_some_and(|window| window.contains(&key.sequence));
-            self.expect(inside, Family::Remembered, &key.encode(), "it is outside of its session's window");
+            self.expect(inside, Family::Remembered, &key.encode(), "result is outside its session's window");
         }
         Ok(())
     }
 
-    /// A block in use is one that a session could publish, and that it cannot publish again.
+    /// Checks that each live block has a valid id that its session cannot publish again.
     pub(super) fn claimed(&mut self) -> Result<(), StoreError> {
         let last = meta::progress(self.rows)?.revision;
-        // Those of a session lie together, and its row may be long.
+        // A session's blocks are adjacent, and its row can be large, so load it once.
         let mut before: Option<(SessionId, Option<SessionRow>)> = None;
         for row in self.rows.rows::<Blocks>(KeyRange::all()) {
             let (block, _) = row?;
@@ -57,9 +58,9 @@ impl<R: Rows> Checker<'_, R> {
                 _ => self.rows.row::<Sessions>(&block.session)?,
             };
             let claimed = session.as_ref().is_none_or(|session| session.has_claimed(block.sequence));
-            self.expect(claimed, Family::Block, &key, "its session could publish it again");
-            self.expect(block.session.0 <= last.0, Family::Block, &key, "its session is still to be opened");
-            self.expect(block.sequence < u64::MAX, Family::Block, &key, "no block has that number");
+            self.expect(claimed, Family::Block, &key, "session could publish the block again");
+            self.expect(block.session.0 <= last.0, Family::Block, &key, "session id is in the future");
+            self.expect(block.sequence < u64::MAX, Family::Block, &key, "block sequence number is out of range");
             before = Some((block.session, session));
         }
         Ok(())

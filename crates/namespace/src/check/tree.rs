@@ -1,4 +1,4 @@
-//! The tree: entries, links and inodes belong together, and each inode is in the change index.
+//! Checks that inodes, directory entries, links and extended attributes agree.
 
 use bytes::Bytes;
 use types::{FileKind, INLINE_LENGTH_MAX, Lin};
@@ -8,7 +8,7 @@ use crate::database::Rows;
 use crate::error::StoreError;
 use crate::family::Family;
 use crate::history::{Moment, Version, version, versions};
-use crate::holds::is_held;
+use crate::fits_inline::is_held;
 use crate::keys::{ChangedKey, ContentKey, EntryKey, Key as _, KeyRange, LinkKey, XattrKey};
 use crate::meta;
 use crate::orphans::{Taken, XATTRS};
@@ -18,7 +18,7 @@ use crate::tables::{Changes, Entries, Inodes, Links, Xattrs};
 use crate::tree;
 
 impl<R: Rows> Checker<'_, R> {
-    /// Counts of links and entries, the row in the change index, the way up, and the usage.
+    /// Checks each inode's counts, change index row and revision, and the total usage.
     pub(super) fn inodes(&mut self) -> Result<(), StoreError> {
         let ProgressRow { revision: last, usage: counted, .. } = meta::progress(self.rows)?;
         for row in versions::<Inodes>(self.rows, Moment::Head, KeyRange::all()) {
@@ -30,10 +30,10 @@ impl<R: Rows> Checker<'_, R> {
                 saved,
                 Family::Inode,
                 &lin.encode(),
-                "it is older than its LIN, or of an operation that is to come",
+                "inode revision is before its creation or in the future",
             );
         }
-        let reason = format!("the usage says {counted:?}, the inodes {:?}", self.usage);
+        let reason = format!("recorded usage is {counted:?}, inodes total {:?}", self.usage);
         self.expect(counted == self.usage, Family::Meta, meta::PROGRESS_KEY, reason);
         Ok(())
     }
@@ -41,7 +41,7 @@ impl<R: Rows> Checker<'_, R> {
     fn inode(&mut self, lin: Lin, inode: &InodeRow) -> Result<(), StoreError> {
         let key = lin.encode();
         self.usage.inodes += 1;
-        self.holding(lin, inode)?;
+        self.account_inode(lin, inode)?;
         let mut links = 0;
         for link in tree::links(self.rows, Moment::Head, lin) {
             link?;
@@ -49,10 +49,10 @@ impl<R: Rows> Checker<'_, R> {
         }
         match inode.kind {
             FileKind::Directory => self.directory(lin, inode, links)?,
-            _ => self.expect(links == inode.nlink, Family::Inode, &key, format!("it has {links} links")),
+            _ => self.expect(links == inode.nlink, Family::Inode, &key, format!("link count is wrong: found {links} links")),
         }
-        let kept = links > 0 || lin == Lin::ROOT || is_held(self.rows, lin)?;
-        self.expect(kept, Family::Inode, &key, "it has no name, and no session holds it");
+        let referenced = links > 0 || lin == Lin::ROOT || is_held(self.rows, lin)?;
+        self.expect(referenced, Family::Inode, &key, "inode has no links and no open handles");
         if inode.kind == FileKind::File {
             self.usage.bytes = self.usage.bytes.wrapping_add(inode.size);
         }
@@ -61,7 +61,7 @@ impl<R: Rows> Checker<'_, R> {
             xattrs == inode.xattrs as usize,
             Family::Inode,
             &key,
-            format!("it has {xattrs} extended attributes"),
+            format!("xattr count is wrong: found {xattrs}"),
         );
         if let Some(reason) = misfit(inode) {
             self.fault(Family::Inode, &key, reason);
@@ -76,42 +76,42 @@ impl<R: Rows> Checker<'_, R> {
             entries += 1;
             subdirectories += u32::from(entry?.1.row.kind == FileKind::Directory);
         }
-        self.expect(entries == inode.size, Family::Inode, &key, format!("it has {entries} entries"));
+        self.expect(entries == inode.size, Family::Inode, &key, format!("size is wrong: found {entries} entries"));
         if links == 0 && lin != Lin::ROOT {
-            let is_bare = entries == 0 && inode.nlink == 0;
-            self.expect(is_bare, Family::Inode, &key, "it was removed, and has entries or links");
+            let is_empty = entries == 0 && inode.nlink == 0;
+            self.expect(is_empty, Family::Inode, &key, "removed directory has entries or links");
             return Ok(());
         }
         let nlink = 2 + subdirectories;
-        self.expect(nlink == inode.nlink, Family::Inode, &key, format!("it has {subdirectories} subdirectories"));
+        self.expect(nlink == inode.nlink, Family::Inode, &key, format!("link count is wrong: found {subdirectories} subdirectories"));
         let names = u32::from(lin != Lin::ROOT);
-        self.expect(links == names, Family::Inode, &key, format!("the directory has {links} names"));
+        self.expect(links == names, Family::Inode, &key, format!("directory has {links} parent links"));
         Ok(())
     }
 
-    /// Every entry names an inode of its kind and has its link, and every directory's way up ends at the root.
+    /// Checks that each entry has a matching inode and link, and that each directory is reachable from the root.
     pub(super) fn entries(&mut self) -> Result<(), StoreError> {
         for row in versions::<Entries>(self.rows, Moment::Head, KeyRange::all()) {
             let (EntryKey { parent, name }, entry) = row?;
             let key = EntryKey { parent, name: name.clone() }.encode();
             let kind = version::<Inodes>(self.rows, Moment::Head, &entry.row.lin)?.map(|inode| inode.row.kind);
-            self.expect(kind == Some(entry.row.kind), Family::Dentry, &key, "its inode is of another kind or missing");
+            self.expect(kind == Some(entry.row.kind), Family::Dentry, &key, "inode is missing or of a different kind");
             let directory = version::<Inodes>(self.rows, Moment::Head, &parent)?;
             let directory = directory.filter(|inode| inode.row.kind == FileKind::Directory);
-            self.expect(directory.is_some(), Family::Dentry, &key, "its parent is no directory");
-            let noted = directory.is_none_or(|inode| entry.revision <= inode.revision);
-            self.expect(noted, Family::Dentry, &key, UNNOTED);
+            self.expect(directory.is_some(), Family::Dentry, &key, "parent is not a directory");
+            let updated = directory.is_none_or(|inode| entry.revision <= inode.revision);
+            self.expect(updated, Family::Dentry, &key, UNNOTED);
             let link = version::<Links>(self.rows, Moment::Head, &LinkKey { lin: entry.row.lin, parent, name })?;
-            self.expect(link.is_some(), Family::Dentry, &key, "it has no link");
+            self.expect(link.is_some(), Family::Dentry, &key, "entry has no link row");
             if entry.row.kind == FileKind::Directory {
-                self.way_up(entry.row.lin)?;
+                self.ancestors(entry.row.lin)?;
             }
         }
         Ok(())
     }
 
-    /// Follows two walkers up, one at double speed: they meet only in a cycle.
-    fn way_up(&mut self, lin: Lin) -> Result<(), StoreError> {
+    /// Walks to the root using Floyd's cycle detection.
+    fn ancestors(&mut self, lin: Lin) -> Result<(), StoreError> {
         let up = |lin: Option<Lin>| match lin {
             Some(lin) => tree::parent(self.rows, Moment::Head, lin),
             None => Ok(None),
@@ -119,74 +119,75 @@ impl<R: Rows> Checker<'_, R> {
         let (mut slow, mut fast) = (Some(lin), up(Some(lin))?);
         while let Some(ahead) = fast {
             if Some(ahead) == slow {
-                self.fault(Family::Link, &lin.encode(), "the way up is a cycle");
+                self.fault(Family::Link, &lin.encode(), "ancestor chain contains a cycle");
                 return Ok(());
             }
             slow = up(slow)?;
             let next = up(Some(ahead))?;
             if next.is_none() && ahead != Lin::ROOT {
-                self.fault(Family::Link, &lin.encode(), "the way up does not end at the root");
+                self.fault(Family::Link, &lin.encode(), "ancestor chain does not reach the root");
             }
             fast = up(next)?;
         }
         Ok(())
     }
 
-    /// Every link has its entry, and an inode that was saved with it.
+    /// Checks that each link has a matching entry and inode.
     pub(super) fn links(&mut self) -> Result<(), StoreError> {
         for row in versions::<Links>(self.rows, Moment::Head, KeyRange::all()) {
             let (LinkKey { lin, parent, name }, link) = row?;
             let key = LinkKey { lin, parent, name: name.clone() }.encode();
             let inode = version::<Inodes>(self.rows, Moment::Head, &lin)?;
-            self.expect(inode.is_some(), Family::Link, &key, "its inode is not there");
+            self.expect(inode.is_some(), Family::Link, &key, "inode does not exist");
             let entry = tree::entry(self.rows, Moment::Head, &EntryKey { parent, name })?;
             let named = inode.as_ref().is_none_or(|inode| entry == Some(EntryRow { lin, kind: inode.row.kind }));
-            self.expect(named, Family::Link, &key, "it has no entry");
-            let noted = inode.is_none_or(|inode| link.revision <= inode.revision);
-            self.expect(noted, Family::Link, &key, UNNOTED);
+            self.expect(named, Family::Link, &key, "link has no directory entry");
+            let updated = inode.is_none_or(|inode| link.revision <= inode.revision);
+            self.expect(updated, Family::Link, &key, UNNOTED);
         }
         Ok(())
     }
 
-    /// Every extended attribute has an inode that was saved with it, or is to be dropped.
+    /// Checks that each extended attribute has an inode or is an orphan.
     pub(super) fn xattrs(&mut self) -> Result<(), StoreError> {
         for row in versions::<Xattrs>(self.rows, Moment::Head, KeyRange::all()) {
             let (XattrKey { lin, name }, xattr) = row?;
             let key = XattrKey { lin, name }.encode();
             let inode = version::<Inodes>(self.rows, Moment::Head, &lin)?;
-            let taken = Taken::of(self.rows, ContentKey { lin, since: XATTRS })?;
-            let is_orphan = taken.death(0, xattr.revision).is_some();
-            self.expect(inode.is_some() != is_orphan, Family::Xattr, &key, "its inode is not there");
-            let noted = inode.is_none_or(|inode| xattr.revision <= inode.revision);
-            self.expect(noted, Family::Xattr, &key, UNNOTED);
+            let truncations = Taken::of(self.rows, ContentKey { lin, since: XATTRS })?;
+            let is_orphan = truncations.death(0, xattr.revision).is_some();
+            self.expect(inode.is_some() != is_orphan, Family::Xattr, &key, "inode does not exist");
+            let updated = inode.is_none_or(|inode| xattr.revision <= inode.revision);
+            self.expect(updated, Family::Xattr, &key, UNNOTED);
         }
         Ok(())
     }
 
-    /// The row in the change index is at or before the last change, and after every live snapshot that does not see it.
+    /// Checks that the change index row is at or before the last change, and after every live snapshot that predates
+    /// it.
     fn indexed(&mut self, lin: Lin, inode: &Version<Inodes>) -> Result<(), StoreError> {
         let (key, indexed) = (lin.encode(), inode.row.changed);
         let row = self.rows.row::<Changes>(&ChangedKey { revision: indexed, lin })?;
-        self.expect(row.is_some(), Family::Inode, &key, "the change index does not have it");
+        self.expect(row.is_some(), Family::Inode, &key, "inode is missing from the change index");
         let older = self.live.partition_point(|snapshot| snapshot.0 < inode.revision.0);
         let newest = older.checked_sub(1).and_then(|newest| self.live.get(newest));
         let unseen = newest.is_some_and(|newest| indexed.0 <= newest.0);
         let found = indexed <= inode.revision && !unseen;
-        self.expect(found, Family::Inode, &key, "who asks for what changed since a snapshot does not find it");
+        self.expect(found, Family::Inode, &key, "change index row is too old to appear in a snapshot diff");
         Ok(())
     }
 }
 
-/// What is wrong with an inode by itself: the body is that of the kind, and the length that of the body.
+/// Returns an error if an inode's body does not match its kind and size.
 pub(super) fn misfit(inode: &InodeRow) -> Option<&'static str> {
-    let holds = |bytes: &Bytes| (1..=INLINE_LENGTH_MAX).contains(&bytes.len()) && bytes.len() as u64 <= inode.size;
+    let fits_inline = |bytes: &Bytes| (1..=INLINE_LENGTH_MAX).contains(&bytes.len()) && bytes.len() as u64 <= inode.size;
     let fits = match (inode.kind, &inode.body) {
         (FileKind::Directory, Body::Directory) | (FileKind::File, Body::Extents(_)) => true,
         (FileKind::Symlink, Body::Target(target)) => inode.size == target.len() as u64,
-        (FileKind::File, Body::Inline(bytes)) => holds(bytes),
+        (FileKind::File, Body::Inline(bytes)) => fits_inline(bytes),
         (FileKind::Pipe | FileKind::Socket, Body::Nothing)
         | (FileKind::CharDevice | FileKind::BlockDevice, Body::Device(_)) => inode.size == 0,
         _ => false,
     };
-    (!fits).then_some("its body is that of another kind, or of another length")
+    (!fits).then_some("body does not match the inode's kind or size")
 }

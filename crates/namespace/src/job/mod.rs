@@ -1,59 +1,54 @@
-//! The backup job as a pure state machine: records and a step give new records.
+//! The backup job state machine, as pure functions from records and a step to new records.
 //!
-//! Nothing is read or written here. What a step does to snapshots is told by [`SnapshotStep`]s, in order.
+//! Effects on snapshots are returned as an ordered list of [`SnapshotStep`]s.
 
 use types::{
     CommitPart, CommitTicket, Epoch, Fence, Job, JobId, JobPhase, JobStep, JobTotals, NodeId, OperationError,
     PhaseFault, Policy, RecordKind, SetId, Shrinkage, Site, Snapshot, SnapshotId, Timestamp, UseKind,
 };
 
-/// What a job's steps read and write.
+/// The records that a job step reads and writes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Records {
-    /// The job.
     pub job: Job,
-    /// The site that it writes to.
     pub site: Site,
-    /// The policy that it runs.
     pub policy: Policy,
 }
 
-/// What a step does to a snapshot.
+/// A change to a snapshot's reference count.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SnapshotStep {
-    /// Holds it.
+    /// Adds a reference.
     Pin(SnapshotId),
-    /// Gives up one hold.
+    /// Drops a reference.
     Unpin(SnapshotId),
-    /// Gives up one hold, and lets the snapshot die if that was the last.
+    /// Drops a reference and deletes the snapshot if it was the last.
     Release(SnapshotId),
 }
 
-/// The outcome of a step.
+/// The result of a step.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Transition {
-    /// The new records.
     pub records: Records,
-    /// What becomes of snapshots.
+    /// Snapshot changes to apply, in order.
     pub snapshots: Vec<SnapshotStep>,
 }
 
-/// A step of an open job.
+/// An event in the life of a job.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Step<'a> {
-    /// Another node takes the job over.
+    /// Another node takes over as coordinator.
     Take(NodeId),
-    /// Progress is noted.
     Progress(&'a JobTotals),
-    /// All objects are reported.
+    /// All upload objects have been reported.
     Seal,
-    /// Name and bytes of the commit are fixed, upon a parent.
+    /// Fixes the commit's name and bytes, given its parent's number.
     FixCommit(Option<u64>, &'a CommitTicket),
-    /// The commit is in the repository.
+    /// The commit was written to the repository.
     Confirm,
-    /// The owner gives up.
+    /// The coordinator reports a failure.
     Fail(&'a str),
-    /// An admin ends it.
+    /// An admin cancels the job.
     Cancel,
 }
 
@@ -71,13 +66,13 @@ impl Step<'_> {
     }
 }
 
-/// The name of the snapshot that a job takes. The job's number is in it, since a user's snapshot may have the rest of it
-/// for a name: the next job then has another number.
+/// Returns the name of a job's snapshot. It includes the job id, so a clash with a user's snapshot does not block later
+/// jobs.
 pub fn snapshot_name(id: JobId, policy: &Policy, site: &Site) -> String {
     format!("backup-{}-{}-job-{id}", policy.spec.name, site.state.epoch.next())
 }
 
-/// Starts a job with its snapshot, which was just taken: gives it an epoch and a fence, and holds snapshot and base.
+/// Starts a job on a newly taken snapshot: assigns an epoch and a fencing token, and pins the snapshot and the base.
 ///
 /// A full backup starts a new set. It writes no tombstones, so in the old set it would resurrect deleted files.
 pub fn start(
@@ -115,7 +110,7 @@ pub fn start(
     Transition { records: Records { job, site, policy }, snapshots }
 }
 
-/// Refuses a step by whoever does not own the job.
+/// Rejects a stale fencing token.
 pub fn check_fence(job: &Job, given: Fence) -> Result<(), OperationError> {
     if job.fence == given {
         return Ok(());
@@ -123,7 +118,7 @@ pub fn check_fence(job: &Job, given: Fence) -> Result<(), OperationError> {
     Err(OperationError::Fenced { job: job.id, given, current: job.fence })
 }
 
-/// Takes a step. One that was taken before, with the same effect, changes nothing.
+/// Applies a step. Repeating a step is a no-op.
 pub fn step(mut records: Records, step: &Step<'_>, now: Timestamp) -> Result<Transition, OperationError> {
     let wrong = |reason| Err(OperationError::WrongPhase { job: records.job.id, step: step.name(), reason });
     let unchanged = |records| Ok(Transition { records, snapshots: Vec::new() });
@@ -154,7 +149,7 @@ pub fn step(mut records: Records, step: &Step<'_>, now: Timestamp) -> Result<Tra
             let ticket = ticket.clone();
             Ok(confirm(records, ticket, now))
         }
-        // A note that comes late would put older numbers in the place of the final ones.
+        // A late progress report would overwrite the final totals.
         (_, Step::Progress(_)) => wrong(PhaseFault::Packed),
         (JobPhase::Committing(_), _) => wrong(PhaseFault::CommitFixed),
         (_, Step::Fail(reason)) => Ok(end(records, JobPhase::Failed((*reason).to_owned()), now)),
@@ -164,7 +159,8 @@ pub fn step(mut records: Records, step: &Step<'_>, now: Timestamp) -> Result<Tra
     }
 }
 
-/// Fixes the commit, if it goes on from where the set and the site are (rules P20 and P22).
+/// Fixes the commit, provided that it builds on the set's last backup (rule P20) and directly follows the site's last
+/// confirmed commit (rule P22).
 fn fix_commit(mut records: Records, parent: Option<u64>, ticket: &CommitTicket) -> Result<Transition, OperationError> {
     let Records { job, site, policy } = &mut records;
     if let Some(other) = site.state.pending {
@@ -188,8 +184,8 @@ fn fix_commit(mut records: Records, parent: Option<u64>, ticket: &CommitTicket) 
     Ok(Transition { records, snapshots: Vec::new() })
 }
 
-/// The commit becomes the site's head, and the job's snapshot the policy's base: the job's hold on it goes over to the
-/// policy. The base before it loses both holds.
+/// Makes the commit the site's head and the job's snapshot the policy's base. The policy inherits the job's reference;
+/// the previous base loses both of its references.
 fn confirm(mut records: Records, ticket: CommitTicket, now: Timestamp) -> Transition {
     let Records { job, site, policy } = &mut records;
     let mut snapshots: Vec<_> = job.base_snapshot.map(SnapshotStep::Unpin).into_iter().collect();
@@ -208,7 +204,7 @@ fn confirm(mut records: Records, ticket: CommitTicket, now: Timestamp) -> Transi
     Transition { records, snapshots }
 }
 
-/// Ends a job without a commit: its snapshot goes, its base stays the policy's.
+/// Ends a job without a commit: releases its snapshot and leaves the policy's base unchanged.
 fn end(mut records: Records, phase: JobPhase, now: Timestamp) -> Transition {
     let job = &mut records.job;
     let mut snapshots = vec![SnapshotStep::Release(job.snapshot)];

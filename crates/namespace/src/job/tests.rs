@@ -63,7 +63,7 @@ fn committing() -> Records {
 }
 
 #[test]
-fn a_start_takes_the_next_epoch_and_fence_and_holds_snapshot_and_base() {
+fn start_assigns_next_epoch_and_fence() {
     let records = started();
     assert_eq!((records.job.epoch, records.job.fence), (Epoch(7), Fence(10)));
     assert_eq!((records.site.state.epoch, records.site.state.fence), (Epoch(7), Fence(10)));
@@ -72,7 +72,7 @@ fn a_start_takes_the_next_epoch_and_fence_and_holds_snapshot_and_base() {
 }
 
 #[test]
-fn a_taken_job_has_the_next_fence_and_keeps_its_phase() {
+fn takeover_advances_fence_and_keeps_phase() {
     for records in [after(&[]), after(&[Step::Seal]), committing()] {
         let taken = step(records.clone(), &Step::Take(NodeId(3)), LATER).unwrap().records;
         assert_eq!((taken.job.fence, taken.job.coordinator), (Fence(11), NodeId(3)));
@@ -84,7 +84,7 @@ fn a_taken_job_has_the_next_fence_and_keeps_its_phase() {
 }
 
 #[test]
-fn every_phase_allows_its_steps_and_no_others() {
+fn each_phase_allows_only_its_steps() {
     let totals = JobTotals::default();
     let ticket = ticket(4);
     let steps = [
@@ -93,7 +93,7 @@ fn every_phase_allows_its_steps_and_no_others() {
         Step::Seal,
         Step::FixCommit(Some(3), &ticket),
         Step::Confirm,
-        Step::Fail("no room"),
+        Step::Fail("disk full"),
         Step::Cancel,
     ];
     let succeeded = step(committing(), &Step::Confirm, LATER).unwrap().records;
@@ -102,19 +102,19 @@ fn every_phase_allows_its_steps_and_no_others() {
         ("coalescing", after(&[Step::Seal]), [true, false, true, true, false, true, true]),
         ("committing", committing(), [true, false, false, true, true, false, false]),
         ("succeeded", succeeded, [false, false, false, false, true, false, false]),
-        ("failed", after(&[Step::Fail("no room")]), [false, false, false, false, false, true, false]),
+        ("failed", after(&[Step::Fail("disk full")]), [false, false, false, false, false, true, false]),
         ("cancelled", after(&[Step::Cancel]), [false, false, false, false, false, false, true]),
     ];
     for (phase, records, allowed) in table {
         for (taken, allowed) in steps.iter().zip(allowed) {
             let outcome = step(records.clone(), taken, LATER);
-            assert_eq!(outcome.is_ok(), allowed, "{phase}: {taken:?} gives {outcome:?}");
+            assert_eq!(outcome.is_ok(), allowed, "{phase}: {taken:?} returned {outcome:?}");
         }
     }
 }
 
 #[test]
-fn a_confirmed_commit_is_the_head_and_its_snapshot_the_base() {
+fn confirm_updates_site_head_and_policy_base() {
     let totals = JobTotals { lins_in_set: 80, ..JobTotals::default() };
     let counted = after(&[Step::Progress(&totals), Step::Seal, Step::FixCommit(Some(3), &ticket(4))]);
     let Transition { records, snapshots } = step(counted, &Step::Confirm, LATER).unwrap();
@@ -128,17 +128,17 @@ fn a_confirmed_commit_is_the_head_and_its_snapshot_the_base() {
 }
 
 #[test]
-fn a_job_that_ends_without_a_commit_lets_its_snapshot_go_and_keeps_the_base() {
-    for ending in [Step::Fail("no room"), Step::Cancel] {
+fn failure_releases_snapshot_and_keeps_base() {
+    for ending in [Step::Fail("disk full"), Step::Cancel] {
         let Transition { records, snapshots } = step(after(&[Step::Seal]), &ending, LATER).unwrap();
         assert_eq!((records.policy.base, records.policy.base_snapshot), (Some(Epoch(6)), Some(FIRST_BASE)));
         assert_eq!(snapshots, [SnapshotStep::Release(SnapshotId(20)), SnapshotStep::Unpin(FIRST_BASE)]);
-        assert_eq!(records.site.state.epoch, Epoch(7), "an epoch is never used twice");
+        assert_eq!(records.site.state.epoch, Epoch(7), "epochs are never reused");
     }
 }
 
 #[test]
-fn a_step_taken_again_changes_nothing() {
+fn repeated_step_is_noop() {
     let fix = ticket(4);
     let confirmed = step(committing(), &Step::Confirm, LATER).unwrap().records;
     for (records, again) in [
@@ -153,23 +153,23 @@ fn a_step_taken_again_changes_nothing() {
 }
 
 #[test]
-fn a_commit_is_refused_unless_it_goes_on_from_base_and_head() {
+fn commit_must_follow_base_and_head() {
     let sealed = after(&[Step::Seal]);
-    let refused = |records: Records, parent, number| {
+    let rejection = |records: Records, parent, number| {
         let error = step(records, &Step::FixCommit(parent, &ticket(number)), LATER).unwrap_err();
         assert_eq!(error.kind(), ErrorKind::Conflict, "{error}");
         error.to_string()
     };
     let mut pending = sealed.clone();
     pending.site.state.pending = Some(JobId(19));
-    assert!(refused(pending, Some(3), 4).contains("the commit of job 19 is not confirmed"));
+    assert!(rejection(pending, Some(3), 4).contains("the commit of job 19 is not confirmed"));
     let mut moved = sealed.clone();
     moved.policy.base = Some(Epoch(8));
-    assert!(refused(moved, Some(3), 4).contains("the epoch of its base is 6, and has to be 8"));
-    assert!(refused(sealed.clone(), Some(2), 3).contains("the number of its parent is 2, and has to be 3"));
-    assert!(refused(sealed.clone(), None, 1).contains("the number of its parent is none, and has to be 3"));
-    assert!(refused(sealed, Some(3), 5).contains("its number is 5, and has to be 4"));
-    assert!(refused(after(&[]), Some(3), 4).contains("not all reported"));
+    assert!(rejection(moved, Some(3), 4).contains("the epoch of its base is 6, and has to be 8"));
+    assert!(rejection(sealed.clone(), Some(2), 3).contains("the number of its parent is 2, and has to be 3"));
+    assert!(rejection(sealed.clone(), None, 1).contains("the number of its parent is none, and has to be 3"));
+    assert!(rejection(sealed, Some(3), 5).contains("its number is 5, and has to be 4"));
+    assert!(rejection(after(&[]), Some(3), 4).contains("not all reported"));
     let error = step(committing(), &Step::FixCommit(Some(3), &ticket(5)), LATER).unwrap_err();
     assert!(error.to_string().contains("its commit is fixed"), "{error}");
 }

@@ -1,10 +1,10 @@
-//! The key of an account.
+//! Quota account keys.
 
 use types::{Account, Lin};
 
 use super::{Key, KeyReader};
 
-/// A letter, and the LIN of a directory or the number of a user.
+/// Encoded as a type letter followed by the LIN or uid.
 impl Key for Account {
     fn encode(&self) -> Vec<u8> {
         let (letter, number) = match self {
@@ -32,7 +32,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_account_comes_back_from_its_key_and_a_user_has_no_larger_number() {
+    fn account_key_round_trips_and_rejects_invalid_input() {
         for account in [Account::Directory(Lin(u64::MAX)), Account::User(u32::MAX)] {
             assert_eq!(Account::decode(&account.encode()), Some(account));
         }

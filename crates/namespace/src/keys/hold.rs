@@ -1,20 +1,18 @@
-//! The keys of what sessions hold, from both sides.
+//! Open handle keys, by inode and by session.
 
 use types::{Lin, SessionId};
 
 use super::{Key, KeyReader, numbers};
 
-/// The key that lists who holds a file.
+/// An open handle, indexed by inode.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct OpenKey {
-    /// The file.
     pub lin: Lin,
-    /// Who holds it.
     pub session: SessionId,
 }
 
 impl OpenKey {
-    /// The same from the other side.
+    /// Returns the key in the session index.
     pub const fn reversed(self) -> HeldKey {
         HeldKey { session: self.session, lin: self.lin }
     }
@@ -32,17 +30,15 @@ impl Key for OpenKey {
     }
 }
 
-/// The key that lists what a session holds.
+/// An open handle, indexed by session.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct HeldKey {
-    /// Who holds it.
     pub session: SessionId,
-    /// The file.
     pub lin: Lin,
 }
 
 impl HeldKey {
-    /// The same from the other side.
+    /// Returns the key in the inode index.
     pub const fn reversed(self) -> OpenKey {
         OpenKey { lin: self.lin, session: self.session }
     }
@@ -65,7 +61,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_hold_comes_back_from_both_of_its_keys() {
+    fn handle_keys_round_trip() {
         let open = OpenKey { lin: Lin(3), session: SessionId(u64::MAX) };
         assert_eq!(OpenKey::decode(&open.encode()), Some(open));
         assert_eq!(HeldKey::decode(&open.reversed().encode()).map(HeldKey::reversed), Some(open));

@@ -1,46 +1,41 @@
-//! The keys of locks.
+//! Lock keys.
 
 use types::{Lin, LockKind, SessionId};
 
 use super::{Key, KeyReader};
 
-/// Whose locks, and where: all of them are beside each other.
+/// The key prefix shared by one owner's locks of one kind on one file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct LockOwner {
-    /// The file.
     pub lin: Lin,
-    /// The kind of the locks.
     pub kind: LockKind,
-    /// Whose session's they are.
     pub session: SessionId,
-    /// Whose they are in the session.
+    /// The client-chosen owner id within the session.
     pub owner: u64,
 }
 
 impl LockOwner {
-    /// What the keys of its locks begin with.
+    /// Returns the encoded prefix.
     pub fn prefix(self) -> Vec<u8> {
         let mut key = self.locked().locks();
         key.extend_from_slice(&self.owner.to_be_bytes());
         key
     }
 
-    /// Where the session has these locks.
+    /// Returns the key in the session index.
     pub const fn locked(self) -> LockedKey {
         LockedKey { session: self.session, lin: self.lin, kind: self.kind }
     }
 }
 
-/// The key of a lock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct LockKey {
-    /// Whose it is.
     pub owner: LockOwner,
-    /// Its first byte.
+    /// The first locked byte.
     pub start: u64,
 }
 
-/// What the keys of all locks of a kind on a file begin with.
+/// Returns the key prefix of all locks of one kind on a file.
 pub fn locks_of_file(lin: Lin, kind: LockKind) -> Vec<u8> {
     let mut key = lin.encode();
     key.push(letter(kind));
@@ -78,19 +73,16 @@ impl Key for LockKey {
     }
 }
 
-/// The key that lists where a session has locks.
+/// Indexes the files on which a session has locks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct LockedKey {
-    /// The session.
     pub session: SessionId,
-    /// The file.
     pub lin: Lin,
-    /// The kind of the locks.
     pub kind: LockKind,
 }
 
 impl LockedKey {
-    /// What the keys of those locks begin with.
+    /// Returns the key prefix of the indexed locks.
     pub fn locks(self) -> Vec<u8> {
         let mut key = locks_of_file(self.lin, self.kind);
         key.extend_from_slice(&self.session.0.to_be_bytes());
@@ -118,7 +110,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_lock_comes_back_from_its_keys_and_has_a_kind() {
+    fn lock_keys_round_trip() {
         for kind in [LockKind::Range, LockKind::Whole] {
             let owner = LockOwner { lin: Lin(3), kind, session: SessionId(4), owner: 5 };
             let key = LockKey { owner, start: u64::MAX };

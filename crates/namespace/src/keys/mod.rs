@@ -1,13 +1,14 @@
-//! Keys of rows as bytes.
+//! Key encodings.
 //!
-//! Numbers are big-endian, so that keys sort like what they name. A name is followed by a zero byte, which no name has:
-//! so no key of a family is the beginning of another, and a history key is the head's key with the birth appended.
+//! Integers are big-endian, so that byte order matches numeric order. Names are NUL-terminated, so that no key is a
+//! prefix of another and a history key can be the head key followed by the birth revision.
 
 mod account;
-mod hold;
+mod handle;
+mod mapping;
 mod lock;
 mod pin;
-mod quota_way;
+mod quota_ancestor;
 mod range;
 mod repair;
 
@@ -19,22 +20,21 @@ use types::{
 
 use crate::family::Family;
 
-pub use hold::{HeldKey, OpenKey};
+pub use mapping::PlaceKey;
+pub use handle::{HeldKey, OpenKey};
 pub use lock::{LockKey, LockOwner, LockedKey, locks_of_file};
 pub use pin::PinKey;
-pub use quota_way::QuotaWayKey;
+pub use quota_ancestor::QuotaWayKey;
 pub use range::{KeyRange, next_key};
 pub use repair::{RepairKey, repairs_of_group};
 
-/// A key that a family is sorted by.
+/// A typed key with a canonical encoding.
 pub trait Key: Sized {
-    /// The key as bytes.
     fn encode(&self) -> Vec<u8>;
-    /// The inverse; `None` if the bytes are no such key.
+    /// Returns `None` if the bytes are not a valid key.
     fn decode(bytes: &[u8]) -> Option<Self>;
 }
 
-/// Reads a key from its front.
 struct KeyReader<'a>(&'a [u8]);
 
 impl<'a> KeyReader<'a> {
@@ -48,7 +48,7 @@ impl<'a> KeyReader<'a> {
         self.bytes().map(u64::from_be_bytes)
     }
 
-    /// Takes all but the final zero byte.
+    /// Consumes the remaining bytes as a NUL-terminated name.
     fn last_name(self) -> Option<&'a [u8]> {
         let (&zero, name) = self.0.split_last()?;
         (zero == 0 && !name.contains(&0)).then_some(name)
@@ -97,9 +97,7 @@ impl Key for BlockId {
 /// The key of a directory entry.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct EntryKey {
-    /// The directory.
     pub parent: Lin,
-    /// The name in it.
     pub name: Name,
 }
 
@@ -116,14 +114,11 @@ impl Key for EntryKey {
     }
 }
 
-/// The key of a link, the way back up.
+/// The key of a link: the reverse of a directory entry.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct LinkKey {
-    /// What is named.
     pub lin: Lin,
-    /// The directory.
     pub parent: Lin,
-    /// The name in it.
     pub name: Name,
 }
 
@@ -140,12 +135,11 @@ impl Key for LinkKey {
     }
 }
 
-/// The extents that a file has at a time: when it is emptied it begins with new ones, and the old ones are orphans.
+/// One generation of a file's extents. Emptying a file starts a new generation and orphans the old one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ContentKey {
-    /// The file.
     pub lin: Lin,
-    /// The operation that began this content.
+    /// The revision that started this generation.
     pub since: Revision,
 }
 
@@ -164,9 +158,8 @@ impl Key for ContentKey {
 /// The key of an extent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ExtentKey {
-    /// What it is part of.
     pub content: ContentKey,
-    /// Where it begins in the file.
+    /// The extent's offset in the file.
     pub offset: u64,
 }
 
@@ -183,12 +176,11 @@ impl Key for ExtentKey {
     }
 }
 
-/// The key of what an operation took from a content.
+/// The key of a truncation whose extents await deletion.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct OrphanKey {
-    /// What it was part of.
     pub content: ContentKey,
-    /// The operation.
+    /// The revision of the truncation.
     pub death: Revision,
 }
 
@@ -208,9 +200,8 @@ impl Key for OrphanKey {
 /// The key of an extended attribute.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct XattrKey {
-    /// Whose it is.
     pub lin: Lin,
-    /// Its name, without zero bytes.
+    /// Contains no NUL bytes.
     pub name: Bytes,
 }
 
@@ -226,12 +217,11 @@ impl Key for XattrKey {
     }
 }
 
-/// The key of a row of the change index.
+/// The key of a change index row.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ChangedKey {
-    /// A revision at or before the LIN's last change and after every snapshot that does not see that change.
+    /// A revision at or before the LIN's last change, and after every snapshot that predates that change.
     pub revision: Revision,
-    /// What changed.
     pub lin: Lin,
 }
 
@@ -247,16 +237,16 @@ impl Key for ChangedKey {
     }
 }
 
-/// The key of a row that dies with a snapshot.
+/// A deadlist entry: a row that is retained only for snapshots.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct DeadKey {
     /// The newest snapshot that sees the row.
     pub snapshot: SnapshotId,
-    /// The family of the row: a history, or the change index for a tombstone.
+    /// A history family, or the change index for a tombstone.
     pub family: Family,
-    /// The row's key in that family, without the birth.
+    /// The row's key without the birth suffix.
     pub key: Vec<u8>,
-    /// The revision since which the row can be seen.
+    /// The revision at which the row became visible.
     pub birth: Revision,
 }
 
@@ -279,12 +269,10 @@ impl Key for DeadKey {
     }
 }
 
-/// The key of a remembered result.
+/// The key of a cached request result.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct RememberedKey {
-    /// The session.
     pub session: SessionId,
-    /// The number of the operation in it.
     pub sequence: u64,
 }
 
@@ -300,21 +288,18 @@ impl Key for RememberedKey {
     }
 }
 
-/// The key of a copy that is missing.
+/// The key of a missing replica.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ShortKey {
-    /// The placement group.
     pub pg: PgId,
-    /// The block.
     pub block: BlockId,
-    /// Who lacks it.
-    pub holder: NodeId,
+    pub node: NodeId,
 }
 
 impl Key for ShortKey {
     fn encode(&self) -> Vec<u8> {
         let mut key = short_prefix(self.pg, self.block);
-        key.extend_from_slice(&self.holder.0.to_be_bytes());
+        key.extend_from_slice(&self.node.0.to_be_bytes());
         key
     }
 
@@ -322,46 +307,43 @@ impl Key for ShortKey {
         let mut reader = KeyReader(bytes);
         let pg = PgId(u32::from_be_bytes(reader.bytes()?));
         let block = BlockId::from_bytes(reader.bytes()?);
-        let key = Self { pg, block, holder: NodeId(reader.number()?) };
+        let key = Self { pg, block, node: NodeId(reader.number()?) };
         reader.end(key)
     }
 }
 
-/// What the keys of all missing copies of a block begin with.
+/// Returns the key prefix of a block's missing replicas.
 pub fn short_prefix(pg: PgId, block: BlockId) -> Vec<u8> {
     let mut key = pg.0.to_be_bytes().to_vec();
     key.extend_from_slice(&block.to_bytes());
     key
 }
 
-/// The key of a copy that is to be deleted.
+/// The key of a replica that a node must delete.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct FreedKey {
-    /// Who has it.
-    pub holder: NodeId,
-    /// The copy.
-    pub copy: FreedCopy,
+    pub node: NodeId,
+    pub replica: FreedCopy,
 }
 
 impl Key for FreedKey {
     fn encode(&self) -> Vec<u8> {
-        let mut key = numbers(&[self.holder.0, self.copy.since]);
-        key.extend_from_slice(&self.copy.block.to_bytes());
+        let mut key = numbers(&[self.node.0, self.replica.since]);
+        key.extend_from_slice(&self.replica.block.to_bytes());
         key
     }
 
     fn decode(bytes: &[u8]) -> Option<Self> {
         let mut reader = KeyReader(bytes);
-        let holder = NodeId(reader.number()?);
-        let copy = FreedCopy { since: reader.number()?, block: BlockId::from_bytes(reader.bytes()?) };
-        reader.end(Self { holder, copy })
+        let node = NodeId(reader.number()?);
+        let replica = FreedCopy { since: reader.number()?, block: BlockId::from_bytes(reader.bytes()?) };
+        reader.end(Self { node, replica })
     }
 }
 
-/// The key of an upload object that a job's worker reported.
+/// The key of an upload object reported for a job.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct JobObjectKey {
-    /// The job.
     pub job: JobId,
     /// The object's name in the repository.
     pub name: String,
@@ -379,12 +361,10 @@ impl Key for JobObjectKey {
     }
 }
 
-/// The key that lists a policy's jobs.
+/// Indexes jobs by policy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct PolicyJobKey {
-    /// The policy.
     pub policy: PolicyId,
-    /// One of its jobs.
     pub job: JobId,
 }
 
@@ -400,28 +380,24 @@ impl Key for PolicyJobKey {
     }
 }
 
-/// What a name in the index of names belongs to.
+/// The kind of record that a name index row refers to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 #[repr(u8)]
 pub enum Named {
     /// A live snapshot.
     Snapshot = b's',
-    /// A site.
     Site = b't',
-    /// A policy.
     Policy = b'p',
     /// The fingerprint of a node's key.
     Fingerprint = b'n',
-    /// An admin's request, by its record in the audit log.
+    /// An admin request id, mapped to its audit record.
     Request = b'r',
 }
 
-/// The key of the index of names.
+/// The key of the name index.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct NameKey {
-    /// What is named.
     pub named: Named,
-    /// Its name.
     pub name: String,
 }
 
@@ -451,37 +427,37 @@ impl Key for NameKey {
 mod tests {
     use super::*;
 
-    fn comes_back<K: Key + PartialEq + std::fmt::Debug>(key: &K) {
+    fn assert_round_trip<K: Key + PartialEq + std::fmt::Debug>(key: &K) {
         assert_eq!(K::decode(&key.encode()).as_ref(), Some(key));
     }
 
     #[test]
-    fn every_key_comes_back_from_its_bytes() {
+    fn keys_round_trip() {
         let name = Name::new("a\u{1}b").unwrap();
         let block = BlockId { session: SessionId(7), sequence: u64::MAX };
-        comes_back(&Lin(3));
-        comes_back(&PgId(9));
-        comes_back(&EntryKey { parent: Lin(1), name: name.clone() });
-        comes_back(&LinkKey { lin: Lin(1), parent: Lin(2), name });
+        assert_round_trip(&Lin(3));
+        assert_round_trip(&PgId(9));
+        assert_round_trip(&EntryKey { parent: Lin(1), name: name.clone() });
+        assert_round_trip(&LinkKey { lin: Lin(1), parent: Lin(2), name });
         let content = ContentKey { lin: Lin(1), since: Revision(9) };
-        comes_back(&content);
-        comes_back(&ExtentKey { content, offset: 1 << 40 });
-        comes_back(&OrphanKey { content, death: Revision(10) });
-        comes_back(&block);
-        comes_back(&XattrKey { lin: Lin(1), name: Bytes::from_static(b"user.x") });
-        comes_back(&ChangedKey { revision: Revision(4), lin: Lin(5) });
+        assert_round_trip(&content);
+        assert_round_trip(&ExtentKey { content, offset: 1 << 40 });
+        assert_round_trip(&OrphanKey { content, death: Revision(10) });
+        assert_round_trip(&block);
+        assert_round_trip(&XattrKey { lin: Lin(1), name: Bytes::from_static(b"user.x") });
+        assert_round_trip(&ChangedKey { revision: Revision(4), lin: Lin(5) });
         let key = b"any".to_vec();
-        comes_back(&DeadKey { snapshot: SnapshotId(4), family: Family::ExtentHistory, key, birth: Revision(2) });
-        comes_back(&RememberedKey { session: SessionId(4), sequence: 8 });
-        comes_back(&ShortKey { pg: PgId(1), block, holder: NodeId(3) });
-        comes_back(&FreedKey { holder: NodeId(3), copy: FreedCopy { since: 5, block } });
-        comes_back(&JobObjectKey { job: JobId(3), name: "objects/0".into() });
-        comes_back(&PolicyJobKey { policy: PolicyId(3), job: JobId(9) });
-        comes_back(&NameKey { named: Named::Policy, name: "daily".into() });
+        assert_round_trip(&DeadKey { snapshot: SnapshotId(4), family: Family::ExtentHistory, key, birth: Revision(2) });
+        assert_round_trip(&RememberedKey { session: SessionId(4), sequence: 8 });
+        assert_round_trip(&ShortKey { pg: PgId(1), block, node: NodeId(3) });
+        assert_round_trip(&FreedKey { node: NodeId(3), replica: FreedCopy { since: 5, block } });
+        assert_round_trip(&JobObjectKey { job: JobId(3), name: "objects/0".into() });
+        assert_round_trip(&PolicyJobKey { policy: PolicyId(3), job: JobId(9) });
+        assert_round_trip(&NameKey { named: Named::Policy, name: "daily".into() });
     }
 
     #[test]
-    fn a_key_that_is_cut_or_has_a_tail_is_refused() {
+    fn rejects_truncated_and_overlong_keys() {
         let key = ContentKey { lin: Lin(1), since: Revision(2) }.encode();
         assert_eq!(ContentKey::decode(&key[..15]), None);
         assert_eq!(ContentKey::decode(&[&key[..], &[0]].concat()), None);

@@ -1,15 +1,13 @@
-//! The key of a pin.
+//! Snapshot pin keys.
 
 use types::{SessionId, SnapshotId};
 
 use super::{Key, KeyReader, numbers};
 
-/// The key of a session's pin of a snapshot.
+/// A session's pin on a snapshot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct PinKey {
-    /// The snapshot.
     pub snapshot: SnapshotId,
-    /// Who pins it.
     pub session: SessionId,
 }
 
@@ -30,7 +28,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_pin_comes_back_from_its_key() {
+    fn pin_key_round_trips() {
         let key = PinKey { snapshot: SnapshotId(3), session: SessionId(u64::MAX) };
         assert_eq!(PinKey::decode(&key.encode()), Some(key));
         assert_eq!(PinKey::decode(&key.encode()[1..]), None);

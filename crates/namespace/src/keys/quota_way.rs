@@ -1,29 +1,28 @@
-//! The key of a way down to quotas.
+//! Quota ancestor index keys.
 
 use types::Lin;
 
 use super::{Key, KeyReader};
 
-/// The key of a way from a directory down to others that have quotas, the shortest first.
+/// Records that a directory has a quota in the subtree of one child. Sorted by depth within the directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct QuotaWayKey {
-    /// Where it begins.
     pub directory: Lin,
-    /// How many levels below that the lowest one with a quota lies.
+    /// The depth of the deepest such quota, relative to `directory`.
     pub levels: u8,
-    /// The directory in the first one that the way leads through, or ends at.
-    pub through: Lin,
+    /// The child whose subtree, including itself, contains the quota.
+    pub child: Lin,
 }
 
 impl Key for QuotaWayKey {
     fn encode(&self) -> Vec<u8> {
-        [&self.directory.0.to_be_bytes()[..], &[self.levels], &self.through.0.to_be_bytes()].concat()
+        [&self.directory.0.to_be_bytes()[..], &[self.levels], &self.child.0.to_be_bytes()].concat()
     }
 
     fn decode(bytes: &[u8]) -> Option<Self> {
         let mut reader = KeyReader(bytes);
         let (directory, [levels]) = (Lin(reader.number()?), reader.bytes()?);
-        let key = Self { directory, levels, through: Lin(reader.number()?) };
+        let key = Self { directory, levels, child: Lin(reader.number()?) };
         reader.end(key)
     }
 }
@@ -33,8 +32,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_longer_way_comes_later_and_every_key_comes_back() {
-        let key = |levels, through| QuotaWayKey { directory: Lin(3), levels, through: Lin(through) };
+    fn keys_sort_by_depth_and_round_trip() {
+        let key = |levels, child| QuotaWayKey { directory: Lin(3), levels, child: Lin(child) };
         assert!(key(1, u64::MAX).encode() < key(2, 4).encode());
         assert_eq!(QuotaWayKey::decode(&key(2, 4).encode()), Some(key(2, 4)));
         assert_eq!(QuotaWayKey::decode(&key(2, 4).encode()[1..]), None);

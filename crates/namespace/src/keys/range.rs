@@ -1,36 +1,34 @@
-//! Ranges of keys.
+//! Key ranges.
 
 use super::Key;
 
-/// A range of keys of one family.
+/// A half-open range of encoded keys.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct KeyRange {
-    /// The first key, itself included.
     pub start: Vec<u8>,
-    /// The end, itself excluded; `None` if there is none.
+    /// `None` if unbounded.
     pub end: Option<Vec<u8>>,
 }
 
 impl KeyRange {
-    /// Every key.
     pub const fn all() -> Self {
         Self { start: Vec::new(), end: None }
     }
 
-    /// The keys that begin with these bytes.
+    /// Returns the range of keys with a prefix.
     pub fn prefix(bytes: impl Into<Vec<u8>>) -> Self {
         let start = bytes.into();
         let end = after_all(&start);
         Self { start, end }
     }
 
-    /// The range without what comes before a key.
+    /// Narrows the range to start at `key`.
     pub fn from(mut self, key: &impl Key) -> Self {
         self.start = self.start.max(key.encode());
         self
     }
 
-    /// The range without a key and what comes before it.
+    /// Narrows the range to start after `key` and all its history versions.
     pub fn after(mut self, key: &impl Key) -> Self {
         match after_all(&key.encode()) {
             Some(start) => self.start = self.start.max(start),
@@ -39,24 +37,23 @@ impl KeyRange {
         self
     }
 
-    /// The range without a key and what comes after it.
+    /// Ends the range before `key`.
     pub fn until(mut self, key: &impl Key) -> Self {
         self.end = Some(key.encode());
         self
     }
 
-    /// Whether no key lies in the range.
     pub fn is_empty(&self) -> bool {
         self.end.as_ref().is_some_and(|end| *end <= self.start)
     }
 }
 
-/// The least key that is greater than another one.
+/// Returns the smallest key greater than `key`.
 pub fn next_key(key: &[u8]) -> Vec<u8> {
     [key, &[0]].concat()
 }
 
-/// The least key that is greater than all that begin with these bytes.
+/// Returns the smallest key greater than every key with this prefix.
 fn after_all(prefix: &[u8]) -> Option<Vec<u8>> {
     let kept = prefix.iter().rposition(|&byte| byte != u8::MAX)?;
     let mut end = prefix.get(..=kept)?.to_vec();
@@ -72,7 +69,7 @@ mod tests {
     use crate::keys::EntryKey;
 
     #[test]
-    fn the_range_after_a_name_holds_longer_names_and_no_version_of_it() {
+    fn after_excludes_versions_but_not_longer_names() {
         let key = |name: &'static str| EntryKey { parent: Lin(1), name: Name::new(name).unwrap() };
         let range = KeyRange::prefix(Lin(1).encode()).after(&key("a"));
         let inside = |bytes: &[u8]| bytes >= &range.start[..] && range.end.as_deref().is_none_or(|end| bytes < end);
@@ -83,7 +80,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_comes_after_the_largest_key() {
+    fn range_after_largest_key_is_empty() {
         assert_eq!(after_all(&[0xff; 8]), None);
         assert_eq!(after_all(&[1, 0xff]), Some(vec![2]));
         let empty = KeyRange::all().after(&Lin(u64::MAX));

@@ -1,4 +1,4 @@
-//! Appending to files (rule P16).
+//! Appends to files.
 
 use bytes::Bytes;
 use types::{Append, Content, INLINE_LENGTH_MAX, NewExtent, OperationError, Outcome, Quantity, TAIL_LENGTH_MAX};
@@ -10,7 +10,7 @@ use crate::publish::check_length;
 use crate::rows::Body;
 use crate::transaction::Transaction;
 
-/// Puts content where the file ends. None changes nothing, not even times.
+/// Appends content. An empty append changes nothing, not even timestamps.
 pub fn append(tx: &mut Transaction<'_>, append: &Append) -> Result<Outcome, Failure> {
     check_times(&[append.mtime])?;
     let mut inode = tx.file(append.lin)?;
@@ -21,7 +21,7 @@ pub fn append(tx: &mut Transaction<'_>, append: &Append) -> Result<Outcome, Fail
         Content::Inline(bytes) => append_bytes(tx, &mut inode, bytes)?,
         Content::Extents(extents) => {
             let content = tx.out_of_the_inode(&mut inode)?;
-            let end = tx.publish(content, &behind(inode.row.size, extents))?;
+            let end = tx.publish(content, &rebased(inode.row.size, extents))?;
             inode.row.size = inode.row.size.max(end);
         }
         Content::Device(_) => {
@@ -31,8 +31,8 @@ pub fn append(tx: &mut Transaction<'_>, append: &Append) -> Result<Outcome, Fail
     Ok(Outcome::Inode(tx.save_written(inode, append.mtime)?))
 }
 
-/// Extents that count their offsets from the end of a file. What would lie beyond all files is refused as such.
-fn behind(end: u64, extents: &[NewExtent]) -> Vec<NewExtent> {
+/// Converts offsets relative to the end of the file to absolute ones. Overflow saturates and is rejected later.
+fn rebased(end: u64, extents: &[NewExtent]) -> Vec<NewExtent> {
     let mut placed = extents.to_vec();
     for NewExtent { extent, .. } in &mut placed {
         extent.offset = extent.offset.saturating_add(end);
@@ -40,7 +40,7 @@ fn behind(end: u64, extents: &[NewExtent]) -> Vec<NewExtent> {
     placed
 }
 
-/// Bytes stay in the inode as long as the whole file fits there, else they become part of the tail.
+/// Appends inline if the entire file still fits in the inode, and to the tail otherwise.
 fn append_bytes(tx: &mut Transaction<'_>, inode: &mut Inode, bytes: &Bytes) -> Result<(), Failure> {
     if bytes.len() > TAIL_LENGTH_MAX {
         return Err(out_of_range(Quantity::AppendedLength, bytes.len(), TAIL_LENGTH_MAX).into());
@@ -61,7 +61,7 @@ fn append_bytes(tx: &mut Transaction<'_>, inode: &mut Inode, bytes: &Bytes) -> R
     Ok(())
 }
 
-/// The whole content of a file with bytes behind it, if that is inline.
+/// Returns the file's content with `bytes` appended, if the result can be inline.
 fn inline_with(inode: &Inode, bytes: &Bytes) -> Option<Bytes> {
     let before = match &inode.row.body {
         Body::Inline(before) if before.len() as u64 == inode.row.size => &before[..],

@@ -1,4 +1,4 @@
-//! Making ranges of a file holes, as `fallocate` of Linux does.
+//! Hole punching and zeroing, as in Linux `fallocate`.
 
 use bytes::{Bytes, BytesMut};
 use types::{Clearing, Lin, OperationError, Outcome, Timestamp};
@@ -12,10 +12,10 @@ use crate::publish::check_length;
 use crate::rows::Body;
 use crate::transaction::Transaction;
 
-/// Extents that one operation clears: about four gibibytes of a file.
+/// Extents cleared per operation: about 4 GiB of data.
 const CLEARED_AT_ONCE_MAX: usize = 4096;
 
-/// Makes the front of a range a hole; gives how many bytes of it are left.
+/// Punches a hole in a prefix of the range and returns the bytes remaining.
 pub fn clear(
     tx: &mut Transaction<'_>,
     lin: Lin,
@@ -31,7 +31,7 @@ pub fn clear(
     }
     let mut cleared = range.end;
     match &inode.row.body {
-        Body::Inline(bytes) => inode.row.body = inline_body(tx, &without(bytes, range))?,
+        Body::Inline(bytes) => inode.row.body = inline_body(tx, &clear_inline(bytes, range))?,
         Body::Extents(since) => {
             cleared = tx.clear_front(ContentKey { lin, since: *since }, range, CLEARED_AT_ONCE_MAX)?.end;
         }
@@ -44,16 +44,16 @@ pub fn clear(
     Ok(Outcome::Remaining(range.end - cleared))
 }
 
-/// A range that lies in the longest file.
+/// Returns a range, checked against the maximum file size.
 pub fn range(offset: u64, length: u64) -> Result<FileRange, OperationError> {
     let end = check_length(offset.saturating_add(length))?;
     Ok(FileRange { start: offset, end })
 }
 
-/// Inline bytes with zeros for a range; what ends in it ends before it, for behind inline bytes is a hole.
-fn without(bytes: &Bytes, range: FileRange) -> Bytes {
-    let place = |offset: u64| usize::try_from(offset).map_or(bytes.len(), |offset| offset.min(bytes.len()));
-    let (start, end) = (place(range.start), place(range.end));
+/// Zeroes a range of inline data. A range that reaches the end shortens the data instead, since a hole follows it.
+fn clear_inline(bytes: &Bytes, range: FileRange) -> Bytes {
+    let clamp = |offset: u64| usize::try_from(offset).map_or(bytes.len(), |offset| offset.min(bytes.len()));
+    let (start, end) = (clamp(range.start), clamp(range.end));
     if end == bytes.len() {
         return bytes.slice(..start);
     }
@@ -69,9 +69,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn inline_bytes_keep_what_lies_outside_and_end_before_a_range_that_reaches_their_end() {
+    fn clears_inline_range() {
         let bytes = Bytes::from_static(b"hello");
-        let left = |start, end| without(&bytes, FileRange { start, end });
+        let left = |start, end| clear_inline(&bytes, FileRange { start, end });
         assert_eq!(left(1, 3), "h\0\0lo");
         assert_eq!(left(0, 1), "\0ello");
         assert_eq!(left(3, 5), "hel");

@@ -1,4 +1,4 @@
-//! Clones: ranges of files that share blocks, as `FICLONERANGE` of Linux makes them (rules P7 and P8).
+//! Range clones (reflinks) that share blocks, as in Linux `FICLONERANGE`.
 
 use bytes::{Bytes, BytesMut};
 use types::{CLONE_ALIGNMENT, CloneFault, CloneRange, OperationError, Outcome, SnapshotId};
@@ -17,20 +17,19 @@ use crate::tables::Extents;
 use crate::transaction::Transaction;
 use crate::tree;
 
-/// Extents that one operation shares, and those that it takes the place of: about four gibibytes of a file.
+/// Extents shared, and extents replaced, per operation: about 4 GiB of data.
 const CLONED_AT_ONCE_MAX: usize = 4096;
-// Each extent has a byte at least, so that an operation goes on by one unit at least.
+// Guarantees progress of at least one alignment unit, even with one-byte extents.
 const _: () = assert!(CLONED_AT_ONCE_MAX as u64 >= CLONE_ALIGNMENT);
 
-/// What is shared.
 struct Source {
     moment: Moment,
-    /// Its extents; a file that is kept inline has none.
+    /// `None` for an inline file.
     content: Option<ContentKey>,
     range: FileRange,
 }
 
-/// Lets the front of a range hold what another one does; gives how many bytes of it are left.
+/// Clones a prefix of the range and returns the bytes remaining.
 pub fn clone(tx: &mut Transaction<'_>, clone: &CloneRange) -> Result<Outcome, Failure> {
     check_times(&[clone.mtime])?;
     let moment = moment(tx, clone.snapshot)?;
@@ -57,34 +56,34 @@ fn moment(tx: &Transaction<'_>, snapshot: Option<SnapshotId>) -> Result<Moment, 
     snapshot.map_or(Ok(Moment::Head), |id| Ok(Moment::At(snapshot::live(tx, id)?.revision)))
 }
 
-/// The ranges of both files, checked.
+/// Validates and returns the source and target ranges.
 fn ranges(clone: &CloneRange, from: &InodeRow) -> Result<(FileRange, FileRange), Failure> {
     let end = clone.from_offset.saturating_add(clone.length);
     let to_end = check_length(clone.to_offset.saturating_add(clone.length))?;
-    let uneven = |value: u64| !value.is_multiple_of(CLONE_ALIGNMENT);
+    let unaligned = |value: u64| !value.is_multiple_of(CLONE_ALIGNMENT);
     if end > from.size {
         return Err(not_cloneable(clone, CloneFault::BeyondEnd));
     }
-    if uneven(clone.from_offset) || uneven(clone.to_offset) || (uneven(clone.length) && end < from.size) {
+    if unaligned(clone.from_offset) || unaligned(clone.to_offset) || (unaligned(clone.length) && end < from.size) {
         return Err(not_cloneable(clone, CloneFault::Uneven));
     }
-    let itself = clone.from == clone.to && clone.snapshot.is_none();
-    if itself && clone.from_offset.abs_diff(clone.to_offset) < clone.length {
+    let same_file = clone.from == clone.to && clone.snapshot.is_none();
+    if same_file && clone.from_offset.abs_diff(clone.to_offset) < clone.length {
         return Err(not_cloneable(clone, CloneFault::Overlap));
     }
     Ok((FileRange { start: clone.from_offset, end }, FileRange { start: clone.to_offset, end: to_end }))
 }
 
-/// The inline bytes in a range, if there are any.
+/// Returns the inline data within a range, if any.
 fn inline_part(body: &Body, range: FileRange) -> Option<Bytes> {
     let Body::Inline(bytes) = body else { return None };
-    let place = |offset: u64| usize::try_from(offset).map_or(bytes.len(), |offset| offset.min(bytes.len()));
-    let part = bytes.slice(place(range.start)..place(range.end));
+    let clamp = |offset: u64| usize::try_from(offset).map_or(bytes.len(), |offset| offset.min(bytes.len()));
+    let part = bytes.slice(clamp(range.start)..clamp(range.end));
     (!part.is_empty()).then_some(part)
 }
 
-/// Inline bytes have no block to share: they are copied to a file that is kept inline itself, or of which nothing else
-/// is left. They lie at the begin of their file, and so of the range.
+/// Copies inline data, which has no block to share. The target range must start at offset 0, and the target must be
+/// inline or be overwritten completely.
 fn copy_inline(
     tx: &mut Transaction<'_>,
     clone: &CloneRange,
@@ -92,11 +91,11 @@ fn copy_inline(
     bytes: &Bytes,
     to: FileRange,
 ) -> Result<u64, Failure> {
-    let whole = to.end >= target.row.size;
+    let covers_target = to.end >= target.row.size;
     let bytes = match &target.row.body {
         _ if to.start > 0 => None,
         Body::Inline(old) => Some(overlaid(old, bytes, to.end)),
-        _ if whole => Some(bytes.clone()),
+        _ if covers_target => Some(bytes.clone()),
         _ => None,
     };
     let Some(bytes) = bytes else { return Err(not_cloneable(clone, CloneFault::NoBlocks)) };
@@ -105,7 +104,7 @@ fn copy_inline(
     Ok(clone.length)
 }
 
-/// Inline bytes of which the front is replaced by others, and zeros behind them.
+/// Overwrites `old[..until]` with `new`, padded with zeros.
 fn overlaid(old: &Bytes, new: &Bytes, until: u64) -> Bytes {
     let until = usize::try_from(until).map_or(old.len(), |until| until.min(old.len()));
     let rest = old.slice(until..);
@@ -120,13 +119,13 @@ fn overlaid(old: &Bytes, new: &Bytes, until: u64) -> Bytes {
     bytes.freeze()
 }
 
-/// Puts rows of the shared blocks in the place of what the target has. Gives how many bytes are done.
+/// Replaces the target range with the source's extents and returns the bytes cloned.
 fn share(tx: &mut Transaction<'_>, clone: &CloneRange, target: &mut Inode, source: &Source) -> Result<u64, Failure> {
     let to = FileRange { start: clone.to_offset, end: clone.to_offset + clone.length };
     let content = tx.out_of_the_inode(target)?;
     let shared = Shared::of(tx, source)?;
     let replaced = tx.first_in(content, to, CLONED_AT_ONCE_MAX)?;
-    tx.allowance.take(shared.looked_at + replaced.weight);
+    tx.allowance.take(shared.scanned + replaced.weight);
     let replaced = replaced.end.map_or(to.end, |end| end.min(to.end));
     let reached = (shared.end - source.range.start).min(replaced - to.start);
     let done = if reached < clone.length { reached - reached % CLONE_ALIGNMENT } else { reached };
@@ -145,42 +144,42 @@ fn share(tx: &mut Transaction<'_>, clone: &CloneRange, target: &mut Inode, sourc
     Ok(done)
 }
 
-/// The first extents of the source, as many as one operation shares.
+/// The source extents that one operation shares.
 ///
-/// Tails have no block to be shared, and copying them would let a client make any number of bytes in the state of one
-/// small request. So the range ends before the first one, and whoever clones puts its bytes into a block.
+/// The range stops before the first tail. Tails have no block, and copying them would let a small request add unbounded
+/// data to the state; the client must first flush the tail to a block.
 struct Shared {
     rows: Vec<(ExtentKey, RunRow)>,
-    /// Up to where they are all that the source has.
+    /// The offset up to which `rows` is complete.
     end: u64,
-    /// How many rows were looked at for them.
-    looked_at: usize,
+    /// Rows scanned, for the apply budget.
+    scanned: usize,
 }
 
 impl Shared {
     fn of(tx: &Transaction<'_>, source: &Source) -> Result<Self, StoreError> {
         let FileRange { start, end } = source.range;
-        let mut shared = Self { rows: Vec::new(), end, looked_at: 0 };
+        let mut shared = Self { rows: Vec::new(), end, scanned: 0 };
         let Some(content) = source.content else { return Ok(shared) };
-        let taken = tx.taken(content)?;
-        // A snapshot does not see what is younger, which may be much.
+        let truncations = tx.truncations(content)?;
+        // Bound the scan: a snapshot may have to skip many newer rows.
         let from = ExtentKey { content, offset: start };
         let Some(rows) = tree::passed_extents(tx, source.moment, from, CLONED_AT_ONCE_MAX)? else {
-            return Ok(Self { end: start, looked_at: CLONED_AT_ONCE_MAX, ..shared });
+            return Ok(Self { end: start, scanned: CLONED_AT_ONCE_MAX, ..shared });
         };
-        for (met, found) in rows.enumerate() {
+        for (index, found) in rows.enumerate() {
             let (key, version) = found?;
-            shared.looked_at = met + 1;
+            shared.scanned = index + 1;
             if key.offset >= end {
                 break;
             }
-            let is_alive = |run: &Version<Extents>| !taken.hides(source.moment, key.offset, run.revision);
-            let run = version.filter(is_alive).map(|version| version.row);
-            if met == CLONED_AT_ONCE_MAX || matches!(run, Some(RunRow::Tail(_))) {
+            let is_alive = |extent: &Version<Extents>| !truncations.hides(source.moment, key.offset, extent.revision);
+            let extent = version.filter(is_alive).map(|version| version.row);
+            if index == CLONED_AT_ONCE_MAX || matches!(extent, Some(RunRow::Tail(_))) {
                 shared.end = key.offset.max(start);
                 break;
             }
-            shared.rows.extend(run.map(|run| (key, run)));
+            shared.rows.extend(extent.map(|extent| (key, extent)));
         }
         Ok(shared)
     }
@@ -195,14 +194,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn inline_bytes_take_the_front_of_others_and_leave_what_lies_behind_the_range() {
-        let laid = |old: &'static str, new: &'static str, until| {
+    fn overlay_replaces_prefix_of_inline_data() {
+        let overlay = |old: &'static str, new: &'static str, until| {
             overlaid(&Bytes::from_static(old.as_bytes()), &Bytes::from_static(new.as_bytes()), until)
         };
-        assert_eq!(laid("abcdef", "xy", 2), "xycdef");
-        assert_eq!(laid("abcdef", "xy", 4), "xy\0\0ef", "the range ends in a hole");
-        assert_eq!(laid("abcdef", "xy", 6), "xy");
-        assert_eq!(laid("abcdef", "xy", 4096), "xy");
-        assert_eq!(laid("", "xy", 2), "xy");
+        assert_eq!(overlay("abcdef", "xy", 2), "xycdef");
+        assert_eq!(overlay("abcdef", "xy", 4), "xy\0\0ef", "the range ends in a hole");
+        assert_eq!(overlay("abcdef", "xy", 6), "xy");
+        assert_eq!(overlay("abcdef", "xy", 4096), "xy");
+        assert_eq!(overlay("", "xy", 2), "xy");
     }
 }

@@ -1,4 +1,4 @@
-//! Making files of every kind.
+//! Creates inodes of all kinds.
 
 use std::collections::BTreeSet;
 
@@ -19,11 +19,11 @@ use crate::rows::{Body, EntryRow, InodeRow};
 use crate::tables::Xattrs;
 use crate::transaction::Transaction;
 
-/// Makes an inode with its name, attributes and content, and lets the calling session hold it if that is asked for.
+/// Creates an inode with its name, attributes and content, optionally opening a handle on it.
 pub fn create(tx: &mut Transaction<'_>, create: &Create) -> Result<Outcome, Failure> {
     let new = &create.inode;
     check_times(&[new.atime, new.mtime])?;
-    // Linux looks at the target of a link before it looks for the name.
+    // Linux validates a symlink's target before looking up the name.
     let body = body(tx, new)?;
     let mut parent = tx.named_directory(create.parent)?;
     let key = entry_key(create.parent, &create.name);
@@ -45,14 +45,14 @@ pub fn create(tx: &mut Transaction<'_>, create: &Create) -> Result<Outcome, Fail
     let xattrs = put_xattrs(tx, lin, &new.xattrs)?;
     tx.add_entry_to(parent, &key, EntryRow { lin, kind: new.kind })?;
     let row = InodeRow { xattrs, ..row(tx, new, body, size) };
-    let made = tx.insert_inode(create.parent, row)?;
+    let created = tx.insert_inode(create.parent, row)?;
     if create.hold {
-        tx.hold(lin)?;
+        tx.open_handle(lin)?;
     }
-    Ok(Outcome::Inode(made))
+    Ok(Outcome::Inode(created))
 }
 
-/// Removes what has the name, if it may be replaced.
+/// Unlinks the existing entry if the request allows replacing it.
 fn replace(tx: &mut Transaction<'_>, create: &Create, key: &EntryKey, existing: EntryRow) -> Result<(), Failure> {
     if !create.replace {
         return Err(entry_exists(key).into());
@@ -75,7 +75,7 @@ fn row(tx: &Transaction<'_>, new: &NewInode, body: Body, size: u64) -> InodeRow 
         atime: new.atime.unwrap_or(tx.now()),
         mtime: new.mtime.unwrap_or(tx.now()),
         ctime: tx.now(),
-        // Set when the row is put into the change index.
+        // Set by `insert_inode`.
         changed: GENESIS,
         body,
     }
@@ -103,7 +103,7 @@ fn check_target(target: &Bytes) -> Result<Body, OperationError> {
     }
 }
 
-/// The length of the new inode: that of a file is given, and holds at least what is inline.
+/// Returns the new inode's size. A file's declared size must cover its inline data.
 fn size(new: &NewInode, body: &Body) -> Result<u64, OperationError> {
     match body {
         Body::Directory | Body::Nothing | Body::Device(_) => Ok(0),
@@ -115,7 +115,7 @@ fn size(new: &NewInode, body: &Body) -> Result<u64, OperationError> {
     }
 }
 
-/// Puts the extended attributes; gives how many there are then. Of one that is given twice the last value stands.
+/// Stores the extended attributes and returns their count. For duplicate names the last value wins.
 fn put_xattrs(tx: &mut Transaction<'_>, lin: Lin, xattrs: &[(Bytes, Bytes)]) -> Result<u32, Failure> {
     if xattrs.len() > XATTRS_MAX {
         return Err(out_of_range(Quantity::Xattrs, xattrs.len(), XATTRS_MAX).into());

@@ -8,7 +8,7 @@ use crate::inode::{LINKS_MAX, entry_key};
 use crate::rows::EntryRow;
 use crate::transaction::Transaction;
 
-/// Adds a name for what is no directory.
+/// Adds a hard link to a non-directory.
 pub fn link(tx: &mut Transaction<'_>, lin: Lin, parent: Lin, name: &Name) -> Result<Outcome, Failure> {
     tx.named_directory(parent)?;
     let mut inode = tx.inode(lin)?;
@@ -17,7 +17,7 @@ pub fn link(tx: &mut Transaction<'_>, lin: Lin, parent: Lin, name: &Name) -> Res
     if inode.row.kind == FileKind::Directory {
         return Err(OperationError::DirectoryLink { lin }.into());
     }
-    // Linux: what lost its last name gets none again.
+    // As on Linux, an unlinked inode cannot be linked again.
     if inode.row.nlink == 0 {
         return Err(OperationError::Nameless { lin }.into());
     }
@@ -54,7 +54,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_has_so_many_names_and_room_for_another_one_when_one_goes() {
+    fn hard_links_are_limited() {
         let dir = tempfile::tempdir().unwrap();
         let store = Store::open(dir.path().join("state")).unwrap();
         let mut index = 0;
@@ -62,9 +62,9 @@ mod tests {
             index += 1;
             apply(&store, index, Request { key: None, author: None, operation: Operation::Change(change) }).0
         };
-        let Ok(Outcome::Inode(made)) = run(file()) else { panic!("no file") };
-        let lin = made.lin;
-        // As if the others were there.
+        let Ok(Outcome::Inode(created)) = run(file()) else { panic!("no file") };
+        let lin = created.lin;
+        // Fake the other links.
         let mut inode = version::<Inodes>(store.database(), Moment::Head, &lin).unwrap().unwrap();
         inode.row.nlink = LINKS_MAX - 1;
         let mut batch = WriteBatch::default();

@@ -1,4 +1,4 @@
-//! The operations, one file each or one for a family of small ones.
+//! Routes each operation to the module that implements it.
 
 mod append;
 mod clear;
@@ -30,16 +30,16 @@ use crate::error::{Failure, StoreError};
 use crate::joining;
 use crate::transaction::Transaction;
 
-/// Nanoseconds of the last point in a second.
+/// The largest valid nanoseconds field.
 const NANOSECONDS_MAX: u32 = 999_999_999;
-/// The longest label of a session or a pin.
+/// Maximum bytes of a session or pin label.
 const LABEL_LENGTH_MAX: usize = 255;
-/// The longest name of a record.
+/// Maximum bytes of a record name.
 pub const RECORD_NAME_LENGTH_MAX: usize = 255;
-/// The longest name of a policy or schedule.
+/// Maximum bytes of a policy or schedule name.
 const NAME_PREFIX_LENGTH_MAX: usize = 128;
 
-/// Carries an operation out. After a refusal the caller rolls back what it wrote.
+/// Applies an operation. On rejection the caller must roll back.
 pub fn perform(tx: &mut Transaction<'_>, operation: &Operation) -> Result<Outcome, Failure> {
     match operation {
         Operation::OpenSession { label } => {
@@ -65,12 +65,12 @@ pub fn perform(tx: &mut Transaction<'_>, operation: &Operation) -> Result<Outcom
         }
         Operation::Schedule(operation) => schedule::perform(tx, operation).map(|()| Outcome::Done),
         Operation::Quota(operation) => quota::perform(tx, operation),
-        // Its record is all there is to it.
+        // Only writes an audit record.
         Operation::Note(_) => Ok(Outcome::Done),
         Operation::Copies(operation) => copies::perform(tx, operation),
-        // The store gives the state out once this entry is written.
-        Operation::Compare(comparison) => {
-            tx.compared = Some(LastComparison { index: tx.progress.index, comparison: comparison.clone() });
+        // `Store` captures the view once this entry is written.
+        Operation::Compare(check) => {
+            tx.consistency_check = Some(LastComparison { index: tx.progress.index, check: check.clone() });
             Ok(Outcome::Done)
         }
     }
@@ -97,8 +97,8 @@ fn perform_change(tx: &mut Transaction<'_>, change: &Change) -> Result<Outcome, 
             clear::clear(tx, *lin, (*offset, *length), *clearing, *mtime)
         }
         Change::Clone(clone) => clone::clone(tx, clone),
-        Change::Hold { lin } => tx.hold(*lin),
-        Change::Release { lin } => tx.release(*lin),
+        Change::Hold { lin } => tx.open_handle(*lin),
+        Change::Release { lin } => tx.close_handle(*lin),
         Change::Append(append) => append::append(tx, append),
         Change::Rewrite(rewrite) => rewrite::rewrite(tx, rewrite),
         Change::Lock { lin, lock } => tx.lock(*lin, lock),
@@ -111,7 +111,7 @@ fn perform_change(tx: &mut Transaction<'_>, change: &Change) -> Result<Outcome, 
     Ok(outcome)
 }
 
-/// Ends a session. Files that nobody else held go with it.
+/// Ends a session and deletes the unlinked files that only it had open.
 fn close_session(tx: &mut Transaction<'_>, session: SessionId) -> Result<Outcome, Failure> {
     tx.close_session(session)?;
     tx.settle_accounts(Judgement::Counted)?;
@@ -119,12 +119,12 @@ fn close_session(tx: &mut Transaction<'_>, session: SessionId) -> Result<Outcome
     Ok(Outcome::Done)
 }
 
-/// What an entry does when its operations are done, even if all of them were refused: its share of what earlier ones left.
+/// Runs the entry's share of deferred work, even if all its operations were rejected.
 pub fn tidy_up(tx: &mut Transaction<'_>) -> Result<(), StoreError> {
-    let share = tx.allowance.share();
-    tx.allow(share);
+    let share = tx.allowance.deferred_share();
+    tx.set_budget(share);
     while tx.progress.has_leftovers() && tx.allowance.left() > 0 {
-        // Each round counts, so that there is an end.
+        // Charge every round so that the loop terminates.
         tx.allowance.take(1);
         tx.drop_orphans()?;
         tx.free_unused_blocks()?;
@@ -151,22 +151,22 @@ fn perform_registration(tx: &mut Transaction<'_>, registration: &Registration) -
     }
 }
 
-/// Says that a record is not there.
+/// Returns the error for a missing record.
 pub fn no_record(what: RecordKind, name: impl ToString) -> OperationError {
     OperationError::NoRecord { what, name: name.to_string() }
 }
 
-/// Says that a record is there already.
+/// Returns the error for a duplicate record name.
 fn record_exists(what: RecordKind, name: &str) -> OperationError {
     OperationError::RecordExists { what, name: name.to_owned() }
 }
 
-/// Says that a value is too large.
+/// Returns the error for a value above its limit.
 pub const fn out_of_range(what: Quantity, value: usize, limit: usize) -> OperationError {
     OperationError::OutOfRange { what, value: value as u64, limit: limit as u64 }
 }
 
-/// Refuses times whose nanoseconds are a second or more.
+/// Rejects timestamps with a second or more of nanoseconds.
 fn check_times(times: &[Option<Timestamp>]) -> Result<(), OperationError> {
     match times.iter().flatten().find(|time| time.nanoseconds > NANOSECONDS_MAX) {
         Some(time) => Err(OperationError::OutOfRange {
@@ -178,7 +178,7 @@ fn check_times(times: &[Option<Timestamp>]) -> Result<(), OperationError> {
     }
 }
 
-/// Checks the label of a session or a pin.
+/// Validates a session or pin label.
 pub fn check_label(label: &str) -> Result<(), OperationError> {
     match label.len() {
         0..=LABEL_LENGTH_MAX => Ok(()),
@@ -186,7 +186,7 @@ pub fn check_label(label: &str) -> Result<(), OperationError> {
     }
 }
 
-/// Checks the name of a policy or schedule, which becomes part of snapshot names.
+/// Validates a policy or schedule name, which becomes part of snapshot names.
 fn check_name_prefix(name: &str) -> Result<(), OperationError> {
     match name.len() {
         0..=NAME_PREFIX_LENGTH_MAX => check_record_name(name),
@@ -194,7 +194,7 @@ fn check_name_prefix(name: &str) -> Result<(), OperationError> {
     }
 }
 
-/// Checks the name of a record.
+/// Validates a record name.
 fn check_record_name(name: &str) -> Result<(), OperationError> {
     match name.len() {
         0 => Err(types::NameError::Empty.into()),

@@ -10,12 +10,12 @@ use crate::rows::PolicyRow;
 use crate::tables::{Jobs, Names, Policies, PolicyJobs, ScheduleStates};
 use crate::transaction::Transaction;
 
-/// Roots of one set: every link is checked against them.
+/// Maximum root paths per backup set; every link is matched against all of them.
 const ROOTS_MAX: usize = 1024;
-/// Jobs of a policy that are remembered after their end.
+/// Jobs retained per policy.
 const ENDED_JOBS_MAX: usize = 100;
 
-/// Makes a policy and its backup set; both are numbered by the revision of the operation.
+/// Creates a policy and its backup set. Both use the current revision as their id.
 pub fn create(tx: &mut Transaction<'_>, spec: &PolicySpec) -> Result<Outcome, Failure> {
     check(tx, spec)?;
     let key = name_key(&spec.name);
@@ -30,7 +30,7 @@ pub fn create(tx: &mut Transaction<'_>, spec: &PolicySpec) -> Result<Outcome, Fa
     Ok(Outcome::Policy(policy))
 }
 
-/// Replaces the settings of a policy.
+/// Replaces a policy's settings.
 pub fn update(tx: &mut Transaction<'_>, spec: &PolicySpec) -> Result<Outcome, Failure> {
     check(tx, spec)?;
     let id =
@@ -63,7 +63,7 @@ fn check(tx: &Transaction<'_>, spec: &PolicySpec) -> Result<(), Failure> {
     }
 }
 
-/// Deletes a policy with the records of its jobs, and lets its base snapshot go.
+/// Deletes a policy and its job records, and releases its base snapshot.
 pub fn delete(tx: &mut Transaction<'_>, id: PolicyId) -> Result<Outcome, Failure> {
     let PolicyRow { policy, open_job } = existing(tx, id)?;
     if let Some(job) = open_job {
@@ -72,19 +72,19 @@ pub fn delete(tx: &mut Transaction<'_>, id: PolicyId) -> Result<Outcome, Failure
     if let Some(base) = policy.base_snapshot {
         snapshot::release(tx, base)?;
     }
-    forget_jobs(tx, id, 0)?;
+    prune_jobs(tx, id, 0)?;
     tx.delete::<Names>(&name_key(&policy.spec.name));
     tx.delete::<Policies>(&id);
     tx.delete::<ScheduleStates>(&id.into());
     Ok(Outcome::Done)
 }
 
-/// Forgets the oldest ended jobs of a policy, so that no more than its newest stay.
+/// Deletes a policy's oldest jobs beyond the retention limit.
 pub fn forget_old_jobs(tx: &mut Transaction<'_>, policy: PolicyId) -> Result<(), Failure> {
-    forget_jobs(tx, policy, ENDED_JOBS_MAX)
+    prune_jobs(tx, policy, ENDED_JOBS_MAX)
 }
 
-fn forget_jobs(tx: &mut Transaction<'_>, policy: PolicyId, kept: usize) -> Result<(), Failure> {
+fn prune_jobs(tx: &mut Transaction<'_>, policy: PolicyId, kept: usize) -> Result<(), Failure> {
     let jobs = tx.rows::<PolicyJobs>(KeyRange::prefix(policy.encode())).map(|row| row.map(|(key, _)| key));
     let jobs: Vec<PolicyJobKey> = jobs.collect::<Result<_, _>>()?;
     let surplus = jobs.len().saturating_sub(kept);
@@ -95,13 +95,13 @@ fn forget_jobs(tx: &mut Transaction<'_>, policy: PolicyId, kept: usize) -> Resul
     Ok(())
 }
 
-/// Says that a policy has a job that has not ended.
+/// Returns the error for a policy with an open job.
 pub fn in_use(policy: Policy, job: JobId) -> OperationError {
     let (what, by) = (RecordKind::Policy, UseKind::OpenJob);
     OperationError::InUse { what, name: policy.spec.name, by, user: job.to_string() }
 }
 
-/// A policy.
+/// Loads a policy, or fails if it does not exist.
 pub fn existing(tx: &Transaction<'_>, id: PolicyId) -> Result<PolicyRow, Failure> {
     Ok(tx.row::<Policies>(&id)?.ok_or_else(|| no_record(RecordKind::Policy, id))?)
 }

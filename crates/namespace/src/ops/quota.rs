@@ -1,4 +1,12 @@
-//! Quotas: set, removed, counted in bounded steps.
+//! User and directory quotas.
+//!
+//! - [`enforcement`] rejects operations that exceed a limit. Start here.
+//! - [`accounting`] tracks the usage of each account.
+//! - [`scopes`] determines which directory quotas an inode counts toward.
+//! - [`ancestor_index`] bounds how deeply directory quotas can nest.
+//!
+//! This module sets and removes quotas. Files are charged their logical size, holes included, because truncation could
+//! not determine allocated bytes without scanning the extents.
 
 use types::{Account, Limits, OperationError, Outcome, QuotaOperation};
 
@@ -9,22 +17,22 @@ use crate::rows::QuotaRow;
 use crate::tables::Quotas;
 use crate::transaction::Transaction;
 
-/// Entries that one operation counts.
+/// Maximum directory entries recounted per operation.
 const COUNT_ENTRIES_MAX: u32 = 10_000;
 
-/// Changes the quotas, or how far they are counted.
+/// Applies a quota operation.
 pub fn perform(tx: &mut Transaction<'_>, operation: &QuotaOperation) -> Result<Outcome, Failure> {
     let outcome = match operation {
         QuotaOperation::Set { account, limits } => set(tx, *account, *limits),
         QuotaOperation::Remove { account } => remove(tx, *account),
         QuotaOperation::Count { entries_max } => count(tx, *entries_max),
     }?;
-    // What is there already is counted and not refused.
+    // Existing data is counted, never rejected.
     tx.settle_accounts(Judgement::Counted)?;
     Ok(outcome)
 }
 
-/// Sets a quota. What a directory holds by then is counted first; what a user owns is always known.
+/// Sets a quota. A new quota on a non-empty directory is enforced only after a recount; user usage is always known.
 fn set(tx: &mut Transaction<'_>, account: Account, limits: Limits) -> Result<Outcome, Failure> {
     if let Some(row) = tx.row::<Quotas>(&account)? {
         tx.put::<Quotas>(&account, &QuotaRow { limits, ..row });
@@ -47,7 +55,7 @@ fn set(tx: &mut Transaction<'_>, account: Account, limits: Limits) -> Result<Out
     Ok(Outcome::Done)
 }
 
-/// Removes a quota. What a directory holds counts for the one above it from then on.
+/// Removes a quota. A directory's contents then fall into the enclosing scope.
 fn remove(tx: &mut Transaction<'_>, account: Account) -> Result<Outcome, Failure> {
     tx.row::<Quotas>(&account)?.ok_or_else(|| no_quota(account))?;
     match account {
@@ -70,7 +78,7 @@ fn count(tx: &mut Transaction<'_>, entries_max: u32) -> Result<Outcome, Failure>
     Ok(Outcome::Remaining(u64::from(tx.progress.quotas.recounts > 0)))
 }
 
-/// Says that an account has no quota.
+/// Returns the error for an account without a quota.
 pub const fn no_quota(account: Account) -> OperationError {
     OperationError::NoQuota { account }
 }

@@ -1,4 +1,4 @@
-//! Nodes, and the placement groups over their volumes.
+//! Node registration and initial placement.
 
 use types::{
     Incarnation, NewNode, Node, NodeId, OperationError, Outcome, PgId, PgVersion, PlacementGroup, Pool, PoolId,
@@ -13,15 +13,15 @@ use crate::read::Read as _;
 use crate::tables::{Names, Nodes, Pgs, Pools};
 use crate::transaction::Transaction;
 
-/// Replicas of one placement group: as many as a [`types::ReplicaSet`] has bits.
+/// Maximum replicas per placement group: the width of a [`types::ReplicaSet`].
 const REPLICAS_MAX: u16 = 16;
-/// Placement groups of one pool: their table is small enough to be read whole.
+/// Maximum placement groups per pool; keeps the table small enough to load in full.
 const GROUPS_MAX: u32 = 65_536;
 
-/// Adds a node, or gives the one that has the key already.
+/// Registers a node, or returns the existing node with the same key.
 ///
-/// The first node has the revision of the genesis as its number, because the log needs a member before it can have an
-/// entry; all others have that of the operation.
+/// The first node's id is the genesis revision, because Raft needs a member before the first entry. Other nodes use the
+/// current revision.
 pub fn add_node(tx: &mut Transaction<'_>, new: &NewNode) -> Result<Outcome, Failure> {
     check_record_name(&new.key_fingerprint)?;
     let key = NameKey { named: Named::Fingerprint, name: new.key_fingerprint.clone() };
@@ -41,7 +41,7 @@ pub fn add_node(tx: &mut Transaction<'_>, new: &NewNode) -> Result<Outcome, Fail
     Ok(Outcome::Node(node))
 }
 
-/// Gives a process that started its number: the revision of the operation.
+/// Assigns a starting process its incarnation: the current revision.
 pub fn start_node(tx: &mut Transaction<'_>, id: NodeId, address: &str) -> Result<Outcome, Failure> {
     let mut node = existing(tx, id)?;
     address.clone_into(&mut node.address);
@@ -50,7 +50,7 @@ pub fn start_node(tx: &mut Transaction<'_>, id: NodeId, address: &str) -> Result
     Ok(Outcome::Incarnation(node.incarnation))
 }
 
-/// Makes the first pool, unless there is one.
+/// Creates the first pool. No-op if a pool exists.
 pub fn form_pool(tx: &mut Transaction<'_>, replicas: u16, groups: u32, nodes: &[NodeId]) -> Result<Outcome, Failure> {
     if tx.rows::<Pools>(KeyRange::all()).next().transpose()?.is_some() {
         return Ok(Outcome::Done);
@@ -81,8 +81,8 @@ fn check_pool(replicas: u16, groups: u32, members: &[Node]) -> Result<(), Operat
     }
 }
 
-/// Placement groups with replicas on neighbours in the ring of nodes. Each next group begins one node further, so that
-/// every node has as many replicas as any other, one more at most; each round of the ring takes the next volumes.
+/// Places each group on consecutive nodes of a ring, advancing one node per group to balance the load. Each trip around
+/// the ring uses the nodes' next volumes.
 fn spread(pool: &Pool, groups: u32, members: &[Node]) -> Vec<PlacementGroup> {
     let group = |number: u32| {
         let start = number as usize;
@@ -118,7 +118,7 @@ mod tests {
     }
 
     #[test]
-    fn replicas_of_a_group_are_on_different_nodes_and_all_volumes_get_a_fair_share() {
+    fn spread_uses_distinct_nodes_and_balances_volumes() {
         let members = [node(1, 2), node(4, 2), node(9, 2), node(12, 2), node(20, 2)];
         let groups = spread(&Pool { id: PoolId(1), replicas: 3 }, 60, &members);
         let mut replicas: BTreeMap<(NodeId, VolumeId), usize> = BTreeMap::new();
@@ -134,7 +134,7 @@ mod tests {
     }
 
     #[test]
-    fn a_pool_needs_a_node_with_a_volume_for_each_replica() {
+    fn pool_needs_one_node_with_volumes_per_replica() {
         let members = [node(1, 1), node(2, 1), node(3, 0)];
         assert!(check_pool(2, 8, &members[..2]).is_ok());
         assert!(check_pool(3, 8, &members[..2]).is_err());

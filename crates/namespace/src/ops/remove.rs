@@ -1,4 +1,4 @@
-//! Removing names: `unlink` and `rmdir`.
+//! `unlink` and `rmdir`.
 
 use types::{FileKind, Lin, Name, OperationError, Outcome, Removal};
 
@@ -8,7 +8,7 @@ use crate::inode::entry_key;
 use crate::transaction::Transaction;
 use crate::tree;
 
-/// Removes a name, and with the last one what it names.
+/// Removes a directory entry, and the inode with its last link.
 pub fn remove(tx: &mut Transaction<'_>, parent: Lin, name: &Name, expect: Removal) -> Result<Outcome, Failure> {
     tx.directory(parent)?;
     let key = entry_key(parent, name);

@@ -1,4 +1,4 @@
-//! Cutting tails into blocks, and merging blocks (rule P16): the same bytes, elsewhere.
+//! Rewrites: moving unchanged bytes into new blocks, to flush tails or merge small extents (rule P16).
 
 use types::{ExtentFault, NewExtent, OperationError, Outcome, Quantity, Revision, Rewrite};
 
@@ -13,10 +13,10 @@ use crate::rows::Body;
 use crate::transaction::Transaction;
 use crate::tree;
 
-/// Puts extents in the place of what a range holds, if it has not changed since they were made of it.
+/// Replaces a range with new extents, provided that it has not changed since revision `as_of`.
 ///
-/// A row is never changed, but replaced by one that is born later. So if rows that are old enough cover the range without
-/// a gap, they covered it when its bytes were read.
+/// Extent rows are immutable, so if rows born by `as_of` cover the range without gaps, the client read exactly these
+/// bytes.
 pub fn rewrite(tx: &mut Transaction<'_>, rewrite: &Rewrite) -> Result<Outcome, Failure> {
     let Rewrite { lin, offset, length, as_of, ref extents } = *rewrite;
     let inode = tx.file(lin)?;
@@ -26,47 +26,46 @@ pub fn rewrite(tx: &mut Transaction<'_>, rewrite: &Rewrite) -> Result<Outcome, F
     let changed = OperationError::RangeChanged { lin, offset };
     let Body::Extents(since) = inode.row.body else { return Err(changed.into()) };
     let content = ContentKey { lin, since };
-    // Nobody has read what is to come.
+    // The client cannot have read a future revision.
     if as_of >= tx.revision() {
         return Err(changed.into());
     }
-    let (has_been, met) = has_been_since(tx, content, range, as_of)?;
-    tx.allowance.take(met);
-    if met > EXTENTS_MAX {
-        return Err(out_of_range(Quantity::ReplacedExtents, met, EXTENTS_MAX).into());
+    let (unchanged, weight) = unchanged_since(tx, content, range, as_of)?;
+    tx.allowance.take(weight);
+    if weight > EXTENTS_MAX {
+        return Err(out_of_range(Quantity::ReplacedExtents, weight, EXTENTS_MAX).into());
     }
-    if !has_been {
+    if !unchanged {
         return Err(changed.into());
     }
     tx.publish(content, extents)?;
     Ok(Outcome::Inode(tx.save_unseen(inode, ChangeFlags::CONTENT)?))
 }
 
-/// Whether rows that are no younger cover the range, and are not too many for one operation; and what those weigh that were
-/// met.
-fn has_been_since(
+/// Returns whether a bounded number of rows born by `as_of` cover the range, and the weight of the rows scanned.
+fn unchanged_since(
     tx: &Transaction<'_>,
     content: ContentKey,
     range: FileRange,
     as_of: Revision,
 ) -> Result<(bool, usize), StoreError> {
-    let taken = tx.taken(content)?;
-    // Where something was cut off there is a hole, whether or not it is dropped by now.
+    let truncations = tx.truncations(content)?;
+    // Orphan extents count as holes, whether or not they have been deleted yet.
     let mut stored = tree::stored_extents(tx, Moment::Head, ExtentKey { content, offset: range.start }, range.end)?;
-    let (mut covered, mut met) = (range.start, 0);
+    let (mut covered, mut weight) = (range.start, 0);
     while covered < range.end {
-        let Some((key, version)) = stored.next().transpose()? else { return Ok((false, met)) };
-        met += version.row.weight();
-        let is_hole = key.offset > covered || taken.death(key.offset, version.revision).is_some();
-        if is_hole || version.revision > as_of || met > EXTENTS_MAX {
-            return Ok((false, met));
+        let Some((key, version)) = stored.next().transpose()? else { return Ok((false, weight)) };
+        weight += version.row.weight();
+        let is_hole = key.offset > covered || truncations.death(key.offset, version.revision).is_some();
+        if is_hole || version.revision > as_of || weight > EXTENTS_MAX {
+            return Ok((false, weight));
         }
         covered = end_of(key.offset, &version.row);
     }
-    Ok((true, met))
+    Ok((true, weight))
 }
 
-/// Refuses extents that leave some of the range, or reach out of it.
+/// Rejects extents that do not cover exactly the range.
 fn expect_exact(extents: &[NewExtent], range: FileRange) -> Result<(), OperationError> {
     let covered = extents.iter().try_fold(range.start, |covered, NewExtent { extent, .. }| {
         (extent.offset == covered).then(|| covered.saturating_add(extent.length.into()))

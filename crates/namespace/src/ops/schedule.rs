@@ -82,7 +82,7 @@ pub fn job_ended(tx: &mut Transaction<'_>, job: &Job) -> Result<(), Failure> {
         JobPhase::Succeeded(_) => succeed(state, now),
         JobPhase::Failed(reason) if job.totals.objects > 0 => fail(state, now, reason, UPLOADING_RETRIES_MAX),
         JobPhase::Failed(reason) => fail(state, now, reason, u32::MAX),
-        // Otherwise a slot that passed during the job would restart it at once.
+        // Otherwise a slot that passed during the job would restart it immediately.
         JobPhase::Cancelled => advance(state, now.max(state.cursor)),
         JobPhase::Packing | JobPhase::Coalescing | JobPhase::Committing(_) => {}
     })
@@ -118,7 +118,7 @@ fn start(tx: &mut Transaction<'_>, id: ScheduleId, at: Timestamp, run: &Schedule
     }
 }
 
-/// Deletes first, to make space below the snapshot limit; a refusal of the new snapshot rolls the deletions back.
+/// Deletes first, to make space below the snapshot limit; if the new snapshot is rejected, the deletions roll back.
 fn rotate_snapshots(
     tx: &mut Transaction<'_>,
     id: ScheduleId,

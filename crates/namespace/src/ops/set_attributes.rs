@@ -1,4 +1,4 @@
-//! Setting attributes, the length included.
+//! `setattr`, including truncation.
 
 use types::{AttributeChanges, FileKind, Lin, OperationError, Outcome};
 
@@ -12,11 +12,11 @@ use crate::publish::check_length;
 use crate::rows::Body;
 use crate::transaction::Transaction;
 
-/// Sets the attributes that are given; a mode that comes with a length or an owner stands as it is.
+/// Sets the given attributes. An explicit mode takes precedence over the set-ID clearing caused by a size or owner
+/// change.
 ///
-/// `ctime` moves with each of them, `atime` included, as POSIX has it of
-/// [utimensat](https://pubs.opengroup.org/onlinepubs/9799919799/functions/futimens.html). Only the update of `atime` that comes
-/// with a read leaves `ctime` alone; here a read is no operation, and moves neither.
+/// Every change updates `ctime`, including one of `atime`, as POSIX specifies for
+/// [utimensat](https://pubs.opengroup.org/onlinepubs/9799919799/functions/futimens.html). Reads update neither.
 pub fn set_attributes(tx: &mut Transaction<'_>, lin: Lin, changes: &AttributeChanges) -> Result<Outcome, Failure> {
     check_times(&[changes.atime, changes.mtime])?;
     let mut inode = tx.inode(lin)?;
@@ -38,7 +38,7 @@ pub fn set_attributes(tx: &mut Transaction<'_>, lin: Lin, changes: &AttributeCha
     Ok(Outcome::Inode(tx.save(inode, flags)?))
 }
 
-/// Cuts a file, or lets it end in a hole.
+/// Truncates a file, or extends it with a hole.
 fn resize(tx: &mut Transaction<'_>, inode: &mut Inode, size: u64) -> Result<(), Failure> {
     let lin = inode.lin;
     match inode.row.kind {

@@ -1,4 +1,4 @@
-//! Sites that keep backups.
+//! Backup sites.
 
 use types::{OperationError, Outcome, RecordKind, Site, SiteId, SiteSettings, SiteState, UseKind};
 
@@ -9,7 +9,7 @@ use crate::read::Read as _;
 use crate::tables::{Names, Policies, Sites};
 use crate::transaction::Transaction;
 
-/// Adds a site; its number is the revision of the operation.
+/// Adds a site, using the current revision as its id.
 pub fn add(tx: &mut Transaction<'_>, proposed: &Site) -> Result<Outcome, Failure> {
     check_record_name(&proposed.name)?;
     let key = name_key(&proposed.name);
@@ -58,7 +58,7 @@ pub fn remove(tx: &mut Transaction<'_>, id: SiteId) -> Result<Outcome, Failure> 
     Ok(Outcome::Done)
 }
 
-/// Notes that the recovery kit of a site was exported (rule P28).
+/// Records that a site's recovery kit was exported, which backups require (rule P28).
 pub fn kit_exported(tx: &mut Transaction<'_>, id: SiteId) -> Result<Outcome, Failure> {
     let mut site = existing(tx, id)?;
     site.state.kit_exported = true;
@@ -66,7 +66,7 @@ pub fn kit_exported(tx: &mut Transaction<'_>, id: SiteId) -> Result<Outcome, Fai
     Ok(Outcome::Done)
 }
 
-/// A site.
+/// Loads a site, or fails if it does not exist.
 pub fn existing(tx: &Transaction<'_>, id: SiteId) -> Result<Site, Failure> {
     Ok(tx.row::<Sites>(&id)?.ok_or_else(|| no_record(RecordKind::Site, id))?)
 }

@@ -1,4 +1,8 @@
-//! Snapshots: taken in one row, dropped in bounded steps (rule P8).
+//! Snapshots, their pins, and the change index used to diff them.
+//!
+//! A snapshot is a single row that names a revision, so taking one is O(1). A row that dies while a snapshot sees it
+//! moves to the [history](crate::storage::history) and onto the deadlist of the newest such snapshot. Deleting a
+//! snapshot marks it as dying; its deadlist is then processed in bounded steps (rule P8).
 
 use types::{
     OperationError, Outcome, Quantity, RecordKind, Revision, ScheduleId, Snapshot, SnapshotId, SnapshotState,
@@ -16,32 +20,33 @@ use crate::rows::SnapshotRow;
 use crate::tables::{Deadlist, Names, Snapshots};
 use crate::transaction::Transaction;
 
-/// Rows of a dying snapshot that one operation drops.
+/// Maximum deadlist entries processed per operation.
 const DROP_ROWS_MAX: u32 = 10_000;
-/// Live snapshots: their list is in memory while a batch is applied.
+/// Maximum live snapshots; their ids are kept in memory during apply.
 const SNAPSHOTS_MAX: usize = 10_000;
 /// Schedules stop earlier, so that one without retention cannot prevent backups.
 const SCHEDULED_SNAPSHOTS_MAX: usize = 9_000;
 
-/// Takes a snapshot of everything up to this operation.
+/// Takes a snapshot at the current revision.
 pub fn create(tx: &mut Transaction<'_>, name: &str) -> Result<Outcome, Failure> {
     Ok(Outcome::Snapshot(take(tx, name, None)?))
 }
 
-/// Marks a snapshot as dying, unless somebody holds it.
+/// Marks a snapshot as dying, unless a policy, job or session still uses it.
 pub fn delete(tx: &mut Transaction<'_>, id: SnapshotId) -> Result<Outcome, Failure> {
     let row = existing(tx, id)?;
     if row.snapshot.pins > 0 {
-        return Err(in_use(row, UseKind::Held).into());
+        return Err(in_use(row, UseKind::HELD_KEEP).into());
     }
-    if let Some((session, pin)) = tx.reader(id)? {
+    if let Some((session, pin)) = tx.live_pin(id)? {
         return Err(OperationError::SnapshotPinned { name: row.snapshot.name, session, label: pin.label }.into());
     }
-    condemn(tx, row);
+    mark_dying(tx, row);
     Ok(Outcome::Done)
 }
 
-/// Drops some rows of a dying snapshot: what an older one sees moves to that one's list, the rest goes.
+/// Processes part of a dying snapshot's deadlist. Rows that an older snapshot sees move to its list; the rest are
+/// deleted.
 pub fn drop_step(tx: &mut Transaction<'_>, id: SnapshotId, rows_max: u32) -> Result<Outcome, Failure> {
     let Some(row) = tx.row::<Snapshots>(&id)? else { return Ok(Outcome::Remaining(0)) };
     if row.snapshot.state == SnapshotState::Live {
@@ -64,7 +69,7 @@ pub fn drop_step(tx: &mut Transaction<'_>, id: SnapshotId, rows_max: u32) -> Res
     Ok(Outcome::Remaining(0))
 }
 
-/// Drops or moves one row; gives for how many it counts.
+/// Deletes or moves one deadlist row and returns its weight.
 fn drop_row(tx: &mut Transaction<'_>, key: DeadKey, older: Option<SnapshotId>) -> Result<usize, StoreError> {
     tx.delete::<Deadlist>(&key);
     if let Some(snapshot) = older.filter(|older| key.birth.0 <= older.0) {
@@ -86,8 +91,8 @@ fn drop_row(tx: &mut Transaction<'_>, key: DeadKey, older: Option<SnapshotId>) -
     Ok(weight)
 }
 
-/// A snapshot that has just been taken; its number is the revision that it sees last.
-pub const fn taken(id: SnapshotId, name: String, created: Timestamp) -> Snapshot {
+/// Returns the record of a new snapshot, whose id is its revision.
+pub const fn new_record(id: SnapshotId, name: String, created: Timestamp) -> Snapshot {
     Snapshot { id, name, revision: Revision(id.0), created, state: SnapshotState::Live, pins: 0 }
 }
 
@@ -103,13 +108,13 @@ pub fn take(tx: &mut Transaction<'_>, name: &str, schedule: Option<ScheduleId>) 
     if live >= limit {
         return Err(super::out_of_range(Quantity::Snapshots, live + 1, limit).into());
     }
-    let snapshot = taken(SnapshotId(tx.revision().0), name.to_owned(), tx.now());
+    let snapshot = new_record(SnapshotId(tx.revision().0), name.to_owned(), tx.now());
     tx.put::<Names>(&key, &snapshot.id.0);
     tx.put::<Snapshots>(&snapshot.id, &SnapshotRow { snapshot: snapshot.clone(), is_released: false, schedule });
     Ok(snapshot)
 }
 
-/// Holds a snapshot against deletion.
+/// Adds a policy or job reference, which prevents deletion.
 pub fn pin(tx: &mut Transaction<'_>, id: SnapshotId) -> Result<(), Failure> {
     let mut row = existing(tx, id)?;
     row.snapshot.pins = row.snapshot.pins.saturating_add(1);
@@ -117,7 +122,7 @@ pub fn pin(tx: &mut Transaction<'_>, id: SnapshotId) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Gives up one hold on a snapshot. One that is gone is held by nobody.
+/// Drops a reference. No-op if the snapshot is gone.
 pub fn unpin(tx: &mut Transaction<'_>, id: SnapshotId) -> Result<(), Failure> {
     if let Some(mut row) = tx.row::<Snapshots>(&id)? {
         row.snapshot.pins = row.snapshot.pins.saturating_sub(1);
@@ -126,24 +131,23 @@ pub fn unpin(tx: &mut Transaction<'_>, id: SnapshotId) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Gives up one hold on a snapshot, and lets it die if that was the last one: at once, or with the last session that pins
-/// it.
+/// Drops a reference. If it was the last, deletes the snapshot now or when its last session pin is dropped.
 pub fn release(tx: &mut Transaction<'_>, id: SnapshotId) -> Result<(), Failure> {
     unpin(tx, id)?;
     match tx.row::<Snapshots>(&id)?.filter(is_unused) {
-        Some(row) if tx.reader(id)?.is_some() => {
+        Some(row) if tx.live_pin(id)?.is_some() => {
             tx.put::<Snapshots>(&id, &SnapshotRow { is_released: true, ..row });
         }
-        Some(row) => condemn(tx, row),
+        Some(row) => mark_dying(tx, row),
         None => {}
     }
     Ok(())
 }
 
-/// Lets a snapshot die that was needed for its last pin alone.
+/// Deletes a released snapshot after its last session pin was dropped.
 pub fn drop_released(tx: &mut Transaction<'_>, id: SnapshotId) -> Result<(), Failure> {
     if let Some(row) = tx.row::<Snapshots>(&id)?.filter(|row| row.is_released && is_unused(row)) {
-        condemn(tx, row);
+        mark_dying(tx, row);
     }
     Ok(())
 }
@@ -156,14 +160,14 @@ fn is_unused(row: &SnapshotRow) -> bool {
     row.snapshot.pins == 0 && row.snapshot.state == SnapshotState::Live
 }
 
-/// A snapshot that can be read.
+/// Loads a snapshot, or fails if it is missing or dying.
 pub fn live(tx: &Transaction<'_>, id: SnapshotId) -> Result<Snapshot, Failure> {
     let snapshot = existing(tx, id)?.snapshot;
     if snapshot.state == SnapshotState::Live { Ok(snapshot) } else { Err(no_record(RecordKind::Snapshot, id).into()) }
 }
 
-fn condemn(tx: &mut Transaction<'_>, mut row: SnapshotRow) {
-    // The name is free at once; a snapshot that is dying has given it up before.
+fn mark_dying(tx: &mut Transaction<'_>, mut row: SnapshotRow) {
+    // Free the name immediately, but only once: another snapshot may have reused it.
     if row.snapshot.state == SnapshotState::Live {
         tx.delete::<Names>(&name_key(&row.snapshot.name));
     }
@@ -175,7 +179,7 @@ fn existing(tx: &Transaction<'_>, id: SnapshotId) -> Result<SnapshotRow, Failure
     Ok(tx.row::<Snapshots>(&id)?.ok_or_else(|| no_record(RecordKind::Snapshot, id))?)
 }
 
-/// The key of a live snapshot in the name index.
+/// Returns a live snapshot's key in the name index.
 pub fn name_key(name: &str) -> NameKey {
     NameKey { named: Named::Snapshot, name: name.to_owned() }
 }
@@ -191,12 +195,12 @@ mod tests {
     use crate::session::tests::apply;
 
     #[test]
-    fn there_are_so_many_live_snapshots_and_room_for_another_one_when_one_is_deleted() {
+    fn live_snapshots_are_limited() {
         let dir = tempfile::tempdir().unwrap();
         let store = Store::open(dir.path().join("state")).unwrap();
         let mut batch = WriteBatch::default();
         for number in 1..SNAPSHOTS_MAX as u64 {
-            // After all that are taken here.
+            // Above the ids that this test allocates.
             let id = SnapshotId(1000 + number);
             let (name, revision, created) = (id.to_string(), Revision(id.0), Timestamp::default());
             let snapshot = Snapshot { id, name, revision, created, state: SnapshotState::Live, pins: 0 };
@@ -211,8 +215,8 @@ mod tests {
         };
         let take = |name: &str| Change::CreateSnapshot { name: name.to_owned() };
         let Ok(Outcome::Snapshot(last)) = run(take("last")) else { panic!("no snapshot") };
-        let refused = run(take("one more"));
-        assert!(matches!(refused, Err(OperationError::OutOfRange { limit: 10_000, .. })), "{refused:?}");
+        let result = run(take("one more"));
+        assert!(matches!(result, Err(OperationError::OutOfRange { limit: 10_000, .. })), "{result:?}");
         run(Change::DeleteSnapshot { snapshot: last.id }).unwrap();
         assert!(run(take("one more")).is_ok());
     }

@@ -1,4 +1,4 @@
-//! Writing the content of a file.
+//! File writes.
 
 use bytes::Bytes;
 use types::{Content, INLINE_LENGTH_MAX, Lin, OperationError, Outcome, Quantity, Timestamp};
@@ -8,7 +8,8 @@ use crate::error::Failure;
 use crate::rows::Body;
 use crate::transaction::Transaction;
 
-/// Replaces ranges of a file by extents, or its whole content. No extents change nothing, not even times.
+/// Overwrites ranges with extents, or replaces the entire content. An empty extent list changes nothing, not even
+/// timestamps.
 pub fn write(
     tx: &mut Transaction<'_>,
     lin: Lin,
@@ -38,7 +39,7 @@ pub fn write(
     Ok(Outcome::Inode(tx.save_written(inode, mtime)?))
 }
 
-/// Inline bytes as a body; a file that has none has extents, and no extent yet.
+/// Returns the body for inline data. An empty file gets an empty extent map instead.
 pub fn inline_body(tx: &Transaction<'_>, bytes: &Bytes) -> Result<Body, OperationError> {
     match bytes.len() {
         0 => Ok(Body::Extents(tx.revision())),
@@ -47,7 +48,7 @@ pub fn inline_body(tx: &Transaction<'_>, bytes: &Bytes) -> Result<Body, Operatio
     }
 }
 
-/// What is left of inline bytes when the file gets a length.
+/// Returns the body after truncating inline data to `size`.
 pub fn kept_inline(tx: &Transaction<'_>, bytes: &Bytes, size: u64) -> Result<Body, OperationError> {
     let kept = usize::try_from(size).map_or(bytes.len(), |size| size.min(bytes.len()));
     inline_body(tx, &bytes.slice(..kept))

@@ -28,7 +28,7 @@ pub fn set(
     match (version::<Xattrs>(tx, Moment::Head, &key)?, mode) {
         (Some(_), XattrMode::Create) => return Err(OperationError::XattrExists { lin, name: printable(name) }.into()),
         (None, XattrMode::Replace) => return Err(no_xattr(lin, name).into()),
-        (None, _) => inode.row.xattrs = one_more(inode.row.xattrs)?,
+        (None, _) => inode.row.xattrs = increment_count(inode.row.xattrs)?,
         (Some(_), _) => {}
     }
     tx.put_version::<Xattrs>(&key, value.clone())?;
@@ -48,7 +48,7 @@ pub fn remove(tx: &mut Transaction<'_>, lin: Lin, name: &Bytes) -> Result<Outcom
     Ok(Outcome::Done)
 }
 
-/// Checks an extended attribute's name and value.
+/// Validates an extended attribute's name and value.
 pub fn check_xattr(name: &Bytes, value: &Bytes) -> Result<(), OperationError> {
     check_name(name)?;
     if value.len() > XATTR_VALUE_LENGTH_MAX {
@@ -57,7 +57,7 @@ pub fn check_xattr(name: &Bytes, value: &Bytes) -> Result<(), OperationError> {
     Ok(())
 }
 
-/// Checks an extended attribute's name. To Linux one that is empty is as much out of range as one that is too long.
+/// Validates an extended attribute's name. As on Linux, an empty name is out of range.
 fn check_name(name: &Bytes) -> Result<(), OperationError> {
     if !(1..=XATTR_NAME_LENGTH_MAX).contains(&name.len()) {
         return Err(out_of_range(Quantity::XattrNameLength, name.len(), XATTR_NAME_LENGTH_MAX));
@@ -68,8 +68,8 @@ fn check_name(name: &Bytes) -> Result<(), OperationError> {
     Ok(())
 }
 
-/// A number of extended attributes with another one, if an inode may have so many.
-fn one_more(xattrs: u32) -> Result<u32, OperationError> {
+/// Increments an inode's attribute count, or fails at the limit.
+fn increment_count(xattrs: u32) -> Result<u32, OperationError> {
     let more = xattrs.saturating_add(1);
     match more as usize {
         0..=XATTRS_MAX => Ok(more),

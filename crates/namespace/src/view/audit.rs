@@ -1,4 +1,4 @@
-//! The audit log.
+//! Audit log reads.
 
 use types::{AuditRecord, Forgotten, Revision};
 
@@ -9,12 +9,12 @@ use crate::family::Family;
 use crate::keys::KeyRange;
 use crate::read::{decode_key, decode_row};
 
-/// The audit log; it is that of the head, whatever the view's moment. All calls block.
+/// The audit log. Always read at the head.
 impl View {
-    /// At most so many records of operations before one, the newest first.
+    /// Returns up to `limit` records before a revision, newest first.
     ///
     /// # Errors
-    /// The store failed.
+    /// Fails if the store cannot be read.
     pub fn audit_log(
         &self,
         before: Option<Revision>,
@@ -29,7 +29,7 @@ impl View {
         .collect()
     }
 
-    /// The oldest records that there were, and that are there no more.
+    /// Returns a summary of the records pruned from the log.
     #[must_use]
     pub fn forgotten_acts(&self) -> Forgotten {
         self.progress.audit.forgotten

@@ -1,4 +1,4 @@
-//! Which blocks are published, and which never will be (rule P10).
+//! Block liveness queries, used to find orphaned blocks and stray replicas.
 
 use std::collections::BTreeMap;
 
@@ -9,45 +9,43 @@ use crate::error::StoreError;
 use crate::read::Read as _;
 use crate::tables::{Blocks, Pgs, Sessions};
 
-/// Which blocks of a session can still be published.
+/// The blocks that a session can still publish.
 #[derive(Clone, Copy)]
 enum Publishable {
-    /// None: it has ended, or its lease has run out.
+    /// The session has ended or expired.
     None,
-    /// Those from this number on.
+    /// Blocks from this sequence number on.
     From(u64),
 }
 
-/// What the state knows of blocks. All calls block.
+/// Block liveness.
 impl View {
-    /// Whether something in the head or in a snapshot uses a block. As long as it does, nobody tells its holders to delete it.
+    /// Returns whether the head or any snapshot uses a block. Such a block is never freed.
     ///
     /// # Errors
-    /// The store failed.
+    /// Fails if the store cannot be read.
     pub fn uses_block(&self, block: BlockId) -> Result<bool, StoreError> {
         Ok(self.rows.row::<Blocks>(&block)?.is_some())
     }
 
-    /// Whether a block may still be published, as one that was put just now: its session goes on, and has neither published
-    /// it nor given it up.
+    /// Returns whether a block can still be published: its session is live and has neither published nor abandoned it.
     ///
     /// # Errors
-    /// The store failed.
+    /// Fails if the store cannot be read.
     pub fn may_be_published(&self, block: BlockId) -> Result<bool, StoreError> {
-        let is_over = matches!(self.publishable(block.session)?, Publishable::None);
+        let has_ended = matches!(self.publishable(block.session)?, Publishable::None);
         let session = self.rows.row::<Sessions>(&block.session)?;
-        Ok(!is_over && session.is_none_or(|session| !session.has_claimed(block.sequence)))
+        Ok(!has_ended && session.is_none_or(|session| !session.has_claimed(block.sequence)))
     }
 
-    /// Those of some blocks that nothing in the head or in any snapshot uses, and that nothing ever will: their session
-    /// has ended, or its mark has passed them.
+    /// Returns the given blocks that are unused and can never be published, because their session has ended or its
+    /// block mark has passed them (rule P10).
     ///
-    /// However old the view is, this does not change any more: a session that was over stays over, a mark never goes back,
-    /// and a block whose last use is gone is not used again. A session that is not there counts as ended only if the view
-    /// has seen its number go by; a younger one may just not have reached this node.
+    /// The answer is final even from a stale view: sessions do not revive, marks do not decrease, and dead blocks are
+    /// not reused. An unknown session counts as ended only if its id is not newer than the view.
     ///
     /// # Errors
-    /// The store failed.
+    /// Fails if the store cannot be read.
     pub fn orphaned_blocks(&self, blocks: &[BlockId]) -> Result<Vec<BlockId>, StoreError> {
         let mut sessions = BTreeMap::new();
         let mut orphaned = Vec::new();
@@ -67,45 +65,44 @@ impl View {
         Ok(orphaned)
     }
 
-    /// Those of some blocks that are in use, and of which a node's copy is one too many: it has no replica in their placement
-    /// group, and every replica has its copy. Before that the node's may be the only one. The state does not know that a disk
-    /// has died, so the caller says on which replicas' copies one can count.
+    /// Returns the given live blocks for which `node`'s replica is redundant: the node is not in the placement group,
+    /// and every member has the block. The state does not track disk failures, so `is_sound` says which replicas to
+    /// trust.
     ///
-    /// Unlike that of orphans, this judgement may change: the node may get its replica back, and others may lose their copies.
-    /// So whoever removes copies asks the newest state.
+    /// The answer can change, so callers must use a current view before deleting anything.
     ///
     /// # Errors
-    /// The store failed.
+    /// Fails if the store cannot be read.
     pub fn surplus_copies(
         &self,
         node: NodeId,
         blocks: &[BlockId],
         is_sound: impl Fn(&Replica) -> bool,
     ) -> Result<Vec<BlockId>, StoreError> {
-        let can_count_on =
+        let is_reliable =
             |replica: &Replica| replica.state == ReplicaState::Full && replica.node != node && is_sound(replica);
         let mut groups = BTreeMap::new();
-        let mut surplus = Vec::new();
+        let mut stray = Vec::new();
         for &block in blocks {
             let Some(pg) = self.rows.row::<Blocks>(&block)? else { continue };
-            let can_do_without = match groups.get(&pg) {
+            let is_redundant = match groups.get(&pg) {
                 Some(&known) => known,
-                None => *groups.entry(pg).or_insert(self.all_replicas(pg, can_count_on)?),
+                None => *groups.entry(pg).or_insert(self.all_replicas(pg, is_reliable)?),
             };
-            if can_do_without && self.short_of(pg, block)?.is_empty() {
-                surplus.push(block);
+            if is_redundant && self.short_of(pg, block)?.is_empty() {
+                stray.push(block);
             }
         }
-        Ok(surplus)
+        Ok(stray)
     }
 
-    /// Whether something holds for all replicas of a placement group.
-    fn all_replicas(&self, pg: PgId, holds: impl Fn(&Replica) -> bool) -> Result<bool, StoreError> {
-        Ok(self.rows.row::<Pgs>(&pg)?.is_some_and(|group| group.replicas.iter().all(holds)))
+    /// Returns whether all replicas of a placement group satisfy a predicate.
+    fn all_replicas(&self, pg: PgId, predicate: impl Fn(&Replica) -> bool) -> Result<bool, StoreError> {
+        Ok(self.rows.row::<Pgs>(&pg)?.is_some_and(|group| group.replicas.iter().all(predicate)))
     }
 
     fn publishable(&self, session: SessionId) -> Result<Publishable, StoreError> {
-        // A session's number is the revision of the operation that opened it.
+        // A session's id is the revision that opened it.
         let known = session.0 <= self.progress.revision.0;
         Ok(match self.rows.row::<Sessions>(&session)? {
             Some(row) if !row.has_expired(self.progress.ticks) => Publishable::From(row.block_mark),

@@ -1,8 +1,8 @@
-//! The difference between two snapshots (rule P19).
+//! Snapshot diffs.
 //!
-//! Every change of a LIN writes its inode, so a LIN differs between two snapshots exactly if the births of its inode
-//! differ. The change index only finds the LINs to look at: each whose row is younger than the base. The cost follows
-//! the changes since the base, not the size of the tree.
+//! Every change to a LIN writes its inode, so a LIN differs between two snapshots exactly if they see different inode
+//! versions. The change index supplies the candidates: all LINs whose row is newer than the base. The cost is
+//! proportional to the changes, not to the size of the tree.
 
 use types::{Lin, OperationError, Quantity, Revision, SnapshotId};
 
@@ -19,49 +19,48 @@ use crate::tables::{Changes, Inodes};
 pub struct Change {
     /// The LIN.
     pub lin: Lin,
-    /// What may have changed; exact about [`ChangeFlags::CREATED`] and [`ChangeFlags::REMOVED`].
+    /// What may have changed. [`ChangeFlags::CREATED`] and [`ChangeFlags::REMOVED`] are exact.
     pub flags: ChangeFlags,
 }
 
-/// A place in the list of changes between two snapshots. It stays good while the store goes on: a LIN that changes
-/// meanwhile may come again, and none is left out.
+/// A position in a snapshot diff. It remains valid across views: a LIN that changes meanwhile may be repeated, but none
+/// is skipped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ChangeCursor(ChangedKey);
 
 impl ChangeCursor {
-    /// The cursor as two numbers, for messages between nodes.
+    /// Returns the cursor as two integers, for use in RPCs.
     #[must_use]
     pub const fn to_parts(self) -> (u64, u64) {
         (self.0.revision.0, self.0.lin.0)
     }
 
-    /// The inverse of [`ChangeCursor::to_parts`].
+    /// Rebuilds a cursor from [`ChangeCursor::to_parts`].
     #[must_use]
     pub const fn from_parts(revision: u64, lin: u64) -> Self {
         Self(ChangedKey { revision: Revision(revision), lin: Lin(lin) })
     }
 }
 
-/// Some of the changes between two snapshots.
+/// One page of a snapshot diff.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ChangePage {
     /// The changes.
     pub changes: Vec<Change>,
-    /// Where to go on; `None` at the end.
+    /// The cursor for the next page, or `None` at the end.
     pub next: Option<ChangeCursor>,
-    /// Rows of the change index, or inodes if there is no base, that were read for this page.
+    /// Rows read for this page: change index rows, or inodes if there is no base.
     pub rows_read: u64,
 }
 
 impl View {
-    /// A page of the LINs that differ between a base and a later snapshot, reading at most `limit` rows of the index.
-    /// Without a base they are all LINs that the later snapshot sees, as created.
+    /// Returns a page of the LINs that differ between `base` and `to`, reading at most `limit` index rows. Without a
+    /// base, returns all LINs in `to` as created.
     ///
-    /// A LIN that neither snapshot sees is left out, and so is one that has not changed between them. The caller reads
-    /// the LIN at both snapshots for what has changed.
+    /// LINs that neither snapshot sees are omitted. Read a LIN at both snapshots to find out exactly what changed.
     ///
     /// # Errors
-    /// One of the snapshots is not there or is being dropped, the base is younger, or the store failed.
+    /// Fails if a snapshot is missing or dying, if `base` is newer than `to`, or if the store cannot be read.
     pub fn changed_since(
         &self,
         base: Option<SnapshotId>,
@@ -91,7 +90,7 @@ impl View {
             page.changes.push(Change { lin, flags: ChangeFlags::ALL.without(ChangeFlags::REMOVED) });
             page.step(ChangedKey { revision: Revision(0), lin });
         }
-        Ok(page.ended_below(limit))
+        Ok(page.finish(limit))
     }
 
     fn changes_between(
@@ -112,10 +111,10 @@ impl View {
             page.changes.extend(self.change_of(key.lin, ChangeFlags::from_bits(row.flags), base, to)?);
             page.step(key);
         }
-        Ok(page.ended_below(limit))
+        Ok(page.finish(limit))
     }
 
-    /// What the index nominates, checked against the inode at both snapshots.
+    /// Verifies a candidate from the index against the inode at both snapshots.
     fn change_of(
         &self,
         lin: Lin,
@@ -141,8 +140,8 @@ impl ChangePage {
         self.next = Some(ChangeCursor(key));
     }
 
-    /// A page that read fewer rows than it might have is the last one.
-    fn ended_below(mut self, limit: usize) -> Self {
+    /// Clears the cursor if the page is short, and therefore the last.
+    fn finish(mut self, limit: usize) -> Self {
         if usize::try_from(self.rows_read).is_ok_and(|rows| rows < limit) {
             self.next = None;
         }

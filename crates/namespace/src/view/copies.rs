@@ -1,4 +1,4 @@
-//! Reads of the copies of blocks: those that are to be made, and those that are to be deleted. All calls block.
+//! Replica queries: repair queues, deletion queues and backfill progress.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -6,83 +6,83 @@ use types::{BlockId, FreedCopy, NodeId, PgId, Revision, ShortCopy, Timestamp, Vo
 
 use super::View;
 use crate::error::StoreError;
-use crate::joining::lacks_any;
+use crate::backfill::lacks_any;
 use crate::keys::{FreedKey, Key as _, KeyRange, RepairKey, ShortKey, repairs_of_group, short_prefix};
 use crate::read::Read as _;
 use crate::rows::{JoiningRow, Noted};
 use crate::tables::{Backlogs, Blocks, Freed, Joinings, Nodes, Pgs, Repairs, Short};
 
-/// A copy that a node is to fetch. They are sorted by what is more urgent.
+/// A replica that a node must fetch. Ordered by urgency.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Repair {
-    /// How many copies the other holders have.
-    pub left: u8,
-    /// The placement group, whose other holders have the block.
+    /// The number of replicas on other nodes.
+    pub replicas_left: u8,
+    /// The placement group to fetch from.
     pub pg: PgId,
     /// The block.
     pub block: BlockId,
 }
 
-/// What a node lacks.
+/// The size of a node's repair queue.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Backlog {
     /// The node.
     pub node: NodeId,
-    /// How many copies.
-    pub copies: u64,
-    /// State time since which it has always lacked some: none of them is missing for longer.
+    /// The number of missing replicas.
+    pub replicas: u64,
+    /// State time since which the queue has been non-empty; an upper bound on the age of its entries.
     pub since: Timestamp,
 }
 
 impl View {
-    /// At most so many copies that a node is to delete, after one, those first that were freed first.
+    /// Returns up to `limit` replicas that a node must delete, oldest first, starting after `after`.
     ///
     /// # Errors
-    /// The store failed.
+    /// Fails if the store cannot be read.
     pub fn freed(&self, node: NodeId, after: Option<FreedCopy>, limit: usize) -> Result<Vec<FreedCopy>, StoreError> {
-        let after = after.map(|copy| FreedKey { holder: node, copy });
+        let after = after.map(|replica| FreedKey { node, replica });
         let rows = self.list::<Freed>(KeyRange::prefix(node.encode()), after.as_ref(), limit)?;
-        Ok(rows.into_iter().map(|(key, _)| key.copy).collect())
+        Ok(rows.into_iter().map(|(key, _)| key.replica).collect())
     }
 
-    /// A node that is to delete copies and has no replica any more, with at most so many of them, if there is one. It was
-    /// replaced, and may never come back to say that they are deleted. If it does, it finds them to be orphans.
+    /// Returns a replaced node with a non-empty deletion queue, and up to `limit` of its entries. Such a node may never
+    /// acknowledge them; if it returns, it collects the blocks as orphans.
     ///
     /// # Errors
-    /// The store failed.
+    /// Fails if the store cannot be read.
     pub fn freed_by_replaced(&self, limit: usize) -> Result<Option<(NodeId, Vec<FreedCopy>)>, StoreError> {
-        // Few nodes have no replica; to look for the copies of the others is to step over all that they have acknowledged.
+        // Skip group members: scanning their queues would step over the tombstones of all acknowledged entries.
         let groups = self.placement_groups()?;
-        let seated: BTreeSet<NodeId> =
+        let members: BTreeSet<NodeId> =
             groups.iter().flat_map(|group| &group.replicas).map(|replica| replica.node).collect();
         for row in self.rows.rows::<Nodes>(KeyRange::all()) {
             let (node, _) = row?;
-            if seated.contains(&node) {
+            if members.contains(&node) {
                 continue;
             }
-            let copies = self.freed(node, None, limit)?;
-            if !copies.is_empty() {
-                return Ok(Some((node, copies)));
+            let replicas = self.freed(node, None, limit)?;
+            if !replicas.is_empty() {
+                return Ok(Some((node, replicas)));
             }
         }
         Ok(None)
     }
 
-    /// At most so many copies that a node lacks, after one: the exact repair queue (rule P12), the most urgent first.
+    /// Returns up to `limit` entries of a node's repair queue, most urgent first, starting after `after`.
     ///
     /// # Errors
-    /// The store failed.
+    /// Fails if the store cannot be read.
     pub fn repairs(&self, node: NodeId, after: Option<Repair>, limit: usize) -> Result<Vec<Repair>, StoreError> {
-        let after = after.map(|Repair { left, pg, block }| RepairKey { node, left, pg, block });
+        let after = after.map(|Repair { replicas_left, pg, block }| RepairKey { node, replicas_left, pg, block });
         let rows = self.list::<Repairs>(KeyRange::prefix(node.encode()), after.as_ref(), limit)?;
-        Ok(rows.into_iter().map(|(RepairKey { left, pg, block, .. }, _)| Repair { left, pg, block }).collect())
+        Ok(rows.into_iter().map(|(RepairKey { replicas_left, pg, block, .. }, _)| Repair { replicas_left, pg, block }).collect())
     }
 
-    /// Those of some blocks of which a node counts as having a copy on one of its volumes. Copies that lie on another one
-    /// than that of its replica are left from another time: nobody counts on them.
+    /// Returns the given blocks that the state expects on a node's volume. Replicas on a volume other than the assigned
+    /// one are leftovers and do not count.
     ///
     /// # Errors
-    /// The store failed.
+    /// Fails if the store cannot be read.
     pub fn counted_copies(
         &self,
         node: NodeId,
@@ -93,14 +93,14 @@ impl View {
         for &block in blocks {
             used.extend(self.rows.row::<Blocks>(&block)?.map(|pg| (block, pg)));
         }
-        self.counted(node, volume, used)
+        self.expected(node, volume, used)
     }
 
-    /// As [`View::counted_copies`], of the next `limit` blocks in use behind `after`; with the last one that was looked at,
-    /// if there may be more.
+    /// Like [`View::counted_copies`], for the next `limit` live blocks after `after`. Also returns the cursor if more
+    /// may follow.
     ///
     /// # Errors
-    /// The store failed.
+    /// Fails if the store cannot be read.
     pub fn next_counted_copies(
         &self,
         node: NodeId,
@@ -110,26 +110,26 @@ impl View {
     ) -> Result<(Vec<BlockId>, Option<BlockId>), StoreError> {
         let used = self.list::<Blocks>(KeyRange::all(), after.as_ref(), limit)?;
         let last = used.last().map(|(block, _)| *block).filter(|_| used.len() == limit);
-        Ok((self.counted(node, volume, used)?, last))
+        Ok((self.expected(node, volume, used)?, last))
     }
 
-    /// Those of some blocks in use, given with their placement groups, of which a node counts as having a copy.
-    fn counted(&self, node: NodeId, volume: VolumeId, used: Vec<(BlockId, PgId)>) -> Result<Vec<BlockId>, StoreError> {
-        let joining = self.replicas_to_be_noted()?;
+    /// Filters live blocks down to those expected on a node's volume.
+    fn expected(&self, node: NodeId, volume: VolumeId, used: Vec<(BlockId, PgId)>) -> Result<Vec<BlockId>, StoreError> {
+        let backfill = self.unscanned_replicas()?;
         let mut groups = BTreeMap::new();
-        let mut counted = Vec::new();
+        let mut expected = Vec::new();
         for (block, pg) in used {
-            let is_seated = match groups.get(&pg) {
+            let is_member = match groups.get(&pg) {
                 Some(&known) => known,
                 None => *groups.entry(pg).or_insert(self.has_replica(pg, node, volume)?),
             };
-            // What is not noted yet will be, whether or not there is a copy.
-            let is_noted = joining.get(&(pg, node)).is_none_or(|noted| noted.is_some_and(|last| block <= last));
-            if is_seated && is_noted && self.rows.row::<Short>(&ShortKey { pg, block, holder: node })?.is_none() {
-                counted.push(block);
+            // A block that the backfill scan has not reached will be queued for repair regardless.
+            let is_scanned = backfill.get(&(pg, node)).is_none_or(|scan| scan.is_some_and(|last| block <= last));
+            if is_member && is_scanned && self.rows.row::<Short>(&ShortKey { pg, block, node })?.is_none() {
+                expected.push(block);
             }
         }
-        Ok(counted)
+        Ok(expected)
     }
 
     fn has_replica(&self, pg: PgId, node: NodeId, volume: VolumeId) -> Result<bool, StoreError> {
@@ -137,22 +137,22 @@ impl View {
         Ok(group.is_some_and(|group| group.replica_of(node).is_some_and(|replica| replica.volume == volume)))
     }
 
-    /// How many blocks have their only copy on a node; counted up to `limit`. A holder that joins counts as one that has
-    /// nothing until all that it lacks is noted.
+    /// Counts, up to `limit`, the blocks whose only replica is on `node`. A backfilling replica counts as empty until
+    /// its scan completes.
     ///
     /// # Errors
-    /// The store failed.
+    /// Fails if the store cannot be read.
     pub fn only_copies(&self, node: NodeId, limit: usize) -> Result<u64, StoreError> {
-        let unknown = self.replicas_to_be_noted()?;
+        let unknown = self.unscanned_replicas()?;
         let mut count = 0;
         for group in self.placement_groups()?.into_iter().filter(|group| group.replica_of(node).is_some()) {
             let others = group.replicas.iter().map(|replica| replica.node).filter(|other| *other != node);
             let (empty, others): (Vec<_>, Vec<_>) = others.partition(|other| unknown.contains_key(&(group.id, *other)));
-            // What all others lack is what each of them lacks.
+            // A block missing on all other nodes is in the first one's repair queue.
             let Some(first) = others.first() else { continue };
-            for left in (1..).take(empty.len() + 1) {
-                for row in self.rows.rows::<Repairs>(KeyRange::prefix(repairs_of_group(*first, left, group.id))) {
-                    count += u64::from(self.is_only_copy(row?.0.reversed(), node, &others)?);
+            for replicas_left in (1..).take(empty.len() + 1) {
+                for row in self.rows.rows::<Repairs>(KeyRange::prefix(repairs_of_group(*first, replicas_left, group.id))) {
+                    count += u64::from(self.is_sole_replica(row?.0.reversed(), node, &others)?);
                     if count >= limit as u64 {
                         return Ok(count);
                     }
@@ -162,95 +162,95 @@ impl View {
         Ok(count)
     }
 
-    fn is_only_copy(&self, short: ShortKey, node: NodeId, others: &[NodeId]) -> Result<bool, StoreError> {
-        let lacks = |holder| Ok::<_, StoreError>(self.rows.row::<Short>(&ShortKey { holder, ..short })?.is_some());
+    fn is_sole_replica(&self, key: ShortKey, node: NodeId, others: &[NodeId]) -> Result<bool, StoreError> {
+        let is_missing = |node| Ok::<_, StoreError>(self.rows.row::<Short>(&ShortKey { node, ..key })?.is_some());
         for other in others {
-            if !lacks(*other)? {
+            if !is_missing(*other)? {
                 return Ok(false);
             }
         }
-        Ok(!lacks(node)?)
+        Ok(!is_missing(node)?)
     }
 
-    /// The replicas of which it is not known yet what their nodes lack, and up to which block it is.
-    fn replicas_to_be_noted(&self) -> Result<BTreeMap<(PgId, NodeId), Option<BlockId>>, StoreError> {
+    /// Returns the backfilling replicas whose scan is incomplete, with the scan's cursor.
+    fn unscanned_replicas(&self) -> Result<BTreeMap<(PgId, NodeId), Option<BlockId>>, StoreError> {
         let mut replicas = BTreeMap::new();
         for row in self.rows.rows::<Joinings>(KeyRange::all()) {
-            let (_, joining) = row?;
-            if let Noted::UpTo(last) = joining.noted {
-                replicas.extend(joining.replicas.into_iter().map(|replica| (replica, last)));
+            let (_, backfill) = row?;
+            if let Noted::UpTo(last) = backfill.scan {
+                replicas.extend(backfill.replicas.into_iter().map(|replica| (replica, last)));
             }
         }
         Ok(replicas)
     }
 
-    /// What each node lacks that lacks something.
+    /// Returns the backlog of each node that has missing replicas.
     ///
     /// # Errors
-    /// The store failed.
+    /// Fails if the store cannot be read.
     pub fn backlogs(&self) -> Result<Vec<Backlog>, StoreError> {
         let rows = self.rows.rows::<Backlogs>(KeyRange::all());
-        rows.map(|row| row.map(|(node, row)| Backlog { node, copies: row.copies, since: row.since })).collect()
+        rows.map(|row| row.map(|(node, row)| Backlog { node, replicas: row.replicas, since: row.since })).collect()
     }
 
-    /// How many copies a node lacks.
+    /// Returns the number of replicas missing on a node.
     ///
     /// # Errors
-    /// The store failed.
-    pub fn lacking(&self, node: NodeId) -> Result<u64, StoreError> {
-        Ok(self.rows.row::<Backlogs>(&node)?.map_or(0, |backlog| backlog.copies))
+    /// Fails if the store cannot be read.
+    pub fn missing_replicas(&self, node: NodeId) -> Result<u64, StoreError> {
+        Ok(self.rows.row::<Backlogs>(&node)?.map_or(0, |backlog| backlog.replicas))
     }
 
-    /// An operation that gave replicas to other nodes, if some step goes on with them now: more of what those nodes lack
-    /// can be noted, since they lack fewer than `copies_max` copies that are; or a replica can be made full.
+    /// Returns the revision of a backfill that can advance: either its scan can continue because a target node has
+    /// fewer than `backlog_max` repairs queued, or a replica can be activated.
     ///
     /// # Errors
-    /// The store failed.
-    pub fn next_joining(&self, copies_max: u64) -> Result<Option<Revision>, StoreError> {
+    /// Fails if the store cannot be read.
+    pub fn next_joining(&self, backlog_max: u64) -> Result<Option<Revision>, StoreError> {
         for row in self.rows.rows::<Joinings>(KeyRange::all()) {
-            let (since, joining) = row?;
-            if self.goes_on(&joining, copies_max)? {
+            let (since, backfill) = row?;
+            if self.can_advance(&backfill, backlog_max)? {
                 return Ok(Some(since));
             }
         }
         Ok(None)
     }
 
-    fn goes_on(&self, joining: &JoiningRow, copies_max: u64) -> Result<bool, StoreError> {
-        for (pg, node) in &joining.replicas {
-            let goes_on = match joining.noted {
-                // One that fetches nothing holds up no other.
-                Noted::UpTo(_) => self.lacking(*node)? < copies_max,
+    fn can_advance(&self, backfill: &JoiningRow, backlog_max: u64) -> Result<bool, StoreError> {
+        for (pg, node) in &backfill.replicas {
+            let can_advance = match backfill.scan {
+                // One stalled node must not block the others.
+                Noted::UpTo(_) => self.missing_replicas(*node)? < backlog_max,
                 Noted::All => {
                     let group = self.rows.row::<Pgs>(pg)?;
-                    let lacks = group.map(|group| lacks_any(&*self.rows, &group, *node)).transpose()?;
-                    lacks == Some(false)
+                    let is_missing = group.map(|group| lacks_any(&*self.rows, &group, *node)).transpose()?;
+                    is_missing == Some(false)
                 }
             };
-            if goes_on {
+            if can_advance {
                 return Ok(true);
             }
         }
         Ok(false)
     }
 
-    /// At most so many copies that holders of a placement group lack, after one.
+    /// Returns up to `limit` missing replicas of a placement group, starting after `after`.
     ///
     /// # Errors
-    /// The store failed.
-    pub fn short(&self, pg: PgId, after: Option<ShortCopy>, limit: usize) -> Result<Vec<ShortCopy>, StoreError> {
-        let after = after.map(|copy| ShortKey { pg: copy.pg, block: copy.block, holder: copy.holder });
+    /// Fails if the store cannot be read.
+    pub fn under_replicated(&self, pg: PgId, after: Option<ShortCopy>, limit: usize) -> Result<Vec<ShortCopy>, StoreError> {
+        let after = after.map(|replica| ShortKey { pg: replica.pg, block: replica.block, node: replica.holder });
         let rows = self.list::<Short>(KeyRange::prefix(pg.encode()), after.as_ref(), limit)?;
-        let copy = |key: ShortKey| ShortCopy { pg: key.pg, block: key.block, holder: key.holder };
-        Ok(rows.into_iter().map(|(key, _)| copy(key)).collect())
+        let replica = |key: ShortKey| ShortCopy { pg: key.pg, block: key.block, holder: key.node };
+        Ok(rows.into_iter().map(|(key, _)| replica(key)).collect())
     }
 
-    /// Who lacks a copy of a block.
+    /// Returns the nodes that are missing their replica of a block.
     ///
     /// # Errors
-    /// The store failed.
+    /// Fails if the store cannot be read.
     pub fn short_of(&self, pg: PgId, block: BlockId) -> Result<Vec<NodeId>, StoreError> {
         let rows = self.rows.rows::<Short>(KeyRange::prefix(short_prefix(pg, block)));
-        rows.map(|row| row.map(|(key, _)| key.holder)).collect()
+        rows.map(|row| row.map(|(key, _)| key.node)).collect()
     }
 }

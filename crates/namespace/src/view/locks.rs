@@ -1,4 +1,4 @@
-//! Reads of locks.
+//! Lock queries.
 
 use types::{Lin, Lock, LockKind, SessionId, TakenLock};
 
@@ -6,38 +6,38 @@ use super::View;
 use crate::error::{Failure, StoreError};
 use crate::history::Moment;
 use crate::keys::LockOwner;
-use crate::locks::{conflict, has_locks, locks_on, taken};
+use crate::locks::{conflict, has_locks, locks_on, held_lock};
 use crate::read::Read as _;
 use crate::tables::Sessions;
 use crate::tree;
 
-/// A lock, and whose it is in words that people know.
+/// A lock with the label of its session.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NamedLock {
     /// The lock.
     pub taken: TakenLock,
-    /// The label of its session.
+    /// The session's label.
     pub label: String,
 }
 
-/// Locks; they are those of the head, whatever the view's moment. All calls block.
+/// Advisory locks. Always read at the head.
 impl View {
-    /// The lock that stands in the way of one that an owner of a session wants (`F_GETLK`), if one does.
+    /// Returns a lock that conflicts with `wanted`, as `F_GETLK` does.
     ///
     /// # Errors
-    /// The file is not there, or the store failed.
+    /// Fails if the inode does not exist, or if the store cannot be read.
     pub fn conflicting_lock(&self, lin: Lin, session: SessionId, wanted: &Lock) -> Result<Option<TakenLock>, Failure> {
         tree::inode(&*self.rows, Moment::Head, lin)?;
         let owner = LockOwner { lin, kind: wanted.kind, session, owner: wanted.owner };
         let all = locks_on(&*self.rows, lin, wanted.kind)?;
-        let counts = |id| has_locks(&*self.rows, self.progress.ticks, id);
-        Ok(conflict(&all, owner, wanted.range, wanted.mode, counts)?)
+        let is_live = |id| has_locks(&*self.rows, self.progress.ticks, id);
+        Ok(conflict(&all, owner, wanted.range, wanted.mode, is_live)?)
     }
 
-    /// All locks on a file, those of ranges first. Those of a session that is over are none.
+    /// Returns the locks of live sessions on a file, byte-range locks first.
     ///
     /// # Errors
-    /// The file is not there, or the store failed.
+    /// Fails if the inode does not exist, or if the store cannot be read.
     pub fn locks(&self, lin: Lin) -> Result<Vec<NamedLock>, Failure> {
         tree::inode(&*self.rows, Moment::Head, lin)?;
         let mut locks = Vec::new();
@@ -53,7 +53,7 @@ impl View {
             let session = key.owner.session;
             if has_locks(&*self.rows, self.progress.ticks, session)? {
                 let label = self.rows.row::<Sessions>(&session)?.map(|session| session.label);
-                locks.push(NamedLock { taken: taken(&key, &row), label: label.unwrap_or_default() });
+                locks.push(NamedLock { taken: held_lock(&key, &row), label: label.unwrap_or_default() });
             }
         }
         locks.sort_by_key(|named| (named.taken.lock.range.start, named.taken.session));

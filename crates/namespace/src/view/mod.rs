@@ -1,9 +1,9 @@
-//! Reads of one fixed state.
+//! Read-only queries on a consistent view of the state.
 
 mod audit;
 mod blocks;
 mod changes;
-mod copies;
+mod replicas;
 mod locks;
 mod quotas;
 mod registry;
@@ -12,7 +12,7 @@ mod schedules;
 mod tree;
 
 pub use changes::{Change, ChangeCursor, ChangePage};
-pub use copies::{Backlog, Repair};
+pub use replicas::{Backlog, Repair};
 pub use locks::NamedLock;
 pub use registry::SessionState;
 pub use scan::Scan;
@@ -36,11 +36,11 @@ use crate::rows::{ProgressRow, Usage};
 use crate::tables::Snapshots;
 use crate::time::TimeJump;
 
-/// One state of the store that no later write changes: the head when the view was made, or a snapshot as of then.
+/// An immutable view of the store, at the head or at a snapshot.
 ///
-/// It is cheap to make and to clone, and it can be sent to other threads. Its calls read from disk and block: an async
-/// caller goes through `runtime::blocking`. A view holds back compaction while it lives, so it is kept for minutes, not
-/// for hours.
+/// Views are cheap to create and clone, and can be sent between threads. Their methods block on disk reads; call them
+/// from async code through `runtime::blocking`. A view keeps compaction from reclaiming space, so hold it for minutes,
+/// not hours.
 #[derive(Clone)]
 pub struct View {
     rows: Arc<Frozen>,
@@ -55,23 +55,22 @@ impl View {
         Ok(Self { rows, progress, moment: Moment::Head })
     }
 
-    /// The tree as a snapshot saw it. Records of the cluster stay those of the head.
+    /// Returns a view of the file system at a snapshot. Cluster records are still read at the head.
     ///
     /// # Errors
-    /// The snapshot is not there, or is being dropped.
+    /// Fails if the snapshot is missing or dying, or if the store cannot be read.
     pub fn at(&self, snapshot: SnapshotId) -> Result<Self, Failure> {
         let revision = self.live_snapshot(snapshot)?.revision;
         Ok(Self { moment: Moment::At(revision), ..self.clone() })
     }
 
-    /// A snapshot that can be read.
     fn live_snapshot(&self, id: SnapshotId) -> Result<Snapshot, Failure> {
         let row = self.rows.row::<Snapshots>(&id)?.filter(|row| row.snapshot.state == SnapshotState::Live);
         let missing = || no_record(RecordKind::Snapshot, id);
         Ok(row.ok_or_else(missing)?.snapshot)
     }
 
-    /// The last operation that this view sees.
+    /// Returns the last revision visible in this view.
     #[must_use]
     pub fn revision(&self) -> Revision {
         match self.moment {
@@ -80,67 +79,66 @@ impl View {
         }
     }
 
-    /// The last log entry that had been applied when the view was made.
+    /// Returns the last log index applied when the view was created.
     #[must_use]
     pub fn applied_index(&self) -> u64 {
         self.progress.index
     }
 
-    /// State time when the view was made.
+    /// Returns state time when the view was created.
     #[must_use]
     pub fn state_time(&self) -> Timestamp {
         self.progress.time.now
     }
 
-    /// How much of it has passed for sure: what the next count of time names.
+    /// Returns confirmed time, which the next `CountTime` operation must quote.
     #[must_use]
     pub fn counted_time(&self) -> Timestamp {
         self.progress.time.sure
     }
 
-    /// The jump of the leaders' clocks that is not believed, if there is one. Whoever removes something because
-    /// of its age waits while there is (rule P2).
+    /// Returns the pending clock jump, if any. Age-based deletion must wait while there is one (rule P2).
     #[must_use]
     pub fn time_jump(&self) -> Option<TimeJump> {
         self.progress.time.jump
     }
 
-    /// Ticks so far when the view was made: what leases and quarantines are measured by (rule P2).
+    /// Returns the tick count, which measures leases and quarantines.
     #[must_use]
     pub fn ticks(&self) -> u64 {
         self.progress.ticks
     }
 
-    /// Whether operations have left something to later ones, which do a share of it whatever else they do.
+    /// Returns whether deferred work is pending. Every log entry performs a share of it.
     #[must_use]
     pub fn has_leftovers(&self) -> bool {
         self.progress.has_leftovers()
     }
 
-    /// What the tree held at the head when the view was made.
+    /// Returns total usage at the head.
     #[must_use]
     pub fn usage(&self) -> Usage {
         self.progress.usage
     }
 
-    /// The chained hash of all writes so far: equal on all nodes that applied the same log.
+    /// Returns the chained hash of all writes, which is equal on all nodes at the same log index.
     #[must_use]
     pub fn digest(&self) -> [u8; 32] {
         self.progress.digest
     }
 
-    /// Verifies every invariant that FORMAT.md names; gives the first faults. It reads every row, a few times.
+    /// Checks all invariants in FORMAT.md and returns the first 100 inconsistencies. Reads every row a few times.
     ///
     /// # Errors
-    /// The store failed, or a row cannot be read at all.
+    /// Fails if a row cannot be decoded, or if the store cannot be read.
     pub fn check(&self) -> Result<Vec<Fault>, StoreError> {
         check::check(&*self.rows)
     }
 
-    /// How many rows each family has. It reads every row.
+    /// Returns the row count of each family. Reads every row.
     ///
     /// # Errors
-    /// The store failed.
+    /// Fails if the store cannot be read.
     pub fn row_counts(&self) -> Result<Vec<(Family, u64)>, StoreError> {
         let count = |family| {
             let mut rows = self.rows.scan(family, KeyRange::all());
@@ -149,10 +147,10 @@ impl View {
         Family::ALL.into_iter().map(count).collect()
     }
 
-    /// A hash of every row: equal on all nodes that applied the same log. It reads every row.
+    /// Returns a hash of all rows, which is equal on all nodes at the same log index. Reads every row.
     ///
     /// # Errors
-    /// The store failed.
+    /// Fails if the store cannot be read.
     pub fn dump_digest(&self) -> Result<[u8; 32], StoreError> {
         let mut hasher = blake3::Hasher::new();
         for family in Family::ALL {

@@ -1,4 +1,4 @@
-//! Quotas, and what is used of them.
+//! Quota queries.
 
 use types::{Account, Lin, Quota, QuotaState};
 
@@ -13,40 +13,40 @@ use crate::rows::{QuotaRow, Used};
 use crate::tables::{Quotas, Scopes, Usages};
 use crate::tree;
 
-/// Quotas; they are those of the head, whatever the view's moment. All calls block.
+/// Quotas. Always read at the head.
 impl View {
-    /// A quota with what is used of it.
+    /// Returns an account's quota and usage.
     ///
     /// # Errors
-    /// There is none, or the store failed.
+    /// Fails if the account has no quota, or if the store cannot be read.
     pub fn quota(&self, account: Account) -> Result<Quota, Failure> {
         let row = self.rows.row::<Quotas>(&account)?.ok_or_else(|| no_quota(account))?;
         Ok(self.with_usage(account, row)?)
     }
 
-    /// At most so many quotas after one: those of directories, then those of users, by number.
+    /// Returns up to `limit` quotas after `after`: directories first, then users, each in id order.
     ///
     /// # Errors
-    /// The store failed.
+    /// Fails if the store cannot be read.
     pub fn quotas(&self, after: Option<Account>, limit: usize) -> Result<Vec<Quota>, StoreError> {
         let range = after.map_or_else(KeyRange::all, |account| KeyRange::all().after(&account));
         let rows = self.rows.rows::<Quotas>(range).take(limit);
         rows.map(|row| row.and_then(|(account, row)| self.with_usage(account, row))).collect()
     }
 
-    /// Files of every kind that a user owns, and their bytes, whether or not there is a quota.
+    /// Returns the inodes and bytes owned by a user, with or without a quota.
     ///
     /// # Errors
-    /// The store failed.
+    /// Fails if the store cannot be read.
     pub fn owned_by(&self, uid: u32) -> Result<(u64, u64), StoreError> {
         let used = self.used(Account::User(uid))?;
         Ok((used.inodes, saturated(used.bytes)))
     }
 
-    /// Of the enforced quotas for which the content of a directory counts, the one that leaves the fewest bytes.
+    /// Returns the enforced quota with the fewest free bytes among those that cover a directory's contents.
     ///
     /// # Errors
-    /// The LIN is not there or not a directory, or the store failed.
+    /// Fails if the LIN is not an existing directory, or if the store cannot be read.
     pub fn tightest_quota(&self, directory: Lin) -> Result<Option<Quota>, Failure> {
         tree::directory(&*self.rows, Moment::Head, directory)?;
         let mut tightest: Option<Quota> = None;
@@ -66,7 +66,7 @@ impl View {
         Ok(tightest)
     }
 
-    /// Whether entries wait to be counted for quotas that were set or removed.
+    /// Returns whether a quota recount is in progress.
     #[must_use]
     pub fn has_uncounted(&self) -> bool {
         self.progress.quotas.recounts > 0

@@ -1,4 +1,4 @@
-//! Reads of the cluster's records: nodes, placement groups, sites, policies, jobs, snapshots and sessions.
+//! Queries for cluster records: nodes, placement groups, sites, policies, jobs, snapshots and sessions.
 
 use std::collections::BTreeMap;
 
@@ -17,22 +17,22 @@ use crate::tables::{
     Held, JobObjects, Jobs, Locked, Names, Nodes, Pgs, Pins, Policies, Pools, Sessions, Sites, Snapshots, Table,
 };
 
-/// What a session stands at.
+/// The state of a client session.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SessionState {
-    /// Its number.
+    /// The session id.
     pub id: SessionId,
-    /// Whose it is.
+    /// Identifies the client to admins.
     pub label: String,
-    /// Results below this number are forgotten.
+    /// Results of requests below this sequence number have been discarded.
     pub low_water: u64,
-    /// Blocks below this number are published or given up for good.
+    /// All blocks below this sequence number are published or abandoned.
     pub block_mark: u64,
-    /// State time of its opening.
+    /// State time when the session was opened.
     pub opened: Timestamp,
-    /// State time when its low-water mark last rose.
+    /// State time when `low_water` last advanced.
     pub used: Timestamp,
-    /// Whether its lease has run out: it is over for good, and may be ended.
+    /// Whether the lease has expired. Expiry is final, so the session can be closed.
     pub has_expired: bool,
 }
 
@@ -44,232 +44,232 @@ impl SessionState {
     }
 }
 
-/// Reads of the cluster's records; they are those of the head, whatever the view's moment. All calls block.
+/// Cluster records. Always read at the head.
 impl View {
-    /// The members of the cluster.
+    /// Returns all nodes.
     ///
     /// # Errors
-    /// The store failed.
+    /// Fails if the store cannot be read.
     pub fn nodes(&self) -> Result<Vec<Node>, StoreError> {
         self.all::<Nodes>()
     }
 
-    /// A member of the cluster.
+    /// Returns a node by id.
     ///
     /// # Errors
-    /// It is not there, or the store failed.
+    /// Fails if it does not exist, or if the store cannot be read.
     pub fn node(&self, id: NodeId) -> Result<Node, Failure> {
         Ok(self.rows.row::<Nodes>(&id)?.ok_or(OperationError::NoNode { node: id })?)
     }
 
-    /// The node that speaks with the key of this fingerprint.
+    /// Returns the node whose key has this fingerprint.
     ///
     /// # Errors
-    /// The store failed.
+    /// Fails if the store cannot be read.
     pub fn node_by_fingerprint(&self, fingerprint: &str) -> Result<Option<Node>, StoreError> {
         let key = NameKey { named: Named::Fingerprint, name: fingerprint.to_owned() };
         let Some(id) = self.rows.row::<Names>(&key)? else { return Ok(None) };
         self.rows.row::<Nodes>(&NodeId(id))
     }
 
-    /// The pools.
+    /// Returns all pools.
     ///
     /// # Errors
-    /// The store failed.
+    /// Fails if the store cannot be read.
     pub fn pools(&self) -> Result<Vec<Pool>, StoreError> {
         self.all::<Pools>()
     }
 
-    /// A pool.
+    /// Returns a pool by id.
     ///
     /// # Errors
-    /// It is not there, or the store failed.
+    /// Fails if it does not exist, or if the store cannot be read.
     pub fn pool(&self, id: PoolId) -> Result<Pool, Failure> {
         self.record::<Pools>(RecordKind::Pool, &id)
     }
 
-    /// The placement groups.
+    /// Returns all placement groups.
     ///
     /// # Errors
-    /// The store failed.
+    /// Fails if the store cannot be read.
     pub fn placement_groups(&self) -> Result<Vec<PlacementGroup>, StoreError> {
         self.all::<Pgs>()
     }
 
-    /// A placement group.
+    /// Returns a placement group by id.
     ///
     /// # Errors
-    /// It is not there, or the store failed.
+    /// Fails if it does not exist, or if the store cannot be read.
     pub fn placement_group(&self, id: PgId) -> Result<PlacementGroup, Failure> {
         self.record::<Pgs>(RecordKind::PlacementGroup, &id)
     }
 
-    /// The sites.
+    /// Returns all sites.
     ///
     /// # Errors
-    /// The store failed.
+    /// Fails if the store cannot be read.
     pub fn sites(&self) -> Result<Vec<Site>, StoreError> {
         self.all::<Sites>()
     }
 
-    /// A site.
+    /// Returns a site by id.
     ///
     /// # Errors
-    /// It is not there, or the store failed.
+    /// Fails if it does not exist, or if the store cannot be read.
     pub fn site(&self, id: SiteId) -> Result<Site, Failure> {
         self.record::<Sites>(RecordKind::Site, &id)
     }
 
-    /// A site by its name.
+    /// Returns a site by name.
     ///
     /// # Errors
-    /// It is not there, or the store failed.
+    /// Fails if it does not exist, or if the store cannot be read.
     pub fn site_by_name(&self, name: &str) -> Result<Site, Failure> {
-        self.site(SiteId(self.number(Named::Site, RecordKind::Site, name)?))
+        self.site(SiteId(self.id_by_name(Named::Site, RecordKind::Site, name)?))
     }
 
-    /// The policies.
+    /// Returns all policies.
     ///
     /// # Errors
-    /// The store failed.
+    /// Fails if the store cannot be read.
     pub fn policies(&self) -> Result<Vec<Policy>, StoreError> {
         Ok(self.all::<Policies>()?.into_iter().map(|row| row.policy).collect())
     }
 
-    /// A policy.
+    /// Returns a policy by id.
     ///
     /// # Errors
-    /// It is not there, or the store failed.
+    /// Fails if it does not exist, or if the store cannot be read.
     pub fn policy(&self, id: PolicyId) -> Result<Policy, Failure> {
         Ok(self.record::<Policies>(RecordKind::Policy, &id)?.policy)
     }
 
-    /// A policy by its name.
+    /// Returns a policy by name.
     ///
     /// # Errors
-    /// It is not there, or the store failed.
+    /// Fails if it does not exist, or if the store cannot be read.
     pub fn policy_by_name(&self, name: &str) -> Result<Policy, Failure> {
-        self.policy(PolicyId(self.number(Named::Policy, RecordKind::Policy, name)?))
+        self.policy(PolicyId(self.id_by_name(Named::Policy, RecordKind::Policy, name)?))
     }
 
-    /// All jobs, oldest first. Each is read when it is asked for.
+    /// Iterates lazily over all jobs, oldest first.
     pub fn jobs(&self) -> impl Iterator<Item = Result<Job, StoreError>> {
         self.rows.rows::<Jobs>(KeyRange::all()).map(|row| row.map(|(_, job)| job))
     }
 
-    /// The jobs that have not ended: at most one a policy.
+    /// Returns the running jobs; at most one per policy.
     ///
     /// # Errors
-    /// The store failed.
+    /// Fails if the store cannot be read.
     pub fn open_jobs(&self) -> Result<Vec<Job>, StoreError> {
         let open = self.all::<Policies>()?.into_iter().filter_map(|row| row.open_job);
         let jobs = open.map(|id| self.rows.row::<Jobs>(&id));
         jobs.filter_map(Result::transpose).collect()
     }
 
-    /// A job.
+    /// Returns a job by id.
     ///
     /// # Errors
-    /// It is not there, or the store failed.
+    /// Fails if it does not exist, or if the store cannot be read.
     pub fn job(&self, id: JobId) -> Result<Job, Failure> {
         self.record::<Jobs>(RecordKind::Job, &id)
     }
 
-    /// At most so many reported objects of an open job after one, in the order of their names.
+    /// Returns up to `limit` of a running job's upload objects in name order, starting after `after`.
     ///
     /// # Errors
-    /// The store failed.
+    /// Fails if the store cannot be read.
     pub fn job_objects(&self, job: JobId, after: Option<&str>, limit: usize) -> Result<Vec<ObjectReport>, StoreError> {
         let after = after.map(|name| JobObjectKey { job, name: name.to_owned() });
         self.list::<JobObjects>(KeyRange::prefix(job.encode()), after.as_ref(), limit).map(values)
     }
 
-    /// The first job that has ended and whose objects are not all forgotten.
+    /// Returns the first ended job that still has object rows to delete.
     ///
     /// # Errors
-    /// The store failed.
+    /// Fails if the store cannot be read.
     pub fn forgotten_job(&self) -> Result<Option<JobId>, StoreError> {
         let mut range = KeyRange::all();
         while let Some((JobObjectKey { job, .. }, _)) = self.rows.rows::<JobObjects>(range).next().transpose()? {
             if self.rows.row::<Jobs>(&job)?.is_none_or(|job| job.is_over()) {
                 return Ok(Some(job));
             }
-            // Only open jobs are passed over, and there is at most one of each policy.
+            // Only running jobs are skipped, and each policy has at most one.
             range = KeyRange::all().from(&JobId(job.0.saturating_add(1)));
         }
         Ok(None)
     }
 
-    /// The snapshots, oldest first, those that are being dropped included.
+    /// Returns all snapshots, including dying ones, oldest first.
     ///
     /// # Errors
-    /// The store failed.
+    /// Fails if the store cannot be read.
     pub fn snapshots(&self) -> Result<Vec<Snapshot>, StoreError> {
         Ok(self.all::<Snapshots>()?.into_iter().map(|row| row.snapshot).collect())
     }
 
-    /// A snapshot, also one that is being dropped.
+    /// Returns a live or dying snapshot by id.
     ///
     /// # Errors
-    /// It is not there, or the store failed.
+    /// Fails if it does not exist, or if the store cannot be read.
     pub fn snapshot(&self, id: SnapshotId) -> Result<Snapshot, Failure> {
         Ok(self.record::<Snapshots>(RecordKind::Snapshot, &id)?.snapshot)
     }
 
-    /// A live snapshot by its name.
+    /// Returns a live snapshot by name.
     ///
     /// # Errors
-    /// It is not there, or the store failed.
+    /// Fails if it does not exist, or if the store cannot be read.
     pub fn snapshot_by_name(&self, name: &str) -> Result<Snapshot, Failure> {
-        self.snapshot(SnapshotId(self.number(Named::Snapshot, RecordKind::Snapshot, name)?))
+        self.snapshot(SnapshotId(self.id_by_name(Named::Snapshot, RecordKind::Snapshot, name)?))
     }
 
-    /// A session; `None` if it has ended. One whose lease has run out is there until somebody ends it.
+    /// Returns a session, or `None` if it was closed. An expired session remains until it is closed.
     ///
     /// # Errors
-    /// The store failed.
+    /// Fails if the store cannot be read.
     pub fn session(&self, id: SessionId) -> Result<Option<SessionState>, StoreError> {
         let row = self.rows.row::<Sessions>(&id)?;
         Ok(row.map(|row| SessionState::new(id, row, self.progress.ticks)))
     }
 
-    /// At most so many sessions that nobody has ended, after one, oldest first.
+    /// Returns up to `limit` unclosed sessions, oldest first, starting after `after`.
     ///
     /// # Errors
-    /// The store failed.
+    /// Fails if the store cannot be read.
     pub fn sessions(&self, after: Option<SessionId>, limit: usize) -> Result<Vec<SessionState>, StoreError> {
         let rows = self.list::<Sessions>(KeyRange::all(), after.as_ref(), limit)?;
         Ok(rows.into_iter().map(|(id, row)| SessionState::new(id, row, self.progress.ticks)).collect())
     }
 
-    /// How many sessions that are not over pin each snapshot that any of them pins.
+    /// Returns the number of live sessions that pin each pinned snapshot.
     ///
     /// # Errors
-    /// The store failed.
-    pub fn readers(&self) -> Result<BTreeMap<SnapshotId, u32>, StoreError> {
-        let mut readers = BTreeMap::new();
+    /// Fails if the store cannot be read.
+    pub fn pin_counts(&self) -> Result<BTreeMap<SnapshotId, u32>, StoreError> {
+        let mut pin_counts = BTreeMap::new();
         for row in self.rows.rows::<Pins>(KeyRange::all()) {
             let (pin, _) = row?;
             let session = self.rows.row::<Sessions>(&pin.session)?;
             if session.is_some_and(|session| !session.has_expired(self.progress.ticks)) {
-                *readers.entry(pin.snapshot).or_default() += 1;
+                *pin_counts.entry(pin.snapshot).or_default() += 1;
             }
         }
-        Ok(readers)
+        Ok(pin_counts)
     }
 
-    /// A session that has ended and still holds something, or has locks, if there is one.
+    /// Returns a closed session that still has handles or locks, if any.
     ///
     /// # Errors
-    /// The store failed.
+    /// Fails if the store cannot be read.
     pub fn ended_holder(&self) -> Result<Option<SessionId>, StoreError> {
         match self.first_ended::<Held>(|held| held.session)? {
-            Some(holder) => Ok(Some(holder)),
+            Some(session) => Ok(Some(session)),
             None => self.first_ended::<Locked>(|locked| locked.session),
         }
     }
 
-    /// The first session with rows in a table that is not there; the keys of the table begin with the session.
+    /// Returns the first closed session with rows in a table whose keys start with the session id.
     fn first_ended<T: Table>(&self, session: impl Fn(&T::Key) -> SessionId) -> Result<Option<SessionId>, StoreError> {
         let mut rest = KeyRange::all();
         while let Some((key, _)) = self.rows.rows::<T>(rest.clone()).next().transpose()? {
@@ -282,7 +282,7 @@ impl View {
         Ok(None)
     }
 
-    fn number(&self, named: Named, what: RecordKind, name: &str) -> Result<u64, Failure> {
+    fn id_by_name(&self, named: Named, what: RecordKind, name: &str) -> Result<u64, Failure> {
         let key = NameKey { named, name: name.to_owned() };
         Ok(self.rows.row::<Names>(&key)?.ok_or_else(|| no_record(what, name))?)
     }
@@ -291,7 +291,7 @@ impl View {
         Ok(self.rows.row::<T>(key)?.ok_or_else(|| no_record(what, key.to_string()))?)
     }
 
-    /// A whole table, of those that people fill by hand and that stay small.
+    /// Loads an entire table. Only for small, admin-managed tables.
     pub(super) fn all<T: Table>(&self) -> Result<Vec<T::Row>, StoreError> {
         self.rows.rows::<T>(KeyRange::all()).map(|row| row.map(|(_, row)| row)).collect()
     }
@@ -307,7 +307,6 @@ impl View {
     }
 }
 
-/// Rows of a table with their keys.
 type Listed<T> = Vec<(<T as Table>::Key, <T as Table>::Row)>;
 
 fn values<K, R>(rows: Vec<(K, R)>) -> Vec<R> {

@@ -1,7 +1,6 @@
-//! A scan of all rows, a bounded number at a time, by which the nodes compare their states.
+//! Incremental hashing of all rows, for state consistency checks between nodes.
 //!
-//! No row is a node's own: whoever applied the same log has all of them, byte for byte. Only the row of the last comparison
-//! is left out. It is written anew each time, and a node on which an older program left none is no different.
+//! All rows are identical on nodes at the same log index. Only the row that records the last check is excluded.
 
 use blake3::Hasher;
 use bytes::Bytes;
@@ -15,28 +14,27 @@ use crate::keys::KeyRange;
 use crate::meta::{self, COMPARISON_KEY};
 use crate::overlay::hash_row;
 
-/// Rows of one scan: a few milliseconds of work. With six scans a minute, ten million rows take three hours.
+/// Rows per scan: a few milliseconds of work. At six scans a minute, ten million rows take three hours.
 const ROWS_MAX: u64 = 10_000;
-/// Bytes of one scan, and one row: a bound on what is read at once where rows are long.
+/// Bytes per scan, exceeded by at most one row.
 const BYTES_MAX: usize = 4 << 20;
 
-/// What one scan found.
+/// The result of one scan.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Scan {
-    /// A hash of the rows: equal on all nodes that scanned the same state from the same position.
+    /// The hash of the rows scanned; equal on nodes with the same state and start position.
     pub digest: [u8; 32],
-    /// How many there were.
+    /// The number of rows scanned.
     pub rows: u64,
-    /// Where the next scan goes on; empty if this one came to the end of all rows, so that the next one begins again.
+    /// The start position of the next scan; empty to wrap around to the beginning.
     pub next: Bytes,
 }
 
 impl View {
-    /// Hashes the next rows of all families from a position on: the tag of a family and a key there, or nothing for the
-    /// first row.
+    /// Hashes a bounded number of rows. `from` is a family tag followed by a key, or empty for the first row.
     ///
     /// # Errors
-    /// The store failed.
+    /// Fails if the store cannot be read.
     pub fn scan(&self, from: &[u8]) -> Result<Scan, StoreError> {
         let mut hasher = Hasher::new();
         let (mut rows, mut bytes, mut next) = (0, 0, Bytes::new());
@@ -49,7 +47,7 @@ impl View {
             rows += 1;
             bytes += key.len() + value.len();
             if rows == ROWS_MAX || bytes >= BYTES_MAX {
-                // The least key that is greater than this one.
+                // The smallest position after this key.
                 next = [&[family.tag()], &key[..], &[0]].concat().into();
                 break;
             }
@@ -57,15 +55,15 @@ impl View {
         Ok(Scan { digest: *hasher.finalize().as_bytes(), rows, next })
     }
 
-    /// The last comparison that was asked for when the view was made.
+    /// Returns the most recently requested consistency check.
     ///
     /// # Errors
-    /// The store failed.
+    /// Fails if the store cannot be read.
     pub fn last_comparison(&self) -> Result<LastComparison, StoreError> {
         meta::last_comparison(&*self.rows)
     }
 
-    /// All rows from a position on, family after family.
+    /// Iterates over all families from a position on.
     fn rows_from(&self, position: &[u8]) -> impl Iterator<Item = Result<(Family, Pair), StoreError>> {
         let (first, key) = position.split_first().map_or((0, position), |(first, key)| (*first, key));
         let families = Family::ALL.into_iter().filter(move |family| family.tag() >= first);

@@ -1,4 +1,4 @@
-//! Reads of schedules and of what they have produced.
+//! Queries for schedules and their snapshots and jobs.
 
 use types::{Job, PolicyId, Schedule, ScheduleId, ScheduledTask, Snapshot, SnapshotSchedule, SnapshotState};
 
@@ -10,10 +10,10 @@ use crate::rows::{PolicyRow, SnapshotRow};
 use crate::tables::{Jobs, Policies, PolicyJobs, ScheduleStates, SnapshotSchedules, Snapshots};
 
 impl View {
-    /// The schedules of all policies, including those that run on demand only, then all snapshot schedules.
+    /// Returns the schedules of all policies, including on-demand ones, followed by all snapshot schedules.
     ///
     /// # Errors
-    /// The store failed.
+    /// Fails if the store cannot be read.
     pub fn schedules(&self) -> Result<Vec<Schedule>, StoreError> {
         let with_state = |id, name, spec, task| {
             let state = self.rows.row::<ScheduleStates>(&id)?.unwrap_or_default();
@@ -31,18 +31,18 @@ impl View {
         backups.chain(snapshots).collect()
     }
 
-    /// The settings of all snapshot schedules.
+    /// Returns the settings of all snapshot schedules.
     ///
     /// # Errors
-    /// The store failed.
+    /// Fails if the store cannot be read.
     pub fn snapshot_schedules(&self) -> Result<Vec<SnapshotSchedule>, StoreError> {
         self.all::<SnapshotSchedules>()
     }
 
-    /// The snapshots that a schedule has taken and still retains, newest first.
+    /// Returns the snapshots that a schedule still retains, newest first.
     ///
     /// # Errors
-    /// The store failed.
+    /// Fails if the store cannot be read.
     pub fn scheduled_snapshots(&self, schedule: ScheduleId) -> Result<Vec<Snapshot>, StoreError> {
         let is_retained = |row: &SnapshotRow| {
             row.schedule == Some(schedule) && !row.is_released && row.snapshot.state == SnapshotState::Live
@@ -50,10 +50,10 @@ impl View {
         Ok(self.all::<Snapshots>()?.into_iter().rev().filter(is_retained).map(|row| row.snapshot).collect())
     }
 
-    /// The newest of a policy's last 100 jobs that satisfies `predicate`.
+    /// Returns the newest of a policy's last 100 jobs that satisfies `predicate`.
     ///
     /// # Errors
-    /// The store failed.
+    /// Fails if the store cannot be read.
     pub fn last_job(&self, policy: PolicyId, predicate: impl Fn(&Job) -> bool) -> Result<Option<Job>, StoreError> {
         let rows: Vec<_> = self.rows.rows::<PolicyJobs>(KeyRange::prefix(policy.encode())).collect::<Result<_, _>>()?;
         let job = |id| Ok(self.rows.row::<Jobs>(id)?.filter(&predicate));

@@ -1,4 +1,4 @@
-//! Reads of files and directories.
+//! File and directory reads.
 
 use bytes::Bytes;
 use types::{Attributes, Device, FileKind, Lin, Name, OperationError, PublishedExtent, Revision, Run, Seek, SessionId};
@@ -14,100 +14,101 @@ use crate::rows::{Body, Dated, RunRow};
 use crate::tables::{Entries, Inodes, Opens, Xattrs};
 use crate::tree;
 
-/// Bytes of tails from which on a page of runs ends.
+/// Tail bytes after which a page of extents ends.
 const TAILS_LENGTH_MAX: usize = 1 << 20;
-/// Rows that one read of a file looks at: what was cut off and is not dropped yet lies among them.
+/// Maximum rows scanned per page, including orphans.
 const SEARCHED_MAX: usize = 65_536;
 
-/// One entry of a directory.
+/// A directory entry.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DirectoryEntry {
-    /// Its name.
+    /// The entry's name.
     pub name: Name,
-    /// What it names.
+    /// The inode it refers to.
     pub lin: Lin,
-    /// The kind of that.
+    /// The kind of that inode.
     pub kind: FileKind,
 }
 
-/// An inode with everything that is kept in its row.
+/// The contents of an inode row.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct File {
-    /// What `stat` tells.
+    /// The `stat` attributes.
     pub attributes: Attributes,
-    /// The last operation that changed anything of the LIN: its attributes, content, links or extended attributes.
+    /// The revision of the last change to its attributes, data, links or extended attributes.
     pub changed: Revision,
-    /// What it holds.
+    /// The kind-specific content.
     pub content: StoredContent,
 }
 
-/// What an inode holds.
+/// The kind-specific content of an inode.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum StoredContent {
-    /// The entries of a directory, by [`View::read_directory`].
+    /// A directory; see [`View::read_directory`].
     Entries,
     /// The target of a symbolic link.
     Target(Bytes),
-    /// The first bytes of a file without extents; a file longer than them goes on with a hole.
+    /// A file without extents. Any size beyond these bytes is a hole.
     Inline(Bytes),
-    /// The extents and tails of a file, by [`View::runs`]; what none of them covers is a hole.
+    /// A file with extents; see [`View::list_extents`]. Uncovered ranges are holes.
     Extents,
-    /// Nothing, of a pipe or a socket.
+    /// A FIFO or socket.
     Nothing,
-    /// The device that a special file stands for.
+    /// A character or block device.
     Device(Device),
 }
 
-/// A page of the extents and tails of a file.
+/// One page of a file's extents, including tails.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Runs {
-    /// The first ones.
-    pub runs: Vec<Run>,
-    /// Where the next one is that reaches beyond the offset, if there are more.
+    /// The extents, in offset order.
+    pub extents: Vec<Run>,
+    /// The offset of the next page, if any.
     pub next: Option<u64>,
-    /// The last operation that changed anything of the file.
+    /// The revision of the file's last change.
     pub changed: Revision,
-    /// The length of the file, in bytes.
+    /// The file size in bytes.
     pub size: u64,
-    /// The operation that began the content: a file that is emptied goes on with another. None if it is kept inline.
+    /// The revision that started this content generation; emptying the file starts a new one. `None` for an inline
+    /// file.
     pub since: Option<Revision>,
 }
 
-/// What a search in a file comes to.
+/// The result of `SEEK_DATA` or `SEEK_HOLE`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Sought {
-    /// It is there.
-    At(u64),
-    /// There is none from the offset on, or the offset is behind the end (`ENXIO`).
-    Nothing,
-    /// There is none before this offset: search on from there.
+    /// Found at this offset.
+    Found(u64),
+    /// Not found, or the offset is past the end of the file (`ENXIO`).
+    NotFound,
+    /// The scan limit was reached; continue from this offset.
     ReadOn(u64),
 }
 
-/// Reads of files and directories, as the view's moment has them. All calls block.
+/// Files and directories, at the head or at the view's snapshot.
 impl View {
-    /// What `stat` tells of a LIN.
+    /// Returns an inode's `stat` attributes.
     ///
     /// # Errors
-    /// The LIN is not there, or the store failed.
+    /// Fails if the inode does not exist, or if the store cannot be read.
     pub fn attributes(&self, lin: Lin) -> Result<Attributes, Failure> {
         Ok(tree::inode(&*self.rows, self.moment, lin)?.row.attributes(lin))
     }
 
-    /// Everything that one read of a LIN's row gives.
+    /// Returns an inode's attributes and content in one lookup.
     ///
     /// # Errors
-    /// The LIN is not there, or the store failed.
+    /// Fails if the inode does not exist, or if the store cannot be read.
     pub fn file(&self, lin: Lin) -> Result<File, Failure> {
         let version = tree::inode(&*self.rows, self.moment, lin)?;
         let attributes = version.row.attributes(lin);
         Ok(File { attributes, changed: version.revision, content: version.row.body.into() })
     }
 
-    /// What a name in a directory names.
+    /// Looks up a name in a directory.
     ///
     /// # Errors
-    /// The directory or the name is not there, the LIN is not a directory, or the store failed.
+    /// Fails if `parent` is not an existing directory, if the name does not exist, or if the store cannot be read.
     pub fn lookup(&self, parent: Lin, name: &Name) -> Result<DirectoryEntry, Failure> {
         tree::directory(&*self.rows, self.moment, parent)?;
         let key = EntryKey { parent, name: name.clone() };
@@ -115,10 +116,10 @@ impl View {
         Ok(DirectoryEntry { name: key.name, lin: row.lin, kind: row.kind })
     }
 
-    /// At most so many entries of a directory after a name, in the order of their bytes.
+    /// Returns up to `limit` directory entries in byte order, starting after `after`.
     ///
     /// # Errors
-    /// The LIN is not there or not a directory, or the store failed.
+    /// Fails if the LIN is not an existing directory, or if the store cannot be read.
     pub fn read_directory(&self, lin: Lin, after: Option<&Name>, limit: usize) -> Result<Vec<DirectoryEntry>, Failure> {
         tree::directory(&*self.rows, self.moment, lin)?;
         let mut range = KeyRange::prefix(lin.encode());
@@ -132,31 +133,31 @@ impl View {
         entries.collect()
     }
 
-    /// What a file holds.
+    /// Returns an inode's kind-specific content.
     ///
     /// # Errors
-    /// The LIN is not there, or the store failed.
+    /// Fails if the inode does not exist, or if the store cannot be read.
     pub fn content(&self, lin: Lin) -> Result<StoredContent, Failure> {
         Ok(self.file(lin)?.content)
     }
 
-    /// The extents and tails of a file that reach beyond an offset, in order: at most so many, and fewer if there are
-    /// many bytes in tails, or if much was cut off lately. A file that is kept inline has none.
+    /// Returns up to `limit` extents, including tails, that end after `offset`. A page may be shorter if it has many
+    /// tail bytes or the file was recently truncated. Inline files have no extents.
     ///
     /// # Errors
-    /// The LIN is not there or not a file, or the store failed.
-    pub fn runs(&self, lin: Lin, offset: u64, limit: usize) -> Result<Runs, Failure> {
+    /// Fails if the LIN is not an existing regular file, or if the store cannot be read.
+    pub fn list_extents(&self, lin: Lin, offset: u64, limit: usize) -> Result<Runs, Failure> {
         let Dated { revision: changed, row } = tree::inode(&*self.rows, self.moment, lin)?;
-        let mut page = Runs { runs: Vec::new(), next: None, changed, size: row.size, since: None };
+        let mut page = Runs { extents: Vec::new(), next: None, changed, size: row.size, since: None };
         let Body::Extents(since) = row.expect_file(lin)?.body else { return Ok(page) };
         page.since = Some(since);
         let (content, mut tails) = (ContentKey { lin, since }, 0);
-        let taken = Taken::of(&*self.rows, content)?;
+        let truncations = Taken::of(&*self.rows, content)?;
         let stored = tree::stored_extents(&*self.rows, self.moment, ExtentKey { content, offset }, page.size)?;
         for (searched, found) in stored.enumerate() {
             let (key, version) = found?;
-            let is_hidden = taken.hides(self.moment, key.offset, version.revision);
-            let is_full = page.runs.len() >= limit || tails >= TAILS_LENGTH_MAX;
+            let is_hidden = truncations.hides(self.moment, key.offset, version.revision);
+            let is_full = page.extents.len() >= limit || tails >= TAILS_LENGTH_MAX;
             if searched >= SEARCHED_MAX || (is_full && !is_hidden) {
                 page.next = Some(key.offset.max(offset));
                 break;
@@ -165,22 +166,22 @@ impl View {
                 continue;
             }
             tails += if let RunRow::Tail(bytes) = &version.row { bytes.len() } else { 0 };
-            page.runs.push(version.row.at(key.offset));
+            page.extents.push(version.row.at(key.offset));
         }
         Ok(page)
     }
 
-    /// At most so many extents of a file that reach beyond an offset, in order: what lies in tails is left out. The next
-    /// page begins at the end of the last one.
+    /// Returns up to `limit` block extents that end after `offset`, skipping tails. The next page starts at the end of
+    /// the last extent.
     ///
     /// # Errors
-    /// The LIN is not there or not a file, or the store failed.
+    /// Fails if the LIN is not an existing regular file, or if the store cannot be read.
     pub fn extents(&self, lin: Lin, offset: u64, limit: usize) -> Result<Vec<PublishedExtent>, Failure> {
         let inode = tree::file(&*self.rows, self.moment, lin)?;
         let Body::Extents(since) = inode.body else { return Ok(Vec::new()) };
         let content = ContentKey { lin, since };
-        let runs = tree::runs(&*self.rows, self.moment, ExtentKey { content, offset }, inode.size)?;
-        let extents = runs.filter_map(|found| match found {
+        let extents = tree::live_extents(&*self.rows, self.moment, ExtentKey { content, offset }, inode.size)?;
+        let extents = extents.filter_map(|found| match found {
             Ok((key, Dated { row: RunRow::Block(extent), .. })) => Some(Ok(extent.at(key.offset))),
             Ok(_) => None,
             Err(error) => Some(Err(error)),
@@ -188,11 +189,10 @@ impl View {
         Ok(extents.take(limit).collect::<Result<_, _>>()?)
     }
 
-    /// Searches a file from an offset on. It looks at so many extents and tails and no more, those included that were cut off
-    /// and are not dropped yet.
+    /// Finds the next data or hole at or after `offset`, scanning at most `limit` extents including orphans.
     ///
     /// # Errors
-    /// The LIN is not there or not a file, or the store failed.
+    /// Fails if the LIN is not an existing regular file, or if the store cannot be read.
     pub fn seek(&self, lin: Lin, offset: u64, what: Seek, limit: usize) -> Result<Sought, Failure> {
         let inode = tree::file(&*self.rows, self.moment, lin)?;
         if offset >= inode.size {
@@ -203,25 +203,25 @@ impl View {
             Body::Inline(bytes) => return Ok(seek_inline(offset, what, bytes.len() as u64)),
             _ => return Ok(Sought::Nothing),
         };
-        let taken = Taken::of(&*self.rows, content)?;
+        let truncations = Taken::of(&*self.rows, content)?;
         let mut stored = tree::stored_extents(&*self.rows, self.moment, ExtentKey { content, offset }, inode.size)?;
         let mut searched = offset;
         for _ in 0..limit {
-            let Some((key, run)) = stored.next().transpose()? else { return Ok(seek_behind(searched, what)) };
-            let is_data = !taken.hides(self.moment, key.offset, run.revision);
+            let Some((key, extent)) = stored.next().transpose()? else { return Ok(seek_past_data(searched, what)) };
+            let is_data = !truncations.hides(self.moment, key.offset, extent.revision);
             match what {
                 Seek::Data if is_data => return Ok(Sought::At(key.offset.max(offset))),
                 Seek::Hole if !is_data || key.offset > searched => return Ok(Sought::At(searched)),
-                Seek::Data | Seek::Hole => searched = end_of(key.offset, &run.row),
+                Seek::Data | Seek::Hole => searched = end_of(key.offset, &extent.row),
             }
         }
-        Ok(if searched < inode.size { Sought::ReadOn(searched) } else { seek_behind(searched, what) })
+        Ok(if searched < inode.size { Sought::ReadOn(searched) } else { seek_past_data(searched, what) })
     }
 
-    /// The target of a symbolic link.
+    /// Returns the target of a symbolic link.
     ///
     /// # Errors
-    /// The LIN is not there or not a symbolic link, or the store failed.
+    /// Fails if the LIN is not an existing symbolic link, or if the store cannot be read.
     pub fn symlink_target(&self, lin: Lin) -> Result<Bytes, Failure> {
         let file = self.file(lin)?;
         match file.content {
@@ -230,20 +230,20 @@ impl View {
         }
     }
 
-    /// The extended attributes of a LIN with their values, in the order of their names.
+    /// Returns all extended attributes of an inode in name order.
     ///
     /// # Errors
-    /// The LIN is not there, or the store failed.
+    /// Fails if the inode does not exist, or if the store cannot be read.
     pub fn xattrs(&self, lin: Lin) -> Result<Vec<(Bytes, Bytes)>, Failure> {
         tree::inode(&*self.rows, self.moment, lin)?;
         Ok(tree::xattrs(&*self.rows, self.moment, lin).collect::<Result<_, _>>()?)
     }
 
-    /// Extended attributes of a LIN after a name, in the order of their names: as many as have that many bytes together,
-    /// and one if there is any; and whether there are more.
+    /// Returns a page of extended attributes after `after`, and whether more follow. A page has at most `bytes_max`
+    /// bytes, but always at least one attribute.
     ///
     /// # Errors
-    /// The LIN is not there, or the store failed.
+    /// Fails if the inode does not exist, or if the store cannot be read.
     pub fn xattrs_after(
         &self,
         lin: Lin,
@@ -267,10 +267,10 @@ impl View {
         Ok((page, false))
     }
 
-    /// One extended attribute.
+    /// Returns the value of an extended attribute.
     ///
     /// # Errors
-    /// The LIN or the attribute is not there, or the store failed.
+    /// Fails if the inode or the attribute does not exist, or if the store cannot be read.
     pub fn xattr(&self, lin: Lin, name: &Bytes) -> Result<Bytes, Failure> {
         tree::inode(&*self.rows, self.moment, lin)?;
         let missing = || OperationError::NoXattr { lin, name: name.escape_ascii().to_string() };
@@ -278,29 +278,28 @@ impl View {
         Ok(found.ok_or_else(missing)?.row)
     }
 
-    /// The directories and names of a LIN; none for the root, and for what is there because a session holds it. Another
-    /// directory has one.
+    /// Returns an inode's links as (parent, name). The root and unlinked inodes have none.
     ///
     /// # Errors
-    /// The LIN is not there, or the store failed.
+    /// Fails if the inode does not exist, or if the store cannot be read.
     pub fn links(&self, lin: Lin) -> Result<Vec<(Lin, Name)>, Failure> {
         tree::inode(&*self.rows, self.moment, lin)?;
         Ok(tree::links(&*self.rows, self.moment, lin).collect::<Result<_, _>>()?)
     }
 
-    /// The sessions that hold a file of any kind, at the head, whatever the view's moment.
+    /// Returns the sessions that have an inode open. Always read at the head.
     ///
     /// # Errors
-    /// The store failed.
-    pub fn holders(&self, lin: Lin) -> Result<Vec<SessionId>, StoreError> {
-        let holds = self.rows.rows::<Opens>(KeyRange::prefix(lin.encode()));
-        holds.map(|row| row.map(|(open, _)| open.session)).collect()
+    /// Fails if the store cannot be read.
+    pub fn sessions_with_handle(&self, lin: Lin) -> Result<Vec<SessionId>, StoreError> {
+        let handles = self.rows.rows::<Opens>(KeyRange::prefix(lin.encode()));
+        handles.map(|row| row.map(|(open, _)| open.session)).collect()
     }
 
-    /// The path of a directory; `None` if it was removed, or if the path is longer than any that can be used.
+    /// Returns a directory's path, or `None` if it was removed or the path exceeds `PATH_MAX`.
     ///
     /// # Errors
-    /// The LIN is not there, or the store failed.
+    /// Fails if the inode does not exist, or if the store cannot be read.
     pub fn directory_path(&self, lin: Lin) -> Result<Option<Bytes>, Failure> {
         tree::inode(&*self.rows, self.moment, lin)?;
         let Some(names) = tree::names_down_to(&*self.rows, self.moment, lin)? else { return Ok(None) };
@@ -311,10 +310,10 @@ impl View {
         Ok(Some(path.into()))
     }
 
-    /// At most so many LINs that are alive, after a LIN, in their order.
+    /// Returns up to `limit` existing LINs in ascending order, starting after `after`.
     ///
     /// # Errors
-    /// The store failed.
+    /// Fails if the store cannot be read.
     pub fn lins(&self, after: Option<Lin>, limit: usize) -> Result<Vec<Lin>, Failure> {
         let range = after.map_or_else(KeyRange::all, |lin| KeyRange::all().after(&lin));
         let lins = versions::<Inodes>(&*self.rows, self.moment, range).take(limit);
@@ -322,15 +321,15 @@ impl View {
     }
 }
 
-/// What is sought where a file has no more data.
-const fn seek_behind(end: u64, what: Seek) -> Sought {
+/// Returns the seek result when there is no data after `end`.
+const fn seek_past_data(end: u64, what: Seek) -> Sought {
     match what {
         Seek::Data => Sought::Nothing,
         Seek::Hole => Sought::At(end),
     }
 }
 
-/// What is sought in a file of which the first bytes are inline, and all others a hole.
+/// Seeks in a file with `inline` bytes of data followed by a hole.
 const fn seek_inline(offset: u64, what: Seek, inline: u64) -> Sought {
     match what {
         Seek::Data if offset < inline => Sought::At(offset),

@@ -1,4 +1,4 @@
-//! What the change index tells of a LIN.
+//! Change flag corruption.
 
 use bytes::Bytes;
 use types::Revision;
@@ -12,7 +12,7 @@ use crate::read::Read as _;
 use crate::rows::ChangedRow;
 use crate::tables::{Changes, Inodes, Links, Xattrs};
 
-/// Takes a bit from what the change index tells of a LIN.
+/// Clears flags in a change index row.
 fn without(rows: &mut Rows<'_>, key: &ChangedKey, flags: ChangeFlags) {
     let row = rows.0.row::<Changes>(key).unwrap().unwrap();
     let flags = ChangeFlags::from_bits(row.flags).without(flags).bits();
@@ -20,9 +20,9 @@ fn without(rows: &mut Rows<'_>, key: &ChangedKey, flags: ChangeFlags) {
 }
 
 #[test]
-fn every_change_that_a_snapshot_does_not_see_has_its_bit() {
+fn detects_unflagged_change() {
     let world = World::new();
-    let reason = "the change index does not tell that it changed";
+    let reason = "change is not flagged in the change index";
     let (file, directory) = (world.changed(world.file), world.changed(world.directory));
     for (key, flags, family) in [
         (file, ChangeFlags::CONTENT, Family::Extent),
@@ -41,29 +41,29 @@ fn every_change_that_a_snapshot_does_not_see_has_its_bit() {
 }
 
 #[test]
-fn what_was_made_or_removed_since_a_snapshot_has_the_bit_of_that() {
+fn detects_missing_created_or_removed_flag() {
     let world = World::new();
-    let made = world.changed(world.clone);
-    let unmade = |rows: &mut Rows<'_>| without(rows, &made, ChangeFlags::CREATED);
-    world.break_rows(unmade, Family::Changed, "it does not tell that the LIN was made");
-    let gone = ChangedKey::decode(&world.dead(Family::Changed).key).unwrap();
-    let reason = "it does not tell whether the LIN was removed";
-    world.break_rows(|rows| without(rows, &gone, ChangeFlags::REMOVED), Family::Changed, reason);
+    let created = world.changed(world.clone);
+    let cleared = |rows: &mut Rows<'_>| without(rows, &created, ChangeFlags::CREATED);
+    world.break_rows(cleared, Family::Changed, "CREATED flag is missing");
+    let removed = ChangedKey::decode(&world.dead(Family::Changed).key).unwrap();
+    let reason = "REMOVED flag does not match the inode table";
+    world.break_rows(|rows| without(rows, &removed, ChangeFlags::REMOVED), Family::Changed, reason);
 }
 
 #[test]
-fn what_became_of_a_lin_before_it_was_removed_has_its_bit() {
+fn detects_unflagged_change_before_removal() {
     let world = World::new();
-    let gone = ChangedKey::decode(&world.dead(Family::Changed).key).unwrap();
-    let reason = "the change index does not tell that it changed";
-    let (key, first) = (XattrKey { lin: gone.lin, name: Bytes::from_static(b"user.x") }, world.first.0);
-    // One was written after the snapshot and went with the LIN, the other one went before that.
-    for lived in [(first + 1, gone.revision.0), (gone.lin.0, first + 1)] {
+    let removed = ChangedKey::decode(&world.dead(Family::Changed).key).unwrap();
+    let reason = "change is not flagged in the change index";
+    let (key, first) = (XattrKey { lin: removed.lin, name: Bytes::from_static(b"user.x") }, world.first.0);
+    // One xattr is written after the snapshot and dies with the LIN; the other is removed earlier.
+    for lived in [(first + 1, removed.revision.0), (removed.lin.0, first + 1)] {
         let old = |rows: &mut Rows<'_>| rows.put_old::<Xattrs>(&key, lived, Bytes::new());
         world.break_rows(old, Family::Changed, reason);
     }
-    let mut inode = version::<Inodes>(&world.database, Moment::At(Revision(first)), &gone.lin).unwrap().unwrap().row;
+    let mut inode = version::<Inodes>(&world.database, Moment::At(Revision(first)), &removed.lin).unwrap().unwrap().row;
     inode.mode += 1;
-    let changed = |rows: &mut Rows<'_>| rows.put_old::<Inodes>(&gone.lin, (first + 1, gone.revision.0), inode);
+    let changed = |rows: &mut Rows<'_>| rows.put_old::<Inodes>(&removed.lin, (first + 1, removed.revision.0), inode);
     world.break_rows(changed, Family::Changed, reason);
 }

@@ -1,4 +1,4 @@
-//! Locks.
+//! Lock corruption.
 
 use types::{Lin, LockKind, LockMode, SessionId};
 
@@ -14,7 +14,7 @@ fn owner(world: &World) -> LockOwner {
 }
 
 #[test]
-fn a_lock_bears_those_that_it_meets() {
+fn detects_conflicting_locks() {
     let world = World::new();
     let owner = owner(&world);
     let other = LockOwner { owner: 8, ..owner };
@@ -22,37 +22,37 @@ fn a_lock_bears_those_that_it_meets() {
         let row = LockRow { end, mode };
         move |rows: &mut Rows<'_>| rows.put::<Locks>(&LockKey { owner, start }, &row)
     };
-    let reason = "another lock excludes it";
+    let reason = "lock conflicts with another lock";
     world.break_rows(put(other, 19, 30, LockMode::Exclusive), Family::Lock, reason);
-    let reason = "it is not apart from another one of its owner";
+    let reason = "lock overlaps or adjoins another of the same owner";
     world.break_rows(put(owner, 19, 30, LockMode::Exclusive), Family::Lock, reason);
     world.break_rows(put(owner, 20, 30, LockMode::Shared), Family::Lock, reason);
     let gone = LockOwner { session: SessionId(1), ..owner };
-    let of_nobody = |rows: &mut Rows<'_>| {
+    let of_ended_session = |rows: &mut Rows<'_>| {
         put(gone, 0, 6, LockMode::Shared)(rows);
         put(gone, 5, 9, LockMode::Exclusive)(rows);
     };
-    world.break_rows(of_nobody, Family::Lock, reason);
-    world.break_rows(put(owner, 30, 30, LockMode::Shared), Family::Lock, "it has no byte");
+    world.break_rows(of_ended_session, Family::Lock, reason);
+    world.break_rows(put(owner, 30, 30, LockMode::Shared), Family::Lock, "lock range is empty");
 }
 
 #[test]
-fn a_file_and_the_session_that_locks_it_know_of_each_other() {
+fn detects_lock_index_mismatch() {
     let world = World::new();
     let owner = owner(&world);
     let key = LockKey { owner, start: 10 };
     let unknown = |rows: &mut Rows<'_>| rows.delete::<Locked>(&owner.locked());
-    world.break_rows(unknown, Family::Lock, "its session does not know of it");
-    world.break_rows(unknown, Family::Session, "it has 0 locks");
-    world.break_rows(|rows| rows.delete::<Locks>(&key), Family::Locked, "it has no lock there");
-    world.break_rows(|rows| rows.delete::<Locks>(&key), Family::Session, "it has 0 locks");
+    world.break_rows(unknown, Family::Lock, "pin is missing from the session row");
+    world.break_rows(unknown, Family::Session, "lock count is wrong: found 0");
+    world.break_rows(|rows| rows.delete::<Locks>(&key), Family::Locked, "session has no such lock");
+    world.break_rows(|rows| rows.delete::<Locks>(&key), Family::Session, "lock count is wrong: found 0");
     let nowhere = LockKey { owner: LockOwner { lin: Lin(999), ..owner }, start: 0 };
     let row = LockRow { end: 1, mode: LockMode::Shared };
-    world.break_rows(|rows| rows.put::<Locks>(&nowhere, &row), Family::Lock, "its inode is not there");
+    world.break_rows(|rows| rows.put::<Locks>(&nowhere, &row), Family::Lock, "inode does not exist");
 }
 
 #[test]
-fn a_file_has_so_many_locks_those_of_ended_sessions_included() {
+fn lock_limit_includes_ended_sessions() {
     let world = World::new();
     let owner = LockOwner { session: SessionId(1), ..owner(&world) };
     let many = |rows: &mut Rows<'_>| {
@@ -62,5 +62,5 @@ fn a_file_has_so_many_locks_those_of_ended_sessions_included() {
             rows.put::<Locks>(&LockKey { owner, start }, &row);
         }
     };
-    world.break_rows(many, Family::Lock, "its file has too many");
+    world.break_rows(many, Family::Lock, "file exceeds the lock limit");
 }

@@ -1,10 +1,10 @@
-//! Every invariant that the check knows, broken behind the store's back: the check has to name the row.
+//! Violates each invariant with raw writes and expects the check to report it.
 
 mod audit;
 mod blocks;
-mod copies;
+mod replicas;
 mod flags;
-mod holds;
+mod handles;
 mod locks;
 mod pins;
 mod quotas;
@@ -24,24 +24,24 @@ use crate::tables::{Changes, Deadlist, Entries, Extents, Inodes, Links, Remember
 use crate::tails::ROW_LENGTH_MAX;
 
 #[test]
-fn entries_and_links_belong_together() {
+fn detects_entry_link_mismatch() {
     let world = World::new();
     let (f, file, directory) = (world.entry("f"), world.file, world.directory);
     let link = |lin| LinkKey { lin, parent: directory, name: name("f") };
-    world.break_rows(|rows| rows.delete::<Entries>(&f), Family::Link, "it has no entry");
-    world.break_rows(|rows| rows.delete::<Links>(&link(file)), Family::Dentry, "it has no link");
-    let missing = "its inode is of another kind or missing";
+    world.break_rows(|rows| rows.delete::<Entries>(&f), Family::Link, "link has no directory entry");
+    world.break_rows(|rows| rows.delete::<Links>(&link(file)), Family::Dentry, "entry has no link row");
+    let missing = "inode is missing or of a different kind";
     world.break_rows(|rows| rows.edit::<Entries>(&f, |entry| entry.row.lin = Lin(999)), Family::Dentry, missing);
     let kind = FileKind::Pipe;
     world.break_rows(|rows| rows.edit::<Entries>(&f, |entry| entry.row.kind = kind), Family::Dentry, missing);
     let lost = |rows: &mut Rows<'_>| rows.put_head::<Links>(&link(Lin(999)), Revision(1), Present);
-    world.break_rows(lost, Family::Link, "its inode is not there");
+    world.break_rows(lost, Family::Link, "inode does not exist");
     let in_file = EntryKey { parent: file, name: name("x") };
     let entry = EntryRow { lin: file, kind: FileKind::File };
     let inside = |rows: &mut Rows<'_>| rows.put_head::<Entries>(&in_file, Revision(1), entry);
-    world.break_rows(inside, Family::Dentry, "its parent is no directory");
+    world.break_rows(inside, Family::Dentry, "parent is not a directory");
     let alone = |rows: &mut Rows<'_>| rows.put_head::<Xattrs>(&xattr(Lin(999)), Revision(1), Bytes::new());
-    world.break_rows(alone, Family::Xattr, "its inode is not there");
+    world.break_rows(alone, Family::Xattr, "inode does not exist");
 }
 
 fn xattr(lin: Lin) -> XattrKey {
@@ -49,44 +49,44 @@ fn xattr(lin: Lin) -> XattrKey {
 }
 
 #[test]
-fn a_directory_has_one_name_and_its_way_up_ends_at_the_root() {
+fn detects_broken_ancestor_chain() {
     let world = World::new();
     let (directory, below) = (world.directory, world.below);
     let link = |lin, parent, text| LinkKey { lin, parent, name: name(text) };
     let again = |rows: &mut Rows<'_>| rows.put_head::<Links>(&link(below, Lin::ROOT, "b"), Revision(1), Present);
-    world.break_rows(again, Family::Inode, "the directory has 2 names");
+    world.break_rows(again, Family::Inode, "directory has 2 parent links");
     let root = |rows: &mut Rows<'_>| rows.put_head::<Links>(&link(Lin::ROOT, below, "r"), Revision(1), Present);
-    world.break_rows(root, Family::Inode, "the directory has 1 names");
+    world.break_rows(root, Family::Inode, "directory has 1 parent links");
     let move_to = |rows: &mut Rows<'_>, parent| {
         rows.delete::<Links>(&link(directory, Lin::ROOT, "d"));
         rows.put_head::<Links>(&link(directory, parent, "d"), Revision(1), Present);
     };
-    world.break_rows(|rows| move_to(rows, below), Family::Link, "the way up is a cycle");
-    world.break_rows(|rows| move_to(rows, Lin(999)), Family::Link, "the way up does not end at the root");
+    world.break_rows(|rows| move_to(rows, below), Family::Link, "ancestor chain contains a cycle");
+    world.break_rows(|rows| move_to(rows, Lin(999)), Family::Link, "ancestor chain does not reach the root");
 }
 
 #[test]
-fn what_an_inode_counts_is_there() {
+fn detects_wrong_inode_counts() {
     let world = World::new();
     let (directory, file) = (world.directory, world.file);
     let size = |rows: &mut Rows<'_>| rows.edit::<Inodes>(&directory, |inode| inode.row.size += 1);
     world.break_rows(size, Family::Inode, "entries");
     let nlink = |rows: &mut Rows<'_>| rows.edit::<Inodes>(&directory, |inode| inode.row.nlink += 1);
-    world.break_rows(nlink, Family::Inode, "it has 1 subdirectories");
+    world.break_rows(nlink, Family::Inode, "found 1 subdirectories");
     let nlink = |rows: &mut Rows<'_>| rows.edit::<Inodes>(&file, |inode| inode.row.nlink += 1);
-    world.break_rows(nlink, Family::Inode, "it has 2 links");
+    world.break_rows(nlink, Family::Inode, "found 2 links");
     let xattrs = |rows: &mut Rows<'_>| rows.edit::<Inodes>(&directory, |inode| inode.row.xattrs += 1);
-    world.break_rows(xattrs, Family::Inode, "it has 1 extended attributes");
+    world.break_rows(xattrs, Family::Inode, "xattr count is wrong: found 1");
     let usage = |rows: &mut Rows<'_>| rows.edit_progress(|progress| progress.usage.bytes += 1);
-    world.break_rows(usage, Family::Meta, "the usage says");
+    world.break_rows(usage, Family::Meta, "recorded usage is");
     let orphans = |rows: &mut Rows<'_>| rows.edit_progress(|progress| progress.orphans += 1);
-    world.break_rows(orphans, Family::Meta, "there are 0 orphans and not 1");
+    world.break_rows(orphans, Family::Meta, "found 0 orphan ranges, counter says 1");
 }
 
 #[test]
-fn the_body_is_that_of_the_kind() {
+fn detects_body_kind_mismatch() {
     let world = World::new();
-    let reason = "its body is that of another kind, or of another length";
+    let reason = "body does not match the inode's kind or size";
     let long = Bytes::from(vec![7; 5101]);
     for (text, body) in [
         ("f", Body::Nothing),
@@ -114,12 +114,12 @@ fn the_body_is_that_of_the_kind() {
 }
 
 #[test]
-fn extents_lie_apart_within_their_file_and_their_block() {
+fn detects_invalid_extents() {
     let world = World::new();
     let extents = world.extents(world.file);
     let (first, last) = (extents[0].0, extents.last().unwrap().0);
     let longer = |rows: &mut Rows<'_>, key, by| rows.edit_extent(key, |extent| extent.length += by);
-    let reason = "it does not lie within its block";
+    let reason = "extent does not fit its block";
     world.break_rows(|rows| longer(rows, first, 1), Family::Extent, reason);
     let long = |rows: &mut Rows<'_>| rows.edit_extent(first, |extent| extent.block_length = BLOCK_LENGTH_MAX + 1);
     world.break_rows(long, Family::Extent, reason);
@@ -130,44 +130,44 @@ fn extents_lie_apart_within_their_file_and_their_block() {
     world.break_rows(|rows| rows.put_old::<Extents>(&first, (1, 2), old), Family::ExtentHistory, reason);
     let next = extents[1].0;
     let over = |rows: &mut Rows<'_>| longer(rows, next, 1);
-    world.break_rows(over, Family::Extent, "it overlaps the one before it");
+    world.break_rows(over, Family::Extent, "extent overlaps its predecessor");
     let short = |rows: &mut Rows<'_>| rows.edit::<Inodes>(&world.file, |inode| inode.row.size = last.offset + 1);
-    world.break_rows(short, Family::Extent, "it reaches beyond its file");
+    world.break_rows(short, Family::Extent, "extent reaches past the end of the file");
     let other = |rows: &mut Rows<'_>| {
         rows.edit::<Inodes>(&world.file, |inode| inode.row.body = Body::Extents(Revision(999)));
     };
-    world.break_rows(other, Family::Extent, "it is of no file, and no orphan");
+    world.break_rows(other, Family::Extent, "extent belongs to no file and is not an orphan");
 }
 
 #[test]
-fn tails_have_bytes_and_lie_apart_within_their_file() {
+fn detects_invalid_tails() {
     let world = World::new();
     let tails: Vec<_> = world.extents(world.tailed).into_iter().map(|(key, _)| key).collect();
-    let hold = |rows: &mut Rows<'_>, key, length| {
+    let set_tail = |rows: &mut Rows<'_>, key, length| {
         rows.edit::<Extents>(key, |version| version.row = RunRow::Tail(vec![0; length].into()));
     };
-    let reason = "its bytes are none, or more than a row has";
-    world.break_rows(|rows| hold(rows, &tails[0], 0), Family::Extent, reason);
-    world.break_rows(|rows| hold(rows, &tails[1], ROW_LENGTH_MAX + 1), Family::Extent, reason);
+    let reason = "tail is empty or exceeds the row limit";
+    world.break_rows(|rows| set_tail(rows, &tails[0], 0), Family::Extent, reason);
+    world.break_rows(|rows| set_tail(rows, &tails[1], ROW_LENGTH_MAX + 1), Family::Extent, reason);
     let old = RunRow::Tail(Bytes::new());
     world.break_rows(|rows| rows.put_old::<Extents>(&tails[0], (1, 2), old), Family::ExtentHistory, reason);
-    world.break_rows(|rows| hold(rows, &tails[0], 4097), Family::Extent, "it overlaps the one before it");
-    world.break_rows(|rows| hold(rows, &tails[1], 912), Family::Extent, "it reaches beyond its file");
+    world.break_rows(|rows| set_tail(rows, &tails[0], 4097), Family::Extent, "extent overlaps its predecessor");
+    world.break_rows(|rows| set_tail(rows, &tails[1], 912), Family::Extent, "extent reaches past the end of the file");
     let stray = ExtentKey { content: ContentKey { since: Revision(1), ..tails[0].content }, offset: 0 };
     let put = |rows: &mut Rows<'_>| rows.put_head::<Extents>(&stray, Revision(1), RunRow::Tail(vec![7].into()));
-    world.break_rows(put, Family::Extent, "it is of no file, and no orphan");
+    world.break_rows(put, Family::Extent, "extent belongs to no file and is not an orphan");
 }
 
 #[test]
-fn an_old_version_is_on_the_list_of_one_snapshot_which_is_the_last_that_sees_it() {
+fn detects_row_on_wrong_deadlist() {
     let world = World::new();
     let dead = world.dead(Family::ExtentHistory);
     assert_eq!(dead.snapshot, world.first);
-    let nobody = |rows: &mut Rows<'_>| rows.delete::<Deadlist>(&dead);
-    world.break_rows(nobody, Family::ExtentHistory, "0 snapshots have it on their lists");
+    let unlisted = |rows: &mut Rows<'_>| rows.delete::<Deadlist>(&dead);
+    world.break_rows(unlisted, Family::ExtentHistory, "row is on 0 deadlists");
     let second = DeadKey { snapshot: world.second, ..dead.clone() };
     let both = |rows: &mut Rows<'_>| rows.put::<Deadlist>(&second, &Present);
-    world.break_rows(both, Family::ExtentHistory, "2 snapshots have it on their lists");
+    world.break_rows(both, Family::ExtentHistory, "row is on 2 deadlists");
     let (key, row) = world.extents(world.file).remove(0);
     let later = (key.content.since.0, world.second.0 + 1);
     let outlives = |rows: &mut Rows<'_>| {
@@ -175,11 +175,11 @@ fn an_old_version_is_on_the_list_of_one_snapshot_which_is_the_last_that_sees_it(
         let (snapshot, key, birth) = (world.first, key.encode(), Revision(later.0));
         rows.put::<Deadlist>(&DeadKey { snapshot, family: Family::ExtentHistory, key, birth }, &Present);
     };
-    world.break_rows(outlives, Family::Deadlist, "which is younger, sees the row, too");
+    world.break_rows(outlives, Family::Deadlist, "row is also visible in newer snapshot");
 }
 
 #[test]
-fn a_list_belongs_to_a_snapshot_and_names_rows_that_are_there() {
+fn detects_invalid_deadlist_entry() {
     let world = World::new();
     let dead = world.dead(Family::ExtentHistory);
     let living = DeadKey {
@@ -190,12 +190,12 @@ fn a_list_belongs_to_a_snapshot_and_names_rows_that_are_there() {
     };
     let of_the_head = DeadKey { family: Family::Extent, ..dead.clone() };
     let wrong = [
-        (living, "it names no row that is dead"),
-        (of_the_head, "it names no row that is dead"),
-        (DeadKey { snapshot: SnapshotId(999), ..dead.clone() }, "its snapshot is not there"),
-        (DeadKey { birth: Revision(dead.birth.0 - 1), ..dead.clone() }, "it names no row that is dead"),
-        (DeadKey { snapshot: world.second, ..dead.clone() }, "the row had died before its snapshot was taken"),
-        (DeadKey { birth: Revision(world.second.0), ..dead }, "its snapshot does not see the row"),
+        (living, "entry does not name a dead row"),
+        (of_the_head, "entry does not name a dead row"),
+        (DeadKey { snapshot: SnapshotId(999), ..dead.clone() }, "snapshot does not exist"),
+        (DeadKey { birth: Revision(dead.birth.0 - 1), ..dead.clone() }, "entry does not name a dead row"),
+        (DeadKey { snapshot: world.second, ..dead.clone() }, "row died before the snapshot was taken"),
+        (DeadKey { birth: Revision(world.second.0), ..dead }, "row is newer than the snapshot"),
     ];
     for (key, reason) in wrong {
         world.break_rows(|rows| rows.put::<Deadlist>(&key, &Present), Family::Deadlist, reason);
@@ -203,47 +203,47 @@ fn a_list_belongs_to_a_snapshot_and_names_rows_that_are_there() {
 }
 
 #[test]
-fn the_versions_of_a_key_live_one_after_the_other() {
+fn detects_overlapping_versions() {
     let world = World::new();
     let dead = world.dead(Family::ExtentHistory);
     let key = ExtentKey::decode(&dead.key).unwrap();
     let (row, head) = (world.extents(world.file).remove(0).1.row, world.extents(world.file));
     let (birth, death) = (dead.birth.0, world.second.0);
     let within = |rows: &mut Rows<'_>| rows.put_old::<Extents>(&key, (birth + 1, death), row.clone());
-    world.break_rows(within, Family::ExtentHistory, "it lives at the same time as the one before it");
+    world.break_rows(within, Family::ExtentHistory, "lifetime overlaps the previous version");
     let backward = |rows: &mut Rows<'_>| rows.put_old::<Extents>(&key, (death, death), row.clone());
-    world.break_rows(backward, Family::ExtentHistory, "it lives at the same time as the one before it");
+    world.break_rows(backward, Family::ExtentHistory, "lifetime overlaps the previous version");
     let (first, version) = &head[0];
     let with_head = (1, version.revision.0 + 1);
     let beside = |rows: &mut Rows<'_>| rows.put_old::<Extents>(first, with_head, row.clone());
-    world.break_rows(beside, Family::ExtentHistory, "it lives at the same time as the row of the head");
+    world.break_rows(beside, Family::ExtentHistory, "lifetime overlaps the head version");
 }
 
 #[test]
-fn the_change_index_has_every_inode_where_it_is_looked_for() {
+fn detects_change_index_mismatch() {
     let world = World::new();
     let lin = world.file;
     let key = world.changed(lin);
-    world.break_rows(|rows| rows.delete::<Changes>(&key), Family::Inode, "the change index does not have it");
+    world.break_rows(|rows| rows.delete::<Changes>(&key), Family::Inode, "inode is missing from the change index");
     let early = ChangedKey { revision: Revision(world.first.0 - 1), lin };
     let row = ChangedRow { flags: 1 };
-    world.break_rows(|rows| rows.put::<Changes>(&early, &row), Family::Changed, "the inode has another row");
+    world.break_rows(|rows| rows.put::<Changes>(&early, &row), Family::Changed, "inode points to a different change index row");
     let moved = |rows: &mut Rows<'_>| {
         rows.delete::<Changes>(&key);
         rows.put::<Changes>(&early, &row);
         rows.edit::<Inodes>(&lin, |inode| inode.row.changed = early.revision);
     };
-    world.break_rows(moved, Family::Inode, "who asks for what changed since a snapshot does not find it");
-    let mourned = world.dead(Family::Changed);
-    let forgotten = |rows: &mut Rows<'_>| rows.delete::<Deadlist>(&mourned);
-    world.break_rows(forgotten, Family::Changed, "0 snapshots have it on their lists");
+    world.break_rows(moved, Family::Inode, "change index row is too old to appear in a snapshot diff");
+    let tombstone = world.dead(Family::Changed);
+    let forgotten = |rows: &mut Rows<'_>| rows.delete::<Deadlist>(&tombstone);
+    world.break_rows(forgotten, Family::Changed, "row is on 0 deadlists");
 }
 
 #[test]
-fn an_inode_is_saved_with_everything_that_is_its_own() {
+fn detects_change_without_inode_update() {
     let world = World::new();
     let later = Revision(meta::progress(&world.database).unwrap().revision.0 + 1);
-    let reason = "its inode was not saved with it";
+    let reason = "row changed without an update of its inode";
     let file = world.file;
     let link = LinkKey { lin: file, parent: world.directory, name: name("f") };
     let extent = world.extents(file).remove(0).0;
@@ -256,25 +256,25 @@ fn an_inode_is_saved_with_everything_that_is_its_own() {
     world.break_rows(|rows| rows.edit::<Extents>(&extent, |row| row.revision = later), Family::Extent, reason);
     for wrong in [Revision(file.0 - 1), later] {
         let saved = |rows: &mut Rows<'_>| rows.edit::<Inodes>(&file, |inode| inode.revision = wrong);
-        world.break_rows(saved, Family::Inode, "it is older than its LIN, or of an operation that is to come");
+        world.break_rows(saved, Family::Inode, "inode revision is before its creation or in the future");
     }
     let attribute = xattr(world.directory);
     world.break_rows(|rows| rows.edit::<Xattrs>(&attribute, |row| row.revision = later), Family::Xattr, reason);
-    // The operation that took the snapshot has saved no inode.
+    // Taking a snapshot updates no inode.
     let (key, version) = world.extents(file).remove(0);
     let died = |rows: &mut Rows<'_>| rows.put_old::<Extents>(&key, (file.0, world.second.0), version.row);
     world.break_rows(died, Family::ExtentHistory, reason);
 }
 
 #[test]
-fn a_session_remembers_what_lies_in_its_window_and_was_heard_of_before_now() {
+fn detects_invalid_session_state() {
     let world = World::new();
     let row = RememberedRow { result: Ok(Outcome::Done) };
     for (session, sequence) in [(world.session, 0), (world.session, 1025), (SessionId(999), 1)] {
         let key = RememberedKey { session, sequence };
         let put = |rows: &mut Rows<'_>| rows.put::<Remembered>(&key, &row);
-        world.break_rows(put, Family::Remembered, "it is outside of its session's window");
+        world.break_rows(put, Family::Remembered, "result is outside its session's window");
     }
     let ahead = |rows: &mut Rows<'_>| rows.edit_session(world.session, |session| session.renewed = 1);
-    world.break_rows(ahead, Family::Session, "it was heard of in a tick that is to come");
+    world.break_rows(ahead, Family::Session, "lease renewed at a future tick");
 }

@@ -1,4 +1,4 @@
-//! Pins of snapshots.
+//! Snapshot pin corruption.
 
 use types::{Action, Revision, SessionId, SnapshotId, SnapshotState};
 
@@ -16,34 +16,34 @@ fn edit_snapshot(rows: &mut Rows<'_>, world: &World, id: SnapshotId, what: impl 
 }
 
 #[test]
-fn a_session_and_the_snapshot_that_it_pins_know_of_each_other() {
+fn detects_pin_session_mismatch() {
     let world = World::new();
     let pin = PinKey { snapshot: world.first, session: world.session };
-    let reason = format!("it does not pin snapshot {}", world.first);
+    let reason = format!("no pin row for snapshot {}", world.first);
     world.break_rows(|rows| rows.delete::<Pins>(&pin), Family::Session, &reason);
     let row = PinRow { label: String::new() };
     for unknown in [PinKey { snapshot: world.second, ..pin }, PinKey { session: SessionId(999), ..pin }] {
         let more = |rows: &mut Rows<'_>| rows.put::<Pins>(&unknown, &row);
-        world.break_rows(more, Family::Pin, "its session does not know of it");
+        world.break_rows(more, Family::Pin, "pin is missing from the session row");
     }
     let twice = |rows: &mut Rows<'_>| rows.edit_session(world.session, |session| session.pins.push(world.first));
-    world.break_rows(twice, Family::Session, "its pins are not in order");
+    world.break_rows(twice, Family::Session, "pin list is unsorted or too long");
 }
 
 #[test]
-fn a_pinned_snapshot_is_there_and_one_that_nobody_needs_is_not() {
+fn detects_dropped_pinned_and_leaked_snapshots() {
     let world = World::new();
     let dying = |rows: &mut Rows<'_>| {
         edit_snapshot(rows, &world, world.first, |row| row.snapshot.state = SnapshotState::Dying);
     };
-    world.break_rows(dying, Family::Pin, "its snapshot is not there any more");
+    world.break_rows(dying, Family::Pin, "pinned snapshot is not live");
     let left = |rows: &mut Rows<'_>| edit_snapshot(rows, &world, world.second, |row| row.is_released = true);
-    world.break_rows(left, Family::Snapshot, "nobody needs it any more");
+    world.break_rows(left, Family::Snapshot, "released snapshot has no pins but is still live");
     let of_a_job = |rows: &mut Rows<'_>| {
         let taken = Revision(world.second.0);
         let mut record = world.database.row::<AuditLog>(&taken).unwrap().unwrap();
         record.act.action = Action::StartBackup;
         rows.put::<AuditLog>(&taken, &record);
     };
-    world.break_rows(of_a_job, Family::Snapshot, "the job that took it needs it no more");
+    world.break_rows(of_a_job, Family::Snapshot, "unreferenced job snapshot was not released");
 }

@@ -1,4 +1,4 @@
-//! Quotas, scopes and what is counted. These tests break a store in steps, one of which may mend what another one broke.
+//! Quota corruption. Writes accumulate within a test, so a later one may undo an earlier one.
 
 use bytes::Bytes;
 use rocksdb::WriteBatch;
@@ -18,7 +18,7 @@ use crate::rows::{Present, QuotaRow, RecountRow, Used, encode};
 use crate::store::{Entry, Store};
 use crate::tables::{Quotas, Recounts, Usages};
 
-const NOBODY: Lin = Lin(99);
+const MISSING: Lin = Lin(99);
 
 fn run(store: &Store, operation: Operation) -> Outcome {
     let index = store.applied().index + 1;
@@ -27,7 +27,7 @@ fn run(store: &Store, operation: Operation) -> Outcome {
     store.apply(&[entry]).unwrap().remove(0).remove(0).unwrap()
 }
 
-fn make(store: &Store, parent: Lin, kind: FileKind, size: u64) -> Lin {
+fn create(store: &Store, parent: Lin, kind: FileKind, size: u64) -> Lin {
     let inode = NewInode { uid: 7, gid: 7, size, ..NewInode::new(kind, 0o644) };
     let create = Create::new(parent, Name::new("a").unwrap(), inode);
     match run(store, Operation::Change(Change::Create(create))) {
@@ -36,15 +36,15 @@ fn make(store: &Store, parent: Lin, kind: FileKind, size: u64) -> Lin {
     }
 }
 
-/// A store with a file below a directory with a quota, and the two.
+/// Creates a store with one file under a directory quota. Also returns the directory and the file.
 fn prepared() -> (TempDir, Database, Lin, Lin) {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("state");
     let store = Store::open(&path).unwrap();
-    let directory = make(&store, Lin::ROOT, FileKind::Directory, 0);
+    let directory = create(&store, Lin::ROOT, FileKind::Directory, 0);
     let set = QuotaOperation::Set { account: Account::Directory(directory), limits: Limits::default() };
     run(&store, Operation::Quota(set));
-    let file = make(&store, directory, FileKind::File, 10);
+    let file = create(&store, directory, FileKind::File, 10);
     store.flush().unwrap();
     drop(store);
     let database = Database::open(&path).unwrap();
@@ -52,7 +52,7 @@ fn prepared() -> (TempDir, Database, Lin, Lin) {
     (dir, database, directory, file)
 }
 
-/// Writes or deletes a row by hand; gives what the check says.
+/// Writes or deletes a raw row and returns the check's report.
 fn damaged(database: &Database, family: Family, key: Vec<u8>, value: Option<Vec<u8>>) -> String {
     let mut batch = WriteBatch::default();
     match value {
@@ -64,102 +64,102 @@ fn damaged(database: &Database, family: Family, key: Vec<u8>, value: Option<Vec<
 }
 
 #[test]
-fn accounts_that_are_not_what_the_inodes_add_up_to_are_found() {
+fn detects_wrong_usage() {
     let (_dir, database, directory, _) = prepared();
-    let (user, holder) = (Account::User(7), Account::Directory(directory));
+    let (user, account) = (Account::User(7), Account::Directory(directory));
     let more = encode(&Used { inodes: 2, bytes: 11 });
     let faults = damaged(&database, Family::Usage, user.encode(), Some(more));
-    assert!(faults.contains("user 7 is said to have"), "{faults}");
-    let faults = damaged(&database, Family::Usage, holder.encode(), None);
-    assert!(faults.contains(&format!("{holder} is not said to have anything")), "{faults}");
+    assert!(faults.contains("user 7 has recorded usage"), "{faults}");
+    let faults = damaged(&database, Family::Usage, account.encode(), None);
+    assert!(faults.contains(&format!("{account} has no usage row")), "{faults}");
 }
 
 #[test]
-fn an_inode_that_does_not_count_where_it_lies_is_found() {
+fn detects_wrong_scope() {
     let (_dir, database, directory, file) = prepared();
     let faults = damaged(&database, Family::Scope, file.encode(), None);
-    assert!(faults.contains("it does not count where it lies"), "{faults}");
+    assert!(faults.contains("scope does not match the inode's location"), "{faults}");
     let ahead = encode(&RecountRow::default());
     let faults = damaged(&database, Family::Recount, directory.encode(), Some(ahead));
-    assert!(!faults.contains("it does not count where it lies"), "it is still ahead: {faults}");
-    assert!(faults.contains("a quota above it is enforced and misses it"), "{faults}");
+    assert!(!faults.contains("scope does not match the inode's location"), "recount has not reached it: {faults}");
+    assert!(faults.contains("inode is not counted by an enforced quota above it"), "{faults}");
     let mut progress = meta::progress(&database).unwrap();
     (progress.quotas.recounts, progress.quotas.recounting_since) = (1, Revision(1));
     let faults = damaged(&database, Family::Meta, meta::PROGRESS_KEY.to_vec(), Some(encode(&progress)));
     assert!(!faults.contains("scope row"), "the quota is not enforced yet: {faults}");
     let passed = encode(&RecountRow { after: Some(Name::new("a").unwrap()) });
     let faults = damaged(&database, Family::Recount, directory.encode(), Some(passed));
-    assert!(faults.contains("it does not count where it lies"), "{faults}");
+    assert!(faults.contains("scope does not match the inode's location"), "{faults}");
 }
 
 #[test]
-fn what_tells_whether_there_is_a_quota_to_be_enforced_is_right() {
+fn detects_wrong_quota_counters() {
     let (_dir, database, directory, _) = prepared();
-    let holder = Account::Directory(directory);
+    let account = Account::Directory(directory);
     let later = encode(&QuotaRow { limits: Limits::default(), since: Revision(999) });
-    let faults = damaged(&database, Family::Quota, holder.encode(), Some(later));
-    assert!(faults.contains("it was set by an operation that is to come"), "{faults}");
+    let faults = damaged(&database, Family::Quota, account.encode(), Some(later));
+    assert!(faults.contains("quota was set at a future revision"), "{faults}");
     let quota = encode(&QuotaRow { limits: Limits::default(), since: Revision(3) });
     let faults = damaged(&database, Family::Quota, Account::User(7).encode(), Some(quota));
-    assert!(faults.contains("there are QuotaCounts { directories: 1, users: 1"), "{faults}");
+    assert!(faults.contains("found QuotaCounts { directories: 1, users: 1"), "{faults}");
 }
 
 #[test]
-fn a_directory_without_a_quota_that_still_counts_is_found() {
+fn detects_usage_without_quota() {
     let (_dir, database, directory, _) = prepared();
     let faults = damaged(&database, Family::Quota, Account::Directory(directory).encode(), None);
-    assert!(faults.contains("it has no quota, and nothing is being counted"), "{faults}");
+    assert!(faults.contains("usage row without a quota or a pending recount"), "{faults}");
 }
 
 #[test]
-fn scopes_that_go_in_circles_are_found() {
+fn detects_scope_cycle() {
     let (_dir, database, directory, _) = prepared();
     let faults = damaged(&database, Family::Scope, directory.encode(), Some(encode(&directory)));
-    assert!(faults.contains("the scopes above it are a cycle"), "{faults}");
+    assert!(faults.contains("scope chain contains a cycle"), "{faults}");
 }
 
 #[test]
-fn a_way_down_that_is_missing_or_leads_to_no_quota_is_found() {
+fn detects_ancestor_index_mismatch() {
     let (_dir, database, directory, file) = prepared();
-    let way = |directory, levels, through| QuotaWayKey { directory, levels, through }.encode();
+    let ancestor = |directory, levels, child| QuotaWayKey { directory, levels, child }.encode();
     let put = |key| damaged(&database, Family::QuotaWay, key, Some(encode(&Present)));
     let delete = |key| damaged(&database, Family::QuotaWay, key, None);
-    let faults = delete(way(Lin::ROOT, 1, directory));
-    assert!(faults.contains("quota row") && faults.contains("no way leads down to it"), "{faults}");
-    assert_eq!(put(way(Lin::ROOT, 1, directory)), "");
-    for wrong in [way(Lin::ROOT, 2, directory), way(Lin::ROOT, 1, file), way(directory, 0, file)] {
+    let faults = delete(ancestor(Lin::ROOT, 1, directory));
+    assert!(faults.contains("quota row") && faults.contains("quota is missing from the ancestor index"), "{faults}");
+    assert_eq!(put(ancestor(Lin::ROOT, 1, directory)), "");
+    for wrong in [ancestor(Lin::ROOT, 2, directory), ancestor(Lin::ROOT, 1, file), ancestor(directory, 0, file)] {
         let faults = put(wrong.clone());
-        assert!(faults.contains("it leads to no quota so far down"), "{faults}");
+        assert!(faults.contains("no quota at the recorded depth"), "{faults}");
         assert_eq!(delete(wrong), "");
     }
-    let faults = put(way(directory, 1, file));
-    assert!(faults.contains("no way leads down to its beginning"), "the root says one level, not two: {faults}");
+    let faults = put(ancestor(directory, 1, file));
+    assert!(faults.contains("parent's ancestor index row is missing"), "the root's row has depth 1, not 2: {faults}");
 }
 
 #[test]
-fn rows_of_quotas_without_their_directory_are_found() {
+fn detects_quota_rows_without_directory() {
     let (_dir, database, directory, _) = prepared();
-    let faults = damaged(&database, Family::Scope, NOBODY.encode(), Some(encode(&directory)));
-    assert!(faults.contains("its inode or its directory is not there"), "{faults}");
+    let faults = damaged(&database, Family::Scope, MISSING.encode(), Some(encode(&directory)));
+    assert!(faults.contains("inode or scope directory does not exist"), "{faults}");
     let quota = encode(&QuotaRow { limits: Limits::default(), since: Revision(2) });
-    let faults = damaged(&database, Family::Quota, Account::Directory(NOBODY).encode(), Some(quota));
-    assert!(faults.contains("quota row") && faults.contains("its directory is not there"), "{faults}");
-    assert!(faults.contains("there are QuotaCounts { directories: 2"), "{faults}");
-    let faults = damaged(&database, Family::Recount, NOBODY.encode(), Some(encode(&RecountRow::default())));
+    let faults = damaged(&database, Family::Quota, Account::Directory(MISSING).encode(), Some(quota));
+    assert!(faults.contains("quota row") && faults.contains("directory does not exist"), "{faults}");
+    assert!(faults.contains("found QuotaCounts { directories: 2"), "{faults}");
+    let faults = damaged(&database, Family::Recount, MISSING.encode(), Some(encode(&RecountRow::default())));
     assert!(faults.contains("recount row"), "{faults}");
 }
 
 #[test]
-fn an_account_that_has_nothing_has_no_row() {
+fn detects_zero_usage_row() {
     let world = World::new();
     let nothing = |rows: &mut Rows<'_>| rows.put::<Usages>(&Account::User(8), &Used::default());
-    world.break_rows(nothing, Family::Usage, "there is a row, and it has nothing");
+    world.break_rows(nothing, Family::Usage, "usage row is zero");
 }
 
 #[test]
-fn a_directory_without_a_name_has_no_quota_and_none_is_counted_since_an_operation_to_come() {
+fn detects_unlinked_quota_directory_and_future_recount() {
     let world = World::new();
-    let (removed, reason) = (world.removed, "its directory is not there, or has no name");
+    let (removed, reason) = (world.removed, "directory does not exist or is unlinked");
     let quota = QuotaRow { limits: Limits::default(), since: Revision(2) };
     let limited = |rows: &mut Rows<'_>| rows.put::<Quotas>(&Account::Directory(removed), &quota);
     world.break_rows(limited, Family::Quota, reason);
@@ -168,5 +168,5 @@ fn a_directory_without_a_name_has_no_quota_and_none_is_counted_since_an_operatio
     let ahead = |rows: &mut Rows<'_>| {
         rows.edit_progress(|progress| progress.quotas.recounting_since = Revision(999));
     };
-    world.break_rows(ahead, Family::Meta, "since an operation that is to come");
+    world.break_rows(ahead, Family::Meta, "recount started at a future revision");
 }

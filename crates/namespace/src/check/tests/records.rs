@@ -1,4 +1,4 @@
-//! The cluster's records. The store that is broken has no site, policy or job: the tests put one of each first.
+//! Cluster record corruption. The fixture has no site, policy or job, so the tests add them.
 
 use types::{
     Account, Act, Action, AuditRecord, Epoch, Fence, Generation, Job, JobId, JobPhase, JobTotals, Limits, NodeId, PgId,
@@ -28,9 +28,9 @@ fn name(named: Named, name: &str) -> NameKey {
     NameKey { named, name: name.to_owned() }
 }
 
-/// What an operation that made something leaves in the audit log.
-fn put_record(rows: &mut Rows<'_>, made: u64, action: Action) {
-    let (revision, act) = (Revision(made), Act { action, object: String::new() });
+/// Writes the audit record of a creation.
+fn put_record(rows: &mut Rows<'_>, created: u64, action: Action) {
+    let (revision, act) = (Revision(created), Act { action, object: String::new() });
     let record = AuditRecord { at: Timestamp::default(), author: None, act, refused: None };
     rows.put::<AuditLog>(&revision, &record);
     rows.edit_progress(|progress| {
@@ -40,10 +40,10 @@ fn put_record(rows: &mut Rows<'_>, made: u64, action: Action) {
     });
 }
 
-/// A policy whose base is the first snapshot, and its open job, which has the second one.
+/// Adds a policy based on the first snapshot, with an open job on the second.
 fn put_backup(rows: &mut Rows<'_>, world: &World) {
-    for (made, action) in [(SITE.0, Action::AddSite), (POLICY.0, Action::CreatePolicy), (JOB.0, Action::StartBackup)] {
-        put_record(rows, made, action);
+    for (created, action) in [(SITE.0, Action::AddSite), (POLICY.0, Action::CreatePolicy), (JOB.0, Action::StartBackup)] {
+        put_record(rows, created, action);
     }
     let proposed = Site::proposed("site".into(), "file:///s".into(), RepositoryId(Uuid::nil()), Generation(1));
     rows.put::<Sites>(&SITE, &Site { id: SITE, ..proposed });
@@ -81,7 +81,7 @@ fn put_backup(rows: &mut Rows<'_>, world: &World) {
     }
 }
 
-/// Breaks something of a store that has a backup under way.
+/// Adds a running backup, then corrupts the store.
 fn break_backup(world: &World, what: impl FnOnce(&mut Rows<'_>), family: Family, reason: &str) {
     let broken = |rows: &mut Rows<'_>| {
         put_backup(rows, world);
@@ -91,7 +91,7 @@ fn break_backup(world: &World, what: impl FnOnce(&mut Rows<'_>), family: Family,
 }
 
 #[test]
-fn a_backup_under_way_is_no_fault() {
+fn running_backup_is_consistent() {
     let world = World::new();
     let mut rows = Rows(Overlay::new(&world.database, KnownRows::default()));
     put_backup(&mut rows, &world);
@@ -99,7 +99,7 @@ fn a_backup_under_way_is_no_fault() {
 }
 
 #[test]
-fn a_name_leads_to_the_record_that_has_it() {
+fn detects_name_index_mismatch() {
     let world = World::new();
     let node = world.database.row::<Nodes>(&NodeId(1)).unwrap().unwrap();
     let names = [
@@ -109,10 +109,10 @@ fn a_name_leads_to_the_record_that_has_it() {
         (name(Named::Fingerprint, &node.key_fingerprint), Family::Node),
     ];
     for (key, family) in names {
-        break_backup(&world, |rows| rows.delete::<Names>(&key), family, "its name does not lead to it");
+        break_backup(&world, |rows| rows.delete::<Names>(&key), family, "record is missing from the name index");
         let other = NameKey { name: "another".into(), ..key };
         let more = |rows: &mut Rows<'_>| rows.put::<Names>(&other, &1);
-        break_backup(&world, more, Family::Name, "it leads to no record of that name");
+        break_backup(&world, more, Family::Name, "no record has this name");
     }
 }
 
@@ -123,66 +123,66 @@ fn edit_policy(rows: &mut Rows<'_>, what: impl FnOnce(&mut PolicyRow)) {
 }
 
 #[test]
-fn a_policy_and_its_jobs_know_of_each_other() {
+fn detects_policy_job_mismatch() {
     let world = World::new();
     let idle = |rows: &mut Rows<'_>| edit_policy(rows, |row| row.open_job = None);
-    break_backup(&world, idle, Family::Job, "its policy does not know whether it is open");
+    break_backup(&world, idle, Family::Job, "policy's open job does not match the job's phase");
     let busy = |rows: &mut Rows<'_>| edit_policy(rows, |row| row.open_job = Some(JobId(999)));
-    break_backup(&world, busy, Family::Policy, "its open job is not there");
-    let homeless = |rows: &mut Rows<'_>| edit_policy(rows, |row| row.policy.spec.site = SiteId(999));
-    break_backup(&world, homeless, Family::Policy, "its site is not there");
+    break_backup(&world, busy, Family::Policy, "open job does not exist");
+    let no_site = |rows: &mut Rows<'_>| edit_policy(rows, |row| row.policy.spec.site = SiteId(999));
+    break_backup(&world, no_site, Family::Policy, "site does not exist");
     let listed = PolicyJobKey { policy: POLICY, job: JOB };
     let unlisted = |rows: &mut Rows<'_>| rows.delete::<PolicyJobs>(&listed);
-    break_backup(&world, unlisted, Family::Job, "it is not on the list of its policy");
+    break_backup(&world, unlisted, Family::Job, "job is missing from its policy's job list");
     let unknown = |rows: &mut Rows<'_>| rows.put::<PolicyJobs>(&PolicyJobKey { job: JobId(999), ..listed }, &Present);
-    break_backup(&world, unknown, Family::PolicyJob, "the policy has no such job");
+    break_backup(&world, unknown, Family::PolicyJob, "policy has no such job");
 }
 
 #[test]
-fn what_administers_has_a_record_under_the_number_of_what_it_made() {
+fn detects_missing_creation_record() {
     let world = World::new();
-    let reason = "the audit log does not have who made it";
-    for (made, family) in [(SITE.0, Family::Site), (POLICY.0, Family::Policy)] {
-        break_backup(&world, |rows| rows.delete::<AuditLog>(&Revision(made)), family, reason);
+    let reason = "no audit record of its creation";
+    for (created, family) in [(SITE.0, Family::Site), (POLICY.0, Family::Policy)] {
+        break_backup(&world, |rows| rows.delete::<AuditLog>(&Revision(created)), family, reason);
     }
     let (node, _) = world.database.rows::<Nodes>(KeyRange::all()).nth(1).unwrap().unwrap();
-    let (made, family) = (node.0, Family::Node);
-    world.break_rows(|rows| rows.delete::<AuditLog>(&Revision(made)), family, reason);
-    world.break_rows(|rows| put_record(rows, made, Action::MakeTokens), family, reason);
-    // An operation that administers nothing.
+    let (created, family) = (node.0, Family::Node);
+    world.break_rows(|rows| rows.delete::<AuditLog>(&Revision(created)), family, reason);
+    world.break_rows(|rows| put_record(rows, created, Action::MakeTokens), family, reason);
+    // A revision without an audit record.
     let other = Revision(world.session.0);
     let quota = QuotaRow { limits: Limits::default(), since: other };
     world.break_rows(|rows| rows.put::<Quotas>(&Account::User(1), &quota), Family::Quota, reason);
-    let joining = JoiningRow { replicas: [(PgId(1), NodeId(1))].into(), noted: Noted::All };
-    world.break_rows(|rows| rows.put::<Joinings>(&other, &joining), Family::Joining, reason);
+    let backfill = JoiningRow { replicas: [(PgId(1), NodeId(1))].into(), scan: Noted::All };
+    world.break_rows(|rows| rows.put::<Joinings>(&other, &backfill), Family::Joining, reason);
 }
 
 #[test]
-fn a_snapshot_is_held_as_often_as_policies_and_jobs_need_it() {
+fn detects_wrong_snapshot_reference_count() {
     let world = World::new();
     let forgotten = |rows: &mut Rows<'_>| {
         let mut row = rows.0.row::<Snapshots>(&world.first).unwrap().unwrap();
         row.snapshot.pins = 1;
         rows.put::<Snapshots>(&world.first, &row);
     };
-    break_backup(&world, forgotten, Family::Snapshot, "policies and jobs hold it 2 times");
+    break_backup(&world, forgotten, Family::Snapshot, "policies and jobs hold 2");
     let gone = |rows: &mut Rows<'_>| rows.delete::<Snapshots>(&world.second);
-    break_backup(&world, gone, Family::Snapshot, "a policy or a job holds it, and it is not there");
+    break_backup(&world, gone, Family::Snapshot, "snapshot is referenced by a policy or job but does not exist");
 }
 
 #[test]
-fn a_snapshot_that_is_being_dropped_is_needed_by_nobody() {
+fn detects_referenced_dying_snapshot() {
     let world = World::new();
     let dying = |rows: &mut Rows<'_>| {
         let mut row = rows.0.row::<Snapshots>(&world.second).unwrap().unwrap();
         row.snapshot.state = SnapshotState::Dying;
         rows.put::<Snapshots>(&world.second, &row);
     };
-    break_backup(&world, dying, Family::Snapshot, "it is being dropped, and somebody needs it");
+    break_backup(&world, dying, Family::Snapshot, "dying snapshot is still referenced");
 }
 
 #[test]
-fn a_placement_group_has_its_replicas_on_volumes_of_different_nodes() {
+fn detects_invalid_placement_group() {
     let world = World::new();
     let group = world.database.row::<Pgs>(&PgId(1)).unwrap().unwrap();
     let break_group = |broken, reason| {
@@ -190,28 +190,28 @@ fn a_placement_group_has_its_replicas_on_volumes_of_different_nodes() {
     };
     let mut twice = group.clone();
     twice.replicas[1] = twice.replicas[0].clone();
-    break_group(twice, "a node has two of its replicas");
+    break_group(twice, "two replicas on one node");
     let mut nowhere = group.clone();
     nowhere.replicas[0].volume = VolumeId(Uuid::nil());
-    break_group(nowhere, "the volume of a replica is not there");
-    let copies = "it has not as many replicas as its pool has copies";
+    break_group(nowhere, "replica volume does not exist");
+    let wrong_count = "replica count does not match the pool";
     let mut short = group.clone();
     short.replicas.truncate(2);
-    break_group(short, copies);
+    break_group(short, wrong_count);
     let mut empty = group.clone();
     empty.replicas.iter_mut().for_each(|replica| replica.state = ReplicaState::Joining);
-    break_group(empty, "none of its replicas is full");
+    break_group(empty, "no active replica");
     let mut alone = group;
     alone.pool = PoolId(9);
-    break_group(alone, copies);
+    break_group(alone, wrong_count);
 }
 
 #[test]
-fn the_last_comparison_was_asked_for_by_an_entry_that_is_applied() {
+fn detects_future_consistency_check() {
     let world = World::new();
-    let to_come = |rows: &mut Rows<'_>| {
+    let future = |rows: &mut Rows<'_>| {
         let last = LastComparison { index: u64::MAX, ..LastComparison::default() };
         rows.0.write(Family::Meta, meta::COMPARISON_KEY.to_vec(), Some(encode(&last)));
     };
-    world.break_rows(to_come, Family::Meta, "no entry that is applied asked for it");
+    world.break_rows(future, Family::Meta, "consistency check index is beyond the applied index");
 }

@@ -1,4 +1,4 @@
-//! The store that the tests break, and how they do it.
+//! The store that the tests corrupt.
 
 use bytes::Bytes;
 use tempfile::TempDir;
@@ -18,38 +18,37 @@ use crate::keys::{ChangedKey, DeadKey, EntryKey, ExtentKey, Key as _, KeyRange};
 use crate::known::KnownRows;
 use crate::meta;
 use crate::overlay::Overlay;
-use crate::places::PlaceKey;
+use crate::mappings::PlaceKey;
 use crate::read::Read as _;
 use crate::rows::{Dated, ExtentRow, ProgressRow, RunRow, SessionRow, encode};
 use crate::store::{Entry, Store};
 use crate::tables::{Deadlist, Entries, Extents, Inodes, References, Sessions, Table, Versioned};
 
-/// A store with something of everything, closed, and what lies where in it.
+/// A closed store with at least one of each kind of row.
 pub(super) struct World {
     _dir: TempDir,
     pub(super) database: Database,
     pub(super) session: SessionId,
-    /// A directory.
     pub(super) directory: Lin,
-    /// One in it.
+    /// A subdirectory of `directory`.
     pub(super) below: Lin,
-    /// A file of two blocks; a part of the second one was overwritten after the first snapshot. Owner 7 of the session has
-    /// its bytes from 10 to 20 locked, shared.
+    /// A two-block file whose second block was partly overwritten after the first snapshot. Lock owner 7 has a shared
+    /// lock on bytes 10..20.
     pub(super) file: Lin,
-    /// The clone of its first block.
+    /// A clone of `file`'s first block.
     pub(super) clone: Lin,
-    /// A file without a name, which the session holds.
+    /// An unlinked file that the session has open.
     pub(super) held: Lin,
-    /// A directory that was removed, which the session holds, too.
+    /// A removed directory that the session has open.
     pub(super) removed: Lin,
-    /// A file of two tails, one of 4096 bytes and one of 911.
+    /// A file with two tails, of 4096 and 911 bytes.
     pub(super) tailed: Lin,
-    /// The snapshots; the session pins the first one.
+    /// Pinned by the session.
     pub(super) first: SnapshotId,
     pub(super) second: SnapshotId,
 }
 
-/// What lies in the directory and holds no bytes of its own.
+/// The special files in `directory`.
 pub(super) const SPECIAL: [(&str, FileKind); 5] = [
     ("link", FileKind::Symlink),
     ("pipe", FileKind::Pipe),
@@ -58,13 +57,12 @@ pub(super) const SPECIAL: [(&str, FileKind); 5] = [
     ("disk", FileKind::BlockDevice),
 ];
 
-/// Feeds a store.
-struct Feed {
+struct Driver {
     store: Store,
     index: u64,
 }
 
-impl Feed {
+impl Driver {
     fn request(&mut self, key: Option<RequestKey>, operation: Operation) -> Outcome {
         self.send(Request { key, author: None, operation })
     }
@@ -85,12 +83,12 @@ impl Feed {
         self.run(Operation::Change(change))
     }
 
-    fn make(&mut self, parent: Lin, text: &str, kind: FileKind) -> Lin {
+    fn create(&mut self, parent: Lin, text: &str, kind: FileKind) -> Lin {
         let target = if kind == FileKind::Symlink { Bytes::from_static(b"target") } else { Bytes::new() };
         let content = if kind.is_device() { Content::Device(Device::default()) } else { Content::Empty };
         let inode = NewInode { uid: 1, gid: 2, target, content, ..NewInode::new(kind, 0o644) };
         match self.change(Change::Create(Create::new(parent, name(text), inode))) {
-            Outcome::Inode(made) => made.lin,
+            Outcome::Inode(created) => created.lin,
             other => panic!("{other:?}"),
         }
     }
@@ -106,15 +104,15 @@ impl Feed {
         }
     }
 
-    /// What an admin asks for, under a name.
+    /// Records an audit note under a request id.
     fn note(&mut self, request: &str) {
         let author = Author { principal: Principal::User(0), through: NodeId(1), request: Some(request.into()) };
         let act = Act { action: Action::MakeTokens, object: "0a1b2c3d".into() };
         self.send(Request { key: None, author: Some(author), operation: Operation::Note(act) });
     }
 
-    /// Three nodes, a pool and a session.
-    fn found(&mut self) -> SessionId {
+    /// Registers three nodes and a pool, and opens a session.
+    fn bootstrap(&mut self) -> SessionId {
         let nodes = (1..=3_u128).map(|number| {
             let (address, volumes) = (format!("n{number}:1"), vec![VolumeId(Uuid::from_u128(number))]);
             let node = NewNode { address, volumes, key_fingerprint: number.to_string() };
@@ -136,7 +134,7 @@ pub(super) fn name(text: &str) -> Name {
     Name::new(text.to_owned()).unwrap()
 }
 
-/// A whole block; its third copy is missing.
+/// Returns an extent covering a full block whose third replica is missing.
 fn extent(session: SessionId, sequence: u64, offset: u64, length: u32) -> NewExtent {
     let block = BlockId { session, sequence };
     let digest = Digest([u8::try_from(sequence).unwrap(); 32]);
@@ -148,68 +146,68 @@ impl World {
     pub(super) fn new() -> Self {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("state");
-        let mut feed = Feed { store: Store::open(&path).unwrap(), index: 0 };
-        let session = feed.found();
-        let directory = feed.make(Lin::ROOT, "d", FileKind::Directory);
-        let below = feed.make(directory, "below", FileKind::Directory);
-        let file = feed.make(directory, "f", FileKind::File);
-        feed.write(file, Content::Extents(vec![extent(session, 1, 0, 5000), extent(session, 2, 5000, 100)]));
-        feed.change(Change::Link { lin: file, parent: Lin::ROOT, name: name("second") });
+        let mut driver = Driver { store: Store::open(&path).unwrap(), index: 0 };
+        let session = driver.bootstrap();
+        let directory = driver.create(Lin::ROOT, "d", FileKind::Directory);
+        let below = driver.create(directory, "below", FileKind::Directory);
+        let file = driver.create(directory, "f", FileKind::File);
+        driver.write(file, Content::Extents(vec![extent(session, 1, 0, 5000), extent(session, 2, 5000, 100)]));
+        driver.change(Change::Link { lin: file, parent: Lin::ROOT, name: name("second") });
         let (xattr, mode) = (Bytes::from_static(b"user.x"), XattrMode::Any);
-        feed.change(Change::SetXattr { lin: file, name: xattr.clone(), value: Bytes::new(), mode });
-        feed.change(Change::SetXattr { lin: directory, name: xattr.clone(), value: Bytes::new(), mode });
+        driver.change(Change::SetXattr { lin: file, name: xattr.clone(), value: Bytes::new(), mode });
+        driver.change(Change::SetXattr { lin: directory, name: xattr.clone(), value: Bytes::new(), mode });
         for (text, kind) in SPECIAL {
-            feed.make(directory, text, kind);
+            driver.create(directory, text, kind);
         }
-        let inline = feed.make(directory, "inline", FileKind::File);
-        feed.write(inline, Content::Inline(Bytes::from_static(b"hello")));
-        feed.make(directory, "gone", FileKind::File);
-        let first = feed.snapshot("first");
-        feed.write(file, Content::Extents(vec![extent(session, 3, 5010, 10)]));
-        feed.change(Change::RemoveXattr { lin: file, name: xattr });
+        let inline = driver.create(directory, "inline", FileKind::File);
+        driver.write(inline, Content::Inline(Bytes::from_static(b"hello")));
+        driver.create(directory, "gone", FileKind::File);
+        let first = driver.snapshot("first");
+        driver.write(file, Content::Extents(vec![extent(session, 3, 5010, 10)]));
+        driver.change(Change::RemoveXattr { lin: file, name: xattr });
         let remove = |text| Change::Remove { parent: directory, name: name(text), expect: Removal::NotDirectory };
-        feed.change(remove("gone"));
-        let second = feed.snapshot("second");
-        let freed = feed.make(directory, "freed", FileKind::File);
-        feed.write(freed, Content::Extents(vec![extent(session, 4, 0, 10)]));
-        feed.change(remove("freed"));
-        let clone = feed.make(directory, "clone", FileKind::File);
+        driver.change(remove("gone"));
+        let second = driver.snapshot("second");
+        let freed = driver.create(directory, "freed", FileKind::File);
+        driver.write(freed, Content::Extents(vec![extent(session, 4, 0, 10)]));
+        driver.change(remove("freed"));
+        let clone = driver.create(directory, "clone", FileKind::File);
         let (from_offset, to_offset, length) = (0, 0, CLONE_ALIGNMENT);
         let range = CloneRange { from: file, snapshot: None, from_offset, to: clone, to_offset, length, mtime: None };
-        feed.change(Change::Clone(range));
-        let tailed = feed.make(directory, "tailed", FileKind::File);
+        driver.change(Change::Clone(range));
+        let tailed = driver.create(directory, "tailed", FileKind::File);
         for bytes in [vec![b'x'; 5000], vec![b'y'; 7]] {
-            feed.change(Change::Append(Append { lin: tailed, content: Content::Inline(bytes.into()), mtime: None }));
+            driver.change(Change::Append(Append { lin: tailed, content: Content::Inline(bytes.into()), mtime: None }));
         }
         let key = RequestKey { session, sequence: 1, low_water: 1 };
-        feed.request(Some(key), Operation::Change(remove("inline")));
-        let held = feed.make(directory, "held", FileKind::File);
+        driver.request(Some(key), Operation::Change(remove("inline")));
+        let held = driver.create(directory, "held", FileKind::File);
         let key = RequestKey { sequence: 2, ..key };
-        feed.request(Some(key), Operation::Change(Change::Hold { lin: held }));
-        feed.change(remove("held"));
+        driver.request(Some(key), Operation::Change(Change::Hold { lin: held }));
+        driver.change(remove("held"));
         let range = LockRange { start: 10, end: 20 };
         let lock = Lock { kind: LockKind::Range, owner: 7, range, mode: LockMode::Shared };
         let key = RequestKey { sequence: 3, ..key };
-        feed.request(Some(key), Operation::Change(Change::Lock { lin: file, lock }));
+        driver.request(Some(key), Operation::Change(Change::Lock { lin: file, lock }));
         let pin = Change::PinSnapshot { snapshot: first, label: "reader".into() };
-        feed.request(Some(RequestKey { sequence: 4, ..key }), Operation::Change(pin));
-        let removed = feed.make(directory, "removed", FileKind::Directory);
-        feed.request(Some(RequestKey { sequence: 5, ..key }), Operation::Change(Change::Hold { lin: removed }));
-        feed.change(Change::Remove { parent: directory, name: name("removed"), expect: Removal::Directory });
-        feed.note("noted");
-        drop(feed);
+        driver.request(Some(RequestKey { sequence: 4, ..key }), Operation::Change(pin));
+        let removed = driver.create(directory, "removed", FileKind::Directory);
+        driver.request(Some(RequestKey { sequence: 5, ..key }), Operation::Change(Change::Hold { lin: removed }));
+        driver.change(Change::Remove { parent: directory, name: name("removed"), expect: Removal::Directory });
+        driver.note("noted");
+        drop(driver);
         let database = Database::open(&path).unwrap();
         assert_eq!(check(&database).unwrap(), []);
         Self { _dir: dir, database, session, directory, below, file, clone, held, removed, tailed, first, second }
     }
 
-    /// Does something to the rows that no operation does, and looks for the fault that the check has to find.
+    /// Applies raw writes and asserts that the check reports `reason` in `family`.
     pub(super) fn break_rows(&self, what: impl FnOnce(&mut Rows<'_>), family: Family, reason: &str) {
         let mut rows = Rows(Overlay::new(&self.database, KnownRows::default()));
         what(&mut rows);
         let faults = check(&rows.0).unwrap();
         let named = faults.iter().any(|fault| fault.family == family && fault.reason.contains(reason));
-        assert!(named, "no fault of {} says {reason:?}: {faults:#?}", family.name());
+        assert!(named, "no inconsistency in {} matches {reason:?}: {faults:#?}", family.name());
     }
 
     pub(super) fn block(&self, sequence: u64) -> BlockId {
@@ -220,58 +218,54 @@ impl World {
         EntryKey { parent: self.directory, name: name(text) }
     }
 
-    /// What has a name in the directory.
+    /// Looks up a name in `directory`.
     pub(super) fn lin(&self, text: &str) -> Lin {
         version::<Entries>(&self.database, Moment::Head, &self.entry(text)).unwrap().unwrap().row.lin
     }
 
-    /// The extents of a file, orphans included.
+    /// Returns a file's extents, including orphans.
     pub(super) fn extents(&self, lin: Lin) -> Vec<(ExtentKey, Dated<RunRow>)> {
         versions::<Extents>(&self.database, Moment::Head, KeyRange::prefix(lin.encode())).map(Result::unwrap).collect()
     }
 
-    /// What dies with a snapshot, of one family.
+    /// Returns the first deadlist entry for a family.
     pub(super) fn dead(&self, family: Family) -> DeadKey {
         let all = self.database.rows::<Deadlist>(KeyRange::all()).map(|row| row.unwrap().0);
         all.into_iter().find(|dead| dead.family == family).unwrap()
     }
 
-    /// Where the change index has a LIN.
+    /// Returns a LIN's change index key.
     pub(super) fn changed(&self, lin: Lin) -> ChangedKey {
         let inode = version::<Inodes>(&self.database, Moment::Head, &lin).unwrap().unwrap();
         ChangedKey { revision: inode.row.changed, lin }
     }
 
-    /// The place of the first block in a file.
-    pub(super) fn place(&self, lin: Lin) -> PlaceKey {
-        let places: Vec<_> = self.database.rows::<References>(KeyRange::all()).map(|row| row.unwrap().0).collect();
-        places.into_iter().find(|place| place.content.lin == lin).unwrap()
+    /// Returns the mapping of the cloned block in a file.
+    pub(super) fn mapping(&self, lin: Lin) -> PlaceKey {
+        let mappings: Vec<_> = self.database.rows::<References>(KeyRange::all()).map(|row| row.unwrap().0).collect();
+        mappings.into_iter().find(|mapping| mapping.content.lin == lin).unwrap()
     }
 }
 
-/// Rows that are written as they are.
+/// Raw write access that bypasses the operations.
 pub(super) struct Rows<'a>(pub(super) Overlay<'a>);
 
 impl Rows<'_> {
-    /// Changes a row of the head.
     pub(super) fn edit<T: Versioned>(&mut self, key: &T::Key, what: impl FnOnce(&mut Dated<T::Row>)) {
         let mut version = version::<T>(&self.0, Moment::Head, key).unwrap().unwrap();
         what(&mut version);
         self.0.write(T::FAMILY, key.encode(), Some(encode(&version)));
     }
 
-    /// Puts a row of the head.
     pub(super) fn put_head<T: Versioned>(&mut self, key: &T::Key, birth: Revision, row: T::Row) {
         self.0.write(T::FAMILY, key.encode(), Some(encode(&Dated { revision: birth, row })));
     }
 
-    /// Puts an old version.
     pub(super) fn put_old<T: Versioned>(&mut self, key: &T::Key, (birth, death): (u64, u64), row: T::Row) {
         let key = history_key(&key.encode(), Revision(birth));
         self.0.write(T::HISTORY, key, Some(encode(&Dated { revision: Revision(death), row })));
     }
 
-    /// Changes a row of a range of a block.
     pub(super) fn edit_extent(&mut self, key: ExtentKey, what: impl FnOnce(&mut ExtentRow)) {
         self.edit::<Extents>(&key, |version| match &mut version.row {
             RunRow::Block(extent) => what(extent),
