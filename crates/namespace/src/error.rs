@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use thiserror::Error;
-use types::{ErrorKind, OperationError};
+use types::{ErrorKind, OperationError, Quantity, RecordKind};
 
 /// A failure of the local store. If `apply` returns one, the process must exit: the state has fallen behind the log.
 #[derive(Debug, Error)]
@@ -16,7 +16,7 @@ pub enum StoreError {
         /// The action that failed.
         step: &'static str,
         /// The classified cause.
-        fault: Trouble,
+        fault: DatabaseFault,
         /// The RocksDB error, which names the file. Included in the message rather than as a source, so that it is
         /// printed once.
         cause: rocksdb::Error,
@@ -54,7 +54,7 @@ pub enum StoreError {
 
 /// The cause of a RocksDB failure, classified by what the admin must do.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Trouble {
+pub enum DatabaseFault {
     /// A file is missing or corrupt.
     Corruption,
     /// The disk is full.
@@ -66,14 +66,14 @@ pub enum Trouble {
 }
 
 /// RocksDB errors can only be classified by message prefix. The first match wins.
-const PREFIXES: [(&str, Trouble); 4] = [
-    ("Corruption: ", Trouble::Corruption),
-    ("IO error: No such file or directory", Trouble::Corruption),
-    ("IO error: No space left on device", Trouble::NoSpace),
-    ("IO error: ", Trouble::Io),
+const PREFIXES: [(&str, DatabaseFault); 4] = [
+    ("Corruption: ", DatabaseFault::Corruption),
+    ("IO error: No such file or directory", DatabaseFault::Corruption),
+    ("IO error: No space left on device", DatabaseFault::NoSpace),
+    ("IO error: ", DatabaseFault::Io),
 ];
 
-impl Trouble {
+impl DatabaseFault {
     fn of(message: &str) -> Self {
         let found = PREFIXES.into_iter().find(|(prefix, _)| message.starts_with(prefix));
         found.map_or(Self::Other, |(_, fault)| fault)
@@ -92,7 +92,8 @@ impl Trouble {
     const fn remedy(self) -> &'static str {
         match self {
             Self::Corruption => {
-                ": stop the node, move that directory aside and restart; the node rebuilds the store if its Raft log is \\N                 complete, and otherwise must be replaced (`holdfast cluster replace`)"
+                ": stop the node, move that directory aside and restart; the node rebuilds the store if its Raft log is \
+                 complete, and otherwise must be replaced (`holdfast cluster replace`)"
             }
             Self::NoSpace => ": free up disk space and restart the node",
             Self::Io => ": repair or replace the disk and restart the node",
@@ -116,9 +117,9 @@ impl StoreError {
 
     /// Wraps and classifies a RocksDB error.
     pub(crate) fn database(dir: &Path, step: &'static str, cause: rocksdb::Error) -> Self {
-        let fault = match Trouble::of(cause.as_ref()) {
+        let fault = match DatabaseFault::of(cause.as_ref()) {
             // A Raft snapshot replaced this store while a reader still had it open.
-            Trouble::Corruption if !dir.exists() => Trouble::Other,
+            DatabaseFault::Corruption if !dir.exists() => DatabaseFault::Other,
             fault => fault,
         };
         Self::Database { dir: dir.to_owned(), step, fault, cause }
@@ -136,7 +137,7 @@ impl StoreError {
 pub enum Failure {
     /// The state rejected the request.
     #[error(transparent)]
-    Refused(#[from] OperationError),
+    Rejected(#[from] OperationError),
     /// The store failed.
     #[error(transparent)]
     Store(#[from] StoreError),
@@ -147,10 +148,25 @@ impl Failure {
     #[must_use]
     pub const fn kind(&self) -> ErrorKind {
         match self {
-            Self::Refused(error) => error.kind(),
+            Self::Rejected(error) => error.kind(),
             Self::Store(error) => error.kind(),
         }
     }
+}
+
+/// Returns the error for a missing record.
+pub fn no_record(what: RecordKind, name: impl ToString) -> OperationError {
+    OperationError::NoRecord { what, name: name.to_string() }
+}
+
+/// Returns the error for a duplicate record name.
+pub fn record_exists(what: RecordKind, name: &str) -> OperationError {
+    OperationError::RecordExists { what, name: name.to_owned() }
+}
+
+/// Returns the error for a value above its limit.
+pub const fn out_of_range(what: Quantity, value: usize, limit: usize) -> OperationError {
+    OperationError::OutOfRange { what, value: value as u64, limit: limit as u64 }
 }
 
 #[cfg(test)]
@@ -160,13 +176,19 @@ mod tests {
     #[test]
     fn classifies_rocksdb_errors() {
         for (message, fault) in [
-            ("Corruption: block checksum mismatch: stored = 1, computed = 2  in /s/000012.sst", Trouble::Corruption),
-            ("IO error: No such file or directory: While open a file for random read: /s/000012.sst", Trouble::Corruption),
-            ("IO error: No space left on device: While appending to file: /s/000012.sst", Trouble::NoSpace),
-            ("IO error: While pread offset 0 len 4096: /s/000012.sst: Input/output error", Trouble::Io),
-            ("Resource busy: ", Trouble::Other),
+            (
+                "Corruption: block checksum mismatch: stored = 1, computed = 2  in /s/000012.sst",
+                DatabaseFault::Corruption,
+            ),
+            (
+                "IO error: No such file or directory: While open a file for random read: /s/000012.sst",
+                DatabaseFault::Corruption,
+            ),
+            ("IO error: No space left on device: While appending to file: /s/000012.sst", DatabaseFault::NoSpace),
+            ("IO error: While pread offset 0 len 4096: /s/000012.sst: Input/output error", DatabaseFault::Io),
+            ("Resource busy: ", DatabaseFault::Other),
         ] {
-            assert_eq!(Trouble::of(message), fault, "{message}");
+            assert_eq!(DatabaseFault::of(message), fault, "{message}");
         }
     }
 }

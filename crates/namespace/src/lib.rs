@@ -32,69 +32,40 @@
 //! A batch is held in memory twice. This crate bounds the rows that an entry may touch; the caller must bound its size
 //! in bytes. FORMAT.md lists all keys, rows, limits and invariants.
 
-mod accounts;
-mod allowance;
 mod apply;
 mod audit;
-mod changes;
+mod backup;
+mod blocks;
 mod check;
-mod comparison;
-mod copies;
-#[doc(hidden)]
-pub mod damage;
-mod database;
-#[doc(hidden)]
-pub mod decoders;
-mod depth;
 mod error;
-mod extents;
-mod family;
-mod formats;
-mod gaps;
-mod genesis;
-mod history;
-mod holds;
-mod index;
-mod inode;
-mod job;
-mod joining;
-mod keys;
-mod known;
-mod locks;
-mod meta;
-mod ops;
-mod orphans;
-mod overlay;
-mod pins;
-mod places;
-mod publish;
-mod quota_ways;
-mod read;
-mod rows;
-mod scopes;
-mod searches;
+mod fs;
+#[cfg(feature = "fuzzing")]
+pub mod fuzzing;
+mod quota;
+mod schema;
 mod session;
-mod store;
-mod tables;
-mod tails;
-mod time;
-mod transaction;
-mod tree;
+mod snapshot;
+mod storage;
+mod topology;
 mod view;
 
-pub use allowance::is_quick;
-pub use changes::ChangeFlags;
-pub use check::Fault;
-pub use comparison::{Compared, LastComparison};
-pub use error::{Failure, StoreError, Trouble};
-pub use family::Family;
-pub use formats::FORMATS;
-pub use genesis::GENESIS;
-pub use rows::Usage;
+pub use apply::{Applied, Entry, MembershipChange, PendingCheck, Results, Store};
+pub use check::Inconsistency;
+pub use error::{DatabaseFault, Failure, StoreError};
+pub use schema::change_flags::ChangeFlags;
+pub use schema::family::Family;
+pub use schema::rows::{LastConsistencyCheck, Usage};
+pub use schema::time::{TIME_SLACK, TimeJump};
 pub use session::LEASE_TICKS;
-pub use store::{Applied, Entry, MembershipChange, Results, Store};
-pub use time::{TIME_SLACK, TimeJump};
+pub use storage::budget::is_quick;
+#[doc(hidden)]
+pub use storage::damage;
+pub use storage::genesis::GENESIS;
 pub use view::{
-    Backlog, Change, ChangeCursor, ChangePage, DirectoryEntry, File, NamedLock, Repair, Runs, Scan, SessionState,
-    Sought, StoredContent, View,
+    Backlog, Change, ChangeCursor, ChangePage, DirectoryEntry, File, FileExtents, NamedLock, Repair, Scan, SeekResult,
+    SessionState, StoredContent, View,
 };
+
+/// The names and versions of this crate's on-disk formats, for `--version`.
+pub const FORMATS: [(&str, u32); 2] =
+    [("state store", storage::meta::FORMAT), ("state row", schema::rows::ROW_VERSION as u32)];

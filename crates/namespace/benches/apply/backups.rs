@@ -1,4 +1,4 @@
-//! Policies and the steps of backup jobs.
+//! Policies and backup job steps.
 
 use bytes::Bytes;
 use types::{
@@ -8,77 +8,76 @@ use types::{
 
 use crate::cluster::site;
 use crate::snapshots::drop_all;
-use crate::{Prepare, World, run};
+use crate::{Fixture, Prepare, run};
 
 const POLICY: &str = "measured";
-/// So many upload objects go with a job when it ends: it is left to others to forget the rest.
-const FORGOTTEN_WITH_THE_JOB: usize = 1000;
+/// Object rows deleted when a job ends; the rest need separate steps.
+const DELETED_WITH_JOB: usize = 1000;
 
-/// Operations on policies and jobs.
 pub const OPERATIONS: &[(&str, Prepare)] = &[
-    ("create a policy", |world| {
-        let (policy, site) = (policy(world), site(world));
-        world.apply(Operation::Register(Registration::DeletePolicy { policy }));
+    ("create a policy", |fixture| {
+        let (policy, site) = (policy(fixture), site(fixture));
+        fixture.apply(Operation::Register(Registration::DeletePolicy { policy }));
         create_policy(site)
     }),
-    ("delete a policy", |world| Operation::Register(Registration::DeletePolicy { policy: policy(world) })),
-    ("start a job", |world| {
-        let policy = policy(world);
-        start(world, policy)
+    ("delete a policy", |fixture| Operation::Register(Registration::DeletePolicy { policy: policy(fixture) })),
+    ("start a job", |fixture| {
+        let policy = policy(fixture);
+        start(fixture, policy)
     }),
-    ("take a job over", |world| {
-        let Job { id: job, fence, coordinator, .. } = begin(world);
+    ("take a job over", |fixture| {
+        let Job { id: job, fence, coordinator, .. } = begin(fixture);
         Operation::Job(JobOperation::Take { job, fence, coordinator })
     }),
-    ("report an object", |world| {
-        let job = begin(world);
+    ("report an object", |fixture| {
+        let job = begin(fixture);
         report(&job, 0)
     }),
-    ("note a job's progress", |world| {
-        let Job { id: job, fence, .. } = begin(world);
+    ("record job progress", |fixture| {
+        let Job { id: job, fence, .. } = begin(fixture);
         Operation::Job(JobOperation::Progress { job, fence, totals: JobTotals::default() })
     }),
-    ("seal a job", |world| {
-        let Job { id: job, fence, .. } = begin(world);
+    ("seal a job", |fixture| {
+        let Job { id: job, fence, .. } = begin(fixture);
         Operation::Job(JobOperation::Seal { job, fence })
     }),
-    ("fix a commit", |world| {
-        let job = begin(world);
-        world.apply(Operation::Job(JobOperation::Seal { job: job.id, fence: job.fence }));
-        fix_commit(world, &job)
+    ("fix a commit", |fixture| {
+        let job = begin(fixture);
+        fixture.apply(Operation::Job(JobOperation::Seal { job: job.id, fence: job.fence }));
+        fix_commit(fixture, &job)
     }),
-    ("confirm a commit", |world| {
-        let job = begin(world);
+    ("confirm a commit", |fixture| {
+        let job = begin(fixture);
         let (id, fence) = (job.id, job.fence);
-        world.apply(Operation::Job(JobOperation::Seal { job: id, fence }));
-        let fixed = fix_commit(world, &job);
-        world.apply(fixed);
+        fixture.apply(Operation::Job(JobOperation::Seal { job: id, fence }));
+        let fixed = fix_commit(fixture, &job);
+        fixture.apply(fixed);
         Operation::Job(JobOperation::Confirm { job: id, fence })
     }),
-    ("fail a job", |world| {
-        let Job { id: job, fence, .. } = begin(world);
+    ("fail a job", |fixture| {
+        let Job { id: job, fence, .. } = begin(fixture);
         Operation::Job(JobOperation::Fail { job, fence, reason: "the site is full".to_owned() })
     }),
-    ("cancel a job", |world| Operation::Job(JobOperation::Cancel { job: begin(world).id })),
-    ("forget a hundred objects of a job", |world| {
-        let job = begin(world);
-        let reports = (0..FORGOTTEN_WITH_THE_JOB + 100).map(|number| report(&job, number)).collect();
-        let entry = world.entry_of(reports);
-        run(&world.store, &entry);
-        world.apply(Operation::Job(JobOperation::Cancel { job: job.id }));
+    ("cancel a job", |fixture| Operation::Job(JobOperation::Cancel { job: begin(fixture).id })),
+    ("delete 100 object rows of a job", |fixture| {
+        let job = begin(fixture);
+        let reports = (0..DELETED_WITH_JOB + 100).map(|number| report(&job, number)).collect();
+        let entry = fixture.entry_of(reports);
+        run(&fixture.store, &entry);
+        fixture.apply(Operation::Job(JobOperation::Cancel { job: job.id }));
         Operation::Job(JobOperation::ForgetObjects { job: job.id, rows_max: 10_000 })
     }),
 ];
 
-/// The policy, which is made if it is not there. It has no open job.
-fn policy(world: &mut World) -> PolicyId {
-    end_jobs(world);
-    if let Ok(policy) = world.view().policy_by_name(POLICY) {
+/// Returns the policy, creating it if needed, with no open job.
+fn policy(fixture: &mut Fixture) -> PolicyId {
+    end_jobs(fixture);
+    if let Ok(policy) = fixture.view().policy_by_name(POLICY) {
         return policy.id;
     }
-    let site = site(world);
-    world.apply(Operation::Register(Registration::KitExported { site }));
-    let Outcome::Policy(policy) = world.apply(create_policy(site)) else { panic!("a policy") };
+    let site = site(fixture);
+    fixture.apply(Operation::Register(Registration::KitExported { site }));
+    let Outcome::Policy(policy) = fixture.apply(create_policy(site)) else { panic!("a policy") };
     policy.id
 }
 
@@ -86,26 +85,26 @@ fn create_policy(site: SiteId) -> Operation {
     Operation::Register(Registration::CreatePolicy(PolicySpec::new(POLICY, site, &["/"])))
 }
 
-/// Ends the open job, and drops the snapshots that nobody needs any more.
-fn end_jobs(world: &mut World) {
-    for Job { id: job, fence, phase, .. } in world.view().open_jobs().unwrap() {
-        world.apply(Operation::Job(match phase {
-            // It must not be given up any more.
+/// Ends the open job and drops unused snapshots.
+fn end_jobs(fixture: &mut Fixture) {
+    for Job { id: job, fence, phase, .. } in fixture.view().open_jobs().unwrap() {
+        fixture.apply(Operation::Job(match phase {
+            // A fixed commit cannot be cancelled.
             JobPhase::Committing(_) => JobOperation::Confirm { job, fence },
             _ => JobOperation::Cancel { job },
         }));
     }
-    drop_all(world);
+    drop_all(fixture);
 }
 
-fn start(world: &World, policy: PolicyId) -> Operation {
-    Operation::Job(JobOperation::Start { policy, coordinator: world.node, shrinkage: Shrinkage::Refuse, full: false })
+fn start(fixture: &Fixture, policy: PolicyId) -> Operation {
+    Operation::Job(JobOperation::Start { policy, coordinator: fixture.node, shrinkage: Shrinkage::Refuse, full: false })
 }
 
-/// A job that has just begun.
-fn begin(world: &mut World) -> Job {
-    let policy = policy(world);
-    let Outcome::Job(job) = world.apply(start(world, policy)) else { panic!("a job") };
+/// Starts a job.
+fn begin(fixture: &mut Fixture) -> Job {
+    let policy = policy(fixture);
+    let Outcome::Job(job) = fixture.apply(start(fixture, policy)) else { panic!("a job") };
     job
 }
 
@@ -123,8 +122,8 @@ fn report(job: &Job, number: usize) -> Operation {
     Operation::Job(JobOperation::Report { job: job.id, fence: job.fence, object })
 }
 
-fn fix_commit(world: &World, job: &Job) -> Operation {
-    let parent = world.view().site(job.site).unwrap().state.head.map(|head| head.number);
+fn fix_commit(fixture: &Fixture, job: &Job) -> Operation {
+    let parent = fixture.view().site(job.site).unwrap().state.head.map(|head| head.number);
     let number = parent.map_or(1, |parent| parent + 1);
     let commit = CommitReference { number, name: format!("commits/{number}") };
     let ticket = CommitTicket { commit, bytes: Bytes::from_static(&[3; 1000]) };

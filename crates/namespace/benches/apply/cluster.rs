@@ -1,4 +1,4 @@
-//! Sessions, time, quotas, and the cluster's own records.
+//! Sessions, time, quotas and cluster records.
 
 use types::{
     Account, Act, Action, Change, Comparison, Content, CopyOperation, FileKind, Generation, Limits, Operation, Outcome,
@@ -6,86 +6,85 @@ use types::{
 };
 use uuid::Uuid;
 
-use crate::{Prepare, World};
+use crate::{Fixture, Prepare};
 
-/// Operations on what is no file.
 pub const OPERATIONS: &[(&str, Prepare)] = &[
-    ("open a session", |world| {
-        // The one that was measured last is ended, too: there may not be as many as there are measurements.
-        let Outcome::Session(opened) = world.open_session() else { panic!("a session") };
+    ("open a session", |fixture| {
+        // Also close the previous iteration's session, to stay below the session limit.
+        let Outcome::Session(opened) = fixture.open_session() else { panic!("a session") };
         for session in [SessionId(opened.0 - 1), opened] {
-            world.apply(Operation::CloseSession { session });
+            fixture.apply(Operation::CloseSession { session });
         }
         Operation::OpenSession { label: "bench".to_owned() }
     }),
-    ("close a session", |world| {
-        let Outcome::Session(session) = world.open_session() else { panic!("a session") };
+    ("close a session", |fixture| {
+        let Outcome::Session(session) = fixture.open_session() else { panic!("a session") };
         Operation::CloseSession { session }
     }),
-    ("raise a block mark", |world| Operation::RaiseBlockMark { session: world.session, mark: world.blocks }),
-    ("count a tick", |world| {
-        // A sign of life, or the session is over before the bench is.
-        world.change(Change::Release { lin: world.lasting });
-        Operation::Tick { after: world.view().ticks() }
+    ("raise a block mark", |fixture| Operation::RaiseBlockMark { session: fixture.session, mark: fixture.blocks }),
+    ("count a tick", |fixture| {
+        // Renew the lease, or the session would expire during the benchmark.
+        fixture.change(Change::Release { lin: fixture.lasting });
+        Operation::Tick { after: fixture.view().ticks() }
     }),
-    ("count time", |world| Operation::CountTime { after: world.view().counted_time(), length_ms: 1000 }),
+    ("count time", |fixture| Operation::CountTime { after: fixture.view().confirmed_time(), length_ms: 1000 }),
     ("accept the time", |_| Operation::AcceptTime { shown: Timestamp::default() }),
-    ("compare the states", |_| Operation::Compare(Comparison::default())),
-    ("note an act", |_| Operation::Note(Act { action: Action::MakeTokens, object: "0a1b2c3d".to_owned() })),
-    ("note a copy that was lost", |world| {
-        world.file_of_a_block();
-        Operation::Copies(CopyOperation::Lost { node: world.node, blocks: vec![world.last_block()] })
+    ("request a consistency check", |_| Operation::Compare(Comparison::default())),
+    ("record an audit note", |_| Operation::Note(Act { action: Action::MakeTokens, object: "0a1b2c3d".to_owned() })),
+    ("record a lost replica", |fixture| {
+        fixture.file_of_a_block();
+        Operation::Copies(CopyOperation::Lost { node: fixture.node, blocks: vec![fixture.last_block()] })
     }),
-    ("note a copy that was made", |world| {
-        world.file_of_a_block();
-        let (node, blocks) = (world.node, vec![world.last_block()]);
-        world.apply(Operation::Copies(CopyOperation::Lost { node, blocks: blocks.clone() }));
+    ("record a repaired replica", |fixture| {
+        fixture.file_of_a_block();
+        let (node, blocks) = (fixture.node, vec![fixture.last_block()]);
+        fixture.apply(Operation::Copies(CopyOperation::Lost { node, blocks: blocks.clone() }));
         Operation::Copies(CopyOperation::Made { node, blocks })
     }),
-    ("add a node", |world| Operation::Register(Registration::AddNode(world.new_node()))),
-    ("start a node", |world| {
-        Operation::Register(Registration::StartNode { node: world.node, address: "127.0.0.1:1".to_owned() })
+    ("add a node", |fixture| Operation::Register(Registration::AddNode(fixture.new_node()))),
+    ("start a node", |fixture| {
+        Operation::Register(Registration::StartNode { node: fixture.node, address: "127.0.0.1:1".to_owned() })
     }),
-    // There is only one in the life of a cluster: this is what whoever forms it again finds.
-    ("form the pool again", |world| {
-        Operation::Register(Registration::FormPool { replicas: 1, groups: 1, nodes: vec![world.node] })
+    // A pool is formed only once, so this measures the no-op path.
+    ("form the pool again", |fixture| {
+        Operation::Register(Registration::FormPool { replicas: 1, groups: 1, nodes: vec![fixture.node] })
     }),
-    ("add a site", |world| {
-        let site = site(world);
-        world.apply(Operation::Register(Registration::RemoveSite { site }));
+    ("add a site", |fixture| {
+        let site = site(fixture);
+        fixture.apply(Operation::Register(Registration::RemoveSite { site }));
         add_site()
     }),
-    ("remove a site", |world| Operation::Register(Registration::RemoveSite { site: site(world) })),
-    ("export a recovery kit", |world| Operation::Register(Registration::KitExported { site: site(world) })),
+    ("remove a site", |fixture| Operation::Register(Registration::RemoveSite { site: site(fixture) })),
+    ("export a recovery kit", |fixture| Operation::Register(Registration::KitExported { site: site(fixture) })),
 ];
 
-/// Operations on quotas. They come last: where there is one, every change looks for those that are above it.
+/// Run last: once a quota exists, every change pays for scope lookups.
 pub const QUOTAS: &[(&str, Prepare)] = &[
-    ("set a quota", |world| {
-        world.apply(set_quota(OWNER));
-        world.apply(remove_quota(OWNER));
+    ("set a quota", |fixture| {
+        fixture.apply(set_quota(OWNER));
+        fixture.apply(remove_quota(OWNER));
         set_quota(OWNER)
     }),
-    ("remove a quota", |world| {
-        world.apply(set_quota(OWNER));
+    ("remove a quota", |fixture| {
+        fixture.apply(set_quota(OWNER));
         remove_quota(OWNER)
     }),
-    ("count the entries for a quota", |world| {
-        let Outcome::Inode(directory) = world.change(world.create(FileKind::Directory, Content::Empty, 0)) else {
+    ("count the entries for a quota", |fixture| {
+        let Outcome::Inode(directory) = fixture.change(fixture.create(FileKind::Directory, Content::Empty, 0)) else {
             panic!("a directory")
         };
         for _ in 0..ENTRIES {
-            let create = world.create_in(directory.lin, FileKind::File, Content::Empty, 0);
-            world.change(create);
+            let create = fixture.create_in(directory.lin, FileKind::File, Content::Empty, 0);
+            fixture.change(create);
         }
-        world.apply(set_quota(Account::Directory(directory.lin)));
+        fixture.apply(set_quota(Account::Directory(directory.lin)));
         count()
     }),
 ];
 
-/// Someone who owns no file.
+/// A user without files.
 const OWNER: Account = Account::User(7);
-/// Entries of a directory that are counted at once.
+/// Directory entries counted per step.
 const ENTRIES: u32 = 100;
 const SITE: &str = "measured";
 
@@ -98,7 +97,7 @@ fn remove_quota(account: Account) -> Operation {
 }
 
 fn count() -> Operation {
-    // One more than there are: so it sees the end, too.
+    // One extra, so that the step reaches the end of the directory.
     Operation::Quota(QuotaOperation::Count { entries_max: ENTRIES + 1 })
 }
 
@@ -108,11 +107,11 @@ fn add_site() -> Operation {
     Operation::Register(Registration::AddSite(site.into()))
 }
 
-/// The site, which is added if it is not there.
-pub fn site(world: &mut World) -> SiteId {
-    if let Ok(site) = world.view().site_by_name(SITE) {
+/// Returns the site, adding it if needed.
+pub fn site(fixture: &mut Fixture) -> SiteId {
+    if let Ok(site) = fixture.view().site_by_name(SITE) {
         return site.id;
     }
-    let Outcome::Site(site) = world.apply(add_site()) else { panic!("a site") };
+    let Outcome::Site(site) = fixture.apply(add_site()) else { panic!("a site") };
     site.id
 }

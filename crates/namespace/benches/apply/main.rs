@@ -1,4 +1,4 @@
-//! What it costs the state machine to apply one operation of each kind.
+//! Measures the cost of applying one operation of each kind.
 
 #![allow(clippy::unwrap_used, clippy::panic, missing_docs, reason = "a bench fails by panicking")]
 
@@ -20,45 +20,46 @@ use types::{
 };
 use uuid::Uuid;
 
-/// Files that are there before anything is measured, so that no table fits into a single block of RocksDB.
+/// Files created up front, so that no table fits in a single RocksDB block.
 const FILES: u64 = 20_000;
 const BLOCK_LENGTH: u32 = 1 << 20;
 
-/// A store with some files, and the number of the next operation.
-struct World {
+/// A populated store and its next log index.
+struct Fixture {
     store: Store,
     next: u64,
     node: NodeId,
     session: SessionId,
-    /// The last request of the session.
+    /// The session's last sequence number.
     sequence: u64,
-    /// A file that is there from the begin to the end.
-    lasting: Lin,
+    /// A file that is never removed.
+    long_lived: Lin,
     blocks: u64,
     replicas: u16,
     _dir: TempDir,
 }
 
-impl World {
-    /// A store with one placement group of so many replicas; if there are several, one more node is there that has none.
+impl Fixture {
+    /// Creates a store with one placement group, plus a spare node if `replicas > 1`.
     fn new(replicas: u16) -> Self {
         let dir = tempfile::tempdir().unwrap();
         let store = Store::open(dir.path().join("state")).unwrap();
-        let (node, session, lasting) = (NodeId(0), SessionId(0), Lin::ROOT);
-        let mut world = Self { store, next: 1, node, session, sequence: 0, lasting, blocks: 0, replicas, _dir: dir };
+        let (node, session, long_lived) = (NodeId(0), SessionId(0), Lin::ROOT);
+        let mut fixture =
+            Self { store, next: 1, node, session, sequence: 0, long_lived, blocks: 0, replicas, _dir: dir };
         let spare = u64::from(replicas > 1);
-        let nodes: Vec<NodeId> = (0..u64::from(replicas) + spare).map(|_| world.add_node()).collect();
-        world.node = *nodes.first().unwrap();
-        let seated = nodes.iter().take(replicas.into()).copied().collect();
-        let pool = Registration::FormPool { replicas, groups: 1, nodes: seated };
-        world.apply(Operation::Register(pool));
-        let Outcome::Session(session) = world.open_session() else { panic!("a session") };
-        world.session = session;
+        let nodes: Vec<NodeId> = (0..u64::from(replicas) + spare).map(|_| fixture.add_node()).collect();
+        fixture.node = *nodes.first().unwrap();
+        let members = nodes.iter().take(replicas.into()).copied().collect();
+        let pool = Registration::FormPool { replicas, groups: 1, nodes: members };
+        fixture.apply(Operation::Register(pool));
+        let Outcome::Session(session) = fixture.open_session() else { panic!("a session") };
+        fixture.session = session;
         for _ in 0..FILES {
-            world.file();
+            fixture.file();
         }
-        world.lasting = world.file().0.lin;
-        world
+        fixture.long_lived = fixture.file().0.lin;
+        fixture
     }
 
     fn add_node(&mut self) -> NodeId {
@@ -78,7 +79,7 @@ impl World {
         self.store.view().unwrap()
     }
 
-    /// The next entry of the log, with one operation.
+    /// Builds the next log entry, with one operation.
     fn entry(&mut self, operation: Operation) -> Entry {
         self.entry_of(vec![operation])
     }
@@ -92,7 +93,7 @@ impl World {
         Entry { index, position: Bytes::from_static(b"position"), membership: None, batch }
     }
 
-    /// Names the session where an operation is done in its name; the others cost what they cost on their own.
+    /// Returns a request key only for operations that need a session, so that others exclude its overhead.
     fn key(&mut self, operation: &Operation) -> Option<RequestKey> {
         let Operation::Change(
             Change::Hold { .. }
@@ -135,18 +136,18 @@ impl World {
         Change::Create(Create::new(parent, self.name(), inode))
     }
 
-    /// Makes a small file; gives it, and its name.
+    /// Creates a small inline file.
     fn file(&mut self) -> (Attributes, Name) {
-        self.make(Content::Inline(Bytes::from_static(&[7; 200])), 200)
+        self.create_file(Content::Inline(Bytes::from_static(&[7; 200])), 200)
     }
 
-    /// Makes a file of one block.
+    /// Creates a one-block file.
     fn file_of_a_block(&mut self) -> (Attributes, Name) {
         let content = self.extent();
-        self.make(content, BLOCK_LENGTH.into())
+        self.create_file(content, BLOCK_LENGTH.into())
     }
 
-    fn make(&mut self, content: Content, size: u64) -> (Attributes, Name) {
+    fn create_file(&mut self, content: Content, size: u64) -> (Attributes, Name) {
         let name = self.name();
         let create = self.create(FileKind::File, content, size);
         let Outcome::Inode(attributes) = self.change(create) else { panic!("a file") };
@@ -157,7 +158,7 @@ impl World {
         Content::Extents(vec![self.new_extent()])
     }
 
-    /// A block that the session has cut and put, as far as the state machine can know.
+    /// Returns an extent for a new, fully acknowledged block.
     fn new_extent(&mut self) -> NewExtent {
         self.blocks += 1;
         let extent = Extent {
@@ -178,38 +179,38 @@ impl World {
     }
 }
 
-/// What is measured: one entry, mostly with one operation, none of which may be refused; gives what the last one gave.
+/// Applies one entry and returns its last outcome. Panics on any rejection.
 fn run(store: &Store, entry: &Entry) -> Outcome {
     let results = store.apply(std::slice::from_ref(entry)).unwrap().remove(0);
     let mut outcomes: Vec<Outcome> = results.into_iter().map(Result::unwrap).collect();
     outcomes.pop().unwrap()
 }
 
-/// Makes what the operation needs, and the operation.
-type Prepare = fn(&mut World) -> Operation;
+/// Sets up an operation's preconditions and returns the operation.
+type Prepare = fn(&mut Fixture) -> Operation;
 
 fn apply(criterion: &mut Criterion) {
     let mut group = criterion.benchmark_group("apply");
-    let mut world = World::new(1);
-    measure(&mut group, &mut world, files::OPERATIONS);
-    measure(&mut group, &mut world, cluster::OPERATIONS);
-    // Last: from here on changes keep the rows before them.
-    measure(&mut group, &mut world, snapshots::OPERATIONS);
-    measure(&mut group, &mut world, backups::OPERATIONS);
-    let mut world = replicas::world();
-    measure(&mut group, &mut world, replicas::OPERATIONS);
-    measure(&mut group, &mut world, cluster::QUOTAS);
+    let mut fixture = Fixture::new(1);
+    measure(&mut group, &mut fixture, files::OPERATIONS);
+    measure(&mut group, &mut fixture, cluster::OPERATIONS);
+    // From here on, changes also write history rows.
+    measure(&mut group, &mut fixture, snapshots::OPERATIONS);
+    measure(&mut group, &mut fixture, backups::OPERATIONS);
+    let mut fixture = replicas::fixture();
+    measure(&mut group, &mut fixture, replicas::OPERATIONS);
+    measure(&mut group, &mut fixture, cluster::QUOTAS);
     group.finish();
 }
 
-fn measure(group: &mut BenchmarkGroup<'_, WallTime>, world: &mut World, operations: &[(&str, Prepare)]) {
+fn measure(group: &mut BenchmarkGroup<'_, WallTime>, fixture: &mut Fixture, operations: &[(&str, Prepare)]) {
     for (name, prepare) in operations {
-        let store = world.store.clone();
-        // One at a time: entries are applied in their order.
+        let store = fixture.store.clone();
+        // One input at a time, because entries must be applied in order.
         group.bench_function(*name, |bencher| {
             let prepared = || {
-                let operation = prepare(world);
-                world.entry(operation)
+                let operation = prepare(fixture);
+                fixture.entry(operation)
             };
             bencher.iter_batched(prepared, |entry| run(&store, &entry), BatchSize::PerIteration);
         });

@@ -1,33 +1,33 @@
-//! Replicas of placement groups that pass to other nodes.
+//! Replica reassignment and backfill.
 
 use types::{CopyOperation, Operation, PgId, Registration, ReplicaChange, Revision};
 
-use crate::{Prepare, World};
+use crate::{Fixture, Prepare};
 
-/// Blocks that are there, all in the one placement group.
+/// Blocks in the only placement group.
 const BLOCKS: u32 = 1000;
 
-/// A store whose blocks have two copies, and a third node.
-pub fn world() -> World {
-    let mut world = World::new(2);
+/// Creates a store with two replicas per block and a spare node.
+pub fn fixture() -> Fixture {
+    let mut fixture = Fixture::new(2);
     for _ in 0..BLOCKS {
-        world.file_of_a_block();
+        fixture.file_of_a_block();
     }
-    world
+    fixture
 }
 
-/// Operations on replicas. After them no quorum of the placement group is full, so that it takes no blocks.
+/// These leave the placement group without a write quorum.
 pub const OPERATIONS: &[(&str, Prepare)] = &[
-    ("give a replica to another node", |world| replace(world)),
-    ("note a thousand blocks that a new holder lacks", |world| {
-        let since = begin(world);
+    ("reassign a replica", |fixture| replace(fixture)),
+    ("scan 1000 blocks for backfill", |fixture| {
+        let since = begin(fixture);
         Operation::Copies(CopyOperation::Join { since, blocks_max: BLOCKS })
     }),
 ];
 
-/// The first replica passes on again and again; whoever has the other one has everything.
-fn replace(world: &World) -> Operation {
-    let (pg, view) = (PgId(1), world.view());
+/// Reassigns the first replica; the second stays active throughout.
+fn replace(fixture: &Fixture) -> Operation {
+    let (pg, view) = (PgId(1), fixture.view());
     let group = view.placement_group(pg).unwrap();
     let spare = view.nodes().unwrap().into_iter().find(|node| group.replica_of(node.id).is_none()).unwrap();
     let (from, volume) = (group.replicas.first().unwrap().node, *spare.volumes.first().unwrap());
@@ -35,9 +35,9 @@ fn replace(world: &World) -> Operation {
     Operation::Register(Registration::ReassignReplicas { replicas })
 }
 
-/// Gives the replica away; gives the operation that did it.
-fn begin(world: &mut World) -> Revision {
-    let replace = replace(world);
-    world.apply(replace);
-    world.view().revision()
+/// Reassigns the replica and returns the revision.
+fn begin(fixture: &mut Fixture) -> Revision {
+    let replace = replace(fixture);
+    fixture.apply(replace);
+    fixture.view().revision()
 }

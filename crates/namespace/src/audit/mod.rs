@@ -17,21 +17,21 @@ mod replay;
 use types::{Act, AuditRecord, Author, Operation, Principal, Revision};
 
 use crate::error::StoreError;
-use crate::keys::{Key as _, KeyRange, NameKey, Named};
-use crate::read::Read as _;
-use crate::rows::encode;
-use crate::session::FirstResult;
-use crate::tables::{AuditLog, Names};
-use crate::transaction::Transaction;
+use crate::schema::keys::{Key as _, KeyRange, NameKey, Named};
+use crate::schema::rows::encode;
+use crate::schema::tables::{AuditLog, Names};
+use crate::session::OperationResult;
+use crate::storage::read::Read as _;
+use crate::storage::transaction::Transaction;
 
-pub use event::act_of;
+pub use event::audit_event;
 
 /// Records retained: almost three years at 100 events a day.
 const RECORDS_MAX: u64 = 100_000;
 /// Bytes retained, keys included. Allows 300 bytes per record; most need half that.
 const BYTES_MAX: u64 = 32 << 20;
 /// Records pruned per operation: enough to offset the largest possible record.
-const DROPPED_AT_ONCE_MAX: usize = 100;
+const DROPPED_PER_STEP_MAX: usize = 100;
 /// Maximum bytes of a resource name; fits the largest batch of join tokens.
 const OBJECT_LENGTH_MAX: usize = 1024;
 /// Maximum bytes of a principal name or request id.
@@ -39,12 +39,12 @@ const NAME_LENGTH_MAX: usize = 255;
 
 impl Transaction<'_> {
     /// Returns the original result if this admin request is a retry.
-    pub fn first_result(
+    pub fn original_result(
         &self,
         author: Option<&Author>,
         act: &Act,
         operation: &Operation,
-    ) -> Result<Option<FirstResult>, StoreError> {
+    ) -> Result<Option<OperationResult>, StoreError> {
         let (Some(author), Some(key)) = (author, author.and_then(request_key)) else { return Ok(None) };
         let Some(revision) = self.row::<Names>(&key)?.map(Revision) else { return Ok(None) };
         let is_same = |first: &AuditRecord| {
@@ -56,7 +56,12 @@ impl Transaction<'_> {
     }
 
     /// Appends an audit record and prunes the oldest records beyond the retention limits.
-    pub fn record_act(&mut self, author: Option<&Author>, act: Act, result: &FirstResult) -> Result<(), StoreError> {
+    pub fn record_event(
+        &mut self,
+        author: Option<&Author>,
+        act: Act,
+        result: &OperationResult,
+    ) -> Result<(), StoreError> {
         let record = AuditRecord {
             at: self.now(),
             author: author.cloned().map(bounded),
@@ -65,7 +70,7 @@ impl Transaction<'_> {
         };
         let revision = self.revision();
         let key = record.author.as_ref().and_then(request_key);
-        if let Some(key) = key.filter(|_| replay::is_whole(result)) {
+        if let Some(key) = key.filter(|_| replay::is_replayable(result)) {
             self.put::<Names>(&key, &revision.0);
         }
         self.put::<AuditLog>(&revision, &record);
@@ -75,7 +80,7 @@ impl Transaction<'_> {
     }
 
     fn prune_oldest(&mut self) -> Result<(), StoreError> {
-        for _ in 0..DROPPED_AT_ONCE_MAX {
+        for _ in 0..DROPPED_PER_STEP_MAX {
             let audit = self.progress.audit;
             if audit.records <= RECORDS_MAX && audit.bytes <= BYTES_MAX {
                 break;

@@ -4,15 +4,15 @@ use types::{Action, Revision};
 
 use super::Checker;
 use crate::audit::{length, request_key};
-use crate::database::Rows;
 use crate::error::StoreError;
-use crate::family::Family;
-use crate::genesis::GENESIS;
-use crate::keys::{Key as _, KeyRange, Named};
-use crate::meta;
-use crate::read::Read as _;
-use crate::rows::AuditCounts;
-use crate::tables::{AuditLog, Joinings, Names, Nodes, Policies, Quotas, Sites, SnapshotSchedules, Table};
+use crate::schema::family::Family;
+use crate::schema::keys::{Key as _, KeyRange, Named};
+use crate::schema::rows::AuditCounts;
+use crate::schema::tables::{AuditLog, Backfills, Names, Nodes, Policies, Quotas, Sites, SnapshotSchedules, Table};
+use crate::storage::database::Rows;
+use crate::storage::genesis::GENESIS;
+use crate::storage::meta;
+use crate::storage::read::Read as _;
 
 impl<R: Rows> Checker<'_, R> {
     /// Checks that records lie between the pruned range and the current revision, and match the counters.
@@ -30,18 +30,18 @@ impl<R: Rows> Checker<'_, R> {
         let reason = format!("audit log contains {found:?}, counters say {:?}", progress.audit);
         self.expect(found == progress.audit, Family::Meta, meta::PROGRESS_KEY, reason);
         self.request_ids()?;
-        self.created()
+        self.creation_records()
     }
 
     /// Checks that every resource created by an admin has an audit record at its creation revision. The first node is
     /// exempt.
-    fn created(&mut self) -> Result<(), StoreError> {
+    fn creation_records(&mut self) -> Result<(), StoreError> {
         self.created_in::<Nodes>(|node, _| Revision(node.0), &[Action::AddNode])?;
         self.created_in::<Sites>(|site, _| Revision(site.0), &[Action::AddSite])?;
         self.created_in::<Policies>(|policy, _| Revision(policy.0), &[Action::CreatePolicy])?;
         self.created_in::<SnapshotSchedules>(|schedule, _| Revision(schedule.0), &[Action::CreateSchedule])?;
         self.created_in::<Quotas>(|_, quota| quota.since, &[Action::SetQuota])?;
-        self.created_in::<Joinings>(|since, _| *since, &[Action::ReassignReplicas])
+        self.created_in::<Backfills>(|since, _| *since, &[Action::ReassignReplicas])
     }
 
     /// Checks that each row of a table has the audit record of its creation, unless that was pruned.
@@ -70,7 +70,12 @@ impl<R: Rows> Checker<'_, R> {
             let (key, revision) = row?;
             let record = self.rows.row::<AuditLog>(&Revision(revision))?;
             let named = record.and_then(|record| request_key(record.author.as_ref()?));
-            self.expect(named.as_ref() == Some(&key), Family::Name, &key.encode(), "no audit record has this request id");
+            self.expect(
+                named.as_ref() == Some(&key),
+                Family::Name,
+                &key.encode(),
+                "no audit record has this request id",
+            );
         }
         Ok(())
     }

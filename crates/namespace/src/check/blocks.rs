@@ -8,22 +8,22 @@ use std::collections::BTreeMap;
 use types::{BLOCK_LENGTH_MAX, BlockId};
 
 use super::Checker;
-use super::checksum::{Balance, sum_of};
-use crate::database::Rows;
+use super::set_checksum::{SetChecksum, bucket_of};
+use crate::blocks::mappings::{Use, first_use, uses};
 use crate::error::StoreError;
-use crate::family::Family;
-use crate::keys::{Key as _, KeyRange};
-use crate::meta;
-use crate::mappings::{PlaceKey, Use, first_use, uses};
-use crate::read::Read as _;
-use crate::rows::{ExtentRow, SearchRow, Searched};
-use crate::tables::{Blocks, Extents, Pgs, References, Searches, Versioned as _};
+use crate::schema::family::Family;
+use crate::schema::keys::{Key as _, KeyRange, MappingKey};
+use crate::schema::rows::{BlockExtentRow, SearchRow, SearchTable};
+use crate::schema::tables::{Blocks, Extents, Pgs, References, Searches, Versioned as _};
+use crate::storage::database::Rows;
+use crate::storage::meta;
+use crate::storage::read::Read as _;
 
 impl<R: Rows> Checker<'_, R> {
     /// Checks that exactly the blocks used by extents are live, and that each has one mapping or lists all of them.
     pub(super) fn blocks(&mut self) -> Result<(), StoreError> {
         let rows = self.rows;
-        let mut checksum = Balance::default();
+        let mut checksum = SetChecksum::default();
         for found in uses(rows, KeyRange::all()) {
             let found = found?;
             let block = found.row.block;
@@ -47,11 +47,11 @@ impl<R: Rows> Checker<'_, R> {
                 checksum.subtract(&key);
             }
         }
-        checksum.left_over().map_or(Ok(()), |bucket| self.count_mappings(bucket))
+        checksum.first_mismatch().map_or(Ok(()), |bucket| self.count_mappings(bucket))
     }
 
     /// Counts a mapping with a pending search as present, whether or not an extent still uses it.
-    fn searches(&mut self, checksum: &mut Balance) -> Result<(), StoreError> {
+    fn searches(&mut self, checksum: &mut SetChecksum) -> Result<(), StoreError> {
         let mut searches = 0;
         for row in self.rows.rows::<Searches>(KeyRange::all()) {
             let (mapping, search) = row?;
@@ -67,12 +67,12 @@ impl<R: Rows> Checker<'_, R> {
     }
 
     /// Checks that a search is for a live block and has not skipped a use. Returns whether the mapping is unused.
-    fn search(&mut self, mapping: PlaceKey, search: &SearchRow) -> Result<bool, StoreError> {
+    fn search(&mut self, mapping: MappingKey, search: &SearchRow) -> Result<bool, StoreError> {
         let key = mapping.encode();
         let in_use = self.rows.row::<Blocks>(&mapping.block)?.is_some();
         self.expect(in_use, Family::Search, &key, "block is not registered as live");
         let Some(found) = first_use(self.rows, mapping, BLOCK_LENGTH_MAX)? else { return Ok(true) };
-        let family = if found.family == Extents::HISTORY { Searched::History } else { Searched::Head };
+        let family = if found.family == Extents::HISTORY { SearchTable::History } else { SearchTable::Head };
         let is_ahead = (family, &found.key) >= (search.searched, &search.from);
         self.expect(is_ahead, Family::Search, &key, "search skipped a use of the block");
         Ok(false)
@@ -83,7 +83,7 @@ impl<R: Rows> Checker<'_, R> {
         let mut mappings: BTreeMap<BlockId, u64> = BTreeMap::new();
         for row in self.rows.rows::<Blocks>(KeyRange::all()) {
             let (block, _) = row?;
-            if sum_of(&block.encode()) == bucket && !self.has_references(block)? {
+            if bucket_of(&block.encode()) == bucket && !self.has_references(block)? {
                 mappings.insert(block, 0);
             }
         }
@@ -108,7 +108,7 @@ impl<R: Rows> Checker<'_, R> {
                 0 => "block is live but no extent uses it".to_owned(),
                 _ => format!("block has {count} mappings but no reference rows"),
             };
-            self.fault(Family::Block, &block.encode(), reason);
+            self.report(Family::Block, &block.encode(), reason);
         }
         Ok(())
     }
@@ -116,7 +116,7 @@ impl<R: Rows> Checker<'_, R> {
     /// Checks that all extents of a block agree on its metadata, and that session, block and extent were created in
     /// that order. Each extent is compared with the first use of the block's first mapping.
     fn block_metadata(&mut self, found: &Use) -> Result<(), StoreError> {
-        let block_metadata = |row: &ExtentRow| (row.block_length, row.digest, row.pg, row.block_born);
+        let block_metadata = |row: &BlockExtentRow| (row.block_length, row.digest, row.pg, row.block_born);
         let named = self.rows.rows::<References>(KeyRange::prefix(found.row.block.encode())).next().transpose()?;
         let mapping = named.map_or(found.mapping, |(mapping, _)| mapping);
         let first = match first_use(self.rows, mapping, BLOCK_LENGTH_MAX)? {

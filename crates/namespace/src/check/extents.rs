@@ -2,33 +2,32 @@
 
 use types::BLOCK_LENGTH_MAX;
 
-use super::{Checker, UNNOTED};
-use crate::database::Rows;
+use super::{Checker, INODE_NOT_UPDATED};
 use crate::error::StoreError;
-use crate::extents::end_of;
-use crate::family::Family;
-use crate::history::{Moment, Version, version, versions};
-use crate::keys::{ContentKey, Key as _, KeyRange};
-use crate::meta;
-use crate::orphans::Taken;
-use crate::read::Read as _;
-use crate::rows::{Body, RunRow};
-use crate::tables::{Extents, Inodes, Orphans};
-use crate::tails::ROW_LENGTH_MAX;
+use crate::fs::tails::ROW_LENGTH_MAX;
+use crate::fs::truncate::Truncations;
+use crate::schema::family::Family;
+use crate::schema::keys::{ContentKey, Key as _, KeyRange};
+use crate::schema::rows::{Body, ExtentRow, end_of};
+use crate::schema::tables::{Extents, Inodes, Orphans};
+use crate::storage::database::Rows;
+use crate::storage::history::{ReadPoint, Version, version, versions};
+use crate::storage::meta;
+use crate::storage::read::Read as _;
 
 /// State cached while scanning the extents of one content generation.
 struct ContentState {
     content: ContentKey,
-    truncations: Taken,
+    truncations: Truncations,
     /// The inode, if this is its current content.
     inode: Option<Version<Inodes>>,
 }
 
 impl ContentState {
     fn of(rows: &impl Rows, content: ContentKey) -> Result<Self, StoreError> {
-        let inode = version::<Inodes>(rows, Moment::Head, &content.lin)?;
+        let inode = version::<Inodes>(rows, ReadPoint::Head, &content.lin)?;
         let inode = inode.filter(|inode| inode.row.body == Body::Extents(content.since));
-        Ok(Self { content, truncations: Taken::of(rows, content)?, inode })
+        Ok(Self { content, truncations: Truncations::of(rows, content)?, inode })
     }
 }
 
@@ -36,7 +35,7 @@ impl<R: Rows> Checker<'_, R> {
     /// Checks that extents lie within their file and do not overlap, and that any extent without a file is an orphan.
     pub(super) fn extents(&mut self) -> Result<(), StoreError> {
         let mut before: Option<(ContentState, u64)> = None;
-        for row in versions::<Extents>(self.rows, Moment::Head, KeyRange::all()) {
+        for row in versions::<Extents>(self.rows, ReadPoint::Head, KeyRange::all()) {
             let (key, extent) = row?;
             let (bytes, end) = (key.encode(), end_of(key.offset, &extent.row));
             let (state, reached) = match before {
@@ -46,14 +45,19 @@ impl<R: Rows> Checker<'_, R> {
             match &state.inode {
                 _ if state.truncations.death(key.offset, extent.revision).is_some() => {}
                 Some(inode) => {
-                    self.expect(end <= inode.row.size, Family::Extent, &bytes, "extent reaches past the end of the file");
-                    self.expect(extent.revision <= inode.revision, Family::Extent, &bytes, UNNOTED);
+                    self.expect(
+                        end <= inode.row.size,
+                        Family::Extent,
+                        &bytes,
+                        "extent reaches past the end of the file",
+                    );
+                    self.expect(extent.revision <= inode.revision, Family::Extent, &bytes, INODE_NOT_UPDATED);
                 }
-                None => self.fault(Family::Extent, &bytes, "extent belongs to no file and is not an orphan"),
+                None => self.report(Family::Extent, &bytes, "extent belongs to no file and is not an orphan"),
             }
             self.expect(reached <= key.offset, Family::Extent, &bytes, "extent overlaps its predecessor");
-            if let Some(reason) = misfit(&extent.row) {
-                self.fault(Family::Extent, &bytes, reason);
+            if let Some(reason) = validate(&extent.row) {
+                self.report(Family::Extent, &bytes, reason);
             }
             before = Some((state, end));
         }
@@ -66,14 +70,14 @@ impl<R: Rows> Checker<'_, R> {
 }
 
 /// Returns the error, if any, in a single extent: it must fit its block, or the row limit if it is a tail.
-pub(super) fn misfit(extent_row: &RunRow) -> Option<&'static str> {
+pub(super) fn validate(extent_row: &ExtentRow) -> Option<&'static str> {
     match extent_row {
-        RunRow::Block(row) => {
+        ExtentRow::Block(row) => {
             let end = u64::from(row.block_offset) + u64::from(row.length);
             let fits = row.length > 0 && end <= u64::from(row.block_length) && row.block_length <= BLOCK_LENGTH_MAX;
             (!fits).then_some("extent does not fit its block")
         }
-        RunRow::Tail(tail) => {
+        ExtentRow::Tail(tail) => {
             let fits = (1..=ROW_LENGTH_MAX).contains(&tail.len());
             (!fits).then_some("tail is empty or exceeds the row limit")
         }

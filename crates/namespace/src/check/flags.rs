@@ -7,15 +7,15 @@ use types::{Lin, Revision};
 
 use super::Checker;
 use super::history::revision_of;
-use crate::changes::ChangeFlags;
-use crate::database::Rows;
 use crate::error::StoreError;
-use crate::family::Family;
-use crate::history::{Moment, Version, split_history_key, version};
-use crate::keys::{ChangedKey, Key as _, KeyRange};
-use crate::read::{Read as _, decode_key, decode_row};
-use crate::rows::InodeRow;
-use crate::tables::{Changes, Entries, Extents, Inodes, Links, Versioned, Xattrs};
+use crate::schema::change_flags::ChangeFlags;
+use crate::schema::family::Family;
+use crate::schema::keys::{ChangedKey, Key as _, KeyRange};
+use crate::schema::rows::InodeRow;
+use crate::schema::tables::{Changes, Entries, Extents, Inodes, Links, Versioned, Xattrs};
+use crate::storage::database::Rows;
+use crate::storage::history::{ReadPoint, Version, split_history_key, version};
+use crate::storage::read::{Read as _, decode_key, decode_row};
 
 /// A backup would miss such a change.
 const NOT_FLAGGED: &str = "change is not flagged in the change index";
@@ -38,7 +38,7 @@ impl<R: Rows> Checker<'_, R> {
         for row in self.rows.rows::<Changes>(KeyRange::all()) {
             let (key, row) = row?;
             let flags = ChangeFlags::from_bits(row.flags);
-            let exists = version::<Inodes>(self.rows, Moment::Head, &key.lin)?.is_some();
+            let exists = version::<Inodes>(self.rows, ReadPoint::Head, &key.lin)?.is_some();
             let removed = flags.contains(ChangeFlags::REMOVED) != exists;
             self.expect(removed, Family::Changed, &key.encode(), "REMOVED flag does not match the inode table");
             let is_new = oldest.is_some_and(|oldest| oldest.0 < key.lin.0);
@@ -85,7 +85,7 @@ impl<R: Rows> Checker<'_, R> {
                 continue;
             }
             let lin: Lin = decode_key(Inodes::HISTORY, split_history_key::<Inodes>(&key)?.0)?;
-            let Some(inode) = version::<Inodes>(self.rows, Moment::Head, &lin)? else { continue };
+            let Some(inode) = version::<Inodes>(self.rows, ReadPoint::Head, &lin)? else { continue };
             let flagged = self.bits(lin)?.contains(difference(&old.row, &inode.row));
             self.expect(flagged, Inodes::HISTORY, &key, NOT_FLAGGED);
         }
@@ -141,7 +141,7 @@ impl<R: Rows> Checker<'_, R> {
 
     /// Returns a LIN's flags, or all flags if its inode or index row is missing, which other checks report.
     fn bits(&self, lin: Lin) -> Result<ChangeFlags, StoreError> {
-        let Some(inode) = version::<Inodes>(self.rows, Moment::Head, &lin)? else { return Ok(ChangeFlags::ALL) };
+        let Some(inode) = version::<Inodes>(self.rows, ReadPoint::Head, &lin)? else { return Ok(ChangeFlags::ALL) };
         let row = self.rows.row::<Changes>(&ChangedKey { revision: inode.row.changed, lin })?;
         Ok(row.map_or(ChangeFlags::ALL, |row| ChangeFlags::from_bits(row.flags)))
     }

@@ -7,17 +7,17 @@ use std::collections::BTreeMap;
 
 use types::{Lin, Revision};
 
-use super::balance::sum_of;
-use super::lives::Lives;
-use super::{Checker, UNNOTED};
-use crate::database::Rows;
+use super::inode_versions::InodeVersions;
+use super::set_checksum::bucket_of;
+use super::{Checker, INODE_NOT_UPDATED};
 use crate::error::StoreError;
-use crate::family::Family;
-use crate::history::{Moment, Version, history_key, split_history_key, version};
-use crate::keys::{ChangedKey, DeadKey, Key as _, KeyRange};
-use crate::read::{Read as _, decode_key, decode_row};
-use crate::rows::{Dated, revision_and_rest};
-use crate::tables::{Changes, Deadlist, Entries, Extents, Inodes, Links, Snapshots, Versioned, Xattrs};
+use crate::schema::family::Family;
+use crate::schema::keys::{ChangedKey, DeadKey, Key as _, KeyRange};
+use crate::schema::rows::{Stamped, revision_and_rest};
+use crate::schema::tables::{Changes, Deadlist, Entries, Extents, Inodes, Links, Snapshots, Versioned, Xattrs};
+use crate::storage::database::Rows;
+use crate::storage::history::{ReadPoint, Version, history_key, split_history_key, version};
+use crate::storage::read::{Read as _, decode_key, decode_row};
 
 /// Families that hold dead rows. Tombstones of removed LINs are in the change index instead.
 const HISTORIES: [Family; 5] = [Inodes::HISTORY, Entries::HISTORY, Links::HISTORY, Extents::HISTORY, Xattrs::HISTORY];
@@ -27,10 +27,15 @@ impl<R: Rows> Checker<'_, R> {
     pub(super) fn changes(&mut self) -> Result<(), StoreError> {
         for row in self.rows.rows::<Changes>(KeyRange::all()) {
             let (key, _) = row?;
-            match version::<Inodes>(self.rows, Moment::Head, &key.lin)? {
+            match version::<Inodes>(self.rows, ReadPoint::Head, &key.lin)? {
                 Some(inode) => {
                     let current = inode.row.changed == key.revision;
-                    self.expect(current, Family::Changed, &key.encode(), "inode points to a different change index row");
+                    self.expect(
+                        current,
+                        Family::Changed,
+                        &key.encode(),
+                        "inode points to a different change index row",
+                    );
                 }
                 None => self.dead.add(&dead_row_id(Family::Changed, &tombstone(key))),
             }
@@ -43,30 +48,30 @@ impl<R: Rows> Checker<'_, R> {
     pub(super) fn history<T: Versioned>(
         &mut self,
         lin_of: fn(&T::Key) -> Lin,
-        misfit: fn(&T::Row) -> Option<&'static str>,
+        validate: fn(&T::Row) -> Option<&'static str>,
     ) -> Result<(), StoreError> {
         let mut before: Option<(Vec<u8>, Revision)> = None;
         // The rows of one LIN are adjacent.
-        let mut inode = Lives::default();
+        let mut inode = InodeVersions::default();
         for pair in self.rows.scan(T::HISTORY, KeyRange::all()) {
             let (key, value) = pair?;
             let (head_key, birth) = split_history_key::<T>(&key)?;
             let typed = decode_key::<T::Key>(T::HISTORY, head_key)?;
-            let Dated { revision: death, row }: Version<T> = decode_row(T::HISTORY, &key, &value)?;
+            let Stamped { revision: death, row }: Version<T> = decode_row(T::HISTORY, &key, &value)?;
             let disjoint = before.is_none_or(|(before, death)| before != head_key || death <= birth);
             self.expect(disjoint && birth < death, T::HISTORY, &key, "lifetime overlaps the previous version");
-            let head = version::<T>(self.rows, Moment::Head, &typed)?;
+            let head = version::<T>(self.rows, ReadPoint::Head, &typed)?;
             let over = head.is_none_or(|head| death <= head.revision);
             self.expect(over, T::HISTORY, &key, "lifetime overlaps the head version");
-            if let Some(reason) = misfit(&row) {
-                self.fault(T::HISTORY, &key, reason);
+            if let Some(reason) = validate(&row) {
+                self.report(T::HISTORY, &key, reason);
             }
             let lin = lin_of(&typed);
             if inode.lin != lin {
-                inode = Lives::of(self.rows, lin)?;
+                inode = InodeVersions::of(self.rows, lin)?;
             }
-            let saved = [birth, death].into_iter().all(|change| inode.was_saved_by(change, &self.live));
-            self.expect(saved, T::HISTORY, &key, UNNOTED);
+            let saved = [birth, death].into_iter().all(|change| inode.was_updated_at(change, &self.live));
+            self.expect(saved, T::HISTORY, &key, INODE_NOT_UPDATED);
             self.dead.add(&dead_row_id(T::HISTORY, &key));
             before = Some((head_key.to_vec(), death));
         }
@@ -87,14 +92,14 @@ impl<R: Rows> Checker<'_, R> {
             self.expect(outlived, Family::Deadlist, &bytes, "row died before the snapshot was taken");
             let next = self.live.get(self.live.partition_point(|live| *live <= key.snapshot)).copied();
             if let Some(next) = next.filter(|next| death.is_some_and(|death| next.0 < death.0)) {
-                self.fault(Family::Deadlist, &bytes, format!("row is also visible in newer snapshot {next}"));
+                self.report(Family::Deadlist, &bytes, format!("row is also visible in newer snapshot {next}"));
             }
             // A dangling entry is already reported and must not cancel out another row.
             if death.is_some() {
                 self.dead.subtract(&dead_row_id(key.family, &history_key(&key.key, key.birth)));
             }
         }
-        self.dead.left_over().map_or(Ok(()), |bucket| self.count_lists(bucket))
+        self.dead.first_mismatch().map_or(Ok(()), |bucket| self.count_lists(bucket))
     }
 
     /// Returns the death revision of the row that a deadlist entry names, if it exists and is dead.
@@ -103,7 +108,7 @@ impl<R: Rows> Checker<'_, R> {
             let key: ChangedKey = decode_key(dead.family, &dead.key)?;
             let is_dead = dead.birth.0 == key.lin.0
                 && self.rows.row::<Changes>(&key)?.is_some()
-                && version::<Inodes>(self.rows, Moment::Head, &key.lin)?.is_none();
+                && version::<Inodes>(self.rows, ReadPoint::Head, &key.lin)?.is_none();
             return Ok(is_dead.then_some(key.revision));
         }
         if !HISTORIES.contains(&dead.family) {
@@ -120,7 +125,7 @@ impl<R: Rows> Checker<'_, R> {
         for family in HISTORIES {
             for pair in self.rows.scan(family, KeyRange::all()) {
                 let (key, _) = pair?;
-                if sum_of(&dead_row_id(family, &key)) == bucket {
+                if bucket_of(&dead_row_id(family, &key)) == bucket {
                     lists.insert((family, key), 0);
                 }
             }
@@ -128,8 +133,8 @@ impl<R: Rows> Checker<'_, R> {
         for row in self.rows.rows::<Changes>(KeyRange::all()) {
             let (key, _) = row?;
             let dead = tombstone(key);
-            if sum_of(&dead_row_id(Family::Changed, &dead)) == bucket
-                && version::<Inodes>(self.rows, Moment::Head, &key.lin)?.is_none()
+            if bucket_of(&dead_row_id(Family::Changed, &dead)) == bucket
+                && version::<Inodes>(self.rows, ReadPoint::Head, &key.lin)?.is_none()
             {
                 lists.insert((Family::Changed, dead), 0);
             }
@@ -146,7 +151,7 @@ impl<R: Rows> Checker<'_, R> {
                 Some((key, _)) if family == Family::Changed => key,
                 _ => &dead[..],
             };
-            self.fault(family, key, format!("row is on {count} deadlists, expected 1"));
+            self.report(family, key, format!("row is on {count} deadlists, expected 1"));
         }
         Ok(())
     }

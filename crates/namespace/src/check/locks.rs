@@ -3,15 +3,15 @@
 use types::TakenLock;
 
 use super::Checker;
-use crate::database::Rows;
 use crate::error::StoreError;
-use crate::family::Family;
-use crate::history::{Moment, version};
-use crate::keys::{Key as _, KeyRange, LockKey};
-use crate::locks::{LOCKS_OF_FILE_MAX, LOCKS_OF_SESSION_MAX, has_locks, held_lock};
-use crate::meta;
-use crate::read::Read as _;
-use crate::tables::{Inodes, Locked, Locks, Sessions};
+use crate::schema::family::Family;
+use crate::schema::keys::{Key as _, KeyRange, LockKey};
+use crate::schema::tables::{Inodes, Locked, Locks, Sessions};
+use crate::session::locks::{LOCKS_OF_FILE_MAX, LOCKS_OF_SESSION_MAX, has_locks, held_lock};
+use crate::storage::database::Rows;
+use crate::storage::history::{ReadPoint, version};
+use crate::storage::meta;
+use crate::storage::read::Read as _;
 
 impl<R: Rows> Checker<'_, R> {
     /// Checks that each lock is on an existing inode, is indexed under its session, and neither overlaps its owner's
@@ -28,7 +28,7 @@ impl<R: Rows> Checker<'_, R> {
             let same_file = |other: &LockKey| (other.owner.lin, other.owner.kind) == (owner.lin, owner.kind);
             of_file = if before.is_some_and(|(before, _)| same_file(&before)) { of_file + 1 } else { 1 };
             self.expect(of_file <= LOCKS_OF_FILE_MAX, Family::Lock, &bytes, "file exceeds the lock limit");
-            let exists = version::<Inodes>(self.rows, Moment::Head, &owner.lin)?.is_some();
+            let exists = version::<Inodes>(self.rows, ReadPoint::Head, &owner.lin)?.is_some();
             self.expect(exists, Family::Lock, &bytes, "inode does not exist");
             let listed = self.rows.row::<Locked>(&owner.locked())?.is_some();
             self.expect(listed, Family::Lock, &bytes, "lock is missing from the session index");
@@ -38,7 +38,8 @@ impl<R: Rows> Checker<'_, R> {
             before = Some((key, lock));
             live.retain(|(other, _)| same_file(other));
             if has_locks(self.rows, ticks, owner.session)? {
-                let no_conflict = live.iter().all(|(other, held_lock)| other.owner == owner || compatible(*held_lock, lock));
+                let no_conflict =
+                    live.iter().all(|(other, held_lock)| other.owner == owner || compatible(*held_lock, lock));
                 self.expect(no_conflict, Family::Lock, &bytes, "lock conflicts with another lock");
                 live.push((key, lock));
             }

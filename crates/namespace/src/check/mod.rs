@@ -4,19 +4,19 @@
 //! counter per user and per directory quota, and reports a bounded number of inconsistencies.
 
 mod audit;
-mod set_checksum;
 mod blocks;
-mod replicas;
 mod extents;
 mod flags;
-mod history;
 mod handles;
+mod history;
 mod inode_versions;
 mod locks;
 mod pins;
 mod quotas;
 mod records;
+mod replicas;
 mod sessions;
+mod set_checksum;
 #[cfg(test)]
 mod tests;
 mod tree;
@@ -25,24 +25,24 @@ use std::fmt;
 
 use types::{SnapshotId, SnapshotState};
 
-use self::balance::Balance;
 use self::quotas::Sums;
-use crate::database::Rows;
+use self::set_checksum::SetChecksum;
 use crate::error::StoreError;
-use crate::family::Family;
-use crate::keys::KeyRange;
-use crate::read::Read as _;
-use crate::rows::Usage;
-use crate::tables::{Entries, Extents, Inodes, Links, Snapshots, Xattrs};
+use crate::schema::family::Family;
+use crate::schema::keys::KeyRange;
+use crate::schema::rows::Usage;
+use crate::schema::tables::{Entries, Extents, Inodes, Links, Snapshots, Xattrs};
+use crate::storage::database::Rows;
+use crate::storage::read::Read as _;
 
 /// Maximum number of inconsistencies reported.
-const FAULTS_MAX: usize = 100;
+const INCONSISTENCIES_MAX: usize = 100;
 /// Diffs compare inode versions, so they would miss such a change.
-const UNNOTED: &str = "row changed without an update of its inode";
+const INODE_NOT_UPDATED: &str = "row changed without an update of its inode";
 
 /// A row that violates an invariant.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Fault {
+pub struct Inconsistency {
     /// The column family of the row.
     pub family: Family,
     /// The row's key in hexadecimal.
@@ -51,35 +51,35 @@ pub struct Fault {
     pub reason: String,
 }
 
-impl fmt::Display for Fault {
+impl fmt::Display for Inconsistency {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{} row {}: {}", self.family.name(), self.key, self.reason)
     }
 }
 
 /// Checks all invariants and returns the first inconsistencies found.
-pub fn check(rows: &impl Rows) -> Result<Vec<Fault>, StoreError> {
+pub fn check(rows: &impl Rows) -> Result<Vec<Inconsistency>, StoreError> {
     let mut checker = Checker {
         rows,
-        faults: Vec::new(),
+        inconsistencies: Vec::new(),
         usage: Usage::default(),
         sums: Sums::new(),
-        dead: Balance::default(),
+        dead: SetChecksum::default(),
         live: live(rows)?,
     };
     checker.inodes()?;
     checker.accounts()?;
-    checker.quota_ways()?;
+    checker.quota_ancestors()?;
     checker.entries()?;
     checker.links()?;
     checker.xattrs()?;
     checker.extents()?;
     checker.changes()?;
     checker.flags()?;
-    checker.history::<Inodes>(|lin| *lin, tree::misfit)?;
+    checker.history::<Inodes>(|lin| *lin, tree::validate)?;
     checker.history::<Entries>(|key| key.parent, |_| None)?;
     checker.history::<Links>(|key| key.lin, |_| None)?;
-    checker.history::<Extents>(|key| key.content.lin, extents::misfit)?;
+    checker.history::<Extents>(|key| key.content.lin, extents::validate)?;
     checker.history::<Xattrs>(|key| key.lin, |_| None)?;
     checker.deadlist()?;
     checker.blocks()?;
@@ -98,8 +98,8 @@ pub fn check(rows: &impl Rows) -> Result<Vec<Fault>, StoreError> {
     checker.names()?;
     checker.jobs()?;
     checker.replicas()?;
-    checker.comparison()?;
-    Ok(checker.faults)
+    checker.consistency_check()?;
+    Ok(checker.inconsistencies)
 }
 
 /// Returns the live snapshots, oldest first (at most 10,000).
@@ -111,28 +111,28 @@ fn live(rows: &impl Rows) -> Result<Vec<SnapshotId>, StoreError> {
 
 struct Checker<'a, R> {
     rows: &'a R,
-    faults: Vec<Fault>,
+    inconsistencies: Vec<Inconsistency>,
     /// Total usage of the inodes scanned.
     usage: Usage,
     /// Usage of the inodes scanned, per account.
     sums: Sums,
     /// Dead rows minus deadlist entries.
-    dead: Balance,
+    dead: SetChecksum,
     /// The live snapshots, oldest first.
     live: Vec<SnapshotId>,
 }
 
 impl<R: Rows> Checker<'_, R> {
-    fn fault(&mut self, family: Family, key: &[u8], reason: impl ToString) {
-        if self.faults.len() < FAULTS_MAX {
+    fn report(&mut self, family: Family, key: &[u8], reason: impl ToString) {
+        if self.inconsistencies.len() < INCONSISTENCIES_MAX {
             let key = hex::encode(key);
-            self.faults.push(Fault { family, key, reason: reason.to_string() });
+            self.inconsistencies.push(Inconsistency { family, key, reason: reason.to_string() });
         }
     }
 
     fn expect(&mut self, ok: bool, family: Family, key: &[u8], reason: impl ToString) {
         if !ok {
-            self.fault(family, key, reason);
+            self.report(family, key, reason);
         }
     }
 }

@@ -3,14 +3,14 @@
 use types::{Action, Revision, SnapshotId, SnapshotState};
 
 use super::Checker;
-use crate::database::Rows;
 use crate::error::StoreError;
-use crate::family::Family;
-use crate::keys::{Key as _, KeyRange, PinKey};
-use crate::meta;
-use crate::pins::PINS_MAX;
-use crate::read::Read as _;
-use crate::tables::{AuditLog, Pins, Sessions, Snapshots};
+use crate::schema::family::Family;
+use crate::schema::keys::{Key as _, KeyRange, PinKey};
+use crate::schema::tables::{AuditLog, Pins, Sessions, Snapshots};
+use crate::snapshot::pins::PINS_MAX;
+use crate::storage::database::Rows;
+use crate::storage::meta;
+use crate::storage::read::Read as _;
 
 impl<R: Rows> Checker<'_, R> {
     /// Checks that pins and session rows agree, and that a live session's pinned snapshots are live.
@@ -47,7 +47,12 @@ impl<R: Rows> Checker<'_, R> {
             self.expect(!is_referenced, Family::Snapshot, &id.encode(), "dying snapshot is still referenced");
             let is_needed = !row.is_released || row.snapshot.pins > 0 || is_dying;
             let is_pinned = self.rows.rows::<Pins>(KeyRange::prefix(id.encode())).next().is_some();
-            self.expect(is_needed || is_pinned, Family::Snapshot, &id.encode(), "released snapshot has no pins but is still live");
+            self.expect(
+                is_needed || is_pinned,
+                Family::Snapshot,
+                &id.encode(),
+                "released snapshot has no pins but is still live",
+            );
             let is_unreferenced = !row.is_released && row.snapshot.pins == 0 && !is_dying;
             let is_leaked = is_unreferenced && self.was_taken_by_job(id)?;
             self.expect(!is_leaked, Family::Snapshot, &id.encode(), "unreferenced job snapshot was not released");

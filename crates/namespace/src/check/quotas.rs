@@ -5,29 +5,28 @@ use std::collections::{BTreeMap, BTreeSet};
 use types::{Account, FileKind, Lin};
 
 use super::Checker;
-use crate::database::Rows;
 use crate::error::StoreError;
-use crate::family::Family;
-use crate::history::{Moment, version};
-use crate::keys::{Key as _, KeyRange, QuotaWayKey};
-use crate::meta;
-use crate::quota_ways::{QUOTA_LEVEL_MAX, levels_down};
-use crate::read::Read as _;
-use crate::rows::{InodeRow, ProgressRow, QuotaCounts, Used};
-use crate::tables::{Inodes, QuotaWays, Quotas, Recounts, Scopes, Usages};
-use crate::tree;
+use crate::quota::ancestor_index::{QUOTA_LEVEL_MAX, quota_depth};
+use crate::schema::family::Family;
+use crate::schema::keys::{Key as _, KeyRange, QuotaAncestorKey};
+use crate::schema::rows::{AccountUsage, InodeRow, ProgressRow, QuotaCounts};
+use crate::schema::tables::{Inodes, QuotaAncestors, Quotas, Recounts, Scopes, Usages};
+use crate::storage::database::Rows;
+use crate::storage::history::{ReadPoint, version};
+use crate::storage::read::Read as _;
+use crate::storage::{meta, tree};
 
 const WRONG_SCOPE: &str = "scope does not match the inode's location";
 const NOT_COUNTED: &str = "inode is not counted by an enforced quota above it";
 const NO_DIRECTORY: &str = "directory does not exist or is unlinked";
 
 /// Usage computed from the inodes, per user and per directory that has or had a quota.
-pub type Sums = BTreeMap<Account, Used>;
+pub type Sums = BTreeMap<Account, AccountUsage>;
 
 impl<R: Rows> Checker<'_, R> {
     /// Adds an inode to its accounts and checks its scope.
     pub fn account_inode(&mut self, lin: Lin, inode: &InodeRow) -> Result<(), StoreError> {
-        let used = inode.holding().used();
+        let used = inode.charge().used();
         self.add(Account::User(inode.uid), used);
         if inode.nlink == 0 {
             return self.unlinked(lin);
@@ -36,19 +35,19 @@ impl<R: Rows> Checker<'_, R> {
         let mut next = self.rows.row::<Scopes>(&lin)?;
         while let Some(scope) = next {
             if !above.insert(scope) {
-                self.fault(Family::Scope, &lin.encode(), "scope chain contains a cycle");
+                self.report(Family::Scope, &lin.encode(), "scope chain contains a cycle");
                 break;
             }
             self.add(Account::Directory(scope), used);
             next = self.rows.row::<Scopes>(&scope)?;
         }
         if let Some(reason) = self.scope_error(lin)? {
-            self.fault(Family::Scope, &lin.encode(), reason);
+            self.report(Family::Scope, &lin.encode(), reason);
         }
         Ok(())
     }
 
-    fn add(&mut self, account: Account, used: Used) {
+    fn add(&mut self, account: Account, used: AccountUsage) {
         let sum = self.sums.entry(account).or_default();
         *sum = sum.plus(used);
     }
@@ -66,7 +65,7 @@ impl<R: Rows> Checker<'_, R> {
     fn scope_error(&self, lin: Lin) -> Result<Option<&'static str>, StoreError> {
         let scope = self.rows.row::<Scopes>(&lin)?;
         let mut reason = scope.map(|_| WRONG_SCOPE);
-        for link in tree::links(self.rows, Moment::Head, lin) {
+        for link in tree::links(self.rows, ReadPoint::Head, lin) {
             let (parent, name) = link?;
             let has_quota = self.rows.row::<Quotas>(&Account::Directory(parent))?.is_some();
             let expected = if has_quota { Some(parent) } else { self.rows.row::<Scopes>(&parent)? };
@@ -107,18 +106,18 @@ impl<R: Rows> Checker<'_, R> {
             let is_user = matches!(account, Account::User(_));
             let is_needed = is_counting || is_user || self.rows.row::<Quotas>(&account)?.is_some();
             self.expect(is_needed, Family::Usage, &account.encode(), "usage row without a quota or a pending recount");
-            let is_nonzero = used != Used::default();
+            let is_nonzero = used != AccountUsage::default();
             self.expect(is_nonzero, Family::Usage, &account.encode(), "usage row is zero");
             let sum = sums.remove(&account).unwrap_or_default();
             let reason = format!("{account} has recorded usage {used:?}, inodes total {sum:?}");
             self.expect(used == sum, Family::Usage, &account.encode(), reason);
         }
         for account in sums.into_keys() {
-            self.fault(Family::Usage, &account.encode(), format!("{account} has no usage row"));
+            self.report(Family::Usage, &account.encode(), format!("{account} has no usage row"));
         }
         for row in self.rows.rows::<Scopes>(KeyRange::all()) {
             let (lin, scope) = row?;
-            let exists = version::<Inodes>(self.rows, Moment::Head, &lin)?.is_some() || self.has_usage(lin)?;
+            let exists = version::<Inodes>(self.rows, ReadPoint::Head, &lin)?.is_some() || self.has_usage(lin)?;
             let exists = exists && (self.is_linked_directory(scope)? || self.has_usage(scope)?);
             self.expect(exists, Family::Scope, &lin.encode(), "inode or scope directory does not exist");
         }
@@ -153,12 +152,7 @@ impl<R: Rows> Checker<'_, R> {
             self.expect(exists, Family::Recount, &lin.encode(), NO_DIRECTORY);
         }
         let began = recorded.recounting_since <= last;
-        self.expect(
-            began,
-            Family::Meta,
-            meta::PROGRESS_KEY,
-            "recount started at a future revision",
-        );
+        self.expect(began, Family::Meta, meta::PROGRESS_KEY, "recount started at a future revision");
         let reason = format!("found {found:?}, counters say {recorded:?}");
         self.expect(found == recorded, Family::Meta, meta::PROGRESS_KEY, reason);
         Ok(())
@@ -166,7 +160,7 @@ impl<R: Rows> Checker<'_, R> {
 
     /// Checks that the ancestor index has a path with correct depths from the root to each directory quota, and nothing
     /// else.
-    pub fn quota_ways(&mut self) -> Result<(), StoreError> {
+    pub fn quota_ancestors(&mut self) -> Result<(), StoreError> {
         for row in self.rows.rows::<Quotas>(KeyRange::all()) {
             let (account, _) = row?;
             if let Account::Directory(lin) = account {
@@ -174,27 +168,32 @@ impl<R: Rows> Checker<'_, R> {
                 self.expect(is_indexed, Family::Quota, &account.encode(), "quota is missing from the ancestor index");
             }
         }
-        for row in self.rows.rows::<QuotaWays>(KeyRange::all()) {
+        for row in self.rows.rows::<QuotaAncestors>(KeyRange::all()) {
             let (key, _) = row?;
-            let is_child = tree::parent(self.rows, Moment::Head, key.child)? == Some(key.directory);
+            let is_child = tree::parent(self.rows, ReadPoint::Head, key.child)? == Some(key.directory);
             let depth_matches =
-                (1..=QUOTA_LEVEL_MAX).contains(&key.levels) && levels_down(self.rows, key.child)? == key.levels;
-            self.expect(is_child && depth_matches, Family::QuotaWay, &key.encode(), "no quota at the recorded depth");
+                (1..=QUOTA_LEVEL_MAX).contains(&key.levels) && quota_depth(self.rows, key.child)? == key.levels;
+            self.expect(
+                is_child && depth_matches,
+                Family::QuotaAncestor,
+                &key.encode(),
+                "no quota at the recorded depth",
+            );
             let is_indexed = self.is_indexed(key.directory)?;
-            self.expect(is_indexed, Family::QuotaWay, &key.encode(), "parent's ancestor index row is missing");
+            self.expect(is_indexed, Family::QuotaAncestor, &key.encode(), "parent's ancestor index row is missing");
         }
         Ok(())
     }
 
     /// Returns whether a directory's parent has the index row for it. True for the root.
     fn is_indexed(&self, child: Lin) -> Result<bool, StoreError> {
-        let Some(directory) = tree::parent(self.rows, Moment::Head, child)? else { return Ok(true) };
-        let levels = levels_down(self.rows, child)?;
-        Ok(self.rows.row::<QuotaWays>(&QuotaWayKey { directory, levels, child })?.is_some())
+        let Some(directory) = tree::parent(self.rows, ReadPoint::Head, child)? else { return Ok(true) };
+        let levels = quota_depth(self.rows, child)?;
+        Ok(self.rows.row::<QuotaAncestors>(&QuotaAncestorKey { directory, levels, child })?.is_some())
     }
 
     fn is_linked_directory(&self, lin: Lin) -> Result<bool, StoreError> {
-        let inode = version::<Inodes>(self.rows, Moment::Head, &lin)?;
+        let inode = version::<Inodes>(self.rows, ReadPoint::Head, &lin)?;
         Ok(inode.is_some_and(|inode| inode.row.kind == FileKind::Directory && inode.row.nlink > 0))
     }
 }

@@ -5,13 +5,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use types::{NodeId, PolicyId, ReplicaState, SiteId, SnapshotId, SnapshotState};
 
 use super::Checker;
-use crate::database::Rows;
 use crate::error::StoreError;
-use crate::family::Family;
-use crate::keys::{Key as _, KeyRange, NameKey, Named, PolicyJobKey};
-use crate::meta;
-use crate::read::Read as _;
-use crate::tables::{Jobs, Names, Nodes, Pgs, Policies, PolicyJobs, Pools, Sites, Snapshots};
+use crate::schema::family::Family;
+use crate::schema::keys::{Key as _, KeyRange, NameKey, Named, PolicyJobKey};
+use crate::schema::tables::{Jobs, Names, Nodes, Pgs, Policies, PolicyJobs, Pools, Sites, Snapshots};
+use crate::storage::database::Rows;
+use crate::storage::meta;
+use crate::storage::read::Read as _;
 
 impl<R: Rows> Checker<'_, R> {
     /// Checks that the name index and the named records agree in both directions.
@@ -110,7 +110,7 @@ impl<R: Rows> Checker<'_, R> {
             self.expect(row.snapshot.pins == pins, Family::Snapshot, &id.encode(), reason);
         }
         for id in needed.into_keys() {
-            self.fault(Family::Snapshot, &id.encode(), "snapshot is referenced by a policy or job but does not exist");
+            self.report(Family::Snapshot, &id.encode(), "snapshot is referenced by a policy or job but does not exist");
         }
         Ok(())
     }
@@ -137,9 +137,14 @@ impl<R: Rows> Checker<'_, R> {
     }
 
     /// Checks that the last consistency check was requested by an applied entry.
-    pub(super) fn comparison(&mut self) -> Result<(), StoreError> {
-        let (requested, applied) = (meta::last_comparison(self.rows)?.index, meta::progress(self.rows)?.index);
-        self.expect(requested <= applied, Family::Meta, meta::COMPARISON_KEY, "consistency check index is beyond the applied index");
+    pub(super) fn consistency_check(&mut self) -> Result<(), StoreError> {
+        let (requested, applied) = (meta::last_consistency_check(self.rows)?.index, meta::progress(self.rows)?.index);
+        self.expect(
+            requested <= applied,
+            Family::Meta,
+            meta::CONSISTENCY_CHECK_KEY,
+            "consistency check index is beyond the applied index",
+        );
         Ok(())
     }
 }

@@ -3,15 +3,15 @@
 use types::SessionId;
 
 use super::Checker;
-use crate::database::Rows;
 use crate::error::StoreError;
-use crate::family::Family;
-use crate::keys::{Key as _, KeyRange};
-use crate::meta;
-use crate::read::Read as _;
-use crate::rows::SessionRow;
+use crate::schema::family::Family;
+use crate::schema::keys::{Key as _, KeyRange};
+use crate::schema::rows::SessionRow;
+use crate::schema::tables::{Blocks, CachedResult, Sessions};
 use crate::session::{GAPS_MAX, WINDOW};
-use crate::tables::{Blocks, Remembered, Sessions};
+use crate::storage::database::Rows;
+use crate::storage::meta;
+use crate::storage::read::Read as _;
 
 impl<R: Rows> Checker<'_, R> {
     /// Checks that leases were renewed in the past and that published ranges are sorted, disjoint and above the block
@@ -35,12 +35,12 @@ impl<R: Rows> Checker<'_, R> {
 
     /// Checks that each cached result lies within an existing session's window.
     pub(super) fn cached_results(&mut self) -> Result<(), StoreError> {
-        for row in self.rows.rows::<Remembered>(KeyRange::all()) {
+        for row in self.rows.rows::<CachedResult>(KeyRange::all()) {
             let (key, _) = row?;
             let session = self.rows.row::<Sessions>(&key.session)?;
             let window = session.map(|session| session.low_water..session.low_water.saturating_add(WINDOW));
             let inside = window.is_some_and(|window| window.contains(&key.sequence));
-            self.expect(inside, Family::Remembered, &key.encode(), "result is outside its session's window");
+            self.expect(inside, Family::CachedResult, &key.encode(), "result is outside its session's window");
         }
         Ok(())
     }

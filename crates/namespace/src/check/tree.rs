@@ -3,35 +3,29 @@
 use bytes::Bytes;
 use types::{FileKind, INLINE_LENGTH_MAX, Lin};
 
-use super::{Checker, UNNOTED};
-use crate::database::Rows;
+use super::{Checker, INODE_NOT_UPDATED};
 use crate::error::StoreError;
-use crate::family::Family;
-use crate::history::{Moment, Version, version, versions};
-use crate::fits_inline::is_held;
-use crate::keys::{ChangedKey, ContentKey, EntryKey, Key as _, KeyRange, LinkKey, XattrKey};
-use crate::meta;
-use crate::orphans::{Taken, XATTRS};
-use crate::read::Read as _;
-use crate::rows::{Body, EntryRow, InodeRow, ProgressRow};
-use crate::tables::{Changes, Entries, Inodes, Links, Xattrs};
-use crate::tree;
+use crate::fs::truncate::{Truncations, XATTRS};
+use crate::schema::family::Family;
+use crate::schema::keys::{ChangedKey, ContentKey, EntryKey, Key as _, KeyRange, LinkKey, XattrKey};
+use crate::schema::rows::{Body, EntryRow, InodeRow, ProgressRow};
+use crate::schema::tables::{Changes, Entries, Inodes, Links, Xattrs};
+use crate::session::handles::is_open;
+use crate::storage::database::Rows;
+use crate::storage::history::{ReadPoint, Version, version, versions};
+use crate::storage::read::Read as _;
+use crate::storage::{meta, tree};
 
 impl<R: Rows> Checker<'_, R> {
     /// Checks each inode's counts, change index row and revision, and the total usage.
     pub(super) fn inodes(&mut self) -> Result<(), StoreError> {
         let ProgressRow { revision: last, usage: counted, .. } = meta::progress(self.rows)?;
-        for row in versions::<Inodes>(self.rows, Moment::Head, KeyRange::all()) {
+        for row in versions::<Inodes>(self.rows, ReadPoint::Head, KeyRange::all()) {
             let (lin, inode) = row?;
             self.inode(lin, &inode.row)?;
             self.indexed(lin, &inode)?;
             let saved = lin.0 <= inode.revision.0 && inode.revision <= last;
-            self.expect(
-                saved,
-                Family::Inode,
-                &lin.encode(),
-                "inode revision is before its creation or in the future",
-            );
+            self.expect(saved, Family::Inode, &lin.encode(), "inode revision is before its creation or in the future");
         }
         let reason = format!("recorded usage is {counted:?}, inodes total {:?}", self.usage);
         self.expect(counted == self.usage, Family::Meta, meta::PROGRESS_KEY, reason);
@@ -43,28 +37,33 @@ impl<R: Rows> Checker<'_, R> {
         self.usage.inodes += 1;
         self.account_inode(lin, inode)?;
         let mut links = 0;
-        for link in tree::links(self.rows, Moment::Head, lin) {
+        for link in tree::links(self.rows, ReadPoint::Head, lin) {
             link?;
             links += 1;
         }
         match inode.kind {
             FileKind::Directory => self.directory(lin, inode, links)?,
-            _ => self.expect(links == inode.nlink, Family::Inode, &key, format!("link count is wrong: found {links} links")),
+            _ => self.expect(
+                links == inode.nlink,
+                Family::Inode,
+                &key,
+                format!("link count is wrong: found {links} links"),
+            ),
         }
-        let referenced = links > 0 || lin == Lin::ROOT || is_held(self.rows, lin)?;
+        let referenced = links > 0 || lin == Lin::ROOT || is_open(self.rows, lin)?;
         self.expect(referenced, Family::Inode, &key, "inode has no links and no open handles");
         if inode.kind == FileKind::File {
             self.usage.bytes = self.usage.bytes.wrapping_add(inode.size);
         }
-        let xattrs = tree::xattrs(self.rows, Moment::Head, lin).count();
+        let xattrs = tree::xattrs(self.rows, ReadPoint::Head, lin).count();
         self.expect(
             xattrs == inode.xattrs as usize,
             Family::Inode,
             &key,
             format!("xattr count is wrong: found {xattrs}"),
         );
-        if let Some(reason) = misfit(inode) {
-            self.fault(Family::Inode, &key, reason);
+        if let Some(reason) = validate(inode) {
+            self.report(Family::Inode, &key, reason);
         }
         Ok(())
     }
@@ -72,7 +71,7 @@ impl<R: Rows> Checker<'_, R> {
     fn directory(&mut self, lin: Lin, inode: &InodeRow, links: u32) -> Result<(), StoreError> {
         let key = lin.encode();
         let (mut entries, mut subdirectories) = (0, 0);
-        for entry in versions::<Entries>(self.rows, Moment::Head, KeyRange::prefix(lin.encode())) {
+        for entry in versions::<Entries>(self.rows, ReadPoint::Head, KeyRange::prefix(lin.encode())) {
             entries += 1;
             subdirectories += u32::from(entry?.1.row.kind == FileKind::Directory);
         }
@@ -83,7 +82,12 @@ impl<R: Rows> Checker<'_, R> {
             return Ok(());
         }
         let nlink = 2 + subdirectories;
-        self.expect(nlink == inode.nlink, Family::Inode, &key, format!("link count is wrong: found {subdirectories} subdirectories"));
+        self.expect(
+            nlink == inode.nlink,
+            Family::Inode,
+            &key,
+            format!("link count is wrong: found {subdirectories} subdirectories"),
+        );
         let names = u32::from(lin != Lin::ROOT);
         self.expect(links == names, Family::Inode, &key, format!("directory has {links} parent links"));
         Ok(())
@@ -91,17 +95,17 @@ impl<R: Rows> Checker<'_, R> {
 
     /// Checks that each entry has a matching inode and link, and that each directory is reachable from the root.
     pub(super) fn entries(&mut self) -> Result<(), StoreError> {
-        for row in versions::<Entries>(self.rows, Moment::Head, KeyRange::all()) {
+        for row in versions::<Entries>(self.rows, ReadPoint::Head, KeyRange::all()) {
             let (EntryKey { parent, name }, entry) = row?;
             let key = EntryKey { parent, name: name.clone() }.encode();
-            let kind = version::<Inodes>(self.rows, Moment::Head, &entry.row.lin)?.map(|inode| inode.row.kind);
+            let kind = version::<Inodes>(self.rows, ReadPoint::Head, &entry.row.lin)?.map(|inode| inode.row.kind);
             self.expect(kind == Some(entry.row.kind), Family::Dentry, &key, "inode is missing or of a different kind");
-            let directory = version::<Inodes>(self.rows, Moment::Head, &parent)?;
+            let directory = version::<Inodes>(self.rows, ReadPoint::Head, &parent)?;
             let directory = directory.filter(|inode| inode.row.kind == FileKind::Directory);
             self.expect(directory.is_some(), Family::Dentry, &key, "parent is not a directory");
             let updated = directory.is_none_or(|inode| entry.revision <= inode.revision);
-            self.expect(updated, Family::Dentry, &key, UNNOTED);
-            let link = version::<Links>(self.rows, Moment::Head, &LinkKey { lin: entry.row.lin, parent, name })?;
+            self.expect(updated, Family::Dentry, &key, INODE_NOT_UPDATED);
+            let link = version::<Links>(self.rows, ReadPoint::Head, &LinkKey { lin: entry.row.lin, parent, name })?;
             self.expect(link.is_some(), Family::Dentry, &key, "entry has no link row");
             if entry.row.kind == FileKind::Directory {
                 self.ancestors(entry.row.lin)?;
@@ -113,19 +117,19 @@ impl<R: Rows> Checker<'_, R> {
     /// Walks to the root using Floyd's cycle detection.
     fn ancestors(&mut self, lin: Lin) -> Result<(), StoreError> {
         let up = |lin: Option<Lin>| match lin {
-            Some(lin) => tree::parent(self.rows, Moment::Head, lin),
+            Some(lin) => tree::parent(self.rows, ReadPoint::Head, lin),
             None => Ok(None),
         };
         let (mut slow, mut fast) = (Some(lin), up(Some(lin))?);
         while let Some(ahead) = fast {
             if Some(ahead) == slow {
-                self.fault(Family::Link, &lin.encode(), "ancestor chain contains a cycle");
+                self.report(Family::Link, &lin.encode(), "ancestor chain contains a cycle");
                 return Ok(());
             }
             slow = up(slow)?;
             let next = up(Some(ahead))?;
             if next.is_none() && ahead != Lin::ROOT {
-                self.fault(Family::Link, &lin.encode(), "ancestor chain does not reach the root");
+                self.report(Family::Link, &lin.encode(), "ancestor chain does not reach the root");
             }
             fast = up(next)?;
         }
@@ -134,31 +138,31 @@ impl<R: Rows> Checker<'_, R> {
 
     /// Checks that each link has a matching entry and inode.
     pub(super) fn links(&mut self) -> Result<(), StoreError> {
-        for row in versions::<Links>(self.rows, Moment::Head, KeyRange::all()) {
+        for row in versions::<Links>(self.rows, ReadPoint::Head, KeyRange::all()) {
             let (LinkKey { lin, parent, name }, link) = row?;
             let key = LinkKey { lin, parent, name: name.clone() }.encode();
-            let inode = version::<Inodes>(self.rows, Moment::Head, &lin)?;
+            let inode = version::<Inodes>(self.rows, ReadPoint::Head, &lin)?;
             self.expect(inode.is_some(), Family::Link, &key, "inode does not exist");
-            let entry = tree::entry(self.rows, Moment::Head, &EntryKey { parent, name })?;
+            let entry = tree::entry(self.rows, ReadPoint::Head, &EntryKey { parent, name })?;
             let named = inode.as_ref().is_none_or(|inode| entry == Some(EntryRow { lin, kind: inode.row.kind }));
             self.expect(named, Family::Link, &key, "link has no directory entry");
             let updated = inode.is_none_or(|inode| link.revision <= inode.revision);
-            self.expect(updated, Family::Link, &key, UNNOTED);
+            self.expect(updated, Family::Link, &key, INODE_NOT_UPDATED);
         }
         Ok(())
     }
 
     /// Checks that each extended attribute has an inode or is an orphan.
     pub(super) fn xattrs(&mut self) -> Result<(), StoreError> {
-        for row in versions::<Xattrs>(self.rows, Moment::Head, KeyRange::all()) {
+        for row in versions::<Xattrs>(self.rows, ReadPoint::Head, KeyRange::all()) {
             let (XattrKey { lin, name }, xattr) = row?;
             let key = XattrKey { lin, name }.encode();
-            let inode = version::<Inodes>(self.rows, Moment::Head, &lin)?;
-            let truncations = Taken::of(self.rows, ContentKey { lin, since: XATTRS })?;
+            let inode = version::<Inodes>(self.rows, ReadPoint::Head, &lin)?;
+            let truncations = Truncations::of(self.rows, ContentKey { lin, since: XATTRS })?;
             let is_orphan = truncations.death(0, xattr.revision).is_some();
             self.expect(inode.is_some() != is_orphan, Family::Xattr, &key, "inode does not exist");
             let updated = inode.is_none_or(|inode| xattr.revision <= inode.revision);
-            self.expect(updated, Family::Xattr, &key, UNNOTED);
+            self.expect(updated, Family::Xattr, &key, INODE_NOT_UPDATED);
         }
         Ok(())
     }
@@ -179,8 +183,9 @@ impl<R: Rows> Checker<'_, R> {
 }
 
 /// Returns an error if an inode's body does not match its kind and size.
-pub(super) fn misfit(inode: &InodeRow) -> Option<&'static str> {
-    let fits_inline = |bytes: &Bytes| (1..=INLINE_LENGTH_MAX).contains(&bytes.len()) && bytes.len() as u64 <= inode.size;
+pub(super) fn validate(inode: &InodeRow) -> Option<&'static str> {
+    let fits_inline =
+        |bytes: &Bytes| (1..=INLINE_LENGTH_MAX).contains(&bytes.len()) && bytes.len() as u64 <= inode.size;
     let fits = match (inode.kind, &inode.body) {
         (FileKind::Directory, Body::Directory) | (FileKind::File, Body::Extents(_)) => true,
         (FileKind::Symlink, Body::Target(target)) => inode.size == target.len() as u64,

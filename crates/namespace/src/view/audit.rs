@@ -3,11 +3,11 @@
 use types::{AuditRecord, Forgotten, Revision};
 
 use super::View;
-use crate::database::{Direction, Rows as _};
 use crate::error::StoreError;
-use crate::family::Family;
-use crate::keys::KeyRange;
-use crate::read::{decode_key, decode_row};
+use crate::schema::family::Family;
+use crate::schema::keys::KeyRange;
+use crate::storage::database::{Direction, Rows as _};
+use crate::storage::read::{decode_key, decode_row};
 
 /// The audit log. Always read at the head.
 impl View {
@@ -21,7 +21,7 @@ impl View {
         limit: usize,
     ) -> Result<Vec<(Revision, AuditRecord)>, StoreError> {
         let range = before.map_or_else(KeyRange::all, |before| KeyRange::all().until(&before));
-        let rows = self.rows.walk(Family::Audit, range, Direction::Down).take(limit);
+        let rows = self.rows.walk(Family::Audit, range, Direction::Reverse).take(limit);
         rows.map(|row| {
             let (key, value) = row?;
             Ok((decode_key(Family::Audit, &key)?, decode_row(Family::Audit, &key, &value)?))
@@ -31,7 +31,7 @@ impl View {
 
     /// Returns a summary of the records pruned from the log.
     #[must_use]
-    pub fn forgotten_acts(&self) -> Forgotten {
+    pub fn pruned_audit_records(&self) -> Forgotten {
         self.progress.audit.forgotten
     }
 }

@@ -6,8 +6,8 @@ use types::{BlockId, NodeId, PgId, Replica, ReplicaState, SessionId};
 
 use super::View;
 use crate::error::StoreError;
-use crate::read::Read as _;
-use crate::tables::{Blocks, Pgs, Sessions};
+use crate::schema::tables::{Blocks, Pgs, Sessions};
+use crate::storage::read::Read as _;
 
 /// The blocks that a session can still publish.
 #[derive(Clone, Copy)]
@@ -73,7 +73,7 @@ impl View {
     ///
     /// # Errors
     /// Fails if the store cannot be read.
-    pub fn surplus_copies(
+    pub fn stray_replicas(
         &self,
         node: NodeId,
         blocks: &[BlockId],
@@ -89,7 +89,7 @@ impl View {
                 Some(&known) => known,
                 None => *groups.entry(pg).or_insert(self.all_replicas(pg, is_reliable)?),
             };
-            if is_redundant && self.short_of(pg, block)?.is_empty() {
+            if is_redundant && self.nodes_missing(pg, block)?.is_empty() {
                 stray.push(block);
             }
         }

@@ -7,12 +7,12 @@
 use types::{Lin, OperationError, Quantity, Revision, SnapshotId};
 
 use super::View;
-use crate::changes::ChangeFlags;
 use crate::error::{Failure, StoreError};
-use crate::history::{Moment, version, versions};
-use crate::keys::{ChangedKey, KeyRange};
-use crate::read::Read as _;
-use crate::tables::{Changes, Inodes};
+use crate::schema::change_flags::ChangeFlags;
+use crate::schema::keys::{ChangedKey, KeyRange};
+use crate::schema::tables::{Changes, Inodes};
+use crate::storage::history::{ReadPoint, version, versions};
+use crate::storage::read::Read as _;
 
 /// A LIN that differs between two snapshots.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -85,7 +85,7 @@ impl View {
     ) -> Result<ChangePage, StoreError> {
         let range = after.map_or_else(KeyRange::all, |cursor| KeyRange::all().after(&cursor.0.lin));
         let mut page = ChangePage::default();
-        for row in versions::<Inodes>(&*self.rows, Moment::At(to), range).take(limit) {
+        for row in versions::<Inodes>(&*self.rows, ReadPoint::At(to), range).take(limit) {
             let (lin, _) = row?;
             page.changes.push(Change { lin, flags: ChangeFlags::ALL.without(ChangeFlags::REMOVED) });
             page.step(ChangedKey { revision: Revision(0), lin });
@@ -122,7 +122,8 @@ impl View {
         base: Revision,
         to: Revision,
     ) -> Result<Option<Change>, StoreError> {
-        let birth = |at| Ok::<_, StoreError>(version::<Inodes>(&*self.rows, Moment::At(at), &lin)?.map(|v| v.revision));
+        let birth =
+            |at| Ok::<_, StoreError>(version::<Inodes>(&*self.rows, ReadPoint::At(at), &lin)?.map(|v| v.revision));
         let flags = flags.without(ChangeFlags::CREATED | ChangeFlags::REMOVED);
         let flags = match (birth(base)?, birth(to)?) {
             (before, now) if before == now => return Ok(None),

@@ -4,12 +4,12 @@ use types::{Lin, Lock, LockKind, SessionId, TakenLock};
 
 use super::View;
 use crate::error::{Failure, StoreError};
-use crate::history::Moment;
-use crate::keys::LockOwner;
-use crate::locks::{conflict, has_locks, locks_on, held_lock};
-use crate::read::Read as _;
-use crate::tables::Sessions;
-use crate::tree;
+use crate::schema::keys::LockOwner;
+use crate::schema::tables::Sessions;
+use crate::session::locks::{conflict, has_locks, held_lock, locks_on};
+use crate::storage::history::ReadPoint;
+use crate::storage::read::Read as _;
+use crate::storage::tree;
 
 /// A lock with the label of its session.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -27,7 +27,7 @@ impl View {
     /// # Errors
     /// Fails if the inode does not exist, or if the store cannot be read.
     pub fn conflicting_lock(&self, lin: Lin, session: SessionId, wanted: &Lock) -> Result<Option<TakenLock>, Failure> {
-        tree::inode(&*self.rows, Moment::Head, lin)?;
+        tree::inode(&*self.rows, ReadPoint::Head, lin)?;
         let owner = LockOwner { lin, kind: wanted.kind, session, owner: wanted.owner };
         let all = locks_on(&*self.rows, lin, wanted.kind)?;
         let is_live = |id| has_locks(&*self.rows, self.progress.ticks, id);
@@ -39,7 +39,7 @@ impl View {
     /// # Errors
     /// Fails if the inode does not exist, or if the store cannot be read.
     pub fn locks(&self, lin: Lin) -> Result<Vec<NamedLock>, Failure> {
-        tree::inode(&*self.rows, Moment::Head, lin)?;
+        tree::inode(&*self.rows, ReadPoint::Head, lin)?;
         let mut locks = Vec::new();
         for kind in [LockKind::Range, LockKind::Whole] {
             locks.extend(self.locks_of_kind(lin, kind)?);

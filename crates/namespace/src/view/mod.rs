@@ -3,38 +3,37 @@
 mod audit;
 mod blocks;
 mod changes;
-mod replicas;
 mod locks;
 mod quotas;
 mod registry;
+mod replicas;
 mod scan;
 mod schedules;
 mod tree;
 
 pub use changes::{Change, ChangeCursor, ChangePage};
-pub use replicas::{Backlog, Repair};
 pub use locks::NamedLock;
 pub use registry::SessionState;
+pub use replicas::{Backlog, Repair};
 pub use scan::Scan;
-pub use tree::{DirectoryEntry, File, Runs, Sought, StoredContent};
+pub use tree::{DirectoryEntry, File, FileExtents, SeekResult, StoredContent};
 
 use std::sync::Arc;
 
 use types::{RecordKind, Revision, Snapshot, SnapshotId, SnapshotState, Timestamp};
 
-use crate::check::{self, Fault};
-use crate::database::{Database, Frozen, Rows as _};
-use crate::error::{Failure, StoreError};
-use crate::family::Family;
-use crate::history::Moment;
-use crate::keys::KeyRange;
-use crate::meta;
-use crate::ops::no_record;
-use crate::overlay::hash_row;
-use crate::read::Read as _;
-use crate::rows::{ProgressRow, Usage};
-use crate::tables::Snapshots;
-use crate::time::TimeJump;
+use crate::check::{self, Inconsistency};
+use crate::error::{Failure, StoreError, no_record};
+use crate::schema::family::Family;
+use crate::schema::keys::KeyRange;
+use crate::schema::rows::{ProgressRow, Usage};
+use crate::schema::tables::Snapshots;
+use crate::schema::time::TimeJump;
+use crate::storage::database::{Database, DbSnapshot, Rows as _};
+use crate::storage::history::ReadPoint;
+use crate::storage::meta;
+use crate::storage::overlay::hash_row;
+use crate::storage::read::Read as _;
 
 /// An immutable view of the store, at the head or at a snapshot.
 ///
@@ -43,16 +42,16 @@ use crate::time::TimeJump;
 /// not hours.
 #[derive(Clone)]
 pub struct View {
-    rows: Arc<Frozen>,
+    rows: Arc<DbSnapshot>,
     progress: Arc<ProgressRow>,
-    moment: Moment,
+    point: ReadPoint,
 }
 
 impl View {
     pub(crate) fn new(database: Arc<Database>) -> Result<Self, StoreError> {
-        let rows = Arc::new(Frozen::new(database));
+        let rows = Arc::new(DbSnapshot::new(database));
         let progress = Arc::new(meta::progress(&*rows)?);
-        Ok(Self { rows, progress, moment: Moment::Head })
+        Ok(Self { rows, progress, point: ReadPoint::Head })
     }
 
     /// Returns a view of the file system at a snapshot. Cluster records are still read at the head.
@@ -61,7 +60,7 @@ impl View {
     /// Fails if the snapshot is missing or dying, or if the store cannot be read.
     pub fn at(&self, snapshot: SnapshotId) -> Result<Self, Failure> {
         let revision = self.live_snapshot(snapshot)?.revision;
-        Ok(Self { moment: Moment::At(revision), ..self.clone() })
+        Ok(Self { point: ReadPoint::At(revision), ..self.clone() })
     }
 
     fn live_snapshot(&self, id: SnapshotId) -> Result<Snapshot, Failure> {
@@ -73,9 +72,9 @@ impl View {
     /// Returns the last revision visible in this view.
     #[must_use]
     pub fn revision(&self) -> Revision {
-        match self.moment {
-            Moment::Head => self.progress.revision,
-            Moment::At(revision) => revision,
+        match self.point {
+            ReadPoint::Head => self.progress.revision,
+            ReadPoint::At(revision) => revision,
         }
     }
 
@@ -93,8 +92,8 @@ impl View {
 
     /// Returns confirmed time, which the next `CountTime` operation must quote.
     #[must_use]
-    pub fn counted_time(&self) -> Timestamp {
-        self.progress.time.sure
+    pub fn confirmed_time(&self) -> Timestamp {
+        self.progress.time.confirmed
     }
 
     /// Returns the pending clock jump, if any. Age-based deletion must wait while there is one (rule P2).
@@ -111,8 +110,8 @@ impl View {
 
     /// Returns whether deferred work is pending. Every log entry performs a share of it.
     #[must_use]
-    pub fn has_leftovers(&self) -> bool {
-        self.progress.has_leftovers()
+    pub fn has_deferred_work(&self) -> bool {
+        self.progress.has_deferred_work()
     }
 
     /// Returns total usage at the head.
@@ -131,7 +130,7 @@ impl View {
     ///
     /// # Errors
     /// Fails if a row cannot be decoded, or if the store cannot be read.
-    pub fn check(&self) -> Result<Vec<Fault>, StoreError> {
+    pub fn check(&self) -> Result<Vec<Inconsistency>, StoreError> {
         check::check(&*self.rows)
     }
 

@@ -3,15 +3,15 @@
 use types::{Account, Lin, Quota, QuotaState};
 
 use super::View;
-use crate::accounts::saturated;
 use crate::error::{Failure, StoreError};
-use crate::history::Moment;
-use crate::keys::KeyRange;
-use crate::ops::quota::no_quota;
-use crate::read::Read as _;
-use crate::rows::{QuotaRow, Used};
-use crate::tables::{Quotas, Scopes, Usages};
-use crate::tree;
+use crate::quota::enforcement::saturated;
+use crate::quota::no_quota;
+use crate::schema::keys::KeyRange;
+use crate::schema::rows::{AccountUsage, QuotaRow};
+use crate::schema::tables::{Quotas, Scopes, Usages};
+use crate::storage::history::ReadPoint;
+use crate::storage::read::Read as _;
+use crate::storage::tree;
 
 /// Quotas. Always read at the head.
 impl View {
@@ -48,7 +48,7 @@ impl View {
     /// # Errors
     /// Fails if the LIN is not an existing directory, or if the store cannot be read.
     pub fn tightest_quota(&self, directory: Lin) -> Result<Option<Quota>, Failure> {
-        tree::directory(&*self.rows, Moment::Head, directory)?;
+        tree::directory(&*self.rows, ReadPoint::Head, directory)?;
         let mut tightest: Option<Quota> = None;
         let mut next = Some(directory);
         while let Some(lin) = next {
@@ -68,7 +68,7 @@ impl View {
 
     /// Returns whether a quota recount is in progress.
     #[must_use]
-    pub fn has_uncounted(&self) -> bool {
+    pub fn has_pending_recount(&self) -> bool {
         self.progress.quotas.recounts > 0
     }
 
@@ -84,7 +84,7 @@ impl View {
         })
     }
 
-    fn used(&self, account: Account) -> Result<Used, StoreError> {
+    fn used(&self, account: Account) -> Result<AccountUsage, StoreError> {
         Ok(self.rows.row::<Usages>(&account)?.unwrap_or_default())
     }
 }

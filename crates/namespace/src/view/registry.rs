@@ -8,14 +8,14 @@ use types::{
 };
 
 use super::View;
-use crate::error::{Failure, StoreError};
-use crate::keys::{JobObjectKey, Key, KeyRange, NameKey, Named};
-use crate::ops::no_record;
-use crate::read::Read as _;
-use crate::rows::SessionRow;
-use crate::tables::{
-    Held, JobObjects, Jobs, Locked, Names, Nodes, Pgs, Pins, Policies, Pools, Sessions, Sites, Snapshots, Table,
+use crate::error::{Failure, StoreError, no_record};
+use crate::schema::keys::{JobObjectKey, Key, KeyRange, NameKey, Named};
+use crate::schema::rows::SessionRow;
+use crate::schema::tables::{
+    JobObjects, Jobs, Locked, Names, Nodes, Pgs, Pins, Policies, Pools, SessionHandle, Sessions, Sites, Snapshots,
+    Table,
 };
+use crate::storage::read::Read as _;
 
 /// The state of a client session.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -188,7 +188,7 @@ impl View {
     ///
     /// # Errors
     /// Fails if the store cannot be read.
-    pub fn forgotten_job(&self) -> Result<Option<JobId>, StoreError> {
+    pub fn job_pending_cleanup(&self) -> Result<Option<JobId>, StoreError> {
         let mut range = KeyRange::all();
         while let Some((JobObjectKey { job, .. }, _)) = self.rows.rows::<JobObjects>(range).next().transpose()? {
             if self.rows.row::<Jobs>(&job)?.is_none_or(|job| job.is_over()) {
@@ -262,8 +262,8 @@ impl View {
     ///
     /// # Errors
     /// Fails if the store cannot be read.
-    pub fn ended_holder(&self) -> Result<Option<SessionId>, StoreError> {
-        match self.first_ended::<Held>(|held| held.session)? {
+    pub fn session_pending_cleanup(&self) -> Result<Option<SessionId>, StoreError> {
+        match self.first_ended::<SessionHandle>(|held| held.session)? {
             Some(session) => Ok(Some(session)),
             None => self.first_ended::<Locked>(|locked| locked.session),
         }

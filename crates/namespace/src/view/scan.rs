@@ -6,13 +6,13 @@ use blake3::Hasher;
 use bytes::Bytes;
 
 use super::View;
-use crate::comparison::LastComparison;
-use crate::database::{Pair, Rows as _};
 use crate::error::StoreError;
-use crate::family::Family;
-use crate::keys::KeyRange;
-use crate::meta::{self, COMPARISON_KEY};
-use crate::overlay::hash_row;
+use crate::schema::family::Family;
+use crate::schema::keys::KeyRange;
+use crate::schema::rows::LastConsistencyCheck;
+use crate::storage::database::{Pair, Rows as _};
+use crate::storage::meta::{self, CONSISTENCY_CHECK_KEY};
+use crate::storage::overlay::hash_row;
 
 /// Rows per scan: a few milliseconds of work. At six scans a minute, ten million rows take three hours.
 const ROWS_MAX: u64 = 10_000;
@@ -40,7 +40,7 @@ impl View {
         let (mut rows, mut bytes, mut next) = (0, 0, Bytes::new());
         for row in self.rows_from(from) {
             let (family, (key, value)) = row?;
-            if family == Family::Meta && key == COMPARISON_KEY {
+            if family == Family::Meta && key == CONSISTENCY_CHECK_KEY {
                 continue;
             }
             hash_row(&mut hasher, family, &key, Some(&value));
@@ -59,8 +59,8 @@ impl View {
     ///
     /// # Errors
     /// Fails if the store cannot be read.
-    pub fn last_comparison(&self) -> Result<LastComparison, StoreError> {
-        meta::last_comparison(&*self.rows)
+    pub fn last_consistency_check(&self) -> Result<LastConsistencyCheck, StoreError> {
+        meta::last_consistency_check(&*self.rows)
     }
 
     /// Iterates over all families from a position on.

@@ -4,10 +4,10 @@ use types::{Job, PolicyId, Schedule, ScheduleId, ScheduledTask, Snapshot, Snapsh
 
 use super::View;
 use crate::error::StoreError;
-use crate::keys::{Key as _, KeyRange};
-use crate::read::Read as _;
-use crate::rows::{PolicyRow, SnapshotRow};
-use crate::tables::{Jobs, Policies, PolicyJobs, ScheduleStates, SnapshotSchedules, Snapshots};
+use crate::schema::keys::{Key as _, KeyRange};
+use crate::schema::rows::{PolicyRow, SnapshotRow};
+use crate::schema::tables::{Jobs, Policies, PolicyJobs, ScheduleStates, SnapshotSchedules, Snapshots};
+use crate::storage::read::Read as _;
 
 impl View {
     /// Returns the schedules of all policies, including on-demand ones, followed by all snapshot schedules.

@@ -5,14 +5,14 @@ use types::{Attributes, Device, FileKind, Lin, Name, OperationError, PublishedEx
 
 use super::View;
 use crate::error::{Failure, StoreError};
-use crate::extents::end_of;
-use crate::history::{version, versions};
-use crate::keys::{ContentKey, EntryKey, ExtentKey, Key as _, KeyRange, XattrKey};
-use crate::orphans::Taken;
-use crate::read::Read as _;
-use crate::rows::{Body, Dated, RunRow};
-use crate::tables::{Entries, Inodes, Opens, Xattrs};
-use crate::tree;
+use crate::fs::truncate::Truncations;
+use crate::schema::keys::{ContentKey, EntryKey, ExtentKey, Key as _, KeyRange, XattrKey};
+use crate::schema::rows::{Body, ExtentRow, Stamped, end_of};
+use crate::schema::tables::{Entries, Extents, Inodes, Opens, Xattrs};
+use crate::storage::database::Rows;
+use crate::storage::history::{KeyAndVersion, ReadPoint, version, versions};
+use crate::storage::read::Read as _;
+use crate::storage::tree;
 
 /// Tail bytes after which a page of extents ends.
 const TAILS_LENGTH_MAX: usize = 1 << 20;
@@ -60,7 +60,7 @@ pub enum StoredContent {
 
 /// One page of a file's extents, including tails.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Runs {
+pub struct FileExtents {
     /// The extents, in offset order.
     pub extents: Vec<Run>,
     /// The offset of the next page, if any.
@@ -76,13 +76,13 @@ pub struct Runs {
 
 /// The result of `SEEK_DATA` or `SEEK_HOLE`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Sought {
+pub enum SeekResult {
     /// Found at this offset.
     Found(u64),
     /// Not found, or the offset is past the end of the file (`ENXIO`).
     NotFound,
     /// The scan limit was reached; continue from this offset.
-    ReadOn(u64),
+    Continue(u64),
 }
 
 /// Files and directories, at the head or at the view's snapshot.
@@ -92,7 +92,7 @@ impl View {
     /// # Errors
     /// Fails if the inode does not exist, or if the store cannot be read.
     pub fn attributes(&self, lin: Lin) -> Result<Attributes, Failure> {
-        Ok(tree::inode(&*self.rows, self.moment, lin)?.row.attributes(lin))
+        Ok(tree::inode(&*self.rows, self.point, lin)?.row.attributes(lin))
     }
 
     /// Returns an inode's attributes and content in one lookup.
@@ -100,7 +100,7 @@ impl View {
     /// # Errors
     /// Fails if the inode does not exist, or if the store cannot be read.
     pub fn file(&self, lin: Lin) -> Result<File, Failure> {
-        let version = tree::inode(&*self.rows, self.moment, lin)?;
+        let version = tree::inode(&*self.rows, self.point, lin)?;
         let attributes = version.row.attributes(lin);
         Ok(File { attributes, changed: version.revision, content: version.row.body.into() })
     }
@@ -110,9 +110,9 @@ impl View {
     /// # Errors
     /// Fails if `parent` is not an existing directory, if the name does not exist, or if the store cannot be read.
     pub fn lookup(&self, parent: Lin, name: &Name) -> Result<DirectoryEntry, Failure> {
-        tree::directory(&*self.rows, self.moment, parent)?;
+        tree::directory(&*self.rows, self.point, parent)?;
         let key = EntryKey { parent, name: name.clone() };
-        let row = tree::existing_entry(&*self.rows, self.moment, &key)?;
+        let row = tree::existing_entry(&*self.rows, self.point, &key)?;
         Ok(DirectoryEntry { name: key.name, lin: row.lin, kind: row.kind })
     }
 
@@ -121,12 +121,12 @@ impl View {
     /// # Errors
     /// Fails if the LIN is not an existing directory, or if the store cannot be read.
     pub fn read_directory(&self, lin: Lin, after: Option<&Name>, limit: usize) -> Result<Vec<DirectoryEntry>, Failure> {
-        tree::directory(&*self.rows, self.moment, lin)?;
+        tree::directory(&*self.rows, self.point, lin)?;
         let mut range = KeyRange::prefix(lin.encode());
         if let Some(name) = after {
             range = range.after(&EntryKey { parent: lin, name: name.clone() });
         }
-        let entries = versions::<Entries>(&*self.rows, self.moment, range).take(limit).map(|row| {
+        let entries = versions::<Entries>(&*self.rows, self.point, range).take(limit).map(|row| {
             let (key, version) = row?;
             Ok(DirectoryEntry { name: key.name, lin: version.row.lin, kind: version.row.kind })
         });
@@ -146,17 +146,17 @@ impl View {
     ///
     /// # Errors
     /// Fails if the LIN is not an existing regular file, or if the store cannot be read.
-    pub fn list_extents(&self, lin: Lin, offset: u64, limit: usize) -> Result<Runs, Failure> {
-        let Dated { revision: changed, row } = tree::inode(&*self.rows, self.moment, lin)?;
-        let mut page = Runs { extents: Vec::new(), next: None, changed, size: row.size, since: None };
+    pub fn list_extents(&self, lin: Lin, offset: u64, limit: usize) -> Result<FileExtents, Failure> {
+        let Stamped { revision: changed, row } = tree::inode(&*self.rows, self.point, lin)?;
+        let mut page = FileExtents { extents: Vec::new(), next: None, changed, size: row.size, since: None };
         let Body::Extents(since) = row.expect_file(lin)?.body else { return Ok(page) };
         page.since = Some(since);
         let (content, mut tails) = (ContentKey { lin, since }, 0);
-        let truncations = Taken::of(&*self.rows, content)?;
-        let stored = tree::stored_extents(&*self.rows, self.moment, ExtentKey { content, offset }, page.size)?;
+        let truncations = Truncations::of(&*self.rows, content)?;
+        let stored = tree::stored_extents(&*self.rows, self.point, ExtentKey { content, offset }, page.size)?;
         for (searched, found) in stored.enumerate() {
             let (key, version) = found?;
-            let is_hidden = truncations.hides(self.moment, key.offset, version.revision);
+            let is_hidden = truncations.hides(self.point, key.offset, version.revision);
             let is_full = page.extents.len() >= limit || tails >= TAILS_LENGTH_MAX;
             if searched >= SEARCHED_MAX || (is_full && !is_hidden) {
                 page.next = Some(key.offset.max(offset));
@@ -165,7 +165,7 @@ impl View {
             if is_hidden {
                 continue;
             }
-            tails += if let RunRow::Tail(bytes) = &version.row { bytes.len() } else { 0 };
+            tails += if let ExtentRow::Tail(bytes) = &version.row { bytes.len() } else { 0 };
             page.extents.push(version.row.at(key.offset));
         }
         Ok(page)
@@ -177,12 +177,12 @@ impl View {
     /// # Errors
     /// Fails if the LIN is not an existing regular file, or if the store cannot be read.
     pub fn extents(&self, lin: Lin, offset: u64, limit: usize) -> Result<Vec<PublishedExtent>, Failure> {
-        let inode = tree::file(&*self.rows, self.moment, lin)?;
+        let inode = tree::file(&*self.rows, self.point, lin)?;
         let Body::Extents(since) = inode.body else { return Ok(Vec::new()) };
         let content = ContentKey { lin, since };
-        let extents = tree::live_extents(&*self.rows, self.moment, ExtentKey { content, offset }, inode.size)?;
+        let extents = live_extents(&*self.rows, self.point, ExtentKey { content, offset }, inode.size)?;
         let extents = extents.filter_map(|found| match found {
-            Ok((key, Dated { row: RunRow::Block(extent), .. })) => Some(Ok(extent.at(key.offset))),
+            Ok((key, Stamped { row: ExtentRow::Block(extent), .. })) => Some(Ok(extent.at(key.offset))),
             Ok(_) => None,
             Err(error) => Some(Err(error)),
         });
@@ -193,29 +193,29 @@ impl View {
     ///
     /// # Errors
     /// Fails if the LIN is not an existing regular file, or if the store cannot be read.
-    pub fn seek(&self, lin: Lin, offset: u64, what: Seek, limit: usize) -> Result<Sought, Failure> {
-        let inode = tree::file(&*self.rows, self.moment, lin)?;
+    pub fn seek(&self, lin: Lin, offset: u64, what: Seek, limit: usize) -> Result<SeekResult, Failure> {
+        let inode = tree::file(&*self.rows, self.point, lin)?;
         if offset >= inode.size {
-            return Ok(Sought::Nothing);
+            return Ok(SeekResult::NotFound);
         }
         let content = match inode.body {
             Body::Extents(since) => ContentKey { lin, since },
             Body::Inline(bytes) => return Ok(seek_inline(offset, what, bytes.len() as u64)),
-            _ => return Ok(Sought::Nothing),
+            _ => return Ok(SeekResult::NotFound),
         };
-        let truncations = Taken::of(&*self.rows, content)?;
-        let mut stored = tree::stored_extents(&*self.rows, self.moment, ExtentKey { content, offset }, inode.size)?;
+        let truncations = Truncations::of(&*self.rows, content)?;
+        let mut stored = tree::stored_extents(&*self.rows, self.point, ExtentKey { content, offset }, inode.size)?;
         let mut searched = offset;
         for _ in 0..limit {
             let Some((key, extent)) = stored.next().transpose()? else { return Ok(seek_past_data(searched, what)) };
-            let is_data = !truncations.hides(self.moment, key.offset, extent.revision);
+            let is_data = !truncations.hides(self.point, key.offset, extent.revision);
             match what {
-                Seek::Data if is_data => return Ok(Sought::At(key.offset.max(offset))),
-                Seek::Hole if !is_data || key.offset > searched => return Ok(Sought::At(searched)),
+                Seek::Data if is_data => return Ok(SeekResult::Found(key.offset.max(offset))),
+                Seek::Hole if !is_data || key.offset > searched => return Ok(SeekResult::Found(searched)),
                 Seek::Data | Seek::Hole => searched = end_of(key.offset, &extent.row),
             }
         }
-        Ok(if searched < inode.size { Sought::ReadOn(searched) } else { seek_past_data(searched, what) })
+        Ok(if searched < inode.size { SeekResult::Continue(searched) } else { seek_past_data(searched, what) })
     }
 
     /// Returns the target of a symbolic link.
@@ -235,8 +235,8 @@ impl View {
     /// # Errors
     /// Fails if the inode does not exist, or if the store cannot be read.
     pub fn xattrs(&self, lin: Lin) -> Result<Vec<(Bytes, Bytes)>, Failure> {
-        tree::inode(&*self.rows, self.moment, lin)?;
-        Ok(tree::xattrs(&*self.rows, self.moment, lin).collect::<Result<_, _>>()?)
+        tree::inode(&*self.rows, self.point, lin)?;
+        Ok(tree::xattrs(&*self.rows, self.point, lin).collect::<Result<_, _>>()?)
     }
 
     /// Returns a page of extended attributes after `after`, and whether more follow. A page has at most `bytes_max`
@@ -250,13 +250,13 @@ impl View {
         after: Option<&Bytes>,
         bytes_max: usize,
     ) -> Result<(Vec<(Bytes, Bytes)>, bool), Failure> {
-        tree::inode(&*self.rows, self.moment, lin)?;
+        tree::inode(&*self.rows, self.point, lin)?;
         let mut range = KeyRange::prefix(lin.encode());
         if let Some(name) = after {
             range = range.after(&XattrKey { lin, name: name.clone() });
         }
         let (mut page, mut bytes) = (Vec::new(), 0);
-        for row in versions::<Xattrs>(&*self.rows, self.moment, range) {
+        for row in versions::<Xattrs>(&*self.rows, self.point, range) {
             let (XattrKey { name, .. }, version) = row?;
             bytes += name.len() + version.row.len();
             if bytes > bytes_max && !page.is_empty() {
@@ -272,9 +272,9 @@ impl View {
     /// # Errors
     /// Fails if the inode or the attribute does not exist, or if the store cannot be read.
     pub fn xattr(&self, lin: Lin, name: &Bytes) -> Result<Bytes, Failure> {
-        tree::inode(&*self.rows, self.moment, lin)?;
+        tree::inode(&*self.rows, self.point, lin)?;
         let missing = || OperationError::NoXattr { lin, name: name.escape_ascii().to_string() };
-        let found = version::<Xattrs>(&*self.rows, self.moment, &XattrKey { lin, name: name.clone() })?;
+        let found = version::<Xattrs>(&*self.rows, self.point, &XattrKey { lin, name: name.clone() })?;
         Ok(found.ok_or_else(missing)?.row)
     }
 
@@ -283,8 +283,8 @@ impl View {
     /// # Errors
     /// Fails if the inode does not exist, or if the store cannot be read.
     pub fn links(&self, lin: Lin) -> Result<Vec<(Lin, Name)>, Failure> {
-        tree::inode(&*self.rows, self.moment, lin)?;
-        Ok(tree::links(&*self.rows, self.moment, lin).collect::<Result<_, _>>()?)
+        tree::inode(&*self.rows, self.point, lin)?;
+        Ok(tree::links(&*self.rows, self.point, lin).collect::<Result<_, _>>()?)
     }
 
     /// Returns the sessions that have an inode open. Always read at the head.
@@ -301,8 +301,8 @@ impl View {
     /// # Errors
     /// Fails if the inode does not exist, or if the store cannot be read.
     pub fn directory_path(&self, lin: Lin) -> Result<Option<Bytes>, Failure> {
-        tree::inode(&*self.rows, self.moment, lin)?;
-        let Some(names) = tree::names_down_to(&*self.rows, self.moment, lin)? else { return Ok(None) };
+        tree::inode(&*self.rows, self.point, lin)?;
+        let Some(names) = tree::path_components(&*self.rows, self.point, lin)? else { return Ok(None) };
         if names.is_empty() {
             return Ok((lin == Lin::ROOT).then(|| Bytes::from_static(b"/")));
         }
@@ -316,26 +316,26 @@ impl View {
     /// Fails if the store cannot be read.
     pub fn lins(&self, after: Option<Lin>, limit: usize) -> Result<Vec<Lin>, Failure> {
         let range = after.map_or_else(KeyRange::all, |lin| KeyRange::all().after(&lin));
-        let lins = versions::<Inodes>(&*self.rows, self.moment, range).take(limit);
+        let lins = versions::<Inodes>(&*self.rows, self.point, range).take(limit);
         Ok(lins.map(|row| row.map(|(lin, _)| lin)).collect::<Result<_, _>>()?)
     }
 }
 
 /// Returns the seek result when there is no data after `end`.
-const fn seek_past_data(end: u64, what: Seek) -> Sought {
+const fn seek_past_data(end: u64, what: Seek) -> SeekResult {
     match what {
-        Seek::Data => Sought::Nothing,
-        Seek::Hole => Sought::At(end),
+        Seek::Data => SeekResult::NotFound,
+        Seek::Hole => SeekResult::Found(end),
     }
 }
 
 /// Seeks in a file with `inline` bytes of data followed by a hole.
-const fn seek_inline(offset: u64, what: Seek, inline: u64) -> Sought {
+const fn seek_inline(offset: u64, what: Seek, inline: u64) -> SeekResult {
     match what {
-        Seek::Data if offset < inline => Sought::At(offset),
-        Seek::Data => Sought::Nothing,
-        Seek::Hole if offset < inline => Sought::At(inline),
-        Seek::Hole => Sought::At(offset),
+        Seek::Data if offset < inline => SeekResult::Found(offset),
+        Seek::Data => SeekResult::NotFound,
+        Seek::Hole if offset < inline => SeekResult::Found(inline),
+        Seek::Hole => SeekResult::Found(offset),
     }
 }
 
@@ -350,4 +350,16 @@ impl From<Body> for StoredContent {
             Body::Device(device) => Self::Device(device),
         }
     }
+}
+
+/// Iterates over the live extents that overlap `from.offset..end`.
+fn live_extents<'a>(
+    rows: &'a impl Rows,
+    point: ReadPoint,
+    from: ExtentKey,
+    end: u64,
+) -> Result<impl Iterator<Item = Result<KeyAndVersion<Extents>, StoreError>> + 'a, StoreError> {
+    let truncations = Truncations::of(rows, from.content)?;
+    let alive = move |(key, version): &KeyAndVersion<Extents>| !truncations.hides(point, key.offset, version.revision);
+    Ok(tree::stored_extents(rows, point, from, end)?.filter(move |row| row.as_ref().map_or(true, &alive)))
 }

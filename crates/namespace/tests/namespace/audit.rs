@@ -1,4 +1,4 @@
-//! The audit log: who administered what, and what came of it.
+//! The audit log.
 
 use bytes::Bytes;
 use namespace::{Entry, MembershipChange};
@@ -9,9 +9,9 @@ use types::{
 };
 use uuid::Uuid;
 
-use crate::world::{Answer, World, create};
+use crate::fixture::{Fixture, OperationResult, create};
 
-/// More than are kept (FORMAT.md).
+/// The retention limit in records.
 const MANY: u64 = 100_000;
 
 fn admin(name: &str, request: &str) -> Author {
@@ -26,12 +26,12 @@ fn note(object: &str) -> Operation {
     Operation::Note(Act { action: Action::MakeTokens, object: object.into() })
 }
 
-impl World {
-    fn run_for(&mut self, author: &Author, operation: Operation) -> Answer {
+impl Fixture {
+    fn run_for(&mut self, author: &Author, operation: Operation) -> OperationResult {
         self.apply(vec![Request { key: None, author: Some(author.clone()), operation }]).remove(0)
     }
 
-    /// Asks for something twice under one name, the second time through another node: it is done once.
+    /// Sends a request twice with one id, through different nodes, and asserts that it runs once.
     fn run_twice(&mut self, request: &str, operation: Operation) -> Outcome {
         let (ada, records) = (admin("ada", request), self.log().len());
         let first = self.run_for(&ada, operation.clone());
@@ -44,42 +44,42 @@ impl World {
         self.view().audit_log(None, usize::MAX).unwrap()
     }
 
-    /// Actions with what they were done to, the newest first.
+    /// Returns the (action, resource) pairs, newest first.
     fn actions(&self) -> Vec<(&'static str, String)> {
         self.log().into_iter().map(|(_, record)| (record.act.action.name(), record.act.object)).collect()
     }
 }
 
 #[test]
-fn the_log_tells_who_did_what_through_which_node_when_and_what_came_of_it() {
-    let mut world = World::new();
+fn records_principal_node_time_and_result() {
+    let mut fixture = Fixture::new();
     let (ada, bob) = (admin("ada", "1"), Author { through: NodeId(7), ..admin("bob", "2") });
-    world.run_for(&ada, take("monday")).unwrap();
-    let taken = world.view().revision();
-    let refused = world.run_for(&bob, take("monday")).unwrap_err();
-    assert_eq!(refused.kind(), ErrorKind::AlreadyExists);
-    let [(second, refusal), (first, done)] = &world.log()[..] else { panic!("{:?}", world.log()) };
-    assert_eq!((*first, *second), (taken, world.view().revision()));
-    assert_eq!((done.at.seconds, refusal.at.seconds), (1, 2));
-    assert_eq!((&done.author, &refusal.author), (&Some(ada), &Some(bob)));
-    assert_eq!((&done.refused, &refusal.refused), (&None, &Some(refused)));
-    assert_eq!(world.actions(), vec![("snapshot.create", "monday".to_owned()); 2]);
-    let before = world.view().audit_log(Some(*second), 10).unwrap();
+    fixture.run_for(&ada, take("monday")).unwrap();
+    let taken = fixture.view().revision();
+    let rejected = fixture.run_for(&bob, take("monday")).unwrap_err();
+    assert_eq!(rejected.kind(), ErrorKind::AlreadyExists);
+    let [(second, rejection), (first, done)] = &fixture.log()[..] else { panic!("{:?}", fixture.log()) };
+    assert_eq!((*first, *second), (taken, fixture.view().revision()));
+    assert_eq!((done.at.seconds, rejection.at.seconds), (1, 2));
+    assert_eq!((&done.author, &rejection.author), (&Some(ada), &Some(bob)));
+    assert_eq!((&done.refused, &rejection.refused), (&None, &Some(rejected)));
+    assert_eq!(fixture.actions(), vec![("snapshot.create", "monday".to_owned()); 2]);
+    let before = fixture.view().audit_log(Some(*second), 10).unwrap();
     assert_eq!(before, [(*first, done.clone())]);
-    world.check();
+    fixture.check();
 }
 
 #[test]
-fn what_was_removed_is_called_by_the_name_that_it_had() {
-    let mut world = World::new();
-    let (home, snapshot) = (world.directory(Lin::ROOT, "home"), world.snapshot("monday").id);
-    let ada = world.directory(home, "ada");
+fn deleted_resource_is_recorded_by_name() {
+    let mut fixture = Fixture::new();
+    let (home, snapshot) = (fixture.directory(Lin::ROOT, "home"), fixture.snapshot("monday").id);
+    let ada = fixture.directory(home, "ada");
     let (account, limits) = (Account::Directory(ada), Limits { bytes: Some(10), inodes: None });
-    world.run(Operation::Quota(QuotaOperation::Set { account, limits })).unwrap();
-    world.run(Operation::Quota(QuotaOperation::Remove { account })).unwrap();
-    world.run(Operation::Change(Change::DeleteSnapshot { snapshot })).unwrap();
+    fixture.run(Operation::Quota(QuotaOperation::Set { account, limits })).unwrap();
+    fixture.run(Operation::Quota(QuotaOperation::Remove { account })).unwrap();
+    fixture.run(Operation::Change(Change::DeleteSnapshot { snapshot })).unwrap();
     let missing = types::PolicyId(99);
-    world.run(Operation::Register(Registration::DeletePolicy { policy: missing })).unwrap_err();
+    fixture.run(Operation::Register(Registration::DeletePolicy { policy: missing })).unwrap_err();
     let expected = [
         ("policy.delete", "99"),
         ("snapshot.delete", "monday"),
@@ -87,28 +87,28 @@ fn what_was_removed_is_called_by_the_name_that_it_had() {
         ("quota.set", "/home/ada: 10 bytes"),
         ("snapshot.create", "monday"),
     ];
-    assert_eq!(world.actions(), expected.map(|(action, object)| (action, object.to_owned())));
+    assert_eq!(fixture.actions(), expected.map(|(action, object)| (action, object.to_owned())));
 }
 
 #[test]
-fn what_clients_and_nodes_do_all_day_leaves_nothing() {
-    let (mut world, session) = World::with_pool();
-    let founding = world.log();
-    world.make(Lin::ROOT, "file", FileKind::File);
-    world.remove(Lin::ROOT, "nothing").unwrap_err();
-    world.tick(3);
-    world.add_node(1);
+fn routine_operations_are_not_audited() {
+    let (mut fixture, session) = Fixture::with_pool();
+    let bootstrap_log = fixture.log();
+    fixture.make(Lin::ROOT, "file", FileKind::File);
+    fixture.remove(Lin::ROOT, "nothing").unwrap_err();
+    fixture.tick(3);
+    fixture.add_node(1);
     let start = |address: &str| Registration::StartNode { node: NodeId(1), address: address.into() };
-    world.run(Operation::Register(start("n1:7000"))).unwrap();
-    world.run(Operation::CloseSession { session }).unwrap();
-    assert_eq!(world.log(), founding);
-    world.run(Operation::Register(start("elsewhere:1"))).unwrap();
-    assert_eq!(world.actions()[0], ("node.move", "node 1 from n1:7000 to elsewhere:1".to_owned()));
+    fixture.run(Operation::Register(start("n1:7000"))).unwrap();
+    fixture.run(Operation::CloseSession { session }).unwrap();
+    assert_eq!(fixture.log(), bootstrap_log);
+    fixture.run(Operation::Register(start("elsewhere:1"))).unwrap();
+    assert_eq!(fixture.actions()[0], ("node.move", "node 1 from n1:7000 to elsewhere:1".to_owned()));
 }
 
 #[test]
-fn what_becomes_of_votes_is_in_the_log_with_the_membership_itself() {
-    let mut world = World::new();
+fn membership_changes_are_audited() {
+    let mut fixture = Fixture::new();
     let leader = Author { principal: Principal::Node(NodeId(1)), through: NodeId(1), request: None };
     let act = |action, object: &str| Act { action, object: object.into() };
     let change = MembershipChange {
@@ -116,123 +116,130 @@ fn what_becomes_of_votes_is_in_the_log_with_the_membership_itself() {
         author: Some(leader.clone()),
         acts: vec![act(Action::PromoteNode, "node 4"), act(Action::DemoteNode, "node 3")],
     };
-    let apply_change = |world: &mut World| {
-        let entry = Entry { membership: Some(change.clone()), batch: None, ..world.entry(Vec::new()) };
-        world.store.apply(&[entry]).unwrap();
+    let apply_change = |fixture: &mut Fixture| {
+        let entry = Entry { membership: Some(change.clone()), batch: None, ..fixture.entry(Vec::new()) };
+        fixture.store.apply(&[entry]).unwrap();
     };
-    apply_change(&mut world);
-    assert_eq!(world.log(), [], "a group that is being founded has nobody to tell");
+    apply_change(&mut fixture);
+    assert_eq!(fixture.log(), [], "bootstrap is not audited");
 
-    let taken = world.snapshot("monday").id.0;
-    apply_change(&mut world);
-    assert_eq!(world.view().revision(), Revision(taken + 2), "each is an operation");
-    let [(second, demoted), (first, promoted), _] = &world.log()[..] else { panic!("{:?}", world.log()) };
+    let taken = fixture.snapshot("monday").id.0;
+    apply_change(&mut fixture);
+    assert_eq!(fixture.view().revision(), Revision(taken + 2), "each event consumes a revision");
+    let [(second, demoted), (first, promoted), _] = &fixture.log()[..] else { panic!("{:?}", fixture.log()) };
     assert_eq!((*first, *second), (Revision(taken + 1), Revision(taken + 2)));
     assert_eq!([&promoted.act, &demoted.act], [&change.acts[0], &change.acts[1]]);
-    assert_eq!((&promoted.author, &promoted.refused, promoted.at), (&Some(leader), &None, world.view().state_time()));
-    world.check();
+    assert_eq!((&promoted.author, &promoted.refused, promoted.at), (&Some(leader), &None, fixture.view().state_time()));
+    fixture.check();
 }
 
 #[test]
-fn a_request_that_comes_again_gives_its_first_result_and_leaves_one_record() {
-    let mut world = World::new();
-    let snapshot = world.snapshot("monday").id;
+fn retry_returns_original_result_and_one_record() {
+    let mut fixture = Fixture::new();
+    let snapshot = fixture.snapshot("monday").id;
     let delete = || Operation::Change(Change::DeleteSnapshot { snapshot });
     let (ada, later) = (admin("ada", "1"), Author { through: NodeId(7), ..admin("ada", "1") });
-    assert_eq!(world.run_for(&ada, delete()), Ok(Outcome::Done));
-    while world.run(Operation::Change(Change::DropStep { snapshot, rows_max: 9 })) != Ok(Outcome::Remaining(0)) {}
-    assert_eq!(world.run_for(&later, delete()), Ok(Outcome::Done), "although there is no such snapshot any more");
-    assert_eq!(world.log().len(), 2);
-    let refused = world.run_for(&admin("ada", "2"), delete()).unwrap_err();
-    assert!(matches!(refused, OperationError::NoRecord { .. }), "{refused}");
-    assert_eq!(world.run_for(&admin("ada", "2"), delete()), Err(refused));
-    assert_eq!(world.log().len(), 3);
-    // Somebody else's request, or one for something else, is not taken for it.
-    world.run_for(&admin("bob", "1"), delete()).unwrap_err();
-    world.run_for(&ada, note("token")).unwrap();
-    assert_eq!(world.log().len(), 5);
-    world.run_for(&ada, note("another token")).unwrap();
-    assert_eq!(world.actions()[..2].iter().map(|action| &action.1[..]).collect::<Vec<_>>(), ["another token", "token"]);
-    world.check();
+    assert_eq!(fixture.run_for(&ada, delete()), Ok(Outcome::Done));
+    while fixture.run(Operation::Change(Change::DropStep { snapshot, rows_max: 9 })) != Ok(Outcome::Remaining(0)) {}
+    assert_eq!(fixture.run_for(&later, delete()), Ok(Outcome::Done), "even though the snapshot is gone");
+    assert_eq!(fixture.log().len(), 2);
+    let rejected = fixture.run_for(&admin("ada", "2"), delete()).unwrap_err();
+    assert!(matches!(rejected, OperationError::NoRecord { .. }), "{rejected}");
+    assert_eq!(fixture.run_for(&admin("ada", "2"), delete()), Err(rejected));
+    assert_eq!(fixture.log().len(), 3);
+    // The same id with another principal or action is not a retry.
+    fixture.run_for(&admin("bob", "1"), delete()).unwrap_err();
+    fixture.run_for(&ada, note("token")).unwrap();
+    assert_eq!(fixture.log().len(), 5);
+    fixture.run_for(&ada, note("another token")).unwrap();
+    assert_eq!(
+        fixture.actions()[..2].iter().map(|action| &action.1[..]).collect::<Vec<_>>(),
+        ["another token", "token"]
+    );
+    fixture.check();
 }
 
 #[test]
-fn a_request_that_comes_again_makes_nothing_anew_and_gives_what_it_made() {
-    let mut world = World::new();
-    let coordinator = world.add_node(1);
+fn retried_create_returns_existing_resource() {
+    let mut fixture = Fixture::new();
+    let coordinator = fixture.add_node(1);
     let site = Site::proposed("cloud".into(), "file:///cloud".into(), RepositoryId(Uuid::nil()), Generation(1));
     let add = Operation::Register(Registration::AddSite(site.into()));
-    let Outcome::Site(Site { id: site, .. }) = world.run_twice("site", add) else { panic!("no site") };
+    let Outcome::Site(Site { id: site, .. }) = fixture.run_twice("site", add) else { panic!("no site") };
     let create = Operation::Register(Registration::CreatePolicy(PolicySpec::new("daily", site, &["/"])));
-    let Outcome::Policy(policy) = world.run_twice("policy", create.clone()) else { panic!("no policy") };
-    world.run(Operation::Register(Registration::KitExported { site })).unwrap();
+    let Outcome::Policy(policy) = fixture.run_twice("policy", create.clone()) else { panic!("no policy") };
+    fixture.run(Operation::Register(Registration::KitExported { site })).unwrap();
     let start = JobOperation::Start { policy: policy.id, coordinator, shrinkage: Shrinkage::Refuse, full: false };
-    let Outcome::Job(job) = world.run_twice("job", Operation::Job(start)) else { panic!("no job") };
-    let Outcome::Job(ended) = world.run_twice("cancel", Operation::Job(JobOperation::Cancel { job: job.id })) else {
+    let Outcome::Job(job) = fixture.run_twice("job", Operation::Job(start)) else { panic!("no job") };
+    let Outcome::Job(ended) = fixture.run_twice("cancel", Operation::Job(JobOperation::Cancel { job: job.id })) else {
         panic!("no job")
     };
     assert_eq!(ended.id, job.id);
-    let taken = world.run_twice("snapshot", take("monday"));
+    let taken = fixture.run_twice("snapshot", take("monday"));
     let Outcome::Snapshot(snapshot) = &taken else { panic!("{taken:?}") };
 
-    world.drop_snapshot(snapshot.id, 1000);
-    assert_eq!(world.run_for(&admin("ada", "snapshot"), take("monday")), Ok(taken), "its record has all of it");
-    world.run(Operation::Register(Registration::DeletePolicy { policy: policy.id })).unwrap();
+    fixture.drop_snapshot(snapshot.id, 1000);
+    assert_eq!(
+        fixture.run_for(&admin("ada", "snapshot"), take("monday")),
+        Ok(taken),
+        "the result is rebuilt from the record"
+    );
+    fixture.run(Operation::Register(Registration::DeletePolicy { policy: policy.id })).unwrap();
     let gone = OperationError::NoRecord { what: RecordKind::Policy, name: "daily".into() };
-    assert_eq!(world.run_for(&admin("ada", "policy"), create), Err(gone), "it is not made again");
-    world.check();
+    assert_eq!(fixture.run_for(&admin("ada", "policy"), create), Err(gone), "the policy must not be recreated");
+    fixture.check();
 }
 
 #[test]
-fn a_request_with_a_key_leaves_one_record_however_often_it_comes() {
-    let (mut world, session) = World::with_pool();
-    let before = world.log().len();
+fn session_retry_writes_one_record() {
+    let (mut fixture, session) = Fixture::with_pool();
+    let before = fixture.log().len();
     let key = RequestKey { session, sequence: 1, low_water: 1 };
-    let first = world.run_in(key, take("monday"));
-    assert_eq!(world.run_in(key, take("monday")), first);
-    assert_eq!(world.log().len(), before + 1);
+    let first = fixture.run_in(key, take("monday"));
+    assert_eq!(fixture.run_in(key, take("monday")), first);
+    assert_eq!(fixture.log().len(), before + 1);
 }
 
 #[test]
-fn the_oldest_records_make_room_and_a_reader_can_tell() {
-    let mut world = World::new();
+fn oldest_records_are_pruned() {
+    let mut fixture = Fixture::new();
     let accept = || Operation::AcceptTime { shown: Timestamp::default() };
-    world.run_for(&admin("ada", "first"), accept()).unwrap();
-    let first = world.view().revision();
-    assert_eq!(world.view().forgotten_acts().records, 0);
-    for pack in 0..MANY / 1000 {
+    fixture.run_for(&admin("ada", "first"), accept()).unwrap();
+    let first = fixture.view().revision();
+    assert_eq!(fixture.view().pruned_audit_records().records, 0);
+    for batch in 0..MANY / 1000 {
         let notes = (0..1000).map(|number| Request {
             key: None,
-            author: Some(admin("ada", &format!("{pack}-{number}"))),
+            author: Some(admin("ada", &format!("{batch}-{number}"))),
             operation: note("token"),
         });
-        world.apply(notes.collect());
+        fixture.apply(notes.collect());
     }
-    let forgotten = world.view().forgotten_acts();
-    assert_eq!((forgotten.records, forgotten.until), (1, first));
-    let log = world.log();
+    let pruned = fixture.view().pruned_audit_records();
+    assert_eq!((pruned.records, pruned.until), (1, first));
+    let log = fixture.log();
     assert_eq!((log.len() as u64, log.last().unwrap().0), (MANY, first.next()));
-    world.run_for(&admin("ada", "first"), accept()).unwrap();
-    assert_eq!(world.actions()[0].0, "time.accept", "nobody knows any more that it came before");
-    world.check();
+    fixture.run_for(&admin("ada", "first"), accept()).unwrap();
+    assert_eq!(fixture.actions()[0].0, "time.accept", "a pruned request runs again");
+    fixture.check();
 }
 
 #[test]
-fn long_records_make_room_by_their_bytes_and_no_text_is_endless() {
-    let mut world = World::new();
+fn long_records_are_truncated_and_pruned_by_size() {
+    let mut fixture = Fixture::new();
     let author = admin(&"a".repeat(300), &"r".repeat(300));
     let long = "ä".repeat(600);
     for _ in 0..30 {
         let request = || Request { key: None, author: Some(author.clone()), operation: note(&long) };
-        world.apply((0..1000).map(|_| request()).collect());
+        fixture.apply((0..1000).map(|_| request()).collect());
     }
-    let log = world.log();
+    let log = fixture.log();
     assert!(log.len() < 30_000, "{}", log.len());
-    assert_eq!(world.view().forgotten_acts().records + log.len() as u64, 30_000);
+    assert_eq!(fixture.view().pruned_audit_records().records + log.len() as u64, 30_000);
     let record = &log[0].1;
     assert!((1000..=1024).contains(&record.act.object.len()) && record.act.object.ends_with('…'));
     let Some(Author { principal: Principal::Admin(name), .. }) = &record.author else { panic!("{record:?}") };
     assert!(name.len() <= 255);
-    world.check();
-    world.change(create(Lin::ROOT, "file", FileKind::File)).unwrap();
+    fixture.check();
+    fixture.change(create(Lin::ROOT, "file", FileKind::File)).unwrap();
 }

@@ -1,4 +1,4 @@
-//! What outlives the process, and sameness on every node.
+//! Durability, determinism and corruption detection.
 
 use std::fs::OpenOptions;
 use std::os::unix::fs::FileExt as _;
@@ -6,71 +6,71 @@ use std::path::Path;
 use std::process::Command;
 
 use bytes::Bytes;
-use namespace::{Entry, MembershipChange, Store, StoreError, Trouble};
+use namespace::{DatabaseFault, Entry, MembershipChange, Store, StoreError};
 use runtime::Files;
 use types::{Content, FileKind, Lin, Operation, Request};
 
-use crate::world::{World, create, name};
+use crate::fixture::{Fixture, create, name};
 
 fn make(name: &str) -> Vec<Request> {
     vec![Request { key: None, author: None, operation: Operation::Change(create(Lin::ROOT, name, FileKind::File)) }]
 }
 
 #[test]
-fn stores_that_apply_one_log_in_different_batches_are_equal() {
-    let mut world = World::new();
-    let other = Store::open(world.dir.path().join("other")).unwrap();
-    let entries: Vec<Entry> = (0..20).map(|number| world.entry(make(&format!("f{}", number % 13)))).collect();
+fn state_is_independent_of_batching() {
+    let mut fixture = Fixture::new();
+    let other = Store::open(fixture.dir.path().join("other")).unwrap();
+    let entries: Vec<Entry> = (0..20).map(|number| fixture.entry(make(&format!("f{}", number % 13)))).collect();
     for entry in &entries {
-        world.store.apply(std::slice::from_ref(entry)).unwrap();
+        fixture.store.apply(std::slice::from_ref(entry)).unwrap();
     }
-    for pack in entries.chunks(7) {
-        other.apply(pack).unwrap();
+    for batch in entries.chunks(7) {
+        other.apply(batch).unwrap();
     }
-    let (one, two) = (world.view(), other.view().unwrap());
+    let (one, two) = (fixture.view(), other.view().unwrap());
     assert_eq!(one.digest(), two.digest());
     assert_eq!(one.dump_digest().unwrap(), two.dump_digest().unwrap());
-    let more = world.entry(make("g"));
+    let more = fixture.entry(make("g"));
     other.apply(&[more]).unwrap();
     assert_ne!(one.digest(), other.view().unwrap().digest());
     assert_ne!(one.dump_digest().unwrap(), other.view().unwrap().dump_digest().unwrap());
 }
 
 #[test]
-fn a_store_opens_where_its_last_flush_left_it_or_later() {
-    let mut world = World::new();
-    world.file(Lin::ROOT, "a");
-    let flushed = world.store.flush().unwrap();
-    assert_eq!(flushed, world.store.applied().index);
-    let copy = world.dir.path().join("copy");
-    let applied = world.store.checkpoint(&copy).unwrap();
-    world.file(Lin::ROOT, "b");
+fn reopened_store_has_flushed_entries() {
+    let mut fixture = Fixture::new();
+    fixture.file(Lin::ROOT, "a");
+    let flushed = fixture.store.flush().unwrap();
+    assert_eq!(flushed, fixture.store.applied().index);
+    let copy = fixture.dir.path().join("copy");
+    let applied = fixture.store.checkpoint(&copy).unwrap();
+    fixture.file(Lin::ROOT, "b");
     let reopened = Store::open(&copy).unwrap();
     assert_eq!(reopened.applied(), applied);
-    assert_eq!(world.names(&reopened.view().unwrap(), Lin::ROOT), ["a"]);
-    let dir = world.dir.path().join("state");
-    let applied = world.store.applied();
-    let World { store, dir: _kept, .. } = world;
+    assert_eq!(fixture.names(&reopened.view().unwrap(), Lin::ROOT), ["a"]);
+    let dir = fixture.dir.path().join("state");
+    let applied = fixture.store.applied();
+    let Fixture { store, dir: _kept, .. } = fixture;
     drop(store);
     let store = Store::open(dir).unwrap();
-    assert_eq!(store.applied(), applied, "closing in order flushes");
+    assert_eq!(store.applied(), applied, "a clean close flushes");
     assert_eq!(store.applied().position, Some(Bytes::from_static(b"2")));
 }
 
 #[test]
-fn an_entry_is_applied_once_and_in_order() {
-    let mut world = World::new();
-    let first = world.entry(make("a"));
-    let second = world.entry(make("b"));
-    world.store.apply(std::slice::from_ref(&second)).unwrap();
-    let refused = world.store.apply(&[first]);
-    assert!(matches!(refused, Err(StoreError::OutOfOrder { index: 1, applied: 2 })), "{refused:?}");
-    assert!(matches!(world.store.apply(&[second]), Err(StoreError::Stopped)));
+fn rejects_out_of_order_entries() {
+    let mut fixture = Fixture::new();
+    let first = fixture.entry(make("a"));
+    let second = fixture.entry(make("b"));
+    fixture.store.apply(std::slice::from_ref(&second)).unwrap();
+    let rejected = fixture.store.apply(&[first]);
+    assert!(matches!(rejected, Err(StoreError::OutOfOrder { index: 1, applied: 2 })), "{rejected:?}");
+    assert!(matches!(fixture.store.apply(&[second]), Err(StoreError::Stopped)));
 }
 
 #[test]
-fn the_membership_stays_until_the_next_one() {
-    let world = World::new();
+fn membership_persists_until_replaced() {
+    let fixture = Fixture::new();
     let entry = |index, membership: Option<&'static [u8]>| Entry {
         index,
         position: Bytes::from(index.to_string()),
@@ -78,19 +78,19 @@ fn the_membership_stays_until_the_next_one() {
             .map(|record| MembershipChange { record: Bytes::from_static(record), ..MembershipChange::default() }),
         batch: None,
     };
-    world.store.apply(&[entry(0, Some(b"one")), entry(1, None)]).unwrap();
-    let applied = world.store.applied();
+    fixture.store.apply(&[entry(0, Some(b"one")), entry(1, None)]).unwrap();
+    let applied = fixture.store.applied();
     assert_eq!((applied.index, applied.membership), (1, Some(Bytes::from_static(b"one"))));
-    assert_eq!(world.view().revision(), namespace::GENESIS, "an entry without operations takes no revision");
+    assert_eq!(fixture.view().revision(), namespace::GENESIS, "an entry without operations consumes no revision");
 }
 
 #[test]
-fn a_view_does_not_move_and_can_be_read_from_other_threads() {
-    let mut world = World::new();
-    let f = world.file(Lin::ROOT, "f");
-    let view = world.view();
-    world.write(f, Content::Inline(Bytes::from_static(b"x"))).unwrap();
-    world.remove(Lin::ROOT, "f").unwrap();
+fn view_is_immutable_and_shareable() {
+    let mut fixture = Fixture::new();
+    let f = fixture.file(Lin::ROOT, "f");
+    let view = fixture.view();
+    fixture.write(f, Content::Inline(Bytes::from_static(b"x"))).unwrap();
+    fixture.remove(Lin::ROOT, "f").unwrap();
     std::thread::scope(|scope| {
         for _ in 0..4 {
             let view = view.clone();
@@ -100,35 +100,42 @@ fn a_view_does_not_move_and_can_be_read_from_other_threads() {
             });
         }
     });
-    let World { store, .. } = world;
+    let Fixture { store, .. } = fixture;
     drop(store);
     assert_eq!(view.attributes(f).unwrap().size, 0, "a view keeps its store open");
 }
 
-/// Names the directory of the store in the process that is to die.
-const DOOMED: &str = "HOLDFAST_TEST_DOOMED_STORE";
+/// Passes the store directory to the child process that aborts.
+const CRASH_DIR: &str = "HOLDFAST_TEST_DOOMED_STORE";
 
 #[test]
-fn a_kill_loses_only_what_was_not_flushed_and_the_log_brings_it_back() {
-    let mut world = World::new();
-    let entries: Vec<Entry> = (0..30).map(|number| world.entry(make(&format!("f{number}")))).collect();
-    if let Ok(dir) = std::env::var(DOOMED) {
+fn crash_loses_only_unflushed_entries() {
+    let mut fixture = Fixture::new();
+    let entries: Vec<Entry> = (0..30).map(|number| fixture.entry(make(&format!("f{number}")))).collect();
+    if let Ok(dir) = std::env::var(CRASH_DIR) {
         apply_and_die(&Store::open(dir).unwrap(), &entries);
     }
-    let dir = world.dir.path().join("killed");
-    let this_test = "durability::a_kill_loses_only_what_was_not_flushed_and_the_log_brings_it_back";
-    let died =
-        Command::new(std::env::current_exe().unwrap()).args(["--exact", this_test]).env(DOOMED, &dir).output().unwrap();
-    assert_eq!(died.status.code(), None, "ended by a signal: {died:?}");
-    let revived = Store::open(&dir).unwrap();
-    assert_eq!(revived.applied().index, 25, "the last flush");
-    assert_eq!(world.names(&revived.view().unwrap(), Lin::ROOT).len(), 25, "all families are of one moment");
-    assert_eq!(revived.view().unwrap().check().unwrap(), []);
-    revived.apply(&entries[25..]).unwrap();
-    world.store.apply(&entries).unwrap();
-    let (lived, revived) = (world.view(), revived.view().unwrap());
-    assert_eq!(lived.digest(), revived.digest());
-    assert_eq!(lived.dump_digest().unwrap(), revived.dump_digest().unwrap());
+    let dir = fixture.dir.path().join("killed");
+    let this_test = "durability::crash_loses_only_unflushed_entries";
+    let died = Command::new(std::env::current_exe().unwrap())
+        .args(["--exact", this_test])
+        .env(CRASH_DIR, &dir)
+        .output()
+        .unwrap();
+    assert_eq!(died.status.code(), None, "expected death by signal: {died:?}");
+    let recovered = Store::open(&dir).unwrap();
+    assert_eq!(recovered.applied().index, 25, "the last flush");
+    assert_eq!(
+        fixture.names(&recovered.view().unwrap(), Lin::ROOT).len(),
+        25,
+        "all families must be flushed atomically"
+    );
+    assert_eq!(recovered.view().unwrap().check().unwrap(), []);
+    recovered.apply(&entries[25..]).unwrap();
+    fixture.store.apply(&entries).unwrap();
+    let (reference, recovered) = (fixture.view(), recovered.view().unwrap());
+    assert_eq!(reference.digest(), recovered.digest());
+    assert_eq!(reference.dump_digest().unwrap(), recovered.dump_digest().unwrap());
 }
 
 fn apply_and_die(store: &Store, entries: &[Entry]) -> ! {
@@ -142,13 +149,13 @@ fn apply_and_die(store: &Store, entries: &[Entry]) -> ! {
 }
 
 #[test]
-fn a_flipped_byte_is_a_typed_error_and_never_an_answer() {
-    let mut world = World::new();
+fn flipped_byte_is_reported_as_corruption() {
+    let mut fixture = Fixture::new();
     for number in 0..100 {
-        world.file(Lin::ROOT, &format!("f{number}"));
+        fixture.file(Lin::ROOT, &format!("f{number}"));
     }
-    world.store.flush().unwrap();
-    let World { store, dir, .. } = world;
+    fixture.store.flush().unwrap();
+    let Fixture { store, dir, .. } = fixture;
     drop(store);
     let dir = dir.path().join("state");
     let files = std::fs::read_dir(&dir).unwrap().map(|file| file.unwrap().path());
@@ -158,16 +165,16 @@ fn a_flipped_byte_is_a_typed_error_and_never_an_answer() {
         let damaged = dir.with_file_name(format!("damaged{number}"));
         copy_dir(&dir, &damaged);
         flip_byte(&damaged.join(table.file_name().unwrap()), 10);
-        assert_damage_is_told(&damaged, &damaged.join(table.file_name().unwrap()));
+        assert_corruption_reported(&damaged, &damaged.join(table.file_name().unwrap()));
     }
-    assert_eq!(Store::open(&dir).unwrap().view().unwrap().check().unwrap(), [], "the copies were good");
+    assert_eq!(Store::open(&dir).unwrap().view().unwrap().check().unwrap(), [], "the original must be intact");
 }
 
 #[test]
-fn a_file_that_is_gone_or_overwritten_is_named_with_the_way_out() {
-    let mut world = World::new();
-    world.file(Lin::ROOT, "file");
-    let World { store, dir, .. } = world;
+fn missing_or_overwritten_file_is_reported_with_remedy() {
+    let mut fixture = Fixture::new();
+    fixture.file(Lin::ROOT, "file");
+    let Fixture { store, dir, .. } = fixture;
     drop(store);
     let (files, dir) = (Files::real(), dir.path().join("state"));
     let manifest = String::from_utf8(files.read(&dir.join("CURRENT")).unwrap()).unwrap();
@@ -178,27 +185,27 @@ fn a_file_that_is_gone_or_overwritten_is_named_with_the_way_out() {
         let gone = dir.with_file_name(format!("without-{name}"));
         copy_dir(&dir, &gone);
         files.remove(&gone.join(&name)).unwrap();
-        assert_damage_is_told(&gone, &gone.join(&name));
+        assert_corruption_reported(&gone, &gone.join(&name));
 
         let overwritten = dir.with_file_name(format!("overwritten-{name}"));
         copy_dir(&dir, &overwritten);
         let garbage = vec![0xA5; files.read(&overwritten.join(&name)).unwrap().len()];
         files.write_atomic(&overwritten.join(&name), &garbage, 0o600).unwrap();
-        assert_damage_is_told(&overwritten, &overwritten.join(&name));
+        assert_corruption_reported(&overwritten, &overwritten.join(&name));
     }
 }
 
-/// Opens a store that lacks something and reads all of it.
-fn assert_damage_is_told(dir: &Path, file: &Path) {
-    let told = Store::open(dir).and_then(|store| store.view()?.check());
-    let error = told.expect_err("every row is read");
-    assert!(matches!(error, StoreError::Database { trouble: Trouble::Damage, .. }), "{error:?}");
+/// Reads an entire damaged store and asserts that the error names the file and the remedy.
+fn assert_corruption_reported(dir: &Path, file: &Path) {
+    let result = Store::open(dir).and_then(|store| store.view()?.check());
+    let error = result.expect_err("every row is read");
+    assert!(matches!(error, StoreError::Database { fault: DatabaseFault::Corruption, .. }), "{error:?}");
     let text = error.to_string();
-    assert!(text.contains(&format!("{} is damaged", dir.display())), "{text}");
-    assert!(text.contains(file.to_str().unwrap()) && text.contains("move that directory away"), "{text}");
+    assert!(text.contains(&format!("{} is corrupt", dir.display())), "{text}");
+    assert!(text.contains(file.to_str().unwrap()) && text.contains("move that directory aside"), "{text}");
 }
 
-/// Copies the files of a store that is closed.
+/// Copies a closed store.
 fn copy_dir(from: &Path, to: &Path) {
     std::fs::create_dir(to).unwrap();
     for file in std::fs::read_dir(from).unwrap().map(Result::unwrap) {

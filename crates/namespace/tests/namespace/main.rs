@@ -1,4 +1,4 @@
-//! The state machine from outside: one binary, so that RocksDB is linked once.
+//! Black-box tests of the state machine, in one binary so that RocksDB is linked once.
 
 #![allow(
     clippy::unwrap_used,
@@ -9,23 +9,22 @@
 )]
 
 mod audit;
+mod backfill;
 mod blocks;
-mod callers;
+mod budget;
 mod changes;
+mod clients;
 mod clones;
 mod cluster;
-mod comparison;
-mod copies;
-mod copy_histories;
+mod consistency_checks;
 mod costs;
-mod cuts;
 mod depths;
 mod durability;
-mod entries;
+mod fixture;
+mod format_doc;
+mod handles;
 mod histories;
-mod holds;
 mod holes;
-mod joining;
 mod large_histories;
 mod limits;
 mod locks;
@@ -34,12 +33,13 @@ mod orphans;
 mod pins;
 mod quota_histories;
 mod quotas;
-mod refusals;
-mod rules;
+mod rejections;
+mod replica_histories;
+mod replicas;
 mod scale;
 mod sessions;
 mod snapshots;
 mod tails;
 mod times;
 mod tree;
-mod world;
+mod truncate;

@@ -1,4 +1,4 @@
-//! Copies on holders that nobody publishes: what is judged an orphan may go, and nothing else ever does.
+//! Orphaned blocks: stored on nodes but never published. Collection must never delete live data.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,96 +9,97 @@ use types::{
     SessionId, SnapshotState,
 };
 
-use crate::world::{World, extent, name, new_inode};
+use crate::fixture::{Fixture, extent, name, new_inode};
 
 const SEEDS: u64 = 12;
 const STEPS: u64 = 400;
 
 #[test]
-fn a_block_is_an_orphan_once_its_session_or_its_mark_has_passed_it_unpublished() {
-    let (mut world, session) = World::with_pool();
+fn unpublished_block_is_orphan_after_mark_or_session_end() {
+    let (mut fixture, session) = Fixture::with_pool();
     let block = |sequence| BlockId { session, sequence };
     let blocks = [1, 2, 3].map(block);
-    let before = world.view();
-    let file = world.file(Lin::ROOT, "file");
-    world.write(file, Content::Extents(vec![extent(session, 2, 0, 10)])).unwrap();
-    assert!(world.view().orphaned_blocks(&blocks).unwrap().is_empty(), "all may still be published");
-    world.run(Operation::RaiseBlockMark { session, mark: 3 }).unwrap();
-    assert_eq!(world.view().orphaned_blocks(&blocks).unwrap(), [block(1)]);
-    world.tick(LEASE_TICKS + 1);
-    assert_eq!(world.view().orphaned_blocks(&blocks).unwrap(), [block(1), block(3)], "the lease has run out");
-    world.run(Operation::CloseSession { session }).unwrap();
-    assert_eq!(world.view().orphaned_blocks(&blocks).unwrap(), [block(1), block(3)]);
-    world.snapshot("snapshot");
-    world.remove(Lin::ROOT, "file").unwrap();
-    assert_eq!(world.view().orphaned_blocks(&blocks).unwrap(), [block(1), block(3)], "a snapshot uses the second");
-    assert!(before.orphaned_blocks(&blocks).unwrap().is_empty(), "an old view judges as of its time");
-    assert_eq!(blocks.map(|block| world.view().uses_block(block).unwrap()), [false, true, false]);
+    let before = fixture.view();
+    let file = fixture.file(Lin::ROOT, "file");
+    fixture.write(file, Content::Extents(vec![extent(session, 2, 0, 10)])).unwrap();
+    assert!(fixture.view().orphaned_blocks(&blocks).unwrap().is_empty(), "all may still be published");
+    fixture.run(Operation::RaiseBlockMark { session, mark: 3 }).unwrap();
+    assert_eq!(fixture.view().orphaned_blocks(&blocks).unwrap(), [block(1)]);
+    fixture.tick(LEASE_TICKS + 1);
+    assert_eq!(fixture.view().orphaned_blocks(&blocks).unwrap(), [block(1), block(3)], "the lease has expired");
+    fixture.run(Operation::CloseSession { session }).unwrap();
+    assert_eq!(fixture.view().orphaned_blocks(&blocks).unwrap(), [block(1), block(3)]);
+    fixture.snapshot("snapshot");
+    fixture.remove(Lin::ROOT, "file").unwrap();
+    assert_eq!(fixture.view().orphaned_blocks(&blocks).unwrap(), [block(1), block(3)], "a snapshot uses the second");
+    assert!(before.orphaned_blocks(&blocks).unwrap().is_empty(), "a stale view answers conservatively");
+    assert_eq!(blocks.map(|block| fixture.view().uses_block(block).unwrap()), [false, true, false]);
 }
 
 #[test]
-fn a_block_may_be_published_until_it_is_or_its_session_or_its_mark_has_passed_it() {
-    let (mut world, session) = World::with_pool();
-    let may_be =
-        |world: &World| [1, 2, 3].map(|sequence| world.view().may_be_published(BlockId { session, sequence }).unwrap());
-    assert_eq!(may_be(&world), [true, true, true]);
-    let file = world.file(Lin::ROOT, "file");
-    world.write(file, Content::Extents(vec![extent(session, 2, 0, 10)])).unwrap();
-    world.remove(Lin::ROOT, "file").unwrap();
-    assert_eq!(may_be(&world), [true, false, true], "what was published is not published again");
-    world.run(Operation::RaiseBlockMark { session, mark: 3 }).unwrap();
-    assert_eq!(may_be(&world), [false, false, true]);
-    world.tick(LEASE_TICKS + 1);
-    assert_eq!(may_be(&world), [false, false, false], "the lease has run out");
+fn block_is_publishable_until_published_or_abandoned() {
+    let (mut fixture, session) = Fixture::with_pool();
+    let may_be = |fixture: &Fixture| {
+        [1, 2, 3].map(|sequence| fixture.view().may_be_published(BlockId { session, sequence }).unwrap())
+    };
+    assert_eq!(may_be(&fixture), [true, true, true]);
+    let file = fixture.file(Lin::ROOT, "file");
+    fixture.write(file, Content::Extents(vec![extent(session, 2, 0, 10)])).unwrap();
+    fixture.remove(Lin::ROOT, "file").unwrap();
+    assert_eq!(may_be(&fixture), [true, false, true], "a block is published only once");
+    fixture.run(Operation::RaiseBlockMark { session, mark: 3 }).unwrap();
+    assert_eq!(may_be(&fixture), [false, false, true]);
+    fixture.tick(LEASE_TICKS + 1);
+    assert_eq!(may_be(&fixture), [false, false, false], "the lease has expired");
 }
 
 #[test]
-fn a_session_that_a_view_has_not_heard_of_yet_is_not_over() {
-    let mut world = World::new();
-    let before = world.view();
-    let session = world.open_session();
+fn session_newer_than_view_is_not_ended() {
+    let mut fixture = Fixture::new();
+    let before = fixture.view();
+    let session = fixture.open_session();
     let block = BlockId { session, sequence: 1 };
     assert!(before.orphaned_blocks(&[block]).unwrap().is_empty() && before.may_be_published(block).unwrap());
-    world.run(Operation::CloseSession { session }).unwrap();
-    assert_eq!(world.view().orphaned_blocks(&[block]).unwrap(), [block]);
+    fixture.run(Operation::CloseSession { session }).unwrap();
+    assert_eq!(fixture.view().orphaned_blocks(&[block]).unwrap(), [block]);
     assert!(before.orphaned_blocks(&[block]).unwrap().is_empty());
 }
 
 #[test]
-fn collecting_never_takes_a_copy_that_something_reads_and_in_the_end_takes_all_others() {
+fn collection_keeps_live_blocks_and_removes_all_others() {
     for seed in testkit::seeds(SEEDS) {
-        let mut holders = Holders::new(seed);
+        let mut simulation = Simulation::new(seed);
         for _ in 0..testkit::steps(STEPS) {
-            holders.step();
-            holders.assert_readable();
+            simulation.step();
+            simulation.assert_readable();
         }
-        holders.end();
+        simulation.end();
     }
 }
 
-/// A state machine, and the copies that its three holders have.
-struct Holders {
+/// A state machine and the blocks stored on its three nodes.
+struct Simulation {
     seed: Seed,
-    world: World,
+    fixture: Fixture,
     nodes: Vec<NodeId>,
-    held: BTreeMap<NodeId, BTreeSet<BlockId>>,
-    /// Which holders acknowledged each block.
+    stored: BTreeMap<NodeId, BTreeSet<BlockId>>,
+    /// The nodes that acknowledged each block.
     acknowledged: BTreeMap<BlockId, BTreeSet<NodeId>>,
-    /// What slow collectors look at.
+    /// Stale views for slow collectors.
     views: Vec<View>,
     sessions: Vec<SessionId>,
     blocks: u64,
 }
 
-impl Holders {
+impl Simulation {
     fn new(seed: Seed) -> Self {
-        let (world, session) = World::with_pool();
-        let nodes: Vec<_> = world.view().nodes().unwrap().into_iter().map(|node| node.id).collect();
+        let (fixture, session) = Fixture::with_pool();
+        let nodes: Vec<_> = fixture.view().nodes().unwrap().into_iter().map(|node| node.id).collect();
         Self {
             seed,
-            held: nodes.iter().map(|&node| (node, BTreeSet::new())).collect(),
-            views: vec![world.view()],
-            world,
+            stored: nodes.iter().map(|&node| (node, BTreeSet::new())).collect(),
+            views: vec![fixture.view()],
+            fixture,
             nodes,
             acknowledged: BTreeMap::new(),
             sessions: vec![session],
@@ -110,32 +111,32 @@ impl Holders {
         match self.below(24) {
             0..=5 => self.put(),
             6..=10 => self.publish(),
-            11 | 12 => drop(self.world.remove(Lin::ROOT, &self.file())),
-            13 => drop(self.world.change(Change::CreateSnapshot { name: format!("s{}", self.below(3)) })),
+            11 | 12 => drop(self.fixture.remove(Lin::ROOT, &self.file())),
+            13 => drop(self.fixture.change(Change::CreateSnapshot { name: format!("s{}", self.below(3)) })),
             14 => self.drop_snapshot(),
             15 => {
                 let (session, mark) = (self.session(), self.below(self.blocks + 1));
-                drop(self.world.run(Operation::RaiseBlockMark { session, mark }));
+                drop(self.fixture.run(Operation::RaiseBlockMark { session, mark }));
             }
-            16 => drop(self.world.run(Operation::CloseSession { session: self.session() })),
+            16 => drop(self.fixture.run(Operation::CloseSession { session: self.session() })),
             17 => {
-                let opened = self.world.open_session();
+                let opened = self.fixture.open_session();
                 self.sessions.push(opened);
             }
-            18 => self.world.tick([1, 7, LEASE_TICKS, LEASE_TICKS + 1][self.seed.below(4) as usize]),
+            18 => self.fixture.tick([1, 7, LEASE_TICKS, LEASE_TICKS + 1][self.seed.below(4) as usize]),
             19 => self.reclaim(),
-            20 => self.views.push(self.world.view()),
+            20 => self.views.push(self.fixture.view()),
             _ => self.collect(),
         }
     }
 
-    /// A block comes to some holders, or one that came before comes late to another.
+    /// Stores a new block on some nodes, or delivers an old one late.
     fn put(&mut self) {
         if self.below(4) == 0 && !self.acknowledged.is_empty() {
-            let place = self.below(self.acknowledged.len() as u64) as usize;
-            let block = *self.acknowledged.keys().nth(place).unwrap();
+            let index = self.below(self.acknowledged.len() as u64) as usize;
+            let block = *self.acknowledged.keys().nth(index).unwrap();
             let node = self.node();
-            self.held.get_mut(&node).unwrap().insert(block);
+            self.stored.get_mut(&node).unwrap().insert(block);
             return;
         }
         self.blocks += 1;
@@ -144,12 +145,12 @@ impl Holders {
         let to: BTreeSet<_> =
             self.nodes.iter().copied().filter(|&node| node != missing || self.below(2) == 0).collect();
         for node in &to {
-            self.held.get_mut(node).unwrap().insert(block);
+            self.stored.get_mut(node).unwrap().insert(block);
         }
         self.acknowledged.insert(block, to);
     }
 
-    /// Makes a file of some of the last blocks, or writes over one; whether it is refused is none of our business.
+    /// Tries to publish a recent block in a new or existing file, ignoring rejections.
     fn publish(&mut self) {
         let last: Vec<BlockId> = self.acknowledged.keys().rev().take(8).copied().collect();
         if last.is_empty() {
@@ -157,7 +158,7 @@ impl Holders {
         }
         let block = last[self.below(last.len() as u64) as usize];
         let new = self.extent(block, self.below(3) * 10);
-        let change = match self.world.view().lookup(Lin::ROOT, &name(&self.file())) {
+        let change = match self.fixture.view().lookup(Lin::ROOT, &name(&self.file())) {
             Ok(entry) if self.below(2) == 0 => {
                 Change::Write { lin: entry.lin, content: Content::Extents(vec![new]), mtime: None }
             }
@@ -167,12 +168,12 @@ impl Holders {
                 Change::Create(Create { replace: true, ..Create::new(parent, name, inode) })
             }
         };
-        drop(self.world.change(change));
+        drop(self.fixture.change(change));
     }
 
     fn extent(&self, block: BlockId, offset: u64) -> NewExtent {
         let mut new = extent(block.session, block.sequence, offset, 15);
-        let pg = self.world.view().placement_group(new.extent.pg).unwrap();
+        let pg = self.fixture.view().placement_group(new.extent.pg).unwrap();
         let replicas =
             pg.replicas.iter().enumerate().filter(|(_, replica)| self.acknowledged[&block].contains(&replica.node));
         new.acknowledged = replicas.fold(ReplicaSet::default(), |replicas, (index, _)| replicas.with(index));
@@ -180,72 +181,72 @@ impl Holders {
     }
 
     fn drop_snapshot(&mut self) {
-        let snapshots = self.world.view().snapshots().unwrap();
+        let snapshots = self.fixture.view().snapshots().unwrap();
         if let Some(snapshot) = snapshots.first() {
-            drop(self.world.change(Change::DeleteSnapshot { snapshot: snapshot.id }));
+            drop(self.fixture.change(Change::DeleteSnapshot { snapshot: snapshot.id }));
             let rows_max = 1 + u32::try_from(self.below(5)).unwrap();
-            drop(self.world.change(Change::DropStep { snapshot: snapshot.id, rows_max }));
+            drop(self.fixture.change(Change::DropStep { snapshot: snapshot.id, rows_max }));
         }
     }
 
-    /// A holder removes what was freed.
+    /// Makes a node delete its freed replicas.
     fn reclaim(&mut self) {
         let node = self.node();
-        let copies = self.world.view().freed(node, None, 10).unwrap();
-        let held = self.held.get_mut(&node).unwrap();
-        held.retain(|block| !copies.iter().any(|copy| copy.block == *block));
-        self.world.change(Change::AcknowledgeFreed { node, copies }).unwrap();
+        let copies = self.fixture.view().freed(node, None, 10).unwrap();
+        let on_disk = self.stored.get_mut(&node).unwrap();
+        on_disk.retain(|block| !copies.iter().any(|copy| copy.block == *block));
+        self.fixture.change(Change::AcknowledgeFreed { node, copies }).unwrap();
     }
 
-    /// A holder removes what it finds to be orphans, in a state that may be old.
+    /// Makes a node delete orphans according to a possibly stale view.
     fn collect(&mut self) {
-        self.views.push(self.world.view());
+        self.views.push(self.fixture.view());
         let view = self.views.swap_remove(self.below(self.views.len() as u64) as usize);
         let node = self.node();
-        let held = self.held.get_mut(&node).unwrap();
-        let blocks: Vec<_> = held.iter().copied().collect();
+        let on_disk = self.stored.get_mut(&node).unwrap();
+        let blocks: Vec<_> = on_disk.iter().copied().collect();
         for orphan in view.orphaned_blocks(&blocks).unwrap() {
-            held.remove(&orphan);
+            on_disk.remove(&orphan);
         }
     }
 
-    /// Every block that the head or a snapshot reads is on all holders that acknowledged it.
+    /// Asserts that every readable block is on all nodes that acknowledged it.
     fn assert_readable(&self) {
-        let view = self.world.view();
+        let view = self.fixture.view();
         let live = |snapshot: &types::Snapshot| snapshot.state == SnapshotState::Live;
         let snapshots = view.snapshots().unwrap().into_iter().filter(live);
-        let moments = snapshots.map(|snapshot| view.at(snapshot.id).unwrap()).chain([view.clone()]);
-        for moment in moments {
-            for entry in moment.read_directory(Lin::ROOT, None, usize::MAX).unwrap() {
-                for published in moment.extents(entry.lin, 0, usize::MAX).unwrap() {
+        let views = snapshots.map(|snapshot| view.at(snapshot.id).unwrap()).chain([view.clone()]);
+        for state in views {
+            for entry in state.read_directory(Lin::ROOT, None, usize::MAX).unwrap() {
+                for published in state.extents(entry.lin, 0, usize::MAX).unwrap() {
                     let block = published.extent.block;
                     for node in &self.acknowledged[&block] {
-                        assert!(self.held[node].contains(&block), "node {node} has lost block {block}");
+                        assert!(self.stored[node].contains(&block), "node {node} has lost block {block}");
                     }
                 }
             }
         }
     }
 
-    /// When nothing is left that could use a block, nothing is left of any.
+    /// Deletes everything and asserts that all stored blocks become orphans.
     fn end(&mut self) {
         for session in self.sessions.clone() {
-            self.world.run(Operation::CloseSession { session }).unwrap();
+            self.fixture.run(Operation::CloseSession { session }).unwrap();
         }
-        let files = self.world.view().read_directory(Lin::ROOT, None, usize::MAX).unwrap();
+        let files = self.fixture.view().read_directory(Lin::ROOT, None, usize::MAX).unwrap();
         for file in files {
-            self.world.remove(Lin::ROOT, &file.name.to_string()).unwrap();
+            self.fixture.remove(Lin::ROOT, &file.name.to_string()).unwrap();
         }
-        for snapshot in self.world.view().snapshots().unwrap() {
-            self.world.change(Change::DeleteSnapshot { snapshot: snapshot.id }).unwrap();
+        for snapshot in self.fixture.view().snapshots().unwrap() {
+            self.fixture.change(Change::DeleteSnapshot { snapshot: snapshot.id }).unwrap();
             let step = Change::DropStep { snapshot: snapshot.id, rows_max: 10_000 };
-            while self.world.change(step.clone()) != Ok(Outcome::Remaining(0)) {}
+            while self.fixture.change(step.clone()) != Ok(Outcome::Remaining(0)) {}
         }
-        self.world.check();
-        let view = self.world.view();
-        for (node, held) in &self.held {
-            let blocks: Vec<_> = held.iter().copied().collect();
-            assert_eq!(view.orphaned_blocks(&blocks).unwrap(), blocks, "node {node} would keep the others for ever");
+        self.fixture.check();
+        let view = self.fixture.view();
+        for (node, on_disk) in &self.stored {
+            let blocks: Vec<_> = on_disk.iter().copied().collect();
+            assert_eq!(view.orphaned_blocks(&blocks).unwrap(), blocks, "node {node} would leak blocks");
         }
     }
 

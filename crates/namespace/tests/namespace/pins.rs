@@ -1,13 +1,13 @@
-//! Snapshots that sessions pin.
+//! Snapshot pins.
 
 use namespace::LEASE_TICKS;
 use types::{Change, ErrorKind, Operation, OperationError, Outcome, SessionId, SnapshotId, SnapshotState};
 
-use crate::callers::Callers;
-use crate::world::Answer;
+use crate::clients::Clients;
+use crate::fixture::OperationResult;
 
-impl Callers {
-    fn pin(&mut self, session: SessionId, snapshot: SnapshotId) -> Answer {
+impl Clients {
+    fn pin(&mut self, session: SessionId, snapshot: SnapshotId) -> OperationResult {
         self.call(session, Change::PinSnapshot { snapshot, label: "a reader".into() })
     }
 
@@ -15,63 +15,63 @@ impl Callers {
         assert_eq!(self.call(session, Change::UnpinSnapshot { snapshot }), Ok(Outcome::Done));
     }
 
-    fn delete(&mut self, snapshot: SnapshotId) -> Answer {
-        self.world.change(Change::DeleteSnapshot { snapshot })
+    fn delete(&mut self, snapshot: SnapshotId) -> OperationResult {
+        self.fixture.change(Change::DeleteSnapshot { snapshot })
     }
 }
 
-fn pinned(session: SessionId) -> Answer {
+fn pinned(session: SessionId) -> OperationResult {
     Err(OperationError::SnapshotPinned { name: "s".into(), session, label: "a reader".into() })
 }
 
 #[test]
-fn a_snapshot_is_deleted_once_nobody_pins_it() {
-    let (mut callers, first) = Callers::new();
-    let (second, snapshot) = (callers.world.open_session(), callers.world.snapshot("s").id);
+fn pinned_snapshot_cannot_be_deleted() {
+    let (mut clients, first) = Clients::new();
+    let (second, snapshot) = (clients.fixture.open_session(), clients.fixture.snapshot("s").id);
     for session in [first, first, second] {
-        assert!(matches!(callers.pin(session, snapshot), Ok(Outcome::Snapshot(pinned)) if pinned.id == snapshot));
+        assert!(matches!(clients.pin(session, snapshot), Ok(Outcome::Snapshot(pinned)) if pinned.id == snapshot));
     }
-    assert_eq!(callers.world.view().readers().unwrap().get(&snapshot), Some(&2));
-    let refused = callers.delete(snapshot);
-    assert_eq!(refused.as_ref().map_err(OperationError::kind), Err(ErrorKind::Conflict));
-    assert_eq!(refused, pinned(first));
-    callers.unpin(first, snapshot);
-    callers.unpin(first, snapshot);
-    assert_eq!(callers.delete(snapshot), pinned(second), "however often the other one unpins it");
-    callers.world.check();
-    callers.world.run(Operation::CloseSession { session: second }).unwrap();
-    assert_eq!(callers.world.view().readers().unwrap().len(), 0);
-    callers.delete(snapshot).unwrap();
-    callers.world.check();
-    let refused = callers.pin(first, snapshot).map_err(|refused| refused.kind());
-    assert_eq!(refused, Err(ErrorKind::NotFound), "it is dying");
+    assert_eq!(clients.fixture.view().pin_counts().unwrap().get(&snapshot), Some(&2));
+    let rejected = clients.delete(snapshot);
+    assert_eq!(rejected.as_ref().map_err(OperationError::kind), Err(ErrorKind::Conflict));
+    assert_eq!(rejected, pinned(first));
+    clients.unpin(first, snapshot);
+    clients.unpin(first, snapshot);
+    assert_eq!(clients.delete(snapshot), pinned(second), "a repeated unpin must not drop another session's pin");
+    clients.fixture.check();
+    clients.fixture.run(Operation::CloseSession { session: second }).unwrap();
+    assert_eq!(clients.fixture.view().pin_counts().unwrap().len(), 0);
+    clients.delete(snapshot).unwrap();
+    clients.fixture.check();
+    let rejected = clients.pin(first, snapshot).map_err(|rejected| rejected.kind());
+    assert_eq!(rejected, Err(ErrorKind::NotFound), "it is dying");
 }
 
 #[test]
-fn a_pin_lasts_as_long_as_the_lease_of_its_session() {
-    let (mut callers, session) = Callers::new();
-    let snapshot = callers.world.snapshot("s").id;
-    callers.pin(session, snapshot).unwrap();
-    callers.world.tick(LEASE_TICKS);
-    assert_eq!(callers.delete(snapshot), pinned(session));
-    callers.world.tick(1);
-    assert_eq!(callers.world.view().readers().unwrap().len(), 0);
-    callers.world.drop_snapshot(snapshot, 100);
-    callers.world.check();
-    callers.world.run(Operation::CloseSession { session }).unwrap();
-    callers.world.check();
+fn pin_expires_with_session_lease() {
+    let (mut clients, session) = Clients::new();
+    let snapshot = clients.fixture.snapshot("s").id;
+    clients.pin(session, snapshot).unwrap();
+    clients.fixture.tick(LEASE_TICKS);
+    assert_eq!(clients.delete(snapshot), pinned(session));
+    clients.fixture.tick(1);
+    assert_eq!(clients.fixture.view().pin_counts().unwrap().len(), 0);
+    clients.fixture.drop_snapshot(snapshot, 100);
+    clients.fixture.check();
+    clients.fixture.run(Operation::CloseSession { session }).unwrap();
+    clients.fixture.check();
 }
 
 #[test]
-fn a_pin_needs_a_session_and_a_snapshot_that_can_be_read() {
-    let (mut callers, session) = Callers::new();
-    let missing = callers.pin(session, SnapshotId(99)).map_err(|refused| refused.kind());
+fn pin_needs_session_and_live_snapshot() {
+    let (mut clients, session) = Clients::new();
+    let missing = clients.pin(session, SnapshotId(99)).map_err(|rejected| rejected.kind());
     assert_eq!(missing, Err(ErrorKind::NotFound));
-    let snapshot = callers.world.snapshot("s").id;
+    let snapshot = clients.fixture.snapshot("s").id;
     let change = Change::PinSnapshot { snapshot, label: String::new() };
-    assert!(matches!(callers.world.change(change), Err(OperationError::NoSession { .. })));
+    assert!(matches!(clients.fixture.change(change), Err(OperationError::NoSession { .. })));
     let long = Change::PinSnapshot { snapshot, label: "x".repeat(256) };
-    assert_eq!(callers.call(session, long).map_err(|refused| refused.kind()), Err(ErrorKind::InvalidRequest));
-    assert_eq!(callers.world.view().snapshot(snapshot).unwrap().state, SnapshotState::Live);
-    callers.world.check();
+    assert_eq!(clients.call(session, long).map_err(|rejected| rejected.kind()), Err(ErrorKind::InvalidRequest));
+    assert_eq!(clients.fixture.view().snapshot(snapshot).unwrap().state, SnapshotState::Live);
+    clients.fixture.check();
 }

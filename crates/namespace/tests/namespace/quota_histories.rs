@@ -1,10 +1,8 @@
-//! Random histories under quotas, of files and directories that are held without a name too, compared with sums over the
-//! model's tree.
+//! Randomized model test of quotas, including unlinked open files and directories.
 //!
-//! The model says what an operation would answer without quotas; what every account has before and after is added up
-//! from its tree, and so it is known what a quota has to refuse. While something is still being counted, and while a file
-//! has names on both sides of a quota, a quota may refuse or not; what is counted then is checked once it is done.
-//! A failure prints the seed; `HOLDFAST_SEED=<seed>` runs it alone.
+//! The model gives each operation's result without quotas. Summing its tree before and after determines what a quota
+//! must reject. During a recount, or while a file has links in two scopes, either result is accepted and usage is
+//! checked afterwards. A failure prints its seed; rerun it with `HOLDFAST_SEED=<seed>`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,63 +15,66 @@ use types::{
     SessionId,
 };
 
-use crate::model::{Answer, Inode, Model, Tree};
-use crate::world::{World, name, new_inode};
+use crate::fixture::{Fixture, name, new_inode};
+use crate::model::{Inode, Model, OperationResult, Tree};
 
 const SEEDS: u64 = 16;
 const STEPS: u64 = 400;
 
 #[test]
-fn random_histories_under_quotas_agree_with_sums_over_the_model() {
+fn random_quota_histories_match_model() {
     let seeds = testkit::seeds(SEEDS);
     let is_replay = seeds.len() == 1;
-    let mut refused = BTreeMap::new();
+    let mut rejected = BTreeMap::new();
     for seed in seeds {
         let mut history = History::new(seed);
         (0..testkit::steps(STEPS)).for_each(|_| history.step());
         history.end();
-        for (what, times) in history.refused {
-            *refused.entry(what).or_insert(0) += times;
+        for (what, times) in history.rejected {
+            *rejected.entry(what).or_insert(0) += times;
         }
     }
-    println!("refused: {refused:?}");
+    println!("rejections: {rejected:?}");
     if !is_replay {
         for what in ["bytes", "inodes", "crosses"] {
-            assert!(refused.get(what).is_some_and(|times| *times > 20), "too few to tell anything: {refused:?}");
+            assert!(
+                rejected.get(what).is_some_and(|times| *times > 20),
+                "too few rejections for coverage: {rejected:?}"
+            );
         }
     }
 }
 
-/// What an account has: inodes and bytes.
+/// Inodes and bytes per account.
 type Sums = BTreeMap<Account, (u64, u64)>;
 
 struct History {
     seed: Seed,
-    world: World,
+    fixture: Fixture,
     follower: Store,
-    unfollowed: Vec<namespace::Entry>,
+    follower_backlog: Vec<namespace::Entry>,
     model: Model,
     session: SessionId,
     sequence: u64,
     quotas: BTreeMap<Account, Limits>,
-    refused: BTreeMap<&'static str, u64>,
+    rejected: BTreeMap<&'static str, u64>,
 }
 
 impl History {
     fn new(seed: Seed) -> Self {
-        let (world, session) = World::with_pool();
-        let copy = world.dir.path().join("follower");
-        world.store.checkpoint(&copy).unwrap();
+        let (fixture, session) = Fixture::with_pool();
+        let copy = fixture.dir.path().join("follower");
+        fixture.store.checkpoint(&copy).unwrap();
         Self {
             seed,
-            model: Model::new(&world.view(), session),
+            model: Model::new(&fixture.view(), session),
             follower: Store::open(copy).unwrap(),
-            world,
-            unfollowed: Vec::new(),
+            fixture,
+            follower_backlog: Vec::new(),
             session,
             sequence: 0,
             quotas: BTreeMap::new(),
-            refused: BTreeMap::new(),
+            rejected: BTreeMap::new(),
         }
     }
 
@@ -94,38 +95,38 @@ impl History {
         }
     }
 
-    /// Counts time, for each entry comes a second later: it would look like a jump of the clocks.
+    /// Confirms elapsed time. Each entry advances the clock by a second, which would otherwise add up to a jump.
     fn pass_time(&mut self) {
-        let operation = Operation::CountTime { after: self.model.time.sure(), length_ms: 60_000 };
+        let operation = Operation::CountTime { after: self.model.time.confirmed(), length_ms: 60_000 };
         let expected = self.expect(None, &operation);
         assert_eq!(self.apply(operation), expected);
     }
 
-    /// What the model answers to the next entry.
-    fn expect(&mut self, key: Option<RequestKey>, operation: &Operation) -> Answer {
-        self.model.time.show(self.world.next_time());
+    /// Returns the model's result for the next entry.
+    fn expect(&mut self, key: Option<RequestKey>, operation: &Operation) -> OperationResult {
+        self.model.time.observe(self.fixture.next_time());
         self.model.request(key, operation)
     }
 
-    fn apply(&mut self, operation: Operation) -> Answer {
+    fn apply(&mut self, operation: Operation) -> OperationResult {
         self.apply_in(None, operation)
     }
 
-    fn apply_in(&mut self, key: Option<RequestKey>, operation: Operation) -> Answer {
-        let entry = self.world.entry(vec![Request { key, author: None, operation }]);
-        self.unfollowed.push(entry.clone());
-        self.world.store.apply(&[entry]).unwrap().remove(0).remove(0)
+    fn apply_in(&mut self, key: Option<RequestKey>, operation: Operation) -> OperationResult {
+        let entry = self.fixture.entry(vec![Request { key, author: None, operation }]);
+        self.follower_backlog.push(entry.clone());
+        self.fixture.store.apply(&[entry]).unwrap().remove(0).remove(0)
     }
 
-    fn quota_operation(&mut self, operation: QuotaOperation) -> Answer {
-        self.model.time.show(self.world.next_time());
-        self.model.pass_over();
+    fn quota_operation(&mut self, operation: QuotaOperation) -> OperationResult {
+        self.model.time.observe(self.fixture.next_time());
+        self.model.skip_revision();
         self.apply(Operation::Quota(operation))
     }
 
     fn set_quota(&mut self) {
         let directory = self.some(|inode| inode.kind == FileKind::Directory);
-        // One that was removed has none.
+        // A removed directory cannot have a quota.
         let directory = if self.model.head.is_named(directory) { directory } else { Lin::ROOT };
         let account = if self.below(4) == 0 { Account::User(self.user()) } else { Account::Directory(directory) };
         let limit = |below: u64, bound| (below > 0).then_some(bound);
@@ -137,8 +138,8 @@ impl History {
 
     fn remove_quota(&mut self) {
         let accounts: Vec<Account> = self.quotas.keys().copied().collect();
-        let place = self.below(accounts.len() as u64 + 1) as usize;
-        let Some(&account) = accounts.get(place) else { return };
+        let index = self.below(accounts.len() as u64 + 1) as usize;
+        let Some(&account) = accounts.get(index) else { return };
         self.quota_operation(QuotaOperation::Remove { account }).unwrap();
         self.quotas.remove(&account);
     }
@@ -158,33 +159,33 @@ impl History {
         assert_eq!(self.apply(operation), expected);
     }
 
-    /// A change that the model knows, judged by the sums before and after.
+    /// Applies a random change and checks the result against the usage before and after.
     fn change(&mut self) {
         let change = self.random_change();
-        let is_certain = !self.world.view().has_uncounted() && !self.has_spanning_file();
-        let (before, holds, sums) = (self.model.head.clone(), self.model.holds.clone(), self.sums());
+        let is_certain = !self.fixture.view().has_pending_recount() && !self.has_spanning_file();
+        let (before, holds, sums) = (self.model.head.clone(), self.model.handles.clone(), self.sums());
         let operation = Operation::Change(change.clone());
         let key = self.key();
         let mut expected = self.expect(Some(key), &operation);
         if expected.is_ok() && is_certain {
-            expected = match self.refusal(&before, &change, &sums) {
-                Some(refused) => Err(refused),
+            expected = match self.rejection(&before, &change, &sums) {
+                Some(rejected) => Err(rejected),
                 None => expected,
             };
         }
-        let answer = self.apply_in(Some(key), operation);
-        self.note(&answer);
-        if let Err(OperationError::OverQuota { .. } | OperationError::CrossesQuota { .. }) = &answer
+        let result = self.apply_in(Some(key), operation);
+        self.note(&result);
+        if let Err(OperationError::OverQuota { .. } | OperationError::CrossesQuota { .. }) = &result
             && !is_certain
         {
-            (self.model.head, self.model.holds) = (before, holds);
+            (self.model.head, self.model.handles) = (before, holds);
             return;
         }
-        assert_eq!(answer, expected, "what the store and the model answer to {change:#?}\nquotas: {:#?}", self.quotas);
-        if answer.is_err() {
-            (self.model.head, self.model.holds) = (before, holds);
+        assert_eq!(result, expected, "store and model disagree on {change:#?}\nquotas: {:#?}", self.quotas);
+        if result.is_err() {
+            (self.model.head, self.model.handles) = (before, holds);
         }
-        // The quota of a directory goes with its name.
+        // Removing a directory removes its quota.
         let head = &self.model.head;
         self.quotas.retain(|account, _| !matches!(account, Account::Directory(lin) if !head.is_named(*lin)));
     }
@@ -194,18 +195,18 @@ impl History {
         RequestKey { session: self.session, sequence: self.sequence, low_water: self.sequence }
     }
 
-    fn note(&mut self, answer: &Answer) {
-        let what = match answer {
+    fn note(&mut self, result: &OperationResult) {
+        let what = match result {
             Err(OperationError::OverQuota { resource: Resource::Bytes, .. }) => "bytes",
             Err(OperationError::OverQuota { resource: Resource::Inodes, .. }) => "inodes",
             Err(OperationError::CrossesQuota { .. }) => "crosses",
             _ => return,
         };
-        *self.refused.entry(what).or_default() += 1;
+        *self.rejected.entry(what).or_default() += 1;
     }
 
-    /// What quotas say of a change that the model has carried out.
-    fn refusal(&self, before: &Tree, change: &Change, sums: &Sums) -> Option<OperationError> {
+    /// Returns the quota error, if any, for a change that the model has applied.
+    fn rejection(&self, before: &Tree, change: &Change, sums: &Sums) -> Option<OperationError> {
         if self.model.head != *before
             && let Some(lin) = self.crossing(before, change)
         {
@@ -224,15 +225,15 @@ impl History {
         })
     }
 
-    /// What a change would bring under another quota though it cannot be counted there as a whole.
+    /// Returns the inode, if any, that a change would move across scopes without being transferable.
     fn crossing(&self, before: &Tree, change: &Change) -> Option<Lin> {
         let moves = |lin: Lin, from, to| {
             let inode = &before.0[&lin];
-            let whole = match inode.kind {
+            let transferable = match inode.kind {
                 FileKind::Directory => inode.entries.is_empty() || self.quotas.contains_key(&Account::Directory(lin)),
                 _ => before.links(lin).len() == 1,
             };
-            self.scope_in(before, from) == self.scope_in(before, to) || whole
+            self.scope_in(before, from) == self.scope_in(before, to) || transferable
         };
         match change {
             Change::Link { lin, parent, .. } => {
@@ -251,7 +252,7 @@ impl History {
         }
     }
 
-    /// The nearest directory with a quota for which what is in a directory counts.
+    /// Returns the scope for entries of a directory.
     fn scope_in(&self, tree: &Tree, directory: Lin) -> Option<Lin> {
         let mut above = Some(directory);
         while let Some(lin) = above {
@@ -274,7 +275,7 @@ impl History {
         scopes.values().any(|scopes| scopes.len() > 1)
     }
 
-    /// What every user owns, and what is below every directory with a quota.
+    /// Computes the usage of each user and each directory quota.
     fn sums(&self) -> Sums {
         let head = &self.model.head;
         let mut sums = Sums::new();
@@ -297,29 +298,29 @@ impl History {
     }
 
     fn compare(&mut self) {
-        let view = self.world.view();
+        let view = self.fixture.view();
         let sums = self.sums();
-        let is_certain = !view.has_uncounted() && !self.has_spanning_file();
+        let is_certain = !view.has_pending_recount() && !self.has_spanning_file();
         for uid in 0..4 {
             let owned = view.owned_by(uid).unwrap();
             assert_eq!(owned, sums.get(&Account::User(uid)).copied().unwrap_or_default(), "user {uid}");
         }
-        let told = view.quotas(None, usize::MAX).unwrap();
-        let accounts: Vec<Account> = told.iter().map(|quota| quota.account).collect();
+        let reported = view.quotas(None, usize::MAX).unwrap();
+        let accounts: Vec<Account> = reported.iter().map(|quota| quota.account).collect();
         assert_eq!(accounts, self.quotas.keys().copied().collect::<Vec<_>>());
-        for quota in told.into_iter().filter(|_| is_certain) {
+        for quota in reported.into_iter().filter(|_| is_certain) {
             let expected = sums.get(&quota.account).copied().unwrap_or_default();
             assert_eq!((quota.used_inodes, quota.used_bytes), expected, "{}", quota.account);
             assert_eq!(quota.state, QuotaState::Enforced);
         }
         self.model.time.compare(&view);
-        self.world.check();
-        let unfollowed = std::mem::take(&mut self.unfollowed);
-        self.follower.apply(&unfollowed).unwrap();
+        self.fixture.check();
+        let follower_backlog = std::mem::take(&mut self.follower_backlog);
+        self.follower.apply(&follower_backlog).unwrap();
         assert_eq!(self.follower.view().unwrap().digest(), view.digest());
     }
 
-    /// Counts everything, and then removes every quota: nothing is left of them.
+    /// Removes all quotas and asserts that no quota rows remain.
     fn end(&mut self) {
         while self.count() > 0 {}
         self.compare();
@@ -328,7 +329,7 @@ impl History {
         }
         while self.count() > 0 {}
         self.compare();
-        let rows = self.world.view().row_counts().unwrap();
+        let rows = self.fixture.view().row_counts().unwrap();
         let of_quotas = |family: &str| ["quota", "quota_way", "scope", "recount"].contains(&family);
         let left: Vec<u64> =
             rows.iter().filter(|(family, _)| of_quotas(family.name())).map(|(_, rows)| *rows).collect();
@@ -365,9 +366,9 @@ impl History {
             }
             12 | 13 => Change::Hold { lin: self.some(|_| true) },
             14 => {
-                let held: Vec<Lin> = self.model.holds.iter().map(|(_, lin)| *lin).collect();
-                let place = self.below(held.len() as u64 + 1) as usize;
-                Change::Release { lin: held.get(place).copied().unwrap_or(Lin::ROOT) }
+                let held: Vec<Lin> = self.model.handles.iter().map(|(_, lin)| *lin).collect();
+                let index = self.below(held.len() as u64 + 1) as usize;
+                Change::Release { lin: held.get(index).copied().unwrap_or(Lin::ROOT) }
             }
             _ => {
                 let (size, uid) = ((self.below(2) == 0).then(|| self.below(200)), Some(self.user()));
@@ -388,16 +389,16 @@ impl History {
 
     fn some(&self, kind: impl Fn(&Inode) -> bool) -> Lin {
         let lins: Vec<Lin> = self.model.head.0.iter().filter(|(_, inode)| kind(inode)).map(|(lin, _)| *lin).collect();
-        let place = self.below(lins.len().max(1) as u64) as usize;
-        lins.get(place).copied().unwrap_or(Lin::ROOT)
+        let index = self.below(lins.len().max(1) as u64) as usize;
+        lins.get(index).copied().unwrap_or(Lin::ROOT)
     }
 
-    /// Mostly a name that is there.
+    /// Returns a parent and name, usually of an existing entry.
     fn place(&self) -> (Lin, Name) {
         let parent = self.some(|inode| !inode.entries.is_empty());
         let names: Vec<Name> = self.model.head.0[&parent].entries.keys().cloned().collect();
-        let place = self.below(names.len() as u64 + 1) as usize;
-        (parent, names.get(place).cloned().unwrap_or_else(|| self.name()))
+        let index = self.below(names.len() as u64 + 1) as usize;
+        (parent, names.get(index).cloned().unwrap_or_else(|| self.name()))
     }
 
     fn below(&self, bound: u64) -> u64 {
@@ -405,7 +406,7 @@ impl History {
     }
 }
 
-/// Everything below a directory.
+/// Returns all descendants of a directory.
 fn below(tree: &Tree, directory: Lin) -> BTreeSet<Lin> {
     let mut found = BTreeSet::new();
     let mut ahead = vec![directory];

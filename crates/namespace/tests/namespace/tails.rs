@@ -1,23 +1,23 @@
-//! Tails: small appends that lie in the state until they are cut into a block (rule P16).
+//! Tails: small appends stored in the state until they are flushed to a block.
 
 use bytes::Bytes;
-use namespace::{Sought, StoredContent};
+use namespace::{SeekResult, StoredContent};
 use types::{
     AttributeChanges, Change, Clearing, CloneRange, Content, Lin, NewExtent, OperationError, Outcome, Revision,
     Rewrite, Run, Seek, SessionId, TAIL_LENGTH_MAX, Tail,
 };
 
-use crate::world::{Answer, World, attributes, extent};
+use crate::fixture::{Fixture, OperationResult, attributes, extent};
 
-impl World {
-    /// Appends bytes; gives where they went.
+impl Fixture {
+    /// Appends bytes and returns their offset.
     fn append_bytes(&mut self, lin: Lin, bytes: &[u8]) -> u64 {
         let appended = attributes(self.append(lin, Content::Inline(Bytes::copy_from_slice(bytes))));
         appended.size - bytes.len() as u64
     }
 
     fn tails(&self, lin: Lin) -> Vec<Tail> {
-        let runs = self.view().runs(lin, 0, usize::MAX).unwrap().runs;
+        let runs = self.view().list_extents(lin, 0, usize::MAX).unwrap().extents;
         let tail = |run| if let Run::Tail(tail) = run { Some(tail) } else { None };
         runs.into_iter().filter_map(tail).collect()
     }
@@ -26,241 +26,250 @@ impl World {
         self.tails(lin).iter().map(|tail| (tail.offset, tail.bytes.len())).collect()
     }
 
-    /// What a file is as of its last change.
+    /// Returns the revision of a file's last change.
     fn changed(&self, lin: Lin) -> Revision {
-        self.view().runs(lin, 0, 1).unwrap().changed
+        self.view().list_extents(lin, 0, 1).unwrap().changed
     }
 
-    fn rewrite(&mut self, lin: Lin, as_of: Revision, extents: Vec<NewExtent>) -> Answer {
+    fn rewrite(&mut self, lin: Lin, as_of: Revision, extents: Vec<NewExtent>) -> OperationResult {
         let offset = extents[0].extent.offset;
         let length = extents.iter().map(|new| u64::from(new.extent.length)).sum();
         self.change(Change::Rewrite(Rewrite { lin, offset, length, as_of, extents }))
     }
 }
 
-/// A file that holds so many bytes in tails.
-fn tailed(name: &str, length: usize) -> (World, SessionId, Lin) {
-    let (mut world, session) = World::with_pool();
-    let lin = world.file(Lin::ROOT, name);
-    let bytes: Vec<u8> = (0..length).map(|place| u8::try_from(place % 251).unwrap()).collect();
+/// Creates a file with `length` bytes of tails.
+fn tailed(name: &str, length: usize) -> (Fixture, SessionId, Lin) {
+    let (mut fixture, session) = Fixture::with_pool();
+    let lin = fixture.file(Lin::ROOT, name);
+    let bytes: Vec<u8> = (0..length).map(|index| u8::try_from(index % 251).unwrap()).collect();
     for part in bytes.chunks(5000) {
-        world.append_bytes(lin, part);
+        fixture.append_bytes(lin, part);
     }
-    (world, session, lin)
+    (fixture, session, lin)
 }
 
 #[test]
-fn appends_go_to_the_end_wherever_that_is_and_tell_where() {
-    let (mut world, session) = World::with_pool();
-    let lin = world.file(Lin::ROOT, "log");
-    assert_eq!(world.append_bytes(lin, b"one,"), 0);
-    assert_eq!(world.append_bytes(lin, b"two,"), 4);
-    assert_eq!(world.view().content(lin).unwrap(), StoredContent::Inline(Bytes::from_static(b"one,two,")));
-    assert_eq!(world.append_bytes(lin, &[7; 5000]), 8, "too long for the inode");
-    assert_eq!(world.lengths(lin), [(0, 4096), (4096, 912)]);
+fn append_writes_at_end_of_file() {
+    let (mut fixture, session) = Fixture::with_pool();
+    let lin = fixture.file(Lin::ROOT, "log");
+    assert_eq!(fixture.append_bytes(lin, b"one,"), 0);
+    assert_eq!(fixture.append_bytes(lin, b"two,"), 4);
+    assert_eq!(fixture.view().content(lin).unwrap(), StoredContent::Inline(Bytes::from_static(b"one,two,")));
+    assert_eq!(fixture.append_bytes(lin, &[7; 5000]), 8, "too long for the inode");
+    assert_eq!(fixture.lengths(lin), [(0, 4096), (4096, 912)]);
     let blocks = vec![extent(session, 1, 0, 100), extent(session, 2, 100, 50)];
-    assert_eq!(attributes(world.append(lin, Content::Extents(blocks))).size, 5158);
-    assert_eq!(world.append_bytes(lin, b"three"), 5158);
-    let runs = world.view().runs(lin, 0, 10).unwrap().runs;
+    assert_eq!(attributes(fixture.append(lin, Content::Extents(blocks))).size, 5158);
+    assert_eq!(fixture.append_bytes(lin, b"three"), 5158);
+    let runs = fixture.view().list_extents(lin, 0, 10).unwrap().extents;
     let places: Vec<_> = runs.iter().map(|run| (run.offset(), run.end())).collect();
     assert_eq!(places, [(0, 4096), (4096, 5008), (5008, 5108), (5108, 5158), (5158, 5163)]);
-    world.check();
+    fixture.check();
 }
 
 #[test]
-fn many_appends_make_few_rows() {
-    let (mut world, _) = World::with_pool();
-    let lin = world.file(Lin::ROOT, "log");
+fn small_appends_share_rows() {
+    let (mut fixture, _) = Fixture::with_pool();
+    let lin = fixture.file(Lin::ROOT, "log");
     for line in 0..650 {
-        assert_eq!(world.append_bytes(lin, &[b'x'; 100]), line * 100);
+        assert_eq!(fixture.append_bytes(lin, &[b'x'; 100]), line * 100);
     }
-    let lengths = world.lengths(lin);
+    let lengths = fixture.lengths(lin);
     assert!(lengths.len() <= 16, "{lengths:?}");
-    assert!(lengths.iter().all(|(_, length)| *length <= 4096), "none is written again and again: {lengths:?}");
-    world.check();
+    assert!(lengths.iter().all(|(_, length)| *length <= 4096), "rows must stay small: {lengths:?}");
+    fixture.check();
 }
 
 #[test]
-fn a_full_tail_takes_no_more_until_it_is_cut() {
-    let (mut world, session, lin) = tailed("log", TAIL_LENGTH_MAX - 10);
+fn full_tail_rejects_appends_until_flushed() {
+    let (mut fixture, session, lin) = tailed("log", TAIL_LENGTH_MAX - 10);
     let bytes = |length| Content::Inline(vec![1; length].into());
     let full = OperationError::TailFull { lin, from: 0 };
-    assert_eq!(world.append(lin, bytes(11)), Err(full));
-    assert_eq!(attributes(world.append(lin, bytes(10))).size, TAIL_LENGTH_MAX as u64);
-    let (as_of, length) = (world.changed(lin), u32::try_from(TAIL_LENGTH_MAX).unwrap());
-    let before = world.view().attributes(lin).unwrap();
-    world.rewrite(lin, as_of, vec![extent(session, 1, 0, length)]).unwrap();
-    assert_eq!(world.tails(lin), []);
-    assert_eq!(world.view().attributes(lin).unwrap(), before, "nobody sees a difference, not even in ctime");
-    assert_eq!(world.append_bytes(lin, b"more"), TAIL_LENGTH_MAX as u64);
-    let long = world.append(lin, bytes(TAIL_LENGTH_MAX + 1));
+    assert_eq!(fixture.append(lin, bytes(11)), Err(full));
+    assert_eq!(attributes(fixture.append(lin, bytes(10))).size, TAIL_LENGTH_MAX as u64);
+    let (as_of, length) = (fixture.changed(lin), u32::try_from(TAIL_LENGTH_MAX).unwrap());
+    let before = fixture.view().attributes(lin).unwrap();
+    fixture.rewrite(lin, as_of, vec![extent(session, 1, 0, length)]).unwrap();
+    assert_eq!(fixture.tails(lin), []);
+    assert_eq!(fixture.view().attributes(lin).unwrap(), before, "a rewrite changes no attributes, not even ctime");
+    assert_eq!(fixture.append_bytes(lin, b"more"), TAIL_LENGTH_MAX as u64);
+    let long = fixture.append(lin, bytes(TAIL_LENGTH_MAX + 1));
     assert!(matches!(long, Err(OperationError::OutOfRange { .. })), "{long:?}");
-    world.check();
+    fixture.check();
 }
 
 #[test]
-fn an_append_to_a_file_in_its_inode_finds_no_full_tail_that_nobody_could_cut() {
-    let (mut world, session) = World::with_pool();
-    let lin = world.file(Lin::ROOT, "log");
-    world.append_bytes(lin, &[1; 4000]);
-    assert_eq!(world.append_bytes(lin, &[2; 65_000]), 4000);
-    assert_eq!(world.lengths(lin).iter().map(|(_, length)| length).sum::<usize>(), 69_000);
-    let refused = world.append(lin, Content::Inline(Bytes::from_static(&[3; 100])));
-    assert_eq!(refused, Err(OperationError::TailFull { lin, from: 0 }));
-    let as_of = world.changed(lin);
-    world.rewrite(lin, as_of, vec![extent(session, 1, 0, 69_000)]).unwrap();
-    assert_eq!(world.append_bytes(lin, &[3; 100]), 69_000);
+fn inline_data_is_exempt_from_tail_limit() {
+    let (mut fixture, session) = Fixture::with_pool();
+    let lin = fixture.file(Lin::ROOT, "log");
+    fixture.append_bytes(lin, &[1; 4000]);
+    assert_eq!(fixture.append_bytes(lin, &[2; 65_000]), 4000);
+    assert_eq!(fixture.lengths(lin).iter().map(|(_, length)| length).sum::<usize>(), 69_000);
+    let rejected = fixture.append(lin, Content::Inline(Bytes::from_static(&[3; 100])));
+    assert_eq!(rejected, Err(OperationError::TailFull { lin, from: 0 }));
+    let as_of = fixture.changed(lin);
+    fixture.rewrite(lin, as_of, vec![extent(session, 1, 0, 69_000)]).unwrap();
+    assert_eq!(fixture.append_bytes(lin, &[3; 100]), 69_000);
 }
 
 #[test]
-fn nobody_rewrites_what_is_to_come() {
-    let (mut world, session, lin) = tailed("log", 9000);
-    let rewritten = world.rewrite(lin, Revision(u64::MAX), vec![extent(session, 1, 0, 9000)]);
+fn rejects_rewrite_as_of_future_revision() {
+    let (mut fixture, session, lin) = tailed("log", 9000);
+    let rewritten = fixture.rewrite(lin, Revision(u64::MAX), vec![extent(session, 1, 0, 9000)]);
     assert_eq!(rewritten, Err(OperationError::RangeChanged { lin, offset: 0 }));
 }
 
 #[test]
-fn tails_between_other_extents_are_bounded_as_well() {
-    let (mut world, _, lin) = tailed("sparse", 40_000);
+fn tail_limit_spans_holes() {
+    let (mut fixture, _, lin) = tailed("sparse", 40_000);
     let changes = AttributeChanges { size: Some(1 << 20), ..AttributeChanges::default() };
-    world.change(Change::SetAttributes { lin, changes }).unwrap();
-    let refused = world.append(lin, Content::Inline(vec![1; 30_000].into()));
-    assert_eq!(refused, Err(OperationError::TailFull { lin, from: 0 }), "the hole between does not hide them");
-    assert_eq!(world.append_bytes(lin, b"end"), 1 << 20);
+    fixture.change(Change::SetAttributes { lin, changes }).unwrap();
+    let rejected = fixture.append(lin, Content::Inline(vec![1; 30_000].into()));
+    assert_eq!(rejected, Err(OperationError::TailFull { lin, from: 0 }), "the hole between does not hide them");
+    assert_eq!(fixture.append_bytes(lin, b"end"), 1 << 20);
 }
 
 #[test]
-fn what_was_cut_off_does_not_hide_the_tails_before_it() {
-    let (mut world, session, lin) = tailed("log", 60_000);
-    let blocks = (0..5000).map(|place| extent(session, place, place * 10, 10)).collect();
-    world.append(lin, Content::Extents(blocks)).unwrap();
+fn orphans_do_not_hide_tails() {
+    let (mut fixture, session, lin) = tailed("log", 60_000);
+    let blocks = (0..5000).map(|index| extent(session, index, index * 10, 10)).collect();
+    fixture.append(lin, Content::Extents(blocks)).unwrap();
     for size in [60_000, 200_000] {
         let changes = AttributeChanges { size: Some(size), ..AttributeChanges::default() };
-        world.change(Change::SetAttributes { lin, changes }).unwrap();
+        fixture.change(Change::SetAttributes { lin, changes }).unwrap();
     }
-    let mut append = || world.append(lin, Content::Inline(vec![1; 30_000].into()));
+    let mut append = || fixture.append(lin, Content::Inline(vec![1; 30_000].into()));
     let not_found = Err(OperationError::TailFull { lin, from: 200_000 });
-    assert_eq!(append(), not_found, "there may be tails before what was cut off");
-    let refused = (0..10).map(|_| append()).find(|refused| *refused != not_found);
-    assert_eq!(refused, Some(Err(OperationError::TailFull { lin, from: 0 })), "and there they are");
+    assert_eq!(append(), not_found, "the scan limit is reached among the orphans");
+    let rejected = (0..10).map(|_| append()).find(|rejected| *rejected != not_found);
+    assert_eq!(
+        rejected,
+        Some(Err(OperationError::TailFull { lin, from: 0 })),
+        "the tails are found once the orphans are dropped"
+    );
 }
 
 #[test]
-fn a_range_that_has_changed_since_it_was_read_is_not_rewritten() {
-    let (mut world, session, lin) = tailed("log", 9000);
+fn rewrite_conflicts_with_changed_range() {
+    let (mut fixture, session, lin) = tailed("log", 9000);
     let whole = |sequence| vec![extent(session, sequence, 0, 9000)];
     let changed = Err(OperationError::RangeChanged { lin, offset: 0 });
-    let as_of = world.changed(lin);
-    world.append_bytes(lin, b"more");
-    assert_eq!(world.rewrite(lin, as_of, whole(1)), changed, "the last tail has become longer");
-    let as_of = world.changed(lin);
+    let as_of = fixture.changed(lin);
+    fixture.append_bytes(lin, b"more");
+    assert_eq!(fixture.rewrite(lin, as_of, whole(1)), changed, "the last tail row grew");
+    let as_of = fixture.changed(lin);
     let clear = Change::ClearRange { lin, offset: 10, length: 1, clearing: Clearing::KeepLength, mtime: None };
-    world.change(clear).unwrap();
-    assert_eq!(world.rewrite(lin, as_of, whole(2)), changed, "a hole is a change as well");
-    let as_of = world.changed(lin);
-    assert_eq!(world.rewrite(lin, as_of, whole(3)), changed, "and is not filled, whoever saw it");
-    world.rewrite(lin, as_of, vec![extent(session, 4, 11, 8989)]).unwrap();
+    fixture.change(clear).unwrap();
+    assert_eq!(fixture.rewrite(lin, as_of, whole(2)), changed, "a hole is a change as well");
+    let as_of = fixture.changed(lin);
+    assert_eq!(fixture.rewrite(lin, as_of, whole(3)), changed, "a rewrite cannot fill a hole");
+    fixture.rewrite(lin, as_of, vec![extent(session, 4, 11, 8989)]).unwrap();
     for malformed in [vec![extent(session, 5, 11, 10), extent(session, 6, 22, 10)], Vec::new()] {
         let rewrite = Rewrite { lin, offset: 11, length: 20, as_of: Revision(u64::MAX), extents: malformed };
-        let refused = world.change(Change::Rewrite(rewrite));
-        assert!(matches!(refused, Err(OperationError::MalformedExtents { .. })), "{refused:?}");
+        let rejected = fixture.change(Change::Rewrite(rewrite));
+        assert!(matches!(rejected, Err(OperationError::MalformedExtents { .. })), "{rejected:?}");
     }
-    world.check();
+    fixture.check();
 }
 
 #[test]
-fn an_append_elsewhere_does_not_hinder_a_rewrite() {
-    let (mut world, session, lin) = tailed("log", 9000);
-    let as_of = world.changed(lin);
-    world.append_bytes(lin, &[9; 5000]);
-    world.rewrite(lin, as_of, vec![extent(session, 1, 0, 5000)]).unwrap();
-    assert_eq!(world.lengths(lin), [(5000, 3192), (8192, 4096), (12_288, 1712)]);
+fn rewrite_ignores_appends_outside_range() {
+    let (mut fixture, session, lin) = tailed("log", 9000);
+    let as_of = fixture.changed(lin);
+    fixture.append_bytes(lin, &[9; 5000]);
+    fixture.rewrite(lin, as_of, vec![extent(session, 1, 0, 5000)]).unwrap();
+    assert_eq!(fixture.lengths(lin), [(5000, 3192), (8192, 4096), (12_288, 1712)]);
 }
 
 #[test]
-fn a_snapshot_sees_the_tail_as_it_was() {
-    let (mut world, session) = World::with_pool();
-    let lin = world.file(Lin::ROOT, "log");
-    world.append_bytes(lin, &[1; 5000]);
-    world.append_bytes(lin, b"abc");
-    let snapshot = world.snapshot("s");
-    world.append_bytes(lin, b"def");
-    let as_of = world.changed(lin);
-    world.rewrite(lin, as_of, vec![extent(session, 1, 0, 5006)]).unwrap();
-    let then = world.view().at(snapshot.id).unwrap();
-    let runs = then.runs(lin, 4999, 10).unwrap().runs;
+fn snapshot_preserves_tail() {
+    let (mut fixture, session) = Fixture::with_pool();
+    let lin = fixture.file(Lin::ROOT, "log");
+    fixture.append_bytes(lin, &[1; 5000]);
+    fixture.append_bytes(lin, b"abc");
+    let snapshot = fixture.snapshot("s");
+    fixture.append_bytes(lin, b"def");
+    let as_of = fixture.changed(lin);
+    fixture.rewrite(lin, as_of, vec![extent(session, 1, 0, 5006)]).unwrap();
+    let then = fixture.view().at(snapshot.id).unwrap();
+    let runs = then.list_extents(lin, 4999, 10).unwrap().extents;
     let bytes = [vec![1; 904], b"abc".to_vec()].concat().into();
     assert_eq!(runs, [Run::Tail(Tail { offset: 4096, bytes })]);
-    assert_eq!(then.seek(lin, 0, Seek::Hole, 10).unwrap(), Sought::At(5003));
-    world.check();
-    world.drop_snapshot(snapshot.id, 1);
-    world.check();
-    let history = world.view().row_counts().unwrap().into_iter().find(|(family, _)| family.name() == "extent_history");
-    assert_eq!(history.unwrap().1, 0, "the old tails have gone with the snapshot");
+    assert_eq!(then.seek(lin, 0, Seek::Hole, 10).unwrap(), SeekResult::Found(5003));
+    fixture.check();
+    fixture.drop_snapshot(snapshot.id, 1);
+    fixture.check();
+    let history =
+        fixture.view().row_counts().unwrap().into_iter().find(|(family, _)| family.name() == "extent_history");
+    assert_eq!(history.unwrap().1, 0, "old tails are deleted with the snapshot");
 }
 
 #[test]
-fn cuts_holes_and_overwrites_leave_the_rest_of_a_tail() {
-    let (mut world, session, lin) = tailed("log", 5000);
-    let byte = |place: usize| u8::try_from(place % 251).unwrap();
-    world.write(lin, Content::Extents(vec![extent(session, 1, 100, 50)])).unwrap();
+fn truncate_punch_and_overwrite_trim_tails() {
+    let (mut fixture, session, lin) = tailed("log", 5000);
+    let byte = |index: usize| u8::try_from(index % 251).unwrap();
+    fixture.write(lin, Content::Extents(vec![extent(session, 1, 100, 50)])).unwrap();
     let clear = Change::ClearRange { lin, offset: 1000, length: 500, clearing: Clearing::KeepLength, mtime: None };
-    world.change(clear).unwrap();
+    fixture.change(clear).unwrap();
     let changes = AttributeChanges { size: Some(3000), ..AttributeChanges::default() };
-    world.change(Change::SetAttributes { lin, changes }).unwrap();
-    assert_eq!(world.lengths(lin), [(0, 100), (150, 850), (1500, 1500)]);
-    for tail in world.tails(lin) {
+    fixture.change(Change::SetAttributes { lin, changes }).unwrap();
+    assert_eq!(fixture.lengths(lin), [(0, 100), (150, 850), (1500, 1500)]);
+    for tail in fixture.tails(lin) {
         let start = usize::try_from(tail.offset).unwrap();
-        assert!(tail.bytes.iter().zip(start..).all(|(found, place)| *found == byte(place)), "{start}");
+        assert!(tail.bytes.iter().zip(start..).all(|(found, index)| *found == byte(index)), "{start}");
     }
-    assert_eq!(world.view().seek(lin, 150, Seek::Hole, 10).unwrap(), Sought::At(1000));
-    assert_eq!(world.view().seek(lin, 1000, Seek::Data, 10).unwrap(), Sought::At(1500));
-    world.check();
+    assert_eq!(fixture.view().seek(lin, 150, Seek::Hole, 10).unwrap(), SeekResult::Found(1000));
+    assert_eq!(fixture.view().seek(lin, 1000, Seek::Data, 10).unwrap(), SeekResult::Found(1500));
+    fixture.check();
 }
 
 #[test]
-fn a_clone_shares_blocks_and_copies_no_bytes_of_tails() {
-    let (mut world, session) = World::with_pool();
-    let (from, to) = (world.file(Lin::ROOT, "from"), world.file(Lin::ROOT, "to"));
-    world.append(from, Content::Extents(vec![extent(session, 1, 0, 9000)])).unwrap();
-    world.append_bytes(from, &[7; 5000]);
-    let clone = |world: &mut World, offset, length| {
+fn clone_stops_before_tails() {
+    let (mut fixture, session) = Fixture::with_pool();
+    let (from, to) = (fixture.file(Lin::ROOT, "from"), fixture.file(Lin::ROOT, "to"));
+    fixture.append(from, Content::Extents(vec![extent(session, 1, 0, 9000)])).unwrap();
+    fixture.append_bytes(from, &[7; 5000]);
+    let clone = |fixture: &mut Fixture, offset, length| {
         let (from_offset, to_offset) = (offset, offset);
         let range = CloneRange { from, snapshot: None, from_offset, to, to_offset, length, mtime: None };
-        world.change(Change::Clone(range))
+        fixture.change(Change::Clone(range))
     };
-    assert_eq!(clone(&mut world, 0, 14_000), Ok(Outcome::Remaining(14_000 - 8192)), "whole units before the tail");
+    assert_eq!(
+        clone(&mut fixture, 0, 14_000),
+        Ok(Outcome::Remaining(14_000 - 8192)),
+        "only aligned units before the tail"
+    );
     let not_in_blocks = Err(OperationError::NotInBlocks { lin: from, offset: 9000 });
-    assert_eq!(clone(&mut world, 8192, 14_000 - 8192), not_in_blocks);
-    assert_eq!(world.view().attributes(to).unwrap().size, 8192);
-    assert_eq!(world.tails(to), []);
-    world.check();
-    let as_of = world.changed(from);
-    world.rewrite(from, as_of, vec![extent(session, 2, 9000, 5000)]).unwrap();
-    assert_eq!(clone(&mut world, 8192, 14_000 - 8192), Ok(Outcome::Remaining(0)));
-    world.check();
+    assert_eq!(clone(&mut fixture, 8192, 14_000 - 8192), not_in_blocks);
+    assert_eq!(fixture.view().attributes(to).unwrap().size, 8192);
+    assert_eq!(fixture.tails(to), []);
+    fixture.check();
+    let as_of = fixture.changed(from);
+    fixture.rewrite(from, as_of, vec![extent(session, 2, 9000, 5000)]).unwrap();
+    assert_eq!(clone(&mut fixture, 8192, 14_000 - 8192), Ok(Outcome::Remaining(0)));
+    fixture.check();
 }
 
 #[test]
-fn a_write_of_extents_replaces_a_bounded_number_of_bytes_in_tails() {
-    let (mut world, session) = World::with_pool();
-    let lin = world.file(Lin::ROOT, "log");
+fn tail_bytes_count_toward_replace_limit() {
+    let (mut fixture, session) = Fixture::with_pool();
+    let lin = fixture.file(Lin::ROOT, "log");
     let mut block = 0;
-    // Extents of a byte each let the next bytes come to the tail.
-    while world.view().attributes(lin).unwrap().size < 17 << 20 {
-        world.append_bytes(lin, &[1; 65_000]);
-        let between = (0..32).map(|place| extent(session, block + place, place, 1)).collect();
-        world.append(lin, Content::Extents(between)).unwrap();
+    // Push the tails out of the limit's window with one-byte extents.
+    while fixture.view().attributes(lin).unwrap().size < 17 << 20 {
+        fixture.append_bytes(lin, &[1; 65_000]);
+        let between = (0..32).map(|index| extent(session, block + index, index, 1)).collect();
+        fixture.append(lin, Content::Extents(between)).unwrap();
         block += 32;
     }
-    let page = world.view().runs(lin, 0, 10_000).unwrap();
-    assert!(page.runs.len() < 1000 && page.next.is_some(), "a page of them has a MiB");
+    let page = fixture.view().list_extents(lin, 0, 10_000).unwrap();
+    assert!(page.extents.len() < 1000 && page.next.is_some(), "a page holds at most 1 MiB of tails");
     let over = |length: u64| {
-        let extents = (0..length >> 20).map(|place| extent(session, block + place, place << 20, 1 << 20));
+        let extents = (0..length >> 20).map(|index| extent(session, block + index, index << 20, 1 << 20));
         Content::Extents(extents.collect())
     };
-    let refused = world.write(lin, over(17 << 20));
-    assert!(matches!(refused, Err(OperationError::OutOfRange { .. })), "{refused:?}");
-    world.write(lin, over(8 << 20)).unwrap();
-    world.check();
+    let rejected = fixture.write(lin, over(17 << 20));
+    assert!(matches!(rejected, Err(OperationError::OutOfRange { .. })), "{rejected:?}");
+    fixture.write(lin, over(8 << 20)).unwrap();
+    fixture.check();
 }

@@ -3,14 +3,14 @@
 use bytes::Bytes;
 use types::Revision;
 
-use super::world::{Rows, World, name};
-use crate::changes::ChangeFlags;
-use crate::family::Family;
-use crate::history::{Moment, version};
-use crate::keys::{ChangedKey, Key as _, LinkKey, XattrKey};
-use crate::read::Read as _;
-use crate::rows::ChangedRow;
-use crate::tables::{Changes, Inodes, Links, Xattrs};
+use super::fixture::{Fixture, Rows, name};
+use crate::schema::change_flags::ChangeFlags;
+use crate::schema::family::Family;
+use crate::schema::keys::{ChangedKey, Key as _, LinkKey, XattrKey};
+use crate::schema::rows::ChangedRow;
+use crate::schema::tables::{Changes, Inodes, Links, Xattrs};
+use crate::storage::history::{ReadPoint, version};
+use crate::storage::read::Read as _;
 
 /// Clears flags in a change index row.
 fn without(rows: &mut Rows<'_>, key: &ChangedKey, flags: ChangeFlags) {
@@ -21,9 +21,9 @@ fn without(rows: &mut Rows<'_>, key: &ChangedKey, flags: ChangeFlags) {
 
 #[test]
 fn detects_unflagged_change() {
-    let world = World::new();
+    let fixture = Fixture::new();
     let reason = "change is not flagged in the change index";
-    let (file, directory) = (world.changed(world.file), world.changed(world.directory));
+    let (file, directory) = (fixture.changed(fixture.file), fixture.changed(fixture.directory));
     for (key, flags, family) in [
         (file, ChangeFlags::CONTENT, Family::Extent),
         (file, ChangeFlags::CONTENT, Family::ExtentHistory),
@@ -32,38 +32,39 @@ fn detects_unflagged_change() {
         (directory, ChangeFlags::ATTRIBUTES, Family::Dentry),
         (directory, ChangeFlags::ATTRIBUTES, Family::DentryHistory),
     ] {
-        world.break_rows(|rows| without(rows, &key, flags), family, reason);
+        fixture.assert_detects(|rows| without(rows, &key, flags), family, reason);
     }
-    let link = LinkKey { lin: world.file, parent: world.directory, name: name("f") };
-    let saved = version::<Inodes>(&world.database, Moment::Head, &world.file).unwrap().unwrap().revision;
+    let link = LinkKey { lin: fixture.file, parent: fixture.directory, name: name("f") };
+    let saved = version::<Inodes>(&fixture.database, ReadPoint::Head, &fixture.file).unwrap().unwrap().revision;
     let renamed = |rows: &mut Rows<'_>| rows.edit::<Links>(&link, |row| row.revision = saved);
-    world.break_rows(renamed, Family::Link, reason);
+    fixture.assert_detects(renamed, Family::Link, reason);
 }
 
 #[test]
 fn detects_missing_created_or_removed_flag() {
-    let world = World::new();
-    let created = world.changed(world.clone);
+    let fixture = Fixture::new();
+    let created = fixture.changed(fixture.clone);
     let cleared = |rows: &mut Rows<'_>| without(rows, &created, ChangeFlags::CREATED);
-    world.break_rows(cleared, Family::Changed, "CREATED flag is missing");
-    let removed = ChangedKey::decode(&world.dead(Family::Changed).key).unwrap();
+    fixture.assert_detects(cleared, Family::Changed, "CREATED flag is missing");
+    let removed = ChangedKey::decode(&fixture.dead(Family::Changed).key).unwrap();
     let reason = "REMOVED flag does not match the inode table";
-    world.break_rows(|rows| without(rows, &removed, ChangeFlags::REMOVED), Family::Changed, reason);
+    fixture.assert_detects(|rows| without(rows, &removed, ChangeFlags::REMOVED), Family::Changed, reason);
 }
 
 #[test]
 fn detects_unflagged_change_before_removal() {
-    let world = World::new();
-    let removed = ChangedKey::decode(&world.dead(Family::Changed).key).unwrap();
+    let fixture = Fixture::new();
+    let removed = ChangedKey::decode(&fixture.dead(Family::Changed).key).unwrap();
     let reason = "change is not flagged in the change index";
-    let (key, first) = (XattrKey { lin: removed.lin, name: Bytes::from_static(b"user.x") }, world.first.0);
+    let (key, first) = (XattrKey { lin: removed.lin, name: Bytes::from_static(b"user.x") }, fixture.first.0);
     // One xattr is written after the snapshot and dies with the LIN; the other is removed earlier.
     for lived in [(first + 1, removed.revision.0), (removed.lin.0, first + 1)] {
         let old = |rows: &mut Rows<'_>| rows.put_old::<Xattrs>(&key, lived, Bytes::new());
-        world.break_rows(old, Family::Changed, reason);
+        fixture.assert_detects(old, Family::Changed, reason);
     }
-    let mut inode = version::<Inodes>(&world.database, Moment::At(Revision(first)), &removed.lin).unwrap().unwrap().row;
+    let mut inode =
+        version::<Inodes>(&fixture.database, ReadPoint::At(Revision(first)), &removed.lin).unwrap().unwrap().row;
     inode.mode += 1;
     let changed = |rows: &mut Rows<'_>| rows.put_old::<Inodes>(&removed.lin, (first + 1, removed.revision.0), inode);
-    world.break_rows(changed, Family::Changed, reason);
+    fixture.assert_detects(changed, Family::Changed, reason);
 }

@@ -8,15 +8,15 @@ use types::{
     Revision,
 };
 
-use super::world::{Rows, World};
+use super::fixture::{Fixture, Rows};
+use crate::apply::{Entry, Store};
 use crate::check::check;
-use crate::database::Database;
-use crate::family::Family;
-use crate::keys::{Key as _, QuotaWayKey};
-use crate::meta;
-use crate::rows::{Present, QuotaRow, RecountRow, Used, encode};
-use crate::store::{Entry, Store};
-use crate::tables::{Quotas, Recounts, Usages};
+use crate::schema::family::Family;
+use crate::schema::keys::{Key as _, QuotaAncestorKey};
+use crate::schema::rows::{AccountUsage, Present, QuotaRow, RecountRow, encode};
+use crate::schema::tables::{Quotas, Recounts, Usages};
+use crate::storage::database::Database;
+use crate::storage::meta;
 
 const MISSING: Lin = Lin(99);
 
@@ -60,36 +60,39 @@ fn damaged(database: &Database, family: Family, key: Vec<u8>, value: Option<Vec<
         None => batch.delete_cf(database.family(family), key),
     }
     database.write(batch).unwrap();
-    check(database).unwrap().iter().map(|fault| format!("{fault}\n")).collect()
+    check(database).unwrap().iter().map(|found| format!("{found}\n")).collect()
 }
 
 #[test]
 fn detects_wrong_usage() {
     let (_dir, database, directory, _) = prepared();
     let (user, account) = (Account::User(7), Account::Directory(directory));
-    let more = encode(&Used { inodes: 2, bytes: 11 });
-    let faults = damaged(&database, Family::Usage, user.encode(), Some(more));
-    assert!(faults.contains("user 7 has recorded usage"), "{faults}");
-    let faults = damaged(&database, Family::Usage, account.encode(), None);
-    assert!(faults.contains(&format!("{account} has no usage row")), "{faults}");
+    let more = encode(&AccountUsage { inodes: 2, bytes: 11 });
+    let inconsistencies = damaged(&database, Family::Usage, user.encode(), Some(more));
+    assert!(inconsistencies.contains("user 7 has recorded usage"), "{inconsistencies}");
+    let inconsistencies = damaged(&database, Family::Usage, account.encode(), None);
+    assert!(inconsistencies.contains(&format!("{account} has no usage row")), "{inconsistencies}");
 }
 
 #[test]
 fn detects_wrong_scope() {
     let (_dir, database, directory, file) = prepared();
-    let faults = damaged(&database, Family::Scope, file.encode(), None);
-    assert!(faults.contains("scope does not match the inode's location"), "{faults}");
+    let inconsistencies = damaged(&database, Family::Scope, file.encode(), None);
+    assert!(inconsistencies.contains("scope does not match the inode's location"), "{inconsistencies}");
     let ahead = encode(&RecountRow::default());
-    let faults = damaged(&database, Family::Recount, directory.encode(), Some(ahead));
-    assert!(!faults.contains("scope does not match the inode's location"), "recount has not reached it: {faults}");
-    assert!(faults.contains("inode is not counted by an enforced quota above it"), "{faults}");
+    let inconsistencies = damaged(&database, Family::Recount, directory.encode(), Some(ahead));
+    assert!(
+        !inconsistencies.contains("scope does not match the inode's location"),
+        "recount has not reached it: {inconsistencies}"
+    );
+    assert!(inconsistencies.contains("inode is not counted by an enforced quota above it"), "{inconsistencies}");
     let mut progress = meta::progress(&database).unwrap();
     (progress.quotas.recounts, progress.quotas.recounting_since) = (1, Revision(1));
-    let faults = damaged(&database, Family::Meta, meta::PROGRESS_KEY.to_vec(), Some(encode(&progress)));
-    assert!(!faults.contains("scope row"), "the quota is not enforced yet: {faults}");
+    let inconsistencies = damaged(&database, Family::Meta, meta::PROGRESS_KEY.to_vec(), Some(encode(&progress)));
+    assert!(!inconsistencies.contains("scope row"), "the quota is not enforced yet: {inconsistencies}");
     let passed = encode(&RecountRow { after: Some(Name::new("a").unwrap()) });
-    let faults = damaged(&database, Family::Recount, directory.encode(), Some(passed));
-    assert!(faults.contains("scope does not match the inode's location"), "{faults}");
+    let inconsistencies = damaged(&database, Family::Recount, directory.encode(), Some(passed));
+    assert!(inconsistencies.contains("scope does not match the inode's location"), "{inconsistencies}");
 }
 
 #[test]
@@ -97,76 +100,85 @@ fn detects_wrong_quota_counters() {
     let (_dir, database, directory, _) = prepared();
     let account = Account::Directory(directory);
     let later = encode(&QuotaRow { limits: Limits::default(), since: Revision(999) });
-    let faults = damaged(&database, Family::Quota, account.encode(), Some(later));
-    assert!(faults.contains("quota was set at a future revision"), "{faults}");
+    let inconsistencies = damaged(&database, Family::Quota, account.encode(), Some(later));
+    assert!(inconsistencies.contains("quota was set at a future revision"), "{inconsistencies}");
     let quota = encode(&QuotaRow { limits: Limits::default(), since: Revision(3) });
-    let faults = damaged(&database, Family::Quota, Account::User(7).encode(), Some(quota));
-    assert!(faults.contains("found QuotaCounts { directories: 1, users: 1"), "{faults}");
+    let inconsistencies = damaged(&database, Family::Quota, Account::User(7).encode(), Some(quota));
+    assert!(inconsistencies.contains("found QuotaCounts { directories: 1, users: 1"), "{inconsistencies}");
 }
 
 #[test]
 fn detects_usage_without_quota() {
     let (_dir, database, directory, _) = prepared();
-    let faults = damaged(&database, Family::Quota, Account::Directory(directory).encode(), None);
-    assert!(faults.contains("usage row without a quota or a pending recount"), "{faults}");
+    let inconsistencies = damaged(&database, Family::Quota, Account::Directory(directory).encode(), None);
+    assert!(inconsistencies.contains("usage row without a quota or a pending recount"), "{inconsistencies}");
 }
 
 #[test]
 fn detects_scope_cycle() {
     let (_dir, database, directory, _) = prepared();
-    let faults = damaged(&database, Family::Scope, directory.encode(), Some(encode(&directory)));
-    assert!(faults.contains("scope chain contains a cycle"), "{faults}");
+    let inconsistencies = damaged(&database, Family::Scope, directory.encode(), Some(encode(&directory)));
+    assert!(inconsistencies.contains("scope chain contains a cycle"), "{inconsistencies}");
 }
 
 #[test]
 fn detects_ancestor_index_mismatch() {
     let (_dir, database, directory, file) = prepared();
-    let ancestor = |directory, levels, child| QuotaWayKey { directory, levels, child }.encode();
-    let put = |key| damaged(&database, Family::QuotaWay, key, Some(encode(&Present)));
-    let delete = |key| damaged(&database, Family::QuotaWay, key, None);
-    let faults = delete(ancestor(Lin::ROOT, 1, directory));
-    assert!(faults.contains("quota row") && faults.contains("quota is missing from the ancestor index"), "{faults}");
+    let ancestor = |directory, levels, child| QuotaAncestorKey { directory, levels, child }.encode();
+    let put = |key| damaged(&database, Family::QuotaAncestor, key, Some(encode(&Present)));
+    let delete = |key| damaged(&database, Family::QuotaAncestor, key, None);
+    let inconsistencies = delete(ancestor(Lin::ROOT, 1, directory));
+    assert!(
+        inconsistencies.contains("quota row") && inconsistencies.contains("quota is missing from the ancestor index"),
+        "{inconsistencies}"
+    );
     assert_eq!(put(ancestor(Lin::ROOT, 1, directory)), "");
     for wrong in [ancestor(Lin::ROOT, 2, directory), ancestor(Lin::ROOT, 1, file), ancestor(directory, 0, file)] {
-        let faults = put(wrong.clone());
-        assert!(faults.contains("no quota at the recorded depth"), "{faults}");
+        let inconsistencies = put(wrong.clone());
+        assert!(inconsistencies.contains("no quota at the recorded depth"), "{inconsistencies}");
         assert_eq!(delete(wrong), "");
     }
-    let faults = put(ancestor(directory, 1, file));
-    assert!(faults.contains("parent's ancestor index row is missing"), "the root's row has depth 1, not 2: {faults}");
+    let inconsistencies = put(ancestor(directory, 1, file));
+    assert!(
+        inconsistencies.contains("parent's ancestor index row is missing"),
+        "the root's row has depth 1, not 2: {inconsistencies}"
+    );
 }
 
 #[test]
 fn detects_quota_rows_without_directory() {
     let (_dir, database, directory, _) = prepared();
-    let faults = damaged(&database, Family::Scope, MISSING.encode(), Some(encode(&directory)));
-    assert!(faults.contains("inode or scope directory does not exist"), "{faults}");
+    let inconsistencies = damaged(&database, Family::Scope, MISSING.encode(), Some(encode(&directory)));
+    assert!(inconsistencies.contains("inode or scope directory does not exist"), "{inconsistencies}");
     let quota = encode(&QuotaRow { limits: Limits::default(), since: Revision(2) });
-    let faults = damaged(&database, Family::Quota, Account::Directory(MISSING).encode(), Some(quota));
-    assert!(faults.contains("quota row") && faults.contains("directory does not exist"), "{faults}");
-    assert!(faults.contains("found QuotaCounts { directories: 2"), "{faults}");
-    let faults = damaged(&database, Family::Recount, MISSING.encode(), Some(encode(&RecountRow::default())));
-    assert!(faults.contains("recount row"), "{faults}");
+    let inconsistencies = damaged(&database, Family::Quota, Account::Directory(MISSING).encode(), Some(quota));
+    assert!(
+        inconsistencies.contains("quota row") && inconsistencies.contains("directory does not exist"),
+        "{inconsistencies}"
+    );
+    assert!(inconsistencies.contains("found QuotaCounts { directories: 2"), "{inconsistencies}");
+    let inconsistencies = damaged(&database, Family::Recount, MISSING.encode(), Some(encode(&RecountRow::default())));
+    assert!(inconsistencies.contains("recount row"), "{inconsistencies}");
 }
 
 #[test]
 fn detects_zero_usage_row() {
-    let world = World::new();
-    let nothing = |rows: &mut Rows<'_>| rows.put::<Usages>(&Account::User(8), &Used::default());
-    world.break_rows(nothing, Family::Usage, "usage row is zero");
+    let fixture = Fixture::new();
+    let nothing = |rows: &mut Rows<'_>| rows.put::<Usages>(&Account::User(8), &AccountUsage::default());
+    fixture.assert_detects(nothing, Family::Usage, "usage row is zero");
 }
 
 #[test]
 fn detects_unlinked_quota_directory_and_future_recount() {
-    let world = World::new();
-    let (removed, reason) = (world.removed, "directory does not exist or is unlinked");
+    let fixture = Fixture::new();
+    let (removed, reason) = (fixture.removed, "directory does not exist or is unlinked");
     let quota = QuotaRow { limits: Limits::default(), since: Revision(2) };
     let limited = |rows: &mut Rows<'_>| rows.put::<Quotas>(&Account::Directory(removed), &quota);
-    world.break_rows(limited, Family::Quota, reason);
+    fixture.assert_detects(limited, Family::Quota, reason);
     let counted = |rows: &mut Rows<'_>| rows.put::<Recounts>(&removed, &RecountRow::default());
-    world.break_rows(counted, Family::Recount, reason);
+    fixture.assert_detects(counted, Family::Recount, reason);
     let ahead = |rows: &mut Rows<'_>| {
         rows.edit_progress(|progress| progress.quotas.recounting_since = Revision(999));
     };
-    world.break_rows(ahead, Family::Meta, "recount started at a future revision");
+    fixture.assert_detects(ahead, Family::Meta, "recount started at a future revision");
 }

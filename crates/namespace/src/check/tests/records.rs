@@ -7,18 +7,19 @@ use types::{
 };
 use uuid::Uuid;
 
-use super::world::{Rows, World};
+use super::fixture::{Fixture, Rows};
 use crate::audit::length;
 use crate::check::check;
-use crate::comparison::LastComparison;
-use crate::family::Family;
-use crate::keys::{KeyRange, NameKey, Named, PolicyJobKey};
-use crate::known::KnownRows;
-use crate::meta;
-use crate::overlay::Overlay;
-use crate::read::Read as _;
-use crate::rows::{JoiningRow, Noted, PolicyRow, Present, QuotaRow, encode};
-use crate::tables::{AuditLog, Jobs, Joinings, Names, Nodes, Pgs, Policies, PolicyJobs, Quotas, Sites, Snapshots};
+use crate::schema::family::Family;
+use crate::schema::keys::{KeyRange, NameKey, Named, PolicyJobKey};
+use crate::schema::rows::{BackfillRow, BackfillScan, LastConsistencyCheck, PolicyRow, Present, QuotaRow, encode};
+use crate::schema::tables::{
+    AuditLog, Backfills, Jobs, Names, Nodes, Pgs, Policies, PolicyJobs, Quotas, Sites, Snapshots,
+};
+use crate::storage::cache::RowCache;
+use crate::storage::meta;
+use crate::storage::overlay::Overlay;
+use crate::storage::read::Read as _;
 
 const SITE: SiteId = SiteId(900);
 const POLICY: PolicyId = PolicyId(901);
@@ -41,14 +42,15 @@ fn put_record(rows: &mut Rows<'_>, created: u64, action: Action) {
 }
 
 /// Adds a policy based on the first snapshot, with an open job on the second.
-fn put_backup(rows: &mut Rows<'_>, world: &World) {
-    for (created, action) in [(SITE.0, Action::AddSite), (POLICY.0, Action::CreatePolicy), (JOB.0, Action::StartBackup)] {
+fn put_backup(rows: &mut Rows<'_>, fixture: &Fixture) {
+    for (created, action) in [(SITE.0, Action::AddSite), (POLICY.0, Action::CreatePolicy), (JOB.0, Action::StartBackup)]
+    {
         put_record(rows, created, action);
     }
     let proposed = Site::proposed("site".into(), "file:///s".into(), RepositoryId(Uuid::nil()), Generation(1));
     rows.put::<Sites>(&SITE, &Site { id: SITE, ..proposed });
     rows.put::<Names>(&name(Named::Site, "site"), &SITE.0);
-    let (base, base_snapshot) = (Some(Epoch(1)), Some(world.first));
+    let (base, base_snapshot) = (Some(Epoch(1)), Some(fixture.first));
     let set = SetId(POLICY.0);
     let policy = Policy { base, base_snapshot, ..Policy::new(POLICY, set, PolicySpec::new("policy", SITE, &["/"])) };
     rows.put::<Policies>(&POLICY, &PolicyRow { policy, open_job: Some(JOB) });
@@ -63,7 +65,7 @@ fn put_backup(rows: &mut Rows<'_>, world: &World) {
         fence: Fence(1),
         coordinator: NodeId(1),
         takeovers: 0,
-        snapshot: world.second,
+        snapshot: fixture.second,
         base,
         base_snapshot,
         shrinkage: Shrinkage::Refuse,
@@ -74,34 +76,34 @@ fn put_backup(rows: &mut Rows<'_>, world: &World) {
     };
     rows.put::<Jobs>(&JOB, &job);
     rows.put::<PolicyJobs>(&PolicyJobKey { policy: POLICY, job: JOB }, &Present);
-    for (id, pins) in [(world.first, 2), (world.second, 1)] {
-        let mut row = world.database.row::<Snapshots>(&id).unwrap().unwrap();
+    for (id, pins) in [(fixture.first, 2), (fixture.second, 1)] {
+        let mut row = fixture.database.row::<Snapshots>(&id).unwrap().unwrap();
         row.snapshot.pins = pins;
         rows.put::<Snapshots>(&id, &row);
     }
 }
 
 /// Adds a running backup, then corrupts the store.
-fn break_backup(world: &World, what: impl FnOnce(&mut Rows<'_>), family: Family, reason: &str) {
+fn break_backup(fixture: &Fixture, what: impl FnOnce(&mut Rows<'_>), family: Family, reason: &str) {
     let broken = |rows: &mut Rows<'_>| {
-        put_backup(rows, world);
+        put_backup(rows, fixture);
         what(rows);
     };
-    world.break_rows(broken, family, reason);
+    fixture.assert_detects(broken, family, reason);
 }
 
 #[test]
 fn running_backup_is_consistent() {
-    let world = World::new();
-    let mut rows = Rows(Overlay::new(&world.database, KnownRows::default()));
-    put_backup(&mut rows, &world);
+    let fixture = Fixture::new();
+    let mut rows = Rows(Overlay::new(&fixture.database, RowCache::default()));
+    put_backup(&mut rows, &fixture);
     assert_eq!(check(&rows.0).unwrap(), []);
 }
 
 #[test]
 fn detects_name_index_mismatch() {
-    let world = World::new();
-    let node = world.database.row::<Nodes>(&NodeId(1)).unwrap().unwrap();
+    let fixture = Fixture::new();
+    let node = fixture.database.row::<Nodes>(&NodeId(1)).unwrap().unwrap();
     let names = [
         (name(Named::Snapshot, "first"), Family::Snapshot),
         (name(Named::Site, "site"), Family::Site),
@@ -109,10 +111,10 @@ fn detects_name_index_mismatch() {
         (name(Named::Fingerprint, &node.key_fingerprint), Family::Node),
     ];
     for (key, family) in names {
-        break_backup(&world, |rows| rows.delete::<Names>(&key), family, "record is missing from the name index");
+        break_backup(&fixture, |rows| rows.delete::<Names>(&key), family, "record is missing from the name index");
         let other = NameKey { name: "another".into(), ..key };
         let more = |rows: &mut Rows<'_>| rows.put::<Names>(&other, &1);
-        break_backup(&world, more, Family::Name, "no record has this name");
+        break_backup(&fixture, more, Family::Name, "no record has this name");
     }
 }
 
@@ -124,69 +126,69 @@ fn edit_policy(rows: &mut Rows<'_>, what: impl FnOnce(&mut PolicyRow)) {
 
 #[test]
 fn detects_policy_job_mismatch() {
-    let world = World::new();
+    let fixture = Fixture::new();
     let idle = |rows: &mut Rows<'_>| edit_policy(rows, |row| row.open_job = None);
-    break_backup(&world, idle, Family::Job, "policy's open job does not match the job's phase");
+    break_backup(&fixture, idle, Family::Job, "policy's open job does not match the job's phase");
     let busy = |rows: &mut Rows<'_>| edit_policy(rows, |row| row.open_job = Some(JobId(999)));
-    break_backup(&world, busy, Family::Policy, "open job does not exist");
+    break_backup(&fixture, busy, Family::Policy, "open job does not exist");
     let no_site = |rows: &mut Rows<'_>| edit_policy(rows, |row| row.policy.spec.site = SiteId(999));
-    break_backup(&world, no_site, Family::Policy, "site does not exist");
+    break_backup(&fixture, no_site, Family::Policy, "site does not exist");
     let listed = PolicyJobKey { policy: POLICY, job: JOB };
     let unlisted = |rows: &mut Rows<'_>| rows.delete::<PolicyJobs>(&listed);
-    break_backup(&world, unlisted, Family::Job, "job is missing from its policy's job list");
+    break_backup(&fixture, unlisted, Family::Job, "job is missing from its policy's job list");
     let unknown = |rows: &mut Rows<'_>| rows.put::<PolicyJobs>(&PolicyJobKey { job: JobId(999), ..listed }, &Present);
-    break_backup(&world, unknown, Family::PolicyJob, "policy has no such job");
+    break_backup(&fixture, unknown, Family::PolicyJob, "policy has no such job");
 }
 
 #[test]
 fn detects_missing_creation_record() {
-    let world = World::new();
+    let fixture = Fixture::new();
     let reason = "no audit record of its creation";
     for (created, family) in [(SITE.0, Family::Site), (POLICY.0, Family::Policy)] {
-        break_backup(&world, |rows| rows.delete::<AuditLog>(&Revision(created)), family, reason);
+        break_backup(&fixture, |rows| rows.delete::<AuditLog>(&Revision(created)), family, reason);
     }
-    let (node, _) = world.database.rows::<Nodes>(KeyRange::all()).nth(1).unwrap().unwrap();
+    let (node, _) = fixture.database.rows::<Nodes>(KeyRange::all()).nth(1).unwrap().unwrap();
     let (created, family) = (node.0, Family::Node);
-    world.break_rows(|rows| rows.delete::<AuditLog>(&Revision(created)), family, reason);
-    world.break_rows(|rows| put_record(rows, created, Action::MakeTokens), family, reason);
+    fixture.assert_detects(|rows| rows.delete::<AuditLog>(&Revision(created)), family, reason);
+    fixture.assert_detects(|rows| put_record(rows, created, Action::MakeTokens), family, reason);
     // A revision without an audit record.
-    let other = Revision(world.session.0);
+    let other = Revision(fixture.session.0);
     let quota = QuotaRow { limits: Limits::default(), since: other };
-    world.break_rows(|rows| rows.put::<Quotas>(&Account::User(1), &quota), Family::Quota, reason);
-    let backfill = JoiningRow { replicas: [(PgId(1), NodeId(1))].into(), scan: Noted::All };
-    world.break_rows(|rows| rows.put::<Joinings>(&other, &backfill), Family::Joining, reason);
+    fixture.assert_detects(|rows| rows.put::<Quotas>(&Account::User(1), &quota), Family::Quota, reason);
+    let backfill = BackfillRow { replicas: [(PgId(1), NodeId(1))].into(), scan: BackfillScan::Complete };
+    fixture.assert_detects(|rows| rows.put::<Backfills>(&other, &backfill), Family::Backfill, reason);
 }
 
 #[test]
 fn detects_wrong_snapshot_reference_count() {
-    let world = World::new();
+    let fixture = Fixture::new();
     let forgotten = |rows: &mut Rows<'_>| {
-        let mut row = rows.0.row::<Snapshots>(&world.first).unwrap().unwrap();
+        let mut row = rows.0.row::<Snapshots>(&fixture.first).unwrap().unwrap();
         row.snapshot.pins = 1;
-        rows.put::<Snapshots>(&world.first, &row);
+        rows.put::<Snapshots>(&fixture.first, &row);
     };
-    break_backup(&world, forgotten, Family::Snapshot, "policies and jobs hold 2");
-    let gone = |rows: &mut Rows<'_>| rows.delete::<Snapshots>(&world.second);
-    break_backup(&world, gone, Family::Snapshot, "snapshot is referenced by a policy or job but does not exist");
+    break_backup(&fixture, forgotten, Family::Snapshot, "policies and jobs hold 2");
+    let gone = |rows: &mut Rows<'_>| rows.delete::<Snapshots>(&fixture.second);
+    break_backup(&fixture, gone, Family::Snapshot, "snapshot is referenced by a policy or job but does not exist");
 }
 
 #[test]
 fn detects_referenced_dying_snapshot() {
-    let world = World::new();
+    let fixture = Fixture::new();
     let dying = |rows: &mut Rows<'_>| {
-        let mut row = rows.0.row::<Snapshots>(&world.second).unwrap().unwrap();
+        let mut row = rows.0.row::<Snapshots>(&fixture.second).unwrap().unwrap();
         row.snapshot.state = SnapshotState::Dying;
-        rows.put::<Snapshots>(&world.second, &row);
+        rows.put::<Snapshots>(&fixture.second, &row);
     };
-    break_backup(&world, dying, Family::Snapshot, "dying snapshot is still referenced");
+    break_backup(&fixture, dying, Family::Snapshot, "dying snapshot is still referenced");
 }
 
 #[test]
 fn detects_invalid_placement_group() {
-    let world = World::new();
-    let group = world.database.row::<Pgs>(&PgId(1)).unwrap().unwrap();
+    let fixture = Fixture::new();
+    let group = fixture.database.row::<Pgs>(&PgId(1)).unwrap().unwrap();
     let break_group = |broken, reason| {
-        world.break_rows(|rows| rows.put::<Pgs>(&PgId(1), &broken), Family::Pg, reason);
+        fixture.assert_detects(|rows| rows.put::<Pgs>(&PgId(1), &broken), Family::Pg, reason);
     };
     let mut twice = group.clone();
     twice.replicas[1] = twice.replicas[0].clone();
@@ -208,10 +210,10 @@ fn detects_invalid_placement_group() {
 
 #[test]
 fn detects_future_consistency_check() {
-    let world = World::new();
+    let fixture = Fixture::new();
     let future = |rows: &mut Rows<'_>| {
-        let last = LastComparison { index: u64::MAX, ..LastComparison::default() };
-        rows.0.write(Family::Meta, meta::COMPARISON_KEY.to_vec(), Some(encode(&last)));
+        let last = LastConsistencyCheck { index: u64::MAX, ..LastConsistencyCheck::default() };
+        rows.0.write(Family::Meta, meta::CONSISTENCY_CHECK_KEY.to_vec(), Some(encode(&last)));
     };
-    world.break_rows(future, Family::Meta, "consistency check index is beyond the applied index");
+    fixture.assert_detects(future, Family::Meta, "consistency check index is beyond the applied index");
 }

@@ -1,8 +1,8 @@
-//! What a store tells of itself, compared with the model.
+//! Compares the store with the model.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use namespace::{ChangeFlags, Family, Sought, View};
+use namespace::{ChangeFlags, Family, SeekResult, View};
 use types::{
     Attributes, BlockId, CLONE_ALIGNMENT, FileKind, Lin, NodeId, PgId, Seek, SessionId, ShortCopy, Snapshot,
     SnapshotId, Timestamp,
@@ -12,79 +12,86 @@ use super::{FILE_BYTES_MAX, History};
 use crate::model::Tree;
 
 impl History {
-    /// Compares the head, every live snapshot, what differs between each two of them, and every block; checks every
-    /// invariant, and that a second node has come to the same.
+    /// Compares the head, all snapshots, their diffs and all blocks. Also runs the invariant check and compares the
+    /// follower.
     pub fn compare(&mut self) {
-        let view = self.world.view();
+        let view = self.fixture.view();
         assert_eq!(Tree::read(&view), self.model.head, "the head");
         for taken in self.model.live() {
             let then = view.at(taken.snapshot.id).unwrap();
             assert_eq!(Tree::read(&then), taken.tree, "snapshot {}", taken.snapshot.id);
         }
-        self.model.acts.compare(&view.audit_log(None, usize::MAX).unwrap());
+        self.model.audit.compare(&view.audit_log(None, usize::MAX).unwrap());
         self.compare_snapshots(&view);
-        self.compare_holds(&view);
+        self.compare_handles(&view);
         self.compare_holes(&view);
         self.compare_differences(&view);
         let freed = self.compare_freed(&view);
-        self.compare_short(&view, &freed);
+        self.compare_missing(&view, &freed);
         self.compare_orphans(&view, &freed);
-        self.world.check();
-        let unfollowed = std::mem::take(&mut self.unfollowed);
-        self.follower.apply(&unfollowed).unwrap();
+        self.fixture.check();
+        let follower_backlog = std::mem::take(&mut self.follower_backlog);
+        self.follower.apply(&follower_backlog).unwrap();
         assert_eq!(self.follower.view().unwrap().digest(), view.digest());
     }
 
-    /// The blocks that were freed so far, those included that a holder has removed by now. What a snapshot uses that is
-    /// being dropped is freed or not, as far as that has come; but for it the state and the model agree block by block.
+    /// Checks and returns the blocks freed so far, including acknowledged ones. Blocks of a dying snapshot may or may
+    /// not be freed yet; all others must match the model exactly.
     fn compare_freed(&self, view: &View) -> BTreeSet<BlockId> {
         let freed_of = |node| {
-            let told = view.freed(node, None, usize::MAX).unwrap();
-            let told: BTreeSet<BlockId> = told.into_iter().map(|copy| copy.block).collect();
+            let reported = view.freed(node, None, usize::MAX).unwrap();
+            let reported: BTreeSet<BlockId> = reported.into_iter().map(|copy| copy.block).collect();
             let done = self.model.acknowledged.get(&node).cloned().unwrap_or_default();
-            assert!(told.is_disjoint(&done), "node {node} is told again: {:?}", &told & &done);
-            &told | &done
+            assert!(
+                reported.is_disjoint(&done),
+                "node {node} has acknowledged blocks queued again: {:?}",
+                &reported & &done
+            );
+            &reported | &done
         };
         let mut freed: Vec<_> = view.nodes().unwrap().iter().map(|node| freed_of(node.id)).collect();
-        assert!(freed.windows(2).all(|pair| pair[0] == pair[1]), "every holder frees the same blocks");
+        assert!(freed.windows(2).all(|pair| pair[0] == pair[1]), "all nodes must free the same blocks");
         let freed = freed.swap_remove(0);
         let (unused, dead) = (self.model.unused_blocks(), self.model.dead_blocks());
         assert!(freed.is_subset(&unused), "freed and still used: {:?}", &freed - &unused);
         assert!(dead.is_subset(&freed), "dead and not freed: {:?}", &dead - &freed);
         let untouched = &self.model.untouched;
-        assert!(freed.is_disjoint(untouched), "freed before a step of a drop came to them: {:?}", &freed & untouched);
+        assert!(freed.is_disjoint(untouched), "freed before their snapshot was processed: {:?}", &freed & untouched);
         freed
     }
 
-    /// Exactly the copies that were not acknowledged, or lost since, are missing, of the blocks that are not freed; and
-    /// each node finds those that it lacks.
-    fn compare_short(&self, view: &View, freed: &BTreeSet<BlockId>) {
+    /// Asserts that exactly the unacknowledged or lost replicas of live blocks are missing and queued for repair.
+    fn compare_missing(&self, view: &View, freed: &BTreeSet<BlockId>) {
         let groups = view.placement_groups().unwrap();
-        let told = groups.iter().flat_map(|group| view.short(group.id, None, usize::MAX).unwrap());
-        let told: BTreeSet<(PgId, BlockId, NodeId)> =
-            told.map(|ShortCopy { pg, block, holder }| (pg, block, holder)).collect();
+        let reported = groups.iter().flat_map(|group| view.under_replicated(group.id, None, usize::MAX).unwrap());
+        let reported: BTreeSet<(PgId, BlockId, NodeId)> =
+            reported.map(|ShortCopy { pg, block, holder }| (pg, block, holder)).collect();
         let placed = self.model.placed.iter().filter(|(block, _)| !freed.contains(block));
         let expected: BTreeSet<(PgId, BlockId, NodeId)> = placed
             .flat_map(|(&block, &(pg, acknowledged))| {
                 let group = groups.iter().find(|group| group.id == pg).unwrap();
                 let replicas = group.replicas.iter().enumerate().filter(move |(index, replica)| {
-                    let told = self.model.copies.get(&(replica.node, block)).copied();
-                    !told.unwrap_or(acknowledged.contains(*index))
+                    let reported = self.model.copies.get(&(replica.node, block)).copied();
+                    !reported.unwrap_or(acknowledged.contains(*index))
                 });
                 replicas.map(move |(_, replica)| (pg, block, replica.node))
             })
             .collect();
-        assert_eq!(told, expected, "the copies that are missing");
+        assert_eq!(reported, expected, "missing replicas");
         for node in view.nodes().unwrap() {
             let repairs = view.repairs(node.id, None, usize::MAX).unwrap();
-            assert!(repairs.is_sorted(), "the most urgent come first");
-            let told: BTreeSet<_> = repairs.into_iter().map(|repair| (repair.pg, repair.block, node.id)).collect();
-            assert!(told.iter().eq(expected.iter().filter(|missing| missing.2 == node.id)), "what {} lacks", node.id);
+            assert!(repairs.is_sorted(), "repairs must be sorted by urgency");
+            let reported: BTreeSet<_> = repairs.into_iter().map(|repair| (repair.pg, repair.block, node.id)).collect();
+            assert!(
+                reported.iter().eq(expected.iter().filter(|missing| missing.2 == node.id)),
+                "repair queue of node {}",
+                node.id
+            );
         }
     }
 
-    /// Blocks that nothing uses and nobody may publish are orphans, and none that somebody may still publish or that
-    /// something uses. In between are those that were published and freed: the state need not know of each.
+    /// Asserts that exactly the unused, unpublishable blocks are orphans. Blocks that were published and freed may go
+    /// either way.
     fn compare_orphans(&self, view: &View, freed: &BTreeSet<BlockId>) {
         let published = self.model.published.iter().map(|block| block.session);
         let sessions: BTreeSet<SessionId> = self.model.sessions.keys().copied().chain(published).collect();
@@ -96,16 +103,16 @@ impl History {
             let was_published = self.model.published.contains(&block);
             let in_use = was_published && !freed.contains(&block);
             let publishable = self.model.is_publishable(block);
-            let judged = orphans.contains(&block);
-            assert!(!judged || !in_use, "block {block} is used and judged an orphan");
-            assert!(!judged || !publishable || was_published, "block {block} may still be published");
-            assert!(judged || in_use || publishable, "block {block} would stay for ever");
+            let is_orphan = orphans.contains(&block);
+            assert!(!is_orphan || !in_use, "live block {block} is reported as an orphan");
+            assert!(!is_orphan || !publishable || was_published, "block {block} may still be published");
+            assert!(is_orphan || in_use || publishable, "block {block} would leak");
             let may_be_published = view.may_be_published(block).unwrap();
             assert_eq!(may_be_published, publishable && !was_published, "block {block} may be published");
         }
     }
 
-    /// The same snapshots are there and are being dropped, and of these as much is left as the model expects.
+    /// Compares snapshot records and the deadlist sizes of dying snapshots.
     fn compare_snapshots(&mut self, view: &View) {
         let expected: Vec<Snapshot> = self.model.snapshots.values().map(|taken| taken.snapshot.clone()).collect();
         assert_eq!(view.snapshots().unwrap(), expected);
@@ -113,31 +120,31 @@ impl History {
         dying.into_iter().for_each(|snapshot| self.count_rows(view, snapshot));
     }
 
-    /// Counts the rows that die with a snapshot which is being dropped.
+    /// Checks a dying snapshot's deadlist size and narrows the model's estimate to it.
     pub fn count_rows(&mut self, view: &View, snapshot: SnapshotId) {
         let rows = rows_from(view, snapshot.0) - rows_from(view, snapshot.0 + 1);
         let expected = &mut self.model.snapshots.get_mut(&snapshot).unwrap().rows;
-        assert!(expected.contains(&rows), "{rows} rows are left of snapshot {snapshot}, and not {expected:?}");
+        assert!(expected.contains(&rows), "snapshot {snapshot} has {rows} deadlist rows, expected {expected:?}");
         *expected = rows..=rows;
     }
 
-    fn compare_holds(&mut self, view: &View) {
+    fn compare_handles(&mut self, view: &View) {
         for (&lin, inode) in &self.model.head.0 {
             if !self.model.head.is_named(lin) {
-                let counted = if inode.kind == FileKind::Directory { &mut self.removed } else { &mut self.nameless };
+                let counted = if inode.kind == FileKind::Directory { &mut self.removed } else { &mut self.unlinked };
                 *counted += 1;
             }
-            let holds = self.model.holds.iter().filter(|(_, held)| *held == lin);
-            let holders: Vec<SessionId> = holds.map(|(session, _)| *session).collect();
-            assert_eq!(view.holders(lin).unwrap(), holders, "who holds {lin}");
+            let holds = self.model.handles.iter().filter(|(_, held)| *held == lin);
+            let sessions: Vec<SessionId> = holds.map(|(session, _)| *session).collect();
+            assert_eq!(view.sessions_with_handle(lin).unwrap(), sessions, "sessions with a handle on {lin}");
         }
     }
 
-    /// Finds data and holes from the bytes of every file; a search for a hole looks at one extent at a time.
+    /// Compares `SEEK_DATA` and `SEEK_HOLE`, scanning one extent per call.
     fn compare_holes(&self, view: &View) {
         let files = self.model.head.0.iter().filter(|(_, inode)| inode.kind == FileKind::File);
         for (&lin, inode) in files {
-            // Behind the first bytes of each unit a file has nothing but what it begins with.
+            // Only offsets near the start of an alignment unit or the end of the file can differ.
             let length = inode.bytes.len() as u64;
             let near = |offset: &u64| offset % CLONE_ALIGNMENT < 2 * FILE_BYTES_MAX || length - offset < 3;
             for offset in (0..=length).filter(near) {
@@ -151,8 +158,8 @@ impl History {
 
     fn compare_differences(&self, view: &View) {
         let live: Vec<_> = self.model.live().collect();
-        for (place, to) in live.iter().enumerate() {
-            for base in &live[..place] {
+        for (index, to) in live.iter().enumerate() {
+            for base in &live[..index] {
                 let page = view.changed_since(Some(base.snapshot.id), to.snapshot.id, None, usize::MAX).unwrap();
                 let found: BTreeMap<Lin, ChangeFlags> =
                     page.changes.iter().map(|change| (change.lin, change.flags)).collect();
@@ -163,7 +170,7 @@ impl History {
                 }
                 for (lin, flags) in &found {
                     let (before, after) = (base.tree.0.contains_key(lin), to.tree.0.contains_key(lin));
-                    assert!(before || after, "{lin} is in the difference and in neither snapshot");
+                    assert!(before || after, "{lin} is in the diff but in neither snapshot");
                     assert_eq!(flags.contains(ChangeFlags::CREATED), !before, "{lin}: {flags:?}");
                     assert_eq!(flags.contains(ChangeFlags::REMOVED), !after, "{lin}: {flags:?}");
                 }
@@ -172,7 +179,7 @@ impl History {
     }
 }
 
-/// How many rows a store has from those on that die with a snapshot.
+/// Counts the store's rows from a snapshot's deadlist onward.
 fn rows_from(view: &View, snapshot: u64) -> u64 {
     let mut position = [&[Family::Deadlist.tag()], &snapshot.to_be_bytes()[..]].concat();
     let mut rows = 0;
@@ -186,14 +193,14 @@ fn rows_from(view: &View, snapshot: u64) -> u64 {
 fn seek(view: &View, lin: Lin, mut offset: u64, what: Seek) -> Option<u64> {
     loop {
         match view.seek(lin, offset, what, 1).unwrap() {
-            Sought::At(found) => return Some(found),
-            Sought::Nothing => return None,
-            Sought::ReadOn(next) => offset = next,
+            SeekResult::Found(found) => return Some(found),
+            SeekResult::NotFound => return None,
+            SeekResult::Continue(next) => offset = next,
         }
     }
 }
 
-/// What changed of which LIN, as far as the index has to tell.
+/// Returns the flags that a diff must report for each LIN.
 fn differences(base: &Tree, to: &Tree) -> Vec<(Lin, ChangeFlags)> {
     let lins: BTreeSet<Lin> = base.0.keys().chain(to.0.keys()).copied().collect();
     let difference = |lin| {

@@ -1,12 +1,11 @@
-//! Random histories, compared with the model answer by answer, snapshot by snapshot and block by block.
+//! Randomized model test: every result, snapshot and block is compared with a reference model.
 //!
-//! An entry of the log has several requests, so that snapshots are taken and dropped between two changes of one entry.
-//! Requests come again, state time jumps, leases run out, files and directories lose their names while they are held,
-//! snapshots are pinned, snapshots are dropped in any order, some at the same time. Each history ends with the deletion of
-//! everything, after which no row is left but those that are listed in the model.
+//! Entries have several requests, so snapshots are taken and dropped within an entry. Histories include retries, clock
+//! jumps, lease expiry, unlinked open files, pins and concurrent snapshot deletion. Each ends by deleting everything
+//! and checking for leaked rows.
 //!
-//! A failure prints the seed: `HOLDFAST_SEED=<seed>` runs that history alone. `HOLDFAST_HISTORIES=<number>` runs so many,
-//! ten times as long.
+//! A failure prints its seed; rerun it with `HOLDFAST_SEED=<seed>`. `HOLDFAST_HISTORIES=<number>` runs that many
+//! histories at ten times the length.
 
 mod compare;
 mod requests;
@@ -20,78 +19,78 @@ use types::{
     SessionId, SnapshotId, Timestamp,
 };
 
-use crate::model::{Answer, Model, Place};
-use crate::world::World;
+use crate::fixture::Fixture;
+use crate::model::{ByteSource, Model, OperationResult};
 
 const SEEDS: u64 = 12;
 const STEPS: u64 = 250;
 const FILE_BYTES_MAX: u64 = 60;
-/// Requests of one entry.
+/// Maximum requests per entry.
 const REQUESTS_MAX: u64 = 5;
 
 #[test]
-fn random_histories_agree_with_the_model() {
+fn random_histories_match_model() {
     let seeds = testkit::seeds(SEEDS);
     let is_replay = seeds.len() == 1;
-    let (mut nameless, mut removed) = (0, 0);
+    let (mut unlinked, mut removed) = (0, 0);
     for seed in seeds {
         let mut history = History::new(seed);
         (0..testkit::steps(STEPS)).for_each(|step| history.step(step));
         history.end();
-        nameless += history.nameless;
+        unlinked += history.unlinked;
         removed += history.removed;
     }
-    println!("without a name, at all comparisons: {nameless} files, {removed} directories");
-    assert!((nameless > 0 && removed > 0) || is_replay, "nothing was held without a name");
+    println!("unlinked but open: {unlinked} files, {removed} directories");
+    assert!((unlinked > 0 && removed > 0) || is_replay, "no unlinked inode was kept open");
 }
 
-/// A store and a model that are given the same requests.
+/// A store and a model that receive the same requests.
 struct History {
     seed: Seed,
-    world: World,
-    /// A second node that applies the same log, in packs of its own.
+    fixture: Fixture,
+    /// A second store that applies the same log in different batches.
     follower: Store,
-    unfollowed: Vec<namespace::Entry>,
+    follower_backlog: Vec<namespace::Entry>,
     model: Model,
     session: SessionId,
     sequence: u64,
     block: u64,
-    /// What the blocks of rewritten ranges were made of.
-    rewritten: BTreeMap<BlockId, Vec<Option<Place>>>,
-    /// Requests that may be sent again, the last one first.
+    /// The source bytes of each rewritten block.
+    rewritten: BTreeMap<BlockId, Vec<Option<ByteSource>>>,
+    /// Requests available for retry, newest first.
     sent: VecDeque<Request>,
-    /// How many files without a name were there at all comparisons.
-    nameless: u64,
-    /// How many directories.
+    /// Unlinked open files seen during comparisons.
+    unlinked: u64,
+    /// Removed open directories seen during comparisons.
     removed: u64,
-    /// Seconds on the clock of those that propose.
+    /// The leader's clock in seconds.
     clock: i64,
 }
 
 impl History {
     fn new(seed: Seed) -> Self {
-        let (world, session) = World::with_pool();
-        let copy = world.dir.path().join("follower");
-        world.store.checkpoint(&copy).unwrap();
-        let model = Model::new(&world.view(), session);
+        let (fixture, session) = Fixture::with_pool();
+        let copy = fixture.dir.path().join("follower");
+        fixture.store.checkpoint(&copy).unwrap();
+        let model = Model::new(&fixture.view(), session);
         Self {
             seed,
             follower: Store::open(copy).unwrap(),
-            unfollowed: Vec::new(),
+            follower_backlog: Vec::new(),
             model,
             session,
             sequence: 0,
             block: 0,
             rewritten: BTreeMap::new(),
             sent: VecDeque::new(),
-            nameless: 0,
+            unlinked: 0,
             removed: 0,
-            clock: world.next_time().seconds,
-            world,
+            clock: fixture.next_time().seconds,
+            fixture,
         }
     }
 
-    /// Applies an entry of some requests and compares; now and then compares everything.
+    /// Applies one random entry, and periodically compares the full state.
     fn step(&mut self, step: u64) {
         let requests = (0..=self.below(REQUESTS_MAX)).map(|_| self.request()).collect();
         self.apply(requests);
@@ -103,24 +102,24 @@ impl History {
         }
     }
 
-    /// Applies one entry, and compares each answer and state time with the model's.
-    fn apply(&mut self, requests: Vec<Request>) -> Vec<Answer> {
+    /// Applies one entry and compares its results and state time with the model.
+    fn apply(&mut self, requests: Vec<Request>) -> Vec<OperationResult> {
         self.count_rows_to_drop(&requests);
         let proposed_at = self.time_of_proposal();
-        let entry = self.world.entry_at(proposed_at, requests.clone());
-        self.unfollowed.push(entry.clone());
-        let answers = self.world.store.apply(&[entry]).unwrap().remove(0);
-        self.model.time.show(proposed_at);
-        for (request, answer) in requests.iter().zip(&answers) {
-            self.compare_answer(request, answer);
+        let entry = self.fixture.entry_at(proposed_at, requests.clone());
+        self.follower_backlog.push(entry.clone());
+        let results = self.fixture.store.apply(&[entry]).unwrap().remove(0);
+        self.model.time.observe(proposed_at);
+        for (request, result) in requests.iter().zip(&results) {
+            self.compare_answer(request, result);
         }
-        self.model.time.compare(&self.world.view());
-        answers
+        self.model.time.compare(&self.fixture.view());
+        results
     }
 
-    /// Counts what is left of the snapshots that an entry goes on dropping: what its steps answer depends on that.
+    /// Measures the deadlists that the entry's drop steps will process, since their results depend on the size.
     fn count_rows_to_drop(&mut self, requests: &[Request]) {
-        let (view, dying) = (self.world.view(), self.model.dying().collect::<Vec<_>>());
+        let (view, dying) = (self.fixture.view(), self.model.dying().collect::<Vec<_>>());
         for request in requests {
             if let Operation::Change(Change::DropStep { snapshot, .. }) = request.operation
                 && dying.contains(&snapshot)
@@ -130,41 +129,44 @@ impl History {
         }
     }
 
-    fn compare_answer(&mut self, request: &Request, answer: &Answer) {
+    fn compare_answer(&mut self, request: &Request, result: &OperationResult) {
         if let Operation::Change(Change::DropStep { snapshot, rows_max }) = request.operation {
-            return self.model.drop_step(snapshot, rows_max, answer);
+            return self.model.drop_step(snapshot, rows_max, result);
         }
         if let Operation::Change(Change::Rewrite(rewrite)) = &request.operation
-            && !self.is_rewritten(rewrite, answer)
+            && !self.is_rewritten(rewrite, result)
         {
-            return self.model.pass_over();
+            return self.model.skip_revision();
         }
         self.model.author.clone_from(&request.author);
         let expected = self.model.request(request.key, &request.operation);
-        assert_eq!(*answer, expected, "what the store and the model answer to {request:#?}");
+        assert_eq!(*result, expected, "store and model disagree on {request:#?}");
     }
 
-    /// Whether the store did not find that a range had changed. It may find so of one that has the same bytes, if they lie
-    /// in other rows; but it must of one that has others than those that the new block was made of.
-    fn is_rewritten(&self, rewrite: &Rewrite, answer: &Answer) -> bool {
+    /// Returns whether the store accepted a rewrite's precondition. It must report a conflict if the bytes changed, and
+    /// may do so if only their rows did.
+    fn is_rewritten(&self, rewrite: &Rewrite, result: &OperationResult) -> bool {
         let Some(inode) = self.model.head.0.get(&rewrite.lin) else { return true };
         let read = &self.rewritten[&rewrite.extents[0].extent.block];
         let start = usize::try_from(rewrite.offset).unwrap();
         let is_same = inode.bytes.get(start..start + read.len()) == Some(&read[..]);
-        match answer {
+        match result {
             Err(OperationError::RangeChanged { lin, offset }) => {
                 assert_eq!((*lin, *offset), (rewrite.lin, rewrite.offset));
-                assert!(self.model.revision.0 != rewrite.as_of.0 || !is_same, "{rewrite:?} is refused without reason");
+                assert!(
+                    self.model.revision.0 != rewrite.as_of.0 || !is_same,
+                    "{rewrite:?} was rejected without a conflict"
+                );
                 false
             }
             _ => {
-                assert!(is_same || inode.kind != FileKind::File, "{rewrite:?} is done: {answer:?}");
+                assert!(is_same || inode.kind != FileKind::File, "stale {rewrite:?} was accepted: {result:?}");
                 true
             }
         }
     }
 
-    /// The clock of a leader: it mostly goes on, now and then jumps ahead, and that of another one may be behind.
+    /// Returns a leader clock that usually advances, and sometimes jumps ahead or lags.
     fn time_of_proposal(&mut self) -> Timestamp {
         self.clock += match self.below(20) {
             0 => i64::try_from(self.below(1 << 20)).unwrap(),
@@ -174,8 +176,7 @@ impl History {
         Timestamp { seconds: self.clock - behind, nanoseconds: 0 }
     }
 
-    /// Counts ticks, some of them twice, now and then so many that leases run out; opens a session in the place of one
-    /// that is over.
+    /// Applies ticks, including duplicates and enough to expire leases, then replaces an expired session.
     fn pass_time(&mut self) {
         let ticks = if self.below(4) == 0 { LEASE_TICKS + self.below(2) } else { self.below(LEASE_TICKS / 2) };
         let after = |tick| self.model.ticks + tick;
@@ -184,22 +185,22 @@ impl History {
         let mut operations: Vec<_> = ticks.into_iter().map(|after| Operation::Tick { after }).collect();
         operations.push(Operation::OpenSession { label: "after a while".into() });
         let requests = operations.into_iter().map(|operation| Request { key: None, author: None, operation }).collect();
-        let answers = self.apply(requests);
-        let Some(Ok(Outcome::Session(opened))) = answers.last() else { panic!("{answers:?}") };
+        let results = self.apply(requests);
+        let Some(Ok(Outcome::Session(opened))) = results.last() else { panic!("{results:?}") };
         if self.model.has_expired(self.session) || self.below(4) == 0 {
             (self.session, self.sequence) = (*opened, 0);
         }
     }
 
-    /// Deletes everything and looks for rows that nobody needs.
+    /// Deletes everything and checks for leaked rows.
     fn end(&mut self) {
         self.compare();
-        // The second node applies it among others.
+        // The follower applies this check in the middle of a batch.
         let comparison = Operation::Compare(Comparison::default());
         self.apply(vec![Request { key: None, author: None, operation: comparison }]);
         while let Some(operation) = self.next_removal() {
-            let answers = self.apply(vec![Request { key: None, author: None, operation }]);
-            assert!(answers.iter().all(Result::is_ok), "{answers:?}");
+            let results = self.apply(vec![Request { key: None, author: None, operation }]);
+            assert!(results.iter().all(Result::is_ok), "{results:?}");
         }
         loop {
             let dying: Vec<SnapshotId> = self.model.dying().collect();
@@ -210,17 +211,17 @@ impl History {
             self.apply(vec![step]);
         }
         self.compare();
-        assert_eq!(self.model.dead_blocks(), self.model.published, "and all of them are freed");
-        for node in self.world.view().nodes().unwrap() {
-            let copies = self.world.view().freed(node.id, None, usize::MAX).unwrap();
+        assert_eq!(self.model.dead_blocks(), self.model.published, "all blocks must be freed");
+        for node in self.fixture.view().nodes().unwrap() {
+            let copies = self.fixture.view().freed(node.id, None, usize::MAX).unwrap();
             let operation = Operation::Change(Change::AcknowledgeFreed { node: node.id, copies });
             self.apply(vec![Request { key: None, author: None, operation }]);
         }
         self.compare();
-        self.model.compare_rows_left(&self.world.view());
+        self.model.compare_rows_left(&self.fixture.view());
     }
 
-    /// Something that is there: a leaf of the tree, a snapshot, an attribute of the root, and at last a session.
+    /// Returns the next cleanup operation: for a leaf, snapshot or root xattr, and finally a session.
     fn next_removal(&self) -> Option<Operation> {
         let unread = |snapshot| self.model.reader(snapshot).is_none();
         if self.below(6) == 0
@@ -243,8 +244,13 @@ impl History {
         if let Some(deletion) = self.deletion_of_a_snapshot(unread) {
             return Some(deletion);
         }
-        let session =
-            self.model.sessions.keys().next().copied().or_else(|| self.world.view().ended_holder().unwrap())?;
+        let session = self
+            .model
+            .sessions
+            .keys()
+            .next()
+            .copied()
+            .or_else(|| self.fixture.view().session_pending_cleanup().unwrap())?;
         Some(Operation::CloseSession { session })
     }
 

@@ -1,4 +1,4 @@
-//! What a history asks for: few names and few LINs, so that requests meet.
+//! Generates random requests. Few names and LINs are used, so that requests collide.
 
 use bytes::Bytes;
 use types::{
@@ -9,18 +9,18 @@ use types::{
 };
 
 use super::{FILE_BYTES_MAX, History};
+use crate::fixture::name;
 use crate::model::Inode;
-use crate::world::name;
 
-/// Requests that may be sent again as they were.
+/// Requests kept for retries.
 const SENT_MAX: usize = 24;
 
 impl History {
-    /// The next request: mostly a new one, now and then one that was sent before, or a step of a drop.
+    /// Returns a new request, or occasionally a retry or a snapshot drop step.
     pub fn request(&mut self) -> Request {
         if self.below(12) == 0 && !self.sent.is_empty() {
-            let place = self.below(self.sent.len() as u64) as usize;
-            return self.sent[place].clone();
+            let index = self.below(self.sent.len() as u64) as usize;
+            return self.sent[index].clone();
         }
         let dying: Vec<SnapshotId> = self.model.dying().collect();
         if self.below(6) == 0 && !dying.is_empty() {
@@ -34,7 +34,7 @@ impl History {
         request
     }
 
-    /// A step of the drop of any of these snapshots, now and then of one that is not being dropped.
+    /// Returns a drop step for one of these snapshots, or occasionally for a live one.
     pub fn drop_step(&self, dying: &[SnapshotId]) -> Request {
         let snapshot = match self.below(10) {
             0 => self.snapshot(),
@@ -52,9 +52,9 @@ impl History {
         }
         let operation = self.operation();
         let key = match self.below(4) {
-            // No key at all.
+            // No session.
             0 => return Request { key: None, author: self.author(), operation },
-            // A number that was used before, with whatever operation.
+            // Reuse a sequence number with a different operation.
             1 if self.below(3) == 0 => {
                 RequestKey { session: self.session, sequence: self.below(self.sequence + 2), low_water: 0 }
             }
@@ -67,7 +67,7 @@ impl History {
         Request { key: Some(key), author: None, operation }
     }
 
-    /// Nobody, or one of two, whose requests have few names: so some come again, now and then for something else.
+    /// Returns no author or one of two. Request ids are few, so they repeat, sometimes for other actions.
     fn author(&self) -> Option<Author> {
         let principal = Principal::User(u32::try_from(self.below(2)).unwrap());
         let request = (self.below(4) > 0).then(|| format!("r{}", self.below(6)));
@@ -92,43 +92,42 @@ impl History {
             4 => self.deletion_of_a_snapshot(|_| true).unwrap_or(Operation::OpenSession { label: "third".into() }),
             5 => Operation::Change(self.acknowledgement()),
             6 => Operation::Copies(self.copies()),
-            7..=11 => self.judgement_of_time(),
+            7..=11 => self.time_operation(),
             _ => Operation::Change(self.change()),
         }
     }
 
-    /// Counts steady time, or lets an admin accept the time that the clocks show: any, or what he saw up to twenty minutes
-    /// ago, which is refused after ten.
-    fn judgement_of_time(&self) -> Operation {
+    /// Returns a time update, or an admin's acceptance of a clock reading up to 20 minutes old (rejected beyond 10).
+    fn time_operation(&self) -> Operation {
         let accept = |seconds| Operation::AcceptTime { shown: Timestamp { seconds, nanoseconds: 0 } };
         match self.below(6) {
             0 | 1 => accept(self.clock + (1 << 24)),
             2 => accept(self.clock - i64::try_from(self.below(1200)).unwrap()),
             _ => {
                 let length_ms = u32::try_from(self.below(1 << 20)).unwrap();
-                Operation::CountTime { after: self.model.time.sure(), length_ms }
+                Operation::CountTime { after: self.model.time.confirmed(), length_ms }
             }
         }
     }
 
-    /// Mostly a live snapshot.
+    /// Returns a snapshot id, usually of a live one.
     fn snapshot(&self) -> SnapshotId {
-        let place = self.below(self.model.snapshots.len() as u64 + 1) as usize;
-        self.model.live().nth(place).map_or(SnapshotId(self.below(100)), |taken| taken.snapshot.id)
+        let index = self.below(self.model.snapshots.len() as u64 + 1) as usize;
+        self.model.live().nth(index).map_or(SnapshotId(self.below(100)), |taken| taken.snapshot.id)
     }
 
-    /// The deletion of any live snapshot of some.
+    /// Returns the deletion of a random live snapshot that matches a filter.
     pub fn deletion_of_a_snapshot(&self, some: impl Fn(SnapshotId) -> bool) -> Option<Operation> {
         let live = self.model.live().map(|taken| taken.snapshot.id);
         let live: Vec<SnapshotId> = live.filter(|snapshot| some(*snapshot)).collect();
-        let place = self.below(live.len().max(1) as u64) as usize;
-        let snapshot = *live.get(place)?;
+        let index = self.below(live.len().max(1) as u64) as usize;
+        let snapshot = *live.get(index)?;
         Some(Operation::Change(Change::DeleteSnapshot { snapshot }))
     }
 
-    /// A node says that it has removed some of what it was told to, and some that it does not have.
+    /// Acknowledges some of a node's freed replicas.
     fn acknowledgement(&self) -> Change {
-        let view = self.world.view();
+        let view = self.fixture.view();
         let nodes = view.nodes().unwrap();
         let node = nodes[self.below(nodes.len() as u64) as usize].id;
         let freed = view.freed(node, None, usize::MAX).unwrap();
@@ -136,9 +135,9 @@ impl History {
         Change::AcknowledgeFreed { node, copies }
     }
 
-    /// A node says of some blocks that it has them, or that it has not, whatever became of them.
+    /// Reports random blocks, live or not, as repaired or lost.
     fn copies(&self) -> CopyOperation {
-        let nodes = self.world.view().nodes().unwrap();
+        let nodes = self.fixture.view().nodes().unwrap();
         let node = nodes[self.below(nodes.len() as u64) as usize].id;
         let blocks = (0..self.below(20)).map(|_| self.below(self.block + 2));
         let blocks = blocks.map(|sequence| BlockId { session: self.session, sequence }).collect();
@@ -199,7 +198,7 @@ impl History {
         }
     }
 
-    /// Of any name, or of an empty directory that a session holds.
+    /// Removes a random entry, or an empty directory that is open.
     fn removal(&self) -> Change {
         if self.below(3) == 0
             && let Some((parent, name)) = self.held_directory()
@@ -211,7 +210,7 @@ impl History {
         Change::Remove { parent, name, expect }
     }
 
-    /// Mostly a few bytes, often to the file that was changed last; now and then many, so that there are several tails.
+    /// Returns an append, usually small but sometimes spanning several tail rows.
     fn append(&mut self) -> Append {
         let lin = if self.below(20) == 0 { self.lin() } else { self.file() };
         let content = match self.below(10) {
@@ -228,7 +227,7 @@ impl History {
         Content::Inline(vec![letter; self.below(most) as usize].into())
     }
 
-    /// A range without holes, and a block of its bytes as they are now: other requests of the entry may change them first.
+    /// Rewrites a range without holes. Earlier requests in the entry may change it first.
     fn rewrite(&mut self) -> Option<Rewrite> {
         let lin = self.file();
         let bytes = self.model.head.0.get(&lin).map(|inode| inode.bytes.clone()).filter(|bytes| !bytes.is_empty())?;
@@ -286,7 +285,7 @@ impl History {
         }
     }
 
-    /// Between two files or in one, mostly to the end of the source, now and then as a snapshot has it.
+    /// Returns a clone within or between files, usually to the end of the source and sometimes from a snapshot.
     fn clone_range(&mut self) -> CloneRange {
         let from = if self.below(20) == 0 { self.lin() } else { self.file() };
         let to = if self.below(4) == 0 { from } else { self.file() };
@@ -309,8 +308,7 @@ impl History {
         Content::Device(Device { major: u32::MAX, minor: u32::try_from(self.below(3)).unwrap() })
     }
 
-    /// One to three extents over blocks of their own, with gaps; sometimes over a block that was published before, or
-    /// with too few copies.
+    /// Returns one to three extents with gaps; occasionally with a reused block or too few replicas.
     fn extents(&mut self) -> Vec<NewExtent> {
         let mut offset = if self.below(3) == 0 { 0 } else { self.below(FILE_BYTES_MAX) };
         let mut extents = Vec::new();
@@ -357,14 +355,14 @@ impl History {
         name(["a", "b", "c", "dd", "d"][self.below(5) as usize])
     }
 
-    /// Mostly a living LIN of a kind, now and then any that ever was.
+    /// Returns an existing LIN that matches, or occasionally an arbitrary one.
     fn some(&self, kind: impl Fn(&Inode) -> bool) -> Lin {
         if self.below(30) == 0 {
             return Lin(self.below(self.model.revision.0 + 2));
         }
         let lins: Vec<Lin> = self.model.head.0.iter().filter(|(_, inode)| kind(inode)).map(|(lin, _)| *lin).collect();
-        let place = self.below(lins.len().max(1) as u64) as usize;
-        lins.get(place).copied().unwrap_or(Lin::ROOT)
+        let index = self.below(lins.len().max(1) as u64) as usize;
+        lins.get(index).copied().unwrap_or(Lin::ROOT)
     }
 
     fn directory(&self) -> Lin {
@@ -375,19 +373,19 @@ impl History {
         self.some(|inode| inode.kind == FileKind::File)
     }
 
-    /// Mostly a file that a session holds.
+    /// Returns a LIN, usually one with an open handle.
     fn held(&self) -> Lin {
-        let place = self.below(self.model.holds.len() as u64 + 1) as usize;
-        self.model.holds.iter().nth(place).map_or_else(|| self.file(), |(_, lin)| *lin)
+        let index = self.below(self.model.handles.len() as u64 + 1) as usize;
+        self.model.handles.iter().nth(index).map_or_else(|| self.file(), |(_, lin)| *lin)
     }
 
-    /// The name of an empty directory that a session holds, if there is one.
+    /// Returns the entry of an empty, open directory, if any.
     fn held_directory(&self) -> Option<(Lin, Name)> {
         let head = &self.model.head;
         let is_empty = |lin: &Lin| {
             head.0.get(lin).is_some_and(|inode| inode.kind == FileKind::Directory && inode.entries.is_empty())
         };
-        let empty = self.model.holds.iter().map(|(_, lin)| *lin).filter(is_empty);
+        let empty = self.model.handles.iter().map(|(_, lin)| *lin).filter(is_empty);
         let names: Vec<(Lin, Name)> = empty.flat_map(|lin| head.links(lin)).collect();
         names.get(self.below(names.len().max(1) as u64) as usize).cloned()
     }
@@ -396,13 +394,13 @@ impl History {
         self.some(|_| true)
     }
 
-    /// Mostly a name that is there.
+    /// Returns a parent and name, usually of an existing entry.
     fn place(&self) -> (Lin, Name) {
         let parent = self.some(|inode| !inode.entries.is_empty());
         let names: Vec<Name> =
             self.model.head.0.get(&parent).map_or_else(Vec::new, |inode| inode.entries.keys().cloned().collect());
-        let place = self.below(names.len() as u64 + 1) as usize;
-        (parent, names.get(place).cloned().unwrap_or_else(|| self.name()))
+        let index = self.below(names.len() as u64 + 1) as usize;
+        (parent, names.get(index).cloned().unwrap_or_else(|| self.name()))
     }
 }
 

@@ -1,4 +1,4 @@
-//! What a history asks for: few files, each with thousands of extents, at any offsets.
+//! Generates random requests on a few files with thousands of extents each.
 
 use types::{
     Append, AttributeChanges, BLOCK_LENGTH_MAX, CLONE_ALIGNMENT, Change, Clearing, CloneRange, Content, Create,
@@ -6,33 +6,32 @@ use types::{
     TAIL_LENGTH_MAX,
 };
 
-use super::{History, SENT_MAX, TIRING};
-use crate::world::{extent, name, new_inode, part};
+use super::{EXPENSIVE_REQUESTS, History, SENT_MAX};
+use crate::fixture::{extent, name, new_inode, part};
 
-/// Where changes of files begin at most. Nothing is appended to a file that is longer.
+/// Maximum start offset of a change. Longer files get no appends.
 const OFFSET_MAX: u64 = 1 << 16;
-/// What clones make of a file at most.
+/// Maximum file size after a clone.
 const CLONED_MAX: u64 = 2 * OFFSET_MAX;
-/// Extents of a file that leaves some to later operations when it is removed.
-const LEAVING: u64 = 10_000;
-/// Bytes that are put into one block.
+/// Enough extents that deleting the file leaves deferred work.
+const LARGE_FILE_EXTENTS: u64 = 10_000;
+/// Maximum bytes per rewritten block.
 const REWRITTEN_MAX: usize = 1 << 15;
-/// Live snapshots.
+/// Maximum live snapshots.
 const SNAPSHOTS_MAX: u64 = 4;
 
-/// Extents of a byte each.
-struct Dust {
+/// A series of one-byte extents.
+struct Fragments {
     start: u64,
     count: u64,
-    /// From one to the next.
+    /// Distance between extents.
     stride: u64,
-    /// How many share a block.
-    of_block: u64,
+    /// Extents per block.
+    per_block: u64,
 }
 
 impl History {
-    /// Makes a file of one full tail, and some to begin with; and one that is removed behind more than an entry may do, and leaves
-    /// much to later operations.
+    /// Creates the initial files, then deletes a large one in an entry that exhausts its budget.
     pub fn make_files(&mut self) {
         self.run(Operation::Change(Change::Create(Create::new(Lin::ROOT, name("log"), new_inode(FileKind::File)))));
         self.log = Lin(self.model.revision.0);
@@ -43,24 +42,28 @@ impl History {
             let request = self.with_key(create);
             self.apply(vec![request]);
         }
-        let content = Content::Extents(self.dust(&Dust { start: 0, count: LEAVING, stride: 1, of_block: LEAVING }));
-        let inode = NewInode { content, size: LEAVING, ..new_inode(FileKind::File) };
+        let content = Content::Extents(self.fragments(&Fragments {
+            start: 0,
+            count: LARGE_FILE_EXTENTS,
+            stride: 1,
+            per_block: LARGE_FILE_EXTENTS,
+        }));
+        let inode = NewInode { content, size: LARGE_FILE_EXTENTS, ..new_inode(FileKind::File) };
         let (parent, name) = (Lin::ROOT, name("long"));
         self.run(Operation::Change(Change::Create(Create::new(parent, name.clone(), inode))));
         let removal = without_key(Operation::Change(Change::Remove { parent, name, expect: Removal::NotDirectory }));
-        self.apply([self.tiring(), self.tiring(), vec![removal]].concat());
+        self.apply([self.expensive_requests(), self.expensive_requests(), vec![removal]].concat());
     }
 
-    /// Requests after which an entry may look at little more, or nothing. The range that is to be rewritten is longer than the
-    /// log, which is found at its end: so all are refused.
-    pub fn tiring(&self) -> Vec<Request> {
+    /// Returns rewrites that use up most or all of an entry's budget. Each scans the full tail and is then rejected.
+    pub fn expensive_requests(&self) -> Vec<Request> {
         let length = TAIL_LENGTH_MAX as u64 + 1;
         let extents = vec![extent(self.session, self.block, 0, u32::try_from(length).unwrap())];
         let rewrite = Rewrite { lin: self.log, offset: 0, length, as_of: self.model.revision, extents };
-        vec![without_key(Operation::Change(Change::Rewrite(rewrite))); (TIRING + self.below(8)) as usize]
+        vec![without_key(Operation::Change(Change::Rewrite(rewrite))); (EXPENSIVE_REQUESTS + self.below(8)) as usize]
     }
 
-    /// Puts bytes that lie side by side into a block of their own: those of a full tail, or any.
+    /// Rewrites a full tail, or a random contiguous range, into one block.
     pub fn rewrite(&mut self) {
         let (lin, offset) = self.full_tail.take().unwrap_or_else(|| (self.file(), self.below(OFFSET_MAX)));
         let Some(inode) = self.model.head.0.get(&lin) else { return };
@@ -72,7 +75,7 @@ impl History {
         }
     }
 
-    /// Goes on in another session, and ends the one before, which lets go of all that it holds.
+    /// Switches to a new session and closes the old one, releasing its handles.
     pub fn change_session(&mut self) {
         self.run(Operation::OpenSession { label: "next".into() });
         let before = std::mem::replace(&mut self.session, SessionId(self.model.revision.0));
@@ -81,7 +84,7 @@ impl History {
         self.run(Operation::CloseSession { session: before });
     }
 
-    /// The next request: mostly a new one, now and then one that was sent before, or a step of a drop.
+    /// Returns a new request, or occasionally a retry or a snapshot drop step.
     pub fn request(&mut self) -> Request {
         if self.below(8) == 0
             && let Some((sent, _)) = self.sent.get(self.below(SENT_MAX as u64 / 2) as usize)
@@ -110,7 +113,7 @@ impl History {
         Request { key: Some(key), ..without_key(Operation::Change(change)) }
     }
 
-    /// Something that is there: a name, a snapshot, or a session.
+    /// Returns the deletion of a remaining entry, snapshot or session.
     pub fn removal(&self) -> Option<Operation> {
         let (parent, expect) = (Lin::ROOT, Removal::NotDirectory);
         let name = self.model.head.0[&parent].entries.keys().next().cloned();
@@ -121,14 +124,14 @@ impl History {
             self.model.dying().next().map(|snapshot| Change::DropStep { snapshot, rows_max: 3000 }),
         ];
         let session = self.model.sessions.keys().next().copied();
-        let session = session.or_else(|| self.world.view().ended_holder().unwrap());
+        let session = session.or_else(|| self.fixture.view().session_pending_cleanup().unwrap());
         let mut removals: Vec<Operation> = changes.into_iter().flatten().map(Operation::Change).collect();
         removals.extend(session.map(|session| Operation::CloseSession { session }));
-        let place = self.below(removals.len() as u64) as usize;
-        (!removals.is_empty()).then(|| removals.swap_remove(place))
+        let index = self.below(removals.len() as u64) as usize;
+        (!removals.is_empty()).then(|| removals.swap_remove(index))
     }
 
-    /// Takes a snapshot, or deletes one of those that there are: the more, the sooner.
+    /// Takes or deletes a snapshot; deletion is likelier the more there are.
     fn snapshot(&self) -> Change {
         let live: Vec<SnapshotId> = self.model.live().map(|taken| taken.snapshot.id).collect();
         match live.get(self.below(SNAPSHOTS_MAX) as usize) {
@@ -153,7 +156,7 @@ impl History {
             14 => Change::Remove { parent: Lin::ROOT, name: self.name(), expect: Removal::NotDirectory },
             15 | 16 => Change::Create(self.create(offset)),
             17 => Change::Hold { lin },
-            18 => Change::Release { lin: self.model.holds.last().map_or(lin, |(_, held)| *held) },
+            18 => Change::Release { lin: self.model.handles.last().map_or(lin, |(_, held)| *held) },
             19..=21 if self.length(lin) <= OFFSET_MAX => {
                 let most = [30, 5000, TAIL_LENGTH_MAX as u64][self.below(3) as usize];
                 let content = if self.below(4) == 0 { Content::Extents(self.extents(0)) } else { self.letters(most) };
@@ -171,7 +174,7 @@ impl History {
         Create { replace, hold, ..Create::new(Lin::ROOT, self.name(), inode) }
     }
 
-    /// From a file or the log, now or as a snapshot has it, to the end or for some units.
+    /// Returns a clone from a file or the log, at the head or a snapshot.
     fn clone_range(&self, to: Lin) -> CloneRange {
         let from = if self.below(8) == 0 { self.log } else { self.file() };
         let taken = self.model.live().nth(self.below(2 * SNAPSHOTS_MAX) as usize);
@@ -191,32 +194,32 @@ impl History {
         }
     }
 
-    /// One extent over many bytes, or thousands of a byte each, side by side or with holes between them.
+    /// Returns one large extent, or thousands of one-byte extents with or without gaps.
     fn extents(&mut self, start: u64) -> Vec<NewExtent> {
         if self.below(4) == 0 {
             let length = 1 + self.below(OFFSET_MAX / 2);
             return vec![self.whole_block(start, length)];
         }
         let (count, stride) = (300 + self.below(5000), 1 + self.below(2));
-        let of_block = [1, 100, count][self.below(3) as usize];
-        self.dust(&Dust { start, count, stride, of_block })
+        let per_block = [1, 100, count][self.below(3) as usize];
+        self.fragments(&Fragments { start, count, stride, per_block })
     }
 
-    /// Puts extents of a byte each into new blocks. One block for all is as long as blocks can be: when it is to be freed, other
-    /// uses are searched among all that lies in the file. If all were so long, a search would not end soon.
-    fn dust(&mut self, dust: &Dust) -> Vec<NewExtent> {
-        let Dust { start, count, stride, of_block } = *dust;
+    /// Builds one-byte extents over new blocks. Only a block shared by all of them gets the maximum length, because
+    /// many such blocks would make GC searches very slow.
+    fn fragments(&mut self, fragments: &Fragments) -> Vec<NewExtent> {
+        let Fragments { start, count, stride, per_block } = *fragments;
         let (session, first) = (self.session, self.block);
-        self.block += count.div_ceil(of_block);
-        let length = if of_block < count { u32::try_from(of_block * stride).unwrap() } else { BLOCK_LENGTH_MAX };
-        let byte = |place: u64| {
-            let block_offset = u32::try_from(place % of_block * stride).unwrap();
-            part(session, first + place / of_block, start + place * stride, (block_offset, 1, length))
+        self.block += count.div_ceil(per_block);
+        let length = if per_block < count { u32::try_from(per_block * stride).unwrap() } else { BLOCK_LENGTH_MAX };
+        let byte = |index: u64| {
+            let block_offset = u32::try_from(index % per_block * stride).unwrap();
+            part(session, first + index / per_block, start + index * stride, (block_offset, 1, length))
         };
         (0..count).map(byte).collect()
     }
 
-    /// An extent over all of a new block.
+    /// Returns an extent covering a new block.
     pub fn whole_block(&mut self, offset: u64, length: u64) -> NewExtent {
         self.block += 1;
         extent(self.session, self.block - 1, offset, u32::try_from(length).unwrap())
@@ -231,7 +234,7 @@ impl History {
         name(["a", "b", "c", "d"][self.below(4) as usize])
     }
 
-    /// Any file but the log, with a name or without.
+    /// Returns any file except the log, linked or not.
     fn file(&self) -> Lin {
         let lins = self.model.head.0.keys().copied();
         let files: Vec<Lin> = lins.filter(|lin| ![Lin::ROOT, self.log].contains(lin)).collect();
@@ -243,7 +246,7 @@ impl History {
     }
 }
 
-/// A request that nobody sends again.
+/// Returns a request without a session.
 pub const fn without_key(operation: Operation) -> Request {
     Request { key: None, author: None, operation }
 }

@@ -1,9 +1,9 @@
-//! The state as plain maps in memory: what the state machine must agree with.
+//! The reference model: the state as plain in-memory maps.
 //!
-//! A file is a list of bytes, each from a block or not; a snapshot is a copy of the whole tree. So nothing here is
-//! clever enough to be wrong in the same way as the store.
+//! A file is a list of bytes and a snapshot is a copy of the tree, so the model is too simple to share the store's
+//! bugs.
 
-mod acts;
+mod audit;
 mod rows;
 mod snapshots;
 mod time;
@@ -17,54 +17,51 @@ use types::{
     RecordKind, ReplicaSet, RequestKey, Revision, SessionId, SnapshotId,
 };
 
-pub use acts::Acts;
-use snapshots::Taken;
+pub use audit::AuditModel;
+use snapshots::ModelSnapshot;
 use time::StateTime;
-pub use tree::{Inode, Place, Tree};
+pub use tree::{ByteSource, Inode, Tree};
 
-pub type Answer = Result<Outcome, OperationError>;
+pub type OperationResult = Result<Outcome, OperationError>;
 
-/// A session as the model knows it.
 #[derive(Clone, Default)]
 pub struct Session {
     pub renewed: u64,
     pub low_water: u64,
-    pub results: BTreeMap<u64, Answer>,
+    pub results: BTreeMap<u64, OperationResult>,
     pub block_mark: u64,
 }
 
-/// The whole state.
 pub struct Model {
     pub revision: Revision,
     pub time: StateTime,
     pub ticks: u64,
     pub head: Tree,
-    pub snapshots: BTreeMap<SnapshotId, Taken>,
+    pub snapshots: BTreeMap<SnapshotId, ModelSnapshot>,
     pub sessions: BTreeMap<SessionId, Session>,
-    /// Which session holds which file.
-    pub holds: BTreeSet<(SessionId, Lin)>,
-    /// Which session pins which snapshot, and what it does with it.
+    /// Open handles.
+    pub handles: BTreeSet<(SessionId, Lin)>,
+    /// Session pins and their labels.
     pub pins: BTreeMap<(SessionId, SnapshotId), String>,
-    /// In whose name the request is carried out.
+    /// The session of the current request.
     caller: Option<SessionId>,
-    /// On whose behalf the next request comes.
+    /// The author of the next request.
     pub author: Option<Author>,
-    /// What administered the cluster.
-    pub acts: Acts,
+    /// The audit log.
+    pub audit: AuditModel,
     pub published: BTreeSet<BlockId>,
-    /// Blocks of snapshots that are being dropped, which the head had given up before, as long as no step has come to any
-    /// snapshot that uses them: so they are not freed.
+    /// Blocks retained only by dying snapshots that no drop step has processed yet. They must not be freed.
     pub untouched: BTreeSet<BlockId>,
-    /// Where each published block was put, and which replicas acknowledged it.
+    /// Each published block's placement group and acknowledging replicas.
     pub placed: BTreeMap<BlockId, (PgId, ReplicaSet)>,
-    /// What nodes have said of their copies since the blocks were published: whether they have them.
+    /// Replica presence as last reported by each node.
     pub copies: BTreeMap<(NodeId, BlockId), bool>,
-    /// The freed blocks that each node has removed.
+    /// Freed blocks acknowledged by each node.
     pub acknowledged: BTreeMap<NodeId, BTreeSet<BlockId>>,
 }
 
 impl Model {
-    /// The state of a store that was given nothing but nodes, a pool and a session.
+    /// Creates the model of a store that has only nodes, a pool and a session.
     pub fn new(view: &View, session: SessionId) -> Self {
         let first = Session { low_water: 1, ..Session::default() };
         Self {
@@ -74,11 +71,11 @@ impl Model {
             head: Tree::new(),
             snapshots: BTreeMap::new(),
             sessions: BTreeMap::from([(session, first)]),
-            holds: BTreeSet::new(),
+            handles: BTreeSet::new(),
             pins: BTreeMap::new(),
             caller: None,
             author: None,
-            acts: Acts::default(),
+            audit: AuditModel::default(),
             published: BTreeSet::new(),
             untouched: BTreeSet::new(),
             placed: BTreeMap::new(),
@@ -87,8 +84,8 @@ impl Model {
         }
     }
 
-    /// What a request answers.
-    pub fn request(&mut self, key: Option<RequestKey>, operation: &Operation) -> Answer {
+    /// Applies a request and returns its expected result.
+    pub fn request(&mut self, key: Option<RequestKey>, operation: &Operation) -> OperationResult {
         self.revision = self.revision.next();
         self.caller = key.map(|key| key.session);
         let Some(key) = key else { return self.attempt(operation) };
@@ -104,45 +101,45 @@ impl Model {
         }
         (session.renewed, session.low_water) = (ticks, low_water);
         session.results.retain(|&sequence, _| sequence >= low_water);
-        let answer = self.attempt(operation);
+        let result = self.attempt(operation);
         if let Some(session) = self.sessions.get_mut(&key.session) {
-            session.results.insert(key.sequence, answer.clone());
+            session.results.insert(key.sequence, result.clone());
         }
-        answer
+        result
     }
 
-    /// Counts an operation that changes nothing of what is here.
-    pub fn pass_over(&mut self) {
+    /// Consumes a revision without changing the model.
+    pub fn skip_revision(&mut self) {
         self.revision = self.revision.next();
     }
 
-    /// Carries an operation out, and records what administers.
-    fn attempt(&mut self, operation: &Operation) -> Answer {
+    /// Applies an operation, auditing it if it is an admin action.
+    fn attempt(&mut self, operation: &Operation) -> OperationResult {
         let author = self.author.take();
-        let Some(action) = acts::action_of(operation) else { return self.settle(operation) };
-        if let Some(first) = self.acts.first_result(author.as_ref(), action) {
+        let Some(action) = audit::action_of(operation) else { return self.atomically(operation) };
+        if let Some(first) = self.audit.original_result(author.as_ref(), action) {
             return first;
         }
-        let answer = self.settle(operation);
-        self.acts.record(self.revision, author, action, answer.clone());
-        answer
+        let result = self.atomically(operation);
+        self.audit.record(self.revision, author, action, result.clone());
+        result
     }
 
-    /// Carries an operation out, or leaves everything as it was.
-    fn settle(&mut self, operation: &Operation) -> Answer {
+    /// Applies an operation atomically.
+    fn atomically(&mut self, operation: &Operation) -> OperationResult {
         let (head, published) = (self.head.clone(), self.published.clone());
-        let answer = self.perform(operation);
-        if answer.is_err() {
+        let result = self.perform(operation);
+        if result.is_err() {
             (self.head, self.published) = (head, published);
             self.placed.retain(|block, _| self.published.contains(block));
         } else {
-            let held = self.holds.iter().map(|(_, lin)| *lin).collect();
-            self.head.forget_nameless(&held);
+            let held = self.handles.iter().map(|(_, lin)| *lin).collect();
+            self.head.delete_unreferenced(&held);
         }
-        answer
+        result
     }
 
-    fn perform(&mut self, operation: &Operation) -> Answer {
+    fn perform(&mut self, operation: &Operation) -> OperationResult {
         match operation {
             Operation::OpenSession { .. } => {
                 let id = SessionId(self.revision.0);
@@ -166,14 +163,14 @@ impl Model {
                 Ok(Outcome::Done)
             }
             Operation::Change(change) => self.change(change),
-            Operation::Copies(CopyOperation::Made { node, blocks }) => Ok(self.tell_copies(*node, blocks, true)),
-            Operation::Copies(CopyOperation::Lost { node, blocks }) => Ok(self.tell_copies(*node, blocks, false)),
+            Operation::Copies(CopyOperation::Made { node, blocks }) => Ok(self.report_replicas(*node, blocks, true)),
+            Operation::Copies(CopyOperation::Lost { node, blocks }) => Ok(self.report_replicas(*node, blocks, false)),
             Operation::CountTime { after, length_ms } => {
                 self.time.count(*after, *length_ms);
                 Ok(Outcome::Done)
             }
             Operation::AcceptTime { shown } => self.time.accept(*shown),
-            // It changes nothing that the model knows of.
+            // No modelled state changes.
             Operation::Compare(_) => Ok(Outcome::Done),
             Operation::Register(_)
             | Operation::Job(_)
@@ -186,26 +183,26 @@ impl Model {
         }
     }
 
-    fn tell_copies(&mut self, node: NodeId, blocks: &[BlockId], are_there: bool) -> Outcome {
+    fn report_replicas(&mut self, node: NodeId, blocks: &[BlockId], present: bool) -> Outcome {
         let published = blocks.iter().filter(|block| self.placed.contains_key(block));
-        self.copies.extend(published.map(|&block| ((node, block), are_there)));
+        self.copies.extend(published.map(|&block| ((node, block), present)));
         Outcome::Done
     }
 
-    /// A session that is not over.
+    /// Returns a session that exists and has not expired.
     fn live_session(&mut self, id: SessionId) -> Result<&mut Session, OperationError> {
         let ticks = self.ticks;
         let session = self.sessions.get_mut(&id).filter(|session| ticks <= session.renewed + LEASE_TICKS);
         session.ok_or(OperationError::NoSession { session: id })
     }
 
-    /// Takes some of what it held from a session that has ended: no more than lets sixteen files go.
+    /// Closes an ended session's handles until 16 inodes have been deleted.
     fn release_some(&mut self, session: SessionId) {
-        let held: Vec<_> = self.holds.iter().filter(|(holder, _)| *holder == session).take(1024).copied().collect();
+        let held: Vec<_> = self.handles.iter().filter(|(owner, _)| *owner == session).take(1024).copied().collect();
         let mut removed = 0;
         for hold in held {
-            self.holds.remove(&hold);
-            let is_held = self.holds.iter().any(|(_, lin)| *lin == hold.1);
+            self.handles.remove(&hold);
+            let is_held = self.handles.iter().any(|(_, lin)| *lin == hold.1);
             removed += usize::from(!is_held && !self.head.is_named(hold.1));
             if removed == 16 {
                 break;
@@ -213,10 +210,10 @@ impl Model {
         }
     }
 
-    fn hold(&mut self, lin: Lin) -> Answer {
+    fn hold(&mut self, lin: Lin) -> OperationResult {
         let session = self.calling_session()?;
         let attributes = self.head.attributes(lin)?;
-        self.holds.insert((session, lin));
+        self.handles.insert((session, lin));
         Ok(Outcome::Inode(attributes))
     }
 
@@ -224,18 +221,18 @@ impl Model {
         self.caller.ok_or(OperationError::NoSession { session: SessionId(0) })
     }
 
-    /// Whether a session's lease has run out.
+    /// Returns whether a session's lease has expired.
     pub fn has_expired(&self, id: SessionId) -> bool {
         self.sessions.get(&id).is_some_and(|session| self.ticks > session.renewed + LEASE_TICKS)
     }
 
-    /// Whether a block that was not published may still be.
+    /// Returns whether a block's session and mark still allow publishing it.
     pub fn is_publishable(&self, block: BlockId) -> bool {
         let session = self.sessions.get(&block.session).filter(|_| !self.has_expired(block.session));
         session.is_some_and(|session| block.sequence >= session.block_mark)
     }
 
-    fn change(&mut self, change: &Change) -> Answer {
+    fn change(&mut self, change: &Change) -> OperationResult {
         match change {
             Change::CreateSnapshot { name } => self.take(name),
             Change::PinSnapshot { snapshot, label } => self.pin(*snapshot, label),
@@ -244,7 +241,7 @@ impl Model {
                 Ok(Outcome::Done)
             }
             Change::DeleteSnapshot { snapshot } => self.delete(*snapshot),
-            Change::DropStep { .. } => panic!("a step of a drop is compared by itself"),
+            Change::DropStep { .. } => panic!("drop steps are checked separately"),
             Change::AcknowledgeFreed { node, copies } => {
                 self.acknowledged.entry(*node).or_default().extend(copies.iter().map(|copy| copy.block));
                 Ok(Outcome::Done)
@@ -285,14 +282,14 @@ impl Model {
             }
             Change::Hold { lin } => self.hold(*lin),
             Change::Release { lin } => {
-                self.holds.remove(&(self.calling_session()?, *lin));
+                self.handles.remove(&(self.calling_session()?, *lin));
                 Ok(Outcome::Done)
             }
             _ => self.head.change(change, self.time.now()),
         }
     }
 
-    /// Publishes the blocks of new content: each once, by a live session, with two of three copies.
+    /// Publishes blocks: each once, by a live session, with two of three replicas.
     fn publish(&mut self, content: &Content) -> Result<(), OperationError> {
         let Content::Extents(extents) = content else { return Ok(()) };
         for part in extents.chunk_by(|one, next| one.extent.block == next.extent.block) {

@@ -1,36 +1,36 @@
-//! The rows that a store has when everything was deleted.
+//! The rows expected after everything is deleted.
 
 use namespace::{Family, View};
 
 use super::Model;
 
-/// Acts that made the world before the model knew it: three nodes and a pool.
-const FOUNDING_ACTS: u64 = 4;
+/// Audit events that precede the model: three nodes and a pool.
+const BOOTSTRAP_EVENTS: u64 = 4;
 
-/// The rows that are left, and why.
+/// The remaining rows, with the reason for each.
 const LEFT: [(Family, u64, &str); 8] = [
-    (Family::Meta, 3, "the format, how far the store is, and the last comparison"),
+    (Family::Meta, 3, "format, progress and last consistency check"),
     (Family::Inode, 1, "the root"),
     (Family::Changed, 1, "the root's last change"),
-    (Family::Usage, 1, "what the owner of the root has"),
+    (Family::Usage, 1, "the root owner's usage"),
     (Family::Node, 3, "members of the cluster"),
-    (Family::Name, 3, "their keys, and the requests of admins"),
+    (Family::Name, 3, "node fingerprints and admin request ids"),
     (Family::Pg, 4, "placement groups"),
     (Family::Pool, 1, "their pool"),
 ];
 
 impl Model {
-    /// Looks for rows that nobody needs, when everything was deleted and the states were compared once.
+    /// Checks for leaked rows after deleting everything and running one consistency check.
     pub fn compare_rows_left(&self, view: &View) {
         for (family, rows) in view.row_counts().unwrap() {
             let left = LEFT.iter().find(|(left, ..)| *left == family);
             let (expected, why) = match (family, left) {
-                (Family::Audit, _) => (FOUNDING_ACTS + self.acts.count(), "what was done stays known"),
-                (Family::Name, Some((_, rows, why))) => (rows + self.acts.repeatable(), *why),
+                (Family::Audit, _) => (BOOTSTRAP_EVENTS + self.audit.count(), "audit records are retained"),
+                (Family::Name, Some((_, rows, why))) => (rows + self.audit.repeatable(), *why),
                 (_, Some((_, rows, why))) => (*rows, *why),
-                (_, None) => (0, "nothing needs any"),
+                (_, None) => (0, "none expected"),
             };
-            assert_eq!(rows, expected, "rows that are left in {}: {why}", family.name());
+            assert_eq!(rows, expected, "rows left in {}: {why}", family.name());
         }
     }
 }

@@ -1,25 +1,25 @@
-//! Snapshots as copies of the whole tree, and how they go.
+//! A model of snapshots as copies of the tree.
 
 use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
 
 use types::{BlockId, OperationError, Outcome, RecordKind, SessionId, Snapshot, SnapshotId, SnapshotState, UseKind};
 
-use super::{Answer, Model, Tree};
+use super::{Model, OperationResult, Tree};
 
-/// Rows that one step of a drop handles at most, whatever it is asked for.
+/// Maximum rows per drop step.
 const STEP_ROWS_MAX: u32 = 10_000;
 
 /// A snapshot and the tree that it sees.
-pub struct Taken {
+pub struct ModelSnapshot {
     pub snapshot: Snapshot,
     pub tree: Tree,
-    /// How many rows die with it, as far as that is known. Once it is being dropped, only its own steps change that.
+    /// Bounds on the deadlist size. Once the snapshot is dying, only its own steps change it.
     pub rows: RangeInclusive<u64>,
 }
 
 impl Model {
-    pub fn take(&mut self, name: &str) -> Answer {
+    pub fn take(&mut self, name: &str) -> OperationResult {
         if self.live().any(|other| other.snapshot.name == name) {
             return Err(OperationError::RecordExists { what: RecordKind::Snapshot, name: name.into() });
         }
@@ -31,12 +31,12 @@ impl Model {
             state: SnapshotState::Live,
             pins: 0,
         };
-        let taken = Taken { snapshot: snapshot.clone(), tree: self.head.clone(), rows: 0..=u64::MAX };
+        let taken = ModelSnapshot { snapshot: snapshot.clone(), tree: self.head.clone(), rows: 0..=u64::MAX };
         self.snapshots.insert(snapshot.id, taken);
         Ok(Outcome::Snapshot(snapshot))
     }
 
-    pub fn pin(&mut self, id: SnapshotId, label: &str) -> Answer {
+    pub fn pin(&mut self, id: SnapshotId, label: &str) -> OperationResult {
         let session = self.calling_session()?;
         let missing = OperationError::NoRecord { what: RecordKind::Snapshot, name: id.to_string() };
         let snapshot = self.live().find(|taken| taken.snapshot.id == id).ok_or(missing)?.snapshot.clone();
@@ -44,15 +44,15 @@ impl Model {
         Ok(Outcome::Snapshot(snapshot))
     }
 
-    /// The first session that is not over and pins a snapshot, and what it does with it.
+    /// Returns the first live session that pins a snapshot, with the pin's label.
     pub fn reader(&self, snapshot: SnapshotId) -> Option<(SessionId, &str)> {
         let readers = self.pins.iter().filter(|((_, pinned), _)| *pinned == snapshot);
         let mut readers = readers.map(|((session, _), label)| (*session, label.as_str()));
         readers.find(|(session, _)| !self.has_expired(*session))
     }
 
-    /// Lets a snapshot die, unless somebody reads it. One that is dying already goes on as before.
-    pub fn delete(&mut self, id: SnapshotId) -> Answer {
+    /// Marks a snapshot as dying unless it is pinned. Idempotent.
+    pub fn delete(&mut self, id: SnapshotId) -> OperationResult {
         if let Some((session, label)) = self.reader(id) {
             let (name, label) = (self.snapshots[&id].snapshot.name.clone(), label.to_owned());
             return Err(OperationError::SnapshotPinned { name, session, label });
@@ -67,55 +67,55 @@ impl Model {
         Ok(Outcome::Done)
     }
 
-    /// Compares what a step of a drop has answered.
-    pub fn drop_step(&mut self, id: SnapshotId, rows_max: u32, answer: &Answer) {
+    /// Checks the result of a drop step.
+    pub fn drop_step(&mut self, id: SnapshotId, rows_max: u32, result: &OperationResult) {
         self.revision = self.revision.next();
         match self.snapshots.get(&id).map(|taken| &taken.snapshot) {
-            None => assert_eq!(*answer, Ok(Outcome::Remaining(0)), "snapshot {id} is not there"),
+            None => assert_eq!(*result, Ok(Outcome::Remaining(0)), "snapshot {id} does not exist"),
             Some(Snapshot { state: SnapshotState::Live, name, .. }) => {
                 let (what, by, user) = (RecordKind::Snapshot, UseKind::Live, String::new());
-                assert_eq!(*answer, Err(OperationError::InUse { what, name: name.clone(), by, user }));
+                assert_eq!(*result, Err(OperationError::InUse { what, name: name.clone(), by, user }));
             }
-            Some(Snapshot { state: SnapshotState::Dying, .. }) => self.drop_rows(id, rows_max, answer),
+            Some(Snapshot { state: SnapshotState::Dying, .. }) => self.drop_rows(id, rows_max, result),
         }
     }
 
-    /// Drops as many rows of a snapshot as one step may. If there were fewer, the snapshot is gone; if not, it is left to
-    /// another step. A long tail that no older snapshot sees counts as several rows, so a step may drop fewer.
-    fn drop_rows(&mut self, id: SnapshotId, rows_max: u32, answer: &Answer) {
+    /// Processes one drop step, deleting the snapshot if its deadlist is exhausted. Long tails weigh more than one row,
+    /// so a step may drop fewer rows than its limit.
+    fn drop_rows(&mut self, id: SnapshotId, rows_max: u32, result: &OperationResult) {
         let taken = self.snapshots.get_mut(&id).unwrap();
         let touched: BTreeSet<BlockId> = taken.tree.blocks().collect();
         self.untouched.retain(|block| !touched.contains(block));
         let (limit, extra) = (u64::from(rows_max.clamp(1, STEP_ROWS_MAX)), taken.tree.weight_of_tails());
         let (least, most) = (*taken.rows.start(), *taken.rows.end());
-        match answer {
+        match result {
             Ok(Outcome::Remaining(0)) if least < limit => drop(self.snapshots.remove(&id)),
             Ok(Outcome::Remaining(1)) if most > 0 && most.saturating_add(extra) >= limit => {
                 taken.rows = least.saturating_sub(limit)..=most - limit.saturating_sub(extra).max(1);
             }
-            other => panic!("{other:?} to a step of {limit} rows, when snapshot {id} has {:?}", taken.rows),
+            other => panic!("{other:?} for a step of {limit} rows, but snapshot {id} has {:?}", taken.rows),
         }
     }
 
-    /// The live snapshots, oldest first.
-    pub fn live(&self) -> impl Iterator<Item = &Taken> {
+    /// Iterates over the live snapshots, oldest first.
+    pub fn live(&self) -> impl Iterator<Item = &ModelSnapshot> {
         self.snapshots.values().filter(|taken| taken.snapshot.state == SnapshotState::Live)
     }
 
-    /// The snapshots that are being dropped.
+    /// Iterates over the dying snapshots.
     pub fn dying(&self) -> impl Iterator<Item = SnapshotId> {
         let dying = self.snapshots.values().filter(|taken| taken.snapshot.state == SnapshotState::Dying);
         dying.map(|taken| taken.snapshot.id)
     }
 
-    /// Published blocks that nothing readable uses.
+    /// Returns the published blocks that neither the head nor a live snapshot uses.
     pub fn unused_blocks(&self) -> BTreeSet<BlockId> {
         let used: BTreeSet<BlockId> =
             self.live().map(|taken| &taken.tree).chain([&self.head]).flat_map(Tree::blocks).collect();
         &self.published - &used
     }
 
-    /// Those that not even a snapshot that is being dropped uses.
+    /// Returns the unused blocks that no dying snapshot uses either.
     pub fn dead_blocks(&self) -> BTreeSet<BlockId> {
         let used: BTreeSet<BlockId> = self.snapshots.values().flat_map(|taken| taken.tree.blocks()).collect();
         &self.unused_blocks() - &used

@@ -1,88 +1,88 @@
-//! State time (rule P2): what the clocks of those that propose make of it.
+//! A model of state time.
 
 use namespace::{TimeJump, View};
 use types::{OperationError, Outcome, Timestamp};
 
-use super::Answer;
+use super::OperationResult;
 
-/// How far it may be ahead of what has passed for sure.
+/// How far state time may lead confirmed time.
 const SLACK_MS: i64 = 600_000;
 
-/// State time in milliseconds: nobody counts it more finely, and the clocks of the histories show whole seconds.
+/// State time in milliseconds, the finest resolution that the histories use.
 pub struct StateTime {
     now: i64,
-    /// What has passed for sure.
-    sure: i64,
+    confirmed: i64,
     jump: Option<Jump>,
 }
 
-/// Clocks that nobody believes.
+/// A pending clock jump.
 #[derive(Clone, Copy)]
 struct Jump {
-    /// State time before.
+    /// State time before the jump.
     from: i64,
-    /// What the last of them showed.
-    shown: i64,
+    /// The latest clock reading.
+    leader_clock: i64,
 }
 
 impl StateTime {
-    /// That of a store to which all clocks were right so far.
     pub fn of(view: &View) -> Self {
         assert_eq!(view.time_jump(), None);
-        Self { now: milliseconds(view.state_time()), sure: milliseconds(view.counted_time()), jump: None }
+        Self { now: milliseconds(view.state_time()), confirmed: milliseconds(view.confirmed_time()), jump: None }
     }
 
     pub fn now(&self) -> Timestamp {
         timestamp(self.now)
     }
 
-    /// What the next count has to name.
-    pub fn sure(&self) -> Timestamp {
-        timestamp(self.sure)
+    /// Returns the value that the next `CountTime` must quote.
+    pub fn confirmed(&self) -> Timestamp {
+        timestamp(self.confirmed)
     }
 
-    /// Takes what the clock shows with which an entry was proposed.
-    pub fn show(&mut self, clock: Timestamp) {
-        let (shown, believed) = (milliseconds(clock), self.sure + SLACK_MS);
-        if shown <= self.now {
+    /// Observes the clock of a new entry.
+    pub fn observe(&mut self, clock: Timestamp) {
+        let (leader_clock, limit) = (milliseconds(clock), self.confirmed + SLACK_MS);
+        if leader_clock <= self.now {
             self.jump = None;
         } else if let Some(jump) = &mut self.jump {
-            jump.shown = shown;
-        } else if shown <= believed {
-            self.now = shown;
+            jump.leader_clock = leader_clock;
+        } else if leader_clock <= limit {
+            self.now = leader_clock;
         } else {
-            self.jump = Some(Jump { from: self.now, shown });
-            self.now = believed;
+            self.jump = Some(Jump { from: self.now, leader_clock });
+            self.now = limit;
         }
     }
 
-    /// Counts time that has passed for sure, unless somebody else has counted since.
+    /// Adds measured time, ignoring duplicates.
     pub fn count(&mut self, after: Timestamp, length_ms: u32) {
-        if after != self.sure() {
+        if after != self.confirmed() {
             return;
         }
-        self.sure += i64::from(length_ms);
+        self.confirmed += i64::from(length_ms);
         match self.jump {
-            Some(jump) => self.now = jump.shown.min(self.sure + SLACK_MS),
-            None => self.sure = self.sure.max(self.now),
+            Some(jump) => self.now = jump.leader_clock.min(self.confirmed + SLACK_MS),
+            None => self.confirmed = self.confirmed.max(self.now),
         }
     }
 
-    /// Believes the clocks after all, unless they have gone on for long since an admin saw them.
-    pub fn accept(&mut self, seen: Timestamp) -> Answer {
-        let Some(Jump { shown, .. }) = self.jump else { return Ok(Outcome::Done) };
-        if shown > milliseconds(seen) + SLACK_MS {
-            return Err(OperationError::TimeNotAccepted { seconds: timestamp(shown).seconds });
+    /// Accepts the jump unless the admin's reading is stale.
+    pub fn accept(&mut self, seen: Timestamp) -> OperationResult {
+        let Some(Jump { leader_clock, .. }) = self.jump else { return Ok(Outcome::Done) };
+        if leader_clock > milliseconds(seen) + SLACK_MS {
+            return Err(OperationError::TimeNotAccepted { seconds: timestamp(leader_clock).seconds });
         }
-        *self = Self { now: shown, sure: shown, jump: None };
+        *self = Self { now: leader_clock, confirmed: leader_clock, jump: None };
         Ok(Outcome::Done)
     }
 
-    /// Compares all that a store has of it.
     pub fn compare(&self, view: &View) {
-        let jump = self.jump.map(|Jump { from, shown }| TimeJump { from: timestamp(from), shown: timestamp(shown) });
-        let told = (view.state_time(), view.counted_time(), view.time_jump());
-        assert_eq!(told, (self.now(), self.sure(), jump), "state time, what has passed for sure, and a jump");
+        let jump = self.jump.map(|Jump { from, leader_clock }| TimeJump {
+            from: timestamp(from),
+            leader_clock: timestamp(leader_clock),
+        });
+        let actual = (view.state_time(), view.confirmed_time(), view.time_jump());
+        assert_eq!(actual, (self.now(), self.confirmed(), jump), "state time, confirmed time and jump");
     }
 }
 

@@ -1,14 +1,14 @@
-//! What files hold: bytes in blocks, in tails, in the inode, and holes.
+//! A model of file data: blocks, tails, inline bytes and holes.
 
 use types::{
     Append, BlockId, CLONE_ALIGNMENT, Clearing, CloneFault, CloneRange, Content, FileKind, INLINE_LENGTH_MAX, Lin,
     NewExtent, OperationError, Outcome, Rewrite, Seek, Timestamp,
 };
 
-use super::{Answer, Inode, Place, Tree};
+use super::{ByteSource, Inode, OperationResult, Tree};
 
 impl Tree {
-    pub(super) fn write(&mut self, lin: Lin, content: &Content, mtime: Timestamp, now: Timestamp) -> Answer {
+    pub(super) fn write(&mut self, lin: Lin, content: &Content, mtime: Timestamp, now: Timestamp) -> OperationResult {
         self.file(lin)?;
         let inode = self.inode_mut(lin)?;
         match content {
@@ -21,7 +21,7 @@ impl Tree {
                 inode.inline = bytes.clone();
             }
             Content::Extents(extents) => {
-                take_out(inode);
+                inline_to_tail(inode);
                 put_extents(inode, extents);
             }
             Content::Device(_) => return Err(OperationError::WrongKind { lin, kind: inode.kind }),
@@ -30,8 +30,8 @@ impl Tree {
         self.attributes(lin).map(Outcome::Inode)
     }
 
-    /// Appends, when the blocks have been looked at.
-    pub fn append(&mut self, append: &Append, now: Timestamp) -> Answer {
+    /// Appends content whose blocks are already validated.
+    pub fn append(&mut self, append: &Append, now: Timestamp) -> OperationResult {
         self.file(append.lin)?;
         let inode = self.inode_mut(append.lin)?;
         let end = inode.bytes.len();
@@ -44,13 +44,13 @@ impl Tree {
                 if inline {
                     inode.inline = [&inode.inline[..], bytes].concat().into();
                 } else {
-                    take_out(inode);
+                    inline_to_tail(inode);
                     put_bytes(&mut inode.bytes[end..], bytes);
                 }
             }
             Content::Extents(extents) => {
-                take_out(inode);
-                put_extents(inode, &behind(end as u64, extents));
+                inline_to_tail(inode);
+                put_extents(inode, &rebased(end as u64, extents));
             }
             Content::Device(_) => return Err(OperationError::WrongKind { lin: append.lin, kind: inode.kind }),
         }
@@ -58,14 +58,14 @@ impl Tree {
         self.attributes(append.lin).map(Outcome::Inode)
     }
 
-    /// Rewrites a range, when that was found to hold what its blocks were made of.
-    pub fn rewrite(&mut self, rewrite: &Rewrite) -> Answer {
+    /// Applies a rewrite whose precondition is already checked.
+    pub fn rewrite(&mut self, rewrite: &Rewrite) -> OperationResult {
         self.file(rewrite.lin)?;
         put_extents(self.inode_mut(rewrite.lin)?, &rewrite.extents);
         self.attributes(rewrite.lin).map(Outcome::Inode)
     }
 
-    /// The whole range at once: the histories have no file of so many extents that it would take two steps.
+    /// Clears the entire range; files in these histories never need two steps.
     pub(super) fn clear(
         &mut self,
         lin: Lin,
@@ -73,7 +73,7 @@ impl Tree {
         clearing: Clearing,
         mtime: Timestamp,
         now: Timestamp,
-    ) -> Answer {
+    ) -> OperationResult {
         let inode = self.inode_mut(lin)?;
         match inode.kind {
             FileKind::File => {}
@@ -100,27 +100,27 @@ impl Tree {
         Ok(Outcome::Remaining(0))
     }
 
-    /// The whole range at once, as in [`Tree::clear`], but for what lies in tails.
-    pub fn clone_range(&mut self, source: &Inode, clone: &CloneRange, now: Timestamp) -> Answer {
+    /// Clones the entire range, stopping only at tails.
+    pub fn clone_range(&mut self, source: &Inode, clone: &CloneRange, now: Timestamp) -> OperationResult {
         self.file(clone.to)?;
-        let refused = |reason| Err(OperationError::NotCloneable { lin: clone.from, reason });
+        let rejected = |reason| Err(OperationError::NotCloneable { lin: clone.from, reason });
         let size = source.bytes.len() as u64;
         let ends = clone.from_offset + clone.length == size;
-        let whole = |number: u64| number.is_multiple_of(CLONE_ALIGNMENT);
-        let itself = clone.snapshot.is_none() && clone.from == clone.to;
+        let aligned = |number: u64| number.is_multiple_of(CLONE_ALIGNMENT);
+        let same_file = clone.snapshot.is_none() && clone.from == clone.to;
         if clone.from_offset + clone.length > size {
-            return refused(CloneFault::BeyondEnd);
+            return rejected(CloneFault::BeyondEnd);
         }
-        if !whole(clone.from_offset) || !whole(clone.to_offset) || !(ends || whole(clone.length)) {
-            return refused(CloneFault::Uneven);
+        if !aligned(clone.from_offset) || !aligned(clone.to_offset) || !(ends || aligned(clone.length)) {
+            return rejected(CloneFault::Uneven);
         }
-        if itself && clone.from_offset.abs_diff(clone.to_offset) < clone.length {
-            return refused(CloneFault::Overlap);
+        if same_file && clone.from_offset.abs_diff(clone.to_offset) < clone.length {
+            return rejected(CloneFault::Overlap);
         }
         if clone.length == 0 {
             return Ok(Outcome::Remaining(0));
         }
-        let place = |offset: u64| usize::try_from(offset).unwrap();
+        let index = |offset: u64| usize::try_from(offset).unwrap();
         let from = place(clone.from_offset)..place(clone.from_offset + clone.length);
         let to = place(clone.to_offset)..place(clone.to_offset + clone.length);
         let target = self.inode_mut(clone.to)?;
@@ -128,20 +128,20 @@ impl Tree {
         let mut done = clone.length;
         if inline.is_empty() {
             let shared = &source.bytes[from];
-            if let Some(tail) = shared.iter().position(|byte| matches!(byte, Some(Place::Tail(_)))) {
+            if let Some(tail) = shared.iter().position(|byte| matches!(byte, Some(ByteSource::Tail(_)))) {
                 done = tail as u64 / CLONE_ALIGNMENT * CLONE_ALIGNMENT;
                 if done == 0 {
                     let offset = clone.from_offset + tail as u64;
                     return Err(OperationError::NotInBlocks { lin: clone.from, offset });
                 }
             }
-            take_out(target);
+            inline_to_tail(target);
             let to = to.start..place(clone.to_offset + done);
             target.bytes.resize(target.bytes.len().max(to.end), None);
             target.bytes[to].copy_from_slice(&shared[..place(done)]);
         } else {
             if to.start > 0 || (target.inline.is_empty() && to.end < target.bytes.len()) {
-                return refused(CloneFault::NoBlocks);
+                return rejected(CloneFault::NoBlocks);
             }
             let mut laid = inline.to_vec();
             if to.end < target.inline.len() {
@@ -155,37 +155,38 @@ impl Tree {
         Ok(Outcome::Remaining(clone.length - done))
     }
 
-    /// For how many rows more than they have tails count at most when they are dropped: one for each 256 bytes of a row.
+    /// Returns an upper bound on the extra weight of tails: one per 256 bytes.
     pub fn weight_of_tails(&self) -> u64 {
-        let tails = self.0.values().flat_map(|inode| inode.bytes.split(|byte| !matches!(byte, Some(Place::Tail(_)))));
+        let tails =
+            self.0.values().flat_map(|inode| inode.bytes.split(|byte| !matches!(byte, Some(ByteSource::Tail(_)))));
         tails.map(|tail| tail.len() as u64 / 256).sum()
     }
 
-    /// The first byte from an offset on that is data, or is none.
+    /// Returns the first data or hole byte at or after an offset.
     pub fn seek(&self, lin: Lin, offset: u64, what: Seek) -> Option<u64> {
         let inode = &self.0[&lin];
-        let is_data = |place: usize| place < inode.inline.len() || inode.bytes[place].is_some();
+        let is_data = |index: usize| index < inode.inline.len() || inode.bytes[index].is_some();
         let start = usize::try_from(offset).unwrap();
-        let found = (start..inode.bytes.len()).find(|&place| is_data(place) == (what == Seek::Data));
+        let found = (start..inode.bytes.len()).find(|&index| is_data(index) == (what == Seek::Data));
         let end = (what == Seek::Hole && start < inode.bytes.len()).then_some(inode.bytes.len());
-        found.or(end).map(|place| place as u64)
+        found.or(end).map(|index| index as u64)
     }
 }
 
-/// Inline bytes become a tail.
-fn take_out(inode: &mut Inode) {
+/// Converts inline bytes to a tail.
+fn inline_to_tail(inode: &mut Inode) {
     let inline = std::mem::take(&mut inode.inline);
     put_bytes(&mut inode.bytes, &inline);
 }
 
-/// Extents that count their offsets from the end of a file.
-fn behind(end: u64, extents: &[NewExtent]) -> Vec<NewExtent> {
+/// Converts offsets relative to the end of the file to absolute ones.
+fn rebased(end: u64, extents: &[NewExtent]) -> Vec<NewExtent> {
     let mut placed = extents.to_vec();
     placed.iter_mut().for_each(|new| new.extent.offset += end);
     placed
 }
 
-/// Puts extents in the place of bytes, and makes the file longer if they reach beyond its end.
+/// Writes extents, extending the file if needed.
 pub(super) fn put_extents(inode: &mut Inode, extents: &[NewExtent]) {
     for NewExtent { extent, .. } in extents {
         let start = usize::try_from(extent.offset).unwrap();
@@ -195,16 +196,16 @@ pub(super) fn put_extents(inode: &mut Inode, extents: &[NewExtent]) {
     }
 }
 
-/// Puts a range of a block in the place of bytes.
-pub fn put_block(bytes: &mut [Option<Place>], block: BlockId, offset: u32) {
-    for (place, byte) in bytes.iter_mut().zip(offset..) {
-        *place = Some(Place::Block(block, byte));
+/// Overwrites bytes with a range of a block.
+pub fn put_block(bytes: &mut [Option<ByteSource>], block: BlockId, offset: u32) {
+    for (index, byte) in bytes.iter_mut().zip(offset..) {
+        *index = Some(ByteSource::Block(block, byte));
     }
 }
 
-/// Puts bytes of a tail in the place of others.
-pub fn put_bytes(bytes: &mut [Option<Place>], tail: &[u8]) {
-    for (place, byte) in bytes.iter_mut().zip(tail) {
-        *place = Some(Place::Tail(*byte));
+/// Overwrites bytes with tail data.
+pub fn put_bytes(bytes: &mut [Option<ByteSource>], tail: &[u8]) {
+    for (index, byte) in bytes.iter_mut().zip(tail) {
+        *index = Some(ByteSource::Tail(*byte));
     }
 }

@@ -1,4 +1,4 @@
-//! A tree as maps.
+//! A model of the directory tree.
 
 mod content;
 mod reading;
@@ -12,20 +12,20 @@ use types::{
     Outcome, Removal, Rename, RenameMode, Revision, Timestamp, XattrMode,
 };
 
-use super::Answer;
+use super::OperationResult;
 
-type Refused<T = ()> = Result<T, OperationError>;
+type Checked<T = ()> = Result<T, OperationError>;
 
-/// A byte of a file.
+/// The source of one byte of a file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Place {
-    /// Of which block, and which byte of it.
+pub enum ByteSource {
+    /// A block and an offset in it.
     Block(BlockId, u32),
-    /// Itself, in a tail.
+    /// A literal byte in a tail.
     Tail(u8),
 }
 
-/// An inode with everything in it.
+/// An inode with all its content.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Inode {
     pub kind: FileKind,
@@ -35,20 +35,20 @@ pub struct Inode {
     pub atime: Timestamp,
     pub mtime: Timestamp,
     pub ctime: Timestamp,
-    /// Of a directory.
+    /// Directories only.
     pub entries: BTreeMap<Name, Lin>,
-    /// Of a symbolic link.
+    /// Symbolic links only.
     pub target: Bytes,
-    /// Of a special file that stands for one.
+    /// Device files only.
     pub device: Option<Device>,
-    /// Of a file that has no bytes in blocks.
+    /// Inline files only.
     pub inline: Bytes,
-    /// Of a file: where each byte is, if it is no hole and not inline.
-    pub bytes: Vec<Option<Place>>,
+    /// The source of each byte; `None` for holes and inline data.
+    pub bytes: Vec<Option<ByteSource>>,
     pub xattrs: BTreeMap<Bytes, Bytes>,
 }
 
-/// All inodes. Copies of a tree share them until they are changed, for a file may have many bytes.
+/// All inodes, copy-on-write because files can be large.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Tree(pub BTreeMap<Lin, Arc<Inode>>);
 
@@ -71,13 +71,13 @@ impl Inode {
         }
     }
 
-    /// Notes that it holds something else.
+    /// Updates timestamps and privileges after a write.
     fn written(&mut self, mtime: Timestamp, now: Timestamp) {
         (self.mtime, self.ctime) = (mtime, now);
         self.drop_privileges();
     }
 
-    /// Nobody acts as the owner of what has changed, or for its group.
+    /// Clears the set-ID bits and capabilities.
     fn drop_privileges(&mut self) {
         let group_may_run_it = self.mode & 0o010 != 0;
         if self.kind != FileKind::Directory {
@@ -93,31 +93,31 @@ impl Tree {
         Self(BTreeMap::from([(Lin::ROOT, Arc::new(root))]))
     }
 
-    pub fn inode(&self, lin: Lin) -> Refused<&Inode> {
+    pub fn inode(&self, lin: Lin) -> Checked<&Inode> {
         self.0.get(&lin).map(Arc::as_ref).ok_or(OperationError::NoInode { lin })
     }
 
-    fn inode_mut(&mut self, lin: Lin) -> Refused<&mut Inode> {
+    fn inode_mut(&mut self, lin: Lin) -> Checked<&mut Inode> {
         self.0.get_mut(&lin).map(Arc::make_mut).ok_or(OperationError::NoInode { lin })
     }
 
-    fn directory(&mut self, lin: Lin) -> Refused<&mut Inode> {
+    fn directory(&mut self, lin: Lin) -> Checked<&mut Inode> {
         let inode = self.inode_mut(lin)?;
         if inode.kind == FileKind::Directory { Ok(inode) } else { Err(OperationError::NotDirectory { lin }) }
     }
 
-    /// Refuses what is no directory in which something can be made.
-    fn expect_named_directory(&mut self, lin: Lin) -> Refused {
+    /// Fails unless the LIN is a linked directory.
+    fn expect_named_directory(&mut self, lin: Lin) -> Checked {
         self.directory(lin)?;
         if self.is_named(lin) { Ok(()) } else { Err(OperationError::Nameless { lin }) }
     }
 
-    /// Whether a LIN is there for its name, and not only because somebody holds it.
+    /// Returns whether a LIN is the root or has a link.
     pub fn is_named(&self, lin: Lin) -> bool {
         lin == Lin::ROOT || !self.links(lin).is_empty()
     }
 
-    /// The directories and names of a LIN.
+    /// Returns a LIN's links as (parent, name).
     pub fn links(&self, lin: Lin) -> BTreeSet<(Lin, Name)> {
         let named = |(parent, inode): (&Lin, &Arc<Inode>)| {
             let entries = inode.entries.iter().filter(|(_, named)| **named == lin);
@@ -126,7 +126,7 @@ impl Tree {
         self.0.iter().flat_map(named).collect()
     }
 
-    pub fn attributes(&self, lin: Lin) -> Refused<Attributes> {
+    pub fn attributes(&self, lin: Lin) -> Checked<Attributes> {
         let inode = self.inode(lin)?;
         let links = u32::try_from(self.links(lin).len()).unwrap();
         let subdirectories = inode.entries.values().filter(|named| self.0[named].kind == FileKind::Directory).count();
@@ -141,19 +141,19 @@ impl Tree {
         Ok(Attributes { lin, kind, mode, uid, gid, nlink, size: size as u64, atime, mtime, ctime })
     }
 
-    /// The blocks that files use: one comes again where others lie between its bytes.
+    /// Iterates over the blocks in use, possibly with repeats.
     pub fn blocks(&self) -> impl Iterator<Item = BlockId> + '_ {
-        let block = |byte: &Option<Place>| match byte {
-            Some(Place::Block(block, _)) => Some(*block),
-            Some(Place::Tail(_)) | None => None,
+        let block = |byte: &Option<ByteSource>| match byte {
+            Some(ByteSource::Block(block, _)) => Some(*block),
+            Some(ByteSource::Tail(_)) | None => None,
         };
-        let of_one = move |byte: &Option<Place>, next: &Option<Place>| block(byte) == block(next);
+        let of_one = move |byte: &Option<ByteSource>, next: &Option<ByteSource>| block(byte) == block(next);
         let parts = self.0.values().flat_map(move |inode| inode.bytes.chunk_by(of_one));
         parts.filter_map(move |bytes| block(&bytes[0]))
     }
 
-    /// What a create checks before its content is looked at.
-    pub fn prepare_create(&mut self, create: &Create) -> Refused {
+    /// Runs the checks that a create makes before validating content.
+    pub fn prepare_create(&mut self, create: &Create) -> Checked {
         self.expect_named_directory(create.parent)?;
         if let Some(existing) = self.entry(create.parent, &create.name) {
             if !create.replace {
@@ -166,7 +166,7 @@ impl Tree {
         Ok(())
     }
 
-    pub fn create(&mut self, create: &Create, revision: Revision, now: Timestamp) -> Answer {
+    pub fn create(&mut self, create: &Create, revision: Revision, now: Timestamp) -> OperationResult {
         self.prepare_create(create)?;
         if self.entry(create.parent, &create.name).is_some() {
             self.unlink(create.parent, &create.name, now)?;
@@ -193,7 +193,7 @@ impl Tree {
         self.attributes(lin).map(Outcome::Inode)
     }
 
-    pub fn change(&mut self, change: &Change, now: Timestamp) -> Answer {
+    pub fn change(&mut self, change: &Change, now: Timestamp) -> OperationResult {
         match change {
             Change::Link { lin, parent, name } => self.link(*lin, *parent, name, now),
             Change::Remove { parent, name, expect } => self.remove(*parent, name, *expect, now),
@@ -221,11 +221,11 @@ impl Tree {
                 self.clear(*lin, (*offset, *length), *clearing, mtime.unwrap_or(now), now)
             }
             Change::Write { lin, content, mtime } => self.write(*lin, content, mtime.unwrap_or(now), now),
-            other => panic!("{other:?} is no change of the tree"),
+            other => panic!("{other:?} is not a tree change"),
         }
     }
 
-    fn link(&mut self, lin: Lin, parent: Lin, name: &Name, now: Timestamp) -> Answer {
+    fn link(&mut self, lin: Lin, parent: Lin, name: &Name, now: Timestamp) -> OperationResult {
         self.expect_named_directory(parent)?;
         let kind = self.inode(lin)?.kind;
         if self.entry(parent, name).is_some() {
@@ -241,7 +241,7 @@ impl Tree {
         self.attributes(lin).map(Outcome::Inode)
     }
 
-    fn remove(&mut self, parent: Lin, name: &Name, expect: Removal, now: Timestamp) -> Answer {
+    fn remove(&mut self, parent: Lin, name: &Name, expect: Removal, now: Timestamp) -> OperationResult {
         let lin = self.existing(parent, name)?;
         match (expect, self.inode(lin)?.kind) {
             (Removal::NotDirectory, FileKind::Directory) => return Err(OperationError::IsDirectory { lin }),
@@ -253,7 +253,7 @@ impl Tree {
         Ok(Outcome::Done)
     }
 
-    fn rename(&mut self, rename: &Rename, now: Timestamp) -> Refused {
+    fn rename(&mut self, rename: &Rename, now: Timestamp) -> Checked {
         self.directory(rename.from_parent)?;
         self.expect_named_directory(rename.to_parent)?;
         let (from, to) = ((rename.from_parent, &rename.from_name), (rename.to_parent, &rename.to_name));
@@ -265,7 +265,7 @@ impl Tree {
             (_, Some(target)) if target == moved => return Ok(()),
             _ => {}
         }
-        self.refuse_cycle(moved, to.0)?;
+        self.reject_cycle(moved, to.0)?;
         if let (RenameMode::Replace, Some(target)) = (rename.mode, target) {
             match (self.inode(moved)?.kind, self.inode(target)?.kind) {
                 (FileKind::Directory, FileKind::Directory) => {}
@@ -276,7 +276,7 @@ impl Tree {
         }
         match (rename.mode, target) {
             (RenameMode::Exchange, Some(target)) => {
-                self.refuse_cycle(target, from.0)?;
+                self.reject_cycle(target, from.0)?;
                 self.take(from.0, from.1, now)?;
                 self.take(to.0, to.1, now)?;
                 self.add(from.0, from.1, target, now)?;
@@ -292,8 +292,8 @@ impl Tree {
         self.add(to.0, to.1, moved, now)
     }
 
-    /// Whether a directory would come to lie at or below itself.
-    fn refuse_cycle(&self, moved: Lin, into: Lin) -> Refused {
+    /// Rejects moving a directory into its own subtree.
+    fn reject_cycle(&self, moved: Lin, into: Lin) -> Checked {
         let mut below = BTreeSet::from([moved]);
         let mut found = 1;
         while found > 0 {
@@ -305,7 +305,7 @@ impl Tree {
         if directory && below.contains(&into) { Err(OperationError::Cycle { lin: moved }) } else { Ok(()) }
     }
 
-    fn set_attributes(&mut self, lin: Lin, changes: &AttributeChanges, now: Timestamp) -> Answer {
+    fn set_attributes(&mut self, lin: Lin, changes: &AttributeChanges, now: Timestamp) -> OperationResult {
         let inode = self.inode_mut(lin)?;
         if let Some(size) = changes.size {
             match inode.kind {
@@ -330,7 +330,7 @@ impl Tree {
         self.attributes(lin).map(Outcome::Inode)
     }
 
-    pub fn file(&self, lin: Lin) -> Refused<&Inode> {
+    pub fn file(&self, lin: Lin) -> Checked<&Inode> {
         let inode = self.inode(lin)?;
         match inode.kind {
             FileKind::File => Ok(inode),
@@ -343,13 +343,13 @@ impl Tree {
         self.0.get(&parent)?.entries.get(name).copied()
     }
 
-    fn existing(&mut self, parent: Lin, name: &Name) -> Refused<Lin> {
+    fn existing(&mut self, parent: Lin, name: &Name) -> Checked<Lin> {
         self.directory(parent)?;
         self.entry(parent, name).ok_or_else(|| no_entry(parent, name))
     }
 
-    /// Adds a name. What has it is changed, and so is the directory.
-    fn add(&mut self, parent: Lin, name: &Name, lin: Lin, now: Timestamp) -> Refused {
+    /// Adds an entry and updates the timestamps of both inodes.
+    fn add(&mut self, parent: Lin, name: &Name, lin: Lin, now: Timestamp) -> Checked {
         let directory = self.directory(parent)?;
         directory.entries.insert(name.clone(), lin);
         (directory.mtime, directory.ctime) = (now, now);
@@ -357,7 +357,7 @@ impl Tree {
         Ok(())
     }
 
-    fn take(&mut self, parent: Lin, name: &Name, now: Timestamp) -> Refused<Lin> {
+    fn take(&mut self, parent: Lin, name: &Name, now: Timestamp) -> Checked<Lin> {
         let lin = self.existing(parent, name)?;
         let directory = self.directory(parent)?;
         directory.entries.remove(name);
@@ -366,7 +366,7 @@ impl Tree {
         Ok(lin)
     }
 
-    fn unlink(&mut self, parent: Lin, name: &Name, now: Timestamp) -> Refused {
+    fn unlink(&mut self, parent: Lin, name: &Name, now: Timestamp) -> Checked {
         let lin = self.existing(parent, name)?;
         if !self.inode(lin)?.entries.is_empty() {
             return Err(OperationError::NotEmpty { lin });
@@ -374,8 +374,8 @@ impl Tree {
         self.take(parent, name, now).map(drop)
     }
 
-    /// Forgets what has no name and is not held.
-    pub fn forget_nameless(&mut self, held: &BTreeSet<Lin>) {
+    /// Deletes inodes without links or handles.
+    pub fn delete_unreferenced(&mut self, held: &BTreeSet<Lin>) {
         let named: BTreeSet<Lin> = self.0.values().flat_map(|inode| inode.entries.values().copied()).collect();
         self.0.retain(|lin, _| *lin == Lin::ROOT || named.contains(lin) || held.contains(lin));
     }

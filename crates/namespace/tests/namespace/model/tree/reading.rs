@@ -1,4 +1,4 @@
-//! What a view tells of its tree, in the words of the model.
+//! Reads a view into the model's representation.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -7,13 +7,13 @@ use namespace::{StoredContent, View};
 use types::{FileKind, Lin, Name, Revision, Run};
 
 use super::content::{put_block, put_bytes};
-use super::{Inode, Place, Tree};
+use super::{ByteSource, Inode, Tree};
 
-/// Extents and tails of a page: long files have several.
+/// Extents per page; small enough that large files need several.
 const PAGE: usize = 1000;
 
 impl Tree {
-    /// Everything that a view has.
+    /// Reads a view's entire tree.
     pub fn read(view: &View) -> Self {
         let lins = view.lins(None, usize::MAX).unwrap();
         let tree = Self(lins.into_iter().map(|lin| (lin, Arc::new(read_inode(view, lin)))).collect());
@@ -45,18 +45,18 @@ fn read_inode(view: &View, lin: Lin) -> Inode {
         StoredContent::Inline(bytes) => inode.inline = bytes,
         StoredContent::Nothing => {}
         StoredContent::Device(device) => inode.device = Some(device),
-        StoredContent::Extents => read_runs(view, lin, file.changed, &mut inode.bytes),
+        StoredContent::Extents => read_extents(view, lin, file.changed, &mut inode.bytes),
     }
     inode
 }
 
-/// Reads page by page where the bytes of a file are.
-fn read_runs(view: &View, lin: Lin, changed: Revision, bytes: &mut [Option<Place>]) {
+/// Reads a file's extents page by page.
+fn read_extents(view: &View, lin: Lin, changed: Revision, bytes: &mut [Option<ByteSource>]) {
     let mut next = Some(0);
     while let Some(offset) = next {
-        let page = view.runs(lin, offset, PAGE).unwrap();
+        let page = view.list_extents(lin, offset, PAGE).unwrap();
         assert_eq!(page.changed, changed, "the last change of {lin}");
-        for run in page.runs {
+        for run in page.extents {
             let range = usize::try_from(run.offset()).unwrap()..usize::try_from(run.end()).unwrap();
             let holes = &mut bytes[range];
             match run {

@@ -1,0 +1,148 @@
+//! Routes each operation to the module that implements it.
+
+use std::time::Duration;
+
+use types::{Change, CopyOperation, Operation, Outcome, Registration, SessionId};
+
+use crate::backup::{job, policy, schedule, site};
+use crate::blocks::replicas::{self, ReplicaPresence};
+use crate::error::{Failure, StoreError};
+use crate::fs::{append, clear, clone, create, link, remove, rename, rewrite, set_attributes, write, xattr};
+use crate::quota;
+use crate::quota::enforcement::Enforcement;
+use crate::schema::rows::LastConsistencyCheck;
+use crate::schema::validate::check_label;
+use crate::snapshot;
+use crate::storage::transaction::Transaction;
+use crate::topology::{backfill, registry};
+
+/// Applies an operation. On rejection the caller must roll back.
+pub fn perform(tx: &mut Transaction<'_>, operation: &Operation) -> Result<Outcome, Failure> {
+    match operation {
+        Operation::OpenSession { label } => {
+            check_label(label)?;
+            tx.open_session(label).map(Outcome::Session)
+        }
+        Operation::CloseSession { session } => close_session(tx, *session),
+        Operation::RaiseBlockMark { session, mark } => tx.raise_block_mark(*session, *mark).map(|()| Outcome::Done),
+        Operation::Change(change) => perform_change(tx, change),
+        Operation::Register(registration) => perform_registration(tx, registration),
+        Operation::Job(operation) => job::perform(tx, operation),
+        Operation::Tick { after } => {
+            tx.tick(*after);
+            Ok(Outcome::Done)
+        }
+        Operation::CountTime { after, length_ms } => {
+            tx.progress.time.count(*after, Duration::from_millis((*length_ms).into()));
+            Ok(Outcome::Done)
+        }
+        Operation::AcceptTime { shown } => {
+            tx.progress.time.accept(*shown)?;
+            Ok(Outcome::Done)
+        }
+        Operation::Schedule(operation) => schedule::perform(tx, operation).map(|()| Outcome::Done),
+        Operation::Quota(operation) => quota::perform(tx, operation),
+        // Only writes an audit record.
+        Operation::Note(_) => Ok(Outcome::Done),
+        Operation::Copies(operation) => perform_replica_operation(tx, operation),
+        // `Store` captures the view once this entry is written.
+        Operation::Compare(check) => {
+            tx.consistency_check = Some(LastConsistencyCheck { index: tx.progress.index, check: check.clone() });
+            Ok(Outcome::Done)
+        }
+    }
+}
+
+fn perform_change(tx: &mut Transaction<'_>, change: &Change) -> Result<Outcome, Failure> {
+    let outcome = match change {
+        Change::Create(create) => create::create(tx, create),
+        Change::Link { lin, parent, name } => link::link(tx, *lin, *parent, name),
+        Change::Remove { parent, name, expect } => remove::remove(tx, *parent, name, *expect),
+        Change::Rename(rename) => rename::rename(tx, rename),
+        Change::SetAttributes { lin, changes } => set_attributes::set_attributes(tx, *lin, changes),
+        Change::SetXattr { lin, name, value, mode } => xattr::set(tx, *lin, name, value, *mode),
+        Change::RemoveXattr { lin, name } => xattr::remove(tx, *lin, name),
+        Change::Write { lin, content, mtime } => write::write(tx, *lin, content, *mtime),
+        Change::CreateSnapshot { name } => snapshot::create(tx, name),
+        Change::DeleteSnapshot { snapshot } => snapshot::delete(tx, *snapshot),
+        Change::DropStep { snapshot, rows_max } => snapshot::drop_step(tx, *snapshot, *rows_max),
+        Change::AcknowledgeFreed { node, copies } => {
+            tx.acknowledge_freed(*node, copies);
+            Ok(Outcome::Done)
+        }
+        Change::ClearRange { lin, offset, length, clearing, mtime } => {
+            clear::clear(tx, *lin, (*offset, *length), *clearing, *mtime)
+        }
+        Change::Clone(clone) => clone::clone(tx, clone),
+        Change::Hold { lin } => tx.open_handle(*lin),
+        Change::Release { lin } => tx.close_handle(*lin),
+        Change::Append(append) => append::append(tx, append),
+        Change::Rewrite(rewrite) => rewrite::rewrite(tx, rewrite),
+        Change::Lock { lin, lock } => tx.lock(*lin, lock),
+        Change::Unlock { lin, kind, owner, range } => tx.unlock(*lin, *kind, *owner, *range),
+        Change::PinSnapshot { snapshot, label } => tx.pin_snapshot(*snapshot, label),
+        Change::UnpinSnapshot { snapshot } => tx.unpin_snapshot(*snapshot),
+    }?;
+    tx.settle_accounts(Enforcement::Enforced)?;
+    tx.free_unused_blocks()?;
+    Ok(outcome)
+}
+
+/// Ends a session and deletes the unlinked files that only it had open.
+fn close_session(tx: &mut Transaction<'_>, session: SessionId) -> Result<Outcome, Failure> {
+    tx.close_session(session)?;
+    tx.settle_accounts(Enforcement::Skip)?;
+    tx.free_unused_blocks()?;
+    Ok(Outcome::Done)
+}
+
+/// Runs the entry's share of deferred work, even if all its operations were rejected.
+pub fn run_deferred_work(tx: &mut Transaction<'_>) -> Result<(), StoreError> {
+    let share = tx.budget.deferred_share();
+    tx.set_budget(share);
+    while tx.progress.has_deferred_work() && tx.budget.remaining() > 0 {
+        // Charge every round so that the loop terminates.
+        tx.budget.charge(1);
+        tx.drop_orphans()?;
+        tx.free_unused_blocks()?;
+        tx.resume_searches()?;
+    }
+    Ok(())
+}
+
+fn perform_registration(tx: &mut Transaction<'_>, registration: &Registration) -> Result<Outcome, Failure> {
+    match registration {
+        Registration::AddNode(node) => registry::add_node(tx, node),
+        Registration::StartNode { node, address } => registry::start_node(tx, *node, address),
+        Registration::FormPool { replicas, groups, nodes } => registry::form_pool(tx, *replicas, *groups, nodes),
+        Registration::ReassignReplicas { replicas } => backfill::reassign_replicas(tx, replicas),
+        Registration::AddSite(site) => site::add(tx, site),
+        Registration::UpdateSite { site, organisation, location, settings, credentials } => {
+            site::update(tx, *site, organisation, location, settings, *credentials)
+        }
+        Registration::RemoveSite { site } => site::remove(tx, *site),
+        Registration::KitExported { site } => site::kit_exported(tx, *site),
+        Registration::CreatePolicy(spec) => policy::create(tx, spec),
+        Registration::UpdatePolicy(spec) => policy::update(tx, spec),
+        Registration::DeletePolicy { policy } => policy::delete(tx, *policy),
+    }
+}
+
+fn perform_replica_operation(tx: &mut Transaction<'_>, operation: &CopyOperation) -> Result<Outcome, Failure> {
+    match operation {
+        CopyOperation::Made { node, blocks } => {
+            replicas::check_count(blocks)?;
+            for &block in blocks {
+                tx.record_replica(block, *node, ReplicaPresence::Present)?;
+            }
+        }
+        CopyOperation::Lost { node, blocks } => {
+            replicas::check_count(blocks)?;
+            for &block in blocks {
+                tx.record_replica(block, *node, ReplicaPresence::Missing)?;
+            }
+        }
+        CopyOperation::Join { since, blocks_max } => return backfill::backfill_step(tx, *since, *blocks_max),
+    }
+    Ok(Outcome::Done)
+}

@@ -1,0 +1,226 @@
+//! Applies Raft log entries to the state.
+//!
+//! [`Store`] is the entry point, and [`dispatch`] routes each operation to the module that implements it. An operation
+//! gets the next revision, sees the writes of earlier operations in its batch (rule P1), and commits or rolls back as a
+//! unit. Its result and its audit record go into the same write batch, so a retry always finds the original result
+//! (rule P3). An entry that exhausts its [budget](crate::storage::budget) stops early.
+//!
+//! Rejections are part of the state (cached results, audit log), so they hold numeric codes rather than messages: two
+//! releases that word an error differently must still produce identical rows.
+
+mod consistency;
+mod dispatch;
+mod store;
+
+pub use consistency::PendingCheck;
+pub use store::{Applied, Entry, MembershipChange, Results, Store};
+
+use types::{Act, Batch, Operation, OperationError, Outcome, Request};
+
+use crate::audit::audit_event;
+use crate::error::{Failure, StoreError};
+use crate::session::OperationResult;
+use crate::storage::budget::is_quick;
+use crate::storage::database::Database;
+use crate::storage::genesis::GENESIS;
+use crate::storage::transaction::{ApplyState, Transaction};
+
+/// A request's result, or a store failure.
+type RequestResult = Result<OperationResult, StoreError>;
+
+/// Applies entries in one write batch until it is full, and always at least one. Returns the state for the next batch
+/// and the results of the applied entries.
+pub fn entries(
+    database: &Database,
+    state: ApplyState,
+    entries: &[Entry],
+) -> Result<(ApplyState, Vec<Results>), StoreError> {
+    let mut tx = Transaction::new(database, state);
+    let mut results = Vec::with_capacity(entries.len());
+    for entry in entries {
+        results.push(apply_entry(&mut tx, entry)?);
+        if tx.is_full() {
+            break;
+        }
+    }
+    let (state, batch) = tx.finish();
+    database.write(batch)?;
+    Ok((state, results))
+}
+
+fn apply_entry(tx: &mut Transaction<'_>, entry: &Entry) -> Result<Results, StoreError> {
+    let progress = &mut tx.progress;
+    // Index 0 is Raft's initial entry, which a new store has not applied yet.
+    if entry.index <= progress.index && progress.position.is_some() {
+        return Err(StoreError::OutOfOrder { index: entry.index, applied: progress.index });
+    }
+    progress.index = entry.index;
+    progress.position = Some(entry.position.clone());
+    if let Some(change) = &entry.membership {
+        progress.membership = Some(change.record.clone());
+        audit_membership_change(tx, change)?;
+    }
+    let results = entry.batch.as_ref().map_or_else(|| Ok(Vec::new()), |batch| apply_batch(tx, batch))?;
+    tx.end_entry();
+    Ok(results)
+}
+
+/// Writes the audit records of a membership change in the same entry as the change, so that they survive a leader
+/// change. Skipped before the first operation, when state time is not yet initialized.
+fn audit_membership_change(tx: &mut Transaction<'_>, change: &MembershipChange) -> Result<(), StoreError> {
+    if tx.revision() == GENESIS {
+        return Ok(());
+    }
+    for act in &change.acts {
+        tx.begin(None);
+        tx.record_event(change.author.as_ref(), act.clone(), &Ok(Outcome::Done))?;
+        tx.commit();
+    }
+    Ok(())
+}
+
+fn apply_batch(tx: &mut Transaction<'_>, batch: &Batch) -> Result<Results, StoreError> {
+    match tx.revision() {
+        GENESIS => tx.progress.time.reset(batch.proposed_at),
+        _ => tx.progress.time.observe(batch.proposed_at),
+    }
+    tx.leader_clock = batch.proposed_at;
+    let mut results = Vec::with_capacity(batch.requests.len());
+    for request in &batch.requests {
+        if tx.budget.remaining() == 0 && !is_quick(&request.operation) {
+            break;
+        }
+        results.push(apply_request(tx, request)?);
+    }
+    dispatch::run_deferred_work(tx)?;
+    tx.commit();
+    Ok(results)
+}
+
+fn apply_request(tx: &mut Transaction<'_>, request: &Request) -> RequestResult {
+    tx.begin(request.key.map(|key| key.session));
+    let Some(key) = request.key else { return execute(tx, request) };
+    match atomically(tx, |tx| tx.admit(key))? {
+        Ok(None) => {}
+        Ok(Some(first)) => return Ok(first),
+        Err(rejection) => return Ok(Err(rejection)),
+    }
+    let result = execute(tx, request)?;
+    atomically(tx, |tx| tx.cache_result(key, &result))?.map_or_else(|rejection| Ok(Err(rejection)), |()| Ok(result))
+}
+
+fn execute(tx: &mut Transaction<'_>, request: &Request) -> RequestResult {
+    match audit_event(tx, &request.operation)? {
+        Some(act) => apply_admin(tx, request, act),
+        None => atomically(tx, |tx| dispatch::perform(tx, &request.operation)),
+    }
+}
+
+/// Runs an admin operation and audits its outcome. A retried request returns its original result.
+fn apply_admin(tx: &mut Transaction<'_>, request: &Request, act: Act) -> RequestResult {
+    let author = request.author.as_ref();
+    // A note reports an action performed outside the state machine, so it is recorded even if its request id was seen
+    // before.
+    if !matches!(request.operation, Operation::Note(_))
+        && let Some(first) = tx.original_result(author, &act, &request.operation)?
+    {
+        return Ok(first);
+    }
+    let result = atomically(tx, |tx| dispatch::perform(tx, &request.operation))?;
+    tx.record_event(author, act, &result)?;
+    tx.commit();
+    Ok(result)
+}
+
+/// Commits the step's writes, or rolls them back if it is rejected.
+fn atomically<T>(
+    tx: &mut Transaction<'_>,
+    step: impl FnOnce(&mut Transaction<'_>) -> Result<T, Failure>,
+) -> Result<Result<T, OperationError>, StoreError> {
+    match step(tx) {
+        Ok(done) => {
+            tx.commit();
+            Ok(Ok(done))
+        }
+        Err(Failure::Rejected(rejection)) => {
+            tx.rollback();
+            Ok(Err(rejection))
+        }
+        Err(Failure::Store(error)) => Err(error),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use bytes::Bytes;
+    use types::{
+        Append, AttributeChanges, BlockId, Change, Content, Create, Digest, Extent, FileKind, Lin, Name, NewExtent,
+        NewInode, PgId, PgVersion, ReplicaSet, Rewrite, TAIL_LENGTH_MAX, Timestamp,
+    };
+
+    use super::*;
+    use crate::session::tests::{apply, store_with_session};
+    use crate::storage::meta;
+
+    fn request(change: Change) -> Request {
+        Request { key: None, author: None, operation: Operation::Change(change) }
+    }
+
+    fn entry(index: u64, requests: Vec<Request>) -> Entry {
+        let batch = Some(Batch { proposed_at: Timestamp::default(), requests });
+        Entry { index, position: Bytes::from_static(b"position"), membership: None, batch }
+    }
+
+    #[test]
+    fn write_batch_closes_after_expensive_entry() {
+        let (_dir, store, session) = store_with_session();
+        let create = Create::new(Lin::ROOT, Name::new("log").unwrap(), NewInode::new(FileKind::File, 0o644));
+        let Ok(Outcome::Inode(created)) = apply(&store, 2, request(Change::Create(create))).0 else {
+            panic!("no file")
+        };
+        let (lin, content) = (created.lin, Content::Inline(vec![7; TAIL_LENGTH_MAX].into()));
+        apply(&store, 3, request(Change::Append(Append { lin, content, mtime: None }))).0.unwrap();
+        // Scans the entire tail, which is shorter than the range.
+        let length = u32::try_from(TAIL_LENGTH_MAX).unwrap() + 1;
+        let (block, digest) = (BlockId { session, sequence: 1 }, Digest::default());
+        let extent = Extent { offset: 0, length, block, block_offset: 0, block_length: length, digest, pg: PgId(1) };
+        let extents = vec![NewExtent { extent, pg_version: PgVersion(1), acknowledged: ReplicaSet(1) }];
+        let as_of = store.view().unwrap().revision();
+        let expensive = request(Change::Rewrite(Rewrite { lin, offset: 0, length: length.into(), as_of, extents }));
+        let cheap = request(Change::SetAttributes { lin, changes: AttributeChanges::default() });
+
+        let heavy = |index| entry(index, vec![expensive.clone(); 1300]);
+        let results = store.apply(&[heavy(4), heavy(5), heavy(6)]).unwrap();
+        assert!(results.len() == 3 && results.iter().all(|results| (900..1300).contains(&results.len())));
+
+        let in_one_batch = |given: &[Entry]| {
+            let state = ApplyState::new(meta::progress(store.database()).unwrap());
+            entries(store.database(), state, given).unwrap().1.len()
+        };
+        assert_eq!(in_one_batch(&[heavy(7), heavy(8), heavy(9)]), 1);
+        let light = |index| entry(index, vec![cheap.clone()]);
+        assert_eq!(in_one_batch(&[light(10), light(11), light(12)]), 3);
+    }
+
+    #[test]
+    fn write_batch_closes_at_byte_limit() {
+        let (_dir, store, _) = store_with_session();
+        let inode = NewInode {
+            content: Content::Inline(vec![7; 4096].into()),
+            size: 4096,
+            ..NewInode::new(FileKind::File, 0o644)
+        };
+        let create = Create::new(Lin::ROOT, Name::new("inline").unwrap(), inode);
+        let Ok(Outcome::Inode(created)) = apply(&store, 2, request(Change::Create(create))).0 else {
+            panic!("no file")
+        };
+        let chmod = |mode| {
+            let changes = AttributeChanges { mode: Some(mode), ..AttributeChanges::default() };
+            request(Change::SetAttributes { lin: created.lin, changes })
+        };
+        // Each entry writes 8 MiB.
+        let given: Vec<_> = (3..9).map(|index| entry(index, (0..2048).map(chmod).collect())).collect();
+        let state = ApplyState::new(meta::progress(store.database()).unwrap());
+        assert_eq!(entries(store.database(), state, &given).unwrap().1.len(), 4);
+    }
+}

@@ -1,0 +1,221 @@
+//! The public handle that applies log entries and creates views.
+
+use std::path::Path;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+use types::{Act, Author, Batch, OperationError, Outcome};
+
+use super::consistency::{self, PendingCheck};
+use crate::apply;
+use crate::error::StoreError;
+use crate::schema::rows::ProgressRow;
+use crate::storage::database::Database;
+use crate::storage::transaction::ApplyState;
+use crate::storage::{genesis, meta};
+use crate::view::View;
+
+/// A Raft log entry, with the metadata that Raft needs back after a restart.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Entry {
+    /// The log index.
+    pub index: u64,
+    /// The log id, opaque to this crate.
+    pub position: Bytes,
+    /// The membership change, if any.
+    pub membership: Option<MembershipChange>,
+    /// The operations; `None` for Raft's internal entries.
+    pub batch: Option<Batch>,
+}
+
+/// A Raft membership change.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct MembershipChange {
+    /// The new membership, opaque to this crate.
+    pub record: Bytes,
+    /// The principal that requested the change.
+    pub author: Option<Author>,
+    /// Audit events for the change. Each consumes a revision.
+    pub acts: Vec<Act>,
+}
+
+/// The apply position of a store.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Applied {
+    /// The last applied log index, or 0.
+    pub index: u64,
+    /// The log id of that entry, opaque to this crate.
+    pub position: Option<Bytes>,
+    /// The last membership, opaque to this crate.
+    pub membership: Option<Bytes>,
+}
+
+/// The results of one log entry's operations, in order.
+///
+/// The first operation always has a result. Fewer results than operations mean that the entry exhausted its apply
+/// budget before an operation that is not [quick](crate::is_quick). The remaining operations had no effect and must be
+/// proposed again.
+pub type Results = Vec<Result<Outcome, OperationError>>;
+
+/// One node's copy of the replicated state machine. Cheap to clone. All methods block; call them from async code
+/// through `runtime::blocking`.
+#[derive(Clone)]
+pub struct Store {
+    database: Arc<Database>,
+    writer: Arc<Mutex<Writer>>,
+    /// Locked separately, so that polling for it does not wait for apply.
+    pending_check: Arc<Mutex<Option<PendingCheck>>>,
+}
+
+/// State owned by the apply path.
+struct Writer {
+    state: ApplyState,
+    /// Set after a failed write, when memory and disk may disagree.
+    stopped: bool,
+}
+
+impl Store {
+    /// Opens or creates a store. The parent directory must exist.
+    ///
+    /// # Errors
+    /// Fails if the directory cannot be opened, is already in use, or holds a store of another format.
+    pub fn open(dir: impl AsRef<Path>) -> Result<Self, StoreError> {
+        meta::reject_other_format(dir.as_ref())?;
+        let database = Arc::new(Database::open(dir.as_ref())?);
+        if meta::format(&*database)?.is_none() {
+            genesis::write(&database)?;
+        }
+        let progress = meta::progress(&*database)?;
+        let writer = Arc::new(Mutex::new(Writer { state: ApplyState::new(progress), stopped: false }));
+        Ok(Self { database, writer, pending_check: Arc::default() })
+    }
+
+    /// Applies log entries and returns each entry's results. Starts a new write batch when one is full, and after an
+    /// entry that requests a consistency check (see [`Store::take_pending_check`]).
+    ///
+    /// The writes are not durable: after a crash the store reverts to the last [`Store::flush`] and the log is
+    /// replayed.
+    ///
+    /// # Errors
+    /// Fails on a store error. Earlier batches remain applied, and all later calls fail until the store is reopened.
+    pub fn apply(&self, entries: &[Entry]) -> Result<Vec<Results>, StoreError> {
+        let mut writer = self.writer.lock();
+        if writer.stopped {
+            return Err(StoreError::Stopped);
+        }
+        let applied = self.apply_batches(&mut writer, entries);
+        writer.stopped = applied.is_err();
+        applied
+    }
+
+    fn apply_batches(&self, writer: &mut Writer, entries: &[Entry]) -> Result<Vec<Results>, StoreError> {
+        let mut results = Vec::with_capacity(entries.len());
+        for mut left in entries.split_inclusive(|entry| consistency::requested(entry, usize::MAX).is_some()) {
+            let (last, mut done) = (left.last(), 0);
+            while !left.is_empty() {
+                let (state, of_batch) = apply::entries(&self.database, writer.state.take(), left)?;
+                writer.state = state;
+                left = left.get(of_batch.len()..).unwrap_or_default();
+                done = of_batch.last().map_or(0, Vec::len);
+                results.extend(of_batch);
+            }
+            if let Some(check) = last.and_then(|last| consistency::requested(last, done)) {
+                // The writer lock guarantees that the view is exactly at this entry.
+                let pending_check = PendingCheck { view: self.view()?, check: check.clone() };
+                *self.pending_check.lock() = Some(pending_check);
+            }
+        }
+        Ok(results)
+    }
+
+    /// Takes the state captured for the latest consistency check, if any. An older capture that was never taken is
+    /// discarded.
+    #[must_use]
+    pub fn take_pending_check(&self) -> Option<PendingCheck> {
+        self.pending_check.lock().take()
+    }
+
+    /// Returns the apply position.
+    #[must_use]
+    pub fn applied(&self) -> Applied {
+        let writer = self.writer.lock();
+        let ProgressRow { index, position, membership, .. } = writer.state.progress.clone();
+        Applied { index, position, membership }
+    }
+
+    /// Returns the chained hash of all writes; see [`View::digest`].
+    #[must_use]
+    pub fn digest(&self) -> [u8; 32] {
+        self.writer.lock().state.progress.digest
+    }
+
+    /// Returns whether deferred work is pending; see [`View::has_deferred_work`].
+    #[must_use]
+    pub fn has_deferred_work(&self) -> bool {
+        self.writer.lock().state.progress.has_deferred_work()
+    }
+
+    /// Makes applied entries durable. Returns the index up to which the log may be purged: the last one applied before
+    /// the flush started (rule P5).
+    ///
+    /// # Errors
+    /// Fails if the flush fails; the log must then not be purged.
+    pub fn flush(&self) -> Result<u64, StoreError> {
+        self.flush_by(Database::flush)
+    }
+
+    /// Takes the flush as a parameter, so that tests can apply entries while it runs.
+    fn flush_by(&self, flush: impl FnOnce(&Database) -> Result<(), StoreError>) -> Result<u64, StoreError> {
+        let index = self.writer.lock().state.progress.index;
+        flush(&self.database)?;
+        Ok(index)
+    }
+
+    /// Creates a durable checkpoint between two batches and returns its apply position. Files are hard-linked where
+    /// possible, and [`Store::open`] can open the result.
+    ///
+    /// # Errors
+    /// Fails if `dir` already exists, or on a store error.
+    pub fn checkpoint(&self, dir: impl AsRef<Path>) -> Result<Applied, StoreError> {
+        // Flush before locking, so that apply waits only for the remainder.
+        self.database.flush()?;
+        let writer = self.writer.lock();
+        self.database.checkpoint(dir.as_ref())?;
+        let ProgressRow { index, position, membership, .. } = writer.state.progress.clone();
+        Ok(Applied { index, position, membership })
+    }
+
+    /// Returns a consistent read view of the current state.
+    ///
+    /// # Errors
+    /// Fails if the store cannot be read.
+    pub fn view(&self) -> Result<View, StoreError> {
+        View::new(Arc::clone(&self.database))
+    }
+
+    #[cfg(any(test, feature = "fuzzing"))]
+    pub(crate) fn database(&self) -> &Database {
+        &self.database
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use types::{Operation, Request};
+
+    use crate::session::tests::{apply, store_with_session};
+
+    /// The log is purged up to the returned index, so it must not include unflushed entries.
+    #[test]
+    fn flush_excludes_entries_applied_concurrently() {
+        let (_dir, store, _) = store_with_session();
+        let flushed = store.flush_by(|database| {
+            database.flush()?;
+            let operation = Operation::OpenSession { label: "meanwhile".into() };
+            apply(&store, 2, Request { key: None, author: None, operation }).0.unwrap();
+            Ok(())
+        });
+        assert_eq!((flushed.unwrap(), store.applied().index), (1, 2));
+    }
+}

@@ -1,0 +1,128 @@
+//! Maps admin operations to audit events.
+
+use std::collections::BTreeSet;
+
+use types::{
+    Account, Act, Action, Change, JobId, JobOperation, Lin, NodeId, Operation, PolicyId, QuotaOperation, Registration,
+    ReplicaChange, ScheduleOperation, SiteId, SnapshotId,
+};
+
+use crate::error::StoreError;
+use crate::schema::keys::{KeyRange, NameKey, Named};
+use crate::schema::tables::{Jobs, Names, Nodes, Policies, Pools, Sites, Snapshots};
+use crate::storage::history::ReadPoint;
+use crate::storage::read::Read as _;
+use crate::storage::transaction::Transaction;
+use crate::storage::tree;
+
+/// Returns the audit event for an operation, or `None` for file operations, internal housekeeping and no-ops.
+///
+/// Call this before applying the operation, which may delete the names it looks up. An unknown resource is identified
+/// by its id.
+pub fn audit_event(tx: &Transaction<'_>, operation: &Operation) -> Result<Option<Act>, StoreError> {
+    let (action, object) = match operation {
+        Operation::Register(registration) => return registration_event(tx, registration),
+        Operation::Job(JobOperation::Start { policy, .. }) => (Action::StartBackup, policy_name(tx, *policy)?),
+        Operation::Job(JobOperation::Cancel { job }) => (Action::CancelBackup, job_name(tx, *job)?),
+        Operation::Change(Change::CreateSnapshot { name }) => (Action::CreateSnapshot, name.clone()),
+        Operation::Change(Change::DeleteSnapshot { snapshot }) => {
+            (Action::DeleteSnapshot, snapshot_name(tx, *snapshot)?)
+        }
+        Operation::Quota(QuotaOperation::Set { account, limits }) => {
+            (Action::SetQuota, format!("{}: {limits}", account_name(tx, *account)?))
+        }
+        Operation::Quota(QuotaOperation::Remove { account }) => (Action::RemoveQuota, account_name(tx, *account)?),
+        Operation::AcceptTime { shown } => (Action::AcceptTime, format!("{} seconds since 1970", shown.seconds)),
+        Operation::Schedule(ScheduleOperation::Create(new)) => (Action::CreateSchedule, new.name.clone()),
+        Operation::Schedule(ScheduleOperation::Update(new)) => (Action::UpdateSchedule, new.name.clone()),
+        Operation::Schedule(ScheduleOperation::Delete { name }) => (Action::DeleteSchedule, name.clone()),
+        // Scheduled runs would soon push the administrators' actions out of the bounded log.
+        Operation::Schedule(ScheduleOperation::Run { .. } | ScheduleOperation::Notified { .. }) => return Ok(None),
+        Operation::Note(act) => return Ok(Some(act.clone())),
+        Operation::OpenSession { .. }
+        | Operation::CloseSession { .. }
+        | Operation::RaiseBlockMark { .. }
+        | Operation::Change(_)
+        | Operation::Job(_)
+        | Operation::Quota(QuotaOperation::Count { .. })
+        | Operation::Copies(_)
+        | Operation::Tick { .. }
+        | Operation::CountTime { .. }
+        | Operation::Compare(_) => return Ok(None),
+    };
+    Ok(Some(Act { action, object }))
+}
+
+fn registration_event(tx: &Transaction<'_>, registration: &Registration) -> Result<Option<Act>, StoreError> {
+    let (action, object) = match registration {
+        Registration::AddNode(node) => {
+            let key = NameKey { named: Named::Fingerprint, name: node.key_fingerprint.clone() };
+            if tx.row::<Names>(&key)?.is_some() {
+                return Ok(None);
+            }
+            (Action::AddNode, node.address.clone())
+        }
+        Registration::StartNode { node, address } => match tx.row::<Nodes>(node)? {
+            Some(known) if known.address != *address => {
+                (Action::MoveNode, describe_move(*node, &known.address, address))
+            }
+            _ => return Ok(None),
+        },
+        Registration::FormPool { .. } if tx.rows::<Pools>(KeyRange::all()).next().transpose()?.is_some() => {
+            return Ok(None);
+        }
+        Registration::FormPool { replicas, groups, nodes } => {
+            (Action::FormPool, format!("{groups} placement groups of {replicas} copies on {} nodes", nodes.len()))
+        }
+        Registration::ReassignReplicas { replicas } => (Action::ReassignReplicas, describe_reassignment(replicas)),
+        Registration::AddSite(site) => (Action::AddSite, site.name.clone()),
+        Registration::UpdateSite { site, .. } => (Action::UpdateSite, site_name(tx, *site)?),
+        Registration::RemoveSite { site } => (Action::RemoveSite, site_name(tx, *site)?),
+        Registration::KitExported { site } => (Action::ExportKit, site_name(tx, *site)?),
+        Registration::CreatePolicy(spec) => (Action::CreatePolicy, spec.name.clone()),
+        Registration::UpdatePolicy(spec) => (Action::UpdatePolicy, spec.name.clone()),
+        Registration::DeletePolicy { policy } => (Action::DeletePolicy, policy_name(tx, *policy)?),
+    };
+    Ok(Some(Act { action, object }))
+}
+
+fn describe_move(node: NodeId, from: &str, to: &str) -> String {
+    format!("node {node} from {from} to {to}")
+}
+
+/// Summarizes a reassignment: the number of placement groups, and the source and target nodes.
+fn describe_reassignment(replicas: &[ReplicaChange]) -> String {
+    let nodes = |node: fn(&ReplicaChange) -> NodeId| {
+        let nodes: BTreeSet<NodeId> = replicas.iter().map(node).collect();
+        nodes.iter().map(NodeId::to_string).collect::<Vec<_>>().join(", ")
+    };
+    let (from, to) = (nodes(|replica| replica.from), nodes(|replica| replica.to));
+    format!("{} placement groups from node {from} to {to}", replicas.len())
+}
+
+fn site_name(tx: &Transaction<'_>, id: SiteId) -> Result<String, StoreError> {
+    Ok(tx.row::<Sites>(&id)?.map_or_else(|| id.to_string(), |site| site.name))
+}
+
+fn policy_name(tx: &Transaction<'_>, id: PolicyId) -> Result<String, StoreError> {
+    Ok(tx.row::<Policies>(&id)?.map_or_else(|| id.to_string(), |row| row.policy.spec.name))
+}
+
+fn snapshot_name(tx: &Transaction<'_>, id: SnapshotId) -> Result<String, StoreError> {
+    Ok(tx.row::<Snapshots>(&id)?.map_or_else(|| id.to_string(), |row| row.snapshot.name))
+}
+
+fn job_name(tx: &Transaction<'_>, id: JobId) -> Result<String, StoreError> {
+    let Some(job) = tx.row::<Jobs>(&id)? else { return Ok(id.to_string()) };
+    Ok(format!("{}, job {id}", policy_name(tx, job.policy)?))
+}
+
+/// Names a user by uid and a directory by its path, or by LIN if it has no usable path.
+fn account_name(tx: &Transaction<'_>, account: Account) -> Result<String, StoreError> {
+    let Account::Directory(lin) = account else { return Ok(account.to_string()) };
+    Ok(match tree::path_components(tx, ReadPoint::Head, lin)? {
+        Some(names) if !names.is_empty() => names.iter().map(|name| format!("/{name}")).collect(),
+        _ if lin == Lin::ROOT => "/".to_owned(),
+        _ => account.to_string(),
+    })
+}

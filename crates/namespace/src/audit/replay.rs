@@ -1,0 +1,57 @@
+//! Reconstructs the result of a retried admin request from its audit record.
+
+use types::{
+    AuditRecord, Change, JobId, JobOperation, Operation, Outcome, PolicyId, RecordKind, Registration, Revision, SiteId,
+    SnapshotId,
+};
+
+use crate::error::{StoreError, no_record};
+use crate::schema::tables::{Jobs, Policies, Sites};
+use crate::session::OperationResult;
+use crate::snapshot;
+use crate::storage::read::Read as _;
+use crate::storage::transaction::Transaction;
+
+/// Returns whether [`result_of`] can reconstruct this result. Node starts cannot be replayed: each process needs its
+/// own incarnation.
+pub const fn is_replayable(result: &OperationResult) -> bool {
+    matches!(
+        result,
+        Err(_) | Ok(Outcome::Done | Outcome::Snapshot(_) | Outcome::Site(_) | Outcome::Policy(_) | Outcome::Job(_))
+    )
+}
+
+/// Rebuilds an operation's result from its audit record. A site, policy or job is returned in its current state, or
+/// reported as not found if it has been deleted since.
+pub fn result_of(
+    tx: &Transaction<'_>,
+    operation: &Operation,
+    revision: Revision,
+    record: AuditRecord,
+) -> Result<OperationResult, StoreError> {
+    if let Some(refused) = record.refused {
+        return Ok(Err(refused));
+    }
+    let number = revision.0;
+    let (what, found) = match operation {
+        Operation::Change(Change::CreateSnapshot { .. }) => {
+            let taken = snapshot::new_record(SnapshotId(number), record.act.object.clone(), record.at);
+            (RecordKind::Snapshot, Some(Outcome::Snapshot(taken)))
+        }
+        Operation::Register(Registration::UpdateSite { site, .. }) => {
+            (RecordKind::Site, tx.row::<Sites>(site)?.map(Outcome::Site))
+        }
+        Operation::Register(Registration::AddSite(_)) => {
+            (RecordKind::Site, tx.row::<Sites>(&SiteId(number))?.map(Outcome::Site))
+        }
+        Operation::Register(Registration::CreatePolicy(_)) => {
+            (RecordKind::Policy, tx.row::<Policies>(&PolicyId(number))?.map(|row| Outcome::Policy(row.policy)))
+        }
+        Operation::Job(JobOperation::Start { .. }) => {
+            (RecordKind::Job, tx.row::<Jobs>(&JobId(number))?.map(Outcome::Job))
+        }
+        Operation::Job(JobOperation::Cancel { job }) => (RecordKind::Job, tx.row::<Jobs>(job)?.map(Outcome::Job)),
+        _ => return Ok(Ok(Outcome::Done)),
+    };
+    Ok(found.ok_or_else(|| no_record(what, record.act.object)))
+}

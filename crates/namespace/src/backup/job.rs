@@ -1,0 +1,165 @@
+//! Applies backup job operations: loads the records, runs the [state machine](super::job_state), stores the result.
+
+use types::{
+    Fence, Job, JobId, JobOperation, JobPhase, JobStep, NodeId, ObjectReport, OperationError, Outcome, PhaseFault,
+    PolicyId, RecordKind, Shrinkage,
+};
+
+use super::job_state::{self, Records, SnapshotStep, Step, Transition};
+use super::{policy, schedule, site};
+use crate::error::{Failure, no_record};
+use crate::schema::keys::{JobObjectKey, Key as _, KeyRange, PolicyJobKey};
+use crate::schema::rows::{PolicyRow, Present};
+use crate::schema::tables::{JobObjects, Jobs, Nodes, Policies, PolicyJobs, Sites};
+use crate::schema::validate::check_record_name;
+use crate::snapshot;
+use crate::storage::read::Read as _;
+use crate::storage::transaction::Transaction;
+
+/// Object rows deleted when a job ends; the leader deletes the rest in steps.
+const DELETED_AT_END_MAX: usize = 1000;
+/// Maximum object rows deleted per cleanup step.
+const DELETED_PER_STEP_MAX: u32 = 10_000;
+
+/// Applies a job operation.
+pub fn perform(tx: &mut Transaction<'_>, operation: &JobOperation) -> Result<Outcome, Failure> {
+    match operation {
+        JobOperation::Start { policy, coordinator, shrinkage, full } => {
+            start(tx, *policy, *coordinator, *shrinkage, *full)
+        }
+        JobOperation::Take { job, fence, coordinator } => {
+            existing_node(tx, *coordinator)?;
+            fenced_step(tx, *job, *fence, &Step::Take(*coordinator)).map(Outcome::Job)
+        }
+        JobOperation::Report { job, fence, object } => report(tx, *job, *fence, object),
+        JobOperation::Progress { job, fence, totals } => {
+            fenced_step(tx, *job, *fence, &Step::Progress(totals)).map(|_| Outcome::Done)
+        }
+        JobOperation::Seal { job, fence } => fenced_step(tx, *job, *fence, &Step::Seal).map(Outcome::Job),
+        JobOperation::FixCommit { job, fence, parent, ticket } => {
+            fenced_step(tx, *job, *fence, &Step::FixCommit(*parent, ticket)).map(Outcome::Job)
+        }
+        JobOperation::Confirm { job, fence } => fenced_step(tx, *job, *fence, &Step::Confirm).map(Outcome::Job),
+        JobOperation::Fail { job, fence, reason } => {
+            fenced_step(tx, *job, *fence, &Step::Fail(reason)).map(Outcome::Job)
+        }
+        JobOperation::Cancel { job } => {
+            let job = existing(tx, *job)?;
+            step(tx, job, &Step::Cancel).map(Outcome::Job)
+        }
+        JobOperation::ForgetObjects { job, rows_max } => cleanup_step(tx, *job, *rows_max),
+    }
+}
+
+/// Starts a job and takes its snapshot. Rejected if the policy has an open job (rule P20), or if the site's recovery
+/// kit was never exported, since the backup could then be impossible to decrypt (rule P28).
+fn start(
+    tx: &mut Transaction<'_>,
+    id: PolicyId,
+    coordinator: NodeId,
+    shrinkage: Shrinkage,
+    full: bool,
+) -> Result<Outcome, Failure> {
+    let PolicyRow { policy, open_job } = policy::existing(tx, id)?;
+    existing_node(tx, coordinator)?;
+    if let Some(job) = open_job {
+        return Err(policy::in_use(policy, job).into());
+    }
+    let site = site::existing(tx, policy.spec.site)?;
+    if !site.state.kit_exported {
+        return Err(OperationError::NoRecoveryKit { site: site.name }.into());
+    }
+    let job = JobId(tx.revision().0);
+    let snapshot = snapshot::take(tx, &job_state::snapshot_name(job, &policy, &site), None)?;
+    let transition = job_state::start(job, coordinator, shrinkage, full, &snapshot, site, policy);
+    tx.put::<PolicyJobs>(&PolicyJobKey { policy: id, job }, &Present);
+    policy::prune_old_jobs(tx, id)?;
+    // Invalidates a scheduled run that was planned before this job started.
+    schedule::modify(tx, id.into(), |_, _| {})?;
+    store_transition(tx, transition).map(Outcome::Job)
+}
+
+/// Applies a step after checking the coordinator's fencing token.
+fn fenced_step(tx: &mut Transaction<'_>, id: JobId, fence: Fence, event: &Step<'_>) -> Result<Job, Failure> {
+    let job = existing(tx, id)?;
+    job_state::check_fence(&job, fence)?;
+    step(tx, job, event)
+}
+
+fn step(tx: &mut Transaction<'_>, job: Job, event: &Step<'_>) -> Result<Job, Failure> {
+    let was_over = job.is_over();
+    let policy = policy::existing(tx, job.policy)?.policy;
+    let site = site::existing(tx, job.site)?;
+    let transition = job_state::step(Records { job, site, policy }, event, tx.now())?;
+    if was_over {
+        // Write nothing: the step was a no-op, and the policy may have a newer open job.
+        return Ok(transition.records.job);
+    }
+    store_transition(tx, transition)
+}
+
+fn store_transition(tx: &mut Transaction<'_>, transition: Transition) -> Result<Job, Failure> {
+    let Records { job, site, policy } = transition.records;
+    for step in transition.snapshots {
+        match step {
+            SnapshotStep::Pin(id) => snapshot::pin(tx, id)?,
+            SnapshotStep::Unpin(id) => snapshot::unpin(tx, id)?,
+            SnapshotStep::Release(id) => snapshot::release(tx, id)?,
+        }
+    }
+    let over = job.is_over();
+    if over {
+        delete_objects(tx, job.id, DELETED_AT_END_MAX)?;
+        schedule::job_ended(tx, &job)?;
+    }
+    tx.put::<Jobs>(&job.id, &job);
+    tx.put::<Sites>(&site.id, &site);
+    let open_job = (!over).then_some(job.id);
+    tx.put::<Policies>(&policy.id, &PolicyRow { open_job, policy: policy.clone() });
+    Ok(job)
+}
+
+/// Records an upload object. Idempotent.
+fn report(tx: &mut Transaction<'_>, id: JobId, fence: Fence, object: &ObjectReport) -> Result<Outcome, Failure> {
+    let job = existing(tx, id)?;
+    job_state::check_fence(&job, fence)?;
+    check_record_name(&object.name)?;
+    let rejection = |reason| OperationError::WrongPhase { job: id, step: JobStep::Report, reason };
+    let key = JobObjectKey { job: id, name: object.name.clone() };
+    match tx.row::<JobObjects>(&key)? {
+        Some(reported) if reported == *object => return Ok(Outcome::Done),
+        Some(_) => return Err(rejection(PhaseFault::OtherObject).into()),
+        None if job.phase != JobPhase::Packing => return Err(rejection(PhaseFault::Sealed).into()),
+        None => tx.put::<JobObjects>(&key, object),
+    }
+    Ok(Outcome::Done)
+}
+
+/// Deletes some object rows of an ended job, whose own record may already be gone.
+fn cleanup_step(tx: &mut Transaction<'_>, id: JobId, rows_max: u32) -> Result<Outcome, Failure> {
+    if tx.row::<Jobs>(&id)?.is_some_and(|job| !job.is_over()) {
+        let (step, reason) = (JobStep::ForgetObjects, PhaseFault::Open);
+        return Err(OperationError::WrongPhase { job: id, step, reason }.into());
+    }
+    let limit = rows_max.clamp(1, DELETED_PER_STEP_MAX) as usize;
+    let deleted = delete_objects(tx, id, limit)?;
+    Ok(Outcome::Remaining((deleted == limit).into()))
+}
+
+/// Deletes up to `limit` object rows and returns the count.
+fn delete_objects(tx: &mut Transaction<'_>, id: JobId, limit: usize) -> Result<usize, Failure> {
+    let keys = tx.rows::<JobObjects>(KeyRange::prefix(id.encode())).map(|row| row.map(|(key, _)| key));
+    let keys = keys.take(limit).collect::<Result<Vec<_>, _>>()?;
+    for key in &keys {
+        tx.delete::<JobObjects>(key);
+    }
+    Ok(keys.len())
+}
+
+fn existing(tx: &Transaction<'_>, id: JobId) -> Result<Job, Failure> {
+    Ok(tx.row::<Jobs>(&id)?.ok_or_else(|| no_record(RecordKind::Job, id))?)
+}
+
+fn existing_node(tx: &Transaction<'_>, id: NodeId) -> Result<(), Failure> {
+    tx.row::<Nodes>(&id)?.map(|_| ()).ok_or_else(|| OperationError::NoNode { node: id }.into())
+}

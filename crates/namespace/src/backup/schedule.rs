@@ -1,0 +1,174 @@
+//! Snapshot schedules, and the progress of all schedules.
+//!
+//! The leader decides when a run is due; cron expressions and time zones are never evaluated here, since their meaning
+//! depends on the host. A run and the cursor's advance are one operation conditional on the state's version, which gives
+//! one run per slot however many nodes believe that they lead.
+
+use types::{
+    Health, Job, JobOperation, JobPhase, PolicyId, RecordKind, RunFailure, ScheduleId, ScheduleOperation, ScheduleSpec,
+    ScheduleState, ScheduledRun, Shrinkage, SnapshotId, SnapshotSchedule, Timestamp,
+};
+
+use super::job;
+use crate::error::{Failure, no_record, record_exists};
+use crate::schema::keys::KeyRange;
+use crate::schema::tables::{Names, ScheduleStates, SnapshotSchedules, Snapshots};
+use crate::schema::validate::check_name_prefix;
+use crate::snapshot;
+use crate::storage::read::Read as _;
+use crate::storage::transaction::Transaction;
+
+/// A job that fails after uploading leaves billable objects behind, so beyond this it waits for the next slot.
+const UPLOADING_RETRIES_MAX: u32 = 3;
+
+/// Applies a schedule operation.
+pub fn perform(tx: &mut Transaction<'_>, operation: &ScheduleOperation) -> Result<(), Failure> {
+    match operation {
+        ScheduleOperation::Create(new) => {
+            check_name_prefix(&new.name)?;
+            if find(tx, &new.name)?.is_some() {
+                return Err(record_exists(RecordKind::SnapshotSchedule, &new.name).into());
+            }
+            let id = ScheduleId(tx.revision().0);
+            tx.put::<SnapshotSchedules>(&id, new);
+            configure(tx, id, None, &new.schedule)
+        }
+        ScheduleOperation::Update(new) => {
+            let (id, old) = existing(tx, &new.name)?;
+            tx.put::<SnapshotSchedules>(&id, new);
+            configure(tx, id, Some(&old.schedule), &new.schedule)
+        }
+        ScheduleOperation::Delete { name } => {
+            let (id, _) = existing(tx, name)?;
+            tx.delete::<SnapshotSchedules>(&id);
+            tx.delete::<ScheduleStates>(&id);
+            Ok(())
+        }
+        ScheduleOperation::Run { schedule, version, at, run } => match tx.row::<ScheduleStates>(schedule)? {
+            Some(state) if state.version == *version => start(tx, *schedule, *at, run),
+            _ => Ok(()),
+        },
+        ScheduleOperation::Notified { schedule, health } => {
+            modify(tx, *schedule, |state, now| state.alert = (*health != Health::Ok).then_some((*health, now)))
+        }
+    }
+}
+
+/// Creates or adjusts the state of a schedule for new settings. Slots from before a change of timing are skipped.
+pub fn configure(
+    tx: &mut Transaction<'_>,
+    id: ScheduleId,
+    old: Option<&ScheduleSpec>,
+    new: &ScheduleSpec,
+) -> Result<(), Failure> {
+    if old.is_none() {
+        tx.put::<ScheduleStates>(&id, &ScheduleState::default());
+    }
+    modify(tx, id, |state, now| {
+        if old.is_none_or(|old| {
+            (&old.expression, &old.timezone, old.paused) != (&new.expression, &new.timezone, new.paused)
+        }) {
+            (state.cursor, state.satisfied) = (now, now);
+        }
+        if old.is_some_and(|old| old.webhook != new.webhook) {
+            state.alert = None;
+        }
+    })
+}
+
+/// Records the outcome of a job, scheduled or manual, in the state of its policy's schedule.
+pub fn job_ended(tx: &mut Transaction<'_>, job: &Job) -> Result<(), Failure> {
+    modify(tx, job.policy.into(), |state, now| match &job.phase {
+        // The slot is served, and the next one retries the unreadable files; but it does not count as a success.
+        JobPhase::Succeeded(_) if job.is_partial() => (state.satisfied, state.failure) = (now, None),
+        JobPhase::Succeeded(_) => succeed(state, now),
+        JobPhase::Failed(reason) if job.totals.objects > 0 => fail(state, now, reason, UPLOADING_RETRIES_MAX),
+        JobPhase::Failed(reason) => fail(state, now, reason, u32::MAX),
+        // Otherwise a slot that passed during the job would restart it immediately.
+        JobPhase::Cancelled => advance(state, now.max(state.cursor)),
+        JobPhase::Packing | JobPhase::Coalescing | JobPhase::Committing(_) => {}
+    })
+}
+
+/// Changes the state of a schedule, if it still exists. `change` receives the leader's clock.
+pub fn modify(
+    tx: &mut Transaction<'_>,
+    id: ScheduleId,
+    change: impl FnOnce(&mut ScheduleState, Timestamp),
+) -> Result<(), Failure> {
+    if let Some(mut state) = tx.row::<ScheduleStates>(&id)? {
+        change(&mut state, tx.leader_clock);
+        state.version += 1;
+        tx.put::<ScheduleStates>(&id, &state);
+    }
+    Ok(())
+}
+
+fn start(tx: &mut Transaction<'_>, id: ScheduleId, at: Timestamp, run: &ScheduledRun) -> Result<(), Failure> {
+    modify(tx, id, |state, _| advance(state, at))?;
+    match run {
+        &ScheduledRun::Backup { coordinator } => {
+            let start =
+                JobOperation::Start { policy: PolicyId(id.0), coordinator, shrinkage: Shrinkage::Refuse, full: false };
+            job::perform(tx, &start).map(drop)
+        }
+        ScheduledRun::Snapshot { name, expired } => {
+            rotate_snapshots(tx, id, name, expired)?;
+            modify(tx, id, succeed)
+        }
+        ScheduledRun::Refused { reason } => modify(tx, id, |state, now| fail(state, now, reason, u32::MAX)),
+    }
+}
+
+/// Deletes first, to make space below the snapshot limit; if the new snapshot is rejected, the deletions roll back.
+fn rotate_snapshots(
+    tx: &mut Transaction<'_>,
+    id: ScheduleId,
+    name: &str,
+    expired: &[SnapshotId],
+) -> Result<(), Failure> {
+    for old in expired {
+        if tx.row::<Snapshots>(old)?.is_some_and(|row| row.schedule == Some(id)) {
+            snapshot::release(tx, *old)?;
+        }
+    }
+    let name = match tx.row::<Names>(&snapshot::name_key(name))? {
+        Some(_) => format!("{name}-{}", tx.revision()),
+        None => name.to_owned(),
+    };
+    snapshot::take(tx, &name, Some(id)).map(drop)
+}
+
+fn advance(state: &mut ScheduleState, cursor: Timestamp) {
+    state.cursor = cursor;
+    // Only a clock that was set back makes a difference here.
+    state.satisfied = state.satisfied.min(cursor);
+    if let Some(failure) = &mut state.failure {
+        failure.retry_pending = false;
+    }
+}
+
+fn succeed(state: &mut ScheduleState, now: Timestamp) {
+    state.satisfied = now;
+    state.last_success = Some(now);
+    state.failure = None;
+}
+
+fn fail(state: &mut ScheduleState, at: Timestamp, reason: &str, retries_max: u32) {
+    let count = state.failure.as_ref().map_or(1, |failure| failure.count.saturating_add(1));
+    state.failure = Some(RunFailure { at, count, reason: reason.to_owned(), retry_pending: count <= retries_max });
+}
+
+fn existing(tx: &Transaction<'_>, name: &str) -> Result<(ScheduleId, SnapshotSchedule), Failure> {
+    Ok(find(tx, name)?.ok_or_else(|| no_record(RecordKind::SnapshotSchedule, name))?)
+}
+
+fn find(tx: &Transaction<'_>, name: &str) -> Result<Option<(ScheduleId, SnapshotSchedule)>, Failure> {
+    for row in tx.rows::<SnapshotSchedules>(KeyRange::all()) {
+        let (id, schedule) = row?;
+        if schedule.name == name {
+            return Ok(Some((id, schedule)));
+        }
+    }
+    Ok(None)
+}

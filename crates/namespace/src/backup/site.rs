@@ -1,0 +1,76 @@
+//! Backup sites.
+
+use types::{OperationError, Outcome, RecordKind, Site, SiteId, SiteSettings, SiteState, UseKind};
+
+use crate::error::{Failure, no_record, record_exists};
+use crate::schema::keys::{KeyRange, NameKey, Named};
+use crate::schema::tables::{Names, Policies, Sites};
+use crate::schema::validate::check_record_name;
+use crate::storage::read::Read as _;
+use crate::storage::transaction::Transaction;
+
+/// Adds a site, using the current revision as its id.
+pub fn add(tx: &mut Transaction<'_>, proposed: &Site) -> Result<Outcome, Failure> {
+    check_record_name(&proposed.name)?;
+    let key = name_key(&proposed.name);
+    if tx.row::<Names>(&key)?.is_some() {
+        return Err(record_exists(RecordKind::Site, &proposed.name).into());
+    }
+    let site = Site { id: SiteId(tx.revision().0), state: SiteState::default(), ..proposed.clone() };
+    tx.put::<Names>(&key, &site.id.0);
+    tx.put::<Sites>(&site.id, &site);
+    Ok(Outcome::Site(site))
+}
+
+/// Replaces a site's labels and settings, and its credentials if new ones are given.
+pub fn update(
+    tx: &mut Transaction<'_>,
+    id: SiteId,
+    organisation: &str,
+    location: &str,
+    settings: &SiteSettings,
+    credentials: Option<u64>,
+) -> Result<Outcome, Failure> {
+    let current = existing(tx, id)?;
+    let site = Site {
+        organisation: organisation.to_owned(),
+        location: location.to_owned(),
+        settings: Box::new(settings.clone()),
+        credentials: credentials.or(current.credentials),
+        ..current
+    };
+    tx.put::<Sites>(&id, &site);
+    Ok(Outcome::Site(site))
+}
+
+/// Removes a site that no policy uses.
+pub fn remove(tx: &mut Transaction<'_>, id: SiteId) -> Result<Outcome, Failure> {
+    let site = existing(tx, id)?;
+    for policy in tx.rows::<Policies>(KeyRange::all()) {
+        let policy = policy?.1.policy;
+        if policy.spec.site == id {
+            let (what, by) = (RecordKind::Site, UseKind::Policy);
+            return Err(OperationError::InUse { what, name: site.name, by, user: policy.spec.name }.into());
+        }
+    }
+    tx.delete::<Names>(&name_key(&site.name));
+    tx.delete::<Sites>(&id);
+    Ok(Outcome::Done)
+}
+
+/// Records that a site's recovery kit was exported, which backups require (rule P28).
+pub fn kit_exported(tx: &mut Transaction<'_>, id: SiteId) -> Result<Outcome, Failure> {
+    let mut site = existing(tx, id)?;
+    site.state.kit_exported = true;
+    tx.put::<Sites>(&id, &site);
+    Ok(Outcome::Done)
+}
+
+/// Loads a site, or fails if it does not exist.
+pub fn existing(tx: &Transaction<'_>, id: SiteId) -> Result<Site, Failure> {
+    Ok(tx.row::<Sites>(&id)?.ok_or_else(|| no_record(RecordKind::Site, id))?)
+}
+
+fn name_key(name: &str) -> NameKey {
+    NameKey { named: Named::Site, name: name.to_owned() }
+}

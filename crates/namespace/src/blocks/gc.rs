@@ -1,0 +1,230 @@
+//! Block garbage collection in bounded steps.
+//!
+//! When an extent is deleted for good, its [mapping](super::mappings) is searched for other uses. Usually the first row
+//! settles it. A search that exceeds the operation's limit is saved with a cursor and resumed by later entries. When a
+//! block's last mapping is unused, the block is queued for deletion on each replica node until that node acknowledges
+//! it (rule P9).
+//!
+//! Mappings can overlap: overwriting thousands of small extents yields thousands of searches over the same 4 MiB of
+//! tombstones. Tombstones cannot be charged to the budget, because their number differs between nodes, so an operation
+//! scans each range once for all its searches.
+//!
+//! A cursor never misses a use. Trimming an extent only moves its start forward, and rows retained by a snapshot move
+//! to the history, which is searched last. Only a clone can add a use, and it cancels the search.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use types::{BlockId, FreedCopy, NodeId, PgId};
+
+use crate::blocks::mappings::decoded;
+use crate::error::StoreError;
+use crate::schema::family::Family;
+use crate::schema::keys::{FreedKey, Key as _, KeyRange, MappingKey, next_key};
+use crate::schema::rows::{BlockExtentRow, FreedRow, SearchRow, SearchTable};
+use crate::schema::tables::{Blocks, Extents, Freed, Pgs, References, Searches, Table as _, Versioned as _};
+use crate::storage::database::Rows;
+use crate::storage::read::Read as _;
+use crate::storage::transaction::Transaction;
+
+/// Extent rows scanned per operation or deferred step.
+const ROWS_PER_STEP_MAX: usize = 4096;
+/// Mappings searched per operation: as many extents as it can clone or clear.
+const MAPPINGS_PER_STEP_MAX: usize = 4096;
+/// Saved searches resumed per step; each may free a block, which takes several lookups.
+const SEARCHES_PER_STEP_MAX: usize = 256;
+
+/// A mapping and its search cursor.
+type Search = (MappingKey, SearchRow);
+
+/// The outcome of a search.
+enum Found {
+    /// An extent still uses the mapping.
+    Use,
+    /// The mapping is unused.
+    Nothing,
+    /// The row limit was reached; resume at this key.
+    TooMany(Vec<u8>),
+}
+
+/// One pass over an extent table, shared by searches sorted by start key.
+struct SharedScan<'a, R> {
+    rows: &'a R,
+    family: Family,
+    /// The rows read so far and the mappings they use.
+    read: BTreeMap<Vec<u8>, Option<MappingKey>>,
+    /// `read` is complete from the last search's start up to this key.
+    reached: Vec<u8>,
+}
+
+impl<R: Rows> SharedScan<'_, R> {
+    /// Searches a key range for a use of a mapping, decrementing `left` per row.
+    fn find(&mut self, mapping: MappingKey, range: &KeyRange, left: &mut usize) -> Result<Found, StoreError> {
+        let known = self.read.range(range.start.clone()..);
+        for (key, used) in known.take_while(|(key, _)| range.end.as_ref().is_none_or(|end| *key < end)) {
+            if let Some(found) = examine(mapping, key, *used, left) {
+                return Ok(found);
+            }
+        }
+        let ahead = KeyRange { start: range.start.clone().max(self.reached.clone()), end: range.end.clone() };
+        if ahead.is_empty() {
+            return Ok(Found::Nothing);
+        }
+        for pair in self.rows.scan(self.family, ahead) {
+            let pair = pair?;
+            let key = pair.0.clone();
+            let used = decoded(self.family, Ok(pair))?.map(|found| found.mapping);
+            self.read.insert(key.clone(), used);
+            self.reached = next_key(&key);
+            if let Some(found) = examine(mapping, &key, used, left) {
+                return Ok(found);
+            }
+        }
+        if let Some(end) = &range.end {
+            self.reached.clone_from(end);
+        }
+        Ok(Found::Nothing)
+    }
+}
+
+/// Examines one row and returns the outcome if it ends the search.
+fn examine(mapping: MappingKey, key: &[u8], used: Option<MappingKey>, left: &mut usize) -> Option<Found> {
+    let Some(rest) = left.checked_sub(1) else { return Some(Found::TooMany(key.to_vec())) };
+    *left = rest;
+    (used == Some(mapping)).then_some(Found::Use)
+}
+
+/// Returns the key range that a search has yet to scan.
+fn rows_left(mapping: &MappingKey, search: &SearchRow) -> KeyRange {
+    let mut rows = mapping.range(search.block_length);
+    if rows.start < search.from {
+        rows.start.clone_from(&search.from);
+    }
+    rows
+}
+
+impl Transaction<'_> {
+    /// Removes freed replicas that a node has deleted from its queue.
+    pub fn acknowledge_freed(&mut self, node: NodeId, replicas: &[FreedCopy]) {
+        for &replica in replicas {
+            self.delete::<Freed>(&FreedKey { node, replica });
+        }
+    }
+
+    /// Frees the blocks that lost their last use in this operation, deferring searches beyond the limits.
+    pub fn free_unused_blocks(&mut self) -> Result<(), StoreError> {
+        let mut searches = Vec::new();
+        for (mapping, BlockExtentRow { pg, block_length, .. }) in std::mem::take(&mut self.released) {
+            if self.is_searched(&mapping)? {
+                continue;
+            }
+            let search = SearchRow { pg, block_length, searched: SearchTable::Head, from: Vec::new() };
+            if searches.len() < MAPPINGS_PER_STEP_MAX {
+                searches.push((mapping, search));
+            } else {
+                self.save_search(&mapping, &search);
+            }
+        }
+        self.search(searches)
+    }
+
+    /// Resumes a batch of saved searches.
+    pub fn resume_searches(&mut self) -> Result<(), StoreError> {
+        if self.progress.searches == 0 {
+            return Ok(());
+        }
+        let saved =
+            self.rows::<Searches>(KeyRange::all()).take(SEARCHES_PER_STEP_MAX).collect::<Result<Vec<_>, _>>()?;
+        self.budget.charge(saved.len());
+        for (mapping, _) in &saved {
+            self.end_search(mapping)?;
+        }
+        self.search(saved)
+    }
+
+    /// Cancels the saved search for a mapping, if any.
+    pub fn end_search(&mut self, mapping: &MappingKey) -> Result<(), StoreError> {
+        if self.is_searched(mapping)? {
+            self.delete::<Searches>(mapping);
+            self.progress.searches = self.progress.searches.saturating_sub(1);
+        }
+        Ok(())
+    }
+
+    fn is_searched(&self, mapping: &MappingKey) -> Result<bool, StoreError> {
+        Ok(self.progress.searches > 0 && self.row::<Searches>(mapping)?.is_some())
+    }
+
+    /// Saves a search for later entries.
+    fn save_search(&mut self, mapping: &MappingKey, search: &SearchRow) {
+        self.put::<Searches>(mapping, search);
+        self.progress.searches += 1;
+    }
+
+    /// Runs searches up to the row limit and frees the blocks found unused.
+    fn search(&mut self, searches: Vec<Search>) -> Result<(), StoreError> {
+        let mut left = ROWS_PER_STEP_MAX;
+        let in_head = |(_, search): &Search| search.searched == SearchTable::Head;
+        let (head, mut history): (Vec<_>, Vec<_>) = searches.into_iter().partition(in_head);
+        for (mapping, search) in self.search_family(Extents::FAMILY, head, &mut left)? {
+            history.push((mapping, SearchRow { searched: SearchTable::History, from: Vec::new(), ..search }));
+        }
+        for (mapping, search) in self.search_family(Extents::HISTORY, history, &mut left)? {
+            if !self.release_mapping(mapping)? {
+                self.free_block(mapping.block, search.pg)?;
+            }
+        }
+        self.budget.charge(ROWS_PER_STEP_MAX - left);
+        Ok(())
+    }
+
+    /// Returns the searches that found no use in `family`, and saves those that hit the row limit.
+    fn search_family(
+        &mut self,
+        family: Family,
+        mut searches: Vec<Search>,
+        left: &mut usize,
+    ) -> Result<Vec<Search>, StoreError> {
+        searches.sort_by_cached_key(|(mapping, search)| rows_left(mapping, search).start);
+        let (mut unused, mut unfinished) = (Vec::new(), Vec::new());
+        let mut scan = SharedScan { rows: &*self, family, read: BTreeMap::new(), reached: Vec::new() };
+        for (mapping, search) in searches {
+            match scan.find(mapping, &rows_left(&mapping, &search), left)? {
+                Found::Use => {}
+                Found::Nothing => unused.push((mapping, search)),
+                Found::TooMany(from) => unfinished.push((mapping, SearchRow { from, ..search })),
+            }
+        }
+        for (mapping, search) in &unfinished {
+            self.save_search(mapping, search);
+        }
+        Ok(unused)
+    }
+
+    /// Deletes a mapping's reference row and returns whether the block has other mappings.
+    fn release_mapping(&mut self, mapping: MappingKey) -> Result<bool, StoreError> {
+        let references = self.rows::<References>(KeyRange::prefix(mapping.block.encode())).take(2);
+        let references: Vec<_> =
+            references.map(|row| row.map(|(references, _)| references)).collect::<Result<_, _>>()?;
+        if references.is_empty() {
+            return Ok(false);
+        }
+        self.delete::<References>(&mapping);
+        Ok(references.iter().any(|other| *other != mapping))
+    }
+
+    /// Queues a block for deletion on all its replica nodes and cancels its repairs.
+    fn free_block(&mut self, block: BlockId, pg: PgId) -> Result<(), StoreError> {
+        self.delete::<Blocks>(&block);
+        // Unreachable: placement groups are never deleted.
+        let Some(group) = self.row::<Pgs>(&pg)? else { return Ok(()) };
+        self.set_missing(&group, block, &BTreeSet::new())?;
+        let freed = FreedCopy { since: self.progress.ticks, block };
+        for replica in &group.replicas {
+            self.put::<Freed>(
+                &FreedKey { node: replica.node, replica: freed },
+                &FreedRow { pg, revision: self.revision() },
+            );
+        }
+        Ok(())
+    }
+}

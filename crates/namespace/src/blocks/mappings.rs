@@ -1,0 +1,83 @@
+//! Tracks where blocks are used, without reference counts (rule P7).
+//!
+//! A *mapping* is a block's position in a file: a content generation and the offset of the block's first byte. A block
+//! is published with one mapping. All extents that use the mapping, in the head or the history, start within one block
+//! length of that offset, so a bounded range scan finds them. Cloning adds mappings; from then on each of the block's
+//! mappings has a `reference` row. The block dies with its last mapping. Unlike counts, these rows are idempotent to
+//! write and can be verified individually.
+
+use types::Revision;
+
+use crate::error::StoreError;
+use crate::schema::family::Family;
+use crate::schema::keys::{ExtentKey, KeyRange, MappingKey};
+use crate::schema::rows::{BlockExtentRow, ExtentRow, Present, Stamped};
+use crate::schema::tables::{Extents, References, Table as _, Versioned as _};
+use crate::storage::database::{Pair, Rows};
+use crate::storage::history::split_history_key;
+use crate::storage::read::{decode_key, decode_row};
+use crate::storage::transaction::Transaction;
+
+/// An extent, in the head or the history, that uses a block.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Use {
+    pub family: Family,
+    pub key: Vec<u8>,
+    /// The revision that wrote the extent.
+    pub birth: Revision,
+    pub mapping: MappingKey,
+    pub row: BlockExtentRow,
+}
+
+/// Iterates over the block extents in a key range: first the head, then the history.
+pub fn uses(rows: &impl Rows, range: KeyRange) -> impl Iterator<Item = Result<Use, StoreError>> + '_ {
+    let families = [Extents::FAMILY, Extents::HISTORY];
+    families.into_iter().flat_map(move |family| {
+        rows.scan(family, range.clone()).filter_map(move |pair| decoded(family, pair).transpose())
+    })
+}
+
+/// Decodes an extent row; `None` for a tail.
+pub fn decoded(family: Family, pair: Result<Pair, StoreError>) -> Result<Option<Use>, StoreError> {
+    let (key, value) = pair?;
+    let Stamped { revision, row }: Stamped<ExtentRow> = decode_row(family, &key, &value)?;
+    let ExtentRow::Block(row) = row else { return Ok(None) };
+    let (head_key, birth) =
+        if family == Extents::HISTORY { split_history_key::<Extents>(&key)? } else { (&key[..], revision) };
+    let mapping = MappingKey::of(decode_key(family, head_key)?, &row);
+    Ok(Some(Use { family, key, birth, mapping, row }))
+}
+
+/// Returns the first extent that uses a mapping.
+pub fn first_use(rows: &impl Rows, mapping: MappingKey, block_length: u32) -> Result<Option<Use>, StoreError> {
+    let uses_mapping = |found: &Result<Use, _>| found.as_ref().map_or(true, |found| found.mapping == mapping);
+    uses(rows, mapping.range(block_length)).find(uses_mapping).transpose()
+}
+
+impl Transaction<'_> {
+    /// Queues the mapping of a permanently deleted extent for garbage collection.
+    pub fn release_extent(&mut self, key: ExtentKey, row: &ExtentRow) {
+        if let ExtentRow::Block(row) = row {
+            self.released.insert(MappingKey::of(key, row), row.clone());
+        }
+    }
+
+    /// Like [`Self::release_extent`], for an encoded history row. Returns its weight.
+    pub fn release_history_extent(&mut self, history_key: &[u8], value: &[u8]) -> Result<usize, StoreError> {
+        let row: Stamped<ExtentRow> = decode_row(Extents::HISTORY, history_key, value)?;
+        let (key, _) = split_history_key::<Extents>(history_key)?;
+        self.release_extent(decode_key(Extents::HISTORY, key)?, &row.row);
+        Ok(row.row.weight())
+    }
+
+    /// Inserts a cloned extent and records both mappings of its block.
+    pub fn share(&mut self, from: MappingKey, key: ExtentKey, row: BlockExtentRow) -> Result<(), StoreError> {
+        let to = MappingKey::of(key, &row);
+        if from != to {
+            self.put::<References>(&from, &Present);
+            self.put::<References>(&to, &Present);
+        }
+        self.end_search(&to)?;
+        self.put_version::<Extents>(&key, ExtentRow::Block(row))
+    }
+}

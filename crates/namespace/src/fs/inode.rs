@@ -1,0 +1,201 @@
+//! Inode and directory entry updates shared by the file system operations.
+
+use bytes::Bytes;
+use types::{Attributes, FileKind, Lin, Name, OperationError, Timestamp, XATTR_CAPABILITY};
+
+use crate::error::{Failure, StoreError};
+use crate::schema::change_flags::ChangeFlags;
+use crate::schema::keys::{ContentKey, EntryKey, LinkKey, XattrKey};
+use crate::schema::rows::{Body, EntryRow, InodeRow, Present};
+use crate::schema::tables::{Entries, Inodes, Links, Xattrs};
+use crate::session::handles::is_open;
+use crate::storage::history::{ReadPoint, version};
+use crate::storage::inode::Inode;
+use crate::storage::transaction::Transaction;
+use crate::storage::tree;
+
+/// Maximum hard links per file, as in ext4.
+pub const LINKS_MAX: u32 = 65_000;
+
+/// `S_ISUID`.
+const SET_UID: u32 = 0o4000;
+/// `S_ISGID`. Means set-group-ID only together with `S_IXGRP`.
+const SET_GID: u32 = 0o2000;
+/// `S_IXGRP`.
+const GROUP_EXECUTE: u32 = 0o0010;
+
+impl InodeRow {
+    /// Clears the set-user-ID and set-group-ID bits.
+    const fn drop_set_id(&mut self) {
+        self.mode &= if self.mode & GROUP_EXECUTE == 0 { !SET_UID } else { !(SET_UID | SET_GID) };
+    }
+}
+
+impl Transaction<'_> {
+    /// Updates `ctime`, writes the inode and records the change.
+    pub fn save(&mut self, mut inode: Inode, flags: ChangeFlags) -> Result<Attributes, StoreError> {
+        inode.row.ctime = self.now();
+        self.save_without_ctime(inode, flags)
+    }
+
+    /// Saves a file whose data changed, updating `mtime` and dropping privileges.
+    pub fn save_written(&mut self, mut inode: Inode, mtime: Option<Timestamp>) -> Result<Attributes, StoreError> {
+        inode.row.mtime = mtime.unwrap_or(self.now());
+        let flags = self.drop_privileges(&mut inode)?;
+        self.save(inode, ChangeFlags::CONTENT | flags)
+    }
+
+    /// Clears the set-ID bits and file capabilities, as [write(2)](https://man7.org/linux/man-pages/man2/write.2.html)
+    /// and [chown(2)](https://man7.org/linux/man-pages/man2/chown.2.html) do. The state machine does not know whether
+    /// the client is privileged, and POSIX permits clearing them regardless. Returns the change flags.
+    pub fn drop_privileges(&mut self, inode: &mut Inode) -> Result<ChangeFlags, StoreError> {
+        if inode.row.kind == FileKind::Directory {
+            return Ok(ChangeFlags::ATTRIBUTES);
+        }
+        inode.row.drop_set_id();
+        let key = XattrKey { lin: inode.lin, name: Bytes::from_static(XATTR_CAPABILITY.as_bytes()) };
+        if inode.row.xattrs == 0 || version::<Xattrs>(self, ReadPoint::Head, &key)?.is_none() {
+            return Ok(ChangeFlags::ATTRIBUTES);
+        }
+        self.delete_version::<Xattrs>(&key)?;
+        inode.row.xattrs -= 1;
+        Ok(ChangeFlags::ATTRIBUTES | ChangeFlags::XATTRS)
+    }
+
+    /// Saves an inode without updating `ctime`, for changes invisible to readers.
+    pub fn save_without_ctime(&mut self, mut inode: Inode, flags: ChangeFlags) -> Result<Attributes, StoreError> {
+        inode.row.changed = self.index_change(inode.lin, inode.row.changed, flags)?;
+        let attributes = inode.attributes();
+        let (before, now) = (inode.charged, inode.row.charge());
+        self.adjust_total_bytes(before.bytes, now.bytes);
+        self.recount_inode(inode.lin, before, now)?;
+        self.put_version::<Inodes>(&inode.lin, inode.row)?;
+        Ok(attributes)
+    }
+
+    /// Inserts a new inode under `parent`. Its LIN is the current revision.
+    pub fn insert_inode(&mut self, parent: Lin, mut row: InodeRow) -> Result<Attributes, StoreError> {
+        let lin = Lin(self.revision().0);
+        row.changed = self.index_new(lin);
+        self.progress.usage.inodes += 1;
+        self.adjust_total_bytes(0, row.charge().bytes);
+        self.enter_scope(lin, row.charge(), self.scope_in(parent)?)?;
+        let attributes = row.attributes(lin);
+        self.put_version::<Inodes>(&lin, row)?;
+        Ok(attributes)
+    }
+
+    /// Deletes an unreferenced inode with its data, extended attributes and locks.
+    pub fn delete_inode(&mut self, inode: &Inode) -> Result<(), StoreError> {
+        let lin = inode.lin;
+        self.drop_body(lin, &inode.row.body)?;
+        if inode.row.xattrs > 0 {
+            self.orphan_xattrs(lin)?;
+        }
+        self.delete_locks_on(lin)?;
+        self.delete_version::<Inodes>(&lin)?;
+        self.progress.usage.inodes = self.progress.usage.inodes.saturating_sub(1);
+        self.adjust_total_bytes(inode.charged.bytes, 0);
+        self.credit_user(inode.charged.uid, inode.charged.used())?;
+        // An inode unlinked earlier has already left its directory quotas.
+        if inode.row.nlink > 0 {
+            self.leave_directories(lin, inode.charged)?;
+        }
+        self.index_removal(lin, inode.row.changed)
+    }
+
+    /// Drops the extents that a body refers to.
+    pub fn drop_body(&mut self, lin: Lin, body: &Body) -> Result<(), StoreError> {
+        match body {
+            Body::Extents(since) => self.drop_content(ContentKey { lin, since: *since }),
+            Body::Directory | Body::Target(_) | Body::Inline(_) | Body::Nothing | Body::Device(_) => Ok(()),
+        }
+    }
+
+    /// Looks up a directory entry.
+    pub fn entry(&self, key: &EntryKey) -> Result<Option<EntryRow>, StoreError> {
+        tree::entry(self, ReadPoint::Head, key)
+    }
+
+    /// Fails if the name exists.
+    pub fn expect_free(&self, key: &EntryKey) -> Result<(), Failure> {
+        match self.entry(key)? {
+            None => Ok(()),
+            Some(_) => Err(entry_exists(key).into()),
+        }
+    }
+
+    /// Adds a directory entry. The caller saves the target inode.
+    pub fn add_entry(&mut self, key: &EntryKey, entry: EntryRow) -> Result<(), Failure> {
+        let parent = self.linked_directory(key.parent)?;
+        self.add_entry_to(parent, key, entry)
+    }
+
+    /// Like [`Self::add_entry`], with the parent already loaded.
+    pub fn add_entry_to(&mut self, mut parent: Inode, key: &EntryKey, entry: EntryRow) -> Result<(), Failure> {
+        parent.row.size += 1;
+        let nlink = parent.row.nlink.checked_add(subdirectory_links(entry.kind));
+        parent.row.nlink = nlink.ok_or(OperationError::TooManyLinks { lin: key.parent })?;
+        parent.row.mtime = self.now();
+        self.save(parent, ChangeFlags::ATTRIBUTES)?;
+        self.put_version::<Entries>(key, entry)?;
+        Ok(self.put_version::<Links>(&link_key(key, entry.lin), Present)?)
+    }
+
+    /// Removes a directory entry. The caller saves the target inode.
+    pub fn remove_entry(&mut self, key: &EntryKey, entry: EntryRow) -> Result<(), Failure> {
+        let mut parent = self.directory(key.parent)?;
+        parent.row.size = parent.row.size.saturating_sub(1);
+        parent.row.nlink = parent.row.nlink.saturating_sub(subdirectory_links(entry.kind));
+        parent.row.mtime = self.now();
+        self.save(parent, ChangeFlags::ATTRIBUTES)?;
+        self.delete_version::<Entries>(key)?;
+        self.delete_version::<Links>(&link_key(key, entry.lin))?;
+        Ok(())
+    }
+
+    /// Removes an entry, and its inode if that has no other links or handles. A directory must be empty.
+    pub fn unlink(&mut self, key: &EntryKey, entry: EntryRow) -> Result<(), Failure> {
+        let mut inode = self.inode(entry.lin)?;
+        let is_directory = inode.row.kind == FileKind::Directory;
+        if is_directory && inode.row.size > 0 {
+            return Err(OperationError::NotEmpty { lin: entry.lin }.into());
+        }
+        if is_directory {
+            self.end_quota(entry.lin)?;
+        }
+        self.remove_entry(key, entry)?;
+        let is_last = is_directory || inode.row.nlink == 1;
+        if is_last && !is_open(self, entry.lin)? {
+            return Ok(self.delete_inode(&inode)?);
+        }
+        // A directory also loses its `.` link.
+        inode.row.nlink = if is_last { 0 } else { inode.row.nlink - 1 };
+        self.unlink_scope(&inode)?;
+        self.save(inode, ChangeFlags::LINKS | ChangeFlags::ATTRIBUTES)?;
+        Ok(())
+    }
+
+    /// Updates total bytes with wrapping arithmetic, so the total is exact again once huge sparse files are gone.
+    const fn adjust_total_bytes(&mut self, before: u64, now: u64) {
+        let usage = &mut self.progress.usage;
+        usage.bytes = usage.bytes.wrapping_sub(before).wrapping_add(now);
+    }
+}
+
+/// Returns the links that an entry adds to its parent: one for a subdirectory's `..`.
+fn subdirectory_links(kind: FileKind) -> u32 {
+    u32::from(kind == FileKind::Directory)
+}
+
+fn link_key(key: &EntryKey, lin: Lin) -> LinkKey {
+    LinkKey { lin, parent: key.parent, name: key.name.clone() }
+}
+
+pub fn entry_key(parent: Lin, name: &Name) -> EntryKey {
+    EntryKey { parent, name: name.clone() }
+}
+
+pub fn entry_exists(key: &EntryKey) -> OperationError {
+    OperationError::EntryExists { parent: key.parent, name: key.name.to_string() }
+}

@@ -1,0 +1,24 @@
+//! File system operations, following POSIX and Linux semantics.
+//!
+//! A file's data is either inline in its inode or in an extent map. An extent refers to a range of a block, or holds a
+//! [tail](tails) of recently appended bytes. Operations that may touch unbounded numbers of extents either process a prefix
+//! and return what remains ([`clear`], [`clone`]) or defer the cleanup ([`truncate`]).
+//!
+//! There is no background compaction. The writing client flushes tails and merges small extents with a [`rewrite`], so the
+//! cost falls on the writer and the leader never has to read or encode file data.
+
+pub mod append;
+pub mod clear;
+pub mod clone;
+pub mod create;
+mod extents;
+mod inode;
+pub mod link;
+pub mod remove;
+pub mod rename;
+pub mod rewrite;
+pub mod set_attributes;
+pub mod tails;
+pub mod truncate;
+pub mod write;
+pub mod xattr;

@@ -1,0 +1,102 @@
+//! Rename and exchange, as in Linux `renameat2`.
+
+use types::{FileKind, Lin, OperationError, Outcome, Rename, RenameMode};
+
+use crate::error::Failure;
+use crate::fs::inode::{entry_exists, entry_key};
+use crate::schema::change_flags::ChangeFlags;
+use crate::schema::keys::EntryKey;
+use crate::schema::rows::EntryRow;
+use crate::storage::history::ReadPoint;
+use crate::storage::transaction::Transaction;
+use crate::storage::tree;
+
+/// A directory entry with its key.
+struct Dentry {
+    key: EntryKey,
+    entry: EntryRow,
+}
+
+/// Renames an entry, or exchanges two.
+pub fn rename(tx: &mut Transaction<'_>, rename: &Rename) -> Result<Outcome, Failure> {
+    tx.directory(rename.from_parent)?;
+    tx.linked_directory(rename.to_parent)?;
+    let from = dentry(tx, entry_key(rename.from_parent, &rename.from_name))?;
+    let to = entry_key(rename.to_parent, &rename.to_name);
+    match (rename.mode, tx.entry(&to)?) {
+        (RenameMode::NoReplace, Some(_)) => Err(entry_exists(&to).into()),
+        (RenameMode::Exchange, _) => {
+            let to = dentry(tx, to)?;
+            exchange(tx, from, to)
+        }
+        // POSIX: renaming a link onto another link to the same file is a no-op.
+        (RenameMode::Replace, Some(target)) if target.lin == from.entry.lin => Ok(()),
+        (RenameMode::Replace, Some(target)) => replace(tx, from, Dentry { key: to, entry: target }),
+        (RenameMode::Replace | RenameMode::NoReplace, None) => {
+            reject_cycle(tx, &from, to.parent)?;
+            move_entry(tx, from, to)
+        }
+    }?;
+    Ok(Outcome::Done)
+}
+
+fn dentry(tx: &Transaction<'_>, key: EntryKey) -> Result<Dentry, Failure> {
+    let entry = tree::existing_entry(tx, ReadPoint::Head, &key)?;
+    Ok(Dentry { key, entry })
+}
+
+/// Renames onto an existing entry.
+fn replace(tx: &mut Transaction<'_>, from: Dentry, to: Dentry) -> Result<(), Failure> {
+    // Linux checks for cycles before the kind of the target.
+    reject_cycle(tx, &from, to.key.parent)?;
+    let lin = to.entry.lin;
+    match [from.entry.kind, to.entry.kind].map(|kind| kind == FileKind::Directory) {
+        [true, false] => return Err(OperationError::NotDirectory { lin }.into()),
+        [false, true] => return Err(OperationError::IsDirectory { lin }.into()),
+        _ => {}
+    }
+    tx.unlink(&to.key, to.entry)?;
+    move_entry(tx, from, to.key)
+}
+
+fn move_entry(tx: &mut Transaction<'_>, from: Dentry, to: EntryKey) -> Result<(), Failure> {
+    tx.move_scope(from.entry.lin, from.key.parent, to.parent)?;
+    tx.remove_entry(&from.key, from.entry)?;
+    tx.add_entry(&to, from.entry)?;
+    record_move(tx, from.entry.lin)
+}
+
+fn exchange(tx: &mut Transaction<'_>, from: Dentry, to: Dentry) -> Result<(), Failure> {
+    if from.entry.lin == to.entry.lin {
+        return Ok(());
+    }
+    reject_cycle(tx, &from, to.key.parent)?;
+    reject_cycle(tx, &to, from.key.parent)?;
+    tx.move_scope(from.entry.lin, from.key.parent, to.key.parent)?;
+    tx.move_scope(to.entry.lin, to.key.parent, from.key.parent)?;
+    tx.remove_entry(&from.key, from.entry)?;
+    tx.remove_entry(&to.key, to.entry)?;
+    tx.add_entry(&from.key, to.entry)?;
+    tx.add_entry(&to.key, from.entry)?;
+    record_move(tx, from.entry.lin)?;
+    record_move(tx, to.entry.lin)
+}
+
+fn record_move(tx: &mut Transaction<'_>, lin: Lin) -> Result<(), Failure> {
+    let inode = tx.inode(lin)?;
+    tx.save(inode, ChangeFlags::LINKS)?;
+    // Invalidate the cached parent.
+    tx.parents.remove(&lin);
+    Ok(())
+}
+
+/// Rejects moving a directory into its own subtree.
+fn reject_cycle(tx: &mut Transaction<'_>, moved: &Dentry, into: Lin) -> Result<(), Failure> {
+    if moved.entry.kind != FileKind::Directory || moved.key.parent == into {
+        return Ok(());
+    }
+    tx.walk_up(into, |above| match above == moved.entry.lin {
+        true => Err(OperationError::Cycle { lin: above }),
+        false => Ok(()),
+    })
+}

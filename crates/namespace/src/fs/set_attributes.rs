@@ -1,0 +1,62 @@
+//! `setattr`, including truncation.
+
+use types::{AttributeChanges, FileKind, Lin, OperationError, Outcome};
+
+use super::write::truncated_inline;
+use crate::blocks::publish::check_length;
+use crate::error::Failure;
+use crate::schema::change_flags::ChangeFlags;
+use crate::schema::keys::ContentKey;
+use crate::schema::rows::Body;
+use crate::schema::validate::check_times;
+use crate::storage::inode::Inode;
+use crate::storage::transaction::Transaction;
+
+/// Sets the given attributes. An explicit mode takes precedence over the set-ID clearing caused by a size or owner
+/// change.
+///
+/// Every change updates `ctime`, including one of `atime`, as POSIX specifies for
+/// [utimensat](https://pubs.opengroup.org/onlinepubs/9799919799/functions/futimens.html). Reads update neither.
+pub fn set_attributes(tx: &mut Transaction<'_>, lin: Lin, changes: &AttributeChanges) -> Result<Outcome, Failure> {
+    check_times(&[changes.atime, changes.mtime])?;
+    let mut inode = tx.inode(lin)?;
+    let mut flags = ChangeFlags::ATTRIBUTES;
+    if let Some(size) = changes.size {
+        resize(tx, &mut inode, size)?;
+        inode.row.mtime = tx.now();
+        flags = flags | ChangeFlags::CONTENT;
+    }
+    if changes.size.is_some() || changes.uid.is_some() || changes.gid.is_some() {
+        flags = flags | tx.drop_privileges(&mut inode)?;
+    }
+    let row = &mut inode.row;
+    row.mode = changes.mode.map_or(row.mode, |mode| mode & 0o7777);
+    row.uid = changes.uid.unwrap_or(row.uid);
+    row.gid = changes.gid.unwrap_or(row.gid);
+    row.atime = changes.atime.unwrap_or(row.atime);
+    row.mtime = changes.mtime.unwrap_or(row.mtime);
+    Ok(Outcome::Inode(tx.save(inode, flags)?))
+}
+
+/// Truncates a file, or extends it with a hole.
+fn resize(tx: &mut Transaction<'_>, inode: &mut Inode, size: u64) -> Result<(), Failure> {
+    let lin = inode.lin;
+    match inode.row.kind {
+        FileKind::File => check_length(size)?,
+        FileKind::Directory => return Err(OperationError::IsDirectory { lin }.into()),
+        kind => return Err(OperationError::WrongKind { lin, kind }.into()),
+    };
+    match &inode.row.body {
+        Body::Inline(bytes) => inode.row.body = truncated_inline(tx, bytes, size)?,
+        body @ Body::Extents(_) if size == 0 => {
+            tx.drop_body(lin, body)?;
+            inode.row.body = Body::Extents(tx.revision());
+        }
+        Body::Extents(since) if size < inode.row.size => {
+            tx.truncate_at(ContentKey { lin, since: *since }, size)?;
+        }
+        _ => {}
+    }
+    inode.row.size = size;
+    Ok(())
+}

@@ -1,0 +1,111 @@
+//! Tails: small appends stored in the state until the client flushes them to a block (rule P16).
+//!
+//! Tails are split into 4 KiB rows, and an append extends the last row. Appending a line thus rewrites a few KiB rather
+//! than the entire tail, without creating a row per line.
+
+use bytes::Bytes;
+use types::{OperationError, TAIL_LENGTH_MAX};
+
+use crate::blocks::publish::EXTENTS_MAX;
+use crate::error::{Failure, StoreError};
+use crate::fs::extents::FileRange;
+use crate::fs::truncate::Truncations;
+use crate::schema::keys::{ContentKey, ExtentKey, Key as _, KeyRange};
+use crate::schema::rows::{Body, ExtentRow, end_of};
+use crate::schema::tables::Extents;
+use crate::storage::history::{ReadPoint, versions_down};
+use crate::storage::inode::Inode;
+use crate::storage::transaction::Transaction;
+
+/// Maximum bytes per tail row, the same as for inline data. Bounds the cost of trimming one.
+pub const ROW_LENGTH_MAX: usize = 4096;
+/// The last this many extents of a file may hold at most [`TAIL_LENGTH_MAX`] bytes of tails. This bounds tail bytes
+/// relative to the extent count, even if appends alternate with writes.
+const WINDOW_EXTENTS: usize = 32;
+/// Maximum rows scanned to find those extents among orphans.
+const SEARCHED_MAX: usize = 1024;
+
+impl Transaction<'_> {
+    /// Converts an inline file to extents and returns its content generation. The inline data becomes the first tail,
+    /// so writers need not know it and do not conflict with a concurrent small write.
+    pub fn convert_to_extents(&mut self, inode: &mut Inode) -> Result<ContentKey, Failure> {
+        let (lin, fresh) = (inode.lin, self.revision());
+        let since = match &inode.row.body {
+            Body::Extents(since) => *since,
+            Body::Inline(bytes) => {
+                let key = ExtentKey { content: ContentKey { lin, since: fresh }, offset: 0 };
+                self.put_version::<Extents>(&key, ExtentRow::Tail(bytes.clone()))?;
+                fresh
+            }
+            Body::Directory | Body::Target(_) | Body::Nothing | Body::Device(_) => fresh,
+        };
+        inode.row.body = Body::Extents(since);
+        Ok(ContentKey { lin, since })
+    }
+
+    /// Appends bytes as a tail at offset `end`.
+    pub fn append_tail(&mut self, content: ContentKey, end: u64, bytes: &Bytes) -> Result<(), Failure> {
+        let range = FileRange { start: end, end: end + bytes.len() as u64 };
+        let truncations = self.truncations(content)?;
+        self.clear_range(content, &truncations, range, EXTENTS_MAX)?;
+        let Some(last) = self.last_extents(content, &truncations, end)? else {
+            self.budget.charge(SEARCHED_MAX);
+            return Err(OperationError::TailFull { lin: content.lin, from: end }.into());
+        };
+        let tails = || last.iter().filter(|(_, extent)| is_tail(extent));
+        // Data just moved out of the inode is exempt: the client had no chance to flush it.
+        let is_fresh = content.since == self.revision();
+        let tail_bytes: u64 = if is_fresh { 0 } else { tails().map(|(_, extent)| extent.length()).sum() };
+        if tail_bytes + bytes.len() as u64 > TAIL_LENGTH_MAX as u64 {
+            let from = tails().last().map_or(end, |(key, _)| key.offset);
+            return Err(OperationError::TailFull { lin: content.lin, from }.into());
+        }
+        match last.first() {
+            Some((key, extent @ ExtentRow::Tail(before)))
+                if end_of(key.offset, extent) == end && before.len() < ROW_LENGTH_MAX =>
+            {
+                self.put_tails(*key, &[&before[..], bytes].concat().into())
+            }
+            _ => self.put_tails(ExtentKey { content, offset: end }, bytes),
+        }
+    }
+
+    /// Stores bytes in as many tail rows as needed.
+    fn put_tails(&mut self, first: ExtentKey, bytes: &Bytes) -> Result<(), Failure> {
+        for start in (0..bytes.len()).step_by(ROW_LENGTH_MAX) {
+            let key = ExtentKey { offset: first.offset + start as u64, ..first };
+            let part = ExtentRow::Tail(bytes.slice(start..bytes.len().min(start + ROW_LENGTH_MAX)));
+            self.budget.charge(part.weight());
+            self.put_version::<Extents>(&key, part)?;
+        }
+        Ok(())
+    }
+
+    /// Returns the last extents before `end`, last first, or `None` if the scan limit is reached.
+    fn last_extents(
+        &self,
+        content: ContentKey,
+        truncations: &Truncations,
+        end: u64,
+    ) -> Result<Option<Vec<(ExtentKey, ExtentRow)>>, StoreError> {
+        let before = KeyRange::prefix(content.encode()).until(&ExtentKey { content, offset: end });
+        let mut last = Vec::new();
+        for (searched, found) in versions_down::<Extents>(self, ReadPoint::Head, before).enumerate() {
+            if last.len() == WINDOW_EXTENTS {
+                break;
+            }
+            if searched == SEARCHED_MAX {
+                return Ok(None);
+            }
+            let (key, version) = found?;
+            if truncations.death(key.offset, version.revision).is_none() {
+                last.push((key, version.row));
+            }
+        }
+        Ok(Some(last))
+    }
+}
+
+const fn is_tail(extent: &ExtentRow) -> bool {
+    matches!(extent, ExtentRow::Tail(_))
+}

@@ -1,0 +1,82 @@
+//! Usage accounting for users and directories.
+//!
+//! Usage is tracked for every user, so a new user quota takes effect immediately. A directory has a usage row only
+//! while it has a quota, or while the recount after the quota's removal is in progress. Operations accumulate their
+//! charges in the transaction; [`super::enforcement`] checks and writes them when the operation completes.
+
+use types::{Account, Lin};
+
+use crate::error::StoreError;
+use crate::schema::rows::{AccountUsage, Charge};
+use crate::schema::tables::Usages;
+use crate::storage::read::Read as _;
+use crate::storage::transaction::{PendingUsage, Transaction};
+
+impl Transaction<'_> {
+    /// Returns an account's usage, including the current operation's charges.
+    pub fn used(&self, account: Account) -> Result<AccountUsage, StoreError> {
+        match self.accounts.get(&account) {
+            Some(pending) => Ok(pending.now),
+            None => Ok(self.row::<Usages>(&account)?.unwrap_or_default()),
+        }
+    }
+
+    pub fn charge_user(&mut self, uid: u32, amount: AccountUsage) -> Result<(), StoreError> {
+        let pending = self.pending(Account::User(uid))?;
+        pending.now = pending.now.plus(amount);
+        Ok(())
+    }
+
+    pub fn credit_user(&mut self, uid: u32, amount: AccountUsage) -> Result<(), StoreError> {
+        let pending = self.pending(Account::User(uid))?;
+        pending.now = pending.now.minus(amount);
+        Ok(())
+    }
+
+    pub fn charge_directories(&mut self, directories: &[Lin], amount: AccountUsage) -> Result<(), StoreError> {
+        for &lin in directories {
+            let pending = self.pending(Account::Directory(lin))?;
+            pending.now = pending.now.plus(amount);
+        }
+        Ok(())
+    }
+
+    /// Charges directories without enforcing their limits on this amount.
+    pub fn charge_exempt(&mut self, directories: &[Lin], amount: AccountUsage) -> Result<(), StoreError> {
+        self.charge_directories(directories, amount)?;
+        for &lin in directories {
+            let pending = self.pending(Account::Directory(lin))?;
+            pending.exempt = pending.exempt.plus(amount);
+        }
+        Ok(())
+    }
+
+    pub fn credit_directories(&mut self, directories: &[Lin], amount: AccountUsage) -> Result<(), StoreError> {
+        for &lin in directories {
+            let pending = self.pending(Account::Directory(lin))?;
+            pending.now = pending.now.minus(amount);
+        }
+        Ok(())
+    }
+
+    /// Updates usage after an existing inode changed owner or size.
+    pub fn recount_inode(&mut self, lin: Lin, before: Charge, now: Charge) -> Result<(), StoreError> {
+        if before == now {
+            return Ok(());
+        }
+        self.credit_user(before.uid, before.used())?;
+        self.charge_user(now.uid, now.used())?;
+        if before.bytes != now.bytes {
+            let above = self.scope_chain(self.scope(lin)?)?;
+            self.credit_directories(&above, before.used())?;
+            self.charge_directories(&above, now.used())?;
+        }
+        Ok(())
+    }
+
+    fn pending(&mut self, account: Account) -> Result<&mut PendingUsage, StoreError> {
+        let used = self.used(account)?;
+        let untouched = PendingUsage { stored: used, exempt: AccountUsage::default(), now: used };
+        Ok(self.accounts.entry(account).or_insert(untouched))
+    }
+}

@@ -1,0 +1,82 @@
+//! Quota enforcement.
+//!
+//! An operation first does all its work and is then checked on its net effect: it is rejected if an account's usage both
+//! grew and exceeds its limit. Replacing a file therefore frees space for the new one, and an account that is over quota
+//! can still delete, truncate and rename.
+
+use types::{Account, OperationError, Resource};
+
+use crate::error::Failure;
+use crate::schema::rows::AccountUsage;
+use crate::schema::tables::{Quotas, Usages};
+use crate::storage::read::Read as _;
+use crate::storage::transaction::{PendingUsage, Transaction};
+
+/// Whether quota limits apply to an operation.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Enforcement {
+    /// Reject the operation if it exceeds a limit.
+    Enforced,
+    /// Only update usage: the operation accounts for data that already exists.
+    Skip,
+}
+
+impl Transaction<'_> {
+    /// Checks the operation's charges against the quotas, then writes the usage rows.
+    pub fn settle_accounts(&mut self, enforcement: Enforcement) -> Result<(), Failure> {
+        for (account, pending) in std::mem::take(&mut self.accounts) {
+            if enforcement == Enforcement::Enforced {
+                self.enforce_quota(account, &pending)?;
+            }
+            if pending.now == pending.stored {
+                continue;
+            }
+            if pending.now == AccountUsage::default() {
+                self.delete::<Usages>(&account);
+                self.drop_stale_scope(account)?;
+            } else {
+                self.put::<Usages>(&account, &pending.now);
+            }
+        }
+        Ok(())
+    }
+
+    fn enforce_quota(&self, account: Account, pending: &PendingUsage) -> Result<(), Failure> {
+        let (before, now) = (pending.stored.plus(pending.exempt), pending.now);
+        let counts = self.progress.quotas;
+        let quotas = match account {
+            Account::Directory(_) => counts.directories,
+            Account::User(_) => counts.users,
+        };
+        if quotas == 0 || (now.inodes <= before.inodes && now.bytes <= before.bytes) {
+            return Ok(());
+        }
+        let Some(quota) = self.row::<Quotas>(&account)? else { return Ok(()) };
+        if matches!(account, Account::Directory(_)) && !quota.is_counted(counts) {
+            return Ok(());
+        }
+        check_limit(account, Resource::Bytes, quota.limits.bytes, (before.bytes, now.bytes))?;
+        let inodes = (before.inodes.into(), now.inodes.into());
+        Ok(check_limit(account, Resource::Inodes, quota.limits.inodes, inodes)?)
+    }
+}
+
+fn check_limit(
+    account: Account,
+    resource: Resource,
+    limit: Option<u64>,
+    (before, now): (u128, u128),
+) -> Result<(), OperationError> {
+    match limit {
+        Some(limit) if now > before && now > limit.into() => {
+            let (used, needed) = (saturated(before), saturated(now - before));
+            Err(OperationError::OverQuota { account, resource, used, needed, limit })
+        }
+        _ => Ok(()),
+    }
+}
+
+/// Converts a byte count for reporting, saturating at `u64::MAX`.
+pub fn saturated(bytes: u128) -> u64 {
+    u64::try_from(bytes).unwrap_or(u64::MAX)
+}

@@ -1,0 +1,101 @@
+//! Block mapping keys.
+
+use types::{BLOCK_LENGTH_MAX, BlockId};
+
+use super::{ContentKey, ExtentKey, Key, KeyRange};
+use crate::schema::rows::BlockExtentRow;
+
+/// A mapping of a block into a file.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct MappingKey {
+    pub block: BlockId,
+    pub content: ContentKey,
+    /// The file offset of the block's first byte plus `BLOCK_LENGTH_MAX`. The bias keeps it non-negative when a file
+    /// starts with the end of a block.
+    pub start: u64,
+}
+
+impl Key for MappingKey {
+    fn encode(&self) -> Vec<u8> {
+        let start = ExtentKey { content: self.content, offset: self.start };
+        [self.block.encode(), start.encode()].concat()
+    }
+
+    fn decode(bytes: &[u8]) -> Option<Self> {
+        let (block, start) = bytes.split_first_chunk::<16>()?;
+        let ExtentKey { content, offset: start } = ExtentKey::decode(start)?;
+        Some(Self { block: BlockId::from_bytes(*block), content, start })
+    }
+}
+
+impl MappingKey {
+    /// Returns the mapping that an extent uses.
+    pub fn of(key: ExtentKey, row: &BlockExtentRow) -> Self {
+        let start = key.offset.saturating_add(u64::from(BLOCK_LENGTH_MAX.saturating_sub(row.block_offset)));
+        Self { block: row.block, content: key.content, start }
+    }
+
+    /// Returns the key range of all extents that can use this mapping.
+    pub fn range(&self, block_length: u32) -> KeyRange {
+        let end = self.start.saturating_add(block_length.into());
+        let key = |shifted: u64| {
+            let offset = shifted.saturating_sub(BLOCK_LENGTH_MAX.into());
+            ExtentKey { content: self.content, offset }
+        };
+        KeyRange::prefix(self.content.encode()).from(&key(self.start)).until(&key(end))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use types::{Digest, Lin, PgId, Revision, SessionId};
+
+    use super::*;
+
+    const LENGTH: u32 = 100;
+
+    fn extent(offset: u64, block_offset: u32) -> (ExtentKey, BlockExtentRow) {
+        let block = BlockId { session: SessionId(2), sequence: 3 };
+        let (digest, pg, block_born) = (Digest::default(), PgId(1), Revision(3));
+        let row = BlockExtentRow { length: 10, block, block_offset, block_length: LENGTH, digest, pg, block_born };
+        (ExtentKey { content: ContentKey { lin: Lin(5), since: Revision(6) }, offset }, row)
+    }
+
+    #[test]
+    fn mapping_key_round_trips() {
+        let (key, row) = extent(0, 40);
+        let mapping = MappingKey::of(key, &row);
+        assert_eq!(MappingKey::decode(&mapping.encode()), Some(mapping));
+        assert_eq!(MappingKey::decode(&mapping.encode()[1..]), None);
+    }
+
+    #[test]
+    fn extents_with_same_block_origin_share_mapping() {
+        let mapping = |offset, block_offset| {
+            let (key, row) = extent(offset, block_offset);
+            MappingKey::of(key, &row)
+        };
+        assert_eq!(mapping(1000, 0), mapping(1070, 70));
+        assert_ne!(mapping(1000, 0), mapping(1001, 0));
+        assert_ne!(mapping(0, 0), mapping(0, 1), "a block may start before the file");
+        assert_ne!(mapping(1000, 0).content.since, Revision(7));
+    }
+
+    #[test]
+    fn range_covers_exactly_the_block() {
+        for (offset, block_offset) in [(1000, 0), (1090, 90), (0, 40), (59, 99), (u64::MAX >> 1, 0)] {
+            let (key, row) = extent(offset, block_offset);
+            let range = MappingKey::of(key, &row).range(LENGTH);
+            let contains = |offset| {
+                let key = ExtentKey { offset, ..key }.encode();
+                key >= range.start && range.end.as_ref().is_some_and(|end| key < *end)
+            };
+            assert!(contains(offset), "{offset} {block_offset}");
+            let last = offset + u64::from(LENGTH - 1 - block_offset);
+            assert!(contains(last) && !contains(last + 1), "{offset} {block_offset}");
+            if let Some(start) = offset.checked_sub(block_offset.into()) {
+                assert!(contains(start) && start.checked_sub(1).is_none_or(|before| !contains(before)));
+            }
+        }
+    }
+}

@@ -1,0 +1,537 @@
+//! Row types and their encoding: a version byte followed by postcard.
+//!
+//! Field and variant order are part of the on-disk format.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use types::{
+    Attributes, BlockId, Comparison, Device, Digest, Extent, FileKind, Forgotten, JobId, Limits, Lin, LockMode, Name,
+    NodeId, OperationError, Outcome, PgId, Policy, PublishedExtent, Revision, Run, ScheduleId, Snapshot, SnapshotId,
+    Tail, Timestamp,
+};
+
+use crate::schema::time::StateTime;
+
+/// The first byte of every row.
+pub const ROW_VERSION: u8 = 1;
+
+/// Initial buffer capacity; avoids reallocation for nearly all rows.
+const INITIAL_CAPACITY: usize = 128;
+
+/// Encodes a row.
+pub fn encode(row: &impl Serialize) -> Vec<u8> {
+    postcard::to_extend(&(ROW_VERSION, row), Vec::with_capacity(INITIAL_CAPACITY))
+        .expect("serializing to memory cannot fail")
+}
+
+/// Decodes a row, or describes why it is invalid.
+pub fn decode<R: DeserializeOwned>(bytes: &[u8]) -> Result<R, String> {
+    match bytes.split_first() {
+        Some((&ROW_VERSION, body)) => match postcard::take_from_bytes(body) {
+            Ok((row, [])) => Ok(row),
+            Ok((_, rest)) => Err(format!("{} trailing bytes", rest.len())),
+            Err(error) => Err(error.to_string()),
+        },
+        Some((version, _)) => Err(format!("unknown row version {version}")),
+        None => Err("row is empty".to_owned()),
+    }
+}
+
+/// Splits an encoded [`Stamped`] row into its revision and its undecoded body.
+pub fn revision_and_rest(bytes: &[u8]) -> Result<(Revision, &[u8]), String> {
+    match bytes.split_first() {
+        Some((&ROW_VERSION, body)) => postcard::take_from_bytes(body).map_err(|error| error.to_string()),
+        Some((version, _)) => Err(format!("unknown row version {version}")),
+        None => Err("row is empty".to_owned()),
+    }
+}
+
+/// Encodes a [`Stamped`] row from a revision and an already encoded body.
+pub fn with_revision(revision: Revision, row: &[u8]) -> Vec<u8> {
+    [&encode(&revision), row].concat()
+}
+
+/// A versioned row.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Stamped<R> {
+    /// In the head, the revision that wrote the row; in the history, the one that replaced or removed it.
+    pub revision: Revision,
+    pub row: R,
+}
+
+/// An inode.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct InodeRow {
+    pub kind: FileKind,
+    /// Permission, set-id and sticky bits.
+    pub mode: u32,
+    pub uid: u32,
+    pub gid: u32,
+    /// The link count; for a directory, 2 plus its subdirectories.
+    pub nlink: u32,
+    /// Size in bytes; for a directory, the number of entries.
+    pub size: u64,
+    /// The number of extended attributes, stored to avoid scanning them.
+    pub xattrs: u32,
+    pub atime: Timestamp,
+    pub mtime: Timestamp,
+    pub ctime: Timestamp,
+    /// The revision of this LIN's change index row.
+    pub changed: Revision,
+    pub body: Body,
+}
+
+/// The kind-specific content of an inode.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Body {
+    /// A directory; its entries are separate rows.
+    Directory,
+    /// The target of a symbolic link.
+    Target(Bytes),
+    /// A file without extents. Any size beyond these bytes is a hole.
+    Inline(Bytes),
+    /// A file whose extents belong to the content generation started at this revision. Uncovered ranges are holes.
+    Extents(Revision),
+    /// A FIFO or socket.
+    Nothing,
+    /// A character or block device.
+    Device(Device),
+}
+
+impl InodeRow {
+    /// Returns the inode's contribution to usage.
+    pub const fn charge(&self) -> Charge {
+        Charge { uid: self.uid, bytes: if matches!(self.kind, FileKind::File) { self.size } else { 0 } }
+    }
+
+    /// Returns the inode if it is a regular file.
+    pub fn expect_file(self, lin: Lin) -> Result<Self, OperationError> {
+        match self.kind {
+            FileKind::File => Ok(self),
+            FileKind::Directory => Err(OperationError::IsDirectory { lin }),
+            kind => Err(OperationError::WrongKind { lin, kind }),
+        }
+    }
+
+    pub const fn attributes(&self, lin: Lin) -> Attributes {
+        Attributes {
+            lin,
+            kind: self.kind,
+            mode: self.mode,
+            uid: self.uid,
+            gid: self.gid,
+            nlink: self.nlink,
+            size: self.size,
+            atime: self.atime,
+            mtime: self.mtime,
+            ctime: self.ctime,
+        }
+    }
+}
+
+/// A directory entry.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct EntryRow {
+    pub lin: Lin,
+    pub kind: FileKind,
+}
+
+/// The empty value of an index row.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Present;
+
+/// An upper estimate of an extent's stored size, including its key and its block's row.
+const EXTENT_LENGTH: usize = 256;
+
+/// Converts bytes to weight: the apply cost, measured in extents.
+pub const fn weight_of(length: usize) -> usize {
+    length / EXTENT_LENGTH
+}
+
+/// A range of file data.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum ExtentRow {
+    /// Data stored in a block.
+    Block(BlockExtentRow),
+    /// Appended data stored in the row until the client flushes it to a block: 1 to
+    /// [`crate::fs::tails::ROW_LENGTH_MAX`] bytes.
+    Tail(Bytes),
+}
+
+impl ExtentRow {
+    pub const fn length(&self) -> u64 {
+        match self {
+            Self::Block(extent) => extent.length as u64,
+            Self::Tail(bytes) => bytes.len() as u64,
+        }
+    }
+
+    /// Returns the apply cost; a long tail counts as several extents.
+    pub const fn weight(&self) -> usize {
+        match self {
+            Self::Block(_) => 1,
+            Self::Tail(bytes) => 1 + weight_of(bytes.len()),
+        }
+    }
+
+    /// Converts the row to an extent at a file offset.
+    pub fn at(self, offset: u64) -> Run {
+        match self {
+            Self::Block(extent) => Run::Block(extent.at(offset).extent),
+            Self::Tail(bytes) => Run::Tail(Tail { offset, bytes }),
+        }
+    }
+}
+
+/// A range of a block.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct BlockExtentRow {
+    /// Length in bytes.
+    pub length: u32,
+    pub block: BlockId,
+    /// Offset of the range within the block.
+    pub block_offset: u32,
+    /// Uncompressed length of the block.
+    pub block_length: u32,
+    /// Digest of the uncompressed block.
+    pub digest: Digest,
+    pub pg: PgId,
+    /// The revision at which the block was first published (rule P7).
+    pub block_born: Revision,
+}
+
+impl BlockExtentRow {
+    /// Converts an extent to a row; its file offset goes in the key.
+    pub const fn new(extent: &Extent, block_born: Revision) -> Self {
+        Self {
+            length: extent.length,
+            block: extent.block,
+            block_offset: extent.block_offset,
+            block_length: extent.block_length,
+            digest: extent.digest,
+            pg: extent.pg,
+            block_born,
+        }
+    }
+
+    /// Converts the row to an extent at a file offset.
+    pub const fn at(&self, offset: u64) -> PublishedExtent {
+        let extent = Extent {
+            offset,
+            length: self.length,
+            block: self.block,
+            block_offset: self.block_offset,
+            block_length: self.block_length,
+            digest: self.digest,
+            pg: self.pg,
+        };
+        PublishedExtent { extent, block_born: self.block_born }
+    }
+}
+
+/// A change index row.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ChangedRow {
+    /// The bits of [`crate::ChangeFlags`].
+    pub flags: u8,
+}
+
+/// A snapshot and its internal state.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SnapshotRow {
+    pub snapshot: Snapshot,
+    /// Whether its creator has released it; it is then deleted with its last session pin.
+    pub is_released: bool,
+    /// The snapshot schedule that took it, and whose retention applies to it.
+    pub schedule: Option<ScheduleId>,
+}
+
+/// The cursor of a truncation whose extents await deletion.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct OrphanRow {
+    /// The offset of the first extent not yet dropped.
+    pub from: u64,
+}
+
+/// The cursor of a search for remaining uses of a block mapping.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SearchRow {
+    pub pg: PgId,
+    /// Uncompressed length of the block, which bounds the search.
+    pub block_length: u32,
+    /// The table being searched.
+    pub searched: SearchTable,
+    /// The key to resume from; empty at the start of a table.
+    pub from: Vec<u8>,
+}
+
+/// The extent tables, in search order.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum SearchTable {
+    Head,
+    History,
+}
+
+/// A client session.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SessionRow {
+    /// Identifies the client to admins.
+    pub label: String,
+    /// State time when the session was opened.
+    pub opened: Timestamp,
+    /// State time when `low_water` last advanced.
+    pub used: Timestamp,
+    /// The tick of the last lease renewal.
+    pub renewed: u64,
+    /// Results of requests below this sequence number have been discarded.
+    pub low_water: u64,
+    /// All blocks below this sequence number are published or abandoned.
+    pub block_mark: u64,
+    /// Number of open handles.
+    pub handles: u64,
+    /// Number of locks.
+    pub locks: u64,
+    /// Pinned snapshots, sorted.
+    pub pins: Vec<SnapshotId>,
+    /// Published blocks above the mark, as sorted, disjoint, half-open ranges.
+    pub published: Vec<(u64, u64)>,
+}
+
+/// A result cached for retries.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CachedResultRow {
+    pub result: Result<Outcome, OperationError>,
+}
+
+/// A replica to delete.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FreedRow {
+    pub pg: PgId,
+    /// The revision at which the block died.
+    pub revision: Revision,
+}
+
+/// The size of a node's repair queue.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct BacklogRow {
+    pub replicas: u64,
+    /// State time since which the queue has been non-empty.
+    pub since: Timestamp,
+}
+
+/// The replicas of one reassignment that are still backfilling.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct BackfillRow {
+    /// The new node of each placement group.
+    pub replicas: BTreeMap<PgId, NodeId>,
+    /// Progress of the scan that queues their blocks for repair.
+    pub scan: BackfillScan,
+}
+
+/// Progress of a backfill's block scan.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum BackfillScan {
+    /// The last block scanned, if any.
+    UpTo(Option<BlockId>),
+    Complete,
+}
+
+/// A policy and its internal state.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PolicyRow {
+    pub policy: Policy,
+    /// The running job, if any.
+    pub open_job: Option<JobId>,
+}
+
+/// The apply position and global counters, written with every batch.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ProgressRow {
+    /// The last applied log index.
+    pub index: u64,
+    /// The log id of that entry, opaque to this crate.
+    pub position: Option<Bytes>,
+    /// The last Raft membership, opaque to this crate.
+    pub membership: Option<Bytes>,
+    /// The revision of the last operation.
+    pub revision: Revision,
+    pub time: StateTime,
+    /// Chained hash of all writes of all entries.
+    pub digest: [u8; 32],
+    /// Total file system usage.
+    pub usage: Usage,
+    /// Rows in `orphan`.
+    pub orphans: u64,
+    /// Rows in `search`.
+    pub searches: u64,
+    /// Ticks so far; session leases are measured in these.
+    pub ticks: u64,
+    pub quotas: QuotaCounts,
+    pub audit: AuditCounts,
+}
+
+impl ProgressRow {
+    /// Returns whether orphans or block searches are pending.
+    pub const fn has_deferred_work(&self) -> bool {
+        self.orphans > 0 || self.searches > 0
+    }
+}
+
+/// Quota counters, which let operations skip lookups when there are no quotas.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct QuotaCounts {
+    /// Number of directory quotas.
+    pub directories: u64,
+    /// Number of user quotas.
+    pub users: u64,
+    /// Rows in `recount`.
+    pub recounts: u64,
+    /// The revision since which `recounts` has been nonzero.
+    pub recounting_since: Revision,
+}
+
+/// Audit log counters, used for retention.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AuditCounts {
+    /// Rows in `audit`.
+    pub records: u64,
+    /// Total bytes of their keys and values.
+    pub bytes: u64,
+    /// Summary of the pruned records.
+    pub forgotten: Forgotten,
+}
+
+/// A session's pin on a snapshot.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PinRow {
+    /// The purpose of the pin, shown to admins.
+    pub label: String,
+}
+
+/// A lock; its start offset is in the key.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LockRow {
+    /// The exclusive end offset.
+    pub end: u64,
+    pub mode: LockMode,
+}
+
+/// A quota.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct QuotaRow {
+    pub limits: Limits,
+    /// The revision at which the quota was first set.
+    pub since: Revision,
+}
+
+/// The usage of one account.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AccountUsage {
+    /// Inodes of all kinds.
+    pub inodes: u64,
+    /// Total file size, holes included. Two sparse files can overflow 64 bits.
+    pub bytes: u128,
+}
+
+/// The cursor of a directory's quota recount.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RecountRow {
+    /// The last entry counted.
+    pub after: Option<Name>,
+}
+
+/// Total usage of the file system at the head.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Usage {
+    /// Inodes of all kinds.
+    pub inodes: u64,
+    /// Total file size in bytes, holes included, modulo 2⁶⁴.
+    pub bytes: u64,
+}
+
+/// What one inode is charged, and to which user.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Charge {
+    pub uid: u32,
+    /// The size of a regular file; 0 for other kinds.
+    pub bytes: u64,
+}
+
+impl Charge {
+    pub const fn used(self) -> AccountUsage {
+        AccountUsage { inodes: 1, bytes: self.bytes as u128 }
+    }
+}
+
+impl AccountUsage {
+    pub const fn plus(self, other: Self) -> Self {
+        Self { inodes: self.inodes.saturating_add(other.inodes), bytes: self.bytes.saturating_add(other.bytes) }
+    }
+
+    pub const fn minus(self, other: Self) -> Self {
+        Self { inodes: self.inodes.saturating_sub(other.inodes), bytes: self.bytes.saturating_sub(other.bytes) }
+    }
+}
+
+impl QuotaRow {
+    /// Returns whether the initial recount for this directory quota has finished.
+    pub const fn is_counted(&self, counts: QuotaCounts) -> bool {
+        counts.recounts == 0 || self.since.0 < counts.recounting_since.0
+    }
+}
+
+/// The most recent consistency check. It is replicated state, so it survives restarts and Raft snapshot installs.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LastConsistencyCheck {
+    /// The log index of the request, or 0 if there has been none.
+    pub index: u64,
+    /// The request.
+    pub check: Comparison,
+}
+
+/// Returns an extent's end offset in the file.
+pub const fn end_of(offset: u64, row: &ExtentRow) -> u64 {
+    offset.saturating_add(row.length())
+}
+
+#[cfg(test)]
+mod tests {
+    use types::Quantity;
+
+    use super::*;
+
+    #[test]
+    fn rows_round_trip_and_report_decode_errors() {
+        let row = EntryRow { lin: Lin(7), kind: FileKind::File };
+        let bytes = encode(&row);
+        assert_eq!(decode::<EntryRow>(&bytes), Ok(row));
+        assert_eq!(decode::<EntryRow>(&[]), Err("row is empty".to_owned()));
+        assert_eq!(decode::<EntryRow>(&[9, 1]), Err("unknown row version 9".to_owned()));
+        assert_eq!(decode::<EntryRow>(&[&bytes[..], &[0]].concat()), Err("1 trailing bytes".to_owned()));
+        assert!(decode::<EntryRow>(&bytes[..2]).is_err());
+    }
+
+    #[test]
+    fn cached_rejection_uses_numeric_codes() {
+        let rejection = OperationError::OutOfRange { what: Quantity::FileLength, value: 9, limit: 8 };
+        let row = CachedResultRow { result: Err(rejection) };
+        let mut bytes = encode(&row);
+        assert_eq!(bytes, [ROW_VERSION, 1, 10, Quantity::FileLength.number(), 9, 8]);
+        assert_eq!(decode::<CachedResultRow>(&bytes), Ok(row));
+        bytes[3] = 200;
+        assert!(decode::<CachedResultRow>(&bytes).is_err());
+    }
+
+    #[test]
+    fn revision_is_replaced_without_decoding() {
+        let row = EntryRow { lin: Lin(7), kind: FileKind::File };
+        let bytes = encode(&Stamped { revision: Revision(300), row });
+        let (birth, rest) = revision_and_rest(&bytes).unwrap();
+        assert_eq!(birth, Revision(300));
+        let moved: Stamped<EntryRow> = decode(&with_revision(Revision(1 << 40), rest)).unwrap();
+        assert_eq!(moved, Stamped { revision: Revision(1 << 40), row });
+    }
+}

@@ -1,0 +1,105 @@
+//! Typed tables: the key and row type of each column family. See [`Family`] for their contents.
+
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use types::{
+    Account, AuditRecord, BlockId, Job, JobId, Lin, Node, NodeId, ObjectReport, PgId, PlacementGroup, PolicyId, Pool,
+    PoolId, Revision, ScheduleId, ScheduleState, SessionId, Site, SiteId, SnapshotId, SnapshotSchedule,
+};
+
+use crate::schema::family::Family;
+use crate::schema::keys::{
+    CachedResultKey, ChangedKey, DeadKey, EntryKey, ExtentKey, FreedKey, JobObjectKey, Key, LinkKey, LockKey,
+    LockedKey, MappingKey, NameKey, OpenKey, OrphanKey, PinKey, PolicyJobKey, QuotaAncestorKey, RepairKey,
+    SessionHandleKey, UnderReplicatedKey, XattrKey,
+};
+use crate::schema::rows::{
+    AccountUsage, BackfillRow, BacklogRow, CachedResultRow, ChangedRow, EntryRow, ExtentRow, FreedRow, InodeRow,
+    LockRow, OrphanRow, PinRow, PolicyRow, Present, QuotaRow, RecountRow, SearchRow, SessionRow, SnapshotRow,
+};
+
+/// A column family with typed keys and rows.
+pub trait Table {
+    const FAMILY: Family;
+    type Key: Key;
+    type Row: Serialize + DeserializeOwned;
+}
+
+/// A table whose old rows are retained while a snapshot sees them.
+pub trait Versioned: Table {
+    /// The column family of the old versions.
+    const HISTORY: Family;
+}
+
+macro_rules! tables {
+    ($($name:ident: $family:ident, $key:ty => $row:ty $(, $history:ident)?;)+) => {$(
+        pub struct $name;
+
+        impl Table for $name {
+            const FAMILY: Family = Family::$family;
+            type Key = $key;
+            type Row = $row;
+        }
+
+        $(impl Versioned for $name {
+            const HISTORY: Family = Family::$history;
+        })?
+    )+
+
+    /// Calls the visitor for every column family of every table.
+    #[cfg(feature = "fuzzing")]
+        pub fn visit_tables(visitor: &mut impl TableVisitor) {$(
+        visitor.visit::<$name>(Family::$family);
+        $(visitor.visit::<$name>(Family::$history);)?
+    )+}
+    };
+}
+
+#[cfg(feature = "fuzzing")]
+pub trait TableVisitor {
+    fn visit<T: Table>(&mut self, family: Family);
+}
+
+tables! {
+    Inodes: Inode, Lin => InodeRow, InodeHistory;
+    Entries: Dentry, EntryKey => EntryRow, DentryHistory;
+    Links: Link, LinkKey => Present, LinkHistory;
+    Extents: Extent, ExtentKey => ExtentRow, ExtentHistory;
+    Xattrs: Xattr, XattrKey => bytes::Bytes, XattrHistory;
+    Changes: Changed, ChangedKey => ChangedRow;
+    Deadlist: Deadlist, DeadKey => Present;
+    Snapshots: Snapshot, SnapshotId => SnapshotRow;
+    Sessions: Session, SessionId => SessionRow;
+    CachedResult: CachedResult, CachedResultKey => CachedResultRow;
+    UnderReplicated: UnderReplicated, UnderReplicatedKey => Present;
+    Repairs: Repair, RepairKey => Present;
+    Backlogs: Backlog, NodeId => BacklogRow;
+    Backfills: Backfill, Revision => BackfillRow;
+    Freed: Freed, FreedKey => FreedRow;
+    Nodes: Node, NodeId => Node;
+    Pgs: Pg, PgId => PlacementGroup;
+    Pools: Pool, PoolId => Pool;
+    Sites: Site, SiteId => Site;
+    Policies: Policy, PolicyId => PolicyRow;
+    SnapshotSchedules: SnapshotSchedule, ScheduleId => SnapshotSchedule;
+    ScheduleStates: ScheduleState, ScheduleId => ScheduleState;
+    Jobs: Job, JobId => Job;
+    JobObjects: JobObject, JobObjectKey => ObjectReport;
+    PolicyJobs: PolicyJob, PolicyJobKey => Present;
+    Names: Name, NameKey => u64;
+    Orphans: Orphan, OrphanKey => OrphanRow;
+    Blocks: Block, BlockId => PgId;
+    References: Reference, MappingKey => Present;
+    Searches: Search, MappingKey => SearchRow;
+    Opens: Open, OpenKey => Present;
+    SessionHandle: SessionHandle, SessionHandleKey => Present;
+    Locks: Lock, LockKey => LockRow;
+    Locked: Locked, LockedKey => Present;
+    Pins: Pin, PinKey => PinRow;
+    Quotas: Quota, Account => QuotaRow;
+    Usages: Usage, Account => AccountUsage;
+    Scopes: Scope, Lin => Lin;
+    Recounts: Recount, Lin => RecountRow;
+    QuotaAncestors: QuotaAncestor, QuotaAncestorKey => Present;
+    AuditLog: Audit, Revision => AuditRecord;
+}

@@ -1,0 +1,123 @@
+//! Open handles, which keep an unlinked file or removed directory alive as in POSIX.
+//!
+//! A session has at most one handle per inode; the client counts its own descriptors. An inode with no links and no
+//! handles is deleted. When a session ends, its handles are released in bounded steps: the leader repeats
+//! `CloseSession` until none are left.
+
+use types::{Lin, OperationError, Outcome, SessionId};
+
+use crate::error::{Failure, StoreError};
+use crate::schema::keys::{Key as _, KeyRange, OpenKey};
+use crate::schema::rows::{Present, SessionRow};
+use crate::schema::tables::{Opens, SessionHandle, Sessions};
+use crate::storage::database::Rows;
+use crate::storage::read::Read as _;
+use crate::storage::transaction::Transaction;
+
+/// Maximum open handles per session; bounds the cleanup after it ends.
+pub const HANDLES_MAX: u64 = 65_536;
+/// Handles of an ended session released per operation.
+const RELEASED_PER_STEP_MAX: usize = 1024;
+/// Inodes deleted per cleanup operation; each may drop 1024 extents.
+const REMOVED_PER_STEP_MAX: usize = 16;
+
+/// The effect of closing a handle on its inode.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Released {
+    /// The inode still has a link or another handle.
+    Kept,
+    Removed,
+}
+
+/// Returns whether any session has the inode open.
+pub fn is_open(rows: &impl Rows, lin: Lin) -> Result<bool, StoreError> {
+    Ok(rows.rows::<Opens>(KeyRange::prefix(lin.encode())).next().transpose()?.is_some())
+}
+
+impl Transaction<'_> {
+    /// Opens a handle for the calling session. Idempotent.
+    pub fn open_handle(&mut self, lin: Lin) -> Result<Outcome, Failure> {
+        let id = self.calling_session()?;
+        let inode = self.inode(lin)?;
+        let open = OpenKey { lin, session: id };
+        if self.row::<Opens>(&open)?.is_none() {
+            let mut session = self.session(id)?;
+            session.count_handle(id)?;
+            self.put::<Sessions>(&id, &session);
+            self.put::<Opens>(&open, &Present);
+            self.put::<SessionHandle>(&open.reversed(), &Present);
+        }
+        Ok(Outcome::Inode(inode.attributes()))
+    }
+
+    /// Closes the calling session's handle, if any.
+    pub fn close_handle(&mut self, lin: Lin) -> Result<Outcome, Failure> {
+        let id = self.calling_session()?;
+        let open = OpenKey { lin, session: id };
+        if self.row::<Opens>(&open)?.is_some() {
+            let mut session = self.session(id)?;
+            session.handles = session.handles.saturating_sub(1);
+            self.put::<Sessions>(&id, &session);
+            self.remove_handle(open)?;
+        }
+        Ok(Outcome::Done)
+    }
+
+    /// Closes a bounded number of an ended session's handles.
+    pub fn close_some_handles(&mut self, session: SessionId) -> Result<(), Failure> {
+        let keys = self.rows::<SessionHandle>(KeyRange::prefix(session.encode())).take(RELEASED_PER_STEP_MAX);
+        let keys: Vec<_> = keys.map(|row| row.map(|(key, _)| key)).collect::<Result<_, _>>()?;
+        let mut removed = 0;
+        for key in keys {
+            removed += usize::from(self.remove_handle(key.reversed())? == Released::Removed);
+            if removed == REMOVED_PER_STEP_MAX {
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    /// Closes a handle and deletes the inode if it is now unreferenced.
+    fn remove_handle(&mut self, open: OpenKey) -> Result<Released, Failure> {
+        self.delete::<Opens>(&open);
+        self.delete::<SessionHandle>(&open.reversed());
+        let inode = self.inode(open.lin)?;
+        if inode.row.nlink > 0 || is_open(self, open.lin)? {
+            return Ok(Released::Kept);
+        }
+        self.delete_inode(&inode)?;
+        Ok(Released::Removed)
+    }
+
+    /// Returns the session that issued the current operation.
+    pub fn calling_session(&self) -> Result<SessionId, OperationError> {
+        self.caller.ok_or(OperationError::NoSession { session: SessionId(0) })
+    }
+}
+
+impl SessionRow {
+    /// Counts a new handle, or fails at the limit.
+    const fn count_handle(&mut self, session: SessionId) -> Result<(), OperationError> {
+        if self.handles >= HANDLES_MAX {
+            return Err(OperationError::TooManyHolds { session, limit: HANDLES_MAX });
+        }
+        self.handles += 1;
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use types::ErrorKind;
+
+    use super::*;
+    use crate::session::tests::session;
+
+    #[test]
+    fn handles_per_session_are_limited() {
+        let mut row = SessionRow { handles: HANDLES_MAX - 1, ..session() };
+        row.count_handle(SessionId(7)).unwrap();
+        let error = row.count_handle(SessionId(7)).unwrap_err();
+        assert_eq!((error.kind(), row.handles), (ErrorKind::Conflict, HANDLES_MAX), "{error}");
+    }
+}

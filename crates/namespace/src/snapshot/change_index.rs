@@ -1,0 +1,67 @@
+//! Maintains the change index, which lets a snapshot diff cost O(changes).
+//!
+//! Each LIN has one row, keyed by a revision at or before its last change and after every live snapshot that predates
+//! that change. A change therefore moves the row only if a snapshot was taken since (rule P19), and otherwise merges
+//! its flags in place. The inode stores the row's revision. A removed LIN leaves a tombstone, which is deleted with the
+//! last snapshot that sees the LIN.
+
+use types::{Lin, Revision};
+
+use crate::error::StoreError;
+use crate::schema::change_flags::ChangeFlags;
+use crate::schema::family::Family;
+use crate::schema::keys::{ChangedKey, DeadKey, Key as _};
+use crate::schema::rows::ChangedRow;
+use crate::schema::tables::Changes;
+use crate::storage::read::Read as _;
+use crate::storage::transaction::Transaction;
+
+impl Transaction<'_> {
+    /// Indexes a new LIN and returns its row's revision.
+    pub fn index_new(&mut self, lin: Lin) -> Revision {
+        self.put_changed(self.revision(), lin, ChangeFlags::CREATED);
+        self.revision()
+    }
+
+    /// Records a change to a LIN indexed at revision `row`, and returns the row's new revision.
+    pub fn index_change(&mut self, lin: Lin, row: Revision, flags: ChangeFlags) -> Result<Revision, StoreError> {
+        let before = self.changed_flags(row, lin)?;
+        let snapshots = self.live_snapshots()?;
+        let moves = snapshots.last().is_some_and(|newest| newest.0 >= row.0);
+        if !moves {
+            if !before.contains(flags) {
+                self.put_changed(row, lin, before | flags);
+            }
+            return Ok(row);
+        }
+        // The old flags matter only to snapshots older than the row.
+        let needed = snapshots.first().is_some_and(|oldest| oldest.0 < row.0);
+        self.delete::<Changes>(&ChangedKey { revision: row, lin });
+        self.put_changed(self.revision(), lin, if needed { before | flags } else { flags });
+        Ok(self.revision())
+    }
+
+    /// Leaves a tombstone for a removed LIN if a snapshot sees it.
+    pub fn index_removal(&mut self, lin: Lin, row: Revision) -> Result<(), StoreError> {
+        let revision = self.index_change(lin, row, ChangeFlags::REMOVED)?;
+        let key = ChangedKey { revision, lin };
+        // A LIN equals its creation revision.
+        let birth = Revision(lin.0);
+        match self.newest_snapshot()? {
+            Some(newest) if birth.0 <= newest.0 => {
+                self.put_dead(DeadKey { snapshot: newest, family: Family::Changed, key: key.encode(), birth });
+            }
+            _ => self.delete::<Changes>(&key),
+        }
+        Ok(())
+    }
+
+    fn changed_flags(&self, revision: Revision, lin: Lin) -> Result<ChangeFlags, StoreError> {
+        let row = self.row::<Changes>(&ChangedKey { revision, lin })?;
+        Ok(row.map_or(ChangeFlags::default(), |row| ChangeFlags::from_bits(row.flags)))
+    }
+
+    fn put_changed(&mut self, revision: Revision, lin: Lin, flags: ChangeFlags) {
+        self.put::<Changes>(&ChangedKey { revision, lin }, &ChangedRow { flags: flags.bits() });
+    }
+}

@@ -1,0 +1,226 @@
+//! Snapshots, their pins, and the change index used to diff them.
+//!
+//! A snapshot is a single row that names a revision, so taking one is O(1). A row that dies while a snapshot sees it
+//! moves to the [history](crate::storage::history) and onto the deadlist of the newest such snapshot. Deleting a
+//! snapshot marks it as dying; its deadlist is then processed in bounded steps (rule P8).
+
+mod change_index;
+pub mod pins;
+
+use types::{
+    OperationError, Outcome, Quantity, RecordKind, Revision, ScheduleId, Snapshot, SnapshotId, SnapshotState,
+    Timestamp, UseKind,
+};
+
+use crate::error::{Failure, StoreError, no_record, out_of_range, record_exists};
+use crate::schema::family::Family;
+use crate::schema::keys::{DeadKey, Key as _, KeyRange, NameKey, Named};
+use crate::schema::rows::SnapshotRow;
+use crate::schema::tables::{Deadlist, Names, Snapshots};
+use crate::schema::validate::check_record_name;
+use crate::storage::database::Rows as _;
+use crate::storage::history::history_key;
+use crate::storage::read::Read as _;
+use crate::storage::transaction::Transaction;
+
+/// Maximum deadlist entries processed per operation.
+const DROP_ROWS_MAX: u32 = 10_000;
+/// Maximum live snapshots; their ids are kept in memory during apply.
+const SNAPSHOTS_MAX: usize = 10_000;
+/// Schedules stop earlier, so that one without retention cannot prevent backups.
+const SCHEDULED_SNAPSHOTS_MAX: usize = 9_000;
+
+/// Takes a snapshot at the current revision.
+pub fn create(tx: &mut Transaction<'_>, name: &str) -> Result<Outcome, Failure> {
+    Ok(Outcome::Snapshot(take(tx, name, None)?))
+}
+
+/// Marks a snapshot as dying, unless a policy, job or session still uses it.
+pub fn delete(tx: &mut Transaction<'_>, id: SnapshotId) -> Result<Outcome, Failure> {
+    let row = existing(tx, id)?;
+    if row.snapshot.pins > 0 {
+        return Err(in_use(row, UseKind::Held).into());
+    }
+    if let Some((session, pin)) = tx.live_pin(id)? {
+        return Err(OperationError::SnapshotPinned { name: row.snapshot.name, session, label: pin.label }.into());
+    }
+    mark_dying(tx, row);
+    Ok(Outcome::Done)
+}
+
+/// Processes part of a dying snapshot's deadlist. Rows that an older snapshot sees move to its list; the rest are
+/// deleted.
+pub fn drop_step(tx: &mut Transaction<'_>, id: SnapshotId, rows_max: u32) -> Result<Outcome, Failure> {
+    let Some(row) = tx.row::<Snapshots>(&id)? else { return Ok(Outcome::Remaining(0)) };
+    if row.snapshot.state == SnapshotState::Live {
+        return Err(in_use(row, UseKind::Live).into());
+    }
+    let limit = rows_max.clamp(1, DROP_ROWS_MAX) as usize;
+    let dead = tx.rows::<Deadlist>(KeyRange::prefix(id.encode())).map(|row| row.map(|(key, _)| key));
+    let dead: Vec<_> = dead.take(limit).collect::<Result<_, _>>()?;
+    let older = tx.live_snapshots()?.iter().rev().find(|live| **live < id).copied();
+    let mut left = limit;
+    for key in dead {
+        let weight = drop_row(tx, key, older)?;
+        tx.budget.charge(weight);
+        left = left.saturating_sub(weight);
+        if left == 0 {
+            return Ok(Outcome::Remaining(1));
+        }
+    }
+    tx.delete::<Snapshots>(&id);
+    Ok(Outcome::Remaining(0))
+}
+
+/// Deletes or moves one deadlist row and returns its weight.
+fn drop_row(tx: &mut Transaction<'_>, key: DeadKey, older: Option<SnapshotId>) -> Result<usize, StoreError> {
+    tx.delete::<Deadlist>(&key);
+    if let Some(snapshot) = older.filter(|older| key.birth.0 <= older.0) {
+        tx.put_dead(DeadKey { snapshot, ..key });
+        return Ok(1);
+    }
+    if key.family == Family::Changed {
+        tx.delete_raw(Family::Changed, key.key);
+        return Ok(1);
+    }
+    let old = history_key(&key.key, key.birth);
+    let mut weight = 1;
+    if key.family == Family::ExtentHistory
+        && let Some(value) = tx.get(Family::ExtentHistory, &old)?
+    {
+        weight = tx.release_history_extent(&old, &value)?;
+    }
+    tx.delete_raw(key.family, old);
+    Ok(weight)
+}
+
+/// Returns the record of a new snapshot, whose id is its revision.
+pub const fn new_record(id: SnapshotId, name: String, created: Timestamp) -> Snapshot {
+    Snapshot { id, name, revision: Revision(id.0), created, state: SnapshotState::Live, pins: 0 }
+}
+
+/// Takes a snapshot, on behalf of a snapshot schedule if one is given.
+pub fn take(tx: &mut Transaction<'_>, name: &str, schedule: Option<ScheduleId>) -> Result<Snapshot, Failure> {
+    check_record_name(name)?;
+    let key = name_key(name);
+    if tx.row::<Names>(&key)?.is_some() {
+        return Err(record_exists(RecordKind::Snapshot, name).into());
+    }
+    let live = tx.live_snapshots()?.len();
+    let limit = if schedule.is_some() { SCHEDULED_SNAPSHOTS_MAX } else { SNAPSHOTS_MAX };
+    if live >= limit {
+        return Err(out_of_range(Quantity::Snapshots, live + 1, limit).into());
+    }
+    let snapshot = new_record(SnapshotId(tx.revision().0), name.to_owned(), tx.now());
+    tx.put::<Names>(&key, &snapshot.id.0);
+    tx.put::<Snapshots>(&snapshot.id, &SnapshotRow { snapshot: snapshot.clone(), is_released: false, schedule });
+    Ok(snapshot)
+}
+
+/// Adds a policy or job reference, which prevents deletion.
+pub fn pin(tx: &mut Transaction<'_>, id: SnapshotId) -> Result<(), Failure> {
+    let mut row = existing(tx, id)?;
+    row.snapshot.pins = row.snapshot.pins.saturating_add(1);
+    tx.put::<Snapshots>(&id, &row);
+    Ok(())
+}
+
+/// Drops a reference. No-op if the snapshot is gone.
+pub fn unpin(tx: &mut Transaction<'_>, id: SnapshotId) -> Result<(), Failure> {
+    if let Some(mut row) = tx.row::<Snapshots>(&id)? {
+        row.snapshot.pins = row.snapshot.pins.saturating_sub(1);
+        tx.put::<Snapshots>(&id, &row);
+    }
+    Ok(())
+}
+
+/// Drops a reference. If it was the last, deletes the snapshot now or when its last session pin is dropped.
+pub fn release(tx: &mut Transaction<'_>, id: SnapshotId) -> Result<(), Failure> {
+    unpin(tx, id)?;
+    match tx.row::<Snapshots>(&id)?.filter(is_unused) {
+        Some(row) if tx.live_pin(id)?.is_some() => {
+            tx.put::<Snapshots>(&id, &SnapshotRow { is_released: true, ..row });
+        }
+        Some(row) => mark_dying(tx, row),
+        None => {}
+    }
+    Ok(())
+}
+
+/// Deletes a released snapshot after its last session pin was dropped.
+pub fn drop_released(tx: &mut Transaction<'_>, id: SnapshotId) -> Result<(), Failure> {
+    if let Some(row) = tx.row::<Snapshots>(&id)?.filter(|row| row.is_released && is_unused(row)) {
+        mark_dying(tx, row);
+    }
+    Ok(())
+}
+
+fn in_use(row: SnapshotRow, by: UseKind) -> OperationError {
+    OperationError::InUse { what: RecordKind::Snapshot, name: row.snapshot.name, by, user: String::new() }
+}
+
+fn is_unused(row: &SnapshotRow) -> bool {
+    row.snapshot.pins == 0 && row.snapshot.state == SnapshotState::Live
+}
+
+/// Loads a snapshot, or fails if it is missing or dying.
+pub fn live(tx: &Transaction<'_>, id: SnapshotId) -> Result<Snapshot, Failure> {
+    let snapshot = existing(tx, id)?.snapshot;
+    if snapshot.state == SnapshotState::Live { Ok(snapshot) } else { Err(no_record(RecordKind::Snapshot, id).into()) }
+}
+
+fn mark_dying(tx: &mut Transaction<'_>, mut row: SnapshotRow) {
+    // Free the name immediately, but only once: another snapshot may have reused it.
+    if row.snapshot.state == SnapshotState::Live {
+        tx.delete::<Names>(&name_key(&row.snapshot.name));
+    }
+    row.snapshot.state = SnapshotState::Dying;
+    tx.put::<Snapshots>(&row.snapshot.id, &row);
+}
+
+fn existing(tx: &Transaction<'_>, id: SnapshotId) -> Result<SnapshotRow, Failure> {
+    Ok(tx.row::<Snapshots>(&id)?.ok_or_else(|| no_record(RecordKind::Snapshot, id))?)
+}
+
+/// Returns a live snapshot's key in the name index.
+pub fn name_key(name: &str) -> NameKey {
+    NameKey { named: Named::Snapshot, name: name.to_owned() }
+}
+
+#[cfg(test)]
+mod tests {
+    use rocksdb::WriteBatch;
+    use types::{Change, Operation, Request};
+
+    use super::*;
+    use crate::Store;
+    use crate::schema::rows::encode;
+    use crate::session::tests::apply;
+
+    #[test]
+    fn live_snapshots_are_limited() {
+        let dir = tempfile::tempdir().unwrap();
+        let store = Store::open(dir.path().join("state")).unwrap();
+        let mut batch = WriteBatch::default();
+        for number in 1..SNAPSHOTS_MAX as u64 {
+            // Above the ids that this test allocates.
+            let id = SnapshotId(1000 + number);
+            let (name, revision, created) = (id.to_string(), Revision(id.0), Timestamp::default());
+            let snapshot = Snapshot { id, name, revision, created, state: SnapshotState::Live, pins: 0 };
+            let row = encode(&SnapshotRow { snapshot, is_released: false, schedule: None });
+            batch.put_cf(store.database().family(Family::Snapshot), id.encode(), row);
+        }
+        store.database().write(batch).unwrap();
+        let mut index = 0;
+        let mut run = |change| {
+            index += 1;
+            apply(&store, index, Request { key: None, author: None, operation: Operation::Change(change) }).0
+        };
+        let take = |name: &str| Change::CreateSnapshot { name: name.to_owned() };
+        let Ok(Outcome::Snapshot(last)) = run(take("last")) else { panic!("no snapshot") };
+        let result = run(take("one more"));
+        assert!(matches!(result, Err(OperationError::OutOfRange { limit: 10_000, .. })), "{result:?}");
+        run(Change::DeleteSnapshot { snapshot: last.id }).unwrap();
+        assert!(run(take("one more")).is_ok());
+    }
+}

@@ -1,0 +1,20 @@
+//! Fault injection for tests of corruption detection.
+
+use std::path::Path;
+
+use rocksdb::WriteBatch;
+
+use crate::storage::database::Database;
+use crate::{Family, StoreError};
+
+/// Writes a raw row into a closed store.
+///
+/// # Errors
+/// Fails if the store cannot be opened or written.
+pub fn put_row(dir: &Path, family: Family, key: &[u8], value: &[u8]) -> Result<(), StoreError> {
+    let database = Database::open(dir)?;
+    let mut batch = WriteBatch::default();
+    batch.put_cf(database.family(family), key, value);
+    database.write(batch)?;
+    database.flush()
+}

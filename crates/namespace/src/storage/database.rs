@@ -1,0 +1,304 @@
+//! RocksDB configuration, snapshots and iterators.
+
+use std::cmp::Ordering;
+use std::path::Path;
+use std::sync::Arc;
+
+use rocksdb::{
+    BlockBasedOptions, Cache, ColumnFamily, ColumnFamilyDescriptor, DB, DBCompressionType, DBRawIterator,
+    DEFAULT_COLUMN_FAMILY_NAME, ErrorKind, FlushOptions, Options, ReadOptions, Snapshot, WriteBatch, WriteOptions,
+    checkpoint::Checkpoint,
+};
+use self_cell::self_cell;
+
+use crate::error::StoreError;
+use crate::schema::family::Family;
+use crate::schema::keys::KeyRange;
+
+/// Memtable size per family. With `atomic_flush`, one full memtable flushes all families.
+const MEMTABLE_BYTES: usize = 32 << 20;
+/// Total size of all memtables.
+const MEMTABLES_BYTES: usize = 128 << 20;
+/// Block cache size, shared by all families.
+const CACHE_BYTES: usize = 128 << 20;
+/// Fraction of the `dentry` memtable used for its Bloom filter: about two bytes per name.
+const NAMES_BLOOM_RATIO: f64 = 0.02;
+/// Bounds memory and file descriptors.
+const OPEN_FILES_MAX: i32 = 1024;
+
+pub type Pair = (Vec<u8>, Vec<u8>);
+/// An iterator over the rows of one family.
+pub type Pairs<'a> = Box<dyn Iterator<Item = Result<Pair, StoreError>> + 'a>;
+
+/// Raw read access to a database, a snapshot of it, or a transaction.
+pub trait Rows {
+    fn get(&self, family: Family, key: &[u8]) -> Result<Option<Vec<u8>>, StoreError>;
+    /// Iterates over a range in either direction.
+    fn walk(&self, family: Family, range: KeyRange, direction: Direction) -> Pairs<'_>;
+
+    /// Iterates over a range in ascending key order.
+    fn scan(&self, family: Family, range: KeyRange) -> Pairs<'_> {
+        self.walk(family, range, Direction::Forward)
+    }
+}
+
+/// Iteration order.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Direction {
+    Forward,
+    Reverse,
+}
+
+impl Direction {
+    /// Compares two keys in iteration order.
+    pub fn compare(self, one: &[u8], other: &[u8]) -> Ordering {
+        match self {
+            Self::Forward => one.cmp(other),
+            Self::Reverse => other.cmp(one),
+        }
+    }
+}
+
+/// An open RocksDB with all families.
+pub struct Database {
+    db: DB,
+}
+
+impl Database {
+    /// Opens or creates the database. The parent directory must exist.
+    pub fn open(dir: &Path) -> Result<Self, StoreError> {
+        let mut options = Options::default();
+        options.create_if_missing(true);
+        options.create_missing_column_families(true);
+        options.set_atomic_flush(true);
+        options.set_paranoid_checks(true);
+        options.set_db_write_buffer_size(MEMTABLES_BYTES);
+        options.set_max_open_files(OPEN_FILES_MAX);
+        options.set_keep_log_file_num(4);
+        let family_options = family_options();
+        let families = Family::ALL.map(|family| {
+            let mut options = family_options.clone();
+            // Every create first looks up a name that does not exist.
+            if family == Family::Dentry {
+                options.set_memtable_whole_key_filtering(true);
+                options.set_memtable_prefix_bloom_ratio(NAMES_BLOOM_RATIO);
+            }
+            ColumnFamilyDescriptor::new(family.name(), options)
+        });
+        let db = DB::open_cf_descriptors(&options, dir, families).map_err(failed(dir, "opening"))?;
+        Ok(Self { db })
+    }
+
+    /// Writes a batch without the RocksDB WAL; the Raft log serves as the WAL (rule P5).
+    pub fn write(&self, batch: WriteBatch) -> Result<(), StoreError> {
+        let mut options = WriteOptions::default();
+        options.disable_wal(true);
+        self.db.write_opt(batch, &options).map_err(failed(self.db.path(), "writing a batch"))
+    }
+
+    /// Atomically flushes all families to disk.
+    pub fn flush(&self) -> Result<(), StoreError> {
+        let mut options = FlushOptions::default();
+        options.set_wait(true);
+        let families: Vec<&ColumnFamily> = Family::ALL.into_iter().map(|family| self.family(family)).collect();
+        let families: Vec<_> = families.iter().collect();
+        self.db.flush_cfs_opt(&families, &options).map_err(failed(self.db.path(), "flushing"))
+    }
+
+    /// Creates a hard-linked checkpoint in a directory that must not exist.
+    pub fn checkpoint(&self, dir: &Path) -> Result<(), StoreError> {
+        let checkpoint = Checkpoint::new(&self.db).map_err(failed(self.db.path(), "preparing a checkpoint"))?;
+        checkpoint.create_checkpoint(dir).map_err(failed(self.db.path(), "creating a checkpoint"))
+    }
+
+    /// Iterates over a range, but fails with an error recognized by [`hit_tombstone_limit`] on meeting more than `deleted_max`
+    /// consecutive tombstones.
+    pub fn walk_bounded(&self, family: Family, range: KeyRange, direction: Direction, deleted_max: u64) -> Pairs<'_> {
+        let mut options = bounded(range);
+        options.set_max_skippable_internal_keys(deleted_max);
+        let iterator = self.db.raw_iterator_cf_opt(self.family(family), options);
+        Box::new(Cursor::start(iterator, direction, self.db.path()))
+    }
+
+    pub fn family(&self, family: Family) -> &ColumnFamily {
+        self.db.cf_handle(family.name()).expect("all families are opened with the database")
+    }
+}
+
+/// A read-only handle to a store with a different set of column families. Opening it read-write would add our families
+/// and lock out the release that wrote it.
+pub struct ForeignStore {
+    db: DB,
+}
+
+impl ForeignStore {
+    /// Opens the directory if it holds a store with different column families.
+    pub fn open(dir: &Path) -> Result<Option<Self>, StoreError> {
+        let options = Options::default();
+        // Leave missing or unreadable stores to `Database::open`.
+        let Ok(mut found) = DB::list_cf(&options, dir) else { return Ok(None) };
+        // The default family always exists and is unused.
+        found.retain(|name| name != DEFAULT_COLUMN_FAMILY_NAME);
+        found.sort_unstable();
+        let mut ours = Family::ALL.map(Family::name);
+        ours.sort_unstable();
+        // A store without `meta` was interrupted during creation and has no format yet.
+        if found == ours || !found.iter().any(|name| name == Family::Meta.name()) {
+            return Ok(None);
+        }
+        let db = DB::open_cf_for_read_only(&options, dir, [Family::Meta.name()], false);
+        Ok(Some(Self { db: db.map_err(failed(dir, "opening"))? }))
+    }
+
+    pub fn meta(&self, key: &[u8]) -> Result<Option<Vec<u8>>, StoreError> {
+        let family = self.db.cf_handle(Family::Meta.name()).expect("meta was opened with the database");
+        self.db.get_cf(family, key).map_err(failed(self.db.path(), "reading a row"))
+    }
+}
+
+impl Rows for Database {
+    fn get(&self, family: Family, key: &[u8]) -> Result<Option<Vec<u8>>, StoreError> {
+        self.db.get_cf(self.family(family), key).map_err(failed(self.db.path(), "reading a row"))
+    }
+
+    fn walk(&self, family: Family, range: KeyRange, direction: Direction) -> Pairs<'_> {
+        let iterator = self.db.raw_iterator_cf_opt(self.family(family), bounded(range));
+        Box::new(Cursor::start(iterator, direction, self.db.path()))
+    }
+}
+
+/// Returns whether an iterator stopped at its tombstone limit.
+pub fn hit_tombstone_limit(error: &StoreError) -> bool {
+    matches!(error, StoreError::Database { cause, .. } if cause.kind() == ErrorKind::Incomplete)
+}
+
+self_cell!(
+    struct OwnedSnapshot {
+        owner: Arc<Database>,
+        #[covariant]
+        dependent: Snapshot,
+    }
+);
+
+/// A RocksDB snapshot that keeps its database open.
+pub struct DbSnapshot(OwnedSnapshot);
+
+impl DbSnapshot {
+    pub fn new(database: Arc<Database>) -> Self {
+        Self(OwnedSnapshot::new(database, |database| database.db.snapshot()))
+    }
+}
+
+impl Rows for DbSnapshot {
+    fn get(&self, family: Family, key: &[u8]) -> Result<Option<Vec<u8>>, StoreError> {
+        let database = self.0.borrow_owner();
+        let value = self.0.borrow_dependent().get_cf(database.family(family), key);
+        value.map_err(failed(database.db.path(), "reading a row"))
+    }
+
+    fn walk(&self, family: Family, range: KeyRange, direction: Direction) -> Pairs<'_> {
+        let database = self.0.borrow_owner();
+        let iterator = self.0.borrow_dependent().raw_iterator_cf_opt(database.family(family), bounded(range));
+        Box::new(Cursor::start(iterator, direction, database.db.path()))
+    }
+}
+
+/// An iterator over one key range.
+struct Cursor<'a> {
+    iterator: DBRawIterator<'a>,
+    direction: Direction,
+    /// The store's directory, for error messages.
+    dir: &'a Path,
+    /// Whether the current row has been returned.
+    yielded: bool,
+}
+
+impl<'a> Cursor<'a> {
+    /// `iterator` must already have the range's bounds.
+    fn start(mut iterator: DBRawIterator<'a>, direction: Direction, dir: &'a Path) -> Self {
+        match direction {
+            Direction::Forward => iterator.seek_to_first(),
+            Direction::Reverse => iterator.seek_to_last(),
+        }
+        Self { iterator, direction, dir, yielded: false }
+    }
+}
+
+impl Iterator for Cursor<'_> {
+    type Item = Result<Pair, StoreError>;
+
+    fn next(&mut self) -> Option<Self::Item> {
+        // Advance lazily: a step skips all tombstones up to the next live row, which can be expensive.
+        if self.yielded {
+            match self.direction {
+                Direction::Forward => self.iterator.next(),
+                Direction::Reverse => self.iterator.prev(),
+            }
+        }
+        self.yielded = true;
+        match self.iterator.item() {
+            Some((key, value)) => Some(Ok((key.to_vec(), value.to_vec()))),
+            // An invalid iterator is either exhausted or has failed.
+            None => self.iterator.status().err().map(|cause| Err(failed(self.dir, "scanning rows")(cause))),
+        }
+    }
+}
+
+fn bounded(range: KeyRange) -> ReadOptions {
+    let mut options = ReadOptions::default();
+    options.set_iterate_lower_bound(range.start);
+    if let Some(end) = range.end {
+        options.set_iterate_upper_bound(end);
+    }
+    options
+}
+
+fn family_options() -> Options {
+    let mut table = BlockBasedOptions::default();
+    table.set_block_cache(&Cache::new_lru_cache(CACHE_BYTES));
+    table.set_bloom_filter(10.0, false);
+    table.set_format_version(5);
+    let mut options = Options::default();
+    options.set_block_based_table_factory(&table);
+    options.set_write_buffer_size(MEMTABLE_BYTES);
+    options.set_compression_type(DBCompressionType::Lz4);
+    options.set_bottommost_compression_type(DBCompressionType::Zstd);
+    options
+}
+
+fn failed(dir: &Path, step: &'static str) -> impl FnOnce(rocksdb::Error) -> StoreError {
+    move |cause| StoreError::database(dir, step, cause)
+}
+
+#[cfg(test)]
+mod tests {
+    use rocksdb::perf::{PerfContext, PerfMetric, PerfStatsLevel, set_perf_stats};
+
+    use super::*;
+
+    #[test]
+    fn iterator_skips_tombstones_lazily() {
+        let dir = tempfile::tempdir().unwrap();
+        let database = Database::open(&dir.path().join("state")).unwrap();
+        let mut batch = WriteBatch::default();
+        for key in 0..200_u8 {
+            batch.delete_cf(database.family(Family::Xattr), [key]);
+        }
+        batch.put_cf(database.family(Family::Xattr), [100], [1]);
+        database.write(batch).unwrap();
+        let up = KeyRange { start: vec![100], end: None };
+        let down = KeyRange { start: Vec::new(), end: Some(vec![101]) };
+        for (range, direction) in [(up, Direction::Forward), (down, Direction::Reverse)] {
+            set_perf_stats(PerfStatsLevel::EnableCount);
+            let mut counted = PerfContext::default();
+            counted.reset();
+            let mut rows = database.walk(Family::Xattr, range, direction);
+            assert_eq!(rows.next().unwrap().unwrap(), (vec![100], vec![1]));
+            let skipped = counted.metric(PerfMetric::InternalDeleteSkippedCount);
+            assert!(rows.next().is_none() && rows.next().is_none());
+            let total = counted.metric(PerfMetric::InternalDeleteSkippedCount);
+            set_perf_stats(PerfStatsLevel::Disable);
+            assert!(skipped <= 1 && total >= 99, "{direction:?}: {skipped}, then {total}");
+        }
+    }
+}

@@ -1,0 +1,198 @@
+//! Multi-version reads: rows at the head or as of a snapshot.
+//!
+//! The head is kept apart from the history so that the common read is one point lookup. A head row carries its birth
+//! revision. A row that is replaced or removed while a snapshot sees it moves to the history, keyed by key and birth,
+//! and carries its death revision (rule P8). The lifetimes of a key's versions never overlap, so a read at revision R
+//! sees the head row if it was born by R, and otherwise the history row that spans R, if any.
+
+use std::cmp::Ordering;
+use std::iter::Peekable;
+
+use types::Revision;
+
+use crate::error::StoreError;
+use crate::schema::keys::{Key, KeyRange};
+use crate::schema::rows::Stamped;
+use crate::schema::tables::{Table, Versioned};
+use crate::storage::database::{Direction, Pair, Rows};
+use crate::storage::read::{decode_key, decode_row};
+
+/// The version of the file system to read.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ReadPoint {
+    /// The current state.
+    Head,
+    /// The state at this revision, which must be that of a live snapshot.
+    At(Revision),
+}
+
+/// A row with its birth revision.
+pub type Version<T> = Stamped<<T as Table>::Row>;
+
+/// An iterator over keys and versions.
+pub type Versions<'a, T> = Box<dyn Iterator<Item = Keyed<T>> + 'a>;
+
+pub type KeyAndVersion<T> = (<T as Table>::Key, Version<T>);
+
+type Keyed<T> = Result<KeyAndVersion<T>, StoreError>;
+
+/// Returns the version of a key visible at `point`.
+pub fn version<T: Versioned>(
+    rows: &impl Rows,
+    point: ReadPoint,
+    key: &T::Key,
+) -> Result<Option<Version<T>>, StoreError> {
+    let key = key.encode();
+    let head = rows.get(T::FAMILY, &key)?;
+    let head: Option<Version<T>> = head.map(|value| decode_row(T::FAMILY, &key, &value)).transpose()?;
+    let ReadPoint::At(at) = point else { return Ok(head) };
+    if let Some(head) = head.filter(|head| head.revision <= at) {
+        return Ok(Some(head));
+    }
+    // Lifetimes do not overlap, so only the latest version born by then can be visible.
+    let born_by_then = KeyRange { end: Some(history_key(&key, at.next())), start: key };
+    let Some(last) = rows.walk(T::HISTORY, born_by_then, Direction::Reverse).next() else { return Ok(None) };
+    Ok(old_version::<T>(last, at)?.1)
+}
+
+/// Iterates over the visible versions in a range, in ascending key order.
+pub fn versions<'a, T: Versioned + 'a>(rows: &'a impl Rows, point: ReadPoint, range: KeyRange) -> Versions<'a, T> {
+    Box::new(scan_versions::<T>(rows, point, range, Direction::Forward).filter_map(visible::<T>))
+}
+
+/// Iterates over the visible versions in a range, in descending key order.
+pub fn versions_down<'a, T: Versioned + 'a>(rows: &'a impl Rows, point: ReadPoint, range: KeyRange) -> Versions<'a, T> {
+    Box::new(scan_versions::<T>(rows, point, range, Direction::Reverse).filter_map(visible::<T>))
+}
+
+/// Returns the visible version with the largest key in a range.
+pub fn last_version<T: Versioned>(
+    rows: &impl Rows,
+    point: ReadPoint,
+    range: KeyRange,
+) -> Result<Option<KeyAndVersion<T>>, StoreError> {
+    versions_down::<T>(rows, point, range).next().transpose()
+}
+
+/// A scanned key, with its version if that is visible.
+pub type Scanned<T> = Result<(<T as Table>::Key, Option<Version<T>>), StoreError>;
+
+fn visible<T: Versioned>(scanned: Scanned<T>) -> Option<Keyed<T>> {
+    scanned.map(|(key, version)| version.map(|version| (key, version))).transpose()
+}
+
+/// Iterates over all rows in a range, visible or not, so that callers can bound their work.
+pub fn scan_versions<'a, T: Versioned + 'a>(
+    rows: &'a impl Rows,
+    point: ReadPoint,
+    range: KeyRange,
+    direction: Direction,
+) -> Box<dyn Iterator<Item = Scanned<T>> + 'a> {
+    let head = rows.walk(T::FAMILY, range.clone(), direction).map(move |pair| head_version::<T>(pair, point));
+    let ReadPoint::At(at) = point else { return Box::new(head.map(keyed::<T>)) };
+    let old = rows.walk(T::HISTORY, range, direction).map(move |pair| old_version::<T>(pair, at));
+    Box::new(Merge { head: head.peekable(), old: old.peekable(), direction }.map(keyed::<T>))
+}
+
+/// An encoded head key, with its version if that is visible.
+type Stored<T> = Result<(Vec<u8>, Option<Version<T>>), StoreError>;
+
+fn keyed<T: Versioned>(row: Stored<T>) -> Scanned<T> {
+    let (key, version) = row?;
+    Ok((decode_key(T::FAMILY, &key)?, version))
+}
+
+fn head_version<T: Versioned>(pair: Result<Pair, StoreError>, point: ReadPoint) -> Stored<T> {
+    let (key, value) = pair?;
+    let version: Version<T> = decode_row(T::FAMILY, &key, &value)?;
+    let is_visible = match point {
+        ReadPoint::Head => true,
+        ReadPoint::At(at) => version.revision <= at,
+    };
+    Ok((key, is_visible.then_some(version)))
+}
+
+fn old_version<T: Versioned>(pair: Result<Pair, StoreError>, at: Revision) -> Stored<T> {
+    let (key, value) = pair?;
+    let (head_key, birth) = split_history_key::<T>(&key)?;
+    if birth > at {
+        return Ok((head_key.to_vec(), None));
+    }
+    let old: Version<T> = decode_row(T::HISTORY, &key, &value)?;
+    let is_visible = old.revision > at;
+    Ok((head_key.to_vec(), is_visible.then_some(Stamped { revision: birth, row: old.row })))
+}
+
+/// Splits a history key into the head key and the birth revision.
+pub fn split_history_key<T: Versioned>(key: &[u8]) -> Result<(&[u8], Revision), StoreError> {
+    let (head, birth) =
+        key.split_last_chunk::<8>().ok_or_else(|| StoreError::corrupt(T::HISTORY.name(), key, "malformed key"))?;
+    Ok((head, Revision(u64::from_be_bytes(*birth))))
+}
+
+/// Returns the history key of a version.
+pub fn history_key(key: &[u8], birth: Revision) -> Vec<u8> {
+    [key, &birth.0.to_be_bytes()].concat()
+}
+
+/// Merges head and history rows in iteration order.
+struct Merge<A: Iterator, B: Iterator> {
+    head: Peekable<A>,
+    old: Peekable<B>,
+    direction: Direction,
+}
+
+impl<R, A, B> Iterator for Merge<A, B>
+where
+    A: Iterator<Item = Result<(Vec<u8>, R), StoreError>>,
+    B: Iterator<Item = Result<(Vec<u8>, R), StoreError>>,
+{
+    type Item = A::Item;
+
+    fn next(&mut self) -> Option<Self::Item> {
+        let order = match (self.head.peek(), self.old.peek()) {
+            (Some(Ok((head, _))), Some(Ok((old, _)))) => self.direction.compare(head, old),
+            (Some(_), Some(Err(_))) | (None, _) => Ordering::Greater,
+            (Some(_), _) => Ordering::Less,
+        };
+        if order == Ordering::Greater { self.old.next() } else { self.head.next() }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use rocksdb::perf::{PerfContext, PerfMetric, PerfStatsLevel, set_perf_stats};
+    use types::{AttributeChanges, Change, Lin, Operation, Outcome, Request};
+
+    use crate::session::tests::{apply, store_with_session};
+
+    #[test]
+    fn snapshot_lookup_skips_other_versions() {
+        let (_dir, store, _) = store_with_session();
+        let (mut index, mut snapshots) = (1, Vec::new());
+        let mut change = |change| {
+            index += 1;
+            apply(&store, index, Request { key: None, author: None, operation: Operation::Change(change) }).0.unwrap()
+        };
+        for mode in 1..=100 {
+            let changes = AttributeChanges { mode: Some(mode), ..AttributeChanges::default() };
+            change(Change::SetAttributes { lin: Lin::ROOT, changes });
+            match change(Change::CreateSnapshot { name: mode.to_string() }) {
+                Outcome::Snapshot(taken) => snapshots.push((taken.id, mode)),
+                other => panic!("{other:?}"),
+            }
+        }
+        let view = store.view().unwrap();
+        for (snapshot, mode) in snapshots {
+            let then = view.at(snapshot).unwrap();
+            set_perf_stats(PerfStatsLevel::EnableCount);
+            let mut counted = PerfContext::default();
+            counted.reset();
+            let found = then.attributes(Lin::ROOT).unwrap().mode;
+            let skipped = counted.metric(PerfMetric::InternalKeySkippedCount);
+            set_perf_stats(PerfStatsLevel::Disable);
+            assert_eq!(found, mode);
+            assert!(skipped <= 2, "skipped {skipped} versions to find mode {mode}");
+        }
+    }
+}

@@ -1,0 +1,21 @@
+//! The storage engine beneath the state machine.
+//!
+//! Operations write to a [`transaction`], which buffers one write batch in an [`overlay`] on the [`database`]. Views read a
+//! RocksDB snapshot instead. Both implement [`database::Rows`], on which [`read`], [`history`] and [`tree`] build typed,
+//! versioned and path-level lookups.
+
+mod ancestors;
+pub mod budget;
+pub mod cache;
+#[doc(hidden)]
+pub mod damage;
+pub mod database;
+mod gaps;
+pub mod genesis;
+pub mod history;
+pub mod inode;
+pub mod meta;
+pub mod overlay;
+pub mod read;
+pub mod transaction;
+pub mod tree;

@@ -1,0 +1,63 @@
+//! Typed reads on top of [`Rows`].
+
+use crate::error::StoreError;
+use crate::schema::family::Family;
+use crate::schema::keys::{Key, KeyRange};
+use crate::schema::rows;
+use crate::schema::tables::Table;
+use crate::storage::database::Rows;
+
+/// Typed access to unversioned tables.
+pub trait Read: Rows {
+    /// Looks up one row.
+    fn row<T: Table>(&self, key: &T::Key) -> Result<Option<T::Row>, StoreError> {
+        let key = key.encode();
+        let value = self.get(T::FAMILY, &key)?;
+        value.map(|value| decode_row(T::FAMILY, &key, &value)).transpose()
+    }
+
+    /// Iterates over a key range.
+    fn rows<T: Table>(&self, range: KeyRange) -> impl Iterator<Item = Result<(T::Key, T::Row), StoreError>> {
+        self.scan(T::FAMILY, range).map(|pair| {
+            let (key, value) = pair?;
+            Ok((decode_key(T::FAMILY, &key)?, decode_row(T::FAMILY, &key, &value)?))
+        })
+    }
+}
+
+impl<R: Rows + ?Sized> Read for R {}
+
+/// Decodes a stored key, reporting failure as corruption.
+pub fn decode_key<K: Key>(family: Family, key: &[u8]) -> Result<K, StoreError> {
+    K::decode(key).ok_or_else(|| StoreError::corrupt(family.name(), key, "malformed key"))
+}
+
+/// Decodes a stored row, reporting failure as corruption.
+pub fn decode_row<R: serde::de::DeserializeOwned>(family: Family, key: &[u8], value: &[u8]) -> Result<R, StoreError> {
+    rows::decode(value).map_err(|reason| StoreError::corrupt(family.name(), key, reason))
+}
+
+#[cfg(test)]
+mod tests {
+    use rocksdb::WriteBatch;
+    use types::{ErrorKind, SessionId};
+
+    use super::*;
+    use crate::schema::tables::Sessions;
+    use crate::storage::database::Database;
+
+    #[test]
+    fn decode_error_names_the_row() {
+        let dir = tempfile::tempdir().unwrap();
+        let database = Database::open(&dir.path().join("state")).unwrap();
+        let mut batch = WriteBatch::default();
+        batch.put_cf(database.family(Family::Session), SessionId(258).encode(), [1, 0xff]);
+        batch.put_cf(database.family(Family::Session), [1, 2], [1]);
+        database.write(batch).unwrap();
+        let error = database.row::<Sessions>(&SessionId(258)).unwrap_err();
+        assert_eq!(error.kind(), ErrorKind::Corrupt);
+        assert!(error.to_string().contains("session row 0000000000000102"), "{error}");
+        let error = database.rows::<Sessions>(KeyRange::prefix([1])).next().unwrap().unwrap_err();
+        assert!(error.to_string().contains("session row 0102: malformed key"), "{error}");
+    }
+}

@@ -1,0 +1,369 @@
+//! The transaction that operations read and write during apply.
+//!
+//! The feature modules (`fs`, `quota`, `session` and so on) extend [`Transaction`] with their own methods.
+
+use std::collections::BTreeMap;
+
+use blake3::Hasher;
+use rocksdb::WriteBatch;
+use types::{Account, Lin, Revision, SessionId, SnapshotId, SnapshotState, Timestamp};
+
+use crate::error::StoreError;
+use crate::schema::family::Family;
+use crate::schema::keys::{DeadKey, Key, KeyRange, MappingKey};
+use crate::schema::rows::{
+    AccountUsage, BlockExtentRow, LastConsistencyCheck, Present, ProgressRow, QuotaCounts, Stamped, Usage, encode,
+    revision_and_rest, with_revision,
+};
+use crate::schema::tables::{Deadlist, Snapshots, Table, Versioned};
+use crate::storage::budget::{Budget, ROWS_MAX};
+use crate::storage::cache::RowCache;
+use crate::storage::database::{Database, Direction, Pairs, Rows};
+use crate::storage::history::history_key;
+use crate::storage::meta::{CONSISTENCY_CHECK_KEY, PROGRESS_KEY};
+use crate::storage::overlay::Overlay;
+use crate::storage::read::Read as _;
+
+/// Bytes written after which the batch closes at the end of the entry. Small requests can write a lot: `chmod` rewrites
+/// a file's inline data.
+const BYTES_MAX: usize = 32 << 20;
+
+/// Progress and caches carried from one batch to the next.
+#[derive(Debug)]
+pub struct ApplyState {
+    pub progress: ProgressRow,
+    /// The live snapshots, oldest first, if loaded.
+    pub snapshots: Option<Vec<SnapshotId>>,
+    /// The number of sessions, if counted.
+    pub sessions: Option<u64>,
+    pub cache: RowCache,
+    /// Per session, the highest sequence number that may have a cached result, if known.
+    pub last_results: BTreeMap<SessionId, u64>,
+}
+
+impl ApplyState {
+    pub fn new(progress: ProgressRow) -> Self {
+        Self { progress, snapshots: None, sessions: None, cache: RowCache::default(), last_results: BTreeMap::new() }
+    }
+
+    /// Moves the state out for a batch. What remains is valid if that batch fails or panics.
+    pub fn take(&mut self) -> Self {
+        let next = Self::new(self.progress.clone());
+        std::mem::replace(self, next)
+    }
+}
+
+/// A write batch in progress. Each operation ends with [`Transaction::commit`] or [`Transaction::rollback`].
+pub struct Transaction<'a> {
+    overlay: Overlay<'a>,
+    /// The progress row to be written with this batch.
+    pub progress: ProgressRow,
+    /// The leader's wall clock when it proposed the entry. Unlike state time it may jump either way.
+    pub leader_clock: Timestamp,
+    /// Counters at the start of the operation, for rollback.
+    before: Counts,
+    /// The live snapshots, oldest first, if loaded.
+    snapshots: Option<Vec<SnapshotId>>,
+    /// Whether the operation wrote a snapshot row.
+    changes_snapshots: bool,
+    /// The number of sessions at the start of the operation, if counted.
+    sessions: Option<u64>,
+    /// Sessions opened minus sessions closed by the operation.
+    pub opened_sessions: i64,
+    /// Per session, the highest sequence number that may have a cached result, if known.
+    pub last_results: BTreeMap<SessionId, u64>,
+    /// Block mappings that lost an extent in this operation and await garbage collection.
+    pub released: BTreeMap<MappingKey, BlockExtentRow>,
+    /// The session that issued the operation; `None` for internal operations.
+    pub caller: Option<SessionId>,
+    /// The operation's quota charges, until they are settled.
+    pub accounts: BTreeMap<Account, PendingUsage>,
+    /// The last consistency check requested in this batch.
+    pub consistency_check: Option<LastConsistencyCheck>,
+    /// The current entry's apply budget.
+    pub budget: Budget,
+    /// Rows spent from earlier budgets in this batch.
+    rows: usize,
+    /// Bytes written in this batch, including those rolled back or overwritten.
+    bytes: usize,
+    /// Parent directories looked up during this entry; `None` for the root.
+    pub parents: BTreeMap<Lin, Option<Lin>>,
+    hasher: Hasher,
+}
+
+impl<'a> Transaction<'a> {
+    /// Starts a batch.
+    pub fn new(database: &'a Database, state: ApplyState) -> Self {
+        let ApplyState { progress, snapshots, sessions, cache, last_results } = state;
+        let before = Counts::of(&progress);
+        Self {
+            overlay: Overlay::new(database, cache),
+            progress,
+            leader_clock: Timestamp::default(),
+            before,
+            snapshots,
+            changes_snapshots: false,
+            sessions,
+            opened_sessions: 0,
+            last_results,
+            released: BTreeMap::new(),
+            caller: None,
+            accounts: BTreeMap::new(),
+            consistency_check: None,
+            budget: Budget::default(),
+            rows: 0,
+            bytes: 0,
+            parents: BTreeMap::new(),
+            hasher: Hasher::new(),
+        }
+    }
+
+    /// Returns the revision of the current operation.
+    pub const fn revision(&self) -> Revision {
+        self.progress.revision
+    }
+
+    pub const fn now(&self) -> Timestamp {
+        self.progress.time.now
+    }
+
+    /// Starts an operation. It consumes a revision even if it is rejected (rule P1).
+    pub fn begin(&mut self, caller: Option<SessionId>) {
+        self.caller = caller;
+        self.budget.begin();
+        self.progress.revision = self.progress.revision.next();
+    }
+
+    /// Replaces the budget, adding what was spent to the batch's total.
+    pub fn set_budget(&mut self, budget: Budget) {
+        let before = std::mem::replace(&mut self.budget, budget);
+        self.rows = self.rows.saturating_add(before.spent());
+    }
+
+    /// Returns whether the batch should be written, to bound memory.
+    pub const fn is_full(&self) -> bool {
+        self.rows >= ROWS_MAX || self.bytes >= BYTES_MAX
+    }
+
+    /// Commits the current operation's writes to the batch.
+    pub fn commit(&mut self) {
+        debug_assert!(self.accounts.is_empty(), "quota charges must be settled before commit");
+        self.overlay.commit(&mut self.hasher);
+        self.changes_snapshots = false;
+        let opened = std::mem::take(&mut self.opened_sessions);
+        self.sessions = self.sessions.map(|sessions| sessions.saturating_add_signed(opened));
+        self.before = Counts::of(&self.progress);
+    }
+
+    /// Rolls back the current operation's writes.
+    pub fn rollback(&mut self) {
+        self.overlay.rollback();
+        self.before.restore(&mut self.progress);
+        if std::mem::take(&mut self.changes_snapshots) {
+            self.snapshots = None;
+        }
+        self.opened_sessions = 0;
+        self.released.clear();
+        self.accounts.clear();
+    }
+
+    /// Ends a log entry and chains the hash of its writes into the state digest.
+    pub fn end_entry(&mut self) {
+        let writes = std::mem::take(&mut self.hasher).finalize();
+        let chained = [&self.progress.digest[..], writes.as_bytes()].concat();
+        self.progress.digest = *blake3::hash(&chained).as_bytes();
+        self.set_budget(Budget::default());
+        self.parents.clear();
+    }
+
+    /// Returns the state for the next batch and the writes of this one. The `meta` rows are added here and excluded
+    /// from the digest, which one of them contains.
+    pub fn finish(mut self) -> (ApplyState, WriteBatch) {
+        if let Some(consistency_check) = &self.consistency_check {
+            self.overlay.write(Family::Meta, CONSISTENCY_CHECK_KEY.to_vec(), Some(encode(consistency_check)));
+        }
+        self.overlay.write(Family::Meta, PROGRESS_KEY.to_vec(), Some(encode(&self.progress)));
+        let Self { progress, snapshots, sessions, last_results, overlay, .. } = self;
+        let (cache, batch) = overlay.into_batch();
+        (ApplyState { progress, snapshots, sessions, cache, last_results }, batch)
+    }
+
+    /// Writes a row of an unversioned table.
+    pub fn put<T: Table>(&mut self, key: &T::Key, row: &T::Row) {
+        self.write(T::FAMILY, key.encode(), Some(encode(row)));
+    }
+
+    /// Deletes a row of an unversioned table.
+    pub fn delete<T: Table>(&mut self, key: &T::Key) {
+        self.write(T::FAMILY, key.encode(), None);
+    }
+
+    /// Deletes a row by its encoded key.
+    pub fn delete_raw(&mut self, family: Family, key: Vec<u8>) {
+        self.write(family, key, None);
+    }
+
+    /// Writes a head row, moving the previous version to the history if a snapshot sees it.
+    pub fn put_version<T: Versioned>(&mut self, key: &T::Key, row: T::Row) -> Result<(), StoreError> {
+        let key = key.encode();
+        self.retire::<T>(&key, self.revision())?;
+        let row = encode(&Stamped { revision: self.revision(), row });
+        self.write(T::FAMILY, key, Some(row));
+        Ok(())
+    }
+
+    /// Deletes a head row, moving it to the history if a snapshot sees it.
+    pub fn delete_version<T: Versioned>(&mut self, key: &T::Key) -> Result<Retired, StoreError> {
+        self.delete_version_as_of::<T>(key, self.revision())
+    }
+
+    /// Like [`Self::delete_version`], for a row that became unreachable at the earlier revision `death`.
+    pub fn delete_version_as_of<T: Versioned>(&mut self, key: &T::Key, death: Revision) -> Result<Retired, StoreError> {
+        let key = key.encode();
+        let retired = self.retire::<T>(&key, death)?;
+        self.write(T::FAMILY, key, None);
+        Ok(retired)
+    }
+
+    /// Copies a head row to the history if the newest snapshot before `death` sees it, and adds it to that snapshot's
+    /// deadlist (rule P8). The row's body is not decoded.
+    fn retire<T: Versioned>(&mut self, key: &[u8], death: Revision) -> Result<Retired, StoreError> {
+        let newest = self.live_snapshots()?.iter().rev().find(|snapshot| snapshot.0 < death.0).copied();
+        let Some(newest) = newest else { return Ok(Retired::Gone) };
+        let Some(value) = self.overlay.get(T::FAMILY, key)? else { return Ok(Retired::Gone) };
+        let corrupt = |reason| StoreError::corrupt(T::FAMILY.name(), key, reason);
+        let (birth, row) = revision_and_rest(&value).map_err(corrupt)?;
+        if birth.0 > newest.0 {
+            return Ok(Retired::Gone);
+        }
+        let old = with_revision(death, row);
+        self.write(T::HISTORY, history_key(key, birth), Some(old));
+        self.put_dead(DeadKey { snapshot: newest, family: T::HISTORY, key: key.to_vec(), birth });
+        Ok(Retired::Kept)
+    }
+
+    pub fn put_dead(&mut self, key: DeadKey) {
+        self.put::<Deadlist>(&key, &Present);
+    }
+
+    pub fn newest_snapshot(&mut self) -> Result<Option<SnapshotId>, StoreError> {
+        Ok(self.live_snapshots()?.last().copied())
+    }
+
+    /// Returns the live snapshots, oldest first.
+    pub fn live_snapshots(&mut self) -> Result<&[SnapshotId], StoreError> {
+        if self.snapshots.is_none() {
+            let rows = self.overlay.rows::<Snapshots>(KeyRange::all());
+            let live = rows.filter_map(|row| match row {
+                Ok((id, row)) => (row.snapshot.state == SnapshotState::Live).then_some(Ok(id)),
+                Err(error) => Some(Err(error)),
+            });
+            self.snapshots = Some(live.collect::<Result<_, _>>()?);
+        }
+        Ok(self.snapshots.as_deref().unwrap_or_default())
+    }
+
+    /// Returns the number of sessions. Must be called before the operation opens or closes one.
+    pub fn sessions(&mut self) -> Result<u64, StoreError> {
+        if let Some(sessions) = self.sessions {
+            return Ok(sessions);
+        }
+        let sessions =
+            self.overlay.scan(Family::Session, KeyRange::all()).try_fold(0, |count, row| row.map(|_| count + 1))?;
+        self.sessions = Some(sessions);
+        Ok(sessions)
+    }
+
+    fn write(&mut self, family: Family, key: Vec<u8>, value: Option<Vec<u8>>) {
+        if family == Family::Snapshot {
+            self.snapshots = None;
+            self.changes_snapshots = true;
+        }
+        self.bytes = self.bytes.saturating_add(key.len() + value.as_ref().map_or(0, Vec::len));
+        self.overlay.write(family, key, value);
+    }
+}
+
+/// The progress counters that a rollback restores.
+#[derive(Clone, Copy)]
+struct Counts {
+    usage: Usage,
+    orphans: u64,
+    searches: u64,
+    quotas: QuotaCounts,
+}
+
+impl Counts {
+    const fn of(progress: &ProgressRow) -> Self {
+        let &ProgressRow { usage, orphans, searches, quotas, .. } = progress;
+        Self { usage, orphans, searches, quotas }
+    }
+
+    const fn restore(self, progress: &mut ProgressRow) {
+        let Self { usage, orphans, searches, quotas } = self;
+        (progress.usage, progress.orphans, progress.searches, progress.quotas) = (usage, orphans, searches, quotas);
+    }
+}
+
+/// What happened to a deleted head row.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Retired {
+    /// It moved to the history for a snapshot.
+    Kept,
+    /// It was deleted permanently.
+    Gone,
+}
+
+impl Rows for Transaction<'_> {
+    fn get(&self, family: Family, key: &[u8]) -> Result<Option<Vec<u8>>, StoreError> {
+        self.overlay.get(family, key)
+    }
+
+    fn walk(&self, family: Family, range: KeyRange, direction: Direction) -> Pairs<'_> {
+        self.overlay.walk(family, range, direction)
+    }
+}
+
+/// An account's usage during one operation.
+#[derive(Clone, Copy)]
+pub struct PendingUsage {
+    /// Usage at the start of the operation.
+    pub stored: AccountUsage,
+    /// Charges that count toward usage but must not cause a rejection.
+    pub exempt: AccountUsage,
+    /// Current usage.
+    pub now: AccountUsage,
+}
+
+#[cfg(test)]
+mod tests {
+    use rocksdb::perf::{PerfStatsLevel, set_perf_stats};
+    use types::{AttributeChanges, Change, Lin, Operation, OperationError, Outcome, Request};
+
+    use crate::session::tests::{apply, store_with_session};
+
+    #[test]
+    fn snapshot_list_is_cached_across_operations() {
+        let (_dir, store, _) = store_with_session();
+        let mut index = 1;
+        let mut change = |change| {
+            index += 1;
+            let (result, _, seeks) =
+                apply(&store, index, Request { key: None, author: None, operation: Operation::Change(change) });
+            (result, seeks)
+        };
+        let changes = AttributeChanges { mode: Some(0o700), ..AttributeChanges::default() };
+        let set = |lin| Change::SetAttributes { lin, changes: changes.clone() };
+        change(Change::CreateSnapshot { name: "first".into() }).0.unwrap();
+        change(set(Lin::ROOT)).0.unwrap();
+        set_perf_stats(PerfStatsLevel::EnableCount);
+        let missing = Lin(99);
+        assert_eq!(change(set(missing)), (Err(OperationError::NoInode { lin: missing }), 0));
+        assert_eq!(change(set(Lin::ROOT)).1, 0, "a rejection must not invalidate the cache");
+        let (taken, _) = change(Change::CreateSnapshot { name: "second".into() });
+        assert!(matches!(taken, Ok(Outcome::Snapshot(_))), "{taken:?}");
+        change(set(Lin::ROOT)).0.unwrap();
+        set_perf_stats(PerfStatsLevel::Disable);
+        assert_eq!(store.view().unwrap().check().unwrap(), []);
+    }
+}

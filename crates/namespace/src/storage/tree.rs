@@ -1,0 +1,139 @@
+//! Directory tree and extent lookups shared by views and operations.
+
+use bytes::Bytes;
+use types::{BLOCK_LENGTH_MAX, FileKind, Lin, Name, OperationError};
+
+use crate::error::{Failure, StoreError};
+use crate::schema::keys::{EntryKey, ExtentKey, Key as _, KeyRange, LinkKey, XattrKey};
+use crate::schema::rows::{EntryRow, InodeRow, end_of};
+use crate::schema::tables::{Entries, Extents, Inodes, Links, Xattrs};
+use crate::storage::database::{Direction, Rows};
+use crate::storage::history::{
+    KeyAndVersion, ReadPoint, Scanned, Version, Versions, last_version, scan_versions, version, versions,
+};
+
+/// Maximum path length in bytes (Linux `PATH_MAX`).
+const PATH_LENGTH_MAX: usize = 4096;
+
+/// Loads an inode, or fails if it does not exist.
+pub fn inode(rows: &impl Rows, point: ReadPoint, lin: Lin) -> Result<Version<Inodes>, Failure> {
+    Ok(version::<Inodes>(rows, point, &lin)?.ok_or(OperationError::NoInode { lin })?)
+}
+
+/// Loads an inode that must be a directory.
+pub fn directory(rows: &impl Rows, point: ReadPoint, lin: Lin) -> Result<InodeRow, Failure> {
+    let row = inode(rows, point, lin)?.row;
+    if row.kind == FileKind::Directory { Ok(row) } else { Err(OperationError::NotDirectory { lin }.into()) }
+}
+
+/// Loads an inode that must be a regular file.
+pub fn file(rows: &impl Rows, point: ReadPoint, lin: Lin) -> Result<InodeRow, Failure> {
+    Ok(inode(rows, point, lin)?.row.expect_file(lin)?)
+}
+
+/// Looks up a directory entry.
+pub fn entry(rows: &impl Rows, point: ReadPoint, key: &EntryKey) -> Result<Option<EntryRow>, StoreError> {
+    Ok(version::<Entries>(rows, point, key)?.map(|version| version.row))
+}
+
+/// Looks up a directory entry, or fails if it does not exist.
+pub fn existing_entry(rows: &impl Rows, point: ReadPoint, key: &EntryKey) -> Result<EntryRow, Failure> {
+    let missing = || OperationError::NoEntry { parent: key.parent, name: key.name.to_string() };
+    Ok(entry(rows, point, key)?.ok_or_else(missing)?)
+}
+
+/// Iterates over an inode's links as (parent, name), ordered by parent.
+pub fn links<'a>(
+    rows: &'a impl Rows,
+    point: ReadPoint,
+    lin: Lin,
+) -> impl Iterator<Item = Result<(Lin, Name), StoreError>> + 'a {
+    let range = KeyRange::prefix(lin.encode());
+    versions::<Links>(rows, point, range).map(|row| row.map(|(LinkKey { parent, name, .. }, _)| (parent, name)))
+}
+
+/// Returns the parent of an inode's first link; `None` for the root and for unlinked inodes.
+pub fn parent(rows: &impl Rows, point: ReadPoint, lin: Lin) -> Result<Option<Lin>, StoreError> {
+    Ok(links(rows, point, lin).next().transpose()?.map(|(parent, _)| parent))
+}
+
+/// Returns the path components from the root to a directory, or `None` if they exceed `PATH_MAX`.
+pub fn path_components(rows: &impl Rows, point: ReadPoint, lin: Lin) -> Result<Option<Vec<Name>>, StoreError> {
+    let (mut names, mut length, mut above) = (Vec::new(), 0, lin);
+    while let Some((parent, name)) = links(rows, point, above).next().transpose()? {
+        length += 1 + name.as_bytes().len();
+        if length > PATH_LENGTH_MAX {
+            return Ok(None);
+        }
+        names.push(name);
+        above = parent;
+    }
+    names.reverse();
+    Ok(Some(names))
+}
+
+/// Iterates over the extents that overlap `from.offset..end`, including orphans.
+pub fn stored_extents<'a>(
+    rows: &'a impl Rows,
+    point: ReadPoint,
+    from: ExtentKey,
+    end: u64,
+) -> Result<Versions<'a, Extents>, StoreError> {
+    let first = extent_across(rows, point, from)?.map_or(from, |(key, _)| key);
+    let end = ExtentKey { offset: end.max(first.offset), ..from };
+    Ok(versions::<Extents>(rows, point, KeyRange::all().from(&first).until(&end)))
+}
+
+/// Returns the extent, possibly an orphan, that starts before an offset and ends after it.
+pub fn extent_across(
+    rows: &impl Rows,
+    point: ReadPoint,
+    at: ExtentKey,
+) -> Result<Option<KeyAndVersion<Extents>>, StoreError> {
+    if at.offset == 0 {
+        return Ok(None);
+    }
+    // An extent is never longer than a block.
+    let first = ExtentKey { offset: at.offset.saturating_sub(BLOCK_LENGTH_MAX.into()), ..at };
+    let before = KeyRange { start: first.encode(), end: Some(at.encode()) };
+    let reaches = |(key, version): &KeyAndVersion<Extents>| end_of(key.offset, &version.row) > at.offset;
+    Ok(last_version::<Extents>(rows, point, before)?.filter(reaches))
+}
+
+/// Iterates over all extent rows from an offset on, visible or not, so that the caller can bound its work. Returns
+/// `None` if finding the first row takes more than `limit` steps back.
+pub fn scan_extents<'a>(
+    rows: &'a impl Rows,
+    point: ReadPoint,
+    from: ExtentKey,
+    limit: usize,
+) -> Result<Option<impl Iterator<Item = Scanned<Extents>> + 'a>, StoreError> {
+    let content = KeyRange::prefix(from.content.encode());
+    let mut before = scan_versions::<Extents>(rows, point, content.clone().until(&from), Direction::Reverse);
+    let mut first = from;
+    for scanned in 1.. {
+        let Some((key, version)) = before.next().transpose()? else { break };
+        if let Some(version) = version {
+            first = if end_of(key.offset, &version.row) > from.offset { key } else { from };
+            break;
+        }
+        // An extent is never longer than a block.
+        if key.offset.saturating_add(BLOCK_LENGTH_MAX.into()) <= from.offset {
+            break;
+        }
+        if scanned == limit {
+            return Ok(None);
+        }
+    }
+    Ok(Some(scan_versions::<Extents>(rows, point, content.from(&first), Direction::Forward)))
+}
+
+/// Iterates over an inode's extended attributes in name order.
+pub fn xattrs<'a>(
+    rows: &'a impl Rows,
+    point: ReadPoint,
+    lin: Lin,
+) -> impl Iterator<Item = Result<(Bytes, Bytes), StoreError>> + 'a {
+    let range = KeyRange::prefix(lin.encode());
+    versions::<Xattrs>(rows, point, range).map(|row| row.map(|(XattrKey { name, .. }, version)| (name, version.row)))
+}

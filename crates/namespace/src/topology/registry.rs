@@ -1,0 +1,145 @@
+//! Node registration and initial placement.
+
+use types::{
+    Incarnation, NewNode, Node, NodeId, OperationError, Outcome, PgId, PgVersion, PlacementGroup, Pool, PoolId,
+    Quantity, RecordKind, Replica, ReplicaState,
+};
+
+use crate::error::{Failure, no_record, out_of_range};
+use crate::schema::keys::{KeyRange, NameKey, Named};
+use crate::schema::tables::{Names, Nodes, Pgs, Pools};
+use crate::schema::validate::check_record_name;
+use crate::storage::genesis::GENESIS;
+use crate::storage::read::Read as _;
+use crate::storage::transaction::Transaction;
+
+/// Maximum replicas per placement group: the width of a [`types::ReplicaSet`].
+const REPLICAS_MAX: u16 = 16;
+/// Maximum placement groups per pool; keeps the table small enough to load in full.
+const GROUPS_MAX: u32 = 65_536;
+
+/// Registers a node, or returns the existing node with the same key.
+///
+/// The first node's id is the genesis revision, because Raft needs a member before the first entry. Other nodes use the
+/// current revision.
+pub fn add_node(tx: &mut Transaction<'_>, new: &NewNode) -> Result<Outcome, Failure> {
+    check_record_name(&new.key_fingerprint)?;
+    let key = NameKey { named: Named::Fingerprint, name: new.key_fingerprint.clone() };
+    if let Some(id) = tx.row::<Names>(&key)? {
+        return Ok(Outcome::Node(existing(tx, NodeId(id))?));
+    }
+    let first = tx.rows::<Nodes>(KeyRange::all()).next().transpose()?.is_none();
+    let node = Node {
+        id: NodeId(if first { GENESIS.0 } else { tx.revision().0 }),
+        address: new.address.clone(),
+        volumes: new.volumes.clone(),
+        incarnation: Incarnation(0),
+        key_fingerprint: new.key_fingerprint.clone(),
+    };
+    tx.put::<Names>(&key, &node.id.0);
+    tx.put::<Nodes>(&node.id, &node);
+    Ok(Outcome::Node(node))
+}
+
+/// Assigns a starting process its incarnation: the current revision.
+pub fn start_node(tx: &mut Transaction<'_>, id: NodeId, address: &str) -> Result<Outcome, Failure> {
+    let mut node = existing(tx, id)?;
+    address.clone_into(&mut node.address);
+    node.incarnation = Incarnation(tx.revision().0);
+    tx.put::<Nodes>(&id, &node);
+    Ok(Outcome::Incarnation(node.incarnation))
+}
+
+/// Creates the first pool. No-op if a pool exists.
+pub fn form_pool(tx: &mut Transaction<'_>, replicas: u16, groups: u32, nodes: &[NodeId]) -> Result<Outcome, Failure> {
+    if tx.rows::<Pools>(KeyRange::all()).next().transpose()?.is_some() {
+        return Ok(Outcome::Done);
+    }
+    let mut members = nodes.iter().map(|&id| existing(tx, id)).collect::<Result<Vec<_>, _>>()?;
+    members.sort_by_key(|node| node.id);
+    members.dedup_by_key(|node| node.id);
+    check_pool(replicas, groups, &members)?;
+    let pool = Pool { id: PoolId(1), replicas };
+    for group in spread(&pool, groups, &members) {
+        tx.put::<Pgs>(&group.id, &group);
+    }
+    tx.put::<Pools>(&pool.id, &pool);
+    Ok(Outcome::Done)
+}
+
+fn check_pool(replicas: u16, groups: u32, members: &[Node]) -> Result<(), OperationError> {
+    let replicas_max = members.len().min(REPLICAS_MAX.into());
+    if usize::from(replicas) > replicas_max || replicas == 0 {
+        return Err(out_of_range(Quantity::Replicas, replicas.into(), replicas_max));
+    }
+    if groups == 0 || groups > GROUPS_MAX {
+        return Err(out_of_range(Quantity::PlacementGroups, groups as usize, GROUPS_MAX as usize));
+    }
+    match members.iter().find(|node| node.volumes.is_empty()) {
+        Some(node) => Err(no_record(RecordKind::VolumeOfNode, node.id)),
+        None => Ok(()),
+    }
+}
+
+/// Places each group on consecutive nodes of a ring, advancing one node per group to balance the load. Each trip around
+/// the ring uses the nodes' next volumes.
+fn spread(pool: &Pool, groups: u32, members: &[Node]) -> Vec<PlacementGroup> {
+    let group = |number: u32| {
+        let start = number as usize;
+        let round = start / members.len();
+        let replica = |index: usize| {
+            let node = members.iter().cycle().nth((start + index) % members.len())?;
+            let volume = *node.volumes.iter().cycle().nth(round % node.volumes.len())?;
+            Some(Replica { node: node.id, volume, state: ReplicaState::Full })
+        };
+        let replicas = (0..usize::from(pool.replicas)).filter_map(replica).collect();
+        PlacementGroup { id: PgId(number + 1), pool: pool.id, version: PgVersion(1), replicas }
+    };
+    (0..groups).map(group).collect()
+}
+
+fn existing(tx: &Transaction<'_>, id: NodeId) -> Result<Node, Failure> {
+    Ok(tx.row::<Nodes>(&id)?.ok_or(OperationError::NoNode { node: id })?)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::{BTreeMap, BTreeSet};
+
+    use types::VolumeId;
+    use uuid::Uuid;
+
+    use super::*;
+
+    fn node(id: u64, volumes: u128) -> Node {
+        let volumes = (0..volumes).map(|volume| VolumeId(Uuid::from_u128(u128::from(id) * 100 + volume))).collect();
+        let (address, key_fingerprint) = (String::new(), String::new());
+        Node { id: NodeId(id), address, volumes, incarnation: Incarnation(0), key_fingerprint }
+    }
+
+    #[test]
+    fn spread_uses_distinct_nodes_and_balances_volumes() {
+        let members = [node(1, 2), node(4, 2), node(9, 2), node(12, 2), node(20, 2)];
+        let groups = spread(&Pool { id: PoolId(1), replicas: 3 }, 60, &members);
+        let mut replicas: BTreeMap<(NodeId, VolumeId), usize> = BTreeMap::new();
+        for group in &groups {
+            let nodes: BTreeSet<_> = group.replicas.iter().map(|replica| replica.node).collect();
+            assert_eq!(nodes.len(), 3, "{group:?}");
+            for replica in &group.replicas {
+                *replicas.entry((replica.node, replica.volume)).or_default() += 1;
+            }
+        }
+        assert_eq!(replicas.len(), 10);
+        assert!(replicas.values().all(|&count| count == 18), "{replicas:?}");
+    }
+
+    #[test]
+    fn pool_needs_one_node_with_volumes_per_replica() {
+        let members = [node(1, 1), node(2, 1), node(3, 0)];
+        assert!(check_pool(2, 8, &members[..2]).is_ok());
+        assert!(check_pool(3, 8, &members[..2]).is_err());
+        assert!(check_pool(0, 8, &members[..2]).is_err());
+        assert!(check_pool(1, 0, &members[..2]).is_err());
+        assert!(check_pool(3, 8, &members).is_err());
+    }
+}
