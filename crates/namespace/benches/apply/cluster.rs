@@ -24,7 +24,7 @@ pub const OPERATIONS: &[(&str, Prepare)] = &[
     ("raise a block mark", |fixture| Operation::RaiseBlockMark { session: fixture.session, mark: fixture.blocks }),
     ("count a tick", |fixture| {
         // Renew the lease, or the session would expire during the benchmark.
-        fixture.change(Change::Release { lin: fixture.lasting });
+        fixture.change(Change::Release { lin: fixture.long_lived });
         Operation::Tick { after: fixture.view().ticks() }
     }),
     ("count time", |fixture| Operation::CountTime { after: fixture.view().confirmed_time(), length_ms: 1000 }),

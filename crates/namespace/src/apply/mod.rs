@@ -71,9 +71,9 @@ fn audit_membership_change(tx: &mut Transaction<'_>, change: &MembershipChange) 
     if tx.revision() == GENESIS {
         return Ok(());
     }
-    for act in &change.acts {
+    for event in &change.events {
         tx.begin(None);
-        tx.record_event(change.author.as_ref(), act.clone(), &Ok(Outcome::Done))?;
+        tx.record_event(change.author.as_ref(), event.clone(), &Ok(Outcome::Done))?;
         tx.commit();
     }
     Ok(())
@@ -111,23 +111,23 @@ fn apply_request(tx: &mut Transaction<'_>, request: &Request) -> RequestResult {
 
 fn execute(tx: &mut Transaction<'_>, request: &Request) -> RequestResult {
     match audit_event(tx, &request.operation)? {
-        Some(act) => apply_admin(tx, request, act),
+        Some(event) => apply_admin(tx, request, event),
         None => atomically(tx, |tx| dispatch::perform(tx, &request.operation)),
     }
 }
 
 /// Runs an admin operation and audits its outcome. A retried request returns its original result.
-fn apply_admin(tx: &mut Transaction<'_>, request: &Request, act: Act) -> RequestResult {
+fn apply_admin(tx: &mut Transaction<'_>, request: &Request, event: Act) -> RequestResult {
     let author = request.author.as_ref();
     // A note reports an action performed outside the state machine, so it is recorded even if its request id was seen
     // before.
     if !matches!(request.operation, Operation::Note(_))
-        && let Some(first) = tx.original_result(author, &act, &request.operation)?
+        && let Some(first) = tx.original_result(author, &event, &request.operation)?
     {
         return Ok(first);
     }
     let result = atomically(tx, |tx| dispatch::perform(tx, &request.operation))?;
-    tx.record_event(author, act, &result)?;
+    tx.record_event(author, event, &result)?;
     tx.commit();
     Ok(result)
 }

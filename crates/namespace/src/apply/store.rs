@@ -37,7 +37,7 @@ pub struct MembershipChange {
     /// The principal that requested the change.
     pub author: Option<Author>,
     /// Audit events for the change. Each consumes a revision.
-    pub acts: Vec<Act>,
+    pub events: Vec<Act>,
 }
 
 /// The apply position of a store.

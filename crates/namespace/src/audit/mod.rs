@@ -42,14 +42,14 @@ impl Transaction<'_> {
     pub fn original_result(
         &self,
         author: Option<&Author>,
-        act: &Act,
+        event: &Act,
         operation: &Operation,
     ) -> Result<Option<OperationResult>, StoreError> {
         let (Some(author), Some(key)) = (author, author.and_then(request_key)) else { return Ok(None) };
         let Some(revision) = self.row::<Names>(&key)?.map(Revision) else { return Ok(None) };
         let is_same = |first: &AuditRecord| {
             let same_author = first.author.as_ref().is_some_and(|first| first.principal == author.principal);
-            same_author && first.act.action == act.action
+            same_author && first.act.action == event.action
         };
         let first = self.row::<AuditLog>(&revision)?.filter(is_same);
         first.map(|first| replay::result_of(self, operation, revision, first)).transpose()
@@ -59,13 +59,13 @@ impl Transaction<'_> {
     pub fn record_event(
         &mut self,
         author: Option<&Author>,
-        act: Act,
+        event: Act,
         result: &OperationResult,
     ) -> Result<(), StoreError> {
         let record = AuditRecord {
             at: self.now(),
             author: author.cloned().map(bounded),
-            act: Act { object: truncated(act.object, OBJECT_LENGTH_MAX), ..act },
+            act: Act { object: truncated(event.object, OBJECT_LENGTH_MAX), ..event },
             refused: result.as_ref().err().cloned(),
         };
         let revision = self.revision();

@@ -29,8 +29,8 @@ pub fn result_of(
     revision: Revision,
     record: AuditRecord,
 ) -> Result<OperationResult, StoreError> {
-    if let Some(refused) = record.refused {
-        return Ok(Err(refused));
+    if let Some(rejection) = record.refused {
+        return Ok(Err(rejection));
     }
     let number = revision.0;
     let (what, found) = match operation {

@@ -1,7 +1,7 @@
 //! Backup configuration and job state: sites, policies, schedules and jobs.
 //!
-//! This module only records decisions; the `backup` crate performs the I/O. [`job_state`] is the pure transition function,
-//! including the commit protocol, and [`job`] applies it to the store.
+//! This module only records decisions; the `backup` crate performs the I/O. [`job_state`] is the pure transition
+//! function, including the commit protocol, and [`job`] applies it to the store.
 
 pub mod job;
 mod job_state;

@@ -1,8 +1,8 @@
 //! Snapshot schedules, and the progress of all schedules.
 //!
 //! The leader decides when a run is due; cron expressions and time zones are never evaluated here, since their meaning
-//! depends on the host. A run and the cursor's advance are one operation conditional on the state's version, which gives
-//! one run per slot however many nodes believe that they lead.
+//! depends on the host. A run and the cursor's advance are one operation conditional on the state's version, so each
+//! slot runs once even if several nodes believe that they are the leader.
 
 use types::{
     Health, Job, JobOperation, JobPhase, PolicyId, RecordKind, RunFailure, ScheduleId, ScheduleOperation, ScheduleSpec,

@@ -1,7 +1,7 @@
 //! The life cycle of blocks: [`publish`], track their [`mappings`] and missing [`replicas`], and [`gc`] them.
 //!
-//! The state holds only block metadata. Nodes act on it by polling their repair and deletion queues, which are rows rather
-//! than events, so a node that was offline misses nothing.
+//! The state holds only block metadata. Nodes act on it by polling their repair and deletion queues, which are rows
+//! rather than events, so a node that was offline misses nothing.
 
 pub mod gc;
 pub mod mappings;

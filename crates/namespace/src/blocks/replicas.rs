@@ -1,7 +1,8 @@
 //! Tracks missing replicas: the exact repair queue (rule P12).
 //!
-//! Each missing replica has two rows. [`UnderReplicated`] is keyed by block, so that its rows can be deleted with the block.
-//! [`Repairs`] is keyed by node and orders blocks by fewest remaining replicas. [`Backlogs`] counts each node's rows.
+//! Each missing replica has two rows. [`UnderReplicated`] is keyed by block, so that its rows can be deleted with the
+//! block. [`Repairs`] is keyed by node and orders blocks by fewest remaining replicas. [`Backlogs`] counts each node's
+//! rows.
 //!
 //! All updates go through [`Transaction::set_missing`], which ignores nodes outside the placement group.
 

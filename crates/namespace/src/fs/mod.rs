@@ -1,11 +1,11 @@
 //! File system operations, following POSIX and Linux semantics.
 //!
 //! A file's data is either inline in its inode or in an extent map. An extent refers to a range of a block, or holds a
-//! [tail](tails) of recently appended bytes. Operations that may touch unbounded numbers of extents either process a prefix
-//! and return what remains ([`clear`], [`clone`]) or defer the cleanup ([`truncate`]).
+//! [tail](tails) of recently appended bytes. Operations that may touch unbounded numbers of extents either process a
+//! prefix and return what remains ([`clear`], [`clone`]) or defer the cleanup ([`truncate`]).
 //!
-//! There is no background compaction. The writing client flushes tails and merges small extents with a [`rewrite`], so the
-//! cost falls on the writer and the leader never has to read or encode file data.
+//! There is no background compaction. The writing client flushes tails and merges small extents with a [`rewrite`], so
+//! the cost falls on the writer and the leader never has to read or encode file data.
 
 pub mod append;
 pub mod clear;

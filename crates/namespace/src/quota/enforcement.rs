@@ -1,8 +1,8 @@
 //! Quota enforcement.
 //!
-//! An operation first does all its work and is then checked on its net effect: it is rejected if an account's usage both
-//! grew and exceeds its limit. Replacing a file therefore frees space for the new one, and an account that is over quota
-//! can still delete, truncate and rename.
+//! An operation first does all its work and is then checked on its net effect: it is rejected if an account's usage
+//! both grew and exceeds its limit. Replacing a file therefore frees space for the new one, and an account that is over
+//! quota can still delete, truncate and rename.
 
 use types::{Account, OperationError, Resource};
 

@@ -48,7 +48,7 @@ macro_rules! tables {
 
     /// Calls the visitor for every column family of every table.
     #[cfg(feature = "fuzzing")]
-        pub fn visit_tables(visitor: &mut impl TableVisitor) {$(
+    pub fn visit_tables(visitor: &mut impl TableVisitor) {$(
         visitor.visit::<$name>(Family::$family);
         $(visitor.visit::<$name>(Family::$history);)?
     )+}

@@ -111,8 +111,8 @@ impl Database {
         checkpoint.create_checkpoint(dir).map_err(failed(self.db.path(), "creating a checkpoint"))
     }
 
-    /// Iterates over a range, but fails with an error recognized by [`hit_tombstone_limit`] on meeting more than `deleted_max`
-    /// consecutive tombstones.
+    /// Iterates over a range, but fails with an error recognized by [`hit_tombstone_limit`] on meeting more than
+    /// `deleted_max` consecutive tombstones.
     pub fn walk_bounded(&self, family: Family, range: KeyRange, direction: Direction, deleted_max: u64) -> Pairs<'_> {
         let mut options = bounded(range);
         options.set_max_skippable_internal_keys(deleted_max);

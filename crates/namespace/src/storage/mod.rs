@@ -1,8 +1,8 @@
 //! The storage engine beneath the state machine.
 //!
-//! Operations write to a [`transaction`], which buffers one write batch in an [`overlay`] on the [`database`]. Views read a
-//! RocksDB snapshot instead. Both implement [`database::Rows`], on which [`read`], [`history`] and [`tree`] build typed,
-//! versioned and path-level lookups.
+//! Operations write to a [`transaction`], which buffers one write batch in an [`overlay`] on the [`database`]. Views
+//! read a RocksDB snapshot instead. Both implement [`database::Rows`], on which [`read`], [`history`] and [`tree`]
+//! build typed, versioned and path-level lookups.
 
 mod ancestors;
 pub mod budget;

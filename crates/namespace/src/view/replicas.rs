@@ -101,8 +101,8 @@ impl View {
         self.expected(node, volume, used)
     }
 
-    /// Like [`View::expected_replicas`], for the next `limit` live blocks after `after`. Also returns the cursor if more
-    /// may follow.
+    /// Like [`View::expected_replicas`], for the next `limit` live blocks after `after`. Also returns the cursor if
+    /// more may follow.
     ///
     /// # Errors
     /// Fails if the store cannot be read.

@@ -114,7 +114,7 @@ fn membership_changes_are_audited() {
     let change = MembershipChange {
         record: Bytes::from_static(b"members"),
         author: Some(leader.clone()),
-        acts: vec![act(Action::PromoteNode, "node 4"), act(Action::DemoteNode, "node 3")],
+        events: vec![act(Action::PromoteNode, "node 4"), act(Action::DemoteNode, "node 3")],
     };
     let apply_change = |fixture: &mut Fixture| {
         let entry = Entry { membership: Some(change.clone()), batch: None, ..fixture.entry(Vec::new()) };
@@ -128,7 +128,7 @@ fn membership_changes_are_audited() {
     assert_eq!(fixture.view().revision(), Revision(taken + 2), "each event consumes a revision");
     let [(second, demoted), (first, promoted), _] = &fixture.log()[..] else { panic!("{:?}", fixture.log()) };
     assert_eq!((*first, *second), (Revision(taken + 1), Revision(taken + 2)));
-    assert_eq!([&promoted.act, &demoted.act], [&change.acts[0], &change.acts[1]]);
+    assert_eq!([&promoted.act, &demoted.act], [&change.events[0], &change.events[1]]);
     assert_eq!((&promoted.author, &promoted.refused, promoted.at), (&Some(leader), &None, fixture.view().state_time()));
     fixture.check();
 }

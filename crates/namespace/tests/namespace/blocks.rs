@@ -9,25 +9,10 @@ use types::{
     Operation, OperationError, Outcome, PgId, PgVersion, ReplicaSet, Run, SessionId, ShortCopy, Tail,
 };
 
-use crate::fixture::{Fixture, attributes, extent, part, rows_scanned};
+use crate::fixture::{Fixture, attributes, count_freed, extent, freed, layout, part, resize, rows_scanned};
 
 fn write(fixture: &mut Fixture, lin: Lin, extents: &[NewExtent]) -> Result<u64, OperationError> {
     fixture.write(lin, Content::Extents(extents.to_vec())).map(|outcome| attributes(Ok(outcome)).size)
-}
-
-/// Returns (offset, length, block sequence, block offset) for each extent.
-fn layout(fixture: &Fixture, lin: Lin) -> Vec<(u64, u32, u64, u32)> {
-    let extents = fixture.view().extents(lin, 0, 1000).unwrap();
-    let fields = |extent: types::Extent| (extent.offset, extent.length, extent.block.sequence, extent.block_offset);
-    extents.into_iter().map(|published| fields(published.extent)).collect()
-}
-
-fn freed(fixture: &Fixture) -> Vec<u64> {
-    let copies = fixture.view().freed(NodeId(1), None, 1000).unwrap();
-    for node in fixture.view().nodes().unwrap() {
-        assert_eq!(fixture.view().freed(node.id, None, 1000).unwrap(), copies, "all nodes must free the same blocks");
-    }
-    copies.into_iter().map(|copy| copy.block.sequence).collect()
 }
 
 #[test]
@@ -58,8 +43,8 @@ fn block_is_freed_with_its_last_extent() {
     assert!(freed(&fixture).is_empty());
     write(&mut fixture, f, &[extent(session, 4, 200, 100)]).unwrap();
     assert_eq!(freed(&fixture), [1]);
-    let resize = AttributeChanges { size: Some(150), ..AttributeChanges::default() };
-    fixture.change(Change::SetAttributes { lin: f, changes: resize }).unwrap();
+    let changes = AttributeChanges { size: Some(150), ..AttributeChanges::default() };
+    fixture.change(Change::SetAttributes { lin: f, changes }).unwrap();
     assert_eq!(freed(&fixture), [1, 4]);
     assert_eq!(layout(&fixture, f), [(0, 100, 3, 0), (100, 50, 2, 0)]);
     fixture.remove(Lin::ROOT, "f").unwrap();
@@ -132,8 +117,8 @@ fn block_may_span_a_hole() {
     let f = fixture.file(Lin::ROOT, "f");
     let extents = [part(session, 1, 1000, (0, 10, 100)), part(session, 1, 1050, (50, 50, 100))];
     assert_eq!(write(&mut fixture, f, &extents), Ok(1100));
-    let resize = AttributeChanges { size: Some(1040), ..AttributeChanges::default() };
-    fixture.change(Change::SetAttributes { lin: f, changes: resize }).unwrap();
+    let changes = AttributeChanges { size: Some(1040), ..AttributeChanges::default() };
+    fixture.change(Change::SetAttributes { lin: f, changes }).unwrap();
     assert_eq!(layout(&fixture, f), [(1000, 10, 1, 0)]);
     assert!(freed(&fixture).is_empty());
     fixture.write(f, Content::Empty).unwrap();
@@ -191,10 +176,6 @@ fn long_file(fixture: &mut Fixture, session: SessionId, name: &str, count: u64) 
     let extents: Vec<_> = (0..count).map(|index| extent(session, index, index * 100, 100)).collect();
     write(fixture, f, &extents).unwrap();
     f
-}
-
-fn count_freed(fixture: &Fixture) -> usize {
-    fixture.view().freed(NodeId(1), None, usize::MAX).unwrap().len()
 }
 
 #[test]
@@ -259,11 +240,6 @@ fn fragmented_file(fixture: &mut Fixture, session: SessionId) -> Lin {
     f
 }
 
-fn cut(fixture: &mut Fixture, lin: Lin, size: u64) {
-    let changes = AttributeChanges { size: Some(size), ..AttributeChanges::default() };
-    fixture.change(Change::SetAttributes { lin, changes }).unwrap();
-}
-
 fn searches(fixture: &Fixture) -> u64 {
     fixture.view().row_counts().unwrap().into_iter().find(|(family, _)| family.name() == "search").unwrap().1
 }
@@ -272,7 +248,7 @@ fn searches(fixture: &Fixture) -> u64 {
 fn search_under_many_extents_is_bounded() {
     let (mut fixture, session) = Fixture::with_pool();
     let f = fragmented_file(&mut fixture, session);
-    cut(&mut fixture, f, 20_000);
+    resize(&mut fixture, f, 20_000);
     let mut steps = 0;
     while searches(&fixture) > 0 {
         assert!(freed(&fixture).is_empty(), "the search has not finished");
@@ -359,7 +335,7 @@ fn clone_cancels_search_for_reused_block() {
     };
     // The remainder of the first block.
     assert_eq!(fixture.change(clone(f, g, 20_480, (1 << 16) - 20_480)), Ok(Outcome::Remaining(0)));
-    cut(&mut fixture, f, 20_000);
+    resize(&mut fixture, f, 20_000);
     assert_eq!(searches(&fixture), 1);
     fixture.change(clone(g, f, 20_480, 4096)).unwrap();
     assert_eq!(searches(&fixture), 0);
@@ -370,7 +346,7 @@ fn clone_cancels_search_for_reused_block() {
     fixture.remove(Lin::ROOT, "g").unwrap();
     assert!(freed(&fixture).is_empty(), "the clone reuses the block");
     fixture.check();
-    cut(&mut fixture, f, 0);
+    resize(&mut fixture, f, 0);
     for _ in 0..100 {
         fixture.remove(Lin::ROOT, "nothing").unwrap_err();
     }

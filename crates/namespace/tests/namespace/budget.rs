@@ -6,14 +6,10 @@ use types::{
     TAIL_LENGTH_MAX,
 };
 
-use crate::fixture::{Fixture, attributes, create, extent, name, part};
+use crate::fixture::{Fixture, attributes, create, extent, name, part, request};
 
 /// Enough expensive requests to exhaust the budget.
 const TOO_MANY: usize = 1300;
-
-fn request(operation: Operation) -> Request {
-    Request { key: None, author: None, operation }
-}
 
 fn change(change: Change) -> Request {
     request(Operation::Change(change))

@@ -3,11 +3,11 @@
 use bytes::Bytes;
 use namespace::StoredContent;
 use types::{
-    AttributeChanges, CLONE_ALIGNMENT as UNIT, Change, CloneRange, Content, FileKind, Lin, NewExtent, NodeId,
-    OperationError, Outcome, SessionId, SnapshotId, Timestamp,
+    CLONE_ALIGNMENT as UNIT, Change, CloneRange, Content, FileKind, Lin, NewExtent, OperationError, Outcome, SessionId,
+    SnapshotId, Timestamp,
 };
 
-use crate::fixture::{Fixture, attributes, extent, part};
+use crate::fixture::{Fixture, attributes, extent, freed, layout, part, resize};
 
 /// Returns a clone of an entire file to the start of another.
 fn whole(fixture: &Fixture, from: Lin, to: Lin) -> CloneRange {
@@ -26,18 +26,6 @@ fn clone_whole(fixture: &mut Fixture, from: Lin, to: Lin) {
 
 fn write(fixture: &mut Fixture, lin: Lin, extents: Vec<NewExtent>) {
     attributes(fixture.write(lin, Content::Extents(extents)));
-}
-
-/// Returns (offset, length, block sequence, block offset) for each extent.
-fn layout(fixture: &Fixture, lin: Lin) -> Vec<(u64, u32, u64, u32)> {
-    let extents = fixture.view().extents(lin, 0, 100_000).unwrap();
-    let fields = |extent: types::Extent| (extent.offset, extent.length, extent.block.sequence, extent.block_offset);
-    extents.into_iter().map(|row| fields(row.extent)).collect()
-}
-
-fn freed(fixture: &Fixture) -> Vec<u64> {
-    let copies = fixture.view().freed(NodeId(1), None, 100_000).unwrap();
-    copies.into_iter().map(|copy| copy.block.sequence).collect()
 }
 
 /// Returns the number of reference rows.
@@ -273,11 +261,6 @@ fn inline_files_are_copied() {
     clone_whole(&mut fixture, short, cut);
     assert_eq!(inline(&fixture, cut), Bytes::from_static(b"hello"));
     fixture.check();
-}
-
-fn resize(fixture: &mut Fixture, lin: Lin, size: u64) {
-    let changes = AttributeChanges { size: Some(size), ..AttributeChanges::default() };
-    attributes(fixture.change(Change::SetAttributes { lin, changes }));
 }
 
 /// Creates a five-byte file backed by a block.

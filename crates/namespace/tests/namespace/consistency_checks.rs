@@ -4,11 +4,7 @@ use bytes::Bytes;
 use namespace::{Entry, Family, LastConsistencyCheck, Store, StoreError, damage};
 use types::{Comparison, FileKind, Lin, NodeId, Operation, Request, Suspicion};
 
-use crate::fixture::{Fixture, create};
-
-fn request(operation: Operation) -> Request {
-    Request { key: None, author: None, operation }
-}
+use crate::fixture::{Fixture, create, request};
 
 fn make(name: &str) -> Request {
     request(Operation::Change(create(Lin::ROOT, name, FileKind::File)))

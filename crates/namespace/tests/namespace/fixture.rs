@@ -5,9 +5,9 @@ use namespace::{Entry, Results, Store, View};
 use rocksdb::perf::{PerfContext, PerfMetric, PerfStatsLevel, set_perf_stats};
 use tempfile::TempDir;
 use types::{
-    Append, Attributes, Batch, BlockId, Change, Content, Create, Digest, Extent, FileKind, Lin, Name, NewExtent,
-    NewInode, NewNode, NodeId, Operation, OperationError, Outcome, PgId, PgVersion, Registration, Removal, Rename,
-    RenameMode, ReplicaSet, Request, RequestKey, SessionId, Snapshot, SnapshotId, Timestamp, VolumeId,
+    Append, AttributeChanges, Attributes, Batch, BlockId, Change, Content, Create, Digest, Extent, FileKind, Lin, Name,
+    NewExtent, NewInode, NewNode, NodeId, Operation, OperationError, Outcome, PgId, PgVersion, Registration, Removal,
+    Rename, RenameMode, ReplicaSet, Request, RequestKey, SessionId, Snapshot, SnapshotId, Timestamp, VolumeId,
 };
 use uuid::Uuid;
 
@@ -249,4 +249,34 @@ fn counted(metrics: &[PerfMetric], work: impl FnOnce()) -> u64 {
     let count = metrics.iter().map(|&metric| context.metric(metric)).sum();
     set_perf_stats(PerfStatsLevel::Disable);
     count
+}
+
+/// Returns (offset, length, block sequence, block offset) for each extent.
+pub fn layout(fixture: &Fixture, lin: Lin) -> Vec<(u64, u32, u64, u32)> {
+    let extents = fixture.view().extents(lin, 0, usize::MAX).unwrap();
+    let fields = |extent: Extent| (extent.offset, extent.length, extent.block.sequence, extent.block_offset);
+    extents.into_iter().map(|published| fields(published.extent)).collect()
+}
+
+/// Returns the sequence numbers of the freed blocks, which must be the same on all nodes.
+pub fn freed(fixture: &Fixture) -> Vec<u64> {
+    let view = fixture.view();
+    let replicas = view.freed(NodeId(1), None, usize::MAX).unwrap();
+    for node in view.nodes().unwrap() {
+        assert_eq!(view.freed(node.id, None, usize::MAX).unwrap(), replicas, "all nodes must free the same blocks");
+    }
+    replicas.into_iter().map(|replica| replica.block.sequence).collect()
+}
+
+pub fn count_freed(fixture: &Fixture) -> usize {
+    fixture.view().freed(NodeId(1), None, usize::MAX).unwrap().len()
+}
+
+pub fn resize(fixture: &mut Fixture, lin: Lin, size: u64) {
+    let changes = AttributeChanges { size: Some(size), ..AttributeChanges::default() };
+    fixture.change(Change::SetAttributes { lin, changes }).unwrap();
+}
+
+pub fn request(operation: Operation) -> Request {
+    Request { key: None, author: None, operation }
 }

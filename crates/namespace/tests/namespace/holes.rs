@@ -2,11 +2,9 @@
 
 use bytes::Bytes;
 use namespace::{SeekResult, StoredContent};
-use types::{
-    Change, Clearing, Content, FileKind, Lin, NewExtent, NodeId, OperationError, Outcome, Seek, SessionId, Timestamp,
-};
+use types::{Change, Clearing, Content, FileKind, Lin, NewExtent, OperationError, Outcome, Seek, SessionId, Timestamp};
 
-use crate::fixture::{Fixture, attributes, extent, part};
+use crate::fixture::{Fixture, attributes, extent, freed, part};
 
 fn clear(fixture: &mut Fixture, lin: Lin, offset: u64, length: u64) -> Result<Outcome, OperationError> {
     fixture.change(Change::ClearRange { lin, offset, length, clearing: Clearing::KeepLength, mtime: None })
@@ -20,11 +18,6 @@ fn write(fixture: &mut Fixture, lin: Lin, extents: Vec<NewExtent>) {
 fn layout(fixture: &Fixture, lin: Lin) -> Vec<(u64, u32, u64)> {
     let extents = fixture.view().extents(lin, 0, 100_000).unwrap();
     extents.into_iter().map(|row| (row.extent.offset, row.extent.length, row.extent.block.sequence)).collect()
-}
-
-fn freed(fixture: &Fixture) -> Vec<u64> {
-    let copies = fixture.view().freed(NodeId(1), None, 100_000).unwrap();
-    copies.into_iter().map(|copy| copy.block.sequence).collect()
 }
 
 fn many(session: SessionId, count: u64) -> Vec<NewExtent> {

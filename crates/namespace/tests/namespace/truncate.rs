@@ -2,11 +2,11 @@
 
 use namespace::SeekResult;
 use types::{
-    AttributeChanges, BLOCK_LENGTH_MAX, Change, Content, Lin, NewExtent, NodeId, OperationError, Quantity, Rewrite,
-    Run, Seek, SessionId, Snapshot,
+    BLOCK_LENGTH_MAX, Change, Content, Lin, NewExtent, OperationError, Quantity, Rewrite, Run, Seek, SessionId,
+    Snapshot,
 };
 
-use crate::fixture::{Fixture, extent, part};
+use crate::fixture::{Fixture, count_freed, extent, part, resize};
 
 /// Bytes per extent.
 const SLOT: u32 = 10;
@@ -14,15 +14,6 @@ const SLOT: u32 = 10;
 const SLOTS: u64 = 5000;
 /// Extents that one entry can drop: 1024 in the operation, then as many plus 256 as deferred work.
 const DROPPED_PER_ENTRY: usize = 1024 + 1024 + 256;
-
-fn resize(fixture: &mut Fixture, lin: Lin, size: u64) {
-    let changes = AttributeChanges { size: Some(size), ..AttributeChanges::default() };
-    fixture.change(Change::SetAttributes { lin, changes }).unwrap();
-}
-
-fn count_freed(fixture: &Fixture) -> usize {
-    fixture.view().freed(NodeId(1), None, usize::MAX).unwrap().len()
-}
 
 fn rows_in(fixture: &Fixture, family: &str) -> u64 {
     let counts = fixture.view().row_counts().unwrap();

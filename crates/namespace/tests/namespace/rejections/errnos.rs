@@ -37,8 +37,8 @@ const ERRNOS: [(Option<Errno>, &str); 23] = [
     (
         None,
         "NoSession OutsideWindow SessionFull TooManySessions MalformedExtents StaleBlock StalePlacement TooFewCopies \
-         NotInBlocks TailFull RangeChanged Fenced WrongPhase WrongCommit NoRecoveryKit NoNode NoReplica HasReplica LastFullReplica \
-         TimeNotAccepted content_too_long too_many_extents too_many_extents_replaced inline_too_long append_too_long \
+         NotInBlocks TailFull RangeChanged Fenced WrongPhase WrongCommit NoRecoveryKit NoNode NoReplica HasReplica \
+         LastFullReplica TimeNotAccepted content_too_long too_many_extents too_many_extents_replaced inline_too_long append_too_long \
          base_too_young bad_number_of_roots bad_number_of_replicas bad_number_of_groups too_many_reassignments \
          too_many_replicas_of_group too_many_blocks bad_block_number",
     ),

@@ -121,8 +121,8 @@ impl Tree {
             return Ok(Outcome::Remaining(0));
         }
         let index = |offset: u64| usize::try_from(offset).unwrap();
-        let from = place(clone.from_offset)..place(clone.from_offset + clone.length);
-        let to = place(clone.to_offset)..place(clone.to_offset + clone.length);
+        let from = index(clone.from_offset)..index(clone.from_offset + clone.length);
+        let to = index(clone.to_offset)..index(clone.to_offset + clone.length);
         let target = self.inode_mut(clone.to)?;
         let inline = &source.inline[from.start.min(source.inline.len())..from.end.min(source.inline.len())];
         let mut done = clone.length;
@@ -136,9 +136,9 @@ impl Tree {
                 }
             }
             inline_to_tail(target);
-            let to = to.start..place(clone.to_offset + done);
+            let to = to.start..index(clone.to_offset + done);
             target.bytes.resize(target.bytes.len().max(to.end), None);
-            target.bytes[to].copy_from_slice(&shared[..place(done)]);
+            target.bytes[to].copy_from_slice(&shared[..index(done)]);
         } else {
             if to.start > 0 || (target.inline.is_empty() && to.end < target.bytes.len()) {
                 return rejected(CloneFault::NoBlocks);

@@ -2,15 +2,19 @@
 //!
 //! Field and variant order are part of the on-disk format.
 
+mod quota;
+
+pub use quota::{AccountUsage, Charge, QuotaCounts, QuotaRow, RecountRow};
+
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use types::{
-    Attributes, BlockId, Comparison, Device, Digest, Extent, FileKind, Forgotten, JobId, Limits, Lin, LockMode, Name,
-    NodeId, OperationError, Outcome, PgId, Policy, PublishedExtent, Revision, Run, ScheduleId, Snapshot, SnapshotId,
-    Tail, Timestamp,
+    Attributes, BlockId, Comparison, Device, Digest, Extent, FileKind, Forgotten, JobId, Lin, LockMode, NodeId,
+    OperationError, Outcome, PgId, Policy, PublishedExtent, Revision, Run, ScheduleId, Snapshot, SnapshotId, Tail,
+    Timestamp,
 };
 
 use crate::schema::time::StateTime;
@@ -186,6 +190,11 @@ impl ExtentRow {
     }
 }
 
+/// Returns an extent's end offset in the file.
+pub const fn end_of(offset: u64, row: &ExtentRow) -> u64 {
+    offset.saturating_add(row.length())
+}
+
 /// A range of a block.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BlockExtentRow {
@@ -199,7 +208,7 @@ pub struct BlockExtentRow {
     /// Digest of the uncompressed block.
     pub digest: Digest,
     pub pg: PgId,
-    /// The revision at which the block was first published (rule P7).
+    /// The revision at which the block was first published; inherited by splits and clones (rule P7).
     pub block_born: Revision,
 }
 
@@ -380,19 +389,6 @@ impl ProgressRow {
     }
 }
 
-/// Quota counters, which let operations skip lookups when there are no quotas.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct QuotaCounts {
-    /// Number of directory quotas.
-    pub directories: u64,
-    /// Number of user quotas.
-    pub users: u64,
-    /// Rows in `recount`.
-    pub recounts: u64,
-    /// The revision since which `recounts` has been nonzero.
-    pub recounting_since: Revision,
-}
-
 /// Audit log counters, used for retention.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AuditCounts {
@@ -419,30 +415,6 @@ pub struct LockRow {
     pub mode: LockMode,
 }
 
-/// A quota.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct QuotaRow {
-    pub limits: Limits,
-    /// The revision at which the quota was first set.
-    pub since: Revision,
-}
-
-/// The usage of one account.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct AccountUsage {
-    /// Inodes of all kinds.
-    pub inodes: u64,
-    /// Total file size, holes included. Two sparse files can overflow 64 bits.
-    pub bytes: u128,
-}
-
-/// The cursor of a directory's quota recount.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct RecountRow {
-    /// The last entry counted.
-    pub after: Option<Name>,
-}
-
 /// Total usage of the file system at the head.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Usage {
@@ -452,37 +424,6 @@ pub struct Usage {
     pub bytes: u64,
 }
 
-/// What one inode is charged, and to which user.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Charge {
-    pub uid: u32,
-    /// The size of a regular file; 0 for other kinds.
-    pub bytes: u64,
-}
-
-impl Charge {
-    pub const fn used(self) -> AccountUsage {
-        AccountUsage { inodes: 1, bytes: self.bytes as u128 }
-    }
-}
-
-impl AccountUsage {
-    pub const fn plus(self, other: Self) -> Self {
-        Self { inodes: self.inodes.saturating_add(other.inodes), bytes: self.bytes.saturating_add(other.bytes) }
-    }
-
-    pub const fn minus(self, other: Self) -> Self {
-        Self { inodes: self.inodes.saturating_sub(other.inodes), bytes: self.bytes.saturating_sub(other.bytes) }
-    }
-}
-
-impl QuotaRow {
-    /// Returns whether the initial recount for this directory quota has finished.
-    pub const fn is_counted(&self, counts: QuotaCounts) -> bool {
-        counts.recounts == 0 || self.since.0 < counts.recounting_since.0
-    }
-}
-
 /// The most recent consistency check. It is replicated state, so it survives restarts and Raft snapshot installs.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LastConsistencyCheck {
@@ -490,11 +431,6 @@ pub struct LastConsistencyCheck {
     pub index: u64,
     /// The request.
     pub check: Comparison,
-}
-
-/// Returns an extent's end offset in the file.
-pub const fn end_of(offset: u64, row: &ExtentRow) -> u64 {
-    offset.saturating_add(row.length())
 }
 
 #[cfg(test)]
