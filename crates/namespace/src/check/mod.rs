@@ -1,22 +1,22 @@
-//! The invariants of the store, checked row by row. FORMAT.md names each of them.
+//! Consistency check (fsck) of the invariants listed in FORMAT.md.
 //!
-//! The check reads every row a few times and looks up what it refers to. It needs memory for the faults, of which it keeps a
-//! bounded number, a few megabytes, and one sum of each user and of each directory with a quota.
+//! The check reads every row a few times and follows its references. It uses a few megabytes of memory, plus one
+//! counter per user and per directory quota, and reports a bounded number of inconsistencies.
 
 mod audit;
-mod balance;
 mod blocks;
-mod copies;
 mod extents;
 mod flags;
+mod handles;
 mod history;
-mod holds;
-mod lives;
+mod inode_versions;
 mod locks;
 mod pins;
 mod quotas;
 mod records;
+mod replicas;
 mod sessions;
+mod set_checksum;
 #[cfg(test)]
 mod tests;
 mod tree;
@@ -25,84 +25,84 @@ use std::fmt;
 
 use types::{SnapshotId, SnapshotState};
 
-use self::balance::Balance;
 use self::quotas::Sums;
-use crate::database::Rows;
+use self::set_checksum::SetChecksum;
 use crate::error::StoreError;
-use crate::family::Family;
-use crate::keys::KeyRange;
-use crate::read::Read as _;
-use crate::rows::Usage;
-use crate::tables::{Entries, Extents, Inodes, Links, Snapshots, Xattrs};
+use crate::schema::family::Family;
+use crate::schema::keys::KeyRange;
+use crate::schema::rows::Usage;
+use crate::schema::tables::{Entries, Extents, Inodes, Links, Snapshots, Xattrs};
+use crate::storage::database::Rows;
+use crate::storage::read::Read as _;
 
-/// Faults that are told; a store with more is no better known by them.
-const FAULTS_MAX: usize = 100;
-/// Why a row is no good that came or went when its inode was not saved: two snapshots would look the same.
-const UNNOTED: &str = "its inode was not saved with it";
+/// Maximum number of inconsistencies reported.
+const INCONSISTENCIES_MAX: usize = 100;
+/// Diffs compare inode versions, so they would miss such a change.
+const INODE_NOT_UPDATED: &str = "row changed without an update of its inode";
 
-/// A row that breaks an invariant.
+/// A row that violates an invariant.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Fault {
-    /// Where the row is.
+pub struct Inconsistency {
+    /// The column family of the row.
     pub family: Family,
-    /// Its key, in hexadecimal digits.
+    /// The row's key in hexadecimal.
     pub key: String,
-    /// What is wrong.
+    /// A description of the violation.
     pub reason: String,
 }
 
-impl fmt::Display for Fault {
+impl fmt::Display for Inconsistency {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{} row {}: {}", self.family.name(), self.key, self.reason)
     }
 }
 
-/// Checks every invariant; gives the first faults.
-pub fn check(rows: &impl Rows) -> Result<Vec<Fault>, StoreError> {
+/// Checks all invariants and returns the first inconsistencies found.
+pub fn check(rows: &impl Rows) -> Result<Vec<Inconsistency>, StoreError> {
     let mut checker = Checker {
         rows,
-        faults: Vec::new(),
+        inconsistencies: Vec::new(),
         usage: Usage::default(),
         sums: Sums::new(),
-        dead: Balance::default(),
+        dead: SetChecksum::default(),
         live: live(rows)?,
     };
     checker.inodes()?;
     checker.accounts()?;
-    checker.quota_ways()?;
+    checker.quota_ancestors()?;
     checker.entries()?;
     checker.links()?;
     checker.xattrs()?;
     checker.extents()?;
     checker.changes()?;
     checker.flags()?;
-    checker.history::<Inodes>(|lin| *lin, tree::misfit)?;
+    checker.history::<Inodes>(|lin| *lin, tree::validate)?;
     checker.history::<Entries>(|key| key.parent, |_| None)?;
     checker.history::<Links>(|key| key.lin, |_| None)?;
-    checker.history::<Extents>(|key| key.content.lin, extents::misfit)?;
+    checker.history::<Extents>(|key| key.content.lin, extents::validate)?;
     checker.history::<Xattrs>(|key| key.lin, |_| None)?;
     checker.deadlist()?;
     checker.blocks()?;
     checker.references()?;
     checker.freed()?;
-    checker.short()?;
+    checker.missing_replicas()?;
     checker.repairs()?;
-    checker.joining()?;
+    checker.backfilling()?;
     checker.sessions()?;
-    checker.holds()?;
+    checker.handles()?;
     checker.locks()?;
     checker.pins()?;
-    checker.remembered()?;
+    checker.cached_results()?;
     checker.claimed()?;
     checker.audit()?;
     checker.names()?;
     checker.jobs()?;
     checker.replicas()?;
-    checker.comparison()?;
-    Ok(checker.faults)
+    checker.consistency_check()?;
+    Ok(checker.inconsistencies)
 }
 
-/// The live snapshots, oldest first: at most 10,000.
+/// Returns the live snapshots, oldest first (at most 10,000).
 fn live(rows: &impl Rows) -> Result<Vec<SnapshotId>, StoreError> {
     let snapshots = rows.rows::<Snapshots>(KeyRange::all());
     let live = snapshots.filter(|row| row.as_ref().map_or(true, |(_, row)| row.snapshot.state == SnapshotState::Live));
@@ -111,28 +111,28 @@ fn live(rows: &impl Rows) -> Result<Vec<SnapshotId>, StoreError> {
 
 struct Checker<'a, R> {
     rows: &'a R,
-    faults: Vec<Fault>,
-    /// What the inodes add up to.
+    inconsistencies: Vec<Inconsistency>,
+    /// Total usage of the inodes scanned.
     usage: Usage,
-    /// What they add up to for each account.
+    /// Usage of the inodes scanned, per account.
     sums: Sums,
-    /// Rows that are dead, less those that snapshots have on their lists.
-    dead: Balance,
+    /// Dead rows minus deadlist entries.
+    dead: SetChecksum,
     /// The live snapshots, oldest first.
     live: Vec<SnapshotId>,
 }
 
 impl<R: Rows> Checker<'_, R> {
-    fn fault(&mut self, family: Family, key: &[u8], reason: impl ToString) {
-        if self.faults.len() < FAULTS_MAX {
-            let key = key.iter().map(|byte| format!("{byte:02x}")).collect();
-            self.faults.push(Fault { family, key, reason: reason.to_string() });
+    fn report(&mut self, family: Family, key: &[u8], reason: impl ToString) {
+        if self.inconsistencies.len() < INCONSISTENCIES_MAX {
+            let key = hex::encode(key);
+            self.inconsistencies.push(Inconsistency { family, key, reason: reason.to_string() });
         }
     }
 
-    fn expect(&mut self, holds: bool, family: Family, key: &[u8], reason: impl ToString) {
-        if !holds {
-            self.fault(family, key, reason);
+    fn expect(&mut self, ok: bool, family: Family, key: &[u8], reason: impl ToString) {
+        if !ok {
+            self.report(family, key, reason);
         }
     }
 }

@@ -1,27 +1,27 @@
-//! The audit log.
+//! Audit log reads.
 
 use types::{AuditRecord, Forgotten, Revision};
 
 use super::View;
-use crate::database::{Direction, Rows as _};
 use crate::error::StoreError;
-use crate::family::Family;
-use crate::keys::KeyRange;
-use crate::read::{decode_key, decode_row};
+use crate::schema::family::Family;
+use crate::schema::keys::KeyRange;
+use crate::storage::database::{Direction, Rows as _};
+use crate::storage::read::{decode_key, decode_row};
 
-/// The audit log; it is that of the head, whatever the view's moment. All calls block.
+/// The audit log. Always read at the head.
 impl View {
-    /// At most so many records of operations before one, the newest first.
+    /// Returns up to `limit` records before a revision, newest first.
     ///
     /// # Errors
-    /// The store failed.
+    /// Fails if the store cannot be read.
     pub fn audit_log(
         &self,
         before: Option<Revision>,
         limit: usize,
     ) -> Result<Vec<(Revision, AuditRecord)>, StoreError> {
         let range = before.map_or_else(KeyRange::all, |before| KeyRange::all().until(&before));
-        let rows = self.rows.walk(Family::Audit, range, Direction::Down).take(limit);
+        let rows = self.rows.walk(Family::Audit, range, Direction::Reverse).take(limit);
         rows.map(|row| {
             let (key, value) = row?;
             Ok((decode_key(Family::Audit, &key)?, decode_row(Family::Audit, &key, &value)?))
@@ -29,9 +29,9 @@ impl View {
         .collect()
     }
 
-    /// The oldest records that there were, and that are there no more.
+    /// Returns a summary of the records pruned from the log.
     #[must_use]
-    pub fn forgotten_acts(&self) -> Forgotten {
+    pub fn pruned_audit_records(&self) -> Forgotten {
         self.progress.audit.forgotten
     }
 }

@@ -1,0 +1,208 @@
+//! State time: a monotonic clock derived from the leaders' wall clocks, with bounded steps (rule P2).
+//!
+//! Each batch carries its leader's clock, which may be arbitrarily wrong. If the clock goes back, state time pauses. A
+//! forward jump would expire retained data early, so state time may lead *confirmed time* by at most [`TIME_SLACK`].
+//! The leader advances confirmed time with `CountTime` operations measured on its monotonic clock.
+//!
+//! After a larger jump, state time advances by the slack and then only with confirmed time, until the clocks agree with
+//! it again or an admin accepts the jump. Operations continue meanwhile, but age-based deletion waits while there is a
+//! [`TimeJump`].
+//!
+//! A clock that runs fast goes undetected unless it gains the entire slack between two `CountTime` operations.
+
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+use types::{OperationError, Timestamp};
+
+/// How far state time may lead confirmed time. Covers late updates and a few minutes without a leader, but not a
+/// one-hour daylight saving error.
+pub const TIME_SLACK: Duration = Duration::from_secs(600);
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StateTime {
+    /// State time; never decreases.
+    pub now: Timestamp,
+    /// Confirmed time: state time at the last update, or later if the clocks lag the measured time.
+    pub confirmed: Timestamp,
+    /// The pending clock jump, if any.
+    pub jump: Option<TimeJump>,
+}
+
+/// A forward jump of the leader's clock that has not been accepted.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TimeJump {
+    /// State time before the jump.
+    pub from: Timestamp,
+    /// The latest reading of the leader's clock.
+    pub leader_clock: Timestamp,
+}
+
+impl StateTime {
+    /// Sets state time unconditionally.
+    pub fn reset(&mut self, leader_clock: Timestamp) {
+        *self = Self { now: leader_clock, confirmed: leader_clock, jump: None };
+    }
+
+    /// Advances state time toward the leader's clock, within the slack.
+    pub fn observe(&mut self, leader_clock: Timestamp) {
+        let limit = self.confirmed.plus(TIME_SLACK);
+        match &mut self.jump {
+            Some(_) if leader_clock <= self.now => self.jump = None,
+            Some(jump) => jump.leader_clock = leader_clock,
+            None if leader_clock <= limit => self.now = self.now.max(leader_clock),
+            None => {
+                self.jump = Some(TimeJump { from: self.now, leader_clock });
+                self.now = self.now.max(limit);
+            }
+        }
+    }
+
+    /// Adds measured time if confirmed time still equals `after`, so that duplicates are ignored.
+    pub fn count(&mut self, after: Timestamp, length: Duration) {
+        if self.confirmed != after {
+            return;
+        }
+        self.confirmed = self.confirmed.plus(length);
+        match self.jump {
+            None => self.confirmed = self.confirmed.max(self.now),
+            Some(jump) => self.now = self.now.max(self.confirmed.plus(TIME_SLACK).min(jump.leader_clock)),
+        }
+    }
+
+    /// Accepts the pending jump, unless the clock is more than the slack beyond `accepted`.
+    pub fn accept(&mut self, accepted: Timestamp) -> Result<(), OperationError> {
+        let Some(jump) = self.jump else { return Ok(()) };
+        if jump.leader_clock > accepted.plus(TIME_SLACK) {
+            return Err(OperationError::TimeNotAccepted { seconds: jump.leader_clock.seconds });
+        }
+        self.reset(self.now.max(jump.leader_clock));
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use runtime::Seed;
+
+    use super::*;
+
+    const MINUTE: Duration = Duration::from_secs(60);
+    const SLACK: i64 = TIME_SLACK.as_secs() as i64;
+
+    fn at(seconds: i64) -> Timestamp {
+        Timestamp { seconds, nanoseconds: 0 }
+    }
+
+    fn starting_at(seconds: i64) -> StateTime {
+        let mut time = StateTime::default();
+        time.reset(at(seconds));
+        time
+    }
+
+    #[test]
+    fn jump_advances_by_slack_then_by_measured_time() {
+        let mut time = starting_at(1000);
+        time.observe(at(1000 + SLACK + 1));
+        let jump = Some(TimeJump { from: at(1000), leader_clock: at(1000 + SLACK + 1) });
+        assert_eq!((time.now, time.jump), (at(1000 + SLACK), jump));
+        for _ in 0..100 {
+            time.observe(at(1_000_000));
+        }
+        assert_eq!(time.now, at(1000 + SLACK), "further entries must not advance time");
+        time.count(time.confirmed, MINUTE);
+        assert_eq!(time.now, at(1060 + SLACK));
+        assert_eq!(time.jump.map(|jump| jump.from), Some(at(1000)));
+    }
+
+    #[test]
+    fn backward_clock_pauses_time_and_recovery_is_no_jump() {
+        let mut time = starting_at(100_000);
+        for minute in 0..60 {
+            time.observe(at(96_400 + 60 * minute));
+            assert_eq!((time.now, time.jump), (at(100_000), None));
+            time.count(time.confirmed, MINUTE);
+        }
+        time.observe(at(103_600));
+        assert_eq!((time.now, time.jump), (at(103_600), None), "the hour was confirmed");
+    }
+
+    #[test]
+    fn duplicate_count_is_ignored() {
+        let mut time = starting_at(1000);
+        time.count(at(1000), MINUTE);
+        time.count(at(1000), 100 * MINUTE);
+        assert_eq!(time.confirmed, at(1060));
+    }
+
+    #[test]
+    fn reverted_jump_is_cleared() {
+        let mut time = starting_at(1000);
+        time.observe(at(500_000));
+        time.observe(at(1003));
+        assert_eq!((time.now, time.jump), (at(1000 + SLACK), None), "state time never goes back");
+    }
+
+    #[test]
+    fn accept_requires_matching_time() {
+        let mut time = starting_at(1000);
+        time.observe(at(500_000));
+        let before = time;
+        assert_eq!(time.accept(at(500_000 - SLACK - 1)), Err(OperationError::TimeNotAccepted { seconds: 500_000 }));
+        assert_eq!(time, before);
+        time.observe(at(500_100));
+        time.accept(at(500_000)).unwrap();
+        assert_eq!((time.now, time.confirmed, time.jump), (at(500_100), at(500_100), None));
+        time.accept(at(1)).unwrap();
+        assert_eq!(time.now, at(500_100), "nothing is left to accept");
+    }
+
+    /// Successive leaders have clocks that are correct or off by up to a year, and most real time is confirmed.
+    #[test]
+    fn drift_is_bounded_by_one_slack_per_leader() {
+        for random in testkit::seeds(200) {
+            let (mut real_time, mut leaders) = (10_000_000, 1);
+            let mut offset = 0;
+            let mut time = starting_at(real_time);
+            let (begin, mut before) = (time, time);
+            for _ in 0..2000 {
+                match random.below(20) {
+                    0 => {
+                        leaders += 1;
+                        let year = random.below(2 * 31_536_000) as i64 - 31_536_000;
+                        offset = if random.below(2) == 0 { 0 } else { year };
+                    }
+                    1..8 => {
+                        real_time += 60 + random.below(6) as i64;
+                        time.count(time.confirmed, MINUTE);
+                    }
+                    _ => {
+                        real_time += random.below(3) as i64;
+                        time.observe(at(real_time + offset));
+                    }
+                }
+                assert!(time.now >= before.now, "time went back: {before:?}, {time:?}");
+                let passed = time.now.seconds_after(begin.now);
+                let allowed = real_time - begin.now.seconds + leaders * (SLACK + 60);
+                assert!(passed <= allowed as u64, "advanced {passed} s, at most {allowed} s allowed: {time:?}");
+                before = time;
+            }
+        }
+    }
+
+    #[test]
+    fn correct_clocks_never_cause_a_jump() {
+        let random = Seed::fixed(7);
+        let mut real_time = 0;
+        let mut time = starting_at(real_time);
+        for round in 0..10_000 {
+            // Updates may be 50% late, with long idle periods between observations.
+            real_time += 60 + random.below(30) as i64;
+            time.count(time.confirmed, MINUTE);
+            if round % 20 == 0 || random.below(5) == 0 {
+                time.observe(at(real_time));
+                assert_eq!((time.now, time.jump), (at(real_time), None));
+            }
+        }
+    }
+}
