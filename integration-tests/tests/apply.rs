@@ -83,9 +83,9 @@ fn scheduled_backups_reach_s3_through_failovers_and_restore_without_the_cluster(
     assert!(names.windows(2).all(|pair| slot(&pair[0]) != slot(&pair[1])), "a slot ran twice: {names:?}");
 
     let (second, last) = (leader % 3 + 1, (leader + 1) % 3 + 1);
-    eventually("a quorum", || cluster.node(last).figure("holdfast_cluster_has_quorum") == Some(1));
+    eventually("a quorum", || cluster.node(last).metric("holdfast_cluster_has_quorum") == Some(1));
     cluster.node(second).kill().unwrap();
-    eventually("no quorum", || cluster.node(last).figure("holdfast_cluster_has_quorum") == Some(0));
+    eventually("no quorum", || cluster.node(last).metric("holdfast_cluster_has_quorum") == Some(0));
     cluster.destroy().unwrap();
     fs::remove_dir_all(cluster.path("home")).unwrap();
     let (kit, restored) = (cluster.path("kit"), cluster.path("restored"));

@@ -7,7 +7,7 @@ use std::path::Path;
 use lossyfs::{Mount, MountError};
 use runtime::Seed;
 use tempfile::TempDir;
-use testkit::power::{Disk, Medium, Number, ROOT};
+use testkit::power::{DeviceState, Disk, InodeNumber, ROOT};
 
 /// Generous, because nodes reserve free space. Only written data uses memory.
 const DISK_BYTES: u64 = 8 << 30;
@@ -32,8 +32,8 @@ impl LossyDisk {
     }
 
     /// Switches the disk between healthy, read-only and failing.
-    pub fn set_medium(&self, medium: Medium) {
-        self.mount.as_ref().unwrap().set_medium(medium);
+    pub fn set_medium(&self, medium: DeviceState) {
+        self.mount.as_ref().unwrap().set_device_state(medium);
     }
 
     /// Simulates a power loss and remounts what survives.
@@ -47,7 +47,7 @@ impl LossyDisk {
 }
 
 /// Checks that directory listings match the surviving state exactly, since crash recovery relies on them.
-fn assert_listing_matches(dir: &Path, disk: &Disk, directory: Number) {
+fn assert_listing_matches(dir: &Path, disk: &Disk, directory: InodeNumber) {
     let surviving = disk.list(directory).unwrap();
     let listed: BTreeSet<_> = fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().file_name()).collect();
     assert!(listed.iter().eq(surviving.keys()), "{}: listed {listed:?}, expected {surviving:?}", dir.display());

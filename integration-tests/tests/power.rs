@@ -138,7 +138,7 @@ fn check_nodes(cluster: &mut Cluster) {
     });
     healthy.unwrap();
     let equal = wait_for("equal states", RECOVERY_DEADLINE, || {
-        let digests: Vec<_> = (1..=NODES).map(|node| cluster.node(node).figure("holdfast_raft_state_digest")).collect();
+        let digests: Vec<_> = (1..=NODES).map(|node| cluster.node(node).metric("holdfast_raft_state_digest")).collect();
         let are_equal = digests.iter().all(|digest| digest.is_some() && *digest == digests[0]);
         if are_equal { Ok(()) } else { Err(format!("{digests:?}")) }
     });

@@ -88,7 +88,7 @@ fn failure_reaches_status_metrics_and_webhook_and_is_retried() {
     assert_eq!(receive(&listener, 503)["event"], "failed");
     let redelivered = receive(&listener, 200);
     assert!(redelivered["event"] == "failed" && redelivered["name"] == "p", "{redelivered}");
-    let mut healthy = || cluster.node(1).figure("holdfast_backup_healthy{policy=\"p\"}");
+    let mut healthy = || cluster.node(1).metric("holdfast_backup_healthy{policy=\"p\"}");
     eventually("an unhealthy gauge", || healthy() == Some(0));
 
     cli.ok(&["fs", "mv", "/moved", "/data"]).unwrap();

@@ -79,7 +79,7 @@ impl StateError {
 impl From<Failure> for StateError {
     fn from(failure: Failure) -> Self {
         match failure {
-            Failure::Refused(error) => Self::Rejected(error),
+            Failure::Rejected(error) => Self::Rejected(error),
             Failure::Store(error) => Self::Read(error),
         }
     }
@@ -193,11 +193,11 @@ impl BackupContext {
 
     /// Wraps a site with the configured request deadline and retries.
     pub(crate) fn with_retries(&self, site: &Site, options: &Options) -> Site {
-        site.steady(options.request_deadline, options.retry(&self.clock))
+        site.with_retries(options.request_deadline, options.retry(&self.clock))
     }
 
     /// Wraps a site with the configured request deadline, without retries.
     pub(crate) fn with_deadline(&self, site: &Site, options: &Options) -> Site {
-        site.steady(options.request_deadline, Retry::new(&self.clock, 0, options.retry_first))
+        site.with_retries(options.request_deadline, Retry::new(&self.clock, 0, options.retry_first))
     }
 }

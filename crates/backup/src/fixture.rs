@@ -67,7 +67,7 @@ impl Fixture {
             panic!("no session was opened")
         };
         let key = Some(RequestKey { session, sequence: 1, low_water: 1 });
-        self.request(Request { key, author: None, operation: Operation::Change(Change::Hold { lin }) }).unwrap();
+        self.request(Request { key, author: None, operation: Operation::Change(Change::OpenHandle { lin }) }).unwrap();
     }
 
     pub fn chmod(&mut self, lin: Lin, mode: u32) {

@@ -110,7 +110,7 @@ impl Coordinator {
             // Everything that the commit references must have gone to the same repository as the commit will.
             self.check_site().await?;
             let parent = parent.map(|parent| parent.number);
-            let operation = JobOperation::FixCommit { job: job.id, fence: job.fence, parent, ticket };
+            let operation = JobOperation::PrepareCommit { job: job.id, fence: job.fence, parent, ticket };
             match self.propose(operation).await {
                 Err(error) if is_conflict(&error) && self.head_moved(parent).await? => {}
                 other => return other,

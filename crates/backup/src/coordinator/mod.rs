@@ -315,11 +315,11 @@ fn check_size(job: &Job, policy: &Policy, now: u64, options: &Options) -> Result
 
 const fn job_id(operation: &JobOperation) -> JobId {
     match operation {
-        JobOperation::Take { job, .. }
+        JobOperation::TakeOver { job, .. }
         | JobOperation::Report { job, .. }
         | JobOperation::Progress { job, .. }
         | JobOperation::Seal { job, .. }
-        | JobOperation::FixCommit { job, .. }
+        | JobOperation::PrepareCommit { job, .. }
         | JobOperation::Confirm { job, .. }
         | JobOperation::Fail { job, .. }
         | JobOperation::Cancel { job }

@@ -3,8 +3,8 @@
 use std::collections::VecDeque;
 
 use bytes::Bytes;
-use namespace::{Failure, Runs, StoredContent, View};
-use types::{Extent, Lin, Run, Tail};
+use namespace::{Failure, FileExtents, StoredContent, View};
+use types::{Extent, FileExtent, Lin, Tail};
 
 use super::Item;
 
@@ -93,18 +93,18 @@ impl Pieces {
 
     fn read_page(&mut self) -> Result<(), Failure> {
         let Some(from) = self.next.take() else { return Ok(()) };
-        let Runs { runs, next, .. } = self.view.runs(self.item.lin, from, PAGE)?;
+        let FileExtents { extents: runs, next, .. } = self.view.list_extents(self.item.lin, from, PAGE)?;
         self.next = next.filter(|&next| self.item.until.is_none_or(|until| next < until));
         self.page.extend(runs.into_iter().map(Piece::from).filter(|piece| self.item.covers(piece.offset())));
         Ok(())
     }
 }
 
-impl From<Run> for Piece {
-    fn from(run: Run) -> Self {
+impl From<FileExtent> for Piece {
+    fn from(run: FileExtent) -> Self {
         match run {
-            Run::Block(extent) => Self::Block(extent),
-            Run::Tail(Tail { offset, bytes }) => Self::Inline { offset, bytes },
+            FileExtent::Block(extent) => Self::Block(extent),
+            FileExtent::Tail(Tail { offset, bytes }) => Self::Inline { offset, bytes },
         }
     }
 }

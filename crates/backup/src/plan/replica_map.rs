@@ -20,7 +20,7 @@ impl ReplicaMap {
     /// The store failed.
     pub fn load(view: &View) -> Result<Self, Failure> {
         let groups = view.placement_groups()?.into_iter().map(|group| {
-            let active = group.replicas.iter().filter(|replica| replica.state == ReplicaState::Full);
+            let active = group.replicas.iter().filter(|replica| replica.state == ReplicaState::Active);
             let mut nodes: Vec<_> = active.map(|replica| replica.node).collect();
             nodes.sort_unstable();
             (group.id, nodes)

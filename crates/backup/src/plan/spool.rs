@@ -30,7 +30,7 @@ impl UnitSpool {
     /// # Errors
     /// The file cannot be created.
     pub fn create(files: &Files, path: &Path) -> Result<Self, FileError> {
-        files.remove_if_there(path)?;
+        files.remove_if_exists(path)?;
         Ok(Self { files: files.clone(), file: files.create(path)?, end: 0 })
     }
 
@@ -56,7 +56,7 @@ impl UnitSpool {
 impl Drop for UnitSpool {
     fn drop(&mut self) {
         // A leftover file is replaced by the next spool at this path.
-        let _ = self.files.remove_if_there(self.file.path());
+        let _ = self.files.remove_if_exists(self.file.path());
     }
 }
 

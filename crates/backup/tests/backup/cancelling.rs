@@ -44,7 +44,7 @@ async fn cancel_while_coalescing() {
     cluster.decorate_site(|inner| gate.wrap(inner));
     cluster.start_all(small());
     let job = cluster.start_job(&policy, cluster.nodes[0]);
-    let merging = cluster.wait(&job, |job| job.is_over() || job.phase == JobPhase::Coalescing).await;
+    let merging = cluster.wait(&job, |job| job.is_finished() || job.phase == JobPhase::Coalescing).await;
     assert_eq!(merging.phase, JobPhase::Coalescing);
     cancel(&cluster, &job).unwrap();
     gate.open();

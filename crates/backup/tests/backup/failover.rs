@@ -63,7 +63,7 @@ async fn job_waits_for_only_node_with_keys() {
     cluster.start_all(small());
     cluster.kill(with_keys).await;
     let job = cluster.start_job(&policy, first);
-    let waits = cluster.wait(&job, |job| job.is_over() || cluster.shared.faults.key_queries() > 3).await;
+    let waits = cluster.wait(&job, |job| job.is_finished() || cluster.shared.faults.key_queries() > 3).await;
     assert_eq!((waits.phase, waits.fence), (JobPhase::Packing, job.fence), "the job is not transferred");
     cluster.revive(with_keys, small());
     let done = cluster.succeed(&job).await;

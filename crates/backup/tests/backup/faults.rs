@@ -98,7 +98,7 @@ impl Faults {
 
     /// Rejects an operation that exceeds the Raft entry size limit.
     pub fn fits(&self, operation: &JobOperation) -> Result<(), StateError> {
-        let is_commit = matches!(operation, JobOperation::FixCommit { .. });
+        let is_commit = matches!(operation, JobOperation::PrepareCommit { .. });
         if is_commit && self.has_small_log.load(Ordering::Relaxed) {
             return Err(StateError::TooLarge { source: "9 MiB exceeds 8 MiB".into() });
         }

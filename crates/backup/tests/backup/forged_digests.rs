@@ -25,9 +25,9 @@ async fn failures(length: usize, object_capacity: usize) -> Vec<String> {
 
     let source = Source { repository: cluster.repository().await, set: job.set, epoch: job.epoch };
     let options = RestoreOptions::new(cluster.dir.path().join("names"));
-    let plan = Plan::make(&source, &Selection::Everything, &Files::real(), options).await.unwrap();
+    let plan = Plan::build(&source, &Selection::Everything, &Files::real(), options).await.unwrap();
     let out = cluster.dir.path().join("out");
-    let target = LocalTarget::open(&out, Existing::Refuse).unwrap();
+    let target = LocalTarget::open(&out, Existing::Reject).unwrap();
     let report = restore::run(&plan, target, std::sync::Arc::default()).await.unwrap();
     let failed: Vec<_> = report.failures.iter().map(|failed| failed.path.to_string()).collect();
     if failed == ["/data/forged"] {

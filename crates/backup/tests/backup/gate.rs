@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use bytes::Bytes;
-use site::{Listed, Medium, Operation, Put, Reply, SiteError};
+use site::{Backend, Listed, Operation, Put, Reply, SiteError};
 
 /// Fails uploads under a prefix while closed.
 #[derive(Debug)]
@@ -21,7 +21,7 @@ pub struct Gate {
 #[derive(Debug)]
 struct Gated {
     gate: Arc<Gate>,
-    inner: Arc<dyn Medium>,
+    inner: Arc<dyn Backend>,
 }
 
 impl Gate {
@@ -52,12 +52,12 @@ impl Gate {
         self.is_open.store(true, Ordering::Relaxed);
     }
 
-    pub fn wrap(self: &Arc<Self>, inner: Arc<dyn Medium>) -> Arc<dyn Medium> {
+    pub fn wrap(self: &Arc<Self>, inner: Arc<dyn Backend>) -> Arc<dyn Backend> {
         Arc::new(Gated { gate: Arc::clone(self), inner })
     }
 }
 
-impl Medium for Gated {
+impl Backend for Gated {
     fn put_new<'a>(&'a self, name: &'a str, bytes: Bytes) -> Reply<'a, Put> {
         if self.gate.hangs(name) {
             return Box::pin(std::future::pending());

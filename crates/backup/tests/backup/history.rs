@@ -51,7 +51,7 @@ async fn random_history_restores_match_model() {
             history.cluster.update_policy(&policy, |spec| spec.definition = definition.clone());
         }
         let (coordinator, full) = (history.cluster.nodes[0], history.seed.below(12) == 0);
-        let start = JobOperation::Start { policy: policy.id, coordinator, shrinkage: Shrinkage::Refuse, full };
+        let start = JobOperation::Start { policy: policy.id, coordinator, shrinkage: Shrinkage::Reject, full };
         let Outcome::Job(job) = history.cluster.apply(Operation::Job(start)) else { panic!("no job was started") };
         backups.push((history.cluster.succeed(&job).await, select(tree, &definition)));
     }

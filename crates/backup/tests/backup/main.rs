@@ -309,12 +309,12 @@ async fn backup_survives_intermittent_site_errors() {
     let (mut cluster, data, policy) = with_policy().await;
     let seed = cluster.seed.clone();
     cluster.decorate_site(|inner| {
-        Arc::new(Faulty::new(inner, seed, FaultPlan { refused_per_mille: 150, reply_lost_per_mille: 150 }))
+        Arc::new(Faulty::new(inner, seed, FaultPlan { rejected_per_mille: 150, reply_lost_per_mille: 150 }))
     });
     cluster.start_all(small());
     let started = cluster.start_job(&policy, cluster.nodes[0]);
     let job = cluster.succeed(&started).await;
-    cluster.decorate_site(|_| Site::open(&cluster.site_record.url).unwrap().medium());
+    cluster.decorate_site(|_| Site::open(&cluster.site_record.url).unwrap().backend());
     check(&cluster, &job, &cluster.view(), data).await;
     cluster.stop().await;
 }

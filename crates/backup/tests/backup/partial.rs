@@ -50,7 +50,7 @@ async fn successor_inherits_unreadable_extents() {
     cluster.start_all(small());
     let job = cluster.start_job(&policy, cluster.nodes[0]);
     let reports = || cluster.view().job_objects(job.id, None, 100).unwrap();
-    cluster.wait(&job, |job| job.is_over() || reports().iter().any(|report| !report.unreadable.is_empty())).await;
+    cluster.wait(&job, |job| job.is_finished() || reports().iter().any(|report| !report.unreadable.is_empty())).await;
     cluster.kill(cluster.nodes[0]).await;
     cluster.update_policy(&policy, |spec| spec.bandwidth_limit = None);
     assert!(cluster.succeed(&job).await.is_partial());

@@ -8,7 +8,7 @@ use std::time::Duration;
 use backup::Options;
 use repo::{Commit, Writer};
 use runtime::{Clock, Files};
-use site::{Flaky, Medium, Retry, Site};
+use site::{Backend, Flaky, Retry, Site};
 use types::{Epoch, Fence, Generation, Incarnation, Job, JobPhase, NodeId, Policy};
 
 use crate::cluster::{Cluster, REPOSITORY};
@@ -129,7 +129,7 @@ async fn job_waits_for_site_probe() {
     cluster.shared.faults.mute(unmounted);
     cluster.start_all(small());
     let job = cluster.start_job(&policy, unmounted);
-    let waits = cluster.wait(&job, |job| job.is_over() || cluster.shared.faults.key_queries() > 6).await;
+    let waits = cluster.wait(&job, |job| job.is_finished() || cluster.shared.faults.key_queries() > 6).await;
     assert_eq!((waits.phase, waits.fence), (JobPhase::Packing, job.fence));
     cluster.shared.faults.unmute(unmounted);
     let done = cluster.succeed(&job).await;
@@ -158,7 +158,7 @@ async fn unmount_during(prefix: &'static str) {
     cluster.decorate_site(|inner| gate.wrap(inner));
     cluster.start_all(small());
     let job = cluster.start_job(&policy, cluster.nodes[0]);
-    cluster.wait(&job, |job| job.is_over() || gate.rejected() > 0).await;
+    cluster.wait(&job, |job| job.is_finished() || gate.rejected() > 0).await;
     let (files, site) = (Files::real(), cluster.dir.path().join("site"));
     files.rename(&site, &cluster.dir.path().join("elsewhere")).unwrap();
     files.create_dirs(&site).unwrap();
@@ -188,10 +188,10 @@ async fn job_fails_over_when_coordinator_loses_mount() {
     symlink(cluster.dir.path().join("site"), &mount).unwrap();
     let site = Site::open(&format!("file://{}", mount.display())).unwrap();
     let gate = Arc::new(Gate::closed("objects/"));
-    cluster.replace_site_of(coordinator, Site::over(site.url(), gate.wrap(site.medium())));
+    cluster.replace_site_of(coordinator, Site::over(site.url(), gate.wrap(site.backend())));
     cluster.start_all(small());
     let job = cluster.start_job(&policy, coordinator);
-    cluster.wait(&job, |job| job.is_over() || gate.rejected() > 0).await;
+    cluster.wait(&job, |job| job.is_finished() || gate.rejected() > 0).await;
     Files::real().remove(&mount).unwrap();
     symlink(&below, &mount).unwrap();
     gate.open();
@@ -219,7 +219,7 @@ async fn job_fails_over_when_commit_upload_fails() {
     let coordinator = cluster.nodes[0];
     let site = Site::open(&cluster.site_record.url).unwrap();
     let gate = Arc::new(Gate::closed("commits/"));
-    cluster.replace_site_of(coordinator, Site::over(site.url(), gate.wrap(site.medium())));
+    cluster.replace_site_of(coordinator, Site::over(site.url(), gate.wrap(site.backend())));
     cluster.start_all(small());
     let done = cluster.back_up(&policy).await;
     assert_ne!(done.coordinator, coordinator);
@@ -284,7 +284,7 @@ async fn fixed_commit_is_not_uploaded_over_foreign_commit() {
     cluster.start(second, small());
     // The leader takes over, keeps finding the foreign commit, and transfers the job again.
     let twice = Fence(fixed.fence.0 + 2);
-    let waits = cluster.wait(&fixed, |job| job.is_over() || job.fence >= twice).await;
+    let waits = cluster.wait(&fixed, |job| job.is_finished() || job.fence >= twice).await;
     assert_eq!(waits.phase, fixed.phase);
     site.delete(&foreign).await.unwrap();
     let done = cluster.succeed(&fixed).await;
@@ -297,10 +297,10 @@ async fn restore_survives_flaky_site() {
     let (mut cluster, data, policy) = with_policy().await;
     cluster.start_all(small());
     let done = cluster.back_up(&policy).await;
-    let flaky = Arc::new(Flaky::new(Site::open(&cluster.site_record.url).unwrap().medium(), 2));
+    let flaky = Arc::new(Flaky::new(Site::open(&cluster.site_record.url).unwrap().backend(), 2));
     let retry = Retry::new(&Clock::real(), 2, Duration::from_millis(1));
-    let site = Site::over("flaky", Arc::clone(&flaky) as Arc<dyn Medium>).steady(Duration::from_mins(1), retry);
-    cluster.decorate_site(|_| site.medium());
+    let site = Site::over("flaky", Arc::clone(&flaky) as Arc<dyn Backend>).with_retries(Duration::from_mins(1), retry);
+    cluster.decorate_site(|_| site.backend());
     check(&cluster, &done, &cluster.view(), data).await;
     assert!(flaky.failed() > 20, "{}", flaky.failed());
     cluster.stop().await;

@@ -17,7 +17,7 @@ async fn flush_to_blocks(cluster: &mut Cluster, lin: Lin) {
     let Content::Extents(extents) = cluster.content(0, &whole).await else {
         panic!("the file is too short for blocks")
     };
-    let as_of = view.runs(lin, 0, 1).unwrap().changed;
+    let as_of = view.list_extents(lin, 0, 1).unwrap().changed;
     let length = whole.len() as u64;
     cluster.change(Change::Rewrite(Rewrite { lin, offset: 0, length, as_of, extents }));
 }

@@ -126,8 +126,8 @@ pub async fn restore_into(cluster: &Cluster, job: &Job) -> (PathBuf, restore::Re
     let source = Source { repository: cluster.repository().await, set: job.set, epoch: job.epoch };
     let out = cluster.dir.path().join(format!("restored-{}", job.id));
     let options = RestoreOptions::new(cluster.dir.path().join("names"));
-    let plan = Plan::make(&source, &Selection::Everything, &Files::real(), options).await.unwrap();
-    let target = LocalTarget::open(&out, Existing::Refuse).unwrap();
+    let plan = Plan::build(&source, &Selection::Everything, &Files::real(), options).await.unwrap();
+    let target = LocalTarget::open(&out, Existing::Reject).unwrap();
     let report = restore::run(&plan, target, std::sync::Arc::default()).await.unwrap();
     (out, report)
 }

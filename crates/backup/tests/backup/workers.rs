@@ -30,10 +30,10 @@ async fn with_a_stalled_worker(options: Options) -> (Cluster, Job, Lin, NodeId) 
     cluster.shared.faults.stall(stalled);
     cluster.start_all(options);
     let job = cluster.start_job(&policy, coordinator);
-    cluster.wait(&job, |job| cluster.shared.faults.units_given(stalled) > 0 || job.is_over()).await;
+    cluster.wait(&job, |job| cluster.shared.faults.units_given(stalled) > 0 || job.is_finished()).await;
     let left = |job: &Job| job.totals.units - job.totals.units_done;
     let held = |job: &Job| job.totals.units > 0 && left(job) == cluster.shared.faults.units_given(stalled);
-    let waits = cluster.wait(&job, |job| job.is_over() || held(job)).await;
+    let waits = cluster.wait(&job, |job| job.is_finished() || held(job)).await;
     assert_eq!(waits.phase, JobPhase::Packing);
     (cluster, job, data, stalled)
 }

@@ -233,7 +233,7 @@ fn bytes_of(entry: &Entry) -> usize {
 
 /// Returns whether every operation in the entry is cheap to apply.
 fn is_quick(entry: &StoreEntry) -> bool {
-    let is_audited = entry.membership.as_ref().is_some_and(|change| !change.acts.is_empty());
+    let is_audited = entry.membership.as_ref().is_some_and(|change| !change.events.is_empty());
     let requests = entry.batch.iter().flat_map(|batch| &batch.requests);
     !is_audited && requests.map(|request| &request.operation).all(namespace::is_quick)
 }
@@ -265,8 +265,8 @@ fn store_entry(entry: &Entry, membership: &mut Option<MembershipRecord>) -> Resu
 fn membership_change(set: &MembershipRecord, before: Option<&MembershipRecord>, leader: NodeId) -> MembershipChange {
     MembershipChange {
         record: position::encode(set).into(),
-        author: Some(Author { principal: Principal::Node(leader), through: leader, request: None }),
-        acts: before.map(|before| set.audit_events_since(before)).unwrap_or_default(),
+        author: Some(Author { principal: Principal::Node(leader), node: leader, request_id: None }),
+        events: before.map(|before| set.audit_events_since(before)).unwrap_or_default(),
     }
 }
 

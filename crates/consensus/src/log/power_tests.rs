@@ -312,7 +312,7 @@ fn lose_power(disk: &Disk, history: &History, moment: Moment, seed: &Seed) {
     let remaining = disk.after_power_loss(seed);
     let dir = power::dir();
     let root = dir.path();
-    let recorder = Recorder::lay_out(root, remaining).unwrap();
+    let recorder = Recorder::materialize(root, remaining).unwrap();
     let files = recorder.files();
     if !files.exists(&options(root).marker).unwrap() {
         assert!(
@@ -336,7 +336,7 @@ fn lose_power(disk: &Disk, history: &History, moment: Moment, seed: &Seed) {
     let during = Moment::FIRST.later(seed.below(recorder.moments_from(Moment::FIRST).count() as u64));
     for again in [during, opened, recorder.now()] {
         let scratch = power::dir();
-        let remaining = Recorder::lay_out(scratch.path(), recorder.disk(again).after_power_loss(seed)).unwrap();
+        let remaining = Recorder::materialize(scratch.path(), recorder.disk(again).after_power_loss(seed)).unwrap();
         let (mut second, _) = open(&remaining.files(), scratch.path());
         if again >= opened {
             // Whatever a reopened log exposed must persist, even if it was never acknowledged.
@@ -356,7 +356,7 @@ fn lose_power(disk: &Disk, history: &History, moment: Moment, seed: &Seed) {
 /// Simulates a process kill, then recovery, then power loss.
 fn kill(disk: &Disk, history: &History, moment: Moment, seed: &Seed) {
     let dir = power::dir();
-    let recorder = Recorder::lay_out(dir.path(), disk.clone()).unwrap();
+    let recorder = Recorder::materialize(dir.path(), disk.clone()).unwrap();
     let files = recorder.files();
     if !files.exists(&options(dir.path()).marker).unwrap() {
         return;
@@ -365,7 +365,7 @@ fn kill(disk: &Disk, history: &History, moment: Moment, seed: &Seed) {
     history.check(moment, &shown);
     let scratch = power::dir();
     let remaining = recorder.disk(recorder.now()).after_power_loss(seed);
-    let remaining = Recorder::lay_out(scratch.path(), remaining).unwrap();
+    let remaining = Recorder::materialize(scratch.path(), remaining).unwrap();
     let (found, _) = open(&remaining.files(), scratch.path());
     assert_eq!(found.vote, shown.vote, "the vote read at startup must persist");
     assert_eq!((found.purged, found.entries), (shown.purged, shown.entries));

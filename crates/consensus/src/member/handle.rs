@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use namespace::{Compared, View};
+use namespace::{PendingCheck, View};
 use types::{NodeId, Request};
 
 use crate::member::LocalMember;
@@ -95,8 +95,8 @@ impl Handle {
 
     /// Takes the state captured by the latest consistency check entry, unless it was already taken.
     #[must_use]
-    pub fn take_compared(&self) -> Option<Compared> {
-        self.member.store.current().take_compared()
+    pub fn take_compared(&self) -> Option<PendingCheck> {
+        self.member.store.current().take_pending_check()
     }
 
     /// Waits until this node has applied the entry at `index`.

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use openraft::BasicNode;
 use serde::{Deserialize, Serialize};
-use types::{Act, Action};
+use types::{Action, AuditEvent};
 
 use crate::raft::{LeaderId, LogId, Membership, StoredMembership};
 
@@ -53,10 +53,10 @@ impl MembershipRecord {
 
     /// Returns audit events for promotions and demotions since `before`. A joint configuration counts as its target, so
     /// each change is reported once.
-    pub fn audit_events_since(&self, before: &Self) -> Vec<Act> {
+    pub fn audit_events_since(&self, before: &Self) -> Vec<AuditEvent> {
         let none = BTreeSet::new();
         let (old, new) = (before.voters.last().unwrap_or(&none), self.voters.last().unwrap_or(&none));
-        let act = |action| move |node: &u64| Act { action, object: format!("node {node}") };
+        let act = |action| move |node: &u64| AuditEvent { action, resource: format!("node {node}") };
         let promoted = new.difference(old).map(act(Action::PromoteNode));
         promoted.chain(old.difference(new).map(act(Action::DemoteNode))).collect()
     }
@@ -107,7 +107,7 @@ mod tests {
             nodes: BTreeMap::new(),
         };
         let (three, joint, other) = (record(&[&[1, 2, 3]]), record(&[&[1, 2, 3], &[1, 2, 4]]), record(&[&[1, 2, 4]]));
-        let act = |action, object: &str| Act { action, object: object.to_owned() };
+        let act = |action, object: &str| AuditEvent { action, resource: object.to_owned() };
         let expected = [act(Action::PromoteNode, "node 4"), act(Action::DemoteNode, "node 3")];
         assert_eq!(joint.audit_events_since(&three), expected);
         assert_eq!(other.audit_events_since(&joint), []);

@@ -126,7 +126,7 @@ impl StateStore {
     /// Returns whether the next apply has extra work: removing the previous store, or work deferred by earlier
     /// operations.
     pub fn has_leftovers(&self) -> bool {
-        self.dirs().old.is_some() || self.current().has_leftovers()
+        self.dirs().old.is_some() || self.current().has_deferred_work()
     }
 
     pub fn applied(&self) -> Result<AppliedState, StateError> {
@@ -300,7 +300,7 @@ mod tests {
         for seed in 0..100 {
             let left = testkit::power::dir();
             let disk = recorder.disk(recorder.now()).after_power_loss(&Seed::fixed(seed));
-            let left_files = Recorder::lay_out(left.path(), disk).unwrap().files();
+            let left_files = Recorder::materialize(left.path(), disk).unwrap().files();
             let state = left.path().join("state");
             let current = read_pointer(&left_files, &state).unwrap().unwrap();
             assert!(left_files.exists(&store_dir(&state, current)).unwrap(), "seed {seed}: store {current}");

@@ -189,7 +189,7 @@ async fn promotion_is_audited_despite_immediate_leader_loss() {
 
     let log = read(&learner).await.audit_log(None, 10).unwrap();
     let [(_, given)] = &log[..] else { panic!("{log:?}") };
-    assert_eq!((given.act.action, given.act.object.as_str()), (Action::PromoteNode, "node 4"));
+    assert_eq!((given.event.action, given.event.resource.as_str()), (Action::PromoteNode, "node 4"));
     assert_eq!(given.author.as_ref().map(|author| &author.principal), Some(&Principal::Node(old)));
 
     net.heal();

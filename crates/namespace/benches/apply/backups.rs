@@ -27,7 +27,7 @@ pub const OPERATIONS: &[(&str, Prepare)] = &[
     }),
     ("take a job over", |fixture| {
         let Job { id: job, fence, coordinator, .. } = begin(fixture);
-        Operation::Job(JobOperation::Take { job, fence, coordinator })
+        Operation::Job(JobOperation::TakeOver { job, fence, coordinator })
     }),
     ("report an object", |fixture| {
         let job = begin(fixture);
@@ -98,7 +98,7 @@ fn end_jobs(fixture: &mut Fixture) {
 }
 
 fn start(fixture: &Fixture, policy: PolicyId) -> Operation {
-    Operation::Job(JobOperation::Start { policy, coordinator: fixture.node, shrinkage: Shrinkage::Refuse, full: false })
+    Operation::Job(JobOperation::Start { policy, coordinator: fixture.node, shrinkage: Shrinkage::Reject, full: false })
 }
 
 /// Starts a job.
@@ -127,5 +127,5 @@ fn fix_commit(fixture: &Fixture, job: &Job) -> Operation {
     let number = parent.map_or(1, |parent| parent + 1);
     let commit = CommitReference { number, name: format!("commits/{number}") };
     let ticket = CommitTicket { commit, bytes: Bytes::from_static(&[3; 1000]) };
-    Operation::Job(JobOperation::FixCommit { job: job.id, fence: job.fence, parent, ticket })
+    Operation::Job(JobOperation::PrepareCommit { job: job.id, fence: job.fence, parent, ticket })
 }

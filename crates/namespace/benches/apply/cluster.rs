@@ -1,8 +1,8 @@
 //! Sessions, time, quotas and cluster records.
 
 use types::{
-    Account, Act, Action, Change, Comparison, Content, CopyOperation, FileKind, Generation, Limits, Operation, Outcome,
-    QuotaOperation, Registration, RepositoryId, SessionId, Site, SiteId, Timestamp,
+    Account, Action, AuditEvent, Change, ConsistencyCheck, Content, FileKind, Generation, Limits, Operation, Outcome,
+    QuotaOperation, Registration, ReplicaOperation, RepositoryId, SessionId, Site, SiteId, Timestamp,
 };
 use uuid::Uuid;
 
@@ -24,22 +24,24 @@ pub const OPERATIONS: &[(&str, Prepare)] = &[
     ("raise a block mark", |fixture| Operation::RaiseBlockMark { session: fixture.session, mark: fixture.blocks }),
     ("count a tick", |fixture| {
         // Renew the lease, or the session would expire during the benchmark.
-        fixture.change(Change::Release { lin: fixture.long_lived });
+        fixture.change(Change::CloseHandle { lin: fixture.long_lived });
         Operation::Tick { after: fixture.view().ticks() }
     }),
     ("count time", |fixture| Operation::CountTime { after: fixture.view().confirmed_time(), length_ms: 1000 }),
     ("accept the time", |_| Operation::AcceptTime { shown: Timestamp::default() }),
-    ("request a consistency check", |_| Operation::Compare(Comparison::default())),
-    ("record an audit note", |_| Operation::Note(Act { action: Action::MakeTokens, object: "0a1b2c3d".to_owned() })),
+    ("request a consistency check", |_| Operation::CheckConsistency(ConsistencyCheck::default())),
+    ("record an audit note", |_| {
+        Operation::Audit(AuditEvent { action: Action::CreateTokens, resource: "0a1b2c3d".to_owned() })
+    }),
     ("record a lost replica", |fixture| {
         fixture.file_of_a_block();
-        Operation::Copies(CopyOperation::Lost { node: fixture.node, blocks: vec![fixture.last_block()] })
+        Operation::Replicas(ReplicaOperation::Lost { node: fixture.node, blocks: vec![fixture.last_block()] })
     }),
     ("record a repaired replica", |fixture| {
         fixture.file_of_a_block();
         let (node, blocks) = (fixture.node, vec![fixture.last_block()]);
-        fixture.apply(Operation::Copies(CopyOperation::Lost { node, blocks: blocks.clone() }));
-        Operation::Copies(CopyOperation::Made { node, blocks })
+        fixture.apply(Operation::Replicas(ReplicaOperation::Lost { node, blocks: blocks.clone() }));
+        Operation::Replicas(ReplicaOperation::Repaired { node, blocks })
     }),
     ("add a node", |fixture| Operation::Register(Registration::AddNode(fixture.new_node()))),
     ("start a node", |fixture| {

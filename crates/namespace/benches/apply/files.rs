@@ -88,13 +88,13 @@ pub const OPERATIONS: &[(&str, Prepare)] = &[
     }),
     ("open a handle", |fixture| {
         let lin = fixture.long_lived;
-        fixture.change(Change::Release { lin });
-        Operation::Change(Change::Hold { lin })
+        fixture.change(Change::CloseHandle { lin });
+        Operation::Change(Change::OpenHandle { lin })
     }),
     ("close a handle", |fixture| {
         let lin = fixture.long_lived;
-        fixture.change(Change::Hold { lin });
-        Operation::Change(Change::Release { lin })
+        fixture.change(Change::OpenHandle { lin });
+        Operation::Change(Change::CloseHandle { lin })
     }),
     ("lock a range", |fixture| {
         fixture.change(unlock(fixture.long_lived));
@@ -109,7 +109,7 @@ pub const OPERATIONS: &[(&str, Prepare)] = &[
         fixture.change(Change::Remove { parent: Lin::ROOT, name, expect: Removal::NotDirectory });
         let copies = fixture.view().freed(fixture.node, None, 1).unwrap();
         assert_eq!(copies.len(), 1, "the file's block is freed");
-        Operation::Change(Change::AcknowledgeFreed { node: fixture.node, copies })
+        Operation::Change(Change::AcknowledgeFreed { node: fixture.node, replicas: copies })
     }),
 ];
 

@@ -96,8 +96,8 @@ impl Fixture {
     /// Returns a request key only for operations that need a session, so that others exclude its overhead.
     fn key(&mut self, operation: &Operation) -> Option<RequestKey> {
         let Operation::Change(
-            Change::Hold { .. }
-            | Change::Release { .. }
+            Change::OpenHandle { .. }
+            | Change::CloseHandle { .. }
             | Change::Lock { .. }
             | Change::Unlock { .. }
             | Change::PinSnapshot { .. }

@@ -1,6 +1,6 @@
 //! Replica reassignment and backfill.
 
-use types::{CopyOperation, Operation, PgId, Registration, ReplicaChange, Revision};
+use types::{Operation, PgId, Registration, ReplicaChange, ReplicaOperation, Revision};
 
 use crate::{Fixture, Prepare};
 
@@ -21,7 +21,7 @@ pub const OPERATIONS: &[(&str, Prepare)] = &[
     ("reassign a replica", |fixture| replace(fixture)),
     ("scan 1000 blocks for backfill", |fixture| {
         let since = begin(fixture);
-        Operation::Copies(CopyOperation::Join { since, blocks_max: BLOCKS })
+        Operation::Replicas(ReplicaOperation::Backfill { since, blocks_max: BLOCKS })
     }),
 ];
 

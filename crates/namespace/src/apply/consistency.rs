@@ -3,7 +3,7 @@
 //! The leader periodically proposes a check. Each node captures a view at exactly that log entry and reports its
 //! hashes, so that divergence can be detected by majority.
 
-use types::{Comparison, Operation};
+use types::{ConsistencyCheck, Operation};
 
 use crate::apply::Entry;
 use crate::view::View;
@@ -14,14 +14,14 @@ pub struct PendingCheck {
     /// The state at that entry.
     pub view: View,
     /// The request.
-    pub check: Comparison,
+    pub check: ConsistencyCheck,
 }
 
 /// Returns the last consistency check among the `first` requests of an entry.
-pub fn requested(entry: &Entry, first: usize) -> Option<&Comparison> {
+pub fn requested(entry: &Entry, first: usize) -> Option<&ConsistencyCheck> {
     let requests = entry.batch.iter().flat_map(|batch| batch.requests.iter().take(first).rev());
     requests.map(|request| &request.operation).find_map(|operation| match operation {
-        Operation::Compare(check) => Some(check),
+        Operation::CheckConsistency(check) => Some(check),
         _ => None,
     })
 }

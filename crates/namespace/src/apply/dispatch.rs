@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use types::{Change, CopyOperation, Operation, Outcome, Registration, SessionId};
+use types::{Change, Operation, Outcome, Registration, ReplicaOperation, SessionId};
 
 use crate::backup::{job, policy, schedule, site};
 use crate::blocks::replicas::{self, ReplicaPresence};
@@ -43,10 +43,10 @@ pub fn perform(tx: &mut Transaction<'_>, operation: &Operation) -> Result<Outcom
         Operation::Schedule(operation) => schedule::perform(tx, operation).map(|()| Outcome::Done),
         Operation::Quota(operation) => quota::perform(tx, operation),
         // Only writes an audit record.
-        Operation::Note(_) => Ok(Outcome::Done),
-        Operation::Copies(operation) => perform_replica_operation(tx, operation),
+        Operation::Audit(_) => Ok(Outcome::Done),
+        Operation::Replicas(operation) => perform_replica_operation(tx, operation),
         // `Store` captures the view once this entry is written.
-        Operation::Compare(check) => {
+        Operation::CheckConsistency(check) => {
             tx.consistency_check = Some(LastConsistencyCheck { index: tx.progress.index, check: check.clone() });
             Ok(Outcome::Done)
         }
@@ -66,7 +66,7 @@ fn perform_change(tx: &mut Transaction<'_>, change: &Change) -> Result<Outcome, 
         Change::CreateSnapshot { name } => snapshot::create(tx, name),
         Change::DeleteSnapshot { snapshot } => snapshot::delete(tx, *snapshot),
         Change::DropStep { snapshot, rows_max } => snapshot::drop_step(tx, *snapshot, *rows_max),
-        Change::AcknowledgeFreed { node, copies } => {
+        Change::AcknowledgeFreed { node, replicas: copies } => {
             tx.acknowledge_freed(*node, copies);
             Ok(Outcome::Done)
         }
@@ -74,8 +74,8 @@ fn perform_change(tx: &mut Transaction<'_>, change: &Change) -> Result<Outcome, 
             clear::clear(tx, *lin, (*offset, *length), *clearing, *mtime)
         }
         Change::Clone(clone) => clone::clone(tx, clone),
-        Change::Hold { lin } => tx.open_handle(*lin),
-        Change::Release { lin } => tx.close_handle(*lin),
+        Change::OpenHandle { lin } => tx.open_handle(*lin),
+        Change::CloseHandle { lin } => tx.close_handle(*lin),
         Change::Append(append) => append::append(tx, append),
         Change::Rewrite(rewrite) => rewrite::rewrite(tx, rewrite),
         Change::Lock { lin, lock } => tx.lock(*lin, lock),
@@ -128,21 +128,21 @@ fn perform_registration(tx: &mut Transaction<'_>, registration: &Registration) -
     }
 }
 
-fn perform_replica_operation(tx: &mut Transaction<'_>, operation: &CopyOperation) -> Result<Outcome, Failure> {
+fn perform_replica_operation(tx: &mut Transaction<'_>, operation: &ReplicaOperation) -> Result<Outcome, Failure> {
     match operation {
-        CopyOperation::Made { node, blocks } => {
+        ReplicaOperation::Repaired { node, blocks } => {
             replicas::check_count(blocks)?;
             for &block in blocks {
                 tx.record_replica(block, *node, ReplicaPresence::Present)?;
             }
         }
-        CopyOperation::Lost { node, blocks } => {
+        ReplicaOperation::Lost { node, blocks } => {
             replicas::check_count(blocks)?;
             for &block in blocks {
                 tx.record_replica(block, *node, ReplicaPresence::Missing)?;
             }
         }
-        CopyOperation::Join { since, blocks_max } => return backfill::backfill_step(tx, *since, *blocks_max),
+        ReplicaOperation::Backfill { since, blocks_max } => return backfill::backfill_step(tx, *since, *blocks_max),
     }
     Ok(Outcome::Done)
 }

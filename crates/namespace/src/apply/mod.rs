@@ -15,7 +15,7 @@ mod store;
 pub use consistency::PendingCheck;
 pub use store::{Applied, Entry, MembershipChange, Results, Store};
 
-use types::{Act, Batch, Operation, OperationError, Outcome, Request};
+use types::{AuditEvent, Batch, Operation, OperationError, Outcome, Request};
 
 use crate::audit::audit_event;
 use crate::error::{Failure, StoreError};
@@ -117,11 +117,11 @@ fn execute(tx: &mut Transaction<'_>, request: &Request) -> RequestResult {
 }
 
 /// Runs an admin operation and audits its outcome. A retried request returns its original result.
-fn apply_admin(tx: &mut Transaction<'_>, request: &Request, event: Act) -> RequestResult {
+fn apply_admin(tx: &mut Transaction<'_>, request: &Request, event: AuditEvent) -> RequestResult {
     let author = request.author.as_ref();
     // A note reports an action performed outside the state machine, so it is recorded even if its request id was seen
     // before.
-    if !matches!(request.operation, Operation::Note(_))
+    if !matches!(request.operation, Operation::Audit(_))
         && let Some(first) = tx.original_result(author, &event, &request.operation)?
     {
         return Ok(first);

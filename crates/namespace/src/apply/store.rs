@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use types::{Act, Author, Batch, OperationError, Outcome};
+use types::{AuditEvent, Author, Batch, OperationError, Outcome};
 
 use super::consistency::{self, PendingCheck};
 use crate::apply;
@@ -37,7 +37,7 @@ pub struct MembershipChange {
     /// The principal that requested the change.
     pub author: Option<Author>,
     /// Audit events for the change. Each consumes a revision.
-    pub events: Vec<Act>,
+    pub events: Vec<AuditEvent>,
 }
 
 /// The apply position of a store.

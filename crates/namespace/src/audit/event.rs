@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 
 use types::{
-    Account, Act, Action, Change, JobId, JobOperation, Lin, NodeId, Operation, PolicyId, QuotaOperation, Registration,
-    ReplicaChange, ScheduleOperation, SiteId, SnapshotId,
+    Account, Action, AuditEvent, Change, JobId, JobOperation, Lin, NodeId, Operation, PolicyId, QuotaOperation,
+    Registration, ReplicaChange, ScheduleOperation, SiteId, SnapshotId,
 };
 
 use crate::error::StoreError;
@@ -19,7 +19,7 @@ use crate::storage::tree;
 ///
 /// Call this before applying the operation, which may delete the names it looks up. An unknown resource is identified
 /// by its id.
-pub fn audit_event(tx: &Transaction<'_>, operation: &Operation) -> Result<Option<Act>, StoreError> {
+pub fn audit_event(tx: &Transaction<'_>, operation: &Operation) -> Result<Option<AuditEvent>, StoreError> {
     let (action, object) = match operation {
         Operation::Register(registration) => return registration_event(tx, registration),
         Operation::Job(JobOperation::Start { policy, .. }) => (Action::StartBackup, policy_name(tx, *policy)?),
@@ -38,22 +38,22 @@ pub fn audit_event(tx: &Transaction<'_>, operation: &Operation) -> Result<Option
         Operation::Schedule(ScheduleOperation::Delete { name }) => (Action::DeleteSchedule, name.clone()),
         // Scheduled runs would soon push the administrators' actions out of the bounded log.
         Operation::Schedule(ScheduleOperation::Run { .. } | ScheduleOperation::Notified { .. }) => return Ok(None),
-        Operation::Note(event) => return Ok(Some(event.clone())),
+        Operation::Audit(event) => return Ok(Some(event.clone())),
         Operation::OpenSession { .. }
         | Operation::CloseSession { .. }
         | Operation::RaiseBlockMark { .. }
         | Operation::Change(_)
         | Operation::Job(_)
         | Operation::Quota(QuotaOperation::Count { .. })
-        | Operation::Copies(_)
+        | Operation::Replicas(_)
         | Operation::Tick { .. }
         | Operation::CountTime { .. }
-        | Operation::Compare(_) => return Ok(None),
+        | Operation::CheckConsistency(_) => return Ok(None),
     };
-    Ok(Some(Act { action, object }))
+    Ok(Some(AuditEvent { action, resource: object }))
 }
 
-fn registration_event(tx: &Transaction<'_>, registration: &Registration) -> Result<Option<Act>, StoreError> {
+fn registration_event(tx: &Transaction<'_>, registration: &Registration) -> Result<Option<AuditEvent>, StoreError> {
     let (action, object) = match registration {
         Registration::AddNode(node) => {
             let key = NameKey { named: Named::Fingerprint, name: node.key_fingerprint.clone() };
@@ -83,7 +83,7 @@ fn registration_event(tx: &Transaction<'_>, registration: &Registration) -> Resu
         Registration::UpdatePolicy(spec) => (Action::UpdatePolicy, spec.name.clone()),
         Registration::DeletePolicy { policy } => (Action::DeletePolicy, policy_name(tx, *policy)?),
     };
-    Ok(Some(Act { action, object }))
+    Ok(Some(AuditEvent { action, resource: object }))
 }
 
 fn describe_move(node: NodeId, from: &str, to: &str) -> String {

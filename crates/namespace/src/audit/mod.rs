@@ -14,7 +14,7 @@
 mod event;
 mod replay;
 
-use types::{Act, AuditRecord, Author, Operation, Principal, Revision};
+use types::{AuditEvent, AuditRecord, Author, Operation, Principal, Revision};
 
 use crate::error::StoreError;
 use crate::schema::keys::{Key as _, KeyRange, NameKey, Named};
@@ -42,14 +42,14 @@ impl Transaction<'_> {
     pub fn original_result(
         &self,
         author: Option<&Author>,
-        event: &Act,
+        event: &AuditEvent,
         operation: &Operation,
     ) -> Result<Option<OperationResult>, StoreError> {
         let (Some(author), Some(key)) = (author, author.and_then(request_key)) else { return Ok(None) };
         let Some(revision) = self.row::<Names>(&key)?.map(Revision) else { return Ok(None) };
         let is_same = |first: &AuditRecord| {
             let same_author = first.author.as_ref().is_some_and(|first| first.principal == author.principal);
-            same_author && first.act.action == event.action
+            same_author && first.event.action == event.action
         };
         let first = self.row::<AuditLog>(&revision)?.filter(is_same);
         first.map(|first| replay::result_of(self, operation, revision, first)).transpose()
@@ -59,14 +59,14 @@ impl Transaction<'_> {
     pub fn record_event(
         &mut self,
         author: Option<&Author>,
-        event: Act,
+        event: AuditEvent,
         result: &OperationResult,
     ) -> Result<(), StoreError> {
         let record = AuditRecord {
             at: self.now(),
             author: author.cloned().map(bounded),
-            act: Act { object: truncated(event.object, OBJECT_LENGTH_MAX), ..event },
-            refused: result.as_ref().err().cloned(),
+            event: AuditEvent { resource: truncated(event.resource, OBJECT_LENGTH_MAX), ..event },
+            error: result.as_ref().err().cloned(),
         };
         let revision = self.revision();
         let key = record.author.as_ref().and_then(request_key);
@@ -117,7 +117,7 @@ pub fn length(revision: Revision, record: &AuditRecord) -> u64 {
 /// Returns the name index key that maps a request id to its record.
 pub fn request_key(author: &Author) -> Option<NameKey> {
     // Keys are NUL-terminated, so such an id could not be decoded.
-    let name = author.request.as_ref().filter(|name| !name.contains('\0'))?;
+    let name = author.request_id.as_ref().filter(|name| !name.contains('\0'))?;
     Some(NameKey { named: Named::Request, name: name.clone() })
 }
 
@@ -128,7 +128,7 @@ fn bounded(author: Author) -> Author {
         Principal::Token(fingerprint) => Principal::Token(name(fingerprint)),
         principal @ (Principal::User(_) | Principal::Node(_)) => principal,
     };
-    Author { principal, request: author.request.map(name), ..author }
+    Author { principal, request_id: author.request_id.map(name), ..author }
 }
 
 /// Truncates text to `length_max` bytes, marking the cut with an ellipsis.

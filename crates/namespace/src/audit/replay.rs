@@ -29,13 +29,13 @@ pub fn result_of(
     revision: Revision,
     record: AuditRecord,
 ) -> Result<OperationResult, StoreError> {
-    if let Some(rejection) = record.refused {
+    if let Some(rejection) = record.error {
         return Ok(Err(rejection));
     }
     let number = revision.0;
     let (what, found) = match operation {
         Operation::Change(Change::CreateSnapshot { .. }) => {
-            let taken = snapshot::new_record(SnapshotId(number), record.act.object.clone(), record.at);
+            let taken = snapshot::new_record(SnapshotId(number), record.event.resource.clone(), record.at);
             (RecordKind::Snapshot, Some(Outcome::Snapshot(taken)))
         }
         Operation::Register(Registration::UpdateSite { site, .. }) => {
@@ -53,5 +53,5 @@ pub fn result_of(
         Operation::Job(JobOperation::Cancel { job }) => (RecordKind::Job, tx.row::<Jobs>(job)?.map(Outcome::Job)),
         _ => return Ok(Ok(Outcome::Done)),
     };
-    Ok(found.ok_or_else(|| no_record(what, record.act.object)))
+    Ok(found.ok_or_else(|| no_record(what, record.event.resource)))
 }

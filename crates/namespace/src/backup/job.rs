@@ -27,7 +27,7 @@ pub fn perform(tx: &mut Transaction<'_>, operation: &JobOperation) -> Result<Out
         JobOperation::Start { policy, coordinator, shrinkage, full } => {
             start(tx, *policy, *coordinator, *shrinkage, *full)
         }
-        JobOperation::Take { job, fence, coordinator } => {
+        JobOperation::TakeOver { job, fence, coordinator } => {
             existing_node(tx, *coordinator)?;
             fenced_step(tx, *job, *fence, &Step::Take(*coordinator)).map(Outcome::Job)
         }
@@ -36,7 +36,7 @@ pub fn perform(tx: &mut Transaction<'_>, operation: &JobOperation) -> Result<Out
             fenced_step(tx, *job, *fence, &Step::Progress(totals)).map(|_| Outcome::Done)
         }
         JobOperation::Seal { job, fence } => fenced_step(tx, *job, *fence, &Step::Seal).map(Outcome::Job),
-        JobOperation::FixCommit { job, fence, parent, ticket } => {
+        JobOperation::PrepareCommit { job, fence, parent, ticket } => {
             fenced_step(tx, *job, *fence, &Step::FixCommit(*parent, ticket)).map(Outcome::Job)
         }
         JobOperation::Confirm { job, fence } => fenced_step(tx, *job, *fence, &Step::Confirm).map(Outcome::Job),
@@ -87,7 +87,7 @@ fn fenced_step(tx: &mut Transaction<'_>, id: JobId, fence: Fence, event: &Step<'
 }
 
 fn step(tx: &mut Transaction<'_>, job: Job, event: &Step<'_>) -> Result<Job, Failure> {
-    let was_over = job.is_over();
+    let was_over = job.is_finished();
     let policy = policy::existing(tx, job.policy)?.policy;
     let site = site::existing(tx, job.site)?;
     let transition = job_state::step(Records { job, site, policy }, event, tx.now())?;
@@ -107,7 +107,7 @@ fn store_transition(tx: &mut Transaction<'_>, transition: Transition) -> Result<
             SnapshotStep::Release(id) => snapshot::release(tx, id)?,
         }
     }
-    let over = job.is_over();
+    let over = job.is_finished();
     if over {
         delete_objects(tx, job.id, DELETED_AT_END_MAX)?;
         schedule::job_ended(tx, &job)?;
@@ -128,7 +128,7 @@ fn report(tx: &mut Transaction<'_>, id: JobId, fence: Fence, object: &ObjectRepo
     let key = JobObjectKey { job: id, name: object.name.clone() };
     match tx.row::<JobObjects>(&key)? {
         Some(reported) if reported == *object => return Ok(Outcome::Done),
-        Some(_) => return Err(rejection(PhaseFault::OtherObject).into()),
+        Some(_) => return Err(rejection(PhaseFault::ObjectConflict).into()),
         None if job.phase != JobPhase::Packing => return Err(rejection(PhaseFault::Sealed).into()),
         None => tx.put::<JobObjects>(&key, object),
     }
@@ -137,8 +137,8 @@ fn report(tx: &mut Transaction<'_>, id: JobId, fence: Fence, object: &ObjectRepo
 
 /// Deletes some object rows of an ended job, whose own record may already be gone.
 fn cleanup_step(tx: &mut Transaction<'_>, id: JobId, rows_max: u32) -> Result<Outcome, Failure> {
-    if tx.row::<Jobs>(&id)?.is_some_and(|job| !job.is_over()) {
-        let (step, reason) = (JobStep::ForgetObjects, PhaseFault::Open);
+    if tx.row::<Jobs>(&id)?.is_some_and(|job| !job.is_finished()) {
+        let (step, reason) = (JobStep::ForgetObjects, PhaseFault::Running);
         return Err(OperationError::WrongPhase { job: id, step, reason }.into());
     }
     let limit = rows_max.clamp(1, DELETED_PER_STEP_MAX) as usize;

@@ -99,7 +99,7 @@ fn prune_jobs(tx: &mut Transaction<'_>, policy: PolicyId, kept: usize) -> Result
 
 /// Returns the error for a policy with an open job.
 pub fn in_use(policy: Policy, job: JobId) -> OperationError {
-    let (what, by) = (RecordKind::Policy, UseKind::OpenJob);
+    let (what, by) = (RecordKind::Policy, UseKind::RunningJob);
     OperationError::InUse { what, name: policy.spec.name, by, user: job.to_string() }
 }
 

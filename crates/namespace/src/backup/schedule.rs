@@ -109,14 +109,14 @@ fn start(tx: &mut Transaction<'_>, id: ScheduleId, at: Timestamp, run: &Schedule
     match run {
         &ScheduledRun::Backup { coordinator } => {
             let start =
-                JobOperation::Start { policy: PolicyId(id.0), coordinator, shrinkage: Shrinkage::Refuse, full: false };
+                JobOperation::Start { policy: PolicyId(id.0), coordinator, shrinkage: Shrinkage::Reject, full: false };
             job::perform(tx, &start).map(drop)
         }
         ScheduledRun::Snapshot { name, expired } => {
             rotate_snapshots(tx, id, name, expired)?;
             modify(tx, id, succeed)
         }
-        ScheduledRun::Refused { reason } => modify(tx, id, |state, now| fail(state, now, reason, u32::MAX)),
+        ScheduledRun::Rejected { reason } => modify(tx, id, |state, now| fail(state, now, reason, u32::MAX)),
     }
 }
 

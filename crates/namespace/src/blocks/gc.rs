@@ -14,7 +14,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use types::{BlockId, FreedCopy, NodeId, PgId};
+use types::{BlockId, FreedReplica, NodeId, PgId};
 
 use crate::blocks::mappings::decoded;
 use crate::error::StoreError;
@@ -104,7 +104,7 @@ fn rows_left(mapping: &MappingKey, search: &SearchRow) -> KeyRange {
 
 impl Transaction<'_> {
     /// Removes freed replicas that a node has deleted from its queue.
-    pub fn acknowledge_freed(&mut self, node: NodeId, replicas: &[FreedCopy]) {
+    pub fn acknowledge_freed(&mut self, node: NodeId, replicas: &[FreedReplica]) {
         for &replica in replicas {
             self.delete::<Freed>(&FreedKey { node, replica });
         }
@@ -218,7 +218,7 @@ impl Transaction<'_> {
         // Unreachable: placement groups are never deleted.
         let Some(group) = self.row::<Pgs>(&pg)? else { return Ok(()) };
         self.set_missing(&group, block, &BTreeSet::new())?;
-        let freed = FreedCopy { since: self.progress.ticks, block };
+        let freed = FreedReplica { since: self.progress.ticks, block };
         for replica in &group.replicas {
             self.put::<Freed>(
                 &FreedKey { node: replica.node, replica: freed },

@@ -56,12 +56,12 @@ impl Transaction<'_> {
             return Err(OperationError::StalePlacement { pg: id, given: new.pg_version, current: pg.version }.into());
         }
         let pool = self.row::<Pools>(&pg.pool)?.ok_or_else(|| no_record(RecordKind::Pool, pg.pool))?;
-        let active = pg.replicas.iter().enumerate().filter(|(_, replica)| replica.state == ReplicaState::Full);
+        let active = pg.replicas.iter().enumerate().filter(|(_, replica)| replica.state == ReplicaState::Active);
         let acknowledged = active.filter(|&(index, _)| new.acknowledged.contains(index)).count();
         let acknowledged = u16::try_from(acknowledged).unwrap_or(u16::MAX);
         let needed = pool.replicas / 2 + 1;
         if acknowledged < needed {
-            return Err(OperationError::TooFewCopies { block: new.extent.block, acknowledged, needed }.into());
+            return Err(OperationError::TooFewReplicas { block: new.extent.block, acknowledged, needed }.into());
         }
         Ok(pg)
     }
@@ -119,7 +119,7 @@ fn mismatch(before: &Extent, extent: &Extent) -> Option<ExtentFault> {
     let start = |extent: &Extent| i128::from(extent.offset) - i128::from(extent.block_offset);
     let block_metadata = |extent: &Extent| (extent.block_length, extent.digest, extent.pg, start(extent));
     let same_block = before.block == extent.block;
-    (same_block && block_metadata(before) != block_metadata(extent)).then_some(ExtentFault::OtherPlace)
+    (same_block && block_metadata(before) != block_metadata(extent)).then_some(ExtentFault::BlockMismatch)
 }
 
 /// Returns the end offset of a validated extent.

@@ -58,7 +58,7 @@ impl<R: Rows> Checker<'_, R> {
                 continue;
             }
             let record = self.rows.row::<AuditLog>(&created)?;
-            let known = record.is_some_and(|record| record.refused.is_none() && actions.contains(&record.act.action));
+            let known = record.is_some_and(|record| record.error.is_none() && actions.contains(&record.event.action));
             self.expect(known, T::FAMILY, &key.encode(), "no audit record of its creation");
         }
         Ok(())

@@ -1,6 +1,6 @@
 //! Checks advisory locks and the per-session lock index.
 
-use types::TakenLock;
+use types::HeldLock;
 
 use super::Checker;
 use crate::error::StoreError;
@@ -19,9 +19,9 @@ impl<R: Rows> Checker<'_, R> {
     pub(super) fn locks(&mut self) -> Result<(), StoreError> {
         let ticks = meta::progress(self.rows)?.ticks;
         // Live locks of the current file and kind; adjacent in key order and bounded in number.
-        let mut live: Vec<(LockKey, TakenLock)> = Vec::new();
+        let mut live: Vec<(LockKey, HeldLock)> = Vec::new();
         // The previous lock, and the file's lock count including those of dead sessions.
-        let (mut before, mut of_file): (Option<(LockKey, TakenLock)>, u64) = (None, 0);
+        let (mut before, mut of_file): (Option<(LockKey, HeldLock)>, u64) = (None, 0);
         for row in self.rows.rows::<Locks>(KeyRange::all()) {
             let (key, row) = row?;
             let (bytes, owner, lock) = (key.encode(), key.owner, held_lock(&key, &row));
@@ -71,12 +71,12 @@ impl<R: Rows> Checker<'_, R> {
 }
 
 /// Returns whether one owner may hold both locks. Adjacent locks of the same mode must have been merged.
-fn are_disjoint(one: TakenLock, next: TakenLock) -> bool {
+fn are_disjoint(one: HeldLock, next: HeldLock) -> bool {
     let (end, start) = (one.lock.range.end, next.lock.range.start);
     end < start || (end == start && one.lock.mode != next.lock.mode)
 }
 
 /// Returns whether two different owners may hold these locks.
-fn compatible(one: TakenLock, other: TakenLock) -> bool {
-    !one.lock.range.meets(other.lock.range) || one.lock.mode.bears(other.lock.mode)
+fn compatible(one: HeldLock, other: HeldLock) -> bool {
+    !one.lock.range.overlaps(other.lock.range) || one.lock.mode.is_compatible_with(other.lock.mode)
 }

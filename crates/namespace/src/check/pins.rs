@@ -42,7 +42,7 @@ impl<R: Rows> Checker<'_, R> {
     fn released(&mut self) -> Result<(), StoreError> {
         for row in self.rows.rows::<Snapshots>(KeyRange::all()) {
             let (id, row) = row?;
-            let is_dying = row.snapshot.state == SnapshotState::Dying;
+            let is_dying = row.snapshot.state == SnapshotState::Deleting;
             let is_referenced = is_dying && row.snapshot.pins > 0;
             self.expect(!is_referenced, Family::Snapshot, &id.encode(), "dying snapshot is still referenced");
             let is_needed = !row.is_released || row.snapshot.pins > 0 || is_dying;
@@ -63,6 +63,6 @@ impl<R: Rows> Checker<'_, R> {
     /// Returns whether the audit log shows that a backup job took this snapshot.
     fn was_taken_by_job(&self, id: SnapshotId) -> Result<bool, StoreError> {
         let record = self.rows.row::<AuditLog>(&Revision(id.0))?;
-        Ok(record.is_some_and(|record| record.act.action == Action::StartBackup))
+        Ok(record.is_some_and(|record| record.event.action == Action::StartBackup))
     }
 }

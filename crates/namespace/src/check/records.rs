@@ -68,7 +68,7 @@ impl<R: Rows> Checker<'_, R> {
         for row in self.rows.rows::<Jobs>(KeyRange::all()) {
             let (id, job) = row?;
             let policy = self.rows.row::<Policies>(&job.policy)?;
-            let known = policy.is_some_and(|row| (row.open_job == Some(id)) != job.is_over());
+            let known = policy.is_some_and(|row| (row.open_job == Some(id)) != job.is_finished());
             self.expect(known, Family::Job, &id.encode(), "policy's open job does not match the job's phase");
             let listed = self.rows.row::<PolicyJobs>(&PolicyJobKey { policy: job.policy, job: id })?.is_some();
             self.expect(listed, Family::Job, &id.encode(), "job is missing from its policy's job list");
@@ -98,7 +98,7 @@ impl<R: Rows> Checker<'_, R> {
         }
         for row in self.rows.rows::<Jobs>(KeyRange::all()) {
             let (_, job) = row?;
-            if !job.is_over() {
+            if !job.is_finished() {
                 let both = [Some(job.snapshot), job.base_snapshot];
                 both.into_iter().flatten().for_each(|id| *needed.entry(id).or_default() += 1);
             }
@@ -123,7 +123,7 @@ impl<R: Rows> Checker<'_, R> {
             let pool = self.rows.row::<Pools>(&group.pool)?;
             let complete = pool.is_some_and(|pool| group.replicas.len() == usize::from(pool.replicas));
             self.expect(complete, Family::Pg, &id.encode(), "replica count does not match the pool");
-            let has_active = group.replicas.iter().any(|replica| replica.state == ReplicaState::Full);
+            let has_active = group.replicas.iter().any(|replica| replica.state == ReplicaState::Active);
             self.expect(has_active, Family::Pg, &id.encode(), "no active replica");
             let mut nodes = BTreeSet::new();
             for replica in &group.replicas {

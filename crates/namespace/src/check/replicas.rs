@@ -84,7 +84,7 @@ impl<R: Rows> Checker<'_, R> {
             backfills.iter().flat_map(|backfill| &backfill.replicas).map(|(pg, node)| (*pg, *node)).collect();
         for row in self.rows.rows::<Pgs>(KeyRange::all()) {
             let (pg, group) = row?;
-            for replica in group.replicas.iter().filter(|replica| replica.state == ReplicaState::Joining) {
+            for replica in group.replicas.iter().filter(|replica| replica.state == ReplicaState::Backfilling) {
                 let known = replicas.iter().position(|known| *known == (pg, replica.node));
                 self.expect(known.is_some(), Family::Pg, &pg.encode(), "backfilling replica has no backfill row");
                 if let Some(known) = known {

@@ -65,7 +65,7 @@ fn ranges(clone: &CloneRange, from: &InodeRow) -> Result<(FileRange, FileRange),
         return Err(not_cloneable(clone, CloneFault::BeyondEnd));
     }
     if unaligned(clone.from_offset) || unaligned(clone.to_offset) || (unaligned(clone.length) && end < from.size) {
-        return Err(not_cloneable(clone, CloneFault::Uneven));
+        return Err(not_cloneable(clone, CloneFault::Unaligned));
     }
     let same_file = clone.from == clone.to && clone.snapshot.is_none();
     if same_file && clone.from_offset.abs_diff(clone.to_offset) < clone.length {

@@ -46,7 +46,7 @@ pub fn create(tx: &mut Transaction<'_>, create: &Create) -> Result<Outcome, Fail
     tx.add_entry_to(parent, &key, EntryRow { lin, kind: new.kind })?;
     let row = InodeRow { xattrs, ..row(tx, new, body, size) };
     let created = tx.insert_inode(create.parent, row)?;
-    if create.hold {
+    if create.open {
         tx.open_handle(lin)?;
     }
     Ok(Outcome::Inode(created))

@@ -19,7 +19,7 @@ pub fn link(tx: &mut Transaction<'_>, lin: Lin, parent: Lin, name: &Name) -> Res
     }
     // As on Linux, an unlinked inode cannot be linked again.
     if inode.row.nlink == 0 {
-        return Err(OperationError::Nameless { lin }.into());
+        return Err(OperationError::Unlinked { lin }.into());
     }
     if inode.row.nlink >= LINKS_MAX {
         return Err(OperationError::TooManyLinks { lin }.into());

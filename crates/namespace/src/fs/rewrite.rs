@@ -73,5 +73,5 @@ fn expect_exact(extents: &[NewExtent], range: FileRange) -> Result<(), Operation
     if covered == Some(range.end) && range.start < range.end {
         return Ok(());
     }
-    Err(OperationError::MalformedExtents { offset: range.start, reason: ExtentFault::OtherRange })
+    Err(OperationError::MalformedExtents { offset: range.start, reason: ExtentFault::RangeMismatch })
 }

@@ -77,7 +77,7 @@ impl Transaction<'_> {
     pub fn truncate_at(&mut self, content: ContentKey, offset: u64) -> Result<(), Failure> {
         let truncations = self.truncations(content)?;
         if truncations.0.len() >= TRUNCATIONS_MAX {
-            let (what, name, by) = (RecordKind::File, content.lin.to_string(), UseKind::Cuts);
+            let (what, name, by) = (RecordKind::File, content.lin.to_string(), UseKind::Truncations);
             return Err(OperationError::InUse { what, name, by, user: String::new() }.into());
         }
         if let Some((key, extent)) = tree::extent_across(self, ReadPoint::Head, ExtentKey { content, offset })?

@@ -99,7 +99,7 @@ impl SessionRow {
     /// Counts a new handle, or fails at the limit.
     const fn count_handle(&mut self, session: SessionId) -> Result<(), OperationError> {
         if self.handles >= HANDLES_MAX {
-            return Err(OperationError::TooManyHolds { session, limit: HANDLES_MAX });
+            return Err(OperationError::TooManyOpenHandles { session, limit: HANDLES_MAX });
         }
         self.handles += 1;
         Ok(())

@@ -8,7 +8,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use types::{Lin, Lock, LockKind, LockMode, LockRange, OperationError, Outcome, Quantity, SessionId, TakenLock};
+use types::{HeldLock, Lin, Lock, LockKind, LockMode, LockRange, OperationError, Outcome, Quantity, SessionId};
 
 use crate::error::{Failure, StoreError};
 use crate::schema::keys::{Key as _, KeyRange, LockKey, LockOwner, LockedKey, locks_of_file};
@@ -39,7 +39,7 @@ impl Transaction<'_> {
         self.inode(lin)?;
         let all = self.load_locks(lin, kind)?;
         if let Some(taken) = conflict(&all, owner, range, mode, |id| has_locks(self, self.progress.ticks, id))? {
-            return Err(OperationError::Locked { lin, taken }.into());
+            return Err(OperationError::Locked { lin, held: taken }.into());
         }
         self.replace_locks(&all, owner, range, Some(mode))
     }
@@ -174,12 +174,13 @@ pub fn conflict(
     range: LockRange,
     mode: LockMode,
     is_live: impl Fn(SessionId) -> Result<bool, StoreError>,
-) -> Result<Option<TakenLock>, StoreError> {
-    let mut first: Option<TakenLock> = None;
+) -> Result<Option<HeldLock>, StoreError> {
+    let mut first: Option<HeldLock> = None;
     for (key, row) in all {
         let taken = held_lock(key, row);
         let earlier = first.is_none_or(|first| taken.lock.range.start < first.lock.range.start);
-        let conflicts = key.owner != requester && !row.mode.bears(mode) && taken.lock.range.meets(range);
+        let conflicts =
+            key.owner != requester && !row.mode.is_compatible_with(mode) && taken.lock.range.overlaps(range);
         if conflicts && earlier && is_live(key.owner.session)? {
             first = Some(taken);
         }
@@ -203,10 +204,10 @@ pub fn has_locks(rows: &impl Rows, ticks: u64, session: SessionId) -> Result<boo
     Ok(rows.row::<Sessions>(&session)?.is_some_and(|session| !session.has_expired(ticks)))
 }
 
-pub const fn held_lock(key: &LockKey, row: &LockRow) -> TakenLock {
+pub const fn held_lock(key: &LockKey, row: &LockRow) -> HeldLock {
     let LockOwner { kind, session, owner, .. } = key.owner;
     let range = LockRange { start: key.start, end: row.end };
-    TakenLock { session, lock: Lock { kind, owner, range, mode: row.mode } }
+    HeldLock { session, lock: Lock { kind, owner, range, mode: row.mode } }
 }
 
 /// Returns an owner's locks after setting or clearing the mode of a range.

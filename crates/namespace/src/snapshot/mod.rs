@@ -39,7 +39,7 @@ pub fn create(tx: &mut Transaction<'_>, name: &str) -> Result<Outcome, Failure> 
 pub fn delete(tx: &mut Transaction<'_>, id: SnapshotId) -> Result<Outcome, Failure> {
     let row = existing(tx, id)?;
     if row.snapshot.pins > 0 {
-        return Err(in_use(row, UseKind::Held).into());
+        return Err(in_use(row, UseKind::Pinned).into());
     }
     if let Some((session, pin)) = tx.live_pin(id)? {
         return Err(OperationError::SnapshotPinned { name: row.snapshot.name, session, label: pin.label }.into());
@@ -174,7 +174,7 @@ fn mark_dying(tx: &mut Transaction<'_>, mut row: SnapshotRow) {
     if row.snapshot.state == SnapshotState::Live {
         tx.delete::<Names>(&name_key(&row.snapshot.name));
     }
-    row.snapshot.state = SnapshotState::Dying;
+    row.snapshot.state = SnapshotState::Deleting;
     tx.put::<Snapshots>(&row.snapshot.id, &row);
 }
 

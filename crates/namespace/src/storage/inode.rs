@@ -40,7 +40,7 @@ impl Transaction<'_> {
     /// quota.
     pub fn linked_directory(&self, lin: Lin) -> Result<Inode, Failure> {
         let inode = self.directory(lin)?;
-        if inode.row.nlink > 0 { Ok(inode) } else { Err(OperationError::Nameless { lin }.into()) }
+        if inode.row.nlink > 0 { Ok(inode) } else { Err(OperationError::Unlinked { lin }.into()) }
     }
 
     pub fn file(&self, lin: Lin) -> Result<Inode, Failure> {

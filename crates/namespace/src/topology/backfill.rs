@@ -83,12 +83,12 @@ fn replace_replica(tx: &mut Transaction<'_>, change: &ReplicaChange) -> Result<(
     if group.replica_of(to).is_some() {
         return Err(OperationError::HasReplica { pg, node: to }.into());
     }
-    if !group.replicas.iter().any(|replica| replica.node != from && replica.state == ReplicaState::Full) {
-        return Err(OperationError::LastFullReplica { pg, node: from }.into());
+    if !group.replicas.iter().any(|replica| replica.node != from && replica.state == ReplicaState::Active) {
+        return Err(OperationError::LastActiveReplica { pg, node: from }.into());
     }
     let replica = group.replicas.iter_mut().find(|replica| replica.node == from);
     let replica = replica.ok_or(OperationError::NoReplica { pg, node: from })?;
-    *replica = Replica { node: to, volume, state: ReplicaState::Joining };
+    *replica = Replica { node: to, volume, state: ReplicaState::Backfilling };
     group.version = group.version.next();
     tx.put::<Pgs>(&pg, &group);
     Ok(())
@@ -140,7 +140,7 @@ fn activate_replicas(tx: &mut Transaction<'_>, replicas: &mut BTreeMap<PgId, Nod
             continue;
         }
         if let Some(replica) = group.replicas.iter_mut().find(|replica| replica.node == node) {
-            replica.state = ReplicaState::Full;
+            replica.state = ReplicaState::Active;
         }
         tx.put::<Pgs>(&pg, &group);
         replicas.remove(&pg);

@@ -1,6 +1,6 @@
 //! Audit log reads.
 
-use types::{AuditRecord, Forgotten, Revision};
+use types::{AuditRecord, AuditTruncation, Revision};
 
 use super::View;
 use crate::error::StoreError;
@@ -31,7 +31,7 @@ impl View {
 
     /// Returns a summary of the records pruned from the log.
     #[must_use]
-    pub fn pruned_audit_records(&self) -> Forgotten {
+    pub fn pruned_audit_records(&self) -> AuditTruncation {
         self.progress.audit.forgotten
     }
 }

@@ -80,7 +80,7 @@ impl View {
         is_sound: impl Fn(&Replica) -> bool,
     ) -> Result<Vec<BlockId>, StoreError> {
         let is_reliable =
-            |replica: &Replica| replica.state == ReplicaState::Full && replica.node != node && is_sound(replica);
+            |replica: &Replica| replica.state == ReplicaState::Active && replica.node != node && is_sound(replica);
         let mut groups = BTreeMap::new();
         let mut stray = Vec::new();
         for &block in blocks {

@@ -1,6 +1,6 @@
 //! Lock queries.
 
-use types::{Lin, Lock, LockKind, SessionId, TakenLock};
+use types::{HeldLock, Lin, Lock, LockKind, SessionId};
 
 use super::View;
 use crate::error::{Failure, StoreError};
@@ -15,7 +15,7 @@ use crate::storage::tree;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NamedLock {
     /// The lock.
-    pub taken: TakenLock,
+    pub taken: HeldLock,
     /// The session's label.
     pub label: String,
 }
@@ -26,7 +26,7 @@ impl View {
     ///
     /// # Errors
     /// Fails if the inode does not exist, or if the store cannot be read.
-    pub fn conflicting_lock(&self, lin: Lin, session: SessionId, wanted: &Lock) -> Result<Option<TakenLock>, Failure> {
+    pub fn conflicting_lock(&self, lin: Lin, session: SessionId, wanted: &Lock) -> Result<Option<HeldLock>, Failure> {
         tree::inode(&*self.rows, ReadPoint::Head, lin)?;
         let owner = LockOwner { lin, kind: wanted.kind, session, owner: wanted.owner };
         let all = locks_on(&*self.rows, lin, wanted.kind)?;

@@ -191,7 +191,7 @@ impl View {
     pub fn job_pending_cleanup(&self) -> Result<Option<JobId>, StoreError> {
         let mut range = KeyRange::all();
         while let Some((JobObjectKey { job, .. }, _)) = self.rows.rows::<JobObjects>(range).next().transpose()? {
-            if self.rows.row::<Jobs>(&job)?.is_none_or(|job| job.is_over()) {
+            if self.rows.row::<Jobs>(&job)?.is_none_or(|job| job.is_finished()) {
                 return Ok(Some(job));
             }
             // Only running jobs are skipped, and each policy has at most one.

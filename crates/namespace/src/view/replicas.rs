@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use types::{BlockId, FreedCopy, NodeId, PgId, Revision, ShortCopy, Timestamp, VolumeId};
+use types::{BlockId, FreedReplica, NodeId, PgId, Revision, Timestamp, UnderReplicatedBlock, VolumeId};
 
 use super::View;
 use crate::error::StoreError;
@@ -41,7 +41,12 @@ impl View {
     ///
     /// # Errors
     /// Fails if the store cannot be read.
-    pub fn freed(&self, node: NodeId, after: Option<FreedCopy>, limit: usize) -> Result<Vec<FreedCopy>, StoreError> {
+    pub fn freed(
+        &self,
+        node: NodeId,
+        after: Option<FreedReplica>,
+        limit: usize,
+    ) -> Result<Vec<FreedReplica>, StoreError> {
         let after = after.map(|replica| FreedKey { node, replica });
         let rows = self.list::<Freed>(KeyRange::prefix(node.encode()), after.as_ref(), limit)?;
         Ok(rows.into_iter().map(|(key, _)| key.replica).collect())
@@ -52,7 +57,7 @@ impl View {
     ///
     /// # Errors
     /// Fails if the store cannot be read.
-    pub fn freed_on_replaced_node(&self, limit: usize) -> Result<Option<(NodeId, Vec<FreedCopy>)>, StoreError> {
+    pub fn freed_on_replaced_node(&self, limit: usize) -> Result<Option<(NodeId, Vec<FreedReplica>)>, StoreError> {
         // Skip group members: scanning their queues would step over the tombstones of all acknowledged entries.
         let groups = self.placement_groups()?;
         let members: BTreeSet<NodeId> =
@@ -251,13 +256,13 @@ impl View {
     pub fn under_replicated(
         &self,
         pg: PgId,
-        after: Option<ShortCopy>,
+        after: Option<UnderReplicatedBlock>,
         limit: usize,
-    ) -> Result<Vec<ShortCopy>, StoreError> {
+    ) -> Result<Vec<UnderReplicatedBlock>, StoreError> {
         let after =
-            after.map(|replica| UnderReplicatedKey { pg: replica.pg, block: replica.block, node: replica.holder });
+            after.map(|replica| UnderReplicatedKey { pg: replica.pg, block: replica.block, node: replica.node });
         let rows = self.list::<UnderReplicated>(KeyRange::prefix(pg.encode()), after.as_ref(), limit)?;
-        let replica = |key: UnderReplicatedKey| ShortCopy { pg: key.pg, block: key.block, holder: key.node };
+        let replica = |key: UnderReplicatedKey| UnderReplicatedBlock { pg: key.pg, block: key.block, node: key.node };
         Ok(rows.into_iter().map(|(key, _)| replica(key)).collect())
     }
 

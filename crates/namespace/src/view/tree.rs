@@ -1,7 +1,9 @@
 //! File and directory reads.
 
 use bytes::Bytes;
-use types::{Attributes, Device, FileKind, Lin, Name, OperationError, PublishedExtent, Revision, Run, Seek, SessionId};
+use types::{
+    Attributes, Device, FileExtent, FileKind, Lin, Name, OperationError, PublishedExtent, Revision, Seek, SessionId,
+};
 
 use super::View;
 use crate::error::{Failure, StoreError};
@@ -62,7 +64,7 @@ pub enum StoredContent {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct FileExtents {
     /// The extents, in offset order.
-    pub extents: Vec<Run>,
+    pub extents: Vec<FileExtent>,
     /// The offset of the next page, if any.
     pub next: Option<u64>,
     /// The revision of the file's last change.

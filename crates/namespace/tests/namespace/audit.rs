@@ -3,8 +3,8 @@
 use bytes::Bytes;
 use namespace::{Entry, MembershipChange};
 use types::{
-    Account, Act, Action, AuditRecord, Author, Change, ErrorKind, FileKind, Generation, JobOperation, Limits, Lin,
-    NodeId, Operation, OperationError, Outcome, PolicySpec, Principal, QuotaOperation, RecordKind, Registration,
+    Account, Action, AuditEvent, AuditRecord, Author, Change, ErrorKind, FileKind, Generation, JobOperation, Limits,
+    Lin, NodeId, Operation, OperationError, Outcome, PolicySpec, Principal, QuotaOperation, RecordKind, Registration,
     RepositoryId, Request, RequestKey, Revision, Shrinkage, Site, Timestamp,
 };
 use uuid::Uuid;
@@ -15,7 +15,7 @@ use crate::fixture::{Fixture, OperationResult, create};
 const MANY: u64 = 100_000;
 
 fn admin(name: &str, request: &str) -> Author {
-    Author { principal: Principal::Admin(name.into()), through: NodeId(1), request: Some(request.into()) }
+    Author { principal: Principal::Admin(name.into()), node: NodeId(1), request_id: Some(request.into()) }
 }
 
 fn take(name: &str) -> Operation {
@@ -23,7 +23,7 @@ fn take(name: &str) -> Operation {
 }
 
 fn note(object: &str) -> Operation {
-    Operation::Note(Act { action: Action::MakeTokens, object: object.into() })
+    Operation::Audit(AuditEvent { action: Action::CreateTokens, resource: object.into() })
 }
 
 impl Fixture {
@@ -35,7 +35,7 @@ impl Fixture {
     fn run_twice(&mut self, request: &str, operation: Operation) -> Outcome {
         let (ada, records) = (admin("ada", request), self.log().len());
         let first = self.run_for(&ada, operation.clone());
-        assert_eq!(self.run_for(&Author { through: NodeId(7), ..ada }, operation), first);
+        assert_eq!(self.run_for(&Author { node: NodeId(7), ..ada }, operation), first);
         assert_eq!(self.log().len(), records + 1);
         first.unwrap()
     }
@@ -46,14 +46,14 @@ impl Fixture {
 
     /// Returns the (action, resource) pairs, newest first.
     fn actions(&self) -> Vec<(&'static str, String)> {
-        self.log().into_iter().map(|(_, record)| (record.act.action.name(), record.act.object)).collect()
+        self.log().into_iter().map(|(_, record)| (record.event.action.name(), record.event.resource)).collect()
     }
 }
 
 #[test]
 fn records_principal_node_time_and_result() {
     let mut fixture = Fixture::new();
-    let (ada, bob) = (admin("ada", "1"), Author { through: NodeId(7), ..admin("bob", "2") });
+    let (ada, bob) = (admin("ada", "1"), Author { node: NodeId(7), ..admin("bob", "2") });
     fixture.run_for(&ada, take("monday")).unwrap();
     let taken = fixture.view().revision();
     let rejected = fixture.run_for(&bob, take("monday")).unwrap_err();
@@ -62,7 +62,7 @@ fn records_principal_node_time_and_result() {
     assert_eq!((*first, *second), (taken, fixture.view().revision()));
     assert_eq!((done.at.seconds, rejection.at.seconds), (1, 2));
     assert_eq!((&done.author, &rejection.author), (&Some(ada), &Some(bob)));
-    assert_eq!((&done.refused, &rejection.refused), (&None, &Some(rejected)));
+    assert_eq!((&done.error, &rejection.error), (&None, &Some(rejected)));
     assert_eq!(fixture.actions(), vec![("snapshot.create", "monday".to_owned()); 2]);
     let before = fixture.view().audit_log(Some(*second), 10).unwrap();
     assert_eq!(before, [(*first, done.clone())]);
@@ -109,8 +109,8 @@ fn routine_operations_are_not_audited() {
 #[test]
 fn membership_changes_are_audited() {
     let mut fixture = Fixture::new();
-    let leader = Author { principal: Principal::Node(NodeId(1)), through: NodeId(1), request: None };
-    let act = |action, object: &str| Act { action, object: object.into() };
+    let leader = Author { principal: Principal::Node(NodeId(1)), node: NodeId(1), request_id: None };
+    let act = |action, object: &str| AuditEvent { action, resource: object.into() };
     let change = MembershipChange {
         record: Bytes::from_static(b"members"),
         author: Some(leader.clone()),
@@ -128,8 +128,8 @@ fn membership_changes_are_audited() {
     assert_eq!(fixture.view().revision(), Revision(taken + 2), "each event consumes a revision");
     let [(second, demoted), (first, promoted), _] = &fixture.log()[..] else { panic!("{:?}", fixture.log()) };
     assert_eq!((*first, *second), (Revision(taken + 1), Revision(taken + 2)));
-    assert_eq!([&promoted.act, &demoted.act], [&change.events[0], &change.events[1]]);
-    assert_eq!((&promoted.author, &promoted.refused, promoted.at), (&Some(leader), &None, fixture.view().state_time()));
+    assert_eq!([&promoted.event, &demoted.event], [&change.events[0], &change.events[1]]);
+    assert_eq!((&promoted.author, &promoted.error, promoted.at), (&Some(leader), &None, fixture.view().state_time()));
     fixture.check();
 }
 
@@ -138,7 +138,7 @@ fn retry_returns_original_result_and_one_record() {
     let mut fixture = Fixture::new();
     let snapshot = fixture.snapshot("monday").id;
     let delete = || Operation::Change(Change::DeleteSnapshot { snapshot });
-    let (ada, later) = (admin("ada", "1"), Author { through: NodeId(7), ..admin("ada", "1") });
+    let (ada, later) = (admin("ada", "1"), Author { node: NodeId(7), ..admin("ada", "1") });
     assert_eq!(fixture.run_for(&ada, delete()), Ok(Outcome::Done));
     while fixture.run(Operation::Change(Change::DropStep { snapshot, rows_max: 9 })) != Ok(Outcome::Remaining(0)) {}
     assert_eq!(fixture.run_for(&later, delete()), Ok(Outcome::Done), "even though the snapshot is gone");
@@ -169,7 +169,7 @@ fn retried_create_returns_existing_resource() {
     let create = Operation::Register(Registration::CreatePolicy(PolicySpec::new("daily", site, &["/"])));
     let Outcome::Policy(policy) = fixture.run_twice("policy", create.clone()) else { panic!("no policy") };
     fixture.run(Operation::Register(Registration::KitExported { site })).unwrap();
-    let start = JobOperation::Start { policy: policy.id, coordinator, shrinkage: Shrinkage::Refuse, full: false };
+    let start = JobOperation::Start { policy: policy.id, coordinator, shrinkage: Shrinkage::Reject, full: false };
     let Outcome::Job(job) = fixture.run_twice("job", Operation::Job(start)) else { panic!("no job") };
     let Outcome::Job(ended) = fixture.run_twice("cancel", Operation::Job(JobOperation::Cancel { job: job.id })) else {
         panic!("no job")
@@ -237,7 +237,7 @@ fn long_records_are_truncated_and_pruned_by_size() {
     assert!(log.len() < 30_000, "{}", log.len());
     assert_eq!(fixture.view().pruned_audit_records().records + log.len() as u64, 30_000);
     let record = &log[0].1;
-    assert!((1000..=1024).contains(&record.act.object.len()) && record.act.object.ends_with('…'));
+    assert!((1000..=1024).contains(&record.event.resource.len()) && record.event.resource.ends_with('…'));
     let Some(Author { principal: Principal::Admin(name), .. }) = &record.author else { panic!("{record:?}") };
     assert!(name.len() <= 255);
     fixture.check();

@@ -2,8 +2,8 @@
 
 use namespace::View;
 use types::{
-    BlockId, Change, Content, CopyOperation, ErrorKind, Lin, NodeId, Operation, OperationError, Outcome, PgId,
-    PgVersion, Registration, ReplicaChange, ReplicaSet, ReplicaState, Revision, SessionId, VolumeId,
+    BlockId, Change, Content, ErrorKind, Lin, NodeId, Operation, OperationError, Outcome, PgId, PgVersion,
+    Registration, ReplicaChange, ReplicaOperation, ReplicaSet, ReplicaState, Revision, SessionId, VolumeId,
 };
 use uuid::Uuid;
 
@@ -43,7 +43,7 @@ fn replace(fixture: &mut Fixture, replicas: Vec<ReplicaChange>) -> OperationResu
 }
 
 fn backfill(fixture: &mut Fixture, since: Revision) -> u64 {
-    match fixture.run(Operation::Copies(CopyOperation::Join { since, blocks_max: 3 })) {
+    match fixture.run(Operation::Replicas(ReplicaOperation::Backfill { since, blocks_max: 3 })) {
         Ok(Outcome::Remaining(replicas)) => replicas,
         other => panic!("{other:?}"),
     }
@@ -68,7 +68,7 @@ fn missing(fixture: &Fixture, node: NodeId) -> Vec<BlockId> {
 
 fn repair_all(fixture: &mut Fixture, node: NodeId) {
     let blocks = missing(fixture, node);
-    fixture.run(Operation::Copies(CopyOperation::Made { node, blocks })).unwrap();
+    fixture.run(Operation::Replicas(ReplicaOperation::Repaired { node, blocks })).unwrap();
 }
 
 fn states(fixture: &Fixture, node: NodeId) -> Vec<ReplicaState> {
@@ -84,25 +84,25 @@ fn replica_becomes_active_after_backfill() {
     let replicas = changes(&fixture.view(), old, new, 9);
     replace(&mut fixture, replicas).unwrap();
     fixture.check();
-    assert_eq!((states(&fixture, new), states(&fixture, old)), (vec![ReplicaState::Joining; 4], vec![]));
+    assert_eq!((states(&fixture, new), states(&fixture, old)), (vec![ReplicaState::Backfilling; 4], vec![]));
 
     let replicas = fixture.view().placement_group(PgId(2)).unwrap().replicas;
     let active = replicas.iter().position(|replica| replica.node != new).unwrap();
     let without_one = 0b111 & !(1 << active);
     let rejected = write(&mut fixture, session, BLOCKS + 1, without_one);
-    assert!(matches!(rejected, Err(OperationError::TooFewCopies { acknowledged: 1, .. })), "{rejected:?}");
+    assert!(matches!(rejected, Err(OperationError::TooFewReplicas { acknowledged: 1, .. })), "{rejected:?}");
     write(&mut fixture, session, BLOCKS + 2, 0b111).unwrap();
 
     assert!(backfill_all(&mut fixture) >= 3, "in bounded steps");
     let of_before: Vec<_> = missing(&fixture, new).into_iter().filter(|block| block.sequence <= BLOCKS).collect();
     assert_eq!(of_before, blocks);
-    assert_eq!(states(&fixture, new), [ReplicaState::Joining; 4]);
+    assert_eq!(states(&fixture, new), [ReplicaState::Backfilling; 4]);
     fixture.remove(Lin::ROOT, "3").unwrap();
     assert!(!missing(&fixture, new).contains(&blocks[2]), "a freed block needs no backfill");
 
     repair_all(&mut fixture, new);
     backfill_all(&mut fixture);
-    assert_eq!(states(&fixture, new), [ReplicaState::Full; 4]);
+    assert_eq!(states(&fixture, new), [ReplicaState::Active; 4]);
     assert_eq!(fixture.view().backlogs().unwrap(), []);
     write(&mut fixture, session, BLOCKS + 9, without_one).unwrap();
 }
@@ -133,8 +133,8 @@ fn backfill_clears_old_nodes_repairs() {
     write(&mut fixture, session, 12, 0b110).unwrap();
     assert_eq!(missing(&fixture, old), [BlockId { session, sequence: 12 }]);
     assert_eq!(fixture.view().sole_replicas(group.replicas[1].node, 10).unwrap(), 0);
-    let lost = CopyOperation::Lost { node: group.replicas[2].node, blocks: vec![BlockId { session, sequence: 12 }] };
-    fixture.run(Operation::Copies(lost)).unwrap();
+    let lost = ReplicaOperation::Lost { node: group.replicas[2].node, blocks: vec![BlockId { session, sequence: 12 }] };
+    fixture.run(Operation::Replicas(lost)).unwrap();
     assert_eq!(fixture.view().sole_replicas(group.replicas[1].node, 10).unwrap(), 1);
     assert_eq!(fixture.view().sole_replicas(group.replicas[2].node, 10).unwrap(), 0);
 
@@ -162,7 +162,7 @@ fn replaced_nodes_deletion_queue_is_drained() {
     for step in [2, 1] {
         let (node, copies) = fixture.view().freed_on_replaced_node(2).unwrap().unwrap();
         assert_eq!((node, copies.len()), (old, step));
-        fixture.change(Change::AcknowledgeFreed { node, copies }).unwrap();
+        fixture.change(Change::AcknowledgeFreed { node, replicas: copies }).unwrap();
     }
     assert_eq!(fixture.view().freed_on_replaced_node(2).unwrap(), None);
     let freed = |node| fixture.view().freed(node, None, 10).unwrap().len();
@@ -199,7 +199,7 @@ fn stray_replicas_are_kept_until_fully_replicated() {
 
     let replicas = fixture.view().placement_group(PgId(4)).unwrap().replicas;
     let active = replicas.iter().map(|replica| replica.node).find(|node| *node != new).unwrap();
-    fixture.run(Operation::Copies(CopyOperation::Lost { node: active, blocks: vec![blocks[2]] })).unwrap();
+    fixture.run(Operation::Replicas(ReplicaOperation::Lost { node: active, blocks: vec![blocks[2]] })).unwrap();
     fixture.remove(Lin::ROOT, "4").unwrap();
     let others: Vec<_> = blocks.iter().copied().filter(|block| ![3, 4].contains(&block.sequence)).collect();
     assert_eq!(strays(&fixture), others, "one block is under-replicated and one is dead");
@@ -212,8 +212,8 @@ fn unscanned_replica_counts_as_empty() {
     write(&mut fixture, session, 12, 0b111).unwrap();
     let given = changes(&fixture.view(), replicas[0].node, new, 9);
     replace(&mut fixture, given).unwrap();
-    let lost = CopyOperation::Lost { node: replicas[2].node, blocks: vec![BlockId { session, sequence: 12 }] };
-    fixture.run(Operation::Copies(lost)).unwrap();
+    let lost = ReplicaOperation::Lost { node: replicas[2].node, blocks: vec![BlockId { session, sequence: 12 }] };
+    fixture.run(Operation::Replicas(lost)).unwrap();
     let sole_replicas = |fixture: &Fixture| fixture.view().sole_replicas(replicas[1].node, 10).unwrap();
     assert_eq!(sole_replicas(&fixture), 1, "the backfill scan has not run");
     backfill_all(&mut fixture);
@@ -236,11 +236,11 @@ fn regained_replica_restarts_backfill() {
         fixture.check();
     }
     backfill_all(&mut fixture);
-    assert_eq!(states(&fixture, new), [ReplicaState::Joining; 4]);
+    assert_eq!(states(&fixture, new), [ReplicaState::Backfilling; 4]);
     assert_eq!(missing(&fixture, new).len(), BLOCKS as usize);
     repair_all(&mut fixture, new);
     backfill_all(&mut fixture);
-    assert_eq!(states(&fixture, new), [ReplicaState::Full; 4]);
+    assert_eq!(states(&fixture, new), [ReplicaState::Active; 4]);
 }
 
 #[test]
@@ -290,5 +290,5 @@ fn rejects_invalid_reassignments() {
     }
     let replicas = changes(&fixture.view(), nodes[2], others[1], 11);
     let rejected = replace(&mut fixture, replicas);
-    assert!(matches!(rejected, Err(OperationError::LastFullReplica { .. })), "{rejected:?}");
+    assert!(matches!(rejected, Err(OperationError::LastActiveReplica { .. })), "{rejected:?}");
 }

@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use namespace::StoredContent;
 use types::{
-    AttributeChanges, BLOCK_LENGTH_MAX, BlockId, Change, CloneRange, Content, FileKind, Lin, NewExtent, NodeId,
-    Operation, OperationError, Outcome, PgId, PgVersion, ReplicaSet, Run, SessionId, ShortCopy, Tail,
+    AttributeChanges, BLOCK_LENGTH_MAX, BlockId, Change, CloneRange, Content, FileExtent, FileKind, Lin, NewExtent,
+    NodeId, Operation, OperationError, Outcome, PgId, PgVersion, ReplicaSet, SessionId, Tail, UnderReplicatedBlock,
 };
 
 use crate::fixture::{Fixture, attributes, count_freed, extent, freed, layout, part, resize, rows_scanned};
@@ -60,7 +60,7 @@ fn acknowledgement_clears_one_nodes_queue() {
     fixture.remove(Lin::ROOT, "f").unwrap();
     let node = fixture.view().nodes().unwrap().remove(1).id;
     let copies = fixture.view().freed(node, None, 10).unwrap();
-    fixture.change(Change::AcknowledgeFreed { node, copies: copies.clone() }).unwrap();
+    fixture.change(Change::AcknowledgeFreed { node, replicas: copies.clone() }).unwrap();
     assert!(fixture.view().freed(node, None, 10).unwrap().is_empty());
     assert_eq!(fixture.view().freed(NodeId(1), None, 10).unwrap(), copies);
 }
@@ -72,10 +72,10 @@ fn write_needs_quorum_at_current_version() {
     let block = BlockId { session, sequence: 1 };
     let mut new = extent(session, 1, 0, 10);
     new.acknowledged = ReplicaSet(0b100);
-    let rejected = OperationError::TooFewCopies { block, acknowledged: 1, needed: 2 };
+    let rejected = OperationError::TooFewReplicas { block, acknowledged: 1, needed: 2 };
     assert_eq!(write(&mut fixture, f, &[new.clone()]), Err(rejected));
     new.acknowledged = ReplicaSet(0b11_1000);
-    let rejected = OperationError::TooFewCopies { block, acknowledged: 0, needed: 2 };
+    let rejected = OperationError::TooFewReplicas { block, acknowledged: 0, needed: 2 };
     assert_eq!(write(&mut fixture, f, &[new.clone()]), Err(rejected), "replicas that do not exist");
     new.acknowledged = ReplicaSet(0b101);
     new.pg_version = PgVersion(2);
@@ -84,7 +84,7 @@ fn write_needs_quorum_at_current_version() {
     new.pg_version = PgVersion(1);
     write(&mut fixture, f, &[new]).unwrap();
     let holder = fixture.view().placement_group(PgId(2)).unwrap().replicas[1].node;
-    let short = ShortCopy { pg: PgId(2), block, holder };
+    let short = UnderReplicatedBlock { pg: PgId(2), block, node: holder };
     assert_eq!(fixture.view().under_replicated(PgId(2), None, 10).unwrap(), [short]);
     fixture.remove(Lin::ROOT, "f").unwrap();
     assert!(fixture.view().under_replicated(PgId(2), None, 10).unwrap().is_empty(), "a freed block needs no repair");
@@ -136,7 +136,7 @@ fn write_preserves_surrounding_inline_data() {
     write(&mut fixture, f, &[extent(session, 1, 40, 20), extent(session, 2, 150, 50)]).unwrap();
     assert_eq!(fixture.view().content(f).unwrap(), StoredContent::Extents);
     let runs = fixture.view().list_extents(f, 0, 10).unwrap().extents;
-    let kept = |offset| Run::Tail(Tail { offset, bytes: Bytes::from(vec![7; 40]) });
+    let kept = |offset| FileExtent::Tail(Tail { offset, bytes: Bytes::from(vec![7; 40]) });
     assert_eq!((&runs[0], &runs[2]), (&kept(0), &kept(60)), "data around the write must survive");
     assert_eq!(layout(&fixture, f), [(40, 20, 1, 0), (150, 50, 2, 0)]);
     fixture.check();
@@ -316,7 +316,7 @@ fn empty_acknowledgement_drives_deferred_work() {
     let mut steps = 0;
     while fixture.view().has_deferred_work() {
         assert!(fixture.store.has_deferred_work());
-        fixture.change(Change::AcknowledgeFreed { node: NodeId(1), copies: Vec::new() }).unwrap();
+        fixture.change(Change::AcknowledgeFreed { node: NodeId(1), replicas: Vec::new() }).unwrap();
         steps += 1;
     }
     assert!(!fixture.store.has_deferred_work());

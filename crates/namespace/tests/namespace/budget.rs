@@ -1,9 +1,9 @@
 //! The apply budget: an expensive entry stops early, and its remaining requests have no effect.
 
 use types::{
-    Append, AttributeChanges, BLOCK_LENGTH_MAX, Change, CloneRange, Comparison, Content, FileKind, Lin, Lock, LockKind,
-    LockMode, LockRange, Operation, OperationError, Outcome, Removal, Request, RequestKey, Rewrite, SessionId,
-    TAIL_LENGTH_MAX,
+    Append, AttributeChanges, BLOCK_LENGTH_MAX, Change, CloneRange, ConsistencyCheck, Content, FileKind, Lin, Lock,
+    LockKind, LockMode, LockRange, Operation, OperationError, Outcome, Removal, Request, RequestKey, Rewrite,
+    SessionId, TAIL_LENGTH_MAX,
 };
 
 use crate::fixture::{Fixture, attributes, create, extent, name, part, request};
@@ -101,7 +101,7 @@ fn quick_requests_run_after_budget_is_spent_in_order() {
 #[test]
 fn unapplied_consistency_check_is_not_captured() {
     let (mut fixture, session) = Fixture::with_pool();
-    let compare = request(Operation::Compare(Comparison::default()));
+    let compare = request(Operation::CheckConsistency(ConsistencyCheck::default()));
     let requests = [vec![expensive(&mut fixture, session); TOO_MANY], vec![compare.clone()]].concat();
     fixture.apply(requests);
     assert!(fixture.store.take_pending_check().is_none());

@@ -49,7 +49,7 @@ fn prepared() -> (Fixture, SiteId, PolicyId) {
 }
 
 fn start(fixture: &mut Fixture, policy: PolicyId) -> Result<Job, OperationError> {
-    step(fixture, JobOperation::Start { policy, coordinator: NodeId(1), shrinkage: Shrinkage::Refuse, full: false })
+    step(fixture, JobOperation::Start { policy, coordinator: NodeId(1), shrinkage: Shrinkage::Reject, full: false })
 }
 
 fn ticket(number: u64) -> CommitTicket {
@@ -77,7 +77,7 @@ fn back_up(fixture: &mut Fixture, policy: PolicyId, parent: Option<u64>) -> Job 
     let Job { id: job, fence, .. } = start(fixture, policy).unwrap();
     step(fixture, JobOperation::Seal { job, fence }).unwrap();
     let ticket = ticket(parent.map_or(1, |parent| parent + 1));
-    step(fixture, JobOperation::FixCommit { job, fence, parent, ticket }).unwrap();
+    step(fixture, JobOperation::PrepareCommit { job, fence, parent, ticket }).unwrap();
     step(fixture, JobOperation::Confirm { job, fence }).unwrap()
 }
 
@@ -164,7 +164,7 @@ fn backup_advances_head_and_releases_old_base() {
     assert_eq!(view.site(site).unwrap().state.head.unwrap().number, 2);
     let stored = view.policy(policy).unwrap();
     assert_eq!((stored.base, stored.base_snapshot), (Some(Epoch(2)), Some(second.snapshot)));
-    assert_eq!(view.snapshot(first.snapshot).unwrap().state, SnapshotState::Dying);
+    assert_eq!(view.snapshot(first.snapshot).unwrap().state, SnapshotState::Deleting);
     let base = view.snapshot(second.snapshot).unwrap();
     let name = format!("backup-daily-2-job-{}", second.id);
     assert_eq!((base.state, base.pins, &base.name[..]), (SnapshotState::Live, 1, &name[..]));
@@ -173,7 +173,7 @@ fn backup_advances_head_and_releases_old_base() {
     assert!(fixture.view().open_jobs().unwrap().is_empty());
     fixture.check();
     register(&mut fixture, Registration::DeletePolicy { policy }).unwrap();
-    assert_eq!(fixture.view().snapshot(second.snapshot).unwrap().state, SnapshotState::Dying);
+    assert_eq!(fixture.view().snapshot(second.snapshot).unwrap().state, SnapshotState::Deleting);
     assert!(fixture.view().jobs().next().is_none());
 }
 
@@ -196,7 +196,7 @@ fn pinned_old_base_is_deleted_with_last_pin() {
             let unpin = types::Change::UnpinSnapshot { snapshot: first.snapshot };
             fixture.run_in(RequestKey { sequence: 2, ..key }, Operation::Change(unpin)).unwrap();
         }
-        assert_eq!(state(&fixture), SnapshotState::Dying);
+        assert_eq!(state(&fixture), SnapshotState::Deleting);
         fixture.check();
     }
 }
@@ -220,7 +220,7 @@ fn cancel_releases_snapshot_and_policy() {
     assert_eq!(fixture.view().snapshot(base.snapshot).unwrap().pins, 2);
     let cancelled = step(&mut fixture, JobOperation::Cancel { job: job.id }).unwrap();
     assert_eq!(cancelled.phase, JobPhase::Cancelled);
-    assert_eq!(fixture.view().snapshot(job.snapshot).unwrap().state, SnapshotState::Dying);
+    assert_eq!(fixture.view().snapshot(job.snapshot).unwrap().state, SnapshotState::Deleting);
     assert_eq!(fixture.view().snapshot(base.snapshot).unwrap().pins, 1);
     let next = start(&mut fixture, policy).unwrap();
     assert_eq!(next.epoch, Epoch(3), "epochs are never reused");
@@ -235,10 +235,10 @@ fn cancel_releases_snapshot_and_policy() {
 fn stale_coordinator_is_fenced() {
     let (mut fixture, _, policy) = prepared();
     let Job { id: job, fence, .. } = start(&mut fixture, policy).unwrap();
-    let nobody = step(&mut fixture, JobOperation::Take { job, fence, coordinator: NodeId(99) });
+    let nobody = step(&mut fixture, JobOperation::TakeOver { job, fence, coordinator: NodeId(99) });
     assert_eq!(nobody, Err(OperationError::NoNode { node: NodeId(99) }));
     let second = fixture.view().nodes().unwrap()[1].id;
-    let taken = step(&mut fixture, JobOperation::Take { job, fence, coordinator: second }).unwrap();
+    let taken = step(&mut fixture, JobOperation::TakeOver { job, fence, coordinator: second }).unwrap();
     assert_eq!((taken.fence, taken.coordinator), (Fence(2), second));
     let fenced = OperationError::Fenced { job, given: fence, current: Fence(2) };
     let report = JobOperation::Report { job, fence, object: object("objects/1") };
@@ -270,7 +270,7 @@ fn object_reports_are_idempotent_until_sealed() {
     let mut report = |object: ObjectReport| fixture.run(Operation::Job(JobOperation::Report { job, fence, object }));
     report(object("objects/2")).unwrap();
     assert!(matches!(report(object("objects/3")), Err(OperationError::WrongPhase { .. })));
-    step(&mut fixture, JobOperation::FixCommit { job, fence, parent: None, ticket: ticket(1) }).unwrap();
+    step(&mut fixture, JobOperation::PrepareCommit { job, fence, parent: None, ticket: ticket(1) }).unwrap();
     step(&mut fixture, JobOperation::Confirm { job, fence }).unwrap();
     assert!(names(&fixture, None).is_empty(), "object rows are deleted on commit");
 }

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use namespace::{Entry, Family, LastConsistencyCheck, Store, StoreError, damage};
-use types::{Comparison, FileKind, Lin, NodeId, Operation, Request, Suspicion};
+use types::{ConsistencyCheck, Divergence, FileKind, Lin, NodeId, Operation, Request};
 
 use crate::fixture::{Fixture, create, request};
 
@@ -11,7 +11,7 @@ fn make(name: &str) -> Request {
 }
 
 fn compare() -> Request {
-    request(Operation::Compare(Comparison::default()))
+    request(Operation::CheckConsistency(ConsistencyCheck::default()))
 }
 
 #[test]
@@ -43,9 +43,10 @@ fn check_captures_state_at_its_entry() {
 #[test]
 fn only_newest_pending_check_is_kept() {
     let mut fixture = Fixture::new();
-    let suspects = [(NodeId(7), Suspicion::default())].into();
-    let last = Comparison { from: Bytes::from_static(&[1]), suspects };
-    let operations = [Operation::Compare(Comparison::default()), Operation::Compare(last.clone())];
+    let suspects = [(NodeId(7), Divergence::default())].into();
+    let last = ConsistencyCheck { from: Bytes::from_static(&[1]), suspects };
+    let operations =
+        [Operation::CheckConsistency(ConsistencyCheck::default()), Operation::CheckConsistency(last.clone())];
     let entries: Vec<Entry> = operations.map(|operation| fixture.entry(vec![request(operation)])).into();
     fixture.store.apply(&entries).unwrap();
     let pending = fixture.store.take_pending_check().unwrap();
@@ -56,9 +57,9 @@ fn only_newest_pending_check_is_kept() {
 fn last_check_survives_checkpoint_and_restart() {
     let mut fixture = Fixture::new();
     assert_eq!(fixture.view().last_consistency_check().unwrap(), LastConsistencyCheck::default(), "no check has run");
-    let suspects = [(NodeId(7), Suspicion { is_outvoted: true, passes: 1 })].into();
-    let check = Comparison { from: Bytes::from_static(&[1, 2]), suspects };
-    fixture.apply(vec![compare(), request(Operation::Compare(check.clone())), make("a")]);
+    let suspects = [(NodeId(7), Divergence { is_outvoted: true, passes: 1 })].into();
+    let check = ConsistencyCheck { from: Bytes::from_static(&[1, 2]), suspects };
+    fixture.apply(vec![compare(), request(Operation::CheckConsistency(check.clone())), make("a")]);
     fixture.apply(vec![make("b")]);
     let last = LastConsistencyCheck { index: 1, check };
     assert_eq!(fixture.view().last_consistency_check().unwrap(), last);

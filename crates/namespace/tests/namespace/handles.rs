@@ -12,11 +12,11 @@ use crate::fixture::{OperationResult, attributes, create, extent, name, new_inod
 
 impl Clients {
     fn hold(&mut self, session: SessionId, lin: Lin) -> OperationResult {
-        self.call(session, Change::Hold { lin })
+        self.call(session, Change::OpenHandle { lin })
     }
 
     fn release(&mut self, session: SessionId, lin: Lin) {
-        assert_eq!(self.call(session, Change::Release { lin }), Ok(Outcome::Done));
+        assert_eq!(self.call(session, Change::CloseHandle { lin }), Ok(Outcome::Done));
     }
 
     /// Writes a 100-byte block at offset `100 * sequence`.
@@ -55,7 +55,7 @@ fn unlinked_file_survives_until_last_handle_closes() {
     clients.release(first, lin);
     assert!(clients.exists(lin), "a repeated close must not drop another session's handle");
     let again = clients.call(second, Change::Link { lin, parent: Lin::ROOT, name: name("b") });
-    assert_eq!(again, Err(OperationError::Nameless { lin }), "an unlinked file cannot be relinked");
+    assert_eq!(again, Err(OperationError::Unlinked { lin }), "an unlinked file cannot be relinked");
     clients.release(second, lin);
     assert!(!clients.exists(lin));
     assert_eq!(clients.freed(), 2);
@@ -64,7 +64,7 @@ fn unlinked_file_survives_until_last_handle_closes() {
 
 /// Returns a request that creates and opens a file in the root.
 fn create_and_open(text: &str) -> Create {
-    Create { hold: true, ..Create::new(Lin::ROOT, name(text), new_inode(FileKind::File)) }
+    Create { open: true, ..Create::new(Lin::ROOT, name(text), new_inode(FileKind::File)) }
 }
 
 #[test]
@@ -163,7 +163,7 @@ fn removed_open_directory_stays_empty() {
     assert_eq!(view.directory_path(directory).unwrap(), None);
     assert!(view.quotas(None, 10).unwrap().is_empty(), "its quota is gone");
 
-    let rejected: OperationResult = Err(OperationError::Nameless { lin: directory });
+    let rejected: OperationResult = Err(OperationError::Unlinked { lin: directory });
     for kind in [FileKind::File, FileKind::Directory] {
         assert_eq!(clients.fixture.change(create(directory, "x", kind)), rejected);
     }
@@ -227,7 +227,7 @@ fn handle_needs_inode_and_session() {
     let (mut clients, session) = Clients::new();
     assert_eq!(clients.hold(session, Lin(99)), Err(OperationError::NoInode { lin: Lin(99) }));
     let lin = clients.fixture.file(Lin::ROOT, "a");
-    for change in [Change::Hold { lin }, Change::Release { lin }] {
+    for change in [Change::OpenHandle { lin }, Change::CloseHandle { lin }] {
         assert!(matches!(clients.fixture.change(change), Err(OperationError::NoSession { .. })));
     }
 }
@@ -343,9 +343,9 @@ fn retried_open_does_not_reopen() {
     let (mut clients, session) = Clients::new();
     let lin = clients.fixture.file(Lin::ROOT, "a");
     let key = RequestKey { session, sequence: 1, low_water: 1 };
-    let hold = Operation::Change(Change::Hold { lin });
+    let hold = Operation::Change(Change::OpenHandle { lin });
     let first = clients.fixture.run_in(key, hold.clone());
-    let release = Operation::Change(Change::Release { lin });
+    let release = Operation::Change(Change::CloseHandle { lin });
     clients.fixture.run_in(RequestKey { sequence: 2, ..key }, release).unwrap();
     clients.fixture.change(create(Lin::ROOT, "b", FileKind::Pipe)).unwrap();
     assert_eq!(clients.fixture.run_in(key, hold), first);

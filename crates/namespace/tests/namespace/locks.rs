@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use namespace::LEASE_TICKS;
 use runtime::Seed;
 use types::{
-    Change, ErrorKind, FileKind, Lin, Lock, LockKind, LockMode, LockRange, Operation, OperationError, Outcome,
-    SessionId, TakenLock,
+    Change, ErrorKind, FileKind, HeldLock, Lin, Lock, LockKind, LockMode, LockRange, Operation, OperationError,
+    Outcome, SessionId,
 };
 
 use crate::clients::Clients;
@@ -22,7 +22,7 @@ impl Clients {
         assert_eq!(self.call(session, unlock), Ok(Outcome::Done));
     }
 
-    fn locks(&self, lin: Lin) -> Vec<TakenLock> {
+    fn locks(&self, lin: Lin) -> Vec<HeldLock> {
         self.fixture.view().locks(lin).unwrap().into_iter().map(|named| named.taken).collect()
     }
 
@@ -49,9 +49,9 @@ const fn whole(owner: u64, mode: LockMode) -> Lock {
     Lock { kind: LockKind::Whole, owner, range: LockRange::ALL, mode }
 }
 
-fn expect_conflict(result: OperationResult) -> TakenLock {
+fn expect_conflict(result: OperationResult) -> HeldLock {
     match result {
-        Err(OperationError::Locked { taken, .. }) => taken,
+        Err(OperationError::Locked { held: taken, .. }) => taken,
         other => panic!("{other:?}"),
     }
 }
@@ -66,13 +66,13 @@ fn only_shared_locks_are_compatible() {
     assert_eq!(rejected.as_ref().map_err(OperationError::kind), Err(ErrorKind::Conflict));
     assert_eq!(
         expect_conflict(rejected),
-        TakenLock { session, lock: shared(1, range(0, 10)) },
+        HeldLock { session, lock: shared(1, range(0, 10)) },
         "the lowest conflicting lock is reported"
     );
     clients.lock(other, lin, exclusive(2, range(15, u64::MAX))).unwrap();
     let wanted = shared(3, range(14, 16));
     let reported = clients.fixture.view().conflicting_lock(lin, session, &wanted).unwrap();
-    assert_eq!(reported, Some(TakenLock { session: other, lock: exclusive(2, range(15, u64::MAX)) }));
+    assert_eq!(reported, Some(HeldLock { session: other, lock: exclusive(2, range(15, u64::MAX)) }));
     clients.unlock(other, lin, 2, range(15, 16));
     assert_eq!(clients.fixture.view().conflicting_lock(lin, session, &wanted).unwrap(), None);
     clients.fixture.check();
@@ -130,7 +130,7 @@ fn session_close_or_expiry_releases_locks() {
     expect_conflict(clients.lock(next, lin, exclusive(7, range(5, 6))));
     clients.fixture.tick(1);
     clients.lock(next, lin, exclusive(7, range(5, 6))).unwrap();
-    assert_eq!(clients.locks(lin), [TakenLock { session: next, lock: exclusive(7, range(5, 6)) }]);
+    assert_eq!(clients.locks(lin), [HeldLock { session: next, lock: exclusive(7, range(5, 6)) }]);
     assert_eq!(clients.lock_rows(), [("lock", 2), ("locked", 2)], "the expired session's rows remain");
     clients.fixture.check();
     clients.fixture.run(Operation::CloseSession { session: other }).unwrap();
@@ -144,10 +144,10 @@ fn locks_are_deleted_with_inode_not_link() {
     let (other, lin) = (clients.fixture.open_session(), clients.fixture.file(Lin::ROOT, "a"));
     clients.lock(session, lin, shared(1, range(0, 10))).unwrap();
     clients.lock(other, lin, shared(1, range(3, 4))).unwrap();
-    clients.call(session, Change::Hold { lin }).unwrap();
+    clients.call(session, Change::OpenHandle { lin }).unwrap();
     clients.fixture.remove(Lin::ROOT, "a").unwrap();
     assert_eq!(clients.locks(lin).len(), 2);
-    clients.call(session, Change::Release { lin }).unwrap();
+    clients.call(session, Change::CloseHandle { lin }).unwrap();
     assert_eq!(clients.lock_rows(), [("lock", 0), ("locked", 0)]);
     clients.fixture.check();
     let rejected = clients.lock(other, lin, shared(1, range(3, 4)));
@@ -246,7 +246,7 @@ impl History {
         let reported = self.clients.fixture.view().conflicting_lock(lin, session, &lock).unwrap();
         let result = self.clients.lock(session, lin, lock);
         let others = self.model.iter().filter(|(other, _)| other.0 == lin && **other != whose);
-        let bears = |held: &Option<LockMode>| held.is_none_or(|held| held.bears(mode));
+        let bears = |held: &Option<LockMode>| held.is_none_or(|held| held.is_compatible_with(mode));
         let is_free = |(_, bytes): (_, &Vec<Option<LockMode>>)| bytes[span(range)].iter().all(bears);
         if others.into_iter().all(is_free) {
             assert_eq!((result, reported), (Ok(Outcome::Done), None), "{lock:?}");
@@ -256,7 +256,7 @@ impl History {
         let taken = expect_conflict(result);
         assert_eq!(reported, Some(taken));
         let theirs = &self.model[&(lin, taken.session, taken.lock.owner)];
-        assert!(taken.lock.range.meets(range) && !taken.lock.mode.bears(mode), "{lock:?}: {taken:?}");
+        assert!(taken.lock.range.overlaps(range) && !taken.lock.mode.is_compatible_with(mode), "{lock:?}: {taken:?}");
         assert!(theirs[span(taken.lock.range)].iter().all(|held| *held == Some(taken.lock.mode)), "{taken:?}");
     }
 
@@ -290,7 +290,7 @@ impl History {
     fn compare(&mut self) {
         let mut stored = Bytes::new();
         for lin in self.files {
-            for TakenLock { session, lock } in self.clients.locks(lin) {
+            for HeldLock { session, lock } in self.clients.locks(lin) {
                 bytes_of(&mut stored, (lin, session, lock.owner))[span(lock.range)].fill(Some(lock.mode));
             }
         }

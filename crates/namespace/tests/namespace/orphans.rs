@@ -195,7 +195,7 @@ impl Simulation {
         let copies = self.fixture.view().freed(node, None, 10).unwrap();
         let on_disk = self.stored.get_mut(&node).unwrap();
         on_disk.retain(|block| !copies.iter().any(|copy| copy.block == *block));
-        self.fixture.change(Change::AcknowledgeFreed { node, copies }).unwrap();
+        self.fixture.change(Change::AcknowledgeFreed { node, replicas: copies }).unwrap();
     }
 
     /// Makes a node delete orphans according to a possibly stale view.

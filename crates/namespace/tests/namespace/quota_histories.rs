@@ -345,7 +345,7 @@ impl History {
                 let size = if kind == FileKind::File { self.below(200) } else { 0 };
                 let inode = NewInode { size, uid: self.user(), ..new_inode(kind) };
                 let (replace, hold) = (self.below(3) == 0, self.below(8) == 0);
-                Change::Create(Create { replace, hold, ..Create::new(parent, name, inode) })
+                Change::Create(Create { replace, open: hold, ..Create::new(parent, name, inode) })
             }
             5 => Change::Link { lin: self.some(|inode| !directory(inode)), parent, name },
             6 => {
@@ -364,11 +364,11 @@ impl History {
                 let content = Content::Inline(Bytes::from(vec![b'x'; self.below(200) as usize]));
                 Change::Write { lin: self.some(|inode| inode.kind == FileKind::File), content, mtime: None }
             }
-            12 | 13 => Change::Hold { lin: self.some(|_| true) },
+            12 | 13 => Change::OpenHandle { lin: self.some(|_| true) },
             14 => {
                 let held: Vec<Lin> = self.model.handles.iter().map(|(_, lin)| *lin).collect();
                 let index = self.below(held.len() as u64 + 1) as usize;
-                Change::Release { lin: held.get(index).copied().unwrap_or(Lin::ROOT) }
+                Change::CloseHandle { lin: held.get(index).copied().unwrap_or(Lin::ROOT) }
             }
             _ => {
                 let (size, uid) = ((self.below(2) == 0).then(|| self.below(200)), Some(self.user()));

@@ -8,8 +8,8 @@ use std::collections::BTreeSet;
 
 use runtime::Seed;
 use types::{
-    BlockId, Content, CopyOperation, Lin, Node, NodeId, Operation, PgId, PlacementGroup, Registration, ReplicaChange,
-    ReplicaSet, ReplicaState, SessionId,
+    BlockId, Content, Lin, Node, NodeId, Operation, PgId, PlacementGroup, Registration, ReplicaChange,
+    ReplicaOperation, ReplicaSet, ReplicaState, SessionId,
 };
 
 use crate::fixture::{Fixture, extent};
@@ -77,7 +77,7 @@ impl History {
         let (block, pg, name) = (new.extent.block, new.extent.pg, self.sequence.to_string());
         let group = self.fixture.view().placement_group(pg).unwrap();
         let put: Vec<usize> = (0..group.replicas.len()).filter(|_| self.below(4) > 0).collect();
-        let active = put.iter().filter(|replica| group.replicas[**replica].state == ReplicaState::Full).count();
+        let active = put.iter().filter(|replica| group.replicas[**replica].state == ReplicaState::Active).count();
         new.pg_version = group.version;
         new.acknowledged = put.iter().fold(ReplicaSet(0), |set, replica| set.with(*replica));
         let file = self.fixture.file(Lin::ROOT, &name);
@@ -113,7 +113,7 @@ impl History {
                 lost.push(block);
             }
         }
-        self.report(CopyOperation::Lost { node, blocks: lost });
+        self.report(ReplicaOperation::Lost { node, blocks: lost });
     }
 
     /// Makes a node repair some of its missing replicas.
@@ -128,7 +128,7 @@ impl History {
         let blocks: Vec<BlockId> = repairs.into_iter().map(|repair| repair.block).collect();
         let fetched = blocks.len();
         self.disks.extend(blocks.iter().map(|block| (node, *block)));
-        self.report(CopyOperation::Made { node, blocks });
+        self.report(ReplicaOperation::Repaired { node, blocks });
         fetched
     }
 
@@ -144,7 +144,7 @@ impl History {
     fn backfill(&mut self) -> bool {
         let Some(since) = self.fixture.view().next_backfill(u64::MAX).unwrap() else { return false };
         let blocks_max = 1 + u32::try_from(self.below(8)).unwrap();
-        self.report(CopyOperation::Join { since, blocks_max });
+        self.report(ReplicaOperation::Backfill { since, blocks_max });
         true
     }
 
@@ -155,7 +155,7 @@ impl History {
         let groups = groups.filter(|group| group.replica_of(from).is_some() && group.replica_of(to.id).is_none());
         let groups: Vec<PlacementGroup> = groups.filter(|_| self.below(3) > 0).collect();
         let has_another = |group: &PlacementGroup| {
-            group.replicas.iter().any(|replica| replica.node != from && replica.state == ReplicaState::Full)
+            group.replicas.iter().any(|replica| replica.node != from && replica.state == ReplicaState::Active)
         };
         let is_allowed = groups.iter().all(has_another);
         let (to, volume) = (to.id, to.volumes[0]);
@@ -173,7 +173,7 @@ impl History {
             assert!(self.disks.iter().any(|(_, other)| *other == block), "no node has {block}");
             let lacking = view.nodes_missing(pg, block).unwrap();
             for replica in view.placement_group(pg).unwrap().replicas {
-                let counts = replica.state == ReplicaState::Full && !lacking.contains(&replica.node);
+                let counts = replica.state == ReplicaState::Active && !lacking.contains(&replica.node);
                 let on_disk = self.disks.contains(&(replica.node, block));
                 assert!(on_disk || !counts, "state wrongly counts {block} on node {}", replica.node);
             }
@@ -196,12 +196,12 @@ impl History {
         let view = self.fixture.view();
         assert_eq!(view.backlogs().unwrap(), []);
         for group in view.placement_groups().unwrap() {
-            assert!(group.replicas.iter().all(|replica| replica.state == ReplicaState::Full), "{group:#?}");
+            assert!(group.replicas.iter().all(|replica| replica.state == ReplicaState::Active), "{group:#?}");
         }
     }
 
-    fn report(&mut self, operation: CopyOperation) {
-        self.fixture.run(Operation::Copies(operation)).unwrap();
+    fn report(&mut self, operation: ReplicaOperation) {
+        self.fixture.run(Operation::Replicas(operation)).unwrap();
     }
 
     fn blocks_on(&self, node: NodeId) -> Vec<BlockId> {

@@ -2,8 +2,8 @@
 
 use namespace::{Backlog, Repair};
 use types::{
-    BlockId, Content, CopyOperation, FreedCopy, Lin, NodeId, Operation, OperationError, PgId, ReplicaSet, SessionId,
-    VolumeId,
+    BlockId, Content, FreedReplica, Lin, NodeId, Operation, OperationError, PgId, ReplicaOperation, ReplicaSet,
+    SessionId, VolumeId,
 };
 use uuid::Uuid;
 
@@ -20,11 +20,11 @@ fn write(fixture: &mut Fixture, session: SessionId, sequence: u64, replicas: u16
 }
 
 fn repaired(fixture: &mut Fixture, node: NodeId, blocks: &[BlockId]) -> OperationResult {
-    fixture.run(Operation::Copies(CopyOperation::Made { node, blocks: blocks.to_vec() }))
+    fixture.run(Operation::Replicas(ReplicaOperation::Repaired { node, blocks: blocks.to_vec() }))
 }
 
 fn lost(fixture: &mut Fixture, node: NodeId, blocks: &[BlockId]) -> OperationResult {
-    fixture.run(Operation::Copies(CopyOperation::Lost { node, blocks: blocks.to_vec() }))
+    fixture.run(Operation::Replicas(ReplicaOperation::Lost { node, blocks: blocks.to_vec() }))
 }
 
 fn repairs(fixture: &Fixture, node: NodeId) -> Vec<(u8, BlockId)> {
@@ -87,7 +87,7 @@ fn loss_of_dead_or_foreign_block_is_ignored() {
     lost(&mut fixture, NodeId(1), &[block]).unwrap();
     repaired(&mut fixture, NodeId(1), &[block]).unwrap();
     assert_eq!(fixture.view().backlogs().unwrap(), [], "a freed block needs no repair");
-    assert_eq!(fixture.view().freed(NodeId(1), None, 10).unwrap(), [FreedCopy { since: 0, block }]);
+    assert_eq!(fixture.view().freed(NodeId(1), None, 10).unwrap(), [FreedReplica { since: 0, block }]);
     fixture.check();
 }
 
@@ -123,7 +123,7 @@ fn freed_replicas_are_listed_oldest_first() {
     fixture.remove(Lin::ROOT, "2").unwrap();
     fixture.tick(3);
     fixture.remove(Lin::ROOT, "1").unwrap();
-    let copies = [FreedCopy { since: 0, block: second }, FreedCopy { since: 3, block: first }];
+    let copies = [FreedReplica { since: 0, block: second }, FreedReplica { since: 3, block: first }];
     assert_eq!(fixture.view().freed(NodeId(1), None, 10).unwrap(), copies);
     assert_eq!(fixture.view().freed(NodeId(1), Some(copies[0]), 10).unwrap(), [copies[1]]);
     fixture.check();

@@ -120,7 +120,7 @@ fn dying_snapshot_is_unreadable_and_frees_its_name() {
     fixture.file(Lin::ROOT, "f");
     fixture.change(Change::DeleteSnapshot { snapshot: snapshot.id }).unwrap();
     assert!(matches!(fixture.view().at(snapshot.id), Err(Failure::Rejected(OperationError::NoRecord { .. }))));
-    assert_eq!(fixture.view().snapshot(snapshot.id).unwrap().state, SnapshotState::Dying);
+    assert_eq!(fixture.view().snapshot(snapshot.id).unwrap().state, SnapshotState::Deleting);
     let again = fixture.snapshot("s");
     assert_ne!(again.id, snapshot.id);
     assert_eq!(fixture.view().snapshot_by_name("s").unwrap().id, again.id);

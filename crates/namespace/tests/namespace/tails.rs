@@ -3,8 +3,8 @@
 use bytes::Bytes;
 use namespace::{SeekResult, StoredContent};
 use types::{
-    AttributeChanges, Change, Clearing, CloneRange, Content, Lin, NewExtent, OperationError, Outcome, Revision,
-    Rewrite, Run, Seek, SessionId, TAIL_LENGTH_MAX, Tail,
+    AttributeChanges, Change, Clearing, CloneRange, Content, FileExtent, Lin, NewExtent, OperationError, Outcome,
+    Revision, Rewrite, Seek, SessionId, TAIL_LENGTH_MAX, Tail,
 };
 
 use crate::fixture::{Fixture, OperationResult, attributes, extent};
@@ -18,7 +18,7 @@ impl Fixture {
 
     fn tails(&self, lin: Lin) -> Vec<Tail> {
         let runs = self.view().list_extents(lin, 0, usize::MAX).unwrap().extents;
-        let tail = |run| if let Run::Tail(tail) = run { Some(tail) } else { None };
+        let tail = |run| if let FileExtent::Tail(tail) = run { Some(tail) } else { None };
         runs.into_iter().filter_map(tail).collect()
     }
 
@@ -194,7 +194,7 @@ fn snapshot_preserves_tail() {
     let then = fixture.view().at(snapshot.id).unwrap();
     let runs = then.list_extents(lin, 4999, 10).unwrap().extents;
     let bytes = [vec![1; 904], b"abc".to_vec()].concat().into();
-    assert_eq!(runs, [Run::Tail(Tail { offset: 4096, bytes })]);
+    assert_eq!(runs, [FileExtent::Tail(Tail { offset: 4096, bytes })]);
     assert_eq!(then.seek(lin, 0, Seek::Hole, 10).unwrap(), SeekResult::Found(5003));
     fixture.check();
     fixture.drop_snapshot(snapshot.id, 1);

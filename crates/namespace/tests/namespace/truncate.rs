@@ -2,7 +2,7 @@
 
 use namespace::SeekResult;
 use types::{
-    BLOCK_LENGTH_MAX, Change, Content, Lin, NewExtent, OperationError, Quantity, Rewrite, Run, Seek, SessionId,
+    BLOCK_LENGTH_MAX, Change, Content, FileExtent, Lin, NewExtent, OperationError, Quantity, Rewrite, Seek, SessionId,
     Snapshot,
 };
 
@@ -146,7 +146,7 @@ fn read_scans_bounded_number_of_orphans() {
     let view = fixture.view();
     let page = |offset| {
         let page = view.list_extents(lin, offset, 10).unwrap();
-        (page.extents.iter().map(Run::offset).collect::<Vec<_>>(), page.next)
+        (page.extents.iter().map(FileExtent::offset).collect::<Vec<_>>(), page.next)
     };
     let (first, next) = page(0);
     let next = next.filter(|next| *next < 200_000).expect("the page ends among the orphans");

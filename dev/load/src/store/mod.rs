@@ -184,7 +184,7 @@ impl Benchmark<'_> {
 
     /// Measures creating, transferring and installing a Raft snapshot.
     fn raft_snapshot(&self) -> Result<()> {
-        let (took, copy) = timed(self.clock, || self.feed.state.copy());
+        let (took, copy) = timed(self.clock, || self.feed.state.snapshot());
         let copy = copy?;
         println!("checkpoint: {:.2} s", took.as_secs_f64());
         let (took, bytes) = timed(self.clock, || copy.describe());

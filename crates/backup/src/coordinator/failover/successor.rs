@@ -102,7 +102,7 @@ async fn has_keys(context: &BackupContext, node: NodeId, site: &Site) -> Option<
 /// # Errors
 /// The job has finished or has a different coordinator by now, or the cluster is unavailable.
 pub async fn transfer(context: &BackupContext, job: &Job, successor: NodeId) -> Result<(), StateError> {
-    let take = JobOperation::Take { job: job.id, fence: job.fence, coordinator: successor };
+    let take = JobOperation::TakeOver { job: job.id, fence: job.fence, coordinator: successor };
     context.state.propose(take).await.map(drop)
 }
 

@@ -25,7 +25,7 @@ fn job(base: Option<SnapshotId>, snapshot: SnapshotId) -> Job {
         snapshot,
         base: base.map(|_| Epoch(0)),
         base_snapshot: base,
-        shrinkage: Shrinkage::Refuse,
+        shrinkage: Shrinkage::Reject,
         phase: JobPhase::Packing,
         totals: JobTotals::default(),
         started: Timestamp::default(),

@@ -4,8 +4,8 @@ use blockstore::NewBlock;
 use bytes::Bytes;
 use namespace::View;
 use types::{
-    BlockId, Change, Content, Create, Extent, FileKind, Lin, Name, NewExtent, NewInode, Outcome, ReplicaSet, Run,
-    Timestamp,
+    BlockId, Change, Content, Create, Extent, FileExtent, FileKind, Lin, Name, NewExtent, NewInode, Outcome,
+    ReplicaSet, Timestamp,
 };
 
 use super::Cluster;
@@ -88,10 +88,10 @@ impl Cluster {
         match file.content {
             namespace::StoredContent::Inline(bytes) => content[..bytes.len()].copy_from_slice(&bytes),
             namespace::StoredContent::Extents => {
-                for run in view.runs(lin, 0, usize::MAX).unwrap().runs {
+                for run in view.list_extents(lin, 0, usize::MAX).unwrap().extents {
                     let extent = match run {
-                        Run::Block(extent) => extent,
-                        Run::Tail(tail) => {
+                        FileExtent::Block(extent) => extent,
+                        FileExtent::Tail(tail) => {
                             let to = usize::try_from(tail.offset).unwrap();
                             content[to..to + tail.bytes.len()].copy_from_slice(&tail.bytes);
                             continue;

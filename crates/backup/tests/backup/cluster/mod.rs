@@ -8,11 +8,11 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use backup::{BackupContext, BackupMetrics, Options, Runner};
-use blockstore::{BlockStore, BlockStoreMetrics, Outside};
+use blockstore::{BlockStore, BlockStoreMetrics, Context};
 use namespace::{Store, View};
 use repo::{KeyObject, NewRepository, PassphraseCost, Repository, SealedState};
 use runtime::{Clock, Files, Metrics, OnError, Seed, Tasks};
-use site::{Medium, Site};
+use site::{Backend, Site};
 use types::{
     Change, ClusterId, Generation, Incarnation, Job, JobOperation, JobPhase, Lin, NewNode, NodeId, Operation, Outcome,
     Policy, PolicySpec, Registration, RepositoryId, SessionId, Shrinkage, VolumeId,
@@ -49,8 +49,8 @@ impl Cluster {
         let site_dir = dir.path().join("site");
         std::fs::create_dir(&site_dir).unwrap();
         let site = Site::open(&format!("file://{}", site_dir.display())).unwrap();
-        let keys = KeyObject::create(REPOSITORY, "a long passphrase", PassphraseCost::LEAST, &seed).unwrap();
-        let other_keys = KeyObject::create(REPOSITORY, "another passphrase", PassphraseCost::LEAST, &seed).unwrap();
+        let keys = KeyObject::create(REPOSITORY, "a long passphrase", PassphraseCost::MIN, &seed).unwrap();
+        let other_keys = KeyObject::create(REPOSITORY, "another passphrase", PassphraseCost::MIN, &seed).unwrap();
         let new = NewRepository {
             repository: REPOSITORY,
             cluster: ClusterId(Uuid::from_u128(2)),
@@ -60,7 +60,7 @@ impl Cluster {
         Repository::create(&site, &new).await.unwrap();
         let options = blockstore::Options { reserve_bytes: 0, ..blockstore::Options::new(dir.path().join("volume")) };
         let metrics = Metrics::new();
-        let outside = Outside {
+        let outside = Context {
             files: Files::real(),
             tasks: tasks.child("volume"),
             seed: seed.clone(),
@@ -150,9 +150,9 @@ impl Cluster {
     }
 
     /// Wraps the site's backend for all nodes.
-    pub fn decorate_site(&self, decorate: impl FnOnce(Arc<dyn Medium>) -> Arc<dyn Medium>) {
+    pub fn decorate_site(&self, decorate: impl FnOnce(Arc<dyn Backend>) -> Arc<dyn Backend>) {
         let mut site = self.shared.site.lock().unwrap();
-        *site = Site::over(site.url(), decorate(site.medium()));
+        *site = Site::over(site.url(), decorate(site.backend()));
     }
 
     /// Makes one node see a different site at the same URL.
@@ -190,7 +190,7 @@ impl Cluster {
         handles.push((node, handle));
         drop(handles);
         let tasks = self.tasks.child(&format!("node-{node}"));
-        tasks.spawn("runner", OnError::EndProcess, runner.run(tasks.child("jobs")));
+        tasks.spawn("runner", OnError::Exit, runner.run(tasks.child("jobs")));
         self.running.push((node, tasks));
     }
 
@@ -245,7 +245,7 @@ impl Cluster {
 
     /// Starts a job of a policy.
     pub fn start_job(&self, policy: &Policy, coordinator: NodeId) -> Job {
-        self.start_job_with(policy, coordinator, Shrinkage::Refuse)
+        self.start_job_with(policy, coordinator, Shrinkage::Reject)
     }
 
     pub fn start_job_with(&self, policy: &Policy, coordinator: NodeId, shrinkage: Shrinkage) -> Job {
@@ -271,14 +271,14 @@ impl Cluster {
 
     /// Waits for a job to finish and asserts that it succeeded.
     pub async fn succeed(&self, job: &Job) -> Job {
-        let job = self.wait(job, Job::is_over).await;
+        let job = self.wait(job, Job::is_finished).await;
         assert!(matches!(job.phase, JobPhase::Succeeded(_)), "{:?}", job.phase);
         job
     }
 
     /// Waits for a job to fail and returns the reason.
     pub async fn fail(&self, job: &Job) -> String {
-        match self.wait(job, Job::is_over).await.phase {
+        match self.wait(job, Job::is_finished).await.phase {
             JobPhase::Failed(reason) => reason,
             other => panic!("{other:?}"),
         }

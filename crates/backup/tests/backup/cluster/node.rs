@@ -75,7 +75,7 @@ impl Shared {
             JobOperation::Report { .. } if self.lags.load(Ordering::Relaxed) && lagging.is_none() => {
                 *lagging = Some(self.view());
             }
-            JobOperation::FixCommit { .. } => *lagging = None,
+            JobOperation::PrepareCommit { .. } => *lagging = None,
             _ => {}
         }
     }

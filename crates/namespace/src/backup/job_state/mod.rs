@@ -55,10 +55,10 @@ pub enum Step<'a> {
 impl Step<'_> {
     const fn name(&self) -> JobStep {
         match self {
-            Self::Take(_) => JobStep::Take,
+            Self::Take(_) => JobStep::TakeOver,
             Self::Progress(_) => JobStep::Progress,
             Self::Seal => JobStep::Seal,
-            Self::FixCommit(..) => JobStep::FixCommit,
+            Self::FixCommit(..) => JobStep::PrepareCommit,
             Self::Confirm => JobStep::Confirm,
             Self::Fail(_) => JobStep::Fail,
             Self::Cancel => JobStep::Cancel,
@@ -151,7 +151,7 @@ pub fn step(mut records: Records, step: &Step<'_>, now: Timestamp) -> Result<Tra
         }
         // A late progress report would overwrite the final totals.
         (_, Step::Progress(_)) => wrong(PhaseFault::Packed),
-        (JobPhase::Committing(_), _) => wrong(PhaseFault::CommitFixed),
+        (JobPhase::Committing(_), _) => wrong(PhaseFault::CommitPrepared),
         (_, Step::Fail(reason)) => Ok(end(records, JobPhase::Failed((*reason).to_owned()), now)),
         (_, Step::Cancel) => Ok(end(records, JobPhase::Cancelled, now)),
         (JobPhase::Packing, Step::FixCommit(..)) => wrong(PhaseFault::Packing),

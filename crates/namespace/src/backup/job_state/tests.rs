@@ -50,7 +50,7 @@ fn started() -> Records {
         state: SnapshotState::Live,
         pins: 0,
     };
-    start(JobId(20), NodeId(1), Shrinkage::Refuse, false, &snapshot, site(), policy()).records
+    start(JobId(20), NodeId(1), Shrinkage::Reject, false, &snapshot, site(), policy()).records
 }
 
 fn after(steps: &[Step<'_>]) -> Records {

@@ -3,10 +3,10 @@
 use bytes::Bytes;
 use tempfile::TempDir;
 use types::{
-    Act, Action, Append, Author, Batch, BlockId, CLONE_ALIGNMENT, Change, CloneRange, Content, Create, Device, Digest,
-    Extent, FileKind, Lin, Lock, LockKind, LockMode, LockRange, Name, NewExtent, NewInode, NewNode, NodeId, Operation,
-    Outcome, PgId, PgVersion, Principal, Registration, Removal, ReplicaSet, Request, RequestKey, Revision, SessionId,
-    SnapshotId, Timestamp, VolumeId, XattrMode,
+    Action, Append, AuditEvent, Author, Batch, BlockId, CLONE_ALIGNMENT, Change, CloneRange, Content, Create, Device,
+    Digest, Extent, FileKind, Lin, Lock, LockKind, LockMode, LockRange, Name, NewExtent, NewInode, NewNode, NodeId,
+    Operation, Outcome, PgId, PgVersion, Principal, Registration, Removal, ReplicaSet, Request, RequestKey, Revision,
+    SessionId, SnapshotId, Timestamp, VolumeId, XattrMode,
 };
 use uuid::Uuid;
 
@@ -105,9 +105,9 @@ impl Driver {
 
     /// Records an audit note under a request id.
     fn note(&mut self, request: &str) {
-        let author = Author { principal: Principal::User(0), through: NodeId(1), request: Some(request.into()) };
-        let act = Act { action: Action::MakeTokens, object: "0a1b2c3d".into() };
-        self.send(Request { key: None, author: Some(author), operation: Operation::Note(act) });
+        let author = Author { principal: Principal::User(0), node: NodeId(1), request_id: Some(request.into()) };
+        let act = AuditEvent { action: Action::CreateTokens, resource: "0a1b2c3d".into() };
+        self.send(Request { key: None, author: Some(author), operation: Operation::Audit(act) });
     }
 
     /// Registers three nodes and a pool, and opens a session.
@@ -182,7 +182,7 @@ impl Fixture {
         driver.request(Some(key), Operation::Change(remove("inline")));
         let held = driver.create(directory, "held", FileKind::File);
         let key = RequestKey { sequence: 2, ..key };
-        driver.request(Some(key), Operation::Change(Change::Hold { lin: held }));
+        driver.request(Some(key), Operation::Change(Change::OpenHandle { lin: held }));
         driver.change(remove("held"));
         let range = LockRange { start: 10, end: 20 };
         let lock = Lock { kind: LockKind::Range, owner: 7, range, mode: LockMode::Shared };
@@ -191,7 +191,7 @@ impl Fixture {
         let pin = Change::PinSnapshot { snapshot: first, label: "reader".into() };
         driver.request(Some(RequestKey { sequence: 4, ..key }), Operation::Change(pin));
         let removed = driver.create(directory, "removed", FileKind::Directory);
-        driver.request(Some(RequestKey { sequence: 5, ..key }), Operation::Change(Change::Hold { lin: removed }));
+        driver.request(Some(RequestKey { sequence: 5, ..key }), Operation::Change(Change::OpenHandle { lin: removed }));
         driver.change(Change::Remove { parent: directory, name: name("removed"), expect: Removal::Directory });
         driver.note("noted");
         drop(driver);

@@ -34,7 +34,7 @@ fn detects_pin_session_mismatch() {
 fn detects_dropped_pinned_and_leaked_snapshots() {
     let fixture = Fixture::new();
     let dying = |rows: &mut Rows<'_>| {
-        edit_snapshot(rows, &fixture, fixture.first, |row| row.snapshot.state = SnapshotState::Dying);
+        edit_snapshot(rows, &fixture, fixture.first, |row| row.snapshot.state = SnapshotState::Deleting);
     };
     fixture.assert_detects(dying, Family::Pin, "pinned snapshot is not live");
     let left = |rows: &mut Rows<'_>| edit_snapshot(rows, &fixture, fixture.second, |row| row.is_released = true);
@@ -42,7 +42,7 @@ fn detects_dropped_pinned_and_leaked_snapshots() {
     let of_a_job = |rows: &mut Rows<'_>| {
         let taken = Revision(fixture.second.0);
         let mut record = fixture.database.row::<AuditLog>(&taken).unwrap().unwrap();
-        record.act.action = Action::StartBackup;
+        record.event.action = Action::StartBackup;
         rows.put::<AuditLog>(&taken, &record);
     };
     fixture.assert_detects(of_a_job, Family::Snapshot, "unreferenced job snapshot was not released");

@@ -1,9 +1,9 @@
 //! Cluster record corruption. The fixture has no site, policy or job, so the tests add them.
 
 use types::{
-    Account, Act, Action, AuditRecord, Epoch, Fence, Generation, Job, JobId, JobPhase, JobTotals, Limits, NodeId, PgId,
-    Policy, PolicyId, PolicySpec, PoolId, ReplicaState, RepositoryId, Revision, SetDefinition, SetId, Shrinkage, Site,
-    SiteId, SnapshotState, Timestamp, VolumeId,
+    Account, Action, AuditEvent, AuditRecord, Epoch, Fence, Generation, Job, JobId, JobPhase, JobTotals, Limits,
+    NodeId, PgId, Policy, PolicyId, PolicySpec, PoolId, ReplicaState, RepositoryId, Revision, SetDefinition, SetId,
+    Shrinkage, Site, SiteId, SnapshotState, Timestamp, VolumeId,
 };
 use uuid::Uuid;
 
@@ -31,8 +31,8 @@ fn name(named: Named, name: &str) -> NameKey {
 
 /// Writes the audit record of a creation.
 fn put_record(rows: &mut Rows<'_>, created: u64, action: Action) {
-    let (revision, act) = (Revision(created), Act { action, object: String::new() });
-    let record = AuditRecord { at: Timestamp::default(), author: None, act, refused: None };
+    let (revision, act) = (Revision(created), AuditEvent { action, resource: String::new() });
+    let record = AuditRecord { at: Timestamp::default(), author: None, event: act, error: None };
     rows.put::<AuditLog>(&revision, &record);
     rows.edit_progress(|progress| {
         progress.revision = revision;
@@ -68,7 +68,7 @@ fn put_backup(rows: &mut Rows<'_>, fixture: &Fixture) {
         snapshot: fixture.second,
         base,
         base_snapshot,
-        shrinkage: Shrinkage::Refuse,
+        shrinkage: Shrinkage::Reject,
         phase: JobPhase::Packing,
         totals: JobTotals::default(),
         started: Timestamp::default(),
@@ -150,7 +150,7 @@ fn detects_missing_creation_record() {
     let (node, _) = fixture.database.rows::<Nodes>(KeyRange::all()).nth(1).unwrap().unwrap();
     let (created, family) = (node.0, Family::Node);
     fixture.assert_detects(|rows| rows.delete::<AuditLog>(&Revision(created)), family, reason);
-    fixture.assert_detects(|rows| put_record(rows, created, Action::MakeTokens), family, reason);
+    fixture.assert_detects(|rows| put_record(rows, created, Action::CreateTokens), family, reason);
     // A revision without an audit record.
     let other = Revision(fixture.session.0);
     let quota = QuotaRow { limits: Limits::default(), since: other };
@@ -177,7 +177,7 @@ fn detects_referenced_dying_snapshot() {
     let fixture = Fixture::new();
     let dying = |rows: &mut Rows<'_>| {
         let mut row = rows.0.row::<Snapshots>(&fixture.second).unwrap().unwrap();
-        row.snapshot.state = SnapshotState::Dying;
+        row.snapshot.state = SnapshotState::Deleting;
         rows.put::<Snapshots>(&fixture.second, &row);
     };
     break_backup(&fixture, dying, Family::Snapshot, "dying snapshot is still referenced");
@@ -201,7 +201,7 @@ fn detects_invalid_placement_group() {
     short.replicas.truncate(2);
     break_group(short, wrong_count);
     let mut empty = group.clone();
-    empty.replicas.iter_mut().for_each(|replica| replica.state = ReplicaState::Joining);
+    empty.replicas.iter_mut().for_each(|replica| replica.state = ReplicaState::Backfilling);
     break_group(empty, "no active replica");
     let mut alone = group;
     alone.pool = PoolId(9);

@@ -1,6 +1,6 @@
 //! Replica table corruption.
 
-use types::{FreedCopy, NodeId, PgId, ReplicaState, Revision};
+use types::{FreedReplica, NodeId, PgId, ReplicaState, Revision};
 
 use super::fixture::{Fixture, Rows};
 use crate::schema::family::Family;
@@ -17,14 +17,14 @@ fn detects_invalid_freed_and_missing_replicas() {
     let both = |rows: &mut Rows<'_>| rows.put::<UnderReplicated>(&UnderReplicatedKey { pg, block, node }, &Present);
     fixture.assert_detects(both, Family::Freed, "freed replica is also queued for repair");
     fixture.assert_detects(both, Family::UnderReplicated, "missing replica belongs to a dead block");
-    let used = FreedKey { node, replica: FreedCopy { block: fixture.block(1), ..freed.replica } };
+    let used = FreedKey { node, replica: FreedReplica { block: fixture.block(1), ..freed.replica } };
     let row = FreedRow { pg, revision: Revision(1) };
     fixture.assert_detects(
         |rows| rows.put::<Freed>(&used, &row),
         Family::Freed,
         "freed replica belongs to a live block",
     );
-    let ahead = FreedKey { node, replica: FreedCopy { since: 1, ..freed.replica } };
+    let ahead = FreedKey { node, replica: FreedReplica { since: 1, ..freed.replica } };
     let reason = "freed at a future tick";
     fixture.assert_detects(|rows| rows.put::<Freed>(&ahead, &row), Family::Freed, reason);
     let non_member = UnderReplicatedKey { pg, block: fixture.block(1), node: NodeId(999) };
@@ -58,7 +58,7 @@ fn detects_backfill_mismatch() {
     let fixture = Fixture::new();
     let mut group = fixture.database.row::<Pgs>(&PgId(1)).unwrap().unwrap();
     let node = group.replicas[0].node;
-    group.replicas[0].state = ReplicaState::Joining;
+    group.replicas[0].state = ReplicaState::Backfilling;
     let alone = |rows: &mut Rows<'_>| rows.put::<Pgs>(&PgId(1), &group);
     fixture.assert_detects(alone, Family::Pg, "backfilling replica has no backfill row");
     let backfill = BackfillRow { replicas: [(PgId(1), node)].into(), scan: BackfillScan::Complete };

@@ -14,7 +14,7 @@ mod repair;
 
 use bytes::Bytes;
 use types::{
-    BlockId, FreedCopy, JobId, Lin, Name, NodeId, PgId, PolicyId, PoolId, Revision, ScheduleId, SessionId, SiteId,
+    BlockId, FreedReplica, JobId, Lin, Name, NodeId, PgId, PolicyId, PoolId, Revision, ScheduleId, SessionId, SiteId,
     SnapshotId,
 };
 
@@ -323,7 +323,7 @@ pub fn under_replicated_prefix(pg: PgId, block: BlockId) -> Vec<u8> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct FreedKey {
     pub node: NodeId,
-    pub replica: FreedCopy,
+    pub replica: FreedReplica,
 }
 
 impl Key for FreedKey {
@@ -336,7 +336,7 @@ impl Key for FreedKey {
     fn decode(bytes: &[u8]) -> Option<Self> {
         let mut reader = KeyReader(bytes);
         let node = NodeId(reader.number()?);
-        let replica = FreedCopy { since: reader.number()?, block: BlockId::from_bytes(reader.bytes()?) };
+        let replica = FreedReplica { since: reader.number()?, block: BlockId::from_bytes(reader.bytes()?) };
         reader.end(Self { node, replica })
     }
 }
@@ -450,7 +450,7 @@ mod tests {
         assert_round_trip(&DeadKey { snapshot: SnapshotId(4), family: Family::ExtentHistory, key, birth: Revision(2) });
         assert_round_trip(&CachedResultKey { session: SessionId(4), sequence: 8 });
         assert_round_trip(&UnderReplicatedKey { pg: PgId(1), block, node: NodeId(3) });
-        assert_round_trip(&FreedKey { node: NodeId(3), replica: FreedCopy { since: 5, block } });
+        assert_round_trip(&FreedKey { node: NodeId(3), replica: FreedReplica { since: 5, block } });
         assert_round_trip(&JobObjectKey { job: JobId(3), name: "objects/0".into() });
         assert_round_trip(&PolicyJobKey { policy: PolicyId(3), job: JobId(9) });
         assert_round_trip(&NameKey { named: Named::Policy, name: "daily".into() });

@@ -12,9 +12,9 @@ use bytes::Bytes;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use types::{
-    Attributes, BlockId, Comparison, Device, Digest, Extent, FileKind, Forgotten, JobId, Lin, LockMode, NodeId,
-    OperationError, Outcome, PgId, Policy, PublishedExtent, Revision, Run, ScheduleId, Snapshot, SnapshotId, Tail,
-    Timestamp,
+    Attributes, AuditTruncation, BlockId, ConsistencyCheck, Device, Digest, Extent, FileExtent, FileKind, JobId, Lin,
+    LockMode, NodeId, OperationError, Outcome, PgId, Policy, PublishedExtent, Revision, ScheduleId, Snapshot,
+    SnapshotId, Tail, Timestamp,
 };
 
 use crate::schema::time::StateTime;
@@ -182,10 +182,10 @@ impl ExtentRow {
     }
 
     /// Converts the row to an extent at a file offset.
-    pub fn at(self, offset: u64) -> Run {
+    pub fn at(self, offset: u64) -> FileExtent {
         match self {
-            Self::Block(extent) => Run::Block(extent.at(offset).extent),
-            Self::Tail(bytes) => Run::Tail(Tail { offset, bytes }),
+            Self::Block(extent) => FileExtent::Block(extent.at(offset).extent),
+            Self::Tail(bytes) => FileExtent::Tail(Tail { offset, bytes }),
         }
     }
 }
@@ -397,7 +397,7 @@ pub struct AuditCounts {
     /// Total bytes of their keys and values.
     pub bytes: u64,
     /// Summary of the pruned records.
-    pub forgotten: Forgotten,
+    pub forgotten: AuditTruncation,
 }
 
 /// A session's pin on a snapshot.
@@ -430,7 +430,7 @@ pub struct LastConsistencyCheck {
     /// The log index of the request, or 0 if there has been none.
     pub index: u64,
     /// The request.
-    pub check: Comparison,
+    pub check: ConsistencyCheck,
 }
 
 #[cfg(test)]

@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use namespace::{ChangeFlags, Family, SeekResult, View};
 use types::{
-    Attributes, BlockId, CLONE_ALIGNMENT, FileKind, Lin, NodeId, PgId, Seek, SessionId, ShortCopy, Snapshot,
-    SnapshotId, Timestamp,
+    Attributes, BlockId, CLONE_ALIGNMENT, FileKind, Lin, NodeId, PgId, Seek, SessionId, Snapshot, SnapshotId,
+    Timestamp, UnderReplicatedBlock,
 };
 
 use super::{FILE_BYTES_MAX, History};
@@ -65,7 +65,7 @@ impl History {
         let groups = view.placement_groups().unwrap();
         let reported = groups.iter().flat_map(|group| view.under_replicated(group.id, None, usize::MAX).unwrap());
         let reported: BTreeSet<(PgId, BlockId, NodeId)> =
-            reported.map(|ShortCopy { pg, block, holder }| (pg, block, holder)).collect();
+            reported.map(|UnderReplicatedBlock { pg, block, node: holder }| (pg, block, holder)).collect();
         let placed = self.model.placed.iter().filter(|(block, _)| !freed.contains(block));
         let expected: BTreeSet<(PgId, BlockId, NodeId)> = placed
             .flat_map(|(&block, &(pg, acknowledged))| {

@@ -15,7 +15,7 @@ use std::collections::{BTreeMap, VecDeque};
 use namespace::{LEASE_TICKS, Store};
 use runtime::Seed;
 use types::{
-    BlockId, Change, Comparison, FileKind, Lin, Operation, OperationError, Outcome, Removal, Request, Rewrite,
+    BlockId, Change, ConsistencyCheck, FileKind, Lin, Operation, OperationError, Outcome, Removal, Request, Rewrite,
     SessionId, SnapshotId, Timestamp,
 };
 
@@ -196,7 +196,7 @@ impl History {
     fn end(&mut self) {
         self.compare();
         // The follower applies this check in the middle of a batch.
-        let comparison = Operation::Compare(Comparison::default());
+        let comparison = Operation::CheckConsistency(ConsistencyCheck::default());
         self.apply(vec![Request { key: None, author: None, operation: comparison }]);
         while let Some(operation) = self.next_removal() {
             let results = self.apply(vec![Request { key: None, author: None, operation }]);
@@ -214,7 +214,7 @@ impl History {
         assert_eq!(self.model.dead_blocks(), self.model.published, "all blocks must be freed");
         for node in self.fixture.view().nodes().unwrap() {
             let copies = self.fixture.view().freed(node.id, None, usize::MAX).unwrap();
-            let operation = Operation::Change(Change::AcknowledgeFreed { node: node.id, copies });
+            let operation = Operation::Change(Change::AcknowledgeFreed { node: node.id, replicas: copies });
             self.apply(vec![Request { key: None, author: None, operation }]);
         }
         self.compare();

@@ -2,9 +2,9 @@
 
 use bytes::Bytes;
 use types::{
-    Append, AttributeChanges, Author, BlockId, CLONE_ALIGNMENT, Change, Clearing, CloneRange, Content, CopyOperation,
-    Create, Device, Extent, FileKind, Lin, Name, NewExtent, NewInode, NodeId, Operation, PgId, PgVersion, Principal,
-    Removal, Rename, RenameMode, ReplicaSet, Request, RequestKey, Revision, Rewrite, SessionId, SnapshotId, Timestamp,
+    Append, AttributeChanges, Author, BlockId, CLONE_ALIGNMENT, Change, Clearing, CloneRange, Content, Create, Device,
+    Extent, FileKind, Lin, Name, NewExtent, NewInode, NodeId, Operation, PgId, PgVersion, Principal, Removal, Rename,
+    RenameMode, ReplicaOperation, ReplicaSet, Request, RequestKey, Revision, Rewrite, SessionId, SnapshotId, Timestamp,
     XattrMode,
 };
 
@@ -71,7 +71,7 @@ impl History {
     fn author(&self) -> Option<Author> {
         let principal = Principal::User(u32::try_from(self.below(2)).unwrap());
         let request = (self.below(4) > 0).then(|| format!("r{}", self.below(6)));
-        (self.below(4) > 0).then_some(Author { principal, through: NodeId(1), request })
+        (self.below(4) > 0).then_some(Author { principal, node: NodeId(1), request_id: request })
     }
 
     fn operation(&mut self) -> Operation {
@@ -91,7 +91,7 @@ impl History {
             }
             4 => self.deletion_of_a_snapshot(|_| true).unwrap_or(Operation::OpenSession { label: "third".into() }),
             5 => Operation::Change(self.acknowledgement()),
-            6 => Operation::Copies(self.copies()),
+            6 => Operation::Replicas(self.copies()),
             7..=11 => self.time_operation(),
             _ => Operation::Change(self.change()),
         }
@@ -132,18 +132,18 @@ impl History {
         let node = nodes[self.below(nodes.len() as u64) as usize].id;
         let freed = view.freed(node, None, usize::MAX).unwrap();
         let copies = freed.into_iter().filter(|_| self.below(2) == 0).collect();
-        Change::AcknowledgeFreed { node, copies }
+        Change::AcknowledgeFreed { node, replicas: copies }
     }
 
     /// Reports random blocks, live or not, as repaired or lost.
-    fn copies(&self) -> CopyOperation {
+    fn copies(&self) -> ReplicaOperation {
         let nodes = self.fixture.view().nodes().unwrap();
         let node = nodes[self.below(nodes.len() as u64) as usize].id;
         let blocks = (0..self.below(20)).map(|_| self.below(self.block + 2));
         let blocks = blocks.map(|sequence| BlockId { session: self.session, sequence }).collect();
         match self.below(2) {
-            0 => CopyOperation::Made { node, blocks },
-            _ => CopyOperation::Lost { node, blocks },
+            0 => ReplicaOperation::Repaired { node, blocks },
+            _ => ReplicaOperation::Lost { node, blocks },
         }
     }
 
@@ -152,7 +152,7 @@ impl History {
         match self.below(31) {
             0..=3 => {
                 let (replace, hold) = (self.below(3) == 0, self.below(4) == 0);
-                Change::Create(Create { replace, hold, ..Create::new(parent, name, self.inode()) })
+                Change::Create(Create { replace, open: hold, ..Create::new(parent, name, self.inode()) })
             }
             4 => Change::Link { lin: self.lin(), parent, name },
             5 | 6 => self.removal(),
@@ -184,9 +184,9 @@ impl History {
                     1 => self.directory(),
                     _ => self.file(),
                 };
-                Change::Hold { lin }
+                Change::OpenHandle { lin }
             }
-            20 => Change::Release { lin: self.held() },
+            20 => Change::CloseHandle { lin: self.held() },
             21..=25 => Change::Append(self.append()),
             26 => Change::PinSnapshot { snapshot: self.snapshot(), label: "reader".into() },
             27 => Change::UnpinSnapshot { snapshot: self.snapshot() },

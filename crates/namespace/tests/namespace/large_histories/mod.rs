@@ -18,7 +18,7 @@ use std::sync::Arc;
 use namespace::{Entry, Store, View};
 use runtime::Seed;
 use types::{
-    BlockId, Change, Clearing, CloneRange, Comparison, Content, Lin, NodeId, Operation, OperationError, Outcome,
+    BlockId, Change, Clearing, CloneRange, ConsistencyCheck, Content, Lin, NodeId, Operation, OperationError, Outcome,
     Request, RequestKey, SessionId, TAIL_LENGTH_MAX,
 };
 
@@ -275,7 +275,7 @@ impl History {
                 break;
             }
             assert!(step < SETTLED_IN, "deferred work does not terminate");
-            self.run(Operation::Change(Change::AcknowledgeFreed { node: NodeId(1), copies: Vec::new() }));
+            self.run(Operation::Change(Change::AcknowledgeFreed { node: NodeId(1), replicas: Vec::new() }));
         }
     }
 
@@ -310,7 +310,7 @@ impl History {
     fn end(&mut self) {
         self.settle();
         self.compare();
-        self.run(Operation::Compare(Comparison::default()));
+        self.run(Operation::CheckConsistency(ConsistencyCheck::default()));
         while let Some(removal) = self.removal() {
             self.run(removal);
         }
@@ -319,7 +319,7 @@ impl History {
         assert!(self.model.dead_blocks() == self.model.published, "all blocks must be freed");
         for node in self.fixture.view().nodes().unwrap() {
             let copies = self.fixture.view().freed(node.id, None, usize::MAX).unwrap();
-            self.run(Operation::Change(Change::AcknowledgeFreed { node: node.id, copies }));
+            self.run(Operation::Change(Change::AcknowledgeFreed { node: node.id, replicas: copies }));
         }
         self.fixture.check();
         self.model.compare_rows_left(&self.fixture.view());

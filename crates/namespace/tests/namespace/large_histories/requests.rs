@@ -155,8 +155,8 @@ impl History {
             }
             14 => Change::Remove { parent: Lin::ROOT, name: self.name(), expect: Removal::NotDirectory },
             15 | 16 => Change::Create(self.create(offset)),
-            17 => Change::Hold { lin },
-            18 => Change::Release { lin: self.model.handles.last().map_or(lin, |(_, held)| *held) },
+            17 => Change::OpenHandle { lin },
+            18 => Change::CloseHandle { lin: self.model.handles.last().map_or(lin, |(_, held)| *held) },
             19..=21 if self.length(lin) <= OFFSET_MAX => {
                 let most = [30, 5000, TAIL_LENGTH_MAX as u64][self.below(3) as usize];
                 let content = if self.below(4) == 0 { Content::Extents(self.extents(0)) } else { self.letters(most) };
@@ -171,7 +171,7 @@ impl History {
         let size = extents.last().map_or(0, |new| new.extent.offset + u64::from(new.extent.length));
         let inode = NewInode { content: Content::Extents(extents), size, ..new_inode(FileKind::File) };
         let (replace, hold) = (self.below(2) == 0, self.below(3) == 0);
-        Create { replace, hold, ..Create::new(Lin::ROOT, self.name(), inode) }
+        Create { replace, open: hold, ..Create::new(Lin::ROOT, self.name(), inode) }
     }
 
     /// Returns a clone from a file or the log, at the head or a snapshot.

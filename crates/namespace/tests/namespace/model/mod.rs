@@ -13,8 +13,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use namespace::{LEASE_TICKS, View};
 use types::{
-    Author, BlockId, Change, Content, CopyOperation, Lin, NewExtent, NodeId, Operation, OperationError, Outcome, PgId,
-    RecordKind, ReplicaSet, RequestKey, Revision, SessionId, SnapshotId,
+    Author, BlockId, Change, Content, Lin, NewExtent, NodeId, Operation, OperationError, Outcome, PgId, RecordKind,
+    ReplicaOperation, ReplicaSet, RequestKey, Revision, SessionId, SnapshotId,
 };
 
 pub use audit::AuditModel;
@@ -163,21 +163,25 @@ impl Model {
                 Ok(Outcome::Done)
             }
             Operation::Change(change) => self.change(change),
-            Operation::Copies(CopyOperation::Made { node, blocks }) => Ok(self.report_replicas(*node, blocks, true)),
-            Operation::Copies(CopyOperation::Lost { node, blocks }) => Ok(self.report_replicas(*node, blocks, false)),
+            Operation::Replicas(ReplicaOperation::Repaired { node, blocks }) => {
+                Ok(self.report_replicas(*node, blocks, true))
+            }
+            Operation::Replicas(ReplicaOperation::Lost { node, blocks }) => {
+                Ok(self.report_replicas(*node, blocks, false))
+            }
             Operation::CountTime { after, length_ms } => {
                 self.time.count(*after, *length_ms);
                 Ok(Outcome::Done)
             }
             Operation::AcceptTime { shown } => self.time.accept(*shown),
             // No modelled state changes.
-            Operation::Compare(_) => Ok(Outcome::Done),
+            Operation::CheckConsistency(_) => Ok(Outcome::Done),
             Operation::Register(_)
             | Operation::Job(_)
             | Operation::Quota(_)
-            | Operation::Note(_)
+            | Operation::Audit(_)
             | Operation::Schedule(_)
-            | Operation::Copies(_) => {
+            | Operation::Replicas(_) => {
                 panic!("the histories have no {operation:?}")
             }
         }
@@ -242,7 +246,7 @@ impl Model {
             }
             Change::DeleteSnapshot { snapshot } => self.delete(*snapshot),
             Change::DropStep { .. } => panic!("drop steps are checked separately"),
-            Change::AcknowledgeFreed { node, copies } => {
+            Change::AcknowledgeFreed { node, replicas: copies } => {
                 self.acknowledged.entry(*node).or_default().extend(copies.iter().map(|copy| copy.block));
                 Ok(Outcome::Done)
             }
@@ -250,7 +254,7 @@ impl Model {
                 self.head.prepare_create(create)?;
                 self.publish(&create.inode.content)?;
                 let made = self.head.create(create, self.revision, self.time.now())?;
-                if create.hold {
+                if create.open {
                     self.hold(Lin(self.revision.0))?;
                 }
                 Ok(made)
@@ -280,8 +284,8 @@ impl Model {
                 let source = tree.file(clone.from)?.clone();
                 self.head.clone_range(&source, clone, self.time.now())
             }
-            Change::Hold { lin } => self.hold(*lin),
-            Change::Release { lin } => {
+            Change::OpenHandle { lin } => self.hold(*lin),
+            Change::CloseHandle { lin } => {
                 self.handles.remove(&(self.calling_session()?, *lin));
                 Ok(Outcome::Done)
             }
@@ -303,7 +307,7 @@ impl Model {
             let copies = (replicas.0 & 0b111).count_ones();
             if copies < 2 {
                 let acknowledged = u16::try_from(copies).unwrap();
-                return Err(OperationError::TooFewCopies { block: extent.block, acknowledged, needed: 2 });
+                return Err(OperationError::TooFewReplicas { block: extent.block, acknowledged, needed: 2 });
             }
             self.placed.insert(extent.block, (extent.pg, replicas));
         }

@@ -60,7 +60,7 @@ impl Model {
         let missing = OperationError::NoRecord { what: RecordKind::Snapshot, name: id.to_string() };
         let taken = self.snapshots.get_mut(&id).ok_or(missing)?;
         if taken.snapshot.state == SnapshotState::Live {
-            taken.snapshot.state = SnapshotState::Dying;
+            taken.snapshot.state = SnapshotState::Deleting;
             let used: BTreeSet<BlockId> = self.head.blocks().collect();
             self.untouched.extend(taken.tree.blocks().filter(|block| !used.contains(block)));
         }
@@ -76,7 +76,7 @@ impl Model {
                 let (what, by, user) = (RecordKind::Snapshot, UseKind::Live, String::new());
                 assert_eq!(*result, Err(OperationError::InUse { what, name: name.clone(), by, user }));
             }
-            Some(Snapshot { state: SnapshotState::Dying, .. }) => self.drop_rows(id, rows_max, result),
+            Some(Snapshot { state: SnapshotState::Deleting, .. }) => self.drop_rows(id, rows_max, result),
         }
     }
 
@@ -104,7 +104,7 @@ impl Model {
 
     /// Iterates over the dying snapshots.
     pub fn dying(&self) -> impl Iterator<Item = SnapshotId> {
-        let dying = self.snapshots.values().filter(|taken| taken.snapshot.state == SnapshotState::Dying);
+        let dying = self.snapshots.values().filter(|taken| taken.snapshot.state == SnapshotState::Deleting);
         dying.map(|taken| taken.snapshot.id)
     }
 

@@ -6,9 +6,9 @@ mod replay;
 use std::fmt::Debug;
 
 use types::{
-    Account, BlockId, CloneFault, CommitPart, ExtentFault, Fence, FileKind, JobId, JobStep, Lin, Lock, LockKind,
-    LockMode, LockRange, NameError, NodeId, OperationError, PgId, PgVersion, PhaseFault, Quantity, RecordKind,
-    Resource, SessionId, TakenLock, UseKind,
+    Account, BlockId, CloneFault, CommitPart, ExtentFault, Fence, FileKind, HeldLock, JobId, JobStep, Lin, Lock,
+    LockKind, LockMode, LockRange, NameError, NodeId, OperationError, PgId, PgVersion, PhaseFault, Quantity,
+    RecordKind, Resource, SessionId, UseKind,
 };
 
 /// A rejection and its encoding.
@@ -55,7 +55,7 @@ fn first_rejections() -> [Stored; 26] {
         (OperationError::OutsideWindow { session: SESSION, sequence: 4 }, &[15, 3, 4]),
         (OperationError::StaleBlock { block: BLOCK }, &[16, 3, 4]),
         (OperationError::StalePlacement { pg: PG, given: PgVersion(2), current: PgVersion(3) }, &[17, 1, 2, 3]),
-        (OperationError::TooFewCopies { block: BLOCK, acknowledged: 1, needed: 2 }, &[18, 3, 4, 1, 2]),
+        (OperationError::TooFewReplicas { block: BLOCK, acknowledged: 1, needed: 2 }, &[18, 3, 4, 1, 2]),
         (OperationError::NoRecord { what, name: a() }, &[19, 1, 1, b'a']),
         (OperationError::RecordExists { what, name: a() }, &[20, 1, 1, b'a']),
         (OperationError::InUse { what, name: a(), by: UseKind::Policy, user: a() }, &[21, 1, 1, b'a', 2, 1, b'a']),
@@ -75,21 +75,21 @@ fn later_rejections() -> [Stored; 27] {
         (OperationError::SessionFull { session, gaps: 6 }, &[26, 3, 6]),
         (OperationError::TooDeep { lin: LIN, limit }, &[27, 2, 6]),
         (OperationError::TimeNotAccepted { seconds: -1 }, &[28, 1]),
-        (OperationError::NotCloneable { lin: LIN, reason: CloneFault::Uneven }, &[29, 2, 1]),
+        (OperationError::NotCloneable { lin: LIN, reason: CloneFault::Unaligned }, &[29, 2, 1]),
         (OperationError::OverQuota { account, resource, used: 1, needed: 2, limit }, &[30, 1, 7, 1, 1, 2, 6]),
         (OperationError::CrossesQuota { lin: LIN }, &[31, 2]),
-        (OperationError::TooManyHolds { session, limit }, &[32, 3, 6]),
+        (OperationError::TooManyOpenHandles { session, limit }, &[32, 3, 6]),
         (OperationError::TailFull { lin: LIN, from: 9 }, &[33, 2, 9]),
         (OperationError::RangeChanged { lin: LIN, offset: 9 }, &[34, 2, 9]),
-        (OperationError::Locked { lin: LIN, taken: TakenLock { session, lock } }, &[35, 2, 3, 1, 8, 0, 5, 1]),
+        (OperationError::Locked { lin: LIN, held: HeldLock { session, lock } }, &[35, 2, 3, 1, 8, 0, 5, 1]),
         (OperationError::TooManyLocks { lin: LIN, limit }, &[36, 2, 6]),
         (OperationError::TooManyLocksOfSession { session, limit }, &[37, 3, 6]),
         (OperationError::SnapshotPinned { name: a(), session, label: a() }, &[38, 1, b'a', 3, 1, b'a']),
-        (OperationError::LastFullReplica { pg: PG, node: NODE }, &[39, 1, 4]),
+        (OperationError::LastActiveReplica { pg: PG, node: NODE }, &[39, 1, 4]),
         (OperationError::TooManyPins { session, limit }, &[40, 3, 6]),
         (OperationError::NotInBlocks { lin: LIN, offset: 9 }, &[41, 2, 9]),
         (OperationError::TooManySessions { limit }, &[42, 6]),
-        (OperationError::Nameless { lin: LIN }, &[43, 2]),
+        (OperationError::Unlinked { lin: LIN }, &[43, 2]),
         (OperationError::WrongContent { kind: FileKind::Pipe }, &[44, 3]),
         (OperationError::NoReplica { pg: PG, node: NODE }, &[45, 1, 4]),
         (OperationError::HasReplica { pg: PG, node: NODE }, &[46, 1, 4]),

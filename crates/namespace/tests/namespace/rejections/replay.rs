@@ -4,11 +4,11 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use types::{
-    Account, Append, AttributeChanges, BlockId, Change, CloneRange, CommitReference, CommitTicket, Content,
-    CopyOperation, Create, Digest, Fence, FileKind, Generation, Job, JobId, JobOperation, JobTotals, Limits, Lin, Lock,
-    LockKind, LockMode, LockRange, Name, NewExtent, NewInode, NewNode, NodeId, ObjectReport, Operation, OperationError,
-    Outcome, PgId, PgVersion, PolicyId, PolicySpec, QuotaOperation, Registration, Removal, Rename, RenameMode,
-    ReplicaChange, ReplicaSet, RepositoryId, Request, RequestKey, Revision, Rewrite, ScheduleOperation, SessionId,
+    Account, Append, AttributeChanges, BlockId, Change, CloneRange, CommitReference, CommitTicket, Content, Create,
+    Digest, Fence, FileKind, Generation, Job, JobId, JobOperation, JobTotals, Limits, Lin, Lock, LockKind, LockMode,
+    LockRange, Name, NewExtent, NewInode, NewNode, NodeId, ObjectReport, Operation, OperationError, Outcome, PgId,
+    PgVersion, PolicyId, PolicySpec, QuotaOperation, Registration, Removal, Rename, RenameMode, ReplicaChange,
+    ReplicaOperation, ReplicaSet, RepositoryId, Request, RequestKey, Revision, Rewrite, ScheduleOperation, SessionId,
     Shrinkage, Site, SiteId, SnapshotId, Timestamp, VolumeId, XattrMode,
 };
 use uuid::Uuid;
@@ -131,7 +131,7 @@ impl Replay {
         self.reject_change(Change::RemoveXattr { lin: f, name: Bytes::from_static(b"user.a") });
         self.done(Operation::Change(xattr(f, b"user.a", 1)));
         self.reject_change(xattr(f, b"user.a", 1));
-        self.done(Operation::Change(Change::Hold { lin: pipe }));
+        self.done(Operation::Change(Change::OpenHandle { lin: pipe }));
         self.fixture.remove(root, "pipe").unwrap();
         self.reject_change(Change::Link { lin: pipe, parent: root, name: name("again") });
     }
@@ -154,7 +154,7 @@ impl Replay {
         self.reject(Operation::OpenSession { label: "l".repeat(256) });
         self.reject_write(lin, vec![extent(self.session, 1, 0, 1); 65_537]);
         let blocks = vec![BlockId::default(); 1025];
-        self.reject(Operation::Copies(CopyOperation::Made { node: NodeId(1), blocks }));
+        self.reject(Operation::Replicas(ReplicaOperation::Repaired { node: NodeId(1), blocks }));
     }
 
     fn publish(&mut self) {
@@ -288,7 +288,8 @@ impl Replay {
         self.reject_job(JobOperation::Cancel { job: JobId(MISSING) });
         self.reject_job(JobOperation::Seal { job, fence: Fence(MISSING) });
         self.reject_job(JobOperation::Confirm { job, fence });
-        let fix = |job, fence, parent, number| JobOperation::FixCommit { job, fence, parent, ticket: ticket(number) };
+        let fix =
+            |job, fence, parent, number| JobOperation::PrepareCommit { job, fence, parent, ticket: ticket(number) };
         self.reject_job(fix(job, fence, None, 1));
         self.reject_job(JobOperation::ForgetObjects { job, rows_max: 1 });
         let report = |name: &str, size| {
@@ -365,7 +366,7 @@ fn rename_d(to_parent: Lin) -> Change {
 }
 
 fn start(policy: PolicyId) -> JobOperation {
-    JobOperation::Start { policy, coordinator: NodeId(1), shrinkage: Shrinkage::Refuse, full: false }
+    JobOperation::Start { policy, coordinator: NodeId(1), shrinkage: Shrinkage::Reject, full: false }
 }
 
 fn ticket(number: u64) -> CommitTicket {

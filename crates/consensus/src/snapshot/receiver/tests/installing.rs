@@ -131,7 +131,7 @@ fn first_store_survives_power_loss_after_flush() {
 /// Returns the digest of the state recovered after a power loss.
 fn digest_after_power_loss(disk: &Disk, seed: &Seed) -> [u8; 32] {
     let place = testkit::power::dir();
-    drop(Recorder::lay_out(place.path(), disk.after_power_loss(seed)).unwrap());
+    drop(Recorder::materialize(place.path(), disk.after_power_loss(seed)).unwrap());
     let store = StateStore::open(&Files::real(), &place.path().join("state")).unwrap();
     store.view().unwrap().dump_digest().unwrap()
 }

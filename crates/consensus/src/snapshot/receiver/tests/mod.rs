@@ -325,13 +325,13 @@ fn full_disk_aborts_transfer_and_frees_parts() {
     };
     let store = StateStore::open(&Files::real(), &disk.path("state")).unwrap();
     let receiver = SnapshotReceiver::new(Files::real(), store.clone(), Clock::real(), RESERVE);
-    disk.leave(RESERVE + manifest.length() / 2);
+    disk.fill_until_free(RESERVE + manifest.length() / 2);
     let rejected = receiver.offer(manifest.clone());
     assert!(matches!(rejected, Err(StateError::NoSpace { .. })), "{rejected:?}");
 
     disk.remove_filler();
     let (sent, _) = send(&snapshot, &receiver, 50_000, manifest.length() / 2);
-    disk.leave(0);
+    disk.fill_until_free(0);
     let (transfer, have) = receiver.offer(manifest.clone()).unwrap();
     let file = have.iter().zip(&manifest.files).position(|(have, file)| *have < file.length).unwrap();
     let chunk = Chunk { transfer, file, offset: have[file], crc: crc32fast::hash(b"x"), bytes: b"x" };
@@ -364,7 +364,7 @@ fn offer_frees_previous_store() {
 
     leader.fill(&random, 2000);
     let next = leader.store.checkpoint().unwrap().manifest().unwrap().clone();
-    disk.leave(next.length() - own / 2);
+    disk.fill_until_free(next.length() - own / 2);
     let offered = receiver.offer(next);
     assert!(offered.is_ok(), "{offered:?}");
 }

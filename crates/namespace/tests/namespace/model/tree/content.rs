@@ -112,7 +112,7 @@ impl Tree {
             return rejected(CloneFault::BeyondEnd);
         }
         if !aligned(clone.from_offset) || !aligned(clone.to_offset) || !(ends || aligned(clone.length)) {
-            return rejected(CloneFault::Uneven);
+            return rejected(CloneFault::Unaligned);
         }
         if same_file && clone.from_offset.abs_diff(clone.to_offset) < clone.length {
             return rejected(CloneFault::Overlap);

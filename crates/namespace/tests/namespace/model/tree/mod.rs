@@ -109,7 +109,7 @@ impl Tree {
     /// Fails unless the LIN is a linked directory.
     fn expect_named_directory(&mut self, lin: Lin) -> Checked {
         self.directory(lin)?;
-        if self.is_named(lin) { Ok(()) } else { Err(OperationError::Nameless { lin }) }
+        if self.is_named(lin) { Ok(()) } else { Err(OperationError::Unlinked { lin }) }
     }
 
     /// Returns whether a LIN is the root or has a link.
@@ -235,7 +235,7 @@ impl Tree {
             return Err(OperationError::DirectoryLink { lin });
         }
         if self.links(lin).is_empty() {
-            return Err(OperationError::Nameless { lin });
+            return Err(OperationError::Unlinked { lin });
         }
         self.add(parent, name, lin, now)?;
         self.attributes(lin).map(Outcome::Inode)

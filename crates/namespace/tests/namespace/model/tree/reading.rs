@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use namespace::{StoredContent, View};
-use types::{FileKind, Lin, Name, Revision, Run};
+use types::{FileExtent, FileKind, Lin, Name, Revision};
 
 use super::content::{put_block, put_bytes};
 use super::{ByteSource, Inode, Tree};
@@ -60,8 +60,8 @@ fn read_extents(view: &View, lin: Lin, changed: Revision, bytes: &mut [Option<By
             let range = usize::try_from(run.offset()).unwrap()..usize::try_from(run.end()).unwrap();
             let holes = &mut bytes[range];
             match run {
-                Run::Block(extent) => put_block(holes, extent.block, extent.block_offset),
-                Run::Tail(tail) => put_bytes(holes, &tail.bytes),
+                FileExtent::Block(extent) => put_block(holes, extent.block, extent.block_offset),
+                FileExtent::Tail(tail) => put_bytes(holes, &tail.bytes),
             }
         }
         next = page.next;
