@@ -8,9 +8,9 @@ fn main() {
     println!("cargo::rustc-env=HOLDFAST_COMMIT={}", commit.as_deref().unwrap_or("unknown"));
 }
 
-/// `None` in a source archive.
+/// Returns `None` in a source archive.
 fn commit_of_checkout() -> Option<String> {
-    // Asked of git, because `.git` is a file in a linked worktree and a missing path would force every rebuild.
+    // Use git to find the path: `.git` is a file in a linked worktree, and a missing path would force every rebuild.
     println!("cargo::rerun-if-changed={}", rev_parse(&["--git-path", "logs/HEAD"])?);
     rev_parse(&["--short=12", "HEAD"])
 }

@@ -55,6 +55,7 @@ mod segment_files;
 mod store;
 mod usage;
 mod volume_file;
+pub mod volumes;
 mod walk;
 mod writer;
 

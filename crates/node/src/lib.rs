@@ -1,67 +1,27 @@
-//! `holdfastd`: configuration, wiring and the services of one node.
+//! `holdfastd`, the storage daemon: configuration, wiring and RPC. The distributed logic is in the `cluster` crate.
 //!
-//! **Boot** is a list of named steps ([`boot`]). A node without an identity listens on its Unix socket alone, and waits
-//! there to be made the first node of a cluster or to join one; then, in the same process, it goes on as a member: Raft,
-//! block stores, the port with mutual TLS, and the work in the background.
+//! | module | responsibility |
+//! | --- | --- |
+//! | `config` | the configuration file |
+//! | `daemon` | the state that handlers share |
+//! | `lifecycle` | startup, bootstrap, join, background tasks, shutdown |
+//! | `rpc` | the listeners and gRPC services |
+//! | `metrics` | the Prometheus endpoint |
+//! | `backups` | the adapter for the `backup` crate |
 //!
-//! **What is where.** [`Daemon`] is the process; [`member`] is everything that only a member has. One file in `services/`
-//! for each service of the protocol; they decide nothing, but translate between the protocol and the crates below.
-//! `steward` forms the cluster, `ticks` counts its leases, `repair` makes missing copies, `reclaim` gives space back,
-//! `collect` finds what nobody needs, `reconcile` what is not there, `compare` a state that went wrong, `keyring` fetches
-//! missing secrets.
-//!
-//! **End.** SIGTERM or SIGINT: take no new calls, answer those that are under way, hand leadership over, then stop Raft
-//! and the stores, all under one deadline ([`ending`]). A crash at any point loses nothing that was acknowledged: what
-//! must survive is synced before it is.
+//! A node without an identity serves only its Unix socket until it is told to bootstrap or join a cluster. It then
+//! continues as a member in the same process.
 
-mod arguments;
-mod backing_up;
-mod boot;
-mod calls;
-mod collect;
-mod compact;
-mod compare;
+mod backups;
+mod cli;
 mod config;
 mod daemon;
-mod damage;
-pub mod decoders;
-mod dir;
-mod ending;
 mod error;
-mod exit;
-mod fetching;
-mod founding;
-mod in_flight;
-mod joining;
-mod keyring;
-mod liveness;
-mod losses;
-mod member;
-mod membership;
-mod message_limits;
-mod metadata_room;
-mod metrics_endpoint;
-mod observe;
-mod peers;
-mod platform;
-mod reclaim;
-mod reconcile;
-mod registry;
-mod reopen;
-mod repair;
-mod replacing;
-mod replication;
-mod scheduler;
-mod scrub;
-mod server;
-mod services;
-mod site_access;
-mod steward;
-mod ticks;
-mod timekeeping;
-mod transport;
-mod volumes;
-mod witness;
+#[cfg(feature = "fuzzing")]
+pub mod fuzzing;
+mod lifecycle;
+mod metrics;
+mod rpc;
 
 use std::ffi::OsString;
 use std::path::Path;
@@ -70,16 +30,11 @@ use std::process::ExitCode;
 use clap::Parser as _;
 use clap::error::ErrorKind as ClapErrorKind;
 
-use arguments::{Arguments, Command};
-pub use config::{
-    AdminConfig, BackupConfig, BlocksConfig, Config, ConfigError, LogConfig, MetadataConfig, MetricsConfig,
-    NetworkConfig, SessionsConfig,
-};
-pub use daemon::Daemon;
-pub use error::NodeError;
-pub use platform::Platform;
+use self::cli::{Arguments, Command, EXIT_USAGE};
+pub use self::config::{Config, ConfigError};
+use self::error::NodeError;
 
-/// Runs the program with its command line and gives its exit code.
+/// Runs `holdfastd` with the given arguments and returns its exit code.
 #[must_use]
 pub fn main(arguments: impl IntoIterator<Item = OsString>) -> ExitCode {
     let arguments = match Arguments::try_parse_from(arguments) {
@@ -87,35 +42,35 @@ pub fn main(arguments: impl IntoIterator<Item = OsString>) -> ExitCode {
         Err(error) => return usage(&error),
     };
     wire::install_crypto_provider();
-    let done = match (arguments.command, arguments.config) {
+    let result = match (arguments.command, arguments.config) {
         (Some(Command::CheckConfig { file }), _) => check_config(&file),
-        (None, Some(file)) => boot::run(&file),
-        // clap asks for one of the two.
-        (None, None) => return ExitCode::from(exit::USAGE),
+        (None, Some(file)) => lifecycle::run(&file),
+        // Unreachable: clap requires one of the two.
+        (None, None) => return ExitCode::from(EXIT_USAGE),
     };
-    match done {
-        Ok(()) => ExitCode::from(exit::DONE),
+    match result {
+        Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            say(std::io::stderr(), &format!("holdfastd: {}", runtime::with_causes(&error)));
-            exit::code_of(&error)
+            print_line(std::io::stderr(), &format!("holdfastd: {}", runtime::with_causes(&error)));
+            ExitCode::from(cli::exit_code(&error))
         }
     }
 }
 
 fn check_config(file: &Path) -> Result<(), NodeError> {
     Config::read(&runtime::Files::real(), file)?;
-    say(std::io::stdout(), &format!("{}: ok", file.display()));
+    print_line(std::io::stdout(), &format!("{}: ok", file.display()));
     Ok(())
 }
 
 fn usage(error: &clap::Error) -> ExitCode {
-    let asked_for = matches!(error.kind(), ClapErrorKind::DisplayHelp | ClapErrorKind::DisplayVersion);
-    // Nobody is left to be told if the terminal is gone.
+    let is_help = matches!(error.kind(), ClapErrorKind::DisplayHelp | ClapErrorKind::DisplayVersion);
+    // There is nowhere to report a failure to print.
     let _printed = error.print();
-    ExitCode::from(if asked_for { exit::DONE } else { exit::USAGE })
+    if is_help { ExitCode::SUCCESS } else { ExitCode::from(EXIT_USAGE) }
 }
 
-/// Prints a line. If nobody reads it any more, the exit code still tells.
-fn say(mut to: impl std::io::Write, line: &str) {
+/// Prints a line, ignoring a closed stream.
+fn print_line(mut to: impl std::io::Write, line: &str) {
     let _written = writeln!(to, "{line}");
 }

@@ -1,4 +1,4 @@
-//! `holdfastd`, the storage daemon: one per node of a Holdfast cluster. What it does is in the library beside this file.
+//! The entry point of `holdfastd`, the storage daemon.
 
 use std::process::ExitCode;
 

@@ -1,42 +1,42 @@
-//! What is wrong with a configuration.
+//! Configuration errors.
 
 use std::path::PathBuf;
 
 use thiserror::Error;
 use types::ErrorKind;
 
-/// Why a configuration cannot be used.
+/// An unreadable or invalid configuration file.
 #[derive(Debug, Error)]
 pub enum ConfigError {
     /// The file cannot be read.
     #[error("cannot read the configuration: {source}")]
     Read {
-        /// Names the file.
+        /// The I/O error, which includes the path.
         #[source]
         source: runtime::FileError,
     },
-    /// It is not TOML, a key is unknown or missing, or a value has another type.
+    /// The file is not valid TOML, or has an unknown key, a missing key or a value of the wrong type.
     #[error("{}: {reason}", path.display())]
     Syntax {
         /// The file.
         path: PathBuf,
-        /// The line and the key.
+        /// The parser's message, with line and key.
         reason: String,
     },
-    /// A value cannot be used.
+    /// A value is invalid.
     #[error("{}: {key}: {reason}", path.display())]
     Value {
         /// The file.
         path: PathBuf,
         /// The key.
         key: &'static str,
-        /// What is wrong with its value.
+        /// Why the value is invalid.
         reason: String,
     },
 }
 
 impl ConfigError {
-    /// What the caller can do about it.
+    /// Returns the error's category.
     #[must_use]
     pub const fn kind(&self) -> ErrorKind {
         ErrorKind::InvalidRequest

@@ -1,10 +1,10 @@
-//! The configuration of a node: one TOML file, read and checked as a whole before any port is opened.
+//! The node's configuration: one TOML file, validated in full before any port is opened.
 //!
-//! Unknown keys are refused, because a mistyped key would silently keep its default. Relative paths are relative to the
-//! directory of the file. `cluster-config/holdfastd.toml` documents every key.
+//! Unknown keys are rejected, so that a typo cannot silently leave a default in place. Relative paths are resolved
+//! against the file's directory. `cluster-config/holdfastd.toml` documents every key.
 
-mod check;
 mod error;
+mod validate;
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -19,109 +19,109 @@ pub use error::ConfigError;
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Config {
-    /// The directory for identity, keys, Raft's log and the state store; ideally on its own fast disk.
-    pub data: PathBuf,
-    /// The directories for blocks, one a disk; their order is part of the node's identity.
+    /// The directory for the identity, keys, Raft log and state store; ideally on its own fast disk.
+    pub data_dir: PathBuf,
+    /// The block directories, one per disk. Their order must not change after the node has joined.
     pub volumes: Vec<PathBuf>,
-    /// The port for peers and clients.
+    /// The listener for peers and clients.
     pub network: NetworkConfig,
-    /// The socket for the admin on this node.
+    /// The local admin socket.
     pub admin: AdminConfig,
-    /// The endpoint for Prometheus.
+    /// The Prometheus endpoint.
     #[serde(default)]
     pub metrics: MetricsConfig,
-    /// How much of the disks blocks take.
+    /// Block storage.
     #[serde(default)]
     pub blocks: BlocksConfig,
-    /// How much of the data directory's disk is kept for metadata.
+    /// Metadata storage.
     #[serde(default)]
     pub metadata: MetadataConfig,
-    /// How long the cluster waits for its clients.
+    /// Client sessions.
     #[serde(default)]
     pub sessions: SessionsConfig,
-    /// What is logged.
+    /// Logging.
     #[serde(default)]
     pub log: LogConfig,
-    /// How backups are packed.
+    /// Backups.
     #[serde(default)]
     pub backup: BackupConfig,
 }
 
-/// The port for peers and clients, always with mutual TLS.
+/// The listener for peers and clients. Always uses mutual TLS.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct NetworkConfig {
-    /// Where the node listens.
+    /// The address to bind.
     pub listen: SocketAddr,
-    /// `host:port` at which peers and clients reach it.
+    /// The `host:port` at which peers and clients reach this node.
     pub advertise: String,
 }
 
-/// The socket for the admin on this node.
+/// The local admin socket.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct AdminConfig {
-    /// Its path; it gets mode 0600.
+    /// The socket's path. It is created with mode 0600.
     pub socket: PathBuf,
 }
 
-/// The endpoint for Prometheus. It has no authentication, so it may only listen on loopback.
+/// The Prometheus endpoint. It has no authentication and is therefore restricted to loopback.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct MetricsConfig {
-    /// Where it listens.
+    /// The address to bind.
     pub listen: SocketAddr,
 }
 
-/// What is logged, to standard error.
+/// Logging to standard error.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct LogConfig {
-    /// `text` for people, `json` for machines.
+    /// `text` or `json`.
     pub format: String,
-    /// A level, or `target=level` pairs with commas between.
+    /// A level, or comma-separated `target=level` pairs.
     pub filter: String,
 }
 
-/// How much of the disks blocks take.
+/// Block storage settings. All apply per volume unless noted.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct BlocksConfig {
-    /// Free space of each volume's disk that blocks leave alone, in MiB.
+    /// Free space to leave on the disk, in MiB.
     pub reserve_mib: u32,
-    /// What the blocks of one volume may take, in MiB; without it, all of the disk but the reserve.
+    /// The capacity in MiB; by default the whole disk except the reserve.
     pub capacity_mib: Option<u32>,
-    /// The size of the files that blocks are kept in, in MiB.
+    /// The size of a segment file, in MiB.
     pub segment_mib: u32,
-    /// How much of each volume is copied in a second to give back segments of which little is needed, in MiB.
-    pub copy_mib_per_second: u32,
-    /// How much a node fetches in a second to make copies that it lacks, in MiB.
+    /// The rate limit of segment compaction, in MiB/s.
+    pub compaction_mib_per_second: u32,
+    /// The rate limit of replica repair for the whole node, in MiB/s.
     pub repair_mib_per_second: u32,
-    /// Every block is read once within so many days.
+    /// Every block is verified at least once in this many days.
     pub scrub_days: u32,
-    /// How much of each volume is read in a second for it, in MiB, at most.
+    /// The rate limit of scrubbing, in MiB/s.
     pub scrub_mib_per_second: u32,
 }
 
-/// How much of the data directory's disk is kept for metadata.
+/// Metadata storage settings.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct MetadataConfig {
-    /// Free space below which nothing new is taken in through this node, in MiB: it is for removals and for Raft.
+    /// Free space on the data directory's disk, in MiB, below which this node rejects changes that add metadata.
     pub reserve_mib: u32,
-    /// Entries of Raft's log that are kept behind the state: a node that was away for longer is sent the whole state.
+    /// Applied Raft log entries to retain. A node that lags further is sent a Raft snapshot.
     pub log_entries: u32,
 }
 
-/// How long the cluster waits for its clients.
+/// Client session settings.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct SessionsConfig {
-    /// How long a client may be silent before its session is over, in seconds. That of the leader holds.
+    /// Seconds of inactivity after which a session expires. The leader's value applies.
     pub lease_seconds: u32,
 }
 
-/// How backups are packed.
+/// Backup settings.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct BackupConfig {
@@ -138,23 +138,21 @@ impl Default for MetricsConfig {
 }
 
 impl Default for LogConfig {
-    /// openraft reports each lost connection several times over; what matters of it the crate `consensus` says itself.
+    /// openraft logs each lost connection several times; `consensus` logs the events that matter.
     fn default() -> Self {
         Self { format: "text".to_owned(), filter: "info,openraft=error".to_owned() }
     }
 }
 
 impl Default for BlocksConfig {
-    /// A reserve of 1 GiB: Raft's log and the state store often lie on the same disk. Segments of 256 MiB: some ten
-    /// thousand on a large disk. 32 MiB/s: a fifth of what a hard disk does; read at it, a disk of 16 TiB is through in
-    /// six days. 64 MiB/s for missing copies, because they are about data that another loss may take: half of what a
-    /// network of 1 Gbit/s carries.
+    /// The reserve protects metadata on a shared disk. 32 MiB/s is a fifth of a hard disk's bandwidth and scrubs 16 TiB
+    /// in six days. Repair is more urgent and gets half of a 1 Gbit/s link.
     fn default() -> Self {
         Self {
             reserve_mib: 1024,
             capacity_mib: None,
             segment_mib: 256,
-            copy_mib_per_second: 32,
+            compaction_mib_per_second: 32,
             repair_mib_per_second: 64,
             scrub_days: 30,
             scrub_mib_per_second: 32,
@@ -163,62 +161,69 @@ impl Default for BlocksConfig {
 }
 
 impl Default for MetadataConfig {
-    /// 256 MiB: four segments of Raft's log and as much for the state store's compactions. 50,000 entries: minutes of
-    /// full load, so that a node that was only restarted is not sent the state.
+    /// The reserve holds four Raft log segments and leaves space for compactions. 50,000 entries are minutes of full
+    /// load, so a restart does not need a Raft snapshot.
     fn default() -> Self {
         Self { reserve_mib: 256, log_entries: 50_000 }
     }
 }
 
 impl Default for SessionsConfig {
-    /// An hour: a client that comes back within it goes on, and what a dead one left behind is cleared away after it.
     fn default() -> Self {
         Self { lease_seconds: 3600 }
     }
 }
 
 impl Default for BackupConfig {
-    /// 64 MiB: large enough that requests do not dominate the cost of a store, small enough to be sent again.
+    /// 64 MiB amortizes per-request costs and is still cheap to retry.
     fn default() -> Self {
         Self { object_mib: 64, max_concurrent_jobs: 4 }
     }
 }
 
 impl Config {
-    /// Reads a configuration file and checks all of it.
+    /// Reads and validates a configuration file.
     ///
     /// # Errors
-    /// [`ConfigError`] names the file and the key.
+    /// The file is unreadable or invalid. The error names the file and the key.
     pub fn read(files: &Files, path: &Path) -> Result<Self, ConfigError> {
         let bytes = files.read(path).map_err(|source| ConfigError::Read { source })?;
         let text = String::from_utf8(bytes)
-            .map_err(|_| ConfigError::Syntax { path: path.to_owned(), reason: "it is not UTF-8".to_owned() })?;
+            .map_err(|_| ConfigError::Syntax { path: path.to_owned(), reason: "the file is not UTF-8".to_owned() })?;
         let config: Self = toml::from_str(&text)
             .map_err(|error| ConfigError::Syntax { path: path.to_owned(), reason: error.to_string() })?;
-        let value =
-            |wrong: check::Wrong| ConfigError::Value { path: path.to_owned(), key: wrong.key, reason: wrong.reason };
-        // Beside the file's directory, an empty path would be that directory.
-        check::check_paths_are_named(&config).map_err(value)?;
+        let value = |invalid: validate::InvalidValue| ConfigError::Value {
+            path: path.to_owned(),
+            key: invalid.key,
+            reason: invalid.reason,
+        };
+        // Check before resolving, which would turn an empty path into the file's directory.
+        validate::check_paths_not_empty(&config).map_err(value)?;
         let config = config.relative_to(path.parent().unwrap_or(Path::new("")));
-        check::check(&config).map_err(value)?;
+        validate::check(&config).map_err(value)?;
         Ok(config)
     }
 
-    /// How to log.
+    /// Returns the logging options.
     #[must_use]
     pub fn telemetry(&self) -> TelemetryOptions {
-        // A format that is unknown did not pass the check.
+        // The format has been validated.
         let format: LogFormat = self.log.format.parse().unwrap_or_default();
         TelemetryOptions { format, filter: self.log.filter.clone() }
     }
 
     fn relative_to(mut self, dir: &Path) -> Self {
-        // An absolute path replaces what it is joined to.
-        self.data = dir.join(&self.data);
+        // `join` leaves absolute paths unchanged.
+        self.data_dir = dir.join(&self.data_dir);
         self.admin.socket = dir.join(&self.admin.socket);
         self.volumes.iter_mut().for_each(|volume| *volume = dir.join(&*volume));
         self
     }
+}
+
+/// Converts MiB to bytes.
+pub const fn mebibytes(count: u32) -> u64 {
+    (count as u64) << 20
 }
 
 #[cfg(test)]

@@ -1,7 +1,7 @@
 use super::*;
 
 const MINIMAL: &str = r#"
-data = "data"
+data_dir = "data"
 volumes = ["volumes/1", "/srv/2"]
 [network]
 listen = "0.0.0.0:7400"
@@ -15,16 +15,16 @@ fn read(text: &str) -> Result<Config, ConfigError> {
     let path = dir.path().join("holdfastd.toml");
     Files::real().write_atomic(&path, text.as_bytes(), 0o600).unwrap();
     Config::read(&Files::real(), &path).map(|mut config| {
-        config.data = config.data.strip_prefix(dir.path()).unwrap().to_owned();
+        config.data_dir = config.data_dir.strip_prefix(dir.path()).unwrap().to_owned();
         config.admin.socket = config.admin.socket.strip_prefix(dir.path()).unwrap().to_owned();
         config
     })
 }
 
 #[test]
-fn a_minimal_configuration_gets_the_defaults_and_paths_beside_it() {
+fn minimal_config_gets_defaults_and_resolved_paths() {
     let config = read(MINIMAL).unwrap();
-    assert_eq!(config.data, Path::new("data"));
+    assert_eq!(config.data_dir, Path::new("data"));
     assert_eq!(config.volumes[1], Path::new("/srv/2"));
     assert!(config.volumes[0].is_absolute());
     assert_eq!(config.backup.object_mib, 64);
@@ -34,7 +34,7 @@ fn a_minimal_configuration_gets_the_defaults_and_paths_beside_it() {
 }
 
 #[test]
-fn an_unknown_key_is_named_with_its_file() {
+fn unknown_key_error_names_key_and_file() {
     for (text, key) in [
         (MINIMAL.replace("socket =", "sockets ="), "sockets"),
         (format!("surprise = 1\n{MINIMAL}"), "surprise"),
@@ -46,15 +46,15 @@ fn an_unknown_key_is_named_with_its_file() {
 }
 
 #[test]
-fn a_missing_key_and_a_wrong_type_are_named() {
+fn missing_key_and_wrong_type_are_named() {
     let error = read(&MINIMAL.replace("advertise = \"n1.example:7400\"", "")).unwrap_err().to_string();
     assert!(error.contains("advertise"), "{error}");
     let error = read(&MINIMAL.replace("\"data\"", "7")).unwrap_err().to_string();
-    assert!(error.contains("data"), "{error}");
+    assert!(error.contains("data_dir"), "{error}");
 }
 
 #[test]
-fn every_value_that_cannot_be_used_is_refused_under_its_key() {
+fn invalid_values_are_reported_by_key() {
     let long = "x".repeat(120);
     for (from, to, key) in [
         ("\"/srv/2\"", "\"volumes/1\"", "volumes"),
@@ -67,7 +67,7 @@ fn every_value_that_cannot_be_used_is_refused_under_its_key() {
         ("n1.sock", "", "admin.socket"),
         ("n1.sock", "data", "admin.socket"),
         ("n1.sock", "volumes/1/n1.sock", "admin.socket"),
-        ("\"data\"", "\"\"", "data"),
+        ("\"data\"", "\"\"", "data_dir"),
         ("\"/srv/2\"", "\"\"", "volumes"),
         ("\"/srv/2\"", "\"./volumes/1/\"", "volumes"),
         ("\"/srv/2\"", "\"volumes/../data\"", "volumes"),
@@ -87,7 +87,7 @@ fn every_value_that_cannot_be_used_is_refused_under_its_key() {
         ("[sessions]\nlease_seconds = 0", "sessions.lease_seconds"),
         ("[blocks]\ncapacity_mib = 0", "blocks.capacity_mib"),
         ("[blocks]\nsegment_mib = 0", "blocks.segment_mib"),
-        ("[blocks]\ncopy_mib_per_second = 0", "blocks.copy_mib_per_second"),
+        ("[blocks]\ncompaction_mib_per_second = 0", "blocks.compaction_mib_per_second"),
         ("[blocks]\nscrub_days = 0", "blocks.scrub_days"),
         ("[blocks]\nscrub_mib_per_second = 0", "blocks.scrub_mib_per_second"),
         ("[metadata]\nlog_entries = 10", "metadata.log_entries"),
@@ -98,13 +98,13 @@ fn every_value_that_cannot_be_used_is_refused_under_its_key() {
 }
 
 #[test]
-fn a_file_that_is_not_there_is_named() {
+fn missing_file_is_named() {
     let error = Config::read(&Files::real(), Path::new("/nowhere/holdfastd.toml")).unwrap_err().to_string();
     assert!(error.contains("/nowhere/holdfastd.toml"), "{error}");
 }
 
 #[test]
-fn the_sample_files_can_be_used() {
+fn sample_files_are_valid() {
     let dir = Path::new("../../cluster-config");
     for name in ["holdfastd.toml", "local-1.toml", "local-2.toml", "local-3.toml"] {
         let read = Config::read(&Files::real(), &dir.join(name));

@@ -1,12 +1,12 @@
-//! Several clients append to one file.
+//! Concurrent appends to one file.
 
 use bytes::Bytes;
 use client::Session;
 use types::{Create, Lin, Name, Run, TAIL_LENGTH_MAX};
 
-use crate::daemons::{Daemons, content, find, get_at, new_file, put};
+use crate::harness::{Daemons, content, find, get_at, new_file, put};
 
-/// Appends lines of many lengths, one of a MiB now and then; gives where each begins.
+/// Appends records of varied lengths and returns each with its offset.
 async fn append_lines(session: &Session, lin: Lin, writer: u64, lines: u64) -> Vec<(u64, Vec<u8>)> {
     let mut appended = Vec::new();
     for line in 0..lines {
@@ -23,7 +23,7 @@ async fn append_lines(session: &Session, lin: Lin, writer: u64, lines: u64) -> V
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_several_clients_append_at_once_is_all_there_and_in_one_piece_each() {
+async fn concurrent_appends_are_atomic() {
     let daemons = Daemons::start(3);
     daemons.form().await;
     let first = daemons.client(0).await.open_session("test").await.unwrap();
@@ -38,7 +38,7 @@ async fn what_several_clients_append_at_once_is_all_there_and_in_one_piece_each(
     appended.push((0, b"begin".to_vec()));
     appended.sort();
     let before = appended.iter().fold(0, |end, (offset, bytes)| {
-        assert_eq!(*offset, end, "what was appended lies side by side");
+        assert_eq!(*offset, end, "appends are contiguous");
         offset + bytes.len() as u64
     });
     let expected: Vec<u8> = appended.into_iter().flat_map(|(_, bytes)| bytes).collect();
@@ -48,17 +48,18 @@ async fn what_several_clients_append_at_once_is_all_there_and_in_one_piece_each(
 
     let snapshot = session.client().create_snapshot("then").await.unwrap();
     append_lines(session, lin, 7, 38).await;
-    assert!(
-        get_at(session.client(), lin, Some(snapshot.id)).await.unwrap() == expected,
-        "a snapshot sees what there was"
-    );
+    assert!(get_at(session.client(), lin, Some(snapshot.id)).await.unwrap() == expected, "the snapshot is unchanged");
     let page = session.client().read_runs(lin, 0, None).await.unwrap();
     let tails = page.runs.iter().filter(|run| matches!(run, Run::Tail(_))).count();
-    assert!(page.runs.len() < 100 && tails < 40, "{} runs of 279 appends, {tails} of them tails", page.runs.len());
+    assert!(
+        page.runs.len() < 100 && tails < 40,
+        "{} extents after 279 appends, {tails} of them tails",
+        page.runs.len()
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_clone_has_what_lies_in_tails_and_puts_it_into_blocks() {
+async fn clone_converts_tails_to_blocks() {
     let daemons = Daemons::start(1);
     daemons.form().await;
     let client = daemons.client(0).await;
@@ -78,9 +79,9 @@ async fn a_clone_has_what_lies_in_tails_and_puts_it_into_blocks() {
     for (name, at, expected) in [("then", Some(snapshot), before), ("now", None, now)] {
         let name = Name::new(name).unwrap();
         let target = Create::new(Lin::ROOT, name, new_file());
-        let made = session.clone_file(lin, at, target).await.unwrap();
-        assert!(get_at(&client, made.lin, None).await.unwrap() == expected, "{at:?}");
-        let runs = client.read_runs(made.lin, 0, None).await.unwrap().runs;
+        let clone = session.clone_file(lin, at, target).await.unwrap();
+        assert!(get_at(&client, clone.lin, None).await.unwrap() == expected, "{at:?}");
+        let runs = client.read_runs(clone.lin, 0, None).await.unwrap().runs;
         assert!(runs.iter().all(|run| matches!(run, Run::Block(_))), "{at:?}");
     }
 }

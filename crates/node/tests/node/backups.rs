@@ -1,30 +1,30 @@
-//! Backup jobs, as an admin starts and ends them.
+//! Starting and cancelling backup jobs.
 
 use client::Client;
 use types::{ErrorKind, Job, JobId, JobPhase, PolicySpec, Shrinkage};
 
-use crate::daemons::Daemons;
+use crate::harness::Daemons;
 use crate::secrets;
 
 async fn until(daemons: &Daemons, client: &Client, id: JobId, phase: impl Fn(&JobPhase) -> bool) -> Job {
     let look = || async {
         let jobs = client.jobs(None).await.map_err(|error| error.to_string())?;
-        let job = jobs.into_iter().find(|job| job.id == id).ok_or("it is not listed")?;
+        let job = jobs.into_iter().find(|job| job.id == id).ok_or("job is not listed")?;
         if phase(&job.phase) { Ok(job) } else { Err(format!("{job:?}")) }
     };
-    daemons.until("the job comes to its phase", look).await
+    daemons.until("the job reaches the phase", look).await
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_job_starts_when_the_kit_was_exported_and_ends_when_it_is_cancelled() {
+async fn job_needs_exported_kit_and_can_be_cancelled() {
     let daemons = Daemons::start(1);
     daemons.form().await;
     let client = daemons.client(0).await;
     let site = client.add_site(secrets::request(&daemons, "cloud", 7)).await.unwrap();
     let policy = client.create_policy(PolicySpec::new("daily", site.id, &["/"])).await.unwrap();
-    let refused = client.run_backup(policy.id, Shrinkage::Refuse, false).await.unwrap_err();
-    assert_eq!(refused.kind(), ErrorKind::Conflict);
-    assert!(refused.to_string().contains("holdfast repo kit cloud"), "{refused}");
+    let rejected = client.run_backup(policy.id, Shrinkage::Refuse, false).await.unwrap_err();
+    assert_eq!(rejected.kind(), ErrorKind::Conflict);
+    assert!(rejected.to_string().contains("holdfast repo kit cloud"), "{rejected}");
     client.kit_exported(site.id).await.unwrap();
 
     // The limit keeps the job from finishing.

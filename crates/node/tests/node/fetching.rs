@@ -1,4 +1,4 @@
-//! Blocks that clients fetch: more than one message holds, and those that nobody gives.
+//! Block fetches: pagination, partial reads and unavailable blocks.
 
 use std::collections::BTreeSet;
 
@@ -7,13 +7,13 @@ use client::{Client, Parts, StoredContent};
 use types::{BlockId, ErrorKind, Run};
 use wire::{Endpoint, Failure, code, v1};
 
-use crate::daemons::{Daemons, content, find, get, put, remove};
-use crate::repairing::lose_volume;
+use crate::harness::{Daemons, content, find, get, put, remove};
+use crate::repair::lose_volume;
 
-/// Too short to be cut.
+/// Below the minimum chunk size, so the file is one block.
 const BLOCK_LENGTH: usize = 200_000;
 
-/// The request for all blocks of a file, which lie in one placement group.
+/// Builds a request for all blocks of a file, which share one placement group.
 async fn request_for(client: &Client, name: &str) -> v1::FetchRequest {
     let parts = Parts { xattrs: false, content: true };
     let inode = client.describe(find(client, name).await, parts, None).await.unwrap();
@@ -24,15 +24,15 @@ async fn request_for(client: &Client, name: &str) -> v1::FetchRequest {
     v1::FetchRequest { ids: blocks.into_iter().map(Into::into).collect(), pg: extents[0].pg.0, ranges: Vec::new() }
 }
 
-/// Asks the first node.
+/// Sends the request to the first node.
 async fn fetch(daemons: &Daemons, request: v1::FetchRequest) -> Result<v1::FetchResponse, Failure> {
     let connection = Endpoint::Unix(daemons.home(0).join("admin.sock")).connect().await.unwrap();
-    let answer = connection.blocks().fetch(request).await;
-    Ok(answer.map_err(Failure::from)?.into_inner())
+    let response = connection.blocks().fetch(request).await;
+    Ok(response.map_err(Failure::from)?.into_inner())
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn more_blocks_than_a_message_holds_are_fetched_in_several_answers() {
+async fn large_fetch_is_paginated() {
     let daemons = Daemons::start(1);
     daemons.form().await;
     let client = daemons.client(0).await;
@@ -42,19 +42,19 @@ async fn more_blocks_than_a_message_holds_are_fetched_in_several_answers() {
     let mut request = request_for(&client, "file").await;
     let (wanted, mut fetched) = (request.ids.len(), 0);
     while !request.ids.is_empty() {
-        let answer = fetch(&daemons, request.clone()).await.unwrap();
-        let length: usize = answer.blocks.iter().map(|block| block.stored.len()).sum();
-        assert!(length < 16 << 20, "an answer of {length} bytes");
-        assert_eq!(answer.blocks.len() + answer.left as usize, request.ids.len());
-        fetched += answer.blocks.len();
-        request.ids.drain(..answer.blocks.len());
+        let response = fetch(&daemons, request.clone()).await.unwrap();
+        let length: usize = response.blocks.iter().map(|block| block.stored.len()).sum();
+        assert!(length < 16 << 20, "response has {length} bytes");
+        assert_eq!(response.blocks.len() + response.left as usize, request.ids.len());
+        fetched += response.blocks.len();
+        request.ids.drain(..response.blocks.len());
     }
     assert_eq!(fetched, wanted);
     assert!(get(&client, "file").await.unwrap() == bytes);
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_block_whose_only_holder_lacks_its_disk_may_be_had_later() {
+async fn block_on_missing_volume_is_transiently_unavailable() {
     let mut daemons = Daemons::start(1);
     daemons.form().await;
     let client = daemons.client(0).await;
@@ -66,7 +66,7 @@ async fn a_block_whose_only_holder_lacks_its_disk_may_be_had_later() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_block_that_is_still_to_be_published_may_be_had_later_and_has_gone_with_its_session() {
+async fn unpublished_block_is_unavailable_until_session_closes() {
     let mut daemons = Daemons::start(1);
     daemons.form().await;
     let session = daemons.client(0).await.open_session("test").await.unwrap();
@@ -86,7 +86,7 @@ async fn a_block_that_is_still_to_be_published_may_be_had_later_and_has_gone_wit
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_block_that_nothing_uses_any_more_has_gone_though_one_of_its_holders_is_down() {
+async fn deleted_block_is_not_found_despite_offline_replica() {
     let mut daemons = Daemons::start_with(3, "[sessions]\nlease_seconds = 6\n");
     daemons.form().await;
     let client = daemons.client(0).await;
@@ -95,18 +95,18 @@ async fn a_block_that_nothing_uses_any_more_has_gone_though_one_of_its_holders_i
     let request = request_for(&client, "file").await;
     daemons.kill(2);
     remove(&session, "file").await.unwrap();
-    let has_gone = || async {
+    let is_deleted = || async {
         match fetch(&daemons, request.clone()).await {
             Err(failure) if failure.code == code::NO_BLOCK => Ok(()),
             other => Err(format!("{:?}", other.map(drop))),
         }
     };
-    daemons.until("the block has gone", has_gone).await;
+    daemons.until("the block is not found", is_deleted).await;
 }
 
-/// Rule P16.
+/// Rule P16: blocks consist of independently readable frames.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_small_read_moves_one_frame_from_the_own_disk_and_from_another_node() {
+async fn small_read_transfers_one_frame_locally_and_remotely() {
     let mut daemons = Daemons::start(3);
     daemons.form().await;
     let client = daemons.client(0).await;
@@ -119,8 +119,8 @@ async fn a_small_read_moves_one_frame_from_the_own_disk_and_from_another_node() 
     let outside = fetch(&daemons, request(199_999, 2)).await.unwrap_err();
     assert_eq!(outside.kind, ErrorKind::InvalidRequest, "{outside}");
     let read = async |daemons: &Daemons| {
-        let ask = || async { fetch(daemons, request(70_000, 4096)).await.map_err(|failure| failure.to_string()) };
-        let excerpt = daemons.until("an answer", ask).await.blocks.remove(0).stored;
+        let attempt = || async { fetch(daemons, request(70_000, 4096)).await.map_err(|failure| failure.to_string()) };
+        let excerpt = daemons.until("the fetch succeeds", attempt).await.blocks.remove(0).stored;
         assert!(excerpt.len() < block::FRAME_LENGTH + 100, "{} bytes", excerpt.len());
         assert!(block::decode_excerpt(&excerpt, 70_000, 4096).unwrap() == bytes[70_000..74_096]);
     };

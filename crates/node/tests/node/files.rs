@@ -1,4 +1,4 @@
-//! What a client makes of files besides writing them: special files, holes and clones.
+//! Special files, holes and clones.
 
 use client::{Client, Parts};
 use types::{
@@ -6,13 +6,13 @@ use types::{
     Seek,
 };
 
-use crate::daemons::{Daemons, content, new_file, put};
+use crate::harness::{Daemons, content, new_file, put};
 
 async fn find(client: &Client, name: &str) -> Lin {
     client.lookup(Lin::ROOT, &[Name::new(name.to_owned()).unwrap()], None).await.unwrap().pop().unwrap().lin
 }
 
-/// The whole of a file, with zeros for its holes.
+/// Reads a file, filling holes with zeros.
 async fn read(client: &Client, lin: Lin) -> Vec<u8> {
     let mut reader = client.read_file(lin, None).await.unwrap();
     let mut bytes = vec![0; usize::try_from(reader.size()).unwrap()];
@@ -24,7 +24,7 @@ async fn read(client: &Client, lin: Lin) -> Vec<u8> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn special_files_and_holes_reach_the_cluster_and_come_back() {
+async fn special_files_and_holes_round_trip() {
     let daemons = Daemons::start(1);
     daemons.form().await;
     let client = daemons.client(0).await;
@@ -34,10 +34,10 @@ async fn special_files_and_holes_reach_the_cluster_and_come_back() {
     let inode = NewInode { kind: FileKind::BlockDevice, content: Content::Device(device), ..new_file() };
     let name = Name::new("disk").unwrap();
     let create = Change::Create(Create::new(Lin::ROOT, name, inode));
-    let Outcome::Inode(made) = session.execute_one("make", create).await.unwrap() else { panic!("no inode") };
-    let disk = client.describe(made.lin, Parts::default(), None).await.unwrap();
+    let Outcome::Inode(created) = session.execute_one("make", create).await.unwrap() else { panic!("no inode") };
+    let disk = client.describe(created.lin, Parts::default(), None).await.unwrap();
     assert_eq!((disk.attributes.kind, disk.device), (FileKind::BlockDevice, Some(device)));
-    assert_eq!(client.seek(made.lin, 0, Seek::Data, None).await.unwrap_err().kind(), ErrorKind::InvalidRequest);
+    assert_eq!(client.seek(created.lin, 0, Seek::Data, None).await.unwrap_err().kind(), ErrorKind::InvalidRequest);
 
     let mut bytes = content(3, 3 << 20);
     put(&session, "file", &bytes).await;
@@ -60,7 +60,7 @@ fn target(name: &str, replace: bool) -> Create {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn clones_share_the_bytes_of_files_and_of_snapshots_and_outlive_them() {
+async fn clones_share_data_and_outlive_their_source() {
     let daemons = Daemons::start(1);
     daemons.form().await;
     let client = daemons.client(0).await;
@@ -70,33 +70,33 @@ async fn clones_share_the_bytes_of_files_and_of_snapshots_and_outlive_them() {
     put(&session, "short", b"short").await;
     let (file, short) = (find(&client, "file").await, find(&client, "short").await);
 
-    let made = session.clone_file(file, None, target("clone", false)).await.unwrap();
-    assert_eq!((made.size, find(&client, "clone").await), (bytes.len() as u64, made.lin));
+    let created = session.clone_file(file, None, target("clone", false)).await.unwrap();
+    assert_eq!((created.size, find(&client, "clone").await), (bytes.len() as u64, created.lin));
     let copy = session.clone_file(short, None, target("short too", false)).await.unwrap();
     assert_eq!(read(&client, copy.lin).await, b"short");
     let taken = session.clone_file(short, None, target("clone", false)).await.unwrap_err();
     assert_eq!(taken.kind(), ErrorKind::AlreadyExists, "{taken}");
     let (left, _) = client.read_directory(Lin::ROOT, None, None).await.unwrap();
-    assert_eq!(left.len(), 4, "nothing is left of what was refused: {left:?}");
+    assert_eq!(left.len(), 4, "the rejected clone left nothing behind: {left:?}");
 
     let snapshot = client.create_snapshot("before").await.unwrap().id;
     session.clear_range(file, 1 << 20, 1 << 20, Clearing::KeepLength).await.unwrap();
-    assert!(read(&client, made.lin).await == bytes, "a change of the file leaves its clone alone");
+    assert!(read(&client, created.lin).await == bytes, "changing the source does not affect the clone");
     let (from_offset, to_offset, length) = (2 << 20, 0, 1 << 20);
-    let range = CloneRange { from: made.lin, snapshot: None, from_offset, to: file, to_offset, length, mtime: None };
+    let range = CloneRange { from: created.lin, snapshot: None, from_offset, to: file, to_offset, length, mtime: None };
     session.clone_range(range.clone()).await.unwrap();
     let changed = [&bytes[2 << 20..3 << 20], &vec![0; 1 << 20], &bytes[2 << 20..]].concat();
     assert!(read(&client, file).await == changed);
-    let refused = session.clone_range(CloneRange { to_offset: 1, ..range.clone() }).await.unwrap_err();
-    assert_eq!((refused.kind(), refused.code()), (ErrorKind::InvalidRequest, "not_cloneable"), "{refused}");
-    let refused = session.clone_range(CloneRange { to: file, from: file, to_offset: from_offset, ..range }).await;
-    assert_eq!(refused.unwrap_err().kind(), ErrorKind::InvalidRequest, "over itself");
+    let rejected = session.clone_range(CloneRange { to_offset: 1, ..range.clone() }).await.unwrap_err();
+    assert_eq!((rejected.kind(), rejected.code()), (ErrorKind::InvalidRequest, "not_cloneable"), "{rejected}");
+    let rejected = session.clone_range(CloneRange { to: file, from: file, to_offset: from_offset, ..range }).await;
+    assert_eq!(rejected.unwrap_err().kind(), ErrorKind::InvalidRequest, "overlapping ranges");
 
-    let back = session.clone_file(file, Some(snapshot), target("file", true)).await.unwrap();
+    let restored = session.clone_file(file, Some(snapshot), target("file", true)).await.unwrap();
     client.delete_snapshot(snapshot).await.unwrap();
     let (parent, name, expect) = (Lin::ROOT, Name::new("clone").unwrap(), Removal::NotDirectory);
     session.execute_one("remove", Change::Remove { parent, name, expect }).await.unwrap();
-    assert!(read(&client, back.lin).await == bytes, "as the snapshot had it, though that and its clone are gone");
-    assert_eq!(find(&client, "file").await, back.lin);
+    assert!(read(&client, restored.lin).await == bytes, "the clone outlives the snapshot");
+    assert_eq!(find(&client, "file").await, restored.lin);
     session.close().await.unwrap();
 }

@@ -1,4 +1,4 @@
-//! A node whose disk is full: it says so, keeps what it acknowledged, lets files be removed, and goes on.
+//! Full disks: errors are reported, acknowledged data survives, and deletion still works.
 
 use std::convert::Infallible;
 
@@ -6,7 +6,7 @@ use client::{Client, ClientError, Session};
 use testkit::SmallDisk;
 use types::{Create, ErrorKind, Lin, Name};
 
-use crate::daemons::{self, Daemons, content, find, get, get_at, new_file, small};
+use crate::harness::{self, Daemons, content, find, get, get_at, new_file, small};
 
 const FILE_LENGTH: usize = 4 << 20;
 
@@ -17,18 +17,18 @@ async fn try_put(session: &Session, number: u64) -> Result<(), ClientError> {
     writer.finish().await.map(drop)
 }
 
-/// Puts files until there is no room, and gives how many there are, and why there are no more.
+/// Writes files until one fails, and returns their count and the error.
 async fn fill(session: &Session, most: u64) -> (u64, ClientError) {
     for number in 0..most {
         if let Err(error) = try_put(session, number).await {
             return (number, error);
         }
     }
-    panic!("{most} files found room");
+    panic!("all {most} files fit");
 }
 
 async fn remove(session: &Session, number: u64) -> Result<(), ClientError> {
-    daemons::remove(session, &number.to_string()).await
+    harness::remove(session, &number.to_string()).await
 }
 
 async fn assert_readable(client: &Client, numbers: std::ops::Range<u64>) {
@@ -38,7 +38,7 @@ async fn assert_readable(client: &Client, numbers: std::ops::Range<u64>) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn full_volumes_refuse_blocks_and_nothing_else_until_files_are_removed() {
+async fn full_volumes_reject_only_block_writes() {
     let daemons = Daemons::start_with(3, "[blocks]\nreserve_mib = 1\ncapacity_mib = 32\n");
     daemons.form().await;
     let client = daemons.client(1).await;
@@ -56,12 +56,12 @@ async fn full_volumes_refuse_blocks_and_nothing_else_until_files_are_removed() {
     }
 
     remove(&session, 0).await.unwrap();
-    let has_room = || async {
+    let has_space = || async {
         let status = client.status().await.map_err(|error| error.to_string())?;
         let enough = status.nodes.iter().all(|node| node.free_bytes > FILE_LENGTH as u64 + (64 << 10));
         if enough { Ok(()) } else { Err(format!("{status:?}")) }
     };
-    daemons.until("the space of the removed file is there", has_room).await;
+    daemons.until("the removed file's space is freed", has_space).await;
     try_put(&session, 0).await.unwrap();
     assert_readable(&client, 0..files).await;
 }
@@ -71,11 +71,11 @@ async fn never_ending(work: impl Future<Output = Infallible>) -> Infallible {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_on_a_full_disk_loses_nothing_and_comes_back() {
+async fn node_recovers_from_full_disk_without_loss() {
     let limits = "[blocks]\nreserve_mib = 96\n[metadata]\nreserve_mib = 48\n";
     let mut daemons = Daemons::prepare(1, limits);
     let Some(disk) = SmallDisk::mount(&daemons.home(0).join("disk"), 192) else {
-        return testkit::skip("this machine does not let us mount a small disk");
+        return testkit::skip("cannot mount a small disk on this machine");
     };
     daemons.run_in_namespace_of(disk.holder());
     daemons.spawn(0);
@@ -85,37 +85,37 @@ async fn a_node_on_a_full_disk_loses_nothing_and_comes_back() {
 
     let (files, error) = fill(&session, 48).await;
     assert_eq!(error.kind(), ErrorKind::NoSpace, "{error}");
-    assert!(disk.free() >= 90 << 20, "blocks leave the reserve alone: {} bytes are free", disk.free());
+    assert!(disk.free() >= 90 << 20, "the reserve is untouched: {} bytes are free", disk.free());
     session.make_small_files(vec![small("metadata", b"still fits")]).await.unwrap();
 
     let snapshot = client.create_snapshot("before").await.unwrap().id;
-    // Somebody else writes to the same disk.
+    // Another process fills the disk.
     disk.leave(24 << 20);
-    let refused = || async {
+    let rejected = || async {
         match session.make_small_files(vec![small("too much", b"")]).await {
             Err(error) if error.kind() == ErrorKind::NoSpace => Ok(error.to_string()),
             other => Err(format!("{other:?}")),
         }
     };
-    let said = daemons.until("metadata is refused", refused).await;
-    assert!(said.contains("remove files"), "{said}");
-    session.pin_snapshot(snapshot, "restore").await.expect("snapshots are read");
+    let message = daemons.until("metadata changes are rejected", rejected).await;
+    assert!(message.contains("remove files"), "{message}");
+    session.pin_snapshot(snapshot, "restore").await.expect("snapshots can be read");
     assert!(get_at(&client, find(&client, "0").await, Some(snapshot)).await.unwrap() == content(0, FILE_LENGTH));
     session.unpin_snapshot(snapshot).await.unwrap();
-    client.delete_snapshot(snapshot).await.expect("and deleted");
-    remove(&session, 0).await.expect("removals go on");
+    client.delete_snapshot(snapshot).await.expect("snapshots can be deleted");
+    remove(&session, 0).await.expect("files can be removed");
     assert_readable(&client, 1..files).await;
 
-    // Not even Raft can write: the process ends, and nothing that it acknowledged is lost.
+    // Once Raft cannot write either, the process exits.
     let removing = async {
         loop {
-            // Removed blocks give their space back, and somebody else takes it again.
+            // Take the space that deleted blocks have freed.
             disk.leave(0);
-            let _there_is_no_such_file = remove(&session, files).await;
+            let _not_found = remove(&session, files).await;
         }
     };
     let ended = tokio::select! {
-        ended = daemons.ended(0) => ended,
+        ended = daemons.wait_for_exit(0) => ended,
         never = never_ending(removing) => match never {},
     };
     assert!(!ended.success(), "{ended:?}");
@@ -128,5 +128,5 @@ async fn a_node_on_a_full_disk_loses_nothing_and_comes_back() {
     assert!(get(&client, "0").await.is_err(), "a removed file stays removed");
     let session = client.open_session("test").await.unwrap();
     let again = || async { try_put(&session, 0).await.map_err(|error| error.to_string()) };
-    daemons.until("there is room again", again).await;
+    daemons.until("writes succeed again", again).await;
 }

@@ -1,4 +1,4 @@
-//! A node joins again when the answer to its first try was lost.
+//! Retrying a join whose response was lost.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -11,10 +11,10 @@ use tokio::net::{TcpListener, TcpStream};
 use types::{ErrorKind, NodeId};
 use wire::v1;
 
-use crate::daemons::{Daemons, content, get, put};
+use crate::harness::{Daemons, content, get, put};
 
-/// A way to the cluster on which the first connection works, and the answers of later ones are lost after the handshake.
-async fn lossy_way_to(address: String) -> (String, tokio::task::JoinHandle<()>) {
+/// Starts a proxy that passes the first connection and drops the responses of later ones after the handshake.
+async fn lossy_proxy(address: String) -> (String, tokio::task::JoinHandle<()>) {
     let listener = runtime::net::listen("127.0.0.1:0".parse().unwrap()).await.unwrap();
     let here = listener.local_addr().unwrap().to_string();
     (here, tokio::spawn(relay(listener, address)))
@@ -24,7 +24,7 @@ async fn relay(listener: TcpListener, address: String) {
     let mut number = 0;
     while let Ok((client, _)) = listener.accept().await {
         let server = runtime::net::connect(&address).await.unwrap();
-        // The joining node says hello once; what it says next is its request.
+        // The first burst is the TLS hello; later ones carry the request.
         let bursts_answered = if number == 0 { usize::MAX } else { 1 };
         tokio::spawn(pass(client, server, bursts_answered));
         number += 1;
@@ -36,7 +36,7 @@ async fn pass(client: TcpStream, server: TcpStream, bursts_answered: usize) {
     let (mut from_server, mut to_server) = server.into_split();
     let bursts = Arc::new(AtomicUsize::new(0));
     let counted = Arc::clone(&bursts);
-    let there = async move {
+    let upstream = async move {
         let mut bytes = vec![0; 64 << 10];
         while let Ok(length @ 1..) = from_client.read(&mut bytes).await {
             counted.fetch_add(1, Ordering::SeqCst);
@@ -45,7 +45,7 @@ async fn pass(client: TcpStream, server: TcpStream, bursts_answered: usize) {
             }
         }
     };
-    let back = async move {
+    let downstream = async move {
         let mut bytes = vec![0; 64 << 10];
         while let Ok(length @ 1..) = from_server.read(&mut bytes).await {
             let answered = bursts.load(Ordering::SeqCst) <= bursts_answered;
@@ -54,16 +54,16 @@ async fn pass(client: TcpStream, server: TcpStream, bursts_answered: usize) {
             }
         }
     };
-    tokio::join!(there, back);
+    tokio::join!(upstream, downstream);
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_whose_answer_was_lost_joins_again_as_the_same_node() {
+async fn retried_join_keeps_node_id() {
     let mut daemons = Daemons::start(3);
     let request = v1::InitializeRequest { first_nodes: 3, admin: "test".to_owned() };
     let made = daemons.client(0).await.initialize(request).await.unwrap();
     let token: Token = made.tokens[0].parse().unwrap();
-    let (address, way) = lossy_way_to(token.address.clone()).await;
+    let (address, proxy) = lossy_proxy(token.address.clone()).await;
     let lossy = Token { address, ..token }.encode();
 
     let joining = daemons.client(1).await;
@@ -75,16 +75,16 @@ async fn a_node_whose_answer_was_lost_joins_again_as_the_same_node() {
     };
     let number = daemons.until("the node is registered", registered).await;
     daemons.kill(1);
-    assert!(lost.await.unwrap().is_err(), "nobody got the answer");
-    way.abort();
-    // What a crash leaves right before the identity becomes a member's.
+    assert!(lost.await.unwrap().is_err(), "the response was lost");
+    proxy.abort();
+    // Simulate a crash just before the identity is marked as member.
     let data = daemons.home(1).join("disk/data");
     let options = Options::new(NodeId(number), String::new(), data.join("raft"), data.join("raft.marker"));
     consensus::create(&options, &Files::real()).unwrap();
     daemons.spawn(1);
 
     let thief = daemons.client(2).await.join(made.tokens[0].clone()).await.unwrap_err();
-    assert_eq!(thief.kind(), ErrorKind::Denied, "the token is the first node's: {thief}");
+    assert_eq!(thief.kind(), ErrorKind::Denied, "the token is bound to the first node: {thief}");
     let joined = daemons.client(1).await.join(made.tokens[0].clone()).await;
     let joined = joined.unwrap_or_else(|error| panic!("{error}\n{}", daemons.logs()));
     assert_eq!(joined.node, number);

@@ -1,4 +1,4 @@
-//! Nodes are killed at random moments while files are written: what was acknowledged is there, and the state is sound.
+//! Random kills under write load: acknowledged files survive and the state stays consistent.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -7,17 +7,16 @@ use client::{Client, ClientError};
 use runtime::{Clock, Seed};
 use types::{Create, Lin, Name};
 
-use crate::daemons::{Daemons, content, get, new_file};
+use crate::harness::{Daemons, content, get, new_file};
 
-/// As many as fit into a run of all tests; `HOLDFAST_KILLS` asks for more.
+/// The default suits a normal test run; override with `HOLDFAST_KILLS`.
 const KILLS: u64 = 8;
 const WRITERS: u64 = 3;
-/// From files of one block to files of several.
 const LENGTH_MAX: u64 = 3 << 20;
 const KILL_AFTER_MS_MAX: u64 = 1500;
 const DOWN_MS_MAX: u64 = 1000;
 
-/// A file that was acknowledged: its name, and what it was made from.
+/// An acknowledged file and the seed of its content.
 struct Written {
     name: String,
     seed: u64,
@@ -33,7 +32,7 @@ async fn write(session: &client::Session, file: &Written) -> Result<(), ClientEr
     writer.finish().await.map(drop)
 }
 
-/// Writes files until it is told to stop, and gives those that were acknowledged.
+/// Writes files until `stop` is set, and returns the acknowledged ones.
 async fn write_files(client: Client, writer: u64, seed: Seed, stop: &AtomicBool) -> Vec<Written> {
     let session = client.open_session("kills").await.expect("a session");
     let mut acknowledged = Vec::new();
@@ -41,9 +40,9 @@ async fn write_files(client: Client, writer: u64, seed: Seed, stop: &AtomicBool)
         if stop.load(Ordering::Relaxed) {
             break;
         }
-        let length = usize::try_from(1 + seed.below(LENGTH_MAX)).expect("it is short");
+        let length = usize::try_from(1 + seed.below(LENGTH_MAX)).expect("fits in usize");
         let file = Written { name: format!("{writer}-{number}"), seed: seed.u64(), length };
-        // Of one that was refused nothing was promised.
+        // A failed write promises nothing.
         if write(&session, &file).await.is_ok() {
             acknowledged.push(file);
         }
@@ -51,12 +50,12 @@ async fn write_files(client: Client, writer: u64, seed: Seed, stop: &AtomicBool)
     acknowledged
 }
 
-/// Kills a node and starts it again, so many times.
+/// Kills and restarts a random node `kills` times.
 async fn kill_and_restart(daemons: &mut Daemons, kills: u64, seed: &Seed) {
     let clock = Clock::real();
     for _ in 0..kills {
         clock.sleep(Duration::from_millis(seed.below(KILL_AFTER_MS_MAX))).await;
-        let number = usize::try_from(seed.below(3)).expect("it is small");
+        let number = usize::try_from(seed.below(3)).expect("fits in usize");
         daemons.kill(number);
         clock.sleep(Duration::from_millis(seed.below(DOWN_MS_MAX))).await;
         daemons.spawn(number);
@@ -64,15 +63,15 @@ async fn kill_and_restart(daemons: &mut Daemons, kills: u64, seed: &Seed) {
     }
 }
 
-/// Opens the state of a node that does not run, and looks for faults in it.
-pub fn assert_sound(daemons: &Daemons, number: usize) {
+/// Runs the namespace check on the state store of a stopped node.
+pub fn assert_consistent(daemons: &Daemons, number: usize) {
     let store = namespace::Store::open(daemons.state_store(number)).expect("the state opens");
-    let faults = store.view().expect("it can be read").check().expect("all of it");
+    let faults = store.view().expect("open a view").check().expect("run the check");
     assert!(faults.is_empty(), "node {number}: {faults:?}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn nodes_that_are_killed_under_load_lose_no_acknowledged_file() {
+async fn kills_under_load_lose_no_acknowledged_file() {
     let seed = testkit::seed();
     let mut daemons = Daemons::start(3);
     daemons.form().await;
@@ -103,8 +102,8 @@ async fn nodes_that_are_killed_under_load_lose_no_acknowledged_file() {
         }
     }
     for reader in 0..3 {
-        // The last ones are without a majority by then; how they end is not the matter here.
+        // The last nodes have no quorum, so the exit status is ignored.
         daemons.terminate(reader);
-        assert_sound(&daemons, reader);
+        assert_consistent(&daemons, reader);
     }
 }

@@ -1,45 +1,40 @@
-//! Real daemons on loopback, asked through the protocol by the crate `client`.
+//! Tests that run real daemons on loopback and drive them through the `client` crate.
 
-#![expect(
-    clippy::indexing_slicing,
-    clippy::panic,
-    clippy::unwrap_used,
-    reason = "the harness of tests fails by panics as the tests do"
-)]
-#![expect(clippy::disallowed_methods, reason = "tests look at real files and processes from outside")]
+#![expect(clippy::indexing_slicing, clippy::panic, clippy::unwrap_used, reason = "test helpers fail by panicking")]
+#![expect(clippy::disallowed_methods, reason = "tests inspect real files and processes")]
 
+mod address_changes;
 mod appending;
 mod audit;
 mod backups;
-mod broken_disks;
-mod comparing;
-mod daemons;
-mod damaged_state;
-mod doors;
-mod ending;
+mod bootstrap;
+mod consistency;
+mod corrupt_state;
+mod failed_volumes;
 mod fetching;
 mod files;
-mod forming;
 mod full_disk;
-mod holders;
-mod holding;
+mod harness;
 mod joining;
 mod kills;
-mod little_room;
-mod moving;
+mod listeners;
+mod low_space;
+mod missing_identity;
 mod open_files;
 mod orphans;
 mod overwriting;
+mod paused_leader;
 mod placement;
+mod proxy;
 mod quotas;
-mod refusals;
-mod repairing;
+mod rejections;
+mod repair;
+mod replica_writes;
 mod requests;
 mod secrets;
+mod sessions;
+mod shutdown;
 mod sites;
-mod slow_way;
 mod snapshots;
 mod space;
-mod standstill;
 mod two_volumes;
-mod unidentified;

@@ -1,4 +1,4 @@
-//! Small writes into a file that is there, and what is merged of it.
+//! Small overwrites and the merging of extents.
 
 use std::collections::BTreeSet;
 
@@ -6,7 +6,7 @@ use bytes::Bytes;
 use client::Session;
 use types::{BlockId, Clearing, Lin, Run};
 
-use crate::daemons::{Daemons, content, find, get_at, put};
+use crate::harness::{Daemons, content, find, get_at, put};
 
 const MIB: usize = 1 << 20;
 
@@ -31,7 +31,7 @@ async fn assert_merged(session: &Session, lin: Lin, length: usize, after: &str) 
     }
 }
 
-/// Writes bytes into a file and into what it is expected to be.
+/// Applies a write to both the file and its expected content.
 async fn write(session: &Session, lin: Lin, expected: &mut Vec<u8>, offset: usize, bytes: Vec<u8>) {
     let end = offset + bytes.len();
     expected.resize(expected.len().max(end), 0);
@@ -40,7 +40,7 @@ async fn write(session: &Session, lin: Lin, expected: &mut Vec<u8>, offset: usiz
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_file_that_is_overwritten_at_random_has_few_extents_and_the_bytes_that_were_written() {
+async fn random_overwrites_keep_extent_count_bounded() {
     let seed = testkit::seed();
     let daemons = Daemons::start(1);
     daemons.form().await;
@@ -56,56 +56,56 @@ async fn a_file_that_is_overwritten_at_random_has_few_extents_and_the_bytes_that
         assert_merged(&session, lin, expected.len(), &format!("write {write_number}")).await;
     }
     assert!(get_at(session.client(), lin, None).await.unwrap() == expected);
-    assert!(get_at(session.client(), lin, Some(snapshot.id)).await.unwrap() == first, "the snapshot is unharmed");
+    assert!(get_at(session.client(), lin, Some(snapshot.id)).await.unwrap() == first, "the snapshot is unchanged");
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_block_of_which_little_is_left_is_given_up() {
+async fn mostly_overwritten_block_is_released() {
     let daemons = Daemons::start(1);
     daemons.form().await;
     let session = daemons.client(0).await.open_session("test").await.unwrap();
-    // Too short to be cut.
+    // Below the minimum chunk size, so the file is one block.
     let mut expected = content(1, 200_000);
     put(&session, "file", &expected).await;
     let lin = find(session.client(), "file").await;
-    let whole = blocks(&session, lin).await;
-    assert_eq!(whole.len(), 1);
+    let original = blocks(&session, lin).await;
+    assert_eq!(original.len(), 1);
     write(&session, lin, &mut expected, 30_000, content(2, 140_000)).await;
-    assert!(blocks(&session, lin).await.is_superset(&whole), "60,000 bytes of it are left");
+    assert!(blocks(&session, lin).await.is_superset(&original), "60,000 bytes are still referenced");
     write(&session, lin, &mut expected, 10_000, content(3, 180_000)).await;
-    assert!(blocks(&session, lin).await.is_disjoint(&whole), "20,000 were");
+    assert!(blocks(&session, lin).await.is_disjoint(&original), "only 20,000 bytes were referenced");
     assert!(get_at(session.client(), lin, None).await.unwrap() == expected);
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_block_of_which_a_hole_or_a_cut_leaves_little_is_given_up() {
+async fn mostly_punched_or_truncated_block_is_released() {
     let daemons = Daemons::start(1);
     daemons.form().await;
     let session = daemons.client(0).await.open_session("test").await.unwrap();
     let expected = content(1, 200_000);
     put(&session, "punched", &expected).await;
     let lin = find(session.client(), "punched").await;
-    let whole = blocks(&session, lin).await;
+    let original = blocks(&session, lin).await;
     session.clear_range(lin, 10_000, 180_000, Clearing::KeepLength).await.unwrap();
-    assert!(blocks(&session, lin).await.is_disjoint(&whole));
+    assert!(blocks(&session, lin).await.is_disjoint(&original));
     let mut reader = session.client().read_file(lin, None).await.unwrap();
     for left in [0..10_000, 190_000..200_000] {
         let piece = reader.next().await.unwrap().unwrap();
         assert!(piece.offset == left.start as u64 && piece.bytes == expected[left]);
     }
 
-    put(&session, "cut", &expected).await;
-    let lin = find(session.client(), "cut").await;
-    let whole = blocks(&session, lin).await;
+    put(&session, "truncated", &expected).await;
+    let lin = find(session.client(), "truncated").await;
+    let original = blocks(&session, lin).await;
     session.truncate(lin, 50_000).await.unwrap();
-    assert_eq!(blocks(&session, lin).await, whole, "a quarter is left");
+    assert_eq!(blocks(&session, lin).await, original, "a quarter is left");
     session.truncate(lin, 9000).await.unwrap();
-    assert!(blocks(&session, lin).await.is_disjoint(&whole));
+    assert!(blocks(&session, lin).await.is_disjoint(&original));
     assert!(get_at(session.client(), lin, None).await.unwrap() == expected[..9000]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn appends_that_are_blocks_of_their_own_are_merged_as_well() {
+async fn block_sized_appends_are_merged() {
     let daemons = Daemons::start(1);
     daemons.form().await;
     let session = daemons.client(0).await.open_session("test").await.unwrap();
@@ -122,7 +122,7 @@ async fn appends_that_are_blocks_of_their_own_are_merged_as_well() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_short_file_is_written_into_as_any_other() {
+async fn inline_file_can_be_overwritten() {
     let daemons = Daemons::start(1);
     daemons.form().await;
     let session = daemons.client(0).await.open_session("test").await.unwrap();
@@ -134,5 +134,9 @@ async fn a_short_file_is_written_into_as_any_other() {
         assert!(get_at(session.client(), lin, None).await.unwrap() == expected, "{offset}");
     }
     session.write_at(lin, 6000, Bytes::new()).await.unwrap();
-    assert_eq!(get_at(session.client(), lin, None).await.unwrap().len(), 5008, "no bytes make no file longer");
+    assert_eq!(
+        get_at(session.client(), lin, None).await.unwrap().len(),
+        5008,
+        "an empty write does not extend the file"
+    );
 }

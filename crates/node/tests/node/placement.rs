@@ -1,13 +1,13 @@
-//! A put names the membership of the placement group that it is meant for (rule P11).
+//! Writes must name the current version of their placement group (rule P11).
 
 use bytes::Bytes;
 use types::{BlockId, SessionId};
 use wire::{Endpoint, Failure, code, v1};
 
-use crate::daemons::Daemons;
+use crate::harness::Daemons;
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_put_for_another_membership_than_the_present_one_is_refused() {
+async fn put_with_wrong_placement_version_is_rejected() {
     let daemons = Daemons::start(1);
     daemons.form().await;
     let connection = Endpoint::Unix(daemons.home(0).join("admin.sock")).connect().await.unwrap();
@@ -18,10 +18,10 @@ async fn a_put_for_another_membership_than_the_present_one_is_refused() {
         let block = v1::StoredBlock { id: Some(id.into()), digest, stored: encoded.stored.clone() };
         v1::ReplicateRequest { pg: 1, pg_version, blocks: vec![block] }
     };
-    // One from before, and one that nobody has heard of.
+    // An older version and an unknown one.
     for version in [0, 2] {
-        let refused = connection.blocks().replicate(put(version)).await;
-        let failure = Failure::from(refused.expect_err("the first membership has number 1"));
+        let rejected = connection.blocks().replicate(put(version)).await;
+        let failure = Failure::from(rejected.expect_err("the current version is 1"));
         assert_eq!(failure.code, code::STALE_PLACEMENT, "{failure}");
         assert_eq!(failure.fields.get("current").map(String::as_str), Some("1"));
     }

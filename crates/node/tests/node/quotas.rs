@@ -1,9 +1,9 @@
-//! Quotas as an admin sets them and a client meets them.
+//! Quota accounting and enforcement.
 
 use client::{Client, Session};
 use types::{Account, Change, Create, ErrorKind, FileKind, Limits, Lin, Name, NewInode, Outcome, QuotaState};
 
-use crate::daemons::{Daemons, new_file};
+use crate::harness::{Daemons, new_file};
 
 async fn make(
     session: &Session,
@@ -26,7 +26,7 @@ async fn enforced(client: &Client, account: Account) -> Result<(), String> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_quota_is_counted_by_the_cluster_itself_and_then_refuses() {
+async fn quota_is_counted_in_background_then_enforced() {
     let daemons = Daemons::start(1);
     daemons.form().await;
     let client = daemons.client(0).await;
@@ -39,18 +39,18 @@ async fn a_quota_is_counted_by_the_cluster_itself_and_then_refuses() {
     let set = client.set_quota(account, Limits { bytes: Some(1500), inodes: None }).await.unwrap();
     assert_eq!(&set.path[..], b"/d");
     daemons.until("the quota is enforced", || enforced(&client, account)).await;
-    let told = client.quota(account).await.unwrap().quota;
-    assert_eq!((told.used_bytes, told.used_inodes), (1000, 2));
-    let refused = make(&session, below, "more", FileKind::File, 501).await.unwrap_err();
-    assert_eq!((refused.kind(), refused.code()), (ErrorKind::OverQuota, "over_quota"), "{refused}");
+    let quota = client.quota(account).await.unwrap().quota;
+    assert_eq!((quota.used_bytes, quota.used_inodes), (1000, 2));
+    let rejected = make(&session, below, "more", FileKind::File, 501).await.unwrap_err();
+    assert_eq!((rejected.kind(), rejected.code()), (ErrorKind::OverQuota, "over_quota"), "{rejected}");
     let full = client.stat_fs(Some(below)).await.unwrap();
     assert_eq!((full.quota, full.capacity_bytes, full.available_bytes), (Some(directory), 1500, 500));
     assert_eq!(client.stat_fs(Some(Lin::ROOT)).await.unwrap().quota, None);
 
     let user = Account::User(new_file().uid);
     client.set_quota(user, Limits { bytes: None, inodes: Some(3) }).await.unwrap();
-    let refused = make(&session, Lin::ROOT, "fourth", FileKind::File, 0).await.unwrap_err();
-    assert!(refused.to_string().contains("the quota of user"), "{refused}");
+    let rejected = make(&session, Lin::ROOT, "fourth", FileKind::File, 0).await.unwrap_err();
+    assert!(rejected.to_string().contains("the quota of user"), "{rejected}");
     assert_eq!(client.quotas().await.unwrap().len(), 2);
     for account in [account, user] {
         client.remove_quota(account).await.unwrap();

@@ -1,12 +1,12 @@
-//! What nodes find at a site.
+//! Site tests.
 
 use runtime::Files;
 
-use crate::daemons::Daemons;
+use crate::harness::Daemons;
 use crate::secrets::request;
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_test_of_a_site_whose_mount_is_gone_says_so_and_puts_nothing_there() {
+async fn site_test_reports_missing_mount_and_writes_nothing() {
     let daemons = Daemons::start(1);
     daemons.form().await;
     let client = daemons.client(0).await;

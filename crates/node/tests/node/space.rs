@@ -1,17 +1,17 @@
-//! The space of removed files comes back.
+//! Reclaiming the space of removed files.
 
 use std::time::Duration;
 
 use runtime::Clock;
 
-use crate::daemons::{Daemons, content, find, get, put, remove};
+use crate::harness::{Daemons, content, find, get, put, remove};
 
 const FILE_LENGTH: usize = 2 << 20;
-/// Ten ticks of a sixtieth of the lease each, the first of which may come at once.
+/// Ten ticks of 1/60 of the lease, the first of which may be immediate.
 const QUARANTINE: Duration = Duration::from_millis(9 * 30_000 / 60);
 
 #[tokio::test(flavor = "multi_thread")]
-async fn segments_of_which_little_is_needed_are_removed_and_the_rest_is_there() {
+async fn sparse_segments_are_compacted() {
     let daemons = Daemons::start_with(1, "[blocks]\nsegment_mib = 1\n[sessions]\nlease_seconds = 6\n");
     daemons.form().await;
     let client = daemons.client(0).await;
@@ -35,7 +35,7 @@ async fn segments_of_which_little_is_needed_are_removed_and_the_rest_is_there() 
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_reader_of_a_file_that_is_removed_meanwhile_gets_all_of_it() {
+async fn reader_finishes_file_removed_during_read() {
     let daemons =
         Daemons::start_with(1, "[blocks]\nreserve_mib = 1\ncapacity_mib = 1024\n[sessions]\nlease_seconds = 30\n");
     daemons.form().await;
@@ -56,7 +56,7 @@ async fn a_reader_of_a_file_that_is_removed_meanwhile_gets_all_of_it() {
         read.extend_from_slice(&piece.bytes);
     }
     assert!(read == bytes);
-    daemons.until("the copies are removed", is_gone).await;
+    daemons.until("the replicas are deleted", is_gone).await;
     let kept = clock.now().duration_since(removed);
-    assert!(kept >= QUARANTINE, "they were gone after {kept:?}");
+    assert!(kept >= QUARANTINE, "deleted after only {kept:?}");
 }

@@ -1,16 +1,16 @@
-//! Nodes with two disks for blocks each.
+//! Nodes with two volumes.
 
 use std::path::Path;
 
 use runtime::Files;
 use types::NodeId;
 
-use crate::daemons::{Daemons, remove};
-use crate::repairing::{FILE_LENGTH, FILES, assert_readable, lose_volume, node, put_all, whole};
+use crate::harness::{Daemons, remove};
+use crate::repair::{FILE_LENGTH, FILES, assert_readable, lose_volume, node, put_all, wait_until_repaired};
 
 const VOLUMES: [&str; 2] = ["disk/volume", "disk/second"];
 
-/// Restarts after which a node should long have acknowledged what it has deleted.
+/// Restarts by which a node must have acknowledged its deletions.
 const RESTARTS: usize = 5;
 
 async fn form(more: &str) -> Daemons {
@@ -23,7 +23,7 @@ async fn form(more: &str) -> Daemons {
     daemons
 }
 
-/// Bytes of the segments of a volume.
+/// Returns the total size of a volume's segments.
 fn written(volume: &Path) -> u64 {
     let files = Files::real();
     let segments = files.list(&volume.join("segments")).unwrap();
@@ -31,12 +31,12 @@ fn written(volume: &Path) -> u64 {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn blocks_lie_on_both_volumes_of_a_node_which_has_them_after_a_restart_and_serves_without_one() {
+async fn blocks_spread_over_both_volumes_and_survive_loss_of_one() {
     let mut daemons = form("").await;
     put_all(&daemons).await;
     for number in 0..3 {
-        whole(&daemons, 0, number).await;
-        // The names of the files decide where they lie: three of them on each.
+        wait_until_repaired(&daemons, 0, number).await;
+        // Placement depends on the file names; these put three files on each volume.
         for volume in VOLUMES {
             let written = written(&daemons.home(number).join(volume));
             assert!(written >= FILE_LENGTH as u64, "{volume} of node {number} has {written} bytes");
@@ -47,26 +47,26 @@ async fn blocks_lie_on_both_volumes_of_a_node_which_has_them_after_a_restart_and
     daemons.spawn(2);
     let has_all = || async {
         let node = node(&daemons, 0, 2).await?;
-        let is_whole = node.reachable && node.failed_volumes.is_empty();
-        if is_whole && node.block_bytes >= FILES * FILE_LENGTH as u64 { Ok(()) } else { Err(format!("{node:?}")) }
+        let is_healthy = node.reachable && node.failed_volumes.is_empty();
+        if is_healthy && node.block_bytes >= FILES * FILE_LENGTH as u64 { Ok(()) } else { Err(format!("{node:?}")) }
     };
     daemons.until("the node has the blocks of both volumes", has_all).await;
 
     lose_volume(&mut daemons, 2).await;
     let lacks_one = || async {
         let node = node(&daemons, 0, 2).await?;
-        let is_shown = node.reachable && node.failed_volumes.len() == 1 && node.block_bytes >= FILE_LENGTH as u64;
-        if is_shown { Ok(()) } else { Err(format!("{node:?}")) }
+        let is_reported = node.reachable && node.failed_volumes.len() == 1 && node.block_bytes >= FILE_LENGTH as u64;
+        if is_reported { Ok(()) } else { Err(format!("{node:?}")) }
     };
-    daemons.until("one volume is lost, and the other one is there", lacks_one).await;
+    daemons.until("one volume has failed and the other works", lacks_one).await;
     assert_readable(&daemons, 2).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_acknowledges_what_it_was_to_delete_though_one_of_its_volumes_does_not_open() {
+async fn deletions_are_acknowledged_despite_failed_volume() {
     let mut daemons = form("[sessions]\nlease_seconds = 6\n").await;
     put_all(&daemons).await;
-    whole(&daemons, 0, 2).await;
+    wait_until_repaired(&daemons, 0, 2).await;
     lose_volume(&mut daemons, 2).await;
     let session = daemons.client(0).await.open_session("test").await.unwrap();
     for number in 0..FILES {
@@ -76,18 +76,18 @@ async fn a_node_acknowledges_what_it_was_to_delete_though_one_of_its_volumes_doe
         let node = node(&daemons, 0, 2).await?;
         if node.reachable && node.block_bytes == 0 { Ok(node) } else { Err(format!("{node:?}")) }
     };
-    let status = daemons.until("the other volume has deleted its copies", is_empty).await;
-    let holder = NodeId(status.node.unwrap().id);
+    let status = daemons.until("the working volume has deleted its replicas", is_empty).await;
+    let node_id = NodeId(status.node.unwrap().id);
 
     for _ in 0..RESTARTS {
         assert!(daemons.terminate(2).success(), "{}", daemons.logs());
         let state = namespace::Store::open(daemons.state_store(2)).unwrap();
-        if state.view().unwrap().freed(holder, None, 1).unwrap().is_empty() {
+        if state.view().unwrap().freed(node_id, None, 1).unwrap().is_empty() {
             return;
         }
         drop(state);
         daemons.spawn(2);
         daemons.ready(2).await;
     }
-    panic!("copies are still to be deleted\n{}", daemons.logs());
+    panic!("deletions are still unacknowledged\n{}", daemons.logs());
 }

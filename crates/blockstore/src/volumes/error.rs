@@ -1,0 +1,85 @@
+//! Errors of operations on a node's volumes.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use thiserror::Error;
+use types::{ErrorKind, VolumeId};
+
+use crate::BlockStoreError;
+
+/// An error from [`Volumes`](super::Volumes).
+#[derive(Debug, Error)]
+pub enum VolumeError {
+    /// The volume's block store failed.
+    #[error(transparent)]
+    Store(#[from] BlockStoreError),
+    /// A directory for a new volume already holds blocks.
+    #[error(
+        "{} contains blocks but the node has no identity file: move the data away or restore the file",
+        path.display()
+    )]
+    NotEmpty {
+        /// The volume's directory.
+        path: PathBuf,
+    },
+    /// The number of directories differs from the number of volumes in the node's identity.
+    #[error(
+        "{configured} volumes are configured but the node joined with {joined}: fix `volumes` in the configuration"
+    )]
+    CountMismatch {
+        /// Directories in the configuration.
+        configured: usize,
+        /// Volumes in the identity.
+        joined: usize,
+    },
+    /// The node has no such volume.
+    #[error("volume {volume} is not on this node")]
+    NotFound {
+        /// The requested volume.
+        volume: VolumeId,
+    },
+    /// The volume failed to open.
+    #[error(
+        "volume {volume} at {} failed to open ({reason}): if the automatic retries fail, fix the disk and restart \
+         the node",
+        path.display()
+    )]
+    NotOpen {
+        /// The volume's ID.
+        volume: VolumeId,
+        /// The volume's directory.
+        path: PathBuf,
+        /// The error of the last attempt.
+        reason: String,
+    },
+    /// The volume is not open yet.
+    #[error("volume {volume} at {} is still opening: the disk is slow or the index is being rebuilt", path.display())]
+    StillOpening {
+        /// The volume's ID.
+        volume: VolumeId,
+        /// The volume's directory.
+        path: PathBuf,
+    },
+    /// The disk is hung or overloaded.
+    #[error("volume at {} did not respond within {limit:?}", path.display())]
+    Timeout {
+        /// The volume's directory.
+        path: PathBuf,
+        /// The timeout that expired.
+        limit: Duration,
+    },
+}
+
+impl VolumeError {
+    /// Returns the error's category.
+    #[must_use]
+    pub fn kind(&self) -> ErrorKind {
+        match self {
+            Self::Store(error) => error.kind(),
+            Self::NotEmpty { .. } | Self::CountMismatch { .. } => ErrorKind::Conflict,
+            Self::NotFound { .. } => ErrorKind::NotFound,
+            Self::NotOpen { .. } | Self::StillOpening { .. } | Self::Timeout { .. } => ErrorKind::Unavailable,
+        }
+    }
+}

@@ -1,0 +1,346 @@
+//! The volumes of one node: one [`BlockStore`](crate::BlockStore) per directory, usually one per disk.
+//!
+//! Disks fail independently. Operations on a volume have timeouts, and the failure of one does not affect the others.
+//! After a read times out with no other read completing, the disk counts as hung and is skipped until it answers a
+//! probe or an earlier read. A single unreadable block does not mark the disk as hung.
+//!
+//! A volume that failed to open rejects all operations. A read of a block that no other volume has then fails instead
+//! of reporting the block as absent.
+
+mod capacity;
+mod error;
+#[cfg(any(test, feature = "test-fixtures"))]
+pub mod fixture;
+mod open;
+mod reconcile;
+mod remove;
+mod volume;
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use futures::future::join_all;
+use futures::stream::{FuturesUnordered, StreamExt as _};
+use types::{BlockId, BlockPart, VolumeId};
+
+pub use self::capacity::Capacity;
+pub use self::error::VolumeError;
+pub use self::open::Opener;
+pub use self::remove::Removal;
+use self::volume::Volume;
+use crate::{
+    BlockStoreError, Compacted, CompactionPoint, NewBlock, ScrubDepth, ScrubProgress, Scrubbed, StoredBlock, Usage,
+};
+
+/// Timeout of a write to a volume.
+pub const WRITE_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Half the timeout of a remote read, so that a node with a hung disk still responds to its peer in time.
+const READ_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Below the two seconds that a peer waits for this node's status, so that a hung disk does not hide the others.
+const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Safe to abandon: the next open recovers all acknowledged writes from the segments.
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The volumes of a node.
+///
+/// Methods that take a [`VolumeId`] fail with a [`VolumeError`] if the volume is unknown, is not open, reports an I/O
+/// error or, unless documented otherwise, times out.
+pub struct Volumes {
+    opener: Opener,
+    volumes: BTreeMap<VolumeId, Volume>,
+    /// In configuration order.
+    ids: Vec<VolumeId>,
+}
+
+/// Capacity and health of all volumes.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct VolumesStatus {
+    /// Summed over the readable volumes.
+    pub capacity: Capacity,
+    /// Corrupt blocks that have not been repaired yet.
+    pub damaged_blocks: u64,
+    /// Volumes that may have lost blocks and are waiting for reconciliation.
+    pub unreconciled: Vec<VolumeId>,
+    /// Volumes that need attention, ordered by ID.
+    pub failed: Vec<FailedVolume>,
+}
+
+/// A volume that is not open, is read-only or does not respond.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct FailedVolume {
+    /// The volume's ID.
+    pub volume: VolumeId,
+    /// The volume's directory.
+    pub dir: PathBuf,
+    /// The error message.
+    pub reason: String,
+    /// Whether it may recover by itself: it is still opening, or has timed out.
+    pub transient: bool,
+}
+
+/// A page of corrupt or unreadable blocks.
+#[derive(Debug)]
+pub struct BadBlocks {
+    /// The blocks, in ID order.
+    pub blocks: Vec<BlockId>,
+    /// The cursor for the next page; `None` after the last.
+    pub next: Option<BlockId>,
+}
+
+impl Volumes {
+    async fn require_empty(&self) -> Result<(), VolumeError> {
+        for volume in self.volumes.values() {
+            if self.usage_of(volume, READ_TIMEOUT).await?.blocks > 0 {
+                return Err(VolumeError::NotEmpty { path: volume.dir.clone() });
+            }
+        }
+        Ok(())
+    }
+
+    const fn empty(opener: Opener) -> Self {
+        Self { opener, volumes: BTreeMap::new(), ids: Vec::new() }
+    }
+
+    fn add(&mut self, volume: Volume) {
+        self.ids.push(volume.id);
+        self.volumes.insert(volume.id, volume);
+    }
+
+    /// Returns the volume IDs in configuration order.
+    #[must_use]
+    pub fn ids(&self) -> Vec<VolumeId> {
+        self.ids.clone()
+    }
+
+    /// Writes blocks to a volume and returns once they are durable.
+    pub async fn put(&self, volume: VolumeId, blocks: Vec<NewBlock>) -> Result<(), VolumeError> {
+        let found = self.volume(volume)?;
+        self.with_timeout(WRITE_TIMEOUT, found, found.store()?.put(blocks)).await
+    }
+
+    /// Reads a block, or part of it, from any volume. Queries all volumes concurrently, so a slow disk delays only the
+    /// blocks that no other volume has.
+    ///
+    /// # Errors
+    /// No volume returned the block and at least one failed.
+    pub async fn get(&self, part: impl Into<BlockPart>) -> Result<Option<StoredBlock>, VolumeError> {
+        let part = part.into();
+        let mut results: FuturesUnordered<_> =
+            self.volumes.values().map(|volume| self.get_from(volume, part)).collect();
+        let mut failure = None;
+        while let Some(result) = results.next().await {
+            match result {
+                Ok(Some(block)) => return Ok(Some(block)),
+                Ok(None) => {}
+                Err(error) => failure = Some(error),
+            }
+        }
+        failure.map_or(Ok(None), Err)
+    }
+
+    /// Reads a block from one volume. Returns `None` also if the block is quarantined, unreadable or slow to read, in
+    /// which case the next put rewrites it.
+    ///
+    /// # Errors
+    /// The volume has failed, or this read is the first to find the block corrupt.
+    pub async fn get_from_volume(&self, volume: VolumeId, id: BlockId) -> Result<Option<StoredBlock>, VolumeError> {
+        let found = self.volume(volume)?;
+        found.check_responsive()?;
+        match self.read_and_track(found, id.into()).await {
+            Err(VolumeError::Store(BlockStoreError::Quarantined { .. })) => Ok(None),
+            Err(error @ (VolumeError::Store(BlockStoreError::Unreadable { .. }) | VolumeError::Timeout { .. })) => {
+                let is_suspect = self.with_read_timeout(found, found.store()?.doubt(id)).await?;
+                if is_suspect { Ok(None) } else { Err(error) }
+            }
+            result => result,
+        }
+    }
+
+    async fn get_from(&self, volume: &Volume, part: BlockPart) -> Result<Option<StoredBlock>, VolumeError> {
+        volume.check_responsive()?;
+        self.read_and_track(volume, part).await
+    }
+
+    async fn read_and_track(&self, volume: &Volume, part: BlockPart) -> Result<Option<StoredBlock>, VolumeError> {
+        let store = volume.store()?;
+        let completed = store.answers();
+        let result = self.with_read_timeout(volume, store.get(part)).await;
+        if matches!(result, Err(VolumeError::Timeout { .. })) {
+            volume.record_timeout(part.id, completed);
+        }
+        result
+    }
+
+    /// Checks whether a hung disk responds again. Reads the block after the one that timed out, since that one may be
+    /// on a bad sector.
+    pub async fn probe(&self, volume: VolumeId) {
+        let Ok(found) = self.volume(volume) else { return };
+        let Some(timed_out) = found.hung_on() else { return };
+        let next = match self.list(volume, Some(timed_out), 1).await {
+            Ok(empty) if empty.is_empty() => self.list(volume, None, 1).await,
+            next => next,
+        };
+        // The index is on the same disk and may hang too.
+        let Ok(next) = next else { return };
+        match next.first() {
+            // Any response, even an error, clears the hung state.
+            Some(id) => drop(self.read_and_track(found, (*id).into()).await),
+            None => found.clear_hang(),
+        }
+    }
+
+    /// Returns up to `limit` corrupt or unreadable blocks with IDs greater than `after`.
+    pub async fn bad_blocks(
+        &self,
+        volume: VolumeId,
+        after: Option<BlockId>,
+        limit: usize,
+    ) -> Result<BadBlocks, VolumeError> {
+        let found = self.volume(volume)?;
+        let store = found.store()?;
+        let mut blocks = self.with_read_timeout(found, store.quarantined(after, limit)).await?;
+        blocks.extend(store.in_doubt(after, limit));
+        blocks.sort_unstable();
+        blocks.dedup();
+        blocks.truncate(limit);
+        let next = blocks.last().copied().filter(|_| blocks.len() == limit);
+        Ok(BadBlocks { blocks, next })
+    }
+
+    /// Returns whether the volume is open and accepts writes.
+    #[must_use]
+    pub fn is_writable(&self, volume: VolumeId) -> bool {
+        self.volume(volume).and_then(Volume::check_writable).is_ok()
+    }
+
+    /// Returns up to `limit` block IDs greater than `after` in order, including those of corrupt blocks.
+    pub async fn list(
+        &self,
+        volume: VolumeId,
+        after: Option<BlockId>,
+        limit: usize,
+    ) -> Result<Vec<BlockId>, VolumeError> {
+        let found = self.volume(volume)?;
+        self.with_read_timeout(found, found.store()?.all_ids(after, limit)).await
+    }
+
+    async fn remaining_on(&self, volume: &Volume, ids: &[BlockId]) -> Result<Vec<BlockId>, VolumeError> {
+        self.with_read_timeout(volume, volume.store()?.remaining(ids.to_vec())).await
+    }
+
+    /// Runs one compaction step that copies about `bytes_max` bytes. Has no timeout: the work is bounded and no request
+    /// waits for it.
+    pub async fn compact(
+        &self,
+        volume: VolumeId,
+        point: Option<CompactionPoint>,
+        bytes_max: u64,
+    ) -> Result<Compacted, VolumeError> {
+        let found = self.volume(volume)?;
+        found.check_writable()?;
+        Ok(found.store()?.compact(point, bytes_max).await?)
+    }
+
+    /// Returns whether the first attempt to open the volume is still running; [`Volumes::reopen`] waits for it.
+    #[must_use]
+    pub fn is_opening(&self, volume: VolumeId) -> bool {
+        self.volume(volume).is_ok_and(Volume::is_opening)
+    }
+
+    /// Retries a volume that failed to open, or makes one writable again after a write error. Has no timeout.
+    pub async fn reopen(&self, volume: VolumeId) -> Result<(), VolumeError> {
+        let found = self.volume(volume)?;
+        match found.store() {
+            Ok(store) => Ok(store.reopen().await?),
+            Err(_) => self.opener.retry(found).await,
+        }
+    }
+
+    /// Returns the space usage of a volume.
+    pub async fn usage(&self, volume: VolumeId) -> Result<Usage, VolumeError> {
+        self.usage_of(self.volume(volume)?, READ_TIMEOUT).await
+    }
+
+    /// Verifies the digests of up to `limit` blocks with IDs greater than `after`. Has no timeout.
+    pub async fn scrub(&self, volume: VolumeId, after: Option<BlockId>, limit: usize) -> Result<Scrubbed, VolumeError> {
+        Ok(self.volume(volume)?.store()?.scrub(after, limit, ScrubDepth::Digests).await?)
+    }
+
+    /// Returns the last saved scrub position.
+    pub async fn scrub_progress(&self, volume: VolumeId) -> Result<Option<ScrubProgress>, VolumeError> {
+        let found = self.volume(volume)?;
+        self.with_read_timeout(found, found.store()?.scrub_progress()).await
+    }
+
+    /// Saves the scrub position.
+    pub async fn save_scrub_progress(&self, volume: VolumeId, progress: ScrubProgress) -> Result<(), VolumeError> {
+        let found = self.volume(volume)?;
+        self.with_read_timeout(found, found.store()?.keep_scrub_progress(progress)).await
+    }
+
+    fn volume(&self, volume: VolumeId) -> Result<&Volume, VolumeError> {
+        self.volumes.get(&volume).ok_or(VolumeError::NotFound { volume })
+    }
+
+    /// Returns the capacity and health of all volumes.
+    pub async fn status(&self) -> VolumesStatus {
+        let mut status = VolumesStatus::default();
+        let usages = join_all(self.volumes.values().map(|volume| self.usage_of(volume, STATUS_TIMEOUT))).await;
+        for (volume, usage) in self.volumes.values().zip(usages) {
+            let reason = match usage {
+                Ok(usage) => {
+                    status.capacity.add(&usage);
+                    status.damaged_blocks += usage.quarantined_blocks;
+                    status.unreconciled.extend((!usage.is_reconciled).then_some(volume.id));
+                    volume.check_writable().and_then(|()| volume.check_responsive()).err()
+                }
+                Err(error) => Some(error),
+            };
+            status.failed.extend(reason.map(|reason| FailedVolume {
+                volume: volume.id,
+                dir: volume.dir.clone(),
+                reason: reason.to_string(),
+                transient: matches!(reason, VolumeError::StillOpening { .. } | VolumeError::Timeout { .. }),
+            }));
+        }
+        status
+    }
+
+    async fn usage_of(&self, volume: &Volume, limit: Duration) -> Result<Usage, VolumeError> {
+        self.with_timeout(limit, volume, volume.store()?.usage()).await
+    }
+
+    async fn with_read_timeout<T>(
+        &self,
+        volume: &Volume,
+        reading: impl Future<Output = Result<T, BlockStoreError>>,
+    ) -> Result<T, VolumeError> {
+        self.with_timeout(READ_TIMEOUT, volume, reading).await
+    }
+
+    async fn with_timeout<T>(
+        &self,
+        limit: Duration,
+        volume: &Volume,
+        work: impl Future<Output = Result<T, BlockStoreError>>,
+    ) -> Result<T, VolumeError> {
+        Ok(self.opener.clock.timeout(limit, work).await.map_err(|_| volume.timeout_error(limit))??)
+    }
+
+    /// Closes all volumes, giving up on those that hang.
+    pub async fn close(&self) {
+        for volume in self.volumes.values() {
+            let Ok(store) = volume.store() else { continue };
+            if self.opener.clock.timeout(CLOSE_TIMEOUT, store.close()).await.is_err() {
+                tracing::warn!(path = %volume.dir.display(), "timed out closing volume");
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;

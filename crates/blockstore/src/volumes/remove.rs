@@ -1,0 +1,53 @@
+//! Removes blocks from volumes.
+//!
+//! A volume that is not open or is hung does not block removal: it may never return, and removals from the other
+//! volumes must still be acknowledged. If it does return, orphan collection deletes its leftover replicas. They are
+//! harmless until then, because block IDs are never reused.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use types::{BlockId, VolumeId};
+
+use super::{Volume, VolumeError, Volumes};
+
+/// A large removal queues behind puts and writes a tombstone for each block.
+const REMOVE_TIMEOUT: Duration = Duration::from_secs(15);
+
+/// The result of [`Volumes::remove`].
+pub struct Removal {
+    /// Blocks that are no longer on any reachable volume.
+    pub removed: Vec<BlockId>,
+    /// The error of a volume that still has some of the blocks.
+    pub failure: Option<VolumeError>,
+}
+
+impl Volumes {
+    /// Removes blocks from all volumes. Absent blocks count as removed; a read-only volume keeps its blocks.
+    pub async fn remove(&self, ids: Vec<BlockId>) -> Removal {
+        let (mut kept, mut failure) = (BTreeSet::new(), None);
+        for volume in self.volumes.values() {
+            let Err(error) = self.remove_from(volume, &ids).await else { continue };
+            if volume.check_responsive().is_err() {
+                // Querying a hung disk would cost a timeout for each page of blocks.
+                continue;
+            }
+            let remaining = self.remaining_on(volume, &ids).await.unwrap_or_default();
+            if !remaining.is_empty() {
+                kept.extend(remaining);
+                failure = Some(error);
+            }
+        }
+        Removal { removed: ids.into_iter().filter(|id| !kept.contains(id)).collect(), failure }
+    }
+
+    /// Removes blocks from one volume. Absent blocks count as removed.
+    pub async fn remove_from_volume(&self, volume: VolumeId, ids: &[BlockId]) -> Result<(), VolumeError> {
+        self.remove_from(self.volume(volume)?, ids).await
+    }
+
+    async fn remove_from(&self, volume: &Volume, ids: &[BlockId]) -> Result<(), VolumeError> {
+        volume.check_responsive()?;
+        self.with_timeout(REMOVE_TIMEOUT, volume, volume.store()?.remove(ids.to_vec())).await
+    }
+}

@@ -1,0 +1,362 @@
+//! Tests with two volumes, one of which fails, hangs or does not open.
+
+use std::path::Path;
+use std::sync::Arc;
+
+use runtime::{Clock, Files};
+use types::ErrorKind;
+
+use super::fixture::{DiskMode, Fixture, id};
+use super::*;
+
+/// Exceeds the sum of the timeouts of any one operation.
+const TEST_TIMEOUT: Duration = Duration::from_secs(40);
+
+async fn failed(volumes: &Volumes) -> Vec<VolumeId> {
+    volumes.status().await.failed.into_iter().map(|failed| failed.volume).collect()
+}
+
+#[tokio::test]
+async fn read_only_volume_does_not_block_removal_from_another() {
+    let fixture = Fixture::new(testkit::tasks()).await;
+    for (volume, sequence) in [(fixture.first, 1), (fixture.second, 2), (fixture.second, 3)] {
+        fixture.put(volume, sequence).await.unwrap();
+    }
+    fixture.disks.set(DiskMode::Broken);
+    fixture.put(fixture.first, 4).await.unwrap_err();
+
+    let removal = fixture.volumes.remove([1, 2, 5].map(id).to_vec()).await;
+
+    assert_eq!(removal.removed, [2, 5].map(id));
+    assert!(removal.failure.is_some());
+    assert_eq!(failed(&fixture.volumes).await, [fixture.first], "the volume is reported as failed");
+    assert!(
+        fixture.stored(1).await.is_some() && fixture.stored(2).await.is_none() && fixture.stored(3).await.is_some()
+    );
+    let unaffected = fixture.volumes.remove(vec![id(3)]).await;
+    assert!(unaffected.failure.is_none());
+    fixture.close().await;
+}
+
+#[tokio::test]
+async fn removal_from_one_volume_ignores_hung_volume() {
+    let fixture = Fixture::new(testkit::tasks()).await;
+    for volume in [fixture.first, fixture.second] {
+        fixture.put(volume, 1).await.unwrap();
+    }
+    fixture.disks.set(DiskMode::Hanging);
+    let blocks = [id(1), id(2)];
+    let removing = fixture.volumes.remove_from_volume(fixture.second, &blocks);
+    // Waiting for the hung disk would end in a timeout error.
+    Clock::real().timeout(TEST_TIMEOUT, removing).await.expect("must not wait for the disk").unwrap();
+    fixture.disks.set(DiskMode::Healthy);
+    assert!(fixture.volumes.get_from_volume(fixture.first, id(1)).await.unwrap().is_some());
+    assert!(fixture.volumes.get_from_volume(fixture.second, id(1)).await.unwrap().is_none());
+    fixture.close().await;
+}
+
+#[tokio::test]
+async fn only_blocks_on_full_volumes_are_reported() {
+    let mut fixture = Fixture::with(testkit::tasks(), |opener| opener.capacity_bytes = Some(64 << 20)).await;
+    let blocks = [1, 2, 3].map(id);
+    assert_eq!(fixture.volumes.on_full_volumes(&blocks).await, None);
+    for (volume, sequence) in [(fixture.first, 1), (fixture.second, 2)] {
+        fixture.put(volume, sequence).await.unwrap();
+    }
+    assert_eq!(fixture.volumes.on_full_volumes(&blocks).await, Some([1, 2].map(id).into()));
+
+    fixture.volumes.close().await;
+    fixture.volumes = Volumes::empty(fixture.opener.clone());
+    let first = fixture.opener.open(&fixture.dirs[..1], &[fixture.first]).await.unwrap();
+    fixture.opener.capacity_bytes = Some(256 << 20);
+    let second = fixture.opener.open(&fixture.dirs[1..], &[fixture.second]).await.unwrap();
+    first.volumes.into_values().chain(second.volumes.into_values()).for_each(|volume| fixture.volumes.add(volume));
+    assert_eq!(
+        fixture.volumes.on_full_volumes(&blocks).await,
+        Some([id(1)].into()),
+        "the second volume has free space now"
+    );
+    fixture.close().await;
+}
+
+#[tokio::test]
+async fn reopen_makes_recovered_volume_writable() {
+    let fixture = Fixture::new(testkit::tasks()).await;
+    fixture.disks.set(DiskMode::Broken);
+    fixture.put(fixture.first, 1).await.unwrap_err();
+    assert!(!fixture.volumes.is_writable(fixture.first) && fixture.volumes.is_writable(fixture.second));
+    fixture.disks.set(DiskMode::Healthy);
+    fixture.put(fixture.first, 1).await.unwrap_err();
+
+    fixture.volumes.reopen(fixture.first).await.unwrap();
+    assert!(fixture.volumes.is_writable(fixture.first) && failed(&fixture.volumes).await.is_empty());
+    fixture.put(fixture.first, 1).await.unwrap();
+    assert!(fixture.stored(1).await.is_some());
+    fixture.close().await;
+}
+
+#[tokio::test]
+async fn hung_disk_times_out_without_hiding_other_volumes() {
+    let fixture = Fixture::new(testkit::tasks()).await;
+    fixture.put(fixture.first, 1).await.unwrap();
+    fixture.put(fixture.second, 2).await.unwrap();
+    fixture.disks.set(DiskMode::Hanging);
+
+    let read = Clock::real().timeout(READ_TIMEOUT * 2, fixture.volumes.get(id(1))).await.expect("must time out");
+    assert!(matches!(read, Err(VolumeError::Timeout { .. })), "{read:?}");
+    assert!(fixture.stored(2).await.is_some());
+    let status =
+        Clock::real().timeout(READ_TIMEOUT / 2, fixture.volumes.status()).await.expect("must not wait for the disk");
+    assert_eq!((status.failed.len(), status.failed[0].volume), (1, fixture.first));
+    assert!(status.failed[0].transient, "a hang is transient");
+    assert!(status.capacity.capacity_bytes > 0, "the other volume's capacity is reported");
+
+    fixture.disks.set(DiskMode::Healthy);
+    fixture.volumes.probe(fixture.first).await;
+    assert!(fixture.stored(1).await.is_some());
+    assert!(failed(&fixture.volumes).await.is_empty());
+    fixture.close().await;
+}
+
+#[tokio::test]
+async fn reads_skip_disk_known_to_hang() {
+    let fixture = Fixture::new(testkit::tasks()).await;
+    fixture.put(fixture.first, 1).await.unwrap();
+    fixture.put(fixture.second, 2).await.unwrap();
+    fixture.disks.set(DiskMode::Hanging);
+    // Exhaust the volume's read slots, so that even lookups of absent blocks hang.
+    let reads = join_all((0..40).map(|_| fixture.volumes.get(id(1)))).await;
+    assert!(reads.iter().all(Result::is_err));
+
+    let reads_after = async {
+        let held = fixture.volumes.get(id(2)).await.unwrap();
+        // An absent block must be looked up on every volume.
+        (held.is_some(), fixture.volumes.get(id(99)).await)
+    };
+    let (is_held, absent) =
+        Clock::real().timeout(READ_TIMEOUT / 2, reads_after).await.expect("must not wait for the disk");
+    assert!(is_held && matches!(absent, Err(VolumeError::Timeout { .. })), "{absent:?}");
+    fixture.close().await;
+}
+
+#[tokio::test]
+async fn removal_skips_disk_known_to_hang() {
+    let fixture = Fixture::new(testkit::tasks()).await;
+    fixture.put(fixture.first, 1).await.unwrap();
+    fixture.put(fixture.second, 2).await.unwrap();
+    fixture.disks.set(DiskMode::Hanging);
+    // Exhaust the volume's read slots.
+    let reads = join_all((0..40).map(|_| fixture.volumes.get(id(1)))).await;
+    assert!(reads.iter().all(Result::is_err));
+
+    let blocks = [1, 2].map(id);
+    let removing = fixture.volumes.remove(blocks.to_vec());
+    let removal = Clock::real().timeout(READ_TIMEOUT / 2, removing).await.expect("must not wait for the disk");
+    assert_eq!(removal.removed, blocks, "leftover replicas are collected as orphans later");
+    assert!(removal.failure.is_none());
+    fixture.close().await;
+}
+
+#[tokio::test]
+async fn bad_sector_does_not_affect_other_blocks() {
+    let fixture = Fixture::with_bad_sector(testkit::tasks()).await;
+    let result = fixture.volumes.get(id(1)).await;
+    assert!(matches!(result, Err(VolumeError::Timeout { .. })), "{result:?}");
+    fixture.volumes.probe(fixture.first).await;
+    assert!(fixture.stored(2).await.is_some());
+
+    let (first, second) = futures::future::join(fixture.volumes.get(id(1)), fixture.volumes.get(id(2))).await;
+    assert!(first.is_err() && second.unwrap().is_some());
+    assert!(fixture.stored(2).await.is_some(), "a disk that completed another read is not hung");
+    fixture.close().await;
+}
+
+#[tokio::test]
+async fn volume_mounted_late_can_be_reopened() {
+    let mut fixture = Fixture::new(testkit::tasks()).await;
+    fixture.put(fixture.first, 1).await.unwrap();
+    let unmounted = fixture.dirs[0].with_extension("away");
+    fixture.reopen_after(|files, dir| files.rename(dir, &unmounted).unwrap()).await;
+    fixture.volumes.reopen(fixture.first).await.unwrap_err();
+    assert_eq!(failed(&fixture.volumes).await, [fixture.first]);
+
+    Files::real().rename(&unmounted, &fixture.dirs[0]).unwrap();
+    fixture.volumes.reopen(fixture.first).await.unwrap();
+    assert!(failed(&fixture.volumes).await.is_empty() && fixture.stored(1).await.is_some());
+    fixture.put(fixture.first, 3).await.unwrap();
+    fixture.close().await;
+}
+
+#[tokio::test]
+async fn hung_disk_does_not_exhaust_blocking_threads() {
+    let fixture = Fixture::new(testkit::tasks()).await;
+    fixture.put(fixture.first, 1).await.unwrap();
+    fixture.disks.set(DiskMode::Hanging);
+    // More reads than tokio has blocking threads.
+    let hanging = join_all((0..600).map(|_| fixture.volumes.get(id(1))));
+    let other_work = async { Clock::real().timeout(READ_TIMEOUT / 2, runtime::blocking(|| 7)).await };
+    let (reads, seven) = futures::future::join(hanging, other_work).await;
+    fixture.disks.set(DiskMode::Healthy);
+    assert!(reads.iter().all(Result::is_err));
+    assert_eq!(seven, Ok(7));
+    fixture.close().await;
+}
+
+#[tokio::test]
+async fn hung_disk_blocks_neither_removal_nor_close() {
+    let fixture = Fixture::new(testkit::tasks()).await;
+    for (volume, sequence) in [(fixture.first, 1), (fixture.second, 2)] {
+        fixture.put(volume, sequence).await.unwrap();
+    }
+    fixture.disks.set(DiskMode::Hanging);
+    let clock = Clock::real();
+
+    let removal =
+        clock.timeout(TEST_TIMEOUT, fixture.volumes.remove([1, 2].map(id).to_vec())).await.expect("must time out");
+    assert!(removal.failure.is_some() && !removal.removed.contains(&id(1)));
+    let second = fixture.volumes.volumes.get(&fixture.second).unwrap().store().unwrap();
+    assert!(!second.holds(id(2)).await.unwrap(), "the other volume has removed its block");
+    clock.timeout(TEST_TIMEOUT, fixture.volumes.close()).await.expect("close must not wait for the disk");
+    fixture.close().await;
+}
+
+#[tokio::test]
+async fn disk_hung_at_startup_opens_in_background() {
+    let mut fixture = Fixture::new(testkit::tasks()).await;
+    fixture.put(fixture.first, 1).await.unwrap();
+    fixture.put(fixture.second, 2).await.unwrap();
+    let disks = Arc::clone(&fixture.disks);
+    let start = fixture.reopen_after(move |_, _| disks.set(DiskMode::Hanging));
+    Clock::real().timeout(TEST_TIMEOUT, start).await.expect("startup must not wait for the disk");
+    assert_eq!(
+        (fixture.volumes.ids(), failed(&fixture.volumes).await),
+        (vec![fixture.first, fixture.second], vec![fixture.first])
+    );
+    assert!(fixture.volumes.is_opening(fixture.first) && !fixture.volumes.is_opening(fixture.second));
+    assert!(fixture.volumes.status().await.failed[0].transient);
+    assert!(fixture.stored(2).await.is_some());
+    let read = fixture.volumes.get(id(1)).await.unwrap_err();
+    assert!(matches!(read, VolumeError::StillOpening { volume, .. } if volume == fixture.first), "{read}");
+
+    fixture.disks.set(DiskMode::Healthy);
+    fixture.volumes.reopen(fixture.first).await.unwrap();
+    assert!(failed(&fixture.volumes).await.is_empty() && fixture.stored(1).await.is_some());
+    fixture.close().await;
+}
+
+/// Damage done to a volume's directory while the node is down.
+type Fault = (&'static str, fn(&Files, &Path));
+
+fn put_file_at(files: &Files, path: &Path) {
+    files.remove_dir_all(path).unwrap();
+    files.write_atomic(path, b"no directory", 0o600).unwrap();
+}
+
+const FAULTS: [Fault; 7] = [
+    ("directory removed", |files, dir| files.remove_dir_all(dir).unwrap()),
+    ("disk not mounted", |files, dir| {
+        files.remove_dir_all(dir).unwrap();
+        files.create_dirs(dir).unwrap();
+    }),
+    ("directory replaced by a file", put_file_at),
+    ("segments directory replaced by a file", |files, dir| put_file_at(files, &dir.join("segments"))),
+    ("index directory replaced by a file", |files, dir| put_file_at(files, &dir.join("index"))),
+    ("identity file removed", |files, dir| files.remove(&dir.join("volume")).unwrap()),
+    ("identity file corrupt", |files, dir| files.write_atomic(&dir.join("volume"), b"HFVO", 0o600).unwrap()),
+];
+
+#[tokio::test]
+async fn volume_that_fails_to_open_is_isolated() {
+    for (what, fault) in FAULTS {
+        let mut fixture = Fixture::new(testkit::tasks()).await;
+        fixture.put(fixture.first, 1).await.unwrap();
+        fixture.put(fixture.second, 2).await.unwrap();
+        let healthy = fixture.volumes.status().await;
+        assert!(healthy.failed.is_empty());
+
+        fixture.reopen_after(fault).await;
+        assert_eq!(fixture.volumes.ids(), [fixture.first, fixture.second], "{what}");
+        let status = fixture.volumes.status().await;
+        assert_eq!((status.failed.len(), status.failed[0].volume), (1, fixture.first), "{what}");
+        assert_eq!(status.failed[0].dir, fixture.dirs[0]);
+        assert!(!status.failed[0].transient, "{what}");
+        assert_eq!(
+            status.capacity.block_bytes * 2,
+            healthy.capacity.block_bytes,
+            "{what}: only the other volume is counted"
+        );
+
+        assert!(fixture.stored(2).await.is_some(), "{what}");
+        for absent in [1, 99] {
+            let read = fixture.volumes.get(id(absent)).await.unwrap_err();
+            assert!(matches!(read, VolumeError::NotOpen { volume, .. } if volume == fixture.first), "{what}: {read}");
+        }
+        let error = fixture.put(fixture.first, 3).await.unwrap_err();
+        assert_eq!(error.kind(), ErrorKind::Unavailable, "{what}: {error}");
+        fixture.put(fixture.second, 4).await.unwrap();
+
+        let removal = fixture.volumes.remove([1, 2, 99].map(id).to_vec()).await;
+        assert_eq!(removal.removed, [1, 2, 99].map(id), "{what}: leftover replicas are collected as orphans later");
+        assert!(removal.failure.is_none(), "{what}");
+        assert!(fixture.volumes.get(id(2)).await.is_err(), "{what}: the other volume has removed its replica");
+        fixture.close().await;
+    }
+}
+
+#[tokio::test]
+async fn lost_index_is_rebuilt() {
+    let mut fixture = Fixture::new(testkit::tasks()).await;
+    fixture.put(fixture.first, 1).await.unwrap();
+    fixture.reopen_after(|files, dir| files.remove_dir_all(&dir.join("index")).unwrap()).await;
+    assert!(fixture.stored(1).await.is_some());
+    let status = fixture.volumes.status().await;
+    assert_eq!((status.failed, status.unreconciled), (Vec::new(), vec![fixture.first]), "it needs reconciliation");
+    assert_eq!(fixture.volumes.absent_from(fixture.first, [1, 2].map(id).to_vec()).await.unwrap(), [id(2)]);
+    fixture.close().await;
+}
+
+#[tokio::test]
+async fn corrupt_replica_counts_as_absent() {
+    let fixture = Fixture::new(testkit::tasks()).await;
+    for sequence in [1, 2] {
+        fixture.put(fixture.first, sequence).await.unwrap();
+    }
+    fixture.damage_last_block();
+    fixture.volumes.get_from_volume(fixture.first, id(2)).await.unwrap_err();
+    // This put queues behind the quarantine request of the read.
+    fixture.put(fixture.first, 3).await.unwrap();
+    let blocks = [1, 2, 3, 4].map(id).to_vec();
+    assert_eq!(fixture.volumes.absent_from(fixture.first, blocks).await.unwrap(), [2, 4].map(id));
+    fixture.close().await;
+}
+
+#[tokio::test]
+async fn no_open_volume_means_zero_capacity() {
+    let mut fixture = Fixture::new(testkit::tasks()).await;
+    let second = fixture.dirs[1].clone();
+    let lose_both = move |files: &Files, first: &Path| {
+        files.remove_dir_all(first).unwrap();
+        files.remove_dir_all(&second).unwrap();
+    };
+    fixture.reopen_after(lose_both).await;
+    let status = fixture.volumes.status().await;
+    assert_eq!((status.capacity, status.failed.len()), (Capacity::default(), 2));
+    fixture.close().await;
+}
+
+/// Rule P6: a node never runs on storage that does not match its identity.
+#[tokio::test]
+async fn swapped_or_locked_volumes_fail_startup() {
+    let mut fixture = Fixture::new(testkit::tasks()).await;
+    let expected = [fixture.first, fixture.second];
+    let twice = fixture.opener.open(&fixture.dirs, &expected).await.err().expect("they are in use");
+    assert_eq!(twice.kind(), ErrorKind::Conflict, "{twice}");
+
+    fixture.volumes.close().await;
+    fixture.volumes = Volumes::empty(fixture.opener.clone());
+    fixture.dirs.reverse();
+    let swapped = fixture.opener.open(&fixture.dirs, &expected).await.err().expect("they are swapped");
+    assert_eq!(swapped.kind(), ErrorKind::Conflict, "{swapped}");
+    let one = fixture.opener.open(&fixture.dirs[..1], &expected).await.err().expect("one is missing");
+    assert!(matches!(one, VolumeError::CountMismatch { configured: 1, joined: 2 }), "{one}");
+}

@@ -1,0 +1,117 @@
+//! The state of one volume: opening, open, failed or hung.
+
+use std::path::PathBuf;
+use std::sync::OnceLock;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use types::{BlockId, VolumeId};
+
+use super::open::PendingOpen;
+use super::{READ_TIMEOUT, VolumeError};
+use crate::BlockStore;
+
+pub(super) struct Volume {
+    pub(super) id: VolumeId,
+    pub(super) dir: PathBuf,
+    store: OnceLock<BlockStore>,
+    /// The error of the last attempt to open; `None` until the first attempt finishes.
+    open_error: Mutex<Option<String>>,
+    /// The first attempt, if startup did not wait for it.
+    opening: Mutex<Option<PendingOpen>>,
+    hang: Mutex<Option<Hang>>,
+}
+
+/// A read timed out and no other read completed in the meantime.
+#[derive(Clone, Copy)]
+struct Hang {
+    /// The block that timed out last.
+    block: BlockId,
+    /// The store's count of completed reads at that time. The hang ends when it changes.
+    completed: u64,
+}
+
+impl Volume {
+    pub(super) fn new(id: VolumeId, dir: PathBuf, opened: Result<BlockStore, String>) -> Self {
+        let volume = Self::unopened(id, dir, None);
+        volume.set_opened(opened);
+        volume
+    }
+
+    pub(super) fn pending(id: VolumeId, dir: PathBuf, opening: PendingOpen) -> Self {
+        Self::unopened(id, dir, Some(opening))
+    }
+
+    fn unopened(id: VolumeId, dir: PathBuf, opening: Option<PendingOpen>) -> Self {
+        let (open_error, opening) = (Mutex::default(), Mutex::new(opening));
+        Self { id, dir, store: OnceLock::new(), open_error, opening, hang: Mutex::default() }
+    }
+
+    pub(super) fn set_opened(&self, opened: Result<BlockStore, String>) {
+        match opened {
+            // Only one task retries, and it stops once the volume is open.
+            Ok(store) => drop(self.store.set(store)),
+            Err(reason) => *self.open_error.lock() = Some(reason),
+        }
+    }
+
+    pub(super) fn take_opening(&self) -> Option<PendingOpen> {
+        self.opening.lock().take()
+    }
+
+    /// Returns whether the first attempt to open is still running.
+    pub(super) fn is_opening(&self) -> bool {
+        self.store.get().is_none() && self.open_error.lock().is_none()
+    }
+
+    pub(super) fn store(&self) -> Result<&BlockStore, VolumeError> {
+        self.store.get().ok_or_else(|| {
+            let (volume, path) = (self.id, self.dir.clone());
+            match self.open_error.lock().clone() {
+                Some(reason) => VolumeError::NotOpen { volume, path, reason },
+                None => VolumeError::StillOpening { volume, path },
+            }
+        })
+    }
+
+    pub(super) fn check_writable(&self) -> Result<(), VolumeError> {
+        Ok(self.store()?.takes_writes()?)
+    }
+
+    pub(super) fn timeout_error(&self, limit: Duration) -> VolumeError {
+        VolumeError::Timeout { path: self.dir.clone(), limit }
+    }
+
+    /// Fails immediately if the disk is hung.
+    pub(super) fn check_responsive(&self) -> Result<(), VolumeError> {
+        self.hung_on().map_or(Ok(()), |_| Err(self.timeout_error(READ_TIMEOUT)))
+    }
+
+    /// Returns the block that timed out if the disk is still hung. Any completed read, even a failed or abandoned one,
+    /// ends the hang.
+    pub(super) fn hung_on(&self) -> Option<BlockId> {
+        let completed = self.store.get()?.answers();
+        let mut hang = self.hang.lock();
+        if hang.is_some_and(|hang| hang.completed != completed) {
+            tracing::info!(volume = %self.id, path = %self.dir.display(), "hung disk is responding again");
+            *hang = None;
+        }
+        hang.map(|hang| hang.block)
+    }
+
+    /// Records a read timeout; `completed` is the count of completed reads when the read started. If others have
+    /// completed since, the disk is overloaded or has a bad sector and is not marked as hung.
+    pub(super) fn record_timeout(&self, block: BlockId, completed: u64) {
+        if self.store.get().is_none_or(|store| store.answers() != completed) {
+            return;
+        }
+        if self.hang.lock().replace(Hang { block, completed }).is_none() {
+            tracing::warn!(volume = %self.id, path = %self.dir.display(), "disk is hung; skipping it");
+        }
+    }
+
+    /// Clears the hung state of an empty volume, which has no block to probe.
+    pub(super) fn clear_hang(&self) {
+        *self.hang.lock() = None;
+    }
+}

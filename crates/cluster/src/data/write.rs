@@ -1,0 +1,342 @@
+//! The write path: replicates blocks to all replicas of a placement group.
+//!
+//! A replica counts as acknowledged only once the block is durable on it. The write quorum is ⌊r / 2⌋ + 1 active
+//! replicas, where r is the pool's replica count, however many nodes are online (rules P12 and P13). After the quorum,
+//! the remaining replicas get a short grace period, because each one that is left out has to be repaired later. Writes
+//! still in flight then continue in the background.
+//!
+//! A replica whose memory budget stays exhausted for the grace period counts as failed.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use blockstore::NewBlock;
+use blockstore::volumes::{Volumes, WRITE_TIMEOUT};
+use bytes::Bytes;
+use runtime::{Clock, OnError, Tasks};
+use tokio::sync::mpsc;
+use types::PgId;
+use types::{BlockId, Digest, ErrorKind, OperationError, PlacementGroup, Replica, ReplicaSet, ReplicaState};
+use wire::{Failure, InvalidMessage, code, v1};
+
+use super::in_flight::InFlight;
+use crate::net::{Peers, Traffic, timed_out};
+use crate::{ClusterError, ReplicatedState};
+
+/// How long to wait for slow replicas after the quorum is reached.
+const GRACE: Duration = Duration::from_millis(500);
+
+/// An encoded block in transit between clients, nodes and volumes.
+#[derive(Clone, Debug)]
+pub struct StoredBlock {
+    /// The block's ID.
+    pub id: BlockId,
+    /// The digest of the uncompressed bytes.
+    pub digest: Digest,
+    /// The encoded bytes, which are passed on unchanged.
+    pub stored: Bytes,
+}
+
+impl StoredBlock {
+    /// Prepares the block for writing to a volume as part of placement group `pg`.
+    #[must_use]
+    pub fn into_new(self, pg: PgId) -> NewBlock {
+        NewBlock { id: self.id, pg, digest: self.digest, stored: self.stored }
+    }
+}
+
+impl TryFrom<v1::StoredBlock> for StoredBlock {
+    type Error = InvalidMessage;
+
+    fn try_from(block: v1::StoredBlock) -> Result<Self, InvalidMessage> {
+        let invalid = || InvalidMessage::Length { field: "digest", found: block.digest.len(), expected: 32 };
+        let digest = Digest(block.digest.as_ref().try_into().map_err(|_| invalid())?);
+        let id = block.id.ok_or(InvalidMessage::Missing { field: "id" })?.into();
+        Ok(Self { id, digest, stored: block.stored })
+    }
+}
+
+impl From<&StoredBlock> for v1::StoredBlock {
+    fn from(block: &StoredBlock) -> Self {
+        let digest = Bytes::copy_from_slice(&block.digest.0);
+        Self { id: Some(block.id.into()), digest, stored: block.stored.clone() }
+    }
+}
+
+/// A write of blocks to one placement group.
+pub struct Put {
+    /// The placement group, at the version that the client named.
+    pub group: PlacementGroup,
+    /// The blocks.
+    pub blocks: Vec<StoredBlock>,
+}
+
+impl Put {
+    fn bytes(&self) -> u64 {
+        self.blocks.iter().map(|block| block.stored.len() as u64).sum()
+    }
+}
+
+/// Writes blocks to their replicas. Clones share the memory budgets.
+#[derive(Clone)]
+pub struct BlockWriter {
+    state: ReplicatedState,
+    peers: Peers,
+    volumes: Arc<Volumes>,
+    tasks: Tasks,
+    clock: Clock,
+    in_flight: Arc<InFlight>,
+}
+
+impl BlockWriter {
+    /// Creates a writer whose per-replica writes run in `tasks`.
+    #[must_use]
+    pub fn new(state: ReplicatedState, peers: Peers, volumes: Arc<Volumes>, tasks: Tasks, clock: Clock) -> Self {
+        Self { state, peers, volumes, tasks, clock, in_flight: Arc::default() }
+    }
+
+    /// Writes the blocks to all replicas and returns the replicas that acknowledged all of them.
+    ///
+    /// # Errors
+    /// Fewer than a write quorum of active replicas acknowledged.
+    pub async fn replicate(&self, put: Put) -> Result<ReplicaSet, ClusterError> {
+        let pool = put.group.pool;
+        let needed = self.state.read_local(move |view| view.pool(pool)).await?.replicas / 2 + 1;
+        let send = |put: Arc<Put>, replica: Replica| {
+            let writer = self.clone();
+            async move { writer.write_replica(&put, &replica).await }
+        };
+        QuorumWrite { tasks: &self.tasks, clock: &self.clock, in_flight: &self.in_flight, needed }.run(put, send).await
+    }
+
+    async fn write_replica(&self, put: &Put, replica: &Replica) -> Result<(), ClusterError> {
+        let write = async {
+            if replica.node == self.state.node {
+                let blocks = put.blocks.iter().map(|block| block.clone().into_new(put.group.id)).collect();
+                return Ok(self.volumes.put(replica.volume, blocks).await?);
+            }
+            let mut client = self.peers.connect(replica.node, Traffic::Bulk)?.blocks();
+            let blocks = put.blocks.iter().map(v1::StoredBlock::from).collect();
+            client.put(v1::PutRequest { pg: put.group.id.0, pg_version: put.group.version.0, blocks }).await?;
+            Ok(())
+        };
+        self.clock.timeout(WRITE_TIMEOUT, write).await.map_err(|_| timed_out(replica.node))?
+    }
+}
+
+/// The fan-out of one write to its replicas.
+struct QuorumWrite<'a> {
+    tasks: &'a Tasks,
+    clock: &'a Clock,
+    in_flight: &'a InFlight,
+    /// The write quorum.
+    needed: u16,
+}
+
+impl QuorumWrite<'_> {
+    async fn run<C>(&self, put: Put, send: impl Fn(Arc<Put>, Replica) -> C) -> Result<ReplicaSet, ClusterError>
+    where
+        C: Future<Output = Result<(), ClusterError>> + Send + 'static,
+    {
+        let _permit = self.in_flight.acquire(put.bytes()).await;
+        let put = Arc::new(put);
+        let (sender, mut responses) = mpsc::channel(put.group.replicas.len().max(1));
+        let mut tally = Tally { needed: self.needed, ..Tally::default() };
+        for (index, replica) in put.group.replicas.iter().cloned().enumerate() {
+            let (sending, sender) = (send(Arc::clone(&put), replica.clone()), sender.clone());
+            let (bytes, budget, clock) = (put.bytes(), self.in_flight.replica(&replica), self.clock.clone());
+            self.tasks.spawn("put", OnError::Log, async move {
+                let response = match clock.timeout(GRACE, budget.acquire(bytes)).await {
+                    Ok(_permit) => sending.await,
+                    Err(_) => Err(ClusterError::BusyReplica {
+                        node: replica.node,
+                        volume: replica.volume,
+                        bytes: budget.taken(),
+                    }),
+                };
+                // The request may already have reached its quorum and returned.
+                let _gone = sender.send((index, replica, response)).await;
+            });
+        }
+        drop(sender);
+        while let Some((index, replica, response)) = responses.recv().await {
+            tally.count(index, &replica, response);
+            if tally.has_quorum() {
+                break;
+            }
+        }
+        let stragglers = async {
+            while let Some((index, replica, response)) = responses.recv().await {
+                tally.count(index, &replica, response);
+            }
+        };
+        let _late = self.clock.timeout(GRACE, stragglers).await;
+        tally.result(put.blocks.first().map(|block| block.id).unwrap_or_default())
+    }
+}
+
+/// The responses of the replicas so far.
+#[derive(Default)]
+struct Tally {
+    needed: u16,
+    active: u16,
+    acknowledged: ReplicaSet,
+    /// Replicas that failed for a reason other than lack of space.
+    failed: u16,
+    last_error: Option<ClusterError>,
+}
+
+impl Tally {
+    fn count(&mut self, index: usize, replica: &Replica, response: Result<(), ClusterError>) {
+        match response {
+            Ok(()) => {
+                self.acknowledged = self.acknowledged.with(index);
+                self.active += u16::from(replica.state == ReplicaState::Full);
+            }
+            Err(error) => {
+                tracing::info!(node = %replica.node, %error, "replica write failed");
+                self.failed += u16::from(error.kind() != ErrorKind::NoSpace);
+                self.last_error = Some(error);
+            }
+        }
+    }
+
+    const fn has_quorum(&self) -> bool {
+        self.active >= self.needed
+    }
+
+    fn result(self, block: BlockId) -> Result<ReplicaSet, ClusterError> {
+        if self.has_quorum() {
+            return Ok(self.acknowledged);
+        }
+        // A request that every replica rejects, such as a malformed block, would fail elsewhere too.
+        let last = self.last_error.map(Failure::from);
+        match last.clone().filter(|failure| matches!(failure.kind, ErrorKind::InvalidRequest | ErrorKind::Conflict)) {
+            Some(failure) if self.active == 0 => Err(failure.into()),
+            // Retrying does not help when the volumes are full.
+            None if self.failed == 0 => {
+                Err(Failure::new(ErrorKind::NoSpace, "no_space", no_space_message(&last)).into())
+            }
+            _ => {
+                let rejected = OperationError::TooFewCopies { block, acknowledged: self.active, needed: self.needed };
+                let mut message = rejected.to_string();
+                if let Some(failure) = last {
+                    message = format!("{message}; last error: {failure}");
+                }
+                Err(Failure::new(ErrorKind::Unavailable, code::TOO_FEW_COPIES, message).into())
+            }
+        }
+    }
+}
+
+fn no_space_message(last: &Option<Failure>) -> String {
+    let last = last.as_ref().map(|failure| format!(" ({failure})")).unwrap_or_default();
+    format!("volumes are full: delete files or snapshots, or add capacity{last}")
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::atomic::{AtomicU64, Ordering};
+
+    use tokio::sync::watch;
+    use types::{NodeId, PgVersion, PoolId, VolumeId};
+
+    use super::*;
+    use crate::data::in_flight::REPLICA_BYTES;
+
+    fn replica(state: ReplicaState) -> Replica {
+        Replica { node: NodeId(1), volume: VolumeId(uuid::Uuid::from_u128(1)), state }
+    }
+
+    fn rejected(kind: ErrorKind) -> Result<(), ClusterError> {
+        Err(Failure::new(kind, "test", "refused").into())
+    }
+
+    /// Three active replicas whose volume IDs equal their node IDs.
+    fn group() -> PlacementGroup {
+        let replica = |number| Replica {
+            node: NodeId(number),
+            volume: VolumeId(uuid::Uuid::from_u128(number.into())),
+            state: ReplicaState::Full,
+        };
+        let (id, version, pool) = (PgId(1), PgVersion(1), PoolId(1));
+        PlacementGroup { id, version, pool, replicas: [1, 2, 3].map(replica).to_vec() }
+    }
+
+    #[tokio::test]
+    async fn hung_replica_holds_bounded_memory() {
+        const PUT_BYTES: u64 = 8 << 20;
+        let (tasks, clock, in_flight) = (Tasks::new("test"), Clock::real(), InFlight::default());
+        let (open, gate) = watch::channel(false);
+        let sent = Arc::new(AtomicU64::new(0));
+        let write = QuorumWrite { tasks: &tasks, clock: &clock, in_flight: &in_flight, needed: 2 };
+        let stored = Bytes::from(vec![0; PUT_BYTES as usize]);
+        let put = || {
+            let block = StoredBlock { id: BlockId::default(), digest: Digest::default(), stored: stored.clone() };
+            let (gate, sent) = (gate.clone(), Arc::clone(&sent));
+            write.run(Put { group: group(), blocks: vec![block] }, move |put, replica| {
+                let (mut gate, sent) = (gate.clone(), Arc::clone(&sent));
+                async move {
+                    if replica.node == NodeId(3) {
+                        sent.fetch_add(put.bytes(), Ordering::Relaxed);
+                        let _open = gate.wait_for(|open| *open).await;
+                    }
+                    Ok(())
+                }
+            })
+        };
+
+        let responses = futures::future::join_all((0..64).map(|_| put())).await;
+        let two = ReplicaSet::default().with(0).with(1);
+        assert!(
+            responses.iter().all(|response| response.as_ref().is_ok_and(|replicas| *replicas == two)),
+            "{responses:?}"
+        );
+        let waiting = sent.load(Ordering::Relaxed);
+        assert!((PUT_BYTES..=REPLICA_BYTES).contains(&waiting), "{waiting} bytes are in flight to the replica");
+
+        open.send_replace(true);
+        tasks.wait_idle().await;
+        assert_eq!(put().await.unwrap(), two.with(2), "a recovered replica receives writes again");
+    }
+
+    #[test]
+    fn only_active_replicas_count_towards_quorum() {
+        let mut tally = Tally { needed: 2, ..Tally::default() };
+        tally.count(0, &replica(ReplicaState::Joining), Ok(()));
+        tally.count(1, &replica(ReplicaState::Full), Ok(()));
+        assert!(!tally.has_quorum());
+        tally.count(2, &replica(ReplicaState::Full), Ok(()));
+        assert!(tally.has_quorum());
+        let all = ReplicaSet::default().with(0).with(1).with(2);
+        assert_eq!(tally.result(BlockId::default()).unwrap(), all);
+    }
+
+    #[test]
+    fn missed_quorum_is_retryable() {
+        let mut tally = Tally { needed: 2, ..Tally::default() };
+        tally.count(0, &replica(ReplicaState::Full), Ok(()));
+        tally.count(1, &replica(ReplicaState::Full), rejected(ErrorKind::NoSpace));
+        tally.count(2, &replica(ReplicaState::Full), rejected(ErrorKind::Unavailable));
+        let failure = Failure::from(tally.result(BlockId::default()).unwrap_err());
+        assert_eq!((failure.kind, failure.code.as_str()), (ErrorKind::Unavailable, code::TOO_FEW_COPIES));
+    }
+
+    #[test]
+    fn full_volumes_report_no_space() {
+        let mut tally = Tally { needed: 2, ..Tally::default() };
+        tally.count(0, &replica(ReplicaState::Full), Ok(()));
+        tally.count(1, &replica(ReplicaState::Full), rejected(ErrorKind::NoSpace));
+        tally.count(2, &replica(ReplicaState::Full), rejected(ErrorKind::NoSpace));
+        let failure = Failure::from(tally.result(BlockId::default()).unwrap_err());
+        assert_eq!((failure.kind, failure.code.as_str()), (ErrorKind::NoSpace, "no_space"));
+    }
+
+    #[test]
+    fn block_rejected_by_all_replicas_is_not_retryable() {
+        let mut tally = Tally { needed: 2, ..Tally::default() };
+        tally.count(0, &replica(ReplicaState::Full), rejected(ErrorKind::InvalidRequest));
+        tally.count(1, &replica(ReplicaState::Full), rejected(ErrorKind::InvalidRequest));
+        assert_eq!(tally.result(BlockId::default()).unwrap_err().kind(), ErrorKind::InvalidRequest);
+    }
+}

@@ -1,0 +1,139 @@
+//! The error type of the cluster layer, and its mapping to the wire.
+
+use std::path::PathBuf;
+
+use auth::KeystoreError;
+use blockstore::volumes::VolumeError;
+use consensus::ConsensusError;
+use runtime::FileError;
+use thiserror::Error;
+use types::{ErrorKind, NodeId, OperationError, Outcome, VolumeId};
+use wire::Failure;
+
+/// An error from the cluster layer.
+#[derive(Debug, Error)]
+pub enum ClusterError {
+    /// Raft failed, for example because there is no leader.
+    #[error(transparent)]
+    Consensus(#[from] ConsensusError),
+    /// The state store failed.
+    #[error(transparent)]
+    State(#[from] namespace::StoreError),
+    /// The state machine rejected an operation.
+    #[error(transparent)]
+    Operation(#[from] OperationError),
+    /// A local volume failed.
+    #[error(transparent)]
+    Volume(#[from] VolumeError),
+    /// The keystore failed.
+    #[error(transparent)]
+    Keystore(#[from] KeystoreError),
+    /// A file operation failed.
+    #[error(transparent)]
+    File(#[from] FileError),
+    /// An error that is already in wire form, usually from a peer.
+    #[error(transparent)]
+    Rpc(#[from] Failure),
+    /// The data directory's free space is below the reserve.
+    #[error("the disk of {} is below its reserve of {reserve} free bytes: remove files or add space", path.display())]
+    DataDirFull {
+        /// The data directory.
+        path: PathBuf,
+        /// The reserve, in bytes.
+        reserve: u64,
+    },
+    /// A replica has exhausted its budget of unacknowledged writes.
+    #[error("volume {volume} of node {node} is overloaded: {bytes} bytes of writes are unacknowledged")]
+    BusyReplica {
+        /// The replica's node.
+        node: NodeId,
+        /// The replica's volume.
+        volume: VolumeId,
+        /// The bytes in flight.
+        bytes: u64,
+    },
+    /// A response does not fit its request.
+    #[error("invalid response from {peer}: {reason}")]
+    InvalidResponse {
+        /// The source of the response.
+        peer: String,
+        /// What is wrong with it.
+        reason: String,
+    },
+}
+
+impl ClusterError {
+    /// Returns the error for an outcome that `operation` cannot produce.
+    #[must_use]
+    pub fn unexpected(operation: &str, outcome: &Outcome) -> Self {
+        let reason = format!("{operation} returned {outcome:?}");
+        Self::InvalidResponse { peer: "the state machine".to_owned(), reason }
+    }
+
+    /// Returns the error's category.
+    #[must_use]
+    pub fn kind(&self) -> ErrorKind {
+        match self {
+            Self::Consensus(error) => error.kind(),
+            Self::State(error) => error.kind(),
+            Self::Operation(error) => error.kind(),
+            Self::Volume(error) => error.kind(),
+            Self::Keystore(error) => error.kind(),
+            Self::Rpc(failure) => failure.kind,
+            Self::DataDirFull { .. } => ErrorKind::NoSpace,
+            Self::BusyReplica { .. } => ErrorKind::Unavailable,
+            Self::File(_) | Self::InvalidResponse { .. } => ErrorKind::Internal,
+        }
+    }
+}
+
+impl From<ClusterError> for Failure {
+    fn from(error: ClusterError) -> Self {
+        let code = match error {
+            ClusterError::Rpc(failure) => return failure,
+            ClusterError::Operation(error) => return error.into(),
+            ClusterError::Consensus(_) => "consensus",
+            ClusterError::State(_) => "state_store",
+            ClusterError::Keystore(_) => "keystore",
+            ClusterError::DataDirFull { .. } => "data_dir_full",
+            ClusterError::Volume(VolumeError::Store(_)) => "block_store",
+            ClusterError::Volume(VolumeError::NotEmpty { .. }) => "unexplained_data",
+            ClusterError::Volume(VolumeError::NotOpen { .. } | VolumeError::StillOpening { .. }) => "volume_not_open",
+            _ => "node",
+        };
+        Self::new(error.kind(), code, error.to_string())
+    }
+}
+
+impl From<ClusterError> for tonic::Status {
+    fn from(error: ClusterError) -> Self {
+        Failure::from(error).into()
+    }
+}
+
+impl From<namespace::Failure> for ClusterError {
+    fn from(failure: namespace::Failure) -> Self {
+        match failure {
+            namespace::Failure::Refused(error) => Self::Operation(error),
+            namespace::Failure::Store(error) => Self::State(error),
+        }
+    }
+}
+
+impl From<wire::ConnectError> for ClusterError {
+    fn from(error: wire::ConnectError) -> Self {
+        Self::Rpc(error.into())
+    }
+}
+
+impl From<wire::InvalidMessage> for ClusterError {
+    fn from(error: wire::InvalidMessage) -> Self {
+        Self::Rpc(error.into())
+    }
+}
+
+impl From<tonic::Status> for ClusterError {
+    fn from(status: tonic::Status) -> Self {
+        Self::Rpc(status.into())
+    }
+}

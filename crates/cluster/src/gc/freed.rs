@@ -1,0 +1,107 @@
+//! Deletes the replicas of freed blocks from this node's volumes.
+//!
+//! A freed replica is a row in the replicated state until its node acknowledges the deletion (rule P9). The replica is
+//! deleted first, so a crash only repeats the deletion. Replicas on a read-only volume are retried in the next pass.
+//!
+//! A freed replica stays readable for a quarantine period, for readers that listed a file's extents just before it
+//! changed. This is best effort: a nearly full volume deletes its freed replicas immediately, oldest first.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use blockstore::volumes::{Removal, Volumes};
+use namespace::View;
+use runtime::Clock;
+use types::{BlockId, Change, FreedCopy, Operation};
+
+use crate::time::QUARANTINE_TICKS;
+use crate::{ClusterError, ReplicatedState, Task};
+
+const INTERVAL: Duration = Duration::from_secs(2);
+/// Added to the delay between passes for each page that will be scanned again; about ten times the cost of the scan.
+const DELAY_PER_PAGE: Duration = Duration::from_millis(100);
+/// Bounds how long deleting files takes to free space on a full volume.
+const DELAY_MAX: Duration = Duration::from_secs(60);
+/// Replicas acknowledged per operation.
+const PAGE: usize = 1000;
+
+/// The task that deletes freed replicas.
+pub struct FreedCollector {
+    state: ReplicatedState,
+    volumes: Arc<Volumes>,
+    after: Option<FreedCopy>,
+    /// Pages of this pass that were searched for a full volume, or that a volume failed to delete.
+    costly_pages: u32,
+}
+
+impl FreedCollector {
+    /// Creates the task.
+    #[must_use]
+    pub const fn new(state: ReplicatedState, volumes: Arc<Volumes>) -> Self {
+        Self { state, volumes, after: None, costly_pages: 0 }
+    }
+}
+
+impl Task for FreedCollector {
+    async fn step(&mut self, _: &Clock) -> Result<Duration, ClusterError> {
+        let (node, after) = (self.state.node, self.after);
+        if after.is_none() {
+            self.costly_pages = 0;
+        }
+        let read = move |view: View| Ok::<_, ClusterError>((view.freed(node, after, PAGE)?, view.ticks()));
+        let (freed, ticks) = self.state.read_local(read).await?;
+        let mut replicas = freed.clone();
+        replicas.retain(|replica| ticks.saturating_sub(replica.since) >= QUARANTINE_TICKS);
+        let mut last = replicas.last().copied();
+        if replicas.is_empty()
+            && !freed.is_empty()
+            && let Some(urgent) = self.volumes.on_full_volumes(&blocks(&freed)).await
+        {
+            self.costly_pages += 1;
+            last = freed.last().copied();
+            replicas = freed;
+            replicas.retain(|replica| urgent.contains(&replica.block));
+        }
+        self.after = last;
+        if replicas.is_empty() {
+            return Ok(if last.is_some() { Duration::ZERO } else { pass_delay(self.costly_pages) });
+        }
+        let Removal { removed, failure } = self.volumes.remove(blocks(&replicas)).await;
+        let removed: BTreeSet<BlockId> = removed.into_iter().collect();
+        replicas.retain(|replica| removed.contains(&replica.block));
+        if !replicas.is_empty() {
+            tracing::debug!(replicas = replicas.len(), "deleted freed replicas");
+            self.state.propose(Operation::Change(Change::AcknowledgeFreed { node, copies: replicas })).await?;
+        }
+        if let Some(error) = failure {
+            // Continue with the next page: one failed volume must not delay the others.
+            tracing::debug!(%error, "failed to delete freed replicas");
+            self.costly_pages += 1;
+        }
+        Ok(Duration::ZERO)
+    }
+
+    fn on_error(&self, error: &ClusterError) -> Duration {
+        tracing::info!(%error, "garbage collection failed");
+        INTERVAL
+    }
+}
+
+fn pass_delay(costly_pages: u32) -> Duration {
+    (DELAY_PER_PAGE * costly_pages).clamp(INTERVAL, DELAY_MAX)
+}
+
+fn blocks(replicas: &[FreedCopy]) -> Vec<BlockId> {
+    replicas.iter().map(|replica| replica.block).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn costly_pass_lengthens_delay() {
+        assert_eq!([0, 1, 20, 100, 600, 10_000].map(|pages| pass_delay(pages).as_secs()), [2, 2, 2, 10, 60, 60]);
+    }
+}

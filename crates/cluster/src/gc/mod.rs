@@ -1,0 +1,10 @@
+//! Garbage collection of block replicas on this node.
+//!
+//! `freed` deletes the replicas that the replicated state lists as freed. `orphans` scans the volumes for those that
+//! it does not list at all. Both wait out a quarantine first.
+
+mod freed;
+mod orphans;
+
+pub use freed::FreedCollector;
+pub use orphans::{OrphanCollector, RemovalLocks};

@@ -1,0 +1,37 @@
+//! The distributed layer of a node: everything between the RPC handlers and the storage engines.
+//!
+//! | module | responsibility |
+//! | --- | --- |
+//! | [`net`] | connections, addresses, failure detection, the Raft transport |
+//! | [`data`] | quorum writes and reads of blocks |
+//! | [`recovery`] | detection of lost replicas, and replica repair |
+//! | [`gc`] | deletion of freed, orphaned and stray replicas |
+//! | [`maintenance`] | scrub, compaction, volume retries, consistency checks, deferred metadata work |
+//! | [`membership`] | Raft membership and node replacement |
+//! | [`secrets`] | distribution of keys and site credentials |
+//! | [`time`] | lease ticks and state time |
+//! | [`scheduler`] | scheduled backups and snapshots |
+//! | [`status`] | the report behind `holdfast cluster status` |
+//!
+//! Background work is written as [`Task`]s. Each holds only the handles that it needs, such as [`ReplicatedState`] or
+//! [`net::Peers`]; the `node` crate constructs and starts them. Rule numbers such as P12 refer to `docs/protocols.md`.
+
+pub mod data;
+mod error;
+#[cfg(feature = "fuzzing")]
+pub mod fuzzing;
+pub mod gc;
+pub mod maintenance;
+pub mod membership;
+pub mod net;
+pub mod recovery;
+pub mod scheduler;
+pub mod secrets;
+mod state;
+pub mod status;
+mod task;
+pub mod time;
+
+pub use error::ClusterError;
+pub use state::ReplicatedState;
+pub use task::{Task, TaskRunner};

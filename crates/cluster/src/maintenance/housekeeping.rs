@@ -1,0 +1,155 @@
+//! Drives the metadata work that is too large for one operation. Runs on the leader.
+//!
+//! The pending work is recorded in the replicated state and done in bounded steps, so a new leader simply continues.
+
+use std::time::Duration;
+
+use namespace::View;
+use runtime::Clock;
+use types::{Change, CopyOperation, JobOperation, Operation, Outcome, QuotaOperation, SnapshotId, SnapshotState};
+
+use crate::recovery::MISSING_MAX;
+use crate::{ClusterError, ReplicatedState, Task};
+
+const INTERVAL: Duration = Duration::from_secs(2);
+/// Small, because each step delays the client operations that follow it in the log.
+const ROWS_PER_STEP: u32 = 1000;
+/// Operations per interval for deferred cleanup, which is never urgent.
+const CLEANUP_STEPS: usize = 16;
+
+/// The task that deletes snapshots, counts quotas, queues backfill, and cleans up after jobs, sessions and nodes.
+pub struct Housekeeper {
+    /// The state to maintain.
+    pub state: ReplicatedState,
+}
+
+impl Task for Housekeeper {
+    async fn step(&mut self, _: &Clock) -> Result<Duration, ClusterError> {
+        if !self.state.consensus.is_leader() {
+            return Ok(INTERVAL);
+        }
+        let had_work = [
+            self.delete_snapshot_rows().await?,
+            self.delete_job_objects().await?,
+            self.count_quota_usage().await?,
+            self.release_session_handles().await?,
+            self.acknowledge_for_replaced_node().await?,
+            self.advance_backfill().await?,
+        ];
+        self.run_deferred_cleanup().await?;
+        Ok(if had_work.contains(&true) { Duration::ZERO } else { INTERVAL })
+    }
+
+    fn on_error(&self, error: &ClusterError) -> Duration {
+        tracing::info!(%error, "housekeeping failed");
+        INTERVAL
+    }
+}
+
+/// The methods that return `bool` do one step and report whether there was work.
+impl Housekeeper {
+    async fn delete_snapshot_rows(&self) -> Result<bool, ClusterError> {
+        let Some(snapshot) = self.state.read_local(oldest_deleted_snapshot).await? else { return Ok(false) };
+        let step = Change::DropStep { snapshot, rows_max: ROWS_PER_STEP };
+        if let Outcome::Remaining(0) = self.state.propose(Operation::Change(step)).await? {
+            tracing::info!(%snapshot, "finished deleting snapshot");
+        }
+        Ok(true)
+    }
+
+    async fn delete_job_objects(&self) -> Result<bool, ClusterError> {
+        let Some(job) = self.state.read_local(|view| view.forgotten_job()).await? else { return Ok(false) };
+        let step = JobOperation::ForgetObjects { job, rows_max: ROWS_PER_STEP };
+        if let Outcome::Remaining(0) = self.state.propose(Operation::Job(step)).await? {
+            tracing::info!(%job, "deleted the object records of a finished job");
+        }
+        Ok(true)
+    }
+
+    /// Updates the accounting below directories whose quota was set or removed.
+    async fn count_quota_usage(&self) -> Result<bool, ClusterError> {
+        if !self.state.read_local(|view| Ok::<_, ClusterError>(view.has_uncounted())).await? {
+            return Ok(false);
+        }
+        let step = QuotaOperation::Count { entries_max: ROWS_PER_STEP };
+        if let Outcome::Remaining(0) = self.state.propose(Operation::Quota(step)).await? {
+            tracing::info!("finished counting directory quota usage");
+        }
+        Ok(true)
+    }
+
+    /// Closing a session releases a bounded number of open handles, so it is repeated until none is left.
+    async fn release_session_handles(&self) -> Result<bool, ClusterError> {
+        let Some(session) = self.state.read_local(|view| view.ended_holder()).await? else { return Ok(false) };
+        self.state.propose(Operation::CloseSession { session }).await?;
+        Ok(true)
+    }
+
+    /// A replaced node may never return to acknowledge its freed replicas.
+    async fn acknowledge_for_replaced_node(&self) -> Result<bool, ClusterError> {
+        let freed = self.state.read_local(|view| view.freed_by_replaced(ROWS_PER_STEP as usize)).await?;
+        let Some((node, replicas)) = freed else { return Ok(false) };
+        self.state.propose(Operation::Change(Change::AcknowledgeFreed { node, copies: replicas })).await?;
+        Ok(true)
+    }
+
+    /// Queues repairs for backfilling replicas, and activates those that have all their blocks.
+    async fn advance_backfill(&self) -> Result<bool, ClusterError> {
+        let Some(since) = self.state.read_local(|view| view.next_joining(MISSING_MAX)).await? else { return Ok(false) };
+        let step = CopyOperation::Join { since, blocks_max: ROWS_PER_STEP };
+        if let Outcome::Remaining(0) = self.state.propose(Operation::Copies(step)).await? {
+            tracing::info!("backfill finished; all reassigned replicas are active");
+        }
+        Ok(true)
+    }
+
+    /// Deferred cleanup piggybacks on later operations, so an idle cluster needs no-ops to finish it.
+    async fn run_deferred_cleanup(&self) -> Result<(), ClusterError> {
+        let is_pending = || self.state.read_local(|view| Ok::<_, ClusterError>(view.has_leftovers()));
+        let no_op = Change::AcknowledgeFreed { node: self.state.node, copies: Vec::new() };
+        run_bounded(is_pending, || self.state.propose(Operation::Change(no_op.clone()))).await
+    }
+}
+
+async fn run_bounded<P, S>(is_pending: impl Fn() -> P, step: impl Fn() -> S) -> Result<(), ClusterError>
+where
+    P: Future<Output = Result<bool, ClusterError>>,
+    S: Future<Output = Result<Outcome, ClusterError>>,
+{
+    for _ in 0..CLEANUP_STEPS {
+        if !is_pending().await? {
+            break;
+        }
+        step().await?;
+    }
+    Ok(())
+}
+
+fn oldest_deleted_snapshot(view: View) -> Result<Option<SnapshotId>, ClusterError> {
+    let deleted = view.snapshots()?.into_iter().filter(|snapshot| snapshot.state == SnapshotState::Dying);
+    Ok(deleted.map(|snapshot| snapshot.id).min())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::cell::Cell;
+    use std::future::ready;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn cleanup_is_bounded_and_stops_when_done() {
+        let left = Cell::new(CLEANUP_STEPS + 3);
+        let is_pending = || ready(Ok(left.get() > 0));
+        let step = || {
+            left.set(left.get() - 1);
+            ready(Ok(Outcome::Done))
+        };
+        let mut after = Vec::new();
+        for _ in 0..3 {
+            run_bounded(is_pending, step).await.unwrap();
+            after.push(left.get());
+        }
+        assert_eq!(after, [3, 0, 0]);
+    }
+}

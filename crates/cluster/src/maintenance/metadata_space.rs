@@ -1,0 +1,128 @@
+//! Protects the free space of the data directory, which holds the Raft log and the state store.
+//!
+//! If that disk fills up, Raft cannot write and the process exits. To prevent this, a node whose free space is below
+//! the reserve rejects the changes it receives that would grow the state. Reads, including snapshot reads, and
+//! deletions still work.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use runtime::blocking;
+use runtime::metrics::Gauge;
+use runtime::{Clock, Files, Metrics};
+use types::Change;
+
+use crate::{ClusterError, Task};
+
+/// Far less than the reserve can be written in this time.
+const INTERVAL: Duration = Duration::from_millis(250);
+
+/// Monitors the data directory's free space when run as a task. Clones share the result.
+#[derive(Clone)]
+pub struct MetadataSpace {
+    files: Files,
+    path: PathBuf,
+    reserve: u64,
+    is_low: Arc<AtomicBool>,
+    free_bytes: Gauge,
+}
+
+impl MetadataSpace {
+    /// Creates a monitor that protects `reserve` bytes on the disk of `path`.
+    #[must_use]
+    pub fn new(files: Files, path: PathBuf, reserve: u64, metrics: &Metrics) -> Self {
+        let free_bytes = metrics.gauge("node_data_free_bytes", "Free bytes on the data directory's disk");
+        Self { files, path, reserve, is_low: Arc::default(), free_bytes }
+    }
+
+    /// Checks that there is space for `requests`.
+    ///
+    /// # Errors
+    /// [`ClusterError::DataDirFull`] if space is low and any request may grow the state.
+    pub fn check(&self, requests: &[types::Request]) -> Result<(), ClusterError> {
+        if self.is_low.load(Ordering::Relaxed) && requests.iter().any(grows) {
+            return Err(ClusterError::DataDirFull { path: self.path.clone(), reserve: self.reserve });
+        }
+        Ok(())
+    }
+}
+
+/// Returns whether requests of this kind can grow the state without bound.
+///
+/// Snapshot pins are allowed: they are small, limited per session, and needed for restores. Hole punches and rewrites
+/// can add extents, and are not needed to free space.
+fn grows(request: &types::Request) -> bool {
+    match &request.operation {
+        types::Operation::Change(change) => match change {
+            Change::Create(_)
+            | Change::Link { .. }
+            | Change::SetXattr { .. }
+            | Change::Write { .. }
+            | Change::Clone(_)
+            | Change::Hold { .. }
+            | Change::Append(_)
+            | Change::Rewrite(_)
+            | Change::ClearRange { .. }
+            | Change::Lock { .. }
+            | Change::CreateSnapshot { .. } => true,
+            Change::Remove { .. }
+            | Change::Rename(_)
+            | Change::SetAttributes { .. }
+            | Change::RemoveXattr { .. }
+            | Change::Release { .. }
+            | Change::Unlock { .. }
+            | Change::PinSnapshot { .. }
+            | Change::UnpinSnapshot { .. }
+            | Change::DeleteSnapshot { .. }
+            | Change::DropStep { .. }
+            | Change::AcknowledgeFreed { .. } => false,
+        },
+        _ => false,
+    }
+}
+
+impl Task for MetadataSpace {
+    async fn step(&mut self, _: &Clock) -> Result<Duration, ClusterError> {
+        let (files, path) = (self.files.clone(), self.path.clone());
+        let free = blocking(move || files.free_space(&path)).await?.free;
+        self.free_bytes.set(i64::try_from(free).unwrap_or(i64::MAX));
+        let is_low = free < self.reserve;
+        if self.is_low.swap(is_low, Ordering::Relaxed) != is_low {
+            tracing::warn!(is_low, free, reserve = self.reserve, "free space for metadata crossed the reserve");
+        }
+        Ok(INTERVAL)
+    }
+
+    fn on_error(&self, error: &ClusterError) -> Duration {
+        tracing::warn!(%error, "failed to read the data directory's free space");
+        INTERVAL
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use types::{AttributeChanges, Clearing, Lin, Name, Operation, Removal, Request, Revision, Rewrite, SnapshotId};
+
+    use super::*;
+
+    fn is_rejected(change: Change) -> bool {
+        grows(&Request { key: None, author: None, operation: Operation::Change(change) })
+    }
+
+    #[test]
+    fn low_space_allows_pins_and_deletes_but_not_rewrites() {
+        let (lin, snapshot) = (Lin(2), SnapshotId(3));
+        let changes = AttributeChanges { size: Some(0), ..AttributeChanges::default() };
+        let name = Name::new("file").expect("a name");
+        assert!(!is_rejected(Change::PinSnapshot { snapshot, label: "restore".to_owned() }));
+        assert!(!is_rejected(Change::UnpinSnapshot { snapshot }));
+        assert!(!is_rejected(Change::SetAttributes { lin, changes }));
+        assert!(!is_rejected(Change::Remove { parent: Lin::ROOT, name, expect: Removal::NotDirectory }));
+        let as_of = Revision(4);
+        assert!(is_rejected(Change::Rewrite(Rewrite { lin, offset: 0, length: 9, as_of, extents: Vec::new() })));
+        let clearing = Clearing::KeepLength;
+        assert!(is_rejected(Change::ClearRange { lin, offset: 1, length: 1, clearing, mtime: None }));
+    }
+}

@@ -1,0 +1,17 @@
+//! Routine upkeep of volumes (scrub, compaction, retries) and of the replicated state (consistency checks, deferred
+//! work, free space).
+
+mod compact;
+mod consistency;
+mod housekeeping;
+mod metadata_space;
+mod reopen;
+mod scrub;
+
+pub use compact::Compactor;
+pub(crate) use consistency::divergence_warnings;
+pub use consistency::{ConsistencyChecker, StateSamples};
+pub use housekeeping::Housekeeper;
+pub use metadata_space::MetadataSpace;
+pub use reopen::Reopener;
+pub use scrub::{ScrubPace, Scrubber};

@@ -1,0 +1,215 @@
+//! Reads and verifies every block within the configured period. One task runs per volume.
+//!
+//! Blocks are decoded and checked against their digests, which also catches data that was wrong before its CRC was
+//! computed. The block store quarantines corrupt blocks, and `recovery` reports them.
+//!
+//! A pass visits blocks in ID order at an even rate and takes slightly less than half the period, since a block may be
+//! read early in one pass and late in the next. A node that was offline catches up at the configured rate limit. The
+//! position is saved about once a minute. The wall clock only sets the pace.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use blockstore::volumes::Volumes;
+use blockstore::{ScrubProgress, Scrubbed};
+use runtime::Clock;
+use types::VolumeId;
+
+use crate::task::transfer_time;
+use crate::{ClusterError, Task};
+
+const STEP_BLOCKS: usize = 16;
+const RETRY_DELAY: Duration = Duration::from_secs(60);
+/// The longest sleep, so that new blocks and clock changes are noticed.
+const WAIT_MAX: Duration = Duration::from_secs(3600);
+const SAVE_INTERVAL_SECONDS: i64 = 60;
+
+/// The pace of a scrub.
+#[derive(Clone, Copy, Debug)]
+pub struct ScrubPace {
+    /// Every block is read at least once in this period.
+    pub period_seconds: i64,
+    /// The rate limit.
+    pub bytes_per_second: u64,
+}
+
+#[derive(Debug)]
+struct Pass {
+    progress: ScrubProgress,
+    saved_seconds: i64,
+}
+
+/// The task that scrubs one volume.
+pub struct Scrubber {
+    volumes: Arc<Volumes>,
+    volume: VolumeId,
+    pace: ScrubPace,
+    pass: Option<Pass>,
+}
+
+impl Scrubber {
+    /// Creates the task for `volume`.
+    #[must_use]
+    pub const fn new(volumes: Arc<Volumes>, volume: VolumeId, pace: ScrubPace) -> Self {
+        Self { volumes, volume, pace, pass: None }
+    }
+}
+
+impl Task for Scrubber {
+    async fn step(&mut self, clock: &Clock) -> Result<Duration, ClusterError> {
+        Ok(step(&self.volumes, self.volume, &mut self.pass, self.pace, clock).await?.min(WAIT_MAX))
+    }
+
+    fn on_error(&self, error: &ClusterError) -> Duration {
+        tracing::info!(volume = %self.volume, %error, "scrub failed");
+        RETRY_DELAY
+    }
+}
+
+/// Scrubs a few blocks if they are due, and returns the delay until the next step.
+async fn step(
+    volumes: &Volumes,
+    volume: VolumeId,
+    pass: &mut Option<Pass>,
+    pace: ScrubPace,
+    clock: &Clock,
+) -> Result<Duration, ClusterError> {
+    let now = clock.wall().seconds;
+    let pass = match pass {
+        Some(pass) => pass,
+        None => pass.insert(Pass::resume(volumes.scrub_progress(volume).await?, now)),
+    };
+    pass.restart_if_clock_set_back(now, pace);
+    let live = volumes.usage(volume).await?.live_bytes;
+    let wait = wait(&pass.progress, live, now, pace);
+    if !wait.is_zero() {
+        return Ok(wait);
+    }
+    let scrubbed = volumes.scrub(volume, pass.progress.after, STEP_BLOCKS).await?;
+    let is_complete = pass.advance(&scrubbed, now, pace);
+    if is_complete || now - pass.saved_seconds >= SAVE_INTERVAL_SECONDS {
+        volumes.save_scrub_progress(volume, pass.progress).await?;
+        pass.saved_seconds = now;
+    }
+    Ok(transfer_time(scrubbed.bytes, pace.bytes_per_second))
+}
+
+impl Pass {
+    fn resume(saved: Option<ScrubProgress>, now: i64) -> Self {
+        let fresh = ScrubProgress { began_seconds: now, ..ScrubProgress::default() };
+        Self { progress: saved.unwrap_or(fresh), saved_seconds: now }
+    }
+
+    fn restart_if_clock_set_back(&mut self, now: i64, pace: ScrubPace) {
+        if self.progress.began_seconds > now.saturating_add(pace.period_seconds) {
+            self.progress = ScrubProgress { began_seconds: now, ..self.progress };
+        }
+    }
+
+    /// Records a step and returns whether it ended the pass. The next pass starts no earlier than this one was due to
+    /// end, so that small volumes are not read continuously.
+    fn advance(&mut self, scrubbed: &Scrubbed, now: i64, pace: ScrubPace) -> bool {
+        self.progress.bytes += scrubbed.bytes;
+        self.progress.after = scrubbed.next;
+        if scrubbed.next.is_some() {
+            return false;
+        }
+        let due = self.progress.began_seconds.saturating_add(pace.pass_seconds());
+        self.progress =
+            ScrubProgress { after: None, bytes: 0, began_seconds: due.max(now), completed_seconds: Some(now) };
+        true
+    }
+}
+
+impl ScrubPace {
+    /// 45% of the period, so that two passes fit with some slack.
+    const fn pass_seconds(self) -> i64 {
+        self.period_seconds / 20 * 9
+    }
+}
+
+/// Returns the delay until the next bytes of a pass are due.
+fn wait(progress: &ScrubProgress, live_bytes: u64, now: i64, pace: ScrubPace) -> Duration {
+    let share = u128::from(progress.bytes) * u128::from(pace.pass_seconds().unsigned_abs());
+    let since_begin = i64::try_from(share / u128::from(live_bytes.max(1))).unwrap_or(i64::MAX);
+    let due = progress.began_seconds.saturating_add(since_begin.min(pace.pass_seconds()));
+    Duration::from_secs(u64::try_from(due.saturating_sub(now)).unwrap_or(0))
+}
+
+#[cfg(test)]
+mod tests {
+    use blockstore::volumes::fixture::{Fixture, id};
+    use types::{BlockId, SessionId};
+
+    use super::*;
+
+    const PACE: ScrubPace = ScrubPace { period_seconds: 1000, bytes_per_second: 1 << 20 };
+
+    fn scrubbed(bytes: u64, next: Option<u64>) -> Scrubbed {
+        let next = next.map(|sequence| BlockId { session: SessionId(1), sequence });
+        Scrubbed { blocks: 1, bytes, bad: Vec::new(), next }
+    }
+
+    fn begun(bytes: u64) -> ScrubProgress {
+        ScrubProgress { bytes, began_seconds: 5000, ..ScrubProgress::default() }
+    }
+
+    #[test]
+    fn progress_tracks_elapsed_time() {
+        assert_eq!(wait(&begun(0), 1000, 5000, PACE), Duration::ZERO);
+        assert_eq!(wait(&begun(100), 1000, 5000, PACE), Duration::from_secs(45));
+        assert_eq!(wait(&begun(100), 1000, 5045, PACE), Duration::ZERO);
+        assert_eq!(wait(&begun(100), 1000, 9999, PACE), Duration::ZERO, "catching up after downtime");
+        assert_eq!(wait(&begun(7), 0, 5000, PACE), Duration::from_secs(450), "all blocks were deleted");
+    }
+
+    #[test]
+    fn early_finish_delays_next_pass() {
+        let mut pass = Pass::resume(None, 5000);
+        assert!(!pass.advance(&scrubbed(10, Some(3)), 5001, PACE));
+        assert_eq!((pass.progress.bytes, pass.progress.after.map(|id| id.sequence)), (10, Some(3)));
+        assert!(pass.advance(&scrubbed(10, None), 5002, PACE));
+        let next = ScrubProgress { after: None, bytes: 0, began_seconds: 5450, completed_seconds: Some(5002) };
+        assert_eq!(pass.progress, next);
+        assert_eq!(wait(&pass.progress, 20, 5002, PACE), Duration::from_secs(448));
+    }
+
+    #[test]
+    fn late_finish_starts_next_pass_immediately() {
+        let mut pass = Pass::resume(Some(begun(0)), 7000);
+        assert!(pass.advance(&scrubbed(10, None), 7000, PACE));
+        assert_eq!(pass.progress.began_seconds, 7000);
+    }
+
+    #[test]
+    fn clock_set_back_does_not_stall_scrub() {
+        let mut pass = Pass::resume(Some(begun(10)), 0);
+        pass.restart_if_clock_set_back(4500, PACE);
+        assert_eq!(pass.progress, begun(10));
+        pass.restart_if_clock_set_back(1000, PACE);
+        assert_eq!(wait(&pass.progress, 10, 1000, PACE), Duration::from_secs(450));
+        assert_eq!(pass.progress.began_seconds, 1000);
+    }
+
+    #[tokio::test]
+    async fn pass_resumes_after_restart() {
+        const TWO_STEPS: u64 = 2 * STEP_BLOCKS as u64;
+        let (mut fixture, clock) = (Fixture::new(testkit::tasks()).await, Clock::simulated(Clock::real().wall()));
+        for sequence in 1..=TWO_STEPS + 1 {
+            fixture.put(fixture.first, sequence).await.unwrap();
+        }
+        let mut pass = None;
+        for _ in 0..2 {
+            step(&fixture.volumes, fixture.first, &mut pass, PACE, &clock).await.unwrap();
+            clock.jump(PACE.pass_seconds() * 1_000_000_000);
+        }
+        fixture.reopen_after(|_, _| {}).await;
+        let saved = || async { fixture.volumes.scrub_progress(fixture.first).await.unwrap().unwrap() };
+        assert_eq!(saved().await.after, Some(id(TWO_STEPS)));
+
+        step(&fixture.volumes, fixture.first, &mut None, PACE, &clock).await.unwrap();
+
+        assert!(saved().await.completed_seconds.is_some(), "one step was left");
+        fixture.close().await;
+    }
+}

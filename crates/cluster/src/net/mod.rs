@@ -1,0 +1,14 @@
+//! Communication with the other nodes: connections, addresses, failure detection and status queries.
+
+mod liveness;
+mod peers;
+mod registry;
+mod survey;
+mod transport;
+
+pub use liveness::{Heartbeat, Liveness};
+pub use peers::{Channels, Peers, Traffic, timed_out};
+pub use registry::Registry;
+pub use survey::{LocalStatus, Survey};
+pub(crate) use survey::{node_id, reliable_volumes, volumes_except, working_volumes};
+pub use transport::PeerTransport;

@@ -1,0 +1,122 @@
+//! Connections to the other nodes.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use runtime::Clock;
+use tonic::{Response, Status};
+use types::{ClusterId, ErrorKind, Node, NodeId, OperationError};
+use wire::{Authority, ChannelPool, ConnectError, Connection, Failure, Identity};
+
+use super::{Liveness, Registry};
+use crate::ClusterError;
+
+/// Connection pools, one per traffic class: a heartbeat queued behind 64 MiB of blocks would trigger an election.
+#[derive(Debug)]
+pub struct Channels {
+    urgent: ChannelPool,
+    log: ChannelPool,
+    bulk: ChannelPool,
+}
+
+/// A traffic class.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Traffic {
+    /// Heartbeats, votes and small control RPCs.
+    Urgent,
+    /// Log entries and forwarded requests.
+    Log,
+    /// Blocks and Raft snapshots.
+    Bulk,
+}
+
+impl Channels {
+    /// Creates the pools of a node that authenticates as `identity`.
+    #[must_use]
+    pub fn new(cluster: ClusterId, authority: &Authority, identity: &Identity) -> Self {
+        let pool = || ChannelPool::new(cluster, authority.clone(), identity.clone());
+        Self { urgent: pool(), log: pool(), bulk: pool() }
+    }
+
+    /// Returns the channel to a node. It connects on first use.
+    ///
+    /// # Errors
+    /// The address is invalid.
+    pub fn get(&self, node: NodeId, address: &str, traffic: Traffic) -> Result<Connection, ConnectError> {
+        match traffic {
+            Traffic::Urgent => &self.urgent,
+            Traffic::Log => &self.log,
+            Traffic::Bulk => &self.bulk,
+        }
+        .get(node, address)
+    }
+}
+
+/// A handle for finding and calling the other nodes. Clones share their state.
+#[derive(Clone, Debug)]
+pub struct Peers {
+    /// The addresses of all nodes.
+    pub registry: Registry,
+    /// The failure detector.
+    pub liveness: Liveness,
+    node: NodeId,
+    channels: Arc<Channels>,
+    clock: Clock,
+}
+
+impl Peers {
+    /// Creates the handle of `node` and starts the failure detector's grace period.
+    #[must_use]
+    pub fn new(node: NodeId, channels: Arc<Channels>, registry: Registry, clock: Clock) -> Self {
+        Self { registry, liveness: Liveness::new(clock.clone()), node, channels, clock }
+    }
+
+    /// Returns all registered nodes except this one, ordered by ID.
+    #[must_use]
+    pub fn others(&self) -> Vec<Node> {
+        self.registry.nodes().into_iter().filter(|node| node.id != self.node).collect()
+    }
+
+    /// Returns whether `node` is this node or has responded recently.
+    #[must_use]
+    pub fn is_online(&self, node: NodeId) -> bool {
+        node == self.node || self.liveness.is_alive(node)
+    }
+
+    /// Returns the channel to a node, preferring the address that it last announced.
+    ///
+    /// # Errors
+    /// The address is invalid.
+    pub fn channel(&self, node: &Node, traffic: Traffic) -> Result<Connection, ConnectError> {
+        let known = self.registry.node(node.id);
+        self.channels.get(node.id, &known.as_ref().unwrap_or(node).address, traffic)
+    }
+
+    /// Returns the channel to a registered node.
+    ///
+    /// # Errors
+    /// The node is unknown or its address is invalid.
+    pub fn connect(&self, node: NodeId, traffic: Traffic) -> Result<Connection, ClusterError> {
+        let known = self.registry.node(node).ok_or(OperationError::NoNode { node })?;
+        Ok(self.channels.get(node, &known.address, traffic)?)
+    }
+
+    /// Awaits an RPC to `node` and returns its response.
+    ///
+    /// # Errors
+    /// The RPC failed or exceeded `timeout`.
+    pub async fn call<T>(
+        &self,
+        node: NodeId,
+        timeout: Duration,
+        rpc: impl Future<Output = Result<Response<T>, Status>>,
+    ) -> Result<T, Failure> {
+        Ok(self.clock.timeout(timeout, rpc).await.map_err(|_| timed_out(node))??.into_inner())
+    }
+}
+
+/// Returns the error for a node that did not respond in time.
+#[must_use]
+pub fn timed_out(node: NodeId) -> Failure {
+    Failure::new(ErrorKind::Unavailable, "no_answer", format!("node {node} did not respond in time"))
+}

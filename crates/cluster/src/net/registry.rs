@@ -1,0 +1,163 @@
+//! A local cache of the registered nodes and their addresses.
+//!
+//! A node that changes address registers it through Raft, but Raft may need that node to make progress. If two of three
+//! nodes move together and only the third has the newest log entry, no leader can be elected. Nodes therefore also
+//! announce their address to each other directly. An announced address overrides the registered one until the
+//! registered address changes.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use auth::{KnownKey, Membership};
+use parking_lot::RwLock;
+use types::{Node, NodeId, Revision};
+
+use crate::{ClusterError, ReplicatedState};
+
+/// The registered nodes, as last read from the local state. Clones share the cache.
+#[derive(Clone, Debug, Default)]
+pub struct Registry {
+    known: Arc<RwLock<Cache>>,
+}
+
+#[derive(Debug, Default)]
+struct Cache {
+    /// The revision at which `nodes` was read.
+    revision: Revision,
+    nodes: BTreeMap<NodeId, Node>,
+    announced: BTreeMap<NodeId, Announced>,
+}
+
+/// An announced address that differs from the registered one.
+#[derive(Debug)]
+struct Announced {
+    address: String,
+    /// The registered address at the time of the announcement.
+    registered: String,
+}
+
+impl Registry {
+    /// Reloads the nodes from the locally applied state.
+    ///
+    /// # Errors
+    /// The state store failed.
+    pub async fn refresh(&self, state: &ReplicatedState) -> Result<(), ClusterError> {
+        let (revision, nodes) =
+            state.read_local(|view| Ok::<_, ClusterError>((view.revision(), view.nodes()?))).await?;
+        self.replace(revision, nodes);
+        Ok(())
+    }
+
+    fn replace(&self, revision: Revision, nodes: Vec<Node>) {
+        let mut known = self.known.write();
+        let Cache { nodes: current, announced, .. } = &mut *known;
+        *current = nodes.into_iter().map(|node| (node.id, node)).collect();
+        announced.retain(|id, entry| current.get(id).is_some_and(|node| node.address == entry.registered));
+        known.revision = revision;
+    }
+
+    /// Records the address that a node has announced. Ignores unregistered nodes.
+    pub fn announce(&self, id: NodeId, address: &str) {
+        let mut known = self.known.write();
+        let Some(registered) = known.nodes.get(&id).map(|node| node.address.clone()) else { return };
+        if registered == address {
+            known.announced.remove(&id);
+            return;
+        }
+        let entry = Announced { address: address.to_owned(), registered };
+        let before = known.announced.insert(id, entry);
+        if before.is_none_or(|before| before.address != address) {
+            tracing::info!(node = %id, address, "node announced an address that differs from its registered one");
+        }
+    }
+
+    /// Returns a node with its current address.
+    #[must_use]
+    pub fn node(&self, id: NodeId) -> Option<Node> {
+        let known = self.known.read();
+        known.nodes.get(&id).map(|node| known.with_current_address(node))
+    }
+
+    /// Returns all nodes with their current addresses, ordered by ID.
+    #[must_use]
+    pub fn nodes(&self) -> Vec<Node> {
+        let known = self.known.read();
+        known.nodes.values().map(|node| known.with_current_address(node)).collect()
+    }
+}
+
+impl Cache {
+    fn with_current_address(&self, node: &Node) -> Node {
+        let mut node = node.clone();
+        if let Some(entry) = self.announced.get(&node.id) {
+            node.address.clone_from(&entry.address);
+        }
+        node
+    }
+}
+
+impl Membership for Registry {
+    /// A node's ID is the revision of its registration, so a node that is missing at a later revision does not exist.
+    fn key_of(&self, id: NodeId) -> KnownKey {
+        let known = self.known.read();
+        match known.nodes.get(&id) {
+            Some(node) => KnownKey::Registered(node.key_fingerprint.clone()),
+            // The first node's ID precedes its registration.
+            None if known.nodes.is_empty() || id.0 > known.revision.0 => KnownKey::NotYet,
+            None => KnownKey::None,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use types::Incarnation;
+
+    use super::*;
+
+    fn node(id: u64, address: &str) -> Node {
+        Node {
+            id: NodeId(id),
+            address: address.to_owned(),
+            volumes: Vec::new(),
+            incarnation: Incarnation(0),
+            key_fingerprint: format!("key of {id}"),
+        }
+    }
+
+    fn address(registry: &Registry, id: u64) -> String {
+        let found = registry.node(NodeId(id)).unwrap();
+        assert!(registry.nodes().contains(&found));
+        found.address
+    }
+
+    #[test]
+    fn announced_address_applies_until_registered_address_changes() {
+        let registry = Registry::default();
+        registry.replace(Revision(9), vec![node(1, "a:1"), node(5, "b:1")]);
+        registry.announce(NodeId(5), "b:2");
+        registry.replace(Revision(10), vec![node(1, "a:1"), node(5, "b:1")]);
+        assert_eq!((address(&registry, 1), address(&registry, 5)), ("a:1".into(), "b:2".into()));
+
+        registry.replace(Revision(11), vec![node(1, "a:1"), node(5, "b:2")]);
+        assert_eq!(address(&registry, 5), "b:2");
+        registry.replace(Revision(12), vec![node(1, "a:1"), node(5, "b:3")]);
+        assert_eq!(address(&registry, 5), "b:3", "the announcement is stale");
+
+        registry.announce(NodeId(5), "b:4");
+        registry.announce(NodeId(5), "b:3");
+        assert_eq!(address(&registry, 5), "b:3", "it returned to its registered address");
+        registry.announce(NodeId(7), "c:1");
+        assert_eq!(registry.node(NodeId(7)), None);
+    }
+
+    #[test]
+    fn node_is_unknown_only_once_state_has_caught_up() {
+        let registry = Registry::default();
+        assert_eq!(registry.key_of(NodeId(1)), KnownKey::NotYet, "this node has just joined");
+        registry.replace(Revision(9), vec![node(1, "a:1"), node(5, "b:1")]);
+        assert_eq!(registry.key_of(NodeId(5)), KnownKey::Registered("key of 5".into()));
+        assert_eq!(registry.key_of(NodeId(9)), KnownKey::None);
+        assert_eq!(registry.key_of(NodeId(10)), KnownKey::NotYet);
+    }
+}

@@ -1,0 +1,105 @@
+//! Collects the status that each node reports about itself.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use consensus::Vote;
+use futures::future::{BoxFuture, join_all};
+use types::{Node, NodeId, VolumeId};
+use wire::v1;
+
+use super::{Peers, Traffic};
+use crate::{ClusterError, ReplicatedState};
+
+/// A node that takes longer is reported as unreachable.
+const TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The source of this node's own status.
+pub trait LocalStatus: Send + Sync {
+    /// Returns the fields that only this node knows; [`Survey`] fills in the registration and the role.
+    fn status(&self) -> BoxFuture<'_, Result<v1::NodeStatus, ClusterError>>;
+}
+
+/// Queries the status of all nodes.
+#[derive(Clone)]
+pub struct Survey {
+    state: ReplicatedState,
+    peers: Peers,
+    local: Arc<dyn LocalStatus>,
+}
+
+impl Survey {
+    /// Creates a survey that reads this node's status from `local`.
+    #[must_use]
+    pub fn new(state: ReplicatedState, peers: Peers, local: Arc<dyn LocalStatus>) -> Self {
+        Self { state, peers, local }
+    }
+
+    /// Returns the status of every registered node, ordered by ID. Works without a leader.
+    ///
+    /// # Errors
+    /// The local state or keystore cannot be read.
+    pub async fn nodes(&self) -> Result<Vec<v1::NodeStatus>, ClusterError> {
+        self.query(&self.state.read_local(|view| view.nodes()).await?).await
+    }
+
+    pub(crate) async fn query(&self, nodes: &[Node]) -> Result<Vec<v1::NodeStatus>, ClusterError> {
+        join_all(nodes.iter().map(|node| self.query_one(node))).await.into_iter().collect()
+    }
+
+    /// Returns this node's status. `node` is its registration, if that has been applied locally.
+    pub(crate) async fn query_local(&self, node: Option<&Node>) -> Result<v1::NodeStatus, ClusterError> {
+        let (node, role) = (node.cloned().map(Into::into), self.role(self.state.node).into());
+        Ok(v1::NodeStatus { node, role, reachable: true, ..self.local.status().await? })
+    }
+
+    async fn query_one(&self, node: &Node) -> Result<v1::NodeStatus, ClusterError> {
+        if node.id == self.state.node {
+            return self.query_local(Some(node)).await;
+        }
+        let unreachable = || v1::NodeStatus { node: Some(node.clone().into()), ..Default::default() };
+        let status = self.query_peer(node).await.unwrap_or_else(unreachable);
+        Ok(v1::NodeStatus { role: self.role(node.id).into(), ..status })
+    }
+
+    async fn query_peer(&self, node: &Node) -> Option<v1::NodeStatus> {
+        let mut client = self.peers.channel(node, Traffic::Urgent).ok()?.cluster();
+        let response = self.peers.call(node.id, TIMEOUT, client.status(v1::ClusterStatusRequest {})).await.ok()?;
+        response.nodes.into_iter().find(|status| node_id(status) == node.id)
+    }
+
+    fn role(&self, node: NodeId) -> v1::NodeRole {
+        match self.state.consensus.status().members.iter().find(|member| member.node == node).map(|found| found.vote) {
+            Some(Vote::Voter) => v1::NodeRole::Voter,
+            Some(Vote::Learner) => v1::NodeRole::Learner,
+            None => v1::NodeRole::Unspecified,
+        }
+    }
+}
+
+/// Returns the ID of the node that a status describes, or 0 if it is not registered yet.
+pub fn node_id(status: &v1::NodeStatus) -> NodeId {
+    NodeId(status.node.as_ref().map_or(0, |node| node.id))
+}
+
+/// Returns the volumes whose replicas can be relied on: working and reconciled.
+pub fn reliable_volumes(status: &v1::NodeStatus) -> Vec<VolumeId> {
+    let is_reconciled = |volume: &VolumeId| !status.unreconciled_volumes.contains(&volume.to_string());
+    working_volumes(status).into_iter().filter(is_reconciled).collect()
+}
+
+/// Returns the volumes that have not failed; none if the node is unreachable.
+pub fn working_volumes(status: &v1::NodeStatus) -> Vec<VolumeId> {
+    volumes_except(status, |_| true)
+}
+
+/// Returns all volumes except the failed ones that match `exclude`; none if the node is unreachable.
+pub fn volumes_except(status: &v1::NodeStatus, exclude: impl Fn(&v1::FailedVolume) -> bool) -> Vec<VolumeId> {
+    if !status.reachable {
+        return Vec::new();
+    }
+    let volumes = status.node.iter().flat_map(|node| &node.volumes);
+    let is_excluded =
+        |volume: &str| status.failed_volumes.iter().any(|failed| failed.volume == volume && exclude(failed));
+    volumes.filter(|volume| !is_excluded(volume)).filter_map(|volume| volume.parse().ok()).collect()
+}

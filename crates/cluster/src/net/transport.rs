@@ -1,0 +1,121 @@
+//! The Raft transport over the gRPC `Raft` service.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use consensus::{MessageKind, Transport, TransportError};
+use futures::FutureExt as _;
+use futures::future::BoxFuture;
+use runtime::Clock;
+use tonic::Status;
+use types::NodeId;
+use wire::{RequestId, v1};
+
+use super::{Channels, Registry, Traffic};
+
+/// The only Raft group so far.
+const GROUP: u32 = 0;
+
+/// Sends Raft messages over mutual TLS, with heartbeats on a separate connection.
+///
+/// Addresses come from the registry rather than the Raft membership. Updating the membership needs a quorum, which
+/// could never form if two of three nodes changed address together.
+pub struct PeerTransport {
+    node: NodeId,
+    clock: Clock,
+    channels: Arc<Channels>,
+    registry: Registry,
+}
+
+impl PeerTransport {
+    /// Creates the transport of `node`.
+    #[must_use]
+    pub const fn new(node: NodeId, clock: Clock, channels: Arc<Channels>, registry: Registry) -> Self {
+        Self { node, clock, channels, registry }
+    }
+
+    async fn exchange(
+        &self,
+        to: NodeId,
+        address: &str,
+        kind: MessageKind,
+        payload: Bytes,
+        deadline: Duration,
+    ) -> Result<Bytes, TransportError> {
+        let unreachable =
+            |reason: String| TransportError::Unreachable { node: to, address: address.to_owned(), reason };
+        let connection =
+            self.channels.get(to, address, traffic(kind)).map_err(|error| unreachable(error.to_string()))?;
+        let message =
+            v1::RaftMessage { group: GROUP, from: self.node.0, to: to.0, kind: wire_kind(kind).into(), payload };
+        let mut client = connection.raft();
+        let response = self.clock.timeout(deadline, client.exchange(message)).await;
+        let no_response = |reason: String| TransportError::NoAnswer { node: to, address: address.to_owned(), reason };
+        match response {
+            Ok(Ok(reply)) => Ok(reply.into_inner().payload),
+            Ok(Err(status)) if never_connected(&status) => Err(unreachable(status.to_string())),
+            Ok(Err(status)) if is_from_peer(&status) => {
+                Err(TransportError::Refused { node: to, reason: status.message().to_owned() })
+            }
+            Ok(Err(status)) => Err(no_response(status.to_string())),
+            Err(timed_out) => Err(no_response(timed_out.to_string())),
+        }
+    }
+}
+
+impl Transport for PeerTransport {
+    fn send<'a>(
+        &'a self,
+        to: NodeId,
+        address: &'a str,
+        kind: MessageKind,
+        message: Bytes,
+        deadline: Duration,
+    ) -> BoxFuture<'a, Result<Bytes, TransportError>> {
+        async move {
+            let registered = self.registry.node(to).map(|node| node.address);
+            self.exchange(to, registered.as_deref().unwrap_or(address), kind, message, deadline).await
+        }
+        .boxed()
+    }
+
+    fn request_name(&self) -> Option<String> {
+        RequestId::current().map(|name| name.to_string())
+    }
+}
+
+const fn traffic(kind: MessageKind) -> Traffic {
+    match kind {
+        MessageKind::Heartbeat => Traffic::Urgent,
+        MessageKind::Replication | MessageKind::Forward => Traffic::Log,
+        MessageKind::Snapshot => Traffic::Bulk,
+    }
+}
+
+const fn wire_kind(kind: MessageKind) -> v1::RaftKind {
+    match kind {
+        MessageKind::Heartbeat | MessageKind::Replication => v1::RaftKind::Message,
+        MessageKind::Forward => v1::RaftKind::Forward,
+        MessageKind::Snapshot => v1::RaftKind::Snapshot,
+    }
+}
+
+/// Returns whether connecting failed, in which case the message was certainly not delivered.
+fn never_connected(status: &Status) -> bool {
+    let mut cause: Option<&(dyn std::error::Error + 'static)> = Some(status);
+    while let Some(error) = cause {
+        if error.is::<tonic::ConnectError>() {
+            return true;
+        }
+        cause = error.source();
+    }
+    false
+}
+
+/// Returns whether the status came from the peer, which always attaches details unless its authorizer rejects the
+/// request.
+fn is_from_peer(status: &Status) -> bool {
+    !status.details().is_empty()
+        || matches!(status.code(), tonic::Code::PermissionDenied | tonic::Code::Unauthenticated)
+}

@@ -1,0 +1,118 @@
+//! Reports corrupt and unreadable replicas for [repair](super::repair). One task runs per volume.
+//!
+//! Scrubs, reads and startup checks find bad blocks, and the volume lists them until a good replica replaces them. This
+//! task pages through that list and reports the blocks that the replicated state still counts as replicas. It keeps no
+//! durable state.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use blockstore::volumes::{BadBlocks, Volumes};
+use runtime::Clock;
+use types::{BlockId, VolumeId};
+
+use super::losses::{LossReporter, Report};
+use crate::{ClusterError, ReplicatedState, Task};
+
+/// Between passes. A pass over a healthy volume costs one index lookup.
+const INTERVAL: Duration = Duration::from_secs(2);
+/// Blocks per report.
+const PAGE: usize = 500;
+/// Limits the scan to 5,000 blocks per second.
+const PAGE_PAUSE: Duration = Duration::from_millis(100);
+
+/// The task that reports the bad blocks of one volume.
+pub struct DamageReporter {
+    state: ReplicatedState,
+    volumes: Arc<Volumes>,
+    losses: LossReporter,
+    volume: VolumeId,
+    after: Option<BlockId>,
+}
+
+impl DamageReporter {
+    /// Creates the task for `volume`.
+    #[must_use]
+    pub const fn new(state: ReplicatedState, volumes: Arc<Volumes>, losses: LossReporter, volume: VolumeId) -> Self {
+        Self { state, volumes, losses, volume, after: None }
+    }
+}
+
+impl Task for DamageReporter {
+    async fn step(&mut self, _: &Clock) -> Result<Duration, ClusterError> {
+        let Self { state, volumes, losses, volume, after } = self;
+        report_page(volumes, *volume, after, PAGE, |blocks| report_counted(state, losses, *volume, blocks)).await
+    }
+
+    fn on_error(&self, error: &ClusterError) -> Duration {
+        tracing::debug!(volume = %self.volume, %error, "failed to report corrupt replicas");
+        INTERVAL
+    }
+}
+
+/// Reports one page of bad blocks and returns the delay until the next. Advances `after` unless the report was
+/// deferred.
+async fn report_page<T>(
+    volumes: &Volumes,
+    volume: VolumeId,
+    after: &mut Option<BlockId>,
+    limit: usize,
+    report: impl FnOnce(Vec<BlockId>) -> T,
+) -> Result<Duration, ClusterError>
+where
+    T: Future<Output = Result<Report, ClusterError>>,
+{
+    let BadBlocks { blocks, next } = volumes.bad_blocks(volume, *after, limit).await?;
+    if !blocks.is_empty() && report(blocks).await? == Report::Deferred {
+        return Ok(INTERVAL);
+    }
+    *after = next;
+    Ok(next.map_or(INTERVAL, |_| PAGE_PAUSE))
+}
+
+async fn report_counted(
+    state: &ReplicatedState,
+    losses: &LossReporter,
+    volume: VolumeId,
+    blocks: Vec<BlockId>,
+) -> Result<Report, ClusterError> {
+    let node = state.node;
+    let blocks = state.read_local(move |view| view.counted_copies(node, volume, &blocks)).await?;
+    let replicas = blocks.len();
+    let report = losses.report(volume, blocks).await?;
+    if replicas > 0 && report == Report::Done {
+        tracing::warn!(replicas, "queued corrupt replicas for repair");
+    }
+    Ok(report)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::future::ready;
+
+    use blockstore::volumes::fixture::{Fixture, id};
+
+    use super::*;
+
+    #[tokio::test]
+    async fn deferred_pages_are_retried_and_reported_once() {
+        let mut fixture = Fixture::new(testkit::tasks()).await;
+        for sequence in 1..=5 {
+            fixture.put(fixture.first, sequence).await.unwrap();
+        }
+        fixture.reopen_after(|files, dir| files.remove_dir_all(&dir.join("segments")).unwrap()).await;
+
+        let (mut after, mut reported, mut pauses) = (None, Vec::new(), Vec::new());
+        for outcome in [Report::Done, Report::Deferred, Report::Deferred, Report::Done, Report::Done] {
+            let report = |blocks: Vec<BlockId>| {
+                reported.extend(blocks.into_iter().filter(|_| outcome == Report::Done));
+                ready(Ok(outcome))
+            };
+            pauses.push(report_page(&fixture.volumes, fixture.first, &mut after, 2, report).await.unwrap());
+        }
+        assert_eq!(reported, [1, 2, 3, 4, 5].map(id));
+        assert_eq!(pauses, [PAGE_PAUSE, INTERVAL, INTERVAL, PAGE_PAUSE, INTERVAL]);
+        assert_eq!(after, None, "the next pass starts from the beginning");
+        fixture.close().await;
+    }
+}

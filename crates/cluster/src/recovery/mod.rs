@@ -1,0 +1,21 @@
+//! Restores lost block replicas.
+//!
+//! Every missing replica is a row in the replicated state, so repair never has to compare nodes. Rows are added when
+//! a block is published without one of its replicas, when replicas are reassigned to another node, and when a node
+//! reports a loss:
+//!
+//! - `damage` reports the blocks that a volume knows to be corrupt or unreadable;
+//! - `reconcile` finds the blocks that a volume has lost without knowing which;
+//! - `losses` throttles those reports;
+//! - `repair` fetches the missing replicas and removes the rows.
+
+mod damage;
+mod losses;
+mod reconcile;
+mod repair;
+
+pub use damage::DamageReporter;
+pub use losses::LossReporter;
+pub(crate) use losses::MISSING_MAX;
+pub use reconcile::Reconciler;
+pub use repair::{RepairContext, Repairer};

@@ -1,0 +1,121 @@
+//! Queues repair for expected replicas that are absent from a volume. One task runs per volume.
+//!
+//! A volume that lost its index or part of a segment, or was not closed cleanly, cannot name the blocks it lost. It
+//! durably marks itself as unreconciled instead. This task then checks every replica that the replicated state expects
+//! on the volume and reports the absent ones for [repair](super::repair). Until it finishes, `cluster status` shows the
+//! volume and garbage collection on other nodes does not rely on its replicas.
+//!
+//! Reconciliation also runs daily, because a disk can lose files silently and a block can be lost between its write and
+//! its publication. The volume stores the time of the last pass, so frequent restarts do not postpone it. After a crash
+//! the pass starts over.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use blockstore::volumes::Volumes;
+use namespace::View;
+use runtime::Clock;
+use types::{BlockId, VolumeId};
+
+use super::losses::{LossReporter, Report};
+use crate::{ClusterError, ReplicatedState, Task};
+
+/// How often to check whether a pass is due.
+const POLL_INTERVAL: Duration = Duration::from_secs(2);
+/// The interval between routine passes.
+const PERIOD_SECONDS: i64 = 86_400;
+/// Blocks per page; one operation can report all of them.
+const PAGE: usize = 1000;
+/// Limits a pass to 10,000 blocks per second.
+const PAGE_PAUSE: Duration = Duration::from_millis(100);
+
+/// The task that reconciles one volume.
+pub struct Reconciler {
+    state: ReplicatedState,
+    volumes: Arc<Volumes>,
+    losses: LossReporter,
+    volume: VolumeId,
+    pass: Option<Pass>,
+}
+
+/// The progress of a running pass.
+#[derive(Clone, Copy, Default)]
+struct Pass {
+    after: Option<BlockId>,
+    absent: usize,
+}
+
+impl Reconciler {
+    /// Creates the task for `volume`.
+    #[must_use]
+    pub const fn new(state: ReplicatedState, volumes: Arc<Volumes>, losses: LossReporter, volume: VolumeId) -> Self {
+        Self { state, volumes, losses, volume, pass: None }
+    }
+
+    async fn start_pass_if_due(&self, now_seconds: i64) -> Result<Option<Pass>, ClusterError> {
+        let (volumes, volume) = (&self.volumes, self.volume);
+        if volumes.is_reconciled(volume).await? && !is_due(volumes.reconciled_seconds(volume).await?, now_seconds) {
+            return Ok(None);
+        }
+        // Catch up on blocks published while this node was offline.
+        self.state.consensus.read().await?;
+        // The pass consults the index, which does not know about deleted segment files.
+        volumes.detect_lost_segments(volume).await?;
+        if !volumes.is_reconciled(volume).await? {
+            volumes.begin_reconciliation(volume).await?;
+        }
+        Ok(Some(Pass::default()))
+    }
+}
+
+impl Task for Reconciler {
+    async fn step(&mut self, clock: &Clock) -> Result<Duration, ClusterError> {
+        let pass = match self.pass {
+            None => self.start_pass_if_due(clock.wall().seconds).await?,
+            running => running,
+        };
+        let Some(pass) = pass else { return Ok(POLL_INTERVAL) };
+        let (node, volume) = (self.state.node, self.volume);
+        let read = move |view: View| view.next_counted_copies(node, volume, pass.after, PAGE);
+        let (expected, next) = self.state.read_local(read).await?;
+        let blocks = self.volumes.absent_from(volume, expected).await?;
+        let absent = pass.absent + blocks.len();
+        if self.losses.report(volume, blocks).await? == Report::Deferred {
+            self.pass = Some(pass);
+            return Ok(POLL_INTERVAL);
+        }
+        if next.is_some() {
+            self.pass = Some(Pass { after: next, absent });
+            return Ok(PAGE_PAUSE);
+        }
+        self.volumes.end_reconciliation(volume, clock.wall().seconds).await?;
+        if absent > 0 {
+            tracing::error!(%volume, absent, "queued absent replicas for repair");
+        }
+        self.pass = None;
+        Ok(POLL_INTERVAL)
+    }
+
+    fn on_error(&self, error: &ClusterError) -> Duration {
+        tracing::debug!(volume = %self.volume, %error, "reconciliation failed");
+        POLL_INTERVAL
+    }
+}
+
+/// A last pass in the future means that the clock was set back, and also makes the next one due.
+fn is_due(last_seconds: Option<i64>, now_seconds: i64) -> bool {
+    last_seconds.is_none_or(|last| !(last..last.saturating_add(PERIOD_SECONDS)).contains(&now_seconds))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn pass_is_due_a_day_after_the_last() {
+        let last = 1_700_000_000;
+        let due = [last - 1, last, last + PERIOD_SECONDS - 1, last + PERIOD_SECONDS].map(|now| is_due(Some(last), now));
+        assert_eq!(due, [true, false, false, true]);
+        assert!(is_due(None, last));
+    }
+}

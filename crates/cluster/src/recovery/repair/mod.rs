@@ -1,0 +1,292 @@
+//! Replica repair: fetches the blocks that this node should have but lacks.
+//!
+//! The replicated state holds a repair queue for each node, ordered so that blocks with the fewest remaining replicas
+//! come first (rule P12). Each node works through its own queue. It copies the encoded bytes from another node, the
+//! volume verifies their CRCs and syncs them, and only then an operation removes the entries. After a crash the entries
+//! remain and the next pass finds the blocks already on disk.
+//!
+//! Transfers are rate-limited. Blocks that are unavailable or do not fit are skipped until the next pass, and passes
+//! that make no progress back off exponentially.
+
+mod destination;
+mod search;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use blockstore::NewBlock;
+use blockstore::volumes::Volumes;
+use futures::stream::{self, StreamExt as _};
+use namespace::{Repair, View};
+use runtime::Clock;
+use runtime::metrics::{Counter, Metrics};
+use tokio::time::Instant;
+use types::{BlockId, CopyOperation, NodeId, Operation, PlacementGroup, SessionId};
+
+use self::destination::{Attempt, Destination};
+use self::search::StraySearch;
+use super::LossReporter;
+use crate::data::{BlockReader, SearchScope, StoredBlock, to_message};
+use crate::gc::RemovalLocks;
+use crate::net::Peers;
+use crate::task::transfer_time;
+use crate::{ClusterError, ReplicatedState, Task};
+
+/// Queue entries per operation.
+const BATCH_SIZE: usize = 64;
+/// Concurrent transfers of up to 4 MiB each; enough to hide disk and network latency.
+const CONCURRENCY: usize = 8;
+/// Limits failed lookups to 1,000 per second: a negligible load for peers, yet 100,000 unavailable blocks are skipped
+/// within minutes.
+const DELAY_PER_FAILURE: Duration = Duration::from_millis(1);
+/// The poll interval while the queue is empty.
+const INTERVAL: Duration = Duration::from_secs(1);
+/// Bounds the delay between a node's return and repair from it.
+const BACKOFF_MAX: Duration = Duration::from_secs(30);
+/// A pass restarts from the front after this long, to pick up newly endangered blocks.
+const PASS_LIMIT: Duration = Duration::from_secs(60);
+
+/// The dependencies of [`Repairer`].
+pub struct RepairContext {
+    /// Holds the repair queue.
+    pub state: ReplicatedState,
+    /// Reports which nodes are online.
+    pub peers: Peers,
+    /// Fetches blocks from other nodes.
+    pub reader: BlockReader,
+    /// Receives the repaired replicas.
+    pub volumes: Arc<Volumes>,
+    /// Excludes orphan collection during a repair.
+    pub removal_locks: Arc<RemovalLocks>,
+    /// Is credited with repaired replicas.
+    pub losses: LossReporter,
+    /// The rate limit.
+    pub bytes_per_second: u64,
+}
+
+/// The task that works through this node's repair queue.
+pub struct Repairer {
+    context: RepairContext,
+    pass: Pass,
+    repaired_replicas: Counter,
+    repaired_bytes: Counter,
+}
+
+impl Repairer {
+    /// Creates the task and registers its metrics.
+    #[must_use]
+    pub fn new(context: RepairContext, clock: &Clock, metrics: &Metrics) -> Self {
+        Self {
+            context,
+            pass: Pass::new(clock.now()),
+            repaired_replicas: metrics.counter("node_repaired_replicas", "Block replicas repaired on this node"),
+            repaired_bytes: metrics.counter("node_repaired_bytes", "Bytes fetched for replica repair"),
+        }
+    }
+}
+
+impl Task for Repairer {
+    async fn step(&mut self, clock: &Clock) -> Result<Duration, ClusterError> {
+        let Self { context, pass, .. } = self;
+        let (state, now) = (&context.state, clock.now());
+        let (node, after) = (state.node, pass.position(now));
+        if after.is_none() {
+            pass.search.begin_pass(context.online_peers(), now);
+        }
+        if state.read_local(move |view| view.repairs(node, after, 1)).await?.is_empty() {
+            return Ok(pass.end(now));
+        }
+        // Linearizable, because the local state may not include the previous step's result yet.
+        let Some(batch) = state.read(move |view| Batch::read(&view, node, after)).await? else {
+            return Ok(pass.end(now));
+        };
+        let Some(destination) = context.destination(&batch.group).await else {
+            pass.skip_past(batch.end_of_group());
+            return Ok(Duration::ZERO);
+        };
+        // A stray replica that is being deleted must not be counted as repaired.
+        let _lock = context.removal_locks.lock(destination.volume()).await;
+        let (blocks, fetched_bytes) = context.repair(&batch, &destination, pass.search.scope()).await;
+        let failed = batch.repairs.len().saturating_sub(blocks.len());
+        if failed > 0 {
+            pass.skip_past(batch.last);
+        }
+        self.repaired_bytes.inc_by(fetched_bytes);
+        if !blocks.is_empty() {
+            pass.reset_backoff();
+            let replicas = blocks.len() as u64;
+            tracing::debug!(replicas, fetched_bytes, "repaired replicas");
+            self.repaired_replicas.inc_by(replicas);
+            state.propose(Operation::Copies(CopyOperation::Made { node, blocks })).await?;
+            context.losses.throttle.add_repaired(replicas);
+        }
+        let delay = transfer_time(fetched_bytes, context.bytes_per_second);
+        Ok(delay.max(DELAY_PER_FAILURE * u32::try_from(failed).unwrap_or(u32::MAX)))
+    }
+}
+
+impl RepairContext {
+    fn online_peers(&self) -> Vec<NodeId> {
+        self.peers.others().into_iter().map(|node| node.id).filter(|node| self.peers.is_online(*node)).collect()
+    }
+
+    /// Returns the local volume of a placement group, or `None` if it is not writable or no peer is online.
+    async fn destination(&self, group: &PlacementGroup) -> Option<Destination<'_>> {
+        let volume = group.replica_of(self.state.node)?.volume;
+        if self.online_peers().is_empty() || !self.volumes.is_writable(volume) {
+            return None;
+        }
+        let destination = Destination::new(&self.volumes, volume, group.id).await;
+        destination.inspect_err(|error| tracing::debug!(%volume, %error, "volume is unavailable for repair")).ok()
+    }
+
+    /// Returns the blocks that were repaired and the bytes fetched, including those of failed attempts.
+    async fn repair(&self, batch: &Batch, destination: &Destination<'_>, scope: SearchScope) -> (Vec<BlockId>, u64) {
+        let blocks: Vec<BlockId> = batch.repairs.iter().map(|repair| repair.block).collect();
+        let attempts = stream::iter(blocks).map(|block| async move {
+            (block, destination.repair(block, Box::pin(self.fetch(&batch.group, block, scope))).await)
+        });
+        let attempts: Vec<_> = attempts.buffer_unordered(CONCURRENCY).collect().await;
+        let (mut repaired, mut bytes) = (Vec::new(), 0);
+        for (block, Attempt { fetched_bytes, result }) in attempts {
+            bytes += fetched_bytes;
+            match result {
+                Ok(()) => repaired.push(block),
+                Err(error) => tracing::debug!(%block, %error, "failed to repair replica"),
+            }
+        }
+        (repaired, bytes)
+    }
+
+    /// Falls back to the other local volumes, one of which may have held this replica before.
+    async fn fetch(
+        &self,
+        group: &PlacementGroup,
+        block: BlockId,
+        scope: SearchScope,
+    ) -> Result<NewBlock, ClusterError> {
+        let fetched = match self.reader.read_remote(group, block, scope).await {
+            Ok(fetched) => fetched,
+            Err(error) => match self.volumes.get(block).await {
+                Ok(Some(found)) => to_message(block, found),
+                Ok(None) | Err(_) => return Err(error),
+            },
+        };
+        Ok(StoredBlock::try_from(fetched)?.into_new(group.id))
+    }
+}
+
+/// Queue entries with the same placement group and the same number of remaining replicas.
+struct Batch {
+    group: PlacementGroup,
+    repairs: Vec<Repair>,
+    last: Repair,
+}
+
+impl Batch {
+    fn read(view: &View, node: NodeId, after: Option<Repair>) -> Result<Option<Self>, ClusterError> {
+        let mut repairs = view.repairs(node, after, BATCH_SIZE)?;
+        let Some(first) = repairs.first().copied() else { return Ok(None) };
+        repairs.retain(|repair| (repair.left, repair.pg) == (first.left, first.pg));
+        let last = repairs.last().copied().unwrap_or(first);
+        Ok(Some(Self { group: view.placement_group(first.pg)?, repairs, last }))
+    }
+
+    /// Returns a cursor past all entries that could belong to this batch.
+    fn end_of_group(&self) -> Repair {
+        Repair { block: BlockId { session: SessionId(u64::MAX), sequence: u64::MAX }, ..self.last }
+    }
+}
+
+/// A pass over the queue. Repaired entries leave the queue, so a cursor is needed only to skip failed ones.
+#[derive(Debug)]
+struct Pass {
+    cursor: Option<Repair>,
+    started: Instant,
+    limit: Duration,
+    backoff: Duration,
+    search: StraySearch,
+}
+
+impl Pass {
+    fn new(now: Instant) -> Self {
+        Self { cursor: None, started: now, limit: PASS_LIMIT, backoff: INTERVAL, search: StraySearch::default() }
+    }
+
+    /// Returns the cursor. A long pass restarts from the front with a doubled time limit, so that it eventually gets
+    /// past any number of unavailable blocks.
+    fn position(&mut self, now: Instant) -> Option<Repair> {
+        if self.cursor.is_none() {
+            self.started = now;
+        } else if now.duration_since(self.started) > self.limit {
+            (self.cursor, self.started, self.limit) = (None, now, self.limit.saturating_mul(2));
+        }
+        self.cursor
+    }
+
+    const fn skip_past(&mut self, last: Repair) {
+        self.cursor = Some(last);
+    }
+
+    const fn reset_backoff(&mut self) {
+        self.backoff = INTERVAL;
+    }
+
+    /// Ends the pass and returns the delay until the next.
+    fn end(&mut self, now: Instant) -> Duration {
+        self.limit = PASS_LIMIT;
+        if self.cursor.take().is_none() {
+            // The queue is empty, so future entries deserve a fresh search.
+            self.search = StraySearch::default();
+            return INTERVAL;
+        }
+        self.search.end_pass(now);
+        let backoff = self.backoff;
+        self.backoff = backoff.saturating_mul(2).min(BACKOFF_MAX);
+        backoff
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use runtime::Clock;
+    use types::PgId;
+
+    use super::*;
+
+    fn repair(sequence: u64) -> Repair {
+        Repair { left: 2, pg: PgId(1), block: BlockId { session: SessionId(1), sequence } }
+    }
+
+    #[test]
+    fn passes_without_progress_back_off() {
+        let now = Clock::real().now();
+        let mut pass = Pass::new(now);
+        let mut without_progress = |count| {
+            let delays = (0..count).map(|_| {
+                pass.skip_past(repair(1));
+                pass.end(now).as_secs()
+            });
+            delays.collect::<Vec<_>>()
+        };
+        assert_eq!(without_progress(7), [1, 2, 4, 8, 16, 30, 30]);
+        pass.reset_backoff();
+        pass.skip_past(repair(1));
+        assert_eq!((pass.end(now), pass.end(now)), (INTERVAL, INTERVAL));
+        assert_eq!(pass.position(now), None);
+    }
+
+    #[test]
+    fn long_pass_restarts_with_doubled_limit() {
+        let begin = Clock::real().now();
+        let mut pass = Pass::new(begin);
+        let after = |seconds| begin + Duration::from_secs(seconds);
+        assert_eq!(pass.position(after(100)), None, "no time limit applies at the front");
+        pass.skip_past(repair(1));
+        assert_eq!(pass.position(after(160)), Some(repair(1)));
+        assert_eq!(pass.position(after(161)), None);
+        pass.skip_past(repair(2));
+        assert_eq!(pass.position(after(281)), Some(repair(2)));
+        assert_eq!(pass.position(after(282)), None);
+    }
+}

@@ -1,0 +1,160 @@
+//! Runs scheduled backups and snapshots, and reports on them.
+//!
+//! The scheduler keeps no state of its own: the leader polls the replicated state and proposes the runs that are due.
+//! Each proposal names the version of the state that it was based on, so a stale or duplicate one is ignored.
+
+mod metrics;
+mod status;
+mod webhook;
+
+use std::time::Duration;
+
+use namespace::{TIME_SLACK, View};
+use runtime::{Clock, Metrics, OnError, Tasks, blocking};
+use schedule::Timing;
+use types::{
+    ClusterId, NodeId, Operation, Request, Retention, Schedule, ScheduleOperation, ScheduledRun, ScheduledTask,
+    Timestamp,
+};
+
+use self::metrics::ScheduleMetrics;
+pub use self::status::ScheduleStatus;
+use crate::ClusterError;
+
+/// Well below the shortest interval, one second.
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// How often metrics are refreshed and alerts are evaluated.
+const REPORT_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The scheduler of one node; it starts runs only while the node is the leader.
+#[derive(Clone)]
+pub struct Scheduler {
+    /// This node, which coordinates the jobs that it starts.
+    pub node: NodeId,
+    /// Identifies the cluster in notifications.
+    pub cluster: ClusterId,
+    /// The replicated state.
+    pub consensus: consensus::Handle,
+    /// The source of wall clock time.
+    pub clock: Clock,
+    /// No backup is started while this many jobs are running.
+    pub max_concurrent_jobs: usize,
+}
+
+impl Scheduler {
+    /// Spawns scheduling, metrics and notifications as independent loops, so that a slow webhook delays no run.
+    pub fn spawn(self, tasks: &Tasks, metrics: &Metrics) {
+        let (metrics, shutdown) = (ScheduleMetrics::new(metrics), tasks.shutdown());
+        tasks.spawn("scheduler", OnError::EndProcess, async move {
+            let loops = futures::future::join3(
+                self.repeat(POLL_INTERVAL, || self.start_due_runs()),
+                self.repeat(REPORT_INTERVAL, || async {
+                    self.read(ScheduleStatus::all).await.map(|all| metrics.set(&all))
+                }),
+                self.repeat(REPORT_INTERVAL, || self.notify()),
+            );
+            shutdown.unless_cancelled(Box::pin(loops)).await;
+        });
+    }
+
+    async fn repeat<F: Future<Output = Result<(), ClusterError>>>(&self, interval: Duration, step: impl Fn() -> F) {
+        loop {
+            if let Err(error) = step().await {
+                tracing::info!(%error, "scheduler step failed; retrying");
+            }
+            self.clock.sleep(interval).await;
+        }
+    }
+
+    async fn start_due_runs(&self) -> Result<(), ClusterError> {
+        if !self.consensus.is_leader() {
+            return Ok(());
+        }
+        let this = self.clone();
+        let (at, runs) = self.read(move |view, now| Ok((now, this.due_runs(view, now)?))).await?;
+        for (Schedule { id, name, state, .. }, run) in runs {
+            let operation = |run| ScheduleOperation::Run { schedule: id, version: state.version, at, run };
+            match self.propose(operation(run)).await {
+                Err(ClusterError::Operation(error)) => {
+                    tracing::warn!(schedule = name, %error, "scheduled run was rejected");
+                    self.propose(operation(ScheduledRun::Refused { reason: error.to_string() })).await?;
+                }
+                result => result?,
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the runs to start now, longest waiting first, so that the job limit starves no policy.
+    fn due_runs(&self, view: &View, now: Timestamp) -> Result<Vec<(Schedule, ScheduledRun)>, ClusterError> {
+        let with_due_time = |schedule: Schedule| {
+            // Invalid settings are reported by the status.
+            let time = Timing::of(&schedule.spec, &schedule.state, now).ok()?.next_run?;
+            (time <= now).then_some((time, schedule))
+        };
+        let mut due: Vec<_> = view.schedules()?.into_iter().filter_map(with_due_time).collect();
+        due.sort_by_key(|(time, schedule)| (*time, schedule.state.cursor));
+        let mut jobs = view.open_jobs()?.len();
+        let mut runs = Vec::new();
+        for (_, schedule) in due {
+            let run = match schedule.task {
+                ScheduledTask::Snapshot(retention) => snapshot_run(view, &schedule, retention, now)?,
+                ScheduledTask::Backup { policy, running } => {
+                    if running.is_some() || jobs >= self.max_concurrent_jobs || status::blocker(view, policy)?.is_some()
+                    {
+                        continue;
+                    }
+                    jobs += 1;
+                    ScheduledRun::Backup { coordinator: self.node }
+                }
+            };
+            runs.push((schedule, run));
+        }
+        Ok(runs)
+    }
+
+    /// Evaluates `read` on the locally applied state and the current time.
+    async fn read<T: Send + 'static>(
+        &self,
+        read: impl FnOnce(&View, Timestamp) -> Result<T, ClusterError> + Send + 'static,
+    ) -> Result<T, ClusterError> {
+        let (view, now) = (self.consensus.local_view()?, wall_time(&self.clock));
+        blocking(move || read(&view, now)).await
+    }
+
+    async fn propose(&self, operation: ScheduleOperation) -> Result<(), ClusterError> {
+        let request = Request { key: None, author: None, operation: Operation::Schedule(operation) };
+        self.consensus.propose(vec![request]).await?.pop().transpose()?;
+        Ok(())
+    }
+}
+
+/// Names the next snapshot of a schedule and selects those that it displaces.
+fn snapshot_run(
+    view: &View,
+    schedule: &Schedule,
+    rules: Retention,
+    now: Timestamp,
+) -> Result<ScheduledRun, ClusterError> {
+    let zone = match schedule::time_zone(schedule.spec.timezone.as_deref()) {
+        Ok(zone) => zone,
+        Err(error) => return Ok(ScheduledRun::Refused { reason: error.to_string() }),
+    };
+    // Retention uses state time, which advances in bounded steps (rule P2): a clock jump expires nothing early.
+    let created = now.min(view.counted_time().plus(TIME_SLACK)).max(view.state_time());
+    let snapshots = view.scheduled_snapshots(schedule.id)?;
+    let times: Vec<_> = std::iter::once(created).chain(snapshots.iter().map(|snapshot| snapshot.created)).collect();
+    let keep = schedule::retained(rules, &zone, &times).into_iter().skip(1);
+    Ok(ScheduledRun::Snapshot {
+        // No colons, which SMB clients cannot have in file names.
+        name: format!("{}-{}", schedule.name, schedule::utc(now).strftime("%Y%m%dT%H%M%SZ")),
+        expired: snapshots.iter().zip(keep).filter(|(_, keep)| !keep).map(|(snapshot, _)| snapshot.id).collect(),
+    })
+}
+
+/// Returns the current wall clock time.
+#[must_use]
+pub fn wall_time(clock: &Clock) -> Timestamp {
+    let now = clock.wall();
+    Timestamp { seconds: now.seconds, nanoseconds: now.nanoseconds }
+}

@@ -1,0 +1,274 @@
+//! Distributes shared secrets between nodes. Secrets never enter the Raft log (rule P32).
+//!
+//! The replicated state lists the secrets that exist. A node that joined late, was offline or has become a voter
+//! fetches those it lacks from its peers, and verifies each against the recorded fingerprint or the CA certificate
+//! before storing it.
+
+use std::fmt;
+use std::str::FromStr;
+use std::time::Duration;
+
+use auth::Keystore;
+use auth::{Authority, RepositoryKeys, SecretText};
+use consensus::{Status, Vote};
+use futures::future::join_all;
+use namespace::View;
+use repo::WriterKeys;
+use runtime::Clock;
+use runtime::blocking;
+use types::ClusterId;
+use types::{ErrorKind, Node, NodeId, RepositoryId, Site};
+use wire::{Failure, v1};
+
+use super::sites::{self, Sweeper};
+use crate::net::{Peers, Traffic};
+use crate::{ClusterError, ReplicatedState, Task};
+
+const INTERVAL: Duration = Duration::from_secs(2);
+/// The first retry delay: a peer that does not yet know this node as a voter soon will.
+const DELAY_MIN: Duration = Duration::from_millis(50);
+const FETCH_TIMEOUT: Duration = Duration::from_secs(5);
+const INSTALL_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The name of a secret shared between nodes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum SharedSecret {
+    /// The CA's private key, held only by voters.
+    Authority,
+    /// The keys of a repository, in the encoding of the `repo` crate.
+    Repository(RepositoryId),
+    /// One version of a site's credentials.
+    Credentials(u64),
+}
+
+impl fmt::Display for SharedSecret {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Authority => f.write_str("authority"),
+            Self::Credentials(id) => write!(f, "credentials/{id}"),
+            Self::Repository(repository) => write!(f, "repository/{repository}"),
+        }
+    }
+}
+
+impl FromStr for SharedSecret {
+    type Err = Failure;
+
+    fn from_str(name: &str) -> Result<Self, Failure> {
+        let unknown = || Failure::new(ErrorKind::NotFound, "no_secret", format!("unknown shared secret {name:?}"));
+        match name.split_once('/') {
+            Some(("credentials", id)) => id.parse().map(Self::Credentials).map_err(|_| unknown()),
+            Some(("repository", repository)) => repository.parse().map(Self::Repository).map_err(|_| unknown()),
+            None if name == "authority" => Ok(Self::Authority),
+            _ => Err(unknown()),
+        }
+    }
+}
+
+/// This node's shared secrets.
+#[derive(Clone)]
+pub struct Keyring {
+    state: ReplicatedState,
+    peers: Peers,
+    keystore: Keystore,
+    cluster: ClusterId,
+}
+
+impl Keyring {
+    /// Creates a keyring backed by `keystore`.
+    #[must_use]
+    pub const fn new(state: ReplicatedState, peers: Peers, keystore: Keystore, cluster: ClusterId) -> Self {
+        Self { state, peers, keystore, cluster }
+    }
+
+    /// Returns the secrets that this node should have but lacks.
+    pub(crate) async fn missing(&self) -> Result<Vec<SharedSecret>, ClusterError> {
+        let (is_voter, keystore) = (self.is_voter(self.state.node), self.keystore.clone());
+        let read = move |view: View| {
+            let mut missing = Vec::new();
+            if is_voter && !keystore.has_authority_key()? {
+                missing.push(SharedSecret::Authority);
+            }
+            for site in view.sites()? {
+                if !keystore.repository(site.repository)?.is_some_and(|keys| keys_match(&site, &keys)) {
+                    missing.push(SharedSecret::Repository(site.repository));
+                }
+                let absent = site.credentials.filter(|id| sites::stored(&keystore, *id).is_none());
+                missing.extend(absent.map(SharedSecret::Credentials));
+            }
+            Ok::<_, ClusterError>(missing)
+        };
+        self.state.read_local(read).await
+    }
+
+    /// Stores a secret on this node and all reachable ones; the others fetch it when they return.
+    ///
+    /// # Errors
+    /// It could not be stored on this node.
+    pub async fn distribute(&self, name: SharedSecret, bytes: Vec<u8>) -> Result<(), ClusterError> {
+        let secret = v1::Secret { name: name.to_string(), bytes: bytes.into() };
+        self.install(vec![secret.clone()]).await?;
+        let peers = self.peers.others();
+        let results = join_all(peers.iter().map(|peer| self.send(peer, secret.clone()))).await;
+        for (peer, result) in peers.iter().zip(results) {
+            if let Err(error) = result {
+                tracing::warn!(node = %peer.id, %name, %error, "failed to send secret; the node will fetch it");
+            }
+        }
+        Ok(())
+    }
+
+    /// Verifies and stores secrets.
+    ///
+    /// # Errors
+    /// A secret is unknown or does not match the cluster's. Those before it are stored.
+    pub async fn install(&self, secrets: Vec<v1::Secret>) -> Result<(), ClusterError> {
+        let this = self.clone();
+        self.state.read_local(move |view| secrets.iter().try_for_each(|secret| this.install_one(&view, secret))).await
+    }
+
+    /// Returns those of the named secrets that this node has. The CA key is returned only if `to` is a voter.
+    ///
+    /// # Errors
+    /// A name is unknown, or the keystore cannot be read.
+    pub async fn export(&self, to: NodeId, names: Vec<String>) -> Result<Vec<v1::Secret>, ClusterError> {
+        let (to_voter, keystore, cluster) = (self.is_voter(to), self.keystore.clone(), self.cluster);
+        blocking(move || {
+            let mut secrets = Vec::new();
+            for name in names {
+                let bytes = match name.parse()? {
+                    SharedSecret::Authority if to_voter => {
+                        keystore.authority(cluster)?.map(|authority| authority.key_pem().expose().as_bytes().to_vec())
+                    }
+                    SharedSecret::Authority => None,
+                    SharedSecret::Credentials(id) => sites::stored(&keystore, id).map(|stored| stored.encode()),
+                    SharedSecret::Repository(id) => keystore.repository(id)?.map(|keys| keys.expose().to_vec()),
+                };
+                secrets.extend(bytes.map(|bytes| v1::Secret { name, bytes: bytes.into() }));
+            }
+            Ok(secrets)
+        })
+        .await
+    }
+
+    fn is_voter(&self, node: NodeId) -> bool {
+        is_voter(&self.state.consensus.status(), node)
+    }
+
+    async fn send(&self, peer: &Node, secret: v1::Secret) -> Result<(), ClusterError> {
+        let mut client = self.peers.channel(peer, Traffic::Urgent)?.keys();
+        let request = v1::InstallKeysRequest { secrets: vec![secret] };
+        self.peers.call(peer.id, INSTALL_TIMEOUT, client.install(request)).await?;
+        Ok(())
+    }
+
+    /// Fetches missing secrets from the peers and returns whether none is missing afterwards.
+    async fn fetch_missing(&self) -> Result<bool, ClusterError> {
+        let mut missing = self.missing().await?;
+        for peer in self.peers.others() {
+            if missing.is_empty() {
+                break;
+            }
+            match self.fetch(&peer, &missing).await {
+                Ok(()) => missing = self.missing().await?,
+                Err(error) => tracing::debug!(peer = %peer.id, %error, "failed to fetch secrets from peer"),
+            }
+        }
+        Ok(missing.is_empty())
+    }
+
+    async fn fetch(&self, peer: &Node, secrets: &[SharedSecret]) -> Result<(), ClusterError> {
+        let mut client = self.peers.channel(peer, Traffic::Urgent)?.keys();
+        let request = v1::FetchKeysRequest { names: secrets.iter().map(ToString::to_string).collect() };
+        self.install(self.peers.call(peer.id, FETCH_TIMEOUT, client.fetch(request)).await?.secrets).await
+    }
+
+    fn install_one(&self, view: &View, secret: &v1::Secret) -> Result<(), ClusterError> {
+        let (keystore, name): (_, SharedSecret) = (&self.keystore, secret.name.parse()?);
+        let mismatch =
+            || Failure::new(ErrorKind::Denied, "wrong_secret", format!("{name} does not match the cluster's secret"));
+        match name {
+            SharedSecret::Authority => {
+                let key = SecretText::new(String::from_utf8(secret.bytes.to_vec()).map_err(|_| mismatch())?);
+                let certificate = keystore.authority_certificate()?.ok_or_else(mismatch)?;
+                Authority::load(self.cluster, certificate, &key).map_err(|_| mismatch())?;
+                keystore.put_authority_key(&key)?;
+            }
+            SharedSecret::Credentials(id) => {
+                let offered = site::Credentials::decode(&secret.bytes).map_err(|_| mismatch())?;
+                if sites::stored(keystore, id).is_some_and(|stored| stored != offered) {
+                    return Err(mismatch().into());
+                }
+                keystore.put_site_credentials(id, &offered.encode())?;
+            }
+            SharedSecret::Repository(repository) => {
+                let keys = RepositoryKeys::new(secret.bytes.as_ref().try_into().map_err(|_| mismatch())?);
+                let site = view.sites()?.into_iter().find(|site| site.repository == repository);
+                // Keys arrive before the site is registered; until then they must not replace different ones.
+                let accepted = match (&site, keystore.repository(repository)?) {
+                    (Some(site), _) => keys_match(site, &keys),
+                    (None, stored) => stored.is_none_or(|stored| stored == keys),
+                };
+                if !accepted {
+                    return Err(mismatch().into());
+                }
+                keystore.put_repository(repository, &keys)?;
+            }
+        }
+        tracing::info!(%name, "stored shared secret");
+        Ok(())
+    }
+}
+
+/// The task that fetches missing secrets and deletes unused site credentials.
+pub struct KeySync {
+    keyring: Keyring,
+    sweeper: Sweeper,
+    delay: Duration,
+}
+
+impl KeySync {
+    /// Creates the task.
+    #[must_use]
+    pub fn new(keyring: Keyring) -> Self {
+        Self { keyring, sweeper: Sweeper::default(), delay: DELAY_MIN }
+    }
+}
+
+impl Task for KeySync {
+    async fn step(&mut self, clock: &Clock) -> Result<Duration, ClusterError> {
+        self.delay = match self.keyring.fetch_missing().await {
+            Ok(true) => INTERVAL,
+            Ok(false) => (self.delay * 2).min(INTERVAL),
+            Err(error) => {
+                tracing::info!(%error, "failed to fetch missing secrets");
+                INTERVAL
+            }
+        };
+        let Keyring { state, keystore, .. } = &self.keyring;
+        if let Err(error) = self.sweeper.sweep(state, keystore, clock.now()).await {
+            tracing::debug!(%error, "failed to delete unused credentials");
+        }
+        let node = state.node;
+        if self.keyring.is_voter(node) {
+            return Ok(self.delay);
+        }
+        // A learner wakes as soon as it is promoted, because voters need the CA key.
+        let promoted = state.consensus.wait_status(move |status: &Status| is_voter(status, node));
+        if let Ok(promoted) = clock.timeout(self.delay, promoted).await {
+            promoted?;
+            self.delay = DELAY_MIN;
+        }
+        Ok(Duration::ZERO)
+    }
+}
+
+fn is_voter(status: &Status, node: NodeId) -> bool {
+    status.members.iter().any(|member| member.node == node && member.vote == Vote::Voter)
+}
+
+/// Returns whether `keys` match the fingerprint recorded for `site`.
+#[must_use]
+pub fn keys_match(site: &Site, keys: &RepositoryKeys) -> bool {
+    WriterKeys::from_bytes(keys.expose()).is_some_and(|keys| keys.fingerprint() == site.keys_fingerprint)
+}

@@ -1,0 +1,90 @@
+//! Reads from and proposals to the replicated state.
+
+use namespace::View;
+use runtime::blocking;
+use types::{Author, NodeId, Operation, Outcome, Principal, Request};
+use wire::RequestId;
+
+use crate::ClusterError;
+
+/// One node's handle to the replicated state. Read closures run on a blocking thread.
+#[derive(Clone)]
+pub struct ReplicatedState {
+    /// This node's ID.
+    pub node: NodeId,
+    /// The Raft group.
+    pub consensus: consensus::Handle,
+}
+
+impl ReplicatedState {
+    /// Proposes an operation on this node's own behalf.
+    ///
+    /// # Errors
+    /// Raft failed, or the state machine rejected the operation.
+    pub async fn propose(&self, operation: Operation) -> Result<Outcome, ClusterError> {
+        self.propose_for(Principal::Node(self.node), operation).await
+    }
+
+    /// Proposes an operation on behalf of `principal`.
+    ///
+    /// The request has no session key, so the operation must be safe to repeat or its caller must handle an unknown
+    /// outcome. Audited actions are deduplicated by the current request ID.
+    ///
+    /// # Errors
+    /// Raft failed, or the state machine rejected the operation.
+    pub async fn propose_for(&self, principal: Principal, operation: Operation) -> Result<Outcome, ClusterError> {
+        let request = RequestId::current().map(|request| request.to_string());
+        let author = Some(Author { principal, through: self.node, request });
+        let results = self.consensus.propose(vec![Request { key: None, author, operation }]).await?;
+        let result = results.into_iter().next().ok_or_else(|| ClusterError::InvalidResponse {
+            peer: "the leader".to_owned(),
+            reason: "no result for the request".to_owned(),
+        })?;
+        Ok(result?)
+    }
+
+    /// Performs a linearizable read.
+    ///
+    /// # Errors
+    /// There is no leader, or `read` failed.
+    pub async fn read<T, E>(&self, read: impl FnOnce(View) -> Result<T, E> + Send + 'static) -> Result<T, ClusterError>
+    where
+        T: Send + 'static,
+        E: Into<ClusterError> + Send + 'static,
+    {
+        let view = self.consensus.read().await?;
+        blocking(move || read(view)).await.map_err(Into::into)
+    }
+
+    /// Performs a read that relies on the leader's lease; see [`consensus::Handle::read_leased`].
+    ///
+    /// # Errors
+    /// There is no leader, or `read` failed.
+    pub async fn read_leased<T, E>(
+        &self,
+        read: impl FnOnce(View) -> Result<T, E> + Send + 'static,
+    ) -> Result<T, ClusterError>
+    where
+        T: Send + 'static,
+        E: Into<ClusterError> + Send + 'static,
+    {
+        let view = self.consensus.read_leased().await?;
+        blocking(move || read(view)).await.map_err(Into::into)
+    }
+
+    /// Reads the locally applied state, which may be stale.
+    ///
+    /// # Errors
+    /// The state store or `read` failed.
+    pub async fn read_local<T, E>(
+        &self,
+        read: impl FnOnce(View) -> Result<T, E> + Send + 'static,
+    ) -> Result<T, ClusterError>
+    where
+        T: Send + 'static,
+        E: Into<ClusterError> + Send + 'static,
+    {
+        let view = self.consensus.local_view()?;
+        blocking(move || read(view)).await.map_err(Into::into)
+    }
+}

@@ -1,0 +1,193 @@
+//! Builds the cluster status from the local state and from what each node reports.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use auth::Identity;
+use blockstore::volumes::{FailedVolume, Volumes, VolumesStatus};
+use futures::FutureExt as _;
+use futures::future::BoxFuture;
+use namespace::{Backlog, TimeJump, View};
+use types::{Node, NodeId, PlacementGroup, Pool, ReplicaState, Suspicion, Timestamp};
+use wire::v1;
+
+use crate::maintenance::{StateSamples, divergence_warnings};
+use crate::net::{LocalStatus, Survey, node_id};
+use crate::secrets::Keyring;
+use crate::time::ClockTracker;
+use crate::{ClusterError, ReplicatedState};
+
+/// The components that contribute to this node's own status.
+pub struct NodeReporter {
+    /// Reports capacity and failures.
+    pub volumes: Arc<Volumes>,
+    /// Reports missing secrets.
+    pub keyring: Keyring,
+    /// Provides the clock report.
+    pub clock: Arc<ClockTracker>,
+    /// Provides the samples for consistency checks.
+    pub samples: Arc<StateSamples>,
+}
+
+impl LocalStatus for NodeReporter {
+    fn status(&self) -> BoxFuture<'_, Result<v1::NodeStatus, ClusterError>> {
+        async move {
+            let VolumesStatus { capacity, damaged_blocks, unreconciled, failed } = self.volumes.status().await;
+            Ok(v1::NodeStatus {
+                capacity_bytes: capacity.capacity_bytes,
+                free_bytes: capacity.free_bytes,
+                block_bytes: capacity.block_bytes,
+                missing_secrets: self.keyring.missing().await?.iter().map(ToString::to_string).collect(),
+                failed_volumes: failed.into_iter().map(failed_volume).collect(),
+                damaged_blocks,
+                unreconciled_volumes: unreconciled.iter().map(ToString::to_string).collect(),
+                clock: Some(self.clock.report()),
+                state_samples: self.samples.samples(),
+                ..Default::default()
+            })
+        }
+        .boxed()
+    }
+}
+
+fn failed_volume(FailedVolume { volume, dir, reason, transient }: FailedVolume) -> v1::FailedVolume {
+    v1::FailedVolume { volume: volume.to_string(), dir: dir.display().to_string(), reason, passing: transient }
+}
+
+/// Which nodes a status covers.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Scope {
+    /// Only this node, in response to another node's survey.
+    ThisNode,
+    /// All nodes.
+    AllNodes,
+}
+
+/// Returns the cluster status as this node sees it. Works without a leader.
+///
+/// # Errors
+/// The local state or keystore cannot be read.
+pub async fn cluster_status(
+    state: &ReplicatedState,
+    survey: &Survey,
+    identity: &Identity,
+    scope: Scope,
+) -> Result<v1::ClusterStatus, ClusterError> {
+    let records = state.read_local(Records::read).await?;
+    let raft = state.consensus.status();
+    let mut nodes = match scope {
+        Scope::ThisNode => vec![survey.query_local(records.nodes.iter().find(|node| node.id == state.node)).await?],
+        Scope::AllNodes => survey.query(&records.nodes).await?,
+    };
+    nodes.iter_mut().for_each(|status| records.annotate(status));
+    let mut warnings = records.cluster_warnings(raft.leader, identity.first_nodes);
+    warnings.extend(nodes.iter().flat_map(|status| records.node_warnings(status)));
+    let time_jump = |jump: TimeJump| v1::TimeJump { from: Some(jump.from.into()), shown: Some(jump.shown.into()) };
+    Ok(v1::ClusterStatus {
+        cluster: identity.cluster.to_string(),
+        answered_by: state.node.0,
+        leader: raft.leader.map(NodeId::get),
+        term: raft.term,
+        applied_index: raft.applied.unwrap_or_default(),
+        first_nodes: identity.first_nodes.into(),
+        ready: !records.pools.is_empty(),
+        warnings,
+        nodes,
+        pools: records.pools.into_iter().map(Into::into).collect(),
+        placement_groups: u32::try_from(records.groups.len()).unwrap_or(u32::MAX),
+        state_time: Some(records.state_time.into()),
+        time_jump: records.time_jump.map(time_jump),
+    })
+}
+
+/// The parts of the replicated state that the status shows.
+struct Records {
+    nodes: Vec<Node>,
+    pools: Vec<Pool>,
+    groups: Vec<PlacementGroup>,
+    backlogs: Vec<Backlog>,
+    divergent: BTreeMap<NodeId, Suspicion>,
+    state_time: Timestamp,
+    time_jump: Option<TimeJump>,
+}
+
+impl Records {
+    fn read(view: View) -> Result<Self, ClusterError> {
+        Ok(Self {
+            nodes: view.nodes()?,
+            pools: view.pools()?,
+            groups: view.placement_groups()?,
+            backlogs: view.backlogs()?,
+            divergent: view.last_comparison()?.comparison.suspects,
+            state_time: view.state_time(),
+            time_jump: view.time_jump(),
+        })
+    }
+
+    fn backlog(&self, node: NodeId) -> Option<&Backlog> {
+        self.backlogs.iter().find(|backlog| backlog.node == node)
+    }
+
+    /// Adds what the replicated state knows about a node, even an offline one.
+    fn annotate(&self, status: &mut v1::NodeStatus) {
+        let node = node_id(status);
+        status.missing_copies = self.backlog(node).map_or(0, |backlog| backlog.copies);
+        status.missing_since = self.backlog(node).map(|backlog| backlog.since.into());
+        let replicas = self.groups.iter().filter_map(|group| group.replica_of(node));
+        let backfilling = replicas.filter(|replica| replica.state == ReplicaState::Joining).count();
+        status.joining_groups = u32::try_from(backfilling).unwrap_or(u32::MAX);
+        status.state_differs = self.divergent.contains_key(&node);
+    }
+
+    fn cluster_warnings(&self, leader: Option<NodeId>, bootstrap_expect: u16) -> Vec<String> {
+        let mut warnings = Vec::new();
+        if leader.is_none() {
+            warnings.push("No leader: a majority of the voters must be online and connected.".to_owned());
+        }
+        if self.pools.is_empty() {
+            let joined = self.nodes.len();
+            warnings
+                .push(format!("The cluster is forming: {joined} of {bootstrap_expect} expected nodes have joined."));
+        }
+        if let Some(jump) = self.time_jump {
+            let ahead = Duration::from_secs(jump.shown.seconds_after(self.state_time));
+            warnings.push(format!(
+                "The leader's clock is {ahead:?} ahead of cluster time, which delays age-based expiry: correct the \
+                 clock or run `holdfast cluster accept-time`."
+            ));
+        }
+        warnings.extend(divergence_warnings(&self.divergent));
+        warnings
+    }
+
+    fn node_warnings(&self, status: &v1::NodeStatus) -> Vec<String> {
+        let (node, mut warnings) = (node_id(status), Vec::new());
+        if !status.reachable {
+            warnings.push(format!("Node {node} is unreachable."));
+        }
+        if !status.missing_secrets.is_empty() {
+            warnings.push(format!("Node {node} is missing secrets: {}.", status.missing_secrets.join(", ")));
+        }
+        if status.damaged_blocks > 0 {
+            warnings.push(format!("Node {node} has {}.", count(status.damaged_blocks, "corrupt block")));
+        }
+        for volume in &status.unreconciled_volumes {
+            warnings.push(format!("Node {node}: volume {volume} may have lost replicas and is being checked."));
+        }
+        if let Some(backlog) = self.backlog(node) {
+            let age = Duration::from_secs(self.state_time.seconds_after(backlog.since).max(1));
+            warnings.push(format!("Node {node} is missing {}, for up to {age:?}.", count(backlog.copies, "replica")));
+        }
+        if status.joining_groups > 0 {
+            let groups = count(status.joining_groups.into(), "placement group");
+            warnings.push(format!("Node {node} is backfilling {groups}."));
+        }
+        warnings.extend(status.failed_volumes.iter().map(|failed| format!("Node {node}: {}.", failed.reason)));
+        warnings
+    }
+}
+
+fn count(number: u64, noun: &str) -> String {
+    format!("{number} {noun}{}", if number == 1 { "" } else { "s" })
+}

@@ -1,0 +1,13 @@
+//! Cluster time that does not trust any single wall clock.
+//!
+//! *Ticks* measure leases and quarantines. *State time* is the timestamp of the replicated state; it follows the
+//! leader's wall clock only as fast as monotonic clocks confirm.
+
+pub(crate) mod clock_report;
+mod ticks;
+mod timekeeper;
+
+pub use clock_report::{ClockMonitor, ClockTracker};
+pub(crate) use ticks::{Pace, QUARANTINE_TICKS};
+pub use ticks::{Ticker, tick_period};
+pub use timekeeper::Timekeeper;

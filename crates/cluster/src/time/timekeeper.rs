@@ -1,0 +1,132 @@
+//! Records elapsed monotonic time, which bounds how fast state time may follow the leader's wall clock (rule P2).
+//!
+//! Each minute the leader proposes how long it has observed the current total on its monotonic clock. The operation
+//! names that total, so concurrent leaders can undercount but never overcount.
+//!
+//! Nothing is counted while the cluster is down or the leader is suspended, so the wall clock then appears to jump. The
+//! leader accepts the jump if the [clock reports](super::ClockTracker) of all voters confirm it; otherwise an
+//! administrator must.
+
+use std::time::Duration;
+
+use namespace::{TimeJump, View};
+use runtime::Clock;
+use tokio::time::Instant;
+use types::{Operation, Timestamp};
+use wire::v1;
+
+use super::clock_report;
+use crate::net::Survey;
+use crate::{ClusterError, ReplicatedState, Task};
+
+/// Well below the slack that state time allows, yet cheap for an idle cluster.
+const COUNT_INTERVAL: Duration = Duration::from_secs(60);
+/// How often the voters are asked to confirm a jump.
+const SURVEY_INTERVAL: Duration = Duration::from_secs(10);
+/// Bounds the time that each count misses.
+const POLL_INTERVAL: Duration = Duration::from_secs(2);
+
+/// The task that records elapsed time while this node is the leader.
+pub struct Timekeeper {
+    state: ReplicatedState,
+    survey: Survey,
+    stopwatch: Stopwatch,
+}
+
+impl Timekeeper {
+    /// Creates the task.
+    #[must_use]
+    pub fn new(state: ReplicatedState, survey: Survey) -> Self {
+        Self { state, survey, stopwatch: Stopwatch::default() }
+    }
+
+    /// Returns whether every voter responds and confirms the jump.
+    async fn is_confirmed(&self, jump: TimeJump) -> Result<bool, ClusterError> {
+        let nodes = self.survey.nodes().await?;
+        let mut voters = nodes.iter().filter(|node| node.role() == v1::NodeRole::Voter).peekable();
+        let confirms = |voter: &v1::NodeStatus| voter.clock.is_some_and(|report| clock_report::confirms(&report, jump));
+        Ok(voters.peek().is_some() && voters.all(confirms))
+    }
+}
+
+impl Task for Timekeeper {
+    async fn step(&mut self, clock: &Clock) -> Result<Duration, ClusterError> {
+        if !self.state.consensus.is_leader() {
+            self.stopwatch = Stopwatch::default();
+            return Ok(POLL_INTERVAL);
+        }
+        let read = |view: View| Ok::<_, ClusterError>((view.counted_time(), view.time_jump()));
+        let (after, jump) = self.state.read_local(read).await?;
+        if let Some(jump) = jump
+            && self.stopwatch.is_survey_due(clock.now())
+            && self.is_confirmed(jump).await?
+        {
+            tracing::info!(from = jump.from.seconds, to = jump.shown.seconds, "all voters confirmed the clock jump");
+            self.state.propose(Operation::AcceptTime { shown: jump.shown }).await?;
+        } else if let Some(length) = self.stopwatch.elapsed(after, clock.now()) {
+            let length_ms = u32::try_from(length.as_millis()).unwrap_or(u32::MAX);
+            self.state.propose(Operation::CountTime { after, length_ms }).await?;
+        }
+        Ok(POLL_INTERVAL)
+    }
+
+    fn on_error(&self, error: &ClusterError) -> Duration {
+        tracing::info!(%error, "failed to record elapsed time");
+        POLL_INTERVAL
+    }
+}
+
+/// Measures how long the leader has observed the current total.
+#[derive(Default)]
+struct Stopwatch {
+    seen: Option<(Timestamp, Instant)>,
+    /// When the voters were last asked about a jump.
+    surveyed: Option<Instant>,
+}
+
+impl Stopwatch {
+    fn is_survey_due(&mut self, now: Instant) -> bool {
+        let is_due = self.surveyed.is_none_or(|surveyed| now.duration_since(surveyed) >= SURVEY_INTERVAL);
+        if is_due {
+            self.surveyed = Some(now);
+        }
+        is_due
+    }
+
+    /// Returns how long `counted` has been observed, once that is at least one interval.
+    fn elapsed(&mut self, counted: Timestamp, now: Instant) -> Option<Duration> {
+        match self.seen {
+            Some((seen, since)) if seen == counted => {
+                Some(now.duration_since(since)).filter(|elapsed| *elapsed >= COUNT_INTERVAL)
+            }
+            _ => {
+                self.seen = Some((counted, now));
+                None
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use runtime::Clock;
+
+    use super::*;
+
+    const SECOND: Duration = Duration::from_secs(1);
+
+    fn at(seconds: i64) -> Timestamp {
+        Timestamp { seconds, nanoseconds: 0 }
+    }
+
+    #[test]
+    fn elapsed_time_is_measured_from_first_observation() {
+        let start = Clock::real().now();
+        let mut stopwatch = Stopwatch::default();
+        assert_eq!(stopwatch.elapsed(at(5), start), None);
+        assert_eq!(stopwatch.elapsed(at(5), start + COUNT_INTERVAL - SECOND), None);
+        assert_eq!(stopwatch.elapsed(at(5), start + COUNT_INTERVAL + SECOND), Some(COUNT_INTERVAL + SECOND));
+        assert_eq!(stopwatch.elapsed(at(66), start + COUNT_INTERVAL + 3 * SECOND), None, "the total has advanced");
+        assert_eq!(stopwatch.elapsed(at(66), start + 2 * COUNT_INTERVAL + 3 * SECOND), Some(COUNT_INTERVAL));
+    }
+}

@@ -1,0 +1,282 @@
+//! Connects the `backup` crate to this node by implementing its traits.
+
+use std::path::PathBuf;
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use auth::Keystore;
+use backup::{
+    BackupMetrics, BlockReadError, BlockSource, Handle, Keys, Options, PeerError, Peers, Pull, Pulled, Report,
+    Reservation, Runner, Sites, State, StateError, Surroundings,
+};
+use bytes::Bytes;
+use cluster::data::BlockReader;
+use cluster::net::Traffic;
+use cluster::secrets::{SharedSecret, open_site};
+use cluster::{ClusterError, ReplicatedState};
+use consensus::ConsensusError;
+use futures::FutureExt as _;
+use futures::future::BoxFuture;
+use namespace::View;
+use repo::{ObjectOptions, WriterKeys};
+use runtime::OnError;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use site::{Site, SiteError};
+use types::Registration;
+use types::{ErrorKind, Extent, Incarnation, JobOperation, NodeId, Operation, Outcome, RepositoryId};
+use wire::{Connection, Failure, v1};
+
+use crate::daemon::Platform;
+
+/// The version of the payloads between workers and coordinators.
+const PAYLOAD_VERSION: u8 = 2;
+
+const LIST_KEYS_TIMEOUT: Duration = Duration::from_secs(5);
+/// Long, because the peer probes the site, which may be a hung mount.
+const SITE_TEST_TIMEOUT: Duration = Duration::from_mins(2);
+const REGISTER_RETRY_DELAY: Duration = Duration::from_secs(1);
+
+/// The parts of the node that backups use.
+pub struct BackupHost {
+    pub state: ReplicatedState,
+    pub peers: cluster::net::Peers,
+    pub reader: BlockReader,
+    pub keystore: Keystore,
+}
+
+/// Registers this process's incarnation and address, then starts the backup runner and publishes it in `handle`.
+pub struct BackupLauncher {
+    pub host: Arc<BackupHost>,
+    pub platform: Platform,
+    pub tasks: runtime::Tasks,
+    pub address: String,
+    pub scratch_dir: PathBuf,
+    pub object_bytes: usize,
+    pub handle: Arc<OnceLock<Handle>>,
+}
+
+impl BackupLauncher {
+    /// Retries until Raft assigns an incarnation, which the names of upload objects contain.
+    pub async fn run(self) {
+        let (shutdown, state) = (self.tasks.shutdown(), &self.host.state);
+        let register = || {
+            state.propose(Operation::Register(Registration::StartNode {
+                node: state.node,
+                address: self.address.clone(),
+            }))
+        };
+        while let Some(result) = shutdown.unless_cancelled(register()).await {
+            match result {
+                Ok(Outcome::Incarnation(incarnation)) => return self.start(incarnation),
+                Ok(other) => tracing::error!(?other, "unexpected outcome of registering the incarnation"),
+                Err(error) => tracing::info!(%error, "failed to register the incarnation; retrying"),
+            }
+            shutdown.unless_cancelled(self.platform.clock.sleep(REGISTER_RETRY_DELAY)).await;
+        }
+    }
+
+    fn start(&self, incarnation: Incarnation) {
+        tracing::info!(%incarnation, "registered incarnation");
+        let (host, platform) = (&self.host, self.platform.clone());
+        let context = Surroundings {
+            node: host.state.node,
+            incarnation,
+            state: host.clone(),
+            peers: host.clone(),
+            blocks: host.clone(),
+            keys: host.clone(),
+            sites: host.clone(),
+            clock: platform.clock,
+            seed: platform.seed,
+            files: platform.files,
+            metrics: BackupMetrics::new(&platform.metrics),
+            dir: self.scratch_dir.clone(),
+        };
+        let objects = ObjectOptions { capacity: self.object_bytes, ..ObjectOptions::default() };
+        let (runner, handle) = Runner::new(context, Options { objects, ..Options::default() });
+        self.tasks.spawn("backups", OnError::EndProcess, runner.run(self.tasks.child("backup")));
+        self.handle.get_or_init(|| handle);
+    }
+}
+
+impl State for BackupHost {
+    fn propose(&self, step: JobOperation) -> BoxFuture<'_, Result<Outcome, StateError>> {
+        async move { self.state.propose(Operation::Job(step)).await.map_err(state_error) }.boxed()
+    }
+
+    fn latest(&self) -> BoxFuture<'_, Result<View, StateError>> {
+        let read = self.state.consensus.read();
+        read.map(|view| view.map_err(|error| StateError::Unavailable { source: Box::new(error) })).boxed()
+    }
+
+    fn view(&self) -> Result<View, StateError> {
+        self.state.consensus.local_view().map_err(|error| StateError::Unavailable { source: Box::new(error) })
+    }
+
+    fn is_leader(&self) -> bool {
+        self.state.consensus.is_leader()
+    }
+}
+
+impl Peers for BackupHost {
+    fn pull(&self, owner: NodeId, pull: Pull) -> BoxFuture<'_, Result<Pulled, PeerError>> {
+        async move {
+            let message = v1::WorkMessage { payload: encode(&pull) };
+            let response =
+                self.connection(owner)?.work().pull(message).await.map_err(|status| rpc_error(owner, status))?;
+            decode(&response.into_inner().payload).map_err(|failure| peer_error(owner, failure))
+        }
+        .boxed()
+    }
+
+    fn report(&self, owner: NodeId, report: Report) -> BoxFuture<'_, Result<(), PeerError>> {
+        async move {
+            let message = v1::WorkMessage { payload: encode(&report) };
+            self.connection(owner)?.work().report(message).await.map_err(|status| rpc_error(owner, status))?;
+            Ok(())
+        }
+        .boxed()
+    }
+
+    fn reserve(&self, owner: NodeId, reservation: Reservation) -> BoxFuture<'_, Result<Duration, PeerError>> {
+        async move {
+            let message = v1::WorkMessage { payload: encode(&reservation) };
+            let response =
+                self.connection(owner)?.work().reserve(message).await.map_err(|status| rpc_error(owner, status))?;
+            decode(&response.into_inner().payload).map_err(|failure| peer_error(owner, failure))
+        }
+        .boxed()
+    }
+
+    fn has_keys(&self, node: NodeId, site: types::Site) -> BoxFuture<'_, Result<bool, PeerError>> {
+        async move {
+            let mut client = self.connection(node)?.keys();
+            let response = self.peers.call(node, LIST_KEYS_TIMEOUT, client.list(v1::ListKeysRequest {})).await;
+            let keys = response.map_err(|failure| peer_error(node, failure))?.keys;
+            let name = SharedSecret::Repository(site.repository).to_string();
+            Ok(keys.iter().any(|key| key.name == name && key.fingerprint == site.keys_fingerprint[..]))
+        }
+        .boxed()
+    }
+
+    fn site_problem(&self, node: NodeId, site: types::Site) -> BoxFuture<'_, Result<Option<String>, PeerError>> {
+        async move {
+            let mut client = self.connection(node)?.sites();
+            let response =
+                self.peers.call(node, SITE_TEST_TIMEOUT, client.test(v1::TestSiteRequest { site: site.id.0 })).await;
+            let tests = response.map_err(|failure| peer_error(node, failure))?.nodes;
+            let untested =
+                || peer_error(node, Failure::new(ErrorKind::Unavailable, "no_answer", "no site test result"));
+            let test = tests.into_iter().find(|test| test.node == node.0).ok_or_else(untested)?;
+            Ok(Some(test.problem).filter(|problem| !problem.is_empty()))
+        }
+        .boxed()
+    }
+
+    fn is_alive(&self, node: NodeId) -> bool {
+        self.peers.is_online(node)
+    }
+}
+
+impl BackupHost {
+    fn connection(&self, node: NodeId) -> Result<Connection, PeerError> {
+        let unknown =
+            || Failure::new(ErrorKind::Unavailable, "no_node", format!("node {node} is not registered here yet"));
+        let known = self.peers.registry.node(node).ok_or_else(|| peer_error(node, unknown()))?;
+        let channel = self.peers.channel(&known, Traffic::Log);
+        channel.map_err(|error| peer_error(node, error.into()))
+    }
+}
+
+impl BlockSource for BackupHost {
+    fn read(&self, extent: &Extent) -> BoxFuture<'_, Result<Bytes, BlockReadError>> {
+        let (pg, block) = (extent.pg, extent.block);
+        async move {
+            let read = self.reader.read(pg, block.into()).await;
+            let failed = |error: ClusterError| BlockReadError { block, kind: error.kind(), reason: error.to_string() };
+            Ok(read.map_err(failed)?.stored)
+        }
+        .boxed()
+    }
+}
+
+impl Keys for BackupHost {
+    fn writer_keys(&self, repository: RepositoryId) -> Option<WriterKeys> {
+        match self.keystore.repository(repository) {
+            Ok(keys) => keys.and_then(|keys| WriterKeys::from_bytes(keys.expose())),
+            Err(error) => {
+                tracing::error!(%repository, %error, "failed to read repository keys");
+                None
+            }
+        }
+    }
+}
+
+impl Sites for BackupHost {
+    fn open(&self, site: &types::Site) -> Result<Site, SiteError> {
+        open_site(&self.state, &self.keystore, site)
+    }
+}
+
+fn state_error(error: ClusterError) -> StateError {
+    match error {
+        ClusterError::Operation(rejected) => StateError::Refused(rejected),
+        ClusterError::Consensus(ConsensusError::TooLarge { .. }) => StateError::TooLarge { source: Box::new(error) },
+        other => StateError::Unavailable { source: Box::new(other) },
+    }
+}
+
+fn rpc_error(node: NodeId, status: tonic::Status) -> PeerError {
+    peer_error(node, status.into())
+}
+
+fn peer_error(node: NodeId, failure: Failure) -> PeerError {
+    PeerError { node, kind: failure.kind, reason: failure.message }
+}
+
+/// Encodes a payload: a version byte followed by the value in postcard.
+pub fn encode<T: Serialize>(value: &T) -> Bytes {
+    let payload = postcard::to_extend(value, vec![PAYLOAD_VERSION]);
+    payload.expect("serializing to memory cannot fail").into()
+}
+
+/// Decodes a payload.
+///
+/// # Errors
+/// The payload is malformed or has another version.
+pub fn decode<T: DeserializeOwned>(payload: &[u8]) -> Result<T, Failure> {
+    let malformed = || Failure::new(ErrorKind::InvalidRequest, "bad_payload", "malformed work payload");
+    let (version, value) = payload.split_first().ok_or_else(malformed)?;
+    if *version != PAYLOAD_VERSION {
+        let text = format!("unsupported payload version {version}: both nodes must run the same release");
+        return Err(Failure::new(ErrorKind::Unsupported, "payload_version", text));
+    }
+    postcard::from_bytes(value).map_err(|_| malformed())
+}
+
+#[cfg(test)]
+mod tests {
+    use types::{Fence, JobId};
+
+    use super::*;
+
+    #[test]
+    fn oversized_operation_is_not_retryable() {
+        let step = state_error(ConsensusError::TooLarge { bytes: 9 << 20, requests: 1 }.into());
+        assert_eq!(step.kind(), ErrorKind::InvalidRequest, "{step}");
+        let step = state_error(ConsensusError::OutcomeUnknown.into());
+        assert_eq!(step.kind(), ErrorKind::Unavailable, "{step}");
+    }
+
+    #[test]
+    fn payload_round_trips_and_rejects_bad_input() {
+        let worker = backup::WorkerId { node: NodeId(3), incarnation: Incarnation(9), start: 1 };
+        let pull = Pull { job: JobId(7), fence: Fence(2), worker, number: 3 };
+        let bytes = encode(&pull);
+        assert_eq!(decode::<Pull>(&bytes).unwrap(), pull);
+        assert_eq!(decode::<Pull>(&[PAYLOAD_VERSION + 1, 0, 0]).unwrap_err().kind, ErrorKind::Unsupported);
+        assert_eq!(decode::<Pull>(&[]).unwrap_err().kind, ErrorKind::InvalidRequest);
+        assert_eq!(decode::<Pull>(&bytes[..bytes.len() - 1]).unwrap_err().kind, ErrorKind::InvalidRequest);
+    }
+}

@@ -1,0 +1,84 @@
+//! The command line and exit codes of `holdfastd`.
+
+use std::io::ErrorKind;
+use std::path::PathBuf;
+use std::sync::LazyLock;
+
+use clap::{Parser, Subcommand};
+use wire::v1::namespace_server::SERVICE_NAME;
+
+use crate::NodeError;
+
+/// The version, commit, protocol and on-disk format versions.
+static LONG_VERSION: LazyLock<String> = LazyLock::new(|| {
+    let (version, commit) = (env!("CARGO_PKG_VERSION"), env!("HOLDFAST_COMMIT"));
+    let protocol = SERVICE_NAME.rsplit_once('.').map_or(SERVICE_NAME, |(package, _)| package);
+    let formats: Vec<_> = formats().map(|(name, version)| format!("{name} {version}")).collect();
+    format!("{version}\ncommit {commit}\nprotocol: {protocol}\nformats: {}", formats.join(", "))
+});
+
+fn formats() -> impl Iterator<Item = (&'static str, u32)> {
+    let own = [auth::FORMATS.as_slice(), &consensus::FORMATS, &namespace::FORMATS, &blockstore::FORMATS];
+    own.into_iter().chain([repo::FORMATS.as_slice()]).flatten().copied()
+}
+
+/// Exit code for invalid arguments. All codes follow `sysexits.h`.
+pub const EXIT_USAGE: u8 = 64;
+const EXIT_FAILED: u8 = 70;
+const EXIT_IN_USE: u8 = 75;
+const EXIT_CONFIG: u8 = 78;
+
+const EXIT_CODES: &str = "\
+Exit codes:
+   0  clean shutdown after SIGTERM or SIGINT, or valid configuration
+  64  invalid command line
+  70  fatal error; see the end of the log
+  75  the data directory, a port or the socket is in use by another process
+  78  invalid configuration; the message names the key";
+
+/// Returns the exit code for a fatal error.
+pub fn exit_code(error: &NodeError) -> u8 {
+    match error {
+        NodeError::Config(_) => EXIT_CONFIG,
+        NodeError::Lock(runtime::LockError::Held { .. }) => EXIT_IN_USE,
+        NodeError::Net(error) if error.source.kind() == ErrorKind::AddrInUse => EXIT_IN_USE,
+        _ => EXIT_FAILED,
+    }
+}
+
+/// Run a node of a Holdfast cluster
+#[derive(Debug, Parser)]
+#[command(name = "holdfastd", version, long_version = LONG_VERSION.as_str(), after_help = EXIT_CODES)]
+#[command(args_conflicts_with_subcommands = true)]
+pub struct Arguments {
+    /// Path of the configuration file
+    #[arg(long, value_name = "FILE", required = true)]
+    pub config: Option<PathBuf>,
+    #[command(subcommand)]
+    pub command: Option<Command>,
+}
+
+/// Commands that exit without starting the node.
+#[derive(Debug, Subcommand)]
+pub enum Command {
+    /// Validate a configuration file and exit with 0 if it is valid, or 78 if not
+    CheckConfig {
+        /// Path of the configuration file
+        file: PathBuf,
+    },
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn version_lists_all_formats() {
+        for format in ["identity", "join token", "Raft log record", "state store", "segment", "stored block", "commit"]
+        {
+            assert_eq!(formats().filter(|(name, _)| *name == format).count(), 1, "{format}");
+            assert!(LONG_VERSION.contains(&format!("{format} ")), "{}", *LONG_VERSION);
+        }
+        assert!(LONG_VERSION.contains("\nprotocol: holdfast.v1\n"), "{}", *LONG_VERSION);
+    }
+}

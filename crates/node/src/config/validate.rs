@@ -1,0 +1,166 @@
+//! Validation of configuration values.
+
+use std::net::SocketAddr;
+use std::path::{Component, Path, PathBuf};
+
+use runtime::net::UNIX_PATH_MAX;
+use runtime::telemetry::{LogFormat, check_filter};
+
+use super::{BlocksConfig, Config};
+
+/// An invalid value.
+pub struct InvalidValue {
+    pub key: &'static str,
+    pub reason: String,
+}
+
+const VOLUMES_MAX: usize = 64;
+/// Far below the 5 GiB limit of object stores, because a failed upload is repeated in full.
+const OBJECT_MIB: std::ops::RangeInclusive<u32> = 1..=1024;
+/// From the length of an election to a week.
+const LEASE_SECONDS: std::ops::RangeInclusive<u32> = 1..=604_800;
+
+const SEGMENT_MIB: std::ops::RangeInclusive<u32> = 1..=4096;
+const SCRUB_DAYS: std::ops::RangeInclusive<u32> = 1..=365;
+const MIB_PER_SECOND: std::ops::RangeInclusive<u32> = 1..=16_384;
+/// The minimum is a follower's normal lag under load.
+const LOG_ENTRIES: std::ops::RangeInclusive<u32> = 1000..=100_000_000;
+
+/// Returns the first invalid value as an error.
+pub fn check(config: &Config) -> Result<(), InvalidValue> {
+    check_volumes(config)?;
+    check_blocks(&config.blocks)?;
+    check_network(config)?;
+    check_log(config)?;
+    check_socket(config)?;
+    let entries = config.metadata.log_entries;
+    require(LOG_ENTRIES.contains(&entries), "metadata.log_entries", || out_of_range(&LOG_ENTRIES))?;
+    let lease = config.sessions.lease_seconds;
+    require(LEASE_SECONDS.contains(&lease), "sessions.lease_seconds", || out_of_range(&LEASE_SECONDS))?;
+    require(config.backup.max_concurrent_jobs > 0, "backup.max_concurrent_jobs", || "must be at least 1".to_owned())?;
+    require(OBJECT_MIB.contains(&config.backup.object_mib), "backup.object_mib", || out_of_range(&OBJECT_MIB))
+}
+
+/// Rejects empty paths.
+pub fn check_paths_not_empty(config: &Config) -> Result<(), InvalidValue> {
+    let non_empty = |path: &Path, key| require(!path.as_os_str().is_empty(), key, || "the path is empty".to_owned());
+    non_empty(&config.data_dir, "data_dir")?;
+    config.volumes.iter().try_for_each(|volume| non_empty(volume, "volumes"))?;
+    non_empty(&config.admin.socket, "admin.socket")
+}
+
+fn check_socket(config: &Config) -> Result<(), InvalidValue> {
+    let socket = &config.admin.socket;
+    let length = socket.as_os_str().len();
+    require(length <= UNIX_PATH_MAX, "admin.socket", || {
+        format!("{} is {length} bytes long; the maximum is {UNIX_PATH_MAX}", socket.display())
+    })?;
+    let is_dir = overlap(&config.data_dir, socket) == Some(Overlap::Same)
+        || config.volumes.iter().any(|volume| overlap(volume, socket).is_some());
+    require(!is_dir, "admin.socket", || format!("{} is the data directory or overlaps a volume", socket.display()))
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Overlap {
+    Same,
+    Nested,
+}
+
+/// Compares paths lexically. Aliases through symlinks are caught by the directory locks.
+fn overlap(one: &Path, other: &Path) -> Option<Overlap> {
+    let (one, other) = (normalize(one), normalize(other));
+    if one == other {
+        return Some(Overlap::Same);
+    }
+    (one.starts_with(&other) || other.starts_with(&one)).then_some(Overlap::Nested)
+}
+
+/// Removes `.` and `..` components.
+fn normalize(path: &Path) -> PathBuf {
+    let mut normalize = PathBuf::new();
+    for part in path.components() {
+        match part {
+            Component::ParentDir if normalize.file_name().is_some() => drop(normalize.pop()),
+            Component::CurDir => {}
+            part => normalize.push(part),
+        }
+    }
+    normalize
+}
+
+fn check_volumes(config: &Config) -> Result<(), InvalidValue> {
+    let count = config.volumes.len();
+    require((1..=VOLUMES_MAX).contains(&count), "volumes", || {
+        format!("{count} directories are listed; expected 1 to {VOLUMES_MAX}")
+    })?;
+    for (index, volume) in config.volumes.iter().enumerate() {
+        for other in config.volumes.iter().skip(index + 1) {
+            require_disjoint(volume, other)?;
+        }
+        match overlap(volume, &config.data_dir) {
+            Some(Overlap::Same) => require(false, "volumes", || format!("{} is the data directory", volume.display()))?,
+            _ => require_disjoint(volume, &config.data_dir)?,
+        }
+    }
+    Ok(())
+}
+
+fn check_blocks(blocks: &BlocksConfig) -> Result<(), InvalidValue> {
+    require(blocks.capacity_mib != Some(0), "blocks.capacity_mib", || "must be at least 1".to_owned())?;
+    require(SEGMENT_MIB.contains(&blocks.segment_mib), "blocks.segment_mib", || out_of_range(&SEGMENT_MIB))?;
+    require(SCRUB_DAYS.contains(&blocks.scrub_days), "blocks.scrub_days", || out_of_range(&SCRUB_DAYS))?;
+    for (key, rate) in [
+        ("blocks.compaction_mib_per_second", blocks.compaction_mib_per_second),
+        ("blocks.repair_mib_per_second", blocks.repair_mib_per_second),
+        ("blocks.scrub_mib_per_second", blocks.scrub_mib_per_second),
+    ] {
+        require(MIB_PER_SECOND.contains(&rate), key, || out_of_range(&MIB_PER_SECOND))?;
+    }
+    Ok(())
+}
+
+fn require_disjoint(volume: &Path, other: &Path) -> Result<(), InvalidValue> {
+    let (volume_name, other_name) = (volume.display(), other.display());
+    match overlap(volume, other) {
+        None => Ok(()),
+        Some(Overlap::Same) => require(false, "volumes", || format!("{volume_name} is listed twice")),
+        Some(Overlap::Nested) => require(false, "volumes", || format!("{volume_name} and {other_name} are nested")),
+    }
+}
+
+fn check_network(config: &Config) -> Result<(), InvalidValue> {
+    let advertise = &config.network.advertise;
+    let is_address = advertise.rsplit_once(':').is_some_and(|(host, port)| {
+        !host.is_empty() && !host.contains(char::is_whitespace) && port.parse::<u16>().is_ok_and(|port| port > 0)
+    });
+    require(is_address, "network.advertise", || format!("{advertise:?} is not host:port"))?;
+    let reachable = !advertise.starts_with("0.0.0.0:") && !advertise.starts_with("[::]:");
+    require(reachable, "network.advertise", || format!("{advertise:?} is a wildcard address that peers cannot reach"))?;
+    require(config.metrics.listen.ip().is_loopback(), "metrics.listen", || {
+        format!("{} is not a loopback address; metrics have no authentication", config.metrics.listen)
+    })?;
+    require(!same_port(config.network.listen, config.metrics.listen), "metrics.listen", || {
+        format!("{} conflicts with network.listen", config.metrics.listen)
+    })
+}
+
+/// Returns whether two listen addresses conflict. Port 0 never does.
+fn same_port(one: SocketAddr, other: SocketAddr) -> bool {
+    let same_ip = one.ip() == other.ip() || one.ip().is_unspecified() || other.ip().is_unspecified();
+    one.port() == other.port() && one.port() != 0 && same_ip
+}
+
+fn check_log(config: &Config) -> Result<(), InvalidValue> {
+    if let Err(error) = config.log.format.parse::<LogFormat>() {
+        return Err(InvalidValue { key: "log.format", reason: error.to_string() });
+    }
+    check_filter(&config.log.filter).map_err(|error| InvalidValue { key: "log.filter", reason: error.to_string() })
+}
+
+fn require(condition: bool, key: &'static str, reason: impl FnOnce() -> String) -> Result<(), InvalidValue> {
+    if condition { Ok(()) } else { Err(InvalidValue { key, reason: reason() }) }
+}
+
+fn out_of_range(range: &std::ops::RangeInclusive<u32>) -> String {
+    format!("must be between {} and {}", range.start(), range.end())
+}

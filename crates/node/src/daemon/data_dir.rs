@@ -1,0 +1,86 @@
+//! The layout of the data directory.
+
+use std::path::{Path, PathBuf};
+
+use runtime::{Files, LockGuard};
+
+use crate::NodeError;
+
+/// The data directory of a node, locked for this process.
+#[derive(Debug)]
+pub struct DataDir {
+    path: PathBuf,
+    /// Held for the life of the process: two daemons would corrupt the directory.
+    _lock: LockGuard,
+}
+
+impl DataDir {
+    /// Creates the directory if needed, and locks it.
+    ///
+    /// # Errors
+    /// Another process holds the lock, or an I/O error occurred.
+    pub fn open(files: &Files, path: &Path) -> Result<Self, NodeError> {
+        files.create_dirs(path)?;
+        let lock = files.lock(&path.join("lock"))?;
+        Ok(Self { path: path.to_owned(), _lock: lock })
+    }
+
+    /// Returns the directory, which also holds the identity file.
+    #[must_use]
+    pub fn path(&self) -> &Path {
+        &self.path
+    }
+
+    /// Returns the directory of the Raft log, vote and state store.
+    #[must_use]
+    pub fn raft(&self) -> PathBuf {
+        self.path.join("raft")
+    }
+
+    /// Returns the marker file that distinguishes a lost Raft log from a new one.
+    #[must_use]
+    pub fn raft_marker(&self) -> PathBuf {
+        self.path.join("raft.marker")
+    }
+
+    /// Returns the keystore directory.
+    #[must_use]
+    pub fn keystore(&self) -> PathBuf {
+        self.path.join("keystore")
+    }
+
+    /// Returns the file of issued join tokens.
+    #[must_use]
+    pub fn tokens(&self) -> PathBuf {
+        self.path.join("tokens.toml")
+    }
+
+    /// Returns the file that records when the clock last agreed with state time.
+    #[must_use]
+    pub fn clock(&self) -> PathBuf {
+        self.path.join("clock.toml")
+    }
+
+    /// Returns the directory for the temporary files of backup jobs.
+    #[must_use]
+    pub fn scratch(&self) -> PathBuf {
+        self.path.join("scratch")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn locked_directory_cannot_be_opened_again() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("data");
+        let first = DataDir::open(&Files::real(), &path).unwrap();
+        let second = DataDir::open(&Files::real(), &path).unwrap_err();
+        assert!(matches!(second, NodeError::Lock(runtime::LockError::Held { .. })), "{second}");
+        assert!(second.to_string().contains(path.to_str().unwrap()), "{second}");
+        drop(first);
+        DataDir::open(&Files::real(), &path).unwrap();
+    }
+}

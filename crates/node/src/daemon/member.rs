@@ -1,0 +1,82 @@
+//! The handles of a node that belongs to a cluster.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
+
+use auth::{Credentials, Identity, Keystore, TokenBook};
+use blockstore::volumes::Volumes;
+use cluster::data::{BlockReader, BlockWriter};
+use cluster::maintenance::{MetadataSpace, StateSamples};
+use cluster::net::{Peers, Survey};
+use cluster::secrets::Keyring;
+use cluster::time::ClockTracker;
+use cluster::{ClusterError, ReplicatedState};
+use parking_lot::Mutex;
+use runtime::Tasks;
+use types::{ErrorKind, NodeId};
+use wire::{Failure, code};
+
+use super::Platform;
+use crate::config::Config;
+
+/// The components of a running member, for RPC handlers and the lifecycle. Background tasks never receive it; they
+/// get clones of the individual handles.
+pub struct Member {
+    pub identity: Identity,
+    pub platform: Platform,
+    pub config: Config,
+    /// The task group of background tasks and of work that outlives its request.
+    pub background: Tasks,
+
+    pub state: ReplicatedState,
+    pub metadata_space: MetadataSpace,
+    /// Caches that the first pool exists; pools are never deleted.
+    pub is_formed: AtomicBool,
+
+    pub volumes: Arc<Volumes>,
+    pub reader: BlockReader,
+    pub writer: BlockWriter,
+
+    pub peers: Peers,
+    pub survey: Survey,
+    pub clock_tracker: Arc<ClockTracker>,
+    pub state_samples: Arc<StateSamples>,
+
+    pub keystore: Keystore,
+    pub keyring: Keyring,
+    /// This node's TLS certificate and key.
+    pub credentials: Credentials,
+    /// The CA certificate.
+    pub authority_pem: String,
+    /// The seed of the cluster's FastCDC gear table.
+    pub gear_seed: u64,
+    /// The join tokens that this node has issued.
+    pub tokens: Mutex<TokenBook>,
+
+    /// The backup runner, once this process has an incarnation.
+    pub backups: Arc<OnceLock<backup::Handle>>,
+}
+
+impl Member {
+    /// Returns this node's ID.
+    pub const fn node(&self) -> NodeId {
+        self.identity.node
+    }
+
+    /// Fails until the first pool exists, without which blocks cannot be placed.
+    pub async fn require_formed(&self) -> Result<(), ClusterError> {
+        if self.is_formed.load(Ordering::Relaxed) {
+            return Ok(());
+        }
+        let (pools, nodes) =
+            self.state.read(|view| Ok::<_, ClusterError>((view.pools()?.len(), view.nodes()?.len()))).await?;
+        if pools > 0 {
+            self.is_formed.store(true, Ordering::Relaxed);
+            return Ok(());
+        }
+        let expected = self.identity.first_nodes;
+        let message = format!("the cluster is forming: {nodes} of {expected} expected nodes have joined");
+        let failure = Failure::new(ErrorKind::Conflict, code::CLUSTER_FORMING, message);
+        Err(failure.with("joined", nodes).with("bootstrap_expect", expected).into())
+    }
+}

@@ -1,0 +1,101 @@
+//! Tracks the requests in flight, so that shutdown can drain them.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use runtime::metrics::{Family, Gauge, Labels};
+use runtime::{Clock, Metrics, Seed};
+use tokio::sync::watch;
+use wire::RequestId;
+
+/// The requests in flight on all listeners. Clones share their state.
+#[derive(Clone)]
+pub struct RequestTracker {
+    shared: Arc<Shared>,
+}
+
+struct Shared {
+    /// Random, to make request IDs unique across processes.
+    prefix: u64,
+    next_number: AtomicU64,
+    state: watch::Sender<State>,
+    gauges: Family<Labels, Gauge>,
+}
+
+#[derive(Default)]
+struct State {
+    closed: bool,
+    /// The method of each request, by number.
+    in_flight: BTreeMap<u64, String>,
+}
+
+/// Counts a request as in flight until dropped.
+pub struct RequestGuard {
+    tracker: RequestTracker,
+    number: u64,
+    gauge: Gauge,
+}
+
+impl RequestTracker {
+    /// Creates a tracker that admits requests.
+    pub fn new(metrics: &Metrics, seed: &Seed) -> Self {
+        let gauges = metrics.gauges("grpc_requests_in_flight", "Requests being handled, by listener");
+        let shared =
+            Shared { prefix: seed.u64(), next_number: AtomicU64::new(1), state: watch::Sender::default(), gauges };
+        Self { shared: Arc::new(shared) }
+    }
+
+    /// Returns the in-flight gauge of a listener.
+    pub fn gauge(&self, listener: &str) -> Gauge {
+        self.shared.gauges.get_or_create(&vec![("listener", listener.to_owned())]).clone()
+    }
+
+    /// Allocates a request number and the ID derived from it.
+    pub fn next_id(&self) -> (u64, RequestId) {
+        let number = self.shared.next_number.fetch_add(1, Ordering::Relaxed);
+        (number, RequestId::new(self.shared.prefix, number))
+    }
+
+    /// Starts tracking a request, or returns `None` after [`Self::close`].
+    pub fn admit(&self, number: u64, method: &str, gauge: &Gauge) -> Option<RequestGuard> {
+        let mut admitted = false;
+        // Do not notify: `drain` only waits for the set to become empty.
+        self.shared.state.send_if_modified(|state| {
+            admitted = !state.closed;
+            if admitted {
+                state.in_flight.insert(number, method.to_owned());
+            }
+            false
+        });
+        admitted.then(|| {
+            gauge.inc();
+            RequestGuard { tracker: self.clone(), number, gauge: gauge.clone() }
+        })
+    }
+
+    /// Stops admitting requests.
+    pub fn close(&self) {
+        self.shared.state.send_modify(|state| state.closed = true);
+    }
+
+    /// Waits up to `limit` for all requests to finish, and returns the methods of those that did not.
+    pub async fn drain(&self, clock: &Clock, limit: Duration) -> Vec<String> {
+        let mut state = self.shared.state.subscribe();
+        match clock.timeout(limit, state.wait_for(|state| state.in_flight.is_empty())).await {
+            Ok(_) => Vec::new(),
+            Err(_) => self.shared.state.borrow().in_flight.values().cloned().collect(),
+        }
+    }
+}
+
+impl Drop for RequestGuard {
+    fn drop(&mut self) {
+        self.gauge.dec();
+        self.tracker.shared.state.send_if_modified(|state| {
+            state.in_flight.remove(&self.number);
+            state.closed
+        });
+    }
+}

@@ -1,0 +1,40 @@
+//! Issues join tokens.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use auth::{Expiry, Token, token_fingerprint};
+use runtime::blocking;
+use types::{Act, Action, Operation, Principal};
+
+use super::Member;
+use crate::NodeError;
+
+const TOKEN_LIFETIME: Duration = Duration::from_hours(24);
+
+impl Member {
+    /// Issues join tokens and returns them once the audit log records them.
+    ///
+    /// # Errors
+    /// This node lacks the CA key that it needs to redeem them, or they could not be stored or audited.
+    pub async fn issue_tokens(self: &Arc<Self>, principal: Principal, count: u32) -> Result<Vec<String>, NodeError> {
+        let member = Arc::clone(self);
+        let tokens = blocking(move || member.create_tokens(count)).await?;
+        if !tokens.is_empty() {
+            let fingerprints: Vec<_> = tokens.iter().map(|token| token_fingerprint(token.secret.expose())).collect();
+            let event = Act { action: Action::MakeTokens, object: fingerprints.join(", ") };
+            self.state.propose_for(principal, Operation::Note(event)).await?;
+        }
+        Ok(tokens.iter().map(Token::encode).collect())
+    }
+
+    fn create_tokens(&self, count: u32) -> Result<Vec<Token>, NodeError> {
+        let (cluster, address) = (self.identity.cluster, &self.config.network.advertise);
+        let authority = self.keystore.authority(cluster)?.ok_or(NodeError::NotAuthority { node: self.node() })?;
+        let expiry = Expiry { now: self.platform.wall(), lifetime: TOKEN_LIFETIME };
+        let mut book = self.tokens.lock();
+        (0..count)
+            .map(|_| Ok(book.issue(cluster, address.clone(), authority.certificate(), expiry, &self.platform.seed)?))
+            .collect()
+    }
+}

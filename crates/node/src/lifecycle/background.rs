@@ -1,0 +1,113 @@
+//! Starts every background task of a member, giving each the handles that it needs.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use cluster::TaskRunner;
+use cluster::gc::{FreedCollector, OrphanCollector, RemovalLocks};
+use cluster::maintenance::{Compactor, ConsistencyChecker, Housekeeper, Reopener, ScrubPace, Scrubber};
+use cluster::membership::MembershipController;
+use cluster::net::Heartbeat;
+use cluster::recovery::{DamageReporter, LossReporter, Reconciler, RepairContext, Repairer};
+use cluster::scheduler::Scheduler;
+use cluster::secrets::KeySync;
+use cluster::time::{ClockMonitor, Ticker, Timekeeper, tick_period};
+use runtime::OnError;
+
+use crate::backups::{BackupHost, BackupLauncher};
+use crate::config::mebibytes;
+use crate::daemon::Member;
+use crate::metrics::Collector;
+
+const SECONDS_PER_DAY: i64 = 86_400;
+
+/// Starts the tasks in the member's background group.
+pub fn spawn(member: &Member, scratch_dir: PathBuf) {
+    let runner = TaskRunner { tasks: member.background.clone(), clock: member.platform.clock.clone() };
+    spawn_control(&runner, member);
+    spawn_storage(&runner, member);
+    spawn_backups(member, scratch_dir);
+}
+
+fn spawn_control(runner: &TaskRunner, member: &Member) {
+    let Member { state, peers, survey, .. } = member;
+    runner.spawn("heartbeat", Heartbeat { peers: peers.clone(), address: member.config.network.advertise.clone() });
+    let bootstrap_expect = member.identity.first_nodes.into();
+    let controller =
+        MembershipController { state: state.clone(), peers: peers.clone(), survey: survey.clone(), bootstrap_expect };
+    runner.spawn("membership", controller);
+    runner.spawn("key sync", KeySync::new(member.keyring.clone()));
+    runner.spawn("timekeeper", Timekeeper::new(state.clone(), survey.clone()));
+    runner.spawn("clock monitor", ClockMonitor { state: state.clone(), tracker: Arc::clone(&member.clock_tracker) });
+    runner.spawn("housekeeping", Housekeeper { state: state.clone() });
+    let samples = Arc::clone(&member.state_samples);
+    runner.spawn("consistency", ConsistencyChecker::new(state.clone(), survey.clone(), samples));
+    runner.spawn("metadata space", member.metadata_space.clone());
+    let volumes = Arc::clone(&member.volumes);
+    runner.spawn("metrics collector", Collector::new(state.clone(), peers.clone(), volumes, &member.platform.metrics));
+}
+
+fn spawn_storage(runner: &TaskRunner, member: &Member) {
+    let (state, volumes) = (|| member.state.clone(), || Arc::clone(&member.volumes));
+    let (blocks, metrics) = (&member.config.blocks, &member.platform.metrics);
+    let tick = tick_period(member.config.sessions.lease_seconds);
+    let locks = Arc::new(RemovalLocks::new(&member.volumes.ids()));
+    let losses = LossReporter::new(state(), volumes());
+
+    let orphans = OrphanCollector::new(state(), member.survey.clone(), volumes(), Arc::clone(&locks), tick, metrics);
+    runner.spawn("ticks", Ticker::new(state(), tick, orphans.quarantined()));
+    runner.spawn("gc orphans", orphans);
+    runner.spawn("gc freed", FreedCollector::new(state(), volumes()));
+
+    let repair = RepairContext {
+        state: state(),
+        peers: member.peers.clone(),
+        reader: member.reader.clone(),
+        volumes: volumes(),
+        removal_locks: locks,
+        losses: losses.clone(),
+        bytes_per_second: mebibytes(blocks.repair_mib_per_second),
+    };
+    runner.spawn("repair", Repairer::new(repair, &runner.clock, metrics));
+
+    let pace = ScrubPace {
+        period_seconds: i64::from(blocks.scrub_days) * SECONDS_PER_DAY,
+        bytes_per_second: mebibytes(blocks.scrub_mib_per_second),
+    };
+    for volume in member.volumes.ids() {
+        let bytes_per_second = mebibytes(blocks.compaction_mib_per_second);
+        runner.spawn("compact", Compactor { volumes: volumes(), volume, bytes_per_second });
+        runner.spawn("damage", DamageReporter::new(state(), volumes(), losses.clone(), volume));
+        runner.spawn("reconcile", Reconciler::new(state(), volumes(), losses.clone(), volume));
+        runner.spawn("reopen", Reopener::new(volumes(), volume));
+        runner.spawn("scrub", Scrubber::new(volumes(), volume, pace));
+    }
+}
+
+fn spawn_backups(member: &Member, scratch_dir: PathBuf) {
+    let Member { state, config, platform, background, .. } = member;
+    let host = BackupHost {
+        state: state.clone(),
+        peers: member.peers.clone(),
+        reader: member.reader.clone(),
+        keystore: member.keystore.clone(),
+    };
+    let launcher = BackupLauncher {
+        host: Arc::new(host),
+        platform: platform.clone(),
+        tasks: background.clone(),
+        address: config.network.advertise.clone(),
+        scratch_dir,
+        object_bytes: (config.backup.object_mib as usize) << 20,
+        handle: Arc::clone(&member.backups),
+    };
+    background.spawn("incarnation", OnError::EndProcess, launcher.run());
+    let scheduler = Scheduler {
+        node: state.node,
+        cluster: member.identity.cluster,
+        consensus: state.consensus.clone(),
+        clock: platform.clock.clone(),
+        max_concurrent_jobs: config.backup.max_concurrent_jobs,
+    };
+    scheduler.spawn(background, &platform.metrics);
+}

@@ -1,0 +1,134 @@
+//! Bootstraps a new cluster with this node as its first member.
+//!
+//! The durable steps are: write the identity as *joining*, write the keystore, create the Raft log, initialize Raft and
+//! register this node, write the identity as *member*. After a crash before the last step, nothing outside this node
+//! knows the cluster, and the next attempt clears the directory.
+
+use std::sync::Arc;
+
+use auth::{Authority, Credentials, Identity, IdentityFile, Keystore, NodeKey, Secret};
+use cluster::ClusterError;
+use runtime::blocking;
+use types::{Act, Action, ClusterId, NewNode, NodeId, Operation, Outcome, Principal, Registration, VolumeId};
+
+use super::{join, member};
+use crate::NodeError;
+use crate::daemon::{Bootstrapped, Daemon, Member};
+
+/// The first node ID that the state machine assigns.
+const FIRST_NODE: NodeId = NodeId(1);
+
+/// The maximum length of a certificate's common name (RFC 5280, appendix A.1).
+const ADMIN_NAME_MAX: usize = 64;
+
+/// What is created before Raft starts.
+struct Prepared {
+    identity: Identity,
+    authority: Authority,
+    fingerprint: String,
+}
+
+/// Creates a cluster and starts this node as its member.
+///
+/// # Errors
+/// The node is already a member, an argument is invalid, or a step failed. A failed attempt can be repeated.
+pub async fn bootstrap(
+    daemon: &Arc<Daemon>,
+    principal: Principal,
+    bootstrap_expect: u32,
+    admin: &str,
+) -> Result<Bootstrapped, NodeError> {
+    join::ensure_unjoined(daemon)?;
+    let bootstrap_expect = u16::try_from(bootstrap_expect)
+        .ok()
+        .filter(|nodes| matches!(nodes, 1 | 3 | 5))
+        .ok_or(NodeError::BootstrapExpect { bootstrap_expect })?;
+    if admin.is_empty() || admin.len() > ADMIN_NAME_MAX {
+        return Err(NodeError::AdminName { length: admin.len() });
+    }
+    join::clear_failed_attempt(daemon).await?;
+    // Bind first, so that a port conflict is found before anything is written.
+    let listener = runtime::net::listen(daemon.config.network.listen).await?;
+    let volumes = daemon.volume_opener().create(&daemon.config.volumes).await?;
+    let prepared = prepare(daemon, bootstrap_expect, volumes.ids()).await?;
+    let member = member::open(daemon, prepared.identity.clone(), volumes).await?;
+    if let Err(error) = register(daemon, &member, &principal, &prepared).await {
+        join::abandon(&member).await;
+        return Err(error);
+    }
+    member::start(daemon, &member, listener);
+    issue_credentials(daemon, &member, &prepared, principal, admin).await
+}
+
+/// Issues the first administrator's certificate and the join tokens.
+async fn issue_credentials(
+    daemon: &Daemon,
+    member: &Arc<Member>,
+    prepared: &Prepared,
+    principal: Principal,
+    admin: &str,
+) -> Result<Bootstrapped, NodeError> {
+    let platform = &daemon.platform;
+    let certified = Act { action: Action::CertifyAdmin, object: admin.to_owned() };
+    let admin = prepared.authority.issue_admin(admin, platform.seed.bytes(), platform.wall())?;
+    member.state.propose_for(principal.clone(), Operation::Note(certified)).await?;
+    let others = prepared.identity.first_nodes.saturating_sub(1);
+    Ok(Bootstrapped {
+        cluster: prepared.identity.cluster,
+        address: daemon.config.network.advertise.clone(),
+        authority_pem: prepared.authority.certificate().pem().to_owned(),
+        admin,
+        tokens: member.issue_tokens(principal, others.into()).await?,
+    })
+}
+
+/// Writes the identity as joining, then the keys and the empty Raft log.
+async fn prepare(daemon: &Arc<Daemon>, bootstrap_expect: u16, volumes: Vec<VolumeId>) -> Result<Prepared, NodeError> {
+    let daemon = Arc::clone(daemon);
+    blocking(move || {
+        let platform = &daemon.platform;
+        let cluster = ClusterId(platform.seed.uuid());
+        let identity = Identity::joining(cluster, FIRST_NODE, bootstrap_expect, volumes);
+        IdentityFile::new(platform.files.clone(), daemon.dir.path().to_owned()).write(&identity)?;
+        let authority = Authority::create(cluster, platform.wall())?;
+        let key = NodeKey::generate()?;
+        let request = key.signing_request()?;
+        let certificate = authority.sign_node(&request, FIRST_NODE, platform.seed.bytes(), platform.wall())?;
+        let keystore = Keystore::open(platform.files.clone(), daemon.dir.keystore())?;
+        keystore.put_authority_certificate(authority.certificate())?;
+        keystore.put_authority_key(&authority.key_pem())?;
+        keystore.put_node(&Credentials::new(&certificate, authority.certificate(), &key)?)?;
+        keystore.put_gear_seed(&Secret::new(platform.seed.bytes()))?;
+        member::create_log(&daemon, FIRST_NODE)?;
+        Ok(Prepared { identity, authority, fingerprint: key.fingerprint().as_str().to_owned() })
+    })
+    .await
+}
+
+/// Initializes Raft, registers this node, and marks the identity as member.
+async fn register(
+    daemon: &Daemon,
+    member: &Member,
+    principal: &Principal,
+    prepared: &Prepared,
+) -> Result<(), NodeError> {
+    register_in_raft(member, principal.clone(), prepared.fingerprint.clone()).await?;
+    let file = IdentityFile::new(daemon.platform.files.clone(), daemon.dir.path().to_owned());
+    let identity = prepared.identity.clone().into_member();
+    blocking(move || file.write(&identity)).await?;
+    Ok(member.peers.registry.refresh(&member.state).await?)
+}
+
+async fn register_in_raft(member: &Member, principal: Principal, key_fingerprint: String) -> Result<(), NodeError> {
+    member.state.consensus.initialize().await?;
+    let node = NewNode {
+        address: member.config.network.advertise.clone(),
+        volumes: member.identity.volumes.clone(),
+        key_fingerprint,
+    };
+    match member.state.propose_for(principal, Operation::Register(Registration::AddNode(node))).await? {
+        Outcome::Node(node) if node.id == FIRST_NODE => Ok(()),
+        Outcome::Node(node) => Err(NodeError::FirstNodeId { found: node.id, expected: FIRST_NODE }),
+        other => Err(ClusterError::unexpected("AddNode", &other).into()),
+    }
+}

@@ -1,0 +1,208 @@
+//! Joins an existing cluster with a token.
+//!
+//! The durable steps are: write the identity as *joining* and this node's key; enrol with the cluster; store the
+//! certificate and secrets; create the Raft log; write the identity as *member*. Raft starts only after that, because
+//! the node may be given a vote at any time. A member without a log has therefore lost it, and must not start with an
+//! empty one (rule P6).
+//!
+//! After a crash before the last step, a retry with the same token reuses the key and receives the same node ID.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use auth::{
+    AuthorityCertificate, Credentials, Identity, IdentityFile, Keystore, MembershipState, NodeKey, Secret, Token,
+    cluster_name, fetch_authority,
+};
+use cluster::ClusterError;
+use consensus::Status;
+use runtime::blocking;
+use types::{ClusterId, NodeId, VolumeId};
+use wire::{ClientTls, Endpoint, v1};
+
+use super::{member, shutdown};
+use crate::NodeError;
+use crate::daemon::{Daemon, Joined, Member};
+
+/// Allows for the transfer of a large Raft snapshot.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(120);
+const ABANDON_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Joins the cluster that issued the token, and returns once this node has caught up.
+///
+/// # Errors
+/// The node is already a member, the token is rejected, or the cluster is unreachable. A failed attempt can be
+/// repeated.
+pub async fn join(daemon: &Arc<Daemon>, token: &str) -> Result<Joined, NodeError> {
+    ensure_unjoined(daemon)?;
+    let token: Token = token.parse()?;
+    let previous_key = clear_failed_attempt(daemon)
+        .await?
+        .filter(|previous| previous.cluster == token.cluster)
+        .map(|previous| previous.key);
+    // Bind first, so that a port conflict is found before anything is written.
+    let listener = runtime::net::listen(daemon.config.network.listen).await?;
+    let authority = fetch_authority(token.cluster, &token.address, token.authority_pin).await?;
+    let volumes = daemon.volume_opener().create(&daemon.config.volumes).await?;
+    let identity = match enrol(daemon, &token, authority, previous_key, volumes.ids()).await {
+        Ok(identity) => identity,
+        Err(error) => {
+            volumes.close().await;
+            return Err(error);
+        }
+    };
+    let joined = Joined { node: identity.node, cluster: identity.cluster };
+    let member = member::open(daemon, identity, volumes).await?;
+    member::start(daemon, &member, listener);
+    catch_up(&member).await?;
+    Ok(joined)
+}
+
+/// Obtains and stores this node's ID, certificate and secrets.
+async fn enrol(
+    daemon: &Arc<Daemon>,
+    token: &Token,
+    authority: AuthorityCertificate,
+    previous_key: Option<NodeKey>,
+    volumes: Vec<VolumeId>,
+) -> Result<Identity, NodeError> {
+    let key = prepare(daemon, token.cluster, volumes.clone(), previous_key).await?;
+    let response = send_request(daemon, token, &authority, &key, &volumes).await?;
+    store(daemon, token, authority, key, response, volumes).await
+}
+
+/// Fails if the node is already a member.
+pub fn ensure_unjoined(daemon: &Daemon) -> Result<(), NodeError> {
+    match daemon.member() {
+        Ok(member) => Err(NodeError::AlreadyMember { identity: member.identity.to_string() }),
+        Err(_) => Ok(()),
+    }
+}
+
+/// What a retry reuses from an interrupted join.
+pub struct PreviousAttempt {
+    cluster: ClusterId,
+    /// May already be registered with the cluster.
+    key: NodeKey,
+}
+
+/// Deletes what an interrupted bootstrap or join left behind, except the node's key.
+///
+/// # Errors
+/// The directory holds a Raft log without an identity, or belongs to a member.
+pub async fn clear_failed_attempt(daemon: &Arc<Daemon>) -> Result<Option<PreviousAttempt>, NodeError> {
+    let daemon = Arc::clone(daemon);
+    blocking(move || {
+        let (files, dir) = (&daemon.platform.files, &daemon.dir);
+        let identity = IdentityFile::new(files.clone(), dir.path().to_owned()).read()?;
+        let Some(identity) = identity else {
+            return if files.exists(&dir.raft())? || files.exists(&dir.raft_marker())? {
+                Err(NodeError::MissingIdentity { path: dir.raft() })
+            } else {
+                Ok(None)
+            };
+        };
+        if identity.state == MembershipState::Member {
+            return Err(NodeError::AlreadyMember { identity: identity.to_string() });
+        }
+        files.remove_dir_all(&dir.raft())?;
+        files.remove_if_there(&dir.raft_marker())?;
+        files.remove_if_there(&dir.tokens())?;
+        let key = Keystore::open(files.clone(), dir.keystore())?.node_key()?;
+        let key = key.map(|pem| NodeKey::from_pem(&pem)).transpose()?;
+        Ok(key.map(|key| PreviousAttempt { cluster: identity.cluster, key }))
+    })
+    .await
+}
+
+/// Closes a member that was never started, so that the attempt can be repeated.
+pub async fn abandon(member: &Member) {
+    if let Err(error) = shutdown::close(member, ABANDON_TIMEOUT).await {
+        tracing::warn!(%error, "failed to close the partially initialized member");
+    }
+}
+
+/// Writes the identity as joining, and this node's key.
+async fn prepare(
+    daemon: &Arc<Daemon>,
+    cluster: ClusterId,
+    volumes: Vec<VolumeId>,
+    previous_key: Option<NodeKey>,
+) -> Result<NodeKey, NodeError> {
+    let daemon = Arc::clone(daemon);
+    blocking(move || {
+        let (files, dir) = (&daemon.platform.files, &daemon.dir);
+        let identity = Identity::joining(cluster, NodeId(0), 0, volumes);
+        IdentityFile::new(files.clone(), dir.path().to_owned()).write(&identity)?;
+        let key = previous_key.map_or_else(NodeKey::generate, Ok)?;
+        Keystore::open(files.clone(), dir.keystore())?.put_node_key(&key.to_pem())?;
+        Ok(key)
+    })
+    .await
+}
+
+/// Sends the enrolment request to the node that issued the token.
+async fn send_request(
+    daemon: &Daemon,
+    token: &Token,
+    authority: &AuthorityCertificate,
+    key: &NodeKey,
+    volumes: &[VolumeId],
+) -> Result<v1::JoinResponse, NodeError> {
+    let tls = ClientTls {
+        server_name: cluster_name(token.cluster),
+        authority: wire::Authority(authority.pem().to_owned()),
+        identity: None,
+    };
+    let connection = Endpoint::Tcp { address: token.address.clone(), tls }.connect().await?;
+    let request = v1::JoinRequest {
+        secret: token.secret.expose().to_vec().into(),
+        certificate_request_pem: key.signing_request()?,
+        address: daemon.config.network.advertise.clone(),
+        volumes: volumes.iter().map(VolumeId::to_string).collect(),
+    };
+    Ok(connection.enrolment().join(request).await?.into_inner())
+}
+
+/// Stores the response, creates the Raft log, and marks the identity as member.
+async fn store(
+    daemon: &Arc<Daemon>,
+    token: &Token,
+    authority: AuthorityCertificate,
+    key: NodeKey,
+    response: v1::JoinResponse,
+    volumes: Vec<VolumeId>,
+) -> Result<Identity, NodeError> {
+    let invalid =
+        |reason: String| NodeError::from(ClusterError::InvalidResponse { peer: token.address.clone(), reason });
+    if response.cluster != token.cluster.to_string() {
+        return Err(invalid(format!("node belongs to cluster {}, expected {}", response.cluster, token.cluster)));
+    }
+    let first_nodes = u16::try_from(response.first_nodes).map_err(|error| invalid(error.to_string()))?;
+    let (daemon, cluster) = (Arc::clone(daemon), token.cluster);
+    blocking(move || {
+        let (files, dir) = (&daemon.platform.files, &daemon.dir);
+        let keystore = Keystore::open(files.clone(), dir.keystore())?;
+        keystore.put_authority_certificate(&authority)?;
+        keystore.put_node(&Credentials::new(&response.certificate_pem, &authority, &key)?)?;
+        keystore.put_gear_seed(&Secret::new(response.gear_seed.to_be_bytes()))?;
+        member::create_log(&daemon, NodeId(response.node))?;
+        let identity = Identity::joining(cluster, NodeId(response.node), first_nodes, volumes).into_member();
+        IdentityFile::new(files.clone(), dir.path().to_owned()).write(&identity)?;
+        Ok(identity)
+    })
+    .await
+}
+
+/// Waits until this node is in the Raft group and has applied everything committed so far.
+async fn catch_up(member: &Member) -> Result<(), NodeError> {
+    let node = member.node();
+    let is_member =
+        move |status: &Status| status.leader.is_some() && status.members.iter().any(|member| member.node == node);
+    let clock = &member.platform.clock;
+    let timed_out = |_| NodeError::CatchUpTimeout { node, limit: CATCH_UP_TIMEOUT };
+    clock.timeout(CATCH_UP_TIMEOUT, member.state.consensus.wait_status(is_member)).await.map_err(timed_out)??;
+    // A linearizable read waits for all earlier commits to be applied.
+    clock.timeout(CATCH_UP_TIMEOUT, member.state.consensus.read()).await.map_err(timed_out)??;
+    Ok(member.peers.registry.refresh(&member.state).await?)
+}

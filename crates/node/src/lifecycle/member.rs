@@ -1,0 +1,149 @@
+//! Assembles a [`Member`] from the data directory and starts it.
+
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+
+use auth::{AuthorityCertificate, Credentials, Identity, Keystore, TokenBook};
+use blockstore::volumes::Volumes;
+use cluster::ReplicatedState;
+use cluster::data::{BlockReader, BlockWriter};
+use cluster::maintenance::{MetadataSpace, StateSamples};
+use cluster::net::{Channels, PeerTransport, Peers, Registry, Survey};
+use cluster::secrets::Keyring;
+use cluster::status::NodeReporter;
+use cluster::time::ClockTracker;
+use consensus::{Options, Retention, Surroundings};
+use parking_lot::Mutex;
+use runtime::{OnError, blocking};
+use tokio::net::TcpListener;
+use types::NodeId;
+use zeroize::Zeroizing;
+
+use super::background;
+use crate::config::mebibytes;
+use crate::daemon::{Daemon, Member, Platform};
+use crate::{NodeError, rpc};
+
+/// The contents of the keystore that a member needs at startup.
+struct Keys {
+    keystore: Keystore,
+    tokens: TokenBook,
+    credentials: Credentials,
+    authority: AuthorityCertificate,
+    gear_seed: u64,
+}
+
+/// Opens the data directory and starts Raft.
+///
+/// # Errors
+/// A file is missing, corrupt, or belongs to another node.
+pub async fn open(daemon: &Daemon, identity: Identity, volumes: Volumes) -> Result<Arc<Member>, NodeError> {
+    let Platform { tasks, clock, files, metrics, .. } = &daemon.platform;
+    let (config, node, volumes) = (&daemon.config, identity.node, Arc::new(volumes));
+    let keys = open_keys(daemon, node).await?;
+    let clock_tracker = open_clock_tracker(daemon).await;
+
+    let (channels, registry) = (Arc::new(channels(&identity, &keys)), Registry::default());
+    let transport = Arc::new(PeerTransport::new(node, clock.clone(), Arc::clone(&channels), registry.clone()));
+    let context = Surroundings {
+        tasks: tasks.clone(),
+        clock: clock.clone(),
+        files: files.clone(),
+        metrics: metrics.clone(),
+        transport,
+    };
+    let state = ReplicatedState { node, consensus: consensus::start(raft_options(daemon, node), context).await? };
+    registry.refresh(&state).await?;
+    let peers = Peers::new(node, channels, registry, clock.clone());
+
+    let background = tasks.child("background");
+    let keyring = Keyring::new(state.clone(), peers.clone(), keys.keystore.clone(), identity.cluster);
+    let state_samples = Arc::new(StateSamples::default());
+    let reporter = NodeReporter {
+        volumes: Arc::clone(&volumes),
+        keyring: keyring.clone(),
+        clock: Arc::clone(&clock_tracker),
+        samples: Arc::clone(&state_samples),
+    };
+    let reserve = mebibytes(config.metadata.reserve_mib);
+    Ok(Arc::new(Member {
+        metadata_space: MetadataSpace::new(files.clone(), config.data_dir.clone(), reserve, metrics),
+        reader: BlockReader::new(state.clone(), peers.clone(), Arc::clone(&volumes), clock.clone()),
+        writer: BlockWriter::new(state.clone(), peers.clone(), Arc::clone(&volumes), background.clone(), clock.clone()),
+        survey: Survey::new(state.clone(), peers.clone(), Arc::new(reporter)),
+        identity,
+        platform: daemon.platform.clone(),
+        config: config.clone(),
+        background,
+        state,
+        is_formed: AtomicBool::new(false),
+        volumes,
+        peers,
+        clock_tracker,
+        state_samples,
+        keystore: keys.keystore,
+        keyring,
+        credentials: keys.credentials,
+        authority_pem: keys.authority.pem().to_owned(),
+        gear_seed: keys.gear_seed,
+        tokens: Mutex::new(keys.tokens),
+        backups: Arc::default(),
+    }))
+}
+
+/// Publishes the member to the RPC handlers, serves the TLS port, and starts the background tasks.
+pub fn start(daemon: &Arc<Daemon>, member: &Arc<Member>, listener: TcpListener) {
+    daemon.set_member(Arc::clone(member));
+    let serving = rpc::serve_network(Arc::clone(daemon), Arc::clone(member), listener);
+    daemon.listeners.spawn("network", OnError::EndProcess, serving);
+    background::spawn(member, daemon.dir.scratch());
+    let (cluster, address) = (member.identity.cluster, &member.config.network.advertise);
+    tracing::info!(node = %member.node(), %cluster, %address, "running as a cluster member");
+}
+
+/// Creates the empty Raft log of a node that is about to become a member. Blocks.
+///
+/// # Errors
+/// A log already exists, or it cannot be written.
+pub fn create_log(daemon: &Daemon, node: NodeId) -> Result<(), NodeError> {
+    Ok(consensus::create(&raft_options(daemon, node), &daemon.platform.files)?)
+}
+
+fn raft_options(daemon: &Daemon, node: NodeId) -> Options {
+    /// The typical size of an entry that batches a few clients' operations.
+    const ENTRY_BYTES: u64 = 2 << 10;
+    let (dir, metadata) = (&daemon.dir, &daemon.config.metadata);
+    let retention = Retention::of_entries(metadata.log_entries.into());
+    let defaults = Options::new(node, daemon.config.network.advertise.clone(), dir.raft(), dir.raft_marker());
+    // Space is freed a segment at a time, so a short log needs small segments.
+    let segment_bytes = defaults.segment_bytes.min(retention.keep_entries * ENTRY_BYTES);
+    Options { retention, segment_bytes, reserve_bytes: mebibytes(metadata.reserve_mib), ..defaults }
+}
+
+async fn open_clock_tracker(daemon: &Daemon) -> Arc<ClockTracker> {
+    let (files, path, clock) = (daemon.platform.files.clone(), daemon.dir.clock(), daemon.platform.clock.clone());
+    Arc::new(blocking(move || ClockTracker::open(files, path, clock)).await)
+}
+
+async fn open_keys(daemon: &Daemon, node: NodeId) -> Result<Keys, NodeError> {
+    let files = daemon.platform.files.clone();
+    let (keystore, tokens) = (daemon.dir.keystore(), daemon.dir.tokens());
+    blocking(move || {
+        let keystore = Keystore::open(files.clone(), keystore)?;
+        let missing = |what| NodeError::MissingSecret { node, what };
+        Ok(Keys {
+            credentials: keystore.node()?.ok_or_else(|| missing("its certificate or key"))?,
+            authority: keystore.authority_certificate()?.ok_or_else(|| missing("the CA certificate"))?,
+            gear_seed: u64::from_be_bytes(*keystore.gear_seed()?.ok_or_else(|| missing("the gear seed"))?.expose()),
+            tokens: TokenBook::open(files, tokens)?,
+            keystore,
+        })
+    })
+    .await
+}
+
+fn channels(identity: &Identity, keys: &Keys) -> Channels {
+    let authority = wire::Authority(keys.authority.pem().to_owned());
+    let key = Zeroizing::new(keys.credentials.key_pem.expose().to_owned());
+    Channels::new(identity.cluster, &authority, &wire::Identity::new(keys.credentials.chain_pem.clone(), key))
+}

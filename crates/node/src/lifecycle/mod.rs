@@ -1,0 +1,11 @@
+//! The life of the process: startup, bootstrapping or joining a cluster, starting the member's tasks, and shutdown.
+
+mod background;
+mod bootstrap;
+mod commands;
+mod join;
+mod member;
+mod shutdown;
+mod startup;
+
+pub use startup::run;

@@ -1,0 +1,119 @@
+//! Orderly shutdown, in these steps under one deadline:
+//!
+//! 1. Reject new requests, signal the background tasks, and drain the requests in flight while Raft keeps running.
+//! 2. Transfer leadership, so that the other nodes need not wait for an election timeout.
+//! 3. Wait for the background tasks.
+//! 4. Close the listeners.
+//! 5. Stop Raft, which makes the applied state durable.
+//! 6. Close the volumes.
+//! 7. Stop the metrics endpoint and all other tasks.
+//!
+//! A step that fails or times out does not skip the later ones; the process exits with the first error. Aborted
+//! requests are not errors, since clients retry them. A crash at any step loses no acknowledged data.
+
+use std::time::Duration;
+
+use runtime::Clock;
+use tokio::time::Instant;
+
+use crate::NodeError;
+use crate::daemon::{Daemon, Member};
+
+/// For all steps together; well below systemd's default of 90 seconds.
+const DEADLINE: Duration = Duration::from_secs(28);
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
+/// Enough for one election.
+const TRANSFER_TIMEOUT: Duration = Duration::from_secs(3);
+/// An upload notices shutdown only between two requests.
+const BACKGROUND_TIMEOUT: Duration = Duration::from_secs(8);
+/// Only connections with aborted requests remain by then.
+const LISTENERS_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Shuts the node down.
+///
+/// # Errors
+/// The first step that failed or timed out.
+pub async fn run(daemon: &Daemon) -> Result<(), NodeError> {
+    let mut progress = Progress::new(daemon.platform.clock.clone());
+    let member = daemon.member().ok().cloned();
+    daemon.requests.close();
+    tracing::info!("rejecting new requests");
+    if let Some(member) = &member {
+        member.background.shutdown().cancel();
+    }
+    drain_requests(daemon, &progress).await;
+    if let Some(member) = &member {
+        transfer_leadership(member, &progress).await;
+        progress.record(member.background.close(progress.at_most(BACKGROUND_TIMEOUT)).await);
+    }
+    if let Err(stuck) = daemon.listeners.close(progress.at_most(LISTENERS_TIMEOUT)).await {
+        tracing::warn!(%stuck, "aborting open connections");
+    }
+    if let Some(member) = &member {
+        progress.record(close(member, progress.remaining()).await);
+    }
+    progress.record(daemon.platform.tasks.close(progress.remaining()).await);
+    progress.first_failure.map_or(Ok(()), Err)
+}
+
+struct Progress {
+    clock: Clock,
+    deadline: Instant,
+    first_failure: Option<NodeError>,
+}
+
+impl Progress {
+    fn new(clock: Clock) -> Self {
+        Self { deadline: clock.now() + DEADLINE, clock, first_failure: None }
+    }
+
+    fn remaining(&self) -> Duration {
+        self.deadline.saturating_duration_since(self.clock.now())
+    }
+
+    fn at_most(&self, limit: Duration) -> Duration {
+        limit.min(self.remaining())
+    }
+
+    fn record<E: Into<NodeError>>(&mut self, result: Result<(), E>) {
+        if let Err(failure) = result.map_err(Into::into) {
+            tracing::warn!(%failure, "shutdown step failed; continuing");
+            self.first_failure.get_or_insert(failure);
+        }
+    }
+}
+
+async fn drain_requests(daemon: &Daemon, progress: &Progress) {
+    let aborted = daemon.requests.drain(&progress.clock, progress.at_most(DRAIN_TIMEOUT)).await;
+    if !aborted.is_empty() {
+        tracing::warn!(methods = aborted.join(", "), "aborting requests that did not finish in time");
+    }
+}
+
+async fn transfer_leadership(member: &Member, progress: &Progress) {
+    if !member.state.consensus.is_leader() {
+        return;
+    }
+    let transferred = member.state.consensus.transfer_leadership(progress.at_most(TRANSFER_TIMEOUT)).await;
+    let status = member.state.consensus.status();
+    match (transferred, status.leader) {
+        (Ok(()), Some(leader)) if leader != member.node() => {
+            tracing::info!(%leader, term = status.term, "transferred leadership");
+        }
+        (Ok(()), _) => {}
+        (Err(error), _) => {
+            tracing::info!(%error, "failed to transfer leadership; the other nodes will hold an election")
+        }
+    }
+}
+
+/// Stops Raft and closes the volumes, the latter even if the former fails.
+pub async fn close(member: &Member, limit: Duration) -> Result<(), NodeError> {
+    let clock = &member.platform.clock;
+    let deadline = clock.now() + limit;
+    let stopped = member.state.consensus.stop(limit).await;
+    let remaining = deadline.saturating_duration_since(clock.now());
+    let closed = clock.timeout(remaining, member.volumes.close()).await;
+    stopped?;
+    closed.map_err(|_| NodeError::CloseTimeout { limit })
+}

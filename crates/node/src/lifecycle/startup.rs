@@ -1,0 +1,140 @@
+//! Starts the process and runs it until shutdown.
+
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use auth::{IdentityFile, MembershipState};
+use runtime::{OnError, blocking};
+use tokio::signal::unix::{Signal, SignalKind, signal};
+use tokio::sync::mpsc;
+
+use super::{commands, member, shutdown};
+use crate::NodeError;
+use crate::config::Config;
+use crate::daemon::{COMMAND_QUEUE, Command, Daemon, DataDir, Platform};
+use crate::rpc;
+
+/// Anyone who can open the socket is an administrator.
+const SOCKET_MODE: u32 = 0o600;
+/// How long to wait for blocking threads at exit.
+const THREADS_TIMEOUT: Duration = Duration::from_secs(1);
+/// For two state stores (one being received) of up to 1,024 files each, the Raft log and sockets.
+const OPEN_FILES: u64 = 4096;
+/// For the segments and index of each volume.
+const OPEN_FILES_PER_VOLUME: u64 = 512;
+
+/// Runs a node until SIGTERM or SIGINT.
+///
+/// # Errors
+/// Startup failed, or an essential task failed.
+pub fn run(config: &Path) -> Result<(), NodeError> {
+    let platform = Platform::real();
+    let config = Config::read(&platform.files, config)?;
+    runtime::telemetry::init(&config.telemetry())?;
+    raise_open_file_limit(&config);
+    let threads = tokio::runtime::Builder::new_multi_thread()
+        .enable_all()
+        .build()
+        .map_err(|source| NodeError::Runtime { source })?;
+    let result = threads.block_on(serve(platform, config));
+    // Any remaining threads are stuck in disk I/O whose result is no longer needed.
+    threads.shutdown_timeout(THREADS_TIMEOUT);
+    result
+}
+
+/// Raises `RLIMIT_NOFILE` to the hard limit. A low limit is only a warning, since a small node needs fewer files.
+fn raise_open_file_limit(config: &Config) {
+    let limit = runtime::raise_open_files_limit();
+    let wanted = OPEN_FILES + OPEN_FILES_PER_VOLUME * config.volumes.len() as u64;
+    if limit < wanted {
+        tracing::warn!(
+            "open file limit is only {limit} and the node exits if it runs out: raise the hard limit to {wanted} \
+             (ulimit -Hn, or LimitNOFILE in the systemd unit)"
+        );
+    }
+}
+
+async fn serve(platform: Platform, config: Config) -> Result<(), NodeError> {
+    // Install the handlers first, so that a signal during startup also causes an orderly shutdown.
+    let mut signals = Signals::watch()?;
+    let (sender, receiver) = mpsc::channel(COMMAND_QUEUE);
+    let dir = lock_data_dir(&platform, &config).await?;
+    let (listener, socket) = runtime::net::listen_unix(&config.admin.socket, SOCKET_MODE)?;
+    let daemon = Arc::new(Daemon::new(platform, config, dir, sender));
+    let serving = rpc::serve_local(Arc::clone(&daemon), listener);
+    daemon.listeners.spawn("admin", OnError::EndProcess, serving);
+    let result = tokio::select! {
+        result = start_and_wait(&daemon, receiver) => result,
+        name = signals.next() => {
+            tracing::info!("received {name}; shutting down");
+            Ok(())
+        }
+    };
+    let stopped = shutdown::run(&daemon).await;
+    let removed = blocking(move || socket.remove()).await;
+    result.and(stopped).and(removed.map_err(Into::into))
+}
+
+/// Starts the node and waits until an essential task fails.
+async fn start_and_wait(daemon: &Arc<Daemon>, receiver: mpsc::Receiver<Command>) -> Result<(), NodeError> {
+    serve_metrics(daemon).await?;
+    start_as_member(daemon).await?;
+    let serving = commands::serve(Arc::clone(daemon), receiver);
+    daemon.platform.tasks.spawn("commands", OnError::EndProcess, serving);
+    tracing::info!(socket = %daemon.config.admin.socket.display(), "node started");
+    daemon.platform.tasks.shutdown().cancelled().await;
+    daemon.platform.tasks.failure().map_or(Ok(()), |failure| Err(failure.into()))
+}
+
+async fn lock_data_dir(platform: &Platform, config: &Config) -> Result<DataDir, NodeError> {
+    let (files, path) = (platform.files.clone(), config.data_dir.clone());
+    blocking(move || DataDir::open(&files, &path)).await
+}
+
+async fn serve_metrics(daemon: &Daemon) -> Result<(), NodeError> {
+    let Platform { metrics, tasks, .. } = daemon.platform.clone();
+    let listener = runtime::net::listen(daemon.config.metrics.listen).await?;
+    let serving = crate::metrics::serve(listener, metrics, tasks.shutdown());
+    tasks.spawn("metrics", OnError::EndProcess, serving);
+    Ok(())
+}
+
+/// Resumes membership if the data directory has an identity; otherwise waits for `cluster init` or `cluster join`.
+async fn start_as_member(daemon: &Arc<Daemon>) -> Result<(), NodeError> {
+    let file = IdentityFile::new(daemon.platform.files.clone(), daemon.dir.path().to_owned());
+    let found = blocking(move || file.read()).await?;
+    match found.filter(|identity| identity.state == MembershipState::Member) {
+        None => {
+            daemon.set_unjoined();
+            tracing::info!("this node does not belong to a cluster yet");
+        }
+        Some(identity) => {
+            let listener = runtime::net::listen(daemon.config.network.listen).await?;
+            let volumes = daemon.volume_opener().open(&daemon.config.volumes, &identity.volumes).await?;
+            member::start(daemon, &member::open(daemon, identity, volumes).await?, listener);
+        }
+    }
+    Ok(())
+}
+
+/// The signals that trigger shutdown.
+struct Signals {
+    terminate: Signal,
+    interrupt: Signal,
+}
+
+impl Signals {
+    fn watch() -> Result<Self, NodeError> {
+        let watch = |kind| signal(kind).map_err(|source| NodeError::Runtime { source });
+        Ok(Self { terminate: watch(SignalKind::terminate())?, interrupt: watch(SignalKind::interrupt())? })
+    }
+
+    /// Waits for a signal and returns its name.
+    async fn next(&mut self) -> &'static str {
+        tokio::select! {
+            _ = self.terminate.recv() => "SIGTERM",
+            _ = self.interrupt.recv() => "SIGINT",
+        }
+    }
+}

@@ -1,0 +1,66 @@
+//! The Prometheus endpoint, and the task that samples the node's gauges.
+
+mod collector;
+
+use axum::Router;
+use axum::routing::get;
+use http::header::{CONNECTION, CONTENT_TYPE};
+use runtime::{Metrics, Shutdown};
+use tokio::net::TcpListener;
+
+pub use self::collector::Collector;
+
+const OPEN_METRICS: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
+
+/// Serves `GET /metrics` until shutdown.
+pub async fn serve(listener: TcpListener, metrics: Metrics, shutdown: Shutdown) -> std::io::Result<()> {
+    // Scrapes are infrequent, so idle connections are not kept.
+    let scrape = move || std::future::ready(([(CONTENT_TYPE, OPEN_METRICS), (CONNECTION, "close")], metrics.text()));
+    let server = axum::serve(listener, Router::new().route("/metrics", get(scrape)));
+    shutdown.unless_cancelled(server.into_future()).await.unwrap_or(Ok(()))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use runtime::{OnError, Tasks};
+    use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+
+    use super::*;
+
+    async fn send(request: &[u8]) -> String {
+        let metrics = Metrics::new();
+        metrics.gauge("answer", "The answer").set(42);
+        let tasks = Tasks::new("test");
+        let listener = runtime::net::listen("127.0.0.1:0".parse().unwrap()).await.unwrap();
+        let address = listener.local_addr().unwrap().to_string();
+        tasks.spawn("metrics", OnError::Log, serve(listener, metrics, tasks.shutdown()));
+        let mut stream = runtime::net::connect(&address).await.unwrap();
+        stream.write_all(request).await.unwrap();
+        let mut response = String::new();
+        stream.read_to_string(&mut response).await.unwrap();
+        tasks.close(Duration::from_secs(5)).await.unwrap();
+        response
+    }
+
+    #[tokio::test]
+    async fn scrape_returns_all_metrics() {
+        let response = send(b"GET /metrics HTTP/1.1\r\nHost: x\r\n\r\n").await;
+        assert!(response.starts_with("HTTP/1.1 200 OK\r\n"), "{response}");
+        assert!(response.contains("holdfast_answer 42\n") && response.ends_with("# EOF\n"), "{response}");
+    }
+
+    #[tokio::test]
+    async fn other_requests_are_rejected() {
+        for (request, status) in [
+            (&b"GET / HTTP/1.1\r\nConnection: close\r\n\r\n"[..], "404"),
+            (b"POST /metrics HTTP/1.1\r\nConnection: close\r\n\r\n", "405"),
+            (b"\x16\x03\x01\x00\r\n\r\n", "400"),
+            (b"GET /metrics\r\n\r\n", "400"),
+        ] {
+            let response = send(request).await;
+            assert!(response.starts_with(&format!("HTTP/1.1 {status} ")), "{response}");
+        }
+    }
+}

@@ -1,0 +1,126 @@
+//! The `Backups` service: starts, lists, watches and cancels backup jobs.
+
+use std::time::Duration;
+
+use cluster::{ClusterError, ReplicatedState};
+use runtime::OnError;
+use runtime::{Clock, Shutdown};
+use tokio::sync::mpsc;
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::{Request, Response, Status};
+use types::{Job, JobId, JobOperation, Operation, Outcome, PolicyId, Principal, Shrinkage};
+use wire::v1;
+use wire::v1::backups_server::Backups;
+
+use crate::rpc::{principal, service};
+
+/// Updates buffered for a slow watcher.
+const WATCH_QUEUE: usize = 4;
+const WATCH_INTERVAL: Duration = Duration::from_millis(50);
+/// Jobs per response.
+const JOBS_MAX: u32 = 1024;
+
+service!(BackupsService);
+
+impl BackupsService {
+    async fn propose_job(
+        &self,
+        principal: Principal,
+        step: &'static str,
+        operation: JobOperation,
+    ) -> Result<Response<v1::Job>, Status> {
+        match self.daemon.member()?.state.propose_for(principal, Operation::Job(operation)).await? {
+            Outcome::Job(job) => Ok(Response::new(job.into())),
+            other => Err(ClusterError::unexpected(step, &other).into()),
+        }
+    }
+}
+
+#[tonic::async_trait]
+impl Backups for BackupsService {
+    type WatchStream = ReceiverStream<Result<v1::Job, Status>>;
+
+    /// The node that receives the request coordinates the job, since it is known to be alive.
+    async fn run(&self, request: Request<v1::RunBackupRequest>) -> Result<Response<v1::Job>, Status> {
+        let (member, principal) = (self.daemon.member()?, principal(&request)?);
+        let v1::RunBackupRequest { policy, accept_shrunk, full } = request.into_inner();
+        let (coordinator, policy) = (member.node(), PolicyId(policy));
+        let shrinkage = if accept_shrunk { Shrinkage::Accept } else { Shrinkage::Refuse };
+        self.propose_job(principal, "Start", JobOperation::Start { policy, coordinator, shrinkage, full }).await
+    }
+
+    async fn watch(&self, request: Request<v1::WatchBackupRequest>) -> Result<Response<Self::WatchStream>, Status> {
+        let member = self.daemon.member()?;
+        let id = JobId(request.into_inner().job);
+        // Report an unknown job as an error of the RPC, not of the stream.
+        member.state.read(move |view| view.job(id)).await?;
+        let (sender, states) = mpsc::channel(WATCH_QUEUE);
+        let watching =
+            watch(member.state.clone(), member.platform.clock.clone(), member.background.shutdown(), id, sender);
+        member.background.spawn("watch job", OnError::Log, watching);
+        Ok(Response::new(ReceiverStream::new(states)))
+    }
+
+    async fn list(
+        &self,
+        request: Request<v1::ListBackupsRequest>,
+    ) -> Result<Response<v1::ListBackupsResponse>, Status> {
+        let v1::ListBackupsRequest { policy, limit } = request.into_inner();
+        let limit = limit.clamp(1, JOBS_MAX) as usize;
+        let policy = policy.map(PolicyId);
+        let jobs = self.daemon.member()?.state.read(move |view| newest_jobs(&view, policy, limit)).await?;
+        Ok(Response::new(v1::ListBackupsResponse { jobs: jobs.into_iter().map(Into::into).collect() }))
+    }
+
+    async fn cancel(&self, request: Request<v1::CancelBackupRequest>) -> Result<Response<v1::Job>, Status> {
+        let principal = principal(&request)?;
+        self.propose_job(principal, "Cancel", JobOperation::Cancel { job: JobId(request.into_inner().job) }).await
+    }
+}
+
+/// Sends the job's current state and every change until it finishes.
+async fn watch(
+    state: ReplicatedState,
+    clock: Clock,
+    shutdown: Shutdown,
+    id: JobId,
+    states: mpsc::Sender<Result<v1::Job, Status>>,
+) {
+    let mut sent: Option<Job> = None;
+    loop {
+        let job = match state.read_local(move |view| view.job(id)).await {
+            Ok(job) => job,
+            Err(error) => {
+                let _gone = states.send(Err(error.into())).await;
+                return;
+            }
+        };
+        if sent.as_ref() != Some(&job) {
+            if states.send(Ok(job.clone().into())).await.is_err() || job.is_over() {
+                return;
+            }
+            sent = Some(job);
+        }
+        let pause = clock.sleep(WATCH_INTERVAL);
+        tokio::select! {
+            () = pause => {}
+            () = states.closed() => return,
+            () = shutdown.cancelled() => return,
+        }
+    }
+}
+
+/// Returns the newest `limit` jobs, newest first.
+fn newest_jobs(view: &namespace::View, policy: Option<PolicyId>, limit: usize) -> Result<Vec<Job>, ClusterError> {
+    let mut newest = std::collections::VecDeque::with_capacity(limit);
+    for job in view.jobs() {
+        let job = job?;
+        if policy.is_none_or(|policy| job.policy == policy) {
+            if newest.len() == limit {
+                newest.pop_front();
+            }
+            newest.push_back(job);
+        }
+    }
+    Ok(newest.into_iter().rev().collect())
+}

@@ -1,0 +1,129 @@
+//! The `Cluster` service: bootstrap, join, status and node replacement.
+
+use cluster::ClusterError;
+use cluster::membership::{Replacement, plan_replacement};
+use cluster::status::{Scope, cluster_status};
+use tokio::sync::oneshot;
+use tonic::{Request, Response, Status};
+use types::{ErrorKind, NodeId, Operation, PgId, Registration, VolumeId};
+use wire::v1::cluster_server::Cluster;
+use wire::{Failure, each, v1};
+
+use crate::NodeError;
+use crate::daemon::Command;
+use crate::rpc::{calling_node, check_address, is_from_node, principal, service, too_many};
+
+const TOKENS_MAX: u32 = 64;
+
+service!(ClusterService);
+
+impl ClusterService {
+    /// Submits a bootstrap or join command and waits for its result.
+    async fn submit<T>(
+        &self,
+        request: impl FnOnce(oneshot::Sender<Result<T, NodeError>>) -> Command,
+    ) -> Result<T, Status> {
+        let stopping = || Failure::new(ErrorKind::Unavailable, "stopping", "node is shutting down");
+        let (reply, result) = oneshot::channel();
+        self.daemon.commands.send(request(reply)).await.map_err(|_| stopping())?;
+        Ok(result.await.map_err(|_| stopping())??)
+    }
+}
+
+#[tonic::async_trait]
+impl Cluster for ClusterService {
+    async fn initialize(
+        &self,
+        request: Request<v1::InitializeRequest>,
+    ) -> Result<Response<v1::InitializeResponse>, Status> {
+        let principal = principal(&request)?;
+        let v1::InitializeRequest { first_nodes, admin } = request.into_inner();
+        let created =
+            self.submit(|reply| Command::Bootstrap { principal, bootstrap_expect: first_nodes, admin, reply }).await?;
+        Ok(Response::new(v1::InitializeResponse {
+            cluster: created.cluster.to_string(),
+            address: created.address,
+            authority_pem: created.authority_pem,
+            admin_certificate_pem: created.admin.chain_pem,
+            admin_key_pem: created.admin.key_pem.expose().to_owned(),
+            tokens: created.tokens,
+        }))
+    }
+
+    async fn create_tokens(
+        &self,
+        request: Request<v1::CreateTokensRequest>,
+    ) -> Result<Response<v1::CreateTokensResponse>, Status> {
+        let member = self.daemon.member()?;
+        let principal = principal(&request)?;
+        let count = request.into_inner().count;
+        if !(1..=TOKENS_MAX).contains(&count) {
+            return Err(too_many("count", count as usize).into());
+        }
+        let tokens = member.issue_tokens(principal, count).await?;
+        Ok(Response::new(v1::CreateTokensResponse { tokens }))
+    }
+
+    async fn join(
+        &self,
+        request: Request<v1::JoinClusterRequest>,
+    ) -> Result<Response<v1::JoinClusterResponse>, Status> {
+        let token = request.into_inner().token;
+        let joined = self.submit(|reply| Command::Join { token, reply }).await?;
+        Ok(Response::new(v1::JoinClusterResponse { node: joined.node.0, cluster: joined.cluster.to_string() }))
+    }
+
+    async fn accept_time(
+        &self,
+        request: Request<v1::AcceptTimeRequest>,
+    ) -> Result<Response<v1::AcceptTimeResponse>, Status> {
+        let member = self.daemon.member()?;
+        let principal = principal(&request)?;
+        let shown = wire::time("shown", request.into_inner().shown)?;
+        member.state.propose_for(principal, Operation::AcceptTime { shown }).await?;
+        let state_time = member.state.read(|view| Ok::<_, ClusterError>(view.state_time())).await?;
+        Ok(Response::new(v1::AcceptTimeResponse { state_time: Some(state_time.into()) }))
+    }
+
+    async fn plan_replacement(
+        &self,
+        request: Request<v1::PlanReplacementRequest>,
+    ) -> Result<Response<v1::ReplacementPlan>, Status> {
+        let v1::PlanReplacementRequest { node, with, given_up } = request.into_inner();
+        let lost = given_up.iter().map(|volume| wire::uuid("given_up", volume).map(VolumeId));
+        let lost = lost.collect::<Result<Vec<_>, _>>()?;
+        let member = self.daemon.member()?;
+        let Replacement { reassignment, sole_replicas } =
+            plan_replacement(&member.state, &member.survey, NodeId(node), with.map(NodeId), &lost).await?;
+        Ok(Response::new(v1::ReplacementPlan {
+            replicas: reassignment.changes.into_iter().map(Into::into).collect(),
+            left: reassignment.unassigned.into_iter().map(PgId::get).collect(),
+            only_copies: sole_replicas,
+        }))
+    }
+
+    async fn reassign_replicas(
+        &self,
+        request: Request<v1::ReassignReplicasRequest>,
+    ) -> Result<Response<v1::ReassignReplicasResponse>, Status> {
+        let principal = principal(&request)?;
+        let replicas = each(request.into_inner().replicas)?;
+        let replace = Registration::ReassignReplicas { replicas };
+        self.daemon.member()?.state.propose_for(principal, Operation::Register(replace)).await?;
+        Ok(Response::new(v1::ReassignReplicasResponse {}))
+    }
+
+    async fn announce(&self, request: Request<v1::AnnounceRequest>) -> Result<Response<v1::AnnounceResponse>, Status> {
+        let caller = calling_node(&request)?;
+        let address = request.into_inner().address;
+        check_address(&address)?;
+        self.daemon.member()?.peers.registry.announce(caller, &address);
+        Ok(Response::new(v1::AnnounceResponse {}))
+    }
+
+    async fn status(&self, request: Request<v1::ClusterStatusRequest>) -> Result<Response<v1::ClusterStatus>, Status> {
+        let scope = if is_from_node(&request) { Scope::ThisNode } else { Scope::AllNodes };
+        let member = self.daemon.member()?;
+        Ok(Response::new(cluster_status(&member.state, &member.survey, &member.identity, scope).await?))
+    }
+}

@@ -1,0 +1,19 @@
+//! Services for administrators.
+
+mod audit;
+mod backups;
+mod cluster;
+mod policies;
+mod quotas;
+mod schedules;
+mod sites;
+mod snapshots;
+
+pub use self::audit::AuditService;
+pub use self::backups::BackupsService;
+pub use self::cluster::ClusterService;
+pub use self::policies::PoliciesService;
+pub use self::quotas::QuotasService;
+pub use self::schedules::SchedulesService;
+pub use self::sites::SitesService;
+pub use self::snapshots::SnapshotsService;

@@ -1,0 +1,171 @@
+//! The `Blocks` service. Clients use `Replicate` and `Fetch`, which reach all replicas; nodes use `Put` and `Get`,
+//! which touch only the local volumes.
+
+use std::sync::Arc;
+
+use cluster::ClusterError;
+use cluster::data::{Put, StoredBlock, to_message};
+use futures::stream::{self, StreamExt as _, TryStreamExt as _};
+use tonic::{Request, Response, Status};
+use types::{BlockPart, NodeId, OperationError, PgId, PgVersion, PlacementGroup};
+use wire::v1::blocks_server::Blocks;
+use wire::{InvalidMessage, v1};
+
+use crate::daemon::Member;
+use crate::rpc::{calling_node, service, too_many};
+
+/// Blocks per request. The message size limit bounds their bytes.
+const BLOCKS_MAX: usize = 4096;
+/// A response takes no further blocks once it has this many bytes.
+const RESPONSE_BYTES: usize = 8 << 20;
+/// Concurrent reads per request, to hide disk and network latency.
+const READS_IN_FLIGHT: usize = 4;
+
+service!(BlocksService);
+
+#[tonic::async_trait]
+impl Blocks for BlocksService {
+    async fn replicate(
+        &self,
+        request: Request<v1::ReplicateRequest>,
+    ) -> Result<Response<v1::ReplicateResponse>, Status> {
+        let member = self.daemon.member()?;
+        let v1::ReplicateRequest { pg, pg_version, blocks } = request.into_inner();
+        let group = placement_group(member, PgId(pg), PgVersion(pg_version)).await?;
+        let blocks = stored_blocks(blocks)?;
+        let pg_version = group.version.0;
+        let acknowledged = member.writer.replicate(Put { group, blocks }).await?;
+        Ok(Response::new(v1::ReplicateResponse { pg_version, acknowledged: acknowledged.0.into() }))
+    }
+
+    async fn fetch(&self, request: Request<v1::FetchRequest>) -> Result<Response<v1::FetchResponse>, Status> {
+        let member = self.daemon.member()?;
+        let v1::FetchRequest { ids, pg, ranges } = request.into_inner();
+        let found = |part| async move { member.reader.read(PgId(pg), part).await.map(Some) };
+        let Page { blocks, left } = read_until_full(block_parts(ids, ranges)?, found).await?;
+        Ok(Response::new(v1::FetchResponse { blocks, left }))
+    }
+
+    async fn put(&self, request: Request<v1::PutRequest>) -> Result<Response<v1::PutResponse>, Status> {
+        calling_node(&request)?;
+        let member = self.daemon.member()?;
+        let v1::PutRequest { pg, pg_version, blocks } = request.into_inner();
+        let group = placement_group(member, PgId(pg), PgVersion(pg_version)).await?;
+        let replica = local_volume(&group, member.node())?;
+        let blocks = stored_blocks(blocks)?;
+        let blocks = blocks.into_iter().map(|block| block.into_new(group.id)).collect();
+        member.volumes.put(replica, blocks).await.map_err(ClusterError::from)?;
+        Ok(Response::new(v1::PutResponse {}))
+    }
+
+    async fn get(&self, request: Request<v1::GetRequest>) -> Result<Response<v1::GetResponse>, Status> {
+        calling_node(&request)?;
+        let member = self.daemon.member()?;
+        let v1::GetRequest { ids, ranges } = request.into_inner();
+        let read_local = |part: BlockPart| async move {
+            Ok(member.volumes.get(part).await?.map(|block| to_message(part.id, block)))
+        };
+        let Page { blocks, left } = read_until_full(block_parts(ids, ranges)?, read_local).await?;
+        Ok(Response::new(v1::GetResponse { blocks, left }))
+    }
+}
+
+#[derive(Debug, PartialEq)]
+struct Page {
+    blocks: Vec<v1::StoredBlock>,
+    /// The number of trailing IDs that the client must request again.
+    left: u32,
+}
+
+/// Reads blocks in order until the response is full. Absent blocks are omitted.
+async fn read_until_full<F>(parts: Vec<BlockPart>, read: impl Fn(BlockPart) -> F) -> Result<Page, ClusterError>
+where
+    F: Future<Output = Result<Option<v1::StoredBlock>, ClusterError>>,
+{
+    let mut left = u32::try_from(parts.len()).unwrap_or(u32::MAX);
+    let mut reads = stream::iter(parts).map(read).buffered(READS_IN_FLIGHT);
+    let (mut blocks, mut length) = (Vec::new(), 0);
+    while length < RESPONSE_BYTES
+        && let Some(found) = reads.try_next().await?
+    {
+        left = left.saturating_sub(1);
+        if let Some(block) = found {
+            length += block.stored.len();
+            blocks.push(block);
+        }
+    }
+    Ok(Page { blocks, left })
+}
+
+fn block_parts(ids: Vec<v1::BlockId>, ranges: Vec<v1::BlockRange>) -> Result<Vec<BlockPart>, InvalidMessage> {
+    if ids.len() > BLOCKS_MAX {
+        return Err(too_many("ids", ids.len()));
+    }
+    if !ranges.is_empty() && ranges.len() != ids.len() {
+        return Err(InvalidMessage::Range { field: "ranges", value: ranges.len() as u64 });
+    }
+    let mut ranges = ranges.into_iter();
+    Ok(ids.into_iter().map(|id| BlockPart { id: id.into(), range: ranges.next().and_then(Into::into) }).collect())
+}
+
+/// Returns the placement group if its version matches the request (rule P11). A newer version in the request means that
+/// this node lags, so it catches up first.
+async fn placement_group(member: &Arc<Member>, id: PgId, given: PgVersion) -> Result<PlacementGroup, ClusterError> {
+    let known = member.state.read_local(move |view| Ok::<_, ClusterError>(view.placement_group(id).ok())).await?;
+    let group = match known.filter(|group| group.version >= given) {
+        Some(group) => group,
+        None => member.state.read(move |view| view.placement_group(id)).await?,
+    };
+    if group.version == given {
+        return Ok(group);
+    }
+    Err(OperationError::StalePlacement { pg: id, given, current: group.version }.into())
+}
+
+fn local_volume(group: &PlacementGroup, node: NodeId) -> Result<types::VolumeId, ClusterError> {
+    let replica = group.replicas.iter().find(|replica| replica.node == node).map(|replica| replica.volume);
+    Ok(replica.ok_or(OperationError::NoReplica { pg: group.id, node })?)
+}
+
+fn stored_blocks(blocks: Vec<v1::StoredBlock>) -> Result<Vec<StoredBlock>, InvalidMessage> {
+    if blocks.is_empty() || blocks.len() > BLOCKS_MAX {
+        return Err(too_many("blocks", blocks.len()));
+    }
+    blocks.into_iter().map(TryInto::try_into).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use bytes::Bytes;
+    use types::{BlockId, SessionId};
+
+    use super::*;
+
+    fn id(sequence: u64) -> BlockId {
+        BlockId { session: SessionId(1), sequence }
+    }
+
+    async fn page(count: u64, length: usize, exists: impl Fn(u64) -> bool) -> (Vec<u64>, u32) {
+        let stored = Bytes::from(vec![0; length]);
+        let read = |BlockPart { id, .. }| {
+            let block = v1::StoredBlock { id: Some(id.into()), stored: stored.clone(), ..Default::default() };
+            let found = exists(id.sequence).then_some(block);
+            async { Ok(found) }
+        };
+        let Page { blocks, left } = read_until_full((0..count).map(id).map(Into::into).collect(), read).await.unwrap();
+        (blocks.into_iter().map(|block| block.id.unwrap().sequence).collect(), left)
+    }
+
+    #[tokio::test]
+    async fn full_response_reports_remaining_ids() {
+        assert_eq!(page(10, 3 << 20, |_| true).await, (vec![0, 1, 2], 7));
+        assert_eq!(page(2, 3 << 20, |_| true).await, (vec![0, 1], 0));
+        assert_eq!(page(3, 20 << 20, |_| true).await, (vec![0], 2), "at least one block is returned");
+    }
+
+    #[tokio::test]
+    async fn absent_blocks_are_omitted() {
+        assert_eq!(page(10, 3 << 20, |sequence| sequence % 2 == 1).await, (vec![1, 3, 5], 4));
+        assert_eq!(page(5, 1, |_| false).await, (vec![], 0));
+    }
+}

@@ -1,0 +1,8 @@
+//! Services for file system clients: metadata and block data.
+
+mod blocks;
+mod namespace;
+mod reads;
+
+pub use self::blocks::BlocksService;
+pub use self::namespace::NamespaceService;

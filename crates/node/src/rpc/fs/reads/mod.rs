@@ -1,0 +1,140 @@
+//! Builds read responses from a view of the state. All functions block.
+
+use bytes::Bytes;
+use cluster::ClusterError;
+use namespace::{Runs, StoredContent, View};
+use prost::Message as _;
+use types::{Account, FileKind, Lin, Name, Quota, Revision};
+use wire::{Failure, v1};
+
+/// Extents and tails included in a `Describe` result; enough for most files.
+const DESCRIBE_EXTENTS_MAX: usize = 256;
+/// A response takes no further inodes once it has this many bytes. One inode can have 64 MiB of extended attributes.
+const RESPONSE_BYTES: usize = 4 << 20;
+
+/// Resolves `names` from `start` and returns the attributes at each step. Stops early at a non-directory.
+pub fn walk(view: &View, start: Lin, names: &[Name]) -> Result<Vec<v1::Attributes>, ClusterError> {
+    let mut at = view.attributes(start)?;
+    let mut steps = Vec::with_capacity(names.len() + 1);
+    for name in names {
+        let (lin, kind) = (at.lin, at.kind);
+        steps.push(at.into());
+        if kind != FileKind::Directory {
+            return Ok(steps);
+        }
+        at = view.attributes(view.lookup(lin, name)?.lin)?;
+    }
+    steps.push(at.into());
+    Ok(steps)
+}
+
+/// Presents a quota as file system statistics.
+pub fn quota_stats(quota: &Quota) -> v1::StatFsResponse {
+    let directory = match quota.account {
+        Account::Directory(lin) => Some(lin.0),
+        Account::User(_) => None,
+    };
+    v1::StatFsResponse {
+        capacity_bytes: quota.limits.bytes.unwrap_or(u64::MAX),
+        available_bytes: quota.free_bytes().unwrap_or(u64::MAX),
+        used_bytes: quota.used_bytes,
+        inodes: quota.used_inodes,
+        quota: directory,
+    }
+}
+
+/// Describes inodes, each with its own result, until the response is full.
+pub fn describe(view: &View, request: &v1::DescribeRequest) -> Result<v1::DescribeResponse, ClusterError> {
+    let (mut results, mut length, mut is_full) = (Vec::new(), 0, false);
+    let mut after = Some(&request.xattrs_after).filter(|name| !name.is_empty());
+    for &lin in &request.lins {
+        if is_full {
+            break;
+        }
+        let xattrs = Xattrs { after: after.take(), bytes_max: RESPONSE_BYTES.saturating_sub(length) };
+        let result = match inode(view, Lin(lin), request, xattrs) {
+            Ok(inode) => {
+                is_full = inode.more_xattrs;
+                v1::describe_result::Result::Inode(inode)
+            }
+            Err(ClusterError::Operation(rejected)) => {
+                v1::describe_result::Result::Error(Failure::from(rejected).into())
+            }
+            Err(failed) => return Err(failed),
+        };
+        let result = v1::DescribeResult { result: Some(result) };
+        length += result.encoded_len();
+        is_full |= length >= RESPONSE_BYTES;
+        results.push(result);
+    }
+    let left = u32::try_from(request.lins.len() - results.len()).unwrap_or(u32::MAX);
+    Ok(v1::DescribeResponse { results, left })
+}
+
+/// The page of extended attributes to return.
+#[derive(Clone, Copy)]
+struct Xattrs<'a> {
+    /// Start after this name.
+    after: Option<&'a Bytes>,
+    /// At least one attribute is returned regardless.
+    bytes_max: usize,
+}
+
+fn inode(
+    view: &View,
+    lin: Lin,
+    request: &v1::DescribeRequest,
+    Xattrs { after, bytes_max }: Xattrs<'_>,
+) -> Result<v1::Inode, ClusterError> {
+    let file = view.file(lin)?;
+    let mut inode = v1::Inode { attributes: Some(file.attributes.into()), ..Default::default() };
+    if request.with_xattrs {
+        let (xattrs, more) = view.xattrs_after(lin, after, bytes_max)?;
+        inode.xattrs = xattrs.into_iter().map(Into::into).collect();
+        inode.more_xattrs = more;
+    }
+    match file.content {
+        StoredContent::Target(target) => inode.target = target,
+        StoredContent::Inline(bytes) if request.with_content => inode.content = Some(inline(bytes)),
+        StoredContent::Extents if request.with_content => {
+            let Runs { runs, next, since, .. } = view.runs(lin, 0, DESCRIBE_EXTENTS_MAX)?;
+            let runs = runs.into_iter().map(Into::into).collect();
+            let content = v1::stored_content::Content::Runs(v1::Runs { runs });
+            let since = since.map_or(0, Revision::get);
+            inode.content = Some(v1::StoredContent { content: Some(content), next_offset: next, since });
+        }
+        StoredContent::Device(device) => inode.device = Some(device.into()),
+        StoredContent::Entries | StoredContent::Nothing | StoredContent::Inline(_) | StoredContent::Extents => {}
+    }
+    Ok(inode)
+}
+
+fn inline(bytes: Bytes) -> v1::StoredContent {
+    v1::StoredContent { content: Some(v1::stored_content::Content::Inline(bytes)), next_offset: None, since: 0 }
+}
+
+/// Returns a page of directory entries.
+pub fn directory(
+    view: &View,
+    request: &v1::ReadDirectoryRequest,
+    after: Option<&Name>,
+    limit: usize,
+) -> Result<v1::ReadDirectoryResponse, ClusterError> {
+    // Read one extra entry to learn whether more follow.
+    let mut found = view.read_directory(Lin(request.lin), after, limit + 1)?;
+    let more = found.len() > limit;
+    found.truncate(limit);
+    let entry = |entry: namespace::DirectoryEntry| {
+        let attributes = match request.with_attributes {
+            true => Some(view.attributes(entry.lin)?.into()),
+            false => None,
+        };
+        let kind = wire::Numbered::number(entry.kind);
+        Ok(v1::DirectoryEntry { name: entry.name.to_bytes(), lin: entry.lin.0, kind, attributes })
+    };
+    let entries = found.into_iter().map(entry).collect::<Result<_, ClusterError>>()?;
+    Ok(v1::ReadDirectoryResponse { entries, more })
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,100 @@
+//! The `Enrolment` service: admits nodes that present a join token. The only service open to unauthenticated peers.
+
+use std::sync::Arc;
+
+use auth::{Authority, KeyFingerprint, token_fingerprint};
+use bytes::Bytes;
+use cluster::ClusterError;
+use runtime::blocking;
+use tonic::{Request, Response, Status};
+use types::{NewNode, Node, Operation, Outcome, Principal, Registration, VolumeId};
+use wire::v1::enrolment_server::Enrolment;
+use wire::{InvalidMessage, v1};
+
+use crate::NodeError;
+use crate::daemon::Member;
+use crate::rpc::{check_address, service};
+
+/// Small, because the sender is unauthenticated. A valid request has a few KiB.
+pub const MESSAGE_LENGTH_MAX: usize = 64 << 10;
+/// Matches the limit of the configuration.
+const VOLUMES_MAX: usize = 64;
+
+service!(EnrolmentService);
+
+#[tonic::async_trait]
+impl Enrolment for EnrolmentService {
+    /// Checks the token before parsing anything else, then redeems it, registers the node and signs its certificate.
+    async fn join(&self, request: Request<v1::JoinRequest>) -> Result<Response<v1::JoinResponse>, Status> {
+        let member = self.daemon.member()?;
+        let request = request.into_inner();
+        check_token(member, request.secret.clone()).await?;
+        let new = new_node(&request)?;
+        let fingerprint = redeem(member, &request).await?;
+        let principal = Principal::Token(token_fingerprint(&request.secret));
+        let new = NewNode { key_fingerprint: fingerprint.as_str().to_owned(), ..new };
+        let node = register(member, principal, new).await?;
+        let certificate_pem = certify(member, node.id, request.certificate_request_pem).await?;
+        let members = member.state.read(|view| view.nodes()).await?;
+        tracing::info!(node = %node.id, address = node.address, "node joined");
+        Ok(Response::new(v1::JoinResponse {
+            node: node.id.0,
+            cluster: member.identity.cluster.to_string(),
+            certificate_pem,
+            authority_pem: member.authority_pem.clone(),
+            members: members.into_iter().map(Into::into).collect(),
+            gear_seed: member.gear_seed,
+            first_nodes: member.identity.first_nodes.into(),
+        }))
+    }
+}
+
+fn new_node(request: &v1::JoinRequest) -> Result<NewNode, InvalidMessage> {
+    check_address(&request.address)?;
+    if request.volumes.is_empty() || request.volumes.len() > VOLUMES_MAX {
+        return Err(InvalidMessage::Range { field: "volumes", value: request.volumes.len() as u64 });
+    }
+    let volume = |text: &String| {
+        text.parse::<VolumeId>().map_err(|_| InvalidMessage::Uuid { field: "volumes", text: text.clone() })
+    };
+    let volumes = request.volumes.iter().map(volume).collect::<Result<_, _>>()?;
+    Ok(NewNode { address: request.address.clone(), volumes, key_fingerprint: String::new() })
+}
+
+async fn check_token(member: &Arc<Member>, secret: Bytes) -> Result<(), NodeError> {
+    let member = Arc::clone(member);
+    blocking(move || {
+        let book = member.tokens.lock();
+        Ok(book.check(&secret, member.platform.wall())?)
+    })
+    .await
+}
+
+async fn redeem(member: &Arc<Member>, request: &v1::JoinRequest) -> Result<KeyFingerprint, NodeError> {
+    let (member, secret) = (Arc::clone(member), request.secret.clone());
+    let certificate_request = request.certificate_request_pem.clone();
+    blocking(move || {
+        let fingerprint = Authority::examine(&certificate_request)?;
+        let mut book = member.tokens.lock();
+        book.redeem(&secret, &fingerprint, member.platform.wall())?;
+        Ok(fingerprint)
+    })
+    .await
+}
+
+async fn register(member: &Member, principal: Principal, new: NewNode) -> Result<Node, ClusterError> {
+    match member.state.propose_for(principal, Operation::Register(Registration::AddNode(new))).await? {
+        Outcome::Node(node) => Ok(node),
+        other => Err(ClusterError::unexpected("AddNode", &other)),
+    }
+}
+
+async fn certify(member: &Arc<Member>, node: types::NodeId, request: String) -> Result<String, NodeError> {
+    let member = Arc::clone(member);
+    blocking(move || {
+        let authority = member.keystore.authority(member.identity.cluster)?;
+        let authority = authority.ok_or_else(|| NodeError::NotAuthority { node: member.node() })?;
+        Ok(authority.sign_node(&request, node, member.platform.seed.bytes(), member.platform.wall())?)
+    })
+    .await
+}

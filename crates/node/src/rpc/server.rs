@@ -1,0 +1,167 @@
+//! The two listeners: the Unix socket for local administrators, and the TLS port for peers and clients.
+//!
+//! The TLS port has two servers. One serves connections with a cluster certificate. The other serves unauthenticated
+//! peers, which may only enrol and get small windows and a limited connection lifetime.
+
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::time::Duration;
+
+use auth::{Arrival, Arrivals, Door, GateLayer, ReceptionLimits, RolePolicy};
+use auth::{AuthorityCertificate, Reception};
+use futures::StreamExt as _;
+use runtime::OnError;
+use tokio::net::{TcpListener, UnixListener};
+use tokio::sync::mpsc;
+use tokio_stream::wrappers::{ReceiverStream, UnixListenerStream};
+use tonic::service::Routes;
+use tonic::transport::Server;
+use wire::v1::enrolment_server::EnrolmentServer;
+use wire::{MESSAGE_LENGTH_MAX, v1};
+
+use super::admin::{
+    AuditService, BackupsService, ClusterService, PoliciesService, QuotasService, SchedulesService, SitesService,
+    SnapshotsService,
+};
+use super::fs::{BlocksService, NamespaceService};
+use super::limits::SizedByMethod;
+use super::middleware::TrackingLayer;
+use super::peer::{EnrolmentService, KeysService, RaftService, WorkService, enrolment};
+use crate::NodeError;
+use crate::daemon::{Daemon, Member};
+
+/// HTTP/2's default of 64 KiB would stall a 4 MiB block 64 times.
+const STREAM_WINDOW: u32 = 8 << 20;
+/// Several blocks in flight on one connection.
+const CONNECTION_WINDOW: u32 = 32 << 20;
+/// Concurrent requests per connection; further ones queue in the client.
+const STREAMS_MAX: u32 = 256;
+const HEADERS_MAX: u32 = 16 << 10;
+/// Detects a dead client within half a minute.
+const PING_INTERVAL: Duration = Duration::from_secs(10);
+
+/// An enrolment request fits in HTTP/2's default window.
+const UNAUTHENTICATED_WINDOW: u32 = 64 << 10;
+const UNAUTHENTICATED_STREAMS_MAX: u32 = 2;
+/// Shorter than the connection lifetime, so that a slow join gets an error instead of a reset.
+const UNAUTHENTICATED_TIMEOUT: Duration = Duration::from_secs(50);
+/// Enough for a rack to join at once. Each unauthenticated peer can hold about 256 KiB.
+const ACCEPT_LIMITS: ReceptionLimits = ReceptionLimits {
+    handshakes_max: 512,
+    handshake: Duration::from_secs(10),
+    strangers_max: 64,
+    stay: Duration::from_secs(60),
+};
+/// Accepted connections queued for each server.
+const ACCEPT_QUEUE: usize = 16;
+
+/// Serves the admin socket until the listeners are shut down.
+pub async fn serve_local(daemon: Arc<Daemon>, listener: UnixListener) -> Result<(), NodeError> {
+    let stopped = daemon.listeners.shutdown().cancelled_owned();
+    builder()
+        .layer(TrackingLayer::new(daemon.requests.clone(), "admin"))
+        .layer(GateLayer::new(RolePolicy::of_protocol(), Door::Local, daemon.platform.clock.clone()))
+        .add_routes(routes(&daemon))
+        .serve_with_incoming_shutdown(UnixListenerStream::new(listener), stopped)
+        .await
+        .map_err(|source| NodeError::Server { server: "admin", source })
+}
+
+/// Serves the TLS port until the listeners are shut down.
+pub async fn serve_network(daemon: Arc<Daemon>, member: Arc<Member>, listener: TcpListener) -> Result<(), NodeError> {
+    let (authenticated_tx, authenticated) = mpsc::channel(ACCEPT_QUEUE);
+    let (unauthenticated_tx, unauthenticated) = mpsc::channel(ACCEPT_QUEUE);
+    let authority = AuthorityCertificate::from_pem(&member.authority_pem)?;
+    let acceptor =
+        Arc::new(Reception::new(&member.credentials, &authority, ACCEPT_LIMITS, member.platform.clock.clone())?);
+    let connections = Arrivals { known: authenticated_tx, strangers: unauthenticated_tx };
+    let accepting = acceptor.receive(listener, daemon.listeners.child("tls acceptor"), connections);
+    daemon.listeners.spawn("tls acceptor", OnError::EndProcess, accepting);
+    let serve = |server, routes, connections| serve_connections(&daemon, &member, server, routes, connections);
+    tokio::try_join!(
+        serve(builder(), routes(&daemon), authenticated),
+        serve(unauthenticated_builder(), unauthenticated_routes(&daemon), unauthenticated)
+    )?;
+    Ok(())
+}
+
+async fn serve_connections(
+    daemon: &Daemon,
+    member: &Member,
+    server: Server,
+    routes: Routes,
+    connections: mpsc::Receiver<Arrival>,
+) -> Result<(), NodeError> {
+    let listener =
+        Door::Network { cluster: member.identity.cluster, membership: Arc::new(member.peers.registry.clone()) };
+    server
+        .layer(TrackingLayer::new(daemon.requests.clone(), "network"))
+        .layer(GateLayer::new(RolePolicy::of_protocol(), listener, member.platform.clock.clone()))
+        .add_routes(routes)
+        .serve_with_incoming_shutdown(
+            ReceiverStream::new(connections).map(Ok::<_, Infallible>),
+            daemon.listeners.shutdown().cancelled_owned(),
+        )
+        .await
+        .map_err(|source| NodeError::Server { server: "network", source })
+}
+
+fn builder() -> Server {
+    Server::builder()
+        .tcp_nodelay(true)
+        .initial_stream_window_size(STREAM_WINDOW)
+        .initial_connection_window_size(CONNECTION_WINDOW)
+        .max_concurrent_streams(STREAMS_MAX)
+        .http2_max_header_list_size(HEADERS_MAX)
+        .http2_keepalive_interval(Some(PING_INTERVAL))
+}
+
+fn unauthenticated_builder() -> Server {
+    builder()
+        .initial_stream_window_size(UNAUTHENTICATED_WINDOW)
+        .initial_connection_window_size(UNAUTHENTICATED_WINDOW)
+        .max_concurrent_streams(UNAUTHENTICATED_STREAMS_MAX)
+        .timeout(UNAUTHENTICATED_TIMEOUT)
+}
+
+/// Builds routes with per-method message size limits.
+macro_rules! routes_of {
+    ($($server:ident::$Server:ident($service:expr)),+ $(,)?) => {
+        Routes::default()$(.add_service({
+            let service = Arc::new($service);
+            SizedByMethod::new(|limit| {
+                v1::$server::$Server::from_arc(Arc::clone(&service))
+                    .max_decoding_message_size(limit)
+                    .max_encoding_message_size(MESSAGE_LENGTH_MAX)
+            })
+        }))+
+    };
+}
+
+fn routes(daemon: &Arc<Daemon>) -> Routes {
+    let daemon = || Arc::clone(daemon);
+    routes_of! {
+        cluster_server::ClusterServer(ClusterService::new(daemon())),
+        namespace_server::NamespaceServer(NamespaceService::new(daemon())),
+        blocks_server::BlocksServer(BlocksService::new(daemon())),
+        snapshots_server::SnapshotsServer(SnapshotsService::new(daemon())),
+        sites_server::SitesServer(SitesService::new(daemon())),
+        schedules_server::SchedulesServer(SchedulesService::new(daemon())),
+        policies_server::PoliciesServer(PoliciesService::new(daemon())),
+        quotas_server::QuotasServer(QuotasService::new(daemon())),
+        backups_server::BackupsServer(BackupsService::new(daemon())),
+        audit_server::AuditServer(AuditService::new(daemon())),
+        raft_server::RaftServer(RaftService::new(daemon())),
+        work_server::WorkServer(WorkService::new(daemon())),
+        keys_server::KeysServer(KeysService::new(daemon())),
+    }
+    .add_service(enrolment(daemon()))
+}
+
+fn unauthenticated_routes(daemon: &Arc<Daemon>) -> Routes {
+    Routes::new(enrolment(Arc::clone(daemon)))
+}
+
+fn enrolment(daemon: Arc<Daemon>) -> EnrolmentServer<EnrolmentService> {
+    EnrolmentServer::new(EnrolmentService::new(daemon)).max_decoding_message_size(enrolment::MESSAGE_LENGTH_MAX)
+}

@@ -1,0 +1,65 @@
+//! Replica nodes accept blocks only for the current version of their placement group (rule P11).
+
+use auth::Keystore;
+use bytes::Bytes;
+use runtime::Files;
+use types::{BlockId, NodeId, PgId, PgVersion, ReplicaChange, SessionId};
+use wire::{Failure, Identity, code, v1};
+use zeroize::Zeroizing;
+
+use crate::harness::Daemons;
+use crate::listeners::endpoint_at;
+
+/// The node that sends the blocks.
+const WRITER: usize = 1;
+
+/// Returns a node's TLS identity.
+fn identity(daemons: &Daemons, number: usize) -> Identity {
+    let keystore = Keystore::open(Files::real(), daemons.home(number).join("disk/data/keystore")).unwrap();
+    let credentials = keystore.node().unwrap().expect("a member has a certificate");
+    let key = Zeroizing::new(credentials.key_pem.expose().to_owned());
+    Identity::new(credentials.chain_pem, key)
+}
+
+/// Sends a block of placement group 1 directly to a node.
+async fn put(
+    daemons: &Daemons,
+    cluster: &v1::InitializeResponse,
+    target: usize,
+    pg_version: u64,
+) -> Result<(), Failure> {
+    let encoded = block::encode(b"some bytes").unwrap();
+    let id = BlockId { session: SessionId(1 << 40), sequence: 1 };
+    let digest = Bytes::copy_from_slice(&encoded.digest.0);
+    let blocks = vec![v1::StoredBlock { id: Some(id.into()), digest, stored: encoded.stored }];
+    let endpoint = endpoint_at(daemons.ports(target).network, cluster, Some(identity(daemons, WRITER)));
+    let put = endpoint.connect().await.unwrap().blocks().put(v1::PutRequest { pg: 1, pg_version, blocks }).await;
+    put.map(drop).map_err(Failure::from)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn put_requires_replica_in_current_placement() {
+    let daemons = Daemons::start(4);
+    let cluster = daemons.form_of(3).await;
+    let client = daemons.client(0).await;
+    let token = client.create_tokens(1).await.unwrap().remove(0);
+    daemons.join(3, &token).await;
+    put(&daemons, &cluster, 0, 1).await.unwrap();
+    assert_eq!(put(&daemons, &cluster, 3, 1).await.unwrap_err().code, "no_replica");
+
+    let nodes: Vec<_> = client.status().await.unwrap().nodes.into_iter().map(|node| node.node.unwrap()).collect();
+    let (from, to, volume) = (NodeId(nodes[2].id), NodeId(nodes[3].id), nodes[3].volumes[0].parse().unwrap());
+    client
+        .reassign_replicas(vec![ReplicaChange { pg: PgId(1), version: PgVersion(1), from, to, volume }])
+        .await
+        .unwrap();
+    let rejected =
+        || async { put(&daemons, &cluster, 0, 1).await.err().ok_or_else(|| "the put was accepted".to_owned()) };
+    let rejected = daemons.until("the node applies the reassignment", rejected).await;
+    assert_eq!(rejected.code, code::STALE_PLACEMENT, "{rejected}");
+    assert_eq!(rejected.fields.get("current").map(String::as_str), Some("2"));
+    assert_eq!(put(&daemons, &cluster, 2, 2).await.unwrap_err().code, "no_replica", "its replica was reassigned");
+    for target in [0, 3] {
+        put(&daemons, &cluster, target, 2).await.unwrap();
+    }
+}
