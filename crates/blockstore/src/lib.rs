@@ -45,6 +45,7 @@ mod recovery;
 mod scrub;
 mod segments;
 mod store;
+pub mod volumes;
 mod writer;
 
 pub use compaction::{CompactionCursor, CompactionStep};
