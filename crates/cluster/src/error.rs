@@ -114,7 +114,7 @@ impl From<ClusterError> for tonic::Status {
 impl From<namespace::Failure> for ClusterError {
     fn from(failure: namespace::Failure) -> Self {
         match failure {
-            namespace::Failure::Refused(error) => Self::Operation(error),
+            namespace::Failure::Rejected(error) => Self::Operation(error),
             namespace::Failure::Store(error) => Self::State(error),
         }
     }

@@ -9,7 +9,7 @@ use blockstore::volumes::{FailedVolume, Volumes, VolumesStatus};
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use namespace::{Backlog, TimeJump, View};
-use types::{Node, NodeId, PlacementGroup, Pool, ReplicaState, Suspicion, Timestamp};
+use types::{Divergence, Node, NodeId, PlacementGroup, Pool, ReplicaState, Timestamp};
 use wire::v1;
 
 use crate::maintenance::{StateSamples, divergence_warnings};
@@ -52,7 +52,7 @@ impl LocalStatus for NodeReporter {
 }
 
 fn failed_volume(FailedVolume { volume, dir, reason, transient }: FailedVolume) -> v1::FailedVolume {
-    v1::FailedVolume { volume: volume.to_string(), dir: dir.display().to_string(), reason, passing: transient }
+    v1::FailedVolume { volume: volume.to_string(), dir: dir.display().to_string(), reason, transient: transient }
 }
 
 /// Which nodes a status covers.
@@ -81,16 +81,17 @@ pub async fn cluster_status(
         Scope::AllNodes => survey.query(&records.nodes).await?,
     };
     nodes.iter_mut().for_each(|status| records.annotate(status));
-    let mut warnings = records.cluster_warnings(raft.leader, identity.first_nodes);
+    let mut warnings = records.cluster_warnings(raft.leader, identity.bootstrap_expect);
     warnings.extend(nodes.iter().flat_map(|status| records.node_warnings(status)));
-    let time_jump = |jump: TimeJump| v1::TimeJump { from: Some(jump.from.into()), shown: Some(jump.shown.into()) };
+    let time_jump =
+        |jump: TimeJump| v1::TimeJump { from: Some(jump.from.into()), shown: Some(jump.leader_clock.into()) };
     Ok(v1::ClusterStatus {
         cluster: identity.cluster.to_string(),
         answered_by: state.node.0,
         leader: raft.leader.map(NodeId::get),
         term: raft.term,
         applied_index: raft.applied.unwrap_or_default(),
-        first_nodes: identity.first_nodes.into(),
+        bootstrap_expect: identity.bootstrap_expect.into(),
         ready: !records.pools.is_empty(),
         warnings,
         nodes,
@@ -107,7 +108,7 @@ struct Records {
     pools: Vec<Pool>,
     groups: Vec<PlacementGroup>,
     backlogs: Vec<Backlog>,
-    divergent: BTreeMap<NodeId, Suspicion>,
+    divergent: BTreeMap<NodeId, Divergence>,
     state_time: Timestamp,
     time_jump: Option<TimeJump>,
 }
@@ -119,7 +120,7 @@ impl Records {
             pools: view.pools()?,
             groups: view.placement_groups()?,
             backlogs: view.backlogs()?,
-            divergent: view.last_comparison()?.comparison.suspects,
+            divergent: view.last_consistency_check()?.check.suspects,
             state_time: view.state_time(),
             time_jump: view.time_jump(),
         })
@@ -132,12 +133,12 @@ impl Records {
     /// Adds what the replicated state knows about a node, even an offline one.
     fn annotate(&self, status: &mut v1::NodeStatus) {
         let node = node_id(status);
-        status.missing_copies = self.backlog(node).map_or(0, |backlog| backlog.copies);
+        status.missing_replicas = self.backlog(node).map_or(0, |backlog| backlog.replicas);
         status.missing_since = self.backlog(node).map(|backlog| backlog.since.into());
         let replicas = self.groups.iter().filter_map(|group| group.replica_of(node));
-        let backfilling = replicas.filter(|replica| replica.state == ReplicaState::Joining).count();
-        status.joining_groups = u32::try_from(backfilling).unwrap_or(u32::MAX);
-        status.state_differs = self.divergent.contains_key(&node);
+        let backfilling = replicas.filter(|replica| replica.state == ReplicaState::Backfilling).count();
+        status.backfilling_groups = u32::try_from(backfilling).unwrap_or(u32::MAX);
+        status.diverged = self.divergent.contains_key(&node);
     }
 
     fn cluster_warnings(&self, leader: Option<NodeId>, bootstrap_expect: u16) -> Vec<String> {
@@ -151,7 +152,7 @@ impl Records {
                 .push(format!("The cluster is forming: {joined} of {bootstrap_expect} expected nodes have joined."));
         }
         if let Some(jump) = self.time_jump {
-            let ahead = Duration::from_secs(jump.shown.seconds_after(self.state_time));
+            let ahead = Duration::from_secs(jump.leader_clock.seconds_after(self.state_time));
             warnings.push(format!(
                 "The leader's clock is {ahead:?} ahead of cluster time, which delays age-based expiry: correct the \
                  clock or run `holdfast cluster accept-time`."
@@ -177,10 +178,10 @@ impl Records {
         }
         if let Some(backlog) = self.backlog(node) {
             let age = Duration::from_secs(self.state_time.seconds_after(backlog.since).max(1));
-            warnings.push(format!("Node {node} is missing {}, for up to {age:?}.", count(backlog.copies, "replica")));
+            warnings.push(format!("Node {node} is missing {}, for up to {age:?}.", count(backlog.replicas, "replica")));
         }
-        if status.joining_groups > 0 {
-            let groups = count(status.joining_groups.into(), "placement group");
+        if status.backfilling_groups > 0 {
+            let groups = count(status.backfilling_groups.into(), "placement group");
             warnings.push(format!("Node {node} is backfilling {groups}."));
         }
         warnings.extend(status.failed_volumes.iter().map(|failed| format!("Node {node}: {}.", failed.reason)));

@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use auth::Keystore;
 use backup::{
-    BackupMetrics, BlockReadError, BlockSource, Handle, Keys, Options, PeerError, Peers, Pull, Pulled, Report,
-    Reservation, Runner, Sites, State, StateError, Surroundings,
+    BackupContext, BackupMetrics, BlockReadError, BlockSource, Handle, Keys, Options, PeerError, Peers, PullRequest,
+    PullResponse, Report, Reservation, Runner, Sites, State, StateError,
 };
 use bytes::Bytes;
 use cluster::data::BlockReader;
@@ -79,7 +79,7 @@ impl BackupLauncher {
     fn start(&self, incarnation: Incarnation) {
         tracing::info!(%incarnation, "registered incarnation");
         let (host, platform) = (&self.host, self.platform.clone());
-        let context = Surroundings {
+        let context = BackupContext {
             node: host.state.node,
             incarnation,
             state: host.clone(),
@@ -95,7 +95,7 @@ impl BackupLauncher {
         };
         let objects = ObjectOptions { capacity: self.object_bytes, ..ObjectOptions::default() };
         let (runner, handle) = Runner::new(context, Options { objects, ..Options::default() });
-        self.tasks.spawn("backups", OnError::EndProcess, runner.run(self.tasks.child("backup")));
+        self.tasks.spawn("backups", OnError::Exit, runner.run(self.tasks.child("backup")));
         self.handle.get_or_init(|| handle);
     }
 }
@@ -120,7 +120,7 @@ impl State for BackupHost {
 }
 
 impl Peers for BackupHost {
-    fn pull(&self, owner: NodeId, pull: Pull) -> BoxFuture<'_, Result<Pulled, PeerError>> {
+    fn pull(&self, owner: NodeId, pull: PullRequest) -> BoxFuture<'_, Result<PullResponse, PeerError>> {
         async move {
             let message = v1::WorkMessage { payload: encode(&pull) };
             let response =
@@ -221,7 +221,7 @@ impl Sites for BackupHost {
 
 fn state_error(error: ClusterError) -> StateError {
     match error {
-        ClusterError::Operation(rejected) => StateError::Refused(rejected),
+        ClusterError::Operation(rejected) => StateError::Rejected(rejected),
         ClusterError::Consensus(ConsensusError::TooLarge { .. }) => StateError::TooLarge { source: Box::new(error) },
         other => StateError::Unavailable { source: Box::new(other) },
     }
@@ -272,11 +272,11 @@ mod tests {
     #[test]
     fn payload_round_trips_and_rejects_bad_input() {
         let worker = backup::WorkerId { node: NodeId(3), incarnation: Incarnation(9), start: 1 };
-        let pull = Pull { job: JobId(7), fence: Fence(2), worker, number: 3 };
+        let pull = PullRequest { job: JobId(7), fence: Fence(2), worker, number: 3 };
         let bytes = encode(&pull);
-        assert_eq!(decode::<Pull>(&bytes).unwrap(), pull);
-        assert_eq!(decode::<Pull>(&[PAYLOAD_VERSION + 1, 0, 0]).unwrap_err().kind, ErrorKind::Unsupported);
-        assert_eq!(decode::<Pull>(&[]).unwrap_err().kind, ErrorKind::InvalidRequest);
-        assert_eq!(decode::<Pull>(&bytes[..bytes.len() - 1]).unwrap_err().kind, ErrorKind::InvalidRequest);
+        assert_eq!(decode::<PullRequest>(&bytes).unwrap(), pull);
+        assert_eq!(decode::<PullRequest>(&[PAYLOAD_VERSION + 1, 0, 0]).unwrap_err().kind, ErrorKind::Unsupported);
+        assert_eq!(decode::<PullRequest>(&[]).unwrap_err().kind, ErrorKind::InvalidRequest);
+        assert_eq!(decode::<PullRequest>(&bytes[..bytes.len() - 1]).unwrap_err().kind, ErrorKind::InvalidRequest);
     }
 }

@@ -3,13 +3,13 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use auth::{IdentityError, KeystoreError, PinnedError, PkiError, TokenBookError, TokenError};
+use auth::{IdentityError, KeystoreError, PinnedError, PkiError, TokenError, TokenStoreError};
 use blockstore::volumes::VolumeError;
 use cluster::ClusterError;
 use consensus::ConsensusError;
 use runtime::net::NetError;
 use runtime::telemetry::TelemetryError;
-use runtime::{FileError, LockError, Stuck, TaskFailure};
+use runtime::{CloseTimeout, FileError, LockError, TaskFailure};
 use thiserror::Error;
 use types::{ErrorKind, NodeId};
 use wire::{ConnectError, Failure};
@@ -38,7 +38,7 @@ pub enum NodeError {
     #[error(transparent)]
     Token(#[from] TokenError),
     #[error(transparent)]
-    TokenBook(#[from] TokenBookError),
+    TokenBook(#[from] TokenStoreError),
     /// The cluster named by a join token could not be reached or verified.
     #[error("{source}{}", cause_of(source))]
     Pinned {
@@ -73,7 +73,7 @@ pub enum NodeError {
     Task(#[from] TaskFailure),
     /// Tasks did not stop in time.
     #[error(transparent)]
-    Stuck(#[from] Stuck),
+    Stuck(#[from] CloseTimeout),
 }
 
 impl From<NodeError> for Failure {

@@ -2,7 +2,7 @@
 
 use std::fmt::Debug;
 
-use backup::{Item, Pull, Pulled, Report, Unit, WorkerId};
+use backup::{Item, PullRequest, PullResponse, Report, Unit, WorkerId};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use types::{Fence, Incarnation, JobId, Lin, NodeId};
@@ -17,8 +17,8 @@ const REPORT: u8 = 2;
 pub fn work(bytes: &[u8]) {
     let Some((kind, payload)) = bytes.split_first() else { return };
     match *kind {
-        PULL => round_trip::<Pull>(payload),
-        PULLED => round_trip::<Pulled>(payload),
+        PULL => round_trip::<PullRequest>(payload),
+        PULLED => round_trip::<PullResponse>(payload),
         REPORT => round_trip::<Report>(payload),
         _ => {}
     }
@@ -49,9 +49,9 @@ pub fn work_examples() -> Vec<Vec<u8>> {
         rejected: true,
     };
     let examples = [
-        (PULL, encode(&Pull { job, fence, worker, number: 3 })),
-        (PULLED, encode(&Pulled::Unit(unit))),
-        (PULLED, encode(&Pulled::Finished)),
+        (PULL, encode(&PullRequest { job, fence, worker, number: 3 })),
+        (PULLED, encode(&PullResponse::Unit(unit))),
+        (PULLED, encode(&PullResponse::Finished)),
         (REPORT, encode(&report)),
     ];
     examples.map(|(kind, payload)| [&[kind], &payload[..]].concat()).into()

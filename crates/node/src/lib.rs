@@ -51,7 +51,7 @@ pub fn main(arguments: impl IntoIterator<Item = OsString>) -> ExitCode {
     match result {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            print_line(std::io::stderr(), &format!("holdfastd: {}", runtime::with_causes(&error)));
+            print_line(std::io::stderr(), &format!("holdfastd: {}", runtime::error_chain(&error)));
             ExitCode::from(cli::exit_code(&error))
         }
     }

@@ -37,7 +37,7 @@ pub fn reassign(
     for group in groups {
         let Some(lost) = group.replicas.iter().find(|replica| is_lost(replica)) else { continue };
         let has_source =
-            group.replicas.iter().any(|replica| replica.node != lost.node && replica.state == ReplicaState::Full);
+            group.replicas.iter().any(|replica| replica.node != lost.node && replica.state == ReplicaState::Active);
         let target = candidates
             .iter()
             .filter(|candidate| has_source && group.replica_of(candidate.node).is_none())
@@ -66,7 +66,7 @@ mod tests {
     }
 
     fn group(id: u32, nodes: [u64; 3]) -> PlacementGroup {
-        let replica = |node| Replica { node: NodeId(node), volume: volume(node), state: ReplicaState::Full };
+        let replica = |node| Replica { node: NodeId(node), volume: volume(node), state: ReplicaState::Active };
         let (id, pool, version) = (PgId(id), PoolId(1), PgVersion(7));
         PlacementGroup { id, pool, version, replicas: nodes.map(replica).to_vec() }
     }
@@ -94,8 +94,8 @@ mod tests {
     #[test]
     fn replica_without_target_or_source_is_unassigned() {
         let mut last = group(2, [3, 1, 2]);
-        last.replicas[1].state = ReplicaState::Joining;
-        last.replicas[2].state = ReplicaState::Joining;
+        last.replicas[1].state = ReplicaState::Backfilling;
+        last.replicas[2].state = ReplicaState::Backfilling;
         let groups = [group(1, [1, 2, 3]), last];
         assert_eq!(reassign(&groups, is_lost, &candidates(&[1, 2])).unassigned, [1, 2].map(PgId));
         assert_eq!(reassign(&groups, is_lost, &candidates(&[1, 2, 4])).unassigned, [PgId(2)], "no active source");

@@ -19,7 +19,7 @@ pub(crate) fn read(bytes: &[u8]) {
         assert_eq!(again.ok(), Some(certificate));
     }
     let Ok(text) = std::str::from_utf8(bytes) else { return };
-    let _ = Authority::examine(text);
+    let _ = Authority::verify_request(text);
     if let Ok(certificate) = AuthorityCertificate::from_pem(text) {
         let _ = Principal::of_certificate(certificate.der(), samples::cluster());
     }

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 use std::sync::LazyLock;
 
-use auth::{IdentityFile, Keystore, TokenBook};
+use auth::{IdentityFile, Keystore, TokenStore};
 use runtime::{File, Files};
 use tempfile::TempDir;
 
@@ -17,7 +17,7 @@ static DIR: LazyLock<TempDir> = LazyLock::new(dir);
 pub(crate) fn configuration(bytes: &[u8]) {
     let path = with_file("holdfast.toml", bytes);
     let _ = node::Config::read(&Files::real(), &path);
-    cli::decoders::configuration(bytes);
+    cli::fuzzing::configuration(bytes);
 }
 
 pub(crate) fn configurations() -> Vec<Vec<u8>> {
@@ -35,7 +35,7 @@ pub(crate) fn configurations() -> Vec<Vec<u8>> {
         format = "json"
         filter = "info"
     "#;
-    vec![text.as_bytes().to_vec(), cli::decoders::configuration_example()]
+    vec![text.as_bytes().to_vec(), cli::fuzzing::configuration_example()]
 }
 
 /// Parses the input as a node state file, selected by the first byte.
@@ -51,7 +51,7 @@ pub(crate) fn state_file(bytes: &[u8]) {
                 assert_eq!(identities.read().ok(), Some(Some(identity)), "the identity round-trips");
             }
         }
-        1 => drop(TokenBook::open(files, with_file("tokens", bytes))),
+        1 => drop(TokenStore::open(files, with_file("tokens", bytes))),
         2 => drop(keystore(auth_file::GEAR_SEED, bytes).gear_seed()),
         3 => drop(keystore(&auth_file::repository_keys(), bytes).repository(samples::repository())),
         _ => drop(keystore(auth_file::AUTHORITY, bytes).authority_certificate()),
@@ -66,7 +66,7 @@ pub(crate) fn state_file_examples() -> Vec<Vec<u8>> {
     let volumes = vec![types::VolumeId(uuid::Uuid::from_u128(21))];
     let identity = auth::Identity::joining(samples::cluster(), types::NodeId(3), 3, volumes).into_member();
     IdentityFile::new(files.clone(), path.to_owned()).write(&identity).expect("the scratch directory is writable");
-    let mut book = TokenBook::open(files.clone(), path.join("tokens")).expect("a new book");
+    let mut book = TokenStore::open(files.clone(), path.join("tokens")).expect("a new book");
     let expiry = auth::Expiry { now, lifetime: std::time::Duration::from_secs(600) };
     let (address, seed) = ("node-1:7400".to_owned(), runtime::Seed::fixed(5));
     book.issue(samples::cluster(), address, authority.certificate(), expiry, &seed).expect("a first token");

@@ -2,13 +2,13 @@
 
 use bytes::Bytes;
 use types::{
-    Account, Act, Action, Append, AttributeChanges, Author, Batch, BlockId, Change, Clearing, CloneRange, ClusterId,
-    CommitReference, CommitTicket, Comparison, Content, CopyOperation, Create, Device, Digest, Extent, Fence, FileKind,
-    FreedCopy, Generation, JobId, JobOperation, JobTotals, Limits, Lin, Lock, LockKind, LockMode, LockRange, Name,
-    NewExtent, NewInode, NewNode, NodeId, ObjectReport, Operation, PgId, PgVersion, PolicyId, PolicySpec, Principal,
-    QuotaOperation, Registration, Removal, Rename, RenameMode, ReplicaChange, ReplicaSet, RepositoryId, Request,
-    RequestKey, Revision, Rewrite, ScheduleId, ScheduleOperation, ScheduledRun, SessionId, Shrinkage, Site, SiteId,
-    SnapshotId, SnapshotSchedule, Suspicion, Timestamp, VolumeId, XattrMode,
+    Account, Action, Append, AttributeChanges, AuditEvent, Author, Batch, BlockId, Change, Clearing, CloneRange,
+    ClusterId, CommitReference, CommitTicket, ConsistencyCheck, Content, Create, Device, Digest, Divergence, Extent,
+    Fence, FileKind, FreedReplica, Generation, JobId, JobOperation, JobTotals, Limits, Lin, Lock, LockKind, LockMode,
+    LockRange, Name, NewExtent, NewInode, NewNode, NodeId, ObjectReport, Operation, PgId, PgVersion, PolicyId,
+    PolicySpec, Principal, QuotaOperation, Registration, Removal, Rename, RenameMode, ReplicaChange, ReplicaOperation,
+    ReplicaSet, RepositoryId, Request, RequestKey, Revision, Rewrite, ScheduleId, ScheduleOperation, ScheduledRun,
+    SessionId, Shrinkage, Site, SiteId, SnapshotId, SnapshotSchedule, Timestamp, VolumeId, XattrMode,
 };
 use uuid::Uuid;
 
@@ -44,12 +44,12 @@ pub fn batch() -> Batch {
         Operation::Quota(QuotaOperation::Set { account: Account::User(7), limits: Limits::default() }),
         Operation::Quota(QuotaOperation::Set { account: Account::Directory(DIRECTORY), limits: Limits::default() }),
         Operation::Quota(QuotaOperation::Count { entries_max: 1 }),
-        Operation::Note(Act { action: Action::MakeTokens, object: "0a1b2c3d".to_owned() }),
+        Operation::Audit(AuditEvent { action: Action::CreateTokens, resource: "0a1b2c3d".to_owned() }),
         Operation::Tick { after: 0 },
         Operation::CountTime { after: TIME, length_ms: 1000 },
         Operation::AcceptTime { shown: TIME },
         Operation::RaiseBlockMark { session: SESSION, mark: 2 },
-        Operation::Compare(comparison()),
+        Operation::CheckConsistency(comparison()),
     ]);
     let requests = (1..).zip(operations).map(|(sequence, operation)| {
         let key = RequestKey { session: SESSION, sequence, low_water: sequence.saturating_sub(2) };
@@ -77,9 +77,9 @@ pub fn batch_with_rejections() -> Batch {
 }
 
 /// Returns a consistency check in mid-scan, with one divergent node.
-fn comparison() -> Comparison {
-    let suspicion = Suspicion { is_outvoted: true, passes: 1 };
-    Comparison { from: Bytes::from_static(&[1, 0, 0]), suspects: [(NodeId(4), suspicion)].into() }
+fn comparison() -> ConsistencyCheck {
+    let suspicion = Divergence { is_outvoted: true, passes: 1 };
+    ConsistencyCheck { from: Bytes::from_static(&[1, 0, 0]), suspects: [(NodeId(4), suspicion)].into() }
 }
 
 /// Creates a session, three nodes, a pool over the first two, and a site.
@@ -117,10 +117,10 @@ fn jobs(operations: &mut Vec<Operation>) {
     let commit = CommitReference { number: 1, name: "commits/some".to_owned() };
     let ticket = CommitTicket { commit, bytes: Bytes::from_static(b"sealed bytes") };
     let steps = [
-        JobOperation::Take { job, fence: Fence(2), coordinator: other },
+        JobOperation::TakeOver { job, fence: Fence(2), coordinator: other },
         JobOperation::Progress { job, fence, totals },
         JobOperation::Seal { job, fence },
-        JobOperation::FixCommit { job, fence, parent: None, ticket },
+        JobOperation::PrepareCommit { job, fence, parent: None, ticket },
         JobOperation::Confirm { job, fence },
         JobOperation::ForgetObjects { job, rows_max: 10 },
     ];
@@ -162,7 +162,7 @@ fn removals(operations: &mut Vec<Operation>) {
     operations.push(Operation::Register(Registration::UpdatePolicy(PolicySpec::new("once", SITE, &["/other"]))));
     let hourly = SnapshotSchedule { name: "hourly".to_owned(), ..SnapshotSchedule::default() };
     operations.push(Operation::Schedule(ScheduleOperation::Create(hourly)));
-    let (schedule, run) = (ScheduleId(last(operations)), ScheduledRun::Refused { reason: "no space".to_owned() });
+    let (schedule, run) = (ScheduleId(last(operations)), ScheduledRun::Rejected { reason: "no space".to_owned() });
     operations.push(Operation::Schedule(ScheduleOperation::Run { schedule, version: 1, at: TIME, run }));
     operations.push(Operation::Register(Registration::DeletePolicy { policy }));
     operations.push(Operation::Register(Registration::StartNode { node, address: "127.0.0.9:7400".to_owned() }));
@@ -172,12 +172,12 @@ fn removals(operations: &mut Vec<Operation>) {
 fn replica_operations(operations: &mut Vec<Operation>) {
     let [node, from, to] = NODES;
     let blocks = vec![block(1)];
-    operations.push(Operation::Copies(CopyOperation::Made { node, blocks: blocks.clone() }));
-    operations.push(Operation::Copies(CopyOperation::Lost { node, blocks }));
+    operations.push(Operation::Replicas(ReplicaOperation::Repaired { node, blocks: blocks.clone() }));
+    operations.push(Operation::Replicas(ReplicaOperation::Lost { node, blocks }));
     let replicas = vec![ReplicaChange { pg: PgId(2), version: PgVersion(1), from, to, volume: VOLUME }];
     operations.push(Operation::Register(Registration::ReassignReplicas { replicas }));
     let since = Revision(last(operations));
-    operations.push(Operation::Copies(CopyOperation::Join { since, blocks_max: 1 }));
+    operations.push(Operation::Replicas(ReplicaOperation::Backfill { since, blocks_max: 1 }));
 }
 
 fn author(request: u64) -> Author {
@@ -187,7 +187,7 @@ fn author(request: u64) -> Author {
         2 => Principal::Token("0a1b2c3d".to_owned()),
         _ => Principal::Node(NodeId(1)),
     };
-    Author { principal, through: NodeId(1), request: Some(format!("0123456789ab-{request}")) }
+    Author { principal, node: NodeId(1), request_id: Some(format!("0123456789ab-{request}")) }
 }
 
 /// Returns one change of each kind.
@@ -242,9 +242,9 @@ fn session_changes() -> Vec<Change> {
     let (kind, owner, mode) = (LockKind::Range, 1, LockMode::Exclusive);
     let lock = Lock { kind, owner, range: LockRange { start: 10, end: 20 }, mode };
     vec![
-        Change::Hold { lin: CLONE },
-        Change::Hold { lin: FILE },
-        Change::Release { lin: FILE },
+        Change::OpenHandle { lin: CLONE },
+        Change::OpenHandle { lin: FILE },
+        Change::CloseHandle { lin: FILE },
         Change::Lock { lin: FILE, lock },
         Change::Unlock { lin: FILE, kind, owner, range: LockRange { start: 15, end: 20 } },
         Change::PinSnapshot { snapshot: BEFORE, label: "fuzz".to_owned() },
@@ -263,7 +263,7 @@ fn snapshot_changes() -> Vec<Change> {
         create("passing", FileKind::File, Content::Empty),
         Change::Write { lin: TEMPORARY, content, mtime: None },
         Change::Remove { parent: Lin::ROOT, name: name("passing"), expect: Removal::NotDirectory },
-        Change::AcknowledgeFreed { node, copies: vec![FreedCopy { since: 0, block: block(5) }] },
+        Change::AcknowledgeFreed { node, replicas: vec![FreedReplica { since: 0, block: block(5) }] },
     ]
 }
 
@@ -293,7 +293,7 @@ fn create(text: &str, kind: FileKind, content: Content) -> Change {
     let inode =
         NewInode { kind, mode: 0o640, uid: 7, gid: 8, atime: None, mtime: Some(TIME), target, xattrs, content, size };
     // Devices are created with an open handle, to cover that flag.
-    Change::Create(Create { hold: kind.is_device(), ..Create::new(Lin::ROOT, name(text), inode) })
+    Change::Create(Create { open: kind.is_device(), ..Create::new(Lin::ROOT, name(text), inode) })
 }
 
 /// Returns an extent for a full block at offset 0, acknowledged by both replicas.
@@ -381,8 +381,8 @@ mod tests {
         Operation::Change(Change::AcknowledgeFreed { .. }),
         Operation::Change(Change::ClearRange { .. }),
         Operation::Change(Change::Clone(_)),
-        Operation::Change(Change::Hold { .. }),
-        Operation::Change(Change::Release { .. }),
+        Operation::Change(Change::OpenHandle { .. }),
+        Operation::Change(Change::CloseHandle { .. }),
         Operation::Change(Change::Append(_)),
         Operation::Change(Change::Rewrite(_)),
         Operation::Change(Change::Lock { .. }),
@@ -401,11 +401,11 @@ mod tests {
         Operation::Register(Registration::UpdatePolicy(_)),
         Operation::Register(Registration::DeletePolicy { .. }),
         Operation::Job(JobOperation::Start { .. }),
-        Operation::Job(JobOperation::Take { .. }),
+        Operation::Job(JobOperation::TakeOver { .. }),
         Operation::Job(JobOperation::Report { .. }),
         Operation::Job(JobOperation::Progress { .. }),
         Operation::Job(JobOperation::Seal { .. }),
-        Operation::Job(JobOperation::FixCommit { .. }),
+        Operation::Job(JobOperation::PrepareCommit { .. }),
         Operation::Job(JobOperation::Confirm { .. }),
         Operation::Job(JobOperation::Fail { .. }),
         Operation::Job(JobOperation::Cancel { .. }),
@@ -416,11 +416,11 @@ mod tests {
         Operation::Quota(QuotaOperation::Set { .. }),
         Operation::Quota(QuotaOperation::Remove { .. }),
         Operation::Quota(QuotaOperation::Count { .. }),
-        Operation::Note(_),
-        Operation::Copies(CopyOperation::Made { .. }),
-        Operation::Copies(CopyOperation::Lost { .. }),
-        Operation::Copies(CopyOperation::Join { .. }),
-        Operation::Compare(_),
+        Operation::Audit(_),
+        Operation::Replicas(ReplicaOperation::Repaired { .. }),
+        Operation::Replicas(ReplicaOperation::Lost { .. }),
+        Operation::Replicas(ReplicaOperation::Backfill { .. }),
+        Operation::CheckConsistency(_),
         Operation::Schedule(_),
     }
 
@@ -449,7 +449,7 @@ mod tests {
     #[test]
     fn samples_cover_every_column_family_and_meta_key() {
         let dir = tempfile::tempdir().unwrap();
-        let rows = namespace::decoders::row_examples(&dir.path().join("state"), &batch_with_rejections()).unwrap();
+        let rows = namespace::fuzzing::row_examples(&dir.path().join("state"), &batch_with_rejections()).unwrap();
         let families: BTreeSet<u8> = rows.iter().filter_map(|row| row.first().copied()).collect();
         let missing: Vec<_> = Family::ALL.into_iter().filter(|family| !families.contains(&family.tag())).collect();
         assert_eq!(missing, []);

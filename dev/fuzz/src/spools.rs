@@ -7,22 +7,20 @@ use tokio::runtime::{Builder, Runtime};
 use crate::node_files::file;
 
 const UNIT: u8 = 0;
-const LINKS: u8 = 1;
-const ROWS: u8 = 2;
+const ROWS: u8 = 1;
 
 /// The row reader is asynchronous.
 static EXECUTOR: LazyLock<Runtime> =
     LazyLock::new(|| Builder::new_current_thread().max_blocking_threads(1).build().expect("an executor"));
 
-/// Parses the input as backup units, restore links or merge rows, selected by the first byte.
+/// Parses the input as backup units or sorted rows, selected by the first byte.
 pub(crate) fn read(bytes: &[u8]) {
     let Some((kind, bytes)) = bytes.split_first() else { return };
     match *kind {
         UNIT => backup::fuzzing::spooled_unit(file(bytes)),
-        LINKS => restore::decoders::links(file(bytes)),
         ROWS => {
             let Some((table, rows)) = bytes.split_first() else { return };
-            EXECUTOR.block_on(repo::decoders::spooled_rows(*table, file(rows)));
+            EXECUTOR.block_on(repo::fuzzing::spooled_rows(*table, file(rows)));
         }
         _ => {}
     }
@@ -31,7 +29,6 @@ pub(crate) fn read(bytes: &[u8]) {
 /// Returns one example of each kind and table.
 pub(crate) fn examples() -> Vec<Vec<u8>> {
     let unit = (UNIT, backup::fuzzing::spooled_unit_example());
-    let links = (LINKS, restore::decoders::links_example());
-    let rows = repo::decoders::spooled_row_examples().into_iter().map(|rows| (ROWS, rows));
-    [unit, links].into_iter().chain(rows).map(|(kind, bytes)| [&[kind], &bytes[..]].concat()).collect()
+    let rows = repo::fuzzing::spooled_row_examples().into_iter().map(|rows| (ROWS, rows));
+    std::iter::once(unit).chain(rows).map(|(kind, bytes)| [&[kind], &bytes[..]].concat()).collect()
 }

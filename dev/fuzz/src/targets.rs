@@ -22,85 +22,77 @@ pub struct Target {
 
 /// All targets.
 pub const TARGETS: &[Target] = &[
-    Target { name: "namespace-row", run: namespace::decoders::row, examples: namespace_rows },
+    Target { name: "namespace-row", run: namespace::fuzzing::row, examples: namespace_rows },
     Target {
         name: "log-segment",
-        run: consensus::decoders::segment,
-        examples: || vec![consensus::decoders::segment_example()],
+        run: consensus::fuzzing::segment,
+        examples: || vec![consensus::fuzzing::segment_example()],
     },
     Target {
         name: "log-files",
-        run: consensus::decoders::small_files,
-        examples: consensus::decoders::small_file_examples,
+        run: consensus::fuzzing::small_files,
+        examples: consensus::fuzzing::small_file_examples,
     },
     Target {
         name: "log-payload",
-        run: consensus::decoders::payload,
-        examples: || vec![consensus::decoders::payload_example(&samples::batch())],
+        run: consensus::fuzzing::payload,
+        examples: || vec![consensus::fuzzing::payload_example(&samples::batch())],
     },
-    Target {
-        name: "log-position",
-        run: consensus::decoders::position,
-        examples: consensus::decoders::position_examples,
-    },
+    Target { name: "log-position", run: consensus::fuzzing::position, examples: consensus::fuzzing::position_examples },
     Target {
         name: "raft-message",
-        run: consensus::decoders::message,
-        examples: || consensus::decoders::message_examples(&samples::batch()),
+        run: consensus::fuzzing::message,
+        examples: || consensus::fuzzing::message_examples(&samples::batch()),
     },
     Target { name: "wire-change", run: wire_change, examples: wire_changes },
     Target { name: "wire-record", run: wire_record, examples: wire_records },
     Target { name: "block", run: stored_block, examples: blocks },
-    Target {
-        name: "volume-record",
-        run: blockstore::decoders::record,
-        examples: blockstore::decoders::record_examples,
-    },
+    Target { name: "volume-record", run: blockstore::fuzzing::record, examples: blockstore::fuzzing::record_examples },
     Target {
         name: "volume-segment",
-        run: blockstore::decoders::segment,
-        examples: blockstore::decoders::segment_examples,
+        run: blockstore::fuzzing::segment,
+        examples: blockstore::fuzzing::segment_examples,
     },
     Target { name: "volume-file", run: volume_file, examples: volume_files },
     Target {
         name: "volume-index",
-        run: blockstore::decoders::index_value,
-        examples: blockstore::decoders::index_value_examples,
+        run: blockstore::fuzzing::index_value,
+        examples: blockstore::fuzzing::index_value_examples,
     },
-    Target { name: "object-trailer", run: repo::decoders::trailer, examples: trailers },
-    Target { name: "object-footer", run: repo::decoders::footer, examples: repo::decoders::footer_examples },
-    Target { name: "repository-commit", run: repo::decoders::commit, examples: commits },
-    Target { name: "run", run: repo::decoders::run, examples: repo::decoders::run_examples },
-    Target { name: "run-part", run: repo::decoders::run_part, examples: repo::decoders::run_part_examples },
+    Target { name: "object-trailer", run: repo::fuzzing::trailer, examples: trailers },
+    Target { name: "object-footer", run: repo::fuzzing::footer, examples: repo::fuzzing::footer_examples },
+    Target { name: "repository-commit", run: repo::fuzzing::commit, examples: commits },
+    Target { name: "run", run: repo::fuzzing::run, examples: repo::fuzzing::run_examples },
+    Target { name: "run-part", run: repo::fuzzing::run_part, examples: repo::fuzzing::run_part_examples },
     Target { name: "repository-json", run: repository_json, examples: repository_jsons },
     Target { name: "texts", run: texts, examples: text_examples },
     Target { name: "paths", run: paths, examples: path_examples },
     Target { name: "certificates", run: certificates::read, examples: certificates::examples },
     Target { name: "configuration", run: node_files::configuration, examples: node_files::configurations },
     Target { name: "node-files", run: node_files::state_file, examples: node_files::state_file_examples },
-    Target { name: "node-clock", run: node::decoders::clock, examples: || vec![node::decoders::clock_example()] },
-    Target { name: "backup-work", run: node::decoders::work, examples: node::decoders::work_examples },
-    Target { name: "stored-block", run: node::decoders::block, examples: || vec![node::decoders::block_example()] },
+    Target { name: "node-clock", run: cluster::fuzzing::clock, examples: || vec![cluster::fuzzing::clock_example()] },
+    Target { name: "backup-work", run: node::fuzzing::work, examples: node::fuzzing::work_examples },
+    Target { name: "stored-block", run: cluster::fuzzing::block, examples: || vec![cluster::fuzzing::block_example()] },
     Target { name: "spools", run: spools::read, examples: spools::examples },
 ];
 
 fn namespace_rows() -> Vec<Vec<u8>> {
     let dir = dir();
-    namespace::decoders::row_examples(&dir.path().join("state"), &samples::batch_with_rejections())
+    namespace::fuzzing::row_examples(&dir.path().join("state"), &samples::batch_with_rejections())
         .expect("a new store works")
 }
 
 /// Parses a volume segment, both as given and with corrected checksums.
 fn volume_file(bytes: &[u8]) {
-    for bytes in [bytes.to_vec(), blockstore::decoders::with_checksums(bytes)] {
-        blockstore::decoders::segment_file(node_files::file(&bytes)).expect("the scratch file is readable");
+    for bytes in [bytes.to_vec(), blockstore::fuzzing::with_checksums(bytes)] {
+        blockstore::fuzzing::segment_file(node_files::file(&bytes)).expect("the scratch file is readable");
     }
 }
 
 fn volume_files() -> Vec<Vec<u8>> {
     let dir = dir();
     let file = Files::real().create(&dir.path().join("segment")).expect("the scratch directory is writable");
-    blockstore::decoders::segment_file_examples(file).expect("the scratch directory is writable")
+    blockstore::fuzzing::segment_file_examples(file).expect("the scratch directory is writable")
 }
 
 /// Decodes and converts a message, and checks that it round-trips.
@@ -140,9 +132,9 @@ fn wire_record(bytes: &[u8]) {
         9 => message::<v1::Policy, types::Policy>(bytes),
         10 => message::<v1::Snapshot, types::Snapshot>(bytes),
         11 => message::<v1::Error, wire::Failure>(bytes),
-        12 => message::<v1::Run, types::Run>(bytes),
+        12 => message::<v1::FileExtent, types::FileExtent>(bytes),
         13 => message::<v1::Quota, types::Quota>(bytes),
-        14 => message::<v1::TakenLock, types::TakenLock>(bytes),
+        14 => message::<v1::HeldLock, types::HeldLock>(bytes),
         15 => message::<v1::Pool, types::Pool>(bytes),
         16 => message::<v1::ReplicaChange, types::ReplicaChange>(bytes),
         // Only decoded, never re-encoded.
@@ -201,8 +193,8 @@ fn wire_parts() -> Vec<Vec<u8>> {
         range: types::LockRange { start: 10, end: 20 },
         mode: types::LockMode::Shared,
     };
-    let taken = types::TakenLock { session: types::SessionId(2), lock };
-    let rejected = wire::Failure::from(types::OperationError::Locked { lin: types::Lin(7), taken });
+    let taken = types::HeldLock { session: types::SessionId(2), lock };
+    let rejected = wire::Failure::from(types::OperationError::Locked { lin: types::Lin(7), held: taken });
     let status = Status::from(rejected.clone());
     let replica = types::ReplicaChange {
         pg: types::PgId(1),
@@ -216,9 +208,9 @@ fn wire_parts() -> Vec<Vec<u8>> {
         record(2, &v1::Extent::from(new.extent.clone())),
         record(3, &v1::NewExtent::from(new.clone())),
         record(11, &v1::Error::from(rejected)),
-        record(12, &v1::Run::from(types::Run::Block(new.extent))),
-        record(12, &v1::Run::from(types::Run::Tail(tail))),
-        record(14, &v1::TakenLock::from(taken)),
+        record(12, &v1::FileExtent::from(types::FileExtent::Block(new.extent))),
+        record(12, &v1::FileExtent::from(types::FileExtent::Tail(tail))),
+        record(14, &v1::HeldLock::from(taken)),
         record(16, &v1::ReplicaChange::from(replica)),
         [&[18, status.code() as u8], status.details()].concat(),
     ]
@@ -261,7 +253,7 @@ fn trailers() -> Vec<Vec<u8>> {
     let object = repo::ObjectWriter::new(writer(), samples::repository(), &writer_keys(), &Seed::fixed(2), options);
     let mut object = object.expect("valid keys");
     object.add_inline(b"some bytes").expect("the object has space");
-    vec![repo::decoders::trailer_example(&object.finish().expect("the object has space").bytes)]
+    vec![repo::fuzzing::trailer_example(&object.finish().expect("the object has space").bytes)]
 }
 
 fn commits() -> Vec<Vec<u8>> {
@@ -358,7 +350,7 @@ fn paths(bytes: &[u8]) {
         let (absolute, prefixes) = (path.absolute(), path.prefixes());
         assert_eq!(absolute.absolute().as_bytes(), absolute.as_bytes());
         assert!(prefixes.iter().all(|prefix| client::FilePath::new(prefix.as_bytes().to_vec()).is_ok()));
-        let _ = (path.goes_up(), path.last(), path.to_string(), client::printable(bytes));
+        let _ = (path.has_parent_component(), path.last(), path.to_string(), client::printable(bytes));
     }
     if let Ok(path) = restore::RelativePath::parse(bytes) {
         assert!(path.components().all(|name| name != b".." && !name.is_empty()), "the path escapes the target");
@@ -397,7 +389,7 @@ fn writer_keys() -> repo::WriterKeys {
 }
 
 fn new_keys() -> repo::NewKeys {
-    let cost = repo::PassphraseCost::LEAST;
+    let cost = repo::PassphraseCost::MIN;
     let passphrase = "a passphrase that is long enough";
     repo::KeyObject::create(samples::repository(), passphrase, cost, &Seed::fixed(4)).expect("a good passphrase")
 }

@@ -53,7 +53,7 @@ const RULES: &[Rule] = &[
     rule("/holdfast.v1.Namespace/Lookup", Access::Member),
     rule("/holdfast.v1.Namespace/Describe", Access::Member),
     rule("/holdfast.v1.Namespace/ReadDirectory", Access::Member),
-    rule("/holdfast.v1.Namespace/ReadRuns", Access::Member),
+    rule("/holdfast.v1.Namespace/ListExtents", Access::Member),
     rule("/holdfast.v1.Namespace/SeekFile", Access::Member),
     rule("/holdfast.v1.Namespace/TestLock", Access::Member),
     rule("/holdfast.v1.Namespace/ListLocks", Access::Member),

@@ -8,11 +8,11 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use parking_lot::{Condvar, Mutex};
-use runtime::{Clock, FileOperation, Files, Metrics, Seed, Tasks, Watch};
+use runtime::{Clock, FileHook, FileOperation, Files, Metrics, Seed, Tasks};
 use types::{BlockId, PgId, SessionId, VolumeId};
 
 use super::{Opener, VolumeError, Volumes};
-use crate::{BlockStoreMetrics, NewBlock, Outside};
+use crate::{BlockStoreMetrics, Context, NewBlock};
 
 /// The behaviour of the first disk.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -40,7 +40,7 @@ impl Disks {
     }
 }
 
-impl Watch for Disks {
+impl FileHook for Disks {
     fn before(&self, operation: FileOperation, path: &Path) -> io::Result<()> {
         let is_segment = path.extension().is_some_and(|extension| extension == "segment");
         let is_data = is_segment || operation == FileOperation::FreeSpace;
@@ -85,8 +85,8 @@ impl Fixture {
         let dirs = ["first", "second"].map(|name| dir.path().join(name));
         let disks = Disks { first: dirs[0].clone(), mode: Mutex::new(DiskMode::Healthy), changed: Condvar::new() };
         let disks = Arc::new(disks);
-        let outside = Outside {
-            files: Files::watched(disks.clone()),
+        let outside = Context {
+            files: Files::with_hook(disks.clone()),
             tasks,
             seed: Seed::from_os(),
             metrics: BlockStoreMetrics::new(&Metrics::new()),

@@ -30,7 +30,8 @@ pub use self::open::Opener;
 pub use self::remove::Removal;
 use self::volume::Volume;
 use crate::{
-    BlockStoreError, Compacted, CompactionPoint, NewBlock, ScrubDepth, ScrubProgress, Scrubbed, StoredBlock, Usage,
+    BlockStoreError, CompactionCursor, CompactionStep, NewBlock, ScrubDepth, ScrubProgress, ScrubReport, StoredBlock,
+    Usage,
 };
 
 /// Timeout of a write to a volume.
@@ -153,7 +154,7 @@ impl Volumes {
         match self.read_and_track(found, id.into()).await {
             Err(VolumeError::Store(BlockStoreError::Quarantined { .. })) => Ok(None),
             Err(error @ (VolumeError::Store(BlockStoreError::Unreadable { .. }) | VolumeError::Timeout { .. })) => {
-                let is_suspect = self.with_read_timeout(found, found.store()?.doubt(id)).await?;
+                let is_suspect = self.with_read_timeout(found, found.store()?.mark_suspect(id)).await?;
                 if is_suspect { Ok(None) } else { Err(error) }
             }
             result => result,
@@ -167,7 +168,7 @@ impl Volumes {
 
     async fn read_and_track(&self, volume: &Volume, part: BlockPart) -> Result<Option<StoredBlock>, VolumeError> {
         let store = volume.store()?;
-        let completed = store.answers();
+        let completed = store.completed_reads();
         let result = self.with_read_timeout(volume, store.get(part)).await;
         if matches!(result, Err(VolumeError::Timeout { .. })) {
             volume.record_timeout(part.id, completed);
@@ -203,7 +204,7 @@ impl Volumes {
         let found = self.volume(volume)?;
         let store = found.store()?;
         let mut blocks = self.with_read_timeout(found, store.quarantined(after, limit)).await?;
-        blocks.extend(store.in_doubt(after, limit));
+        blocks.extend(store.suspect_blocks(after, limit));
         blocks.sort_unstable();
         blocks.dedup();
         blocks.truncate(limit);
@@ -229,7 +230,7 @@ impl Volumes {
     }
 
     async fn remaining_on(&self, volume: &Volume, ids: &[BlockId]) -> Result<Vec<BlockId>, VolumeError> {
-        self.with_read_timeout(volume, volume.store()?.remaining(ids.to_vec())).await
+        self.with_read_timeout(volume, volume.store()?.existing(ids.to_vec())).await
     }
 
     /// Runs one compaction step that copies about `bytes_max` bytes. Has no timeout: the work is bounded and no request
@@ -237,9 +238,9 @@ impl Volumes {
     pub async fn compact(
         &self,
         volume: VolumeId,
-        point: Option<CompactionPoint>,
+        point: Option<CompactionCursor>,
         bytes_max: u64,
-    ) -> Result<Compacted, VolumeError> {
+    ) -> Result<CompactionStep, VolumeError> {
         let found = self.volume(volume)?;
         found.check_writable()?;
         Ok(found.store()?.compact(point, bytes_max).await?)
@@ -266,7 +267,12 @@ impl Volumes {
     }
 
     /// Verifies the digests of up to `limit` blocks with IDs greater than `after`. Has no timeout.
-    pub async fn scrub(&self, volume: VolumeId, after: Option<BlockId>, limit: usize) -> Result<Scrubbed, VolumeError> {
+    pub async fn scrub(
+        &self,
+        volume: VolumeId,
+        after: Option<BlockId>,
+        limit: usize,
+    ) -> Result<ScrubReport, VolumeError> {
         Ok(self.volume(volume)?.store()?.scrub(after, limit, ScrubDepth::Digests).await?)
     }
 
@@ -279,7 +285,7 @@ impl Volumes {
     /// Saves the scrub position.
     pub async fn save_scrub_progress(&self, volume: VolumeId, progress: ScrubProgress) -> Result<(), VolumeError> {
         let found = self.volume(volume)?;
-        self.with_read_timeout(found, found.store()?.keep_scrub_progress(progress)).await
+        self.with_read_timeout(found, found.store()?.save_scrub_progress(progress)).await
     }
 
     fn volume(&self, volume: VolumeId) -> Result<&Volume, VolumeError> {

@@ -16,7 +16,7 @@ use runtime::Clock;
 use types::VolumeId;
 
 use super::{Volume, VolumeError, Volumes};
-use crate::{BlockStore, BlockStoreError, Options, Outside};
+use crate::{BlockStore, BlockStoreError, Context, Options};
 
 /// How long startup waits for a volume. Crash recovery takes a second or two.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(5);
@@ -36,7 +36,7 @@ pub struct Opener {
     /// The capacity of each volume; `None` uses the whole disk except the reserve.
     pub capacity_bytes: Option<u64>,
     /// Passed to each block store.
-    pub outside: Outside,
+    pub outside: Context,
 }
 
 impl Opener {
@@ -74,7 +74,7 @@ impl Opener {
             let path = dir.display();
             volumes.add(match opened {
                 Ok(Ok(store)) => Volume::new(id, dir.clone(), Ok(store)),
-                Ok(Err(error)) if error.is_of_the_disk() => {
+                Ok(Err(error)) if error.is_disk_fault() => {
                     tracing::error!(volume = %id, %path, %error, "failed to open volume");
                     Volume::new(id, dir.clone(), Err(error.to_string()))
                 }

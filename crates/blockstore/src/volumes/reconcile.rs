@@ -19,7 +19,7 @@ impl Volumes {
 
     /// Detects missing segment files and drops their blocks from the index. Has no timeout.
     pub async fn detect_lost_segments(&self, volume: VolumeId) -> Result<(), VolumeError> {
-        Ok(self.volume(volume)?.store()?.miss_lost_segments().await?)
+        Ok(self.volume(volume)?.store()?.detect_lost_segments().await?)
     }
 
     /// Durably marks the volume as possibly having unreported losses.
@@ -43,6 +43,6 @@ impl Volumes {
     /// Returns those of `blocks` that have no intact replica on the volume.
     pub async fn absent_from(&self, volume: VolumeId, blocks: Vec<BlockId>) -> Result<Vec<BlockId>, VolumeError> {
         let found = self.volume(volume)?;
-        self.with_read_timeout(found, found.store()?.absent(blocks)).await
+        self.with_read_timeout(found, found.store()?.missing(blocks)).await
     }
 }

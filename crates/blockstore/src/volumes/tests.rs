@@ -215,7 +215,7 @@ async fn hung_disk_blocks_neither_removal_nor_close() {
         clock.timeout(TEST_TIMEOUT, fixture.volumes.remove([1, 2].map(id).to_vec())).await.expect("must time out");
     assert!(removal.failure.is_some() && !removal.removed.contains(&id(1)));
     let second = fixture.volumes.volumes.get(&fixture.second).unwrap().store().unwrap();
-    assert!(!second.holds(id(2)).await.unwrap(), "the other volume has removed its block");
+    assert!(!second.contains(id(2)).await.unwrap(), "the other volume has removed its block");
     clock.timeout(TEST_TIMEOUT, fixture.volumes.close()).await.expect("close must not wait for the disk");
     fixture.close().await;
 }

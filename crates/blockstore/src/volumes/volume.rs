@@ -75,7 +75,7 @@ impl Volume {
     }
 
     pub(super) fn check_writable(&self) -> Result<(), VolumeError> {
-        Ok(self.store()?.takes_writes()?)
+        Ok(self.store()?.check_writable()?)
     }
 
     pub(super) fn timeout_error(&self, limit: Duration) -> VolumeError {
@@ -90,7 +90,7 @@ impl Volume {
     /// Returns the block that timed out if the disk is still hung. Any completed read, even a failed or abandoned one,
     /// ends the hang.
     pub(super) fn hung_on(&self) -> Option<BlockId> {
-        let completed = self.store.get()?.answers();
+        let completed = self.store.get()?.completed_reads();
         let mut hang = self.hang.lock();
         if hang.is_some_and(|hang| hang.completed != completed) {
             tracing::info!(volume = %self.id, path = %self.dir.display(), "hung disk is responding again");
@@ -102,7 +102,7 @@ impl Volume {
     /// Records a read timeout; `completed` is the count of completed reads when the read started. If others have
     /// completed since, the disk is overloaded or has a bad sector and is not marked as hung.
     pub(super) fn record_timeout(&self, block: BlockId, completed: u64) {
-        if self.store.get().is_none_or(|store| store.answers() != completed) {
+        if self.store.get().is_none_or(|store| store.completed_reads() != completed) {
             return;
         }
         if self.hang.lock().replace(Hang { block, completed }).is_none() {

@@ -261,7 +261,7 @@ mod tests {
     /// Node 1 searches a placement group with replicas on nodes 1 to 4.
     fn sources(offline: &[u64]) -> Sources {
         let replica =
-            |node| Replica { node: NodeId(node), volume: VolumeId(uuid::Uuid::nil()), state: ReplicaState::Full };
+            |node| Replica { node: NodeId(node), volume: VolumeId(uuid::Uuid::nil()), state: ReplicaState::Active };
         let (id, version, pool) = (PgId(1), PgVersion(1), PoolId(1));
         let group = PlacementGroup { id, version, pool, replicas: [1, 2, 3, 4].map(replica).to_vec() };
         let nodes = [1, 2, 3, 4, 7, 8, 9].map(NodeId);

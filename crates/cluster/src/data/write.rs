@@ -151,7 +151,7 @@ impl QuorumWrite<'_> {
                     Err(_) => Err(ClusterError::BusyReplica {
                         node: replica.node,
                         volume: replica.volume,
-                        bytes: budget.taken(),
+                        bytes: budget.used(),
                     }),
                 };
                 // The request may already have reached its quorum and returned.
@@ -191,7 +191,7 @@ impl Tally {
         match response {
             Ok(()) => {
                 self.acknowledged = self.acknowledged.with(index);
-                self.active += u16::from(replica.state == ReplicaState::Full);
+                self.active += u16::from(replica.state == ReplicaState::Active);
             }
             Err(error) => {
                 tracing::info!(node = %replica.node, %error, "replica write failed");
@@ -218,12 +218,12 @@ impl Tally {
                 Err(Failure::new(ErrorKind::NoSpace, "no_space", no_space_message(&last)).into())
             }
             _ => {
-                let rejected = OperationError::TooFewCopies { block, acknowledged: self.active, needed: self.needed };
+                let rejected = OperationError::TooFewReplicas { block, acknowledged: self.active, needed: self.needed };
                 let mut message = rejected.to_string();
                 if let Some(failure) = last {
                     message = format!("{message}; last error: {failure}");
                 }
-                Err(Failure::new(ErrorKind::Unavailable, code::TOO_FEW_COPIES, message).into())
+                Err(Failure::new(ErrorKind::Unavailable, code::TOO_FEW_REPLICAS, message).into())
             }
         }
     }
@@ -257,7 +257,7 @@ mod tests {
         let replica = |number| Replica {
             node: NodeId(number),
             volume: VolumeId(uuid::Uuid::from_u128(number.into())),
-            state: ReplicaState::Full,
+            state: ReplicaState::Active,
         };
         let (id, version, pool) = (PgId(1), PgVersion(1), PoolId(1));
         PlacementGroup { id, version, pool, replicas: [1, 2, 3].map(replica).to_vec() }
@@ -303,10 +303,10 @@ mod tests {
     #[test]
     fn only_active_replicas_count_towards_quorum() {
         let mut tally = Tally { needed: 2, ..Tally::default() };
-        tally.count(0, &replica(ReplicaState::Joining), Ok(()));
-        tally.count(1, &replica(ReplicaState::Full), Ok(()));
+        tally.count(0, &replica(ReplicaState::Backfilling), Ok(()));
+        tally.count(1, &replica(ReplicaState::Active), Ok(()));
         assert!(!tally.has_quorum());
-        tally.count(2, &replica(ReplicaState::Full), Ok(()));
+        tally.count(2, &replica(ReplicaState::Active), Ok(()));
         assert!(tally.has_quorum());
         let all = ReplicaSet::default().with(0).with(1).with(2);
         assert_eq!(tally.result(BlockId::default()).unwrap(), all);
@@ -315,19 +315,19 @@ mod tests {
     #[test]
     fn missed_quorum_is_retryable() {
         let mut tally = Tally { needed: 2, ..Tally::default() };
-        tally.count(0, &replica(ReplicaState::Full), Ok(()));
-        tally.count(1, &replica(ReplicaState::Full), rejected(ErrorKind::NoSpace));
-        tally.count(2, &replica(ReplicaState::Full), rejected(ErrorKind::Unavailable));
+        tally.count(0, &replica(ReplicaState::Active), Ok(()));
+        tally.count(1, &replica(ReplicaState::Active), rejected(ErrorKind::NoSpace));
+        tally.count(2, &replica(ReplicaState::Active), rejected(ErrorKind::Unavailable));
         let failure = Failure::from(tally.result(BlockId::default()).unwrap_err());
-        assert_eq!((failure.kind, failure.code.as_str()), (ErrorKind::Unavailable, code::TOO_FEW_COPIES));
+        assert_eq!((failure.kind, failure.code.as_str()), (ErrorKind::Unavailable, code::TOO_FEW_REPLICAS));
     }
 
     #[test]
     fn full_volumes_report_no_space() {
         let mut tally = Tally { needed: 2, ..Tally::default() };
-        tally.count(0, &replica(ReplicaState::Full), Ok(()));
-        tally.count(1, &replica(ReplicaState::Full), rejected(ErrorKind::NoSpace));
-        tally.count(2, &replica(ReplicaState::Full), rejected(ErrorKind::NoSpace));
+        tally.count(0, &replica(ReplicaState::Active), Ok(()));
+        tally.count(1, &replica(ReplicaState::Active), rejected(ErrorKind::NoSpace));
+        tally.count(2, &replica(ReplicaState::Active), rejected(ErrorKind::NoSpace));
         let failure = Failure::from(tally.result(BlockId::default()).unwrap_err());
         assert_eq!((failure.kind, failure.code.as_str()), (ErrorKind::NoSpace, "no_space"));
     }
@@ -335,8 +335,8 @@ mod tests {
     #[test]
     fn block_rejected_by_all_replicas_is_not_retryable() {
         let mut tally = Tally { needed: 2, ..Tally::default() };
-        tally.count(0, &replica(ReplicaState::Full), rejected(ErrorKind::InvalidRequest));
-        tally.count(1, &replica(ReplicaState::Full), rejected(ErrorKind::InvalidRequest));
+        tally.count(0, &replica(ReplicaState::Active), rejected(ErrorKind::InvalidRequest));
+        tally.count(1, &replica(ReplicaState::Active), rejected(ErrorKind::InvalidRequest));
         assert_eq!(tally.result(BlockId::default()).unwrap_err().kind(), ErrorKind::InvalidRequest);
     }
 }

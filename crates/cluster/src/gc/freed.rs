@@ -13,7 +13,7 @@ use std::time::Duration;
 use blockstore::volumes::{Removal, Volumes};
 use namespace::View;
 use runtime::Clock;
-use types::{BlockId, Change, FreedCopy, Operation};
+use types::{BlockId, Change, FreedReplica, Operation};
 
 use crate::time::QUARANTINE_TICKS;
 use crate::{ClusterError, ReplicatedState, Task};
@@ -30,7 +30,7 @@ const PAGE: usize = 1000;
 pub struct FreedCollector {
     state: ReplicatedState,
     volumes: Arc<Volumes>,
-    after: Option<FreedCopy>,
+    after: Option<FreedReplica>,
     /// Pages of this pass that were searched for a full volume, or that a volume failed to delete.
     costly_pages: u32,
 }
@@ -72,7 +72,7 @@ impl Task for FreedCollector {
         replicas.retain(|replica| removed.contains(&replica.block));
         if !replicas.is_empty() {
             tracing::debug!(replicas = replicas.len(), "deleted freed replicas");
-            self.state.propose(Operation::Change(Change::AcknowledgeFreed { node, copies: replicas })).await?;
+            self.state.propose(Operation::Change(Change::AcknowledgeFreed { node, replicas: replicas })).await?;
         }
         if let Some(error) = failure {
             // Continue with the next page: one failed volume must not delay the others.
@@ -92,7 +92,7 @@ fn pass_delay(costly_pages: u32) -> Duration {
     (DELAY_PER_PAGE * costly_pages).clamp(INTERVAL, DELAY_MAX)
 }
 
-fn blocks(replicas: &[FreedCopy]) -> Vec<BlockId> {
+fn blocks(replicas: &[FreedReplica]) -> Vec<BlockId> {
     replicas.iter().map(|replica| replica.block).collect()
 }
 

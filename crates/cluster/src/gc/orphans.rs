@@ -173,7 +173,7 @@ fn unneeded(
     blocks: &[BlockId],
     is_reliable: impl Fn(&Replica) -> bool,
 ) -> Result<Vec<BlockId>, ClusterError> {
-    Ok([view.orphaned_blocks(blocks)?, view.surplus_copies(node, blocks, is_reliable)?].concat())
+    Ok([view.orphaned_blocks(blocks)?, view.stray_replicas(node, blocks, is_reliable)?].concat())
 }
 
 /// Blocks awaiting deletion, with the tick at which each was first found.

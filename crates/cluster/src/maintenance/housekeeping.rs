@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use namespace::View;
 use runtime::Clock;
-use types::{Change, CopyOperation, JobOperation, Operation, Outcome, QuotaOperation, SnapshotId, SnapshotState};
+use types::{Change, JobOperation, Operation, Outcome, QuotaOperation, ReplicaOperation, SnapshotId, SnapshotState};
 
 use crate::recovery::MISSING_MAX;
 use crate::{ClusterError, ReplicatedState, Task};
@@ -58,7 +58,7 @@ impl Housekeeper {
     }
 
     async fn delete_job_objects(&self) -> Result<bool, ClusterError> {
-        let Some(job) = self.state.read_local(|view| view.forgotten_job()).await? else { return Ok(false) };
+        let Some(job) = self.state.read_local(|view| view.job_pending_cleanup()).await? else { return Ok(false) };
         let step = JobOperation::ForgetObjects { job, rows_max: ROWS_PER_STEP };
         if let Outcome::Remaining(0) = self.state.propose(Operation::Job(step)).await? {
             tracing::info!(%job, "deleted the object records of a finished job");
@@ -68,7 +68,7 @@ impl Housekeeper {
 
     /// Updates the accounting below directories whose quota was set or removed.
     async fn count_quota_usage(&self) -> Result<bool, ClusterError> {
-        if !self.state.read_local(|view| Ok::<_, ClusterError>(view.has_uncounted())).await? {
+        if !self.state.read_local(|view| Ok::<_, ClusterError>(view.has_pending_recount())).await? {
             return Ok(false);
         }
         let step = QuotaOperation::Count { entries_max: ROWS_PER_STEP };
@@ -80,24 +80,28 @@ impl Housekeeper {
 
     /// Closing a session releases a bounded number of open handles, so it is repeated until none is left.
     async fn release_session_handles(&self) -> Result<bool, ClusterError> {
-        let Some(session) = self.state.read_local(|view| view.ended_holder()).await? else { return Ok(false) };
+        let Some(session) = self.state.read_local(|view| view.session_pending_cleanup()).await? else {
+            return Ok(false);
+        };
         self.state.propose(Operation::CloseSession { session }).await?;
         Ok(true)
     }
 
     /// A replaced node may never return to acknowledge its freed replicas.
     async fn acknowledge_for_replaced_node(&self) -> Result<bool, ClusterError> {
-        let freed = self.state.read_local(|view| view.freed_by_replaced(ROWS_PER_STEP as usize)).await?;
+        let freed = self.state.read_local(|view| view.freed_on_replaced_node(ROWS_PER_STEP as usize)).await?;
         let Some((node, replicas)) = freed else { return Ok(false) };
-        self.state.propose(Operation::Change(Change::AcknowledgeFreed { node, copies: replicas })).await?;
+        self.state.propose(Operation::Change(Change::AcknowledgeFreed { node, replicas: replicas })).await?;
         Ok(true)
     }
 
     /// Queues repairs for backfilling replicas, and activates those that have all their blocks.
     async fn advance_backfill(&self) -> Result<bool, ClusterError> {
-        let Some(since) = self.state.read_local(|view| view.next_joining(MISSING_MAX)).await? else { return Ok(false) };
-        let step = CopyOperation::Join { since, blocks_max: ROWS_PER_STEP };
-        if let Outcome::Remaining(0) = self.state.propose(Operation::Copies(step)).await? {
+        let Some(since) = self.state.read_local(|view| view.next_backfill(MISSING_MAX)).await? else {
+            return Ok(false);
+        };
+        let step = ReplicaOperation::Backfill { since, blocks_max: ROWS_PER_STEP };
+        if let Outcome::Remaining(0) = self.state.propose(Operation::Replicas(step)).await? {
             tracing::info!("backfill finished; all reassigned replicas are active");
         }
         Ok(true)
@@ -105,8 +109,8 @@ impl Housekeeper {
 
     /// Deferred cleanup piggybacks on later operations, so an idle cluster needs no-ops to finish it.
     async fn run_deferred_cleanup(&self) -> Result<(), ClusterError> {
-        let is_pending = || self.state.read_local(|view| Ok::<_, ClusterError>(view.has_leftovers()));
-        let no_op = Change::AcknowledgeFreed { node: self.state.node, copies: Vec::new() };
+        let is_pending = || self.state.read_local(|view| Ok::<_, ClusterError>(view.has_deferred_work()));
+        let no_op = Change::AcknowledgeFreed { node: self.state.node, replicas: Vec::new() };
         run_bounded(is_pending, || self.state.propose(Operation::Change(no_op.clone()))).await
     }
 }
@@ -126,7 +130,7 @@ where
 }
 
 fn oldest_deleted_snapshot(view: View) -> Result<Option<SnapshotId>, ClusterError> {
-    let deleted = view.snapshots()?.into_iter().filter(|snapshot| snapshot.state == SnapshotState::Dying);
+    let deleted = view.snapshots()?.into_iter().filter(|snapshot| snapshot.state == SnapshotState::Deleting);
     Ok(deleted.map(|snapshot| snapshot.id).min())
 }
 

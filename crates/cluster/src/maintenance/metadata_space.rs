@@ -61,7 +61,7 @@ fn grows(request: &types::Request) -> bool {
             | Change::SetXattr { .. }
             | Change::Write { .. }
             | Change::Clone(_)
-            | Change::Hold { .. }
+            | Change::OpenHandle { .. }
             | Change::Append(_)
             | Change::Rewrite(_)
             | Change::ClearRange { .. }
@@ -71,7 +71,7 @@ fn grows(request: &types::Request) -> bool {
             | Change::Rename(_)
             | Change::SetAttributes { .. }
             | Change::RemoveXattr { .. }
-            | Change::Release { .. }
+            | Change::CloseHandle { .. }
             | Change::Unlock { .. }
             | Change::PinSnapshot { .. }
             | Change::UnpinSnapshot { .. }

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use blockstore::volumes::Volumes;
-use blockstore::{ScrubProgress, Scrubbed};
+use blockstore::{ScrubProgress, ScrubReport};
 use runtime::Clock;
 use types::VolumeId;
 
@@ -96,27 +96,27 @@ async fn step(
 
 impl Pass {
     fn resume(saved: Option<ScrubProgress>, now: i64) -> Self {
-        let fresh = ScrubProgress { began_seconds: now, ..ScrubProgress::default() };
+        let fresh = ScrubProgress { started_seconds: now, ..ScrubProgress::default() };
         Self { progress: saved.unwrap_or(fresh), saved_seconds: now }
     }
 
     fn restart_if_clock_set_back(&mut self, now: i64, pace: ScrubPace) {
-        if self.progress.began_seconds > now.saturating_add(pace.period_seconds) {
-            self.progress = ScrubProgress { began_seconds: now, ..self.progress };
+        if self.progress.started_seconds > now.saturating_add(pace.period_seconds) {
+            self.progress = ScrubProgress { started_seconds: now, ..self.progress };
         }
     }
 
     /// Records a step and returns whether it ended the pass. The next pass starts no earlier than this one was due to
     /// end, so that small volumes are not read continuously.
-    fn advance(&mut self, scrubbed: &Scrubbed, now: i64, pace: ScrubPace) -> bool {
+    fn advance(&mut self, scrubbed: &ScrubReport, now: i64, pace: ScrubPace) -> bool {
         self.progress.bytes += scrubbed.bytes;
         self.progress.after = scrubbed.next;
         if scrubbed.next.is_some() {
             return false;
         }
-        let due = self.progress.began_seconds.saturating_add(pace.pass_seconds());
+        let due = self.progress.started_seconds.saturating_add(pace.pass_seconds());
         self.progress =
-            ScrubProgress { after: None, bytes: 0, began_seconds: due.max(now), completed_seconds: Some(now) };
+            ScrubProgress { after: None, bytes: 0, started_seconds: due.max(now), completed_seconds: Some(now) };
         true
     }
 }
@@ -132,7 +132,7 @@ impl ScrubPace {
 fn wait(progress: &ScrubProgress, live_bytes: u64, now: i64, pace: ScrubPace) -> Duration {
     let share = u128::from(progress.bytes) * u128::from(pace.pass_seconds().unsigned_abs());
     let since_begin = i64::try_from(share / u128::from(live_bytes.max(1))).unwrap_or(i64::MAX);
-    let due = progress.began_seconds.saturating_add(since_begin.min(pace.pass_seconds()));
+    let due = progress.started_seconds.saturating_add(since_begin.min(pace.pass_seconds()));
     Duration::from_secs(u64::try_from(due.saturating_sub(now)).unwrap_or(0))
 }
 
@@ -145,13 +145,13 @@ mod tests {
 
     const PACE: ScrubPace = ScrubPace { period_seconds: 1000, bytes_per_second: 1 << 20 };
 
-    fn scrubbed(bytes: u64, next: Option<u64>) -> Scrubbed {
+    fn scrubbed(bytes: u64, next: Option<u64>) -> ScrubReport {
         let next = next.map(|sequence| BlockId { session: SessionId(1), sequence });
-        Scrubbed { blocks: 1, bytes, bad: Vec::new(), next }
+        ScrubReport { blocks: 1, bytes, bad: Vec::new(), next }
     }
 
     fn begun(bytes: u64) -> ScrubProgress {
-        ScrubProgress { bytes, began_seconds: 5000, ..ScrubProgress::default() }
+        ScrubProgress { bytes, started_seconds: 5000, ..ScrubProgress::default() }
     }
 
     #[test]
@@ -169,7 +169,7 @@ mod tests {
         assert!(!pass.advance(&scrubbed(10, Some(3)), 5001, PACE));
         assert_eq!((pass.progress.bytes, pass.progress.after.map(|id| id.sequence)), (10, Some(3)));
         assert!(pass.advance(&scrubbed(10, None), 5002, PACE));
-        let next = ScrubProgress { after: None, bytes: 0, began_seconds: 5450, completed_seconds: Some(5002) };
+        let next = ScrubProgress { after: None, bytes: 0, started_seconds: 5450, completed_seconds: Some(5002) };
         assert_eq!(pass.progress, next);
         assert_eq!(wait(&pass.progress, 20, 5002, PACE), Duration::from_secs(448));
     }
@@ -178,7 +178,7 @@ mod tests {
     fn late_finish_starts_next_pass_immediately() {
         let mut pass = Pass::resume(Some(begun(0)), 7000);
         assert!(pass.advance(&scrubbed(10, None), 7000, PACE));
-        assert_eq!(pass.progress.began_seconds, 7000);
+        assert_eq!(pass.progress.started_seconds, 7000);
     }
 
     #[test]
@@ -188,7 +188,7 @@ mod tests {
         assert_eq!(pass.progress, begun(10));
         pass.restart_if_clock_set_back(1000, PACE);
         assert_eq!(wait(&pass.progress, 10, 1000, PACE), Duration::from_secs(450));
-        assert_eq!(pass.progress.began_seconds, 1000);
+        assert_eq!(pass.progress.started_seconds, 1000);
     }
 
     #[tokio::test]

@@ -48,8 +48,9 @@ pub async fn plan_replacement(
         .map(|status| Candidate { node: node_id(status), volumes: working_volumes(status) })
         .filter(|candidate| candidate.node != node && with.is_none_or(|with| with == candidate.node))
         .collect();
-    let read =
-        move |view: View| Ok::<_, ClusterError>((view.placement_groups()?, view.only_copies(node, SOLE_REPLICAS_MAX)?));
+    let read = move |view: View| {
+        Ok::<_, ClusterError>((view.placement_groups()?, view.sole_replicas(node, SOLE_REPLICAS_MAX)?))
+    };
     let (groups, sole_replicas) = state.read(read).await?;
     let is_lost = |replica: &Replica| replica.node == node && !surviving.contains(&replica.volume);
     Ok(Replacement { reassignment: placement::reassign(&groups, is_lost, &candidates), sole_replicas })
@@ -58,7 +59,7 @@ pub async fn plan_replacement(
 /// Returns the volumes that work, or that may recover and were not declared lost.
 fn surviving_volumes(status: &v1::NodeStatus, lost: &[VolumeId]) -> Vec<VolumeId> {
     let is_declared_lost = |volume: &str| volume.parse().is_ok_and(|volume| lost.contains(&volume));
-    volumes_except(status, |failed| !failed.passing || is_declared_lost(&failed.volume))
+    volumes_except(status, |failed| !failed.transient || is_declared_lost(&failed.volume))
 }
 
 #[cfg(test)]
@@ -91,7 +92,7 @@ mod tests {
     fn transiently_failed_volume_keeps_replicas_but_receives_none() {
         let (mut status, volumes) = node_with_two_volumes();
         let failed = |transient| {
-            vec![v1::FailedVolume { volume: volumes[0].to_string(), passing: transient, ..Default::default() }]
+            vec![v1::FailedVolume { volume: volumes[0].to_string(), transient: transient, ..Default::default() }]
         };
         status.failed_volumes = failed(true);
         assert_eq!((surviving_volumes(&status, &[]), working_volumes(&status)), (volumes.to_vec(), vec![volumes[1]]));

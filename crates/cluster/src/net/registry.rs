@@ -103,7 +103,7 @@ impl Membership for Registry {
         match known.nodes.get(&id) {
             Some(node) => KnownKey::Registered(node.key_fingerprint.clone()),
             // The first node's ID precedes its registration.
-            None if known.nodes.is_empty() || id.0 > known.revision.0 => KnownKey::NotYet,
+            None if known.nodes.is_empty() || id.0 > known.revision.0 => KnownKey::Pending,
             None => KnownKey::None,
         }
     }
@@ -154,10 +154,10 @@ mod tests {
     #[test]
     fn node_is_unknown_only_once_state_has_caught_up() {
         let registry = Registry::default();
-        assert_eq!(registry.key_of(NodeId(1)), KnownKey::NotYet, "this node has just joined");
+        assert_eq!(registry.key_of(NodeId(1)), KnownKey::Pending, "this node has just joined");
         registry.replace(Revision(9), vec![node(1, "a:1"), node(5, "b:1")]);
         assert_eq!(registry.key_of(NodeId(5)), KnownKey::Registered("key of 5".into()));
         assert_eq!(registry.key_of(NodeId(9)), KnownKey::None);
-        assert_eq!(registry.key_of(NodeId(10)), KnownKey::NotYet);
+        assert_eq!(registry.key_of(NodeId(10)), KnownKey::Pending);
     }
 }

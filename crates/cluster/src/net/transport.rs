@@ -56,7 +56,7 @@ impl PeerTransport {
             Ok(Ok(reply)) => Ok(reply.into_inner().payload),
             Ok(Err(status)) if never_connected(&status) => Err(unreachable(status.to_string())),
             Ok(Err(status)) if is_from_peer(&status) => {
-                Err(TransportError::Refused { node: to, reason: status.message().to_owned() })
+                Err(TransportError::Rejected { node: to, reason: status.message().to_owned() })
             }
             Ok(Err(status)) => Err(no_response(status.to_string())),
             Err(timed_out) => Err(no_response(timed_out.to_string())),

@@ -77,7 +77,7 @@ async fn report_counted(
     blocks: Vec<BlockId>,
 ) -> Result<Report, ClusterError> {
     let node = state.node;
-    let blocks = state.read_local(move |view| view.counted_copies(node, volume, &blocks)).await?;
+    let blocks = state.read_local(move |view| view.expected_replicas(node, volume, &blocks)).await?;
     let replicas = blocks.len();
     let report = losses.report(volume, blocks).await?;
     if replicas > 0 && report == Report::Done {

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use blockstore::volumes::Volumes;
-use types::{BlockId, CopyOperation, Operation, VolumeId};
+use types::{BlockId, Operation, ReplicaOperation, VolumeId};
 
 use crate::{ClusterError, ReplicatedState};
 
@@ -49,13 +49,13 @@ impl LossReporter {
             return Ok(Report::Done);
         }
         let node = self.state.node;
-        let missing = self.state.read_local(move |view| view.lacking(node)).await?;
+        let missing = self.state.read_local(move |view| view.missing_replicas(node)).await?;
         if !self.throttle.admits(missing) {
             self.volumes.require_reconciliation(volume).await?;
             return Ok(Report::Deferred);
         }
         self.throttle.add_reported(blocks.len() as u64);
-        self.state.propose(Operation::Copies(CopyOperation::Lost { node, blocks })).await?;
+        self.state.propose(Operation::Replicas(ReplicaOperation::Lost { node, blocks })).await?;
         Ok(Report::Done)
     }
 }

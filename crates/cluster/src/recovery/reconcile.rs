@@ -76,7 +76,7 @@ impl Task for Reconciler {
         };
         let Some(pass) = pass else { return Ok(POLL_INTERVAL) };
         let (node, volume) = (self.state.node, self.volume);
-        let read = move |view: View| view.next_counted_copies(node, volume, pass.after, PAGE);
+        let read = move |view: View| view.next_expected_replicas(node, volume, pass.after, PAGE);
         let (expected, next) = self.state.read_local(read).await?;
         let blocks = self.volumes.absent_from(volume, expected).await?;
         let absent = pass.absent + blocks.len();

@@ -45,7 +45,7 @@ impl Scheduler {
     /// Spawns scheduling, metrics and notifications as independent loops, so that a slow webhook delays no run.
     pub fn spawn(self, tasks: &Tasks, metrics: &Metrics) {
         let (metrics, shutdown) = (ScheduleMetrics::new(metrics), tasks.shutdown());
-        tasks.spawn("scheduler", OnError::EndProcess, async move {
+        tasks.spawn("scheduler", OnError::Exit, async move {
             let loops = futures::future::join3(
                 self.repeat(POLL_INTERVAL, || self.start_due_runs()),
                 self.repeat(REPORT_INTERVAL, || async {
@@ -77,7 +77,7 @@ impl Scheduler {
             match self.propose(operation(run)).await {
                 Err(ClusterError::Operation(error)) => {
                     tracing::warn!(schedule = name, %error, "scheduled run was rejected");
-                    self.propose(operation(ScheduledRun::Refused { reason: error.to_string() })).await?;
+                    self.propose(operation(ScheduledRun::Rejected { reason: error.to_string() })).await?;
                 }
                 result => result?,
             }
@@ -138,10 +138,10 @@ fn snapshot_run(
 ) -> Result<ScheduledRun, ClusterError> {
     let zone = match schedule::time_zone(schedule.spec.timezone.as_deref()) {
         Ok(zone) => zone,
-        Err(error) => return Ok(ScheduledRun::Refused { reason: error.to_string() }),
+        Err(error) => return Ok(ScheduledRun::Rejected { reason: error.to_string() }),
     };
     // Retention uses state time, which advances in bounded steps (rule P2): a clock jump expires nothing early.
-    let created = now.min(view.counted_time().plus(TIME_SLACK)).max(view.state_time());
+    let created = now.min(view.confirmed_time().plus(TIME_SLACK)).max(view.state_time());
     let snapshots = view.scheduled_snapshots(schedule.id)?;
     let times: Vec<_> = std::iter::once(created).chain(snapshots.iter().map(|snapshot| snapshot.created)).collect();
     let keep = schedule::retained(rules, &zone, &times).into_iter().skip(1);

@@ -76,6 +76,6 @@ async fn post(url: &str, body: &Value) -> Result<(), String> {
         Ok(response) if response.status().is_success() => Ok(()),
         Ok(response) => Err(format!("HTTP status {}", response.status())),
         // The URL may contain a token.
-        Err(error) => Err(runtime::with_causes(&error.without_url())),
+        Err(error) => Err(runtime::error_chain(&error.without_url())),
     }
 }

@@ -60,10 +60,10 @@ impl ClockTracker {
     }
 
     /// Returns the current clock report.
-    pub fn report(&self) -> v1::ClockWitness {
+    pub fn report(&self) -> v1::ClockReport {
         let suspended = self.clock.suspended().saturating_sub(self.suspended_before);
         let up = self.clock.now().saturating_duration_since(self.started_monotonic) + suspended;
-        v1::ClockWitness {
+        v1::ClockReport {
             agreed_seconds: self.agreed.load(Ordering::Relaxed),
             started_seconds: self.started,
             now_seconds: self.clock.wall().seconds,
@@ -108,11 +108,11 @@ impl Task for ClockMonitor {
 
 /// Returns whether a report confirms a jump: the clock last agreed before the jump, has not been set since the process
 /// started, and matches the leader's.
-pub fn confirms(report: &v1::ClockWitness, jump: TimeJump) -> bool {
-    let v1::ClockWitness { agreed_seconds, started_seconds, now_seconds, up_seconds } = *report;
+pub fn confirms(report: &v1::ClockReport, jump: TimeJump) -> bool {
+    let v1::ClockReport { agreed_seconds, started_seconds, now_seconds, up_seconds } = *report;
     let agreed_before = agreed_seconds <= jump.from.plus(TIME_SLACK).seconds;
     agreed_before
-        && is_near(now_seconds, jump.shown.seconds)
+        && is_near(now_seconds, jump.leader_clock.seconds)
         && is_near(now_seconds.saturating_sub(started_seconds), up_seconds)
 }
 
@@ -145,7 +145,7 @@ mod tests {
     }
 
     fn jump(from: i64, shown: i64) -> TimeJump {
-        TimeJump { from: at(from), shown: at(shown) }
+        TimeJump { from: at(from), leader_clock: at(shown) }
     }
 
     #[tokio::test(start_paused = true)]

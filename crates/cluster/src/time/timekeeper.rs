@@ -55,14 +55,18 @@ impl Task for Timekeeper {
             self.stopwatch = Stopwatch::default();
             return Ok(POLL_INTERVAL);
         }
-        let read = |view: View| Ok::<_, ClusterError>((view.counted_time(), view.time_jump()));
+        let read = |view: View| Ok::<_, ClusterError>((view.confirmed_time(), view.time_jump()));
         let (after, jump) = self.state.read_local(read).await?;
         if let Some(jump) = jump
             && self.stopwatch.is_survey_due(clock.now())
             && self.is_confirmed(jump).await?
         {
-            tracing::info!(from = jump.from.seconds, to = jump.shown.seconds, "all voters confirmed the clock jump");
-            self.state.propose(Operation::AcceptTime { shown: jump.shown }).await?;
+            tracing::info!(
+                from = jump.from.seconds,
+                to = jump.leader_clock.seconds,
+                "all voters confirmed the clock jump"
+            );
+            self.state.propose(Operation::AcceptTime { shown: jump.leader_clock }).await?;
         } else if let Some(length) = self.stopwatch.elapsed(after, clock.now()) {
             let length_ms = u32::try_from(length.as_millis()).unwrap_or(u32::MAX);
             self.state.propose(Operation::CountTime { after, length_ms }).await?;

@@ -3,7 +3,7 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 
-use auth::{Credentials, Identity, Keystore, TokenBook};
+use auth::{Credentials, Identity, Keystore, TokenStore};
 use blockstore::volumes::Volumes;
 use cluster::data::{BlockReader, BlockWriter};
 use cluster::maintenance::{MetadataSpace, StateSamples};
@@ -51,7 +51,7 @@ pub struct Member {
     /// The seed of the cluster's FastCDC gear table.
     pub gear_seed: u64,
     /// The join tokens that this node has issued.
-    pub tokens: Mutex<TokenBook>,
+    pub tokens: Mutex<TokenStore>,
 
     /// The backup runner, once this process has an incarnation.
     pub backups: Arc<OnceLock<backup::Handle>>,
@@ -74,7 +74,7 @@ impl Member {
             self.is_formed.store(true, Ordering::Relaxed);
             return Ok(());
         }
-        let expected = self.identity.first_nodes;
+        let expected = self.identity.bootstrap_expect;
         let message = format!("the cluster is forming: {nodes} of {expected} expected nodes have joined");
         let failure = Failure::new(ErrorKind::Conflict, code::CLUSTER_FORMING, message);
         Err(failure.with("joined", nodes).with("bootstrap_expect", expected).into())

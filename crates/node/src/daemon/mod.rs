@@ -10,7 +10,7 @@ mod tokens;
 use std::sync::{Arc, OnceLock};
 
 use blockstore::volumes::Opener;
-use blockstore::{BlockStoreMetrics, Outside};
+use blockstore::{BlockStoreMetrics, Context};
 use runtime::Tasks;
 use tokio::sync::mpsc;
 use types::ErrorKind;
@@ -80,7 +80,7 @@ impl Daemon {
             segment_bytes: mebibytes(blocks.segment_mib),
             reserve_bytes: mebibytes(blocks.reserve_mib),
             capacity_bytes: blocks.capacity_mib.map(mebibytes),
-            outside: Outside { files, tasks, seed, metrics: self.block_metrics.clone() },
+            outside: Context { files, tasks, seed, metrics: self.block_metrics.clone() },
         }
     }
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use auth::{Expiry, Token, token_fingerprint};
 use runtime::blocking;
-use types::{Act, Action, Operation, Principal};
+use types::{Action, AuditEvent, Operation, Principal};
 
 use super::Member;
 use crate::NodeError;
@@ -22,8 +22,8 @@ impl Member {
         let tokens = blocking(move || member.create_tokens(count)).await?;
         if !tokens.is_empty() {
             let fingerprints: Vec<_> = tokens.iter().map(|token| token_fingerprint(token.secret.expose())).collect();
-            let event = Act { action: Action::MakeTokens, object: fingerprints.join(", ") };
-            self.state.propose_for(principal, Operation::Note(event)).await?;
+            let event = AuditEvent { action: Action::CreateTokens, resource: fingerprints.join(", ") };
+            self.state.propose_for(principal, Operation::Audit(event)).await?;
         }
         Ok(tokens.iter().map(Token::encode).collect())
     }

@@ -32,7 +32,7 @@ pub fn spawn(member: &Member, scratch_dir: PathBuf) {
 fn spawn_control(runner: &TaskRunner, member: &Member) {
     let Member { state, peers, survey, .. } = member;
     runner.spawn("heartbeat", Heartbeat { peers: peers.clone(), address: member.config.network.advertise.clone() });
-    let bootstrap_expect = member.identity.first_nodes.into();
+    let bootstrap_expect = member.identity.bootstrap_expect.into();
     let controller =
         MembershipController { state: state.clone(), peers: peers.clone(), survey: survey.clone(), bootstrap_expect };
     runner.spawn("membership", controller);
@@ -101,7 +101,7 @@ fn spawn_backups(member: &Member, scratch_dir: PathBuf) {
         object_bytes: (config.backup.object_mib as usize) << 20,
         handle: Arc::clone(&member.backups),
     };
-    background.spawn("incarnation", OnError::EndProcess, launcher.run());
+    background.spawn("incarnation", OnError::Exit, launcher.run());
     let scheduler = Scheduler {
         node: state.node,
         cluster: member.identity.cluster,

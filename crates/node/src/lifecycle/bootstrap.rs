@@ -9,7 +9,7 @@ use std::sync::Arc;
 use auth::{Authority, Credentials, Identity, IdentityFile, Keystore, NodeKey, Secret};
 use cluster::ClusterError;
 use runtime::blocking;
-use types::{Act, Action, ClusterId, NewNode, NodeId, Operation, Outcome, Principal, Registration, VolumeId};
+use types::{Action, AuditEvent, ClusterId, NewNode, NodeId, Operation, Outcome, Principal, Registration, VolumeId};
 
 use super::{join, member};
 use crate::NodeError;
@@ -69,10 +69,10 @@ async fn issue_credentials(
     admin: &str,
 ) -> Result<Bootstrapped, NodeError> {
     let platform = &daemon.platform;
-    let certified = Act { action: Action::CertifyAdmin, object: admin.to_owned() };
+    let certified = AuditEvent { action: Action::CertifyAdmin, resource: admin.to_owned() };
     let admin = prepared.authority.issue_admin(admin, platform.seed.bytes(), platform.wall())?;
-    member.state.propose_for(principal.clone(), Operation::Note(certified)).await?;
-    let others = prepared.identity.first_nodes.saturating_sub(1);
+    member.state.propose_for(principal.clone(), Operation::Audit(certified)).await?;
+    let others = prepared.identity.bootstrap_expect.saturating_sub(1);
     Ok(Bootstrapped {
         cluster: prepared.identity.cluster,
         address: daemon.config.network.advertise.clone(),

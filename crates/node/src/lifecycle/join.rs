@@ -106,8 +106,8 @@ pub async fn clear_failed_attempt(daemon: &Arc<Daemon>) -> Result<Option<Previou
             return Err(NodeError::AlreadyMember { identity: identity.to_string() });
         }
         files.remove_dir_all(&dir.raft())?;
-        files.remove_if_there(&dir.raft_marker())?;
-        files.remove_if_there(&dir.tokens())?;
+        files.remove_if_exists(&dir.raft_marker())?;
+        files.remove_if_exists(&dir.tokens())?;
         let key = Keystore::open(files.clone(), dir.keystore())?.node_key()?;
         let key = key.map(|pem| NodeKey::from_pem(&pem)).transpose()?;
         Ok(key.map(|key| PreviousAttempt { cluster: identity.cluster, key }))
@@ -178,7 +178,7 @@ async fn store(
     if response.cluster != token.cluster.to_string() {
         return Err(invalid(format!("node belongs to cluster {}, expected {}", response.cluster, token.cluster)));
     }
-    let first_nodes = u16::try_from(response.first_nodes).map_err(|error| invalid(error.to_string()))?;
+    let first_nodes = u16::try_from(response.bootstrap_expect).map_err(|error| invalid(error.to_string()))?;
     let (daemon, cluster) = (Arc::clone(daemon), token.cluster);
     blocking(move || {
         let (files, dir) = (&daemon.platform.files, &daemon.dir);

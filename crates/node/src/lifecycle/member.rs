@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
-use auth::{AuthorityCertificate, Credentials, Identity, Keystore, TokenBook};
+use auth::{AuthorityCertificate, Credentials, Identity, Keystore, TokenStore};
 use blockstore::volumes::Volumes;
 use cluster::ReplicatedState;
 use cluster::data::{BlockReader, BlockWriter};
@@ -12,7 +12,7 @@ use cluster::net::{Channels, PeerTransport, Peers, Registry, Survey};
 use cluster::secrets::Keyring;
 use cluster::status::NodeReporter;
 use cluster::time::ClockTracker;
-use consensus::{Options, Retention, Surroundings};
+use consensus::{Context, Options, Retention};
 use parking_lot::Mutex;
 use runtime::{OnError, blocking};
 use tokio::net::TcpListener;
@@ -27,7 +27,7 @@ use crate::{NodeError, rpc};
 /// The contents of the keystore that a member needs at startup.
 struct Keys {
     keystore: Keystore,
-    tokens: TokenBook,
+    tokens: TokenStore,
     credentials: Credentials,
     authority: AuthorityCertificate,
     gear_seed: u64,
@@ -45,7 +45,7 @@ pub async fn open(daemon: &Daemon, identity: Identity, volumes: Volumes) -> Resu
 
     let (channels, registry) = (Arc::new(channels(&identity, &keys)), Registry::default());
     let transport = Arc::new(PeerTransport::new(node, clock.clone(), Arc::clone(&channels), registry.clone()));
-    let context = Surroundings {
+    let context = Context {
         tasks: tasks.clone(),
         clock: clock.clone(),
         files: files.clone(),
@@ -95,7 +95,7 @@ pub async fn open(daemon: &Daemon, identity: Identity, volumes: Volumes) -> Resu
 pub fn start(daemon: &Arc<Daemon>, member: &Arc<Member>, listener: TcpListener) {
     daemon.set_member(Arc::clone(member));
     let serving = rpc::serve_network(Arc::clone(daemon), Arc::clone(member), listener);
-    daemon.listeners.spawn("network", OnError::EndProcess, serving);
+    daemon.listeners.spawn("network", OnError::Exit, serving);
     background::spawn(member, daemon.dir.scratch());
     let (cluster, address) = (member.identity.cluster, &member.config.network.advertise);
     tracing::info!(node = %member.node(), %cluster, %address, "running as a cluster member");
@@ -135,7 +135,7 @@ async fn open_keys(daemon: &Daemon, node: NodeId) -> Result<Keys, NodeError> {
             credentials: keystore.node()?.ok_or_else(|| missing("its certificate or key"))?,
             authority: keystore.authority_certificate()?.ok_or_else(|| missing("the CA certificate"))?,
             gear_seed: u64::from_be_bytes(*keystore.gear_seed()?.ok_or_else(|| missing("the gear seed"))?.expose()),
-            tokens: TokenBook::open(files, tokens)?,
+            tokens: TokenStore::open(files, tokens)?,
             keystore,
         })
     })

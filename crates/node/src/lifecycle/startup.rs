@@ -63,7 +63,7 @@ async fn serve(platform: Platform, config: Config) -> Result<(), NodeError> {
     let (listener, socket) = runtime::net::listen_unix(&config.admin.socket, SOCKET_MODE)?;
     let daemon = Arc::new(Daemon::new(platform, config, dir, sender));
     let serving = rpc::serve_local(Arc::clone(&daemon), listener);
-    daemon.listeners.spawn("admin", OnError::EndProcess, serving);
+    daemon.listeners.spawn("admin", OnError::Exit, serving);
     let result = tokio::select! {
         result = start_and_wait(&daemon, receiver) => result,
         name = signals.next() => {
@@ -81,7 +81,7 @@ async fn start_and_wait(daemon: &Arc<Daemon>, receiver: mpsc::Receiver<Command>)
     serve_metrics(daemon).await?;
     start_as_member(daemon).await?;
     let serving = commands::serve(Arc::clone(daemon), receiver);
-    daemon.platform.tasks.spawn("commands", OnError::EndProcess, serving);
+    daemon.platform.tasks.spawn("commands", OnError::Exit, serving);
     tracing::info!(socket = %daemon.config.admin.socket.display(), "node started");
     daemon.platform.tasks.shutdown().cancelled().await;
     daemon.platform.tasks.failure().map_or(Ok(()), |failure| Err(failure.into()))
@@ -96,7 +96,7 @@ async fn serve_metrics(daemon: &Daemon) -> Result<(), NodeError> {
     let Platform { metrics, tasks, .. } = daemon.platform.clone();
     let listener = runtime::net::listen(daemon.config.metrics.listen).await?;
     let serving = crate::metrics::serve(listener, metrics, tasks.shutdown());
-    tasks.spawn("metrics", OnError::EndProcess, serving);
+    tasks.spawn("metrics", OnError::Exit, serving);
     Ok(())
 }
 

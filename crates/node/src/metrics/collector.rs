@@ -111,14 +111,14 @@ impl Task for Collector {
 impl Gauges {
     fn sample_state(&self, view: &namespace::View, node: NodeId) -> Result<(), ClusterError> {
         let backlog = view.backlogs()?.into_iter().find(|backlog| backlog.node == node);
-        set(&self.missing_replicas, backlog.map_or(0, |backlog| backlog.copies));
+        set(&self.missing_replicas, backlog.map_or(0, |backlog| backlog.replicas));
         set(&self.missing_seconds, backlog.map_or(0, |backlog| view.state_time().seconds_after(backlog.since)));
         set(&self.nodes, view.nodes()?.len() as u64);
         set(&self.placement_groups, view.placement_groups()?.len() as u64);
-        set(&self.diverged_nodes, view.last_comparison()?.comparison.suspects.len() as u64);
+        set(&self.diverged_nodes, view.last_consistency_check()?.check.suspects.len() as u64);
         set(&self.files, view.usage().inodes);
         set(&self.bytes, view.usage().bytes);
-        set(&self.time_jump, view.time_jump().map_or(0, |jump| jump.shown.seconds_after(view.state_time())));
+        set(&self.time_jump, view.time_jump().map_or(0, |jump| jump.leader_clock.seconds_after(view.state_time())));
         Ok(())
     }
 }

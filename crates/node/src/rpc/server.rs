@@ -7,8 +7,8 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
-use auth::{Arrival, Arrivals, Door, GateLayer, ReceptionLimits, RolePolicy};
-use auth::{AuthorityCertificate, Reception};
+use auth::{Acceptor, AuthorityCertificate};
+use auth::{AcceptorLimits, AuthorizerLayer, ConnectionQueues, Listener, RolePolicy, TlsConnection};
 use futures::StreamExt as _;
 use runtime::OnError;
 use tokio::net::{TcpListener, UnixListener};
@@ -46,11 +46,11 @@ const UNAUTHENTICATED_STREAMS_MAX: u32 = 2;
 /// Shorter than the connection lifetime, so that a slow join gets an error instead of a reset.
 const UNAUTHENTICATED_TIMEOUT: Duration = Duration::from_secs(50);
 /// Enough for a rack to join at once. Each unauthenticated peer can hold about 256 KiB.
-const ACCEPT_LIMITS: ReceptionLimits = ReceptionLimits {
+const ACCEPT_LIMITS: AcceptorLimits = AcceptorLimits {
     handshakes_max: 512,
-    handshake: Duration::from_secs(10),
-    strangers_max: 64,
-    stay: Duration::from_secs(60),
+    handshake_timeout: Duration::from_secs(10),
+    unauthenticated_max: 64,
+    unauthenticated_timeout: Duration::from_secs(60),
 };
 /// Accepted connections queued for each server.
 const ACCEPT_QUEUE: usize = 16;
@@ -60,7 +60,7 @@ pub async fn serve_local(daemon: Arc<Daemon>, listener: UnixListener) -> Result<
     let stopped = daemon.listeners.shutdown().cancelled_owned();
     builder()
         .layer(TrackingLayer::new(daemon.requests.clone(), "admin"))
-        .layer(GateLayer::new(RolePolicy::of_protocol(), Door::Local, daemon.platform.clock.clone()))
+        .layer(AuthorizerLayer::new(RolePolicy::of_protocol(), Listener::Local, daemon.platform.clock.clone()))
         .add_routes(routes(&daemon))
         .serve_with_incoming_shutdown(UnixListenerStream::new(listener), stopped)
         .await
@@ -73,10 +73,10 @@ pub async fn serve_network(daemon: Arc<Daemon>, member: Arc<Member>, listener: T
     let (unauthenticated_tx, unauthenticated) = mpsc::channel(ACCEPT_QUEUE);
     let authority = AuthorityCertificate::from_pem(&member.authority_pem)?;
     let acceptor =
-        Arc::new(Reception::new(&member.credentials, &authority, ACCEPT_LIMITS, member.platform.clock.clone())?);
-    let connections = Arrivals { known: authenticated_tx, strangers: unauthenticated_tx };
-    let accepting = acceptor.receive(listener, daemon.listeners.child("tls acceptor"), connections);
-    daemon.listeners.spawn("tls acceptor", OnError::EndProcess, accepting);
+        Arc::new(Acceptor::new(&member.credentials, &authority, ACCEPT_LIMITS, member.platform.clock.clone())?);
+    let connections = ConnectionQueues { authenticated: authenticated_tx, unauthenticated: unauthenticated_tx };
+    let accepting = acceptor.run(listener, daemon.listeners.child("tls acceptor"), connections);
+    daemon.listeners.spawn("tls acceptor", OnError::Exit, accepting);
     let serve = |server, routes, connections| serve_connections(&daemon, &member, server, routes, connections);
     tokio::try_join!(
         serve(builder(), routes(&daemon), authenticated),
@@ -90,13 +90,13 @@ async fn serve_connections(
     member: &Member,
     server: Server,
     routes: Routes,
-    connections: mpsc::Receiver<Arrival>,
+    connections: mpsc::Receiver<TlsConnection>,
 ) -> Result<(), NodeError> {
     let listener =
-        Door::Network { cluster: member.identity.cluster, membership: Arc::new(member.peers.registry.clone()) };
+        Listener::Network { cluster: member.identity.cluster, membership: Arc::new(member.peers.registry.clone()) };
     server
         .layer(TrackingLayer::new(daemon.requests.clone(), "network"))
-        .layer(GateLayer::new(RolePolicy::of_protocol(), listener, member.platform.clock.clone()))
+        .layer(AuthorizerLayer::new(RolePolicy::of_protocol(), listener, member.platform.clock.clone()))
         .add_routes(routes)
         .serve_with_incoming_shutdown(
             ReceiverStream::new(connections).map(Ok::<_, Infallible>),

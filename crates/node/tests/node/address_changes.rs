@@ -48,9 +48,9 @@ async fn leader_is_elected_after_two_nodes_move_together() {
     let stays = leader(&daemons).await;
     let movers = [(stays + 1) % 3, (stays + 2) % 3];
     let session = daemons.client(stays).await.open_session("test").await.unwrap();
-    session.make_small_files(vec![small("before", b"in all logs")]).await.unwrap();
+    session.create_small_files(vec![small("before", b"in all logs")]).await.unwrap();
     movers.iter().for_each(|number| daemons.kill(*number));
-    let newest = session.make_small_files(vec![small("newest", b"in the log of one")]);
+    let newest = session.create_small_files(vec![small("newest", b"in the log of one")]);
     let answer = Clock::real().timeout(Duration::from_secs(2), Box::pin(newest)).await;
     assert!(answer.is_err(), "a minority must not acknowledge: {answer:?}");
 

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use client::Session;
-use types::{Create, Lin, Name, Run, TAIL_LENGTH_MAX};
+use types::{Create, FileExtent, Lin, Name, TAIL_LENGTH_MAX};
 
 use crate::harness::{Daemons, content, find, get_at, new_file, put};
 
@@ -49,12 +49,12 @@ async fn concurrent_appends_are_atomic() {
     let snapshot = session.client().create_snapshot("then").await.unwrap();
     append_lines(session, lin, 7, 38).await;
     assert!(get_at(session.client(), lin, Some(snapshot.id)).await.unwrap() == expected, "the snapshot is unchanged");
-    let page = session.client().read_runs(lin, 0, None).await.unwrap();
-    let tails = page.runs.iter().filter(|run| matches!(run, Run::Tail(_))).count();
+    let page = session.client().list_extents(lin, 0, None).await.unwrap();
+    let tails = page.extents.iter().filter(|run| matches!(run, FileExtent::Tail(_))).count();
     assert!(
-        page.runs.len() < 100 && tails < 40,
+        page.extents.len() < 100 && tails < 40,
         "{} extents after 279 appends, {tails} of them tails",
-        page.runs.len()
+        page.extents.len()
     );
 }
 
@@ -81,7 +81,7 @@ async fn clone_converts_tails_to_blocks() {
         let target = Create::new(Lin::ROOT, name, new_file());
         let clone = session.clone_file(lin, at, target).await.unwrap();
         assert!(get_at(&client, clone.lin, None).await.unwrap() == expected, "{at:?}");
-        let runs = client.read_runs(clone.lin, 0, None).await.unwrap().runs;
-        assert!(runs.iter().all(|run| matches!(run, Run::Block(_))), "{at:?}");
+        let runs = client.list_extents(clone.lin, 0, None).await.unwrap().extents;
+        assert!(runs.iter().all(|run| matches!(run, FileExtent::Block(_))), "{at:?}");
     }
 }

@@ -38,8 +38,8 @@ async fn retried_action_is_recorded_once_with_principal_and_node() {
     }
     let accepted = records(&client, "time.accept").await;
     assert_eq!(accepted.len(), 1, "{accepted:?}");
-    assert_eq!((principal_of(&accepted[0]), accepted[0].through), (Principal::Admin("test".to_owned()), through));
-    assert_eq!((accepted[0].request.as_str(), &accepted[0].refused), (name.as_str(), &None));
+    assert_eq!((principal_of(&accepted[0]), accepted[0].node), (Principal::Admin("test".to_owned()), through));
+    assert_eq!((accepted[0].request_id.as_str(), &accepted[0].error), (name.as_str(), &None));
 
     client.accept_time(FAR).await.unwrap();
     assert_eq!(records(&client, "time.accept").await.len(), 2, "a new request adds a record");
@@ -77,18 +77,18 @@ async fn log_records_bootstrap_tokens_and_rejections() {
 
     let user = Principal::User(rustix::process::getuid().as_raw());
     let certified = &records(&client, "admin.certify").await[0];
-    assert_eq!((principal_of(certified), certified.object.as_str()), (user.clone(), "test"));
+    assert_eq!((principal_of(certified), certified.resource.as_str()), (user.clone(), "test"));
     let tokens = records(&client, "token.make").await;
     let nodes = records(&client, "node.add").await;
     assert_eq!((tokens.len(), nodes.len()), (1, 2), "{tokens:?} {nodes:?}");
     assert_eq!(
         (principal_of(&nodes[0]), principal_of(&nodes[1])),
-        (user.clone(), Principal::Token(tokens[0].object.clone()))
+        (user.clone(), Principal::Token(tokens[0].resource.clone()))
     );
     let [first, second] = &records(&client, "snapshot.create").await[..] else { panic!("expected two records") };
-    assert_eq!((principal_of(first), principal_of(second), second.object.as_str()), (user.clone(), user, "monday"));
-    let why = second.refused.clone().map(|why| why.code);
-    assert_eq!((&first.refused, why.as_deref()), (&None, Some("record_exists")));
+    assert_eq!((principal_of(first), principal_of(second), second.resource.as_str()), (user.clone(), user, "monday"));
+    let why = second.error.clone().map(|why| why.code);
+    assert_eq!((&first.error, why.as_deref()), (&None, Some("record_exists")));
 
     let anonymous = endpoint_at(daemons.ports(0).network, &made, None).connect().await.unwrap();
     let rejected = anonymous.audit().list(v1::ListAuditRequest::default()).await.unwrap_err();

@@ -22,18 +22,18 @@ async fn job_needs_exported_kit_and_can_be_cancelled() {
     let client = daemons.client(0).await;
     let site = client.add_site(secrets::request(&daemons, "cloud", 7)).await.unwrap();
     let policy = client.create_policy(PolicySpec::new("daily", site.id, &["/"])).await.unwrap();
-    let rejected = client.run_backup(policy.id, Shrinkage::Refuse, false).await.unwrap_err();
+    let rejected = client.run_backup(policy.id, Shrinkage::Reject, false).await.unwrap_err();
     assert_eq!(rejected.kind(), ErrorKind::Conflict);
     assert!(rejected.to_string().contains("holdfast repo kit cloud"), "{rejected}");
     client.kit_exported(site.id).await.unwrap();
 
     // The limit keeps the job from finishing.
     client.update_policy(PolicySpec { bandwidth_limit: Some(1), ..policy.spec.clone() }).await.unwrap();
-    let job = client.run_backup(policy.id, Shrinkage::Refuse, false).await.unwrap();
+    let job = client.run_backup(policy.id, Shrinkage::Reject, false).await.unwrap();
     assert_eq!(client.cancel_job(job.id).await.unwrap().phase, JobPhase::Cancelled);
 
     client.update_policy(policy.spec).await.unwrap();
-    let job = client.run_backup(policy.id, Shrinkage::Refuse, false).await.unwrap();
+    let job = client.run_backup(policy.id, Shrinkage::Reject, false).await.unwrap();
     let done = until(&daemons, &client, job.id, |phase| matches!(phase, JobPhase::Succeeded(_))).await;
     assert_eq!(done.totals.lins_in_set, 1);
     let late = client.cancel_job(job.id).await.unwrap_err();

@@ -17,7 +17,7 @@ async fn three_nodes_survive_restarts_and_leader_loss() {
     let large = content(1, 20 << 20);
     let session = daemons.client(1).await.open_session("test").await.unwrap();
     put(&session, "large", &large).await;
-    session.make_small_files(vec![small("small", b"a few bytes")]).await.unwrap();
+    session.create_small_files(vec![small("small", b"a few bytes")]).await.unwrap();
     for number in 0..3 {
         let client = daemons.client(number).await;
         assert!(get(&client, "large").await.unwrap() == large, "through node {number}");

@@ -13,7 +13,7 @@ fn corrupt_state(daemons: &Daemons, number: usize) {
 
 /// Returns the indexes of the nodes reported as divergent.
 fn divergent(status: &v1::ClusterStatus) -> Vec<usize> {
-    (0..).zip(&status.nodes).filter(|(_, node)| node.state_differs).map(|(number, _)| number).collect()
+    (0..).zip(&status.nodes).filter(|(_, node)| node.diverged).map(|(number, _)| number).collect()
 }
 
 /// Waits until three nodes have completed a consistency check since they started.

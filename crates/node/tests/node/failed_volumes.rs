@@ -18,7 +18,7 @@ pub fn corrupt_block(daemons: &Daemons, number: usize) {
     let byte = file.read_exact_at(middle, 1).unwrap()[0];
     file.write_all_at(middle, &[byte ^ 1]).unwrap();
     // Otherwise the next scrub pass would be days away.
-    files.remove_if_there(&volume.join("scrub")).unwrap();
+    files.remove_if_exists(&volume.join("scrub")).unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -56,7 +56,7 @@ async fn node_with_unmounted_volume_keeps_serving_and_recovers() {
     drop(session);
     daemons.kill(0);
     let client = daemons.client(1).await;
-    client.open_session("test").await.unwrap().make_small_files(vec![small("by two", b"votes")]).await.unwrap();
+    client.open_session("test").await.unwrap().create_small_files(vec![small("by two", b"votes")]).await.unwrap();
     daemons.spawn(0);
 
     assert!(daemons.terminate(2).success(), "{}", daemons.logs());

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use client::{Client, Parts, StoredContent};
-use types::{BlockId, ErrorKind, Run};
+use types::{BlockId, ErrorKind, FileExtent};
 use wire::{Endpoint, Failure, code, v1};
 
 use crate::harness::{Daemons, content, find, get, put, remove};
@@ -17,8 +17,8 @@ const BLOCK_LENGTH: usize = 200_000;
 async fn request_for(client: &Client, name: &str) -> v1::FetchRequest {
     let parts = Parts { xattrs: false, content: true };
     let inode = client.describe(find(client, name).await, parts, None).await.unwrap();
-    let Some(StoredContent::Runs { runs, .. }) = inode.content else { panic!("{:?}", inode.content) };
-    let extent = |run| if let Run::Block(extent) = run { extent } else { panic!("{run:?}") };
+    let Some(StoredContent::Extents { extents: runs, .. }) = inode.content else { panic!("{:?}", inode.content) };
+    let extent = |run| if let FileExtent::Block(extent) = run { extent } else { panic!("{run:?}") };
     let extents: Vec<_> = runs.into_iter().map(extent).collect();
     let blocks: BTreeSet<_> = extents.iter().map(|extent| extent.block).collect();
     v1::FetchRequest { ids: blocks.into_iter().map(Into::into).collect(), pg: extents[0].pg.0, ranges: Vec::new() }
@@ -45,7 +45,7 @@ async fn large_fetch_is_paginated() {
         let response = fetch(&daemons, request.clone()).await.unwrap();
         let length: usize = response.blocks.iter().map(|block| block.stored.len()).sum();
         assert!(length < 16 << 20, "response has {length} bytes");
-        assert_eq!(response.blocks.len() + response.left as usize, request.ids.len());
+        assert_eq!(response.blocks.len() + response.remaining as usize, request.ids.len());
         fetched += response.blocks.len();
         request.ids.drain(..response.blocks.len());
     }

@@ -47,7 +47,7 @@ async fn full_volumes_reject_only_block_writes() {
     let (files, error) = fill(&session, 9).await;
     assert_eq!(error.kind(), ErrorKind::NoSpace, "{error}");
     assert_readable(&client, 0..files).await;
-    session.make_small_files(vec![small("small", b"in the inode")]).await.unwrap();
+    session.create_small_files(vec![small("small", b"in the inode")]).await.unwrap();
     let status = client.status().await.unwrap();
     for node in &status.nodes {
         assert_eq!(node.capacity_bytes, 32 << 20);
@@ -77,7 +77,7 @@ async fn node_recovers_from_full_disk_without_loss() {
     let Some(disk) = SmallDisk::mount(&daemons.home(0).join("disk"), 192) else {
         return testkit::skip("cannot mount a small disk on this machine");
     };
-    daemons.run_in_namespace_of(disk.holder());
+    daemons.run_in_namespace_of(disk.pid());
     daemons.spawn(0);
     daemons.form().await;
     let client = daemons.client(0).await;
@@ -86,13 +86,13 @@ async fn node_recovers_from_full_disk_without_loss() {
     let (files, error) = fill(&session, 48).await;
     assert_eq!(error.kind(), ErrorKind::NoSpace, "{error}");
     assert!(disk.free() >= 90 << 20, "the reserve is untouched: {} bytes are free", disk.free());
-    session.make_small_files(vec![small("metadata", b"still fits")]).await.unwrap();
+    session.create_small_files(vec![small("metadata", b"still fits")]).await.unwrap();
 
     let snapshot = client.create_snapshot("before").await.unwrap().id;
     // Another process fills the disk.
-    disk.leave(24 << 20);
+    disk.fill_until_free(24 << 20);
     let rejected = || async {
-        match session.make_small_files(vec![small("too much", b"")]).await {
+        match session.create_small_files(vec![small("too much", b"")]).await {
             Err(error) if error.kind() == ErrorKind::NoSpace => Ok(error.to_string()),
             other => Err(format!("{other:?}")),
         }
@@ -110,7 +110,7 @@ async fn node_recovers_from_full_disk_without_loss() {
     let removing = async {
         loop {
             // Take the space that deleted blocks have freed.
-            disk.leave(0);
+            disk.fill_until_free(0);
             let _not_found = remove(&session, files).await;
         }
     };

@@ -213,7 +213,7 @@ impl Daemons {
 
     /// Connects a client that fails over between `endpoints`, waiting until one is up.
     pub async fn connect(&self, endpoints: Vec<Endpoint>) -> Client {
-        let options = Options { patience: DEADLINE, ..Options::new(endpoints, self.tasks.clone()) };
+        let options = Options { retry_timeout: DEADLINE, ..Options::new(endpoints, self.tasks.clone()) };
         let connect = || async { Client::connect(options.clone()).await.map_err(|error| error.to_string()) };
         self.until("the client connects", connect).await
     }
@@ -239,7 +239,7 @@ impl Daemons {
     /// Forms a cluster of the first `nodes` nodes and waits until it is ready.
     pub async fn form_of(&self, nodes: usize) -> v1::InitializeResponse {
         let first_nodes = u32::try_from(nodes).expect("few nodes");
-        let request = v1::InitializeRequest { first_nodes, admin: "test".to_owned() };
+        let request = v1::InitializeRequest { bootstrap_expect: first_nodes, admin: "test".to_owned() };
         let made = self.client(0).await.initialize(request).await.expect("bootstrap");
         assert_eq!(made.tokens.len(), nodes - 1);
         for (number, token) in (1..).zip(&made.tokens) {

@@ -21,7 +21,7 @@ async fn full_volume_defers_repair_without_wasted_fetches() {
     daemons.spawn(2);
 
     let has_tried = || async {
-        let missing = node(&daemons, 2, 2).await?.missing_copies;
+        let missing = node(&daemons, 2, 2).await?.missing_replicas;
         let rejected = daemons.log(2).matches("failed to repair replica").count() as u64;
         if missing > 0 && rejected > 2 * missing {
             Ok(())
@@ -44,7 +44,7 @@ async fn full_volume_defers_repair_without_wasted_fetches() {
 async fn has_all(daemons: &Daemons, number: usize) {
     let poll = || async {
         let node = node(daemons, number, number).await?;
-        let has_all = node.missing_copies == 0 && node.joining_groups == 0 && node.block_bytes >= ALL_BYTES;
+        let has_all = node.missing_replicas == 0 && node.backfilling_groups == 0 && node.block_bytes >= ALL_BYTES;
         if has_all { Ok(()) } else { Err(format!("{node:?}")) }
     };
     daemons.until("the node has all blocks", poll).await;
@@ -77,7 +77,7 @@ async fn stray_replicas_are_kept_until_backfill_completes() {
     };
     daemons.until("the node completes a collection pass", has_collected).await;
     let (old, new) = (node(&daemons, 2, 2).await.unwrap(), node(&daemons, 3, 3).await.unwrap());
-    assert!(new.joining_groups > 0, "backfill is stuck for lack of space: {new:?}");
+    assert!(new.backfilling_groups > 0, "backfill is stuck for lack of space: {new:?}");
     assert!(old.block_bytes + new.block_bytes >= ALL_BYTES, "every block still has a third copy: {old:?} {new:?}");
 
     assert!(daemons.terminate(3).success(), "{}", daemons.logs());

@@ -12,7 +12,7 @@ async fn missing_identity_blocks_bootstrap_and_join_until_restored() {
     daemons.form().await;
     let client = daemons.client(0).await;
     let token = client.create_tokens(1).await.unwrap().remove(0);
-    client.open_session("test").await.unwrap().make_small_files(vec![small("file", b"kept")]).await.unwrap();
+    client.open_session("test").await.unwrap().create_small_files(vec![small("file", b"kept")]).await.unwrap();
     assert!(daemons.terminate(0).success(), "{}", daemons.logs());
     let (files, home) = (Files::real(), daemons.home(0));
     let (identity, log) = (home.join("disk/data/identity.toml"), home.join("disk/data/raft"));
@@ -20,7 +20,7 @@ async fn missing_identity_blocks_bootstrap_and_join_until_restored() {
 
     daemons.spawn(0);
     let client = daemons.client(0).await;
-    let bootstrap = || client.initialize(v1::InitializeRequest { first_nodes: 1, admin: "test".to_owned() });
+    let bootstrap = || client.initialize(v1::InitializeRequest { bootstrap_expect: 1, admin: "test".to_owned() });
     let (bootstrapping, joining) = (bootstrap().await.unwrap_err(), client.join(token).await.unwrap_err());
     // The marker file alone is enough to block it.
     files.rename(&log, &home.join("raft")).unwrap();

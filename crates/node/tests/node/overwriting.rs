@@ -4,20 +4,20 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use client::Session;
-use types::{BlockId, Clearing, Lin, Run};
+use types::{BlockId, Clearing, FileExtent, Lin};
 
 use crate::harness::{Daemons, content, find, get_at, put};
 
 const MIB: usize = 1 << 20;
 
-async fn runs(session: &Session, lin: Lin) -> Vec<Run> {
-    let page = session.client().read_runs(lin, 0, None).await.unwrap();
+async fn runs(session: &Session, lin: Lin) -> Vec<FileExtent> {
+    let page = session.client().list_extents(lin, 0, None).await.unwrap();
     assert_eq!(page.next_offset, None);
-    page.runs
+    page.extents
 }
 
 async fn blocks(session: &Session, lin: Lin) -> BTreeSet<BlockId> {
-    let block = |run| if let Run::Block(extent) = run { Some(extent.block) } else { None };
+    let block = |run| if let FileExtent::Block(extent) = run { Some(extent.block) } else { None };
     runs(session, lin).await.into_iter().filter_map(block).collect()
 }
 
@@ -26,7 +26,7 @@ async fn assert_merged(session: &Session, lin: Lin, length: usize, after: &str) 
     let runs = runs(session, lin).await;
     for window in (0..length).step_by(MIB) {
         let (begin, end) = (window as u64, (window + MIB) as u64);
-        let inside = runs.iter().filter(|run| run.part(begin, end).is_some()).count();
+        let inside = runs.iter().filter(|run| run.clip(begin, end).is_some()).count();
         assert!(inside <= 8, "{inside} extents at {window} after {after}");
     }
 }

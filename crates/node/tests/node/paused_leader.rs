@@ -20,7 +20,7 @@ async fn deposed_leader_serves_no_stale_reads() {
     let session = at_follower.open_session("test").await.unwrap();
     let write = async |bytes: &'static [u8]| {
         let file = SmallFile { replace: true, ..small("file", bytes) };
-        let made = session.make_small_files(vec![file]).await.unwrap();
+        let made = session.create_small_files(vec![file]).await.unwrap();
         assert!(made.iter().all(Result::is_ok), "{made:?}");
     };
     write(b"old").await;

@@ -18,7 +18,7 @@ async fn unjoined_node_suggests_cluster_init() {
 async fn forming_cluster_rejects_sessions_and_reports_progress() {
     let daemons = Daemons::start(1);
     let client = daemons.client(0).await;
-    let request = v1::InitializeRequest { first_nodes: 3, admin: "test".to_owned() };
+    let request = v1::InitializeRequest { bootstrap_expect: 3, admin: "test".to_owned() };
     client.initialize(request.clone()).await.unwrap();
     let again = client.initialize(request).await.unwrap_err();
     assert_eq!(again.kind(), ErrorKind::Conflict, "{again}");
@@ -34,9 +34,10 @@ async fn forming_cluster_rejects_sessions_and_reports_progress() {
 async fn tokens_are_single_use_and_node_count_is_validated() {
     let daemons = Daemons::start(3);
     let client = daemons.client(0).await;
-    let four = v1::InitializeRequest { first_nodes: 4, admin: "test".to_owned() };
+    let four = v1::InitializeRequest { bootstrap_expect: 4, admin: "test".to_owned() };
     assert_eq!(client.initialize(four).await.unwrap_err().kind(), ErrorKind::InvalidRequest);
-    let made = client.initialize(v1::InitializeRequest { first_nodes: 3, admin: "test".to_owned() }).await.unwrap();
+    let made =
+        client.initialize(v1::InitializeRequest { bootstrap_expect: 3, admin: "test".to_owned() }).await.unwrap();
     let token = &made.tokens[0];
     daemons.client(1).await.join(token.clone()).await.unwrap();
     let used = daemons.client(2).await.join(token.clone()).await.unwrap_err();
@@ -51,7 +52,8 @@ async fn tokens_are_single_use_and_node_count_is_validated() {
 async fn secrets_stay_out_of_raft_volumes_and_logs() {
     let daemons = Daemons::start_with(2, "[log]\nfilter = \"debug\"\n");
     let client = daemons.client(0).await;
-    let made = client.initialize(v1::InitializeRequest { first_nodes: 1, admin: "test".to_owned() }).await.unwrap();
+    let made =
+        client.initialize(v1::InitializeRequest { bootstrap_expect: 1, admin: "test".to_owned() }).await.unwrap();
     daemons.ready(0).await;
     let token = client.create_tokens(1).await.unwrap().remove(0);
     daemons.join(1, &token).await;

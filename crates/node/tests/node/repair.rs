@@ -26,7 +26,7 @@ pub async fn put_all(daemons: &Daemons) {
 pub async fn wait_until_repaired(daemons: &Daemons, asked: usize, number: usize) {
     let poll = || async {
         let node = node(daemons, asked, number).await?;
-        let is_healthy = node.reachable && node.missing_copies == 0 && node.damaged_blocks == 0;
+        let is_healthy = node.reachable && node.missing_replicas == 0 && node.damaged_blocks == 0;
         if is_healthy && node.unreconciled_volumes.is_empty() { Ok(()) } else { Err(format!("{node:?}")) }
     };
     daemons.until("the node has all its replicas", poll).await;
@@ -65,7 +65,7 @@ async fn offline_node_catches_up_on_missed_blocks() {
     daemons.kill(2);
     put_all(&daemons).await;
     let offline = node(&daemons, 0, 2).await.unwrap();
-    assert!(offline.missing_copies >= FILES && offline.missing_since.is_some(), "{offline:?}");
+    assert!(offline.missing_replicas >= FILES && offline.missing_since.is_some(), "{offline:?}");
     daemons.spawn(2);
     wait_until_repaired(&daemons, 0, 2).await;
 
@@ -131,7 +131,7 @@ pub async fn reassign_third_to_fourth(daemons: &Daemons) {
     let nodes = client.status().await.unwrap().nodes;
     let [lost, new] = [2, 3].map(|number| NodeId(nodes[number].node.as_ref().unwrap().id));
     let plan = client.plan_replacement(lost, None, &[]).await.unwrap();
-    assert!(plan.replicas.iter().all(|replica| replica.to == new) && plan.left.is_empty(), "{plan:?}");
+    assert!(plan.replicas.iter().all(|replica| replica.to == new) && plan.unassigned.is_empty(), "{plan:?}");
     client.reassign_replicas(plan.replicas).await.unwrap();
 }
 
@@ -140,7 +140,7 @@ async fn replace_third_by_fourth(daemons: &Daemons) {
     reassign_third_to_fourth(daemons).await;
     let has_taken_over = || async {
         let (old, new) = (node(daemons, 0, 2).await?, node(daemons, 0, 3).await?);
-        let has_all = new.joining_groups == 0 && new.missing_copies == 0;
+        let has_all = new.backfilling_groups == 0 && new.missing_replicas == 0;
         let votes = (old.role(), new.role()) == (v1::NodeRole::Learner, v1::NodeRole::Voter);
         if has_all && votes { Ok(()) } else { Err(format!("{old:?} {new:?}")) }
     };

@@ -1,7 +1,7 @@
 //! State that lives as long as a session: open handles, locks and snapshot pins.
 
 use client::{Client, NamedLock};
-use types::{Attributes, Create, ErrorKind, Lin, Lock, LockKind, LockMode, LockRange, Name, Outcome, TakenLock};
+use types::{Attributes, Create, ErrorKind, HeldLock, Lin, Lock, LockKind, LockMode, LockRange, Name, Outcome};
 
 use crate::harness::{Daemons, content, get_lin, new_file, put, remove, small};
 
@@ -22,24 +22,24 @@ async fn unlinked_file_lives_until_last_handle_closes() {
     let bytes = content(7, 3 << 20);
     put(&other, "large", &bytes).await;
     let large = lin(&client, "large").await;
-    assert_eq!(opener.hold_file(large).await.unwrap().nlink, 1);
+    assert_eq!(opener.open_handle(large).await.unwrap().nlink, 1);
     remove(&other, "large").await.unwrap();
     assert!(get_lin(&client, large).await.unwrap() == bytes);
-    opener.release_file(large).await.unwrap();
+    opener.close_handle(large).await.unwrap();
     let gone = client.read_file(large, None).await.err().map(|error| error.kind());
     assert_eq!(gone, Some(ErrorKind::NotFound));
 
     let create = Create::new(Lin::ROOT, Name::new("fresh").unwrap(), new_file());
-    let fresh = opener.create_and_hold(create).await.unwrap().lin;
+    let fresh = opener.create_and_open(create).await.unwrap().lin;
     remove(&other, "fresh").await.unwrap();
     assert!(get_lin(&client, fresh).await.unwrap().is_empty(), "the handle is opened atomically with the create");
-    opener.release_file(fresh).await.unwrap();
+    opener.close_handle(fresh).await.unwrap();
 
     let names: Vec<String> = (0..FILES).map(|number| number.to_string()).collect();
     let files = names.iter().map(|name| small(name, b"small")).collect();
-    for made in other.make_small_files(files).await.unwrap() {
+    for made in other.create_small_files(files).await.unwrap() {
         let Ok(Outcome::Inode(made)) = made else { panic!("{made:?}") };
-        opener.hold_file(made.lin).await.unwrap();
+        opener.open_handle(made.lin).await.unwrap();
     }
     for name in &names {
         remove(&other, name).await.unwrap();
@@ -62,14 +62,14 @@ async fn locks_and_pins_are_visible_and_end_with_session() {
     let client = daemons.client(0).await;
     let [one, other] = ["one", "other"].map(|label| client.open_session(label));
     let (one, other) = (one.await.unwrap(), other.await.unwrap());
-    let made = other.make_small_files(vec![small("file", b"small")]).await.unwrap();
+    let made = other.create_small_files(vec![small("file", b"small")]).await.unwrap();
     let Ok(Outcome::Inode(Attributes { lin, .. })) = made[0] else { panic!("{made:?}") };
     let range = LockRange { start: 10, end: 20 };
     let lock = Lock { kind: LockKind::Range, owner: 7, range, mode: LockMode::Exclusive };
     one.lock(lin, lock).await.unwrap();
-    let taken = TakenLock { session: one.id(), lock };
-    assert_eq!(other.lock_in_the_way(lin, lock).await.unwrap(), Some(taken));
-    assert_eq!(client.locks(lin).await.unwrap(), [NamedLock { taken, label: "one".into() }]);
+    let taken = HeldLock { session: one.id(), lock };
+    assert_eq!(other.conflicting_lock(lin, lock).await.unwrap(), Some(taken));
+    assert_eq!(client.locks(lin).await.unwrap(), [NamedLock { held: taken, label: "one".into() }]);
     let rejected = other.lock(lin, lock).await.unwrap_err();
     assert_eq!((rejected.kind(), rejected.code()), (ErrorKind::Conflict, "locked"), "{rejected}");
     one.unlock(lin, LockKind::Range, 7, LockRange { start: 10, end: 12 }).await.unwrap();

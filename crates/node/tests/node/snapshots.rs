@@ -12,7 +12,7 @@ async fn snapshot_is_readable_without_quorum() {
     daemons.form().await;
     let client = daemons.client(2).await;
     let session = client.open_session("test").await.unwrap();
-    session.make_small_files(vec![small("small", b"a few bytes")]).await.unwrap();
+    session.create_small_files(vec![small("small", b"a few bytes")]).await.unwrap();
     let lin = find(&client, "small").await;
     let snapshot = client.create_snapshot("before").await.unwrap().id;
     remove(&session, "small").await.unwrap();
@@ -50,7 +50,7 @@ async fn lagging_node_serves_snapshot_after_catching_up() {
     // This entry stalls, and all later ones behind it.
     let made = session.execute(large_batch()).await.unwrap();
     assert!(made.iter().all(Result::is_ok), "{made:?}");
-    session.make_small_files(vec![small("small", b"a few bytes")]).await.unwrap();
+    session.create_small_files(vec![small("small", b"a few bytes")]).await.unwrap();
     let lin = find(&at_leader, "small").await;
     let snapshot = at_leader.create_snapshot("before").await.unwrap().id;
     let mut reading = pin!(get_at(&lagging, lin, Some(snapshot)));

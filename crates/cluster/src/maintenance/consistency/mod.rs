@@ -3,7 +3,7 @@
 //! Every ten seconds the leader appends a consistency check to the log. On applying it, each node samples the chained
 //! hash of all writes and a hash of the next range of rows ([`namespace::View::scan`]). Before the next check the
 //! leader collects the samples. That check names the divergent nodes and the next range, and is stored in the state
-//! ([`LastComparison`]), so the result survives restarts and leader changes.
+//! ([`LastConsistencyCheck`]), so the result survives restarts and leader changes.
 //!
 //! The correct sample is the one shared by a majority of the nodes that responded. A node that is offline or lagging
 //! keeps its previous status, unless it has been replaced. A node is cleared once a full scan finds no difference,
@@ -17,11 +17,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use namespace::{Compared, LastComparison, View};
+use namespace::{LastConsistencyCheck, PendingCheck, View};
 use parking_lot::Mutex;
 use runtime::Clock;
 use runtime::blocking;
-use types::{Comparison, NodeId, Operation, Suspicion};
+use types::{ConsistencyCheck, Divergence, NodeId, Operation};
 use wire::v1;
 
 use crate::net::Survey;
@@ -40,7 +40,7 @@ const PASSES: u8 = 2;
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The nodes whose state has diverged.
-type Suspects = BTreeMap<NodeId, Suspicion>;
+type Suspects = BTreeMap<NodeId, Divergence>;
 
 /// This node's samples from the latest consistency checks.
 #[derive(Debug, Default)]
@@ -66,7 +66,7 @@ impl StateSamples {
     }
 
     /// Samples the state as of a consistency check. Blocks.
-    fn record(&self, Compared { view, comparison }: Compared) {
+    fn record(&self, PendingCheck { view, check: comparison }: PendingCheck) {
         let (rows, next, at_end) = match view.scan(&comparison.from) {
             Ok(scan) => (Bytes::copy_from_slice(&scan.digest), scan.next.clone(), scan.next.is_empty()),
             Err(error) => {
@@ -138,13 +138,13 @@ impl ConsistencyChecker {
         let read = |view: View| Ok::<_, ClusterError>((last_check(&view), view.placement_groups()?));
         let (last, groups) = self.state.read(read).await?;
         let replica_nodes = groups.iter().flat_map(|group| &group.replicas).map(|replica| replica.node).collect();
-        let known = divergence_warnings(&last.comparison.suspects);
+        let known = divergence_warnings(&last.check.suspects);
         let next = self.next_check(last, &replica_nodes).await?;
         for warning in divergence_warnings(&next.suspects).iter().filter(|warning| !known.contains(warning)) {
             tracing::error!("{warning}");
         }
         let is_outvoted = next.suspects.get(&self.state.node).is_some_and(|found| found.is_outvoted);
-        self.state.propose(Operation::Compare(next)).await?;
+        self.state.propose(Operation::CheckConsistency(next)).await?;
         if self.leader.should_transfer(is_outvoted) {
             tracing::info!("local state has diverged from the majority; transferring leadership");
             self.state.consensus.transfer_leadership(TRANSFER_TIMEOUT).await?;
@@ -154,27 +154,27 @@ impl ConsistencyChecker {
 
     async fn next_check(
         &self,
-        last: LastComparison,
+        last: LastConsistencyCheck,
         replica_nodes: &BTreeSet<NodeId>,
-    ) -> Result<Comparison, ClusterError> {
+    ) -> Result<ConsistencyCheck, ClusterError> {
         let (newest, from, at_end) = {
             let inner = self.samples.inner.lock();
             (inner.samples.back().cloned(), inner.next.clone(), inner.at_end)
         };
         // After a restart or a Raft snapshot install there is no local sample, so the range is repeated.
-        let Some(newest) = newest.filter(|newest| newest.index == last.index) else { return Ok(last.comparison) };
+        let Some(newest) = newest.filter(|newest| newest.index == last.index) else { return Ok(last.check) };
         let nodes = self.survey.nodes().await?;
         let suspects =
-            evaluate(&last.comparison.suspects, &samples_at(&nodes, newest.index), replica_nodes, u8::from(at_end));
-        Ok(Comparison { from, suspects })
+            evaluate(&last.check.suspects, &samples_at(&nodes, newest.index), replica_nodes, u8::from(at_end));
+        Ok(ConsistencyCheck { from, suspects })
     }
 }
 
 /// Treats an unreadable record as absent; the next check overwrites it.
-fn last_check(view: &View) -> LastComparison {
-    view.last_comparison().unwrap_or_else(|error| {
+fn last_check(view: &View) -> LastConsistencyCheck {
+    view.last_consistency_check().unwrap_or_else(|error| {
         tracing::error!(%error, "failed to read the last consistency check; starting over");
-        LastComparison::default()
+        LastConsistencyCheck::default()
     })
 }
 
@@ -209,12 +209,12 @@ fn evaluate(
         // There was no majority before, and this node is part of it now.
         let is_cleared = !known.is_outvoted && correct.is_some() && samples.get(node).copied() == correct;
         if passes < PASSES && !is_cleared {
-            suspects.insert(*node, Suspicion { passes, ..*known });
+            suspects.insert(*node, Divergence { passes, ..*known });
         }
     }
     for (node, _) in samples.iter().filter(|(_, sample)| Some(**sample) != correct) {
         let was_outvoted = before.get(node).is_some_and(|known| known.is_outvoted);
-        suspects.insert(*node, Suspicion { is_outvoted: was_outvoted || correct.is_some(), passes: 0 });
+        suspects.insert(*node, Divergence { is_outvoted: was_outvoted || correct.is_some(), passes: 0 });
     }
     suspects
 }
@@ -222,7 +222,7 @@ fn evaluate(
 /// Returns a warning for the administrator about each divergence.
 pub fn divergence_warnings(suspects: &Suspects) -> Vec<String> {
     let (outvoted, undecided): (Vec<_>, Vec<_>) = suspects.iter().partition(|(_, found)| found.is_outvoted);
-    let warning = |(node, _): &(&NodeId, &Suspicion)| {
+    let warning = |(node, _): &(&NodeId, &Divergence)| {
         format!(
             "The state of node {node} has diverged from the majority: stop the node and run \
              `holdfast cluster replace {node}`."

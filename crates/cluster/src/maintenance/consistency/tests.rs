@@ -20,7 +20,7 @@ fn verdict(before: &Suspects, found: &str, passes: u8) -> Suspects {
 }
 
 fn suspects<const COUNT: usize>(nodes: [u64; COUNT], is_outvoted: bool) -> Suspects {
-    nodes.map(|node| (NodeId(node), Suspicion { is_outvoted, passes: 0 })).into()
+    nodes.map(|node| (NodeId(node), Divergence { is_outvoted, passes: 0 })).into()
 }
 
 #[test]
@@ -63,7 +63,7 @@ fn offline_node_stays_divergent_and_replaced_node_is_dropped() {
 fn later_majority_resolves_tie() {
     let undecided = verdict(&Suspects::new(), "ab.", 0);
     assert_eq!(verdict(&undecided, "aba", 0), suspects([2], true));
-    assert_eq!(verdict(&suspects([2], true), "ab.", 0)[&NodeId(2)], Suspicion { is_outvoted: true, passes: 0 });
+    assert_eq!(verdict(&suspects([2], true), "ab.", 0)[&NodeId(2)], Divergence { is_outvoted: true, passes: 0 });
 }
 
 #[test]

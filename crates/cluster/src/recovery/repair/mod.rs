@@ -21,7 +21,7 @@ use namespace::{Repair, View};
 use runtime::Clock;
 use runtime::metrics::{Counter, Metrics};
 use tokio::time::Instant;
-use types::{BlockId, CopyOperation, NodeId, Operation, PlacementGroup, SessionId};
+use types::{BlockId, NodeId, Operation, PlacementGroup, ReplicaOperation, SessionId};
 
 use self::destination::{Attempt, Destination};
 use self::search::StraySearch;
@@ -117,7 +117,7 @@ impl Task for Repairer {
             let replicas = blocks.len() as u64;
             tracing::debug!(replicas, fetched_bytes, "repaired replicas");
             self.repaired_replicas.inc_by(replicas);
-            state.propose(Operation::Copies(CopyOperation::Made { node, blocks })).await?;
+            state.propose(Operation::Replicas(ReplicaOperation::Repaired { node, blocks })).await?;
             context.losses.throttle.add_repaired(replicas);
         }
         let delay = transfer_time(fetched_bytes, context.bytes_per_second);
@@ -187,7 +187,7 @@ impl Batch {
     fn read(view: &View, node: NodeId, after: Option<Repair>) -> Result<Option<Self>, ClusterError> {
         let mut repairs = view.repairs(node, after, BATCH_SIZE)?;
         let Some(first) = repairs.first().copied() else { return Ok(None) };
-        repairs.retain(|repair| (repair.left, repair.pg) == (first.left, first.pg));
+        repairs.retain(|repair| (repair.replicas_left, repair.pg) == (first.replicas_left, first.pg));
         let last = repairs.last().copied().unwrap_or(first);
         Ok(Some(Self { group: view.placement_group(first.pg)?, repairs, last }))
     }
@@ -255,7 +255,7 @@ mod tests {
     use super::*;
 
     fn repair(sequence: u64) -> Repair {
-        Repair { left: 2, pg: PgId(1), block: BlockId { session: SessionId(1), sequence } }
+        Repair { replicas_left: 2, pg: PgId(1), block: BlockId { session: SessionId(1), sequence } }
     }
 
     #[test]

@@ -45,7 +45,7 @@ impl Backups for BackupsService {
         let (member, principal) = (self.daemon.member()?, principal(&request)?);
         let v1::RunBackupRequest { policy, accept_shrunk, full } = request.into_inner();
         let (coordinator, policy) = (member.node(), PolicyId(policy));
-        let shrinkage = if accept_shrunk { Shrinkage::Accept } else { Shrinkage::Refuse };
+        let shrinkage = if accept_shrunk { Shrinkage::Accept } else { Shrinkage::Reject };
         self.propose_job(principal, "Start", JobOperation::Start { policy, coordinator, shrinkage, full }).await
     }
 
@@ -96,7 +96,7 @@ async fn watch(
             }
         };
         if sent.as_ref() != Some(&job) {
-            if states.send(Ok(job.clone().into())).await.is_err() || job.is_over() {
+            if states.send(Ok(job.clone().into())).await.is_err() || job.is_finished() {
                 return;
             }
             sent = Some(job);

@@ -37,7 +37,7 @@ impl Cluster for ClusterService {
         request: Request<v1::InitializeRequest>,
     ) -> Result<Response<v1::InitializeResponse>, Status> {
         let principal = principal(&request)?;
-        let v1::InitializeRequest { first_nodes, admin } = request.into_inner();
+        let v1::InitializeRequest { bootstrap_expect: first_nodes, admin } = request.into_inner();
         let created =
             self.submit(|reply| Command::Bootstrap { principal, bootstrap_expect: first_nodes, admin, reply }).await?;
         Ok(Response::new(v1::InitializeResponse {
@@ -89,7 +89,7 @@ impl Cluster for ClusterService {
         &self,
         request: Request<v1::PlanReplacementRequest>,
     ) -> Result<Response<v1::ReplacementPlan>, Status> {
-        let v1::PlanReplacementRequest { node, with, given_up } = request.into_inner();
+        let v1::PlanReplacementRequest { node, with, lost_volumes: given_up } = request.into_inner();
         let lost = given_up.iter().map(|volume| wire::uuid("given_up", volume).map(VolumeId));
         let lost = lost.collect::<Result<Vec<_>, _>>()?;
         let member = self.daemon.member()?;
@@ -97,8 +97,8 @@ impl Cluster for ClusterService {
             plan_replacement(&member.state, &member.survey, NodeId(node), with.map(NodeId), &lost).await?;
         Ok(Response::new(v1::ReplacementPlan {
             replicas: reassignment.changes.into_iter().map(Into::into).collect(),
-            left: reassignment.unassigned.into_iter().map(PgId::get).collect(),
-            only_copies: sole_replicas,
+            unassigned: reassignment.unassigned.into_iter().map(PgId::get).collect(),
+            last_replicas: sole_replicas,
         }))
     }
 

@@ -226,7 +226,7 @@ async fn open(member: &Arc<Member>, record: &types::Site) -> Result<Site, SiteEr
 }
 
 fn with_retries(member: &Member, site: &Site) -> Site {
-    site.steady(PROBE_TIMEOUT, Retry::new(&member.platform.clock, PROBE_RETRIES, PROBE_RETRY_FIRST))
+    site.with_retries(PROBE_TIMEOUT, Retry::new(&member.platform.clock, PROBE_RETRIES, PROBE_RETRY_FIRST))
 }
 
 async fn probe(member: &Member, site: &Site) -> Result<site::ProbeReport, SiteError> {

@@ -26,7 +26,7 @@ impl Snapshots for SnapshotsService {
         &self,
         _request: Request<v1::ListSnapshotsRequest>,
     ) -> Result<Response<v1::ListSnapshotsResponse>, Status> {
-        let read = |view: View| Ok::<_, StoreError>((view.snapshots()?, view.readers()?));
+        let read = |view: View| Ok::<_, StoreError>((view.snapshots()?, view.pin_counts()?));
         let (snapshots, readers) = self.daemon.member()?.state.read(read).await?;
         let with_readers = |snapshot: Snapshot| {
             let readers = readers.get(&snapshot.id).copied().unwrap_or_default();

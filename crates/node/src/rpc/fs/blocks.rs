@@ -43,7 +43,7 @@ impl Blocks for BlocksService {
         let v1::FetchRequest { ids, pg, ranges } = request.into_inner();
         let found = |part| async move { member.reader.read(PgId(pg), part).await.map(Some) };
         let Page { blocks, left } = read_until_full(block_parts(ids, ranges)?, found).await?;
-        Ok(Response::new(v1::FetchResponse { blocks, left }))
+        Ok(Response::new(v1::FetchResponse { blocks, remaining: left }))
     }
 
     async fn put(&self, request: Request<v1::PutRequest>) -> Result<Response<v1::PutResponse>, Status> {
@@ -66,7 +66,7 @@ impl Blocks for BlocksService {
             Ok(member.volumes.get(part).await?.map(|block| to_message(part.id, block)))
         };
         let Page { blocks, left } = read_until_full(block_parts(ids, ranges)?, read_local).await?;
-        Ok(Response::new(v1::GetResponse { blocks, left }))
+        Ok(Response::new(v1::GetResponse { blocks, remaining: left }))
     }
 }
 

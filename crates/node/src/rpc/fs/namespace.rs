@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use cluster::ClusterError;
-use namespace::{NamedLock, Runs, Sought, View};
+use namespace::{FileExtents, NamedLock, SeekResult, View};
 use runtime::blocking;
 use tonic::{Request, Response, Status};
 use types::{Change, Lin, Lock, Name, Operation, Outcome, RequestKey, Revision, Seek, SessionId, SnapshotId};
@@ -145,14 +145,17 @@ impl Namespace for NamespaceService {
         Ok(Response::new(self.read_at(snapshot, read).await?))
     }
 
-    async fn read_runs(&self, request: Request<v1::ReadRunsRequest>) -> Result<Response<v1::ReadRunsResponse>, Status> {
-        let v1::ReadRunsRequest { lin, offset, limit, snapshot } = request.into_inner();
+    async fn list_extents(
+        &self,
+        request: Request<v1::ListExtentsRequest>,
+    ) -> Result<Response<v1::ListExtentsResponse>, Status> {
+        let v1::ListExtentsRequest { lin, offset, limit, snapshot } = request.into_inner();
         let limit = limit.clamp(1, PAGE_MAX) as usize;
-        let read = move |view: View| Ok(view.runs(Lin(lin), offset, limit)?);
-        let Runs { runs, next, changed, size, since } = self.read_at(snapshot, read).await?;
+        let read = move |view: View| Ok(view.list_extents(Lin(lin), offset, limit)?);
+        let FileExtents { extents: runs, next, changed, size, since } = self.read_at(snapshot, read).await?;
         let runs = runs.into_iter().map(Into::into).collect();
         let since = since.map_or(0, Revision::get);
-        Ok(Response::new(v1::ReadRunsResponse { runs, next_offset: next, changed: changed.0, size, since }))
+        Ok(Response::new(v1::ListExtentsResponse { extents: runs, next_offset: next, changed: changed.0, size, since }))
     }
 
     async fn seek_file(&self, request: Request<v1::SeekFileRequest>) -> Result<Response<v1::SeekFileResponse>, Status> {
@@ -160,9 +163,9 @@ impl Namespace for NamespaceService {
         let what = Seek::from_number("what", what)?;
         let read = move |view: View| Ok(view.seek(Lin(lin), offset, what, PAGE_MAX as usize)?);
         let found = match self.read_at(snapshot, read).await? {
-            Sought::At(offset) => Found::At(offset),
-            Sought::Nothing => Found::Nothing(v1::Nothing {}),
-            Sought::ReadOn(offset) => Found::ReadOn(offset),
+            SeekResult::Found(offset) => Found::At(offset),
+            SeekResult::NotFound => Found::NotFound(v1::Empty {}),
+            SeekResult::Continue(offset) => Found::ResumeAt(offset),
         };
         Ok(Response::new(v1::SeekFileResponse { found: Some(found) }))
     }
@@ -172,7 +175,7 @@ impl Namespace for NamespaceService {
         let wanted = Lock::try_from(lock.ok_or(InvalidMessage::Missing { field: "lock" })?)?;
         let read = move |view: View| view.conflicting_lock(Lin(lin), SessionId(session), &wanted);
         let taken = self.member()?.state.read(read).await?;
-        Ok(Response::new(v1::TestLockResponse { taken: taken.map(Into::into) }))
+        Ok(Response::new(v1::TestLockResponse { conflict: taken.map(Into::into) }))
     }
 
     async fn list_locks(
@@ -181,7 +184,7 @@ impl Namespace for NamespaceService {
     ) -> Result<Response<v1::ListLocksResponse>, Status> {
         let lin = Lin(request.into_inner().lin);
         let locks = self.member()?.state.read(move |view| view.locks(lin)).await?;
-        let named = |NamedLock { taken, label }| v1::TakenLock { label, ..taken.into() };
+        let named = |NamedLock { taken, label }| v1::HeldLock { label, ..taken.into() };
         Ok(Response::new(v1::ListLocksResponse { locks: locks.into_iter().map(named).collect() }))
     }
 

@@ -44,7 +44,7 @@ impl Enrolment for EnrolmentService {
             authority_pem: member.authority_pem.clone(),
             members: members.into_iter().map(Into::into).collect(),
             gear_seed: member.gear_seed,
-            first_nodes: member.identity.first_nodes.into(),
+            bootstrap_expect: member.identity.bootstrap_expect.into(),
         }))
     }
 }
@@ -74,7 +74,7 @@ async fn redeem(member: &Arc<Member>, request: &v1::JoinRequest) -> Result<KeyFi
     let (member, secret) = (Arc::clone(member), request.secret.clone());
     let certificate_request = request.certificate_request_pem.clone();
     blocking(move || {
-        let fingerprint = Authority::examine(&certificate_request)?;
+        let fingerprint = Authority::verify_request(&certificate_request)?;
         let mut book = member.tokens.lock();
         book.redeem(&secret, &fingerprint, member.platform.wall())?;
         Ok(fingerprint)

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use cluster::ClusterError;
-use namespace::{Runs, StoredContent, View};
+use namespace::{FileExtents, StoredContent, View};
 use prost::Message as _;
 use types::{Account, FileKind, Lin, Name, Quota, Revision};
 use wire::{Failure, v1};
@@ -68,7 +68,7 @@ pub fn describe(view: &View, request: &v1::DescribeRequest) -> Result<v1::Descri
         results.push(result);
     }
     let left = u32::try_from(request.lins.len() - results.len()).unwrap_or(u32::MAX);
-    Ok(v1::DescribeResponse { results, left })
+    Ok(v1::DescribeResponse { results, remaining: left })
 }
 
 /// The page of extended attributes to return.
@@ -97,9 +97,9 @@ fn inode(
         StoredContent::Target(target) => inode.target = target,
         StoredContent::Inline(bytes) if request.with_content => inode.content = Some(inline(bytes)),
         StoredContent::Extents if request.with_content => {
-            let Runs { runs, next, since, .. } = view.runs(lin, 0, DESCRIBE_EXTENTS_MAX)?;
+            let FileExtents { extents: runs, next, since, .. } = view.list_extents(lin, 0, DESCRIBE_EXTENTS_MAX)?;
             let runs = runs.into_iter().map(Into::into).collect();
-            let content = v1::stored_content::Content::Runs(v1::Runs { runs });
+            let content = v1::stored_content::Content::Extents(v1::FileExtents { extents: runs });
             let since = since.map_or(0, Revision::get);
             inode.content = Some(v1::StoredContent { content: Some(content), next_offset: next, since });
         }

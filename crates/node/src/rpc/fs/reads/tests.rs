@@ -64,7 +64,7 @@ fn describe_xattrs(view: &View, lins: &[Lin], xattrs_after: Bytes) -> (Vec<v1::I
         Some(v1::describe_result::Result::Inode(inode)) => inode,
         other => panic!("{other:?}"),
     };
-    (response.results.into_iter().map(inode).collect(), response.left)
+    (response.results.into_iter().map(inode).collect(), response.remaining)
 }
 
 #[test]
