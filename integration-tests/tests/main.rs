@@ -23,6 +23,8 @@ mod failures;
 #[cfg(test)]
 mod files;
 #[cfg(test)]
+mod guides;
+#[cfg(test)]
 mod lossy_disk;
 #[cfg(test)]
 mod mount;
@@ -30,8 +32,6 @@ mod mount;
 mod paths;
 #[cfg(test)]
 mod power;
-#[cfg(test)]
-mod readme;
 #[cfg(test)]
 mod repository;
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! The cluster's configuration, as it is read back from a repository.
+//! The cluster configuration saved in a repository.
 
 use serde_json::{Value, json};
 use types::{Account, Limits, Lin, Operation, QuotaOperation};
@@ -7,7 +7,7 @@ use crate::cluster::Cluster;
 use crate::tree::small;
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_epoch_keeps_the_sites_the_policies_and_the_quotas_of_its_time() {
+async fn backup_saves_sites_policies_and_quotas() {
     let mut cluster = Cluster::new().await;
     let data = cluster.mkdir(Lin::ROOT, "data");
     let home = cluster.mkdir(data, "home");
@@ -20,7 +20,10 @@ async fn an_epoch_keeps_the_sites_the_policies_and_the_quotas_of_its_time() {
     let job = cluster.back_up(&policy).await;
     cluster.apply(Operation::Quota(QuotaOperation::Remove { account: Account::User(1000) }));
     let kept: Value = serde_json::from_slice(&cluster.configuration(&job).await).unwrap();
-    assert_eq!((&kept["sites"][0]["name"], &kept["policies"][0]["spec"]["name"]), (&json!("away"), &json!("nightly")));
+    assert_eq!(
+        (&kept["sites"][0]["name"], &kept["policies"][0]["spec"]["name"]),
+        (&json!("offsite"), &json!("nightly"))
+    );
     let quotas = json!([
         { "account": { "Directory": home }, "path": "/data/home", "limits": { "bytes": 1 << 30, "inodes": null } },
         { "account": { "User": 1000 }, "path": null, "limits": { "bytes": null, "inodes": 7 } },

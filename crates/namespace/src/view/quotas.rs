@@ -1,54 +1,54 @@
-//! Quotas, and what is used of them.
+//! Quota queries.
 
 use types::{Account, Lin, Quota, QuotaState};
 
 use super::View;
-use crate::accounts::saturated;
 use crate::error::{Failure, StoreError};
-use crate::history::Moment;
-use crate::keys::KeyRange;
-use crate::ops::quota::no_quota;
-use crate::read::Read as _;
-use crate::rows::{QuotaRow, Used};
-use crate::tables::{Quotas, Scopes, Usages};
-use crate::tree;
+use crate::quota::enforcement::saturated;
+use crate::quota::no_quota;
+use crate::schema::keys::KeyRange;
+use crate::schema::rows::{AccountUsage, QuotaRow};
+use crate::schema::tables::{Quotas, Scopes, Usages};
+use crate::storage::history::ReadPoint;
+use crate::storage::read::Read as _;
+use crate::storage::tree;
 
-/// Quotas; they are those of the head, whatever the view's moment. All calls block.
+/// Quotas. Always read at the head.
 impl View {
-    /// A quota with what is used of it.
+    /// Returns an account's quota and usage.
     ///
     /// # Errors
-    /// There is none, or the store failed.
+    /// Fails if the account has no quota, or if the store cannot be read.
     pub fn quota(&self, account: Account) -> Result<Quota, Failure> {
         let row = self.rows.row::<Quotas>(&account)?.ok_or_else(|| no_quota(account))?;
         Ok(self.with_usage(account, row)?)
     }
 
-    /// At most so many quotas after one: those of directories, then those of users, by number.
+    /// Returns up to `limit` quotas after `after`: directories first, then users, each in id order.
     ///
     /// # Errors
-    /// The store failed.
+    /// Fails if the store cannot be read.
     pub fn quotas(&self, after: Option<Account>, limit: usize) -> Result<Vec<Quota>, StoreError> {
         let range = after.map_or_else(KeyRange::all, |account| KeyRange::all().after(&account));
         let rows = self.rows.rows::<Quotas>(range).take(limit);
         rows.map(|row| row.and_then(|(account, row)| self.with_usage(account, row))).collect()
     }
 
-    /// Files of every kind that a user owns, and their bytes, whether or not there is a quota.
+    /// Returns the inodes and bytes owned by a user, with or without a quota.
     ///
     /// # Errors
-    /// The store failed.
+    /// Fails if the store cannot be read.
     pub fn owned_by(&self, uid: u32) -> Result<(u64, u64), StoreError> {
         let used = self.used(Account::User(uid))?;
         Ok((used.inodes, saturated(used.bytes)))
     }
 
-    /// Of the enforced quotas for which the content of a directory counts, the one that leaves the fewest bytes.
+    /// Returns the enforced quota with the fewest free bytes among those that cover a directory's contents.
     ///
     /// # Errors
-    /// The LIN is not there or not a directory, or the store failed.
+    /// Fails if the LIN is not an existing directory, or if the store cannot be read.
     pub fn tightest_quota(&self, directory: Lin) -> Result<Option<Quota>, Failure> {
-        tree::directory(&*self.rows, Moment::Head, directory)?;
+        tree::directory(&*self.rows, ReadPoint::Head, directory)?;
         let mut tightest: Option<Quota> = None;
         let mut next = Some(directory);
         while let Some(lin) = next {
@@ -66,9 +66,9 @@ impl View {
         Ok(tightest)
     }
 
-    /// Whether entries wait to be counted for quotas that were set or removed.
+    /// Returns whether a quota recount is in progress.
     #[must_use]
-    pub fn has_uncounted(&self) -> bool {
+    pub fn has_pending_recount(&self) -> bool {
         self.progress.quotas.recounts > 0
     }
 
@@ -84,7 +84,7 @@ impl View {
         })
     }
 
-    fn used(&self, account: Account) -> Result<Used, StoreError> {
+    fn used(&self, account: Account) -> Result<AccountUsage, StoreError> {
         Ok(self.rows.row::<Usages>(&account)?.unwrap_or_default())
     }
 }

@@ -3,7 +3,7 @@
 use std::error::Error;
 
 use http::{HeaderMap, StatusCode};
-use runtime::with_causes;
+use runtime::error_chain;
 use thiserror::Error;
 
 /// What a failure means for the caller.
@@ -19,7 +19,7 @@ pub enum Class {
     NoObject,
     Exists,
     OutOfRange,
-    /// The response has this many bytes, more than is ever read at once.
+    /// The response has this many bytes, which exceeds the read limit.
     TooLong(u64),
     Archived,
     OverQuota,
@@ -83,7 +83,7 @@ fn classify(status: u16, code: &str, detail: &str) -> (Class, &'static str) {
         (403, _) => (Class::Denied, "access is denied: check the credentials and their permissions"),
         (407, _) => (Class::Denied, "check the user name and password in --proxy"),
         (400 | 409, _) if mentions("immutable") || mentions("worm") => (Class::Denied, "the object is locked"),
-        // The upload was cut or damaged in transit, or raced with another one.
+        // The upload was truncated or corrupted in transit, or raced with another one.
         (
             _,
             "RequestTimeout"
@@ -111,7 +111,7 @@ impl From<reqwest::Error> for Fault {
     fn from(error: reqwest::Error) -> Self {
         let origin = error.url().map(|url| format!("{}: ", url.origin().ascii_serialization())).unwrap_or_default();
         let class = if error.is_builder() { Class::Misconfigured } else { Class::Transient };
-        let text = origin + &with_causes(&error.without_url());
+        let text = origin + &error_chain(&error.without_url());
         // By text, because these causes are private types or hidden inside nested `io::Error`s.
         let permanent = [
             ("invalid peer certificate", "check the host name, and pass a private CA with --ca-file"),

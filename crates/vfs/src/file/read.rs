@@ -14,7 +14,7 @@ use parking_lot::Mutex;
 use quick_cache::sync::{Cache, DefaultLifecycle};
 use quick_cache::{DefaultHashBuilder, OptionsBuilder, Weighter};
 use runtime::OnError;
-use types::{BlockId, Extent, Lin, Run};
+use types::{BlockId, Extent, Lin, FileExtent};
 use wire::code;
 
 use super::FileHandle;
@@ -56,8 +56,8 @@ impl BlockCache {
 }
 
 pub fn heap_size(map: &ExtentMap) -> usize {
-    let tail = |extent: &Run| if let Run::Tail(tail) = extent { tail.bytes.len() } else { 0 };
-    map.extents.iter().map(|extent| size_of::<Run>() + tail(extent)).sum()
+    let tail = |extent: &FileExtent| if let FileExtent::Tail(tail) = extent { tail.bytes.len() } else { 0 };
+    map.extents.iter().map(|extent| size_of::<FileExtent>() + tail(extent)).sum()
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -137,10 +137,10 @@ impl Vfs {
         Ok(map)
     }
 
-    async fn read_part(&self, lin: Lin, part: &Run, pattern: Pattern) -> Result<Bytes, ClientError> {
+    async fn read_part(&self, lin: Lin, part: &FileExtent, pattern: Pattern) -> Result<Bytes, ClientError> {
         let extent = match part {
-            Run::Tail(tail) => return Ok(tail.bytes.clone()),
-            Run::Block(extent) => extent,
+            FileExtent::Tail(tail) => return Ok(tail.bytes.clone()),
+            FileExtent::Block(extent) => extent,
         };
         if pattern == Pattern::Random && !self.blocks.blocks.contains_key(&extent.block) {
             return self.client.read_extent(lin, extent.clone()).await;
@@ -162,7 +162,7 @@ impl Vfs {
     fn prefetch(self: &Arc<Self>, lin: Lin, map: &ExtentMap, range: Range<u64>) {
         let mut prefetching = self.blocks.prefetching.lock();
         for extent in overlapping(map, range).take(PREFETCHES_MAX) {
-            let Run::Block(extent) = extent else { continue };
+            let FileExtent::Block(extent) = extent else { continue };
             if prefetching.len() < PREFETCHES_MAX
                 && !self.blocks.blocks.contains_key(&extent.block)
                 && prefetching.insert(extent.block)
@@ -178,7 +178,7 @@ impl Vfs {
     }
 }
 
-fn overlapping(map: &ExtentMap, range: Range<u64>) -> impl Iterator<Item = &Run> {
+fn overlapping(map: &ExtentMap, range: Range<u64>) -> impl Iterator<Item = &FileExtent> {
     let first = map.extents.partition_point(|extent| extent.end() <= range.start);
     map.extents.iter().skip(first).take_while(move |extent| extent.offset() < range.end)
 }

@@ -1,11 +1,11 @@
-//! Files of the cluster, as a client makes and reads them.
+//! Creates and reads files as a client would.
 
 use blockstore::NewBlock;
 use bytes::Bytes;
 use namespace::View;
 use types::{
-    BlockId, Change, Content, Create, Extent, FileKind, Lin, Name, NewExtent, NewInode, Outcome, ReplicaSet, Run,
-    Timestamp,
+    BlockId, Change, Content, Create, Extent, FileExtent, FileKind, Lin, Name, NewExtent, NewInode, Outcome,
+    ReplicaSet, Timestamp,
 };
 
 use super::Cluster;
@@ -19,13 +19,13 @@ impl Cluster {
         self.create(parent, name, FileKind::Symlink, Content::Empty, 0, target)
     }
 
-    /// Makes a file: inline if it is short, else in blocks on the volume.
+    /// Creates a file: inline if short, otherwise in blocks.
     pub async fn file(&mut self, parent: Lin, name: &str, content: &[u8]) -> Lin {
         let stored = self.content(0, content).await;
         self.create(parent, name, FileKind::File, stored, content.len() as u64, "")
     }
 
-    /// Puts bytes as blocks, to be published at an offset of a file.
+    /// Stores bytes as blocks and returns content to publish at `offset`.
     pub async fn content(&mut self, offset: u64, content: &[u8]) -> Content {
         if content.len() <= 1000 && offset == 0 {
             return Content::Inline(Bytes::copy_from_slice(content));
@@ -56,8 +56,8 @@ impl Cluster {
         Content::Extents(extents)
     }
 
-    /// Puts bytes as a block that is said to have that digest, as a client does that lies.
-    pub async fn content_claiming(&mut self, content: &[u8], digest: types::Digest) -> Content {
+    /// Stores a block under a forged digest, as a malicious client could.
+    pub async fn content_with_digest(&mut self, content: &[u8], digest: types::Digest) -> Content {
         let group = self.view().placement_groups().unwrap().remove(0);
         self.sequence += 1;
         let id = BlockId { session: self.session, sequence: self.sequence };
@@ -81,17 +81,17 @@ impl Cluster {
         }
     }
 
-    /// Reads a whole file of a view, block by block.
+    /// Reads an entire file from a view.
     pub async fn read(&self, view: &View, lin: Lin) -> Vec<u8> {
         let file = view.file(lin).unwrap();
         let mut content = vec![0; usize::try_from(file.attributes.size).unwrap()];
         match file.content {
             namespace::StoredContent::Inline(bytes) => content[..bytes.len()].copy_from_slice(&bytes),
             namespace::StoredContent::Extents => {
-                for run in view.runs(lin, 0, usize::MAX).unwrap().runs {
+                for run in view.list_extents(lin, 0, usize::MAX).unwrap().extents {
                     let extent = match run {
-                        Run::Block(extent) => extent,
-                        Run::Tail(tail) => {
+                        FileExtent::Block(extent) => extent,
+                        FileExtent::Tail(tail) => {
                             let to = usize::try_from(tail.offset).unwrap();
                             content[to..to + tail.bytes.len()].copy_from_slice(&tail.bytes);
                             continue;

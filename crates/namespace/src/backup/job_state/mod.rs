@@ -1,0 +1,220 @@
+//! The backup job state machine, as pure functions from records and a step to new records.
+//!
+//! Effects on snapshots are returned as an ordered list of [`SnapshotStep`]s.
+
+use types::{
+    CommitPart, CommitTicket, Epoch, Fence, Job, JobId, JobPhase, JobStep, JobTotals, NodeId, OperationError,
+    PhaseFault, Policy, RecordKind, SetId, Shrinkage, Site, Snapshot, SnapshotId, Timestamp, UseKind,
+};
+
+/// The records that a job step reads and writes.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Records {
+    pub job: Job,
+    pub site: Site,
+    pub policy: Policy,
+}
+
+/// A change to a snapshot's reference count.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum SnapshotStep {
+    /// Adds a reference.
+    Pin(SnapshotId),
+    /// Drops a reference.
+    Unpin(SnapshotId),
+    /// Drops a reference and deletes the snapshot if it was the last.
+    Release(SnapshotId),
+}
+
+/// The result of a step.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Transition {
+    pub records: Records,
+    /// Snapshot changes to apply, in order.
+    pub snapshots: Vec<SnapshotStep>,
+}
+
+/// An event in the life of a job.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Step<'a> {
+    /// Another node takes over as coordinator.
+    Take(NodeId),
+    Progress(&'a JobTotals),
+    /// All upload objects have been reported.
+    Seal,
+    /// Fixes the commit's name and bytes, given its parent's number.
+    FixCommit(Option<u64>, &'a CommitTicket),
+    /// The commit was written to the repository.
+    Confirm,
+    /// The coordinator reports a failure.
+    Fail(&'a str),
+    /// An admin cancels the job.
+    Cancel,
+}
+
+impl Step<'_> {
+    const fn name(&self) -> JobStep {
+        match self {
+            Self::Take(_) => JobStep::TakeOver,
+            Self::Progress(_) => JobStep::Progress,
+            Self::Seal => JobStep::Seal,
+            Self::FixCommit(..) => JobStep::PrepareCommit,
+            Self::Confirm => JobStep::Confirm,
+            Self::Fail(_) => JobStep::Fail,
+            Self::Cancel => JobStep::Cancel,
+        }
+    }
+}
+
+/// Returns the name of a job's snapshot. It includes the job id, so a clash with a user's snapshot does not block later
+/// jobs.
+pub fn snapshot_name(id: JobId, policy: &Policy, site: &Site) -> String {
+    format!("backup-{}-{}-job-{id}", policy.spec.name, site.state.epoch.next())
+}
+
+/// Starts a job on a newly taken snapshot: assigns an epoch and a fencing token, and pins the snapshot and the base.
+///
+/// A full backup starts a new set. It writes no tombstones, so in the old set it would resurrect deleted files.
+pub fn start(
+    id: JobId,
+    coordinator: NodeId,
+    shrinkage: Shrinkage,
+    full: bool,
+    snapshot: &Snapshot,
+    mut site: Site,
+    policy: Policy,
+) -> Transition {
+    let full = full || policy.needs_full;
+    site.state.epoch = site.state.epoch.next();
+    site.state.fence = site.state.fence.next();
+    let job = Job {
+        id,
+        policy: policy.id,
+        site: site.id,
+        set: if full { SetId(id.0) } else { policy.set },
+        definition: policy.spec.definition.clone(),
+        epoch: site.state.epoch,
+        fence: site.state.fence,
+        takeovers: 0,
+        coordinator,
+        snapshot: snapshot.id,
+        base: policy.base.filter(|_| !full),
+        base_snapshot: policy.base_snapshot.filter(|_| !full),
+        shrinkage,
+        phase: JobPhase::Packing,
+        totals: JobTotals::default(),
+        started: snapshot.created,
+        finished: None,
+    };
+    let snapshots = [Some(job.snapshot), job.base_snapshot].into_iter().flatten().map(SnapshotStep::Pin).collect();
+    Transition { records: Records { job, site, policy }, snapshots }
+}
+
+/// Rejects a stale fencing token.
+pub fn check_fence(job: &Job, given: Fence) -> Result<(), OperationError> {
+    if job.fence == given {
+        return Ok(());
+    }
+    Err(OperationError::Fenced { job: job.id, given, current: job.fence })
+}
+
+/// Applies a step. Repeating a step is a no-op.
+pub fn step(mut records: Records, step: &Step<'_>, now: Timestamp) -> Result<Transition, OperationError> {
+    let wrong = |reason| Err(OperationError::WrongPhase { job: records.job.id, step: step.name(), reason });
+    let unchanged = |records| Ok(Transition { records, snapshots: Vec::new() });
+    match (&records.job.phase, step) {
+        (JobPhase::Coalescing, Step::Seal)
+        | (JobPhase::Succeeded(_), Step::Confirm)
+        | (JobPhase::Failed(_), Step::Fail(_))
+        | (JobPhase::Cancelled, Step::Cancel) => unchanged(records),
+        (JobPhase::Committing(fixed), Step::FixCommit(_, ticket)) if fixed == *ticket => unchanged(records),
+        (JobPhase::Succeeded(_) | JobPhase::Failed(_) | JobPhase::Cancelled, _) => wrong(PhaseFault::Ended),
+        (_, Step::Take(coordinator)) => {
+            records.site.state.fence = records.site.state.fence.next();
+            records.job.takeovers = records.job.takeovers.saturating_add(1);
+            records.job.fence = records.site.state.fence;
+            records.job.coordinator = *coordinator;
+            unchanged(records)
+        }
+        (JobPhase::Packing, Step::Progress(totals)) => {
+            records.job.totals = (*totals).clone();
+            unchanged(records)
+        }
+        (JobPhase::Packing, Step::Seal) => {
+            records.job.phase = JobPhase::Coalescing;
+            unchanged(records)
+        }
+        (JobPhase::Coalescing, Step::FixCommit(parent, ticket)) => fix_commit(records, *parent, ticket),
+        (JobPhase::Committing(ticket), Step::Confirm) => {
+            let ticket = ticket.clone();
+            Ok(confirm(records, ticket, now))
+        }
+        // A late progress report would overwrite the final totals.
+        (_, Step::Progress(_)) => wrong(PhaseFault::Packed),
+        (JobPhase::Committing(_), _) => wrong(PhaseFault::CommitPrepared),
+        (_, Step::Fail(reason)) => Ok(end(records, JobPhase::Failed((*reason).to_owned()), now)),
+        (_, Step::Cancel) => Ok(end(records, JobPhase::Cancelled, now)),
+        (JobPhase::Packing, Step::FixCommit(..)) => wrong(PhaseFault::Packing),
+        (JobPhase::Packing | JobPhase::Coalescing, Step::Confirm) => wrong(PhaseFault::NoCommit),
+    }
+}
+
+/// Fixes the commit, provided that it builds on the set's last backup (rule P20) and directly follows the site's last
+/// confirmed commit (rule P22).
+fn fix_commit(mut records: Records, parent: Option<u64>, ticket: &CommitTicket) -> Result<Transition, OperationError> {
+    let Records { job, site, policy } = &mut records;
+    if let Some(other) = site.state.pending {
+        let (what, name, by) = (RecordKind::Site, site.name.clone(), UseKind::Commit);
+        return Err(OperationError::InUse { what, name, by, user: other.to_string() });
+    }
+    let wrong = |part, given, current| Err(OperationError::WrongCommit { job: job.id, part, given, current });
+    if job.set == policy.set && job.base != policy.base {
+        return wrong(CommitPart::Base, job.base.map(Epoch::get), policy.base.map(Epoch::get));
+    }
+    let head = site.state.head.as_ref().map(|head| head.number);
+    if parent != head {
+        return wrong(CommitPart::Parent, parent, head);
+    }
+    let next = parent.map_or(Some(ticket.commit.number), |parent| parent.checked_add(1));
+    if next != Some(ticket.commit.number) {
+        return wrong(CommitPart::Number, Some(ticket.commit.number), next);
+    }
+    site.state.pending = Some(job.id);
+    job.phase = JobPhase::Committing(ticket.clone());
+    Ok(Transition { records, snapshots: Vec::new() })
+}
+
+/// Makes the commit the site's head and the job's snapshot the policy's base. The policy inherits the job's reference;
+/// the previous base loses both of its references.
+fn confirm(mut records: Records, ticket: CommitTicket, now: Timestamp) -> Transition {
+    let Records { job, site, policy } = &mut records;
+    let mut snapshots: Vec<_> = job.base_snapshot.map(SnapshotStep::Unpin).into_iter().collect();
+    snapshots.extend(policy.base_snapshot.map(SnapshotStep::Release));
+    policy.set = job.set;
+    policy.needs_full = false;
+    policy.base = Some(job.epoch);
+    policy.base_snapshot = Some(job.snapshot);
+    policy.base_definition = Some(job.definition.clone());
+    policy.base_lins = job.totals.lins_in_set;
+    policy.base_unreadable = std::mem::take(&mut job.totals.unreadable);
+    site.state.pending = None;
+    site.state.head = Some(ticket.commit.clone());
+    job.phase = JobPhase::Succeeded(ticket.commit);
+    job.finished = Some(now);
+    Transition { records, snapshots }
+}
+
+/// Ends a job without a commit: releases its snapshot and leaves the policy's base unchanged.
+fn end(mut records: Records, phase: JobPhase, now: Timestamp) -> Transition {
+    let job = &mut records.job;
+    let mut snapshots = vec![SnapshotStep::Release(job.snapshot)];
+    snapshots.extend(job.base_snapshot.map(SnapshotStep::Unpin));
+    records.policy.needs_full = matches!(phase, JobPhase::Failed(_)) && job.set != records.policy.set;
+    job.totals.unreadable.clear();
+    job.phase = phase;
+    job.finished = Some(now);
+    Transition { records, snapshots }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,128 @@
+//! File errors that carry the path and the operation.
+
+use std::fmt;
+use std::io;
+use std::path::{Path, PathBuf};
+
+use thiserror::Error;
+
+/// A file system operation, as reported in errors and to a [`crate::FileHook`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub enum FileOperation {
+    /// Opening or creating a file.
+    Open,
+    /// Reading.
+    Read,
+    /// Writing.
+    Write,
+    /// Syncing a file.
+    Sync,
+    /// Syncing a directory.
+    SyncDir,
+    /// Setting the length.
+    SetLength,
+    /// Preallocating space.
+    Allocate,
+    /// Deallocating a range.
+    PunchHole,
+    /// Reading metadata (`stat`).
+    Inspect,
+    /// Setting the mode.
+    SetMode,
+    /// Creating directories.
+    CreateDir,
+    /// Renaming.
+    Rename,
+    /// Removing a file or a tree.
+    Remove,
+    /// Listing a directory.
+    List,
+    /// Locking.
+    Lock,
+    /// Querying free space (`statvfs`).
+    FreeSpace,
+}
+
+/// A failed file system operation.
+#[derive(Debug, Error)]
+#[error("cannot {operation} {}: {source}", path.display())]
+pub struct FileError {
+    /// The file or directory.
+    pub path: PathBuf,
+    /// The operation that failed.
+    pub operation: FileOperation,
+    /// The OS error.
+    pub source: io::Error,
+}
+
+impl FileError {
+    /// Returns the kind of the OS error.
+    #[must_use]
+    pub fn io_kind(&self) -> io::ErrorKind {
+        self.source.kind()
+    }
+
+    /// Returns whether the path does not exist.
+    #[must_use]
+    pub fn is_not_found(&self) -> bool {
+        self.io_kind() == io::ErrorKind::NotFound
+    }
+
+    /// Returns whether the path already exists.
+    #[must_use]
+    pub fn is_already_exists(&self) -> bool {
+        self.io_kind() == io::ErrorKind::AlreadyExists
+    }
+
+    /// Returns whether the disk is full or a quota is exceeded.
+    #[must_use]
+    pub fn is_no_space(&self) -> bool {
+        matches!(self.io_kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
+    }
+
+    /// Returns whether the device reported an I/O error (`EIO`).
+    #[must_use]
+    pub fn is_eio(&self) -> bool {
+        self.source.raw_os_error() == Some(rustix::io::Errno::IO.raw_os_error())
+    }
+
+    /// Returns whether a read reached the end of the file early.
+    #[must_use]
+    pub fn is_unexpected_eof(&self) -> bool {
+        self.io_kind() == io::ErrorKind::UnexpectedEof
+    }
+}
+
+impl fmt::Display for FileOperation {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Open => "open",
+            Self::Read => "read",
+            Self::Write => "write",
+            Self::Sync => "sync",
+            Self::SyncDir => "sync directory",
+            Self::SetLength => "set the length of",
+            Self::Allocate => "allocate space for",
+            Self::PunchHole => "punch a hole in",
+            Self::Inspect => "stat",
+            Self::SetMode => "set the mode of",
+            Self::CreateDir => "create directory",
+            Self::Rename => "rename",
+            Self::Remove => "remove",
+            Self::List => "list",
+            Self::Lock => "lock",
+            Self::FreeSpace => "query free space of",
+        })
+    }
+}
+
+/// Adds the path and operation to an OS error.
+pub(crate) trait ErrorContext<T> {
+    fn at(self, path: &Path, operation: FileOperation) -> Result<T, FileError>;
+}
+
+impl<T, E: Into<io::Error>> ErrorContext<T> for Result<T, E> {
+    fn at(self, path: &Path, operation: FileOperation) -> Result<T, FileError> {
+        self.map_err(|source| FileError { path: path.to_owned(), operation, source: source.into() })
+    }
+}

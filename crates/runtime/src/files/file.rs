@@ -1,0 +1,151 @@
+//! An open file with positional reads and writes.
+
+use std::os::unix::fs::FileExt;
+use std::path::Path;
+use std::sync::Arc;
+
+use rustix::fs::{FallocateFlags, fallocate};
+
+use super::error::ErrorContext;
+use super::hook::OptionalHook;
+use crate::{FileChange, FileError, FileOperation};
+
+/// An open file with positional I/O. Clones share the descriptor and can be used from several threads.
+///
+/// All methods block; call them through [`crate::blocking()`] from async code.
+#[derive(Clone, Debug)]
+pub struct File {
+    open: Arc<Open>,
+}
+
+#[derive(Debug)]
+struct Open {
+    inner: std::fs::File,
+    path: Box<Path>,
+    hook: OptionalHook,
+}
+
+impl File {
+    pub(crate) fn new(inner: std::fs::File, path: &Path, hook: OptionalHook) -> Self {
+        Self { open: Arc::new(Open { inner, path: path.into(), hook }) }
+    }
+
+    /// Returns the path the file was opened with.
+    #[must_use]
+    pub fn path(&self) -> &Path {
+        &self.open.path
+    }
+
+    /// Returns the file length in bytes.
+    ///
+    /// # Errors
+    /// Returns the OS error with the path and operation.
+    pub fn len(&self) -> Result<u64, FileError> {
+        self.run(FileOperation::Inspect, |file| file.metadata().map(|metadata| metadata.len()))
+    }
+
+    /// Returns whether the file is empty.
+    ///
+    /// # Errors
+    /// Returns the OS error with the path and operation.
+    pub fn is_empty(&self) -> Result<bool, FileError> {
+        Ok(self.len()? == 0)
+    }
+
+    /// Reads into `buffer` from `offset` and returns the count, which is short only at end of file.
+    ///
+    /// # Errors
+    /// Returns the OS error with the path and operation.
+    pub fn read_at(&self, offset: u64, buffer: &mut [u8]) -> Result<usize, FileError> {
+        self.run(FileOperation::Read, |file| read_up_to(file, offset, buffer))
+    }
+
+    /// Reads exactly `length` bytes from `offset`.
+    ///
+    /// # Errors
+    /// Returns the OS error with the path and operation. See also [`FileError::is_unexpected_eof`].
+    pub fn read_exact_at(&self, offset: u64, length: usize) -> Result<Vec<u8>, FileError> {
+        let mut buffer = vec![0; length];
+        self.run(FileOperation::Read, |file| file.read_exact_at(&mut buffer, offset))?;
+        Ok(buffer)
+    }
+
+    /// Writes all of `bytes` at `offset`. The data is not durable until synced.
+    ///
+    /// # Errors
+    /// Returns the OS error with the path and operation. A prefix may have been written.
+    pub fn write_all_at(&self, offset: u64, bytes: &[u8]) -> Result<(), FileError> {
+        let change = FileChange::Wrote { path: self.path(), offset, bytes };
+        self.change(change, |file| file.write_all_at(bytes, offset))
+    }
+
+    /// Makes the data and length durable (`fdatasync`).
+    ///
+    /// After a failure, writes since the last sync are in an unknown state, and a later successful sync does not cover
+    /// them. Reopen and verify the file.
+    ///
+    /// # Errors
+    /// Returns the OS error with the path and operation.
+    pub fn sync_data(&self) -> Result<(), FileError> {
+        self.change(FileChange::Synced(self.path()), std::fs::File::sync_data)
+    }
+
+    /// Truncates the file or extends it with a hole.
+    ///
+    /// # Errors
+    /// Returns the OS error with the path and operation.
+    pub fn set_len(&self, length: u64) -> Result<(), FileError> {
+        self.change(FileChange::Resized { path: self.path(), length }, |file| file.set_len(length))
+    }
+
+    /// Preallocates the first `length` bytes without changing the file length.
+    ///
+    /// # Errors
+    /// Returns the OS error with the path and operation. See also [`FileError::is_no_space`].
+    pub fn allocate(&self, length: u64) -> Result<(), FileError> {
+        self.run(FileOperation::Allocate, |file| fallocate(file, FallocateFlags::KEEP_SIZE, 0, length))
+    }
+
+    /// Deallocates a range, which then reads as zeros. The file length is unchanged.
+    ///
+    /// # Errors
+    /// Returns the OS error with the path and operation.
+    pub fn punch_hole(&self, offset: u64, length: u64) -> Result<(), FileError> {
+        let flags = FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE;
+        let change = FileChange::Punched { path: self.path(), offset, length };
+        self.change(change, |file| fallocate(file, flags, offset, length))
+    }
+
+    /// Runs a write or sync and reports it to the hook.
+    fn change<E: Into<std::io::Error>>(
+        &self,
+        change: FileChange<'_>,
+        work: impl FnOnce(&std::fs::File) -> Result<(), E>,
+    ) -> Result<(), FileError> {
+        self.run(change.operation(), work)?;
+        self.open.hook.after(change);
+        Ok(())
+    }
+
+    fn run<T, E: Into<std::io::Error>>(
+        &self,
+        operation: FileOperation,
+        work: impl FnOnce(&std::fs::File) -> Result<T, E>,
+    ) -> Result<T, FileError> {
+        self.open.hook.before(operation, self.path()).at(self.path(), operation)?;
+        work(&self.open.inner).at(self.path(), operation)
+    }
+}
+
+fn read_up_to(file: &std::fs::File, offset: u64, buffer: &mut [u8]) -> std::io::Result<usize> {
+    let mut done = 0;
+    while let Some(rest) = buffer.get_mut(done..).filter(|rest| !rest.is_empty()) {
+        match file.read_at(rest, offset + done as u64) {
+            Ok(0) => break,
+            Ok(read) => done += read,
+            Err(error) if error.kind() == std::io::ErrorKind::Interrupted => {}
+            Err(error) => return Err(error),
+        }
+    }
+    Ok(done)
+}
