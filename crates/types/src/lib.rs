@@ -37,7 +37,7 @@ pub use fs::extent::{
     BLOCK_LENGTH_MAX, BlockPart, BlockRange, Extent, FileExtent, INLINE_LENGTH_MAX, NewExtent, PublishedExtent,
     ReplicaSet, Seek, TAIL_LENGTH_MAX, Tail,
 };
-pub use fs::lock::{HeldLock, Lock, LockKind, LockMode, LockRange};
+pub use fs::lock::{HeldLock, LOCK_LEASE, Lock, LockKind, LockMode, LockRange};
 pub use fs::name::{
     NAME_LENGTH_MAX, Name, NameError, SYMLINK_LENGTH_MAX, XATTR_CAPABILITY, XATTR_NAME_LENGTH_MAX,
     XATTR_VALUE_LENGTH_MAX, XATTRS_MAX,

@@ -86,6 +86,7 @@ impl Vfs {
             tasks,
         });
         vfs.tasks.spawn("write-back", OnError::Log, Arc::clone(&vfs).write_back_periodically());
+        vfs.tasks.spawn("lock lease", OnError::Log, Arc::clone(&vfs).renew_lock_lease());
         Ok(vfs)
     }
 

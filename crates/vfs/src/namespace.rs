@@ -132,7 +132,9 @@ impl Vfs {
     /// `ENOENT`, `ENOTEMPTY`, `EISDIR` or `ENOTDIR`.
     pub async fn remove(&self, parent: Node, name: Name, expect: Removal) -> Result<()> {
         let mut affected = vec![parent.writable()?];
-        affected.extend(self.entry_lin(parent, &name).await?);
+        let removed = self.entry_lin(parent, &name).await?;
+        self.mark_unlinked(removed);
+        affected.extend(removed);
         self.commit_entries("remove the file", Change::Remove { parent: parent.lin, name, expect }, &affected).await
     }
 
@@ -147,6 +149,7 @@ impl Vfs {
             // Replacing a file by renaming another over it must not expose an empty file after a crash.
             self.write_back_node(Node::head(source)).await;
         }
+        self.mark_unlinked(target);
         let affected: Vec<_> = [from_parent, to_parent].into_iter().chain(source).chain(target).collect();
         let rename = Rename { from_parent, from_name: from.1, to_parent, to_name: to.1, mode };
         self.commit_entries("rename the file", Change::Rename(rename), &affected).await

@@ -86,6 +86,23 @@ fn client_that_lost_its_lock_cannot_write() {
 }
 
 #[test]
+fn locks_of_a_dead_client_are_released_and_those_of_an_idle_one_are_not() {
+    let Some(fixture) = Fixture::new(1, &["a", "b", "c"]) else { return };
+    fixture.python(
+        "
+        def locked(path, flags=0):
+            file = os.open(path, os.O_RDWR | os.O_CREAT)
+            fcntl.flock(file, fcntl.LOCK_EX | flags)
+        locked('a/idle')
+        locked('b/dead')
+        os.kill(int(os.environ['PID_b']), signal.SIGKILL)
+        locked('c/dead')
+        fails(errno.EAGAIN, locked, 'c/idle', fcntl.LOCK_NB)
+        ",
+    );
+}
+
+#[test]
 fn sigterm_commits_buffered_writes_and_unmounts() {
     let Some(mut fixture) = Fixture::new(1, &["a"]) else { return };
     let mut file = std::fs::File::create(fixture.cluster.path("a/file")).unwrap();

@@ -8,7 +8,7 @@ fn rsync_round_trips_every_file_type() {
     fixture.shell(
         "mkdir -p tree/sub/many; cd tree
         head -c 20000000 /dev/urandom > large; echo small > small; touch empty; truncate -s 100M sparse; echo end >> sparse
-        (cd sub/many; seq 1100 | xargs touch)
+        (cd sub/many; seq 50 | xargs touch)
         ln small sub/link; ln -s ../small sub/symlink; mkfifo fifo; mknod device c 300 70000
         chown 1234:99 small; chmod 4751 small; touch -d '1969-07-20 20:17:40.5' empty
         setfacl -m u:1234:rw large; setfacl -dm g:99:rx sub
@@ -54,6 +54,22 @@ fn random_operations_match_a_model() {
                 os.fsync(file)
                 assert read('b/file') == model, step
             assert os.fstat(file).st_size == len(model), step
+        ",
+    );
+}
+
+#[test]
+fn listing_spans_pages_while_entries_are_removed() {
+    let Some(fixture) = Fixture::new(1, &["a"]) else { return };
+    fixture.shell("mkdir many; (cd many; seq 1200 | xargs touch); holdfast fs put -r many /many");
+    fixture.python(
+        "
+        seen = []
+        for entry in os.scandir('a/many'):
+            seen.append(int(entry.name))
+            if len(seen) % 50 == 0:
+                os.unlink(entry.path)
+        assert sorted(seen) == list(range(1, 1201))
         ",
     );
 }

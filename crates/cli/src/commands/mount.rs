@@ -78,8 +78,11 @@ pub async fn run(arguments: Arguments, invocation: &mut Invocation) -> Result<()
 async fn connect(invocation: &Invocation, timeout: Duration) -> Result<Arc<Vfs>, CliError> {
     let mut endpoints = invocation.cluster.endpoints()?;
     if let Some(Endpoint::Tcp { tls, .. }) = endpoints.first().cloned() {
-        let nodes = invocation.connect().await?.status().await?.nodes;
-        for address in nodes.into_iter().filter_map(|status| Some(status.node?.address)) {
+        let status = invocation.connect().await?.status().await?;
+        let addresses: Vec<_> = status.nodes.into_iter().filter_map(|status| Some(status.node?.address)).collect();
+        // Lets the next mount start while a node is down. The configuration may be read-only.
+        let _ = invocation.cluster.update_endpoints(&status.cluster, &addresses);
+        for address in addresses {
             if !endpoints.iter().any(|known| known.name() == address) {
                 endpoints.push(Endpoint::Tcp { address, tls: tls.clone() });
             }

@@ -21,6 +21,8 @@ impl Session {
     /// POSIX releases a process's byte-range locks when it closes any descriptor of the file. A gateway implements that
     /// by unlocking [`LockRange::ALL`].
     ///
+    /// While it holds locks, the session must execute a change at least every [`types::LOCK_LEASE`].
+    ///
     /// # Errors
     /// `Conflict` if there are too many locks or, with the code `locked`, if another lock conflicts; see
     /// [`Session::conflicting_lock`].

@@ -4,10 +4,12 @@
 //! leader's wall clock only as fast as monotonic clocks confirm.
 
 pub(crate) mod clock_report;
+mod lock_lease;
 mod ticks;
 mod timekeeper;
 
 pub use clock_report::{ClockMonitor, ClockTracker};
+pub use lock_lease::LockLeaseMonitor;
 pub(crate) use ticks::{Pace, QUARANTINE_TICKS};
 pub use ticks::{Ticker, tick_period};
 pub use timekeeper::Timekeeper;

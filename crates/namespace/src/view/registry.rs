@@ -28,6 +28,8 @@ pub struct SessionState {
     pub low_water: u64,
     /// All blocks below this sequence number are published or abandoned.
     pub block_mark: u64,
+    /// The number of advisory locks held.
+    pub locks: u64,
     /// State time when the session was opened.
     pub opened: Timestamp,
     /// State time when `low_water` last advanced.
@@ -39,8 +41,8 @@ pub struct SessionState {
 impl SessionState {
     fn new(id: SessionId, row: SessionRow, ticks: u64) -> Self {
         let has_expired = row.has_expired(ticks);
-        let SessionRow { label, opened, used, low_water, block_mark, .. } = row;
-        Self { id, label, low_water, block_mark, opened, used, has_expired }
+        let SessionRow { label, opened, used, low_water, block_mark, locks, .. } = row;
+        Self { id, label, low_water, block_mark, locks, opened, used, has_expired }
     }
 }
 

@@ -11,7 +11,7 @@ use cluster::net::Heartbeat;
 use cluster::recovery::{DamageReporter, LossReporter, Reconciler, RepairContext, Repairer};
 use cluster::scheduler::Scheduler;
 use cluster::secrets::KeySync;
-use cluster::time::{ClockMonitor, Ticker, Timekeeper, tick_period};
+use cluster::time::{ClockMonitor, LockLeaseMonitor, Ticker, Timekeeper, tick_period};
 use runtime::OnError;
 
 use crate::backups::{BackupHost, BackupLauncher};
@@ -56,6 +56,7 @@ fn spawn_storage(runner: &TaskRunner, member: &Member) {
 
     let orphans = OrphanCollector::new(state(), member.survey.clone(), volumes(), Arc::clone(&locks), tick, metrics);
     runner.spawn("ticks", Ticker::new(state(), tick, orphans.quarantined()));
+    runner.spawn("lock lease", LockLeaseMonitor::new(state()));
     runner.spawn("gc orphans", orphans);
     runner.spawn("gc freed", FreedCollector::new(state(), volumes()));
 

@@ -1,10 +1,14 @@
 //! Advisory locks on files.
 
 use std::fmt;
+use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
 use crate::SessionId;
+
+/// A session that holds locks must execute a change at least this often, or the cluster closes it.
+pub const LOCK_LEASE: Duration = Duration::from_secs(40);
 
 /// The type of an advisory lock. Locks of different types never conflict.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]

@@ -3,8 +3,10 @@
 //! Locks also order file data between clients: buffered writes commit before a lock is released or converted, and cached
 //! data is discarded once one is acquired.
 
+use std::sync::Arc;
+
 use rustix::io::Errno;
-use types::{Change, Lock, LockKind, LockRange, SessionId};
+use types::{Change, LOCK_LEASE, Lin, Lock, LockKind, LockRange, SessionId};
 
 use super::{FileHandle, OpenFile};
 use crate::{Result, Vfs};
@@ -62,6 +64,17 @@ impl Vfs {
             file.lock_owners.lock().remove(&owner);
         }
         Ok(())
+    }
+
+    /// Keeps the cluster from evicting this client while it holds locks.
+    pub(crate) async fn renew_lock_lease(self: Arc<Self>) {
+        let shutdown = self.tasks.shutdown();
+        while shutdown.unless_cancelled(self.clock.sleep(LOCK_LEASE / 5)).await.is_some() {
+            if self.open_files.lock().values().any(|file| file.lock_session().is_some()) {
+                // A change without effect. A failure has been logged, and is retried in the next round.
+                let _ = self.commit("renew the locks", Change::Release { lin: Lin::ROOT }).await;
+            }
+        }
     }
 
     /// Releases the locks that belong to the open file description rather than to a process (`flock(2)`, `F_OFD_SETLK`).

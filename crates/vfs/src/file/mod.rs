@@ -11,7 +11,7 @@ mod write;
 
 use std::collections::HashMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 
 use parking_lot::Mutex;
 use rustix::io::Errno;
@@ -38,6 +38,8 @@ pub struct OpenFile {
     /// The owners that may hold locks on the file.
     lock_owners: Mutex<HashMap<u64, LockOwner>>,
     next_handle_id: AtomicU64,
+    /// Whether this client has removed or replaced one of the file's names.
+    unlinked_here: AtomicBool,
 }
 
 /// An open file description. Pass it to [`Vfs::release`] when done.
@@ -92,15 +94,19 @@ impl Vfs {
     async fn open_in_cluster(&self, file: &OpenFile) -> Result<()> {
         let mut opened_in = file.opened_in.lock().await;
         self.invalidate(file.lin);
-        if *opened_in != Some(self.sessions.id()) {
+        let attributes = if *opened_in == Some(self.sessions.id()) {
+            self.fetch_inode(Node::head(file.lin)).await?.attributes
+        } else {
             let stamp = self.attributes.stamp();
             let attributes = self.commit_inode("open the file", Change::Hold { lin: file.lin }).await?;
             *opened_in = Some(self.sessions.id());
-            if attributes.nlink == 0 {
-                // Reached through a stale name; only another client's handle keeps the inode alive.
-                return Err(Errno::STALE.into());
-            }
-            self.attributes.insert(Node::head(file.lin), stamp, attributes);
+            self.attributes.insert(Node::head(file.lin), stamp, attributes.clone());
+            attributes
+        };
+        // If another client removed the last name, the caller came through a stale one and must look it up again. If this
+        // client did, the caller is reopening a descriptor through `/proc`.
+        if attributes.nlink == 0 && !file.unlinked_here.load(Ordering::Relaxed) {
+            return Err(Errno::STALE.into());
         }
         Ok(())
     }
@@ -147,10 +153,17 @@ impl Vfs {
                 write_back: Arc::default(),
                 lock_owners: Mutex::default(),
                 next_handle_id: AtomicU64::new(0),
+                unlinked_here: AtomicBool::new(false),
             })
         });
         file.handles.fetch_add(1, Ordering::Relaxed);
         Arc::clone(file)
+    }
+
+    pub(crate) fn mark_unlinked(&self, lin: Option<Lin>) {
+        if let Some(file) = lin.and_then(|lin| self.open_file(Node::head(lin))) {
+            file.unlinked_here.store(true, Ordering::Relaxed);
+        }
     }
 
     pub(crate) fn open_file(&self, node: Node) -> Option<Arc<OpenFile>> {

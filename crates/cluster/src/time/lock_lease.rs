@@ -1,0 +1,68 @@
+//! Evicts clients that hold locks and have stopped sending requests.
+//!
+//! A session's lease is long, so that a suspended laptop keeps its open files, but other clients cannot wait that long for
+//! a lock. The leader therefore closes a session with locks once it has made no request for [`LOCK_LEASE`].
+//!
+//! Idleness is counted in consecutive linearizable reads rather than in time. A period without a quorum, in which clients
+//! cannot renew, does not count, and a new leader starts from zero.
+
+use std::collections::BTreeMap;
+use std::mem;
+use std::time::Duration;
+
+use namespace::SessionState;
+use runtime::Clock;
+use types::{LOCK_LEASE, Operation, SessionId};
+
+use crate::{ClusterError, ReplicatedState, Task};
+
+const POLLS_PER_LEASE: u32 = 10;
+const PAGE: usize = 1000;
+
+/// The task that enforces the lock lease.
+pub struct LockLeaseMonitor {
+    state: ReplicatedState,
+    /// For each session with locks: its low-water mark, and for how many polls that has not advanced.
+    idle: BTreeMap<SessionId, (u64, u32)>,
+}
+
+impl LockLeaseMonitor {
+    /// Creates the task.
+    #[must_use]
+    pub const fn new(state: ReplicatedState) -> Self {
+        Self { state, idle: BTreeMap::new() }
+    }
+}
+
+impl Task for LockLeaseMonitor {
+    async fn step(&mut self, _: &Clock) -> Result<Duration, ClusterError> {
+        // Taken first, so that a failed step resets all counts.
+        let previous = mem::take(&mut self.idle);
+        let mut idle = BTreeMap::new();
+        // The local read spares an idle cluster the quorum round.
+        if self.state.consensus.is_leader() && !self.state.read_local(lock_holders).await?.is_empty() {
+            for session in self.state.read(lock_holders).await? {
+                let unchanged = previous.get(&session.id).filter(|(low_water, _)| *low_water == session.low_water);
+                let polls = unchanged.map_or(0, |(_, polls)| polls + 1);
+                if polls < POLLS_PER_LEASE {
+                    idle.insert(session.id, (session.low_water, polls));
+                } else {
+                    self.state.propose(Operation::CloseSession { session: session.id }).await?;
+                    tracing::warn!(session = %session.id, label = %session.label, "evicted unresponsive lock holder");
+                }
+            }
+        }
+        self.idle = idle;
+        Ok(LOCK_LEASE / POLLS_PER_LEASE)
+    }
+}
+
+fn lock_holders(view: namespace::View) -> Result<Vec<SessionState>, ClusterError> {
+    let (mut holders, mut after) = (Vec::new(), None);
+    loop {
+        let page = view.sessions(after, PAGE)?;
+        let Some(last) = page.last() else { return Ok(holders) };
+        after = Some(last.id);
+        holders.extend(page.into_iter().filter(|session| session.locks > 0));
+    }
+}
