@@ -86,8 +86,8 @@ async fn merge_retries_on_faulty_site_are_harmless() {
     object.add_extent(repo::ExtentRow { set, lin, offset: 0, from, seq, extent: Some(extent) });
     let reports = [fixture.put(&object.finish().unwrap()).await];
     let plan = FaultPlan { rejected_per_mille: 50, reply_lost_per_mille: 100 };
-    let medium = Arc::clone(&fixture.memory) as Arc<dyn Backend>;
-    let faulty = Site::over("faulty", Arc::new(Faulty::new(medium, seed, plan)));
+    let backend = Arc::clone(&fixture.memory) as Arc<dyn Backend>;
+    let faulty = Site::over("faulty", Arc::new(Faulty::new(backend, seed, plan)));
     let mut merged = 0;
     for attempt in 0..40 {
         let writer = fixture.writer(3, 1000 + attempt * 100);
