@@ -9,6 +9,7 @@ import subprocess
 import sys
 import time
 import urllib.request
+from contextlib import contextmanager
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parent.parent
@@ -68,6 +69,18 @@ class Cluster:
 
     def cli(self, *arguments, node=1):
         return run(self.command(*arguments, node=node), self.environment)
+
+    @contextmanager
+    def mounted(self, path, *options):
+        """Mounts the cluster over TLS, and yields the path and the mount's process id."""
+        path.mkdir()
+        command = [programs() / "holdfast", "--quiet", "mount", *options, path]
+        process = subprocess.Popen(command, env=self.environment)
+        try:
+            wait_until(path.is_mount, "the mount")
+            yield path, process.pid
+        finally:
+            stop([process])
 
     def stop(self):
         stop(self.daemons)

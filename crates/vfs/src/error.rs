@@ -31,7 +31,7 @@ impl From<NameError> for Error {
 
 impl From<ClientError> for Error {
     fn from(error: ClientError) -> Self {
-        if let ClientError::Refused { failure, .. } = &error
+        if let ClientError::Rejected { failure, .. } = &error
             && let Some(errno) = failure.errno
         {
             return Self(Errno::from_raw_os_error(errno.number()));

@@ -30,16 +30,16 @@ impl Client {
     /// `NotFound` if the file does not exist, `InvalidRequest` if it is not a regular file.
     pub async fn extent_map(&self, lin: Lin, offset: u64, at: Option<SnapshotId>) -> Result<ExtentMap, ClientError> {
         if offset > 0 {
-            let page = self.read_runs(lin, offset, at).await?;
+            let page = self.list_extents(lin, offset, at).await?;
             // The listing omits inline content.
             if page.since != Revision::default() {
-                return Ok(ExtentMap { extents: page.runs, next_offset: page.next_offset, size: page.size });
+                return Ok(ExtentMap { extents: page.extents, next_offset: page.next_offset, size: page.size });
             }
         }
         let inode = self.describe(lin, Parts { xattrs: false, content: true }, at).await?;
         let (extents, next_offset) = match inode.content.ok_or(ClientError::NotAFile { lin })? {
             StoredContent::Inline(bytes) => (vec![FileExtent::Tail(Tail { offset: 0, bytes })], None),
-            StoredContent::Runs { runs, next_offset, .. } => (runs, next_offset),
+            StoredContent::Extents { extents: runs, next_offset, .. } => (runs, next_offset),
         };
         Ok(ExtentMap { extents, next_offset, size: inode.attributes.size })
     }

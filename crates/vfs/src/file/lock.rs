@@ -46,7 +46,7 @@ impl Vfs {
     /// `EIO` if the cluster is unreachable.
     pub async fn conflicting_lock(&self, handle: &FileHandle, lock: Lock) -> Result<Option<Lock>> {
         let Some(lin) = handle.file.as_ref().map(|file| file.lin) else { return Ok(None) };
-        let conflict = self.sessions.run(|session| async move { session.lock_in_the_way(lin, lock).await }).await?;
+        let conflict = self.sessions.run(|session| async move { session.conflicting_lock(lin, lock).await }).await?;
         Ok(conflict.map(|taken| taken.lock))
     }
 
@@ -72,7 +72,7 @@ impl Vfs {
         while shutdown.unless_cancelled(self.clock.sleep(LOCK_LEASE / 5)).await.is_some() {
             if self.open_files.lock().values().any(|file| file.lock_session().is_some()) {
                 // A change without effect. A failure has been logged, and is retried in the next round.
-                let _ = self.commit("renew the locks", Change::Release { lin: Lin::ROOT }).await;
+                let _ = self.commit("renew the locks", Change::CloseHandle { lin: Lin::ROOT }).await;
             }
         }
     }

@@ -98,7 +98,7 @@ impl Vfs {
             self.fetch_inode(Node::head(file.lin)).await?.attributes
         } else {
             let stamp = self.attributes.stamp();
-            let attributes = self.commit_inode("open the file", Change::Hold { lin: file.lin }).await?;
+            let attributes = self.commit_inode("open the file", Change::OpenHandle { lin: file.lin }).await?;
             *opened_in = Some(self.sessions.id());
             self.attributes.insert(Node::head(file.lin), stamp, attributes.clone());
             attributes
@@ -117,7 +117,7 @@ impl Vfs {
     /// As [`Vfs::create`].
     pub async fn create_and_open(&self, parent: Node, name: Name, new: NewFile) -> Result<(Stat, FileHandle)> {
         let mut create = self.prepare_create(parent, name, new).await?;
-        create.hold = true;
+        create.open = true;
         let stat = self.commit_create(create).await?;
         let file = self.add_handle(stat.node.lin);
         *file.opened_in.lock().await = Some(self.sessions.id());
@@ -133,7 +133,7 @@ impl Vfs {
         let _ = self.unlock_handle(handle).await;
         let mut opened_in = file.opened_in.lock().await;
         if file.handles.load(Ordering::Relaxed) == 1 && opened_in.take().is_some() {
-            let _ = self.commit("close the file", Change::Release { lin: file.lin }).await;
+            let _ = self.commit("close the file", Change::CloseHandle { lin: file.lin }).await;
         }
         // An open that raced with the request above has found this entry, and is waiting for `opened_in`.
         let mut open_files = self.open_files.lock();

@@ -108,7 +108,7 @@ impl Vfs {
         while position < end {
             let map = self.extent_map(node, position).await?;
             end = end.min(map.size.max(size_min));
-            parts.extend(overlapping(&map, position..end).filter_map(|extent| extent.part(position, end)));
+            parts.extend(overlapping(&map, position..end).filter_map(|extent| extent.clip(position, end)));
             if pattern == Pattern::Sequential {
                 self.prefetch(node.lin, &map, end..end.saturating_add(range.start.min(READ_AHEAD_MAX)));
             }

@@ -166,7 +166,7 @@ impl Vfs {
         let locked_in = file.lock_session();
         let commit = |session: client::Session| async move {
             if let Some(expired) = locked_in.filter(|id| *id != session.id()) {
-                return Err(client::ClientError::SessionOver { action: "write the locked file", session: expired });
+                return Err(client::ClientError::SessionExpired { action: "write the locked file", session: expired });
             }
             match pieces.as_slice() {
                 [piece] if batch.appending => session.append(lin, piece.bytes.clone()).await.map(drop),
