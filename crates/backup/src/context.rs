@@ -2,7 +2,6 @@
 
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
@@ -13,7 +12,7 @@ use site::{Retry, Site, SiteError};
 use thiserror::Error;
 use types::{ErrorKind, Extent, Incarnation, JobOperation, NodeId, OperationError, Outcome, RepositoryId};
 
-use crate::messages::{PullRequest, PullResponse, Report, Reservation};
+use crate::rpc::{PeerError, Work};
 use crate::{BackupMetrics, Options};
 
 /// Access to the replicated state.
@@ -87,14 +86,11 @@ impl From<Failure> for StateError {
 
 /// Requests to other nodes.
 pub trait Peers: Send + Sync + 'static {
-    /// Requests a unit from a job's coordinator.
-    fn pull(&self, coordinator: NodeId, pull: PullRequest) -> BoxFuture<'_, Result<PullResponse, PeerError>>;
-
-    /// Sends a report to a job's coordinator.
-    fn report(&self, coordinator: NodeId, report: Report) -> BoxFuture<'_, Result<(), PeerError>>;
-
-    /// Reserves upload bandwidth with a job's coordinator; returns how long to wait.
-    fn reserve(&self, coordinator: NodeId, reservation: Reservation) -> BoxFuture<'_, Result<Duration, PeerError>>;
+    /// Returns a client for the coordinator on another node, normally a [`WorkClient`](crate::WorkClient).
+    ///
+    /// # Errors
+    /// The node's address is unknown or invalid.
+    fn work(&self, node: NodeId) -> Result<Box<dyn Work>, PeerError>;
 
     /// Returns whether a node has repository keys that match the site's fingerprint.
     fn has_keys(&self, node: NodeId, site: types::Site) -> BoxFuture<'_, Result<bool, PeerError>>;
@@ -104,18 +100,6 @@ pub trait Peers: Send + Sync + 'static {
 
     /// Returns whether a node has responded within the last few seconds.
     fn is_alive(&self, node: NodeId) -> bool;
-}
-
-/// A failed request to another node.
-#[derive(Debug, Error)]
-#[error("request to node {node} failed: {reason}")]
-pub struct PeerError {
-    /// The node.
-    pub node: NodeId,
-    /// The error's category. `Conflict` means that the node does not coordinate the job under that fencing token.
-    pub kind: ErrorKind,
-    /// The error message.
-    pub reason: String,
 }
 
 /// Reads blocks from any replica.

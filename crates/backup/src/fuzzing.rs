@@ -1,10 +1,51 @@
 //! Fuzz targets for `dev/fuzz`.
 
+use std::fmt::Debug;
+use std::time::Duration;
+
+use prost::Message;
 use runtime::File;
-use types::{Lin, NodeId};
 
 use crate::plan::spool::{SpoolPosition, SpoolReader, encode};
-use crate::plan::{Item, Unit};
+use crate::rpc::convert::{decode_wait, encode_wait, examples};
+use crate::rpc::{PullRequest, PullResponse, Report, Reservation, proto};
+
+/// Decodes a `Work` message, selected by the first byte, and checks that it round-trips.
+pub fn work(bytes: &[u8]) {
+    match bytes {
+        [0, bytes @ ..] => round_trip(bytes, PullRequest::try_from, proto::PullRequest::from),
+        [1, bytes @ ..] => round_trip(bytes, PullResponse::try_from, proto::PullResponse::from),
+        [2, bytes @ ..] => round_trip(bytes, Report::try_from, proto::ReportRequest::from),
+        [3, bytes @ ..] => round_trip(bytes, Reservation::try_from, proto::ReserveRequest::from),
+        [4, bytes @ ..] => round_trip(bytes, decode_wait, encode_wait),
+        _ => {}
+    }
+}
+
+fn round_trip<M, T, E>(bytes: &[u8], decode: fn(M) -> Result<T, E>, encode: fn(T) -> M)
+where
+    M: Message + Default,
+    T: Clone + PartialEq + Debug,
+{
+    let parse = |bytes: &[u8]| decode(M::decode(bytes).ok()?).ok();
+    if let Some(value) = parse(bytes) {
+        assert_eq!(parse(&encode(value.clone()).encode_to_vec()), Some(value), "the message round-trips");
+    }
+}
+
+/// Returns valid inputs for [`work`].
+#[must_use]
+pub fn work_examples() -> Vec<Vec<u8>> {
+    let messages = [
+        (0, proto::PullRequest::from(examples::pull()).encode_to_vec()),
+        (1, proto::PullResponse::from(PullResponse::Unit(examples::unit())).encode_to_vec()),
+        (1, proto::PullResponse::from(PullResponse::Finished).encode_to_vec()),
+        (2, proto::ReportRequest::from(examples::report()).encode_to_vec()),
+        (3, proto::ReserveRequest::from(examples::reservation()).encode_to_vec()),
+        (4, encode_wait(Duration::from_millis(1500)).encode_to_vec()),
+    ];
+    messages.map(|(kind, message)| [vec![kind], message].concat()).into()
+}
 
 /// Reads a file as a spooled unit and checks that it round-trips.
 pub fn spooled_unit(file: File) {
@@ -15,9 +56,8 @@ pub fn spooled_unit(file: File) {
     }
 }
 
-/// Returns an encoded unit with a whole file and a file range.
+/// Returns a valid input for [`spooled_unit`].
 #[must_use]
 pub fn spooled_unit_example() -> Vec<u8> {
-    let part = Item { lin: Lin(8), from: 1 << 28, until: Some(1 << 29) };
-    encode(&Unit::new(vec![Item::whole(Lin(7)), part], 1 << 28, Some(NodeId(3))))
+    encode(&examples::unit())
 }

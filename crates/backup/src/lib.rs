@@ -6,9 +6,9 @@
 //! 1. **Start.** One Raft operation picks the coordinator, issues its fencing token, takes the snapshot, and finds the
 //!    base: the last backup that the policy committed to the site.
 //! 2. **Plan** ([`plan`]). The change index yields the inodes that may differ, which are grouped into work units.
-//! 3. **Pack** ([`worker`]). Workers pull units, pack their blocks into encrypted objects, and upload them.
+//! 3. **Pack** ([`worker`]). Workers pull units ([`rpc`]), pack them into encrypted objects, and upload those.
 //! 4. **Coalesce** ([`coordinator`]). The coordinator merges the objects' metadata into the backup's sorted runs.
-//! 5. **Commit** (`coordinator/commit.rs`). The commit is fixed in Raft, then written once to the site.
+//! 5. **Commit** (`coordinator/commit.rs`). The commit is prepared in Raft, then written once to the site.
 
 mod bandwidth;
 mod context;
@@ -17,19 +17,20 @@ mod coordinator;
 mod fixture;
 #[cfg(feature = "fuzzing")]
 pub mod fuzzing;
-mod messages;
 mod metrics;
 mod options;
 mod plan;
+mod rpc;
 mod runner;
 mod site_access;
 mod worker;
 
-pub use context::{BackupContext, BlockReadError, BlockSource, Keys, PeerError, Peers, Sites, State, StateError};
+pub use context::{BackupContext, BlockReadError, BlockSource, Keys, Peers, Sites, State, StateError};
 pub use coordinator::{Dispatcher, Dispatchers};
 pub use exclude::{ExcludeError, validate as validate_excludes};
-pub use messages::{PullRequest, PullResponse, Report, Reservation, WorkerId};
+
 pub use metrics::BackupMetrics;
 pub use options::Options;
 pub use plan::{Item, PlanError, PlanTotals, SpoolPosition, SpoolReader, Unit, UnitName, UnitOptions, UnitSpool};
-pub use runner::{Handle, Runner};
+pub use rpc::{PeerError, PullRequest, PullResponse, Report, Reservation, Work, WorkClient, WorkService, WorkerId};
+pub use runner::Runner;

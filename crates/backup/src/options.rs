@@ -36,7 +36,7 @@ pub struct Options {
     pub request_deadline: Duration,
     /// Timeout for opening a site and reading its bootstrap object, which is a few hundred bytes.
     pub check_deadline: Duration,
-    /// Attempts to upload a fixed commit before failing over. Kept to about half a minute, because no other job can
+    /// Attempts to upload a prepared commit before failing over. Kept to about half a minute, because no other job can
     /// commit to the site meanwhile.
     pub commit_tries: u32,
     /// Minimum time between starts of a coordinator or worker for the same job.
@@ -61,7 +61,7 @@ impl Options {
         Retry::new(clock, self.retries_max, self.retry_first)
     }
 
-    /// Returns the retry policy for a fixed commit. It retries any error, because the commit must never be abandoned
+    /// Returns the retry policy for a prepared commit. It retries any error, because the commit must never be abandoned
     /// (P22), but only briefly, because another node may succeed.
     pub(crate) fn commit_retry(&self, clock: &Clock) -> Retry {
         Retry::new(clock, self.commit_tries.saturating_sub(1), self.retry_first).after_any_error()

@@ -7,66 +7,19 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::time::Duration;
 
 use runtime::{OnError, Shutdown, Tasks};
 use tokio::time::Instant;
 use tracing::{debug, info, warn};
 use types::{Fence, Job, JobId, JobOperation, JobPhase, NodeId};
 
-use crate::context::{PeerError, StateError};
+use crate::context::StateError;
 use crate::coordinator::{
     Coordinator, CoordinatorError, Dispatchers, Successor, fail_over_commit, fail_over_site, find_successor, transfer,
 };
-use crate::messages::{PullRequest, PullResponse, Report, Reservation, WorkerId};
+use crate::rpc::{Work, WorkerId};
 use crate::worker::{Assignment, CoordinatorClient, Worker, WorkerError};
 use crate::{BackupContext, Options};
-
-/// Serves requests from workers on other nodes. Cheap to clone.
-#[derive(Clone)]
-pub struct Handle {
-    context: BackupContext,
-    options: Options,
-    dispatchers: Dispatchers,
-}
-
-impl Handle {
-    /// Assigns a worker its next unit.
-    ///
-    /// # Errors
-    /// This node does not coordinate the job under the request's fencing token.
-    pub async fn pull(&self, pull: PullRequest) -> Result<PullResponse, PeerError> {
-        self.dispatchers.pull(pull).await
-    }
-
-    /// Records a worker's report. A reported object is committed in Raft when this returns.
-    ///
-    /// # Errors
-    /// This node does not coordinate the job under the report's fencing token, or the proposal failed.
-    pub async fn report(&self, report: Report) -> Result<(), PeerError> {
-        self.dispatchers.report(report).await
-    }
-
-    /// Reserves upload bandwidth and returns how long the worker must wait.
-    ///
-    /// # Errors
-    /// This node does not coordinate the job.
-    pub fn reserve(&self, reservation: Reservation) -> Result<Duration, PeerError> {
-        self.dispatchers.reserve(reservation)
-    }
-
-    /// Probes a site and returns why this node cannot use it, or `None` if it can.
-    pub async fn site_problem(&self, site: &types::Site) -> Option<String> {
-        // Brief retries, so that one 503 does not disqualify the node.
-        let options = Options {
-            retries_max: 5,
-            retry_first: self.options.retry_first / 10,
-            check_deadline: self.options.check_deadline / 3,
-            ..self.options
-        };
-        self.context.open_site_with_retries(site, &options).await.err().map(|error| error.problem())
-    }
-}
 
 /// Runs one node's share of all backup jobs.
 pub struct Runner {
@@ -99,12 +52,11 @@ impl Drop for ExitGuard {
 }
 
 impl Runner {
-    /// Creates the runner and the handle that serves other nodes.
+    /// Creates a node's runner.
     #[must_use]
-    pub fn new(context: BackupContext, options: Options) -> (Self, Handle) {
+    pub fn new(context: BackupContext, options: Options) -> Self {
         let dispatchers = Dispatchers::new(context.node);
-        let handle = Handle { context: context.clone(), options, dispatchers: dispatchers.clone() };
-        let runner = Self {
+        Self {
             context,
             options,
             dispatchers,
@@ -113,8 +65,13 @@ impl Runner {
             coordinators: BTreeMap::new(),
             workers: BTreeMap::new(),
             offline: BTreeMap::new(),
-        };
-        (runner, handle)
+        }
+    }
+
+    /// Returns the handler for requests from workers to the jobs that this node coordinates.
+    #[must_use]
+    pub fn work(&self) -> Arc<dyn Work> {
+        Arc::new(self.dispatchers.clone())
     }
 
     /// Runs until `tasks` is shut down. Coordinators and workers are spawned in `tasks`. Open jobs resume after a
@@ -323,7 +280,7 @@ async fn transfer_without_keys(context: &BackupContext, job: &Job) -> Result<(),
     }
 }
 
-/// Handles a coordinator that could not start. Fails the job, unless the cluster is unavailable, the commit is fixed
+/// Handles a coordinator that could not start. Fails the job, unless the cluster is unavailable, the commit is prepared
 /// (and so must complete, P22), or another node can use the site.
 async fn handle_start_failure(
     context: &BackupContext,

@@ -95,6 +95,18 @@ impl BackupContext {
         options.retry(&self.clock).run("open the site", OpenError::kind, open).await
     }
 
+    /// Probes a site and returns why this node cannot use it, or `None` if it can.
+    pub async fn site_problem(&self, site: &types::Site, options: &Options) -> Option<String> {
+        // Brief retries, so that one 503 does not disqualify the node.
+        let options = Options {
+            retries_max: 5,
+            retry_first: options.retry_first / 10,
+            check_deadline: options.check_deadline / 3,
+            ..*options
+        };
+        self.open_site_with_retries(site, &options).await.err().map(|error| error.problem())
+    }
+
     /// Verifies that a site holds the expected repository.
     pub(crate) async fn check_site(
         &self,

@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use auth::Keystore;
 use backup::{
-    BackupContext, BackupMetrics, BlockReadError, BlockSource, Handle, Keys, Options, PeerError, Peers, PullRequest,
-    PullResponse, Report, Reservation, Runner, Sites, State, StateError,
+    BackupContext, BackupMetrics, BlockReadError, BlockSource, Keys, Options, PeerError, Peers, Runner, Sites, State,
+    StateError, Work, WorkClient, WorkService,
 };
 use bytes::Bytes;
 use cluster::data::BlockReader;
@@ -20,17 +20,12 @@ use futures::future::BoxFuture;
 use namespace::View;
 use repo::{ObjectOptions, WriterKeys};
 use runtime::OnError;
-use serde::Serialize;
-use serde::de::DeserializeOwned;
 use site::{Site, SiteError};
 use types::Registration;
 use types::{ErrorKind, Extent, Incarnation, JobOperation, NodeId, Operation, Outcome, RepositoryId};
 use wire::{Connection, Failure, v1};
 
 use crate::daemon::Platform;
-
-/// The version of the payloads between workers and coordinators.
-const PAYLOAD_VERSION: u8 = 2;
 
 const LIST_KEYS_TIMEOUT: Duration = Duration::from_secs(5);
 /// Long, because the peer probes the site, which may be a hung mount.
@@ -45,7 +40,7 @@ pub struct BackupHost {
     pub keystore: Keystore,
 }
 
-/// Registers this process's incarnation and address, then starts the backup runner and publishes it in `handle`.
+/// Registers this process's incarnation and address, then starts the backup runner and its `Work` service.
 pub struct BackupLauncher {
     pub host: Arc<BackupHost>,
     pub platform: Platform,
@@ -53,7 +48,9 @@ pub struct BackupLauncher {
     pub address: String,
     pub scratch_dir: PathBuf,
     pub object_bytes: usize,
-    pub handle: Arc<OnceLock<Handle>>,
+    pub service: WorkService,
+    /// Receives the context, which site tests use.
+    pub context: Arc<OnceLock<BackupContext>>,
 }
 
 impl BackupLauncher {
@@ -93,16 +90,17 @@ impl BackupLauncher {
             metrics: BackupMetrics::new(&platform.metrics),
             dir: self.scratch_dir.clone(),
         };
+        self.context.get_or_init(|| context.clone());
         let objects = ObjectOptions { capacity: self.object_bytes, ..ObjectOptions::default() };
-        let (runner, handle) = Runner::new(context, Options { objects, ..Options::default() });
+        let runner = Runner::new(context, Options { objects, ..Options::default() });
+        self.service.start(runner.work());
         self.tasks.spawn("backups", OnError::Exit, runner.run(self.tasks.child("backup")));
-        self.handle.get_or_init(|| handle);
     }
 }
 
 impl State for BackupHost {
-    fn propose(&self, step: JobOperation) -> BoxFuture<'_, Result<Outcome, StateError>> {
-        async move { self.state.propose(Operation::Job(step)).await.map_err(state_error) }.boxed()
+    fn propose(&self, operation: JobOperation) -> BoxFuture<'_, Result<Outcome, StateError>> {
+        async move { self.state.propose(Operation::Job(operation)).await.map_err(state_error) }.boxed()
     }
 
     fn latest(&self) -> BoxFuture<'_, Result<View, StateError>> {
@@ -120,40 +118,15 @@ impl State for BackupHost {
 }
 
 impl Peers for BackupHost {
-    fn pull(&self, owner: NodeId, pull: PullRequest) -> BoxFuture<'_, Result<PullResponse, PeerError>> {
-        async move {
-            let message = v1::WorkMessage { payload: encode(&pull) };
-            let response =
-                self.connection(owner)?.work().pull(message).await.map_err(|status| rpc_error(owner, status))?;
-            decode(&response.into_inner().payload).map_err(|failure| peer_error(owner, failure))
-        }
-        .boxed()
-    }
-
-    fn report(&self, owner: NodeId, report: Report) -> BoxFuture<'_, Result<(), PeerError>> {
-        async move {
-            let message = v1::WorkMessage { payload: encode(&report) };
-            self.connection(owner)?.work().report(message).await.map_err(|status| rpc_error(owner, status))?;
-            Ok(())
-        }
-        .boxed()
-    }
-
-    fn reserve(&self, owner: NodeId, reservation: Reservation) -> BoxFuture<'_, Result<Duration, PeerError>> {
-        async move {
-            let message = v1::WorkMessage { payload: encode(&reservation) };
-            let response =
-                self.connection(owner)?.work().reserve(message).await.map_err(|status| rpc_error(owner, status))?;
-            decode(&response.into_inner().payload).map_err(|failure| peer_error(owner, failure))
-        }
-        .boxed()
+    fn work(&self, node: NodeId) -> Result<Box<dyn Work>, PeerError> {
+        Ok(Box::new(WorkClient { node, connection: self.connection(node)? }))
     }
 
     fn has_keys(&self, node: NodeId, site: types::Site) -> BoxFuture<'_, Result<bool, PeerError>> {
         async move {
             let mut client = self.connection(node)?.keys();
             let response = self.peers.call(node, LIST_KEYS_TIMEOUT, client.list(v1::ListKeysRequest {})).await;
-            let keys = response.map_err(|failure| peer_error(node, failure))?.keys;
+            let keys = response.map_err(|failure| PeerError::new(node, failure))?.keys;
             let name = SharedSecret::Repository(site.repository).to_string();
             Ok(keys.iter().any(|key| key.name == name && key.fingerprint == site.keys_fingerprint[..]))
         }
@@ -165,9 +138,9 @@ impl Peers for BackupHost {
             let mut client = self.connection(node)?.sites();
             let response =
                 self.peers.call(node, SITE_TEST_TIMEOUT, client.test(v1::TestSiteRequest { site: site.id.0 })).await;
-            let tests = response.map_err(|failure| peer_error(node, failure))?.nodes;
+            let tests = response.map_err(|failure| PeerError::new(node, failure))?.nodes;
             let untested =
-                || peer_error(node, Failure::new(ErrorKind::Unavailable, "no_answer", "no site test result"));
+                || PeerError::new(node, Failure::new(ErrorKind::Unavailable, "no_answer", "no site test result"));
             let test = tests.into_iter().find(|test| test.node == node.0).ok_or_else(untested)?;
             Ok(Some(test.problem).filter(|problem| !problem.is_empty()))
         }
@@ -183,9 +156,9 @@ impl BackupHost {
     fn connection(&self, node: NodeId) -> Result<Connection, PeerError> {
         let unknown =
             || Failure::new(ErrorKind::Unavailable, "no_node", format!("node {node} is not registered here yet"));
-        let known = self.peers.registry.node(node).ok_or_else(|| peer_error(node, unknown()))?;
+        let known = self.peers.registry.node(node).ok_or_else(|| PeerError::new(node, unknown()))?;
         let channel = self.peers.channel(&known, Traffic::Log);
-        channel.map_err(|error| peer_error(node, error.into()))
+        channel.map_err(|error| PeerError::new(node, error))
     }
 }
 
@@ -227,56 +200,15 @@ fn state_error(error: ClusterError) -> StateError {
     }
 }
 
-fn rpc_error(node: NodeId, status: tonic::Status) -> PeerError {
-    peer_error(node, status.into())
-}
-
-fn peer_error(node: NodeId, failure: Failure) -> PeerError {
-    PeerError { node, kind: failure.kind, reason: failure.message }
-}
-
-/// Encodes a payload: a version byte followed by the value in postcard.
-pub fn encode<T: Serialize>(value: &T) -> Bytes {
-    let payload = postcard::to_extend(value, vec![PAYLOAD_VERSION]);
-    payload.expect("serializing to memory cannot fail").into()
-}
-
-/// Decodes a payload.
-///
-/// # Errors
-/// The payload is malformed or has another version.
-pub fn decode<T: DeserializeOwned>(payload: &[u8]) -> Result<T, Failure> {
-    let malformed = || Failure::new(ErrorKind::InvalidRequest, "bad_payload", "malformed work payload");
-    let (version, value) = payload.split_first().ok_or_else(malformed)?;
-    if *version != PAYLOAD_VERSION {
-        let text = format!("unsupported payload version {version}: both nodes must run the same release");
-        return Err(Failure::new(ErrorKind::Unsupported, "payload_version", text));
-    }
-    postcard::from_bytes(value).map_err(|_| malformed())
-}
-
 #[cfg(test)]
 mod tests {
-    use types::{Fence, JobId};
-
     use super::*;
 
     #[test]
     fn oversized_operation_is_not_retryable() {
-        let step = state_error(ConsensusError::TooLarge { bytes: 9 << 20, requests: 1 }.into());
-        assert_eq!(step.kind(), ErrorKind::InvalidRequest, "{step}");
-        let step = state_error(ConsensusError::OutcomeUnknown.into());
-        assert_eq!(step.kind(), ErrorKind::Unavailable, "{step}");
-    }
-
-    #[test]
-    fn payload_round_trips_and_rejects_bad_input() {
-        let worker = backup::WorkerId { node: NodeId(3), incarnation: Incarnation(9), start: 1 };
-        let pull = PullRequest { job: JobId(7), fence: Fence(2), worker, number: 3 };
-        let bytes = encode(&pull);
-        assert_eq!(decode::<PullRequest>(&bytes).unwrap(), pull);
-        assert_eq!(decode::<PullRequest>(&[PAYLOAD_VERSION + 1, 0, 0]).unwrap_err().kind, ErrorKind::Unsupported);
-        assert_eq!(decode::<PullRequest>(&[]).unwrap_err().kind, ErrorKind::InvalidRequest);
-        assert_eq!(decode::<PullRequest>(&bytes[..bytes.len() - 1]).unwrap_err().kind, ErrorKind::InvalidRequest);
+        let operation = state_error(ConsensusError::TooLarge { bytes: 9 << 20, requests: 1 }.into());
+        assert_eq!(operation.kind(), ErrorKind::InvalidRequest, "{operation}");
+        let operation = state_error(ConsensusError::OutcomeUnknown.into());
+        assert_eq!(operation.kind(), ErrorKind::Unavailable, "{operation}");
     }
 }

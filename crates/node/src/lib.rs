@@ -17,8 +17,6 @@ mod cli;
 mod config;
 mod daemon;
 mod error;
-#[cfg(feature = "fuzzing")]
-pub mod fuzzing;
 mod lifecycle;
 mod metrics;
 mod rpc;

@@ -49,7 +49,7 @@ pub fn batch() -> Batch {
         Operation::CountTime { after: TIME, length_ms: 1000 },
         Operation::AcceptTime { shown: TIME },
         Operation::RaiseBlockMark { session: SESSION, mark: 2 },
-        Operation::CheckConsistency(comparison()),
+        Operation::CheckConsistency(consistency_check()),
     ]);
     let requests = (1..).zip(operations).map(|(sequence, operation)| {
         let key = RequestKey { session: SESSION, sequence, low_water: sequence.saturating_sub(2) };
@@ -77,9 +77,9 @@ pub fn batch_with_rejections() -> Batch {
 }
 
 /// Returns a consistency check in mid-scan, with one divergent node.
-fn comparison() -> ConsistencyCheck {
-    let suspicion = Divergence { is_outvoted: true, passes: 1 };
-    ConsistencyCheck { from: Bytes::from_static(&[1, 0, 0]), suspects: [(NodeId(4), suspicion)].into() }
+fn consistency_check() -> ConsistencyCheck {
+    let divergence = Divergence { is_outvoted: true, passes: 1 };
+    ConsistencyCheck { from: Bytes::from_static(&[1, 0, 0]), suspects: [(NodeId(4), divergence)].into() }
 }
 
 /// Creates a session, three nodes, a pool over the first two, and a site.

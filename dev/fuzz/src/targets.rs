@@ -71,7 +71,7 @@ pub const TARGETS: &[Target] = &[
     Target { name: "configuration", run: node_files::configuration, examples: node_files::configurations },
     Target { name: "node-files", run: node_files::state_file, examples: node_files::state_file_examples },
     Target { name: "node-clock", run: cluster::fuzzing::clock, examples: || vec![cluster::fuzzing::clock_example()] },
-    Target { name: "backup-work", run: node::fuzzing::work, examples: node::fuzzing::work_examples },
+    Target { name: "backup-work", run: backup::fuzzing::work, examples: backup::fuzzing::work_examples },
     Target { name: "stored-block", run: cluster::fuzzing::block, examples: || vec![cluster::fuzzing::block_example()] },
     Target { name: "spools", run: spools::read, examples: spools::examples },
 ];
@@ -147,7 +147,7 @@ fn wire_record(bytes: &[u8]) {
 /// Parses a gRPC status code followed by error details.
 fn status(bytes: &[u8]) {
     let Some((code, details)) = bytes.split_first() else { return };
-    let status = Status::with_details(Code::from_i32((*code).into()), "refused", Bytes::copy_from_slice(details));
+    let status = Status::with_details(Code::from_i32((*code).into()), "rejected", Bytes::copy_from_slice(details));
     let failure = wire::Failure::from(status);
     assert_eq!(wire::Failure::from(Status::from(failure.clone())), failure, "the status round-trips");
 }
@@ -193,8 +193,8 @@ fn wire_parts() -> Vec<Vec<u8>> {
         range: types::LockRange { start: 10, end: 20 },
         mode: types::LockMode::Shared,
     };
-    let taken = types::HeldLock { session: types::SessionId(2), lock };
-    let rejected = wire::Failure::from(types::OperationError::Locked { lin: types::Lin(7), held: taken });
+    let held = types::HeldLock { session: types::SessionId(2), lock };
+    let rejected = wire::Failure::from(types::OperationError::Locked { lin: types::Lin(7), held });
     let status = Status::from(rejected.clone());
     let replica = types::ReplicaChange {
         pg: types::PgId(1),
@@ -210,7 +210,7 @@ fn wire_parts() -> Vec<Vec<u8>> {
         record(11, &v1::Error::from(rejected)),
         record(12, &v1::FileExtent::from(types::FileExtent::Block(new.extent))),
         record(12, &v1::FileExtent::from(types::FileExtent::Tail(tail))),
-        record(14, &v1::HeldLock::from(taken)),
+        record(14, &v1::HeldLock::from(held)),
         record(16, &v1::ReplicaChange::from(replica)),
         [&[18, status.code() as u8], status.details()].concat(),
     ]

@@ -10,6 +10,7 @@ mod tree;
 
 use std::collections::BTreeSet;
 use std::fmt;
+use std::process::ExitCode;
 
 use anyhow::{Context, Result, ensure};
 
@@ -38,7 +39,7 @@ impl fmt::Display for Finding {
     }
 }
 
-fn main() -> Result<()> {
+fn main() -> Result<ExitCode> {
     ensure!(std::env::args().skip(1).eq(["verify"]), "usage: cargo xtask verify");
     let tree = Tree::read().context("read the source tree")?;
     let metadata = Metadata::read(tree.root()).context("read Cargo metadata")?;
@@ -54,8 +55,7 @@ fn main() -> Result<()> {
         println!("{name}: {}", if findings.is_empty() { "ok" } else { "FAILED" });
         findings.iter().for_each(|finding| println!("  {finding}"));
     }
-    ensure!(checks.iter().all(|(_, findings)| findings.is_empty()), "verification failed");
-    Ok(())
+    Ok(if checks.iter().all(|(_, findings)| findings.is_empty()) { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
 fn check_dirs(tree: &Tree) -> Vec<Finding> {

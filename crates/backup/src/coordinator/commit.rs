@@ -1,9 +1,9 @@
 //! Commits a backup to the repository.
 //!
-//! The commit is two-phase (P22). [`Coordinator::fix_commit`] records its name and exact bytes in Raft.
+//! The commit is two-phase (P22). [`Coordinator::prepare_commit`] records its name and exact bytes in Raft.
 //! [`Coordinator::commit`] then uploads those bytes and their mirror, reads them back, and confirms in Raft. The backup
-//! exists once the commit object does. A fixed commit is never abandoned or rebuilt, because it may already be at the
-//! site: every successor repeats the same upload.
+//! exists once the commit object does. A prepared commit is never abandoned or rebuilt, because it may already be at
+//! the site: every successor repeats the same upload.
 
 use std::sync::atomic::Ordering;
 
@@ -31,8 +31,8 @@ const RUNS_MAX: u64 = 1 << 20;
 type Inherited = (Option<ParentReference>, Vec<RunReference>, Vec<Epoch>, Vec<CatalogEntry>);
 
 impl Coordinator {
-    /// Verifies that the site's newest commit is the one recorded in Raft (P21), or this job's fixed commit, which an
-    /// earlier coordinator may have uploaded.
+    /// Verifies that the site's newest commit is the one recorded in Raft (P21), or this job's prepared commit, which
+    /// an earlier coordinator may have uploaded.
     pub(super) async fn check_head(&self, job: &Job, site: &Site) -> Result<(), CoordinatorError> {
         let before = self.site_record().await?;
         let found = repo::newest_commit(site, self.record.repository, &self.keys).await?;
@@ -82,11 +82,11 @@ impl Coordinator {
         Ok(coalesced)
     }
 
-    /// Builds the commit on the site's head and fixes it in Raft.
+    /// Builds the commit on the site's head and prepares it in Raft.
     ///
-    /// Waits while another job's commit is pending, and rebuilds if the head moves. If the commit is already fixed,
+    /// Waits while another job's commit is pending, and rebuilds if the head moves. If the commit is already prepared,
     /// because a response was lost, returns the job unchanged.
-    pub(super) async fn fix_commit(&self, job: &Job, coalesced: Coalesced) -> Result<Job, CoordinatorError> {
+    pub(super) async fn prepare_commit(&self, job: &Job, coalesced: Coalesced) -> Result<Job, CoordinatorError> {
         loop {
             let record = self.site_record().await?;
             let now = self.now(job.id).await?;
@@ -118,7 +118,7 @@ impl Coordinator {
         }
     }
 
-    /// Uploads the fixed commit and confirms it in Raft. On failure, another node takes over.
+    /// Uploads the prepared commit and confirms it in Raft. On failure, another node takes over.
     pub(super) async fn commit(&self, job: &Job, ticket: &CommitTicket) -> Result<Job, CoordinatorError> {
         let put = || self.put_commit(job, ticket);
         self.options.commit_retry(&self.context.clock).run("upload the commit", CoordinatorError::kind, put).await?;
@@ -210,7 +210,7 @@ impl Coordinator {
     }
 }
 
-/// Returns whether `found` is the commit that the job has fixed.
+/// Returns whether `found` is the commit that the job has prepared.
 fn is_own(job: &Job, found: Option<&str>) -> bool {
     matches!(&job.phase, JobPhase::Committing(ticket) if found == Some(ticket.commit.name.as_str()))
 }

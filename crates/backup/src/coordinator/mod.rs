@@ -5,12 +5,12 @@
 //! 1. Workers upload objects, which the [`dispatcher`] records in Raft one by one.
 //! 2. `Seal` in Raft closes the list of objects.
 //! 3. The objects' footers are merged into sorted runs and uploaded.
-//! 4. [`commit`] fixes the commit in Raft, uploads it, and confirms it.
+//! 4. [`commit`] prepares the commit in Raft, uploads it, and confirms it.
 //!
 //! If the coordinator dies, a successor ([`failover`]) resumes from the state in Raft under the next fencing token. It
 //! replans and skips the recorded units, merges again under its own object names (earlier runs stay unreferenced), and
-//! uploads a fixed commit byte for byte. A permanent error fails the job only before `FixCommit`; after that, the job
-//! moves between nodes until one succeeds.
+//! uploads a prepared commit byte for byte. A permanent error fails the job only before `PrepareCommit`; after that,
+//! the job moves between nodes until one succeeds.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -224,7 +224,7 @@ impl Coordinator {
         let reported = self.reported(job).await?;
         let coalesced = self.merge(job, &reported).await?;
         info!(job = %job.id, objects = reported.len(), runs = coalesced.runs.len(), "merged");
-        self.fix_commit(job, coalesced).await
+        self.prepare_commit(job, coalesced).await
     }
 
     /// Reads all object reports recorded for the job.
@@ -274,7 +274,7 @@ impl Coordinator {
     }
 }
 
-/// Opens the job's site. Retries only briefly once the commit is fixed, so that failover is quick.
+/// Opens the job's site. Retries only briefly once the commit is prepared, so that failover is quick.
 async fn open(context: &BackupContext, options: &Options, job: &Job, record: &types::Site) -> Result<Site, OpenError> {
     if !matches!(job.phase, JobPhase::Committing(_)) {
         return context.open_site_with_retries(record, options).await;

@@ -93,16 +93,16 @@ impl Pieces {
 
     fn read_page(&mut self) -> Result<(), Failure> {
         let Some(from) = self.next.take() else { return Ok(()) };
-        let FileExtents { extents: runs, next, .. } = self.view.list_extents(self.item.lin, from, PAGE)?;
+        let FileExtents { extents, next, .. } = self.view.list_extents(self.item.lin, from, PAGE)?;
         self.next = next.filter(|&next| self.item.until.is_none_or(|until| next < until));
-        self.page.extend(runs.into_iter().map(Piece::from).filter(|piece| self.item.covers(piece.offset())));
+        self.page.extend(extents.into_iter().map(Piece::from).filter(|piece| self.item.covers(piece.offset())));
         Ok(())
     }
 }
 
 impl From<FileExtent> for Piece {
-    fn from(run: FileExtent) -> Self {
-        match run {
+    fn from(extent: FileExtent) -> Self {
+        match extent {
             FileExtent::Block(extent) => Self::Block(extent),
             FileExtent::Tail(Tail { offset, bytes }) => Self::Inline { offset, bytes },
         }

@@ -42,6 +42,9 @@ impl Item {
 pub struct UnitName(String);
 
 impl UnitName {
+    /// The length of every name: 16 hex digits, a hyphen and 32 hex digits.
+    pub const LENGTH: usize = 49;
+
     fn of(items: &[Item]) -> Self {
         let mut hasher = blake3::Hasher::new();
         for item in items {

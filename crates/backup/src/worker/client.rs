@@ -10,11 +10,10 @@ use std::time::Duration;
 use types::{ErrorKind, Fence, JobId, JobPhase, NodeId};
 
 use super::WorkerError;
-use crate::context::{PeerError, StateError};
+use crate::context::StateError;
 use crate::coordinator::Dispatchers;
-use crate::messages::{PullRequest, PullResponse, Report, Reservation, WorkerId};
 use crate::plan::optional;
-
+use crate::rpc::{PeerError, PullRequest, PullResponse, Report, Reservation, Work, WorkerId};
 use crate::{BackupContext, Options};
 
 /// Sends a worker's requests to the current coordinator.
@@ -46,39 +45,20 @@ impl CoordinatorClient {
     /// # Errors
     /// The state cannot be read, or the coordinator returned a permanent error.
     pub async fn pull(&self, number: u64) -> Result<Option<(Fence, PullResponse)>, WorkerError> {
-        while let Some((coordinator, fence)) = self.coordinator().await? {
-            let pull = PullRequest { job: self.job, fence, worker: self.worker, number };
-            let pulled = if coordinator == self.context.node {
-                self.dispatchers.pull(pull).await
-            } else {
-                self.context.peers.pull(coordinator, pull).await
-            };
-            match pulled {
-                Ok(pulled) => return Ok(Some((fence, pulled))),
-                Err(error) => self.pause_if_transient(error).await?,
-            }
-        }
-        Ok(None)
+        let (job, worker) = (self.job, self.worker);
+        self.call(
+            |work, fence| async move { Ok((fence, work.pull(PullRequest { job, fence, worker, number }).await?)) },
+        )
+        .await
     }
 
     /// Sends a report, retrying until it is recorded or the job has stopped packing.
     ///
     /// # Errors
     /// The state cannot be read, or the coordinator returned a permanent error.
-    pub async fn report(&self, mut report: Report) -> Result<(), WorkerError> {
-        while let Some((coordinator, fence)) = self.coordinator().await? {
-            report.fence = fence;
-            let reported = if coordinator == self.context.node {
-                self.dispatchers.report(report.clone()).await
-            } else {
-                self.context.peers.report(coordinator, report.clone()).await
-            };
-            match reported {
-                Ok(()) => return Ok(()),
-                Err(error) => self.pause_if_transient(error).await?,
-            }
-        }
-        Ok(())
+    pub async fn report(&self, report: Report) -> Result<(), WorkerError> {
+        let report = &report;
+        self.call(|work, fence| async move { work.report(Report { fence, ..report.clone() }).await }).await.map(drop)
     }
 
     /// Waits until the policy's bandwidth limit allows an upload, following changes of the limit.
@@ -111,18 +91,30 @@ impl CoordinatorClient {
     }
 
     async fn reserve(&self, reservation: Reservation) -> Result<Duration, WorkerError> {
-        while let Some((coordinator, _)) = self.coordinator().await? {
-            let reserved = if coordinator == self.context.node {
-                self.dispatchers.reserve(reservation)
-            } else {
-                self.context.peers.reserve(coordinator, reservation).await
+        self.call(|work, _| async move { work.reserve(reservation).await }).await?.ok_or(WorkerError::Stopped)
+    }
+
+    /// Sends a request to the current coordinator, retrying transient errors. Returns `None` once the job has stopped
+    /// packing.
+    async fn call<T, F>(&self, send: impl Fn(Box<dyn Work>, Fence) -> F) -> Result<Option<T>, WorkerError>
+    where
+        F: Future<Output = Result<T, PeerError>>,
+    {
+        while let Some((coordinator, fence)) = self.coordinator().await? {
+            let result = match self.connect(coordinator) {
+                Ok(work) => send(work, fence).await,
+                Err(error) => Err(error),
             };
-            match reserved {
-                Ok(wait) => return Ok(wait),
+            match result {
+                Ok(response) => return Ok(Some(response)),
                 Err(error) => self.pause_if_transient(error).await?,
             }
         }
-        Err(WorkerError::Stopped)
+        Ok(None)
+    }
+
+    fn connect(&self, node: NodeId) -> Result<Box<dyn Work>, PeerError> {
+        if node == self.context.node { Ok(Box::new(self.dispatchers.clone())) } else { self.context.peers.work(node) }
     }
 
     /// Sends heartbeats until dropped.

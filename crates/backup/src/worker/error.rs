@@ -6,7 +6,8 @@ use site::SiteError;
 use thiserror::Error;
 use types::ErrorKind;
 
-use crate::context::{PeerError, StateError};
+use crate::context::StateError;
+use crate::rpc::PeerError;
 use crate::site_access::OpenError;
 
 /// An error that stops a worker before its job finishes.

@@ -25,8 +25,8 @@ use site::Site;
 use tokio::sync::mpsc;
 use types::{Fence, Job, Policy};
 
-use crate::messages::{PullResponse, WorkerId};
 use crate::plan::{Membership, UnitName};
+use crate::rpc::{PullResponse, WorkerId};
 use crate::{BackupContext, Options};
 use diff::Differ;
 use packer::{Packed, Packer, PackerOptions};

@@ -52,7 +52,7 @@ async fn cancel_while_coalescing() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn cancel_is_rejected_after_commit_is_fixed() {
+async fn cancel_is_rejected_after_commit_is_prepared() {
     let (mut cluster, data, policy) = with_policy().await;
     let gate = Arc::new(Gate::closed("commits/"));
     cluster.decorate_site(|inner| gate.wrap(inner));
@@ -60,7 +60,7 @@ async fn cancel_is_rejected_after_commit_is_fixed() {
     let job = cluster.start_job(&policy, cluster.nodes[0]);
     cluster.wait(&job, |job| matches!(job.phase, JobPhase::Committing(_))).await;
     let rejected = cancel(&cluster, &job).unwrap_err();
-    let text = format!("job {} cannot be cancelled: its commit is fixed and must not be given up any more", job.id);
+    let text = format!("job {} cannot be cancelled: it is already committing", job.id);
     assert_eq!(rejected.to_string(), text);
     gate.open();
     let done = cluster.succeed(&job).await;

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use backup::{Dispatcher, Dispatchers, PullRequest, PullResponse, UnitSpool, WorkerId};
+use backup::{Dispatcher, Dispatchers, PullRequest, PullResponse, UnitSpool, Work as _, WorkerId};
 use runtime::{Clock, Files};
 use types::{Fence, Incarnation, Job, JobPhase};
 

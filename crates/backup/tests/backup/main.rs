@@ -320,25 +320,25 @@ async fn backup_survives_intermittent_site_errors() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn successor_uploads_fixed_commit_unchanged() {
+async fn successor_uploads_prepared_commit_unchanged() {
     let (mut cluster, data, policy) = with_policy().await;
     let gate = Arc::new(Gate::closed("commits/"));
     cluster.decorate_site(|inner| gate.wrap(inner));
     let lost = cluster.nodes[1];
     cluster.start(lost, small());
     let job = cluster.start_job(&policy, lost);
-    let fixed = cluster.wait(&job, |job| matches!(job.phase, JobPhase::Committing(_))).await;
+    let prepared = cluster.wait(&job, |job| matches!(job.phase, JobPhase::Committing(_))).await;
     cluster.kill(lost).await;
     assert!(cluster.repository().await.backups().is_empty(), "no backup exists before the commit");
 
     gate.open();
     cluster.start(cluster.nodes[0], small());
     let done = cluster.succeed(&job).await;
-    let (JobPhase::Committing(ticket), JobPhase::Succeeded(commit)) = (&fixed.phase, &done.phase) else {
-        panic!("{:?} {:?}", fixed.phase, done.phase)
+    let (JobPhase::Committing(ticket), JobPhase::Succeeded(commit)) = (&prepared.phase, &done.phase) else {
+        panic!("{:?} {:?}", prepared.phase, done.phase)
     };
     assert_eq!(ticket.commit, *commit);
-    assert_ne!(fixed.fence, done.fence);
+    assert_ne!(prepared.fence, done.fence);
     let put = Files::real().read(&cluster.dir.path().join("site").join(&commit.name)).unwrap();
     assert!(put == ticket.bytes[..]);
     check(&cluster, &done, &cluster.view(), data).await;

@@ -54,28 +54,28 @@ fn is_empty(dir: &Path) -> bool {
     Files::real().list(dir).unwrap().is_empty()
 }
 
-/// Runs a job until its commit is fixed, then kills the coordinator before the upload. The returned gate blocks
+/// Runs a job until its commit is prepared, then kills the coordinator before the upload. The returned gate blocks
 /// commits.
 async fn kill_before_commit(cluster: &mut Cluster, policy: &Policy, lost: NodeId) -> (Job, Arc<Gate>) {
     let gate = Arc::new(Gate::closed("commits/"));
     cluster.decorate_site(|inner| gate.wrap(inner));
     cluster.start(lost, small());
     let job = cluster.start_job(policy, lost);
-    let fixed = cluster.wait(&job, |job| matches!(job.phase, JobPhase::Committing(_))).await;
+    let prepared = cluster.wait(&job, |job| matches!(job.phase, JobPhase::Committing(_))).await;
     cluster.kill(lost).await;
-    (fixed, gate)
+    (prepared, gate)
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn fixed_commit_is_not_written_to_empty_mount_point() {
+async fn prepared_commit_is_not_written_to_empty_mount_point() {
     let (mut cluster, data, policy) = with_policy().await;
     let [unmounted, lost, mounted] = cluster.nodes[..] else { panic!("three nodes") };
-    let (fixed, gate) = kill_before_commit(&mut cluster, &policy, lost).await;
+    let (prepared, gate) = kill_before_commit(&mut cluster, &policy, lost).await;
     let dir = unmount(&cluster, unmounted);
     gate.open();
     cluster.start(unmounted, small());
     cluster.start(mounted, small());
-    let done = cluster.succeed(&fixed).await;
+    let done = cluster.succeed(&prepared).await;
     assert!(is_empty(&dir));
     assert_eq!(done.coordinator, mounted);
     check(&cluster, &done, &cluster.view(), data).await;
@@ -273,21 +273,21 @@ async fn foreign_commit_during_packing_fails_job() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn fixed_commit_is_not_uploaded_over_foreign_commit() {
+async fn prepared_commit_is_not_uploaded_over_foreign_commit() {
     let (mut cluster, data, policy) = with_policy().await;
     let [first, lost, second] = cluster.nodes[..] else { panic!("three nodes") };
-    let (fixed, gate) = kill_before_commit(&mut cluster, &policy, lost).await;
+    let (prepared, gate) = kill_before_commit(&mut cluster, &policy, lost).await;
     let site = Site::open(&cluster.site_record.url).unwrap();
     let foreign = put_foreign_commit(&cluster, &site).await;
     gate.open();
     cluster.start(first, small());
     cluster.start(second, small());
     // The leader takes over, keeps finding the foreign commit, and transfers the job again.
-    let twice = Fence(fixed.fence.0 + 2);
-    let waits = cluster.wait(&fixed, |job| job.is_finished() || job.fence >= twice).await;
-    assert_eq!(waits.phase, fixed.phase);
+    let twice = Fence(prepared.fence.0 + 2);
+    let waits = cluster.wait(&prepared, |job| job.is_finished() || job.fence >= twice).await;
+    assert_eq!(waits.phase, prepared.phase);
     site.delete(&foreign).await.unwrap();
-    let done = cluster.succeed(&fixed).await;
+    let done = cluster.succeed(&prepared).await;
     check(&cluster, &done, &cluster.view(), data).await;
     cluster.stop().await;
 }

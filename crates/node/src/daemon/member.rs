@@ -53,8 +53,8 @@ pub struct Member {
     /// The join tokens that this node has issued.
     pub tokens: Mutex<TokenStore>,
 
-    /// The backup runner, once this process has an incarnation.
-    pub backups: Arc<OnceLock<backup::Handle>>,
+    /// Set once this process has an incarnation and runs backups.
+    pub backups: Arc<OnceLock<backup::BackupContext>>,
 }
 
 impl Member {

@@ -34,6 +34,8 @@ pub struct Daemon {
     pub requests: RequestTracker,
     /// The task group of the gRPC servers.
     pub listeners: Tasks,
+    /// Serves backup workers, once the backup runner has started.
+    pub work: backup::WorkService,
     /// Registered once, because volumes are opened again if a join is retried.
     block_metrics: BlockStoreMetrics,
     stage: Stage,
@@ -68,7 +70,17 @@ impl Daemon {
         let block_metrics = BlockStoreMetrics::new(&platform.metrics);
         let requests = RequestTracker::new(&platform.metrics, &platform.seed);
         let listeners = platform.tasks.child("listeners");
-        Self { platform, config, dir, commands, requests, listeners, block_metrics, stage: Stage::default() }
+        Self {
+            platform,
+            config,
+            dir,
+            commands,
+            requests,
+            listeners,
+            work: backup::WorkService::default(),
+            block_metrics,
+            stage: Stage::default(),
+        }
     }
 
     /// Returns an opener with the configured volume settings.

@@ -22,11 +22,11 @@ use crate::metrics::Collector;
 const SECONDS_PER_DAY: i64 = 86_400;
 
 /// Starts the tasks in the member's background group.
-pub fn spawn(member: &Member, scratch_dir: PathBuf) {
+pub fn spawn(member: &Member, scratch_dir: PathBuf, work: backup::WorkService) {
     let runner = TaskRunner { tasks: member.background.clone(), clock: member.platform.clock.clone() };
     spawn_control(&runner, member);
     spawn_storage(&runner, member);
-    spawn_backups(member, scratch_dir);
+    spawn_backups(member, scratch_dir, work);
 }
 
 fn spawn_control(runner: &TaskRunner, member: &Member) {
@@ -84,7 +84,7 @@ fn spawn_storage(runner: &TaskRunner, member: &Member) {
     }
 }
 
-fn spawn_backups(member: &Member, scratch_dir: PathBuf) {
+fn spawn_backups(member: &Member, scratch_dir: PathBuf, work: backup::WorkService) {
     let Member { state, config, platform, background, .. } = member;
     let host = BackupHost {
         state: state.clone(),
@@ -99,7 +99,8 @@ fn spawn_backups(member: &Member, scratch_dir: PathBuf) {
         address: config.network.advertise.clone(),
         scratch_dir,
         object_bytes: (config.backup.object_mib as usize) << 20,
-        handle: Arc::clone(&member.backups),
+        service: work,
+        context: Arc::clone(&member.backups),
     };
     background.spawn("incarnation", OnError::Exit, launcher.run());
     let scheduler = Scheduler {

@@ -96,7 +96,7 @@ pub fn start(daemon: &Arc<Daemon>, member: &Arc<Member>, listener: TcpListener) 
     daemon.set_member(Arc::clone(member));
     let serving = rpc::serve_network(Arc::clone(daemon), Arc::clone(member), listener);
     daemon.listeners.spawn("network", OnError::Exit, serving);
-    background::spawn(member, daemon.dir.scratch());
+    background::spawn(member, daemon.dir.scratch(), daemon.work.clone());
     let (cluster, address) = (member.identity.cluster, &member.config.network.advertise);
     tracing::info!(node = %member.node(), %cluster, %address, "running as a cluster member");
 }

@@ -26,7 +26,7 @@ use super::admin::{
 use super::fs::{BlocksService, NamespaceService};
 use super::limits::SizedByMethod;
 use super::middleware::TrackingLayer;
-use super::peer::{EnrolmentService, KeysService, RaftService, WorkService, enrolment};
+use super::peer::{EnrolmentService, KeysService, RaftService, enrolment};
 use crate::NodeError;
 use crate::daemon::{Daemon, Member};
 
@@ -152,7 +152,7 @@ fn routes(daemon: &Arc<Daemon>) -> Routes {
         backups_server::BackupsServer(BackupsService::new(daemon())),
         audit_server::AuditServer(AuditService::new(daemon())),
         raft_server::RaftServer(RaftService::new(daemon())),
-        work_server::WorkServer(WorkService::new(daemon())),
+        work_server::WorkServer(daemon().work.clone()),
         keys_server::KeysServer(KeysService::new(daemon())),
     }
     .add_service(enrolment(daemon()))

@@ -12,9 +12,8 @@ use types::{ErrorKind, Fence, Job, JobId, JobOperation, JobTotals, NodeId, Objec
 use super::failover::SiteProblem;
 use crate::BackupContext;
 use crate::bandwidth::Pacer;
-use crate::context::PeerError;
-use crate::messages::{PullRequest, PullResponse, Report, Reservation, WorkerId};
 use crate::plan::{PlanError, PlanTotals, SpoolPosition, SpoolReader, Unit, UnitName, UnitSpool};
+use crate::rpc::{PeerError, PullRequest, PullResponse, Report, Reservation, Work, WorkerId};
 use queues::{Next, QueuedUnit, Queues};
 
 mod queues;
@@ -161,7 +160,7 @@ impl Dispatcher {
         }
         if let Some(object) = report.object.filter(|object| state.recorded.insert(object.name.clone())) {
             add_object(&mut state.totals, &object);
-            state.totals.lins_changed += report.lins;
+            state.totals.lins_changed = state.totals.lins_changed.saturating_add(report.lins);
         }
         drop(state);
         self.changed.notify_one();
@@ -242,11 +241,11 @@ impl Dispatcher {
 
 fn add_object(totals: &mut JobTotals, object: &ObjectReport) {
     totals.objects += 1;
-    totals.bytes_plain += object.bytes_plain;
-    totals.bytes_uploaded += object.size;
+    totals.bytes_plain = totals.bytes_plain.saturating_add(object.bytes_plain);
+    totals.bytes_uploaded = totals.bytes_uploaded.saturating_add(object.size);
     let by_node: &mut Vec<(NodeId, u64)> = &mut totals.bytes_by_node;
     match by_node.iter_mut().find(|(node, _)| *node == object.node) {
-        Some((_, bytes)) => *bytes += object.bytes_plain,
+        Some((_, bytes)) => *bytes = bytes.saturating_add(object.bytes_plain),
         None => by_node.push((object.node, object.bytes_plain)),
     }
 }
@@ -278,35 +277,26 @@ impl Dispatchers {
         DispatcherGuard { dispatchers: self.clone(), dispatcher }
     }
 
-    /// Assigns a worker its next unit.
-    ///
-    /// # Errors
-    /// This node does not coordinate the job under the request's fencing token.
-    pub async fn pull(&self, pull: PullRequest) -> Result<PullResponse, PeerError> {
-        self.dispatcher(pull.job)?.pull(pull).await
-    }
-
-    /// Records a worker's report.
-    ///
-    /// # Errors
-    /// This node does not coordinate the job under the report's fencing token, or the proposal failed.
-    pub async fn report(&self, report: Report) -> Result<(), PeerError> {
-        self.dispatcher(report.job)?.report(report).await
-    }
-
-    /// Reserves upload bandwidth and returns how long the worker must wait.
-    ///
-    /// # Errors
-    /// This node does not coordinate the job.
-    pub fn reserve(&self, reservation: Reservation) -> Result<Duration, PeerError> {
-        let dispatcher = self.dispatcher(reservation.job)?;
-        Ok(dispatcher.state.lock().pacer.reserve(reservation.bytes, reservation.limit, dispatcher.context.clock.now()))
-    }
-
     fn dispatcher(&self, job: JobId) -> Result<Arc<Dispatcher>, PeerError> {
         let reason = format!("not the coordinator of job {job}");
         let missing = || PeerError { node: self.node, kind: ErrorKind::Conflict, reason };
         self.by_job.lock().get(&job).cloned().ok_or_else(missing)
+    }
+}
+
+#[tonic::async_trait]
+impl Work for Dispatchers {
+    async fn pull(&self, pull: PullRequest) -> Result<PullResponse, PeerError> {
+        self.dispatcher(pull.job)?.pull(pull).await
+    }
+
+    async fn report(&self, report: Report) -> Result<(), PeerError> {
+        self.dispatcher(report.job)?.report(report).await
+    }
+
+    async fn reserve(&self, reservation: Reservation) -> Result<Duration, PeerError> {
+        let dispatcher = self.dispatcher(reservation.job)?;
+        Ok(dispatcher.state.lock().pacer.reserve(reservation.bytes, reservation.limit, dispatcher.context.clock.now()))
     }
 }
 

@@ -8,8 +8,8 @@ use std::collections::{BTreeMap, HashSet, VecDeque};
 
 use types::NodeId;
 
-use crate::messages::WorkerId;
 use crate::plan::UnitName;
+use crate::rpc::WorkerId;
 
 /// A queued unit. Its items stay in the spool.
 #[derive(Clone, Debug, PartialEq, Eq)]

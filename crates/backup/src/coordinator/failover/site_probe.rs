@@ -10,8 +10,8 @@ use types::{Job, NodeId, Site};
 
 use super::successor::{site_and_others, transfer};
 use crate::BackupContext;
-use crate::context::PeerError;
 use crate::coordinator::CoordinatorError;
+use crate::rpc::PeerError;
 
 /// Stops a job from circulating among nodes that pass the probe but fail on its real requests.
 const TAKEOVERS_MAX: u32 = 8;
@@ -35,7 +35,7 @@ enum Probe {
     None(Vec<SiteProblem>),
 }
 
-/// Transfers a job to another node if `cause` is a site problem local to this one. The commit must not be fixed yet.
+/// Transfers a job to another node if `cause` is a site problem local to this one. The commit must not be prepared yet.
 ///
 /// Returns the error to fail the job with, or `None` if the job was transferred or the probe was inconclusive. In the
 /// latter case the runner restarts the coordinator after a pause.

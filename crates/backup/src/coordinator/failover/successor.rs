@@ -38,8 +38,8 @@ pub async fn find_successor(context: &BackupContext, job: &Job) -> Result<Succes
     Ok(first_with_keys(context, &site, others).await)
 }
 
-/// Transfers a job whose fixed commit this node cannot upload to another live node, which may have better access to the
-/// site.
+/// Transfers a job whose prepared commit this node cannot upload to another live node, which may have better access to
+/// the site.
 ///
 /// # Errors
 /// Returns `cause` if no other node is eligible, leaving the job unchanged. Also fails if the cluster state is

@@ -88,8 +88,8 @@ impl Cluster {
         match file.content {
             namespace::StoredContent::Inline(bytes) => content[..bytes.len()].copy_from_slice(&bytes),
             namespace::StoredContent::Extents => {
-                for run in view.list_extents(lin, 0, usize::MAX).unwrap().extents {
-                    let extent = match run {
+                for piece in view.list_extents(lin, 0, usize::MAX).unwrap().extents {
+                    let extent = match piece {
                         FileExtent::Block(extent) => extent,
                         FileExtent::Tail(tail) => {
                             let to = usize::try_from(tail.offset).unwrap();

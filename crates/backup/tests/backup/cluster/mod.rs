@@ -20,7 +20,7 @@ use types::{
 use uuid::Uuid;
 
 use crate::faults::Faults;
-use node::Node;
+use node::{Handle, Node};
 
 pub use node::Shared;
 
@@ -60,13 +60,13 @@ impl Cluster {
         Repository::create(&site, &new).await.unwrap();
         let options = blockstore::Options { reserve_bytes: 0, ..blockstore::Options::new(dir.path().join("volume")) };
         let metrics = Metrics::new();
-        let outside = Context {
+        let context = Context {
             files: Files::real(),
             tasks: tasks.child("volume"),
             seed: seed.clone(),
             metrics: BlockStoreMetrics::new(&metrics),
         };
-        let blocks = BlockStore::open(options, outside).await.unwrap();
+        let blocks = BlockStore::open(options, context).await.unwrap();
         let shared = Shared {
             store,
             applied: Mutex::new(0),
@@ -184,7 +184,8 @@ impl Cluster {
     pub fn start(&mut self, node: NodeId, options: Options) {
         self.starts += 1;
         let context = self.context(node, Incarnation(self.starts));
-        let (runner, handle) = Runner::new(context, options);
+        let runner = Runner::new(context.clone(), options);
+        let handle = Handle { context, options, work: runner.work() };
         let mut handles = self.shared.handles.lock().unwrap();
         handles.retain(|(id, _)| *id != node);
         handles.push((node, handle));

@@ -6,8 +6,8 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use backup::{
-    BlockReadError, BlockSource, Handle, Keys, PeerError, Peers, PullRequest, PullResponse, Report, Reservation, Sites,
-    State, StateError,
+    BackupContext, BlockReadError, BlockSource, Keys, Options, PeerError, Peers, PullRequest, PullResponse, Report,
+    Reservation, Sites, State, StateError, Work,
 };
 use blockstore::BlockStore;
 use bytes::Bytes;
@@ -43,7 +43,22 @@ pub struct Shared {
     pub faults: Faults,
 }
 
+/// What a running node serves to its peers.
+#[derive(Clone)]
+pub struct Handle {
+    pub context: BackupContext,
+    pub options: Options,
+    pub work: Arc<dyn Work>,
+}
+
+/// A fault-injecting connection from a worker's node to a coordinator.
+struct Link {
+    from: Node,
+    coordinator: NodeId,
+}
+
 /// One node's view of the shared state.
+#[derive(Clone)]
 pub struct Node {
     pub(super) id: NodeId,
     pub(super) shared: Arc<Shared>,
@@ -68,7 +83,7 @@ impl Shared {
         self.store.view().unwrap()
     }
 
-    /// Freezes the local view from the first report until the commit is fixed.
+    /// Freezes the local view from the first report until the commit is prepared.
     fn lag_at(&self, operation: &JobOperation) {
         let mut lagging = self.lagging.lock().unwrap();
         match operation {
@@ -129,28 +144,31 @@ impl State for Node {
     }
 }
 
+#[tonic::async_trait]
+impl Work for Link {
+    async fn pull(&self, pull: PullRequest) -> Result<PullResponse, PeerError> {
+        let response = self.from.reach(self.coordinator)?.work.pull(pull).await?;
+        let reason = "response dropped".to_owned();
+        let lost = PeerError { node: self.coordinator, kind: ErrorKind::Unavailable, reason };
+        if self.from.shared.faults.is_delivered(self.from.id, &response) { Ok(response) } else { Err(lost) }
+    }
+
+    async fn report(&self, report: Report) -> Result<(), PeerError> {
+        if self.from.shared.faults.rejects(self.from.id, &report) {
+            let reason = "injected rejection".to_owned();
+            return Err(PeerError { node: self.coordinator, kind: ErrorKind::InvalidRequest, reason });
+        }
+        self.from.reach(self.coordinator)?.work.report(report).await
+    }
+
+    async fn reserve(&self, reservation: Reservation) -> Result<Duration, PeerError> {
+        self.from.reach(self.coordinator)?.work.reserve(reservation).await
+    }
+}
+
 impl Peers for Node {
-    fn pull(&self, coordinator: NodeId, pull: PullRequest) -> BoxFuture<'_, Result<PullResponse, PeerError>> {
-        Box::pin(async move {
-            let pulled = self.reach(coordinator)?.pull(pull).await?;
-            let reason = "response dropped".to_owned();
-            let lost = PeerError { node: coordinator, kind: ErrorKind::Unavailable, reason };
-            if self.shared.faults.is_delivered(self.id, &pulled) { Ok(pulled) } else { Err(lost) }
-        })
-    }
-
-    fn report(&self, coordinator: NodeId, report: Report) -> BoxFuture<'_, Result<(), PeerError>> {
-        Box::pin(async move {
-            if self.shared.faults.rejects(self.id, &report) {
-                let reason = "injected rejection".to_owned();
-                return Err(PeerError { node: coordinator, kind: ErrorKind::InvalidRequest, reason });
-            }
-            self.reach(coordinator)?.report(report).await
-        })
-    }
-
-    fn reserve(&self, coordinator: NodeId, reservation: Reservation) -> BoxFuture<'_, Result<Duration, PeerError>> {
-        Box::pin(async move { self.reach(coordinator)?.reserve(reservation) })
+    fn work(&self, coordinator: NodeId) -> Result<Box<dyn Work>, PeerError> {
+        Ok(Box::new(Link { from: self.clone(), coordinator }))
     }
 
     fn has_keys(&self, node: NodeId, _: types::Site) -> BoxFuture<'_, Result<bool, PeerError>> {
@@ -158,7 +176,10 @@ impl Peers for Node {
     }
 
     fn site_problem(&self, node: NodeId, site: types::Site) -> BoxFuture<'_, Result<Option<String>, PeerError>> {
-        Box::pin(async move { Ok(self.reach(node)?.site_problem(&site).await) })
+        Box::pin(async move {
+            let Handle { context, options, .. } = self.reach(node)?;
+            Ok(context.site_problem(&site, &options).await)
+        })
     }
 
     fn is_alive(&self, node: NodeId) -> bool {

@@ -280,7 +280,7 @@ async fn test_local(member: &Arc<Member>, record: &types::Site) -> Result<v1::Si
     };
     // Check before probing, so that nothing is written to a wrong or missing mount.
     let found = match member.backups.get() {
-        Some(backups) => backups.site_problem(record).await,
+        Some(backups) => backups.site_problem(record, &backup::Options::default()).await,
         None => Some("the node is still starting".to_owned()),
     };
     if let Some(problem) = found {

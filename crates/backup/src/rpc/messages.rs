@@ -2,13 +2,12 @@
 
 use std::num::NonZeroU64;
 
-use serde::{Deserialize, Serialize};
 use types::{Fence, Incarnation, JobId, NodeId, ObjectReport};
 
 use crate::plan::{Unit, UnitName};
 
 /// Identifies one start of a worker.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct WorkerId {
     /// The node.
     pub node: NodeId,
@@ -27,7 +26,7 @@ impl WorkerId {
 }
 
 /// A worker's request for its next unit.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PullRequest {
     /// The job.
     pub job: JobId,
@@ -40,7 +39,7 @@ pub struct PullRequest {
 }
 
 /// The response to a pull.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub enum PullResponse {
     /// A unit to pack.
     Unit(Unit),
@@ -54,7 +53,7 @@ pub enum PullResponse {
 }
 
 /// A worker's report of durable progress or failure. An empty report is a heartbeat.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Report {
     /// The job.
     pub job: JobId,
@@ -75,7 +74,7 @@ pub struct Report {
 }
 
 /// A worker's request for a share of the bandwidth limit. The reply is how long to wait before uploading.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Reservation {
     /// The job.
     pub job: JobId,
