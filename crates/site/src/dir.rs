@@ -34,7 +34,7 @@ use crate::{Backend, Listed, Operation, Put, READ_LENGTH_MAX, Reply, SiteError};
 pub struct Dir {
     site: String,
     path: PathBuf,
-    held: Arc<DirHandle>,
+    handle: Arc<DirHandle>,
     store: LocalFileSystem,
     files: Files,
 }
@@ -46,15 +46,15 @@ impl Dir {
     /// [`SiteError::Dir`] if it does not exist or cannot be read.
     pub fn open(path: &Path) -> Result<Self, SiteError> {
         let (site, files) = (format!("file://{}", path.display()), Files::real());
-        let held = files.open_dir(path).map_err(|cause| dir_error(&site, cause))?;
+        let handle = files.open_dir(path).map_err(|cause| dir_error(&site, cause))?;
         let store = LocalFileSystem::new_with_prefix(path).map_err(|cause| dir_error(&site, cause))?;
-        Ok(Self { site, path: path.to_owned(), held: Arc::new(held), store: store.with_fsync(true), files })
+        Ok(Self { site, path: path.to_owned(), handle: Arc::new(handle), store: store.with_fsync(true), files })
     }
 
     /// Checks that the path still refers to the directory that was opened.
     async fn check_mount(&self) -> Result<(), SiteError> {
-        let held = Arc::clone(&self.held);
-        match blocking(move || held.is_at_path()).await {
+        let handle = Arc::clone(&self.handle);
+        match blocking(move || handle.is_at_path()).await {
             Ok(true) => Ok(()),
             Ok(false) => Err(SiteError::Replaced { site: self.site.clone() }),
             Err(cause) => Err(dir_error(&self.site, cause)),

@@ -228,7 +228,7 @@ async fn unreadable_block_pins_segment_without_quarantine() {
     close(sparse(&dir).await).await;
     // Unreadable headers scan as zeros, so compaction finds the blocks through the index.
     let disk = Arc::new(Failing::default());
-    let store = dir.open_watched(disk.clone()).await;
+    let store = dir.open_with_hook(disk.clone()).await;
     disk.set(Some((FileOperation::Read, EIO)));
     assert_eq!(compact(&store).await, 0);
     disk.set(None);
@@ -240,7 +240,7 @@ async fn unreadable_block_pins_segment_without_quarantine() {
 #[tokio::test]
 async fn compaction_reclaims_space_without_hole_punching() {
     let dir = Dir::new();
-    let store = dir.open_watched(Arc::new(Failing::with(FileOperation::PunchHole, EOPNOTSUPP))).await;
+    let store = dir.open_with_hook(Arc::new(Failing::with(FileOperation::PunchHole, EOPNOTSUPP))).await;
     put(&store, 0..2 * PER_SEGMENT).await;
     let first = dir.segments()[0].clone();
     remove(&store, [0, 1, 3, 5]).await;
@@ -256,7 +256,7 @@ async fn read_only_volume_is_not_compacted() {
     let dir = Dir::new();
     close(sparse(&dir).await).await;
     let disk = Arc::new(Failing::default());
-    let store = dir.open_watched(disk.clone()).await;
+    let store = dir.open_with_hook(disk.clone()).await;
     disk.set(Some((FileOperation::Write, EIO)));
     assert!(matches!(compact_once(&store).await, Err(BlockStoreError::Unwritable { .. })));
     disk.set(None);
@@ -353,7 +353,7 @@ impl FileHook for ReadBarrier {
 async fn block_removed_during_relocation_stays_removed() {
     let dir = Dir::new();
     let barrier = Arc::new(ReadBarrier::default());
-    let store = dir.open_watched(barrier.clone()).await;
+    let store = dir.open_with_hook(barrier.clone()).await;
     put(&store, 0..PER_SEGMENT + 1).await;
     remove(&store, 1..PER_SEGMENT - 1).await;
     let cursor = store.compact(None, STEP_BYTES).await.unwrap().next;
@@ -461,7 +461,7 @@ async fn segment_is_durably_retired_before_deletion() {
     let dir = Dir::new();
     close(sparse(&dir).await).await;
     let order = Arc::new(Order::default());
-    let store = dir.open_watched(Arc::clone(&order) as Arc<dyn FileHook>).await;
+    let store = dir.open_with_hook(Arc::clone(&order) as Arc<dyn FileHook>).await;
     order.0.lock().unwrap().clear();
     assert_eq!(compact(&store).await, 1);
     let operations: Vec<_> = order.0.lock().unwrap().iter().map(|(operation, _)| *operation).collect();

@@ -100,7 +100,7 @@ async fn io_error_at_any_step_loses_nothing() {
         for operation in 1_u64.. {
             let dir = prepared.copy();
             let disk = Arc::new(FailsAt { left: AtomicU64::new(NEVER), is_permanent });
-            let store = dir.open_watched(Arc::clone(&disk) as Arc<dyn FileHook>).await;
+            let store = dir.open_with_hook(Arc::clone(&disk) as Arc<dyn FileHook>).await;
             disk.left.store(operation, Ordering::Relaxed);
             let mut failed = false;
             for _ in 0..4 {
@@ -227,7 +227,7 @@ async fn power_loss_at_any_step_loses_nothing() {
     let earlier = dir.copy();
     let seed = testkit::seed();
     let disk = Arc::new(Power { dir: dir.path().to_owned(), seed, state: Mutex::default() });
-    let store = dir.open_watched(Arc::clone(&disk) as Arc<dyn FileHook>).await;
+    let store = dir.open_with_hook(Arc::clone(&disk) as Arc<dyn FileHook>).await;
     disk.begin();
     assert!(compact(&store).await >= 2);
     let mut images = disk.end();

@@ -150,7 +150,7 @@ async fn recovery_rewrites_and_syncs_last_batch() {
     let before = dir.files.read(&dir.last_segment()).unwrap();
 
     let writes = Arc::new(Writes::default());
-    let store = dir.open_watched(Arc::clone(&writes) as Arc<dyn FileHook>).await;
+    let store = dir.open_with_hook(Arc::clone(&writes) as Arc<dyn FileHook>).await;
     let seen = writes.0.lock().unwrap().clone();
     let [header, batch] = [FileOperation::Write; 2];
     assert_eq!(seen, [header, batch, FileOperation::Sync, FileOperation::SyncDir]);
@@ -321,7 +321,7 @@ async fn acknowledged_puts_survive_power_loss_at_any_sync() {
         images: Mutex::default(),
         seed: testkit::seed(),
     });
-    let store = dir.open_watched(capture.clone()).await;
+    let store = dir.open_with_hook(capture.clone()).await;
     let writers = (0..4).map(|writer| {
         let (store, capture) = (store.clone(), Arc::clone(&capture));
         async move {

@@ -310,7 +310,7 @@ impl FileHook for ReadErrors {
 async fn transient_read_error_does_not_quarantine() {
     let dir = Dir::new();
     let errors = Arc::new(ReadErrors::default());
-    let store = dir.open_watched(errors.clone()).await;
+    let store = dir.open_with_hook(errors.clone()).await;
     let all = [noisy_block(1, 10_000), noisy_block(2, 10_000)];
     store.put(all.to_vec()).await.unwrap();
 
@@ -351,7 +351,7 @@ async fn unreadable_block_counts_as_missing_until_rewritten() {
     store.put(all.to_vec()).await.unwrap();
     close(store).await;
     let first = dir.segments().remove(0);
-    let store = dir.open_watched(Arc::new(BadSectors(first))).await;
+    let store = dir.open_with_hook(Arc::new(BadSectors(first))).await;
     assert!(store.contains(id(1)).await.unwrap(), "not read yet");
     let before = store.usage().await.unwrap();
 
@@ -375,7 +375,7 @@ async fn unreadable_block_counts_as_missing_until_rewritten() {
 async fn successful_reread_clears_suspect_mark() {
     let dir = Dir::new();
     let errors = Arc::new(ReadErrors::default());
-    let store = dir.open_watched(errors.clone()).await;
+    let store = dir.open_with_hook(errors.clone()).await;
     let block = noisy_block(1, 10_000);
     store.put(vec![block.clone()]).await.unwrap();
     errors.enabled.store(true, Ordering::Relaxed);

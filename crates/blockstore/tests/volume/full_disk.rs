@@ -56,7 +56,7 @@ async fn enospc_fails_only_the_current_write() {
     for failing in [FileOperation::Write, FileOperation::Open] {
         let dir = Dir::new();
         let disk = Arc::new(Failing::default());
-        let store = dir.open_watched(disk.clone()).await;
+        let store = dir.open_with_hook(disk.clone()).await;
         let first: Vec<_> = (0..5).map(|sequence| noisy_block(sequence, 10_000)).collect();
         store.put(first.clone()).await.unwrap();
         disk.set(Some((failing, ENOSPC)));
@@ -86,7 +86,7 @@ async fn enospc_fails_only_the_current_write() {
 async fn enospc_at_segment_boundary_keeps_index_consistent() {
     let dir = Dir::new();
     let disk = Arc::new(Failing::default());
-    let store = dir.open_watched(disk.clone()).await;
+    let store = dir.open_with_hook(disk.clone()).await;
     let first = noisy_block(1, 30_000);
     let head_length = first.stored.len() - 30_000;
     store.put(vec![first]).await.unwrap();
@@ -113,7 +113,7 @@ async fn write_error_makes_volume_read_only() {
     for failing in [(FileOperation::Write, EIO), (FileOperation::Sync, EIO), (FileOperation::Sync, ENOSPC)] {
         let dir = Dir::new();
         let disk = Arc::new(Failing::default());
-        let store = dir.open_watched(disk.clone()).await;
+        let store = dir.open_with_hook(disk.clone()).await;
         store.put(vec![noisy_block(1, 1000)]).await.unwrap();
         disk.set(Some(failing));
         let rejected = store.put(vec![noisy_block(2, 1000)]).await.unwrap_err();
@@ -137,7 +137,7 @@ async fn reopen_recovers_after_disk_recovers() {
     for failing in [(FileOperation::Write, EIO), (FileOperation::Sync, EIO), (FileOperation::Open, EIO)] {
         let dir = Dir::new();
         let disk = Arc::new(Failing::default());
-        let store = dir.open_watched(disk.clone()).await;
+        let store = dir.open_with_hook(disk.clone()).await;
         store.reopen().await.expect("no-op on a healthy volume");
         // The next put needs a new segment.
         let first: Vec<_> = (0..6).map(|sequence| noisy_block(sequence, 10_000)).collect();
@@ -174,7 +174,7 @@ async fn reopen_recovers_after_disk_recovers() {
 async fn reopen_truncates_torn_record_after_failed_sync() {
     let dir = Dir::new();
     let disk = Arc::new(Failing::default());
-    let store = dir.open_watched(disk.clone()).await;
+    let store = dir.open_with_hook(disk.clone()).await;
     store.put(vec![noisy_block(1, 10_000)]).await.unwrap();
     let length = dir.last_segment().metadata().unwrap().len();
     disk.set(Some((FileOperation::Sync, EIO)));
@@ -195,7 +195,7 @@ async fn reopen_truncates_torn_record_after_failed_sync() {
 async fn reopen_clears_suspect_mark_of_replaced_record() {
     let dir = Dir::new();
     let disk = Arc::new(Failing::default());
-    let store = dir.open_watched(disk.clone()).await;
+    let store = dir.open_with_hook(disk.clone()).await;
     store.put(vec![noisy_block(1, 10_000), noisy_block(2, 10_000)]).await.unwrap();
     assert!(store.mark_suspect(id(1)).await.unwrap() && store.mark_suspect(id(2)).await.unwrap());
     disk.set(Some((FileOperation::Sync, EIO)));

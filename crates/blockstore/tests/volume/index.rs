@@ -68,7 +68,7 @@ async fn volume_opens_with_corrupt_sst() {
 #[tokio::test]
 async fn online_index_corruption_is_reported_and_repaired() {
     let (dir, disk, all) = (Dir::new(), Arc::new(Failing::default()), many_blocks());
-    let store = dir.open_watched(disk.clone()).await;
+    let store = dir.open_with_hook(disk.clone()).await;
     store.put(all.clone()).await.unwrap();
     // Force a reopen, which flushes the index to an SST file.
     disk.set(Some((FileOperation::Write, EIO)));

@@ -68,8 +68,8 @@ impl Dir {
         self.open_with(self.options(), Files::real()).await.expect("open volume")
     }
 
-    pub async fn open_watched(&self, watch: Arc<dyn FileHook>) -> BlockStore {
-        self.open_with(self.options(), Files::with_hook(watch)).await.expect("open volume")
+    pub async fn open_with_hook(&self, hook: Arc<dyn FileHook>) -> BlockStore {
+        self.open_with(self.options(), Files::with_hook(hook)).await.expect("open volume")
     }
 
     pub async fn open_with(&self, options: Options, files: Files) -> Result<BlockStore, BlockStoreError> {
