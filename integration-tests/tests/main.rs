@@ -27,6 +27,7 @@ mod guides;
 #[cfg(test)]
 mod lossy_disk;
 #[cfg(test)]
+mod node_names;
 mod paths;
 #[cfg(test)]
 mod power;

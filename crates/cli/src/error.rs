@@ -9,7 +9,7 @@ use restore::{RestoreError, TargetError};
 use runtime::FileError;
 use site::SiteError;
 use thiserror::Error;
-use types::{Epoch, ErrorKind, NodeId};
+use types::{Epoch, ErrorKind};
 
 use crate::exit::{Exit, Signal};
 
@@ -83,7 +83,7 @@ pub enum CliError {
         "node {node} has the only replica of {}, and replacing it would lose data: bring it back online until \
          `holdfast cluster status` shows no missing replicas, or use --accept-loss", plural(*blocks, "block")
     )]
-    LastReplicas { node: NodeId, blocks: u64 },
+    LastReplicas { node: String, blocks: u64 },
     /// Some items failed. Each failure has already been printed.
     #[error("{} failed; see above", plural(*failed, what))]
     Partial { failed: u64, what: &'static str },

@@ -33,8 +33,8 @@ impl ReplicatedState {
     /// # Errors
     /// Raft failed, or the state machine rejected the operation.
     pub async fn propose_for(&self, principal: Principal, operation: Operation) -> Result<Outcome, ClusterError> {
-        let request = RequestId::current().map(|request| request.to_string());
-        let author = Some(Author { principal, node: self.node, request_id: request });
+        let request_id = RequestId::current().map(|request| request.to_string());
+        let author = Some(Author { principal, node: self.node, request_id });
         let results = self.consensus.propose(vec![Request { key: None, author, operation }]).await?;
         let result = results.into_iter().next().ok_or_else(|| ClusterError::InvalidResponse {
             peer: "the leader".to_owned(),

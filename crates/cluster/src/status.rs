@@ -52,7 +52,7 @@ impl LocalStatus for NodeReporter {
 }
 
 fn failed_volume(FailedVolume { volume, dir, reason, transient }: FailedVolume) -> v1::FailedVolume {
-    v1::FailedVolume { volume: volume.to_string(), dir: dir.display().to_string(), reason, transient: transient }
+    v1::FailedVolume { volume: volume.to_string(), dir: dir.display().to_string(), reason, transient }
 }
 
 /// Which nodes a status covers.
@@ -126,6 +126,10 @@ impl Records {
         })
     }
 
+    fn name(&self, id: NodeId) -> String {
+        self.nodes.iter().find(|node| node.id == id).map_or_else(|| id.to_string(), |node| node.name.clone())
+    }
+
     fn backlog(&self, node: NodeId) -> Option<&Backlog> {
         self.backlogs.iter().find(|backlog| backlog.node == node)
     }
@@ -158,12 +162,12 @@ impl Records {
                  clock or run `holdfast cluster accept-time`."
             ));
         }
-        warnings.extend(divergence_warnings(&self.divergent));
+        warnings.extend(divergence_warnings(&self.divergent, |node| self.name(node)));
         warnings
     }
 
     fn node_warnings(&self, status: &v1::NodeStatus) -> Vec<String> {
-        let (node, mut warnings) = (node_id(status), Vec::new());
+        let (node, mut warnings) = (self.name(node_id(status)), Vec::new());
         if !status.reachable {
             warnings.push(format!("Node {node} is unreachable."));
         }
@@ -176,7 +180,7 @@ impl Records {
         for volume in &status.unreconciled_volumes {
             warnings.push(format!("Node {node}: volume {volume} may have lost replicas and is being checked."));
         }
-        if let Some(backlog) = self.backlog(node) {
+        if let Some(backlog) = self.backlog(node_id(status)) {
             let age = Duration::from_secs(self.state_time.seconds_after(backlog.since).max(1));
             warnings.push(format!("Node {node} is missing {}, for up to {age:?}.", count(backlog.replicas, "replica")));
         }

@@ -45,11 +45,12 @@ pub struct BackupHost {
     pub keystore: Keystore,
 }
 
-/// Registers this process's incarnation and address, then starts the backup runner and publishes it in `handle`.
+/// Registers this process's incarnation, name and address, then starts the backup runner and publishes it in `handle`.
 pub struct BackupLauncher {
     pub host: Arc<BackupHost>,
     pub platform: Platform,
     pub tasks: runtime::Tasks,
+    pub name: String,
     pub address: String,
     pub scratch_dir: PathBuf,
     pub object_bytes: usize,
@@ -63,6 +64,7 @@ impl BackupLauncher {
         let register = || {
             state.propose(Operation::Register(Registration::StartNode {
                 node: state.node,
+                name: self.name.clone(),
                 address: self.address.clone(),
             }))
         };

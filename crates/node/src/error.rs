@@ -38,7 +38,7 @@ pub enum NodeError {
     #[error(transparent)]
     Token(#[from] TokenError),
     #[error(transparent)]
-    TokenBook(#[from] TokenStoreError),
+    TokenStore(#[from] TokenStoreError),
     /// The cluster named by a join token could not be reached or verified.
     #[error("{source}{}", cause_of(source))]
     Pinned {
@@ -73,7 +73,7 @@ pub enum NodeError {
     Task(#[from] TaskFailure),
     /// Tasks did not stop in time.
     #[error(transparent)]
-    Stuck(#[from] CloseTimeout),
+    TasksTimeout(#[from] CloseTimeout),
 }
 
 impl From<NodeError> for Failure {
@@ -88,7 +88,7 @@ impl From<NodeError> for Failure {
             NodeError::MissingSecret { .. } => (ErrorKind::Corrupt, "missing_secret"),
             NodeError::Identity(error) => (error.kind(), "identity"),
             NodeError::Token(error) => (error.kind(), "bad_token"),
-            NodeError::TokenBook(error) => (error.kind(), "token_refused"),
+            NodeError::TokenStore(error) => (error.kind(), "token_refused"),
             NodeError::Pinned { source } => (source.kind(), "cluster_not_found"),
             NodeError::Pki(error) => (error.kind(), "node"),
             NodeError::Config(error) => (error.kind(), "node"),
@@ -103,7 +103,7 @@ impl From<NodeError> for Failure {
             | NodeError::CatchUpTimeout { .. }
             | NodeError::CloseTimeout { .. }
             | NodeError::Task(_)
-            | NodeError::Stuck(_) => (ErrorKind::Internal, "node"),
+            | NodeError::TasksTimeout(_) => (ErrorKind::Internal, "node"),
         };
         Self::new(kind, code, message)
     }

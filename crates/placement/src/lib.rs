@@ -1,5 +1,13 @@
 //! Placement policy: decides which volumes store which data. Pure and deterministic; performs no I/O.
+//!
+//! - [`spread()`] lays out the placement groups of a new pool.
+//! - [`PlacementMap`] chooses the placement group for new blocks.
+//! - [`reassign()`] chooses new volumes for lost replicas.
 
+mod map;
 mod reassign;
+mod spread;
 
+pub use map::{Group, PlacementKey, PlacementMap};
 pub use reassign::{Candidate, Reassignment, reassign};
+pub use spread::spread;

@@ -13,7 +13,7 @@ pub struct Candidate {
     pub volumes: Vec<VolumeId>,
 }
 
-/// The result of [`reassign`].
+/// The result of [`reassign()`].
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Reassignment {
     /// The replicas to move.

@@ -110,6 +110,8 @@ pub enum Registration {
     StartNode {
         /// The node.
         node: NodeId,
+        /// The name that it requests; see [`NewNode::name`].
+        name: String,
         /// Its current address.
         address: String,
     },
@@ -169,6 +171,8 @@ pub enum Registration {
 /// A node to register.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NewNode {
+    /// The name that it requests. An invalid name is replaced by `node`; a taken one gets the node ID as a suffix.
+    pub name: String,
     /// The `host:port` that it advertises.
     pub address: String,
     /// Its volumes.

@@ -165,7 +165,11 @@ fn removals(operations: &mut Vec<Operation>) {
     let (schedule, run) = (ScheduleId(last(operations)), ScheduledRun::Rejected { reason: "no space".to_owned() });
     operations.push(Operation::Schedule(ScheduleOperation::Run { schedule, version: 1, at: TIME, run }));
     operations.push(Operation::Register(Registration::DeletePolicy { policy }));
-    operations.push(Operation::Register(Registration::StartNode { node, address: "127.0.0.9:7400".to_owned() }));
+    operations.push(Operation::Register(Registration::StartNode {
+        node,
+        name: "node".to_owned(),
+        address: "127.0.0.9:7400".to_owned(),
+    }));
 }
 
 /// Adds a lost replica and a replica reassignment.
@@ -326,6 +330,7 @@ const VOLUME: VolumeId = VolumeId(Uuid::from_u128(21));
 
 fn new_node(number: u64) -> NewNode {
     NewNode {
+        name: "node".to_owned(),
         address: format!("127.0.0.{number}:7400"),
         volumes: vec![VOLUME],
         key_fingerprint: format!("{number:064x}"),

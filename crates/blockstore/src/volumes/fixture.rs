@@ -85,14 +85,14 @@ impl Fixture {
         let dirs = ["first", "second"].map(|name| dir.path().join(name));
         let disks = Disks { first: dirs[0].clone(), mode: Mutex::new(DiskMode::Healthy), changed: Condvar::new() };
         let disks = Arc::new(disks);
-        let outside = Context {
+        let context = Context {
             files: Files::with_hook(disks.clone()),
             tasks,
             seed: Seed::from_os(),
             metrics: BlockStoreMetrics::new(&Metrics::new()),
         };
         let mut opener =
-            Opener { clock: Clock::real(), segment_bytes: 256 << 20, reserve_bytes: 0, capacity_bytes: None, outside };
+            Opener { clock: Clock::real(), segment_bytes: 256 << 20, reserve_bytes: 0, capacity_bytes: None, context };
         configure(&mut opener);
         let volumes = opener.create(&dirs).await.unwrap();
         let (first, second) = (volumes.ids[0], volumes.ids[1]);

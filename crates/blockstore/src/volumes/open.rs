@@ -36,7 +36,7 @@ pub struct Opener {
     /// The capacity of each volume; `None` uses the whole disk except the reserve.
     pub capacity_bytes: Option<u64>,
     /// Passed to each block store.
-    pub outside: Context,
+    pub context: Context,
 }
 
 impl Opener {
@@ -120,7 +120,7 @@ impl Opener {
             capacity_bytes: self.capacity_bytes,
             ..Options::new(dir)
         };
-        BlockStore::open(options, self.outside.clone()).boxed()
+        BlockStore::open(options, self.context.clone()).boxed()
     }
 }
 

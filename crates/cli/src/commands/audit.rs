@@ -7,6 +7,7 @@ use types::Timestamp;
 use wire::v1;
 use wire::v1::principal::Principal;
 
+use crate::commands::node_names::NodeNames;
 use crate::error::CliError;
 use crate::invocation::Invocation;
 use crate::ui::text;
@@ -28,8 +29,9 @@ pub struct Arguments {
 pub async fn run(arguments: Arguments, invocation: &mut Invocation) -> Result<(), CliError> {
     let Arguments { since, before, limit } = arguments;
     let request = v1::ListAuditRequest { before, since: since.map(Into::into), limit };
-    let log = invocation.connect().await?.audit_log(request).await?;
-    let rows: Vec<_> = log.records.iter().map(|record| (cells(record), value(record))).collect();
+    let client = invocation.connect().await?;
+    let (log, names) = (client.audit_log(request).await?, NodeNames::fetch(&client).await?);
+    let rows: Vec<_> = log.records.iter().map(|record| (cells(record, &names), value(record))).collect();
     invocation.output.table(&["REVISION", "TIME", "PRINCIPAL", "NODE", "ACTION", "RESOURCE", "RESULT"], &rows)?;
     let is_last_page = log.records.len() < limit as usize;
     if is_last_page && since.is_none() && log.truncated > 0 {
@@ -48,12 +50,12 @@ fn since(input: &str) -> Result<Timestamp, String> {
     Ok(Timestamp { seconds: now.seconds.saturating_sub(ago.as_secs()), nanoseconds: now.nanoseconds })
 }
 
-fn principal_name(record: &v1::AuditRecord) -> String {
+fn principal_name(record: &v1::AuditRecord, names: &NodeNames) -> String {
     match record.principal.as_ref().and_then(|principal_of| principal_of.principal.as_ref()) {
         Some(Principal::Admin(name)) => format!("admin {name}"),
         Some(Principal::User(uid)) => format!("user {uid}"),
         Some(Principal::Token(fingerprint)) => format!("token {fingerprint}"),
-        Some(Principal::Node(node)) => format!("node {node}"),
+        Some(Principal::Node(node)) => format!("node {}", names.name(*node)),
         None => "-".to_owned(),
     }
 }
@@ -62,7 +64,7 @@ fn time(record: &v1::AuditRecord) -> Option<Timestamp> {
     record.at?.try_into().ok()
 }
 
-fn cells(record: &v1::AuditRecord) -> Vec<String> {
+fn cells(record: &v1::AuditRecord, names: &NodeNames) -> Vec<String> {
     let escape = |text: &str| client::printable(text.as_bytes());
     let result = match &record.error {
         Some(error) => format!("rejected: {}", escape(&error.message)),
@@ -71,8 +73,8 @@ fn cells(record: &v1::AuditRecord) -> Vec<String> {
     vec![
         record.revision.to_string(),
         time(record).map_or_else(|| "-".to_owned(), text::time),
-        escape(&principal_name(record)),
-        record.node.to_string(),
+        escape(&principal_name(record, names)),
+        names.name(record.node),
         record.action.clone(),
         escape(&record.resource),
         result,
@@ -128,13 +130,17 @@ mod tests {
             resource: "clo\nud".to_owned(),
             error: Some(error),
         };
-        let cells = cells(&record);
-        assert_eq!(cells[..5], ["9", "1970-01-01T00:00:07Z", "admin ada", "3", "site.remove"]);
+        let names = NodeNames([(3, "nas".to_owned())].into());
+        let cells = cells(&record, &names);
+        assert_eq!(cells[..5], ["9", "1970-01-01T00:00:07Z", "admin ada", "nas", "site.remove"]);
         assert!(!cells[5].contains('\n'), "control characters are escaped");
         assert_eq!(cells[6], "rejected: it is in use");
         let value = value(&record);
         assert_eq!((&value["principal"]["admin"], &value["error"]["code"]), (&json!("ada"), &json!("in_use")));
         let accepted = v1::AuditRecord { error: None, principal: principal_of(Principal::User(0)), ..record };
-        assert_eq!((principal_name(&accepted), self::value(&accepted)["error"].is_null()), ("user 0".to_owned(), true));
+        assert_eq!(
+            (principal_name(&accepted, &names), self::value(&accepted)["error"].is_null()),
+            ("user 0".to_owned(), true)
+        );
     }
 }

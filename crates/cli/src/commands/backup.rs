@@ -6,6 +6,7 @@ use serde_json::{Value, json};
 use types::{Epoch, Job, JobId, JobPhase, Policy, Shrinkage, Timestamp};
 
 use super::{examples, find_policy};
+use crate::commands::node_names::NodeNames;
 use crate::error::CliError;
 use crate::invocation::Invocation;
 use crate::ui::output::warn;
@@ -123,7 +124,9 @@ async fn wait_for_job(job: &Job, client: &Client, invocation: &mut Invocation) -
 
 async fn show(job: &Job, client: &Client, invocation: &mut Invocation) -> Result<(), CliError> {
     let policies = client.policies().await?;
-    invocation.output.result(details(job, &policies), &value(job, &policies))
+    // Only a running job shows a node.
+    let names = if job.is_finished() { NodeNames::default() } else { NodeNames::fetch(client).await? };
+    invocation.output.result(details(job, &policies, &names), &value(job, &policies))
 }
 
 fn check_outcome(job: &Job) -> Result<(), CliError> {
@@ -170,7 +173,7 @@ fn summary_line(job: &Job) -> String {
 }
 
 /// Formats the detailed status of a job.
-fn details(job: &Job, policies: &[Policy]) -> String {
+fn details(job: &Job, policies: &[Policy], names: &NodeNames) -> String {
     let mut lines = vec![
         summary_line(job),
         format!("  policy {}, started {}", policy_name(job, policies), text::time(job.started)),
@@ -178,7 +181,7 @@ fn details(job: &Job, policies: &[Policy]) -> String {
     match &job.phase {
         JobPhase::Failed(reason) => lines.push(format!("  {reason}")),
         JobPhase::Packing | JobPhase::Coalescing | JobPhase::Committing(_) => {
-            lines.push(format!("  coordinator: node {}", job.coordinator));
+            lines.push(format!("  coordinator: node {}", names.name(job.coordinator.0)));
         }
         JobPhase::Succeeded(_) | JobPhase::Cancelled => {}
     }
@@ -289,9 +292,10 @@ mod tests {
 
     #[test]
     fn status_shows_failure_reason_or_coordinator() {
-        let failed = details(&job(JobPhase::Failed("the mount is gone".to_owned())), &[policy()]);
+        let names = NodeNames([(4, "nas".to_owned())].into());
+        let failed = details(&job(JobPhase::Failed("the mount is gone".to_owned())), &[policy()], &names);
         assert!(failed.starts_with("job 7: backup 3 failed after 5.0 s"), "{failed}");
         assert!(failed.ends_with("\n  policy nightly, started 1970-01-01T00:00:00Z\n  the mount is gone"), "{failed}");
-        assert!(details(&job(JobPhase::Packing), &[]).ends_with("\n  coordinator: node 4"));
+        assert!(details(&job(JobPhase::Packing), &[], &names).ends_with("\n  coordinator: node nas"));
     }
 }

@@ -10,6 +10,7 @@ mod cluster;
 mod completions;
 mod context;
 mod fs;
+mod node_names;
 mod policy;
 mod quota;
 mod repo;

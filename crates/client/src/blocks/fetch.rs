@@ -3,13 +3,13 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use placement::Group;
 use runtime::blocking;
 use types::{BlockId, BlockPart, Digest, Extent, PgId};
 use wire::{Failure, InvalidMessage, v1};
 
 use crate::blocks::publish::Unpublished;
 use crate::blocks::put::EncodedBlock;
-use crate::connection::placement::Group;
 use crate::connection::router::TimeoutClass;
 use crate::error::{check_count, served};
 use crate::{Client, ClientError, PlacementKey, Session};
@@ -83,7 +83,7 @@ impl Session {
         let client = self.client();
         let placement = client.router().retry("list the placement groups", |_| client.placement()).await?;
         let is_stale =
-            |block: &Unpublished| !placement.has(Group { id: block.new.extent.pg, version: block.new.pg_version });
+            |block: &Unpublished| !placement.contains(Group { id: block.new.extent.pg, version: block.new.pg_version });
         let cause = if blocks.iter().any(is_stale) { Cause::GroupsChanged } else { Cause::of(failure, &blocks) };
         let must_move = |block: &Unpublished| match cause {
             Cause::GroupsChanged => is_stale(block),

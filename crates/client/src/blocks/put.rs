@@ -10,12 +10,12 @@ use std::mem;
 use block::{CHUNK_LENGTH_MIN, Chunker, ChunkerOptions};
 use bytes::Bytes;
 use futures::future::try_join_all;
+use placement::Group;
 use runtime::blocking;
 use types::{Digest, ErrorKind, Extent, NewExtent, PgVersion, ReplicaSet};
 use wire::{InvalidMessage, code, v1};
 
 use crate::blocks::publish::Unpublished;
-use crate::connection::placement::Group;
 use crate::connection::router::TimeoutClass;
 use crate::session::block_ids::Reserved;
 use crate::{ClientError, PlacementKey, Session};
@@ -87,7 +87,10 @@ impl Session {
         let placement = client.router().retry("list the placement groups", |_| client.placement()).await?;
         let mut groups = BTreeMap::<_, Vec<(usize, EncodedBlock)>>::new();
         for (index, block) in blocks.into_iter().enumerate() {
-            groups.entry(placement.choose(block.key, first)?.id).or_default().push((index, block));
+            groups
+                .entry(placement.choose(block.key, first).ok_or(ClientError::NoPlacement)?.id)
+                .or_default()
+                .push((index, block));
         }
         let requests = groups.into_values().flat_map(requests);
         let put = try_join_all(requests.map(|request| self.put_request(request, first))).await?;
@@ -143,7 +146,7 @@ impl PutBatch<'_> {
 
     async fn replicate(&mut self, attempt: u32) -> Result<ReplicaSet, ClientError> {
         let client = self.session.client();
-        let group = client.placement().await?.choose(self.key, attempt)?;
+        let group = client.placement().await?.choose(self.key, attempt).ok_or(ClientError::NoPlacement)?;
         let request =
             v1::ReplicateRequest { pg: group.id.0, pg_version: group.version.0, blocks: self.messages(group) };
         let send = |to: wire::Connection| async move { to.blocks().replicate(request).await };

@@ -72,7 +72,7 @@ impl Task for FreedCollector {
         replicas.retain(|replica| removed.contains(&replica.block));
         if !replicas.is_empty() {
             tracing::debug!(replicas = replicas.len(), "deleted freed replicas");
-            self.state.propose(Operation::Change(Change::AcknowledgeFreed { node, replicas: replicas })).await?;
+            self.state.propose(Operation::Change(Change::AcknowledgeFreed { node, replicas })).await?;
         }
         if let Some(error) = failure {
             // Continue with the next page: one failed volume must not delay the others.

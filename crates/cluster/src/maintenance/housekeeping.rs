@@ -91,7 +91,7 @@ impl Housekeeper {
     async fn acknowledge_for_replaced_node(&self) -> Result<bool, ClusterError> {
         let freed = self.state.read_local(|view| view.freed_on_replaced_node(ROWS_PER_STEP as usize)).await?;
         let Some((node, replicas)) = freed else { return Ok(false) };
-        self.state.propose(Operation::Change(Change::AcknowledgeFreed { node, replicas: replicas })).await?;
+        self.state.propose(Operation::Change(Change::AcknowledgeFreed { node, replicas })).await?;
         Ok(true)
     }
 

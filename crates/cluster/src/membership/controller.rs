@@ -99,7 +99,14 @@ mod tests {
 
     fn node(id: u64) -> Node {
         let (address, key_fingerprint) = (format!("n{id}:7400"), String::new());
-        Node { id: NodeId(id), address, volumes: Vec::new(), incarnation: Incarnation(0), key_fingerprint }
+        Node {
+            id: NodeId(id),
+            name: "node".to_owned(),
+            address,
+            volumes: Vec::new(),
+            incarnation: Incarnation(0),
+            key_fingerprint,
+        }
     }
 
     #[tokio::test(start_paused = true)]

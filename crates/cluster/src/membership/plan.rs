@@ -132,6 +132,7 @@ mod tests {
     fn node(id: u64) -> Node {
         Node {
             id: NodeId(id),
+            name: "node".to_owned(),
             address: format!("n{id}:7400"),
             volumes: vec![VolumeId(uuid::Uuid::from_u128(id.into()))],
             incarnation: Incarnation(0),

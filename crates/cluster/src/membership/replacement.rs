@@ -91,9 +91,8 @@ mod tests {
     #[test]
     fn transiently_failed_volume_keeps_replicas_but_receives_none() {
         let (mut status, volumes) = node_with_two_volumes();
-        let failed = |transient| {
-            vec![v1::FailedVolume { volume: volumes[0].to_string(), transient: transient, ..Default::default() }]
-        };
+        let failed =
+            |transient| vec![v1::FailedVolume { volume: volumes[0].to_string(), transient, ..Default::default() }];
         status.failed_volumes = failed(true);
         assert_eq!((surviving_volumes(&status, &[]), working_volumes(&status)), (volumes.to_vec(), vec![volumes[1]]));
         assert_eq!(surviving_volumes(&status, &volumes), [volumes[1]], "only a failed volume can be declared lost");

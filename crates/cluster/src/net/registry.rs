@@ -118,6 +118,7 @@ mod tests {
     fn node(id: u64, address: &str) -> Node {
         Node {
             id: NodeId(id),
+            name: "node".to_owned(),
             address: address.to_owned(),
             volumes: Vec::new(),
             incarnation: Incarnation(0),

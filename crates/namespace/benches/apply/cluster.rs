@@ -45,7 +45,11 @@ pub const OPERATIONS: &[(&str, Prepare)] = &[
     }),
     ("add a node", |fixture| Operation::Register(Registration::AddNode(fixture.new_node()))),
     ("start a node", |fixture| {
-        Operation::Register(Registration::StartNode { node: fixture.node, address: "127.0.0.1:1".to_owned() })
+        Operation::Register(Registration::StartNode {
+            node: fixture.node,
+            name: "node".to_owned(),
+            address: "127.0.0.1:1".to_owned(),
+        })
     }),
     // A pool is formed only once, so this measures the no-op path.
     ("form the pool again", |fixture| {

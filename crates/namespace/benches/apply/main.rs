@@ -72,7 +72,12 @@ impl Fixture {
 
     fn new_node(&self) -> NewNode {
         let key_fingerprint = format!("{:064x}", self.next);
-        NewNode { address: "127.0.0.1:1".to_owned(), volumes: vec![VolumeId(Uuid::nil())], key_fingerprint }
+        NewNode {
+            name: "node".to_owned(),
+            address: "127.0.0.1:1".to_owned(),
+            volumes: vec![VolumeId(Uuid::nil())],
+            key_fingerprint,
+        }
     }
 
     fn view(&self) -> View {

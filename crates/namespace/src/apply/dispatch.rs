@@ -113,7 +113,7 @@ pub fn run_deferred_work(tx: &mut Transaction<'_>) -> Result<(), StoreError> {
 fn perform_registration(tx: &mut Transaction<'_>, registration: &Registration) -> Result<Outcome, Failure> {
     match registration {
         Registration::AddNode(node) => registry::add_node(tx, node),
-        Registration::StartNode { node, address } => registry::start_node(tx, *node, address),
+        Registration::StartNode { node, name, address } => registry::start_node(tx, *node, name, address),
         Registration::FormPool { replicas, groups, nodes } => registry::form_pool(tx, *replicas, *groups, nodes),
         Registration::ReassignReplicas { replicas } => backfill::reassign_replicas(tx, replicas),
         Registration::AddSite(site) => site::add(tx, site),

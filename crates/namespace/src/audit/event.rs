@@ -62,7 +62,7 @@ fn registration_event(tx: &Transaction<'_>, registration: &Registration) -> Resu
             }
             (Action::AddNode, node.address.clone())
         }
-        Registration::StartNode { node, address } => match tx.row::<Nodes>(node)? {
+        Registration::StartNode { node, address, .. } => match tx.row::<Nodes>(node)? {
             Some(known) if known.address != *address => {
                 (Action::MoveNode, describe_move(*node, &known.address, address))
             }

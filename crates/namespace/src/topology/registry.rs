@@ -1,9 +1,6 @@
 //! Node registration and initial placement.
 
-use types::{
-    Incarnation, NewNode, Node, NodeId, OperationError, Outcome, PgId, PgVersion, PlacementGroup, Pool, PoolId,
-    Quantity, RecordKind, Replica, ReplicaState,
-};
+use types::{Incarnation, NewNode, Node, NodeId, OperationError, Outcome, Pool, PoolId, Quantity, RecordKind};
 
 use crate::error::{Failure, no_record, out_of_range};
 use crate::schema::keys::{KeyRange, NameKey, Named};
@@ -29,8 +26,10 @@ pub fn add_node(tx: &mut Transaction<'_>, new: &NewNode) -> Result<Outcome, Fail
         return Ok(Outcome::Node(existing(tx, NodeId(id))?));
     }
     let first = tx.rows::<Nodes>(KeyRange::all()).next().transpose()?.is_none();
+    let id = NodeId(if first { GENESIS.0 } else { tx.revision().0 });
     let node = Node {
-        id: NodeId(if first { GENESIS.0 } else { tx.revision().0 }),
+        id,
+        name: unique_name(tx, id, &new.name)?,
         address: new.address.clone(),
         volumes: new.volumes.clone(),
         incarnation: Incarnation(0),
@@ -41,13 +40,24 @@ pub fn add_node(tx: &mut Transaction<'_>, new: &NewNode) -> Result<Outcome, Fail
     Ok(Outcome::Node(node))
 }
 
-/// Assigns a starting process its incarnation: the current revision.
-pub fn start_node(tx: &mut Transaction<'_>, id: NodeId, address: &str) -> Result<Outcome, Failure> {
+/// Updates a starting node's name and address, and assigns its incarnation: the current revision.
+pub fn start_node(tx: &mut Transaction<'_>, id: NodeId, name: &str, address: &str) -> Result<Outcome, Failure> {
     let mut node = existing(tx, id)?;
+    node.name = unique_name(tx, id, name)?;
     address.clone_into(&mut node.address);
     node.incarnation = Incarnation(tx.revision().0);
     tx.put::<Nodes>(&id, &node);
     Ok(Outcome::Incarnation(node.incarnation))
+}
+
+/// Returns the requested name, with the node ID appended until no other node has it.
+fn unique_name(tx: &Transaction<'_>, id: NodeId, requested: &str) -> Result<String, Failure> {
+    let nodes = tx.rows::<Nodes>(KeyRange::all()).collect::<Result<Vec<_>, _>>()?;
+    let mut name = if Node::is_valid_name(requested) { requested } else { "node" }.to_owned();
+    while nodes.iter().any(|(_, node)| node.id != id && node.name == name) {
+        name = format!("{name}-{id}");
+    }
+    Ok(name)
 }
 
 /// Creates the first pool. No-op if a pool exists.
@@ -60,7 +70,7 @@ pub fn form_pool(tx: &mut Transaction<'_>, replicas: u16, groups: u32, nodes: &[
     members.dedup_by_key(|node| node.id);
     check_pool(replicas, groups, &members)?;
     let pool = Pool { id: PoolId(1), replicas };
-    for group in spread(&pool, groups, &members) {
+    for group in placement::spread(&pool, groups, &members) {
         tx.put::<Pgs>(&group.id, &group);
     }
     tx.put::<Pools>(&pool.id, &pool);
@@ -81,31 +91,12 @@ fn check_pool(replicas: u16, groups: u32, members: &[Node]) -> Result<(), Operat
     }
 }
 
-/// Places each group on consecutive nodes of a ring, advancing one node per group to balance the load. Each trip around
-/// the ring uses the nodes' next volumes.
-fn spread(pool: &Pool, groups: u32, members: &[Node]) -> Vec<PlacementGroup> {
-    let group = |number: u32| {
-        let start = number as usize;
-        let round = start / members.len();
-        let replica = |index: usize| {
-            let node = members.iter().cycle().nth((start + index) % members.len())?;
-            let volume = *node.volumes.iter().cycle().nth(round % node.volumes.len())?;
-            Some(Replica { node: node.id, volume, state: ReplicaState::Active })
-        };
-        let replicas = (0..usize::from(pool.replicas)).filter_map(replica).collect();
-        PlacementGroup { id: PgId(number + 1), pool: pool.id, version: PgVersion(1), replicas }
-    };
-    (0..groups).map(group).collect()
-}
-
 fn existing(tx: &Transaction<'_>, id: NodeId) -> Result<Node, Failure> {
     Ok(tx.row::<Nodes>(&id)?.ok_or(OperationError::NoNode { node: id })?)
 }
 
 #[cfg(test)]
 mod tests {
-    use std::collections::{BTreeMap, BTreeSet};
-
     use types::VolumeId;
     use uuid::Uuid;
 
@@ -114,23 +105,7 @@ mod tests {
     fn node(id: u64, volumes: u128) -> Node {
         let volumes = (0..volumes).map(|volume| VolumeId(Uuid::from_u128(u128::from(id) * 100 + volume))).collect();
         let (address, key_fingerprint) = (String::new(), String::new());
-        Node { id: NodeId(id), address, volumes, incarnation: Incarnation(0), key_fingerprint }
-    }
-
-    #[test]
-    fn spread_uses_distinct_nodes_and_balances_volumes() {
-        let members = [node(1, 2), node(4, 2), node(9, 2), node(12, 2), node(20, 2)];
-        let groups = spread(&Pool { id: PoolId(1), replicas: 3 }, 60, &members);
-        let mut replicas: BTreeMap<(NodeId, VolumeId), usize> = BTreeMap::new();
-        for group in &groups {
-            let nodes: BTreeSet<_> = group.replicas.iter().map(|replica| replica.node).collect();
-            assert_eq!(nodes.len(), 3, "{group:?}");
-            for replica in &group.replicas {
-                *replicas.entry((replica.node, replica.volume)).or_default() += 1;
-            }
-        }
-        assert_eq!(replicas.len(), 10);
-        assert!(replicas.values().all(|&count| count == 18), "{replicas:?}");
+        Node { id: NodeId(id), name: format!("n{id}"), address, volumes, incarnation: Incarnation(0), key_fingerprint }
     }
 
     #[test]

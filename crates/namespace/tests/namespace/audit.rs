@@ -98,7 +98,8 @@ fn routine_operations_are_not_audited() {
     fixture.remove(Lin::ROOT, "nothing").unwrap_err();
     fixture.tick(3);
     fixture.add_node(1);
-    let start = |address: &str| Registration::StartNode { node: NodeId(1), address: address.into() };
+    let start =
+        |address: &str| Registration::StartNode { node: NodeId(1), name: "node".to_owned(), address: address.into() };
     fixture.run(Operation::Register(start("n1:7000"))).unwrap();
     fixture.run(Operation::CloseSession { session }).unwrap();
     assert_eq!(fixture.log(), bootstrap_log);

@@ -91,7 +91,7 @@ fn node_id_is_stable_and_incarnation_increases() {
     assert_ne!(first, second);
     let start = |fixture: &mut Fixture, node| match register(
         fixture,
-        Registration::StartNode { node, address: "n:1".into() },
+        Registration::StartNode { node, name: "node".to_owned(), address: "n:1".into() },
     ) {
         Ok(Outcome::Incarnation(incarnation)) => incarnation,
         other => panic!("{other:?}"),
@@ -101,7 +101,10 @@ fn node_id_is_stable_and_incarnation_increases() {
     assert_eq!(fixture.view().node(second).unwrap().address, "n:1");
     let fingerprint = fixture.view().node(second).unwrap().key_fingerprint;
     assert_eq!(fixture.view().node_by_fingerprint(&fingerprint).unwrap().unwrap().id, second);
-    let missing = register(&mut fixture, Registration::StartNode { node: NodeId(99), address: String::new() });
+    let missing = register(
+        &mut fixture,
+        Registration::StartNode { node: NodeId(99), name: "node".to_owned(), address: String::new() },
+    );
     assert_eq!(missing, Err(OperationError::NoNode { node: NodeId(99) }));
     fixture.check();
 }
@@ -117,7 +120,8 @@ fn pool_is_formed_once() {
     assert_eq!(fixture.view().pools().unwrap().len(), 1);
     assert_eq!(fixture.view().pools().unwrap()[0].replicas, 3);
     assert_eq!(fixture.view().placement_groups().unwrap().len(), 6);
-    let empty = NewNode { address: "n9".into(), volumes: Vec::new(), key_fingerprint: "9".into() };
+    let empty =
+        NewNode { name: "node".to_owned(), address: "n9".into(), volumes: Vec::new(), key_fingerprint: "9".into() };
     register(&mut fixture, Registration::AddNode(empty)).unwrap();
 }
 

@@ -96,6 +96,7 @@ impl Fixture {
 
     pub fn add_node(&mut self, number: u128) -> NodeId {
         let node = NewNode {
+            name: "node".to_owned(),
             address: format!("n{number}:7000"),
             volumes: vec![VolumeId(Uuid::from_u128(number))],
             key_fingerprint: format!("{number:064x}"),

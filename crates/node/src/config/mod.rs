@@ -12,6 +12,7 @@ use std::path::{Path, PathBuf};
 use runtime::Files;
 use runtime::telemetry::{LogFormat, TelemetryOptions};
 use serde::Deserialize;
+use types::Node;
 
 pub use error::ConfigError;
 
@@ -19,6 +20,9 @@ pub use error::ConfigError;
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Config {
+    /// The name shown for this node; by default the host name. If another node has it, the node ID is appended.
+    #[serde(default = "host_name")]
+    pub name: String,
     /// The directory for the identity, keys, Raft log and state store; ideally on its own fast disk.
     pub data_dir: PathBuf,
     /// The block directories, one per disk. Their order must not change after the node has joined.
@@ -219,6 +223,13 @@ impl Config {
         self.volumes.iter_mut().for_each(|volume| *volume = dir.join(&*volume));
         self
     }
+}
+
+/// Returns the host name without its domain, or `node` if that is not a valid node name.
+fn host_name() -> String {
+    let bytes = Files::real().read(Path::new("/proc/sys/kernel/hostname")).unwrap_or_default();
+    let text = String::from_utf8_lossy(&bytes);
+    text.trim().split('.').next().filter(|name| Node::is_valid_name(name)).unwrap_or("node").to_owned()
 }
 
 /// Converts MiB to bytes.

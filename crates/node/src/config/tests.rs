@@ -98,6 +98,16 @@ fn invalid_values_are_reported_by_key() {
 }
 
 #[test]
+fn name_defaults_to_a_valid_one_and_is_validated() {
+    assert!(Node::is_valid_name(&read(MINIMAL).unwrap().name));
+    let named = |name: &str| read(&format!("name = {name:?}\n{MINIMAL}"));
+    assert_eq!(named("rack1.nas-2").unwrap().name, "rack1.nas-2");
+    for invalid in ["", "7", "-a", "a b", &"x".repeat(64)] {
+        assert!(matches!(named(invalid), Err(ConfigError::Value { key: "name", .. })), "{invalid:?}");
+    }
+}
+
+#[test]
 fn missing_file_is_named() {
     let error = Config::read(&Files::real(), Path::new("/nowhere/holdfastd.toml")).unwrap_err().to_string();
     assert!(error.contains("/nowhere/holdfastd.toml"), "{error}");

@@ -28,6 +28,9 @@ const LOG_ENTRIES: std::ops::RangeInclusive<u32> = 1000..=100_000_000;
 
 /// Returns the first invalid value as an error.
 pub fn check(config: &Config) -> Result<(), InvalidValue> {
+    require(types::Node::is_valid_name(&config.name), "name", || {
+        "must be 1 to 63 letters, digits, `.`, `-` or `_`, start with a letter or digit, and not be a number".to_owned()
+    })?;
     check_volumes(config)?;
     check_blocks(&config.blocks)?;
     check_network(config)?;

@@ -80,7 +80,7 @@ impl Daemon {
             segment_bytes: mebibytes(blocks.segment_mib),
             reserve_bytes: mebibytes(blocks.reserve_mib),
             capacity_bytes: blocks.capacity_mib.map(mebibytes),
-            outside: Context { files, tasks, seed, metrics: self.block_metrics.clone() },
+            context: Context { files, tasks, seed, metrics: self.block_metrics.clone() },
         }
     }
 

@@ -32,9 +32,9 @@ impl Member {
         let (cluster, address) = (self.identity.cluster, &self.config.network.advertise);
         let authority = self.keystore.authority(cluster)?.ok_or(NodeError::NotAuthority { node: self.node() })?;
         let expiry = Expiry { now: self.platform.wall(), lifetime: TOKEN_LIFETIME };
-        let mut book = self.tokens.lock();
+        let mut store = self.tokens.lock();
         (0..count)
-            .map(|_| Ok(book.issue(cluster, address.clone(), authority.certificate(), expiry, &self.platform.seed)?))
+            .map(|_| Ok(store.issue(cluster, address.clone(), authority.certificate(), expiry, &self.platform.seed)?))
             .collect()
     }
 }

@@ -96,6 +96,7 @@ fn spawn_backups(member: &Member, scratch_dir: PathBuf) {
         host: Arc::new(host),
         platform: platform.clone(),
         tasks: background.clone(),
+        name: config.name.clone(),
         address: config.network.advertise.clone(),
         scratch_dir,
         object_bytes: (config.backup.object_mib as usize) << 20,

@@ -122,6 +122,7 @@ async fn register(
 async fn register_in_raft(member: &Member, principal: Principal, key_fingerprint: String) -> Result<(), NodeError> {
     member.state.consensus.initialize().await?;
     let node = NewNode {
+        name: member.config.name.clone(),
         address: member.config.network.advertise.clone(),
         volumes: member.identity.volumes.clone(),
         key_fingerprint,

@@ -158,6 +158,7 @@ async fn send_request(
     let request = v1::JoinRequest {
         secret: token.secret.expose().to_vec().into(),
         certificate_request_pem: key.signing_request()?,
+        name: daemon.config.name.clone(),
         address: daemon.config.network.advertise.clone(),
         volumes: volumes.iter().map(VolumeId::to_string).collect(),
     };
@@ -178,7 +179,7 @@ async fn store(
     if response.cluster != token.cluster.to_string() {
         return Err(invalid(format!("node belongs to cluster {}, expected {}", response.cluster, token.cluster)));
     }
-    let first_nodes = u16::try_from(response.bootstrap_expect).map_err(|error| invalid(error.to_string()))?;
+    let bootstrap_expect = u16::try_from(response.bootstrap_expect).map_err(|error| invalid(error.to_string()))?;
     let (daemon, cluster) = (Arc::clone(daemon), token.cluster);
     blocking(move || {
         let (files, dir) = (&daemon.platform.files, &daemon.dir);
@@ -187,7 +188,7 @@ async fn store(
         keystore.put_node(&Credentials::new(&response.certificate_pem, &authority, &key)?)?;
         keystore.put_gear_seed(&Secret::new(response.gear_seed.to_be_bytes()))?;
         member::create_log(&daemon, NodeId(response.node))?;
-        let identity = Identity::joining(cluster, NodeId(response.node), first_nodes, volumes).into_member();
+        let identity = Identity::joining(cluster, NodeId(response.node), bootstrap_expect, volumes).into_member();
         IdentityFile::new(files.clone(), dir.path().to_owned()).write(&identity)?;
         Ok(identity)
     })

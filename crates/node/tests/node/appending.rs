@@ -50,7 +50,7 @@ async fn concurrent_appends_are_atomic() {
     append_lines(session, lin, 7, 38).await;
     assert!(get_at(session.client(), lin, Some(snapshot.id)).await.unwrap() == expected, "the snapshot is unchanged");
     let page = session.client().list_extents(lin, 0, None).await.unwrap();
-    let tails = page.extents.iter().filter(|run| matches!(run, FileExtent::Tail(_))).count();
+    let tails = page.extents.iter().filter(|piece| matches!(piece, FileExtent::Tail(_))).count();
     assert!(
         page.extents.len() < 100 && tails < 40,
         "{} extents after 279 appends, {tails} of them tails",
@@ -81,7 +81,7 @@ async fn clone_converts_tails_to_blocks() {
         let target = Create::new(Lin::ROOT, name, new_file());
         let clone = session.clone_file(lin, at, target).await.unwrap();
         assert!(get_at(&client, clone.lin, None).await.unwrap() == expected, "{at:?}");
-        let runs = client.list_extents(clone.lin, 0, None).await.unwrap().extents;
-        assert!(runs.iter().all(|run| matches!(run, FileExtent::Block(_))), "{at:?}");
+        let extents = client.list_extents(clone.lin, 0, None).await.unwrap().extents;
+        assert!(extents.iter().all(|piece| matches!(piece, FileExtent::Block(_))), "{at:?}");
     }
 }

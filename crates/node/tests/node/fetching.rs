@@ -17,9 +17,9 @@ const BLOCK_LENGTH: usize = 200_000;
 async fn request_for(client: &Client, name: &str) -> v1::FetchRequest {
     let parts = Parts { xattrs: false, content: true };
     let inode = client.describe(find(client, name).await, parts, None).await.unwrap();
-    let Some(StoredContent::Extents { extents: runs, .. }) = inode.content else { panic!("{:?}", inode.content) };
-    let extent = |run| if let FileExtent::Block(extent) = run { extent } else { panic!("{run:?}") };
-    let extents: Vec<_> = runs.into_iter().map(extent).collect();
+    let Some(StoredContent::Extents { extents, .. }) = inode.content else { panic!("{:?}", inode.content) };
+    let extent = |piece| if let FileExtent::Block(extent) = piece { extent } else { panic!("{piece:?}") };
+    let extents: Vec<_> = extents.into_iter().map(extent).collect();
     let blocks: BTreeSet<_> = extents.iter().map(|extent| extent.block).collect();
     v1::FetchRequest { ids: blocks.into_iter().map(Into::into).collect(), pg: extents[0].pg.0, ranges: Vec::new() }
 }

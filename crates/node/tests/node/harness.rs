@@ -238,8 +238,8 @@ impl Daemons {
 
     /// Forms a cluster of the first `nodes` nodes and waits until it is ready.
     pub async fn form_of(&self, nodes: usize) -> v1::InitializeResponse {
-        let first_nodes = u32::try_from(nodes).expect("few nodes");
-        let request = v1::InitializeRequest { bootstrap_expect: first_nodes, admin: "test".to_owned() };
+        let bootstrap_expect = u32::try_from(nodes).expect("few nodes");
+        let request = v1::InitializeRequest { bootstrap_expect, admin: "test".to_owned() };
         let made = self.client(0).await.initialize(request).await.expect("bootstrap");
         assert_eq!(made.tokens.len(), nodes - 1);
         for (number, token) in (1..).zip(&made.tokens) {

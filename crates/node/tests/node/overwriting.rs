@@ -10,23 +10,23 @@ use crate::harness::{Daemons, content, find, get_at, put};
 
 const MIB: usize = 1 << 20;
 
-async fn runs(session: &Session, lin: Lin) -> Vec<FileExtent> {
+async fn extents(session: &Session, lin: Lin) -> Vec<FileExtent> {
     let page = session.client().list_extents(lin, 0, None).await.unwrap();
     assert_eq!(page.next_offset, None);
     page.extents
 }
 
 async fn blocks(session: &Session, lin: Lin) -> BTreeSet<BlockId> {
-    let block = |run| if let FileExtent::Block(extent) = run { Some(extent.block) } else { None };
-    runs(session, lin).await.into_iter().filter_map(block).collect()
+    let block = |piece| if let FileExtent::Block(extent) = piece { Some(extent.block) } else { None };
+    extents(session, lin).await.into_iter().filter_map(block).collect()
 }
 
 /// Asserts that a file has few extents in each MiB.
 async fn assert_merged(session: &Session, lin: Lin, length: usize, after: &str) {
-    let runs = runs(session, lin).await;
+    let extents = extents(session, lin).await;
     for window in (0..length).step_by(MIB) {
         let (begin, end) = (window as u64, (window + MIB) as u64);
-        let inside = runs.iter().filter(|run| run.clip(begin, end).is_some()).count();
+        let inside = extents.iter().filter(|piece| piece.clip(begin, end).is_some()).count();
         assert!(inside <= 8, "{inside} extents at {window} after {after}");
     }
 }

@@ -9,6 +9,8 @@ use crate::{Incarnation, NodeId, PgId, PgVersion, PoolId, VolumeId};
 pub struct Node {
     /// The node ID.
     pub id: NodeId,
+    /// The name shown to users; unique in the cluster.
+    pub name: String,
     /// The `host:port` advertised to peers and clients.
     pub address: String,
     /// The volumes on which it stores blocks.
@@ -17,6 +19,18 @@ pub struct Node {
     pub incarnation: Incarnation,
     /// The hex SHA-256 of its certificate's public key, which authenticates the node.
     pub key_fingerprint: String,
+}
+
+impl Node {
+    /// Returns whether a node may request `name`: 1 to 63 ASCII letters, digits, `.`, `-` or `_`, starting with a
+    /// letter or digit, and not a number, which could be mistaken for a node ID.
+    #[must_use]
+    pub fn is_valid_name(name: &str) -> bool {
+        name.len() <= 63
+            && name.starts_with(|first: char| first.is_ascii_alphanumeric())
+            && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b".-_".contains(&byte))
+            && !name.bytes().all(|byte| byte.is_ascii_digit())
+    }
 }
 
 /// A set of placement groups with the same replica count.

@@ -11,6 +11,7 @@ impl From<Node> for v1::Node {
     fn from(node: Node) -> Self {
         Self {
             id: node.id.0,
+            name: node.name,
             address: node.address,
             volumes: node.volumes.iter().map(VolumeId::to_string).collect(),
             incarnation: node.incarnation.0,
@@ -26,6 +27,7 @@ impl TryFrom<v1::Node> for Node {
         let volumes = node.volumes.iter().map(|text| uuid("volumes", text).map(VolumeId)).collect::<Result<_, _>>()?;
         Ok(Self {
             id: NodeId(node.id),
+            name: node.name,
             address: node.address,
             volumes,
             incarnation: Incarnation(node.incarnation),

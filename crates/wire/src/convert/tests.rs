@@ -188,6 +188,7 @@ fn cluster_records_round_trip() {
     let volume = VolumeId(Uuid::from_u128(77));
     let node = Node {
         id: NodeId(1),
+        name: "node".to_owned(),
         address: "n1:7400".into(),
         volumes: vec![volume],
         incarnation: types::Incarnation(3),

@@ -39,6 +39,7 @@ impl Feed {
         let mut nodes = Vec::new();
         for number in 1..=3 {
             let node = NewNode {
+                name: "node".to_owned(),
                 address: format!("node-{number}:7400"),
                 volumes: vec![VolumeId(feed.seed.uuid())],
                 key_fingerprint: format!("{number:064x}"),

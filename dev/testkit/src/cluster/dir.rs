@@ -14,11 +14,12 @@ pub(super) struct NodeDir {
 
 impl NodeDir {
     /// Creates the directory and a configuration with paths relative to it.
-    pub(super) fn create(root: PathBuf, port: u16, metrics_port: u16) -> Result<Self, ClusterError> {
+    pub(super) fn create(root: PathBuf, name: &str, port: u16, metrics_port: u16) -> Result<Self, ClusterError> {
         let dir = Self { root, metrics_port };
         fs::create_dir_all(&dir.root).map_err(|source| dir.error("create", &dir.root, source))?;
         let configuration = format!(
-            "data_dir = \"data\"\n\
+            "name = \"{name}\"\n\
+             data_dir = \"data\"\n\
              volumes = [\"volume\"]\n\
              [network]\nlisten = \"127.0.0.1:{port}\"\nadvertise = \"127.0.0.1:{port}\"\n\
              [admin]\nsocket = \"admin.sock\"\n\

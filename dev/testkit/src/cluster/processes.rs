@@ -43,7 +43,8 @@ impl Cluster {
         let mut daemons = Vec::new();
         for (number, pair) in (1..).zip(ports.chunks_exact(2)) {
             let [port, metrics_port] = pair else { continue };
-            let node = NodeDir::create(dir.path().join(format!("n{number}")), *port, *metrics_port)?;
+            let name = format!("n{number}");
+            let node = NodeDir::create(dir.path().join(&name), &name, *port, *metrics_port)?;
             let mut daemon = Daemon::new(number, programs.holdfastd.clone(), node);
             prepare(&mut daemon);
             daemon.start()?;

@@ -108,6 +108,7 @@ impl Cluster {
     fn register(&mut self, site: types::Site) {
         for number in 0..3_u128 {
             let node = NewNode {
+                name: "node".to_owned(),
                 address: format!("node-{number}:1"),
                 volumes: vec![VolumeId(Uuid::from_u128(100 + number))],
                 key_fingerprint: number.to_string(),

@@ -14,6 +14,7 @@ use zeroize::Zeroizing;
 
 use self::replace::Replace;
 use super::examples;
+use crate::commands::node_names::NodeNames;
 use crate::config::AdminIdentity;
 use crate::error::CliError;
 use crate::invocation::Invocation;
@@ -65,9 +66,9 @@ pub enum Command {
     /// The new replicas are backfilled from the surviving nodes. If the node is still online, only the replicas on its
     /// failed volumes are moved.
     #[command(after_help = examples(&[
-        "holdfast cluster replace 3 --dry-run",
-        "holdfast cluster replace 3 --with 4",
-        "holdfast cluster replace 2 --lost-volume 6ba7b810-9dad-11d1-80b4-00c04fd430c8",
+        "holdfast cluster replace nas-3 --dry-run",
+        "holdfast cluster replace nas-3 --with nas-4",
+        "holdfast cluster replace nas-2 --lost-volume 6ba7b810-9dad-11d1-80b4-00c04fd430c8",
     ]))]
     Replace(Replace),
     /// Accept a clock jump reported by `cluster status`
@@ -147,9 +148,12 @@ async fn init(bootstrap_expect: u32, name: &str, invocation: &mut Invocation) ->
 
 async fn join(token: String, invocation: &mut Invocation) -> Result<(), CliError> {
     require_socket(invocation)?;
-    let joined = invocation.connect().await?.join(token).await?;
-    let line = format!("joined cluster {} as node {}", joined.cluster, joined.node);
-    invocation.output.result(line, &json!({ "node": joined.node, "cluster": joined.cluster }))
+    let client = invocation.connect().await?;
+    let joined = client.join(token).await?;
+    // The join has succeeded even if the name cannot be looked up.
+    let name = NodeNames::fetch(&client).await.unwrap_or_default().name(joined.node);
+    let line = format!("joined cluster {} as node {name}", joined.cluster);
+    invocation.output.result(line, &json!({ "node": joined.node, "name": name, "cluster": joined.cluster }))
 }
 
 fn require_socket(invocation: &Invocation) -> Result<(), CliError> {
@@ -181,7 +185,7 @@ fn show_status(status: &v1::ClusterStatus, invocation: &mut Invocation) -> Resul
     }
     invocation.output.result(summary(status), &Value::Null)?;
     let rows: Vec<_> = status.nodes.iter().map(|node| (cells(node, status), Value::Null)).collect();
-    invocation.output.table(&["NODE", "ADDRESS", "ROLE", "STATE", "DATA", "DISK USED", "CAPACITY"], &rows)?;
+    invocation.output.table(&["NODE", "ID", "ADDRESS", "ROLE", "STATE", "DATA", "DISK USED", "CAPACITY"], &rows)?;
     let warnings = status.warnings.iter().map(|warning| format!("! {warning}"));
     warnings.chain(clock_jump_hint(status)).try_for_each(|line| invocation.output.result(line, &Value::Null))
 }
@@ -205,7 +209,10 @@ fn summary(status: &v1::ClusterStatus) -> String {
         true => "ready".to_owned(),
         false => format!("bootstrapping, {members} of {} expected nodes have joined", status.bootstrap_expect),
     };
-    let leader = status.leader.map_or_else(|| "no leader".to_owned(), |leader| format!("leader is node {leader}"));
+    let leader = status.leader.map_or_else(
+        || "no leader".to_owned(),
+        |leader| format!("leader is node {}", NodeNames::of(status).name(leader)),
+    );
     let reachable = status.nodes.iter().filter(|node| node.reachable).count();
     format!("cluster {}: {state}; {reachable} of {members} nodes online, {leader}", status.cluster)
 }
@@ -224,7 +231,7 @@ fn cells(node: &v1::NodeStatus, status: &v1::ClusterStatus) -> Vec<String> {
         }
         false => ["?", "?", "?"].map(str::to_owned),
     };
-    [vec![record.id.to_string(), record.address, role.to_owned(), state], sizes.to_vec()].concat()
+    [vec![record.name, record.id.to_string(), record.address, role.to_owned(), state], sizes.to_vec()].concat()
 }
 
 fn state(node: &v1::NodeStatus) -> String {
@@ -269,6 +276,7 @@ pub(super) fn value(status: &v1::ClusterStatus) -> Value {
         let record = node.node.clone().unwrap_or_default();
         json!({
             "node": record.id,
+        "name": record.name,
             "address": record.address,
             "volumes": record.volumes,
             "role": role_name(node.role()),

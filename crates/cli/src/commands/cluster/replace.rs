@@ -7,6 +7,7 @@ use client::Replacement;
 use serde_json::{Value, json};
 use types::{NodeId, VolumeId};
 
+use crate::commands::node_names::NodeNames;
 use crate::error::CliError;
 use crate::invocation::Invocation;
 use crate::ui::output::Format;
@@ -15,11 +16,11 @@ use crate::ui::text;
 /// Arguments of `cluster replace`.
 #[derive(Debug, Args)]
 pub struct Replace {
-    /// ID of the lost node
-    node: NodeId,
+    /// Name or ID of the lost node
+    node: String,
     /// Move all replicas to this node [default: spread them over all eligible nodes]
     #[arg(long, value_name = "NODE")]
-    with: Option<NodeId>,
+    with: Option<String>,
     /// Treat a volume that hangs or is still opening as lost (repeatable); `cluster status --json` shows its UUID
     #[arg(long, value_name = "UUID")]
     lost_volume: Vec<VolumeId>,
@@ -35,8 +36,11 @@ pub struct Replace {
 pub async fn run(arguments: Replace, invocation: &mut Invocation) -> Result<(), CliError> {
     let Replace { node, with, lost_volume, accept_loss, dry_run } = arguments;
     let client = invocation.connect().await?;
-    let plan = client.plan_replacement(node, with, &lost_volume).await?;
-    invocation.output.result(plan_lines(node, &plan).join("\n"), &plan_value(node, &plan))?;
+    let names = NodeNames::fetch(&client).await?;
+    let (id, with) = (names.resolve(&node)?, with.map(|with| names.resolve(&with)).transpose()?);
+    let node = names.name(id.0);
+    let plan = client.plan_replacement(id, with, &lost_volume).await?;
+    invocation.output.result(plan_lines(&node, &plan, &names).join("\n"), &plan_value(id, &plan))?;
     if dry_run {
         return Ok(());
     }
@@ -62,7 +66,7 @@ fn targets(plan: &Replacement) -> BTreeMap<NodeId, u64> {
     targets
 }
 
-fn plan_lines(node: NodeId, plan: &Replacement) -> Vec<String> {
+fn plan_lines(node: &str, plan: &Replacement, names: &NodeNames) -> Vec<String> {
     let groups = |count| text::count(count, "placement group", "placement groups");
     let lost = (plan.replicas.len() + plan.unassigned.len()) as u64;
     if lost == 0 {
@@ -72,7 +76,11 @@ fn plan_lines(node: NodeId, plan: &Replacement) -> Vec<String> {
         )];
     }
     let mut lines = vec![format!("node {node} has lost its replicas of {}", groups(lost))];
-    lines.extend(targets(plan).into_iter().map(|(target, count)| format!("  move {} to node {target}", groups(count))));
+    lines.extend(
+        targets(plan)
+            .into_iter()
+            .map(|(target, count)| format!("  move {} to node {}", groups(count), names.name(target.0))),
+    );
     if !plan.unassigned.is_empty() {
         let left = groups(plan.unassigned.len() as u64);
         lines.push(format!(
@@ -117,15 +125,16 @@ mod tests {
             last_replicas: 1,
         };
         let lines = [
-            "node 3 has lost its replicas of 4 placement groups",
-            "  move 1 placement group to node 4",
+            "node c has lost its replicas of 4 placement groups",
+            "  move 1 placement group to node d",
             "  move 2 placement groups to node 9",
             "! cannot move 1 placement group: this needs a node that has no replica of the group, and a complete \
              replica to copy from",
-            "! node 3 has the only replica of 1 block",
+            "! node c has the only replica of 1 block",
         ];
-        assert_eq!(plan_lines(NodeId(3), &plan), lines);
+        let names = NodeNames([(4, "d".to_owned())].into());
+        assert_eq!(plan_lines("c", &plan, &names), lines);
         let nothing = Replacement { replicas: Vec::new(), unassigned: Vec::new(), last_replicas: 0 };
-        assert!(plan_lines(NodeId(3), &nothing)[0].starts_with("node 3 has no lost replicas"));
+        assert!(plan_lines("c", &nothing, &names)[0].starts_with("node c has no lost replicas"));
     }
 }

@@ -16,6 +16,7 @@ use wire::v1;
 
 pub use self::options::{AccessOptions, SiteOptions, SiteSpec};
 use super::{examples, find_site};
+use crate::commands::node_names::NodeNames;
 use crate::error::CliError;
 use crate::invocation::Invocation;
 use crate::ui::passphrase::{PassphraseSource, Prompt};
@@ -219,8 +220,8 @@ async fn remove(name: &str, invocation: &mut Invocation) -> Result<(), CliError>
 async fn test(name: &str, invocation: &mut Invocation) -> Result<(), CliError> {
     let client = invocation.connect().await?;
     let site = find_site(&client, name).await?;
-    let tests = client.test_site(site.id).await?;
-    let rows: Vec<_> = tests.iter().map(|test| (test_cells(test), test_value(test))).collect();
+    let (tests, names) = (client.test_site(site.id).await?, NodeNames::fetch(&client).await?);
+    let rows: Vec<_> = tests.iter().map(|test| (test_cells(test, &names), test_value(test))).collect();
     invocation
         .output
         .table(&["NODE", "CONDITIONAL PUT", "CAN OVERWRITE", "CAN DELETE", "HAS KEYS", "RESULT"], &rows)?;
@@ -231,11 +232,11 @@ async fn test(name: &str, invocation: &mut Invocation) -> Result<(), CliError> {
 }
 
 /// Capabilities are unknown for a node that cannot use the site. The error comes last because it can be long.
-fn test_cells(test: &v1::SiteTest) -> Vec<String> {
+fn test_cells(test: &v1::SiteTest, names: &NodeNames) -> Vec<String> {
     let word = |yes: bool| if yes { "yes" } else { "no" }.to_owned();
     let capability = |yes: bool| if test.problem.is_empty() { word(yes) } else { "-".to_owned() };
     vec![
-        test.node.to_string(),
+        names.name(test.node),
         capability(test.conditional_create),
         capability(test.can_overwrite),
         capability(test.can_delete),
@@ -289,9 +290,12 @@ mod tests {
     #[test]
     fn failed_site_test_shows_the_error_and_no_capabilities() {
         let healthy = v1::SiteTest { node: 1, conditional_create: true, has_keys: true, ..Default::default() };
-        assert_eq!(test_cells(&healthy), ["1", "yes", "no", "no", "yes", "ok"]);
+        assert_eq!(test_cells(&healthy, &NodeNames::default()), ["1", "yes", "no", "no", "yes", "ok"]);
         let problem = "file:///mnt holds no repository".to_owned();
         let unmounted = v1::SiteTest { node: 2, problem, has_keys: true, ..Default::default() };
-        assert_eq!(test_cells(&unmounted), ["2", "-", "-", "-", "yes", "file:///mnt holds no repository"]);
+        assert_eq!(
+            test_cells(&unmounted, &NodeNames::default()),
+            ["2", "-", "-", "-", "yes", "file:///mnt holds no repository"]
+        );
     }
 }

@@ -66,8 +66,8 @@ impl StateSamples {
     }
 
     /// Samples the state as of a consistency check. Blocks.
-    fn record(&self, PendingCheck { view, check: comparison }: PendingCheck) {
-        let (rows, next, at_end) = match view.scan(&comparison.from) {
+    fn record(&self, PendingCheck { view, check }: PendingCheck) {
+        let (rows, next, at_end) = match view.scan(&check.from) {
             Ok(scan) => (Bytes::copy_from_slice(&scan.digest), scan.next.clone(), scan.next.is_empty()),
             Err(error) => {
                 tracing::error!(%error, "failed to read state rows; this node will be reported as divergent");
@@ -138,9 +138,12 @@ impl ConsistencyChecker {
         let read = |view: View| Ok::<_, ClusterError>((last_check(&view), view.placement_groups()?));
         let (last, groups) = self.state.read(read).await?;
         let replica_nodes = groups.iter().flat_map(|group| &group.replicas).map(|replica| replica.node).collect();
-        let known = divergence_warnings(&last.check.suspects);
+        let known = divergence_warnings(&last.check.suspects, |node| node.to_string());
         let next = self.next_check(last, &replica_nodes).await?;
-        for warning in divergence_warnings(&next.suspects).iter().filter(|warning| !known.contains(warning)) {
+        for warning in divergence_warnings(&next.suspects, |node| node.to_string())
+            .iter()
+            .filter(|warning| !known.contains(warning))
+        {
             tracing::error!("{warning}");
         }
         let is_outvoted = next.suspects.get(&self.state.node).is_some_and(|found| found.is_outvoted);
@@ -220,9 +223,10 @@ fn evaluate(
 }
 
 /// Returns a warning for the administrator about each divergence.
-pub fn divergence_warnings(suspects: &Suspects) -> Vec<String> {
+pub fn divergence_warnings(suspects: &Suspects, name: impl Fn(NodeId) -> String) -> Vec<String> {
     let (outvoted, undecided): (Vec<_>, Vec<_>) = suspects.iter().partition(|(_, found)| found.is_outvoted);
     let warning = |(node, _): &(&NodeId, &Divergence)| {
+        let node = name(**node);
         format!(
             "The state of node {node} has diverged from the majority: stop the node and run \
              `holdfast cluster replace {node}`."
@@ -230,7 +234,7 @@ pub fn divergence_warnings(suspects: &Suspects) -> Vec<String> {
     };
     let mut warnings: Vec<String> = outvoted.iter().map(warning).collect();
     if !undecided.is_empty() {
-        let nodes: Vec<String> = undecided.iter().map(|(node, _)| node.to_string()).collect();
+        let nodes: Vec<String> = undecided.iter().map(|(node, _)| name(**node)).collect();
         let nodes = nodes.join(", ");
         warnings.push(format!(
             "Node states differ and there is no majority: {nodes}. Start the offline nodes to resolve this."

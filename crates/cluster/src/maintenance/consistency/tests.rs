@@ -77,7 +77,8 @@ fn divergent_leader_transfers_leadership_once() {
 
 #[test]
 fn warnings_name_the_remedy() {
-    assert!(divergence_warnings(&suspects([5], true)).concat().contains("`holdfast cluster replace 5`"));
-    assert!(divergence_warnings(&suspects([1, 5], false)).concat().contains("there is no majority: 1, 5."));
-    assert!(divergence_warnings(&Suspects::new()).is_empty());
+    let name = |node| format!("n{node}");
+    assert!(divergence_warnings(&suspects([5], true), name).concat().contains("`holdfast cluster replace n5`"));
+    assert!(divergence_warnings(&suspects([1, 5], false), name).concat().contains("there is no majority: n1, n5."));
+    assert!(divergence_warnings(&Suspects::new(), name).is_empty());
 }

@@ -114,7 +114,7 @@ impl Driver {
     fn bootstrap(&mut self) -> SessionId {
         let nodes = (1..=3_u128).map(|number| {
             let (address, volumes) = (format!("n{number}:1"), vec![VolumeId(Uuid::from_u128(number))]);
-            let node = NewNode { address, volumes, key_fingerprint: number.to_string() };
+            let node = NewNode { name: "node".to_owned(), address, volumes, key_fingerprint: number.to_string() };
             match self.run(Operation::Register(Registration::AddNode(node))) {
                 Outcome::Node(node) => node.id,
                 other => panic!("{other:?}"),

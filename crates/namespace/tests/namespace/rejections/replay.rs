@@ -101,7 +101,12 @@ impl Replay {
 
     fn form_pool(&mut self) {
         let nodes: Vec<NodeId> = (1..=3).map(|number| self.fixture.add_node(number)).collect();
-        let empty = NewNode { address: "n4:7000".into(), volumes: Vec::new(), key_fingerprint: "4".into() };
+        let empty = NewNode {
+            name: "node".to_owned(),
+            address: "n4:7000".into(),
+            volumes: Vec::new(),
+            key_fingerprint: "4".into(),
+        };
         let Outcome::Node(empty) = self.done(Operation::Register(Registration::AddNode(empty))) else { panic!() };
         let form = |replicas, groups, nodes: &[NodeId]| {
             Operation::Register(Registration::FormPool { replicas, groups, nodes: nodes.to_vec() })

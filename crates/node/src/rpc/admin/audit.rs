@@ -24,13 +24,13 @@ impl Audit for AuditService {
             let records = view.audit_log(before.map(Revision), limit)?;
             Ok::<_, ClusterError>((records, view.pruned_audit_records()))
         };
-        let (records, forgotten) = self.daemon.member()?.state.read(read).await?;
+        let (records, pruned) = self.daemon.member()?.state.read(read).await?;
         // Records are ordered newest first, and state time is monotonic.
         let recent = records.into_iter().take_while(|(_, record)| since.is_none_or(|since| record.at >= since));
         Ok(Response::new(v1::ListAuditResponse {
             records: recent.map(Into::into).collect(),
-            truncated: forgotten.records,
-            truncated_until: forgotten.until.0,
+            truncated: pruned.records,
+            truncated_until: pruned.until.0,
         }))
     }
 }

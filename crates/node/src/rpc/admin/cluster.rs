@@ -37,9 +37,8 @@ impl Cluster for ClusterService {
         request: Request<v1::InitializeRequest>,
     ) -> Result<Response<v1::InitializeResponse>, Status> {
         let principal = principal(&request)?;
-        let v1::InitializeRequest { bootstrap_expect: first_nodes, admin } = request.into_inner();
-        let created =
-            self.submit(|reply| Command::Bootstrap { principal, bootstrap_expect: first_nodes, admin, reply }).await?;
+        let v1::InitializeRequest { bootstrap_expect, admin } = request.into_inner();
+        let created = self.submit(|reply| Command::Bootstrap { principal, bootstrap_expect, admin, reply }).await?;
         Ok(Response::new(v1::InitializeResponse {
             cluster: created.cluster.to_string(),
             address: created.address,
@@ -89,8 +88,8 @@ impl Cluster for ClusterService {
         &self,
         request: Request<v1::PlanReplacementRequest>,
     ) -> Result<Response<v1::ReplacementPlan>, Status> {
-        let v1::PlanReplacementRequest { node, with, lost_volumes: given_up } = request.into_inner();
-        let lost = given_up.iter().map(|volume| wire::uuid("given_up", volume).map(VolumeId));
+        let v1::PlanReplacementRequest { node, with, lost_volumes } = request.into_inner();
+        let lost = lost_volumes.iter().map(|volume| wire::uuid("lost_volumes", volume).map(VolumeId));
         let lost = lost.collect::<Result<Vec<_>, _>>()?;
         let member = self.daemon.member()?;
         let Replacement { reassignment, sole_replicas } =

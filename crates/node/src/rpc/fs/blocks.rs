@@ -42,8 +42,8 @@ impl Blocks for BlocksService {
         let member = self.daemon.member()?;
         let v1::FetchRequest { ids, pg, ranges } = request.into_inner();
         let found = |part| async move { member.reader.read(PgId(pg), part).await.map(Some) };
-        let Page { blocks, left } = read_until_full(block_parts(ids, ranges)?, found).await?;
-        Ok(Response::new(v1::FetchResponse { blocks, remaining: left }))
+        let Page { blocks, remaining } = read_until_full(block_parts(ids, ranges)?, found).await?;
+        Ok(Response::new(v1::FetchResponse { blocks, remaining }))
     }
 
     async fn put(&self, request: Request<v1::PutRequest>) -> Result<Response<v1::PutResponse>, Status> {
@@ -65,8 +65,8 @@ impl Blocks for BlocksService {
         let read_local = |part: BlockPart| async move {
             Ok(member.volumes.get(part).await?.map(|block| to_message(part.id, block)))
         };
-        let Page { blocks, left } = read_until_full(block_parts(ids, ranges)?, read_local).await?;
-        Ok(Response::new(v1::GetResponse { blocks, remaining: left }))
+        let Page { blocks, remaining } = read_until_full(block_parts(ids, ranges)?, read_local).await?;
+        Ok(Response::new(v1::GetResponse { blocks, remaining }))
     }
 }
 
@@ -74,7 +74,7 @@ impl Blocks for BlocksService {
 struct Page {
     blocks: Vec<v1::StoredBlock>,
     /// The number of trailing IDs that the client must request again.
-    left: u32,
+    remaining: u32,
 }
 
 /// Reads blocks in order until the response is full. Absent blocks are omitted.
@@ -82,19 +82,19 @@ async fn read_until_full<F>(parts: Vec<BlockPart>, read: impl Fn(BlockPart) -> F
 where
     F: Future<Output = Result<Option<v1::StoredBlock>, ClusterError>>,
 {
-    let mut left = u32::try_from(parts.len()).unwrap_or(u32::MAX);
+    let mut remaining = u32::try_from(parts.len()).unwrap_or(u32::MAX);
     let mut reads = stream::iter(parts).map(read).buffered(READS_IN_FLIGHT);
     let (mut blocks, mut length) = (Vec::new(), 0);
     while length < RESPONSE_BYTES
         && let Some(found) = reads.try_next().await?
     {
-        left = left.saturating_sub(1);
+        remaining = remaining.saturating_sub(1);
         if let Some(block) = found {
             length += block.stored.len();
             blocks.push(block);
         }
     }
-    Ok(Page { blocks, left })
+    Ok(Page { blocks, remaining })
 }
 
 fn block_parts(ids: Vec<v1::BlockId>, ranges: Vec<v1::BlockRange>) -> Result<Vec<BlockPart>, InvalidMessage> {
@@ -152,8 +152,9 @@ mod tests {
             let found = exists(id.sequence).then_some(block);
             async { Ok(found) }
         };
-        let Page { blocks, left } = read_until_full((0..count).map(id).map(Into::into).collect(), read).await.unwrap();
-        (blocks.into_iter().map(|block| block.id.unwrap().sequence).collect(), left)
+        let Page { blocks, remaining } =
+            read_until_full((0..count).map(id).map(Into::into).collect(), read).await.unwrap();
+        (blocks.into_iter().map(|block| block.id.unwrap().sequence).collect(), remaining)
     }
 
     #[tokio::test]

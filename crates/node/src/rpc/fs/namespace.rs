@@ -152,10 +152,10 @@ impl Namespace for NamespaceService {
         let v1::ListExtentsRequest { lin, offset, limit, snapshot } = request.into_inner();
         let limit = limit.clamp(1, PAGE_MAX) as usize;
         let read = move |view: View| Ok(view.list_extents(Lin(lin), offset, limit)?);
-        let FileExtents { extents: runs, next, changed, size, since } = self.read_at(snapshot, read).await?;
-        let runs = runs.into_iter().map(Into::into).collect();
+        let FileExtents { extents, next, changed, size, since } = self.read_at(snapshot, read).await?;
+        let extents = extents.into_iter().map(Into::into).collect();
         let since = since.map_or(0, Revision::get);
-        Ok(Response::new(v1::ListExtentsResponse { extents: runs, next_offset: next, changed: changed.0, size, since }))
+        Ok(Response::new(v1::ListExtentsResponse { extents, next_offset: next, changed: changed.0, size, since }))
     }
 
     async fn seek_file(&self, request: Request<v1::SeekFileRequest>) -> Result<Response<v1::SeekFileResponse>, Status> {

@@ -36,7 +36,7 @@ impl Enrolment for EnrolmentService {
         let node = register(member, principal, new).await?;
         let certificate_pem = certify(member, node.id, request.certificate_request_pem).await?;
         let members = member.state.read(|view| view.nodes()).await?;
-        tracing::info!(node = %node.id, address = node.address, "node joined");
+        tracing::info!(node = %node.id, name = node.name, address = node.address, "node joined");
         Ok(Response::new(v1::JoinResponse {
             node: node.id.0,
             cluster: member.identity.cluster.to_string(),
@@ -58,14 +58,19 @@ fn new_node(request: &v1::JoinRequest) -> Result<NewNode, InvalidMessage> {
         text.parse::<VolumeId>().map_err(|_| InvalidMessage::Uuid { field: "volumes", text: text.clone() })
     };
     let volumes = request.volumes.iter().map(volume).collect::<Result<_, _>>()?;
-    Ok(NewNode { address: request.address.clone(), volumes, key_fingerprint: String::new() })
+    Ok(NewNode {
+        name: request.name.clone(),
+        address: request.address.clone(),
+        volumes,
+        key_fingerprint: String::new(),
+    })
 }
 
 async fn check_token(member: &Arc<Member>, secret: Bytes) -> Result<(), NodeError> {
     let member = Arc::clone(member);
     blocking(move || {
-        let book = member.tokens.lock();
-        Ok(book.check(&secret, member.platform.wall())?)
+        let store = member.tokens.lock();
+        Ok(store.check(&secret, member.platform.wall())?)
     })
     .await
 }
@@ -75,8 +80,8 @@ async fn redeem(member: &Arc<Member>, request: &v1::JoinRequest) -> Result<KeyFi
     let certificate_request = request.certificate_request_pem.clone();
     blocking(move || {
         let fingerprint = Authority::verify_request(&certificate_request)?;
-        let mut book = member.tokens.lock();
-        book.redeem(&secret, &fingerprint, member.platform.wall())?;
+        let mut store = member.tokens.lock();
+        store.redeem(&secret, &fingerprint, member.platform.wall())?;
         Ok(fingerprint)
     })
     .await

@@ -67,8 +67,8 @@ pub fn describe(view: &View, request: &v1::DescribeRequest) -> Result<v1::Descri
         is_full |= length >= RESPONSE_BYTES;
         results.push(result);
     }
-    let left = u32::try_from(request.lins.len() - results.len()).unwrap_or(u32::MAX);
-    Ok(v1::DescribeResponse { results, remaining: left })
+    let remaining = u32::try_from(request.lins.len() - results.len()).unwrap_or(u32::MAX);
+    Ok(v1::DescribeResponse { results, remaining })
 }
 
 /// The page of extended attributes to return.
@@ -97,9 +97,9 @@ fn inode(
         StoredContent::Target(target) => inode.target = target,
         StoredContent::Inline(bytes) if request.with_content => inode.content = Some(inline(bytes)),
         StoredContent::Extents if request.with_content => {
-            let FileExtents { extents: runs, next, since, .. } = view.list_extents(lin, 0, DESCRIBE_EXTENTS_MAX)?;
-            let runs = runs.into_iter().map(Into::into).collect();
-            let content = v1::stored_content::Content::Extents(v1::FileExtents { extents: runs });
+            let FileExtents { extents, next, since, .. } = view.list_extents(lin, 0, DESCRIBE_EXTENTS_MAX)?;
+            let extents = extents.into_iter().map(Into::into).collect();
+            let content = v1::stored_content::Content::Extents(v1::FileExtents { extents });
             let since = since.map_or(0, Revision::get);
             inode.content = Some(v1::StoredContent { content: Some(content), next_offset: next, since });
         }

@@ -74,9 +74,9 @@ fn large_xattrs_are_paginated() {
     let view = fixture.view();
     let (mut names, mut after) = (Vec::new(), Bytes::new());
     loop {
-        let (inodes, left) = describe_xattrs(&view, &[lin], after);
+        let (inodes, remaining) = describe_xattrs(&view, &[lin], after);
         let [inode] = &inodes[..] else { panic!("{} inodes", inodes.len()) };
-        assert_eq!(left, 0);
+        assert_eq!(remaining, 0);
         names.extend(inode.xattrs.iter().map(|xattr| xattr.name.clone()));
         after = names.last().unwrap().clone();
         if !inode.more_xattrs {
@@ -91,8 +91,8 @@ fn inodes_that_do_not_fit_are_left_for_next_request() {
     let mut fixture = Fixture::new();
     let lins = ["a", "b", "c", "d"].map(|name| fixture.file_with_xattrs(name, 40));
     let view = fixture.view();
-    let (inodes, left) = describe_xattrs(&view, &lins, Bytes::new());
-    assert_eq!((inodes.len(), left), (2, 2), "each has 2.5 MiB, so the second is truncated");
+    let (inodes, remaining) = describe_xattrs(&view, &lins, Bytes::new());
+    assert_eq!((inodes.len(), remaining), (2, 2), "each has 2.5 MiB, so the second is truncated");
     assert_eq!((inodes[0].more_xattrs, inodes[1].more_xattrs), (false, true));
 }
 

@@ -1,0 +1,137 @@
+//! The choice of placement group for new blocks.
+//!
+//! Small files are placed by directory, and larger ones by file and 256 MiB stripe, so that related data shares disks
+//! and a backup worker can read it locally.
+
+use types::{Lin, Name, PgId, PgVersion, PlacementGroup, Pool, ReplicaState};
+
+/// The stripe size: small enough to spread a large file over all disks, large enough for long local reads.
+const STRIPE_LENGTH: u64 = 256 << 20;
+
+/// Selects a placement group. Equal keys select the same group while the set of writable groups is unchanged.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct PlacementKey(u64);
+
+impl PlacementKey {
+    /// Returns the key for the small files of a directory.
+    #[must_use]
+    pub fn of_directory(directory: Lin) -> Self {
+        Self::hashed(&[&directory.0.to_be_bytes()])
+    }
+
+    /// Returns the key for an offset in a new large file, which has no LIN yet.
+    #[must_use]
+    pub fn of_range(directory: Lin, name: &Name, offset: u64) -> Self {
+        Self::hashed(&[&directory.0.to_be_bytes(), &(offset / STRIPE_LENGTH).to_be_bytes(), name.as_bytes()])
+    }
+
+    /// Returns the key for an offset in an existing file.
+    #[must_use]
+    pub fn of_file(file: Lin, offset: u64) -> Self {
+        Self::hashed(&[&file.0.to_be_bytes(), &(offset / STRIPE_LENGTH).to_be_bytes(), b"/"])
+    }
+
+    fn hashed(parts: &[&[u8]]) -> Self {
+        let mut hasher = blake3::Hasher::new();
+        for part in parts {
+            hasher.update(part);
+        }
+        let mut number = [0; 8];
+        hasher.finalize_xof().fill(&mut number);
+        Self(u64::from_be_bytes(number))
+    }
+}
+
+/// A version of a writable placement group.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Group {
+    /// The placement group.
+    pub id: PgId,
+    /// The version of its replica set.
+    pub version: PgVersion,
+}
+
+/// The placement groups that have a quorum of active replicas, sorted by ID.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct PlacementMap {
+    groups: Vec<Group>,
+}
+
+impl PlacementMap {
+    /// Selects the writable groups.
+    #[must_use]
+    pub fn new(pools: &[Pool], groups: &[PlacementGroup]) -> Self {
+        let is_writable = |group: &&PlacementGroup| {
+            let pool = pools.iter().find(|pool| pool.id == group.pool);
+            let active = group.replicas.iter().filter(|replica| replica.state == ReplicaState::Active).count();
+            pool.is_some_and(|pool| active > usize::from(pool.replicas / 2))
+        };
+        let mut groups: Vec<_> =
+            groups.iter().filter(is_writable).map(|group| Group { id: group.id, version: group.version }).collect();
+        groups.sort_by_key(|group| group.id);
+        Self { groups }
+    }
+
+    /// Returns the group for a key, or `None` if the map is empty. Each further attempt selects the next group.
+    #[must_use]
+    pub fn choose(&self, key: PlacementKey, attempt: u32) -> Option<Group> {
+        let count = self.groups.len() as u64;
+        let index = key.0.wrapping_add(attempt.into()).checked_rem(count)?;
+        self.groups.get(usize::try_from(index).ok()?).copied()
+    }
+
+    /// Returns whether no group is writable.
+    #[must_use]
+    pub const fn is_empty(&self) -> bool {
+        self.groups.is_empty()
+    }
+
+    /// Returns whether the group is writable at that version.
+    #[must_use]
+    pub fn contains(&self, group: Group) -> bool {
+        self.groups.contains(&group)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use types::{NodeId, PoolId, Replica, VolumeId};
+
+    use super::*;
+
+    fn group(id: u32, active: usize) -> PlacementGroup {
+        let volume: VolumeId = "6ba7b810-9dad-11d1-80b4-00c04fd430c8".parse().unwrap();
+        let state = |replica| if replica < active { ReplicaState::Active } else { ReplicaState::Backfilling };
+        let replicas =
+            (0..3).map(|replica| Replica { node: NodeId(replica as u64 + 1), volume, state: state(replica) }).collect();
+        PlacementGroup { id: PgId(id), pool: PoolId(1), version: PgVersion(1), replicas }
+    }
+
+    #[test]
+    fn only_groups_with_active_quorum_are_writable() {
+        let pools = [Pool { id: PoolId(1), replicas: 3 }];
+        let placement = PlacementMap::new(&pools, &[group(3, 2), group(1, 3), group(2, 1)]);
+        assert_eq!(placement.groups.iter().map(|group| group.id.0).collect::<Vec<_>>(), [1, 3]);
+        assert_eq!(PlacementMap::default().choose(PlacementKey(5), 0), None);
+    }
+
+    #[test]
+    fn each_attempt_selects_another_group() {
+        let pools = [Pool { id: PoolId(1), replicas: 3 }];
+        let placement = PlacementMap::new(&pools, &[group(1, 3), group(2, 3), group(3, 3)]);
+        let key = PlacementKey::of_directory(Lin(77));
+        let chosen: std::collections::BTreeSet<_> =
+            (0..3).map(|attempt| placement.choose(key, attempt).unwrap().id).collect();
+        assert_eq!(chosen.len(), 3);
+    }
+
+    #[test]
+    fn keys_differ_by_file_and_stripe() {
+        let name = Name::new("a").unwrap();
+        let near = PlacementKey::of_range(Lin(1), &name, 0);
+        assert_eq!(near, PlacementKey::of_range(Lin(1), &name, STRIPE_LENGTH - 1));
+        assert_ne!(near, PlacementKey::of_range(Lin(1), &name, STRIPE_LENGTH));
+        assert_ne!(near, PlacementKey::of_range(Lin(2), &name, 0));
+        assert_ne!(near, PlacementKey::of_directory(Lin(1)));
+    }
+}
