@@ -10,7 +10,6 @@ mod budget;
 mod clock;
 mod error_chain;
 mod files;
-mod lock;
 pub mod metrics;
 pub mod net;
 mod seed;
@@ -21,10 +20,9 @@ pub use budget::{ByteBudget, BytePermit};
 pub use clock::{Clock, TimedOut, WallTime};
 pub use error_chain::error_chain;
 pub use files::{
-    DirHandle, DirectoryEntry, EntryKind, File, FileChange, FileError, FileHook, FileOperation, Files, Space,
-    raise_open_files_limit,
+    DirHandle, DirectoryEntry, EntryKind, File, FileChange, FileError, FileHook, FileOperation, Files, LockError,
+    LockGuard, Space, raise_open_files_limit,
 };
-pub use lock::{LockError, LockGuard};
 pub use metrics::Metrics;
 pub use seed::Seed;
 pub use tasks::{CloseTimeout, OnError, Shutdown, TaskFailure, TaskOutput, Tasks, blocking};

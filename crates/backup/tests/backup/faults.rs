@@ -2,10 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Condvar, Mutex};
 
 use backup::{PullResponse, Report, StateError};
 use bytes::Bytes;
+use parking_lot::{Condvar, Mutex};
 use types::{BlockId, JobOperation, NodeId, ObjectReport};
 
 /// Injected faults and request counters for all nodes.
@@ -38,11 +38,11 @@ pub struct Faults {
 impl Faults {
     /// Drops the next `number` pull responses that carry a unit.
     pub fn drop_responses(&self, number: u64) {
-        *self.responses_to_drop.lock().unwrap() = number;
+        *self.responses_to_drop.lock() = number;
     }
 
     pub fn responses_to_drop(&self) -> u64 {
-        *self.responses_to_drop.lock().unwrap()
+        *self.responses_to_drop.lock()
     }
 
     /// Returns whether a pull response is delivered, and counts it if so.
@@ -50,45 +50,45 @@ impl Faults {
         if !matches!(pulled, PullResponse::Unit(_)) {
             return true;
         }
-        let mut lost = self.responses_to_drop.lock().unwrap();
+        let mut lost = self.responses_to_drop.lock();
         if *lost > 0 {
             *lost -= 1;
             return false;
         }
-        *self.units_given.lock().unwrap().entry(at).or_default() += 1;
+        *self.units_given.lock().entry(at).or_default() += 1;
         true
     }
 
     /// Returns the number of units that a node pulled from other nodes.
     pub fn units_given(&self, node: NodeId) -> u64 {
-        self.units_given.lock().unwrap().get(&node).copied().unwrap_or(0)
+        self.units_given.lock().get(&node).copied().unwrap_or(0)
     }
 
     /// Rejects every report of the node's first object.
     pub fn reject_first_object(&self, of: NodeId) {
-        *self.rejected.lock().unwrap() = Some((of, None));
+        *self.rejected.lock() = Some((of, None));
     }
 
     pub fn rejects(&self, from: NodeId, report: &Report) -> bool {
         let Some(object) = &report.object else { return false };
-        match &mut *self.rejected.lock().unwrap() {
+        match &mut *self.rejected.lock() {
             Some((node, name)) if *node == from => *name.get_or_insert_with(|| object.name.clone()) == object.name,
             _ => false,
         }
     }
 
     pub fn has_rejected(&self) -> bool {
-        matches!(&*self.rejected.lock().unwrap(), Some((_, Some(_))))
+        matches!(&*self.rejected.lock(), Some((_, Some(_))))
     }
 
     pub fn record(&self, object: &ObjectReport) {
-        let mut most = self.max_units_recorded.lock().unwrap();
+        let mut most = self.max_units_recorded.lock();
         *most = (*most).max(object.units.len());
     }
 
     /// Returns the largest number of units recorded with one object.
     pub fn max_units_recorded(&self) -> usize {
-        *self.max_units_recorded.lock().unwrap()
+        *self.max_units_recorded.lock()
     }
 
     /// Makes commits exceed the Raft entry size limit.
@@ -106,61 +106,61 @@ impl Faults {
     }
 
     pub fn remove_keys(&self, node: NodeId) {
-        self.keyless.lock().unwrap().insert(node);
+        self.keyless.lock().insert(node);
     }
 
     /// Gives a node keys that do not match the repository.
     pub fn change_keys(&self, node: NodeId) {
-        self.wrong_keys.lock().unwrap().insert(node);
+        self.wrong_keys.lock().insert(node);
     }
 
     pub fn has_wrong_keys(&self, node: NodeId) -> bool {
-        self.wrong_keys.lock().unwrap().contains(&node)
+        self.wrong_keys.lock().contains(&node)
     }
 
     /// Makes opening the site block on a node.
     pub fn hang_mount(&self, node: NodeId) {
-        self.hung_mounts.lock().unwrap().insert(node);
+        self.hung_mounts.lock().insert(node);
     }
 
     /// Unblocks all hung mounts.
     pub fn recover_mounts(&self) {
-        self.hung_mounts.lock().unwrap().clear();
+        self.hung_mounts.lock().clear();
         self.mounts_changed.notify_all();
     }
 
     /// Blocks while the node's mount is hung.
     pub fn wait_for_mount(&self, node: NodeId) {
-        let hung = self.hung_mounts.lock().unwrap();
-        drop(self.mounts_changed.wait_while(hung, |hung| hung.contains(&node)).unwrap());
+        let mut hung = self.hung_mounts.lock();
+        self.mounts_changed.wait_while(&mut hung, |hung| hung.contains(&node));
     }
 
     /// Serves and counts a `has_keys` query.
     pub fn query_keys(&self, node: NodeId) -> bool {
-        *self.key_queries.lock().unwrap() += 1;
+        *self.key_queries.lock() += 1;
         self.has_keys(node) && !self.has_wrong_keys(node)
     }
 
     pub fn key_queries(&self) -> u64 {
-        *self.key_queries.lock().unwrap()
+        *self.key_queries.lock()
     }
 
     pub fn has_keys(&self, node: NodeId) -> bool {
-        !self.keyless.lock().unwrap().contains(&node)
+        !self.keyless.lock().contains(&node)
     }
 
     /// Corrupts a block on every read.
     pub fn damage(&self, block: BlockId) {
-        *self.damaged.lock().unwrap() = Some(block);
+        *self.damaged.lock() = Some(block);
     }
 
     pub fn repair(&self, block: BlockId) {
-        self.damaged.lock().unwrap().take_if(|damaged| *damaged == block);
+        self.damaged.lock().take_if(|damaged| *damaged == block);
     }
 
     /// Applies any injected corruption to a block's stored bytes.
     pub fn as_read(&self, block: BlockId, stored: Bytes) -> Bytes {
-        if *self.damaged.lock().unwrap() != Some(block) {
+        if *self.damaged.lock() != Some(block) {
             return stored;
         }
         let mut stored = stored.to_vec();
@@ -170,28 +170,28 @@ impl Faults {
 
     /// Makes a node's block reads hang.
     pub fn stall(&self, node: NodeId) {
-        self.stalled.lock().unwrap().insert(node);
+        self.stalled.lock().insert(node);
     }
 
     /// Drops all of a node's outgoing requests.
     pub fn mute(&self, node: NodeId) {
-        self.muted.lock().unwrap().insert(node);
+        self.muted.lock().insert(node);
     }
 
     pub fn unmute(&self, node: NodeId) {
-        self.muted.lock().unwrap().remove(&node);
+        self.muted.lock().remove(&node);
     }
 
     pub fn is_muted(&self, node: NodeId) -> bool {
-        self.muted.lock().unwrap().contains(&node)
+        self.muted.lock().contains(&node)
     }
 
     /// Lets a node's future block reads complete.
     pub fn recover(&self, node: NodeId) {
-        self.stalled.lock().unwrap().remove(&node);
+        self.stalled.lock().remove(&node);
     }
 
     pub fn is_stalled(&self, node: NodeId) -> bool {
-        self.stalled.lock().unwrap().contains(&node)
+        self.stalled.lock().contains(&node)
     }
 }

@@ -4,10 +4,11 @@ use std::collections::BTreeSet;
 use std::io;
 use std::ops::Range;
 use std::path::Path;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Condvar, Mutex};
 
 use blockstore::{BlockStore, BlockStoreError, DamagedRange, NewBlock, ScrubDepth};
+use parking_lot::{Condvar, Mutex};
 use runtime::{FileHook, FileOperation};
 use types::{BlockId, PgId};
 
@@ -338,11 +339,11 @@ impl FileHook for ReadBarrier {
     fn before(&self, operation: FileOperation, path: &Path) -> io::Result<()> {
         let is_segment = path.extension().is_some_and(|extension| extension == "segment");
         if operation == FileOperation::Read && is_segment {
-            let mut left = self.left.lock().unwrap();
+            let mut left = self.left.lock();
             if let Some(reads) = left.as_mut() {
                 *reads = reads.saturating_sub(1);
                 self.is_blocked.store(*reads == 0, Ordering::Relaxed);
-                let _open = self.changed.wait_while(left, |left| *left == Some(0)).unwrap();
+                self.changed.wait_while(&mut left, |left| *left == Some(0));
             }
         }
         Ok(())
@@ -358,13 +359,13 @@ async fn block_removed_during_relocation_stays_removed() {
     remove(&store, 1..PER_SEGMENT - 1).await;
     let cursor = store.compact(None, STEP_BYTES).await.unwrap().next;
     // Let the first block's header and payload through, and block on the next header.
-    *barrier.left.lock().unwrap() = Some(3);
+    *barrier.left.lock() = Some(3);
     let removal = async {
         while !barrier.is_blocked.load(Ordering::Relaxed) {
             tokio::task::yield_now().await;
         }
         remove(&store, [0]).await;
-        *barrier.left.lock().unwrap() = None;
+        *barrier.left.lock() = None;
         barrier.changed.notify_all();
     };
     let (step, ()) = futures::future::join(store.compact(cursor, STEP_BYTES), removal).await;
@@ -450,7 +451,7 @@ impl FileHook for Order {
     fn before(&self, operation: FileOperation, path: &Path) -> io::Result<()> {
         let name = path.file_name().unwrap_or_default().to_string_lossy().into_owned();
         if matches!(operation, FileOperation::Rename | FileOperation::Remove | FileOperation::SyncDir) {
-            self.0.lock().unwrap().push((operation, name));
+            self.0.lock().push((operation, name));
         }
         Ok(())
     }
@@ -462,11 +463,11 @@ async fn segment_is_durably_retired_before_deletion() {
     close(sparse(&dir).await).await;
     let order = Arc::new(Order::default());
     let store = dir.open_watched(Arc::clone(&order) as Arc<dyn FileHook>).await;
-    order.0.lock().unwrap().clear();
+    order.0.lock().clear();
     assert_eq!(compact(&store).await, 1);
-    let operations: Vec<_> = order.0.lock().unwrap().iter().map(|(operation, _)| *operation).collect();
+    let operations: Vec<_> = order.0.lock().iter().map(|(operation, _)| *operation).collect();
     let expected = [FileOperation::Remove, FileOperation::Rename, FileOperation::SyncDir, FileOperation::Remove];
     assert_eq!(operations, [&expected[..], &[FileOperation::SyncDir]].concat());
-    let removed = order.0.lock().unwrap()[3].1.clone();
+    let removed = order.0.lock()[3].1.clone();
     assert_eq!(removed, "0000000000000001.segment");
 }

@@ -4,10 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
 
 use blockstore::{BlockStore, NewBlock};
+use parking_lot::Mutex;
 use runtime::{FileHook, FileOperation, Files, Seed};
 use types::PgId;
 
@@ -136,11 +137,11 @@ struct State {
 
 impl Power {
     fn begin(&self) {
-        *self.state.lock().unwrap() = Some(State { durable: self.current(), pending: None, images: Vec::new() });
+        *self.state.lock() = Some(State { durable: self.current(), pending: None, images: Vec::new() });
     }
 
     fn end(&self) -> Vec<(String, Image)> {
-        self.state.lock().unwrap().take().unwrap().images
+        self.state.lock().take().unwrap().images
     }
 
     /// Returns the current files, excluding the index.
@@ -201,7 +202,7 @@ impl State {
 
 impl FileHook for Power {
     fn before(&self, operation: FileOperation, path: &Path) -> io::Result<()> {
-        let mut state = self.state.lock().unwrap();
+        let mut state = self.state.lock();
         let Some(state) = state.as_mut().filter(|_| is_mutation(operation)) else { return Ok(()) };
         let current = self.current();
         state.settle(&current, &self.dir);
@@ -255,8 +256,8 @@ struct CopyBeforeDelete {
 impl FileHook for CopyBeforeDelete {
     fn before(&self, operation: FileOperation, path: &Path) -> io::Result<()> {
         if operation == FileOperation::Remove && path.extension().is_some_and(|extension| extension == "segment") {
-            let dir = self.dir.lock().unwrap();
-            *self.copy.lock().unwrap() = dir.as_ref().map(Dir::copy);
+            let dir = self.dir.lock();
+            *self.copy.lock() = dir.as_ref().map(Dir::copy);
         }
         Ok(())
     }
@@ -270,12 +271,12 @@ async fn index_is_flushed_before_segment_deletion() {
     remove(&store, 1..6).await;
     close(store).await;
     let (options, disk) = (dir.options(), Arc::new(CopyBeforeDelete { dir: Mutex::default(), copy: Mutex::default() }));
-    *disk.dir.lock().unwrap() = Some(dir);
+    *disk.dir.lock() = Some(dir);
     let store = Dir::new().open_with(options, Files::with_hook(Arc::clone(&disk) as Arc<dyn FileHook>)).await.unwrap();
     assert_eq!(compact(&store).await, 1);
     close(store).await;
 
-    let crashed = disk.copy.lock().unwrap().take().expect("a segment was removed");
+    let crashed = disk.copy.lock().take().expect("a segment was removed");
     for is_removed in [false, true] {
         let crashed = crashed.copy();
         if is_removed {

@@ -1,9 +1,10 @@
 use std::collections::BTreeSet;
 use std::io;
 use std::path::Path;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use blockstore::{DamagedRange, NewBlock};
+use parking_lot::Mutex;
 use runtime::{FileHook, FileOperation, Files, Seed};
 use types::{BlockId, PgId};
 
@@ -129,7 +130,7 @@ impl FileHook for Writes {
         let of_segment = path.extension().is_some_and(|extension| extension == "segment")
             && matches!(operation, FileOperation::Write | FileOperation::Sync);
         if of_segment || (operation == FileOperation::SyncDir && path.ends_with("segments")) {
-            self.0.lock().unwrap().push(operation);
+            self.0.lock().push(operation);
         }
         Ok(())
     }
@@ -151,7 +152,7 @@ async fn recovery_rewrites_and_syncs_last_batch() {
 
     let writes = Arc::new(Writes::default());
     let store = dir.open_watched(Arc::clone(&writes) as Arc<dyn FileHook>).await;
-    let seen = writes.0.lock().unwrap().clone();
+    let seen = writes.0.lock().clone();
     let [header, batch] = [FileOperation::Write; 2];
     assert_eq!(seen, [header, batch, FileOperation::Sync, FileOperation::SyncDir]);
     assert_eq!(dir.files.read(&dir.last_segment()).unwrap(), before, "content is unchanged");
@@ -284,7 +285,7 @@ struct Image {
 impl CrashImages {
     fn take(&self) -> Image {
         // Read the acknowledged set first: later acknowledgements may be missing from the image.
-        let acknowledged = self.acknowledged.lock().unwrap().clone();
+        let acknowledged = self.acknowledged.lock().clone();
         let files = Files::real();
         let entries = files.list(&self.dir.join("segments")).unwrap();
         let segments = entries.into_iter().map(|entry| (entry.name, files.read(&entry.path).unwrap())).collect();
@@ -296,7 +297,7 @@ impl FileHook for CrashImages {
     fn before(&self, operation: FileOperation, path: &Path) -> io::Result<()> {
         if operation == FileOperation::Sync && path.extension().is_some_and(|extension| extension == "segment") {
             let mut image = self.take();
-            let mut images = self.images.lock().unwrap();
+            let mut images = self.images.lock();
             let synced = images.last().and_then(|before| before.segments.last().cloned());
             let (name, bytes) = image.segments.last_mut().unwrap();
             let synced = synced.filter(|(before, _)| before == name).map_or(0, |(_, bytes)| bytes.len());
@@ -327,7 +328,7 @@ async fn acknowledged_puts_survive_power_loss_at_any_sync() {
         async move {
             for sequence in (writer * 100)..(writer * 100 + 12) {
                 store.put(vec![noisy_block(sequence, 3000)]).await.unwrap();
-                capture.acknowledged.lock().unwrap().insert(id(sequence));
+                capture.acknowledged.lock().insert(id(sequence));
             }
         }
     });
@@ -336,7 +337,7 @@ async fn acknowledged_puts_survive_power_loss_at_any_sync() {
     running.join_all().await;
     close(store).await;
 
-    let images = std::mem::take(&mut *capture.images.lock().unwrap());
+    let images = std::mem::take(&mut *capture.images.lock());
     assert!(images.len() >= 20);
     for image in images {
         let crashed = Dir::new();

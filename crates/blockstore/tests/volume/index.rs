@@ -3,10 +3,11 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use blockstore::{BlockStore, BlockStoreError, NewBlock, Options};
 use lossyfs::Mount;
+use parking_lot::Mutex;
 use runtime::{FileHook, FileOperation, Files, Seed};
 use testkit::power::{Disk, Recorder};
 use types::BlockId;
@@ -111,14 +112,14 @@ struct CapturedDisk {
 impl CapturedDisk {
     /// Returns and clears the captured states.
     fn take(&self) -> Vec<Disk> {
-        std::mem::take(&mut self.disks.lock().unwrap())
+        std::mem::take(&mut self.disks.lock())
     }
 }
 
 impl FileHook for CapturedDisk {
     fn before(&self, operation: FileOperation, _path: &Path) -> io::Result<()> {
         if matches!(operation, FileOperation::Sync | FileOperation::PunchHole | FileOperation::Remove) {
-            self.disks.lock().unwrap().push(self.mount.disk());
+            self.disks.lock().push(self.mount.disk());
         }
         Ok(())
     }

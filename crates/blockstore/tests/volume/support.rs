@@ -2,10 +2,11 @@
 
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use blockstore::{BlockStore, BlockStoreError, BlockStoreMetrics, Context, NewBlock, Options};
 use bytes::Bytes;
+use parking_lot::Mutex;
 use runtime::{EntryKind, FileError, FileHook, FileOperation, Files, Metrics, Seed, Tasks};
 use tempfile::TempDir;
 use types::{BlockId, BlockPart, BlockRange, PgId, SessionId};
@@ -31,14 +32,14 @@ impl Failing {
     }
 
     pub fn set(&self, failure: Option<(FileOperation, i32)>) {
-        *self.0.lock().unwrap() = failure;
+        *self.0.lock() = failure;
     }
 }
 
 impl FileHook for Failing {
     fn before(&self, operation: FileOperation, path: &Path) -> io::Result<()> {
         let is_segment = path.extension().is_some_and(|extension| extension == "segment");
-        match *self.0.lock().unwrap() {
+        match *self.0.lock() {
             Some((failing, error)) if is_segment && failing == operation => Err(io::Error::from_raw_os_error(error)),
             _ => Ok(()),
         }

@@ -1,8 +1,8 @@
 //! Prometheus gauges of policies and snapshot schedules. Every node exports them.
 
 use std::collections::BTreeSet;
-use std::sync::{Mutex, PoisonError};
 
+use parking_lot::Mutex;
 use runtime::Metrics;
 use runtime::metrics::{Family, Gauge, Labels};
 use types::Health;
@@ -74,7 +74,7 @@ struct Group {
 
 impl Group {
     fn set(&self, current: &[&ScheduleStatus]) {
-        let mut names = self.names.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut names = self.names.lock();
         names.extend(current.iter().map(|status| status.schedule.name.clone()));
         names.retain(|name| {
             let status = current.iter().copied().find(|status| status.schedule.name == *name);

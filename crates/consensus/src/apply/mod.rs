@@ -104,7 +104,7 @@ impl StateMachine {
             return blocking(move || store.apply(&store_entries(&entries, &store)?)).await;
         }
         let entries = store_entries(&entries, &store)?;
-        match entries.iter().all(is_quick) && !store.has_leftovers() {
+        match entries.iter().all(is_quick) && !store.has_deferred_work() {
             true => store.apply(&entries),
             false => blocking(move || store.apply(&entries)).await,
         }

@@ -9,7 +9,7 @@ use std::collections::VecDeque;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use parking_lot::{RwLock, RwLockReadGuard, RwLockWriteGuard};
+use parking_lot::RwLock;
 use runtime::Files;
 use tracing::info;
 use types::NodeId;
@@ -31,18 +31,7 @@ pub(super) struct Journal {
 }
 
 /// The segment table. Readers never hold the lock during I/O.
-#[derive(Clone, Debug)]
-pub(super) struct SharedTable(Arc<RwLock<SegmentTable>>);
-
-impl SharedTable {
-    pub fn read(&self) -> RwLockReadGuard<'_, SegmentTable> {
-        self.0.read()
-    }
-
-    fn write(&self) -> RwLockWriteGuard<'_, SegmentTable> {
-        self.0.write()
-    }
-}
+pub(super) type SharedTable = Arc<RwLock<SegmentTable>>;
 
 impl Journal {
     /// Creates an empty log in an empty directory.
@@ -75,12 +64,12 @@ impl Journal {
 
     fn new(files: &Files, dir: &Path, node: NodeId, segment_bytes: u64, segments: VecDeque<Segment>) -> Self {
         let purged = segments.front().and_then(|first| first.previous);
-        let table = SharedTable(Arc::new(RwLock::new(SegmentTable { segments, purged, truncations: 0 })));
+        let table = Arc::new(RwLock::new(SegmentTable { segments, purged, truncations: 0 }));
         Self { files: files.clone(), dir: dir.to_owned(), node, segment_bytes, table, buffer: Vec::new() }
     }
 
     pub fn table(&self) -> SharedTable {
-        self.table.clone()
+        Arc::clone(&self.table)
     }
 
     /// Writes records. They are readable immediately and durable after the next [`Journal::sync`].

@@ -10,7 +10,7 @@ use std::time::Duration;
 use futures::{Stream, StreamExt, stream};
 use openraft::storage::{RaftLogReader, RaftLogStorage};
 use openraft::{OptionalSend, RaftTypeConfig};
-use parking_lot::{RwLock, RwLockReadGuard, RwLockWriteGuard};
+use parking_lot::RwLock;
 use runtime::{Clock, Files, OnError, Tasks, blocking};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
@@ -118,12 +118,12 @@ impl LogStore {
 
     /// Returns the last purged position.
     pub fn purged(&self) -> Option<Position> {
-        self.tail().purged
+        self.shared.tail.read().purged
     }
 
     /// Returns the last position, even if it was purged.
     pub fn last(&self) -> Option<Position> {
-        let tail = self.tail();
+        let tail = self.shared.tail.read();
         tail.last.max(tail.purged)
     }
 
@@ -135,7 +135,7 @@ impl LogStore {
     /// Returns the committed position, capped at the end of the log. An installed snapshot can be ahead of the log
     /// until the next purge.
     pub fn applicable(&self) -> Option<Position> {
-        self.committed().min(self.tail().last)
+        self.committed().min(self.shared.tail.read().last)
     }
 
     /// Returns how long the current disk write has been running.
@@ -153,14 +153,6 @@ impl LogStore {
         self.shared.table.read().index_with_bytes_behind(bytes)
     }
 
-    fn tail(&self) -> RwLockReadGuard<'_, TailCache> {
-        self.shared.tail.read()
-    }
-
-    fn tail_mut(&self) -> RwLockWriteGuard<'_, TailCache> {
-        self.shared.tail.write()
-    }
-
     fn vote(&self) -> Option<Vote> {
         *self.shared.vote.read()
     }
@@ -170,7 +162,7 @@ impl LogStore {
     pub async fn chunk(&self, from: u64, until: u64) -> Result<Vec<Entry>, LogError> {
         loop {
             let (from, until, purged) = {
-                let tail = self.tail();
+                let tail = self.shared.tail.read();
                 let (from, until) = (from.max(tail.first()), until.min(tail.end()));
                 if from >= until {
                     return Ok(Vec::new());
@@ -183,7 +175,7 @@ impl LogStore {
             let truncations = self.shared.table.read().truncations;
             let read = self.read_disk(from, until).await;
             // A concurrent truncation or purge explains a read error, so retry.
-            let stale = self.shared.table.read().truncations != truncations || self.tail().purged != purged;
+            let stale = self.shared.table.read().truncations != truncations || self.shared.tail.read().purged != purged;
             match read {
                 Err(_) if stale => {}
                 other => return other,
@@ -255,7 +247,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     type LogReader = Self;
 
     async fn get_log_state(&mut self) -> Result<LogState, io::Error> {
-        let tail = self.tail();
+        let tail = self.shared.tail.read();
         Ok(LogState { last_purged_log_id: tail.purged.map(LogId::from), last_log_id: tail.last.map(LogId::from) })
     }
 
@@ -290,7 +282,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         let entries: Vec<Entry> = entries.into_iter().collect();
         let records = entries.iter().map(to_record).collect();
         let written = self.shared.table.read().end();
-        self.tail_mut().append(&entries, written);
+        self.shared.tail.write().append(&entries, written);
         let done = Box::new(move |result: Result<(), LogError>| callback.io_completed(result.map_err(io::Error::from)));
         Ok(self.shared.writer.send(Command::Append { records, done }).await.map_err(|_| LogError::Closed)?)
     }
@@ -298,7 +290,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     async fn truncate_after(&mut self, last: Option<LogId>) -> Result<(), io::Error> {
         let after = last.map(|last| last.index);
         {
-            let mut tail = self.tail_mut();
+            let mut tail = self.shared.tail.write();
             if after.is_some_and(|after| after + 1 >= tail.end()) {
                 return Ok(());
             }
@@ -309,7 +301,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
 
     async fn purge(&mut self, upto: LogId) -> Result<(), io::Error> {
         let upto = Position::from(upto);
-        self.tail_mut().purge(upto);
+        self.shared.tail.write().purge(upto);
         Ok(self.write(|done| Command::Purge { upto, done }).await?)
     }
 }

@@ -95,7 +95,7 @@ impl Handle {
 
     /// Takes the state captured by the latest consistency check entry, unless it was already taken.
     #[must_use]
-    pub fn take_compared(&self) -> Option<PendingCheck> {
+    pub fn take_pending_check(&self) -> Option<PendingCheck> {
         self.member.store.current().take_pending_check()
     }
 

@@ -128,7 +128,7 @@ pub(crate) async fn start_with_flush(
         transport,
         raft,
         leader,
-        store: store,
+        store,
         receiver,
         proposer,
         forwarder,

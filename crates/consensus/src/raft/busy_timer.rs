@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
 /// Measures how long the current operation has been running. Clones share the state.
@@ -14,19 +14,15 @@ pub(crate) struct BusyTimer {
 
 impl BusyTimer {
     pub fn begin(&self, now: Instant) {
-        *self.started() = Some(now);
+        *self.started.lock() = Some(now);
     }
 
     pub fn end(&self) {
-        *self.started() = None;
+        *self.started.lock() = None;
     }
 
     /// Returns the duration of the current operation, or zero when idle.
     pub fn elapsed(&self, now: Instant) -> Duration {
-        self.started().map_or(Duration::ZERO, |started| now.saturating_duration_since(started))
-    }
-
-    fn started(&self) -> MutexGuard<'_, Option<Instant>> {
-        self.started.lock()
+        self.started.lock().map_or(Duration::ZERO, |started| now.saturating_duration_since(started))
     }
 }

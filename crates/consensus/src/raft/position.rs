@@ -56,9 +56,9 @@ impl MembershipRecord {
     pub fn audit_events_since(&self, before: &Self) -> Vec<AuditEvent> {
         let none = BTreeSet::new();
         let (old, new) = (before.voters.last().unwrap_or(&none), self.voters.last().unwrap_or(&none));
-        let act = |action| move |node: &u64| AuditEvent { action, resource: format!("node {node}") };
-        let promoted = new.difference(old).map(act(Action::PromoteNode));
-        promoted.chain(old.difference(new).map(act(Action::DemoteNode))).collect()
+        let event = |action| move |node: &u64| AuditEvent { action, resource: format!("node {node}") };
+        let promoted = new.difference(old).map(event(Action::PromoteNode));
+        promoted.chain(old.difference(new).map(event(Action::DemoteNode))).collect()
     }
 
     /// Converts to openraft's type, including the log position.
@@ -107,8 +107,8 @@ mod tests {
             nodes: BTreeMap::new(),
         };
         let (three, joint, other) = (record(&[&[1, 2, 3]]), record(&[&[1, 2, 3], &[1, 2, 4]]), record(&[&[1, 2, 4]]));
-        let act = |action, object: &str| AuditEvent { action, resource: object.to_owned() };
-        let expected = [act(Action::PromoteNode, "node 4"), act(Action::DemoteNode, "node 3")];
+        let event = |action, resource: &str| AuditEvent { action, resource: resource.to_owned() };
+        let expected = [event(Action::PromoteNode, "node 4"), event(Action::DemoteNode, "node 3")];
         assert_eq!(joint.audit_events_since(&three), expected);
         assert_eq!(other.audit_events_since(&joint), []);
         assert_eq!(other.audit_events_since(&three), expected, "in one step");

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use runtime::Clock;
 use tokio::time::Instant;
 
@@ -37,35 +37,31 @@ impl SnapshotCache {
 
     /// Returns the snapshot even if it is suspect, so that the next one can inherit from it.
     pub fn last(&self) -> Option<Arc<Checkpoint>> {
-        self.cached().as_ref().map(|cached| Arc::clone(&cached.checkpoint))
+        self.cached.lock().as_ref().map(|cached| Arc::clone(&cached.checkpoint))
     }
 
     /// Replaces the snapshot. The old one is deleted outside the lock.
     pub fn put(&self, checkpoint: Arc<Checkpoint>) {
-        let old = self.cached().replace(Cached { checkpoint, used: self.clock.now() });
+        let old = self.cached.lock().replace(Cached { checkpoint, used: self.clock.now() });
         drop(old);
     }
 
     /// Drops the snapshot after the state was replaced.
     pub fn clear(&self) {
-        let old = self.cached().take();
+        let old = self.cached.lock().take();
         drop(old);
     }
 
     /// Drops the snapshot if no transfer has used it for [`IDLE`]. Blocks.
     pub fn drop_idle(&self) {
         let now = self.clock.now();
-        let old = self.cached().take_if(|cached| {
+        let old = self.cached.lock().take_if(|cached| {
             if cached.checkpoint.take_used() {
                 cached.used = now;
             }
             now.saturating_duration_since(cached.used) > IDLE
         });
         drop(old);
-    }
-
-    fn cached(&self) -> MutexGuard<'_, Option<Cached>> {
-        self.cached.lock()
     }
 }
 

@@ -14,7 +14,7 @@ use std::future::pending;
 use std::sync::Arc;
 use std::time::Duration;
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use runtime::Clock;
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -57,7 +57,7 @@ impl TransferGuard {
 
 impl Drop for TransferGuard {
     fn drop(&mut self) {
-        if let Some(member_state) = self.lagging.members().get_mut(&self.node) {
+        if let Some(member_state) = self.lagging.members.lock().get_mut(&self.node) {
             member_state.transfers = member_state.transfers.saturating_sub(1);
             if self.accepted {
                 member_state.last_progress = Some(self.lagging.clock.now());
@@ -73,7 +73,7 @@ impl LaggingMembers {
 
     /// Registers the transfer of a snapshot that ends at `entry`.
     pub fn begin_transfer(&self, node: NodeId, entry: u64) -> TransferGuard {
-        let mut members = self.members();
+        let mut members = self.members.lock();
         let member_state = members.entry(node).or_insert(CatchUp { entry, last_progress: None, transfers: 0 });
         (member_state.entry, member_state.transfers) = (entry, member_state.transfers + 1);
         TransferGuard { lagging: self.clone(), node, accepted: false }
@@ -84,7 +84,7 @@ impl LaggingMembers {
     /// `matched` returns a member's match index. Members that reached `caught_up` are no longer tracked.
     pub fn purge_limit(&self, caught_up: u64, matched: impl Fn(NodeId) -> Option<u64>) -> Option<u64> {
         let now = self.clock.now();
-        let mut members = self.members();
+        let mut members = self.members.lock();
         members.retain(|node, member_state| {
             // A lower match index predates the snapshot.
             let match_index = matched(*node).filter(|entry| *entry >= member_state.entry);
@@ -113,10 +113,6 @@ impl LaggingMembers {
             }
         }
         pending().await
-    }
-
-    fn members(&self) -> MutexGuard<'_, BTreeMap<NodeId, CatchUp>> {
-        self.members.lock()
     }
 }
 

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use namespace::{Store, View};
-use parking_lot::{Mutex, MutexGuard, RwLock};
+use parking_lot::{Mutex, RwLock};
 use runtime::Files;
 use tracing::{info, warn};
 
@@ -104,7 +104,7 @@ impl StateStore {
     /// directory is gone.
     fn flush_of(&self, (number, store): &(u64, Store)) -> Result<Option<u64>, StateError> {
         let flushed = store.flush();
-        if self.dirs().current != *number {
+        if self.shared.dirs.lock().current != *number {
             return Ok(None);
         }
         Ok(Some(flushed?))
@@ -112,7 +112,7 @@ impl StateStore {
 
     /// Returns the current store and its directory number.
     fn numbered(&self) -> (u64, Store) {
-        let dirs = self.dirs();
+        let dirs = self.shared.dirs.lock();
         (dirs.current, self.current())
     }
 
@@ -125,8 +125,8 @@ impl StateStore {
 
     /// Returns whether the next apply has extra work: removing the previous store, or work deferred by earlier
     /// operations.
-    pub fn has_leftovers(&self) -> bool {
-        self.dirs().old.is_some() || self.current().has_deferred_work()
+    pub fn has_deferred_work(&self) -> bool {
+        self.shared.dirs.lock().old.is_some() || self.current().has_deferred_work()
     }
 
     pub fn applied(&self) -> Result<AppliedState, StateError> {
@@ -136,7 +136,7 @@ impl StateStore {
     /// Creates a checkpoint between two batches. Blocks.
     pub fn checkpoint(&self) -> Result<Checkpoint, StateError> {
         let number = {
-            let mut dirs = self.dirs();
+            let mut dirs = self.shared.dirs.lock();
             dirs.checkpoints += 1;
             dirs.checkpoints
         };
@@ -162,7 +162,7 @@ impl StateStore {
     pub fn install(&self, checkpoint: Arc<Checkpoint>) -> Result<(), StateError> {
         let shared = &self.shared;
         self.remove_previous();
-        let mut dirs = self.dirs();
+        let mut dirs = self.shared.dirs.lock();
         let (next, announced) = (dirs.current + 1, checkpoint.position());
         let dir = store_dir(&shared.dir, next);
         shared.files.remove_dir_all(&dir)?;
@@ -187,16 +187,12 @@ impl StateStore {
     /// Removes the previous store, which `CURRENT` can no longer revert to. Blocks.
     pub fn remove_previous(&self) {
         // Release the lock before the slow removal.
-        let old = self.dirs().old.take();
+        let old = self.shared.dirs.lock().old.take();
         let Some(old) = old else { return };
         let dir = store_dir(&self.shared.dir, old);
         if let Err(error) = self.shared.files.remove_dir_all(&dir) {
             warn!(%error, "cannot remove the old state store; it will be removed at the next start");
         }
-    }
-
-    fn dirs(&self) -> MutexGuard<'_, Directories> {
-        self.shared.dirs.lock()
     }
 }
 
@@ -311,12 +307,12 @@ mod tests {
     fn first_apply_after_install_removes_previous_store() {
         let (_dir, store) = store();
         store.apply(&[entry(1)]).unwrap();
-        assert!(!store.has_leftovers());
+        assert!(!store.has_deferred_work());
         let received = Arc::new(store.checkpoint().unwrap());
         store.install(received).unwrap();
-        assert!(store.has_leftovers());
+        assert!(store.has_deferred_work());
         store.apply(&[entry(2)]).unwrap();
-        assert!(!store.has_leftovers());
+        assert!(!store.has_deferred_work());
     }
 
     #[test]

@@ -54,8 +54,8 @@ async fn clock_jump_is_limited_until_leader_changes_or_admin_accepts() {
 
     jump(&setup.clock, YEAR);
     create_file(&nodes[0], "wrong clocks").await;
-    let shown = nodes[1].handle.read().await.unwrap().time_jump().unwrap().leader_clock;
-    run(&nodes[2], Operation::AcceptTime { shown }).await;
+    let leader_clock = nodes[1].handle.read().await.unwrap().time_jump().unwrap().leader_clock;
+    run(&nodes[2], Operation::AcceptTime { shown: leader_clock }).await;
     for node in &nodes {
         let (now, jumped) = time(node).await;
         assert!((YEAR..YEAR + margin).contains(&now) && !jumped, "{now}");
@@ -65,10 +65,10 @@ async fn clock_jump_is_limited_until_leader_changes_or_admin_accepts() {
     create_file(&nodes[0], "after backward jump").await;
     let after = time(&nodes[0]).await;
     assert!(after.0 >= YEAR && !after.1, "{after:?}");
-    let counted = nodes[0].handle.read().await.unwrap().confirmed_time();
-    run(&nodes[0], Operation::CountTime { after: counted, length_ms: 60_000 }).await;
+    let confirmed = nodes[0].handle.read().await.unwrap().confirmed_time();
+    run(&nodes[0], Operation::CountTime { after: confirmed, length_ms: 60_000 }).await;
     let view = nodes[0].handle.read().await.unwrap();
-    assert_eq!(view.confirmed_time(), counted.plus(std::time::Duration::from_secs(60)).max(view.state_time()));
+    assert_eq!(view.confirmed_time(), confirmed.plus(std::time::Duration::from_secs(60)).max(view.state_time()));
     assert_eq!(view.state_time(), Timestamp { seconds: BEGIN + after.0, ..view.state_time() });
     assert_converged(&nodes.iter().collect::<Vec<_>>()).await;
 }

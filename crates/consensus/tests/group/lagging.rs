@@ -41,12 +41,12 @@ fn create_small(name: &str) -> Request {
 /// Waits until a counter is nonzero.
 async fn wait_for_metric(node: &Node, name: &str) {
     let clock = Clock::real();
-    let counted = async {
+    let nonzero = async {
         while node.metric(name) == 0 {
             clock.sleep(Duration::from_millis(10)).await;
         }
     };
-    clock.timeout(TIMEOUT, counted).await.unwrap_or_else(|_| panic!("{name} of node {} stays 0", node.id));
+    clock.timeout(TIMEOUT, nonzero).await.unwrap_or_else(|_| panic!("{name} of node {} stays 0", node.id));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

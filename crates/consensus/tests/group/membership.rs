@@ -188,9 +188,9 @@ async fn promotion_is_audited_despite_immediate_leader_loss() {
     net.isolate(old);
 
     let log = read(&learner).await.audit_log(None, 10).unwrap();
-    let [(_, given)] = &log[..] else { panic!("{log:?}") };
-    assert_eq!((given.event.action, given.event.resource.as_str()), (Action::PromoteNode, "node 4"));
-    assert_eq!(given.author.as_ref().map(|author| &author.principal), Some(&Principal::Node(old)));
+    let [(_, record)] = &log[..] else { panic!("{log:?}") };
+    assert_eq!((record.event.action, record.event.resource.as_str()), (Action::PromoteNode, "node 4"));
+    assert_eq!(record.author.as_ref().map(|author| &author.principal), Some(&Principal::Node(old)));
 
     net.heal();
     assert_converged(&nodes.iter().chain([&learner]).collect::<Vec<_>>()).await;

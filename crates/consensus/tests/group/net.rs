@@ -7,7 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use consensus::{ConsensusError, Handle, MessageKind, Transport, TransportError};
 use futures::future::BoxFuture;
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use runtime::{Clock, OnError, Tasks};
 use tokio::sync::oneshot;
 use types::NodeId;
@@ -58,46 +58,42 @@ struct NetState {
 impl Net {
     /// Connects a member.
     pub fn join(&self, node: NodeId, member: Handle) {
-        self.state().members.insert(node, Arc::new(member));
+        self.state.lock().members.insert(node, Arc::new(member));
     }
 
     /// Disconnects a member. The returned `Arc` is shared with messages still being served.
     pub fn leave(&self, node: NodeId) -> Option<Arc<Handle>> {
-        self.state().members.remove(&node)
-    }
-
-    fn state(&self) -> MutexGuard<'_, NetState> {
-        self.state.lock()
+        self.state.lock().members.remove(&node)
     }
 
     /// Partitions a member from all others.
     pub fn isolate(&self, node: NodeId) {
-        self.state().isolated.insert(node);
+        self.state.lock().isolated.insert(node);
     }
 
     /// Partitions two members from each other.
     pub fn partition(&self, one: NodeId, other: NodeId) {
-        self.state().partition.extend([(one, other), (other, one)]);
+        self.state.lock().partition.extend([(one, other), (other, one)]);
     }
 
     /// Drops log entries to a member, but no other messages.
     pub fn drop_entries(&self, node: NodeId) {
-        self.state().entries_dropped_to.insert(node);
+        self.state.lock().entries_dropped_to.insert(node);
     }
 
     /// Drops a member's requests, but not its responses.
     pub fn mute(&self, node: NodeId) {
-        self.state().mute.insert(node);
+        self.state.lock().mute.insert(node);
     }
 
     /// Simulates a frozen host.
     pub fn freeze(&self, node: NodeId) {
-        self.state().frozen.insert(node);
+        self.state.lock().frozen.insert(node);
     }
 
     /// Removes all partitions and delays.
     pub fn heal(&self) {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         state.isolated.clear();
         state.partition.clear();
         state.entries_dropped_to.clear();
@@ -112,29 +108,29 @@ impl Net {
 
     /// Drops snapshot messages after the first `messages`.
     pub fn drop_snapshots_after(&self, messages: u64) {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         (state.snapshot_messages, state.snapshots_wait) = (Some(messages), false);
     }
 
     /// Blocks snapshot messages after the first `messages` until healed.
     pub fn hold_snapshots_after(&self, messages: u64) {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         (state.snapshot_messages, state.snapshots_wait, state.waiting) = (Some(messages), true, 0);
     }
 
     /// Blocks install requests until healed.
     pub fn hold_installations(&self) {
-        self.state().installations_wait = true;
+        self.state.lock().installations_wait = true;
     }
 
     /// Drops the next install response, and then allows one more snapshot message.
     pub fn drop_install_response(&self) {
-        self.state().loses_installation = true;
+        self.state.lock().loses_installation = true;
     }
 
     /// Decides whether to drop the response to a snapshot message.
     fn drops_install_response(&self, installs: bool) -> bool {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         let loses = installs && std::mem::take(&mut state.loses_installation);
         if loses {
             (state.snapshot_messages, state.snapshots_wait) = (Some(1), false);
@@ -146,7 +142,7 @@ impl Net {
     pub async fn wait_for_held(&self, messages: u64) {
         let clock = Clock::real();
         let held = async {
-            while self.state().waiting < messages {
+            while self.state.lock().waiting < messages {
                 clock.sleep(Duration::from_millis(10)).await;
             }
         };
@@ -155,17 +151,17 @@ impl Net {
 
     /// Blocks log entries to a member until healed.
     pub fn hold_entries(&self, node: NodeId) {
-        self.state().held.insert(node);
+        self.state.lock().held.insert(node);
     }
 
     /// Blocks forwarded requests that contain `text` until healed.
     pub fn hold_requests(&self, text: &'static str) {
-        self.state().held_text = Some(text);
+        self.state.lock().held_text = Some(text);
     }
 
     /// Returns whether a message is blocked.
     fn holds(&self, to: NodeId, kind: MessageKind, message: &[u8]) -> bool {
-        let state = self.state();
+        let state = self.state.lock();
         let has = |text: &str| message.windows(text.len()).any(|part| part == text.as_bytes());
         match kind {
             MessageKind::Replication => state.held.contains(&to),
@@ -176,31 +172,31 @@ impl Net {
 
     /// Limits the link speed to a member.
     pub fn slow_down(&self, node: NodeId, bytes_per_second: u32) {
-        self.state().rates.insert(node, bytes_per_second);
+        self.state.lock().rates.insert(node, bytes_per_second);
     }
 
     /// Returns whether the allowance of snapshot messages is used up.
     pub fn snapshots_are_blocked(&self) -> bool {
-        self.state().snapshot_messages == Some(0)
+        self.state.lock().snapshot_messages == Some(0)
     }
 
     /// Drops responses to forwarded requests.
     pub fn drop_responses(&self) {
-        self.state().drops_responses = true;
+        self.state.lock().drops_responses = true;
     }
 
     /// Stops dropping responses.
     pub fn restore_responses(&self) {
-        self.state().drops_responses = false;
+        self.state.lock().drops_responses = false;
     }
 
     fn is_frozen(&self, from: NodeId, to: NodeId) -> bool {
-        let state = self.state();
+        let state = self.state.lock();
         state.frozen.contains(&from) || state.frozen.contains(&to)
     }
 
     fn route(&self, from: NodeId, to: NodeId, kind: MessageKind) -> Option<Arc<Handle>> {
-        let state = self.state();
+        let state = self.state.lock();
         let entries_dropped_to = kind == MessageKind::Replication && state.entries_dropped_to.contains(&to);
         let partition = entries_dropped_to
             || state.mute.contains(&from)
@@ -212,7 +208,7 @@ impl Net {
 
     /// Consumes one allowed snapshot message, if any is left.
     fn admit_snapshot_message(&self) -> bool {
-        match &mut self.state().snapshot_messages {
+        match &mut self.state.lock().snapshot_messages {
             None => true,
             Some(0) => false,
             Some(messages) => {
@@ -224,9 +220,9 @@ impl Net {
 
     /// Admits, drops or blocks a snapshot message.
     async fn passes_snapshot(&self, clock: &Clock, installs: bool) -> bool {
-        let is_held = || installs && self.state().installations_wait;
+        let is_held = || installs && self.state.lock().installations_wait;
         if is_held() {
-            self.state().waiting += 1;
+            self.state.lock().waiting += 1;
         }
         while is_held() {
             clock.sleep(Duration::from_millis(10)).await;
@@ -234,10 +230,10 @@ impl Net {
         if self.admit_snapshot_message() {
             return true;
         }
-        if !self.state().snapshots_wait {
+        if !self.state.lock().snapshots_wait {
             return false;
         }
-        self.state().waiting += 1;
+        self.state.lock().waiting += 1;
         while !self.admit_snapshot_message() {
             clock.sleep(Duration::from_millis(10)).await;
         }
@@ -246,7 +242,7 @@ impl Net {
 
     /// Returns the transfer time on a rate-limited link.
     fn transfer_time(&self, to: NodeId, bytes: usize) -> Option<Duration> {
-        let rate = *self.state().rates.get(&to)?;
+        let rate = *self.state.lock().rates.get(&to)?;
         Some(Duration::from_secs(bytes as u64) / rate)
     }
 }
@@ -316,7 +312,7 @@ impl Transport for MemberTransport {
             let served = self.clock.timeout(deadline, serving).await;
             let lost = |reason: &str| TransportError::NoAnswer { node: to, address, reason: reason.into() };
             let drops_responses = match kind {
-                MessageKind::Forward => self.net.state().drops_responses,
+                MessageKind::Forward => self.net.state.lock().drops_responses,
                 _ => self.net.drops_install_response(installs),
             };
             match served {

@@ -6,7 +6,7 @@ use wire::{Endpoint, Failure, v1};
 use crate::harness::Daemons;
 
 const LOG_REQUESTS: &str =
-    "[log]\nformat = \"json\"\nfilter = \"node::rpc::middleware=debug,consensus::serve=debug\"\n";
+    "[log]\nformat = \"json\"\nfilter = \"node::rpc::middleware=debug,consensus::member::serve=debug\"\n";
 
 /// Returns the request IDs logged for a method.
 fn request_ids(log: &str, method: &str) -> Vec<String> {

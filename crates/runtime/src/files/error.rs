@@ -55,6 +55,20 @@ pub struct FileError {
     pub source: io::Error,
 }
 
+/// A file could not be locked.
+#[derive(Debug, Error)]
+pub enum LockError {
+    /// Another process holds the lock.
+    #[error("{} is locked: another process is using this directory", path.display())]
+    Held {
+        /// The lock file.
+        path: PathBuf,
+    },
+    /// The file could not be opened or locked.
+    #[error(transparent)]
+    File(#[from] FileError),
+}
+
 impl FileError {
     /// Returns the kind of the OS error.
     #[must_use]

@@ -24,12 +24,11 @@ use rustix::fs::statvfs;
 pub use self::dir_handle::DirHandle;
 pub use self::entry::{DirectoryEntry, EntryKind};
 use self::error::ErrorContext;
-pub use self::error::{FileError, FileOperation};
+pub use self::error::{FileError, FileOperation, LockError};
 pub use self::file::File;
 use self::hook::OptionalHook;
 pub use self::hook::{FileChange, FileHook};
 pub use self::limit::raise_open_files_limit;
-use crate::{LockError, LockGuard};
 
 const DIR_MODE: u32 = 0o700;
 const FILE_MODE: u32 = 0o600;
@@ -38,6 +37,13 @@ const FILE_MODE: u32 = 0o600;
 #[derive(Clone, Debug, Default)]
 pub struct Files {
     hook: OptionalHook,
+}
+
+/// An exclusive file lock, released on drop or process exit.
+#[derive(Debug)]
+#[must_use = "dropping the guard releases the lock"]
+pub struct LockGuard {
+    _file: std::fs::File,
 }
 
 /// File system capacity in bytes.

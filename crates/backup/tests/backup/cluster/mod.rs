@@ -3,13 +3,14 @@
 mod files;
 mod node;
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use backup::{BackupContext, BackupMetrics, Options, Runner};
 use blockstore::{BlockStore, BlockStoreMetrics, Context};
 use namespace::{Store, View};
+use parking_lot::Mutex;
 use repo::{KeyObject, NewRepository, PassphraseCost, Repository, SealedState};
 use runtime::{Clock, Files, Metrics, OnError, Seed, Tasks};
 use site::{Backend, Site};
@@ -151,13 +152,13 @@ impl Cluster {
 
     /// Wraps the site's backend for all nodes.
     pub fn decorate_site(&self, decorate: impl FnOnce(Arc<dyn Backend>) -> Arc<dyn Backend>) {
-        let mut site = self.shared.site.lock().unwrap();
+        let mut site = self.shared.site.lock();
         *site = Site::over(site.url(), decorate(site.backend()));
     }
 
     /// Makes one node see a different site at the same URL.
     pub fn replace_site_of(&self, node: NodeId, site: Site) {
-        self.shared.sites_of.lock().unwrap().insert(node, site);
+        self.shared.sites_of.lock().insert(node, site);
     }
 
     /// Returns the number of block reads so far.
@@ -185,7 +186,7 @@ impl Cluster {
         self.starts += 1;
         let context = self.context(node, Incarnation(self.starts));
         let (runner, handle) = Runner::new(context, options);
-        let mut handles = self.shared.handles.lock().unwrap();
+        let mut handles = self.shared.handles.lock();
         handles.retain(|(id, _)| *id != node);
         handles.push((node, handle));
         drop(handles);
@@ -219,9 +220,9 @@ impl Cluster {
 
     /// Simulates a crash: stops the runner and makes the node unreachable.
     pub async fn kill(&mut self, node: NodeId) {
-        self.shared.dead.lock().unwrap().insert(node);
+        self.shared.dead.lock().insert(node);
         self.stop_node(node).await;
-        let alive = self.nodes.iter().find(|id| !self.shared.dead.lock().unwrap().contains(id)).copied();
+        let alive = self.nodes.iter().find(|id| !self.shared.dead.lock().contains(id)).copied();
         self.shared.leader.store(alive.unwrap().0, Ordering::Relaxed);
     }
 
@@ -233,7 +234,7 @@ impl Cluster {
 
     /// Starts a node that was killed.
     pub fn revive(&mut self, node: NodeId, options: Options) {
-        self.shared.dead.lock().unwrap().remove(&node);
+        self.shared.dead.lock().remove(&node);
         self.start(node, options);
     }
 
@@ -301,7 +302,7 @@ impl Cluster {
     }
 
     pub async fn repository(&self) -> Repository<repo::Listed> {
-        let site = self.shared.site.lock().unwrap().clone();
+        let site = self.shared.site.lock().clone();
         let unlock = repo::Unlock::PrivateKey(self.shared.keys.keys.private.clone());
         Repository::open(&site, unlock).await.unwrap().list().await.unwrap()
     }
@@ -311,7 +312,7 @@ impl Cluster {
         let repository = self.repository().await;
         let backup = repository.at(job.set, job.epoch).unwrap();
         let writer = backup.info().state.unwrap().writer;
-        let site = self.shared.site.lock().unwrap().clone();
+        let site = self.shared.site.lock().clone();
         let bytes = site.get(&format!("state/{writer}")).await.unwrap();
         SealedState::open(writer, REPOSITORY, &self.shared.keys.keys.writer, &bytes).unwrap()
     }

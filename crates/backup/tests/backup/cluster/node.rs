@@ -1,8 +1,8 @@
 //! Test implementations of the traits in a node's backup context.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use backup::{
@@ -13,6 +13,7 @@ use blockstore::BlockStore;
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use namespace::{Entry, Store, View};
+use parking_lot::Mutex;
 use repo::{NewKeys, WriterKeys};
 use site::Site;
 use types::{
@@ -51,7 +52,7 @@ pub struct Node {
 
 impl Shared {
     pub fn try_apply(&self, operation: Operation) -> Result<Outcome, OperationError> {
-        let mut index = self.applied.lock().unwrap();
+        let mut index = self.applied.lock();
         *index += 1;
         let proposed_at = Timestamp { seconds: 1_700_000_000 + index.cast_signed(), nanoseconds: 0 };
         let batch = Some(Batch { proposed_at, requests: vec![Request { key: None, author: None, operation }] });
@@ -70,7 +71,7 @@ impl Shared {
 
     /// Freezes the local view from the first report until the commit is fixed.
     fn lag_at(&self, operation: &JobOperation) {
-        let mut lagging = self.lagging.lock().unwrap();
+        let mut lagging = self.lagging.lock();
         match operation {
             JobOperation::Report { .. } if self.lags.load(Ordering::Relaxed) && lagging.is_none() => {
                 *lagging = Some(self.view());
@@ -83,10 +84,10 @@ impl Shared {
     fn handle(&self, node: NodeId) -> Result<Handle, PeerError> {
         let reason = "node is down".to_owned();
         let down = PeerError { node, kind: ErrorKind::Unavailable, reason };
-        if self.dead.lock().unwrap().contains(&node) {
+        if self.dead.lock().contains(&node) {
             return Err(down);
         }
-        let handles = self.handles.lock().unwrap();
+        let handles = self.handles.lock();
         handles.iter().find(|(id, _)| *id == node).map(|(_, handle)| handle.clone()).ok_or(down)
     }
 }
@@ -118,7 +119,7 @@ impl State for Node {
     }
 
     fn view(&self) -> Result<View, StateError> {
-        match &*self.shared.lagging.lock().unwrap() {
+        match &*self.shared.lagging.lock() {
             Some(view) => Ok(view.clone()),
             None => Ok(self.shared.store.view()?),
         }
@@ -162,7 +163,7 @@ impl Peers for Node {
     }
 
     fn is_alive(&self, node: NodeId) -> bool {
-        !self.shared.dead.lock().unwrap().contains(&node)
+        !self.shared.dead.lock().contains(&node)
     }
 }
 
@@ -193,7 +194,7 @@ impl Keys for Node {
 impl Sites for Node {
     fn open(&self, _: &types::Site) -> Result<Site, site::SiteError> {
         self.shared.faults.wait_for_mount(self.id);
-        let own = self.shared.sites_of.lock().unwrap().get(&self.id).cloned();
-        Ok(own.unwrap_or_else(|| self.shared.site.lock().unwrap().clone()))
+        let own = self.shared.sites_of.lock().get(&self.id).cloned();
+        Ok(own.unwrap_or_else(|| self.shared.site.lock().clone()))
     }
 }

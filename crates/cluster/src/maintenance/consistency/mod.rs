@@ -113,7 +113,7 @@ pub struct ConsistencyChecker {
 impl Task for ConsistencyChecker {
     async fn step(&mut self, clock: &Clock) -> Result<Duration, ClusterError> {
         let consensus = &self.state.consensus;
-        if let Some(compared) = consensus.take_compared() {
+        if let Some(compared) = consensus.take_pending_check() {
             let samples = Arc::clone(&self.samples);
             blocking(move || samples.record(compared)).await;
         }

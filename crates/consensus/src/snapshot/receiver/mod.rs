@@ -21,7 +21,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use runtime::{Clock, File, Files};
 use tokio::time::Instant;
 use tracing::{info, warn};
@@ -129,7 +129,7 @@ impl SnapshotReceiver {
 
     /// Runs one step of a transfer, and aborts the transfer if space runs out.
     fn run_step<T>(&self, step: impl FnOnce(&mut Transfers) -> Result<T, StateError>) -> Result<T, StateError> {
-        let mut transfers = self.transfers();
+        let mut transfers = self.transfer.lock();
         let done = step(&mut transfers);
         match &done {
             Ok(_) => (transfers.used, transfers.out_of_space) = (self.clock.now(), false),
@@ -256,17 +256,13 @@ impl SnapshotReceiver {
 
     /// Removes the parts of an inactive transfer. Blocks.
     pub fn drop_idle(&self) {
-        let mut transfers = self.transfers();
+        let mut transfers = self.transfer.lock();
         if self.clock.now().saturating_duration_since(transfers.used) <= IDLE {
             return;
         }
         transfers.used = self.clock.now();
         transfers.current = None;
         self.remove_parts();
-    }
-
-    fn transfers(&self) -> MutexGuard<'_, Transfers> {
-        self.transfer.lock()
     }
 }
 

@@ -6,7 +6,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use lossyfs::Mount;
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use runtime::{Clock, FileHook, FileOperation, Files, Seed};
 use testkit::power::{Disk, Recorder};
 
@@ -48,16 +48,10 @@ struct Recorded {
     disks: Mutex<Vec<Disk>>,
 }
 
-impl Recorded {
-    fn disks(&self) -> MutexGuard<'_, Vec<Disk>> {
-        self.disks.lock()
-    }
-}
-
 impl FileHook for Recorded {
     fn before(&self, operation: FileOperation, _: &Path) -> io::Result<()> {
         if !matches!(operation, FileOperation::Read | FileOperation::Inspect) {
-            self.disks().push(self.mount.disk());
+            self.disks.lock().push(self.mount.disk());
         }
         Ok(())
     }
@@ -68,10 +62,10 @@ fn install(leader: &Side, store: &StateStore, receiver: &SnapshotReceiver, disk:
     let snapshot = leader.store.checkpoint().unwrap();
     let length = snapshot.manifest().unwrap().length();
     assert!(send(&snapshot, receiver, 1 << 20, length - 1).1.is_none(), "the last byte is missing");
-    disk.disks().clear();
+    disk.disks.lock().clear();
     let (_, received) = send(&snapshot, receiver, 1 << 20, u64::MAX);
     store.install(received.unwrap()).unwrap();
-    disk.disks().len()
+    disk.disks.lock().len()
 }
 
 #[test]
