@@ -3,32 +3,30 @@
 use std::error::Error;
 use std::path::Path;
 
-/// One file per service, plus the shared messages.
-const FILES: [&str; 16] = [
+/// The files of each package: one per service, plus the shared messages.
+const PUBLIC: &[&str] = &[
     "types",
     "error",
-    "enrolment",
+    "audit",
+    "backups",
+    "blocks",
     "cluster",
     "namespace",
-    "blocks",
-    "snapshots",
-    "sites",
     "policies",
-    "schedules",
     "quotas",
-    "backups",
-    "raft",
-    "work",
-    "keys",
-    "audit",
+    "schedules",
+    "sites",
+    "snapshots",
 ];
+const PEER: &[&str] = &["enrolment", "keys", "liveness", "raft", "replicas", "work"];
 
 fn main() -> Result<(), Box<dyn Error>> {
     // Keep the path relative: checkouts share build directories, so an absolute path could point into another checkout.
     let root = Path::new("../../proto");
     println!("cargo::rerun-if-changed={}", root.display());
-    let files: Vec<_> = FILES.iter().map(|name| root.join(format!("holdfast/v1/{name}.proto"))).collect();
-    let descriptors = protox::compile(files, [root])?;
+    let public = PUBLIC.iter().map(|name| root.join(format!("holdfast/v1/{name}.proto")));
+    let peer = PEER.iter().map(|name| root.join(format!("holdfast/peer/v1/{name}.proto")));
+    let descriptors = protox::compile(public.chain(peer), [root])?;
     // `Bytes` avoids copying blocks out of messages; `BTreeMap` makes errors print deterministically.
     tonic_prost_build::configure()
         .bytes(".")

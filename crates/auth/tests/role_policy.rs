@@ -9,10 +9,9 @@ use types::NodeId;
 /// Returns the gRPC paths of all methods in the proto files.
 fn methods_of_protocol() -> BTreeSet<String> {
     let root = Path::new("../../proto");
-    let files: Vec<_> = runtime::Files::real()
-        .list(&root.join("holdfast/v1"))
-        .expect("list proto directory")
+    let files: Vec<_> = ["holdfast/v1", "holdfast/peer/v1"]
         .into_iter()
+        .flat_map(|package| runtime::Files::real().list(&root.join(package)).expect("list proto directory"))
         .filter(|entry| entry.path.extension().is_some_and(|extension| extension == "proto"))
         .map(|entry| entry.path)
         .collect();
@@ -43,7 +42,7 @@ fn only_join_is_public() {
     let policy = RolePolicy::of_protocol();
     let open: Vec<_> =
         methods_of_protocol().into_iter().filter(|method| policy.allows(method, &Caller::Anonymous)).collect();
-    assert_eq!(open, ["/holdfast.v1.Enrolment/Join"]);
+    assert_eq!(open, ["/holdfast.peer.v1.Enrolment/Join"]);
 }
 
 #[test]
@@ -51,7 +50,7 @@ fn peer_methods_require_node_role() {
     let policy = RolePolicy::of_protocol();
     let callers = [Caller::Local { uid: 0 }, Caller::Admin { name: "root".to_owned() }, Caller::Anonymous];
     for method in methods_of_protocol() {
-        let internal = ["Raft/", "Keys/", "Work/", "Blocks/Put", "Blocks/Get"].iter().any(|part| method.contains(part));
+        let internal = method.starts_with("/holdfast.peer.") && !method.contains(".Enrolment/");
         if internal {
             assert!(policy.allows(&method, &Caller::Node { node: NodeId(1) }), "{method}");
             assert!(!callers.iter().any(|caller| policy.allows(&method, caller)), "{method}");

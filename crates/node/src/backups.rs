@@ -25,7 +25,7 @@ use serde::de::DeserializeOwned;
 use site::{Site, SiteError};
 use types::Registration;
 use types::{ErrorKind, Extent, Incarnation, JobOperation, NodeId, Operation, Outcome, RepositoryId};
-use wire::{Connection, Failure, v1};
+use wire::{Connection, Failure, peer, v1};
 
 use crate::daemon::Platform;
 
@@ -122,7 +122,7 @@ impl State for BackupHost {
 impl Peers for BackupHost {
     fn pull(&self, owner: NodeId, pull: PullRequest) -> BoxFuture<'_, Result<PullResponse, PeerError>> {
         async move {
-            let message = v1::WorkMessage { payload: encode(&pull) };
+            let message = peer::WorkMessage { payload: encode(&pull) };
             let response =
                 self.connection(owner)?.work().pull(message).await.map_err(|status| rpc_error(owner, status))?;
             decode(&response.into_inner().payload).map_err(|failure| peer_error(owner, failure))
@@ -132,7 +132,7 @@ impl Peers for BackupHost {
 
     fn report(&self, owner: NodeId, report: Report) -> BoxFuture<'_, Result<(), PeerError>> {
         async move {
-            let message = v1::WorkMessage { payload: encode(&report) };
+            let message = peer::WorkMessage { payload: encode(&report) };
             self.connection(owner)?.work().report(message).await.map_err(|status| rpc_error(owner, status))?;
             Ok(())
         }
@@ -141,7 +141,7 @@ impl Peers for BackupHost {
 
     fn reserve(&self, owner: NodeId, reservation: Reservation) -> BoxFuture<'_, Result<Duration, PeerError>> {
         async move {
-            let message = v1::WorkMessage { payload: encode(&reservation) };
+            let message = peer::WorkMessage { payload: encode(&reservation) };
             let response =
                 self.connection(owner)?.work().reserve(message).await.map_err(|status| rpc_error(owner, status))?;
             decode(&response.into_inner().payload).map_err(|failure| peer_error(owner, failure))
@@ -152,7 +152,7 @@ impl Peers for BackupHost {
     fn has_keys(&self, node: NodeId, site: types::Site) -> BoxFuture<'_, Result<bool, PeerError>> {
         async move {
             let mut client = self.connection(node)?.keys();
-            let response = self.peers.call(node, LIST_KEYS_TIMEOUT, client.list(v1::ListKeysRequest {})).await;
+            let response = self.peers.call(node, LIST_KEYS_TIMEOUT, client.list(peer::ListKeysRequest {})).await;
             let keys = response.map_err(|failure| peer_error(node, failure))?.keys;
             let name = SharedSecret::Repository(site.repository).to_string();
             Ok(keys.iter().any(|key| key.name == name && key.fingerprint == site.keys_fingerprint[..]))

@@ -3,7 +3,7 @@
 use tonic::transport::Channel;
 
 use crate::request_id::{RequestIdChannel, with_request_ids};
-use crate::v1;
+use crate::{peer, v1};
 
 /// The maximum message size in either direction, in bytes. Raft sends several log entries per message.
 pub const MESSAGE_LENGTH_MAX: usize = 64 << 20;
@@ -20,13 +20,13 @@ pub struct Connection {
 }
 
 macro_rules! clients {
-    ($($(#[$doc:meta])* $name:ident: $module:ident::$client:ident),+ $(,)?) => {
+    ($($(#[$doc:meta])* $name:ident: $package:ident::$module:ident::$client:ident),+ $(,)?) => {
         impl Connection {
             $(
                 $(#[$doc])*
                 #[must_use]
-                pub fn $name(&self) -> v1::$module::$client<RequestIdChannel> {
-                    v1::$module::$client::new(self.channel.clone())
+                pub fn $name(&self) -> $package::$module::$client<RequestIdChannel> {
+                    $package::$module::$client::new(self.channel.clone())
                         .max_decoding_message_size(MESSAGE_LENGTH_MAX)
                         .max_encoding_message_size(MESSAGE_LENGTH_MAX)
                 }
@@ -37,33 +37,37 @@ macro_rules! clients {
 
 clients! {
     /// Returns a client of the service Enrolment.
-    enrolment: enrolment_client::EnrolmentClient,
+    enrolment: peer::enrolment_client::EnrolmentClient,
     /// Returns a client of the service Cluster.
-    cluster: cluster_client::ClusterClient,
+    cluster: v1::cluster_client::ClusterClient,
     /// Returns a client of the service Namespace.
-    namespace: namespace_client::NamespaceClient,
+    namespace: v1::namespace_client::NamespaceClient,
     /// Returns a client of the service Blocks.
-    blocks: blocks_client::BlocksClient,
+    blocks: v1::blocks_client::BlocksClient,
     /// Returns a client of the service Snapshots.
-    snapshots: snapshots_client::SnapshotsClient,
+    snapshots: v1::snapshots_client::SnapshotsClient,
     /// Returns a client of the service Sites.
-    sites: sites_client::SitesClient,
+    sites: v1::sites_client::SitesClient,
     /// Returns a client of the service Policies.
-    policies: policies_client::PoliciesClient,
+    policies: v1::policies_client::PoliciesClient,
     /// Returns a client of the service Schedules.
-    schedules: schedules_client::SchedulesClient,
+    schedules: v1::schedules_client::SchedulesClient,
     /// Returns a client of the service Quotas.
-    quotas: quotas_client::QuotasClient,
+    quotas: v1::quotas_client::QuotasClient,
     /// Returns a client of the service Backups.
-    backups: backups_client::BackupsClient,
+    backups: v1::backups_client::BackupsClient,
     /// Returns a client of the service Raft.
-    raft: raft_client::RaftClient,
+    raft: peer::raft_client::RaftClient,
     /// Returns a client of the service Work.
-    work: work_client::WorkClient,
+    work: peer::work_client::WorkClient,
     /// Returns a client of the service Keys.
-    keys: keys_client::KeysClient,
+    keys: peer::keys_client::KeysClient,
     /// Returns a client of the service Audit.
-    audit: audit_client::AuditClient,
+    audit: v1::audit_client::AuditClient,
+    /// Returns a client of the service Replicas.
+    replicas: peer::replicas_client::ReplicasClient,
+    /// Returns a client of the service Liveness.
+    liveness: peer::liveness_client::LivenessClient,
 }
 
 impl Connection {

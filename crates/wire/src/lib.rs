@@ -13,6 +13,7 @@ mod endpoint;
 mod failure;
 mod identity;
 mod invalid;
+pub mod peer;
 mod pool;
 mod request_id;
 pub mod v1;

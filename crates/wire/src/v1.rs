@@ -1,4 +1,4 @@
-//! The generated messages, clients and servers of package `holdfast.v1`; `/proto` documents them.
+//! The public API: code generated from the protobuf package `holdfast.v1`.
 #![allow(
     missing_docs,
     unused_qualifications,

@@ -262,7 +262,7 @@ mod tests {
         };
         for rule in RolePolicy::rules() {
             let rejected = status_of(network(), rule.method).await == Some(tonic::Code::Unauthenticated);
-            assert_eq!(rejected, rule.method != "/holdfast.v1.Enrolment/Join", "{}", rule.method);
+            assert_eq!(rejected, rule.method != "/holdfast.peer.v1.Enrolment/Join", "{}", rule.method);
         }
     }
 
@@ -270,7 +270,7 @@ mod tests {
     async fn local_listener_grants_admin_role_only() {
         assert_eq!(status_of(Listener::Local, "/holdfast.v1.Cluster/Initialize").await, None);
         let rejected = Some(tonic::Code::PermissionDenied);
-        assert_eq!(status_of(Listener::Local, "/holdfast.v1.Raft/Exchange").await, rejected);
+        assert_eq!(status_of(Listener::Local, "/holdfast.peer.v1.Raft/Exchange").await, rejected);
         assert_eq!(status_of(Listener::Local, "/holdfast.v1.Unheard/Of").await, rejected);
     }
 }

@@ -37,7 +37,6 @@ const fn rule(method: &'static str, access: Access) -> Rule {
 
 /// Every method of the protocol.
 const RULES: &[Rule] = &[
-    rule("/holdfast.v1.Enrolment/Join", Access::Anyone),
     rule("/holdfast.v1.Cluster/Initialize", Access::Local),
     rule("/holdfast.v1.Cluster/CreateTokens", Access::Admin),
     rule("/holdfast.v1.Cluster/Join", Access::Local),
@@ -45,7 +44,6 @@ const RULES: &[Rule] = &[
     rule("/holdfast.v1.Cluster/AcceptTime", Access::Admin),
     rule("/holdfast.v1.Cluster/PlanReplacement", Access::Admin),
     rule("/holdfast.v1.Cluster/ReassignReplicas", Access::Admin),
-    rule("/holdfast.v1.Cluster/Announce", Access::Node),
     rule("/holdfast.v1.Namespace/OpenSession", Access::Member),
     rule("/holdfast.v1.Namespace/CloseSession", Access::Member),
     rule("/holdfast.v1.Namespace/RaiseBlockMark", Access::Member),
@@ -62,8 +60,6 @@ const RULES: &[Rule] = &[
     rule("/holdfast.v1.Namespace/PlacementGroups", Access::Member),
     rule("/holdfast.v1.Blocks/Replicate", Access::Member),
     rule("/holdfast.v1.Blocks/Fetch", Access::Member),
-    rule("/holdfast.v1.Blocks/Put", Access::Node),
-    rule("/holdfast.v1.Blocks/Get", Access::Node),
     rule("/holdfast.v1.Snapshots/Create", Access::Admin),
     rule("/holdfast.v1.Snapshots/List", Access::Admin),
     rule("/holdfast.v1.Snapshots/Delete", Access::Admin),
@@ -92,13 +88,17 @@ const RULES: &[Rule] = &[
     rule("/holdfast.v1.Backups/List", Access::Admin),
     rule("/holdfast.v1.Backups/Cancel", Access::Admin),
     rule("/holdfast.v1.Audit/List", Access::Admin),
-    rule("/holdfast.v1.Raft/Exchange", Access::Node),
-    rule("/holdfast.v1.Work/Pull", Access::Node),
-    rule("/holdfast.v1.Work/Report", Access::Node),
-    rule("/holdfast.v1.Work/Reserve", Access::Node),
-    rule("/holdfast.v1.Keys/Install", Access::Node),
-    rule("/holdfast.v1.Keys/Fetch", Access::Node),
-    rule("/holdfast.v1.Keys/List", Access::Node),
+    rule("/holdfast.peer.v1.Enrolment/Join", Access::Anyone),
+    rule("/holdfast.peer.v1.Liveness/Announce", Access::Node),
+    rule("/holdfast.peer.v1.Replicas/Put", Access::Node),
+    rule("/holdfast.peer.v1.Replicas/Get", Access::Node),
+    rule("/holdfast.peer.v1.Raft/Exchange", Access::Node),
+    rule("/holdfast.peer.v1.Work/Pull", Access::Node),
+    rule("/holdfast.peer.v1.Work/Report", Access::Node),
+    rule("/holdfast.peer.v1.Work/Reserve", Access::Node),
+    rule("/holdfast.peer.v1.Keys/Install", Access::Node),
+    rule("/holdfast.peer.v1.Keys/Fetch", Access::Node),
+    rule("/holdfast.peer.v1.Keys/List", Access::Node),
 ];
 
 /// The access rules, indexed by method.

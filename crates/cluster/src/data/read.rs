@@ -22,7 +22,7 @@ use futures::stream::{self, Stream, StreamExt as _};
 use namespace::View;
 use runtime::Clock;
 use types::{BlockId, BlockPart, ErrorKind, NodeId, OperationError, PgId, PlacementGroup};
-use wire::{Failure, code, v1};
+use wire::{Failure, code, peer, v1};
 
 use crate::net::{Peers, Traffic};
 use crate::{ClusterError, ReplicatedState};
@@ -119,8 +119,8 @@ impl BlockReader {
 
     async fn read_from(&self, node: NodeId, part: BlockPart) -> Result<Option<v1::StoredBlock>, ClusterError> {
         let BlockPart { id, range } = part;
-        let mut client = self.peers.connect(node, Traffic::Bulk)?.blocks();
-        let request = v1::GetRequest { ids: vec![id.into()], ranges: vec![range.into()] };
+        let mut client = self.peers.connect(node, Traffic::Bulk)?.replicas();
+        let request = peer::GetRequest { ids: vec![id.into()], ranges: vec![range.into()] };
         let response = self.peers.call(node, FETCH_TIMEOUT, client.get(request)).await?;
         Ok(response.blocks.into_iter().next().filter(|block| block.id == Some(id.into())))
     }

@@ -17,7 +17,7 @@ use runtime::{Clock, OnError, Tasks};
 use tokio::sync::mpsc;
 use types::PgId;
 use types::{BlockId, Digest, ErrorKind, OperationError, PlacementGroup, Replica, ReplicaSet, ReplicaState};
-use wire::{Failure, InvalidMessage, code, v1};
+use wire::{Failure, InvalidMessage, code, peer, v1};
 
 use super::in_flight::InFlight;
 use crate::net::{Peers, Traffic, timed_out};
@@ -115,9 +115,9 @@ impl BlockWriter {
                 let blocks = put.blocks.iter().map(|block| block.clone().into_new(put.group.id)).collect();
                 return Ok(self.volumes.put(replica.volume, blocks).await?);
             }
-            let mut client = self.peers.connect(replica.node, Traffic::Bulk)?.blocks();
+            let mut client = self.peers.connect(replica.node, Traffic::Bulk)?.replicas();
             let blocks = put.blocks.iter().map(v1::StoredBlock::from).collect();
-            client.put(v1::PutRequest { pg: put.group.id.0, pg_version: put.group.version.0, blocks }).await?;
+            client.put(peer::PutRequest { pg: put.group.id.0, pg_version: put.group.version.0, blocks }).await?;
             Ok(())
         };
         self.clock.timeout(WRITE_TIMEOUT, write).await.map_err(|_| timed_out(replica.node))?

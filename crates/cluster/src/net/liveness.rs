@@ -12,7 +12,7 @@ use parking_lot::RwLock;
 use runtime::Clock;
 use tokio::time::Instant;
 use types::{Node, NodeId};
-use wire::v1;
+use wire::peer;
 
 use super::{Peers, Traffic};
 use crate::{ClusterError, Task};
@@ -67,8 +67,8 @@ impl Task for Heartbeat {
 impl Heartbeat {
     async fn send(&self, peer: Node) {
         let Ok(connection) = self.peers.channel(&peer, Traffic::Urgent) else { return };
-        let request = v1::AnnounceRequest { address: self.address.clone() };
-        if self.peers.call(peer.id, HEARTBEAT_INTERVAL, connection.cluster().announce(request)).await.is_ok() {
+        let request = peer::AnnounceRequest { address: self.address.clone() };
+        if self.peers.call(peer.id, HEARTBEAT_INTERVAL, connection.liveness().announce(request)).await.is_ok() {
             self.peers.liveness.record_heartbeat(peer.id);
         }
     }

@@ -10,7 +10,7 @@ use futures::future::BoxFuture;
 use runtime::Clock;
 use tonic::Status;
 use types::NodeId;
-use wire::{RequestId, v1};
+use wire::{RequestId, peer};
 
 use super::{Channels, Registry, Traffic};
 
@@ -48,7 +48,7 @@ impl PeerTransport {
         let connection =
             self.channels.get(to, address, traffic(kind)).map_err(|error| unreachable(error.to_string()))?;
         let message =
-            v1::RaftMessage { group: GROUP, from: self.node.0, to: to.0, kind: wire_kind(kind).into(), payload };
+            peer::RaftMessage { group: GROUP, from: self.node.0, to: to.0, kind: wire_kind(kind).into(), payload };
         let mut client = connection.raft();
         let response = self.clock.timeout(deadline, client.exchange(message)).await;
         let no_response = |reason: String| TransportError::NoAnswer { node: to, address: address.to_owned(), reason };
@@ -93,11 +93,11 @@ const fn traffic(kind: MessageKind) -> Traffic {
     }
 }
 
-const fn wire_kind(kind: MessageKind) -> v1::RaftKind {
+const fn wire_kind(kind: MessageKind) -> peer::RaftKind {
     match kind {
-        MessageKind::Heartbeat | MessageKind::Replication => v1::RaftKind::Message,
-        MessageKind::Forward => v1::RaftKind::Forward,
-        MessageKind::Snapshot => v1::RaftKind::Snapshot,
+        MessageKind::Heartbeat | MessageKind::Replication => peer::RaftKind::Message,
+        MessageKind::Forward => peer::RaftKind::Forward,
+        MessageKind::Snapshot => peer::RaftKind::Snapshot,
     }
 }
 

@@ -18,7 +18,7 @@ use runtime::Clock;
 use runtime::blocking;
 use types::ClusterId;
 use types::{ErrorKind, Node, NodeId, RepositoryId, Site};
-use wire::{Failure, v1};
+use wire::{Failure, peer};
 
 use super::sites::{self, Sweeper};
 use crate::net::{Peers, Traffic};
@@ -106,7 +106,7 @@ impl Keyring {
     /// # Errors
     /// It could not be stored on this node.
     pub async fn distribute(&self, name: SharedSecret, bytes: Vec<u8>) -> Result<(), ClusterError> {
-        let secret = v1::Secret { name: name.to_string(), bytes: bytes.into() };
+        let secret = peer::Secret { name: name.to_string(), bytes: bytes.into() };
         self.install(vec![secret.clone()]).await?;
         let peers = self.peers.others();
         let results = join_all(peers.iter().map(|peer| self.send(peer, secret.clone()))).await;
@@ -122,7 +122,7 @@ impl Keyring {
     ///
     /// # Errors
     /// A secret is unknown or does not match the cluster's. Those before it are stored.
-    pub async fn install(&self, secrets: Vec<v1::Secret>) -> Result<(), ClusterError> {
+    pub async fn install(&self, secrets: Vec<peer::Secret>) -> Result<(), ClusterError> {
         let this = self.clone();
         self.state.read_local(move |view| secrets.iter().try_for_each(|secret| this.install_one(&view, secret))).await
     }
@@ -131,7 +131,7 @@ impl Keyring {
     ///
     /// # Errors
     /// A name is unknown, or the keystore cannot be read.
-    pub async fn export(&self, to: NodeId, names: Vec<String>) -> Result<Vec<v1::Secret>, ClusterError> {
+    pub async fn export(&self, to: NodeId, names: Vec<String>) -> Result<Vec<peer::Secret>, ClusterError> {
         let (to_voter, keystore, cluster) = (self.is_voter(to), self.keystore.clone(), self.cluster);
         blocking(move || {
             let mut secrets = Vec::new();
@@ -144,7 +144,7 @@ impl Keyring {
                     SharedSecret::Credentials(id) => sites::stored(&keystore, id).map(|stored| stored.encode()),
                     SharedSecret::Repository(id) => keystore.repository(id)?.map(|keys| keys.expose().to_vec()),
                 };
-                secrets.extend(bytes.map(|bytes| v1::Secret { name, bytes: bytes.into() }));
+                secrets.extend(bytes.map(|bytes| peer::Secret { name, bytes: bytes.into() }));
             }
             Ok(secrets)
         })
@@ -155,9 +155,9 @@ impl Keyring {
         is_voter(&self.state.consensus.status(), node)
     }
 
-    async fn send(&self, peer: &Node, secret: v1::Secret) -> Result<(), ClusterError> {
+    async fn send(&self, peer: &Node, secret: peer::Secret) -> Result<(), ClusterError> {
         let mut client = self.peers.channel(peer, Traffic::Urgent)?.keys();
-        let request = v1::InstallKeysRequest { secrets: vec![secret] };
+        let request = peer::InstallKeysRequest { secrets: vec![secret] };
         self.peers.call(peer.id, INSTALL_TIMEOUT, client.install(request)).await?;
         Ok(())
     }
@@ -179,11 +179,11 @@ impl Keyring {
 
     async fn fetch(&self, peer: &Node, secrets: &[SharedSecret]) -> Result<(), ClusterError> {
         let mut client = self.peers.channel(peer, Traffic::Urgent)?.keys();
-        let request = v1::FetchKeysRequest { names: secrets.iter().map(ToString::to_string).collect() };
+        let request = peer::FetchKeysRequest { names: secrets.iter().map(ToString::to_string).collect() };
         self.install(self.peers.call(peer.id, FETCH_TIMEOUT, client.fetch(request)).await?.secrets).await
     }
 
-    fn install_one(&self, view: &View, secret: &v1::Secret) -> Result<(), ClusterError> {
+    fn install_one(&self, view: &View, secret: &peer::Secret) -> Result<(), ClusterError> {
         let (keystore, name): (_, SharedSecret) = (&self.keystore, secret.name.parse()?);
         let mismatch =
             || Failure::new(ErrorKind::Denied, "wrong_secret", format!("{name} does not match the cluster's secret"));

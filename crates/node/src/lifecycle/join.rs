@@ -18,7 +18,7 @@ use cluster::ClusterError;
 use consensus::Status;
 use runtime::blocking;
 use types::{ClusterId, NodeId, VolumeId};
-use wire::{ClientTls, Endpoint, v1};
+use wire::{ClientTls, Endpoint, peer};
 
 use super::{member, shutdown};
 use crate::NodeError;
@@ -148,14 +148,14 @@ async fn send_request(
     authority: &AuthorityCertificate,
     key: &NodeKey,
     volumes: &[VolumeId],
-) -> Result<v1::JoinResponse, NodeError> {
+) -> Result<peer::JoinResponse, NodeError> {
     let tls = ClientTls {
         server_name: cluster_name(token.cluster),
         authority: wire::Authority(authority.pem().to_owned()),
         identity: None,
     };
     let connection = Endpoint::Tcp { address: token.address.clone(), tls }.connect().await?;
-    let request = v1::JoinRequest {
+    let request = peer::JoinRequest {
         secret: token.secret.expose().to_vec().into(),
         certificate_request_pem: key.signing_request()?,
         address: daemon.config.network.advertise.clone(),
@@ -170,7 +170,7 @@ async fn store(
     token: &Token,
     authority: AuthorityCertificate,
     key: NodeKey,
-    response: v1::JoinResponse,
+    response: peer::JoinResponse,
     volumes: Vec<VolumeId>,
 ) -> Result<Identity, NodeError> {
     let invalid =

@@ -22,12 +22,12 @@ enum SizeClass {
 
 const BULK: &[&str] = &[
     "/holdfast.v1.Blocks/Replicate",
-    "/holdfast.v1.Blocks/Put",
+    "/holdfast.peer.v1.Replicas/Put",
     "/holdfast.v1.Namespace/Execute",
-    "/holdfast.v1.Work/Pull",
-    "/holdfast.v1.Work/Report",
+    "/holdfast.peer.v1.Work/Pull",
+    "/holdfast.peer.v1.Work/Report",
 ];
-const RAFT: &[&str] = &["/holdfast.v1.Raft/Exchange"];
+const RAFT: &[&str] = &["/holdfast.peer.v1.Raft/Exchange"];
 
 impl SizeClass {
     fn of(method: &str) -> Self {

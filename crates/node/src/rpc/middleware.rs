@@ -17,7 +17,7 @@ use wire::{Failure, REQUEST_HEADER, RequestId, code};
 
 use crate::daemon::RequestTracker;
 
-const RAFT_PREFIX: &str = "/holdfast.v1.Raft/";
+const RAFT_PREFIX: &str = "/holdfast.peer.v1.Raft/";
 
 fn stopping() -> Status {
     let message = "node is shutting down: use another node or retry later";

@@ -16,8 +16,8 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::{ReceiverStream, UnixListenerStream};
 use tonic::service::Routes;
 use tonic::transport::Server;
-use wire::v1::enrolment_server::EnrolmentServer;
-use wire::{MESSAGE_LENGTH_MAX, v1};
+use wire::MESSAGE_LENGTH_MAX;
+use wire::peer::enrolment_server::EnrolmentServer;
 
 use super::admin::{
     AuditService, BackupsService, ClusterService, PoliciesService, QuotasService, SchedulesService, SitesService,
@@ -26,7 +26,9 @@ use super::admin::{
 use super::fs::{BlocksService, NamespaceService};
 use super::limits::SizedByMethod;
 use super::middleware::TrackingLayer;
-use super::peer::{EnrolmentService, KeysService, RaftService, WorkService, enrolment};
+use super::peer::{
+    EnrolmentService, KeysService, LivenessService, RaftService, ReplicasService, WorkService, enrolment,
+};
 use crate::NodeError;
 use crate::daemon::{Daemon, Member};
 
@@ -126,11 +128,11 @@ fn unauthenticated_builder() -> Server {
 
 /// Builds routes with per-method message size limits.
 macro_rules! routes_of {
-    ($($server:ident::$Server:ident($service:expr)),+ $(,)?) => {
+    ($($package:ident::$server:ident::$Server:ident($service:expr)),+ $(,)?) => {
         Routes::default()$(.add_service({
             let service = Arc::new($service);
             SizedByMethod::new(|limit| {
-                v1::$server::$Server::from_arc(Arc::clone(&service))
+                wire::$package::$server::$Server::from_arc(Arc::clone(&service))
                     .max_decoding_message_size(limit)
                     .max_encoding_message_size(MESSAGE_LENGTH_MAX)
             })
@@ -141,19 +143,21 @@ macro_rules! routes_of {
 fn routes(daemon: &Arc<Daemon>) -> Routes {
     let daemon = || Arc::clone(daemon);
     routes_of! {
-        cluster_server::ClusterServer(ClusterService::new(daemon())),
-        namespace_server::NamespaceServer(NamespaceService::new(daemon())),
-        blocks_server::BlocksServer(BlocksService::new(daemon())),
-        snapshots_server::SnapshotsServer(SnapshotsService::new(daemon())),
-        sites_server::SitesServer(SitesService::new(daemon())),
-        schedules_server::SchedulesServer(SchedulesService::new(daemon())),
-        policies_server::PoliciesServer(PoliciesService::new(daemon())),
-        quotas_server::QuotasServer(QuotasService::new(daemon())),
-        backups_server::BackupsServer(BackupsService::new(daemon())),
-        audit_server::AuditServer(AuditService::new(daemon())),
-        raft_server::RaftServer(RaftService::new(daemon())),
-        work_server::WorkServer(WorkService::new(daemon())),
-        keys_server::KeysServer(KeysService::new(daemon())),
+        v1::cluster_server::ClusterServer(ClusterService::new(daemon())),
+        v1::namespace_server::NamespaceServer(NamespaceService::new(daemon())),
+        v1::blocks_server::BlocksServer(BlocksService::new(daemon())),
+        v1::snapshots_server::SnapshotsServer(SnapshotsService::new(daemon())),
+        v1::sites_server::SitesServer(SitesService::new(daemon())),
+        v1::schedules_server::SchedulesServer(SchedulesService::new(daemon())),
+        v1::policies_server::PoliciesServer(PoliciesService::new(daemon())),
+        v1::quotas_server::QuotasServer(QuotasService::new(daemon())),
+        v1::backups_server::BackupsServer(BackupsService::new(daemon())),
+        v1::audit_server::AuditServer(AuditService::new(daemon())),
+        peer::raft_server::RaftServer(RaftService::new(daemon())),
+        peer::work_server::WorkServer(WorkService::new(daemon())),
+        peer::replicas_server::ReplicasServer(ReplicasService::new(daemon())),
+        peer::liveness_server::LivenessServer(LivenessService::new(daemon())),
+        peer::keys_server::KeysServer(KeysService::new(daemon())),
     }
     .add_service(enrolment(daemon()))
 }

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use tokio::io::AsyncReadExt as _;
 use types::ErrorKind;
-use wire::{Authority, ClientTls, Endpoint, Failure, Identity, v1};
+use wire::{Authority, ClientTls, Endpoint, Failure, Identity, peer, v1};
 use zeroize::Zeroizing;
 
 use crate::harness::Daemons;
@@ -37,7 +37,7 @@ async fn port_requires_certificate_and_enforces_roles() {
     let connection = endpoint(&daemons, &cluster, Some(admin(&cluster))).connect().await.unwrap();
     let status = connection.cluster().status(v1::ClusterStatusRequest {}).await.unwrap().into_inner();
     assert_eq!(status.cluster, cluster.cluster);
-    let raft = connection.raft().exchange(v1::RaftMessage::default()).await.unwrap_err();
+    let raft = connection.raft().exchange(peer::RaftMessage::default()).await.unwrap_err();
     assert_eq!(Failure::from(raft).kind, ErrorKind::Denied, "an admin is not a node");
     let initialize = connection.cluster().initialize(v1::InitializeRequest::default()).await.unwrap_err();
     assert_eq!(Failure::from(initialize).kind, ErrorKind::Denied, "bootstrap needs the local socket");
@@ -45,7 +45,7 @@ async fn port_requires_certificate_and_enforces_roles() {
     let anonymous = endpoint(&daemons, &cluster, None).connect().await.unwrap();
     let rejected = anonymous.cluster().status(v1::ClusterStatusRequest {}).await.unwrap_err();
     assert_eq!(Failure::from(rejected).kind, ErrorKind::Denied);
-    let joining = anonymous.enrolment().join(v1::JoinRequest::default()).await.unwrap_err();
+    let joining = anonymous.enrolment().join(peer::JoinRequest::default()).await.unwrap_err();
     assert_eq!(Failure::from(joining).kind, ErrorKind::Denied, "enrolment needs a token");
 }
 
@@ -55,16 +55,16 @@ async fn unauthenticated_request_is_size_limited_and_token_checked_first() {
     let cluster = daemons.form().await;
     let peer = endpoint(&daemons, &cluster, None).connect().await.unwrap();
 
-    let garbage = v1::JoinRequest {
+    let garbage = peer::JoinRequest {
         secret: vec![7; 32].into(),
         certificate_request_pem: "no request".to_owned(),
         volumes: vec!["no volume".to_owned(); 100],
-        ..v1::JoinRequest::default()
+        ..peer::JoinRequest::default()
     };
     let rejected = Failure::from(peer.enrolment().join(garbage.clone()).await.unwrap_err());
     assert_eq!((rejected.kind, rejected.code.as_str()), (ErrorKind::Denied, "token_refused"), "{rejected}");
 
-    let long = v1::JoinRequest { certificate_request_pem: "x".repeat(65 << 10), ..garbage };
+    let long = peer::JoinRequest { certificate_request_pem: "x".repeat(65 << 10), ..garbage };
     let rejected = Failure::from(peer.enrolment().join(long).await.unwrap_err());
     assert_eq!(rejected.code, wire::code::TRANSPORT, "{rejected}");
     assert!(rejected.message.contains("65536"), "{rejected}");

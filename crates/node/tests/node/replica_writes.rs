@@ -4,7 +4,7 @@ use auth::Keystore;
 use bytes::Bytes;
 use runtime::Files;
 use types::{BlockId, NodeId, PgId, PgVersion, ReplicaChange, SessionId};
-use wire::{Failure, Identity, code, v1};
+use wire::{Failure, Identity, code, peer, v1};
 use zeroize::Zeroizing;
 
 use crate::harness::Daemons;
@@ -33,7 +33,7 @@ async fn put(
     let digest = Bytes::copy_from_slice(&encoded.digest.0);
     let blocks = vec![v1::StoredBlock { id: Some(id.into()), digest, stored: encoded.stored }];
     let endpoint = endpoint_at(daemons.ports(target).network, cluster, Some(identity(daemons, WRITER)));
-    let put = endpoint.connect().await.unwrap().blocks().put(v1::PutRequest { pg: 1, pg_version, blocks }).await;
+    let put = endpoint.connect().await.unwrap().replicas().put(peer::PutRequest { pg: 1, pg_version, blocks }).await;
     put.map(drop).map_err(Failure::from)
 }
 

@@ -42,12 +42,4 @@ impl Blocks for Node {
         let blocks = blocks.collect::<Result<_, _>>()?;
         Ok(Response::new(v1::FetchResponse { blocks, remaining: u32::try_from(remaining).unwrap() }))
     }
-
-    async fn put(&self, _request: Request<v1::PutRequest>) -> Result<Response<v1::PutResponse>, Status> {
-        Err(Status::permission_denied("for nodes"))
-    }
-
-    async fn get(&self, _request: Request<v1::GetRequest>) -> Result<Response<v1::GetResponse>, Status> {
-        Err(Status::permission_denied("for nodes"))
-    }
 }

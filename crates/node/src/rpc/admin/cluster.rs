@@ -11,7 +11,7 @@ use wire::{Failure, each, v1};
 
 use crate::NodeError;
 use crate::daemon::Command;
-use crate::rpc::{calling_node, check_address, is_from_node, principal, service, too_many};
+use crate::rpc::{is_from_node, principal, service, too_many};
 
 const TOKENS_MAX: u32 = 64;
 
@@ -111,14 +111,6 @@ impl Cluster for ClusterService {
         let replace = Registration::ReassignReplicas { replicas };
         self.daemon.member()?.state.propose_for(principal, Operation::Register(replace)).await?;
         Ok(Response::new(v1::ReassignReplicasResponse {}))
-    }
-
-    async fn announce(&self, request: Request<v1::AnnounceRequest>) -> Result<Response<v1::AnnounceResponse>, Status> {
-        let caller = calling_node(&request)?;
-        let address = request.into_inner().address;
-        check_address(&address)?;
-        self.daemon.member()?.peers.registry.announce(caller, &address);
-        Ok(Response::new(v1::AnnounceResponse {}))
     }
 
     async fn status(&self, request: Request<v1::ClusterStatusRequest>) -> Result<Response<v1::ClusterStatus>, Status> {

@@ -1,18 +1,17 @@
-//! The `Blocks` service. Clients use `Replicate` and `Fetch`, which reach all replicas; nodes use `Put` and `Get`,
-//! which touch only the local volumes.
+//! The `Blocks` service: client reads and writes of blocks, across all replicas.
 
 use std::sync::Arc;
 
 use cluster::ClusterError;
-use cluster::data::{Put, StoredBlock, to_message};
+use cluster::data::{Put, StoredBlock};
 use futures::stream::{self, StreamExt as _, TryStreamExt as _};
 use tonic::{Request, Response, Status};
-use types::{BlockPart, NodeId, OperationError, PgId, PgVersion, PlacementGroup};
+use types::{BlockPart, OperationError, PgId, PgVersion, PlacementGroup};
 use wire::v1::blocks_server::Blocks;
 use wire::{InvalidMessage, v1};
 
 use crate::daemon::Member;
-use crate::rpc::{calling_node, service, too_many};
+use crate::rpc::{service, too_many};
 
 /// Blocks per request. The message size limit bounds their bytes.
 const BLOCKS_MAX: usize = 4096;
@@ -45,40 +44,17 @@ impl Blocks for BlocksService {
         let Page { blocks, left } = read_until_full(block_parts(ids, ranges)?, found).await?;
         Ok(Response::new(v1::FetchResponse { blocks, remaining: left }))
     }
-
-    async fn put(&self, request: Request<v1::PutRequest>) -> Result<Response<v1::PutResponse>, Status> {
-        calling_node(&request)?;
-        let member = self.daemon.member()?;
-        let v1::PutRequest { pg, pg_version, blocks } = request.into_inner();
-        let group = placement_group(member, PgId(pg), PgVersion(pg_version)).await?;
-        let replica = local_volume(&group, member.node())?;
-        let blocks = stored_blocks(blocks)?;
-        let blocks = blocks.into_iter().map(|block| block.into_new(group.id)).collect();
-        member.volumes.put(replica, blocks).await.map_err(ClusterError::from)?;
-        Ok(Response::new(v1::PutResponse {}))
-    }
-
-    async fn get(&self, request: Request<v1::GetRequest>) -> Result<Response<v1::GetResponse>, Status> {
-        calling_node(&request)?;
-        let member = self.daemon.member()?;
-        let v1::GetRequest { ids, ranges } = request.into_inner();
-        let read_local = |part: BlockPart| async move {
-            Ok(member.volumes.get(part).await?.map(|block| to_message(part.id, block)))
-        };
-        let Page { blocks, left } = read_until_full(block_parts(ids, ranges)?, read_local).await?;
-        Ok(Response::new(v1::GetResponse { blocks, remaining: left }))
-    }
 }
 
 #[derive(Debug, PartialEq)]
-struct Page {
-    blocks: Vec<v1::StoredBlock>,
+pub struct Page {
+    pub blocks: Vec<v1::StoredBlock>,
     /// The number of trailing IDs that the client must request again.
-    left: u32,
+    pub left: u32,
 }
 
 /// Reads blocks in order until the response is full. Absent blocks are omitted.
-async fn read_until_full<F>(parts: Vec<BlockPart>, read: impl Fn(BlockPart) -> F) -> Result<Page, ClusterError>
+pub async fn read_until_full<F>(parts: Vec<BlockPart>, read: impl Fn(BlockPart) -> F) -> Result<Page, ClusterError>
 where
     F: Future<Output = Result<Option<v1::StoredBlock>, ClusterError>>,
 {
@@ -97,7 +73,7 @@ where
     Ok(Page { blocks, left })
 }
 
-fn block_parts(ids: Vec<v1::BlockId>, ranges: Vec<v1::BlockRange>) -> Result<Vec<BlockPart>, InvalidMessage> {
+pub fn block_parts(ids: Vec<v1::BlockId>, ranges: Vec<v1::BlockRange>) -> Result<Vec<BlockPart>, InvalidMessage> {
     if ids.len() > BLOCKS_MAX {
         return Err(too_many("ids", ids.len()));
     }
@@ -110,7 +86,7 @@ fn block_parts(ids: Vec<v1::BlockId>, ranges: Vec<v1::BlockRange>) -> Result<Vec
 
 /// Returns the placement group if its version matches the request (rule P11). A newer version in the request means that
 /// this node lags, so it catches up first.
-async fn placement_group(member: &Arc<Member>, id: PgId, given: PgVersion) -> Result<PlacementGroup, ClusterError> {
+pub async fn placement_group(member: &Arc<Member>, id: PgId, given: PgVersion) -> Result<PlacementGroup, ClusterError> {
     let known = member.state.read_local(move |view| Ok::<_, ClusterError>(view.placement_group(id).ok())).await?;
     let group = match known.filter(|group| group.version >= given) {
         Some(group) => group,
@@ -122,12 +98,7 @@ async fn placement_group(member: &Arc<Member>, id: PgId, given: PgVersion) -> Re
     Err(OperationError::StalePlacement { pg: id, given, current: group.version }.into())
 }
 
-fn local_volume(group: &PlacementGroup, node: NodeId) -> Result<types::VolumeId, ClusterError> {
-    let replica = group.replicas.iter().find(|replica| replica.node == node).map(|replica| replica.volume);
-    Ok(replica.ok_or(OperationError::NoReplica { pg: group.id, node })?)
-}
-
-fn stored_blocks(blocks: Vec<v1::StoredBlock>) -> Result<Vec<StoredBlock>, InvalidMessage> {
+pub fn stored_blocks(blocks: Vec<v1::StoredBlock>) -> Result<Vec<StoredBlock>, InvalidMessage> {
     if blocks.is_empty() || blocks.len() > BLOCKS_MAX {
         return Err(too_many("blocks", blocks.len()));
     }

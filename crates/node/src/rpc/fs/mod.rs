@@ -1,6 +1,6 @@
 //! Services for file system clients: metadata and block data.
 
-mod blocks;
+pub mod blocks;
 mod namespace;
 mod reads;
 

@@ -8,8 +8,8 @@ use cluster::ClusterError;
 use runtime::blocking;
 use tonic::{Request, Response, Status};
 use types::{NewNode, Node, Operation, Outcome, Principal, Registration, VolumeId};
-use wire::v1::enrolment_server::Enrolment;
-use wire::{InvalidMessage, v1};
+use wire::peer::enrolment_server::Enrolment;
+use wire::{InvalidMessage, peer};
 
 use crate::NodeError;
 use crate::daemon::Member;
@@ -25,7 +25,7 @@ service!(EnrolmentService);
 #[tonic::async_trait]
 impl Enrolment for EnrolmentService {
     /// Checks the token before parsing anything else, then redeems it, registers the node and signs its certificate.
-    async fn join(&self, request: Request<v1::JoinRequest>) -> Result<Response<v1::JoinResponse>, Status> {
+    async fn join(&self, request: Request<peer::JoinRequest>) -> Result<Response<peer::JoinResponse>, Status> {
         let member = self.daemon.member()?;
         let request = request.into_inner();
         check_token(member, request.secret.clone()).await?;
@@ -37,7 +37,7 @@ impl Enrolment for EnrolmentService {
         let certificate_pem = certify(member, node.id, request.certificate_request_pem).await?;
         let members = member.state.read(|view| view.nodes()).await?;
         tracing::info!(node = %node.id, address = node.address, "node joined");
-        Ok(Response::new(v1::JoinResponse {
+        Ok(Response::new(peer::JoinResponse {
             node: node.id.0,
             cluster: member.identity.cluster.to_string(),
             certificate_pem,
@@ -49,7 +49,7 @@ impl Enrolment for EnrolmentService {
     }
 }
 
-fn new_node(request: &v1::JoinRequest) -> Result<NewNode, InvalidMessage> {
+fn new_node(request: &peer::JoinRequest) -> Result<NewNode, InvalidMessage> {
     check_address(&request.address)?;
     if request.volumes.is_empty() || request.volumes.len() > VOLUMES_MAX {
         return Err(InvalidMessage::Range { field: "volumes", value: request.volumes.len() as u64 });
@@ -70,7 +70,7 @@ async fn check_token(member: &Arc<Member>, secret: Bytes) -> Result<(), NodeErro
     .await
 }
 
-async fn redeem(member: &Arc<Member>, request: &v1::JoinRequest) -> Result<KeyFingerprint, NodeError> {
+async fn redeem(member: &Arc<Member>, request: &peer::JoinRequest) -> Result<KeyFingerprint, NodeError> {
     let (member, secret) = (Arc::clone(member), request.secret.clone());
     let certificate_request = request.certificate_request_pem.clone();
     blocking(move || {

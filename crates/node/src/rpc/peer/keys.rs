@@ -4,8 +4,8 @@ use cluster::ClusterError;
 use cluster::secrets::SharedSecret;
 use runtime::blocking;
 use tonic::{Request, Response, Status};
-use wire::v1;
-use wire::v1::keys_server::Keys;
+use wire::peer;
+use wire::peer::keys_server::Keys;
 
 use crate::rpc::{calling_node, service};
 
@@ -15,20 +15,23 @@ service!(KeysService);
 impl Keys for KeysService {
     async fn install(
         &self,
-        request: Request<v1::InstallKeysRequest>,
-    ) -> Result<Response<v1::InstallKeysResponse>, Status> {
+        request: Request<peer::InstallKeysRequest>,
+    ) -> Result<Response<peer::InstallKeysResponse>, Status> {
         calling_node(&request)?;
         self.daemon.member()?.keyring.install(request.into_inner().secrets).await?;
-        Ok(Response::new(v1::InstallKeysResponse {}))
+        Ok(Response::new(peer::InstallKeysResponse {}))
     }
 
-    async fn fetch(&self, request: Request<v1::FetchKeysRequest>) -> Result<Response<v1::FetchKeysResponse>, Status> {
+    async fn fetch(
+        &self,
+        request: Request<peer::FetchKeysRequest>,
+    ) -> Result<Response<peer::FetchKeysResponse>, Status> {
         let caller = calling_node(&request)?;
         let secrets = self.daemon.member()?.keyring.export(caller, request.into_inner().names).await?;
-        Ok(Response::new(v1::FetchKeysResponse { secrets }))
+        Ok(Response::new(peer::FetchKeysResponse { secrets }))
     }
 
-    async fn list(&self, request: Request<v1::ListKeysRequest>) -> Result<Response<v1::ListKeysResponse>, Status> {
+    async fn list(&self, request: Request<peer::ListKeysRequest>) -> Result<Response<peer::ListKeysResponse>, Status> {
         calling_node(&request)?;
         let keystore = self.daemon.member()?.keystore.clone();
         let keys = blocking(move || {
@@ -38,11 +41,12 @@ impl Keys for KeysService {
                 let stored =
                     keystore.repository(repository)?.and_then(|keys| repo::WriterKeys::from_bytes(keys.expose()));
                 keys.extend(
-                    stored.map(|stored| v1::KeyFingerprint { name, fingerprint: stored.fingerprint().to_vec().into() }),
+                    stored
+                        .map(|stored| peer::KeyFingerprint { name, fingerprint: stored.fingerprint().to_vec().into() }),
                 );
             }
             Ok::<_, ClusterError>(keys)
         });
-        Ok(Response::new(v1::ListKeysResponse { keys: keys.await? }))
+        Ok(Response::new(peer::ListKeysResponse { keys: keys.await? }))
     }
 }

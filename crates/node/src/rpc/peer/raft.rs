@@ -3,8 +3,8 @@
 use cluster::ClusterError;
 use tonic::{Request, Response, Status};
 use types::ErrorKind;
-use wire::v1::raft_server::Raft;
-use wire::{Failure, v1};
+use wire::peer::raft_server::Raft;
+use wire::{Failure, peer};
 
 use crate::rpc::{calling_node, service};
 
@@ -12,7 +12,7 @@ service!(RaftService);
 
 #[tonic::async_trait]
 impl Raft for RaftService {
-    async fn exchange(&self, request: Request<v1::RaftMessage>) -> Result<Response<v1::RaftReply>, Status> {
+    async fn exchange(&self, request: Request<peer::RaftMessage>) -> Result<Response<peer::RaftReply>, Status> {
         let caller = calling_node(&request)?;
         let message = request.into_inner();
         if message.from != caller.0 || message.group != 0 {
@@ -21,6 +21,6 @@ impl Raft for RaftService {
         }
         let member = self.daemon.member()?;
         let payload = member.state.consensus.serve(message.payload).await.map_err(ClusterError::from)?;
-        Ok(Response::new(v1::RaftReply { payload }))
+        Ok(Response::new(peer::RaftReply { payload }))
     }
 }

@@ -3,8 +3,8 @@
 use backup::{Handle, PeerError};
 use tonic::{Request, Response, Status};
 use types::ErrorKind;
-use wire::v1::work_server::Work;
-use wire::{Failure, code, v1};
+use wire::peer::work_server::Work;
+use wire::{Failure, code, peer};
 
 use crate::backups::{decode, encode};
 use crate::rpc::{calling_node, service};
@@ -21,24 +21,24 @@ impl WorkService {
 
 #[tonic::async_trait]
 impl Work for WorkService {
-    async fn pull(&self, request: Request<v1::WorkMessage>) -> Result<Response<v1::WorkReply>, Status> {
+    async fn pull(&self, request: Request<peer::WorkMessage>) -> Result<Response<peer::WorkReply>, Status> {
         calling_node(&request)?;
         let pull = decode(&request.into_inner().payload)?;
         let pulled = self.backups()?.pull(pull).await.map_err(to_failure)?;
-        Ok(Response::new(v1::WorkReply { payload: encode(&pulled) }))
+        Ok(Response::new(peer::WorkReply { payload: encode(&pulled) }))
     }
 
-    async fn reserve(&self, request: Request<v1::WorkMessage>) -> Result<Response<v1::WorkReply>, Status> {
+    async fn reserve(&self, request: Request<peer::WorkMessage>) -> Result<Response<peer::WorkReply>, Status> {
         calling_node(&request)?;
         let wait = self.backups()?.reserve(decode(&request.into_inner().payload)?).map_err(to_failure)?;
-        Ok(Response::new(v1::WorkReply { payload: encode(&wait) }))
+        Ok(Response::new(peer::WorkReply { payload: encode(&wait) }))
     }
 
-    async fn report(&self, request: Request<v1::WorkMessage>) -> Result<Response<v1::WorkReply>, Status> {
+    async fn report(&self, request: Request<peer::WorkMessage>) -> Result<Response<peer::WorkReply>, Status> {
         calling_node(&request)?;
         let report = decode(&request.into_inner().payload)?;
         self.backups()?.report(report).await.map_err(to_failure)?;
-        Ok(Response::new(v1::WorkReply { payload: encode(&()) }))
+        Ok(Response::new(peer::WorkReply { payload: encode(&()) }))
     }
 }
 

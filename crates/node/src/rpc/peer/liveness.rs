@@ -1,0 +1,23 @@
+//! The `Liveness` service: heartbeats between nodes.
+
+use tonic::{Request, Response, Status};
+use wire::peer;
+use wire::peer::liveness_server::Liveness;
+
+use crate::rpc::{calling_node, check_address, service};
+
+service!(LivenessService);
+
+#[tonic::async_trait]
+impl Liveness for LivenessService {
+    async fn announce(
+        &self,
+        request: Request<peer::AnnounceRequest>,
+    ) -> Result<Response<peer::AnnounceResponse>, Status> {
+        let caller = calling_node(&request)?;
+        let address = request.into_inner().address;
+        check_address(&address)?;
+        self.daemon.member()?.peers.registry.announce(caller, &address);
+        Ok(Response::new(peer::AnnounceResponse {}))
+    }
+}

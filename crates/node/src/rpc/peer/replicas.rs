@@ -1,0 +1,44 @@
+//! The `Replicas` service: reads and writes of blocks on this node's own volumes.
+
+use cluster::ClusterError;
+use cluster::data::to_message;
+use tonic::{Request, Response, Status};
+use types::{BlockPart, NodeId, OperationError, PgId, PgVersion, PlacementGroup};
+use wire::peer;
+use wire::peer::replicas_server::Replicas;
+
+use crate::rpc::fs::blocks::{Page, block_parts, placement_group, read_until_full, stored_blocks};
+use crate::rpc::{calling_node, service};
+
+service!(ReplicasService);
+
+#[tonic::async_trait]
+impl Replicas for ReplicasService {
+    async fn put(&self, request: Request<peer::PutRequest>) -> Result<Response<peer::PutResponse>, Status> {
+        calling_node(&request)?;
+        let member = self.daemon.member()?;
+        let peer::PutRequest { pg, pg_version, blocks } = request.into_inner();
+        let group = placement_group(member, PgId(pg), PgVersion(pg_version)).await?;
+        let replica = local_volume(&group, member.node())?;
+        let blocks = stored_blocks(blocks)?;
+        let blocks = blocks.into_iter().map(|block| block.into_new(group.id)).collect();
+        member.volumes.put(replica, blocks).await.map_err(ClusterError::from)?;
+        Ok(Response::new(peer::PutResponse {}))
+    }
+
+    async fn get(&self, request: Request<peer::GetRequest>) -> Result<Response<peer::GetResponse>, Status> {
+        calling_node(&request)?;
+        let member = self.daemon.member()?;
+        let peer::GetRequest { ids, ranges } = request.into_inner();
+        let read_local = |part: BlockPart| async move {
+            Ok(member.volumes.get(part).await?.map(|block| to_message(part.id, block)))
+        };
+        let Page { blocks, left } = read_until_full(block_parts(ids, ranges)?, read_local).await?;
+        Ok(Response::new(peer::GetResponse { blocks, remaining: left }))
+    }
+}
+
+fn local_volume(group: &PlacementGroup, node: NodeId) -> Result<types::VolumeId, ClusterError> {
+    let replica = group.replicas.iter().find(|replica| replica.node == node).map(|replica| replica.volume);
+    Ok(replica.ok_or(OperationError::NoReplica { pg: group.id, node })?)
+}
