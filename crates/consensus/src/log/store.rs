@@ -148,7 +148,7 @@ impl LogStore {
         self.shared.table.read().bytes()
     }
 
-    /// See [`SegmentTable::index_with_bytes_behind`].
+    /// Returns the highest segment-final index that is followed by at least `bytes` of log.
     pub fn index_with_bytes_behind(&self, bytes: u64) -> Option<u64> {
         self.shared.table.read().index_with_bytes_behind(bytes)
     }
