@@ -23,7 +23,7 @@ use runtime::OnError;
 use site::{Site, SiteError};
 use types::Registration;
 use types::{ErrorKind, Extent, Incarnation, JobOperation, NodeId, Operation, Outcome, RepositoryId};
-use wire::{Connection, Failure, v1};
+use wire::{Connection, Failure, peer, v1};
 
 use crate::daemon::Platform;
 
@@ -40,11 +40,12 @@ pub struct BackupHost {
     pub keystore: Keystore,
 }
 
-/// Registers this process's incarnation and address, then starts the backup runner and its `Work` service.
+/// Registers this process's incarnation, name and address, then starts the backup runner and its `Work` service.
 pub struct BackupLauncher {
     pub host: Arc<BackupHost>,
     pub platform: Platform,
     pub tasks: runtime::Tasks,
+    pub name: String,
     pub address: String,
     pub scratch_dir: PathBuf,
     pub object_bytes: usize,
@@ -60,6 +61,7 @@ impl BackupLauncher {
         let register = || {
             state.propose(Operation::Register(Registration::StartNode {
                 node: state.node,
+                name: self.name.clone(),
                 address: self.address.clone(),
             }))
         };
@@ -125,7 +127,7 @@ impl Peers for BackupHost {
     fn has_keys(&self, node: NodeId, site: types::Site) -> BoxFuture<'_, Result<bool, PeerError>> {
         async move {
             let mut client = self.connection(node)?.keys();
-            let response = self.peers.call(node, LIST_KEYS_TIMEOUT, client.list(v1::ListKeysRequest {})).await;
+            let response = self.peers.call(node, LIST_KEYS_TIMEOUT, client.list(peer::ListKeysRequest {})).await;
             let keys = response.map_err(|failure| PeerError::new(node, failure))?.keys;
             let name = SharedSecret::Repository(site.repository).to_string();
             Ok(keys.iter().any(|key| key.name == name && key.fingerprint == site.keys_fingerprint[..]))

@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use thiserror::Error;
 use types::{ErrorKind, NodeId};
-pub(crate) use wire::v1 as proto;
+pub(crate) use wire::peer as proto;
 
 pub use client::WorkClient;
 pub use messages::{PullRequest, PullResponse, Report, Reservation, WorkerId};

@@ -2,8 +2,12 @@
 
 pub mod enrolment;
 mod keys;
+mod liveness;
 mod raft;
+mod replicas;
 
 pub use self::enrolment::EnrolmentService;
 pub use self::keys::KeysService;
+pub use self::liveness::LivenessService;
 pub use self::raft::RaftService;
+pub use self::replicas::ReplicasService;
