@@ -50,6 +50,9 @@ pub enum StoreError {
     /// An earlier write failed; the store must be reopened.
     #[error("the state store stopped after a failed write: restart the node")]
     Stopped,
+    /// The caller cancelled a long-running read.
+    #[error("the check was cancelled")]
+    Cancelled,
 }
 
 /// The cause of a RocksDB failure, classified by what the admin must do.
@@ -108,7 +111,7 @@ impl StoreError {
     pub const fn kind(&self) -> ErrorKind {
         match self {
             // The failure is local, so another node can serve the request.
-            Self::Database { .. } | Self::Stopped => ErrorKind::Unavailable,
+            Self::Database { .. } | Self::Stopped | Self::Cancelled => ErrorKind::Unavailable,
             Self::Corrupt { .. } => ErrorKind::Corrupt,
             Self::Unsupported { .. } => ErrorKind::Unsupported,
             Self::OutOfOrder { .. } => ErrorKind::Internal,

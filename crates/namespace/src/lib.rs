@@ -50,7 +50,7 @@ mod topology;
 mod view;
 
 pub use apply::{Applied, Entry, MembershipChange, PendingCheck, Results, Store};
-pub use check::Inconsistency;
+pub use check::{CheckReport, Inconsistency};
 pub use error::{DatabaseFault, Failure, StoreError};
 pub use schema::change_flags::ChangeFlags;
 pub use schema::family::Family;

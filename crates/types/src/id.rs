@@ -77,7 +77,7 @@ number! {
     SessionId(u64)
 }
 number! {
-    /// A cluster member; never reused. Zero means none.
+    /// A cluster member, numbered from 1 and never reused. Zero means none.
     NodeId(u64)
 }
 number! {
@@ -113,7 +113,7 @@ number! {
     SetId(u64)
 }
 number! {
-    /// A backup job.
+    /// A backup job, numbered from 1 and never reused.
     JobId(u64)
 }
 number! {

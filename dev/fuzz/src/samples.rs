@@ -17,7 +17,7 @@ const TIME: Timestamp = Timestamp { seconds: 1_700_000_000, nanoseconds: 5 };
 // IDs are the revisions of the operations that create them, starting at 2. A test checks that all operations succeed.
 const SESSION: SessionId = SessionId(2);
 /// The first node always has ID 1.
-const NODES: [NodeId; 3] = [NodeId(1), NodeId(4), NodeId(5)];
+const NODES: [NodeId; 3] = [NodeId(1), NodeId(2), NodeId(3)];
 const SITE: SiteId = SiteId(7);
 const DIRECTORY: Lin = Lin(9);
 const FILE: Lin = Lin(10);
@@ -67,7 +67,7 @@ pub fn batch_with_rejections() -> Batch {
     let rejected = [
         Operation::Change(Change::SetAttributes { lin: FILE, changes }),
         Operation::Register(Registration::RemoveSite { site: SITE }),
-        Operation::Job(JobOperation::Cancel { job: JobId(1) }),
+        Operation::Job(JobOperation::Cancel { job: JobId(99) }),
     ];
     batch.requests.extend((next..).zip(rejected).map(|(sequence, operation)| {
         let key = RequestKey { session: SESSION, sequence, low_water: sequence.saturating_sub(2) };
@@ -79,7 +79,7 @@ pub fn batch_with_rejections() -> Batch {
 /// Returns a consistency check in mid-scan, with one divergent node.
 fn comparison() -> ConsistencyCheck {
     let suspicion = Divergence { is_outvoted: true, passes: 1 };
-    ConsistencyCheck { from: Bytes::from_static(&[1, 0, 0]), suspects: [(NodeId(4), suspicion)].into() }
+    ConsistencyCheck { from: Bytes::from_static(&[1, 0, 0]), suspects: [(NodeId(2), suspicion)].into() }
 }
 
 /// Creates a session, three nodes, a pool over the first two, and a site.
@@ -145,7 +145,8 @@ fn start_job(operations: &mut Vec<Operation>, policy: PolicyId) -> JobId {
         shrinkage: Shrinkage::default(),
         full: false,
     }));
-    JobId(last(operations))
+    let starts = operations.iter().filter(|operation| matches!(operation, Operation::Job(JobOperation::Start { .. })));
+    JobId(starts.count() as u64)
 }
 
 /// Creates and removes a session, a site and a policy, and restarts a node at a new address.

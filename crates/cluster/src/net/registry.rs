@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use auth::{KnownKey, Membership};
 use parking_lot::RwLock;
-use types::{Node, NodeId, Revision};
+use types::{Node, NodeId};
 
 use crate::{ClusterError, ReplicatedState};
 
@@ -22,8 +22,6 @@ pub struct Registry {
 
 #[derive(Debug, Default)]
 struct Cache {
-    /// The revision at which `nodes` was read.
-    revision: Revision,
     nodes: BTreeMap<NodeId, Node>,
     announced: BTreeMap<NodeId, Announced>,
 }
@@ -42,18 +40,15 @@ impl Registry {
     /// # Errors
     /// The state store failed.
     pub async fn refresh(&self, state: &ReplicatedState) -> Result<(), ClusterError> {
-        let (revision, nodes) =
-            state.read_local(|view| Ok::<_, ClusterError>((view.revision(), view.nodes()?))).await?;
-        self.replace(revision, nodes);
+        self.replace(state.read_local(|view| view.nodes()).await?);
         Ok(())
     }
 
-    fn replace(&self, revision: Revision, nodes: Vec<Node>) {
+    fn replace(&self, nodes: Vec<Node>) {
         let mut known = self.known.write();
-        let Cache { nodes: current, announced, .. } = &mut *known;
+        let Cache { nodes: current, announced } = &mut *known;
         *current = nodes.into_iter().map(|node| (node.id, node)).collect();
         announced.retain(|id, entry| current.get(id).is_some_and(|node| node.address == entry.registered));
-        known.revision = revision;
     }
 
     /// Records the address that a node has announced. Ignores unregistered nodes.
@@ -97,13 +92,13 @@ impl Cache {
 }
 
 impl Membership for Registry {
-    /// A node's ID is the revision of its registration, so a node that is missing at a later revision does not exist.
+    /// Node IDs are sequential, so only an ID above the highest known one can belong to a registration that this node
+    /// has not applied yet.
     fn key_of(&self, id: NodeId) -> KnownKey {
         let known = self.known.read();
         match known.nodes.get(&id) {
             Some(node) => KnownKey::Registered(node.key_fingerprint.clone()),
-            // The first node's ID precedes its registration.
-            None if known.nodes.is_empty() || id.0 > known.revision.0 => KnownKey::Pending,
+            None if known.nodes.last_key_value().is_none_or(|(last, _)| id > *last) => KnownKey::Pending,
             None => KnownKey::None,
         }
     }
@@ -134,14 +129,14 @@ mod tests {
     #[test]
     fn announced_address_applies_until_registered_address_changes() {
         let registry = Registry::default();
-        registry.replace(Revision(9), vec![node(1, "a:1"), node(5, "b:1")]);
+        registry.replace(vec![node(1, "a:1"), node(5, "b:1")]);
         registry.announce(NodeId(5), "b:2");
-        registry.replace(Revision(10), vec![node(1, "a:1"), node(5, "b:1")]);
+        registry.replace(vec![node(1, "a:1"), node(5, "b:1")]);
         assert_eq!((address(&registry, 1), address(&registry, 5)), ("a:1".into(), "b:2".into()));
 
-        registry.replace(Revision(11), vec![node(1, "a:1"), node(5, "b:2")]);
+        registry.replace(vec![node(1, "a:1"), node(5, "b:2")]);
         assert_eq!(address(&registry, 5), "b:2");
-        registry.replace(Revision(12), vec![node(1, "a:1"), node(5, "b:3")]);
+        registry.replace(vec![node(1, "a:1"), node(5, "b:3")]);
         assert_eq!(address(&registry, 5), "b:3", "the announcement is stale");
 
         registry.announce(NodeId(5), "b:4");
@@ -155,9 +150,9 @@ mod tests {
     fn node_is_unknown_only_once_state_has_caught_up() {
         let registry = Registry::default();
         assert_eq!(registry.key_of(NodeId(1)), KnownKey::Pending, "this node has just joined");
-        registry.replace(Revision(9), vec![node(1, "a:1"), node(5, "b:1")]);
+        registry.replace(vec![node(1, "a:1"), node(5, "b:1")]);
         assert_eq!(registry.key_of(NodeId(5)), KnownKey::Registered("key of 5".into()));
-        assert_eq!(registry.key_of(NodeId(9)), KnownKey::None);
-        assert_eq!(registry.key_of(NodeId(10)), KnownKey::Pending);
+        assert_eq!(registry.key_of(NodeId(4)), KnownKey::None);
+        assert_eq!(registry.key_of(NodeId(6)), KnownKey::Pending);
     }
 }

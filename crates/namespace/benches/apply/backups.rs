@@ -44,13 +44,13 @@ pub const OPERATIONS: &[(&str, Prepare)] = &[
     ("fix a commit", |fixture| {
         let job = begin(fixture);
         fixture.apply(Operation::Job(JobOperation::Seal { job: job.id, fence: job.fence }));
-        fix_commit(fixture, &job)
+        prepare_commit(fixture, &job)
     }),
     ("confirm a commit", |fixture| {
         let job = begin(fixture);
         let (id, fence) = (job.id, job.fence);
         fixture.apply(Operation::Job(JobOperation::Seal { job: id, fence }));
-        let fixed = fix_commit(fixture, &job);
+        let fixed = prepare_commit(fixture, &job);
         fixture.apply(fixed);
         Operation::Job(JobOperation::Confirm { job: id, fence })
     }),
@@ -122,7 +122,7 @@ fn report(job: &Job, number: usize) -> Operation {
     Operation::Job(JobOperation::Report { job: job.id, fence: job.fence, object })
 }
 
-fn fix_commit(fixture: &Fixture, job: &Job) -> Operation {
+fn prepare_commit(fixture: &Fixture, job: &Job) -> Operation {
     let parent = fixture.view().site(job.site).unwrap().state.head.map(|head| head.number);
     let number = parent.map_or(1, |parent| parent + 1);
     let commit = CommitReference { number, name: format!("commits/{number}") };

@@ -107,9 +107,9 @@ pub const OPERATIONS: &[(&str, Prepare)] = &[
     ("acknowledge a freed replica", |fixture| {
         let (_, name) = fixture.file_of_a_block();
         fixture.change(Change::Remove { parent: Lin::ROOT, name, expect: Removal::NotDirectory });
-        let copies = fixture.view().freed(fixture.node, None, 1).unwrap();
-        assert_eq!(copies.len(), 1, "the file's block is freed");
-        Operation::Change(Change::AcknowledgeFreed { node: fixture.node, replicas: copies })
+        let replicas = fixture.view().freed(fixture.node, None, 1).unwrap();
+        assert_eq!(replicas.len(), 1, "the file's block is freed");
+        Operation::Change(Change::AcknowledgeFreed { node: fixture.node, replicas })
     }),
 ];
 

@@ -66,8 +66,8 @@ fn perform_change(tx: &mut Transaction<'_>, change: &Change) -> Result<Outcome, 
         Change::CreateSnapshot { name } => snapshot::create(tx, name),
         Change::DeleteSnapshot { snapshot } => snapshot::delete(tx, *snapshot),
         Change::DropStep { snapshot, rows_max } => snapshot::drop_step(tx, *snapshot, *rows_max),
-        Change::AcknowledgeFreed { node, replicas: copies } => {
-            tx.acknowledge_freed(*node, copies);
+        Change::AcknowledgeFreed { node, replicas } => {
+            tx.acknowledge_freed(*node, replicas);
             Ok(Outcome::Done)
         }
         Change::ClearRange { lin, offset, length, clearing, mtime } => {

@@ -20,7 +20,7 @@ use crate::storage::tree;
 /// Call this before applying the operation, which may delete the names it looks up. An unknown resource is identified
 /// by its id.
 pub fn audit_event(tx: &Transaction<'_>, operation: &Operation) -> Result<Option<AuditEvent>, StoreError> {
-    let (action, object) = match operation {
+    let (action, resource) = match operation {
         Operation::Register(registration) => return registration_event(tx, registration),
         Operation::Job(JobOperation::Start { policy, .. }) => (Action::StartBackup, policy_name(tx, *policy)?),
         Operation::Job(JobOperation::Cancel { job }) => (Action::CancelBackup, job_name(tx, *job)?),
@@ -50,11 +50,11 @@ pub fn audit_event(tx: &Transaction<'_>, operation: &Operation) -> Result<Option
         | Operation::CountTime { .. }
         | Operation::CheckConsistency(_) => return Ok(None),
     };
-    Ok(Some(AuditEvent { action, resource: object }))
+    Ok(Some(AuditEvent { action, resource }))
 }
 
 fn registration_event(tx: &Transaction<'_>, registration: &Registration) -> Result<Option<AuditEvent>, StoreError> {
-    let (action, object) = match registration {
+    let (action, resource) = match registration {
         Registration::AddNode(node) => {
             let key = NameKey { named: Named::Fingerprint, name: node.key_fingerprint.clone() };
             if tx.row::<Names>(&key)?.is_some() {
@@ -72,7 +72,7 @@ fn registration_event(tx: &Transaction<'_>, registration: &Registration) -> Resu
             return Ok(None);
         }
         Registration::FormPool { replicas, groups, nodes } => {
-            (Action::FormPool, format!("{groups} placement groups of {replicas} copies on {} nodes", nodes.len()))
+            (Action::FormPool, format!("{groups} placement groups with {replicas} replicas on {} nodes", nodes.len()))
         }
         Registration::ReassignReplicas { replicas } => (Action::ReassignReplicas, describe_reassignment(replicas)),
         Registration::AddSite(site) => (Action::AddSite, site.name.clone()),
@@ -83,7 +83,7 @@ fn registration_event(tx: &Transaction<'_>, registration: &Registration) -> Resu
         Registration::UpdatePolicy(spec) => (Action::UpdatePolicy, spec.name.clone()),
         Registration::DeletePolicy { policy } => (Action::DeletePolicy, policy_name(tx, *policy)?),
     };
-    Ok(Some(AuditEvent { action, resource: object }))
+    Ok(Some(AuditEvent { action, resource }))
 }
 
 fn describe_move(node: NodeId, from: &str, to: &str) -> String {

@@ -1,12 +1,13 @@
 //! Reconstructs the result of a retried admin request from its audit record.
 
 use types::{
-    AuditRecord, Change, JobId, JobOperation, Operation, Outcome, PolicyId, RecordKind, Registration, Revision, SiteId,
+    AuditRecord, Change, Job, JobOperation, Operation, Outcome, PolicyId, RecordKind, Registration, Revision, SiteId,
     SnapshotId,
 };
 
 use crate::error::{StoreError, no_record};
-use crate::schema::tables::{Jobs, Policies, Sites};
+use crate::schema::keys::{Key as _, KeyRange};
+use crate::schema::tables::{Jobs, Policies, PolicyJobs, Sites};
 use crate::session::OperationResult;
 use crate::snapshot;
 use crate::storage::read::Read as _;
@@ -35,8 +36,8 @@ pub fn result_of(
     let number = revision.0;
     let (what, found) = match operation {
         Operation::Change(Change::CreateSnapshot { .. }) => {
-            let taken = snapshot::new_record(SnapshotId(number), record.event.resource.clone(), record.at);
-            (RecordKind::Snapshot, Some(Outcome::Snapshot(taken)))
+            let created = snapshot::new_record(SnapshotId(number), record.event.resource.clone(), record.at);
+            (RecordKind::Snapshot, Some(Outcome::Snapshot(created)))
         }
         Operation::Register(Registration::UpdateSite { site, .. }) => {
             (RecordKind::Site, tx.row::<Sites>(site)?.map(Outcome::Site))
@@ -47,11 +48,21 @@ pub fn result_of(
         Operation::Register(Registration::CreatePolicy(_)) => {
             (RecordKind::Policy, tx.row::<Policies>(&PolicyId(number))?.map(|row| Outcome::Policy(row.policy)))
         }
-        Operation::Job(JobOperation::Start { .. }) => {
-            (RecordKind::Job, tx.row::<Jobs>(&JobId(number))?.map(Outcome::Job))
+        Operation::Job(JobOperation::Start { policy, .. }) => {
+            (RecordKind::Job, job_with_snapshot(tx, *policy, SnapshotId(number))?.map(Outcome::Job))
         }
         Operation::Job(JobOperation::Cancel { job }) => (RecordKind::Job, tx.row::<Jobs>(job)?.map(Outcome::Job)),
         _ => return Ok(Ok(Outcome::Done)),
     };
     Ok(found.ok_or_else(|| no_record(what, record.event.resource)))
+}
+
+/// Finds a job by its snapshot, whose id is the revision that started the job. A policy retains at most 100 jobs.
+fn job_with_snapshot(tx: &Transaction<'_>, policy: PolicyId, snapshot: SnapshotId) -> Result<Option<Job>, StoreError> {
+    for row in tx.rows::<PolicyJobs>(KeyRange::prefix(policy.encode())) {
+        if let Some(job) = tx.row::<Jobs>(&row?.0.job)?.filter(|job| job.snapshot == snapshot) {
+            return Ok(Some(job));
+        }
+    }
+    Ok(None)
 }

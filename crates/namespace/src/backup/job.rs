@@ -29,7 +29,7 @@ pub fn perform(tx: &mut Transaction<'_>, operation: &JobOperation) -> Result<Out
         }
         JobOperation::TakeOver { job, fence, coordinator } => {
             existing_node(tx, *coordinator)?;
-            fenced_step(tx, *job, *fence, &Step::Take(*coordinator)).map(Outcome::Job)
+            fenced_step(tx, *job, *fence, &Step::TakeOver(*coordinator)).map(Outcome::Job)
         }
         JobOperation::Report { job, fence, object } => report(tx, *job, *fence, object),
         JobOperation::Progress { job, fence, totals } => {
@@ -37,7 +37,7 @@ pub fn perform(tx: &mut Transaction<'_>, operation: &JobOperation) -> Result<Out
         }
         JobOperation::Seal { job, fence } => fenced_step(tx, *job, *fence, &Step::Seal).map(Outcome::Job),
         JobOperation::PrepareCommit { job, fence, parent, ticket } => {
-            fenced_step(tx, *job, *fence, &Step::FixCommit(*parent, ticket)).map(Outcome::Job)
+            fenced_step(tx, *job, *fence, &Step::PrepareCommit(*parent, ticket)).map(Outcome::Job)
         }
         JobOperation::Confirm { job, fence } => fenced_step(tx, *job, *fence, &Step::Confirm).map(Outcome::Job),
         JobOperation::Fail { job, fence, reason } => {
@@ -69,8 +69,10 @@ fn start(
     if !site.state.kit_exported {
         return Err(OperationError::NoRecoveryKit { site: site.name }.into());
     }
-    let job = JobId(tx.revision().0);
-    let snapshot = snapshot::take(tx, &job_state::snapshot_name(job, &policy, &site), None)?;
+    tx.progress.last_ids.job += 1;
+    let job = JobId(tx.progress.last_ids.job);
+    let name = snapshot::unused_name(tx, &job_state::snapshot_name(job, &policy, &site))?;
+    let snapshot = snapshot::take(tx, &name, None)?;
     let transition = job_state::start(job, coordinator, shrinkage, full, &snapshot, site, policy);
     tx.put::<PolicyJobs>(&PolicyJobKey { policy: id, job }, &Present);
     policy::prune_old_jobs(tx, id)?;
@@ -87,11 +89,11 @@ fn fenced_step(tx: &mut Transaction<'_>, id: JobId, fence: Fence, event: &Step<'
 }
 
 fn step(tx: &mut Transaction<'_>, job: Job, event: &Step<'_>) -> Result<Job, Failure> {
-    let was_over = job.is_finished();
+    let was_finished = job.is_finished();
     let policy = policy::existing(tx, job.policy)?.policy;
     let site = site::existing(tx, job.site)?;
     let transition = job_state::step(Records { job, site, policy }, event, tx.now())?;
-    if was_over {
+    if was_finished {
         // Write nothing: the step was a no-op, and the policy may have a newer open job.
         return Ok(transition.records.job);
     }

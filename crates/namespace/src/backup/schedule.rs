@@ -12,7 +12,7 @@ use types::{
 use super::job;
 use crate::error::{Failure, no_record, record_exists};
 use crate::schema::keys::KeyRange;
-use crate::schema::tables::{Names, ScheduleStates, SnapshotSchedules, Snapshots};
+use crate::schema::tables::{ScheduleStates, SnapshotSchedules, Snapshots};
 use crate::schema::validate::check_name_prefix;
 use crate::snapshot;
 use crate::storage::read::Read as _;
@@ -132,10 +132,7 @@ fn rotate_snapshots(
             snapshot::release(tx, *old)?;
         }
     }
-    let name = match tx.row::<Names>(&snapshot::name_key(name))? {
-        Some(_) => format!("{name}-{}", tx.revision()),
-        None => name.to_owned(),
-    };
+    let name = snapshot::unused_name(tx, name)?;
     snapshot::take(tx, &name, Some(id)).map(drop)
 }
 

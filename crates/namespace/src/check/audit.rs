@@ -8,7 +8,7 @@ use crate::error::StoreError;
 use crate::schema::family::Family;
 use crate::schema::keys::{Key as _, KeyRange, Named};
 use crate::schema::rows::AuditCounts;
-use crate::schema::tables::{AuditLog, Backfills, Names, Nodes, Policies, Quotas, Sites, SnapshotSchedules, Table};
+use crate::schema::tables::{AuditLog, Backfills, Names, Policies, Quotas, Sites, SnapshotSchedules, Table};
 use crate::storage::database::Rows;
 use crate::storage::genesis::GENESIS;
 use crate::storage::meta;
@@ -33,10 +33,8 @@ impl<R: Rows> Checker<'_, R> {
         self.creation_records()
     }
 
-    /// Checks that every resource created by an admin has an audit record at its creation revision. The first node is
-    /// exempt.
+    /// Checks that every resource that stores its creation revision has an audit record at that revision.
     fn creation_records(&mut self) -> Result<(), StoreError> {
-        self.created_in::<Nodes>(|node, _| Revision(node.0), &[Action::AddNode])?;
         self.created_in::<Sites>(|site, _| Revision(site.0), &[Action::AddSite])?;
         self.created_in::<Policies>(|policy, _| Revision(policy.0), &[Action::CreatePolicy])?;
         self.created_in::<SnapshotSchedules>(|schedule, _| Revision(schedule.0), &[Action::CreateSchedule])?;

@@ -2,7 +2,7 @@
 
 use types::BLOCK_LENGTH_MAX;
 
-use super::{Checker, INODE_NOT_UPDATED};
+use super::{Checker, INODE_NOT_UPDATED, count};
 use crate::error::StoreError;
 use crate::fs::tails::ROW_LENGTH_MAX;
 use crate::fs::truncate::Truncations;
@@ -61,7 +61,7 @@ impl<R: Rows> Checker<'_, R> {
             }
             before = Some((state, end));
         }
-        let orphans = self.rows.rows::<Orphans>(KeyRange::all()).count() as u64;
+        let orphans = count(self.rows.rows::<Orphans>(KeyRange::all()))?;
         let counted = meta::progress(self.rows)?.orphans;
         let reason = format!("found {orphans} orphan ranges, counter says {counted}");
         self.expect(counted == orphans, Family::Meta, meta::PROGRESS_KEY, reason);

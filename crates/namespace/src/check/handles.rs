@@ -1,6 +1,6 @@
 //! Checks that the two open handle indexes agree.
 
-use super::Checker;
+use super::{Checker, count};
 use crate::error::StoreError;
 use crate::schema::family::Family;
 use crate::schema::keys::{Key as _, KeyRange};
@@ -33,7 +33,7 @@ impl<R: Rows> Checker<'_, R> {
         }
         for row in self.rows.rows::<Sessions>(KeyRange::all()) {
             let (id, session) = row?;
-            let handles = self.rows.rows::<SessionHandle>(KeyRange::prefix(id.encode())).count() as u64;
+            let handles = count(self.rows.rows::<SessionHandle>(KeyRange::prefix(id.encode())))?;
             let counted = handles == session.handles && handles <= HANDLES_MAX;
             self.expect(counted, Family::Session, &id.encode(), format!("handle count is wrong: found {handles}"));
         }

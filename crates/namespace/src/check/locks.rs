@@ -2,7 +2,7 @@
 
 use types::HeldLock;
 
-use super::Checker;
+use super::{Checker, count};
 use crate::error::StoreError;
 use crate::schema::family::Family;
 use crate::schema::keys::{Key as _, KeyRange, LockKey};
@@ -61,7 +61,7 @@ impl<R: Rows> Checker<'_, R> {
             let (id, session) = row?;
             let mut locks = 0;
             for row in self.rows.rows::<Locked>(KeyRange::prefix(id.encode())) {
-                locks += self.rows.rows::<Locks>(KeyRange::prefix(row?.0.locks())).count() as u64;
+                locks += count(self.rows.rows::<Locks>(KeyRange::prefix(row?.0.locks())))?;
             }
             let counted = locks == session.locks && locks <= LOCKS_OF_SESSION_MAX;
             self.expect(counted, Family::Session, &id.encode(), format!("lock count is wrong: found {locks}"));

@@ -5,6 +5,7 @@
 
 mod audit;
 mod blocks;
+mod cancel;
 mod extents;
 mod flags;
 mod handles;
@@ -22,9 +23,11 @@ mod tests;
 mod tree;
 
 use std::fmt;
+use std::sync::atomic::AtomicBool;
 
 use types::{SnapshotId, SnapshotState};
 
+use self::cancel::Cancellable;
 use self::quotas::Sums;
 use self::set_checksum::SetChecksum;
 use crate::error::StoreError;
@@ -57,16 +60,44 @@ impl fmt::Display for Inconsistency {
     }
 }
 
+/// The result of [`View::fsck`](crate::View::fsck).
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct CheckReport {
+    /// The first 100 inconsistencies.
+    pub inconsistencies: Vec<Inconsistency>,
+    /// The number found, including those not listed.
+    pub total: u64,
+    /// False if the check stopped at a missing or undecodable row, which is then the last inconsistency found.
+    pub is_complete: bool,
+}
+
 /// Checks all invariants and returns the first inconsistencies found.
 pub fn check(rows: &impl Rows) -> Result<Vec<Inconsistency>, StoreError> {
-    let mut checker = Checker {
-        rows,
-        inconsistencies: Vec::new(),
-        usage: Usage::default(),
-        sums: Sums::new(),
-        dead: SetChecksum::default(),
-        live: live(rows)?,
+    let mut checker = Checker::new(rows);
+    run(&mut checker)?;
+    Ok(checker.inconsistencies)
+}
+
+/// Like [`check`], but reports an undecodable row as an inconsistency, and stops soon after `cancelled` is set.
+pub fn fsck(rows: &impl Rows, cancelled: &AtomicBool) -> Result<CheckReport, StoreError> {
+    let rows = Cancellable { rows, cancelled };
+    let mut checker = Checker::new(&rows);
+    let is_complete = match run(&mut checker) {
+        Ok(()) => true,
+        Err(StoreError::Corrupt { family, key, reason }) => {
+            let family = Family::ALL.into_iter().find(|known| known.name() == family).unwrap_or(Family::Meta);
+            checker.inconsistencies.truncate(INCONSISTENCIES_MAX - 1);
+            checker.inconsistencies.push(Inconsistency { family, key, reason });
+            checker.total += 1;
+            false
+        }
+        Err(error) => return Err(error),
     };
+    Ok(CheckReport { inconsistencies: checker.inconsistencies, total: checker.total, is_complete })
+}
+
+fn run<R: Rows>(checker: &mut Checker<'_, R>) -> Result<(), StoreError> {
+    checker.live = live(checker.rows)?;
     checker.inodes()?;
     checker.accounts()?;
     checker.quota_ancestors()?;
@@ -96,10 +127,16 @@ pub fn check(rows: &impl Rows) -> Result<Vec<Inconsistency>, StoreError> {
     checker.claimed()?;
     checker.audit()?;
     checker.names()?;
+    checker.sequential_ids()?;
     checker.jobs()?;
     checker.replicas()?;
     checker.consistency_check()?;
-    Ok(checker.inconsistencies)
+    Ok(())
+}
+
+/// Counts rows, stopping at the first error. A failed iterator may repeat its error forever.
+fn count<T>(mut rows: impl Iterator<Item = Result<T, StoreError>>) -> Result<u64, StoreError> {
+    rows.try_fold(0, |count, row| row.map(|_| count + 1))
 }
 
 /// Returns the live snapshots, oldest first (at most 10,000).
@@ -112,6 +149,7 @@ fn live(rows: &impl Rows) -> Result<Vec<SnapshotId>, StoreError> {
 struct Checker<'a, R> {
     rows: &'a R,
     inconsistencies: Vec<Inconsistency>,
+    total: u64,
     /// Total usage of the inodes scanned.
     usage: Usage,
     /// Usage of the inodes scanned, per account.
@@ -122,8 +160,14 @@ struct Checker<'a, R> {
     live: Vec<SnapshotId>,
 }
 
-impl<R: Rows> Checker<'_, R> {
+impl<'a, R: Rows> Checker<'a, R> {
+    fn new(rows: &'a R) -> Self {
+        let (usage, sums, dead) = (Usage::default(), Sums::new(), SetChecksum::default());
+        Self { rows, inconsistencies: Vec::new(), total: 0, usage, sums, dead, live: Vec::new() }
+    }
+
     fn report(&mut self, family: Family, key: &[u8], reason: impl ToString) {
+        self.total += 1;
         if self.inconsistencies.len() < INCONSISTENCIES_MAX {
             let key = hex::encode(key);
             self.inconsistencies.push(Inconsistency { family, key, reason: reason.to_string() });

@@ -8,7 +8,7 @@ use super::Checker;
 use crate::error::StoreError;
 use crate::schema::family::Family;
 use crate::schema::keys::{Key as _, KeyRange, NameKey, Named, PolicyJobKey};
-use crate::schema::tables::{Jobs, Names, Nodes, Pgs, Policies, PolicyJobs, Pools, Sites, Snapshots};
+use crate::schema::tables::{Jobs, Names, Nodes, Pgs, Policies, PolicyJobs, Pools, Sites, Snapshots, Table};
 use crate::storage::database::Rows;
 use crate::storage::meta;
 use crate::storage::read::Read as _;
@@ -60,6 +60,21 @@ impl<R: Rows> Checker<'_, R> {
     fn found_by_name(&mut self, (named, name): (Named, String), id: u64, family: Family) -> Result<(), StoreError> {
         let found = self.rows.row::<Names>(&NameKey { named, name })?;
         self.expect(found == Some(id), family, &id.to_be_bytes(), "record is missing from the name index");
+        Ok(())
+    }
+
+    /// Checks that no node or job has an id that its sequence could allocate again.
+    pub(super) fn sequential_ids(&mut self) -> Result<(), StoreError> {
+        let last = meta::progress(self.rows)?.last_ids;
+        self.ids_up_to::<Nodes>(last.node, |id| id.0)?;
+        self.ids_up_to::<Jobs>(last.job, |id| id.0)
+    }
+
+    fn ids_up_to<T: Table>(&mut self, last: u64, number: fn(&T::Key) -> u64) -> Result<(), StoreError> {
+        for row in self.rows.rows::<T>(KeyRange::all()) {
+            let (id, _) = row?;
+            self.expect((1..=last).contains(&number(&id)), T::FAMILY, &id.encode(), "id was never allocated");
+        }
         Ok(())
     }
 

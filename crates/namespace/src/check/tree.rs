@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use types::{FileKind, INLINE_LENGTH_MAX, Lin};
 
-use super::{Checker, INODE_NOT_UPDATED};
+use super::{Checker, INODE_NOT_UPDATED, count};
 use crate::error::StoreError;
 use crate::fs::truncate::{Truncations, XATTRS};
 use crate::schema::family::Family;
@@ -55,9 +55,9 @@ impl<R: Rows> Checker<'_, R> {
         if inode.kind == FileKind::File {
             self.usage.bytes = self.usage.bytes.wrapping_add(inode.size);
         }
-        let xattrs = tree::xattrs(self.rows, ReadPoint::Head, lin).count();
+        let xattrs = count(tree::xattrs(self.rows, ReadPoint::Head, lin))?;
         self.expect(
-            xattrs == inode.xattrs as usize,
+            xattrs == u64::from(inode.xattrs),
             Family::Inode,
             &key,
             format!("xattr count is wrong: found {xattrs}"),

@@ -38,8 +38,8 @@ impl Transaction<'_> {
         let owner = LockOwner { lin, kind, session: self.calling_session()?, owner };
         self.inode(lin)?;
         let all = self.load_locks(lin, kind)?;
-        if let Some(taken) = conflict(&all, owner, range, mode, |id| has_locks(self, self.progress.ticks, id))? {
-            return Err(OperationError::Locked { lin, held: taken }.into());
+        if let Some(held) = conflict(&all, owner, range, mode, |id| has_locks(self, self.progress.ticks, id))? {
+            return Err(OperationError::Locked { lin, held }.into());
         }
         self.replace_locks(&all, owner, range, Some(mode))
     }
@@ -177,12 +177,11 @@ pub fn conflict(
 ) -> Result<Option<HeldLock>, StoreError> {
     let mut first: Option<HeldLock> = None;
     for (key, row) in all {
-        let taken = held_lock(key, row);
-        let earlier = first.is_none_or(|first| taken.lock.range.start < first.lock.range.start);
-        let conflicts =
-            key.owner != requester && !row.mode.is_compatible_with(mode) && taken.lock.range.overlaps(range);
+        let held = held_lock(key, row);
+        let earlier = first.is_none_or(|first| held.lock.range.start < first.lock.range.start);
+        let conflicts = key.owner != requester && !row.mode.is_compatible_with(mode) && held.lock.range.overlaps(range);
         if conflicts && earlier && is_live(key.owner.session)? {
-            first = Some(taken);
+            first = Some(held);
         }
     }
     Ok(first)

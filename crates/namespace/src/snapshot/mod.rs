@@ -2,7 +2,7 @@
 //!
 //! A snapshot is a single row that names a revision, so taking one is O(1). A row that dies while a snapshot sees it
 //! moves to the [history](crate::storage::history) and onto the deadlist of the newest such snapshot. Deleting a
-//! snapshot marks it as dying; its deadlist is then processed in bounded steps (rule P8).
+//! snapshot marks it as deleting; its deadlist is then processed in bounded steps (rule P8).
 
 mod change_index;
 pub mod pins;
@@ -35,7 +35,7 @@ pub fn create(tx: &mut Transaction<'_>, name: &str) -> Result<Outcome, Failure> 
     Ok(Outcome::Snapshot(take(tx, name, None)?))
 }
 
-/// Marks a snapshot as dying, unless a policy, job or session still uses it.
+/// Marks a snapshot as deleting, unless a policy, job or session still uses it.
 pub fn delete(tx: &mut Transaction<'_>, id: SnapshotId) -> Result<Outcome, Failure> {
     let row = existing(tx, id)?;
     if row.snapshot.pins > 0 {
@@ -44,7 +44,7 @@ pub fn delete(tx: &mut Transaction<'_>, id: SnapshotId) -> Result<Outcome, Failu
     if let Some((session, pin)) = tx.live_pin(id)? {
         return Err(OperationError::SnapshotPinned { name: row.snapshot.name, session, label: pin.label }.into());
     }
-    mark_dying(tx, row);
+    mark_deleting(tx, row);
     Ok(Outcome::Done)
 }
 
@@ -99,6 +99,14 @@ pub const fn new_record(id: SnapshotId, name: String, created: Timestamp) -> Sna
     Snapshot { id, name, revision: Revision(id.0), created, state: SnapshotState::Live, pins: 0 }
 }
 
+/// Returns `name`, with the revision appended if it is in use, so that a user's snapshot cannot block an automatic one.
+pub fn unused_name(tx: &Transaction<'_>, name: &str) -> Result<String, StoreError> {
+    Ok(match tx.row::<Names>(&name_key(name))? {
+        Some(_) => format!("{name}-{}", tx.revision()),
+        None => name.to_owned(),
+    })
+}
+
 /// Takes a snapshot, on behalf of a snapshot schedule if one is given.
 pub fn take(tx: &mut Transaction<'_>, name: &str, schedule: Option<ScheduleId>) -> Result<Snapshot, Failure> {
     check_record_name(name)?;
@@ -141,7 +149,7 @@ pub fn release(tx: &mut Transaction<'_>, id: SnapshotId) -> Result<(), Failure> 
         Some(row) if tx.live_pin(id)?.is_some() => {
             tx.put::<Snapshots>(&id, &SnapshotRow { is_released: true, ..row });
         }
-        Some(row) => mark_dying(tx, row),
+        Some(row) => mark_deleting(tx, row),
         None => {}
     }
     Ok(())
@@ -150,7 +158,7 @@ pub fn release(tx: &mut Transaction<'_>, id: SnapshotId) -> Result<(), Failure> 
 /// Deletes a released snapshot after its last session pin was dropped.
 pub fn drop_released(tx: &mut Transaction<'_>, id: SnapshotId) -> Result<(), Failure> {
     if let Some(row) = tx.row::<Snapshots>(&id)?.filter(|row| row.is_released && is_unused(row)) {
-        mark_dying(tx, row);
+        mark_deleting(tx, row);
     }
     Ok(())
 }
@@ -163,13 +171,13 @@ fn is_unused(row: &SnapshotRow) -> bool {
     row.snapshot.pins == 0 && row.snapshot.state == SnapshotState::Live
 }
 
-/// Loads a snapshot, or fails if it is missing or dying.
+/// Loads a snapshot, or fails if it is missing or being deleted.
 pub fn live(tx: &Transaction<'_>, id: SnapshotId) -> Result<Snapshot, Failure> {
     let snapshot = existing(tx, id)?.snapshot;
     if snapshot.state == SnapshotState::Live { Ok(snapshot) } else { Err(no_record(RecordKind::Snapshot, id).into()) }
 }
 
-fn mark_dying(tx: &mut Transaction<'_>, mut row: SnapshotRow) {
+fn mark_deleting(tx: &mut Transaction<'_>, mut row: SnapshotRow) {
     // Free the name immediately, but only once: another snapshot may have reused it.
     if row.snapshot.state == SnapshotState::Live {
         tx.delete::<Names>(&name_key(&row.snapshot.name));
@@ -183,7 +191,7 @@ fn existing(tx: &Transaction<'_>, id: SnapshotId) -> Result<SnapshotRow, Failure
 }
 
 /// Returns a live snapshot's key in the name index.
-pub fn name_key(name: &str) -> NameKey {
+fn name_key(name: &str) -> NameKey {
     NameKey { named: Named::Snapshot, name: name.to_owned() }
 }
 

@@ -10,13 +10,13 @@ use crate::storage::read::decode_row;
 
 /// The store's format version; see FORMAT.md. Other versions are rejected, since missing rows could make live blocks
 /// look unreferenced.
-pub const FORMAT: u32 = 7;
+pub const FORMAT: u32 = 8;
 /// Key of the format version, stored as a big-endian `u32` independent of the row encoding.
 pub const FORMAT_KEY: &[u8] = b"format";
 /// Key of the [`ProgressRow`].
 pub const PROGRESS_KEY: &[u8] = b"progress";
 /// Key of the [`LastConsistencyCheck`].
-pub const CONSISTENCY_CHECK_KEY: &[u8] = b"comparison";
+pub const CONSISTENCY_CHECK_KEY: &[u8] = b"consistency_check";
 
 /// Returns the validated format version, or `None` for a new store.
 pub fn format(rows: &impl Rows) -> Result<Option<u32>, StoreError> {

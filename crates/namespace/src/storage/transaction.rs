@@ -12,8 +12,8 @@ use crate::error::StoreError;
 use crate::schema::family::Family;
 use crate::schema::keys::{DeadKey, Key, KeyRange, MappingKey};
 use crate::schema::rows::{
-    AccountUsage, BlockExtentRow, LastConsistencyCheck, Present, ProgressRow, QuotaCounts, Stamped, Usage, encode,
-    revision_and_rest, with_revision,
+    AccountUsage, BlockExtentRow, LastConsistencyCheck, LastIds, Present, ProgressRow, QuotaCounts, Stamped, Usage,
+    encode, revision_and_rest, with_revision,
 };
 use crate::schema::tables::{Deadlist, Snapshots, Table, Versioned};
 use crate::storage::budget::{Budget, ROWS_MAX};
@@ -291,17 +291,19 @@ struct Counts {
     orphans: u64,
     searches: u64,
     quotas: QuotaCounts,
+    last_ids: LastIds,
 }
 
 impl Counts {
     const fn of(progress: &ProgressRow) -> Self {
-        let &ProgressRow { usage, orphans, searches, quotas, .. } = progress;
-        Self { usage, orphans, searches, quotas }
+        let &ProgressRow { usage, orphans, searches, quotas, last_ids, .. } = progress;
+        Self { usage, orphans, searches, quotas, last_ids }
     }
 
     const fn restore(self, progress: &mut ProgressRow) {
-        let Self { usage, orphans, searches, quotas } = self;
+        let Self { usage, orphans, searches, quotas, last_ids } = self;
         (progress.usage, progress.orphans, progress.searches, progress.quotas) = (usage, orphans, searches, quotas);
+        progress.last_ids = last_ids;
     }
 }
 

@@ -9,7 +9,6 @@ use crate::error::{Failure, no_record, out_of_range};
 use crate::schema::keys::{KeyRange, NameKey, Named};
 use crate::schema::tables::{Names, Nodes, Pgs, Pools};
 use crate::schema::validate::check_record_name;
-use crate::storage::genesis::GENESIS;
 use crate::storage::read::Read as _;
 use crate::storage::transaction::Transaction;
 
@@ -20,17 +19,16 @@ const GROUPS_MAX: u32 = 65_536;
 
 /// Registers a node, or returns the existing node with the same key.
 ///
-/// The first node's id is the genesis revision, because Raft needs a member before the first entry. Other nodes use the
-/// current revision.
+/// Ids are sequential. Bootstrap relies on the first being 1, because Raft needs a member before the first entry.
 pub fn add_node(tx: &mut Transaction<'_>, new: &NewNode) -> Result<Outcome, Failure> {
     check_record_name(&new.key_fingerprint)?;
     let key = NameKey { named: Named::Fingerprint, name: new.key_fingerprint.clone() };
     if let Some(id) = tx.row::<Names>(&key)? {
         return Ok(Outcome::Node(existing(tx, NodeId(id))?));
     }
-    let first = tx.rows::<Nodes>(KeyRange::all()).next().transpose()?.is_none();
+    tx.progress.last_ids.node += 1;
     let node = Node {
-        id: NodeId(if first { GENESIS.0 } else { tx.revision().0 }),
+        id: NodeId(tx.progress.last_ids.node),
         address: new.address.clone(),
         volumes: new.volumes.clone(),
         incarnation: Incarnation(0),

@@ -60,7 +60,7 @@ impl View {
     /// LINs that neither snapshot sees are omitted. Read a LIN at both snapshots to find out exactly what changed.
     ///
     /// # Errors
-    /// Fails if a snapshot is missing or dying, if `base` is newer than `to`, or if the store cannot be read.
+    /// Fails if a snapshot is missing or being deleted, if `base` is newer than `to`, or if the store cannot be read.
     pub fn changed_since(
         &self,
         base: Option<SnapshotId>,

@@ -15,7 +15,7 @@ use crate::storage::tree;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NamedLock {
     /// The lock.
-    pub taken: HeldLock,
+    pub held: HeldLock,
     /// The session's label.
     pub label: String,
 }
@@ -53,10 +53,10 @@ impl View {
             let session = key.owner.session;
             if has_locks(&*self.rows, self.progress.ticks, session)? {
                 let label = self.rows.row::<Sessions>(&session)?.map(|session| session.label);
-                locks.push(NamedLock { taken: held_lock(&key, &row), label: label.unwrap_or_default() });
+                locks.push(NamedLock { held: held_lock(&key, &row), label: label.unwrap_or_default() });
             }
         }
-        locks.sort_by_key(|named| (named.taken.lock.range.start, named.taken.session));
+        locks.sort_by_key(|named| (named.held.lock.range.start, named.held.session));
         Ok(locks)
     }
 }

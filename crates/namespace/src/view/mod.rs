@@ -19,10 +19,11 @@ pub use scan::Scan;
 pub use tree::{DirectoryEntry, File, FileExtents, SeekResult, StoredContent};
 
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 
 use types::{RecordKind, Revision, Snapshot, SnapshotId, SnapshotState, Timestamp};
 
-use crate::check::{self, Inconsistency};
+use crate::check::{self, CheckReport, Inconsistency};
 use crate::error::{Failure, StoreError, no_record};
 use crate::schema::family::Family;
 use crate::schema::keys::KeyRange;
@@ -57,7 +58,7 @@ impl View {
     /// Returns a view of the file system at a snapshot. Cluster records are still read at the head.
     ///
     /// # Errors
-    /// Fails if the snapshot is missing or dying, or if the store cannot be read.
+    /// Fails if the snapshot is missing or being deleted, or if the store cannot be read.
     pub fn at(&self, snapshot: SnapshotId) -> Result<Self, Failure> {
         let revision = self.live_snapshot(snapshot)?.revision;
         Ok(Self { point: ReadPoint::At(revision), ..self.clone() })
@@ -132,6 +133,15 @@ impl View {
     /// Fails if a row cannot be decoded, or if the store cannot be read.
     pub fn check(&self) -> Result<Vec<Inconsistency>, StoreError> {
         check::check(&*self.rows)
+    }
+
+    /// Like [`View::check`], for a live node: reports an undecodable row as an inconsistency, and can be cancelled from
+    /// another thread. Takes no locks, so apply continues meanwhile.
+    ///
+    /// # Errors
+    /// Fails if `cancelled` is set, or if the store cannot be read.
+    pub fn fsck(&self, cancelled: &AtomicBool) -> Result<CheckReport, StoreError> {
+        check::fsck(&*self.rows, cancelled)
     }
 
     /// Returns the row count of each family. Reads every row.

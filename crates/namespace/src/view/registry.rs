@@ -200,7 +200,7 @@ impl View {
         Ok(None)
     }
 
-    /// Returns all snapshots, including dying ones, oldest first.
+    /// Returns all snapshots, including those being deleted, oldest first.
     ///
     /// # Errors
     /// Fails if the store cannot be read.
@@ -208,7 +208,7 @@ impl View {
         Ok(self.all::<Snapshots>()?.into_iter().map(|row| row.snapshot).collect())
     }
 
-    /// Returns a live or dying snapshot by id.
+    /// Returns a snapshot by id, even while it is being deleted.
     ///
     /// # Errors
     /// Fails if it does not exist, or if the store cannot be read.

@@ -22,8 +22,8 @@ fn take(name: &str) -> Operation {
     Operation::Change(Change::CreateSnapshot { name: name.into() })
 }
 
-fn note(object: &str) -> Operation {
-    Operation::Audit(AuditEvent { action: Action::CreateTokens, resource: object.into() })
+fn note(resource: &str) -> Operation {
+    Operation::Audit(AuditEvent { action: Action::CreateTokens, resource: resource.into() })
 }
 
 impl Fixture {
@@ -87,7 +87,7 @@ fn deleted_resource_is_recorded_by_name() {
         ("quota.set", "/home/ada: 10 bytes"),
         ("snapshot.create", "monday"),
     ];
-    assert_eq!(fixture.actions(), expected.map(|(action, object)| (action, object.to_owned())));
+    assert_eq!(fixture.actions(), expected.map(|(action, resource)| (action, resource.to_owned())));
 }
 
 #[test]
@@ -110,11 +110,11 @@ fn routine_operations_are_not_audited() {
 fn membership_changes_are_audited() {
     let mut fixture = Fixture::new();
     let leader = Author { principal: Principal::Node(NodeId(1)), node: NodeId(1), request_id: None };
-    let act = |action, object: &str| AuditEvent { action, resource: object.into() };
+    let event = |action, resource: &str| AuditEvent { action, resource: resource.into() };
     let change = MembershipChange {
         record: Bytes::from_static(b"members"),
         author: Some(leader.clone()),
-        events: vec![act(Action::PromoteNode, "node 4"), act(Action::DemoteNode, "node 3")],
+        events: vec![event(Action::PromoteNode, "node 4"), event(Action::DemoteNode, "node 3")],
     };
     let apply_change = |fixture: &mut Fixture| {
         let entry = Entry { membership: Some(change.clone()), batch: None, ..fixture.entry(Vec::new()) };

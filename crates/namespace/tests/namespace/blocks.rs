@@ -59,10 +59,10 @@ fn acknowledgement_clears_one_nodes_queue() {
     write(&mut fixture, f, &[extent(session, 1, 0, 300)]).unwrap();
     fixture.remove(Lin::ROOT, "f").unwrap();
     let node = fixture.view().nodes().unwrap().remove(1).id;
-    let copies = fixture.view().freed(node, None, 10).unwrap();
-    fixture.change(Change::AcknowledgeFreed { node, replicas: copies.clone() }).unwrap();
+    let replicas = fixture.view().freed(node, None, 10).unwrap();
+    fixture.change(Change::AcknowledgeFreed { node, replicas: replicas.clone() }).unwrap();
     assert!(fixture.view().freed(node, None, 10).unwrap().is_empty());
-    assert_eq!(fixture.view().freed(NodeId(1), None, 10).unwrap(), copies);
+    assert_eq!(fixture.view().freed(NodeId(1), None, 10).unwrap(), replicas);
 }
 
 #[test]
@@ -83,8 +83,8 @@ fn write_needs_quorum_at_current_version() {
     assert_eq!(write(&mut fixture, f, &[new.clone()]), Err(rejected));
     new.pg_version = PgVersion(1);
     write(&mut fixture, f, &[new]).unwrap();
-    let holder = fixture.view().placement_group(PgId(2)).unwrap().replicas[1].node;
-    let short = UnderReplicatedBlock { pg: PgId(2), block, node: holder };
+    let node = fixture.view().placement_group(PgId(2)).unwrap().replicas[1].node;
+    let short = UnderReplicatedBlock { pg: PgId(2), block, node };
     assert_eq!(fixture.view().under_replicated(PgId(2), None, 10).unwrap(), [short]);
     fixture.remove(Lin::ROOT, "f").unwrap();
     assert!(fixture.view().under_replicated(PgId(2), None, 10).unwrap().is_empty(), "a freed block needs no repair");
@@ -275,7 +275,7 @@ fn overlapping_searches_share_one_scan() {
     // The entry completes the searches that the operation deferred.
     assert_eq!(searches(&fixture), 0);
     let freed = fixture.view().freed(NodeId(1), None, usize::MAX).unwrap();
-    let blocks: BTreeSet<_> = freed.iter().map(|copy| copy.block.sequence).collect();
+    let blocks: BTreeSet<_> = freed.iter().map(|replica| replica.block.sequence).collect();
     assert_eq!(freed.len(), MANY as usize);
     assert!(blocks.into_iter().eq(0..u64::from(MANY)));
     fixture.check();

@@ -107,6 +107,28 @@ fn node_id_is_stable_and_incarnation_increases() {
 }
 
 #[test]
+fn node_ids_are_sequential() {
+    let mut fixture = Fixture::new();
+    for number in 1..=3 {
+        fixture.tick(5);
+        assert_eq!(fixture.add_node(number.into()), NodeId(number));
+        assert_eq!(fixture.add_node(1), NodeId(1), "a retry allocates no id");
+    }
+    fixture.check();
+}
+
+#[test]
+fn job_ids_are_sequential_and_never_reused() {
+    let (mut fixture, site, policy) = prepared();
+    start(&mut fixture, PolicyId(99)).unwrap_err();
+    assert_eq!(back_up(&mut fixture, policy, None).id, JobId(1));
+    register(&mut fixture, Registration::DeletePolicy { policy }).unwrap();
+    let policy = add_policy(&mut fixture, site).id;
+    assert_eq!(start(&mut fixture, policy).unwrap().id, JobId(2));
+    fixture.check();
+}
+
+#[test]
 fn pool_is_formed_once() {
     let mut fixture = Fixture::new();
     let nodes: Vec<NodeId> = (1..=3).map(|number| fixture.add_node(number)).collect();
@@ -204,7 +226,7 @@ fn pinned_old_base_is_deleted_with_last_pin() {
 #[test]
 fn user_snapshot_name_does_not_block_backup() {
     let (mut fixture, _, policy) = prepared();
-    for name in ["backup-daily-1", "backup-daily-2"] {
+    for name in ["backup-daily-1", "backup-daily-1-job-1"] {
         fixture.change(types::Change::CreateSnapshot { name: name.into() }).unwrap();
     }
     assert_eq!(start(&mut fixture, policy).unwrap().epoch, Epoch(1));

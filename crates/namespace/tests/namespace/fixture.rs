@@ -227,7 +227,7 @@ pub fn part(
     let mut digest = [0; 32];
     digest[..8].copy_from_slice(&sequence.to_be_bytes());
     let pg = PgId(1 + u32::try_from(sequence % 4).unwrap());
-    let extent = Extent { offset, length, block, block_offset, block_length: block_length, digest: Digest(digest), pg };
+    let extent = Extent { offset, length, block, block_offset, block_length, digest: Digest(digest), pg };
     NewExtent { extent, pg_version: PgVersion(1), acknowledged: ReplicaSet(0b111) }
 }
 

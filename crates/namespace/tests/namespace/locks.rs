@@ -23,7 +23,7 @@ impl Clients {
     }
 
     fn locks(&self, lin: Lin) -> Vec<HeldLock> {
-        self.fixture.view().locks(lin).unwrap().into_iter().map(|named| named.taken).collect()
+        self.fixture.view().locks(lin).unwrap().into_iter().map(|named| named.held).collect()
     }
 
     /// Returns the row counts of the lock families.

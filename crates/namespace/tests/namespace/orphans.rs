@@ -192,10 +192,10 @@ impl Simulation {
     /// Makes a node delete its freed replicas.
     fn reclaim(&mut self) {
         let node = self.node();
-        let copies = self.fixture.view().freed(node, None, 10).unwrap();
+        let replicas = self.fixture.view().freed(node, None, 10).unwrap();
         let on_disk = self.stored.get_mut(&node).unwrap();
-        on_disk.retain(|block| !copies.iter().any(|copy| copy.block == *block));
-        self.fixture.change(Change::AcknowledgeFreed { node, replicas: copies }).unwrap();
+        on_disk.retain(|block| !replicas.iter().any(|replica| replica.block == *block));
+        self.fixture.change(Change::AcknowledgeFreed { node, replicas }).unwrap();
     }
 
     /// Makes a node delete orphans according to a possibly stale view.

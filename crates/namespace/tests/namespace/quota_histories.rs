@@ -330,7 +330,7 @@ impl History {
         while self.count() > 0 {}
         self.compare();
         let rows = self.fixture.view().row_counts().unwrap();
-        let of_quotas = |family: &str| ["quota", "quota_way", "scope", "recount"].contains(&family);
+        let of_quotas = |family: &str| ["quota", "quota_ancestor", "scope", "recount"].contains(&family);
         let left: Vec<u64> =
             rows.iter().filter(|(family, _)| of_quotas(family.name())).map(|(_, rows)| *rows).collect();
         assert_eq!(left, [0; 4], "{rows:?}");
@@ -344,8 +344,8 @@ impl History {
                 let kind = [FileKind::File, FileKind::Directory][self.below(2) as usize];
                 let size = if kind == FileKind::File { self.below(200) } else { 0 };
                 let inode = NewInode { size, uid: self.user(), ..new_inode(kind) };
-                let (replace, hold) = (self.below(3) == 0, self.below(8) == 0);
-                Change::Create(Create { replace, open: hold, ..Create::new(parent, name, inode) })
+                let (replace, open) = (self.below(3) == 0, self.below(8) == 0);
+                Change::Create(Create { replace, open, ..Create::new(parent, name, inode) })
             }
             5 => Change::Link { lin: self.some(|inode| !directory(inode)), parent, name },
             6 => {

@@ -314,7 +314,7 @@ fn quota_depth_is_limited() {
         remove(&mut fixture, Account::Directory(lin)).unwrap();
     }
     fixture.check();
-    let index = fixture.view().row_counts().unwrap().into_iter().find(|(family, _)| family.name() == "quota_way");
+    let index = fixture.view().row_counts().unwrap().into_iter().find(|(family, _)| family.name() == "quota_ancestor");
     assert_eq!(index.map(|(_, rows)| rows), Some(0), "index rows are deleted with the quotas");
 }
 

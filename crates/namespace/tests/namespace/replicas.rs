@@ -123,8 +123,8 @@ fn freed_replicas_are_listed_oldest_first() {
     fixture.remove(Lin::ROOT, "2").unwrap();
     fixture.tick(3);
     fixture.remove(Lin::ROOT, "1").unwrap();
-    let copies = [FreedReplica { since: 0, block: second }, FreedReplica { since: 3, block: first }];
-    assert_eq!(fixture.view().freed(NodeId(1), None, 10).unwrap(), copies);
-    assert_eq!(fixture.view().freed(NodeId(1), Some(copies[0]), 10).unwrap(), [copies[1]]);
+    let replicas = [FreedReplica { since: 0, block: second }, FreedReplica { since: 3, block: first }];
+    assert_eq!(fixture.view().freed(NodeId(1), None, 10).unwrap(), replicas);
+    assert_eq!(fixture.view().freed(NodeId(1), Some(replicas[0]), 10).unwrap(), [replicas[1]]);
     fixture.check();
 }

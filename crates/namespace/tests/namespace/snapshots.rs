@@ -42,7 +42,7 @@ fn snapshot_preserves_all_state() {
     assert_eq!(fixture.names(&fixture.view(), Lin::ROOT), ["h"]);
     let freed = fixture.view().freed(NodeId(1), None, 10).unwrap();
     assert_eq!(
-        freed.into_iter().map(|copy| copy.block.sequence).collect::<Vec<_>>(),
+        freed.into_iter().map(|replica| replica.block.sequence).collect::<Vec<_>>(),
         [2],
         "the snapshot needs block 1"
     );
@@ -76,8 +76,8 @@ fn deleting_newer_snapshot_keeps_older_ones_rows() {
     let second = fixture.snapshot("second");
     fixture.write(f, Content::Empty).unwrap();
     let freed = |fixture: &Fixture| {
-        let copies = fixture.view().freed(NodeId(1), None, 10).unwrap();
-        copies.into_iter().map(|copy| copy.block.sequence).collect::<Vec<_>>()
+        let replicas = fixture.view().freed(NodeId(1), None, 10).unwrap();
+        replicas.into_iter().map(|replica| replica.block.sequence).collect::<Vec<_>>()
     };
     assert!(freed(&fixture).is_empty());
     assert!(fixture.drop_snapshot(second.id, 1) > 2, "in steps of one row");

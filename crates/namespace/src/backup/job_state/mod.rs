@@ -38,12 +38,12 @@ pub struct Transition {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Step<'a> {
     /// Another node takes over as coordinator.
-    Take(NodeId),
+    TakeOver(NodeId),
     Progress(&'a JobTotals),
     /// All upload objects have been reported.
     Seal,
     /// Fixes the commit's name and bytes, given its parent's number.
-    FixCommit(Option<u64>, &'a CommitTicket),
+    PrepareCommit(Option<u64>, &'a CommitTicket),
     /// The commit was written to the repository.
     Confirm,
     /// The coordinator reports a failure.
@@ -55,10 +55,10 @@ pub enum Step<'a> {
 impl Step<'_> {
     const fn name(&self) -> JobStep {
         match self {
-            Self::Take(_) => JobStep::TakeOver,
+            Self::TakeOver(_) => JobStep::TakeOver,
             Self::Progress(_) => JobStep::Progress,
             Self::Seal => JobStep::Seal,
-            Self::FixCommit(..) => JobStep::PrepareCommit,
+            Self::PrepareCommit(..) => JobStep::PrepareCommit,
             Self::Confirm => JobStep::Confirm,
             Self::Fail(_) => JobStep::Fail,
             Self::Cancel => JobStep::Cancel,
@@ -66,8 +66,7 @@ impl Step<'_> {
     }
 }
 
-/// Returns the name of a job's snapshot. It includes the job id, so a clash with a user's snapshot does not block later
-/// jobs.
+/// Returns the name of a job's snapshot.
 pub fn snapshot_name(id: JobId, policy: &Policy, site: &Site) -> String {
     format!("backup-{}-{}-job-{id}", policy.spec.name, site.state.epoch.next())
 }
@@ -91,7 +90,8 @@ pub fn start(
         id,
         policy: policy.id,
         site: site.id,
-        set: if full { SetId(id.0) } else { policy.set },
+        // Set ids are revisions; a job id could collide with the set of another policy.
+        set: if full { SetId(snapshot.revision.0) } else { policy.set },
         definition: policy.spec.definition.clone(),
         epoch: site.state.epoch,
         fence: site.state.fence,
@@ -127,9 +127,9 @@ pub fn step(mut records: Records, step: &Step<'_>, now: Timestamp) -> Result<Tra
         | (JobPhase::Succeeded(_), Step::Confirm)
         | (JobPhase::Failed(_), Step::Fail(_))
         | (JobPhase::Cancelled, Step::Cancel) => unchanged(records),
-        (JobPhase::Committing(fixed), Step::FixCommit(_, ticket)) if fixed == *ticket => unchanged(records),
+        (JobPhase::Committing(fixed), Step::PrepareCommit(_, ticket)) if fixed == *ticket => unchanged(records),
         (JobPhase::Succeeded(_) | JobPhase::Failed(_) | JobPhase::Cancelled, _) => wrong(PhaseFault::Ended),
-        (_, Step::Take(coordinator)) => {
+        (_, Step::TakeOver(coordinator)) => {
             records.site.state.fence = records.site.state.fence.next();
             records.job.takeovers = records.job.takeovers.saturating_add(1);
             records.job.fence = records.site.state.fence;
@@ -144,7 +144,7 @@ pub fn step(mut records: Records, step: &Step<'_>, now: Timestamp) -> Result<Tra
             records.job.phase = JobPhase::Coalescing;
             unchanged(records)
         }
-        (JobPhase::Coalescing, Step::FixCommit(parent, ticket)) => fix_commit(records, *parent, ticket),
+        (JobPhase::Coalescing, Step::PrepareCommit(parent, ticket)) => prepare_commit(records, *parent, ticket),
         (JobPhase::Committing(ticket), Step::Confirm) => {
             let ticket = ticket.clone();
             Ok(confirm(records, ticket, now))
@@ -154,14 +154,18 @@ pub fn step(mut records: Records, step: &Step<'_>, now: Timestamp) -> Result<Tra
         (JobPhase::Committing(_), _) => wrong(PhaseFault::CommitPrepared),
         (_, Step::Fail(reason)) => Ok(end(records, JobPhase::Failed((*reason).to_owned()), now)),
         (_, Step::Cancel) => Ok(end(records, JobPhase::Cancelled, now)),
-        (JobPhase::Packing, Step::FixCommit(..)) => wrong(PhaseFault::Packing),
+        (JobPhase::Packing, Step::PrepareCommit(..)) => wrong(PhaseFault::Packing),
         (JobPhase::Packing | JobPhase::Coalescing, Step::Confirm) => wrong(PhaseFault::NoCommit),
     }
 }
 
 /// Fixes the commit, provided that it builds on the set's last backup (rule P20) and directly follows the site's last
 /// confirmed commit (rule P22).
-fn fix_commit(mut records: Records, parent: Option<u64>, ticket: &CommitTicket) -> Result<Transition, OperationError> {
+fn prepare_commit(
+    mut records: Records,
+    parent: Option<u64>,
+    ticket: &CommitTicket,
+) -> Result<Transition, OperationError> {
     let Records { job, site, policy } = &mut records;
     if let Some(other) = site.state.pending {
         let (what, name, by) = (RecordKind::Site, site.name.clone(), UseKind::Commit);

@@ -59,7 +59,7 @@ fn after(steps: &[Step<'_>]) -> Records {
 }
 
 fn committing() -> Records {
-    after(&[Step::Seal, Step::FixCommit(Some(3), &ticket(4))])
+    after(&[Step::Seal, Step::PrepareCommit(Some(3), &ticket(4))])
 }
 
 #[test]
@@ -74,7 +74,7 @@ fn start_assigns_next_epoch_and_fence() {
 #[test]
 fn takeover_advances_fence_and_keeps_phase() {
     for records in [after(&[]), after(&[Step::Seal]), committing()] {
-        let taken = step(records.clone(), &Step::Take(NodeId(3)), LATER).unwrap().records;
+        let taken = step(records.clone(), &Step::TakeOver(NodeId(3)), LATER).unwrap().records;
         assert_eq!((taken.job.fence, taken.job.coordinator), (Fence(11), NodeId(3)));
         assert_eq!(taken.job.phase, records.job.phase);
         assert_eq!(check_fence(&taken.job, Fence(11)), Ok(()));
@@ -88,10 +88,10 @@ fn each_phase_allows_only_its_steps() {
     let totals = JobTotals::default();
     let ticket = ticket(4);
     let steps = [
-        Step::Take(NodeId(2)),
+        Step::TakeOver(NodeId(2)),
         Step::Progress(&totals),
         Step::Seal,
-        Step::FixCommit(Some(3), &ticket),
+        Step::PrepareCommit(Some(3), &ticket),
         Step::Confirm,
         Step::Fail("disk full"),
         Step::Cancel,
@@ -116,7 +116,7 @@ fn each_phase_allows_only_its_steps() {
 #[test]
 fn confirm_updates_site_head_and_policy_base() {
     let totals = JobTotals { lins_in_set: 80, ..JobTotals::default() };
-    let counted = after(&[Step::Progress(&totals), Step::Seal, Step::FixCommit(Some(3), &ticket(4))]);
+    let counted = after(&[Step::Progress(&totals), Step::Seal, Step::PrepareCommit(Some(3), &ticket(4))]);
     let Transition { records, snapshots } = step(counted, &Step::Confirm, LATER).unwrap();
     assert_eq!(records.policy.base_lins, 80);
     assert_eq!(records.site.state.head, Some(reference(4)));
@@ -143,7 +143,7 @@ fn repeated_step_is_noop() {
     let confirmed = step(committing(), &Step::Confirm, LATER).unwrap().records;
     for (records, again) in [
         (after(&[Step::Seal]), Step::Seal),
-        (committing(), Step::FixCommit(Some(3), &fix)),
+        (committing(), Step::PrepareCommit(Some(3), &fix)),
         (confirmed, Step::Confirm),
         (after(&[Step::Cancel]), Step::Cancel),
     ] {
@@ -156,7 +156,7 @@ fn repeated_step_is_noop() {
 fn commit_must_follow_base_and_head() {
     let sealed = after(&[Step::Seal]);
     let rejection = |records: Records, parent, number| {
-        let error = step(records, &Step::FixCommit(parent, &ticket(number)), LATER).unwrap_err();
+        let error = step(records, &Step::PrepareCommit(parent, &ticket(number)), LATER).unwrap_err();
         assert_eq!(error.kind(), ErrorKind::Conflict, "{error}");
         error.to_string()
     };
@@ -170,6 +170,6 @@ fn commit_must_follow_base_and_head() {
     assert!(rejection(sealed.clone(), None, 1).contains("the number of its parent is none, and has to be 3"));
     assert!(rejection(sealed, Some(3), 5).contains("its number is 5, and has to be 4"));
     assert!(rejection(after(&[]), Some(3), 4).contains("not all reported"));
-    let error = step(committing(), &Step::FixCommit(Some(3), &ticket(5)), LATER).unwrap_err();
+    let error = step(committing(), &Step::PrepareCommit(Some(3), &ticket(5)), LATER).unwrap_err();
     assert!(error.to_string().contains("its commit is fixed"), "{error}");
 }

@@ -11,10 +11,14 @@ mod quotas;
 mod records;
 mod replicas;
 
+use std::sync::atomic::AtomicBool;
+
 use bytes::Bytes;
 use types::{BLOCK_LENGTH_MAX, Device, FileKind, Lin, Outcome, Revision, SessionId, SnapshotId};
 
 use self::fixture::{Fixture, Rows, SPECIAL, name};
+use crate::check::fsck;
+use crate::error::StoreError;
 use crate::fs::tails::ROW_LENGTH_MAX;
 use crate::schema::family::Family;
 use crate::schema::keys::{
@@ -22,8 +26,10 @@ use crate::schema::keys::{
 };
 use crate::schema::rows::{Body, CachedResultRow, ChangedRow, EntryRow, ExtentRow, Present};
 use crate::schema::tables::{CachedResult, Changes, Deadlist, Entries, Extents, Inodes, Links, Xattrs};
+use crate::storage::cache::RowCache;
 use crate::storage::history::{ReadPoint, version};
 use crate::storage::meta;
+use crate::storage::overlay::Overlay;
 
 #[test]
 fn detects_entry_link_mismatch() {
@@ -291,4 +297,31 @@ fn detects_invalid_session_state() {
     }
     let ahead = |rows: &mut Rows<'_>| rows.edit_session(fixture.session, |session| session.renewed = 1);
     fixture.assert_detects(ahead, Family::Session, "lease renewed at a future tick");
+}
+
+#[test]
+fn fsck_counts_inconsistencies_beyond_those_listed() {
+    let fixture = Fixture::new();
+    let mut rows = Rows(Overlay::new(&fixture.database, RowCache::default()));
+    for lin in 1000..1150 {
+        rows.put_head::<Xattrs>(&xattr(Lin(lin)), Revision(1), Bytes::new());
+    }
+    let report = fsck(&rows.0, &AtomicBool::new(false)).unwrap();
+    assert_eq!((report.inconsistencies.len(), report.total, report.is_complete), (100, 150, true));
+}
+
+#[test]
+fn fsck_reports_undecodable_row() {
+    let fixture = Fixture::new();
+    let mut rows = Rows(Overlay::new(&fixture.database, RowCache::default()));
+    rows.0.write(Family::Xattr, vec![0xff], Some(Vec::new()));
+    let report = fsck(&rows.0, &AtomicBool::new(false)).unwrap();
+    assert_eq!((report.total, report.is_complete), (1, false));
+    assert_eq!(report.inconsistencies[0].to_string(), "xattr row ff: malformed key");
+}
+
+#[test]
+fn fsck_can_be_cancelled() {
+    let fixture = Fixture::new();
+    assert!(matches!(fsck(&fixture.database, &AtomicBool::new(true)), Err(StoreError::Cancelled)));
 }

@@ -11,7 +11,7 @@ use super::fixture::{Fixture, Rows};
 use crate::audit::length;
 use crate::check::check;
 use crate::schema::family::Family;
-use crate::schema::keys::{KeyRange, NameKey, Named, PolicyJobKey};
+use crate::schema::keys::{NameKey, Named, PolicyJobKey};
 use crate::schema::rows::{BackfillRow, BackfillScan, LastConsistencyCheck, PolicyRow, Present, QuotaRow, encode};
 use crate::schema::tables::{
     AuditLog, Backfills, Jobs, Names, Nodes, Pgs, Policies, PolicyJobs, Quotas, Sites, Snapshots,
@@ -31,8 +31,8 @@ fn name(named: Named, name: &str) -> NameKey {
 
 /// Writes the audit record of a creation.
 fn put_record(rows: &mut Rows<'_>, created: u64, action: Action) {
-    let (revision, act) = (Revision(created), AuditEvent { action, resource: String::new() });
-    let record = AuditRecord { at: Timestamp::default(), author: None, event: act, error: None };
+    let (revision, event) = (Revision(created), AuditEvent { action, resource: String::new() });
+    let record = AuditRecord { at: Timestamp::default(), author: None, event, error: None };
     rows.put::<AuditLog>(&revision, &record);
     rows.edit_progress(|progress| {
         progress.revision = revision;
@@ -75,6 +75,7 @@ fn put_backup(rows: &mut Rows<'_>, fixture: &Fixture) {
         finished: None,
     };
     rows.put::<Jobs>(&JOB, &job);
+    rows.edit_progress(|progress| progress.last_ids.job = JOB.0);
     rows.put::<PolicyJobs>(&PolicyJobKey { policy: POLICY, job: JOB }, &Present);
     for (id, pins) in [(fixture.first, 2), (fixture.second, 1)] {
         let mut row = fixture.database.row::<Snapshots>(&id).unwrap().unwrap();
@@ -141,16 +142,21 @@ fn detects_policy_job_mismatch() {
 }
 
 #[test]
+fn detects_unallocated_ids() {
+    let fixture = Fixture::new();
+    let reason = "id was never allocated";
+    break_backup(&fixture, |rows| rows.edit_progress(|progress| progress.last_ids.node -= 1), Family::Node, reason);
+    break_backup(&fixture, |rows| rows.edit_progress(|progress| progress.last_ids.job -= 1), Family::Job, reason);
+}
+
+#[test]
 fn detects_missing_creation_record() {
     let fixture = Fixture::new();
     let reason = "no audit record of its creation";
     for (created, family) in [(SITE.0, Family::Site), (POLICY.0, Family::Policy)] {
         break_backup(&fixture, |rows| rows.delete::<AuditLog>(&Revision(created)), family, reason);
     }
-    let (node, _) = fixture.database.rows::<Nodes>(KeyRange::all()).nth(1).unwrap().unwrap();
-    let (created, family) = (node.0, Family::Node);
-    fixture.assert_detects(|rows| rows.delete::<AuditLog>(&Revision(created)), family, reason);
-    fixture.assert_detects(|rows| put_record(rows, created, Action::CreateTokens), family, reason);
+    break_backup(&fixture, |rows| put_record(rows, POLICY.0, Action::CreateTokens), Family::Policy, reason);
     // A revision without an audit record.
     let other = Revision(fixture.session.0);
     let quota = QuotaRow { limits: Limits::default(), since: other };

@@ -380,6 +380,14 @@ pub struct ProgressRow {
     pub ticks: u64,
     pub quotas: QuotaCounts,
     pub audit: AuditCounts,
+    pub last_ids: LastIds,
+}
+
+/// The last ids allocated from the sequences that users see. Each sequence starts at 1 and never reuses an id.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LastIds {
+    pub node: u64,
+    pub job: u64,
 }
 
 impl ProgressRow {

@@ -40,7 +40,7 @@ impl History {
     fn compare_freed(&self, view: &View) -> BTreeSet<BlockId> {
         let freed_of = |node| {
             let reported = view.freed(node, None, usize::MAX).unwrap();
-            let reported: BTreeSet<BlockId> = reported.into_iter().map(|copy| copy.block).collect();
+            let reported: BTreeSet<BlockId> = reported.into_iter().map(|replica| replica.block).collect();
             let done = self.model.acknowledged.get(&node).cloned().unwrap_or_default();
             assert!(
                 reported.is_disjoint(&done),
@@ -65,7 +65,7 @@ impl History {
         let groups = view.placement_groups().unwrap();
         let reported = groups.iter().flat_map(|group| view.under_replicated(group.id, None, usize::MAX).unwrap());
         let reported: BTreeSet<(PgId, BlockId, NodeId)> =
-            reported.map(|UnderReplicatedBlock { pg, block, node: holder }| (pg, block, holder)).collect();
+            reported.map(|UnderReplicatedBlock { pg, block, node }| (pg, block, node)).collect();
         let placed = self.model.placed.iter().filter(|(block, _)| !freed.contains(block));
         let expected: BTreeSet<(PgId, BlockId, NodeId)> = placed
             .flat_map(|(&block, &(pg, acknowledged))| {

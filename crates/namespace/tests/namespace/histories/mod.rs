@@ -213,8 +213,8 @@ impl History {
         self.compare();
         assert_eq!(self.model.dead_blocks(), self.model.published, "all blocks must be freed");
         for node in self.fixture.view().nodes().unwrap() {
-            let copies = self.fixture.view().freed(node.id, None, usize::MAX).unwrap();
-            let operation = Operation::Change(Change::AcknowledgeFreed { node: node.id, replicas: copies });
+            let replicas = self.fixture.view().freed(node.id, None, usize::MAX).unwrap();
+            let operation = Operation::Change(Change::AcknowledgeFreed { node: node.id, replicas });
             self.apply(vec![Request { key: None, author: None, operation }]);
         }
         self.compare();

@@ -151,8 +151,8 @@ impl History {
         let (parent, name) = (self.directory(), self.name());
         match self.below(31) {
             0..=3 => {
-                let (replace, hold) = (self.below(3) == 0, self.below(4) == 0);
-                Change::Create(Create { replace, open: hold, ..Create::new(parent, name, self.inode()) })
+                let (replace, open) = (self.below(3) == 0, self.below(4) == 0);
+                Change::Create(Create { replace, open, ..Create::new(parent, name, self.inode()) })
             }
             4 => Change::Link { lin: self.lin(), parent, name },
             5 | 6 => self.removal(),

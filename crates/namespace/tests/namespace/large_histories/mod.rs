@@ -295,9 +295,9 @@ impl History {
 
     /// Asserts that no live block is freed, none is freed twice, and all dead blocks are freed eventually.
     fn compare_freed(&self, view: &View) {
-        let copies = view.freed(NodeId(1), None, usize::MAX).unwrap();
-        let freed: BTreeSet<BlockId> = copies.iter().map(|copy| copy.block).collect();
-        assert_eq!(copies.len(), freed.len(), "some blocks were freed in two ticks");
+        let replicas = view.freed(NodeId(1), None, usize::MAX).unwrap();
+        let freed: BTreeSet<BlockId> = replicas.iter().map(|replica| replica.block).collect();
+        assert_eq!(replicas.len(), freed.len(), "some blocks were freed in two ticks");
         let used = &freed - &self.model.unused_blocks();
         assert!(used.is_empty(), "freed and still used: {used:?}");
         if !view.has_deferred_work() {
@@ -318,8 +318,8 @@ impl History {
         self.compare();
         assert!(self.model.dead_blocks() == self.model.published, "all blocks must be freed");
         for node in self.fixture.view().nodes().unwrap() {
-            let copies = self.fixture.view().freed(node.id, None, usize::MAX).unwrap();
-            self.run(Operation::Change(Change::AcknowledgeFreed { node: node.id, replicas: copies }));
+            let replicas = self.fixture.view().freed(node.id, None, usize::MAX).unwrap();
+            self.run(Operation::Change(Change::AcknowledgeFreed { node: node.id, replicas }));
         }
         self.fixture.check();
         self.model.compare_rows_left(&self.fixture.view());

@@ -170,8 +170,8 @@ impl History {
         let extents = self.extents(offset);
         let size = extents.last().map_or(0, |new| new.extent.offset + u64::from(new.extent.length));
         let inode = NewInode { content: Content::Extents(extents), size, ..new_inode(FileKind::File) };
-        let (replace, hold) = (self.below(2) == 0, self.below(3) == 0);
-        Create { replace, open: hold, ..Create::new(Lin::ROOT, self.name(), inode) }
+        let (replace, open) = (self.below(2) == 0, self.below(3) == 0);
+        Create { replace, open, ..Create::new(Lin::ROOT, self.name(), inode) }
     }
 
     /// Returns a clone from a file or the log, at the head or a snapshot.

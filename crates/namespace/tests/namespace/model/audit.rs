@@ -23,8 +23,9 @@ impl AuditModel {
     /// Returns the original result of a retried request.
     pub fn original_result(&self, author: Option<&Author>, action: Action) -> Option<OperationResult> {
         let author = author.filter(|author| author.request_id.is_some())?;
-        let is_named = |act: &&Recorded| act.author.as_ref().is_some_and(|other| other.request_id == author.request_id);
-        let first = self.0.iter().rev().filter(|act| is_replayable(act)).find(is_named)?;
+        let is_named =
+            |event: &&Recorded| event.author.as_ref().is_some_and(|other| other.request_id == author.request_id);
+        let first = self.0.iter().rev().filter(|event| is_replayable(event)).find(is_named)?;
         let is_same =
             first.action == action && first.author.as_ref().map(|by| &by.principal) == Some(&author.principal);
         is_same.then(|| first.result.clone())
@@ -36,9 +37,9 @@ impl AuditModel {
 
     /// Compares the events with the newest records of a log given newest first.
     pub fn compare(&self, log: &[(Revision, AuditRecord)]) {
-        for (act, (revision, record)) in self.0.iter().rev().zip(log) {
-            assert_eq!((act.revision, act.action, &act.author), (*revision, record.event.action, &record.author));
-            assert_eq!(act.result.as_ref().err(), record.error.as_ref(), "{record:?}");
+        for (event, (revision, record)) in self.0.iter().rev().zip(log) {
+            assert_eq!((event.revision, event.action, &event.author), (*revision, record.event.action, &record.author));
+            assert_eq!(event.result.as_ref().err(), record.error.as_ref(), "{record:?}");
         }
     }
 
@@ -48,15 +49,15 @@ impl AuditModel {
 
     /// Returns the number of request ids whose retry would return the original result.
     pub fn repeatable(&self) -> u64 {
-        let whole = self.0.iter().filter(|act| is_replayable(act));
-        let names: BTreeSet<&String> = whole.filter_map(|act| act.author.as_ref()?.request_id.as_ref()).collect();
+        let whole = self.0.iter().filter(|event| is_replayable(event));
+        let names: BTreeSet<&String> = whole.filter_map(|event| event.author.as_ref()?.request_id.as_ref()).collect();
         names.len() as u64
     }
 }
 
 /// Returns whether the result can be rebuilt from its record.
-const fn is_replayable(act: &Recorded) -> bool {
-    matches!(act.result, Ok(Outcome::Done | Outcome::Snapshot(_)) | Err(_))
+const fn is_replayable(event: &Recorded) -> bool {
+    matches!(event.result, Ok(Outcome::Done | Outcome::Snapshot(_)) | Err(_))
 }
 
 /// Returns the audit action of an operation used in the histories.

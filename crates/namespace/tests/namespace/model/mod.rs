@@ -247,7 +247,7 @@ impl Model {
             Change::DeleteSnapshot { snapshot } => self.delete(*snapshot),
             Change::DropStep { .. } => panic!("drop steps are checked separately"),
             Change::AcknowledgeFreed { node, replicas: copies } => {
-                self.acknowledged.entry(*node).or_default().extend(copies.iter().map(|copy| copy.block));
+                self.acknowledged.entry(*node).or_default().extend(copies.iter().map(|replica| replica.block));
                 Ok(Outcome::Done)
             }
             Change::Create(create) => {

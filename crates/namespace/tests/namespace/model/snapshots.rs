@@ -51,7 +51,7 @@ impl Model {
         readers.find(|(session, _)| !self.has_expired(*session))
     }
 
-    /// Marks a snapshot as dying unless it is pinned. Idempotent.
+    /// Marks a snapshot as deleting unless it is pinned. Idempotent.
     pub fn delete(&mut self, id: SnapshotId) -> OperationResult {
         if let Some((session, label)) = self.reader(id) {
             let (name, label) = (self.snapshots[&id].snapshot.name.clone(), label.to_owned());

@@ -10,7 +10,7 @@ use super::{a, rejections, variant};
 /// and never reach an application.
 const ERRNOS: [(Option<Errno>, &str); 23] = [
     (Some(Errno::EPERM), "DirectoryLink"),
-    (Some(Errno::ENOENT), "NoEntry NoRecord Nameless Empty"),
+    (Some(Errno::ENOENT), "NoEntry NoRecord Unlinked Empty"),
     (Some(Errno::ESRCH), "NoQuota"),
     (Some(Errno::E2BIG), "xattr_value_too_long"),
     (Some(Errno::EAGAIN), "Locked"),
@@ -23,7 +23,7 @@ const ERRNOS: [(Option<Errno>, &str); 23] = [
         Some(Errno::EINVAL),
         "WrongKind WrongContent Cycle NotCloneable Reserved bad_nanoseconds label_too_long empty_lock partial_lock",
     ),
-    (Some(Errno::ENFILE), "TooManyHolds TooManyPins"),
+    (Some(Errno::ENFILE), "TooManyOpenHandles TooManyPins"),
     (Some(Errno::EFBIG), "file_too_long"),
     (Some(Errno::ENOSPC), "too_many_xattrs too_many_snapshots"),
     (Some(Errno::EMLINK), "TooManyLinks"),
@@ -36,10 +36,10 @@ const ERRNOS: [(Option<Errno>, &str); 23] = [
     (Some(Errno::EDQUOT), "OverQuota"),
     (
         None,
-        "NoSession OutsideWindow SessionFull TooManySessions MalformedExtents StaleBlock StalePlacement TooFewCopies \
+        "NoSession OutsideWindow SessionFull TooManySessions MalformedExtents StaleBlock StalePlacement TooFewReplicas \
          NotInBlocks TailFull RangeChanged Fenced WrongPhase WrongCommit NoRecoveryKit NoNode NoReplica HasReplica \
-         LastFullReplica TimeNotAccepted content_too_long too_many_extents too_many_extents_replaced inline_too_long append_too_long \
-         base_too_young bad_number_of_roots bad_number_of_replicas bad_number_of_groups too_many_reassignments \
+         LastActiveReplica TimeNotAccepted content_too_long too_many_extents too_many_extents_replaced inline_too_long append_too_long \
+         base_too_new bad_number_of_roots bad_number_of_replicas bad_number_of_groups too_many_reassignments \
          too_many_replicas_of_group too_many_blocks bad_block_number",
     ),
 ];

@@ -26,16 +26,16 @@ const GOLDEN_DIGEST: &str = "68408d7fce4a66b67a9d8df003ab62074dcbcbf800e1011697e
 
 /// Rejections that need tens of thousands of files, links, locks or sessions. Other tests cover their encoding.
 const TOO_EXPENSIVE: [&str; 6] =
-    ["TooDeep", "TooManyHolds", "TooManyLinks", "TooManyLocks", "TooManyLocksOfSession", "TooManySessions"];
+    ["TooDeep", "TooManyOpenHandles", "TooManyLinks", "TooManyLocks", "TooManyLocksOfSession", "TooManySessions"];
 
 /// Reason codes that are too expensive to trigger, or occur only in reads or a corrupt state.
 const UNCOVERED_CODES: [(&str, &str); 7] = [
     ("Quantity", "too_many_extents_replaced"),
     ("Quantity", "too_many_snapshots"),
-    ("Quantity", "base_too_young"),
+    ("Quantity", "base_too_new"),
     ("RecordKind", "pool"),
     ("RecordKind", "file"),
-    ("UseKind", "cuts"),
+    ("UseKind", "truncations"),
     ("CommitPart", "base"),
 ];
 

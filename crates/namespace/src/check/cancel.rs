@@ -1,0 +1,31 @@
+//! Makes a check cancellable by failing its reads.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use crate::error::StoreError;
+use crate::schema::family::Family;
+use crate::schema::keys::KeyRange;
+use crate::storage::database::{Direction, Pairs, Rows};
+
+/// Fails every read with [`StoreError::Cancelled`] once `cancelled` is set.
+pub struct Cancellable<'a, R> {
+    pub rows: &'a R,
+    pub cancelled: &'a AtomicBool,
+}
+
+impl<R> Cancellable<'_, R> {
+    fn poll(&self) -> Result<(), StoreError> {
+        if self.cancelled.load(Ordering::Relaxed) { Err(StoreError::Cancelled) } else { Ok(()) }
+    }
+}
+
+impl<R: Rows> Rows for Cancellable<'_, R> {
+    fn get(&self, family: Family, key: &[u8]) -> Result<Option<Vec<u8>>, StoreError> {
+        self.poll()?;
+        self.rows.get(family, key)
+    }
+
+    fn walk(&self, family: Family, range: KeyRange, direction: Direction) -> Pairs<'_> {
+        Box::new(self.rows.walk(family, range, direction).map(|pair| self.poll().and(pair)))
+    }
+}
