@@ -162,14 +162,14 @@ fn commit_must_follow_base_and_head() {
     };
     let mut pending = sealed.clone();
     pending.site.state.pending = Some(JobId(19));
-    assert!(rejection(pending, Some(3), 4).contains("the commit of job 19 is not confirmed"));
+    assert!(rejection(pending, Some(3), 4).contains("the commit of job 19 is pending"));
     let mut moved = sealed.clone();
     moved.policy.base = Some(Epoch(8));
-    assert!(rejection(moved, Some(3), 4).contains("the epoch of its base is 6, and has to be 8"));
-    assert!(rejection(sealed.clone(), Some(2), 3).contains("the number of its parent is 2, and has to be 3"));
-    assert!(rejection(sealed.clone(), None, 1).contains("the number of its parent is none, and has to be 3"));
-    assert!(rejection(sealed, Some(3), 5).contains("its number is 5, and has to be 4"));
-    assert!(rejection(after(&[]), Some(3), 4).contains("not all reported"));
+    assert!(rejection(moved, Some(3), 4).contains("its base backup is 6, expected 8"));
+    assert!(rejection(sealed.clone(), Some(2), 3).contains("its parent commit is 2, expected 3"));
+    assert!(rejection(sealed.clone(), None, 1).contains("its parent commit is none, expected 3"));
+    assert!(rejection(sealed, Some(3), 5).contains("its number is 5, expected 4"));
+    assert!(rejection(after(&[]), Some(3), 4).contains("still packing"));
     let error = step(committing(), &Step::PrepareCommit(Some(3), &ticket(5)), LATER).unwrap_err();
-    assert!(error.to_string().contains("its commit is fixed"), "{error}");
+    assert!(error.to_string().contains("already committing"), "{error}");
 }

@@ -184,7 +184,7 @@ impl Namespace for NamespaceService {
     ) -> Result<Response<v1::ListLocksResponse>, Status> {
         let lin = Lin(request.into_inner().lin);
         let locks = self.member()?.state.read(move |view| view.locks(lin)).await?;
-        let named = |NamedLock { taken, label }| v1::HeldLock { label, ..taken.into() };
+        let named = |NamedLock { held, label }| v1::HeldLock { label, ..held.into() };
         Ok(Response::new(v1::ListLocksResponse { locks: locks.into_iter().map(named).collect() }))
     }
 
