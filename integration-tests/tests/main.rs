@@ -23,6 +23,8 @@ mod failures;
 #[cfg(test)]
 mod files;
 #[cfg(test)]
+mod fsck;
+#[cfg(test)]
 mod guides;
 #[cfg(test)]
 mod lossy_disk;

@@ -44,6 +44,7 @@ const RULES: &[Rule] = &[
     rule("/holdfast.v1.Cluster/AcceptTime", Access::Admin),
     rule("/holdfast.v1.Cluster/PlanReplacement", Access::Admin),
     rule("/holdfast.v1.Cluster/ReassignReplicas", Access::Admin),
+    rule("/holdfast.v1.Cluster/Fsck", Access::Admin),
     rule("/holdfast.v1.Namespace/OpenSession", Access::Member),
     rule("/holdfast.v1.Namespace/CloseSession", Access::Member),
     rule("/holdfast.v1.Namespace/RaiseBlockMark", Access::Member),

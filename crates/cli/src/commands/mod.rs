@@ -10,6 +10,7 @@ mod cluster;
 mod completions;
 mod context;
 mod fs;
+mod fsck;
 mod policy;
 mod quota;
 mod repo;
@@ -104,6 +105,12 @@ pub enum Command {
         "holdfast audit --since 2026-01-31T12:00:00Z --before 1234",
     ]))]
     Audit(audit::Arguments),
+    /// Check a node's file system metadata while the cluster runs; exit with 10 if it is inconsistent
+    ///
+    /// Checks a point-in-time view of the metadata on the connected node, and changes nothing. File data is verified by
+    /// the background scrub instead.
+    #[command(after_help = examples(&["holdfast fsck", "holdfast --socket /run/holdfast/admin.sock fsck --json"]))]
+    Fsck,
     /// Inspect and check a backup repository, and export its recovery kit
     #[command(subcommand)]
     #[command(after_help = examples(&["holdfast repo list --kit cloud.kit"]))]
@@ -140,6 +147,7 @@ impl Command {
             Self::Quota(command) => Box::pin(quota::run(command, invocation)).await,
             Self::Backup(command) => Box::pin(backup::run(command, invocation)).await,
             Self::Audit(arguments) => Box::pin(audit::run(arguments, invocation)).await,
+            Self::Fsck => Box::pin(fsck::run(invocation)).await,
             Self::Repo(command) => Box::pin(repo::run(command, invocation)).await,
             Self::Restore(arguments) => Box::pin(restore::run(arguments, invocation)).await,
             Self::Context(command) => context::run(command, invocation),

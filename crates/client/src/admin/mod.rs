@@ -7,10 +7,10 @@ pub(crate) mod schedules;
 use std::time::Duration;
 
 use types::{
-    Job, JobId, NodeId, PgId, Policy, PolicyId, PolicySpec, ReplicaChange, Shrinkage, Site, SiteId, Snapshot,
-    SnapshotId, Timestamp, VolumeId,
+    ErrorKind, Job, JobId, NodeId, PgId, Policy, PolicyId, PolicySpec, ReplicaChange, Shrinkage, Site, SiteId,
+    Snapshot, SnapshotId, Timestamp, VolumeId,
 };
-use wire::{Connection, InvalidMessage, each, v1};
+use wire::{Connection, Failure, InvalidMessage, each, v1};
 
 use crate::connection::router::TimeoutClass;
 use crate::{Client, ClientError};
@@ -79,6 +79,22 @@ impl Client {
         let request = v1::AcceptTimeRequest { shown: Some(shown.into()) };
         let send = |to: Connection| async move { to.cluster().accept_time(request).await };
         checked(action, wire::time("state_time", self.router().call(action, send).await?.state_time))
+    }
+
+    /// Checks the invariants of the connected node's metadata. Waits as long as the check takes; dropping the future
+    /// cancels it.
+    ///
+    /// # Errors
+    /// `Conflict` if that node is already running a check; `Unavailable` if it stops before the check finishes.
+    pub async fn fsck(&self) -> Result<v1::FsckReport, ClientError> {
+        let action = "check the metadata";
+        let send = |to: Connection| async move { to.cluster().fsck(v1::FsckRequest {}).await };
+        let failure = match self.router().call(action, send).await?.message().await {
+            Ok(Some(report)) => return Ok(report),
+            Ok(None) => Failure::new(ErrorKind::Unavailable, "stopping", "node is shutting down"),
+            Err(status) => status.into(),
+        };
+        Err(ClientError::Rejected { action, failure })
     }
 
     /// Plans where to move the replicas of a lost node or its lost volumes. A volume that hangs or is still opening

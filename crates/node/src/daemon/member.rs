@@ -13,6 +13,7 @@ use cluster::time::ClockTracker;
 use cluster::{ClusterError, ReplicatedState};
 use parking_lot::Mutex;
 use runtime::Tasks;
+use tokio::sync::Semaphore;
 use types::{ErrorKind, NodeId};
 use wire::{Failure, code};
 
@@ -32,6 +33,8 @@ pub struct Member {
     pub metadata_space: MetadataSpace,
     /// Caches that the first pool exists; pools are never deleted.
     pub is_formed: AtomicBool,
+    /// Admits one `fsck` at a time.
+    pub fsck_slot: Arc<Semaphore>,
 
     pub volumes: Arc<Volumes>,
     pub reader: BlockReader,

@@ -77,6 +77,7 @@ pub async fn open(daemon: &Daemon, identity: Identity, volumes: Volumes) -> Resu
         background,
         state,
         is_formed: AtomicBool::new(false),
+        fsck_slot: Arc::new(tokio::sync::Semaphore::new(1)),
         volumes,
         peers,
         clock_tracker,

@@ -9,6 +9,7 @@ use types::{ErrorKind, NodeId, Operation, PgId, Registration, VolumeId};
 use wire::v1::cluster_server::Cluster;
 use wire::{Failure, each, v1};
 
+use super::fsck;
 use crate::NodeError;
 use crate::daemon::Command;
 use crate::rpc::{is_from_node, principal, service, too_many};
@@ -32,6 +33,8 @@ impl ClusterService {
 
 #[tonic::async_trait]
 impl Cluster for ClusterService {
+    type FsckStream = fsck::ReportStream;
+
     async fn initialize(
         &self,
         request: Request<v1::InitializeRequest>,
@@ -83,6 +86,11 @@ impl Cluster for ClusterService {
         member.state.propose_for(principal, Operation::AcceptTime { shown }).await?;
         let state_time = member.state.read(|view| Ok::<_, ClusterError>(view.state_time())).await?;
         Ok(Response::new(v1::AcceptTimeResponse { state_time: Some(state_time.into()) }))
+    }
+
+    async fn fsck(&self, _: Request<v1::FsckRequest>) -> Result<Response<Self::FsckStream>, Status> {
+        let member = self.daemon.member()?;
+        Ok(Response::new(fsck::start(&member.state, &member.background, &member.fsck_slot)?))
     }
 
     async fn plan_replacement(

@@ -3,6 +3,7 @@
 mod audit;
 mod backups;
 mod cluster;
+mod fsck;
 mod policies;
 mod quotas;
 mod schedules;
