@@ -140,3 +140,21 @@ async fn inline_file_can_be_overwritten() {
         "an empty write does not extend the file"
     );
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn write_across_window_boundary_merges_both_windows() {
+    let daemons = Daemons::start(1);
+    daemons.form().await;
+    let session = daemons.client(0).await.open_session("test").await.unwrap();
+    put(&session, "file", b"").await;
+    let lin = find(session.client(), "file").await;
+    let mut expected = Vec::new();
+    // Fill the windows on both sides of the boundary to their limit of eight extents.
+    for (seed, offset) in (0..).zip((MIB - 8000..MIB + 8000).step_by(1000)) {
+        write(&session, lin, &mut expected, offset, content(seed, 1000)).await;
+    }
+    assert_eq!(blocks(&session, lin).await.len(), 16);
+    write(&session, lin, &mut expected, MIB - 500, content(16, 1000)).await;
+    assert_merged(&session, lin, expected.len(), "a write across the boundary").await;
+    assert!(get_at(session.client(), lin, None).await.unwrap() == expected);
+}
