@@ -31,6 +31,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     tonic_prost_build::configure()
         .bytes(".")
         .btree_map(".")
+        .extern_path(".google.protobuf.Timestamp", "crate::v1::Timestamp")
         .codec_path("crate::codec::Protobuf")
         .compile_fds(descriptors)?;
     Ok(())

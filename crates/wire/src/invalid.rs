@@ -118,13 +118,19 @@ pub fn name(field: &'static str, bytes: Bytes) -> Result<types::Name, InvalidMes
 ///
 /// # Errors
 /// Fails if it is missing or out of range.
-pub fn time(field: &'static str, value: Option<crate::v1::Timestamp>) -> Result<Timestamp, InvalidMessage> {
+pub fn time<T>(field: &'static str, value: Option<T>) -> Result<Timestamp, InvalidMessage>
+where
+    T: TryInto<Timestamp, Error = InvalidMessage>,
+{
     required(field, value)?.try_into()
 }
 
 /// Converts an optional timestamp.
-pub fn optional_time(value: Option<crate::v1::Timestamp>) -> Result<Option<Timestamp>, InvalidMessage> {
-    value.map(Timestamp::try_from).transpose()
+pub fn optional_time<T>(value: Option<T>) -> Result<Option<Timestamp>, InvalidMessage>
+where
+    T: TryInto<Timestamp, Error = InvalidMessage>,
+{
+    value.map(T::try_into).transpose()
 }
 
 /// Converts each element of a repeated field.

@@ -9,3 +9,5 @@
 )]
 
 tonic::include_proto!("holdfast.v1");
+
+pub use crate::convert::time::WireTimestamp as Timestamp;

@@ -120,7 +120,7 @@ mod tests {
         let error = v1::Error { code: "in_use".to_owned(), message: "it is in use".to_owned(), ..Default::default() };
         let record = v1::AuditRecord {
             revision: 9,
-            at: Some(v1::Timestamp { seconds: 7, nanoseconds: 0 }),
+            at: Some(v1::Timestamp { seconds: 7, nanos: 0 }),
             principal: principal_of(Principal::Admin("ada".to_owned())),
             node: 3,
             request_id: "0123456789ab-1".to_owned(),

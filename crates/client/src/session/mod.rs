@@ -143,6 +143,7 @@ impl Client {
             async move { to.namespace().open_session(request).await }
         };
         let opened = self.router().call("open a session", send).await?;
+        let lease = opened.lease.and_then(|lease| Duration::try_from(lease).ok()).unwrap_or_default();
         let shared = Shared {
             client: self.clone(),
             id: SessionId(opened.session),
@@ -151,7 +152,7 @@ impl Client {
             completed: Notify::new(),
             blocks: BlockIds::new(SessionId(opened.session)),
             requests: Semaphore::new(REQUESTS_IN_FLIGHT),
-            lease: Arc::new(Lease::new(self.shared.clock.clone(), Duration::from_millis(opened.lease_ms))),
+            lease: Arc::new(Lease::new(self.shared.clock.clone(), lease)),
             ended: self.shared.tasks.shutdown().child(),
         };
         let shared = Arc::new(shared);

@@ -63,11 +63,12 @@ impl ClockTracker {
     pub fn report(&self) -> v1::ClockReport {
         let suspended = self.clock.suspended().saturating_sub(self.suspended_before);
         let up = self.clock.now().saturating_duration_since(self.started_monotonic) + suspended;
+        let at = |seconds| Some(Timestamp { seconds, nanoseconds: 0 }.into());
         v1::ClockReport {
-            agreed_seconds: self.agreed.load(Ordering::Relaxed),
-            started_seconds: self.started,
-            now_seconds: self.clock.wall().seconds,
-            up_seconds: i64::try_from(up.as_secs()).unwrap_or(i64::MAX),
+            agreed: at(self.agreed.load(Ordering::Relaxed)),
+            started: at(self.started),
+            now: at(self.clock.wall().seconds),
+            uptime: Duration::from_secs(up.as_secs()).try_into().ok(),
         }
     }
 
@@ -109,11 +110,15 @@ impl Task for ClockMonitor {
 /// Returns whether a report confirms a jump: the clock last agreed before the jump, has not been set since the process
 /// started, and matches the leader's.
 pub fn confirms(report: &v1::ClockReport, jump: TimeJump) -> bool {
-    let v1::ClockReport { agreed_seconds, started_seconds, now_seconds, up_seconds } = *report;
-    let agreed_before = agreed_seconds <= jump.from.plus(TIME_SLACK).seconds;
+    let v1::ClockReport { agreed: Some(agreed), started: Some(started), now: Some(now), uptime: Some(uptime) } =
+        *report
+    else {
+        return false;
+    };
+    let agreed_before = agreed.seconds <= jump.from.plus(TIME_SLACK).seconds;
     agreed_before
-        && is_near(now_seconds, jump.leader_clock.seconds)
-        && is_near(now_seconds.saturating_sub(started_seconds), up_seconds)
+        && is_near(now.seconds, jump.leader_clock.seconds)
+        && is_near(now.seconds.saturating_sub(started.seconds), uptime.seconds)
 }
 
 fn is_near(one: i64, other: i64) -> bool {

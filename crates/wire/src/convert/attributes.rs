@@ -1,25 +1,8 @@
-use types::{AttributeChanges, Attributes, Device, FileKind, Lin, Timestamp};
+use types::{AttributeChanges, Attributes, Device, FileKind, Lin};
 
 use super::enumeration::Numbered;
 use crate::invalid::{optional_time, time};
 use crate::{InvalidMessage, v1};
-
-impl From<Timestamp> for v1::Timestamp {
-    fn from(time: Timestamp) -> Self {
-        Self { seconds: time.seconds, nanoseconds: time.nanoseconds }
-    }
-}
-
-impl TryFrom<v1::Timestamp> for Timestamp {
-    type Error = InvalidMessage;
-
-    fn try_from(time: v1::Timestamp) -> Result<Self, InvalidMessage> {
-        if time.nanoseconds >= 1_000_000_000 {
-            return Err(InvalidMessage::Range { field: "nanoseconds", value: time.nanoseconds.into() });
-        }
-        Ok(Self { seconds: time.seconds, nanoseconds: time.nanoseconds })
-    }
-}
 
 impl From<Device> for v1::Device {
     fn from(device: Device) -> Self {

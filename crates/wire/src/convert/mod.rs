@@ -13,5 +13,6 @@ mod policy;
 mod quota;
 #[cfg(test)]
 mod tests;
+pub(crate) mod time;
 
 pub use enumeration::Numbered;

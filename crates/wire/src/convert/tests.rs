@@ -165,7 +165,7 @@ fn invalid_message_names_its_field() {
     assert_eq!(Extent::try_from(message), Err(short));
     let zero = v1::Attributes { kind: 0, ..attributes().into() };
     assert_eq!(Attributes::try_from(zero), Err(InvalidMessage::Unknown { field: "kind", value: 0 }));
-    let late = v1::Timestamp { seconds: 0, nanoseconds: 1_000_000_000 };
+    let late = v1::FileTime { seconds: 0, nanoseconds: 1_000_000_000 };
     assert!(matches!(Timestamp::try_from(late), Err(InvalidMessage::Range { field: "nanoseconds", .. })));
     let slash = v1::Link { lin: 1, parent: 1, name: Bytes::from_static(b"a/b") };
     let change = v1::Change { change: Some(v1::change::Change::Link(slash)) };

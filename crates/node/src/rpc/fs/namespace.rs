@@ -76,9 +76,9 @@ impl Namespace for NamespaceService {
         let open = Operation::OpenSession { label: request.into_inner().label };
         match member.state.propose(open).await? {
             Outcome::Session(session) => {
-                let lease_ms = u64::from(member.config.sessions.lease_seconds) * 1000;
+                let lease = std::time::Duration::from_secs(member.config.sessions.lease_seconds.into()).try_into().ok();
                 let (session, gear_seed) = (session.0, member.gear_seed);
-                Ok(Response::new(v1::OpenSessionResponse { session, gear_seed, lease_ms }))
+                Ok(Response::new(v1::OpenSessionResponse { session, gear_seed, lease }))
             }
             other => Err(ClusterError::unexpected("OpenSession", &other).into()),
         }
