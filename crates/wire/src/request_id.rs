@@ -25,7 +25,7 @@ tokio::task_local! {
     static CURRENT: RequestId;
 }
 
-/// A request ID: `<random per-process prefix>-<counter>`.
+/// A request ID: `<random per-process prefix>-<counter>`, or a UUID chosen by the client.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RequestId {
     text: Arc<str>,
@@ -41,6 +41,9 @@ impl RequestId {
     /// Parses an untrusted ID; returns `None` if it is malformed.
     #[must_use]
     pub fn parse(text: &str) -> Option<Self> {
+        if let Ok(uuid) = uuid::Uuid::try_parse(text) {
+            return Some(Self { text: uuid.to_string().into() });
+        }
         let (start, number) = text.split_once('-')?;
         let is_start = start.len() == START_DIGITS && start.bytes().all(|byte| byte.is_ascii_hexdigit());
         let is_number =
@@ -99,6 +102,8 @@ mod tests {
         let id = RequestId::new(u64::MAX, 17);
         assert_eq!(id.to_string(), "ffffffffffff-17");
         assert_eq!(RequestId::parse(id.as_str()), Some(id));
+        let uuid = RequestId::parse("6BA7B810-9DAD-11D1-80B4-00C04FD430C8").unwrap();
+        assert_eq!(uuid.as_str(), "6ba7b810-9dad-11d1-80b4-00c04fd430c8");
         let long = format!("0123456789ab-{}", "1".repeat(21));
         for text in ["", "-", "0123456789ab-", "0123456789ab", "0123456789ag-1", "0123456789ab-1\n", long.as_str()] {
             assert_eq!(RequestId::parse(text), None, "{text:?}");

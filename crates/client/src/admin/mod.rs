@@ -124,7 +124,7 @@ impl Client {
     /// `AlreadyExists` if the name is in use.
     pub async fn create_snapshot(&self, name: &str) -> Result<Snapshot, ClientError> {
         let action = "create the snapshot";
-        let request = v1::CreateSnapshotRequest { name: name.to_owned() };
+        let request = v1::CreateSnapshotRequest { name: name.to_owned(), ..Default::default() };
         let send = |to: Connection| {
             let request = request.clone();
             async move { to.snapshots().create(request).await }
@@ -233,7 +233,7 @@ impl Client {
     /// # Errors
     /// `AlreadyExists` if the name is in use.
     pub async fn create_policy(&self, spec: PolicySpec) -> Result<Policy, ClientError> {
-        let request = &v1::CreatePolicyRequest { spec: Some(spec.into()) };
+        let request = &v1::CreatePolicyRequest { spec: Some(spec.into()), ..Default::default() };
         let send = |to: Connection| async move { to.policies().create(request.clone()).await };
         self.router().call("create the policy", send).await.map(Into::into)
     }
@@ -275,8 +275,8 @@ impl Client {
     pub async fn run_backup(&self, policy: PolicyId, shrinkage: Shrinkage, full: bool) -> Result<Job, ClientError> {
         let action = "start the backup";
         let accept_shrunk = shrinkage == Shrinkage::Accept;
-        let request = v1::RunBackupRequest { policy: policy.0, accept_shrunk, full };
-        let send = |to: Connection| async move { to.backups().run(request).await };
+        let request = &v1::RunBackupRequest { policy: policy.0, accept_shrunk, full, ..Default::default() };
+        let send = |to: Connection| async move { to.backups().run(request.clone()).await };
         checked(action, self.router().call(action, send).await?.try_into())
     }
 

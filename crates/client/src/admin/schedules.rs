@@ -11,7 +11,7 @@ impl Client {
     /// # Errors
     /// `AlreadyExists` if the name is taken; `InvalidRequest` for a bad expression, time zone or webhook.
     pub async fn create_snapshot_schedule(&self, schedule: SnapshotSchedule) -> Result<(), ClientError> {
-        let request = &v1::CreateScheduleRequest { schedule: Some(schedule.into()) };
+        let request = &v1::CreateScheduleRequest { schedule: Some(schedule.into()), ..Default::default() };
         let send = |to: Connection| async move { to.schedules().create(request.clone()).await };
         self.router().call("create the snapshot schedule", send).await.map(drop)
     }

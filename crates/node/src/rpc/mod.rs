@@ -13,7 +13,7 @@ mod server;
 use auth::Caller;
 use tonic::Request;
 use types::{ErrorKind, Principal};
-use wire::Failure;
+use wire::{Failure, InvalidMessage, RequestId};
 
 pub use self::server::{serve_local, serve_network};
 
@@ -56,12 +56,19 @@ fn principal<T>(request: &Request<T>) -> Result<Principal, Failure> {
     }
 }
 
+/// Returns the ID under which a create is deduplicated: its `request_id` field (AIP-155) or, if that is empty, the ID
+/// of the RPC.
+fn idempotency_key(request_id: &str) -> Result<RequestId, InvalidMessage> {
+    let id = if request_id.is_empty() { RequestId::current() } else { RequestId::parse(request_id) };
+    id.ok_or_else(|| InvalidMessage::Uuid { field: "request_id", text: request_id.chars().take(64).collect() })
+}
+
 /// Returns whether the client is a node, in which case a cluster-wide query must not fan out again.
 fn is_from_node<T>(request: &Request<T>) -> bool {
     matches!(request.extensions().get::<Caller>(), Some(Caller::Node { .. }))
 }
 
-fn check_address(address: &str) -> Result<(), wire::InvalidMessage> {
+fn check_address(address: &str) -> Result<(), InvalidMessage> {
     match address.len() {
         1..=ADDRESS_LENGTH_MAX => Ok(()),
         length => Err(too_many("address", length)),
@@ -74,6 +81,6 @@ fn invalid_setting(reason: impl ToString) -> Failure {
 }
 
 /// Returns the error for a count that is out of range.
-fn too_many(field: &'static str, value: usize) -> wire::InvalidMessage {
-    wire::InvalidMessage::Range { field, value: value as u64 }
+fn too_many(field: &'static str, value: usize) -> InvalidMessage {
+    InvalidMessage::Range { field, value: value as u64 }
 }

@@ -15,6 +15,7 @@ mod fetching;
 mod files;
 mod full_disk;
 mod harness;
+mod idempotency;
 mod joining;
 mod kills;
 mod listeners;

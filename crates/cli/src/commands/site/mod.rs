@@ -117,6 +117,7 @@ pub async fn add(
     site.data_key_public = keys.writer.data_public;
     site.keys_fingerprint = keys.writer.fingerprint();
     let request = v1::AddSiteRequest {
+        request_id: String::new(),
         site: Some(site.into()),
         objects: initial_objects(repository, cluster, object),
         metadata_key: keys.writer.metadata.expose().to_vec().into(),

@@ -12,7 +12,7 @@ use types::{Job, JobId, JobOperation, Operation, Outcome, PolicyId, Principal, S
 use wire::v1;
 use wire::v1::backups_server::Backups;
 
-use crate::rpc::{principal, service};
+use crate::rpc::{idempotency_key, principal, service};
 
 /// Updates buffered for a slow watcher.
 const WATCH_QUEUE: usize = 4;
@@ -42,11 +42,13 @@ impl Backups for BackupsService {
 
     /// The node that receives the request coordinates the job, since it is known to be alive.
     async fn run(&self, request: Request<v1::RunBackupRequest>) -> Result<Response<v1::Job>, Status> {
+        let key = idempotency_key(&request.get_ref().request_id)?;
         let (member, principal) = (self.daemon.member()?, principal(&request)?);
-        let v1::RunBackupRequest { policy, accept_shrunk, full } = request.into_inner();
+        let v1::RunBackupRequest { policy, accept_shrunk, full, .. } = request.into_inner();
         let (coordinator, policy) = (member.node(), PolicyId(policy));
         let shrinkage = if accept_shrunk { Shrinkage::Accept } else { Shrinkage::Reject };
-        self.propose_job(principal, "Start", JobOperation::Start { policy, coordinator, shrinkage, full }).await
+        let start = JobOperation::Start { policy, coordinator, shrinkage, full };
+        key.scope(self.propose_job(principal, "Start", start)).await
     }
 
     async fn watch(&self, request: Request<v1::WatchBackupRequest>) -> Result<Response<Self::WatchStream>, Status> {

@@ -6,16 +6,17 @@ use types::{Name, Operation, Outcome, PolicyId, PolicySpec, Registration};
 use wire::v1::policies_server::Policies;
 use wire::{Failure, v1};
 
-use crate::rpc::{invalid_setting, principal, service};
+use crate::rpc::{idempotency_key, invalid_setting, principal, service};
 
 service!(PoliciesService);
 
 #[tonic::async_trait]
 impl Policies for PoliciesService {
     async fn create(&self, request: Request<v1::CreatePolicyRequest>) -> Result<Response<v1::Policy>, Status> {
+        let key = idempotency_key(&request.get_ref().request_id)?;
         let principal = principal(&request)?;
         let create = Registration::CreatePolicy(validated(request.into_inner().spec)?);
-        match self.daemon.member()?.state.propose_for(principal, Operation::Register(create)).await? {
+        match key.scope(self.daemon.member()?.state.propose_for(principal, Operation::Register(create))).await? {
             Outcome::Policy(policy) => Ok(Response::new(policy.into())),
             other => Err(ClusterError::unexpected("CreatePolicy", &other).into()),
         }

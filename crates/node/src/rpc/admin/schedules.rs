@@ -6,7 +6,7 @@ use types::{Operation, ScheduleOperation, SnapshotSchedule};
 use wire::v1::schedules_server::Schedules;
 use wire::{Failure, v1};
 
-use crate::rpc::{invalid_setting, principal, service};
+use crate::rpc::{idempotency_key, invalid_setting, principal, service};
 
 service!(SchedulesService);
 
@@ -16,9 +16,10 @@ impl Schedules for SchedulesService {
         &self,
         request: Request<v1::CreateScheduleRequest>,
     ) -> Result<Response<v1::CreateScheduleResponse>, Status> {
+        let key = idempotency_key(&request.get_ref().request_id)?;
         let principal = principal(&request)?;
         let create = ScheduleOperation::Create(validated(request.into_inner().schedule)?);
-        self.daemon.member()?.state.propose_for(principal, Operation::Schedule(create)).await?;
+        key.scope(self.daemon.member()?.state.propose_for(principal, Operation::Schedule(create))).await?;
         Ok(Response::new(v1::CreateScheduleResponse {}))
     }
 

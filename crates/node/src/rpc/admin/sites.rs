@@ -21,7 +21,7 @@ use wire::v1::sites_server::Sites;
 use wire::{Failure, InvalidMessage, v1};
 
 use crate::daemon::Member;
-use crate::rpc::{is_from_node, principal, service, too_many};
+use crate::rpc::{idempotency_key, is_from_node, principal, service, too_many};
 
 /// The bootstrap object, the owner and a few keys.
 const FIRST_OBJECTS_MAX: usize = 16;
@@ -38,9 +38,10 @@ service!(SitesService);
 #[tonic::async_trait]
 impl Sites for SitesService {
     async fn add(&self, request: Request<v1::AddSiteRequest>) -> Result<Response<v1::Site>, Status> {
+        let key = idempotency_key(&request.get_ref().request_id)?;
         let member = self.daemon.member()?;
         let principal = principal(&request)?;
-        let v1::AddSiteRequest { site, objects, metadata_key, digest_key, credentials } = request.into_inner();
+        let v1::AddSiteRequest { site, objects, metadata_key, digest_key, credentials, .. } = request.into_inner();
         let mut record = types::Site::try_from(site.ok_or(InvalidMessage::Missing { field: "site" })?)?;
         if objects.len() > FIRST_OBJECTS_MAX {
             return Err(too_many("objects", objects.len()).into());
@@ -64,7 +65,8 @@ impl Sites for SitesService {
         for object in objects {
             with_timeout(member, site.put_same(&object.name, object.bytes)).await?;
         }
-        match member.state.propose_for(principal, Operation::Register(Registration::AddSite(record.into()))).await? {
+        let add = Operation::Register(Registration::AddSite(record.into()));
+        match key.scope(member.state.propose_for(principal, add)).await? {
             Outcome::Site(site) => Ok(Response::new(site.into())),
             other => Err(ClusterError::unexpected("AddSite", &other).into()),
         }

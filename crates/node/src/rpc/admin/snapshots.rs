@@ -7,16 +7,17 @@ use types::{Change, Operation, Outcome, Snapshot, SnapshotId};
 use wire::v1;
 use wire::v1::snapshots_server::Snapshots;
 
-use crate::rpc::{principal, service};
+use crate::rpc::{idempotency_key, principal, service};
 
 service!(SnapshotsService);
 
 #[tonic::async_trait]
 impl Snapshots for SnapshotsService {
     async fn create(&self, request: Request<v1::CreateSnapshotRequest>) -> Result<Response<v1::Snapshot>, Status> {
+        let key = idempotency_key(&request.get_ref().request_id)?;
         let principal = principal(&request)?;
         let change = Change::CreateSnapshot { name: request.into_inner().name };
-        match self.daemon.member()?.state.propose_for(principal, Operation::Change(change)).await? {
+        match key.scope(self.daemon.member()?.state.propose_for(principal, Operation::Change(change))).await? {
             Outcome::Snapshot(snapshot) => Ok(Response::new(snapshot.into())),
             other => Err(ClusterError::unexpected("CreateSnapshot", &other).into()),
         }
