@@ -3,6 +3,8 @@
 use std::error::Error;
 use std::path::Path;
 
+use protox::prost::Message as _;
+
 /// The files of each package: one per service, plus the shared messages.
 const PUBLIC: &[&str] = &[
     "types",
@@ -20,6 +22,7 @@ const PUBLIC: &[&str] = &[
 ];
 const PEER: &[&str] = &["enrolment", "keys", "liveness", "raft", "replicas", "work"];
 
+#[expect(clippy::disallowed_methods, reason = "a build script cannot use the runtime crate")]
 fn main() -> Result<(), Box<dyn Error>> {
     // Keep the path relative: checkouts share build directories, so an absolute path could point into another checkout.
     let root = Path::new("../../proto");
@@ -27,6 +30,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     let public = PUBLIC.iter().map(|name| root.join(format!("holdfast/v1/{name}.proto")));
     let peer = PEER.iter().map(|name| root.join(format!("holdfast/peer/v1/{name}.proto")));
     let descriptors = protox::compile(public.chain(peer), [root])?;
+    std::fs::write(Path::new(&std::env::var("OUT_DIR")?).join("descriptors.bin"), descriptors.encode_to_vec())?;
     // `Bytes` avoids copying blocks out of messages; `BTreeMap` makes errors print deterministically.
     tonic_prost_build::configure()
         .bytes(".")

@@ -6,7 +6,15 @@ use std::path::Path;
 use auth::{Access, Caller, RolePolicy};
 use types::NodeId;
 
-/// Returns the gRPC paths of all methods in the proto files.
+/// The standard services that nodes serve besides their own.
+const STANDARD: [&str; 4] = [
+    "/grpc.health.v1.Health/Check",
+    "/grpc.health.v1.Health/Watch",
+    "/grpc.reflection.v1.ServerReflection/ServerReflectionInfo",
+    "/grpc.reflection.v1alpha.ServerReflection/ServerReflectionInfo",
+];
+
+/// Returns the gRPC paths of all methods in the proto files and of the standard services.
 fn methods_of_protocol() -> BTreeSet<String> {
     let root = Path::new("../../proto");
     let files: Vec<_> = ["holdfast/v1", "holdfast/peer/v1"]
@@ -16,7 +24,7 @@ fn methods_of_protocol() -> BTreeSet<String> {
         .map(|entry| entry.path)
         .collect();
     let descriptors = protox::compile(files, [root]).expect("compile proto files");
-    let mut methods = BTreeSet::new();
+    let mut methods = BTreeSet::from(STANDARD.map(str::to_owned));
     for file in &descriptors.file {
         for service in &file.service {
             for method in &service.method {

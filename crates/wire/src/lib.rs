@@ -26,3 +26,7 @@ pub use identity::{Authority, ClientTls, Identity, install_crypto_provider};
 pub use invalid::{InvalidMessage, each, time, uuid};
 pub use pool::ChannelPool;
 pub use request_id::{HEADER as REQUEST_HEADER, RequestId, RequestIdChannel};
+
+/// The encoded `FileDescriptorSet`s of both packages and of the error details, for server reflection.
+pub const FILE_DESCRIPTOR_SETS: [&[u8]; 2] =
+    [include_bytes!(concat!(env!("OUT_DIR"), "/descriptors.bin")), tonic_types::pb::FILE_DESCRIPTOR_SET];

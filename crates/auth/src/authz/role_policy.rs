@@ -99,6 +99,10 @@ const RULES: &[Rule] = &[
     rule("/holdfast.peer.v1.Keys/Install", Access::Node),
     rule("/holdfast.peer.v1.Keys/Fetch", Access::Node),
     rule("/holdfast.peer.v1.Keys/List", Access::Node),
+    rule("/grpc.health.v1.Health/Check", Access::Member),
+    rule("/grpc.health.v1.Health/Watch", Access::Member),
+    rule("/grpc.reflection.v1.ServerReflection/ServerReflectionInfo", Access::Member),
+    rule("/grpc.reflection.v1alpha.ServerReflection/ServerReflectionInfo", Access::Member),
 ];
 
 /// The access rules, indexed by method.

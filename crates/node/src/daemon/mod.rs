@@ -12,7 +12,7 @@ use std::sync::{Arc, OnceLock};
 use blockstore::volumes::Opener;
 use blockstore::{BlockStoreMetrics, Context};
 use runtime::Tasks;
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, watch};
 use types::ErrorKind;
 use wire::{Failure, code};
 
@@ -32,6 +32,8 @@ pub struct Daemon {
     /// The queue of the task that bootstraps or joins a cluster.
     pub commands: mpsc::Sender<Command>,
     pub requests: RequestTracker,
+    /// Whether the node is a member that accepts requests; reported by the health service.
+    pub serving: watch::Sender<bool>,
     /// The task group of the gRPC servers.
     pub listeners: Tasks,
     /// Registered once, because volumes are opened again if a join is retried.
@@ -68,7 +70,17 @@ impl Daemon {
         let block_metrics = BlockStoreMetrics::new(&platform.metrics);
         let requests = RequestTracker::new(&platform.metrics, &platform.seed);
         let listeners = platform.tasks.child("listeners");
-        Self { platform, config, dir, commands, requests, listeners, block_metrics, stage: Stage::default() }
+        Self {
+            platform,
+            config,
+            dir,
+            commands,
+            requests,
+            serving: watch::Sender::new(false),
+            listeners,
+            block_metrics,
+            stage: Stage::default(),
+        }
     }
 
     /// Returns an opener with the configured volume settings.
@@ -102,6 +114,7 @@ impl Daemon {
         if self.stage.member.set(member).is_err() {
             tracing::error!("a second member was started in one process");
         }
+        self.serving.send_replace(true);
     }
 }
 

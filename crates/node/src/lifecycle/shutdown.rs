@@ -36,6 +36,7 @@ const LISTENERS_TIMEOUT: Duration = Duration::from_secs(2);
 pub async fn run(daemon: &Daemon) -> Result<(), NodeError> {
     let mut progress = Progress::new(daemon.platform.clock.clone());
     let member = daemon.member().ok().cloned();
+    daemon.serving.send_replace(false);
     daemon.requests.close();
     tracing::info!("rejecting new requests");
     if let Some(member) = &member {

@@ -9,6 +9,7 @@ mod limits;
 mod middleware;
 mod peer;
 mod server;
+mod standard;
 
 use auth::Caller;
 use tonic::Request;

@@ -142,7 +142,7 @@ macro_rules! routes_of {
 
 fn routes(daemon: &Arc<Daemon>) -> Routes {
     let daemon = || Arc::clone(daemon);
-    routes_of! {
+    let routes = routes_of! {
         v1::cluster_server::ClusterServer(ClusterService::new(daemon())),
         v1::namespace_server::NamespaceServer(NamespaceService::new(daemon())),
         v1::blocks_server::BlocksServer(BlocksService::new(daemon())),
@@ -158,8 +158,8 @@ fn routes(daemon: &Arc<Daemon>) -> Routes {
         peer::replicas_server::ReplicasServer(ReplicasService::new(daemon())),
         peer::liveness_server::LivenessServer(LivenessService::new(daemon())),
         peer::keys_server::KeysServer(KeysService::new(daemon())),
-    }
-    .add_service(enrolment(daemon()))
+    };
+    super::standard::add_services(routes.add_service(enrolment(daemon())), daemon())
 }
 
 fn unauthenticated_routes(daemon: &Arc<Daemon>) -> Routes {

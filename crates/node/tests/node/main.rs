@@ -14,6 +14,7 @@ mod failed_volumes;
 mod fetching;
 mod files;
 mod full_disk;
+mod grpcurl;
 mod harness;
 mod idempotency;
 mod joining;
