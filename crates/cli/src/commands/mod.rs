@@ -11,6 +11,7 @@ mod completions;
 mod context;
 mod fs;
 mod fsck;
+mod node_names;
 mod policy;
 mod quota;
 mod repo;

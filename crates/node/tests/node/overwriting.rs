@@ -10,23 +10,23 @@ use crate::harness::{Daemons, content, find, get_at, put};
 
 const MIB: usize = 1 << 20;
 
-async fn runs(session: &Session, lin: Lin) -> Vec<FileExtent> {
+async fn extents(session: &Session, lin: Lin) -> Vec<FileExtent> {
     let page = session.client().list_extents(lin, 0, None).await.unwrap();
     assert_eq!(page.next_offset, None);
     page.extents
 }
 
 async fn blocks(session: &Session, lin: Lin) -> BTreeSet<BlockId> {
-    let block = |run| if let FileExtent::Block(extent) = run { Some(extent.block) } else { None };
-    runs(session, lin).await.into_iter().filter_map(block).collect()
+    let block = |piece| if let FileExtent::Block(extent) = piece { Some(extent.block) } else { None };
+    extents(session, lin).await.into_iter().filter_map(block).collect()
 }
 
 /// Asserts that a file has few extents in each MiB.
 async fn assert_merged(session: &Session, lin: Lin, length: usize, after: &str) {
-    let runs = runs(session, lin).await;
+    let extents = extents(session, lin).await;
     for window in (0..length).step_by(MIB) {
         let (begin, end) = (window as u64, (window + MIB) as u64);
-        let inside = runs.iter().filter(|run| run.clip(begin, end).is_some()).count();
+        let inside = extents.iter().filter(|piece| piece.clip(begin, end).is_some()).count();
         assert!(inside <= 8, "{inside} extents at {window} after {after}");
     }
 }
@@ -139,4 +139,22 @@ async fn inline_file_can_be_overwritten() {
         5008,
         "an empty write does not extend the file"
     );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn write_across_window_boundary_merges_both_windows() {
+    let daemons = Daemons::start(1);
+    daemons.form().await;
+    let session = daemons.client(0).await.open_session("test").await.unwrap();
+    put(&session, "file", b"").await;
+    let lin = find(session.client(), "file").await;
+    let mut expected = Vec::new();
+    // Fill the windows on both sides of the boundary to their limit of eight extents.
+    for (seed, offset) in (0..).zip((MIB - 8000..MIB + 8000).step_by(1000)) {
+        write(&session, lin, &mut expected, offset, content(seed, 1000)).await;
+    }
+    assert_eq!(blocks(&session, lin).await.len(), 16);
+    write(&session, lin, &mut expected, MIB - 500, content(16, 1000)).await;
+    assert_merged(&session, lin, expected.len(), "a write across the boundary").await;
+    assert!(get_at(session.client(), lin, None).await.unwrap() == expected);
 }
