@@ -44,6 +44,7 @@ const RULES: &[Rule] = &[
     rule("/holdfast.v1.Cluster/AcceptTime", Access::Admin),
     rule("/holdfast.v1.Cluster/PlanReplacement", Access::Admin),
     rule("/holdfast.v1.Cluster/ReassignReplicas", Access::Admin),
+    rule("/holdfast.v1.Cluster/Fsck", Access::Admin),
     rule("/holdfast.v1.Namespace/OpenSession", Access::Member),
     rule("/holdfast.v1.Namespace/CloseSession", Access::Member),
     rule("/holdfast.v1.Namespace/RaiseBlockMark", Access::Member),
@@ -99,6 +100,10 @@ const RULES: &[Rule] = &[
     rule("/holdfast.peer.v1.Keys/Install", Access::Node),
     rule("/holdfast.peer.v1.Keys/Fetch", Access::Node),
     rule("/holdfast.peer.v1.Keys/List", Access::Node),
+    rule("/grpc.health.v1.Health/Check", Access::Member),
+    rule("/grpc.health.v1.Health/Watch", Access::Member),
+    rule("/grpc.reflection.v1.ServerReflection/ServerReflectionInfo", Access::Member),
+    rule("/grpc.reflection.v1alpha.ServerReflection/ServerReflectionInfo", Access::Member),
 ];
 
 /// The access rules, indexed by method.
