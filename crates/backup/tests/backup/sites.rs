@@ -164,7 +164,7 @@ async fn unmount_during(prefix: &'static str) {
     files.create_dirs(&site).unwrap();
     gate.open();
     let reason = cluster.fail(&job).await;
-    assert!(reason.contains("its mount was lost"), "{reason}");
+    assert!(reason.contains("its file system is still mounted"), "{reason}");
     assert!(is_empty(&site));
     cluster.stop().await;
 }

@@ -78,11 +78,9 @@ impl Daemon {
             dir,
             commands,
             requests,
-            serving:
-            watch::Sender::new(false),
+            serving: watch::Sender::new(false),
             listeners,
-            work:
-            backup::WorkService::default(),
+            work: backup::WorkService::default(),
             block_metrics,
             stage: Stage::default(),
         }
