@@ -105,7 +105,7 @@ async fn log_is_retained_during_snapshot_transfer() {
     net.heal();
     second.wait_for_file("later 199").await;
     assert_converged(&[&first, &second]).await;
-    assert_eq!(second.metric("one snapshot must suffice"), 1, "it needs no other");
+    assert_eq!(second.metric("raft_snapshots_installed_total"), 1, "one snapshot must suffice");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -125,7 +125,7 @@ async fn log_is_retained_during_slow_install() {
     net.heal();
     second.wait_for_file("later 199").await;
     assert_converged(&[&first, &second]).await;
-    assert_eq!(second.metric("one snapshot must suffice"), 1, "it needs no other");
+    assert_eq!(second.metric("raft_snapshots_installed_total"), 1, "one snapshot must suffice");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -141,7 +141,7 @@ async fn lease_serves_reads_until_suspend() {
     for node in &nodes {
         assert!(has_file(&node.handle.read_leased().await.unwrap(), "before"));
     }
-    assert_eq!(nodes[0].metric("followers also use the lease"), before + 3, "for followers too");
+    assert_eq!(nodes[0].metric("raft_leased_reads_total"), before + 3, "followers also use the lease");
 
     net.isolate(NodeId(1));
     assert!(nodes[0].handle.read_leased().await.is_ok(), "the lease is still valid");

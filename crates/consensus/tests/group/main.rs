@@ -224,7 +224,7 @@ async fn lagging_member_receives_snapshot() {
     let third = third.restart(&setup).await;
     create_file(&third, "after its restart").await;
     assert_converged(&[&nodes[0], &nodes[1], &third]).await;
-    assert_eq!(third.metric("no second snapshot is needed"), 0, "its own state is enough");
+    assert_eq!(third.metric("raft_snapshots_installed_total"), 0, "no second snapshot is needed");
 }
 
 /// Starts a single-member group whose early log entries are purged.
