@@ -287,7 +287,7 @@ fn get_continues_after_a_directory_cannot_be_created() {
 
     let text = String::from_utf8_lossy(&output.stderr);
     assert_eq!(output.status.code(), Some(1), "{text}");
-    assert!(text.starts_with("holdfast: cannot make /tree/b: ") && text.lines().count() == 2, "{text}");
+    assert!(text.starts_with("holdfast: cannot create /tree/b: ") && text.lines().count() == 2, "{text}");
     for dir in ["a", "c"] {
         assert_eq!(fs::read(target.join("tree").join(dir).join("file")).unwrap(), dir.as_bytes());
     }

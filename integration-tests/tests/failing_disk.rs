@@ -37,8 +37,9 @@ fn failed_volumes(cluster: &Cluster, node: usize) -> Vec<Value> {
 
 /// Waits until a node has failed to reopen a volume.
 fn wait_for_failed_reopen(cluster: &mut Cluster, node: usize) {
-    let has_failed =
-        || if cluster.node(node).log().contains("is not reopened") { Ok(()) } else { Err("no failed attempt yet") };
+    let has_failed = || {
+        if cluster.node(node).log().contains("failed to reopen volume") { Ok(()) } else { Err("no failed attempt yet") }
+    };
     wait_for("a failed reopen", DEADLINE, has_failed).unwrap();
 }
 
@@ -65,7 +66,7 @@ fn failed_volume_recovers_without_restart_or_data_loss() {
     let mut names = vec!["before".to_owned()];
     put(&cluster, 2, "before");
 
-    disk.set_medium(DeviceState::Failed);
+    disk.set_state(DeviceState::Failed);
     wait_for("the volume to fail", DEADLINE, || {
         let name = format!("failing{}", names.len());
         put(&cluster, names.len() % 3 + 1, &name);
@@ -75,7 +76,7 @@ fn failed_volume_recovers_without_restart_or_data_loss() {
     .unwrap();
     assert_reads(&cluster, 2, &names);
     wait_for_failed_reopen(&mut cluster, 2);
-    disk.set_medium(DeviceState::Healthy);
+    disk.set_state(DeviceState::Healthy);
     wait_until_recovered(&cluster, 2);
 
     // With node 3 down, every write needs both remaining nodes.
@@ -104,7 +105,7 @@ fn read_only_disk_still_serves_reads() {
     cluster.form().unwrap();
     put(&cluster, 1, "before");
 
-    disk.set_medium(DeviceState::ReadOnly);
+    disk.set_state(DeviceState::ReadOnly);
     fs::write(cluster.path("more"), vec![7; 2_000_000]).unwrap();
     let more = cluster.path("more").display().to_string();
     let mut blocked = cluster.cli(1).command(&["fs", "put", &more, "/more"]).stderr(Stdio::null()).spawn().unwrap();
@@ -113,7 +114,7 @@ fn read_only_disk_still_serves_reads() {
     blocked.kill().unwrap();
     blocked.wait().unwrap();
 
-    disk.set_medium(DeviceState::Healthy);
+    disk.set_state(DeviceState::Healthy);
     wait_until_recovered(&cluster, 1);
     put(&cluster, 1, "after");
     assert_reads(&cluster, 1, &["before", "after"].map(str::to_owned));

@@ -32,8 +32,8 @@ impl LossyDisk {
     }
 
     /// Switches the disk between healthy, read-only and failing.
-    pub fn set_medium(&self, medium: DeviceState) {
-        self.mount.as_ref().unwrap().set_device_state(medium);
+    pub fn set_state(&self, state: DeviceState) {
+        self.mount.as_ref().unwrap().set_device_state(state);
     }
 
     /// Simulates a power loss and remounts what survives.

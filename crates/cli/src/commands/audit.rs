@@ -33,9 +33,9 @@ pub async fn run(arguments: Arguments, invocation: &mut Invocation) -> Result<()
     invocation.output.table(&["REVISION", "TIME", "PRINCIPAL", "NODE", "ACTION", "RESOURCE", "RESULT"], &rows)?;
     let is_last_page = log.records.len() < limit as usize;
     if is_last_page && since.is_none() && log.truncated > 0 {
-        let v1::ListAuditResponse { truncated: forgotten, truncated_until: forgotten_until, .. } = log;
-        let line = format!("older events were dropped from the log ({forgotten}, up to revision {forgotten_until})");
-        invocation.output.result(line, &json!({ "dropped": forgotten, "dropped_until": forgotten_until }))?;
+        let v1::ListAuditResponse { truncated, truncated_until, .. } = log;
+        let line = format!("the log was truncated up to revision {truncated_until} ({truncated} events)");
+        invocation.output.result(line, &json!({ "truncated": truncated, "truncated_until": truncated_until }))?;
     }
     Ok(())
 }

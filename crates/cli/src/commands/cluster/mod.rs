@@ -109,11 +109,7 @@ async fn init(bootstrap_expect: u32, name: &str, invocation: &mut Invocation) ->
     // The admin key is issued only once, so check first that it can be saved.
     invocation.cluster.prepare(name)?;
     let admin = std::env::var("USER").unwrap_or_else(|_| "admin".to_owned());
-    let created = invocation
-        .connect()
-        .await?
-        .initialize(v1::InitializeRequest { bootstrap_expect: bootstrap_expect, admin })
-        .await?;
+    let created = invocation.connect().await?.initialize(v1::InitializeRequest { bootstrap_expect, admin }).await?;
     let identity = AdminIdentity {
         cluster: created.cluster.clone(),
         endpoints: vec![created.address.clone()],

@@ -74,9 +74,9 @@ fn plan_lines(node: NodeId, plan: &Replacement) -> Vec<String> {
     let mut lines = vec![format!("node {node} has lost its replicas of {}", groups(lost))];
     lines.extend(targets(plan).into_iter().map(|(target, count)| format!("  move {} to node {target}", groups(count))));
     if !plan.unassigned.is_empty() {
-        let left = groups(plan.unassigned.len() as u64);
+        let unassigned = groups(plan.unassigned.len() as u64);
         lines.push(format!(
-            "! cannot move {left}: this needs a node that has no replica of the group, and a complete replica to copy \
+            "! cannot move {unassigned}: this needs a node that has no replica of the group, and a complete replica to copy \
              from"
         ));
     }

@@ -87,6 +87,6 @@ mod tests {
         assert_eq!(named("/inbox").locate(Some(b"a"), FileKind::File).unwrap(), location);
         assert_eq!(named("/inbox/").locate(Some(b"a"), FileKind::Directory).unwrap(), location);
         let error = named("/inbox/").locate(Some(b"a"), FileKind::File).unwrap_err();
-        assert!(error.to_string().starts_with("/inbox/: there is no such directory"), "{error}");
+        assert!(error.to_string().starts_with("/inbox/: no such directory"), "{error}");
     }
 }
