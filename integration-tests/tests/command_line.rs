@@ -64,7 +64,7 @@ fn progress_is_one_line_and_only_on_a_terminal() {
     assert!(on_terminal.status.success());
     let lines = displayed_lines(&on_terminal.stdout);
     let (summary, progress) = lines.split_last().unwrap();
-    assert_eq!(summary.trim(), "1 file, 150.00 MiB");
+    assert_eq!(summary.trim(), "uploaded 1 file, 150.00 MiB");
     assert!(progress.iter().any(|line| line.contains(" of 150.00 MiB") && line.contains("MiB/s")), "{lines:?}");
     // Space is left for an echoed ^C, so that both can be cleared.
     assert!(lines.iter().all(|line| line.chars().count() <= 67), "{lines:?}");
@@ -318,7 +318,7 @@ fn unprivileged_get_summarizes_metadata_it_cannot_set() {
 
     assert_eq!(String::from_utf8_lossy(&output.stderr), "");
     let text = String::from_utf8_lossy(&output.stdout);
-    assert_eq!(text.trim(), "3 files, 1 directory, 21 B; no permission to set 4 owners, 1 set-id bit");
+    assert_eq!(text.trim(), "downloaded 3 files, 1 directory, 21 B; no permission to set 4 owners, 1 set-id bit");
     let modes = ["f0", "f1", "f2"].map(|name| target.join("tree").join(name).metadata().unwrap().mode() & 0o7777);
     assert_eq!(modes, [0o640, 0o755, 0o444], "set-ID bits are dropped when the owner differs");
 }

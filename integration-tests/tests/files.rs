@@ -119,6 +119,19 @@ fn rejected_hard_link_keeps_the_existing_file() {
     assert_eq!(cli.ok(&["fs", "ls", "/tree/a", "/tree/b"]).unwrap(), b"file\nfile\n", "no temporary names remain");
 }
 
+#[test]
+fn put_over_quota_exits_with_the_quota_code() {
+    let cluster = Cluster::formed(1).unwrap();
+    let (cli, local) = (cluster.cli(1), cluster.path("file").display().to_string());
+    cli.ok(&["quota", "set", "--user", &rustix::process::geteuid().as_raw().to_string(), "--bytes", "10"]).unwrap();
+    // Small files are batched; large ones are streamed.
+    for size in [100, 3_000_000] {
+        fs::write(&local, vec![7; size]).unwrap();
+        let put = cli.run(&["fs", "put", &local, "/file"]).unwrap();
+        assert_eq!(put.code, Some(12), "{}", put.stderr);
+    }
+}
+
 /// Enough files for their removal to take a while.
 const MANY: usize = 5000;
 

@@ -20,7 +20,7 @@ pub enum CliError {
     #[error(transparent)]
     Client(#[from] ClientError),
     /// An error prefixed with the path or resource that it concerns.
-    #[error("{path}: {source}")]
+    #[error("{path}: {}", without_action(source))]
     At { path: String, source: Box<CliError> },
     /// I/O on one of the CLI's own files, such as the configuration.
     #[error(transparent)]
@@ -87,6 +87,9 @@ pub enum CliError {
     /// Some items failed. Each failure has already been printed.
     #[error("{} failed; see above", plural(*failed, what))]
     Partial { failed: u64, what: &'static str },
+    /// Every upload failure was caused by a quota. Each has already been printed.
+    #[error("{} could not be written: quota exceeded", plural(*failed, "file"))]
+    OverQuota { failed: u64 },
     /// Every restore failure was caused by repository damage. Each has already been printed.
     #[error(
         "{} could not be restored because the repository is damaged: run `holdfast repo check` for details",
@@ -156,6 +159,7 @@ impl CliError {
             Self::Site(error) => error.kind().into(),
             Self::Kit { source, .. } => source.kind().into(),
             Self::Damaged { .. } => Exit::Corrupt,
+            Self::OverQuota { .. } => Exit::OverQuota,
             Self::DamageFound { .. } => Exit::DamageFound,
             Self::Local { source, .. } => exit_of(source.kind()),
             Self::Configuration { .. } | Self::NoCluster { .. } | Self::Usage { .. } | Self::Passphrase { .. } => {
@@ -197,6 +201,7 @@ impl CliError {
             Self::Partial { .. } => "partial",
             Self::PartialBackup { .. } => "partial_backup",
             Self::Damaged { .. } => "damaged",
+            Self::OverQuota { .. } => "over_quota",
             Self::Job { .. } => "job",
             Self::Unhealthy { .. } => "unhealthy",
             Self::Passphrase { .. } => "passphrase",
@@ -237,6 +242,14 @@ fn exit_of_repository(error: &RepoError) -> Exit {
             Exit::WrongKey
         }
         error => error.kind().into(),
+    }
+}
+
+/// Formats an error that follows a path, where "cannot ACTION" would repeat the command or the cluster's own message.
+fn without_action(error: &CliError) -> String {
+    match error {
+        CliError::Client(ClientError::Rejected { failure, .. }) => failure.to_string(),
+        error => error.to_string(),
     }
 }
 

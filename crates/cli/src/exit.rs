@@ -38,7 +38,7 @@ pub const TABLE: &str = "Exit codes:
    8  no space left
    9  wrong passphrase or key
   10  a check found damage
-  11  unsupported: written by a newer version
+  11  unsupported, such as a format from a newer version
   12  quota exceeded
   13  partial backup: some files were unreadable
  130  interrupted (SIGINT)

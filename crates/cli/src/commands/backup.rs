@@ -153,15 +153,15 @@ const fn phase(job: &Job) -> &'static str {
 
 fn summary_line(job: &Job) -> String {
     let totals = &job.totals;
-    let duration = job.finished.map(|finished| format!(" after {}", text::between(job.started, finished)));
+    let progress = match job.finished {
+        Some(finished) => format!(" after {}", text::between(job.started, finished)),
+        None => format!(", {} of {} work units done", totals.units_done, totals.units),
+    };
     format!(
-        "job {}: backup {} {}{}; {} of {} done, {} changed, {} read, {} uploaded in {}",
+        "job {}: backup {} {}{progress}; {} changed, {} read, {} uploaded in {}",
         job.id,
         job.epoch,
         phase(job),
-        duration.unwrap_or_default(),
-        totals.units_done,
-        text::count(totals.units, "work unit", "work units"),
         text::count(totals.lins_changed, "inode", "inodes"),
         text::bytes(totals.bytes_plain),
         text::bytes(totals.bytes_uploaded),

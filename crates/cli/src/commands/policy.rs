@@ -12,6 +12,7 @@ use super::{examples, find_policy, find_site, status};
 use crate::error::CliError;
 use crate::invocation::Invocation;
 use crate::ui::output::{Output, warn};
+use crate::ui::text;
 
 /// Policy commands.
 #[derive(Debug, Subcommand)]
@@ -207,7 +208,14 @@ async fn show(client: &Client, name: &str, output: &mut Output) -> Result<(), Cl
     let missing = || CliError::NotFound { what: "policy", name: name.to_owned() };
     let (_, fields) = rows(client, Some(name)).await?.pop().ok_or_else(missing)?;
     let line = |(name, value): &(&str, Value)| {
-        format!("{name:22}{}", value.as_str().map_or_else(|| value.to_string(), str::to_owned))
+        let plain = |value: &Value| value.as_str().map_or_else(|| value.to_string(), str::to_owned);
+        let value = match (*name, value.as_u64(), value.as_array()) {
+            ("exclude_larger_than", Some(bytes), _) => text::bytes(bytes),
+            ("bandwidth_limit", Some(bytes), _) => format!("{}/s", text::bytes(bytes)),
+            (.., Some(items)) => items.iter().map(plain).collect::<Vec<_>>().join(", "),
+            _ => plain(value),
+        };
+        format!("{name:22}{}", client::printable(value.as_bytes()))
     };
     let lines: Vec<_> = fields.iter().filter(|(_, value)| settings::is_set(value)).map(line).collect();
     output.result(lines.join("\n"), &Value::from_iter(fields))

@@ -174,12 +174,16 @@ fn show_plan(summary: &Summary, output: &mut Output) -> Result<(), CliError> {
         "requests": requests,
         "bytes_fetched": bytes_fetched,
     });
-    let line = format!(
-        "would restore {directories} directories, {files} files ({link_groups} hard-linked), {symlinks} symbolic \
-         links, {specials} special files, {}; would download {} in {requests} requests",
-        text::bytes(*bytes),
-        text::bytes(*bytes_fetched)
-    );
+    let copied = Copied {
+        files: *files,
+        directories: *directories,
+        symlinks: *symlinks,
+        specials: *specials,
+        links: 0,
+        bytes: *bytes,
+    };
+    let requests = text::count(*requests, "request", "requests");
+    let line = format!("would restore {}; would download {} in {requests}", copied.line(), text::bytes(*bytes_fetched));
     output.result(line, &value)
 }
 
@@ -192,10 +196,10 @@ fn show_report(report: &Report, output: &mut Output) -> Result<(), CliError> {
         links: report.links,
         bytes: report.bytes_written,
     };
-    let (mut line, mut value) = (copied.line(), copied.value());
+    let (mut line, mut value) = (format!("restored {}", copied.line()), copied.value());
     if report.files_kept > 0 {
         let files = text::count(report.files_kept, "file", "files");
-        line.push_str(&format!("; kept {files}, {}", text::bytes(report.bytes_kept)));
+        line.push_str(&format!("; already up to date: {files}, {}", text::bytes(report.bytes_kept)));
     }
     add_warnings(&report.warnings, &mut line, &mut value);
     let counts = [

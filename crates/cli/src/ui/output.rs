@@ -116,6 +116,12 @@ impl Output {
 
 /// Prints a warning to standard error.
 pub fn warn(format: Format, text: &impl Display) {
+    let label = if format == Format::Text { "warning: " } else { "" };
+    notify(format, &format_args!("{label}{text}"));
+}
+
+/// Like [`warn`], but without the "warning" label in text output. Used for errors that affect only one file.
+pub fn notify(format: Format, text: &impl Display) {
     match format {
         Format::Text => print_stderr(format_args!("holdfast: {text}")),
         Format::Json => print_stderr(format_args!("{}", json!({ "warning": { "message": text.to_string() } }))),

@@ -8,7 +8,7 @@ use std::time::Duration;
 use indicatif::{HumanBytes, HumanCount, HumanDuration, ProgressBar, ProgressDrawTarget, ProgressStyle, TermLike};
 use rustix::termios::tcgetwinsize;
 
-use crate::ui::output::{Format, Output, Verbosity, warn};
+use crate::ui::output::{Format, Output, Verbosity, notify};
 
 /// Refresh interval.
 const TICK: Duration = Duration::from_millis(200);
@@ -87,9 +87,9 @@ impl Progress {
         }
     }
 
-    /// Prints a warning without garbling the progress line.
+    /// Prints a per-file problem without garbling the progress line.
     pub fn warn(&self, text: impl Display) {
-        self.bar.suspend(|| warn(self.format, &text));
+        self.bar.suspend(|| notify(self.format, &text));
     }
 
     /// Clears the line.

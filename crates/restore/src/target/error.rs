@@ -12,7 +12,7 @@ use crate::RelativePath;
 #[derive(Debug, Error)]
 pub enum TargetError {
     /// The directory is not empty and overwriting was not requested.
-    #[error("the target {} is not empty: choose an empty directory, or allow overwriting", path.display())]
+    #[error("the target {} is not empty: choose an empty directory, or use --overwrite", path.display())]
     NotEmpty {
         /// The directory.
         path: PathBuf,

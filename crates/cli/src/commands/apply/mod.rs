@@ -20,7 +20,7 @@ use super::site::{self, SiteSpec};
 use super::{find_site, policy, repo};
 use crate::error::CliError;
 use crate::invocation::Invocation;
-use crate::ui::output::{Format, warn};
+use crate::ui::output::{Format, notify, warn};
 use crate::ui::passphrase::PassphraseSource;
 
 pub const EXAMPLES: &[&str] = &["holdfast apply -f backup.toml --dry-run", "holdfast apply -f backup.toml"];
@@ -210,7 +210,7 @@ async fn execute(
                 // Only the nodes can detect whether the credentials have changed.
                 let current = find_site(client, name).await?;
                 if site::update(client, &current, spec, &entry.options).await?.credentials != current.credentials {
-                    warn(format, &format!("site {name}: credentials rotated"));
+                    notify(format, &format!("site {name}: credentials rotated"));
                 }
             }
             match entry.kit {

@@ -197,10 +197,7 @@ fn format_time(time: Option<v1::Timestamp>) -> Option<String> {
 
 fn summary(status: &v1::ClusterStatus) -> String {
     let members = status.nodes.len();
-    let state = match status.ready {
-        true => "ready".to_owned(),
-        false => format!("bootstrapping, {members} of {} expected nodes have joined", status.bootstrap_expect),
-    };
+    let state = if status.ready { "ready" } else { "forming" };
     let leader = status.leader.map_or_else(|| "no leader".to_owned(), |leader| format!("leader is node {leader}"));
     let reachable = status.nodes.iter().filter(|node| node.reachable).count();
     format!("cluster {}: {state}; {reachable} of {members} nodes online, {leader}", status.cluster)

@@ -106,7 +106,7 @@ fn local_destination(to: &Path, source: &FilePath, is_directory: bool) -> Result
 }
 
 fn show(report: &DownloadReport, output: &mut Output) -> Result<(), CliError> {
-    let (mut line, mut value) = (report.copied.line(), report.copied.value());
+    let (mut line, mut value) = (format!("downloaded {}", report.copied.line()), report.copied.value());
     add_warnings(&report.warnings, &mut line, &mut value);
     value.insert("failed".to_owned(), report.failed.into());
     output.summary(line, &value.into())

@@ -27,7 +27,7 @@ use types::{FileKind, NewInode, SnapshotId, SnapshotState};
 use super::examples;
 use crate::error::CliError;
 use crate::invocation::Invocation;
-use crate::ui::output::{Format, warn};
+use crate::ui::output::{Format, notify};
 
 /// File commands.
 #[derive(Debug, Subcommand)]
@@ -178,7 +178,7 @@ async fn for_each_path(
     format: Format,
     action: impl AsyncFnMut(&OsString) -> Result<(), CliError>,
 ) -> Result<(), CliError> {
-    match try_each_path(paths, action, |error| warn(format, error)).await? {
+    match try_each_path(paths, action, |error| notify(format, error)).await? {
         0 => Ok(()),
         failed => Err(CliError::Partial { failed, what: "path" }),
     }

@@ -52,6 +52,7 @@ pub async fn run(arguments: Arguments, invocation: &mut Invocation) -> Result<()
     show(&report, &mut invocation.output)?;
     match report.failed {
         0 => Ok(()),
+        failed if failed == report.over_quota => Err(CliError::OverQuota { failed }),
         failed => Err(CliError::Partial { failed, what: "file" }),
     }
 }
@@ -136,7 +137,7 @@ fn is_directory(path: &Path) -> Result<bool, CliError> {
 }
 
 fn show(report: &Report, output: &mut Output) -> Result<(), CliError> {
-    let (mut line, mut value) = (report.copied.line(), report.copied.value());
+    let (mut line, mut value) = (format!("uploaded {}", report.copied.line()), report.copied.value());
     value.insert("changed_while_read".to_owned(), report.changed.into());
     value.insert("failed".to_owned(), report.failed.into());
     if report.changed > 0 {

@@ -108,13 +108,15 @@ fn show_report(report: &CheckReport, invocation: &mut Invocation) -> Result<(), 
         0 => "no errors".to_owned(),
         found => text::count(*found, "error", "errors"),
     };
-    let line = format!(
-        "checked {}, {}, {}, {}, {}: {errors}",
-        text::count(*backups, "backup", "backups"),
-        text::count(*runs, "table file", "table files"),
-        text::count(*objects, "object", "objects"),
-        text::count(*rows, "row", "rows"),
-        text::count(*blocks, "block", "blocks")
-    );
+    let counts = [
+        (*backups, "backup", "backups"),
+        (*runs, "table file", "table files"),
+        (*rows, "row", "rows"),
+        (*blocks, "block", "blocks"),
+    ];
+    // A zero count usually means that this kind of check does not read such items.
+    let counts = counts.into_iter().filter(|&(count, ..)| count > 0).chain([(*objects, "object", "objects")]);
+    let counts: Vec<_> = counts.map(|(count, one, many)| text::count(count, one, many)).collect();
+    let line = format!("checked {}: {errors}", counts.join(", "));
     invocation.output.result(line, &value)
 }

@@ -49,7 +49,7 @@ impl Arguments {
 /// Fails unless `path` names a new file in an existing directory.
 pub fn check_kit_path(path: &Path) -> Result<(), CliError> {
     if path.exists() {
-        let advice = "a kit is never overwritten: choose another file, or remove it";
+        let advice = "choose another file; a kit is never overwritten";
         return Err(CliError::Exists { what: "file", name: path.display().to_string(), advice });
     }
     path.with_file_name(".").metadata().map(drop).map_err(|source| CliError::local("write", path, source))

@@ -51,7 +51,7 @@ impl Arguments {
         }
         for path in &self.paths {
             let path = path.as_bytes();
-            let missing = || CliError::NotFound { what: "path", name: path.escape_ascii().to_string() };
+            let missing = || CliError::NotFound { what: "backed-up path", name: path.escape_ascii().to_string() };
             let entry = lister.backup.lookup(components(path)).await?.ok_or_else(missing)?;
             lister.path(path, entry.lin, depth).await?;
         }

@@ -164,7 +164,7 @@ pub async fn open_site(url: &str, kit_url: Option<&str>, access: &AccessOptions)
 /// Warns about the damaged metadata skipped since the last call.
 pub fn warn_about_damage<S>(repository: &Repository<S>, output: &Output) {
     for damage in repository.take_damage() {
-        warn(output.format(), &format_args!("warning: {damage}"));
+        warn(output.format(), &damage);
     }
 }
 
@@ -172,7 +172,7 @@ pub fn warn_about_damage<S>(repository: &Repository<S>, output: &Output) {
 pub fn warn_about_suspects(repository: &Repository<Listed>, output: &Output) {
     for suspect in repository.suspects() {
         let warning = format!(
-            "WARNING: THE NEWEST BACKUP MAY BE MISSING: {} is named like a newer commit but does not authenticate; \
+            "THE NEWEST BACKUP MAY BE MISSING: {} is named like a newer commit but does not authenticate; \
              unless it is a stray file, backup {} is lost",
             suspect.commit, suspect.epoch
         );

@@ -43,7 +43,7 @@ pub async fn create_all(
             Err(failure) if failure.kind == ErrorKind::AlreadyExists => reuse(session, &new, tally).await?,
             Ok(_) => None,
             Err(failure) => {
-                tally.failed(&format!("{}: {failure}", new.path.display()));
+                tally.rejected(&new.path, &failure);
                 None
             }
         };
@@ -77,7 +77,7 @@ pub async fn update_metadata(
     let parts = Parts { xattrs: true, content: false };
     let current = session.client().describe(lin, parts, None).await?;
     for failure in session.execute(metadata_changes(&current, inode)).await?.into_iter().filter_map(Result::err) {
-        tally.failed(&format!("{}: {failure}", path.display()));
+        tally.rejected(path, &failure);
     }
     Ok(())
 }

@@ -21,7 +21,7 @@ use std::sync::Arc;
 
 use client::{CHANGES_MAX, ChangeResult, ClientError, Pending, Session, SmallFile};
 use runtime::Tasks;
-use types::{AttributeChanges, Attributes, Create, FileKind, Lin, Name, Outcome};
+use types::{AttributeChanges, Attributes, Create, ErrorKind, FileKind, Lin, Name, Outcome};
 
 use self::directories::{Directory, NewDirectory, times_of};
 use self::links::{Links, PendingLink};
@@ -237,6 +237,11 @@ impl Upload {
                     }
                     self.count(&origin, &attributes);
                 }
+                Err(CliError::Client(ClientError::Rejected { failure, .. }))
+                    if failure.kind == ErrorKind::OverQuota =>
+                {
+                    self.tally.rejected(&origin.path, &failure);
+                }
                 Err(error) if error.is_per_file() => self.tally.failed(&with_path(&origin.path, error)),
                 Err(error) => return Err(error),
             },
@@ -252,7 +257,7 @@ impl Upload {
                 self.count(origin, &attributes);
             }
             Ok(_) => self.tally.failed(&format!("{}: unexpected response from the cluster", origin.path.display())),
-            Err(failure) => self.tally.failed(&format!("{}: {failure}", origin.path.display())),
+            Err(failure) => self.tally.rejected(&origin.path, &failure),
         }
     }
 

@@ -4,7 +4,8 @@ use std::fmt::Display;
 use std::path::Path;
 use std::sync::Arc;
 
-use types::FileKind;
+use types::{ErrorKind, FileKind};
+use wire::Failure;
 
 use crate::ui::progress::Progress;
 use crate::ui::summary::Copied;
@@ -16,6 +17,8 @@ pub struct Report {
     /// Files that were modified while being read.
     pub changed: u64,
     pub failed: u64,
+    /// The subset of `failed` that exceeded a quota.
+    pub over_quota: u64,
 }
 
 /// Updates the report and the progress line together.
@@ -52,6 +55,12 @@ impl Tally {
     pub fn failed(&mut self, error: &impl Display) {
         self.progress.warn(error);
         self.report.failed += 1;
+    }
+
+    /// Prints and counts a file that the cluster rejected.
+    pub fn rejected(&mut self, path: &Path, failure: &Failure) {
+        self.failed(&format_args!("{}: {failure}", path.display()));
+        self.report.over_quota += u64::from(failure.kind == ErrorKind::OverQuota);
     }
 
     /// Prints and counts a file that was modified while being read.
