@@ -23,10 +23,13 @@ mod failures;
 #[cfg(test)]
 mod files;
 #[cfg(test)]
+mod fsck;
+#[cfg(test)]
 mod guides;
 #[cfg(test)]
 mod lossy_disk;
 #[cfg(test)]
+mod node_names;
 mod paths;
 #[cfg(test)]
 mod power;

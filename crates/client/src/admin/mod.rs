@@ -7,10 +7,10 @@ pub(crate) mod schedules;
 use std::time::Duration;
 
 use types::{
-    Job, JobId, NodeId, PgId, Policy, PolicyId, PolicySpec, ReplicaChange, Shrinkage, Site, SiteId, Snapshot,
-    SnapshotId, Timestamp, VolumeId,
+    ErrorKind, Job, JobId, NodeId, PgId, Policy, PolicyId, PolicySpec, ReplicaChange, Shrinkage, Site, SiteId,
+    Snapshot, SnapshotId, Timestamp, VolumeId,
 };
-use wire::{Connection, InvalidMessage, each, v1};
+use wire::{Connection, Failure, InvalidMessage, each, v1};
 
 use crate::connection::router::TimeoutClass;
 use crate::{Client, ClientError};
@@ -81,6 +81,22 @@ impl Client {
         checked(action, wire::time("state_time", self.router().call(action, send).await?.state_time))
     }
 
+    /// Checks the invariants of the connected node's metadata. Waits as long as the check takes; dropping the future
+    /// cancels it.
+    ///
+    /// # Errors
+    /// `Conflict` if that node is already running a check; `Unavailable` if it stops before the check finishes.
+    pub async fn fsck(&self) -> Result<v1::FsckReport, ClientError> {
+        let action = "check the metadata";
+        let send = |to: Connection| async move { to.cluster().fsck(v1::FsckRequest {}).await };
+        let failure = match self.router().call(action, send).await?.message().await {
+            Ok(Some(report)) => return Ok(report),
+            Ok(None) => Failure::new(ErrorKind::Unavailable, "stopping", "node is shutting down"),
+            Err(status) => status.into(),
+        };
+        Err(ClientError::Rejected { action, failure })
+    }
+
     /// Plans where to move the replicas of a lost node or its lost volumes. A volume that hangs or is still opening
     /// counts as lost only if it is in `lost_volumes`.
     ///
@@ -124,7 +140,7 @@ impl Client {
     /// `AlreadyExists` if the name is in use.
     pub async fn create_snapshot(&self, name: &str) -> Result<Snapshot, ClientError> {
         let action = "create the snapshot";
-        let request = v1::CreateSnapshotRequest { name: name.to_owned() };
+        let request = v1::CreateSnapshotRequest { name: name.to_owned(), ..Default::default() };
         let send = |to: Connection| {
             let request = request.clone();
             async move { to.snapshots().create(request).await }
@@ -233,7 +249,7 @@ impl Client {
     /// # Errors
     /// `AlreadyExists` if the name is in use.
     pub async fn create_policy(&self, spec: PolicySpec) -> Result<Policy, ClientError> {
-        let request = &v1::CreatePolicyRequest { spec: Some(spec.into()) };
+        let request = &v1::CreatePolicyRequest { spec: Some(spec.into()), ..Default::default() };
         let send = |to: Connection| async move { to.policies().create(request.clone()).await };
         self.router().call("create the policy", send).await.map(Into::into)
     }
@@ -275,8 +291,8 @@ impl Client {
     pub async fn run_backup(&self, policy: PolicyId, shrinkage: Shrinkage, full: bool) -> Result<Job, ClientError> {
         let action = "start the backup";
         let accept_shrunk = shrinkage == Shrinkage::Accept;
-        let request = v1::RunBackupRequest { policy: policy.0, accept_shrunk, full };
-        let send = |to: Connection| async move { to.backups().run(request).await };
+        let request = &v1::RunBackupRequest { policy: policy.0, accept_shrunk, full, ..Default::default() };
+        let send = |to: Connection| async move { to.backups().run(request.clone()).await };
         checked(action, self.router().call(action, send).await?.try_into())
     }
 

@@ -66,8 +66,8 @@ fn perform_change(tx: &mut Transaction<'_>, change: &Change) -> Result<Outcome, 
         Change::CreateSnapshot { name } => snapshot::create(tx, name),
         Change::DeleteSnapshot { snapshot } => snapshot::delete(tx, *snapshot),
         Change::DropStep { snapshot, rows_max } => snapshot::drop_step(tx, *snapshot, *rows_max),
-        Change::AcknowledgeFreed { node, replicas: copies } => {
-            tx.acknowledge_freed(*node, copies);
+        Change::AcknowledgeFreed { node, replicas } => {
+            tx.acknowledge_freed(*node, replicas);
             Ok(Outcome::Done)
         }
         Change::ClearRange { lin, offset, length, clearing, mtime } => {
@@ -113,7 +113,7 @@ pub fn run_deferred_work(tx: &mut Transaction<'_>) -> Result<(), StoreError> {
 fn perform_registration(tx: &mut Transaction<'_>, registration: &Registration) -> Result<Outcome, Failure> {
     match registration {
         Registration::AddNode(node) => registry::add_node(tx, node),
-        Registration::StartNode { node, address } => registry::start_node(tx, *node, address),
+        Registration::StartNode { node, name, address } => registry::start_node(tx, *node, name, address),
         Registration::FormPool { replicas, groups, nodes } => registry::form_pool(tx, *replicas, *groups, nodes),
         Registration::ReassignReplicas { replicas } => backfill::reassign_replicas(tx, replicas),
         Registration::AddSite(site) => site::add(tx, site),

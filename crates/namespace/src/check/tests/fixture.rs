@@ -106,15 +106,15 @@ impl Driver {
     /// Records an audit note under a request id.
     fn note(&mut self, request: &str) {
         let author = Author { principal: Principal::User(0), node: NodeId(1), request_id: Some(request.into()) };
-        let act = AuditEvent { action: Action::CreateTokens, resource: "0a1b2c3d".into() };
-        self.send(Request { key: None, author: Some(author), operation: Operation::Audit(act) });
+        let event = AuditEvent { action: Action::CreateTokens, resource: "0a1b2c3d".into() };
+        self.send(Request { key: None, author: Some(author), operation: Operation::Audit(event) });
     }
 
     /// Registers three nodes and a pool, and opens a session.
     fn bootstrap(&mut self) -> SessionId {
         let nodes = (1..=3_u128).map(|number| {
             let (address, volumes) = (format!("n{number}:1"), vec![VolumeId(Uuid::from_u128(number))]);
-            let node = NewNode { address, volumes, key_fingerprint: number.to_string() };
+            let node = NewNode { name: "node".to_owned(), address, volumes, key_fingerprint: number.to_string() };
             match self.run(Operation::Register(Registration::AddNode(node))) {
                 Outcome::Node(node) => node.id,
                 other => panic!("{other:?}"),

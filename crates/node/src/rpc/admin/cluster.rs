@@ -9,9 +9,10 @@ use types::{ErrorKind, NodeId, Operation, PgId, Registration, VolumeId};
 use wire::v1::cluster_server::Cluster;
 use wire::{Failure, each, v1};
 
+use super::fsck;
 use crate::NodeError;
 use crate::daemon::Command;
-use crate::rpc::{calling_node, check_address, is_from_node, principal, service, too_many};
+use crate::rpc::{is_from_node, principal, service, too_many};
 
 const TOKENS_MAX: u32 = 64;
 
@@ -32,14 +33,15 @@ impl ClusterService {
 
 #[tonic::async_trait]
 impl Cluster for ClusterService {
+    type FsckStream = fsck::ReportStream;
+
     async fn initialize(
         &self,
         request: Request<v1::InitializeRequest>,
     ) -> Result<Response<v1::InitializeResponse>, Status> {
         let principal = principal(&request)?;
-        let v1::InitializeRequest { bootstrap_expect: first_nodes, admin } = request.into_inner();
-        let created =
-            self.submit(|reply| Command::Bootstrap { principal, bootstrap_expect: first_nodes, admin, reply }).await?;
+        let v1::InitializeRequest { bootstrap_expect, admin } = request.into_inner();
+        let created = self.submit(|reply| Command::Bootstrap { principal, bootstrap_expect, admin, reply }).await?;
         Ok(Response::new(v1::InitializeResponse {
             cluster: created.cluster.to_string(),
             address: created.address,
@@ -85,12 +87,17 @@ impl Cluster for ClusterService {
         Ok(Response::new(v1::AcceptTimeResponse { state_time: Some(state_time.into()) }))
     }
 
+    async fn fsck(&self, _: Request<v1::FsckRequest>) -> Result<Response<Self::FsckStream>, Status> {
+        let member = self.daemon.member()?;
+        Ok(Response::new(fsck::start(&member.state, &member.background, &member.fsck_slot)?))
+    }
+
     async fn plan_replacement(
         &self,
         request: Request<v1::PlanReplacementRequest>,
     ) -> Result<Response<v1::ReplacementPlan>, Status> {
-        let v1::PlanReplacementRequest { node, with, lost_volumes: given_up } = request.into_inner();
-        let lost = given_up.iter().map(|volume| wire::uuid("given_up", volume).map(VolumeId));
+        let v1::PlanReplacementRequest { node, with, lost_volumes } = request.into_inner();
+        let lost = lost_volumes.iter().map(|volume| wire::uuid("lost_volumes", volume).map(VolumeId));
         let lost = lost.collect::<Result<Vec<_>, _>>()?;
         let member = self.daemon.member()?;
         let Replacement { reassignment, sole_replicas } =
@@ -111,14 +118,6 @@ impl Cluster for ClusterService {
         let replace = Registration::ReassignReplicas { replicas };
         self.daemon.member()?.state.propose_for(principal, Operation::Register(replace)).await?;
         Ok(Response::new(v1::ReassignReplicasResponse {}))
-    }
-
-    async fn announce(&self, request: Request<v1::AnnounceRequest>) -> Result<Response<v1::AnnounceResponse>, Status> {
-        let caller = calling_node(&request)?;
-        let address = request.into_inner().address;
-        check_address(&address)?;
-        self.daemon.member()?.peers.registry.announce(caller, &address);
-        Ok(Response::new(v1::AnnounceResponse {}))
     }
 
     async fn status(&self, request: Request<v1::ClusterStatusRequest>) -> Result<Response<v1::ClusterStatus>, Status> {
