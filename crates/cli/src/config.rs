@@ -325,7 +325,7 @@ mod tests {
         options.set_current("home").unwrap();
         let contexts: Vec<_> =
             options.contexts().unwrap().into_iter().map(|(name, _, is_current)| (name, is_current)).collect();
-        assert_eq!(contexts, [("work".to_owned(), false), ("home".to_owned(), true)]);
+        assert_eq!(contexts, [("home".to_owned(), true), ("work".to_owned(), false)]);
 
         options.remove("home").unwrap();
         assert!(!dir.path().join("home").exists());

@@ -77,7 +77,7 @@ mod tests {
 
         assert_eq!(
             stdout(&["context", "list"]),
-            "   NAME  CLUSTER  ENDPOINTS\n   work  c2       c:1\n*  home  c1       a:1 b:1\n"
+            "   NAME  CLUSTER  ENDPOINTS\n*  home  c1       a:1 b:1\n   work  c2       c:1\n"
         );
         stdout(&["context", "use", "work"]);
         assert!(stdout(&["context", "show", "work", "--json"]).contains(r#""current":true"#));
