@@ -38,7 +38,7 @@ fn failed_volumes(cluster: &Cluster, node: usize) -> Vec<Value> {
 /// Waits until a node has failed to reopen a volume.
 fn wait_for_failed_reopen(cluster: &mut Cluster, node: usize) {
     let has_failed =
-        || if cluster.node(node).log().contains("is not reopened") { Ok(()) } else { Err("no failed attempt yet") };
+        || if cluster.node(node).log().contains("failed to reopen") { Ok(()) } else { Err("no failed attempt yet") };
     wait_for("a failed reopen", DEADLINE, has_failed).unwrap();
 }
 

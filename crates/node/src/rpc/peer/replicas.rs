@@ -33,8 +33,8 @@ impl Replicas for ReplicasService {
         let read_local = |part: BlockPart| async move {
             Ok(member.volumes.get(part).await?.map(|block| to_message(part.id, block)))
         };
-        let Page { blocks, left } = read_until_full(block_parts(ids, ranges)?, read_local).await?;
-        Ok(Response::new(peer::GetResponse { blocks, remaining: left }))
+        let Page { blocks, remaining } = read_until_full(block_parts(ids, ranges)?, read_local).await?;
+        Ok(Response::new(peer::GetResponse { blocks, remaining }))
     }
 }
 
