@@ -110,11 +110,7 @@ async fn init(bootstrap_expect: u32, name: &str, invocation: &mut Invocation) ->
     // The admin key is issued only once, so check first that it can be saved.
     invocation.cluster.prepare(name)?;
     let admin = std::env::var("USER").unwrap_or_else(|_| "admin".to_owned());
-    let created = invocation
-        .connect()
-        .await?
-        .initialize(v1::InitializeRequest { bootstrap_expect: bootstrap_expect, admin })
-        .await?;
+    let created = invocation.connect().await?.initialize(v1::InitializeRequest { bootstrap_expect, admin }).await?;
     let identity = AdminIdentity {
         cluster: created.cluster.clone(),
         endpoints: vec![created.address.clone()],
@@ -205,10 +201,7 @@ fn format_time(time: Option<v1::Timestamp>) -> Option<String> {
 
 fn summary(status: &v1::ClusterStatus) -> String {
     let members = status.nodes.len();
-    let state = match status.ready {
-        true => "ready".to_owned(),
-        false => format!("bootstrapping, {members} of {} expected nodes have joined", status.bootstrap_expect),
-    };
+    let state = if status.ready { "ready" } else { "forming" };
     let leader = status.leader.map_or_else(
         || "no leader".to_owned(),
         |leader| format!("leader is node {}", NodeNames::of(status).name(leader)),

@@ -82,9 +82,9 @@ fn plan_lines(node: &str, plan: &Replacement, names: &NodeNames) -> Vec<String> 
             .map(|(target, count)| format!("  move {} to node {}", groups(count), names.name(target.0))),
     );
     if !plan.unassigned.is_empty() {
-        let left = groups(plan.unassigned.len() as u64);
+        let unassigned = groups(plan.unassigned.len() as u64);
         lines.push(format!(
-            "! cannot move {left}: this needs a node that has no replica of the group, and a complete replica to copy \
+            "! cannot move {unassigned}: this needs a node that has no replica of the group, and a complete replica to copy \
              from"
         ));
     }
