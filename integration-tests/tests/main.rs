@@ -23,12 +23,15 @@ mod failures;
 #[cfg(test)]
 mod files;
 #[cfg(test)]
+mod fsck;
+#[cfg(test)]
 mod guides;
 #[cfg(test)]
 mod lossy_disk;
 #[cfg(test)]
 mod mount;
 #[cfg(test)]
+mod node_names;
 mod paths;
 #[cfg(test)]
 mod power;

@@ -9,7 +9,7 @@ use restore::{RestoreError, TargetError};
 use runtime::FileError;
 use site::SiteError;
 use thiserror::Error;
-use types::{Epoch, ErrorKind, NodeId};
+use types::{Epoch, ErrorKind};
 
 use crate::exit::{Exit, Signal};
 
@@ -20,7 +20,7 @@ pub enum CliError {
     #[error(transparent)]
     Client(#[from] ClientError),
     /// An error prefixed with the path or resource that it concerns.
-    #[error("{path}: {source}")]
+    #[error("{path}: {}", without_action(source))]
     At { path: String, source: Box<CliError> },
     /// I/O on one of the CLI's own files, such as the configuration.
     #[error(transparent)]
@@ -85,10 +85,13 @@ pub enum CliError {
         "node {node} has the only replica of {}, and replacing it would lose data: bring it back online until \
          `holdfast cluster status` shows no missing replicas, or use --accept-loss", plural(*blocks, "block")
     )]
-    LastReplicas { node: NodeId, blocks: u64 },
+    LastReplicas { node: String, blocks: u64 },
     /// Some items failed. Each failure has already been printed.
     #[error("{} failed; see above", plural(*failed, what))]
     Partial { failed: u64, what: &'static str },
+    /// Every upload failure was caused by a quota. Each has already been printed.
+    #[error("{} could not be written: quota exceeded", plural(*failed, "file"))]
+    OverQuota { failed: u64 },
     /// Every restore failure was caused by repository damage. Each has already been printed.
     #[error(
         "{} could not be restored because the repository is damaged: run `holdfast repo check` for details",
@@ -158,6 +161,7 @@ impl CliError {
             Self::Site(error) => error.kind().into(),
             Self::Kit { source, .. } => source.kind().into(),
             Self::Damaged { .. } => Exit::Corrupt,
+            Self::OverQuota { .. } => Exit::OverQuota,
             Self::DamageFound { .. } => Exit::DamageFound,
             Self::Local { source, .. } => exit_of(source.kind()),
             Self::Configuration { .. } | Self::NoCluster { .. } | Self::Usage { .. } | Self::Passphrase { .. } => {
@@ -200,6 +204,7 @@ impl CliError {
             Self::Partial { .. } => "partial",
             Self::PartialBackup { .. } => "partial_backup",
             Self::Damaged { .. } => "damaged",
+            Self::OverQuota { .. } => "over_quota",
             Self::Job { .. } => "job",
             Self::Unhealthy { .. } => "unhealthy",
             Self::Passphrase { .. } => "passphrase",
@@ -240,6 +245,14 @@ fn exit_of_repository(error: &RepoError) -> Exit {
             Exit::WrongKey
         }
         error => error.kind().into(),
+    }
+}
+
+/// Formats an error that follows a path, where "cannot ACTION" would repeat the command or the cluster's own message.
+fn without_action(error: &CliError) -> String {
+    match error {
+        CliError::Client(ClientError::Rejected { failure, .. }) => failure.to_string(),
+        error => error.to_string(),
     }
 }
 

@@ -3,10 +3,11 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use blockstore::{BlockStore, BlockStoreError, NewBlock, Options};
 use lossyfs::Mount;
+use parking_lot::Mutex;
 use runtime::{FileHook, FileOperation, Files, Seed};
 use testkit::power::{Disk, Recorder};
 use types::BlockId;
@@ -68,7 +69,7 @@ async fn volume_opens_with_corrupt_sst() {
 #[tokio::test]
 async fn online_index_corruption_is_reported_and_repaired() {
     let (dir, disk, all) = (Dir::new(), Arc::new(Failing::default()), many_blocks());
-    let store = dir.open_watched(disk.clone()).await;
+    let store = dir.open_with_hook(disk.clone()).await;
     store.put(all.clone()).await.unwrap();
     // Force a reopen, which flushes the index to an SST file.
     disk.set(Some((FileOperation::Write, EIO)));
@@ -111,14 +112,14 @@ struct CapturedDisk {
 impl CapturedDisk {
     /// Returns and clears the captured states.
     fn take(&self) -> Vec<Disk> {
-        std::mem::take(&mut self.disks.lock().unwrap())
+        std::mem::take(&mut self.disks.lock())
     }
 }
 
 impl FileHook for CapturedDisk {
     fn before(&self, operation: FileOperation, _path: &Path) -> io::Result<()> {
         if matches!(operation, FileOperation::Sync | FileOperation::PunchHole | FileOperation::Remove) {
-            self.disks.lock().unwrap().push(self.mount.disk());
+            self.disks.lock().push(self.mount.disk());
         }
         Ok(())
     }

@@ -91,7 +91,7 @@ fn node_id_is_stable_and_incarnation_increases() {
     assert_ne!(first, second);
     let start = |fixture: &mut Fixture, node| match register(
         fixture,
-        Registration::StartNode { node, address: "n:1".into() },
+        Registration::StartNode { node, name: "node".to_owned(), address: "n:1".into() },
     ) {
         Ok(Outcome::Incarnation(incarnation)) => incarnation,
         other => panic!("{other:?}"),
@@ -101,8 +101,33 @@ fn node_id_is_stable_and_incarnation_increases() {
     assert_eq!(fixture.view().node(second).unwrap().address, "n:1");
     let fingerprint = fixture.view().node(second).unwrap().key_fingerprint;
     assert_eq!(fixture.view().node_by_fingerprint(&fingerprint).unwrap().unwrap().id, second);
-    let missing = register(&mut fixture, Registration::StartNode { node: NodeId(99), address: String::new() });
+    let missing = register(
+        &mut fixture,
+        Registration::StartNode { node: NodeId(99), name: "node".to_owned(), address: String::new() },
+    );
     assert_eq!(missing, Err(OperationError::NoNode { node: NodeId(99) }));
+    fixture.check();
+}
+
+#[test]
+fn node_ids_are_sequential() {
+    let mut fixture = Fixture::new();
+    for number in 1..=3 {
+        fixture.tick(5);
+        assert_eq!(fixture.add_node(number.into()), NodeId(number));
+        assert_eq!(fixture.add_node(1), NodeId(1), "a retry allocates no id");
+    }
+    fixture.check();
+}
+
+#[test]
+fn job_ids_are_sequential_and_never_reused() {
+    let (mut fixture, site, policy) = prepared();
+    start(&mut fixture, PolicyId(99)).unwrap_err();
+    assert_eq!(back_up(&mut fixture, policy, None).id, JobId(1));
+    register(&mut fixture, Registration::DeletePolicy { policy }).unwrap();
+    let policy = add_policy(&mut fixture, site).id;
+    assert_eq!(start(&mut fixture, policy).unwrap().id, JobId(2));
     fixture.check();
 }
 
@@ -117,7 +142,8 @@ fn pool_is_formed_once() {
     assert_eq!(fixture.view().pools().unwrap().len(), 1);
     assert_eq!(fixture.view().pools().unwrap()[0].replicas, 3);
     assert_eq!(fixture.view().placement_groups().unwrap().len(), 6);
-    let empty = NewNode { address: "n9".into(), volumes: Vec::new(), key_fingerprint: "9".into() };
+    let empty =
+        NewNode { name: "node".to_owned(), address: "n9".into(), volumes: Vec::new(), key_fingerprint: "9".into() };
     register(&mut fixture, Registration::AddNode(empty)).unwrap();
 }
 
@@ -204,7 +230,7 @@ fn pinned_old_base_is_deleted_with_last_pin() {
 #[test]
 fn user_snapshot_name_does_not_block_backup() {
     let (mut fixture, _, policy) = prepared();
-    for name in ["backup-daily-1", "backup-daily-2"] {
+    for name in ["backup-daily-1", "backup-daily-1-job-1"] {
         fixture.change(types::Change::CreateSnapshot { name: name.into() }).unwrap();
     }
     assert_eq!(start(&mut fixture, policy).unwrap().epoch, Epoch(1));

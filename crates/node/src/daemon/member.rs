@@ -13,6 +13,7 @@ use cluster::time::ClockTracker;
 use cluster::{ClusterError, ReplicatedState};
 use parking_lot::Mutex;
 use runtime::Tasks;
+use tokio::sync::Semaphore;
 use types::{ErrorKind, NodeId};
 use wire::{Failure, code};
 
@@ -32,6 +33,8 @@ pub struct Member {
     pub metadata_space: MetadataSpace,
     /// Caches that the first pool exists; pools are never deleted.
     pub is_formed: AtomicBool,
+    /// Admits one `fsck` at a time.
+    pub fsck_slot: Arc<Semaphore>,
 
     pub volumes: Arc<Volumes>,
     pub reader: BlockReader,
@@ -53,8 +56,8 @@ pub struct Member {
     /// The join tokens that this node has issued.
     pub tokens: Mutex<TokenStore>,
 
-    /// The backup runner, once this process has an incarnation.
-    pub backups: Arc<OnceLock<backup::Handle>>,
+    /// Set once this process has an incarnation and runs backups.
+    pub backups: Arc<OnceLock<backup::BackupContext>>,
 }
 
 impl Member {

@@ -1,18 +1,19 @@
 //! Test implementations of the traits in a node's backup context.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use backup::{
-    BlockReadError, BlockSource, Handle, Keys, PeerError, Peers, PullRequest, PullResponse, Report, Reservation, Sites,
-    State, StateError,
+    BackupContext, BlockReadError, BlockSource, Keys, Options, PeerError, Peers, PullRequest, PullResponse, Report,
+    Reservation, Sites, State, StateError, Work,
 };
 use blockstore::BlockStore;
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use namespace::{Entry, Store, View};
+use parking_lot::Mutex;
 use repo::{NewKeys, WriterKeys};
 use site::Site;
 use types::{
@@ -43,7 +44,22 @@ pub struct Shared {
     pub faults: Faults,
 }
 
+/// What a running node serves to its peers.
+#[derive(Clone)]
+pub struct Handle {
+    pub context: BackupContext,
+    pub options: Options,
+    pub work: Arc<dyn Work>,
+}
+
+/// A fault-injecting connection from a worker's node to a coordinator.
+struct Link {
+    from: Node,
+    coordinator: NodeId,
+}
+
 /// One node's view of the shared state.
+#[derive(Clone)]
 pub struct Node {
     pub(super) id: NodeId,
     pub(super) shared: Arc<Shared>,
@@ -51,7 +67,7 @@ pub struct Node {
 
 impl Shared {
     pub fn try_apply(&self, operation: Operation) -> Result<Outcome, OperationError> {
-        let mut index = self.applied.lock().unwrap();
+        let mut index = self.applied.lock();
         *index += 1;
         let proposed_at = Timestamp { seconds: 1_700_000_000 + index.cast_signed(), nanoseconds: 0 };
         let batch = Some(Batch { proposed_at, requests: vec![Request { key: None, author: None, operation }] });
@@ -68,9 +84,9 @@ impl Shared {
         self.store.view().unwrap()
     }
 
-    /// Freezes the local view from the first report until the commit is fixed.
+    /// Freezes the local view from the first report until the commit is prepared.
     fn lag_at(&self, operation: &JobOperation) {
-        let mut lagging = self.lagging.lock().unwrap();
+        let mut lagging = self.lagging.lock();
         match operation {
             JobOperation::Report { .. } if self.lags.load(Ordering::Relaxed) && lagging.is_none() => {
                 *lagging = Some(self.view());
@@ -83,10 +99,10 @@ impl Shared {
     fn handle(&self, node: NodeId) -> Result<Handle, PeerError> {
         let reason = "node is down".to_owned();
         let down = PeerError { node, kind: ErrorKind::Unavailable, reason };
-        if self.dead.lock().unwrap().contains(&node) {
+        if self.dead.lock().contains(&node) {
             return Err(down);
         }
-        let handles = self.handles.lock().unwrap();
+        let handles = self.handles.lock();
         handles.iter().find(|(id, _)| *id == node).map(|(_, handle)| handle.clone()).ok_or(down)
     }
 }
@@ -118,7 +134,7 @@ impl State for Node {
     }
 
     fn view(&self) -> Result<View, StateError> {
-        match &*self.shared.lagging.lock().unwrap() {
+        match &*self.shared.lagging.lock() {
             Some(view) => Ok(view.clone()),
             None => Ok(self.shared.store.view()?),
         }
@@ -129,28 +145,31 @@ impl State for Node {
     }
 }
 
+#[tonic::async_trait]
+impl Work for Link {
+    async fn pull(&self, pull: PullRequest) -> Result<PullResponse, PeerError> {
+        let response = self.from.reach(self.coordinator)?.work.pull(pull).await?;
+        let reason = "response dropped".to_owned();
+        let lost = PeerError { node: self.coordinator, kind: ErrorKind::Unavailable, reason };
+        if self.from.shared.faults.is_delivered(self.from.id, &response) { Ok(response) } else { Err(lost) }
+    }
+
+    async fn report(&self, report: Report) -> Result<(), PeerError> {
+        if self.from.shared.faults.rejects(self.from.id, &report) {
+            let reason = "injected rejection".to_owned();
+            return Err(PeerError { node: self.coordinator, kind: ErrorKind::InvalidRequest, reason });
+        }
+        self.from.reach(self.coordinator)?.work.report(report).await
+    }
+
+    async fn reserve(&self, reservation: Reservation) -> Result<Duration, PeerError> {
+        self.from.reach(self.coordinator)?.work.reserve(reservation).await
+    }
+}
+
 impl Peers for Node {
-    fn pull(&self, coordinator: NodeId, pull: PullRequest) -> BoxFuture<'_, Result<PullResponse, PeerError>> {
-        Box::pin(async move {
-            let pulled = self.reach(coordinator)?.pull(pull).await?;
-            let reason = "response dropped".to_owned();
-            let lost = PeerError { node: coordinator, kind: ErrorKind::Unavailable, reason };
-            if self.shared.faults.is_delivered(self.id, &pulled) { Ok(pulled) } else { Err(lost) }
-        })
-    }
-
-    fn report(&self, coordinator: NodeId, report: Report) -> BoxFuture<'_, Result<(), PeerError>> {
-        Box::pin(async move {
-            if self.shared.faults.rejects(self.id, &report) {
-                let reason = "injected rejection".to_owned();
-                return Err(PeerError { node: coordinator, kind: ErrorKind::InvalidRequest, reason });
-            }
-            self.reach(coordinator)?.report(report).await
-        })
-    }
-
-    fn reserve(&self, coordinator: NodeId, reservation: Reservation) -> BoxFuture<'_, Result<Duration, PeerError>> {
-        Box::pin(async move { self.reach(coordinator)?.reserve(reservation) })
+    fn work(&self, coordinator: NodeId) -> Result<Box<dyn Work>, PeerError> {
+        Ok(Box::new(Link { from: self.clone(), coordinator }))
     }
 
     fn has_keys(&self, node: NodeId, _: types::Site) -> BoxFuture<'_, Result<bool, PeerError>> {
@@ -158,11 +177,14 @@ impl Peers for Node {
     }
 
     fn site_problem(&self, node: NodeId, site: types::Site) -> BoxFuture<'_, Result<Option<String>, PeerError>> {
-        Box::pin(async move { Ok(self.reach(node)?.site_problem(&site).await) })
+        Box::pin(async move {
+            let Handle { context, options, .. } = self.reach(node)?;
+            Ok(context.site_problem(&site, &options).await)
+        })
     }
 
     fn is_alive(&self, node: NodeId) -> bool {
-        !self.shared.dead.lock().unwrap().contains(&node)
+        !self.shared.dead.lock().contains(&node)
     }
 }
 
@@ -193,7 +215,7 @@ impl Keys for Node {
 impl Sites for Node {
     fn open(&self, _: &types::Site) -> Result<Site, site::SiteError> {
         self.shared.faults.wait_for_mount(self.id);
-        let own = self.shared.sites_of.lock().unwrap().get(&self.id).cloned();
-        Ok(own.unwrap_or_else(|| self.shared.site.lock().unwrap().clone()))
+        let own = self.shared.sites_of.lock().get(&self.id).cloned();
+        Ok(own.unwrap_or_else(|| self.shared.site.lock().clone()))
     }
 }

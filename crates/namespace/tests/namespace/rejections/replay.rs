@@ -26,16 +26,16 @@ const GOLDEN_DIGEST: &str = "68408d7fce4a66b67a9d8df003ab62074dcbcbf800e1011697e
 
 /// Rejections that need tens of thousands of files, links, locks or sessions. Other tests cover their encoding.
 const TOO_EXPENSIVE: [&str; 6] =
-    ["TooDeep", "TooManyHolds", "TooManyLinks", "TooManyLocks", "TooManyLocksOfSession", "TooManySessions"];
+    ["TooDeep", "TooManyOpenHandles", "TooManyLinks", "TooManyLocks", "TooManyLocksOfSession", "TooManySessions"];
 
 /// Reason codes that are too expensive to trigger, or occur only in reads or a corrupt state.
 const UNCOVERED_CODES: [(&str, &str); 7] = [
     ("Quantity", "too_many_extents_replaced"),
     ("Quantity", "too_many_snapshots"),
-    ("Quantity", "base_too_young"),
+    ("Quantity", "base_too_new"),
     ("RecordKind", "pool"),
     ("RecordKind", "file"),
-    ("UseKind", "cuts"),
+    ("UseKind", "truncations"),
     ("CommitPart", "base"),
 ];
 
@@ -101,7 +101,12 @@ impl Replay {
 
     fn form_pool(&mut self) {
         let nodes: Vec<NodeId> = (1..=3).map(|number| self.fixture.add_node(number)).collect();
-        let empty = NewNode { address: "n4:7000".into(), volumes: Vec::new(), key_fingerprint: "4".into() };
+        let empty = NewNode {
+            name: "node".to_owned(),
+            address: "n4:7000".into(),
+            volumes: Vec::new(),
+            key_fingerprint: "4".into(),
+        };
         let Outcome::Node(empty) = self.done(Operation::Register(Registration::AddNode(empty))) else { panic!() };
         let form = |replicas, groups, nodes: &[NodeId]| {
             Operation::Register(Registration::FormPool { replicas, groups, nodes: nodes.to_vec() })

@@ -1,11 +1,13 @@
-//! Services that nodes call on each other.
+//! Services that nodes call on each other. The `Work` service is in the `backup` crate.
 
 pub mod enrolment;
 mod keys;
+mod liveness;
 mod raft;
-mod work;
+mod replicas;
 
 pub use self::enrolment::EnrolmentService;
 pub use self::keys::KeysService;
+pub use self::liveness::LivenessService;
 pub use self::raft::RaftService;
-pub use self::work::WorkService;
+pub use self::replicas::ReplicasService;
