@@ -89,7 +89,8 @@ async fn connect(invocation: &Invocation, timeout: Duration) -> Result<Arc<Vfs>,
         }
     }
     let client =
-        Client::connect(Options { retry_timeout: timeout, ..Options::new(endpoints, invocation.tasks.clone()) }).await?;
+        Client::connect(Options { retry_timeout: timeout, ..Options::new(endpoints, invocation.tasks.clone()) })
+            .await?;
     let host = rustix::system::uname().nodename().to_string_lossy().into_owned();
     let label = format!("mount on {host}, process {}", std::process::id());
     Ok(Vfs::new(client, label, Clock::real(), invocation.tasks.clone()).await?)

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use futures::StreamExt as _;
 use runtime::blocking;
-use types::{Change, Content, Extent, Lin, NewExtent, Revision, FileExtent, SnapshotId, Tail, Timestamp};
+use types::{Change, Content, Extent, FileExtent, Lin, NewExtent, Revision, SnapshotId, Tail, Timestamp};
 
 use crate::blocks::put::{PlainBlock, chunk};
 use crate::{Client, ClientError, Parts, Piece, PlacementKey, Session, StoredContent};

@@ -14,7 +14,7 @@ use parking_lot::Mutex;
 use quick_cache::sync::{Cache, DefaultLifecycle};
 use quick_cache::{DefaultHashBuilder, OptionsBuilder, Weighter};
 use runtime::OnError;
-use types::{BlockId, Extent, Lin, FileExtent};
+use types::{BlockId, Extent, FileExtent, Lin};
 use wire::code;
 
 use super::FileHandle;
