@@ -3,6 +3,7 @@
 mod clients;
 mod failures;
 mod posix;
+mod samba;
 
 use std::fs::{self, OpenOptions, Permissions};
 use std::io::{BufRead as _, BufReader};
