@@ -42,7 +42,7 @@ fn detects_removed_directory_with_entries() {
 fn detects_handle_index_mismatch() {
     let fixture = Fixture::new();
     let open = OpenKey { lin: fixture.held, session: fixture.session };
-    let reason = "pin is missing from the session row";
+    let reason = "handle is missing from the session index";
     fixture.assert_detects(|rows| rows.delete::<SessionHandle>(&open.reversed()), Family::Open, reason);
     fixture.assert_detects(
         |rows| rows.delete::<SessionHandle>(&open.reversed()),

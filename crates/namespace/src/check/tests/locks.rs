@@ -42,7 +42,7 @@ fn detects_lock_index_mismatch() {
     let owner = owner(&fixture);
     let key = LockKey { owner, start: 10 };
     let unknown = |rows: &mut Rows<'_>| rows.delete::<Locked>(&owner.locked());
-    fixture.assert_detects(unknown, Family::Lock, "pin is missing from the session row");
+    fixture.assert_detects(unknown, Family::Lock, "lock is missing from the session index");
     fixture.assert_detects(unknown, Family::Session, "lock count is wrong: found 0");
     fixture.assert_detects(|rows| rows.delete::<Locks>(&key), Family::Locked, "session has no such lock");
     fixture.assert_detects(|rows| rows.delete::<Locks>(&key), Family::Session, "lock count is wrong: found 0");
