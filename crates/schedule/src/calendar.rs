@@ -35,7 +35,8 @@ enum Slots {
 impl Calendar {
     /// Parses `@every DURATION`, or a crontab(5) expression with an optional leading seconds field.
     ///
-    /// As in Vixie cron, a fixed time that a DST change skips runs right after the gap, and one that it repeats runs once.
+    /// As in Vixie cron, a fixed time that a DST change skips runs right after the gap, and one that it repeats runs
+    /// once.
     ///
     /// # Errors
     /// [`SpecError::Expression`], also for a date that never occurs.

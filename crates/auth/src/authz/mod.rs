@@ -3,8 +3,9 @@
 //! TLS verifies a client's certificate chain before any request is read. A client without a certificate, such as a
 //! joining node, is [`Caller::Anonymous`] and may call only public methods.
 //!
-//! A node's certificate must also match the key in its node record, which shuts out removed and replaced nodes. A node
-//! that may simply be newer than the local state is admitted, because it could be the leader that delivers that state.
+//! A node's certificate must also match the key in its node record. Node records are never deleted, so reassigning a
+//! node's replicas does not revoke its access. A node that may simply be newer than the local state is admitted,
+//! because it could be the leader that delivers that state.
 
 mod rejection_log;
 mod role_policy;

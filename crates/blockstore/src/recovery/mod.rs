@@ -8,7 +8,7 @@
 //! # Undetectable loss
 //!
 //! Indexed blocks in missing or truncated segments are quarantined, but other losses leave no trace. On power failure a
-//! disk may drop writes that it reported as synced; if the cut falls on a record boundary, the log looks intact. So
+//! disk may drop writes that it reported as synced; if the log then ends on a record boundary, it looks intact. So
 //! unless the volume was closed cleanly and its log still ends where it did then, it is marked as needing
 //! reconciliation with the replicated state.
 

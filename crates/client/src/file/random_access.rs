@@ -47,7 +47,8 @@ impl Client {
     /// Fetches and verifies the bytes of one extent.
     ///
     /// # Errors
-    /// The code `no_block` if the block has been garbage-collected: list the extents again. `Corrupt` if verification fails.
+    /// The code `no_block` if the block has been garbage-collected: list the extents again.
+    /// `Corrupt` if verification fails.
     pub async fn read_extent(&self, lin: Lin, extent: Extent) -> Result<Bytes, ClientError> {
         let offset = extent.offset;
         let piece = self.fetch(lin, vec![FileExtent::Block(extent)]).await?.pop();

@@ -1,10 +1,11 @@
 //! Evicts clients that hold locks and have stopped sending requests.
 //!
-//! A session's lease is long, so that a suspended laptop keeps its open files, but other clients cannot wait that long for
-//! a lock. The leader therefore closes a session with locks once it has made no request for [`LOCK_LEASE`].
+//! A session's lease is long, so that a suspended laptop keeps its open files, but other clients cannot wait that long
+//! for a lock. The leader therefore closes a session with locks once its low-water mark has not advanced for
+//! [`LOCK_LEASE`].
 //!
-//! Idleness is counted in consecutive linearizable reads rather than in time. A period without a quorum, in which clients
-//! cannot renew, does not count, and a new leader starts from zero.
+//! Idleness is counted in consecutive linearizable reads rather than in time. A period without a quorum, in which
+//! clients cannot renew, does not count, and a new leader starts from zero.
 
 use std::collections::BTreeMap;
 use std::mem;

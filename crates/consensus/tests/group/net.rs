@@ -175,7 +175,7 @@ impl Net {
         self.state.lock().rates.insert(node, bytes_per_second);
     }
 
-    /// Returns whether the allowance of snapshot messages is used up.
+    /// Returns whether the limit on snapshot messages has been reached.
     pub fn snapshots_are_blocked(&self) -> bool {
         self.state.lock().snapshot_messages == Some(0)
     }

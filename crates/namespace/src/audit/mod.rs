@@ -5,8 +5,8 @@
 //! would double their cost.
 //!
 //! **Retries.** A session request returns its cached result (rule P3) and writes no second record. Admin requests have
-//! no session but carry a request id; a retry with the same id, principal and action returns the original result. Notes
-//! are always recorded, so that an action cannot be hidden by reusing a request id.
+//! no session but carry a request id; a retry with the same id, principal and action returns the original result.
+//! [`Operation::Audit`] events are always recorded, so that an action cannot be hidden by reusing a request id.
 //!
 //! **Retention.** Beyond [`RECORDS_MAX`] or [`BYTES_MAX`], each new record prunes the oldest ones. The progress row
 //! counts what was pruned.
@@ -131,7 +131,7 @@ fn bounded(author: Author) -> Author {
     Author { principal, request_id: author.request_id.map(name), ..author }
 }
 
-/// Truncates text to `length_max` bytes, marking the cut with an ellipsis.
+/// Truncates text to `length_max` bytes, ending it with an ellipsis.
 fn truncated(mut text: String, length_max: usize) -> String {
     const ELLIPSIS: &str = "…";
     if text.len() > length_max {

@@ -1,7 +1,7 @@
 //! The standard gRPC services: server reflection and health checking.
 //!
-//! A node is `SERVING` from the moment it runs as a cluster member until it starts to shut down. This says nothing about
-//! quorum or disks; `Cluster.Status` reports those.
+//! A node is `SERVING` from the moment it runs as a cluster member until it starts to shut down. This says nothing
+//! about quorum or disks; `Cluster.Status` reports those.
 
 use std::sync::Arc;
 
