@@ -460,7 +460,7 @@ mod tests {
         let missing: Vec<_> = Family::ALL.into_iter().filter(|family| !families.contains(&family.tag())).collect();
         assert_eq!(missing, []);
         // The key follows the family tag and the key length.
-        for key in ["format", "progress", "comparison"] {
+        for key in ["format", "progress", "consistency_check"] {
             let has_key = |row: &Vec<u8>| row[0] == Family::Meta.tag() && row[2..].starts_with(key.as_bytes());
             assert!(rows.iter().any(has_key), "{key}");
         }
