@@ -78,7 +78,7 @@ async fn log_records_bootstrap_tokens_and_rejections() {
     let user = Principal::User(rustix::process::getuid().as_raw());
     let certified = &records(&client, "admin.certify").await[0];
     assert_eq!((principal_of(certified), certified.resource.as_str()), (user.clone(), "test"));
-    let tokens = records(&client, "token.make").await;
+    let tokens = records(&client, "token.create").await;
     let nodes = records(&client, "node.add").await;
     assert_eq!((tokens.len(), nodes.len()), (1, 2), "{tokens:?} {nodes:?}");
     assert_eq!(

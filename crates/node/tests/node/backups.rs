@@ -38,5 +38,5 @@ async fn job_needs_exported_kit_and_can_be_cancelled() {
     assert_eq!(done.totals.lins_in_set, 1);
     let late = client.cancel_job(job.id).await.unwrap_err();
     assert_eq!(late.kind(), ErrorKind::Conflict);
-    assert!(late.to_string().contains("it has ended"), "{late}");
+    assert!(late.to_string().contains("already finished"), "{late}");
 }
