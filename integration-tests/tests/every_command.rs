@@ -142,7 +142,8 @@ fn every_command_succeeds_and_prints_json() {
         }
         ran.insert(command);
     }
-    let missing: Vec<_> = all.into_iter().filter(|command| !ran.contains(command)).collect();
+    // `mount` does not return, and has its own tests.
+    let missing: Vec<_> = all.into_iter().filter(|command| !ran.contains(command) && command != "mount").collect();
     assert_eq!(missing, [] as [String; 0], "commands without a step");
     for copy in ["monday/file", "one/second", "all/a/b/second"] {
         assert_eq!(fs::read(cluster.path(copy)).unwrap(), b"content", "{copy}");

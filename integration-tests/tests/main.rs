@@ -32,6 +32,7 @@ mod lossy_disk;
 mod mount;
 #[cfg(test)]
 mod node_names;
+#[cfg(test)]
 mod paths;
 #[cfg(test)]
 mod power;

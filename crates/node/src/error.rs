@@ -88,7 +88,7 @@ impl From<NodeError> for Failure {
             NodeError::MissingSecret { .. } => (ErrorKind::Corrupt, "missing_secret"),
             NodeError::Identity(error) => (error.kind(), "identity"),
             NodeError::Token(error) => (error.kind(), "bad_token"),
-            NodeError::TokenStore(error) => (error.kind(), "token_refused"),
+            NodeError::TokenStore(error) => (error.kind(), "token_rejected"),
             NodeError::Pinned { source } => (source.kind(), "cluster_not_found"),
             NodeError::Pki(error) => (error.kind(), "node"),
             NodeError::Config(error) => (error.kind(), "node"),

@@ -17,6 +17,7 @@ pub struct DirectoryReader {
 
 struct Page {
     position: usize,
+    stamp: Stamp,
     entries: Vec<DirectoryEntry>,
     is_last: bool,
 }
@@ -45,18 +46,30 @@ impl DirectoryReader {
     /// # Errors
     /// `ENOTDIR`, or `ESTALE` if the directory has been deleted.
     pub async fn read(&mut self, vfs: &Vfs, position: usize) -> Result<&[DirectoryEntry]> {
+        self.discard_stale_page(vfs, position);
         let covers =
             |page: &Page| page.position <= position && (position < page.position + page.entries.len() || page.is_last);
         while !self.page.as_ref().is_some_and(covers) {
             self.page_starts.retain(|(start, _)| *start <= position);
             let (start, after) = self.page_starts.last().cloned().unwrap_or_default();
+            let stamp = vfs.attributes.stamp();
             let (entries, more) = vfs.list(self.node, after.as_ref()).await?;
             if let Some(last) = entries.last() {
                 self.page_starts.push((start + entries.len(), Some(last.name.clone())));
             }
-            self.page = Some(Page { position: start, is_last: !more || entries.is_empty(), entries });
+            self.page = Some(Page { position: start, stamp, is_last: !more || entries.is_empty(), entries });
         }
         Ok(self.page.as_ref().and_then(|page| page.entries.get(position - page.position..)).unwrap_or_default())
+    }
+
+    /// Arranges to resume at `position` if the directory may have changed, so that removed names are not returned.
+    fn discard_stale_page(&mut self, vfs: &Vfs, position: usize) {
+        let Some(page) = self.page.take_if(|page| !vfs.attributes.is_fresh(self.node.lin, page.stamp)) else { return };
+        let previous = position.checked_sub(page.position + 1).and_then(|index| page.entries.get(index));
+        if let Some(previous) = previous {
+            self.page_starts.retain(|(start, _)| *start < position);
+            self.page_starts.push((position, Some(previous.name.clone())));
+        }
     }
 }
 
@@ -72,7 +85,7 @@ impl Vfs {
     /// Returns one page of entries, and whether more follow.
     async fn list(&self, directory: Node, after: Option<&Name>) -> Result<(Vec<DirectoryEntry>, bool)> {
         if directory.view == View::SnapshotList {
-            return Ok((self.list_snapshots(directory.lin).await?, false));
+            return Ok((self.list_snapshots(directory.lin, after).await?, false));
         }
         let stamp = self.attributes.stamp();
         let (entries, more) = self.client.read_directory(directory.lin, after, directory.snapshot()).await?;
@@ -83,11 +96,11 @@ impl Vfs {
         Ok((entries.into_iter().map(entry).collect::<Result<_>>()?, more))
     }
 
-    /// Lists the snapshots in which a directory exists.
-    async fn list_snapshots(&self, directory: Lin) -> Result<Vec<DirectoryEntry>> {
+    /// Lists the snapshots in which a directory exists, sorted by name.
+    async fn list_snapshots(&self, directory: Lin, after: Option<&Name>) -> Result<Vec<DirectoryEntry>> {
         let mut entries = Vec::new();
         for snapshot in self.live_snapshots().await? {
-            let Ok(name) = Name::new(snapshot.name) else { continue };
+            let Some(name) = Name::new(snapshot.name).ok().filter(|name| Some(name) > after) else { continue };
             let stamp = self.attributes.stamp();
             match self.stat(Node { lin: directory, view: View::Snapshot(snapshot.id) }).await {
                 Ok(Stat { node, attributes, .. }) => entries.push(DirectoryEntry { name, node, attributes, stamp }),
@@ -95,6 +108,7 @@ impl Vfs {
                 Err(error) => return Err(error),
             }
         }
+        entries.sort_by(|one, other| one.name.cmp(&other.name));
         Ok(entries)
     }
 

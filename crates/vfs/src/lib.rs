@@ -74,7 +74,7 @@ impl Vfs {
         tasks: Tasks,
     ) -> Result<Arc<Self>, client::ClientError> {
         let vfs = Arc::new(Self {
-            sessions: Sessions::open(&client, label).await?,
+            sessions: Sessions::open(&client, label, clock.clone()).await?,
             attributes: TtlCache::new(&clock, ATTRIBUTE_CACHE_BYTES, |_| 0),
             xattrs: TtlCache::new(&clock, XATTR_CACHE_BYTES, xattr::heap_size),
             extents: TtlCache::new(&clock, EXTENT_CACHE_BYTES, |(_, map)| file::heap_size(map)),
@@ -86,7 +86,7 @@ impl Vfs {
             tasks,
         });
         vfs.tasks.spawn("write-back", OnError::Log, Arc::clone(&vfs).write_back_periodically());
-        vfs.tasks.spawn("lock lease", OnError::Log, Arc::clone(&vfs).renew_lock_lease());
+        vfs.tasks.spawn("keepalive", OnError::Log, Arc::clone(&vfs).keep_alive());
         Ok(vfs)
     }
 
@@ -95,6 +95,7 @@ impl Vfs {
     /// # Errors
     /// Buffered data could not be committed, or the cluster is unreachable.
     pub async fn shutdown(&self) -> Result<()> {
+        self.sessions.begin_close();
         let flushed = self.flush_all().await;
         flushed.and(self.sessions.close().await)
     }

@@ -145,9 +145,12 @@ impl Vfs {
     pub async fn rename(&self, from: (Node, Name), to: (Node, Name), mode: RenameMode) -> Result<()> {
         let (from_parent, to_parent) = (from.0.writable()?, to.0.writable()?);
         let (source, target) = tokio::try_join!(self.entry_lin(from.0, &from.1), self.entry_lin(to.0, &to.1))?;
-        if let Some(source) = source {
-            // Replacing a file by renaming another over it must not expose an empty file after a crash.
-            self.write_back_node(Node::head(source)).await;
+        // A file must not be replaced by one whose data is still buffered, or could not be committed.
+        if let Some(source) = source
+            && let Some(error) = self.write_back_node(Node::head(source)).await
+            && target.is_some()
+        {
+            return Err(error);
         }
         self.mark_unlinked(target);
         let affected: Vec<_> = [from_parent, to_parent].into_iter().chain(source).chain(target).collect();

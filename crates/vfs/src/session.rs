@@ -3,9 +3,13 @@
 //! A lease expires when the client has been suspended or partitioned for too long. Open files remain usable by LIN in the
 //! new session, but locks are lost; see [`crate::FileHandle`].
 
+use std::sync::atomic::{AtomicBool, Ordering};
+
 use client::{Client, ClientError, Session};
 use parking_lot::Mutex;
-use types::{Attributes, Change, Outcome, SessionId};
+use runtime::Clock;
+use rustix::io::Errno;
+use types::{Attributes, Change, LOCK_LEASE, Outcome, SessionId};
 use wire::code;
 
 use crate::{Result, Vfs};
@@ -13,11 +17,18 @@ use crate::{Result, Vfs};
 pub struct Sessions {
     label: String,
     current: Mutex<Session>,
+    clock: Clock,
+    closing: AtomicBool,
 }
 
 impl Sessions {
-    pub async fn open(client: &Client, label: String) -> Result<Self, ClientError> {
-        Ok(Self { current: Mutex::new(client.open_session(&label).await?), label })
+    pub async fn open(client: &Client, label: String, clock: Clock) -> Result<Self, ClientError> {
+        Ok(Self {
+            current: Mutex::new(client.open_session(&label).await?),
+            label,
+            clock,
+            closing: AtomicBool::new(false),
+        })
     }
 
     pub fn id(&self) -> SessionId {
@@ -29,16 +40,20 @@ impl Sessions {
     where
         F: Future<Output = Result<T, ClientError>>,
     {
-        let session = self.current.lock().clone();
+        let (session, started) = (self.current.lock().clone(), self.clock.now());
         match Box::pin(operation(session.clone())).await {
             Err(error) if error.code() == code::NO_SESSION => {
-                Ok(Box::pin(operation(self.replace(&session).await?)).await?)
+                // After a long series of retries, an early one may have been applied before the session expired.
+                let may_have_applied = self.clock.now() - started > LOCK_LEASE / 2;
+                let session = self.replace(&session).await?;
+                if may_have_applied { Err(error.into()) } else { Ok(Box::pin(operation(session)).await?) }
             }
             result => Ok(result?),
         }
     }
 
     async fn replace(&self, expired: &Session) -> Result<Session> {
+        self.ensure_open()?;
         let new = expired.client().open_session(&self.label).await?;
         let mut current = self.current.lock();
         if current.id() == expired.id() {
@@ -46,6 +61,16 @@ impl Sessions {
             *current = new;
         }
         Ok(current.clone())
+    }
+
+    /// Makes [`Self::ensure_open`] fail from now on.
+    pub fn begin_close(&self) {
+        self.closing.store(true, Ordering::SeqCst);
+    }
+
+    /// Fails with `ENOTCONN` once the client is shutting down.
+    pub fn ensure_open(&self) -> Result<()> {
+        if self.closing.load(Ordering::SeqCst) { Err(Errno::NOTCONN.into()) } else { Ok(()) }
     }
 
     pub async fn close(&self) -> Result<()> {
@@ -67,7 +92,7 @@ impl Vfs {
             Outcome::Inode(attributes) => Ok(attributes),
             outcome => {
                 tracing::error!(action, ?outcome, "unexpected response");
-                Err(rustix::io::Errno::IO.into())
+                Err(Errno::IO.into())
             }
         }
     }

@@ -41,6 +41,15 @@ fn concurrent_appends_lose_nothing() {
         "for mount in a b; do (for line in $(seq 100); do echo $mount$line >> $mount/log; done) & done; wait
         test $(sort -u a/log | wc -l) = 200",
     );
+    fixture.python(
+        "
+        files = [os.open(f'{mount}/mailbox', os.O_RDWR | os.O_APPEND | os.O_CREAT) for mount in 'ab']
+        for file in files * 2:
+            os.write(file, b'line')
+            os.fsync(file)
+        assert read('a/mailbox') == b'line' * 4
+        ",
+    );
 }
 
 #[test]
@@ -62,8 +71,10 @@ fn locks_exclude_wait_and_are_interruptible() {
             os.close(first)
             waiter.join()
             assert os.pread(second, 100, 0) == data
-            lock(second, fcntl.LOCK_UN)
             os.close(second)
+            with open('b/file', 'wb') as third:
+                lock(third, fcntl.LOCK_EX | fcntl.LOCK_NB)
+                lock(third, fcntl.LOCK_UN)
         ",
     );
 }

@@ -17,6 +17,8 @@ fn write_back_error_reaches_fsync_and_close() {
         os.write(file, bytes(1_000_000))
         os.fsync(file)
         os.write(file, bytes(100_000))
+        os.close(os.open('a/limited/good', os.O_CREAT))
+        fails(errno.EDQUOT, os.rename, 'a/limited/file', 'a/limited/good')
         fails(errno.EDQUOT, os.fsync, file)
         fails(errno.EDQUOT, os.close, file)
         assert len(read('a/limited/file')) == 1_000_000
@@ -80,7 +82,10 @@ fn client_that_lost_its_lock_cannot_write() {
         finally:
             os.kill(stalled, signal.SIGCONT)
         fails(errno.EIO, lambda: (os.write(first, b'stale'), os.fsync(first)))
-        assert read('a/file') == b'current'
+        fails(errno.EIO, fcntl.lockf, first, fcntl.LOCK_EX)
+        with open('a/file', 'ab') as reopened:
+            reopened.write(b'!')
+        assert read('a/file') == b'current!'
         ",
     );
 }

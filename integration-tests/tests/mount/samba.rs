@@ -16,9 +16,11 @@ fn application_saves_by_write_rename_and_delete() {
     }
     let Some(fixture) = Fixture::new(1, &["a", "b"]) else { return };
     let (port, state) = (free_ports(1).unwrap()[0], fixture.cluster.path("samba").display().to_string());
-    let directories = ["private dir", "lock directory", "state directory", "cache directory", "pid directory", "ncalrpc dir"];
+    let directories =
+        ["private dir", "lock directory", "state directory", "cache directory", "pid directory", "ncalrpc dir"];
     let directories = directories.map(|key| format!("{key} = {state}\n")).concat();
-    let global = format!("[global]\ninterfaces = 127.0.0.1\nbind interfaces only = yes\nsmb ports = {port}\n{directories}");
+    let global =
+        format!("[global]\ninterfaces = 127.0.0.1\nbind interfaces only = yes\nsmb ports = {port}\n{directories}");
     let share = SHARE.replace("/mnt/nas", fixture.cluster.path("a").to_str().unwrap());
     fs::write(fixture.cluster.path("smb.conf"), global + &share).unwrap();
     fixture.shell(&format!(

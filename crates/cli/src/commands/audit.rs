@@ -30,7 +30,7 @@ pub async fn run(arguments: Arguments, invocation: &mut Invocation) -> Result<()
     let Arguments { since, before, limit } = arguments;
     let request = v1::ListAuditRequest { before, since: since.map(Into::into), limit };
     let client = invocation.connect().await?;
-    let (log, names) = (client.audit_log(request).await?, NodeNames::fetch(&client).await?);
+    let (log, names) = (client.audit_log(request).await?, NodeNames::fetch(&client).await.unwrap_or_default());
     let rows: Vec<_> = log.records.iter().map(|record| (cells(record, &names), value(record))).collect();
     invocation.output.table(&["REVISION", "TIME", "PRINCIPAL", "NODE", "ACTION", "RESOURCE", "RESULT"], &rows)?;
     let is_last_page = log.records.len() < limit as usize;

@@ -125,7 +125,8 @@ async fn wait_for_job(job: &Job, client: &Client, invocation: &mut Invocation) -
 async fn show(job: &Job, client: &Client, invocation: &mut Invocation) -> Result<(), CliError> {
     let policies = client.policies().await?;
     // Only a running job shows a node.
-    let names = if job.is_finished() { NodeNames::default() } else { NodeNames::fetch(client).await? };
+    let names =
+        if job.is_finished() { NodeNames::default() } else { NodeNames::fetch(client).await.unwrap_or_default() };
     invocation.output.result(details(job, &policies, &names), &value(job, &policies))
 }
 

@@ -3,13 +3,15 @@
 use serde_json::json;
 use wire::v1;
 
+use super::node_names::NodeNames;
 use crate::error::CliError;
 use crate::invocation::Invocation;
 use crate::ui::text;
 
 pub async fn run(invocation: &mut Invocation) -> Result<(), CliError> {
-    let v1::FsckReport { node, revision, inodes, inconsistencies, total, complete } =
-        invocation.connect().await?.fsck().await?;
+    let client = invocation.connect().await?;
+    let v1::FsckReport { node, revision, inodes, inconsistencies, total, complete } = client.fsck().await?;
+    let name = NodeNames::fetch(&client).await.unwrap_or_default().name(node);
     for v1::Inconsistency { family, key, message } in &inconsistencies {
         let value = json!({ "family": family, "key": key, "message": message });
         invocation.output.result(format!("{family} row {key}: {message}"), &value)?;
@@ -22,7 +24,7 @@ pub async fn run(invocation: &mut Invocation) -> Result<(), CliError> {
     };
     let stopped = if complete { "" } else { "; stopped early at an unreadable row" };
     let inode_count = text::count(inodes, "inode", "inodes");
-    let line = format!("checked {inode_count} on node {node} at revision {revision}: {errors}{stopped}");
+    let line = format!("checked {inode_count} on node {name} at revision {revision}: {errors}{stopped}");
     let value = json!({ "node": node, "revision": revision, "inodes": inodes, "errors": total, "complete": complete });
     invocation.output.result(line, &value)?;
     match total {

@@ -2,11 +2,12 @@
 
 mod requests;
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt as _;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 
 use fuser::{FileAttr, FileType, FopenFlags, Generation, INodeNo, Notifier, ReplyDirectory, ReplyDirectoryPlus};
 use parking_lot::Mutex;
@@ -34,6 +35,8 @@ struct State {
     notifier: OnceLock<Notifier>,
     numbers: InodeNumbers,
     files: Handles<FileHandle>,
+    /// The inode and handle numbers of releases in progress.
+    releasing: Mutex<BTreeSet<(u64, u64)>>,
     directories: Handles<tokio::sync::Mutex<DirectoryReader>>,
 }
 
@@ -72,6 +75,7 @@ impl Filesystem {
             notifier: OnceLock::new(),
             numbers: InodeNumbers::default(),
             files: Handles::new(),
+            releasing: Mutex::default(),
             directories: Handles::new(),
         }))
     }
@@ -125,6 +129,35 @@ impl State {
             Err(error) if error.0 == Errno::EXIST && !flags.contains(OFlags::EXCL) => Err(Errno::STALE.into()),
             Err(error) => Err(error),
         }
+    }
+
+    async fn release(&self, ino: INodeNo, handle: fuser::FileHandle) -> Result<()> {
+        if let Ok(file) = self.files.remove(handle) {
+            self.vfs.release(&file).await;
+        }
+        self.releasing.lock().remove(&(ino.0, handle.0));
+        Ok(())
+    }
+
+    /// Waits briefly for a file's releases. The kernel sends them after `close` has returned, when the program already
+    /// expects its `flock` to be free.
+    async fn wait_for_releases(&self, INodeNo(ino): INodeNo) {
+        for _ in 0..5000 {
+            if self.releasing.lock().range((ino, 0)..=(ino, u64::MAX)).next().is_none() {
+                return;
+            }
+            runtime::Clock::real().sleep(Duration::from_millis(1)).await;
+        }
+    }
+
+    async fn get_attributes(&self, ino: INodeNo, handle: Option<fuser::FileHandle>) -> Result<FileAttr> {
+        let node = self.node(ino)?;
+        // As in NFS, `stat` commits buffered writes: git and tar rely on the times not changing afterwards. A request with a
+        // handle is only the kernel's revalidation before a read.
+        if handle.is_none() {
+            self.vfs.write_back_node(node).await;
+        }
+        self.attr(&self.vfs.stat(node).await?)
     }
 
     async fn set_attributes(&self, ino: INodeNo, changes: AttributeChanges) -> Result<FileAttr> {
@@ -195,7 +228,7 @@ impl State {
                 Ok(stat) => (stat, CACHE_TTL),
                 // Deleted since it was listed. Omitting it could yield an empty reply, which would end the listing early.
                 Err(error) if error.0 == Errno::STALE => {
-                    (Stat { node: entry.node, attributes: entry.attributes, device: None }, std::time::Duration::ZERO)
+                    (Stat { node: entry.node, attributes: entry.attributes, device: None }, Duration::ZERO)
                 }
                 Err(error) => return Err(error),
             };

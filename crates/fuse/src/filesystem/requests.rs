@@ -70,8 +70,8 @@ impl fuser::Filesystem for Filesystem {
         serve!(self, reply, |fs| fs.attr(&fs.vfs.lookup(fs.node(parent)?, &name?).await?), |attr| entry(reply, &attr));
     }
 
-    fn getattr(&self, _: &Request, ino: INodeNo, _: Option<FileHandle>, reply: ReplyAttr) {
-        serve!(self, reply, |fs| fs.attr(&fs.vfs.stat(fs.node(ino)?).await?), |attr| reply.attr(&CACHE_TTL, &attr));
+    fn getattr(&self, _: &Request, ino: INodeNo, fh: Option<FileHandle>, reply: ReplyAttr) {
+        serve!(self, reply, |fs| fs.get_attributes(ino, fh).await, |attr| reply.attr(&CACHE_TTL, &attr));
     }
 
     fn setattr(
@@ -208,8 +208,8 @@ impl fuser::Filesystem for Filesystem {
         _: Option<LockOwner>,
         reply: ReplyWrite,
     ) {
-        let bypasses_cache = !open_flags(oflags(flags.0)).is_empty() && !source.contains(WriteFlags::FUSE_WRITE_CACHE);
-        let (mode, data) = (if bypasses_cache { WriteMode::Append } else { WriteMode::At(offset) }, data.to_vec());
+        let appends = oflags(flags.0).contains(OFlags::APPEND) && !source.contains(WriteFlags::FUSE_WRITE_CACHE);
+        let (mode, data) = (if appends { WriteMode::Append } else { WriteMode::At(offset) }, data.to_vec());
         serve!(self, reply, |fs| fs.vfs.write(&*fs.files.get(fh)?, mode, &data).await, |()| reply
             .written(data.len() as u32));
     }
@@ -226,17 +226,15 @@ impl fuser::Filesystem for Filesystem {
     fn release(
         &self,
         _: &Request,
-        _: INodeNo,
+        ino: INodeNo,
         fh: FileHandle,
         _: OpenFlags,
         _: Option<LockOwner>,
         _: bool,
         reply: ReplyEmpty,
     ) {
-        serve!(self, reply, |fs| {
-            fs.vfs.release(&*fs.files.remove(fh)?).await;
-            Ok(())
-        });
+        self.0.releasing.lock().insert((ino.0, fh.0));
+        serve!(self, reply, |fs| fs.release(ino, fh).await);
     }
 
     fn fsync(&self, _: &Request, _: INodeNo, fh: FileHandle, _: bool, reply: ReplyEmpty) {
@@ -348,6 +346,7 @@ impl fuser::Filesystem for Filesystem {
         let (lock, thread) = (convert::lock(owner, start, end, lock_type), request.pid());
         serve!(self, reply, |fs| {
             let handle = fs.files.get(fh)?;
+            fs.wait_for_releases(ino).await;
             match (lock_type, wait) {
                 (convert::F_UNLCK, _) => return fs.vfs.unlock(&handle, lock.owner, lock.range).await,
                 (_, true) => lock_wait::acquire(&fs.vfs, &handle, lock, thread).await?,

@@ -14,7 +14,7 @@
 mod event;
 mod replay;
 
-use types::{AuditEvent, AuditRecord, Author, Operation, Principal, Revision};
+use types::{Action, AuditEvent, AuditRecord, Author, Operation, Principal, Revision};
 
 use crate::error::StoreError;
 use crate::schema::keys::{Key as _, KeyRange, NameKey, Named};
@@ -49,7 +49,17 @@ impl Transaction<'_> {
         let Some(revision) = self.row::<Names>(&key)?.map(Revision) else { return Ok(None) };
         let is_same = |first: &AuditRecord| {
             let same_author = first.author.as_ref().is_some_and(|first| first.principal == author.principal);
-            same_author && first.event.action == event.action
+            // Only creates compare the resource: after a delete, it is named by its id.
+            let creates = [
+                Action::CreateSnapshot,
+                Action::CreateSchedule,
+                Action::AddSite,
+                Action::CreatePolicy,
+                Action::StartBackup,
+            ];
+            let same_resource = !creates.contains(&event.action)
+                || first.event.resource == truncated(event.resource.clone(), OBJECT_LENGTH_MAX);
+            same_author && first.event.action == event.action && same_resource
         };
         let first = self.row::<AuditLog>(&revision)?.filter(is_same);
         first.map(|first| replay::result_of(self, operation, revision, first)).transpose()

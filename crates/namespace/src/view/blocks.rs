@@ -66,7 +66,7 @@ impl View {
     }
 
     /// Returns the given live blocks for which `node`'s replica is redundant: the node is not in the placement group,
-    /// and every member has the block. The state does not track disk failures, so `is_sound` says which replicas to
+    /// and every member has the block. The state does not track disk failures, so `is_reliable` says which replicas to
     /// trust.
     ///
     /// The answer can change, so callers must use a current view before deleting anything.
@@ -77,10 +77,10 @@ impl View {
         &self,
         node: NodeId,
         blocks: &[BlockId],
-        is_sound: impl Fn(&Replica) -> bool,
+        is_reliable: impl Fn(&Replica) -> bool,
     ) -> Result<Vec<BlockId>, StoreError> {
         let is_reliable =
-            |replica: &Replica| replica.state == ReplicaState::Active && replica.node != node && is_sound(replica);
+            |replica: &Replica| replica.state == ReplicaState::Active && replica.node != node && is_reliable(replica);
         let mut groups = BTreeMap::new();
         let mut stray = Vec::new();
         for &block in blocks {

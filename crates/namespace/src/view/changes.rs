@@ -28,20 +28,6 @@ pub struct Change {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ChangeCursor(ChangedKey);
 
-impl ChangeCursor {
-    /// Returns the cursor as two integers, for use in RPCs.
-    #[must_use]
-    pub const fn to_parts(self) -> (u64, u64) {
-        (self.0.revision.0, self.0.lin.0)
-    }
-
-    /// Rebuilds a cursor from [`ChangeCursor::to_parts`].
-    #[must_use]
-    pub const fn from_parts(revision: u64, lin: u64) -> Self {
-        Self(ChangedKey { revision: Revision(revision), lin: Lin(lin) })
-    }
-}
-
 /// One page of a snapshot diff.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ChangePage {

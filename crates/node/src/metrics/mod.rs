@@ -2,28 +2,45 @@
 
 mod collector;
 
+use std::time::Duration;
+
 use axum::Router;
 use axum::routing::get;
+use futures::{FutureExt as _, StreamExt as _};
 use http::header::{CONNECTION, CONTENT_TYPE};
-use runtime::{Metrics, Shutdown};
-use tokio::net::TcpListener;
+use hyper::server::conn::http1;
+use hyper_util::rt::TokioIo;
+use hyper_util::service::TowerToHyperService;
+use runtime::{Clock, Metrics, Shutdown};
+use tokio::net::{TcpListener, TcpStream};
+use tokio_stream::wrappers::TcpListenerStream;
 
 pub use self::collector::Collector;
 
 const OPEN_METRICS: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
+/// The endpoint is unauthenticated, so idle connections must not be able to exhaust the node's file descriptors.
+const CONNECTIONS_MAX: usize = 16;
+const CONNECTION_TIMEOUT: Duration = Duration::from_secs(10);
+const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// Serves `GET /metrics` until shutdown.
-pub async fn serve(listener: TcpListener, metrics: Metrics, shutdown: Shutdown) -> std::io::Result<()> {
-    // Scrapes are infrequent, so idle connections are not kept.
+pub async fn serve(listener: TcpListener, metrics: Metrics, shutdown: Shutdown) {
     let scrape = move || std::future::ready(([(CONTENT_TYPE, OPEN_METRICS), (CONNECTION, "close")], metrics.text()));
-    let server = axum::serve(listener, Router::new().route("/metrics", get(scrape)));
-    shutdown.unless_cancelled(server.into_future()).await.unwrap_or(Ok(()))
+    let service = TowerToHyperService::new(Router::new().route("/metrics", get(scrape)));
+    let respond = move |stream| respond(stream, service.clone()).boxed();
+    shutdown.unless_cancelled(TcpListenerStream::new(listener).for_each_concurrent(CONNECTIONS_MAX, respond)).await;
+}
+
+async fn respond(stream: std::io::Result<TcpStream>, service: TowerToHyperService<Router>) {
+    let clock = Clock::real();
+    let Ok(stream) = stream else { return clock.sleep(ACCEPT_RETRY_DELAY).await };
+    let connection = http1::Builder::new().serve_connection(TokioIo::new(stream), service).boxed();
+    // A failed connection concerns only its client.
+    let _ = clock.timeout(CONNECTION_TIMEOUT, connection).await;
 }
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
-
     use runtime::{OnError, Tasks};
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 

@@ -52,7 +52,7 @@ fn principal<T>(request: &Request<T>) -> Result<Principal, Failure> {
         Some(Caller::Admin { name }) => Ok(Principal::Admin(name.clone())),
         Some(Caller::Node { node }) => Ok(Principal::Node(*node)),
         Some(Caller::Anonymous) | None => {
-            Err(Failure::new(ErrorKind::Denied, "nobody", "this method requires authentication"))
+            Err(Failure::new(ErrorKind::Denied, "unauthenticated", "this method requires authentication"))
         }
     }
 }

@@ -62,7 +62,7 @@ async fn unauthenticated_request_is_size_limited_and_token_checked_first() {
         ..peer::JoinRequest::default()
     };
     let rejected = Failure::from(peer.enrolment().join(garbage.clone()).await.unwrap_err());
-    assert_eq!((rejected.kind, rejected.code.as_str()), (ErrorKind::Denied, "token_refused"), "{rejected}");
+    assert_eq!((rejected.kind, rejected.code.as_str()), (ErrorKind::Denied, "token_rejected"), "{rejected}");
 
     let long = peer::JoinRequest { certificate_request_pem: "x".repeat(65 << 10), ..garbage };
     let rejected = Failure::from(peer.enrolment().join(long).await.unwrap_err());

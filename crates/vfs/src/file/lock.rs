@@ -3,10 +3,8 @@
 //! Locks also order file data between clients: buffered writes commit before a lock is released or converted, and cached
 //! data is discarded once one is acquired.
 
-use std::sync::Arc;
-
 use rustix::io::Errno;
-use types::{Change, LOCK_LEASE, Lin, Lock, LockKind, LockRange, SessionId};
+use types::{Change, Lock, LockKind, LockRange, SessionId};
 
 use super::{FileHandle, OpenFile};
 use crate::{Result, Vfs};
@@ -19,9 +17,9 @@ pub struct LockOwner {
 }
 
 impl OpenFile {
-    /// Returns the oldest session in which a lock on the file was acquired.
-    pub(super) fn lock_session(&self) -> Option<SessionId> {
-        self.lock_owners.lock().values().map(|by| by.session).min()
+    /// Returns whether any owner holds a lock on the file in a session.
+    pub(super) fn is_locked_in(&self, session: SessionId) -> bool {
+        self.lock_owners.lock().values().any(|by| by.session == session)
     }
 }
 
@@ -34,8 +32,26 @@ impl Vfs {
         let Some(file) = &handle.file else { return Ok(()) };
         self.check_locks(handle)?;
         self.write_back_node(handle.node).await;
-        self.commit("lock the file", Change::Lock { lin: file.lin, lock }).await?;
-        file.lock_owners.lock().insert(lock.owner, LockOwner { handle: handle.id, session: self.sessions.id() });
+        let lin = file.lin;
+        let held_in = file.lock_owners.lock().get(&lock.owner).map(|by| by.session);
+        let acquire = |session: client::Session| async move {
+            // An owner that lost its locks must not continue as if it still held them.
+            if held_in.is_some_and(|id| id != session.id()) {
+                return Ok(None);
+            }
+            session.lock(lin, lock).await.map(|()| Some(session.id()))
+        };
+        let record = |session| file.lock_owners.lock().insert(lock.owner, LockOwner { handle: handle.id, session });
+        match self.sessions.run(acquire).await {
+            Ok(session) => record(session.ok_or(Errno::IO)?),
+            Err(error) => {
+                // The lock may have been granted, so closing the file must release it.
+                if error.0 == Errno::IO && held_in.is_none() {
+                    record(self.sessions.id());
+                }
+                return Err(error);
+            }
+        };
         self.invalidate(file.lin);
         Ok(())
     }
@@ -64,17 +80,6 @@ impl Vfs {
             file.lock_owners.lock().remove(&owner);
         }
         Ok(())
-    }
-
-    /// Keeps the cluster from evicting this client while it holds locks.
-    pub(crate) async fn renew_lock_lease(self: Arc<Self>) {
-        let shutdown = self.tasks.shutdown();
-        while shutdown.unless_cancelled(self.clock.sleep(LOCK_LEASE / 5)).await.is_some() {
-            if self.open_files.lock().values().any(|file| file.lock_session().is_some()) {
-                // A change without effect. A failure has been logged, and is retried in the next round.
-                let _ = self.commit("renew the locks", Change::CloseHandle { lin: Lin::ROOT }).await;
-            }
-        }
     }
 
     /// Releases the locks that belong to the open file description rather than to a process (`flock(2)`, `F_OFD_SETLK`).

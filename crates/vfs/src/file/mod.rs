@@ -12,10 +12,11 @@ mod write;
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+use std::time::Duration;
 
 use parking_lot::Mutex;
 use rustix::io::Errno;
-use types::{Change, Lin, Name, SessionId};
+use types::{Change, LOCK_LEASE, Lin, Name, SessionId};
 
 pub use range::Fallocate;
 pub use read::{BlockCache, heap_size};
@@ -24,6 +25,8 @@ pub use write::WriteMode;
 use self::lock::LockOwner;
 use self::write::WriteState;
 use crate::{NewFile, Node, Result, Stat, Vfs};
+
+const CLEANUP_RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// The state that all handles of an inode share.
 pub struct OpenFile {
@@ -128,17 +131,44 @@ impl Vfs {
     /// Releases a handle and its locks. Call [`Vfs::flush`] first to learn about write errors.
     pub async fn release(&self, handle: &FileHandle) {
         let Some(file) = &handle.file else { return };
-        // Failures are logged, and whatever the cluster still has ends with the session.
+        // A failure has been logged, and nobody is left to report it to.
         let _ = self.write_back(file).await;
-        let _ = self.unlock_handle(handle).await;
+        self.until_reachable(|| self.unlock_handle(handle)).await;
         let mut opened_in = file.opened_in.lock().await;
         if file.handles.load(Ordering::Relaxed) == 1 && opened_in.take().is_some() {
-            let _ = self.commit("close the file", Change::CloseHandle { lin: file.lin }).await;
+            self.until_reachable(|| self.commit("close the file", Change::CloseHandle { lin: file.lin })).await;
         }
         // An open that raced with the request above has found this entry, and is waiting for `opened_in`.
         let mut open_files = self.open_files.lock();
         if file.handles.fetch_sub(1, Ordering::Relaxed) == 1 {
             open_files.remove(&file.lin);
+        }
+    }
+
+    /// Repeats a cleanup request through an outage. Giving up would leak a lock or an inode until the session ends.
+    async fn until_reachable<T, F: Future<Output = Result<T>>>(&self, request: impl Fn() -> F) {
+        while request().await.is_err_and(|error| error.0 == Errno::IO) && self.sessions.ensure_open().is_ok() {
+            self.clock.sleep(CLEANUP_RETRY_DELAY).await;
+        }
+    }
+
+    /// Renews the lock lease while any lock is held, and reopens files after the session has been replaced.
+    pub(crate) async fn keep_alive(self: Arc<Self>) {
+        let shutdown = self.tasks.shutdown();
+        while shutdown.unless_cancelled(self.clock.sleep(LOCK_LEASE / 5)).await.is_some() {
+            let files: Vec<_> = self.open_files.lock().values().cloned().collect();
+            if files.iter().any(|file| file.is_locked_in(self.sessions.id())) {
+                // A change without effect. A failure has been logged, and is retried in the next round.
+                let _ = self.commit("renew the locks", Change::CloseHandle { lin: Lin::ROOT }).await;
+            }
+            for file in files {
+                if let Ok(mut opened_in) = file.opened_in.try_lock()
+                    && opened_in.is_some_and(|session| session != self.sessions.id())
+                    && self.commit("reopen the file", Change::OpenHandle { lin: file.lin }).await.is_ok()
+                {
+                    *opened_in = Some(self.sessions.id());
+                }
+            }
         }
     }
 

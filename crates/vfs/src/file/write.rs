@@ -12,7 +12,7 @@ use std::time::Duration;
 use futures::StreamExt as _;
 use runtime::OnError;
 use rustix::io::Errno;
-use types::Timestamp;
+use types::{SessionId, Timestamp};
 
 use super::buffer::WriteBuffer;
 use super::{FileHandle, OpenFile};
@@ -41,6 +41,8 @@ pub struct WriteState {
     buffer: WriteBuffer,
     /// Whether the buffer holds appends, whose final offset the cluster decides.
     appending: bool,
+    /// The session whose locks protected the buffered writes. They must not be committed in another.
+    locked_in: Option<SessionId>,
     /// The span of the buffer that is being committed.
     in_flight: Option<Range<u64>>,
     mtime: Timestamp,
@@ -60,6 +62,11 @@ impl WriteState {
     fn pending(&self) -> Option<Pending> {
         let end = self.buffer.span().iter().chain(&self.in_flight).map(|span| span.end).max()?;
         Some(Pending { end, mtime: self.mtime })
+    }
+
+    /// Returns the error of a write-back that failed since the handle was opened.
+    fn check(&self, handle: &FileHandle) -> Result<()> {
+        self.error.filter(|_| self.failures > handle.failures_at_open).map_or(Ok(()), Err)
     }
 
     fn is_full(&self) -> bool {
@@ -91,7 +98,8 @@ impl Vfs {
         if file.writes.lock().appending != appending {
             let _ = self.write_back(file).await;
         }
-        self.check(handle)?;
+        let locked_in = Some(self.sessions.id()).filter(|session| file.is_locked_in(*session));
+        self.check_locks(handle)?;
         let offset = match (mode, file.pending()) {
             (WriteMode::At(offset), _) => offset,
             (WriteMode::Append, Some(pending)) => pending.end,
@@ -102,6 +110,9 @@ impl Vfs {
         }
         let is_full = {
             let mut state = file.writes.lock();
+            // Checked under the lock, so that no write slips in after a failure or after the final flush.
+            state.check(handle).and(self.sessions.ensure_open())?;
+            state.locked_in = state.locked_in.or(locked_in);
             let before = state.buffer.bytes();
             state.buffer.write(offset, data);
             // A positioned write must never be committed as an append.
@@ -139,15 +150,15 @@ impl Vfs {
     fn check(&self, handle: &FileHandle) -> Result<()> {
         let Some(file) = &handle.file else { return Ok(()) };
         self.check_locks(handle)?;
-        let state = file.writes.lock();
-        state.error.filter(|_| state.failures > handle.failures_at_open).map_or(Ok(()), Err)
+        file.writes.lock().check(handle)
     }
 
-    /// Commits a file's buffered writes, if it is open. A failure is reported through the file's handles.
-    pub(crate) async fn write_back_node(&self, node: Node) {
-        if let Some(file) = self.open_file(node) {
-            let _ = self.write_back(&file).await;
-        }
+    /// Commits a file's buffered writes, if it is open. Returns the latest write-back error since it was first opened, which
+    /// its handles report too.
+    pub async fn write_back_node(&self, node: Node) -> Option<Error> {
+        let file = self.open_file(node)?;
+        let _ = self.write_back(&file).await;
+        file.writes.lock().error
     }
 
     pub(super) async fn write_back(&self, file: &OpenFile) -> Result<()> {
@@ -162,18 +173,16 @@ impl Vfs {
             return Ok(());
         }
         let pieces = &batch.buffer.into_pieces();
-        // Data written under a lock must not be committed after the lock was lost.
-        let locked_in = file.lock_session();
         let commit = |session: client::Session| async move {
-            if let Some(expired) = locked_in.filter(|id| *id != session.id()) {
-                return Err(client::ClientError::SessionExpired { action: "write the locked file", session: expired });
+            if batch.locked_in.is_some_and(|id| id != session.id()) {
+                return Ok(Err(Errno::IO.into()));
             }
             match pieces.as_slice() {
-                [piece] if batch.appending => session.append(lin, piece.bytes.clone()).await.map(drop),
-                _ => session.write_ranges(lin, pieces.clone(), batch.mtime).await,
+                [piece] if batch.appending => session.append(lin, piece.bytes.clone()).await.map(|_| Ok(())),
+                _ => session.write_ranges(lin, pieces.clone(), batch.mtime).await.map(Ok),
             }
         };
-        let result = self.sessions.run(commit).await;
+        let result = self.sessions.run(commit).await.flatten();
         // Before `in_flight` is cleared, so that no reader combines stale cache entries with a clean state.
         self.invalidate(lin);
         self.dirty_bytes.fetch_sub(bytes, Ordering::Relaxed);
@@ -182,6 +191,9 @@ impl Vfs {
         if let Err(error) = result {
             tracing::error!(%lin, bytes, %error, "write-back failed");
             (state.failures, state.error) = (state.failures + 1, Some(error));
+            // Committing later writes would leave a gap where these belong.
+            self.dirty_bytes.fetch_sub(mem::take(&mut state.buffer).bytes(), Ordering::Relaxed);
+            state.locked_in = None;
         }
         result
     }
@@ -205,6 +217,7 @@ impl Vfs {
 /// Writes that commit together.
 struct Batch {
     buffer: WriteBuffer,
+    locked_in: Option<SessionId>,
     appending: bool,
     mtime: Timestamp,
 }
@@ -214,6 +227,11 @@ impl OpenFile {
     fn take_batch(&self) -> Batch {
         let mut state = self.writes.lock();
         state.in_flight = state.buffer.span();
-        Batch { buffer: mem::take(&mut state.buffer), appending: state.appending, mtime: state.mtime }
+        Batch {
+            buffer: mem::take(&mut state.buffer),
+            locked_in: state.locked_in.take(),
+            appending: state.appending,
+            mtime: state.mtime,
+        }
     }
 }
