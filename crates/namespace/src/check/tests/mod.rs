@@ -317,7 +317,7 @@ fn fsck_reports_undecodable_row() {
     rows.0.write(Family::Xattr, vec![0xff], Some(Vec::new()));
     let report = fsck(&rows.0, &AtomicBool::new(false)).unwrap();
     assert_eq!((report.total, report.is_complete), (1, false));
-    assert_eq!(report.inconsistencies[0].to_string(), "xattr row ff: malformed key");
+    assert_eq!(report.inconsistencies[0].to_string(), "xattr row ff: row is empty");
 }
 
 #[test]

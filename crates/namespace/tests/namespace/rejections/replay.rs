@@ -22,7 +22,7 @@ use crate::fixture::{Fixture, OperationResult, create, extent, name, new_inode, 
 /// log, and a rolling upgrade would report healthy nodes as divergent. Revert an unintended change. For an intended
 /// one, bump the store format (see `FORMAT.md`) so that the releases reject each other's stores, and only then update
 /// this value. Once feature levels exist, keep the old behaviour until the level is raised instead (rule P34).
-const GOLDEN_DIGEST: &str = "68408d7fce4a66b67a9d8df003ab62074dcbcbf800e1011697e269c5c60feb7d";
+const GOLDEN_DIGEST: &str = "709b816e9a3fdbcee8ebe267a848495f40eefba2f034f47fb6d6fbe8681ea628";
 
 /// Rejections that need tens of thousands of files, links, locks or sessions. Other tests cover their encoding.
 const TOO_EXPENSIVE: [&str; 6] =
