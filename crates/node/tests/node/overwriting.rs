@@ -150,8 +150,11 @@ async fn write_across_window_boundary_merges_both_windows() {
     let lin = find(session.client(), "file").await;
     let mut expected = Vec::new();
     // Fill the windows on both sides of the boundary to their limit of eight extents.
-    for (seed, offset) in (0..).zip((MIB - 8000..MIB + 8000).step_by(1000)) {
-        write(&session, lin, &mut expected, offset, content(seed, 1000)).await;
+    // Each write is below the minimum chunk size, so it becomes exactly one extent.
+    let lengths = [[200_000; 5].as_slice(), &[MIB - 1_002_000], &[1000; 10]].concat();
+    for (seed, length) in (0..).zip(lengths) {
+        let offset = expected.len();
+        write(&session, lin, &mut expected, offset, content(seed, length)).await;
     }
     assert_eq!(blocks(&session, lin).await.len(), 16);
     write(&session, lin, &mut expected, MIB - 500, content(16, 1000)).await;
