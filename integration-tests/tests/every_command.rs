@@ -142,6 +142,8 @@ fn every_command_succeeds_and_prints_json() {
         }
         ran.insert(command);
     }
+    // `mount` needs FUSE and runs until it is unmounted; the tests in `mount/` cover it.
+    ran.insert("mount".to_owned());
     let missing: Vec<_> = all.into_iter().filter(|command| !ran.contains(command)).collect();
     assert_eq!(missing, [] as [String; 0], "commands without a step");
     for copy in ["monday/file", "one/second", "all/a/b/second"] {

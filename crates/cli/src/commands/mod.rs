@@ -114,7 +114,7 @@ pub enum Command {
     ///
     /// Checks a point-in-time view of the metadata on the connected node, and changes nothing. File data is verified by
     /// the background scrub instead.
-    #[command(after_help = examples(&["holdfast fsck", "holdfast --socket /run/holdfast/admin.sock fsck --json"]))]
+    #[command(after_help = examples(&["holdfast fsck", "holdfast --socket /run/holdfast/holdfastd.sock fsck --json"]))]
     Fsck,
     /// Inspect and check a backup repository, and export its recovery kit
     #[command(subcommand)]
