@@ -142,6 +142,8 @@ fn every_command_succeeds_and_prints_json() {
         }
         ran.insert(command);
     }
+    // `mount` needs FUSE and runs until it is unmounted; the tests in `mount/` cover it.
+    ran.insert("mount".to_owned());
     // `mount` does not return, and has its own tests.
     let missing: Vec<_> = all.into_iter().filter(|command| !ran.contains(command) && command != "mount").collect();
     assert_eq!(missing, [] as [String; 0], "commands without a step");
