@@ -28,7 +28,8 @@ pub async fn serve(listener: TcpListener, metrics: Metrics, shutdown: Shutdown) 
     let scrape = move || std::future::ready(([(CONTENT_TYPE, OPEN_METRICS), (CONNECTION, "close")], metrics.text()));
     let service = TowerToHyperService::new(Router::new().route("/metrics", get(scrape)));
     let respond = move |stream| respond(stream, service.clone()).boxed();
-    shutdown.unless_cancelled(TcpListenerStream::new(listener).for_each_concurrent(CONNECTIONS_MAX, respond)).await;
+    let server = TcpListenerStream::new(listener).for_each_concurrent(CONNECTIONS_MAX, respond).boxed();
+    shutdown.unless_cancelled(server).await;
 }
 
 async fn respond(stream: std::io::Result<TcpStream>, service: TowerToHyperService<Router>) {
