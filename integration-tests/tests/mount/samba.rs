@@ -27,7 +27,7 @@ fn application_saves_by_write_rename_and_delete() {
         "mkdir samba; printf 'secret\\nsecret\\n' | pdbedit -s smb.conf -t -a -u root > /dev/null
         setsid smbd -s smb.conf -l samba --foreground --no-process-group &> samba/output & trap \"kill -- -$!\" EXIT
         smb() {{ smbclient -s smb.conf -p {port} -U root%secret //127.0.0.1/holdfast -c \"$1\"; }}
-        for attempt in $(seq 300); do smb ls && break; sleep 0.2; done
+        for attempt in $(seq 150); do smb ls && break; sleep 0.2; done
         head -c 3000000 /dev/urandom > old; head -c 2000000 /dev/urandom > new
         smb 'mkdir docs; cd docs; put old report'
         smb 'cd docs; put new temporary; rename report backup; rename temporary report; del backup; get report copy'
