@@ -142,6 +142,8 @@ impl Records {
         let replicas = self.groups.iter().filter_map(|group| group.replica_of(node));
         let backfilling = replicas.filter(|replica| replica.state == ReplicaState::Backfilling).count();
         status.backfilling_groups = u32::try_from(backfilling).unwrap_or(u32::MAX);
+        let has_replicas = self.groups.iter().any(|group| group.replica_of(node).is_some());
+        status.unused = !self.groups.is_empty() && !has_replicas && status.role() != v1::NodeRole::Voter;
         status.diverged = self.divergent.contains_key(&node);
     }
 
@@ -168,7 +170,7 @@ impl Records {
 
     fn node_warnings(&self, status: &v1::NodeStatus) -> Vec<String> {
         let (node, mut warnings) = (self.name(node_id(status)), Vec::new());
-        if !status.reachable {
+        if !status.reachable && !status.unused {
             warnings.push(format!("Node {node} is unreachable."));
         }
         if !status.missing_secrets.is_empty() {

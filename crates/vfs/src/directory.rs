@@ -119,6 +119,11 @@ impl Vfs {
     }
 
     async fn live_snapshots(&self) -> Result<impl Iterator<Item = Snapshot> + use<>> {
-        Ok(self.client.snapshots().await?.into_iter().filter(|snapshot| snapshot.state == SnapshotState::Live))
+        Ok(self.client.snapshots().await?.into_iter().filter(is_visible))
     }
+}
+
+/// Hides the snapshots of backup jobs. No admin chose to publish them, and they keep revoked permissions in effect.
+fn is_visible(snapshot: &Snapshot) -> bool {
+    snapshot.state == SnapshotState::Live && !(snapshot.name.starts_with("backup-") && snapshot.name.contains("-job-"))
 }

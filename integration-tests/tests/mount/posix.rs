@@ -94,7 +94,8 @@ fn snapshots_are_browsable_hidden_and_read_only() {
     let Some(fixture) = Fixture::new(1, &["a"]) else { return };
     fixture.shell(
         "cd a; mkdir docs; head -c 300000 /dev/urandom | tee ../original > docs/report
-        holdfast snapshot create monday; echo changed > docs/report; mkdir later
+        holdfast snapshot create monday; holdfast snapshot create backup-daily-1-job-1; fails holdfast snapshot create a/b
+        echo changed > docs/report; mkdir later
         test $(ls -A docs) = report; test $(ls docs/.snapshot) = monday; test -z $(ls later/.snapshot)
         cmp .snapshot/monday/docs/report ../original
         fails touch docs/.snapshot/monday/new; fails rm docs/.snapshot/monday/report

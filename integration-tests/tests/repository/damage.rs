@@ -156,3 +156,12 @@ fn recreated_policy_restores_the_newest_backup_of_its_name() {
     fixture.restore("--kit kit --policy p");
     assert_contains(&fixture.run(2, "", "restore --kit kit ambiguous").stderr, "(p, q)");
 }
+
+#[test]
+fn check_fails_when_every_commit_is_lost() {
+    let fixture = Fixture::with_backups(2);
+    for name in [fixture.objects("commits/"), fixture.objects("mirror/commits/")].concat() {
+        delete(&fixture.repository.join(name));
+    }
+    assert_contains(&text(&fixture.run(10, "", "repo check --kit kit").stdout), "nothing can be restored");
+}

@@ -53,21 +53,25 @@ fn cluster_health(cluster: &v1::ClusterStatus) -> &'static str {
     const REPAIR_GRACE_SECONDS: i64 = 60;
     let now = cluster.state_time.unwrap_or_default().seconds;
     let is_degraded = |node: &v1::NodeStatus| {
-        !node.reachable
+        (!node.reachable && !node.unused)
             || node.diverged
             || !node.failed_volumes.is_empty()
             || node.damaged_blocks > 0
             || node.missing_since.is_some_and(|since| now - since.seconds > REPAIR_GRACE_SECONDS)
     };
-    let voters = cluster.nodes.iter().filter(|node| node.role() == v1::NodeRole::Voter);
-    let has_quorum = 2 * voters.clone().filter(|node| node.reachable).count() > voters.count();
-    if !cluster.ready || !has_quorum {
+    if !cluster.ready || !has_quorum(cluster) {
         "unavailable"
     } else if cluster.nodes.iter().any(is_degraded) {
         "degraded"
     } else {
         "healthy"
     }
+}
+
+/// Returns whether a majority of the voters is online.
+pub fn has_quorum(cluster: &v1::ClusterStatus) -> bool {
+    let voters = cluster.nodes.iter().filter(|node| node.role() == v1::NodeRole::Voter);
+    2 * voters.clone().filter(|node| node.reachable).count() > voters.count()
 }
 
 fn print_cluster(cluster: &v1::ClusterStatus, health: &str, output: &mut Output) -> Result<(), CliError> {

@@ -201,7 +201,11 @@ fn format_time(time: Option<v1::Timestamp>) -> Option<String> {
 
 fn summary(status: &v1::ClusterStatus) -> String {
     let members = status.nodes.len();
-    let state = if status.ready { "ready" } else { "forming" };
+    let state = match (status.ready, super::status::has_quorum(status)) {
+        (false, _) => "forming",
+        (true, false) => "no quorum",
+        (true, true) => "ready",
+    };
     let leader = status.leader.map_or_else(
         || "no leader".to_owned(),
         |leader| format!("leader is node {}", NodeNames::of(status).name(leader)),

@@ -29,7 +29,7 @@ pub struct Arguments {
 
 impl Arguments {
     pub async fn run(self, invocation: &mut Invocation) -> Result<(), CliError> {
-        let report = match self.check().await {
+        let mut report = match self.check().await {
             // A repository too damaged to open is a finding, not a failure of the check.
             Err(CliError::Repository(error)) if error.kind() == ErrorKind::Corrupt => {
                 let value = json!({ "message": error.to_string() });
@@ -59,6 +59,11 @@ impl Arguments {
                 text::count(*objects, "object", "objects")
             );
             invocation.output.result(line, &json!({ "uncommitted": epoch, "objects": objects }))?;
+        }
+        if report.backups == 0 && !report.uncommitted.is_empty() {
+            let message = "the repository has data objects but no commit, so nothing can be restored";
+            invocation.output.result(message, &json!({ "message": message }))?;
+            report.findings_total += 1;
         }
         show_report(&report, invocation)?;
         match report.findings_total {

@@ -17,7 +17,8 @@ pub enum Command {
     /// Create a snapshot
     #[command(after_help = examples(&["holdfast snapshot create monday"]))]
     Create {
-        /// Snapshot name
+        /// Snapshot name; must be valid as a file name
+        #[arg(value_parser = snapshot_name)]
         name: String,
     },
     /// Manage snapshot schedules and retention
@@ -35,6 +36,11 @@ pub enum Command {
         /// Snapshot name
         name: String,
     },
+}
+
+/// Accepts only names that can appear in a `.snapshot` directory.
+fn snapshot_name(name: &str) -> Result<String, types::NameError> {
+    types::Name::new(name.to_owned()).map(|_| name.to_owned())
 }
 
 pub async fn run(command: Command, invocation: &mut Invocation) -> Result<(), CliError> {
