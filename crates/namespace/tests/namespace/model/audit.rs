@@ -12,6 +12,7 @@ struct Recorded {
     revision: Revision,
     author: Option<Author>,
     action: Action,
+    created: Option<String>,
     result: OperationResult,
 }
 
@@ -21,18 +22,31 @@ pub struct AuditModel(Vec<Recorded>);
 
 impl AuditModel {
     /// Returns the original result of a retried request.
-    pub fn original_result(&self, author: Option<&Author>, action: Action) -> Option<OperationResult> {
+    pub fn original_result(
+        &self,
+        author: Option<&Author>,
+        action: Action,
+        created: Option<&str>,
+    ) -> Option<OperationResult> {
         let author = author.filter(|author| author.request_id.is_some())?;
         let is_named =
             |event: &&Recorded| event.author.as_ref().is_some_and(|other| other.request_id == author.request_id);
         let first = self.0.iter().rev().filter(|event| is_replayable(event)).find(is_named)?;
-        let is_same =
-            first.action == action && first.author.as_ref().map(|by| &by.principal) == Some(&author.principal);
+        let is_same = first.action == action
+            && first.created.as_deref() == created
+            && first.author.as_ref().map(|by| &by.principal) == Some(&author.principal);
         is_same.then(|| first.result.clone())
     }
 
-    pub fn record(&mut self, revision: Revision, author: Option<Author>, action: Action, result: OperationResult) {
-        self.0.push(Recorded { revision, author, action, result });
+    pub fn record(
+        &mut self,
+        revision: Revision,
+        author: Option<Author>,
+        action: Action,
+        created: Option<&str>,
+        result: OperationResult,
+    ) {
+        self.0.push(Recorded { revision, author, action, created: created.map(str::to_owned), result });
     }
 
     /// Compares the events with the newest records of a log given newest first.
@@ -58,6 +72,11 @@ impl AuditModel {
 /// Returns whether the result can be rebuilt from its record.
 const fn is_replayable(event: &Recorded) -> bool {
     matches!(event.result, Ok(Outcome::Done | Outcome::Snapshot(_)) | Err(_))
+}
+
+/// Returns the name that an operation creates, which a retry must repeat.
+pub fn created_name(operation: &Operation) -> Option<&str> {
+    if let Operation::Change(Change::CreateSnapshot { name }) = operation { Some(name) } else { None }
 }
 
 /// Returns the audit action of an operation used in the histories.

@@ -117,11 +117,12 @@ impl Model {
     fn attempt(&mut self, operation: &Operation) -> OperationResult {
         let author = self.author.take();
         let Some(action) = audit::action_of(operation) else { return self.atomically(operation) };
-        if let Some(first) = self.audit.original_result(author.as_ref(), action) {
+        let created = audit::created_name(operation);
+        if let Some(first) = self.audit.original_result(author.as_ref(), action, created) {
             return first;
         }
         let result = self.atomically(operation);
-        self.audit.record(self.revision, author, action, result.clone());
+        self.audit.record(self.revision, author, action, created, result.clone());
         result
     }
 
