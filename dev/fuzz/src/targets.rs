@@ -324,7 +324,8 @@ fn texts(bytes: &[u8]) {
         assert_eq!(device.to_string().parse().ok(), Some(device));
     }
     if let Some(id) = wire::RequestId::parse(text) {
-        assert_eq!(id.as_str(), text);
+        // UUIDs are normalized, so only the parsed form round-trips.
+        assert_eq!(wire::RequestId::parse(id.as_str()), Some(id));
     }
 }
 
@@ -339,6 +340,7 @@ fn text_examples() -> Vec<Vec<u8>> {
         "s3://bucket/prefix".to_owned(),
         kit.to_text(),
         "8:1".to_owned(),
+        "6BA7B8109DAD11D180B400C04FD430C8".to_owned(),
     ];
     texts.map(String::into_bytes).into()
 }
