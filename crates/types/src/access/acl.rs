@@ -3,21 +3,18 @@
 //! The owner, group (or mask) and other entries of an access ACL mirror the file's permission bits; see `acl(5)`.
 
 use bytes::Bytes;
-use rustix::io::Errno;
 
-use crate::Result;
-
-/// The attribute that holds a file's ACL.
-pub const ACCESS: &[u8] = b"system.posix_acl_access";
-/// The attribute that holds the ACL which a directory's new entries inherit.
-pub const DEFAULT: &[u8] = b"system.posix_acl_default";
+use crate::{Attributes, Credentials, Permissions};
 
 const VERSION: [u8; 4] = 2_u32.to_le_bytes();
 const USER_OBJ: u16 = 0x01;
+const USER: u16 = 0x02;
 const GROUP_OBJ: u16 = 0x04;
+const GROUP: u16 = 0x08;
 const MASK: u16 = 0x10;
 const OTHER: u16 = 0x20;
 
+/// An access or default ACL.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Acl(Vec<Entry>);
 
@@ -29,9 +26,15 @@ struct Entry {
 }
 
 impl Acl {
-    /// Parses an attribute value. Returns `EINVAL` if it is malformed or lacks a required entry.
-    pub fn decode(value: &[u8]) -> Result<Self> {
-        let (entries, rest) = value.strip_prefix(&VERSION).ok_or(Errno::INVAL)?.as_chunks::<8>();
+    /// The attribute that holds a file's ACL.
+    pub const ACCESS: &[u8] = b"system.posix_acl_access";
+    /// The attribute that holds the ACL which a directory's new entries inherit.
+    pub const DEFAULT: &[u8] = b"system.posix_acl_default";
+
+    /// Parses an attribute value. Returns `None` if it is malformed or lacks a required entry.
+    #[must_use]
+    pub fn decode(value: &[u8]) -> Option<Self> {
+        let (entries, rest) = value.strip_prefix(&VERSION)?.as_chunks::<8>();
         let entry = |&[t0, t1, p0, p1, id @ ..]: &[u8; 8]| Entry {
             tag: u16::from_le_bytes([t0, t1]),
             permissions: u16::from_le_bytes([p0, p1]) & 7,
@@ -39,9 +42,10 @@ impl Acl {
         };
         let acl = Self(entries.iter().map(entry).collect());
         let is_valid = rest.is_empty() && [USER_OBJ, GROUP_OBJ, OTHER].into_iter().all(|tag| acl.has(tag));
-        if is_valid { Ok(acl) } else { Err(Errno::INVAL.into()) }
+        is_valid.then_some(acl)
     }
 
+    /// Returns the attribute value.
     pub fn encode(&self) -> Bytes {
         let mut value = VERSION.to_vec();
         for entry in &self.0 {
@@ -51,11 +55,13 @@ impl Acl {
     }
 
     /// Returns whether the permission bits express the whole ACL, so that it need not be stored.
+    #[must_use]
     pub fn is_minimal(&self) -> bool {
         self.0.len() == 3
     }
 
     /// Returns the nine permission bits that the ACL implies.
+    #[must_use]
     pub fn mode(&self) -> u32 {
         let classes = self.classes();
         let bits = |entry: &Entry| Some(u32::from(entry.permissions) << shift(classes, entry.tag)?);
@@ -63,6 +69,7 @@ impl Acl {
     }
 
     /// Returns the ACL after a `chmod`.
+    #[must_use]
     pub fn with_mode(mut self, mode: u32) -> Self {
         let classes = self.classes();
         for entry in &mut self.0 {
@@ -71,6 +78,20 @@ impl Acl {
             }
         }
         self
+    }
+
+    /// Runs the access check algorithm of `acl(5)` for a caller that does not own the file. The mask and the other entry are
+    /// taken from the file's mode, which a `chmod` updates in a separate change.
+    pub(super) fn allows(&self, who: &Credentials, file: &Attributes, wanted: Permissions) -> bool {
+        let tagged = |tag| self.0.iter().filter(move |entry| entry.tag == tag);
+        let id = |entry: &Entry| u32::from_le_bytes(entry.id);
+        let grants = |entry: &Entry| Permissions::of_bits(u32::from(entry.permissions) & (file.mode >> 3)).contains(wanted);
+        if let Some(user) = tagged(USER).find(|entry| id(entry) == who.uid) {
+            return grants(user);
+        }
+        let owning_group = tagged(GROUP_OBJ).filter(|_| who.is_in_group(file.gid));
+        let mut groups = owning_group.chain(tagged(GROUP).filter(|entry| who.is_in_group(id(entry)))).peekable();
+        if groups.peek().is_some() { groups.any(grants) } else { Permissions::of_bits(file.mode).contains(wanted) }
     }
 
     fn has(&self, tag: u16) -> bool {
@@ -91,8 +112,6 @@ fn shift(classes: [u16; 3], tag: u16) -> Option<usize> {
 mod tests {
     use super::*;
 
-    const USER: u16 = 0x02;
-
     fn acl(entries: &[(u16, u16)]) -> Acl {
         Acl(entries.iter().map(|&(tag, permissions)| Entry { tag, permissions, id: [1; 4] }).collect())
     }
@@ -108,7 +127,7 @@ mod tests {
     fn truncated_values_are_rejected() {
         let minimal = acl(&[(USER_OBJ, 6), (GROUP_OBJ, 4), (OTHER, 0)]);
         let value = minimal.encode();
-        assert_eq!(Acl::decode(&value), Ok(minimal));
-        assert!((0..value.len()).all(|length| Acl::decode(&value[..length]).is_err()));
+        assert_eq!(Acl::decode(&value), Some(minimal));
+        assert!((0..value.len()).all(|length| Acl::decode(&value[..length]).is_none()));
     }
 }

@@ -1,0 +1,173 @@
+//! Authorization of a [`Subject`]: confinement to its export, then path, mode bits and ACL (rule P33).
+//!
+//! Requests name inodes by LIN, which is easy to guess, so every check walks from the inode up to the export's root, like
+//! `subtree_check` in `exports(5)`. An inode outside the export is reported exactly like one that does not exist.
+//!
+//! Reads are checked on the view that serves them. Changes are checked as they are applied, so no other operation can come
+//! between the check and the change, and a retry returns the first result.
+
+mod change;
+
+use std::cell::Cell;
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
+pub use change::authorize_change;
+use types::{Acl, Attributes, FileKind, Lin, OperationError, Permissions, RecordKind, SnapshotId, Subject};
+
+use crate::error::{Failure, StoreError, no_record};
+use crate::schema::keys::{Key as _, KeyRange, XattrKey};
+use crate::schema::tables::{Opens, Sessions, Snapshots, Xattrs};
+use crate::storage::database::Rows;
+use crate::storage::history::{ReadPoint, version};
+use crate::storage::read::Read as _;
+use crate::storage::tree;
+
+/// What a subject wants to do with an inode.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Need {
+    /// Read its attributes or link target, which takes no permission on the inode itself.
+    Attributes,
+    /// Look up a name in a directory.
+    Search,
+    /// List a directory.
+    List,
+    /// Read a file's data.
+    Read,
+    /// Write a file's data.
+    Write,
+    /// Hold a handle or a lock, which takes permission to read or to write.
+    Open,
+}
+
+/// An inode with its access ACL.
+pub struct Protected {
+    pub attributes: Attributes,
+    pub acl: Option<Acl>,
+}
+
+/// Checks the accesses of one subject to one version of the file system.
+pub struct Guard<'a, R> {
+    rows: &'a R,
+    point: ReadPoint,
+    subject: &'a Subject,
+    /// The rows read so far, for the apply budget.
+    cost: &'a Cell<usize>,
+}
+
+impl<'a, R: Rows> Guard<'a, R> {
+    /// Fails for a snapshot that is hidden from clients.
+    pub fn new(rows: &'a R, point: ReadPoint, subject: &'a Subject, cost: &'a Cell<usize>) -> Result<Self, Failure> {
+        if let ReadPoint::At(revision) = point {
+            let id = SnapshotId(revision.0);
+            if !rows.row::<Snapshots>(&id)?.is_some_and(|row| row.snapshot.is_visible()) {
+                return Err(no_record(RecordKind::Snapshot, id).into());
+            }
+        }
+        Ok(Self { rows, point, subject, cost })
+    }
+
+    /// Checks the path to an inode and the permission on it.
+    pub fn authorize(&self, lin: Lin, need: Need) -> Result<Protected, Failure> {
+        let inode = self.inode(lin)?;
+        self.check_path(&inode.attributes)?;
+        self.check(&inode, need)?;
+        Ok(inode)
+    }
+
+    /// Checks only the permission on an inode.
+    pub fn check(&self, inode: &Protected, need: Need) -> Result<(), OperationError> {
+        let (who, file, acl) = (&self.subject.credentials, &inode.attributes, inode.acl.as_ref());
+        let may_access = |wanted| who.may_access_data(file, acl, wanted);
+        let is_allowed = match need {
+            Need::Attributes => true,
+            Need::Search | Need::List if file.kind != FileKind::Directory => {
+                return Err(OperationError::NotDirectory { lin: file.lin });
+            }
+            Need::Search => who.may(file, acl, Permissions::EXECUTE),
+            Need::List => who.may(file, acl, Permissions::READ),
+            Need::Read => may_access(Permissions::READ),
+            Need::Write => self.check_writable().map(|()| may_access(Permissions::WRITE))?,
+            Need::Open => may_access(Permissions::READ) || may_access(Permissions::WRITE),
+        };
+        if is_allowed { Ok(()) } else { Err(OperationError::AccessDenied { lin: file.lin }) }
+    }
+
+    const fn check_writable(&self) -> Result<(), OperationError> {
+        if self.subject.read_only { Err(OperationError::ReadOnlyExport) } else { Ok(()) }
+    }
+
+    /// Loads an inode without any check.
+    pub fn inode(&self, lin: Lin) -> Result<Protected, Failure> {
+        self.cost.set(self.cost.get() + 2);
+        let row = tree::inode(self.rows, self.point, lin)?.row;
+        let acl = if row.xattrs == 0 { None } else { self.xattr(lin, Acl::ACCESS)? };
+        Ok(Protected { attributes: row.attributes(lin), acl: acl.and_then(|value| Acl::decode(&value)) })
+    }
+
+    fn xattr(&self, lin: Lin, name: &'static [u8]) -> Result<Option<Bytes>, StoreError> {
+        let key = XattrKey { lin, name: Bytes::from_static(name) };
+        Ok(version::<Xattrs>(self.rows, self.point, &key)?.map(|value| value.row))
+    }
+
+    /// Checks that the inode has a path from the export's root, and one that the subject may search unless it owns the inode.
+    fn check_path(&self, file: &Attributes) -> Result<(), Failure> {
+        let (lin, Subject { root, credentials, .. }) = (file.lin, self.subject);
+        let is_searchable = |directory| match credentials.owns(file) {
+            true => Ok(true),
+            false => Ok(self.check(&self.inode(directory)?, Need::Search).is_ok()),
+        };
+        let has_path = |admits: Admits<'_>| has_path(self.rows, self.point, (lin, *root), self.cost, admits);
+        if has_path(&is_searchable)? || (file.nlink == 0 && self.has_handle(lin)?) {
+            return Ok(());
+        }
+        let is_inside = has_path(&|_| Ok(true))?;
+        Err(if is_inside { OperationError::AccessDenied { lin } } else { OperationError::NoInode { lin } }.into())
+    }
+
+    /// Returns whether a session of the subject has the inode open.
+    fn has_handle(&self, lin: Lin) -> Result<bool, StoreError> {
+        if self.subject.principal.is_none() || !matches!(self.point, ReadPoint::Head) {
+            return Ok(false);
+        }
+        for open in self.rows.rows::<Opens>(KeyRange::prefix(lin.encode())) {
+            self.cost.set(self.cost.get() + 2);
+            if self.rows.row::<Sessions>(&open?.0.session)?.is_some_and(|row| row.owner == self.subject.principal) {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+}
+
+/// Decides whether a path may lead through a directory.
+type Admits<'a> = &'a dyn Fn(Lin) -> Result<bool, Failure>;
+
+/// Returns whether `lin` is `root`, or has a link beneath it whose directories up to and including `root` are all admitted.
+pub fn has_path(
+    rows: &impl Rows,
+    point: ReadPoint,
+    (lin, root): (Lin, Lin),
+    cost: &Cell<usize>,
+    admits: Admits<'_>,
+) -> Result<bool, Failure> {
+    if lin == root {
+        return Ok(true);
+    }
+    // A directory that an earlier link led through is a dead end.
+    let mut visited = BTreeSet::new();
+    for link in tree::links(rows, point, lin) {
+        let mut next = Some(link?.0);
+        while let Some(directory) = next {
+            cost.set(cost.get() + 1);
+            if !visited.insert(directory) || !admits(directory)? {
+                break;
+            }
+            if directory == root {
+                return Ok(true);
+            }
+            next = tree::parent(rows, point, directory)?;
+        }
+    }
+    Ok(false)
+}

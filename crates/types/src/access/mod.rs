@@ -1,0 +1,8 @@
+//! Access control: users and their roles, exports, and POSIX permissions (rule P33).
+
+pub(crate) mod acl;
+pub(crate) mod credentials;
+pub(crate) mod export;
+pub(crate) mod network;
+pub(crate) mod permission;
+pub(crate) mod user;

@@ -1,0 +1,102 @@
+//! Users: the holders of client certificates.
+
+use std::fmt;
+use std::str::FromStr;
+
+use serde::{Deserialize, Serialize};
+use thiserror::Error;
+
+use crate::{Credentials, Principal, Record, Timestamp};
+
+/// What a user may do.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum UserRole {
+    /// Everything.
+    Admin,
+    /// What a viewer may, and run backups, snapshots and checks.
+    Operator,
+    /// Read the cluster's configuration and status, but no files.
+    Viewer,
+    /// Access the files of named exports, and nothing else.
+    Client,
+}
+
+impl UserRole {
+    /// All roles.
+    pub const ALL: [Self; 4] = [Self::Admin, Self::Operator, Self::Viewer, Self::Client];
+
+    /// Returns the role's name on the command line and in certificates.
+    #[must_use]
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Admin => "admin",
+            Self::Operator => "operator",
+            Self::Viewer => "viewer",
+            Self::Client => "client",
+        }
+    }
+
+    /// Returns the principal of a user in this role.
+    #[must_use]
+    pub const fn principal(self, name: String) -> Principal {
+        match self {
+            Self::Admin => Principal::Admin(name),
+            Self::Operator => Principal::Operator(name),
+            Self::Viewer => Principal::Viewer(name),
+            Self::Client => Principal::Client(name),
+        }
+    }
+}
+
+impl fmt::Display for UserRole {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(self.name())
+    }
+}
+
+impl FromStr for UserRole {
+    type Err = ParseRoleError;
+
+    fn from_str(text: &str) -> Result<Self, ParseRoleError> {
+        Self::ALL.into_iter().find(|role| role.name() == text).ok_or(ParseRoleError)
+    }
+}
+
+/// The error returned when parsing a [`UserRole`] fails.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
+#[error("unknown role: expected admin, operator, viewer or client")]
+pub struct ParseRoleError;
+
+/// A user. The record is never deleted, because it is what keeps revoked certificates from being accepted.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct User {
+    /// The name, which is also the name of its record.
+    pub name: String,
+    /// The role. Certificates carry it, so it never changes within a generation.
+    pub role: UserRole,
+    /// Starts at 1, and increases when a revoked user is created again. Certificates of earlier generations stay revoked.
+    pub generation: u64,
+    /// The names of the exports that a client may access.
+    pub exports: Vec<String>,
+    /// Replaces the credentials that a client asserts, like `all_squash` in `exports(5)`.
+    pub run_as: Option<Credentials>,
+    /// The lifetime of each certificate, in seconds.
+    pub lifetime_seconds: u64,
+    /// When the newest certificate expires.
+    pub expires: Timestamp,
+    /// Whether the certificates of the current generation are revoked.
+    pub revoked: bool,
+}
+
+impl Record for User {
+    const KIND: &'static str = "user";
+}
+
+impl User {
+    /// Returns the lowest generation whose certificates are valid.
+    #[must_use]
+    pub const fn first_valid_generation(&self) -> u64 {
+        self.generation.saturating_add(self.revoked as u64)
+    }
+}
