@@ -33,6 +33,7 @@ const STEPS: &[(usize, &str, &[&str])] = &[
     (1, "snapshot create monday", &["name", "revision", "state"]),
     (1, "fs rm /a/tree/file", &[]),
     (1, "snapshot list", &["name", "revision", "state"]),
+    (1, "snapshot diff monday monday", &[]),
     (1, "fs ls --at monday /a/tree", &["path"]),
     (1, "fs stat --at monday /a/tree/file", &["path"]),
     (1, "fs cat --at monday /a/tree/file", &[]),

@@ -27,7 +27,7 @@ pub use connection::background::Pending;
 pub use connection::{Client, Options};
 pub use error::ClientError;
 pub use error::path::PathError;
-pub use file::random_access::ExtentMap;
+pub use file::random_access::{ExtentMap, FileUpdate};
 pub use file::reader::{FileReader, Piece};
 pub use file::small::{SMALL_FILE_LENGTH_MAX, SmallFile};
 pub use file::writer::FileWriter;

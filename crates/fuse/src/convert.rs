@@ -73,7 +73,7 @@ pub fn file_attr(ino: INodeNo, stat: &Stat) -> FileAttr {
     FileAttr {
         ino,
         size: attributes.size,
-        blocks: attributes.size.div_ceil(512),
+        blocks: attributes.allocated.div_ceil(512),
         atime: system_time(attributes.atime),
         mtime: system_time(attributes.mtime),
         ctime: system_time(attributes.ctime),

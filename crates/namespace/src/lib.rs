@@ -42,6 +42,7 @@ mod fs;
 #[cfg(feature = "fuzzing")]
 pub mod fuzzing;
 mod quota;
+mod record;
 mod schema;
 mod session;
 mod snapshot;
@@ -62,8 +63,8 @@ pub use storage::budget::is_quick;
 pub use storage::damage;
 pub use storage::genesis::GENESIS;
 pub use view::{
-    Backlog, Change, ChangeCursor, ChangePage, DirectoryEntry, File, FileExtents, NamedLock, Repair, Scan, SeekResult,
-    SessionState, StoredContent, View,
+    Backlog, Change, ChangeCursor, ChangePage, DirectoryEntry, File, FileExtents, NamedLock, PathChange, Repair, Scan,
+    SeekResult, SessionState, StoredContent, View,
 };
 
 /// The names and versions of this crate's on-disk formats, for `--version`.

@@ -113,6 +113,32 @@ actions! {
     DeleteSchedule = "schedule.delete",
     /// The settings or credentials of a site were changed.
     UpdateSite = "site.update",
+    /// An export was created.
+    CreateExport = "export.create",
+    /// An export was changed.
+    UpdateExport = "export.update",
+    /// An export was deleted.
+    DeleteExport = "export.delete",
+    /// A user was created.
+    CreateUser = "user.create",
+    /// A user's certificate was renewed.
+    RenewUser = "user.renew",
+    /// A user's certificates were revoked.
+    RevokeUser = "user.revoke",
+    /// A repository was pruned.
+    PruneRepository = "repo.prune",
+    /// A repository was verified.
+    VerifyRepository = "repo.verify",
+    /// A backup was deleted.
+    DeleteBackup = "backup.delete",
+    /// A hold was placed on a backup.
+    HoldBackup = "backup.hold",
+    /// A hold on a backup was released.
+    ReleaseBackup = "backup.release",
+    /// A restore into the cluster was started.
+    StartRestore = "restore.start",
+    /// Disaster recovery was started.
+    RecoverCluster = "cluster.recover",
 }
 
 /// An action and the resource that it targets.

@@ -12,6 +12,7 @@ mod error;
 mod fs;
 mod id;
 mod operation;
+mod record;
 mod time;
 
 pub use audit::{Action, AuditEvent, AuditRecord, AuditTruncation, Author, Principal};
@@ -31,7 +32,7 @@ pub use error::detail::{
 };
 pub use error::errno::Errno;
 pub use error::kind::ErrorKind;
-pub use fs::attributes::{AttributeChanges, Attributes, Device, FileKind, ParseDeviceError};
+pub use fs::attributes::{AttributeChanges, Attributes, Device, FileKind, ParseDeviceError, SPARSE_SIZE_MIN};
 pub use fs::change::{Change, Content, Create, NewInode, Removal, Rename, RenameMode, XattrMode};
 pub use fs::extent::{
     BLOCK_LENGTH_MAX, BlockPart, BlockRange, Extent, FileExtent, INLINE_LENGTH_MAX, NewExtent, PublishedExtent,
@@ -50,4 +51,5 @@ pub use id::{
     PoolId, RepositoryId, Revision, ScheduleId, SessionId, SetId, SiteId, SnapshotId, VolumeId,
 };
 pub use operation::{Batch, JobOperation, NewNode, Operation, Outcome, Registration, Request, RequestKey};
+pub use record::{Condition, ConditionFault, Record, RecordUpdate, RecordWrite, Stored};
 pub use time::Timestamp;

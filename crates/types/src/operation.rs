@@ -99,6 +99,8 @@ pub enum Operation {
     CheckConsistency(ConsistencyCheck),
     /// A schedule operation.
     Schedule(ScheduleOperation),
+    /// Puts and deletes replicated records. Returns [`Outcome::Done`].
+    Records(crate::RecordUpdate),
 }
 
 /// A change to the cluster's configuration: nodes, pools, sites and policies.

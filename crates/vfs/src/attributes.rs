@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use client::{Inode, Parts};
 use rustix::io::Errno;
-use types::{AttributeChanges, Attributes, Change, Device, FileKind};
+use types::{AttributeChanges, Attributes, Change, Device, FileKind, SPARSE_SIZE_MIN};
 
 use crate::acl::{self, Acl};
 use crate::cache::Stamp;
@@ -33,8 +33,7 @@ impl Vfs {
             _ => self.fetch_inode(node).await.map(|inode| (inode.attributes, inode.device))?,
         };
         if let Some(pending) = pending {
-            attributes.size = attributes.size.max(pending.end);
-            (attributes.mtime, attributes.ctime) = (pending.mtime, pending.mtime.max(attributes.ctime));
+            pending.apply_to(&mut attributes);
         }
         if node.view == View::SnapshotList {
             (attributes.mode, attributes.nlink, attributes.size) = (0o555, 2, 0);
@@ -89,9 +88,38 @@ impl Vfs {
             self.xattrs.invalidate(lin);
         }
         match result? {
-            Some(attributes) if !attributes.kind.is_device() => Ok(Stat { node, attributes, device: None }),
+            // The result of a change reports neither a device number nor holes.
+            Some(attributes) if !attributes.kind.is_device() && attributes.size <= SPARSE_SIZE_MIN => {
+                Ok(Stat { node, attributes, device: None })
+            }
             _ => self.stat(node).await,
         }
+    }
+
+    /// Like [`Self::set_attributes`], but may add the change to the file's buffered writes. `tar`, `cp -p` and similar
+    /// programs then need one commit for data, times, owner and mode.
+    ///
+    /// # Errors
+    /// As [`Self::set_attributes`].
+    pub async fn set_attributes_buffered(&self, node: Node, changes: AttributeChanges) -> Result<Stat> {
+        if self.buffer_attributes(node, &changes) {
+            self.stat(node).await
+        } else {
+            self.set_attributes(node, changes).await
+        }
+    }
+
+    /// Buffers a change if it cannot fail and commutes with writes. Returns whether it did.
+    fn buffer_attributes(&self, node: Node, changes: &AttributeChanges) -> bool {
+        const SET_ID: u32 = 0o6000;
+        let (Some(file), Some(current)) = (self.open_file(node), self.attributes.get(node)) else { return false };
+        changes.size.is_none()
+            && changes.uid.is_none_or(|uid| uid == current.uid)
+            && changes.gid.is_none_or(|gid| gid == current.gid)
+            && (current.mode | changes.mode.unwrap_or(0)) & SET_ID == 0
+            // An ACL or a capability would have to change too.
+            && self.xattrs.get(node).is_some_and(|xattrs| xattrs.is_empty())
+            && file.buffer_attributes(&AttributeChanges { mode: changes.mode.map(|mode| mode & 0o7777), ..changes.clone() }, self.now())
     }
 
     /// Returns the target of a symbolic link.

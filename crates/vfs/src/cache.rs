@@ -67,7 +67,11 @@ impl<V: Clone> TtlCache<V> {
     }
 
     pub fn get(&self, node: Node) -> Option<V> {
-        self.entries.get(&node).filter(|(stamp, _)| self.is_fresh(node.lin, *stamp)).map(|(_, value)| value)
+        self.get_stamped(node).map(|(_, value)| value)
+    }
+
+    pub fn get_stamped(&self, node: Node) -> Option<(Stamp, V)> {
+        self.entries.get(&node).filter(|(stamp, _)| self.is_fresh(node.lin, *stamp))
     }
 
     pub fn insert(&self, node: Node, stamp: Stamp, value: V) {
@@ -77,6 +81,15 @@ impl<V: Clone> TtlCache<V> {
     pub fn invalidate(&self, lin: Lin) {
         let sequence = self.sequence.fetch_add(1, Ordering::SeqCst) + 1;
         self.bucket(lin).fetch_max(sequence, Ordering::SeqCst);
+    }
+
+    /// Replaces an entry that was read by [`Self::get_stamped`] before a local change, without extending its lifetime.
+    /// Only invalidates it if another change has intervened.
+    pub fn replace(&self, node: Node, read: Stamp, value: V) {
+        let sequence = self.sequence.fetch_add(1, Ordering::SeqCst) + 1;
+        if self.bucket(node.lin).fetch_max(sequence, Ordering::SeqCst) <= read.sequence {
+            self.insert(node, Stamp { sequence, ..read }, value);
+        }
     }
 
     #[expect(clippy::indexing_slicing, reason = "the index is reduced modulo the length")]

@@ -1,7 +1,8 @@
 //! POSIX file operations on a Holdfast cluster, with caching and write-back. Protocol front ends such as FUSE only
 //! translate their requests into calls on [`Vfs`].
 //!
-//! - **Metadata changes are synchronous.** When a create, rename or `chmod` returns, a quorum has it on disk.
+//! - **Metadata changes are synchronous.** When a create, rename or `chmod` returns, a quorum has it on disk. The exception
+//!   is [`Vfs::set_attributes_buffered`].
 //! - **File data has close-to-open consistency**, as in NFS. Writes are buffered and committed by [`Vfs::flush`], or in the
 //!   background after about a second. [`Vfs::open`] revalidates the file, and so does acquiring a lock.
 //! - **Attributes and extent maps are cached for [`CACHE_TTL`].** Blocks are immutable, so the block cache never goes stale.
@@ -9,6 +10,7 @@
 //!
 //! `docs/semantics.md` states these guarantees for users.
 
+mod access;
 mod acl;
 mod attributes;
 mod cache;
@@ -37,6 +39,7 @@ pub use file::{Fallocate, FileHandle, WriteMode};
 pub use namespace::{Creator, NewFile};
 pub use node::{Node, View};
 
+use crate::access::AccessTracker;
 use crate::cache::TtlCache;
 use crate::file::{BlockCache, OpenFile};
 use crate::session::Sessions;
@@ -57,6 +60,7 @@ pub struct Vfs {
     /// Extent maps, each with the offset that it was listed from.
     extents: TtlCache<(u64, Arc<ExtentMap>)>,
     blocks: BlockCache,
+    accesses: AccessTracker,
     open_files: Mutex<HashMap<Lin, Arc<OpenFile>>>,
     /// Bytes that have been written but not committed, over all files.
     dirty_bytes: AtomicUsize,
@@ -79,6 +83,7 @@ impl Vfs {
             xattrs: TtlCache::new(&clock, XATTR_CACHE_BYTES, xattr::heap_size),
             extents: TtlCache::new(&clock, EXTENT_CACHE_BYTES, |(_, map)| file::heap_size(map)),
             blocks: BlockCache::new(),
+            accesses: AccessTracker::new(),
             open_files: Mutex::default(),
             dirty_bytes: AtomicUsize::new(0),
             client,
@@ -86,6 +91,8 @@ impl Vfs {
             tasks,
         });
         vfs.tasks.spawn("write-back", OnError::Log, Arc::clone(&vfs).write_back_periodically());
+        vfs.tasks.spawn("close idle files", OnError::Log, Arc::clone(&vfs).close_idle_files_periodically());
+        vfs.tasks.spawn("report reads", OnError::Log, Arc::clone(&vfs).report_reads_periodically());
         vfs.tasks.spawn("keepalive", OnError::Log, Arc::clone(&vfs).keep_alive());
         Ok(vfs)
     }
@@ -97,6 +104,7 @@ impl Vfs {
     pub async fn shutdown(&self) -> Result<()> {
         self.sessions.begin_close();
         let flushed = self.flush_all().await;
+        self.report_reads().await;
         flushed.and(self.sessions.close().await)
     }
 

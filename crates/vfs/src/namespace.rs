@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use rustix::io::Errno;
-use types::{Change, Content, Create, Device, FileKind, Lin, Name, NewInode, Removal, Rename, RenameMode};
+use types::{Attributes, Change, Content, Create, Device, FileKind, Lin, Name, NewInode, Removal, Rename, RenameMode};
 
 use crate::acl::{self, Acl};
 use crate::node::SNAPSHOT_DIRECTORY;
@@ -106,8 +106,15 @@ impl Vfs {
         let (parent, xattrs) = (create.parent, create.inode.xattrs.as_slice().into());
         let device = if let Content::Device(device) = create.inode.content { Some(device) } else { None };
         let stamps = (self.attributes.stamp(), self.xattrs.stamp());
+        let directory = self.attributes.get_stamped(Node::head(parent));
         let result = self.commit_inode("create the file", Change::Create(create)).await;
-        self.attributes.invalidate(parent);
+        // The kernel asks for the directory's attributes after every create.
+        match (directory, &result) {
+            (Some((read, directory)), Ok(entry)) => {
+                self.attributes.replace(Node::head(parent), read, with_new_entry(directory, entry));
+            }
+            _ => self.attributes.invalidate(parent),
+        }
         let attributes = result?;
         let node = Node::head(attributes.lin);
         self.attributes.insert(node, stamps.0, attributes.clone());
@@ -122,6 +129,7 @@ impl Vfs {
     pub async fn link(&self, node: Node, parent: Node, name: Name) -> Result<Stat> {
         let parent = parent.writable()?;
         let lin = node.writable().map_err(|_| Errno::XDEV)?;
+        self.write_back_node(node).await;
         self.commit_entries("create the link", Change::Link { lin, parent, name }, &[parent, lin]).await?;
         self.stat(node).await
     }
@@ -133,7 +141,7 @@ impl Vfs {
     pub async fn remove(&self, parent: Node, name: Name, expect: Removal) -> Result<()> {
         let mut affected = vec![parent.writable()?];
         let removed = self.entry_lin(parent, &name).await?;
-        self.mark_unlinked(removed);
+        self.prepare_unlink(removed).await;
         affected.extend(removed);
         self.commit_entries("remove the file", Change::Remove { parent: parent.lin, name, expect }, &affected).await
     }
@@ -152,7 +160,7 @@ impl Vfs {
         {
             return Err(error);
         }
-        self.mark_unlinked(target);
+        self.prepare_unlink(target).await;
         let affected: Vec<_> = [from_parent, to_parent].into_iter().chain(source).chain(target).collect();
         let rename = Rename { from_parent, from_name: from.1, to_parent, to_name: to.1, mode };
         self.commit_entries("rename the file", Change::Rename(rename), &affected).await
@@ -172,4 +180,10 @@ impl Vfs {
         affected.iter().for_each(|lin| self.attributes.invalidate(*lin));
         result.map(drop)
     }
+}
+
+/// Returns the attributes that a directory has after an entry was created in it.
+fn with_new_entry(directory: Attributes, entry: &Attributes) -> Attributes {
+    let (size, nlink) = (directory.size + 1, directory.nlink + u32::from(entry.kind == FileKind::Directory));
+    Attributes { size, allocated: size, nlink, mtime: entry.ctime, ctime: entry.ctime, ..directory }
 }

@@ -139,6 +139,7 @@ macro_rules! field_value {
 }
 
 /// Returns the stable code and structured details of a state machine error.
+#[expect(clippy::too_many_lines, reason = "a table with one row for each error")]
 fn details(error: &OperationError) -> (&'static str, Fields) {
     match error {
         OperationError::NoInode { lin } => details!("no_inode", lin),
@@ -198,6 +199,7 @@ fn details(error: &OperationError) -> (&'static str, Fields) {
         OperationError::TooManyPins { session, limit } => details!("too_many_pins", session, limit),
         OperationError::TooManySessions { limit } => details!("too_many_sessions", limit),
         OperationError::QuotaTooDeep { lin, limit } => details!("quota_too_deep", lin, limit),
+        OperationError::ConditionFailed { kind, name, .. } => details!("condition_failed", kind, name),
         OperationError::DirectoryLink { lin } => details!("directory_link", lin),
         OperationError::TooManyLocksOfSession { session, limit } => {
             details!("too_many_locks_of_session", session, limit)

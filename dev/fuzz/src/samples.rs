@@ -3,12 +3,13 @@
 use bytes::Bytes;
 use types::{
     Account, Action, Append, AttributeChanges, AuditEvent, Author, Batch, BlockId, Change, Clearing, CloneRange,
-    ClusterId, CommitReference, CommitTicket, ConsistencyCheck, Content, Create, Device, Digest, Divergence, Extent,
-    Fence, FileKind, FreedReplica, Generation, JobId, JobOperation, JobTotals, Limits, Lin, Lock, LockKind, LockMode,
-    LockRange, Name, NewExtent, NewInode, NewNode, NodeId, ObjectReport, Operation, PgId, PgVersion, PolicyId,
-    PolicySpec, Principal, QuotaOperation, Registration, Removal, Rename, RenameMode, ReplicaChange, ReplicaOperation,
-    ReplicaSet, RepositoryId, Request, RequestKey, Revision, Rewrite, ScheduleId, ScheduleOperation, ScheduledRun,
-    SessionId, Shrinkage, Site, SiteId, SnapshotId, SnapshotSchedule, Timestamp, VolumeId, XattrMode,
+    ClusterId, CommitReference, CommitTicket, Condition, ConsistencyCheck, Content, Create, Device, Digest, Divergence,
+    Extent, Fence, FileKind, FreedReplica, Generation, JobId, JobOperation, JobTotals, Limits, Lin, Lock, LockKind,
+    LockMode, LockRange, Name, NewExtent, NewInode, NewNode, NodeId, ObjectReport, Operation, PgId, PgVersion,
+    PolicyId, PolicySpec, Principal, QuotaOperation, RecordUpdate, RecordWrite, Registration, Removal, Rename,
+    RenameMode, ReplicaChange, ReplicaOperation, ReplicaSet, RepositoryId, Request, RequestKey, Revision, Rewrite,
+    ScheduleId, ScheduleOperation, ScheduledRun, SessionId, Shrinkage, Site, SiteId, SnapshotId, SnapshotSchedule,
+    Timestamp, VolumeId, XattrMode,
 };
 use uuid::Uuid;
 
@@ -38,6 +39,10 @@ pub fn batch() -> Batch {
     replica_operations(&mut operations);
     jobs(&mut operations);
     removals(&mut operations);
+    operations.push(Operation::Change(create("small", FileKind::File, Content::Empty)));
+    let lin = Lin(last(&operations));
+    operations.push(Operation::Change(Change::WriteInline { lin, bytes: "small".into(), mtime: None }));
+    operations.push(Operation::Change(Change::MarkRead { lin }));
     operations.extend([
         Operation::Quota(QuotaOperation::Set { account: Account::User(8), limits: Limits::default() }),
         Operation::Quota(QuotaOperation::Remove { account: Account::User(8) }),
@@ -49,6 +54,7 @@ pub fn batch() -> Batch {
         Operation::CountTime { after: TIME, length_ms: 1000 },
         Operation::AcceptTime { shown: TIME },
         Operation::RaiseBlockMark { session: SESSION, mark: 2 },
+        Operation::Records(RecordUpdate { writes: vec![record_write()], audit: None }),
         Operation::CheckConsistency(consistency_check()),
     ]);
     let requests = (1..).zip(operations).map(|(sequence, operation)| {
@@ -77,6 +83,11 @@ pub fn batch_with_rejections() -> Batch {
 }
 
 /// Returns a consistency check in mid-scan, with one divergent node.
+fn record_write() -> RecordWrite {
+    let (kind, name) = ("export".to_owned(), "home".to_owned());
+    RecordWrite { kind, name, condition: Condition::Absent, value: Some(Bytes::from_static(b"{}")) }
+}
+
 fn consistency_check() -> ConsistencyCheck {
     let divergence = Divergence { is_outvoted: true, passes: 1 };
     ConsistencyCheck { from: Bytes::from_static(&[1, 0, 0]), suspects: [(NodeId(2), divergence)].into() }
@@ -428,6 +439,9 @@ mod tests {
         Operation::Replicas(ReplicaOperation::Backfill { .. }),
         Operation::CheckConsistency(_),
         Operation::Schedule(_),
+        Operation::Records(_),
+        Operation::Change(Change::MarkRead { .. }),
+        Operation::Change(Change::WriteInline { .. }),
     }
 
     #[test]

@@ -64,6 +64,7 @@ const RULES: &[Rule] = &[
     rule("/holdfast.v1.Snapshots/Create", Access::Admin),
     rule("/holdfast.v1.Snapshots/List", Access::Admin),
     rule("/holdfast.v1.Snapshots/Delete", Access::Admin),
+    rule("/holdfast.v1.Snapshots/Diff", Access::Admin),
     rule("/holdfast.v1.Sites/Add", Access::Admin),
     rule("/holdfast.v1.Sites/Update", Access::Admin),
     rule("/holdfast.v1.Sites/List", Access::Admin),

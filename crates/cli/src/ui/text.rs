@@ -198,6 +198,7 @@ mod tests {
                 gid: 0,
                 nlink: 1,
                 size: 0,
+                allocated: 0,
                 atime: Timestamp::default(),
                 mtime: Timestamp::default(),
                 ctime: Timestamp::default(),

@@ -158,6 +158,23 @@ impl Client {
         checked(action, each(self.router().call(action, send).await?.snapshots))
     }
 
+    /// Starts to list the paths that differ between an older and a newer snapshot.
+    ///
+    /// # Errors
+    /// Fails if no node responds. The stream fails with `NotFound` if either snapshot does not exist.
+    pub async fn diff_snapshots(
+        &self,
+        from: SnapshotId,
+        to: SnapshotId,
+    ) -> Result<impl futures::Stream<Item = Result<Vec<v1::PathChange>, ClientError>> + use<>, ClientError> {
+        let (action, request) = ("compare the snapshots", v1::DiffSnapshotsRequest { from: from.0, to: to.0 });
+        let pages = self.router().call(action, |to: Connection| async move { to.snapshots().diff(request).await });
+        Ok(futures::StreamExt::map(pages.await?, move |page| match page {
+            Ok(page) => Ok(page.changes),
+            Err(status) => Err(ClientError::Rejected { action, failure: status.into() }),
+        }))
+    }
+
     /// Marks a snapshot for deletion.
     ///
     /// # Errors

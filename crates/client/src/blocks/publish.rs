@@ -101,7 +101,19 @@ impl Session {
         change: impl Fn(Vec<NewExtent>) -> Change,
         key: impl Fn(u64) -> PlacementKey,
     ) -> Result<Outcome, ClientError> {
-        let published = self.publish_with_retries(action, extents, change, key).await;
+        let outcome = self.publish_all(action, extents, |new| vec![change(new)], key).await?;
+        outcome.ok_or(ClientError::ResponseCount { action, found: 0, expected: 1 })
+    }
+
+    /// Like [`Session::publish`], with further idempotent changes after the one that publishes.
+    pub(crate) async fn publish_all(
+        &self,
+        action: &'static str,
+        extents: Vec<Unpublished>,
+        changes: impl Fn(Vec<NewExtent>) -> Vec<Change>,
+        key: impl Fn(u64) -> PlacementKey,
+    ) -> Result<Option<Outcome>, ClientError> {
+        let published = self.publish_with_retries(action, extents, changes, key).await;
         // The blocks are now published or abandoned, so the mark may have advanced.
         self.raise_block_mark(ReportMark::Lazily).await;
         published
@@ -111,17 +123,16 @@ impl Session {
         &self,
         action: &'static str,
         mut extents: Vec<Unpublished>,
-        change: impl Fn(Vec<NewExtent>) -> Change,
+        changes: impl Fn(Vec<NewExtent>) -> Vec<Change>,
         key: impl Fn(u64) -> PlacementKey,
-    ) -> Result<Outcome, ClientError> {
+    ) -> Result<Option<Outcome>, ClientError> {
         let mut retries = PublishRetries::new(self);
         loop {
             let new = extents.iter().map(|extent| extent.new.clone()).collect();
-            let result = self.execute(vec![change(new)]).await?.pop();
-            let result = result.ok_or(ClientError::ResponseCount { action, found: 0, expected: 1 })?;
-            let remedy = retries.remedy(&result);
-            let failure = match result {
-                Ok(outcome) => return Ok(outcome),
+            let results = self.execute(changes(new)).await?;
+            let remedy = results.first().and_then(|result| retries.remedy(result));
+            let failure = match results.into_iter().collect::<Result<Vec<_>, _>>() {
+                Ok(outcomes) => return Ok(outcomes.into_iter().next()),
                 Err(failure) => failure,
             };
             let Some(remedy) = remedy else { return Err(ClientError::Rejected { action, failure }) };

@@ -1,7 +1,7 @@
 //! The results of namespace reads.
 
 use bytes::Bytes;
-use types::{Attributes, Device, FileExtent, FileKind, Lin, Name, Revision};
+use types::{Attributes, Device, FileExtent, FileKind, Lin, Name, Revision, Timestamp};
 use wire::v1::{self, stored_content};
 use wire::{Failure, InvalidMessage, Numbered, each};
 
@@ -16,6 +16,8 @@ pub struct Inode {
     pub device: Option<Device>,
     /// The extended attributes, if requested.
     pub xattrs: Vec<(Bytes, Bytes)>,
+    /// When the file was last read through a mount or gateway, accurate to an hour. Fetched with the extended attributes.
+    pub last_access: Option<Timestamp>,
     /// The content of a regular file, if requested.
     pub content: Option<StoredContent>,
 }
@@ -99,6 +101,7 @@ pub fn described(result: v1::DescribeResult) -> Result<Result<Described, Failure
                 target: inode.target,
                 device: inode.device.map(Into::into),
                 xattrs: inode.xattrs.into_iter().map(Into::into).collect(),
+                last_access: inode.last_access.map(|time| Timestamp { seconds: time.seconds, nanoseconds: 0 }),
                 content: inode.content.map(content).transpose()?,
             };
             Ok(Described { inode, more_xattrs })

@@ -392,6 +392,7 @@ mod tests {
             gid: 0,
             nlink: 2,
             size: 0,
+            allocated: 0,
             atime: types::Timestamp::default(),
             mtime: types::Timestamp::default(),
             ctime: types::Timestamp::default(),

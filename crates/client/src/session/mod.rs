@@ -223,6 +223,19 @@ impl Session {
         result.map_err(|failure| ClientError::Rejected { action, failure })
     }
 
+    /// Applies changes in one request, each independently of the others. Returns the outcome of the first.
+    ///
+    /// # Errors
+    /// As for [`Session::execute`], and if any change is rejected.
+    pub async fn execute_all(
+        &self,
+        action: &'static str,
+        changes: Vec<Change>,
+    ) -> Result<Option<Outcome>, ClientError> {
+        let outcomes: Result<Vec<_>, _> = self.execute(changes).await?.into_iter().collect();
+        Ok(outcomes.map_err(|failure| ClientError::Rejected { action, failure })?.into_iter().next())
+    }
+
     async fn execute_batch(&self, changes: Vec<v1::Change>) -> Result<Vec<ChangeResult>, ClientError> {
         let action = EXECUTE;
         let shared = &*self.shared;

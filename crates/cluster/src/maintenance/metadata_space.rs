@@ -60,6 +60,8 @@ fn grows(request: &types::Request) -> bool {
             | Change::Link { .. }
             | Change::SetXattr { .. }
             | Change::Write { .. }
+            | Change::WriteInline { .. }
+            | Change::MarkRead { .. }
             | Change::Clone(_)
             | Change::OpenHandle { .. }
             | Change::Append(_)

@@ -152,16 +152,15 @@ impl State {
 
     async fn get_attributes(&self, ino: INodeNo, handle: Option<fuser::FileHandle>) -> Result<FileAttr> {
         let node = self.node(ino)?;
-        // As in NFS, `stat` commits buffered writes: git and tar rely on the times not changing afterwards. A request with a
-        // handle is only the kernel's revalidation before a read.
+        // A request with a handle is only the kernel's revalidation before a read.
         if handle.is_none() {
-            self.vfs.write_back_node(node).await;
+            self.vfs.settle_times(node).await;
         }
         self.attr(&self.vfs.stat(node).await?)
     }
 
     async fn set_attributes(&self, ino: INodeNo, changes: AttributeChanges) -> Result<FileAttr> {
-        self.attr(&self.vfs.set_attributes(self.node(ino)?, changes).await?)
+        self.attr(&self.vfs.set_attributes_buffered(self.node(ino)?, changes).await?)
     }
 
     /// Discards the kernel's cached attributes, and its pages from `offset` on unless that is negative.

@@ -7,9 +7,10 @@ use types::{Change, Operation, Outcome, Registration, ReplicaOperation, SessionI
 use crate::backup::{job, policy, schedule, site};
 use crate::blocks::replicas::{self, ReplicaPresence};
 use crate::error::{Failure, StoreError};
-use crate::fs::{append, clear, clone, create, link, remove, rename, rewrite, set_attributes, write, xattr};
+use crate::fs::{access, append, clear, clone, create, link, remove, rename, rewrite, set_attributes, write, xattr};
 use crate::quota;
 use crate::quota::enforcement::Enforcement;
+use crate::record;
 use crate::schema::rows::LastConsistencyCheck;
 use crate::schema::validate::check_label;
 use crate::snapshot;
@@ -41,6 +42,9 @@ pub fn perform(tx: &mut Transaction<'_>, operation: &Operation) -> Result<Outcom
             Ok(Outcome::Done)
         }
         Operation::Schedule(operation) => schedule::perform(tx, operation).map(|()| Outcome::Done),
+        Operation::Records(update) => {
+            update.writes.iter().try_for_each(|write| record::write(tx, write)).map(|()| Outcome::Done)
+        }
         Operation::Quota(operation) => quota::perform(tx, operation),
         // Only writes an audit record.
         Operation::Audit(_) => Ok(Outcome::Done),
@@ -63,6 +67,8 @@ fn perform_change(tx: &mut Transaction<'_>, change: &Change) -> Result<Outcome, 
         Change::SetXattr { lin, name, value, mode } => xattr::set(tx, *lin, name, value, *mode),
         Change::RemoveXattr { lin, name } => xattr::remove(tx, *lin, name),
         Change::Write { lin, content, mtime } => write::write(tx, *lin, content, *mtime),
+        Change::WriteInline { lin, bytes, mtime } => write::write_inline(tx, *lin, bytes, *mtime),
+        Change::MarkRead { lin } => access::mark_read(tx, *lin),
         Change::CreateSnapshot { name } => snapshot::create(tx, name),
         Change::DeleteSnapshot { snapshot } => snapshot::delete(tx, *snapshot),
         Change::DropStep { snapshot, rows_max } => snapshot::drop_step(tx, *snapshot, *rows_max),

@@ -57,7 +57,7 @@ impl Transaction<'_> {
                 Action::CreatePolicy,
                 Action::StartBackup,
             ];
-            let same_resource = !creates.contains(&event.action)
+            let same_resource = !(creates.contains(&event.action) || matches!(operation, Operation::Records(_)))
                 || first.event.resource == truncated(event.resource.clone(), OBJECT_LENGTH_MAX);
             same_author && first.event.action == event.action && same_resource
         };

@@ -7,10 +7,11 @@ use crate::error::{Failure, StoreError};
 use crate::schema::change_flags::ChangeFlags;
 use crate::schema::keys::{ContentKey, EntryKey, LinkKey, XattrKey};
 use crate::schema::rows::{Body, EntryRow, InodeRow, Present};
-use crate::schema::tables::{Entries, Inodes, Links, Xattrs};
+use crate::schema::tables::{Accesses, Entries, Inodes, Links, Xattrs};
 use crate::session::handles::is_open;
 use crate::storage::history::{ReadPoint, version};
 use crate::storage::inode::Inode;
+use crate::storage::read::Read as _;
 use crate::storage::transaction::Transaction;
 use crate::storage::tree;
 
@@ -93,6 +94,9 @@ impl Transaction<'_> {
             self.orphan_xattrs(lin)?;
         }
         self.delete_locks_on(lin)?;
+        if self.row::<Accesses>(&lin)?.is_some() {
+            self.delete::<Accesses>(&lin);
+        }
         self.delete_version::<Inodes>(&lin)?;
         self.progress.usage.inodes = self.progress.usage.inodes.saturating_sub(1);
         self.adjust_total_bytes(inode.charged.bytes, 0);

@@ -7,6 +7,7 @@
 //! There is no background compaction. The writing client flushes tails and merges small extents with a [`rewrite`], so
 //! the cost falls on the writer and the leader never has to read or encode file data.
 
+pub mod access;
 pub mod append;
 pub mod clear;
 pub mod clone;

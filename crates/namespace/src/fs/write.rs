@@ -39,6 +39,20 @@ pub fn write(
     Ok(Outcome::Inode(tx.save_written(inode, mtime)?))
 }
 
+/// Overwrites an entire file with inline data, unless the file is longer than the data.
+pub fn write_inline(
+    tx: &mut Transaction<'_>,
+    lin: Lin,
+    bytes: &Bytes,
+    mtime: Option<Timestamp>,
+) -> Result<Outcome, Failure> {
+    let end = bytes.len() as u64;
+    if tx.file(lin)?.row.size > end {
+        return Err(OperationError::RangeChanged { lin, offset: end }.into());
+    }
+    write(tx, lin, &Content::Inline(bytes.clone()), mtime)
+}
+
 /// Returns the body for inline data. An empty file gets an empty extent map instead.
 pub fn inline_body(tx: &Transaction<'_>, bytes: &Bytes) -> Result<Body, OperationError> {
     match bytes.len() {

@@ -98,11 +98,15 @@ pub enum Family {
     SnapshotSchedule = 51,
     /// Progress of the schedules of policies and snapshots.
     ScheduleState = 52,
+    /// Kind, name → replicated record.
+    Record = 53,
+    /// LIN → time of the last access.
+    Accessed = 54,
 }
 
 impl Family {
     /// All families in tag order.
-    pub const ALL: [Self; 47] = [
+    pub const ALL: [Self; 49] = [
         Self::Meta,
         Self::Inode,
         Self::Dentry,
@@ -150,6 +154,8 @@ impl Family {
         Self::QuotaAncestor,
         Self::SnapshotSchedule,
         Self::ScheduleState,
+        Self::Record,
+        Self::Accessed,
     ];
 
     /// Returns the RocksDB column family name.
@@ -203,6 +209,8 @@ impl Family {
             Self::QuotaAncestor => "quota_ancestor",
             Self::SnapshotSchedule => "snapshot_schedule",
             Self::ScheduleState => "schedule_state",
+            Self::Record => "record",
+            Self::Accessed => "accessed",
         }
     }
 

@@ -10,12 +10,13 @@ use types::{
 use crate::schema::family::Family;
 use crate::schema::keys::{
     CachedResultKey, ChangedKey, DeadKey, EntryKey, ExtentKey, FreedKey, JobObjectKey, Key, LinkKey, LockKey,
-    LockedKey, MappingKey, NameKey, OpenKey, OrphanKey, PinKey, PolicyJobKey, QuotaAncestorKey, RepairKey,
+    LockedKey, MappingKey, NameKey, OpenKey, OrphanKey, PinKey, PolicyJobKey, QuotaAncestorKey, RecordKey, RepairKey,
     SessionHandleKey, UnderReplicatedKey, XattrKey,
 };
 use crate::schema::rows::{
     AccountUsage, BackfillRow, BacklogRow, CachedResultRow, ChangedRow, EntryRow, ExtentRow, FreedRow, InodeRow,
-    LockRow, OrphanRow, PinRow, PolicyRow, Present, QuotaRow, RecountRow, SearchRow, SessionRow, SnapshotRow,
+    LockRow, OrphanRow, PinRow, PolicyRow, Present, QuotaRow, RecordRow, RecountRow, SearchRow, SessionRow,
+    SnapshotRow,
 };
 
 /// A column family with typed keys and rows.
@@ -102,4 +103,6 @@ tables! {
     Recounts: Recount, Lin => RecountRow;
     QuotaAncestors: QuotaAncestor, QuotaAncestorKey => Present;
     AuditLog: Audit, Revision => AuditRecord;
+    Records: Record, RecordKey => RecordRow;
+    Accesses: Accessed, Lin => types::Timestamp;
 }

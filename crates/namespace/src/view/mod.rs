@@ -4,7 +4,9 @@ mod audit;
 mod blocks;
 mod changes;
 mod locks;
+mod paths;
 mod quotas;
+mod records;
 mod registry;
 mod replicas;
 mod scan;
@@ -13,6 +15,7 @@ mod tree;
 
 pub use changes::{Change, ChangeCursor, ChangePage};
 pub use locks::NamedLock;
+pub use paths::PathChange;
 pub use registry::SessionState;
 pub use replicas::{Backlog, Repair};
 pub use scan::Scan;

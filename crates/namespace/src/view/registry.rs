@@ -87,7 +87,7 @@ impl View {
     /// # Errors
     /// Fails if it does not exist, or if the store cannot be read.
     pub fn pool(&self, id: PoolId) -> Result<Pool, Failure> {
-        self.record::<Pools>(RecordKind::Pool, &id)
+        self.required::<Pools>(RecordKind::Pool, &id)
     }
 
     /// Returns all placement groups.
@@ -103,7 +103,7 @@ impl View {
     /// # Errors
     /// Fails if it does not exist, or if the store cannot be read.
     pub fn placement_group(&self, id: PgId) -> Result<PlacementGroup, Failure> {
-        self.record::<Pgs>(RecordKind::PlacementGroup, &id)
+        self.required::<Pgs>(RecordKind::PlacementGroup, &id)
     }
 
     /// Returns all sites.
@@ -119,7 +119,7 @@ impl View {
     /// # Errors
     /// Fails if it does not exist, or if the store cannot be read.
     pub fn site(&self, id: SiteId) -> Result<Site, Failure> {
-        self.record::<Sites>(RecordKind::Site, &id)
+        self.required::<Sites>(RecordKind::Site, &id)
     }
 
     /// Returns a site by name.
@@ -143,7 +143,7 @@ impl View {
     /// # Errors
     /// Fails if it does not exist, or if the store cannot be read.
     pub fn policy(&self, id: PolicyId) -> Result<Policy, Failure> {
-        Ok(self.record::<Policies>(RecordKind::Policy, &id)?.policy)
+        Ok(self.required::<Policies>(RecordKind::Policy, &id)?.policy)
     }
 
     /// Returns a policy by name.
@@ -174,7 +174,7 @@ impl View {
     /// # Errors
     /// Fails if it does not exist, or if the store cannot be read.
     pub fn job(&self, id: JobId) -> Result<Job, Failure> {
-        self.record::<Jobs>(RecordKind::Job, &id)
+        self.required::<Jobs>(RecordKind::Job, &id)
     }
 
     /// Returns up to `limit` of a running job's upload objects in name order, starting after `after`.
@@ -215,7 +215,7 @@ impl View {
     /// # Errors
     /// Fails if it does not exist, or if the store cannot be read.
     pub fn snapshot(&self, id: SnapshotId) -> Result<Snapshot, Failure> {
-        Ok(self.record::<Snapshots>(RecordKind::Snapshot, &id)?.snapshot)
+        Ok(self.required::<Snapshots>(RecordKind::Snapshot, &id)?.snapshot)
     }
 
     /// Returns a live snapshot by name.
@@ -289,7 +289,7 @@ impl View {
         Ok(self.rows.row::<Names>(&key)?.ok_or_else(|| no_record(what, name))?)
     }
 
-    fn record<T: Table<Key: ToString>>(&self, what: RecordKind, key: &T::Key) -> Result<T::Row, Failure> {
+    fn required<T: Table<Key: ToString>>(&self, what: RecordKind, key: &T::Key) -> Result<T::Row, Failure> {
         Ok(self.rows.row::<T>(key)?.ok_or_else(|| no_record(what, key.to_string()))?)
     }
 

@@ -2,7 +2,8 @@
 
 use bytes::Bytes;
 use types::{
-    Attributes, Device, FileExtent, FileKind, Lin, Name, OperationError, PublishedExtent, Revision, Seek, SessionId,
+    Attributes, Device, FileExtent, FileKind, Lin, Name, OperationError, PublishedExtent, Revision, SPARSE_SIZE_MIN,
+    Seek, SessionId, Timestamp,
 };
 
 use super::View;
@@ -10,7 +11,7 @@ use crate::error::{Failure, StoreError};
 use crate::fs::truncate::Truncations;
 use crate::schema::keys::{ContentKey, EntryKey, ExtentKey, Key as _, KeyRange, XattrKey};
 use crate::schema::rows::{Body, ExtentRow, Stamped, end_of};
-use crate::schema::tables::{Entries, Extents, Inodes, Opens, Xattrs};
+use crate::schema::tables::{Accesses, Entries, Extents, Inodes, Opens, Xattrs};
 use crate::storage::database::Rows;
 use crate::storage::history::{KeyAndVersion, ReadPoint, version, versions};
 use crate::storage::read::Read as _;
@@ -20,6 +21,8 @@ use crate::storage::tree;
 const TAILS_LENGTH_MAX: usize = 1 << 20;
 /// Maximum rows scanned per page, including orphans.
 const SEARCHED_MAX: usize = 65_536;
+/// Extents scanned for the allocated size. The rest of the file counts as data.
+const STAT_EXTENTS_MAX: usize = 256;
 
 /// A directory entry.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -95,6 +98,33 @@ impl View {
     /// Fails if the inode does not exist, or if the store cannot be read.
     pub fn attributes(&self, lin: Lin) -> Result<Attributes, Failure> {
         Ok(tree::inode(&*self.rows, self.point, lin)?.row.attributes(lin))
+    }
+
+    /// Like [`Self::attributes`], but subtracts the holes among a file's first extents from its allocated size.
+    ///
+    /// # Errors
+    /// Fails if the inode does not exist, or if the store cannot be read.
+    pub fn stat(&self, lin: Lin) -> Result<Attributes, Failure> {
+        let File { mut attributes, content, .. } = self.file(lin)?;
+        match content {
+            _ if attributes.size <= SPARSE_SIZE_MIN => {}
+            StoredContent::Inline(bytes) => attributes.allocated = bytes.len() as u64,
+            StoredContent::Extents => {
+                let page = self.list_extents(lin, 0, STAT_EXTENTS_MAX)?;
+                let listed: u64 = page.extents.iter().map(|extent| extent.end() - extent.offset()).sum();
+                attributes.allocated = listed + page.next.map_or(0, |next| page.size.saturating_sub(next));
+            }
+            _ => {}
+        }
+        Ok(attributes)
+    }
+
+    /// Returns when a file was last read, accurate to an hour, or `None` if no client has reported a read.
+    ///
+    /// # Errors
+    /// Fails if the store cannot be read.
+    pub fn last_access(&self, lin: Lin) -> Result<Option<Timestamp>, StoreError> {
+        self.rows.row::<Accesses>(&lin)
     }
 
     /// Returns an inode's attributes and content in one lookup.

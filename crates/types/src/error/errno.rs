@@ -121,6 +121,7 @@ impl OperationError {
             | Self::NoReplica { .. }
             | Self::HasReplica { .. }
             | Self::LastActiveReplica { .. }
+            | Self::ConditionFailed { .. }
             | Self::TimeNotAccepted { .. } => return None,
         })
     }

@@ -13,8 +13,8 @@ use thiserror::Error;
 
 use self::detail::or_none;
 use crate::{
-    Account, BlockId, CloneFault, CommitPart, ErrorKind, ExtentFault, Fence, FileKind, HeldLock, JobId, JobStep, Lin,
-    NameError, NodeId, PgId, PgVersion, PhaseFault, Quantity, RecordKind, Resource, SessionId, UseKind,
+    Account, BlockId, CloneFault, CommitPart, ConditionFault, ErrorKind, ExtentFault, Fence, FileKind, HeldLock, JobId,
+    JobStep, Lin, NameError, NodeId, PgId, PgVersion, PhaseFault, Quantity, RecordKind, Resource, SessionId, UseKind,
 };
 
 /// The reason why the state machine rejected an operation.
@@ -435,6 +435,16 @@ pub enum OperationError {
         /// The inode.
         lin: Lin,
     },
+    /// A replicated record does not satisfy the condition of an update.
+    #[error("{kind} {name:?} {fault}")]
+    ConditionFailed {
+        /// The record's kind.
+        kind: String,
+        /// Its name.
+        name: String,
+        /// How it violates the condition.
+        fault: ConditionFault,
+    },
 }
 
 impl OperationError {
@@ -491,6 +501,11 @@ impl OperationError {
             | Self::LastActiveReplica { .. }
             | Self::WrongCommit { .. }
             | Self::WrongPhase { .. } => ErrorKind::Conflict,
+            Self::ConditionFailed { fault, .. } => match fault {
+                ConditionFault::Exists => ErrorKind::AlreadyExists,
+                ConditionFault::Missing => ErrorKind::NotFound,
+                ConditionFault::Modified => ErrorKind::Conflict,
+            },
             Self::SessionFull { .. } => ErrorKind::Unavailable,
             Self::OverQuota { .. } => ErrorKind::OverQuota,
         }

@@ -8,6 +8,9 @@ use thiserror::Error;
 
 use crate::{Lin, Timestamp};
 
+/// Files of up to this many bytes are reported as fully allocated, which saves a scan of their extents.
+pub const SPARSE_SIZE_MIN: u64 = 64 << 10;
+
 /// The type of a file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum FileKind {
@@ -96,6 +99,9 @@ pub struct Attributes {
     pub nlink: u32,
     /// The file length in bytes, a symbolic link's target length, or a directory's entry count; 0 for special files.
     pub size: u64,
+    /// An upper bound on the bytes of `size` that are not holes (`st_blocks`). Reads report holes in files above
+    /// [`SPARSE_SIZE_MIN`]; the result of a change always repeats `size`.
+    pub allocated: u64,
     /// The access time. Only clients set it; reads do not update it.
     pub atime: Timestamp,
     /// The modification time.

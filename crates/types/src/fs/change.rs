@@ -161,6 +161,21 @@ pub enum Change {
         /// The snapshot.
         snapshot: SnapshotId,
     },
+    /// Writes at offset 0 and stores the bytes in the inode. Rejected if the file is longer than they are, because its
+    /// remainder would be lost. Returns [`crate::Outcome::Inode`].
+    WriteInline {
+        /// The file.
+        lin: Lin,
+        /// At most [`crate::INLINE_LENGTH_MAX`] bytes.
+        bytes: Bytes,
+        /// The new modification time; defaults to state time.
+        mtime: Option<Timestamp>,
+    },
+    /// Records the time of a file's last read, without changing its attributes. Returns [`crate::Outcome::Done`].
+    MarkRead {
+        /// The file.
+        lin: Lin,
+    },
 }
 
 /// The arguments of [`Change::Create`].

@@ -1,7 +1,8 @@
 //! Open files.
 //!
 //! All handles of an inode share one [`OpenFile`], which owns the write buffer. While it exists, the session keeps the inode
-//! open in the cluster, so that it survives the removal of its last name by any client.
+//! open in the cluster, so that it survives the removal of its last name by any client. After its last handle is released
+//! the file is *idle*: it stays open for up to a second, so that many files can be closed in one commit.
 
 mod buffer;
 mod lock;
@@ -16,7 +17,8 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use rustix::io::Errno;
-use types::{Change, LOCK_LEASE, Lin, Name, SessionId};
+use tokio::sync::OwnedMutexGuard;
+use types::{Change, LOCK_LEASE, Lin, Name, SPARSE_SIZE_MIN, SessionId};
 
 pub use range::Fallocate;
 pub use read::{BlockCache, heap_size};
@@ -27,14 +29,15 @@ use self::write::WriteState;
 use crate::{NewFile, Node, Result, Stat, Vfs};
 
 const CLEANUP_RETRY_DELAY: Duration = Duration::from_secs(1);
+const IDLE_CLOSE_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The state that all handles of an inode share.
 pub struct OpenFile {
     lin: Lin,
-    /// The number of handles. Changed only while `Vfs::open_files` is locked.
+    /// The number of handles. Incremented only while `Vfs::open_files` is locked.
     handles: AtomicUsize,
     /// The session in which the cluster has the file open. The lock orders open and release requests.
-    opened_in: tokio::sync::Mutex<Option<SessionId>>,
+    opened_in: Arc<tokio::sync::Mutex<Option<SessionId>>>,
     writes: Mutex<WriteState>,
     /// Serializes write-back, so that overlapping writes commit in order.
     write_back: Arc<tokio::sync::Mutex<()>>,
@@ -43,6 +46,12 @@ pub struct OpenFile {
     next_handle_id: AtomicU64,
     /// Whether this client has removed or replaced one of the file's names.
     unlinked_here: AtomicBool,
+}
+
+impl OpenFile {
+    fn is_idle(&self) -> bool {
+        self.handles.load(Ordering::SeqCst) == 0
+    }
 }
 
 /// An open file description. Pass it to [`Vfs::release`] when done.
@@ -103,7 +112,10 @@ impl Vfs {
             let stamp = self.attributes.stamp();
             let attributes = self.commit_inode("open the file", Change::OpenHandle { lin: file.lin }).await?;
             *opened_in = Some(self.sessions.id());
-            self.attributes.insert(Node::head(file.lin), stamp, attributes.clone());
+            // The result of a change does not report holes.
+            if attributes.size <= SPARSE_SIZE_MIN {
+                self.attributes.insert(Node::head(file.lin), stamp, attributes.clone());
+            }
             attributes
         };
         // If another client removed the last name, the caller came through a stale one and must look it up again. If this
@@ -124,6 +136,7 @@ impl Vfs {
         let stat = self.commit_create(create).await?;
         let file = self.add_handle(stat.node.lin);
         *file.opened_in.lock().await = Some(self.sessions.id());
+        file.writes.lock().created_in = Some(parent.lin);
         let handle = FileHandle::new(stat.node, Some(file));
         Ok((stat, handle))
     }
@@ -134,14 +147,43 @@ impl Vfs {
         // A failure has been logged, and nobody is left to report it to.
         let _ = self.write_back(file).await;
         self.until_reachable(|| self.unlock_handle(handle)).await;
-        let mut opened_in = file.opened_in.lock().await;
-        if file.handles.load(Ordering::Relaxed) == 1 && opened_in.take().is_some() {
-            self.until_reachable(|| self.commit("close the file", Change::CloseHandle { lin: file.lin })).await;
+        let is_last = file.handles.fetch_sub(1, Ordering::SeqCst) == 1;
+        // Closing frees the space of a removed file, and forgets write errors.
+        if is_last && (file.unlinked_here.load(Ordering::SeqCst) || file.writes.lock().failures > 0) {
+            self.close_if_idle(vec![Arc::clone(file)]).await;
         }
-        // An open that raced with the request above has found this entry, and is waiting for `opened_in`.
+    }
+
+    /// Closes, in one commit, those of the files that have no handles.
+    async fn close_if_idle(&self, files: Vec<Arc<OpenFile>>) {
+        let mut idle = Vec::new();
+        for file in files {
+            let opened_in = Arc::clone(&file.opened_in).lock_owned().await;
+            if file.is_idle() {
+                idle.push((file, opened_in));
+            }
+        }
+        let close = |(file, opened_in): &mut (Arc<OpenFile>, OwnedMutexGuard<Option<SessionId>>)| {
+            opened_in.take().map(|_| Change::CloseHandle { lin: file.lin })
+        };
+        let changes = &idle.iter_mut().filter_map(close).collect::<Vec<_>>();
+        let commit =
+            |session: client::Session| async move { session.execute_all("close files", changes.clone()).await };
+        self.until_reachable(|| self.sessions.run(commit)).await;
         let mut open_files = self.open_files.lock();
-        if file.handles.fetch_sub(1, Ordering::Relaxed) == 1 {
-            open_files.remove(&file.lin);
+        for (file, _) in &idle {
+            // An open that raced with the request above has found the entry, and is waiting for `opened_in`.
+            if file.is_idle() && open_files.get(&file.lin).is_some_and(|entry| Arc::ptr_eq(entry, file)) {
+                open_files.remove(&file.lin);
+            }
+        }
+    }
+
+    pub(crate) async fn close_idle_files_periodically(self: Arc<Self>) {
+        let shutdown = self.tasks.shutdown();
+        while shutdown.unless_cancelled(self.clock.sleep(IDLE_CLOSE_INTERVAL)).await.is_some() {
+            let idle = self.open_files.lock().values().filter(|file| file.is_idle()).cloned().collect();
+            self.close_if_idle(idle).await;
         }
     }
 
@@ -178,7 +220,7 @@ impl Vfs {
             Arc::new(OpenFile {
                 lin,
                 handles: AtomicUsize::new(0),
-                opened_in: tokio::sync::Mutex::default(),
+                opened_in: Arc::default(),
                 writes: Mutex::default(),
                 write_back: Arc::default(),
                 lock_owners: Mutex::default(),
@@ -186,17 +228,21 @@ impl Vfs {
                 unlinked_here: AtomicBool::new(false),
             })
         });
-        file.handles.fetch_add(1, Ordering::Relaxed);
+        file.handles.fetch_add(1, Ordering::SeqCst);
         Arc::clone(file)
     }
 
-    pub(crate) fn mark_unlinked(&self, lin: Option<Lin>) {
-        if let Some(file) = lin.and_then(|lin| self.open_file(Node::head(lin))) {
-            file.unlinked_here.store(true, Ordering::Relaxed);
+    /// Arranges for a file that is about to lose a name to be closed promptly, so that its space is freed.
+    pub(crate) async fn prepare_unlink(&self, lin: Option<Lin>) {
+        let Some(file) = lin.and_then(|lin| self.open_files.lock().get(&lin).cloned()) else { return };
+        file.unlinked_here.store(true, Ordering::SeqCst);
+        if file.is_idle() {
+            self.close_if_idle(vec![file]).await;
         }
     }
 
+    /// Returns the state of a file that has handles.
     pub(crate) fn open_file(&self, node: Node) -> Option<Arc<OpenFile>> {
-        self.open_files.lock().get(&node.writable().ok()?).cloned()
+        self.open_files.lock().get(&node.writable().ok()?).filter(|file| !file.is_idle()).cloned()
     }
 }

@@ -76,6 +76,7 @@ impl Vfs {
         self.check_locks(handle)?;
         let mut pending_end = 0;
         if let Some(file) = &handle.file {
+            self.accesses.record_read(file.lin, self.clock.now());
             if file.is_dirty(&range) {
                 self.write_back(file).await?;
             }

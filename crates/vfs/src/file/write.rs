@@ -9,10 +9,11 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use client::FileUpdate;
 use futures::StreamExt as _;
 use runtime::OnError;
 use rustix::io::Errno;
-use types::{SessionId, Timestamp};
+use types::{AttributeChanges, Attributes, SessionId, Timestamp};
 
 use super::buffer::WriteBuffer;
 use super::{FileHandle, OpenFile};
@@ -45,23 +46,51 @@ pub struct WriteState {
     locked_in: Option<SessionId>,
     /// The span of the buffer that is being committed.
     in_flight: Option<Range<u64>>,
+    /// The time of the latest write or buffered attribute change.
+    changed: Timestamp,
+    /// Mode and times that commit with the buffer, and those that are being committed.
+    attributes: Option<AttributeChanges>,
+    attributes_in_flight: Option<AttributeChanges>,
     mtime: Timestamp,
+    /// The directory in which this client created the file, until the first write-back.
+    pub created_in: Option<types::Lin>,
     /// The number of failed write-backs, and the latest error.
     pub failures: u64,
     error: Option<Error>,
 }
 
 /// The effect of uncommitted writes on a file's attributes.
-#[derive(Clone, Copy)]
+#[derive(Clone)]
 pub struct Pending {
     pub end: u64,
-    pub mtime: Timestamp,
+    mtime: Timestamp,
+    ctime: Timestamp,
+    attributes: AttributeChanges,
+}
+
+impl Pending {
+    pub fn apply_to(&self, attributes: &mut Attributes) {
+        attributes.size = attributes.size.max(self.end);
+        attributes.allocated = attributes.size;
+        attributes.mode = self.attributes.mode.unwrap_or(attributes.mode);
+        attributes.atime = self.attributes.atime.unwrap_or(attributes.atime);
+        (attributes.mtime, attributes.ctime) = (self.mtime, self.ctime.max(attributes.ctime));
+    }
+}
+
+/// Returns the mode and times that result from two changes.
+fn merged(earlier: Option<&AttributeChanges>, later: Option<&AttributeChanges>) -> AttributeChanges {
+    let (earlier, later) = (earlier.cloned().unwrap_or_default(), later.cloned().unwrap_or_default());
+    let (mode, atime, mtime) =
+        (later.mode.or(earlier.mode), later.atime.or(earlier.atime), later.mtime.or(earlier.mtime));
+    AttributeChanges { mode, atime, mtime, ..AttributeChanges::default() }
 }
 
 impl WriteState {
     fn pending(&self) -> Option<Pending> {
         let end = self.buffer.span().iter().chain(&self.in_flight).map(|span| span.end).max()?;
-        Some(Pending { end, mtime: self.mtime })
+        let attributes = merged(self.attributes_in_flight.as_ref(), self.attributes.as_ref());
+        Some(Pending { end, mtime: self.mtime, ctime: self.changed, attributes })
     }
 
     /// Returns the error of a write-back that failed since the handle was opened.
@@ -77,6 +106,22 @@ impl WriteState {
 impl OpenFile {
     pub fn pending(&self) -> Option<Pending> {
         self.writes.lock().pending()
+    }
+
+    /// Buffers a change of mode or times, if there are positioned writes to commit it with. Returns whether it did.
+    pub fn buffer_attributes(&self, changes: &AttributeChanges, now: Timestamp) -> bool {
+        let mut state = self.writes.lock();
+        let can_buffer = state.buffer.bytes() > 0 && !state.appending;
+        if can_buffer {
+            state.attributes = Some(merged(state.attributes.as_ref(), Some(changes)));
+            (state.mtime, state.changed) = (changes.mtime.unwrap_or(state.mtime), now);
+        }
+        can_buffer
+    }
+
+    /// Returns whether a program has set the modification time since the last write.
+    pub fn has_buffered_mtime(&self) -> bool {
+        self.writes.lock().attributes.as_ref().is_some_and(|changes| changes.mtime.is_some())
     }
 
     /// Returns whether uncommitted writes may affect a range.
@@ -118,6 +163,10 @@ impl Vfs {
             // A positioned write must never be committed as an append.
             state.appending = appending && (before == 0 || state.appending);
             state.mtime = self.now();
+            state.changed = state.mtime;
+            if let Some(changes) = &mut state.attributes {
+                changes.mtime = None;
+            }
             self.dirty_bytes.fetch_add(state.buffer.bytes() - before, Ordering::Relaxed);
             state.is_full()
         };
@@ -161,6 +210,14 @@ impl Vfs {
         file.writes.lock().error
     }
 
+    /// Commits buffered writes before a program reads a file's times, as NFS clients do: git and tar rely on the times not
+    /// changing afterwards. That is unnecessary if a program has already chosen the modification time.
+    pub async fn settle_times(&self, node: Node) {
+        if self.open_file(node).is_some_and(|file| !file.has_buffered_mtime()) {
+            self.write_back_node(node).await;
+        }
+    }
+
     pub(super) async fn write_back(&self, file: &OpenFile) -> Result<()> {
         let _turn = file.write_back.lock().await;
         self.commit_batch(file, file.take_batch()).await
@@ -172,14 +229,15 @@ impl Vfs {
         if bytes == 0 {
             return Ok(());
         }
-        let pieces = &batch.buffer.into_pieces();
+        let Batch { buffer, created_in, mtime, attributes, .. } = batch;
+        let update = &FileUpdate { lin, created_in, ranges: buffer.into_pieces(), mtime, attributes };
         let commit = |session: client::Session| async move {
             if batch.locked_in.is_some_and(|id| id != session.id()) {
                 return Ok(Err(Errno::IO.into()));
             }
-            match pieces.as_slice() {
+            match update.ranges.as_slice() {
                 [piece] if batch.appending => session.append(lin, piece.bytes.clone()).await.map(|_| Ok(())),
-                _ => session.write_ranges(lin, pieces.clone(), batch.mtime).await.map(Ok),
+                _ => session.update_file(update.clone()).await.map(Ok),
             }
         };
         let result = self.sessions.run(commit).await.flatten();
@@ -187,13 +245,13 @@ impl Vfs {
         self.invalidate(lin);
         self.dirty_bytes.fetch_sub(bytes, Ordering::Relaxed);
         let mut state = file.writes.lock();
-        state.in_flight = None;
+        (state.in_flight, state.attributes_in_flight) = (None, None);
         if let Err(error) = result {
             tracing::error!(%lin, bytes, %error, "write-back failed");
             (state.failures, state.error) = (state.failures + 1, Some(error));
             // Committing later writes would leave a gap where these belong.
             self.dirty_bytes.fetch_sub(mem::take(&mut state.buffer).bytes(), Ordering::Relaxed);
-            state.locked_in = None;
+            (state.locked_in, state.attributes) = (None, None);
         }
         result
     }
@@ -220,6 +278,8 @@ struct Batch {
     locked_in: Option<SessionId>,
     appending: bool,
     mtime: Timestamp,
+    attributes: Option<AttributeChanges>,
+    created_in: Option<types::Lin>,
 }
 
 impl OpenFile {
@@ -227,11 +287,14 @@ impl OpenFile {
     fn take_batch(&self) -> Batch {
         let mut state = self.writes.lock();
         state.in_flight = state.buffer.span();
+        state.attributes_in_flight = state.attributes.take();
         Batch {
             buffer: mem::take(&mut state.buffer),
             locked_in: state.locked_in.take(),
             appending: state.appending,
             mtime: state.mtime,
+            attributes: state.attributes_in_flight.clone(),
+            created_in: if state.in_flight.is_some() { state.created_in.take() } else { None },
         }
     }
 }

@@ -39,6 +39,10 @@ impl TryFrom<Change> for v1::Change {
                 clearing: clearing.number(),
                 mtime: mtime.map(Into::into),
             }),
+            Change::WriteInline { lin, bytes, mtime } => {
+                Kind::WriteInline(v1::WriteInline { lin: lin.0, data: bytes, mtime: mtime.map(Into::into) })
+            }
+            Change::MarkRead { lin } => Kind::MarkRead(v1::MarkRead { lin: lin.0 }),
             Change::Clone(clone) => Kind::Clone(clone.into()),
             Change::OpenHandle { lin } => Kind::OpenHandle(v1::OpenHandle { lin: lin.0 }),
             Change::CloseHandle { lin } => Kind::CloseHandle(v1::CloseHandle { lin: lin.0 }),
@@ -104,6 +108,10 @@ impl TryFrom<v1::Change> for Change {
                 clearing: Clearing::from_number("clear_range.clearing", clear.clearing)?,
                 mtime: optional_time(clear.mtime)?,
             },
+            Kind::WriteInline(write) => {
+                Self::WriteInline { lin: Lin(write.lin), bytes: write.data, mtime: optional_time(write.mtime)? }
+            }
+            Kind::MarkRead(read) => Self::MarkRead { lin: Lin(read.lin) },
             Kind::Clone(clone) => Self::Clone(clone.try_into()?),
             Kind::OpenHandle(open) => Self::OpenHandle { lin: Lin(open.lin) },
             Kind::CloseHandle(release) => Self::CloseHandle { lin: Lin(release.lin) },

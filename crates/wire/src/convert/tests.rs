@@ -42,6 +42,7 @@ fn attributes() -> Attributes {
         gid: 2,
         nlink: 3,
         size: u64::MAX,
+        allocated: 1,
         atime: time(-1),
         mtime: time(i64::MIN),
         ctime: time(i64::MAX),
@@ -100,6 +101,8 @@ fn client_changes_round_trip() {
     changes.extend(contents().map(|content| Change::Append(Append { lin, content, mtime: None })));
     let new = NewExtent { extent: extent(), pg_version: PgVersion(3), acknowledged: ReplicaSet(0b11) };
     let as_of = Revision(u64::MAX);
+    changes.push(Change::WriteInline { lin, bytes: "data".into(), mtime: None });
+    changes.push(Change::MarkRead { lin });
     changes.push(Change::Rewrite(Rewrite { lin, offset: 1 << 40, length: 4096, as_of, extents: vec![new] }));
     changes.extend([RenameMode::Replace, RenameMode::NoReplace, RenameMode::Exchange].map(|mode| {
         let (from_name, to_name) = (name("from"), name("to"));

@@ -47,6 +47,9 @@ fn value(path: &FilePath, inode: &Inode) -> Value {
         if inode.attributes.kind == FileKind::Symlink {
             object.insert("target".to_owned(), text::name(&inode.target));
         }
+        if let Some(time) = inode.last_access {
+            object.insert("last_read".to_owned(), text::decimal(time).into());
+        }
         if let Some(device) = inode.device {
             object.insert("device".to_owned(), device.to_string().into());
         }
@@ -68,6 +71,9 @@ fn lines(path: &FilePath, inode: &Inode) -> String {
         format!("modify  {}", text::exact_time(attributes.mtime)),
         format!("change  {}", text::exact_time(attributes.ctime)),
     ];
+    if let Some(time) = inode.last_access {
+        lines.push(format!("read    {}", text::time(time)));
+    }
     if attributes.kind == FileKind::Symlink {
         lines.push(format!("target  {}", inode.target.escape_ascii()));
     }

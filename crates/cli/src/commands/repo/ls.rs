@@ -134,6 +134,7 @@ const fn attributes(lin: Lin, record: &InodeRecord) -> Attributes {
         gid: record.gid,
         nlink: record.nlink,
         size: record.size,
+        allocated: record.size,
         atime: record.atime,
         mtime: record.mtime,
         ctime: record.ctime,

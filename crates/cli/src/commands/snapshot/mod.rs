@@ -1,5 +1,6 @@
 //! `holdfast snapshot`: manages cluster-wide snapshots.
 
+mod diff;
 mod schedule;
 
 use clap::Subcommand;
@@ -30,6 +31,14 @@ pub enum Command {
     /// List snapshots
     #[command(after_help = examples(&["holdfast snapshot list"]))]
     List,
+    /// List the paths that differ between two snapshots: added (+), removed (-), modified (M) or renamed (R)
+    #[command(after_help = examples(&["holdfast snapshot diff monday tuesday"]))]
+    Diff {
+        /// Snapshot to compare from
+        from: String,
+        /// Snapshot to compare to
+        to: String,
+    },
     /// Delete a snapshot; its space is reclaimed in the background
     #[command(after_help = examples(&["holdfast snapshot delete monday"]))]
     Delete {
@@ -57,13 +66,18 @@ pub async fn run(command: Command, invocation: &mut Invocation) -> Result<(), Cl
                 client.snapshots().await?.iter().map(|snapshot| (cells(snapshot), value(snapshot))).collect();
             invocation.output.table(&["NAME", "CREATED", "REVISION", "STATE", "PINS"], &rows)
         }
-        Command::Delete { name } => {
-            let found = client.snapshots().await?.into_iter();
-            let found = found.filter(|snapshot| snapshot.state == SnapshotState::Live).find(|found| found.name == name);
-            let missing = || CliError::NotFound { what: "snapshot", name: name.clone() };
-            Ok(client.delete_snapshot(found.ok_or_else(missing)?.id).await?)
+        Command::Diff { from, to } => {
+            let (from, to) = (find(&client, from).await?, find(&client, to).await?);
+            diff::run(&client, &from, &to, &mut invocation.output).await
         }
+        Command::Delete { name } => Ok(client.delete_snapshot(find(&client, name).await?.id).await?),
     }
+}
+
+async fn find(client: &client::Client, name: String) -> Result<Snapshot, CliError> {
+    let mut snapshots = client.snapshots().await?.into_iter();
+    let found = snapshots.find(|snapshot| snapshot.state == SnapshotState::Live && snapshot.name == name);
+    found.ok_or(CliError::NotFound { what: "snapshot", name })
 }
 
 const fn state(state: SnapshotState) -> &'static str {

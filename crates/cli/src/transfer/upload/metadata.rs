@@ -58,11 +58,19 @@ mod tests {
             gid: 0,
             nlink: 2,
             size: 0,
+            allocated: 0,
             atime: Timestamp::default(),
             mtime: Timestamp::default(),
             ctime: Timestamp::default(),
         };
-        Inode { attributes, target: Bytes::new(), device: None, xattrs: xattrs(pairs), content: None }
+        Inode {
+            attributes,
+            target: Bytes::new(),
+            device: None,
+            xattrs: xattrs(pairs),
+            last_access: None,
+            content: None,
+        }
     }
 
     fn wanted(mode: u32, pairs: &[(&'static str, &'static str)]) -> NewInode {

@@ -338,6 +338,7 @@ pub fn attributes(file: &File) -> Attributes {
         gid: 0,
         nlink: 1,
         size: file.size,
+        allocated: file.size,
         atime: time,
         mtime: time,
         ctime: time,

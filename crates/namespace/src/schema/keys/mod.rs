@@ -10,6 +10,7 @@ mod mapping;
 mod pin;
 mod quota_ancestor;
 mod range;
+mod record;
 mod repair;
 
 use bytes::Bytes;
@@ -26,6 +27,7 @@ pub use mapping::MappingKey;
 pub use pin::PinKey;
 pub use quota_ancestor::QuotaAncestorKey;
 pub use range::{KeyRange, next_key};
+pub use record::RecordKey;
 pub use repair::{RepairKey, repair_prefix};
 
 /// A typed key with a canonical encoding.

@@ -66,6 +66,14 @@ pub struct Stamped<R> {
     pub row: R,
 }
 
+/// A replicated record; see [`types::Stored`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RecordRow {
+    pub created: Revision,
+    pub modified: Revision,
+    pub value: Bytes,
+}
+
 /// An inode.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct InodeRow {
@@ -129,6 +137,7 @@ impl InodeRow {
             gid: self.gid,
             nlink: self.nlink,
             size: self.size,
+            allocated: self.size,
             atime: self.atime,
             mtime: self.mtime,
             ctime: self.ctime,

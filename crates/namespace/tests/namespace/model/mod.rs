@@ -182,6 +182,7 @@ impl Model {
             | Operation::Quota(_)
             | Operation::Audit(_)
             | Operation::Schedule(_)
+            | Operation::Records(_)
             | Operation::Replicas(_) => {
                 panic!("the histories have no {operation:?}")
             }

@@ -97,6 +97,10 @@ fn later_rejections() -> [Stored; 27] {
         (OperationError::WrongCommit { job: JOB, part, given: Some(2), current: None }, &[48, 5, 1, 1, 2, 0]),
         (OperationError::QuotaTooDeep { lin: LIN, limit }, &[49, 2, 6]),
         (OperationError::DirectoryLink { lin: LIN }, &[50, 2]),
+        (
+            OperationError::ConditionFailed { kind: a(), name: a(), fault: types::ConditionFault::Missing },
+            &[51, 1, b'a', 1, b'a', 1],
+        ),
     ]
 }
 

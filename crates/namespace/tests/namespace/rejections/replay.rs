@@ -278,6 +278,9 @@ impl Replay {
             made.id
         });
         self.reject(Operation::Schedule(ScheduleOperation::Delete { name: "hourly".to_owned() }));
+        let (kind, name, condition) = ("export".to_owned(), "home".to_owned(), types::Condition::Present);
+        let writes = vec![types::RecordWrite { kind, name, condition, value: None }];
+        self.reject(types::RecordUpdate { writes, audit: None }.into());
         self.reject(policy("rootless", &[]));
         self.reject(Operation::Register(Registration::RemoveSite { site }));
         self.reject(Operation::Register(Registration::RemoveSite { site: SiteId(MISSING) }));

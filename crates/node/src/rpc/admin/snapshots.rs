@@ -1,18 +1,25 @@
-//! The `Snapshots` service: creates, lists and deletes file system snapshots.
+//! The `Snapshots` service: creates, lists, compares and deletes file system snapshots.
 
 use cluster::ClusterError;
-use namespace::{StoreError, View};
+use futures::stream::{self, BoxStream};
+use namespace::{ChangeCursor, PathChange, StoreError, View};
+use runtime::blocking;
 use tonic::{Request, Response, Status};
 use types::{Change, Operation, Outcome, Snapshot, SnapshotId};
-use wire::v1;
 use wire::v1::snapshots_server::Snapshots;
+use wire::{Numbered as _, v1};
 
 use crate::rpc::{idempotency_key, principal, service};
+
+/// Changed inodes per response of a diff.
+const DIFF_PAGE_INODES: usize = 256;
 
 service!(SnapshotsService);
 
 #[tonic::async_trait]
 impl Snapshots for SnapshotsService {
+    type DiffStream = BoxStream<'static, Result<v1::DiffSnapshotsResponse, Status>>;
+
     async fn create(&self, request: Request<v1::CreateSnapshotRequest>) -> Result<Response<v1::Snapshot>, Status> {
         let key = idempotency_key(&request.get_ref().request_id)?;
         let principal = principal(&request)?;
@@ -46,4 +53,37 @@ impl Snapshots for SnapshotsService {
         self.daemon.member()?.state.propose_for(principal, Operation::Change(change)).await?;
         Ok(Response::new(v1::DeleteSnapshotResponse {}))
     }
+
+    /// All pages come from one view, so no path is repeated even if the file system changes meanwhile.
+    async fn diff(&self, request: Request<v1::DiffSnapshotsRequest>) -> Result<Response<Self::DiffStream>, Status> {
+        let (from, to) = (SnapshotId(request.get_ref().from), SnapshotId(request.get_ref().to));
+        let view = self.daemon.member()?.state.read(Ok::<_, StoreError>).await?;
+        let pages = stream::try_unfold(Some(None), move |position| {
+            let view = view.clone();
+            async move {
+                let Some(after) = position else { return Ok(None) };
+                let (page, next) = blocking(move || diff_page(&view, from, to, after)).await?;
+                Ok::<_, Status>(Some((page, next.map(Some))))
+            }
+        });
+        Ok(Response::new(Box::pin(pages)))
+    }
+}
+
+fn diff_page(
+    view: &View,
+    from: SnapshotId,
+    to: SnapshotId,
+    after: Option<ChangeCursor>,
+) -> Result<(v1::DiffSnapshotsResponse, Option<ChangeCursor>), ClusterError> {
+    let (older, newer) = (view.at(from)?, view.at(to)?);
+    let page = view.changed_since(Some(from), to, after, DIFF_PAGE_INODES)?;
+    let mut changes = Vec::new();
+    for lin in page.changes.iter().map(|change| change.lin) {
+        changes.extend(older.path_changes(&newer, lin)?.into_iter().map(|PathChange { old, new, kind }| {
+            let (old_path, new_path) = (old.unwrap_or_default(), new.unwrap_or_default());
+            v1::PathChange { old_path, new_path, kind: kind.number(), lin: lin.0 }
+        }));
+    }
+    Ok((v1::DiffSnapshotsResponse { changes }, page.next))
 }

@@ -138,7 +138,19 @@ impl Tree {
             _ => (links, 0),
         };
         let Inode { kind, mode, uid, gid, atime, mtime, ctime, .. } = *inode;
-        Ok(Attributes { lin, kind, mode, uid, gid, nlink, size: size as u64, atime, mtime, ctime })
+        Ok(Attributes {
+            lin,
+            kind,
+            mode,
+            uid,
+            gid,
+            nlink,
+            size: size as u64,
+            allocated: size as u64,
+            atime,
+            mtime,
+            ctime,
+        })
     }
 
     /// Iterates over the blocks in use, possibly with repeats.

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use cluster::ClusterError;
 use namespace::{FileExtents, StoredContent, View};
 use prost::Message as _;
-use types::{Account, FileKind, Lin, Name, Quota, Revision};
+use types::{Account, FileKind, Lin, Name, Quota, Revision, SPARSE_SIZE_MIN};
 use wire::{Failure, v1};
 
 /// Extents and tails included in a `Describe` result; enough for most files.
@@ -14,7 +14,7 @@ const RESPONSE_BYTES: usize = 4 << 20;
 
 /// Resolves `names` from `start` and returns the attributes at each step. Stops early at a non-directory.
 pub fn walk(view: &View, start: Lin, names: &[Name]) -> Result<Vec<v1::Attributes>, ClusterError> {
-    let mut at = view.attributes(start)?;
+    let mut at = view.stat(start)?;
     let mut steps = Vec::with_capacity(names.len() + 1);
     for name in names {
         let (lin, kind) = (at.lin, at.kind);
@@ -22,7 +22,7 @@ pub fn walk(view: &View, start: Lin, names: &[Name]) -> Result<Vec<v1::Attribute
         if kind != FileKind::Directory {
             return Ok(steps);
         }
-        at = view.attributes(view.lookup(lin, name)?.lin)?;
+        at = view.stat(view.lookup(lin, name)?.lin)?;
     }
     steps.push(at.into());
     Ok(steps)
@@ -87,11 +87,13 @@ fn inode(
     Xattrs { after, bytes_max }: Xattrs<'_>,
 ) -> Result<v1::Inode, ClusterError> {
     let file = view.file(lin)?;
-    let mut inode = v1::Inode { attributes: Some(file.attributes.into()), ..Default::default() };
+    let attributes = if file.attributes.size > SPARSE_SIZE_MIN { view.stat(lin)? } else { file.attributes };
+    let mut inode = v1::Inode { attributes: Some(attributes.into()), ..Default::default() };
     if request.with_xattrs {
         let (xattrs, more) = view.xattrs_after(lin, after, bytes_max)?;
         inode.xattrs = xattrs.into_iter().map(Into::into).collect();
         inode.more_xattrs = more;
+        inode.last_access = view.last_access(lin)?.map(Into::into);
     }
     match file.content {
         StoredContent::Target(target) => inode.target = target,
@@ -126,7 +128,7 @@ pub fn directory(
     found.truncate(limit);
     let entry = |entry: namespace::DirectoryEntry| {
         let attributes = match request.with_attributes {
-            true => Some(view.attributes(entry.lin)?.into()),
+            true => Some(view.stat(entry.lin)?.into()),
             false => None,
         };
         let kind = wire::Numbered::number(entry.kind);

@@ -1,0 +1,38 @@
+//! Conditional updates of replicated records.
+
+use types::{Condition, ConditionFault, OperationError, RecordWrite};
+
+use crate::error::Failure;
+use crate::schema::keys::RecordKey;
+use crate::schema::rows::RecordRow;
+use crate::schema::tables::Records;
+use crate::schema::validate::check_record_name;
+use crate::storage::read::Read as _;
+use crate::storage::transaction::Transaction;
+
+/// Applies one write. If it is rejected, the caller rolls back the earlier writes of the update.
+pub fn write(tx: &mut Transaction<'_>, write: &RecordWrite) -> Result<(), Failure> {
+    check_record_name(&write.kind).and(check_record_name(&write.name))?;
+    tx.budget.charge(1);
+    let key = RecordKey { kind: write.kind.clone(), name: write.name.clone() };
+    let current = tx.row::<Records>(&key)?;
+    if let Some(fault) = violation(write.condition, current.as_ref()) {
+        return Err(OperationError::ConditionFailed { kind: key.kind, name: key.name, fault }.into());
+    }
+    let modified = tx.revision();
+    let created = current.map_or(modified, |row| row.created);
+    match &write.value {
+        Some(value) => tx.put::<Records>(&key, &RecordRow { created, modified, value: value.clone() }),
+        None => tx.delete::<Records>(&key),
+    }
+    Ok(())
+}
+
+fn violation(condition: Condition, current: Option<&RecordRow>) -> Option<ConditionFault> {
+    match (condition, current) {
+        (Condition::Absent, Some(_)) => Some(ConditionFault::Exists),
+        (Condition::Present | Condition::Unchanged(_), None) => Some(ConditionFault::Missing),
+        (Condition::Unchanged(revision), Some(row)) if row.modified != revision => Some(ConditionFault::Modified),
+        _ => None,
+    }
+}

@@ -1,0 +1,63 @@
+//! Queries for replicated records.
+
+use bytes::Bytes;
+use types::{Record, Stored};
+
+use super::View;
+use crate::error::StoreError;
+use crate::schema::family::Family;
+use crate::schema::keys::{Key as _, RecordKey};
+use crate::schema::rows::RecordRow;
+use crate::schema::tables::Records;
+use crate::storage::read::Read as _;
+
+/// Records are always read at the head.
+impl View {
+    /// Returns a record, if it exists.
+    ///
+    /// # Errors
+    /// Fails if the store cannot be read, or the record does not decode.
+    pub fn record<R: Record>(&self, name: &str) -> Result<Option<Stored<R>>, StoreError> {
+        let key = RecordKey { kind: R::KIND.to_owned(), name: name.to_owned() };
+        self.rows.row::<Records>(&key)?.map(|row| decode(stored(key, row))).transpose()
+    }
+
+    /// Returns all records of a kind, sorted by name.
+    ///
+    /// # Errors
+    /// Fails if the store cannot be read, or a record does not decode.
+    pub fn records<R: Record>(&self) -> Result<Vec<Stored<R>>, StoreError> {
+        self.records_with_prefix("")
+    }
+
+    /// Returns the records of a kind whose names start with `prefix`, sorted by name.
+    ///
+    /// # Errors
+    /// Fails if the store cannot be read, or a record does not decode.
+    pub fn records_with_prefix<R: Record>(&self, prefix: &str) -> Result<Vec<Stored<R>>, StoreError> {
+        self.raw_records(R::KIND, prefix)?.into_iter().map(decode).collect()
+    }
+
+    /// Like [`Self::records_with_prefix`], but returns the JSON documents.
+    ///
+    /// # Errors
+    /// Fails if the store cannot be read.
+    pub fn raw_records(&self, kind: &str, prefix: &str) -> Result<Vec<Stored<Bytes>>, StoreError> {
+        let rows = self.rows.rows::<Records>(RecordKey::range(kind, prefix));
+        rows.map(|row| row.map(|(key, row)| stored(key, row))).collect()
+    }
+}
+
+fn stored(key: RecordKey, RecordRow { created, modified, value }: RecordRow) -> Stored<Bytes> {
+    Stored { name: key.name, created, modified, value }
+}
+
+fn decode<R: Record>(Stored { name, created, modified, value }: Stored<Bytes>) -> Result<Stored<R>, StoreError> {
+    match serde_json::from_slice(&value) {
+        Ok(value) => Ok(Stored { name, created, modified, value }),
+        Err(error) => {
+            let key = RecordKey { kind: R::KIND.to_owned(), name };
+            Err(StoreError::corrupt(Family::Record.name(), &key.encode(), error))
+        }
+    }
+}
