@@ -13,12 +13,14 @@ const PUBLIC: &[&str] = &[
     "backups",
     "blocks",
     "cluster",
+    "exports",
     "namespace",
     "policies",
     "quotas",
     "schedules",
     "sites",
     "snapshots",
+    "users",
 ];
 const PEER: &[&str] = &["enrolment", "keys", "liveness", "raft", "replicas", "work"];
 

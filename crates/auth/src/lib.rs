@@ -1,7 +1,7 @@
 //! Authentication and authorization: the cluster's certificate authority (CA), node identity and secrets, join tokens
 //! and per-method access control.
 //!
-//! - `pki`: the [`Authority`] issues [`Credentials`] to nodes and admins. A [`Principal`] is the subject of a verified
+//! - `pki`: the [`Authority`] issues [`Credentials`] to nodes and users. A [`Principal`] is the subject of a verified
 //!   certificate.
 //! - `join`: a one-time [`Token`], tracked in the [`TokenStore`], admits one node. [`fetch_authority`] authenticates
 //!   the cluster from the token alone.
@@ -20,15 +20,17 @@ mod pki;
 mod secret;
 mod tls;
 
-pub use authz::{Access, Authorizer, AuthorizerLayer, Caller, KnownKey, Listener, Membership, RolePolicy, Rule};
+pub use authz::{
+    Access, Authorizer, AuthorizerLayer, Caller, KnownKey, Listener, Membership, Revocations, RolePolicy, Rule,
+};
 pub use identity::{Identity, IdentityError, IdentityFile, MembershipState};
 pub use join::{
     Expiry, PinnedError, Token, TokenError, TokenStore, TokenStoreError, fetch_authority, token_fingerprint,
 };
 pub use keystore::{Keystore, KeystoreError, RepositoryKeys};
 pub use pki::{
-    Authority, AuthorityCertificate, Credentials, KeyFingerprint, NodeKey, PkiError, Principal, Role, cluster_name,
-    node_name,
+    Authority, AuthorityCertificate, CERTIFICATE_LIFETIME_MAX, Credentials, KeyFingerprint, NodeKey, PkiError,
+    Principal, Role, cluster_name, node_name,
 };
 pub use secret::{Secret, SecretText};
 pub use tls::{Acceptor, AcceptorLimits, ConnectionQueues, PeerCertificate, TlsConnection};

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::path::Path;
 
 use auth::{Access, Caller, RolePolicy};
-use types::NodeId;
+use types::{NodeId, UserRole};
 
 /// The standard services that nodes serve besides their own.
 const STANDARD: [&str; 4] = [
@@ -35,6 +35,10 @@ fn methods_of_protocol() -> BTreeSet<String> {
     methods
 }
 
+fn user(role: UserRole) -> Caller {
+    Caller::User { name: "ada".to_owned(), role, generation: 1, address: None }
+}
+
 #[test]
 fn every_method_has_exactly_one_rule() {
     let ruled: Vec<String> = RolePolicy::rules().map(|rule| rule.method.to_owned()).collect();
@@ -56,7 +60,7 @@ fn only_join_is_public() {
 #[test]
 fn peer_methods_require_node_role() {
     let policy = RolePolicy::of_protocol();
-    let callers = [Caller::Local { uid: 0 }, Caller::Admin { name: "root".to_owned() }, Caller::Anonymous];
+    let callers = [Caller::Local { uid: 0 }, user(UserRole::Admin), Caller::Anonymous];
     for method in methods_of_protocol() {
         let internal = method.starts_with("/holdfast.peer.") && !method.contains(".Enrolment/");
         if internal {
@@ -72,18 +76,14 @@ fn init_and_join_require_local_socket() {
         RolePolicy::rules().filter(|rule| rule.access == Access::Local).map(|rule| rule.method).collect();
     assert_eq!(rules, ["/holdfast.v1.Cluster/Initialize", "/holdfast.v1.Cluster/Join"]);
     let policy = RolePolicy::of_protocol();
-    assert!(!policy.allows("/holdfast.v1.Cluster/Initialize", &Caller::Admin { name: "root".to_owned() }));
+    assert!(!policy.allows("/holdfast.v1.Cluster/Initialize", &user(UserRole::Admin)));
 }
 
 #[test]
 fn unknown_methods_are_denied() {
     let policy = RolePolicy::of_protocol();
-    let callers = [
-        Caller::Local { uid: 0 },
-        Caller::Admin { name: "root".to_owned() },
-        Caller::Node { node: NodeId(1) },
-        Caller::Anonymous,
-    ];
+    let callers =
+        [Caller::Local { uid: 0 }, user(UserRole::Admin), Caller::Node { node: NodeId(1) }, Caller::Anonymous];
     for caller in callers {
         assert!(!policy.allows("/holdfast.v1.Cluster/Unheard", &caller));
         assert!(!policy.allows("", &caller));

@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use clap::Args;
 use runtime::Files;
 use serde::{Deserialize, Serialize};
-use wire::{Authority, ClientTls, Endpoint, Identity};
+use wire::{Authority, ClientTls, Endpoint, Identity, v1};
 use zeroize::Zeroizing;
 
 use crate::error::CliError;
@@ -19,6 +19,9 @@ const DEFAULT_SOCKET: &str = "/run/holdfast/holdfastd.sock";
 const AUTHORITY_FILE: &str = "authority.pem";
 const CERTIFICATE_FILE: &str = "admin.pem";
 const KEY_FILE: &str = "admin.key";
+/// The names in the context of a user that `user create` made.
+const USER_CERTIFICATE_FILE: &str = "user.pem";
+const USER_KEY_FILE: &str = "user.key";
 /// Temporary file used to test that a directory is writable.
 const PROBE_FILE: &str = ".probe";
 /// Exceeds the combined size of the key and certificates.
@@ -61,6 +64,21 @@ pub struct Context {
     pub cluster: String,
     /// Node addresses as `host:port`, tried in order.
     pub endpoints: Vec<String>,
+    /// The user's name; absent in the context of `cluster init`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub user: Option<String>,
+    /// The export that `mount` and `fs` use unless `--export` is given.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub export: Option<String>,
+}
+
+impl Context {
+    /// Returns the paths of the certificate and the private key within the context's directory.
+    fn credential_files(&self, dir: &Path) -> [PathBuf; 2] {
+        let names =
+            if self.user.is_some() { [USER_CERTIFICATE_FILE, USER_KEY_FILE] } else { [CERTIFICATE_FILE, KEY_FILE] };
+        names.map(|name| dir.join(name))
+    }
 }
 
 /// The admin credentials issued by `cluster init`.
@@ -127,9 +145,69 @@ impl ClusterOptions {
         files.write_atomic(&dir.join(AUTHORITY_FILE), identity.authority_pem.as_bytes(), PUBLIC_MODE)?;
         files.write_atomic(&dir.join(CERTIFICATE_FILE), identity.certificate_pem.as_bytes(), PUBLIC_MODE)?;
         files.write_atomic(&dir.join(KEY_FILE), identity.key_pem.as_bytes(), SECRET_MODE)?;
-        let context = Context { cluster: identity.cluster, endpoints: identity.endpoints };
+        let context = Context { cluster: identity.cluster, endpoints: identity.endpoints, user: None, export: None };
         configuration.contexts.insert(name.to_owned(), context);
         configuration.current = Some(name.to_owned());
+        configuration.write(&file)?;
+        Ok(file)
+    }
+
+    /// Returns the selected context with its name, or `None` if commands use an admin socket.
+    pub fn selected(&self) -> Result<Option<(String, Context)>, CliError> {
+        if self.socket.is_some() {
+            return Ok(None);
+        }
+        let mut configuration = Configuration::read(&self.file()?)?;
+        let name = self.context.clone().or(configuration.current);
+        Ok(name.and_then(|name| configuration.contexts.remove_entry(&name)))
+    }
+
+    /// Returns the private key of a context, if the context exists.
+    pub fn private_key(&self, name: &str) -> Result<Option<Zeroizing<String>>, CliError> {
+        let file = self.file()?;
+        let Some(context) = Configuration::read(&file)?.contexts.remove(name) else { return Ok(None) };
+        let [_, key] = context.credential_files(&dir(&file, name));
+        read_text(&key).map(Some)
+    }
+
+    /// Like [`Self::prepare`], but an earlier context of the same user may be replaced.
+    pub fn prepare_for_user(&self, user: &str) -> Result<(), CliError> {
+        match Configuration::read(&self.file()?)?.contexts.get(user) {
+            None => self.prepare(user),
+            Some(context) if context.user.as_deref() == Some(user) => Ok(()),
+            Some(_) => Err(context_in_use(user)),
+        }
+    }
+
+    /// Saves a user's key and certificate in a new or existing context, and returns the configuration file.
+    pub fn save_user(
+        &self,
+        name: &str,
+        issued: &v1::UserCertificate,
+        key_pem: &str,
+        export: Option<String>,
+        make_current: bool,
+    ) -> Result<PathBuf, CliError> {
+        let file = self.file()?;
+        let mut configuration = Configuration::read(&file)?;
+        let user = issued.user.clone().unwrap_or_default();
+        let (cluster, endpoints) = (issued.cluster.clone(), issued.addresses.clone());
+        let new = Context { cluster, endpoints, user: Some(user.name), export: None };
+        let context = configuration.contexts.entry(name.to_owned()).or_insert(new);
+        if context.cluster != issued.cluster {
+            return Err(context_in_use(name));
+        }
+        let kept = context.export.take().filter(|export| user.exports.contains(export));
+        context.export = export.or(kept).or(user.exports.into_iter().next());
+        let (files, dir) = (Files::real(), dir(&file, name));
+        let [certificate, key] = context.credential_files(&dir);
+        files.create_dirs(&dir)?;
+        files.write_atomic(&dir.join(AUTHORITY_FILE), issued.authority_pem.as_bytes(), PUBLIC_MODE)?;
+        files.write_atomic(&key, key_pem.as_bytes(), SECRET_MODE)?;
+        files.write_atomic(&certificate, issued.certificate_pem.as_bytes(), PUBLIC_MODE)?;
+        if make_current {
+            configuration.current = Some(name.to_owned());
+        }
         configuration.write(&file)?;
         Ok(file)
     }
@@ -160,7 +238,7 @@ impl ClusterOptions {
         configuration.current = configuration.current.filter(|current| current != name);
         configuration.write(&file)?;
         let (files, dir) = (Files::real(), dir(&file, name));
-        for file_name in [KEY_FILE, CERTIFICATE_FILE, AUTHORITY_FILE] {
+        for file_name in [KEY_FILE, CERTIFICATE_FILE, USER_KEY_FILE, USER_CERTIFICATE_FILE, AUTHORITY_FILE] {
             files.remove_if_exists(&dir.join(file_name))?;
         }
         // Fails, as intended, if the user has other files in the directory.
@@ -239,8 +317,8 @@ impl Configuration {
     fn endpoints(&self, file: &Path, name: &str) -> Result<Vec<Endpoint>, CliError> {
         let context = self.get(name)?;
         let dir = dir(file, name);
-        let identity =
-            Identity::new(read_text(&dir.join(CERTIFICATE_FILE))?.to_string(), read_text(&dir.join(KEY_FILE))?);
+        let [certificate, key] = context.credential_files(&dir);
+        let identity = Identity::new(read_text(&certificate)?.to_string(), read_text(&key)?);
         let tls = ClientTls {
             server_name: format!("{}.holdfast", context.cluster),
             authority: Authority(read_text(&dir.join(AUTHORITY_FILE))?.to_string()),
@@ -249,6 +327,11 @@ impl Configuration {
         let endpoint = |address: &String| Endpoint::Tcp { address: address.clone(), tls: tls.clone() };
         Ok(context.endpoints.iter().map(endpoint).collect())
     }
+}
+
+fn context_in_use(name: &str) -> CliError {
+    let advice = "save the certificate elsewhere with --output, after `holdfast user renew` if the user exists";
+    CliError::Exists { what: "context", name: name.to_owned(), advice }
 }
 
 /// Returns the directory that holds the credentials of a context.

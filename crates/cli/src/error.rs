@@ -41,6 +41,9 @@ pub enum CliError {
         "{url} holds repository {found}, but the site's repository is {expected}: check what is mounted or stored there"
     )]
     OtherRepository { url: String, found: types::RepositoryId, expected: types::RepositoryId },
+    /// A private key or signing request could not be read or generated.
+    #[error(transparent)]
+    Key(#[from] auth::PkiError),
     #[error(transparent)]
     Mount(#[from] fuse::MountError),
     #[error(transparent)]
@@ -158,6 +161,7 @@ impl CliError {
             Self::Restore(RestoreError::Repository(error)) => exit_of_repository(error),
             Self::OtherRepository { .. } => Exit::Conflict,
             Self::Restore(error) => error.kind().into(),
+            Self::Key(error) => error.kind().into(),
             Self::Site(error) => error.kind().into(),
             Self::Kit { source, .. } => source.kind().into(),
             Self::Damaged { .. } => Exit::Corrupt,
@@ -190,6 +194,7 @@ impl CliError {
             Self::Repository(_) | Self::NewestLost { .. } | Self::DamagedTable { .. } => "repository",
             Self::OtherRepository { .. } => "other_repository",
             Self::Restore(_) => "restore",
+            Self::Key(_) => "key",
             Self::Site(_) => "site",
             Self::Mount(_) => "mount",
             Self::Kit { .. } => "kit",

@@ -4,6 +4,9 @@ use std::time::Duration;
 
 use client::{Client, Options, Session};
 use runtime::Tasks;
+use rustix::process::{getegid, geteuid, getgroups};
+use types::Credentials;
+use wire::Requester;
 
 use crate::config::ClusterOptions;
 use crate::error::CliError;
@@ -17,19 +20,40 @@ pub struct Invocation {
     pub cluster: ClusterOptions,
     pub output: Output,
     pub tasks: Tasks,
+    /// The export that confines file commands, and the credentials of this process.
+    requester: Option<Requester>,
     /// Kept for cleanup after a failure. A command that succeeds closes its session itself.
     session: Option<Session>,
 }
 
 impl Invocation {
     pub fn new(cluster: ClusterOptions, output: Output) -> Self {
-        Self { cluster, output, tasks: Tasks::new("holdfast"), session: None }
+        Self { cluster, output, tasks: Tasks::new("holdfast"), requester: None, session: None }
+    }
+
+    /// Confines later connections to the named export, or else to the default export of the context, if it has one.
+    pub fn select_export(&mut self, name: Option<String>) -> Result<(), CliError> {
+        let Some(export) = name.or(self.cluster.selected()?.and_then(|(_, context)| context.export)) else {
+            return Ok(());
+        };
+        let groups = getgroups().unwrap_or_default().into_iter().map(|group| group.as_raw()).collect();
+        let credentials = Credentials { uid: geteuid().as_raw(), gid: getegid().as_raw(), groups };
+        self.requester = Some(Requester { export, credentials });
+        Ok(())
     }
 
     /// Connects to the selected cluster.
     pub async fn connect(&self) -> Result<Client, CliError> {
-        let options = Options::new(self.cluster.endpoints()?, self.tasks.clone());
-        Ok(Client::connect(options).await?)
+        self.connect_with(Options::new(self.cluster.endpoints()?, self.tasks.clone())).await
+    }
+
+    /// Like [`Self::connect`], with other endpoints or timeouts.
+    pub async fn connect_with(&self, options: Options) -> Result<Client, CliError> {
+        let client = Client::connect(options).await?;
+        if let Some(requester) = &self.requester {
+            client.attach(requester.clone()).await?;
+        }
+        Ok(client)
     }
 
     /// Connects and opens a session, which writes require.

@@ -32,6 +32,7 @@ pub use file::reader::{FileReader, Piece};
 pub use file::small::{SMALL_FILE_LENGTH_MAX, SmallFile};
 pub use file::writer::FileWriter;
 pub use namespace::Parts;
+pub use namespace::export::Attachment;
 pub use namespace::inode::{Entry, ExtentPage, Inode, StatFs, StoredContent};
 pub use namespace::locks::NamedLock;
 pub use namespace::path::{FilePath, LastLink, printable};

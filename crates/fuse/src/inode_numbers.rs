@@ -17,8 +17,10 @@ const LIN_BITS: u32 = 44;
 const LIN_MASK: u64 = (1 << LIN_BITS) - 1;
 const VIEWS_MAX: usize = 1 << (63 - LIN_BITS);
 
-#[derive(Default)]
-pub struct InodeNumbers(RwLock<Views>);
+pub struct InodeNumbers {
+    root: Lin,
+    views: RwLock<Views>,
+}
 
 #[derive(Default)]
 struct Views {
@@ -27,13 +29,18 @@ struct Views {
 }
 
 impl InodeNumbers {
+    /// Numbers the tree beneath `root`, which FUSE requires to be inode 1.
+    pub fn new(root: Lin) -> Self {
+        Self { root, views: RwLock::default() }
+    }
+
     /// Returns the number of a node, or `EOVERFLOW` if it does not fit.
     pub fn number(&self, node: Node) -> Result<INodeNo> {
         let lin = node.lin.get();
         if node.view == View::Head && lin < VIEW_FLAG {
-            return Ok(INodeNo(lin));
+            return Ok(if node.lin == self.root { INodeNo::ROOT } else { INodeNo(lin) });
         }
-        let Views { by_index, indexes } = &mut *self.0.write();
+        let Views { by_index, indexes } = &mut *self.views.write();
         let index = *indexes.entry(node.view).or_insert_with(|| {
             by_index.push(node.view);
             by_index.len() - 1
@@ -46,9 +53,9 @@ impl InodeNumbers {
 
     pub fn node(&self, INodeNo(number): INodeNo) -> Result<Node> {
         if number < VIEW_FLAG {
-            return Ok(Node::head(Lin(number)));
+            return Ok(Node::head(if number == INodeNo::ROOT.0 { self.root } else { Lin(number) }));
         }
-        let view = self.0.read().by_index.get(((number - VIEW_FLAG) >> LIN_BITS) as usize).copied();
+        let view = self.views.read().by_index.get(((number - VIEW_FLAG) >> LIN_BITS) as usize).copied();
         Ok(Node { lin: Lin(number & LIN_MASK), view: view.ok_or(Errno::STALE)? })
     }
 }

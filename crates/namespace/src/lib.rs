@@ -16,6 +16,7 @@
 //! | `blocks` | block publication, garbage collection, missing replicas |
 //! | `topology` | nodes, placement groups, backfill |
 //! | `fs` | file system operations |
+//! | `access` | permission checks for the clients of exports |
 //! | `backup` | sites, policies, schedules, jobs |
 //! | `audit` | the audit log |
 //! | `check` | the invariant checker (fsck) |
@@ -32,6 +33,7 @@
 //! A batch is held in memory twice. This crate bounds the rows that an entry may touch; the caller must bound its size
 //! in bytes. FORMAT.md lists all keys, rows, limits and invariants.
 
+mod access;
 mod apply;
 mod audit;
 mod backup;
@@ -50,6 +52,7 @@ mod storage;
 mod topology;
 mod view;
 
+pub use access::Need;
 pub use apply::{Applied, Entry, MembershipChange, PendingCheck, Results, Store};
 pub use check::{CheckReport, Inconsistency};
 pub use error::{DatabaseFault, Failure, StoreError};

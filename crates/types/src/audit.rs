@@ -28,12 +28,21 @@ pub enum Principal {
     Token(String),
     /// A node acting on its own behalf.
     Node(NodeId),
+    /// A user in the operator role, by name.
+    Operator(String),
+    /// A user in the viewer role, by name.
+    Viewer(String),
+    /// A user in the client role, by name.
+    Client(String),
 }
 
 impl fmt::Display for Principal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Admin(name) => write!(f, "admin {name:?}"),
+            Self::Operator(name) => write!(f, "operator {name:?}"),
+            Self::Viewer(name) => write!(f, "viewer {name:?}"),
+            Self::Client(name) => write!(f, "client {name:?}"),
             Self::User(uid) => write!(f, "user {uid}"),
             Self::Token(fingerprint) => write!(f, "token {fingerprint}"),
             Self::Node(node) => write!(f, "node {node}"),

@@ -5,6 +5,7 @@
 //! order of their fields and variants is part of the format in `crates/namespace/FORMAT.md`. The `wire` crate defines
 //! their gRPC representation.
 
+mod access;
 mod audit;
 mod backup;
 mod cluster;
@@ -15,6 +16,12 @@ mod operation;
 mod record;
 mod time;
 
+pub use access::acl::Acl;
+pub use access::credentials::{Credentials, ParseCredentialsError};
+pub use access::export::{Export, Subject};
+pub use access::network::{Network, ParseNetworkError};
+pub use access::permission::Permissions;
+pub use access::user::{ParseRoleError, User, UserRole};
 pub use audit::{Action, AuditEvent, AuditRecord, AuditTruncation, Author, Principal};
 pub use backup::job::{CommitReference, CommitTicket, Job, JobPhase, JobTotals, ObjectReport, Shrinkage};
 pub use backup::policy::{Policy, PolicySpec, SetDefinition};

@@ -25,7 +25,7 @@ pub struct Batch {
 pub struct Request {
     /// The deduplication key; `None` for internal operations that are idempotent.
     pub key: Option<RequestKey>,
-    /// The origin to record in the audit log; not needed for file operations.
+    /// The origin to record in the audit log, or as the owner of a new session; not needed for file operations.
     pub author: Option<Author>,
     /// The operation.
     pub operation: Operation,
@@ -45,7 +45,7 @@ pub struct RequestKey {
 /// An operation on the replicated state.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Operation {
-    /// Opens a session. Returns [`Outcome::Session`].
+    /// Opens a session, which belongs to the request's author. Returns [`Outcome::Session`].
     OpenSession {
         /// A human-readable description of the client.
         label: String,
@@ -101,6 +101,13 @@ pub enum Operation {
     Schedule(ScheduleOperation),
     /// Puts and deletes replicated records. Returns [`Outcome::Done`].
     Records(crate::RecordUpdate),
+    /// A file system mutation by the client of an export, which is rejected unless the client may make it.
+    ChangeAs {
+        /// The client.
+        subject: Box<crate::Subject>,
+        /// The mutation.
+        change: Change,
+    },
 }
 
 /// A change to the cluster's configuration: nodes, pools, sites and policies.

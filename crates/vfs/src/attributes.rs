@@ -3,9 +3,8 @@
 use bytes::Bytes;
 use client::{Inode, Parts};
 use rustix::io::Errno;
-use types::{AttributeChanges, Attributes, Change, Device, FileKind, SPARSE_SIZE_MIN};
+use types::{Acl, AttributeChanges, Attributes, Change, Device, FileKind, SPARSE_SIZE_MIN};
 
-use crate::acl::{self, Acl};
 use crate::cache::Stamp;
 use crate::{Node, Result, Vfs, View};
 
@@ -70,10 +69,10 @@ impl Vfs {
         // A later write-back would otherwise undo a truncation or overwrite the new mtime.
         self.write_back_node(node).await;
         if let Some(mode) = changes.mode
-            && let Some(value) = self.find_xattr(node, acl::ACCESS).await?
-            && let Ok(acl) = Acl::decode(&value)
+            && let Some(value) = self.find_xattr(node, Acl::ACCESS).await?
+            && let Some(acl) = Acl::decode(&value)
         {
-            self.store_xattr(lin, acl::ACCESS, Some(acl.with_mode(mode).encode())).await?;
+            self.store_xattr(lin, Acl::ACCESS, Some(acl.with_mode(mode).encode())).await?;
         }
         let drops_capabilities = changes.uid.is_some() || changes.gid.is_some();
         let result = match changes {
@@ -114,6 +113,7 @@ impl Vfs {
         const SET_ID: u32 = 0o6000;
         let (Some(file), Some(current)) = (self.open_file(node), self.attributes.get(node)) else { return false };
         changes.size.is_none()
+            && self.client.credentials().is_none_or(|who| who.owns(&current))
             && changes.uid.is_none_or(|uid| uid == current.uid)
             && changes.gid.is_none_or(|gid| gid == current.gid)
             && (current.mode | changes.mode.unwrap_or(0)) & SET_ID == 0

@@ -1,7 +1,7 @@
 //! Directory listings, including the virtual `.snapshot` directory.
 
 use rustix::io::Errno;
-use types::{Attributes, Lin, Name, Snapshot, SnapshotState};
+use types::{Attributes, Lin, Name, Snapshot};
 
 use crate::cache::Stamp;
 use crate::{Node, Result, Stat, Vfs, View};
@@ -119,11 +119,6 @@ impl Vfs {
     }
 
     async fn live_snapshots(&self) -> Result<impl Iterator<Item = Snapshot> + use<>> {
-        Ok(self.client.snapshots().await?.into_iter().filter(is_visible))
+        Ok(self.client.visible_snapshots().await?.into_iter())
     }
-}
-
-/// Hides the snapshots of backup jobs. No admin chose to publish them, and they keep revoked permissions in effect.
-fn is_visible(snapshot: &Snapshot) -> bool {
-    snapshot.state == SnapshotState::Live && !(snapshot.name.starts_with("backup-") && snapshot.name.contains("-job-"))
 }

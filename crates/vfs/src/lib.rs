@@ -6,16 +6,17 @@
 //! - **File data has close-to-open consistency**, as in NFS. Writes are buffered and committed by [`Vfs::flush`], or in the
 //!   background after about a second. [`Vfs::open`] revalidates the file, and so does acquiring a lock.
 //! - **Attributes and extent maps are cached for [`CACHE_TTL`].** Blocks are immutable, so the block cache never goes stale.
-//! - **Permissions are not checked here.** The front end (for FUSE, the kernel) checks mode bits and ACLs.
+//! - **Permissions are not checked here.** The front end (for FUSE, the kernel) checks mode bits and ACLs. In an export
+//!   the cluster checks them too, for the [`Requester`] of the calling task; write-back and read-ahead keep that requester.
 //!
 //! `docs/semantics.md` states these guarantees for users.
 
 mod access;
-mod acl;
 mod attributes;
 mod cache;
 mod directory;
 mod error;
+mod export;
 mod file;
 mod namespace;
 mod node;
@@ -38,6 +39,7 @@ pub use error::{Error, Result};
 pub use file::{Fallocate, FileHandle, WriteMode};
 pub use namespace::{Creator, NewFile};
 pub use node::{Node, View};
+pub use wire::Requester;
 
 use crate::access::AccessTracker;
 use crate::cache::TtlCache;

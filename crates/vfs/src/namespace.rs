@@ -2,9 +2,10 @@
 
 use bytes::Bytes;
 use rustix::io::Errno;
-use types::{Attributes, Change, Content, Create, Device, FileKind, Lin, Name, NewInode, Removal, Rename, RenameMode};
+use types::{
+    Acl, Attributes, Change, Content, Create, Device, FileKind, Lin, Name, NewInode, Removal, Rename, RenameMode,
+};
 
-use crate::acl::{self, Acl};
 use crate::node::SNAPSHOT_DIRECTORY;
 use crate::{Node, Result, Stat, Vfs, View};
 
@@ -84,15 +85,15 @@ impl Vfs {
             ..NewInode::new(new.kind, new.mode & !new.umask)
         };
         if new.kind != FileKind::Symlink
-            && let Some(default) = self.find_xattr(parent, acl::DEFAULT).await?
-            && let Ok(acl) = Acl::decode(&default)
+            && let Some(default) = self.find_xattr(parent, Acl::DEFAULT).await?
+            && let Some(acl) = Acl::decode(&default)
         {
             inode.mode = new.mode & (acl.mode() | !0o777);
             if !acl.is_minimal() {
-                inode.xattrs.push((Bytes::from_static(acl::ACCESS), acl.with_mode(inode.mode).encode()));
+                inode.xattrs.push((Bytes::from_static(Acl::ACCESS), acl.with_mode(inode.mode).encode()));
             }
             if is_directory {
-                inode.xattrs.push((Bytes::from_static(acl::DEFAULT), default));
+                inode.xattrs.push((Bytes::from_static(Acl::DEFAULT), default));
             }
         }
         if directory.mode & SET_GID != 0 {

@@ -4,9 +4,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use rustix::io::Errno;
-use types::{AttributeChanges, Change, Lin, XattrMode};
+use types::{Acl, AttributeChanges, Change, Lin, XattrMode};
 
-use crate::acl::{self, Acl};
 use crate::namespace::SET_GID;
 use crate::{Creator, Node, Result, Vfs};
 
@@ -23,7 +22,12 @@ impl Vfs {
     /// # Errors
     /// `ESTALE` if the inode has been deleted.
     pub async fn list_xattrs(&self, node: Node) -> Result<Arc<[(Bytes, Bytes)]>> {
-        match self.xattrs.get(node) {
+        self.xattrs_of(node, self.client.credentials().is_none()).await
+    }
+
+    /// In an export, the cache may hold what another user was allowed to see.
+    async fn xattrs_of(&self, node: Node, may_use_cache: bool) -> Result<Xattrs> {
+        match self.xattrs.get(node).filter(|_| may_use_cache) {
             Some(xattrs) => Ok(xattrs),
             None => Ok(self.fetch_inode(node).await?.xattrs.into()),
         }
@@ -34,7 +38,9 @@ impl Vfs {
     /// # Errors
     /// `ESTALE` if the inode has been deleted.
     pub async fn find_xattr(&self, node: Node, name: &[u8]) -> Result<Option<Bytes>> {
-        Ok(self.list_xattrs(node).await?.iter().find(|(key, _)| key == name).map(|(_, value)| value.clone()))
+        let is_public = name.starts_with(b"system.") || name.starts_with(b"security.");
+        let xattrs = self.xattrs_of(node, is_public || self.client.credentials().is_none()).await?;
+        Ok(xattrs.iter().find(|(key, _)| key == name).map(|(_, value)| value.clone()))
     }
 
     /// Sets an extended attribute (`setxattr(2)`). Setting the access ACL also sets the permission bits.
@@ -45,8 +51,8 @@ impl Vfs {
         let lin = node.writable()?;
         // A write drops `security.capability`, so earlier writes must commit first.
         self.write_back_node(node).await;
-        if name == acl::ACCESS {
-            return self.set_access_acl(lin, &Acl::decode(&value)?, by).await;
+        if name == Acl::ACCESS {
+            return self.set_access_acl(lin, &Acl::decode(&value).ok_or(Errno::INVAL)?, by).await;
         }
         self.commit_xattr(lin, Change::SetXattr { lin, name, value, mode }).await
     }
@@ -57,7 +63,7 @@ impl Vfs {
     /// `ENODATA` if it does not exist, unless it is an ACL.
     pub async fn remove_xattr(&self, node: Node, name: Bytes) -> Result<()> {
         let lin = node.writable()?;
-        if name == acl::ACCESS || name == acl::DEFAULT {
+        if name == Acl::ACCESS || name == Acl::DEFAULT {
             return self.store_xattr(lin, &name, None).await;
         }
         self.commit_xattr(lin, Change::RemoveXattr { lin, name }).await
@@ -70,7 +76,7 @@ impl Vfs {
         if by.uid != 0 && by.gid != current.gid && current.kind != types::FileKind::Directory {
             mode &= !SET_GID;
         }
-        self.store_xattr(lin, acl::ACCESS, (!acl.is_minimal()).then(|| acl.encode())).await?;
+        self.store_xattr(lin, Acl::ACCESS, (!acl.is_minimal()).then(|| acl.encode())).await?;
         let changes = AttributeChanges { mode: Some(mode), ..AttributeChanges::default() };
         self.commit_xattr(lin, Change::SetAttributes { lin, changes }).await
     }

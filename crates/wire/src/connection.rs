@@ -46,6 +46,10 @@ clients! {
     blocks: v1::blocks_client::BlocksClient,
     /// Returns a client of the service Snapshots.
     snapshots: v1::snapshots_client::SnapshotsClient,
+    /// Returns a client of the service Exports.
+    exports: v1::exports_client::ExportsClient,
+    /// Returns a client of the service Users.
+    users: v1::users_client::UsersClient,
     /// Returns a client of the service Sites.
     sites: v1::sites_client::SitesClient,
     /// Returns a client of the service Policies.

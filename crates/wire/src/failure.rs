@@ -200,6 +200,9 @@ fn details(error: &OperationError) -> (&'static str, Fields) {
         OperationError::TooManySessions { limit } => details!("too_many_sessions", limit),
         OperationError::QuotaTooDeep { lin, limit } => details!("quota_too_deep", lin, limit),
         OperationError::ConditionFailed { kind, name, .. } => details!("condition_failed", kind, name),
+        OperationError::AccessDenied { lin } => details!("access_denied", lin),
+        OperationError::NotPermitted { lin } => details!("not_permitted", lin),
+        OperationError::ReadOnlyExport => details!("read_only_export"),
         OperationError::DirectoryLink { lin } => details!("directory_link", lin),
         OperationError::TooManyLocksOfSession { session, limit } => {
             details!("too_many_locks_of_session", session, limit)

@@ -16,6 +16,7 @@ mod invalid;
 pub mod peer;
 mod pool;
 mod request_id;
+mod requester;
 pub mod v1;
 
 pub use connection::{BULK_LENGTH_MAX, Connection, MESSAGE_LENGTH_MAX, REQUEST_LENGTH_MAX};
@@ -26,6 +27,7 @@ pub use identity::{Authority, ClientTls, Identity, install_crypto_provider};
 pub use invalid::{InvalidMessage, each, time, uuid};
 pub use pool::ChannelPool;
 pub use request_id::{HEADER as REQUEST_HEADER, RequestId, RequestIdChannel};
+pub use requester::{CREDENTIALS_HEADER, EXPORT_HEADER, Requester};
 
 /// The encoded `FileDescriptorSet`s of both packages and of the error details, for server reflection.
 pub const FILE_DESCRIPTOR_SETS: [&[u8]; 2] =

@@ -13,6 +13,8 @@ use tonic::service::interceptor::InterceptedService;
 use tonic::transport::Channel;
 use tonic::{Request, Status};
 
+use crate::Requester;
+
 /// The gRPC metadata key that carries the request ID.
 pub const HEADER: &str = "holdfast-request";
 
@@ -75,20 +77,22 @@ impl fmt::Display for RequestId {
     }
 }
 
-/// A channel that attaches the current request ID to every RPC.
+/// A channel that attaches the current request ID and [`Requester`] to every RPC.
 pub type RequestIdChannel = InterceptedService<Channel, fn(Request<()>) -> Result<Request<()>, Status>>;
 
 pub(crate) fn with_request_ids(channel: Channel) -> RequestIdChannel {
-    InterceptedService::new(channel, attach_request_id)
+    InterceptedService::new(channel, attach_metadata)
 }
 
-#[expect(clippy::unnecessary_wraps, reason = "required by tonic's interceptor signature")]
-fn attach_request_id(mut request: Request<()>) -> Result<Request<()>, Status> {
+fn attach_metadata(mut request: Request<()>) -> Result<Request<()>, Status> {
     let id = RequestId::current().and_then(|current| MetadataValue::try_from(current.as_str()).ok());
     if let Some(mut id) = id {
         // IDs never repeat, so keep them out of the HPACK table (RFC 7541, section 7.1.3).
         id.set_sensitive(true);
         request.metadata_mut().insert(HEADER, id);
+    }
+    if let Some(requester) = Requester::current() {
+        requester.attach(request.metadata_mut())?;
     }
     Ok(request)
 }
@@ -113,7 +117,7 @@ mod tests {
     #[tokio::test]
     async fn interceptor_attaches_current_id() {
         let carried = || {
-            let request = attach_request_id(Request::new(())).unwrap();
+            let request = attach_metadata(Request::new(())).unwrap();
             request.metadata().get(HEADER).map(|id| id.to_str().unwrap().to_owned())
         };
         assert_eq!(carried(), None);

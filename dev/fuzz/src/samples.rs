@@ -55,6 +55,7 @@ pub fn batch() -> Batch {
         Operation::AcceptTime { shown: TIME },
         Operation::RaiseBlockMark { session: SESSION, mark: 2 },
         Operation::Records(RecordUpdate { writes: vec![record_write()], audit: None }),
+        Operation::ChangeAs { subject: Box::new(subject()), change: Change::CloseHandle { lin: FILE } },
         Operation::CheckConsistency(consistency_check()),
     ]);
     let requests = (1..).zip(operations).map(|(sequence, operation)| {
@@ -62,6 +63,11 @@ pub fn batch() -> Batch {
         Request { key: (sequence > bootstrapped).then_some(key), author: Some(author(sequence)), operation }
     });
     Batch { proposed_at: TIME, requests: requests.collect() }
+}
+
+fn subject() -> types::Subject {
+    let credentials = types::Credentials { uid: 7, gid: 7, groups: vec![8] };
+    types::Subject { root: Lin::ROOT, read_only: false, credentials, principal: None }
 }
 
 /// Returns [`batch`] followed by rejected operations, whose errors the state records.
@@ -440,6 +446,7 @@ mod tests {
         Operation::CheckConsistency(_),
         Operation::Schedule(_),
         Operation::Records(_),
+        Operation::ChangeAs { .. },
         Operation::Change(Change::MarkRead { .. }),
         Operation::Change(Change::WriteInline { .. }),
     }

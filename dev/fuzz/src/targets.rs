@@ -299,8 +299,11 @@ fn repository_jsons() -> Vec<Vec<u8>> {
     ]
 }
 
-/// Parses textual input: object names, site URLs, recovery kits, tokens and IDs.
+/// Parses textual input: object names, site URLs, recovery kits, tokens, IDs, credentials and ACLs.
 fn texts(bytes: &[u8]) {
+    if let Some(acl) = types::Acl::decode(bytes) {
+        assert_eq!(types::Acl::decode(&acl.encode()), Some(acl));
+    }
     let Ok(text) = std::str::from_utf8(bytes) else { return };
     if let Ok(name) = text.parse::<repo::names::Name>() {
         assert_eq!(name.to_string(), text, "object names are canonical");
@@ -322,6 +325,12 @@ fn texts(bytes: &[u8]) {
     }
     if let Ok(device) = text.parse::<types::Device>() {
         assert_eq!(device.to_string().parse().ok(), Some(device));
+    }
+    if let Ok(credentials) = text.parse::<types::Credentials>() {
+        assert_eq!(credentials.to_string().parse().ok(), Some(credentials));
+    }
+    if let Ok(network) = text.parse::<types::Network>() {
+        assert_eq!(network.to_string().parse().ok(), Some(network));
     }
     if let Some(id) = wire::RequestId::parse(text) {
         // UUIDs are normalized, so only the parsed form round-trips.

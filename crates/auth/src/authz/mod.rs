@@ -6,12 +6,16 @@
 //! A node's certificate must also match the key in its node record. Node records are never deleted, so reassigning a
 //! node's replicas does not revoke its access. A node that may simply be newer than the local state is admitted,
 //! because it could be the leader that delivers that state.
+//!
+//! A user's certificate is checked for expiry and revocation with every request, because connections outlive both.
 
 mod rejection_log;
+mod revocations;
 mod role_policy;
 
 use std::fmt;
 use std::future::{Ready, ready};
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
@@ -20,11 +24,12 @@ use runtime::Clock;
 use tonic::Status;
 use tonic::transport::server::UdsConnectInfo;
 use tower::{Layer, Service};
-use types::{ClusterId, NodeId};
+use types::{ClusterId, NodeId, UserRole};
 
 use self::rejection_log::RejectionLog;
+pub use self::revocations::Revocations;
 pub use self::role_policy::{Access, RolePolicy, Rule};
-use crate::{PeerCertificate, Principal, Role};
+use crate::{KeyFingerprint, PeerCertificate, Role};
 
 /// The identity of a caller. Services find it in the request extensions.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -34,10 +39,16 @@ pub enum Caller {
         /// The peer's user ID, from the socket credentials.
         uid: u32,
     },
-    /// An admin with a certificate.
-    Admin {
-        /// The common name in the certificate.
+    /// A user with a certificate.
+    User {
+        /// The user's name.
         name: String,
+        /// The role in the certificate.
+        role: UserRole,
+        /// The generation in the certificate.
+        generation: u64,
+        /// The address that the user connected from.
+        address: Option<IpAddr>,
     },
     /// A cluster node.
     Node {
@@ -52,7 +63,7 @@ impl fmt::Display for Caller {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Local { uid } => write!(f, "user {uid} on this node"),
-            Self::Admin { name } => write!(f, "admin {name:?}"),
+            Self::User { name, role, .. } => write!(f, "{role} {name:?}"),
             Self::Node { node } => write!(f, "node {node}"),
             Self::Anonymous => f.write_str("unauthenticated peer"),
         }
@@ -87,6 +98,8 @@ pub enum Listener {
         cluster: ClusterId,
         /// The cluster's nodes.
         membership: Arc<dyn Membership>,
+        /// The cluster's revoked users.
+        revocations: Revocations,
     },
 }
 
@@ -96,13 +109,14 @@ pub struct AuthorizerLayer {
     policy: Arc<RolePolicy>,
     listener: Listener,
     rejections: Arc<RejectionLog>,
+    clock: Clock,
 }
 
 impl AuthorizerLayer {
     /// Creates the layer for one listener.
     #[must_use]
     pub fn new(policy: RolePolicy, listener: Listener, clock: Clock) -> Self {
-        Self { policy: Arc::new(policy), listener, rejections: Arc::new(RejectionLog::new(clock)) }
+        Self { policy: Arc::new(policy), listener, rejections: Arc::new(RejectionLog::new(clock.clone())), clock }
     }
 
     /// Identifies the caller and checks that it may call `method`.
@@ -121,11 +135,23 @@ impl AuthorizerLayer {
     }
 
     fn caller(&self, extensions: &http::Extensions) -> Result<Caller, Status> {
-        let Listener::Network { cluster, membership } = &self.listener else { return local_caller(extensions) };
-        match extensions.get::<PeerCertificate>().and_then(|certificate| certificate.principal(*cluster)) {
-            None => Ok(Caller::Anonymous),
-            Some(Ok(principal)) => caller_of(principal, membership.as_ref()),
-            Some(Err(reason)) => Err(Status::permission_denied(reason)),
+        let Listener::Network { cluster, membership, revocations } = &self.listener else {
+            return local_caller(extensions);
+        };
+        let Some(peer) = extensions.get::<PeerCertificate>() else { return Ok(Caller::Anonymous) };
+        let Some(principal) = peer.principal(*cluster) else { return Ok(Caller::Anonymous) };
+        let principal = principal.map_err(Status::permission_denied)?;
+        match &principal.role {
+            Role::Node(node) => node_caller(*node, &principal.fingerprint, membership.as_ref()),
+            Role::User { name, generation, .. } if revocations.contains(name, *generation) => {
+                Err(Status::permission_denied(format!("the certificate of user {name:?} has been revoked")))
+            }
+            Role::User { name, .. } if self.clock.wall().seconds > principal.not_after => {
+                Err(Status::permission_denied(format!("the certificate of user {name:?} has expired")))
+            }
+            Role::User { name, role, generation } => {
+                Ok(Caller::User { name: name.clone(), role: *role, generation: *generation, address: peer.address })
+            }
         }
     }
 }
@@ -137,14 +163,10 @@ fn local_caller(extensions: &http::Extensions) -> Result<Caller, Status> {
     Ok(Caller::Local { uid })
 }
 
-/// Maps a verified certificate to a caller, rejecting nodes whose key is not the registered one.
-fn caller_of(principal: &Principal, membership: &dyn Membership) -> Result<Caller, Status> {
-    let node = match &principal.role {
-        Role::Admin(name) => return Ok(Caller::Admin { name: name.clone() }),
-        Role::Node(node) => *node,
-    };
+/// Rejects a node whose key is not the registered one.
+fn node_caller(node: NodeId, fingerprint: &KeyFingerprint, membership: &dyn Membership) -> Result<Caller, Status> {
     match membership.key_of(node) {
-        KnownKey::Registered(key) if key != principal.fingerprint.as_str() => {
+        KnownKey::Registered(key) if key != fingerprint.as_str() => {
             Err(Status::permission_denied(format!("node {node} is registered with a different key")))
         }
         KnownKey::None => Err(Status::permission_denied(format!("node {node} is not registered in the cluster"))),
@@ -203,7 +225,6 @@ mod tests {
     use tonic::transport::server::Connected as _;
 
     use super::*;
-    use crate::KeyFingerprint;
 
     /// A membership with one registered node, and node 9 pending.
     struct Registered(NodeId, KeyFingerprint);
@@ -222,22 +243,24 @@ mod tests {
         KeyFingerprint::of_public_key(&[number])
     }
 
-    fn node(node: u64, key: u8) -> Principal {
-        Principal { role: Role::Node(NodeId(node)), fingerprint: fingerprint(key) }
-    }
-
     #[test]
     fn rejects_node_with_wrong_key() {
         let membership = Registered(NodeId(1), fingerprint(1));
-        assert_eq!(caller_of(&node(1, 1), &membership).unwrap(), Caller::Node { node: NodeId(1) });
-        assert_eq!(caller_of(&node(1, 2), &membership).unwrap_err().code(), tonic::Code::PermissionDenied);
+        assert_eq!(node_caller(NodeId(1), &fingerprint(1), &membership).unwrap(), Caller::Node { node: NodeId(1) });
+        assert_eq!(
+            node_caller(NodeId(1), &fingerprint(2), &membership).unwrap_err().code(),
+            tonic::Code::PermissionDenied
+        );
     }
 
     #[test]
     fn rejects_unregistered_node_unless_pending() {
         let membership = Registered(NodeId(1), fingerprint(1));
-        assert_eq!(caller_of(&node(2, 2), &membership).unwrap_err().code(), tonic::Code::PermissionDenied);
-        assert_eq!(caller_of(&node(9, 2), &membership).unwrap(), Caller::Node { node: NodeId(9) });
+        assert_eq!(
+            node_caller(NodeId(2), &fingerprint(2), &membership).unwrap_err().code(),
+            tonic::Code::PermissionDenied
+        );
+        assert_eq!(node_caller(NodeId(9), &fingerprint(2), &membership).unwrap(), Caller::Node { node: NodeId(9) });
     }
 
     async fn status_of(listener: Listener, path: &str) -> Option<tonic::Code> {
@@ -260,6 +283,7 @@ mod tests {
         let network = || Listener::Network {
             cluster: ClusterId(uuid::Uuid::from_u128(1)),
             membership: Arc::new(Registered(NodeId(1), fingerprint(1))),
+            revocations: Revocations::default(),
         };
         for rule in RolePolicy::rules() {
             let rejected = status_of(network(), rule.method).await == Some(tonic::Code::Unauthenticated);

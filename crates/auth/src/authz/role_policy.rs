@@ -5,6 +5,8 @@
 
 use std::collections::HashMap;
 
+use types::UserRole;
+
 use crate::Caller;
 
 /// Who may call a method.
@@ -20,6 +22,16 @@ pub enum Access {
     Node,
     /// A node or an admin.
     Member,
+    /// An operator or an admin.
+    Operator,
+    /// A viewer, an operator or an admin.
+    Viewer,
+    /// A node, or whoever [`Self::Viewer`] admits.
+    Monitor,
+    /// A client, or whoever [`Self::Member`] admits. The service must confine a client to its exports.
+    Client,
+    /// Any caller with a valid certificate, or on the Unix socket.
+    Authenticated,
 }
 
 /// The access rule for one method.
@@ -40,56 +52,66 @@ const RULES: &[Rule] = &[
     rule("/holdfast.v1.Cluster/Initialize", Access::Local),
     rule("/holdfast.v1.Cluster/CreateTokens", Access::Admin),
     rule("/holdfast.v1.Cluster/Join", Access::Local),
-    rule("/holdfast.v1.Cluster/Status", Access::Member),
+    rule("/holdfast.v1.Cluster/Status", Access::Monitor),
     rule("/holdfast.v1.Cluster/AcceptTime", Access::Admin),
     rule("/holdfast.v1.Cluster/PlanReplacement", Access::Admin),
     rule("/holdfast.v1.Cluster/ReassignReplicas", Access::Admin),
-    rule("/holdfast.v1.Cluster/Fsck", Access::Admin),
-    rule("/holdfast.v1.Namespace/OpenSession", Access::Member),
-    rule("/holdfast.v1.Namespace/CloseSession", Access::Member),
-    rule("/holdfast.v1.Namespace/RaiseBlockMark", Access::Member),
-    rule("/holdfast.v1.Namespace/Execute", Access::Member),
-    rule("/holdfast.v1.Namespace/Lookup", Access::Member),
-    rule("/holdfast.v1.Namespace/Describe", Access::Member),
-    rule("/holdfast.v1.Namespace/ReadDirectory", Access::Member),
-    rule("/holdfast.v1.Namespace/ListExtents", Access::Member),
-    rule("/holdfast.v1.Namespace/SeekFile", Access::Member),
-    rule("/holdfast.v1.Namespace/TestLock", Access::Member),
-    rule("/holdfast.v1.Namespace/ListLocks", Access::Member),
-    rule("/holdfast.v1.Namespace/ListLinks", Access::Member),
-    rule("/holdfast.v1.Namespace/StatFs", Access::Member),
-    rule("/holdfast.v1.Namespace/PlacementGroups", Access::Member),
-    rule("/holdfast.v1.Blocks/Replicate", Access::Member),
-    rule("/holdfast.v1.Blocks/Fetch", Access::Member),
-    rule("/holdfast.v1.Snapshots/Create", Access::Admin),
-    rule("/holdfast.v1.Snapshots/List", Access::Admin),
-    rule("/holdfast.v1.Snapshots/Delete", Access::Admin),
-    rule("/holdfast.v1.Snapshots/Diff", Access::Admin),
+    rule("/holdfast.v1.Cluster/Fsck", Access::Operator),
+    rule("/holdfast.v1.Namespace/OpenSession", Access::Client),
+    rule("/holdfast.v1.Namespace/CloseSession", Access::Client),
+    rule("/holdfast.v1.Namespace/RaiseBlockMark", Access::Client),
+    rule("/holdfast.v1.Namespace/Execute", Access::Client),
+    rule("/holdfast.v1.Namespace/Lookup", Access::Client),
+    rule("/holdfast.v1.Namespace/Describe", Access::Client),
+    rule("/holdfast.v1.Namespace/ReadDirectory", Access::Client),
+    rule("/holdfast.v1.Namespace/ListExtents", Access::Client),
+    rule("/holdfast.v1.Namespace/SeekFile", Access::Client),
+    rule("/holdfast.v1.Namespace/TestLock", Access::Client),
+    rule("/holdfast.v1.Namespace/ListLocks", Access::Client),
+    rule("/holdfast.v1.Namespace/ListLinks", Access::Client),
+    rule("/holdfast.v1.Namespace/StatFs", Access::Client),
+    rule("/holdfast.v1.Namespace/PlacementGroups", Access::Client),
+    rule("/holdfast.v1.Blocks/Replicate", Access::Client),
+    rule("/holdfast.v1.Blocks/Fetch", Access::Client),
+    rule("/holdfast.v1.Exports/Create", Access::Admin),
+    rule("/holdfast.v1.Exports/Update", Access::Admin),
+    rule("/holdfast.v1.Exports/List", Access::Viewer),
+    rule("/holdfast.v1.Exports/Delete", Access::Admin),
+    rule("/holdfast.v1.Exports/Attach", Access::Client),
+    rule("/holdfast.v1.Exports/VisibleSnapshots", Access::Client),
+    rule("/holdfast.v1.Users/Create", Access::Admin),
+    rule("/holdfast.v1.Users/Renew", Access::Authenticated),
+    rule("/holdfast.v1.Users/List", Access::Admin),
+    rule("/holdfast.v1.Users/Revoke", Access::Admin),
+    rule("/holdfast.v1.Snapshots/Create", Access::Operator),
+    rule("/holdfast.v1.Snapshots/List", Access::Viewer),
+    rule("/holdfast.v1.Snapshots/Delete", Access::Operator),
+    rule("/holdfast.v1.Snapshots/Diff", Access::Operator),
     rule("/holdfast.v1.Sites/Add", Access::Admin),
     rule("/holdfast.v1.Sites/Update", Access::Admin),
-    rule("/holdfast.v1.Sites/List", Access::Admin),
+    rule("/holdfast.v1.Sites/List", Access::Viewer),
     rule("/holdfast.v1.Sites/Remove", Access::Admin),
     rule("/holdfast.v1.Sites/Test", Access::Member),
     rule("/holdfast.v1.Sites/ReadKeyObjects", Access::Admin),
     rule("/holdfast.v1.Sites/KitExported", Access::Admin),
     rule("/holdfast.v1.Policies/Create", Access::Admin),
     rule("/holdfast.v1.Policies/Update", Access::Admin),
-    rule("/holdfast.v1.Policies/List", Access::Admin),
+    rule("/holdfast.v1.Policies/List", Access::Viewer),
     rule("/holdfast.v1.Policies/Delete", Access::Admin),
-    rule("/holdfast.v1.Schedules/Create", Access::Admin),
-    rule("/holdfast.v1.Schedules/Update", Access::Admin),
-    rule("/holdfast.v1.Schedules/List", Access::Admin),
-    rule("/holdfast.v1.Schedules/Delete", Access::Admin),
-    rule("/holdfast.v1.Schedules/Status", Access::Admin),
+    rule("/holdfast.v1.Schedules/Create", Access::Operator),
+    rule("/holdfast.v1.Schedules/Update", Access::Operator),
+    rule("/holdfast.v1.Schedules/List", Access::Viewer),
+    rule("/holdfast.v1.Schedules/Delete", Access::Operator),
+    rule("/holdfast.v1.Schedules/Status", Access::Viewer),
     rule("/holdfast.v1.Quotas/Set", Access::Admin),
-    rule("/holdfast.v1.Quotas/Show", Access::Admin),
-    rule("/holdfast.v1.Quotas/List", Access::Admin),
+    rule("/holdfast.v1.Quotas/Show", Access::Viewer),
+    rule("/holdfast.v1.Quotas/List", Access::Viewer),
     rule("/holdfast.v1.Quotas/Remove", Access::Admin),
-    rule("/holdfast.v1.Backups/Run", Access::Admin),
-    rule("/holdfast.v1.Backups/Watch", Access::Admin),
-    rule("/holdfast.v1.Backups/List", Access::Admin),
-    rule("/holdfast.v1.Backups/Cancel", Access::Admin),
-    rule("/holdfast.v1.Audit/List", Access::Admin),
+    rule("/holdfast.v1.Backups/Run", Access::Operator),
+    rule("/holdfast.v1.Backups/Watch", Access::Viewer),
+    rule("/holdfast.v1.Backups/List", Access::Viewer),
+    rule("/holdfast.v1.Backups/Cancel", Access::Operator),
+    rule("/holdfast.v1.Audit/List", Access::Viewer),
     rule("/holdfast.peer.v1.Enrolment/Join", Access::Anyone),
     rule("/holdfast.peer.v1.Liveness/Announce", Access::Node),
     rule("/holdfast.peer.v1.Replicas/Put", Access::Node),
@@ -101,10 +123,10 @@ const RULES: &[Rule] = &[
     rule("/holdfast.peer.v1.Keys/Install", Access::Node),
     rule("/holdfast.peer.v1.Keys/Fetch", Access::Node),
     rule("/holdfast.peer.v1.Keys/List", Access::Node),
-    rule("/grpc.health.v1.Health/Check", Access::Member),
-    rule("/grpc.health.v1.Health/Watch", Access::Member),
-    rule("/grpc.reflection.v1.ServerReflection/ServerReflectionInfo", Access::Member),
-    rule("/grpc.reflection.v1alpha.ServerReflection/ServerReflectionInfo", Access::Member),
+    rule("/grpc.health.v1.Health/Check", Access::Authenticated),
+    rule("/grpc.health.v1.Health/Watch", Access::Authenticated),
+    rule("/grpc.reflection.v1.ServerReflection/ServerReflectionInfo", Access::Authenticated),
+    rule("/grpc.reflection.v1alpha.ServerReflection/ServerReflectionInfo", Access::Authenticated),
 ];
 
 /// The access rules, indexed by method.
@@ -136,12 +158,22 @@ impl Access {
     /// Returns whether this access level includes `caller`.
     #[must_use]
     pub const fn admits(self, caller: &Caller) -> bool {
+        let role = match caller {
+            Caller::User { role, .. } => Some(*role),
+            Caller::Local { .. } => Some(UserRole::Admin),
+            Caller::Node { .. } | Caller::Anonymous => None,
+        };
         match self {
             Self::Anyone => true,
             Self::Local => matches!(caller, Caller::Local { .. }),
-            Self::Admin => matches!(caller, Caller::Local { .. } | Caller::Admin { .. }),
             Self::Node => matches!(caller, Caller::Node { .. }),
-            Self::Member => !matches!(caller, Caller::Anonymous),
+            Self::Admin => matches!(role, Some(UserRole::Admin)),
+            Self::Operator => matches!(role, Some(UserRole::Admin | UserRole::Operator)),
+            Self::Viewer => matches!(role, Some(UserRole::Admin | UserRole::Operator | UserRole::Viewer)),
+            Self::Member => Self::Node.admits(caller) || Self::Admin.admits(caller),
+            Self::Monitor => Self::Node.admits(caller) || Self::Viewer.admits(caller),
+            Self::Client => Self::Member.admits(caller) || matches!(role, Some(UserRole::Client)),
+            Self::Authenticated => !matches!(caller, Caller::Anonymous),
         }
     }
 }

@@ -8,7 +8,7 @@ use rcgen::{
 };
 use rustls::pki_types::CertificateDer;
 use time::{Duration, OffsetDateTime};
-use types::{ClusterId, NodeId, Timestamp};
+use types::{ClusterId, NodeId, Timestamp, User, UserRole};
 
 use super::{Credentials, NodeKey, PkiError, Principal, Role, cluster_name, node_name, sha256};
 use crate::SecretText;
@@ -17,8 +17,8 @@ use crate::SecretText;
 const BACKDATED: Duration = Duration::days(1);
 /// Longer than the certificates that it signs.
 const AUTHORITY_LIFETIME: Duration = Duration::days(30 * 365);
-/// Renewal is not implemented, so certificates must outlast the hardware.
-const CERTIFICATE_LIFETIME: Duration = Duration::days(10 * 365);
+/// The lifetime of the certificates of nodes, which are never renewed, and of the first admin.
+pub const CERTIFICATE_LIFETIME_MAX: std::time::Duration = std::time::Duration::from_hours(10 * 365 * 24);
 
 /// The public CA certificate.
 #[derive(Clone, PartialEq, Eq)]
@@ -119,13 +119,19 @@ impl Authority {
     /// request; the CA chooses the names and key usages.
     pub fn sign_node(&self, request: &str, node: NodeId, serial: [u8; 16], now: Timestamp) -> Result<String, PkiError> {
         let request = parse_request(request)?;
-        self.sign(&request.public_key, &Role::Node(node), serial, now)
+        self.sign(&request.public_key, &Role::Node(node), serial, (now, now.plus(CERTIFICATE_LIFETIME_MAX)))
     }
 
-    /// Generates a key and certificate for an admin.
+    /// Like [`Self::sign_node`], for a user. The certificate is valid until [`User::expires`].
+    pub fn sign_user(&self, request: &str, user: &User, serial: [u8; 16], now: Timestamp) -> Result<String, PkiError> {
+        self.sign(&parse_request(request)?.public_key, &user.into(), serial, (now, user.expires))
+    }
+
+    /// Generates a key and certificate for the first admin of a cluster.
     pub fn issue_admin(&self, name: &str, serial: [u8; 16], now: Timestamp) -> Result<Credentials, PkiError> {
         let key = NodeKey::generate()?;
-        let certificate = self.sign(key.pair(), &Role::Admin(name.to_owned()), serial, now)?;
+        let role = Role::User { name: name.to_owned(), role: UserRole::Admin, generation: 1 };
+        let certificate = self.sign(key.pair(), &role, serial, (now, now.plus(CERTIFICATE_LIFETIME_MAX)))?;
         Credentials::new(&certificate, &self.certificate, &key)
     }
 
@@ -134,16 +140,17 @@ impl Authority {
         public_key: &impl PublicKeyData,
         role: &Role,
         serial: [u8; 16],
-        now: Timestamp,
+        (now, expires): (Timestamp, Timestamp),
     ) -> Result<String, PkiError> {
         let mut params = CertificateParams::default();
         let (unit, name) = Principal::subject_of(role);
-        params.distinguished_name = subject(self.cluster, unit, &name);
+        params.distinguished_name = subject(self.cluster, &unit, &name);
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
         params.use_authority_key_identifier_extension = true;
         params.serial_number = Some(positive_serial(serial));
-        (params.not_before, params.not_after) = validity(now, CERTIFICATE_LIFETIME)?;
+        let lifetime = Duration::seconds(expires.seconds.saturating_sub(now.seconds));
+        (params.not_before, params.not_after) = validity(now, lifetime)?;
         if let Role::Node(node) = role {
             params.extended_key_usages.push(ExtendedKeyUsagePurpose::ServerAuth);
             params.subject_alt_names =
@@ -225,7 +232,7 @@ mod tests {
         let loaded = Authority::load(cluster(1), created.certificate().clone(), &created.key_pem()).unwrap();
         let admin = loaded.issue_admin("root", [1; 16], NOW).unwrap();
         let principal = Principal::of_certificate(&admin.certificate().unwrap(), cluster(1)).unwrap();
-        assert_eq!(principal.role, Role::Admin("root".to_owned()));
+        assert_eq!(principal.role, Role::User { name: "root".to_owned(), role: UserRole::Admin, generation: 1 });
         assert!(admin.chain_pem.contains(created.certificate().pem()));
     }
 

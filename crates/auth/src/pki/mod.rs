@@ -1,11 +1,11 @@
-//! The cluster's public key infrastructure: one CA, and one certificate per node and per admin (rule P33: all network
+//! The cluster's public key infrastructure: one CA, and one certificate per node and per user (rule P33: all network
 //! traffic uses mutual TLS).
 //!
 //! Keys are ECDSA P-256 with SHA-256. `ring` always uses system randomness for key generation and signing; everything
 //! else here is deterministic.
 //!
-//! Certificates last ten years, and there is no renewal or revocation list. A removed node is rejected because it no
-//! longer has a node record (see [`crate::Membership`]).
+//! A node's certificate lasts ten years and must match its node record (see [`crate::Membership`]). A user's carries its role
+//! and generation, and is revoked by the user record (see [`crate::Revocations`]).
 
 mod authority;
 mod credentials;
@@ -13,7 +13,7 @@ mod error;
 mod node_key;
 mod principal;
 
-pub use authority::{Authority, AuthorityCertificate};
+pub use authority::{Authority, AuthorityCertificate, CERTIFICATE_LIFETIME_MAX};
 pub use credentials::Credentials;
 pub use error::PkiError;
 pub use node_key::{KeyFingerprint, NodeKey};

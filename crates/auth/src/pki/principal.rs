@@ -1,6 +1,6 @@
 //! The mapping between certificate subjects and roles.
 
-use types::{ClusterId, NodeId};
+use types::{ClusterId, NodeId, User, UserRole};
 use x509_parser::certificate::X509Certificate;
 use x509_parser::prelude::FromDer;
 
@@ -11,8 +11,21 @@ use super::{KeyFingerprint, PkiError};
 pub enum Role {
     /// A cluster node.
     Node(NodeId),
-    /// An admin, by name.
-    Admin(String),
+    /// A user.
+    User {
+        /// The user's name.
+        name: String,
+        /// What the user may do.
+        role: UserRole,
+        /// See [`User::generation`].
+        generation: u64,
+    },
+}
+
+impl From<&User> for Role {
+    fn from(user: &User) -> Self {
+        Self::User { name: user.name.clone(), role: user.role, generation: user.generation }
+    }
 }
 
 /// The subject of a certificate that TLS has verified against the cluster's CA.
@@ -22,10 +35,11 @@ pub struct Principal {
     pub role: Role,
     /// The fingerprint of its public key.
     pub fingerprint: KeyFingerprint,
+    /// The last second in which the certificate is valid, since the Unix epoch.
+    pub not_after: i64,
 }
 
 const UNIT_NODE: &str = "node";
-const UNIT_ADMIN: &str = "admin";
 const NODE_PREFIX: &str = "node-";
 
 impl Principal {
@@ -44,22 +58,28 @@ impl Principal {
         let name = text(subject.iter_common_name().next());
         let role = Self::role_of(&unit, &name).ok_or_else(|| PkiError::NoRole { subject: subject.to_string() })?;
         let fingerprint = KeyFingerprint::of_public_key(certificate.public_key().raw);
-        Ok(Self { role, fingerprint })
+        Ok(Self { role, fingerprint, not_after: certificate.validity().not_after.timestamp() })
     }
 
     /// Returns the organizational unit and common name for a role.
-    pub(super) fn subject_of(role: &Role) -> (&'static str, String) {
+    pub(super) fn subject_of(role: &Role) -> (String, String) {
         match role {
-            Role::Node(node) => (UNIT_NODE, format!("{NODE_PREFIX}{node}")),
-            Role::Admin(name) => (UNIT_ADMIN, name.clone()),
+            Role::Node(node) => (UNIT_NODE.to_owned(), format!("{NODE_PREFIX}{node}")),
+            Role::User { name, role, generation } => (format!("{role}-{generation}"), name.clone()),
         }
     }
 
     fn role_of(unit: &str, name: &str) -> Option<Role> {
         match unit {
             UNIT_NODE => name.strip_prefix(NODE_PREFIX)?.parse().ok().map(Role::Node),
-            UNIT_ADMIN => Some(Role::Admin(name.to_owned())),
-            _ => None,
+            _ => {
+                let (role, generation) = unit.split_once('-')?;
+                Some(Role::User {
+                    name: name.to_owned(),
+                    role: role.parse().ok()?,
+                    generation: generation.parse().ok()?,
+                })
+            }
         }
     }
 }
@@ -86,9 +106,10 @@ mod tests {
 
     #[test]
     fn role_round_trips_through_subject() {
-        for role in [Role::Node(NodeId(u64::MAX)), Role::Admin("node-3".to_owned())] {
+        let user = Role::User { name: "node-3".to_owned(), role: UserRole::Viewer, generation: 2 };
+        for role in [Role::Node(NodeId(u64::MAX)), user] {
             let (unit, name) = Principal::subject_of(&role);
-            assert_eq!(Principal::role_of(unit, &name), Some(role));
+            assert_eq!(Principal::role_of(&unit, &name), Some(role));
         }
         assert_eq!(Principal::role_of("node", "admin"), None);
         assert_eq!(Principal::role_of("authority", "authority"), None);

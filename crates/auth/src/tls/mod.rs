@@ -232,7 +232,10 @@ impl Connected for TlsConnection {
     type ConnectInfo = PeerCertificate;
 
     fn connect_info(&self) -> PeerCertificate {
-        PeerCertificate::new(self.stream.get_ref().1.peer_certificates())
+        let (socket, tls) = self.stream.get_ref();
+        let mut peer = PeerCertificate::new(tls.peer_certificates());
+        peer.address = socket.peer_addr().ok().map(|address| address.ip());
+        peer
     }
 }
 

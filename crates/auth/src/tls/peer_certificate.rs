@@ -1,5 +1,6 @@
 //! The client certificate of a connection.
 
+use std::net::IpAddr;
 use std::sync::{Arc, OnceLock};
 
 use rustls::pki_types::CertificateDer;
@@ -11,6 +12,8 @@ use crate::Principal;
 #[derive(Clone, Debug, Default)]
 pub struct PeerCertificate {
     certificate: Option<Arc<Certificate>>,
+    /// The address that the connection came from.
+    pub(crate) address: Option<IpAddr>,
 }
 
 #[derive(Debug)]
@@ -24,7 +27,7 @@ impl PeerCertificate {
     #[must_use]
     pub fn new(chain: Option<&[CertificateDer<'_>]>) -> Self {
         let leaf = chain.and_then(<[_]>::first).map(|der| der.clone().into_owned());
-        Self { certificate: leaf.map(|der| Arc::new(Certificate { der, principal: OnceLock::new() })) }
+        Self { certificate: leaf.map(|der| Arc::new(Certificate { der, principal: OnceLock::new() })), address: None }
     }
 
     /// Returns the certificate's principal in `cluster` or the reason it is invalid, or `None` if there is no
@@ -52,7 +55,7 @@ mod tests {
         let connection = PeerCertificate::new(Some(&[admin.certificate().unwrap()]));
         let read = |call: &PeerCertificate| std::ptr::from_ref(call.principal(CLUSTER).unwrap().unwrap());
         let (one, other) = (connection.clone(), connection.clone());
-        assert_eq!(one.principal(CLUSTER).unwrap().unwrap().role, Role::Admin("ada".to_owned()));
+        assert!(matches!(&one.principal(CLUSTER).unwrap().unwrap().role, Role::User { name, .. } if name == "ada"));
         assert_eq!(read(&one), read(&other));
     }
 

@@ -53,6 +53,9 @@ fn since(input: &str) -> Result<Timestamp, String> {
 fn principal_name(record: &v1::AuditRecord, names: &NodeNames) -> String {
     match record.principal.as_ref().and_then(|principal_of| principal_of.principal.as_ref()) {
         Some(Principal::Admin(name)) => format!("admin {name}"),
+        Some(Principal::Operator(name)) => format!("operator {name}"),
+        Some(Principal::Viewer(name)) => format!("viewer {name}"),
+        Some(Principal::Client(name)) => format!("client {name}"),
         Some(Principal::User(uid)) => format!("user {uid}"),
         Some(Principal::Token(fingerprint)) => format!("token {fingerprint}"),
         Some(Principal::Node(node)) => format!("node {}", names.name(*node)),
@@ -84,6 +87,9 @@ fn cells(record: &v1::AuditRecord, names: &NodeNames) -> Vec<String> {
 fn value(record: &v1::AuditRecord) -> Value {
     let principal = match record.principal.as_ref().and_then(|principal_of| principal_of.principal.as_ref()) {
         Some(Principal::Admin(name)) => json!({ "admin": name }),
+        Some(Principal::Operator(name)) => json!({ "operator": name }),
+        Some(Principal::Viewer(name)) => json!({ "viewer": name }),
+        Some(Principal::Client(name)) => json!({ "client": name }),
         Some(Principal::User(uid)) => json!({ "user": uid }),
         Some(Principal::Token(fingerprint)) => json!({ "token": fingerprint }),
         Some(Principal::Node(node)) => json!({ "node": node }),

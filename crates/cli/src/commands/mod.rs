@@ -9,6 +9,7 @@ mod backup;
 mod cluster;
 mod completions;
 mod context;
+mod export;
 mod fs;
 mod fsck;
 mod mount;
@@ -21,6 +22,7 @@ mod settings;
 mod site;
 mod snapshot;
 mod status;
+mod user;
 
 use std::sync::LazyLock;
 
@@ -81,9 +83,22 @@ pub enum Command {
     #[command(after_help = examples(mount::EXAMPLES))]
     Mount(mount::Arguments),
     /// Work with files in the cluster
-    #[command(subcommand)]
     #[command(after_help = examples(&["holdfast fs put -r photos /photos", "holdfast fs ls -l /photos"]))]
-    Fs(fs::Command),
+    Fs {
+        /// Work inside this export, with the permissions of the calling process [default for a client: its first]
+        #[arg(long, global = true, value_name = "NAME", help_heading = "Global options")]
+        export: Option<String>,
+        #[command(subcommand)]
+        command: fs::Command,
+    },
+    /// Manage exports: the directories that NFS clients and users in the client role may access
+    #[command(subcommand)]
+    #[command(after_help = examples(&["holdfast export create home /home --clients 192.0.2.0/24"]))]
+    Export(export::Command),
+    /// Manage users, their roles and their certificates
+    #[command(subcommand)]
+    #[command(after_help = examples(&["holdfast user create backup-bot --role operator"]))]
+    User(user::Command),
     /// Manage snapshots and snapshot schedules
     #[command(subcommand)]
     #[command(after_help = examples(&["holdfast snapshot create monday"]))]
@@ -146,7 +161,12 @@ impl Command {
             Self::Apply(arguments) => Box::pin(apply::run(arguments, invocation)).await,
             Self::Cluster(command) => Box::pin(cluster::run(command, invocation)).await,
             Self::Mount(arguments) => Box::pin(mount::run(arguments, invocation)).await,
-            Self::Fs(command) => Box::pin(fs::run(command, invocation)).await,
+            Self::Fs { export, command } => {
+                invocation.select_export(export)?;
+                Box::pin(fs::run(command, invocation)).await
+            }
+            Self::Export(command) => Box::pin(export::run(command, invocation)).await,
+            Self::User(command) => Box::pin(user::run(command, invocation)).await,
             Self::Snapshot(command) => Box::pin(snapshot::run(command, invocation)).await,
             Self::Site(command) => Box::pin(site::run(command, invocation)).await,
             Self::Policy(command) => Box::pin(policy::run(command, invocation)).await,

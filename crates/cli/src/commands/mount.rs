@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use clap::Args;
-use client::{Client, Options};
+use client::Options;
 use fuse::{Mount, MountOptions};
 use runtime::Clock;
 use serde_json::json;
@@ -16,7 +16,11 @@ use wire::Endpoint;
 use crate::error::CliError;
 use crate::invocation::Invocation;
 
-pub const EXAMPLES: &[&str] = &["holdfast mount /mnt/nas", "holdfast --context lab mount --read-only /mnt/lab"];
+pub const EXAMPLES: &[&str] = &[
+    "holdfast mount /mnt/nas",
+    "holdfast mount /mnt/home --export home",
+    "holdfast --context lab mount --read-only /mnt/lab",
+];
 
 /// Arguments of `mount`.
 #[derive(Debug, Args)]
@@ -24,6 +28,9 @@ pub struct Arguments {
     /// Directory to mount on
     #[arg(value_name = "MOUNTPOINT")]
     path: PathBuf,
+    /// Mount this export instead of the whole file system [default for a client: its first]
+    #[arg(long, value_name = "NAME")]
+    export: Option<String>,
     /// Mount read-only
     #[arg(long)]
     read_only: bool,
@@ -42,13 +49,15 @@ pub struct Arguments {
 }
 
 pub async fn run(arguments: Arguments, invocation: &mut Invocation) -> Result<(), CliError> {
-    let Arguments { path, read_only, allow_other, suid, dev, timeout } = arguments;
+    let Arguments { path, export, read_only, allow_other, suid, dev, timeout } = arguments;
+    invocation.select_export(export)?;
     let watch = |kind| signal(kind).map_err(|source| CliError::Start { source });
     let mut signals = [watch(SignalKind::interrupt())?, watch(SignalKind::terminate())?, watch(SignalKind::hangup())?];
-    let vfs = tokio::select! {
-        vfs = Box::pin(connect(invocation, timeout)) => vfs?,
+    let (vfs, is_export_read_only) = tokio::select! {
+        connected = Box::pin(connect(invocation, timeout)) => connected?,
         () = any(&mut signals) => return Ok(()),
     };
+    let read_only = read_only || is_export_read_only;
     let allow_other = allow_other || rustix::process::geteuid().is_root();
     let options = MountOptions { source: "holdfast".to_owned(), read_only, allow_other, suid, dev };
     let served = async {
@@ -75,25 +84,32 @@ pub async fn run(arguments: Arguments, invocation: &mut Invocation) -> Result<()
 }
 
 /// Connects to every node of the cluster, so that the mount can fail over to nodes that the context does not list.
-async fn connect(invocation: &Invocation, timeout: Duration) -> Result<Arc<Vfs>, CliError> {
+/// Also returns whether the selected export is read-only.
+async fn connect(invocation: &Invocation, timeout: Duration) -> Result<(Arc<Vfs>, bool), CliError> {
     let mut endpoints = invocation.cluster.endpoints()?;
     if let Some(Endpoint::Tcp { tls, .. }) = endpoints.first().cloned() {
-        let status = invocation.connect().await?.status().await?;
-        let addresses: Vec<_> = status.nodes.into_iter().filter_map(|status| Some(status.node?.address)).collect();
+        let client = invocation.connect().await?;
+        let (cluster, addresses) = match client.attachment() {
+            Some(export) => (export.cluster.clone(), export.addresses.clone()),
+            None => {
+                let status = client.status().await?;
+                (status.cluster, status.nodes.into_iter().filter_map(|status| Some(status.node?.address)).collect())
+            }
+        };
         // Lets the next mount start while a node is down. The configuration may be read-only.
-        let _ = invocation.cluster.update_endpoints(&status.cluster, &addresses);
+        let _ = invocation.cluster.update_endpoints(&cluster, &addresses);
         for address in addresses {
             if !endpoints.iter().any(|known| known.name() == address) {
                 endpoints.push(Endpoint::Tcp { address, tls: tls.clone() });
             }
         }
     }
-    let client =
-        Client::connect(Options { retry_timeout: timeout, ..Options::new(endpoints, invocation.tasks.clone()) })
-            .await?;
+    let options = Options { retry_timeout: timeout, ..Options::new(endpoints, invocation.tasks.clone()) };
+    let client = invocation.connect_with(options).await?;
+    let is_read_only = client.attachment().is_some_and(|export| export.read_only);
     let host = rustix::system::uname().nodename().to_string_lossy().into_owned();
     let label = format!("mount on {host}, process {}", std::process::id());
-    Ok(Vfs::new(client, label, Clock::real(), invocation.tasks.clone()).await?)
+    Ok((Vfs::new(client, label, Clock::real(), invocation.tasks.clone()).await?, is_read_only))
 }
 
 async fn any([first, second, third]: &mut [Signal; 3]) {

@@ -1,5 +1,6 @@
 //! Administrative RPCs: membership, snapshots, sites, policies, jobs, schedules, quotas and the audit log.
 
+pub(crate) mod access;
 pub(crate) mod audit;
 pub(crate) mod quotas;
 pub(crate) mod schedules;

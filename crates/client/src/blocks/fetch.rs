@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use placement::Group;
 use runtime::blocking;
-use types::{BlockId, BlockPart, Digest, Extent, PgId};
+use types::{BlockId, BlockPart, Digest, Extent, Lin, PgId, SnapshotId};
 use wire::{Failure, InvalidMessage, v1};
 
 use crate::blocks::publish::Unpublished;
@@ -29,12 +29,28 @@ pub(crate) struct Fetched {
     pub stored: Bytes,
 }
 
+/// The file whose data is fetched, which entitles the client of an export to the blocks.
+pub(crate) struct BlockUse {
+    pub lin: Lin,
+    pub snapshot: Option<SnapshotId>,
+    /// A file offset that is mapped to each block.
+    pub offsets: BTreeMap<BlockId, u64>,
+}
+
+impl BlockUse {
+    fn message(&self, parts: &[BlockPart]) -> v1::BlockUse {
+        let offsets = parts.iter().filter_map(|part| self.offsets.get(&part.id).copied()).collect();
+        v1::BlockUse { lin: self.lin.0, snapshot: self.snapshot.map(SnapshotId::get), offsets }
+    }
+}
+
 impl Client {
-    /// Fetches blocks, or ranges of blocks, from one placement group.
+    /// Fetches blocks, or ranges of blocks, from one placement group. `used_by` is needed for published blocks.
     pub(crate) async fn fetch_blocks(
         &self,
         parts: &[BlockPart],
         pg: PgId,
+        used_by: Option<&BlockUse>,
     ) -> Result<BTreeMap<BlockId, Fetched>, ClientError> {
         let mut blocks = BTreeMap::new();
         let mut pending = parts;
@@ -42,7 +58,7 @@ impl Client {
             let parts = pending.get(..REQUEST_IDS).unwrap_or(pending);
             let ids = parts.iter().map(|part| part.id.into()).collect();
             let ranges = parts.iter().map(|part| part.range.into()).collect();
-            let request = v1::FetchRequest { ids, ranges, pg: pg.0 };
+            let request = v1::FetchRequest { ids, ranges, pg: pg.0, used_by: used_by.map(|file| file.message(parts)) };
             let send = |to: wire::Connection| {
                 let request = request.clone();
                 async move { to.blocks().fetch(request).await }
@@ -123,7 +139,7 @@ impl Session {
         }
         let mut stored = BTreeMap::new();
         for (pg, parts) in groups {
-            stored.extend(self.client().fetch_blocks(&parts, pg).await?);
+            stored.extend(self.client().fetch_blocks(&parts, pg, None).await?);
         }
         let extents: Vec<_> =
             blocks.iter().map(|block| (block.new.extent.clone(), key(block.new.extent.offset))).collect();

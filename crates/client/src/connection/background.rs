@@ -4,6 +4,7 @@ use std::future::Future;
 
 use runtime::{OnError, Tasks};
 use tokio::sync::oneshot;
+use wire::Requester;
 
 use crate::ClientError;
 
@@ -11,9 +12,10 @@ use crate::ClientError;
 pub struct Pending<T>(oneshot::Receiver<T>);
 
 impl<T: Send + 'static> Pending<T> {
-    /// Spawns the task.
+    /// Spawns the task, which works for the current [`Requester`].
     pub fn start(tasks: &Tasks, name: &str, work: impl Future<Output = T> + Send + 'static) -> Self {
         let (sender, receiver) = oneshot::channel();
+        let work = Requester::propagate(work);
         tasks.spawn(name, OnError::Log, async move {
             // The receiver is gone if the caller no longer needs the result.
             let _ = sender.send(work.await);

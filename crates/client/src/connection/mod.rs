@@ -4,15 +4,15 @@ pub(crate) mod background;
 pub(crate) mod placement;
 pub(crate) mod router;
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use runtime::{Clock, Seed, Tasks};
 use wire::Endpoint;
 
-use crate::ClientError;
 use crate::connection::placement::PlacementTable;
 use crate::connection::router::{Limits, Router};
+use crate::{Attachment, ClientError};
 
 /// The configuration of a [`Client`].
 #[derive(Clone, Debug)]
@@ -46,6 +46,7 @@ pub struct Client {
 pub struct Shared {
     pub router: Router,
     pub placement: PlacementTable,
+    pub attachment: OnceLock<Attachment>,
     pub clock: Clock,
     pub tasks: Tasks,
 }
@@ -59,7 +60,7 @@ impl Client {
         let Options { endpoints, retry_timeout, clock, seed, tasks } = options;
         let router = Router::new(endpoints, Limits::with_retry_timeout(retry_timeout), clock.clone(), seed);
         router.connect_any().await?;
-        let shared = Shared { router, placement: PlacementTable::default(), clock, tasks };
+        let shared = Shared { router, placement: PlacementTable::default(), attachment: OnceLock::new(), clock, tasks };
         Ok(Self { shared: Arc::new(shared) })
     }
 

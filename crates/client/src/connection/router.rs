@@ -5,6 +5,7 @@
 //! join a cluster cannot be deduplicated: they are sent once, and a lost response is reported as an unknown outcome.
 
 use std::future::Future;
+use std::sync::OnceLock;
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -12,7 +13,7 @@ use runtime::{Clock, Seed};
 use tokio::time::Instant;
 use tonic::{Response, Status};
 use tracing::debug;
-use wire::{ConnectError, Connection, Endpoint, Failure, RequestId};
+use wire::{ConnectError, Connection, Endpoint, Failure, RequestId, Requester};
 
 use crate::ClientError;
 
@@ -73,6 +74,8 @@ pub struct Router {
     clock: Clock,
     seed: Seed,
     current: Mutex<Current>,
+    /// Applies to requests that are made outside any [`Requester::scope`].
+    pub requester: OnceLock<Requester>,
 }
 
 /// Counts failovers, so that concurrent failures of one endpoint cause only one.
@@ -88,7 +91,12 @@ struct Current {
 impl Router {
     pub fn new(endpoints: Vec<Endpoint>, limits: Limits, clock: Clock, seed: Seed) -> Self {
         let current = Mutex::new(Current { failovers: Failovers(0), endpoint: 0, connection: None });
-        Self { endpoints, limits, clock, seed, current }
+        Self { endpoints, limits, clock, seed, current, requester: OnceLock::new() }
+    }
+
+    /// Returns the requester that a request of the current task is made for.
+    pub fn current_requester(&self) -> Option<Requester> {
+        Requester::current().or_else(|| self.requester.get().cloned())
     }
 
     pub const fn retry_timeout(&self) -> Duration {
@@ -191,7 +199,7 @@ impl Router {
             let response = send(self.connection().await?).await.map(Response::into_inner);
             response.map_err(|status| ClientError::Rejected { action, failure: Failure::from(status) })
         });
-        sent.await.unwrap_or_else(|_| {
+        Requester::scope_of(self.current_requester(), sent).await.unwrap_or_else(|_| {
             let endpoint = self.endpoints.get(endpoint).map(Endpoint::name).unwrap_or_default();
             Err(ClientError::Timeout { action, endpoint, limit })
         })

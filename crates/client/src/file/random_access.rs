@@ -58,9 +58,9 @@ impl Client {
     /// # Errors
     /// The code `no_block` if the block has been garbage-collected: list the extents again.
     /// `Corrupt` if verification fails.
-    pub async fn read_extent(&self, lin: Lin, extent: Extent) -> Result<Bytes, ClientError> {
+    pub async fn read_extent(&self, lin: Lin, at: Option<SnapshotId>, extent: Extent) -> Result<Bytes, ClientError> {
         let offset = extent.offset;
-        let piece = self.fetch(lin, vec![FileExtent::Block(extent)]).await?.pop();
+        let piece = self.fetch(lin, at, vec![FileExtent::Block(extent)]).await?.pop();
         piece.map(|piece| piece.bytes).ok_or(ClientError::BadExtent { lin, offset })
     }
 }

@@ -13,7 +13,7 @@ use runtime::blocking;
 use types::{BlockId, BlockPart, BlockRange, Extent, FileExtent, FileKind, Lin, Revision, SnapshotId, Tail};
 use wire::{InvalidMessage, code};
 
-use crate::blocks::fetch::Fetched;
+use crate::blocks::fetch::{BlockUse, Fetched};
 use crate::connection::background::Pending;
 use crate::namespace::Parts;
 use crate::namespace::inode::StoredContent;
@@ -215,8 +215,8 @@ impl FileReader {
             }
             let batch = self.next_batch();
             let Some(from) = batch.first().map(FileExtent::offset) else { break };
-            let (client, lin) = (self.client.clone(), self.lin);
-            let fetch = async move { client.fetch(lin, batch).await };
+            let (client, lin, snapshot) = (self.client.clone(), self.lin, self.snapshot);
+            let fetch = async move { client.fetch(lin, snapshot, batch).await };
             let pieces = Pending::start(&self.client.shared.tasks, "fetch blocks", fetch);
             self.fetches.push_back(Fetch { from, pieces });
         }
@@ -247,11 +247,17 @@ impl FileReader {
 
 impl Client {
     /// Fetches and decodes extents whose blocks share a placement group.
-    pub(crate) async fn fetch(&self, lin: Lin, extents: Vec<FileExtent>) -> Result<Vec<Piece>, ClientError> {
+    pub(crate) async fn fetch(
+        &self,
+        lin: Lin,
+        snapshot: Option<SnapshotId>,
+        extents: Vec<FileExtent>,
+    ) -> Result<Vec<Piece>, ClientError> {
         let parts: Vec<_> = ranges_to_fetch(&extents).into_iter().map(|(id, range)| BlockPart { id, range }).collect();
         let group = block_extents(&extents).next().map(|extent| extent.pg);
+        let offsets = block_extents(&extents).map(|extent| (extent.block, extent.offset)).collect();
         let blocks = match group {
-            Some(group) => self.fetch_blocks(&parts, group).await?,
+            Some(group) => self.fetch_blocks(&parts, group, Some(&BlockUse { lin, snapshot, offsets })).await?,
             None => BTreeMap::new(),
         };
         blocking(move || decode(lin, extents, &blocks)).await

@@ -2,6 +2,7 @@
 //!
 //! Reads take an optional snapshot; without one, they read the live file system.
 
+pub(crate) mod export;
 pub(crate) mod handles;
 pub(crate) mod inode;
 pub(crate) mod locks;

@@ -245,7 +245,7 @@ impl Client {
     }
 
     async fn root(&self, snapshot: Option<SnapshotId>) -> Result<Attributes, ClientError> {
-        Ok(self.describe(Lin::ROOT, Parts::default(), snapshot).await?.attributes)
+        Ok(self.describe(self.root_directory(), Parts::default(), snapshot).await?.attributes)
     }
 }
 

@@ -106,6 +106,15 @@ impl BlockReader {
         self.search(group, id.into(), scope).await?.ok_or_else(|| not_found(id, group.id).into())
     }
 
+    /// Returns whether a node is online and can read the start of a block.
+    pub(super) async fn is_stored_on(&self, node: NodeId, id: BlockId) -> bool {
+        let part = BlockPart { id, range: Some(types::BlockRange { offset: 0, length: 1 }) };
+        if node == self.state.node {
+            return matches!(self.volumes.get(part).await, Ok(Some(_)));
+        }
+        self.peers.is_online(node) && matches!(self.read_from(node, part).await, Ok(Some(_)))
+    }
+
     async fn search(
         &self,
         group: &PlacementGroup,

@@ -55,7 +55,7 @@ impl MetadataSpace {
 /// can add extents, and are not needed to free space.
 fn grows(request: &types::Request) -> bool {
     match &request.operation {
-        types::Operation::Change(change) => match change {
+        types::Operation::Change(change) | types::Operation::ChangeAs { change, .. } => match change {
             Change::Create(_)
             | Change::Link { .. }
             | Change::SetXattr { .. }

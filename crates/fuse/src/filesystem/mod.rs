@@ -1,5 +1,6 @@
 //! The state of a mount, and the request logic that is more than one call on the [`Vfs`].
 
+mod caller;
 mod requests;
 
 use std::collections::{BTreeSet, HashMap};
@@ -11,10 +12,10 @@ use std::time::Duration;
 
 use fuser::{FileAttr, FileType, FopenFlags, Generation, INodeNo, Notifier, ReplyDirectory, ReplyDirectoryPlus};
 use parking_lot::Mutex;
-use runtime::{OnError, Tasks};
+use runtime::Tasks;
 use rustix::fs::OFlags;
 use rustix::io::Errno;
-use types::{AttributeChanges, Name};
+use types::{AttributeChanges, Name, Permissions};
 use vfs::{CACHE_TTL, DirectoryEntry, DirectoryReader, FileHandle, NewFile, Node, Result, Stat, Vfs, View};
 
 use crate::convert;
@@ -69,11 +70,11 @@ impl<T> Handles<T> {
 impl Filesystem {
     pub fn new(vfs: Arc<Vfs>, tasks: Tasks) -> Self {
         Self(Arc::new(State {
+            numbers: InodeNumbers::new(vfs.root()),
             vfs,
             tasks,
             runtime: tokio::runtime::Handle::current(),
             notifier: OnceLock::new(),
-            numbers: InodeNumbers::default(),
             files: Handles::new(),
             releasing: Mutex::default(),
             directories: Handles::new(),
@@ -82,12 +83,6 @@ impl Filesystem {
 
     pub fn set_notifier(&self, notifier: Notifier) {
         self.0.notifier.get_or_init(|| notifier);
-    }
-
-    /// Runs a request as a task.
-    fn spawn<F: Future<Output = ()> + Send + 'static>(&self, request: impl FnOnce(Arc<State>) -> F) {
-        let _context = self.0.runtime.enter();
-        self.0.tasks.spawn("request", OnError::Log, Box::pin(request(Arc::clone(&self.0))));
     }
 }
 
@@ -109,6 +104,7 @@ impl State {
         if node.view != View::Head && flags.intersects(OFlags::WRONLY | OFlags::RDWR) {
             return Err(Errno::ROFS.into());
         }
+        self.vfs.check_open(node, open_permissions(flags)).await?;
         let handle = self.vfs.open(node).await?;
         // The kernel drops cached pages at open, but would keep a stale size.
         self.invalidate(ino, -1);
@@ -237,6 +233,14 @@ impl State {
             }
         }
         Ok(())
+    }
+}
+
+fn open_permissions(flags: OFlags) -> Permissions {
+    match (flags.contains(OFlags::WRONLY), flags.contains(OFlags::RDWR)) {
+        (_, true) => Permissions::READ | Permissions::WRITE,
+        (true, false) => Permissions::WRITE,
+        (false, false) => Permissions::READ,
     }
 }
 

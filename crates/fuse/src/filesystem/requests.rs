@@ -40,10 +40,10 @@ const FREE_INODES: u64 = 1 << 30;
 const SEEK_DATA: i32 = 3;
 const SEEK_HOLE: i32 = 4;
 
-/// Spawns a task that evaluates `$operation`, which may use `?` and `.await`, and replies with its error or by `$respond`.
+/// Spawns a task for `$caller` that evaluates `$operation`, which may use `?` and `.await`, and replies with its error or by `$respond`.
 macro_rules! serve {
-    ($self:ident, $reply:ident, |$state:ident| $operation:expr, |$value:pat_param| $respond:expr) => {
-        $self.spawn(move |$state| async move {
+    ($caller:expr, $reply:ident, |$state:ident| $operation:expr, |$value:pat_param| $respond:expr) => {
+        $caller.spawn(move |$state| async move {
             let result: Result<_> = async { $operation }.await;
             match result {
                 Ok($value) => $respond,
@@ -51,8 +51,8 @@ macro_rules! serve {
             }
         })
     };
-    ($self:ident, $reply:ident, |$state:ident| $operation:expr) => {
-        serve!($self, $reply, |$state| $operation, |()| $reply.ok())
+    ($caller:expr, $reply:ident, |$state:ident| $operation:expr) => {
+        serve!($caller, $reply, |$state| $operation, |()| $reply.ok())
     };
 }
 
@@ -65,18 +65,21 @@ impl fuser::Filesystem for Filesystem {
         Ok(())
     }
 
-    fn lookup(&self, _: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEntry) {
+    fn lookup(&self, request: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEntry) {
         let name = convert::name(name);
-        serve!(self, reply, |fs| fs.attr(&fs.vfs.lookup(fs.node(parent)?, &name?).await?), |attr| entry(reply, &attr));
+        serve!(self.caller(request), reply, |fs| fs.attr(&fs.vfs.lookup(fs.node(parent)?, &name?).await?), |attr| {
+            entry(reply, &attr)
+        });
     }
 
-    fn getattr(&self, _: &Request, ino: INodeNo, fh: Option<FileHandle>, reply: ReplyAttr) {
-        serve!(self, reply, |fs| fs.get_attributes(ino, fh).await, |attr| reply.attr(&CACHE_TTL, &attr));
+    fn getattr(&self, request: &Request, ino: INodeNo, fh: Option<FileHandle>, reply: ReplyAttr) {
+        let caller = fh.map_or_else(|| self.caller(request), |fh| self.opener(fh));
+        serve!(caller, reply, |fs| fs.get_attributes(ino, fh).await, |attr| reply.attr(&CACHE_TTL, &attr));
     }
 
     fn setattr(
         &self,
-        _: &Request,
+        request: &Request,
         ino: INodeNo,
         mode: Option<u32>,
         uid: Option<u32>,
@@ -85,7 +88,7 @@ impl fuser::Filesystem for Filesystem {
         atime: Option<TimeOrNow>,
         mtime: Option<TimeOrNow>,
         _: Option<SystemTime>,
-        _: Option<FileHandle>,
+        fh: Option<FileHandle>,
         _: Option<SystemTime>,
         _: Option<SystemTime>,
         _: Option<SystemTime>,
@@ -95,11 +98,12 @@ impl fuser::Filesystem for Filesystem {
         let now = self.0.vfs.now();
         let [atime, mtime] = [atime, mtime].map(|time| time.map(|time| convert::timestamp(time, now)));
         let changes = AttributeChanges { mode, uid, gid, size, atime, mtime };
-        serve!(self, reply, |fs| fs.set_attributes(ino, changes).await, |attr| reply.attr(&CACHE_TTL, &attr));
+        let caller = fh.map_or_else(|| self.caller(request), |fh| self.opener(fh));
+        serve!(caller, reply, |fs| fs.set_attributes(ino, changes).await, |attr| reply.attr(&CACHE_TTL, &attr));
     }
 
-    fn readlink(&self, _: &Request, ino: INodeNo, reply: ReplyData) {
-        serve!(self, reply, |fs| fs.vfs.read_link(fs.node(ino)?).await, |target| reply.data(&target));
+    fn readlink(&self, request: &Request, ino: INodeNo, reply: ReplyData) {
+        serve!(self.caller(request), reply, |fs| fs.vfs.read_link(fs.node(ino)?).await, |target| reply.data(&target));
     }
 
     fn mknod(
@@ -113,33 +117,33 @@ impl fuser::Filesystem for Filesystem {
         reply: ReplyEntry,
     ) {
         let (name, new) = (convert::name(name), convert::new_special_file(request, mode, umask, rdev));
-        serve!(self, reply, |fs| fs.create(parent, name?, new?).await, |attr| entry(reply, &attr));
+        serve!(self.caller(request), reply, |fs| fs.create(parent, name?, new?).await, |attr| entry(reply, &attr));
     }
 
     fn mkdir(&self, request: &Request, parent: INodeNo, name: &OsStr, mode: u32, umask: u32, reply: ReplyEntry) {
         let (name, new) = (convert::name(name), convert::new_file(request, FileKind::Directory, mode, umask));
-        serve!(self, reply, |fs| fs.create(parent, name?, new).await, |attr| entry(reply, &attr));
+        serve!(self.caller(request), reply, |fs| fs.create(parent, name?, new).await, |attr| entry(reply, &attr));
     }
 
     fn symlink(&self, request: &Request, parent: INodeNo, name: &OsStr, target: &Path, reply: ReplyEntry) {
         let (name, target) = (convert::name(name), convert::bytes(target.as_os_str()));
         let new = NewFile { target, ..convert::new_file(request, FileKind::Symlink, 0o777, 0) };
-        serve!(self, reply, |fs| fs.create(parent, name?, new).await, |attr| entry(reply, &attr));
+        serve!(self.caller(request), reply, |fs| fs.create(parent, name?, new).await, |attr| entry(reply, &attr));
     }
 
-    fn unlink(&self, _: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
+    fn unlink(&self, request: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
         let name = convert::name(name);
-        serve!(self, reply, |fs| fs.vfs.remove(fs.node(parent)?, name?, Removal::NotDirectory).await);
+        serve!(self.caller(request), reply, |fs| fs.vfs.remove(fs.node(parent)?, name?, Removal::NotDirectory).await);
     }
 
-    fn rmdir(&self, _: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
+    fn rmdir(&self, request: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
         let name = convert::name(name);
-        serve!(self, reply, |fs| fs.vfs.remove(fs.node(parent)?, name?, Removal::Directory).await);
+        serve!(self.caller(request), reply, |fs| fs.vfs.remove(fs.node(parent)?, name?, Removal::Directory).await);
     }
 
     fn rename(
         &self,
-        _: &Request,
+        request: &Request,
         parent: INodeNo,
         name: &OsStr,
         new_parent: INodeNo,
@@ -148,21 +152,25 @@ impl fuser::Filesystem for Filesystem {
         reply: ReplyEmpty,
     ) {
         let (name, new_name, mode) = (convert::name(name), convert::name(new_name), convert::rename_mode(flags));
-        serve!(self, reply, |fs| fs
+        serve!(self.caller(request), reply, |fs| fs
             .vfs
             .rename((fs.node(parent)?, name?), (fs.node(new_parent)?, new_name?), mode?)
             .await);
     }
 
-    fn link(&self, _: &Request, ino: INodeNo, parent: INodeNo, name: &OsStr, reply: ReplyEntry) {
+    fn link(&self, request: &Request, ino: INodeNo, parent: INodeNo, name: &OsStr, reply: ReplyEntry) {
         let name = convert::name(name);
-        serve!(self, reply, |fs| fs.attr(&fs.vfs.link(fs.node(ino)?, fs.node(parent)?, name?).await?), |attr| entry(
-            reply, &attr
-        ));
+        serve!(
+            self.caller(request),
+            reply,
+            |fs| fs.attr(&fs.vfs.link(fs.node(ino)?, fs.node(parent)?, name?).await?),
+            |attr| entry(reply, &attr)
+        );
     }
 
-    fn open(&self, _: &Request, ino: INodeNo, flags: OpenFlags, reply: ReplyOpen) {
-        serve!(self, reply, |fs| fs.open(ino, oflags(flags.0)).await, |(handle, flags)| reply.opened(handle, flags));
+    fn open(&self, request: &Request, ino: INodeNo, flags: OpenFlags, reply: ReplyOpen) {
+        serve!(self.caller(request), reply, |fs| fs.open(ino, oflags(flags.0)).await, |(handle, flags)| reply
+            .opened(handle, flags));
     }
 
     fn create(
@@ -177,7 +185,10 @@ impl fuser::Filesystem for Filesystem {
     ) {
         let (name, new, flags) =
             (convert::name(name), convert::new_file(request, FileKind::File, mode, umask), oflags(flags));
-        serve!(self, reply, |fs| fs.create_and_open(parent, name?, new, flags).await, |(attr, handle)| {
+        serve!(self.caller(request), reply, |fs| fs.create_and_open(parent, name?, new, flags).await, |(
+            attr,
+            handle,
+        )| {
             reply.created(&CACHE_TTL, &attr, GENERATION, handle, open_flags(flags));
         });
     }
@@ -193,7 +204,8 @@ impl fuser::Filesystem for Filesystem {
         _: Option<LockOwner>,
         reply: ReplyData,
     ) {
-        serve!(self, reply, |fs| fs.vfs.read(&*fs.files.get(fh)?, offset, size).await, |data| reply.data(&data));
+        serve!(self.opener(fh), reply, |fs| fs.vfs.read(&*fs.files.get(fh)?, offset, size).await, |data| reply
+            .data(&data));
     }
 
     fn write(
@@ -210,12 +222,12 @@ impl fuser::Filesystem for Filesystem {
     ) {
         let appends = oflags(flags.0).contains(OFlags::APPEND) && !source.contains(WriteFlags::FUSE_WRITE_CACHE);
         let (mode, data) = (if appends { WriteMode::Append } else { WriteMode::At(offset) }, data.to_vec());
-        serve!(self, reply, |fs| fs.vfs.write(&*fs.files.get(fh)?, mode, &data).await, |()| reply
+        serve!(self.opener(fh), reply, |fs| fs.vfs.write(&*fs.files.get(fh)?, mode, &data).await, |()| reply
             .written(data.len() as u32));
     }
 
     fn flush(&self, _: &Request, _: INodeNo, fh: FileHandle, owner: LockOwner, reply: ReplyEmpty) {
-        serve!(self, reply, |fs| {
+        serve!(self.opener(fh), reply, |fs| {
             let handle = fs.files.get(fh)?;
             let flushed = fs.vfs.flush(&handle).await;
             // POSIX: closing any descriptor of a file releases the process's record locks on it.
@@ -234,11 +246,11 @@ impl fuser::Filesystem for Filesystem {
         reply: ReplyEmpty,
     ) {
         self.0.releasing.lock().insert((ino.0, fh.0));
-        serve!(self, reply, |fs| fs.release(ino, fh).await);
+        serve!(self.opener(fh), reply, |fs| fs.release(ino, fh).await);
     }
 
     fn fsync(&self, _: &Request, _: INodeNo, fh: FileHandle, _: bool, reply: ReplyEmpty) {
-        serve!(self, reply, |fs| fs.vfs.flush(&*fs.files.get(fh)?).await);
+        serve!(self.opener(fh), reply, |fs| fs.vfs.flush(&*fs.files.get(fh)?).await);
     }
 
     fn opendir(&self, _: &Request, ino: INodeNo, _: OpenFlags, reply: ReplyOpen) {
@@ -248,12 +260,12 @@ impl fuser::Filesystem for Filesystem {
         }
     }
 
-    fn readdir(&self, _: &Request, ino: INodeNo, fh: FileHandle, offset: u64, mut reply: ReplyDirectory) {
-        serve!(self, reply, |fs| fs.read_directory(ino, fh, offset, &mut reply).await);
+    fn readdir(&self, request: &Request, ino: INodeNo, fh: FileHandle, offset: u64, mut reply: ReplyDirectory) {
+        serve!(self.caller(request), reply, |fs| fs.read_directory(ino, fh, offset, &mut reply).await);
     }
 
-    fn readdirplus(&self, _: &Request, ino: INodeNo, fh: FileHandle, offset: u64, mut reply: ReplyDirectoryPlus) {
-        serve!(self, reply, |fs| fs.read_directory_plus(ino, fh, offset, &mut reply).await);
+    fn readdirplus(&self, request: &Request, ino: INodeNo, fh: FileHandle, offset: u64, mut reply: ReplyDirectoryPlus) {
+        serve!(self.caller(request), reply, |fs| fs.read_directory_plus(ino, fh, offset, &mut reply).await);
     }
 
     fn releasedir(&self, _: &Request, _: INodeNo, fh: FileHandle, _: OpenFlags, reply: ReplyEmpty) {
@@ -266,8 +278,8 @@ impl fuser::Filesystem for Filesystem {
         reply.ok();
     }
 
-    fn statfs(&self, _: &Request, ino: INodeNo, reply: ReplyStatfs) {
-        serve!(self, reply, |fs| fs.vfs.stat_fs(fs.node(ino)?).await, |usage| {
+    fn statfs(&self, request: &Request, ino: INodeNo, reply: ReplyStatfs) {
+        serve!(self.caller(request), reply, |fs| fs.vfs.stat_fs(fs.node(ino)?).await, |usage| {
             let [total, free] =
                 [usage.capacity_bytes, usage.available_bytes].map(|bytes| bytes / u64::from(STATFS_BLOCK_BYTES));
             let (inodes, name_max) = (usage.inodes + FREE_INODES, NAME_LENGTH_MAX as u32);
@@ -287,27 +299,32 @@ impl fuser::Filesystem for Filesystem {
     ) {
         let (name, value) = (convert::bytes(name), Bytes::copy_from_slice(value));
         let (mode, caller) = (convert::xattr_mode(flags), convert::creator(request));
-        serve!(self, reply, |fs| fs.vfs.set_xattr(fs.node(ino)?, name, value, mode, caller).await);
+        serve!(self.caller(request), reply, |fs| fs.vfs.set_xattr(fs.node(ino)?, name, value, mode, caller).await);
     }
 
-    fn getxattr(&self, _: &Request, ino: INodeNo, name: &OsStr, size: u32, reply: ReplyXattr) {
+    fn getxattr(&self, request: &Request, ino: INodeNo, name: &OsStr, size: u32, reply: ReplyXattr) {
         let name = convert::bytes(name);
-        serve!(self, reply, |fs| Ok(fs.vfs.find_xattr(fs.node(ino)?, &name).await?.ok_or(Errno::NODATA)?), |value| {
-            xattr(reply, &value, size);
-        });
+        serve!(
+            self.caller(request),
+            reply,
+            |fs| Ok(fs.vfs.find_xattr(fs.node(ino)?, &name).await?.ok_or(Errno::NODATA)?),
+            |value| {
+                xattr(reply, &value, size);
+            }
+        );
     }
 
     fn listxattr(&self, request: &Request, ino: INodeNo, size: u32, reply: ReplyXattr) {
         let is_root = request.uid() == 0;
-        serve!(self, reply, |fs| fs.vfs.list_xattrs(fs.node(ino)?).await, |xattrs| {
+        serve!(self.caller(request), reply, |fs| fs.vfs.list_xattrs(fs.node(ino)?).await, |xattrs| {
             let visible = xattrs.iter().map(|(name, _)| name).filter(|name| is_root || !name.starts_with(b"trusted."));
             xattr(reply, &visible.flat_map(|name| name.iter().copied().chain([0])).collect::<Vec<_>>(), size);
         });
     }
 
-    fn removexattr(&self, _: &Request, ino: INodeNo, name: &OsStr, reply: ReplyEmpty) {
+    fn removexattr(&self, request: &Request, ino: INodeNo, name: &OsStr, reply: ReplyEmpty) {
         let name = convert::bytes(name);
-        serve!(self, reply, |fs| fs.vfs.remove_xattr(fs.node(ino)?, name).await);
+        serve!(self.caller(request), reply, |fs| fs.vfs.remove_xattr(fs.node(ino)?, name).await);
     }
 
     fn getlk(
@@ -323,7 +340,7 @@ impl fuser::Filesystem for Filesystem {
         reply: ReplyLock,
     ) {
         let lock = convert::lock(owner, start, end, lock_type);
-        serve!(self, reply, |fs| fs.vfs.conflicting_lock(&*fs.files.get(fh)?, lock).await, |conflict| {
+        serve!(self.opener(fh), reply, |fs| fs.vfs.conflicting_lock(&*fs.files.get(fh)?, lock).await, |conflict| {
             let (start, end, lock_type) = conflict.map_or((0, 0, convert::F_UNLCK), convert::lock_reply);
             // The holder may be on another machine, so there is no process id to report.
             reply.locked(start, end, lock_type, 0);
@@ -344,7 +361,7 @@ impl fuser::Filesystem for Filesystem {
         reply: ReplyEmpty,
     ) {
         let (lock, thread) = (convert::lock(owner, start, end, lock_type), request.pid());
-        serve!(self, reply, |fs| {
+        serve!(self.opener(fh), reply, |fs| {
             let handle = fs.files.get(fh)?;
             fs.wait_for_releases(ino).await;
             match (lock_type, wait) {
@@ -369,7 +386,7 @@ impl fuser::Filesystem for Filesystem {
         mode: i32,
         reply: ReplyEmpty,
     ) {
-        serve!(self, reply, |fs| match convert::fallocate_mode(mode)? {
+        serve!(self.opener(fh), reply, |fs| match convert::fallocate_mode(mode)? {
             Some(mode) => fs.vfs.fallocate(&*fs.files.get(fh)?, offset, length, mode).await,
             None => Ok(()),
         });
@@ -382,7 +399,7 @@ impl fuser::Filesystem for Filesystem {
             _ => Err(Errno::INVAL),
         };
         let offset = u64::try_from(offset).map_err(|_| Errno::NXIO);
-        serve!(self, reply, |fs| fs.vfs.seek(&*fs.files.get(fh)?, offset?, what?).await, |found| reply
+        serve!(self.opener(fh), reply, |fs| fs.vfs.seek(&*fs.files.get(fh)?, offset?, what?).await, |found| reply
             .offset(found.cast_signed()));
     }
 
@@ -400,7 +417,7 @@ impl fuser::Filesystem for Filesystem {
         reply: ReplyWrite,
     ) {
         serve!(
-            self,
+            self.opener(to),
             reply,
             |fs| {
                 let (from, to) = (fs.files.get(from)?, fs.files.get(to)?);

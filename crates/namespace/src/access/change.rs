@@ -22,10 +22,9 @@ pub fn authorize_change(tx: &mut Transaction<'_>, subject: &Subject, change: &Ch
     tx.budget.charge(cost.get());
     result?;
     // Another session's unpublished block holds data that the subject has no right to read.
-    match change.new_extents().iter().find(|new| Some(new.extent.block.session) != tx.caller) {
-        Some(foreign) => Err(OperationError::StaleBlock { block: foreign.extent.block }.into()),
-        None => Ok(change),
-    }
+    let foreign =
+        change.new_extents().iter().map(|new| new.extent.block).find(|block| Some(block.session) != tx.caller);
+    foreign.map_or(Ok(change), |block| Err(OperationError::StaleBlock { block }.into()))
 }
 
 impl<R: Rows> Guard<'_, R> {
@@ -56,6 +55,13 @@ impl<R: Rows> Guard<'_, R> {
                 self.write(*to, mtime, now)
             }
             Change::OpenHandle { lin } | Change::Lock { lin, .. } => self.authorize(*lin, Need::Open).map(drop),
+            // Reported in batches that combine the reads of many users.
+            Change::MarkRead { lin } => {
+                match super::has_path(self.rows, self.point, (*lin, self.subject.root), self.cost, &|_| Ok(true))? {
+                    true => Ok(()),
+                    false => Err(OperationError::NoInode { lin: *lin }.into()),
+                }
+            }
             // These release only what the calling session holds.
             Change::CloseHandle { .. } | Change::Unlock { .. } | Change::UnpinSnapshot { .. } => Ok(()),
             // A pin would let a client block the deletion of a snapshot.

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use types::{Change, Operation, Outcome, Registration, ReplicaOperation, SessionId};
 
+use crate::access::authorize_change;
 use crate::backup::{job, policy, schedule, site};
 use crate::blocks::replicas::{self, ReplicaPresence};
 use crate::error::{Failure, StoreError};
@@ -27,6 +28,10 @@ pub fn perform(tx: &mut Transaction<'_>, operation: &Operation) -> Result<Outcom
         Operation::CloseSession { session } => close_session(tx, *session),
         Operation::RaiseBlockMark { session, mark } => tx.raise_block_mark(*session, *mark).map(|()| Outcome::Done),
         Operation::Change(change) => perform_change(tx, change),
+        Operation::ChangeAs { subject, change } => {
+            let change = authorize_change(tx, subject, change)?;
+            perform_change(tx, &change)
+        }
         Operation::Register(registration) => perform_registration(tx, registration),
         Operation::Job(operation) => job::perform(tx, operation),
         Operation::Tick { after } => {

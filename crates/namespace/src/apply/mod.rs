@@ -112,7 +112,13 @@ fn apply_request(tx: &mut Transaction<'_>, request: &Request) -> RequestResult {
 fn execute(tx: &mut Transaction<'_>, request: &Request) -> RequestResult {
     match audit_event(tx, &request.operation)? {
         Some(event) => apply_admin(tx, request, event),
-        None => atomically(tx, |tx| dispatch::perform(tx, &request.operation)),
+        None => atomically(tx, |tx| {
+            let outcome = dispatch::perform(tx, &request.operation)?;
+            if let (Outcome::Session(session), Some(author)) = (&outcome, &request.author) {
+                tx.set_session_owner(*session, &author.principal)?;
+            }
+            Ok(outcome)
+        }),
     }
 }
 

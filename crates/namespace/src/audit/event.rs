@@ -44,6 +44,7 @@ pub fn audit_event(tx: &Transaction<'_>, operation: &Operation) -> Result<Option
         | Operation::CloseSession { .. }
         | Operation::RaiseBlockMark { .. }
         | Operation::Change(_)
+        | Operation::ChangeAs { .. }
         | Operation::Job(_)
         | Operation::Quota(QuotaOperation::Count { .. })
         | Operation::Replicas(_)

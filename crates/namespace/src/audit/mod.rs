@@ -135,6 +135,9 @@ fn bounded(author: Author) -> Author {
     let name = |name| truncated(name, NAME_LENGTH_MAX);
     let principal = match author.principal {
         Principal::Admin(admin) => Principal::Admin(name(admin)),
+        Principal::Operator(user) => Principal::Operator(name(user)),
+        Principal::Viewer(user) => Principal::Viewer(name(user)),
+        Principal::Client(user) => Principal::Client(name(user)),
         Principal::Token(fingerprint) => Principal::Token(name(fingerprint)),
         principal @ (Principal::User(_) | Principal::Node(_)) => principal,
     };

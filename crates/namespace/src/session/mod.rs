@@ -12,7 +12,7 @@ pub mod locks;
 
 use std::ops::Range;
 
-use types::{BlockId, OperationError, Outcome, Quantity, RequestKey, SessionId, Timestamp};
+use types::{BlockId, OperationError, Outcome, Principal, Quantity, RequestKey, SessionId, Timestamp};
 
 use crate::error::{Failure, StoreError};
 use crate::schema::family::Family;
@@ -52,6 +52,13 @@ impl Transaction<'_> {
         self.opened_sessions += 1;
         self.last_results.insert(id, 0);
         Ok(id)
+    }
+
+    /// Records who opened a session. Nodes let a client use only its own sessions.
+    pub fn set_session_owner(&mut self, id: SessionId, owner: &Principal) -> Result<(), Failure> {
+        let row = SessionRow { owner: Some(owner.clone()), ..self.session(id)? };
+        self.put::<Sessions>(&id, &row);
+        Ok(())
     }
 
     /// Ends a session and drops its results, pins, locks and handles. Locks and handles are dropped in batches, so this
@@ -192,6 +199,7 @@ impl SessionRow {
             locks: 0,
             pins: Vec::new(),
             published: Vec::new(),
+            owner: None,
         }
     }
 

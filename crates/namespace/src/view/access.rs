@@ -49,7 +49,8 @@ impl View {
         after: Option<&Bytes>,
         bytes_max: usize,
     ) -> Result<(Vec<(Bytes, Bytes)>, bool), Failure> {
-        let Protected { attributes, acl } = Guard::new(&*self.rows, self.point, subject, &Cell::default())?.inode(lin)?;
+        let Protected { attributes, acl } =
+            Guard::new(&*self.rows, self.point, subject, &Cell::default())?.inode(lin)?;
         let mut after = after.cloned();
         loop {
             let (mut page, more) = self.xattrs_after(lin, after.as_ref(), bytes_max)?;

@@ -1,5 +1,6 @@
 //! Read-only queries on a consistent view of the state.
 
+mod access;
 mod audit;
 mod blocks;
 mod changes;

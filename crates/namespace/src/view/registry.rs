@@ -36,13 +36,15 @@ pub struct SessionState {
     pub used: Timestamp,
     /// Whether the lease has expired. Expiry is final, so the session can be closed.
     pub has_expired: bool,
+    /// Who opened the session.
+    pub owner: Option<types::Principal>,
 }
 
 impl SessionState {
     fn new(id: SessionId, row: SessionRow, ticks: u64) -> Self {
         let has_expired = row.has_expired(ticks);
-        let SessionRow { label, opened, used, low_water, block_mark, locks, .. } = row;
-        Self { id, label, low_water, block_mark, locks, opened, used, has_expired }
+        let SessionRow { label, opened, used, low_water, block_mark, locks, owner, .. } = row;
+        Self { id, label, low_water, block_mark, locks, opened, used, has_expired, owner }
     }
 }
 

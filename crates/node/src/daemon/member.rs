@@ -5,8 +5,9 @@ use std::sync::{Arc, OnceLock};
 
 use auth::{Credentials, Identity, Keystore, TokenStore};
 use blockstore::volumes::Volumes;
-use cluster::data::{BlockReader, BlockWriter};
+use cluster::data::{Acknowledgements, BlockReader, BlockWriter};
 use cluster::maintenance::{MetadataSpace, StateSamples};
+use cluster::membership::RevocationSync;
 use cluster::net::{Peers, Survey};
 use cluster::secrets::Keyring;
 use cluster::time::ClockTracker;
@@ -39,6 +40,7 @@ pub struct Member {
     pub volumes: Arc<Volumes>,
     pub reader: BlockReader,
     pub writer: BlockWriter,
+    pub acknowledgements: Acknowledgements,
 
     pub peers: Peers,
     pub survey: Survey,
@@ -47,6 +49,7 @@ pub struct Member {
 
     pub keystore: Keystore,
     pub keyring: Keyring,
+    pub revocations: RevocationSync,
     /// This node's TLS certificate and key.
     pub credentials: Credentials,
     /// The CA certificate.

@@ -36,6 +36,7 @@ fn spawn_control(runner: &TaskRunner, member: &Member) {
     let controller =
         MembershipController { state: state.clone(), peers: peers.clone(), survey: survey.clone(), bootstrap_expect };
     runner.spawn("membership", controller);
+    runner.spawn("revocations", member.revocations.clone());
     runner.spawn("key sync", KeySync::new(member.keyring.clone()));
     runner.spawn("timekeeper", Timekeeper::new(state.clone(), survey.clone()));
     runner.spawn("clock monitor", ClockMonitor { state: state.clone(), tracker: Arc::clone(&member.clock_tracker) });

@@ -6,10 +6,13 @@
 
 use std::sync::Arc;
 
-use auth::{Authority, Credentials, Identity, IdentityFile, Keystore, NodeKey, Secret};
+use auth::{Authority, CERTIFICATE_LIFETIME_MAX, Credentials, Identity, IdentityFile, Keystore, NodeKey, Secret};
 use cluster::ClusterError;
 use runtime::blocking;
-use types::{Action, AuditEvent, ClusterId, NewNode, NodeId, Operation, Outcome, Principal, Registration, VolumeId};
+use types::{
+    Action, ClusterId, Condition, NewNode, NodeId, Operation, Outcome, Principal, RecordUpdate, Registration, User,
+    UserRole, VolumeId,
+};
 
 use super::{join, member};
 use crate::NodeError;
@@ -69,9 +72,19 @@ async fn issue_credentials(
     admin: &str,
 ) -> Result<Bootstrapped, NodeError> {
     let platform = &daemon.platform;
-    let certified = AuditEvent { action: Action::CertifyAdmin, resource: admin.to_owned() };
+    let user = User {
+        name: admin.to_owned(),
+        role: UserRole::Admin,
+        generation: 1,
+        exports: Vec::new(),
+        run_as: None,
+        lifetime_seconds: CERTIFICATE_LIFETIME_MAX.as_secs(),
+        expires: platform.wall().plus(CERTIFICATE_LIFETIME_MAX),
+        revoked: false,
+    };
+    let record = RecordUpdate::default().put(admin, &user, Condition::Absent).audited(Action::CertifyAdmin, admin);
+    member.state.propose_for(principal.clone(), record.into()).await?;
     let admin = prepared.authority.issue_admin(admin, platform.seed.bytes(), platform.wall())?;
-    member.state.propose_for(principal.clone(), Operation::Audit(certified)).await?;
     let others = prepared.identity.bootstrap_expect.saturating_sub(1);
     Ok(Bootstrapped {
         cluster: prepared.identity.cluster,

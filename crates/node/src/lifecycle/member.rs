@@ -6,8 +6,9 @@ use std::sync::atomic::AtomicBool;
 use auth::{AuthorityCertificate, Credentials, Identity, Keystore, TokenStore};
 use blockstore::volumes::Volumes;
 use cluster::ReplicatedState;
-use cluster::data::{BlockReader, BlockWriter};
+use cluster::data::{Acknowledgements, BlockReader, BlockWriter};
 use cluster::maintenance::{MetadataSpace, StateSamples};
+use cluster::membership::RevocationSync;
 use cluster::net::{Channels, PeerTransport, Peers, Registry, Survey};
 use cluster::secrets::Keyring;
 use cluster::status::NodeReporter;
@@ -54,6 +55,7 @@ pub async fn open(daemon: &Daemon, identity: Identity, volumes: Volumes) -> Resu
     };
     let state = ReplicatedState { node, consensus: consensus::start(raft_options(daemon, node), context).await? };
     registry.refresh(&state).await?;
+    let revocations = RevocationSync::load(state.clone()).await?;
     let peers = Peers::new(node, channels, registry, clock.clone());
 
     let background = tasks.child("background");
@@ -71,6 +73,8 @@ pub async fn open(daemon: &Daemon, identity: Identity, volumes: Volumes) -> Resu
         reader: BlockReader::new(state.clone(), peers.clone(), Arc::clone(&volumes), clock.clone()),
         writer: BlockWriter::new(state.clone(), peers.clone(), Arc::clone(&volumes), background.clone(), clock.clone()),
         survey: Survey::new(state.clone(), peers.clone(), Arc::new(reporter)),
+        acknowledgements: Acknowledgements::default(),
+        revocations,
         identity,
         platform: daemon.platform.clone(),
         config: config.clone(),

@@ -12,14 +12,18 @@ mod server;
 mod standard;
 
 use auth::Caller;
+use cluster::ClusterError;
+use namespace::View;
 use tonic::Request;
-use types::{ErrorKind, Principal};
+use types::{ConditionFault, ErrorKind, OperationError, Principal, Record, Stored};
 use wire::{Failure, InvalidMessage, RequestId};
 
 pub use self::server::{serve_local, serve_network};
 
 /// A DNS name and a port.
 const ADDRESS_LENGTH_MAX: usize = 300;
+/// The limit of a certificate's common name (RFC 5280, appendix A.1).
+const NAME_LENGTH_MAX: usize = 64;
 
 /// Declares a service struct that holds the daemon.
 macro_rules! service {
@@ -49,7 +53,7 @@ fn calling_node<T>(request: &Request<T>) -> Result<types::NodeId, Failure> {
 fn principal<T>(request: &Request<T>) -> Result<Principal, Failure> {
     match request.extensions().get::<Caller>() {
         Some(Caller::Local { uid }) => Ok(Principal::User(*uid)),
-        Some(Caller::Admin { name }) => Ok(Principal::Admin(name.clone())),
+        Some(Caller::User { name, role, .. }) => Ok(role.principal(name.clone())),
         Some(Caller::Node { node }) => Ok(Principal::Node(*node)),
         Some(Caller::Anonymous) | None => {
             Err(Failure::new(ErrorKind::Denied, "unauthenticated", "this method requires authentication"))
@@ -76,7 +80,32 @@ fn check_address(address: &str) -> Result<(), InvalidMessage> {
     }
 }
 
-/// Rejects an invalid setting of a policy or schedule.
+/// Returns a record, or the error that an update of a missing one would get.
+fn existing<R: Record>(view: &View, name: &str) -> Result<Stored<R>, ClusterError> {
+    let found = if name.contains('\0') { None } else { view.record(name)? };
+    found.ok_or_else(|| {
+        let (kind, name) = (R::KIND.to_owned(), name.chars().take(NAME_LENGTH_MAX).collect());
+        OperationError::ConditionFailed { kind, name, fault: ConditionFault::Missing }.into()
+    })
+}
+
+/// Checks the name of an export or user, which must suit gRPC metadata, certificates and directory names.
+fn check_name(what: &str, name: &str) -> Result<(), Failure> {
+    let is_allowed = |letter: char| letter.is_ascii_alphanumeric() || "._-@".contains(letter);
+    if name.len() <= NAME_LENGTH_MAX && name.starts_with(char::is_alphanumeric) && name.chars().all(is_allowed) {
+        return Ok(());
+    }
+    let rule = "letters, digits or `._-@`, starting with a letter or digit";
+    Err(invalid_setting(format!("invalid {what} name: use 1 to {NAME_LENGTH_MAX} {rule}")))
+}
+
+/// Returns the `host:port` of every node, starting with this one.
+fn node_addresses(member: &crate::daemon::Member) -> Vec<String> {
+    let others = member.peers.others().into_iter().map(|node| node.address);
+    std::iter::once(member.config.network.advertise.clone()).chain(others).collect()
+}
+
+/// Rejects an invalid setting of a policy, schedule, export or user.
 fn invalid_setting(reason: impl ToString) -> Failure {
     Failure::new(ErrorKind::InvalidRequest, "invalid_setting", reason.to_string())
 }

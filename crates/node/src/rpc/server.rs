@@ -20,8 +20,8 @@ use wire::MESSAGE_LENGTH_MAX;
 use wire::peer::enrolment_server::EnrolmentServer;
 
 use super::admin::{
-    AuditService, BackupsService, ClusterService, PoliciesService, QuotasService, SchedulesService, SitesService,
-    SnapshotsService,
+    AuditService, BackupsService, ClusterService, ExportsService, PoliciesService, QuotasService, SchedulesService,
+    SitesService, SnapshotsService, UsersService,
 };
 use super::fs::{BlocksService, NamespaceService};
 use super::limits::SizedByMethod;
@@ -92,8 +92,11 @@ async fn serve_connections(
     routes: Routes,
     connections: mpsc::Receiver<TlsConnection>,
 ) -> Result<(), NodeError> {
-    let listener =
-        Listener::Network { cluster: member.identity.cluster, membership: Arc::new(member.peers.registry.clone()) };
+    let listener = Listener::Network {
+        cluster: member.identity.cluster,
+        membership: Arc::new(member.peers.registry.clone()),
+        revocations: member.revocations.list.clone(),
+    };
     server
         .layer(TrackingLayer::new(daemon.requests.clone(), "network"))
         .layer(AuthorizerLayer::new(RolePolicy::of_protocol(), listener, member.platform.clock.clone()))
@@ -144,6 +147,8 @@ fn routes(daemon: &Arc<Daemon>) -> Routes {
         v1::cluster_server::ClusterServer(ClusterService::new(daemon())),
         v1::namespace_server::NamespaceServer(NamespaceService::new(daemon())),
         v1::blocks_server::BlocksServer(BlocksService::new(daemon())),
+        v1::exports_server::ExportsServer(ExportsService::new(daemon())),
+        v1::users_server::UsersServer(UsersService::new(daemon())),
         v1::snapshots_server::SnapshotsServer(SnapshotsService::new(daemon())),
         v1::sites_server::SitesServer(SitesService::new(daemon())),
         v1::schedules_server::SchedulesServer(SchedulesService::new(daemon())),

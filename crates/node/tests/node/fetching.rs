@@ -21,7 +21,7 @@ async fn request_for(client: &Client, name: &str) -> v1::FetchRequest {
     let extent = |piece| if let FileExtent::Block(extent) = piece { extent } else { panic!("{piece:?}") };
     let extents: Vec<_> = extents.into_iter().map(extent).collect();
     let blocks: BTreeSet<_> = extents.iter().map(|extent| extent.block).collect();
-    v1::FetchRequest { ids: blocks.into_iter().map(Into::into).collect(), pg: extents[0].pg.0, ranges: Vec::new() }
+    v1::FetchRequest { ids: blocks.into_iter().map(Into::into).collect(), pg: extents[0].pg.0, ..Default::default() }
 }
 
 /// Sends the request to the first node.
@@ -78,7 +78,7 @@ async fn unpublished_block_is_unavailable_until_session_closes() {
     connection.blocks().replicate(v1::ReplicateRequest { pg: 1, pg_version: 1, blocks }).await.unwrap();
 
     lose_volume(&mut daemons, 0).await;
-    let request = v1::FetchRequest { ids: vec![id.into()], pg: 1, ranges: Vec::new() };
+    let request = v1::FetchRequest { ids: vec![id.into()], pg: 1, ..Default::default() };
     let failure = fetch(&daemons, request.clone()).await.unwrap_err();
     assert!(failure.is_transient(), "{failure:?}");
     session.close().await.unwrap();

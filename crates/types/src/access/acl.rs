@@ -85,7 +85,8 @@ impl Acl {
     pub(super) fn allows(&self, who: &Credentials, file: &Attributes, wanted: Permissions) -> bool {
         let tagged = |tag| self.0.iter().filter(move |entry| entry.tag == tag);
         let id = |entry: &Entry| u32::from_le_bytes(entry.id);
-        let grants = |entry: &Entry| Permissions::of_bits(u32::from(entry.permissions) & (file.mode >> 3)).contains(wanted);
+        let grants =
+            |entry: &Entry| Permissions::of_bits(u32::from(entry.permissions) & (file.mode >> 3)).contains(wanted);
         if let Some(user) = tagged(USER).find(|entry| id(entry) == who.uid) {
             return grants(user);
         }

@@ -188,7 +188,13 @@ impl Credentials {
     ///
     /// # Errors
     /// `EPERM` or `EACCES`.
-    pub fn check_xattr_change(&self, file: &Attributes, acl: Option<&Acl>, name: &[u8], value: Option<&[u8]>) -> Result {
+    pub fn check_xattr_change(
+        &self,
+        file: &Attributes,
+        acl: Option<&Acl>,
+        name: &[u8],
+        value: Option<&[u8]>,
+    ) -> Result {
         let may_write = self.may(file, acl, Permissions::WRITE);
         match value {
             _ if self.is_root() => Ok(()),

@@ -17,6 +17,8 @@ impl Errno {
     pub const E2BIG: Self = Self(7);
     /// Try again.
     pub const EAGAIN: Self = Self(11);
+    /// Permission denied.
+    pub const EACCES: Self = Self(13);
     /// Device or resource busy.
     pub const EBUSY: Self = Self(16);
     /// File exists.
@@ -35,6 +37,8 @@ impl Errno {
     pub const EFBIG: Self = Self(27);
     /// No space left on device.
     pub const ENOSPC: Self = Self(28);
+    /// Read-only file system.
+    pub const EROFS: Self = Self(30);
     /// Too many links.
     pub const EMLINK: Self = Self(31);
     /// Numerical result out of range; for extended attributes, the name is too long.
@@ -76,7 +80,9 @@ impl OperationError {
             // Both are recoverable: retry the truncate shortly, or store the blocks again.
             Self::InUse { by: UseKind::Truncations, .. }
             | Self::NoRecord { what: RecordKind::PlacementGroup | RecordKind::Pool, .. } => return None,
-            Self::DirectoryLink { .. } => Errno::EPERM,
+            Self::DirectoryLink { .. } | Self::NotPermitted { .. } => Errno::EPERM,
+            Self::AccessDenied { .. } => Errno::EACCES,
+            Self::ReadOnlyExport => Errno::EROFS,
             Self::NoEntry { .. } | Self::Unlinked { .. } | Self::NoRecord { .. } | Self::Name(NameError::Empty) => {
                 Errno::ENOENT
             }
@@ -169,6 +175,8 @@ mod tests {
             (Errno::ENOENT, ErrorKind::NotFound),
             (Errno::E2BIG, ErrorKind::ArgumentListTooLong),
             (Errno::EAGAIN, ErrorKind::WouldBlock),
+            (Errno::EACCES, ErrorKind::PermissionDenied),
+            (Errno::EROFS, ErrorKind::ReadOnlyFilesystem),
             (Errno::EBUSY, ErrorKind::ResourceBusy),
             (Errno::EEXIST, ErrorKind::AlreadyExists),
             (Errno::EXDEV, ErrorKind::CrossesDevices),

@@ -445,6 +445,21 @@ pub enum OperationError {
         /// How it violates the condition.
         fault: ConditionFault,
     },
+    /// The mode bits or the ACL of the inode, or of a directory above it, deny the access (`EACCES`).
+    #[error("permission denied for inode {lin}")]
+    AccessDenied {
+        /// The inode.
+        lin: Lin,
+    },
+    /// The operation is reserved for the owner or the superuser (`EPERM`).
+    #[error("operation not permitted on inode {lin}")]
+    NotPermitted {
+        /// The inode.
+        lin: Lin,
+    },
+    /// The export rejects changes (`EROFS`).
+    #[error("the export is read-only")]
+    ReadOnlyExport,
 }
 
 impl OperationError {
@@ -506,6 +521,7 @@ impl OperationError {
                 ConditionFault::Missing => ErrorKind::NotFound,
                 ConditionFault::Modified => ErrorKind::Conflict,
             },
+            Self::AccessDenied { .. } | Self::NotPermitted { .. } | Self::ReadOnlyExport => ErrorKind::Denied,
             Self::SessionFull { .. } => ErrorKind::Unavailable,
             Self::OverQuota { .. } => ErrorKind::OverQuota,
         }

@@ -178,6 +178,19 @@ pub enum Change {
     },
 }
 
+impl Change {
+    /// Returns the extents that the change publishes.
+    pub fn new_extents(&mut self) -> &mut [NewExtent] {
+        match self {
+            Self::Create(Create { inode: NewInode { content: Content::Extents(extents), .. }, .. })
+            | Self::Write { content: Content::Extents(extents), .. }
+            | Self::Append(Append { content: Content::Extents(extents), .. })
+            | Self::Rewrite(Rewrite { extents, .. }) => extents,
+            _ => &mut [],
+        }
+    }
+}
+
 /// The arguments of [`Change::Create`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Create {

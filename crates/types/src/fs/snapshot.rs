@@ -21,6 +21,15 @@ pub struct Snapshot {
     pub pins: u32,
 }
 
+impl Snapshot {
+    /// Returns whether clients may read it. The snapshots of backup jobs are hidden: no admin chose to publish them, and they
+    /// keep revoked permissions in effect.
+    #[must_use]
+    pub fn is_visible(&self) -> bool {
+        self.state == SnapshotState::Live && !(self.name.starts_with("backup-") && self.name.contains("-job-"))
+    }
+}
+
 /// The lifecycle state of a snapshot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum SnapshotState {

@@ -26,7 +26,7 @@ pub use write::WriteMode;
 
 use self::lock::LockOwner;
 use self::write::WriteState;
-use crate::{NewFile, Node, Result, Stat, Vfs};
+use crate::{NewFile, Node, Requester, Result, Stat, Vfs};
 
 const CLEANUP_RETRY_DELAY: Duration = Duration::from_secs(1);
 const IDLE_CLOSE_INTERVAL: Duration = Duration::from_millis(500);
@@ -46,6 +46,8 @@ pub struct OpenFile {
     next_handle_id: AtomicU64,
     /// Whether this client has removed or replaced one of the file's names.
     unlinked_here: AtomicBool,
+    /// The process that first opened the file, in whose name it is reopened in a new session.
+    opener: Option<Requester>,
 }
 
 impl OpenFile {
@@ -68,13 +70,20 @@ pub struct FileHandle {
     failures_at_open: u64,
     /// The offset at which the last read ended.
     read_position: AtomicU64,
+    opener: Option<Requester>,
 }
 
 impl FileHandle {
     fn new(node: Node, file: Option<Arc<OpenFile>>) -> Self {
         let failures_at_open = file.as_ref().map_or(0, |file| file.writes.lock().failures);
         let id = file.as_ref().map_or(0, |file| file.next_handle_id.fetch_add(1, Ordering::Relaxed));
-        Self { id, node, file, failures_at_open, read_position: AtomicU64::new(0) }
+        Self { id, node, file, failures_at_open, read_position: AtomicU64::new(0), opener: Requester::current() }
+    }
+
+    /// Returns the requester that opened the handle, if any.
+    #[must_use]
+    pub const fn opener(&self) -> Option<&Requester> {
+        self.opener.as_ref()
     }
 
     fn writable(&self) -> Result<&Arc<OpenFile>> {
@@ -206,7 +215,12 @@ impl Vfs {
             for file in files {
                 if let Ok(mut opened_in) = file.opened_in.try_lock()
                     && opened_in.is_some_and(|session| session != self.sessions.id())
-                    && self.commit("reopen the file", Change::OpenHandle { lin: file.lin }).await.is_ok()
+                    && Requester::scope_of(
+                        file.opener.clone(),
+                        self.commit("reopen the file", Change::OpenHandle { lin: file.lin }),
+                    )
+                    .await
+                    .is_ok()
                 {
                     *opened_in = Some(self.sessions.id());
                 }
@@ -226,6 +240,7 @@ impl Vfs {
                 lock_owners: Mutex::default(),
                 next_handle_id: AtomicU64::new(0),
                 unlinked_here: AtomicBool::new(false),
+                opener: Requester::current(),
             })
         });
         file.handles.fetch_add(1, Ordering::SeqCst);

@@ -14,8 +14,8 @@ use parking_lot::Mutex;
 use quick_cache::sync::{Cache, DefaultLifecycle};
 use quick_cache::{DefaultHashBuilder, OptionsBuilder, Weighter};
 use runtime::OnError;
-use types::{BlockId, Extent, FileExtent, Lin};
-use wire::code;
+use types::{BlockId, Extent, FileExtent};
+use wire::{Requester, code};
 
 use super::FileHandle;
 use crate::{Node, Result, Vfs};
@@ -111,11 +111,11 @@ impl Vfs {
             end = end.min(map.size.max(size_min));
             parts.extend(overlapping(&map, position..end).filter_map(|extent| extent.clip(position, end)));
             if pattern == Pattern::Sequential {
-                self.prefetch(node.lin, &map, end..end.saturating_add(range.start.min(READ_AHEAD_MAX)));
+                self.prefetch(node, &map, end..end.saturating_add(range.start.min(READ_AHEAD_MAX)));
             }
             position = map.next_offset.map_or(end, |next| next.max(position));
         }
-        let contents = try_join_all(parts.iter().map(|part| self.read_part(node.lin, part, pattern))).await?;
+        let contents = try_join_all(parts.iter().map(|part| self.read_part(node, part, pattern))).await?;
         let length = end.saturating_sub(range.start) as usize;
         let mut data = Vec::with_capacity(length);
         for (part, bytes) in parts.iter().zip(contents) {
@@ -138,29 +138,32 @@ impl Vfs {
         Ok(map)
     }
 
-    async fn read_part(&self, lin: Lin, part: &FileExtent, pattern: Pattern) -> Result<Bytes, ClientError> {
+    async fn read_part(&self, node: Node, part: &FileExtent, pattern: Pattern) -> Result<Bytes, ClientError> {
         let extent = match part {
             FileExtent::Tail(tail) => return Ok(tail.bytes.clone()),
             FileExtent::Block(extent) => extent,
         };
         if pattern == Pattern::Random && !self.blocks.blocks.contains_key(&extent.block) {
-            return self.client.read_extent(lin, extent.clone()).await;
+            return self.client.read_extent(node.lin, node.snapshot(), extent.clone()).await;
         }
-        let block = self.load_block(lin, extent).await?;
+        let block = self.load_block(node, extent).await?;
         let range = extent.block_offset as usize..extent.block_offset as usize + extent.length as usize;
         if range.end > block.len() {
-            return Err(ClientError::BadExtent { lin, offset: extent.offset });
+            return Err(ClientError::BadExtent { lin: node.lin, offset: extent.offset });
         }
         Ok(block.slice(range))
     }
 
     /// Returns the whole block behind an extent. Concurrent loads of a block share one request.
-    async fn load_block(&self, lin: Lin, extent: &Extent) -> Result<Bytes, ClientError> {
+    async fn load_block(&self, node: Node, extent: &Extent) -> Result<Bytes, ClientError> {
         let whole = Extent { block_offset: 0, length: extent.block_length, ..extent.clone() };
-        self.blocks.blocks.get_or_insert_async(&extent.block, Box::pin(self.client.read_extent(lin, whole))).await
+        self.blocks
+            .blocks
+            .get_or_insert_async(&extent.block, Box::pin(self.client.read_extent(node.lin, node.snapshot(), whole)))
+            .await
     }
 
-    fn prefetch(self: &Arc<Self>, lin: Lin, map: &ExtentMap, range: Range<u64>) {
+    fn prefetch(self: &Arc<Self>, node: Node, map: &ExtentMap, range: Range<u64>) {
         let mut prefetching = self.blocks.prefetching.lock();
         for extent in overlapping(map, range).take(PREFETCHES_MAX) {
             let FileExtent::Block(extent) = extent else { continue };
@@ -169,11 +172,12 @@ impl Vfs {
                 && prefetching.insert(extent.block)
             {
                 let (vfs, extent) = (Arc::clone(self), extent.clone());
-                self.tasks.spawn("read-ahead", OnError::Log, async move {
+                let load = async move {
                     // The read that needs the block reports any error.
-                    let _ = vfs.load_block(lin, &extent).await;
+                    let _ = vfs.load_block(node, &extent).await;
                     vfs.blocks.prefetching.lock().remove(&extent.block);
-                });
+                };
+                self.tasks.spawn("read-ahead", OnError::Log, Requester::propagate(load));
             }
         }
     }

@@ -17,7 +17,7 @@ use types::{AttributeChanges, Attributes, SessionId, Timestamp};
 
 use super::buffer::WriteBuffer;
 use super::{FileHandle, OpenFile};
-use crate::{Error, Node, Result, Vfs};
+use crate::{Error, Node, Requester, Result, Vfs};
 
 /// A buffer of this size is committed in the background, in bytes.
 const BUFFER_BYTES_MAX: usize = 16 << 20;
@@ -42,6 +42,8 @@ pub struct WriteState {
     buffer: WriteBuffer,
     /// Whether the buffer holds appends, whose final offset the cluster decides.
     appending: bool,
+    /// The requester that made the buffered writes, and in whose name they are committed.
+    writer: Option<Requester>,
     /// The session whose locks protected the buffered writes. They must not be committed in another.
     locked_in: Option<SessionId>,
     /// The span of the buffer that is being committed.
@@ -98,6 +100,11 @@ impl WriteState {
         self.error.filter(|_| self.failures > handle.failures_at_open).map_or(Ok(()), Err)
     }
 
+    /// Returns whether a write can be committed together with the buffered ones.
+    fn can_combine(&self, appending: bool, writer: Option<&Requester>) -> bool {
+        self.appending == appending && (self.buffer.bytes() == 0 || self.writer.as_ref() == writer)
+    }
+
     fn is_full(&self) -> bool {
         self.buffer.bytes() >= BUFFER_BYTES_MAX || self.buffer.range_count() >= BUFFER_RANGES_MAX
     }
@@ -111,7 +118,7 @@ impl OpenFile {
     /// Buffers a change of mode or times, if there are positioned writes to commit it with. Returns whether it did.
     pub fn buffer_attributes(&self, changes: &AttributeChanges, now: Timestamp) -> bool {
         let mut state = self.writes.lock();
-        let can_buffer = state.buffer.bytes() > 0 && !state.appending;
+        let can_buffer = state.buffer.bytes() > 0 && !state.appending && state.writer == Requester::current();
         if can_buffer {
             state.attributes = Some(merged(state.attributes.as_ref(), Some(changes)));
             (state.mtime, state.changed) = (changes.mtime.unwrap_or(state.mtime), now);
@@ -140,7 +147,8 @@ impl Vfs {
     pub async fn write(self: &Arc<Self>, handle: &FileHandle, mode: WriteMode, data: &[u8]) -> Result<()> {
         let file = handle.writable()?;
         let appending = mode == WriteMode::Append;
-        if file.writes.lock().appending != appending {
+        let writer = Requester::current();
+        if !file.writes.lock().can_combine(appending, writer.as_ref()) {
             let _ = self.write_back(file).await;
         }
         let locked_in = Some(self.sessions.id()).filter(|session| file.is_locked_in(*session));
@@ -162,6 +170,7 @@ impl Vfs {
             state.buffer.write(offset, data);
             // A positioned write must never be committed as an append.
             state.appending = appending && (before == 0 || state.appending);
+            state.writer = writer;
             state.mtime = self.now();
             state.changed = state.mtime;
             if let Some(changes) = &mut state.attributes {
@@ -229,7 +238,7 @@ impl Vfs {
         if bytes == 0 {
             return Ok(());
         }
-        let Batch { buffer, created_in, mtime, attributes, .. } = batch;
+        let Batch { buffer, created_in, mtime, attributes, writer, .. } = batch;
         let update = &FileUpdate { lin, created_in, ranges: buffer.into_pieces(), mtime, attributes };
         let commit = |session: client::Session| async move {
             if batch.locked_in.is_some_and(|id| id != session.id()) {
@@ -240,7 +249,7 @@ impl Vfs {
                 _ => session.update_file(update.clone()).await.map(Ok),
             }
         };
-        let result = self.sessions.run(commit).await.flatten();
+        let result = Requester::scope_of(writer, self.sessions.run(commit)).await.flatten();
         // Before `in_flight` is cleared, so that no reader combines stale cache entries with a clean state.
         self.invalidate(lin);
         self.dirty_bytes.fetch_sub(bytes, Ordering::Relaxed);
@@ -274,6 +283,7 @@ impl Vfs {
 
 /// Writes that commit together.
 struct Batch {
+    writer: Option<Requester>,
     buffer: WriteBuffer,
     locked_in: Option<SessionId>,
     appending: bool,
@@ -290,6 +300,7 @@ impl OpenFile {
         state.attributes_in_flight = state.attributes.take();
         Batch {
             buffer: mem::take(&mut state.buffer),
+            writer: state.writer.clone(),
             locked_in: state.locked_in.take(),
             appending: state.appending,
             mtime: state.mtime,

@@ -7,6 +7,9 @@ impl From<Principal> for v1::Principal {
     fn from(principal: Principal) -> Self {
         let kind = match principal {
             Principal::Admin(name) => Kind::Admin(name),
+            Principal::Operator(name) => Kind::Operator(name),
+            Principal::Viewer(name) => Kind::Viewer(name),
+            Principal::Client(name) => Kind::Client(name),
             Principal::User(uid) => Kind::User(uid),
             Principal::Token(fingerprint) => Kind::Token(fingerprint),
             Principal::Node(node) => Kind::Node(node.0),

@@ -1,5 +1,5 @@
 //! `holdfast fs`: file operations in the cluster, modelled on the POSIX utilities. Paths are relative to the cluster's
-//! root directory.
+//! root directory, or to that of the selected export.
 
 mod append;
 mod cat;
@@ -146,7 +146,8 @@ impl At {
     /// Pins the selected snapshot, if any, so that it cannot be deleted until `session` closes.
     async fn pin(&self, command: &str, session: &Session) -> Result<Option<SnapshotId>, CliError> {
         let snapshot = self.find(session.client()).await?;
-        if let Some(snapshot) = snapshot {
+        // The clients of an export may not keep an admin from deleting a snapshot.
+        if let (Some(snapshot), None) = (snapshot, session.client().attachment()) {
             session.pin_snapshot(snapshot, &format!("holdfast {command}, process {}", std::process::id())).await?;
         }
         Ok(snapshot)
@@ -154,7 +155,10 @@ impl At {
 
     async fn find(&self, client: &Client) -> Result<Option<SnapshotId>, CliError> {
         let Some(name) = &self.snapshot else { return Ok(None) };
-        let snapshots = client.snapshots().await?;
+        let snapshots = match client.attachment() {
+            Some(_) => client.visible_snapshots().await?,
+            None => client.snapshots().await?,
+        };
         let found = snapshots.iter().find(|snapshot| snapshot.name == *name && snapshot.state == SnapshotState::Live);
         found.map(|found| Some(found.id)).ok_or_else(|| CliError::NotFound { what: "snapshot", name: name.clone() })
     }

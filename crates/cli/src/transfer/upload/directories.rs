@@ -13,7 +13,7 @@ use crate::error::CliError;
 pub struct Directory {
     pub path: PathBuf,
     pub lin: Lin,
-    /// Times to set once all entries exist.
+    /// The times, and a mode that would have kept entries out, to set once all entries exist.
     pub times: AttributeChanges,
 }
 
@@ -31,8 +31,11 @@ pub async fn create_all(
     new: Vec<NewDirectory>,
     tally: &mut Tally,
 ) -> Result<Vec<Directory>, CliError> {
+    // Without privileges, a directory must stay writable until it is filled.
+    let owner_bits = if is_unprivileged(session) { 0o700 } else { 0 };
     let create = |NewDirectory { parent, name, inode, .. }: &NewDirectory| {
-        let (parent, name, inode) = (*parent, name.clone(), inode.clone());
+        let (parent, name, inode) =
+            (*parent, name.clone(), NewInode { mode: inode.mode | owner_bits, ..inode.clone() });
         Change::Create(Create::new(parent, name, inode))
     };
     let results = session.execute(new.iter().map(create).collect()).await?;
@@ -49,9 +52,15 @@ pub async fn create_all(
         };
         let Some(lin) = lin else { continue };
         tally.created(FileKind::Directory, 0);
-        created.push(Directory { times: times_of(&new.inode), path: new.path, lin });
+        let mode = Some(new.inode.mode).filter(|mode| mode & owner_bits != owner_bits);
+        created.push(Directory { times: AttributeChanges { mode, ..times_of(&new.inode) }, path: new.path, lin });
     }
     Ok(created)
+}
+
+/// Returns whether the cluster checks permissions and keeps the caller from giving files away.
+fn is_unprivileged(session: &Session) -> bool {
+    session.client().credentials().is_some_and(|who| !who.is_root())
 }
 
 /// Reuses the existing directory with this name. Returns `None` if the name belongs to another type of file.
@@ -76,7 +85,11 @@ pub async fn update_metadata(
 ) -> Result<(), CliError> {
     let parts = Parts { xattrs: true, content: false };
     let current = session.client().describe(lin, parts, None).await?;
-    for failure in session.execute(metadata_changes(&current, inode)).await?.into_iter().filter_map(Result::err) {
+    let mut wanted = inode.clone();
+    if is_unprivileged(session) {
+        (wanted.uid, wanted.gid) = (current.attributes.uid, current.attributes.gid);
+    }
+    for failure in session.execute(metadata_changes(&current, &wanted)).await?.into_iter().filter_map(Result::err) {
         tally.rejected(path, &failure);
     }
     Ok(())

@@ -32,7 +32,7 @@ impl Blocks for Node {
     }
 
     async fn fetch(&self, request: Request<v1::FetchRequest>) -> Result<Response<v1::FetchResponse>, Status> {
-        let v1::FetchRequest { ids, pg, ranges } = request.into_inner();
+        let v1::FetchRequest { ids, pg, ranges, .. } = request.into_inner();
         let state = self.state();
         let remaining = ids.len().saturating_sub(RESPONSE_BLOCKS);
         let blocks = ids.into_iter().zip(ranges).take(RESPONSE_BLOCKS).map(|(id, range)| {

@@ -316,6 +316,8 @@ pub struct SessionRow {
     pub pins: Vec<SnapshotId>,
     /// Published blocks above the mark, as sorted, disjoint, half-open ranges.
     pub published: Vec<(u64, u64)>,
+    /// Who opened the session.
+    pub owner: Option<types::Principal>,
 }
 
 /// A result cached for retries.

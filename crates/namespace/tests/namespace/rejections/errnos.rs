@@ -8,8 +8,10 @@ use super::{a, rejections, variant};
 
 /// Every rejection, by variant or limit name, with its Linux errno. Those with `None` are handled by the client library
 /// and never reach an application.
-const ERRNOS: [(Option<Errno>, &str); 23] = [
-    (Some(Errno::EPERM), "DirectoryLink"),
+const ERRNOS: [(Option<Errno>, &str); 25] = [
+    (Some(Errno::EPERM), "DirectoryLink NotPermitted"),
+    (Some(Errno::EACCES), "AccessDenied"),
+    (Some(Errno::EROFS), "ReadOnlyExport"),
     (Some(Errno::ENOENT), "NoEntry NoRecord Unlinked Empty"),
     (Some(Errno::ESRCH), "NoQuota"),
     (Some(Errno::E2BIG), "xattr_value_too_long"),

@@ -64,7 +64,7 @@ fn first_rejections() -> [Stored; 26] {
     ]
 }
 
-fn later_rejections() -> [Stored; 27] {
+fn later_rejections() -> [Stored; 31] {
     let (session, limit, account) = (SESSION, 6, Account::User(7));
     let range = LockRange { start: 0, end: 5 };
     let lock = Lock { kind: LockKind::Whole, owner: 8, range, mode: LockMode::Exclusive };
@@ -101,6 +101,9 @@ fn later_rejections() -> [Stored; 27] {
             OperationError::ConditionFailed { kind: a(), name: a(), fault: types::ConditionFault::Missing },
             &[51, 1, b'a', 1, b'a', 1],
         ),
+        (OperationError::AccessDenied { lin: LIN }, &[52, 2]),
+        (OperationError::NotPermitted { lin: LIN }, &[53, 2]),
+        (OperationError::ReadOnlyExport, &[54]),
     ]
 }
 

@@ -5,11 +5,11 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use types::{
     Account, Append, AttributeChanges, BlockId, Change, CloneRange, CommitReference, CommitTicket, Content, Create,
-    Digest, Fence, FileKind, Generation, Job, JobId, JobOperation, JobTotals, Limits, Lin, Lock, LockKind, LockMode,
-    LockRange, Name, NewExtent, NewInode, NewNode, NodeId, ObjectReport, Operation, OperationError, Outcome, PgId,
-    PgVersion, PolicyId, PolicySpec, QuotaOperation, Registration, Removal, Rename, RenameMode, ReplicaChange,
+    Credentials, Digest, Fence, FileKind, Generation, Job, JobId, JobOperation, JobTotals, Limits, Lin, Lock, LockKind,
+    LockMode, LockRange, Name, NewExtent, NewInode, NewNode, NodeId, ObjectReport, Operation, OperationError, Outcome,
+    PgId, PgVersion, PolicyId, PolicySpec, QuotaOperation, Registration, Removal, Rename, RenameMode, ReplicaChange,
     ReplicaOperation, ReplicaSet, RepositoryId, Request, RequestKey, Revision, Rewrite, ScheduleOperation, SessionId,
-    Shrinkage, Site, SiteId, SnapshotId, Timestamp, VolumeId, XattrMode,
+    Shrinkage, Site, SiteId, SnapshotId, Subject, Timestamp, VolumeId, XattrMode,
 };
 use uuid::Uuid;
 
@@ -65,6 +65,7 @@ impl Replay {
         replay.take_snapshots();
         replay.back_up();
         replay.reassign_replicas();
+        replay.exceed_permissions();
         replay
     }
 
@@ -97,6 +98,16 @@ impl Replay {
 
     fn reject_create(&mut self, inode: NewInode) {
         self.reject_change(Change::Create(Create::new(Lin::ROOT, name("new"), inode)));
+    }
+
+    fn exceed_permissions(&mut self) {
+        let chmod = AttributeChanges { mode: Some(0o777), ..AttributeChanges::default() };
+        let chmod = Change::SetAttributes { lin: Lin::ROOT, changes: chmod };
+        let create = Change::Create(Create::new(Lin::ROOT, name("denied"), NewInode::new(FileKind::File, 0o644)));
+        for (read_only, change) in [(false, create), (false, chmod.clone()), (true, chmod)] {
+            let subject = Subject { root: Lin::ROOT, read_only, credentials: Credentials::NOBODY, principal: None };
+            self.reject(Operation::ChangeAs { subject: Box::new(subject), change });
+        }
     }
 
     fn form_pool(&mut self) {

@@ -3,18 +3,22 @@
 mod audit;
 mod backups;
 mod cluster;
+mod exports;
 mod fsck;
 mod policies;
 mod quotas;
 mod schedules;
 mod sites;
 mod snapshots;
+mod users;
 
 pub use self::audit::AuditService;
 pub use self::backups::BackupsService;
 pub use self::cluster::ClusterService;
+pub use self::exports::ExportsService;
 pub use self::policies::PoliciesService;
 pub use self::quotas::QuotasService;
 pub use self::schedules::SchedulesService;
 pub use self::sites::SitesService;
 pub use self::snapshots::SnapshotsService;
+pub use self::users::UsersService;

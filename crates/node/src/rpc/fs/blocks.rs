@@ -5,11 +5,15 @@ use std::sync::Arc;
 use cluster::ClusterError;
 use cluster::data::{Put, StoredBlock};
 use futures::stream::{self, StreamExt as _, TryStreamExt as _};
+use namespace::{Need, View};
 use tonic::{Request, Response, Status};
-use types::{BlockPart, OperationError, PgId, PgVersion, PlacementGroup};
+use types::{
+    BlockId, BlockPart, ErrorKind, FileExtent, Lin, OperationError, PgId, PgVersion, PlacementGroup, SnapshotId,
+};
 use wire::v1::blocks_server::Blocks;
-use wire::{InvalidMessage, v1};
+use wire::{Failure, InvalidMessage, code, v1};
 
+use super::admission::{Admission, admit, check};
 use crate::daemon::Member;
 use crate::rpc::{service, too_many};
 
@@ -29,21 +33,77 @@ impl Blocks for BlocksService {
         request: Request<v1::ReplicateRequest>,
     ) -> Result<Response<v1::ReplicateResponse>, Status> {
         let member = self.daemon.member()?;
+        let admission = admit(member, &request).await?;
         let v1::ReplicateRequest { pg, pg_version, blocks } = request.into_inner();
         let group = placement_group(member, PgId(pg), PgVersion(pg_version)).await?;
         let blocks = stored_blocks(blocks)?;
-        let pg_version = group.version.0;
+        let ids: Arc<[BlockId]> = blocks.iter().map(|block| block.id).collect();
+        let is_client = admission.client.is_some();
+        if is_client {
+            let ids = Arc::clone(&ids);
+            check(member, move |view| check_writable(view, &admission, &ids)).await?;
+        }
         let acknowledged = member.writer.replicate(Put { group, blocks }).await?;
+        if is_client {
+            member.acknowledgements.record(&ids, PgId(pg), PgVersion(pg_version), acknowledged);
+        }
         Ok(Response::new(v1::ReplicateResponse { pg_version, acknowledged: acknowledged.0.into() }))
     }
 
     async fn fetch(&self, request: Request<v1::FetchRequest>) -> Result<Response<v1::FetchResponse>, Status> {
         let member = self.daemon.member()?;
-        let v1::FetchRequest { ids, pg, ranges } = request.into_inner();
+        let admission = admit(member, &request).await?;
+        let v1::FetchRequest { ids, pg, ranges, used_by } = request.into_inner();
+        let parts = block_parts(ids, ranges)?;
+        if admission.client.is_some() {
+            let ids: Arc<[BlockId]> = parts.iter().map(|part| part.id).collect();
+            check(member, move |view| match &used_by {
+                Some(file) => check_used_by(view, &admission, file, &ids),
+                None => check_unpublished(view, &admission, &ids),
+            })
+            .await?;
+        }
         let found = |part| async move { member.reader.read(PgId(pg), part).await.map(Some) };
-        let Page { blocks, remaining } = read_until_full(block_parts(ids, ranges)?, found).await?;
+        let Page { blocks, remaining } = read_until_full(parts, found).await?;
         Ok(Response::new(v1::FetchResponse { blocks, remaining }))
     }
+}
+
+fn check_writable(view: &View, admission: &Admission, blocks: &[BlockId]) -> Result<(), ClusterError> {
+    if admission.export.as_ref().is_some_and(|export| export.read_only) {
+        return Err(OperationError::ReadOnlyExport.into());
+    }
+    check_unpublished(view, admission, blocks)
+}
+
+/// Checks that blocks belong to a client's own sessions, and are not yet part of a file.
+fn check_unpublished(view: &View, admission: &Admission, blocks: &[BlockId]) -> Result<(), ClusterError> {
+    for &block in blocks {
+        admission.check_session_in(view, block.session)?;
+        if !view.may_be_published(block)? {
+            return Err(OperationError::StaleBlock { block }.into());
+        }
+    }
+    Ok(())
+}
+
+/// Checks that blocks hold data of a file that a client may read. Block IDs are sequential, so knowing one proves nothing.
+fn check_used_by(view: &View, admission: &Admission, file: &v1::BlockUse, ids: &[BlockId]) -> Result<(), ClusterError> {
+    if file.offsets.len() != ids.len() {
+        return Err(too_many("offsets", file.offsets.len()).into());
+    }
+    let view = file.snapshot.map_or_else(|| Ok(view.clone()), |snapshot| view.at(SnapshotId(snapshot)))?;
+    let lin = Lin(file.lin);
+    admission.authorize(&view, lin, Need::Read)?;
+    for (id, &offset) in ids.iter().zip(&file.offsets) {
+        let extents = view.list_extents(lin, offset, 1)?.extents;
+        if !matches!(extents.first(), Some(FileExtent::Block(extent)) if extent.block == *id) {
+            // An honest client has a stale extent map, and reacts to this code by listing the extents again.
+            let text = format!("block {id} is not at offset {offset} of inode {lin}");
+            return Err(Failure::new(ErrorKind::NotFound, code::NO_BLOCK, text).with("block", id).into());
+        }
+    }
+    Ok(())
 }
 
 #[derive(Debug, PartialEq)]
@@ -108,7 +168,7 @@ pub fn stored_blocks(blocks: Vec<v1::StoredBlock>) -> Result<Vec<StoredBlock>, I
 #[cfg(test)]
 mod tests {
     use bytes::Bytes;
-    use types::{BlockId, SessionId};
+    use types::SessionId;
 
     use super::*;
 

@@ -1,5 +1,6 @@
 //! Services for file system clients: metadata and block data.
 
+pub mod admission;
 pub mod blocks;
 mod namespace;
 mod reads;

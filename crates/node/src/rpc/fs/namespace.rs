@@ -3,17 +3,18 @@
 use std::sync::Arc;
 
 use cluster::ClusterError;
-use namespace::{FileExtents, NamedLock, SeekResult, View};
+use namespace::{FileExtents, NamedLock, Need, SeekResult, View};
 use runtime::blocking;
 use tonic::{Request, Response, Status};
-use types::{Change, Lin, Lock, Name, Operation, Outcome, RequestKey, Revision, Seek, SessionId, SnapshotId};
+use types::{Change, Lin, Lock, Name, Operation, Outcome, RequestKey, Revision, Seek, SessionId, SnapshotId, Subject};
 use wire::v1::namespace_server::Namespace;
 use wire::v1::seek_file_response::Found;
 use wire::{InvalidMessage, Numbered as _, v1};
 
+use super::admission::{Admission, admit};
 use super::reads;
 use crate::daemon::Member;
-use crate::rpc::{service, too_many};
+use crate::rpc::{principal, service, too_many};
 
 /// Changes per request; together they fit in one log entry.
 const CHANGES_MAX: usize = 1024;
@@ -27,6 +28,10 @@ service!(NamespaceService);
 impl NamespaceService {
     fn member(&self) -> Result<&Arc<Member>, Status> {
         Ok(self.daemon.member()?)
+    }
+
+    async fn admit<T: Sync>(&self, request: &Request<T>) -> Result<Admission, Status> {
+        Ok(admit(self.member()?, request).await?)
     }
 
     /// Like [`Self::read_at`], but relies on the leader's lease for the head. For names and attributes, which clients
@@ -59,8 +64,14 @@ impl NamespaceService {
         Ok(blocking(move || read(view)).await?)
     }
 
-    async fn propose_for_session(&self, operation: Operation) -> Result<Outcome, Status> {
+    async fn propose_for_session(
+        &self,
+        admission: &Admission,
+        session: SessionId,
+        operation: Operation,
+    ) -> Result<Outcome, Status> {
         let member = self.member()?;
+        admission.check_session(member, session).await?;
         Ok(member.state.propose(operation).await?)
     }
 }
@@ -73,8 +84,10 @@ impl Namespace for NamespaceService {
     ) -> Result<Response<v1::OpenSessionResponse>, Status> {
         let member = self.member()?;
         member.require_formed().await?;
+        self.admit(&request).await?;
+        let owner = principal(&request)?;
         let open = Operation::OpenSession { label: request.into_inner().label };
-        match member.state.propose(open).await? {
+        match member.state.propose_for(owner, open).await? {
             Outcome::Session(session) => {
                 let lease = std::time::Duration::from_secs(member.config.sessions.lease_seconds.into()).try_into().ok();
                 let (session, gear_seed) = (session.0, member.gear_seed);
@@ -88,46 +101,77 @@ impl Namespace for NamespaceService {
         &self,
         request: Request<v1::CloseSessionRequest>,
     ) -> Result<Response<v1::CloseSessionResponse>, Status> {
+        let admission = self.admit(&request).await?;
         let session = SessionId(request.into_inner().session);
-        self.propose_for_session(Operation::CloseSession { session }).await?;
-        Ok(Response::new(v1::CloseSessionResponse {}))
+        match self.propose_for_session(&admission, session, Operation::CloseSession { session }).await {
+            // Closing is idempotent.
+            Err(status) if wire::Failure::from(status.clone()).code != wire::code::NO_SESSION => Err(status),
+            _ => Ok(Response::new(v1::CloseSessionResponse {})),
+        }
     }
 
     async fn raise_block_mark(
         &self,
         request: Request<v1::RaiseBlockMarkRequest>,
     ) -> Result<Response<v1::RaiseBlockMarkResponse>, Status> {
+        let admission = self.admit(&request).await?;
         let v1::RaiseBlockMarkRequest { session, mark } = request.into_inner();
-        self.propose_for_session(Operation::RaiseBlockMark { session: SessionId(session), mark }).await?;
+        let session = SessionId(session);
+        self.propose_for_session(&admission, session, Operation::RaiseBlockMark { session, mark }).await?;
         Ok(Response::new(v1::RaiseBlockMarkResponse {}))
     }
 
     async fn execute(&self, request: Request<v1::ExecuteRequest>) -> Result<Response<v1::ExecuteResponse>, Status> {
         let member = self.member()?;
         member.require_formed().await?;
+        let admission = self.admit(&request).await?;
         let request = request.into_inner();
         if request.changes.len() > CHANGES_MAX {
             return Err(too_many("changes", request.changes.len()).into());
         }
-        let requests = keyed_requests(request)?;
+        let (session, count) = (SessionId(request.session), request.changes.len());
+        let mut requests = keyed_requests(request, admission.subject.as_ref())?;
+        match admission.check_session(member, session).await {
+            // Reported for each change, as the state machine would.
+            Err(ClusterError::Operation(expired)) => {
+                let results = std::iter::repeat_n(Err::<Outcome, _>(expired), count).map(Into::into).collect();
+                return Ok(Response::new(v1::ExecuteResponse { results }));
+            }
+            checked => checked?,
+        }
+        if admission.client.is_some() {
+            Box::pin(member.acknowledgements.verify(
+                own_extents(&mut requests, session),
+                &member.state,
+                &member.reader,
+            ))
+            .await?;
+        }
         member.metadata_space.check(&requests)?;
         let results = member.state.consensus.propose(requests).await.map_err(ClusterError::from)?;
         Ok(Response::new(v1::ExecuteResponse { results: results.into_iter().map(Into::into).collect() }))
     }
 
     async fn lookup(&self, request: Request<v1::LookupRequest>) -> Result<Response<v1::LookupResponse>, Status> {
+        let admission = self.admit(&request).await?;
         let v1::LookupRequest { start, names, snapshot } = request.into_inner();
         let names = names_of("names", names)?;
-        let steps = self.read_attributes_at(snapshot, move |view| reads::walk(&view, Lin(start), &names)).await?;
+        let steps = self
+            .read_attributes_at(snapshot, move |view| {
+                reads::walk(&view, admission.subject.as_ref(), Lin(start), &names)
+            })
+            .await?;
         Ok(Response::new(v1::LookupResponse { steps }))
     }
 
     async fn describe(&self, request: Request<v1::DescribeRequest>) -> Result<Response<v1::DescribeResponse>, Status> {
+        let admission = self.admit(&request).await?;
         let request = request.into_inner();
         if request.lins.len() > LINS_MAX {
             return Err(too_many("lins", request.lins.len()).into());
         }
-        let (snapshot, read) = (request.snapshot, move |view| reads::describe(&view, &request));
+        let (snapshot, read) =
+            (request.snapshot, move |view| reads::describe(&view, admission.subject.as_ref(), &request));
         Ok(Response::new(self.read_attributes_at(snapshot, read).await?))
     }
 
@@ -135,13 +179,17 @@ impl Namespace for NamespaceService {
         &self,
         request: Request<v1::ReadDirectoryRequest>,
     ) -> Result<Response<v1::ReadDirectoryResponse>, Status> {
+        let admission = self.admit(&request).await?;
         let request = request.into_inner();
         let after = match request.after.is_empty() {
             true => None,
             false => names_of("after", vec![request.after.clone()])?.pop(),
         };
         let (limit, snapshot) = (request.limit.clamp(1, PAGE_MAX) as usize, request.snapshot);
-        let read = move |view| reads::directory(&view, &request, after.as_ref(), limit);
+        let read = move |view: View| {
+            admission.authorize(&view, Lin(request.lin), Need::List)?;
+            reads::directory(&view, &request, after.as_ref(), limit)
+        };
         Ok(Response::new(self.read_at(snapshot, read).await?))
     }
 
@@ -149,9 +197,13 @@ impl Namespace for NamespaceService {
         &self,
         request: Request<v1::ListExtentsRequest>,
     ) -> Result<Response<v1::ListExtentsResponse>, Status> {
+        let admission = self.admit(&request).await?;
         let v1::ListExtentsRequest { lin, offset, limit, snapshot } = request.into_inner();
         let limit = limit.clamp(1, PAGE_MAX) as usize;
-        let read = move |view: View| Ok(view.list_extents(Lin(lin), offset, limit)?);
+        let read = move |view: View| {
+            admission.authorize(&view, Lin(lin), Need::Read)?;
+            Ok(view.list_extents(Lin(lin), offset, limit)?)
+        };
         let FileExtents { extents, next, changed, size, since } = self.read_at(snapshot, read).await?;
         let extents = extents.into_iter().map(Into::into).collect();
         let since = since.map_or(0, Revision::get);
@@ -159,9 +211,13 @@ impl Namespace for NamespaceService {
     }
 
     async fn seek_file(&self, request: Request<v1::SeekFileRequest>) -> Result<Response<v1::SeekFileResponse>, Status> {
+        let admission = self.admit(&request).await?;
         let v1::SeekFileRequest { lin, offset, what, snapshot } = request.into_inner();
         let what = Seek::from_number("what", what)?;
-        let read = move |view: View| Ok(view.seek(Lin(lin), offset, what, PAGE_MAX as usize)?);
+        let read = move |view: View| {
+            admission.authorize(&view, Lin(lin), Need::Read)?;
+            Ok(view.seek(Lin(lin), offset, what, PAGE_MAX as usize)?)
+        };
         let found = match self.read_at(snapshot, read).await? {
             SeekResult::Found(offset) => Found::At(offset),
             SeekResult::NotFound => Found::NotFound(v1::Empty {}),
@@ -171,9 +227,13 @@ impl Namespace for NamespaceService {
     }
 
     async fn test_lock(&self, request: Request<v1::TestLockRequest>) -> Result<Response<v1::TestLockResponse>, Status> {
+        let admission = self.admit(&request).await?;
         let v1::TestLockRequest { lin, session, lock } = request.into_inner();
         let wanted = Lock::try_from(lock.ok_or(InvalidMessage::Missing { field: "lock" })?)?;
-        let read = move |view: View| view.conflicting_lock(Lin(lin), SessionId(session), &wanted);
+        let read = move |view: View| {
+            admission.authorize(&view, Lin(lin), Need::Open)?;
+            Ok::<_, ClusterError>(view.conflicting_lock(Lin(lin), SessionId(session), &wanted)?)
+        };
         let taken = self.member()?.state.read(read).await?;
         Ok(Response::new(v1::TestLockResponse { conflict: taken.map(Into::into) }))
     }
@@ -182,9 +242,18 @@ impl Namespace for NamespaceService {
         &self,
         request: Request<v1::ListLocksRequest>,
     ) -> Result<Response<v1::ListLocksResponse>, Status> {
-        let lin = Lin(request.into_inner().lin);
-        let locks = self.member()?.state.read(move |view| view.locks(lin)).await?;
-        let named = |NamedLock { held, label }| v1::HeldLock { label, ..held.into() };
+        let admission = self.admit(&request).await?;
+        let (lin, hides_labels) = (Lin(request.into_inner().lin), admission.client.is_some());
+        let read = move |view: View| {
+            admission.authorize(&view, lin, Need::Open)?;
+            Ok::<_, ClusterError>(view.locks(lin)?)
+        };
+        let locks = self.member()?.state.read(read).await?;
+        // Labels name the hosts and processes of other clients.
+        let named = |NamedLock { held, label }| v1::HeldLock {
+            label: if hides_labels { String::new() } else { label },
+            ..held.into()
+        };
         Ok(Response::new(v1::ListLocksResponse { locks: locks.into_iter().map(named).collect() }))
     }
 
@@ -192,36 +261,41 @@ impl Namespace for NamespaceService {
         &self,
         request: Request<v1::ListLinksRequest>,
     ) -> Result<Response<v1::ListLinksResponse>, Status> {
+        let admission = self.admit(&request).await?;
         let v1::ListLinksRequest { lin, snapshot } = request.into_inner();
-        let links = self.read_at(snapshot, move |view| Ok(view.links(Lin(lin))?)).await?;
+        let links =
+            self.read_at(snapshot, move |view| reads::links(&view, admission.subject.as_ref(), Lin(lin))).await?;
         let entry = |(parent, name): (Lin, Name)| v1::LinkEntry { parent: parent.0, name: name.to_bytes() };
         Ok(Response::new(v1::ListLinksResponse { links: links.into_iter().map(entry).collect() }))
     }
 
     async fn stat_fs(&self, request: Request<v1::StatFsRequest>) -> Result<Response<v1::StatFsResponse>, Status> {
         let member = self.member()?;
-        if let Some(directory) = request.into_inner().directory.map(Lin)
-            && let Some(quota) = member.state.read(move |view| view.tightest_quota(directory)).await?
+        let admission = self.admit(&request).await?;
+        let root = admission.subject.as_ref().map(|subject| subject.root);
+        if let Some(directory) = request.into_inner().directory.map(Lin).or(root)
+            && let Some(stats) = member.state.read(move |view| reads::quota(&view, &admission, directory)).await?
         {
-            return Ok(Response::new(reads::quota_stats(&quota)));
+            return Ok(Response::new(stats));
         }
         let (usage, pools) = member.state.read(|view| Ok::<_, ClusterError>((view.usage(), view.pools()?))).await?;
         let nodes = member.survey.nodes().await?;
         let replicas = pools.first().map_or(1, |pool| u64::from(pool.replicas));
         let sum = |of: fn(&v1::NodeStatus) -> u64| nodes.iter().map(of).fold(0, u64::saturating_add) / replicas;
-        Ok(Response::new(v1::StatFsResponse {
-            capacity_bytes: sum(|node| node.capacity_bytes),
-            available_bytes: sum(|node| node.free_bytes),
-            used_bytes: usage.bytes,
-            inodes: usage.inodes,
-            quota: None,
-        }))
+        let (capacity_bytes, available_bytes) = (sum(|node| node.capacity_bytes), sum(|node| node.free_bytes));
+        // The size and number of the files in other exports are not a client's business.
+        let (used_bytes, inodes) = match root {
+            Some(_) => (capacity_bytes.saturating_sub(available_bytes), 0),
+            None => (usage.bytes, usage.inodes),
+        };
+        Ok(Response::new(v1::StatFsResponse { capacity_bytes, available_bytes, used_bytes, inodes, quota: None }))
     }
 
     async fn placement_groups(
         &self,
-        _request: Request<v1::PlacementGroupsRequest>,
+        request: Request<v1::PlacementGroupsRequest>,
     ) -> Result<Response<v1::PlacementGroupsResponse>, Status> {
+        self.admit(&request).await?;
         let member = self.member()?;
         member.require_formed().await?;
         let read = |view: View| Ok::<_, ClusterError>((view.pools()?, view.placement_groups()?));
@@ -234,14 +308,31 @@ impl Namespace for NamespaceService {
 }
 
 /// Attaches to each change the session key that makes a retry return the first result (rule P3).
-fn keyed_requests(request: v1::ExecuteRequest) -> Result<Vec<types::Request>, InvalidMessage> {
+fn keyed_requests(
+    request: v1::ExecuteRequest,
+    subject: Option<&Subject>,
+) -> Result<Vec<types::Request>, InvalidMessage> {
     let (session, low_water) = (SessionId(request.session), request.low_water);
     let keyed = |numbered: v1::NumberedChange| {
         let change = numbered.change.ok_or(InvalidMessage::Missing { field: "change" })?;
         let key = RequestKey { session, sequence: numbered.sequence, low_water };
-        Ok(types::Request { key: Some(key), author: None, operation: Operation::Change(Change::try_from(change)?) })
+        let change = Change::try_from(change)?;
+        let operation = match subject {
+            Some(subject) => Operation::ChangeAs { subject: Box::new(subject.clone()), change },
+            None => Operation::Change(change),
+        };
+        Ok(types::Request { key: Some(key), author: None, operation })
     };
     request.changes.into_iter().map(keyed).collect()
+}
+
+/// Returns the new extents whose blocks belong to `session`. The state machine rejects all others.
+fn own_extents(requests: &mut [types::Request], session: SessionId) -> Vec<&mut types::NewExtent> {
+    let changes = requests.iter_mut().filter_map(|request| match &mut request.operation {
+        Operation::ChangeAs { change, .. } => Some(change),
+        _ => None,
+    });
+    changes.flat_map(Change::new_extents).filter(|new| new.extent.block.session == session).collect()
 }
 
 fn names_of(field: &'static str, names: Vec<bytes::Bytes>) -> Result<Vec<Name>, InvalidMessage> {

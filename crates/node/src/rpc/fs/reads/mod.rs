@@ -2,10 +2,12 @@
 
 use bytes::Bytes;
 use cluster::ClusterError;
-use namespace::{FileExtents, StoredContent, View};
+use namespace::{FileExtents, Need, StoredContent, View};
 use prost::Message as _;
-use types::{Account, FileKind, Lin, Name, Quota, Revision, SPARSE_SIZE_MIN};
+use types::{Account, FileKind, Lin, Name, Quota, Revision, SPARSE_SIZE_MIN, Subject};
 use wire::{Failure, v1};
+
+use super::admission::Admission;
 
 /// Extents and tails included in a `Describe` result; enough for most files.
 const DESCRIBE_EXTENTS_MAX: usize = 256;
@@ -13,7 +15,13 @@ const DESCRIBE_EXTENTS_MAX: usize = 256;
 const RESPONSE_BYTES: usize = 4 << 20;
 
 /// Resolves `names` from `start` and returns the attributes at each step. Stops early at a non-directory.
-pub fn walk(view: &View, start: Lin, names: &[Name]) -> Result<Vec<v1::Attributes>, ClusterError> {
+pub fn walk(
+    view: &View,
+    subject: Option<&Subject>,
+    start: Lin,
+    names: &[Name],
+) -> Result<Vec<v1::Attributes>, ClusterError> {
+    subject.map_or(Ok(()), |subject| view.authorize(subject, start, Need::Attributes))?;
     let mut at = view.stat(start)?;
     let mut steps = Vec::with_capacity(names.len() + 1);
     for name in names {
@@ -22,14 +30,41 @@ pub fn walk(view: &View, start: Lin, names: &[Name]) -> Result<Vec<v1::Attribute
         if kind != FileKind::Directory {
             return Ok(steps);
         }
+        subject.map_or(Ok(()), |subject| view.authorize_entry(subject, lin, Need::Search))?;
         at = view.stat(view.lookup(lin, name)?.lin)?;
     }
     steps.push(at.into());
     Ok(steps)
 }
 
-/// Presents a quota as file system statistics.
-pub fn quota_stats(quota: &Quota) -> v1::StatFsResponse {
+/// Returns the links of an inode. A subject sees only those in directories that it may list.
+pub fn links(view: &View, subject: Option<&Subject>, lin: Lin) -> Result<Vec<(Lin, Name)>, ClusterError> {
+    let Some(subject) = subject else { return Ok(view.links(lin)?) };
+    view.authorize(subject, lin, Need::Attributes)?;
+    let mut visible = Vec::new();
+    for (parent, name) in view.links(lin)? {
+        match view.authorize(subject, parent, Need::List) {
+            Err(namespace::Failure::Rejected(_)) => {}
+            listed => listed.map(|()| visible.push((parent, name)))?,
+        }
+    }
+    Ok(visible)
+}
+
+/// Presents the tightest quota on a directory, if any, as file system statistics. One that is set above an export appears to
+/// be set on its root.
+pub fn quota(view: &View, admission: &Admission, directory: Lin) -> Result<Option<v1::StatFsResponse>, ClusterError> {
+    admission.authorize(view, directory, Need::Attributes)?;
+    let Some(mut quota) = view.tightest_quota(directory)? else { return Ok(None) };
+    if let (Some(subject), Account::Directory(lin)) = (&admission.subject, &mut quota.account)
+        && !view.is_beneath(*lin, subject.root)?
+    {
+        *lin = subject.root;
+    }
+    Ok(Some(quota_stats(&quota)))
+}
+
+fn quota_stats(quota: &Quota) -> v1::StatFsResponse {
     let directory = match quota.account {
         Account::Directory(lin) => Some(lin.0),
         Account::User(_) => None,
@@ -44,7 +79,11 @@ pub fn quota_stats(quota: &Quota) -> v1::StatFsResponse {
 }
 
 /// Describes inodes, each with its own result, until the response is full.
-pub fn describe(view: &View, request: &v1::DescribeRequest) -> Result<v1::DescribeResponse, ClusterError> {
+pub fn describe(
+    view: &View,
+    subject: Option<&Subject>,
+    request: &v1::DescribeRequest,
+) -> Result<v1::DescribeResponse, ClusterError> {
     let (mut results, mut length, mut is_full) = (Vec::new(), 0, false);
     let mut after = Some(&request.xattrs_after).filter(|name| !name.is_empty());
     for &lin in &request.lins {
@@ -52,7 +91,7 @@ pub fn describe(view: &View, request: &v1::DescribeRequest) -> Result<v1::Descri
             break;
         }
         let xattrs = Xattrs { after: after.take(), bytes_max: RESPONSE_BYTES.saturating_sub(length) };
-        let result = match inode(view, Lin(lin), request, xattrs) {
+        let result = match inode(view, subject, Lin(lin), request, xattrs) {
             Ok(inode) => {
                 is_full = inode.more_xattrs;
                 v1::describe_result::Result::Inode(inode)
@@ -82,15 +121,23 @@ struct Xattrs<'a> {
 
 fn inode(
     view: &View,
+    subject: Option<&Subject>,
     lin: Lin,
     request: &v1::DescribeRequest,
     Xattrs { after, bytes_max }: Xattrs<'_>,
 ) -> Result<v1::Inode, ClusterError> {
     let file = view.file(lin)?;
+    if let Some(subject) = subject {
+        let has_data = request.with_content && file.attributes.kind == FileKind::File;
+        view.authorize(subject, lin, if has_data { Need::Read } else { Need::Attributes })?;
+    }
     let attributes = if file.attributes.size > SPARSE_SIZE_MIN { view.stat(lin)? } else { file.attributes };
     let mut inode = v1::Inode { attributes: Some(attributes.into()), ..Default::default() };
     if request.with_xattrs {
-        let (xattrs, more) = view.xattrs_after(lin, after, bytes_max)?;
+        let (xattrs, more) = match subject {
+            Some(subject) => view.readable_xattrs_after(subject, lin, after, bytes_max)?,
+            None => view.xattrs_after(lin, after, bytes_max)?,
+        };
         inode.xattrs = xattrs.into_iter().map(Into::into).collect();
         inode.more_xattrs = more;
         inode.last_access = view.last_access(lin)?.map(Into::into);

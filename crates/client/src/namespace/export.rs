@@ -1,0 +1,100 @@
+//! Working inside an export.
+
+use types::{Credentials, Lin, Snapshot};
+use wire::{Connection, InvalidMessage, Requester, each, v1};
+
+use crate::{Client, ClientError};
+
+/// An export, as the cluster describes it to one of its clients.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Attachment {
+    /// The export's name.
+    pub name: String,
+    /// Its root directory.
+    pub root: Lin,
+    /// Whether it rejects changes.
+    pub read_only: bool,
+    /// The cluster's ID.
+    pub cluster: String,
+    /// The `host:port` of the cluster's nodes.
+    pub addresses: Vec<String>,
+    root_squash: bool,
+    run_as: Option<Credentials>,
+}
+
+impl Attachment {
+    /// Returns the credentials that the cluster uses for a request that asserts the given ones.
+    #[must_use]
+    pub fn effective(&self, asserted: Credentials) -> Credentials {
+        let credentials = self.run_as.clone().unwrap_or(asserted);
+        if self.root_squash { credentials.squashed() } else { credentials }
+    }
+}
+
+impl Client {
+    /// Confines this client and its clones to an export. Paths then start at its root, and requests outside any
+    /// [`Requester::scope`] are made for `requester`. Only the first call has an effect.
+    ///
+    /// # Errors
+    /// `NotFound` if the export does not exist; `Denied` if the client may not access it.
+    pub async fn attach(&self, requester: Requester) -> Result<&Attachment, ClientError> {
+        let name = &self.router().requester.get_or_init(|| requester).export;
+        let attachment = self.describe_export(name).await?;
+        Ok(self.shared.attachment.get_or_init(|| attachment))
+    }
+
+    /// Returns the export as it was when the client attached to it.
+    #[must_use]
+    pub fn attachment(&self) -> Option<&Attachment> {
+        self.shared.attachment.get()
+    }
+
+    /// Returns the current settings of the export that the client is attached to.
+    ///
+    /// # Errors
+    /// As for [`Self::attach`].
+    pub async fn current_attachment(&self) -> Result<Option<Attachment>, ClientError> {
+        match self.attachment() {
+            Some(attached) => self.describe_export(&attached.name).await.map(Some),
+            None => Ok(None),
+        }
+    }
+
+    /// Returns the directory at which paths start.
+    #[must_use]
+    pub fn root_directory(&self) -> Lin {
+        self.attachment().map_or(Lin::ROOT, |attached| attached.root)
+    }
+
+    /// Returns the credentials that the cluster checks the current task's requests against, or `None` if they are
+    /// unrestricted. Without an attachment, squashing is not accounted for.
+    #[must_use]
+    pub fn credentials(&self) -> Option<Credentials> {
+        let asserted = self.router().current_requester()?.credentials;
+        Some(match self.attachment() {
+            Some(attached) => attached.effective(asserted),
+            None => asserted,
+        })
+    }
+
+    /// Lists the snapshots that clients of an export may read.
+    ///
+    /// # Errors
+    /// Fails if no node responds.
+    pub async fn visible_snapshots(&self) -> Result<Vec<Snapshot>, ClientError> {
+        let action = "list the snapshots";
+        let send = |to: Connection| async move { to.exports().visible_snapshots(v1::VisibleSnapshotsRequest {}).await };
+        let snapshots = self.router().call(action, send).await?.snapshots;
+        each(snapshots).map_err(|source| ClientError::InvalidResponse { action, source })
+    }
+
+    async fn describe_export(&self, name: &str) -> Result<Attachment, ClientError> {
+        let action = "access the export";
+        let send = |to: Connection| async move { to.exports().attach(v1::AttachRequest {}).await };
+        let v1::AttachResponse { root, read_only, root_squash, run_as, cluster, addresses } =
+            self.router().call(action, send).await?;
+        let invalid = |_| ClientError::InvalidResponse { action, source: InvalidMessage::Missing { field: "run_as" } };
+        let run_as = run_as.as_deref().map(str::parse::<Credentials>).transpose().map_err(invalid)?;
+        Ok(Attachment { name: name.to_owned(), root: Lin(root), read_only, cluster, addresses, root_squash, run_as })
+    }
+}

@@ -1,0 +1,150 @@
+//! The `Exports` service: manages exports, and tells their clients what they need to use them.
+
+use cluster::ClusterError;
+use namespace::View;
+use tonic::{Request, Response, Status};
+use types::{Action, Condition, ErrorKind, Export, FileKind, Lin, Network, OperationError, RecordUpdate, Snapshot};
+use wire::v1::exports_server::Exports;
+use wire::{EXPORT_HEADER, Failure, InvalidMessage, v1};
+
+use crate::daemon::Member;
+use crate::rpc::fs::admission::{Admission, admit};
+use crate::rpc::{check_name, existing, invalid_setting, node_addresses, principal, service};
+
+/// `MNTPATHLEN` in RFC 1813, section 5.1.4.
+const PATH_LENGTH_MAX: usize = 1024;
+const NETWORKS_MAX: usize = 256;
+
+service!(ExportsService);
+
+#[tonic::async_trait]
+impl Exports for ExportsService {
+    async fn create(&self, request: Request<v1::CreateExportRequest>) -> Result<Response<v1::Export>, Status> {
+        let (member, principal) = (self.daemon.member()?, principal(&request)?);
+        let v1::CreateExportRequest { name, root, path, clients, read_only, no_root_squash } = request.into_inner();
+        check_name("export", &name).and(check_path(&path))?;
+        let (id, root, clients) = (member.platform.seed.u64(), Lin(root), networks(&clients)?);
+        let export = Export { name, id, root, path, clients, read_only, root_squash: !no_root_squash };
+        let export = member.state.read(move |view| check_new(&view, &export).map(|()| export)).await?;
+        let update = RecordUpdate::default().put(&export.name, &export, Condition::Absent);
+        member.state.propose_for(principal, update.audited(Action::CreateExport, summary(&export)).into()).await?;
+        show(member, export.name).await
+    }
+
+    async fn update(&self, request: Request<v1::UpdateExportRequest>) -> Result<Response<v1::Export>, Status> {
+        let (member, principal) = (self.daemon.member()?, principal(&request)?);
+        let v1::UpdateExportRequest { name, clients, read_only, root_squash } = request.into_inner();
+        let clients = clients.map(|clients| networks(&clients.networks)).transpose()?;
+        let stored = member.state.read(move |view| existing::<Export>(&view, &name)).await?;
+        let old = stored.value;
+        let export = Export {
+            clients: clients.unwrap_or(old.clients),
+            read_only: read_only.unwrap_or(old.read_only),
+            root_squash: root_squash.unwrap_or(old.root_squash),
+            ..old
+        };
+        let update = RecordUpdate::default().put(&export.name, &export, Condition::Unchanged(stored.modified));
+        member.state.propose_for(principal, update.audited(Action::UpdateExport, summary(&export)).into()).await?;
+        show(member, export.name).await
+    }
+
+    async fn list(&self, _: Request<v1::ListExportsRequest>) -> Result<Response<v1::ListExportsResponse>, Status> {
+        let member = self.daemon.member()?;
+        let read = |view: View| -> Result<Vec<_>, ClusterError> {
+            view.records::<Export>()?.into_iter().map(|export| message(&view, export.value)).collect()
+        };
+        let exports = member.state.read(read).await?;
+        let nfs_addresses = member.survey.nodes().await?.into_iter().map(|node| node.nfs_address);
+        let nfs_addresses = nfs_addresses.filter(|address| !address.is_empty()).collect();
+        Ok(Response::new(v1::ListExportsResponse { exports, nfs_addresses }))
+    }
+
+    async fn delete(
+        &self,
+        request: Request<v1::DeleteExportRequest>,
+    ) -> Result<Response<v1::DeleteExportResponse>, Status> {
+        let (principal, name) = (principal(&request)?, request.into_inner().name);
+        check_name("export", &name)?;
+        let update = RecordUpdate::default().delete::<Export>(&name, Condition::Present);
+        self.daemon.member()?.state.propose_for(principal, update.audited(Action::DeleteExport, name).into()).await?;
+        Ok(Response::new(v1::DeleteExportResponse {}))
+    }
+
+    async fn attach(&self, request: Request<v1::AttachRequest>) -> Result<Response<v1::AttachResponse>, Status> {
+        let member = self.daemon.member()?;
+        let Admission { export, client, .. } = admit(member, &request).await?;
+        let Export { root, read_only, root_squash, .. } =
+            export.ok_or(InvalidMessage::Missing { field: EXPORT_HEADER })?;
+        Ok(Response::new(v1::AttachResponse {
+            root: root.0,
+            read_only,
+            root_squash,
+            run_as: client.and_then(|user| user.run_as).map(|credentials| credentials.to_string()),
+            cluster: member.identity.cluster.to_string(),
+            addresses: node_addresses(member),
+        }))
+    }
+
+    async fn visible_snapshots(
+        &self,
+        request: Request<v1::VisibleSnapshotsRequest>,
+    ) -> Result<Response<v1::ListSnapshotsResponse>, Status> {
+        let member = self.daemon.member()?;
+        admit(member, &request).await?;
+        let snapshots = member.state.read(|view| view.snapshots()).await?;
+        let snapshots = snapshots.into_iter().filter(Snapshot::is_visible).map(Into::into).collect();
+        Ok(Response::new(v1::ListSnapshotsResponse { snapshots }))
+    }
+}
+
+async fn show(member: &Member, name: String) -> Result<Response<v1::Export>, Status> {
+    let read = move |view: View| message(&view, existing::<Export>(&view, &name)?.value);
+    Ok(Response::new(member.state.read(read).await?))
+}
+
+fn message(view: &View, export: Export) -> Result<v1::Export, ClusterError> {
+    let Export { name, id, root, path, clients, read_only, root_squash } = export;
+    let current_path = match view.directory_path(root) {
+        Err(namespace::Failure::Rejected(_)) => None,
+        found => found?,
+    };
+    let (current_path, clients) = (current_path.unwrap_or_default(), clients.into_iter().map(Into::into).collect());
+    Ok(v1::Export { name, id, root: root.0, path, current_path, clients, read_only, root_squash })
+}
+
+/// Describes an export for the audit log, in the style of `exports(5)`.
+fn summary(Export { name, path, clients, read_only, root_squash, .. }: &Export) -> String {
+    let clients: Vec<_> = clients.iter().map(Network::to_string).collect();
+    let (access, squash) = (if *read_only { "ro" } else { "rw" }, if *root_squash { "" } else { ",no_root_squash" });
+    format!("{name}: {path} {}({access}{squash})", clients.join(","))
+}
+
+fn check_new(view: &View, new: &Export) -> Result<(), ClusterError> {
+    if view.attributes(new.root)?.kind != FileKind::Directory {
+        return Err(OperationError::NotDirectory { lin: new.root }.into());
+    }
+    let exports = view.records::<Export>()?;
+    let Some(other) = exports.iter().find(|other| other.value.path == new.path && other.name != new.name) else {
+        return Ok(());
+    };
+    let text = format!("{} is already exported as {:?}: update or delete that export", new.path, other.name);
+    Err(Failure::new(ErrorKind::AlreadyExists, "path_exported", text).into())
+}
+
+fn check_path(path: &str) -> Result<(), Failure> {
+    let is_name = |name: &str| !matches!(name, "" | "." | "..") && !name.contains(char::is_control);
+    let is_normal = path == "/" || path.strip_prefix('/').is_some_and(|names| names.split('/').all(is_name));
+    if is_normal && path.len() <= PATH_LENGTH_MAX {
+        return Ok(());
+    }
+    Err(invalid_setting(format!(
+        "an export's path must be absolute, without `..`, and at most {PATH_LENGTH_MAX} bytes"
+    )))
+}
+
+fn networks(texts: &[String]) -> Result<Vec<Network>, Failure> {
+    if texts.len() > NETWORKS_MAX {
+        return Err(invalid_setting(format!("an export can have at most {NETWORKS_MAX} client networks")));
+    }
+    texts.iter().map(|text| text.parse().map_err(invalid_setting)).collect()
+}

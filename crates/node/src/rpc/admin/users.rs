@@ -1,0 +1,162 @@
+//! The `Users` service: creates users, and signs and revokes their certificates.
+//!
+//! The record is committed before a certificate is signed, so every certificate can be revoked.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use auth::{Authority, Caller};
+use cluster::ClusterError;
+use namespace::View;
+use runtime::blocking;
+use tonic::{Request, Response, Status};
+use types::{Action, Condition, Credentials, ErrorKind, Export, RecordUpdate, Stored, Timestamp, User, UserRole};
+use wire::v1::users_server::Users;
+use wire::{Failure, v1};
+
+use crate::NodeError;
+use crate::daemon::Member;
+use crate::rpc::fs::admission::current_user;
+use crate::rpc::{check_name, existing, invalid_setting, node_addresses, principal, service};
+
+const DEFAULT_LIFETIME: Duration = Duration::from_hours(365 * 24);
+
+service!(UsersService);
+
+#[tonic::async_trait]
+impl Users for UsersService {
+    async fn create(&self, request: Request<v1::CreateUserRequest>) -> Result<Response<v1::UserCertificate>, Status> {
+        let (member, principal) = (self.daemon.member()?, principal(&request)?);
+        let request = request.into_inner();
+        let user = new_user(&request, member.platform.wall())?;
+        let signer = Signer::new(member, request.certificate_request_pem).await?;
+        let name = user.name.clone();
+        let update = member.state.read(move |view| creation(&view, user)).await?;
+        member.state.propose_for(principal, update.into()).await?;
+        // After a retry, the record is the one that the first attempt wrote.
+        let user = member.state.read(move |view| existing::<User>(&view, &name)).await?.value;
+        signer.sign(member, user)
+    }
+
+    async fn renew(&self, request: Request<v1::RenewUserRequest>) -> Result<Response<v1::UserCertificate>, Status> {
+        let (member, principal) = (self.daemon.member()?, principal(&request)?);
+        let caller = request.extensions().get::<Caller>().cloned().unwrap_or(Caller::Anonymous);
+        let v1::RenewUserRequest { name, certificate_request_pem } = request.into_inner();
+        let stored = member.state.read(move |view| renewable(&view, &caller, &name)).await?;
+        let signer = Signer::new(member, certificate_request_pem).await?;
+        let expires = member.platform.wall().plus(Duration::from_secs(stored.value.lifetime_seconds));
+        let user = User { expires, ..stored.value };
+        let update = RecordUpdate::default().put(&user.name, &user, Condition::Unchanged(stored.modified));
+        member.state.propose_for(principal, update.audited(Action::RenewUser, &user.name).into()).await?;
+        signer.sign(member, user)
+    }
+
+    async fn list(&self, _: Request<v1::ListUsersRequest>) -> Result<Response<v1::ListUsersResponse>, Status> {
+        let users = self.daemon.member()?.state.read(|view| view.records::<User>()).await?;
+        Ok(Response::new(v1::ListUsersResponse { users: users.into_iter().map(|user| message(user.value)).collect() }))
+    }
+
+    async fn revoke(&self, request: Request<v1::RevokeUserRequest>) -> Result<Response<v1::User>, Status> {
+        let (member, principal) = (self.daemon.member()?, principal(&request)?);
+        let name = request.into_inner().name;
+        let stored = member.state.read(move |view| existing::<User>(&view, &name)).await?;
+        // A condition would let a valid user fend off its revocation by renewing continuously. A revoked one must not
+        // overwrite its successor.
+        let condition = if stored.value.revoked { Condition::Unchanged(stored.modified) } else { Condition::Any };
+        let user = User { revoked: true, ..stored.value };
+        let update = RecordUpdate::default().put(&user.name, &user, condition);
+        member.state.propose_for(principal, update.audited(Action::RevokeUser, &user.name).into()).await?;
+        member.revocations.list.extend([user.clone()]);
+        Ok(Response::new(message(user)))
+    }
+}
+
+/// A verified signing request, and the CA that will sign it.
+struct Signer {
+    authority: Authority,
+    request: String,
+}
+
+impl Signer {
+    async fn new(member: &Arc<Member>, request: String) -> Result<Self, Status> {
+        Authority::verify_request(&request).map_err(invalid_setting)?;
+        let (keystore, cluster, node) = (member.keystore.clone(), member.identity.cluster, member.node());
+        let authority = blocking(move || keystore.authority(cluster)).await.map_err(NodeError::from)?;
+        // Reported as transient, so that the client tries the next node.
+        let missing = || Failure { kind: ErrorKind::Unavailable, ..NodeError::NotAuthority { node }.into() };
+        Ok(Self { authority: authority.ok_or_else(missing)?, request })
+    }
+
+    fn sign(self, member: &Member, user: User) -> Result<Response<v1::UserCertificate>, Status> {
+        let (serial, now) = (member.platform.seed.bytes(), member.platform.wall());
+        let certificate = self.authority.sign_user(&self.request, &user, serial, now).map_err(NodeError::from)?;
+        Ok(Response::new(v1::UserCertificate {
+            user: Some(message(user)),
+            certificate_pem: certificate + &member.authority_pem,
+            authority_pem: member.authority_pem.clone(),
+            cluster: member.identity.cluster.to_string(),
+            addresses: node_addresses(member),
+        }))
+    }
+}
+
+fn new_user(request: &v1::CreateUserRequest, now: Timestamp) -> Result<User, Failure> {
+    check_name("user", &request.name)?;
+    let role: UserRole = request.role.parse().map_err(invalid_setting)?;
+    let run_as = request.run_as.as_deref().map(str::parse::<Credentials>).transpose().map_err(invalid_setting)?;
+    if role == UserRole::Client && request.exports.is_empty() {
+        return Err(invalid_setting("a client needs at least one export: use --export"));
+    }
+    if role != UserRole::Client && (!request.exports.is_empty() || run_as.is_some()) {
+        return Err(invalid_setting("only a client can be limited to exports or to a user ID: use --role client"));
+    }
+    let lifetime = Some(Duration::from_secs(request.lifetime_seconds)).filter(|lifetime| !lifetime.is_zero());
+    let lifetime = lifetime.unwrap_or(DEFAULT_LIFETIME);
+    if lifetime > auth::CERTIFICATE_LIFETIME_MAX {
+        return Err(invalid_setting("a certificate can be valid for at most 3650 days"));
+    }
+    let mut exports = request.exports.clone();
+    exports.sort();
+    exports.dedup();
+    let (name, lifetime_seconds, expires) = (request.name.clone(), lifetime.as_secs(), now.plus(lifetime));
+    Ok(User { name, role, generation: 1, exports, run_as, lifetime_seconds, expires, revoked: false })
+}
+
+/// Returns the update that creates a user, in place of a revoked one if there is one.
+fn creation(view: &View, mut user: User) -> Result<RecordUpdate, ClusterError> {
+    user.exports.iter().try_for_each(|name| existing::<Export>(view, name).map(drop))?;
+    let revoked = view.record::<User>(&user.name)?.filter(|old| old.value.revoked);
+    user.generation = revoked.as_ref().map_or(user.generation, |old| old.value.first_valid_generation());
+    let resource = format!("{}: {} {}", user.name, user.role, user.exports.join(","));
+    let update = RecordUpdate::default().put(&user.name, &user, Condition::as_read(revoked.as_ref()));
+    Ok(update.audited(Action::CreateUser, resource.trim_end()))
+}
+
+/// Returns the user whose certificate `caller` asks to renew, if it may.
+fn renewable(view: &View, caller: &Caller, name: &str) -> Result<Stored<User>, ClusterError> {
+    if let Caller::User { name: own, generation, .. } = caller
+        && (name.is_empty() || name == own)
+    {
+        current_user(view, own, *generation)?;
+        return existing(view, own);
+    }
+    if !auth::Access::Admin.admits(caller) {
+        return Err(
+            Failure::new(ErrorKind::Denied, "denied", format!("{caller} may renew only its own certificate")).into()
+        );
+    }
+    if name.is_empty() {
+        return Err(invalid_setting("the admin socket has no certificate: name the user to renew").into());
+    }
+    let stored = existing::<User>(view, name)?;
+    if stored.value.revoked {
+        let text = format!("user {name:?} has been revoked: create it again to issue a new certificate");
+        return Err(Failure::new(ErrorKind::Conflict, "revoked", text).into());
+    }
+    Ok(stored)
+}
+
+fn message(User { name, role, exports, run_as, expires, revoked, .. }: User) -> v1::User {
+    let run_as = run_as.map(|credentials| credentials.to_string());
+    v1::User { name, role: role.to_string(), exports, run_as, expires: Some(expires.into()), revoked }
+}

@@ -1,0 +1,157 @@
+//! The first step of authorizing a file request: admitting the caller to an export (rule P33). The `namespace` crate does
+//! the second, for the resulting [`Subject`].
+//!
+//! A client is confined to its exports, its own sessions and the blocks of files that it may read. An admin or a node is
+//! confined to an export only if it asks to be, and is then still trusted with sessions and blocks.
+
+use std::net::IpAddr;
+
+use auth::Caller;
+use cluster::ClusterError;
+use namespace::{Need, View};
+use tonic::Request;
+use types::{Credentials, ErrorKind, Export, Lin, OperationError, Principal, SessionId, Subject, User, UserRole};
+use wire::{CREDENTIALS_HEADER, EXPORT_HEADER, Failure, code};
+
+use crate::daemon::Member;
+use crate::rpc::principal;
+
+/// What a request may access. The default is unrestricted.
+#[derive(Clone, Default)]
+pub struct Admission {
+    /// The export that confines the request.
+    pub export: Option<Export>,
+    /// Set together with `export`.
+    pub subject: Option<Subject>,
+    /// The caller's record, if it has the client role.
+    pub client: Option<User>,
+}
+
+/// What a request asks for, and who sent it.
+#[derive(Clone)]
+struct Claim {
+    caller: Caller,
+    principal: Principal,
+    export: Option<String>,
+    credentials: Credentials,
+}
+
+/// Admits a request to the export in its metadata.
+pub fn admit<'a, T>(
+    member: &'a Member,
+    request: &Request<T>,
+) -> impl Future<Output = Result<Admission, ClusterError>> + use<'a, T> {
+    let claim = Claim::of(request);
+    async move {
+        match claim? {
+            Some(claim) => Box::pin(check(member, move |view| claim.admit(view))).await,
+            None => Ok(Admission::default()),
+        }
+    }
+}
+
+/// Runs a check on the local state. A failure may only mean that this node lags, so it is confirmed by a linearizable read.
+pub async fn check<T: Send + 'static>(
+    member: &Member,
+    test: impl Fn(&View) -> Result<T, ClusterError> + Clone + Send + 'static,
+) -> Result<T, ClusterError> {
+    let first = test.clone();
+    if let Ok(passed) = member.state.read_local(move |view| first(&view)).await {
+        return Ok(passed);
+    }
+    member.state.read(move |view| test(&view)).await
+}
+
+impl Claim {
+    /// Returns `None` for an unrestricted request.
+    fn of<T>(request: &Request<T>) -> Result<Option<Self>, Failure> {
+        let header = |key| request.metadata().get(key).map(|value| String::from_utf8_lossy(value.as_encoded_bytes()));
+        let caller = request.extensions().get::<Caller>().unwrap_or(&Caller::Anonymous);
+        let export = header(EXPORT_HEADER);
+        if export.is_none() && auth::Access::Member.admits(caller) {
+            return Ok(None);
+        }
+        let credentials = header(CREDENTIALS_HEADER).map_or(Ok(Credentials::NOBODY), |text| text.parse());
+        let invalid = |error| Failure::new(ErrorKind::InvalidRequest, code::INVALID_MESSAGE, format!("{error}"));
+        Ok(Some(Self {
+            caller: caller.clone(),
+            principal: principal(request)?,
+            export: export.map(Into::into),
+            credentials: credentials.map_err(invalid)?,
+        }))
+    }
+
+    fn admit(&self, view: &View) -> Result<Admission, ClusterError> {
+        let (export, client) = match &self.caller {
+            Caller::User { name, role: UserRole::Client, generation, address } => {
+                let user = current_user(view, name, *generation)?;
+                (self.export_of(view, &user, *address)?, Some(user))
+            }
+            _ => (find_export(view, self.export.as_deref().unwrap_or_default())?, None),
+        };
+        let mut subject = export.subject(self.credentials.clone());
+        if let Some(pinned) = client.as_ref().and_then(|user| user.run_as.clone()) {
+            subject = export.subject(pinned);
+        }
+        // A node's sessions serve the clients of all exports, so their handles vouch for nobody.
+        subject.principal = Some(self.principal.clone()).filter(|principal| !matches!(principal, Principal::Node(_)));
+        Ok(Admission { export: Some(export), subject: Some(subject), client })
+    }
+
+    fn export_of(&self, view: &View, user: &User, address: Option<IpAddr>) -> Result<Export, ClusterError> {
+        let name = match (&self.export, &user.exports[..]) {
+            (Some(name), granted) if granted.contains(name) => name,
+            (None, [only]) => only,
+            _ => {
+                let granted = user.exports.join(", ");
+                return Err(denied(format!("client {:?} may access only these exports: {granted}", user.name)));
+            }
+        };
+        let export = find_export(view, name)?;
+        if export.clients.is_empty() || address.is_some_and(|address| export.admits(address)) {
+            return Ok(export);
+        }
+        let address = address.map_or_else(|| "this address".to_owned(), |address| address.to_string());
+        Err(denied(format!("export {name:?} does not admit {address}: add it with `holdfast export update --clients`")))
+    }
+}
+
+impl Admission {
+    /// Checks an access to an inode, if the request is confined.
+    pub fn authorize(&self, view: &View, lin: Lin, need: Need) -> Result<(), ClusterError> {
+        Ok(self.subject.as_ref().map_or(Ok(()), |subject| view.authorize(subject, lin, need))?)
+    }
+
+    /// Checks that a client opened the session that it names.
+    pub async fn check_session(&self, member: &Member, session: SessionId) -> Result<(), ClusterError> {
+        if self.client.is_none() {
+            return Ok(());
+        }
+        let this = self.clone();
+        Box::pin(check(member, move |view| this.check_session_in(view, session))).await
+    }
+
+    /// Like [`Self::check_session`], on a given view.
+    pub fn check_session_in(&self, view: &View, session: SessionId) -> Result<(), ClusterError> {
+        let Some(user) = &self.client else { return Ok(()) };
+        match view.session(session)?.ok_or(OperationError::NoSession { session })?.owner {
+            Some(Principal::Client(owner)) if owner == user.name => Ok(()),
+            _ => Err(denied(format!("session {session} does not belong to client {:?}", user.name))),
+        }
+    }
+}
+
+/// Returns the record of the user that holds a certificate, unless the certificate is revoked.
+pub fn current_user(view: &View, name: &str, generation: u64) -> Result<User, ClusterError> {
+    let user = view.record::<User>(name)?.map(|user| user.value);
+    let revoked = || denied(format!("the certificate of user {name:?} has been revoked"));
+    user.filter(|user| user.generation == generation && !user.revoked).ok_or_else(revoked)
+}
+
+fn find_export(view: &View, name: &str) -> Result<Export, ClusterError> {
+    Ok(crate::rpc::existing::<Export>(view, name)?.value)
+}
+
+fn denied(message: String) -> ClusterError {
+    Failure::new(ErrorKind::Denied, "denied", message).into()
+}
