@@ -135,3 +135,52 @@ fn fstab_helper_mounts_in_the_background() {
         helper.display()
     ));
 }
+
+#[test]
+fn holes_and_reads_are_accounted_for() {
+    let Some(fixture) = Fixture::new(1, &["a"]) else { return };
+    fixture.shell(
+        "cd a; truncate -s 1G sparse; head -c 1M /dev/urandom >> sparse; echo unread > unread
+        test $(stat -c %b sparse) = 2048; test $(du -k sparse | cut -f1) = 1024
+        holdfast snapshot create before
+        tail -c 10 sparse > /dev/null
+        timeout 60 sh -c 'until holdfast --json fs stat /sparse | grep -q last_read; do sleep 0.2; done'
+        test -z $(holdfast --json fs stat /unread | grep last_read)
+        holdfast snapshot create after; test -z $(holdfast snapshot diff before after)",
+    );
+}
+
+#[test]
+fn snapshot_diff_lists_changes_by_path() {
+    let Some(fixture) = Fixture::new(1, &["a"]) else { return };
+    fixture.shell(
+        r"cd a; mkdir -p d/old; touch d/{same,gone,moved,edited,both,mode} d/old/inner; echo 1 > d/both
+        holdfast snapshot create one
+        rm d/gone; mv d/moved moved; mv d/old d/new; echo more >> d/edited; chmod 600 d/mode; touch $'d/new\nline'
+        cp -p d/both ../time; echo 2 > d/both; touch -r ../time d/both; mv d/both d/both2; ln d/same d/link
+        holdfast snapshot create two
+        diff <(holdfast snapshot diff one two | LC_ALL=C sort) <(printf '%s\n' '+ /d/link' '+ /d/new\nline' '- /d/gone' \
+            'M /' 'M /d' 'M /d/both2' 'M /d/edited' 'M /d/mode' 'R /d/both -> /d/both2' 'R /d/moved -> /moved' \
+            'R /d/old -> /d/new')
+        holdfast snapshot diff two one | grep -x '+ /d/gone'
+        fails holdfast snapshot diff one three",
+    );
+}
+
+#[test]
+fn unpacking_takes_two_commits_per_file() {
+    const FILES: u64 = 100;
+    let Some(mut fixture) = Fixture::new(1, &["a", "b"]) else { return };
+    fixture.shell(
+        "mkdir tree; for n in $(seq 100); do head -c $((n * 80)) /dev/urandom > tree/$n; done
+        chmod 754 tree/*; touch -d 2001-02-03 tree/*; tar -cf tree.tar tree",
+    );
+    let entries =
+        |fixture: &mut Fixture| fixture.cluster.node(1).metric("holdfast_raft_proposed_entries_total").unwrap();
+    let before = entries(&mut fixture);
+    fixture.shell("tar -xpf tree.tar -C a");
+    let commits = entries(&mut fixture) - before;
+    // The margin covers the directory, batched closes and the cluster's own ticks. Without batching it is six per file.
+    assert!((2 * FILES..3 * FILES).contains(&commits), "{commits}");
+    fixture.shell("tar -df tree.tar -C b");
+}

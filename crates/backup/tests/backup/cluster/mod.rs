@@ -322,5 +322,7 @@ impl Cluster {
     /// Stops all nodes.
     pub async fn stop(self) {
         self.tasks.close(Duration::from_secs(20)).await.unwrap();
+        // The handles refer back to `shared`. With that cycle, RocksDB would still be running while the process exits.
+        self.shared.handles.lock().clear();
     }
 }

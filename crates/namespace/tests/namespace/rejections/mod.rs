@@ -64,7 +64,7 @@ fn first_rejections() -> [Stored; 26] {
     ]
 }
 
-fn later_rejections() -> [Stored; 27] {
+fn later_rejections() -> [Stored; 28] {
     let (session, limit, account) = (SESSION, 6, Account::User(7));
     let range = LockRange { start: 0, end: 5 };
     let lock = Lock { kind: LockKind::Whole, owner: 8, range, mode: LockMode::Exclusive };
