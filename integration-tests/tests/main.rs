@@ -3,6 +3,8 @@
 #![allow(clippy::disallowed_methods, reason = "tests use real files and processes")]
 
 #[cfg(test)]
+mod access;
+#[cfg(test)]
 mod apply;
 #[cfg(test)]
 mod backup_sets;

@@ -1,6 +1,7 @@
 //! `holdfast mount`, exercised through the kernel by ordinary programs.
 
 mod clients;
+mod exports;
 mod failures;
 mod posix;
 mod samba;

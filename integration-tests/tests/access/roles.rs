@@ -1,0 +1,112 @@
+//! What each role may call, and the life cycle of a certificate.
+
+use std::collections::BTreeSet;
+use std::fs;
+
+use auth::RolePolicy;
+use testkit::cluster::Cluster;
+use tonic::transport::{self, ClientTlsConfig};
+
+use super::{Certificate, DENIED, json, run, words};
+
+/// The methods of each role, stated independently of the server's table. `Service/*` stands for all of a service.
+const EVERYONE: &str = "Users/Renew Health/* ServerReflection/* Enrolment/Join";
+const CLIENT: &str = "Namespace/* Blocks/* Files/* Exports/Attach Exports/VisibleSnapshots";
+const VIEWER: &str = "Cluster/Status Exports/List Snapshots/List Sites/List Policies/List Schedules/List Schedules/Status \
+    Quotas/Show Quotas/List Backups/Watch Backups/List Audit/List";
+const OPERATOR: &str = "Cluster/Fsck Snapshots/* Schedules/* Backups/Run Backups/Cancel";
+const NOT_ADMIN: &str = "Cluster/Initialize Cluster/Join Liveness/* Replicas/* Raft/* Work/* Keys/*";
+
+fn is_listed(method: &str, list: &str) -> bool {
+    let name = method.rsplit('.').next().unwrap();
+    list.split_whitespace().any(|entry| entry.strip_suffix('*').map_or(name == entry, |service| name.starts_with(service)))
+}
+
+fn methods(is_expected: impl Fn(&str) -> bool) -> BTreeSet<&'static str> {
+    RolePolicy::rules().map(|rule| rule.method).filter(|method| is_expected(method)).collect()
+}
+
+/// Sends an empty request to every method, and returns those that got past the role check.
+async fn callable(user: &Certificate) -> BTreeSet<&'static str> {
+    let tls = ClientTlsConfig::new()
+        .domain_name(&user.server_name)
+        .ca_certificate(transport::Certificate::from_pem(user.read("authority.pem")))
+        .identity(transport::Identity::from_pem(user.read("user.pem"), user.read("user.key")));
+    let endpoint = transport::Endpoint::from_shared(format!("https://{}", user.addresses[0])).unwrap();
+    let mut grpc = tonic::client::Grpc::new(endpoint.tls_config(tls).unwrap().connect().await.unwrap());
+    let mut callable = BTreeSet::new();
+    for method in methods(|_| true) {
+        grpc.ready().await.unwrap();
+        let (path, codec) = (http::uri::PathAndQuery::from_static(method), tonic_prost::ProstCodec::<(), ()>::default());
+        let response = grpc.server_streaming(tonic::Request::new(()), path, codec).await;
+        if !response.is_err_and(|status| status.code() == tonic::Code::PermissionDenied) {
+            callable.insert(method);
+        }
+    }
+    callable
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn every_method_is_tried_with_every_role() {
+    let cluster = Cluster::formed(1).unwrap();
+    run(&cluster, "export create all /");
+    for (name, options, allowed) in [
+        ("laptop", "--role client --export all", vec![EVERYONE, CLIENT]),
+        ("dashboard", "--role viewer", vec![EVERYONE, VIEWER]),
+        ("backup-bot", "--role operator", vec![EVERYONE, VIEWER, OPERATOR]),
+    ] {
+        let expected = methods(|method| allowed.iter().any(|list| is_listed(method, list)));
+        assert_eq!(callable(&Certificate::create(&cluster, name, options)).await, expected, "{options}");
+    }
+    let admin = Certificate::create(&cluster, "ada", "--role admin");
+    assert_eq!(callable(&admin).await, methods(|method| !is_listed(method, NOT_ADMIN)));
+}
+
+#[test]
+fn certificates_are_issued_renewed_and_revoked() {
+    let cluster = Cluster::formed(1).unwrap();
+    let (cli, socket) = (cluster.cli_without_cluster(), &cluster.cli(1));
+    let exit = |line: &str| cli.run(&words(line)).unwrap().code;
+    let admin = json(cli, "user list")["name"].as_str().unwrap().to_owned();
+    run(&cluster, "user create backup-bot --role operator");
+    for (line, code) in [
+        ("user create backup-bot --role viewer", 4),
+        ("user create laptop --role client", 2),
+        ("user create laptop --role client --export missing", 3),
+        ("user create laptop --role viewer --export missing", 2),
+        ("user create lap:top --role viewer", 2),
+        ("user create laptop --role viewer --valid-for 4000d", 2),
+        ("user revoke nobody", 3),
+    ] {
+        assert_eq!(exit(line), Some(code), "{line}");
+    }
+
+    run(&cluster, "--context backup-bot snapshot create monday");
+    let record = json(cli, "audit --limit 1");
+    assert_eq!(record["principal"]["operator"], "backup-bot", "{record}");
+    for line in ["fs ls /", "user list", "cluster token", "export create all /"] {
+        assert_eq!(exit(&format!("--context backup-bot {line}")), DENIED, "{line}");
+    }
+    run(&cluster, "user create ada --role viewer");
+    assert_eq!(exit("--context backup-bot user renew ada"), DENIED);
+
+    let config = std::path::PathBuf::from(json(cli, "user renew backup-bot")["config"].as_str().unwrap());
+    let (pem, key) = (config.with_file_name("backup-bot/user.pem"), config.with_file_name("backup-bot/user.key"));
+    let before = fs::read(&pem).unwrap();
+    run(&cluster, "--context backup-bot user renew");
+    let stolen = [&pem, &key].map(|file| (file, fs::read(file).unwrap()));
+    assert_ne!(stolen[0].1, before);
+    run(&cluster, "--context backup-bot snapshot list");
+
+    run(&cluster, "user revoke backup-bot");
+    assert_eq!(exit("--context backup-bot user renew"), DENIED);
+    run(&cluster, "user create backup-bot --role viewer");
+    run(&cluster, "--context backup-bot snapshot list");
+    stolen.iter().for_each(|(file, bytes)| fs::write(file, bytes).unwrap());
+    assert_eq!(exit("--context backup-bot snapshot list"), DENIED, "an earlier generation stays revoked");
+
+    run(&cluster, &format!("user revoke {admin}"));
+    assert_eq!(exit("user list"), DENIED);
+    json(socket, "user create rescue --role admin");
+    run(&cluster, "--context rescue user list");
+}

@@ -1,0 +1,51 @@
+//! Mounts of exports, where the cluster checks permissions too.
+
+use super::Fixture;
+
+/// Runs a shell command as `UID:GID`, with supplementary group 500.
+const AS: &str = "as() { setpriv --reuid ${1%:*} --regid ${1#*:} --groups 500 bash -euc \"$2\"; }";
+
+#[test]
+fn client_works_inside_its_export() {
+    let Some(mut fixture) = Fixture::new(1, &["all"]) else { return };
+    fixture.shell(
+        "mkdir -p all/home/{ann,team,tmp} all/other; chown 1000:1000 all/home/ann; chmod 700 all/home/ann
+        chgrp 500 all/home/team; chmod 2770 all/home/team; chmod 1777 all/home/tmp
+        head -c 9000000 /dev/urandom > large; cp large all/home/shared; chmod 600 all/home/shared
+        setfacl -m u:1001:r all/home/shared; echo secret > all/other/secret; ln -s /other/secret all/home/escape
+        holdfast export create home /home --clients 127.0.0.0/8; holdfast export create other /other --read-only
+        holdfast user create laptop --role client --export home; holdfast snapshot create monday",
+    );
+    fixture.mount("home", &["--context", "laptop", "--export", "home"]);
+    fixture.shell(&format!(
+        r#"{AS}
+        test "$(ls home | xargs)" = "ann escape shared team tmp"
+        # Root is squashed, even where the kernel allows the access and the data is cached.
+        as 1001:1001 'cmp home/shared large; cmp home/.snapshot/monday/shared large'
+        fails cat home/shared; fails ls home/ann; fails touch home/new; fails bash -c 'echo >> home/shared'
+        cp large home/tmp/root; test $(stat -c %u:%g all/home/tmp/root) = 65534:65534; fails chown 0 home/tmp/root
+        as 1000:1000 'cp large home/ann/own; echo one > home/team/file; chmod 664 home/team/file; mv home/ann/own home/tmp'
+        as 1001:1001 'echo two >> home/team/file; touch home/team/file; cmp home/tmp/own large'
+        test "$(holdfast fs cat /home/team/file | xargs) $(stat -c %u:%g home/team/file)" = "one two 1000:500"
+        fails rm -f home/tmp/own
+        # A descriptor keeps working after a chmod and an unlink, and in another user's hands.
+        as 1000:1000 'exec 3> home/ann/open 4< home/ann/open; chmod 0 home/ann/open; rm home/ann/open; cat large >&3; cmp large - <&4'
+        echo 1 > home/tmp/log; exec 3>> home/tmp/log; as 1001:1001 'echo 2 >&3'; exec 3>&-
+        test "$(holdfast fs cat /home/tmp/log | xargs)" = "1 2"
+        as 1000:1000 'setfacl -m u:1001:rw home/tmp/own; chmod u+s home/tmp/own'; as 1001:1001 'echo >> home/tmp/own'
+        test $(stat -c %a home/tmp/own) = 664; as 1001:1001 'truncate -s 9000000 home/tmp/own'
+
+        mkdir -p tree/sealed; cp large tree/sealed; ln tree/sealed/large tree/link; chmod 555 tree/sealed
+        fs() {{ holdfast --context laptop fs "$@"; }}
+        fs put -r tree /tmp; fs get -r /tmp/tree copy; diff -r tree copy; test $(stat -c %a copy/sealed) = 555
+        fs ls --at monday /..; fs df; fails fs cat /escape; fails fs cat /../other/secret; fails fs --export other ls /
+        holdfast fs mv /home /renamed; holdfast export show home | grep 'now /renamed'; fs cat /tmp/own | cmp - large
+
+        mkdir other; {helper} - other -o export=other; trap 'umount other' EXIT
+        test $(cat other/secret) = secret; fails touch other/new; fails holdfast fs --export other mkdir /new
+        holdfast export update home --no-root-squash; cmp home/shared large
+        holdfast export update home --read-only; fails bash -c 'echo >> home/shared'; fails mkdir home/new
+        holdfast user revoke laptop; fails cat home/tmp/log"#,
+        helper = std::path::absolute("../packaging/mount.holdfast").unwrap().display()
+    ));
+}
