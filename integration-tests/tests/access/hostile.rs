@@ -7,9 +7,9 @@ use runtime::{Clock, Tasks};
 use testkit::cluster::Cluster;
 use tonic::{Response, Status};
 use types::{
-    AttributeChanges, BlockId, Change, CloneRange, Content, Create, Credentials, Extent, FileExtent, FileKind, Lin, Lock,
-    LockKind, LockMode, LockRange, Name, NewExtent, NewInode, Outcome, PgId, PgVersion, Removal, Rename, RenameMode,
-    ReplicaSet, SessionId, SnapshotId,
+    AttributeChanges, BlockId, Change, CloneRange, Content, Create, Credentials, Extent, FileExtent, FileKind, Lin,
+    Lock, LockKind, LockMode, LockRange, Name, NewExtent, NewInode, Outcome, PgId, PgVersion, Removal, Rename,
+    RenameMode, ReplicaSet, SessionId, SnapshotId,
 };
 use wire::{Connection, Failure, Requester, v1};
 
@@ -73,7 +73,8 @@ impl Attack {
         let admin = Certificate::create(&cluster, "ada", "--role admin").endpoint(0);
         let admin = Client::connect(Options::new(vec![admin], tasks.clone())).await.unwrap();
         let to = certificate.endpoint(1).connect().await.unwrap();
-        let session = to.namespace().open_session(v1::OpenSessionRequest::default()).await.unwrap().into_inner().session;
+        let session =
+            to.namespace().open_session(v1::OpenSessionRequest::default()).await.unwrap().into_inner().session;
         let attack = Self { cluster, admin, certificate, to, session: SessionId(session), sequence: 0 };
         let mut modes = Vec::new();
         for (path, mode) in [("/home", 0o1777), ("/home/private", 0o700), ("/secret", 0o777), ("/secret/data", 0o666)] {
@@ -103,7 +104,11 @@ impl Attack {
     }
 
     async fn rejected(&mut self, change: Change, expected: &str) {
-        assert_eq!(self.execute(change.clone()).await.map_err(|error| error.code), Err(expected.to_owned()), "{change:?}");
+        assert_eq!(
+            self.execute(change.clone()).await.map_err(|error| error.code),
+            Err(expected.to_owned()),
+            "{change:?}"
+        );
     }
 
     async fn create_own(&mut self, text: &'static str) -> Lin {
@@ -177,9 +182,18 @@ impl Attack {
         let (secret, data) = (self.lin("/secret/data").await, self.lin("/home/data").await);
         let (own, snapshot) = (self.create_own("own").await, self.admin.snapshots().await.unwrap()[0].id);
         let clone = |from, snapshot: Option<SnapshotId>| {
-            Change::Clone(CloneRange { from, snapshot, from_offset: 0, to: own, to_offset: 0, length: 4096, mtime: None })
+            Change::Clone(CloneRange {
+                from,
+                snapshot,
+                from_offset: 0,
+                to: own,
+                to_offset: 0,
+                length: 4096,
+                mtime: None,
+            })
         };
-        let device = NewInode { content: Content::Device(types::Device::default()), ..NewInode::new(FileKind::BlockDevice, 0) };
+        let device =
+            NewInode { content: Content::Device(types::Device::default()), ..NewInode::new(FileKind::BlockDevice, 0) };
         for (change, expected) in [
             (create(outside, "new", file()), "no_inode"),
             (Change::Link { lin: secret, parent: home, name: name("stolen") }, "no_inode"),
@@ -205,7 +219,9 @@ impl Attack {
         // A retry gets the first result, although the name that it was authorized for is gone.
         self.execute(Change::OpenHandle { lin: own }).await.unwrap();
         for _ in 0..2 {
-            self.execute(Change::Remove { parent: home, name: name("own"), expect: Removal::NotDirectory }).await.unwrap();
+            self.execute(Change::Remove { parent: home, name: name("own"), expect: Removal::NotDirectory })
+                .await
+                .unwrap();
             self.sequence -= 1;
         }
         self.sequence += 1;
@@ -231,7 +247,8 @@ impl Attack {
         let (stolen, readable) = (self.first_extent(secret).await, self.first_extent(data).await);
         let fetch = async |extent: &Extent, through: Option<Lin>| {
             let used_by = through.map(|lin| v1::BlockUse { lin: lin.0, snapshot: None, offsets: vec![0] });
-            let request = v1::FetchRequest { ids: vec![extent.block.into()], pg: extent.pg.0, ranges: Vec::new(), used_by };
+            let request =
+                v1::FetchRequest { ids: vec![extent.block.into()], pg: extent.pg.0, ranges: Vec::new(), used_by };
             code(self.to.blocks().fetch(request).await)
         };
         assert_eq!(fetch(&readable, Some(data)).await, "ok");
@@ -277,10 +294,10 @@ impl Attack {
 
         run(&self.cluster, "export update home --clients 192.0.2.0/24");
         until_all(&clients, attach, false).await;
-        let output = self.cluster.cli_without_cluster().run(&words(&format!(
-            "--config {} fs ls /",
-            self.certificate.dir.with_file_name("config.toml").display()
-        )));
+        let output = self
+            .cluster
+            .cli_without_cluster()
+            .run(&words(&format!("--config {} fs ls /", self.certificate.dir.with_file_name("config.toml").display())));
         assert_eq!(output.unwrap().code, DENIED);
         run(&self.cluster, "export update home --no-clients");
         until_all(&clients, attach, true).await;

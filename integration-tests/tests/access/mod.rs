@@ -41,7 +41,8 @@ impl Certificate {
         wire::install_crypto_provider();
         let output = cluster.path(&format!("user-{name}"));
         run(cluster, &format!("user create {name} {options} --output {}", output.display()));
-        let context = json(cluster.cli_without_cluster(), &format!("--config {}/config.toml context list", output.display()));
+        let context =
+            json(cluster.cli_without_cluster(), &format!("--config {}/config.toml context list", output.display()));
         let addresses = context["endpoints"].as_array().unwrap().iter().map(|address| address.as_str().unwrap().into());
         let server_name = format!("{}.holdfast", context["cluster"].as_str().unwrap());
         Self { dir: output.join(name), server_name, addresses: addresses.collect() }

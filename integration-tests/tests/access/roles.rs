@@ -19,7 +19,8 @@ const NOT_ADMIN: &str = "Cluster/Initialize Cluster/Join Liveness/* Replicas/* R
 
 fn is_listed(method: &str, list: &str) -> bool {
     let name = method.rsplit('.').next().unwrap();
-    list.split_whitespace().any(|entry| entry.strip_suffix('*').map_or(name == entry, |service| name.starts_with(service)))
+    list.split_whitespace()
+        .any(|entry| entry.strip_suffix('*').map_or(name == entry, |service| name.starts_with(service)))
 }
 
 fn methods(is_expected: impl Fn(&str) -> bool) -> BTreeSet<&'static str> {
@@ -37,7 +38,8 @@ async fn callable(user: &Certificate) -> BTreeSet<&'static str> {
     let mut callable = BTreeSet::new();
     for method in methods(|_| true) {
         grpc.ready().await.unwrap();
-        let (path, codec) = (http::uri::PathAndQuery::from_static(method), tonic_prost::ProstCodec::<(), ()>::default());
+        let (path, codec) =
+            (http::uri::PathAndQuery::from_static(method), tonic_prost::ProstCodec::<(), ()>::default());
         let response = grpc.server_streaming(tonic::Request::new(()), path, codec).await;
         if !response.is_err_and(|status| status.code() == tonic::Code::PermissionDenied) {
             callable.insert(method);

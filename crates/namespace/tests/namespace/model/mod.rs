@@ -183,6 +183,7 @@ impl Model {
             | Operation::Audit(_)
             | Operation::Schedule(_)
             | Operation::Records(_)
+            | Operation::ChangeAs { .. }
             | Operation::Replicas(_) => {
                 panic!("the histories have no {operation:?}")
             }
