@@ -5,6 +5,7 @@ use std::fs;
 
 use auth::RolePolicy;
 use testkit::cluster::Cluster;
+use tonic::Code;
 use tonic::transport::{self, ClientTlsConfig};
 
 use super::{Certificate, DENIED, json, run, words};
@@ -41,7 +42,9 @@ async fn callable(user: &Certificate) -> BTreeSet<&'static str> {
         let (path, codec) =
             (http::uri::PathAndQuery::from_static(method), tonic_prost::ProstCodec::<(), ()>::default());
         let response = grpc.server_streaming(tonic::Request::new(()), path, codec).await;
-        if !response.is_err_and(|status| status.code() == tonic::Code::PermissionDenied) {
+        if !response
+            .is_err_and(|status| status.code() == Code::PermissionDenied && status.message().contains("may not call"))
+        {
             callable.insert(method);
         }
     }

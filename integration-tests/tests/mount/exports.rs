@@ -16,24 +16,24 @@ fn client_works_inside_its_export() {
         holdfast export create home /home --clients 127.0.0.0/8; holdfast export create other /other --read-only
         holdfast user create laptop --role client --export home; holdfast snapshot create monday",
     );
-    fixture.mount("home", &["--context", "laptop", "--export", "home"]);
+    fixture.mount("nas", &["--context", "laptop", "--export", "home"]);
     fixture.shell(&format!(
         r#"{AS}
-        test "$(ls home | xargs)" = "ann escape shared team tmp"
+        test "$(ls nas | xargs)" = "ann escape shared team tmp"
         # Root is squashed, even where the kernel allows the access and the data is cached.
-        as 1001:1001 'cmp home/shared large; cmp home/.snapshot/monday/shared large'
-        fails cat home/shared; fails ls home/ann; fails touch home/new; fails bash -c 'echo >> home/shared'
-        cp large home/tmp/root; test $(stat -c %u:%g all/home/tmp/root) = 65534:65534; fails chown 0 home/tmp/root
-        as 1000:1000 'cp large home/ann/own; echo one > home/team/file; chmod 664 home/team/file; mv home/ann/own home/tmp'
-        as 1001:1001 'echo two >> home/team/file; touch home/team/file; cmp home/tmp/own large'
-        test "$(holdfast fs cat /home/team/file | xargs) $(stat -c %u:%g home/team/file)" = "one two 1000:500"
-        fails rm -f home/tmp/own
+        as 1001:1001 'cmp nas/shared large; cmp nas/.snapshot/monday/shared large'
+        fails cat nas/shared; fails ls nas/ann; fails touch nas/new; fails bash -c 'echo >> nas/shared'
+        cp large nas/tmp/root; test $(stat -c %u:%g all/home/tmp/root) = 65534:65534; fails chown 0 nas/tmp/root
+        as 1000:1000 'cp large nas/ann/own; echo one > nas/team/file; chmod 664 nas/team/file; mv nas/ann/own nas/tmp'
+        as 1001:1001 'echo two >> nas/team/file; touch nas/team/file; cmp nas/tmp/own large'
+        test "$(holdfast fs cat /home/team/file | xargs) $(stat -c %u:%g nas/team/file)" = "one two 1000:500"
+        fails rm -f nas/tmp/own
         # A descriptor keeps working after a chmod and an unlink, and in another user's hands.
-        as 1000:1000 'exec 3> home/ann/open 4< home/ann/open; chmod 0 home/ann/open; rm home/ann/open; cat large >&3; cmp large - <&4'
-        echo 1 > home/tmp/log; exec 3>> home/tmp/log; as 1001:1001 'echo 2 >&3'; exec 3>&-
+        as 1000:1000 'exec 3> nas/ann/open 4< nas/ann/open; chmod 0 nas/ann/open; rm nas/ann/open; cat large >&3; cmp large - <&4'
+        echo 1 > nas/tmp/log; exec 3>> nas/tmp/log; as 1001:1001 'echo 2 >&3'; exec 3>&-
         test "$(holdfast fs cat /home/tmp/log | xargs)" = "1 2"
-        as 1000:1000 'setfacl -m u:1001:rw home/tmp/own; chmod u+s home/tmp/own'; as 1001:1001 'echo >> home/tmp/own'
-        test $(stat -c %a home/tmp/own) = 664; as 1001:1001 'truncate -s 9000000 home/tmp/own'
+        as 1000:1000 'setfacl -m u:1001:rw nas/tmp/own; chmod u+s nas/tmp/own'; as 1001:1001 'echo >> nas/tmp/own'
+        test $(stat -c %a nas/tmp/own) = 664; as 1001:1001 'truncate -s 9000000 nas/tmp/own'
 
         mkdir -p tree/sealed; cp large tree/sealed; ln tree/sealed/large tree/link; chmod 555 tree/sealed
         fs() {{ holdfast --context laptop fs "$@"; }}
@@ -43,9 +43,9 @@ fn client_works_inside_its_export() {
 
         mkdir other; {helper} - other -o export=other; trap 'umount other' EXIT
         test $(cat other/secret) = secret; fails touch other/new; fails holdfast fs --export other mkdir /new
-        holdfast export update home --no-root-squash; cmp home/shared large
-        holdfast export update home --read-only; fails bash -c 'echo >> home/shared'; fails mkdir home/new
-        holdfast user revoke laptop; fails cat home/tmp/log"#,
+        holdfast export update home --no-root-squash; cmp nas/shared large
+        holdfast export update home --read-only; fails bash -c 'echo >> nas/shared'; fails mkdir nas/new
+        holdfast user revoke laptop; fails cat nas/tmp/log"#,
         helper = std::path::absolute("../packaging/mount.holdfast").unwrap().display()
     ));
 }
