@@ -103,6 +103,12 @@ pub enum RepoError {
         /// The set.
         set: SetId,
     },
+    /// The repository has no such commit.
+    #[error("the repository has no commit {number}: prune deletes old commits after its grace period")]
+    NoCommit {
+        /// The commit's number.
+        number: u64,
+    },
     /// The commit of a backup is missing or damaged.
     #[error("backup {epoch} cannot be read: {name}: {reason}; run `holdfast repo list` to see readable backups")]
     LostBackup {
@@ -193,7 +199,7 @@ impl RepoError {
     pub fn kind(&self) -> ErrorKind {
         match self {
             Self::Site(error) => error.kind(),
-            Self::NoRepository { .. } | Self::NoBackup { .. } => ErrorKind::NotFound,
+            Self::NoRepository { .. } | Self::NoBackup { .. } | Self::NoCommit { .. } => ErrorKind::NotFound,
             Self::Damaged { .. }
             | Self::Missing { .. }
             | Self::Foreign { .. }

@@ -7,9 +7,10 @@
 //! A backup is written in three durable steps:
 //! 1. Workers upload objects that hold blocks, with the corresponding table rows in a footer ([`ObjectWriter`]).
 //! 2. The coordinator merges all footers into sorted runs and uploads them ([`coalesce()`]).
-//! 3. The coordinator uploads one [`Commit`] that lists all live runs. Only now is the backup visible.
+//! 3. The coordinator uploads a [`Manifest`] of all backups and runs, then a [`Commit`]. Only now is the backup visible.
 //!
-//! A crash before step 3 leaves only unreferenced objects, which readers ignore.
+//! A crash before step 3 leaves only unreferenced objects, which readers ignore. [`compact`] bounds the number of runs,
+//! and [`Prune`] reclaims the space of expired backups.
 //!
 //! To read, call [`Repository::open`] with a passphrase, private key, recovery kit or a node's keys, then
 //! [`Repository::list`], then [`Repository::at`].
@@ -18,10 +19,12 @@
 
 mod check;
 mod coalesce;
+mod compaction;
 mod error;
 #[cfg(any(test, feature = "fuzzing"))]
 #[doc(hidden)]
 pub mod fuzzing;
+mod history;
 mod json;
 mod keys;
 mod merge;
@@ -29,6 +32,7 @@ mod metadata;
 pub mod mirror;
 pub mod names;
 mod object;
+mod prune;
 mod repository;
 mod requests;
 mod rows;
@@ -39,15 +43,16 @@ pub use check::{
     CheckDepth, CheckOptions, CheckReport, Finding, Inconsistency, RowFinding, Uncommitted, check_without_key,
 };
 pub use coalesce::{CoalesceContext, CoalesceOptions, Coalesced, coalesce};
+pub use compaction::compact;
 pub use error::RepoError;
 pub use keys::{
     KeyObject, KitError, NewKeys, PASSPHRASE_LENGTH_MIN, PassphraseCost, PrivateKey, ReaderKeys, RecoveryKit, Secret,
     WrappedKey, WriterKeys,
 };
 pub use metadata::bootstrap::Bootstrap;
-pub use metadata::commit::{
-    COMMIT_VERSION, CatalogEntry, Commit, CommitTotals, ParentReference, RootRecord, StateReference,
-};
+pub use metadata::commit::{COMMIT_VERSION, Commit, CommitKind, ParentReference};
+pub use metadata::head::{Head, NewCommit};
+pub use metadata::manifest::{BackupInfo, CommitTotals, Manifest, ManifestReference, RootRecord, StateReference};
 pub use metadata::owner::OwnerObject;
 pub use metadata::state::SealedState;
 pub use names::Writer;
@@ -55,8 +60,11 @@ pub use object::{
     BlockIdentity, OBJECT_VERSION, ObjectKey, ObjectOptions, ObjectReader, ObjectWriter, OpenedSlot, STRIPE_LENGTH,
     SealedObject, StoredBlock, Trailer,
 };
+pub use prune::{
+    Amount, LocalBlock, LocalBlocks, Prune, PruneOptions, PruneReport, SweepOptions, SweepReport, Unrecovered,
+};
 pub use repository::{
-    Backup, BackupInfo, Listed, LostBackup, NewRepository, Opened, Preflight, RebuildOptions, Rebuilt, Repository,
+    Backup, Listed, LostBackup, NewRepository, Opened, Preflight, RebuildOptions, Rebuilt, Repository,
     RowStream, Unlock, newest_commit,
 };
 pub use rows::{
@@ -66,11 +74,12 @@ pub use rows::{
 pub use run::{RunOptions, RunReference};
 
 /// The repository formats and their versions, for `--version`. Blocks use the cluster's block format.
-pub const FORMATS: [(&str, u32); 6] = [
+pub const FORMATS: [(&str, u32); 7] = [
     ("repository", metadata::bootstrap::VERSION),
     ("repository key", keys::KEY_VERSION),
     ("repository owner", metadata::owner::VERSION),
     ("upload object", OBJECT_VERSION as u32),
     ("commit", COMMIT_VERSION as u32),
+    ("manifest", metadata::manifest::MANIFEST_VERSION as u32),
     block::FORMATS[0],
 ];

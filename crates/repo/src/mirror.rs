@@ -161,12 +161,28 @@ pub(crate) async fn list(site: &Site, prefix: &str) -> Result<Sizes, SiteError> 
     let [primary, mirror] =
         names(prefix).map(|prefix| requests::list_all(site, prefix, site.page_max()).try_collect::<Vec<_>>());
     let (primary, mirror) = futures::try_join!(primary, mirror)?;
+    Ok(sizes(primary.into_iter().chain(mirror)))
+}
+
+/// Like [`list`], with one request for up to `limit` names of each copy. Also returns whether those are all.
+pub(crate) async fn list_first(site: &Site, prefix: &str, limit: usize) -> Result<(Sizes, bool), SiteError> {
+    let [primary, mirror] = names(prefix);
+    let (primary, mirror) = futures::try_join!(site.list(&primary, None, limit), site.list(&mirror, None, limit))?;
+    // Beyond the end of a full page, the other listing alone would be misleading.
+    let ends = [&primary, &mirror].map(|page| page.last().filter(|_| page.len() >= limit));
+    let end = ends.into_iter().flatten().map(|last| last.name.trim_start_matches(MIRROR_PREFIX).to_owned()).min();
+    let mut sizes = sizes(primary.into_iter().chain(mirror));
+    sizes.retain(|name, _| end.as_ref().is_none_or(|end| name <= end));
+    Ok((sizes, end.is_none()))
+}
+
+fn sizes(objects: impl Iterator<Item = site::Listed>) -> Sizes {
     let mut sizes = Sizes::new();
-    for object in primary.into_iter().chain(mirror) {
+    for object in objects {
         if let Some(name) = Name::of_copy(&object.name) {
             let [primary, mirror] = sizes.entry(name.to_string()).or_default();
             *(if object.name.starts_with(MIRROR_PREFIX) { mirror } else { primary }) = Some(object.size);
         }
     }
-    Ok(sizes)
+    sizes
 }

@@ -13,7 +13,7 @@ use super::Workspace;
 use super::entries::Link;
 use super::findings::Findings;
 use super::inconsistency::Inconsistency;
-use super::timeline::{InodeKey, Span};
+use crate::history::{InodeKey, Span};
 use crate::RepoError;
 use crate::rows::Table;
 use crate::sort::{Sortable, Sorted, Sorter};

@@ -7,8 +7,8 @@ use types::{FileKind, Lin, Name};
 
 use super::Workspace;
 use super::cycles::ParentEdge;
-use super::timeline::{InodeKey, Span};
-use super::versions::{Versions, Visible};
+use crate::history::{InodeKey, Span};
+use crate::history::{Versions, Visible};
 use crate::RepoError;
 use crate::rows::EntryRow;
 use crate::sort::{Sortable, Sorted};

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use types::FileKind;
 
 use super::inconsistency::Inconsistency;
-use super::timeline::Span;
+use crate::history::Span;
 use super::tree::InodeVersion;
 use crate::rows::ExtentRecord;
 

@@ -8,7 +8,7 @@ use types::{Lin, Name, SetId};
 use super::entries::Link;
 use super::inconsistency::{Inconsistency, RowFinding};
 use super::report::CheckReport;
-use super::timeline::{InodeKey, Span, Timeline};
+use crate::history::{InodeKey, Span, Timeline};
 use crate::RepoError;
 use crate::rows::Table;
 use crate::sort::Sorted;

@@ -6,7 +6,7 @@ use super::findings::Findings;
 use super::inconsistency::Inconsistency;
 use super::objects::{LostEpochs, Objects};
 use super::report::CheckReport;
-use super::timeline::{InodeKey, Span};
+use crate::history::{InodeKey, Span};
 use crate::RepoError;
 use crate::merge::RowMerge;
 use crate::names::TABLES_PREFIX;

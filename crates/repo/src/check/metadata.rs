@@ -1,13 +1,15 @@
-//! Checks both copies of the metadata: bootstrap, keys, owners, commits, runs and states.
+//! Checks both copies of the metadata: bootstrap, keys, owners, commits, manifests, runs and states.
+
+use std::collections::BTreeMap;
 
 use super::runs::Runs;
 use super::{Check, CheckDepth};
 use crate::error::unless_damaged;
-use crate::metadata::commit::Commit;
-use crate::names::{Name, TABLES_PREFIX};
+use crate::names::{COMMITS_PREFIX, Name, TABLES_PREFIX};
+use crate::repository::list::CommitName;
 use crate::repository::verify::Verifier;
 use crate::requests::try_all;
-use crate::{RepoError, mirror};
+use crate::{Commit, Head, ParentReference, RepoError, mirror};
 
 impl<'a> Check<'a> {
     /// Verifies everything but the runs.
@@ -15,22 +17,55 @@ impl<'a> Check<'a> {
         let repository = self.repository;
         let verifier = Verifier::read_only(&repository.shared);
         verifier.headers().await?;
-        let commit = |name| async move { unless_damaged(verifier.commit(name).await).map(drop) };
-        try_all(repository.state.names.iter().map(|listed| commit(listed.name.clone())).collect()).await?;
-        let states = repository.backups().iter().filter_map(|backup| backup.state).map(|state| async move {
-            unless_damaged(verifier.hashed(Name::State(state.writer).to_string(), state.hash).await)
-        });
-        try_all(states.collect()).await?;
+        self.commits(verifier).await?;
+        let manifests = repository.head_state().into_iter().flat_map(Head::manifests);
+        let states = repository.backups().iter().filter_map(|backup| backup.state);
+        let objects = (manifests.map(|manifest| (manifest.name(), manifest.hash)))
+            .chain(states.map(|state| (Name::State(state.writer), state.hash)));
+        let verify = |(name, hash): (Name, _)| async move { unless_damaged(verifier.hashed(name.to_string(), hash).await) };
+        let verifications: Vec<_> = objects.map(verify).collect();
+        try_all(verifications).await?;
         self.report_damage();
         Ok(())
     }
 
+    /// Verifies that the commits since the last prune form one chain. Older ones may have been deleted.
+    async fn commits(&mut self, verifier: Verifier<'_>) -> Result<(), RepoError> {
+        let oldest = self.repository.manifest().pruned.unwrap_or(0);
+        let listed = mirror::list(self.repository.site(), COMMITS_PREFIX).await?;
+        let names: Vec<_> =
+            listed.keys().filter_map(|name| CommitName::parse(name)).filter(|name| name.number >= oldest).collect();
+        let verify = |name: String| async move { unless_damaged(verifier.commit(name).await) };
+        let verifications: Vec<_> = names.iter().map(|name| name.name.clone()).map(verify).collect();
+        let commits: BTreeMap<String, (Commit, ParentReference)> =
+            try_all(verifications).await?.into_iter().flatten().map(|read| (read.0.name().to_string(), read)).collect();
+        let authentic: Vec<_> = names.into_iter().filter(|name| commits.contains_key(&name.name)).collect();
+        CommitName::check_no_fork(&authentic)?;
+
+        for (name, (commit, _)) in commits.iter().filter(|(_, (commit, _))| commit.number > oldest.max(1)) {
+            let Some(parent) = &commit.parent else {
+                self.report.finding(name, "has no parent and may hide older backups: read them with --at-commit");
+                continue;
+            };
+            let name = parent.name().to_string();
+            match commits.get(&name) {
+                Some((_, reference)) if reference != parent => {
+                    self.report.finding(name, "hash does not match the next commit's parent reference");
+                }
+                None if !listed.contains_key(&name) => self.report.finding(name, "missing"),
+                _ => {}
+            }
+        }
+        Ok(())
+    }
+
     /// Verifies the runs. Those with no intact copy are excluded, so that each is reported once and not for every row.
-    pub(super) async fn runs(&mut self, head: &'a Commit) -> Result<Runs<'a>, RepoError> {
-        let shared = &self.repository.shared;
+    pub(super) async fn runs(&mut self) -> Result<Runs<'a>, RepoError> {
+        let repository = self.repository;
+        let shared = &repository.shared;
         let sizes = mirror::list(&shared.site, TABLES_PREFIX).await?;
-        let mut runs = Runs::new(self.repository, head);
-        for run in &head.runs {
+        let mut runs = Runs::new(repository);
+        for run in &repository.manifest().runs {
             self.report.runs += 1;
             let name = run.name().to_string();
             let mut verified = runs.open(run).await;

@@ -1,10 +1,10 @@
 //! Repository consistency check (`holdfast repo check`).
 //!
-//! Listing has already verified the commit chain. The check covers everything that the head commit references (runs,
-//! upload objects and the rows of every backup) and each commit's saved configuration. It continues after a finding and
+//! The check covers the commit chain and everything that the head commit references (runs,
+//! upload objects and the rows of every backup) and each backup's saved configuration. It continues after a finding and
 //! reports them all.
 //!
-//! Rows are read once for all backups ([`versions`], [`timeline`]). Entries are sorted by target inode ([`entries`]),
+//! Rows are read once for all backups ([`crate::history`]). Entries are sorted by target inode ([`entries`]),
 //! joined with inodes and extents ([`tree`]) and searched for cycles ([`cycles`]). Extents are sorted by digest and
 //! joined with `blocks` ([`locations`]), and both are checked against the objects ([`objects`]). Sorts spill to disk,
 //! so memory is bounded. Paths are resolved last ([`findings`]).
@@ -23,10 +23,8 @@ mod objects;
 mod report;
 mod runs;
 mod tables;
-mod timeline;
 mod tree;
 mod uncommitted;
-mod versions;
 
 pub use inconsistency::{Inconsistency, RowFinding};
 pub use report::{CheckDepth, CheckReport, Finding};
@@ -85,7 +83,7 @@ impl Repository<Listed> {
             return Err(RepoError::NeedsPrivateKey { name: head.name().to_string() });
         }
         let space = Workspace { dir: SpillDir::cleared(&options.files, &options.dir).await?, memory: options.memory };
-        let mut runs = check.runs(head).await?;
+        let mut runs = check.runs().await?;
         loop {
             let before = check.report.clone();
             let Err(error) = check.tables(&runs, &space).await else {

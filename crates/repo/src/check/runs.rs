@@ -1,15 +1,14 @@
 //! Tracks the head commit's damaged runs and the backups that they affect.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
-use types::{Epoch, SetId};
+use types::Epoch;
 
 use super::objects::LostEpochs;
-use crate::RepoError;
+use crate::{BackupInfo, RepoError};
 use crate::merge::RowMerge;
-use crate::metadata::commit::Commit;
 use crate::repository::backup::{Access, RunSet};
-use crate::repository::{BackupInfo, Listed, Repository};
+use crate::repository::{Listed, Repository};
 use crate::rows::{Row, Table};
 use crate::run::RunReference;
 
@@ -17,14 +16,11 @@ pub(super) struct Runs<'a> {
     repository: &'a Repository<Listed>,
     set: RunSet,
     damaged: Vec<RunReference>,
-    /// The set of each backup.
-    sets: BTreeMap<Epoch, SetId>,
 }
 
 impl<'a> Runs<'a> {
-    pub(super) fn new(repository: &'a Repository<Listed>, head: &Commit) -> Self {
-        let sets = repository.backups().iter().map(|backup| (backup.epoch, backup.set)).collect();
-        Self { repository, set: RunSet::new(head.runs.clone(), None), damaged: Vec::new(), sets }
+    pub(super) fn new(repository: &'a Repository<Listed>) -> Self {
+        Self { repository, set: RunSet::new(repository.manifest().runs.clone(), None), damaged: Vec::new() }
     }
 
     pub(super) async fn open(&self, reference: &RunReference) -> Result<(), RepoError> {
@@ -53,11 +49,9 @@ impl<'a> Runs<'a> {
 
     /// Returns whether all runs that may contain a backup's inodes, entries or extents are readable.
     pub(super) fn is_complete(&self, backup: &BackupInfo) -> bool {
-        let in_other_set = |epoch: &Epoch| self.sets.get(epoch).is_some_and(|set| *set != backup.set);
         !self.damaged.iter().any(|run| {
-            let written = run.writer.epoch;
             let is_tree_table = matches!(run.table, Table::Inodes | Table::Entries | Table::Extents);
-            is_tree_table && (run.level > 0 || (written <= backup.epoch && !in_other_set(&written)))
+            is_tree_table && run.is_needed_by(backup.set, backup.epoch)
         })
     }
 

@@ -7,15 +7,15 @@ use super::findings::Findings;
 use super::locations::BlockJoin;
 use super::objects::Objects;
 use super::runs::Runs;
-use super::timeline::Timeline;
+use crate::history::Timeline;
 
 use super::tree::TreeJoin;
-use super::versions::Versions;
+use crate::history::Versions;
 use super::{Check, CheckDepth};
 use crate::RepoError;
 use crate::names::Name;
 use crate::object::ObjectReader;
-use crate::repository::BackupInfo;
+use crate::BackupInfo;
 use crate::rows::{ObjectRow, Table};
 
 impl Check<'_> {
@@ -32,8 +32,7 @@ impl Check<'_> {
         for backup in broken {
             self.report.finding(&backup.commit, "rows not checked: a required run is unreadable");
         }
-        let voids = repository.head().map_or(&[][..], |head| &head.voids);
-        let timeline = Timeline::new(intact.into_iter(), voids);
+        let timeline = Timeline::new(intact.into_iter(), &repository.manifest().voids);
         self.report.backups = timeline.backups();
 
         let mut findings = Findings::default();

@@ -8,7 +8,7 @@ use types::Epoch;
 
 use super::Check;
 use crate::names::Name;
-use crate::{RepoError, requests};
+use crate::{Head, RepoError, requests};
 
 /// The objects of a backup that has no commit. Its job may be running or abandoned, or the commit may have been
 /// deleted; the repository alone cannot distinguish these.
@@ -26,15 +26,19 @@ const UNCOMMITTED_MAX: usize = 1000;
 impl Check<'_> {
     /// Lists the entire site, reporting foreign files and the newest backups that have objects but no commit.
     pub(super) async fn uncommitted(&mut self) -> Result<(), RepoError> {
-        let (backups, lost) = (self.repository.backups(), self.repository.lost());
-        let committed: BTreeSet<Epoch> =
-            backups.iter().map(|backup| backup.epoch).chain(lost.iter().map(|lost| lost.epoch)).collect();
+        let mut committed: BTreeSet<Epoch> = self.repository.backups().iter().map(|backup| backup.epoch).collect();
+        // What is older than the last prune is either in use or about to be deleted.
+        let pruned = self.repository.head_state().and_then(Head::last_prune).map(|prune| prune.writer);
         let mut counts = BTreeMap::<Epoch, u64>::new();
         let mut objects = requests::list_all(self.repository.site(), String::new(), LIST_LIMIT_MAX);
         while let Some(object) = objects.try_next().await? {
-            let Some(Name::Object(writer)) = self.report.classify(&object.name) else { continue };
-            if !committed.contains(&writer.epoch) {
-                *counts.entry(writer.epoch).or_default() += 1;
+            match self.report.classify(&object.name) {
+                // Commits are listed before objects. They include those of expired backups.
+                Some(Name::Commit { writer, .. }) => committed.extend([writer.epoch]),
+                Some(Name::Object(writer)) if !committed.contains(&writer.epoch) && Some(writer) > pruned => {
+                    *counts.entry(writer.epoch).or_default() += 1;
+                }
+                _ => {}
             }
             if counts.len() > UNCOMMITTED_MAX {
                 counts.pop_first();

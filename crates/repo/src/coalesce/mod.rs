@@ -196,7 +196,7 @@ impl<'a> ObjectList<'a> {
         }
         let mut numbers = BTreeMap::new();
         for (ordinal, (writer, report)) in by_writer.iter().enumerate() {
-            let limit = || RepoError::Limit { name: report.name.clone(), limit: "at most 2^24 objects per backup" };
+            let limit = || RepoError::Limit { name: report.name.clone(), limit: "at most 2^23 objects per backup" };
             numbers.insert(*writer, ObjectNumber::new(epoch, ordinal).ok_or_else(limit)?);
         }
         Ok(Self { objects: by_writer.into_iter().collect(), numbers })

@@ -28,6 +28,13 @@ impl Sealer {
         sealed.expect("input is below the 64 GiB limit of AES-GCM");
     }
 
+    /// Decrypts in place without authenticating; the caller must authenticate the result by other means.
+    pub(crate) fn apply_keystream(&self, nonce: [u8; NONCE_LENGTH], bytes: &mut [u8]) {
+        // Counter mode is its own inverse. The tag reuses a nonce, so it must never leave this function.
+        let tag = self.0.seal_in_place_separate_tag(Nonce::assume_unique_for_key(nonce), Aad::empty(), bytes);
+        tag.map(drop).expect("input is below the 64 GiB limit of AES-GCM");
+    }
+
     /// Authenticates and decrypts in place, and removes the tag.
     pub(crate) fn open(&self, nonce: [u8; NONCE_LENGTH], context: &[u8], bytes: &mut Vec<u8>) -> Result<(), Rejected> {
         let nonce = Nonce::assume_unique_for_key(nonce);

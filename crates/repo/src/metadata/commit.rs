@@ -1,26 +1,22 @@
-//! Commits. A backup exists once its commit object does (rule P22: commit in Raft first, then at the site).
+//! Commits. A change to a repository exists once its commit object does (rule P22: commit in Raft first, then at the
+//! site).
 //!
-//! A commit lists every live run in the repository, so it alone suffices to read any backup up to it. It references its
-//! parent by name and hash, which makes the chain tamper-evident.
-//!
-//! A commit is sealed only once. Raft stores the bytes, and every coordinator of the job uploads exactly those.
-
-use std::collections::BTreeSet;
+//! A commit references its [manifest](crate::Manifest) and its parent by hash, which makes the chain tamper-evident. It
+//! is sealed only once. Raft stores the bytes, and every coordinator of the job uploads exactly those.
 
 use bytes::Bytes;
 use runtime::Seed;
 use serde::{Deserialize, Serialize};
 use site::Site;
-use types::{Epoch, Lin, RepositoryId, SetId, Timestamp};
+use types::{RepositoryId, Timestamp};
 
 use crate::metadata::sealed::Kind;
 use crate::mirror::{self, DamageLog};
 use crate::names::{Name, Writer};
-use crate::run::RunReference;
-use crate::{RepoError, WriterKeys};
+use crate::{ManifestReference, RepoError, WriterKeys};
 
 /// Commit format version.
-pub const COMMIT_VERSION: u8 = 2;
+pub const COMMIT_VERSION: u8 = 3;
 
 pub(crate) const KIND: Kind =
     Kind { magic: b"HFcommt", version: COMMIT_VERSION, purpose: "holdfast repository commit v1" };
@@ -36,47 +32,30 @@ pub struct Commit {
     pub writer: Writer,
     /// The previous commit; `None` for the first.
     pub parent: Option<ParentReference>,
-    /// The backup set.
-    pub set: SetId,
-    /// Name of the policy that created the backup.
-    pub policy: String,
-    /// BLAKE3 of the set's definition. A backup is incremental only on a base with the same definition (rule P17).
-    pub definition_hash: [u8; 32],
-    /// The roots of the set.
-    pub roots: Vec<RootRecord>,
-    /// Files whose extents are incomplete because the source could not be read. If there are any, the backup is
-    /// partial.
-    pub unreadable: BTreeSet<Lin>,
-    /// Cluster time at which the source snapshot was taken.
-    pub snapshot_time: Timestamp,
-    /// The base of an incremental backup; `None` for a full backup.
-    pub base: Option<Epoch>,
-    /// All runs that are live after this commit, sorted by table, level and writer.
-    pub runs: Vec<RunReference>,
-    /// Amounts added by this backup.
-    pub totals: CommitTotals,
-    /// Voided backups, whose rows readers must ignore (rule P21).
-    pub voids: Vec<Epoch>,
-    /// The saved cluster configuration.
-    pub state: Option<StateReference>,
-    /// The parent's [`Commit::catalog`], so that readers need not fetch older commits to choose a backup.
-    pub earlier: Vec<CatalogEntry>,
+    /// The newest prune commit before this one.
+    pub previous_prune: Option<ParentReference>,
+    /// What the commit does.
+    pub kind: CommitKind,
+    /// Cluster time at which it was written.
+    pub time: Timestamp,
+    /// The contents of the repository after it.
+    pub manifest: ManifestReference,
 }
 
-/// Summary of a backup, repeated in every later commit.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct CatalogEntry {
-    /// Backup number.
-    pub epoch: Epoch,
-    /// Backup set.
-    pub set: SetId,
-    /// Policy name.
-    pub policy: String,
-    /// Total size of its upload objects in bytes.
-    pub bytes_uploaded: u64,
+/// What a commit does.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum CommitKind {
+    /// Adds a backup. It may also expire backups and merge runs.
+    Backup,
+    /// Holds, releases or deletes backups.
+    Catalog,
+    /// Removes unused rows and moves blocks. No backup was running (rule P27).
+    Prune,
+    /// Starts a new generation (rule P21).
+    Adopt,
 }
 
-/// Reference to the previous commit.
+/// Reference to an earlier commit.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ParentReference {
     /// Position in the chain.
@@ -87,41 +66,8 @@ pub struct ParentReference {
     pub hash: [u8; 32],
 }
 
-/// A root of a backup set.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct RootRecord {
-    /// The directory or file.
-    pub lin: Lin,
-    /// Absolute path in the source snapshot.
-    pub path: Bytes,
-}
-
-/// Amounts that a backup added to the repository.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct CommitTotals {
-    /// Number of upload objects.
-    pub objects: u64,
-    /// Total size of the upload objects, in bytes.
-    pub bytes_uploaded: u64,
-    /// Uncompressed size of their blocks, in bytes.
-    pub bytes_plain: u64,
-    /// Rows by table, in the order of [`crate::Table::ALL`].
-    pub rows: [u64; 5],
-}
-
-/// Reference to a saved cluster configuration.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct StateReference {
-    /// The object's writer.
-    pub writer: Writer,
-    /// Object size in bytes.
-    pub size: u64,
-    /// BLAKE3 of the sealed object.
-    pub hash: [u8; 32],
-}
-
 impl ParentReference {
-    /// Returns the parent's name.
+    /// Returns the commit's name.
     #[must_use]
     pub const fn name(&self) -> Name {
         Name::Commit { number: self.number, writer: self.writer }
@@ -133,20 +79,6 @@ impl Commit {
     #[must_use]
     pub const fn name(&self) -> Name {
         Name::Commit { number: self.number, writer: self.writer }
-    }
-
-    /// Returns the backup number.
-    #[must_use]
-    pub const fn epoch(&self) -> Epoch {
-        self.writer.epoch
-    }
-
-    /// Returns all non-voided backups up to and including this one, oldest first.
-    #[must_use]
-    pub fn catalog(&self) -> Vec<CatalogEntry> {
-        let (policy, bytes_uploaded) = (self.policy.clone(), self.totals.bytes_uploaded);
-        let own = CatalogEntry { epoch: self.epoch(), set: self.set, policy, bytes_uploaded };
-        self.earlier.iter().cloned().chain([own]).filter(|entry| !self.voids.contains(&entry.epoch)).collect()
     }
 
     /// Reads whichever copy of a commit is intact. Also returns the reference for its child.

@@ -1,4 +1,4 @@
-//! The envelope of commits and states, which are encrypted in one piece under the metadata key.
+//! The envelope of commits, manifests and states, which are encrypted in one piece under the metadata key.
 //!
 //! | bytes | field |
 //! | --- | --- |
@@ -21,7 +21,7 @@ use crate::keys::{Sealer, WriterKeys, derive};
 
 const HEADER_LENGTH: usize = 1 + 7 + 16 + 16 + 4;
 const NONCE: [u8; 12] = [0; 12];
-/// Maximum plaintext size, ample for a commit that lists tens of thousands of runs.
+/// Maximum plaintext size, ample for a manifest that lists 150,000 backups.
 const LENGTH_MAX: usize = 64 << 20;
 
 /// Envelope parameters for one type of object.

@@ -5,7 +5,7 @@ use bytes::Bytes;
 use runtime::Seed;
 use types::RepositoryId;
 
-use crate::metadata::commit::StateReference;
+use crate::metadata::manifest::StateReference;
 use crate::metadata::sealed::Kind;
 use crate::names::{Name, Writer};
 use crate::{RepoError, WriterKeys};

@@ -29,6 +29,8 @@ pub const OBJECTS_PREFIX: &str = site::DATA_PREFIX;
 pub const TABLES_PREFIX: &str = "tables/";
 /// Prefix of commits.
 pub const COMMITS_PREFIX: &str = "commits/";
+/// Prefix of manifests.
+pub const MANIFESTS_PREFIX: &str = "manifests/";
 /// Prefix of saved cluster configurations.
 pub const STATE_PREFIX: &str = "state/";
 /// Prefix of the second copy of every object that is not an upload object.
@@ -138,9 +140,23 @@ pub enum Name {
     },
     /// `state/<writer>`
     State(Writer),
+    /// `manifests/<writer>`
+    Manifest(Writer),
 }
 
 impl Name {
+    /// Returns the writer of an object that a job or a prune wrote.
+    pub(crate) const fn writer(&self) -> Option<Writer> {
+        match *self {
+            Self::Bootstrap | Self::Keys { .. } | Self::Owner { .. } => None,
+            Self::Object(writer)
+            | Self::Run { writer, .. }
+            | Self::Commit { writer, .. }
+            | Self::State(writer)
+            | Self::Manifest(writer) => Some(writer),
+        }
+    }
+
     /// Parses the name of a primary or mirror copy; `None` for a foreign name.
     pub(crate) fn of_copy(text: &str) -> Option<Self> {
         match text.strip_prefix(MIRROR_PREFIX) {
@@ -166,6 +182,7 @@ impl fmt::Display for Name {
                 write!(f, "{COMMITS_PREFIX}{:016x}-{:016x}-{writer}", !writer.generation.0, !number)
             }
             Self::State(writer) => write!(f, "{STATE_PREFIX}{writer}"),
+            Self::Manifest(writer) => write!(f, "{MANIFESTS_PREFIX}{writer}"),
         }
     }
 }
@@ -201,6 +218,7 @@ fn parse(text: &str) -> Option<Name> {
         "tables" => parse_run(rest),
         "commits" => parse_commit(rest),
         "state" => rest.parse().ok().map(Name::State),
+        "manifests" => rest.parse().ok().map(Name::Manifest),
         _ => None,
     }
 }

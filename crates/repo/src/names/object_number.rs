@@ -7,6 +7,8 @@ use types::Epoch;
 
 /// Width of the ordinal in an [`ObjectNumber`], which limits the objects per epoch.
 const ORDINAL_BITS: u32 = 24;
+/// Ordinals from this one on belong to repacked objects, so that a prune needs no epoch of its own.
+const FIRST_REPACKED: u64 = 1 << (ORDINAL_BITS - 1);
 
 /// Identifies an upload object by its epoch and its position among that epoch's sorted object names.
 ///
@@ -19,12 +21,18 @@ impl ObjectNumber {
     /// In a footer, the object itself.
     pub const OWN: Self = Self(0);
 
-    /// Combines an epoch and an ordinal. Returns `None` for epoch 0, or beyond 2²⁴ objects or 2⁴⁰ epochs.
+    /// Combines an epoch and an ordinal. Returns `None` for epoch 0, or beyond 2²³ objects or 2⁴⁰ epochs.
     #[must_use]
     pub fn new(epoch: Epoch, ordinal: usize) -> Option<Self> {
-        let ordinal = u64::try_from(ordinal).ok().filter(|ordinal| ordinal >> ORDINAL_BITS == 0)?;
+        let ordinal = u64::try_from(ordinal).ok().filter(|ordinal| *ordinal < FIRST_REPACKED)?;
         let high = epoch.0.checked_mul(1 << ORDINAL_BITS)?;
         (epoch.0 > 0).then_some(Self(high | ordinal))
+    }
+
+    /// Returns the number of the object repacked after this one, when `epoch` is the last epoch assigned.
+    pub(crate) fn next_repacked(self, epoch: Epoch) -> Option<Self> {
+        let next = Self((Self::new(epoch, 0)?.0 | FIRST_REPACKED).max(self.0.checked_add(1)?));
+        (next.epoch() == epoch).then_some(next)
     }
 
     /// Returns the object's epoch, or zero for a local number.

@@ -2,6 +2,7 @@
 
 use types::RepositoryId;
 
+use super::Excerpt;
 use super::slot::{OpenedSlot, SlotContext};
 use crate::keys::{PrivateKey, Secret, WrappedKey, unwrap_object_key};
 use crate::names::{Name, Writer};
@@ -14,6 +15,8 @@ pub struct ObjectKey {
     name: String,
     key: Secret,
     context: SlotContext,
+    /// For excerpts, which are encrypted under the keys of other objects.
+    private: PrivateKey,
 }
 
 impl ObjectKey {
@@ -35,7 +38,7 @@ impl ObjectKey {
         let name = Name::Object(*writer).to_string();
         let context = key_context(repository, &salt, &name);
         match unwrap_object_key(private, &context, wrapped) {
-            Ok(key) => Ok(Self { name, key, context: SlotContext { repository, salt } }),
+            Ok(key) => Ok(Self { name, key, context: SlotContext { repository, salt }, private: private.clone() }),
             Err(_) => Err(RepoError::damaged(name, "cannot unwrap the object key")),
         }
     }
@@ -45,7 +48,11 @@ impl ObjectKey {
     /// # Errors
     /// [`RepoError::Damaged`] if the slot is corrupt.
     pub fn open(&self, slot: u32, sealed: &[u8]) -> Result<OpenedSlot, RepoError> {
-        self.context.open(&self.key, slot, sealed).map_err(|reason| RepoError::damaged(&self.name, reason))
+        let opened = match Excerpt::decode(sealed) {
+            Some(excerpt) => excerpt.open(self.context.repository, &self.private),
+            None => self.context.open(&self.key, slot, sealed),
+        };
+        opened.map_err(|reason| RepoError::damaged(&self.name, reason))
     }
 
     /// Extracts a block from an opened slot and verifies its digest.

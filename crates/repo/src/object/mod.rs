@@ -9,6 +9,7 @@
 //! `FORMAT.md` specifies the layout.
 
 pub(crate) mod directory;
+mod excerpt;
 pub(crate) mod footer;
 mod key;
 mod parts;
@@ -26,6 +27,7 @@ pub use trailer::{STRIPE_LENGTH, Trailer};
 pub use writer::{ObjectOptions, ObjectWriter, SealedObject};
 
 pub(crate) use directory::Directory;
+pub(crate) use excerpt::Excerpt;
 pub(crate) use footer::FooterCursor;
 
 /// Upload object format version.

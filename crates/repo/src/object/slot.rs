@@ -28,7 +28,7 @@ impl SlotCodec {
         }
     }
 
-    const fn from_code(code: u8) -> Option<Self> {
+    pub(super) const fn from_code(code: u8) -> Option<Self> {
         match code {
             0 => Some(Self::Plain),
             1 => Some(Self::Zstd),
@@ -84,13 +84,7 @@ impl SlotContext {
         let context = self.associated_data(slot, codec, payload_length, opened_length);
         let opened = Sealer::new(key).open(nonce, &context, &mut payload);
         opened.map_err(|_| "slot authentication failed (modified or moved data)")?;
-        let length = usize::try_from(opened_length).ok().filter(|length| *length <= SLOT_LENGTH_MAX);
-        let length = length.ok_or("slot is larger than the format allows")?;
-        let bytes = match codec {
-            SlotCodec::Plain => payload,
-            SlotCodec::Zstd => zstd::bulk::decompress(&payload, length).map_err(|_| "slot decompression failed")?,
-        };
-        if bytes.len() == length { Ok(OpenedSlot { bytes: bytes.into() }) } else { Err("slot length mismatch") }
+        OpenedSlot::decode(codec, payload, opened_length)
     }
 }
 
@@ -101,6 +95,21 @@ pub struct OpenedSlot {
 }
 
 impl OpenedSlot {
+    pub(super) fn of_plain(payload: Vec<u8>) -> Self {
+        Self { bytes: payload.into() }
+    }
+
+    /// Decompresses a decrypted payload.
+    pub(super) fn decode(codec: SlotCodec, payload: Vec<u8>, opened_length: u32) -> Result<Self, &'static str> {
+        let length = usize::try_from(opened_length).ok().filter(|length| *length <= SLOT_LENGTH_MAX);
+        let length = length.ok_or("slot is larger than the format allows")?;
+        let bytes = match codec {
+            SlotCodec::Plain => payload,
+            SlotCodec::Zstd => zstd::bulk::decompress(&payload, length).map_err(|_| "slot decompression failed")?,
+        };
+        if bytes.len() == length { Ok(Self::of_plain(bytes)) } else { Err("slot length mismatch") }
+    }
+
     /// Returns a member's plaintext after verifying its digest (invariant 3). The error describes the damage.
     pub(crate) fn member(
         &self,

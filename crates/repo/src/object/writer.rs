@@ -6,7 +6,7 @@ use bytes::Bytes;
 use runtime::Seed;
 use types::{Digest, RepositoryId};
 
-use super::OBJECT_VERSION;
+use super::{Excerpt, OBJECT_VERSION};
 use super::directory::{Directory, SlotPlace};
 use super::footer::{FooterKey, PageWriter};
 use super::key::key_context;
@@ -211,6 +211,19 @@ impl ObjectWriter {
         Ok((member.digest, self.record_member(member, number, offset, length)))
     }
 
+    /// Adds a slot copied from another object. Returns the new location of each of its members.
+    pub(crate) fn add_excerpt(&mut self, excerpt: &Excerpt, members: &[(Location, KeyedDigest)]) -> Vec<Location> {
+        let number = self.reserve();
+        self.place(number, &excerpt.encode());
+        let record = |(old, digest): &(Location, KeyedDigest)| {
+            // The stored bytes are unknown, so the member gets a key that equals no other.
+            let stored = *blake3::hash(&[number.to_be_bytes(), old.offset.to_be_bytes()].concat()).as_bytes();
+            let member = MemberKey { digest: *digest, plain_length: old.plain_length, stored, codec: old.codec };
+            self.record_member(member, number, old.offset, old.stored_length)
+        };
+        members.iter().map(record).collect()
+    }
+
     fn member_key(&self, identity: BlockIdentity, codec: MemberCodec) -> MemberKey {
         let BlockIdentity { digest, plain_length, stored } = identity;
         MemberKey { digest: self.keys.keyed(&digest), plain_length, stored, codec }
@@ -334,10 +347,14 @@ impl ObjectWriter {
     fn seal(&mut self, number: u32, codec: SlotCodec, text: Vec<u8>, opened_length: u32) {
         let context = SlotContext { repository: self.repository, salt: self.salt };
         let sealed = context.seal(&self.key, number, codec, text, opened_length);
+        self.place(number, &sealed);
+    }
+
+    fn place(&mut self, number: u32, sealed: &[u8]) {
         let range = self.slots.get_mut(number as usize).expect("the slot was reserved");
         range.offset = self.body.len() as u64;
         range.length = u32::try_from(sealed.len()).expect("a slot is at most 8 MiB");
-        self.body.extend_from_slice(&sealed);
+        self.body.extend_from_slice(sealed);
     }
 
     /// Appends a member to the bundle for its codec, sealing a full one first. Returns slot and offset.

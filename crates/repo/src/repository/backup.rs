@@ -1,6 +1,6 @@
 //! Reading the rows and blocks of one backup.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::fmt;
 use std::ops::Range;
 use std::sync::Arc;
@@ -11,17 +11,16 @@ use types::{Epoch, FileKind, Lin, Name, SetId};
 
 use super::rebuild::LocalRuns;
 use super::stream::{RowStream, Visibility};
-use super::{BackupInfo, Listed, LostBackup, Repository, Shared};
-use crate::RepoError;
+use super::{Listed, LostBackup, Repository, Shared};
 use crate::error::unless_damaged;
 use crate::merge::{RowMerge, RowSource};
-use crate::metadata::commit::Commit;
 use crate::object::{ObjectKey, OpenedSlot};
 use crate::requests::{REQUESTS_MAX, try_all};
 use crate::rows::{
     EntryRecord, EntryRow, ExtentRow, InodeRow, KeyedDigest, Location, ObjectNumber, ObjectRow, Row, Table, Version,
 };
-use crate::run::{GroupCache, RunCursor, RunReader, RunReference};
+use crate::run::{RunCursor, RunReader, RunReference};
+use crate::{BackupInfo, RepoError};
 
 /// Capacity of the object row and key cache. A restore reads objects mostly in order.
 const OBJECTS_MAX: usize = 4096;
@@ -41,7 +40,6 @@ pub(crate) struct RunSet {
     /// Rebuilt runs, which are read from local disk.
     local: Option<Arc<LocalRuns>>,
     readers: Mutex<BTreeMap<RunKey, ReaderSlot>>,
-    groups: Arc<GroupCache>,
     objects: Mutex<BTreeMap<ObjectNumber, CachedObject>>,
 }
 
@@ -57,7 +55,7 @@ struct CachedObject {
 
 impl RunSet {
     pub(crate) fn new(runs: Vec<RunReference>, local: Option<Arc<LocalRuns>>) -> Self {
-        Self { runs, local, readers: Mutex::default(), groups: Arc::default(), objects: Mutex::default() }
+        Self { runs, local, readers: Mutex::default(), objects: Mutex::default() }
     }
 
     /// Returns the reader for a run, opening it on first use.
@@ -77,14 +75,13 @@ impl RunSet {
     }
 
     /// Merges the rows of a table that match a key prefix.
-    async fn merge<R: Row>(&self, shared: &Shared, key: &[u64], access: Access) -> Result<RowMerge<R>, RepoError> {
+    pub(crate) async fn merge<R: Row>(&self, shared: &Shared, key: &[u64], access: Access) -> Result<RowMerge<R>, RepoError> {
         self.merge_filtered(shared, key, access, |_| true).await
     }
 
-    /// Looks up an upload object's row. At level 0, only its own epoch's runs can contain it.
-    async fn object(&self, shared: &Shared, number: ObjectNumber) -> Result<Option<ObjectRow>, RepoError> {
-        let may_contain = |run: &RunReference| run.level > 0 || run.writer.epoch == number.epoch();
-        self.merge_filtered(shared, &[number.0], Access::Lookup, may_contain).await?.next().await
+    /// Looks up an upload object's row.
+    pub(crate) async fn object(&self, shared: &Shared, number: ObjectNumber) -> Result<Option<ObjectRow>, RepoError> {
+        self.merge(shared, &[number.0], Access::Lookup).await?.next().await
     }
 
     /// Like [`Self::merge`], restricted to the runs that `may_contain` accepts.
@@ -95,8 +92,8 @@ impl RunSet {
         access: Access,
         may_contain: impl Fn(&RunReference) -> bool,
     ) -> Result<RowMerge<R>, RepoError> {
-        let cache = matches!(access, Access::Lookup).then(|| Arc::clone(&self.groups));
-        let runs = self.runs.iter().filter(|run| run.table == R::TABLE && may_contain(run));
+        let cache = matches!(access, Access::Lookup).then(|| Arc::clone(&shared.groups));
+        let runs = self.runs.iter().filter(|run| run.table == R::TABLE && run.may_contain(key) && may_contain(run));
         let readers = try_all(runs.map(|run| self.reader(shared, run)).collect()).await?;
         let sources =
             readers.into_iter().map(|reader| RowSource::Run(RunCursor::new(reader, key, cache.clone()))).collect();
@@ -119,32 +116,20 @@ impl Repository<Listed> {
     /// # Errors
     /// [`RepoError::NoBackup`] or [`RepoError::LostBackup`].
     pub fn at(&self, set: SetId, epoch: Epoch) -> Result<Backup, RepoError> {
-        let found = self.backups().iter().find(|backup| backup.set == set && backup.epoch == epoch);
-        let (Some(info), Some(head)) = (found, &self.state.head) else {
+        let Some(info) = self.backups().iter().find(|backup| backup.set == set && backup.epoch == epoch) else {
             let lost = self.lost().iter().find(|lost| lost.epoch == epoch);
             return Err(lost.map_or(RepoError::NoBackup { epoch, set }, LostBackup::error));
         };
-        let voids = head.commit.voids.as_slice().into();
+        let (manifest, local) = (self.manifest(), self.state.local.clone());
+        // Runs with only later epochs or other sets are never opened, so damage to them cannot affect this backup.
+        let runs = local.as_ref().map_or(&manifest.runs, |local| &local.runs);
+        let runs = runs.iter().filter(|run| run.is_needed_by(set, epoch)).copied().collect();
         Ok(Backup {
             shared: Arc::clone(&self.shared),
-            runs: Arc::new(RunSet::new(self.runs_of(&head.commit, set, epoch), self.state.local.clone())),
+            runs: Arc::new(RunSet::new(runs, local)),
             info: Arc::new(info.clone()),
-            visibility: Visibility { set, epoch, voids },
+            visibility: Visibility { set, epoch, voids: manifest.voids.as_slice().into() },
         })
-    }
-
-    /// Returns the runs that may contain rows of a backup. Runs of later epochs and other sets are never opened, so
-    /// damage to them cannot affect it.
-    fn runs_of(&self, head: &Commit, set: SetId, epoch: Epoch) -> Vec<RunReference> {
-        let foreign: BTreeSet<Epoch> =
-            head.catalog().iter().filter(|other| other.set != set).map(|other| other.epoch).collect();
-        let is_by_set = |table| matches!(table, Table::Inodes | Table::Entries | Table::Extents);
-        let may_contain = |run: &&RunReference| {
-            let written = run.writer.epoch;
-            run.level > 0 || (written <= epoch && !(is_by_set(run.table) && foreign.contains(&written)))
-        };
-        let runs = self.state.local.as_ref().map_or(&head.runs, |local| &local.runs);
-        runs.iter().filter(may_contain).copied().collect()
     }
 }
 
@@ -160,17 +145,10 @@ impl Backup {
     /// # Errors
     /// A site request failed. A damaged run fails only the reads that need it.
     pub async fn prefetch(&self) -> Result<(), RepoError> {
-        let runs = self.runs.references();
-        let with_data: BTreeSet<_> =
-            runs.iter().filter(|run| run.table == Table::Extents).map(|run| run.writer.epoch).collect();
-        let is_needed = |run: &&RunReference| match run.table {
-            Table::Inodes | Table::Entries | Table::Extents => true,
-            // In a long history these would add round trips for backups whose data may not be wanted.
-            Table::Objects => with_data.len() <= REQUESTS_MAX && with_data.contains(&run.writer.epoch),
-            Table::Blocks => false,
-        };
+        let runs = self.runs.references().iter().filter(|run| run.table != Table::Blocks);
+        // Only very large tables have more runs than that, and a lookup needs few of those.
         let open = |run| async move { unless_damaged(self.runs.reader(&self.shared, run).await) };
-        try_all(runs.iter().filter(is_needed).map(open).collect()).await.map(drop)
+        try_all(runs.take(REQUESTS_MAX).map(open).collect()).await.map(drop)
     }
 
     /// Scans all inodes in LIN order.

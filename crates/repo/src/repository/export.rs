@@ -24,7 +24,7 @@ impl Repository<Listed> {
             &mut text,
             format_args!("SET disabled_optimizers = 'filter_pushdown,join_filter_pushdown,statistics_propagation';"),
         );
-        let Some(head) = self.head() else { return text };
+        let Some(head) = self.head_state().map(|head| &head.manifest) else { return text };
         for run in &head.runs {
             let key = BASE64_STANDARD.encode(run.key(self.keys()).expose());
             line(&mut text, format_args!("PRAGMA add_parquet_key({}, '{key}');", quoted(&key_name(run))));

@@ -1,11 +1,11 @@
-//! The read path: open a repository, list its commits, then read one backup. A type state enforces that order.
+//! The read path: open a repository, read its head, then read one backup. A type state enforces that order.
 //!
 //! This module also covers repository creation, pre-backup verification ([`preflight`]), rebuilding damaged runs
 //! ([`rebuild`]) and SQL export ([`export`]).
 
 pub(crate) mod backup;
 mod export;
-mod list;
+pub(crate) mod list;
 mod newest;
 mod open;
 mod preflight;
@@ -14,7 +14,7 @@ mod stream;
 pub(crate) mod verify;
 
 pub use backup::Backup;
-pub use list::{BackupInfo, Listed, LostBackup};
+pub use list::{Listed, LostBackup};
 pub use newest::newest_commit;
 pub use open::{NewRepository, Opened, Unlock};
 pub use preflight::Preflight;
@@ -27,6 +27,7 @@ use site::Site;
 use types::RepositoryId;
 
 use crate::mirror::{Damage, DamageLog};
+use crate::run::GroupCache;
 use crate::{PrivateKey, WriterKeys};
 
 /// A repository at a site. `S` is its state: [`Opened`] or [`Listed`].
@@ -43,7 +44,9 @@ pub(crate) struct Shared {
     pub(crate) id: RepositoryId,
     pub(crate) keys: WriterKeys,
     pub(crate) private: Option<PrivateKey>,
-    damage: DamageLog,
+    pub(crate) damage: DamageLog,
+    /// Shared by all backups, so that memory does not grow with the number that are open.
+    groups: Arc<GroupCache>,
 }
 
 impl<S> Repository<S> {

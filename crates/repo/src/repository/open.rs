@@ -93,16 +93,21 @@ impl Repository<Opened> {
         Ok(repository)
     }
 
-    /// Opens a repository and reads only its newest commits: two round trips with a kit. Choose a backup from the
-    /// [catalog](crate::Commit::catalog) of the head and pass it to [`Repository::load`].
+    /// Opens a repository and reads its head, concurrently if `unlock` is a kit.
     ///
     /// # Errors
     /// Same as [`Repository::open`] and [`Repository::list`].
     pub async fn open_head(site: &Site, unlock: Unlock) -> Result<Repository<Listed>, RepoError> {
-        let Unlock::Kit(kit) = unlock else { return Self::open(site, unlock).await?.list_recent().await };
+        let Unlock::Kit(kit) = unlock else { return Self::open(site, unlock).await?.list().await };
         let repository = Self::with_kit(site, kit);
         let verified = async { Headers::fetch(site).await?.verify(&repository.shared).await };
-        Ok(futures::try_join!(verified, repository.clone().list_recent())?.1)
+        Ok(futures::try_join!(verified, repository.clone().list())?.1)
+    }
+
+    /// Opens a repository with a node's keys, which the caller knows to be the right ones. Sends no request.
+    #[must_use]
+    pub fn with_keys(site: &Site, id: RepositoryId, keys: &WriterKeys) -> Self {
+        Self::new(site, id, keys.clone(), None)
     }
 
     fn with_kit(site: &Site, kit: RecoveryKit) -> Self {
@@ -111,7 +116,7 @@ impl Repository<Opened> {
     }
 
     pub(super) fn new(site: &Site, id: RepositoryId, keys: WriterKeys, private: Option<PrivateKey>) -> Self {
-        let shared = Shared { site: site.clone(), id, keys, private, damage: DamageLog::default() };
+        let shared = Shared { site: site.clone(), id, keys, private, damage: DamageLog::default(), groups: Arc::default() };
         Self { shared: Arc::new(shared), state: Opened }
     }
 

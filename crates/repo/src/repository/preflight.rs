@@ -4,7 +4,7 @@
 //! compared with listings, which finds missing and truncated objects at one request per thousand. A bounded random
 //! sample of the runs is hashed as well. Finding flipped bits in everything else is left to [`Repository::check`].
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use futures::TryStreamExt;
 use site::Site;
@@ -18,7 +18,7 @@ use crate::mirror::{self, Damage};
 use crate::names::{COMMITS_PREFIX, Name, OBJECTS_PREFIX, STATE_PREFIX, TABLES_PREFIX};
 use crate::requests::try_all;
 use crate::rows::ObjectRow;
-use crate::{RepoError, RunReference, Table, WriterKeys, requests};
+use crate::{Head, RepoError, RunReference, Table, WriterKeys, requests};
 
 /// Maximum number of runs in the sample.
 const SAMPLE_RUNS: usize = 32;
@@ -65,18 +65,25 @@ impl Preflight {
     async fn history(shared: &Shared, verifier: Verifier<'_>, head: &str, set: SetId) -> Result<Self, RepoError> {
         let site = &shared.site;
         let list = |prefix| async move { Ok(mirror::list(site, prefix).await?) };
-        let (commit, commits, tables, states, stored) = futures::try_join!(
+        let ((commit, reference), commits, tables, states, stored) = futures::try_join!(
             verifier.commit(head.to_owned()),
             list(COMMITS_PREFIX),
             list(TABLES_PREFIX),
             list(STATE_PREFIX),
-            stored_bytes(site)
+            stored_sizes(site)
         )?;
-        let catalog: BTreeMap<_, _> = commit.catalog().into_iter().map(|entry| (entry.epoch, entry)).collect();
+        let head = Head::of_commit(site, commit, reference, &shared.keys, &shared.damage).await?;
+        for manifest in head.manifests() {
+            verifier.hashed(manifest.name().to_string(), manifest.hash).await?;
+        }
+        let (manifest, oldest) = (&head.manifest, head.manifest.pruned.unwrap_or(0));
+        let catalog: BTreeMap<_, _> = manifest.backups.iter().map(|backup| (backup.epoch, backup)).collect();
         for (name, [primary, mirror]) in commits.into_iter().chain(states) {
             match name.parse() {
-                Ok(Name::Commit { writer, .. }) if !catalog.contains_key(&writer.epoch) => {
-                    verifier.unconfirmed_commit(&name).await
+                // A sweep may be deleting it.
+                Ok(Name::Commit { number, .. }) if number < oldest => {}
+                Ok(Name::Commit { number, .. }) if number > head.commit.number => {
+                    verifier.unconfirmed_commit(&name).await;
                 }
                 _ if primary == mirror => {}
                 Ok(Name::Commit { .. }) => drop(unless_damaged(verifier.commit(name).await)?),
@@ -87,9 +94,14 @@ impl Preflight {
             }
         }
 
-        let is_in_set = |run: &RunReference| catalog.get(&run.writer.epoch).is_none_or(|entry| entry.set == set);
+        let is_in_set = |run: &RunReference| match run.table {
+            Table::Blocks | Table::Objects if run.level == 0 => {
+                catalog.get(&run.writer.epoch).is_some_and(|backup| backup.set == set)
+            }
+            _ => run.is_needed_by(set, Epoch(u64::MAX)) && catalog.values().any(|backup| backup.set == set),
+        };
         let is_listed = |run: &RunReference| tables.get(&run.name().to_string()) == Some(&[Some(run.size); 2]);
-        let (listed, suspect): (Vec<_>, Vec<_>) = commit.runs.iter().copied().filter(is_in_set).partition(is_listed);
+        let (listed, suspect): (Vec<_>, Vec<_>) = manifest.runs.iter().copied().filter(is_in_set).partition(is_listed);
         let verify = |run: RunReference| async move {
             let intact = unless_damaged(verifier.hashed(run.name().to_string(), run.hash).await)?;
             // Restores find blocks through the extents.
@@ -101,51 +113,37 @@ impl Preflight {
             lost.push(verify(run).await?);
         }
 
-        let mut incomplete = Vec::new();
-        for entry in catalog.values().filter(|entry| entry.set == set) {
-            let bytes = stored.get(&entry.epoch).copied().unwrap_or(0);
-            // After a failover a backup has unreferenced objects, whose size could hide a loss.
-            if bytes != entry.bytes_uploaded
-                && unless_damaged(has_objects(shared, &commit.runs, entry.epoch).await)? != Some(true)
-            {
-                incomplete.push(entry.epoch);
-            }
-        }
+        let incomplete = unless_damaged(incomplete_epochs(shared, &manifest.runs, &stored).await)?.unwrap_or_default();
+        let is_in_set = |epoch: &Epoch| catalog.get(epoch).is_some_and(|backup| backup.set == set);
         Ok(Self {
             damage: Vec::new(),
             lost_runs: lost.into_iter().flatten().collect(),
-            incomplete,
+            incomplete: incomplete.into_iter().filter(is_in_set).collect(),
             backups: catalog.len(),
         })
     }
 }
 
-/// Returns the total size of each backup's upload objects at the site.
-async fn stored_bytes(site: &Site) -> Result<BTreeMap<Epoch, u64>, RepoError> {
-    let mut totals = BTreeMap::new();
-    let mut objects = requests::list_all(site, OBJECTS_PREFIX.into(), site.page_max());
-    while let Some(object) = objects.try_next().await? {
-        if let Ok(Name::Object(writer)) = object.name.parse() {
-            *totals.entry(writer.epoch).or_default() += object.size;
-        }
-    }
-    Ok(totals)
+/// Returns the size of each upload object at the site.
+async fn stored_sizes(site: &Site) -> Result<BTreeMap<String, u64>, RepoError> {
+    let objects = requests::list_all(site, OBJECTS_PREFIX.into(), site.page_max());
+    Ok(objects.map_ok(|object| (object.name, object.size)).try_collect().await?)
 }
 
-/// Returns whether every object in a backup's `objects` table exists with the recorded size.
-async fn has_objects(shared: &Shared, runs: &[RunReference], epoch: Epoch) -> Result<bool, RepoError> {
-    let runs: Vec<_> = runs.iter().filter(|run| run.writer.epoch == epoch).copied().collect();
-    let Some(run) = runs.first() else { return Ok(true) };
-    let prefix = format!("{OBJECTS_PREFIX}{:016x}-{:016x}-", run.writer.generation.0, epoch.0);
-    let objects = requests::list_all(&shared.site, prefix, shared.site.page_max());
-    let sizes: BTreeMap<_, _> = objects.map_ok(|object| (object.name, object.size)).try_collect().await?;
-    let mut rows = RunSet::new(runs, None).merge_filtered::<ObjectRow>(shared, &[], Access::Scan, |_| true).await?;
+/// Returns the epochs with an object that does not exist with the recorded size.
+async fn incomplete_epochs(
+    shared: &Shared,
+    runs: &[RunReference],
+    stored: &BTreeMap<String, u64>,
+) -> Result<BTreeSet<Epoch>, RepoError> {
+    let mut epochs = BTreeSet::new();
+    let mut rows = RunSet::new(runs.to_vec(), None).merge::<ObjectRow>(shared, &[], Access::Scan).await?;
     while let Some(row) = rows.next().await? {
-        if sizes.get(&Name::Object(row.writer).to_string()) != Some(&row.size) {
-            return Ok(false);
+        if stored.get(&Name::Object(row.writer).to_string()) != Some(&row.size) {
+            epochs.insert(row.number.epoch());
         }
     }
-    Ok(true)
+    Ok(epochs)
 }
 
 /// Picks a pseudorandom sample. It changes only when the set gains a run, so a retry finds the same damage as the job

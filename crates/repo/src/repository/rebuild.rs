@@ -17,7 +17,6 @@ use site::{LIST_LIMIT_MAX, Site};
 use types::{Epoch, ErrorKind, NodeId, ObjectReport};
 
 use super::backup::{Access, RunSet};
-use super::list::Head;
 use super::verify::Verifier;
 use super::{Listed, Repository};
 use crate::coalesce::coalesce_into;
@@ -26,7 +25,7 @@ use crate::names::{Name, OBJECTS_PREFIX, Writer};
 use crate::object::ObjectReader;
 use crate::rows::{ObjectRow, Table};
 use crate::run::RunReference;
-use crate::{CoalesceContext, CoalesceOptions, Coalesced, RepoError, requests};
+use crate::{CoalesceContext, CoalesceOptions, Head, RepoError, requests};
 
 /// Options for [`Repository::rebuild`].
 #[derive(Clone, Debug)]
@@ -81,20 +80,16 @@ impl Repository<Listed> {
         }
         blocking(move || files.create_dirs(&dir)).await?;
         let site = Site::open(&format!("file://{}", options.dir.display()))?;
-        let mut local = LocalRuns { runs: head.commit.runs.clone(), site, names: BTreeSet::new() };
+        let mut local = LocalRuns { runs: head.manifest.runs.clone(), site, names: BTreeSet::new() };
         let mut results = Vec::new();
         let epochs: BTreeSet<Epoch> = damaged.iter().map(|run| run.writer.epoch).collect();
-        // Only recent commits have been read so far, and each backup's own commit counts its objects.
-        for entry in head.commit.catalog().into_iter().filter(|entry| epochs.contains(&entry.epoch)) {
-            unless_damaged(self.load(&entry).await)?;
-        }
         for epoch in epochs {
             let of_epoch = |run: &&RunReference| run.writer.epoch == epoch;
             let failure = match self.rebuild_one(&head, epoch, &damaged, &local.site, options).await {
                 Ok(rebuilt) => {
                     local.runs.retain(|run| run.level > 0 || !of_epoch(&run));
-                    local.names.extend(rebuilt.runs.iter().map(RunReference::name));
-                    local.runs.extend(rebuilt.runs);
+                    local.names.extend(rebuilt.iter().map(RunReference::name));
+                    local.runs.extend(rebuilt);
                     None
                 }
                 Err(error) if matches!(error.kind(), ErrorKind::Corrupt | ErrorKind::NotFound) => Some(error),
@@ -110,7 +105,7 @@ impl Repository<Listed> {
     /// Returns the runs that have no intact copy.
     async fn damaged_runs(&self, head: &Head) -> Result<Vec<RunReference>, RepoError> {
         let mut damaged = Vec::new();
-        for run in &head.commit.runs {
+        for run in &head.manifest.runs {
             let verified = Verifier::read_only(&self.shared).hashed(run.name().to_string(), run.hash).await;
             if unless_damaged(verified)?.is_none() {
                 damaged.push(*run);
@@ -126,16 +121,16 @@ impl Repository<Listed> {
         damaged: &[RunReference],
         to: &Site,
         options: &RebuildOptions,
-    ) -> Result<Coalesced, RepoError> {
-        let runs: Vec<_> = head.commit.runs.iter().filter(|run| run.writer.epoch == epoch).copied().collect();
-        let Some(writer) = runs.iter().map(|run| run.writer).max() else { return Ok(Coalesced::default()) };
-        let merged = runs.iter().find(|run| run.level > 0);
-        if let Some(run) = merged {
+    ) -> Result<Vec<RunReference>, RepoError> {
+        if let Some(run) = damaged.iter().find(|run| run.writer.epoch == epoch && run.level > 0) {
             return Err(RepoError::damaged(run.name(), "a run merged from several backups cannot be rebuilt"));
         }
-        let is_lost = damaged.iter().any(|run| run.table == Table::Objects && run.writer.epoch == epoch);
+        let all = &head.manifest.runs;
+        let runs: Vec<_> = all.iter().filter(|run| run.writer.epoch == epoch && run.level == 0).copied().collect();
+        let Some(writer) = runs.iter().map(|run| run.writer).max() else { return Ok(Vec::new()) };
+        let is_lost = damaged.iter().any(|run| lists_objects(run, epoch));
         let objects =
-            if is_lost { self.objects_from_listing(writer).await? } else { self.objects_from_table(&runs).await? };
+            if is_lost { self.objects_from_listing(writer).await? } else { self.objects_from_table(all, epoch).await? };
         self.verify_object_list(epoch, &objects, is_lost)?;
         let context = CoalesceContext {
             site: &self.shared.site,
@@ -146,11 +141,13 @@ impl Repository<Listed> {
             dir: &options.dir.join("merge"),
         };
         let writer = writer.with_sequence(writer.sequence + 1);
-        let rebuilt = coalesce_into(context, to, writer, &objects, CoalesceOptions::default()).await?;
+        let mut rebuilt = coalesce_into(context, to, writer, &objects, CoalesceOptions::default()).await?.runs;
+        // The backup's rows of the other tables have been merged since.
+        rebuilt.retain(|new| runs.iter().any(|run| run.table == new.table));
         for table in Table::ALL {
             let rows =
                 |of: &[RunReference]| of.iter().filter(|run| run.table == table).map(|run| run.rows).sum::<u64>();
-            if rows(&runs) != rows(&rebuilt.runs) {
+            if rows(&runs) != rows(&rebuilt) {
                 let reason = "rebuilt runs do not have the recorded row counts";
                 return Err(RepoError::damaged(head.commit.name(), reason));
             }
@@ -159,12 +156,12 @@ impl Repository<Listed> {
     }
 
     /// Returns a backup's objects according to its `objects` table.
-    async fn objects_from_table(&self, runs: &[RunReference]) -> Result<Vec<ObjectReport>, RepoError> {
+    async fn objects_from_table(&self, runs: &[RunReference], epoch: Epoch) -> Result<Vec<ObjectReport>, RepoError> {
         let runs = RunSet::new(runs.to_vec(), None);
-        let mut rows = runs.merge_filtered::<ObjectRow>(&self.shared, &[], Access::Scan, |_| true).await?;
+        let mut rows = runs.merge_filtered::<ObjectRow>(&self.shared, &[], Access::Scan, |run| lists_objects(run, epoch)).await?;
         let mut objects = Vec::new();
         while let Some(row) = rows.next().await? {
-            objects.push(report(row.writer, row.size, row.hash));
+            objects.extend((row.number.epoch() == epoch).then(|| report(row.writer, row.size, row.hash)));
         }
         Ok(objects)
     }
@@ -192,11 +189,16 @@ impl Repository<Listed> {
             Some(backup) => {
                 Err(RepoError::damaged(&backup.commit, "the backup's objects do not match the recorded count and size"))
             }
-            // The commit is lost or outside the chain, but the `objects` table is authoritative.
+            // The backup has expired, but the `objects` table is authoritative.
             None if !is_listed => Ok(()),
             None => Err(RepoError::damaged(OBJECTS_PREFIX, "cannot determine which objects belong to the backup")),
         }
     }
+}
+
+/// Returns whether a run may list objects of an epoch.
+fn lists_objects(run: &RunReference, epoch: Epoch) -> bool {
+    run.table == Table::Objects && (run.epochs.0..=run.epochs.1).contains(&epoch)
 }
 
 fn report(writer: Writer, size: u64, hash: [u8; 32]) -> ObjectReport {

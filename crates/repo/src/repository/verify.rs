@@ -11,7 +11,7 @@ use crate::error::{unless_damaged, verify_hash};
 use crate::mirror::{self, Copies};
 use crate::names::{KEYS_PREFIX, Name, OWNER_PREFIX, Writer};
 use crate::requests::try_all;
-use crate::{Bootstrap, Commit, KeyObject, OwnerObject, RepoError, SealedState};
+use crate::{Bootstrap, Commit, KeyObject, OwnerObject, ParentReference, RepoError, SealedState};
 
 /// Verifies objects and records failures in the repository's damage log.
 #[derive(Clone, Copy)]
@@ -66,9 +66,14 @@ impl<'a> Verifier<'a> {
         self.series(OWNER_PREFIX, "no owner object is intact", objects, decode).await
     }
 
-    pub(crate) async fn commit(self, name: String) -> Result<Commit, RepoError> {
+    pub(crate) async fn commit(self, name: String) -> Result<(Commit, ParentReference), RepoError> {
         let Shared { site, id, keys, .. } = self.shared;
-        self.verify(Copies::fetch(site, name).await, |name, bytes| Commit::open(name, *id, keys, bytes)).await
+        let decode = |name: &str, bytes: &Bytes| {
+            let commit = Commit::open(name, *id, keys, bytes)?;
+            let reference = commit.as_parent(bytes);
+            Ok((commit, reference))
+        };
+        self.verify(Copies::fetch(site, name).await, decode).await
     }
 
     /// Records a commit outside the chain if it does not authenticate. Its mirror may still be in flight, and nothing
@@ -84,7 +89,7 @@ impl<'a> Verifier<'a> {
         self.verify(copies, |_, bytes| SealedState::open(writer, *id, keys, bytes).map(drop)).await
     }
 
-    /// Verifies a run or a state against its BLAKE3.
+    /// Verifies a run, a manifest or a state against its BLAKE3.
     pub(crate) async fn hashed(self, name: String, hash: [u8; 32]) -> Result<(), RepoError> {
         self.verify(Copies::fetch(&self.shared.site, name).await, |name, bytes| verify_hash(name, bytes, hash)).await
     }

@@ -13,7 +13,7 @@ use crate::names::Name;
 use crate::rows::Row;
 
 /// Approximate cache capacity in bytes. Groups and rows vary too much in size for a limit on their number.
-const CACHED_LENGTH_MAX: usize = 256 << 20;
+const CACHED_LENGTH_MAX: usize = 64 << 20;
 
 /// LRU cache of decoded row groups, so that nearby lookups decode a group only once.
 #[derive(Default)]
@@ -36,6 +36,12 @@ struct CachedGroup {
     rows: Arc<dyn Any + Send + Sync>,
     length: usize,
     used: u64,
+}
+
+impl std::fmt::Debug for GroupCache {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "GroupCache({} bytes)", self.groups.lock().length)
+    }
 }
 
 impl GroupCache {
@@ -107,7 +113,8 @@ impl<R: Row> RunCursor<R> {
         if let Some(rows) = self.cache.as_ref().and_then(|cache| cache.get(id)) {
             return Ok(rows);
         }
-        let rows = Arc::new(Arc::clone(&self.reader).group(group).await?);
+        let last = self.groups.as_slice().last().copied().unwrap_or(group);
+        let rows = Arc::new(Arc::clone(&self.reader).group(group, last).await?);
         if let Some(cache) = &self.cache {
             cache.insert(id, &rows);
         }

@@ -5,6 +5,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use parquet::column::reader::{ColumnReader, ColumnReaderImpl, get_column_reader};
 use parquet::data_type::DataType;
 use parquet::errors::ParquetError;
@@ -34,6 +35,8 @@ use crate::rows::{Column, Columns, GROUP_LENGTH_MAX, Row, Table, schema_of};
 const SINGLE_READ_LENGTH_MAX: u64 = 2 << 20;
 /// Bytes first read from the end of a larger run; enough for most footers.
 const TAIL_LENGTH: u64 = 64 << 10;
+/// Bytes that a scan requests at once, so that small row groups do not cost a round trip each.
+const READ_AHEAD_LENGTH: u64 = 2 << 20;
 /// Maximum rows per row group, which bounds a reader's allocations.
 const GROUP_ROWS_MAX: usize = 1 << 20;
 
@@ -49,6 +52,8 @@ pub(crate) struct RunReader {
     modules: Modules,
     /// The verified contents of a small run; empty for a large one.
     contents: Bytes,
+    /// The last range read from a large run: the copy, the end offset and the bytes.
+    window: Mutex<(String, u64, Bytes)>,
     log: DamageLog,
 }
 
@@ -96,7 +101,8 @@ impl RunReader {
         if rows_of(&metadata) != Some(reference.rows) {
             return Err(RepoError::damaged(name, "row count does not match the commit"));
         }
-        Ok(Self { site: site.clone(), reference: *reference, name, metadata, modules, contents, log: log.clone() })
+        let (site, window, log) = (site.clone(), Mutex::default(), log.clone());
+        Ok(Self { site, reference: *reference, name, metadata, modules, contents, window, log })
     }
 
     pub(crate) const fn name(&self) -> Name {
@@ -116,12 +122,12 @@ impl RunReader {
         bounds.is_none_or(|bounds| bounds.iter().zip(key).all(|((min, max), number)| (min..=max).contains(&number)))
     }
 
-    /// Reads and decodes a row group.
-    pub(crate) async fn group<R: Row>(self: Arc<Self>, group: usize) -> Result<Vec<R>, RepoError> {
-        mirror::read_either(&self.name, &self.log, |copy| Arc::clone(&self).group_of_copy(copy, group)).await
+    /// Reads and decodes a row group. The request may extend to the end of group `last`.
+    pub(crate) async fn group<R: Row>(self: Arc<Self>, group: usize, last: usize) -> Result<Vec<R>, RepoError> {
+        mirror::read_either(&self.name, &self.log, |copy| Arc::clone(&self).group_of_copy(copy, group, last)).await
     }
 
-    async fn group_of_copy<R: Row>(self: Arc<Self>, copy: String, group: usize) -> Result<Vec<R>, RepoError> {
+    async fn group_of_copy<R: Row>(self: Arc<Self>, copy: String, group: usize, last: usize) -> Result<Vec<R>, RepoError> {
         let damaged = |reason| RepoError::damaged(&self.name, reason);
         if R::TABLE != self.reference.table {
             return Err(damaged("run belongs to another table"));
@@ -129,12 +135,25 @@ impl RunReader {
         let metadata = self.metadata.row_groups().get(group).ok_or_else(|| damaged("row group is missing"))?;
         let range = range_of(metadata).ok_or_else(|| damaged("row group is out of bounds"))?;
         let bytes = match slice_of_tail(&self.contents, self.reference.size, &range) {
-            Some(bytes) => Ok(bytes),
-            None => self.site.get_range(&copy, range.clone()).await,
+            Some(bytes) => bytes,
+            None => self.fetch(copy, &range, last).await?,
         };
-        let bytes = bytes.map_err(|error| RepoError::missing(error, "a commit"))?;
         let reader = Arc::clone(&self);
         blocking(move || reader.decode(group, range.start, &bytes)).await.map_err(damaged)
+    }
+
+    /// Returns bytes that start with `range`.
+    async fn fetch(&self, copy: String, range: &Range<u64>, last: usize) -> Result<Bytes, RepoError> {
+        let (cached, end, bytes) = self.window.lock().clone();
+        if let Some(bytes) = slice_of_tail(&bytes, end, range).filter(|_| cached == copy) {
+            return Ok(bytes);
+        }
+        let wanted = self.metadata.row_groups().get(last).and_then(range_of).map_or(0, |last| last.end);
+        let end = wanted.min(range.start.saturating_add(READ_AHEAD_LENGTH)).max(range.end);
+        let bytes = self.site.get_range(&copy, range.start..end).await;
+        let bytes = bytes.map_err(|error| RepoError::missing(error, "a commit"))?;
+        *self.window.lock() = if end > range.end { (copy, end, bytes.clone()) } else { Default::default() };
+        Ok(bytes)
     }
 
     fn decode<R: Row>(&self, group: usize, start: u64, bytes: &Bytes) -> Result<Vec<R>, &'static str> {

@@ -1,12 +1,13 @@
 //! References to runs.
 
 use serde::{Deserialize, Serialize};
+use types::{Epoch, SetId};
 
 use crate::keys::{Secret, WriterKeys, derive};
 use crate::names::{Name, Writer};
 use crate::rows::Table;
 
-/// A commit's record of a run.
+/// A manifest's record of a run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RunReference {
     /// The table that the run belongs to.
@@ -23,6 +24,10 @@ pub struct RunReference {
     pub salt: [u8; 16],
     /// Number of rows.
     pub rows: u64,
+    /// The leading integer columns of its first and last key, padded with zeros.
+    pub keys: ([u64; 3], [u64; 3]),
+    /// The smallest and largest epoch of its rows.
+    pub epochs: (Epoch, Epoch),
 }
 
 impl RunReference {
@@ -30,6 +35,19 @@ impl RunReference {
     #[must_use]
     pub const fn name(&self) -> Name {
         Name::Run { table: self.table, level: self.level, writer: self.writer }
+    }
+
+    /// Returns whether the run's key range includes a key that starts with these integer columns.
+    #[must_use]
+    pub fn may_contain(&self, prefix: &[u64]) -> bool {
+        let (first, last) = &self.keys;
+        first.iter().take(prefix.len()).le(prefix) && last.iter().take(prefix.len()).ge(prefix)
+    }
+
+    /// Returns whether the run may contain rows of a backup. Blocks and objects are shared by all backups.
+    #[must_use]
+    pub fn is_needed_by(&self, set: SetId, epoch: Epoch) -> bool {
+        matches!(self.table, Table::Blocks | Table::Objects) || (self.epochs.0 <= epoch && self.may_contain(&[set.0]))
     }
 
     /// Derives the AES-256 key of the Parquet file from the metadata key and the run's name and salt. DuckDB and Arrow

@@ -11,6 +11,7 @@ use parquet::file::properties::{EnabledStatistics, WriterProperties, WriterVersi
 use parquet::file::writer::{SerializedColumnWriter, SerializedFileWriter};
 use parquet::schema::parser::parse_message_type;
 use runtime::{Seed, blocking};
+use types::Epoch;
 
 use super::RunReference;
 use crate::RepoError;
@@ -34,7 +35,7 @@ pub struct RunOptions {
 
 impl Default for RunOptions {
     fn default() -> Self {
-        Self { rows_per_group: 64 << 10, length: 64 << 20 }
+        Self { rows_per_group: 8 << 10, length: 64 << 20 }
     }
 }
 
@@ -110,7 +111,7 @@ impl<'a, R: Row> RunWriter<'a, R> {
         let name = file.reference.name();
         let written = blocking(move || {
             write_group(&mut file.parquet, &rows)?;
-            file.reference.rows += rows.len() as u64;
+            rows.iter().for_each(|row| count(&mut file.reference, row));
             Ok::<_, ParquetError>(file)
         });
         self.file = Some(written.await.map_err(|_| encoding_error(name))?);
@@ -119,7 +120,8 @@ impl<'a, R: Row> RunWriter<'a, R> {
 
     fn open(&self) -> Result<OpenFile, RepoError> {
         let (table, level, writer, salt) = (R::TABLE, self.level, self.writer, self.seed.bytes());
-        let reference = RunReference { table, level, writer, size: 0, hash: [0; 32], salt, rows: 0 };
+        let (keys, epochs) = (([u64::MAX; 3], [0; 3]), (Epoch(u64::MAX), Epoch(0)));
+        let reference = RunReference { table, level, writer, size: 0, hash: [0; 32], salt, rows: 0, keys, epochs };
         let key = reference.key(self.keys).expose().to_vec();
         let parquet = open_parquet::<R>(key, salt).map_err(|_| encoding_error(reference.name()))?;
         Ok(OpenFile { parquet, reference })
@@ -136,6 +138,14 @@ impl<'a, R: Row> RunWriter<'a, R> {
         (reference.size, reference.hash) = (bytes.len() as u64, hash);
         Ok(Some(FinishedRun { reference, bytes: bytes.into() }))
     }
+}
+
+/// Counts a row and widens the run's bounds to include it.
+fn count<R: Row>(run: &mut RunReference, row: &R) {
+    let (key, epoch) = (row.key_numbers(), Row::from(row));
+    run.rows += 1;
+    run.keys = (run.keys.0.min(key), run.keys.1.max(key));
+    run.epochs = (run.epochs.0.min(epoch), run.epochs.1.max(epoch));
 }
 
 fn order<R: Row>(row: &R) -> impl Ord + use<R> {

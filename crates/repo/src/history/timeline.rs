@@ -8,42 +8,42 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 use types::{Epoch, Lin, SetId};
 
-use crate::repository::BackupInfo;
+use crate::BackupInfo;
 
 /// An inode within a backup set.
-pub(super) type InodeKey = (SetId, Lin);
+pub(crate) type InodeKey = (SetId, Lin);
 
 /// Consecutive backups of one set, as a half-open range of indexes into its timeline.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub(super) struct Span {
-    pub(super) start: u32,
-    pub(super) end: u32,
+pub(crate) struct Span {
+    pub(crate) start: u32,
+    pub(crate) end: u32,
 }
 
 impl Span {
     /// Returns `None` if the span would be empty.
-    pub(super) fn new(start: u32, end: u32) -> Option<Self> {
+    pub(crate) fn new(start: u32, end: u32) -> Option<Self> {
         (start < end).then_some(Self { start, end })
     }
 
-    pub(super) const fn contains(self, index: u32) -> bool {
+    pub(crate) const fn contains(self, index: u32) -> bool {
         self.start <= index && index < self.end
     }
 
-    pub(super) fn intersect(self, other: Self) -> Option<Self> {
+    pub(crate) fn intersect(self, other: Self) -> Option<Self> {
         Self::new(self.start.max(other.start), self.end.min(other.end))
     }
 }
 
 /// The backups of each set, oldest first.
-pub(super) struct Timeline<'a> {
+pub(crate) struct Timeline<'a> {
     sets: BTreeMap<SetId, Vec<&'a BackupInfo>>,
     voids: BTreeSet<Epoch>,
     roots: BTreeMap<InodeKey, Span>,
 }
 
 impl<'a> Timeline<'a> {
-    pub(super) fn new(backups: impl Iterator<Item = &'a BackupInfo>, voids: &[Epoch]) -> Self {
+    pub(crate) fn new(backups: impl Iterator<Item = &'a BackupInfo>, voids: &[Epoch]) -> Self {
         let mut sets: BTreeMap<SetId, Vec<&BackupInfo>> = BTreeMap::new();
         backups.for_each(|backup| sets.entry(backup.set).or_default().push(backup));
         let mut roots = BTreeMap::new();
@@ -55,20 +55,20 @@ impl<'a> Timeline<'a> {
     }
 
     /// Returns the total number of backups.
-    pub(super) fn backups(&self) -> u64 {
+    pub(crate) fn backups(&self) -> u64 {
         self.sets.values().map(|timeline| timeline.len() as u64).sum()
     }
 
-    pub(super) fn backup(&self, set: SetId, index: u32) -> Option<&'a BackupInfo> {
+    pub(crate) fn backup(&self, set: SetId, index: u32) -> Option<&'a BackupInfo> {
         self.sets.get(&set)?.get(usize::try_from(index).ok()?).copied()
     }
 
-    pub(super) fn is_void(&self, epoch: Epoch) -> bool {
+    pub(crate) fn is_void(&self, epoch: Epoch) -> bool {
         self.voids.contains(&epoch)
     }
 
     /// Returns the backups in which a version written at `from` and superseded at `next` is visible.
-    pub(super) fn span(&self, set: SetId, from: Epoch, next: Option<Epoch>) -> Option<Span> {
+    pub(crate) fn span(&self, set: SetId, from: Epoch, next: Option<Epoch>) -> Option<Span> {
         let timeline = self.sets.get(&set)?;
         let index = |epoch| timeline.partition_point(|backup| backup.epoch < epoch);
         let end = next.map_or(timeline.len(), index);
@@ -76,7 +76,7 @@ impl<'a> Timeline<'a> {
     }
 
     /// Returns each set's root directory, in set order, with the backups that must contain it.
-    pub(super) fn roots(&self) -> impl Iterator<Item = (InodeKey, &[Span])> {
+    pub(crate) fn roots(&self) -> impl Iterator<Item = (InodeKey, &[Span])> {
         self.roots.iter().map(|(index, span)| (*index, std::slice::from_ref(span)))
     }
 }

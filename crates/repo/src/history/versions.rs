@@ -6,13 +6,13 @@ use crate::merge::RowMerge;
 use crate::rows::{Row, Version};
 
 /// A version, possibly a tombstone, that is visible in at least one backup.
-pub(super) struct Visible<R> {
-    pub(super) row: R,
-    pub(super) span: Span,
+pub(crate) struct Visible<R> {
+    pub(crate) row: R,
+    pub(crate) span: Span,
 }
 
 /// Scans a table once for all backups, in key order.
-pub(super) struct Versions<'a, R: Row> {
+pub(crate) struct Versions<'a, R: Row> {
     merge: RowMerge<R>,
     timeline: &'a Timeline<'a>,
     next: Option<Visible<R>>,
@@ -20,18 +20,18 @@ pub(super) struct Versions<'a, R: Row> {
 }
 
 impl<'a, R: Version> Versions<'a, R> {
-    pub(super) async fn new(merge: RowMerge<R>, timeline: &'a Timeline<'a>) -> Result<Self, RepoError> {
+    pub(crate) async fn new(merge: RowMerge<R>, timeline: &'a Timeline<'a>) -> Result<Self, RepoError> {
         let mut versions = Self { merge, timeline, next: None, rows: 0 };
         versions.advance().await?;
         Ok(versions)
     }
 
-    pub(super) fn peek(&self) -> Option<&R> {
+    pub(crate) fn peek(&self) -> Option<&R> {
         self.next.as_ref().map(|visible| &visible.row)
     }
 
     /// Consumes the next version if it satisfies the predicate.
-    pub(super) async fn next_if(
+    pub(crate) async fn next_if(
         &mut self,
         predicate: impl FnOnce(&R) -> bool,
     ) -> Result<Option<Visible<R>>, RepoError> {
@@ -44,7 +44,7 @@ impl<'a, R: Version> Versions<'a, R> {
     }
 
     /// Returns the number of rows read.
-    pub(super) const fn rows(&self) -> u64 {
+    pub(crate) const fn rows(&self) -> u64 {
         self.rows
     }
 

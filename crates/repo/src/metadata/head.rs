@@ -1,0 +1,150 @@
+//! A commit together with its manifest, and building the next commit on it.
+
+use runtime::Seed;
+use site::Site;
+use types::{CommitReference, CommitTicket, RepositoryId, Timestamp};
+
+use crate::metadata::manifest::StoredManifest;
+use crate::mirror::DamageLog;
+use crate::names::{Name, Writer};
+use crate::{BackupInfo, Commit, CommitKind, Manifest, ManifestReference, ParentReference, RepoError, WriterKeys};
+
+/// A manifest extends a checkpoint of at least this many backups, by at most this many.
+const CHECKPOINT_INTERVAL: usize = 64;
+
+/// A commit and the repository's contents as of that commit.
+#[derive(Clone, Debug)]
+pub struct Head {
+    /// The commit.
+    pub commit: Commit,
+    /// The reference that its child stores.
+    pub reference: ParentReference,
+    /// Its manifest, including the backups of the checkpoint.
+    pub manifest: Manifest,
+    /// The newest complete manifest, which may be the commit's own.
+    checkpoint: ManifestReference,
+    /// The number of backups in `checkpoint`.
+    checkpoint_length: usize,
+}
+
+/// A commit under construction.
+#[derive(Debug)]
+pub struct NewCommit<'a> {
+    /// The contents of the repository after the commit. Initially those of the parent.
+    pub manifest: Manifest,
+    parent: Option<&'a Head>,
+    repository: RepositoryId,
+    writer: Writer,
+    kind: CommitKind,
+    time: Timestamp,
+}
+
+impl Head {
+    /// Reads the commit `name` and its manifest.
+    ///
+    /// # Errors
+    /// One of them has no intact copy, or a site request failed.
+    pub async fn read(site: &Site, name: &str, repository: RepositoryId, keys: &WriterKeys) -> Result<Self, RepoError> {
+        let (commit, reference) = Commit::read(site, name, repository, keys).await?;
+        Self::of_commit(site, commit, reference, keys, &DamageLog::default()).await
+    }
+
+    pub(crate) async fn of_commit(
+        site: &Site,
+        commit: Commit,
+        reference: ParentReference,
+        keys: &WriterKeys,
+        log: &DamageLog,
+    ) -> Result<Self, RepoError> {
+        let repository = commit.repository;
+        let stored = StoredManifest::read(site, commit.manifest, repository, keys, log).await?;
+        let mut manifest = stored.manifest;
+        let mut checkpoint_length = manifest.backups.len();
+        if let Some(checkpoint) = stored.checkpoint {
+            let older = StoredManifest::read(site, checkpoint, repository, keys, log).await?.manifest.backups;
+            checkpoint_length = older.len();
+            manifest.backups.splice(..0, older);
+        }
+        let checkpoint = stored.checkpoint.unwrap_or(commit.manifest);
+        Ok(Self { commit, reference, manifest, checkpoint, checkpoint_length })
+    }
+
+    /// Returns the manifest objects that make up [`Head::manifest`].
+    #[must_use]
+    pub fn manifests(&self) -> Vec<ManifestReference> {
+        let mut manifests = vec![self.commit.manifest, self.checkpoint];
+        manifests.dedup();
+        manifests
+    }
+
+    /// Returns the newest prune commit, which may be this one.
+    #[must_use]
+    pub fn last_prune(&self) -> Option<&ParentReference> {
+        if self.commit.kind == CommitKind::Prune { Some(&self.reference) } else { self.commit.previous_prune.as_ref() }
+    }
+
+    /// Returns the rest of `backups`, if they begin with those of the checkpoint and it is worth extending.
+    fn after_checkpoint<'a>(&self, backups: &'a [BackupInfo]) -> Option<&'a [BackupInfo]> {
+        let rest = backups.strip_prefix(self.manifest.backups.get(..self.checkpoint_length)?)?;
+        (self.checkpoint_length >= CHECKPOINT_INTERVAL && rest.len() <= CHECKPOINT_INTERVAL).then_some(rest)
+    }
+}
+
+impl<'a> NewCommit<'a> {
+    /// Starts the child of `parent`, or the first commit. `time` is cluster time.
+    #[must_use]
+    pub fn after(
+        parent: Option<&'a Head>,
+        repository: RepositoryId,
+        writer: Writer,
+        kind: CommitKind,
+        time: Timestamp,
+    ) -> Self {
+        let manifest = parent.map(|parent| parent.manifest.clone()).unwrap_or_default();
+        Self { manifest, parent, repository, writer, kind, time }
+    }
+
+    /// Returns the commit's position in the chain.
+    #[must_use]
+    pub fn number(&self) -> u64 {
+        self.parent.map_or(1, |parent| parent.commit.number.saturating_add(1))
+    }
+
+    /// Adds the backup that the commit's writer made. Sets its epoch and its commit's name and number.
+    pub fn add_backup(&mut self, backup: BackupInfo) {
+        let (number, writer) = (self.number(), self.writer);
+        let commit = Name::Commit { number, writer }.to_string();
+        self.manifest.backups.push(BackupInfo { epoch: writer.epoch, commit, number, ..backup });
+    }
+
+    /// Uploads the manifest and seals the commit, which takes effect once the caller has uploaded the ticket.
+    ///
+    /// # Errors
+    /// The manifest exceeds 64 MiB, or a site request failed.
+    pub async fn prepare(self, site: &Site, keys: &WriterKeys, seed: &Seed) -> Result<CommitTicket, RepoError> {
+        let number = self.number();
+        let Self { mut manifest, parent, repository, writer, kind, time } = self;
+        manifest.backups.retain(|backup| !manifest.voids.contains(&backup.epoch));
+        let mut checkpoint = None;
+        if kind == CommitKind::Prune {
+            // A prune commit is complete, so that all older manifests can be deleted.
+            manifest.pruned = Some(number);
+        } else if let Some(parent) = parent
+            && let Some(rest) = parent.after_checkpoint(&manifest.backups)
+        {
+            (checkpoint, manifest.backups) = (Some(parent.checkpoint), rest.to_vec());
+        }
+        let commit = Commit {
+            repository,
+            number,
+            writer,
+            parent: parent.map(|parent| parent.reference.clone()),
+            previous_prune: parent.and_then(Head::last_prune).cloned(),
+            kind,
+            time,
+            manifest: StoredManifest { checkpoint, manifest }.write(site, writer, repository, keys, seed).await?,
+        };
+        let reference = CommitReference { number, name: commit.name().to_string() };
+        Ok(CommitTicket { commit: reference, bytes: commit.seal(keys, seed)? })
+    }
+}

@@ -1,0 +1,169 @@
+//! Manifests: the retained backups and live runs as of one commit.
+//!
+//! A reader needs only the newest manifest, however old the repository is. So that a long list of backups is not
+//! uploaded again by every commit, a manifest may extend an earlier, complete one: its *checkpoint*.
+
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
+use runtime::Seed;
+use serde::{Deserialize, Serialize};
+use site::Site;
+use types::{Epoch, Lin, RepositoryId, SetId, Timestamp};
+
+use crate::error::verify_hash;
+use crate::metadata::sealed::Kind;
+use crate::mirror::{self, DamageLog};
+use crate::names::{Name, ObjectNumber, Writer};
+use crate::{RepoError, RunReference, WriterKeys};
+
+/// Manifest format version.
+pub const MANIFEST_VERSION: u8 = 1;
+
+const KIND: Kind = Kind { magic: b"HFmanif", version: MANIFEST_VERSION, purpose: "holdfast repository manifest v1" };
+
+/// The contents of a repository as of one commit.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Manifest {
+    /// The retained backups, oldest first.
+    pub backups: Vec<BackupInfo>,
+    /// The live runs.
+    pub runs: Vec<RunReference>,
+    /// Voided backups, whose rows readers must ignore (rule P21).
+    pub voids: Vec<Epoch>,
+    /// The number of the last prune commit. Rows are moved or removed only by such commits, and older commits may have
+    /// been deleted.
+    pub pruned: Option<u64>,
+    /// The largest number given to a repacked object, so that none is used twice.
+    pub last_repacked: ObjectNumber,
+}
+
+/// Summary of a backup.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct BackupInfo {
+    /// Backup number.
+    pub epoch: Epoch,
+    /// Backup set.
+    pub set: SetId,
+    /// Name of the policy that created it.
+    pub policy: String,
+    /// BLAKE3 of the set's definition (rule P17).
+    pub definition_hash: [u8; 32],
+    /// The name of the commit that added it, which prune may since have deleted.
+    pub commit: String,
+    /// The number of that commit.
+    pub number: u64,
+    /// The roots of the set.
+    pub roots: Vec<RootRecord>,
+    /// Files whose extents are incomplete because the source could not be read. If there are any, the backup is
+    /// partial.
+    pub unreadable: BTreeSet<Lin>,
+    /// Cluster time at which the source snapshot was taken.
+    pub snapshot_time: Timestamp,
+    /// The base of an incremental backup; `None` for a full backup. The base need not be retained.
+    pub base: Option<Epoch>,
+    /// Amounts added by this backup.
+    pub totals: CommitTotals,
+    /// The saved cluster configuration.
+    pub state: Option<StateReference>,
+    /// Whether an administrator has exempted it from expiry and deletion.
+    pub held: bool,
+}
+
+/// A root of a backup set.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RootRecord {
+    /// The directory or file.
+    pub lin: Lin,
+    /// Absolute path in the source snapshot.
+    pub path: Bytes,
+}
+
+/// Amounts that a backup added to the repository.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CommitTotals {
+    /// Number of upload objects.
+    pub objects: u64,
+    /// Total size of the upload objects, in bytes.
+    pub bytes_uploaded: u64,
+    /// Uncompressed size of their blocks, in bytes.
+    pub bytes_plain: u64,
+    /// Rows by table, in the order of [`crate::Table::ALL`].
+    pub rows: [u64; 5],
+}
+
+/// Reference to a saved cluster configuration.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StateReference {
+    /// The object's writer.
+    pub writer: Writer,
+    /// Object size in bytes.
+    pub size: u64,
+    /// BLAKE3 of the sealed object.
+    pub hash: [u8; 32],
+}
+
+/// Reference to a manifest.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ManifestReference {
+    /// The object's writer.
+    pub writer: Writer,
+    /// BLAKE3 of the sealed object.
+    pub hash: [u8; 32],
+}
+
+/// The contents of a manifest object.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct StoredManifest {
+    /// The manifest whose backups precede those listed here. It has no checkpoint itself.
+    pub(crate) checkpoint: Option<ManifestReference>,
+    pub(crate) manifest: Manifest,
+}
+
+impl ManifestReference {
+    /// Returns the manifest's name.
+    #[must_use]
+    pub const fn name(&self) -> Name {
+        Name::Manifest(self.writer)
+    }
+}
+
+impl StoredManifest {
+    /// Reads whichever copy is intact.
+    pub(crate) async fn read(
+        site: &Site,
+        reference: ManifestReference,
+        repository: RepositoryId,
+        keys: &WriterKeys,
+        log: &DamageLog,
+    ) -> Result<Self, RepoError> {
+        let name = &reference.name().to_string();
+        let read = |copy: String| async move {
+            let bytes = mirror::get(site, &copy).await?;
+            verify_hash(name, &bytes, reference.hash)?;
+            Self::decode(name, &KIND.open(name, repository, keys, &bytes)?)
+        };
+        mirror::read_either(name, log, read).await
+    }
+
+    pub(crate) fn decode(name: &str, plain: &[u8]) -> Result<Self, RepoError> {
+        postcard::from_bytes(plain).map_err(|_| RepoError::damaged(name, "malformed manifest"))
+    }
+
+    /// Uploads both copies.
+    pub(crate) async fn write(
+        &self,
+        site: &Site,
+        writer: Writer,
+        repository: RepositoryId,
+        keys: &WriterKeys,
+        seed: &Seed,
+    ) -> Result<ManifestReference, RepoError> {
+        let name = Name::Manifest(writer).to_string();
+        let plain = postcard::to_stdvec(self).expect("manifests are always serializable");
+        let bytes = KIND.seal(&name, repository, keys, seed, &plain)?;
+        let hash = *blake3::hash(&bytes).as_bytes();
+        mirror::put(site, &name, bytes).await?;
+        Ok(ManifestReference { writer, hash })
+    }
+}

@@ -1,0 +1,99 @@
+//! Excerpts: slots that hold parts of another object's slot, still encrypted under that object's key.
+//!
+//! Nodes cannot decrypt file data (rule P28), yet repacking must move blocks that only old backups still have. AES-GCM
+//! encrypts in counter mode, so the ciphertext of a member can be copied and decrypted on its own. The tag does not
+//! cover such a part; the block's keyed digest, which readers always verify, authenticates it instead.
+
+use std::ops::Range;
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+use types::RepositoryId;
+
+use super::key::key_context;
+use super::parts::Parts;
+use super::slot::{OpenedSlot, SlotCodec};
+use crate::keys::{PrivateKey, Sealer, TAG_LENGTH, WrappedKey, unwrap_object_key};
+use crate::names::{Name, Writer};
+use crate::rows::{Location, ObjectRow, SLOT_LENGTH_MAX};
+
+/// The first byte of an excerpt, in place of a [`SlotCodec`].
+const EXCERPT_CODE: u8 = 2;
+
+/// Parts of a slot's ciphertext, with everything needed to decrypt them.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct Excerpt {
+    /// The object that first held the slot. It need not exist any more.
+    writer: Writer,
+    salt: [u8; 16],
+    wrapped_key: WrappedKey,
+    codec: u8,
+    opened_length: u32,
+    nonce: [u8; 12],
+    /// Offsets in the ciphertext, ascending, and the bytes there.
+    parts: Vec<(u32, Bytes)>,
+}
+
+impl Excerpt {
+    /// Returns the excerpt of a slot of `object` that contains `members`, or `None` if the slot is malformed or lacks
+    /// one. The slot may be an excerpt itself. A compressed slot is kept whole.
+    pub(crate) fn of(object: &ObjectRow, sealed: &Bytes, members: &[Location]) -> Option<Self> {
+        let whole = Self::decode(sealed).or_else(|| Self::of_whole_slot(object, sealed))?;
+        if SlotCodec::from_code(whole.codec)? == SlotCodec::Zstd {
+            return Some(whole);
+        }
+        let mut ranges: Vec<Range<u32>> = Vec::new();
+        for member in members {
+            let end = member.offset.checked_add(member.stored_length)?;
+            match ranges.last_mut() {
+                Some(last) if last.end == member.offset => last.end = end,
+                _ => ranges.push(member.offset..end),
+            }
+        }
+        let parts = ranges.into_iter().map(|range| Some((range.start, whole.slice(range)?))).collect::<Option<_>>()?;
+        Some(Self { parts, ..whole })
+    }
+
+    fn of_whole_slot(object: &ObjectRow, sealed: &Bytes) -> Option<Self> {
+        let mut fields = Parts(sealed);
+        let (codec, opened_length, nonce) = (fields.u8()?, fields.u32()?, *fields.array()?);
+        let ciphertext = sealed.slice_ref(fields.0.get(..fields.0.len().checked_sub(TAG_LENGTH)?)?);
+        let (writer, salt, wrapped_key) = (object.writer, object.salt, object.wrapped_key.clone());
+        Some(Self { writer, salt, wrapped_key, codec, opened_length, nonce, parts: vec![(0, ciphertext)] })
+    }
+
+    fn slice(&self, range: Range<u32>) -> Option<Bytes> {
+        let (start, bytes) = self.parts.iter().rfind(|(start, _)| *start <= range.start)?;
+        let within = (range.start - start) as usize..(range.end - start) as usize;
+        bytes.get(within).map(|slice| bytes.slice_ref(slice))
+    }
+
+    pub(super) fn encode(&self) -> Vec<u8> {
+        postcard::to_extend(self, vec![EXCERPT_CODE]).expect("excerpts are always serializable")
+    }
+
+    pub(crate) fn decode(sealed: &[u8]) -> Option<Self> {
+        postcard::from_bytes(sealed.strip_prefix(&[EXCERPT_CODE])?).ok()
+    }
+
+    /// Decrypts the parts. The rest of the opened slot is meaningless.
+    pub(crate) fn open(&self, repository: RepositoryId, private: &PrivateKey) -> Result<OpenedSlot, &'static str> {
+        let codec = SlotCodec::from_code(self.codec).ok_or("unknown slot codec")?;
+        let context = key_context(repository, &self.salt, &Name::Object(self.writer).to_string());
+        let key = unwrap_object_key(private, &context, &self.wrapped_key).map_err(|_| "cannot unwrap an excerpt's key")?;
+        let mut payload = Vec::new();
+        for (offset, bytes) in &self.parts {
+            let offset = *offset as usize;
+            if offset < payload.len() || offset > SLOT_LENGTH_MAX {
+                return Err("malformed excerpt");
+            }
+            payload.resize(offset, 0);
+            payload.extend_from_slice(bytes);
+        }
+        Sealer::new(&key).apply_keystream(self.nonce, &mut payload);
+        if codec == SlotCodec::Plain {
+            return Ok(OpenedSlot::of_plain(payload));
+        }
+        OpenedSlot::decode(codec, payload, self.opened_length)
+    }
+}

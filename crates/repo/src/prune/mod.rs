@@ -1,0 +1,165 @@
+//! Prune: mark and sweep (rule P27).
+//!
+//! 1. [`mark`] finds the blocks that retained backups use, and how much of each object they fill.
+//! 2. [`repack`] uploads the live blocks of mostly dead objects again. Healing is the same step for damaged objects.
+//! 3. [`rewrite`] writes tables with only the rows of retained backups, and the blocks' new locations.
+//! 4. The caller commits the new manifest as a prune commit.
+//! 5. After a grace period, [`sweep`] deletes what that commit does not reference.
+//!
+//! No backup may run during steps 1 to 4. A crash before step 4 leaves only unreferenced objects, which the next prune
+//! deletes. Sorts spill to disk; memory grows only by about 100 bytes per object.
+
+mod mark;
+mod repack;
+mod rewrite;
+mod sweep;
+
+pub use repack::{LocalBlock, LocalBlocks, Unrecovered};
+pub use sweep::{SweepOptions, SweepReport};
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use self::mark::Marked;
+use crate::history::{Timeline, Versions};
+use crate::repository::backup::{Access, RunSet};
+use crate::rows::Version;
+use crate::sort::{Sortable, Sorter, SpillDir};
+use crate::{CoalesceContext, Manifest, ObjectNumber, ObjectOptions, RepoError, Repository, RunOptions, Table, Writer};
+
+/// Options for [`Prune`].
+#[derive(Clone, Debug)]
+pub struct PruneOptions {
+    /// Objects are repacked until unused space is at most this percentage of the live data; `None` repacks nothing.
+    pub unused_percent_max: Option<u64>,
+    /// Lost or corrupt objects, whose blocks are uploaded again in any case.
+    pub damaged: BTreeSet<ObjectNumber>,
+    /// Sizes of the new objects.
+    pub objects: ObjectOptions,
+    /// Sizes of the new runs.
+    pub runs: RunOptions,
+    /// Memory limit per sort, in bytes. Up to four are in use at once.
+    pub memory: usize,
+}
+
+impl Default for PruneOptions {
+    fn default() -> Self {
+        Self {
+            unused_percent_max: Some(10),
+            damaged: BTreeSet::new(),
+            objects: ObjectOptions::default(),
+            runs: RunOptions::default(),
+            memory: 32 << 20,
+        }
+    }
+}
+
+/// A number of objects and their total size.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Amount {
+    /// Objects.
+    pub objects: u64,
+    /// Bytes.
+    pub bytes: u64,
+}
+
+impl Amount {
+    const fn add(&mut self, bytes: u64) {
+        self.objects += 1;
+        self.bytes += bytes;
+    }
+}
+
+/// What a prune does to the upload objects.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct PruneReport {
+    /// Stored bytes that retained backups use.
+    pub bytes_live: u64,
+    /// Objects that no retained backup uses.
+    pub unused: Amount,
+    /// Objects selected for repacking or healing.
+    pub repacked: Amount,
+    /// Bytes uploaded to replace them; before [`Prune::apply`], an estimate.
+    pub bytes_uploaded: u64,
+    /// Bytes downloaded, to copy blocks that the cluster no longer has.
+    pub bytes_downloaded: u64,
+    /// The first 1,000 extents in damaged objects that could not be uploaded again. Their objects stay in the tables.
+    pub unrecovered: Vec<Unrecovered>,
+    /// The number of such extents.
+    pub unrecovered_total: u64,
+}
+
+/// A prune whose mark phase is complete. Nothing has been written yet.
+pub struct Prune<'a> {
+    input: Input<'a>,
+    marked: Marked,
+}
+
+/// What all phases share.
+struct Input<'a> {
+    context: CoalesceContext<'a>,
+    options: PruneOptions,
+    manifest: &'a Manifest,
+    repository: Repository,
+    runs: RunSet,
+    timeline: Timeline<'a>,
+    dir: Arc<SpillDir>,
+}
+
+impl<'a> Prune<'a> {
+    /// Marks everything that the backups of `manifest` use, and selects the objects to repack.
+    ///
+    /// # Errors
+    /// A run that a backup needs has no intact copy, a site request failed, or the scratch directory is unusable.
+    pub async fn plan(
+        context: CoalesceContext<'a>,
+        manifest: &'a Manifest,
+        options: PruneOptions,
+    ) -> Result<Self, RepoError> {
+        // `blocks` is derived from the extents again, so losing one of its runs does not prevent a prune.
+        let runs = manifest.runs.iter().filter(|run| match run.table {
+            Table::Blocks => false,
+            Table::Objects => true,
+            _ => manifest.backups.iter().any(|backup| run.is_needed_by(backup.set, backup.epoch)),
+        });
+        let runs = RunSet::new(runs.copied().collect(), None);
+        let repository = Repository::with_keys(context.site, context.repository, context.keys);
+        let timeline = Timeline::new(manifest.backups.iter(), &manifest.voids);
+        let dir = SpillDir::cleared(context.files, context.dir).await?;
+        let input = Input { context, options, manifest, repository, runs, timeline, dir };
+        let marked = Box::pin(mark::mark(&input)).await?;
+        Ok(Self { input, marked })
+    }
+
+    /// Returns what [`Prune::apply`] would do.
+    #[must_use]
+    pub const fn report(&self) -> &PruneReport {
+        &self.marked.report
+    }
+
+    /// Repacks and writes the new tables. Returns the manifest to commit.
+    ///
+    /// Objects and runs are numbered from `writer.sequence`. `writer.epoch` must be the last that the site has assigned.
+    ///
+    /// # Errors
+    /// Same as [`Prune::plan`].
+    pub async fn apply(self, writer: Writer, local: &dyn LocalBlocks) -> Result<(Manifest, PruneReport), RepoError> {
+        let Self { input, marked } = self;
+        let mut report = PruneReport { bytes_uploaded: 0, ..marked.report.clone() };
+        let repacked = Box::pin(repack::repack(&input, &marked, writer, local, &mut report)).await?;
+        let last_repacked = repacked.objects.last().map_or(input.manifest.last_repacked, |row| row.number);
+        let runs = Box::pin(rewrite::rewrite(&input, marked, repacked, writer, &mut report)).await?;
+        Ok((Manifest { runs, last_repacked, ..input.manifest.clone() }, report))
+    }
+}
+
+impl Input<'_> {
+    /// Scans the versions of a table that are visible in a retained backup.
+    async fn versions<R: Version>(&self) -> Result<Versions<'_, R>, RepoError> {
+        Versions::new(self.runs.merge(&self.repository.shared, &[], Access::Scan).await?, &self.timeline).await
+    }
+
+    fn sorter<T: Sortable>(&self) -> Sorter<T> {
+        Sorter::new(&self.dir, self.options.memory)
+    }
+}

@@ -1,0 +1,220 @@
+//! Repacking: uploads the live blocks of the selected objects into new ones.
+//!
+//! A block is read from the cluster if a file still has it. Otherwise its ciphertext is downloaded and copied as an
+//! [`Excerpt`]. A block that is available neither way stays where it is, and keeps its object alive.
+
+use bytes::Bytes;
+use futures::future::BoxFuture;
+use runtime::blocking;
+use serde::{Deserialize, Serialize};
+use types::{Epoch, ErrorKind, Lin, SetId};
+
+use super::mark::{LiveBlock, Marked, next_slot};
+use super::{Input, PruneReport};
+use crate::object::Excerpt;
+use crate::requests::try_all;
+use crate::rows::{KeyedDigest, Location, MemberCodec, ObjectNumber, ObjectRow};
+use crate::sort::{Sortable, Sorted, Sorter};
+use crate::{ObjectReader, ObjectWriter, RepoError, StoredBlock, Writer, WriterKeys};
+
+/// Blocks of up to this many stored bytes are bundled (rule P31).
+const BUNDLED_LENGTH_MAX: usize = 128 << 10;
+
+/// Reads file data from the cluster.
+pub trait LocalBlocks: Sync {
+    /// Returns the block with this digest, if the file has it at `offset` now or in a snapshot and a replica is
+    /// readable. The caller verifies the content.
+    fn read(&self, lin: Lin, offset: u64, digest: KeyedDigest) -> BoxFuture<'_, Option<LocalBlock>>;
+}
+
+/// File data as the cluster stores it.
+#[derive(Clone, Debug)]
+pub enum LocalBlock {
+    /// Inline data or a tail.
+    Inline(Bytes),
+    /// A block in the block store's encoding.
+    Stored(Bytes),
+}
+
+/// An extent whose block is in a damaged object and could not be uploaded again.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Unrecovered {
+    /// The object.
+    pub object: ObjectNumber,
+    /// The backup set.
+    pub set: SetId,
+    /// The file.
+    pub lin: Lin,
+    /// Offset in the file, in bytes.
+    pub offset: u64,
+    /// The backup that added the extent. It may have expired; later ones inherit the extent.
+    pub from: Epoch,
+}
+
+/// A block's old and new location.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(super) struct Relocation {
+    pub(super) old: (Location, KeyedDigest),
+    pub(super) new: Location,
+}
+
+impl Sortable for Relocation {}
+
+/// The result of repacking.
+pub(super) struct Repacked {
+    pub(super) relocations: Sorted<Relocation>,
+    /// The new objects, in order.
+    pub(super) objects: Vec<ObjectRow>,
+}
+
+/// A local block whose content matches its digest.
+struct Verified {
+    block: LocalBlock,
+    digest: types::Digest,
+}
+
+struct Repacker<'a> {
+    input: &'a Input<'a>,
+    local: &'a dyn LocalBlocks,
+    report: &'a mut PruneReport,
+    /// The name of the next object.
+    writer: Writer,
+    open: Option<ObjectWriter>,
+    /// The blocks in `open`, whose new locations are still incomplete.
+    pending: Vec<Relocation>,
+    relocations: Sorter<Relocation>,
+    objects: Vec<ObjectRow>,
+    /// The object last downloaded from; without a reader if it is unreadable.
+    source: Option<(ObjectRow, Option<ObjectReader>)>,
+}
+
+pub(super) async fn repack(
+    input: &Input<'_>,
+    marked: &Marked,
+    writer: Writer,
+    local: &dyn LocalBlocks,
+    report: &mut PruneReport,
+) -> Result<Repacked, RepoError> {
+    let (pending, relocations, objects) = (Vec::new(), input.sorter(), Vec::new());
+    let mut repacker = Repacker { input, local, report, writer, open: None, pending, relocations, objects, source: None };
+    let mut references = marked.references.read().await?;
+    while let Some((slot, blocks)) = next_slot(&mut references).await? {
+        if marked.selected.contains(&slot.object) {
+            repacker.move_slot(&slot, &blocks).await?;
+        }
+    }
+    repacker.flush().await?;
+    Ok(Repacked { relocations: repacker.relocations.finish(), objects: repacker.objects })
+}
+
+impl Repacker<'_> {
+    async fn move_slot(&mut self, slot: &Location, blocks: &[LiveBlock]) -> Result<(), RepoError> {
+        let (local, keys) = (self.local, self.input.context.keys);
+        let found = try_all(blocks.iter().map(|block| read_local(local, keys, block)).collect()).await?;
+        // Members that are compressed together can only be copied together.
+        let copies_all = slot.codec == MemberCodec::Plain && found.iter().any(Option::is_none);
+        let to_copy = blocks.iter().zip(&found).filter(|(_, found)| copies_all || found.is_none());
+        let to_copy: Vec<_> = to_copy.map(|(block, _)| (block.location, block.digest)).collect();
+        let is_copied = !to_copy.is_empty() && self.copy(slot, &to_copy).await?;
+        if !(is_copied && copies_all) {
+            for (block, found) in blocks.iter().zip(found) {
+                found.map_or(Ok(()), |found| self.add(block, &found))?;
+            }
+        }
+        if self.open.as_ref().is_some_and(ObjectWriter::is_full) {
+            self.flush().await?;
+        }
+        Ok(())
+    }
+
+    fn add(&mut self, block: &LiveBlock, found: &Verified) -> Result<(), RepoError> {
+        let object = self.open()?;
+        let new = match &found.block {
+            LocalBlock::Inline(plain) => object.add_inline(plain)?.1,
+            LocalBlock::Stored(bytes) => {
+                let stored = StoredBlock::new(found.digest, block.location.plain_length, bytes);
+                if bytes.len() <= BUNDLED_LENGTH_MAX { object.add_small_block(&stored)? } else { object.add_block(&stored)? }
+            }
+        };
+        self.pending.push(Relocation { old: (block.location, block.digest), new });
+        Ok(())
+    }
+
+    /// Copies members of a slot without decrypting them. Returns `false` if the slot cannot be read.
+    async fn copy(&mut self, slot: &Location, members: &[(Location, KeyedDigest)]) -> Result<bool, RepoError> {
+        let Some((object, Some(reader))) = self.source(slot.object).await? else { return Ok(false) };
+        let range = slot.slot_offset..slot.slot_offset.saturating_add(u64::from(slot.slot_length));
+        let Some((sealed, downloaded)) = unless_unreadable(reader.read_checked(range).await)? else { return Ok(false) };
+        self.report.bytes_downloaded += downloaded;
+        let locations: Vec<_> = members.iter().map(|(location, _)| *location).collect();
+        let Some(excerpt) = Excerpt::of(&object, &sealed, &locations) else { return Ok(false) };
+        let moved = self.open()?.add_excerpt(&excerpt, members);
+        self.pending.extend(members.iter().zip(moved).map(|(old, new)| Relocation { old: *old, new }));
+        Ok(true)
+    }
+
+    async fn source(&mut self, number: ObjectNumber) -> Result<Option<(ObjectRow, Option<ObjectReader>)>, RepoError> {
+        if self.source.as_ref().is_none_or(|(row, _)| row.number != number) {
+            let shared = &self.input.repository.shared;
+            let Some(row) = self.input.runs.object(shared, number).await? else { return Ok(None) };
+            let reader = ObjectReader::open_sized(&shared.site, row.writer, shared.id, row.size, 0).await;
+            self.source = Some((row, unless_unreadable(reader)?));
+        }
+        Ok(self.source.clone())
+    }
+
+    fn open(&mut self) -> Result<&mut ObjectWriter, RepoError> {
+        let (context, options) = (&self.input.context, self.input.options.objects);
+        let object = match self.open.take() {
+            Some(object) => object,
+            None => ObjectWriter::new(self.writer, context.repository, context.keys, context.seed, options)?,
+        };
+        Ok(self.open.insert(object))
+    }
+
+    /// Uploads the open object, if any, and records where its blocks are.
+    async fn flush(&mut self) -> Result<(), RepoError> {
+        let Some(open) = self.open.take() else { return Ok(()) };
+        let object = blocking(move || open.finish()).await?;
+        self.writer.sequence += 1;
+        let previous = self.objects.last().map_or(self.input.manifest.last_repacked, |row| row.number);
+        let limit = || RepoError::Limit { name: object.name.clone(), limit: "at most 2^23 objects repacked per backup" };
+        let number = previous.next_repacked(self.writer.epoch).ok_or_else(limit)?;
+        self.input.context.site.put_same(&object.name, object.bytes.clone()).await?;
+        self.report.bytes_uploaded += object.bytes.len() as u64;
+        self.objects.push(object.row(number));
+        for Relocation { old, new } in std::mem::take(&mut self.pending) {
+            self.relocations.push(Relocation { old, new: object.locate(new, number) }).await?;
+        }
+        Ok(())
+    }
+}
+
+async fn read_local(local: &dyn LocalBlocks, keys: &WriterKeys, block: &LiveBlock) -> Result<Option<Verified>, RepoError> {
+    for (lin, offset) in &block.extents {
+        let Some(found) = local.read(*lin, *offset, block.digest).await else { continue };
+        let length = block.location.plain_length;
+        let verified = blocking(move || verify(found, length)).await;
+        if let Some(verified) = verified.filter(|verified| keys.keyed(&verified.digest) == block.digest) {
+            return Ok(Some(verified));
+        }
+    }
+    Ok(None)
+}
+
+/// Computes the digest from the content, because the one in the cluster is only a client's claim.
+fn verify(block: LocalBlock, length: u32) -> Option<Verified> {
+    let plain = match &block {
+        LocalBlock::Inline(plain) => plain.clone(),
+        LocalBlock::Stored(stored) => block::decode_range(stored, 0, block::plain_length(stored).ok()?).ok()?,
+    };
+    (plain.len() == length as usize).then(|| Verified { digest: block::digest(&plain), block })
+}
+
+/// Turns the error for a damaged, missing or archived object into `None`. An outage of the site remains an error.
+fn unless_unreadable<T>(result: Result<T, RepoError>) -> Result<Option<T>, RepoError> {
+    match result {
+        Err(error) if error.kind() != ErrorKind::Unavailable => Ok(None),
+        result => result.map(Some),
+    }
+}

@@ -1,0 +1,168 @@
+//! The sweep phase: the only code that deletes from a repository.
+//!
+//! A prune commit is written while no backup runs, so every writer that sorts before its own has finished. What such a
+//! writer left and the commit does not reference, no later commit can reference either: expired data, superseded runs,
+//! manifests and commits, and the leftovers of failed jobs. The sweep therefore needs no lock and no cluster, and can be
+//! interrupted or repeated at any time. The grace period protects readers that opened an older commit.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use futures::{StreamExt, TryStreamExt};
+use site::{Site, SiteError};
+use types::{ErrorKind, Timestamp};
+
+use super::Amount;
+use crate::error::unless_damaged;
+use crate::names::{MIRROR_PREFIX, Name};
+use crate::repository::Shared;
+use crate::repository::backup::{Access, RunSet};
+use crate::requests::{REQUESTS_MAX, list_all};
+use crate::{Commit, Head, Listed, ManifestReference, ObjectRow, RepoError, Repository, RunReference, Writer};
+
+/// Options for [`Repository::sweep`].
+#[derive(Clone, Copy, Debug)]
+pub struct SweepOptions {
+    /// How long ago a prune commit must have released an object.
+    pub grace: Duration,
+    /// The current time.
+    pub now: Timestamp,
+    /// Whether to report without deleting.
+    pub dry_run: bool,
+}
+
+/// What became of the objects that the head does not reference. Both copies of an object count.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct SweepReport {
+    /// Deleted, or in a dry run due for deletion.
+    pub deleted: Amount,
+    /// Left for a later prune, because of the grace period.
+    pub waiting: Amount,
+    /// Left for a later prune, because the site does not allow deleting them.
+    pub deferred: Amount,
+    /// Why the first of these could not be deleted.
+    pub deferral: Option<String>,
+}
+
+/// Everything that a commit makes deletable.
+struct Garbage {
+    before: Writer,
+    except: BTreeSet<Name>,
+}
+
+enum Outcome {
+    Deleted,
+    Waiting,
+    Deferred(String),
+}
+
+impl Garbage {
+    async fn of(shared: &Shared, head: &Head) -> Result<Self, RepoError> {
+        Ok(Self { before: head.commit.writer, except: referenced(shared, head).await? })
+    }
+
+    fn contains(&self, name: &Name) -> bool {
+        name.writer().is_some_and(|writer| writer < self.before) && !self.except.contains(name)
+    }
+}
+
+impl Repository<Listed> {
+    /// Returns the objects that the head references, and the head itself. Readers also need the bootstrap and the keys.
+    ///
+    /// # Errors
+    /// The table `objects` is damaged, or a site request failed.
+    pub async fn referenced(&self) -> Result<BTreeSet<Name>, RepoError> {
+        match self.head_state() {
+            Some(head) => referenced(&self.shared, head).await,
+            None => Ok(BTreeSet::new()),
+        }
+    }
+
+    /// Deletes what prune commits older than the grace period have released.
+    ///
+    /// # Errors
+    /// The table `objects` is damaged, or a site request failed for a reason other than a lock or a permission.
+    pub async fn sweep(&self, options: SweepOptions) -> Result<SweepReport, RepoError> {
+        let mut report = SweepReport::default();
+        let Some(head) = self.head_state() else { return Ok(report) };
+        let (shared, site) = (&*self.shared, self.site());
+        let unreferenced = &Garbage::of(shared, head).await?;
+        let due = &match Box::pin(due_prune(shared, head, options)).await? {
+            Some(prune) => Some(Garbage::of(shared, &prune).await?),
+            None => None,
+        };
+        let visit = |object: site::Listed| async move {
+            let Some(name) = Name::of_copy(&object.name).filter(|name| unreferenced.contains(name)) else {
+                return Ok::<_, SiteError>(None);
+            };
+            let is_due = due.as_ref().is_some_and(|due| due.contains(&name));
+            let outcome = if is_due { delete(site, &object.name, options).await? } else { Outcome::Waiting };
+            Ok(Some((outcome, object.size)))
+        };
+        // Mirrors go first: readers would report a missing primary copy as damage.
+        for prefix in [MIRROR_PREFIX, ""] {
+            let is_mirror = !prefix.is_empty();
+            let objects = list_all(site, prefix.to_owned(), site.page_max())
+                .try_filter(move |object| std::future::ready(object.name.starts_with(MIRROR_PREFIX) == is_mirror));
+            let mut outcomes = objects.map_ok(visit).try_buffer_unordered(REQUESTS_MAX).boxed();
+            while let Some(outcome) = outcomes.try_next().await? {
+                outcome.into_iter().for_each(|(outcome, size)| report.add(outcome, size));
+            }
+        }
+        Ok(report)
+    }
+}
+
+/// Returns the newest prune commit whose grace period is over, unless an earlier sweep has deleted it.
+async fn due_prune(shared: &Shared, head: &Head, options: SweepOptions) -> Result<Option<Head>, RepoError> {
+    let Shared { site, id, keys, damage, .. } = shared;
+    let mut next = head.last_prune().cloned();
+    while let Some(expected) = next {
+        let (commit, reference) = match Commit::read(site, &expected.name().to_string(), *id, keys).await {
+            Ok(read) if read.1 == expected => read,
+            Err(error) if !error.is_damage() => return Err(error),
+            _ => break,
+        };
+        if options.grace.is_zero() || commit.time.plus(options.grace) <= options.now {
+            return unless_damaged(Head::of_commit(site, commit, reference, keys, damage).await);
+        }
+        next = commit.previous_prune;
+    }
+    Ok(None)
+}
+
+async fn referenced(shared: &Shared, head: &Head) -> Result<BTreeSet<Name>, RepoError> {
+    let mut names = BTreeSet::from([head.commit.name()]);
+    names.extend(head.manifests().iter().map(ManifestReference::name));
+    names.extend(head.manifest.runs.iter().map(RunReference::name));
+    names.extend(head.manifest.backups.iter().filter_map(|backup| Some(Name::State(backup.state?.writer))));
+    let runs = RunSet::new(head.manifest.runs.clone(), None);
+    let mut objects = runs.merge::<ObjectRow>(shared, &[], Access::Scan).await?;
+    while let Some(object) = objects.next().await? {
+        names.insert(Name::Object(object.writer));
+    }
+    Ok(names)
+}
+
+async fn delete(site: &Site, name: &str, options: SweepOptions) -> Result<Outcome, SiteError> {
+    if options.dry_run {
+        return Ok(Outcome::Deleted);
+    }
+    match site.delete(name).await {
+        Err(error) if error.kind() == ErrorKind::Denied => Ok(Outcome::Deferred(error.to_string())),
+        deleted => deleted.map(|()| Outcome::Deleted),
+    }
+}
+
+impl SweepReport {
+    fn add(&mut self, outcome: Outcome, size: u64) {
+        match outcome {
+            Outcome::Deleted => self.deleted.add(size),
+            Outcome::Waiting => self.waiting.add(size),
+            Outcome::Deferred(reason) => {
+                self.deferred.add(size);
+                self.deferral.get_or_insert(reason);
+            }
+        }
+    }
+}
