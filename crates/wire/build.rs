@@ -16,6 +16,7 @@ const PUBLIC: &[&str] = &[
     "namespace",
     "policies",
     "quotas",
+    "repositories",
     "schedules",
     "sites",
     "snapshots",

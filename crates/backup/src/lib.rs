@@ -9,6 +9,8 @@
 //! 3. **Pack** ([`worker`]). Workers pull units ([`rpc`]), pack them into encrypted objects, and upload those.
 //! 4. **Coalesce** ([`coordinator`]). The coordinator merges the objects' metadata into the backup's sorted runs.
 //! 5. **Commit** (`coordinator/commit.rs`). The commit is prepared in Raft, then written once to the site.
+//!
+//! [`maintenance`] expires backups and reclaims their space.
 
 mod bandwidth;
 mod context;
@@ -17,6 +19,7 @@ mod coordinator;
 mod fixture;
 #[cfg(feature = "fuzzing")]
 pub mod fuzzing;
+mod maintenance;
 mod metrics;
 mod options;
 mod plan;
@@ -29,6 +32,7 @@ pub use context::{BackupContext, BlockReadError, BlockSource, Keys, Peers, Sites
 pub use coordinator::{Dispatcher, Dispatchers};
 pub use exclude::{ExcludeError, validate as validate_excludes};
 
+pub use maintenance::{Decision, Edit, Maintainer, MaintenanceError, Pruned, Reason};
 pub use metrics::BackupMetrics;
 pub use options::Options;
 pub use plan::{Item, PlanError, PlanTotals, SpoolPosition, SpoolReader, Unit, UnitName, UnitOptions, UnitSpool};

@@ -48,6 +48,10 @@ pub struct Options {
     pub worker_timeout: Duration,
     /// Time for which a coordinator may be offline before the leader reassigns its job.
     pub coordinator_grace: Duration,
+    /// Time between automatic prunes of a site that has retention rules.
+    pub prune_interval: Duration,
+    /// Grace period of automatic prunes, which bounds the duration of a restore that is safe from them.
+    pub prune_grace: Duration,
 }
 
 impl Options {
@@ -87,6 +91,8 @@ impl Default for Options {
             heartbeat_interval: Duration::from_secs(5),
             worker_timeout: Duration::from_mins(1),
             coordinator_grace: Duration::from_secs(5),
+            prune_interval: Duration::from_hours(24),
+            prune_grace: Duration::from_hours(24),
         }
     }
 }

@@ -17,6 +17,7 @@ use crate::context::StateError;
 use crate::coordinator::{
     Coordinator, CoordinatorError, Dispatchers, Successor, fail_over_commit, fail_over_site, find_successor, transfer,
 };
+use crate::maintenance::{Maintainer, runnable_jobs};
 use crate::rpc::{Work, WorkerId};
 use crate::worker::{Assignment, CoordinatorClient, Worker, WorkerError};
 use crate::{BackupContext, Options};
@@ -27,6 +28,7 @@ pub struct Runner {
     options: Options,
     dispatchers: Dispatchers,
     sequence: Arc<AtomicU64>,
+    maintainer: Maintainer,
     starts: u64,
     coordinators: BTreeMap<JobId, Running>,
     workers: BTreeMap<JobId, Running>,
@@ -56,11 +58,13 @@ impl Runner {
     #[must_use]
     pub fn new(context: BackupContext, options: Options) -> Self {
         let dispatchers = Dispatchers::new(context.node);
+        let sequence = Arc::<AtomicU64>::default();
         Self {
+            maintainer: Maintainer::new(context.clone(), options, Arc::clone(&sequence)),
             context,
             options,
             dispatchers,
-            sequence: Arc::default(),
+            sequence,
             starts: 0,
             coordinators: BTreeMap::new(),
             workers: BTreeMap::new(),
@@ -74,13 +78,20 @@ impl Runner {
         Arc::new(self.dispatchers.clone())
     }
 
+    /// Returns the node's handle for pruning and other maintenance of repositories.
+    #[must_use]
+    pub fn maintainer(&self) -> Maintainer {
+        self.maintainer.clone()
+    }
+
     /// Runs until `tasks` is shut down. Coordinators and workers are spawned in `tasks`. Open jobs resume after a
     /// restart or on another node.
     pub async fn run(mut self, tasks: Tasks) {
+        tasks.spawn("maintenance", OnError::Log, self.maintainer().supervise(tasks.clone()));
         let shutdown = tasks.shutdown();
         while !shutdown.is_cancelled() {
             let state = Arc::clone(&self.context.state);
-            match runtime::blocking(move || Ok::<_, StateError>(state.view()?.open_jobs()?)).await {
+            match runtime::blocking(move || Ok::<_, StateError>(runnable_jobs(&state.view()?)?)).await {
                 Ok(jobs) => self.reconcile(&jobs, &tasks).await,
                 Err(error) => warn!(error = %error, "cannot list open backup jobs"),
             }

@@ -49,6 +49,8 @@ pub struct BackupLauncher {
     pub address: String,
     pub scratch_dir: PathBuf,
     pub object_bytes: usize,
+    /// Receives the maintainer, which its RPC service uses.
+    pub maintainer: Arc<OnceLock<backup::Maintainer>>,
     pub service: WorkService,
     /// Receives the context, which site tests use.
     pub context: Arc<OnceLock<BackupContext>>,
@@ -95,6 +97,7 @@ impl BackupLauncher {
         self.context.get_or_init(|| context.clone());
         let objects = ObjectOptions { capacity: self.object_bytes, ..ObjectOptions::default() };
         let runner = Runner::new(context, Options { objects, ..Options::default() });
+        self.maintainer.get_or_init(|| runner.maintainer());
         self.service.start(runner.work());
         self.tasks.spawn("backups", OnError::Exit, runner.run(self.tasks.child("backup")));
     }

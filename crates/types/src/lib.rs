@@ -17,6 +17,7 @@ mod time;
 
 pub use audit::{Action, AuditEvent, AuditRecord, AuditTruncation, Author, Principal};
 pub use backup::job::{CommitReference, CommitTicket, Job, JobPhase, JobTotals, ObjectReport, Shrinkage};
+pub use backup::maintenance::{Maintenance, MaintenanceStep};
 pub use backup::policy::{Policy, PolicySpec, SetDefinition};
 pub use backup::schedule::{
     Health, Retention, RunFailure, Schedule, ScheduleOperation, ScheduleSpec, ScheduleState, ScheduledRun,

@@ -274,6 +274,13 @@ pub enum JobOperation {
         /// The batch size.
         rows_max: u32,
     },
+    /// Changes a site's maintenance lock. Returns [`Outcome::Site`], which shows whether the step took effect.
+    Maintain {
+        /// The site.
+        site: SiteId,
+        /// The step.
+        step: crate::MaintenanceStep,
+    },
 }
 
 /// The result of a successful operation.

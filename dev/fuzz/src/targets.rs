@@ -263,20 +263,14 @@ fn commits() -> Vec<Vec<u8>> {
         number: 3,
         writer,
         parent: Some(repo::ParentReference { number: 2, writer, hash: [4; 32] }),
-        set: types::SetId(5),
-        policy: "home".to_owned(),
-        definition_hash: [1; 32],
-        roots: vec![repo::RootRecord { lin: types::Lin::ROOT, path: "/home".into() }],
-        unreadable: [].into(),
-        snapshot_time: types::Timestamp { seconds: 1_700_000_000, nanoseconds: 5 },
-        base: Some(types::Epoch(1)),
-        runs: Vec::new(),
-        totals: repo::CommitTotals::default(),
-        earlier: Vec::new(),
-        voids: vec![types::Epoch(1)],
-        state: Some(repo::StateReference { writer, size: 100, hash: [6; 32] }),
+        previous_prune: None,
+        kind: repo::CommitKind::Backup,
+        time: types::Timestamp { seconds: 1_700_000_000, nanoseconds: 5 },
+        manifest: repo::ManifestReference { writer, hash: [6; 32] },
     };
-    vec![postcard::to_stdvec(&commit).expect("plain values always encode")]
+    let manifest = repo::Manifest { backups: vec![repo::BackupInfo::default()], ..repo::Manifest::default() };
+    let examples = [postcard::to_stdvec(&commit), postcard::to_stdvec(&(Some(commit.manifest), manifest))];
+    examples.map(|example| example.expect("plain values always encode")).to_vec()
 }
 
 /// Parses the repository's JSON objects.

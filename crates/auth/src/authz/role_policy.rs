@@ -89,6 +89,8 @@ const RULES: &[Rule] = &[
     rule("/holdfast.v1.Backups/Watch", Access::Admin),
     rule("/holdfast.v1.Backups/List", Access::Admin),
     rule("/holdfast.v1.Backups/Cancel", Access::Admin),
+    rule("/holdfast.v1.Repositories/Prune", Access::Admin),
+    rule("/holdfast.v1.Repositories/EditBackup", Access::Admin),
     rule("/holdfast.v1.Audit/List", Access::Admin),
     rule("/holdfast.peer.v1.Enrolment/Join", Access::Anyone),
     rule("/holdfast.peer.v1.Liveness/Announce", Access::Node),

@@ -5,30 +5,29 @@
 //! exists once the commit object does. A prepared commit is never abandoned or rebuilt, because it may already be at
 //! the site: every successor repeats the same upload.
 
+use std::path::{Path, PathBuf};
 use std::sync::atomic::Ordering;
 
 use repo::{
-    CatalogEntry, CoalesceContext, CoalesceOptions, Coalesced, Commit, ParentReference, RepoError, RootRecord,
-    RunReference, SealedState,
+    BackupInfo, CoalesceContext, CoalesceOptions, Coalesced, Commit, CommitKind, Head, NewCommit, RepoError, RootRecord,
+    RunOptions, SealedState,
 };
 use site::Site;
 use tracing::info;
 use types::{
-    CommitReference, CommitTicket, Epoch, ErrorKind, Job, JobOperation, JobPhase, ObjectReport, SetDefinition,
+    CommitReference, CommitTicket, ErrorKind, Job, JobOperation, JobPhase, ObjectReport, SetDefinition,
 };
 
 use super::configuration::Configuration;
 use super::omissions::unreadable_files;
 use super::{Coordinator, CoordinatorError};
 use crate::context::StateError;
+use crate::maintenance::retention;
 use crate::plan::resolve_roots;
 use crate::site_access::OpenError;
 
 /// Sequence numbers reserved for the sorted runs of one merge.
 const RUNS_MAX: u64 = 1 << 20;
-
-/// The parent reference, and the parent's sorted runs, voided epochs and catalog.
-type Inherited = (Option<ParentReference>, Vec<RunReference>, Vec<Epoch>, Vec<CatalogEntry>);
 
 impl Coordinator {
     /// Verifies that the site's newest commit is the one recorded in Raft (P21), or this job's prepared commit, which
@@ -40,7 +39,7 @@ impl Coordinator {
         let name = |record: &types::Site| record.state.head.as_ref().map(|head| head.name.clone());
         let known = name(&record);
         // Another job's commit may be uploaded but unconfirmed, or confirmed between the two reads.
-        let is_other_job = record.state.pending.is_some_and(|pending| pending != job.id);
+        let is_other_job = has_other_commit(&record, job);
         if found == known || found == name(&before) || is_other_job || is_own(job, found.as_deref()) {
             return Ok(());
         }
@@ -66,20 +65,25 @@ impl Coordinator {
 
     /// Merges the objects' footer tables into the epoch's sorted runs.
     pub(super) async fn merge(&self, job: &Job, objects: &[ObjectReport]) -> Result<Coalesced, CoordinatorError> {
-        let writer = self.writer(job);
-        self.sequence.fetch_add(RUNS_MAX, Ordering::Relaxed);
-        let dir = self.context.dir.join(format!("job-{}.merge", job.id));
-        let context = CoalesceContext {
-            site: &self.site,
-            repository: self.record.repository,
-            keys: &self.keys,
-            seed: &self.context.seed,
-            files: &self.context.files,
-            dir: &dir,
-        };
-        let mut coalesced = repo::coalesce(context, writer, objects, CoalesceOptions::default()).await?;
+        let dir = self.scratch_dir(job);
+        let mut coalesced =
+            repo::coalesce(self.resources(&dir), self.reserve_names(job), objects, CoalesceOptions::default()).await?;
         coalesced.totals.bytes_plain = objects.iter().map(|object| object.bytes_plain).sum();
         Ok(coalesced)
+    }
+
+    fn scratch_dir(&self, job: &Job) -> PathBuf {
+        self.context.dir.join(format!("job-{}.merge", job.id))
+    }
+
+    fn resources<'a>(&'a self, dir: &'a Path) -> CoalesceContext<'a> {
+        let (site, repository, keys) = (&self.site, self.record.repository, &self.keys);
+        CoalesceContext { site, repository, keys, seed: &self.context.seed, files: &self.context.files, dir }
+    }
+
+    /// Returns the first of [`RUNS_MAX`] unused names.
+    fn reserve_names(&self, job: &Job) -> repo::Writer {
+        self.writer(job).with_sequence(self.sequence.fetch_add(RUNS_MAX, Ordering::Relaxed))
     }
 
     /// Builds the commit on the site's head and prepares it in Raft.
@@ -93,20 +97,16 @@ impl Coordinator {
             if now.phase != job.phase || now.fence != job.fence {
                 return Ok(now);
             }
-            if record.state.pending.is_some_and(|pending| pending != job.id) {
+            if has_other_commit(&record, job) {
                 self.context.clock.sleep(self.options.poll).await;
                 continue;
             }
             let parent = record.state.head;
-            let (head, commit) = futures::join!(
+            let (head, ticket) = futures::join!(
                 Box::pin(self.check_head(job, &self.site)),
                 Box::pin(self.build_commit(job, &coalesced, parent.as_ref()))
             );
-            let commit = head.and(commit)?;
-            let ticket = CommitTicket {
-                commit: CommitReference { number: commit.number, name: commit.name().to_string() },
-                bytes: commit.seal(&self.keys, &self.context.seed)?,
-            };
+            let ticket = head.and(ticket)?;
             // Everything that the commit references must have gone to the same repository as the commit will.
             self.check_site().await?;
             let parent = parent.map(|parent| parent.number);
@@ -142,24 +142,36 @@ impl Coordinator {
         Ok(Commit::open(name, self.record.repository, &self.keys, &read).map(drop)?)
     }
 
+    /// Adds the backup to the head's manifest, applies the policy's retention, and compacts the earlier runs (P25).
     async fn build_commit(
         &self,
         job: &Job,
         coalesced: &Coalesced,
         head: Option<&CommitReference>,
-    ) -> Result<Commit, CoordinatorError> {
-        let (parent, mut runs, voids, earlier) = match head {
-            Some(head) => self.parent(head).await?,
-            None => Inherited::default(),
+    ) -> Result<CommitTicket, CoordinatorError> {
+        let (repository, dir) = (self.record.repository, self.scratch_dir(job));
+        let read_head = async {
+            let Some(head) = head else { return Ok(None) };
+            Ok(Some(Head::read(&self.site, &head.name, repository, &self.keys).await?))
         };
-        runs.extend(coalesced.runs.iter().cloned());
-        runs.sort_by_key(|run| (run.table, run.level, run.writer));
+        let (head, backup) = futures::try_join!(Box::pin(read_head), Box::pin(self.describe(job, coalesced)))?;
+        let view = self.context.state.latest().await?;
+        let policy = types::Policy { base: Some(job.epoch), ..view.policy(job.policy)? };
+        let mut commit = NewCommit::after(head.as_ref(), repository, self.writer(job), CommitKind::Backup, view.state_time());
+        drop(view);
+        commit.add_backup(backup);
+        retention::apply(&mut commit.manifest, &[policy]);
+        let runs = std::mem::take(&mut commit.manifest.runs);
+        let compact = repo::compact(self.resources(&dir), self.reserve_names(job), runs, RunOptions::default());
+        commit.manifest.runs = Box::pin(compact).await?;
+        commit.manifest.runs.extend(&coalesced.runs);
+        Ok(commit.prepare(&self.site, &self.keys, &self.context.seed).await?)
+    }
+
+    /// Describes the job's backup, and saves the cluster's configuration for it.
+    async fn describe(&self, job: &Job, coalesced: &Coalesced) -> Result<BackupInfo, CoordinatorError> {
         let snapshot = self.context.state.latest().await?.snapshot(job.snapshot)?;
-        Ok(Commit {
-            repository: self.record.repository,
-            number: head.map_or(1, |head| head.number.saturating_add(1)),
-            writer: self.writer(job),
-            parent,
+        Ok(BackupInfo {
             set: job.set,
             policy: self.policy.spec.name.clone(),
             definition_hash: definition_hash(&job.definition),
@@ -167,11 +179,9 @@ impl Coordinator {
             unreadable: unreadable_files(&job.totals),
             snapshot_time: snapshot.created,
             base: job.base,
-            runs,
             totals: coalesced.totals,
-            voids,
-            earlier,
             state: Some(self.put_configuration(job).await?),
+            ..BackupInfo::default()
         })
     }
 
@@ -180,12 +190,6 @@ impl Coordinator {
         let (view, job) = (self.context.state.latest().await?, job.clone());
         let roots = runtime::blocking(move || resolve_roots(&view.at(job.snapshot)?, &job.definition.paths)).await?;
         Ok(roots.into_iter().map(|root| RootRecord { lin: root.lin, path: root.path.into() }).collect())
-    }
-
-    async fn parent(&self, head: &CommitReference) -> Result<Inherited, CoordinatorError> {
-        let (commit, reference) = Commit::read(&self.site, &head.name, self.record.repository, &self.keys).await?;
-        let catalog = commit.catalog();
-        Ok((Some(reference), commit.runs, commit.voids, catalog))
     }
 
     async fn put_configuration(&self, job: &Job) -> Result<repo::StateReference, CoordinatorError> {
@@ -206,8 +210,13 @@ impl Coordinator {
 
     async fn head_moved(&self, parent: Option<u64>) -> Result<bool, CoordinatorError> {
         let state = self.site_record().await?.state;
-        Ok(state.pending.is_some() || state.head.map(|head| head.number) != parent)
+        Ok(state.has_pending_commit() || state.head.map(|head| head.number) != parent)
     }
+}
+
+/// Returns whether another job or a prune has a pending commit.
+fn has_other_commit(site: &types::Site, job: &Job) -> bool {
+    site.state.has_pending_commit() && site.state.pending != Some(job.id)
 }
 
 /// Returns whether `found` is the commit that the job has prepared.

@@ -324,6 +324,6 @@ const fn job_id(operation: &JobOperation) -> JobId {
         | JobOperation::Fail { job, .. }
         | JobOperation::Cancel { job }
         | JobOperation::ForgetObjects { job, .. } => *job,
-        JobOperation::Start { .. } => JobId(0),
+        JobOperation::Start { .. } | JobOperation::Maintain { .. } => JobId(0),
     }
 }

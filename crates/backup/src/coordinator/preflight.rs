@@ -6,8 +6,8 @@ use types::Job;
 
 use super::{Coordinator, CoordinatorError};
 
-/// A commit lists every earlier backup, in about 400 bytes each, and must fit into a Raft entry of 8 MiB.
-const BACKUPS_WARNING: usize = 10_000;
+/// A manifest lists every retained backup, in about 400 bytes each, and holds at most 64 MiB.
+const BACKUPS_WARNING: usize = 100_000;
 
 impl Coordinator {
     /// Fails if the new backup could not be restored. Otherwise returns warnings, the most serious first.
@@ -26,7 +26,7 @@ impl Coordinator {
         }
         damage.sort_by_key(|damage| (damage.has_intact_copy, damage.is_repaired));
         let size = (backups >= BACKUPS_WARNING).then(|| {
-            format!("the site holds {backups} backups and fails at about 20,000: move its policies to a new site")
+            format!("the site holds {backups} backups and fails at about 150,000: give its policies retention rules")
         });
         Ok(size.into_iter().chain(damage.iter().map(warning)).collect())
     }

@@ -19,23 +19,16 @@ use crate::{check, with_policy};
 /// Uploads an authentic commit newer than any of this cluster's, as another cluster would. Returns its name.
 async fn put_foreign_commit(cluster: &Cluster, site: &Site) -> String {
     let (generation, epoch, fence) = (Generation(1), Epoch(9), Fence(9));
+    let writer = Writer { generation, epoch, fence, node: NodeId(9), incarnation: Incarnation(9), sequence: 9 };
     let commit = Commit {
         repository: REPOSITORY,
         number: 9,
-        writer: Writer { generation, epoch, fence, node: NodeId(9), incarnation: Incarnation(9), sequence: 9 },
+        writer,
         parent: None,
-        set: types::SetId(9),
-        policy: String::new(),
-        definition_hash: [0; 32],
-        roots: Vec::new(),
-        unreadable: [].into(),
-        snapshot_time: types::Timestamp::default(),
-        base: None,
-        runs: Vec::new(),
-        totals: repo::CommitTotals::default(),
-        voids: Vec::new(),
-        state: None,
-        earlier: Vec::new(),
+        previous_prune: None,
+        kind: repo::CommitKind::Backup,
+        time: types::Timestamp::default(),
+        manifest: repo::ManifestReference { writer, hash: [0; 32] },
     };
     let bytes = commit.seal(&cluster.shared.keys.keys.writer, &runtime::Seed::fixed(9)).unwrap();
     site.put_new(&commit.name().to_string(), bytes).await.unwrap();

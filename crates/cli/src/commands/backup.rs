@@ -1,10 +1,12 @@
-//! `holdfast backup`: runs and monitors backup jobs.
+//! `holdfast backup`: runs and monitors backup jobs, and holds or deletes backups.
 
 use clap::Subcommand;
 use client::Client;
 use serde_json::{Value, json};
 use types::{Epoch, Job, JobId, JobPhase, Policy, Shrinkage, Timestamp};
+use wire::v1::edit_backup_request::Edit;
 
+use super::retention::Selection;
 use super::{examples, find_policy};
 use crate::commands::node_names::NodeNames;
 use crate::error::CliError;
@@ -54,6 +56,17 @@ pub enum Command {
         #[arg(value_name = "JOB|POLICY")]
         job: String,
     },
+    /// Exempt backups from retention rules and deletion
+    #[command(after_help = examples(&["holdfast backup hold 7 --site cloud"]))]
+    Hold(Selection),
+    /// Remove the hold on backups
+    #[command(after_help = examples(&["holdfast backup release 7 --site cloud"]))]
+    Release(Selection),
+    /// Delete backups; the next prune reclaims their space
+    ///
+    /// A held backup cannot be deleted, nor can the newest or the last complete backup of an existing policy.
+    #[command(after_help = examples(&["holdfast backup delete 3 4 --site cloud"]))]
+    Delete(Selection),
 }
 
 pub async fn run(command: Command, invocation: &mut Invocation) -> Result<(), CliError> {
@@ -87,6 +100,9 @@ pub async fn run(command: Command, invocation: &mut Invocation) -> Result<(), Cl
             let job = client.cancel_job(job_to_cancel(&client, &job).await?).await?;
             show(&job, &client, invocation).await
         }
+        Command::Hold(backups) => backups.edit(Edit::Hold, &client, &mut invocation.output).await,
+        Command::Release(backups) => backups.edit(Edit::Release, &client, &mut invocation.output).await,
+        Command::Delete(backups) => backups.edit(Edit::Delete, &client, &mut invocation.output).await,
     }
 }
 

@@ -17,6 +17,7 @@ mod policy;
 mod quota;
 mod repo;
 mod restore;
+mod retention;
 mod settings;
 mod site;
 mod snapshot;

@@ -5,9 +5,9 @@ use std::path::{Path, PathBuf};
 use clap::{Args, Subcommand, ValueEnum};
 use client::{Client, FilePath, LastLink};
 use serde_json::{Value, json};
-use types::{PolicySpec, Site, SiteId};
+use types::{PolicySpec, Retention, Site, SiteId};
 
-use super::settings::{self, Name, Pattern, Rate, RootPath, ScheduleFlags, Size};
+use super::settings::{self, Name, Pattern, Rate, RetentionFlags, RootPath, ScheduleFlags, Size};
 use super::{examples, find_policy, find_site, status};
 use crate::error::CliError;
 use crate::invocation::Invocation;
@@ -17,7 +17,7 @@ use crate::ui::text;
 /// Policy commands.
 #[derive(Debug, Subcommand)]
 pub enum Command {
-    /// Create a policy
+    /// Create a policy; without a --keep option all its backups are kept
     #[command(mut_arg("site", |arg| arg.required(true)), mut_arg("paths", |arg| arg.required(true)))]
     #[command(after_help = examples(&[
         "holdfast policy create nightly --site cloud /home --schedule '30 2 * * *' --timezone Europe/Berlin",
@@ -26,8 +26,10 @@ pub enum Command {
     Create(Flags),
     /// Change settings of a policy
     ///
-    /// Paths and exclude patterns replace the previous lists.
+    /// Paths and exclude patterns replace the previous lists. A count of 0 removes a retention rule. Retention is
+    /// applied by the next backup or prune.
     #[command(after_help = examples(&[
+        "holdfast policy update nightly --keep-last 3 --keep-daily 14 --keep-monthly 12",
         "holdfast policy update nightly --bandwidth-limit 20MiB/s",
         "holdfast policy update nightly --clear schedule,webhook",
     ]))]
@@ -79,6 +81,8 @@ pub struct Flags {
     site: Option<String>,
     #[command(flatten)]
     schedule: ScheduleFlags,
+    #[command(flatten)]
+    retention: RetentionFlags,
     /// Exclude paths that match a gitignore pattern (repeatable)
     #[arg(long, value_name = "PATTERN")]
     exclude: Vec<Pattern>,
@@ -106,6 +110,7 @@ pub enum Setting {
     ExcludeLargerThan,
     ExcludeCaches,
     BandwidthLimit,
+    Retention,
 }
 
 pub async fn run(command: Command, invocation: &mut Invocation) -> Result<(), CliError> {
@@ -157,6 +162,7 @@ impl Flags {
         spec.bandwidth_limit =
             self.bandwidth_limit.map(|rate| rate.0).or(spec.bandwidth_limit).filter(|&rate| rate > 0);
         spec.schedule = self.schedule.apply_to(spec.schedule);
+        spec.retention = self.retention.apply_to(spec.retention);
         Ok(spec)
     }
 }
@@ -171,6 +177,7 @@ impl Setting {
             Self::ExcludeLargerThan => spec.definition.exclude_larger_than = None,
             Self::ExcludeCaches => spec.definition.exclude_caches = false,
             Self::BandwidthLimit => spec.bandwidth_limit = None,
+            Self::Retention => spec.retention = Retention::default(),
         }
     }
 }

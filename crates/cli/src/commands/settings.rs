@@ -91,6 +91,44 @@ impl ScheduleFlags {
     }
 }
 
+/// The retention rules of a policy's backups or a schedule's snapshots.
+#[derive(Debug, Args)]
+#[expect(clippy::struct_field_names, reason = "they are the names of the flags")]
+pub struct RetentionFlags {
+    /// Keep the newest N
+    #[arg(long, value_name = "N")]
+    keep_last: Option<u32>,
+    /// Keep the newest of each of the last N hours that have one
+    #[arg(long, value_name = "N")]
+    keep_hourly: Option<u32>,
+    /// Keep the newest of each of the last N days that have one
+    #[arg(long, value_name = "N")]
+    keep_daily: Option<u32>,
+    /// Keep the newest of each of the last N weeks that have one
+    #[arg(long, value_name = "N")]
+    keep_weekly: Option<u32>,
+    /// Keep the newest of each of the last N months that have one
+    #[arg(long, value_name = "N")]
+    keep_monthly: Option<u32>,
+    /// Keep the newest of each of the last N years that have one
+    #[arg(long, value_name = "N")]
+    keep_yearly: Option<u32>,
+}
+
+impl RetentionFlags {
+    /// Returns `old` with the given flags applied.
+    pub fn apply_to(self, old: Retention) -> Retention {
+        Retention {
+            last: self.keep_last.unwrap_or(old.last),
+            hourly: self.keep_hourly.unwrap_or(old.hourly),
+            daily: self.keep_daily.unwrap_or(old.daily),
+            weekly: self.keep_weekly.unwrap_or(old.weekly),
+            monthly: self.keep_monthly.unwrap_or(old.monthly),
+            yearly: self.keep_yearly.unwrap_or(old.yearly),
+        }
+    }
+}
+
 /// Settings in display order, named as in an `apply` file. Sizes are in bytes; unset values are null.
 pub type Fields = Vec<(&'static str, Value)>;
 
@@ -104,13 +142,16 @@ pub fn policy_fields(spec: &PolicySpec, site: &str) -> Fields {
         ("exclude_caches", json!(spec.definition.exclude_caches)),
         ("bandwidth_limit", json!(spec.bandwidth_limit)),
     ];
-    [fields, schedule_fields(&spec.schedule)].concat()
+    [fields, schedule_fields(&spec.schedule), retention_fields(spec.retention)].concat()
 }
 
 /// Returns the settings of a snapshot schedule.
 pub fn snapshot_schedule_fields(settings: &SnapshotSchedule) -> Fields {
-    let rules = retention_rules(settings.retention).map(|(name, count)| (name, json!((count > 0).then_some(count))));
-    [schedule_fields(&settings.schedule), rules.to_vec()].concat()
+    [schedule_fields(&settings.schedule), retention_fields(settings.retention)].concat()
+}
+
+fn retention_fields(rules: Retention) -> Fields {
+    retention_rules(rules).map(|(name, count)| (name, json!((count > 0).then_some(count)))).to_vec()
 }
 
 /// Returns the settings common to all schedules.

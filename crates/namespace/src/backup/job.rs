@@ -6,7 +6,7 @@ use types::{
 };
 
 use super::job_state::{self, Records, SnapshotStep, Step, Transition};
-use super::{policy, schedule, site};
+use super::{maintenance, policy, schedule, site};
 use crate::error::{Failure, no_record};
 use crate::schema::keys::{JobObjectKey, Key as _, KeyRange, PolicyJobKey};
 use crate::schema::rows::{PolicyRow, Present};
@@ -48,6 +48,7 @@ pub fn perform(tx: &mut Transaction<'_>, operation: &JobOperation) -> Result<Out
             step(tx, job, &Step::Cancel).map(Outcome::Job)
         }
         JobOperation::ForgetObjects { job, rows_max } => cleanup_step(tx, *job, *rows_max),
+        JobOperation::Maintain { site, step } => maintenance::perform(tx, *site, step),
     }
 }
 

@@ -5,6 +5,7 @@
 
 pub mod job;
 mod job_state;
+mod maintenance;
 pub mod policy;
 pub mod schedule;
 pub mod site;

@@ -56,6 +56,8 @@ pub struct Member {
     /// The join tokens that this node has issued.
     pub tokens: Mutex<TokenStore>,
 
+    /// Set together with `backups`.
+    pub maintainer: Arc<OnceLock<backup::Maintainer>>,
     /// Set once this process has an incarnation and runs backups.
     pub backups: Arc<OnceLock<backup::BackupContext>>,
 }

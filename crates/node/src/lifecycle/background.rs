@@ -101,6 +101,7 @@ fn spawn_backups(member: &Member, scratch_dir: PathBuf, work: backup::WorkServic
         address: config.network.advertise.clone(),
         scratch_dir,
         object_bytes: (config.backup.object_mib as usize) << 20,
+        maintainer: Arc::clone(&member.maintainer),
         service: work,
         context: Arc::clone(&member.backups),
     };

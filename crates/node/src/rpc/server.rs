@@ -20,7 +20,7 @@ use wire::MESSAGE_LENGTH_MAX;
 use wire::peer::enrolment_server::EnrolmentServer;
 
 use super::admin::{
-    AuditService, BackupsService, ClusterService, PoliciesService, QuotasService, SchedulesService, SitesService,
+    AuditService, BackupsService, ClusterService, PoliciesService, QuotasService, RepositoriesService, SchedulesService, SitesService,
     SnapshotsService,
 };
 use super::fs::{BlocksService, NamespaceService};
@@ -150,6 +150,7 @@ fn routes(daemon: &Arc<Daemon>) -> Routes {
         v1::policies_server::PoliciesServer(PoliciesService::new(daemon())),
         v1::quotas_server::QuotasServer(QuotasService::new(daemon())),
         v1::backups_server::BackupsServer(BackupsService::new(daemon())),
+        v1::repositories_server::RepositoriesServer(RepositoriesService::new(daemon())),
         v1::audit_server::AuditServer(AuditService::new(daemon())),
         peer::raft_server::RaftServer(RaftService::new(daemon())),
         peer::work_server::WorkServer(daemon().work.clone()),

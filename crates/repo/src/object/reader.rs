@@ -108,6 +108,20 @@ impl ObjectReader {
         Ok(*hasher.finalize().as_bytes())
     }
 
+    /// Reads a range and verifies the CRCs of the stripes that it touches. Also returns the number of bytes fetched.
+    pub(crate) async fn read_checked(&self, range: Range<u64>) -> Result<(Bytes, u64), RepoError> {
+        let stripe = STRIPE_LENGTH as u64;
+        let start = range.start - range.start % stripe;
+        let end = range.end.div_ceil(stripe).saturating_mul(stripe).min(self.trailer.body_length()).max(start);
+        let bytes = self.read(start..end).await?;
+        let expected = self.trailer.stripes.iter().skip(usize::try_from(start / stripe).unwrap_or(usize::MAX));
+        if !bytes.chunks(STRIPE_LENGTH).zip(expected).all(|(bytes, crc)| crc32fast::hash(bytes) == *crc) {
+            return Err(RepoError::damaged(&self.name, "stripe CRC mismatch"));
+        }
+        let slice = slice_of_tail(&bytes, end, &range).ok_or_else(|| RepoError::damaged(&self.name, "slot is out of bounds"))?;
+        Ok((slice, end - start))
+    }
+
     /// Unwraps the object's key.
     ///
     /// # Errors

@@ -94,11 +94,13 @@ impl Preflight {
             }
         }
 
+        let first = catalog.values().find(|backup| backup.set == set).map(|backup| backup.epoch);
         let is_in_set = |run: &RunReference| match run.table {
             Table::Blocks | Table::Objects if run.level == 0 => {
                 catalog.get(&run.writer.epoch).is_some_and(|backup| backup.set == set)
             }
-            _ => run.is_needed_by(set, Epoch(u64::MAX)) && catalog.values().any(|backup| backup.set == set),
+            Table::Blocks | Table::Objects => first.is_some_and(|first| run.epochs.1 >= first),
+            _ => first.is_some() && run.may_contain(&[set.0]),
         };
         let is_listed = |run: &RunReference| tables.get(&run.name().to_string()) == Some(&[Some(run.size); 2]);
         let (listed, suspect): (Vec<_>, Vec<_>) = manifest.runs.iter().copied().filter(is_in_set).partition(is_listed);

@@ -11,7 +11,7 @@ async fn intact_repository_has_no_findings() {
     for depth in [CheckDepth::Structure, CheckDepth::Bytes, CheckDepth::Blocks] {
         let report = check(&repository, depth).await.unwrap();
         assert!(report.is_clean(), "{report:?}");
-        assert_eq!((report.backups, report.runs), (2, repository.head().unwrap().runs.len() as u64));
+        assert_eq!((report.backups, report.runs), (2, repository.manifest().runs.len() as u64));
         assert!(report.objects >= 4 && report.rows > 100, "{report:?}");
         assert_eq!(report.bytes > 0, depth >= CheckDepth::Bytes);
         assert_eq!(report.blocks > 50, depth == CheckDepth::Blocks);

@@ -31,7 +31,7 @@ async fn statements_include_every_run_and_key() {
     let (fixture, _) = Fixture::with_two_backups(60).await;
     let repository = fixture.open().await.list().await.unwrap();
     let text = repository.duckdb_statements("/srv/it's");
-    let runs = &repository.head().unwrap().runs;
+    let runs = &repository.manifest().runs;
     assert_eq!(text.matches("PRAGMA add_parquet_key(").count(), runs.len());
     for run in runs {
         assert!(text.contains(&format!("read_parquet('/srv/it''s/{}'", run.name())), "{text}");
@@ -123,6 +123,6 @@ async fn duckdb_and_arrow_read_same_rows() {
         assert_eq!(found, wanted, "backup {epoch}");
         assert!(wanted.lines().count() > 100 && tree.files.contains_key(&Lin((1 << 56) + 10)));
     }
-    let rows: u64 = repository.head().unwrap().runs.iter().map(|run| run.rows).sum();
+    let rows: u64 = repository.manifest().runs.iter().map(|run| run.rows).sum();
     assert_eq!(run(ARROW, &[statements.as_ref()]).trim(), rows.to_string());
 }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use repo::{
-    CheckDepth, CheckOptions, CheckReport, CoalesceContext, CoalesceOptions, Commit, CommitTotals, EntryRecord,
+    CheckDepth, CheckOptions, CheckReport, CoalesceContext, CoalesceOptions, BackupInfo, CommitKind, Manifest, NewCommit, CommitTotals, EntryRecord,
     EntryRow, ExtentRecord, ExtentRow, InodeRecord, InodeRow, KeyObject, Listed, NewKeys, NewRepository, ObjectNumber,
     ObjectOptions, ObjectWriter, PassphraseCost, Repository, RootRecord, RunOptions, SealedObject, SealedState,
     StoredBlock, Unlock, Writer,
@@ -148,36 +148,39 @@ impl Fixture {
     }
 
     /// Merges and commits.
-    pub async fn commit(&self, epoch: u64, base: Option<u64>, reports: &[ObjectReport]) -> Commit {
+    pub async fn commit(&self, epoch: u64, base: Option<u64>, reports: &[ObjectReport]) -> Manifest {
         let writer = self.writer(epoch, 1 << 32);
         let keys = &self.keys.keys.writer;
         let merged = self.merge(&self.site, writer, reports).await.unwrap();
         let listed = self.open().await.list().await.unwrap();
         let state = SealedState::seal(self.writer(epoch, 2 << 32), REPOSITORY, keys, &self.seed, b"policies").unwrap();
         repo::mirror::put(&self.site, &state.name, state.bytes).await.unwrap();
-        let mut runs = listed.head().map_or_else(Vec::new, |head| head.runs.clone());
-        runs.extend(merged.runs);
-        let commit = Commit {
-            repository: REPOSITORY,
-            number: listed.head().map_or(0, |head| head.number) + 1,
-            writer,
-            parent: listed.head_reference().cloned(),
+        let time = Timestamp { seconds: 1_700_000_000 + epoch.cast_signed(), nanoseconds: 5 };
+        let mut commit = NewCommit::after(listed.head_state(), REPOSITORY, writer, CommitKind::Backup, time);
+        commit.add_backup(BackupInfo {
             set: SET,
             policy: "home".into(),
-            definition_hash: [1; 32],
             roots: vec![RootRecord { lin: ROOT, path: "/home".into() }],
-            unreadable: [].into(),
-            snapshot_time: Timestamp { seconds: 1_700_000_000 + epoch.cast_signed(), nanoseconds: 5 },
+            snapshot_time: time,
             base: base.map(Epoch),
-            runs,
             totals: merged.totals,
-            earlier: listed.head().map(Commit::catalog).unwrap_or_default(),
-            voids: vec![],
             state: Some(state.reference),
-        };
-        let bytes = commit.seal(keys, &self.seed).unwrap();
-        repo::mirror::put(&self.site, &commit.name().to_string(), bytes).await.unwrap();
-        commit
+            ..BackupInfo::default()
+        });
+        let (files, dir) = (&Files::real(), self.dir.path());
+        let context = CoalesceContext { site: &self.site, repository: REPOSITORY, keys, seed: &self.seed, files, dir };
+        let runs = std::mem::take(&mut commit.manifest.runs);
+        commit.manifest.runs = repo::compact(context, writer, runs, self.options.runs).await.unwrap();
+        commit.manifest.runs.extend(merged.runs);
+        self.publish(commit).await
+    }
+
+    /// Uploads a commit and returns its manifest.
+    pub async fn publish(&self, commit: NewCommit<'_>) -> Manifest {
+        let manifest = commit.manifest.clone();
+        let ticket = commit.prepare(&self.site, &self.keys.keys.writer, &self.seed).await.unwrap();
+        repo::mirror::put(&self.site, &ticket.commit.name, ticket.bytes).await.unwrap();
+        manifest
     }
 
     pub async fn open(&self) -> Repository {
@@ -216,7 +219,7 @@ impl Fixture {
     }
 
     /// Backs up the difference of two trees, through several objects.
-    pub async fn back_up(&self, epoch: u64, base: Option<u64>, before: &Tree, after: &Tree) -> Commit {
+    pub async fn back_up(&self, epoch: u64, base: Option<u64>, before: &Tree, after: &Tree) -> Manifest {
         let mut packer = Packer { fixture: self, epoch, object: self.object(epoch, 0), sequence: 0, reports: vec![] };
         let (old_inodes, inodes) = (before.inodes(), after.inodes());
         for (lin, attributes) in &inodes {

@@ -1,8 +1,8 @@
 //! Invalid repositories: forks, broken chains, unsupported versions and dangling references.
 
 use bytes::Bytes;
-use repo::{Commit, ExtentRecord, ExtentRow, ObjectNumber, RepoError, Repository};
-use types::{Epoch, ErrorKind, Lin, NodeId, SetId};
+use repo::{BackupInfo, Commit, CommitKind, NewCommit, ExtentRecord, ExtentRow, ObjectNumber, RepoError, Repository};
+use types::{Epoch, ErrorKind, Lin, NodeId, SetId, Timestamp};
 
 use crate::fixture::{Fixture, REPOSITORY, SET, check, read};
 
@@ -24,20 +24,17 @@ async fn fork_error_names_both_commits() {
 async fn ignores_commit_of_fenced_generation() {
     let (fixture, _) = Fixture::with_two_backups(51).await;
     let listed = fixture.open().await.list().await.unwrap();
-    let mut adopted = listed.head().unwrap().clone();
-    adopted.writer.generation = types::Generation(2);
-    adopted.writer.epoch = Epoch(3);
-    adopted.number = 3;
-    adopted.parent = listed.head_reference().cloned();
-    adopted.voids = vec![Epoch(2)];
-    put(&fixture, &adopted).await;
+    let writer = repo::Writer { generation: types::Generation(2), ..fixture.writer(3, 0) };
+    let mut adopted = NewCommit::after(listed.head_state(), REPOSITORY, writer, CommitKind::Adopt, Timestamp::default());
+    adopted.manifest.voids = vec![Epoch(2)];
+    fixture.publish(adopted).await;
     let mut zombie = listed.head().unwrap().clone();
     zombie.writer.epoch = Epoch(7);
     zombie.number = 3;
     put(&fixture, &zombie).await;
     let listed = fixture.open().await.list().await.unwrap();
     let epochs: Vec<u64> = listed.backups().iter().map(|backup| backup.epoch.0).collect();
-    assert_eq!(epochs, [3, 1], "voided and zombie backups must not be listed");
+    assert_eq!(epochs, [1], "voided and zombie backups must not be listed");
 }
 
 #[tokio::test]
@@ -46,42 +43,47 @@ async fn detects_replaced_parent_commit() {
     let listed = fixture.open().await.list().await.unwrap();
     let parent = listed.backups()[1].commit.clone();
     let mut commit = Commit::open(&parent, REPOSITORY, listed.keys(), &fixture.memory.contents()[&parent]).unwrap();
-    commit.policy = "forged".into();
+    commit.time.seconds += 1;
     let forged = commit.seal(listed.keys(), &fixture.seed).unwrap();
     fixture.replace_both(&parent, Some(forged));
     let listed = fixture.open().await.list().await.unwrap();
-    let [lost] = listed.lost() else { panic!("{:?}", listed.lost()) };
-    assert!(lost.commit == parent && lost.epoch == Epoch(1), "{lost:?}");
-    assert_eq!(listed.backups().len(), 1, "the intact backup must be listed");
+    let report = check(&listed, repo::CheckDepth::Structure).await.unwrap();
+    assert_eq!(report.findings.iter().map(repo::Finding::name).collect::<Vec<_>>(), [parent]);
 }
 
 #[tokio::test]
-async fn lost_commit_affects_only_its_backup() {
-    for (lost, remaining) in [(1, [3, 2]), (2, [3, 1]), (3, [2, 1])] {
-        for deleted in [false, true] {
-            let (fixture, backups) = Fixture::with_three_backups(57).await;
-            let listed = fixture.open().await.list().await.unwrap();
-            let name = listed.backups().iter().find(|backup| backup.epoch == Epoch(lost)).unwrap().commit.clone();
-            let flipped = fixture.memory.contents()[&name].iter().map(|byte| byte ^ 1).collect::<Vec<_>>();
-            fixture.replace_both(&name, (!deleted).then(|| flipped.into()));
+async fn commit_without_parent_cannot_hide_history() {
+    let (fixture, [_, second]) = Fixture::with_two_backups_of(63, 6, &[100]).await;
+    let listed = fixture.open().await.list().await.unwrap();
+    let mut empty = NewCommit::after(listed.head_state(), REPOSITORY, fixture.writer(3, 0), CommitKind::Catalog, Timestamp::default());
+    empty.manifest = repo::Manifest::default();
+    let ticket = empty.prepare(&fixture.site, listed.keys(), &fixture.seed).await.unwrap();
+    let orphan = Commit { parent: None, ..Commit::open(&ticket.commit.name, REPOSITORY, listed.keys(), &ticket.bytes).unwrap() };
+    put(&fixture, &orphan).await;
+    let report = check(&fixture.open().await.list().await.unwrap(), repo::CheckDepth::Structure).await.unwrap();
+    assert!(report.findings.iter().any(|finding| finding.reason().contains("--at-commit")), "{:?}", report.findings);
+    assert_eq!(read(&fixture.open().await.list_at(2).await.unwrap(), 2).await.unwrap(), second);
+}
 
-            let listed = fixture.open().await.list().await.unwrap();
-            let epochs: Vec<u64> = listed.backups().iter().map(|backup| backup.epoch.0).collect();
-            assert_eq!(epochs, remaining, "without the commit of backup {lost}");
-            for epoch in remaining {
-                let tree = read(&listed, epoch).await.unwrap();
-                assert_eq!(tree, backups[usize::try_from(epoch).unwrap() - 1], "backup {epoch} without {lost}");
-            }
-            if deleted && lost == 3 {
-                assert!(listed.lost().is_empty(), "deletion of the newest commit is undetectable");
-                continue;
-            }
-            let error = listed.at(SET, Epoch(lost)).err().unwrap();
-            assert!(matches!(&error, RepoError::LostBackup { .. }) && error.kind() == ErrorKind::Corrupt, "{error}");
-            assert!(error.to_string().contains(&name), "{error}");
-            let report = check(&listed, repo::CheckDepth::Structure).await.unwrap();
-            assert!(report.findings.iter().any(|finding| finding.name() == name), "{:?}", report.findings);
+#[tokio::test]
+async fn only_loss_of_the_head_loses_a_backup() {
+    let (fixture, backups) = Fixture::with_three_backups(57).await;
+    let listed = fixture.open().await.list().await.unwrap();
+    let (older, head) = (listed.backups()[1].commit.clone(), listed.head().unwrap());
+    for (name, remaining) in [(older, 3), (head.name().to_string(), 2), (head.manifest.name().to_string(), 2)] {
+        let intact = fixture.memory.contents()[&name].clone();
+        fixture.replace_both(&name, Some(intact.iter().map(|byte| byte ^ 1).collect()));
+        let listed = fixture.open().await.list().await.unwrap();
+        assert_eq!(listed.backups().len(), remaining, "without {name}");
+        for (epoch, tree) in (1..).zip(&backups[..remaining]) {
+            assert_eq!(&read(&listed, epoch).await.unwrap(), tree, "backup {epoch} without {name}");
         }
+        if let Err(error) = listed.at(SET, Epoch(3)) {
+            assert!(matches!(&error, RepoError::LostBackup { .. }) && error.to_string().contains(&name), "{error}");
+        }
+        let report = check(&listed, repo::CheckDepth::Structure).await.unwrap();
+        assert!(report.findings.iter().any(|finding| finding.name() == name), "{:?}", report.findings);
+        fixture.replace_both(&name, Some(intact));
     }
 }
 
@@ -159,14 +161,11 @@ async fn damaged_run_affects_only_dependent_backups() {
 async fn lost_run_does_not_affect_other_sets() {
     let (fixture, [first, second]) = Fixture::with_two_backups(60).await;
     let mut other = fixture.open().await.list().await.unwrap();
-    let mut commit = other.head().unwrap().clone();
-    (commit.set, commit.number, commit.writer.epoch) = (SetId(9), 3, Epoch(3));
-    commit.parent = other.head_reference().cloned();
-    commit.earlier = other.head().unwrap().catalog();
-    let mut run = commit.runs[0];
-    run.writer.epoch = Epoch(3);
-    commit.runs.push(run);
-    put(&fixture, &commit).await;
+    let mut commit = NewCommit::after(other.head_state(), REPOSITORY, fixture.writer(3, 0), CommitKind::Backup, Timestamp::default());
+    commit.add_backup(BackupInfo { set: SetId(9), ..BackupInfo::default() });
+    let keys = ([9, 0, 0], [9, 9, 0]);
+    commit.manifest.runs.push(repo::RunReference { writer: fixture.writer(3, 0), keys, ..other.manifest().runs[0] });
+    fixture.publish(commit).await;
 
     fixture.back_up(4, Some(2), &second, &first).await;
     other = fixture.open().await.list().await.unwrap();

@@ -295,7 +295,7 @@ async fn reads_each_row_once() {
         let _ = fixture.recording.take();
         let report = check(&repository, CheckDepth::Structure).await.unwrap();
         assert!(report.is_clean(), "{:?}", report.findings);
-        let rows = repository.head().unwrap().runs.iter().map(|run| run.rows).sum();
+        let rows = repository.manifest().runs.iter().map(|run| run.rows).sum();
         assert_eq!((report.backups, report.rows), (backups, rows));
         requests.push(fixture.recording.take().of(Operation::GetRange));
     }

@@ -5,31 +5,39 @@ use repo::{InodeRow, RecoveryKit, Repository, Unlock};
 use site::Operation;
 use types::{Epoch, Lin};
 
-use crate::fixture::{Fixture, REPOSITORY, SET, read};
+use crate::fixture::{Fixture, REPOSITORY, SET, check, read};
 
 #[tokio::test]
-async fn open_reads_few_commits_and_each_run_once() {
-    let (fixture, trees) = Fixture::with_two_backups_of(70, 6, &[100]).await;
-    for epoch in 3..=20 {
-        let (before, after) = if epoch % 2 == 1 { (1, 0) } else { (0, 1) };
-        fixture.back_up(epoch, Some(epoch - 1), &trees[before], &trees[after]).await;
-    }
+async fn cost_of_reading_a_file_does_not_grow_with_history() {
+    let (mut fixture, [_, mut tree]) = Fixture::with_two_backups_of(70, 40, &[100]).await;
+    fixture.options = repo::CoalesceOptions::default();
+    let (files, mut trees) = (tree.files.keys().copied().collect::<Vec<_>>(), Vec::new());
     let private = fixture.keys.keys.private.clone();
     let kit = RecoveryKit { repository: REPOSITORY, private, ..RecoveryKit::example(&fixture.seed) };
-    let _ = fixture.recording.take();
-    let mut repository = Repository::open_head(&fixture.site, Unlock::Kit(kit)).await.unwrap();
-    assert_eq!(fixture.recording.take().total(), 12, "4 listings, bootstrap and key twice, 4 commits");
+    // Enough for a second page of commits and a second checkpoint.
+    for (epoch, lin) in (3..=140).zip(files.iter().cycle()) {
+        let before = tree.clone();
+        tree.files.insert(*lin, fixture.seed.bytes::<100>().to_vec());
+        fixture.back_up(epoch, Some(epoch - 1), &before, &tree).await;
+        trees.push((epoch, tree.clone()));
 
-    let catalog = repository.head().unwrap().catalog();
-    let backup = repository.load(&catalog[19]).await.unwrap();
-    backup.prefetch().await.unwrap();
-    futures::try_join!(backup.inodes(), backup.entries(), backup.extents()).unwrap();
-    assert_eq!(fixture.recording.take().total(), 4 * 20, "one request per run");
-
-    repository.load(&catalog[0]).await.unwrap();
-    assert_eq!(fixture.recording.take().total(), 1, "an old backup costs its own commit");
-    assert_eq!(read(&repository, 1).await.unwrap(), trees[0]);
-    assert_eq!(fixture.recording.take().of(Operation::Size), 0);
+        let _ = fixture.recording.take();
+        let repository = Repository::open_head(&fixture.site, Unlock::Kit(kit.clone())).await.unwrap();
+        let backup = repository.at(SET, Epoch(epoch)).unwrap();
+        backup.prefetch().await.unwrap();
+        let extent = backup.extents_of(*lin).await.unwrap().next().await.unwrap().unwrap().extent.unwrap();
+        assert_eq!(backup.block(&extent.location, &extent.digest).await.unwrap(), tree.files[lin]);
+        let requests = fixture.recording.take();
+        // 4 listings, bootstrap and key twice, 4 commits, 2 manifests, 6 runs of 4 tables, and the block.
+        assert!(requests.total() <= 39 && requests.of(Operation::Size) == 0, "backup {epoch}: {requests:?}");
+    }
+    let repository = fixture.open().await.list().await.unwrap();
+    assert_eq!(repository.backups().len(), 140);
+    for (epoch, tree) in trees.iter().step_by(17) {
+        assert_eq!(&read(&repository, *epoch).await.unwrap(), tree, "backup {epoch}");
+    }
+    let report = check(&repository, repo::CheckDepth::Blocks).await.unwrap();
+    assert!(report.is_clean() && report.backups == 140, "{report:?}");
 }
 
 #[tokio::test]

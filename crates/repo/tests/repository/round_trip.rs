@@ -33,10 +33,10 @@ async fn lists_backups_newest_first() {
     assert_eq!(epochs, [(Epoch(2), 2, Some(Epoch(1))), (Epoch(1), 1, None)]);
     let [newest, ..] = repository.backups() else { panic!("expected two backups") };
     assert_eq!((newest.policy.as_str(), newest.roots[0].lin), ("home", ROOT));
-    let named: u64 = repository.head().unwrap().runs.iter().map(|run| run.rows).sum();
+    let named: u64 = repository.manifest().runs.iter().map(|run| run.rows).sum();
     assert_eq!(named, repository.backups().iter().map(|backup| fixture::rows(&backup.totals)).sum::<u64>());
     assert!(repository.backups().iter().all(|backup| backup.totals.objects > 1), "several objects were merged");
-    let runs = repository.head().unwrap().runs.iter();
+    let runs = repository.manifest().runs.iter();
     assert!(runs.filter(|run| run.table == Table::Extents).count() >= 2, "a table has several runs");
 }
 

@@ -5,7 +5,7 @@ use std::path::Path;
 
 use bytes::Bytes;
 use repo::{
-    CheckDepth, CheckOptions, CoalesceContext, CoalesceOptions, Commit, EntryRecord, EntryRow, ExtentRecord, ExtentRow,
+    CheckDepth, CheckOptions, CoalesceContext, CoalesceOptions, BackupInfo, CommitKind, NewCommit, EntryRecord, EntryRow, ExtentRecord, ExtentRow,
     InodeRecord, InodeRow, KeyObject, Location, NewKeys, NewRepository, ObjectNumber, ObjectOptions, ObjectWriter,
     PassphraseCost, Repository, RootRecord, SealedObject, StoredBlock, Unlock, Writer,
 };
@@ -108,26 +108,12 @@ impl Fixture {
         };
         let from = writer.with_sequence(1);
         let merged = repo::coalesce(context, from, &[report], CoalesceOptions::default()).await.unwrap();
-        let commit = Commit {
-            repository: REPOSITORY,
-            number: 1,
-            writer: writer.with_sequence(1000),
-            parent: None,
-            set: SET,
-            policy: "data".into(),
-            definition_hash: [0; 32],
-            roots: vec![RootRecord { lin: lin_of(1), path: Bytes::from_static(root) }],
-            unreadable: [].into(),
-            snapshot_time: Timestamp::default(),
-            base: None,
-            runs: merged.runs,
-            totals: merged.totals,
-            earlier: Vec::new(),
-            voids: Vec::new(),
-            state: None,
-        };
-        let bytes = commit.seal(keys, &self.seed).unwrap();
-        repo::mirror::put(&self.site, &commit.name().to_string(), bytes).await.unwrap();
+        let mut commit = NewCommit::after(None, REPOSITORY, writer.with_sequence(1000), CommitKind::Backup, Timestamp::default());
+        let roots = vec![RootRecord { lin: lin_of(1), path: Bytes::from_static(root) }];
+        commit.add_backup(BackupInfo { set: SET, policy: "data".into(), roots, totals: merged.totals, ..BackupInfo::default() });
+        commit.manifest.runs = merged.runs;
+        let ticket = commit.prepare(&self.site, keys, &self.seed).await.unwrap();
+        repo::mirror::put(&self.site, &ticket.commit.name, ticket.bytes).await.unwrap();
     }
 
     /// Checks the repository and returns the findings.

@@ -1,6 +1,7 @@
 //! The backup model: sites, policies, schedules and jobs.
 
 pub(crate) mod job;
+pub(crate) mod maintenance;
 pub(crate) mod policy;
 pub(crate) mod schedule;
 pub(crate) mod site;

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::{Epoch, Lin, PolicyId, ScheduleSpec, SetId, SiteId, SnapshotId};
+use crate::{Epoch, Lin, PolicyId, Retention, ScheduleSpec, SetId, SiteId, SnapshotId};
 
 /// A backup policy and the backup that its next job builds on.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -58,6 +58,8 @@ pub struct PolicySpec {
     pub bandwidth_limit: Option<u64>,
     /// When backups start.
     pub schedule: ScheduleSpec,
+    /// Which backups are kept. Periods are in the time zone of the schedule.
+    pub retention: Retention,
 }
 
 impl PolicySpec {
@@ -66,7 +68,8 @@ impl PolicySpec {
     pub fn new(name: &str, site: SiteId, paths: &[&str]) -> Self {
         let paths = paths.iter().map(|&path| path.to_owned()).collect();
         let definition = SetDefinition { paths, ..SetDefinition::default() };
-        Self { name: name.to_owned(), site, definition, bandwidth_limit: None, schedule: ScheduleSpec::default() }
+        let (schedule, retention) = (ScheduleSpec::default(), Retention::default());
+        Self { name: name.to_owned(), site, definition, bandwidth_limit: None, schedule, retention }
     }
 }
 

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::{CommitReference, Epoch, Fence, Generation, JobId, RepositoryId, SiteId};
+use crate::{CommitReference, Epoch, Fence, Generation, JobId, Maintenance, RepositoryId, SiteId, Timestamp};
 
 /// A backup destination and the repository stored there.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -67,6 +67,24 @@ pub struct SiteState {
     pub pending: Option<JobId>,
     /// Whether the recovery kit has been exported. No backup may start until it has (rule P28).
     pub kit_exported: bool,
+    /// The maintenance lock, while a node holds it. Not sent to clients.
+    pub maintenance: Option<Box<Maintenance>>,
+    /// When the last prune ended or, before the first, when the first backup did; in state time. Not sent to clients.
+    pub pruned: Option<Timestamp>,
+}
+
+impl SiteState {
+    /// Returns whether the job with this epoch must wait for the maintenance lock to be released (rule P27).
+    #[must_use]
+    pub fn is_queued(&self, epoch: Epoch) -> bool {
+        self.maintenance.as_ref().is_some_and(|lock| epoch > lock.epoch)
+    }
+
+    /// Returns whether a job or the holder of the maintenance lock has prepared a commit that is not yet confirmed.
+    #[must_use]
+    pub fn has_pending_commit(&self) -> bool {
+        self.pending.is_some() || self.maintenance.as_ref().is_some_and(|lock| lock.ticket.is_some())
+    }
 }
 
 /// The settings of a site besides its URL; `None` selects the default. They hold no secrets.

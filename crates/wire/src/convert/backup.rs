@@ -39,6 +39,7 @@ impl From<v1::SiteState> for SiteState {
             head: state.head.map(Into::into),
             pending: state.pending_job.map(JobId),
             kit_exported: state.kit_exported,
+            ..Self::default()
         }
     }
 }

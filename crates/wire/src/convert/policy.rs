@@ -29,25 +29,27 @@ same_fields!(ScheduleSpec: expression, timezone, paused, webhook);
 same_fields!(Retention: last, hourly, daily, weekly, monthly, yearly);
 
 impl From<PolicySpec> for v1::PolicySpec {
-    fn from(PolicySpec { name, site, definition, bandwidth_limit, schedule }: PolicySpec) -> Self {
+    fn from(PolicySpec { name, site, definition, bandwidth_limit, schedule, retention }: PolicySpec) -> Self {
         Self {
             name,
             site: site.0,
             definition: Some(definition.into()),
             bandwidth_limit,
             schedule: Some(schedule.into()),
+            retention: Some(retention.into()),
         }
     }
 }
 
 impl From<v1::PolicySpec> for PolicySpec {
-    fn from(v1::PolicySpec { name, site, definition, bandwidth_limit, schedule }: v1::PolicySpec) -> Self {
+    fn from(v1::PolicySpec { name, site, definition, bandwidth_limit, schedule, retention }: v1::PolicySpec) -> Self {
         Self {
             name,
             site: SiteId(site),
             definition: definition.unwrap_or_default().into(),
             bandwidth_limit,
             schedule: schedule.unwrap_or_default().into(),
+            retention: retention.unwrap_or_default().into(),
         }
     }
 }

@@ -224,6 +224,7 @@ fn backup_records_round_trip() {
         head: Some(commit.clone()),
         pending: Some(JobId(0)),
         kit_exported: true,
+        ..SiteState::default()
     };
     assert_eq!(Site::try_from(v1::Site::from(site.clone())).unwrap(), site);
     let policy = Policy {

@@ -56,6 +56,12 @@ pub struct PolicyEntry {
     timezone: Option<TimeZone>,
     webhook: Option<Webhook>,
     paused: Option<bool>,
+    keep_last: Option<u32>,
+    keep_hourly: Option<u32>,
+    keep_daily: Option<u32>,
+    keep_weekly: Option<u32>,
+    keep_monthly: Option<u32>,
+    keep_yearly: Option<u32>,
 }
 
 /// `[snapshot_schedule.NAME]`
@@ -137,25 +143,24 @@ impl PolicyEntry {
         let flags = ScheduleFlags { schedule: self.schedule, timezone: self.timezone, webhook: self.webhook };
         let schedule = schedule_spec(flags, self.paused, current.map(|current| &current.schedule));
         let bandwidth_limit = self.bandwidth_limit.map(|rate| rate.0).filter(|&rate| rate > 0);
-        PolicySpec { name, site: SiteId::default(), definition, bandwidth_limit, schedule }
+        let retention = retention([self.keep_last, self.keep_hourly, self.keep_daily, self.keep_weekly, self.keep_monthly, self.keep_yearly]);
+        PolicySpec { name, site: SiteId::default(), definition, bandwidth_limit, schedule, retention }
     }
 }
 
 impl ScheduleEntry {
     /// Returns the declared settings.
     pub fn into_spec(self, name: String, current: Option<&SnapshotSchedule>) -> SnapshotSchedule {
-        let retention = Retention {
-            last: self.keep_last.unwrap_or(0),
-            hourly: self.keep_hourly.unwrap_or(0),
-            daily: self.keep_daily.unwrap_or(0),
-            weekly: self.keep_weekly.unwrap_or(0),
-            monthly: self.keep_monthly.unwrap_or(0),
-            yearly: self.keep_yearly.unwrap_or(0),
-        };
+        let retention = retention([self.keep_last, self.keep_hourly, self.keep_daily, self.keep_weekly, self.keep_monthly, self.keep_yearly]);
         let flags = ScheduleFlags { schedule: Some(self.schedule), timezone: self.timezone, webhook: self.webhook };
         let schedule = schedule_spec(flags, self.paused, current.map(|current| &current.schedule));
         SnapshotSchedule { name, schedule, retention }
     }
+}
+
+fn retention(counts: [Option<u32>; 6]) -> Retention {
+    let [last, hourly, daily, weekly, monthly, yearly] = counts.map(Option::unwrap_or_default);
+    Retention { last, hourly, daily, weekly, monthly, yearly }
 }
 
 /// A file that does not mention `paused` must not undo an operator's `pause`.

@@ -1,9 +1,10 @@
-//! `holdfast repo`: inspects and checks repositories. Only `repo kit SITE` needs a cluster.
+//! `holdfast repo`: inspects and checks repositories. Only the commands that take a site name need a cluster.
 
 mod check;
 pub(super) mod kit;
 mod ls;
 pub(super) mod open;
+mod prune;
 
 use clap::Subcommand;
 use repo::BackupInfo;
@@ -40,6 +41,17 @@ pub enum Command {
         "holdfast repo check --url s3://bucket/prefix --without-key",
     ]))]
     Check(check::Arguments),
+    /// Apply the retention rules of a site's policies, and reclaim unused space
+    ///
+    /// Waits for running backups; new ones wait for it. Interrupting it is safe. Sites with retention rules are pruned
+    /// automatically once a day.
+    #[command(after_help = examples(&["holdfast repo prune cloud --dry-run", "holdfast repo prune cloud --grace 1h"]))]
+    Prune(prune::Arguments),
+    /// Delete what earlier prunes released, with your own credentials and without a cluster
+    ///
+    /// Use it if the cluster's credentials may not delete.
+    #[command(after_help = examples(&["holdfast repo sweep --kit cloud.kit --grace 7d"]))]
+    Sweep(prune::SweepArguments),
     /// Export the recovery kit of a site, or verify a kit
     #[command(after_help = examples(&[
         "holdfast repo kit cloud --output cloud.kit",
@@ -71,6 +83,8 @@ pub async fn run(command: Command, invocation: &mut Invocation) -> Result<(), Cl
         Command::Ls(arguments) => arguments.run(invocation).await,
         Command::Check(arguments) => arguments.run(invocation).await,
         Command::Keys(Keys::Duckdb { repository }) => duckdb(&repository, invocation).await,
+        Command::Prune(arguments) => arguments.run(invocation).await,
+        Command::Sweep(arguments) => arguments.run(invocation).await,
         Command::Kit(arguments) => arguments.run(invocation).await,
     }
 }
@@ -101,7 +115,7 @@ fn backup_cells(backup: &BackupInfo) -> Vec<String> {
         match backup.unreadable.len() {
             0 => "complete".to_owned(),
             files => format!("partial ({files} unreadable)"),
-        },
+        } + if backup.held { ", held" } else { "" },
         root_paths(backup),
     ]
 }
@@ -113,6 +127,7 @@ fn backup_value(backup: &BackupInfo) -> Value {
         "set": backup.set,
         "base": backup.base,
         "partial": !backup.unreadable.is_empty(),
+        "held": backup.held,
         "files_unreadable": backup.unreadable.len(),
         "time": text::decimal(backup.snapshot_time),
         "commit": backup.commit,

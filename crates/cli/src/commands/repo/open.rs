@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::Args;
-use repo::{Backup, CatalogEntry, Commit, Listed, RecoveryKit, Repository, Unlock};
+use repo::{Backup, BackupInfo, Listed, RecoveryKit, Repository, Unlock};
 use runtime::{Clock, Files, blocking};
 use site::settings::from_kit_url;
 use site::{Config, Retry, Site, SiteError};
@@ -36,6 +36,9 @@ pub struct RepositoryOptions {
     /// Open the repository at this URL with its passphrase; with --kit, override the kit's URL
     #[arg(long)]
     url: Option<String>,
+    /// Read the repository as of this commit, which shows backups that later commits removed
+    #[arg(long, value_name = "NUMBER")]
+    at_commit: Option<u64>,
     #[command(flatten)]
     passphrase: PassphraseSource,
     #[command(flatten)]
@@ -79,7 +82,11 @@ impl RepositoryOptions {
 
     /// Opens the repository and reads its commits.
     pub async fn list(&self) -> Result<Repository<Listed>, CliError> {
-        Ok(Repository::open(&self.site().await?, self.unlock().await?).await?.list().await?)
+        let repository = Repository::open(&self.site().await?, self.unlock().await?).await?;
+        Ok(match self.at_commit {
+            None => repository.list().await?,
+            Some(number) => repository.list_at(number).await?,
+        })
     }
 }
 
@@ -87,18 +94,22 @@ impl BackupOptions {
     /// Opens the repository and loads the backup, warning about any damage found.
     pub async fn open(&self, output: &Output) -> Result<(Repository<Listed>, Backup), CliError> {
         let (site, unlock) = (self.repository.site().await?, self.repository.unlock().await?);
-        let mut repository = Box::pin(Repository::open_head(&site, unlock)).await?;
+        let repository = match self.repository.at_commit {
+            None => Box::pin(Repository::open_head(&site, unlock)).await?,
+            Some(number) => Repository::open(&site, unlock).await?.list_at(number).await?,
+        };
         warn_about_damage(&repository, output);
         warn_about_suspects(&repository, output);
-        let backup = repository.load(&self.backup.find(&repository)?).await?;
+        let BackupInfo { set, epoch, .. } = self.backup.find(&repository)?;
+        let backup = repository.at(set, epoch)?;
         Ok((repository, backup))
     }
 }
 
 impl BackupSelector {
     /// Finds the newest matching backup. Policies are matched by name, because a recreated policy has a new set ID.
-    fn find(&self, repository: &Repository<Listed>) -> Result<CatalogEntry, CliError> {
-        let mut matching = repository.head().map(Commit::catalog).unwrap_or_default();
+    fn find(&self, repository: &Repository<Listed>) -> Result<BackupInfo, CliError> {
+        let mut matching = repository.manifest().backups.clone();
         matching.retain(|backup| {
             self.epoch.is_none_or(|epoch| backup.epoch == Epoch(epoch))
                 && self.policy.as_ref().is_none_or(|policy| backup.policy == *policy)
@@ -115,7 +126,7 @@ impl BackupSelector {
     }
 
     /// Fails if the requested backup is known to be lost, so that an older one is never silently substituted.
-    fn check_not_lost(&self, repository: &Repository<Listed>, found: Option<&CatalogEntry>) -> Result<(), CliError> {
+    fn check_not_lost(&self, repository: &Repository<Listed>, found: Option<&BackupInfo>) -> Result<(), CliError> {
         let is_requested = |lost: &&repo::LostBackup| match (self.epoch, found) {
             (Some(epoch), None) => lost.epoch == Epoch(epoch),
             (Some(_), Some(_)) => false,

@@ -5,7 +5,7 @@ use client::Client;
 use serde_json::{Value, json};
 use types::{Retention, SnapshotSchedule};
 
-use crate::commands::settings::{self, Name, ScheduleFlags};
+use crate::commands::settings::{self, Name, RetentionFlags, ScheduleFlags};
 use crate::commands::{examples, status};
 use crate::error::CliError;
 use crate::ui::output::Output;
@@ -60,37 +60,14 @@ pub struct Flags {
     name: Name,
     #[command(flatten)]
     timing: ScheduleFlags,
-    /// Keep the newest N snapshots
-    #[arg(long, value_name = "N")]
-    keep_last: Option<u32>,
-    /// Keep the newest snapshot of each of the last N hours that have one
-    #[arg(long, value_name = "N")]
-    keep_hourly: Option<u32>,
-    /// Keep the newest snapshot of each of the last N days that have one
-    #[arg(long, value_name = "N")]
-    keep_daily: Option<u32>,
-    /// Keep the newest snapshot of each of the last N weeks that have one
-    #[arg(long, value_name = "N")]
-    keep_weekly: Option<u32>,
-    /// Keep the newest snapshot of each of the last N months that have one
-    #[arg(long, value_name = "N")]
-    keep_monthly: Option<u32>,
-    /// Keep the newest snapshot of each of the last N years that have one
-    #[arg(long, value_name = "N")]
-    keep_yearly: Option<u32>,
+    #[command(flatten)]
+    retention: RetentionFlags,
 }
 
 impl Flags {
     /// Returns `old` with the given flags applied.
     fn apply_to(self, old: SnapshotSchedule) -> SnapshotSchedule {
-        let retention = Retention {
-            last: self.keep_last.unwrap_or(old.retention.last),
-            hourly: self.keep_hourly.unwrap_or(old.retention.hourly),
-            daily: self.keep_daily.unwrap_or(old.retention.daily),
-            weekly: self.keep_weekly.unwrap_or(old.retention.weekly),
-            monthly: self.keep_monthly.unwrap_or(old.retention.monthly),
-            yearly: self.keep_yearly.unwrap_or(old.retention.yearly),
-        };
+        let retention = self.retention.apply_to(old.retention);
         SnapshotSchedule { name: self.name.0, schedule: self.timing.apply_to(old.schedule), retention }
     }
 }

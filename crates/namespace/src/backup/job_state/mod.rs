@@ -167,9 +167,10 @@ fn prepare_commit(
     ticket: &CommitTicket,
 ) -> Result<Transition, OperationError> {
     let Records { job, site, policy } = &mut records;
-    if let Some(other) = site.state.pending {
+    if site.state.has_pending_commit() || site.state.is_queued(job.epoch) {
         let (what, name, by) = (RecordKind::Site, site.name.clone(), UseKind::Commit);
-        return Err(OperationError::InUse { what, name, by, user: other.to_string() });
+        let user = site.state.pending.map_or_else(|| "prune".to_owned(), |other| other.to_string());
+        return Err(OperationError::InUse { what, name, by, user });
     }
     let wrong = |part, given, current| Err(OperationError::WrongCommit { job: job.id, part, given, current });
     if job.set == policy.set && job.base != policy.base {
@@ -202,6 +203,7 @@ fn confirm(mut records: Records, ticket: CommitTicket, now: Timestamp) -> Transi
     policy.base_lins = job.totals.lins_in_set;
     policy.base_unreadable = std::mem::take(&mut job.totals.unreadable);
     site.state.pending = None;
+    site.state.pruned.get_or_insert(now);
     site.state.head = Some(ticket.commit.clone());
     job.phase = JobPhase::Succeeded(ticket.commit);
     job.finished = Some(now);

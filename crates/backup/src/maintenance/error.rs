@@ -1,0 +1,112 @@
+//! Maintenance errors.
+
+use namespace::{Failure, StoreError};
+use repo::RepoError;
+use site::SiteError;
+use thiserror::Error;
+use types::{Epoch, ErrorKind, NodeId};
+
+use super::Reason;
+use crate::context::StateError;
+use crate::site_access::OpenError;
+
+/// An error that stops a maintenance operation.
+#[derive(Debug, Error)]
+pub enum MaintenanceError {
+    /// The replicated state cannot be read or changed.
+    #[error(transparent)]
+    State(#[from] StateError),
+    /// The repository cannot be read or written.
+    #[error(transparent)]
+    Repository(#[from] RepoError),
+    /// The site is unreachable or holds a different repository.
+    #[error(transparent)]
+    Open(#[from] OpenError),
+    /// The keystore lacks the repository's keys.
+    #[error("node {node} has no keys for site {site:?}: connect to another node")]
+    NoKeys {
+        /// The site name.
+        site: String,
+        /// This node.
+        node: NodeId,
+    },
+    /// Another operation holds the lock.
+    #[error("node {node} is pruning or repairing site {site:?}: try again when it has finished")]
+    Busy {
+        /// The site name.
+        site: String,
+        /// The holder.
+        node: NodeId,
+    },
+    /// Another node took over the lock.
+    #[error("this node seemed offline and lost its lock on site {site:?}: try again")]
+    LockLost {
+        /// The site name.
+        site: String,
+    },
+    /// The newest commit at the site differs from the one recorded in Raft (P21).
+    #[error(
+        "the newest commit at site {site:?} is not the one that this cluster wrote last: another cluster wrote to the \
+         site, or the commit is damaged; run `holdfast repo check`"
+    )]
+    UnexpectedHead {
+        /// The site name.
+        site: String,
+    },
+    /// The repository has no such backup.
+    #[error("site {site:?} has no backup {epoch}: `holdfast repo list` shows the retained backups")]
+    NoBackup {
+        /// The site name.
+        site: String,
+        /// The backup.
+        epoch: Epoch,
+    },
+    /// The backup may not be deleted.
+    #[error("backup {epoch} cannot be deleted ({reason}): {}", advice(*reason))]
+    Protected {
+        /// The backup.
+        epoch: Epoch,
+        /// What protects it.
+        reason: Reason,
+    },
+}
+
+const fn advice(reason: Reason) -> &'static str {
+    match reason {
+        Reason::Held => "run `holdfast backup release` first",
+        _ => "run another backup first, or delete its policy",
+    }
+}
+
+impl From<Failure> for MaintenanceError {
+    fn from(failure: Failure) -> Self {
+        Self::State(failure.into())
+    }
+}
+
+impl From<StoreError> for MaintenanceError {
+    fn from(error: StoreError) -> Self {
+        Self::State(error.into())
+    }
+}
+
+impl From<SiteError> for MaintenanceError {
+    fn from(error: SiteError) -> Self {
+        Self::Repository(error.into())
+    }
+}
+
+impl MaintenanceError {
+    /// Returns the error's category.
+    #[must_use]
+    pub fn kind(&self) -> ErrorKind {
+        match self {
+            Self::State(error) => error.kind(),
+            Self::Repository(error) => error.kind(),
+            Self::Open(error) => error.kind(),
+            Self::NoKeys { .. } | Self::LockLost { .. } => ErrorKind::Unavailable,
+            Self::NoBackup { .. } => ErrorKind::NotFound,
+            Self::Busy { .. } | Self::UnexpectedHead { .. } | Self::Protected { .. } => ErrorKind::Conflict,
+        }
+    }
+}

@@ -1,0 +1,190 @@
+//! Maintenance of a repository: retention, holds, deletion of backups, prune and healing (rule P27).
+//!
+//! Each operation runs on one node under the site's [lock](session), and ends in one commit. Jobs that start meanwhile
+//! wait; restores are not affected. An interrupted operation is not resumed: the [supervisor] completes a commit that
+//! was already prepared, and releases the lock.
+
+mod error;
+mod local;
+pub(crate) mod retention;
+mod session;
+mod supervisor;
+
+pub use error::MaintenanceError;
+pub use retention::{Decision, Reason};
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
+use std::time::Duration;
+
+use namespace::{StoreError, View};
+use parking_lot::Mutex;
+use repo::{CommitKind, Manifest, ObjectNumber, Prune, PruneOptions, PruneReport, Repository, SweepOptions, SweepReport};
+use types::{Epoch, Job, Policy, SiteId};
+
+use self::local::ClusterBlocks;
+use self::session::{Lock, Session};
+use crate::{BackupContext, Options};
+
+/// Runs maintenance operations on one node.
+#[derive(Clone)]
+pub struct Maintainer {
+    context: BackupContext,
+    options: Options,
+    /// Numbers the objects that this process writes.
+    sequence: Arc<AtomicU64>,
+    /// The sites on which this process has an operation in progress.
+    active: Arc<Mutex<BTreeSet<SiteId>>>,
+}
+
+/// A change to one backup.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Edit {
+    /// Exempts it from expiry and deletion.
+    Hold,
+    /// Ends that exemption.
+    Release,
+    /// Removes it. The next prune reclaims its space.
+    Delete,
+}
+
+/// The result of [`Maintainer::prune`].
+#[derive(Clone, Debug)]
+pub struct Pruned {
+    /// Whether each backup is kept and why, oldest first.
+    pub decisions: Vec<Decision>,
+    /// What happened to the upload objects.
+    pub objects: PruneReport,
+    /// What was deleted.
+    pub sweep: SweepReport,
+}
+
+impl Maintainer {
+    pub(crate) fn new(context: BackupContext, options: Options, sequence: Arc<AtomicU64>) -> Self {
+        Self { context, options, sequence, active: Arc::default() }
+    }
+
+    /// Applies retention, repacks, and deletes what has been unused for `grace`. Waits for running backups first.
+    ///
+    /// Dropping the future is safe at any point.
+    ///
+    /// # Errors
+    /// The site is busy or unusable, a needed run is damaged, or the cluster is unavailable.
+    pub async fn prune(&self, site: SiteId, grace: Duration) -> Result<Pruned, MaintenanceError> {
+        let session = Box::pin(Session::open(self, site)).await?;
+        let lock = session.lock().await?;
+        let result = Box::pin(self.rewrite(&lock, self.prune_options(), true)).await;
+        lock.release(result.is_ok()).await?;
+        let (decisions, objects) = result?;
+        Ok(Pruned { decisions, objects, sweep: Box::pin(sweep(&session, grace, false)).await? })
+    }
+
+    /// Returns what [`Maintainer::prune`] would do, without changing anything.
+    ///
+    /// # Errors
+    /// Same as [`Maintainer::prune`].
+    pub async fn prune_dry_run(&self, site: SiteId, grace: Duration) -> Result<Pruned, MaintenanceError> {
+        let session = Box::pin(Session::open(self, site)).await?;
+        let (head, policies) = session.head().await?;
+        let mut manifest = head.map(|head| head.manifest).unwrap_or_default();
+        let decisions = retention::apply(&mut manifest, &policies);
+        let objects = Box::pin(Prune::plan(session.resources(), &manifest, self.prune_options())).await?.report().clone();
+        Ok(Pruned { decisions, objects, sweep: Box::pin(sweep(&session, grace, true)).await? })
+    }
+
+    /// Uploads the blocks of lost or corrupt objects again, so that all retained backups use the new copies. Waits for
+    /// running backups first. Expires and deletes nothing.
+    ///
+    /// # Errors
+    /// Same as [`Maintainer::prune`].
+    pub async fn evacuate(&self, site: SiteId, damaged: BTreeSet<ObjectNumber>) -> Result<PruneReport, MaintenanceError> {
+        let session = Box::pin(Session::open(self, site)).await?;
+        let lock = session.lock().await?;
+        let options = PruneOptions { damaged, unused_percent_max: None, ..self.prune_options() };
+        let result = Box::pin(self.rewrite(&lock, options, false)).await;
+        lock.release(false).await?;
+        Ok(result?.1)
+    }
+
+    /// Holds, releases or deletes a backup. Does not wait for running backups.
+    ///
+    /// # Errors
+    /// There is no such backup, it may not be deleted, or as for [`Maintainer::prune`].
+    pub async fn edit(&self, site: SiteId, backup: Epoch, edit: Edit) -> Result<(), MaintenanceError> {
+        let session = Box::pin(Session::open(self, site)).await?;
+        let lock = session.lock().await?;
+        let name = &session.record.name;
+        let change = |manifest: &mut Manifest, policies: &[Policy]| edit.apply(manifest, policies, name, backup);
+        let result = Box::pin(lock.commit(CommitKind::Catalog, change)).await;
+        lock.release(false).await?;
+        result
+    }
+
+    /// Marks, repacks and commits.
+    async fn rewrite(
+        &self,
+        lock: &Lock<'_>,
+        options: PruneOptions,
+        expires: bool,
+    ) -> Result<(Vec<Decision>, PruneReport), MaintenanceError> {
+        lock.wait_for_jobs().await?;
+        let (head, policies) = lock.session.head().await?;
+        let is_pruned = head.as_ref().is_some_and(|head| head.commit.kind == CommitKind::Prune);
+        let mut manifest = head.map(|head| head.manifest).unwrap_or_default();
+        let decisions = if expires { retention::apply(&mut manifest, &policies) } else { Vec::new() };
+        let prune = Box::pin(Prune::plan(lock.session.resources(), &manifest, options)).await?;
+        let (pruned, report) = if is_pruned && prune.report().repacked.objects == 0 && decisions.iter().all(Decision::is_kept) {
+            // The tables would be the same. The commit is still needed, to release the leftovers of failed jobs.
+            (manifest.clone(), prune.report().clone())
+        } else {
+            let local = ClusterBlocks::new(self.context.clone(), lock.session.keys.clone(), &policies);
+            Box::pin(prune.apply(lock.writer(), &local)).await?
+        };
+        let replace = |manifest: &mut Manifest, _: &[Policy]| {
+            manifest.clone_from(&pruned);
+            Ok(())
+        };
+        Box::pin(lock.commit(CommitKind::Prune, replace)).await?;
+        Ok((decisions, report))
+    }
+
+    fn prune_options(&self) -> PruneOptions {
+        PruneOptions { objects: self.options.objects, ..PruneOptions::default() }
+    }
+}
+
+async fn sweep(session: &Session, grace: Duration, dry_run: bool) -> Result<SweepReport, MaintenanceError> {
+    let now = session.view().await?.state_time();
+    let repository = Repository::with_keys(&session.site, session.record.repository, &session.keys).list().await?;
+    Ok(repository.sweep(SweepOptions { grace, now, dry_run }).await?)
+}
+
+impl Edit {
+    fn apply(self, manifest: &mut Manifest, policies: &[Policy], site: &str, epoch: Epoch) -> Result<(), MaintenanceError> {
+        let Some(backup) = manifest.backups.iter_mut().find(|backup| backup.epoch == epoch) else {
+            return Err(MaintenanceError::NoBackup { site: site.to_owned(), epoch });
+        };
+        if self != Self::Delete {
+            backup.held = self == Self::Hold;
+            return Ok(());
+        }
+        let decision = retention::decide(&manifest.backups, policies).into_iter().find(|decision| decision.epoch == epoch);
+        let reasons = decision.into_iter().flat_map(|decision| decision.reasons);
+        if let Some(reason) = reasons.filter(Reason::forbids_deletion).min() {
+            return Err(MaintenanceError::Protected { epoch, reason });
+        }
+        manifest.backups.retain(|backup| backup.epoch != epoch);
+        Ok(())
+    }
+}
+
+/// Returns the open jobs that are not waiting for the maintenance of their site.
+pub(crate) fn runnable_jobs(view: &View) -> Result<Vec<Job>, StoreError> {
+    let mut jobs = view.open_jobs()?;
+    if !jobs.is_empty() {
+        let sites = view.sites()?;
+        jobs.retain(|job| !sites.iter().any(|site| site.id == job.site && site.state.is_queued(job.epoch)));
+    }
+    Ok(jobs)
+}

@@ -1,0 +1,166 @@
+//! Which backups are kept, and why.
+
+use std::collections::BTreeMap;
+use std::fmt;
+
+use repo::{BackupInfo, Manifest};
+use types::{Epoch, Policy, Retention, Timestamp};
+
+/// Why a backup is kept.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Reason {
+    /// An administrator placed a hold on it.
+    Held,
+    /// It is its policy's newest complete backup.
+    LastGood,
+    /// Its policy's next backup builds on it.
+    Base,
+    /// The retention rule with this name selects it.
+    Rule(&'static str),
+    /// Its policy has no retention rules.
+    NoRules,
+    /// Its policy has been deleted, or moved to another site.
+    NoPolicy,
+}
+
+/// What retention decides for one backup.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Decision {
+    /// The backup.
+    pub epoch: Epoch,
+    /// Its policy's name.
+    pub policy: String,
+    /// The time of its snapshot.
+    pub time: Timestamp,
+    /// The bytes that it uploaded. Other backups may share them.
+    pub bytes_uploaded: u64,
+    /// Why it is kept; empty if it expires.
+    pub reasons: Vec<Reason>,
+}
+
+impl Decision {
+    /// Returns whether the backup is kept.
+    #[must_use]
+    pub const fn is_kept(&self) -> bool {
+        !self.reasons.is_empty()
+    }
+}
+
+impl Reason {
+    /// Returns whether even an administrator may not delete the backup.
+    pub(super) const fn forbids_deletion(&self) -> bool {
+        matches!(self, Self::Held | Self::LastGood | Self::Base)
+    }
+}
+
+impl fmt::Display for Reason {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Held => "held",
+            Self::LastGood => "last complete backup",
+            Self::Base => "base of the next backup",
+            Self::Rule(name) => name,
+            Self::NoRules => "no retention rules",
+            Self::NoPolicy => "policy no longer uses this site",
+        })
+    }
+}
+
+/// Removes the expired backups of `policies` from a manifest, and returns the decisions for all backups.
+pub(crate) fn apply(manifest: &mut Manifest, policies: &[Policy]) -> Vec<Decision> {
+    let decisions = decide(&manifest.backups, policies);
+    let mut kept = decisions.iter().map(Decision::is_kept);
+    manifest.backups.retain(|_| kept.next().unwrap_or(true));
+    decisions
+}
+
+/// Decides on each backup, given oldest first. Backups belong to policies by name, since a full backup starts a new set.
+pub(super) fn decide(backups: &[BackupInfo], policies: &[Policy]) -> Vec<Decision> {
+    let mut reasons = BTreeMap::<Epoch, Vec<Reason>>::new();
+    for policy in policies {
+        let newest_first: Vec<_> = backups.iter().rev().filter(|backup| backup.policy == policy.spec.name).collect();
+        for (epoch, reason) in kept_by(policy, &newest_first) {
+            reasons.entry(epoch).or_default().push(reason);
+        }
+    }
+    let decision = |backup: &BackupInfo| {
+        let mut reasons = reasons.remove(&backup.epoch).unwrap_or_default();
+        reasons.extend(backup.held.then_some(Reason::Held));
+        reasons.extend(policies.iter().all(|policy| policy.spec.name != backup.policy).then_some(Reason::NoPolicy));
+        let (epoch, time, bytes_uploaded) = (backup.epoch, backup.snapshot_time, backup.totals.bytes_uploaded);
+        Decision { epoch, policy: backup.policy.clone(), time, bytes_uploaded, reasons }
+    };
+    backups.iter().map(decision).collect()
+}
+
+fn kept_by(policy: &Policy, all: &[&BackupInfo]) -> Vec<(Epoch, Reason)> {
+    let (partial, complete): (Vec<&BackupInfo>, Vec<&BackupInfo>) = all.iter().partition(|backup| !backup.unreadable.is_empty());
+    let mut kept = Vec::new();
+    let rules = rules(policy.spec.retention);
+    match schedule::time_zone(policy.spec.schedule.timezone.as_deref()) {
+        Ok(zone) if !rules.is_empty() => {
+            for (name, rule) in rules {
+                let select = |backups: &[&BackupInfo]| -> Vec<Epoch> {
+                    let times: Vec<_> = backups.iter().map(|backup| backup.snapshot_time).collect();
+                    let selected = backups.iter().zip(schedule::retained(rule, &zone, &times));
+                    selected.filter_map(|(backup, is_kept)| is_kept.then_some(backup.epoch)).collect()
+                };
+                // A partial backup never takes the place of a complete one.
+                let partial = select(all).into_iter().filter(|epoch| partial.iter().any(|backup| backup.epoch == *epoch));
+                kept.extend(select(&complete).into_iter().chain(partial).map(|epoch| (epoch, Reason::Rule(name))));
+            }
+        }
+        _ => kept.extend(all.iter().map(|backup| (backup.epoch, Reason::NoRules))),
+    }
+    let last_good = complete.first().map(|backup| backup.epoch);
+    kept.extend(last_good.map(|epoch| (epoch, Reason::LastGood)));
+    kept.extend(policy.base.filter(|base| Some(*base) != last_good).map(|epoch| (epoch, Reason::Base)));
+    kept
+}
+
+/// Splits a policy's retention into its rules.
+fn rules(Retention { last, hourly, daily, weekly, monthly, yearly }: Retention) -> Vec<(&'static str, Retention)> {
+    let none = Retention::default();
+    let rules = [
+        ("keep-last", Retention { last, ..none }),
+        ("keep-hourly", Retention { hourly, ..none }),
+        ("keep-daily", Retention { daily, ..none }),
+        ("keep-weekly", Retention { weekly, ..none }),
+        ("keep-monthly", Retention { monthly, ..none }),
+        ("keep-yearly", Retention { yearly, ..none }),
+    ];
+    rules.into_iter().filter(|(_, rule)| *rule != none).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use types::{Lin, PolicyId, PolicySpec, SetId, SiteId};
+
+    use super::*;
+
+    /// Takes one letter per daily backup, oldest first: complete, partial, held, or of another policy.
+    fn kept(retention: Retention, history: &str) -> String {
+        let backup = |(day, letter): (u32, char)| BackupInfo {
+            epoch: Epoch(day.into()),
+            policy: if letter == 'o' { "other" } else { "nightly" }.into(),
+            snapshot_time: Timestamp { seconds: i64::from(day) * 86_400, nanoseconds: 0 },
+            unreadable: (letter == 'p').then_some(Lin(9)).into_iter().collect(),
+            held: letter == 'h',
+            ..BackupInfo::default()
+        };
+        let backups: Vec<_> = (1..).zip(history.chars()).map(backup).collect();
+        let spec = PolicySpec { retention, ..PolicySpec::new("nightly", SiteId(1), &["/"]) };
+        let policy = Policy { base: backups.last().map(|last| last.epoch), ..Policy::new(PolicyId(1), SetId(1), spec) };
+        let decisions = decide(&backups, &[policy]);
+        history.chars().zip(decisions).map(|(letter, decision)| if decision.is_kept() { letter } else { '.' }).collect()
+    }
+
+    #[test]
+    fn partial_backups_displace_no_complete_one() {
+        let none = Retention::default();
+        assert_eq!(kept(none, "cpcc"), "cpcc");
+        assert_eq!(kept(Retention { last: 2, ..none }, "ohcpcc"), "oh..cc");
+        assert_eq!(kept(Retention { last: 2, ..none }, "cccpppp"), ".cc..pp");
+        assert_eq!(kept(Retention { daily: 1, ..none }, "ccppp"), ".c..p");
+    }
+}

@@ -1,0 +1,217 @@
+//! Access to one site, its maintenance lock, and commits under that lock.
+//!
+//! Commits are two-phase like those of backups (P22): recorded in Raft, uploaded, then confirmed.
+
+use std::path::PathBuf;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use namespace::View;
+use repo::{CoalesceContext, CommitKind, Head, Manifest, NewCommit, Writer, WriterKeys};
+use site::Site;
+use types::{Epoch, Fence, Maintenance, MaintenanceStep, JobOperation, Outcome, Policy, SiteId};
+
+use super::{Maintainer, MaintenanceError};
+use crate::context::StateError;
+
+/// How long to wait for another operation. It covers the release of a crashed node's lock, but not a large prune.
+const LOCK_TIMEOUT: Duration = Duration::from_secs(30);
+/// Sequence numbers reserved for the objects and runs of one prune.
+const NAMES_MAX: u64 = 1 << 24;
+
+/// Marks a site as in use by this process. A lock that this node holds without a claim has been abandoned.
+pub struct Claim {
+    maintainer: Maintainer,
+    site: SiteId,
+}
+
+/// An open site, claimed by one operation.
+pub struct Session {
+    claim: Claim,
+    pub record: types::Site,
+    pub site: Site,
+    pub keys: WriterKeys,
+    dir: PathBuf,
+}
+
+/// The site's maintenance lock. If it is dropped without [`Lock::release`], the supervisor releases it.
+pub struct Lock<'a> {
+    pub session: &'a Session,
+    fence: Fence,
+    epoch: Epoch,
+}
+
+impl Drop for Claim {
+    fn drop(&mut self) {
+        self.maintainer.active.lock().remove(&self.site);
+    }
+}
+
+impl Maintainer {
+    pub(super) fn claim(&self, site: SiteId) -> Option<Claim> {
+        let is_free = self.active.lock().insert(site);
+        is_free.then(|| Claim { maintainer: self.clone(), site })
+    }
+
+    /// Proposes a step, with retries, and returns the lock afterwards.
+    pub(super) async fn step(&self, site: SiteId, step: MaintenanceStep) -> Result<Option<Box<Maintenance>>, StateError> {
+        let propose = || self.context.state.propose(JobOperation::Maintain { site, step: step.clone() });
+        match self.options.retry(&self.context.clock).run("propose a maintenance step", StateError::kind, propose).await? {
+            Outcome::Site(site) => Ok(site.state.maintenance),
+            _ => Ok(None),
+        }
+    }
+
+    /// Uploads and confirms the lock's prepared commit, if it has one.
+    pub(super) async fn complete_commit(&self, record: &types::Site, lock: &Maintenance) -> Result<(), MaintenanceError> {
+        let Some(ticket) = &lock.ticket else { return Ok(()) };
+        let upload = || async {
+            let site = self.context.with_deadline(&self.context.open_site(record, &self.options).await?, &self.options);
+            Ok::<_, MaintenanceError>(repo::mirror::put(&site, &ticket.commit.name, ticket.bytes.clone()).await?)
+        };
+        let retry = self.options.commit_retry(&self.context.clock);
+        Box::pin(retry.run("upload the commit", MaintenanceError::kind, upload)).await?;
+        self.step(record.id, MaintenanceStep::Confirm { fence: lock.fence }).await?;
+        Ok(())
+    }
+
+    async fn pause(&self) {
+        self.context.clock.sleep(self.options.poll).await;
+    }
+
+    /// Reads the latest state on a blocking thread.
+    async fn read<T: Send + 'static>(
+        &self,
+        read: impl FnOnce(&View) -> Result<T, MaintenanceError> + Send + 'static,
+    ) -> Result<T, MaintenanceError> {
+        let view = self.context.state.latest().await?;
+        runtime::blocking(move || read(&view)).await
+    }
+}
+
+impl Session {
+    /// Waits for this node's other operations on the site, and opens it.
+    pub async fn open(maintainer: &Maintainer, id: SiteId) -> Result<Self, MaintenanceError> {
+        let Maintainer { context, options, .. } = maintainer;
+        let (node, shared, started) = (context.node, context.clone(), context.clock.now());
+        let read = move |view: &View| {
+            let record = view.site(id)?;
+            let keys = shared.writer_keys(&record).ok_or_else(|| MaintenanceError::NoKeys { site: record.name.clone(), node })?;
+            Ok((record, keys))
+        };
+        let (record, keys) = maintainer.read(read).await?;
+        let claim = loop {
+            match maintainer.claim(id) {
+                Some(claim) => break claim,
+                None if context.clock.now() - started < LOCK_TIMEOUT => maintainer.pause().await,
+                None => return Err(MaintenanceError::Busy { site: record.name, node }),
+            }
+        };
+        let site = context.with_retries(&context.open_site_with_retries(&record, options).await?, options);
+        Ok(Self { claim, record, site, keys, dir: context.dir.join(format!("site-{id}.prune")) })
+    }
+
+    const fn maintainer(&self) -> &Maintainer {
+        &self.claim.maintainer
+    }
+
+    pub async fn view(&self) -> Result<View, StateError> {
+        self.maintainer().context.state.latest().await
+    }
+
+    pub fn resources(&self) -> CoalesceContext<'_> {
+        let context = &self.maintainer().context;
+        let (site, repository, keys) = (&self.site, self.record.repository, &self.keys);
+        CoalesceContext { site, repository, keys, seed: &context.seed, files: &context.files, dir: &self.dir }
+    }
+
+    /// Returns the head, and the site's policies as of that commit. Verifies that the site has no other head (P21).
+    pub async fn head(&self) -> Result<(Option<Head>, Vec<Policy>), MaintenanceError> {
+        let (id, repository) = (self.record.id, self.record.repository);
+        let read = move |view: &View| Ok((view.site(id)?.state, view.policies()?));
+        let (state, mut policies) = self.maintainer().read(read).await?;
+        policies.retain(|policy| policy.spec.site == id);
+        let known = state.head.as_ref().map(|head| head.name.as_str());
+        if repo::newest_commit(&self.site, repository, &self.keys).await?.as_deref() != known {
+            let (now, _) = self.maintainer().read(read).await?;
+            if now.head == state.head && !now.has_pending_commit() {
+                return Err(MaintenanceError::UnexpectedHead { site: self.record.name.clone() });
+            }
+        }
+        let Some(name) = known else { return Ok((None, policies)) };
+        Ok((Some(Box::pin(Head::read(&self.site, name, repository, &self.keys)).await?), policies))
+    }
+
+    /// Takes the site's lock. Jobs that start from now on wait until it is released.
+    pub async fn lock(&self) -> Result<Lock<'_>, MaintenanceError> {
+        let maintainer = self.maintainer();
+        let (node, started) = (maintainer.context.node, maintainer.context.clock.now());
+        loop {
+            match maintainer.step(self.record.id, MaintenanceStep::Lock { node }).await? {
+                Some(lock) if lock.node == node && lock.ticket.is_none() => {
+                    return Ok(Lock { session: self, fence: lock.fence, epoch: lock.epoch });
+                }
+                Some(lock) if lock.node == node => maintainer.complete_commit(&self.record, &lock).await?,
+                Some(lock) if maintainer.context.clock.now() - started >= LOCK_TIMEOUT => {
+                    return Err(MaintenanceError::Busy { site: self.record.name.clone(), node: lock.node });
+                }
+                _ => maintainer.pause().await,
+            }
+        }
+    }
+}
+
+impl Lock<'_> {
+    /// Reserves names. They sort after those of all earlier calls.
+    pub fn writer(&self) -> Writer {
+        let Maintainer { context, sequence, .. } = self.session.maintainer();
+        Writer {
+            generation: self.session.record.generation,
+            epoch: self.epoch,
+            fence: self.fence,
+            node: context.node,
+            incarnation: context.incarnation,
+            sequence: sequence.fetch_add(NAMES_MAX, Ordering::Relaxed),
+        }
+    }
+
+    /// Waits until the jobs that started before the lock was taken have finished.
+    pub async fn wait_for_jobs(&self) -> Result<(), MaintenanceError> {
+        let (maintainer, site, epoch) = (self.session.maintainer(), self.session.record.id, self.epoch);
+        let is_running = move |view: &View| Ok(view.open_jobs()?.iter().any(|job| job.site == site && job.epoch <= epoch));
+        while maintainer.read(is_running).await? {
+            maintainer.pause().await;
+        }
+        Ok(())
+    }
+
+    /// Commits a change to the head's manifest. Starts over if a backup commits first.
+    pub async fn commit(
+        &self,
+        kind: CommitKind,
+        change: impl Fn(&mut Manifest, &[Policy]) -> Result<(), MaintenanceError> + Send + Sync,
+    ) -> Result<(), MaintenanceError> {
+        let (Session { record, site, keys, .. }, maintainer) = (self.session, self.session.maintainer());
+        loop {
+            let (head, policies) = self.session.head().await?;
+            let time = self.session.view().await?.state_time();
+            let mut commit = NewCommit::after(head.as_ref(), record.repository, self.writer(), kind, time);
+            change(&mut commit.manifest, &policies)?;
+            let ticket = commit.prepare(site, keys, &maintainer.context.seed).await?;
+            // Everything that the commit references must have gone to the same repository as the commit will.
+            maintainer.context.open_site_with_retries(record, &maintainer.options).await?;
+            let lock = maintainer.step(record.id, MaintenanceStep::PrepareCommit { fence: self.fence, ticket }).await?;
+            match lock.filter(|lock| lock.fence == self.fence) {
+                Some(lock) if lock.ticket.is_some() => return maintainer.complete_commit(record, &lock).await,
+                Some(_) => maintainer.pause().await,
+                None => return Err(MaintenanceError::LockLost { site: record.name.clone() }),
+            }
+        }
+    }
+
+    /// Releases the lock, unless its commit is still pending.
+    pub async fn release(self, pruned: bool) -> Result<(), StateError> {
+        let unlock = MaintenanceStep::Unlock { fence: self.fence, pruned };
+        self.session.maintainer().step(self.session.record.id, unlock).await.map(drop)
+    }
+}

@@ -1,0 +1,119 @@
+//! The background part of maintenance: releases abandoned locks, and starts the periodic prune.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use namespace::View;
+use runtime::{OnError, Tasks};
+use tokio::time::Instant;
+use tracing::{debug, info, warn};
+use types::{Fence, Maintenance, MaintenanceStep, NodeId, Retention, Site, SiteId};
+
+use super::session::Claim;
+use super::{Maintainer, MaintenanceError};
+
+/// Minimum time between the starts of two automatic prunes of a site, should they fail.
+const RETRY_INTERVAL: Duration = Duration::from_hours(1);
+
+/// What the supervisor remembers between passes.
+#[derive(Default)]
+struct Timers {
+    /// Since when each lock's holder has been offline.
+    offline: BTreeMap<(SiteId, Fence), Instant>,
+    /// When this node last started a prune of each site.
+    started: BTreeMap<SiteId, Instant>,
+}
+
+impl Maintainer {
+    /// Runs until `tasks` is shut down.
+    pub(crate) async fn supervise(self, tasks: Tasks) {
+        let (shutdown, mut timers) = (tasks.shutdown(), Timers::default());
+        while shutdown.unless_cancelled(self.context.clock.sleep(self.options.poll * 5)).await.is_some() {
+            if let Some(Err(error)) = shutdown.unless_cancelled(self.pass(&mut timers, &tasks)).await {
+                debug!(%error, "cannot supervise the maintenance of sites");
+            }
+        }
+    }
+
+    async fn pass(&self, timers: &mut Timers, tasks: &Tasks) -> Result<(), MaintenanceError> {
+        let (state, interval) = (self.context.state.clone(), self.options.prune_interval);
+        let (sites, due) = runtime::blocking(move || sites(&state.view()?, interval)).await?;
+        let (node, now, is_leader) = (self.context.node, self.context.clock.now(), self.context.state.is_leader());
+        let was_offline = std::mem::take(&mut timers.offline);
+        for site in sites {
+            match site.state.maintenance.as_deref() {
+                Some(lock) if lock.node == node => {
+                    if let Some(claim) = self.claim(site.id) {
+                        spawn(tasks, "release site", self.clone().release_abandoned(claim, site.clone(), lock.clone()));
+                    }
+                }
+                Some(lock) if is_leader && !self.context.peers.is_alive(lock.node) => {
+                    let since = was_offline.get(&(site.id, lock.fence)).copied().unwrap_or(now);
+                    timers.offline.insert((site.id, lock.fence), since);
+                    if now - since >= self.options.coordinator_grace {
+                        self.step(site.id, MaintenanceStep::TakeOver { fence: lock.fence, node }).await?;
+                    }
+                }
+                None if is_leader && due.contains(&site.id) => {
+                    if timers.started.get(&site.id).is_none_or(|started| now - *started >= RETRY_INTERVAL.min(interval)) {
+                        timers.started.insert(site.id, now);
+                        spawn(tasks, "prune", self.clone().prune_automatically(site.clone()));
+                    }
+                }
+                _ => {}
+            }
+        }
+        Ok(())
+    }
+
+    /// Completes the commit of an interrupted operation and releases its lock. If this node cannot, the next one tries.
+    async fn release_abandoned(self, _claim: Claim, site: Site, lock: Maintenance) -> Result<(), MaintenanceError> {
+        let fence = lock.fence;
+        let step = match self.complete_commit(&site, &lock).await {
+            Ok(()) => MaintenanceStep::Unlock { fence, pruned: false },
+            Err(error) => {
+                warn!(site = %site.name, %error, "cannot upload the commit of an interrupted prune");
+                MaintenanceStep::TakeOver { fence, node: self.next_node().await? }
+            }
+        };
+        self.step(site.id, step).await?;
+        Ok(())
+    }
+
+    /// Returns the next live node in ring order, or this one.
+    async fn next_node(&self) -> Result<NodeId, MaintenanceError> {
+        let (state, here) = (self.context.state.clone(), self.context.node);
+        let nodes = runtime::blocking(move || Ok::<_, MaintenanceError>(state.view()?.nodes()?)).await?;
+        let live = nodes.into_iter().map(|node| node.id).filter(|node| self.context.peers.is_alive(*node));
+        Ok(live.min_by_key(|node| (*node <= here, *node)).unwrap_or(here))
+    }
+
+    async fn prune_automatically(self, site: Site) -> Result<(), MaintenanceError> {
+        let sweep = self.prune(site.id, self.options.prune_grace).await?.sweep;
+        info!(site = %site.name, deleted = sweep.deleted.bytes, waiting = sweep.waiting.bytes, "pruned");
+        if let Some(reason) = sweep.deferral {
+            warn!(site = %site.name, bytes = sweep.deferred.bytes, %reason, "the site does not allow deleting unused objects");
+        }
+        Ok(())
+    }
+}
+
+/// Returns all sites, and those that are due for a prune: idle, with retention rules, and not pruned for `interval`.
+fn sites(view: &View, interval: Duration) -> Result<(Vec<Site>, Vec<SiteId>), MaintenanceError> {
+    let sites = view.sites()?;
+    let is_old = |site: &&Site| site.state.pruned.is_some_and(|pruned| pruned.plus(interval) <= view.state_time());
+    let mut due: Vec<_> = sites.iter().filter(is_old).map(|site| site.id).collect();
+    if !due.is_empty() {
+        let (policies, jobs) = (view.policies()?, view.open_jobs()?);
+        due.retain(|site| {
+            policies.iter().any(|policy| policy.spec.site == *site && policy.spec.retention != Retention::default())
+                && jobs.iter().all(|job| job.site != *site)
+        });
+    }
+    Ok((sites, due))
+}
+
+fn spawn(tasks: &Tasks, name: &str, task: impl Future<Output = Result<(), MaintenanceError>> + Send + 'static) {
+    let (shutdown, task) = (tasks.shutdown(), Box::pin(task));
+    tasks.spawn(name, OnError::Log, async move { shutdown.unless_cancelled(task).await.unwrap_or(Ok(())) });
+}

@@ -1,0 +1,174 @@
+//! `holdfast repo prune` and `holdfast repo sweep`: reclaim the space of expired backups.
+
+use std::time::Duration;
+
+use clap::Args;
+use repo::{Amount, SweepOptions, SweepReport};
+use runtime::Clock;
+use serde_json::{Value, json};
+use types::Timestamp;
+use wire::v1;
+
+use super::open::{RepositoryOptions, warn_about_damage};
+use crate::commands::find_site;
+use crate::error::CliError;
+use crate::invocation::Invocation;
+use crate::ui::output::{Output, warn};
+use crate::ui::text;
+
+/// Arguments of `repo prune`.
+#[derive(Debug, Args)]
+pub struct Arguments {
+    /// Site name
+    site: String,
+    #[command(flatten)]
+    deletion: Deletion,
+}
+
+/// Arguments of `repo sweep`.
+#[derive(Debug, Args)]
+pub struct SweepArguments {
+    #[command(flatten)]
+    repository: RepositoryOptions,
+    #[command(flatten)]
+    deletion: Deletion,
+}
+
+#[derive(Clone, Copy, Debug, Args)]
+struct Deletion {
+    /// Show what would happen, and change nothing
+    #[arg(long)]
+    dry_run: bool,
+    /// Delete only what a prune released at least this long ago, so that running restores can finish
+    #[arg(long, value_name = "DURATION", default_value = "24h", value_parser = parse_grace)]
+    grace: Duration,
+}
+
+impl Arguments {
+    pub async fn run(self, invocation: &mut Invocation) -> Result<(), CliError> {
+        let (client, Deletion { dry_run, grace }) = (invocation.connect().await?, self.deletion);
+        let pruned = client.prune(find_site(&client, &self.site).await?.id, grace, dry_run).await?;
+        let shown = pruned.backups.iter().rev().filter(|backup| dry_run || backup.reasons.is_empty());
+        let rows: Vec<_> = shown.map(decision_row).collect();
+        if !rows.is_empty() {
+            invocation.output.table(&["BACKUP", "POLICY", "TIME", "UPLOADED", "ACTION", "REASON"], &rows)?;
+        }
+        show(&pruned, self.deletion, &mut invocation.output)
+    }
+}
+
+impl SweepArguments {
+    pub async fn run(self, invocation: &mut Invocation) -> Result<(), CliError> {
+        let (repository, Deletion { dry_run, grace }) = (self.repository.list().await?, self.deletion);
+        let now = Timestamp { seconds: Clock::real().wall().seconds, nanoseconds: 0 };
+        let report = Box::pin(repository.sweep(SweepOptions { grace, now, dry_run })).await?;
+        warn_about_damage(&repository, &invocation.output);
+        show_sweep(Vec::new(), Vec::new(), &report, dry_run, &mut invocation.output)
+    }
+}
+
+fn decision_row(backup: &v1::RetentionDecision) -> (Vec<String>, Value) {
+    let time = Timestamp { seconds: backup.time_seconds, nanoseconds: 0 };
+    let (action, reason) = match backup.reasons.as_slice() {
+        [] => ("remove", "no retention rule selects it".to_owned()),
+        reasons => ("keep", reasons.join(", ")),
+    };
+    let value = json!({
+        "backup": backup.backup,
+        "policy": backup.policy,
+        "time": text::decimal(time),
+        "bytes_uploaded": backup.bytes_uploaded,
+        "action": action,
+        "reason": reason,
+    });
+    let uploaded = text::bytes(backup.bytes_uploaded);
+    (vec![backup.backup.to_string(), backup.policy.clone(), text::time(time), uploaded, action.to_owned(), reason], value)
+}
+
+fn show(pruned: &v1::PruneResponse, Deletion { dry_run, grace }: Deletion, output: &mut Output) -> Result<(), CliError> {
+    let [unused, repacked, mut deleted, mut waiting, deferred] =
+        [pruned.unused, pruned.repacked, pruned.deleted, pruned.waiting, pruned.deferred]
+            .map(Option::unwrap_or_default)
+            .map(|v1::ObjectAmount { objects, bytes }| Amount { objects, bytes });
+    if dry_run {
+        waiting.objects += unused.objects + repacked.objects;
+        waiting.bytes += unused.bytes + repacked.bytes;
+        if grace.is_zero() {
+            deleted.objects += std::mem::take(&mut waiting.objects);
+            deleted.bytes += std::mem::take(&mut waiting.bytes);
+        }
+    }
+    let removed = pruned.backups.iter().filter(|backup| backup.reasons.is_empty()).count();
+    let kept = pruned.backups.len() - removed;
+    let freed = (unused.bytes + repacked.bytes).saturating_sub(pruned.bytes_uploaded);
+    let [live, up, down] = [pruned.bytes_live, pruned.bytes_uploaded, pruned.bytes_downloaded].map(text::bytes);
+    let downloaded = if dry_run { String::new() } else { format!(", {down} downloaded") };
+    let lines = vec![
+        format!("backups:  {kept} kept, which use {live}; {removed} removed"),
+        format!("unused:   {}", describe(unused)),
+        format!("repacked: {} into {up}{downloaded}", describe(repacked)),
+        format!("freed:    {} of file data, once deleted", text::bytes(freed)),
+    ];
+    let fields = vec![
+        ("backups_kept", json!(kept)),
+        ("backups_removed", json!(removed)),
+        ("bytes_live", json!(pruned.bytes_live)),
+        ("objects_unused", json!(unused.objects)),
+        ("bytes_unused", json!(unused.bytes)),
+        ("objects_repacked", json!(repacked.objects)),
+        ("bytes_repacked", json!(repacked.bytes)),
+        ("bytes_uploaded", json!(pruned.bytes_uploaded)),
+        ("bytes_downloaded", json!(pruned.bytes_downloaded)),
+        ("bytes_freed", json!(freed)),
+    ];
+    show_sweep(lines, fields, &SweepReport { deleted, waiting, deferred, deferral: pruned.deferral.clone() }, dry_run, output)
+}
+
+/// Prints the result of a sweep after the given lines or fields.
+fn show_sweep(
+    mut lines: Vec<String>,
+    mut fields: Vec<(&str, Value)>,
+    report: &SweepReport,
+    dry_run: bool,
+    output: &mut Output,
+) -> Result<(), CliError> {
+    let SweepReport { deleted, waiting, deferred, deferral } = report;
+    lines.push(format!("deleted:  {}", describe(*deleted)));
+    if waiting.objects > 0 {
+        lines.push(format!("waiting:  {}, for a prune after the grace period", describe(*waiting)));
+    }
+    if deferred.objects > 0 {
+        lines.push(format!("deferred: {}, which the site does not allow deleting", describe(*deferred)));
+    }
+    lines.extend(dry_run.then(|| "dry run: nothing was changed".to_owned()));
+    fields.extend([
+        ("dry_run", json!(dry_run)),
+        ("objects_deleted", json!(deleted.objects)),
+        ("bytes_deleted", json!(deleted.bytes)),
+        ("objects_waiting", json!(waiting.objects)),
+        ("bytes_waiting", json!(waiting.bytes)),
+        ("objects_deferred", json!(deferred.objects)),
+        ("bytes_deferred", json!(deferred.bytes)),
+    ]);
+    output.result(lines.join("\n"), &Value::from_iter(fields))?;
+    if let Some(reason) = deferral {
+        output.flush()?;
+        let advice = "a later prune tries again, or run `holdfast repo sweep` with credentials that may delete";
+        warn(output.format(), &format!("deletion deferred: {reason}; {advice}"));
+    }
+    Ok(())
+}
+
+fn describe(amount: Amount) -> String {
+    format!("{} ({})", text::count(amount.objects, "object", "objects"), text::bytes(amount.bytes))
+}
+
+/// Parses a duration such as `0`, `90m`, `24h` or `7d`.
+fn parse_grace(input: &str) -> Result<Duration, String> {
+    if input == "0" {
+        return Ok(Duration::ZERO);
+    }
+    let duration = input.parse::<jiff::Span>().and_then(|span| span.to_duration(jiff::SpanRelativeTo::days_are_24_hours()));
+    let duration = duration.ok().and_then(|duration| Duration::try_from(duration).ok());
+    duration.ok_or_else(|| "expected a duration such as 0, 90m, 24h or 7d".to_owned())
+}

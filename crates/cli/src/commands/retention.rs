@@ -1,0 +1,47 @@
+//! `holdfast backup hold`, `release` and `delete`.
+
+use clap::Args;
+use client::Client;
+use serde_json::json;
+use types::{Epoch, Site};
+use wire::v1::edit_backup_request::Edit;
+
+use crate::commands::find_site;
+use crate::error::CliError;
+use crate::ui::output::Output;
+
+/// Selects backups at one site.
+#[derive(Debug, Args)]
+pub struct Selection {
+    /// Backup numbers, as in the BACKUP column of `repo list` and `backup list`
+    #[arg(value_name = "BACKUP", required = true)]
+    backups: Vec<u64>,
+    /// The site that has them; required if the cluster has several
+    #[arg(long)]
+    site: Option<String>,
+}
+
+impl Selection {
+    pub async fn edit(self, edit: Edit, client: &Client, output: &mut Output) -> Result<(), CliError> {
+        let site = self.site(client).await?;
+        let (state, note) = match edit {
+            Edit::Hold => ("held", ""),
+            Edit::Release | Edit::Unspecified => ("released", ""),
+            Edit::Delete => ("deleted", "; `holdfast repo prune` reclaims its space"),
+        };
+        for backup in self.backups {
+            client.edit_backup(site.id, Epoch(backup), edit).await?;
+            let value = json!({ "site": site.name, "backup": backup, "state": state });
+            output.result(format!("{state} backup {backup} at site {}{note}", site.name), &value)?;
+        }
+        Ok(())
+    }
+
+    async fn site(&self, client: &Client) -> Result<Site, CliError> {
+        if let Some(name) = &self.site {
+            return find_site(client, name).await;
+        }
+        let usage = |_| CliError::Usage { message: "choose the site with --site".to_owned() };
+        <[Site; 1]>::try_from(client.sites().await?).map(|[site]| site).map_err(usage)
+    }
+}

@@ -1,0 +1,54 @@
+//! The maintenance lock of a site, under which commits other than backups are written (rule P27).
+
+use serde::{Deserialize, Serialize};
+
+use crate::{CommitTicket, Epoch, Fence, NodeId};
+
+/// A node's lock on a site, for a prune, a repair or a change to the list of backups.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Maintenance {
+    /// The holder.
+    pub node: NodeId,
+    /// Its fencing token.
+    pub fence: Fence,
+    /// The last epoch assigned before the lock was taken. Jobs with later epochs wait until it is released.
+    pub epoch: Epoch,
+    /// The commit that is prepared but not yet confirmed. It is never abandoned (rule P22).
+    pub ticket: Option<CommitTicket>,
+}
+
+/// A step of the maintenance lock. A step whose conditions do not hold changes nothing.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum MaintenanceStep {
+    /// Takes the lock if it is free, or renews it with a new fencing token if the node holds it without a ticket.
+    Lock {
+        /// The new holder.
+        node: NodeId,
+    },
+    /// Transfers the lock with a new fencing token, so that another node completes its commit and releases it.
+    TakeOver {
+        /// The previous holder's fencing token.
+        fence: Fence,
+        /// The new holder.
+        node: NodeId,
+    },
+    /// Records a commit before it is uploaded, if it follows the site's head and no other commit is pending.
+    PrepareCommit {
+        /// The holder's fencing token.
+        fence: Fence,
+        /// The commit.
+        ticket: CommitTicket,
+    },
+    /// Makes the prepared commit the site's head.
+    Confirm {
+        /// The holder's fencing token.
+        fence: Fence,
+    },
+    /// Releases the lock, unless a commit is pending.
+    Unlock {
+        /// The holder's fencing token.
+        fence: Fence,
+        /// Whether a prune was completed.
+        pruned: bool,
+    },
+}
