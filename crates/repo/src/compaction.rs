@@ -53,7 +53,8 @@ async fn compact_table<R: Row>(
             }
             Err(error) => error,
         };
-        let is_damaged = |run: &RunReference| error.finding().is_some_and(|(name, _)| name.ends_with(&run.name().to_string()));
+        let is_damaged =
+            |run: &RunReference| error.finding().is_some_and(|(name, _)| name.ends_with(&run.name().to_string()));
         let Some(damaged) = sequences.iter().position(|sequence| sequence.iter().any(is_damaged)) else {
             return Err(error);
         };

@@ -64,8 +64,8 @@ pub use prune::{
     Amount, LocalBlock, LocalBlocks, Prune, PruneOptions, PruneReport, SweepOptions, SweepReport, Unrecovered,
 };
 pub use repository::{
-    Backup, Listed, LostBackup, NewRepository, Opened, Preflight, RebuildOptions, Rebuilt, Repository,
-    RowStream, Unlock, newest_commit,
+    Backup, Listed, LostBackup, NewRepository, Opened, Preflight, RebuildOptions, Rebuilt, Repository, RowStream,
+    Unlock, newest_commit,
 };
 pub use rows::{
     BlockRow, EntryRecord, EntryRow, ExtentRecord, ExtentRow, InodeRecord, InodeRow, KeyedDigest, Location,

@@ -9,14 +9,12 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::Ordering;
 
 use repo::{
-    BackupInfo, CoalesceContext, CoalesceOptions, Coalesced, Commit, CommitKind, Head, NewCommit, RepoError, RootRecord,
-    RunOptions, SealedState,
+    BackupInfo, CoalesceContext, CoalesceOptions, Coalesced, Commit, CommitKind, Head, NewCommit, RepoError,
+    RootRecord, RunOptions, SealedState,
 };
 use site::Site;
 use tracing::info;
-use types::{
-    CommitReference, CommitTicket, ErrorKind, Job, JobOperation, JobPhase, ObjectReport, SetDefinition,
-};
+use types::{CommitReference, CommitTicket, ErrorKind, Job, JobOperation, JobPhase, ObjectReport, SetDefinition};
 
 use super::configuration::Configuration;
 use super::omissions::unreadable_files;
@@ -157,7 +155,8 @@ impl Coordinator {
         let (head, backup) = futures::try_join!(Box::pin(read_head), Box::pin(self.describe(job, coalesced)))?;
         let view = self.context.state.latest().await?;
         let policy = types::Policy { base: Some(job.epoch), ..view.policy(job.policy)? };
-        let mut commit = NewCommit::after(head.as_ref(), repository, self.writer(job), CommitKind::Backup, view.state_time());
+        let mut commit =
+            NewCommit::after(head.as_ref(), repository, self.writer(job), CommitKind::Backup, view.state_time());
         drop(view);
         commit.add_backup(backup);
         retention::apply(&mut commit.manifest, &[policy]);

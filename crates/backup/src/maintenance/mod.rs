@@ -20,7 +20,9 @@ use std::time::Duration;
 
 use namespace::{StoreError, View};
 use parking_lot::Mutex;
-use repo::{CommitKind, Manifest, ObjectNumber, Prune, PruneOptions, PruneReport, Repository, SweepOptions, SweepReport};
+use repo::{
+    CommitKind, Manifest, ObjectNumber, Prune, PruneOptions, PruneReport, Repository, SweepOptions, SweepReport,
+};
 use types::{Epoch, Job, Policy, SiteId};
 
 use self::local::ClusterBlocks;
@@ -89,7 +91,8 @@ impl Maintainer {
         let (head, policies) = session.head().await?;
         let mut manifest = head.map(|head| head.manifest).unwrap_or_default();
         let decisions = retention::apply(&mut manifest, &policies);
-        let objects = Box::pin(Prune::plan(session.resources(), &manifest, self.prune_options())).await?.report().clone();
+        let objects =
+            Box::pin(Prune::plan(session.resources(), &manifest, self.prune_options())).await?.report().clone();
         Ok(Pruned { decisions, objects, sweep: Box::pin(sweep(&session, grace, true)).await? })
     }
 
@@ -98,7 +101,11 @@ impl Maintainer {
     ///
     /// # Errors
     /// Same as [`Maintainer::prune`].
-    pub async fn evacuate(&self, site: SiteId, damaged: BTreeSet<ObjectNumber>) -> Result<PruneReport, MaintenanceError> {
+    pub async fn evacuate(
+        &self,
+        site: SiteId,
+        damaged: BTreeSet<ObjectNumber>,
+    ) -> Result<PruneReport, MaintenanceError> {
         let session = Box::pin(Session::open(self, site)).await?;
         let lock = session.lock().await?;
         let options = PruneOptions { damaged, unused_percent_max: None, ..self.prune_options() };
@@ -134,13 +141,14 @@ impl Maintainer {
         let mut manifest = head.map(|head| head.manifest).unwrap_or_default();
         let decisions = if expires { retention::apply(&mut manifest, &policies) } else { Vec::new() };
         let prune = Box::pin(Prune::plan(lock.session.resources(), &manifest, options)).await?;
-        let (pruned, report) = if is_pruned && prune.report().repacked.objects == 0 && decisions.iter().all(Decision::is_kept) {
-            // The tables would be the same. The commit is still needed, to release the leftovers of failed jobs.
-            (manifest.clone(), prune.report().clone())
-        } else {
-            let local = ClusterBlocks::new(self.context.clone(), lock.session.keys.clone(), &policies);
-            Box::pin(prune.apply(lock.writer(), &local)).await?
-        };
+        let (pruned, report) =
+            if is_pruned && prune.report().repacked.objects == 0 && decisions.iter().all(Decision::is_kept) {
+                // The tables would be the same. The commit is still needed, to release the leftovers of failed jobs.
+                (manifest.clone(), prune.report().clone())
+            } else {
+                let local = ClusterBlocks::new(self.context.clone(), lock.session.keys.clone(), &policies);
+                Box::pin(prune.apply(lock.writer(), &local)).await?
+            };
         let replace = |manifest: &mut Manifest, _: &[Policy]| {
             manifest.clone_from(&pruned);
             Ok(())
@@ -161,7 +169,13 @@ async fn sweep(session: &Session, grace: Duration, dry_run: bool) -> Result<Swee
 }
 
 impl Edit {
-    fn apply(self, manifest: &mut Manifest, policies: &[Policy], site: &str, epoch: Epoch) -> Result<(), MaintenanceError> {
+    fn apply(
+        self,
+        manifest: &mut Manifest,
+        policies: &[Policy],
+        site: &str,
+        epoch: Epoch,
+    ) -> Result<(), MaintenanceError> {
         let Some(backup) = manifest.backups.iter_mut().find(|backup| backup.epoch == epoch) else {
             return Err(MaintenanceError::NoBackup { site: site.to_owned(), epoch });
         };
@@ -169,7 +183,8 @@ impl Edit {
             backup.held = self == Self::Hold;
             return Ok(());
         }
-        let decision = retention::decide(&manifest.backups, policies).into_iter().find(|decision| decision.epoch == epoch);
+        let decision =
+            retention::decide(&manifest.backups, policies).into_iter().find(|decision| decision.epoch == epoch);
         let reasons = decision.into_iter().flat_map(|decision| decision.reasons);
         if let Some(reason) = reasons.filter(Reason::forbids_deletion).min() {
             return Err(MaintenanceError::Protected { epoch, reason });

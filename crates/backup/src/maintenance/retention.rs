@@ -94,7 +94,8 @@ pub(super) fn decide(backups: &[BackupInfo], policies: &[Policy]) -> Vec<Decisio
 }
 
 fn kept_by(policy: &Policy, all: &[&BackupInfo]) -> Vec<(Epoch, Reason)> {
-    let (partial, complete): (Vec<&BackupInfo>, Vec<&BackupInfo>) = all.iter().partition(|backup| !backup.unreadable.is_empty());
+    let (partial, complete): (Vec<&BackupInfo>, Vec<&BackupInfo>) =
+        all.iter().partition(|backup| !backup.unreadable.is_empty());
     let mut kept = Vec::new();
     let rules = rules(policy.spec.retention);
     match schedule::time_zone(policy.spec.schedule.timezone.as_deref()) {
@@ -106,7 +107,8 @@ fn kept_by(policy: &Policy, all: &[&BackupInfo]) -> Vec<(Epoch, Reason)> {
                     selected.filter_map(|(backup, is_kept)| is_kept.then_some(backup.epoch)).collect()
                 };
                 // A partial backup never takes the place of a complete one.
-                let partial = select(all).into_iter().filter(|epoch| partial.iter().any(|backup| backup.epoch == *epoch));
+                let partial =
+                    select(all).into_iter().filter(|epoch| partial.iter().any(|backup| backup.epoch == *epoch));
                 kept.extend(select(&complete).into_iter().chain(partial).map(|epoch| (epoch, Reason::Rule(name))));
             }
         }

@@ -9,7 +9,7 @@ use std::time::Duration;
 use namespace::View;
 use repo::{CoalesceContext, CommitKind, Head, Manifest, NewCommit, Writer, WriterKeys};
 use site::Site;
-use types::{Epoch, Fence, Maintenance, MaintenanceStep, JobOperation, Outcome, Policy, SiteId};
+use types::{Epoch, Fence, JobOperation, Maintenance, MaintenanceStep, Outcome, Policy, SiteId};
 
 use super::{Maintainer, MaintenanceError};
 use crate::context::StateError;
@@ -54,16 +54,29 @@ impl Maintainer {
     }
 
     /// Proposes a step, with retries, and returns the lock afterwards.
-    pub(super) async fn step(&self, site: SiteId, step: MaintenanceStep) -> Result<Option<Box<Maintenance>>, StateError> {
+    pub(super) async fn step(
+        &self,
+        site: SiteId,
+        step: MaintenanceStep,
+    ) -> Result<Option<Box<Maintenance>>, StateError> {
         let propose = || self.context.state.propose(JobOperation::Maintain { site, step: step.clone() });
-        match self.options.retry(&self.context.clock).run("propose a maintenance step", StateError::kind, propose).await? {
+        match self
+            .options
+            .retry(&self.context.clock)
+            .run("propose a maintenance step", StateError::kind, propose)
+            .await?
+        {
             Outcome::Site(site) => Ok(site.state.maintenance),
             _ => Ok(None),
         }
     }
 
     /// Uploads and confirms the lock's prepared commit, if it has one.
-    pub(super) async fn complete_commit(&self, record: &types::Site, lock: &Maintenance) -> Result<(), MaintenanceError> {
+    pub(super) async fn complete_commit(
+        &self,
+        record: &types::Site,
+        lock: &Maintenance,
+    ) -> Result<(), MaintenanceError> {
         let Some(ticket) = &lock.ticket else { return Ok(()) };
         let upload = || async {
             let site = self.context.with_deadline(&self.context.open_site(record, &self.options).await?, &self.options);
@@ -96,7 +109,9 @@ impl Session {
         let (node, shared, started) = (context.node, context.clone(), context.clock.now());
         let read = move |view: &View| {
             let record = view.site(id)?;
-            let keys = shared.writer_keys(&record).ok_or_else(|| MaintenanceError::NoKeys { site: record.name.clone(), node })?;
+            let keys = shared
+                .writer_keys(&record)
+                .ok_or_else(|| MaintenanceError::NoKeys { site: record.name.clone(), node })?;
             Ok((record, keys))
         };
         let (record, keys) = maintainer.read(read).await?;
@@ -178,7 +193,8 @@ impl Lock<'_> {
     /// Waits until the jobs that started before the lock was taken have finished.
     pub async fn wait_for_jobs(&self) -> Result<(), MaintenanceError> {
         let (maintainer, site, epoch) = (self.session.maintainer(), self.session.record.id, self.epoch);
-        let is_running = move |view: &View| Ok(view.open_jobs()?.iter().any(|job| job.site == site && job.epoch <= epoch));
+        let is_running =
+            move |view: &View| Ok(view.open_jobs()?.iter().any(|job| job.site == site && job.epoch <= epoch));
         while maintainer.read(is_running).await? {
             maintainer.pause().await;
         }

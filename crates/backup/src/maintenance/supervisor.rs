@@ -55,7 +55,8 @@ impl Maintainer {
                     }
                 }
                 None if is_leader && due.contains(&site.id) => {
-                    if timers.started.get(&site.id).is_none_or(|started| now - *started >= RETRY_INTERVAL.min(interval)) {
+                    if timers.started.get(&site.id).is_none_or(|started| now - *started >= RETRY_INTERVAL.min(interval))
+                    {
                         timers.started.insert(site.id, now);
                         spawn(tasks, "prune", self.clone().prune_automatically(site.clone()));
                     }

@@ -25,10 +25,11 @@ struct Dirent {
     kind: FileKind,
 }
 
-struct History {
-    cluster: Cluster,
-    seed: Seed,
-    counter: u64,
+/// Makes random changes to the files of a cluster.
+pub struct History {
+    pub cluster: Cluster,
+    pub seed: Seed,
+    pub counter: u64,
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -67,7 +68,7 @@ async fn random_history_restores_match_model() {
 }
 
 impl History {
-    fn definition(&self, tree: &Tree) -> SetDefinition {
+    pub fn definition(&self, tree: &Tree) -> SetDefinition {
         let all: Vec<_> = tree.keys().map(|path| String::from_utf8_lossy(path)).collect();
         let root = |depth| {
             let names: Vec<_> = self.pick(&all).split('/').skip(1).take(depth).collect();
@@ -98,7 +99,7 @@ impl History {
     }
 
     /// Attempts a random change.
-    async fn change(&mut self) {
+    pub async fn change(&mut self) {
         let entries = self.entries();
         let directories: Vec<Lin> = std::iter::once(Lin::ROOT)
             .chain(entries.iter().filter(|dirent| dirent.kind == FileKind::Directory).map(|dirent| dirent.lin))
@@ -188,7 +189,7 @@ impl History {
         Name::new(format!("n{}", self.counter)).unwrap()
     }
 
-    fn pick<'a, T>(&self, from: &'a [T]) -> &'a T {
+    pub fn pick<'a, T>(&self, from: &'a [T]) -> &'a T {
         &from[usize::try_from(self.seed.below(from.len() as u64)).unwrap()]
     }
 }

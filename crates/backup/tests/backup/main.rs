@@ -16,13 +16,16 @@ mod forged_digests;
 mod gate;
 mod heads;
 mod history;
+mod lifecycle;
 mod metrics;
 mod model;
 mod partial;
+mod pruning;
 mod shrinking;
 mod sites;
 mod tails;
 mod tree;
+mod tripwire;
 mod workers;
 
 use std::collections::BTreeSet;

@@ -19,7 +19,8 @@ impl Client {
         let request = v1::PruneRequest { site: site.0, dry_run, grace_seconds: grace.as_secs() };
         let send = |to: Connection| async move { to.repositories().prune(request).await };
         let response = self.router().call(action, send).await?.message().await;
-        let interrupted = || Failure::new(ErrorKind::Unavailable, "interrupted", "the node stopped; run the command again");
+        let interrupted =
+            || Failure::new(ErrorKind::Unavailable, "interrupted", "the node stopped; run the command again");
         let response = response.map_err(Failure::from).and_then(|response| response.ok_or_else(interrupted));
         response.map_err(|failure| ClientError::Rejected { action, failure })
     }

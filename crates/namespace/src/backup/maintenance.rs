@@ -21,7 +21,8 @@ fn apply(state: &mut SiteState, step: &MaintenanceStep, now: Timestamp) {
             if lock.as_ref().is_none_or(|lock| lock.node == node && lock.ticket.is_none()) =>
         {
             state.fence = state.fence.next();
-            state.maintenance = Some(Box::new(Maintenance { node, fence: state.fence, epoch: state.epoch, ticket: None }));
+            state.maintenance =
+                Some(Box::new(Maintenance { node, fence: state.fence, epoch: state.epoch, ticket: None }));
         }
         (Some(lock), &MaintenanceStep::TakeOver { fence, node }) if lock.fence == fence => {
             state.fence = state.fence.next();

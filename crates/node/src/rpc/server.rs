@@ -20,8 +20,8 @@ use wire::MESSAGE_LENGTH_MAX;
 use wire::peer::enrolment_server::EnrolmentServer;
 
 use super::admin::{
-    AuditService, BackupsService, ClusterService, PoliciesService, QuotasService, RepositoriesService, SchedulesService, SitesService,
-    SnapshotsService,
+    AuditService, BackupsService, ClusterService, PoliciesService, QuotasService, RepositoriesService,
+    SchedulesService, SitesService, SnapshotsService,
 };
 use super::fs::{BlocksService, NamespaceService};
 use super::limits::SizedByMethod;

@@ -13,8 +13,8 @@ use super::Workspace;
 use super::entries::Link;
 use super::findings::Findings;
 use super::inconsistency::Inconsistency;
-use crate::history::{InodeKey, Span};
 use crate::RepoError;
+use crate::history::{InodeKey, Span};
 use crate::rows::Table;
 use crate::sort::{Sortable, Sorted, Sorter};
 

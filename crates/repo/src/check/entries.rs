@@ -7,9 +7,9 @@ use types::{FileKind, Lin, Name};
 
 use super::Workspace;
 use super::cycles::ParentEdge;
+use crate::RepoError;
 use crate::history::{InodeKey, Span};
 use crate::history::{Versions, Visible};
-use crate::RepoError;
 use crate::rows::EntryRow;
 use crate::sort::{Sortable, Sorted};
 

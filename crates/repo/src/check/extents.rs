@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use types::FileKind;
 
 use super::inconsistency::Inconsistency;
-use crate::history::Span;
 use super::tree::InodeVersion;
+use crate::history::Span;
 use crate::rows::ExtentRecord;
 
 /// Maps a backup index to the end of the previous extent, for the backups from that index on. Extents arrive in offset

@@ -8,8 +8,8 @@ use types::{Lin, Name, SetId};
 use super::entries::Link;
 use super::inconsistency::{Inconsistency, RowFinding};
 use super::report::CheckReport;
-use crate::history::{InodeKey, Span, Timeline};
 use crate::RepoError;
+use crate::history::{InodeKey, Span, Timeline};
 use crate::rows::Table;
 use crate::sort::Sorted;
 

@@ -9,7 +9,7 @@ use crate::names::{COMMITS_PREFIX, Name, TABLES_PREFIX};
 use crate::repository::list::CommitName;
 use crate::repository::verify::Verifier;
 use crate::requests::try_all;
-use crate::{Commit, Head, ParentReference, RepoError, mirror};
+use crate::{Commit, ManifestReference, ParentReference, RepoError, mirror};
 
 impl<'a> Check<'a> {
     /// Verifies everything but the runs.
@@ -17,20 +17,21 @@ impl<'a> Check<'a> {
         let repository = self.repository;
         let verifier = Verifier::read_only(&repository.shared);
         verifier.headers().await?;
-        self.commits(verifier).await?;
-        let manifests = repository.head_state().into_iter().flat_map(Head::manifests);
+        let manifests = self.commits(verifier).await?;
         let states = repository.backups().iter().filter_map(|backup| backup.state);
-        let objects = (manifests.map(|manifest| (manifest.name(), manifest.hash)))
+        let objects = (manifests.into_iter().map(|manifest| (manifest.name(), manifest.hash)))
             .chain(states.map(|state| (Name::State(state.writer), state.hash)));
-        let verify = |(name, hash): (Name, _)| async move { unless_damaged(verifier.hashed(name.to_string(), hash).await) };
+        let verify =
+            |(name, hash): (Name, _)| async move { unless_damaged(verifier.hashed(name.to_string(), hash).await) };
         let verifications: Vec<_> = objects.map(verify).collect();
         try_all(verifications).await?;
         self.report_damage();
         Ok(())
     }
 
-    /// Verifies that the commits since the last prune form one chain. Older ones may have been deleted.
-    async fn commits(&mut self, verifier: Verifier<'_>) -> Result<(), RepoError> {
+    /// Verifies that the commits since the last prune form one chain, and returns their manifests. Older commits may
+    /// have been deleted.
+    async fn commits(&mut self, verifier: Verifier<'_>) -> Result<Vec<ManifestReference>, RepoError> {
         let oldest = self.repository.manifest().pruned.unwrap_or(0);
         let listed = mirror::list(self.repository.site(), COMMITS_PREFIX).await?;
         let names: Vec<_> =
@@ -56,7 +57,7 @@ impl<'a> Check<'a> {
                 _ => {}
             }
         }
-        Ok(())
+        Ok(commits.values().map(|(commit, _)| commit.manifest).collect())
     }
 
     /// Verifies the runs. Those with no intact copy are excluded, so that each is reported once and not for every row.

@@ -5,12 +5,12 @@ use std::collections::BTreeSet;
 use types::Epoch;
 
 use super::objects::LostEpochs;
-use crate::{BackupInfo, RepoError};
 use crate::merge::RowMerge;
 use crate::repository::backup::{Access, RunSet};
 use crate::repository::{Listed, Repository};
 use crate::rows::{Row, Table};
 use crate::run::RunReference;
+use crate::{BackupInfo, RepoError};
 
 pub(super) struct Runs<'a> {
     repository: &'a Repository<Listed>,

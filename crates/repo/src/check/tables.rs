@@ -10,12 +10,12 @@ use super::runs::Runs;
 use crate::history::Timeline;
 
 use super::tree::TreeJoin;
-use crate::history::Versions;
 use super::{Check, CheckDepth};
+use crate::BackupInfo;
 use crate::RepoError;
+use crate::history::Versions;
 use crate::names::Name;
 use crate::object::ObjectReader;
-use crate::BackupInfo;
 use crate::rows::{ObjectRow, Table};
 
 impl Check<'_> {

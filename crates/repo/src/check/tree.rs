@@ -13,9 +13,9 @@ use super::findings::Findings;
 use super::inconsistency::Inconsistency;
 use super::locations::BlockReference;
 use super::objects::Objects;
+use crate::RepoError;
 use crate::history::{InodeKey, Span};
 use crate::history::{Versions, Visible};
-use crate::RepoError;
 use crate::rows::{ExtentRow, InodeRecord, InodeRow, Table};
 use crate::sort::{SortedReader, Sorter};
 

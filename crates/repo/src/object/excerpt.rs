@@ -80,7 +80,8 @@ impl Excerpt {
     pub(crate) fn open(&self, repository: RepositoryId, private: &PrivateKey) -> Result<OpenedSlot, &'static str> {
         let codec = SlotCodec::from_code(self.codec).ok_or("unknown slot codec")?;
         let context = key_context(repository, &self.salt, &Name::Object(self.writer).to_string());
-        let key = unwrap_object_key(private, &context, &self.wrapped_key).map_err(|_| "cannot unwrap an excerpt's key")?;
+        let key =
+            unwrap_object_key(private, &context, &self.wrapped_key).map_err(|_| "cannot unwrap an excerpt's key")?;
         let mut payload = Vec::new();
         for (offset, bytes) in &self.parts {
             let offset = *offset as usize;

@@ -118,7 +118,8 @@ impl ObjectReader {
         if !bytes.chunks(STRIPE_LENGTH).zip(expected).all(|(bytes, crc)| crc32fast::hash(bytes) == *crc) {
             return Err(RepoError::damaged(&self.name, "stripe CRC mismatch"));
         }
-        let slice = slice_of_tail(&bytes, end, &range).ok_or_else(|| RepoError::damaged(&self.name, "slot is out of bounds"))?;
+        let slice = slice_of_tail(&bytes, end, &range)
+            .ok_or_else(|| RepoError::damaged(&self.name, "slot is out of bounds"))?;
         Ok((slice, end - start))
     }
 

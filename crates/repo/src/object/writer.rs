@@ -6,13 +6,13 @@ use bytes::Bytes;
 use runtime::Seed;
 use types::{Digest, RepositoryId};
 
-use super::{Excerpt, OBJECT_VERSION};
 use super::directory::{Directory, SlotPlace};
 use super::footer::{FooterKey, PageWriter};
 use super::key::key_context;
 use super::slot::{SlotCodec, SlotContext};
 use super::stored_block::{BlockIdentity, StoredBlock};
 use super::trailer::{STRIPE_LENGTH, Trailer};
+use super::{Excerpt, OBJECT_VERSION};
 use crate::keys::{Secret, WrappedKey, wrap_object_key};
 use crate::names::{Name, Writer};
 use crate::rows::{

@@ -104,7 +104,9 @@ async fn references(input: &Input<'_>) -> Result<Sorted<Reference>, RepoError> {
             let Some((record, last)) = row.extent.zip(last) else { continue };
             let is_superseded = input.timeline.backup(row.set, last.end).is_some();
             let extent = (row.set, row.lin, row.offset, row.from);
-            references.push(Reference { location: record.location, digest: record.digest, is_superseded, extent }).await?;
+            references
+                .push(Reference { location: record.location, digest: record.digest, is_superseded, extent })
+                .await?;
         }
     }
     Ok(references.finish())
@@ -167,7 +169,8 @@ impl Marked {
     fn select(&mut self, mut used: Vec<Usage>, input: &Input<'_>) {
         self.report.bytes_live = used.iter().map(|object| object.live).sum();
         let mut unused: u64 = used.iter().map(|object| object.size - object.live).sum();
-        let allowed = input.options.unused_percent_max.map_or(u64::MAX, |percent| self.report.bytes_live / 100 * percent);
+        let allowed =
+            input.options.unused_percent_max.map_or(u64::MAX, |percent| self.report.bytes_live / 100 * percent);
         used.sort_by_key(|object| Reverse((object.size - object.live).saturating_mul(1000) / object.size.max(1)));
         for Usage { number, size, live } in used {
             if unused > allowed || input.options.damaged.contains(&number) {

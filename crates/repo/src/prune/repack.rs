@@ -96,7 +96,8 @@ pub(super) async fn repack(
     report: &mut PruneReport,
 ) -> Result<Repacked, RepoError> {
     let (pending, relocations, objects) = (Vec::new(), input.sorter(), Vec::new());
-    let mut repacker = Repacker { input, local, report, writer, open: None, pending, relocations, objects, source: None };
+    let mut repacker =
+        Repacker { input, local, report, writer, open: None, pending, relocations, objects, source: None };
     let mut references = marked.references.read().await?;
     while let Some((slot, blocks)) = next_slot(&mut references).await? {
         if marked.selected.contains(&slot.object) {
@@ -133,7 +134,11 @@ impl Repacker<'_> {
             LocalBlock::Inline(plain) => object.add_inline(plain)?.1,
             LocalBlock::Stored(bytes) => {
                 let stored = StoredBlock::new(found.digest, block.location.plain_length, bytes);
-                if bytes.len() <= BUNDLED_LENGTH_MAX { object.add_small_block(&stored)? } else { object.add_block(&stored)? }
+                if bytes.len() <= BUNDLED_LENGTH_MAX {
+                    object.add_small_block(&stored)?
+                } else {
+                    object.add_block(&stored)?
+                }
             }
         };
         self.pending.push(Relocation { old: (block.location, block.digest), new });
@@ -178,7 +183,8 @@ impl Repacker<'_> {
         let object = blocking(move || open.finish()).await?;
         self.writer.sequence += 1;
         let previous = self.objects.last().map_or(self.input.manifest.last_repacked, |row| row.number);
-        let limit = || RepoError::Limit { name: object.name.clone(), limit: "at most 2^23 objects repacked per backup" };
+        let limit =
+            || RepoError::Limit { name: object.name.clone(), limit: "at most 2^23 objects repacked per backup" };
         let number = previous.next_repacked(self.writer.epoch).ok_or_else(limit)?;
         self.input.context.site.put_same(&object.name, object.bytes.clone()).await?;
         self.report.bytes_uploaded += object.bytes.len() as u64;
@@ -190,7 +196,11 @@ impl Repacker<'_> {
     }
 }
 
-async fn read_local(local: &dyn LocalBlocks, keys: &WriterKeys, block: &LiveBlock) -> Result<Option<Verified>, RepoError> {
+async fn read_local(
+    local: &dyn LocalBlocks,
+    keys: &WriterKeys,
+    block: &LiveBlock,
+) -> Result<Option<Verified>, RepoError> {
     for (lin, offset) in &block.extents {
         let Some(found) = local.read(*lin, *offset, block.digest).await else { continue };
         let length = block.location.plain_length;

@@ -8,7 +8,9 @@ use super::mark::{ExtentVersion, Marked, Reference};
 use super::repack::Repacked;
 use super::{Input, PruneReport, Unrecovered};
 use crate::history::Visible;
-use crate::rows::{BlockRow, EntryRow, ExtentRecord, ExtentRow, InodeRow, KeyedDigest, Location, ObjectNumber, Row, Version};
+use crate::rows::{
+    BlockRow, EntryRow, ExtentRecord, ExtentRow, InodeRow, KeyedDigest, Location, ObjectNumber, Row, Version,
+};
 use crate::run::TableWriter;
 use crate::sort::{Sortable, Sorted};
 use crate::{RepoError, RunReference, Writer};
@@ -83,7 +85,9 @@ async fn relocate(
         let location = relocation.map_or(old.0, |relocation| relocation.new);
         objects.insert(location.object);
         blocks.push((old.1, location)).await?;
-        while let Some(Reference { extent, .. }) = references.next_if(|next| (next.location, next.digest) == old).await? {
+        while let Some(Reference { extent, .. }) =
+            references.next_if(|next| (next.location, next.digest) == old).await?
+        {
             extents.push(Placement { extent, location }).await?;
             if input.options.damaged.contains(&location.object) {
                 report.add_unrecovered(location.object, extent);

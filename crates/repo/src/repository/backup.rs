@@ -75,7 +75,12 @@ impl RunSet {
     }
 
     /// Merges the rows of a table that match a key prefix.
-    pub(crate) async fn merge<R: Row>(&self, shared: &Shared, key: &[u64], access: Access) -> Result<RowMerge<R>, RepoError> {
+    pub(crate) async fn merge<R: Row>(
+        &self,
+        shared: &Shared,
+        key: &[u64],
+        access: Access,
+    ) -> Result<RowMerge<R>, RepoError> {
         self.merge_filtered(shared, key, access, |_| true).await
     }
 

@@ -116,7 +116,8 @@ impl Repository<Opened> {
     }
 
     pub(super) fn new(site: &Site, id: RepositoryId, keys: WriterKeys, private: Option<PrivateKey>) -> Self {
-        let shared = Shared { site: site.clone(), id, keys, private, damage: DamageLog::default(), groups: Arc::default() };
+        let shared =
+            Shared { site: site.clone(), id, keys, private, damage: DamageLog::default(), groups: Arc::default() };
         Self { shared: Arc::new(shared), state: Opened }
     }
 

@@ -129,8 +129,11 @@ impl Repository<Listed> {
         let runs: Vec<_> = all.iter().filter(|run| run.writer.epoch == epoch && run.level == 0).copied().collect();
         let Some(writer) = runs.iter().map(|run| run.writer).max() else { return Ok(Vec::new()) };
         let is_lost = damaged.iter().any(|run| lists_objects(run, epoch));
-        let objects =
-            if is_lost { self.objects_from_listing(writer).await? } else { self.objects_from_table(all, epoch).await? };
+        let objects = if is_lost {
+            self.objects_from_listing(writer).await?
+        } else {
+            self.objects_from_table(all, epoch).await?
+        };
         self.verify_object_list(epoch, &objects, is_lost)?;
         let context = CoalesceContext {
             site: &self.shared.site,
@@ -158,7 +161,8 @@ impl Repository<Listed> {
     /// Returns a backup's objects according to its `objects` table.
     async fn objects_from_table(&self, runs: &[RunReference], epoch: Epoch) -> Result<Vec<ObjectReport>, RepoError> {
         let runs = RunSet::new(runs.to_vec(), None);
-        let mut rows = runs.merge_filtered::<ObjectRow>(&self.shared, &[], Access::Scan, |run| lists_objects(run, epoch)).await?;
+        let mut rows =
+            runs.merge_filtered::<ObjectRow>(&self.shared, &[], Access::Scan, |run| lists_objects(run, epoch)).await?;
         let mut objects = Vec::new();
         while let Some(row) = rows.next().await? {
             objects.extend((row.number.epoch() == epoch).then(|| report(row.writer, row.size, row.hash)));

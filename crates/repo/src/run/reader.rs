@@ -127,7 +127,12 @@ impl RunReader {
         mirror::read_either(&self.name, &self.log, |copy| Arc::clone(&self).group_of_copy(copy, group, last)).await
     }
 
-    async fn group_of_copy<R: Row>(self: Arc<Self>, copy: String, group: usize, last: usize) -> Result<Vec<R>, RepoError> {
+    async fn group_of_copy<R: Row>(
+        self: Arc<Self>,
+        copy: String,
+        group: usize,
+        last: usize,
+    ) -> Result<Vec<R>, RepoError> {
         let damaged = |reason| RepoError::damaged(&self.name, reason);
         if R::TABLE != self.reference.table {
             return Err(damaged("run belongs to another table"));

@@ -5,10 +5,10 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use repo::{
-    CheckDepth, CheckOptions, CheckReport, CoalesceContext, CoalesceOptions, BackupInfo, CommitKind, Manifest, NewCommit, CommitTotals, EntryRecord,
-    EntryRow, ExtentRecord, ExtentRow, InodeRecord, InodeRow, KeyObject, Listed, NewKeys, NewRepository, ObjectNumber,
-    ObjectOptions, ObjectWriter, PassphraseCost, Repository, RootRecord, RunOptions, SealedObject, SealedState,
-    StoredBlock, Unlock, Writer,
+    BackupInfo, CheckDepth, CheckOptions, CheckReport, CoalesceContext, CoalesceOptions, CommitKind, CommitTotals,
+    EntryRecord, EntryRow, ExtentRecord, ExtentRow, InodeRecord, InodeRow, KeyObject, Listed, Manifest, NewCommit,
+    NewKeys, NewRepository, ObjectNumber, ObjectOptions, ObjectWriter, PassphraseCost, Repository, RootRecord,
+    RunOptions, SealedObject, SealedState, StoredBlock, Unlock, Writer,
 };
 use runtime::{Files, Seed};
 use site::{Memory, Recording, Site};

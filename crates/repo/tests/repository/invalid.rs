@@ -1,7 +1,7 @@
 //! Invalid repositories: forks, broken chains, unsupported versions and dangling references.
 
 use bytes::Bytes;
-use repo::{BackupInfo, Commit, CommitKind, NewCommit, ExtentRecord, ExtentRow, ObjectNumber, RepoError, Repository};
+use repo::{BackupInfo, Commit, CommitKind, ExtentRecord, ExtentRow, NewCommit, ObjectNumber, RepoError, Repository};
 use types::{Epoch, ErrorKind, Lin, NodeId, SetId, Timestamp};
 
 use crate::fixture::{Fixture, REPOSITORY, SET, check, read};
@@ -25,7 +25,8 @@ async fn ignores_commit_of_fenced_generation() {
     let (fixture, _) = Fixture::with_two_backups(51).await;
     let listed = fixture.open().await.list().await.unwrap();
     let writer = repo::Writer { generation: types::Generation(2), ..fixture.writer(3, 0) };
-    let mut adopted = NewCommit::after(listed.head_state(), REPOSITORY, writer, CommitKind::Adopt, Timestamp::default());
+    let mut adopted =
+        NewCommit::after(listed.head_state(), REPOSITORY, writer, CommitKind::Adopt, Timestamp::default());
     adopted.manifest.voids = vec![Epoch(2)];
     fixture.publish(adopted).await;
     let mut zombie = listed.head().unwrap().clone();
@@ -55,10 +56,17 @@ async fn detects_replaced_parent_commit() {
 async fn commit_without_parent_cannot_hide_history() {
     let (fixture, [_, second]) = Fixture::with_two_backups_of(63, 6, &[100]).await;
     let listed = fixture.open().await.list().await.unwrap();
-    let mut empty = NewCommit::after(listed.head_state(), REPOSITORY, fixture.writer(3, 0), CommitKind::Catalog, Timestamp::default());
+    let mut empty = NewCommit::after(
+        listed.head_state(),
+        REPOSITORY,
+        fixture.writer(3, 0),
+        CommitKind::Catalog,
+        Timestamp::default(),
+    );
     empty.manifest = repo::Manifest::default();
     let ticket = empty.prepare(&fixture.site, listed.keys(), &fixture.seed).await.unwrap();
-    let orphan = Commit { parent: None, ..Commit::open(&ticket.commit.name, REPOSITORY, listed.keys(), &ticket.bytes).unwrap() };
+    let orphan =
+        Commit { parent: None, ..Commit::open(&ticket.commit.name, REPOSITORY, listed.keys(), &ticket.bytes).unwrap() };
     put(&fixture, &orphan).await;
     let report = check(&fixture.open().await.list().await.unwrap(), repo::CheckDepth::Structure).await.unwrap();
     assert!(report.findings.iter().any(|finding| finding.reason().contains("--at-commit")), "{:?}", report.findings);
@@ -161,7 +169,13 @@ async fn damaged_run_affects_only_dependent_backups() {
 async fn lost_run_does_not_affect_other_sets() {
     let (fixture, [first, second]) = Fixture::with_two_backups(60).await;
     let mut other = fixture.open().await.list().await.unwrap();
-    let mut commit = NewCommit::after(other.head_state(), REPOSITORY, fixture.writer(3, 0), CommitKind::Backup, Timestamp::default());
+    let mut commit = NewCommit::after(
+        other.head_state(),
+        REPOSITORY,
+        fixture.writer(3, 0),
+        CommitKind::Backup,
+        Timestamp::default(),
+    );
     commit.add_backup(BackupInfo { set: SetId(9), ..BackupInfo::default() });
     let keys = ([9, 0, 0], [9, 9, 0]);
     commit.manifest.runs.push(repo::RunReference { writer: fixture.writer(3, 0), keys, ..other.manifest().runs[0] });

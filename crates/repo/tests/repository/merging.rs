@@ -99,9 +99,12 @@ async fn fan_in_does_not_change_merged_rows() {
         assert!(!fixture.dir.path().join("merge").exists(), "scratch directory was not removed");
 
         let commit = fixture.commit(1, None, &reports).await;
-        assert_eq!(commit.totals.rows, [41, 40, OBJECTS, OBJECTS, OBJECTS]);
+        assert_eq!(commit.backups.last().unwrap().totals.rows, [41, 40, OBJECTS, OBJECTS, OBJECTS]);
         let bytes_uploaded = reports.iter().map(|report| report.size).sum();
-        assert_eq!((commit.totals.objects, commit.totals.bytes_uploaded), (OBJECTS, bytes_uploaded));
+        assert_eq!(
+            (commit.backups.last().unwrap().totals.objects, commit.backups.last().unwrap().totals.bytes_uploaded),
+            (OBJECTS, bytes_uploaded)
+        );
         let repository = fixture.open().await.list().await.unwrap();
         assert!(check(&repository, CheckDepth::Blocks).await.unwrap().is_clean());
         found.push(rows_of(&repository.at(SET, EPOCH).unwrap()).await);

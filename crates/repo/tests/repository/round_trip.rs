@@ -147,7 +147,11 @@ async fn duplicate_work_is_merged() {
         reports.push(fixture.put(&object.finish().unwrap()).await);
     }
     let commit = fixture.commit(1, None, &reports).await;
-    assert_eq!(commit.totals.rows, [1, 0, 1, 2, 2], "one inode, one extent, two copies of the block, two objects");
+    assert_eq!(
+        commit.backups.last().unwrap().totals.rows,
+        [1, 0, 1, 2, 2],
+        "one inode, one extent, two copies of the block, two objects"
+    );
     let repository = fixture.open().await.list().await.unwrap();
     let backup = repository.at(SET, Epoch(1)).unwrap();
     let extent = backup.extents_of(Lin(9)).await.unwrap().next().await.unwrap().unwrap();

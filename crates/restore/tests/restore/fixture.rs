@@ -5,9 +5,10 @@ use std::path::Path;
 
 use bytes::Bytes;
 use repo::{
-    CheckDepth, CheckOptions, CoalesceContext, CoalesceOptions, BackupInfo, CommitKind, NewCommit, EntryRecord, EntryRow, ExtentRecord, ExtentRow,
-    InodeRecord, InodeRow, KeyObject, Location, NewKeys, NewRepository, ObjectNumber, ObjectOptions, ObjectWriter,
-    PassphraseCost, Repository, RootRecord, SealedObject, StoredBlock, Unlock, Writer,
+    BackupInfo, CheckDepth, CheckOptions, CoalesceContext, CoalesceOptions, CommitKind, EntryRecord, EntryRow,
+    ExtentRecord, ExtentRow, InodeRecord, InodeRow, KeyObject, Location, NewCommit, NewKeys, NewRepository,
+    ObjectNumber, ObjectOptions, ObjectWriter, PassphraseCost, Repository, RootRecord, SealedObject, StoredBlock,
+    Unlock, Writer,
 };
 use restore::{Existing, LocalTarget, Plan, Report, RestoreError, RestoreOptions, Selection, Source, Summary};
 use runtime::{Files, Seed};
@@ -108,9 +109,16 @@ impl Fixture {
         };
         let from = writer.with_sequence(1);
         let merged = repo::coalesce(context, from, &[report], CoalesceOptions::default()).await.unwrap();
-        let mut commit = NewCommit::after(None, REPOSITORY, writer.with_sequence(1000), CommitKind::Backup, Timestamp::default());
+        let mut commit =
+            NewCommit::after(None, REPOSITORY, writer.with_sequence(1000), CommitKind::Backup, Timestamp::default());
         let roots = vec![RootRecord { lin: lin_of(1), path: Bytes::from_static(root) }];
-        commit.add_backup(BackupInfo { set: SET, policy: "data".into(), roots, totals: merged.totals, ..BackupInfo::default() });
+        commit.add_backup(BackupInfo {
+            set: SET,
+            policy: "data".into(),
+            roots,
+            totals: merged.totals,
+            ..BackupInfo::default()
+        });
         commit.manifest.runs = merged.runs;
         let ticket = commit.prepare(&self.site, keys, &self.seed).await.unwrap();
         repo::mirror::put(&self.site, &ticket.commit.name, ticket.bytes).await.unwrap();

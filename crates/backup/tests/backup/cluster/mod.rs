@@ -187,7 +187,7 @@ impl Cluster {
         self.starts += 1;
         let context = self.context(node, Incarnation(self.starts));
         let runner = Runner::new(context.clone(), options);
-        let handle = Handle { context, options, work: runner.work() };
+        let handle = Handle { context, maintainer: runner.maintainer(), options, work: runner.work() };
         let mut handles = self.shared.handles.lock();
         handles.retain(|(id, _)| *id != node);
         handles.push((node, handle));
@@ -270,6 +270,23 @@ impl Cluster {
             clock.sleep(Duration::from_millis(10)).await;
         }
         panic!("timed out waiting for job {}: {:?}", job.id, self.view().job(job.id));
+    }
+
+    pub fn maintainer(&self, node: NodeId) -> backup::Maintainer {
+        self.shared.handle(node).unwrap().maintainer
+    }
+
+    /// Waits until no job is open and the site is not locked.
+    pub async fn wait_until_idle(&self) {
+        let state =
+            || (self.view().open_jobs().unwrap(), self.view().site(self.site_record.id).unwrap().state.maintenance);
+        for _ in 0..6000 {
+            if state() == (Vec::new(), None) {
+                return;
+            }
+            Clock::real().sleep(Duration::from_millis(10)).await;
+        }
+        panic!("timed out waiting for {:?}", state());
     }
 
     /// Waits for a job to finish and asserts that it succeeded.

@@ -48,6 +48,7 @@ pub struct Shared {
 #[derive(Clone)]
 pub struct Handle {
     pub context: BackupContext,
+    pub maintainer: backup::Maintainer,
     pub options: Options,
     pub work: Arc<dyn Work>,
 }
@@ -96,7 +97,7 @@ impl Shared {
         }
     }
 
-    fn handle(&self, node: NodeId) -> Result<Handle, PeerError> {
+    pub(super) fn handle(&self, node: NodeId) -> Result<Handle, PeerError> {
         let reason = "node is down".to_owned();
         let down = PeerError { node, kind: ErrorKind::Unavailable, reason };
         if self.dead.lock().contains(&node) {

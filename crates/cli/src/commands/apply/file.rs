@@ -143,7 +143,14 @@ impl PolicyEntry {
         let flags = ScheduleFlags { schedule: self.schedule, timezone: self.timezone, webhook: self.webhook };
         let schedule = schedule_spec(flags, self.paused, current.map(|current| &current.schedule));
         let bandwidth_limit = self.bandwidth_limit.map(|rate| rate.0).filter(|&rate| rate > 0);
-        let retention = retention([self.keep_last, self.keep_hourly, self.keep_daily, self.keep_weekly, self.keep_monthly, self.keep_yearly]);
+        let retention = retention([
+            self.keep_last,
+            self.keep_hourly,
+            self.keep_daily,
+            self.keep_weekly,
+            self.keep_monthly,
+            self.keep_yearly,
+        ]);
         PolicySpec { name, site: SiteId::default(), definition, bandwidth_limit, schedule, retention }
     }
 }
@@ -151,7 +158,14 @@ impl PolicyEntry {
 impl ScheduleEntry {
     /// Returns the declared settings.
     pub fn into_spec(self, name: String, current: Option<&SnapshotSchedule>) -> SnapshotSchedule {
-        let retention = retention([self.keep_last, self.keep_hourly, self.keep_daily, self.keep_weekly, self.keep_monthly, self.keep_yearly]);
+        let retention = retention([
+            self.keep_last,
+            self.keep_hourly,
+            self.keep_daily,
+            self.keep_weekly,
+            self.keep_monthly,
+            self.keep_yearly,
+        ]);
         let flags = ScheduleFlags { schedule: Some(self.schedule), timezone: self.timezone, webhook: self.webhook };
         let schedule = schedule_spec(flags, self.paused, current.map(|current| &current.schedule));
         SnapshotSchedule { name, schedule, retention }

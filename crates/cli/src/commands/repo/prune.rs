@@ -82,10 +82,17 @@ fn decision_row(backup: &v1::RetentionDecision) -> (Vec<String>, Value) {
         "reason": reason,
     });
     let uploaded = text::bytes(backup.bytes_uploaded);
-    (vec![backup.backup.to_string(), backup.policy.clone(), text::time(time), uploaded, action.to_owned(), reason], value)
+    (
+        vec![backup.backup.to_string(), backup.policy.clone(), text::time(time), uploaded, action.to_owned(), reason],
+        value,
+    )
 }
 
-fn show(pruned: &v1::PruneResponse, Deletion { dry_run, grace }: Deletion, output: &mut Output) -> Result<(), CliError> {
+fn show(
+    pruned: &v1::PruneResponse,
+    Deletion { dry_run, grace }: Deletion,
+    output: &mut Output,
+) -> Result<(), CliError> {
     let [unused, repacked, mut deleted, mut waiting, deferred] =
         [pruned.unused, pruned.repacked, pruned.deleted, pruned.waiting, pruned.deferred]
             .map(Option::unwrap_or_default)
@@ -121,7 +128,13 @@ fn show(pruned: &v1::PruneResponse, Deletion { dry_run, grace }: Deletion, outpu
         ("bytes_downloaded", json!(pruned.bytes_downloaded)),
         ("bytes_freed", json!(freed)),
     ];
-    show_sweep(lines, fields, &SweepReport { deleted, waiting, deferred, deferral: pruned.deferral.clone() }, dry_run, output)
+    show_sweep(
+        lines,
+        fields,
+        &SweepReport { deleted, waiting, deferred, deferral: pruned.deferral.clone() },
+        dry_run,
+        output,
+    )
 }
 
 /// Prints the result of a sweep after the given lines or fields.
@@ -168,7 +181,8 @@ fn parse_grace(input: &str) -> Result<Duration, String> {
     if input == "0" {
         return Ok(Duration::ZERO);
     }
-    let duration = input.parse::<jiff::Span>().and_then(|span| span.to_duration(jiff::SpanRelativeTo::days_are_24_hours()));
+    let duration =
+        input.parse::<jiff::Span>().and_then(|span| span.to_duration(jiff::SpanRelativeTo::days_are_24_hours()));
     let duration = duration.ok().and_then(|duration| Duration::try_from(duration).ok());
     duration.ok_or_else(|| "expected a duration such as 0, 90m, 24h or 7d".to_owned())
 }

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use backup::{Decision, Edit, Maintainer, MaintenanceError, Pruned};
-use futures::stream::{self, BoxStream};
 use futures::StreamExt as _;
+use futures::stream::{self, BoxStream};
 use tonic::{Request, Response, Status};
 use types::{Action, AuditEvent, Epoch, ErrorKind, Operation, Principal, SiteId};
 use wire::v1::edit_backup_request::Edit as WireEdit;
@@ -44,7 +44,8 @@ impl Repositories for RepositoriesService {
         }
         let shutdown = self.daemon.member()?.background.shutdown();
         let prune = async move {
-            let pruned = if dry_run { maintainer.prune_dry_run(site, grace).await } else { maintainer.prune(site, grace).await };
+            let pruned =
+                if dry_run { maintainer.prune_dry_run(site, grace).await } else { maintainer.prune(site, grace).await };
             pruned.map(response).map_err(|error| failure(&error))
         };
         let stopped = || Err(Failure::new(ErrorKind::Unavailable, "stopping", "the node is shutting down").into());
@@ -52,7 +53,10 @@ impl Repositories for RepositoriesService {
         Ok(Response::new(stream::once(outcome).boxed()))
     }
 
-    async fn edit_backup(&self, request: Request<v1::EditBackupRequest>) -> Result<Response<v1::EditBackupResponse>, Status> {
+    async fn edit_backup(
+        &self,
+        request: Request<v1::EditBackupRequest>,
+    ) -> Result<Response<v1::EditBackupResponse>, Status> {
         let (principal, request) = (principal(&request)?, request.into_inner());
         let (edit, action) = match request.edit() {
             WireEdit::Hold => (Edit::Hold, Action::HoldBackup),

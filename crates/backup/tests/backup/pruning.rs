@@ -1,0 +1,108 @@
+//! Repacking, healing and the automatic prune.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use types::{Change, Content, Job, Lin, Policy};
+
+use crate::cluster::Cluster;
+use crate::tree::{Tree, assert_same, of_cluster, of_dir, restore_into, small};
+use crate::{bytes, with_policy};
+
+async fn assert_restores(cluster: &Cluster, job: &Job, expected: &Tree) {
+    let (out, report) = restore_into(cluster, job).await;
+    assert!(report.is_complete(), "{:?}", report.failures);
+    assert_same(expected, &of_dir(&out.join("data")));
+    runtime::Files::real().remove_dir_all(&out).unwrap();
+}
+
+async fn stored_bytes(cluster: &Cluster) -> u64 {
+    cluster.repository().await.site().list("", None, 10_000).await.unwrap().iter().map(|object| object.size).sum()
+}
+
+/// Overwrites a tenth of the files, and backs up.
+async fn churn(cluster: &mut Cluster, files: &[(Lin, usize)], policy: &Policy, data: Lin) -> (Job, Tree) {
+    for _ in 0..files.len() / 10 {
+        let (lin, length) = files[usize::try_from(cluster.seed.below(files.len() as u64)).unwrap()];
+        let content: Content = cluster.content(0, &bytes(cluster, length)).await;
+        cluster.change(Change::Write { lin, content, mtime: None });
+    }
+    let job = cluster.succeed(&cluster.start_job(policy, cluster.nodes[0])).await;
+    (job, of_cluster(cluster, &cluster.view(), data).await)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn repository_shrinks_to_the_retained_data_after_churn() {
+    let mut cluster = Cluster::new().await;
+    let (data, mut files) = (cluster.mkdir(Lin::ROOT, "data"), Vec::new());
+    for (number, length) in [900, 8000, 30_000, 200_000].into_iter().cycle().take(100).enumerate() {
+        files.push((cluster.file(data, &format!("f{number}"), &bytes(&cluster, length)).await, length));
+    }
+    let (policy, site) = (cluster.policy("nightly", &[(data, "/data")]), cluster.site_record.id);
+    cluster.update_policy(&policy, |spec| spec.retention.last = 3);
+    cluster.start_all(backup::Options { units: backup::UnitOptions::default(), ..small() });
+    let maintainer = cluster.maintainer(cluster.nodes[1]);
+    let mut backups = Vec::new();
+    // The second prune copies from objects that the first one wrote.
+    for (rounds, keep) in [(12, 3), (6, 3), (6, 1)] {
+        cluster.update_policy(&policy, |spec| spec.retention.last = keep);
+        for _ in 0..rounds {
+            backups.push(churn(&mut cluster, &files, &policy, data).await);
+        }
+        backups.drain(..backups.len() - keep as usize);
+        let pruned = maintainer.prune(site, Duration::ZERO).await.unwrap();
+        let contents: BTreeSet<_> =
+            backups.iter().flat_map(|(_, tree)| tree.values()).map(|file| &file.content).collect();
+        let (retained, stored) =
+            (contents.iter().map(|content| content.len() as u64).sum::<u64>(), stored_bytes(&cluster).await);
+        assert!(stored <= retained + retained / 4, "{stored} bytes for {retained}: {pruned:?}");
+        assert!(keep > 1 || pruned.objects.bytes_downloaded == 0, "the cluster has every block: {pruned:?}");
+        for (job, tree) in &backups {
+            assert_restores(&cluster, job, tree).await;
+        }
+    }
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn evacuation_heals_all_backups_and_names_what_the_cluster_no_longer_has() {
+    let (mut cluster, data, policy) = with_policy().await;
+    let gone = cluster.file(data, "gone", &bytes(&cluster, 5000)).await;
+    cluster.start_all(small());
+    let first = cluster.back_up(&policy).await;
+    cluster.change(Change::Remove { parent: data, name: crate::name("gone"), expect: types::Removal::NotDirectory });
+    let (second, tree) = (cluster.back_up(&policy).await, of_cluster(&cluster, &cluster.view(), data).await);
+    std::fs::remove_dir_all(cluster.dir.path().join("site/objects")).unwrap();
+
+    let ordinals = 0..usize::try_from(first.totals.objects).unwrap();
+    let lost = ordinals.filter_map(|ordinal| repo::ObjectNumber::new(first.epoch, ordinal)).collect();
+    let report = cluster.maintainer(cluster.nodes[2]).evacuate(first.site, lost).await.unwrap();
+    assert_eq!(report.unrecovered.iter().map(|extent| extent.lin).collect::<Vec<_>>(), [gone]);
+    assert_restores(&cluster, &second, &tree).await;
+    assert_eq!(restore_into(&cluster, &first).await.1.failures.len(), 1);
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn leader_prunes_sites_with_retention_rules() {
+    let mut cluster = Cluster::new().await;
+    let data = cluster.mkdir(Lin::ROOT, "data");
+    let policy = cluster.policy("nightly", &[(data, "/data")]);
+    cluster.start_all(backup::Options {
+        prune_interval: Duration::from_secs(1),
+        prune_grace: Duration::ZERO,
+        ..small()
+    });
+    for _ in 0..3 {
+        cluster.back_up(&policy).await;
+    }
+    assert_eq!(cluster.view().site(policy.spec.site).unwrap().state.head.unwrap().number, 3, "no rules, no prune");
+    cluster.update_policy(&policy, |spec| spec.retention.last = 1);
+    let site = cluster.repository().await.site().clone();
+    while site.list("commits/", None, 10).await.unwrap().len() > 1 {
+        runtime::Clock::real().sleep(Duration::from_millis(20)).await;
+    }
+    cluster.wait_until_idle().await;
+    assert_eq!(cluster.repository().await.backups().len(), 1);
+    cluster.stop().await;
+}
