@@ -17,6 +17,7 @@ const PUBLIC: &[&str] = &[
     "namespace",
     "policies",
     "quotas",
+    "repositories",
     "schedules",
     "sites",
     "snapshots",

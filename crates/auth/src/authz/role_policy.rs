@@ -111,6 +111,8 @@ const RULES: &[Rule] = &[
     rule("/holdfast.v1.Backups/Watch", Access::Viewer),
     rule("/holdfast.v1.Backups/List", Access::Viewer),
     rule("/holdfast.v1.Backups/Cancel", Access::Operator),
+    rule("/holdfast.v1.Repositories/Prune", Access::Admin),
+    rule("/holdfast.v1.Repositories/EditBackup", Access::Admin),
     rule("/holdfast.v1.Audit/List", Access::Viewer),
     rule("/holdfast.peer.v1.Enrolment/Join", Access::Anyone),
     rule("/holdfast.peer.v1.Liveness/Announce", Access::Node),

@@ -18,6 +18,7 @@ mod policy;
 mod quota;
 mod repo;
 mod restore;
+mod retention;
 mod settings;
 mod site;
 mod snapshot;

@@ -3,6 +3,7 @@
 pub(crate) mod access;
 pub(crate) mod audit;
 pub(crate) mod quotas;
+mod repositories;
 pub(crate) mod schedules;
 
 use std::time::Duration;
