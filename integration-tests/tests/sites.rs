@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::fs;
+use std::process::Stdio;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
@@ -314,6 +315,53 @@ fn checksum_storage_class_and_archive_in_a_locked_bucket() {
     });
     fixture.ok("repo ls --kit DIR/kit");
     fixture.fails("restore --kit DIR/kit DIR/frozen", &["objects/", "is archived"]);
+}
+
+#[test]
+fn prune_survives_a_crash_and_defers_what_it_cannot_delete() {
+    let Some(store) = ObjectStore::minio() else { return };
+    store.mc("mb --with-lock store/locked");
+    store.mc("retention set --default governance 1d store/locked");
+    let (mut fixture, proxy) = (Fixture::new(1, &store), FaultProxy::start(&store.endpoint));
+    fixture.log_in(&store.add_user("writer", &documented_policy().replace("backups", "locked")));
+    fixture.protect(&site_at(&store, &proxy.endpoint()).replace("backups", "locked"));
+    fixture.ok("fs put DIR/passphrase /tree/expired");
+    fixture.ok("backup run daily");
+    fixture.ok("fs rm /tree/expired");
+    fixture.ok("fs put -r DIR/tree/. /tree");
+    fixture.ok("backup run daily");
+    fixture.ok("policy update daily --keep-last 1");
+
+    // The node dies when its commit is prepared in Raft, but not yet at the site.
+    let is_commit = |request: &Request| request.method == "PUT" && request.target.contains("/commits/");
+    proxy.set(move |request| if is_commit(request) { Action::CutRequest } else { Action::Forward });
+    proxy.take_requests();
+    let mut prune = fixture.cli.command(&["repo", "prune", "cloud"]).stderr(Stdio::null()).spawn().unwrap();
+    wait_for("the commit", DEADLINE, || proxy.take_requests().into_iter().find(is_commit).ok_or("none")).unwrap();
+    fixture.cluster.node(1).kill().unwrap();
+    assert!(!prune.wait().unwrap().success());
+    proxy.set(|_| Action::Forward);
+    fixture.cluster.node(1).start().unwrap();
+    fixture.cluster.wait_until_ready().unwrap();
+
+    // Returns whether anything was deleted and deferred, and the warnings.
+    let run = |fixture: &Fixture, line: &str| {
+        let output = fixture.cli.run(&fixture.words(&format!("--json {line} --grace 0"))).unwrap();
+        assert_eq!(output.code, Some(0), "{}", output.stderr);
+        let report: Value = serde_json::from_slice(&output.stdout).unwrap();
+        (["objects_deleted", "objects_deferred"].map(|count| report[count] != 0), output.stderr)
+    };
+    let (counts, warning) = run(&fixture, "repo prune cloud");
+    assert!(counts == [false, true] && warning.contains("repo sweep"), "{counts:?} {warning}");
+    fixture.log_in(&store.variables);
+    let (counts, warning) = run(&fixture, "repo sweep --kit DIR/kit");
+    assert!(counts == [false, true] && warning.contains("locked until"), "{counts:?} {warning}");
+    store.mc("retention clear --recursive store/locked/nas/");
+    assert_eq!(run(&fixture, "repo sweep --kit DIR/kit"), ([true, false], String::new()));
+
+    fixture.ok("backup run daily");
+    fixture.restores("--kit DIR/kit");
+    fixture.ok("repo check --kit DIR/kit --deep");
 }
 
 #[test]

@@ -1,8 +1,8 @@
 //! Compaction: merges runs, so that the cost of a read does not depend on the number of backups (rule P25).
 //!
 //! The runs that one writer produced for a table have disjoint key ranges and count as one *sequence*. When a table has
-//! too many sequences, the smallest are merged, as in Bigtable: as few as leave each of the others larger than the
-//! result. Every row is kept; only prune removes any. A crash leaves only unreferenced runs.
+//! too many sequences, the smallest are merged, as in the universal compaction of RocksDB, until the next is much
+//! larger than the result. Every row is kept; only prune removes any. A crash leaves only unreferenced runs.
 
 use std::collections::BTreeMap;
 
@@ -13,6 +13,9 @@ use crate::{CoalesceContext, RepoError, Repository, RunOptions, RunReference, Wr
 
 /// Sequences per table that compaction leaves. A lookup costs a request for each, and one for the newest backup's.
 const SEQUENCES_MAX: usize = 5;
+/// A sequence joins a merge unless it is this many times larger than the rest. In simulations, 4 rewrites a row about
+/// 10 times in 2,000 backups, and 30 times in 30,000.
+const SIZE_RATIO: u64 = 4;
 /// Sequence numbers set aside for the runs of a merge that fails.
 const ATTEMPT_RUNS_MAX: u64 = 1 << 14;
 
@@ -85,7 +88,7 @@ fn inputs_count(sizes: &[u64]) -> usize {
     let required = (sizes.len() + 1).saturating_sub(SEQUENCES_MAX);
     let mut total = 0;
     let is_input = |(index, size): &(usize, &u64)| {
-        let is_input = *index < required || **size <= total;
+        let is_input = *index < required || **size <= total * SIZE_RATIO;
         total += **size;
         is_input
     };
