@@ -20,9 +20,10 @@ class Cluster:
 
     nodes = 3
 
-    def __init__(self, directory, settings=""):
+    def __init__(self, directory, settings="", nfs=False):
         self.directory = directory
         self.settings = settings
+        self.nfs = nfs
         self.environment = dict(os.environ, HOME=str(directory), XDG_CONFIG_HOME=str(directory / "config"))
         self.metrics_ports = []
         self.daemons = []
@@ -49,10 +50,11 @@ class Cluster:
     def start(self, number, port, metrics_port):
         directory = self.node(number)
         directory.mkdir()
+        nfs = f'[nfs]\nlisten = "127.0.0.1:{free_ports(1)[0]}"\n' if self.nfs else ""
         (directory / "holdfastd.toml").write_text(
             f'data_dir = "data"\nvolumes = ["volume"]\n'
             f'[network]\nlisten = "127.0.0.1:{port}"\nadvertise = "127.0.0.1:{port}"\n'
-            f'[admin]\nsocket = "admin.sock"\n[metrics]\nlisten = "127.0.0.1:{metrics_port}"\n{self.settings}'
+            f'[admin]\nsocket = "admin.sock"\n[metrics]\nlisten = "127.0.0.1:{metrics_port}"\n{nfs}{self.settings}'
         )
         return self.launch(number)
 

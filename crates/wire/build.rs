@@ -13,6 +13,7 @@ const PUBLIC: &[&str] = &[
     "backups",
     "blocks",
     "cluster",
+    "files",
     "namespace",
     "policies",
     "quotas",

@@ -23,6 +23,8 @@ mod failures;
 #[cfg(test)]
 mod files;
 #[cfg(test)]
+mod files_api;
+#[cfg(test)]
 mod fsck;
 #[cfg(test)]
 mod guides;
@@ -30,6 +32,8 @@ mod guides;
 mod lossy_disk;
 #[cfg(test)]
 mod mount;
+#[cfg(test)]
+mod nfs;
 #[cfg(test)]
 mod node_names;
 #[cfg(test)]

@@ -28,6 +28,8 @@ pub struct NodeReporter {
     pub clock: Arc<ClockTracker>,
     /// Provides the samples for consistency checks.
     pub samples: Arc<StateSamples>,
+    /// The `host:port` at which this node serves NFS, if it does.
+    pub nfs_address: Option<String>,
 }
 
 impl LocalStatus for NodeReporter {
@@ -44,6 +46,7 @@ impl LocalStatus for NodeReporter {
                 unreconciled_volumes: unreconciled.iter().map(ToString::to_string).collect(),
                 clock: Some(self.clock.report()),
                 state_samples: self.samples.samples(),
+                nfs_address: self.nfs_address.clone().unwrap_or_default(),
                 ..Default::default()
             })
         }

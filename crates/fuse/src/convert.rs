@@ -38,7 +38,7 @@ pub fn creator(request: &Request) -> Creator {
 }
 
 pub fn new_file(request: &Request, kind: FileKind, mode: u32, umask: u32) -> NewFile {
-    NewFile { kind, mode: mode & 0o7777, umask, creator: creator(request), target: Bytes::new(), device: None }
+    NewFile { umask, ..NewFile::new(kind, mode & 0o7777, creator(request)) }
 }
 
 /// Interprets the arguments of `mknod(2)`.

@@ -6,6 +6,8 @@ use types::{Attributes, Lin, Name, Snapshot, SnapshotState};
 use crate::cache::Stamp;
 use crate::{Node, Result, Stat, Vfs, View};
 
+const PAGE_ENTRIES: u32 = 1024;
+
 /// The state of one open directory stream. It holds a single page of entries at a time.
 pub struct DirectoryReader {
     node: Node,
@@ -53,7 +55,7 @@ impl DirectoryReader {
             self.page_starts.retain(|(start, _)| *start <= position);
             let (start, after) = self.page_starts.last().cloned().unwrap_or_default();
             let stamp = vfs.attributes.stamp();
-            let (entries, more) = vfs.list(self.node, after.as_ref()).await?;
+            let (entries, more) = vfs.list(self.node, after.as_ref(), PAGE_ENTRIES).await?;
             if let Some(last) = entries.last() {
                 self.page_starts.push((start + entries.len(), Some(last.name.clone())));
             }
@@ -82,13 +84,16 @@ impl Vfs {
         self.stat_from(entry.node.view, entry.attributes.clone(), entry.stamp).await
     }
 
-    /// Returns one page of entries, and whether more follow.
-    async fn list(&self, directory: Node, after: Option<&Name>) -> Result<(Vec<DirectoryEntry>, bool)> {
+    /// Returns up to `limit` entries that follow a name, and whether there are more. `.snapshot` is returned whole.
+    ///
+    /// # Errors
+    /// `ENOTDIR`, or `ESTALE` if the directory has been deleted.
+    pub async fn list(&self, directory: Node, after: Option<&Name>, limit: u32) -> Result<(Vec<DirectoryEntry>, bool)> {
         if directory.view == View::SnapshotList {
             return Ok((self.list_snapshots(directory.lin, after).await?, false));
         }
         let stamp = self.attributes.stamp();
-        let (entries, more) = self.client.read_directory(directory.lin, after, directory.snapshot()).await?;
+        let (entries, more) = self.client.read_entries(directory.lin, after, limit, directory.snapshot()).await?;
         let entry = |entry: client::Entry| {
             let node = Node { lin: entry.lin, ..directory };
             Ok(DirectoryEntry { name: entry.name, node, attributes: entry.attributes.ok_or(Errno::IO)?, stamp })

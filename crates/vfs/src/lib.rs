@@ -37,7 +37,7 @@ pub use directory::{DirectoryEntry, DirectoryReader};
 pub use error::{Error, Result};
 pub use file::{Fallocate, FileHandle, WriteMode};
 pub use namespace::{Creator, NewFile};
-pub use node::{Node, View};
+pub use node::{Node, SNAPSHOT_DIRECTORY, View};
 
 use crate::access::AccessTracker;
 use crate::cache::TtlCache;

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use rustix::io::Errno;
-use types::{Attributes, Change, Content, Create, Device, FileKind, Lin, Name, NewInode, Removal, Rename, RenameMode};
+use types::{Attributes, Change, Content, Create, Device, FileKind, Lin, Name, NewInode, Removal, Rename, RenameMode, Timestamp};
 
 use crate::acl::{self, Acl};
 use crate::node::SNAPSHOT_DIRECTORY;
@@ -34,6 +34,18 @@ pub struct NewFile {
     pub target: Bytes,
     /// The device number of a character or block device.
     pub device: Option<Device>,
+    /// The access time; by default the current time.
+    pub atime: Option<Timestamp>,
+    /// The modification time; by default the current time.
+    pub mtime: Option<Timestamp>,
+}
+
+impl NewFile {
+    /// Describes a file without a umask, target or device number.
+    #[must_use]
+    pub const fn new(kind: FileKind, mode: u32, creator: Creator) -> Self {
+        Self { kind, mode, umask: 0, creator, target: Bytes::new(), device: None, atime: None, mtime: None }
+    }
 }
 
 impl Vfs {
@@ -79,6 +91,8 @@ impl Vfs {
         let mut inode = NewInode {
             uid: new.creator.uid,
             gid: new.creator.gid,
+            atime: new.atime,
+            mtime: new.mtime,
             target: new.target,
             content: new.device.map_or(Content::Empty, Content::Device),
             ..NewInode::new(new.kind, new.mode & !new.umask)

@@ -156,11 +156,25 @@ impl Client {
         after: Option<&Name>,
         snapshot: Option<SnapshotId>,
     ) -> Result<(Vec<Entry>, bool), ClientError> {
+        self.read_entries(lin, after, DIRECTORY_PAGE, snapshot).await
+    }
+
+    /// Like [`Self::read_directory`], with pages of at most `limit` entries.
+    ///
+    /// # Errors
+    /// As for [`Self::read_directory`].
+    pub async fn read_entries(
+        &self,
+        lin: Lin,
+        after: Option<&Name>,
+        limit: u32,
+        snapshot: Option<SnapshotId>,
+    ) -> Result<(Vec<Entry>, bool), ClientError> {
         let action = "list the directory";
         let request = v1::ReadDirectoryRequest {
             lin: lin.0,
             after: after.map(Name::to_bytes).unwrap_or_default(),
-            limit: DIRECTORY_PAGE,
+            limit,
             snapshot: snapshot.map(SnapshotId::get),
             with_attributes: true,
         };
@@ -170,7 +184,7 @@ impl Client {
         };
         let page = self.router().call(action, send).await?;
         if page.more && page.entries.is_empty() {
-            return Err(ClientError::ResponseCount { action, found: 0, expected: DIRECTORY_PAGE as usize });
+            return Err(ClientError::ResponseCount { action, found: 0, expected: limit as usize });
         }
         let entries = page.entries.into_iter().map(entry).collect::<Result<Vec<_>, InvalidMessage>>();
         Ok((entries.map_err(|source| ClientError::InvalidResponse { action, source })?, page.more))

@@ -31,6 +31,8 @@ pub struct Config {
     pub network: NetworkConfig,
     /// The local admin socket.
     pub admin: AdminConfig,
+    /// The NFS server; off if absent.
+    pub nfs: Option<NfsConfig>,
     /// The Prometheus endpoint.
     #[serde(default)]
     pub metrics: MetricsConfig,
@@ -67,6 +69,14 @@ pub struct NetworkConfig {
 pub struct AdminConfig {
     /// The socket's path. It is created with mode 0600.
     pub socket: PathBuf,
+}
+
+/// The NFS server. It admits only the client networks of exports.
+#[derive(Clone, Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct NfsConfig {
+    /// The TCP address to bind, for both NFS and MOUNT.
+    pub listen: SocketAddr,
 }
 
 /// The Prometheus endpoint. It has no authentication and is therefore restricted to loopback.
@@ -214,6 +224,14 @@ impl Config {
         // The format has been validated.
         let format: LogFormat = self.log.format.parse().unwrap_or_default();
         TelemetryOptions { format, filter: self.log.filter.clone() }
+    }
+
+    /// Returns the `host:port` at which clients reach the NFS server. A wildcard stands for the advertised host.
+    #[must_use]
+    pub fn nfs_address(&self) -> Option<String> {
+        let listen = self.nfs.as_ref()?.listen;
+        let (host, _) = self.network.advertise.rsplit_once(':')?;
+        Some(if listen.ip().is_unspecified() { format!("{host}:{}", listen.port()) } else { listen.to_string() })
     }
 
     fn relative_to(mut self, dir: &Path) -> Self {

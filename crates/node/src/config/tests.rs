@@ -34,6 +34,15 @@ fn minimal_config_gets_defaults_and_resolved_paths() {
 }
 
 #[test]
+fn nfs_address_is_one_that_clients_can_reach() {
+    let nfs = |listen| read(&format!("{MINIMAL}[nfs]\nlisten = \"{listen}\"")).map(|config| config.nfs_address());
+    assert_eq!(read(MINIMAL).unwrap().nfs_address(), None);
+    assert_eq!(nfs("0.0.0.0:2049").unwrap().unwrap(), "n1.example:2049");
+    assert_eq!(nfs("[2001:db8::1]:2049").unwrap().unwrap(), "[2001:db8::1]:2049");
+    assert!(nfs("192.0.2.1:7400").unwrap_err().to_string().contains("nfs.listen"));
+}
+
+#[test]
 fn unknown_key_error_names_key_and_file() {
     for (text, key) in [
         (MINIMAL.replace("socket =", "sockets ="), "sockets"),

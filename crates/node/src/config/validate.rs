@@ -34,6 +34,7 @@ pub fn check(config: &Config) -> Result<(), InvalidValue> {
     check_volumes(config)?;
     check_blocks(&config.blocks)?;
     check_network(config)?;
+    check_nfs(config)?;
     check_log(config)?;
     check_socket(config)?;
     let entries = config.metadata.log_entries;
@@ -145,6 +146,13 @@ fn check_network(config: &Config) -> Result<(), InvalidValue> {
     require(!same_port(config.network.listen, config.metrics.listen), "metrics.listen", || {
         format!("{} conflicts with network.listen", config.metrics.listen)
     })
+}
+
+fn check_nfs(config: &Config) -> Result<(), InvalidValue> {
+    let Some(listen) = config.nfs.as_ref().map(|nfs| nfs.listen) else { return Ok(()) };
+    require(listen.port() != 0, "nfs.listen", || "the port must not be 0; the standard one is 2049".to_owned())?;
+    let is_free = !same_port(listen, config.network.listen) && !same_port(listen, config.metrics.listen);
+    require(is_free, "nfs.listen", || format!("{listen} conflicts with network.listen or metrics.listen"))
 }
 
 /// Returns whether two listen addresses conflict. Port 0 never does.

@@ -11,6 +11,7 @@ use cluster::net::{Peers, Survey};
 use cluster::secrets::Keyring;
 use cluster::time::ClockTracker;
 use cluster::{ClusterError, ReplicatedState};
+use gateway::Gateway;
 use parking_lot::Mutex;
 use runtime::Tasks;
 use tokio::sync::Semaphore;
@@ -39,6 +40,11 @@ pub struct Member {
     pub volumes: Arc<Volumes>,
     pub reader: BlockReader,
     pub writer: BlockWriter,
+
+    /// File access for NFS and the `Files` service.
+    pub gateway: Arc<Gateway>,
+    /// The task group of the NFS server.
+    pub nfs: Tasks,
 
     pub peers: Peers,
     pub survey: Survey,

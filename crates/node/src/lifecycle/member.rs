@@ -19,7 +19,7 @@ use tokio::net::TcpListener;
 use types::NodeId;
 use zeroize::Zeroizing;
 
-use super::background;
+use super::{background, file_access};
 use crate::config::mebibytes;
 use crate::daemon::{Daemon, Member, Platform};
 use crate::{NodeError, rpc};
@@ -64,13 +64,17 @@ pub async fn open(daemon: &Daemon, identity: Identity, volumes: Volumes) -> Resu
         keyring: keyring.clone(),
         clock: Arc::clone(&clock_tracker),
         samples: Arc::clone(&state_samples),
+        nfs_address: config.nfs_address(),
     };
+    let gateway = Arc::new(file_access::new_gateway(daemon, state.clone()));
     let reserve = mebibytes(config.metadata.reserve_mib);
     Ok(Arc::new(Member {
         metadata_space: MetadataSpace::new(files.clone(), config.data_dir.clone(), reserve, metrics),
         reader: BlockReader::new(state.clone(), peers.clone(), Arc::clone(&volumes), clock.clone()),
         writer: BlockWriter::new(state.clone(), peers.clone(), Arc::clone(&volumes), background.clone(), clock.clone()),
         survey: Survey::new(state.clone(), peers.clone(), Arc::new(reporter)),
+        nfs: gateway.tasks().child("nfs"),
+        gateway,
         identity,
         platform: daemon.platform.clone(),
         config: config.clone(),

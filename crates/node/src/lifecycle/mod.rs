@@ -3,6 +3,7 @@
 mod background;
 mod bootstrap;
 mod commands;
+mod file_access;
 mod join;
 mod member;
 mod shutdown;

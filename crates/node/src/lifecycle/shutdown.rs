@@ -1,6 +1,7 @@
 //! Orderly shutdown, in these steps under one deadline:
 //!
-//! 1. Reject new requests, signal the background tasks, and drain the requests in flight while Raft keeps running.
+//! 1. Stop NFS and commit its buffered writes. Reject new requests, signal the background tasks, and drain the requests in
+//!    flight while Raft keeps running.
 //! 2. Transfer leadership, so that the other nodes need not wait for an election timeout.
 //! 3. Wait for the background tasks.
 //! 4. Close the listeners.
@@ -37,6 +38,9 @@ pub async fn run(daemon: &Daemon) -> Result<(), NodeError> {
     let mut progress = Progress::new(daemon.platform.clock.clone());
     let member = daemon.member().ok().cloned();
     daemon.serving.send_replace(false);
+    if let Some(member) = &member {
+        super::file_access::stop(member).await;
+    }
     daemon.requests.close();
     tracing::info!("rejecting new requests");
     if let Some(member) = &member {

@@ -9,7 +9,7 @@ use runtime::{OnError, blocking};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::mpsc;
 
-use super::{commands, member, shutdown};
+use super::{commands, file_access, member, shutdown};
 use crate::NodeError;
 use crate::config::Config;
 use crate::daemon::{COMMAND_QUEUE, Command, Daemon, DataDir, Platform};
@@ -79,6 +79,7 @@ async fn serve(platform: Platform, config: Config) -> Result<(), NodeError> {
 /// Starts the node and waits until an essential task fails.
 async fn start_and_wait(daemon: &Arc<Daemon>, receiver: mpsc::Receiver<Command>) -> Result<(), NodeError> {
     serve_metrics(daemon).await?;
+    file_access::start(daemon).await?;
     start_as_member(daemon).await?;
     let serving = commands::serve(Arc::clone(daemon), receiver);
     daemon.platform.tasks.spawn("commands", OnError::Exit, serving);

@@ -24,6 +24,7 @@ const BULK: &[&str] = &[
     "/holdfast.v1.Blocks/Replicate",
     "/holdfast.peer.v1.Replicas/Put",
     "/holdfast.v1.Namespace/Execute",
+    "/holdfast.v1.Files/Write",
     "/holdfast.peer.v1.Work/Pull",
     "/holdfast.peer.v1.Work/Report",
 ];

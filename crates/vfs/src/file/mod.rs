@@ -8,6 +8,7 @@ mod buffer;
 mod lock;
 mod range;
 mod read;
+mod stateless;
 mod write;
 
 use std::collections::HashMap;

@@ -1,0 +1,92 @@
+"""A Linux guest in QEMU, for testing with the kernel's NFS client on hosts that lack it or must not use it."""
+
+import re
+import shutil
+import subprocess
+import tempfile
+from pathlib import Path
+
+from bench import cache, run
+
+PACKAGES = {"qemu-system-x86_64": "qemu-system-x86", "busybox": "busybox-static", "cpio": "cpio", "depmod": "kmod"}
+MODULES = ["virtio_pci", "virtio_net", "nfsv3"]
+# In QEMU's user-mode network, this address is the host's loopback interface.
+HOST = "10.0.2.2"
+INIT = """#!/bin/busybox sh
+/bin/busybox --install -s /bin
+export PATH=/sbin:/bin
+mount -t proc proc /proc; mount -t sysfs sys /sys; mount -t devtmpfs dev /dev
+for module in /modules/*; do insmod $module; done
+ip link set lo up; ip address add 10.0.2.15/24 dev eth0; ip link set eth0 up
+sh -e /script
+echo "guest exited with $?"
+poweroff -f
+"""
+
+
+def prepare():
+    """Installs QEMU, and returns a directory with Debian's kernel and `mount.nfs`. Needs the network the first time."""
+    missing = [package for program, package in PACKAGES.items() if not shutil.which(program)]
+    directory = cache() / "guest-1"
+    if missing or not directory.exists():
+        run(["apt-get", "update"])
+        run(["apt-get", "install", "--yes", "--no-install-recommends", "libtirpc3", *missing])
+    if not directory.exists():
+        with tempfile.TemporaryDirectory(dir=cache()) as scratch:
+            unpack(Path(scratch)).rename(directory)
+    return directory
+
+
+def unpack(scratch):
+    kernel = re.search(r"Depends: linux-image-(\S+)", run(["apt-cache", "depends", "linux-image-amd64"]))[1]
+    subprocess.run(["apt-get", "-qq", "download", f"linux-image-{kernel}", "nfs-common"], cwd=scratch, check=True)
+    for package in scratch.glob("*.deb"):
+        run(["dpkg-deb", "-x", package, scratch])
+    run(["depmod", "-b", scratch, kernel])
+    needed = run(["modprobe", "-d", scratch, "-S", kernel, "--show-depends", "--all", *MODULES])
+    result = scratch / "result"
+    (result / "modules").mkdir(parents=True)
+    # The names sort in load order.
+    for index, module in enumerate(dict.fromkeys(re.findall(r"insmod (\S+)", needed))):
+        shutil.copy(module, result / f"modules/{index:02}.ko")
+    shutil.copy(scratch / f"boot/vmlinuz-{kernel}", result / "kernel")
+    shutil.copy(scratch / "sbin/mount.nfs", result)
+    return result
+
+
+def build_initramfs(guest, work, script, programs, files):
+    root = work / "initramfs"
+    for name in "bin sbin dev proc sys tmp mnt run".split():
+        (root / name).mkdir(parents=True)
+    shutil.copytree(guest / "modules", root / "modules")
+    shutil.copy(shutil.which("busybox"), root / "bin")
+    host_files = {"/etc/passwd", "/etc/group"} | {path for path in ("/etc/netconfig", "/etc/protocols") if Path(path).exists()}
+    for program in [guest / "mount.nfs", *programs]:
+        run(["strip", "-o", root / "sbin" / program.name, program])
+        host_files.update(re.findall(r"(/\S+) \(0x", run(["ldd", program])))
+    for path in host_files:
+        (root / path[1:]).parent.mkdir(parents=True, exist_ok=True)
+        shutil.copy(path, root / path[1:])
+    for name, text in {"init": INIT, "script": script, **files}.items():
+        (root / name).write_text(text)
+    (root / "init").chmod(0o755)
+    subprocess.run("find . | cpio --quiet -o -H newc > ../initrd", shell=True, cwd=root, check=True)
+    return work / "initrd"
+
+
+def boot(guest, work, script, programs, files, on_line, timeout):
+    """Runs a shell script in the guest, passing each line of output to `on_line`. Returns whether the script succeeded."""
+    initrd = build_initramfs(guest, work, script, programs, files)
+    # Software emulation works everywhere, whereas nested KVM may hang at boot.
+    machine = "-accel tcg -m 768 -nodefaults -display none -serial stdio -no-reboot -nic user,model=virtio-net-pci"
+    kernel = ["-kernel", guest / "kernel", "-initrd", initrd, "-append", "console=ttyS0 quiet panic=-1 mitigations=off"]
+    command = ["timeout", str(timeout), "qemu-system-x86_64", *machine.split(), *kernel]
+    succeeded = False
+    with subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, text=True, errors="replace") as qemu:
+        try:
+            for line in qemu.stdout:
+                succeeded |= line.strip() == "guest exited with 0"
+                on_line(line.rstrip())
+        finally:
+            qemu.terminate()
+    return succeeded

@@ -1,0 +1,260 @@
+//! File operations on behalf of one caller.
+//!
+//! The state machine authorizes changes to names and attributes, atomically with the change. Reads and buffered writes may
+//! never leave the `Vfs`, so they are authorized here, by the same rules.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use cluster::{ClusterError, ReplicatedState};
+use futures::{Stream, StreamExt as _};
+use namespace::Need;
+use rustix::io::Errno;
+use types::{Acl, AttributeChanges, Credentials, FileKind, Lin, Name, Permissions, Removal, RenameMode, Subject};
+use vfs::{DirectoryEntry, Error, NewFile, Node, Result, SNAPSHOT_DIRECTORY, Stat, Vfs, View, WriteMode};
+use wire::Requester;
+
+use crate::errno;
+use crate::open_files::OpenFiles;
+
+/// The file system as one request may use it.
+///
+/// # Errors
+/// Besides the errors of [`Vfs`], every operation fails with `ESTALE` outside the export, `EACCES` or `EPERM` without
+/// permission, and `EROFS` if it would change a read-only export.
+pub struct Access {
+    state: ReplicatedState,
+    files: Arc<OpenFiles>,
+    /// `None` for an administrator.
+    caller: Option<(Subject, Requester)>,
+}
+
+impl Access {
+    pub(crate) const fn new(
+        state: ReplicatedState,
+        files: Arc<OpenFiles>,
+        caller: Option<(Subject, Requester)>,
+    ) -> Self {
+        Self { state, files, caller }
+    }
+
+    /// Returns the underlying file system, which checks nothing. Use it only on inodes that have been authorized.
+    #[must_use]
+    pub fn vfs(&self) -> &Vfs {
+        &self.files.vfs
+    }
+
+    /// Returns the root directory of the export.
+    #[must_use]
+    pub fn root(&self) -> Node {
+        Node::head(self.subject().map_or(Lin::ROOT, |subject| subject.root))
+    }
+
+    /// Returns the caller's credentials after squashing.
+    #[must_use]
+    pub fn credentials(&self) -> Credentials {
+        self.subject().map_or(Credentials::ROOT, |subject| subject.credentials.clone())
+    }
+
+    /// Returns the current attributes of an inode.
+    pub async fn stat(&self, node: Node) -> Result<Stat> {
+        self.stat_for(node, Need::Attributes).await
+    }
+
+    /// Returns what the caller may do with an inode.
+    pub async fn permissions(&self, stat: &Stat) -> Result<Permissions> {
+        let acl = self.vfs().find_xattr(stat.node, Acl::ACCESS).await?.and_then(|value| Acl::decode(&value));
+        Ok(self.credentials().permissions(&stat.attributes, acl.as_ref()))
+    }
+
+    /// Returns whether an inode is in a snapshot or a read-only export.
+    #[must_use]
+    pub fn is_read_only(&self, node: Node) -> bool {
+        node.view != View::Head || self.subject().is_some_and(|subject| subject.read_only)
+    }
+
+    /// Looks up a name, which may be `.` or `..`. The parent of the export's root is the root itself.
+    pub async fn lookup(&self, directory: Node, name: Bytes) -> Result<Stat> {
+        self.authorize(directory, Need::Search).await?;
+        let node = match &name[..] {
+            b"." => directory,
+            b".." => self.parent(directory).await?,
+            _ => self.vfs().lookup(directory, &Name::new(name)?).await?.node,
+        };
+        // A directory may have been outside the export when a snapshot was taken.
+        self.stat(node).await.map_err(|error| if error.0 == Errno::STALE { Errno::NOENT.into() } else { error })
+    }
+
+    /// Resolves a path from the root of the export. Symbolic links are not followed.
+    pub async fn resolve(&self, path: &[u8]) -> Result<Stat> {
+        let mut stat = self.stat(self.root()).await?;
+        for name in path.split(|byte| *byte == b'/').filter(|name| !name.is_empty()) {
+            stat = self.lookup(directory(stat)?.node, Bytes::copy_from_slice(name)).await?;
+        }
+        Ok(stat)
+    }
+
+    /// Returns the parent of a directory.
+    pub async fn parent(&self, directory: Node) -> Result<Node> {
+        if directory.view == View::SnapshotList {
+            return Ok(Node::head(directory.lin));
+        }
+        if directory.lin == self.root().lin {
+            return Ok(directory);
+        }
+        let links = self.read_state(directory, move |view| view.links(directory.lin)).await?;
+        Ok(Node { lin: links.first().ok_or(Errno::STALE)?.0, ..directory })
+    }
+
+    /// Returns the current attributes of a directory that the caller may list.
+    pub async fn open_directory(&self, node: Node) -> Result<Stat> {
+        directory(self.stat_for(node, Need::List).await?)
+    }
+
+    /// Returns up to `limit` entries of a directory from [`Self::open_directory`], and whether more follow.
+    pub async fn list(&self, directory: &Stat, after: Option<&Name>, limit: u32) -> Result<(Vec<DirectoryEntry>, bool)> {
+        self.vfs().list(directory.node, after, limit).await
+    }
+
+    /// Reads up to `length` bytes of a regular file, and returns them with attributes that are no newer.
+    pub async fn read(&self, node: Node, offset: u64, length: u32) -> Result<(Stat, Vec<u8>)> {
+        let stat = regular_file(self.stat_for(node, Need::Read).await?)?;
+        let data = match stat.attributes.size.saturating_sub(offset).min(length.into()) {
+            0 => Vec::new(),
+            length => self.files.read(&stat, offset, length as u32).await?,
+        };
+        Ok((stat, data))
+    }
+
+    /// Writes to a regular file, durably if `is_stable`. Returns the earlier attributes and the write verifier.
+    pub async fn write(&self, node: Node, offset: u64, data: &[u8], is_stable: bool) -> Result<(Stat, u64)> {
+        let before = self.writable_file(node).await?;
+        Ok((before, self.files.write(node, offset, data, is_stable).await?))
+    }
+
+    /// Makes a file's writes durable, and returns the write verifier. Writes that returned another one may have been lost.
+    pub async fn commit(&self, file: &Stat) -> Result<u64> {
+        self.files.commit(file.node).await
+    }
+
+    /// Writes consecutive chunks to a regular file, and makes them durable.
+    pub async fn write_all<E: From<Error>>(
+        &self,
+        node: Node,
+        mut offset: u64,
+        mut chunks: impl Stream<Item = Result<Bytes, E>> + Unpin,
+    ) -> Result<(), E> {
+        self.writable_file(node).await?;
+        let (vfs, handle) = (&self.files.vfs, self.vfs().open_stateless(node, None));
+        let write = async {
+            while let Some(chunk) = chunks.next().await.transpose()? {
+                vfs.write(&handle, WriteMode::At(offset), &chunk).await?;
+                offset += chunk.len() as u64;
+            }
+            Ok::<_, E>(vfs.flush(&handle).await?)
+        };
+        let result = Box::pin(write).await;
+        vfs.release(&handle).await;
+        result
+    }
+
+    /// Changes mode, owner, size or times, durably.
+    pub async fn set_attributes(&self, node: Node, changes: AttributeChanges) -> Result<Stat> {
+        self.before_change(node).await;
+        self.as_caller(self.vfs().set_attributes(node, changes)).await
+    }
+
+    /// Creates a file of any type.
+    pub async fn create(&self, parent: Node, name: Bytes, new: NewFile) -> Result<Stat> {
+        self.before_change(parent).await;
+        let stat = self.as_caller(self.vfs().create(parent, new_name(name)?, new)).await?;
+        if stat.attributes.kind == FileKind::File {
+            self.files.open_created(stat.node, parent).await;
+        }
+        Ok(stat)
+    }
+
+    /// Creates a hard link.
+    pub async fn link(&self, node: Node, parent: Node, name: Bytes) -> Result<Stat> {
+        self.as_caller(self.vfs().link(node, parent, new_name(name)?)).await
+    }
+
+    /// Removes a name.
+    pub async fn remove(&self, parent: Node, name: Bytes, expect: Removal) -> Result<()> {
+        self.as_caller(self.vfs().remove(parent, Name::new(name)?, expect)).await
+    }
+
+    /// Renames an entry, replacing the target.
+    pub async fn rename(&self, from: (Node, Bytes), to: (Node, Bytes)) -> Result<()> {
+        let (from, to) = ((from.0, Name::new(from.1)?), (to.0, new_name(to.1)?));
+        self.as_caller(self.vfs().rename(from, to, RenameMode::Replace)).await
+    }
+
+    /// Commits other callers' writes under their own authority, and discards cached modes and ACLs that a change builds on.
+    async fn before_change(&self, node: Node) {
+        self.vfs().write_back_node(node).await;
+        self.vfs().discard_attributes(node);
+    }
+
+    async fn as_caller<T>(&self, change: impl Future<Output = T>) -> T {
+        let change = Box::pin(change);
+        match &self.caller {
+            Some((_, requester)) => requester.clone().scope(change).await,
+            None => change.await,
+        }
+    }
+
+    async fn writable_file(&self, node: Node) -> Result<Stat> {
+        if node.view != View::Head {
+            return Err(Errno::ROFS.into());
+        }
+        regular_file(self.stat_for(node, Need::Write).await?)
+    }
+
+    async fn stat_for(&self, node: Node, need: Need) -> Result<Stat> {
+        self.authorize(node, need).await?;
+        self.vfs().revalidate(node).await
+    }
+
+    async fn authorize(&self, node: Node, need: Need) -> Result<()> {
+        let Some(subject) = self.subject().cloned() else { return Ok(()) };
+        self.read_state(node, move |view| view.authorize(&subject, node.lin, need)).await
+    }
+
+    /// Reads the local state in the version of the file system that `node` belongs to.
+    async fn read_state<T: Send + 'static>(
+        &self,
+        node: Node,
+        read: impl FnOnce(namespace::View) -> Result<T, namespace::Failure> + Send + 'static,
+    ) -> Result<T> {
+        let result = self.state.read_local(move |view| match node.view {
+            View::Snapshot(id) => view.at(id).ok().map(read).transpose().map_err(ClusterError::from),
+            View::Head | View::SnapshotList => Ok(Some(read(view)?)),
+        });
+        Ok(result.await.map_err(errno)?.ok_or(Errno::STALE)?)
+    }
+
+    fn subject(&self) -> Option<&Subject> {
+        self.caller.as_ref().map(|(subject, _)| subject)
+    }
+}
+
+/// Validates the name of a new entry. The virtual entries exist already.
+fn new_name(name: Bytes) -> Result<Name> {
+    if [b".".as_slice(), b"..", SNAPSHOT_DIRECTORY].contains(&&name[..]) {
+        return Err(Errno::EXIST.into());
+    }
+    Ok(Name::new(name)?)
+}
+
+fn directory(stat: Stat) -> Result<Stat> {
+    if stat.attributes.kind == FileKind::Directory { Ok(stat) } else { Err(Errno::NOTDIR.into()) }
+}
+
+fn regular_file(stat: Stat) -> Result<Stat> {
+    match stat.attributes.kind {
+        FileKind::File => Ok(stat),
+        FileKind::Directory => Err(Errno::ISDIR.into()),
+        _ => Err(Errno::INVAL.into()),
+    }
+}

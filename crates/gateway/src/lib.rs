@@ -1,0 +1,144 @@
+//! File access inside a node, for protocols whose clients cannot store blocks themselves: NFS and the `Files` service.
+//!
+//! A [`Gateway`] is one [`Vfs`] that all such clients share. It reaches the cluster through the node's own admin socket, and
+//! opens its session on first use. It adds two things to the `Vfs`:
+//!
+//! - **Authorization** of every operation for its caller; see [`Access`].
+//! - **Stateless I/O.** Clients neither open nor close files, so attributes are always revalidated, and a write verifier
+//!   tells them when buffered writes may have been lost.
+
+mod access;
+mod open_files;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use client::{Client, ClientError, Options};
+use cluster::{ClusterError, ReplicatedState};
+use runtime::{OnError, Tasks};
+use rustix::io::Errno;
+use tokio::sync::OnceCell;
+use types::{Credentials, Export, Subject};
+use vfs::{Error, Result, Vfs};
+use wire::{Failure, Requester};
+
+pub use self::access::Access;
+use self::open_files::OpenFiles;
+
+/// How long a read of the replicated state is retried. It outlasts a leader election.
+const RETRY_TIMEOUT: Duration = Duration::from_secs(15);
+const RETRY_DELAY: Duration = Duration::from_millis(100);
+
+/// A node's file gateway. Its operations fail with `EAGAIN` while the cluster is unavailable.
+///
+/// Operations are not cancel-safe, because any of them may be committing other clients' writes. Run them in
+/// [`Gateway::tasks`].
+pub struct Gateway {
+    state: ReplicatedState,
+    options: Options,
+    files: OnceCell<Arc<OpenFiles>>,
+}
+
+impl Gateway {
+    /// Creates a gateway that will connect with `options`.
+    #[must_use]
+    pub fn new(state: ReplicatedState, options: Options) -> Self {
+        Self { state, options, files: OnceCell::new() }
+    }
+
+    /// Returns the gateway's task group.
+    #[must_use]
+    pub const fn tasks(&self) -> &Tasks {
+        &self.options.tasks
+    }
+
+    /// Returns all exports.
+    ///
+    /// # Errors
+    /// `EAGAIN` or `EIO`.
+    pub async fn exports(&self) -> Result<Vec<Export>> {
+        let exports = self.read(|view| Ok(view.records::<Export>()?)).await?;
+        Ok(exports.into_iter().map(|stored| stored.value).collect())
+    }
+
+    /// Returns the export of this name.
+    ///
+    /// # Errors
+    /// `EAGAIN` or `EIO`.
+    pub async fn export(&self, name: String) -> Result<Option<Export>> {
+        Ok(self.read(move |view| Ok(view.record::<Export>(&name)?)).await?.map(|stored| stored.value))
+    }
+
+    /// Starts a request through an export that has just been read. The caller has checked that the client may use it.
+    ///
+    /// # Errors
+    /// The session cannot be opened.
+    pub async fn access(&self, export: &Export, credentials: Credentials) -> Result<Access> {
+        let subject = export.subject(credentials.clone());
+        self.access_as(Some((subject, Requester { export: export.name.clone(), credentials }))).await
+    }
+
+    /// Starts an administrator's request, which may do anything in the whole file system.
+    ///
+    /// # Errors
+    /// The session cannot be opened.
+    pub async fn unrestricted_access(&self) -> Result<Access> {
+        self.access_as(None).await
+    }
+
+    async fn access_as(&self, caller: Option<(Subject, Requester)>) -> Result<Access> {
+        let files = self.files.get_or_try_init(|| Box::pin(self.connect())).await;
+        let files = files.map_err(|error| {
+            tracing::warn!(%error, "cannot open the gateway's session");
+            Errno::AGAIN
+        })?;
+        Ok(Access::new(self.state.clone(), Arc::clone(files), caller))
+    }
+
+    /// Returns whether the replicated state can be read at the moment.
+    pub async fn is_available(&self) -> bool {
+        self.state.consensus.read().await.is_ok()
+    }
+
+    /// Commits buffered writes and closes the session.
+    ///
+    /// # Errors
+    /// As for [`Vfs::shutdown`].
+    pub async fn shutdown(&self) -> Result<()> {
+        match self.files.get() {
+            Some(files) => files.vfs.shutdown().await,
+            None => Ok(()),
+        }
+    }
+
+    async fn connect(&self) -> Result<Arc<OpenFiles>, ClientError> {
+        let Options { clock, seed, tasks, .. } = &self.options;
+        let client = Client::connect(self.options.clone()).await?;
+        let vfs = Vfs::new(client, format!("gateway of node {}", self.state.node), clock.clone(), tasks.clone()).await?;
+        let files = Arc::new(OpenFiles::new(vfs, clock.clone(), seed.u64()));
+        tasks.spawn("idle files", OnError::Log, Arc::clone(&files).close_idle_periodically(tasks.shutdown()));
+        Ok(files)
+    }
+
+    /// Reads the current state. Afterwards the local state is current too, which [`Access`] relies on.
+    async fn read<T: Send + 'static>(
+        &self,
+        read: impl FnOnce(namespace::View) -> Result<T, ClusterError> + Clone + Send + 'static,
+    ) -> Result<T> {
+        let clock = &self.options.clock;
+        let deadline = clock.now() + RETRY_TIMEOUT;
+        loop {
+            match self.state.read_leased(read.clone()).await.map_err(errno) {
+                Err(Error(Errno::AGAIN)) if clock.now() < deadline => clock.sleep(RETRY_DELAY).await,
+                result => return result,
+            }
+        }
+    }
+}
+
+fn errno(error: ClusterError) -> Error {
+    match Failure::from(error) {
+        failure if failure.is_transient() => Errno::AGAIN.into(),
+        failure => ClientError::Rejected { action: "read the namespace", failure }.into(),
+    }
+}

@@ -1,0 +1,131 @@
+//! The files in use, and the write verifier (RFC 1813, section 3.3.7).
+//!
+//! A file is opened by its first read or write, and closed once it is idle and clean. If its write-back fails, the next write
+//! or commit gets the error. Other clients may have lost data too, so the verifier changes, which makes them write it again.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use runtime::{Clock, Shutdown};
+use rustix::io::Errno;
+use tokio::time::Instant;
+use types::Attributes;
+use vfs::{FileHandle, Node, Result, Stat, Vfs, WriteMode};
+
+const IDLE_TIMEOUT: Duration = Duration::from_secs(2);
+/// Above this many open files, opening another first closes all that are not in use.
+const OPEN_FILES_MAX: usize = 8192;
+
+pub struct OpenFiles {
+    pub vfs: Arc<Vfs>,
+    clock: Clock,
+    table: Mutex<Table>,
+}
+
+struct Table {
+    /// Random at startup, and incremented whenever buffered writes are discarded.
+    verifier: u64,
+    /// Each file with the time of its last use.
+    files: HashMap<Node, (Arc<OpenFile>, Instant)>,
+}
+
+struct OpenFile {
+    node: Node,
+    handle: FileHandle,
+    /// The attributes at the last read. Cached extents are at least as new.
+    last_read: Mutex<Option<Attributes>>,
+}
+
+impl OpenFiles {
+    pub fn new(vfs: Arc<Vfs>, clock: Clock, verifier: u64) -> Self {
+        Self { vfs, clock, table: Mutex::new(Table { verifier, files: HashMap::new() }) }
+    }
+
+    /// Reads data that is at least as new as `stat`. A client would cache older data under those attributes indefinitely.
+    pub async fn read(&self, stat: &Stat, offset: u64, length: u32) -> Result<Vec<u8>> {
+        let (file, _) = self.open(stat.node, None).await;
+        {
+            let mut last_read = file.last_read.lock();
+            if last_read.replace(stat.attributes.clone()).as_ref() != Some(&stat.attributes) {
+                self.vfs.discard_extents(stat.node);
+            }
+        }
+        self.vfs.read(&file.handle, offset, length).await
+    }
+
+    /// Buffers a write, and returns the verifier from before it.
+    pub async fn write(&self, node: Node, offset: u64, data: &[u8], is_stable: bool) -> Result<u64> {
+        let (file, verifier) = self.open(node, None).await;
+        let written = self.vfs.write(&file.handle, WriteMode::At(offset), data).await;
+        if is_stable || written.is_err() {
+            self.flush(&file).await?;
+        }
+        written.map(|()| verifier)
+    }
+
+    /// Makes a file's buffered writes durable, and returns the verifier from afterwards.
+    pub async fn commit(&self, node: Node) -> Result<u64> {
+        self.flush(&self.open(node, None).await.0).await?;
+        Ok(self.table.lock().verifier)
+    }
+
+    /// Opens a new file ahead of its first write, which can then be stored inline or next to its siblings (rule P16).
+    pub async fn open_created(&self, node: Node, directory: Node) {
+        self.open(node, Some(directory)).await;
+    }
+
+    async fn open(&self, node: Node, created_in: Option<Node>) -> (Arc<OpenFile>, u64) {
+        if self.table.lock().files.len() >= OPEN_FILES_MAX {
+            Box::pin(self.close_idle(Duration::ZERO)).await;
+        }
+        let mut table = self.table.lock();
+        let (now, verifier) = (self.clock.now(), table.verifier);
+        let open = || Arc::new(OpenFile { node, handle: self.vfs.open_stateless(node, created_in), last_read: Mutex::default() });
+        let (file, used) = table.files.entry(node).or_insert_with(|| (open(), now));
+        *used = now;
+        (Arc::clone(file), verifier)
+    }
+
+    /// Flushes a file. A handle's error is permanent, so the file is closed after one.
+    async fn flush(&self, file: &Arc<OpenFile>) -> Result<()> {
+        let result = self.vfs.flush(&file.handle).await;
+        if let Err(error) = result {
+            // Nobody can miss the data of a deleted file.
+            self.close_if(file, error.0 != Errno::STALE, |_| true).await;
+        }
+        result
+    }
+
+    /// Closes a file if it is still open and its time of last use satisfies `condition`.
+    async fn close_if(&self, file: &Arc<OpenFile>, lost_data: bool, condition: impl Fn(Instant) -> bool) {
+        {
+            let mut table = self.table.lock();
+            if !table.files.get(&file.node).is_some_and(|(open, used)| Arc::ptr_eq(open, file) && condition(*used)) {
+                return;
+            }
+            table.files.remove(&file.node);
+            table.verifier = table.verifier.wrapping_add(lost_data.into());
+        }
+        self.vfs.release(&file.handle).await;
+    }
+
+    async fn close_idle(&self, timeout: Duration) {
+        let now = self.clock.now();
+        let is_idle = |(file, used): &&(Arc<OpenFile>, Instant)| Arc::strong_count(file) == 1 && *used + timeout < now;
+        let idle: Vec<_> = self.table.lock().files.values().filter(is_idle).cloned().collect();
+        for (file, last_used) in idle {
+            // The file stays in the table meanwhile, so that a commit cannot overlook a failure.
+            if self.flush(&file).await.is_ok() {
+                self.close_if(&file, false, |used| used == last_used).await;
+            }
+        }
+    }
+
+    pub async fn close_idle_periodically(self: Arc<Self>, shutdown: Shutdown) {
+        while shutdown.unless_cancelled(self.clock.sleep(IDLE_TIMEOUT)).await.is_some() {
+            self.close_idle(IDLE_TIMEOUT).await;
+        }
+    }
+}

@@ -1,0 +1,180 @@
+//! TCP connections and record marking (RFC 5531, section 11).
+//!
+//! Peers are not authenticated, so everything that they can hold is bounded. Small calls are limited by count. Large ones
+//! also need a share of a global budget, and only addresses that some export admits can have them buffered.
+
+use std::collections::HashMap;
+use std::io::{self, ErrorKind};
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::{Buf as _, Bytes};
+use nfs3_types::rpc::{accept_stat_data, fragment_header};
+use parking_lot::Mutex;
+use runtime::{ByteBudget, OnError, Shutdown, Tasks};
+use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
+use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::Semaphore;
+use tokio::time::Instant;
+
+use crate::{Server, TRANSFER_BYTES_MAX, rpc};
+
+/// Beyond this, a new connection evicts the least recently used one.
+const CONNECTIONS_MAX: usize = 1024;
+const CALLS_PER_CONNECTION: usize = 32;
+/// Enough for any call or reply that carries no file or directory data.
+const SMALL_BYTES: usize = 8 << 10;
+const RECORD_BYTES_MAX: usize = TRANSFER_BYTES_MAX as usize + SMALL_BYTES;
+/// For the large calls and replies of all connections.
+const BUDGET_BYTES: u64 = 256 << 20;
+/// Clients close their own idle connections after five minutes, and reconnect on demand.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(360);
+/// For receiving or sending one record.
+const RECORD_TIMEOUT: Duration = Duration::from_secs(30);
+const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
+
+struct Connection {
+    server: Arc<Server>,
+    client: IpAddr,
+    writer: tokio::sync::Mutex<OwnedWriteHalf>,
+    /// Stops the reading of calls. Those in progress complete, because they may be committing other clients' writes.
+    closed: Shutdown,
+    /// When the last well-formed call arrived.
+    last_call: Mutex<Option<Instant>>,
+}
+
+/// Serves connections in `tasks` until it is shut down.
+pub async fn serve(server: Server, listener: TcpListener, tasks: Tasks) {
+    let (server, budget, shutdown) = (Arc::new(server), ByteBudget::new(BUDGET_BYTES), tasks.shutdown());
+    let connections = Arc::new(Mutex::new(HashMap::<u64, Arc<Connection>>::new()));
+    for id in 0_u64.. {
+        let (stream, peer) = match shutdown.unless_cancelled(listener.accept()).await {
+            None => return,
+            Some(Ok(accepted)) => accepted,
+            Some(Err(error)) => {
+                tracing::warn!(%error, "cannot accept an NFS connection");
+                server.clock.sleep(ACCEPT_RETRY_DELAY).await;
+                continue;
+            }
+        };
+        let (connection, reader) = Connection::new(Arc::clone(&server), stream, peer.ip(), shutdown.child());
+        register(&mut connections.lock(), id, Arc::clone(&connection));
+        let (connections, budget, calls) = (Arc::clone(&connections), budget.clone(), tasks.clone());
+        tasks.spawn("connection", OnError::Log, async move {
+            let result = connection.closed.unless_cancelled(connection.receive(reader, &budget, &calls)).await;
+            tracing::debug!(%peer, ?result, "NFS connection closed");
+            connections.lock().remove(&id);
+        });
+    }
+}
+
+fn register(connections: &mut HashMap<u64, Arc<Connection>>, id: u64, connection: Arc<Connection>) {
+    if connections.len() >= CONNECTIONS_MAX
+        && let Some((_, oldest)) = connections.iter().map(|(id, open)| (*open.last_call.lock(), *id)).min()
+        && let Some(evicted) = connections.remove(&oldest)
+    {
+        evicted.closed.cancel();
+    }
+    connections.insert(id, connection);
+}
+
+impl Connection {
+    fn new(server: Arc<Server>, stream: TcpStream, client: IpAddr, closed: Shutdown) -> (Arc<Self>, Reader) {
+        // Only latency suffers if this fails.
+        let _ = stream.set_nodelay(true);
+        let (reader, writer) = stream.into_split();
+        let connection = Self { server, client, writer: writer.into(), closed, last_call: Mutex::default() };
+        (Arc::new(connection), Reader { stream: BufReader::new(reader), is_admitted: false })
+    }
+
+    /// Reads calls until the client closes the connection, and executes them concurrently.
+    async fn receive(self: &Arc<Self>, mut reader: Reader, budget: &ByteBudget, tasks: &Tasks) -> io::Result<()> {
+        let (clock, slots) = (&self.server.clock, Arc::new(Semaphore::new(CALLS_PER_CONNECTION)));
+        loop {
+            let slot = Arc::clone(&slots).acquire_owned().await.map_err(io::Error::other)?;
+            if clock.timeout(IDLE_TIMEOUT, reader.stream.fill_buf()).await.map_err(io::Error::other)??.is_empty() {
+                return Ok(());
+            }
+            let record = clock.timeout(RECORD_TIMEOUT, reader.read_record(self)).await.map_err(io::Error::other)??;
+            let record_bytes = record.len();
+            self.server.calls.inc();
+            let request = match rpc::decode(record) {
+                Some(Ok(request)) => request,
+                rejected => {
+                    self.server.malformed.inc();
+                    self.send(rejected.and_then(Result::err).ok_or(ErrorKind::InvalidData)?, Bytes::new()).await;
+                    continue;
+                }
+            };
+            *self.last_call.lock() = Some(clock.now());
+            let bytes = record_bytes + request.call.reply_bytes();
+            let is_large = bytes > SMALL_BYTES && reader.is_admitted(self).await;
+            let share = if is_large { Some(budget.acquire(bytes as u64).await) } else { None };
+            let connection = Arc::clone(self);
+            tasks.spawn("call", OnError::Log, async move {
+                let header = rpc::accepted(request.xid, accept_stat_data::SUCCESS);
+                connection.send(header, connection.server.execute(connection.client, request).await).await;
+                drop((slot, share));
+            });
+        }
+    }
+
+    /// Sends a reply as one fragment. If that fails, the stream is unusable and the connection is closed.
+    async fn send(&self, header: Bytes, results: Bytes) {
+        let mark = fragment_header::new((header.len() + results.len()) as u32, true).into_xdr_buf();
+        let mut record = Bytes::copy_from_slice(&mark).chain(header).chain(results);
+        let mut writer = self.writer.lock().await;
+        let sent = self.server.clock.timeout(RECORD_TIMEOUT, writer.write_all_buf(&mut record)).await;
+        if !matches!(sent, Ok(Ok(()))) {
+            self.closed.cancel();
+            // Makes the replies that are still waiting fail at once.
+            let _ = writer.shutdown().await;
+        }
+    }
+}
+
+struct Reader {
+    stream: BufReader<OwnedReadHalf>,
+    is_admitted: bool,
+}
+
+impl Reader {
+    /// Reads and joins the fragments of a record. For an address without an export, it discards all but the start.
+    async fn read_record(&mut self, connection: &Connection) -> io::Result<Bytes> {
+        let (mut record, mut total) = (Vec::new(), 0);
+        loop {
+            let mark = fragment_header { header: self.stream.read_u32().await? };
+            let length = mark.fragment_length() as usize;
+            total += length;
+            if total > RECORD_BYTES_MAX {
+                return Err(io::Error::new(ErrorKind::InvalidData, "the record is too large"));
+            }
+            let is_kept = total <= SMALL_BYTES || self.is_admitted(connection).await;
+            let mut fragment = (&mut self.stream).take(length as u64);
+            if is_kept {
+                record.reserve(length);
+                fragment.read_to_end(&mut record).await?;
+            } else {
+                (&mut fragment).take(SMALL_BYTES.saturating_sub(record.len()) as u64).read_to_end(&mut record).await?;
+                tokio::io::copy(&mut fragment, &mut tokio::io::sink()).await?;
+            }
+            if fragment.limit() > 0 {
+                return Err(ErrorKind::UnexpectedEof.into());
+            }
+            if mark.eof() {
+                return Ok(record.into());
+            }
+        }
+    }
+
+    /// Returns whether some export has admitted the client. During an outage that is assumed, so that writes do not fail.
+    async fn is_admitted(&mut self, connection: &Connection) -> bool {
+        if !self.is_admitted {
+            let Ok(exports) = connection.server.exports_for(connection.client).await else { return true };
+            self.is_admitted = !exports.is_empty();
+        }
+        self.is_admitted
+    }
+}

@@ -1,0 +1,38 @@
+//! Fuzz targets for the untrusted input that this crate decodes.
+
+use bytes::Bytes;
+use nfs3_types::{mount, nfs3, portmap};
+
+use crate::call::{Call, Procedure};
+use crate::cookie::Cookies;
+use crate::handle::Handles;
+use crate::rpc;
+
+/// Decodes an RPC record, and the handle and cookie in it.
+pub fn call(bytes: &[u8]) {
+    let Some(Ok(request)) = rpc::decode(Bytes::copy_from_slice(bytes)) else { return };
+    assert!(request.call.reply_bytes() <= crate::TRANSFER_BYTES_MAX as usize, "replies must be bounded");
+    let Call::Nfs { handle, procedure } = request.call else { return };
+    let _ = Handles::new(b"").decode(&handle);
+    if let Procedure::ReadDir { cookie, .. } = procedure {
+        let _ = Cookies::new(b"").cached(cookie);
+    }
+}
+
+/// Returns a valid input for [`call()`] for every procedure. Zeros are valid arguments of each.
+///
+/// # Panics
+/// The decoder rejects one of them.
+#[must_use]
+pub fn call_examples() -> Vec<Vec<u8>> {
+    const AUTH_SYS: [u32; 10] = [1, 24, 0, 0, 1000, 1000, 1, 27, 0, 0];
+    let nfs = (0..22).map(|procedure| [nfs3::PROGRAM, nfs3::VERSION, procedure]);
+    let mount = (0..6).map(|procedure| [mount::PROGRAM, mount::VERSION, procedure]);
+    let example = |target: [u32; 3]| {
+        let words = [[7, 0, 2].as_slice(), &target, &AUTH_SYS, &[32], &[0; 20]].concat();
+        let record: Vec<u8> = words.into_iter().flat_map(u32::to_be_bytes).collect();
+        assert!(matches!(rpc::decode(record.clone().into()), Some(Ok(_))), "{target:?} must decode");
+        record
+    };
+    nfs.chain(mount).chain([[portmap::PROGRAM, portmap::VERSION, 3]]).map(example).collect()
+}

@@ -1,0 +1,141 @@
+//! An NFS version 3 server (RFC 1813) over TCP. NFS, MOUNT and the portmapper's `GETPORT` share one port.
+//!
+//! | module | responsibility |
+//! | --- | --- |
+//! | `connection` | record marking, and the limits on connections, memory and time |
+//! | `rpc`, `call` | decoding of untrusted calls |
+//! | `duplicates` | the duplicate request cache |
+//! | `handle`, `cookie` | file handles and directory cookies, which are valid on every node and across restarts |
+//! | `mount`, `procedures` | the two protocols, translated into calls on a [`Gateway`] |
+//!
+//! The server has no durable state of its own. A crash loses only unstable writes, which clients then send again because
+//! the write verifier has changed.
+
+mod call;
+mod connection;
+mod convert;
+mod cookie;
+mod duplicates;
+mod fifo_cache;
+#[cfg(feature = "fuzzing")]
+pub mod fuzzing;
+mod handle;
+mod mount;
+mod procedures;
+mod rpc;
+
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use gateway::Gateway;
+use nfs3_types::nfs3::nfsstat3;
+use parking_lot::Mutex;
+use runtime::metrics::Counter;
+use runtime::{Clock, Metrics};
+use types::{Credentials, Export};
+
+pub use self::connection::serve;
+
+use self::call::{Call, Procedure};
+use self::convert::{Result, Status};
+use self::cookie::Cookies;
+use self::duplicates::DuplicateCache;
+use self::fifo_cache::FifoCache;
+use self::handle::Handles;
+use self::procedures::Context;
+use self::rpc::{Request, encode};
+
+/// The largest `READ` or `WRITE`, in bytes.
+const TRANSFER_BYTES_MAX: u32 = 1 << 20;
+const EXPORT_NAMES_MAX: usize = 4096;
+
+/// The state of a node's NFS server.
+pub struct Server {
+    gateway: Arc<Gateway>,
+    clock: Clock,
+    port: u16,
+    handles: Handles,
+    cookies: Cookies,
+    duplicates: DuplicateCache,
+    /// The names of exports by the ID in their handles.
+    export_names: Mutex<FifoCache<u64, String>>,
+    calls: Counter,
+    malformed: Counter,
+}
+
+impl Server {
+    /// Creates a server for `port`. All nodes of a cluster must pass the same `secret`, which authenticates file handles.
+    #[must_use]
+    pub fn new(gateway: Arc<Gateway>, port: u16, secret: &[u8], clock: Clock, metrics: &Metrics) -> Self {
+        Self {
+            gateway,
+            port,
+            handles: Handles::new(secret),
+            cookies: Cookies::new(secret),
+            duplicates: DuplicateCache::new(clock.clone(), metrics),
+            export_names: Mutex::new(FifoCache::new(EXPORT_NAMES_MAX)),
+            calls: metrics.counter("nfs_calls", "NFS and MOUNT calls received"),
+            malformed: metrics.counter("nfs_malformed_calls", "NFS and MOUNT calls that could not be decoded"),
+            clock,
+        }
+    }
+
+    /// Executes a call, and returns its encoded results.
+    async fn execute(&self, client: IpAddr, request: Request) -> Bytes {
+        let Request { xid, credentials, call, encoded_call } = request;
+        match call {
+            Call::Null => Bytes::new(),
+            Call::GetPort { is_served } => encode(&u32::from(if is_served { self.port } else { 0 })),
+            Call::Mount { path } => self.mount(client, credentials, &path).await,
+            Call::ListMounts => mount::empty_list(),
+            Call::ListExports => self.list_exports(client).await,
+            Call::Nfs { handle, procedure } => {
+                let absent_attributes = procedure.attributes_in_failure();
+                let key = (!procedure.is_idempotent()).then(|| duplicates::key(client, xid, &credentials, &encoded_call));
+                let execute = Box::pin(self.execute_nfs(client, credentials, &handle, procedure));
+                let result = match key {
+                    Some(key) => self.duplicates.execute_once(key, execute).await,
+                    None => execute.await,
+                };
+                result.unwrap_or_else(|status| status.encode_failure(absent_attributes))
+            }
+        }
+    }
+
+    async fn execute_nfs(
+        &self,
+        client: IpAddr,
+        credentials: Credentials,
+        handle: &[u8],
+        procedure: Procedure,
+    ) -> Result<Bytes> {
+        let (export_id, node) = self.handles.decode(handle)?;
+        let export = self.find_export(export_id).await?;
+        if !export.admits(client) {
+            return Err(Status(nfsstat3::NFS3ERR_ACCES));
+        }
+        let context = Context { server: self, export_id, access: self.gateway.access(&export, credentials).await? };
+        match context.execute(node, procedure).await {
+            // Programs should wait out an outage, as they do when a server is down.
+            Err(Status(nfsstat3::NFS3ERR_IO)) if !self.gateway.is_available().await => Err(Status::RETRY),
+            result => result,
+        }
+    }
+
+    async fn find_export(&self, id: u64) -> Result<Export> {
+        let name = self.export_names.lock().get(&id).cloned();
+        let export = match name {
+            Some(name) => self.gateway.export(name).await?.filter(|export| export.id == id),
+            None => self.gateway.exports().await?.into_iter().find(|export| export.id == id),
+        };
+        let export = export.ok_or(Status::STALE)?;
+        self.export_names.lock().get_or_insert_with(id, || export.name.clone());
+        Ok(export)
+    }
+
+    /// Returns the exports that a client may mount.
+    async fn exports_for(&self, client: IpAddr) -> Result<Vec<Export>> {
+        Ok(self.gateway.exports().await?.into_iter().filter(|export| export.admits(client)).collect())
+    }
+}

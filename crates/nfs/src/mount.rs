@@ -1,0 +1,72 @@
+//! The MOUNT protocol (RFC 1813, appendix I).
+
+use std::net::IpAddr;
+
+use bytes::Bytes;
+use nfs3_types::mount::{MNTPATHLEN, dirpath, export_node, fhandle3, mountres3, mountres3_ok, mountstat3, name};
+use nfs3_types::nfs3::nfsstat3;
+use nfs3_types::rpc::auth_flavor;
+use nfs3_types::xdr_codec::{List, Opaque};
+use types::{Credentials, Export, FileKind};
+
+use crate::Server;
+use crate::convert::{Result, Status};
+use crate::rpc::encode;
+
+impl Server {
+    /// `MNT`: returns the handle of an export, or of a directory inside one.
+    pub(crate) async fn mount(&self, client: IpAddr, credentials: Credentials, path: &[u8]) -> Bytes {
+        encode(&match Box::pin(self.resolve(client, credentials, path)).await {
+            Ok(handle) => mountres3::Ok(mountres3_ok {
+                fhandle: fhandle3(handle.into()),
+                auth_flavors: vec![auth_flavor::AUTH_UNIX as u32],
+            }),
+            Err(Status(status)) => {
+                tracing::debug!(%client, path = %path.escape_ascii(), %status, "refused to mount");
+                mountres3::Err(match status {
+                    nfsstat3::NFS3ERR_ACCES => mountstat3::MNT3ERR_ACCES,
+                    nfsstat3::NFS3ERR_NOENT | nfsstat3::NFS3ERR_STALE => mountstat3::MNT3ERR_NOENT,
+                    nfsstat3::NFS3ERR_NOTDIR => mountstat3::MNT3ERR_NOTDIR,
+                    nfsstat3::NFS3ERR_INVAL => mountstat3::MNT3ERR_INVAL,
+                    nfsstat3::NFS3ERR_NAMETOOLONG => mountstat3::MNT3ERR_NAMETOOLONG,
+                    _ => mountstat3::MNT3ERR_IO,
+                })
+            }
+        })
+    }
+
+    /// Resolves a path in the innermost export that admits the client.
+    async fn resolve(&self, client: IpAddr, credentials: Credentials, path: &[u8]) -> Result<Vec<u8>> {
+        if path.len() > MNTPATHLEN {
+            return Err(Status(nfsstat3::NFS3ERR_NAMETOOLONG));
+        }
+        let (exports, names) = (self.exports_for(client).await?, components(path));
+        let containing = exports.iter().filter_map(|export| {
+            Some((export, names.strip_prefix(components(export.path.as_bytes()).as_slice())?.join(&b'/')))
+        });
+        let (export, rest) = containing.min_by_key(|(_, rest)| rest.len()).ok_or(Status(nfsstat3::NFS3ERR_ACCES))?;
+        let stat = self.gateway.access(export, credentials).await?.resolve(&rest).await?;
+        if stat.attributes.kind != FileKind::Directory {
+            return Err(Status(nfsstat3::NFS3ERR_NOTDIR));
+        }
+        Ok(self.handles.encode(export.id, stat.node))
+    }
+
+    /// `EXPORT`: lists the exports that the client may mount. The protocol has no way to report an error.
+    pub(crate) async fn list_exports(&self, client: IpAddr) -> Bytes {
+        let text = |text: String| Opaque::owned(text.into_bytes());
+        let describe = |export: Export| export_node {
+            ex_groups: List(export.clients.iter().map(|network| name(text(network.to_string()))).collect()),
+            ex_dir: dirpath(text(export.path)),
+        };
+        encode(&List(self.exports_for(client).await.unwrap_or_default().into_iter().map(describe).collect()))
+    }
+}
+
+pub fn empty_list() -> Bytes {
+    encode(&List::<u32>::default())
+}
+
+fn components(path: &[u8]) -> Vec<Vec<u8>> {
+    path.split(|byte| *byte == b'/').filter(|name| !name.is_empty()).map(<[u8]>::to_vec).collect()
+}

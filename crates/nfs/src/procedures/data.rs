@@ -1,0 +1,40 @@
+//! The contents of files and symbolic links.
+
+use nfs3_types::nfs3::{COMMIT3resok, READ3resok, READLINK3resok, WRITE3resok, stable_how, writeverf3};
+use vfs::Node;
+
+use super::{Context, file_wcc};
+use crate::convert::Result;
+
+impl Context<'_> {
+    pub(super) async fn read_link(&self, node: Node) -> Result<READLINK3resok<'static>> {
+        let symlink_attributes = self.post_op(&self.access.stat(node).await?);
+        Ok(READLINK3resok { symlink_attributes, data: self.access.vfs().read_link(node).await?.to_vec().into() })
+    }
+
+    pub(super) async fn read(&self, node: Node, offset: u64, count: u32) -> Result<READ3resok<'static>> {
+        let (stat, data) = self.access.read(node, offset, count).await?;
+        let length = data.len() as u32;
+        let eof = length < count || offset.saturating_add(length.into()) >= stat.attributes.size;
+        Ok(READ3resok { file_attributes: self.post_op(&stat), count: length, eof, data: data.into() })
+    }
+
+    pub(super) async fn write(&self, node: Node, offset: u64, stable: stable_how, data: &[u8]) -> Result<WRITE3resok> {
+        let is_stable = stable != stable_how::UNSTABLE;
+        let (before, verifier) = self.access.write(node, offset, data, is_stable).await?;
+        // Usually the attributes that were just cached, with the buffered writes applied.
+        let after = self.access.vfs().stat(node).await.map(|stat| self.post_op(&stat)).unwrap_or_default();
+        Ok(WRITE3resok {
+            file_wcc: file_wcc(&before, after),
+            count: data.len() as u32,
+            committed: if is_stable { stable_how::FILE_SYNC } else { stable_how::UNSTABLE },
+            verf: writeverf3(verifier.to_be_bytes()),
+        })
+    }
+
+    pub(super) async fn commit(&self, node: Node) -> Result<COMMIT3resok> {
+        let before = self.access.stat(node).await?;
+        let verf = writeverf3(self.access.commit(&before).await?.to_be_bytes());
+        Ok(COMMIT3resok { file_wcc: file_wcc(&before, self.fetch_post_op(node).await), verf })
+    }
+}

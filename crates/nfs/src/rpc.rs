@@ -1,0 +1,117 @@
+//! The envelope of ONC RPC calls and replies (RFC 5531).
+
+use bytes::{Buf as _, Bytes};
+use nfs3_types::rpc::{
+    RPC_VERSION_2, accept_stat_data, accepted_reply, auth_flavor, auth_stat, msg_body, msg_type, opaque_auth,
+    rejected_reply, reply_body, rpc_msg,
+};
+use nfs3_types::xdr_codec::{Pack, Unpack};
+use types::Credentials;
+
+use crate::call::Call;
+
+/// The limits of `opaque_auth` and `authsys_parms`.
+const AUTH_BYTES_MAX: usize = 400;
+const GROUPS_MAX: u32 = 16;
+
+/// A decoded call.
+#[derive(Debug)]
+pub struct Request {
+    pub xid: u32,
+    pub credentials: Credentials,
+    pub call: Call,
+    /// The program, procedure, credentials and arguments as they were received.
+    pub encoded_call: Bytes,
+}
+
+/// Why a call is not executed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Rejection {
+    RpcVersion,
+    Credentials,
+    Program,
+    /// With the supported version.
+    ProgramVersion(u32),
+    Procedure,
+    Garbage,
+}
+
+/// Decodes a record, or returns the reply that rejects it. `None` means that the record is not even a call.
+pub fn decode(record: Bytes) -> Option<Result<Request, Bytes>> {
+    let mut input = Decoder(record);
+    let xid = input.fixed().ok()?;
+    input.fixed::<msg_type>().ok().filter(|kind| *kind == msg_type::CALL)?;
+    Some(decode_call(xid, input).map_err(|rejection| rejection.reply(xid)))
+}
+
+fn decode_call(xid: u32, mut input: Decoder) -> Result<Request, Rejection> {
+    if input.fixed::<u32>()? != RPC_VERSION_2 {
+        return Err(Rejection::RpcVersion);
+    }
+    let encoded_call = input.0.clone();
+    let (program, version, procedure) = (input.fixed()?, input.fixed()?, input.fixed()?);
+    let credentials = decode_authentication(&mut input).map_err(|_| Rejection::Credentials)?;
+    Ok(Request { xid, credentials, call: Call::decode(program, version, procedure, &mut input)?, encoded_call })
+}
+
+/// Decodes the credentials and skips the verifier. A call without credentials is anonymous.
+fn decode_authentication(input: &mut Decoder) -> Result<Credentials, Rejection> {
+    let (flavor, mut body) = (input.fixed::<auth_flavor>()?, Decoder(input.opaque()?));
+    let (_, verifier) = (input.fixed::<u32>()?, input.opaque()?);
+    match flavor {
+        _ if body.0.len().max(verifier.len()) > AUTH_BYTES_MAX => Err(Rejection::Credentials),
+        auth_flavor::AUTH_NULL => Ok(Credentials::NOBODY),
+        auth_flavor::AUTH_UNIX => {
+            let (_stamp, _machine_name) = (body.fixed::<u32>()?, body.opaque()?);
+            let (uid, gid, count) = (body.fixed()?, body.fixed()?, body.fixed::<u32>()?);
+            if count > GROUPS_MAX {
+                return Err(Rejection::Credentials);
+            }
+            Ok(Credentials { uid, gid, groups: (0..count).map(|_| body.fixed()).collect::<Result<_, _>>()? })
+        }
+        auth_flavor::AUTH_SHORT | auth_flavor::AUTH_DES => Err(Rejection::Credentials),
+    }
+}
+
+impl Rejection {
+    fn reply(self, xid: u32) -> Bytes {
+        let denied = |reason| encode(&rpc_msg { xid, body: msg_body::REPLY(reply_body::MSG_DENIED(reason)) });
+        match self {
+            Self::RpcVersion => denied(rejected_reply::rpc_mismatch(RPC_VERSION_2, RPC_VERSION_2)),
+            Self::Credentials => denied(rejected_reply::auth_error(auth_stat::AUTH_BADCRED)),
+            Self::Program => accepted(xid, accept_stat_data::PROG_UNAVAIL),
+            Self::ProgramVersion(only) => accepted(xid, accept_stat_data::PROG_MISMATCH { low: only, high: only }),
+            Self::Procedure => accepted(xid, accept_stat_data::PROC_UNAVAIL),
+            Self::Garbage => accepted(xid, accept_stat_data::GARBAGE_ARGS),
+        }
+    }
+}
+
+/// Encodes the header of a reply. After `SUCCESS`, the results follow.
+pub fn accepted(xid: u32, reply_data: accept_stat_data) -> Bytes {
+    let reply = accepted_reply { verf: opaque_auth::default(), reply_data };
+    encode(&rpc_msg { xid, body: msg_body::REPLY(reply_body::MSG_ACCEPTED(reply)) })
+}
+
+pub fn encode(value: &impl Pack) -> Bytes {
+    let mut bytes = Vec::with_capacity(value.packed_size());
+    value.pack(&mut bytes).expect("a Vec accepts all writes, and no reply approaches 4 GiB");
+    bytes.into()
+}
+
+/// Reads XDR (RFC 4506). `nfs3_types` allocates whatever length the input claims, so it decodes only types without one.
+pub struct Decoder(Bytes);
+
+impl Decoder {
+    /// Reads a value that contains no variable-length data.
+    pub fn fixed<T: Unpack>(&mut self) -> Result<T, Rejection> {
+        T::unpack(&mut (&mut self.0).reader()).map(|(value, _)| value).map_err(|_| Rejection::Garbage)
+    }
+
+    /// Reads variable-length data or a string, without copying.
+    pub fn opaque(&mut self) -> Result<Bytes, Rejection> {
+        let length = self.fixed::<u32>()? as usize;
+        let padded = length.checked_next_multiple_of(4).filter(|padded| *padded <= self.0.len());
+        Ok(self.0.split_to(padded.ok_or(Rejection::Garbage)?).slice(..length))
+    }
+}

@@ -1,0 +1,68 @@
+//! Starts and stops the file gateway and the NFS server.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use cluster::ReplicatedState;
+use gateway::Gateway;
+use runtime::{OnError, Tasks};
+use tokio::net::TcpListener;
+use wire::Endpoint;
+
+use crate::NodeError;
+use crate::daemon::{Daemon, Member, Platform};
+
+/// For each of the two steps of [`stop`].
+const STOP_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// Creates the gateway. Its tasks form a separate root group, which shutdown does not wait for: without a quorum they would
+/// keep retrying, although no client has been promised their result.
+pub fn new_gateway(daemon: &Daemon, state: ReplicatedState) -> Gateway {
+    let Platform { clock, seed, .. } = daemon.platform.clone();
+    let endpoints = vec![Endpoint::Unix(daemon.config.admin.socket.clone())];
+    Gateway::new(state, client::Options { clock, seed, ..client::Options::new(endpoints, Tasks::new("gateway")) })
+}
+
+/// Binds the NFS port, if one is configured, and serves it once the node is a member.
+///
+/// # Errors
+/// The port cannot be bound.
+pub async fn start(daemon: &Arc<Daemon>) -> Result<(), NodeError> {
+    let listener = match &daemon.config.nfs {
+        Some(nfs) => Some((runtime::net::listen(nfs.listen).await?, nfs.listen.port())),
+        None => None,
+    };
+    let (tasks, daemon) = (&daemon.platform.tasks, Arc::clone(daemon));
+    let shutdown = tasks.shutdown();
+    let supervising = async move { shutdown.unless_cancelled(supervise(&daemon, listener)).await.unwrap_or(Ok(())) };
+    tasks.spawn("gateway", OnError::Exit, supervising);
+    Ok(())
+}
+
+/// Starts the NFS server, and reports a panic in the gateway's tasks.
+async fn supervise(daemon: &Daemon, listener: Option<(TcpListener, u16)>) -> Result<(), NodeError> {
+    // The daemon owns the sender, so this cannot fail.
+    let _ = daemon.serving.subscribe().wait_for(|is_serving| *is_serving).await.map(drop);
+    let Ok(member) = daemon.member() else { return Ok(()) };
+    if let Some((listener, port)) = listener {
+        let Platform { clock, metrics, .. } = &member.platform;
+        let secret = format!("{} {}", member.identity.cluster, member.gear_seed);
+        let server = nfs::Server::new(Arc::clone(&member.gateway), port, secret.as_bytes(), clock.clone(), metrics);
+        member.nfs.spawn("listener", OnError::Exit, nfs::serve(server, listener, member.nfs.clone()));
+    }
+    let tasks = member.gateway.tasks();
+    tasks.shutdown().cancelled().await;
+    tasks.failure().map_or(Ok(()), |failure| Err(failure.into()))
+}
+
+/// Answers the NFS calls in progress, and commits buffered writes. Failures are harmless, since clients then repeat both.
+pub async fn stop(member: &Member) {
+    if let Err(stuck) = member.nfs.close(STOP_TIMEOUT).await {
+        tracing::warn!(%stuck, "aborting NFS calls");
+    }
+    let result = member.platform.clock.timeout(STOP_TIMEOUT, Box::pin(member.gateway.shutdown())).await;
+    if !matches!(result, Ok(Ok(()))) {
+        tracing::warn!(?result, "cannot close the gateway's session");
+    }
+    member.gateway.tasks().shutdown().cancel();
+}

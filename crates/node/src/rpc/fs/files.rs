@@ -1,0 +1,218 @@
+//! The `Files` service: plain file access by path, through the gateway.
+
+use bytes::Bytes;
+use cluster::ClusterError;
+use futures::{StreamExt as _, TryStreamExt as _, stream};
+use gateway::Access;
+use runtime::OnError;
+use rustix::io::Errno;
+use tokio::sync::mpsc;
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::{Request, Response, Status, Streaming};
+use types::{AttributeChanges, ErrorKind, FileKind, Permissions, Removal};
+use vfs::{Creator, NewFile, Node, Stat};
+use wire::v1::files_server::Files;
+use wire::{Failure, InvalidMessage, v1};
+
+use super::admission::admit;
+use crate::rpc::service;
+
+const CHUNK_BYTES: u64 = 1 << 20;
+const PAGE_ENTRIES: u32 = 1024;
+
+type Responses<T> = ReceiverStream<Result<T, Status>>;
+
+service!(FilesService);
+
+impl FilesService {
+    /// Checks that the caller may use the export that it names.
+    async fn access<T>(&self, request: Request<T>) -> Result<(Access, T), Status> {
+        let member = self.daemon.member()?;
+        member.require_formed().await?;
+        // Permissions are checked on the local state, so it must be current.
+        member.state.read_leased(|_| Ok::<_, ClusterError>(())).await?;
+        let admission = admit(member, &request).await?;
+        let access = match admission.export.zip(admission.subject) {
+            Some((export, subject)) => member.gateway.access(&export, subject.credentials).await,
+            None => member.gateway.unrestricted_access().await,
+        };
+        Ok((access.map_err(|error| status("/", error))?, request.into_inner()))
+    }
+
+    /// Runs a handler in a task, because gateway operations must not be cancelled along with their request.
+    fn stream<T, F>(&self, path: String, handler: impl FnOnce(Sink<T>) -> F) -> Result<Responses<T>, Status>
+    where
+        T: Send + 'static,
+        F: Future<Output = Result<(), Error>> + Send + 'static,
+    {
+        let (sender, receiver) = mpsc::channel(1);
+        let handling = Box::pin(handler(Sink(sender.clone())));
+        self.daemon.member()?.gateway.tasks().spawn("files", OnError::Log, async move {
+            let status = match handling.await {
+                Ok(()) => return,
+                Err(Error::File(error)) => status(&path, error),
+                Err(Error::Stream(status)) => status,
+            };
+            // The client may have gone.
+            let _ = sender.send(Err(status)).await;
+        });
+        Ok(ReceiverStream::new(receiver))
+    }
+
+    async fn unary<T: Send + 'static>(
+        &self,
+        path: String,
+        handler: impl Future<Output = Result<T, Error>> + Send + 'static,
+    ) -> Result<Response<T>, Status> {
+        let mut responses = self.stream(path, |sink| async move { sink.send(handler.await?).await })?;
+        responses.next().await.unwrap_or_else(|| Err(Status::internal("the handler failed"))).map(Response::new)
+    }
+}
+
+#[tonic::async_trait]
+impl Files for FilesService {
+    type ListStream = Responses<v1::FileEntry>;
+    type ReadStream = Responses<v1::ReadFileResponse>;
+
+    async fn stat(&self, request: Request<v1::StatFileRequest>) -> Result<Response<v1::Attributes>, Status> {
+        let (access, v1::StatFileRequest { path }) = self.access(request).await?;
+        self.unary(path.clone(), async move { Ok(access.resolve(path.as_bytes()).await?.attributes.into()) }).await
+    }
+
+    async fn list(&self, request: Request<v1::ListFilesRequest>) -> Result<Response<Self::ListStream>, Status> {
+        let (access, v1::ListFilesRequest { path }) = self.access(request).await?;
+        self.stream(path.clone(), |sink| list(access, path, sink)).map(Response::new)
+    }
+
+    async fn read(&self, request: Request<v1::ReadFileRequest>) -> Result<Response<Self::ReadStream>, Status> {
+        let (access, request) = self.access(request).await?;
+        self.stream(request.path.clone(), |sink| read(access, request, sink)).map(Response::new)
+    }
+
+    async fn write(&self, request: Request<Streaming<v1::WriteFileRequest>>) -> Result<Response<v1::Attributes>, Status> {
+        let (access, mut rest) = self.access(request).await?;
+        let first = rest.message().await?.ok_or(InvalidMessage::Missing { field: "path" })?;
+        self.unary(first.path.clone(), Box::pin(write(access, first, rest))).await
+    }
+
+    async fn make_directory(&self, request: Request<v1::MakeDirectoryRequest>) -> Result<Response<v1::Attributes>, Status> {
+        let (access, v1::MakeDirectoryRequest { path, mode }) = self.access(request).await?;
+        self.unary(path.clone(), async move {
+            let (parent, name) = resolve_parent(&access, &path).await?;
+            let new = new_file(&access, FileKind::Directory, mode.unwrap_or(0o755));
+            Ok(access.create(parent, name, new).await?.attributes.into())
+        })
+        .await
+    }
+
+    async fn remove(&self, request: Request<v1::RemoveFileRequest>) -> Result<Response<v1::RemoveFileResponse>, Status> {
+        let (access, v1::RemoveFileRequest { path }) = self.access(request).await?;
+        self.unary(path.clone(), async move {
+            let (parent, name) = resolve_parent(&access, &path).await?;
+            let expect = match access.lookup(parent, name.clone()).await?.attributes.kind {
+                FileKind::Directory => Removal::Directory,
+                _ => Removal::NotDirectory,
+            };
+            access.remove(parent, name, expect).await?;
+            Ok(v1::RemoveFileResponse {})
+        })
+        .await
+    }
+}
+
+async fn list(access: Access, path: String, sink: Sink<v1::FileEntry>) -> Result<(), Error> {
+    let directory = access.open_directory(access.resolve(path.as_bytes()).await?.node).await?;
+    let may_search = access.permissions(&directory).await?.contains(Permissions::EXECUTE);
+    let mut after = None;
+    loop {
+        let (page, has_more) = access.list(&directory, after.as_ref(), PAGE_ENTRIES).await?;
+        for entry in page {
+            let name = String::from_utf8_lossy(entry.name.as_bytes()).into_owned();
+            sink.send(v1::FileEntry { name, attributes: may_search.then(|| entry.attributes.into()) }).await?;
+            after = Some(entry.name);
+        }
+        if !has_more {
+            return Ok(());
+        }
+    }
+}
+
+async fn read(access: Access, request: v1::ReadFileRequest, sink: Sink<v1::ReadFileResponse>) -> Result<(), Error> {
+    let node = access.resolve(request.path.as_bytes()).await?.node;
+    let (mut offset, end) = (request.offset, request.offset.saturating_add(request.length.unwrap_or(u64::MAX)));
+    loop {
+        let (_, data) = access.read(node, offset, (end - offset).min(CHUNK_BYTES) as u32).await?;
+        if data.is_empty() {
+            return Ok(());
+        }
+        offset += data.len() as u64;
+        sink.send(v1::ReadFileResponse { data: data.into() }).await?;
+    }
+}
+
+async fn write(
+    access: Access,
+    first: v1::WriteFileRequest,
+    rest: Streaming<v1::WriteFileRequest>,
+) -> Result<v1::Attributes, Error> {
+    let (parent, name) = resolve_parent(&access, &first.path).await?;
+    let new = new_file(&access, FileKind::File, first.mode.unwrap_or(0o644));
+    let Stat { node, attributes, .. } = match access.create(parent, name.clone(), new).await {
+        Err(vfs::Error(Errno::EXIST)) => access.lookup(parent, name).await?,
+        result => result?,
+    };
+    if first.offset.is_none() && attributes.size > 0 {
+        access.set_attributes(node, AttributeChanges { size: Some(0), ..AttributeChanges::default() }).await?;
+    }
+    let chunks = stream::iter([Ok(first.data)]).chain(rest.map_ok(|message| message.data).map_err(Error::Stream));
+    access.write_all(node, first.offset.unwrap_or(0), chunks.boxed()).await?;
+    Ok(access.vfs().revalidate(node).await?.attributes.into())
+}
+
+async fn resolve_parent(access: &Access, path: &str) -> vfs::Result<(Node, Bytes)> {
+    let path = path.trim_end_matches('/');
+    let (directory, name) = path.rsplit_once('/').unwrap_or(("", path));
+    Ok((access.resolve(directory.as_bytes()).await?.node, Bytes::copy_from_slice(name.as_bytes())))
+}
+
+fn new_file(access: &Access, kind: FileKind, mode: u32) -> NewFile {
+    let caller = access.credentials();
+    NewFile::new(kind, mode & 0o7777, Creator { uid: caller.uid, gid: caller.gid })
+}
+
+/// The responses to one request.
+struct Sink<T>(mpsc::Sender<Result<T, Status>>);
+
+impl<T> Sink<T> {
+    async fn send(&self, response: T) -> Result<(), Error> {
+        self.0.send(Ok(response)).await.map_err(|_| Error::Stream(Status::cancelled("the client has gone")))
+    }
+}
+
+enum Error {
+    File(vfs::Error),
+    Stream(Status),
+}
+
+impl From<vfs::Error> for Error {
+    fn from(error: vfs::Error) -> Self {
+        Self::File(error)
+    }
+}
+
+fn status(path: &str, vfs::Error(errno): vfs::Error) -> Status {
+    let kind = match errno {
+        Errno::NOENT | Errno::STALE => ErrorKind::NotFound,
+        Errno::EXIST => ErrorKind::AlreadyExists,
+        Errno::ACCESS | Errno::PERM | Errno::ROFS => ErrorKind::Denied,
+        Errno::NOTEMPTY | Errno::BUSY => ErrorKind::Conflict,
+        Errno::NOSPC => ErrorKind::NoSpace,
+        Errno::DQUOT => ErrorKind::OverQuota,
+        Errno::AGAIN | Errno::NOTCONN => ErrorKind::Unavailable,
+        Errno::IO => ErrorKind::Internal,
+        _ => ErrorKind::InvalidRequest,
+    };
+    let path: String = path.chars().take(1024).collect();
+    let failure = Failure::new(kind, "file_error", format!("{path:?}: {errno}"));
+    Failure { errno: types::Errno::from_number(errno.raw_os_error()), ..failure }.into()
+}

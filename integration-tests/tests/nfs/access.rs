@@ -1,0 +1,94 @@
+//! Exports, squashing, permissions and snapshots.
+
+use nfs3_types::nfs3::nfsstat3::{
+    NFS3ERR_ACCES, NFS3ERR_BADHANDLE, NFS3ERR_EXIST, NFS3ERR_NOENT, NFS3ERR_PERM, NFS3ERR_ROFS, NFS3ERR_STALE, NFS3ERR_XDEV,
+};
+use nfs3_types::nfs3::stable_how::{FILE_SYNC, UNSTABLE};
+use nfs3_types::nfs3::{ACCESS3_EXTEND, ACCESS3_MODIFY, ACCESS3_READ, nfs_fh3};
+
+use super::Fixture;
+use super::client::mode;
+
+#[test]
+fn clients_are_confined_to_their_exports_and_permissions() {
+    let fixture = Fixture::new(1);
+    assert_eq!(fixture.client(1, 0).mount("/").unwrap_err(), "MNT3ERR_ACCES", "closed until an export exists");
+    let (home, other) = (fixture.export("home"), fixture.export("other"));
+    handles_stay_inside(&fixture, &home, &other);
+    let secret = modes_are_enforced(&fixture, &home);
+    snapshots_are_read_only(&fixture, &home, &secret);
+    export_changes_apply_at_once(&fixture, &home, &secret);
+}
+
+fn handles_stay_inside(fixture: &Fixture, home: &nfs_fh3, other: &nfs_fh3) {
+    let root = fixture.client(1, 0);
+    for path in ["/", "/homer", "/../home"] {
+        assert_eq!(root.mount(path).unwrap_err(), "MNT3ERR_ACCES");
+    }
+    assert_eq!(root.mount("/home/../other").unwrap_err(), "MNT3ERR_NOENT");
+    assert_eq!(root.lookup(home, "../..").as_ref(), Ok(home));
+    let outside = root.create(other, "outside", 0o666).unwrap();
+    assert_eq!(root.link(&outside, home, "inside"), Err(NFS3ERR_XDEV));
+    assert_eq!(root.rename((other, "outside"), (home, "inside")), Err(NFS3ERR_XDEV));
+    for split in (8..home.data.len()).step_by(8) {
+        let forged = nfs_fh3 { data: [&home.data[..split], &outside.data[split..]].concat().into() };
+        assert_eq!(root.read(&forged), Err(NFS3ERR_STALE));
+    }
+    assert_eq!(root.read(&nfs_fh3::default()), Err(NFS3ERR_BADHANDLE));
+
+    let directory = root.mkdir(home, "leaving").unwrap();
+    let file = root.create(&directory, "file", 0o666).unwrap();
+    assert_eq!(root.mount("/home/leaving/").as_ref(), Ok(&directory));
+    fixture.holdfast("fs mv /home/leaving /left");
+    assert_eq!((root.read(&file), root.write(&file, 0, b"x", UNSTABLE)), (Err(NFS3ERR_STALE), Err(NFS3ERR_STALE)));
+    assert_eq!((root.lookup(&directory, ".."), root.remove(&directory, "file")), (Err(NFS3ERR_STALE), Err(NFS3ERR_STALE)));
+}
+
+/// Returns a file that only user 1000 may read.
+fn modes_are_enforced(fixture: &Fixture, home: &nfs_fh3) -> nfs_fh3 {
+    let (alice, bob) = (fixture.client(1, 1000), fixture.client(1, 1001));
+    let secret = alice.create(home, "secret", 0o400).unwrap();
+    // The owner may have opened the file before it became read-only.
+    alice.write(&secret, 0, b"monday", FILE_SYNC).unwrap();
+    assert_eq!((alice.stat(&secret).unwrap().uid, alice.access(&secret), bob.access(&secret)), (1000, ACCESS3_READ, 0));
+    assert_eq!((bob.read(&secret), bob.write(&secret, 0, b"x", UNSTABLE)), (Err(NFS3ERR_ACCES), Err(NFS3ERR_ACCES)));
+    assert_eq!(bob.set_attributes(&secret, mode(0o777)), Err(NFS3ERR_PERM));
+    alice.set_attributes(&secret, mode(0o600)).unwrap();
+    assert_eq!(alice.access(&secret), ACCESS3_READ | ACCESS3_MODIFY | ACCESS3_EXTEND);
+    assert_eq!(fixture.client(1, 0).read(&secret).unwrap(), b"monday");
+    secret
+}
+
+fn snapshots_are_read_only(fixture: &Fixture, home: &nfs_fh3, secret: &nfs_fh3) {
+    let alice = fixture.client(1, 1000);
+    fixture.holdfast("snapshot create monday");
+    alice.write(secret, 0, b"friday", FILE_SYNC).unwrap();
+    let old = alice.lookup(home, ".snapshot/monday/secret").unwrap();
+    assert_eq!(alice.read(&old).unwrap(), b"monday");
+    assert_ne!(alice.stat(&old).unwrap().fileid, alice.stat(secret).unwrap().fileid);
+    assert_eq!((alice.write(&old, 0, b"x", UNSTABLE), alice.access(&old)), (Err(NFS3ERR_ROFS), ACCESS3_READ));
+    assert_eq!(fixture.client(1, 1001).read(&old), Err(NFS3ERR_ACCES));
+    assert_eq!(alice.lookup(home, ".snapshot/monday/../other"), Err(NFS3ERR_NOENT));
+    assert_eq!(alice.mkdir(home, ".snapshot"), Err(NFS3ERR_EXIST));
+    let names = |directory| alice.read_directory(directory, 0).0.into_iter().map(|(name, _)| name).collect::<Vec<_>>();
+    let snapshots = alice.lookup(home, ".snapshot").unwrap();
+    assert_eq!(names(home), [".", "..", "secret"]);
+    assert_eq!(names(&snapshots), [".", "..", "monday"]);
+    fixture.holdfast("snapshot delete monday");
+    assert_eq!(alice.read(&old), Err(NFS3ERR_STALE));
+}
+
+fn export_changes_apply_at_once(fixture: &Fixture, home: &nfs_fh3, secret: &nfs_fh3) {
+    let (root, alice) = (fixture.client(1, 0), fixture.client(1, 1000));
+    fixture.holdfast("export update home --root-squash");
+    assert_eq!(root.read(secret), Err(NFS3ERR_ACCES));
+    assert_eq!(root.stat(&root.create(home, "squashed", 0o644).unwrap()).unwrap().uid, 65_534);
+    fixture.holdfast("export update home --read-only");
+    assert_eq!((alice.write(secret, 0, b"x", UNSTABLE), alice.remove(home, "secret")), (Err(NFS3ERR_ROFS), Err(NFS3ERR_ROFS)));
+    assert_eq!(alice.read(secret).unwrap(), b"friday");
+    fixture.holdfast("export update home --clients 192.0.2.0/24");
+    assert_eq!((alice.read(secret), alice.mount("/home")), (Err(NFS3ERR_ACCES), Err("MNT3ERR_ACCES".to_owned())));
+    fixture.holdfast("export delete home");
+    fixture.holdfast("export create home /home --clients 127.0.0.1/32");
+    assert_eq!(alice.read(secret), Err(NFS3ERR_STALE), "a new export does not revive old handles");
+}

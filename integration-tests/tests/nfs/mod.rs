@@ -1,0 +1,56 @@
+//! The NFS server, through a protocol-level client and libnfs. `scripts/conformance --nfs` uses the Linux client.
+
+mod access;
+mod client;
+mod nodes;
+mod protocol;
+
+use std::net::TcpStream;
+use std::time::Duration;
+
+use nfs3_types::nfs3::nfs_fh3;
+use testkit::cluster::{Cluster, free_ports, wait_for};
+
+use self::client::{Client, mode};
+
+struct Fixture {
+    cluster: Cluster,
+    ports: Vec<u16>,
+}
+
+impl Fixture {
+    fn new(nodes: usize) -> Self {
+        let ports = free_ports(nodes).unwrap();
+        let cluster = Cluster::start_prepared(nodes, |node| {
+            node.configure(&format!("[nfs]\nlisten = \"127.0.0.1:{}\"\n", ports[node.number() - 1])).unwrap();
+        });
+        let cluster = cluster.unwrap();
+        cluster.form().unwrap();
+        Self { cluster, ports }
+    }
+
+    fn client(&self, node: usize, uid: u32) -> Client {
+        Client::connect(self.ports[node - 1], uid)
+    }
+
+    /// Connects as root to a node that may not be listening yet.
+    fn client_after_start(&self, node: usize) -> Client {
+        wait_for("the NFS port", Duration::from_secs(60), || TcpStream::connect(("127.0.0.1", self.ports[node - 1]))).unwrap();
+        self.client(node, 0)
+    }
+
+    #[track_caller]
+    fn holdfast(&self, command: &str) -> String {
+        String::from_utf8(self.cluster.cli(1).ok(&command.split(' ').collect::<Vec<_>>()).unwrap()).unwrap()
+    }
+
+    /// Exports a new, world-writable `/NAME` without root squashing, and returns its handle.
+    fn export(&self, name: &str) -> nfs_fh3 {
+        self.holdfast(&format!("fs mkdir /{name}"));
+        self.holdfast(&format!("export create {name} /{name} --clients 127.0.0.0/8 --no-root-squash"));
+        let root = self.client(1, 0);
+        let handle = root.mount(&format!("/{name}")).unwrap();
+        root.set_attributes(&handle, mode(0o777)).unwrap();
+        handle
+    }
+}
