@@ -13,6 +13,7 @@ const PUBLIC: &[&str] = &[
     "backups",
     "blocks",
     "cluster",
+    "exports",
     "files",
     "namespace",
     "policies",
@@ -20,6 +21,7 @@ const PUBLIC: &[&str] = &[
     "schedules",
     "sites",
     "snapshots",
+    "users",
 ];
 const PEER: &[&str] = &["enrolment", "keys", "liveness", "raft", "replicas", "work"];
 

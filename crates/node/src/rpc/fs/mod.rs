@@ -1,8 +1,11 @@
 //! Services for file system clients: metadata and block data.
 
+pub mod admission;
 pub mod blocks;
+mod files;
 mod namespace;
 mod reads;
 
 pub use self::blocks::BlocksService;
+pub use self::files::FilesService;
 pub use self::namespace::NamespaceService;
