@@ -3,16 +3,16 @@
 use std::fs;
 use std::process::Command;
 
-use testkit::cluster::Cluster;
+use testkit::cluster::{Cluster, Programs};
 
 const ROOT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/..");
 
 /// Runs the example as an admin and as a client, then the calls that it does not show.
 const SCRIPT: &str = r#"
-import argparse, glob, hashlib, os, subprocess, sys
+import argparse, hashlib, os, subprocess, sys
 from pathlib import Path
 from grpc_tools import protoc
-root, address, cluster = sys.argv[1:]
+root, address, cluster, holdfast = sys.argv[1:]
 include = Path(protoc.__file__).parent / "_proto"
 protos = [f"{root}/proto/holdfast/v1/{name}.proto" for name in ("files", "types")]
 assert protoc.main(["protoc", f"-I{root}/proto", f"-I{include}", "--python_out=.", "--grpc_python_out=.", *protos]) == 0
@@ -39,7 +39,7 @@ assert "0644 0 2500000 outside" in run_example(socket, "data", "/outside")
 admin.MakeDirectory(pb.MakeDirectoryRequest(path="/home/public", mode=0o777))
 admin.Write(iter([pb.WriteFileRequest(path="/home/private", mode=0o600, data=b"secret")]))
 
-tls = {name: Path(*glob.glob(f"bot/*/{file}")) for name, file in dict(ca="authority.pem", cert="user.pem", key="user.key").items()}
+tls = {name: Path("bot/bot", file) for name, file in dict(ca="authority.pem", cert="user.pem", key="user.key").items()}
 options = [f"--{name}={value}" for name, value in dict(tls, cluster=cluster, credentials="1000:1000").items()]
 assert "0644 1000 2500000 copy" in run_example(address, "data", "public/copy", *options)
 client = files_pb2_grpc.FilesStub(example.connect(argparse.Namespace(address=address, cluster=cluster, **tls)))
@@ -58,6 +58,15 @@ assert (read("public/note"), client.Stat(pb.StatFileRequest(path="public/note"))
 client.Remove(pb.RemoveFileRequest(path="public/note"))
 fails("NOT_FOUND", lambda: read("public/note"))
 fails("FAILED_PRECONDITION", lambda: admin.Remove(pb.RemoveFileRequest(path="/home/public")))
+
+def revoked_midway():
+    yield pb.WriteFileRequest(path="public/late")
+    while "late" not in [entry.name for entry in admin.List(pb.ListFilesRequest(path="/home/public"))]:
+        pass
+    subprocess.run([holdfast, "--socket", "n1/admin.sock", "user", "revoke", "bot"], check=True)
+    yield pb.WriteFileRequest(data=b"too late")
+fails("PERMISSION_DENIED", lambda: client.Write(revoked_midway()))
+assert admin.Stat(pb.StatFileRequest(path="/home/public/late")).size == 0
 "#;
 
 #[test]
@@ -72,7 +81,8 @@ fn python_reads_and_writes_within_its_export() {
         cli.ok(&command.split(' ').collect::<Vec<_>>()).unwrap();
     }
     let output = cluster.path("bot");
-    cli.ok(&["user", "create", "bot", "--role", "client", "--export", "home", "--output", output.to_str().unwrap()]).unwrap();
+    cli.ok(&["user", "create", "bot", "--role", "client", "--export", "home", "--output", output.to_str().unwrap()])
+        .unwrap();
     let mut data = vec![0; 2_500_000];
     testkit::seed().fill(&mut data);
     fs::write(cluster.path("data"), &data).unwrap();
@@ -81,7 +91,7 @@ fn python_reads_and_writes_within_its_export() {
     let arguments = [ROOT, status["nodes"][0]["address"].as_str().unwrap(), status["cluster"].as_str().unwrap()];
     let mut command = Command::new(python);
     testkit::cloud::isolate(&mut command).args(["-B", "-c", SCRIPT]).args(arguments).current_dir(cluster.dir());
-    let output = command.output().unwrap();
+    let output = command.arg(Programs::find().unwrap().holdfast).output().unwrap();
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     assert!(cli.ok(&["fs", "cat", "/home/public/copy"]).unwrap() == data);
 }

@@ -112,7 +112,12 @@ impl Access {
     }
 
     /// Returns up to `limit` entries of a directory from [`Self::open_directory`], and whether more follow.
-    pub async fn list(&self, directory: &Stat, after: Option<&Name>, limit: u32) -> Result<(Vec<DirectoryEntry>, bool)> {
+    pub async fn list(
+        &self,
+        directory: &Stat,
+        after: Option<&Name>,
+        limit: u32,
+    ) -> Result<(Vec<DirectoryEntry>, bool)> {
         self.vfs().list(directory.node, after, limit).await
     }
 

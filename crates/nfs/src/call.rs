@@ -113,7 +113,8 @@ impl Procedure {
             P::NFSPROC3_READLINK => Self::ReadLink,
             P::NFSPROC3_READ => Self::Read { offset: input.fixed()?, count: TRANSFER_BYTES_MAX.min(input.fixed()?) },
             P::NFSPROC3_WRITE => {
-                let (offset, count, stable, data) = (input.fixed()?, input.fixed::<u32>()?, input.fixed()?, input.opaque()?);
+                let (offset, count, stable, data) =
+                    (input.fixed()?, input.fixed::<u32>()?, input.fixed()?, input.opaque()?);
                 if count as usize != data.len() {
                     return Err(Rejection::Garbage);
                 }

@@ -101,8 +101,19 @@ mod tests {
     fn another_node_recovers_the_position_from_either_neighbor() {
         let long = [b'z'; NAME_LENGTH_MAX];
         let names: [&[u8]; 13] = [
-            b"-", b"...", b".a", b"a", b"ab", b"abc", b"abcd", b"file-0099.txt", b"file-0100.txt", b"file-01\xff", b"zz",
-            &long, b"\xff",
+            b"-",
+            b"...",
+            b".a",
+            b"a",
+            b"ab",
+            b"abc",
+            b"abcd",
+            b"file-0099.txt",
+            b"file-0100.txt",
+            b"file-01\xff",
+            b"zz",
+            &long,
+            b"\xff",
         ];
         let names = names.map(|name| Name::new(name.to_vec()).unwrap());
         let (issuer, other) = (Cookies::new(b"secret"), Cookies::new(b"secret"));

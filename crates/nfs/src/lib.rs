@@ -92,7 +92,8 @@ impl Server {
             Call::ListExports => self.list_exports(client).await,
             Call::Nfs { handle, procedure } => {
                 let absent_attributes = procedure.attributes_in_failure();
-                let key = (!procedure.is_idempotent()).then(|| duplicates::key(client, xid, &credentials, &encoded_call));
+                let key =
+                    (!procedure.is_idempotent()).then(|| duplicates::key(client, xid, &credentials, &encoded_call));
                 let execute = Box::pin(self.execute_nfs(client, credentials, &handle, procedure));
                 let result = match key {
                     Some(key) => self.duplicates.execute_once(key, execute).await,

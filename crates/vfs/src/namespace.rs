@@ -3,7 +3,8 @@
 use bytes::Bytes;
 use rustix::io::Errno;
 use types::{
-    Acl, Attributes, Change, Content, Create, Device, FileKind, Lin, Name, NewInode, Removal, Rename, RenameMode, Timestamp,
+    Acl, Attributes, Change, Content, Create, Device, FileKind, Lin, Name, NewInode, Removal, Rename, RenameMode,
+    Timestamp,
 };
 
 use crate::node::SNAPSHOT_DIRECTORY;

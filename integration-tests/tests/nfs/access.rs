@@ -1,7 +1,8 @@
 //! Exports, squashing, permissions and snapshots.
 
 use nfs3_types::nfs3::nfsstat3::{
-    NFS3ERR_ACCES, NFS3ERR_BADHANDLE, NFS3ERR_EXIST, NFS3ERR_NOENT, NFS3ERR_PERM, NFS3ERR_ROFS, NFS3ERR_STALE, NFS3ERR_XDEV,
+    NFS3ERR_ACCES, NFS3ERR_BADHANDLE, NFS3ERR_EXIST, NFS3ERR_NOENT, NFS3ERR_PERM, NFS3ERR_ROFS, NFS3ERR_STALE,
+    NFS3ERR_XDEV,
 };
 use nfs3_types::nfs3::stable_how::{FILE_SYNC, UNSTABLE};
 use nfs3_types::nfs3::{ACCESS3_EXTEND, ACCESS3_MODIFY, ACCESS3_READ, nfs_fh3};
@@ -41,7 +42,10 @@ fn handles_stay_inside(fixture: &Fixture, home: &nfs_fh3, other: &nfs_fh3) {
     assert_eq!(root.mount("/home/leaving/").as_ref(), Ok(&directory));
     fixture.holdfast("fs mv /home/leaving /left");
     assert_eq!((root.read(&file), root.write(&file, 0, b"x", UNSTABLE)), (Err(NFS3ERR_STALE), Err(NFS3ERR_STALE)));
-    assert_eq!((root.lookup(&directory, ".."), root.remove(&directory, "file")), (Err(NFS3ERR_STALE), Err(NFS3ERR_STALE)));
+    assert_eq!(
+        (root.lookup(&directory, ".."), root.remove(&directory, "file")),
+        (Err(NFS3ERR_STALE), Err(NFS3ERR_STALE))
+    );
 }
 
 /// Returns a file that only user 1000 may read.
@@ -84,7 +88,10 @@ fn export_changes_apply_at_once(fixture: &Fixture, home: &nfs_fh3, secret: &nfs_
     assert_eq!(root.read(secret), Err(NFS3ERR_ACCES));
     assert_eq!(root.stat(&root.create(home, "squashed", 0o644).unwrap()).unwrap().uid, 65_534);
     fixture.holdfast("export update home --read-only");
-    assert_eq!((alice.write(secret, 0, b"x", UNSTABLE), alice.remove(home, "secret")), (Err(NFS3ERR_ROFS), Err(NFS3ERR_ROFS)));
+    assert_eq!(
+        (alice.write(secret, 0, b"x", UNSTABLE), alice.remove(home, "secret")),
+        (Err(NFS3ERR_ROFS), Err(NFS3ERR_ROFS))
+    );
     assert_eq!(alice.read(secret).unwrap(), b"friday");
     fixture.holdfast("export update home --clients 192.0.2.0/24");
     assert_eq!((alice.read(secret), alice.mount("/home")), (Err(NFS3ERR_ACCES), Err("MNT3ERR_ACCES".to_owned())));

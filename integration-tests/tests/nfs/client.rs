@@ -58,7 +58,9 @@ impl Client {
 
     pub fn call<R: Unpack>(&self, record: &[u8]) -> R {
         let (body, results) = self.exchange(record).unwrap();
-        assert!(matches!(&body, reply_body::MSG_ACCEPTED(reply) if matches!(reply.reply_data, accept_stat_data::SUCCESS)));
+        assert!(
+            matches!(&body, reply_body::MSG_ACCEPTED(reply) if matches!(reply.reply_data, accept_stat_data::SUCCESS))
+        );
         let (decoded, length) = R::unpack(&mut &results[..]).unwrap();
         assert_eq!(length, results.len(), "the reply has trailing bytes");
         decoded
@@ -70,7 +72,8 @@ impl Client {
     }
 
     pub fn mount(&self, path: &str) -> std::result::Result<nfs_fh3, String> {
-        match self.call(&self.record([mount::PROGRAM, mount::VERSION, 1], &dirpath(Opaque::borrowed(path.as_bytes())))) {
+        match self.call(&self.record([mount::PROGRAM, mount::VERSION, 1], &dirpath(Opaque::borrowed(path.as_bytes()))))
+        {
             mountres3::Ok(mounted) => Ok(nfs_fh3 { data: mounted.fhandle.0 }),
             mountres3::Err(status) => Err(status.to_string()),
         }

@@ -35,7 +35,8 @@ impl Fixture {
 
     /// Connects as root to a node that may not be listening yet.
     fn client_after_start(&self, node: usize) -> Client {
-        wait_for("the NFS port", Duration::from_secs(60), || TcpStream::connect(("127.0.0.1", self.ports[node - 1]))).unwrap();
+        wait_for("the NFS port", Duration::from_secs(60), || TcpStream::connect(("127.0.0.1", self.ports[node - 1])))
+            .unwrap();
         self.client(node, 0)
     }
 

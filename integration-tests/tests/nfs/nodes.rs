@@ -23,7 +23,8 @@ fn handles_cookies_and_data_are_valid_on_every_node() {
 
 fn close_to_open(fixture: &Fixture, home: &nfs_fh3) {
     let clients = [1, 2, 3].map(|node| fixture.client(node, 1000));
-    let exclusive = |node: usize, byte| clients[node].create_with(home, "shared", createhow3::EXCLUSIVE(createverf3([byte; 8])));
+    let exclusive =
+        |node: usize, byte| clients[node].create_with(home, "shared", createhow3::EXCLUSIVE(createverf3([byte; 8])));
     let file = exclusive(0, 0xf1).unwrap();
     assert_eq!((exclusive(1, 0xf1), exclusive(1, 2)), (Ok(file.clone()), Err(NFS3ERR_EXIST)));
     // Every node has the previous contents in its caches.

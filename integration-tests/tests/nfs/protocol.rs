@@ -51,7 +51,8 @@ fn write_back_error_is_reported(fixture: &Fixture, home: &nfs_fh3) {
 fn malformed_calls_are_rejected(fixture: &Fixture, home: &nfs_fh3) {
     let client = fixture.client(1, 0);
     let lookup = client.record([nfs3::PROGRAM, 3, NFS_PROGRAM::NFSPROC3_LOOKUP as u32], &entry(home, "name"));
-    let with_word = |index: usize, word: u32| [&lookup[..4 * index], &word.to_be_bytes(), &lookup[4 * index + 4..]].concat();
+    let with_word =
+        |index: usize, word: u32| [&lookup[..4 * index], &word.to_be_bytes(), &lookup[4 * index + 4..]].concat();
     for (record, expected) in [
         (with_word(2, 3), "RPC_MISMATCH"),
         (with_word(3, 100_021), "PROG_UNAVAIL"),

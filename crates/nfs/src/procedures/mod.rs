@@ -10,7 +10,9 @@ mod names;
 
 use bytes::Bytes;
 use gateway::Access;
-use nfs3_types::nfs3::{Nfs3Option, Nfs3Result, fattr3, nfs_fh3, nfsstat3, post_op_attr, specdata3, wcc_attr, wcc_data};
+use nfs3_types::nfs3::{
+    Nfs3Option, Nfs3Result, fattr3, nfs_fh3, nfsstat3, post_op_attr, specdata3, wcc_attr, wcc_data,
+};
 use nfs3_types::xdr_codec::{Pack, Void};
 use types::FileKind;
 use vfs::{Node, Stat};
@@ -42,14 +44,18 @@ impl Context<'_> {
             Procedure::MkDir { name, attributes } => {
                 reply(self.make(node, name, self.new_file(FileKind::Directory, &attributes))).await
             }
-            Procedure::Symlink { name, attributes, target } => reply(self.symlink(node, name, &attributes, target)).await,
+            Procedure::Symlink { name, attributes, target } => {
+                reply(self.symlink(node, name, &attributes, target)).await
+            }
             Procedure::MkNod { name, what } => reply(self.make_node(node, name, what)).await,
             Procedure::Remove { name, expect } => reply(self.remove(node, name, expect)).await,
             Procedure::Rename { name, to_directory, to_name } => {
                 reply(self.rename((node, name), (self.second_node(&to_directory)?, to_name))).await
             }
             Procedure::Link { directory, name } => reply(self.link(node, self.second_node(&directory)?, name)).await,
-            Procedure::ReadDir { cookie, count, is_plus: false } => reply(self.read_directory(node, cookie, count)).await,
+            Procedure::ReadDir { cookie, count, is_plus: false } => {
+                reply(self.read_directory(node, cookie, count)).await
+            }
             Procedure::ReadDir { cookie, count, .. } => reply(self.read_directory_plus(node, cookie, count)).await,
             Procedure::FsStat => reply(self.file_system_usage(node)).await,
             Procedure::FsInfo => reply(self.file_system_info(node)).await,
@@ -77,7 +83,9 @@ impl Context<'_> {
             gid: attributes.gid,
             size: attributes.size,
             used: attributes.allocated,
-            rdev: device.map(|device| specdata3 { specdata1: device.major, specdata2: device.minor }).unwrap_or_default(),
+            rdev: device
+                .map(|device| specdata3 { specdata1: device.major, specdata2: device.minor })
+                .unwrap_or_default(),
             fsid: self.export_id,
             fileid: self.server.handles.file_id(*node),
             atime: nfs_time(attributes.atime),
@@ -101,7 +109,8 @@ impl Context<'_> {
 }
 
 fn file_wcc(Stat { attributes, .. }: &Stat, after: post_op_attr) -> wcc_data {
-    let before = wcc_attr { size: attributes.size, mtime: nfs_time(attributes.mtime), ctime: nfs_time(attributes.ctime) };
+    let before =
+        wcc_attr { size: attributes.size, mtime: nfs_time(attributes.mtime), ctime: nfs_time(attributes.ctime) };
     wcc_data { before: Nfs3Option::Some(before), after }
 }
 

@@ -53,7 +53,8 @@ impl Context<'_> {
         attributes: &sattr3,
         target: Bytes,
     ) -> Result<CREATE3resok> {
-        self.make(directory, name, NewFile { target, mode: 0o777, ..self.new_file(FileKind::Symlink, attributes) }).await
+        self.make(directory, name, NewFile { target, mode: 0o777, ..self.new_file(FileKind::Symlink, attributes) })
+            .await
     }
 
     pub(super) async fn make_node(&self, directory: Node, name: Bytes, what: mknoddata3) -> Result<CREATE3resok> {
@@ -84,7 +85,8 @@ impl Context<'_> {
     pub(super) async fn rename(&self, from: (Node, Bytes), to: (Node, Bytes)) -> Result<RENAME3resok> {
         let directories = (from.0, to.0);
         self.access.rename(from, to).await?;
-        let (fromdir_wcc, todir_wcc) = tokio::join!(self.directory_wcc(directories.0), self.directory_wcc(directories.1));
+        let (fromdir_wcc, todir_wcc) =
+            tokio::join!(self.directory_wcc(directories.0), self.directory_wcc(directories.1));
         Ok(RENAME3resok { fromdir_wcc, todir_wcc })
     }
 

@@ -1,7 +1,10 @@
 //! The `Files` service: plain file access by path, through the gateway.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 use cluster::ClusterError;
+use futures::stream::BoxStream;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use gateway::Access;
 use runtime::OnError;
@@ -89,13 +92,27 @@ impl Files for FilesService {
         self.stream(request.path.clone(), |sink| read(access, request, sink)).map(Response::new)
     }
 
-    async fn write(&self, request: Request<Streaming<v1::WriteFileRequest>>) -> Result<Response<v1::Attributes>, Status> {
+    async fn write(
+        &self,
+        request: Request<Streaming<v1::WriteFileRequest>>,
+    ) -> Result<Response<v1::Attributes>, Status> {
+        let head = Request::from_parts(request.metadata().clone(), request.extensions().clone(), ());
         let (access, mut rest) = self.access(request).await?;
         let first = rest.message().await?.ok_or(InvalidMessage::Missing { field: "path" })?;
-        self.unary(first.path.clone(), Box::pin(write(access, first, rest))).await
+        // The client can keep the stream open, so a revocation must apply to each message.
+        let member = Arc::clone(self.daemon.member()?);
+        let caller = Arc::new((member, head));
+        let rest = rest.and_then(move |message| {
+            let caller = Arc::clone(&caller);
+            async move { Ok(admit(&caller.0, &caller.1).await.map(|_| message.data)?) }
+        });
+        self.unary(first.path.clone(), Box::pin(write(access, first, rest.boxed()))).await
     }
 
-    async fn make_directory(&self, request: Request<v1::MakeDirectoryRequest>) -> Result<Response<v1::Attributes>, Status> {
+    async fn make_directory(
+        &self,
+        request: Request<v1::MakeDirectoryRequest>,
+    ) -> Result<Response<v1::Attributes>, Status> {
         let (access, v1::MakeDirectoryRequest { path, mode }) = self.access(request).await?;
         self.unary(path.clone(), async move {
             let (parent, name) = resolve_parent(&access, &path).await?;
@@ -105,7 +122,10 @@ impl Files for FilesService {
         .await
     }
 
-    async fn remove(&self, request: Request<v1::RemoveFileRequest>) -> Result<Response<v1::RemoveFileResponse>, Status> {
+    async fn remove(
+        &self,
+        request: Request<v1::RemoveFileRequest>,
+    ) -> Result<Response<v1::RemoveFileResponse>, Status> {
         let (access, v1::RemoveFileRequest { path }) = self.access(request).await?;
         self.unary(path.clone(), async move {
             let (parent, name) = resolve_parent(&access, &path).await?;
@@ -153,7 +173,7 @@ async fn read(access: Access, request: v1::ReadFileRequest, sink: Sink<v1::ReadF
 async fn write(
     access: Access,
     first: v1::WriteFileRequest,
-    rest: Streaming<v1::WriteFileRequest>,
+    rest: BoxStream<'static, Result<Bytes, Status>>,
 ) -> Result<v1::Attributes, Error> {
     let (parent, name) = resolve_parent(&access, &first.path).await?;
     let new = new_file(&access, FileKind::File, first.mode.unwrap_or(0o644));
@@ -164,7 +184,7 @@ async fn write(
     if first.offset.is_none() && attributes.size > 0 {
         access.set_attributes(node, AttributeChanges { size: Some(0), ..AttributeChanges::default() }).await?;
     }
-    let chunks = stream::iter([Ok(first.data)]).chain(rest.map_ok(|message| message.data).map_err(Error::Stream));
+    let chunks = stream::iter([Ok(first.data)]).chain(rest.map_err(Error::Stream));
     access.write_all(node, first.offset.unwrap_or(0), chunks.boxed()).await?;
     Ok(access.vfs().revalidate(node).await?.attributes.into())
 }
