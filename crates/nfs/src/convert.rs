@@ -21,7 +21,7 @@ impl Status {
 
     /// Encodes a failure in which all optional attributes are absent.
     pub fn encode_failure(self, attributes: usize) -> Bytes {
-        [encode(&self.0), encode(&false).repeat(attributes).into()].concat().into()
+        [encode(&self.0).to_vec(), encode(&false).repeat(attributes)].concat().into()
     }
 }
 

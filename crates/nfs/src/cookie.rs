@@ -51,7 +51,7 @@ impl Cookies {
         let difference = name.iter().zip(next).position(|(one, other)| one != other);
         let separator = difference.and_then(|index| name.get(..=index)).unwrap_or(name);
         let (stem, suffix) = separator.split_at(separator.len().saturating_sub(SUFFIX_BYTES));
-        let suffix = suffix.iter().fold(0, |bits, byte| bits << 8 | u64::from(*byte));
+        let suffix = suffix.iter().fold(0_u64, |bits, byte| bits << 8 | u64::from(*byte));
         let hash = self.hash(stem);
         self.stems.lock().get_or_insert_with((stem.len(), hash), || Bytes::copy_from_slice(stem));
         difference.map_or(0, |_| PADDED) | (separator.len() as u64) << LENGTH_SHIFT | suffix << HASH_BITS | hash

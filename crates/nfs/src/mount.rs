@@ -3,7 +3,7 @@
 use std::net::IpAddr;
 
 use bytes::Bytes;
-use nfs3_types::mount::{MNTPATHLEN, dirpath, export_node, fhandle3, mountres3, mountres3_ok, mountstat3, name};
+use nfs3_types::mount::{self, MNTPATHLEN, dirpath, export_node, fhandle3, mountres3, mountres3_ok, mountstat3};
 use nfs3_types::nfs3::nfsstat3;
 use nfs3_types::rpc::auth_flavor;
 use nfs3_types::xdr_codec::{List, Opaque};
@@ -56,7 +56,7 @@ impl Server {
     pub(crate) async fn list_exports(&self, client: IpAddr) -> Bytes {
         let text = |text: String| Opaque::owned(text.into_bytes());
         let describe = |export: Export| export_node {
-            ex_groups: List(export.clients.iter().map(|network| name(text(network.to_string()))).collect()),
+            ex_groups: List(export.clients.iter().map(|network| mount::name(text(network.to_string()))).collect()),
             ex_dir: dirpath(text(export.path)),
         };
         encode(&List(self.exports_for(client).await.unwrap_or_default().into_iter().map(describe).collect()))

@@ -104,7 +104,7 @@ impl Files for FilesService {
         let caller = Arc::new((member, head));
         let rest = rest.and_then(move |message| {
             let caller = Arc::clone(&caller);
-            async move { Ok(admit(&caller.0, &caller.1).await.map(|_| message.data)?) }
+            async move { admit(&caller.0, &caller.1).await.map(|_| message.data).map_err(Status::from) }
         });
         self.unary(first.path.clone(), Box::pin(write(access, first, rest.boxed()))).await
     }
