@@ -18,6 +18,7 @@ const PUBLIC: &[&str] = &[
     "namespace",
     "policies",
     "quotas",
+    "repositories",
     "schedules",
     "sites",
     "snapshots",
