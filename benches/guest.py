@@ -14,7 +14,7 @@ MODULES = ["virtio_pci", "virtio_net", "nfsv3"]
 HOST = "10.0.2.2"
 INIT = """#!/bin/busybox sh
 /bin/busybox --install -s /bin
-export PATH=/sbin:/bin
+export PATH=/sbin:/bin NO_COLOR=1
 mount -t proc proc /proc; mount -t sysfs sys /sys; mount -t devtmpfs dev /dev
 for module in /modules/*; do insmod $module; done
 ip link set lo up; ip address add 10.0.2.15/24 dev eth0; ip link set eth0 up

@@ -36,8 +36,9 @@ fn retransmission_gets_the_first_result(fixture: &Fixture, home: &nfs_fh3) {
 
 fn write_back_error_is_reported(fixture: &Fixture, home: &nfs_fh3) {
     let client = fixture.client(1, 0);
-    let file = client.create(&client.mkdir(home, "limited").unwrap(), "file", 0o644).unwrap();
+    let directory = client.mkdir(home, "limited").unwrap();
     fixture.holdfast("quota set /home/limited --bytes 64KiB");
+    let file = client.create(&directory, "file", 0o644).unwrap();
     let verifier = client.write(&file, 0, &vec![1; 100_000], UNSTABLE).unwrap();
     // If the file was closed as idle meanwhile, the new verifier alone reports the loss.
     let committed = client.commit(&file);
