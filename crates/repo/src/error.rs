@@ -178,6 +178,12 @@ impl RepoError {
         self.kind() == ErrorKind::Corrupt || matches!(self, Self::Version { .. })
     }
 
+    /// Returns the name of the object that could not be read because it is in an offline storage class.
+    #[must_use]
+    pub fn archived_object(&self) -> Option<&str> {
+        if let Self::Site(SiteError::Archived { name, .. }) = self { Some(name) } else { None }
+    }
+
     pub(crate) const fn is_missing(&self) -> bool {
         matches!(self, Self::Missing { .. })
     }

@@ -1,5 +1,6 @@
 //! Errors that abort a restore.
 
+use exclude::ExcludeError;
 use repo::RepoError;
 use runtime::FileError;
 use thiserror::Error;
@@ -30,6 +31,12 @@ pub enum RestoreError {
         /// Why it is invalid.
         source: NameError,
     },
+    /// A pattern is malformed.
+    #[error(transparent)]
+    Pattern(#[from] ExcludeError),
+    /// A partial backup lacks the content of the file.
+    #[error("the file was unreadable when this backup was taken: choose another backup")]
+    Unreadable,
     /// The temporary file for sorting directory entries cannot be written or read.
     #[error("cannot spill file names to disk: {0}")]
     Spool(#[from] FileError),
@@ -42,8 +49,8 @@ impl RestoreError {
         match self {
             Self::Repository(error) => error.kind(),
             Self::Target(error) => error.kind(),
-            Self::NoPath { .. } => ErrorKind::NotFound,
-            Self::InvalidPath { .. } => ErrorKind::InvalidRequest,
+            Self::NoPath { .. } | Self::Unreadable => ErrorKind::NotFound,
+            Self::InvalidPath { .. } | Self::Pattern(_) => ErrorKind::InvalidRequest,
             Self::Spool(error) if error.is_no_space() => ErrorKind::NoSpace,
             Self::Spool(_) => ErrorKind::Unavailable,
         }

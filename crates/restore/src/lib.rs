@@ -1,14 +1,17 @@
-//! Restores a backup to a local directory, using only the repository and its key.
+//! Reads backups, using only the repository and its key: restores them to a local directory, or [browses](browse) them.
 //!
-//! [`Plan::build`] resolves the selection and sorts its entries by LIN. [`run()`] then restores the files into a
-//! [`LocalTarget`] in *windows*: batches of up to 16,384 files or 64 MiB. Each window's reads are sorted by object and
+//! [`Plan::build`] resolves the selection and sorts its paths by LIN. [`run()`] then restores the files into a
+//! [`LocalTarget`] in *windows*: batches of up to 32,768 files or 512 MiB. Each window's reads are sorted by object and
 //! offset and merged, with up to 32 in flight overall. Every block is verified against its digest, and the target is
 //! synced before success is reported.
 //!
-//! Memory use is about 100 bytes per selected directory plus a few windows of data; file names spill to disk.
-//! Concurrency scales down with `RLIMIT_NOFILE` (see [`RestoreOptions`]).
+//! Memory use does not depend on the number of files or directories, whose paths spill to disk. Concurrency scales down
+//! with `RLIMIT_NOFILE` (see [`RestoreOptions`]).
 
+pub mod browse;
 mod error;
+mod filter;
+mod keyed;
 mod metadata;
 mod options;
 mod plan;
@@ -19,6 +22,7 @@ mod selection;
 mod target;
 
 pub use error::RestoreError;
+pub use filter::{Filter, Matcher};
 pub use metadata::{Metadata, Warnings};
 pub use options::RestoreOptions;
 pub use plan::{Plan, Source, Summary};

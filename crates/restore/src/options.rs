@@ -1,28 +1,34 @@
-//! Resource limits of a restore.
+//! The filter and the resource limits of a restore.
 
 use std::path::PathBuf;
 
 use rustix::process::{Resource, getrlimit};
 
-/// How a restore uses memory, connections and file descriptors.
+use crate::Filter;
+
+/// What a restore leaves out, and how it uses memory, connections and file descriptors.
 #[derive(Clone, Debug)]
 pub struct RestoreOptions {
+    /// Patterns that narrow the selection.
+    pub filter: Filter,
     /// Scratch directory for file names that do not fit in memory. If used, it is deleted afterwards.
     pub spool: PathBuf,
-    /// Memory limit for sorting file names, in bytes.
+    /// Memory limit for each sort of file names, in bytes. Up to five exist at a time.
     pub names_in_memory: usize,
     /// Files per window. The reads of a window are sorted and merged, so larger windows need fewer requests.
     pub window_files: usize,
     /// Files per window that have several extents. Only these stay open while their data is fetched.
     pub window_open_files: usize,
-    /// Approximate bytes of file data per window.
+    /// Approximate bytes of file data per window. A window holds only their locations in memory.
     pub window_bytes: u64,
     /// The longest range read with one request, in bytes.
     pub range_length: u64,
     /// Unwanted bytes between two slots that are read to save a request.
     pub gap_length: u64,
-    /// Ranges being fetched or written concurrently. With `range_length`, this bounds buffered data.
+    /// Ranges being fetched or written concurrently.
     pub reads_max: usize,
+    /// The total length of those ranges, in bytes.
+    pub read_bytes_max: u32,
 }
 
 impl RestoreOptions {
@@ -30,16 +36,18 @@ impl RestoreOptions {
     #[must_use]
     pub fn new(spool: PathBuf) -> Self {
         Self {
+            filter: Filter::default(),
             spool,
-            names_in_memory: 64 << 20,
-            window_files: 16 << 10,
+            names_in_memory: 16 << 20,
+            window_files: 32 << 10,
             // A quarter of the limit: four windows, and a file may keep its directory open.
-            window_open_files: descriptor_share(32, 256),
-            window_bytes: 64 << 20,
-            range_length: 8 << 20,
+            window_open_files: descriptor_share(32, 1024),
+            window_bytes: 512 << 20,
+            range_length: 16 << 20,
             gap_length: 256 << 10,
             // Another quarter: a connection, a file and two directories each.
             reads_max: descriptor_share(16, 32),
+            read_bytes_max: 160 << 20,
         }
     }
 }

@@ -3,12 +3,13 @@
 use std::fmt;
 
 use bytes::{BufMut, Bytes, BytesMut};
+use serde::{Deserialize, Serialize};
 use types::{Name, NameError};
 
 /// A path relative to the target directory. The target itself is the empty path.
 ///
 /// Components are valid [`Name`]s, never `.` or `..`, so a malicious repository cannot escape the target.
-#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct RelativePath(Bytes);
 
 impl RelativePath {
@@ -40,6 +41,22 @@ impl RelativePath {
         joined.put_u8(b'/');
         joined.put_slice(name.as_bytes());
         Self(joined.freeze())
+    }
+
+    /// Appends a path.
+    #[must_use]
+    pub fn concat(&self, rest: &Self) -> Self {
+        match (self.as_bytes(), rest.as_bytes()) {
+            ([], _) => rest.clone(),
+            (_, []) => self.clone(),
+            (first, rest) => Self([first, rest].join(&b'/').into()),
+        }
+    }
+
+    /// Returns the bytes of the path with a leading slash.
+    #[must_use]
+    pub fn absolute(&self) -> Vec<u8> {
+        [b"/", self.as_bytes()].concat()
     }
 
     /// Splits the path into parent and final component. Returns `None` for the root.
@@ -78,9 +95,13 @@ impl RelativePath {
     }
 }
 
+/// Escapes control characters, which a terminal would interpret.
 impl fmt::Display for RelativePath {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "/{}", String::from_utf8_lossy(&self.0))
+        match String::from_utf8_lossy(&self.0) {
+            text if text.contains(char::is_control) => write!(f, "/{}", self.0.escape_ascii()),
+            text => write!(f, "/{text}"),
+        }
     }
 }
 

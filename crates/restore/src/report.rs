@@ -1,5 +1,6 @@
 //! Restore results and progress.
 
+use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use repo::RepoError;
@@ -43,6 +44,10 @@ pub struct Report {
     pub damaged: u64,
     /// Failures caused by content missing from a partial backup.
     pub unreadable: u64,
+    /// Failures caused by archived objects. These are not listed in `failures`.
+    pub archived: u64,
+    /// The objects that must be thawed before those paths can be restored.
+    pub archived_objects: BTreeSet<String>,
 }
 
 /// A path that could not be restored. Any existing file at that path is unchanged.
@@ -61,20 +66,21 @@ pub struct FailedPath {
 pub(crate) struct Failure {
     reason: String,
     kind: ErrorKind,
+    is_archived: bool,
 }
 
 impl Failure {
     /// Creates a failure caused by inconsistent tables.
     pub(crate) fn tables(reason: &str) -> Self {
-        Self { reason: format!("{reason}: the tables are damaged"), kind: ErrorKind::Corrupt }
+        Self { reason: format!("{reason}: the tables are damaged"), kind: ErrorKind::Corrupt, is_archived: false }
     }
 
     pub(crate) fn repository(error: &RepoError) -> Self {
-        Self { reason: error.to_string(), kind: error.kind() }
+        Self { reason: error.to_string(), kind: error.kind(), is_archived: error.archived_object().is_some() }
     }
 
     pub(crate) fn target(path: &RelativePath, error: &TargetError) -> Self {
-        Self { reason: error.reason(path), kind: error.kind() }
+        Self { reason: error.reason(path), kind: error.kind(), is_archived: false }
     }
 }
 
@@ -88,13 +94,14 @@ impl Report {
     pub(crate) fn skip_unreadable(&mut self, path: &RelativePath) {
         self.unreadable += 1;
         let reason = "not restored: the file was unreadable when this backup was taken".to_owned();
-        self.fail(path, Failure { reason, kind: ErrorKind::NotFound });
+        self.fail(path, Failure { reason, kind: ErrorKind::NotFound, is_archived: false });
     }
 
-    pub(crate) fn fail(&mut self, path: &RelativePath, Failure { reason, kind }: Failure) {
+    pub(crate) fn fail(&mut self, path: &RelativePath, Failure { reason, kind, is_archived }: Failure) {
         self.failed += 1;
         self.damaged += u64::from(kind == ErrorKind::Corrupt);
-        if self.failures.len() < FAILURES_MAX {
+        self.archived += u64::from(is_archived);
+        if !is_archived && self.failures.len() < FAILURES_MAX {
             self.failures.push(FailedPath { path: path.clone(), reason, kind });
         }
     }

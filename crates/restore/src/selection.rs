@@ -16,8 +16,10 @@ pub enum Selection {
 }
 
 /// A selection resolved against a backup.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct ResolvedSelection {
+    /// The path in the cluster that corresponds to the target.
+    pub(crate) base: RelativePath,
     /// The directory that becomes the target itself, metadata included.
     pub(crate) directory: Option<Lin>,
     /// The selected inode and its name, if it is not a directory.
@@ -38,16 +40,17 @@ impl Selection {
         };
         // Opens the inode table now, so that damage to it is found before anything is written.
         backup.inode(Lin::ROOT).await?;
-        let Some((_, name)) = path.split() else {
+        let Some((parent, name)) = path.split() else {
             // The target keeps its own owner and mode unless the policy names `/` itself.
             let directory = backup.info().roots.iter().map(|root| root.lin).find(|lin| *lin == Lin::ROOT);
-            return Ok(ResolvedSelection { directory, file: None, is_full: true });
+            return Ok(ResolvedSelection { base: RelativePath::root(), directory, file: None, is_full: true });
         };
         let entry = backup.lookup(path.components().collect()).await?.ok_or_else(|| no_path(&path))?;
-        Ok(match entry.kind {
-            FileKind::Directory => ResolvedSelection { directory: Some(entry.lin), ..ResolvedSelection::default() },
-            _ => ResolvedSelection { file: Some((entry.lin, parse(name)?)), ..ResolvedSelection::default() },
-        })
+        let (base, directory, file) = match entry.kind {
+            FileKind::Directory => (path.clone(), Some(entry.lin), None),
+            _ => (parent, None, Some((entry.lin, parse(name)?))),
+        };
+        Ok(ResolvedSelection { base, directory, file, is_full: false })
     }
 }
 

@@ -101,6 +101,12 @@ pub struct OpenedSlot {
 }
 
 impl OpenedSlot {
+    /// Returns the length in bytes.
+    #[must_use]
+    pub fn length(&self) -> usize {
+        self.bytes.len()
+    }
+
     /// Returns a member's plaintext after verifying its digest (invariant 3). The error describes the damage.
     pub(crate) fn member(
         &self,

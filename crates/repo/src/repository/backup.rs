@@ -205,6 +205,14 @@ impl Backup {
         self.rows(&[lin.0], Access::Lookup).await?.next().await
     }
 
+    /// Returns the [versions](RowStream::next_versions) of an inode up to this backup.
+    ///
+    /// # Errors
+    /// Same as [`Backup::inodes`].
+    pub async fn inode_versions(&self, lin: Lin) -> Result<Vec<InodeRow>, RepoError> {
+        Ok(self.rows(&[lin.0], Access::Lookup).await?.next_versions().await?.unwrap_or_default())
+    }
+
     /// Lists a directory in name order.
     ///
     /// # Errors

@@ -52,4 +52,19 @@ impl<R: Version> RowStream<R> {
         }
         Ok(None)
     }
+
+    /// Returns the versions of the next key in this backup and the earlier ones of its set, oldest first and including
+    /// tombstones. There may be none.
+    ///
+    /// # Errors
+    /// Same as [`Self::next`].
+    pub async fn next_versions(&mut self) -> Result<Option<Vec<R>>, RepoError> {
+        let Some(key) = self.merge.peek().map(Row::key) else { return Ok(None) };
+        let mut versions = Vec::new();
+        while self.merge.peek().is_some_and(|row| row.key() == key) {
+            let row = self.merge.next().await?;
+            versions.extend(row.filter(|row| self.visibility.includes(row)));
+        }
+        Ok(Some(versions))
+    }
 }

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
-use types::{Epoch, FileKind, Lin, SetId, Timestamp};
+use types::{Attributes, Device, Epoch, FileKind, Lin, SetId, Timestamp};
 
 use super::{ObjectNumber, Row, Table, Version};
 
@@ -52,6 +52,19 @@ pub struct InodeRecord {
 impl InodeRecord {
     /// The `nlink` of a directory that may have entries outside the backup set. Its `size` counts those too.
     pub const UNCOUNTED: u32 = 1;
+
+    /// Returns the attributes that `stat` shows.
+    #[must_use]
+    pub const fn attributes(&self, lin: Lin) -> Attributes {
+        let Self { kind, mode, uid, gid, nlink, size, atime, mtime, ctime, .. } = *self;
+        Attributes { lin, kind, mode, uid, gid, nlink, size, atime, mtime, ctime }
+    }
+
+    /// Returns the number of a device; `None` for other types, or if it is malformed.
+    #[must_use]
+    pub fn device(&self) -> Option<Device> {
+        std::str::from_utf8(&self.target).ok().filter(|_| self.kind.is_device())?.parse().ok()
+    }
 
     /// Returns the memory used by the target and extended attributes, in bytes. It can far exceed the fixed fields.
     #[must_use]

@@ -4,9 +4,11 @@
 //! merges the runs on reading. Coalescing, whose input is already sorted, uses the spill file and the k-way merge
 //! directly.
 
+mod index;
 mod merge;
 mod spill;
 
+pub use index::Index;
 pub(crate) use merge::{Merge, Source};
 pub use spill::SpillDir;
 #[cfg(any(test, feature = "fuzzing"))]

@@ -1,7 +1,15 @@
-//! Maps the selected directories to target paths. Held in memory, at about 100 bytes each.
+//! Maps directories to their paths, in bounded memory.
+//!
+//! A directory may have different paths in different backups. Backups are identified by their position in a list that
+//! the caller keeps; a restore has only the position 0.
 
-use std::collections::BTreeMap;
+use std::collections::HashMap;
+use std::ops::Range;
+use std::sync::Arc;
 
+use repo::sort::{Index, Sortable, Sorted, SpillDir};
+use runtime::FileError;
+use serde::{Deserialize, Serialize};
 use types::{Lin, Name};
 
 use crate::RelativePath;
@@ -9,10 +17,34 @@ use crate::RelativePath;
 /// A deeper path is treated as a cycle in damaged tables.
 const DEPTH_MAX: usize = 1 << 16;
 
-/// Why a directory in damaged tables has no path.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+/// A directory entry, ordered by the inode that it names.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Link {
+    pub lin: Lin,
+    pub parent: Lin,
+    pub name: Name,
+    /// The first backup that has the entry.
+    pub start: usize,
+    /// The first later backup that does not.
+    pub end: usize,
+}
+
+impl Link {
+    pub const fn backups(&self) -> Range<usize> {
+        self.start..self.end
+    }
+}
+
+impl Sortable for Link {
+    fn memory_size(&self) -> usize {
+        size_of::<Self>() + self.name.as_bytes().len()
+    }
+}
+
+/// Why a directory has no path.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum PathError {
-    /// An ancestor is missing.
+    /// It is not below the top directory, or an ancestor is missing.
     Detached,
     /// The ancestors form a cycle.
     Cycle,
@@ -28,104 +60,70 @@ impl PathError {
     }
 }
 
-/// The selected directories.
-#[derive(Clone, Debug, Default)]
+/// The path of a directory in a backup.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Resolved {
+    pub path: Result<RelativePath, PathError>,
+    /// The first later backup in which the path may differ.
+    pub end: usize,
+}
+
+/// The directories below a top directory.
 pub struct Directories {
-    parents: BTreeMap<Lin, (Lin, Name)>,
-    top: Option<Lin>,
+    top: Lin,
+    links: Index<Link>,
+    /// Recent results, by directory and backup. Emptied when it reaches `memory_max`.
+    cache: HashMap<(Lin, usize), Resolved>,
+    memory_used: usize,
+    memory_max: usize,
 }
 
 impl Directories {
-    /// Creates an empty map. `top` is the directory that becomes the target; `None` means `/`.
-    #[must_use]
-    pub const fn new(top: Option<Lin>) -> Self {
-        Self { parents: BTreeMap::new(), top }
+    /// Indexes the entries of directories. Index and cache each take up to `memory_max` bytes.
+    pub async fn new(top: Lin, links: &Sorted<Link>, dir: &Arc<SpillDir>, memory_max: usize) -> Result<Self, FileError> {
+        let links = Index::build(links, |link| link.lin.0, dir, memory_max).await?;
+        Ok(Self { top, links, cache: HashMap::new(), memory_used: 0, memory_max })
     }
 
-    /// Adds a directory. Returns whether it is new.
-    pub fn add(&mut self, lin: Lin, parent: Lin, name: Name) -> bool {
-        self.parents.insert(lin, (parent, name)).is_none() && self.top != Some(lin)
+    /// Returns the entry of a directory below the top.
+    pub async fn link(&self, lin: Lin, backup: usize) -> Result<Option<Link>, FileError> {
+        let links = self.links.get(lin.0).await?;
+        Ok(links.into_iter().find(|link| lin != self.top && link.backups().contains(&backup)))
     }
 
-    /// Returns whether the directory is selected.
-    #[must_use]
-    pub fn contains(&self, lin: Lin) -> bool {
-        self.parents.contains_key(&lin) || self.top == Some(lin)
-    }
-
-    #[must_use]
-    pub fn len(&self) -> usize {
-        self.all().count()
-    }
-
-    pub fn all(&self) -> impl Iterator<Item = Lin> {
-        let top = self.top.iter().filter(|lin| !self.parents.contains_key(lin));
-        self.parents.keys().chain(top).copied()
-    }
-
-    /// Returns a directory's path in the target.
-    ///
-    /// # Errors
-    /// The directory is not connected to the top of the selection.
-    pub fn path(&self, lin: Lin) -> Result<RelativePath, PathError> {
-        let mut names = Vec::new();
-        let mut at = lin;
-        while let Some((parent, name)) = self.parents.get(&at) {
-            if names.len() >= DEPTH_MAX {
-                return Err(PathError::Cycle);
+    /// Returns a directory's path relative to the top.
+    pub async fn resolve(&mut self, mut lin: Lin, backup: usize) -> Result<Resolved, FileError> {
+        let failed = |error| Resolved { path: Err(error), end: backup + 1 };
+        let mut descent = Vec::new();
+        let mut resolved = loop {
+            if lin == self.top {
+                break Resolved { path: Ok(RelativePath::root()), end: usize::MAX };
             }
-            names.push(name);
-            at = *parent;
+            if let Some(cached) = self.cache.get(&(lin, backup)) {
+                break cached.clone();
+            }
+            if descent.len() >= DEPTH_MAX || descent.get(descent.len() / 2).is_some_and(|seen: &Link| seen.lin == lin) {
+                break failed(PathError::Cycle);
+            }
+            let Some(link) = self.link(lin, backup).await? else { break failed(PathError::Detached) };
+            lin = link.parent;
+            descent.push(link);
+        };
+        for link in descent.iter().rev() {
+            resolved = Resolved { path: resolved.path.map(|path| path.join(&link.name)), end: resolved.end.min(link.end) };
+            self.remember((link.lin, backup), resolved.clone());
         }
-        if at != self.top.unwrap_or(Lin::ROOT) {
-            return Err(PathError::Detached);
+        Ok(resolved)
+    }
+
+    fn remember(&mut self, key: (Lin, usize), resolved: Resolved) {
+        if self.memory_used >= self.memory_max {
+            self.cache.clear();
+            self.memory_used = 0;
         }
-        Ok(names.iter().rev().fold(RelativePath::root(), |path, name| path.join(name)))
-    }
-
-    /// Returns all reachable directories with their paths, parents first.
-    #[must_use]
-    pub fn paths(&self) -> Vec<(RelativePath, Lin)> {
-        let mut paths: Vec<_> = self.all().filter_map(|lin| Some((self.path(lin).ok()?, lin))).collect();
-        paths.sort_unstable();
-        paths
-    }
-
-    /// Returns the bare name of each unreachable directory, with the reason.
-    pub fn unreachable(&self) -> impl Iterator<Item = (RelativePath, PathError)> {
-        self.parents.iter().filter_map(|(lin, (_, name))| {
-            let unreachable = self.path(*lin).err()?;
-            Some((RelativePath::root().join(name), unreachable))
-        })
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn name(text: &str) -> Name {
-        Name::new(text.to_owned()).unwrap()
-    }
-
-    #[test]
-    fn paths_are_relative_to_selection() {
-        let mut directories = Directories::new(Some(Lin(2)));
-        directories.add(Lin(5), Lin(4), name("c"));
-        directories.add(Lin(4), Lin(2), name("b"));
-        directories.add(Lin(9), Lin(8), name("elsewhere"));
-        assert_eq!(directories.path(Lin(5)).unwrap(), RelativePath::parse(b"b/c").unwrap());
-        assert_eq!(directories.path(Lin(9)), Err(PathError::Detached));
-        let lins: Vec<_> = directories.paths().into_iter().map(|(_, lin)| lin).collect();
-        assert_eq!(lins, [Lin(2), Lin(4), Lin(5)]);
-    }
-
-    #[test]
-    fn detects_cycle() {
-        let mut directories = Directories::default();
-        directories.add(Lin(5), Lin(6), name("a"));
-        directories.add(Lin(6), Lin(5), name("b"));
-        assert_eq!(directories.path(Lin(5)), Err(PathError::Cycle));
-        assert_eq!((directories.paths().len(), directories.unreachable().count()), (0, 2));
+        let heap = resolved.path.as_ref().map_or(0, |path| path.as_bytes().len());
+        // A hash table may be half empty.
+        self.memory_used += 2 * size_of::<((Lin, usize), Resolved)>() + heap;
+        self.cache.insert(key, resolved);
     }
 }

@@ -1,9 +1,8 @@
 //! Reads the inodes and extents of the selected files. LINs must be requested in ascending order.
 
 use repo::{Backup, ExtentRecord, ExtentRow, InodeRecord, InodeRow, RowStream};
-use types::{FileKind, Lin};
+use types::Lin;
 
-use super::Directories;
 use crate::RestoreError;
 
 pub enum Rows {
@@ -19,8 +18,6 @@ pub struct Scan {
     extents: RowStream<ExtentRow>,
     inode: Option<InodeRow>,
     extent: Option<ExtentRow>,
-    /// Directory inodes skipped so far.
-    directories: Vec<(Lin, InodeRecord)>,
 }
 
 pub struct Lookup {
@@ -32,7 +29,7 @@ impl Rows {
     pub async fn scan(backup: &Backup) -> Result<Self, RestoreError> {
         let (mut inodes, mut extents) = futures::try_join!(backup.inodes(), backup.extents())?;
         let (inode, extent) = (inodes.next().await?, extents.next().await?);
-        Ok(Self::Scan(Box::new(Scan { inodes, extents, inode, extent, directories: Vec::new() })))
+        Ok(Self::Scan(Box::new(Scan { inodes, extents, inode, extent })))
     }
 
     pub fn lookup(backup: &Backup) -> Self {
@@ -55,26 +52,6 @@ impl Rows {
         };
         Ok(row.and_then(|row| Some((row.offset, row.extent?))))
     }
-
-    /// Returns the inodes of the selected directories. Call after all other inodes have been read.
-    pub async fn directories(self, selected: &Directories) -> Result<Vec<(Lin, InodeRecord)>, RestoreError> {
-        let mut found = Vec::new();
-        match self {
-            Self::Scan(mut scan) => {
-                scan.inode(Lin(u64::MAX)).await?;
-                found = scan.directories;
-                found.retain(|(lin, _)| selected.contains(*lin));
-            }
-            Self::Lookup(lookup) => {
-                let mut lins: Vec<_> = selected.all().collect();
-                lins.sort_unstable();
-                for lin in lins {
-                    found.extend(lookup.backup.inode(lin).await?.and_then(|row| Some((lin, row.inode?))));
-                }
-            }
-        }
-        Ok(found)
-    }
 }
 
 impl Scan {
@@ -85,12 +62,9 @@ impl Scan {
                 break;
             }
             self.inode = self.inodes.next().await?;
-            let found = row.inode;
             if row.lin == lin {
-                return Ok(found);
+                return Ok(row.inode);
             }
-            let directory = found.filter(|inode| inode.kind == FileKind::Directory);
-            self.directories.extend(directory.map(|inode| (row.lin, inode)));
         }
         Ok(None)
     }

@@ -3,15 +3,14 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use repo::sort::SortedReader;
 use repo::{ExtentRecord, InodeRecord};
 use types::{Device, FileKind, Lin};
 
-use super::Directories;
-use super::Link;
-use super::rows::Rows;
-use crate::selection::ResolvedSelection;
+use super::{Inodes, Selected};
 use crate::{Metadata, RelativePath, RestoreError, RestoreOptions};
+
+/// Approximate memory for the paths, attributes and extents of one window, in bytes.
+const WINDOW_MEMORY_MAX: usize = 16 << 20;
 
 /// A regular file to restore.
 #[derive(Clone, Debug)]
@@ -69,6 +68,8 @@ impl Part {
 pub struct Window {
     /// Only the first part can continue from the previous window, and only the last into the next.
     pub parts: Vec<Part>,
+    /// Directories, which get their metadata after all windows.
+    pub directories: Vec<(RelativePath, InodeRecord)>,
     /// Symbolic links.
     pub symlinks: Vec<PlannedSymlink>,
     /// Pipes, sockets and devices.
@@ -77,16 +78,17 @@ pub struct Window {
     pub failures: Vec<(RelativePath, &'static str)>,
     /// Number of parts with several extents.
     open_files: usize,
+    /// Bytes of file data.
+    bytes: u64,
+    /// Approximate bytes of memory.
+    memory: usize,
     /// Paths whose content is missing from a partial backup.
     pub unreadable: Vec<RelativePath>,
 }
 
 /// Iterates over the windows of a plan.
 pub struct Windows<'a> {
-    directories: &'a Directories,
-    selected_file: Option<(Lin, RelativePath)>,
-    links: SortedReader<Link>,
-    rows: Rows,
+    inodes: Inodes,
     unreadable: &'a BTreeSet<Lin>,
     options: &'a RestoreOptions,
     /// The file that continues into the next window, and its next extent.
@@ -94,15 +96,8 @@ pub struct Windows<'a> {
 }
 
 impl<'a> Windows<'a> {
-    pub(super) fn new(
-        directories: &'a Directories,
-        resolved: &'a ResolvedSelection,
-        links: SortedReader<Link>,
-        rows: Rows,
-        unreadable: &'a BTreeSet<Lin>,
-        options: &'a RestoreOptions,
-    ) -> Self {
-        Self { directories, selected_file: resolved.file.clone(), links, rows, unreadable, options, open: None }
+    pub(super) const fn new(inodes: Inodes, unreadable: &'a BTreeSet<Lin>, options: &'a RestoreOptions) -> Self {
+        Self { inodes, unreadable, options, open: None }
     }
 
     /// Returns the next window.
@@ -111,83 +106,50 @@ impl<'a> Windows<'a> {
     /// The repository cannot be read.
     pub async fn next(&mut self) -> Result<Option<Window>, RestoreError> {
         let mut window = Window::default();
-        let mut bytes = 0;
         if let Some((file, extent)) = self.open.take() {
-            self.add_file(&mut window, &mut bytes, file, Some(extent)).await?;
+            self.add_file(&mut window, file, Some(extent)).await?;
         }
-        while bytes < self.options.window_bytes
+        while !window.is_full(self.options)
             && window.len() < self.options.window_files
             && window.open_files < self.options.window_open_files
         {
-            let Some((lin, paths)) = self.next_lin(&mut window).await? else { break };
-            match self.rows.inode(lin).await? {
-                Some(inode) => self.add(&mut window, &mut bytes, lin, paths, inode).await?,
-                None => window.failures.extend(paths.into_iter().map(|path| (path, "inode is missing"))),
+            let Some(Selected { lin, paths, inode }) = self.inodes.next().await? else { break };
+            window.memory += paths.iter().map(|path| size_of::<PlannedFile>() + path.as_bytes().len()).sum::<usize>();
+            match inode {
+                Ok(inode) => self.add(&mut window, lin, paths, inode).await?,
+                Err(reason) => window.failures.extend(paths.into_iter().map(|path| (path, reason))),
             }
         }
         let is_empty = window.len() == 0;
         Ok((!is_empty).then_some(window))
     }
 
-    /// Returns the inodes of the selected directories. Call after the last window.
-    ///
-    /// # Errors
-    /// The repository cannot be read.
-    pub async fn directory_inodes(self) -> Result<Vec<(Lin, InodeRecord)>, RestoreError> {
-        self.rows.directories(self.directories).await
-    }
-
-    /// Returns the next LIN with all its paths.
-    async fn next_lin(&mut self, window: &mut Window) -> Result<Option<(Lin, Vec<RelativePath>)>, RestoreError> {
-        let selected_file = self.selected_file.as_ref().map(|(lin, _)| *lin);
-        let Some(lin) = self.links.peek().map(|link| link.lin).into_iter().chain(selected_file).min() else {
-            return Ok(None);
-        };
-        let mut paths = Vec::new();
-        while let Some(link) = self.links.next_if(|link| link.lin == lin).await? {
-            match self.directories.path(link.parent) {
-                Ok(directory) => paths.push(directory.join(&link.name)),
-                Err(error) => window.failures.push((RelativePath::root().join(&link.name), error.reason())),
-            }
-        }
-        paths.extend(self.selected_file.take_if(|(selected_file, _)| *selected_file == lin).map(|(_, path)| path));
-        Ok(Some((lin, paths)))
-    }
-
     async fn add(
         &mut self,
         window: &mut Window,
-        bytes: &mut u64,
         lin: Lin,
         paths: Vec<RelativePath>,
         inode: InodeRecord,
     ) -> Result<(), RestoreError> {
-        if paths.is_empty() {
-            return Ok(());
-        }
-        *bytes += inode.variable_length() as u64;
-        let (size, target) = (inode.size, inode.target.clone());
-        let metadata = metadata(inode);
+        window.memory += inode.variable_length();
+        let (size, target, device) = (inode.size, inode.target.clone(), inode.device());
+        let metadata = metadata(inode.clone());
         match metadata.kind {
             FileKind::Symlink => window.symlinks.push(PlannedSymlink { paths, metadata, target }),
             FileKind::File if self.unreadable.contains(&lin) => window.unreadable.extend(paths),
             FileKind::File => {
-                let first = self.rows.extent(lin).await?;
+                let first = self.inodes.extent(lin).await?;
                 let file = Arc::new(PlannedFile { lin, paths, metadata, size });
-                self.add_file(window, bytes, file, first).await?;
+                self.add_file(window, file, first).await?;
                 if let Some(part) = window.parts.last_mut() {
                     part.is_first = true;
                 }
             }
-            FileKind::Directory => {
-                window
-                    .failures
-                    .extend(paths.into_iter().map(|path| (path, "entry is not a directory, but its inode is")));
-            }
+            FileKind::Directory => window.directories.extend(paths.into_iter().map(|path| (path, inode.clone()))),
             FileKind::Pipe | FileKind::Socket => {
                 window.specials.push(PlannedSpecial { paths, metadata, device: Device::default() });
             }
-            FileKind::CharDevice | FileKind::BlockDevice => match device(&target) {
+            FileKind::CharDevice | FileKind::BlockDevice => match device {
                 Some(device) => window.specials.push(PlannedSpecial { paths, metadata, device }),
                 None => {
                     window.failures.extend(paths.into_iter().map(|path| (path, "invalid device number")));
@@ -201,21 +163,22 @@ impl<'a> Windows<'a> {
     async fn add_file(
         &mut self,
         window: &mut Window,
-        bytes: &mut u64,
         file: Arc<PlannedFile>,
         first: Option<(u64, ExtentRecord)>,
     ) -> Result<(), RestoreError> {
         let mut part = Part { file, extents: Vec::new(), is_first: false, is_last: true };
         let mut next = first;
         while let Some((offset, extent)) = next {
-            if *bytes >= self.options.window_bytes && !part.extents.is_empty() {
+            if window.is_full(self.options) && !part.extents.is_empty() {
                 part.is_last = false;
                 self.open = Some((part.file.clone(), (offset, extent)));
                 break;
             }
-            *bytes += u64::from(extent.location.plain_length);
+            window.bytes += u64::from(extent.location.plain_length);
+            // Once in the part, and twice in its range.
+            window.memory += 3 * size_of::<ExtentRecord>();
             part.extents.push((offset, extent));
-            next = self.rows.extent(part.file.lin).await?;
+            next = self.inodes.extent(part.file.lin).await?;
         }
         window.open_files += usize::from(part.extents.len() > 1);
         window.parts.push(part);
@@ -224,14 +187,14 @@ impl<'a> Windows<'a> {
 }
 
 impl Window {
-    fn len(&self) -> usize {
-        self.parts.len() + self.symlinks.len() + self.specials.len() + self.failures.len() + self.unreadable.len()
+    const fn len(&self) -> usize {
+        let others = self.directories.len() + self.symlinks.len() + self.specials.len();
+        self.parts.len() + others + self.failures.len() + self.unreadable.len()
     }
-}
 
-/// Parses the device number stored in an inode's `target`.
-fn device(target: &[u8]) -> Option<Device> {
-    std::str::from_utf8(target).ok()?.parse().ok()
+    const fn is_full(&self, options: &RestoreOptions) -> bool {
+        self.bytes >= options.window_bytes || self.memory >= WINDOW_MEMORY_MAX
+    }
 }
 
 pub(crate) fn metadata(inode: InodeRecord) -> Metadata {

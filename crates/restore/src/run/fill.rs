@@ -17,9 +17,11 @@ impl Restore {
     /// Fetches and writes the data of a window, in (object, offset) order. Returns the files that end in it.
     pub(super) async fn fill(self: &Arc<Self>, window: OpenWindow) -> Result<Vec<OpenFile>, RestoreError> {
         let (ranges, sinks) = (ranges(&window.parts, &self.options), Arc::new(window.sinks));
-        let reads = stream::iter(ranges).map(|range| async {
-            let _permit = self.reads.acquire().await.expect("the semaphore is never closed");
-            Arc::clone(self).fill_range(range, Arc::clone(&sinks)).await
+        let reads = stream::iter(ranges).map(|range| (range, Arc::clone(&sinks))).map(|(range, sinks)| async move {
+            let length = (range.end - range.start).min(self.options.read_bytes_max.into()) as u32;
+            let _read = self.reads.acquire().await.expect("the semaphore is never closed");
+            let _bytes = self.read_bytes.acquire_many(length).await.expect("the semaphore is never closed");
+            Arc::clone(self).fill_range(range, sinks).await
         });
         reads.buffer_unordered(self.options.reads_max).try_collect::<()>().await?;
         Ok(window.files)
@@ -29,7 +31,14 @@ impl Restore {
     async fn fill_range(self: Arc<Self>, range: Range, files: Arc<Vec<Sink>>) -> Result<(), RestoreError> {
         let error = match self.backup.fetch(range.object, range.start..range.end).await {
             Ok(fetched) => return self.fill_from(range, fetched, files).await,
-            Err(error) => abort_unless_corrupt(error)?,
+            Err(error) => match error.archived_object() {
+                // Carry on, so that one restore finds every object to thaw.
+                Some(name) => {
+                    self.report().archived_objects.insert(name.to_owned());
+                    error
+                }
+                None => abort_unless_corrupt(error)?,
+            },
         };
         if range.slots.len() < 2 || !matches!(error, RepoError::Damaged { .. }) {
             fail_all(&files, range.slots.iter().flat_map(|slot| &slot.pieces), &error);

@@ -11,20 +11,28 @@
 mod fill;
 mod open_file;
 
+use std::cmp::Reverse;
 use std::sync::Arc;
 
 use futures::{TryStreamExt, stream};
 use parking_lot::{Mutex, MutexGuard};
-use repo::{Backup, WriterKeys};
+use repo::sort::{Sortable, Sorted, Sorter};
+use repo::{Backup, InodeRecord, WriterKeys};
 use tokio::sync::Semaphore;
-use types::{ErrorKind, Lin};
+use types::ErrorKind;
 
+use crate::keyed::Keyed;
 use crate::plan::{Plan, metadata};
 use crate::report::Failure;
 use crate::{LocalTarget, Progress, RelativePath, Report, RestoreError, RestoreOptions, TargetError};
 
 /// Windows in flight, so that later ones fetch while an earlier one waits for its last range.
 const WINDOWS_MAX: usize = 3;
+/// Bytes of directory records that are handed to a blocking thread at a time.
+const BATCH_MEMORY: usize = 1 << 20;
+
+/// A directory and its inode. Children sort before their parents.
+type Directory = Keyed<Reverse<RelativePath>, InodeRecord>;
 
 /// State shared by all windows.
 struct Restore {
@@ -36,6 +44,8 @@ struct Restore {
     report: Mutex<Report>,
     /// Bounds the ranges in memory across all windows.
     reads: Semaphore,
+    /// Bounds their total length.
+    read_bytes: Semaphore,
 }
 
 /// Executes a plan.
@@ -51,30 +61,51 @@ pub async fn run(plan: &Plan, target: LocalTarget, progress: Arc<Progress>) -> R
         progress,
         report: Mutex::default(),
         reads: Semaphore::new(plan.options.reads_max),
+        read_bytes: Semaphore::new(plan.options.read_bytes_max as usize),
     });
-    let paths = plan.directories.paths();
-    for (path, error) in plan.directories.unreachable() {
-        restore.report().fail(&path, Failure::tables(error.reason()));
-    }
-    let (creating, to_create) = (Arc::clone(&restore), paths.clone());
-    runtime::blocking(move || creating.create_directories(&to_create)).await?;
-    let directories = restore_files(&restore, plan).await?;
-    let finishing = Arc::clone(&restore);
-    runtime::blocking(move || finishing.finish_directories(&paths, directories)).await?;
+    for_each(&restore, &plan.paths.directories, Restore::create_directory).await?;
+    let directories = Box::pin(restore_files(&restore, plan)).await?;
+    for_each(&restore, &directories, Restore::finish_directory).await?;
     let syncing = Arc::clone(&restore);
     runtime::blocking(move || syncing.target.sync()).await?;
     let report = restore.report().clone();
     Ok(report)
 }
 
-/// Restores all non-directories and returns the directory inodes.
-async fn restore_files(restore: &Arc<Restore>, plan: &Plan) -> Result<Vec<(Lin, repo::InodeRecord)>, RestoreError> {
-    let mut windows = plan.windows().await?;
-    let opened = stream::try_unfold((&mut windows, None), |(windows, carried)| async move {
-        let Some(window) = windows.next().await? else { return Ok::<_, RestoreError>(None) };
+/// Calls `action` for each distinct record, in order and on a blocking thread.
+async fn for_each<T: Sortable>(
+    restore: &Arc<Restore>,
+    records: &Sorted<T>,
+    action: fn(&Restore, T) -> Result<(), RestoreError>,
+) -> Result<(), RestoreError> {
+    let mut records = records.read().await?;
+    while records.peek().is_some() {
+        let (restore, mut batch, mut memory) = (Arc::clone(restore), Vec::new(), 0);
+        while let Some(record) = records.next_if(|_| memory < BATCH_MEMORY).await? {
+            if records.peek() != Some(&record) {
+                memory += record.memory_size();
+                batch.push(record);
+            }
+        }
+        runtime::blocking(move || batch.into_iter().try_for_each(|record| action(&restore, record))).await?;
+    }
+    Ok(())
+}
+
+/// Restores all non-directories and returns the directories.
+async fn restore_files(restore: &Arc<Restore>, plan: &Plan) -> Result<Sorted<Directory>, RestoreError> {
+    let mut directories = Sorter::new(&plan.spill, plan.options.names_in_memory);
+    let start = (plan.windows().await?, &mut directories, None);
+    let opened = stream::try_unfold(start, |(mut windows, directories, carried)| async move {
+        let Some(mut window) = windows.next().await? else { return Ok::<_, RestoreError>(None) };
+        for (path, inode) in std::mem::take(&mut window.directories) {
+            let heap = path.as_bytes().len() + inode.variable_length();
+            directories.push(Keyed { key: Reverse(path), value: inode, heap }).await?;
+        }
         let restore = Arc::clone(restore);
         let (opened, carried) = runtime::blocking(move || restore.open_window(window, carried)).await?;
-        Ok(Some((opened, (windows, carried))))
+        plan.load_objects(&opened.parts).await?;
+        Ok(Some((opened, (windows, directories, carried))))
     });
     // Windows leave this stage in order, so a file that spans several is complete when its last window leaves.
     let filled = opened.map_ok(|window| restore.fill(window)).try_buffered(WINDOWS_MAX);
@@ -84,7 +115,7 @@ async fn restore_files(restore: &Arc<Restore>, plan: &Plan) -> Result<Vec<(Lin, 
     };
     // Two, so that the earlier stages are still polled while one window is being finished.
     Box::pin(filled.try_for_each_concurrent(2, finish)).await?;
-    windows.directory_inodes().await
+    Ok(directories.finish())
 }
 
 impl Restore {
@@ -101,13 +132,8 @@ impl Restore {
         Ok(())
     }
 
-    fn create_directories(&self, paths: &[(RelativePath, Lin)]) -> Result<(), RestoreError> {
-        for (path, _) in paths {
-            if let Err(error) = self.create_with_ancestors(path) {
-                self.record_failure(path, error)?;
-            }
-        }
-        Ok(())
+    fn create_directory(&self, path: RelativePath) -> Result<(), RestoreError> {
+        self.create_with_ancestors(&path).or_else(|error| self.record_failure(&path, error))
     }
 
     /// Creates a directory and any missing ancestors.
@@ -132,27 +158,15 @@ impl Restore {
         }
     }
 
-    fn finish_directories(
-        &self,
-        paths: &[(RelativePath, Lin)],
-        mut inodes: Vec<(Lin, repo::InodeRecord)>,
-    ) -> Result<(), RestoreError> {
-        inodes.sort_unstable_by_key(|(lin, _)| *lin);
-        for (path, lin) in paths.iter().rev() {
-            let found = inodes.binary_search_by_key(lin, |(lin, _)| *lin).ok().and_then(|at| inodes.get(at));
-            let Some((_, inode)) = found else {
-                self.report().fail(path, Failure::tables("inode is missing"));
-                continue;
-            };
-            match self.target.finish_directory(path, &metadata(inode.clone())) {
-                Ok(warnings) => {
-                    let mut report = self.report();
-                    report.directories += 1;
-                    report.warnings.add(warnings);
-                }
-                Err(error) => self.record_failure(path, error)?,
+    fn finish_directory(&self, Keyed { key: Reverse(path), value: inode, .. }: Directory) -> Result<(), RestoreError> {
+        match self.target.finish_directory(&path, &metadata(inode)) {
+            Ok(warnings) => {
+                let mut report = self.report();
+                report.directories += 1;
+                report.warnings.add(warnings);
+                Ok(())
             }
+            Err(error) => self.record_failure(&path, error),
         }
-        Ok(())
     }
 }

@@ -269,7 +269,7 @@ impl Restore {
                 file.rewrite(&self.target, Some(old))?;
             }
             file.position = file.position.max(offset);
-            if let Some(bytes) = self.reusable_bytes(old, offset, &extent)? {
+            if let Some(bytes) = old.read_block(offset, &extent, &self.keys)? {
                 if let Some(new) = &file.new {
                     new.write_at(&bytes, offset)?;
                 }
@@ -285,20 +285,6 @@ impl Restore {
             file.rewrite(&self.target, Some(old))?;
         }
         Ok(to_fetch)
-    }
-
-    /// Returns an extent's bytes if the existing file has them. Only an entire block can be verified by its digest.
-    fn reusable_bytes(
-        &self,
-        old: &LocalFile,
-        offset: u64,
-        extent: &repo::ExtentRecord,
-    ) -> Result<Option<Vec<u8>>, TargetError> {
-        if extent.block_offset != 0 || extent.length != extent.location.plain_length {
-            return Ok(None);
-        }
-        let bytes = old.read_at(offset, extent.length as usize)?;
-        Ok((self.keys.keyed(&block::digest(&bytes)) == extent.digest).then_some(bytes))
     }
 
     /// Applies a complete file's metadata and links it into place, or reports its failure.

@@ -5,6 +5,7 @@ use std::ops::{Deref, Range};
 use std::os::fd::{AsFd, OwnedFd};
 use std::sync::Arc;
 
+use repo::{ExtentRecord, WriterKeys};
 use rustix::fs::{self, AtFlags, SeekFrom};
 use rustix::io::{self, Errno};
 
@@ -65,6 +66,21 @@ impl NewFile {
 }
 
 impl LocalFile {
+    /// Returns an extent's bytes if the file has them at `offset`. Only an entire block can be verified by its digest.
+    pub(crate) fn read_block(
+        &self,
+        offset: u64,
+        extent: &ExtentRecord,
+        keys: &WriterKeys,
+    ) -> Result<Option<Vec<u8>>, TargetError> {
+        let location = extent.location;
+        if extent.block_offset != 0 || extent.length != location.plain_length || !location.is_within_limits() {
+            return Ok(None);
+        }
+        let bytes = self.read_at(offset, extent.length as usize)?;
+        Ok((keys.keyed(&block::digest(&bytes)) == extent.digest).then_some(bytes))
+    }
+
     /// Returns the size in bytes.
     ///
     /// # Errors

@@ -1,0 +1,75 @@
+//! What a restore would do.
+
+use super::{Part, Plan, ranges};
+use crate::{Found, LocalTarget, RelativePath, RestoreError};
+
+/// Totals of a plan, as for a dry run.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Summary {
+    /// Directories.
+    pub directories: u64,
+    /// Regular files, counting hard links once.
+    pub files: u64,
+    /// Symbolic links.
+    pub symlinks: u64,
+    /// Pipes, sockets and devices.
+    pub specials: u64,
+    /// Files with more than one hard link.
+    pub link_groups: u64,
+    /// Bytes of content to write, without holes.
+    pub bytes: u64,
+    /// Range requests needed for that content.
+    pub requests: u64,
+    /// Total size of those requests, in bytes.
+    pub bytes_fetched: u64,
+    /// Selected paths whose content a partial backup lacks.
+    pub unreadable: Vec<RelativePath>,
+}
+
+impl Plan {
+    /// Computes the totals of a restore into an empty directory. Reads the same tables as that would, but no file data.
+    ///
+    /// # Errors
+    /// The repository cannot be read.
+    pub async fn summary(&self) -> Result<Summary, RestoreError> {
+        self.summary_over(None).await
+    }
+
+    /// Like [`Self::summary`], but leaves out the content that `target` already has. Blocks while it reads those files.
+    ///
+    /// # Errors
+    /// The repository cannot be read.
+    pub async fn summary_over(&self, target: Option<&LocalTarget>) -> Result<Summary, RestoreError> {
+        let mut summary = Summary::default();
+        let mut windows = self.windows().await?;
+        while let Some(mut window) = windows.next().await? {
+            summary.unreadable.append(&mut window.unreadable);
+            summary.directories += window.directories.len() as u64;
+            summary.symlinks += window.symlinks.len() as u64;
+            summary.specials += window.specials.len() as u64;
+            for part in &mut window.parts {
+                if let Some(target) = target {
+                    self.drop_present(part, target);
+                }
+                let is_first = u64::from(part.is_first);
+                summary.files += is_first;
+                summary.link_groups += if part.file.paths.len() > 1 { is_first } else { 0 };
+                summary.bytes += part.extents.iter().map(|(_, extent)| u64::from(extent.length)).sum::<u64>();
+            }
+            self.load_objects(&window.parts).await?;
+            for range in ranges(&window.parts, &self.options) {
+                summary.requests += 1;
+                summary.bytes_fetched += range.end - range.start;
+            }
+        }
+        Ok(summary)
+    }
+
+    /// Removes the extents that the existing file contains.
+    fn drop_present(&self, part: &mut Part, target: &LocalTarget) {
+        let found = part.file.paths.first().and_then(|path| target.find_file(path, &[]).ok());
+        if let Some(Found::Own(old) | Found::Foreign(old)) = found {
+            part.extents.retain(|(offset, extent)| !matches!(old.read_block(*offset, extent, &self.keys), Ok(Some(_))));
+        }
+    }
+}
