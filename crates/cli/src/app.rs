@@ -56,7 +56,7 @@ fn run(arguments: Arguments, format: Format) -> Result<(), CliError> {
 
 /// Runs a command. If it fails or is interrupted, stops its tasks and closes its session.
 async fn execute(command: Command, invocation: &mut Invocation) -> Result<(), CliError> {
-    if matches!(command, Command::Mount(_)) {
+    if command.is_mount() {
         // A mount stops cleanly on a signal, and must not be cut off while it commits buffered writes.
         return command.run(invocation).await;
     }

@@ -98,6 +98,13 @@ pub enum CliError {
         plural(*failed, "path")
     )]
     Damaged { failed: u64 },
+    /// Some files need objects in an offline storage class, which have already been printed.
+    #[error(
+        "{} could not be restored because {} archived: thaw what is listed above (S3 restore-object, Azure \
+         rehydration), then restore again with --overwrite",
+        plural(*failed, "path"), if *objects == 1 { "1 object is".to_owned() } else { format!("{objects} objects are") }
+    )]
+    Archived { failed: u64, objects: usize },
     /// A backup lacks files that could not be read.
     #[error("the backup is partial: {} could not be read; {advice}", plural(*files, "file"))]
     PartialBackup { files: u64, advice: &'static str },
@@ -161,6 +168,7 @@ impl CliError {
             Self::Site(error) => error.kind().into(),
             Self::Kit { source, .. } => source.kind().into(),
             Self::Damaged { .. } => Exit::Corrupt,
+            Self::Archived { .. } => Exit::Conflict,
             Self::OverQuota { .. } => Exit::OverQuota,
             Self::DamageFound { .. } => Exit::DamageFound,
             Self::Local { source, .. } => exit_of(source.kind()),
@@ -204,6 +212,7 @@ impl CliError {
             Self::Partial { .. } => "partial",
             Self::PartialBackup { .. } => "partial_backup",
             Self::Damaged { .. } => "damaged",
+            Self::Archived { .. } => "archived",
             Self::OverQuota { .. } => "over_quota",
             Self::Job { .. } => "job",
             Self::Unhealthy { .. } => "unhealthy",

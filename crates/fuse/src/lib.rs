@@ -1,4 +1,4 @@
-//! Mounts a [`Vfs`] through FUSE.
+//! Mounts a [`Vfs`], or the backups of a repository, through FUSE.
 //!
 //! The kernel checks permissions (`default_permissions`, POSIX ACLs) and caches names, attributes and pages. This crate
 //! translates its requests and runs each as a task, so that a slow request does not delay others.
@@ -7,12 +7,14 @@ mod convert;
 mod filesystem;
 mod inode_numbers;
 mod lock_wait;
+mod repository;
 
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use fuser::{Config, MountOption, SessionACL, SessionUnmounter};
+use repo::{BackupInfo, Listed, Repository};
 use runtime::{OnError, Tasks};
 use rustix::mount::UnmountFlags;
 use thiserror::Error;
@@ -20,6 +22,7 @@ use tokio::sync::oneshot;
 use vfs::Vfs;
 
 use crate::filesystem::Filesystem;
+use crate::repository::Backups;
 
 /// How to mount.
 #[derive(Clone, Debug)]
@@ -72,14 +75,38 @@ impl Mount {
         Self::start(vfs, path, options, tasks).map_err(|source| MountError { path: path.to_owned(), source })
     }
 
+    /// Mounts `backups` read-only. Unless other users are allowed, file permissions do not restrict the caller, who
+    /// holds the key.
+    ///
+    /// # Errors
+    /// Same as [`Self::new`].
+    pub fn backups(
+        repository: Repository<Listed>,
+        backups: Vec<BackupInfo>,
+        path: &Path,
+        allow_other: bool,
+        tasks: &Tasks,
+    ) -> Result<Self, MountError> {
+        let source = "holdfast-repository".to_owned();
+        let mut config = config(&MountOptions { source, read_only: true, allow_other, suid: false, dev: false });
+        config.mount_options.retain(|option| allow_other || *option != MountOption::DefaultPermissions);
+        let filesystem = Backups::new(repository, backups, allow_other, tasks.clone());
+        let mounted = mount_point(path).and_then(|path| {
+            let session = fuser::Session::new(filesystem, &path, &config)?;
+            Self::serve(session, path, tasks)
+        });
+        mounted.map_err(|source| MountError { path: path.to_owned(), source })
+    }
+
     fn start(vfs: Arc<Vfs>, path: &Path, options: &MountOptions, tasks: &Tasks) -> io::Result<Self> {
-        let path = path.canonicalize()?;
-        if !path.metadata()?.is_dir() {
-            return Err(io::ErrorKind::NotADirectory.into());
-        }
+        let path = mount_point(path)?;
         let filesystem = Filesystem::new(vfs, tasks.clone());
-        let mut session = fuser::Session::new(filesystem.clone(), &path, &config(options))?;
+        let session = fuser::Session::new(filesystem.clone(), &path, &config(options))?;
         filesystem.set_notifier(session.notifier());
+        Self::serve(session, path, tasks)
+    }
+
+    fn serve<F: fuser::Filesystem>(mut session: fuser::Session<F>, path: PathBuf, tasks: &Tasks) -> io::Result<Self> {
         let unmounter = session.unmount_callable();
         let (sender, ended) = oneshot::channel();
         tasks.spawn_thread("fuse", OnError::Log, move || drop(sender.send(session.run())))?;
@@ -104,6 +131,11 @@ impl Mount {
             tracing::error!(path = %self.path.display(), %error, "cannot unmount");
         }
     }
+}
+
+fn mount_point(path: &Path) -> io::Result<PathBuf> {
+    let path = path.canonicalize()?;
+    if path.metadata()?.is_dir() { Ok(path) } else { Err(io::ErrorKind::NotADirectory.into()) }
 }
 
 fn config(options: &MountOptions) -> Config {

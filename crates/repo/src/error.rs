@@ -79,6 +79,12 @@ pub enum RepoError {
         /// Minimum length in characters.
         min: usize,
     },
+    /// The only intact key object cannot be removed.
+    #[error("passphrase {id} is the last one: add another before removing it")]
+    LastPassphrase {
+        /// The ID of its key object.
+        id: String,
+    },
     /// Two clusters claim the same owner generation.
     #[error("two clusters own the repository ({first} and {second}): adopt it from the cluster that should keep it")]
     TwoOwners {
@@ -207,6 +213,7 @@ impl RepoError {
             | Self::UnknownObject { .. } => ErrorKind::Corrupt,
             Self::Version { .. } => ErrorKind::Unsupported,
             Self::WrongPassphrase { .. } | Self::WrongKey { .. } | Self::NeedsPrivateKey { .. } => ErrorKind::Denied,
+            Self::LastPassphrase { .. } => ErrorKind::Conflict,
             Self::ShortPassphrase { .. } | Self::Limit { .. } => ErrorKind::InvalidRequest,
             Self::Spool(error) if error.is_no_space() => ErrorKind::NoSpace,
             Self::Spool(_) => ErrorKind::Unavailable,

@@ -6,7 +6,7 @@ use std::ops::Range;
 use bytes::Bytes;
 use futures::future::BoxFuture;
 
-use crate::{Listed, Put, SiteError};
+use crate::{DefaultLock, Listed, Lock, Put, SiteError};
 
 /// The result of a backend request.
 pub type Reply<'a, T> = BoxFuture<'a, Result<T, SiteError>>;
@@ -48,6 +48,21 @@ pub trait Backend: fmt::Debug + Send + Sync {
         Box::pin(async move {
             Err(SiteError::Probe { site: std::any::type_name::<Self>().to_owned(), broken: "probing is not supported" })
         })
+    }
+
+    /// Returns the retention that new objects get, if the store has Object Lock.
+    fn default_lock(&self) -> Reply<'_, Option<DefaultLock>> {
+        Box::pin(async { Ok(None) })
+    }
+
+    /// Returns an object's retention, if the store has Object Lock.
+    fn lock_of<'a>(&'a self, _name: &'a str) -> Reply<'a, Option<Lock>> {
+        Box::pin(async { Ok(None) })
+    }
+
+    /// Sets an object's retention.
+    fn set_lock<'a>(&'a self, _name: &'a str, _lock: Lock) -> Reply<'a, ()> {
+        Box::pin(async { Err(SiteError::config("only S3 sites have Object Lock")) })
     }
 
     /// Returns whether the backend fails stalled requests itself. If so it gets no overall deadline, which a large

@@ -27,6 +27,10 @@ pub enum Operation {
     List,
     /// Delete an object.
     Delete,
+    /// Get the retention of an object or a bucket.
+    GetLock,
+    /// Set the retention of an object.
+    SetLock,
 }
 
 impl fmt::Display for Operation {
@@ -38,6 +42,8 @@ impl fmt::Display for Operation {
             Self::Size => "get the size of",
             Self::List => "list",
             Self::Delete => "delete",
+            Self::GetLock => "get the lock of",
+            Self::SetLock => "lock",
         })
     }
 }

@@ -36,7 +36,7 @@ pub(crate) async fn probe(site: &Site, token: &str) -> Result<ProbeReport, SiteE
     Ok(ProbeReport {
         conditional_create: second != Some(Put::Created),
         can_overwrite: site.get(&name).await? != content,
-        can_delete: if_permitted(site.delete(&name).await)?.is_some(),
+        can_delete: if_permitted(site.backend().delete(&name).await)?.is_some(),
     })
 }
 

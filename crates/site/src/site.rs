@@ -6,10 +6,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use types::Timestamp;
 
-use crate::cloud::Cloud;
+use crate::cloud::{Cloud, VersionsAt};
 use crate::retry::Retrying;
-use crate::{Backend, Config, Dir, Location, ProbeReport, Retry, SiteError, probe};
+use crate::{Backend, Config, Dir, Location, ProbeReport, Provider, Retry, SiteError, probe};
 
 /// The prefix of file data objects. Only these use the site's storage class; metadata uses the default class.
 pub const DATA_PREFIX: &str = "objects/";
@@ -72,6 +73,24 @@ impl Site {
             Location::Bucket(bucket) => Arc::new(Cloud::open(bucket.clone(), Arc::new(load))?),
         };
         Ok(Self::over(&location.to_string(), backend))
+    }
+
+    /// Like [`Self::connect`], but opens a versioned S3 bucket read-only, as it was at `time`.
+    ///
+    /// # Errors
+    /// The site is not on S3, or as [`Self::connect`].
+    pub fn connect_at(
+        location: &Location,
+        time: Timestamp,
+        load: impl Fn() -> Result<Config, SiteError> + Send + Sync + 'static,
+    ) -> Result<Self, SiteError> {
+        match location {
+            Location::Bucket(bucket) if bucket.provider == Provider::S3 => {
+                let backend = VersionsAt::new(Cloud::open(bucket.clone(), Arc::new(load))?, time);
+                Ok(Self::over(&location.to_string(), Arc::new(backend)))
+            }
+            _ => Err(SiteError::config("--version-at applies only to s3:// repositories")),
+        }
     }
 
     /// Creates a site from a backend, for tests and decorators.
@@ -170,8 +189,9 @@ impl Site {
     /// Deletes an object. Backups never call this (invariant 9: writers need no delete permission).
     ///
     /// # Errors
-    /// The request failed.
+    /// The request failed; with [`types::ErrorKind::Denied`] if the object is locked.
     pub async fn delete(&self, name: &str) -> Result<(), SiteError> {
+        self.check_unlocked(name).await?;
         self.backend.delete(name).await
     }
 

@@ -137,7 +137,8 @@ impl Coordinator {
     }
 
     async fn pack(&self, job: &Job) -> Result<Job, CoordinatorError> {
-        let warnings = Box::pin(self.preflight(job)).await?;
+        let (warnings, unlocked) = futures::join!(Box::pin(self.preflight(job)), Box::pin(self.extend_locks()));
+        let warnings = unlocked.into_iter().chain(warnings?);
         let reported = self.reported(job).await?;
         let (files, dir) = (self.context.files.clone(), self.context.dir.clone());
         let name = format!("job-{}.units", job.id);
@@ -147,7 +148,7 @@ impl Coordinator {
         });
         let spool = spool.await?;
         let dispatcher = Arc::new(Dispatcher::new(self.context.clone(), job, spool.reader(), &reported));
-        warnings.into_iter().for_each(|warning| dispatcher.warn(warning));
+        warnings.for_each(|warning| dispatcher.warn(warning));
         let _registration = self.dispatchers.register(Arc::clone(&dispatcher));
         let plan = self.plan(job, Arc::clone(&dispatcher), spool);
         let (_spool, ()) = futures::try_join!(plan, self.supervise(job, &dispatcher))?;

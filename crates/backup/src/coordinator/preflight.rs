@@ -30,6 +30,14 @@ impl Coordinator {
         });
         Ok(size.into_iter().chain(damage.iter().map(warning)).collect())
     }
+
+    /// Keeps what earlier backups wrote under Object Lock. Returns a warning on failure: a backup is still worth having.
+    pub(super) async fn extend_locks(&self) -> Option<String> {
+        let now = self.context.clock.wall();
+        let now = types::Timestamp { seconds: now.seconds, nanoseconds: now.nanoseconds };
+        let error = repo::extend_locks(&self.site, self.record.repository, &self.keys, now).await.err()?;
+        Some(format!("the locks on older objects were not extended: {error}"))
+    }
 }
 
 fn warning(damage: &Damage) -> String {

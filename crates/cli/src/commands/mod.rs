@@ -140,6 +140,11 @@ pub enum Command {
 }
 
 impl Command {
+    /// Returns whether the command serves a file system, and so handles signals itself.
+    pub const fn is_mount(&self) -> bool {
+        matches!(self, Self::Mount(_) | Self::Repo(repo::Command::Mount(_)))
+    }
+
     pub async fn run(self, invocation: &mut Invocation) -> Result<(), CliError> {
         match self {
             Self::Status => Box::pin(status::run(invocation)).await,

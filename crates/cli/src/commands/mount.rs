@@ -96,7 +96,7 @@ async fn connect(invocation: &Invocation, timeout: Duration) -> Result<Arc<Vfs>,
     Ok(Vfs::new(client, label, Clock::real(), invocation.tasks.clone()).await?)
 }
 
-async fn any([first, second, third]: &mut [Signal; 3]) {
+pub(super) async fn any([first, second, third]: &mut [Signal; 3]) {
     tokio::select! {
         _ = first.recv() => {}
         _ = second.recv() => {}

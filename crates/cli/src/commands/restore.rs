@@ -8,14 +8,16 @@ use std::time::Duration;
 
 use clap::Args;
 use repo::{Listed, RebuildOptions, Rebuilt, Repository};
-use restore::{Existing, LocalTarget, Plan, Report, RestoreError, RestoreOptions, Selection, Source, Summary};
+use restore::{Existing, Filter, LocalTarget, Plan, Report, RestoreError, RestoreOptions, Selection, Source, Summary};
 use runtime::{Clock, Files, Seed};
 use serde_json::json;
+use site::{Recording, Requests, Site};
 
 use super::repo::open::{BackupOptions, warn_about_damage};
+use super::repo::spool::Spool;
 use crate::error::CliError;
 use crate::invocation::Invocation;
-use crate::ui::output::{Output, warn};
+use crate::ui::output::{Output, notify, warn};
 use crate::ui::progress::Progress;
 use crate::ui::summary::{Copied, add_warnings};
 use crate::ui::text;
@@ -31,13 +33,19 @@ pub struct Arguments {
     /// Restore only this file or directory; a directory's contents go directly into the target
     #[arg(long)]
     path: Option<OsString>,
+    /// Restore only what matches this gitignore pattern, with everything below it; may be repeated
+    #[arg(long, value_name = "PATTERN")]
+    include: Vec<String>,
+    /// Leave out what matches this gitignore pattern, even if it is included; may be repeated
+    #[arg(long, value_name = "PATTERN")]
+    exclude: Vec<String>,
     /// Allow a non-empty target: keep identical files and replace those that differ
     #[arg(long)]
     overwrite: bool,
     /// Rebuild tables that have no intact copy from the data objects
     #[arg(long)]
     rebuild_tables: bool,
-    /// Show what would be restored without writing anything
+    /// Show what would be restored, and the bytes and requests that it takes, without writing anything
     #[arg(long)]
     dry_run: bool,
     /// Directory to restore into; created if missing
@@ -47,11 +55,8 @@ pub struct Arguments {
 pub async fn run(arguments: Arguments, invocation: &mut Invocation) -> Result<(), CliError> {
     // The restore adapts to whatever limit results.
     let _ = runtime::raise_open_files_limit();
-    // A random name, so that another user cannot create the directory in advance.
-    let name = format!("holdfast-restore-{}", Seed::from_os().uuid());
-    let spool = Spool(std::env::temp_dir().join(name));
     let is_rebuilding = arguments.rebuild_tables;
-    restore(arguments, spool.0.clone(), invocation)
+    Box::pin(restore(arguments, &Spool::new(), invocation))
         .await
         .map_err(|error| if is_rebuilding { error } else { suggest_rebuild(error) })
 }
@@ -68,30 +73,27 @@ fn suggest_rebuild(error: CliError) -> CliError {
     }
 }
 
-/// Temporary directory for spilled file lists and rebuilt tables. It is removed on drop, also after an error or signal.
-struct Spool(PathBuf);
-
-impl Drop for Spool {
-    fn drop(&mut self) {
-        // Best effort: the system eventually cleans its temporary directory.
-        let _ = Files::real().remove_dir_all(&self.0);
-    }
-}
-
-async fn restore(arguments: Arguments, spool: PathBuf, invocation: &mut Invocation) -> Result<(), CliError> {
-    let (mut repository, backup) = arguments.source.open(&invocation.output).await?;
+async fn restore(arguments: Arguments, spool: &Spool, invocation: &mut Invocation) -> Result<(), CliError> {
+    let site = arguments.source.site().await?;
+    let counter = Arc::new(Recording::new(site.backend()));
+    let site = Site::over(site.url(), Arc::<Recording>::clone(&counter));
+    let (mut repository, backup) = arguments.source.open_at(&site, &invocation.output).await?;
     if arguments.rebuild_tables {
-        repository = rebuild_tables(repository, spool.join("tables"), invocation).await?;
+        repository = rebuild_tables(repository, spool.path("tables"), invocation).await?;
     }
     let source = Source { repository, set: backup.info().set, epoch: backup.info().epoch };
     let selection = match &arguments.path {
         Some(path) => Selection::Path(path.as_bytes().to_vec()),
         None => Selection::Everything,
     };
-    let plan = Plan::build(&source, &selection, &Files::real(), RestoreOptions::new(spool.join("names"))).await?;
+    let filter = Filter { include: arguments.include, exclude: arguments.exclude };
+    let plan = Plan::build(&source, &selection, &Files::real(), RestoreOptions { filter, ..spool.options("names") }).await?;
     warn_about_damage(&source.repository, &invocation.output);
     if arguments.dry_run {
-        return show_plan(&plan.summary().await?, &mut invocation.output);
+        let is_compared = arguments.overwrite && arguments.target.exists();
+        let target = is_compared.then(|| LocalTarget::open(&arguments.target, Existing::Overwrite)).transpose()?;
+        let summary = plan.summary_over(target.as_ref()).await?;
+        return show_plan(&summary, &counter.take(), &mut invocation.output);
     }
     let existing = if arguments.overwrite { Existing::Overwrite } else { Existing::Reject };
     let target = LocalTarget::open(&arguments.target, existing)?;
@@ -102,7 +104,11 @@ async fn restore(arguments: Arguments, spool: PathBuf, invocation: &mut Invocati
     }
     progress.finish();
     warn_about_damage(&source.repository, &invocation.output);
-    show_report(&report, &mut invocation.output)?;
+    for name in &report.archived_objects {
+        let url = format!("{}/{name}", site.url());
+        notify(invocation.output.format(), &format!("{url} is archived"));
+    }
+    show_report(&report, &counter.take(), &mut invocation.output)?;
     outcome(&report)
 }
 
@@ -129,9 +135,10 @@ async fn rebuild_tables(
 
 /// Maps a report to an error. Failures caused only by repository damage get their own exit code, because retrying
 /// cannot help.
-const fn outcome(report: &Report) -> Result<(), CliError> {
+fn outcome(report: &Report) -> Result<(), CliError> {
     match (report.failed, report.damaged) {
         (0, _) => Ok(()),
+        _ if report.archived > 0 => Err(CliError::Archived { failed: report.archived, objects: report.archived_objects.len() }),
         (files, _) if files == report.unreadable => {
             Err(CliError::PartialBackup { files, advice: "choose another backup with --backup" })
         }
@@ -157,12 +164,14 @@ async fn run_with_progress(plan: &Plan, target: LocalTarget, progress: &Progress
     }
 }
 
-fn show_plan(summary: &Summary, output: &mut Output) -> Result<(), CliError> {
+/// `metadata` counts the requests that planning made, which a restore would make too.
+fn show_plan(summary: &Summary, metadata: &Requests, output: &mut Output) -> Result<(), CliError> {
     let Summary { directories, files, symlinks, specials, link_groups, bytes, requests, bytes_fetched, unreadable } =
         summary;
     for path in unreadable {
         warn(output.format(), &format!("{path}: contents missing from this partial backup"));
     }
+    let (total_requests, total_bytes) = (requests + metadata.total(), bytes_fetched + metadata.bytes_down);
     let value = json!({
         "directories": directories,
         "files": files,
@@ -173,6 +182,8 @@ fn show_plan(summary: &Summary, output: &mut Output) -> Result<(), CliError> {
         "unreadable": unreadable.len(),
         "requests": requests,
         "bytes_fetched": bytes_fetched,
+        "total_requests": total_requests,
+        "total_bytes_fetched": total_bytes,
     });
     let copied = Copied {
         files: *files,
@@ -182,12 +193,12 @@ fn show_plan(summary: &Summary, output: &mut Output) -> Result<(), CliError> {
         links: 0,
         bytes: *bytes,
     };
-    let requests = text::count(*requests, "request", "requests");
-    let line = format!("would restore {}; would download {} in {requests}", copied.line(), text::bytes(*bytes_fetched));
+    let requests = text::count(total_requests, "request", "requests");
+    let line = format!("would restore {}; would download {} in {requests}", copied.line(), text::bytes(total_bytes));
     output.result(line, &value)
 }
 
-fn show_report(report: &Report, output: &mut Output) -> Result<(), CliError> {
+fn show_report(report: &Report, total: &Requests, output: &mut Output) -> Result<(), CliError> {
     let copied = Copied {
         files: report.files,
         directories: report.directories,
@@ -207,9 +218,12 @@ fn show_report(report: &Report, output: &mut Output) -> Result<(), CliError> {
         ("bytes_kept", report.bytes_kept),
         ("requests", report.requests),
         ("bytes_fetched", report.bytes_fetched),
+        ("total_requests", total.total()),
+        ("total_bytes_fetched", total.bytes_down),
         ("failed", report.failed),
     ];
     value.extend(counts.map(|(name, count)| (name.to_owned(), count.into())));
+    value.insert("archived_objects".to_owned(), json!(report.archived_objects));
     output.summary(line, &value.into())
 }
 

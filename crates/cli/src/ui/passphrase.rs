@@ -15,6 +15,8 @@ use zeroize::Zeroizing;
 use crate::error::CliError;
 
 const VARIABLE: &str = "HOLDFAST_PASSPHRASE";
+const NEW_VARIABLE: &str = "HOLDFAST_NEW_PASSPHRASE";
+const NO_TERMINAL: &str = "no terminal to prompt on; use --passphrase-file or $HOLDFAST_PASSPHRASE";
 /// Anything longer is probably the wrong file.
 const LENGTH_MAX: usize = 4096;
 
@@ -44,15 +46,29 @@ impl From<PathBuf> for PassphraseSource {
 impl PassphraseSource {
     /// Reads the passphrase. Fails if it is empty.
     pub async fn read(&self, prompt: Prompt) -> Result<Zeroizing<String>, CliError> {
-        let found = match (&self.passphrase_file, std::env::var(VARIABLE)) {
-            (Some(file), _) => from_file(file)?,
-            (None, Ok(value)) => Zeroizing::new(value),
-            (None, Err(_)) => from_terminal(prompt).await?,
-        };
-        match found.is_empty() {
-            true => Err(CliError::Passphrase { reason: "it is empty" }),
-            false => Ok(found),
-        }
+        read(self.passphrase_file.as_deref(), VARIABLE, "Passphrase: ", prompt).await
+    }
+}
+
+/// Reads a passphrase to add to a repository. Fails if it is empty.
+pub async fn read_new(file: Option<&Path>) -> Result<Zeroizing<String>, CliError> {
+    read(file, NEW_VARIABLE, "New passphrase: ", Prompt::Confirm).await.map_err(|error| match error {
+        CliError::Passphrase { reason: NO_TERMINAL } => CliError::Passphrase {
+            reason: "no terminal to prompt on; use --new-passphrase-file or $HOLDFAST_NEW_PASSPHRASE",
+        },
+        error => error,
+    })
+}
+
+async fn read(file: Option<&Path>, variable: &str, label: &str, prompt: Prompt) -> Result<Zeroizing<String>, CliError> {
+    let found = match (file, std::env::var(variable)) {
+        (Some(file), _) => from_file(file)?,
+        (None, Ok(value)) => Zeroizing::new(value),
+        (None, Err(_)) => from_terminal(label, prompt).await?,
+    };
+    match found.is_empty() {
+        true => Err(CliError::Passphrase { reason: "it is empty" }),
+        false => Ok(found),
     }
 }
 
@@ -70,12 +86,12 @@ fn first_line(text: &str) -> Zeroizing<String> {
     Zeroizing::new(text.lines().next().unwrap_or_default().to_owned())
 }
 
-async fn from_terminal(prompt: Prompt) -> Result<Zeroizing<String>, CliError> {
+async fn from_terminal(label: &str, prompt: Prompt) -> Result<Zeroizing<String>, CliError> {
     let no_terminal =
-        |_| CliError::Passphrase { reason: "no terminal to prompt on; use --passphrase-file or $HOLDFAST_PASSPHRASE" };
+        |_| CliError::Passphrase { reason: NO_TERMINAL };
     let terminal = rustix::fs::open("/dev/tty", OFlags::RDWR | OFlags::CLOEXEC, Mode::empty()).map_err(no_terminal)?;
     let terminal = Arc::new(File::from(terminal));
-    let first = read_hidden(&terminal, "Passphrase: ").await?;
+    let first = read_hidden(&terminal, label).await?;
     if prompt == Prompt::Confirm && *read_hidden(&terminal, "Confirm passphrase: ").await? != *first {
         return Err(CliError::Passphrase { reason: "the two entries do not match" });
     }

@@ -2,6 +2,8 @@
 
 mod requests;
 
+pub use requests::xattr;
+
 use std::collections::{BTreeSet, HashMap};
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt as _;
@@ -41,27 +43,27 @@ struct State {
 }
 
 /// Open files or directories by their FUSE handle number.
-struct Handles<T> {
+pub struct Handles<T> {
     next: AtomicU64,
     open: Mutex<HashMap<u64, Arc<T>>>,
 }
 
 impl<T> Handles<T> {
-    fn new() -> Self {
+    pub fn new() -> Self {
         Self { next: AtomicU64::new(1), open: Mutex::default() }
     }
 
-    fn insert(&self, value: T) -> fuser::FileHandle {
+    pub fn insert(&self, value: T) -> fuser::FileHandle {
         let number = self.next.fetch_add(1, Ordering::Relaxed);
         self.open.lock().insert(number, Arc::new(value));
         fuser::FileHandle(number)
     }
 
-    fn get(&self, handle: fuser::FileHandle) -> Result<Arc<T>> {
+    pub fn get(&self, handle: fuser::FileHandle) -> Result<Arc<T>> {
         Ok(self.open.lock().get(&handle.0).cloned().ok_or(Errno::BADF)?)
     }
 
-    fn remove(&self, handle: fuser::FileHandle) -> Result<Arc<T>> {
+    pub fn remove(&self, handle: fuser::FileHandle) -> Result<Arc<T>> {
         Ok(self.open.lock().remove(&handle.0).ok_or(Errno::BADF)?)
     }
 }

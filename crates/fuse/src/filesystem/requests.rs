@@ -420,7 +420,7 @@ fn entry(reply: ReplyEntry, attr: &fuser::FileAttr) {
 }
 
 /// Replies to `getxattr` or `listxattr`, for which a buffer size of zero asks for the length.
-fn xattr(reply: ReplyXattr, value: &[u8], buffer_size: u32) {
+pub fn xattr(reply: ReplyXattr, value: &[u8], buffer_size: u32) {
     match buffer_size as usize {
         0 => reply.size(value.len() as u32),
         size if size < value.len() => reply.error(fuser::Errno::ERANGE),

@@ -6,7 +6,7 @@
 use bytes::Bytes;
 use runtime::Seed;
 use serde::{Deserialize, Serialize};
-use types::{ClusterId, RepositoryId};
+use types::{ClusterId, RepositoryId, Timestamp};
 use zeroize::Zeroizing;
 
 use super::aead::NONCE_LENGTH;
@@ -31,6 +31,12 @@ pub struct KeyObject {
     repository: RepositoryId,
     data_public_key: Hex<32>,
     passphrase: WrappedByPassphrase,
+    /// Says whose passphrase it is. Not authenticated.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub label: Option<String>,
+    /// When it was added; `None` for a repository's first. Not authenticated.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub created: Option<Timestamp>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -62,16 +68,26 @@ impl KeyObject {
         cost: PassphraseCost,
         seed: &Seed,
     ) -> Result<NewKeys, RepoError> {
+        let private = PrivateKey::new(Secret::random(seed));
+        let object = Self::wrap(&private, repository, passphrase, cost, seed)?;
+        Ok(NewKeys { keys: ReaderKeys::derive(private), object })
+    }
+
+    /// Encrypts an existing private key under a passphrase. Fails like [`Self::create`].
+    pub(crate) fn wrap(
+        private: &PrivateKey,
+        repository: RepositoryId,
+        passphrase: &str,
+        cost: PassphraseCost,
+        seed: &Seed,
+    ) -> Result<Self, RepoError> {
         if passphrase.chars().count() < PASSPHRASE_LENGTH_MIN {
             return Err(RepoError::ShortPassphrase { min: PASSPHRASE_LENGTH_MIN });
         }
-        let private = PrivateKey::new(Secret::random(seed));
         let limit = || RepoError::Limit { name: "the passphrase".into(), limit: "4 GiB, 64 passes, 64 lanes" };
-        let passphrase = WrappedByPassphrase::wrap(&private, repository, passphrase, cost, seed).ok_or_else(limit)?;
-        let keys = ReaderKeys::derive(private);
-        let object =
-            Self { format_version: VERSION, repository, data_public_key: Hex(keys.writer.data_public), passphrase };
-        Ok(NewKeys { keys, object })
+        let passphrase = WrappedByPassphrase::wrap(private, repository, passphrase, cost, seed).ok_or_else(limit)?;
+        let data_public_key = Hex(public_key(private));
+        Ok(Self { format_version: VERSION, repository, data_public_key, passphrase, label: None, created: None })
     }
 
     /// Returns the object name for key object `number`, written by `cluster`.

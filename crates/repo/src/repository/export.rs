@@ -10,8 +10,8 @@ use crate::rows::{Table, schema_of};
 use crate::run::RunReference;
 
 impl Repository<Listed> {
-    /// Returns DuckDB statements that expose every table as of the newest commit: a key per run, a view per table, and
-    /// the table `voids`. `FORMAT.md` has the SQL that resolves row versions.
+    /// Returns DuckDB statements that expose every table as of the newest commit: a key per run, a view per table, the
+    /// tables `voids` and `backups`, and the view `files`. `FORMAT.md` has the SQL that resolves row versions.
     ///
     /// The output contains keys that reveal names and attributes, but no file data. `dir` is the repository's path or
     /// URL as seen by DuckDB, without a trailing slash.
@@ -39,7 +39,14 @@ impl Repository<Listed> {
         for epoch in &head.voids {
             line(&mut text, format_args!("INSERT INTO voids VALUES ({epoch});"));
         }
-        text
+        let columns = "backup UBIGINT, backup_set UBIGINT, policy VARCHAR, time TIMESTAMP";
+        line(&mut text, format_args!("CREATE OR REPLACE TABLE backups ({columns});"));
+        for backup in self.backups() {
+            let (policy, time) = (quoted(&backup.policy), backup.snapshot_time);
+            let time = format!("make_timestamp({}::BIGINT * 1000000 + {})", time.seconds, time.nanoseconds / 1000);
+            line(&mut text, format_args!("INSERT INTO backups VALUES ({}, {}, {policy}, {time});", backup.epoch, backup.set.0));
+        }
+        text + include_str!("files.sql")
     }
 }
 

@@ -6,8 +6,10 @@
 pub(crate) mod backup;
 mod export;
 mod list;
+mod locks;
 mod newest;
 mod open;
+mod passphrases;
 mod preflight;
 mod rebuild;
 mod stream;
@@ -15,8 +17,10 @@ pub(crate) mod verify;
 
 pub use backup::Backup;
 pub use list::{BackupInfo, Listed, LostBackup};
+pub use locks::extend_locks;
 pub use newest::newest_commit;
 pub use open::{NewRepository, Opened, Unlock};
+pub use passphrases::{NewPassphrase, StoredKey};
 pub use preflight::Preflight;
 pub use rebuild::{RebuildOptions, Rebuilt};
 pub use stream::RowStream;

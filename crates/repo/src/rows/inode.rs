@@ -57,7 +57,7 @@ impl InodeRecord {
     #[must_use]
     pub const fn attributes(&self, lin: Lin) -> Attributes {
         let Self { kind, mode, uid, gid, nlink, size, atime, mtime, ctime, .. } = *self;
-        Attributes { lin, kind, mode, uid, gid, nlink, size, atime, mtime, ctime }
+        Attributes { lin, kind, mode, uid, gid, nlink, size, allocated: size, atime, mtime, ctime }
     }
 
     /// Returns the number of a device; `None` for other types, or if it is malformed.

@@ -36,7 +36,7 @@ async fn statements_include_every_run_and_key() {
     for run in runs {
         assert!(text.contains(&format!("read_parquet('/srv/it''s/{}'", run.name())), "{text}");
     }
-    assert_eq!(text.matches("CREATE OR REPLACE VIEW").count(), 5);
+    assert_eq!(text.matches("CREATE OR REPLACE VIEW").count(), 6);
 }
 
 /// Formats a backup's rows the way the script below prints them.

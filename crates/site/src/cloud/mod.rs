@@ -7,7 +7,9 @@ mod azure;
 mod fault;
 mod listing;
 mod providers;
+mod s3;
 mod transport;
+mod versions;
 
 use std::fmt;
 use std::ops::Range;
@@ -17,15 +19,16 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use object_store::path::Path;
-use object_store::{Attribute, ObjectStoreExt as _, PutMode, PutOptions};
+use object_store::{Attribute, GetOptions, ObjectStoreExt as _, PutMode, PutOptions};
 use parking_lot::Mutex;
 use runtime::{Clock, blocking};
 use types::{ErrorKind, SiteSettings};
 
 use self::fault::{Class, Fault};
 use self::providers::Client;
+pub use self::versions::VersionsAt;
 use crate::probe::PROBE_PREFIX;
-use crate::{Backend, Bucket, Credentials, DATA_PREFIX, Listed, Operation, Put, Reply, SiteError};
+use crate::{Backend, Bucket, Credentials, DATA_PREFIX, DefaultLock, Listed, Lock, Operation, Put, Reply, SiteError};
 
 /// The delay before each attempt with reloaded credentials. The second gives a rotation time to reach this node.
 const REFRESH_DELAYS: [Duration; 2] = [Duration::ZERO, Duration::from_millis(300)];
@@ -141,6 +144,27 @@ impl Cloud {
         self.request(operation, name, |client| send(client, path.clone())).await
     }
 
+    /// Reads a version of an object; by default the current one.
+    async fn get_version(&self, name: &str, version: Option<&str>) -> Result<Bytes, SiteError> {
+        let read = self.on_object(Operation::Get, name, |client, path| async move {
+            Ok(client.store.get_opts(&path, GetOptions::new().with_version(version)).await?.bytes().await?)
+        });
+        read.await
+    }
+
+    async fn get_version_range(&self, name: &str, version: Option<&str>, range: Range<u64>) -> Result<Bytes, SiteError> {
+        let Range { start, end } = range;
+        let read = self.on_object(Operation::GetRange, name, move |client, path| async move {
+            let options = GetOptions::new().with_version(version).with_range(Some(start..end));
+            match async { client.store.get_opts(&path, options).await?.bytes().await }.await.map_err(Fault::from) {
+                Ok(bytes) => Ok((bytes.len() as u64 == end - start).then_some(bytes)),
+                Err(fault) if fault.class == Class::OutOfRange || start >= end => Ok(None),
+                Err(fault) => Err(fault),
+            }
+        });
+        read.await?.ok_or_else(|| SiteError::OutOfRange { site: self.bucket.to_string(), name: name.to_owned(), range })
+    }
+
     async fn create(&self, client: Arc<Client>, path: Path, name: &str, bytes: Bytes) -> Result<Put, Fault> {
         let mut options = PutOptions::default();
         // The probe stands in for data, so that a wrong class fails when it is set and not in the next backup.
@@ -178,22 +202,11 @@ impl Backend for Cloud {
     }
 
     fn get<'a>(&'a self, name: &'a str) -> Reply<'a, Bytes> {
-        Box::pin(self.on_object(Operation::Get, name, |client, path| async move {
-            Ok(client.store.get(&path).await?.bytes().await?)
-        }))
+        Box::pin(self.get_version(name, None))
     }
 
     fn get_range<'a>(&'a self, name: &'a str, range: Range<u64>) -> Reply<'a, Bytes> {
-        let Range { start, end } = range;
-        let read = self.on_object(Operation::GetRange, name, move |client, path| async move {
-            match client.store.get_range(&path, start..end).await.map_err(Fault::from) {
-                Ok(bytes) => Ok((bytes.len() as u64 == end - start).then_some(bytes)),
-                Err(fault) if fault.class == Class::OutOfRange || start >= end => Ok(None),
-                Err(fault) => Err(fault),
-            }
-        });
-        let outside = || SiteError::OutOfRange { site: self.bucket.to_string(), name: name.to_owned(), range };
-        Box::pin(async move { read.await?.ok_or_else(outside) })
+        Box::pin(self.get_version_range(name, None, range))
     }
 
     fn size<'a>(&'a self, name: &'a str) -> Reply<'a, u64> {
@@ -201,7 +214,7 @@ impl Backend for Cloud {
             match client.store.head(&path).await.map_err(Fault::from) {
                 // A HEAD response has no body to say whether the token has expired or the object is archived.
                 Err(Fault { class: Class::Denied | Class::Misconfigured, .. }) => {
-                    let first_byte = object_store::GetOptions::new().with_range(Some(0..1));
+                    let first_byte = GetOptions::new().with_range(Some(0..1));
                     Ok(client.store.get_opts(&path, first_byte).await?.meta.size)
                 }
                 result => Ok(result?.size),
@@ -225,6 +238,26 @@ impl Backend for Cloud {
                 Err(Fault { class: Class::NoObject, .. }) => Ok(()),
                 result => result,
             }
+        }))
+    }
+
+    fn default_lock(&self) -> Reply<'_, Option<DefaultLock>> {
+        Box::pin(self.request(Operation::GetLock, "the bucket", |client| async move {
+            let Some(s3) = &client.s3 else { return Ok(None) };
+            s3.default_lock().await
+        }))
+    }
+
+    fn lock_of<'a>(&'a self, name: &'a str) -> Reply<'a, Option<Lock>> {
+        Box::pin(self.on_object(Operation::GetLock, name, |client, path| async move {
+            let Some(s3) = &client.s3 else { return Ok(None) };
+            s3.lock_of(path.as_ref()).await
+        }))
+    }
+
+    fn set_lock<'a>(&'a self, name: &'a str, lock: Lock) -> Reply<'a, ()> {
+        Box::pin(self.on_object(Operation::SetLock, name, move |client, path| async move {
+            client.s3()?.set_lock(path.as_ref(), lock).await
         }))
     }
 

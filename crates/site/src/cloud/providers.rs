@@ -8,6 +8,8 @@ use object_store::{ObjectStore, RetryConfig};
 use types::SiteSettings;
 
 use super::azure::BlobDeleter;
+use super::fault::{Class, Fault};
+use super::s3::S3;
 use super::transport::Connector;
 use crate::settings::{http_url, validate};
 use crate::{Bucket, Config, Environment, Identity, Location, Provider, SiteError};
@@ -25,6 +27,7 @@ impl<T: ObjectStore + PaginatedListStore> Store for T {}
 pub struct Client {
     pub store: Box<dyn Store>,
     pub deleter: Option<BlobDeleter>,
+    pub s3: Option<S3>,
     pub config: Config,
     pub identity: Identity,
 }
@@ -63,12 +66,16 @@ impl Client {
         let endpoint = connector.endpoint.as_str().trim_end_matches('/').to_owned();
         // Callers retry, with one policy for all backends.
         let retry = RetryConfig { max_retries: 0, ..RetryConfig::default() };
-        let mut deleter = None;
+        let (mut deleter, mut s3_client) = (None, None);
         let store = match bucket.provider {
             Provider::S3 => {
                 let builder =
                     s3(bucket, settings, &identity, &environment)?.with_region(region).with_endpoint(endpoint);
-                boxed(builder.with_bucket_name(&bucket.name).with_http_connector(connector).with_retry(retry).build())
+                let builder = builder.with_bucket_name(&bucket.name).with_http_connector(connector.clone());
+                boxed(builder.with_retry(retry).build().and_then(|store| {
+                    s3_client = Some(S3::new(&connector, &bucket.name, region, store.credentials().clone())?);
+                    Ok(store)
+                }))
             }
             Provider::Azure => {
                 let builder = azure(&identity, &environment).with_account(account).with_endpoint(endpoint);
@@ -83,7 +90,11 @@ impl Client {
                 boxed(builder.with_bucket_name(&bucket.name).with_http_connector(connector).with_retry(retry).build())
             }
         };
-        Ok(Self { store: store?, deleter, config, identity })
+        Ok(Self { store: store?, deleter, s3: s3_client, config, identity })
+    }
+
+    pub fn s3(&self) -> Result<&S3, Fault> {
+        self.s3.as_ref().ok_or_else(|| Fault::new(Class::NotImplemented, "only S3 supports this"))
     }
 }
 

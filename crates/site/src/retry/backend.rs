@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use crate::{Backend, Listed, Operation, Put, Reply, Retry, SiteError};
+use crate::{Backend, DefaultLock, Listed, Lock, Operation, Put, Reply, Retry, SiteError};
 
 /// Adds a deadline and retries to every request.
 #[derive(Debug)]
@@ -82,5 +82,17 @@ impl Backend for Retrying {
 
     fn delete<'a>(&'a self, name: &'a str) -> Reply<'a, ()> {
         Box::pin(self.request(Operation::Delete, name, || self.inner.delete(name)))
+    }
+
+    fn default_lock(&self) -> Reply<'_, Option<DefaultLock>> {
+        Box::pin(self.request(Operation::GetLock, "the bucket", || self.inner.default_lock()))
+    }
+
+    fn lock_of<'a>(&'a self, name: &'a str) -> Reply<'a, Option<Lock>> {
+        Box::pin(self.request(Operation::GetLock, name, || self.inner.lock_of(name)))
+    }
+
+    fn set_lock<'a>(&'a self, name: &'a str, lock: Lock) -> Reply<'a, ()> {
+        Box::pin(self.request(Operation::SetLock, name, move || self.inner.set_lock(name, lock)))
     }
 }

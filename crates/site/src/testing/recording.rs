@@ -1,4 +1,4 @@
-//! A backend that counts requests, so that tests can assert the cost of an operation.
+//! A backend that counts requests, to report or assert the cost of an operation.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -64,6 +64,10 @@ impl Recording {
 }
 
 impl Backend for Recording {
+    fn page_max(&self) -> usize {
+        self.inner.page_max()
+    }
+
     fn put_new<'a>(&'a self, name: &'a str, bytes: Bytes) -> Reply<'a, Put> {
         self.count(Operation::Put, bytes.len(), 0);
         self.inner.put_new(name, bytes)

@@ -4,8 +4,9 @@ use std::ffi::OsString;
 use std::os::unix::ffi::OsStrExt;
 
 use clap::Args;
-use repo::{Backup, InodeRecord, RootRecord};
-use types::{Attributes, FileKind, Lin};
+use client::printable;
+use repo::{Backup, RootRecord};
+use types::{FileKind, Lin};
 
 use super::open::BackupOptions;
 use crate::error::CliError;
@@ -51,9 +52,8 @@ impl Arguments {
         }
         for path in &self.paths {
             let path = path.as_bytes();
-            let missing = || CliError::NotFound { what: "backed-up path", name: path.escape_ascii().to_string() };
-            let entry = lister.backup.lookup(components(path)).await?.ok_or_else(missing)?;
-            lister.path(path, entry.lin, depth).await?;
+            let lin = lookup(&lister.backup, path).await?;
+            lister.path(path, lin, depth).await?;
         }
         Ok(())
     }
@@ -109,34 +109,21 @@ impl Lister<'_> {
     /// Prints a file and returns its type.
     async fn show(&mut self, path: &[u8], name: &[u8], lin: Lin) -> Result<Option<FileKind>, CliError> {
         let Some(record) = self.backup.inode(lin).await?.and_then(|row| row.inode) else { return Ok(None) };
-        let attributes = attributes(lin, &record);
+        let attributes = record.attributes(lin);
         let target = (record.kind == FileKind::Symlink).then_some(&record.target[..]);
-        let device = record.kind.is_device().then(|| std::str::from_utf8(&record.target).ok()?.parse().ok()).flatten();
+        let device = record.device();
         ListEntry { path, name, attributes: &attributes, target, device }.show(self.style, self.output)?;
         if self.backup.info().unreadable.contains(&lin) {
-            let warning = format!("{}: contents missing from this partial backup", String::from_utf8_lossy(path));
+            let warning = format!("{}: contents missing from this partial backup", printable(path));
             warn(self.output.format(), &warning);
         }
         Ok(Some(record.kind))
     }
 }
 
-fn components(path: &[u8]) -> Vec<&[u8]> {
-    path.split(|&byte| byte == b'/').filter(|name| !name.is_empty()).collect()
-}
-
-const fn attributes(lin: Lin, record: &InodeRecord) -> Attributes {
-    Attributes {
-        lin,
-        kind: record.kind,
-        mode: record.mode,
-        uid: record.uid,
-        gid: record.gid,
-        nlink: record.nlink,
-        size: record.size,
-        allocated: record.size,
-        atime: record.atime,
-        mtime: record.mtime,
-        ctime: record.ctime,
-    }
+/// Resolves a path as it was in the cluster, without following symbolic links.
+pub async fn lookup(backup: &Backup, path: &[u8]) -> Result<Lin, CliError> {
+    let components = path.split(|&byte| byte == b'/').filter(|name| !name.is_empty()).collect();
+    let missing = || CliError::NotFound { what: "backed-up path", name: path.escape_ascii().to_string() };
+    Ok(backup.lookup(components).await?.ok_or_else(missing)?.lin)
 }

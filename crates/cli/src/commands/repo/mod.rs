@@ -1,14 +1,21 @@
 //! `holdfast repo`: inspects and checks repositories. Only `repo kit SITE` needs a cluster.
 
+mod cat;
 mod check;
+mod diff;
+mod find;
+mod keys;
 pub(super) mod kit;
 mod ls;
+mod mount;
 pub(super) mod open;
+pub(super) mod spool;
+mod stats;
 
 use clap::Subcommand;
 use repo::BackupInfo;
 use serde_json::{Value, json};
-use types::Epoch;
+use types::{Epoch, Timestamp};
 
 use self::open::{RepositoryOptions, warn_about_damage, warn_about_suspects};
 use super::examples;
@@ -34,6 +41,26 @@ pub enum Command {
         "holdfast repo ls -R --kit cloud.kit --backup 2 /photos",
     ]))]
     Ls(ls::Arguments),
+    /// Find files in all backups, and list each version with the backups that have it
+    #[command(after_help = examples(&[
+        "holdfast repo find --kit cloud.kit '*.odt'",
+        "holdfast repo find --kit cloud.kit --policy nightly /home/alice/report.odt",
+    ]))]
+    Find(find::Arguments),
+    /// List the paths that differ between two backups
+    ///
+    /// Each line starts with + (added), - (removed), M (content modified), T (type changed) or U (metadata updated).
+    #[command(after_help = examples(&["holdfast repo diff --kit cloud.kit 3 4 --path /home"]))]
+    Diff(diff::Arguments),
+    /// Print files from a backup
+    #[command(after_help = examples(&["holdfast repo cat --kit cloud.kit --backup 3 /etc/fstab"]))]
+    Cat(cat::Arguments),
+    /// Show the size of a repository, and of the newest backup of each policy
+    #[command(after_help = examples(&["holdfast repo stats --kit cloud.kit"]))]
+    Stats(stats::Arguments),
+    /// Mount the backups read-only, as POLICY/NUMBER and POLICY/latest
+    #[command(after_help = examples(&["holdfast repo mount --kit cloud.kit /mnt/backups"]))]
+    Mount(mount::Arguments),
     /// Check a repository for damage; exit with 10 if any is found
     #[command(after_help = examples(&[
         "holdfast repo check --kit cloud.kit --deep",
@@ -46,23 +73,10 @@ pub enum Command {
         "holdfast repo kit --verify cloud.kit",
     ]))]
     Kit(kit::Arguments),
-    /// Print repository keys for external tools
-    #[command(subcommand)]
-    #[command(after_help = examples(&["holdfast repo keys duckdb --kit cloud.kit"]))]
-    Keys(Keys),
-}
-
-/// Key export formats.
-#[derive(Debug, Subcommand)]
-pub enum Keys {
-    /// Print SQL that lets DuckDB query the tables of the newest backup
-    ///
-    /// The SQL contains the table keys. They decrypt file names and attributes, but not file contents.
-    #[command(after_help = examples(&["holdfast repo keys duckdb --kit cloud.kit > tables.sql"]))]
-    Duckdb {
-        #[command(flatten)]
-        repository: RepositoryOptions,
-    },
+    /// Manage the passphrases of a repository, or print its keys for external tools
+    #[command(subcommand, alias = "key")]
+    #[command(after_help = examples(&["holdfast repo keys list --kit cloud.kit"]))]
+    Keys(keys::Command),
 }
 
 pub async fn run(command: Command, invocation: &mut Invocation) -> Result<(), CliError> {
@@ -70,7 +84,12 @@ pub async fn run(command: Command, invocation: &mut Invocation) -> Result<(), Cl
         Command::List { repository } => list(&repository, invocation).await,
         Command::Ls(arguments) => arguments.run(invocation).await,
         Command::Check(arguments) => arguments.run(invocation).await,
-        Command::Keys(Keys::Duckdb { repository }) => duckdb(&repository, invocation).await,
+        Command::Find(arguments) => Box::pin(arguments.run(invocation)).await,
+        Command::Diff(arguments) => Box::pin(arguments.run(invocation)).await,
+        Command::Cat(arguments) => Box::pin(arguments.run(invocation)).await,
+        Command::Stats(arguments) => Box::pin(arguments.run(invocation)).await,
+        Command::Mount(arguments) => Box::pin(arguments.run(invocation)).await,
+        Command::Keys(command) => keys::run(command, &mut invocation.output).await,
         Command::Kit(arguments) => arguments.run(invocation).await,
     }
 }
@@ -79,19 +98,23 @@ async fn list(options: &RepositoryOptions, invocation: &mut Invocation) -> Resul
     let repository = options.list().await?;
     warn_about_damage(&repository, &invocation.output);
     warn_about_suspects(&repository, &invocation.output);
-    let rows: Vec<_> = repository.backups().iter().map(|backup| (backup_cells(backup), backup_value(backup))).collect();
-    invocation.output.table(&["BACKUP", "POLICY", "TIME", "BASE", "UPLOADED", "OBJECTS", "STATE", "PATHS"], &rows)?;
+    let locked_until = repository.locked_until().await?;
+    let row = |backup| (backup_cells(backup, locked_until), backup_value(backup, locked_until));
+    let rows: Vec<_> = repository.backups().iter().map(row).collect();
+    let lock = locked_until.map(|_| "LOCKED UNTIL");
+    let headings = ["BACKUP", "POLICY", "TIME", "BASE", "UPLOADED", "OBJECTS", "STATE", "PATHS"];
+    invocation.output.table(&headings.into_iter().chain(lock).collect::<Vec<_>>(), &rows)?;
     // Print what is readable, but fail so that the list is not mistaken for complete.
     repository.lost().first().map_or(Ok(()), |lost| Err(lost.error().into()))
 }
 
 fn root_paths(backup: &BackupInfo) -> String {
-    let paths: Vec<_> = backup.roots.iter().map(|root| String::from_utf8_lossy(&root.path).into_owned()).collect();
+    let paths: Vec<_> = backup.roots.iter().map(|root| client::printable(&root.path)).collect();
     paths.join(" ")
 }
 
-fn backup_cells(backup: &BackupInfo) -> Vec<String> {
-    vec![
+fn backup_cells(backup: &BackupInfo, locked_until: Option<Timestamp>) -> Vec<String> {
+    let cells = [
         backup.epoch.to_string(),
         backup.policy.clone(),
         text::time(backup.snapshot_time),
@@ -103,10 +126,11 @@ fn backup_cells(backup: &BackupInfo) -> Vec<String> {
             files => format!("partial ({files} unreadable)"),
         },
         root_paths(backup),
-    ]
+    ];
+    cells.into_iter().chain(locked_until.map(text::time)).collect()
 }
 
-fn backup_value(backup: &BackupInfo) -> Value {
+fn backup_value(backup: &BackupInfo, locked_until: Option<Timestamp>) -> Value {
     json!({
         "backup": backup.epoch,
         "policy": backup.policy,
@@ -115,6 +139,7 @@ fn backup_value(backup: &BackupInfo) -> Value {
         "partial": !backup.unreadable.is_empty(),
         "files_unreadable": backup.unreadable.len(),
         "time": text::decimal(backup.snapshot_time),
+        "locked_until": locked_until.map(text::decimal),
         "commit": backup.commit,
         "commit_number": backup.number,
         "objects": backup.totals.objects,
@@ -122,12 +147,4 @@ fn backup_value(backup: &BackupInfo) -> Value {
         "bytes_read": backup.totals.bytes_plain,
         "roots": backup.roots.iter().map(|root| text::name(&root.path)).collect::<Vec<_>>(),
     })
-}
-
-/// Prints plain SQL even with `--json`, because keys must never appear in JSON output (rule P32).
-async fn duckdb(options: &RepositoryOptions, invocation: &mut Invocation) -> Result<(), CliError> {
-    let repository = options.list().await?;
-    let url = repository.site().url().trim_end_matches('/');
-    let dir = url.strip_prefix("file://").unwrap_or(url);
-    invocation.output.bytes(repository.duckdb_statements(dir).as_bytes())
 }

@@ -5,17 +5,18 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::Args;
-use repo::{Backup, CatalogEntry, Commit, Listed, RecoveryKit, Repository, Unlock};
+use repo::{Backup, BackupInfo, Listed, RecoveryKit, Repository, Unlock};
 use runtime::{Clock, Files, blocking};
 use site::settings::from_kit_url;
 use site::{Config, Retry, Site, SiteError};
-use types::Epoch;
+use types::{Epoch, Timestamp};
 use zeroize::Zeroizing;
 
 use crate::commands::site::{AccessOptions, SiteOptions};
 use crate::error::CliError;
 use crate::ui::output::{Output, warn};
 use crate::ui::passphrase::{PassphraseSource, Prompt};
+use crate::ui::text;
 
 /// Retries per request. With backoff they span about two minutes, so that a long restore survives a short outage.
 const RETRIES: u32 = 8;
@@ -51,18 +52,33 @@ pub struct BackupOptions {
     backup: BackupSelector,
 }
 
+/// Options that select any number of backups in a repository.
+#[derive(Clone, Debug, Args)]
+#[command(mut_arg("epoch", |arg| arg.help("Use only the backup with this number")))]
+#[command(mut_arg("policy", |arg| arg.help("Use only the backups of this policy")))]
+#[command(mut_arg("at", |arg| arg.help("Use only the backups taken at or before this time")))]
+pub struct BackupsOptions {
+    #[command(flatten)]
+    options: BackupOptions,
+}
+
+/// Conditions on a backup.
 #[derive(Clone, Debug, Default, Args)]
-struct BackupSelector {
+pub struct BackupSelector {
     /// Use the backup with this number [default: the newest]
     #[arg(long = "backup", alias = "epoch", value_name = "NUMBER")]
     epoch: Option<u64>,
     /// Use a backup of this policy; required if the repository has several policies
     #[arg(long)]
     policy: Option<String>,
+    /// Use the newest backup taken at or before this time, such as 2027-01-05T10:41:07Z or '2027-01-05 10:41'
+    #[arg(long, value_name = "TIME", conflicts_with = "epoch", value_parser = text::parse_local_time)]
+    at: Option<Timestamp>,
 }
 
 impl RepositoryOptions {
-    async fn unlock(&self) -> Result<Unlock, CliError> {
+    /// Reads the kit or the passphrase.
+    pub async fn unlock(&self) -> Result<Unlock, CliError> {
         Ok(match &self.kit {
             Some(file) => Unlock::Kit(read_kit(file)?),
             None => Unlock::Passphrase(self.passphrase.read(Prompt::Once).await?),
@@ -81,29 +97,77 @@ impl RepositoryOptions {
     pub async fn list(&self) -> Result<Repository<Listed>, CliError> {
         Ok(Repository::open(&self.site().await?, self.unlock().await?).await?.list().await?)
     }
+
+    /// Opens the repository and reads its newest commit, warning about any damage found.
+    pub async fn open_head(&self, output: &Output) -> Result<Repository<Listed>, CliError> {
+        self.open_head_at(&self.site().await?, output).await
+    }
+
+    async fn open_head_at(&self, site: &Site, output: &Output) -> Result<Repository<Listed>, CliError> {
+        let repository = Box::pin(Repository::open_head(site, self.unlock().await?)).await?;
+        warn_about_damage(&repository, output);
+        warn_about_suspects(&repository, output);
+        Ok(repository)
+    }
 }
 
 impl BackupOptions {
-    /// Opens the repository and loads the backup, warning about any damage found.
+    /// Connects to the repository's site.
+    pub async fn site(&self) -> Result<Site, CliError> {
+        self.repository.site().await
+    }
+
+    /// Opens the repository and the backup, warning about any damage found.
     pub async fn open(&self, output: &Output) -> Result<(Repository<Listed>, Backup), CliError> {
-        let (site, unlock) = (self.repository.site().await?, self.repository.unlock().await?);
-        let mut repository = Box::pin(Repository::open_head(&site, unlock)).await?;
-        warn_about_damage(&repository, output);
-        warn_about_suspects(&repository, output);
-        let backup = repository.load(&self.backup.find(&repository)?).await?;
+        self.open_at(&self.site().await?, output).await
+    }
+
+    /// Like [`Self::open`], through a given connection.
+    pub async fn open_at(&self, site: &Site, output: &Output) -> Result<(Repository<Listed>, Backup), CliError> {
+        let repository = self.repository.open_head_at(site, output).await?;
+        let found = self.backup.find(&repository)?;
+        let backup = repository.at(found.set, found.epoch)?;
         Ok((repository, backup))
     }
 }
 
+impl BackupsOptions {
+    /// Opens the repository and returns the matching backups, oldest first. Fails if a condition leaves none.
+    pub async fn open(&self, output: &Output) -> Result<(Repository<Listed>, Vec<BackupInfo>), CliError> {
+        let BackupOptions { repository, backup: selector } = &self.options;
+        let repository = repository.open_head(output).await?;
+        let matching: Vec<_> = selector.matching(&repository).into_iter().cloned().collect();
+        if matching.is_empty() && (selector.epoch.is_some() || selector.policy.is_some() || selector.at.is_some()) {
+            return Err(selector.not_found());
+        }
+        repository.lost().iter().for_each(|lost| warn(output.format(), &lost.error()));
+        Ok((repository, matching))
+    }
+}
+
 impl BackupSelector {
-    /// Finds the newest matching backup. Policies are matched by name, because a recreated policy has a new set ID.
-    fn find(&self, repository: &Repository<Listed>) -> Result<CatalogEntry, CliError> {
-        let mut matching = repository.head().map(Commit::catalog).unwrap_or_default();
-        matching.retain(|backup| {
+    /// Selects the backup with a number.
+    pub fn numbered(number: u64) -> Self {
+        Self { epoch: Some(number), ..Self::default() }
+    }
+
+    /// Returns the matching backups, oldest first. Policies are matched by name, because a recreated policy has a new
+    /// set ID.
+    fn matching<'a>(&self, repository: &'a Repository<Listed>) -> Vec<&'a BackupInfo> {
+        // A time in whole seconds includes that second, so that it selects the backup that `repo list` shows with it.
+        let is_before = |time: Timestamp, at: Timestamp| time <= at || (at.nanoseconds, at.seconds) == (0, time.seconds);
+        let matching = repository.backups().iter().rev().filter(|backup| {
             self.epoch.is_none_or(|epoch| backup.epoch == Epoch(epoch))
                 && self.policy.as_ref().is_none_or(|policy| backup.policy == *policy)
+                && self.at.is_none_or(|at| is_before(backup.snapshot_time, at))
         });
-        self.check_not_lost(repository, matching.last())?;
+        matching.collect()
+    }
+
+    /// Finds the newest matching backup.
+    pub fn find(&self, repository: &Repository<Listed>) -> Result<BackupInfo, CliError> {
+        let mut matching = self.matching(repository);
+        self.check_not_lost(repository, matching.last().copied())?;
         let policies: BTreeSet<_> = matching.iter().map(|backup| backup.policy.as_str()).collect();
         if policies.len() > 1 {
             let policies = Vec::from_iter(policies).join(", ");
@@ -111,11 +175,11 @@ impl BackupSelector {
                 format!("the repository has backups of several policies: choose one with --policy ({policies})");
             return Err(CliError::Usage { message });
         }
-        matching.pop().ok_or_else(|| self.not_found())
+        matching.pop().cloned().ok_or_else(|| self.not_found())
     }
 
     /// Fails if the requested backup is known to be lost, so that an older one is never silently substituted.
-    fn check_not_lost(&self, repository: &Repository<Listed>, found: Option<&CatalogEntry>) -> Result<(), CliError> {
+    fn check_not_lost(&self, repository: &Repository<Listed>, found: Option<&BackupInfo>) -> Result<(), CliError> {
         let is_requested = |lost: &&repo::LostBackup| match (self.epoch, found) {
             (Some(epoch), None) => lost.epoch == Epoch(epoch),
             (Some(_), Some(_)) => false,
@@ -131,9 +195,10 @@ impl BackupSelector {
     fn not_found(&self) -> CliError {
         let of_policy = self.policy.as_ref().map(|policy| format!(" of policy {policy:?}")).unwrap_or_default();
         let number = self.epoch.map(|epoch| format!(" {epoch}")).unwrap_or_default();
+        let at = self.at.map(|at| format!(" at or before {}", text::exact_time(at))).unwrap_or_default();
         CliError::NoMatch {
             what: format!(
-                "backup{number}{of_policy} in the repository: `holdfast repo list` shows the available backups"
+                "backup{number}{of_policy}{at} in the repository: `holdfast repo list` shows the available backups"
             ),
         }
     }
@@ -154,8 +219,11 @@ pub async fn open_site(url: &str, kit_url: Option<&str>, access: &AccessOptions)
     let load = move || Ok(Config { settings: settings.clone(), credentials: options.credentials(&url)? });
     let retry = Retry::new(&Clock::real(), RETRIES, RETRY_FIRST).before_contact(RETRIES_BEFORE_CONTACT);
     let open = || {
-        let (location, load) = (location.clone(), load.clone());
-        blocking(move || Site::connect(&location, load))
+        let (location, load, version_at) = (location.clone(), load.clone(), access.version_at);
+        blocking(move || match version_at {
+            Some(time) => Site::connect_at(&location, time, load),
+            None => Site::connect(&location, load),
+        })
     };
     let site = retry.run("open the site", SiteError::kind, open).await?;
     Ok(site.with_retries(REQUEST_DEADLINE, retry))
@@ -194,7 +262,7 @@ mod tests {
     #[test]
     fn missing_backup_error_repeats_the_selection() {
         let message = |epoch, policy: Option<&str>| {
-            let choice = BackupSelector { epoch, policy: policy.map(str::to_owned) };
+            let choice = BackupSelector { epoch, policy: policy.map(str::to_owned), at: None };
             choice.not_found().to_string().split(" in the").next().unwrap_or_default().to_owned()
         };
         assert_eq!(message(None, None), "no backup");

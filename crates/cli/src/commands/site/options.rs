@@ -87,11 +87,14 @@ pub struct AccessOptions {
     /// Use this AWS profile [default: AWS_PROFILE]
     #[arg(long, help_heading = ACCESS_HEADING, value_name = "NAME")]
     profile: Option<String>,
+    /// Read a versioned S3 bucket as it was at this time, ignoring later overwrites and delete markers
+    #[arg(long, help_heading = ACCESS_HEADING, value_name = "TIME", value_parser = crate::ui::text::parse_local_time)]
+    pub version_at: Option<types::Timestamp>,
 }
 
 impl From<AccessOptions> for SiteOptions {
     fn from(options: AccessOptions) -> Self {
-        let AccessOptions { endpoint, allow_http, region, account, ca_file, proxy, credentials_file, profile } =
+        let AccessOptions { endpoint, allow_http, region, account, ca_file, proxy, credentials_file, profile, .. } =
             options;
         Self { endpoint, allow_http, region, account, ca_file, proxy, credentials_file, profile, ..Self::default() }
     }

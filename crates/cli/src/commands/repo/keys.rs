@@ -1,0 +1,158 @@
+//! `holdfast repo keys`: manages the passphrases of a repository, and exports its table keys.
+
+use std::path::PathBuf;
+
+use clap::{Args, Subcommand};
+use repo::{NewPassphrase, PassphraseCost, Repository, StoredKey, Unlock};
+use runtime::{Clock, Seed};
+use serde_json::json;
+use types::Timestamp;
+
+use super::open::{RepositoryOptions, warn_about_damage};
+use crate::commands::examples;
+use crate::error::CliError;
+use crate::ui::output::{Output, warn};
+use crate::ui::passphrase::read_new;
+use crate::ui::text;
+
+/// Key commands.
+#[derive(Debug, Subcommand)]
+pub enum Command {
+    /// List the passphrases that open a repository
+    #[command(after_help = examples(&["holdfast repo keys list --kit cloud.kit"]))]
+    List(RepositoryOptions),
+    /// Add a passphrase
+    #[command(after_help = examples(&["holdfast repo keys add --kit cloud.kit --label alice"]))]
+    Add(NewKey),
+    /// Replace the passphrase that opens the repository with a new one
+    ///
+    /// The data keys stay the same, so recovery kits remain valid, as does a key that was copied before.
+    #[command(alias = "passwd", after_help = examples(&["holdfast repo keys change --url s3://bucket/prefix"]))]
+    Change(NewKey),
+    /// Remove a passphrase, other than the last one or the one in use
+    #[command(after_help = examples(&["holdfast repo keys remove --kit cloud.kit 5c1f09aa"]))]
+    Remove {
+        #[command(flatten)]
+        repository: RepositoryOptions,
+        /// The ID that `repo keys list` shows, or a unique prefix of it
+        id: String,
+    },
+    /// Print SQL that lets DuckDB query the backups, through the view `files`
+    ///
+    /// The SQL contains the table keys. They decrypt file names and attributes, but not file contents.
+    #[command(after_help = examples(&["holdfast repo keys duckdb --kit cloud.kit > tables.sql"]))]
+    Duckdb(RepositoryOptions),
+}
+
+/// Arguments of `repo keys add` and `repo keys change`.
+#[derive(Debug, Args)]
+pub struct NewKey {
+    #[command(flatten)]
+    repository: RepositoryOptions,
+    /// Read the new passphrase from the first line of this file [default: $HOLDFAST_NEW_PASSPHRASE, or a prompt]
+    #[arg(long, value_name = "FILE")]
+    new_passphrase_file: Option<PathBuf>,
+    /// Note whose passphrase it is; the label is not encrypted
+    #[arg(long)]
+    label: Option<String>,
+}
+
+pub async fn run(command: Command, output: &mut Output) -> Result<(), CliError> {
+    match command {
+        Command::List(options) => Box::pin(list(&options, output)).await,
+        Command::Add(new) => Box::pin(add(new, output)).await,
+        Command::Change(new) => Box::pin(change(new, output)).await,
+        Command::Remove { repository, id } => Box::pin(remove(&repository, &id, output)).await,
+        Command::Duckdb(options) => Box::pin(duckdb(&options, output)).await,
+    }
+}
+
+/// Opens the repository and lists its keys, each with whether the passphrase in use opens it.
+async fn open(options: &RepositoryOptions, output: &Output) -> Result<(Repository, Vec<(StoredKey, bool)>), CliError> {
+    let (site, unlock) = (options.site().await?, options.unlock().await?);
+    let repository = Repository::open(&site, unlock.clone()).await?;
+    warn_about_damage(&repository, output);
+    let mut keys = Vec::new();
+    for key in repository.passphrases().await? {
+        let is_current = match &unlock {
+            Unlock::Passphrase(passphrase) => key.opens_with(passphrase).await,
+            _ => false,
+        };
+        keys.push((key, is_current));
+    }
+    Ok((repository, keys))
+}
+
+async fn list(options: &RepositoryOptions, output: &mut Output) -> Result<(), CliError> {
+    let (_, keys) = open(options, output).await?;
+    let row = |(key, is_current): &(StoredKey, bool)| {
+        let (label, created) = (key.object.label.as_deref(), key.object.created);
+        let cells = vec![
+            key.id.clone(),
+            if *is_current { "yes" } else { "-" }.to_owned(),
+            created.map_or_else(|| "-".to_owned(), text::time),
+            client::printable(label.unwrap_or("-").as_bytes()),
+        ];
+        (cells, json!({ "id": key.id, "current": is_current, "created": created.map(text::decimal), "label": label }))
+    };
+    output.table(&["ID", "IN USE", "CREATED", "LABEL"], &keys.iter().rev().map(row).collect::<Vec<_>>())
+}
+
+impl NewKey {
+    async fn add_to(self, repository: &Repository) -> Result<StoredKey, CliError> {
+        let (passphrase, now) = (read_new(self.new_passphrase_file.as_deref()).await?, Clock::real().wall());
+        let created = Timestamp { seconds: now.seconds, nanoseconds: 0 };
+        let new = NewPassphrase { passphrase, label: self.label, created, cost: PassphraseCost::RECOMMENDED };
+        Ok(repository.add_passphrase(new, &Seed::from_os()).await?)
+    }
+}
+
+async fn add(new: NewKey, output: &mut Output) -> Result<(), CliError> {
+    let repository = Repository::open(&new.repository.site().await?, new.repository.unlock().await?).await?;
+    let id = new.add_to(&repository).await?.id;
+    output.summary(format!("added passphrase {id}"), &json!({ "id": id }))
+}
+
+async fn change(mut new: NewKey, output: &mut Output) -> Result<(), CliError> {
+    let (repository, mut old) = open(&new.repository, output).await?;
+    // With a kit, there is no doubt which passphrase is meant only if there is just one.
+    if old.len() > 1 {
+        old.retain(|(_, is_current)| *is_current);
+    }
+    let Some((first, _)) = old.first() else {
+        let message = "a kit does not say which passphrase to change: use `repo keys add` and `repo keys remove`";
+        return Err(CliError::Usage { message: message.to_owned() });
+    };
+    new.label = new.label.take().or_else(|| first.object.label.clone());
+    let id = new.add_to(&repository).await?.id;
+    for (key, _) in &old {
+        let warning = format!("added passphrase {id}, but the old one, {}, may still open the repository", key.id);
+        repository.remove_passphrase(key).await.inspect_err(|_| warn(output.format(), &warning))?;
+    }
+    output.summary(format!("changed the passphrase; its ID is now {id}"), &json!({ "id": id }))
+}
+
+async fn remove(options: &RepositoryOptions, id: &str, output: &mut Output) -> Result<(), CliError> {
+    let (repository, keys) = open(options, output).await?;
+    let (matching, others): (Vec<_>, Vec<_>) = keys.into_iter().partition(|(key, _)| key.id.starts_with(id));
+    let usage = |message: String| Err(CliError::Usage { message });
+    match &matching[..] {
+        [] => Err(CliError::NotFound { what: "passphrase", name: id.to_owned() }),
+        [(_, true)] if others.iter().all(|(_, is_current)| !is_current) => {
+            usage(format!("passphrase {id} is in use: open the repository with another one or with the kit"))
+        }
+        [(key, _)] => {
+            repository.remove_passphrase(key).await?;
+            output.summary(format!("removed passphrase {}", key.id), &json!({ "id": key.id }))
+        }
+        _ => usage(format!("several passphrases have an ID that starts with {id:?}")),
+    }
+}
+
+/// Prints plain SQL even with `--json`, because keys must never appear in JSON output (rule P32).
+async fn duckdb(options: &RepositoryOptions, output: &mut Output) -> Result<(), CliError> {
+    let repository = options.list().await?;
+    let url = repository.site().url().trim_end_matches('/');
+    let dir = url.strip_prefix("file://").unwrap_or(url);
+    output.bytes(repository.duckdb_statements(dir).as_bytes())
+}

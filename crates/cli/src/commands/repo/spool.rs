@@ -1,0 +1,33 @@
+//! The temporary directory of a command that reads a repository.
+
+use std::path::PathBuf;
+
+use restore::RestoreOptions;
+use runtime::{Files, Seed};
+
+/// Holds spilled file lists and rebuilt tables. It is removed on drop, also after an error or signal.
+pub struct Spool(PathBuf);
+
+impl Spool {
+    pub fn new() -> Self {
+        // A random name, so that another user cannot create the directory in advance.
+        Self(std::env::temp_dir().join(format!("holdfast-restore-{}", Seed::from_os().uuid())))
+    }
+
+    /// Returns the path of a subdirectory, which does not exist yet.
+    pub fn path(&self, name: &str) -> PathBuf {
+        self.0.join(name)
+    }
+
+    /// Returns the default options, with a subdirectory to spill into.
+    pub fn options(&self, name: &str) -> RestoreOptions {
+        RestoreOptions::new(self.path(name))
+    }
+}
+
+impl Drop for Spool {
+    fn drop(&mut self) {
+        // Best effort: the system eventually cleans its temporary directory.
+        let _ = Files::real().remove_dir_all(&self.0);
+    }
+}

@@ -1,0 +1,93 @@
+//! `holdfast repo stats`: the size of a repository and of its backups.
+
+use std::collections::BTreeMap;
+
+use clap::Args;
+use restore::{Plan, Selection, Source};
+use runtime::Files;
+use serde_json::json;
+use site::{DATA_PREFIX, Site};
+
+use super::open::BackupsOptions;
+use super::spool::Spool;
+use crate::error::CliError;
+use crate::invocation::Invocation;
+use crate::ui::text;
+
+/// Arguments of `repo stats`.
+#[derive(Debug, Args)]
+pub struct Arguments {
+    #[command(flatten)]
+    source: BackupsOptions,
+}
+
+/// What the site stores, referenced or not.
+#[derive(Default)]
+struct Stored {
+    objects: u64,
+    bytes: u64,
+    data_bytes: u64,
+}
+
+impl Arguments {
+    pub async fn run(self, invocation: &mut Invocation) -> Result<(), CliError> {
+        let (repository, backups) = self.source.open(&invocation.output).await?;
+        let Stored { objects, bytes, data_bytes } = stored(repository.site()).await?;
+        let count = repository.backups().len() as u64;
+        let mut lines = vec![format!(
+            "{}; {} stored in {}: {} of data, {} of metadata",
+            text::count(count, "backup", "backups"),
+            text::bytes(bytes),
+            text::count(objects, "object", "objects"),
+            text::bytes(data_bytes),
+            text::bytes(bytes - data_bytes)
+        )];
+        let newest: BTreeMap<_, _> = backups.iter().map(|backup| (&backup.policy, backup)).collect();
+        let mut values = Vec::new();
+        for (policy, backup) in newest {
+            let (source, spool) = (Source { repository: repository.clone(), set: backup.set, epoch: backup.epoch }, Spool::new());
+            let plan = Plan::build(&source, &Selection::Everything, &Files::real(), spool.options("names")).await?;
+            let summary = plan.summary().await?;
+            lines.push(format!(
+                "backup {} of {policy}: {}, {}, {} to restore",
+                backup.epoch,
+                text::count(summary.files, "file", "files"),
+                text::count(summary.directories, "directory", "directories"),
+                text::bytes(summary.bytes)
+            ));
+            values.push(json!({
+                "backup": backup.epoch,
+                "policy": policy,
+                "files": summary.files,
+                "directories": summary.directories,
+                "symlinks": summary.symlinks,
+                "bytes": summary.bytes,
+            }));
+        }
+        let value = json!({
+            "backups": count,
+            "objects": objects,
+            "bytes_stored": bytes,
+            "data_bytes": data_bytes,
+            "metadata_bytes": bytes - data_bytes,
+            "newest": values,
+        });
+        invocation.output.result(lines.join("\n"), &value)
+    }
+}
+
+async fn stored(site: &Site) -> Result<Stored, CliError> {
+    let (mut stored, mut after) = (Stored::default(), None);
+    loop {
+        let page = site.list("", after.as_deref(), site.page_max()).await?;
+        for object in &page {
+            stored.objects += 1;
+            stored.bytes += object.size;
+            stored.data_bytes += if object.name.starts_with(DATA_PREFIX) { object.size } else { 0 };
+        }
+        if page.len() < site.page_max() {
+            return Ok(stored);
+        }
+        after = page.last().map(|object| object.name.clone());
+    }
+}

@@ -1,0 +1,213 @@
+//! The backups of a repository as a read-only file system: `POLICY/NUMBER/`, and `POLICY/latest` as a symbolic link.
+//!
+//! Backups never change, so the kernel may cache everything. An inode number is a LIN below an index for its backup,
+//! which needs no state per inode. Index 0 stands for the directories and links above the backups.
+
+mod requests;
+
+use std::collections::BTreeMap;
+use std::ffi::OsStr;
+use std::os::unix::ffi::OsStrExt as _;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use fuser::{Errno, FileAttr, Generation, INodeNo, ReplyDirectoryPlus};
+use quick_cache::sync::Cache;
+use repo::{Backup, BackupInfo, EntryRow, InodeRecord, Listed, Repository, RowStream};
+use restore::browse::{BlockCache, FileReader};
+use runtime::Tasks;
+use types::{FileKind, Lin, Name, Timestamp};
+use vfs::{Node, Stat};
+
+use crate::convert;
+use crate::filesystem::Handles;
+
+const TTL: Duration = Duration::from_hours(24);
+const LIN_BITS: u32 = 44;
+const LIN_MASK: u64 = (1 << LIN_BITS) - 1;
+/// Backups whose tables stay open.
+const OPEN_BACKUPS_MAX: usize = 4;
+
+type Result<T> = std::result::Result<T, Errno>;
+
+#[derive(Clone)]
+pub struct Backups(Arc<State>);
+
+struct State {
+    repository: Repository<Listed>,
+    backups: Vec<BackupInfo>,
+    /// The inodes above the backups.
+    top: BTreeMap<u64, TopInode>,
+    open_backups: Cache<usize, Backup>,
+    blocks: Arc<BlockCache>,
+    files: Handles<FileReader>,
+    directories: Handles<tokio::sync::Mutex<Option<Cursor>>>,
+    checks_permissions: bool,
+    tasks: Tasks,
+    runtime: tokio::runtime::Handle,
+}
+
+/// The root, the directory of a policy, or its `latest`.
+struct TopInode {
+    record: InodeRecord,
+    entries: BTreeMap<Name, INodeNo>,
+}
+
+/// A position in the listing of a directory.
+struct Cursor {
+    /// The FUSE offset of `next`.
+    offset: u64,
+    next: Option<(Bytes, INodeNo)>,
+    known: std::vec::IntoIter<(Bytes, INodeNo)>,
+    rows: Option<RowStream<EntryRow>>,
+}
+
+/// Logs why a request fails, since the caller sees only `EIO`.
+fn io_error(error: impl std::fmt::Display) -> Errno {
+    tracing::error!(%error, "cannot read the repository");
+    Errno::EIO
+}
+
+/// Returns the number of another inode in the same backup as `ino`.
+fn sibling(INodeNo(ino): INodeNo, Lin(lin): Lin) -> Result<INodeNo> {
+    if lin > LIN_MASK { Err(Errno::EOVERFLOW) } else { Ok(INodeNo(ino & !LIN_MASK | lin)) }
+}
+
+impl TopInode {
+    fn new(kind: FileKind, time: Timestamp, target: String) -> Self {
+        let (uid, gid) = (rustix::process::geteuid().as_raw(), rustix::process::getegid().as_raw());
+        let (mode, size, target) = (0o555, target.len() as u64, Bytes::from(target));
+        let (atime, mtime, ctime, xattrs) = (time, time, time, Vec::new());
+        let record = InodeRecord { kind, mode, uid, gid, nlink: 1, size, atime, mtime, ctime, target, xattrs };
+        Self { record, entries: BTreeMap::new() }
+    }
+}
+
+/// Builds the inodes above `backups`, which are sorted oldest first.
+fn top_inodes(backups: &[BackupInfo]) -> BTreeMap<u64, TopInode> {
+    let mut policies: BTreeMap<&str, Vec<(u64, &BackupInfo)>> = BTreeMap::new();
+    (1..).zip(backups).for_each(|(index, backup)| policies.entry(&backup.policy).or_default().push((index, backup)));
+    let entry = |name: String, ino| Some((Name::new(name).ok()?, INodeNo(ino)));
+    let newest = backups.last().map(|backup| backup.snapshot_time).unwrap_or_default();
+    let (mut root, mut top) = (TopInode::new(FileKind::Directory, newest, String::new()), BTreeMap::new());
+    for (ino, (policy, backups)) in (INodeNo::ROOT.0 + 1..).step_by(2).zip(policies) {
+        let Some((_, latest)) = backups.last() else { continue };
+        let mut directory = TopInode::new(FileKind::Directory, latest.snapshot_time, String::new());
+        for (index, backup) in &backups {
+            directory.entries.extend(entry(backup.epoch.to_string(), index << LIN_BITS | Lin::ROOT.0));
+        }
+        directory.entries.extend(entry("latest".to_owned(), ino + 1));
+        root.entries.extend(entry(policy.to_owned(), ino));
+        top.insert(ino, directory);
+        top.insert(ino + 1, TopInode::new(FileKind::Symlink, latest.snapshot_time, latest.epoch.to_string()));
+    }
+    top.insert(INodeNo::ROOT.0, root);
+    top
+}
+
+impl Backups {
+    pub fn new(repository: Repository<Listed>, mut backups: Vec<BackupInfo>, checks_permissions: bool, tasks: Tasks) -> Self {
+        backups.sort_by_key(|backup| (backup.snapshot_time, backup.epoch));
+        Self(Arc::new(State {
+            repository,
+            top: top_inodes(&backups),
+            backups,
+            open_backups: Cache::new(OPEN_BACKUPS_MAX),
+            blocks: BlockCache::new(tasks.clone()),
+            files: Handles::new(),
+            directories: Handles::new(),
+            checks_permissions,
+            tasks,
+            runtime: tokio::runtime::Handle::current(),
+        }))
+    }
+}
+
+impl State {
+    /// Returns the backup and LIN of an inode that is not above the backups.
+    fn locate(&self, INodeNo(ino): INodeNo) -> Result<(Backup, Lin)> {
+        let index = ((ino >> LIN_BITS) as usize).checked_sub(1).ok_or(Errno::ESTALE)?;
+        let info = self.backups.get(index).ok_or(Errno::ESTALE)?;
+        let backup = self.open_backups.get_or_insert_with(&index, || self.repository.at(info.set, info.epoch));
+        Ok((backup.map_err(io_error)?, Lin(ino & LIN_MASK)))
+    }
+
+    async fn inode(&self, ino: INodeNo) -> Result<InodeRecord> {
+        if let Some(top) = self.top.get(&ino.0) {
+            return Ok(top.record.clone());
+        }
+        let (backup, lin) = self.locate(ino)?;
+        let found = backup.inode(lin).await.map_err(io_error)?.and_then(|row| row.inode);
+        found.ok_or_else(|| io_error(format_args!("inode {lin} is missing from backup {}", backup.info().epoch)))
+    }
+
+    async fn attr(&self, ino: INodeNo) -> Result<FileAttr> {
+        let (inode, lin) = (self.inode(ino).await?, Lin(ino.0 & LIN_MASK));
+        let stat = Stat { node: Node::head(lin), attributes: inode.attributes(lin), device: inode.device() };
+        Ok(convert::file_attr(ino, &stat))
+    }
+
+    async fn lookup(&self, parent: INodeNo, name: Result<Name>) -> Result<FileAttr> {
+        let name = name?;
+        if let Some(top) = self.top.get(&parent.0) {
+            return self.attr(*top.entries.get(&name).ok_or(Errno::ENOENT)?).await;
+        }
+        let (backup, lin) = self.locate(parent)?;
+        let entry = backup.entry(lin, &name).await.map_err(io_error)?.and_then(|row| row.entry);
+        self.attr(sibling(parent, entry.ok_or(Errno::ENOENT)?.lin)?).await
+    }
+
+    async fn open(&self, ino: INodeNo) -> Result<fuser::FileHandle> {
+        let size = self.inode(ino).await?.size;
+        let (backup, lin) = self.locate(ino)?;
+        Ok(self.files.insert(FileReader::open(&backup, lin, size, &self.blocks).map_err(io_error)?))
+    }
+
+    /// Returns a cursor at the start of a directory.
+    async fn rewind(&self, ino: INodeNo) -> Result<Cursor> {
+        let mut known = vec![(Bytes::from_static(b".."), ino)];
+        let rows = if let Some(top) = self.top.get(&ino.0) {
+            known.extend(top.entries.iter().map(|(name, ino)| (name.to_bytes(), *ino)));
+            None
+        } else {
+            let (backup, lin) = self.locate(ino)?;
+            Some(backup.directory(lin).await.map_err(io_error)?)
+        };
+        Ok(Cursor { offset: 0, next: Some((Bytes::from_static(b"."), ino)), known: known.into_iter(), rows })
+    }
+
+    async fn list(&self, ino: INodeNo, handle: fuser::FileHandle, offset: u64, reply: &mut ReplyDirectoryPlus) -> Result<()> {
+        let directory = self.directories.get(handle).map_err(convert::errno)?;
+        let mut saved = directory.lock().await;
+        // Taken, so that a failed request does not leave a cursor that has skipped entries.
+        let mut cursor = match saved.take().filter(|cursor| cursor.offset <= offset) {
+            Some(cursor) => cursor,
+            None => self.rewind(ino).await?,
+        };
+        while let Some((name, child)) = cursor.next.clone() {
+            if cursor.offset >= offset {
+                let attr = self.attr(child).await?;
+                if reply.add(child, cursor.offset + 1, OsStr::from_bytes(&name), &TTL, &attr, Generation(0)) {
+                    break;
+                }
+            }
+            cursor.advance(ino).await?;
+        }
+        *saved = Some(cursor);
+        Ok(())
+    }
+}
+
+impl Cursor {
+    async fn advance(&mut self, directory: INodeNo) -> Result<()> {
+        self.offset += 1;
+        self.next = self.known.next();
+        if let (None, Some(rows)) = (&self.next, &mut self.rows)
+            && let Some(EntryRow { name, entry: Some(entry), .. }) = rows.next().await.map_err(io_error)?
+        {
+            self.next = Some((name.to_bytes(), sibling(directory, entry.lin)?));
+        }
+        Ok(())
+    }
+}

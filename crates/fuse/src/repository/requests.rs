@@ -1,0 +1,121 @@
+//! One method for each FUSE request. The kernel rejects all others on a read-only mount.
+
+use std::ffi::OsStr;
+use std::io;
+use std::sync::Arc;
+
+use fuser::{
+    Errno, FileHandle, FopenFlags, Generation, INodeNo, InitFlags, KernelConfig, LockOwner, OpenFlags, ReplyAttr,
+    ReplyData, ReplyDirectoryPlus, ReplyEmpty, ReplyEntry, ReplyOpen, ReplyXattr, Request,
+};
+use runtime::OnError;
+
+use super::{Backups, Result, State, TTL, io_error};
+use crate::convert;
+use crate::filesystem::xattr;
+
+/// Spawns a task that evaluates `$operation`, which may use `?` and `.await`, and replies with its error or by `$respond`.
+macro_rules! serve {
+    ($self:ident, $reply:ident, |$state:ident| $operation:expr, |$value:pat_param| $respond:expr) => {{
+        let $state: Arc<State> = Arc::clone(&$self.0);
+        let _context = $self.0.runtime.enter();
+        let request = async move {
+            let result: Result<_> = async { $operation }.await;
+            match result {
+                Ok($value) => $respond,
+                Err(error) => $reply.error(error),
+            }
+        };
+        $self.0.tasks.spawn("request", OnError::Log, Box::pin(request));
+    }};
+}
+
+impl fuser::Filesystem for Backups {
+    fn init(&mut self, _: &Request, config: &mut KernelConfig) -> io::Result<()> {
+        let mut wanted = InitFlags::FUSE_DO_READDIRPLUS | InitFlags::FUSE_PARALLEL_DIROPS;
+        // This would turn on permission checks by itself.
+        wanted.set(InitFlags::FUSE_POSIX_ACL, self.0.checks_permissions);
+        config.add_capabilities(wanted).map_err(|missing| io::Error::other(format!("the kernel lacks {missing:?}")))
+    }
+
+    fn lookup(&self, _: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEntry) {
+        let name = convert::name(name).map_err(convert::errno);
+        serve!(self, reply, |fs| fs.lookup(parent, name).await, |attr| reply.entry(&TTL, &attr, Generation(0)));
+    }
+
+    fn getattr(&self, _: &Request, ino: INodeNo, _: Option<FileHandle>, reply: ReplyAttr) {
+        serve!(self, reply, |fs| fs.attr(ino).await, |attr| reply.attr(&TTL, &attr));
+    }
+
+    fn readlink(&self, _: &Request, ino: INodeNo, reply: ReplyData) {
+        serve!(self, reply, |fs| fs.inode(ino).await, |inode| reply.data(&inode.target));
+    }
+
+    fn open(&self, _: &Request, ino: INodeNo, _: OpenFlags, reply: ReplyOpen) {
+        serve!(self, reply, |fs| fs.open(ino).await, |handle| reply.opened(handle, FopenFlags::FOPEN_KEEP_CACHE));
+    }
+
+    fn read(
+        &self,
+        _: &Request,
+        _: INodeNo,
+        fh: FileHandle,
+        offset: u64,
+        size: u32,
+        _: OpenFlags,
+        _: Option<LockOwner>,
+        reply: ReplyData,
+    ) {
+        let file = self.0.files.get(fh).map_err(convert::errno);
+        serve!(self, reply, |_fs| file?.read(offset, size).await.map_err(io_error), |data| reply.data(&data));
+    }
+
+    fn flush(&self, _: &Request, _: INodeNo, _: FileHandle, _: LockOwner, reply: ReplyEmpty) {
+        reply.ok();
+    }
+
+    fn release(
+        &self,
+        _: &Request,
+        _: INodeNo,
+        fh: FileHandle,
+        _: OpenFlags,
+        _: Option<LockOwner>,
+        _: bool,
+        reply: ReplyEmpty,
+    ) {
+        drop(self.0.files.remove(fh));
+        reply.ok();
+    }
+
+    fn opendir(&self, _: &Request, _: INodeNo, _: OpenFlags, reply: ReplyOpen) {
+        reply.opened(self.0.directories.insert(None.into()), FopenFlags::empty());
+    }
+
+    fn readdirplus(&self, _: &Request, ino: INodeNo, fh: FileHandle, offset: u64, mut reply: ReplyDirectoryPlus) {
+        serve!(self, reply, |fs| fs.list(ino, fh, offset, &mut reply).await, |()| reply.ok());
+    }
+
+    fn releasedir(&self, _: &Request, _: INodeNo, fh: FileHandle, _: OpenFlags, reply: ReplyEmpty) {
+        drop(self.0.directories.remove(fh));
+        reply.ok();
+    }
+
+    fn getxattr(&self, _: &Request, ino: INodeNo, name: &OsStr, size: u32, reply: ReplyXattr) {
+        let name = convert::bytes(name);
+        serve!(
+            self,
+            reply,
+            |fs| fs.inode(ino).await?.xattrs.into_iter().find(|(key, _)| *key == name).ok_or(Errno::ENODATA),
+            |(_, value)| xattr(reply, &value, size)
+        );
+    }
+
+    fn listxattr(&self, request: &Request, ino: INodeNo, size: u32, reply: ReplyXattr) {
+        let is_root = request.uid() == 0;
+        serve!(self, reply, |fs| fs.inode(ino).await, |inode| {
+            let names = inode.xattrs.iter().map(|(name, _)| name).filter(|name| is_root || !name.starts_with(b"trusted."));
+            xattr(reply, &names.flat_map(|name| name.iter().copied().chain([0])).collect::<Vec<_>>(), size);
+        });
+    }
+}

@@ -1,0 +1,85 @@
+//! S3 Object Lock: until its retention ends, the store lets nobody remove a version of an object.
+
+use std::time::Duration;
+
+use types::{ErrorKind, Timestamp};
+
+use crate::{Operation, Site, SiteError};
+
+/// Who can lift a lock, from the weaker to the stronger.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum LockMode {
+    /// Holders of `s3:BypassGovernanceRetention`.
+    Governance,
+    /// Nobody.
+    Compliance,
+}
+
+/// The retention of an object.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Lock {
+    /// Who can lift it.
+    pub mode: LockMode,
+    /// When it ends, which may be in the past.
+    pub until: Timestamp,
+}
+
+/// The retention that a bucket gives to each new object.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct DefaultLock {
+    /// Who can lift it.
+    pub mode: LockMode,
+    /// How long it lasts.
+    pub period: Duration,
+}
+
+impl Site {
+    /// Returns the bucket's default retention; `None` if it has none or the credentials may not read it.
+    ///
+    /// # Errors
+    /// The store is unavailable.
+    pub async fn default_lock(&self) -> Result<Option<DefaultLock>, SiteError> {
+        self.backend().default_lock().await
+    }
+
+    /// Returns an object's retention; `None` if it has none, does not exist, or the credentials may not read it.
+    ///
+    /// # Errors
+    /// The store is unavailable.
+    pub async fn lock_of(&self, name: &str) -> Result<Option<Lock>, SiteError> {
+        self.backend().lock_of(name).await
+    }
+
+    /// Makes an object's retention at least as long and as strong as `lock`.
+    ///
+    /// # Errors
+    /// [`SiteError::NotFound`], or the request failed.
+    pub async fn extend_lock(&self, name: &str, lock: Lock) -> Result<(), SiteError> {
+        let current = self.lock_of(name).await?;
+        let merge = |current: Lock| Lock { mode: current.mode.max(lock.mode), until: current.until.max(lock.until) };
+        let lock = current.map_or(lock, merge);
+        if current == Some(lock) { Ok(()) } else { self.backend().set_lock(name, lock).await }
+    }
+
+    /// Fails if an object is locked. The store would accept its deletion, but only hide it behind a delete marker.
+    pub(crate) async fn check_unlocked(&self, name: &str) -> Result<(), SiteError> {
+        let Some(Lock { until, .. }) = self.lock_of(name).await? else { return Ok(()) };
+        if until.seconds < runtime::Clock::real().wall().seconds {
+            return Ok(());
+        }
+        let reason = format!("it is locked until {}", format_time(until));
+        let (site, name) = (self.url().to_owned(), name.to_owned());
+        Err(SiteError::Request { site, name, operation: Operation::Delete, kind: ErrorKind::Denied, reason })
+    }
+}
+
+/// Formats a time as RFC 3339, or as nothing if it is outside the calendar.
+pub(crate) fn format_time(time: Timestamp) -> String {
+    jiff::Timestamp::new(time.seconds, time.nanoseconds.cast_signed()).map(|time| time.to_string()).unwrap_or_default()
+}
+
+/// Parses an RFC 3339 time after 1970.
+pub(crate) fn parse_time(text: &str) -> Option<Timestamp> {
+    let time: jiff::Timestamp = text.parse().ok()?;
+    Some(Timestamp { seconds: time.as_second(), nanoseconds: time.subsec_nanosecond().try_into().ok()? })
+}
