@@ -6,10 +6,10 @@ use std::fs;
 use testkit::cluster::{Cli, Cluster, Output};
 
 /// Commands whose output is raw text or bytes even with `--json`.
-const RAW: [&str; 3] = ["completions", "fs cat", "repo keys duckdb"];
+const RAW: [&str; 4] = ["completions", "fs cat", "repo cat", "repo keys duckdb"];
 
 /// The steps to run: node, command line, and the keys that every printed object must have. `DIR` is the test directory;
-/// `TOKEN` and `JOB` come from the output of earlier steps.
+/// the other capitals come from the output of earlier steps.
 const STEPS: &[(usize, &str, &[&str])] = &[
     (1, "cluster init --bootstrap-expect 1", &["address", "cluster", "context", "tokens"]),
     (1, "cluster status --wait", &["cluster", "leader", "nodes", "ready"]),
@@ -66,8 +66,16 @@ const STEPS: &[(usize, &str, &[&str])] = &[
     (1, "backup list --policy daily", &["commit", "job", "phase"]),
     (1, "repo kit --verify DIR/kit", &["backups", "repository"]),
     (1, "repo list --kit DIR/kit", &["backup", "commit", "roots"]),
+    (1, "repo diff --kit DIR/kit BACKUP BACKUP", &[]),
     (1, "repo ls -lR --kit DIR/kit /a", &["kind", "name", "path"]),
     (1, "repo check --kit DIR/kit --deep", &["backups", "errors", "objects"]),
+    (1, "repo find --kit DIR/kit second", &["backups", "path", "policy", "size"]),
+    (1, "repo cat --kit DIR/kit /a/b/second", &[]),
+    (1, "repo stats --kit DIR/kit", &["backups", "bytes_stored", "newest"]),
+    (1, "repo keys change --kit DIR/kit --new-passphrase-file DIR/passphrase", &["id"]),
+    (1, "repo keys add --kit DIR/kit --new-passphrase-file DIR/passphrase", &["id"]),
+    (1, "repo keys list --kit DIR/kit", &["current", "id", "label"]),
+    (1, "repo keys remove --kit DIR/kit KEY_ID", &["id"]),
     (1, "repo keys duckdb --kit DIR/kit", &[]),
     (1, "restore --kit DIR/kit --dry-run DIR/nothing", &["bytes", "files", "requests"]),
     (1, "restore --kit DIR/kit --path /a/b/second DIR/one", &["bytes", "failed", "files"]),
@@ -129,8 +137,10 @@ fn every_command_succeeds_and_prints_json() {
     fs::write(cluster.path("tree/big"), big).unwrap();
 
     let (mut ran, mut token, mut job) = (BTreeSet::new(), String::new(), String::new());
+    let (mut key, mut backup) = (String::new(), String::new());
     for &(node, line, fields) in STEPS {
         let expanded = line.replace("DIR", &dir).replace("TOKEN", &token).replace("JOB", &job);
+        let expanded = expanded.replace("KEY_ID", &key).replace("BACKUP", &backup);
         let arguments: Vec<&str> = std::iter::once("--json").chain(expanded.split(' ')).collect();
         let output = cluster.cli(node).run(&arguments).unwrap();
         assert_eq!((output.code, output.stderr.as_str()), (Some(0), ""), "{line}");
@@ -139,12 +149,15 @@ fn every_command_succeeds_and_prints_json() {
             assert!(!output.stdout.is_empty(), "{line}");
         } else if let Some(first) = objects(line, &output, fields) {
             token = first["tokens"][0].as_str().map_or(token, str::to_owned);
+            key = first["id"].as_str().map_or(key, str::to_owned);
+            backup = first["backup"].as_u64().map_or(backup, |number| number.to_string());
             job = first["job"].as_u64().map_or(job, |number| number.to_string());
         }
         ran.insert(command);
     }
     // `mount` needs FUSE and runs until it is unmounted; the tests in `mount/` cover it.
     ran.insert("mount".to_owned());
+    ran.insert("repo mount".to_owned());
     // `mount` does not return, and has its own tests.
     let missing: Vec<_> = all.into_iter().filter(|command| !ran.contains(command) && command != "mount").collect();
     assert_eq!(missing, [] as [String; 0], "commands without a step");

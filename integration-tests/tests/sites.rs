@@ -313,7 +313,65 @@ fn checksum_storage_class_and_archive_in_a_locked_bucket() {
         false => Action::Forward,
     });
     fixture.ok("repo ls --kit DIR/kit");
-    fixture.fails("restore --kit DIR/kit DIR/frozen", &["objects/", "is archived"]);
+    fixture.ok("repo find --kit DIR/kit tree");
+    let frozen = fixture.cli.run(&fixture.words("--json restore --kit DIR/kit DIR/frozen")).unwrap();
+    let report: Value = serde_json::from_slice(&frozen.stdout).unwrap();
+    let to_thaw = report["archived_objects"].as_array().unwrap().clone();
+    assert!(frozen.code == Some(4) && !to_thaw.is_empty(), "{}", frozen.stderr);
+    fixture.fails("restore --kit DIR/kit DIR/again", &["s3://locked/nas/objects/", "is archived", "thaw"]);
+
+    // Thawing what is listed suffices.
+    proxy.set(move |request| match request.target.split_once("/nas/") {
+        Some((_, name)) if name.starts_with("objects/") && !to_thaw.contains(&name.into()) => {
+            Action::Reply(Response::error(403, "InvalidObjectState"))
+        }
+        _ => Action::Forward,
+    });
+    fixture.restores("--kit DIR/kit");
+}
+
+#[test]
+fn locks_are_extended_and_outlast_delete_markers() {
+    const DAY: f64 = 86_400.0;
+    let Some(store) = ObjectStore::minio() else { return };
+    store.mc("mb --with-lock store/locked");
+    store.mc("retention set --default governance 1d store/locked");
+    let (mut fixture, proxy) = (Fixture::new(1, &store), FaultProxy::start(&store.endpoint));
+    fixture.protect(&site_at(&store, &proxy.endpoint()).replace("backups", "locked"));
+    let now = || std::time::UNIX_EPOCH.elapsed().unwrap().as_secs_f64();
+    // Returns the days for which the first backup is locked, and the objects whose locks the new backup extended.
+    let back_up = |fixture: &Fixture| {
+        proxy.take_requests();
+        fixture.ok("backup run daily");
+        let requests = proxy.take_requests();
+        let extended =
+            requests.iter().filter_map(|request| Some(request.target.split_once("?retention")?.0.to_owned()));
+        let uploaded = requests.iter().filter(|request| is_data_upload(request)).map(|request| request.target.clone());
+        let first: Value =
+            serde_json::from_str(fixture.ok("--json repo list --kit DIR/kit").lines().last().unwrap()).unwrap();
+        let days = (first["locked_until"].as_str().unwrap().parse::<f64>().unwrap() - now()) / DAY;
+        (days.round(), extended.collect::<BTreeSet<_>>(), uploaded.collect::<BTreeSet<_>>())
+    };
+    let (days, extended, data) = back_up(&fixture);
+    assert_eq!((days, extended.len(), data.is_empty()), (1.0, 0, false));
+
+    // As if 29 days of 30 had passed.
+    store.mc("retention set --default compliance 30d store/locked");
+    let (days, extended, _) = back_up(&fixture);
+    assert!(days == 30.0 && extended.is_superset(&data), "{days} {extended:?}");
+    for kind in ["holdfast.json", "keys/", "owner/", "tables/", "commits/", "mirror/tables/", "mirror/keys/"] {
+        assert!(extended.iter().any(|name| name.starts_with(&format!("/locked/nas/{kind}"))), "{kind}");
+    }
+    assert_eq!(back_up(&fixture).1.len(), 0, "recent locks are left alone");
+
+    fixture.cluster.destroy().unwrap();
+    let before = format!("--version-at @{:.6}", now());
+    store.mc(&format!("cp {} store{}", fixture.cluster.path("passphrase").display(), data.first().unwrap()));
+    store.mc("rm --recursive --force store/locked/nas/");
+    fixture.fails("restore --kit DIR/kit DIR/hidden", &["no repository"]);
+    fixture.restores(&format!("--kit DIR/kit {before}"));
+    fixture.ok(&format!("repo check --kit DIR/kit --deep {before}"));
+    fixture.fails(&format!("repo list --kit DIR/kit --version-at @{:.6}", now()), &["no repository"]);
 }
 
 #[test]

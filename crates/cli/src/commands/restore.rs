@@ -87,7 +87,8 @@ async fn restore(arguments: Arguments, spool: &Spool, invocation: &mut Invocatio
         None => Selection::Everything,
     };
     let filter = Filter { include: arguments.include, exclude: arguments.exclude };
-    let plan = Plan::build(&source, &selection, &Files::real(), RestoreOptions { filter, ..spool.options("names") }).await?;
+    let plan =
+        Plan::build(&source, &selection, &Files::real(), RestoreOptions { filter, ..spool.options("names") }).await?;
     warn_about_damage(&source.repository, &invocation.output);
     if arguments.dry_run {
         let is_compared = arguments.overwrite && arguments.target.exists();
@@ -138,7 +139,9 @@ async fn rebuild_tables(
 fn outcome(report: &Report) -> Result<(), CliError> {
     match (report.failed, report.damaged) {
         (0, _) => Ok(()),
-        _ if report.archived > 0 => Err(CliError::Archived { failed: report.archived, objects: report.archived_objects.len() }),
+        _ if report.archived > 0 => {
+            Err(CliError::Archived { failed: report.archived, objects: report.archived_objects.len() })
+        }
         (files, _) if files == report.unreadable => {
             Err(CliError::PartialBackup { files, advice: "choose another backup with --backup" })
         }

@@ -87,8 +87,7 @@ fn first_line(text: &str) -> Zeroizing<String> {
 }
 
 async fn from_terminal(label: &str, prompt: Prompt) -> Result<Zeroizing<String>, CliError> {
-    let no_terminal =
-        |_| CliError::Passphrase { reason: NO_TERMINAL };
+    let no_terminal = |_| CliError::Passphrase { reason: NO_TERMINAL };
     let terminal = rustix::fs::open("/dev/tty", OFlags::RDWR | OFlags::CLOEXEC, Mode::empty()).map_err(no_terminal)?;
     let terminal = Arc::new(File::from(terminal));
     let first = read_hidden(&terminal, label).await?;

@@ -139,13 +139,15 @@ pub fn parse_time(input: &str) -> Result<Timestamp, String> {
 /// Parses a time in RFC 3339, a date and time in the local zone, or Unix seconds as in JSON output.
 pub fn parse_local_time(input: &str) -> Result<Timestamp, String> {
     let seconds = input.trim_start_matches('@');
-    let time = if input.starts_with('@') || seconds.split_once('.').is_some_and(|(whole, _)| whole.parse::<u64>().is_ok()) {
-        format!("PT{seconds}S").parse().and_then(jiff::Timestamp::from_duration)
-    } else {
-        let local = || input.parse::<jiff::civil::DateTime>()?.to_zoned(jiff::tz::TimeZone::system());
-        input.parse().or_else(|_: jiff::Error| local().map(|time| time.timestamp()))
-    };
-    let expected = |_| "expected a time such as 2027-01-05T10:41:07Z, or '2027-01-05 10:41' in the local zone".to_owned();
+    let time =
+        if input.starts_with('@') || seconds.split_once('.').is_some_and(|(whole, _)| whole.parse::<u64>().is_ok()) {
+            format!("PT{seconds}S").parse().and_then(jiff::Timestamp::from_duration)
+        } else {
+            let local = || input.parse::<jiff::civil::DateTime>()?.to_zoned_datetime(jiff::tz::TimeZone::system());
+            input.parse().or_else(|_: jiff::Error| local().map(|time| time.timestamp()))
+        };
+    let expected =
+        |_| "expected a time such as 2027-01-05T10:41:07Z, or '2027-01-05 10:41' in the local zone".to_owned();
     parse_time(&time.map_err(expected)?.to_string())
 }
 

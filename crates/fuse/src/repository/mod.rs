@@ -107,7 +107,12 @@ fn top_inodes(backups: &[BackupInfo]) -> BTreeMap<u64, TopInode> {
 }
 
 impl Backups {
-    pub fn new(repository: Repository<Listed>, mut backups: Vec<BackupInfo>, checks_permissions: bool, tasks: Tasks) -> Self {
+    pub fn new(
+        repository: Repository<Listed>,
+        mut backups: Vec<BackupInfo>,
+        checks_permissions: bool,
+        tasks: Tasks,
+    ) -> Self {
         backups.sort_by_key(|backup| (backup.snapshot_time, backup.epoch));
         Self(Arc::new(State {
             repository,
@@ -177,7 +182,13 @@ impl State {
         Ok(Cursor { offset: 0, next: Some((Bytes::from_static(b"."), ino)), known: known.into_iter(), rows })
     }
 
-    async fn list(&self, ino: INodeNo, handle: fuser::FileHandle, offset: u64, reply: &mut ReplyDirectoryPlus) -> Result<()> {
+    async fn list(
+        &self,
+        ino: INodeNo,
+        handle: fuser::FileHandle,
+        offset: u64,
+        reply: &mut ReplyDirectoryPlus,
+    ) -> Result<()> {
         let directory = self.directories.get(handle).map_err(convert::errno)?;
         let mut saved = directory.lock().await;
         // Taken, so that a failed request does not leave a cursor that has skipped entries.

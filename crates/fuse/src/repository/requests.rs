@@ -114,7 +114,8 @@ impl fuser::Filesystem for Backups {
     fn listxattr(&self, request: &Request, ino: INodeNo, size: u32, reply: ReplyXattr) {
         let is_root = request.uid() == 0;
         serve!(self, reply, |fs| fs.inode(ino).await, |inode| {
-            let names = inode.xattrs.iter().map(|(name, _)| name).filter(|name| is_root || !name.starts_with(b"trusted."));
+            let names =
+                inode.xattrs.iter().map(|(name, _)| name).filter(|name| is_root || !name.starts_with(b"trusted."));
             xattr(reply, &names.flat_map(|name| name.iter().copied().chain([0])).collect::<Vec<_>>(), size);
         });
     }

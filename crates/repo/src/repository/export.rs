@@ -44,7 +44,10 @@ impl Repository<Listed> {
         for backup in self.backups() {
             let (policy, time) = (quoted(&backup.policy), backup.snapshot_time);
             let time = format!("make_timestamp({}::BIGINT * 1000000 + {})", time.seconds, time.nanoseconds / 1000);
-            line(&mut text, format_args!("INSERT INTO backups VALUES ({}, {}, {policy}, {time});", backup.epoch, backup.set.0));
+            line(
+                &mut text,
+                format_args!("INSERT INTO backups VALUES ({}, {}, {policy}, {time});", backup.epoch, backup.set.0),
+            );
         }
         text + include_str!("files.sql")
     }

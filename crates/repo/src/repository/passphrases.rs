@@ -58,7 +58,9 @@ impl Repository {
             let Ok(Name::Keys { number, cluster, checksum }) = name.parse() else { continue };
             let object = copies.contents().find_map(|bytes| KeyObject::decode(&name, bytes).ok());
             match object {
-                Some(object) if (object.repository(), object.data_public_key()) == (self.id(), &self.keys().data_public) => {
+                Some(object)
+                    if (object.repository(), object.data_public_key()) == (self.id(), &self.keys().data_public) =>
+                {
                     keys.push(StoredKey { id: format!("{checksum:016x}"), object, name, number, cluster });
                 }
                 Some(_) => {}
@@ -94,7 +96,8 @@ impl Repository {
     /// # Errors
     /// [`RepoError::LastPassphrase`] if no other is intact, or a site request failed.
     pub async fn remove_passphrase(&self, key: &StoredKey) -> Result<(), RepoError> {
-        let is_last = || async { Ok::<_, RepoError>(self.passphrases().await?.iter().all(|other| other.name == key.name)) };
+        let is_last =
+            || async { Ok::<_, RepoError>(self.passphrases().await?.iter().all(|other| other.name == key.name)) };
         if !is_last().await? {
             for copy in mirror::names(&key.name) {
                 // Even if it is locked: hidden, it no longer opens the repository and its lock is no longer extended.

@@ -113,12 +113,14 @@ impl Matches {
     /// # Errors
     /// A spill file cannot be read.
     pub async fn next(&mut self) -> Result<Option<FileVersion<'_>>, RestoreError> {
-        let Some(Keyed { key: (path, set, start), value: Span { mut end, lin, inode }, .. }) = self.reader.next().await?
+        let Some(Keyed { key: (path, set, start), value: Span { mut end, lin, inode }, .. }) =
+            self.reader.next().await?
         else {
             return Ok(None);
         };
         // A full backup writes unchanged rows again.
-        let is_same = |next: &Span| next.lin == lin && InodeRecord { atime: inode.atime, ..next.inode.clone() } == inode;
+        let is_same =
+            |next: &Span| next.lin == lin && InodeRecord { atime: inode.atime, ..next.inode.clone() } == inode;
         while let Some(next) =
             self.reader.next_if(|next| next.key == (path.clone(), set, end) && is_same(&next.value)).await?
         {
@@ -138,7 +140,12 @@ struct Search<'a> {
 }
 
 impl Search<'_> {
-    async fn run(&self, found: &mut Sorter<Found>, spill: &Arc<SpillDir>, memory_max: usize) -> Result<(), RestoreError> {
+    async fn run(
+        &self,
+        found: &mut Sorter<Found>,
+        spill: &Arc<SpillDir>,
+        memory_max: usize,
+    ) -> Result<(), RestoreError> {
         let (mut directories, mut candidates) = (Sorter::new(spill, memory_max), Sorter::new(spill, memory_max));
         let mut entries = self.newest.entries().await?;
         while let Some(versions) = entries.next_versions().await? {

@@ -177,7 +177,8 @@ impl FileReader {
         let map = Box::pin(self.map(range.clone())).await?;
         let is_sequential = self.position.swap(range.end, Ordering::Relaxed).abs_diff(offset) <= SEQUENTIAL_DISTANCE;
         if is_sequential && range.end < self.size {
-            let ahead = range.end..range.end.saturating_add(offset.saturating_mul(4).min(READ_AHEAD_MAX)).min(self.size);
+            let ahead =
+                range.end..range.end.saturating_add(offset.saturating_mul(4).min(READ_AHEAD_MAX)).min(self.size);
             map.overlapping(ahead).take(FETCHES_MAX).for_each(|(_, extent)| self.cache.prefetch(&self.backup, extent));
         }
         let extents: Vec<_> = map.overlapping(range.clone()).collect();

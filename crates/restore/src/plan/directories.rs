@@ -80,7 +80,12 @@ pub struct Directories {
 
 impl Directories {
     /// Indexes the entries of directories. Index and cache each take up to `memory_max` bytes.
-    pub async fn new(top: Lin, links: &Sorted<Link>, dir: &Arc<SpillDir>, memory_max: usize) -> Result<Self, FileError> {
+    pub async fn new(
+        top: Lin,
+        links: &Sorted<Link>,
+        dir: &Arc<SpillDir>,
+        memory_max: usize,
+    ) -> Result<Self, FileError> {
         let links = Index::build(links, |link| link.lin.0, dir, memory_max).await?;
         Ok(Self { top, links, cache: HashMap::new(), memory_used: 0, memory_max })
     }
@@ -110,7 +115,8 @@ impl Directories {
             descent.push(link);
         };
         for link in descent.iter().rev() {
-            resolved = Resolved { path: resolved.path.map(|path| path.join(&link.name)), end: resolved.end.min(link.end) };
+            resolved =
+                Resolved { path: resolved.path.map(|path| path.join(&link.name)), end: resolved.end.min(link.end) };
             self.remember((link.lin, backup), resolved.clone());
         }
         Ok(resolved)

@@ -164,7 +164,9 @@ impl Resolver<'_> {
             Ok(directory) => directory,
             Err(_) if !self.selection.is_full => return Ok(()),
             Err(error) => {
-                return self.push(Item { lin, role: Role::Unreachable(error), path: RelativePath::root().join(name) }).await;
+                return self
+                    .push(Item { lin, role: Role::Unreachable(error), path: RelativePath::root().join(name) })
+                    .await;
             }
         };
         let path = directory.join(name);

@@ -152,7 +152,12 @@ impl Cloud {
         read.await
     }
 
-    async fn get_version_range(&self, name: &str, version: Option<&str>, range: Range<u64>) -> Result<Bytes, SiteError> {
+    async fn get_version_range(
+        &self,
+        name: &str,
+        version: Option<&str>,
+        range: Range<u64>,
+    ) -> Result<Bytes, SiteError> {
         let Range { start, end } = range;
         let read = self.on_object(Operation::GetRange, name, move |client, path| async move {
             let options = GetOptions::new().with_version(version).with_range(Some(start..end));

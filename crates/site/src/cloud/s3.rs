@@ -122,5 +122,7 @@ fn path(key: &str) -> String {
 /// Percent-encodes all but the unreserved characters of RFC 3986, as Signature Version 4 requires.
 fn escape(text: &str) -> String {
     let is_unreserved = |byte: u8| byte.is_ascii_alphanumeric() || b"-._~".contains(&byte);
-    text.bytes().map(|byte| if is_unreserved(byte) { char::from(byte).into() } else { format!("%{byte:02X}") }).collect()
+    text.bytes()
+        .map(|byte| if is_unreserved(byte) { char::from(byte).into() } else { format!("%{byte:02X}") })
+        .collect()
 }

@@ -41,7 +41,12 @@ impl VersionsAt {
     }
 
     /// Returns the first `limit` objects that existed at the time.
-    async fn objects(&self, prefix: &str, after: Option<&str>, limit: usize) -> Result<Vec<(String, Version)>, SiteError> {
+    async fn objects(
+        &self,
+        prefix: &str,
+        after: Option<&str>,
+        limit: usize,
+    ) -> Result<Vec<(String, Version)>, SiteError> {
         let found = self.cloud.request(Operation::List, prefix, |client| async move {
             self.list_versions(client.s3()?, prefix, after, limit).await
         });
@@ -65,7 +70,8 @@ impl VersionsAt {
             for (key, version) in parse(&xml).filter(|(_, version)| version.time <= self.time) {
                 let name = key.strip_prefix(root).filter(|name| Some(*name) > after && !name.ends_with('/'));
                 // Versions are listed newest first, which decides between equal times.
-                if let Some(name) = name.filter(|name| newest.get(*name).is_none_or(|known| known.time < version.time)) {
+                if let Some(name) = name.filter(|name| newest.get(*name).is_none_or(|known| known.time < version.time))
+                {
                     newest.insert(name.to_owned(), version);
                 }
             }

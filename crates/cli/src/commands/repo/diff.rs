@@ -63,7 +63,8 @@ impl Arguments {
     ) -> Result<Option<Plan>, CliError> {
         let backup = BackupSelector::numbered(number).find(repository)?;
         let source = Source { repository: repository.clone(), set: backup.set, epoch: backup.epoch };
-        let selection = self.path.as_ref().map_or(Selection::Everything, |path| Selection::Path(path.as_bytes().to_vec()));
+        let selection =
+            self.path.as_ref().map_or(Selection::Everything, |path| Selection::Path(path.as_bytes().to_vec()));
         match Plan::build(&source, &selection, &Files::real(), options).await {
             Err(RestoreError::NoPath { .. }) => Ok(None),
             plan => Ok(Some(plan?)),
@@ -81,7 +82,8 @@ fn show(Difference { path, change, inode }: &Difference, output: &mut Output) ->
     };
     let path = path.absolute();
     if output.format() == Format::Json {
-        let value = json!({ "change": word, "path": text::name(&path), "kind": text::kind(inode.kind), "size": inode.size });
+        let value =
+            json!({ "change": word, "path": text::name(&path), "kind": text::kind(inode.kind), "size": inode.size });
         return output.result("", &value);
     }
     output.bytes(letter.as_bytes())?;

@@ -32,13 +32,18 @@ impl Arguments {
         let (repository, backups) = self.source.open(&invocation.output).await?;
         let width = backups.iter().map(|backup| backup.policy.len()).max().unwrap_or(0);
         let spool = Spool::new();
-        let mut matches = Matches::find(&repository, backups, &pattern, &Files::real(), &spool.options("names")).await?;
+        let mut matches =
+            Matches::find(&repository, backups, &pattern, &Files::real(), &spool.options("names")).await?;
         let mut is_found = false;
         while let Some(version) = matches.next().await? {
             show(&version, width, &mut invocation.output)?;
             is_found = true;
         }
-        if is_found { Ok(()) } else { Err(CliError::NoMatch { what: format!("backed-up path matches {:?}", self.pattern) }) }
+        if is_found {
+            Ok(())
+        } else {
+            Err(CliError::NoMatch { what: format!("backed-up path matches {:?}", self.pattern) })
+        }
     }
 }
 
@@ -55,7 +60,8 @@ fn show(version: &FileVersion<'_>, width: usize, output: &mut Output) -> Result<
         }
         return output.result("", &value);
     }
-    let columns = format!("{:width$} {:>9}  {}", last.policy, span(first, last), text::long(&attributes, inode.device()));
+    let columns =
+        format!("{:width$} {:>9}  {}", last.policy, span(first, last), text::long(&attributes, inode.device()));
     output.bytes(columns.as_bytes())?;
     output.name(&path)?;
     output.bytes(b"\n")

@@ -29,7 +29,8 @@ impl Arguments {
     pub async fn run(self, invocation: &mut Invocation) -> Result<(), CliError> {
         let Self { source, path, allow_other } = self;
         let watch = |kind| signal(kind).map_err(|source| CliError::Start { source });
-        let mut signals = [watch(SignalKind::interrupt())?, watch(SignalKind::terminate())?, watch(SignalKind::hangup())?];
+        let mut signals =
+            [watch(SignalKind::interrupt())?, watch(SignalKind::terminate())?, watch(SignalKind::hangup())?];
         let (repository, backups) = tokio::select! {
             opened = Box::pin(source.open(&invocation.output)) => opened?,
             () = any(&mut signals) => return Ok(()),

@@ -155,7 +155,8 @@ impl BackupSelector {
     /// set ID.
     fn matching<'a>(&self, repository: &'a Repository<Listed>) -> Vec<&'a BackupInfo> {
         // A time in whole seconds includes that second, so that it selects the backup that `repo list` shows with it.
-        let is_before = |time: Timestamp, at: Timestamp| time <= at || (at.nanoseconds, at.seconds) == (0, time.seconds);
+        let is_before =
+            |time: Timestamp, at: Timestamp| time <= at || (at.nanoseconds, at.seconds) == (0, time.seconds);
         let matching = repository.backups().iter().rev().filter(|backup| {
             self.epoch.is_none_or(|epoch| backup.epoch == Epoch(epoch))
                 && self.policy.as_ref().is_none_or(|policy| backup.policy == *policy)

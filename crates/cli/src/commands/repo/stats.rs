@@ -45,7 +45,8 @@ impl Arguments {
         let newest: BTreeMap<_, _> = backups.iter().map(|backup| (&backup.policy, backup)).collect();
         let mut values = Vec::new();
         for (policy, backup) in newest {
-            let (source, spool) = (Source { repository: repository.clone(), set: backup.set, epoch: backup.epoch }, Spool::new());
+            let (source, spool) =
+                (Source { repository: repository.clone(), set: backup.set, epoch: backup.epoch }, Spool::new());
             let plan = Plan::build(&source, &Selection::Everything, &Files::real(), spool.options("names")).await?;
             let summary = plan.summary().await?;
             lines.push(format!(

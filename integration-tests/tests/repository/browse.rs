@@ -1,0 +1,266 @@
+//! Finding, comparing and reading files from the kit alone.
+
+use std::fs::{self, File, OpenOptions};
+use std::io::{BufRead as _, BufReader};
+use std::os::unix::fs::{FileExt as _, MetadataExt as _};
+use std::path::PathBuf;
+use std::process::{Child, Command, Stdio};
+
+use rustix::mount::{UnmountFlags, unmount};
+use serde_json::{Value, json};
+use testkit::compare::{CompareOptions, compare};
+
+use super::{Fixture, assert_contains, edit, text};
+
+/// Backup 1 has `docs/report`, 2 changes it, and 3 renames `docs` to `papers`. Backup 4 is of policy `q`.
+fn history() -> Fixture {
+    let mut fixture = Fixture::new();
+    fixture.shell(
+        r"mkdir -p tree/docs/old tree/build tree/many; cd tree
+        echo one > docs/report; echo note > docs/old/note.txt; echo object > build/a.o; echo text > build/a.txt
+        echo red > $'docs/\e[31m.txt'; ln -s docs link; touch many/{1..300}; chmod 751 build
+        head -c 6000000 /dev/urandom > large; truncate -s 9000000 large; echo end >> large",
+    );
+    fixture.put_and_back_up();
+    fixture.shell("echo two > tree/docs/report; touch -r tree/large tree/docs/report; rm tree/build/a.o");
+    for line in ["fs put tree/docs/report /tree/docs", "fs rm /tree/build/a.o", "backup run p"] {
+        fixture.ok(line);
+    }
+    for line in
+        ["fs mv /tree/docs /tree/papers", "backup run p", "policy create q --site cloud /tree/build", "backup run q"]
+    {
+        fixture.ok(line);
+    }
+    fixture.cluster.destroy().unwrap();
+    fixture
+}
+
+impl Fixture {
+    #[track_caller]
+    fn stdout(&self, arguments: &str) -> String {
+        text(&self.ok(arguments).stdout)
+    }
+
+    #[track_caller]
+    fn rows(&self, arguments: &str) -> Vec<Value> {
+        self.stdout(&format!("--json {arguments}")).lines().map(|line| serde_json::from_str(line).unwrap()).collect()
+    }
+
+    /// Returns the paths in `out`, sorted and separated by spaces.
+    fn restored(&self) -> String {
+        let mut find = Command::new("find");
+        let paths = text(
+            &find
+                .args(["out", "-mindepth", "1", "-printf", "%P\n"])
+                .current_dir(self.cluster.dir())
+                .output()
+                .unwrap()
+                .stdout,
+        );
+        let mut paths: Vec<_> = paths.lines().collect();
+        paths.sort_unstable();
+        paths.join(" ")
+    }
+}
+
+#[test]
+fn history_is_browsed_without_a_cluster() {
+    let fixture = history();
+    find(&fixture);
+    diff_cat_and_stats(&fixture);
+    select(&fixture);
+    query(&fixture);
+    mount_and_damage(&fixture);
+}
+
+fn find(fixture: &Fixture) {
+    let find = |arguments: &str| {
+        let rows = fixture.rows(&format!("repo find --kit kit {arguments}"));
+        rows.iter().map(|row| json!([row["path"], row["backups"]])).collect::<Value>()
+    };
+    let report = json!([["/tree/docs/report", [1]], ["/tree/docs/report", [2]], ["/tree/papers/report", [3]]]);
+    assert_eq!((find("report"), find("-i REP*")), (report.clone(), report));
+    assert_eq!(find("old/*.txt"), json!([["/tree/docs/old/note.txt", [1, 2]], ["/tree/papers/old/note.txt", [3]]]));
+    assert_eq!(find("/tree/build/a.txt"), json!([["/tree/build/a.txt", [1, 2, 3]], ["/tree/build/a.txt", [4]]]));
+    assert_eq!(find("--policy p a.o"), json!([["/tree/build/a.o", [1]]]));
+    assert_eq!(find("--backup 2 report"), json!([["/tree/docs/report", [2]]]));
+    fixture.run(3, "", "repo find --kit kit /report");
+    fixture.run(2, "", "repo find --kit kit [");
+
+    for line in ["find *31m*", "diff 2 3", "ls --backup 1 /tree/docs"] {
+        let words: Vec<_> = ["repo"].into_iter().chain(line.split(' ')).chain(["--kit", "kit"]).collect();
+        let mut terminal = fixture.cluster.cli_without_cluster().on_terminal(200, &words);
+        let shown = text(&terminal.current_dir(fixture.cluster.dir()).output().unwrap().stdout);
+        assert!(shown.contains(r"\x1b[31m.txt") && !shown.contains('\x1b'), "{shown:?}");
+    }
+}
+
+fn diff_cat_and_stats(fixture: &Fixture) {
+    assert_eq!(fixture.stdout("repo diff --kit kit 1 2"), "- /tree/build/a.o\nM /tree/docs/report\n");
+    assert_contains(&fixture.stdout("repo diff --kit kit 1 2 --metadata"), "U /tree/build/\n");
+    assert_eq!(
+        fixture.stdout("repo diff --kit kit 2 3 --path /tree/papers/old"),
+        "+ /tree/papers/old/\n+ /tree/papers/old/note.txt\n"
+    );
+    assert_eq!(fixture.stdout("repo diff --kit kit 3 4 --path /tree/build --metadata"), "");
+    fixture.run(3, "", "repo diff --kit kit 1 9");
+
+    assert_eq!(fixture.stdout("repo cat --kit kit --backup 1 /tree/docs/report /tree/build/a.o"), "one\nobject\n");
+    let large = fs::read(fixture.tree.join("large")).unwrap();
+    assert!(fixture.ok("repo cat --kit kit --policy p /tree/large").stdout == large);
+    let part = fixture.ok("repo cat --kit kit --policy p /tree/large --offset 5999000 --length 2MiB").stdout;
+    assert!(part == large[5_999_000..][..2 << 20]);
+    assert_contains(&fixture.run(2, "", "repo cat --kit kit --policy p /tree/link").stderr, "symbolic link to docs");
+    assert_contains(&fixture.run(2, "", "repo cat --kit kit /tree/large").stderr, "--policy");
+
+    let stats = &fixture.rows("repo stats --kit kit")[0];
+    let sizes = fixture.objects("").into_iter().map(|name| fixture.repository.join(name).metadata().unwrap().len());
+    assert_eq!([&stats["backups"], &stats["bytes_stored"]], [4, sizes.sum::<u64>()].map(Value::from).each_ref());
+    assert_eq!([&stats["newest"][0]["files"], &stats["newest"][1]["files"]], [305, 1].map(Value::from).each_ref());
+}
+
+fn select(fixture: &Fixture) {
+    // The dry run must predict the real one.
+    let restore = |options: &str| {
+        let [plan, report] =
+            ["--dry-run ", ""].map(|dry| fixture.rows(&format!("restore --kit kit {dry}{options} out")).remove(0));
+        for field in
+            ["files", "directories", "bytes", "requests", "bytes_fetched", "total_requests", "total_bytes_fetched"]
+        {
+            assert_eq!(plan[field], report[field], "{options}: {field}");
+        }
+        report
+    };
+    for (options, expected) in [
+        ("--include a.* --exclude *.o", "tree tree/build tree/build/a.txt"),
+        ("--include /tree/docs/old", "tree tree/docs tree/docs/old tree/docs/old/note.txt"),
+        (
+            "--path /tree --exclude /many --exclude docs/ --exclude l* --exclude !link",
+            "build build/a.o build/a.txt link",
+        ),
+        ("--include nothing", ""),
+    ] {
+        restore(&format!("--backup 1 {options}"));
+        assert_eq!(fixture.restored(), expected, "{options}");
+        if let Ok(ancestor) = fixture.cluster.path("out/tree/build").metadata() {
+            assert_eq!(ancestor.mode() & 0o777, 0o751);
+        }
+        fixture.shell("rm -r out");
+    }
+    let time = fixture.rows("repo list --kit kit").into_iter().find(|row| row["backup"] == 2).unwrap()["time"].clone();
+    let all = restore(&format!("--at {}", time.as_str().unwrap()));
+    assert_eq!(fs::read(fixture.cluster.path("out/tree/docs/report")).unwrap(), b"two\n");
+    assert_contains(&fixture.run(3, "", "restore --kit kit --at 2001-01-01 none").stderr, "at or before");
+
+    edit(&fixture.cluster.path("out/tree/large"), |bytes| bytes[0] ^= 1);
+    let repaired = restore("--backup 2 --overwrite")["bytes"].as_u64().unwrap();
+    assert!(0 < repaired && repaired < all["bytes"].as_u64().unwrap());
+}
+
+fn query(fixture: &Fixture) {
+    let Ok(python) = std::env::var("HOLDFAST_PYTHON") else {
+        return testkit::skip("set HOLDFAST_PYTHON to a Python with duckdb (scripts/test does)");
+    };
+    let script = r#"
+import duckdb, sys
+db = duckdb.connect()
+db.execute(sys.argv[1])
+print(db.execute("SELECT backup, policy, path, size FROM files WHERE path SIMILAR TO '.*/(report|a.o)' ORDER BY ALL").fetchall())
+print(db.execute("SELECT backup, count(*) FROM files WHERE kind = 'file' AND year(mtime) > 2000 GROUP BY ALL ORDER BY ALL").fetchall())
+"#;
+    let output =
+        Command::new(python).args(["-c", script, &fixture.stdout("repo keys duckdb --kit kit")]).output().unwrap();
+    let expected = "[(1, 'p', '/tree/build/a.o', 7), (1, 'p', '/tree/docs/report', 4), (2, 'p', '/tree/docs/report', 4), \
+                    (3, 'p', '/tree/papers/report', 4)]\n[(1, 306), (2, 305), (3, 305), (4, 1)]\n";
+    assert_eq!(text(&output.stdout), expected, "{}", text(&output.stderr));
+}
+
+/// A running `repo mount`.
+struct Mounted {
+    path: PathBuf,
+    process: Child,
+}
+
+impl Mounted {
+    fn new(fixture: &Fixture) -> Self {
+        let path = fixture.cluster.path("mnt");
+        fs::create_dir_all(&path).unwrap();
+        let process = fixture.command("", "repo mount --kit kit mnt").stdout(Stdio::piped()).spawn().unwrap();
+        let (mut mounted, mut line) = (Self { path, process }, String::new());
+        BufReader::new(mounted.process.stdout.as_mut().unwrap()).read_line(&mut line).unwrap();
+        assert_eq!(line, "mounted mnt\n");
+        mounted
+    }
+}
+
+impl Drop for Mounted {
+    fn drop(&mut self) {
+        let _ = unmount(&self.path, UnmountFlags::DETACH);
+        let _ = self.process.kill();
+        let _ = self.process.wait();
+    }
+}
+
+fn mount_and_damage(fixture: &Fixture) {
+    if !rustix::process::geteuid().is_root() || OpenOptions::new().write(true).open("/dev/fuse").is_err() {
+        return testkit::skip("mounting needs root and /dev/fuse");
+    }
+    let mut mounted = Mounted::new(fixture);
+    fixture.shell(
+        r#"test "$(echo mnt/*/*)" = "mnt/p/1 mnt/p/2 mnt/p/3 mnt/p/latest mnt/q/4 mnt/q/latest"
+        test "$(cat mnt/p/1/tree/link/report mnt/p/latest/tree/papers/report | xargs)" = "one two"
+        diff -r --no-dereference mnt/p/2 out
+        touch mnt/p/1/tree/new 2>&1 | grep -q Read-only"#,
+    );
+    let [restored, browsed] = ["out/tree/docs", "mnt/p/2/tree/docs"].map(|path| fixture.cluster.path(path));
+    assert_eq!(compare(&restored, &browsed, CompareOptions::default()).unwrap().differences, []);
+    fixture.shell(&format!("kill {}", mounted.process.id()));
+    assert!(mounted.process.wait().unwrap().success() && !mounted.path.join("p").exists());
+    drop(mounted);
+
+    let objects = fixture.objects("objects/").into_iter().map(|name| fixture.repository.join(name));
+    edit(&objects.max_by_key(|path| path.metadata().unwrap().len()).unwrap(), |bytes| bytes[3_000_000] ^= 1);
+    let large = fs::read(fixture.tree.join("large")).unwrap();
+    let cat = fixture.run(7, "", "repo cat --kit kit --backup 1 /tree/large");
+    assert!(large.starts_with(&cat.stdout) && cat.stderr.contains("/tree/large"), "{}", cat.stderr);
+    let mounted = Mounted::new(fixture);
+    let (file, mut failed) = (File::open(mounted.path.join("p/1/tree/large")).unwrap(), 0);
+    for offset in (0..large.len() - 4).step_by(500_000) {
+        let mut bytes = [0; 4];
+        match file.read_exact_at(&mut bytes, offset as u64) {
+            Ok(()) => assert_eq!(bytes, large[offset..][..4], "at {offset}"),
+            Err(error) => {
+                assert_eq!(error.raw_os_error(), Some(rustix::io::Errno::IO.raw_os_error()));
+                failed += 1;
+            }
+        }
+    }
+    assert!((1..=9).contains(&failed), "{failed} reads failed");
+}
+
+#[test]
+fn passphrases_are_added_changed_and_removed() {
+    let fixture = Fixture::with_backups(1);
+    fixture.shell("echo second passphrase > second; echo third passphrase > third; echo short > short");
+    let with = |file: &str| format!("--url file://{} --passphrase-file {file}", fixture.repository.display());
+    let id = |row: &Value| row["id"].as_str().unwrap().to_owned();
+    let first = id(&fixture.rows("repo keys list --kit kit")[0]);
+    assert_contains(&fixture.run(4, "", &format!("repo keys remove --kit kit {first}")).stderr, "last one");
+    fixture.run(2, "", "repo keys add --kit kit --new-passphrase-file short");
+
+    fixture.ok(&format!("repo keys add {} --new-passphrase-file second --label bob", with("passphrase")));
+    let third = id(&fixture.rows(&format!("repo keys change {} --new-passphrase-file third", with("second")))[0]);
+    let keys = fixture.rows(&format!("repo keys list {}", with("third")));
+    let keys: Value = keys.iter().map(|key| json!([key["id"], key["current"], key["label"]])).collect();
+    assert_eq!(keys, json!([[first, false, null], [third, true, "bob"]]));
+    assert_contains(&fixture.run(2, "", &format!("repo keys remove {} {third}", with("third"))).stderr, "in use");
+    fixture.ok(&format!("repo keys remove {} {}", with("third"), &first[..8]));
+
+    for old in ["passphrase", "second"] {
+        fixture.run(9, "", &format!("repo list {}", with(old)));
+    }
+    assert_eq!(fixture.ok("backup run p").stderr, "");
+    assert_eq!(fixture.restore(&with("third")), "");
+    fixture.ok("repo kit cloud --passphrase-file third --output kit2");
+    assert_eq!(fixture.restore("--kit kit"), "");
+}
