@@ -354,6 +354,7 @@ fn locks_are_extended_and_outlast_delete_markers() {
     };
     let (days, extended, data) = back_up(&fixture);
     assert_eq!((days, extended.len(), data.is_empty()), (1.0, 0, false));
+    let before = format!("--version-at @{:.6}", now());
 
     // As if 29 days of 30 had passed.
     store.mc("retention set --default compliance 30d store/locked");
@@ -365,7 +366,6 @@ fn locks_are_extended_and_outlast_delete_markers() {
     assert_eq!(back_up(&fixture).1.len(), 0, "recent locks are left alone");
 
     fixture.cluster.destroy().unwrap();
-    let before = format!("--version-at @{:.6}", now());
     store.mc(&format!("cp {} store{}", fixture.cluster.path("passphrase").display(), data.first().unwrap()));
     store.mc("rm --recursive --force store/locked/nas/");
     fixture.fails("restore --kit DIR/kit DIR/hidden", &["no repository"]);

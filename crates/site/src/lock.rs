@@ -6,8 +6,8 @@ use types::{ErrorKind, Timestamp};
 
 use crate::{Operation, Site, SiteError};
 
-/// Who can lift a lock, from the weaker to the stronger.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+/// Who can lift a lock.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LockMode {
     /// Holders of `s3:BypassGovernanceRetention`.
     Governance,
@@ -50,14 +50,14 @@ impl Site {
         self.backend().lock_of(name).await
     }
 
-    /// Makes an object's retention at least as long and as strong as `lock`.
+    /// Makes an object's retention last at least as long as `lock`. An existing one keeps its mode, which not every
+    /// store can change.
     ///
     /// # Errors
     /// [`SiteError::NotFound`], or the request failed.
     pub async fn extend_lock(&self, name: &str, lock: Lock) -> Result<(), SiteError> {
         let current = self.lock_of(name).await?;
-        let merge = |current: Lock| Lock { mode: current.mode.max(lock.mode), until: current.until.max(lock.until) };
-        let lock = current.map_or(lock, merge);
+        let lock = current.map_or(lock, |current| Lock { until: current.until.max(lock.until), ..current });
         if current == Some(lock) { Ok(()) } else { self.backend().set_lock(name, lock).await }
     }
 

@@ -22,7 +22,7 @@ use crate::{RepoError, WriterKeys, mirror};
 /// The repository cannot be read, or a site request failed.
 pub async fn extend_locks(site: &Site, id: RepositoryId, keys: &WriterKeys, now: Timestamp) -> Result<(), RepoError> {
     let Some(default) = site.default_lock().await? else { return Ok(()) };
-    let is_recent = |lock: Lock| lock.mode >= default.mode && lock.until >= now.plus(default.period / 10 * 9);
+    let is_recent = |lock: Lock| lock.until >= now.plus(default.period / 10 * 9);
     if site.lock_of(BOOTSTRAP_NAME).await?.is_some_and(is_recent) {
         return Ok(());
     }
