@@ -63,14 +63,3 @@ impl Repository<Listed> {
         Ok(oldest.zip(newest).map(|(oldest, newest)| oldest.until.min(newest.until)))
     }
 }
-
-// SHIM
-impl Repository<Listed> {
-    async fn referenced(&self) -> Result<Vec<Name>, RepoError> {
-        let mut names = Vec::new();
-        for prefix in ["objects/", "tables/", "commits/", "state/"] {
-            names.extend(mirror::list(self.site(), prefix).await?.keys().filter_map(|name| name.parse::<Name>().ok()));
-        }
-        Ok(names)
-    }
-}
