@@ -2,6 +2,7 @@
 
 mod browse;
 mod damage;
+mod retention;
 mod transfer;
 
 use std::fs;

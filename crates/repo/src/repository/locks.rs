@@ -27,7 +27,7 @@ pub async fn extend_locks(site: &Site, id: RepositoryId, keys: &WriterKeys, now:
         return Ok(());
     }
     let lock = Lock { mode: default.mode, until: Timestamp { nanoseconds: 0, ..now.plus(default.period) } };
-    let repository = Box::pin(Repository::new(site, id, keys.clone(), None).list()).await?;
+    let repository = Box::pin(Repository::with_keys(site, id, keys).list()).await?;
     let mut names = Vec::new();
     for name in Box::pin(repository.referenced()).await? {
         let copies = if matches!(name, Name::Object(_)) { 1 } else { 2 };

@@ -1,4 +1,4 @@
-//! `holdfast repo`: inspects and checks repositories. Only `repo kit SITE` needs a cluster.
+//! `holdfast repo`: inspects and checks repositories. Only the commands that take a site name need a cluster.
 
 mod cat;
 mod check;
@@ -9,6 +9,7 @@ pub(super) mod kit;
 mod ls;
 mod mount;
 pub(super) mod open;
+mod prune;
 pub(super) mod spool;
 mod stats;
 
@@ -67,6 +68,17 @@ pub enum Command {
         "holdfast repo check --url s3://bucket/prefix --without-key",
     ]))]
     Check(check::Arguments),
+    /// Apply the retention rules of a site's policies, and reclaim unused space
+    ///
+    /// Waits for running backups; new ones wait for it. Interrupting it is safe. Sites with retention rules are pruned
+    /// automatically once a day.
+    #[command(after_help = examples(&["holdfast repo prune cloud --dry-run", "holdfast repo prune cloud --grace 1h"]))]
+    Prune(prune::Arguments),
+    /// Delete what earlier prunes released, with your own credentials and without a cluster
+    ///
+    /// Use it if the cluster's credentials may not delete.
+    #[command(after_help = examples(&["holdfast repo sweep --kit cloud.kit --grace 7d"]))]
+    Sweep(prune::SweepArguments),
     /// Export the recovery kit of a site, or verify a kit
     #[command(after_help = examples(&[
         "holdfast repo kit cloud --output cloud.kit",
@@ -90,6 +102,8 @@ pub async fn run(command: Command, invocation: &mut Invocation) -> Result<(), Cl
         Command::Stats(arguments) => Box::pin(arguments.run(invocation)).await,
         Command::Mount(arguments) => Box::pin(arguments.run(invocation)).await,
         Command::Keys(command) => keys::run(command, &mut invocation.output).await,
+        Command::Prune(arguments) => arguments.run(invocation).await,
+        Command::Sweep(arguments) => arguments.run(invocation).await,
         Command::Kit(arguments) => arguments.run(invocation).await,
     }
 }
@@ -124,7 +138,7 @@ fn backup_cells(backup: &BackupInfo, locked_until: Option<Timestamp>) -> Vec<Str
         match backup.unreadable.len() {
             0 => "complete".to_owned(),
             files => format!("partial ({files} unreadable)"),
-        },
+        } + if backup.held { ", held" } else { "" },
         root_paths(backup),
     ];
     cells.into_iter().chain(locked_until.map(text::time)).collect()
@@ -137,6 +151,7 @@ fn backup_value(backup: &BackupInfo, locked_until: Option<Timestamp>) -> Value {
         "set": backup.set,
         "base": backup.base,
         "partial": !backup.unreadable.is_empty(),
+        "held": backup.held,
         "files_unreadable": backup.unreadable.len(),
         "time": text::decimal(backup.snapshot_time),
         "locked_until": locked_until.map(text::decimal),

@@ -37,6 +37,9 @@ pub struct RepositoryOptions {
     /// Open the repository at this URL with its passphrase; with --kit, override the kit's URL
     #[arg(long)]
     url: Option<String>,
+    /// Read the repository as of this commit, which shows backups that later commits removed
+    #[arg(long, value_name = "NUMBER")]
+    at_commit: Option<u64>,
     #[command(flatten)]
     passphrase: PassphraseSource,
     #[command(flatten)]
@@ -95,7 +98,11 @@ impl RepositoryOptions {
 
     /// Opens the repository and reads its commits.
     pub async fn list(&self) -> Result<Repository<Listed>, CliError> {
-        Ok(Repository::open(&self.site().await?, self.unlock().await?).await?.list().await?)
+        let repository = Repository::open(&self.site().await?, self.unlock().await?).await?;
+        Ok(match self.at_commit {
+            None => repository.list().await?,
+            Some(number) => repository.list_at(number).await?,
+        })
     }
 
     /// Opens the repository and reads its newest commit, warning about any damage found.
@@ -104,7 +111,11 @@ impl RepositoryOptions {
     }
 
     async fn open_head_at(&self, site: &Site, output: &Output) -> Result<Repository<Listed>, CliError> {
-        let repository = Box::pin(Repository::open_head(site, self.unlock().await?)).await?;
+        let unlock = self.unlock().await?;
+        let repository = match self.at_commit {
+            None => Box::pin(Repository::open_head(site, unlock)).await?,
+            Some(number) => Repository::open(site, unlock).await?.list_at(number).await?,
+        };
         warn_about_damage(&repository, output);
         warn_about_suspects(&repository, output);
         Ok(repository)
