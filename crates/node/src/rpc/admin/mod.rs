@@ -3,6 +3,7 @@
 mod audit;
 mod backups;
 mod cluster;
+mod exports;
 mod fsck;
 mod policies;
 mod quotas;
@@ -10,13 +11,16 @@ mod repositories;
 mod schedules;
 mod sites;
 mod snapshots;
+mod users;
 
 pub use self::audit::AuditService;
 pub use self::backups::BackupsService;
 pub use self::cluster::ClusterService;
+pub use self::exports::ExportsService;
 pub use self::policies::PoliciesService;
 pub use self::quotas::QuotasService;
 pub use self::repositories::RepositoriesService;
 pub use self::schedules::SchedulesService;
 pub use self::sites::SitesService;
 pub use self::snapshots::SnapshotsService;
+pub use self::users::UsersService;
