@@ -95,6 +95,12 @@ pub struct OpenedSlot {
 }
 
 impl OpenedSlot {
+    /// Returns the length in bytes.
+    #[must_use]
+    pub fn length(&self) -> usize {
+        self.bytes.len()
+    }
+
     pub(super) fn of_plain(payload: Vec<u8>) -> Self {
         Self { bytes: payload.into() }
     }
