@@ -14,6 +14,7 @@ const PUBLIC: &[&str] = &[
     "blocks",
     "cluster",
     "exports",
+    "files",
     "namespace",
     "policies",
     "quotas",

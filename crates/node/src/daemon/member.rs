@@ -12,6 +12,7 @@ use cluster::net::{Peers, Survey};
 use cluster::secrets::Keyring;
 use cluster::time::ClockTracker;
 use cluster::{ClusterError, ReplicatedState};
+use gateway::Gateway;
 use parking_lot::Mutex;
 use runtime::Tasks;
 use tokio::sync::Semaphore;
@@ -41,6 +42,11 @@ pub struct Member {
     pub reader: BlockReader,
     pub writer: BlockWriter,
     pub acknowledgements: Acknowledgements,
+
+    /// File access for NFS and the `Files` service.
+    pub gateway: Arc<Gateway>,
+    /// The task group of the NFS server.
+    pub nfs: Tasks,
 
     pub peers: Peers,
     pub survey: Survey,

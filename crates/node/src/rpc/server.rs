@@ -23,7 +23,7 @@ use super::admin::{
     AuditService, BackupsService, ClusterService, ExportsService, PoliciesService, QuotasService, RepositoriesService,
     SchedulesService, SitesService, SnapshotsService, UsersService,
 };
-use super::fs::{BlocksService, NamespaceService};
+use super::fs::{BlocksService, FilesService, NamespaceService};
 use super::limits::SizedByMethod;
 use super::middleware::TrackingLayer;
 use super::peer::{EnrolmentService, KeysService, LivenessService, RaftService, ReplicasService, enrolment};
@@ -149,6 +149,7 @@ fn routes(daemon: &Arc<Daemon>) -> Routes {
         v1::blocks_server::BlocksServer(BlocksService::new(daemon())),
         v1::exports_server::ExportsServer(ExportsService::new(daemon())),
         v1::users_server::UsersServer(UsersService::new(daemon())),
+        v1::files_server::FilesServer(FilesService::new(daemon())),
         v1::snapshots_server::SnapshotsServer(SnapshotsService::new(daemon())),
         v1::sites_server::SitesServer(SitesService::new(daemon())),
         v1::schedules_server::SchedulesServer(SchedulesService::new(daemon())),
