@@ -92,7 +92,7 @@ impl Default for Options {
             worker_timeout: Duration::from_mins(1),
             coordinator_grace: Duration::from_secs(5),
             prune_interval: Duration::from_hours(24),
-            prune_grace: Duration::from_hours(24),
+            prune_grace: Duration::from_hours(7 * 24),
         }
     }
 }

@@ -15,6 +15,7 @@ use std::collections::BinaryHeap;
 use std::error::Error;
 use std::io;
 use std::ops::Range;
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -145,15 +146,15 @@ impl Dir {
 fn first_files(root: &Path, start: &Path, wanted: impl Fn(&str) -> bool, limit: usize) -> walkdir::Result<Vec<Listed>> {
     let mut smallest = BinaryHeap::new();
     for entry in WalkDir::new(start).follow_links(true) {
-        let (path, size) = match entry.and_then(|entry| Ok((entry.metadata()?, entry))) {
-            Ok((metadata, entry)) if metadata.is_file() => (entry.into_path(), metadata.len()),
+        let (path, size, modified) = match entry.and_then(|entry| Ok((entry.metadata()?, entry))) {
+            Ok((metadata, entry)) if metadata.is_file() => (entry.into_path(), metadata.len(), Some(metadata.mtime())),
             Ok(_) => continue,
             Err(error) => match (error.io_error().map(io::Error::kind), error.path()) {
                 // Deleted meanwhile, or a symlink that dangles or loops.
                 (None | Some(io::ErrorKind::NotFound | io::ErrorKind::NotADirectory), _) => continue,
                 _ if error.io_error().is_some_and(is_symlink_loop) => continue,
                 // Such as `lost+found`. It is listed as an object, so that it does not go unnoticed.
-                (Some(io::ErrorKind::PermissionDenied), Some(path)) if path != start => (path.to_owned(), 0),
+                (Some(io::ErrorKind::PermissionDenied), Some(path)) if path != start => (path.to_owned(), 0, None),
                 (Some(io::ErrorKind::PermissionDenied), None) => continue,
                 _ => return Err(error),
             },
@@ -161,13 +162,13 @@ fn first_files(root: &Path, start: &Path, wanted: impl Fn(&str) -> bool, limit: 
         let name = path.strip_prefix(root).unwrap_or(&path).to_string_lossy();
         let is_staging = name.rsplit_once('#').is_some_and(|(_, suffix)| suffix.parse::<u64>().is_ok());
         if wanted(&name) && !is_staging {
-            smallest.push((name.into_owned(), size));
+            smallest.push((name.into_owned(), size, modified));
         }
         if smallest.len() > limit {
             smallest.pop();
         }
     }
-    Ok(smallest.into_sorted_vec().into_iter().map(|(name, size)| Listed { name, size }).collect())
+    Ok(smallest.into_sorted_vec().into_iter().map(|(name, size, modified)| Listed { name, size, modified }).collect())
 }
 
 impl Backend for Dir {

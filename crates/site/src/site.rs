@@ -39,6 +39,8 @@ pub struct Listed {
     pub name: String,
     /// Its size in bytes.
     pub size: u64,
+    /// When it was stored, by the store's own clock, in seconds since 1970. Writers cannot choose it.
+    pub modified: Option<i64>,
 }
 
 /// A backup destination. Clones share the backend.

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::fs;
+use std::time::Duration;
 
 use serde_json::Value;
 
@@ -71,7 +72,12 @@ fn prune_reclaims_what_retention_and_deletion_release() {
     fixture.assert_backups_restore("--at-commit 6 ", &[1, 5]);
     assert_eq!(fixture.json_lines("repo sweep --kit kit --grace 1h")[0]["objects_deleted"], 0);
 
-    fixture.ok("repo sweep --kit kit --grace 0");
+    // The time in a commit is only the cluster's claim: the store's own time must be old enough too.
+    std::thread::sleep(Duration::from_secs(2));
+    fixture.shell("touch -d +1hour repository/commits/*");
+    assert_eq!(fixture.json_lines("repo sweep --kit kit --grace 1s")[0]["objects_deleted"], 0);
+    fixture.shell("touch -d -1hour repository/commits/*");
+    fixture.ok("repo sweep --kit kit --grace 1s");
     fixture.assert_backups_restore("", &[6, 4, 2]);
     // Backup 2 has 20 files, backup 4 another 11 versions, and backup 6 another 2.
     assert!(fixture.stored_bytes() <= 33 * 125_000, "{} bytes", fixture.stored_bytes());

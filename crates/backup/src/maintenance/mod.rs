@@ -29,6 +29,9 @@ use self::local::ClusterBlocks;
 use self::session::{Lock, Session};
 use crate::{BackupContext, Options};
 
+/// An automatic prune rewrites the tables only to free at least this percentage of the live data.
+const AUTOMATIC_GAIN_PERCENT_MIN: u64 = 5;
+
 /// Runs maintenance operations on one node.
 #[derive(Clone)]
 pub struct Maintainer {
@@ -49,6 +52,14 @@ pub enum Edit {
     Release,
     /// Removes it. The next prune reclaims its space.
     Delete,
+}
+
+/// Why the tables are rewritten.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Purpose {
+    ManualPrune,
+    AutomaticPrune,
+    Healing,
 }
 
 /// The result of [`Maintainer::prune`].
@@ -74,9 +85,13 @@ impl Maintainer {
     /// # Errors
     /// The site is busy or unusable, a needed run is damaged, or the cluster is unavailable.
     pub async fn prune(&self, site: SiteId, grace: Duration) -> Result<Pruned, MaintenanceError> {
+        self.prune_for(Purpose::ManualPrune, site, grace).await
+    }
+
+    async fn prune_for(&self, purpose: Purpose, site: SiteId, grace: Duration) -> Result<Pruned, MaintenanceError> {
         let session = Box::pin(Session::open(self, site)).await?;
         let lock = session.lock().await?;
-        let result = Box::pin(self.rewrite(&lock, self.prune_options(), true)).await;
+        let result = Box::pin(self.rewrite(&lock, self.prune_options(), purpose)).await;
         lock.release(result.is_ok()).await?;
         let (decisions, objects) = result?;
         Ok(Pruned { decisions, objects, sweep: Box::pin(sweep(&session, grace, false)).await? })
@@ -109,7 +124,7 @@ impl Maintainer {
         let session = Box::pin(Session::open(self, site)).await?;
         let lock = session.lock().await?;
         let options = PruneOptions { damaged, unused_percent_max: None, ..self.prune_options() };
-        let result = Box::pin(self.rewrite(&lock, options, false)).await;
+        let result = Box::pin(self.rewrite(&lock, options, Purpose::Healing)).await;
         lock.release(false).await?;
         Ok(result?.1)
     }
@@ -133,22 +148,31 @@ impl Maintainer {
         &self,
         lock: &Lock<'_>,
         options: PruneOptions,
-        expires: bool,
+        purpose: Purpose,
     ) -> Result<(Vec<Decision>, PruneReport), MaintenanceError> {
         lock.wait_for_jobs().await?;
         let (head, policies) = lock.session.head().await?;
         let is_pruned = head.as_ref().is_some_and(|head| head.commit.kind == CommitKind::Prune);
         let mut manifest = head.map(|head| head.manifest).unwrap_or_default();
-        let decisions = if expires { retention::apply(&mut manifest, &policies) } else { Vec::new() };
+        let decisions =
+            if purpose == Purpose::Healing { Vec::new() } else { retention::apply(&mut manifest, &policies) };
         let prune = Box::pin(Prune::plan(lock.session.resources(), &manifest, options)).await?;
-        let (pruned, report) =
-            if is_pruned && prune.report().repacked.objects == 0 && decisions.iter().all(Decision::is_kept) {
-                // The tables would be the same. The commit is still needed, to release the leftovers of failed jobs.
-                (manifest.clone(), prune.report().clone())
-            } else {
-                let local = ClusterBlocks::new(self.context.clone(), lock.session.keys.clone(), &policies);
-                Box::pin(prune.apply(lock.writer(), &local)).await?
-            };
+        let planned = prune.report();
+        let rewrites = match purpose {
+            Purpose::ManualPrune => !is_pruned || planned.bytes_freed() > 0 || !decisions.iter().all(Decision::is_kept),
+            Purpose::AutomaticPrune => planned.bytes_freed() > planned.bytes_live / 100 * AUTOMATIC_GAIN_PERCENT_MIN,
+            Purpose::Healing => true,
+        };
+        let (pruned, report) = if rewrites {
+            let local = ClusterBlocks::new(self.context.clone(), lock.session.keys.clone(), &policies);
+            Box::pin(prune.apply(lock.writer(), &local)).await?
+        } else {
+            // The commit is still needed, to release superseded runs and the leftovers of failed jobs.
+            (manifest.clone(), PruneReport { bytes_live: planned.bytes_live, ..PruneReport::default() })
+        };
+        if purpose == Purpose::Healing && pruned == manifest {
+            return Ok((decisions, report));
+        }
         let replace = |manifest: &mut Manifest, _: &[Policy]| {
             manifest.clone_from(&pruned);
             Ok(())

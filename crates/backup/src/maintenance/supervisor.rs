@@ -10,7 +10,7 @@ use tracing::{debug, info, warn};
 use types::{Fence, Maintenance, MaintenanceStep, NodeId, Retention, Site, SiteId};
 
 use super::session::Claim;
-use super::{Maintainer, MaintenanceError};
+use super::{Maintainer, MaintenanceError, Purpose};
 
 /// Minimum time between the starts of two automatic prunes of a site, should they fail.
 const RETRY_INTERVAL: Duration = Duration::from_hours(1);
@@ -90,7 +90,7 @@ impl Maintainer {
     }
 
     async fn prune_automatically(self, site: Site) -> Result<(), MaintenanceError> {
-        let sweep = self.prune(site.id, self.options.prune_grace).await?.sweep;
+        let sweep = self.prune_for(Purpose::AutomaticPrune, site.id, self.options.prune_grace).await?.sweep;
         info!(site = %site.name, deleted = sweep.deleted.bytes, waiting = sweep.waiting.bytes, "pruned");
         if let Some(reason) = sweep.deferral {
             warn!(site = %site.name, bytes = sweep.deferred.bytes, %reason, "the site does not allow deleting unused objects");

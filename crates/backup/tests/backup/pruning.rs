@@ -79,6 +79,11 @@ async fn evacuation_heals_all_backups_and_names_what_the_cluster_no_longer_has()
     let report = cluster.maintainer(cluster.nodes[2]).evacuate(first.site, lost).await.unwrap();
     assert_eq!(report.unrecovered.iter().map(|extent| extent.lin).collect::<Vec<_>>(), [gone]);
     assert_restores(&cluster, &second, &tree).await;
+
+    let head = || cluster.view().site(first.site).unwrap().state.head;
+    let (before, lost) = (head(), [report.unrecovered[0].object].into());
+    assert_eq!(cluster.maintainer(cluster.nodes[0]).evacuate(first.site, lost).await.unwrap().unrecovered_total, 1);
+    assert_eq!(head(), before, "an attempt that heals nothing commits nothing");
     assert_eq!(restore_into(&cluster, &first).await.1.failures.len(), 1);
     cluster.stop().await;
 }

@@ -114,6 +114,7 @@ impl<'a> NewCommit<'a> {
     pub fn add_backup(&mut self, backup: BackupInfo) {
         let (number, writer) = (self.number(), self.writer);
         let commit = Name::Commit { number, writer }.to_string();
+        self.manifest.last_backup = Some(number);
         self.manifest.backups.push(BackupInfo { epoch: writer.epoch, commit, number, ..backup });
     }
 

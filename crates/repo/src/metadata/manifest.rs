@@ -34,6 +34,8 @@ pub struct Manifest {
     /// The number of the last prune commit. Rows are moved or removed only by such commits, and older commits may have
     /// been deleted.
     pub pruned: Option<u64>,
+    /// The number of the last commit that added a backup. If that backup is gone, its rows may still be in the runs.
+    pub last_backup: Option<u64>,
     /// The largest number given to a repacked object, so that none is used twice.
     pub last_repacked: ObjectNumber,
 }

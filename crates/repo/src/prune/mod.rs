@@ -89,6 +89,14 @@ pub struct PruneReport {
     pub unrecovered_total: u64,
 }
 
+impl PruneReport {
+    /// Returns the bytes by which the upload objects shrink.
+    #[must_use]
+    pub const fn bytes_freed(&self) -> u64 {
+        (self.unused.bytes + self.repacked.bytes).saturating_sub(self.bytes_uploaded)
+    }
+}
+
 /// A prune whose mark phase is complete. Nothing has been written yet.
 pub struct Prune<'a> {
     input: Input<'a>,

@@ -50,6 +50,11 @@ pub(super) async fn rewrite(
     report: &mut PruneReport,
 ) -> Result<Vec<RunReference>, RepoError> {
     let live = relocate(input, &marked, &repacked, report).await?;
+    let options = &input.options;
+    if options.unused_percent_max.is_none() && repacked.objects.is_empty() && options.damaged.is_subset(&live.objects) {
+        // Nothing could be healed. The next verification tries again, and must not cost new tables each time.
+        return Ok(input.manifest.runs.clone());
+    }
     let mut objects = TableWriter::new(&input.context, writer, input.options.runs);
     let mut rows = marked.objects(input).await?;
     while let Some(row) = rows.next().await? {

@@ -14,11 +14,14 @@ use types::{ErrorKind, Timestamp};
 
 use super::Amount;
 use crate::error::unless_damaged;
-use crate::names::{MIRROR_PREFIX, Name};
+use crate::names::{COMMITS_PREFIX, MIRROR_PREFIX, Name};
 use crate::repository::Shared;
 use crate::repository::backup::{Access, RunSet};
 use crate::requests::{REQUESTS_MAX, list_all};
-use crate::{Commit, Head, Listed, ManifestReference, ObjectRow, RepoError, Repository, RunReference, Writer};
+use crate::{
+    Commit, CommitKind, Head, Listed, ManifestReference, ObjectRow, ParentReference, RepoError, Repository,
+    RunReference, Writer,
+};
 
 /// Options for [`Repository::sweep`].
 #[derive(Clone, Copy, Debug)]
@@ -113,10 +116,35 @@ impl Repository<Listed> {
     }
 }
 
+/// Returns the last prune commit of the chain that was the newest when the grace period began.
+///
+/// That goes by the store's clock. A compromised node can append any commit with any time, but cannot backdate its upload.
+async fn last_prune_before_grace(shared: &Shared, options: SweepOptions) -> Result<Option<ParentReference>, RepoError> {
+    let Shared { site, id, keys, .. } = shared;
+    // Stores report whole seconds.
+    let is_old = |seconds: i64| {
+        Timestamp { seconds: seconds.saturating_add(1), nanoseconds: 0 }.plus(options.grace) <= options.now
+    };
+    let mut commits = list_all(site, COMMITS_PREFIX.to_owned(), site.page_max());
+    while let Some(object) = commits.try_next().await? {
+        if Name::of_copy(&object.name).is_some()
+            && object.modified.is_none_or(is_old)
+            && let Some((commit, reference)) = unless_damaged(Commit::read(site, &object.name, *id, keys).await)?
+        {
+            return Ok(if commit.kind == CommitKind::Prune { Some(reference) } else { commit.previous_prune });
+        }
+    }
+    Ok(None)
+}
+
 /// Returns the newest prune commit whose grace period is over, unless an earlier sweep has deleted it.
 async fn due_prune(shared: &Shared, head: &Head, options: SweepOptions) -> Result<Option<Head>, RepoError> {
     let Shared { site, id, keys, damage, .. } = shared;
-    let mut next = head.last_prune().cloned();
+    let mut next = if options.grace.is_zero() {
+        head.last_prune().cloned()
+    } else {
+        last_prune_before_grace(shared, options).await?
+    };
     while let Some(expected) = next {
         let (commit, reference) = match Commit::read(site, &expected.name().to_string(), *id, keys).await {
             Ok(read) if read.1 == expected => read,

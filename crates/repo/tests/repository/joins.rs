@@ -300,7 +300,10 @@ async fn reads_each_row_once() {
         requests.push(fixture.recording.take().of(Operation::GetRange));
     }
     let [ten, twenty, thirty] = requests[..] else { panic!("expected three measurements") };
-    assert!(twenty <= 2 * ten && thirty <= 3 * ten, "cost must be at most linear in the number of backups: {requests:?}");
+    assert!(
+        twenty <= 2 * ten && thirty <= 3 * ten,
+        "cost must be at most linear in the number of backups: {requests:?}"
+    );
 }
 
 #[tokio::test]

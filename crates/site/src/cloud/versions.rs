@@ -133,7 +133,9 @@ impl Backend for VersionsAt {
     fn list<'a>(&'a self, prefix: &'a str, after: Option<&'a str>, limit: usize) -> Reply<'a, Vec<Listed>> {
         Box::pin(async move {
             let objects = self.objects(prefix, after, limit).await?.into_iter();
-            Ok(objects.map(|(name, version)| Listed { name, size: version.size.unwrap_or_default() }).collect())
+            Ok(objects
+                .map(|(name, version)| Listed { name, size: version.size.unwrap_or_default(), modified: None })
+                .collect())
         })
     }
 

@@ -63,7 +63,7 @@ impl Memory {
         let objects = self.objects.lock();
         let found = objects.range::<str, _>((from, Bound::Unbounded));
         let matching = found.take_while(|(name, _)| name.starts_with(prefix)).take(limit);
-        matching.map(|(name, bytes)| Listed { name: name.clone(), size: bytes.len() as u64 }).collect()
+        matching.map(|(name, bytes)| Listed { name: name.clone(), size: bytes.len() as u64, modified: None }).collect()
     }
 }
 
