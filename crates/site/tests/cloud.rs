@@ -9,9 +9,16 @@ use bytes::Bytes;
 use runtime::{Clock, Files};
 use site::{Config, Credentials, Identity, ProbeReport, Put, Retry, Site, conformance};
 use testkit::cloud::{Action, FaultProxy, ObjectStore, Response};
-use types::{ErrorKind, SiteSettings};
+use types::{ErrorKind, SiteSettings, Timestamp};
 
 fn connect(store: &ObjectStore, endpoint: &str, edit: impl FnOnce(&mut Config)) -> Site {
+    let mut config = config(store, endpoint);
+    edit(&mut config);
+    let site = Site::connect(&store.url("my site").parse().unwrap(), move || Ok(config.clone())).unwrap();
+    site.with_retries(Duration::from_mins(1), Retry::new(&Clock::real(), 5, Duration::from_millis(10)))
+}
+
+fn config(store: &ObjectStore, endpoint: &str) -> Config {
     let mut settings = SiteSettings { endpoint: Some(endpoint.into()), allow_http: true, ..SiteSettings::default() };
     let value = |index: usize| store.variables[index].1.clone();
     let identity = match store.server.as_str() {
@@ -22,10 +29,7 @@ fn connect(store: &ObjectStore, endpoint: &str, edit: impl FnOnce(&mut Config)) 
         }
         _ => Identity::AwsKey { id: value(0), secret: value(1), token: None },
     };
-    let mut config = Config { settings, credentials: Credentials { identity: Some(identity), proxy_login: None } };
-    edit(&mut config);
-    let site = Site::connect(&store.url("my site").parse().unwrap(), move || Ok(config.clone())).unwrap();
-    site.with_retries(Duration::from_mins(1), Retry::new(&Clock::real(), 5, Duration::from_millis(10)))
+    Config { settings, credentials: Credentials { identity: Some(identity), proxy_login: None } }
 }
 
 async fn conforms(store: &ObjectStore) {
@@ -129,4 +133,47 @@ async fn permanent_errors_say_what_to_fix_and_are_not_retried() {
         assert!(error.to_string().contains(advice), "{error}");
         assert_eq!((error.kind(), proxy.take_requests().len()), (kind, requests), "{error}");
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn locked_objects_are_not_deleted_and_stay_readable_as_they_were() {
+    let Some(store) = ObjectStore::minio() else { return };
+    store.mc("mb --with-lock store/locked");
+    let (location, config) = ("s3://locked/a+b c".parse().unwrap(), config(&store, &store.endpoint));
+    let load = move || Ok(config.clone());
+    let site = Site::connect(&location, load.clone()).unwrap();
+    assert_eq!(site.default_lock().await.unwrap(), None);
+    site.put_new("gone", Bytes::from_static(b"x")).await.unwrap();
+    site.delete("gone").await.unwrap();
+
+    store.mc("retention set --default compliance 1d store/locked");
+    let names = ["a", "ab", "b", "h"];
+    for name in names {
+        site.put_new(name, Bytes::from_static(name.as_bytes())).await.unwrap();
+    }
+    let error = site.delete("a").await.unwrap_err();
+    assert!(error.kind() == ErrorKind::Denied && error.to_string().contains("locked until"), "{error}");
+    let lock = site.lock_of("a").await.unwrap().unwrap();
+    site.extend_lock("a", site::Lock { until: Timestamp::default(), ..lock }).await.unwrap();
+    assert_eq!(site.lock_of("a").await.unwrap(), Some(lock));
+
+    let now = Clock::real().wall();
+    let time = Timestamp { seconds: now.seconds, nanoseconds: now.nanoseconds };
+    // Listings give times in milliseconds.
+    Clock::real().sleep(Duration::from_millis(2)).await;
+    // More versions than fit on a first page.
+    for name in ["a", "b", "new"].repeat(4) {
+        site.backend().overwrite(name, b"forged").await.unwrap();
+        site.backend().delete(name).await.unwrap();
+    }
+    let before = Site::connect_at(&location, time, load).unwrap();
+    assert_eq!(before.get("a").await.unwrap(), "a");
+    assert_eq!(before.get_range("ab", 1..2).await.unwrap(), "b");
+    assert_eq!(before.get("gone").await.unwrap_err().kind(), ErrorKind::NotFound);
+    let mut listed: Vec<String> = Vec::new();
+    while let Some(next) = before.list("", listed.last().map(String::as_str), 1).await.unwrap().pop() {
+        listed.push(next.name);
+    }
+    assert_eq!(listed, names);
+    assert!(before.delete("h").await.is_err());
 }

@@ -64,12 +64,12 @@ impl S3 {
         self.send(Method::PUT, &format!("{}?retention=", path(key)), body).await.map(drop)
     }
 
-    /// Returns one page of `ListObjectVersions`, which starts after the given key and version.
-    pub async fn versions(&self, prefix: &str, [key, version]: &[String; 2]) -> Result<String, Fault> {
+    /// Returns one page of `ListObjectVersions`: up to `limit` entries after the given key and version.
+    pub async fn versions(&self, prefix: &str, [key, version]: &[String; 2], limit: usize) -> Result<String, Fault> {
         let parameters = [("prefix", prefix), ("key-marker", key), ("version-id-marker", version)];
         let given = parameters.into_iter().filter(|(_, value)| !value.is_empty());
         let query: String = given.map(|(name, value)| format!("&{name}={}", escape(value))).collect();
-        self.get(&format!("?versions={query}")).await
+        self.get(&format!("?versions=&max-keys={limit}{query}")).await
     }
 
     async fn get(&self, target: &str) -> Result<String, Fault> {

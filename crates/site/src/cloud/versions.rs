@@ -14,7 +14,7 @@ use super::Cloud;
 use super::fault::{Class, Fault};
 use super::s3::{S3, element};
 use crate::lock::parse_time;
-use crate::{Backend, Listed, Operation, Put, Reply, SiteError};
+use crate::{Backend, LIST_LIMIT_MAX, Listed, Operation, Put, Reply, SiteError};
 
 /// Objects whose version is remembered. Any other costs a listing before it is read.
 const CACHED_MAX: usize = 1 << 14;
@@ -65,8 +65,11 @@ impl VersionsAt {
         let root = &self.cloud.bucket.prefix;
         let mut markers = [after.map(|after| format!("{root}{after}")).unwrap_or_default(), String::new()];
         let mut newest: BTreeMap<String, Version> = BTreeMap::new();
+        // Unless the bucket was tampered with, most objects have one version.
+        let mut page = (limit + 1).min(LIST_LIMIT_MAX);
         loop {
-            let xml = s3.versions(&format!("{root}{prefix}"), &markers).await?;
+            let xml = s3.versions(&format!("{root}{prefix}"), &markers, page).await?;
+            page = (2 * page).min(LIST_LIMIT_MAX);
             for (key, version) in parse(&xml).filter(|(_, version)| version.time <= self.time) {
                 let name = key.strip_prefix(root).filter(|name| Some(*name) > after && !name.ends_with('/'));
                 // Versions are listed newest first, which decides between equal times.
