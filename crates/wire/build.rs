@@ -19,6 +19,7 @@ const PUBLIC: &[&str] = &[
     "schedules",
     "sites",
     "snapshots",
+    "verification",
 ];
 const PEER: &[&str] = &["enrolment", "keys", "liveness", "raft", "replicas", "work"];
 

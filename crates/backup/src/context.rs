@@ -32,6 +32,11 @@ pub trait State: Send + Sync + 'static {
     /// The state cannot be read.
     fn view(&self) -> Result<View, StateError>;
 
+    /// Waits until this node has applied a log entry after `index`. It may return early or never, so callers also poll.
+    fn applied_after(&self, _index: u64) -> BoxFuture<'_, ()> {
+        Box::pin(std::future::pending())
+    }
+
     /// Returns whether this node is the Raft leader, which monitors coordinators.
     fn is_leader(&self) -> bool;
 }
@@ -173,6 +178,13 @@ impl BackupContext {
         }
         tracing::warn!(site = %site.name, "ignoring keys that do not match the site's fingerprint");
         None
+    }
+
+    /// Waits until the local state is newer than log `index`, but at most for the poll interval.
+    pub(crate) async fn state_changed(&self, index: u64, options: &Options) {
+        // A busy file system changes the state thousands of times a second.
+        self.clock.sleep(options.poll_min).await;
+        let _elapsed = self.clock.timeout(options.poll, self.state.applied_after(index)).await;
     }
 
     /// Wraps a site with the configured request deadline and retries.

@@ -13,6 +13,7 @@
 mod bandwidth;
 mod context;
 mod coordinator;
+mod dedup;
 #[cfg(test)]
 mod fixture;
 #[cfg(feature = "fuzzing")]
@@ -23,6 +24,7 @@ mod plan;
 mod rpc;
 mod runner;
 mod site_access;
+pub mod verify;
 mod worker;
 
 pub use context::{BackupContext, BlockReadError, BlockSource, Keys, Peers, Sites, State, StateError};

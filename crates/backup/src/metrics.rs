@@ -12,6 +12,7 @@ pub struct BackupMetrics {
     pub(crate) units: Counter,
     pub(crate) entries: Counter,
     pub(crate) read_bytes: Counter,
+    pub(crate) deduplicated_bytes: Counter,
     pub(crate) uploaded_bytes: Counter,
     pub(crate) objects: Counter,
 }
@@ -27,6 +28,8 @@ impl BackupMetrics {
             units: metrics.counter("backup_units", "Work units packed and uploaded by this node"),
             entries: metrics.counter("backup_entries", "Changed files, directories and links uploaded by this node"),
             read_bytes: metrics.counter("backup_read_bytes", "Stored block bytes read for backups"),
+            deduplicated_bytes: metrics
+                .counter("backup_deduplicated_bytes", "Uncompressed bytes that the repository already had"),
             uploaded_bytes: metrics.counter("backup_uploaded_bytes", "Object bytes uploaded by this node"),
             objects: metrics.counter("backup_objects", "Objects uploaded by this node"),
         }

@@ -18,8 +18,10 @@ pub struct Options {
     pub objects: ObjectOptions,
     /// Concurrent block reads per worker; enough to hide disk and network latency.
     pub reads_max: usize,
-    /// Interval at which the runner polls for jobs and idle workers poll for units.
+    /// Longest time for which the runner waits for a change of the state, and a pull for a unit.
     pub poll: Duration,
+    /// Shortest interval between two reads of the state by the runner.
+    pub poll_min: Duration,
     /// Interval between progress updates, each of which is a Raft entry.
     pub progress: Duration,
     /// Percentage of its inodes that a set may lose between backups before the job requires confirmation (P17). The
@@ -51,7 +53,7 @@ pub struct Options {
 }
 
 impl Options {
-    /// Returns the pull interval while the coordinator is starting or planning. It adds to every job's latency.
+    /// Returns the pause before a worker repeats a request that yielded no work.
     pub(crate) fn poll_for_work(&self) -> Duration {
         self.poll / 8
     }
@@ -75,6 +77,7 @@ impl Default for Options {
             objects: ObjectOptions::default(),
             reads_max: 16,
             poll: Duration::from_millis(200),
+            poll_min: Duration::from_millis(10),
             progress: Duration::from_secs(2),
             shrunk_percent_max: 50,
             shrunk_lins_min: 100,

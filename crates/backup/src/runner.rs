@@ -1,6 +1,6 @@
 //! Starts and stops coordinators and workers to match the open jobs in the replicated state.
 //!
-//! The runner on each node polls its locally applied state. It runs a coordinator for each job assigned to the node,
+//! The runner on each node watches its locally applied state. It runs a coordinator for each job assigned to the node,
 //! and a worker for each packing job whose keys it has. On the Raft leader, it also reassigns the jobs of offline
 //! coordinators.
 
@@ -17,6 +17,7 @@ use crate::context::StateError;
 use crate::coordinator::{
     Coordinator, CoordinatorError, Dispatchers, Successor, fail_over_commit, fail_over_site, find_successor, transfer,
 };
+use crate::dedup::IndexCache;
 use crate::rpc::{Work, WorkerId};
 use crate::worker::{Assignment, CoordinatorClient, Worker, WorkerError};
 use crate::{BackupContext, Options};
@@ -27,6 +28,7 @@ pub struct Runner {
     options: Options,
     dispatchers: Dispatchers,
     sequence: Arc<AtomicU64>,
+    index: IndexCache,
     starts: u64,
     coordinators: BTreeMap<JobId, Running>,
     workers: BTreeMap<JobId, Running>,
@@ -55,8 +57,9 @@ impl Runner {
     /// Creates a node's runner.
     #[must_use]
     pub fn new(context: BackupContext, options: Options) -> Self {
-        let dispatchers = Dispatchers::new(context.node);
+        let dispatchers = Dispatchers::new(context.node, context.clock.clone());
         Self {
+            index: IndexCache::new(context.files.clone(), context.dir.join("index")),
             context,
             options,
             dispatchers,
@@ -78,13 +81,21 @@ impl Runner {
     /// restart or on another node.
     pub async fn run(mut self, tasks: Tasks) {
         let shutdown = tasks.shutdown();
+        let mut seen = 0;
         while !shutdown.is_cancelled() {
             let state = Arc::clone(&self.context.state);
-            match runtime::blocking(move || Ok::<_, StateError>(state.view()?.open_jobs()?)).await {
-                Ok(jobs) => self.reconcile(&jobs, &tasks).await,
+            let read = runtime::blocking(move || {
+                let view = state.view()?;
+                Ok::<_, StateError>((view.applied_index(), view.open_jobs()?))
+            });
+            match read.await {
+                Ok((index, jobs)) => {
+                    seen = index;
+                    self.reconcile(&jobs, &tasks).await;
+                }
                 Err(error) => warn!(error = %error, "cannot list open backup jobs"),
             }
-            let pause = self.context.clock.sleep(self.options.poll);
+            let pause = self.context.state_changed(seen, &self.options);
             if shutdown.unless_cancelled(pause).await.is_none() {
                 break;
             }
@@ -157,13 +168,13 @@ impl Runner {
         let client = CoordinatorClient::new(self.context.clone(), self.options, self.dispatchers.clone(), job.id, id);
         let failed = client.clone();
         let (context, options, sequence) = (self.context.clone(), self.options, Arc::clone(&self.sequence));
-        let (job, stop) = (job.clone(), running.stop.clone());
+        let (job, index, stop) = (job.clone(), self.index.clone(), running.stop.clone());
         self.workers.insert(job.id, running);
         tasks.spawn(&format!("worker-{}", job.id), OnError::Log, async move {
             let _exited = exited;
             let work = async {
                 let job_id = job.id;
-                let result = match create_worker(id, context, options, client, job, sequence).await {
+                let result = match create_worker(id, context, options, client, job, sequence, index).await {
                     Ok(Some(worker)) => worker.run().await,
                     Ok(None) => {
                         debug!(job = %job_id, "no keys for the job's repository; not starting a worker");
@@ -245,6 +256,7 @@ async fn create_worker(
     client: CoordinatorClient,
     job: Job,
     sequence: Arc<AtomicU64>,
+    index: IndexCache,
 ) -> Result<Option<Worker>, WorkerError> {
     let (shared, policy_id, site_id) = (context.clone(), job.policy, job.site);
     let read = runtime::blocking(move || {
@@ -256,7 +268,7 @@ async fn create_worker(
     let (policy, site_record, keys) = read.await?;
     let Some(keys) = keys else { return Ok(None) };
     let site = context.with_retries(&context.open_site_with_retries(&site_record, &options).await?, &options);
-    let assignment = Assignment { job, policy, site_record, site, keys, sequence };
+    let assignment = Assignment { job, policy, site_record, site, keys, sequence, index };
     runtime::blocking(move || Worker::new(id, context, options, client, assignment).map(Some)).await
 }
 

@@ -114,6 +114,10 @@ impl State for BackupHost {
         self.state.consensus.local_view().map_err(|error| StateError::Unavailable { source: Box::new(error) })
     }
 
+    fn applied_after(&self, index: u64) -> BoxFuture<'_, ()> {
+        self.state.consensus.wait_applied(index + 1).map(drop).boxed()
+    }
+
     fn is_leader(&self) -> bool {
         self.state.consensus.is_leader()
     }

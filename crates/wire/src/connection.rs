@@ -56,6 +56,8 @@ clients! {
     quotas: v1::quotas_client::QuotasClient,
     /// Returns a client of the service Backups.
     backups: v1::backups_client::BackupsClient,
+    /// Returns a client of the service Verification.
+    verification: v1::verification_client::VerificationClient,
     /// Returns a client of the service Raft.
     raft: peer::raft_client::RaftClient,
     /// Returns a client of the service Work.

@@ -1,7 +1,8 @@
 //! Packs and uploads work units. Every node that has the repository's keys runs one worker per job.
 //!
 //! A worker pulls a unit through its [`client`] and runs it through the [`pipeline`]: [`diff`] finds the changes,
-//! blocks are read from the nearest replica, and the [`packer`] seals them into upload objects, bundling small files.
+//! blocks that the repository lacks ([`dedup`](crate::dedup)) are read from the nearest replica and verified, and
+//! the [`packer`] seals them into upload objects, bundling small files.
 //! The [`uploader`] sends each full object, with its metadata tables in the footer, and reports it. A worker that fails
 //! or misses heartbeats loses its units to other workers.
 
@@ -25,6 +26,7 @@ use site::Site;
 use tokio::sync::mpsc;
 use types::{Fence, Job, Policy};
 
+use crate::dedup::{Deduplicator, IndexCache};
 use crate::plan::{Membership, UnitName};
 use crate::rpc::{PullResponse, WorkerId};
 use crate::{BackupContext, Options};
@@ -43,6 +45,8 @@ pub struct Worker {
     client: CoordinatorClient,
     differ: Arc<Mutex<Differ>>,
     packer: Arc<Mutex<Packer>>,
+    /// `None` if the job must not or cannot build on earlier backups.
+    deduplicator: Option<futures::lock::Mutex<Deduplicator>>,
     site: Site,
     packed: HashSet<UnitName>,
     /// Set after retries for an offline replica were exhausted, so that later blocks do not wait again.
@@ -63,6 +67,8 @@ pub struct Assignment {
     pub keys: WriterKeys,
     /// The process-wide object counter.
     pub sequence: Arc<AtomicU64>,
+    /// The node's deduplication index.
+    pub index: IndexCache,
 }
 
 impl Worker {
@@ -77,9 +83,12 @@ impl Worker {
         client: CoordinatorClient,
         assignment: Assignment,
     ) -> Result<Self, WorkerError> {
-        let Assignment { job, policy, site_record, site, keys, sequence } = assignment;
+        let Assignment { job, policy, site_record, site, keys, sequence, index } = assignment;
         let view = context.state.view()?;
         let (now, base) = Membership::of_job(&view, &job, &policy)?;
+        // A full backup, which starts a new set, must depend on no earlier one.
+        let deduplicator = (job.set == policy.set && site_record.state.head.is_some())
+            .then(|| Deduplicator::new(context.clone(), index, &job, site.clone(), keys.clone()).into());
         let packer = PackerOptions {
             repository: site_record.repository,
             keys,
@@ -97,6 +106,7 @@ impl Worker {
             client,
             differ: Arc::new(Mutex::new(Differ::new(now, base, &policy.base_unreadable))),
             packer: Arc::new(Mutex::new(Packer::new(packer, seed, sequence))),
+            deduplicator,
             site,
             packed: HashSet::new(),
             replicas_offline: AtomicBool::new(false),

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
 use repo::{
-    BlockIdentity, EntryRow, ExtentRecord, ExtentRow, InodeRow, Location, ObjectNumber, ObjectOptions, ObjectWriter,
+    BlockIdentity, BlockRow, EntryRow, ExtentRecord, ExtentRow, InodeRow, Location, ObjectNumber, ObjectOptions, ObjectWriter,
     RepoError, SealedObject, StoredBlock, Writer, WriterKeys,
 };
 use runtime::Seed;
@@ -39,13 +39,22 @@ pub struct PackerOptions {
     pub objects: ObjectOptions,
 }
 
-/// A difference with the stored bytes of its block, if it has one.
+/// The data of a piece.
+#[derive(Clone, Debug)]
+pub enum Content {
+    /// The block's stored frames, verified against its digest.
+    Verified(Bytes),
+    /// The repository already has the data.
+    Duplicate(BlockRow),
+}
+
+/// A difference with its data.
 #[derive(Clone, Debug)]
 pub struct Loaded {
     /// The difference.
     pub difference: Difference,
-    /// The block's stored frames, or `None` if they could not be read.
-    pub stored: Option<Bytes>,
+    /// `None` if the difference needs no block, or its block could not be read.
+    pub content: Option<Content>,
 }
 
 /// Output that is ready to upload and report.
@@ -113,9 +122,13 @@ impl Packer {
             }
             Difference::Piece { lin, size, piece } => {
                 let offset = piece.offset();
-                let record = match piece {
-                    Piece::Inline { bytes, .. } => Some(self.inline(&bytes, writer)?),
-                    Piece::Block(extent) => self.block(size, &extent, loaded.stored.as_ref(), writer)?,
+                let record = match (piece, loaded.content) {
+                    (piece, Some(Content::Duplicate(block))) => Some(reference(&piece, block)),
+                    (Piece::Inline { bytes, .. }, _) => Some(self.inline(&bytes, writer)?),
+                    (Piece::Block(extent), Some(Content::Verified(stored))) => {
+                        Some(self.block(size, &extent, &stored, writer)?)
+                    }
+                    (Piece::Block(_), None) => None,
                 };
                 if record.is_none() {
                     // The row becomes a tombstone, so that no older extent shows through.
@@ -179,32 +192,24 @@ impl Packer {
         Ok(ExtentRecord { length, digest, block_offset: 0, location })
     }
 
-    /// Packs a block, unless it is missing or corrupt.
+    /// Packs a block, unless an earlier object of this worker holds it.
     fn block(
         &mut self,
         size: u64,
         extent: &Extent,
-        stored: Option<&Bytes>,
+        stored: &Bytes,
         writer: Writer,
-    ) -> Result<Option<ExtentRecord>, RepoError> {
-        let Some(stored) = stored else { return Ok(None) };
+    ) -> Result<ExtentRecord, RepoError> {
         let packed = StoredBlock::new(extent.digest, extent.block_length, stored);
         let location = match self.block_cache.get(&packed.identity()).copied() {
             Some((source, location)) => {
                 let object = self.open(writer)?.reference(source);
                 Location { object, ..location }
             }
-            None => {
-                // The bytes are copied without decoding, so check their CRCs here (invariant 3).
-                if let Err(error) = block::check(stored) {
-                    tracing::warn!(block = %extent.block, %error, "skipping a corrupt block");
-                    return Ok(None);
-                }
-                self.seal(size, &packed, writer)?
-            }
+            None => self.seal(size, &packed, writer)?,
         };
         let digest = self.options.keys.keyed(&extent.digest);
-        Ok(Some(ExtentRecord { length: extent.length, digest, block_offset: extent.block_offset, location }))
+        Ok(ExtentRecord { length: extent.length, digest, block_offset: extent.block_offset, location })
     }
 
     fn seal(&mut self, size: u64, packed: &StoredBlock<'_>, writer: Writer) -> Result<Location, RepoError> {
@@ -224,4 +229,13 @@ impl Packer {
         let located = |location| object.locate(location, ObjectNumber::OWN);
         self.block_cache.extend(placed.map(|(identity, location)| (identity, (object.writer, located(location)))));
     }
+}
+
+/// Returns the extent that maps a piece to a block of an earlier backup.
+const fn reference(piece: &Piece, BlockRow { digest, location }: BlockRow) -> ExtentRecord {
+    let (length, block_offset) = match piece {
+        Piece::Inline { .. } => (location.plain_length, 0),
+        Piece::Block(extent) => (extent.length, extent.block_offset),
+    };
+    ExtentRecord { length, digest, block_offset, location }
 }

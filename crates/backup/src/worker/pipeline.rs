@@ -1,4 +1,4 @@
-//! Packs one unit in three concurrent stages, joined by short queues: diff, read blocks, seal.
+//! Packs one unit in three concurrent stages, joined by short queues: diff, deduplicate and read blocks, seal.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -6,13 +6,13 @@ use std::sync::atomic::Ordering;
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt, stream};
 use parking_lot::Mutex;
-use repo::{RepoError, Writer};
+use repo::{BlockRow, RepoError, Writer};
 use site::Retry;
 use tokio::sync::mpsc;
 use types::{ErrorKind, Extent, Lin};
 
 use super::diff::{Differ, Difference};
-use super::packer::{Loaded, Packed, Packer};
+use super::packer::{Content, Loaded, Packed, Packer};
 use super::{Worker, WorkerError};
 use crate::bandwidth::object_length;
 use crate::context::BlockReadError;
@@ -59,20 +59,40 @@ impl Worker {
         sender: mpsc::Sender<Vec<Loaded>>,
     ) -> Result<(), WorkerError> {
         while let Some(batch) = found.recv().await {
-            let reads = stream::iter(batch).map(|difference| self.load_one(difference));
+            let duplicates = self.find_duplicates(&batch).await;
+            let batch: Vec<_> = batch.into_iter().zip(duplicates).collect();
+            let reads = stream::iter(batch).map(|(difference, duplicate)| self.load_one(difference, duplicate));
             let loaded = reads.buffered(self.options.reads_max).try_collect().await?;
             sender.send(loaded).await.map_err(|_| WorkerError::Stopped)?;
         }
         Ok(())
     }
 
-    async fn load_one(&self, difference: Difference) -> Result<Loaded, WorkerError> {
+    /// Returns, for each difference, the block in the repository that already holds its data.
+    async fn find_duplicates(&self, batch: &[Difference]) -> Vec<Option<BlockRow>> {
+        let Some(deduplicator) = &self.deduplicator else { return vec![None; batch.len()] };
+        let pieces = batch.iter().map(|difference| match difference {
+            Difference::Piece { piece, .. } => Some(piece.clone()),
+            _ => None,
+        });
+        let pieces = pieces.collect();
+        Box::pin(deduplicator.lock().await.find(pieces)).await
+    }
+
+    async fn load_one(&self, difference: Difference, duplicate: Option<BlockRow>) -> Result<Loaded, WorkerError> {
+        if let Some(block) = duplicate {
+            self.context.metrics.deduplicated_bytes.inc_by(block.location.plain_length.into());
+            return Ok(Loaded { difference, content: Some(Content::Duplicate(block)) });
+        }
         let Difference::Piece { lin, piece: Piece::Block(extent), .. } = &difference else {
-            return Ok(Loaded { difference, stored: None });
+            return Ok(Loaded { difference, content: None });
         };
-        let stored = self.read_block(*lin, extent).await?;
-        self.context.metrics.read_bytes.inc_by(stored.as_ref().map_or(0, Bytes::len) as u64);
-        Ok(Loaded { difference, stored })
+        let Some(stored) = self.read_block(*lin, extent).await? else {
+            return Ok(Loaded { difference, content: None });
+        };
+        self.context.metrics.read_bytes.inc_by(stored.len() as u64);
+        let extent = extent.clone();
+        Ok(Loaded { difference, content: runtime::blocking(move || verify(&extent, stored)).await })
     }
 
     /// Reads a block from any replica. `None` makes the backup partial.
@@ -107,6 +127,18 @@ impl Worker {
         }
         Ok(())
     }
+}
+
+/// Verifies the digest and length that the writing client claimed for a block. Other files will be deduplicated against
+/// it, so a false claim would replace their content (P26).
+fn verify(extent: &Extent, stored: Bytes) -> Option<Content> {
+    let reason = match block::decode(&stored, &extent.digest) {
+        Ok(plain) if plain.len() == extent.block_length as usize => return Some(Content::Verified(stored)),
+        Ok(plain) => format!("it has {} bytes instead of {}", plain.len(), extent.block_length),
+        Err(error) => error.to_string(),
+    };
+    tracing::warn!(block = %extent.block, reason, "skipping a corrupt block");
+    None
 }
 
 /// Computes a unit's differences and sends them in batches.

@@ -5,7 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use tokio::sync::Notify;
+use runtime::Clock;
+use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
 use types::{ErrorKind, Fence, Job, JobId, JobOperation, JobTotals, NodeId, ObjectReport};
 
@@ -20,6 +21,8 @@ mod queues;
 
 /// Worker failures on a single unit after which the error is considered permanent and the job fails.
 const UNIT_FAILURES_MAX: u32 = 5;
+/// How long a pull waits for the coordinator to start, and then for the plan to yield a unit.
+const PULL_WAIT: Duration = Duration::from_millis(200);
 
 /// Serves the workers of one job under one fencing token.
 pub struct Dispatcher {
@@ -29,6 +32,8 @@ pub struct Dispatcher {
     spool: SpoolReader,
     state: Mutex<DispatcherState>,
     changed: Notify,
+    /// Wakes the pulls that wait for the planner.
+    planned: Notify,
 }
 
 struct DispatcherState {
@@ -69,7 +74,7 @@ impl Dispatcher {
             pacer: Pacer::default(),
             rejections: BTreeMap::new(),
         });
-        Self { context, job: job.id, fence: job.fence, spool, state, changed: Notify::new() }
+        Self { context, job: job.id, fence: job.fence, spool, state, changed: Notify::new(), planned: Notify::new() }
     }
 
     /// Spools and queues a planned unit.
@@ -80,6 +85,7 @@ impl Dispatcher {
         let position = spool.push(unit)?;
         let ticket = QueuedUnit { name: unit.name.clone(), bytes: unit.bytes, preferred: unit.preferred, position };
         self.state.lock().queues.add(ticket);
+        self.planned.notify_waiters();
         Ok(())
     }
 
@@ -90,6 +96,7 @@ impl Dispatcher {
         state.totals.lins_nominated = totals.lins;
         state.totals.lins_in_set = lins_in_set;
         drop(state);
+        self.planned.notify_waiters();
         self.changed.notify_one();
     }
 
@@ -99,14 +106,14 @@ impl Dispatcher {
         self.state.lock().totals.warn(warning);
     }
 
-    /// Assigns a worker its next unit.
+    /// Assigns a worker its next unit, waiting briefly if the planner has none yet.
     ///
     /// # Errors
     /// The fencing token does not match, or the spool cannot be read. The latter counts as a failure of the unit.
     pub async fn pull(&self, pull: PullRequest) -> Result<PullResponse, PeerError> {
         self.check_fence(pull.fence)?;
         self.touch(pull.worker);
-        let next = self.state.lock().queues.pull(pull.worker, pull.number);
+        let next = self.next(pull).await;
         let ticket = match next {
             Next::Unit(ticket) => ticket,
             Next::Later => return Ok(PullResponse::Later),
@@ -125,6 +132,15 @@ impl Dispatcher {
                 Err(self.error(error.kind(), error))
             }
         }
+    }
+
+    async fn next(&self, pull: PullRequest) -> Next<SpoolPosition> {
+        let planned = self.planned.notified();
+        let next = self.state.lock().queues.pull(pull.worker, pull.number);
+        if !matches!(next, Next::Later) || self.context.clock.timeout(PULL_WAIT, planned).await.is_err() {
+            return next;
+        }
+        self.state.lock().queues.pull(pull.worker, pull.number)
     }
 
     /// Records the reported object in Raft, then marks its units as done.
@@ -254,7 +270,8 @@ fn add_object(totals: &mut JobTotals, object: &ObjectReport) {
 #[derive(Clone)]
 pub struct Dispatchers {
     node: NodeId,
-    by_job: Arc<Mutex<BTreeMap<JobId, Arc<Dispatcher>>>>,
+    clock: Clock,
+    by_job: watch::Sender<BTreeMap<JobId, Arc<Dispatcher>>>,
 }
 
 /// Unregisters its dispatcher on drop, unless a newer coordinator of the job has replaced it.
@@ -266,27 +283,31 @@ pub struct DispatcherGuard {
 impl Dispatchers {
     /// Creates an empty registry.
     #[must_use]
-    pub fn new(node: NodeId) -> Self {
-        Self { node, by_job: Arc::default() }
+    pub fn new(node: NodeId, clock: Clock) -> Self {
+        Self { node, clock, by_job: watch::Sender::new(BTreeMap::new()) }
     }
 
     /// Registers a dispatcher until the guard is dropped.
     #[must_use]
     pub fn register(&self, dispatcher: Arc<Dispatcher>) -> DispatcherGuard {
-        self.by_job.lock().insert(dispatcher.job, Arc::clone(&dispatcher));
+        self.by_job.send_modify(|by_job| drop(by_job.insert(dispatcher.job, Arc::clone(&dispatcher))));
         DispatcherGuard { dispatchers: self.clone(), dispatcher }
     }
 
     fn dispatcher(&self, job: JobId) -> Result<Arc<Dispatcher>, PeerError> {
         let reason = format!("not the coordinator of job {job}");
         let missing = || PeerError { node: self.node, kind: ErrorKind::Conflict, reason };
-        self.by_job.lock().get(&job).cloned().ok_or_else(missing)
+        self.by_job.borrow().get(&job).cloned().ok_or_else(missing)
     }
 }
 
 #[tonic::async_trait]
 impl Work for Dispatchers {
     async fn pull(&self, pull: PullRequest) -> Result<PullResponse, PeerError> {
+        // Workers and the coordinator start at the same moment.
+        let mut by_job = self.by_job.subscribe();
+        let registered = async { by_job.wait_for(|by_job| by_job.contains_key(&pull.job)).await.is_ok() };
+        let _elapsed = self.clock.timeout(PULL_WAIT, registered).await;
         self.dispatcher(pull.job)?.pull(pull).await
     }
 
@@ -302,9 +323,6 @@ impl Work for Dispatchers {
 
 impl Drop for DispatcherGuard {
     fn drop(&mut self) {
-        let mut by_job = self.dispatchers.by_job.lock();
-        if by_job.get(&self.dispatcher.job).is_some_and(|dispatcher| Arc::ptr_eq(dispatcher, &self.dispatcher)) {
-            by_job.remove(&self.dispatcher.job);
-        }
+        self.dispatchers.by_job.send_modify(|by_job| by_job.retain(|_, other| !Arc::ptr_eq(other, &self.dispatcher)));
     }
 }

@@ -16,7 +16,8 @@ use crate::rpc::{idempotency_key, principal, service};
 
 /// Updates buffered for a slow watcher.
 const WATCH_QUEUE: usize = 4;
-const WATCH_INTERVAL: Duration = Duration::from_millis(50);
+/// Shortest interval between two reads of a watched job. A busy file system changes the state far more often.
+const WATCH_INTERVAL: Duration = Duration::from_millis(5);
 /// Jobs per response.
 const JOBS_MAX: u32 = 1024;
 
@@ -90,8 +91,8 @@ async fn watch(
 ) {
     let mut sent: Option<Job> = None;
     loop {
-        let job = match state.read_local(move |view| view.job(id)).await {
-            Ok(job) => job,
+        let (index, job) = match state.read_local(move |view| view.job(id).map(|job| (view.applied_index(), job))).await {
+            Ok(read) => read,
             Err(error) => {
                 let _gone = states.send(Err(error.into())).await;
                 return;
@@ -103,9 +104,9 @@ async fn watch(
             }
             sent = Some(job);
         }
-        let pause = clock.sleep(WATCH_INTERVAL);
+        let changed = futures::future::join(clock.sleep(WATCH_INTERVAL), state.consensus.wait_applied(index + 1));
         tokio::select! {
-            () = pause => {}
+            _ = changed => {}
             () = states.closed() => return,
             () = shutdown.cancelled() => return,
         }

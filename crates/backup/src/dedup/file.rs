@@ -1,0 +1,131 @@
+//! An index file: the rows of one run of the `blocks` table, as fixed-length records in digest order.
+//!
+//! Keyed digests are uniformly distributed, so an interpolation search finds one in two or three reads and needs nothing
+//! in memory. The file is only a cache and is never synced. Each record has a CRC-32: damage can cost an upload, but
+//! cannot put a wrong location into a backup.
+
+use std::path::Path;
+
+use repo::{BlockRow, KeyedDigest};
+use runtime::{File, FileError, Files};
+
+/// A row in postcard, at most 78 bytes, padded with zeros.
+const ROW_LENGTH: usize = 80;
+/// A row and its CRC-32.
+const RECORD_LENGTH: usize = ROW_LENGTH + 4;
+/// Records per read: about one page.
+const WINDOW: u64 = 48;
+
+type Record = [u8; RECORD_LENGTH];
+
+/// Encodes a row. A file is a concatenation of records with ascending digests.
+pub fn encode(row: &BlockRow) -> Record {
+    let mut record = [0; RECORD_LENGTH];
+    let (body, crc) = record.split_at_mut(ROW_LENGTH);
+    postcard::to_slice(row, body).expect("a row of `blocks` fits into a record");
+    crc.copy_from_slice(&crc32fast::hash(body).to_be_bytes());
+    record
+}
+
+fn decode(record: &Record) -> Option<BlockRow> {
+    let (body, crc) = record.split_at(ROW_LENGTH);
+    (crc == crc32fast::hash(body).to_be_bytes()).then(|| postcard::from_bytes(body).ok()).flatten()
+}
+
+/// Returns the first eight bytes of a digest, or of the record that begins with it.
+fn prefix(digest: &[u8]) -> u64 {
+    digest.first_chunk().map_or(0, |bytes| u64::from_be_bytes(*bytes))
+}
+
+/// An open index file. All calls block.
+pub struct IndexFile {
+    file: File,
+    records: u64,
+    /// The prefixes of the first and the last digest.
+    bounds: (u64, u64),
+}
+
+impl IndexFile {
+    /// Opens a file. Returns `None` if it is missing, or if a power failure left it incomplete.
+    pub fn open(files: &Files, path: &Path) -> Result<Option<Self>, FileError> {
+        let file = match files.open_read(path) {
+            Err(error) if error.is_not_found() => return Ok(None),
+            file => file?,
+        };
+        let records = file.len()? / RECORD_LENGTH as u64;
+        let Some(last) = records.checked_sub(1) else { return Ok(None) };
+        let prefix_at = |position| {
+            let bytes = read(&file, position, 1)?;
+            Ok::<_, FileError>(bytes.first_chunk().and_then(decode).map(|row| prefix(&row.digest.0)))
+        };
+        let bounds = prefix_at(0)?.zip(prefix_at(last)?);
+        Ok(bounds.map(|bounds| Self { file, records, bounds }))
+    }
+
+    /// Looks up a digest.
+    pub fn find(&self, digest: &KeyedDigest) -> Result<Option<BlockRow>, FileError> {
+        let (key, wanted) = (prefix(&digest.0), digest.0.as_slice());
+        let (mut start, mut end, (mut low, mut high)) = (0, self.records, self.bounds);
+        while start < end && (low..=high).contains(&key) {
+            let offset = u128::from(key - low) * u128::from(end - start) / (u128::from(high - low) + 1);
+            let first = (start + u64::try_from(offset).unwrap_or(0)).saturating_sub(WINDOW / 2).max(start);
+            let count = WINDOW.min(end - first);
+            let bytes = read(&self.file, first, count)?;
+            let (window, _) = bytes.as_chunks::<RECORD_LENGTH>();
+            match window.binary_search_by(|record| record.split_at(wanted.len()).0.cmp(wanted)) {
+                Ok(found) => return Ok(window.get(found).and_then(decode)),
+                Err(0) => (end, high) = (first, prefix(&bytes)),
+                Err(past) if past == window.len() => {
+                    (start, low) = (first + count, window.last().map_or(low, |record| prefix(record)));
+                }
+                Err(_) => break,
+            }
+        }
+        Ok(None)
+    }
+}
+
+fn read(file: &File, first: u64, count: u64) -> Result<Vec<u8>, FileError> {
+    file.read_exact_at(first * RECORD_LENGTH as u64, usize::try_from(count).unwrap_or(0) * RECORD_LENGTH)
+}
+
+#[cfg(test)]
+mod tests {
+    use repo::{Location, MemberCodec, ObjectNumber};
+
+    use super::*;
+
+    fn row(number: u32) -> BlockRow {
+        let location = Location {
+            object: ObjectNumber(u64::MAX),
+            slot: u32::MAX - number,
+            slot_offset: u64::MAX,
+            slot_length: u32::MAX,
+            offset: u32::MAX,
+            stored_length: u32::MAX,
+            plain_length: u32::MAX,
+            codec: MemberCodec::Frames,
+        };
+        BlockRow { digest: KeyedDigest(*blake3::hash(&number.to_be_bytes()).as_bytes()), location }
+    }
+
+    #[test]
+    fn finds_exactly_the_intact_records() {
+        let (dir, files) = (tempfile::tempdir().unwrap(), Files::real());
+        for count in [3, 49, 5000] {
+            let mut rows: Vec<_> = (0..count).map(row).collect();
+            rows.sort_by_key(|row| row.digest);
+            let mut bytes: Vec<u8> = rows.iter().flat_map(encode).collect();
+            bytes[RECORD_LENGTH + 40] ^= 1;
+            let path = dir.path().join(count.to_string());
+            files.write_atomic(&path, &bytes, 0o600).unwrap();
+            let file = IndexFile::open(&files, &path).unwrap().unwrap();
+            for number in 0..2 * count {
+                let expected = Some(row(number)).filter(|row| number < count && *row != rows[1]);
+                assert_eq!(file.find(&row(number).digest).unwrap(), expected, "{number} of {count}");
+            }
+            files.write_atomic(&path, &vec![0; bytes.len()], 0o600).unwrap();
+            assert!(IndexFile::open(&files, &path).unwrap().is_none());
+        }
+    }
+}

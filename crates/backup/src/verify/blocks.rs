@@ -1,0 +1,74 @@
+//! Finds the blocks of the file system that no replica can return, so that they can be restored from a repository.
+
+use bytes::Bytes;
+use futures::{StreamExt, TryStreamExt};
+use namespace::View;
+use tokio::sync::mpsc;
+use tokio_stream::wrappers::ReceiverStream;
+use types::{ErrorKind, Extent, FileKind, Lin};
+use wire::v1;
+
+use crate::plan::{Descent, Item, Piece, Pieces, Visit, path_of, walk};
+use crate::{BackupContext, PlanError};
+
+/// Concurrent block reads. Few, because clients use the same disks.
+const READS_MAX: usize = 4;
+
+/// Reads the blocks of the tree at `root`, and sends those that are lost. If `quick` is set, reads only the blocks that
+/// are known to lack a replica.
+///
+/// # Errors
+/// The store failed, or the receiver was dropped.
+pub async fn find_lost_blocks<E>(
+    context: &BackupContext,
+    view: View,
+    root: Lin,
+    quick: bool,
+    lost: &mpsc::Sender<Result<v1::LostBlock, E>>,
+) -> Result<(), PlanError> {
+    let ((sender, extents), walked) = (mpsc::channel(READS_MAX), view.clone());
+    let list = runtime::blocking(move || walk(&walked, root, |file| send_extents(&walked, file, quick, &sender)));
+    let view = &view;
+    let read = ReceiverStream::new(extents).map(Ok).try_for_each_concurrent(READS_MAX, |(lin, extent)| async move {
+        match context.blocks.read(&extent).await {
+            // A block that is not found has been freed since the walk began.
+            Err(error) if error.kind != ErrorKind::NotFound => {
+                let view = view.clone();
+                let path = runtime::blocking(move || path_of(&view, lin)).await?;
+                let block = v1::LostBlock { path: path.into(), extent: Some(extent.into()) };
+                lost.send(Ok(block)).await.map_err(|_| PlanError::Stopped)
+            }
+            _ => Ok(()),
+        }
+    });
+    futures::try_join!(list, read).map(drop)
+}
+
+fn send_extents(
+    view: &View,
+    file: &Visit,
+    quick: bool,
+    sender: &mpsc::Sender<(Lin, Extent)>,
+) -> Result<Descent, PlanError> {
+    if sender.is_closed() {
+        return Err(PlanError::Stopped);
+    }
+    if file.kind != FileKind::File {
+        return Ok(Descent::Into);
+    }
+    let mut pieces = Pieces::new(view, Item::whole(file.lin))?;
+    while let Some(piece) = pieces.take()? {
+        if let Piece::Block(extent) = piece
+            && !(quick && view.nodes_missing(extent.pg, extent.block)?.is_empty())
+        {
+            sender.blocking_send((file.lin, extent)).map_err(|_| PlanError::Stopped)?;
+        }
+    }
+    Ok(Descent::Skip)
+}
+
+/// Returns the stored form of an extent's block, or `None` if `plain` is not that block. Blocks.
+#[must_use]
+pub fn encode_block(extent: &Extent, plain: &[u8]) -> Option<Bytes> {
+    block::encode(plain).ok().filter(|encoded| encoded.digest == extent.digest).map(|encoded| encoded.stored)
+}

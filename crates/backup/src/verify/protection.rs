@@ -1,0 +1,159 @@
+//! Tells how the policies protect a path. Reads only the replicated state, never a site.
+//!
+//! A policy's base snapshot is exactly what its newest backup holds, so comparing the path there with the path now shows
+//! whether it is backed up and whether it has changed.
+
+use namespace::{Failure, View};
+use types::{FileKind, Lin, Name, Policy};
+use wire::v1;
+use wire::v1::path_protection::State;
+
+use super::record::{Checkpoint, Verification};
+use crate::PlanError;
+use crate::plan::{Membership, optional};
+
+/// Change index rows read per page.
+const PAGE: usize = 1024;
+
+/// Describes the protection of a path, given as its components. Blocks.
+///
+/// # Errors
+/// The store failed.
+pub fn describe_path(view: &View, path: &[Name]) -> Result<v1::DescribePathResponse, PlanError> {
+    let mut policies = Vec::new();
+    for policy in view.policies()? {
+        policies.extend(protection(view, &policy, path)?);
+    }
+    Ok(v1::DescribePathResponse { exists: resolve(view, path)?.is_some(), policies })
+}
+
+/// Resolves a path without following symbolic links.
+///
+/// # Errors
+/// The store failed.
+pub fn resolve(view: &View, path: &[Name]) -> Result<Option<Lin>, Failure> {
+    resolve_if(view, path, |_, _, _| Ok(true))
+}
+
+fn resolve_if(
+    view: &View,
+    path: &[Name],
+    mut accept: impl FnMut(Lin, &Name, Lin) -> Result<bool, Failure>,
+) -> Result<Option<Lin>, Failure> {
+    let (mut lin, mut kind) = (Lin::ROOT, FileKind::Directory);
+    for name in path {
+        let entry = if kind == FileKind::Directory { optional(view.lookup(lin, name))? } else { None };
+        match entry {
+            Some(entry) if accept(lin, name, entry.lin)? => (lin, kind) = (entry.lin, entry.kind),
+            _ => return Ok(None),
+        }
+    }
+    Ok(Some(lin))
+}
+
+/// Resolves a path within a backup set.
+fn member(set: &mut Membership, path: &[Name]) -> Result<Option<Lin>, Failure> {
+    resolve_if(&set.view().clone(), path, |parent, name, lin| set.contains_entry(parent, name, lin))
+}
+
+fn protection(view: &View, policy: &Policy, path: &[Name]) -> Result<Option<v1::PathProtection>, PlanError> {
+    let mut now = Membership::new(view.clone(), &policy.spec.definition)?;
+    let (selected, saved) = (member(&mut now, path)?, saved(view, policy, path)?);
+    let site = view.site(policy.spec.site)?;
+    let record = Verification::of(view, &site)?;
+    let state = match (selected, saved) {
+        (None, None) => return Ok(None),
+        (Some(_), None) => State::Pending,
+        (_, Some((base, lin))) if is_damaged(&base, policy, &record, lin)? => State::Damaged,
+        (None, Some(_)) => State::Removed,
+        (Some(lin), Some((_, before))) if lin != before || has_changed(&mut now, policy, lin)? => State::Changed,
+        (Some(_), Some(_)) => State::Current,
+    };
+    let base = policy.base.zip(policy.base_snapshot).filter(|_| state != State::Pending);
+    let snapshot = base.map(|(_, snapshot)| view.snapshot(snapshot)).transpose()?;
+    let checked = |checkpoint: Option<Checkpoint>| {
+        let checkpoint = checkpoint.filter(|_| base.is_some())?;
+        Some(v1::PathBackup { backup: checkpoint.backups.get(&policy.spec.name)?.0, time: Some(checkpoint.time.into()) })
+    };
+    let (joined, mut roots) = (join(path), policy.spec.definition.paths.iter());
+    Ok(Some(v1::PathProtection {
+        policy: policy.spec.name.clone(),
+        site: site.name,
+        url: site.url,
+        state: state.into(),
+        partly: selected.is_some() && !roots.any(|root| is_below(&joined, root.as_bytes())),
+        backup: base
+            .zip(snapshot)
+            .map(|((epoch, _), snapshot)| v1::PathBackup { backup: epoch.0, time: Some(snapshot.created.into()) }),
+        verified: checked(record.verified),
+        data_read: checked(record.data_read),
+    }))
+}
+
+/// Returns the snapshot of the policy's newest backup and the path's inode, if that backup contains the path.
+fn saved(view: &View, policy: &Policy, path: &[Name]) -> Result<Option<(View, Lin)>, PlanError> {
+    let Some((snapshot, definition)) = policy.base_snapshot.zip(policy.base_definition.as_ref()) else {
+        return Ok(None);
+    };
+    let mut base = Membership::new(view.at(snapshot)?, definition)?;
+    Ok(member(&mut base, path)?.map(|lin| (base.view().clone(), lin)))
+}
+
+/// Returns whether the newest backup could not read, or has since lost, a file at or below `lin`.
+fn is_damaged(base: &View, policy: &Policy, record: &Verification, lin: Lin) -> Result<bool, Failure> {
+    // The record may be older than the newest backup, which inherits the damage of files that have not changed.
+    let checked = record.verified.as_ref().and_then(|checkpoint| checkpoint.backups.get(&policy.spec.name));
+    let lost = record.damaged_files.iter().filter(|file| file.set == policy.set && Some(&file.last) >= checked);
+    for file in policy.base_unreadable.iter().map(|(file, _)| *file).chain(lost.map(|file| file.lin)) {
+        if is_within(base, file, lin)? {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
+/// Returns whether an inode of the set, or one below it, has changed since the policy's newest backup.
+fn has_changed(now: &mut Membership, policy: &Policy, lin: Lin) -> Result<bool, Failure> {
+    let (view, Some(base)) = (now.view().clone(), policy.base_snapshot) else { return Ok(true) };
+    let file = view.file(lin)?;
+    let is_newer = file.changed != view.at(base)?.file(lin)?.changed;
+    if is_newer || file.attributes.kind != FileKind::Directory {
+        return Ok(is_newer);
+    }
+    let mut after = None;
+    loop {
+        let page = view.changed_after(base, after, PAGE)?;
+        // A deleted inode has no links, but its directory has changed too.
+        for change in page.changes {
+            if is_within(&view, change.lin, lin)? && !now.links(change.lin)?.is_empty() {
+                return Ok(true);
+            }
+        }
+        after = page.next;
+        if after.is_none() {
+            return Ok(policy.base_definition.as_ref() != Some(&policy.spec.definition));
+        }
+    }
+}
+
+/// Returns whether an inode is `ancestor` or has a name below it.
+fn is_within(view: &View, lin: Lin, ancestor: Lin) -> Result<bool, Failure> {
+    let mut pending = vec![lin];
+    while let Some(lin) = pending.pop() {
+        if lin == ancestor {
+            return Ok(true);
+        }
+        pending.extend(optional(view.links(lin))?.into_iter().flatten().map(|(parent, _)| parent));
+    }
+    Ok(false)
+}
+
+/// Joins components into a path with a slash before each, so that `/` is empty.
+fn join(path: &[Name]) -> Vec<u8> {
+    path.iter().flat_map(|name| [b"/".as_slice(), name.as_bytes()]).flatten().copied().collect()
+}
+
+fn is_below(path: &[u8], root: &[u8]) -> bool {
+    let rest = path.strip_prefix(root.strip_suffix(b"/").unwrap_or(root));
+    rest.is_some_and(|rest| rest.first().is_none_or(|byte| *byte == b'/'))
+}

@@ -1,0 +1,214 @@
+//! What the cluster knows about the health of a repository.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use namespace::{StoreError, View};
+use repo::{DamagedFile, ObjectNumber};
+use serde::{Deserialize, Serialize};
+use types::{Condition, Epoch, ErrorKind, Record, RecordUpdate, Timestamp};
+use wire::{InvalidMessage, v1};
+
+use crate::{BackupContext, StateError};
+
+/// Delay between a sign of damage and the verification that follows it up.
+const SUSPICION_DELAY: Duration = Duration::from_mins(1);
+/// Longest delay before a failed verification is repeated.
+const RETRY_DELAY: Duration = Duration::from_hours(1);
+
+/// How much of the data objects one verification reads.
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+pub enum ReadData {
+    /// A share of their total size, from 0 to 100.
+    Percent(f64),
+    /// A number of bytes.
+    Bytes(u64),
+}
+
+impl ReadData {
+    /// Returns the budget in bytes, given the total size of the objects.
+    #[allow(clippy::cast_possible_truncation, clippy::cast_precision_loss, clippy::cast_sign_loss)]
+    pub(super) fn of(self, total: u64) -> u64 {
+        match self {
+            Self::Percent(100.0..) => total,
+            Self::Percent(percent) => (total as f64 * percent / 100.0).ceil() as u64,
+            Self::Bytes(bytes) => bytes,
+        }
+    }
+}
+
+/// The start of a verification.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Checkpoint {
+    /// The wall clock time.
+    pub time: Timestamp,
+    /// The newest backup of each policy, by name.
+    pub backups: BTreeMap<String, Epoch>,
+}
+
+/// A pass over all data objects, which may take many verifications.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Pass {
+    /// When it began.
+    pub started: Checkpoint,
+    /// The first object that it has not read.
+    pub next: ObjectNumber,
+    /// The last object that it will read. Without this limit, a pass over a fast-growing repository would never end.
+    pub last: ObjectNumber,
+}
+
+/// The schedule and the results of a repository's verification. The record's name is the repository ID.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Verification {
+    /// Time between scheduled verifications; zero turns them off.
+    pub interval: Duration,
+    /// How much each of them reads.
+    pub read_data: ReadData,
+    /// The start of the first interval.
+    pub first_seen: Option<Timestamp>,
+    /// The last completed verification.
+    pub verified: Option<Checkpoint>,
+    /// The start of the last completed pass.
+    pub data_read: Option<Checkpoint>,
+    /// The pass in progress.
+    pub pass: Option<Pass>,
+    /// The name of the last metadata object that was read.
+    pub metadata_cursor: String,
+    /// When damage was found that no verification has tried to heal yet.
+    pub suspected: Option<Timestamp>,
+    /// When and why the last verification failed, if it did.
+    pub failure: Option<(Timestamp, String)>,
+    /// Missing and corrupt objects that backups still reference.
+    pub lost: BTreeSet<ObjectNumber>,
+    /// The first of the files that have data in those objects.
+    pub damaged_files: Vec<DamagedFile>,
+    /// The number of such files.
+    pub damaged_files_total: u64,
+    /// Metadata objects that could not be repaired, with the reason.
+    pub damaged_metadata: BTreeMap<String, String>,
+}
+
+impl Record for Verification {
+    const KIND: &'static str = "verification";
+}
+
+impl Default for Verification {
+    /// The budget is a size, so that the default never causes a large bill: 60 GiB of downloads a month.
+    fn default() -> Self {
+        Self {
+            interval: Duration::from_hours(24),
+            read_data: ReadData::Bytes(2 << 30),
+            first_seen: None,
+            verified: None,
+            data_read: None,
+            pass: None,
+            metadata_cursor: String::new(),
+            suspected: None,
+            failure: None,
+            lost: BTreeSet::new(),
+            damaged_files: Vec::new(),
+            damaged_files_total: 0,
+            damaged_metadata: BTreeMap::new(),
+        }
+    }
+}
+
+impl Verification {
+    /// Reads a site's record, or returns the defaults.
+    ///
+    /// # Errors
+    /// The store failed.
+    pub fn of(view: &View, site: &types::Site) -> Result<Self, StoreError> {
+        Ok(view.record(&site.repository.to_string())?.map(|stored| stored.value).unwrap_or_default())
+    }
+
+    /// Changes a site's record, repeating `change` if another node has changed it meanwhile.
+    ///
+    /// # Errors
+    /// The cluster is unavailable.
+    pub async fn update(
+        context: &BackupContext,
+        site: &types::Site,
+        change: impl Fn(&mut Self),
+    ) -> Result<Self, StateError> {
+        let name = site.repository.to_string();
+        loop {
+            let (view, key) = (context.state.latest().await?, name.clone());
+            let stored = runtime::blocking(move || view.record::<Self>(&key)).await?;
+            let condition = Condition::as_read(stored.as_ref());
+            let mut record = stored.map(|stored| stored.value).unwrap_or_default();
+            change(&mut record);
+            match context.state.update(RecordUpdate::default().put(&name, &record, condition)).await {
+                Err(error) if matches!(error.kind(), ErrorKind::Conflict | ErrorKind::AlreadyExists) => {}
+                result => return result.map(|()| record),
+            }
+        }
+    }
+
+    /// Returns when the next verification is due.
+    pub(super) fn next_run(&self) -> Option<Timestamp> {
+        let interval = Some(self.interval).filter(|interval| !interval.is_zero())?;
+        if let Some((failed, _)) = &self.failure {
+            return Some(failed.plus(interval.min(RETRY_DELAY)));
+        }
+        let last = self.verified.as_ref().map(|checkpoint| checkpoint.time).or(self.first_seen);
+        let regular = last.map(|last| last.plus(interval));
+        regular.into_iter().chain(self.suspected.map(|found| found.plus(SUSPICION_DELAY))).min()
+    }
+
+    /// Describes what needs attention.
+    pub(super) fn problems(&self) -> Vec<String> {
+        let failure = self.failure.iter().map(|(_, reason)| format!("the last verification failed: {reason}"));
+        let suspected = self.suspected.map(|_| "data objects are lost and have not been uploaded again yet".to_owned());
+        let files = self.damaged_files_total;
+        let lost = (files > 0).then(|| format!("files that are lost from some backups and cannot be healed: {files}"));
+        failure.chain(suspected).chain(lost).chain(self.damaged_metadata.values().cloned()).collect()
+    }
+
+    /// Returns the record as the API presents it.
+    #[must_use]
+    pub fn status(&self, site: &types::Site) -> v1::SiteVerification {
+        let time = |checkpoint: &Option<Checkpoint>| checkpoint.as_ref().map(|checkpoint| checkpoint.time.into());
+        let file = |file: &DamagedFile| v1::DamagedFile {
+            path: file.path.clone().into(),
+            policy: file.policy.clone(),
+            first_backup: file.first.0,
+            last_backup: file.last.0,
+        };
+        v1::SiteVerification {
+            site: site.name.clone(),
+            interval_seconds: self.interval.as_secs(),
+            read_data: Some(self.read_data.into()),
+            verified: time(&self.verified),
+            data_read: time(&self.data_read),
+            next_run: self.next_run().map(Into::into),
+            problems: self.problems(),
+            lost_objects: self.lost.len() as u64,
+            damaged_files: self.damaged_files.iter().map(file).collect(),
+            damaged_files_total: self.damaged_files_total,
+        }
+    }
+}
+
+impl From<ReadData> for v1::ReadData {
+    fn from(read: ReadData) -> Self {
+        let amount = match read {
+            ReadData::Percent(percent) => v1::read_data::Amount::Percent(percent),
+            ReadData::Bytes(bytes) => v1::read_data::Amount::Bytes(bytes),
+        };
+        Self { amount: Some(amount) }
+    }
+}
+
+impl TryFrom<v1::ReadData> for ReadData {
+    type Error = InvalidMessage;
+
+    fn try_from(read: v1::ReadData) -> Result<Self, InvalidMessage> {
+        match read.amount {
+            Some(v1::read_data::Amount::Percent(percent @ 0.0..=100.0)) => Ok(Self::Percent(percent)),
+            Some(v1::read_data::Amount::Bytes(bytes)) => Ok(Self::Bytes(bytes)),
+            _ => Err(InvalidMessage::Missing { field: "read_data: a size, or a percentage from 0 to 100" }),
+        }
+    }
+}
