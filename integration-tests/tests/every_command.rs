@@ -68,6 +68,8 @@ const STEPS: &[(usize, &str, &[&str])] = &[
     (1, "repo list --kit DIR/kit", &["backup", "commit", "roots"]),
     (1, "repo ls -lR --kit DIR/kit /a", &["kind", "name", "path"]),
     (1, "repo check --kit DIR/kit --deep", &["backups", "errors", "objects"]),
+    (1, "repo verify cloud --read-data 5%", &["bytes_read", "errors", "objects"]),
+    (1, "repo heal --kit DIR/kit --quick", &["blocks_healed", "blocks_lost"]),
     (1, "repo keys duckdb --kit DIR/kit", &[]),
     (1, "restore --kit DIR/kit --dry-run DIR/nothing", &["bytes", "files", "requests"]),
     (1, "restore --kit DIR/kit --path /a/b/second DIR/one", &["bytes", "failed", "files"]),

@@ -20,6 +20,9 @@ pub trait State: Send + Sync + 'static {
     /// Proposes a job operation through Raft.
     fn propose(&self, operation: JobOperation) -> BoxFuture<'_, Result<Outcome, StateError>>;
 
+    /// Proposes an update of replicated records.
+    fn update(&self, update: types::RecordUpdate) -> BoxFuture<'_, Result<(), StateError>>;
+
     /// Returns a linearizable view (P4).
     ///
     /// The coordinator must base its decisions on this view. Its node may lag behind the leader, and an object missing

@@ -77,6 +77,12 @@ impl Runner {
         Arc::new(self.dispatchers.clone())
     }
 
+    /// Returns the node's verifier of repositories.
+    #[must_use]
+    pub fn verifier(&self) -> crate::verify::Verifier {
+        crate::verify::Verifier::new(self.context.clone(), self.options, self.maintainer())
+    }
+
     /// Runs until `tasks` is shut down. Coordinators and workers are spawned in `tasks`. Open jobs resume after a
     /// restart or on another node.
     pub async fn run(mut self, tasks: Tasks) {

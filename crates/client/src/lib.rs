@@ -23,6 +23,7 @@ mod session;
 
 pub use admin::Replacement;
 pub use admin::quotas::NamedQuota;
+pub use admin::verification::LostBlocks;
 pub use connection::background::Pending;
 pub use connection::{Client, Options};
 pub use error::ClientError;

@@ -5,6 +5,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use auth::Keystore;
+use backup::verify::Verifier;
 use backup::{
     BackupContext, BackupMetrics, BlockReadError, BlockSource, Keys, Options, PeerError, Peers, Runner, Sites, State,
     StateError, Work, WorkClient, WorkService,
@@ -52,6 +53,8 @@ pub struct BackupLauncher {
     pub service: WorkService,
     /// Receives the context, which site tests use.
     pub context: Arc<OnceLock<BackupContext>>,
+    /// Receives the verifier, which its RPC service uses.
+    pub verifier: Arc<OnceLock<Verifier>>,
 }
 
 impl BackupLauncher {
@@ -96,6 +99,8 @@ impl BackupLauncher {
         let objects = ObjectOptions { capacity: self.object_bytes, ..ObjectOptions::default() };
         let runner = Runner::new(context, Options { objects, ..Options::default() });
         self.service.start(runner.work());
+        let verifier = self.verifier.get_or_init(|| runner.verifier()).clone();
+        self.tasks.spawn("verification", OnError::Exit, verifier.run(platform.metrics, self.tasks.shutdown()));
         self.tasks.spawn("backups", OnError::Exit, runner.run(self.tasks.child("backup")));
     }
 }
@@ -103,6 +108,10 @@ impl BackupLauncher {
 impl State for BackupHost {
     fn propose(&self, operation: JobOperation) -> BoxFuture<'_, Result<Outcome, StateError>> {
         async move { self.state.propose(Operation::Job(operation)).await.map_err(state_error) }.boxed()
+    }
+
+    fn update(&self, update: types::RecordUpdate) -> BoxFuture<'_, Result<(), StateError>> {
+        async move { self.state.propose(update.into()).await.map(drop).map_err(state_error) }.boxed()
     }
 
     fn latest(&self) -> BoxFuture<'_, Result<View, StateError>> {

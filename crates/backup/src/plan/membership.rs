@@ -73,7 +73,7 @@ impl Membership {
         Ok((Self::new(view.at(job.snapshot)?, &job.definition)?, base.transpose()?))
     }
 
-    fn new(view: View, definition: &SetDefinition) -> Result<Self, PlanError> {
+    pub(crate) fn new(view: View, definition: &SetDefinition) -> Result<Self, PlanError> {
         let roots = definition.paths.iter().map(|path| path.trim_end_matches('/'));
         let ancestors = roots.clone().flat_map(|root| root.match_indices('/').filter_map(|(end, _)| root.get(..end)));
         Ok(Self {

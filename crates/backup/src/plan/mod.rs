@@ -26,3 +26,4 @@ pub use spool::{SpoolPosition, SpoolReader, UnitSpool};
 pub use unit::{Item, Unit, UnitName};
 pub use unit_builder::UnitOptions;
 use unit_builder::{Nomination, UnitBuilder};
+pub(crate) use walk::{Descent, Visit, walk};

@@ -86,7 +86,7 @@ pub struct Verification {
     /// The number of such files.
     pub damaged_files_total: u64,
     /// Metadata objects that could not be repaired, with the reason.
-    pub damaged_metadata: BTreeMap<String, String>,
+    pub damaged_metadata: Vec<String>,
 }
 
 impl Record for Verification {
@@ -109,7 +109,7 @@ impl Default for Verification {
             lost: BTreeSet::new(),
             damaged_files: Vec::new(),
             damaged_files_total: 0,
-            damaged_metadata: BTreeMap::new(),
+            damaged_metadata: Vec::new(),
         }
     }
 }
@@ -163,7 +163,7 @@ impl Verification {
         let suspected = self.suspected.map(|_| "data objects are lost and have not been uploaded again yet".to_owned());
         let files = self.damaged_files_total;
         let lost = (files > 0).then(|| format!("files that are lost from some backups and cannot be healed: {files}"));
-        failure.chain(suspected).chain(lost).chain(self.damaged_metadata.values().cloned()).collect()
+        failure.chain(suspected).chain(lost).chain(self.damaged_metadata.iter().cloned()).collect()
     }
 
     /// Returns the record as the API presents it.

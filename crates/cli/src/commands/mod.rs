@@ -68,8 +68,14 @@ const ROOT_EXAMPLES: &[&str] =
 #[derive(Debug, Subcommand)]
 pub enum Command {
     /// Show the health of the cluster, backups and snapshots; exit with 1 if anything needs attention
-    #[command(after_help = examples(&["holdfast status", "holdfast status --json"]))]
-    Status,
+    ///
+    /// With a path, show when and where it was last backed up and verified, and whether it has changed since; exit with 1
+    /// if no backup can restore it.
+    #[command(after_help = examples(&["holdfast status", "holdfast status --json", "holdfast status /home/ada"]))]
+    Status {
+        /// File or directory in the cluster
+        path: Option<std::ffi::OsString>,
+    },
     /// Create or update the sites, policies and snapshot schedules declared in a file
     #[command(after_help = format!("{}\n\n{}", examples(apply::EXAMPLES), apply::FILE_EXAMPLE))]
     Apply(apply::Arguments),
@@ -142,7 +148,8 @@ pub enum Command {
 impl Command {
     pub async fn run(self, invocation: &mut Invocation) -> Result<(), CliError> {
         match self {
-            Self::Status => Box::pin(status::run(invocation)).await,
+            Self::Status { path: None } => Box::pin(status::run(invocation)).await,
+            Self::Status { path: Some(path) } => Box::pin(status::path::run(path.into_encoded_bytes(), invocation)).await,
             Self::Apply(arguments) => Box::pin(apply::run(arguments, invocation)).await,
             Self::Cluster(command) => Box::pin(cluster::run(command, invocation)).await,
             Self::Mount(arguments) => Box::pin(mount::run(arguments, invocation)).await,

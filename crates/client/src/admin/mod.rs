@@ -3,6 +3,7 @@
 pub(crate) mod audit;
 pub(crate) mod quotas;
 pub(crate) mod schedules;
+pub(crate) mod verification;
 
 use std::time::Duration;
 

@@ -63,6 +63,19 @@ impl View {
         Ok(self.changes_between(base, to, after, limit)?)
     }
 
+    /// Like [`Self::changed_since`], but compares `base` with this view instead of a second snapshot.
+    ///
+    /// # Errors
+    /// Fails if the snapshot is missing or being deleted, or if the store cannot be read.
+    pub fn changed_after(
+        &self,
+        base: SnapshotId,
+        after: Option<ChangeCursor>,
+        limit: usize,
+    ) -> Result<ChangePage, Failure> {
+        Ok(self.changes_between(self.live_snapshot(base)?.revision, self.revision(), after, limit)?)
+    }
+
     fn all_as_created(
         &self,
         to: Revision,

@@ -58,6 +58,8 @@ pub struct Member {
 
     /// Set once this process has an incarnation and runs backups.
     pub backups: Arc<OnceLock<backup::BackupContext>>,
+    /// Set at the same time.
+    pub verifier: Arc<OnceLock<backup::verify::Verifier>>,
 }
 
 impl Member {

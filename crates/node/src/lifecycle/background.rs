@@ -103,6 +103,7 @@ fn spawn_backups(member: &Member, scratch_dir: PathBuf, work: backup::WorkServic
         object_bytes: (config.backup.object_mib as usize) << 20,
         service: work,
         context: Arc::clone(&member.backups),
+        verifier: Arc::clone(&member.verifier),
     };
     background.spawn("incarnation", OnError::Exit, launcher.run());
     let scheduler = Scheduler {

@@ -89,6 +89,7 @@ pub async fn open(daemon: &Daemon, identity: Identity, volumes: Volumes) -> Resu
         gear_seed: keys.gear_seed,
         tokens: Mutex::new(keys.tokens),
         backups: Arc::default(),
+        verifier: Arc::default(),
     }))
 }
 

@@ -150,6 +150,7 @@ fn routes(daemon: &Arc<Daemon>) -> Routes {
         v1::policies_server::PoliciesServer(PoliciesService::new(daemon())),
         v1::quotas_server::QuotasServer(QuotasService::new(daemon())),
         v1::backups_server::BackupsServer(BackupsService::new(daemon())),
+        v1::verification_server::VerificationServer(super::admin::VerificationService::new(daemon())),
         v1::audit_server::AuditServer(AuditService::new(daemon())),
         peer::raft_server::RaftServer(RaftService::new(daemon())),
         peer::work_server::WorkServer(daemon().work.clone()),

@@ -65,7 +65,6 @@ pub struct ObjectWriter {
 struct MemberKey {
     digest: KeyedDigest,
     plain_length: u32,
-    stored: [u8; 32],
     codec: MemberCodec,
 }
 
@@ -212,8 +211,8 @@ impl ObjectWriter {
     }
 
     fn member_key(&self, identity: BlockIdentity, codec: MemberCodec) -> MemberKey {
-        let BlockIdentity { digest, plain_length, stored } = identity;
-        MemberKey { digest: self.keys.keyed(&digest), plain_length, stored, codec }
+        let BlockIdentity { digest, plain_length } = identity;
+        MemberKey { digest: self.keys.keyed(&digest), plain_length, codec }
     }
 
     /// Returns the keyed form of a block digest, as stored in rows.

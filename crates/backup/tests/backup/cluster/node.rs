@@ -129,6 +129,10 @@ impl State for Node {
         })
     }
 
+    fn update(&self, update: types::RecordUpdate) -> BoxFuture<'_, Result<(), StateError>> {
+        Box::pin(async move { Ok(self.shared.try_apply(update.into()).map(drop)?) })
+    }
+
     fn latest(&self) -> BoxFuture<'_, Result<View, StateError>> {
         Box::pin(async move { Ok(self.shared.store.view()?) })
     }

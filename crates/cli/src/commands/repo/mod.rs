@@ -1,9 +1,11 @@
 //! `holdfast repo`: inspects and checks repositories. Only `repo kit SITE` needs a cluster.
 
 mod check;
+mod heal;
 pub(super) mod kit;
 mod ls;
 pub(super) mod open;
+mod verify;
 
 use clap::Subcommand;
 use repo::BackupInfo;
@@ -40,6 +42,22 @@ pub enum Command {
         "holdfast repo check --url s3://bucket/prefix --without-key",
     ]))]
     Check(check::Arguments),
+    /// Verify a site's repository from the cluster, and heal it; exit with 10 if damage remains
+    ///
+    /// Finds missing and corrupt objects, uploads their data again from the cluster's own copy, and rewrites damaged
+    /// metadata from its mirror. Needs no key. By default the cluster does this every day, reading 2 GiB.
+    #[command(after_help = examples(&[
+        "holdfast repo verify cloud",
+        "holdfast repo verify cloud --read-data 5%",
+        "holdfast repo verify cloud --every 7d --read-data 10%",
+    ]))]
+    Verify(verify::Arguments),
+    /// Restore blocks that the cluster has lost on all replicas from a repository; exit with 10 if some stay lost
+    #[command(after_help = examples(&[
+        "holdfast repo heal --kit cloud.kit /home/ada",
+        "holdfast repo heal --kit cloud.kit --quick",
+    ]))]
+    Heal(heal::Arguments),
     /// Export the recovery kit of a site, or verify a kit
     #[command(after_help = examples(&[
         "holdfast repo kit cloud --output cloud.kit",
@@ -70,6 +88,8 @@ pub async fn run(command: Command, invocation: &mut Invocation) -> Result<(), Cl
         Command::List { repository } => list(&repository, invocation).await,
         Command::Ls(arguments) => arguments.run(invocation).await,
         Command::Check(arguments) => arguments.run(invocation).await,
+        Command::Verify(arguments) => arguments.run(invocation).await,
+        Command::Heal(arguments) => Box::pin(arguments.run(invocation)).await,
         Command::Keys(Keys::Duckdb { repository }) => duckdb(&repository, invocation).await,
         Command::Kit(arguments) => arguments.run(invocation).await,
     }

@@ -9,6 +9,7 @@ mod quotas;
 mod schedules;
 mod sites;
 mod snapshots;
+mod verification;
 
 pub use self::audit::AuditService;
 pub use self::backups::BackupsService;
@@ -18,3 +19,4 @@ pub use self::quotas::QuotasService;
 pub use self::schedules::SchedulesService;
 pub use self::sites::SitesService;
 pub use self::snapshots::SnapshotsService;
+pub use self::verification::VerificationService;

@@ -1,4 +1,7 @@
-//! `holdfast status`: summarizes the health of the cluster, backups and snapshot schedules.
+//! `holdfast status`: summarizes the health of the cluster, backups, repositories and snapshot schedules.
+
+pub(super) mod path;
+pub(super) mod repositories;
 
 use serde_json::{Value, json};
 use types::{Health, Timestamp};
@@ -20,6 +23,7 @@ pub async fn run(invocation: &mut Invocation) -> Result<(), CliError> {
     // Without a leader the request would only time out.
     let schedules = if health == "unavailable" { None } else { Some(client.schedule_status().await?) };
     let is_known = schedules.is_some();
+    let sites = if is_known { client.verification_status().await? } else { Vec::new() };
     let v1::ScheduleStatusResponse { policies, snapshot_schedules } = schedules.unwrap_or_default();
     let sections = [("policy", &policies), ("snapshot schedule", &snapshot_schedules)];
 
@@ -28,6 +32,8 @@ pub async fn run(invocation: &mut Invocation) -> Result<(), CliError> {
         let unhealthy = statuses.iter().filter(|status| status.problem.is_some());
         subjects.extend(unhealthy.map(|status| format!("{kind} {} ({})", status.name, status.health)));
     }
+    let unhealthy = sites.iter().filter(|site| !site.problems.is_empty());
+    subjects.extend(unhealthy.map(|site| format!("site {} ({})", site.site, repositories::health(site))));
     if output.format() == Format::Json {
         let values = |statuses: &[_]| is_known.then(|| statuses.iter().map(value).collect::<Vec<_>>());
         let value = json!({
@@ -36,6 +42,7 @@ pub async fn run(invocation: &mut Invocation) -> Result<(), CliError> {
             "cluster": cluster::value(&cluster),
             "policies": values(&policies),
             "snapshot_schedules": values(&snapshot_schedules),
+            "sites": is_known.then(|| sites.iter().map(repositories::value).collect::<Vec<_>>()),
         });
         output.result("", &value)?;
     } else {
@@ -44,6 +51,7 @@ pub async fn run(invocation: &mut Invocation) -> Result<(), CliError> {
             output.result("\nNo backup policies: see `holdfast policy create --help`.", &Value::Null)?;
         }
         sections.iter().try_for_each(|(kind, statuses)| print_section(kind, statuses, output))?;
+        repositories::print(&sites, output)?;
     }
     if subjects.is_empty() { Ok(()) } else { Err(CliError::Unhealthy { subjects: subjects.join(", ") }) }
 }

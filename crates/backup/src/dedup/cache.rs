@@ -1,0 +1,89 @@
+//! A node's copy of the `blocks` table of each repository.
+//!
+//! Each run becomes one [`IndexFile`], named by the run's hash. Runs are immutable, so the copy is up to date exactly
+//! when it has the files of the head commit's runs: an update downloads the new runs and deletes the rest.
+
+use std::cmp::Reverse;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use futures::lock::Mutex;
+use repo::{BlockRow, Inventory, RunReference, Table};
+use runtime::{FileError, Files, blocking};
+use types::RepositoryId;
+
+use super::IndexError;
+use super::file::{IndexFile, encode};
+
+/// Bytes per write.
+const BUFFER_LENGTH: usize = 1 << 20;
+
+/// The index files of one node. Clones share them.
+#[derive(Clone)]
+pub struct IndexCache {
+    files: Files,
+    dir: PathBuf,
+    /// Keeps the workers of concurrent jobs from downloading the same run.
+    updating: Arc<Mutex<()>>,
+}
+
+impl IndexCache {
+    /// Creates a cache in `dir`, whose contents may be lost at any restart.
+    #[must_use]
+    pub fn new(files: Files, dir: PathBuf) -> Self {
+        Self { files, dir, updating: Arc::default() }
+    }
+
+    /// Brings a repository's files up to date and opens them, newest first. They stay readable after later updates.
+    pub(super) async fn update(&self, id: RepositoryId, inventory: &Inventory) -> Result<Vec<IndexFile>, IndexError> {
+        let _updating = self.updating.lock().await;
+        let dir = self.dir.join(id.to_string());
+        let mut runs: Vec<_> = inventory.runs().iter().filter(|run| run.table == Table::Blocks).cloned().collect();
+        runs.sort_by_key(|run| (run.level, Reverse(run.writer)));
+        let paths: Vec<_> = runs.iter().map(|run| dir.join(blake3::Hash::from(run.hash).to_string())).collect();
+        let (files, keep) = (self.files.clone(), paths.clone());
+        blocking(move || remove_others(&files, &dir, &keep)).await?;
+        let mut opened = Vec::new();
+        for (run, path) in runs.into_iter().zip(paths) {
+            let mut file = self.open(&path).await?;
+            if file.is_none() {
+                Box::pin(self.download(inventory, &run, &path)).await?;
+                file = self.open(&path).await?;
+            }
+            opened.extend(file);
+        }
+        Ok(opened)
+    }
+
+    async fn open(&self, path: &Path) -> Result<Option<IndexFile>, FileError> {
+        let (files, path) = (self.files.clone(), path.to_owned());
+        blocking(move || IndexFile::open(&files, &path)).await
+    }
+
+    async fn download(&self, inventory: &Inventory, run: &RunReference, path: &Path) -> Result<(), IndexError> {
+        let (files, temporary) = (self.files.clone(), path.with_extension("new"));
+        let file = Arc::new(blocking(move || files.create(&temporary)).await?);
+        let mut rows = inventory.scan_run::<BlockRow>(run).await?;
+        let (mut buffer, mut offset, mut next) = (Vec::new(), 0, rows.next().await?);
+        while let Some(row) = next {
+            next = rows.next().await?;
+            // Of several copies of a block, the last is the newest.
+            if next.is_none_or(|next| next.digest != row.digest) {
+                buffer.extend(encode(&row));
+            }
+            if buffer.len() >= BUFFER_LENGTH || next.is_none() {
+                let (file, bytes, start) = (Arc::clone(&file), std::mem::take(&mut buffer), offset);
+                offset += bytes.len() as u64;
+                blocking(move || file.write_all_at(start, &bytes)).await?;
+            }
+        }
+        let (files, path) = (self.files.clone(), path.to_owned());
+        Ok(blocking(move || files.rename(file.path(), &path)).await?)
+    }
+}
+
+fn remove_others(files: &Files, dir: &Path, keep: &[PathBuf]) -> Result<(), FileError> {
+    files.create_dirs(dir)?;
+    let mut others = files.list(dir)?.into_iter().filter(|entry| !keep.contains(&entry.path));
+    others.try_for_each(|entry| files.remove(&entry.path))
+}

@@ -1,0 +1,229 @@
+//! Verifies repositories, and heals them from the cluster's own data.
+//!
+//! A verification needs no private key and no lock. Its durable steps, in order:
+//!
+//! 1. Damaged copies of metadata are rewritten from their mirrors.
+//! 2. Missing and corrupt data objects ([`scan`]) are recorded in Raft, so that no worker deduplicates against them.
+//! 3. Their blocks are uploaded again from local replicas, and the new locations are committed.
+//! 4. The result is recorded in Raft ([`record`]), with the files that remain damaged.
+//!
+//! A crash after step 2 leaves the record marked as suspect, and the [`schedule`] repeats the verification.
+//!
+//! [`blocks`] serves the opposite direction, and [`protection`] reports on single paths.
+
+mod blocks;
+mod protection;
+mod record;
+mod scan;
+mod schedule;
+
+use std::collections::BTreeSet;
+
+use repo::{Inventory, ObjectNumber, RepoError};
+use thiserror::Error;
+use tokio::sync::watch;
+use types::{ErrorKind, SiteId, Timestamp};
+use wire::v1;
+
+pub use self::blocks::{encode_block, find_lost_blocks};
+pub use self::protection::{describe_path, resolve};
+use self::record::Checkpoint;
+pub use self::record::{ReadData, Verification};
+use self::scan::{Findings, Scan};
+use crate::site_access::OpenError;
+use crate::{BackupContext, Maintainer, Options, StateError};
+
+/// Damaged files and metadata objects that the record names.
+const NAMED_MAX: usize = 100;
+/// Lost objects that the record lists, in about 2 MiB. Workers notice any other missing object by themselves.
+const LOST_MAX: usize = 100_000;
+
+/// An error that ends a verification early.
+#[derive(Debug, Error)]
+pub enum VerifyError {
+    /// The cluster state is unavailable.
+    #[error(transparent)]
+    State(#[from] StateError),
+    /// The site is unreachable, or holds another repository.
+    #[error(transparent)]
+    Open(#[from] OpenError),
+    /// The repository cannot be read.
+    #[error(transparent)]
+    Repository(#[from] RepoError),
+    /// This node lacks the repository's keys.
+    #[error("this node has no keys for the repository of site {0:?}: see `holdfast site test`")]
+    NoKeys(String),
+    /// The blocks of lost objects could not be uploaded or committed.
+    #[error("cannot heal the lost data objects: {0}")]
+    Heal(#[from] crate::MaintenanceError),
+}
+
+impl VerifyError {
+    /// Returns the error's category.
+    #[must_use]
+    pub fn kind(&self) -> ErrorKind {
+        match self {
+            Self::State(error) => error.kind(),
+            Self::Open(error) => error.kind(),
+            Self::Repository(error) => error.kind(),
+            Self::NoKeys(_) => ErrorKind::Unavailable,
+            Self::Heal(error) => error.kind(),
+        }
+    }
+}
+
+/// Verifies repositories on this node.
+#[derive(Clone)]
+pub struct Verifier {
+    context: BackupContext,
+    options: Options,
+    maintainer: Maintainer,
+}
+
+/// A site's state at one moment.
+struct Target {
+    site: types::Site,
+    record: Verification,
+    checkpoint: Checkpoint,
+}
+
+impl Verifier {
+    pub(crate) const fn new(context: BackupContext, options: Options, maintainer: Maintainer) -> Self {
+        Self { context, options, maintainer }
+    }
+
+    /// Returns the node's services.
+    #[must_use]
+    pub const fn context(&self) -> &BackupContext {
+        &self.context
+    }
+
+    /// Verifies and heals a site's repository, and records the result. `progress` receives the counts so far.
+    ///
+    /// # Errors
+    /// The verification could not be completed, which is recorded as well.
+    pub async fn verify(
+        &self,
+        id: SiteId,
+        read: ReadData,
+        progress: &watch::Sender<v1::VerifyReport>,
+    ) -> Result<v1::VerifyReport, VerifyError> {
+        let target = self.target(id).await?;
+        let site = target.site.clone();
+        let result = Box::pin(self.verify_and_heal(target, read, progress)).await;
+        if let Err(error) = &result {
+            let failure = (self.now(), error.to_string());
+            Verification::update(&self.context, &site, |record| record.failure = Some(failure.clone())).await?;
+        }
+        result
+    }
+
+    async fn verify_and_heal(
+        &self,
+        target: Target,
+        read: ReadData,
+        progress: &watch::Sender<v1::VerifyReport>,
+    ) -> Result<v1::VerifyReport, VerifyError> {
+        let (target, found) = Box::pin(self.scan_head(target, read, progress)).await?;
+        let (damaged_files, damaged_files_total, lost) = Box::pin(self.heal(&target.site, &found)).await?;
+        let unrepaired = found.metadata.iter().filter(|damage| !damage.is_repaired).take(NAMED_MAX);
+        let record = Verification::update(&self.context, &target.site, |record| {
+            // Keep what a concurrent verification has found.
+            record.lost.retain(|object| !target.record.lost.contains(object) && !found.lost.contains_key(object));
+            record.lost.extend(lost.iter().take(LOST_MAX));
+            (record.suspected, record.failure) = (None, None);
+            (record.damaged_files, record.damaged_files_total) = (damaged_files.clone(), damaged_files_total);
+            record.damaged_metadata = unrepaired.clone().map(ToString::to_string).collect();
+            record.verified = Some(target.checkpoint.clone());
+            record.metadata_cursor.clone_from(&found.metadata_cursor);
+            record.pass.clone_from(&found.pass);
+            record.data_read = found.completed.clone().or(record.data_read.take());
+        });
+        let status = record.await?.status(&target.site);
+        Ok(v1::VerifyReport { status: Some(status), ..found.report(&lost) })
+    }
+
+    /// Scans the repository. What seems lost may have been pruned meanwhile, so new damage is confirmed against the newest
+    /// commit.
+    async fn scan_head(
+        &self,
+        target: Target,
+        read: ReadData,
+        progress: &watch::Sender<v1::VerifyReport>,
+    ) -> Result<(Target, Findings), VerifyError> {
+        let found = self.scan(&target, read, progress).await;
+        if !found.as_ref().is_ok_and(|found| found.is_known(&target.record)) {
+            let newest = self.target(target.site.id).await?;
+            if newest.site.state.head != target.site.state.head {
+                let found = self.scan(&newest, read, progress).await?;
+                return Ok((newest, found));
+            }
+        }
+        Ok((target, found?))
+    }
+
+    async fn scan(
+        &self,
+        target: &Target,
+        read: ReadData,
+        progress: &watch::Sender<v1::VerifyReport>,
+    ) -> Result<Findings, VerifyError> {
+        let inventory = Box::pin(self.inventory(&target.site)).await?;
+        Ok(Box::pin(Scan { inventory: &inventory, target, progress }.run(read)).await?)
+    }
+
+    /// Uploads the blocks of lost objects again. Returns the first of the files that remain damaged, their number, and the
+    /// objects that remain lost.
+    async fn heal(
+        &self,
+        site: &types::Site,
+        found: &Findings,
+    ) -> Result<(Vec<repo::DamagedFile>, u64, BTreeSet<ObjectNumber>), VerifyError> {
+        let lost: BTreeSet<_> = found.lost.keys().copied().collect();
+        if lost.is_empty() {
+            return Ok(Default::default());
+        }
+        tracing::warn!(site = %site.name, objects = lost.len(), "healing lost data objects");
+        let now = self.now();
+        let suspect = |record: &mut Verification| {
+            record.lost.extend(lost.iter().take(LOST_MAX));
+            record.suspected = Some(now);
+        };
+        Verification::update(&self.context, site, suspect).await?;
+        Box::pin(self.maintainer.evacuate(site.id, lost.clone())).await?;
+        let inventory = Box::pin(self.inventory(&self.target(site.id).await?.site)).await?;
+        let repo::DamagedFiles { files, total, objects } = Box::pin(inventory.damaged_files(&lost, NAMED_MAX)).await?;
+        Ok((files, total, objects))
+    }
+
+    async fn target(&self, id: SiteId) -> Result<Target, StateError> {
+        let (time, view) = (self.now(), self.context.state.latest().await?);
+        runtime::blocking(move || {
+            let site = view.site(id)?;
+            let policies = view.policies()?.into_iter().filter(|policy| policy.spec.site == id);
+            let backups = policies.filter_map(|policy| Some((policy.spec.name, policy.base?))).collect();
+            Ok(Target { record: Verification::of(&view, &site)?, site, checkpoint: Checkpoint { time, backups } })
+        })
+        .await
+    }
+
+    async fn inventory(&self, record: &types::Site) -> Result<Inventory, VerifyError> {
+        let (context, owned) = (self.context.clone(), record.clone());
+        let keys = runtime::blocking(move || context.writer_keys(&owned)).await;
+        let keys = keys.ok_or_else(|| VerifyError::NoKeys(record.name.clone()))?;
+        let site = self.context.open_site_with_retries(record, &self.options).await?;
+        let site = self.context.with_retries(&site, &self.options);
+        let head = record.state.head.as_ref().map(|head| head.name.as_str());
+        Ok(Inventory::open(&site, record.repository, &keys, head).await?)
+    }
+
+    fn now(&self) -> Timestamp {
+        now(&self.context)
+    }
+}
+
+/// Returns the wall clock time, which schedules use (P2).
+pub(crate) fn now(context: &BackupContext) -> Timestamp {
+    let now = context.clock.wall();
+    Timestamp { seconds: now.seconds, nanoseconds: now.nanoseconds }
+}

@@ -1,0 +1,136 @@
+//! Finds the damage in one commit of a repository.
+//!
+//! Every scan compares all data objects with a listing, which finds missing and truncated ones at one request per
+//! thousand. It then reads objects up to its budget, continuing the [`Pass`] of the previous scan, so that every byte is
+//! eventually read however small the budget is.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use futures::StreamExt;
+use futures::stream::FuturesUnordered;
+use repo::mirror::Damage;
+use repo::{Inventory, ObjectNumber, ObjectRow, RepoError};
+use tokio::sync::watch;
+use wire::v1;
+
+use super::Target;
+use super::record::{Checkpoint, Pass, ReadData, Verification};
+
+/// Objects read concurrently, each 8 MiB at a time.
+const READS_MAX: usize = 4;
+/// Metadata has its own budget, equal to that for data but at least this many bytes.
+const METADATA_BUDGET_MIN: u64 = 256 << 20;
+/// Findings that a report names.
+const FINDINGS_MAX: usize = 1000;
+
+/// The result of a scan.
+#[derive(Default)]
+pub(super) struct Findings {
+    counts: v1::VerifyReport,
+    /// Missing and corrupt data objects.
+    pub lost: BTreeMap<ObjectNumber, Damage>,
+    pub metadata: Vec<Damage>,
+    pub metadata_cursor: String,
+    /// The pass that the next scan continues.
+    pub pass: Option<Pass>,
+    /// The start of the pass, if this scan completed it.
+    pub completed: Option<Checkpoint>,
+}
+
+impl Findings {
+    /// Returns whether all remaining damage was already on record.
+    pub fn is_known(&self, record: &Verification) -> bool {
+        self.lost.keys().all(|object| record.lost.contains(object))
+            && self.metadata.iter().all(|damage| damage.is_repaired || record.damaged_metadata.contains(&damage.to_string()))
+    }
+
+    /// Returns the report, given the objects that could not be healed.
+    pub fn report(&self, unhealed: &BTreeSet<ObjectNumber>) -> v1::VerifyReport {
+        let metadata = self.metadata.iter().map(|damage| (damage, damage.is_repaired));
+        let objects = self.lost.iter().map(|(object, damage)| (damage, !unhealed.contains(object)));
+        let findings = metadata.chain(objects).take(FINDINGS_MAX).map(|(damage, healed)| v1::VerifyFinding {
+            name: damage.name.clone(),
+            problem: damage.reason.clone(),
+            healed,
+        });
+        let findings_total = (self.metadata.len() + self.lost.len()) as u64;
+        v1::VerifyReport { findings: findings.collect(), findings_total, ..self.counts.clone() }
+    }
+}
+
+/// One scan.
+pub(super) struct Scan<'a> {
+    pub inventory: &'a Inventory,
+    pub target: &'a Target,
+    pub progress: &'a watch::Sender<v1::VerifyReport>,
+}
+
+impl Scan<'_> {
+    pub async fn run(self, read: ReadData) -> Result<Findings, RepoError> {
+        let record = &self.target.record;
+        let listing = Box::pin(self.inventory.list_objects(usize::MAX)).await?;
+        let budget = read.of(listing.bytes);
+        let is_complete = budget >= listing.bytes;
+        let metadata_budget = if is_complete && budget > 0 { u64::MAX } else { budget.max(METADATA_BUDGET_MIN) };
+        let repair = self.inventory.repair_metadata(&record.metadata_cursor, metadata_budget);
+        let (metadata, metadata_cursor) = Box::pin(repair).await?;
+        let counts = v1::VerifyReport { objects: listing.objects, bytes: listing.bytes, ..Default::default() };
+        let mut found = Findings { counts, lost: listing.lost, metadata, metadata_cursor, ..Findings::default() };
+
+        let new = || Pass { started: self.target.checkpoint.clone(), next: ObjectNumber(0), last: listing.last };
+        let mut pass = record.pass.clone().filter(|_| !is_complete).unwrap_or_else(new);
+        match Box::pin(self.read_objects(&pass, budget, &mut found)).await? {
+            None => found.completed = Some(pass.started).filter(|_| found.counts.objects_archived == 0),
+            Some(_) if budget == 0 => found.pass.clone_from(&record.pass),
+            Some(next) => {
+                pass.next = next;
+                found.pass = Some(pass);
+            }
+        }
+        Ok(found)
+    }
+
+    /// Reads the next objects of a pass, and those known to be corrupt in case they have been put back. Returns the first
+    /// object that the budget did not cover.
+    async fn read_objects(
+        &self,
+        pass: &Pass,
+        mut budget: u64,
+        found: &mut Findings,
+    ) -> Result<Option<ObjectNumber>, RepoError> {
+        let (mut rows, mut reads, mut next) = (self.inventory.scan::<ObjectRow>().await?, Vec::new(), None);
+        while let Some(row) = rows.next().await? {
+            let is_due = (pass.next..=pass.last).contains(&row.number);
+            if is_due && budget == 0 {
+                next.get_or_insert(row.number);
+            }
+            let is_wanted = (is_due && budget > 0) || self.target.record.lost.contains(&row.number);
+            if is_wanted && !found.lost.contains_key(&row.number) {
+                budget = budget.saturating_sub(if is_due { row.size } else { 0 });
+                reads.push(row);
+            }
+            if reads.len() == READS_MAX {
+                self.read(std::mem::take(&mut reads), found).await?;
+            }
+        }
+        self.read(reads, found).await?;
+        Ok(next)
+    }
+
+    async fn read(&self, rows: Vec<ObjectRow>, found: &mut Findings) -> Result<(), RepoError> {
+        let reads = rows.into_iter().map(|row| async move { (self.inventory.read_object(&row).await, row) });
+        let mut reads: FuturesUnordered<_> = reads.collect();
+        while let Some((result, row)) = reads.next().await {
+            match result {
+                Err(error) if error.archived_object().is_some() => found.counts.objects_archived += 1,
+                result => {
+                    found.lost.extend(result?.map(|damage| (row.number, damage)));
+                    found.counts.objects_read += 1;
+                    found.counts.bytes_read += row.size;
+                }
+            }
+            self.progress.send_replace(found.counts.clone());
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,88 @@
+//! Runs the verifications that are due, on the leader, and exports their results as metrics, on every node.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use runtime::metrics::{Family, Gauge, Labels};
+use runtime::{Metrics, Shutdown};
+use tokio::sync::watch;
+
+use super::{Verification, Verifier, VerifyError};
+use crate::StateError;
+
+/// How often the records are read.
+const INTERVAL: Duration = Duration::from_secs(2);
+
+/// Computes a gauge; `None` removes the series.
+type Value = fn(&Verification) -> Option<i64>;
+
+/// Exported as `repository_NAME{site}`.
+const GAUGES: [(&str, &str, Value); 5] = [
+    ("healthy", "1 unless verification failed or left damage", |of| Some(of.problems().is_empty().into())),
+    ("lost_objects", "Missing or corrupt data objects that backups reference", |of| of.lost.len().try_into().ok()),
+    ("damaged_files", "Files that some backup cannot restore", |of| of.damaged_files_total.try_into().ok()),
+    ("verified_timestamp_seconds", "Unix time of the last verification", |of| Some(of.verified.as_ref()?.time.seconds)),
+    ("data_read_timestamp_seconds", "Unix time since which all data has been read", |of| {
+        Some(of.data_read.as_ref()?.time.seconds)
+    }),
+];
+
+impl Verifier {
+    /// Runs until `shutdown`. Sites are verified one at a time.
+    pub async fn run(self, metrics: Metrics, shutdown: Shutdown) {
+        let verify = async {
+            loop {
+                self.context.clock.sleep(INTERVAL).await;
+                if let Err(error) = Box::pin(self.verify_due()).await {
+                    tracing::warn!(%error, "scheduled verification failed");
+                }
+            }
+        };
+        shutdown.unless_cancelled(Box::pin(futures::future::join(verify, self.export(&metrics)))).await;
+    }
+
+    async fn verify_due(&self) -> Result<(), VerifyError> {
+        for (site, record) in self.records().await? {
+            let now = self.now();
+            if !self.context.state.is_leader() || site.state.head.is_none() {
+                continue;
+            }
+            if record.first_seen.is_none() {
+                Verification::update(&self.context, &site, |record| record.first_seen = Some(now)).await?;
+            } else if record.next_run().is_some_and(|due| due <= now) {
+                let report = self.verify(site.id, record.read_data, &watch::Sender::default()).await?;
+                let (bytes, findings) = (report.bytes_read, report.findings_total);
+                tracing::info!(site = %site.name, bytes, findings, "verified the repository");
+            }
+        }
+        Ok(())
+    }
+
+    async fn export(&self, metrics: &Metrics) {
+        let gauges: [(Family<Labels, Gauge>, Value); 5] =
+            GAUGES.map(|(name, help, value)| (metrics.gauges(&format!("repository_{name}"), help), value));
+        let mut names = BTreeSet::new();
+        loop {
+            if let Ok(records) = self.records().await {
+                names.extend(records.iter().map(|(site, _)| site.name.clone()));
+                for name in &names {
+                    let record = records.iter().find(|(site, _)| site.name == *name).map(|(_, record)| record);
+                    let labels = vec![("site", name.clone())];
+                    for (family, value) in &gauges {
+                        match record.and_then(value) {
+                            Some(value) => _ = family.get_or_create(&labels).set(value),
+                            None => _ = family.remove(&labels),
+                        }
+                    }
+                }
+            }
+            self.context.clock.sleep(INTERVAL).await;
+        }
+    }
+
+    async fn records(&self) -> Result<Vec<(types::Site, Verification)>, StateError> {
+        let view = self.context.state.view()?;
+        let with_record = |view: &namespace::View, site| Verification::of(view, &site).map(|record| (site, record));
+        runtime::blocking(move || view.sites()?.into_iter().map(|site| Ok(with_record(&view, site)?)).collect()).await
+    }
+}

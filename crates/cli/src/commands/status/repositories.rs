@@ -1,0 +1,87 @@
+//! The verification status of each site's repository.
+
+use std::time::Duration;
+
+use client::printable;
+use serde_json::{Value, json};
+use wire::v1;
+use wire::v1::read_data::Amount;
+
+use super::utc;
+use crate::error::CliError;
+use crate::ui::output::Output;
+use crate::ui::text;
+
+pub fn print(sites: &[v1::SiteVerification], output: &mut Output) -> Result<(), CliError> {
+    if sites.is_empty() {
+        return Ok(());
+    }
+    output.result("", &Value::Null)?;
+    let rows: Vec<_> = sites.iter().map(|site| (cells(site), Value::Null)).collect();
+    output.table(&["SITE", "STATUS", "VERIFICATION", "LAST VERIFIED", "ALL DATA READ SINCE"], &rows)?;
+    for site in sites {
+        for message in site.problems.iter().cloned().chain(site.damaged_files.iter().map(file_line)) {
+            output.result(format!("! {}: {message}", site.site), &Value::Null)?;
+        }
+    }
+    Ok(())
+}
+
+pub fn health(site: &v1::SiteVerification) -> &'static str {
+    match (site.problems.is_empty(), site.lost_objects, site.verified) {
+        (true, _, None) => "new",
+        (true, ..) => "ok",
+        (false, 0, _) => "failed",
+        (false, ..) => "damaged",
+    }
+}
+
+fn cells(site: &v1::SiteVerification) -> Vec<String> {
+    let time = |time: Option<_>| time.map_or_else(|| "never".to_owned(), |time| utc(time).to_string());
+    vec![site.site.clone(), health(site).to_owned(), schedule(site), time(site.verified), time(site.data_read)]
+}
+
+/// Describes how often a site is verified and how much is read.
+pub fn schedule(site: &v1::SiteVerification) -> String {
+    match jiff::SignedDuration::try_from(Duration::from_secs(site.interval_seconds)) {
+        Ok(interval) if !interval.is_zero() => format!("{} every {interval:#}", amount(site)),
+        _ => "manual".to_owned(),
+    }
+}
+
+fn amount(site: &v1::SiteVerification) -> String {
+    match site.read_data.and_then(|read| read.amount).unwrap_or(Amount::Bytes(0)) {
+        Amount::Percent(percent) => format!("{percent}%"),
+        Amount::Bytes(bytes) => text::bytes(bytes),
+    }
+}
+
+pub fn value(site: &v1::SiteVerification) -> Value {
+    let time = |time: Option<_>| time.map(|time| utc(time).to_string());
+    json!({
+        "name": site.site,
+        "health": health(site),
+        "problems": site.problems,
+        "interval_seconds": site.interval_seconds,
+        "read_data": amount(site),
+        "last_verified": time(site.verified),
+        "all_data_read_since": time(site.data_read),
+        "next_run": time(site.next_run),
+        "lost_objects": site.lost_objects,
+        "damaged_files_total": site.damaged_files_total,
+        "damaged_files": site.damaged_files.iter().map(file_value).collect::<Vec<_>>(),
+    })
+}
+
+pub fn file_line(file: &v1::DamagedFile) -> String {
+    let backups = match (file.first_backup, file.last_backup) {
+        (first, last) if first == last => format!("backup {first}"),
+        (first, last) => format!("backups {first} to {last}"),
+    };
+    format!("{} is lost from {backups} of policy {}", printable(&file.path), file.policy)
+}
+
+pub fn file_value(file: &v1::DamagedFile) -> Value {
+    let backups = json!({ "first": file.first_backup, "last": file.last_backup });
+    json!({ "path": text::name(&file.path), "policy": file.policy, "backups": backups })
+}

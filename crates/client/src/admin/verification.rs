@@ -1,0 +1,102 @@
+//! Calls of the `Verification` service.
+
+use bytes::Bytes;
+use tonic::Streaming;
+use types::{ErrorKind, Extent};
+use wire::{Connection, Failure, InvalidMessage, v1};
+
+use crate::connection::router::TimeoutClass;
+use crate::{Client, ClientError};
+
+const FIND: &str = "find lost blocks";
+
+/// The lost blocks of a tree, as a node finds them. Dropping it ends the search.
+pub struct LostBlocks(Streaming<v1::LostBlock>);
+
+impl LostBlocks {
+    /// Returns the next extent whose block is lost, with the path of its file.
+    ///
+    /// # Errors
+    /// The node failed or stopped.
+    pub async fn next(&mut self) -> Result<Option<(Bytes, Extent)>, ClientError> {
+        let failed = |status: tonic::Status| ClientError::Rejected { action: FIND, failure: status.into() };
+        let Some(v1::LostBlock { path, extent }) = self.0.message().await.map_err(failed)? else { return Ok(None) };
+        let extent = extent.ok_or(InvalidMessage::Missing { field: "extent" }).and_then(Extent::try_from);
+        Ok(Some((path, super::checked(FIND, extent)?)))
+    }
+}
+
+impl Client {
+    /// Verifies and heals a site's repository, calling `show` with the progress. Dropping the future cancels it.
+    ///
+    /// # Errors
+    /// The verification could not be completed.
+    pub async fn verify(
+        &self,
+        request: v1::VerifyRequest,
+        mut show: impl FnMut(&v1::VerifyReport),
+    ) -> Result<v1::VerifyReport, ClientError> {
+        let action = "verify the repository";
+        let send = |to: Connection| async move { to.verification().verify(request).await };
+        let mut reports = self.router().call(action, send).await?;
+        let failure = loop {
+            match reports.message().await {
+                Ok(Some(report)) if report.status.is_some() => return Ok(report),
+                Ok(Some(report)) => show(&report),
+                Ok(None) => break Failure::new(ErrorKind::Unavailable, "stopping", "node is shutting down"),
+                Err(status) => break status.into(),
+            }
+        };
+        Err(ClientError::Rejected { action, failure })
+    }
+
+    /// Changes the schedule of a site's verification.
+    ///
+    /// # Errors
+    /// `NotFound` if the site does not exist.
+    pub async fn schedule_verification(
+        &self,
+        request: v1::ScheduleVerificationRequest,
+    ) -> Result<v1::SiteVerification, ClientError> {
+        let send = |to: Connection| async move { to.verification().schedule(request).await };
+        self.router().call("schedule the verification", send).await
+    }
+
+    /// Returns what is known about the repository of each site.
+    ///
+    /// # Errors
+    /// No node is reachable.
+    pub async fn verification_status(&self) -> Result<Vec<v1::SiteVerification>, ClientError> {
+        let send = |to: Connection| async move { to.verification().status(v1::VerificationStatusRequest {}).await };
+        Ok(self.router().call("read the status of repositories", send).await?.sites)
+    }
+
+    /// Returns how the policies protect an absolute path.
+    ///
+    /// # Errors
+    /// `InvalidRequest` if the path contains `.` or `..`.
+    pub async fn path_protection(&self, path: Bytes) -> Result<v1::DescribePathResponse, ClientError> {
+        let request = &v1::DescribePathRequest { path };
+        let send = |to: Connection| async move { to.verification().describe_path(request.clone()).await };
+        self.router().call_within(TimeoutClass::Long, "read the status of the path", send).await
+    }
+
+    /// Starts a search for blocks that no replica can return.
+    ///
+    /// # Errors
+    /// `NotFound` if the path or the snapshot does not exist.
+    pub async fn lost_blocks(&self, request: &v1::FindLostBlocksRequest) -> Result<LostBlocks, ClientError> {
+        let send = |to: Connection| async move { to.verification().find_lost_blocks(request.clone()).await };
+        self.router().call(FIND, send).await.map(LostBlocks)
+    }
+
+    /// Writes the block of an extent to its replicas again, given the uncompressed data.
+    ///
+    /// # Errors
+    /// `InvalidRequest` if the data does not match the digest; `Unavailable` without a write quorum.
+    pub async fn restore_block(&self, extent: Extent, data: Bytes) -> Result<(), ClientError> {
+        let request = &v1::RestoreBlockRequest { extent: Some(extent.into()), data };
+        let send = |to: Connection| async move { to.verification().restore_block(request.clone()).await };
+        self.router().call_within(TimeoutClass::Transfer, "restore the block", send).await.map(drop)
+    }
+}
