@@ -19,7 +19,7 @@ mod schedule;
 
 use std::collections::BTreeSet;
 
-use repo::{Inventory, ObjectNumber, RepoError};
+use repo::{DamagedFiles, Inventory, RepoError};
 use thiserror::Error;
 use tokio::sync::watch;
 use types::{ErrorKind, SiteId, Timestamp};
@@ -125,14 +125,15 @@ impl Verifier {
         progress: &watch::Sender<v1::VerifyReport>,
     ) -> Result<v1::VerifyReport, VerifyError> {
         let (target, found) = Box::pin(self.scan_head(target, read, progress)).await?;
-        let (damaged_files, damaged_files_total, lost) = Box::pin(self.heal(&target.site, &found)).await?;
+        let DamagedFiles { files, total, current, objects: lost } = Box::pin(self.heal(&target.site, &found)).await?;
         let unrepaired = found.metadata.iter().filter(|damage| !damage.is_repaired).take(NAMED_MAX);
         let record = Verification::update(&self.context, &target.site, |record| {
             // Keep what a concurrent verification has found.
             record.lost.retain(|object| !target.record.lost.contains(object) && !found.lost.contains_key(object));
             record.lost.extend(lost.iter().take(LOST_MAX));
             (record.suspected, record.failure) = (None, None);
-            (record.damaged_files, record.damaged_files_total) = (damaged_files.clone(), damaged_files_total);
+            (record.damaged_files, record.damaged_files_total) = (files.clone(), total);
+            record.damaged_inodes.clone_from(&current);
             record.damaged_metadata = unrepaired.clone().map(ToString::to_string).collect();
             record.verified = Some(target.checkpoint.clone());
             record.metadata_cursor.clone_from(&found.metadata_cursor);
@@ -172,16 +173,15 @@ impl Verifier {
         Ok(Box::pin(Scan { inventory: &inventory, target, progress }.run(read)).await?)
     }
 
-    /// Uploads the blocks of lost objects again. Returns the first of the files that remain damaged, their number, and the
-    /// objects that remain lost.
+    /// Uploads the blocks of lost objects again. Returns what remains damaged.
     async fn heal(
         &self,
         site: &types::Site,
         found: &Findings,
-    ) -> Result<(Vec<repo::DamagedFile>, u64, BTreeSet<ObjectNumber>), VerifyError> {
+    ) -> Result<DamagedFiles, VerifyError> {
         let lost: BTreeSet<_> = found.lost.keys().copied().collect();
         if lost.is_empty() {
-            return Ok(Default::default());
+            return Ok(DamagedFiles::default());
         }
         tracing::warn!(site = %site.name, objects = lost.len(), "healing lost data objects");
         let now = self.now();
@@ -192,8 +192,7 @@ impl Verifier {
         Verification::update(&self.context, site, suspect).await?;
         Box::pin(self.maintainer.evacuate(site.id, lost.clone())).await?;
         let inventory = Box::pin(self.inventory(&self.target(site.id).await?.site)).await?;
-        let repo::DamagedFiles { files, total, objects } = Box::pin(inventory.damaged_files(&lost, NAMED_MAX)).await?;
-        Ok((files, total, objects))
+        Ok(Box::pin(inventory.damaged_files(&lost, None, NAMED_MAX)).await?)
     }
 
     async fn target(&self, id: SiteId) -> Result<Target, StateError> {

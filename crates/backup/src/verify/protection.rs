@@ -4,6 +4,7 @@
 //! whether it is backed up and whether it has changed.
 
 use namespace::{Failure, View};
+use repo::DamagedFiles;
 use types::{FileKind, Lin, Name, Policy};
 use wire::v1;
 use wire::v1::path_protection::State;
@@ -101,10 +102,12 @@ fn saved(view: &View, policy: &Policy, path: &[Name]) -> Result<Option<(View, Li
 
 /// Returns whether the newest backup could not read, or has since lost, a file at or below `lin`.
 fn is_damaged(base: &View, policy: &Policy, record: &Verification, lin: Lin) -> Result<bool, Failure> {
-    // The record may be older than the newest backup, which inherits the damage of files that have not changed.
-    let checked = record.verified.as_ref().and_then(|checkpoint| checkpoint.backups.get(&policy.spec.name));
-    let lost = record.damaged_files.iter().filter(|file| file.set == policy.set && Some(&file.last) >= checked);
-    for file in policy.base_unreadable.iter().map(|(file, _)| *file).chain(lost.map(|file| file.lin)) {
+    if record.damaged_inodes.len() >= DamagedFiles::CURRENT_MAX {
+        // The list is incomplete, so no path is known to be intact.
+        return Ok(true);
+    }
+    let lost = record.damaged_inodes.iter().filter(|(set, _)| *set == policy.set).map(|(_, file)| *file);
+    for file in policy.base_unreadable.iter().map(|(file, _)| *file).chain(lost) {
         if is_within(base, file, lin)? {
             return Ok(true);
         }

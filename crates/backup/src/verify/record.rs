@@ -6,7 +6,7 @@ use std::time::Duration;
 use namespace::{StoreError, View};
 use repo::{DamagedFile, ObjectNumber};
 use serde::{Deserialize, Serialize};
-use types::{Condition, Epoch, ErrorKind, Record, RecordUpdate, Timestamp};
+use types::{Condition, Epoch, ErrorKind, Lin, Record, RecordUpdate, SetId, Timestamp};
 use wire::{InvalidMessage, v1};
 
 use crate::{BackupContext, StateError};
@@ -85,6 +85,8 @@ pub struct Verification {
     pub damaged_files: Vec<DamagedFile>,
     /// The number of such files.
     pub damaged_files_total: u64,
+    /// The first of those that are damaged in the newest backup of their set.
+    pub damaged_inodes: Vec<(SetId, Lin)>,
     /// Metadata objects that could not be repaired, with the reason.
     pub damaged_metadata: Vec<String>,
 }
@@ -109,6 +111,7 @@ impl Default for Verification {
             lost: BTreeSet::new(),
             damaged_files: Vec::new(),
             damaged_files_total: 0,
+            damaged_inodes: Vec::new(),
             damaged_metadata: Vec::new(),
         }
     }

@@ -18,8 +18,8 @@ use super::record::{Checkpoint, Pass, ReadData, Verification};
 
 /// Objects read concurrently, each 8 MiB at a time.
 const READS_MAX: usize = 4;
-/// Metadata has its own budget, equal to that for data but at least this many bytes.
-const METADATA_BUDGET_MIN: u64 = 256 << 20;
+/// Metadata has its own budget: as much as was asked for data, plus this many bytes.
+const METADATA_BUDGET: u64 = 256 << 20;
 /// Findings that a report names.
 const FINDINGS_MAX: usize = 1000;
 
@@ -68,26 +68,25 @@ pub(super) struct Scan<'a> {
 impl Scan<'_> {
     pub async fn run(self, read: ReadData) -> Result<Findings, RepoError> {
         let record = &self.target.record;
-        let listing = Box::pin(self.inventory.list_objects(usize::MAX)).await?;
-        let budget = read.of(listing.bytes);
-        let is_complete = budget >= listing.bytes;
-        let metadata_budget = if is_complete && budget > 0 { u64::MAX } else { budget.max(METADATA_BUDGET_MIN) };
-        let repair = self.inventory.repair_metadata(&record.metadata_cursor, metadata_budget);
+        let budget = read.of(2 * self.inventory.runs().iter().map(|run| run.size).sum::<u64>());
+        let repair = self.inventory.repair_metadata(&record.metadata_cursor, budget.saturating_add(METADATA_BUDGET));
         let (metadata, metadata_cursor) = Box::pin(repair).await?;
-        let counts = v1::VerifyReport { objects: listing.objects, bytes: listing.bytes, ..Default::default() };
-        let mut found = Findings { counts, lost: listing.lost, metadata, metadata_cursor, ..Findings::default() };
-
-        let new = || Pass { started: self.target.checkpoint.clone(), next: ObjectNumber(0), last: listing.last };
-        let mut pass = record.pass.clone().filter(|_| !is_complete).unwrap_or_else(new);
-        match Box::pin(self.read_objects(&pass, budget, &mut found)).await? {
-            None => found.completed = Some(pass.started).filter(|_| found.counts.objects_archived == 0),
-            Some(_) if budget == 0 => found.pass.clone_from(&record.pass),
-            Some(next) => {
-                pass.next = next;
-                found.pass = Some(pass);
-            }
-        }
+        let mut found = Findings { metadata, metadata_cursor, pass: record.pass.clone(), ..Findings::default() };
+        Box::pin(self.objects(read, &mut found)).await?;
         Ok(found)
+    }
+
+    async fn objects(&self, read: ReadData, found: &mut Findings) -> Result<(), RepoError> {
+        let listing = Box::pin(self.inventory.list_objects(u64::MAX)).await?;
+        (found.counts.objects, found.counts.bytes, found.lost) = (listing.objects, listing.bytes, listing.lost);
+        let budget = read.of(listing.bytes);
+        let new = || Pass { started: self.target.checkpoint.clone(), next: ObjectNumber(0), last: listing.last };
+        let pass = found.pass.take().filter(|_| budget < listing.bytes).unwrap_or_else(new);
+        match Box::pin(self.read_objects(&pass, budget, found)).await? {
+            None => found.completed = Some(pass.started).filter(|_| found.counts.objects_archived == 0),
+            Some(next) => found.pass = Some(Pass { next, ..pass }),
+        }
+        Ok(())
     }
 
     /// Reads the next objects of a pass, and those known to be corrupt in case they have been put back. Returns the first

@@ -1,0 +1,77 @@
+//! Verifies both copies of the metadata, and replaces a damaged copy with the intact one.
+
+use super::Inventory;
+use crate::error::unless_damaged;
+use crate::mirror::{self, Damage, Sizes};
+use crate::names::{COMMITS_PREFIX, Name, STATE_PREFIX, TABLES_PREFIX};
+use crate::repository::verify::Verifier;
+use crate::requests::try_all;
+use crate::{Head, RepoError};
+
+/// What a request counts against the budget, in bytes.
+const REQUEST_COST: u64 = 64 << 10;
+/// Objects up to this many bytes are read concurrently.
+const CONCURRENT_LENGTH_MAX: u64 = 1 << 20;
+
+/// A commit, run or state.
+struct Item {
+    name: String,
+    size: u64,
+    /// `None` for a commit, which authenticates itself.
+    hash: Option<[u8; 32]>,
+}
+
+impl Inventory {
+    /// Repairs the metadata, and returns the damage found and the next cursor.
+    ///
+    /// Bootstrap, keys, owners and manifests are always read. Commits, runs and states are read if a listing shows that a
+    /// copy is missing or truncated, and otherwise in rotation: about `budget` bytes, starting after `cursor`.
+    ///
+    /// # Errors
+    /// A site request failed.
+    pub async fn repair_metadata(&self, cursor: &str, mut budget: u64) -> Result<(Vec<Damage>, String), RepoError> {
+        let (verifier, mut cursor) = (Verifier::replacing(&self.shared), cursor.to_owned());
+        Box::pin(verifier.headers()).await?;
+        let Some(head) = &self.head else { return Ok((self.shared.damage.take(), cursor)) };
+        for manifest in head.manifests() {
+            unless_damaged(verifier.hashed(manifest.name().to_string(), manifest.hash).await)?;
+        }
+        let mut sizes = Sizes::new();
+        for prefix in [COMMITS_PREFIX, STATE_PREFIX, TABLES_PREFIX] {
+            sizes.extend(mirror::list(&self.shared.site, prefix).await?);
+        }
+        let mut items = items(head, &sizes);
+        items.sort_by_cached_key(|item| (item.name <= cursor, item.name.clone()));
+        items.retain(|item| {
+            if budget == 0 {
+                return sizes.get(&item.name) != Some(&[Some(item.size); 2]);
+            }
+            budget = budget.saturating_sub(2 * (item.size + REQUEST_COST));
+            cursor.clone_from(&item.name);
+            true
+        });
+        let verify = |Item { name, hash, .. }| async move {
+            unless_damaged(match hash {
+                Some(hash) => verifier.hashed(name, hash).await,
+                None => verifier.commit(name).await.map(drop),
+            })
+        };
+        let (small, large): (Vec<_>, Vec<_>) = items.into_iter().partition(|item| item.size <= CONCURRENT_LENGTH_MAX);
+        try_all(small.into_iter().map(verify).collect()).await?;
+        for item in large {
+            verify(item).await?;
+        }
+        Ok((self.shared.damage.take(), cursor))
+    }
+}
+
+fn items(head: &Head, sizes: &Sizes) -> Vec<Item> {
+    // A sweep may be deleting older commits, and the mirror of a newer one may be in flight.
+    let chain = head.manifest.pruned.unwrap_or(0)..=head.commit.number;
+    let commits = sizes.iter().filter(|(name, _)| matches!(name.parse(), Ok(Name::Commit { number, .. }) if chain.contains(&number)));
+    let commits = commits.map(|(name, [size, _])| Item { name: name.clone(), size: size.unwrap_or(0), hash: None });
+    let runs = head.manifest.runs.iter().map(|run| (run.name(), run.size, run.hash));
+    let states = head.manifest.backups.iter().filter_map(|backup| backup.state);
+    let hashed = runs.chain(states.map(|state| (Name::State(state.writer), state.size, state.hash)));
+    commits.chain(hashed.map(|(name, size, hash)| Item { name: name.to_string(), size, hash: Some(hash) })).collect()
+}

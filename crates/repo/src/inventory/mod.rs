@@ -1,0 +1,144 @@
+//! A repository's objects and blocks as of one commit, regardless of the backups that use them.
+//!
+//! Deduplication and healing look blocks up here. Verification compares the [`objects`] with the site, repairs the
+//! [`metadata`], and names the [`files`] that lost data. Only [`Inventory::read_block`] needs the private key.
+
+mod files;
+mod metadata;
+mod objects;
+
+pub use files::{DamagedFile, DamagedFiles};
+pub use objects::ObjectListing;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use bytes::Bytes;
+use site::Site;
+use types::RepositoryId;
+
+use crate::error::unless_damaged;
+use crate::merge::RowMerge;
+use crate::names::Name;
+use crate::repository::Shared;
+use crate::repository::backup::{Access, RunSet};
+use crate::{BlockRow, Head, KeyedDigest, Listed, ObjectKey, RepoError, Repository, Row, RunReference, WriterKeys};
+
+/// The contents of a repository as of one commit.
+pub struct Inventory {
+    shared: Arc<Shared>,
+    /// `None` before the first commit.
+    head: Option<Arc<Head>>,
+    runs: RunSet,
+}
+
+/// The rows of a table, in key order.
+pub struct TableScan<R: Row>(RowMerge<R>);
+
+impl<R: Row> TableScan<R> {
+    /// Returns the next row.
+    ///
+    /// # Errors
+    /// A run has no intact copy, or a site request failed.
+    pub async fn next(&mut self) -> Result<Option<R>, RepoError> {
+        self.0.next().await
+    }
+}
+
+impl Inventory {
+    /// Reads the commit `head` with a node's keys.
+    ///
+    /// # Errors
+    /// The commit or its manifest has no intact copy, or a site request failed.
+    pub async fn open(site: &Site, id: RepositoryId, keys: &WriterKeys, head: Option<&str>) -> Result<Self, RepoError> {
+        let head = match head {
+            Some(name) => Some(Arc::new(Head::read(site, name, id, keys).await?)),
+            None => None,
+        };
+        Ok(Self::new(Repository::with_keys(site, id, keys).shared, head))
+    }
+
+    /// Returns the inventory of a repository's newest commit.
+    #[must_use]
+    pub fn of(repository: &Repository<Listed>) -> Self {
+        Self::new(Arc::clone(&repository.shared), repository.state.head.clone())
+    }
+
+    pub(crate) fn new(shared: Arc<Shared>, head: Option<Arc<Head>>) -> Self {
+        let runs = RunSet::new(head.iter().flat_map(|head| &head.manifest.runs).copied().collect(), None);
+        Self { shared, head, runs }
+    }
+
+    /// Returns the writer keys.
+    #[must_use]
+    pub fn keys(&self) -> &WriterKeys {
+        &self.shared.keys
+    }
+
+    /// Returns the runs of all tables.
+    #[must_use]
+    pub fn runs(&self) -> &[RunReference] {
+        self.runs.references()
+    }
+
+    /// Scans a table.
+    ///
+    /// # Errors
+    /// A run has no intact copy, or a site request failed.
+    pub async fn scan<R: Row>(&self) -> Result<TableScan<R>, RepoError> {
+        Box::pin(self.runs.merge(&self.shared, &[], Access::Scan)).await.map(TableScan)
+    }
+
+    /// Scans one run.
+    ///
+    /// # Errors
+    /// Same as [`Inventory::scan`].
+    pub async fn scan_run<R: Row>(&self, run: &RunReference) -> Result<TableScan<R>, RepoError> {
+        let run = *run;
+        Box::pin(self.runs.merge_filtered(&self.shared, &[], Access::Scan, move |other| *other == run)).await.map(TableScan)
+    }
+
+    /// Returns all copies of some blocks, in one pass over the `blocks` table.
+    ///
+    /// # Errors
+    /// Same as [`Inventory::scan`].
+    pub async fn find_blocks(
+        &self,
+        digests: &BTreeSet<KeyedDigest>,
+    ) -> Result<BTreeMap<KeyedDigest, Vec<BlockRow>>, RepoError> {
+        let mut found = BTreeMap::<_, Vec<_>>::new();
+        let Some(last) = digests.last() else { return Ok(found) };
+        let mut rows = self.scan::<BlockRow>().await?;
+        while let Some(row) = rows.next().await?.filter(|row| row.digest <= *last) {
+            if digests.contains(&row.digest) {
+                found.entry(row.digest).or_default().push(row);
+            }
+        }
+        Ok(found)
+    }
+
+    /// Returns the verified content of the newest intact copy of a block, if there is one.
+    ///
+    /// # Errors
+    /// [`RepoError::NeedsPrivateKey`], or a site request failed.
+    pub async fn read_block(&self, copies: &[BlockRow]) -> Result<Option<Bytes>, RepoError> {
+        for copy in copies.iter().rev() {
+            if let Some(data) = unless_damaged(Box::pin(self.read_copy(copy)).await)?.flatten() {
+                return Ok(Some(data));
+            }
+        }
+        Ok(None)
+    }
+
+    async fn read_copy(&self, BlockRow { digest, location }: &BlockRow) -> Result<Option<Bytes>, RepoError> {
+        let Shared { site, id, keys, private, .. } = &*self.shared;
+        let object = self.runs.object(&self.shared, location.object).await?;
+        let Some(object) = object.filter(|_| location.is_within_limits()) else { return Ok(None) };
+        let name = Name::Object(object.writer).to_string();
+        let private = private.as_ref().ok_or_else(|| RepoError::NeedsPrivateKey { name: name.clone() })?;
+        let range = location.slot_offset..location.slot_offset.saturating_add(location.slot_length.into());
+        let sealed = site.get_range(&name, range).await.map_err(|error| RepoError::missing(error, "a block"))?;
+        let key = ObjectKey::unwrap(&object, *id, private)?;
+        key.member(&key.open(location.slot, &sealed)?, location, digest, keys).map(Some)
+    }
+}

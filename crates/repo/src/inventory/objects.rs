@@ -1,0 +1,98 @@
+//! Compares the `objects` table with the upload objects at the site.
+
+use std::collections::BTreeMap;
+
+use futures::TryStreamExt;
+
+use super::Inventory;
+use crate::mirror::Damage;
+use crate::names::{Name, OBJECTS_PREFIX};
+use crate::requests::{REQUESTS_MAX, list_all, try_all};
+use crate::{ObjectNumber, ObjectReader, ObjectRow, RepoError};
+
+/// The result of [`Inventory::list_objects`].
+#[derive(Debug, Default)]
+pub struct ObjectListing {
+    /// The number of objects compared.
+    pub objects: u64,
+    /// Their total size in bytes.
+    pub bytes: u64,
+    /// The largest of their numbers.
+    pub last: ObjectNumber,
+    /// Those that are missing or have the wrong size.
+    pub lost: BTreeMap<ObjectNumber, Damage>,
+}
+
+impl Inventory {
+    /// Compares the oldest `limit` objects with a listing, at one request per thousand.
+    ///
+    /// # Errors
+    /// A run has no intact copy, or a site request failed.
+    pub async fn list_objects(&self, limit: u64) -> Result<ObjectListing, RepoError> {
+        let site = &self.shared.site;
+        let mut names = list_all(site, OBJECTS_PREFIX.into(), site.page_max());
+        let first = async { Ok(names.try_next().await?) };
+        let (mut rows, mut listed) = futures::try_join!(self.scan::<ObjectRow>(), first)?;
+        let (mut listing, mut unlisted) = (ObjectListing::default(), Vec::new());
+        while listing.objects < limit
+            && let Some(row) = rows.next().await?
+        {
+            (listing.objects, listing.bytes, listing.last) = (listing.objects + 1, listing.bytes + row.size, row.number);
+            let name = Name::Object(row.writer).to_string();
+            while listed.as_ref().is_some_and(|listed| listed.name < name) {
+                listed = names.try_next().await?;
+            }
+            // Numbers are nearly always in name order. An object that is not gets its own request.
+            if listed.as_ref().is_none_or(|listed| (&listed.name, listed.size) != (&name, row.size)) {
+                unlisted.push(row);
+            }
+            if unlisted.len() == REQUESTS_MAX {
+                listing.lost.extend(self.lost_among(std::mem::take(&mut unlisted)).await?);
+            }
+        }
+        listing.lost.extend(self.lost_among(unlisted).await?);
+        Ok(listing)
+    }
+
+    /// Returns whether an object is in the table and exists with its recorded size.
+    ///
+    /// # Errors
+    /// Same as [`Inventory::list_objects`].
+    pub async fn has_object(&self, number: ObjectNumber) -> Result<bool, RepoError> {
+        let Some(row) = self.runs.object(&self.shared, number).await? else { return Ok(false) };
+        Ok(self.lost_among(vec![row]).await?.is_empty())
+    }
+
+    /// Reads an object, and returns its damage if it fails its CRCs or its hash.
+    ///
+    /// # Errors
+    /// A site request failed.
+    pub async fn read_object(&self, row: &ObjectRow) -> Result<Option<Damage>, RepoError> {
+        let read = async {
+            let reader = ObjectReader::open_sized(&self.shared.site, row.writer, self.shared.id, row.size, 0).await?;
+            if reader.check().await? == row.hash { Ok(()) } else { Err(RepoError::damaged(reader.name(), "hash mismatch")) }
+        };
+        damage(row, Box::pin(read).await)
+    }
+
+    async fn lost_among(&self, rows: Vec<ObjectRow>) -> Result<Vec<(ObjectNumber, Damage)>, RepoError> {
+        let confirm = |row: ObjectRow| async move {
+            let name = Name::Object(row.writer).to_string();
+            let result = match self.shared.site.size(&name).await {
+                Ok(size) if size == row.size => Ok(()),
+                Ok(size) => Err(RepoError::damaged(name, if size < row.size { "truncated" } else { "too long" })),
+                Err(error) => Err(RepoError::missing(error, "the objects table")),
+            };
+            damage(&row, result).map(|damage| Some((row.number, damage?)))
+        };
+        Ok(try_all(rows.into_iter().map(confirm).collect()).await?.into_iter().flatten().collect())
+    }
+}
+
+/// Separates the damage of an object from a failure to reach it.
+fn damage(row: &ObjectRow, result: Result<(), RepoError>) -> Result<Option<Damage>, RepoError> {
+    match result {
+        Err(error) if error.is_damage() => Ok(Some(Damage::new(&Name::Object(row.writer).to_string(), &error, false))),
+        result => result.map(|()| None),
+    }
+}
