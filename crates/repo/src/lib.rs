@@ -25,6 +25,7 @@ mod error;
 #[doc(hidden)]
 pub mod fuzzing;
 mod history;
+mod inventory;
 mod json;
 mod keys;
 mod merge;
@@ -45,6 +46,7 @@ pub use check::{
 pub use coalesce::{CoalesceContext, CoalesceOptions, Coalesced, coalesce};
 pub use compaction::compact;
 pub use error::RepoError;
+pub use inventory::{DamagedFile, DamagedFiles, Inventory, ObjectListing, TableScan};
 pub use keys::{
     KeyObject, KitError, NewKeys, PASSPHRASE_LENGTH_MIN, PassphraseCost, PrivateKey, ReaderKeys, RecoveryKit, Secret,
     WrappedKey, WriterKeys,

@@ -8,7 +8,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use futures::TryStreamExt;
+use futures::{StreamExt, TryStreamExt};
 use parking_lot::Mutex;
 use site::{Site, SiteError};
 use types::ErrorKind;
@@ -44,6 +44,13 @@ pub struct Damage {
     pub is_repaired: bool,
 }
 
+impl Damage {
+    pub(crate) fn new(name: &str, error: &RepoError, has_intact_copy: bool) -> Self {
+        let reason = if error.is_missing() { "missing".to_owned() } else { error.reason() };
+        Self { name: name.to_owned(), reason, has_intact_copy, is_repaired: false }
+    }
+}
+
 impl fmt::Display for Damage {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let outcome = match (self.is_repaired, self.has_intact_copy) {
@@ -61,9 +68,7 @@ pub(crate) struct DamageLog(Arc<Mutex<BTreeMap<String, Damage>>>);
 
 impl DamageLog {
     pub(crate) fn record(&self, name: &str, error: &RepoError, has_intact_copy: bool) {
-        let reason = if error.is_missing() { "missing".to_owned() } else { error.reason() };
-        let damage = Damage { name: name.to_owned(), reason, has_intact_copy, is_repaired: false };
-        self.0.lock().insert(name.to_owned(), damage);
+        self.0.lock().insert(name.to_owned(), Damage::new(name, error, has_intact_copy));
     }
 
     pub(crate) fn mark_repaired(&self, name: &str) {
@@ -143,6 +148,15 @@ impl Copies {
         copies.find(|(_, read)| read.as_ref().is_err_and(RepoError::is_missing)).map(|(name, _)| name)
     }
 
+    /// Returns the name of a copy that exists but that `is_intact` rejects.
+    pub(crate) fn corrupt(&self, is_intact: impl Fn(&Bytes) -> bool) -> Option<String> {
+        let is_corrupt = |read: &Result<Bytes, RepoError>| match read {
+            Ok(bytes) => !is_intact(bytes),
+            Err(error) => error.is_damage() && !error.is_missing(),
+        };
+        names(&self.name).into_iter().zip(&self.contents).find(|(_, read)| is_corrupt(read)).map(|(name, _)| name)
+    }
+
     /// Decodes both copies, given name and content, and returns an intact one.
     pub(crate) fn verify<T>(
         self,
@@ -158,8 +172,14 @@ pub(crate) type Sizes = BTreeMap<String, [Option<u64>; 2]>;
 
 /// Lists the objects under a prefix that have at least one copy. Foreign names are left out.
 pub(crate) async fn list(site: &Site, prefix: &str) -> Result<Sizes, SiteError> {
+    list_first(site, prefix, usize::MAX).await
+}
+
+/// Like [`list`], but stops after `limit` names of each copy.
+pub(crate) async fn list_first(site: &Site, prefix: &str, limit: usize) -> Result<Sizes, SiteError> {
+    let page = limit.min(site.page_max());
     let [primary, mirror] =
-        names(prefix).map(|prefix| requests::list_all(site, prefix, site.page_max()).try_collect::<Vec<_>>());
+        names(prefix).map(|prefix| requests::list_all(site, prefix, page).take(limit).try_collect::<Vec<_>>());
     let (primary, mirror) = futures::try_join!(primary, mirror)?;
     Ok(sizes(primary.into_iter().chain(mirror)))
 }

@@ -1,41 +1,42 @@
 //! Verification that a backup job runs before it builds on a repository.
 //!
-//! Bootstrap, keys, owners and the head commit are read in full. Runs, states, older commits and upload objects are
-//! compared with listings, which finds missing and truncated objects at one request per thousand. A bounded random
-//! sample of the runs is hashed as well. Finding flipped bits in everything else is left to [`Repository::check`].
+//! Its cost does not depend on the repository's size or age. Bootstrap, keys, owners, the head commit and its manifests
+//! are read in full. Of the runs, commits and upload objects only a bounded number is checked, which in a small
+//! repository is all of them, and in a large one still reveals a mass deletion. The rest is left to verification.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
+use std::sync::Arc;
 
-use futures::TryStreamExt;
 use site::Site;
 use types::{Epoch, RepositoryId, SetId};
 
-use super::backup::{Access, RunSet};
 use super::verify::Verifier;
 use super::{Repository, Shared};
 use crate::error::unless_damaged;
 use crate::mirror::{self, Damage};
-use crate::names::{COMMITS_PREFIX, Name, OBJECTS_PREFIX, STATE_PREFIX, TABLES_PREFIX};
+use crate::names::{COMMITS_PREFIX, Name};
 use crate::requests::try_all;
-use crate::rows::ObjectRow;
-use crate::{Head, RepoError, RunReference, Table, WriterKeys, requests};
+use crate::{Head, Inventory, Manifest, ObjectNumber, RepoError, RunReference, Table, WriterKeys};
 
 /// Maximum number of runs in the sample.
 const SAMPLE_RUNS: usize = 32;
-/// Maximum total size of the sample in bytes. The first run is always included.
-const SAMPLE_LENGTH: u64 = 8 << 20;
+/// Runs of up to this many bytes are hashed. Of larger ones, only the size is checked.
+const HASHED_LENGTH_MAX: u64 = 64 << 10;
+/// The number of newest commits whose copies are compared.
+const COMMITS: usize = 16;
+/// The number of oldest upload objects that are compared with a listing: one page.
+const OBJECTS: u64 = 1000;
 
 /// The findings of the verification before a backup.
-#[derive(Debug, Default)]
 pub struct Preflight {
     /// Damaged metadata. Missing copies have been rewritten where the other copy is intact.
     pub damage: Vec<Damage>,
     /// Runs that a restore of the new backup would need and that have no intact copy.
     pub lost_runs: Vec<String>,
-    /// Earlier backups of the set with missing or truncated upload objects.
-    pub incomplete: Vec<Epoch>,
-    /// The number of backups in the repository, of all sets.
-    pub backups: usize,
+    /// Missing or truncated upload objects, of any set.
+    pub lost_objects: BTreeSet<ObjectNumber>,
+    /// The contents of the repository as of the head.
+    pub inventory: Inventory,
 }
 
 impl Preflight {
@@ -51,112 +52,81 @@ impl Preflight {
         set: SetId,
     ) -> Result<Self, RepoError> {
         let repository = Repository::new(site, id, keys.clone(), None);
-        let verifier = Verifier::repairing(&repository.shared);
+        let shared = &repository.shared;
         let history = async {
             match head {
-                Some(head) => Self::history(&repository.shared, verifier, head, set).await,
-                None => Ok(Self::default()),
+                Some(head) => Self::history(shared, head, set).await,
+                None => Ok(Self::new(Inventory::new(Arc::clone(shared), None))),
             }
         };
-        let ((), found) = futures::try_join!(Box::pin(verifier.headers()), Box::pin(history))?;
+        let ((), found) = futures::try_join!(Box::pin(Verifier::repairing(shared).headers()), Box::pin(history))?;
         Ok(Self { damage: repository.take_damage(), ..found })
     }
 
-    async fn history(shared: &Shared, verifier: Verifier<'_>, head: &str, set: SetId) -> Result<Self, RepoError> {
-        let site = &shared.site;
-        let list = |prefix| async move { Ok(mirror::list(site, prefix).await?) };
-        let ((commit, reference), commits, tables, states, stored) = futures::try_join!(
-            verifier.commit(head.to_owned()),
-            list(COMMITS_PREFIX),
-            list(TABLES_PREFIX),
-            list(STATE_PREFIX),
-            stored_sizes(site)
+    const fn new(inventory: Inventory) -> Self {
+        Self { damage: Vec::new(), lost_runs: Vec::new(), lost_objects: BTreeSet::new(), inventory }
+    }
+
+    async fn history(shared: &Arc<Shared>, head: &str, set: SetId) -> Result<Self, RepoError> {
+        let verifier = Verifier::repairing(shared);
+        let (commit, reference) = verifier.commit(head.to_owned()).await?;
+        let head = Arc::new(Head::of_commit(&shared.site, commit, reference, &shared.keys, &shared.damage).await?);
+        let inventory = Inventory::new(Arc::clone(shared), Some(Arc::clone(&head)));
+        let manifests = head.manifests().into_iter().map(|it| verifier.hashed(it.name().to_string(), it.hash)).collect();
+        let runs = sample(&head.manifest, set).into_iter().map(|run| lost_run(shared, run)).collect();
+        let objects = async { unless_damaged(inventory.list_objects(OBJECTS).await) };
+        let (_, (), runs, objects) = futures::try_join!(
+            try_all(manifests),
+            Box::pin(recent_commits(shared, &head)),
+            try_all(runs),
+            Box::pin(objects)
         )?;
-        let head = Head::of_commit(site, commit, reference, &shared.keys, &shared.damage).await?;
-        for manifest in head.manifests() {
-            verifier.hashed(manifest.name().to_string(), manifest.hash).await?;
-        }
-        let (manifest, oldest) = (&head.manifest, head.manifest.pruned.unwrap_or(0));
-        let catalog: BTreeMap<_, _> = manifest.backups.iter().map(|backup| (backup.epoch, backup)).collect();
-        for (name, [primary, mirror]) in commits.into_iter().chain(states) {
-            match name.parse() {
-                // A sweep may be deleting it.
-                Ok(Name::Commit { number, .. }) if number < oldest => {}
-                Ok(Name::Commit { number, .. }) if number > head.commit.number => {
-                    verifier.unconfirmed_commit(&name).await;
-                }
-                _ if primary == mirror => {}
-                Ok(Name::Commit { .. }) => drop(unless_damaged(verifier.commit(name).await)?),
-                Ok(Name::State(writer)) if catalog.contains_key(&writer.epoch) => {
-                    unless_damaged(verifier.state(writer).await)?;
-                }
-                _ => {}
-            }
-        }
-
-        let is_in_set = |run: &RunReference| match run.table {
-            Table::Blocks | Table::Objects if run.level == 0 => {
-                catalog.get(&run.writer.epoch).is_some_and(|backup| backup.set == set)
-            }
-            _ => run.is_needed_by(set, Epoch(u64::MAX)) && catalog.values().any(|backup| backup.set == set),
-        };
-        let is_listed = |run: &RunReference| tables.get(&run.name().to_string()) == Some(&[Some(run.size); 2]);
-        let (listed, suspect): (Vec<_>, Vec<_>) = manifest.runs.iter().copied().filter(is_in_set).partition(is_listed);
-        let verify = |run: RunReference| async move {
-            let intact = unless_damaged(verifier.hashed(run.name().to_string(), run.hash).await)?;
-            // Restores find blocks through the extents.
-            Ok::<_, RepoError>((intact.is_none() && run.table != Table::Blocks).then(|| run.name().to_string()))
-        };
-        let mut lost = try_all(sample(listed).into_iter().map(verify).collect()).await?;
-        // One at a time, because nothing bounds their total size.
-        for run in suspect {
-            lost.push(verify(run).await?);
-        }
-
-        let incomplete = unless_damaged(incomplete_epochs(shared, &manifest.runs, &stored).await)?.unwrap_or_default();
-        let is_in_set = |epoch: &Epoch| catalog.get(epoch).is_some_and(|backup| backup.set == set);
-        Ok(Self {
-            damage: Vec::new(),
-            lost_runs: lost.into_iter().flatten().collect(),
-            incomplete: incomplete.into_iter().filter(is_in_set).collect(),
-            backups: catalog.len(),
-        })
+        let lost_objects = objects.into_iter().flat_map(|listing| listing.lost.into_keys()).collect();
+        Ok(Self { lost_runs: runs.into_iter().flatten().collect(), lost_objects, ..Self::new(inventory) })
     }
 }
 
-/// Returns the size of each upload object at the site.
-async fn stored_sizes(site: &Site) -> Result<BTreeMap<String, u64>, RepoError> {
-    let objects = requests::list_all(site, OBJECTS_PREFIX.into(), site.page_max());
-    Ok(objects.map_ok(|object| (object.name, object.size)).try_collect().await?)
-}
-
-/// Returns the epochs with an object that does not exist with the recorded size.
-async fn incomplete_epochs(
-    shared: &Shared,
-    runs: &[RunReference],
-    stored: &BTreeMap<String, u64>,
-) -> Result<BTreeSet<Epoch>, RepoError> {
-    let mut epochs = BTreeSet::new();
-    let mut rows = RunSet::new(runs.to_vec(), None).merge::<ObjectRow>(shared, &[], Access::Scan).await?;
-    while let Some(row) = rows.next().await? {
-        if stored.get(&Name::Object(row.writer).to_string()) != Some(&row.size) {
-            epochs.insert(row.number.epoch());
+/// Reports stray names that could hide the newest backup, and rewrites missing copies of the newest commits, except those
+/// before the last prune, which a sweep may be deleting.
+async fn recent_commits(shared: &Shared, head: &Head) -> Result<(), RepoError> {
+    let verifier = Verifier::repairing(shared);
+    for (name, [primary, mirror]) in mirror::list_first(&shared.site, COMMITS_PREFIX, COMMITS).await? {
+        let Ok(Name::Commit { number, .. }) = name.parse() else { continue };
+        if number > head.commit.number {
+            verifier.unconfirmed_commit(&name).await;
+        } else if primary != mirror && Some(number) >= head.manifest.pruned {
+            unless_damaged(verifier.commit(name).await)?;
         }
     }
-    Ok(epochs)
+    Ok(())
 }
 
-/// Picks a pseudorandom sample. It changes only when the set gains a run, so a retry finds the same damage as the job
-/// that failed.
-fn sample(mut runs: Vec<RunReference>) -> Vec<RunReference> {
+/// Returns the name of a run if a restore would need it and it has no intact copy.
+async fn lost_run(shared: &Shared, run: RunReference) -> Result<Option<String>, RepoError> {
+    let name = run.name().to_string();
+    if run.size > HASHED_LENGTH_MAX {
+        let [primary, mirror] = mirror::names(&name);
+        let (primary, mirror) = futures::join!(shared.site.size(&primary), shared.site.size(&mirror));
+        if [primary.ok(), mirror.ok()] == [Some(run.size); 2] {
+            return Ok(None);
+        }
+    }
+    let intact = unless_damaged(Verifier::repairing(shared).hashed(name.clone(), run.hash).await)?;
+    // Restores find blocks through the extents.
+    Ok((intact.is_none() && run.table != Table::Blocks).then_some(name))
+}
+
+/// Picks a pseudorandom sample of a set's runs. It changes only when the set gains a run, so a retry finds the same
+/// damage as the job that failed.
+fn sample(manifest: &Manifest, set: SetId) -> Vec<RunReference> {
+    let epochs: BTreeSet<_> = manifest.backups.iter().filter(|backup| backup.set == set).map(|backup| backup.epoch).collect();
+    let is_in_set = |run: &RunReference| match run.table {
+        Table::Blocks | Table::Objects if run.level == 0 => epochs.contains(&run.writer.epoch),
+        _ => run.is_needed_by(set, Epoch(u64::MAX)) && !epochs.is_empty(),
+    };
+    let mut runs: Vec<_> = manifest.runs.iter().copied().filter(is_in_set).collect();
     let key = runs.iter().max_by_key(|run| run.writer).map(|newest| newest.hash).unwrap_or_default();
     runs.sort_by_cached_key(|run| *blake3::keyed_hash(&key, &run.hash).as_bytes());
-    let mut length = 0;
-    runs.retain(|run| {
-        let fits = length == 0 || length + run.size <= SAMPLE_LENGTH;
-        length += if fits { run.size } else { 0 };
-        fits
-    });
     runs.truncate(SAMPLE_RUNS);
     runs
 }

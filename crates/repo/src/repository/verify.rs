@@ -17,7 +17,15 @@ use crate::{Bootstrap, Commit, KeyObject, OwnerObject, ParentReference, RepoErro
 #[derive(Clone, Copy)]
 pub(crate) struct Verifier<'a> {
     shared: &'a Shared,
-    repairs: bool,
+    repairs: Repairs,
+}
+
+/// The copies that a verifier rewrites from the intact one.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Repairs {
+    Nothing,
+    Missing,
+    MissingAndCorrupt,
 }
 
 /// Fetches every object under a prefix, newest first.
@@ -28,12 +36,17 @@ pub(crate) async fn fetch_series(site: &Site, prefix: &str) -> Result<Vec<Copies
 
 impl<'a> Verifier<'a> {
     pub(crate) const fn read_only(shared: &'a Shared) -> Self {
-        Self { shared, repairs: false }
+        Self { shared, repairs: Repairs::Nothing }
     }
 
-    /// Also uploads a missing copy from the intact one. A damaged copy stays, since writers never overwrite or delete.
+    /// Also uploads a missing copy from the intact one. A damaged copy stays, since backups never overwrite or delete.
     pub(crate) const fn repairing(shared: &'a Shared) -> Self {
-        Self { shared, repairs: true }
+        Self { shared, repairs: Repairs::Missing }
+    }
+
+    /// Also replaces a corrupt copy, if the site's credentials may delete it.
+    pub(crate) const fn replacing(shared: &'a Shared) -> Self {
+        Self { shared, repairs: Repairs::MissingAndCorrupt }
     }
 
     /// Verifies bootstrap, key objects and owner objects. Fails only if the site does.
@@ -123,13 +136,16 @@ impl<'a> Verifier<'a> {
         decode: impl Fn(&str, &Bytes) -> Result<T, RepoError>,
     ) -> Result<T, RepoError> {
         let Shared { site, damage, .. } = self.shared;
-        let missing = copies.missing().filter(|_| self.repairs);
+        let missing = copies.missing().filter(|_| self.repairs != Repairs::Nothing);
+        let replaces = self.repairs == Repairs::MissingAndCorrupt;
+        let corrupt = if replaces { copies.corrupt(|bytes| decode(&copies.name, bytes).is_ok()) } else { None };
         let (value, bytes) = copies.verify(damage, |name, bytes| Ok((decode(name, bytes)?, bytes.clone())))?;
         // If the upload fails, the copy stays recorded as missing and the next backup tries again.
-        if let Some(name) = missing
-            && site.put_same(&name, bytes).await.is_ok()
+        if let Some(name) = corrupt.as_ref().or(missing.as_ref())
+            && (corrupt.is_none() || site.delete(name).await.is_ok())
+            && site.put_same(name, bytes).await.is_ok()
         {
-            damage.mark_repaired(&name);
+            damage.mark_repaired(name);
         }
         Ok(value)
     }
