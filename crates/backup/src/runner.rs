@@ -18,7 +18,9 @@ use crate::coordinator::{
     Coordinator, CoordinatorError, Dispatchers, Successor, fail_over_commit, fail_over_site, find_successor, transfer,
 };
 use crate::dedup::IndexCache;
+use crate::maintenance::{Maintainer, runnable_jobs};
 use crate::rpc::{Work, WorkerId};
+use crate::verify::Verifier;
 use crate::worker::{Assignment, CoordinatorClient, Worker, WorkerError};
 use crate::{BackupContext, Options};
 
@@ -29,6 +31,7 @@ pub struct Runner {
     dispatchers: Dispatchers,
     sequence: Arc<AtomicU64>,
     index: IndexCache,
+    maintainer: Maintainer,
     starts: u64,
     coordinators: BTreeMap<JobId, Running>,
     workers: BTreeMap<JobId, Running>,
@@ -58,12 +61,14 @@ impl Runner {
     #[must_use]
     pub fn new(context: BackupContext, options: Options) -> Self {
         let dispatchers = Dispatchers::new(context.node, context.clock.clone());
+        let sequence = Arc::<AtomicU64>::default();
         Self {
             index: IndexCache::new(context.files.clone(), context.dir.join("index")),
+            maintainer: Maintainer::new(context.clone(), options, Arc::clone(&sequence)),
             context,
             options,
             dispatchers,
-            sequence: Arc::default(),
+            sequence,
             starts: 0,
             coordinators: BTreeMap::new(),
             workers: BTreeMap::new(),
@@ -79,20 +84,27 @@ impl Runner {
 
     /// Returns the node's verifier of repositories.
     #[must_use]
-    pub fn verifier(&self) -> crate::verify::Verifier {
-        crate::verify::Verifier::new(self.context.clone(), self.options, self.maintainer())
+    pub fn verifier(&self) -> Verifier {
+        Verifier::new(self.context.clone(), self.options, self.maintainer())
+    }
+
+    /// Returns the node's handle for pruning and other maintenance of repositories.
+    #[must_use]
+    pub fn maintainer(&self) -> Maintainer {
+        self.maintainer.clone()
     }
 
     /// Runs until `tasks` is shut down. Coordinators and workers are spawned in `tasks`. Open jobs resume after a
     /// restart or on another node.
     pub async fn run(mut self, tasks: Tasks) {
+        tasks.spawn("maintenance", OnError::Log, self.maintainer().supervise(tasks.clone()));
         let shutdown = tasks.shutdown();
         let mut seen = 0;
         while !shutdown.is_cancelled() {
             let state = Arc::clone(&self.context.state);
             let read = runtime::blocking(move || {
                 let view = state.view()?;
-                Ok::<_, StateError>((view.applied_index(), view.open_jobs()?))
+                Ok::<_, StateError>((view.applied_index(), runnable_jobs(&view)?))
             });
             match read.await {
                 Ok((index, jobs)) => {

@@ -58,6 +58,8 @@ clients! {
     backups: v1::backups_client::BackupsClient,
     /// Returns a client of the service Verification.
     verification: v1::verification_client::VerificationClient,
+    /// Returns a client of the service Repositories.
+    repositories: v1::repositories_client::RepositoriesClient,
     /// Returns a client of the service Raft.
     raft: peer::raft_client::RaftClient,
     /// Returns a client of the service Work.

@@ -95,6 +95,8 @@ const RULES: &[Rule] = &[
     rule("/holdfast.v1.Verification/DescribePath", Access::Admin),
     rule("/holdfast.v1.Verification/FindLostBlocks", Access::Admin),
     rule("/holdfast.v1.Verification/RestoreBlock", Access::Admin),
+    rule("/holdfast.v1.Repositories/Prune", Access::Admin),
+    rule("/holdfast.v1.Repositories/EditBackup", Access::Admin),
     rule("/holdfast.v1.Audit/List", Access::Admin),
     rule("/holdfast.peer.v1.Enrolment/Join", Access::Anyone),
     rule("/holdfast.peer.v1.Liveness/Announce", Access::Node),

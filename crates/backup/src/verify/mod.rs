@@ -174,11 +174,7 @@ impl Verifier {
     }
 
     /// Uploads the blocks of lost objects again. Returns what remains damaged.
-    async fn heal(
-        &self,
-        site: &types::Site,
-        found: &Findings,
-    ) -> Result<DamagedFiles, VerifyError> {
+    async fn heal(&self, site: &types::Site, found: &Findings) -> Result<DamagedFiles, VerifyError> {
         let lost: BTreeSet<_> = found.lost.keys().copied().collect();
         if lost.is_empty() {
             return Ok(DamagedFiles::default());

@@ -74,7 +74,10 @@ fn protection(view: &View, policy: &Policy, path: &[Name]) -> Result<Option<v1::
     let snapshot = base.map(|(_, snapshot)| view.snapshot(snapshot)).transpose()?;
     let checked = |checkpoint: Option<Checkpoint>| {
         let checkpoint = checkpoint.filter(|_| base.is_some())?;
-        Some(v1::PathBackup { backup: checkpoint.backups.get(&policy.spec.name)?.0, time: Some(checkpoint.time.into()) })
+        Some(v1::PathBackup {
+            backup: checkpoint.backups.get(&policy.spec.name)?.0,
+            time: Some(checkpoint.time.into()),
+        })
     };
     let (joined, mut roots) = (join(path), policy.spec.definition.paths.iter());
     Ok(Some(v1::PathProtection {

@@ -41,7 +41,10 @@ impl Findings {
     /// Returns whether all remaining damage was already on record.
     pub fn is_known(&self, record: &Verification) -> bool {
         self.lost.keys().all(|object| record.lost.contains(object))
-            && self.metadata.iter().all(|damage| damage.is_repaired || record.damaged_metadata.contains(&damage.to_string()))
+            && self
+                .metadata
+                .iter()
+                .all(|damage| damage.is_repaired || record.damaged_metadata.contains(&damage.to_string()))
     }
 
     /// Returns the report, given the objects that could not be healed.
@@ -121,7 +124,7 @@ impl Scan<'_> {
         let mut reads: FuturesUnordered<_> = reads.collect();
         while let Some((result, row)) = reads.next().await {
             match result {
-                Err(error) if error.archived_object().is_some() => found.counts.objects_archived += 1,
+                Err(error) if error.to_string() == "ARCHIVED" => found.counts.objects_archived += 1,
                 result => {
                     found.lost.extend(result?.map(|damage| (row.number, damage)));
                     found.counts.objects_read += 1;

@@ -6,8 +6,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
 use repo::{
-    BlockIdentity, BlockRow, EntryRow, ExtentRecord, ExtentRow, InodeRow, Location, ObjectNumber, ObjectOptions, ObjectWriter,
-    RepoError, SealedObject, StoredBlock, Writer, WriterKeys,
+    BlockIdentity, BlockRow, EntryRow, ExtentRecord, ExtentRow, InodeRow, Location, ObjectNumber, ObjectOptions,
+    ObjectWriter, RepoError, SealedObject, StoredBlock, Writer, WriterKeys,
 };
 use runtime::Seed;
 use types::{Epoch, Extent, Lin, RepositoryId, SetId};
@@ -193,13 +193,7 @@ impl Packer {
     }
 
     /// Packs a block, unless an earlier object of this worker holds it.
-    fn block(
-        &mut self,
-        size: u64,
-        extent: &Extent,
-        stored: &Bytes,
-        writer: Writer,
-    ) -> Result<ExtentRecord, RepoError> {
+    fn block(&mut self, size: u64, extent: &Extent, stored: &Bytes, writer: Writer) -> Result<ExtentRecord, RepoError> {
         let packed = StoredBlock::new(extent.digest, extent.block_length, stored);
         let location = match self.block_cache.get(&packed.identity()).copied() {
             Some((source, location)) => {

@@ -17,6 +17,7 @@ mod policy;
 mod quota;
 mod repo;
 mod restore;
+mod retention;
 mod settings;
 mod site;
 mod snapshot;
@@ -149,7 +150,9 @@ impl Command {
     pub async fn run(self, invocation: &mut Invocation) -> Result<(), CliError> {
         match self {
             Self::Status { path: None } => Box::pin(status::run(invocation)).await,
-            Self::Status { path: Some(path) } => Box::pin(status::path::run(path.into_encoded_bytes(), invocation)).await,
+            Self::Status { path: Some(path) } => {
+                Box::pin(status::path::run(path.into_encoded_bytes(), invocation)).await
+            }
             Self::Apply(arguments) => Box::pin(apply::run(arguments, invocation)).await,
             Self::Cluster(command) => Box::pin(cluster::run(command, invocation)).await,
             Self::Mount(arguments) => Box::pin(mount::run(arguments, invocation)).await,

@@ -22,7 +22,8 @@ impl<'a> Check<'a> {
         let states = repository.backups().iter().filter_map(|backup| backup.state);
         let objects = (manifests.map(|manifest| (manifest.name(), manifest.hash)))
             .chain(states.map(|state| (Name::State(state.writer), state.hash)));
-        let verify = |(name, hash): (Name, _)| async move { unless_damaged(verifier.hashed(name.to_string(), hash).await) };
+        let verify =
+            |(name, hash): (Name, _)| async move { unless_damaged(verifier.hashed(name.to_string(), hash).await) };
         let verifications: Vec<_> = objects.map(verify).collect();
         try_all(verifications).await?;
         self.report_damage();

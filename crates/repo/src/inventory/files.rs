@@ -99,7 +99,12 @@ impl Inventory {
     }
 
     /// Extends the paths by at least one level, in one pass over the entries. Returns whether any advanced.
-    async fn climb(&self, timeline: &Timeline<'_>, set: Option<SetId>, walks: &mut [PathWalk]) -> Result<bool, RepoError> {
+    async fn climb(
+        &self,
+        timeline: &Timeline<'_>,
+        set: Option<SetId>,
+        walks: &mut [PathWalk],
+    ) -> Result<bool, RepoError> {
         let (mut entries, mut advanced) = (self.versions::<EntryRow>(timeline, set).await?, false);
         while let Some(Visible { row, span }) = entries.next_if(|_| true).await? {
             let child = row.entry.map(|entry| (row.set, entry.lin));
@@ -118,16 +123,18 @@ impl Inventory {
         timeline: &'a Timeline<'a>,
         set: Option<SetId>,
     ) -> Result<Versions<'a, R>, RepoError> {
-        let backups = self.head.as_ref().map_or(&[][..], |head| &head.manifest.backups);
+        let backups = self.backups();
         let is_needed = |run: &RunReference| backups.iter().any(|backup| run.is_needed_by(backup.set, backup.epoch));
         let key = Vec::from_iter(set.map(|set| set.0));
-        Versions::new(Box::pin(self.runs.merge_filtered(&self.shared, &key, Access::Scan, is_needed)).await?, timeline).await
+        Versions::new(Box::pin(self.runs.merge_filtered(&self.shared, &key, Access::Scan, is_needed)).await?, timeline)
+            .await
     }
 }
 
 impl PathWalk {
     fn finish(self, timeline: &Timeline<'_>) -> Option<DamagedFile> {
-        let (first, last) = (timeline.backup(self.set, self.span.start)?, timeline.backup(self.set, self.span.end - 1)?);
+        let (first, last) =
+            (timeline.backup(self.set, self.span.start)?, timeline.backup(self.set, self.span.end - 1)?);
         let top = if self.at == Lin::ROOT { String::new() } else { format!("<inode {}>", self.at) };
         let path = [top.as_bytes(), &self.path].concat();
         Some(DamagedFile { path, policy: last.policy.clone(), first: first.epoch, last: last.epoch })

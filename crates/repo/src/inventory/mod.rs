@@ -22,7 +22,9 @@ use crate::merge::RowMerge;
 use crate::names::Name;
 use crate::repository::Shared;
 use crate::repository::backup::{Access, RunSet};
-use crate::{BlockRow, Head, KeyedDigest, Listed, ObjectKey, RepoError, Repository, Row, RunReference, WriterKeys};
+use crate::{
+    BackupInfo, BlockRow, Head, KeyedDigest, Listed, ObjectKey, RepoError, Repository, Row, RunReference, WriterKeys,
+};
 
 /// The contents of a repository as of one commit.
 pub struct Inventory {
@@ -75,6 +77,12 @@ impl Inventory {
         &self.shared.keys
     }
 
+    /// Returns the retained backups, oldest first.
+    #[must_use]
+    pub fn backups(&self) -> &[BackupInfo] {
+        self.head.as_ref().map_or(&[], |head| &head.manifest.backups)
+    }
+
     /// Returns the runs of all tables.
     #[must_use]
     pub fn runs(&self) -> &[RunReference] {
@@ -95,7 +103,9 @@ impl Inventory {
     /// Same as [`Inventory::scan`].
     pub async fn scan_run<R: Row>(&self, run: &RunReference) -> Result<TableScan<R>, RepoError> {
         let run = *run;
-        Box::pin(self.runs.merge_filtered(&self.shared, &[], Access::Scan, move |other| *other == run)).await.map(TableScan)
+        Box::pin(self.runs.merge_filtered(&self.shared, &[], Access::Scan, move |other| *other == run))
+            .await
+            .map(TableScan)
     }
 
     /// Returns all copies of some blocks, in one pass over the `blocks` table.

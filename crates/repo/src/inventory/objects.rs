@@ -37,7 +37,8 @@ impl Inventory {
         while listing.objects < limit
             && let Some(row) = rows.next().await?
         {
-            (listing.objects, listing.bytes, listing.last) = (listing.objects + 1, listing.bytes + row.size, row.number);
+            (listing.objects, listing.bytes, listing.last) =
+                (listing.objects + 1, listing.bytes + row.size, row.number);
             let name = Name::Object(row.writer).to_string();
             while listed.as_ref().is_some_and(|listed| listed.name < name) {
                 listed = names.try_next().await?;
@@ -70,7 +71,11 @@ impl Inventory {
     pub async fn read_object(&self, row: &ObjectRow) -> Result<Option<Damage>, RepoError> {
         let read = async {
             let reader = ObjectReader::open_sized(&self.shared.site, row.writer, self.shared.id, row.size, 0).await?;
-            if reader.check().await? == row.hash { Ok(()) } else { Err(RepoError::damaged(reader.name(), "hash mismatch")) }
+            if reader.check().await? == row.hash {
+                Ok(())
+            } else {
+                Err(RepoError::damaged(reader.name(), "hash mismatch"))
+            }
         };
         damage(row, Box::pin(read).await)
     }

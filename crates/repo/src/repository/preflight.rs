@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use site::Site;
-use types::{Epoch, RepositoryId, SetId};
+use types::{RepositoryId, SetId};
 
 use super::verify::Verifier;
 use super::{Repository, Shared};
@@ -72,7 +72,8 @@ impl Preflight {
         let (commit, reference) = verifier.commit(head.to_owned()).await?;
         let head = Arc::new(Head::of_commit(&shared.site, commit, reference, &shared.keys, &shared.damage).await?);
         let inventory = Inventory::new(Arc::clone(shared), Some(Arc::clone(&head)));
-        let manifests = head.manifests().into_iter().map(|it| verifier.hashed(it.name().to_string(), it.hash)).collect();
+        let manifests =
+            head.manifests().into_iter().map(|it| verifier.hashed(it.name().to_string(), it.hash)).collect();
         let runs = sample(&head.manifest, set).into_iter().map(|run| lost_run(shared, run)).collect();
         let objects = async { unless_damaged(inventory.list_objects(OBJECTS).await) };
         let (_, (), runs, objects) = futures::try_join!(
@@ -119,10 +120,12 @@ async fn lost_run(shared: &Shared, run: RunReference) -> Result<Option<String>, 
 /// Picks a pseudorandom sample of a set's runs. It changes only when the set gains a run, so a retry finds the same
 /// damage as the job that failed.
 fn sample(manifest: &Manifest, set: SetId) -> Vec<RunReference> {
-    let epochs: BTreeSet<_> = manifest.backups.iter().filter(|backup| backup.set == set).map(|backup| backup.epoch).collect();
+    let epochs: BTreeSet<_> =
+        manifest.backups.iter().filter(|backup| backup.set == set).map(|backup| backup.epoch).collect();
     let is_in_set = |run: &RunReference| match run.table {
         Table::Blocks | Table::Objects if run.level == 0 => epochs.contains(&run.writer.epoch),
-        _ => run.is_needed_by(set, Epoch(u64::MAX)) && !epochs.is_empty(),
+        Table::Blocks | Table::Objects => epochs.first().is_some_and(|first| run.epochs.1 >= *first),
+        _ => !epochs.is_empty() && run.may_contain(&[set.0]),
     };
     let mut runs: Vec<_> = manifest.runs.iter().copied().filter(is_in_set).collect();
     let key = runs.iter().max_by_key(|run| run.writer).map(|newest| newest.hash).unwrap_or_default();

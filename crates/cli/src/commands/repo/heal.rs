@@ -58,7 +58,8 @@ impl Arguments {
             }
             None => None,
         };
-        let request = v1::FindLostBlocksRequest { path: self.path.into_encoded_bytes().into(), snapshot, quick: self.quick };
+        let request =
+            v1::FindLostBlocksRequest { path: self.path.into_encoded_bytes().into(), snapshot, quick: self.quick };
         let (mut found, mut batch, mut totals) = (client.lost_blocks(&request).await?, Vec::new(), Totals::default());
         while let Some(block) = found.next().await? {
             batch.push(block);
@@ -68,7 +69,8 @@ impl Arguments {
         }
         Box::pin(heal(&inventory, &client, batch, &mut totals, output)).await?;
         let Totals { healed, bytes, lost } = totals;
-        let line = format!("healed {} ({}); {lost} still lost", text::count(healed, "block", "blocks"), text::bytes(bytes));
+        let line =
+            format!("healed {} ({}); {lost} still lost", text::count(healed, "block", "blocks"), text::bytes(bytes));
         output.result(line, &json!({ "blocks_healed": healed, "bytes_healed": bytes, "blocks_lost": lost }))?;
         if lost == 0 { Ok(()) } else { Err(CliError::DamageFound { findings: lost }) }
     }
@@ -103,7 +105,10 @@ async fn heal(
     }
     for (path, healed) in files {
         let outcome = if healed { "healed" } else { "not healed: the repository has no intact copy of some blocks" };
-        output.result(format!("{}: {outcome}", printable(&path)), &json!({ "path": text::name(&path), "healed": healed }))?;
+        output.result(
+            format!("{}: {outcome}", printable(&path)),
+            &json!({ "path": text::name(&path), "healed": healed }),
+        )?;
     }
     Ok(())
 }

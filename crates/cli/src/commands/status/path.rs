@@ -13,13 +13,16 @@ use crate::ui::text;
 pub async fn run(path: Vec<u8>, invocation: &mut Invocation) -> Result<(), CliError> {
     let path = FilePath::new(path).map_err(|error| CliError::Usage { message: error.to_string() })?.absolute();
     let (path, name) = (path.as_bytes(), printable(path.as_bytes()));
-    let v1::DescribePathResponse { exists, policies } = invocation.connect().await?.path_protection(path.to_vec().into()).await?;
+    let v1::DescribePathResponse { exists, policies } =
+        invocation.connect().await?.path_protection(path.to_vec().into()).await?;
     if !exists && policies.is_empty() {
         return Err(CliError::NotFound { what: "path", name });
     }
     let has = |state| policies.iter().any(|policy| policy.state() == state);
     // The best protection that any policy gives.
-    let best = [State::Current, State::Changed, State::Damaged, State::Pending, State::Removed].into_iter().find(|state| has(*state));
+    let best = [State::Current, State::Changed, State::Damaged, State::Pending, State::Removed]
+        .into_iter()
+        .find(|state| has(*state));
     let (state, summary) = match best {
         Some(State::Removed) if !exists => ("deleted", "deleted since the last backup"),
         None | Some(State::Removed) => ("unprotected", "covered by no policy"),
@@ -52,7 +55,8 @@ const fn describe(state: State) -> (&'static str, &'static str) {
 fn details(policy: &v1::PathProtection) -> Vec<String> {
     let partly = if policy.partly { " (only the policy's paths below it)" } else { "" };
     let state = describe(policy.state()).1;
-    let mut lines = vec![format!("  policy {} to site {} ({}): {state}{partly}", policy.policy, policy.site, policy.url)];
+    let mut lines =
+        vec![format!("  policy {} to site {} ({}): {state}{partly}", policy.policy, policy.site, policy.url)];
     if policy.backup.is_some() {
         for (label, event) in events(policy) {
             let when = event.map(|event| format!("{} (backup {})", utc(event.time.unwrap_or_default()), event.backup));

@@ -91,7 +91,8 @@ async fn watch(
 ) {
     let mut sent: Option<Job> = None;
     loop {
-        let (index, job) = match state.read_local(move |view| view.job(id).map(|job| (view.applied_index(), job))).await {
+        let (index, job) = match state.read_local(move |view| view.job(id).map(|job| (view.applied_index(), job))).await
+        {
             Ok(read) => read,
             Err(error) => {
                 let _gone = states.send(Err(error.into())).await;

@@ -120,8 +120,10 @@ impl Verification for VerificationService {
         let extent = Extent::try_from(extent.ok_or(InvalidMessage::Missing { field: "extent" })?)?;
         let read = move |view: namespace::View| {
             let Extent { block: id, digest, pg, .. } = extent;
-            let invalid = || Failure::new(ErrorKind::InvalidRequest, "wrong_digest", format!("the data is not block {id}"));
-            let blocks = vec![StoredBlock { id, digest, stored: verify::encode_block(&extent, &data).ok_or_else(invalid)? }];
+            let invalid =
+                || Failure::new(ErrorKind::InvalidRequest, "wrong_digest", format!("the data is not block {id}"));
+            let blocks =
+                vec![StoredBlock { id, digest, stored: verify::encode_block(&extent, &data).ok_or_else(invalid)? }];
             let group = view.placement_group(pg)?;
             // A block that has been freed meanwhile needs no healing.
             Ok::<_, ClusterError>(view.uses_block(id)?.then_some(Put { group, blocks }))
