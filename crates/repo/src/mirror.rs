@@ -8,7 +8,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use futures::{StreamExt, TryStreamExt};
+use futures::TryStreamExt;
 use parking_lot::Mutex;
 use site::{Site, SiteError};
 use types::ErrorKind;
@@ -172,14 +172,8 @@ pub(crate) type Sizes = BTreeMap<String, [Option<u64>; 2]>;
 
 /// Lists the objects under a prefix that have at least one copy. Foreign names are left out.
 pub(crate) async fn list(site: &Site, prefix: &str) -> Result<Sizes, SiteError> {
-    list_first(site, prefix, usize::MAX).await
-}
-
-/// Like [`list`], but stops after `limit` names of each copy.
-pub(crate) async fn list_first(site: &Site, prefix: &str, limit: usize) -> Result<Sizes, SiteError> {
-    let page = limit.min(site.page_max());
     let [primary, mirror] =
-        names(prefix).map(|prefix| requests::list_all(site, prefix, page).take(limit).try_collect::<Vec<_>>());
+        names(prefix).map(|prefix| requests::list_all(site, prefix, site.page_max()).try_collect::<Vec<_>>());
     let (primary, mirror) = futures::try_join!(primary, mirror)?;
     Ok(sizes(primary.into_iter().chain(mirror)))
 }

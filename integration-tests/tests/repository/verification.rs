@@ -168,7 +168,8 @@ fn status_of_a_path_follows_changes_backups_and_verification() {
     for event in ["backed_up", "verified", "data_read"] {
         assert_eq!(policy()[event]["backup"], 1, "{event}");
     }
-    fixture.ok("fs append /tree/e/x.tmp");
+    let input = fs::File::open(fixture.tree.join("d/file")).unwrap();
+    assert!(fixture.command("", "fs append /tree/e/x.tmp").stdin(input).status().unwrap().success());
     fixture.assert_state("/tree", 0, "current");
     fixture.ok("fs put tree/e/file /tree/d/file");
     for (path, code, state) in [

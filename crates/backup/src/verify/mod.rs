@@ -127,6 +127,7 @@ impl Verifier {
         let (target, found) = Box::pin(self.scan_head(target, read, progress)).await?;
         let DamagedFiles { files, total, current, objects: lost } = Box::pin(self.heal(&target.site, &found)).await?;
         let unrepaired = found.metadata.iter().filter(|damage| !damage.is_repaired).take(NAMED_MAX);
+        let unrepaired: Vec<_> = unrepaired.map(ToString::to_string).collect();
         let record = Verification::update(&self.context, &target.site, |record| {
             // Keep what a concurrent verification has found.
             record.lost.retain(|object| !target.record.lost.contains(object) && !found.lost.contains_key(object));
@@ -134,7 +135,7 @@ impl Verifier {
             (record.suspected, record.failure) = (None, None);
             (record.damaged_files, record.damaged_files_total) = (files.clone(), total);
             record.damaged_inodes.clone_from(&current);
-            record.damaged_metadata = unrepaired.clone().map(ToString::to_string).collect();
+            record.damaged_metadata.clone_from(&unrepaired);
             record.verified = Some(target.checkpoint.clone());
             record.metadata_cursor.clone_from(&found.metadata_cursor);
             record.pass.clone_from(&found.pass);

@@ -65,6 +65,8 @@ pub struct ObjectWriter {
 struct MemberKey {
     digest: KeyedDigest,
     plain_length: u32,
+    /// Slot and offset of a member that was copied without being decrypted. Such a member equals no other.
+    excerpt: Option<(u32, u32)>,
     codec: MemberCodec,
 }
 
@@ -215,9 +217,8 @@ impl ObjectWriter {
         let number = self.reserve();
         self.place(number, &excerpt.encode());
         let record = |(old, digest): &(Location, KeyedDigest)| {
-            // The stored bytes are unknown, so the member gets a key that equals no other.
-            let stored = *blake3::hash(&[number.to_be_bytes(), old.offset.to_be_bytes()].concat()).as_bytes();
-            let member = MemberKey { digest: *digest, plain_length: old.plain_length, stored, codec: old.codec };
+            let excerpt = Some((number, old.offset));
+            let member = MemberKey { digest: *digest, plain_length: old.plain_length, excerpt, codec: old.codec };
             self.record_member(member, number, old.offset, old.stored_length)
         };
         members.iter().map(record).collect()
@@ -225,7 +226,7 @@ impl ObjectWriter {
 
     fn member_key(&self, identity: BlockIdentity, codec: MemberCodec) -> MemberKey {
         let BlockIdentity { digest, plain_length } = identity;
-        MemberKey { digest: self.keys.keyed(&digest), plain_length, codec }
+        MemberKey { digest: self.keys.keyed(&digest), plain_length, excerpt: None, codec }
     }
 
     /// Returns the keyed form of a block digest, as stored in rows.

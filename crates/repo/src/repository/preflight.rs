@@ -91,7 +91,7 @@ impl Preflight {
 /// before the last prune, which a sweep may be deleting.
 async fn recent_commits(shared: &Shared, head: &Head) -> Result<(), RepoError> {
     let verifier = Verifier::repairing(shared);
-    for (name, [primary, mirror]) in mirror::list_first(&shared.site, COMMITS_PREFIX, COMMITS).await? {
+    for (name, [primary, mirror]) in mirror::list_first(&shared.site, COMMITS_PREFIX, COMMITS).await?.0 {
         let Ok(Name::Commit { number, .. }) = name.parse() else { continue };
         if number > head.commit.number {
             verifier.unconfirmed_commit(&name).await;

@@ -87,7 +87,7 @@ fn counts(report: &v1::VerifyReport) -> String {
 
 fn parse_amount(input: &str) -> Result<Amount, String> {
     let Some(percent) = input.strip_suffix('%') else { return text::parse_bytes(input).map(Amount::Bytes) };
-    let percent = percent.parse().ok().filter(|percent| (0.0..=100.0).contains(percent));
+    let percent = percent.parse::<f64>().ok().filter(|percent| (0.0..=100.0).contains(percent));
     percent.map(Amount::Percent).ok_or_else(|| "expected a percentage from 0% to 100%".to_owned())
 }
 
