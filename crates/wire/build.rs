@@ -13,6 +13,7 @@ const PUBLIC: &[&str] = &[
     "backups",
     "blocks",
     "cluster",
+    "exports",
     "namespace",
     "policies",
     "quotas",
@@ -20,6 +21,7 @@ const PUBLIC: &[&str] = &[
     "schedules",
     "sites",
     "snapshots",
+    "users",
     "verification",
 ];
 const PEER: &[&str] = &["enrolment", "keys", "liveness", "raft", "replicas", "work"];

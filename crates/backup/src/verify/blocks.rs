@@ -1,10 +1,9 @@
 //! Finds the blocks of the file system that no replica can return, so that they can be restored from a repository.
 
 use bytes::Bytes;
-use futures::{StreamExt, TryStreamExt};
+use futures::future::try_join_all;
 use namespace::View;
 use tokio::sync::mpsc;
-use tokio_stream::wrappers::ReceiverStream;
 use types::{ErrorKind, Extent, FileKind, Lin};
 use wire::v1;
 
@@ -19,29 +18,45 @@ const READS_MAX: usize = 4;
 ///
 /// # Errors
 /// The store failed, or the receiver was dropped.
-pub async fn find_lost_blocks<E>(
+pub async fn find_lost_blocks(
     context: &BackupContext,
     view: View,
     root: Lin,
     quick: bool,
-    lost: &mpsc::Sender<Result<v1::LostBlock, E>>,
+    lost: &mpsc::Sender<Result<v1::LostBlock, tonic::Status>>,
 ) -> Result<(), PlanError> {
-    let ((sender, extents), walked) = (mpsc::channel(READS_MAX), view.clone());
+    let ((sender, mut extents), walked) = (mpsc::channel(READS_MAX), view.clone());
     let list = runtime::blocking(move || walk(&walked, root, |file| send_extents(&walked, file, quick, &sender)));
-    let view = &view;
-    let read = ReceiverStream::new(extents).map(Ok).try_for_each_concurrent(READS_MAX, |(lin, extent)| async move {
-        match context.blocks.read(&extent).await {
-            // A block that is not found has been freed since the walk began.
-            Err(error) if error.kind != ErrorKind::NotFound => {
-                let view = view.clone();
-                let path = runtime::blocking(move || path_of(&view, lin)).await?;
-                let block = v1::LostBlock { path: path.into(), extent: Some(extent.into()) };
-                lost.send(Ok(block)).await.map_err(|_| PlanError::Stopped)
+    let read = async move {
+        let mut batch = Vec::new();
+        while extents.recv_many(&mut batch, READS_MAX).await > 0 {
+            let mut reads = Vec::new();
+            for (lin, extent) in std::mem::take(&mut batch) {
+                reads.push(lost_block(context, view.clone(), lin, extent));
             }
-            _ => Ok(()),
+            for block in try_join_all(reads).await? {
+                let Some(block) = block else { continue };
+                lost.send(Ok(block)).await.map_err(|_| PlanError::Stopped)?;
+            }
         }
-    });
+        Ok(())
+    };
     futures::try_join!(list, read).map(drop)
+}
+
+/// Reads an extent's block, and describes it if that fails.
+async fn lost_block(
+    context: &BackupContext,
+    view: View,
+    lin: Lin,
+    extent: Extent,
+) -> Result<Option<v1::LostBlock>, PlanError> {
+    // A block that is not found has been freed since the walk began.
+    if !context.blocks.read(&extent).await.is_err_and(|error| error.kind != ErrorKind::NotFound) {
+        return Ok(None);
+    }
+    let path = runtime::blocking(move || path_of(&view, lin)).await?;
+    Ok(Some(v1::LostBlock { path: path.into(), extent: Some(extent.into()) }))
 }
 
 fn send_extents(

@@ -9,9 +9,9 @@ use super::Shared;
 use super::open::Headers;
 use crate::error::{unless_damaged, verify_hash};
 use crate::mirror::{self, Copies};
-use crate::names::{KEYS_PREFIX, Name, OWNER_PREFIX, Writer};
+use crate::names::{KEYS_PREFIX, OWNER_PREFIX};
 use crate::requests::try_all;
-use crate::{Bootstrap, Commit, KeyObject, OwnerObject, ParentReference, RepoError, SealedState};
+use crate::{Bootstrap, Commit, KeyObject, OwnerObject, ParentReference, RepoError};
 
 /// Verifies objects and records failures in the repository's damage log.
 #[derive(Clone, Copy)]
@@ -94,12 +94,6 @@ impl<'a> Verifier<'a> {
     pub(crate) async fn unconfirmed_commit(self, name: &str) {
         let Shared { site, id, keys, damage, .. } = self.shared;
         let _ = Commit::read_logged(site, name, *id, keys, damage).await;
-    }
-
-    pub(crate) async fn state(self, writer: Writer) -> Result<(), RepoError> {
-        let Shared { site, id, keys, .. } = self.shared;
-        let copies = Copies::fetch(site, Name::State(writer).to_string()).await;
-        self.verify(copies, |_, bytes| SealedState::open(writer, *id, keys, bytes).map(drop)).await
     }
 
     /// Verifies a run, a manifest or a state against its BLAKE3.
