@@ -19,7 +19,7 @@ mod schedule;
 
 use std::collections::BTreeSet;
 
-use repo::{DamagedFiles, Inventory, RepoError};
+use repo::{DamagedFiles, Inventory, ObjectNumber, RepoError};
 use thiserror::Error;
 use tokio::sync::watch;
 use types::{ErrorKind, SiteId, Timestamp};
@@ -125,7 +125,7 @@ impl Verifier {
         progress: &watch::Sender<v1::VerifyReport>,
     ) -> Result<v1::VerifyReport, VerifyError> {
         let (target, found) = Box::pin(self.scan_head(target, read, progress)).await?;
-        let DamagedFiles { files, total, current, objects: lost } = Box::pin(self.heal(&target.site, &found)).await?;
+        let DamagedFiles { files, total, current, objects: lost } = Box::pin(self.heal(&target, &found)).await?;
         let unrepaired = found.metadata.iter().filter(|damage| !damage.is_repaired).take(NAMED_MAX);
         let unrepaired: Vec<_> = unrepaired.map(ToString::to_string).collect();
         let record = Verification::update(&self.context, &target.site, |record| {
@@ -175,10 +175,18 @@ impl Verifier {
     }
 
     /// Uploads the blocks of lost objects again. Returns what remains damaged.
-    async fn heal(&self, site: &types::Site, found: &Findings) -> Result<DamagedFiles, VerifyError> {
+    async fn heal(&self, target: &Target, found: &Findings) -> Result<DamagedFiles, VerifyError> {
         let lost: BTreeSet<_> = found.lost.keys().copied().collect();
         if lost.is_empty() {
             return Ok(DamagedFiles::default());
+        }
+        let (site, record) = (&target.site, &target.record);
+        if record.suspected.is_none() && lost.is_subset(&record.lost) {
+            // Healing rewrites all tables, and has already failed to find this data. Only current files can have returned.
+            let damaged = Box::pin(self.damaged_files(site.id, &lost)).await?;
+            if damaged.objects == lost && damaged.current.is_empty() {
+                return Ok(damaged);
+            }
         }
         tracing::warn!(site = %site.name, objects = lost.len(), "healing lost data objects");
         let now = self.now();
@@ -188,8 +196,12 @@ impl Verifier {
         };
         Verification::update(&self.context, site, suspect).await?;
         Box::pin(self.maintainer.evacuate(site.id, lost.clone())).await?;
-        let inventory = Box::pin(self.inventory(&self.target(site.id).await?.site)).await?;
-        Ok(Box::pin(inventory.damaged_files(&lost, None, NAMED_MAX)).await?)
+        Box::pin(self.damaged_files(site.id, &lost)).await
+    }
+
+    async fn damaged_files(&self, id: SiteId, lost: &BTreeSet<ObjectNumber>) -> Result<DamagedFiles, VerifyError> {
+        let inventory = Box::pin(self.inventory(&self.target(id).await?.site)).await?;
+        Ok(Box::pin(inventory.damaged_files(lost, None, NAMED_MAX)).await?)
     }
 
     async fn target(&self, id: SiteId) -> Result<Target, StateError> {

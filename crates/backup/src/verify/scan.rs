@@ -124,7 +124,7 @@ impl Scan<'_> {
         let mut reads: FuturesUnordered<_> = reads.collect();
         while let Some((result, row)) = reads.next().await {
             match result {
-                Err(error) if error.to_string() == "ARCHIVED" => found.counts.objects_archived += 1,
+                Err(error) if error.archived_object().is_some() => found.counts.objects_archived += 1,
                 result => {
                     found.lost.extend(result?.map(|damage| (row.number, damage)));
                     found.counts.objects_read += 1;
