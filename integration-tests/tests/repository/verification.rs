@@ -125,6 +125,13 @@ fn verification_heals_every_backup_that_live_data_can_heal() {
     fixture.ok("fs put -r tree /");
     fixture.ok("backup run p");
     fixture.restore("--kit kit");
+
+    // Tables without an intact copy are named, and do not keep newer backups from being verified.
+    fixture.shell("rm -r repository/{,mirror/}tables");
+    fixture.ok("backup run p --full");
+    let report = text(&fixture.run(10, "", "repo verify cloud --read-data").stdout);
+    assert_contains(&report, "tables/objects/");
+    assert_contains(&report, "verified 1 object");
 }
 
 #[test]

@@ -38,7 +38,7 @@ impl IndexCache {
     pub(super) async fn update(&self, id: RepositoryId, inventory: &Inventory) -> Result<Vec<IndexFile>, IndexError> {
         let _updating = self.updating.lock().await;
         let dir = self.dir.join(id.to_string());
-        let mut runs: Vec<_> = inventory.runs().iter().filter(|run| run.table == Table::Blocks).cloned().collect();
+        let mut runs: Vec<_> = inventory.runs().iter().filter(|run| run.table == Table::Blocks).copied().collect();
         runs.sort_by_key(|run| (run.level, Reverse(run.writer)));
         let paths: Vec<_> = runs.iter().map(|run| dir.join(blake3::Hash::from(run.hash).to_string())).collect();
         let (files, keep) = (self.files.clone(), paths.clone());
@@ -63,7 +63,7 @@ impl IndexCache {
     async fn download(&self, inventory: &Inventory, run: &RunReference, path: &Path) -> Result<(), IndexError> {
         let (files, temporary) = (self.files.clone(), path.with_extension("new"));
         let file = Arc::new(blocking(move || files.create(&temporary)).await?);
-        let mut rows = inventory.scan_run::<BlockRow>(run).await?;
+        let mut rows = inventory.scan_runs::<BlockRow>(vec![*run]).await?;
         let (mut buffer, mut offset, mut next) = (Vec::new(), 0, rows.next().await?);
         while let Some(row) = next {
             next = rows.next().await?;

@@ -22,6 +22,7 @@ use crate::merge::RowMerge;
 use crate::names::Name;
 use crate::repository::Shared;
 use crate::repository::backup::{Access, RunSet};
+use crate::requests::try_all;
 use crate::{
     BackupInfo, BlockRow, Head, KeyedDigest, Listed, ObjectKey, RepoError, Repository, Row, RunReference, WriterKeys,
 };
@@ -89,23 +90,26 @@ impl Inventory {
         self.runs.references()
     }
 
-    /// Scans a table.
+    /// Scans a table. A run without an intact copy is recorded as damage and skipped, so that it hides no other rows.
     ///
     /// # Errors
-    /// A run has no intact copy, or a site request failed.
+    /// A run is damaged beyond its footer, or a site request failed.
     pub async fn scan<R: Row>(&self) -> Result<TableScan<R>, RepoError> {
-        Box::pin(self.runs.merge(&self.shared, &[], Access::Scan)).await.map(TableScan)
+        let runs = self.runs().iter().filter(|run| run.table == R::TABLE).copied().collect();
+        self.scan_runs(runs).await
     }
 
-    /// Scans one run.
+    /// Scans some runs of a table.
     ///
     /// # Errors
     /// Same as [`Inventory::scan`].
-    pub async fn scan_run<R: Row>(&self, run: &RunReference) -> Result<TableScan<R>, RepoError> {
-        let run = *run;
-        Box::pin(self.runs.merge_filtered(&self.shared, &[], Access::Scan, move |other| *other == run))
-            .await
-            .map(TableScan)
+    pub async fn scan_runs<R: Row>(&self, runs: Vec<RunReference>) -> Result<TableScan<R>, RepoError> {
+        let open = |run: RunReference| async move {
+            unless_damaged(self.runs.reader(&self.shared, &run).await).map(|reader| reader.map(|_| run))
+        };
+        let intact = try_all(runs.into_iter().map(open).collect()).await?;
+        let is_intact = |run: &RunReference| intact.contains(&Some(*run));
+        Box::pin(self.runs.merge_filtered(&self.shared, &[], Access::Scan, is_intact)).await.map(TableScan)
     }
 
     /// Returns all copies of some blocks, in one pass over the `blocks` table.

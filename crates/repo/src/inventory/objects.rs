@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use futures::TryStreamExt;
 
 use super::Inventory;
+use crate::error::unless_damaged;
 use crate::mirror::Damage;
 use crate::names::{Name, OBJECTS_PREFIX};
 use crate::requests::{REQUESTS_MAX, list_all, try_all};
@@ -60,7 +61,7 @@ impl Inventory {
     /// # Errors
     /// Same as [`Inventory::list_objects`].
     pub async fn has_object(&self, number: ObjectNumber) -> Result<bool, RepoError> {
-        let Some(row) = self.runs.object(&self.shared, number).await? else { return Ok(false) };
+        let Some(Some(row)) = unless_damaged(self.runs.object(&self.shared, number).await)? else { return Ok(false) };
         Ok(self.lost_among(vec![row]).await?.is_empty())
     }
 
