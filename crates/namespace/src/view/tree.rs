@@ -22,7 +22,7 @@ const TAILS_LENGTH_MAX: usize = 1 << 20;
 /// Maximum rows scanned per page, including orphans.
 const SEARCHED_MAX: usize = 65_536;
 /// Extents scanned for the allocated size. The rest of the file counts as data.
-const STAT_EXTENTS_MAX: usize = 256;
+const STAT_EXTENTS_MAX: usize = 64;
 
 /// A directory entry.
 #[derive(Clone, Debug, PartialEq, Eq)]

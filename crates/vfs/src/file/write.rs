@@ -116,9 +116,14 @@ impl OpenFile {
     }
 
     /// Buffers a change of mode or times, if there are positioned writes to commit it with. Returns whether it did.
+    ///
+    /// The change is lost if the writes fail, so this is limited to a new file, which then has no data to expose.
     pub fn buffer_attributes(&self, changes: &AttributeChanges, now: Timestamp) -> bool {
         let mut state = self.writes.lock();
-        let can_buffer = state.buffer.bytes() > 0 && !state.appending && state.writer == Requester::current();
+        let can_buffer = state.created_in.is_some()
+            && state.buffer.bytes() > 0
+            && !state.appending
+            && state.writer == Requester::current();
         if can_buffer {
             state.attributes = Some(merged(state.attributes.as_ref(), Some(changes)));
             (state.mtime, state.changed) = (changes.mtime.unwrap_or(state.mtime), now);

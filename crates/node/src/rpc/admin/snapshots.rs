@@ -1,18 +1,18 @@
 //! The `Snapshots` service: creates, lists, compares and deletes file system snapshots.
 
 use cluster::ClusterError;
-use futures::stream::{self, BoxStream};
-use namespace::{ChangeCursor, PathChange, StoreError, View};
+use futures::stream::{self, BoxStream, StreamExt as _, TryStreamExt as _};
+use namespace::{PathChange, StoreError, View};
 use runtime::blocking;
 use tonic::{Request, Response, Status};
-use types::{Change, Operation, Outcome, Snapshot, SnapshotId};
+use types::{Change, Lin, Operation, Outcome, Snapshot, SnapshotId};
 use wire::v1::snapshots_server::Snapshots;
 use wire::{Numbered as _, v1};
 
 use crate::rpc::{idempotency_key, principal, service};
 
-/// Changed inodes per response of a diff.
-const DIFF_PAGE_INODES: usize = 256;
+/// Inodes per read, and paths per response, of a diff.
+const DIFF_BATCH: usize = 256;
 
 service!(SnapshotsService);
 
@@ -58,32 +58,37 @@ impl Snapshots for SnapshotsService {
     async fn diff(&self, request: Request<v1::DiffSnapshotsRequest>) -> Result<Response<Self::DiffStream>, Status> {
         let (from, to) = (SnapshotId(request.get_ref().from), SnapshotId(request.get_ref().to));
         let view = self.daemon.member()?.state.read(Ok::<_, StoreError>).await?;
-        let pages = stream::try_unfold(Some(None), move |position| {
-            let view = view.clone();
-            async move {
-                let Some(after) = position else { return Ok(None) };
-                let (page, next) = blocking(move || diff_page(&view, from, to, after)).await?;
-                Ok::<_, Status>(Some((page, next.map(Some))))
-            }
-        });
-        Ok(Response::new(Box::pin(pages)))
+        let (older, newer) = (view.at(from).map_err(ClusterError::from)?, view.at(to).map_err(ClusterError::from)?);
+        // One inode at a time, because each may have thousands of links.
+        let responses = changed_inodes(view, from, to)
+            .and_then(move |lin| {
+                let (older, newer) = (older.clone(), newer.clone());
+                blocking(move || {
+                    let changes = older.path_changes(&newer, lin)?;
+                    Ok(stream::iter(changes).map(move |change| Ok::<_, ClusterError>(message(lin, change))))
+                })
+            })
+            .try_flatten()
+            .try_chunks(DIFF_BATCH)
+            .map(|chunk| chunk.map(|changes| v1::DiffSnapshotsResponse { changes }).map_err(|error| error.1.into()));
+        Ok(Response::new(Box::pin(responses)))
     }
 }
 
-fn diff_page(
-    view: &View,
-    from: SnapshotId,
-    to: SnapshotId,
-    after: Option<ChangeCursor>,
-) -> Result<(v1::DiffSnapshotsResponse, Option<ChangeCursor>), ClusterError> {
-    let (older, newer) = (view.at(from)?, view.at(to)?);
-    let page = view.changed_since(Some(from), to, after, DIFF_PAGE_INODES)?;
-    let mut changes = Vec::new();
-    for lin in page.changes.iter().map(|change| change.lin) {
-        changes.extend(older.path_changes(&newer, lin)?.into_iter().map(|PathChange { old, new, kind }| {
-            let (old_path, new_path) = (old.unwrap_or_default(), new.unwrap_or_default());
-            v1::PathChange { old_path, new_path, kind: kind.number(), lin: lin.0 }
-        }));
-    }
-    Ok((v1::DiffSnapshotsResponse { changes }, page.next))
+fn changed_inodes(view: View, from: SnapshotId, to: SnapshotId) -> BoxStream<'static, Result<Lin, ClusterError>> {
+    let pages = stream::try_unfold(Some(None), move |position| {
+        let view = view.clone();
+        async move {
+            let Some(after) = position else { return Ok::<_, ClusterError>(None) };
+            let page = blocking(move || view.changed_since(Some(from), to, after, DIFF_BATCH)).await?;
+            let lins: Vec<_> = page.changes.iter().map(|change| Ok(change.lin)).collect();
+            Ok(Some((stream::iter(lins), page.next.map(Some))))
+        }
+    });
+    pages.try_flatten().boxed()
+}
+
+fn message(lin: Lin, PathChange { old, new, kind }: PathChange) -> v1::PathChange {
+    let (old_path, new_path) = (old.unwrap_or_default(), new.unwrap_or_default());
+    v1::PathChange { old_path, new_path, kind: kind.number(), lin: lin.0 }
 }
