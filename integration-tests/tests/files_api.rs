@@ -59,14 +59,17 @@ client.Remove(pb.RemoveFileRequest(path="public/note"))
 fails("NOT_FOUND", lambda: read("public/note"))
 fails("FAILED_PRECONDITION", lambda: admin.Remove(pb.RemoveFileRequest(path="/home/public")))
 
-def revoked_midway():
+def changed_midway(*command):
     yield pb.WriteFileRequest(path="public/late")
     while "late" not in [entry.name for entry in admin.List(pb.ListFilesRequest(path="/home/public"))]:
         pass
-    subprocess.run([holdfast, "--socket", "n1/admin.sock", "user", "revoke", "bot"], check=True)
+    subprocess.run([holdfast, "--socket", "n1/admin.sock", *command], check=True)
     yield pb.WriteFileRequest(data=b"too late")
-fails("PERMISSION_DENIED", lambda: client.Write(revoked_midway()))
-assert admin.Stat(pb.StatFileRequest(path="/home/public/late")).size == 0
+for command in "export update home --read-only", "user revoke bot":
+    subprocess.run([holdfast, "--socket", "n1/admin.sock", "export", "update", "home", "--read-write"], check=True)
+    fails("PERMISSION_DENIED", lambda: client.Write(changed_midway(*command.split())))
+    assert admin.Stat(pb.StatFileRequest(path="/home/public/late")).size == 0
+    admin.Remove(pb.RemoveFileRequest(path="/home/public/late"))
 "#;
 
 #[test]

@@ -142,7 +142,7 @@ impl Access {
         self.files.commit(file.node).await
     }
 
-    /// Writes consecutive chunks to a regular file, and makes them durable.
+    /// Writes consecutive chunks to a regular file, and makes them durable. Permission is checked once.
     pub async fn write_all<E: From<Error>>(
         &self,
         node: Node,
@@ -209,7 +209,8 @@ impl Access {
         }
     }
 
-    async fn writable_file(&self, node: Node) -> Result<Stat> {
+    /// Returns the current attributes of a regular file that the caller may write.
+    pub async fn writable_file(&self, node: Node) -> Result<Stat> {
         if node.view != View::Head {
             return Err(Errno::ROFS.into());
         }

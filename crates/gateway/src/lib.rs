@@ -10,6 +10,7 @@
 mod access;
 mod open_files;
 
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -95,9 +96,12 @@ impl Gateway {
         Ok(Access::new(self.state.clone(), Arc::clone(files), caller))
     }
 
-    /// Returns whether the replicated state can be read at the moment.
-    pub async fn is_available(&self) -> bool {
-        self.state.consensus.read().await.is_ok()
+    /// Returns whether some export admits an address. This needs no quorum unless the answer is no.
+    pub async fn admits(&self, address: IpAddr) -> bool {
+        let admits = move |view: namespace::View| {
+            Ok::<_, ClusterError>(view.records::<Export>()?.iter().any(|export| export.value.admits(address)))
+        };
+        self.state.read_local(admits).await.unwrap_or(false) || self.state.read_leased(admits).await.unwrap_or(false)
     }
 
     /// Commits buffered writes and closes the session.

@@ -1,7 +1,8 @@
 //! TCP connections and record marking (RFC 5531, section 11).
 //!
-//! Peers are not authenticated, so everything that they can hold is bounded. Small calls are limited by count. Large ones
-//! also need a share of a global budget, and only addresses that some export admits can have them buffered.
+//! Peers are not authenticated, so everything that they can hold is bounded. Small calls are limited by count. Large ones are
+//! buffered only for addresses that some export admits, and need a share of a global budget to execute. The one record that
+//! a connection is receiving is outside that budget, so that stalled senders cannot exhaust it.
 
 use std::collections::HashMap;
 use std::io::{self, ErrorKind};
@@ -41,7 +42,7 @@ struct Connection {
     writer: tokio::sync::Mutex<OwnedWriteHalf>,
     /// Stops the reading of calls. Those in progress complete, because they may be committing other clients' writes.
     closed: Shutdown,
-    /// When the last well-formed call arrived.
+    /// When the last well-formed call arrived. `None`, which is evicted first, unless an export admits the client.
     last_call: Mutex<Option<Instant>>,
 }
 
@@ -108,9 +109,10 @@ impl Connection {
                     continue;
                 }
             };
-            *self.last_call.lock() = Some(clock.now());
+            let is_admitted = reader.is_admitted(self).await;
+            *self.last_call.lock() = is_admitted.then(|| clock.now());
             let bytes = record_bytes + request.call.reply_bytes();
-            let is_large = bytes > SMALL_BYTES && reader.is_admitted(self).await;
+            let is_large = is_admitted && bytes > SMALL_BYTES;
             let share = if is_large { Some(budget.acquire(bytes as u64).await) } else { None };
             let connection = Arc::clone(self);
             tasks.spawn("call", OnError::Log, async move {
@@ -169,12 +171,9 @@ impl Reader {
         }
     }
 
-    /// Returns whether some export has admitted the client. During an outage that is assumed, so that writes do not fail.
+    /// Returns whether some export has admitted the client since it connected.
     async fn is_admitted(&mut self, connection: &Connection) -> bool {
-        if !self.is_admitted {
-            let Ok(exports) = connection.server.exports_for(connection.client).await else { return true };
-            self.is_admitted = !exports.is_empty();
-        }
+        self.is_admitted = self.is_admitted || connection.server.gateway.admits(connection.client).await;
         self.is_admitted
     }
 }

@@ -2,7 +2,7 @@
 //!
 //! A handle is four big-endian 64-bit words: the export's ID, the LIN, the snapshot's ID (0 for the live file system, all
 //! ones for `.snapshot`), and a keyed BLAKE3 hash of the first three. LINs are never reused, so there is no generation
-//! number. The hash only prevents guessing; every call still checks that the inode is inside the export.
+//! number. The hash only hinders guessing; every call still checks that the inode is inside the export.
 
 use nfs3_types::nfs3::nfsstat3;
 use types::{Lin, SnapshotId};

@@ -26,6 +26,7 @@ mod rpc;
 
 use std::net::IpAddr;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use gateway::Gateway;
@@ -48,6 +49,9 @@ use self::rpc::{Request, encode};
 
 /// The largest `READ` or `WRITE`, in bytes.
 const TRANSFER_BYTES_MAX: u32 = 1 << 20;
+/// An I/O error that took this long comes from exhausted retries. Programs should wait out such an outage, as they do when a
+/// server is down.
+const OUTAGE_MIN: Duration = Duration::from_secs(15);
 const EXPORT_NAMES_MAX: usize = 4096;
 
 /// The state of a node's NFS server.
@@ -94,11 +98,7 @@ impl Server {
                 let absent_attributes = procedure.attributes_in_failure();
                 let key =
                     (!procedure.is_idempotent()).then(|| duplicates::key(client, xid, &credentials, &encoded_call));
-                let execute = Box::pin(self.execute_nfs(client, credentials, &handle, procedure));
-                let result = match key {
-                    Some(key) => self.duplicates.execute_once(key, execute).await,
-                    None => execute.await,
-                };
+                let result = Box::pin(self.execute_nfs(client, credentials, &handle, procedure, key)).await;
                 result.unwrap_or_else(|status| status.encode_failure(absent_attributes))
             }
         }
@@ -110,6 +110,7 @@ impl Server {
         credentials: Credentials,
         handle: &[u8],
         procedure: Procedure,
+        key: Option<duplicates::Key>,
     ) -> Result<Bytes> {
         let (export_id, node) = self.handles.decode(handle)?;
         let export = self.find_export(export_id).await?;
@@ -117,10 +118,16 @@ impl Server {
             return Err(Status(nfsstat3::NFS3ERR_ACCES));
         }
         let context = Context { server: self, export_id, access: self.gateway.access(&export, credentials).await? };
-        match context.execute(node, procedure).await {
-            // Programs should wait out an outage, as they do when a server is down.
-            Err(Status(nfsstat3::NFS3ERR_IO)) if !self.gateway.is_available().await => Err(Status::RETRY),
-            result => result,
+        let execute = Box::pin(async {
+            let started = self.clock.now();
+            match context.execute(node, procedure).await {
+                Err(Status(nfsstat3::NFS3ERR_IO)) if self.clock.now() > started + OUTAGE_MIN => Err(Status::RETRY),
+                result => result,
+            }
+        });
+        match key {
+            Some(key) => self.duplicates.execute_once(key, execute).await,
+            None => execute.await,
         }
     }
 

@@ -1,10 +1,11 @@
 //! The contents of files and symbolic links.
 
 use nfs3_types::nfs3::{COMMIT3resok, READ3resok, READLINK3resok, WRITE3resok, stable_how, writeverf3};
+use rustix::io::Errno;
 use vfs::Node;
 
 use super::{Context, file_wcc};
-use crate::convert::Result;
+use crate::convert::{Result, Status};
 
 impl Context<'_> {
     pub(super) async fn read_link(&self, node: Node) -> Result<READLINK3resok<'static>> {
@@ -21,7 +22,7 @@ impl Context<'_> {
 
     pub(super) async fn write(&self, node: Node, offset: u64, stable: stable_how, data: &[u8]) -> Result<WRITE3resok> {
         let is_stable = stable != stable_how::UNSTABLE;
-        let (before, verifier) = self.access.write(node, offset, data, is_stable).await?;
+        let (before, verifier) = self.access.write(node, offset, data, is_stable).await.map_err(write_error)?;
         // Usually the attributes that were just cached, with the buffered writes applied.
         let after = self.access.vfs().stat(node).await.map(|stat| self.post_op(&stat)).unwrap_or_default();
         Ok(WRITE3resok {
@@ -34,7 +35,13 @@ impl Context<'_> {
 
     pub(super) async fn commit(&self, node: Node) -> Result<COMMIT3resok> {
         let before = self.access.stat(node).await?;
-        let verf = writeverf3(self.access.commit(&before).await?.to_be_bytes());
+        let verf = writeverf3(self.access.commit(&before).await.map_err(write_error)?.to_be_bytes());
         Ok(COMMIT3resok { file_wcc: file_wcc(&before, self.fetch_post_op(node).await), verf })
     }
+}
+
+/// Write-back fails with `EIO` if nodes were unreachable, perhaps a while ago. The client still has the data, and sends it
+/// again when its retry finds that the verifier has changed.
+fn write_error(error: vfs::Error) -> Status {
+    if error.0 == Errno::IO { Status::RETRY } else { error.into() }
 }

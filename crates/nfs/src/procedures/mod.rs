@@ -14,8 +14,8 @@ use nfs3_types::nfs3::{
     Nfs3Option, Nfs3Result, fattr3, nfs_fh3, nfsstat3, post_op_attr, specdata3, wcc_attr, wcc_data,
 };
 use nfs3_types::xdr_codec::{Pack, Void};
-use types::FileKind;
-use vfs::{Node, Stat};
+use types::{FileKind, Timestamp};
+use vfs::{Node, Stat, View};
 
 use crate::Server;
 use crate::call::Procedure;
@@ -75,6 +75,11 @@ impl Context<'_> {
     }
 
     fn attributes(&self, Stat { node, attributes, device }: &Stat) -> fattr3 {
+        let (mtime, ctime) = match node.view {
+            // Clients cache a listing until these change, and taking a snapshot changes no inode.
+            View::SnapshotList => [Timestamp { nanoseconds: 0, ..self.access.vfs().now() }; 2].into(),
+            View::Head | View::Snapshot(_) => (attributes.mtime, attributes.ctime),
+        };
         fattr3 {
             type_: file_type(attributes.kind),
             mode: attributes.mode,
@@ -89,8 +94,8 @@ impl Context<'_> {
             fsid: self.export_id,
             fileid: self.server.handles.file_id(*node),
             atime: nfs_time(attributes.atime),
-            mtime: nfs_time(attributes.mtime),
-            ctime: nfs_time(attributes.ctime),
+            mtime: nfs_time(mtime),
+            ctime: nfs_time(ctime),
         }
     }
 

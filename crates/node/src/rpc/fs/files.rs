@@ -4,8 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use cluster::ClusterError;
-use futures::stream::BoxStream;
-use futures::{StreamExt as _, TryStreamExt as _, stream};
+use futures::{StreamExt as _, stream};
 use gateway::Access;
 use runtime::OnError;
 use rustix::io::Errno;
@@ -18,6 +17,7 @@ use wire::v1::files_server::Files;
 use wire::{Failure, InvalidMessage, v1};
 
 use super::admission::admit;
+use crate::daemon::Member;
 use crate::rpc::service;
 
 const CHUNK_BYTES: u64 = 1 << 20;
@@ -28,18 +28,15 @@ type Responses<T> = ReceiverStream<Result<T, Status>>;
 service!(FilesService);
 
 impl FilesService {
-    /// Checks that the caller may use the export that it names.
+    fn split<T>(&self, request: Request<T>) -> Result<(Caller, T), Status> {
+        let (metadata, extensions, message) = request.into_parts();
+        let request = Request::from_parts(metadata, extensions, ());
+        Ok((Caller { member: Arc::clone(self.daemon.member()?), request }, message))
+    }
+
     async fn access<T>(&self, request: Request<T>) -> Result<(Access, T), Status> {
-        let member = self.daemon.member()?;
-        member.require_formed().await?;
-        // Permissions are checked on the local state, so it must be current.
-        member.state.read_leased(|_| Ok::<_, ClusterError>(())).await?;
-        let admission = admit(member, &request).await?;
-        let access = match admission.export.zip(admission.subject) {
-            Some((export, subject)) => member.gateway.access(&export, subject.credentials).await,
-            None => member.gateway.unrestricted_access().await,
-        };
-        Ok((access.map_err(|error| status("/", error))?, request.into_inner()))
+        let (caller, message) = self.split(request)?;
+        Ok((caller.access().await?, message))
     }
 
     /// Runs a handler in a task, because gateway operations must not be cancelled along with their request.
@@ -88,25 +85,17 @@ impl Files for FilesService {
     }
 
     async fn read(&self, request: Request<v1::ReadFileRequest>) -> Result<Response<Self::ReadStream>, Status> {
-        let (access, request) = self.access(request).await?;
-        self.stream(request.path.clone(), |sink| read(access, request, sink)).map(Response::new)
+        let (caller, request) = self.split(request)?;
+        self.stream(request.path.clone(), |sink| read(caller, request, sink)).map(Response::new)
     }
 
     async fn write(
         &self,
         request: Request<Streaming<v1::WriteFileRequest>>,
     ) -> Result<Response<v1::Attributes>, Status> {
-        let head = Request::from_parts(request.metadata().clone(), request.extensions().clone(), ());
-        let (access, mut rest) = self.access(request).await?;
+        let (caller, mut rest) = self.split(request)?;
         let first = rest.message().await?.ok_or(InvalidMessage::Missing { field: "path" })?;
-        // The client can keep the stream open, so a revocation must apply to each message.
-        let member = Arc::clone(self.daemon.member()?);
-        let caller = Arc::new((member, head));
-        let rest = rest.and_then(move |message| {
-            let caller = Arc::clone(&caller);
-            async move { admit(&caller.0, &caller.1).await.map(|_| message.data).map_err(Status::from) }
-        });
-        self.unary(first.path.clone(), Box::pin(write(access, first, rest.boxed()))).await
+        self.unary(first.path.clone(), Box::pin(write(caller, first, rest))).await
     }
 
     async fn make_directory(
@@ -157,11 +146,11 @@ async fn list(access: Access, path: String, sink: Sink<v1::FileEntry>) -> Result
     }
 }
 
-async fn read(access: Access, request: v1::ReadFileRequest, sink: Sink<v1::ReadFileResponse>) -> Result<(), Error> {
-    let node = access.resolve(request.path.as_bytes()).await?.node;
+async fn read(caller: Caller, request: v1::ReadFileRequest, sink: Sink<v1::ReadFileResponse>) -> Result<(), Error> {
+    let node = caller.access().await?.resolve(request.path.as_bytes()).await?.node;
     let (mut offset, end) = (request.offset, request.offset.saturating_add(request.length.unwrap_or(u64::MAX)));
     loop {
-        let (_, data) = access.read(node, offset, (end - offset).min(CHUNK_BYTES) as u32).await?;
+        let (_, data) = caller.access().await?.read(node, offset, (end - offset).min(CHUNK_BYTES) as u32).await?;
         if data.is_empty() {
             return Ok(());
         }
@@ -171,10 +160,11 @@ async fn read(access: Access, request: v1::ReadFileRequest, sink: Sink<v1::ReadF
 }
 
 async fn write(
-    access: Access,
+    caller: Caller,
     first: v1::WriteFileRequest,
-    rest: BoxStream<'static, Result<Bytes, Status>>,
+    rest: Streaming<v1::WriteFileRequest>,
 ) -> Result<v1::Attributes, Error> {
+    let access = caller.access().await?;
     let (parent, name) = resolve_parent(&access, &first.path).await?;
     let new = new_file(&access, FileKind::File, first.mode.unwrap_or(0o644));
     let Stat { node, attributes, .. } = match access.create(parent, name.clone(), new).await {
@@ -184,7 +174,13 @@ async fn write(
     if first.offset.is_none() && attributes.size > 0 {
         access.set_attributes(node, AttributeChanges { size: Some(0), ..AttributeChanges::default() }).await?;
     }
-    let chunks = stream::iter([Ok(first.data)]).chain(rest.map_err(Error::Stream));
+    let caller = &caller;
+    let authorize = |message: Result<v1::WriteFileRequest, Status>| async move {
+        let data = message?.data;
+        caller.access().await?.writable_file(node).await?;
+        Ok::<_, Error>(data)
+    };
+    let chunks = stream::iter([Ok(first.data)]).chain(rest.then(authorize));
     access.write_all(node, first.offset.unwrap_or(0), chunks.boxed()).await?;
     Ok(access.vfs().revalidate(node).await?.attributes.into())
 }
@@ -198,6 +194,27 @@ async fn resolve_parent(access: &Access, path: &str) -> vfs::Result<(Node, Bytes
 fn new_file(access: &Access, kind: FileKind, mode: u32) -> NewFile {
     let caller = access.credentials();
     NewFile::new(kind, mode & 0o7777, Creator { uid: caller.uid, gid: caller.gid })
+}
+
+/// The sender of a request. It can keep a stream open indefinitely, so it is authorized again for every chunk of data.
+struct Caller {
+    member: Arc<Member>,
+    request: Request<()>,
+}
+
+impl Caller {
+    async fn access(&self) -> Result<Access, Status> {
+        let Self { member, request } = self;
+        member.require_formed().await?;
+        // Permissions are checked on the local state, so it must be current.
+        member.state.read_leased(|_| Ok::<_, ClusterError>(())).await?;
+        let admission = admit(member, request).await?;
+        let access = match admission.export.zip(admission.subject) {
+            Some((export, subject)) => member.gateway.access(&export, subject.credentials).await,
+            None => member.gateway.unrestricted_access().await,
+        };
+        access.map_err(|error| status("/", error))
+    }
 }
 
 /// The responses to one request.
@@ -217,6 +234,12 @@ enum Error {
 impl From<vfs::Error> for Error {
     fn from(error: vfs::Error) -> Self {
         Self::File(error)
+    }
+}
+
+impl From<Status> for Error {
+    fn from(status: Status) -> Self {
+        Self::Stream(status)
     }
 }
 
