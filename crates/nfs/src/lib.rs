@@ -11,6 +11,9 @@
 //! The server has no durable state of its own. A crash loses only unstable writes, which clients then send again because
 //! the write verifier has changed.
 
+// Proving that a call's future is `Send` descends through the gateway, the client and tonic.
+#![recursion_limit = "256"]
+
 mod call;
 mod connection;
 mod convert;
