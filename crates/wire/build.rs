@@ -23,6 +23,7 @@ const PUBLIC: &[&str] = &[
     "sites",
     "snapshots",
     "users",
+    "verification",
 ];
 const PEER: &[&str] = &["enrolment", "keys", "liveness", "raft", "replicas", "work"];
 

@@ -14,8 +14,8 @@ use super::{Certificate, DENIED, json, run, words};
 const EVERYONE: &str = "Users/Renew Health/* ServerReflection/* Enrolment/Join";
 const CLIENT: &str = "Namespace/* Blocks/* Files/* Exports/Attach Exports/VisibleSnapshots";
 const VIEWER: &str = "Cluster/Status Exports/List Snapshots/List Sites/List Policies/List Schedules/List Schedules/Status \
-    Quotas/Show Quotas/List Backups/Watch Backups/List Audit/List";
-const OPERATOR: &str = "Cluster/Fsck Snapshots/* Schedules/* Backups/Run Backups/Cancel";
+    Quotas/Show Quotas/List Backups/Watch Backups/List Audit/List Verification/Status Verification/DescribePath";
+const OPERATOR: &str = "Cluster/Fsck Snapshots/* Schedules/* Backups/Run Backups/Cancel Verification/Verify";
 const NOT_ADMIN: &str = "Cluster/Initialize Cluster/Join Liveness/* Replicas/* Raft/* Work/* Keys/*";
 
 fn is_listed(method: &str, list: &str) -> bool {

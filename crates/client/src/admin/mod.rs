@@ -5,6 +5,7 @@ pub(crate) mod audit;
 pub(crate) mod quotas;
 mod repositories;
 pub(crate) mod schedules;
+pub(crate) mod verification;
 
 use std::time::Duration;
 

@@ -21,7 +21,7 @@ use wire::peer::enrolment_server::EnrolmentServer;
 
 use super::admin::{
     AuditService, BackupsService, ClusterService, ExportsService, PoliciesService, QuotasService, RepositoriesService,
-    SchedulesService, SitesService, SnapshotsService, UsersService,
+    SchedulesService, SitesService, SnapshotsService, UsersService, VerificationService,
 };
 use super::fs::{BlocksService, FilesService, NamespaceService};
 use super::limits::SizedByMethod;
@@ -156,6 +156,7 @@ fn routes(daemon: &Arc<Daemon>) -> Routes {
         v1::policies_server::PoliciesServer(PoliciesService::new(daemon())),
         v1::quotas_server::QuotasServer(QuotasService::new(daemon())),
         v1::backups_server::BackupsServer(BackupsService::new(daemon())),
+        v1::verification_server::VerificationServer(VerificationService::new(daemon())),
         v1::repositories_server::RepositoriesServer(RepositoriesService::new(daemon())),
         v1::audit_server::AuditServer(AuditService::new(daemon())),
         peer::raft_server::RaftServer(RaftService::new(daemon())),
