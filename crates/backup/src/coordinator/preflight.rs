@@ -5,6 +5,7 @@ use repo::mirror::Damage;
 use types::Job;
 
 use super::{Coordinator, CoordinatorError};
+use crate::verify::{self, Verification};
 
 /// A manifest lists every retained backup, in about 400 bytes each, and holds at most 64 MiB.
 const BACKUPS_WARNING: usize = 100_000;
@@ -17,18 +18,48 @@ impl Coordinator {
         let preflight = Preflight::run(&self.site, repository, &self.keys, head.as_deref(), job.set);
         let (checked, found) = futures::join!(self.check_head(job, &self.site), preflight);
         checked?;
-        let Preflight { mut damage, mut lost_runs, incomplete, backups } = found?;
-        if let Some(run) = lost_runs.pop() {
+        let mut found = found?;
+        if let Some(run) = found.lost_runs.pop() {
             return Err(CoordinatorError::LostRun { run, policy: policy.clone() });
         }
-        if let Some(&epoch) = incomplete.first() {
-            return Err(CoordinatorError::LostObjects { epoch, policy: policy.clone() });
-        }
-        damage.sort_by_key(|damage| (damage.has_intact_copy, damage.is_repaired));
+        // A full backup starts a new set, and needs no earlier object.
+        let lost =
+            if job.set == self.policy.set { Box::pin(self.check_lost_objects(job, &found)).await? } else { None };
+        found.damage.sort_by_key(|damage| (damage.has_intact_copy, damage.is_repaired));
+        let backups = found.inventory.backups().len();
         let size = (backups >= BACKUPS_WARNING).then(|| {
             format!("the site holds {backups} backups and fails at about 150,000: give its policies retention rules")
         });
-        Ok(size.into_iter().chain(damage.iter().map(warning)).collect())
+        Ok(lost.into_iter().chain(size).chain(found.damage.iter().map(warning)).collect())
+    }
+
+    /// Fails if the base needs lost objects that a verification may yet heal, and has one scheduled (P26). Other losses
+    /// are a warning, because failing would only keep new data from being backed up.
+    async fn check_lost_objects(&self, job: &Job, found: &Preflight) -> Result<Option<String>, CoordinatorError> {
+        let (view, site) = (self.context.state.latest().await?, self.record.clone());
+        let record =
+            runtime::blocking(move || Verification::of(&view, &site)).await.map_err(crate::StateError::from)?;
+        let lost = match record.suspected {
+            Some(_) => &found.lost_objects | &record.lost,
+            None => &found.lost_objects - &record.lost,
+        };
+        let (site, policy) = (self.record.name.clone(), self.policy.spec.name.clone());
+        if lost.is_empty() {
+            let is_damaged = record.damaged_inodes.iter().any(|(set, _)| *set == job.set);
+            let warning =
+                "some unchanged files are lost from the repository and cannot be healed: see `holdfast status`";
+            return Ok(is_damaged.then(|| warning.to_owned()));
+        }
+        let now = verify::now(&self.context);
+        Verification::update(&self.context, &self.record, |record| record.suspected = record.suspected.or(Some(now)))
+            .await?;
+        let damaged = found.inventory.damaged_files(&lost, Some(job.set), 0).await?;
+        match damaged.objects.first() {
+            Some(object) if !damaged.current.is_empty() => {
+                Err(CoordinatorError::LostObjects { epoch: object.epoch(), site, policy })
+            }
+            _ => Ok(Some(format!("data objects of other backups are lost: run `holdfast repo verify {site}`"))),
+        }
     }
 
     /// Keeps what earlier backups wrote under Object Lock. Returns a warning on failure: a backup is still worth having.
@@ -42,6 +73,6 @@ impl Coordinator {
 
 fn warning(damage: &Damage) -> String {
     let is_repairable = damage.has_intact_copy && !damage.is_repaired;
-    let advice = if is_repairable { "; delete this copy and the next backup will rewrite it" } else { "" };
+    let advice = if is_repairable { "; `holdfast repo verify` will rewrite it" } else { "" };
     format!("repository damage: {damage}{advice}")
 }
