@@ -14,6 +14,7 @@ const PUBLIC: &[&str] = &[
     "blocks",
     "cluster",
     "exports",
+    "files",
     "namespace",
     "policies",
     "quotas",
@@ -22,6 +23,7 @@ const PUBLIC: &[&str] = &[
     "sites",
     "snapshots",
     "users",
+    "verification",
 ];
 const PEER: &[&str] = &["enrolment", "keys", "liveness", "raft", "replicas", "work"];
 

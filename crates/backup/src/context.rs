@@ -20,6 +20,9 @@ pub trait State: Send + Sync + 'static {
     /// Proposes a job operation through Raft.
     fn propose(&self, operation: JobOperation) -> BoxFuture<'_, Result<Outcome, StateError>>;
 
+    /// Proposes an update of replicated records.
+    fn update(&self, update: types::RecordUpdate) -> BoxFuture<'_, Result<(), StateError>>;
+
     /// Returns a linearizable view (P4).
     ///
     /// The coordinator must base its decisions on this view. Its node may lag behind the leader, and an object missing
@@ -31,6 +34,11 @@ pub trait State: Send + Sync + 'static {
     /// # Errors
     /// The state cannot be read.
     fn view(&self) -> Result<View, StateError>;
+
+    /// Waits until this node has applied a log entry after `index`. It may return early or never, so callers also poll.
+    fn applied_after(&self, _index: u64) -> BoxFuture<'_, ()> {
+        Box::pin(std::future::pending())
+    }
 
     /// Returns whether this node is the Raft leader, which monitors coordinators.
     fn is_leader(&self) -> bool;
@@ -173,6 +181,13 @@ impl BackupContext {
         }
         tracing::warn!(site = %site.name, "ignoring keys that do not match the site's fingerprint");
         None
+    }
+
+    /// Waits until the local state is newer than log `index`, but at most for the poll interval.
+    pub(crate) async fn state_changed(&self, index: u64, options: &Options) {
+        // A busy file system changes the state thousands of times a second.
+        self.clock.sleep(options.poll_min).await;
+        let _elapsed = self.clock.timeout(options.poll, self.state.applied_after(index)).await;
     }
 
     /// Wraps a site with the configured request deadline and retries.

@@ -10,11 +10,12 @@
 //! 4. **Coalesce** ([`coordinator`]). The coordinator merges the objects' metadata into the backup's sorted runs.
 //! 5. **Commit** (`coordinator/commit.rs`). The commit is prepared in Raft, then written once to the site.
 //!
-//! [`maintenance`] expires backups and reclaims their space.
+//! [`maintenance`] expires backups and reclaims their space. [`verify`] finds and heals damage.
 
 mod bandwidth;
 mod context;
 mod coordinator;
+mod dedup;
 #[cfg(test)]
 mod fixture;
 #[cfg(feature = "fuzzing")]
@@ -26,6 +27,7 @@ mod plan;
 mod rpc;
 mod runner;
 mod site_access;
+pub mod verify;
 mod worker;
 
 pub use context::{BackupContext, BlockReadError, BlockSource, Keys, Peers, Sites, State, StateError};

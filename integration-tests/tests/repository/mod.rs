@@ -4,6 +4,7 @@ mod browse;
 mod damage;
 mod retention;
 mod transfer;
+mod verification;
 
 use std::fs;
 use std::path::{Path, PathBuf};

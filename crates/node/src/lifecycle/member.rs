@@ -20,7 +20,7 @@ use tokio::net::TcpListener;
 use types::NodeId;
 use zeroize::Zeroizing;
 
-use super::background;
+use super::{background, file_access};
 use crate::config::mebibytes;
 use crate::daemon::{Daemon, Member, Platform};
 use crate::{NodeError, rpc};
@@ -66,7 +66,9 @@ pub async fn open(daemon: &Daemon, identity: Identity, volumes: Volumes) -> Resu
         keyring: keyring.clone(),
         clock: Arc::clone(&clock_tracker),
         samples: Arc::clone(&state_samples),
+        nfs_address: config.nfs_address(),
     };
+    let gateway = Arc::new(file_access::new_gateway(daemon, state.clone()));
     let reserve = mebibytes(config.metadata.reserve_mib);
     Ok(Arc::new(Member {
         metadata_space: MetadataSpace::new(files.clone(), config.data_dir.clone(), reserve, metrics),
@@ -75,6 +77,8 @@ pub async fn open(daemon: &Daemon, identity: Identity, volumes: Volumes) -> Resu
         survey: Survey::new(state.clone(), peers.clone(), Arc::new(reporter)),
         acknowledgements: Acknowledgements::default(),
         revocations,
+        nfs: gateway.tasks().child("nfs"),
+        gateway,
         identity,
         platform: daemon.platform.clone(),
         config: config.clone(),
@@ -94,6 +98,7 @@ pub async fn open(daemon: &Daemon, identity: Identity, volumes: Volumes) -> Resu
         maintainer: Arc::default(),
         tokens: Mutex::new(keys.tokens),
         backups: Arc::default(),
+        verifier: Arc::default(),
     }))
 }
 
