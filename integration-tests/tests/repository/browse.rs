@@ -201,9 +201,17 @@ impl Drop for Mounted {
     }
 }
 
+fn can_mount() -> bool {
+    let can = rustix::process::geteuid().is_root() && OpenOptions::new().write(true).open("/dev/fuse").is_ok();
+    if !can {
+        testkit::skip("mounting needs root and /dev/fuse");
+    }
+    can
+}
+
 fn mount_and_damage(fixture: &Fixture) {
-    if !rustix::process::geteuid().is_root() || OpenOptions::new().write(true).open("/dev/fuse").is_err() {
-        return testkit::skip("mounting needs root and /dev/fuse");
+    if !can_mount() {
+        return;
     }
     let mut mounted = Mounted::new(fixture);
     fixture.shell(
@@ -263,4 +271,24 @@ fn passphrases_are_added_changed_and_removed() {
     assert_eq!(fixture.restore(&with("third")), "");
     fixture.ok("repo kit cloud --passphrase-file third --output kit2");
     assert_eq!(fixture.restore("--kit kit"), "");
+}
+
+#[test]
+fn mount_follows_a_prune() {
+    if !can_mount() {
+        return;
+    }
+    let fixture = Fixture::with_backups(3);
+    let mounted = Mounted::new(&fixture);
+    let mut open = File::open(mounted.path.join("p/3/tree/file-3")).unwrap();
+    let tables = fixture.objects("tables/");
+    fixture.ok("policy update p --keep-last 2");
+    for _ in 0..2 {
+        fixture.ok("repo prune cloud --grace 0s");
+    }
+    assert!(tables.iter().all(|name| !fixture.repository.join(name).exists()));
+    let mut bytes = Vec::new();
+    std::io::Read::read_to_end(&mut open, &mut bytes).unwrap();
+    assert!(bytes == fs::read(fixture.tree.join("file-3")).unwrap());
+    fixture.shell("diff -r mnt/p/latest/tree tree; cmp mnt/p/2/tree/file-2 tree/file-2");
 }

@@ -12,6 +12,7 @@ use restore::{Existing, Filter, LocalTarget, Plan, Report, RestoreError, Restore
 use runtime::{Clock, Files, Seed};
 use serde_json::json;
 use site::{Recording, Requests, Site};
+use types::ErrorKind;
 
 use super::repo::open::{BackupOptions, warn_about_damage};
 use super::repo::spool::Spool;
@@ -99,7 +100,15 @@ async fn restore(arguments: Arguments, spool: &Spool, invocation: &mut Invocatio
     let existing = if arguments.overwrite { Existing::Overwrite } else { Existing::Reject };
     let target = LocalTarget::open(&arguments.target, existing)?;
     let progress = Progress::new("restored", &invocation.output);
-    let report = run_with_progress(&plan, target, &progress).await?;
+    let report = run_with_progress(&plan, target, &progress).await;
+    let is_damaged =
+        report.as_ref().map_or_else(|error| error.kind() == ErrorKind::Corrupt, |report| report.damaged > 0);
+    if is_damaged && matches!(source.repository.after_prune().await, Ok(Some(_))) {
+        progress.warn(
+            "the repository was pruned meanwhile, which may explain the damage: repeat with --overwrite".to_owned(),
+        );
+    }
+    let report = report?;
     for failed in &report.failures {
         progress.warn(format!("{}: {}", failed.path, failed.reason));
     }

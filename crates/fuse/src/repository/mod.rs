@@ -13,8 +13,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use fuser::{Errno, FileAttr, Generation, INodeNo, ReplyDirectoryPlus};
+use parking_lot::Mutex;
 use quick_cache::sync::Cache;
-use repo::{Backup, BackupInfo, EntryRow, InodeRecord, Listed, Repository, RowStream};
+use repo::{Backup, BackupInfo, EntryRow, InodeRecord, Listed, RepoError, Repository, RowStream};
 use restore::browse::{BlockCache, FileReader};
 use runtime::Tasks;
 use types::{FileKind, Lin, Name, Timestamp};
@@ -41,7 +42,7 @@ struct State {
     top: BTreeMap<u64, TopInode>,
     open_backups: Cache<usize, Backup>,
     blocks: Arc<BlockCache>,
-    files: Handles<FileReader>,
+    files: Handles<Mutex<Arc<FileReader>>>,
     directories: Handles<tokio::sync::Mutex<Option<Cursor>>>,
     checks_permissions: bool,
     tasks: Tasks,
@@ -138,13 +139,36 @@ impl State {
         Ok((backup.map_err(io_error)?, Lin(ino & LIN_MASK)))
     }
 
+    /// Switches the backup of an inode to the newest tables, if a prune explains `error`.
+    async fn recover(&self, INodeNo(ino): INodeNo, error: RepoError) -> Result<()> {
+        let index = ((ino >> LIN_BITS) as usize).saturating_sub(1);
+        let newer = if error.is_damage() { self.repository.after_prune().await.map_err(io_error)? } else { None };
+        let (newer, info) = newer.zip(self.backups.get(index)).ok_or_else(|| io_error(error))?;
+        self.open_backups.insert(index, newer.at(info.set, info.epoch).map_err(io_error)?);
+        Ok(())
+    }
+
+    /// Reads from the tables of an inode's backup, again if they have been pruned.
+    async fn query<T, F>(&self, ino: INodeNo, read: impl Fn(Backup, Lin) -> F) -> Result<T>
+    where
+        F: Future<Output = std::result::Result<T, RepoError>>,
+    {
+        let (backup, lin) = self.locate(ino)?;
+        let error = match Box::pin(read(backup, lin)).await {
+            Ok(value) => return Ok(value),
+            Err(error) => error,
+        };
+        self.recover(ino, error).await?;
+        let (backup, lin) = self.locate(ino)?;
+        Box::pin(read(backup, lin)).await.map_err(io_error)
+    }
+
     async fn inode(&self, ino: INodeNo) -> Result<InodeRecord> {
         if let Some(top) = self.top.get(&ino.0) {
             return Ok(top.record.clone());
         }
-        let (backup, lin) = self.locate(ino)?;
-        let found = backup.inode(lin).await.map_err(io_error)?.and_then(|row| row.inode);
-        found.ok_or_else(|| io_error(format_args!("inode {lin} is missing from backup {}", backup.info().epoch)))
+        let row = self.query(ino, |backup, lin| async move { backup.inode(lin).await }).await?;
+        row.and_then(|row| row.inode).ok_or_else(|| io_error(format_args!("inode {} is missing", ino.0 & LIN_MASK)))
     }
 
     async fn attr(&self, ino: INodeNo) -> Result<FileAttr> {
@@ -158,15 +182,34 @@ impl State {
         if let Some(top) = self.top.get(&parent.0) {
             return self.attr(*top.entries.get(&name).ok_or(Errno::ENOENT)?).await;
         }
-        let (backup, lin) = self.locate(parent)?;
-        let entry = backup.entry(lin, &name).await.map_err(io_error)?.and_then(|row| row.entry);
+        let name = &name;
+        let row = self.query(parent, move |backup, lin| async move { backup.entry(lin, name).await }).await?;
+        let entry = row.and_then(|row| row.entry);
         self.attr(sibling(parent, entry.ok_or(Errno::ENOENT)?.lin)?).await
     }
 
-    async fn open(&self, ino: INodeNo) -> Result<fuser::FileHandle> {
+    async fn reader(&self, ino: INodeNo) -> Result<Arc<FileReader>> {
         let size = self.inode(ino).await?.size;
         let (backup, lin) = self.locate(ino)?;
-        Ok(self.files.insert(FileReader::open(&backup, lin, size, &self.blocks).map_err(io_error)?))
+        Ok(Arc::new(FileReader::open(&backup, lin, size, &self.blocks).map_err(io_error)?))
+    }
+
+    async fn open(&self, ino: INodeNo) -> Result<fuser::FileHandle> {
+        let reader = self.reader(ino).await?;
+        Ok(self.files.insert(Mutex::new(reader)))
+    }
+
+    async fn read(&self, ino: INodeNo, handle: fuser::FileHandle, offset: u64, length: u32) -> Result<Vec<u8>> {
+        let file = self.files.get(handle).map_err(convert::errno)?;
+        let reader = Arc::clone(&*file.lock());
+        let error = match reader.read(offset, length).await {
+            Ok(bytes) => return Ok(bytes),
+            Err(error) => error,
+        };
+        self.recover(ino, error).await?;
+        let reader = self.reader(ino).await?;
+        *file.lock() = Arc::clone(&reader);
+        reader.read(offset, length).await.map_err(io_error)
     }
 
     /// Returns a cursor at the start of a directory.
@@ -176,8 +219,7 @@ impl State {
             known.extend(top.entries.iter().map(|(name, ino)| (name.to_bytes(), *ino)));
             None
         } else {
-            let (backup, lin) = self.locate(ino)?;
-            Some(backup.directory(lin).await.map_err(io_error)?)
+            Some(self.query(ino, |backup, lin| async move { backup.directory(lin).await }).await?)
         };
         Ok(Cursor { offset: 0, next: Some((Bytes::from_static(b"."), ino)), known: known.into_iter(), rows })
     }

@@ -10,7 +10,7 @@ use fuser::{
 };
 use runtime::OnError;
 
-use super::{Backups, Result, State, TTL, io_error};
+use super::{Backups, Result, State, TTL};
 use crate::convert;
 use crate::filesystem::xattr;
 
@@ -58,7 +58,7 @@ impl fuser::Filesystem for Backups {
     fn read(
         &self,
         _: &Request,
-        _: INodeNo,
+        ino: INodeNo,
         fh: FileHandle,
         offset: u64,
         size: u32,
@@ -66,8 +66,7 @@ impl fuser::Filesystem for Backups {
         _: Option<LockOwner>,
         reply: ReplyData,
     ) {
-        let file = self.0.files.get(fh).map_err(convert::errno);
-        serve!(self, reply, |_fs| file?.read(offset, size).await.map_err(io_error), |data| reply.data(&data));
+        serve!(self, reply, |fs| fs.read(ino, fh, offset, size).await, |data| reply.data(&data));
     }
 
     fn flush(&self, _: &Request, _: INodeNo, _: FileHandle, _: LockOwner, reply: ReplyEmpty) {

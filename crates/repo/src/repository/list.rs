@@ -181,6 +181,16 @@ impl Repository<Listed> {
         self.state.head.as_deref()
     }
 
+    /// Lists the repository again, and returns it if it has been pruned since. A reader that outlasts the grace period
+    /// finds objects missing that the newer tables no longer need.
+    ///
+    /// # Errors
+    /// Same as [`Repository::list`].
+    pub async fn after_prune(&self) -> Result<Option<Self>, RepoError> {
+        let newer = Box::pin(Repository { shared: Arc::clone(&self.shared), state: Opened }.list()).await?;
+        Ok((newer.manifest().pruned > self.manifest().pruned).then_some(newer))
+    }
+
     /// Returns the head's manifest, which is empty before the first commit.
     #[must_use]
     pub fn manifest(&self) -> &Manifest {

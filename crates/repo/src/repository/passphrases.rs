@@ -96,16 +96,23 @@ impl Repository {
     /// # Errors
     /// [`RepoError::LastPassphrase`] if no other is intact, or a site request failed.
     pub async fn remove_passphrase(&self, key: &StoredKey) -> Result<(), RepoError> {
-        let is_last =
-            || async { Ok::<_, RepoError>(self.passphrases().await?.iter().all(|other| other.name == key.name)) };
-        if !is_last().await? {
+        let mut keys = self.passphrases().await?;
+        let mut is_deleted = false;
+        while keys.iter().any(|other| other.name != key.name) {
+            // A job that reads between the two deletions rewrites the missing copy from the other.
+            if is_deleted && keys.iter().all(|other| other.name != key.name) {
+                return Ok(());
+            }
             for copy in mirror::names(&key.name) {
                 // Even if it is locked: hidden, it no longer opens the repository and its lock is no longer extended.
                 self.site().backend().delete(&copy).await?;
             }
-            if !is_last().await? {
-                return Ok(());
+            keys = self.passphrases().await?;
+            if std::mem::replace(&mut is_deleted, true) && keys.iter().any(|other| other.name == key.name) {
+                return Err(RepoError::damaged(&key.name, "it still exists after it was deleted"));
             }
+        }
+        if is_deleted {
             // Someone else removed the others in the meantime.
             mirror::put(self.site(), &key.name, key.object.encode()).await?;
         }
