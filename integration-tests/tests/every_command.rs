@@ -79,6 +79,8 @@ const STEPS: &[(usize, &str, &[&str])] = &[
     (1, "repo diff --kit DIR/kit BACKUP BACKUP", &[]),
     (1, "repo ls -lR --kit DIR/kit /a", &["kind", "name", "path"]),
     (1, "repo check --kit DIR/kit --deep", &["backups", "errors", "objects"]),
+    (1, "repo verify cloud --read-data 5%", &["bytes_read", "errors", "objects"]),
+    (1, "repo heal --kit DIR/kit --quick", &["blocks_healed", "blocks_lost"]),
     (1, "repo find --kit DIR/kit second", &["backups", "path", "policy", "size"]),
     (1, "repo cat --kit DIR/kit /a/b/second", &[]),
     (1, "repo stats --kit DIR/kit", &["backups", "bytes_stored", "newest"]),

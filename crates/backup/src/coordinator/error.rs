@@ -108,10 +108,12 @@ pub enum CoordinatorError {
     },
     /// An incremental backup would depend on file data that the site no longer has.
     #[error(
-        "data objects of backup {epoch} are missing or truncated, and this backup would depend on them: run `holdfast \
-         backup run {policy} --full`"
+        "data objects of backup {epoch} are missing or damaged, and this backup would depend on them: run `holdfast repo \
+         verify {site}` to upload their data again, or `holdfast backup run {policy} --full`"
     )]
     LostObjects {
+        /// The site name.
+        site: String,
         /// The backup that uploaded them.
         epoch: Epoch,
         /// The policy name.
