@@ -48,11 +48,12 @@ fn options() -> Options {
 async fn retained_backups_restore_after_compaction_prune_faults_and_crashes() {
     for seed in testkit::seeds(0).take(HISTORIES_MAX) {
         let mut model = Model::new(&seed).await;
-        // Enough backups in a row for compaction.
-        for _ in 0..4 {
+        // Backups without changes add no runs, so the number needed for a compaction varies.
+        let mut rounds = 0..30;
+        while model.history.cluster.repository().await.manifest().runs.iter().all(|run| run.level == 0) {
+            rounds.next().expect("runs are merged");
             model.back_up(&[0, 1], None).await;
         }
-        assert!(model.history.cluster.repository().await.manifest().runs.iter().any(|run| run.level > 0));
         for _ in 0..testkit::steps(20) {
             let crash = (seed.below(2) == 0).then(|| seed.below(60));
             match seed.below(10) {
