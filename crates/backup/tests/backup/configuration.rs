@@ -28,6 +28,6 @@ async fn backup_saves_sites_policies_and_quotas() {
         { "account": { "Directory": home }, "path": "/data/home", "limits": { "bytes": 1 << 30, "inodes": null } },
         { "account": { "User": 1000 }, "path": null, "limits": { "bytes": null, "inodes": 7 } },
     ]);
-    assert_eq!((&kept["version"], &kept["quotas"], &kept["quotas_left_out"]), (&json!(3), &quotas, &json!(0)));
+    assert_eq!((&kept["version"], &kept["quotas"], &kept["quotas_left_out"]), (&json!(4), &quotas, &json!(0)));
     cluster.stop().await;
 }

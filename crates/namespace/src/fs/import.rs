@@ -1,0 +1,195 @@
+//! Imports from a backup (rule P21).
+//!
+//! A file gets its name in the same operation as its content, or after its last extent, so no reader sees a part of
+//! it. No step updates a timestamp, not even the parent directory's.
+
+use bytes::Bytes;
+use types::{
+    Anchor, Change, ConditionFault, FileKind, Import, ImportPermit, ImportStep, Lin, Name, NewExtent, NewInode,
+    OperationError, Outcome, Quantity, Record as _, RecordKind, Revision, SessionId, Timestamp, UseKind,
+};
+
+use super::create::new_row;
+use super::inode::{LINKS_MAX, entry_exists, entry_key};
+use super::xattr::{check_xattr, increment_count};
+use crate::backup::{policy, site};
+use crate::blocks::publish::check_length;
+use crate::error::{Failure, StoreError};
+use crate::quota::enforcement::Enforcement;
+use crate::schema::change_flags::ChangeFlags;
+use crate::schema::keys::{EntryKey, LinkKey, RecordKey, XattrKey};
+use crate::schema::rows::{EntryRow, InodeRow, Present};
+use crate::schema::tables::{Entries, Inodes, Links, Records, Xattrs};
+use crate::schema::validate::check_times;
+use crate::storage::history::{ReadPoint, version};
+use crate::storage::read::Read as _;
+use crate::storage::transaction::Transaction;
+
+/// The bits above these hold the Raft group. Half of the range stays free for ordinary operations.
+const RESERVED_REVISION_MAX: u64 = 1 << 55;
+
+/// Applies a step, if its job is still running.
+pub fn perform(tx: &mut Transaction<'_>, Import { permit, step }: &Import) -> Result<Outcome, Failure> {
+    if !has_permit(tx, permit)? {
+        let (kind, name) = (ImportPermit::KIND.to_owned(), permit.clone());
+        return Err(OperationError::ConditionFailed { kind, name, fault: ConditionFault::Missing }.into());
+    }
+    match step {
+        ImportStep::ReserveLins { count } => return reserve(tx, *count),
+        ImportStep::AttachSite(site) => return site::insert(tx, site),
+        ImportStep::SetBase { policy, taken } => policy::set_base(tx, policy, *taken),
+        ImportStep::Create { lin: Lin::ROOT, inode, ctime, .. } => update_root(tx, inode, *ctime),
+        ImportStep::Create { lin, inode, ctime, anchor } => create(tx, *lin, inode, *ctime, anchor),
+        ImportStep::Extend { lin, from, to, extents } => extend(tx, *lin, *from, *to, extents),
+        ImportStep::AddXattrs { lin, xattrs } => add_xattrs(tx, *lin, xattrs),
+        ImportStep::Link { lin, size, parent, name } => link(tx, *lin, *size, *parent, name),
+    }?;
+    tx.settle_accounts(Enforcement::Enforced)?;
+    tx.free_unused_blocks()?;
+    Ok(Outcome::Done)
+}
+
+/// Returns whether a change can alter what a backup would record.
+pub const fn modifies_files(change: &Change) -> bool {
+    !matches!(
+        change,
+        Change::CreateSnapshot { .. }
+            | Change::DeleteSnapshot { .. }
+            | Change::DropStep { .. }
+            | Change::PinSnapshot { .. }
+            | Change::UnpinSnapshot { .. }
+            | Change::AcknowledgeFreed { .. }
+            | Change::OpenHandle { .. }
+            | Change::CloseHandle { .. }
+            | Change::Lock { .. }
+            | Change::Unlock { .. }
+    )
+}
+
+/// Fails during a cluster recovery. Its snapshots become the bases of incremental backups, so a client's change in one
+/// of them would never be backed up.
+pub fn reject_during_recovery(tx: &Transaction<'_>) -> Result<(), Failure> {
+    if !has_permit(tx, ImportPermit::RECOVERY)? {
+        return Ok(());
+    }
+    let (what, by) = (RecordKind::File, UseKind::Recovery);
+    Err(OperationError::InUse { what, name: "/".to_owned(), by, user: String::new() }.into())
+}
+
+fn has_permit(tx: &Transaction<'_>, name: &str) -> Result<bool, StoreError> {
+    Ok(tx.row::<Records>(&RecordKey { kind: ImportPermit::KIND.to_owned(), name: name.to_owned() })?.is_some())
+}
+
+fn reserve(tx: &mut Transaction<'_>, count: u64) -> Result<Outcome, Failure> {
+    let before = tx.revision().0;
+    let (value, limit) = (before.saturating_add(count), RESERVED_REVISION_MAX);
+    if value > limit {
+        return Err(OperationError::OutOfRange { what: Quantity::Lin, value, limit }.into());
+    }
+    tx.progress.revision = Revision(value);
+    Ok(Outcome::Lin(Lin(before)))
+}
+
+fn create(tx: &mut Transaction<'_>, lin: Lin, new: &NewInode, ctime: Timestamp, anchor: &Anchor) -> Result<(), Failure> {
+    if let Some(existing) = version::<Inodes>(tx, ReadPoint::Head, &lin)? {
+        return match anchor {
+            Anchor::Handle(session) if existing.row.nlink == 0 => open_handle(tx, lin, *session),
+            _ => Ok(()),
+        };
+    }
+    if lin.0 >= tx.revision().0 {
+        return Err(OperationError::OutOfRange { what: Quantity::Lin, value: lin.0, limit: tx.revision().0 }.into());
+    }
+    check_times(&[new.atime, new.mtime, Some(ctime)])?;
+    let row = InodeRow { ctime, ..new_row(tx, lin, new)? };
+    match anchor {
+        Anchor::Entry(parent, name) => {
+            add_entry(tx, &entry_key(*parent, name), EntryRow { lin, kind: new.kind })?;
+            tx.insert_inode_as(lin, tx.scope_in(*parent)?, row)?;
+        }
+        Anchor::Handle(session) => {
+            tx.insert_inode_as(lin, None, InodeRow { nlink: 0, ..row.expect_file(lin)? })?;
+            open_handle(tx, lin, *session)?;
+        }
+    }
+    // `CREATED` covers only rows whose revision is the LIN.
+    let flags = ChangeFlags::ATTRIBUTES | ChangeFlags::CONTENT | ChangeFlags::LINKS | ChangeFlags::XATTRS;
+    tx.index_change(lin, tx.revision(), flags)?;
+    Ok(())
+}
+
+fn open_handle(tx: &mut Transaction<'_>, lin: Lin, session: SessionId) -> Result<(), Failure> {
+    tx.caller = Some(session);
+    tx.open_handle(lin).map(drop)
+}
+
+fn update_root(tx: &mut Transaction<'_>, new: &NewInode, ctime: Timestamp) -> Result<(), Failure> {
+    check_times(&[new.atime, new.mtime, Some(ctime)])?;
+    let mut root = tx.directory(Lin::ROOT)?;
+    let row = &mut root.row;
+    (row.mode, row.uid, row.gid) = (new.mode & 0o7777, new.uid, new.gid);
+    (row.atime, row.mtime, row.ctime) = (new.atime.unwrap_or(ctime), new.mtime.unwrap_or(ctime), ctime);
+    tx.save_without_ctime(root, ChangeFlags::ATTRIBUTES)?;
+    add_xattrs(tx, Lin::ROOT, &new.xattrs)
+}
+
+fn extend(tx: &mut Transaction<'_>, lin: Lin, from: u64, to: u64, extents: &[NewExtent]) -> Result<(), Failure> {
+    let mut inode = tx.file(lin)?;
+    if inode.row.nlink > 0 || inode.row.size != from {
+        return Err(OperationError::RangeChanged { lin, offset: from }.into());
+    }
+    let content = tx.convert_to_extents(&mut inode)?;
+    let end = tx.publish(content, extents)?.max(from);
+    if end > to {
+        return Err(OperationError::OutOfRange { what: Quantity::ContentEnd, value: end, limit: to }.into());
+    }
+    inode.row.size = check_length(to)?;
+    tx.save_without_ctime(inode, ChangeFlags::CONTENT | ChangeFlags::ATTRIBUTES)?;
+    Ok(())
+}
+
+fn add_xattrs(tx: &mut Transaction<'_>, lin: Lin, xattrs: &[(Bytes, Bytes)]) -> Result<(), Failure> {
+    let mut inode = tx.inode(lin)?;
+    for (name, value) in xattrs {
+        check_xattr(name, value)?;
+        let key = XattrKey { lin, name: name.clone() };
+        if version::<Xattrs>(tx, ReadPoint::Head, &key)?.is_none() {
+            inode.row.xattrs = increment_count(inode.row.xattrs)?;
+            tx.put_version::<Xattrs>(&key, value.clone())?;
+        }
+    }
+    tx.save_without_ctime(inode, ChangeFlags::XATTRS)?;
+    Ok(())
+}
+
+fn link(tx: &mut Transaction<'_>, lin: Lin, size: u64, parent: Lin, name: &Name) -> Result<(), Failure> {
+    let (mut inode, key) = (tx.inode(lin)?, entry_key(parent, name));
+    if tx.entry(&key)?.is_some_and(|entry| entry.lin == lin) {
+        return Ok(());
+    }
+    match inode.row.nlink {
+        _ if inode.row.kind == FileKind::Directory => return Err(OperationError::DirectoryLink { lin }.into()),
+        0 if inode.row.size != size => return Err(OperationError::RangeChanged { lin, offset: inode.row.size }.into()),
+        0 => tx.enter_directory(&inode, parent)?,
+        LINKS_MAX.. => return Err(OperationError::TooManyLinks { lin }.into()),
+        _ => tx.link_scope(&inode, parent)?,
+    }
+    add_entry(tx, &key, EntryRow { lin, kind: inode.row.kind })?;
+    inode.row.nlink += 1;
+    tx.save_without_ctime(inode, ChangeFlags::LINKS | ChangeFlags::ATTRIBUTES)?;
+    Ok(())
+}
+
+/// Adds a directory entry under a free name.
+fn add_entry(tx: &mut Transaction<'_>, key: &EntryKey, entry: EntryRow) -> Result<(), Failure> {
+    let mut parent = tx.linked_directory(key.parent)?;
+    if tx.entry(key)?.is_some() {
+        return Err(entry_exists(key).into());
+    }
+    parent.row.size += 1;
+    let nlink = parent.row.nlink.checked_add((entry.kind == FileKind::Directory).into());
+    parent.row.nlink = nlink.ok_or(OperationError::TooManyLinks { lin: key.parent })?;
+    tx.save_without_ctime(parent, ChangeFlags::ATTRIBUTES)?;
+    tx.put_version::<Entries>(key, entry)?;
+    Ok(tx.put_version::<Links>(&LinkKey { lin: entry.lin, parent: key.parent, name: key.name.clone() }, Present)?)
+}

@@ -1,0 +1,69 @@
+//! Changing and checking the repository's owner (rule P21).
+
+use site::Site;
+use types::{ClusterId, Generation, RepositoryId};
+
+use crate::error::unless_damaged;
+use crate::mirror::{self, DamageLog};
+use crate::names::{Name, OWNER_PREFIX};
+use crate::{OwnerObject, RepoError};
+
+/// Fails unless `generation` may write to the repository. Costs two listings.
+///
+/// # Errors
+/// [`RepoError::Fenced`], [`RepoError::NotAdopted`], or a site request failed.
+pub async fn check_owner(site: &Site, repository: RepositoryId, generation: Generation) -> Result<(), RepoError> {
+    let url = site.url().to_owned();
+    if generation == Generation::READ_ONLY {
+        return Err(RepoError::NotAdopted { site: url });
+    }
+    match owners_after(site, repository, generation).await?.first() {
+        Some(owner) => Err(RepoError::Fenced { site: url, cluster: owner.cluster, generation: owner.generation }),
+        None => Ok(()),
+    }
+}
+
+/// Makes `cluster` the owner under a generation above `newest`, that of the newest commit, and returns it. Idempotent
+/// until the cluster commits.
+///
+/// # Errors
+/// [`RepoError::TwoOwners`] if another cluster adopted the repository at the same time, or a site request failed.
+pub async fn adopt(
+    site: &Site,
+    repository: RepositoryId,
+    cluster: ClusterId,
+    newest: Generation,
+) -> Result<Generation, RepoError> {
+    let owners = owners_after(site, repository, newest).await?;
+    let generation = match sole_owner(&owners) {
+        Ok(Some(owner)) if owner.cluster == cluster => owner.generation,
+        _ => owners.first().map_or(newest, |owner| owner.generation).next(),
+    };
+    let owner = OwnerObject::new(repository, generation, cluster);
+    mirror::put(site, &owner.name().to_string(), owner.encode()).await?;
+    sole_owner(&owners_after(site, repository, newest).await?)?;
+    check_owner(site, repository, generation).await.map(|()| generation)
+}
+
+/// Returns the first of `owners`, unless it shares its generation.
+pub(super) fn sole_owner(owners: &[OwnerObject]) -> Result<Option<OwnerObject>, RepoError> {
+    match owners {
+        [first, second, ..] if first.generation == second.generation => {
+            Err(RepoError::TwoOwners { first: first.name().to_string(), second: second.name().to_string() })
+        }
+        _ => Ok(owners.first().copied()),
+    }
+}
+
+/// Returns the intact owner objects of later generations, newest first.
+async fn owners_after(site: &Site, repository: RepositoryId, after: Generation) -> Result<Vec<OwnerObject>, RepoError> {
+    let (mut owners, log) = (Vec::new(), DamageLog::default());
+    for name in mirror::list(site, OWNER_PREFIX).await?.into_keys() {
+        if matches!(name.parse(), Ok(Name::Owner { generation, .. }) if generation > after) {
+            let name = name.as_str();
+            let read = |copy: String| async move { OwnerObject::decode(name, &mirror::get(site, &copy).await?, repository) };
+            owners.extend(unless_damaged(mirror::read_either(name, &log, read).await)?);
+        }
+    }
+    Ok(owners)
+}

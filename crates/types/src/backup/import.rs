@@ -1,0 +1,100 @@
+//! Imports: the operations with which restore jobs write backed-up state into the cluster (rule P21).
+//!
+//! Unlike a [`Change`](crate::Change), an import chooses its LINs, keeps every timestamp, and can be repeated.
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use crate::{Lin, Name, NewExtent, NewInode, Policy, Record, SessionId, Site, Timestamp};
+
+/// A record that exists while a restore job runs. Deleting it fences the job's workers.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub struct ImportPermit;
+
+impl ImportPermit {
+    /// The name of a cluster recovery's permit. While it exists, clients cannot change files and no backup starts.
+    pub const RECOVERY: &'static str = "recovery";
+}
+
+impl Record for ImportPermit {
+    const KIND: &'static str = "import permit";
+}
+
+/// One step of a restore job.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Import {
+    /// The name of the job's [`ImportPermit`], which must exist.
+    pub permit: String,
+    /// The step.
+    pub step: ImportStep,
+}
+
+/// What an [`Import`] does. Each step returns [`Outcome::Done`](crate::Outcome::Done) unless stated otherwise.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum ImportStep {
+    /// Skips revisions, so that no other inode gets them as its LIN. Returns [`Outcome::Lin`](crate::Outcome::Lin) with
+    /// the LIN just before the first.
+    ReserveLins {
+        /// The number of LINs.
+        count: u64,
+    },
+    /// Creates an inode, unless it exists. For the root directory, sets its attributes.
+    Create {
+        /// A reserved LIN.
+        lin: Lin,
+        /// Its attributes and content.
+        inode: NewInode,
+        /// Its status change time.
+        ctime: Timestamp,
+        /// What keeps it alive.
+        anchor: Anchor,
+    },
+    /// Extends a file that has no name yet.
+    Extend {
+        /// The file.
+        lin: Lin,
+        /// Its current length in bytes. The step is rejected if that differs.
+        from: u64,
+        /// Its new length in bytes.
+        to: u64,
+        /// The data between the two.
+        extents: Vec<NewExtent>,
+    },
+    /// Adds the extended attributes that an inode lacks.
+    AddXattrs {
+        /// The inode.
+        lin: Lin,
+        /// Name-value pairs.
+        xattrs: Vec<(Bytes, Bytes)>,
+    },
+    /// Adds a name to a non-directory, unless it has that name.
+    Link {
+        /// The inode.
+        lin: Lin,
+        /// Its complete length in bytes. A shorter file cannot get its first name.
+        size: u64,
+        /// The directory.
+        parent: Lin,
+        /// The name.
+        name: Name,
+    },
+    /// Adds a site whose repository has a history, keeping [`Site::state`]. Returns
+    /// [`Outcome::Site`](crate::Outcome::Site).
+    AttachSite(Box<Site>),
+    /// Makes an earlier backup the base of a policy that has none, and pins the snapshot.
+    SetBase {
+        /// The policy with its new set and base. Its settings are ignored.
+        policy: Box<Policy>,
+        /// When that backup was taken.
+        taken: Timestamp,
+    },
+}
+
+/// What keeps an imported inode alive.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Anchor {
+    /// An entry in this directory.
+    Entry(Lin, Name),
+    /// An open handle of this session, as with `O_TMPFILE`. It is also opened if the file exists without a name.
+    Handle(SessionId),
+}
