@@ -16,6 +16,7 @@ const PUBLIC: &[&str] = &[
     "namespace",
     "policies",
     "quotas",
+    "restores",
     "schedules",
     "sites",
     "snapshots",

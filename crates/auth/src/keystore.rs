@@ -18,6 +18,7 @@ const NODE_CHAIN: &str = "node.crt";
 const NODE_KEY: &str = "node.key";
 const GEAR_SEED: &str = "gear.seed";
 const CREDENTIALS_PREFIX: &str = "credentials-";
+const GRANT_PREFIX: &str = "grant-";
 const REPOSITORY_PREFIX: &str = "repository-";
 const REPOSITORY_SUFFIX: &str = ".keys";
 /// Versioned prefix of hex-encoded secret files.
@@ -178,11 +179,32 @@ impl Keystore {
 
     /// Lists the IDs of all stored site credentials.
     pub fn site_credential_ids(&self) -> Result<Vec<u64>, KeystoreError> {
+        self.ids(CREDENTIALS_PREFIX)
+    }
+
+    /// Stores the grant of a restore job, as encoded by the `recovery` crate.
+    pub fn put_grant(&self, job: u64, json: &[u8]) -> Result<(), KeystoreError> {
+        self.put(&format!("{GRANT_PREFIX}{job}"), json)
+    }
+
+    /// Reads the grant of a restore job.
+    pub fn grant(&self, job: u64) -> Result<Option<SecretText>, KeystoreError> {
+        self.text(&format!("{GRANT_PREFIX}{job}"))
+    }
+
+    /// Deletes the grant of a restore job.
+    pub fn remove_grant(&self, job: u64) -> Result<(), KeystoreError> {
+        Ok(self.files.remove_if_exists(&self.dir.join(format!("{GRANT_PREFIX}{job}")))?)
+    }
+
+    /// Lists the restore jobs whose grants are stored.
+    pub fn granted_jobs(&self) -> Result<Vec<u64>, KeystoreError> {
+        self.ids(GRANT_PREFIX)
+    }
+
+    fn ids(&self, prefix: &str) -> Result<Vec<u64>, KeystoreError> {
         let entries = self.files.list(&self.dir)?;
-        Ok(entries
-            .iter()
-            .filter_map(|entry| entry.name.to_str()?.strip_prefix(CREDENTIALS_PREFIX)?.parse().ok())
-            .collect())
+        Ok(entries.iter().filter_map(|entry| entry.name.to_str()?.strip_prefix(prefix)?.parse().ok()).collect())
     }
 
     fn put_secret(&self, name: &str, bytes: &[u8]) -> Result<(), KeystoreError> {

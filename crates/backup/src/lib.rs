@@ -11,6 +11,7 @@
 //! 5. **Commit** (`coordinator/commit.rs`). The commit is prepared in Raft, then written once to the site.
 
 mod bandwidth;
+mod configuration;
 mod context;
 mod coordinator;
 #[cfg(test)]
@@ -25,6 +26,7 @@ mod runner;
 mod site_access;
 mod worker;
 
+pub use configuration::{Configuration, SavedQuota, SavedRecord};
 pub use context::{BackupContext, BlockReadError, BlockSource, Keys, Peers, Sites, State, StateError};
 pub use coordinator::{Dispatcher, Dispatchers};
 pub use exclude::{ExcludeError, validate as validate_excludes};

@@ -105,6 +105,8 @@ pub enum CliError {
     #[error("backup job {job} {outcome}")]
     Job { job: u64, outcome: String },
     /// `status` found problems, which it has printed.
+    #[error("restore job {job} {outcome}")]
+    RestoreJob { job: u64, outcome: String },
     #[error("attention needed: {subjects}")]
     Unhealthy { subjects: String },
     #[error("cannot read the passphrase: {reason}")]
@@ -172,6 +174,7 @@ impl CliError {
             Self::Exists { .. } | Self::SiteInUse { .. } | Self::LastReplicas { .. } => Exit::Conflict,
             Self::Partial { .. } | Self::Job { .. } | Self::Start { .. } => Exit::Failed,
             Self::Unhealthy { .. } | Self::Mount(_) => Exit::Failed,
+            Self::RestoreJob { .. } => Exit::Failed,
             Self::SiteUnusable { .. } => Exit::Unavailable,
             Self::Stopped { signal: Signal::Interrupt } => Exit::Interrupted,
             Self::Stopped { signal: Signal::Terminate } => Exit::Terminated,
@@ -205,7 +208,7 @@ impl CliError {
             Self::PartialBackup { .. } => "partial_backup",
             Self::Damaged { .. } => "damaged",
             Self::OverQuota { .. } => "over_quota",
-            Self::Job { .. } => "job",
+            Self::Job { .. } | Self::RestoreJob { .. } => "job",
             Self::Unhealthy { .. } => "unhealthy",
             Self::Passphrase { .. } => "passphrase",
             Self::SiteUnusable { .. } => "site_unusable",

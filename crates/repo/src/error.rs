@@ -79,6 +79,28 @@ pub enum RepoError {
         /// Minimum length in characters.
         min: usize,
     },
+    /// Another cluster has adopted the repository (rule P21).
+    #[error(
+        "this cluster is fenced: cluster {cluster} has adopted the repository at {site} (generation {generation}); \
+         retire this cluster, or move its policies to a new site with `holdfast policy update --site`"
+    )]
+    Fenced {
+        /// The site URL.
+        site: String,
+        /// The new owner.
+        cluster: types::ClusterId,
+        /// Its generation.
+        generation: types::Generation,
+    },
+    /// The cluster was recovered without adopting the repository.
+    #[error(
+        "the repository at {site} is read-only, because this cluster was recovered with --no-adopt: move its policies \
+         to a new site with `holdfast policy update --site`"
+    )]
+    NotAdopted {
+        /// The site URL.
+        site: String,
+    },
     /// Two clusters claim the same owner generation.
     #[error("two clusters own the repository ({first} and {second}): adopt it from the cluster that should keep it")]
     TwoOwners {
@@ -204,6 +226,7 @@ impl RepoError {
             Self::ShortPassphrase { .. } | Self::Limit { .. } => ErrorKind::InvalidRequest,
             Self::Spool(error) if error.is_no_space() => ErrorKind::NoSpace,
             Self::Spool(_) => ErrorKind::Unavailable,
+            Self::Fenced { .. } | Self::NotAdopted { .. } => ErrorKind::Conflict,
             Self::TwoOwners { .. } | Self::Fork { .. } => ErrorKind::Conflict,
         }
     }

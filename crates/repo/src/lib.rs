@@ -59,6 +59,7 @@ pub use repository::{
     Backup, BackupInfo, Listed, LostBackup, NewRepository, Opened, Preflight, RebuildOptions, Rebuilt, Repository,
     RowStream, Unlock, newest_commit,
 };
+pub use repository::{adopt, check_owner};
 pub use rows::{
     BlockRow, EntryRecord, EntryRow, ExtentRecord, ExtentRow, InodeRecord, InodeRow, KeyedDigest, Location,
     MemberCodec, ObjectNumber, ObjectRow, Row, Table, Version,

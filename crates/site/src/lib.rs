@@ -16,6 +16,7 @@ mod environment;
 mod error;
 mod location;
 mod probe;
+mod read_only;
 mod retry;
 mod site;
 mod testing;

@@ -133,7 +133,7 @@ number! {
     Incarnation(u64)
 }
 uuid_number! {
-    /// A cluster, assigned by `cluster init` or `repo adopt`.
+    /// A cluster, assigned by `cluster init`.
     ClusterId
 }
 uuid_number! {
@@ -143,6 +143,11 @@ uuid_number! {
 uuid_number! {
     /// A volume: a disk or directory that stores blocks.
     VolumeId
+}
+
+impl Generation {
+    /// The generation of a cluster that uses a repository without having adopted it, and so may only read.
+    pub const READ_ONLY: Self = Self(0);
 }
 
 impl Lin {

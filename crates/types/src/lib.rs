@@ -16,6 +16,7 @@ mod record;
 mod time;
 
 pub use audit::{Action, AuditEvent, AuditRecord, AuditTruncation, Author, Principal};
+pub use backup::import::{Anchor, Import, ImportPermit, ImportStep};
 pub use backup::job::{CommitReference, CommitTicket, Job, JobPhase, JobTotals, ObjectReport, Shrinkage};
 pub use backup::policy::{Policy, PolicySpec, SetDefinition};
 pub use backup::schedule::{

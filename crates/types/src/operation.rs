@@ -89,6 +89,8 @@ pub enum Operation {
         /// The time that the administrator was shown. The operation is rejected if the clock is now far ahead of it.
         shown: Timestamp,
     },
+    /// A step of a restore job.
+    Import(Box<crate::Import>),
     /// A quota operation.
     Quota(QuotaOperation),
     /// Records an action performed outside the state machine in the audit log. Returns [`Outcome::Done`].
@@ -289,6 +291,8 @@ pub enum Outcome {
     Snapshot(Snapshot),
     /// The amount of work left for further operations; 0 when complete.
     Remaining(u64),
+    /// An inode number.
+    Lin(crate::Lin),
     /// The node.
     Node(Node),
     /// The incarnation assigned to the process.

@@ -48,6 +48,8 @@ clients! {
     snapshots: v1::snapshots_client::SnapshotsClient,
     /// Returns a client of the service Sites.
     sites: v1::sites_client::SitesClient,
+    /// Returns a client of the service Restores.
+    restores: v1::restores_client::RestoresClient,
     /// Returns a client of the service Policies.
     policies: v1::policies_client::PoliciesClient,
     /// Returns a client of the service Schedules.

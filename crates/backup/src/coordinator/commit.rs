@@ -17,9 +17,9 @@ use types::{
     CommitReference, CommitTicket, Epoch, ErrorKind, Job, JobOperation, JobPhase, ObjectReport, SetDefinition,
 };
 
-use super::configuration::Configuration;
 use super::omissions::unreadable_files;
 use super::{Coordinator, CoordinatorError};
+use crate::Configuration;
 use crate::context::StateError;
 use crate::plan::resolve_roots;
 use crate::site_access::OpenError;
@@ -98,6 +98,7 @@ impl Coordinator {
                 continue;
             }
             let parent = record.state.head;
+            repo::check_owner(&self.site, self.record.repository, self.record.generation).await?;
             let (head, commit) = futures::join!(
                 Box::pin(self.check_head(job, &self.site)),
                 Box::pin(self.build_commit(job, &coalesced, parent.as_ref()))
@@ -190,7 +191,8 @@ impl Coordinator {
 
     async fn put_configuration(&self, job: &Job) -> Result<repo::StateReference, CoordinatorError> {
         let view = self.context.state.latest().await?;
-        let configuration = runtime::blocking(move || Configuration::of(&view)).await?;
+        let committing = job.clone();
+        let configuration = runtime::blocking(move || Configuration::of(&view, &committing)).await?;
         let plain = serde_json::to_vec(&configuration).expect("the configuration serializes to JSON");
         let (seed, repository) = (&self.context.seed, self.record.repository);
         let sealed = SealedState::seal(self.writer(job), repository, &self.keys, seed, &plain)?;

@@ -28,7 +28,6 @@ use crate::{BackupContext, Options};
 use failover::check_rejections;
 
 mod commit;
-mod configuration;
 mod dispatcher;
 mod error;
 mod failover;

@@ -12,6 +12,8 @@ const BACKUPS_WARNING: usize = 10_000;
 impl Coordinator {
     /// Fails if the new backup could not be restored. Otherwise returns warnings, the most serious first.
     pub(super) async fn preflight(&self, job: &Job) -> Result<Vec<String>, CoordinatorError> {
+        // First, because the verification rewrites missing copies.
+        repo::check_owner(&self.site, self.record.repository, self.record.generation).await?;
         let head = self.site_record().await?.state.head.map(|head| head.name);
         let (repository, policy) = (self.record.repository, &self.policy.spec.name);
         let preflight = Preflight::run(&self.site, repository, &self.keys, head.as_deref(), job.set);

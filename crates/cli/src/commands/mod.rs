@@ -17,6 +17,7 @@ mod policy;
 mod quota;
 mod repo;
 mod restore;
+mod restore_job;
 mod settings;
 mod site;
 mod snapshot;
@@ -120,14 +121,19 @@ pub enum Command {
     #[command(subcommand)]
     #[command(after_help = examples(&["holdfast repo list --kit cloud.kit"]))]
     Repo(repo::Command),
-    /// Restore a backup to a local directory; works without a cluster
+    /// Restore a backup to a local directory, which needs no cluster, or into the cluster
     #[command(after_help = examples(&[
         "holdfast restore --kit cloud.kit restored",
+        "holdfast restore --kit cloud.kit --path /home/a --to-cluster /home/a.restored",
         "holdfast restore --kit cloud.kit --backup 2 --path /photos/2025 restored",
         "holdfast restore --kit cloud.kit --url s3://moved/prefix --overwrite restored",
         "holdfast restore --url s3://bucket/prefix --passphrase-file passphrase --dry-run restored",
     ]))]
     Restore(restore::Arguments),
+    /// Monitor and cancel the jobs of `cluster recover` and `restore --to-cluster`
+    #[command(subcommand)]
+    #[command(after_help = examples(&["holdfast restore-job list"]))]
+    RestoreJob(restore_job::Command),
     /// Manage contexts: saved cluster addresses and credentials
     #[command(subcommand)]
     #[command(after_help = examples(&["holdfast context list"]))]
@@ -156,6 +162,7 @@ impl Command {
             Self::Fsck => Box::pin(fsck::run(invocation)).await,
             Self::Repo(command) => Box::pin(repo::run(command, invocation)).await,
             Self::Restore(arguments) => Box::pin(restore::run(arguments, invocation)).await,
+            Self::RestoreJob(command) => Box::pin(restore_job::run(command, invocation)).await,
             Self::Context(command) => context::run(command, invocation),
             Self::Completions(arguments) => completions::run(&arguments, invocation),
         }

@@ -40,11 +40,17 @@ pub struct Arguments {
     /// Show what would be restored without writing anything
     #[arg(long)]
     dry_run: bool,
+    /// Restore into the cluster, as a job on all nodes; the target is a path in it that must not exist
+    #[arg(long, conflicts_with_all = ["overwrite", "rebuild_tables", "dry_run"])]
+    to_cluster: bool,
     /// Directory to restore into; created if missing
     target: PathBuf,
 }
 
 pub async fn run(arguments: Arguments, invocation: &mut Invocation) -> Result<(), CliError> {
+    if let Arguments { to_cluster: true, source, path, target, .. } = &arguments {
+        return Box::pin(super::restore_job::restore(source, path.as_deref(), target.as_os_str(), invocation)).await;
+    }
     // The restore adapts to whatever limit results.
     let _ = runtime::raise_open_files_limit();
     // A random name, so that another user cannot create the directory in advance.

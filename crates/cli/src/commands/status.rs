@@ -19,6 +19,8 @@ pub async fn run(invocation: &mut Invocation) -> Result<(), CliError> {
     let health = cluster_health(&cluster);
     // Without a leader the request would only time out.
     let schedules = if health == "unavailable" { None } else { Some(client.schedule_status().await?) };
+    let mut restores = if schedules.is_some() { client.restores().await? } else { Vec::new() };
+    restores.retain(|job| job.finished.is_none());
     let is_known = schedules.is_some();
     let v1::ScheduleStatusResponse { policies, snapshot_schedules } = schedules.unwrap_or_default();
     let sections = [("policy", &policies), ("snapshot schedule", &snapshot_schedules)];
@@ -28,18 +30,24 @@ pub async fn run(invocation: &mut Invocation) -> Result<(), CliError> {
         let unhealthy = statuses.iter().filter(|status| status.problem.is_some());
         subjects.extend(unhealthy.map(|status| format!("{kind} {} ({})", status.name, status.health)));
     }
+    subjects.extend(restores.iter().filter(|job| !job.problem.is_empty()).map(|job| format!("restore job {}", job.id)));
     if output.format() == Format::Json {
         let values = |statuses: &[_]| is_known.then(|| statuses.iter().map(value).collect::<Vec<_>>());
         let value = json!({
             "healthy": subjects.is_empty(),
             "cluster_health": health,
             "cluster": cluster::value(&cluster),
+            "restore_jobs": restores.iter().map(super::restore_job::value).collect::<Vec<_>>(),
             "policies": values(&policies),
             "snapshot_schedules": values(&snapshot_schedules),
         });
         output.result("", &value)?;
     } else {
         print_cluster(&cluster, health, output)?;
+        for job in &restores {
+            let problem = if job.problem.is_empty() { String::new() } else { format!("\n! {}", job.problem) };
+            output.result(super::restore_job::status_line(job) + &problem, &Value::Null)?;
+        }
         if is_known && policies.is_empty() {
             output.result("\nNo backup policies: see `holdfast policy create --help`.", &Value::Null)?;
         }

@@ -2,6 +2,7 @@
 
 pub(crate) mod audit;
 pub(crate) mod quotas;
+mod restores;
 pub(crate) mod schedules;
 
 use std::time::Duration;

@@ -42,7 +42,15 @@ impl MetadataSpace {
     /// # Errors
     /// [`ClusterError::DataDirFull`] if space is low and any request may grow the state.
     pub fn check(&self, requests: &[types::Request]) -> Result<(), ClusterError> {
-        if self.is_low.load(Ordering::Relaxed) && requests.iter().any(grows) {
+        if requests.iter().any(grows) { self.check_growth() } else { Ok(()) }
+    }
+
+    /// Checks that the state may grow.
+    ///
+    /// # Errors
+    /// [`ClusterError::DataDirFull`] if space is low.
+    pub fn check_growth(&self) -> Result<(), ClusterError> {
+        if self.is_low.load(Ordering::Relaxed) {
             return Err(ClusterError::DataDirFull { path: self.path.clone(), reserve: self.reserve });
         }
         Ok(())

@@ -39,6 +39,8 @@ pub enum SharedSecret {
     Repository(RepositoryId),
     /// One version of a site's credentials.
     Credentials(u64),
+    /// The private key and site credentials that a restore job may use until it ends.
+    Grant(u64),
 }
 
 impl fmt::Display for SharedSecret {
@@ -46,6 +48,7 @@ impl fmt::Display for SharedSecret {
         match self {
             Self::Authority => f.write_str("authority"),
             Self::Credentials(id) => write!(f, "credentials/{id}"),
+            Self::Grant(job) => write!(f, "grant/{job}"),
             Self::Repository(repository) => write!(f, "repository/{repository}"),
         }
     }
@@ -58,6 +61,7 @@ impl FromStr for SharedSecret {
         let unknown = || Failure::new(ErrorKind::NotFound, "no_secret", format!("unknown shared secret {name:?}"));
         match name.split_once('/') {
             Some(("credentials", id)) => id.parse().map(Self::Credentials).map_err(|_| unknown()),
+            Some(("grant", job)) => job.parse().map(Self::Grant).map_err(|_| unknown()),
             Some(("repository", repository)) => repository.parse().map(Self::Repository).map_err(|_| unknown()),
             None if name == "authority" => Ok(Self::Authority),
             _ => Err(unknown()),
@@ -118,6 +122,15 @@ impl Keyring {
         Ok(())
     }
 
+    /// Asks all online peers for a secret, and stores it if one has it.
+    pub async fn request(&self, name: SharedSecret) {
+        for peer in self.peers.others().iter().filter(|peer| self.peers.is_online(peer.id)) {
+            if let Err(error) = self.fetch(peer, &[name]).await {
+                tracing::debug!(peer = %peer.id, %name, %error, "failed to fetch a secret from peer");
+            }
+        }
+    }
+
     /// Verifies and stores secrets.
     ///
     /// # Errors
@@ -142,6 +155,7 @@ impl Keyring {
                     }
                     SharedSecret::Authority => None,
                     SharedSecret::Credentials(id) => sites::stored(&keystore, id).map(|stored| stored.encode()),
+                    SharedSecret::Grant(job) => keystore.grant(job)?.map(|grant| grant.expose().as_bytes().to_vec()),
                     SharedSecret::Repository(id) => keystore.repository(id)?.map(|keys| keys.expose().to_vec()),
                 };
                 secrets.extend(bytes.map(|bytes| peer::Secret { name, bytes: bytes.into() }));
@@ -201,6 +215,7 @@ impl Keyring {
                 }
                 keystore.put_site_credentials(id, &offered.encode())?;
             }
+            SharedSecret::Grant(job) => keystore.put_grant(job, &secret.bytes)?,
             SharedSecret::Repository(repository) => {
                 let keys = RepositoryKeys::new(secret.bytes.as_ref().try_into().map_err(|_| mismatch())?);
                 let site = view.sites()?.into_iter().find(|site| site.repository == repository);

@@ -22,11 +22,12 @@ const UNCOMMITTED_GRACE: Duration = Duration::from_mins(30);
 /// The URL or the settings are invalid, or this node lacks the credentials.
 pub fn open_site(state: &ReplicatedState, keystore: &Keystore, record: &types::Site) -> Result<Site, SiteError> {
     let (state, keystore, opened) = (state.clone(), keystore.clone(), record.clone());
-    Site::connect(&record.url.parse()?, move || {
+    let site = Site::connect(&record.url.parse()?, move || {
         let current = state.consensus.local_view().ok().and_then(|view| view.site(opened.id).ok());
         let record = current.unwrap_or_else(|| opened.clone());
         Ok(Config { credentials: site_credentials(&keystore, &record)?, settings: *record.settings })
-    })
+    })?;
+    Ok(if record.is_read_only() { site.read_only() } else { site })
 }
 
 /// Returns the current credentials of a site. Blocks.

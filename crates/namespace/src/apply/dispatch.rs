@@ -7,7 +7,7 @@ use types::{Change, Operation, Outcome, Registration, ReplicaOperation, SessionI
 use crate::backup::{job, policy, schedule, site};
 use crate::blocks::replicas::{self, ReplicaPresence};
 use crate::error::{Failure, StoreError};
-use crate::fs::{access, append, clear, clone, create, link, remove, rename, rewrite, set_attributes, write, xattr};
+use crate::fs::{access, append, clear, clone, create, import, link, remove, rename, rewrite, set_attributes, write, xattr};
 use crate::quota;
 use crate::quota::enforcement::Enforcement;
 use crate::record;
@@ -29,6 +29,7 @@ pub fn perform(tx: &mut Transaction<'_>, operation: &Operation) -> Result<Outcom
         Operation::Change(change) => perform_change(tx, change),
         Operation::Register(registration) => perform_registration(tx, registration),
         Operation::Job(operation) => job::perform(tx, operation),
+        Operation::Import(import) => import::perform(tx, import),
         Operation::Tick { after } => {
             tx.tick(*after);
             Ok(Outcome::Done)
@@ -58,6 +59,9 @@ pub fn perform(tx: &mut Transaction<'_>, operation: &Operation) -> Result<Outcom
 }
 
 fn perform_change(tx: &mut Transaction<'_>, change: &Change) -> Result<Outcome, Failure> {
+    if import::modifies_files(change) {
+        import::reject_during_recovery(tx)?;
+    }
     let outcome = match change {
         Change::Create(create) => create::create(tx, create),
         Change::Link { lin, parent, name } => link::link(tx, *lin, *parent, name),

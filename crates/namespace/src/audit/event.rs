@@ -39,6 +39,10 @@ pub fn audit_event(tx: &Transaction<'_>, operation: &Operation) -> Result<Option
         // Scheduled runs would soon push the administrators' actions out of the bounded log.
         Operation::Schedule(ScheduleOperation::Run { .. } | ScheduleOperation::Notified { .. }) => return Ok(None),
         Operation::Records(update) => return Ok(update.audit.clone()),
+        Operation::Import(import) => match &import.step {
+            types::ImportStep::AttachSite(site) => (Action::AddSite, site.name.clone()),
+            _ => return Ok(None),
+        },
         Operation::Audit(event) => return Ok(Some(event.clone())),
         Operation::OpenSession { .. }
         | Operation::CloseSession { .. }

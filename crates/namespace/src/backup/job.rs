@@ -60,6 +60,7 @@ fn start(
     shrinkage: Shrinkage,
     full: bool,
 ) -> Result<Outcome, Failure> {
+    crate::fs::import::reject_during_recovery(tx)?;
     let PolicyRow { policy, open_job } = policy::existing(tx, id)?;
     existing_node(tx, coordinator)?;
     if let Some(job) = open_job {

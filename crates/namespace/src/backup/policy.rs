@@ -56,6 +56,18 @@ pub fn update(tx: &mut Transaction<'_>, spec: &PolicySpec) -> Result<Outcome, Fa
     Ok(Outcome::Done)
 }
 
+/// Gives a recovered policy the set and base of `recovered`, unless it has a base.
+pub fn set_base(tx: &mut Transaction<'_>, recovered: &Policy, taken: types::Timestamp) -> Result<(), Failure> {
+    let PolicyRow { policy, open_job } = existing(tx, recovered.id)?;
+    let Some(snapshot) = recovered.base_snapshot.filter(|_| policy.base.is_none() && open_job.is_none()) else {
+        return Ok(());
+    };
+    snapshot::pin(tx, snapshot)?;
+    let policy = Policy { spec: policy.spec, ..recovered.clone() };
+    tx.put::<Policies>(&recovered.id, &PolicyRow { policy, open_job });
+    schedule::modify(tx, recovered.id.into(), |state, _| state.last_success = Some(taken))
+}
+
 fn check(tx: &Transaction<'_>, spec: &PolicySpec) -> Result<(), Failure> {
     check_name_prefix(&spec.name)?;
     site::existing(tx, spec.site)?;

@@ -9,14 +9,19 @@ use crate::schema::validate::check_record_name;
 use crate::storage::read::Read as _;
 use crate::storage::transaction::Transaction;
 
-/// Adds a site, using the current revision as its id.
+/// Adds a site with a new repository.
 pub fn add(tx: &mut Transaction<'_>, proposed: &Site) -> Result<Outcome, Failure> {
+    insert(tx, &Site { state: SiteState::default(), ..proposed.clone() })
+}
+
+/// Adds a site, using the current revision as its id.
+pub fn insert(tx: &mut Transaction<'_>, proposed: &Site) -> Result<Outcome, Failure> {
     check_record_name(&proposed.name)?;
     let key = name_key(&proposed.name);
     if tx.row::<Names>(&key)?.is_some() {
         return Err(record_exists(RecordKind::Site, &proposed.name).into());
     }
-    let site = Site { id: SiteId(tx.revision().0), state: SiteState::default(), ..proposed.clone() };
+    let site = Site { id: SiteId(tx.revision().0), ..proposed.clone() };
     tx.put::<Names>(&key, &site.id.0);
     tx.put::<Sites>(&site.id, &site);
     Ok(Outcome::Site(site))

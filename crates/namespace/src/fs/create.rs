@@ -35,6 +35,17 @@ pub fn create(tx: &mut Transaction<'_>, create: &Create) -> Result<Outcome, Fail
         tx.walk_up(create.parent, |_| Ok(()))?;
     }
     let lin = Lin(tx.revision().0);
+    let row = store_content(tx, lin, new, body)?;
+    tx.add_entry_to(parent, &key, EntryRow { lin, kind: new.kind })?;
+    let created = tx.insert_inode(lin, tx.scope_in(create.parent)?, row)?;
+    if create.open {
+        tx.open_handle(lin)?;
+    }
+    Ok(Outcome::Inode(created))
+}
+
+/// Stores a new inode's extents and extended attributes, and returns its row.
+pub fn store_content(tx: &mut Transaction<'_>, lin: Lin, new: &NewInode, body: Body) -> Result<InodeRow, Failure> {
     let size = size(new, &body)?;
     if let Content::Extents(extents) = &new.content {
         let end = tx.publish(ContentKey { lin, since: tx.revision() }, extents)?;
@@ -43,13 +54,7 @@ pub fn create(tx: &mut Transaction<'_>, create: &Create) -> Result<Outcome, Fail
         }
     }
     let xattrs = put_xattrs(tx, lin, &new.xattrs)?;
-    tx.add_entry_to(parent, &key, EntryRow { lin, kind: new.kind })?;
-    let row = InodeRow { xattrs, ..row(tx, new, body, size) };
-    let created = tx.insert_inode(create.parent, row)?;
-    if create.open {
-        tx.open_handle(lin)?;
-    }
-    Ok(Outcome::Inode(created))
+    Ok(InodeRow { xattrs, ..row(tx, new, body, size) })
 }
 
 /// Unlinks the existing entry if the request allows replacing it.
@@ -81,7 +86,8 @@ fn row(tx: &Transaction<'_>, new: &NewInode, body: Body, size: u64) -> InodeRow 
     }
 }
 
-fn body(tx: &Transaction<'_>, new: &NewInode) -> Result<Body, OperationError> {
+/// Returns the body that matches a new inode's kind and content.
+pub fn body(tx: &Transaction<'_>, new: &NewInode) -> Result<Body, OperationError> {
     let wrong = OperationError::WrongContent { kind: new.kind };
     match (new.kind, &new.content) {
         (FileKind::Symlink, Content::Empty) => check_target(&new.target),

@@ -9,7 +9,7 @@ use types::{
     OperationError, Outcome, Quantity, Record as _, RecordKind, Revision, SessionId, Timestamp, UseKind,
 };
 
-use super::create::new_row;
+use super::create::{body, store_content};
 use super::inode::{LINKS_MAX, entry_exists, entry_key};
 use super::xattr::{check_xattr, increment_count};
 use crate::backup::{policy, site};
@@ -101,14 +101,15 @@ fn create(tx: &mut Transaction<'_>, lin: Lin, new: &NewInode, ctime: Timestamp, 
         return Err(OperationError::OutOfRange { what: Quantity::Lin, value: lin.0, limit: tx.revision().0 }.into());
     }
     check_times(&[new.atime, new.mtime, Some(ctime)])?;
-    let row = InodeRow { ctime, ..new_row(tx, lin, new)? };
+    let body = body(tx, new)?;
+    let row = InodeRow { ctime, ..store_content(tx, lin, new, body)? };
     match anchor {
         Anchor::Entry(parent, name) => {
             add_entry(tx, &entry_key(*parent, name), EntryRow { lin, kind: new.kind })?;
-            tx.insert_inode_as(lin, tx.scope_in(*parent)?, row)?;
+            tx.insert_inode(lin, tx.scope_in(*parent)?, row)?;
         }
         Anchor::Handle(session) => {
-            tx.insert_inode_as(lin, None, InodeRow { nlink: 0, ..row.expect_file(lin)? })?;
+            tx.insert_inode(lin, None, InodeRow { nlink: 0, ..row.expect_file(lin)? })?;
             open_handle(tx, lin, *session)?;
         }
     }

@@ -74,13 +74,12 @@ impl Transaction<'_> {
         Ok(attributes)
     }
 
-    /// Inserts a new inode under `parent`. Its LIN is the current revision.
-    pub fn insert_inode(&mut self, parent: Lin, mut row: InodeRow) -> Result<Attributes, StoreError> {
-        let lin = Lin(self.revision().0);
+    /// Inserts a new inode and charges it to a quota scope.
+    pub fn insert_inode(&mut self, lin: Lin, scope: Option<Lin>, mut row: InodeRow) -> Result<Attributes, StoreError> {
         row.changed = self.index_new(lin);
         self.progress.usage.inodes += 1;
         self.adjust_total_bytes(0, row.charge().bytes);
-        self.enter_scope(lin, row.charge(), self.scope_in(parent)?)?;
+        self.enter_scope(lin, row.charge(), scope)?;
         let attributes = row.attributes(lin);
         self.put_version::<Inodes>(&lin, row)?;
         Ok(attributes)

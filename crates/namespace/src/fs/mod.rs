@@ -13,6 +13,7 @@ pub mod clear;
 pub mod clone;
 pub mod create;
 mod extents;
+pub mod import;
 mod inode;
 pub mod link;
 pub mod remove;

@@ -68,7 +68,7 @@ fn check_name(name: &Bytes) -> Result<(), OperationError> {
 }
 
 /// Increments an inode's attribute count, or fails at the limit.
-fn increment_count(xattrs: u32) -> Result<u32, OperationError> {
+pub fn increment_count(xattrs: u32) -> Result<u32, OperationError> {
     let more = xattrs.saturating_add(1);
     match more as usize {
         0..=XATTRS_MAX => Ok(more),

@@ -159,6 +159,11 @@ impl Transaction<'_> {
         Ok(self.progress.quotas.recounts == 0 && self.has_quota(inode.lin)?)
     }
 
+    /// Charges an inode that gets its first link to the quotas of that directory.
+    pub fn enter_directory(&mut self, inode: &Inode, parent: Lin) -> Result<(), StoreError> {
+        self.rescope(inode.lin, &inode.row, self.scope_in(parent)?, Arrival::Enforced)
+    }
+
     /// Rejects a hard link across quota scopes.
     pub fn link_scope(&mut self, inode: &Inode, parent: Lin) -> Result<(), Failure> {
         if !self.tracks_scopes() {

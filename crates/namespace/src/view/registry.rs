@@ -202,6 +202,14 @@ impl View {
         Ok(None)
     }
 
+    /// Returns whether a cluster recovery is running (rule P21).
+    ///
+    /// # Errors
+    /// Fails if the store cannot be read.
+    pub fn is_recovering(&self) -> Result<bool, StoreError> {
+        Ok(self.record::<types::ImportPermit>(types::ImportPermit::RECOVERY)?.is_some())
+    }
+
     /// Returns all snapshots, including those being deleted, oldest first.
     ///
     /// # Errors

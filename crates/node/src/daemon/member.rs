@@ -66,6 +66,22 @@ impl Member {
         self.identity.node
     }
 
+    /// Returns the handles that restore jobs use.
+    pub fn recovery(&self) -> recovery::RecoveryContext {
+        recovery::RecoveryContext {
+            cluster: self.identity.cluster,
+            state: self.state.clone(),
+            metadata_space: self.metadata_space.clone(),
+            peers: self.peers.clone(),
+            writer: self.writer.clone(),
+            keystore: self.keystore.clone(),
+            keyring: self.keyring.clone(),
+            clock: self.platform.clock.clone(),
+            seed: self.platform.seed.clone(),
+            files: self.platform.files.clone(),
+        }
+    }
+
     /// Fails until the first pool exists, without which blocks cannot be placed.
     pub async fn require_formed(&self) -> Result<(), ClusterError> {
         if self.is_formed.load(Ordering::Relaxed) {

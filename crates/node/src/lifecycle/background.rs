@@ -26,6 +26,8 @@ pub fn spawn(member: &Member, scratch_dir: PathBuf, work: backup::WorkService) {
     let runner = TaskRunner { tasks: member.background.clone(), clock: member.platform.clock.clone() };
     spawn_control(&runner, member);
     spawn_storage(&runner, member);
+    let restores = recovery::Supervisor::new(member.recovery(), runner.tasks.clone(), scratch_dir.join("restore"));
+    runner.spawn("restore jobs", restores);
     spawn_backups(member, scratch_dir, work);
 }
 

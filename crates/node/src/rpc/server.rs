@@ -146,6 +146,7 @@ fn routes(daemon: &Arc<Daemon>) -> Routes {
         v1::blocks_server::BlocksServer(BlocksService::new(daemon())),
         v1::snapshots_server::SnapshotsServer(SnapshotsService::new(daemon())),
         v1::sites_server::SitesServer(SitesService::new(daemon())),
+        v1::restores_server::RestoresServer(super::admin::RestoresService::new(daemon())),
         v1::schedules_server::SchedulesServer(SchedulesService::new(daemon())),
         v1::policies_server::PoliciesServer(PoliciesService::new(daemon())),
         v1::quotas_server::QuotasServer(QuotasService::new(daemon())),

@@ -7,6 +7,7 @@ use types::RepositoryId;
 
 use crate::metadata::commit::StateReference;
 use crate::metadata::sealed::Kind;
+use crate::mirror::{self, DamageLog};
 use crate::names::{Name, Writer};
 use crate::{RepoError, WriterKeys};
 
@@ -24,6 +25,20 @@ pub struct SealedState {
 }
 
 impl SealedState {
+    /// Reads and decrypts whichever copy of a configuration is intact.
+    ///
+    /// # Errors
+    /// Both copies are missing or fail [`SealedState::open`], or a site request failed.
+    pub async fn read(
+        site: &site::Site,
+        writer: Writer,
+        repository: RepositoryId,
+        keys: &WriterKeys,
+    ) -> Result<Vec<u8>, RepoError> {
+        let read = |copy: String| async move { Self::open(writer, repository, keys, &mirror::get(site, &copy).await?) };
+        mirror::read_either(&Name::State(writer).to_string(), &DamageLog::default(), read).await
+    }
+
     /// Compresses and encrypts a configuration.
     ///
     /// # Errors

@@ -124,7 +124,9 @@ impl OpenedSlot {
         if keys.keyed(&block::digest(&plain)) == *digest { Ok(plain) } else { Err("block digest mismatch") }
     }
 
-    fn stored(&self, location: &Location) -> Option<Bytes> {
+    /// Returns a member as it is stored, without verifying it.
+    #[must_use]
+    pub fn stored(&self, location: &Location) -> Option<Bytes> {
         let start = usize::try_from(location.offset).ok()?;
         let end = start.checked_add(usize::try_from(location.stored_length).ok()?)?;
         (end <= self.bytes.len()).then(|| self.bytes.slice(start..end))

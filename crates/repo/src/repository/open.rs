@@ -120,13 +120,8 @@ impl Repository<Opened> {
     /// # Errors
     /// [`RepoError::TwoOwners`]; none is intact; or a site request failed.
     pub async fn owner(&self) -> Result<OwnerObject, RepoError> {
-        match Verifier::read_only(&self.shared).owners().await?[..] {
-            [] => Err(RepoError::Missing { name: OWNER_PREFIX.into(), needed_by: BOOTSTRAP_NAME.into() }),
-            [first, second, ..] if first.generation == second.generation => {
-                Err(RepoError::TwoOwners { first: first.name().to_string(), second: second.name().to_string() })
-            }
-            [newest, ..] => Ok(newest),
-        }
+        let missing = || RepoError::Missing { name: OWNER_PREFIX.into(), needed_by: BOOTSTRAP_NAME.into() };
+        super::owner::sole_owner(&Verifier::read_only(&self.shared).owners().await?)?.ok_or_else(missing)
     }
 }
 

@@ -34,6 +34,12 @@ pub struct Site {
 }
 
 impl Site {
+    /// Returns whether the site comes from a recovery rehearsal, which must never write to it (rule P21).
+    #[must_use]
+    pub fn is_read_only(&self) -> bool {
+        self.generation == Generation::READ_ONLY
+    }
+
     /// Returns a site to be registered. The state machine assigns its ID and state.
     #[must_use]
     pub fn proposed(name: String, url: String, repository: RepositoryId, generation: Generation) -> Self {

@@ -132,6 +132,8 @@ numbered! {
     LockStart = 22, "empty_lock", "start offset of the lock";
     /// The start of a whole-file lock, which must be 0.
     WholeLockStart = 23, "partial_lock", "start offset of the whole-file lock";
+    /// An inode number in a backup.
+    Lin = 24, "bad_lin", "inode number";
 }
 
 impl Quantity {
@@ -157,6 +159,7 @@ impl Quantity {
             Self::BlockNumber => "open a new session",
             Self::LockStart => "lock at least one byte",
             Self::WholeLockStart => "lock the whole file",
+            Self::Lin => "run `holdfast repo check` on the repository",
         }
     }
 }
@@ -234,6 +237,8 @@ numbered! {
     Commit = 4, "commit", "is pending; wait for the job to finish";
     /// Earlier truncations of the file are still being processed.
     Truncations = 5, "truncations", "earlier truncations are still being processed; retry shortly";
+    /// A cluster recovery is running.
+    Recovery = 6, "recovery", "the cluster is read-only until `holdfast cluster recover` has finished";
 }
 
 impl UseKind {
@@ -243,7 +248,7 @@ impl UseKind {
             Self::Policy => format!("policy {user:?} {self}"),
             Self::RunningJob => format!("job {user} {self}"),
             Self::Commit => format!("the commit of job {user} {self}"),
-            Self::Pinned | Self::Live | Self::Truncations => self.to_string(),
+            Self::Pinned | Self::Live | Self::Truncations | Self::Recovery => self.to_string(),
         }
     }
 }

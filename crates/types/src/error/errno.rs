@@ -149,6 +149,7 @@ impl Quantity {
             | Self::Reassignments
             | Self::ReplicasOfGroup
             | Self::Blocks
+            | Self::Lin
             | Self::BlockNumber => return None,
         })
     }

@@ -15,6 +15,7 @@ impl TryFrom<Outcome> for v1::Outcome {
             Outcome::Snapshot(snapshot) => Kind::Snapshot(snapshot.into()),
             Outcome::Remaining(rows) => Kind::Remaining(rows),
             Outcome::Session(_) => return Err(InvalidMessage::Unrepresentable { what: "Session" }),
+            Outcome::Lin(_) => return Err(InvalidMessage::Unrepresentable { what: "Lin" }),
             Outcome::Node(_) => return Err(InvalidMessage::Unrepresentable { what: "Node" }),
             Outcome::Incarnation(_) => return Err(InvalidMessage::Unrepresentable { what: "Incarnation" }),
             Outcome::Site(_) => return Err(InvalidMessage::Unrepresentable { what: "Site" }),

@@ -71,6 +71,16 @@ pub enum Command {
         "holdfast cluster replace nas-2 --lost-volume 6ba7b810-9dad-11d1-80b4-00c04fd430c8",
     ]))]
     Replace(Replace),
+    /// Restore all files, policies, schedules, exports and quotas into a new, empty cluster, and adopt the repository
+    ///
+    /// The job runs on all nodes and continues if this command is interrupted; repeat the command to follow it again.
+    /// The cluster is read-only until the job ends. Adoption fences the old cluster, whose backups then fail. The nodes
+    /// keep the site's credentials, but hold the private key only until the job ends.
+    #[command(after_help = examples(&[
+        "holdfast cluster recover --kit cloud.kit",
+        "holdfast cluster recover --kit cloud.kit --no-adopt",
+    ]))]
+    Recover(Box<super::restore_job::Recover>),
     /// Accept a clock jump reported by `cluster status`
     ///
     /// Cluster time follows the leader's clock, but runs at most ten minutes ahead of the time that is known to have
@@ -98,6 +108,7 @@ pub async fn run(command: Command, invocation: &mut Invocation) -> Result<(), Cl
             invocation.output.result(tokens.join("\n"), &json!({ "tokens": tokens }))
         }
         Command::Replace(arguments) => replace::run(arguments, invocation).await,
+        Command::Recover(arguments) => Box::pin(super::restore_job::recover(*arguments, invocation)).await,
         Command::AcceptTime { time } => {
             let now = text::exact_time(invocation.connect().await?.accept_time(time).await?);
             invocation.output.result(format!("cluster time is now {now}"), &json!({ "state_time": now }))

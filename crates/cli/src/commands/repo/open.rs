@@ -46,7 +46,7 @@ pub struct RepositoryOptions {
 #[derive(Clone, Debug, Args)]
 pub struct BackupOptions {
     #[command(flatten)]
-    repository: RepositoryOptions,
+    pub repository: RepositoryOptions,
     #[command(flatten)]
     backup: BackupSelector,
 }
@@ -75,6 +75,34 @@ impl RepositoryOptions {
         let url = self.url.as_ref().or(in_kit.as_ref());
         let url = url.ok_or_else(|| CliError::Usage { message: "specify --kit or --url".to_owned() })?;
         open_site(url, in_kit.as_deref(), &self.access).await
+    }
+
+    /// Builds the request that lets the nodes read the repository for one job. `key` is the repository's ID and
+    /// private key, if it has been opened. With a kit, this machine needs no access to the site.
+    pub async fn grant(
+        &self,
+        key: Option<(types::RepositoryId, repo::PrivateKey)>,
+        scope: wire::v1::start_restore_request::Scope,
+    ) -> Result<wire::v1::StartRestoreRequest, CliError> {
+        let kit = self.kit.as_deref().map(read_kit).transpose()?;
+        let in_kit = kit.as_ref().map(|kit| kit.url.as_str());
+        let usage = || CliError::Usage { message: "specify --kit or --url".to_owned() };
+        let (location, settings) = locate(self.url.as_deref().or(in_kit).ok_or_else(usage)?, in_kit, &self.access)?;
+        let (repository, private) = match key.or(kit.map(|kit| (kit.repository, kit.private))) {
+            Some(key) => key,
+            None => {
+                let opened = Repository::open(&self.site().await?, self.unlock().await?).await?;
+                (opened.id(), opened.private_key().ok_or_else(usage)?.clone())
+            }
+        };
+        Ok(wire::v1::StartRestoreRequest {
+            url: location.to_string(),
+            settings: Some(settings.into()),
+            repository: repository.to_string(),
+            private_key: private.expose().to_vec().into(),
+            credentials: SiteOptions::from((*self.access).clone()).credentials(&location)?.encode().into(),
+            scope: Some(scope),
+        })
     }
 
     /// Opens the repository and reads its commits.
@@ -139,9 +167,13 @@ impl BackupSelector {
     }
 }
 
-/// Opens a site with this user's credentials, timeouts and retries. A plain `url` inherits the settings in `kit_url` if
-/// both have the same provider.
-pub async fn open_site(url: &str, kit_url: Option<&str>, access: &AccessOptions) -> Result<Site, CliError> {
+/// Returns a site's location and settings. A plain `url` inherits the settings in `kit_url` if both have the same
+/// provider.
+fn locate(
+    url: &str,
+    kit_url: Option<&str>,
+    access: &AccessOptions,
+) -> Result<(site::Location, types::SiteSettings), SiteError> {
     let (location, mut settings) = from_kit_url(url)?;
     if let Some((original, remembered)) = kit_url.map(from_kit_url).transpose()?
         && original.provider() == location.provider()
@@ -149,8 +181,14 @@ pub async fn open_site(url: &str, kit_url: Option<&str>, access: &AccessOptions)
     {
         settings = remembered;
     }
-    let options = SiteOptions::from(access.clone());
-    let (settings, url) = (options.settings(&location, settings)?, location.clone());
+    let settings = SiteOptions::from(access.clone()).settings(&location, settings)?;
+    Ok((location, settings))
+}
+
+/// Opens a site with this user's credentials, timeouts and retries.
+pub async fn open_site(url: &str, kit_url: Option<&str>, access: &AccessOptions) -> Result<Site, CliError> {
+    let (location, settings) = locate(url, kit_url, access)?;
+    let (options, url) = (SiteOptions::from(access.clone()), location.clone());
     let load = move || Ok(Config { settings: settings.clone(), credentials: options.credentials(&url)? });
     let retry = Retry::new(&Clock::real(), RETRIES, RETRY_FIRST).before_contact(RETRIES_BEFORE_CONTACT);
     let open = || {

@@ -218,7 +218,8 @@ async fn open_proposed(member: &Member, record: &types::Site, credentials: Crede
     let location = record.url.parse()?;
     site::settings::validate(&location, &record.settings)?;
     let config = Config { settings: (*record.settings).clone(), credentials };
-    Ok(with_retries(member, &blocking(move || Site::connect(&location, move || Ok(config.clone()))).await?))
+    let site = blocking(move || Site::connect(&location, move || Ok(config.clone()))).await?;
+    Ok(with_retries(member, &if record.is_read_only() { site.read_only() } else { site }))
 }
 
 /// Opens a registered site.

@@ -1,0 +1,174 @@
+//! The stages of a recovery that make the next backups incremental and bring back the configuration.
+//!
+//! The site is added only after all files, so nothing backs up or prunes before then. Each step skips what an earlier
+//! attempt has done.
+
+use backup::{Configuration, SavedQuota, SavedRecord};
+use cluster::ClusterError;
+use cluster::secrets::SharedSecret;
+use repo::{Listed, Repository};
+use site::Credentials;
+use types::{
+    Change, Condition, ErrorKind, ImportStep, Operation, Outcome, Policy, PolicySpec, QuotaOperation, RecordUpdate,
+    RecordWrite, Registration, ScheduleOperation, Site, SiteSettings,
+};
+
+use crate::context::{import, optional};
+use crate::grant::Grant;
+use crate::job::{Job, Source};
+use crate::prepare::read_configuration;
+use crate::{RecoveryContext, RecoveryError};
+
+/// Quotas set concurrently.
+const QUOTAS_PER_BATCH: usize = 256;
+
+/// Takes the snapshot that follows a restored backup.
+pub async fn snapshot(context: &RecoveryContext, source: &mut Source) -> Result<(), RecoveryError> {
+    let name = format!("backup-{}-{}-recovered", source.policy, source.epoch);
+    let create = Operation::Change(Change::CreateSnapshot { name: name.clone() });
+    match context.state.propose(create).await {
+        Err(error) if error.kind() != ErrorKind::AlreadyExists => return Err(error.into()),
+        _ => source.snapshot = Some(context.state.read(move |view| view.snapshot_by_name(&name)).await?.id),
+    }
+    Ok(())
+}
+
+/// Restores the saved configuration.
+pub async fn run(
+    context: &RecoveryContext,
+    job: &mut Job,
+    grant: &Grant,
+    repository: &Repository<Listed>,
+) -> Result<(), RecoveryError> {
+    let saved = read_configuration(repository, job).await?;
+    let old_site = saved.sites.iter().find(|site| site.repository == repository.id());
+    let mut configurer = Configurer { context, job, repository };
+    let site = configurer.attach_site(old_site, grant).await?;
+    for policy in &saved.policies {
+        if old_site.is_some_and(|old| old.id == policy.spec.site) {
+            configurer.add_policy(policy, &site).await?;
+        } else {
+            configurer.job.warn(format!("policy {:?} was not restored: it backs up to another site", policy.spec.name));
+        }
+    }
+    configurer.add_settings(&saved).await?;
+    configurer.delete_unused_snapshots().await
+}
+
+struct Configurer<'a> {
+    context: &'a RecoveryContext,
+    job: &'a mut Job,
+    repository: &'a Repository<Listed>,
+}
+
+impl Configurer<'_> {
+    /// Adds the site as it was saved, but with the URL, access settings and credentials of the recovery.
+    async fn attach_site(&self, saved: Option<&Site>, grant: &Grant) -> Result<Site, RecoveryError> {
+        let RecoveryContext { state, keyring, seed, .. } = self.context;
+        let (id, keys) = (self.repository.id(), self.repository.keys());
+        if let Some(site) = state.read(|view| view.sites()).await?.into_iter().find(|site| site.repository == id) {
+            return Ok(site);
+        }
+        let mut site = self.job.site.clone();
+        site.name = saved.map_or("recovered", |saved| &saved.name).to_owned();
+        (site.data_key_public, site.keys_fingerprint) = (keys.data_public, keys.fingerprint());
+        if let Some(saved) = saved {
+            (site.organisation, site.location) = (saved.organisation.clone(), saved.location.clone());
+            let SiteSettings { storage_class, checksum, upload_concurrency, .. } = (*saved.settings).clone();
+            let tuned = SiteSettings { storage_class, checksum, upload_concurrency, ..(*site.settings).clone() };
+            // They do not apply if the repository has moved to another kind of store.
+            if site.url.parse().is_ok_and(|url| site::settings::validate(&url, &tuned).is_ok()) {
+                *site.settings = tuned;
+            }
+        }
+        keyring.distribute(SharedSecret::Repository(id), keys.to_bytes().to_vec()).await?;
+        if grant.credentials != Credentials::default() {
+            let version = *site.credentials.insert(seed.u64());
+            keyring.distribute(SharedSecret::Credentials(version), grant.credentials.encode()).await?;
+        }
+        match state.propose(import(self.job, ImportStep::AttachSite(Box::new(site)))).await? {
+            Outcome::Site(site) => Ok(site),
+            other => Err(ClusterError::unexpected("AttachSite", &other).into()),
+        }
+    }
+
+    /// Creates a policy. It continues its set only if a snapshot holds exactly its last backup.
+    async fn add_policy(&mut self, saved: &Policy, site: &Site) -> Result<(), RecoveryError> {
+        let (state, name) = (&self.context.state, saved.spec.name.clone());
+        let mut spec = PolicySpec { site: site.id, ..saved.spec.clone() };
+        spec.schedule.paused |= site.is_read_only();
+        self.add(format!("policy {name:?}"), Operation::Register(Registration::CreatePolicy(spec))).await?;
+        let created = state.read(move |view| optional(view.policy_by_name(&name))).await?;
+        let Some(created) = created.filter(|created| created.spec.site == site.id) else { return Ok(()) };
+        let is_base = |source: &&Source| source.is_exact && saved.base == Some(source.epoch) && saved.set == source.set;
+        let Some(source) = self.job.sources.iter().find(is_base).filter(|_| !saved.needs_full) else {
+            if saved.base.is_some() {
+                self.job.warn(format!(
+                    "the next backup of policy {:?} is a full one, because its files differ from its last backup",
+                    saved.spec.name
+                ));
+            }
+            return Ok(());
+        };
+        let taken = self.repository.at(source.set, source.epoch)?.info().snapshot_time;
+        let policy = Box::new(Policy { id: created.id, base_snapshot: source.snapshot, ..saved.clone() });
+        let set_base = import(self.job, ImportStep::SetBase { policy, taken });
+        self.add(format!("the base of policy {:?}", saved.spec.name), set_base).await
+    }
+
+    async fn add_settings(&mut self, saved: &Configuration) -> Result<(), RecoveryError> {
+        for schedule in &saved.snapshot_schedules {
+            let create = Operation::Schedule(ScheduleOperation::Create(schedule.clone()));
+            self.add(format!("snapshot schedule {:?}", schedule.name), create).await?;
+        }
+        for SavedRecord { kind, name, value } in &saved.records {
+            let value = Some(value.to_string().into());
+            let write = RecordWrite { kind: kind.clone(), name: name.clone(), condition: Condition::Absent, value };
+            self.add(format!("{kind} {name:?}"), RecordUpdate { writes: vec![write], audit: None }.into()).await?;
+        }
+        for quotas in saved.quotas.chunks(QUOTAS_PER_BATCH) {
+            let state = &self.context.state;
+            let set = |&SavedQuota { account, limits, .. }: &SavedQuota| {
+                state.propose(Operation::Quota(QuotaOperation::Set { account, limits }))
+            };
+            let results = futures::future::join_all(quotas.iter().map(set).collect::<Vec<_>>()).await;
+            for (quota, result) in quotas.iter().zip(results) {
+                let owner = quota.path.clone().unwrap_or_else(|| quota.account.to_string());
+                self.check(format!("the quota of {owner}"), result)?;
+            }
+        }
+        if saved.quotas_left_out > 0 {
+            self.job.warn(format!("{} quotas were not restored: the backup had no space for them", saved.quotas_left_out));
+        }
+        Ok(())
+    }
+
+    async fn delete_unused_snapshots(&self) -> Result<(), RecoveryError> {
+        for source in &self.job.sources {
+            let Some(snapshot) = source.snapshot else { continue };
+            let found = self.context.state.read(move |view| optional(view.snapshot(snapshot))).await?;
+            if found.is_some_and(|found| found.pins == 0) {
+                match self.context.state.propose(Operation::Change(Change::DeleteSnapshot { snapshot })).await {
+                    Ok(_) | Err(ClusterError::Operation(_)) => {}
+                    Err(error) => return Err(error.into()),
+                }
+            }
+        }
+        Ok(())
+    }
+
+    async fn add(&mut self, what: String, operation: Operation) -> Result<(), RecoveryError> {
+        let result = self.context.state.propose(operation).await;
+        self.check(what, result)
+    }
+
+    /// Turns a rejection into a warning, so that one setting cannot fail the recovery.
+    fn check(&mut self, what: String, result: Result<Outcome, ClusterError>) -> Result<(), RecoveryError> {
+        match result {
+            Err(ClusterError::Operation(error)) if error.kind() == ErrorKind::AlreadyExists => {}
+            Err(ClusterError::Operation(error)) => self.job.warn(format!("{what} was not restored: {error}")),
+            result => drop(result?),
+        }
+        Ok(())
+    }
+}

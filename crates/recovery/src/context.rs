@@ -1,0 +1,113 @@
+//! The parts of a node that restore jobs use, and access to job records.
+
+use auth::Keystore;
+use cluster::data::BlockWriter;
+use cluster::maintenance::MetadataSpace;
+use cluster::net::Peers;
+use cluster::secrets::Keyring;
+use cluster::{ClusterError, ReplicatedState};
+use namespace::{Failure, View};
+use runtime::{Clock, Files, Seed};
+use types::{
+    ClusterId, Condition, ConditionFault, ErrorKind, Import, ImportPermit, ImportStep, Operation, OperationError,
+    Outcome, RecordUpdate, Stored, Timestamp,
+};
+
+use crate::RecoveryError;
+use crate::job::Job;
+
+/// Everything that restore jobs need from their node.
+#[derive(Clone)]
+pub struct RecoveryContext {
+    /// This cluster.
+    pub cluster: ClusterId,
+    /// The replicated state.
+    pub state: ReplicatedState,
+    /// Tells when the state's disk is full.
+    pub metadata_space: MetadataSpace,
+    /// The other nodes.
+    pub peers: Peers,
+    /// Block writes.
+    pub writer: BlockWriter,
+    /// This node's secrets.
+    pub keystore: Keystore,
+    /// Secrets shared with the other nodes.
+    pub keyring: Keyring,
+    /// The time source.
+    pub clock: Clock,
+    /// The randomness source.
+    pub seed: Seed,
+    /// The local file system.
+    pub files: Files,
+}
+
+impl RecoveryContext {
+    /// Returns a linearizable view.
+    pub(crate) async fn view(&self) -> Result<View, RecoveryError> {
+        Ok(self.state.consensus.read().await.map_err(ClusterError::from)?)
+    }
+
+    pub(crate) async fn job(&self, id: u64) -> Result<Job, RecoveryError> {
+        Ok(self.stored_job(id).await?.0.value)
+    }
+
+    async fn stored_job(&self, id: u64) -> Result<(Stored<Job>, Timestamp), RecoveryError> {
+        let read = move |view: View| view.record::<Job>(&id.to_string()).map(|job| (job, view.state_time()));
+        let (job, now) = self.state.read(read).await?;
+        let missing = || RecoveryError::rejected(ErrorKind::NotFound, format!("restore job {id} does not exist"));
+        Ok((job.ok_or_else(missing)?, now))
+    }
+
+    /// Changes a job atomically, retrying after concurrent changes. A job that ends loses its permit.
+    pub(crate) async fn update<T: Send>(
+        &self,
+        id: u64,
+        change: impl Fn(&mut Job) -> T + Send + Sync,
+    ) -> Result<(Job, T), RecoveryError> {
+        loop {
+            let (stored, now) = self.stored_job(id).await?;
+            let mut job = stored.value.clone();
+            let result = change(&mut job);
+            if job == stored.value {
+                return Ok((job, result));
+            }
+            let mut update = RecordUpdate::default();
+            if job.has_ended() && !stored.value.has_ended() {
+                job.finished = Some(now);
+                update = update.delete::<ImportPermit>(&job.permit(), Condition::Any);
+            }
+            match self.state.propose(update.put(&stored.name, &job, Condition::Unchanged(stored.modified)).into()).await
+            {
+                Err(ClusterError::Operation(OperationError::ConditionFailed {
+                    fault: ConditionFault::Modified, ..
+                })) => {}
+                outcome => return Ok(outcome.map(|_| (job, result))?),
+            }
+        }
+    }
+
+    /// Reserves LINs, and returns the number just before the first.
+    pub(crate) async fn reserve_lins(&self, job: &Job, count: u64) -> Result<u64, RecoveryError> {
+        match self.state.propose(import(job, ImportStep::ReserveLins { count })).await {
+            Ok(Outcome::Lin(before)) => Ok(before.0),
+            Ok(other) => Err(ClusterError::unexpected("ReserveLins", &other).into()),
+            Err(ClusterError::Operation(error @ OperationError::OutOfRange { .. })) => {
+                Err(RecoveryError::rejected(ErrorKind::Corrupt, error.to_string()))
+            }
+            Err(error) => Err(error.into()),
+        }
+    }
+}
+
+/// Returns the operation that applies a step for as long as the job runs.
+pub fn import(job: &Job, step: ImportStep) -> Operation {
+    Operation::Import(Box::new(Import { permit: job.permit(), step }))
+}
+
+/// Maps "not found" to `None`.
+pub fn optional<T>(result: Result<T, Failure>) -> Result<Option<T>, Failure> {
+    match result {
+        Err(failure) if failure.kind() == ErrorKind::NotFound => Ok(None),
+        result => result.map(Some),
+    }
+}

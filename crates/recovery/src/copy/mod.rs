@@ -1,0 +1,282 @@
+//! Runs one work unit: downloads its data, stores the blocks, then imports the inodes.
+//!
+//! A file is created with all of its data in one operation. A large one is written without a name and linked when it
+//! is complete; if its worker dies, the next one continues it. No reader ever sees a part of a file.
+
+mod fetch;
+mod session;
+
+use std::collections::BTreeMap;
+
+use futures::StreamExt as _;
+use futures::stream::FuturesOrdered;
+use namespace::View;
+use placement::PlacementKey;
+use repo::{Backup, ExtentRecord, ExtentRow, InodeRecord, RowStream};
+use types::{Anchor, Content, FileKind, INLINE_LENGTH_MAX, ImportStep, Lin, NewExtent, NewInode};
+
+use self::fetch::{Payload, Wanted, fetch};
+use self::session::{NewBlock, Session};
+use crate::context::optional;
+use crate::job::{Job, PathFailure, Report, Scope};
+use crate::plan::{Data, Item, UNIT_BYTES, UNIT_ROWS};
+use crate::{RecoveryContext, RecoveryError};
+
+/// Smaller files use the placement group of their directory (P16).
+const SMALL_FILE_LENGTH: u64 = 1 << 20;
+/// Extended attributes per operation: at most 1 MiB.
+const XATTRS_PER_STEP: usize = 16;
+/// Parts of a large file in flight.
+const PARTS_IN_FLIGHT: usize = 2;
+
+/// Some extents of an item, by file offset.
+type Part<'a> = (&'a Item, &'a [(u64, ExtentRecord)]);
+
+/// Restores the items of a unit. Running it again does no harm.
+pub async fn run(
+    context: &RecoveryContext,
+    job: &Job,
+    backup: &Backup,
+    unit: u64,
+    items: Vec<Item>,
+) -> Result<Report, RecoveryError> {
+    let copier = Copier { context, job, backup, unit, session: Session::open(context, job).await? };
+    let result = copier.restore(&items).await;
+    // After an error, the session keeps a large file for the next attempt until its lease expires.
+    if result.is_ok() || !items.iter().any(|item| matches!(item.data, Data::Large(_))) {
+        copier.session.close().await;
+    }
+    copier.report(&items, result?).await
+}
+
+struct Copier<'a> {
+    context: &'a RecoveryContext,
+    job: &'a Job,
+    backup: &'a Backup,
+    unit: u64,
+    session: Session<'a>,
+}
+
+/// How much of an item is already in the cluster.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Found {
+    /// This many bytes of a file without a name; 0 if the inode does not exist.
+    Prefix(u64),
+    Complete,
+}
+
+impl Copier<'_> {
+    /// Returns the failure of each item, if any.
+    async fn restore(&self, items: &[Item]) -> Result<Vec<Option<PathFailure>>, RecoveryError> {
+        let found = self.find(items).await?;
+        let mut parts = Vec::with_capacity(items.len());
+        for (item, found) in items.iter().zip(&found) {
+            parts.push((item, if *found == Found::Complete { &[][..] } else { item.extents() }));
+        }
+        let contents = self.store(&parts).await?;
+        let (mut steps, mut failures) = (Vec::new(), Vec::new());
+        for ((item, found), content) in items.iter().zip(found).zip(contents) {
+            let created = match (&item.data, found) {
+                (_, Found::Complete) => Ok(None),
+                (Data::Listed(_), _) => content.map(|content| Some(self.create(item, content, true))),
+                (Data::Large(source), Found::Prefix(length)) => {
+                    self.write_large(item, *source, length).await?.map(|()| None)
+                }
+                (Data::Unreadable, _) => Err(PathFailure::Damaged("contents missing from this partial backup".into())),
+            };
+            failures.push(created.as_ref().err().cloned());
+            steps.push(created.map(|create| self.steps(item, create)).unwrap_or_default());
+        }
+        let rejections = self.session.apply(steps).await?.into_iter().map(|error| error.map(PathFailure::Rejected));
+        Ok(failures.into_iter().zip(rejections).map(|(failure, rejection)| failure.or(rejection)).collect())
+    }
+
+    async fn find(&self, items: &[Item]) -> Result<Vec<Found>, RecoveryError> {
+        let lins: Vec<_> = items.iter().map(|item| self.lin(item.lin)).collect();
+        let find = |view: &View, lin| {
+            Ok(match optional(view.attributes(lin))? {
+                // The root directory always exists, but lacks its attributes.
+                Some(inode) if inode.nlink > 0 && lin != Lin::ROOT => Found::Complete,
+                inode => Found::Prefix(inode.map_or(0, |inode| inode.size)),
+            })
+        };
+        let find_all = move |view: View| -> Result<Vec<_>, namespace::Failure> {
+            lins.into_iter().map(|lin| find(&view, lin)).collect()
+        };
+        Ok(self.context.state.read(find_all).await?)
+    }
+
+    /// Copies data from the repository into blocks, and returns the content of each part.
+    async fn store(&self, parts: &[Part<'_>]) -> Result<Vec<Result<Content, PathFailure>>, RecoveryError> {
+        let mut wanted = Vec::new();
+        for (item, extents) in parts {
+            let is_inline = matches!(item.extents(), [(0, only)] if only.length as usize <= INLINE_LENGTH_MAX);
+            wanted.extend(extents.iter().map(|&(_, extent)| Wanted { extent, is_inline }));
+        }
+        let mut fetched = fetch(self.backup, wanted).await?.into_iter();
+        let (mut contents, mut blocks, mut owners) = (Vec::new(), Vec::new(), Vec::new());
+        for (index, (item, extents)) in parts.iter().enumerate() {
+            let payloads: Vec<_> = fetched.by_ref().take(extents.len()).collect();
+            let payloads = payloads.into_iter().collect::<Result<Vec<_>, _>>().map_err(PathFailure::Damaged);
+            contents.push(payloads.map(|payloads| {
+                let mut content = Content::Empty;
+                for (&(offset, _), payload) in extents.iter().zip(payloads) {
+                    match payload {
+                        Payload::Inline(bytes) => content = Content::Inline(bytes),
+                        Payload::Block(encoded) => {
+                            blocks.push(NewBlock { offset, key: self.placement(item, offset), encoded });
+                            owners.push(index);
+                        }
+                    }
+                }
+                content
+            }));
+        }
+        let mut by_part = BTreeMap::<usize, Vec<NewExtent>>::new();
+        for (index, extent) in owners.into_iter().zip(self.session.put(blocks).await?) {
+            by_part.entry(index).or_default().push(extent);
+        }
+        for (index, content) in contents.iter_mut().enumerate() {
+            if let Some(extents) = by_part.remove(&index) {
+                *content = Ok(Content::Extents(extents));
+            }
+        }
+        Ok(contents)
+    }
+
+    /// Writes a file without a name, continuing after the first `written` bytes.
+    async fn write_large(
+        &self,
+        item: &Item,
+        source: Lin,
+        mut written: u64,
+    ) -> Result<Result<(), PathFailure>, RecoveryError> {
+        if let Some(rejection) = self.apply(self.create(item, Content::Empty, false)).await? {
+            return Ok(Err(rejection));
+        }
+        let (lin, start, mut bytes) = (self.lin(item.lin), written, 0);
+        let (mut rows, mut parts) = (self.backup.extents_of(source).await?, FuturesOrdered::new());
+        loop {
+            while parts.len() < PARTS_IN_FLIGHT
+                && let Some(extents) = next_part(&mut rows, start).await?
+            {
+                parts.push_back(async move { self.store(&[(item, &extents)]).await });
+            }
+            let extents = match parts.next().await.transpose()?.and_then(|mut contents| contents.pop()) {
+                Some(Ok(Content::Extents(extents))) => extents,
+                Some(Err(failure)) => return Ok(Err(failure)),
+                Some(Ok(_)) | None => Vec::new(),
+            };
+            let end = extents.last().map(|last| last.extent.offset.saturating_add(last.extent.length.into()));
+            bytes += extents.iter().map(|new| u64::from(new.extent.length)).sum::<u64>();
+            let to = end.unwrap_or(item.inode.size);
+            if let Some(rejection) = self.apply(ImportStep::Extend { lin, from: written, to, extents }).await? {
+                return Ok(Err(rejection));
+            }
+            if end.is_none() {
+                return Ok(Ok(()));
+            }
+            written = to;
+            let progress = start.saturating_add(bytes).min(item.bytes);
+            self.context.update(self.job.id, |job| job.queue.set_progress(self.unit, progress)).await?;
+        }
+    }
+
+    async fn apply(&self, step: ImportStep) -> Result<Option<PathFailure>, RecoveryError> {
+        Ok(self.session.apply(vec![vec![step]]).await?.pop().flatten().map(PathFailure::Rejected))
+    }
+
+    /// Returns the step that creates an item: under its first name if it is complete, and otherwise empty and unnamed.
+    fn create(&self, item: &Item, content: Content, is_complete: bool) -> ImportStep {
+        let InodeRecord { kind, mode, uid, gid, size, atime, mtime, ctime, ref target, ref xattrs, .. } = item.inode;
+        let device = std::str::from_utf8(target).ok().and_then(|text| text.parse().ok()).filter(|_| kind.is_device());
+        let inode = NewInode {
+            uid,
+            gid,
+            atime: Some(atime),
+            mtime: Some(mtime),
+            target: if kind == FileKind::Symlink { target.clone() } else { bytes::Bytes::new() },
+            xattrs: xattrs.iter().take(XATTRS_PER_STEP).cloned().collect(),
+            content: device.map_or(content, Content::Device),
+            size: if is_complete { size } else { 0 },
+            ..NewInode::new(kind, mode)
+        };
+        let anchor = match item.links.first().filter(|_| is_complete) {
+            Some((parent, name)) => Anchor::Entry(self.lin(*parent), name.clone()),
+            None => Anchor::Handle(self.session.id),
+        };
+        ImportStep::Create { lin: self.lin(item.lin), inode, ctime, anchor }
+    }
+
+    /// Returns `create`, if given, and the steps that add the remaining attributes and names.
+    fn steps(&self, item: &Item, create: Option<ImportStep>) -> Vec<ImportStep> {
+        let (lin, size) = (self.lin(item.lin), item.inode.size);
+        let named = usize::from(create.is_some() || item.inode.kind == FileKind::Directory);
+        let mut steps = Vec::from_iter(create);
+        for xattrs in item.inode.xattrs.chunks(XATTRS_PER_STEP).skip(1) {
+            steps.push(ImportStep::AddXattrs { lin, xattrs: xattrs.to_vec() });
+        }
+        for (parent, name) in item.links.iter().skip(named) {
+            steps.push(ImportStep::Link { lin, size, parent: self.lin(*parent), name: name.clone() });
+        }
+        steps
+    }
+
+    /// Counts the results. If the destination itself was rejected, the job fails.
+    async fn report(&self, items: &[Item], failures: Vec<Option<PathFailure>>) -> Result<Report, RecoveryError> {
+        let mut report = Report::default();
+        for (item, failure) in items.iter().zip(failures) {
+            let Some(failure) = failure else {
+                report.restored.add(item.counts());
+                continue;
+            };
+            let path = self.path(item).await?;
+            if let (Some((Item::DESTINATION, _)), PathFailure::Rejected(error)) = (item.links.first(), &failure) {
+                return Err(RecoveryError::rejected(error.kind(), format!("cannot create {path}: {error}")));
+            }
+            report.fail(&path, &failure);
+        }
+        Ok(report)
+    }
+
+    async fn path(&self, item: &Item) -> Result<String, RecoveryError> {
+        let Some((parent, name)) = item.links.first() else { return Ok("/".to_owned()) };
+        let parent = self.lin(*parent);
+        let directory = self.context.state.read_local(move |view| optional(view.directory_path(parent))).await?;
+        let directory = directory.flatten().unwrap_or_else(|| "...".into());
+        Ok(format!("{}/{name}", String::from_utf8_lossy(&directory).trim_end_matches('/')))
+    }
+
+    fn placement(&self, item: &Item, offset: u64) -> PlacementKey {
+        match item.links.first() {
+            Some((parent, _)) if item.inode.size < SMALL_FILE_LENGTH => PlacementKey::of_directory(self.lin(*parent)),
+            _ => PlacementKey::of_file(self.lin(item.lin), offset),
+        }
+    }
+
+    /// Translates a LIN of the plan into one of the cluster.
+    fn lin(&self, planned: Lin) -> Lin {
+        match self.job.scope {
+            Scope::Path { parent, .. } if planned == Item::DESTINATION => parent,
+            _ => Lin(planned.0.saturating_add(self.job.lin_offset.unwrap_or_default())),
+        }
+    }
+}
+
+/// Reads the next part of a large file, skipping the extents before `start`.
+async fn next_part(
+    rows: &mut RowStream<ExtentRow>,
+    start: u64,
+) -> Result<Option<Vec<(u64, ExtentRecord)>>, RecoveryError> {
+    let (mut extents, mut bytes) = (Vec::new(), 0);
+    while bytes < UNIT_BYTES
+        && extents.len() < UNIT_ROWS
+        && let Some(row) = rows.next().await?
+    {
+        if let Some(extent) = row.extent.filter(|_| row.offset >= start) {
+            bytes += u64::from(extent.length);
+            extents.push((row.offset, extent));
+        }
+    }
+    Ok((!extents.is_empty()).then_some(extents))
+}

@@ -1,0 +1,172 @@
+//! Writes blocks and metadata into the cluster, under one session.
+
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use block::Encoded;
+use cluster::ClusterError;
+use cluster::data::{Put, StoredBlock};
+use futures::future::try_join_all;
+use namespace::View;
+use placement::{PlacementKey, PlacementMap};
+use types::{
+    BlockId, ErrorKind, Extent, ImportStep, NewExtent, Operation, OperationError, Outcome, PlacementGroup, Request,
+    SessionId,
+};
+use wire::Failure;
+
+use crate::context::import;
+use crate::job::Job;
+use crate::{RecoveryContext, RecoveryError};
+
+/// Placement groups tried for each request, when some lack a quorum or space.
+const GROUPS_TRIED: u32 = 8;
+/// A request to a placement group is closed at this many bytes.
+const PUT_BYTES: usize = 4 << 20;
+/// A proposal is closed at this many operations or bytes, well within the limits of a log entry.
+const PROPOSAL_STEPS: usize = 1024;
+const PROPOSAL_BYTES: usize = 2 << 20;
+
+/// A block for a range of a file.
+pub struct NewBlock {
+    pub offset: u64,
+    pub key: PlacementKey,
+    pub encoded: Encoded,
+}
+
+/// A session. Blocks that it has not published, and files that it has not named, are deleted when it ends (P10).
+pub struct Session<'a> {
+    context: &'a RecoveryContext,
+    job: &'a Job,
+    pub id: SessionId,
+    next_block: AtomicU64,
+}
+
+impl<'a> Session<'a> {
+    pub async fn open(context: &'a RecoveryContext, job: &'a Job) -> Result<Self, RecoveryError> {
+        match context.state.propose(Operation::OpenSession { label: format!("restore job {}", job.id) }).await? {
+            Outcome::Session(id) => Ok(Self { context, job, id, next_block: AtomicU64::new(0) }),
+            other => Err(ClusterError::unexpected("OpenSession", &other).into()),
+        }
+    }
+
+    /// Closes the session. If that fails, it expires.
+    pub async fn close(&self) {
+        if let Err(error) = self.context.state.propose(Operation::CloseSession { session: self.id }).await {
+            tracing::debug!(session = %self.id, %error, "failed to close the session");
+        }
+    }
+
+    /// Stores blocks on a quorum of replicas, and returns their extents in order.
+    pub async fn put(&self, blocks: Vec<NewBlock>) -> Result<Vec<NewExtent>, RecoveryError> {
+        if blocks.is_empty() {
+            return Ok(Vec::new());
+        }
+        let read = |view: View| Ok::<_, ClusterError>((view.pools()?, view.placement_groups()?));
+        let (pools, groups) = self.context.state.read_local(read).await?;
+        let map = PlacementMap::new(&pools, &groups);
+        let (mut requests, mut open) = (Vec::new(), BTreeMap::<_, (usize, Vec<_>)>::new());
+        for (index, block) in blocks.into_iter().enumerate() {
+            let (bytes, request) = open.entry(map.choose(block.key, 0).map(|group| group.id)).or_default();
+            *bytes += block.encoded.stored.len();
+            request.push((index, block));
+            if *bytes >= PUT_BYTES {
+                *bytes = 0;
+                requests.push(std::mem::take(request));
+            }
+        }
+        requests.extend(open.into_values().map(|(_, request)| request));
+        let puts: Vec<_> = requests.iter().map(|request| self.put_anywhere(&map, &groups, request)).collect();
+        let mut extents: Vec<_> = try_join_all(puts).await?.into_iter().flatten().collect();
+        extents.sort_by_key(|(index, _)| *index);
+        Ok(extents.into_iter().map(|(_, extent)| extent).collect())
+    }
+
+    async fn put_anywhere(
+        &self,
+        map: &PlacementMap,
+        groups: &[PlacementGroup],
+        blocks: &[(usize, NewBlock)],
+    ) -> Result<Vec<(usize, NewExtent)>, ClusterError> {
+        let Some(key) = blocks.first().map(|(_, block)| block.key) else { return Ok(Vec::new()) };
+        let mut result = Err(Failure::new(ErrorKind::Unavailable, "no_placement", "no placement group is writable").into());
+        for attempt in 0..GROUPS_TRIED {
+            let chosen = map.choose(key, attempt).map(|group| group.id);
+            let Some(group) = groups.iter().find(|group| Some(group.id) == chosen) else { break };
+            result = self.put_in(group, blocks).await;
+            if result.is_ok() {
+                break;
+            }
+        }
+        result
+    }
+
+    /// Each attempt uses new block IDs, so that an ID never refers to two placements (P11).
+    async fn put_in(
+        &self,
+        group: &PlacementGroup,
+        blocks: &[(usize, NewBlock)],
+    ) -> Result<Vec<(usize, NewExtent)>, ClusterError> {
+        let first = self.next_block.fetch_add(blocks.len() as u64, Ordering::Relaxed);
+        let (mut stored, mut extents) = (Vec::new(), Vec::new());
+        for (sequence, (index, NewBlock { offset, encoded, .. })) in (first..).zip(blocks) {
+            let (block, digest, length) = (BlockId { session: self.id, sequence }, encoded.digest, encoded.plain_length);
+            stored.push(StoredBlock { id: block, digest, stored: encoded.stored.clone() });
+            let (offset, pg) = (*offset, group.id);
+            extents.push((*index, Extent { offset, length, block, block_offset: 0, block_length: length, digest, pg }));
+        }
+        let acknowledged = self.context.writer.replicate(Put { group: group.clone(), blocks: stored }).await?;
+        let accepted = |(index, extent)| (index, NewExtent { extent, pg_version: group.version, acknowledged });
+        Ok(extents.into_iter().map(accepted).collect())
+    }
+
+    /// Applies the steps of several inodes, in order. Returns for each inode the first rejection that retrying cannot
+    /// overcome.
+    pub async fn apply(&self, inodes: Vec<Vec<ImportStep>>) -> Result<Vec<Option<OperationError>>, RecoveryError> {
+        self.context.metadata_space.check_growth()?;
+        let mut rejections = vec![None; inodes.len()];
+        let (mut batch, mut bytes) = (Vec::new(), 0);
+        for (index, steps) in inodes.into_iter().enumerate() {
+            for step in steps {
+                bytes += postcard::to_stdvec(&step).expect("plain data always serializes").len();
+                batch.push((index, step));
+                if batch.len() >= PROPOSAL_STEPS || bytes >= PROPOSAL_BYTES {
+                    self.propose(std::mem::take(&mut batch), &mut rejections).await?;
+                    bytes = 0;
+                }
+            }
+        }
+        if !batch.is_empty() {
+            self.propose(batch, &mut rejections).await?;
+        }
+        Ok(rejections)
+    }
+
+    async fn propose(
+        &self,
+        batch: Vec<(usize, ImportStep)>,
+        rejections: &mut [Option<OperationError>],
+    ) -> Result<(), ClusterError> {
+        let (indices, mut operations): (Vec<_>, Vec<_>) =
+            batch.into_iter().map(|(index, step)| (index, import(self.job, step))).unzip();
+        // Renews the lease. It comes last, so that its failure explains those of the steps.
+        operations.push(Operation::RaiseBlockMark { session: self.id, mark: 0 });
+        let requests = operations.into_iter().map(|operation| Request { key: None, author: None, operation }).collect();
+        let mut results = self.context.state.consensus.propose(requests).await?;
+        results.pop().transpose()?;
+        for (index, result) in indices.into_iter().zip(results) {
+            match (result, rejections.get_mut(index)) {
+                (Err(error), Some(first)) if is_permanent(&error) => drop(first.get_or_insert(error)),
+                (Err(error), _) => return Err(error.into()),
+                (Ok(_), _) => {}
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Rejections without an error number call for storing the blocks again, unless the backup itself is malformed.
+const fn is_permanent(error: &OperationError) -> bool {
+    error.errno().is_some()
+        || matches!(error, OperationError::MalformedExtents { .. } | OperationError::OutOfRange { .. })
+}

@@ -1,0 +1,79 @@
+//! Errors of restore jobs.
+
+use cluster::ClusterError;
+use repo::RepoError;
+use thiserror::Error;
+use types::ErrorKind;
+use wire::Failure;
+
+/// An error that rejects, interrupts or ends a restore job.
+#[derive(Debug, Error)]
+pub enum RecoveryError {
+    /// The job is impossible as requested.
+    #[error("{message}")]
+    Rejected {
+        /// The error's category.
+        kind: ErrorKind,
+        /// The reason, and what to do.
+        message: String,
+    },
+    /// This node cannot open the repository. Others may be able to.
+    #[error(transparent)]
+    Open(RepoError),
+    /// The repository cannot be read or written.
+    #[error(transparent)]
+    Repository(#[from] RepoError),
+    /// The cluster is unavailable or rejected an operation.
+    #[error(transparent)]
+    Cluster(#[from] ClusterError),
+    /// No reachable node has the job's grant.
+    #[error("the key has not reached this node: repeat the command that started the job")]
+    NoGrant,
+}
+
+impl RecoveryError {
+    pub(crate) fn rejected(kind: ErrorKind, message: impl Into<String>) -> Self {
+        Self::Rejected { kind, message: message.into() }
+    }
+
+    /// Returns whether retrying cannot help. Anything that an administrator can fix, such as credentials or free space,
+    /// only delays the job.
+    pub(crate) fn is_permanent(&self) -> bool {
+        match self {
+            Self::Rejected { .. } => true,
+            Self::Repository(error) => error.is_damage() || matches!(error, RepoError::Fenced { .. }),
+            Self::Open(_) | Self::Cluster(_) | Self::NoGrant => false,
+        }
+    }
+
+    /// Converts the error to its wire form.
+    #[must_use]
+    pub fn into_failure(self) -> Failure {
+        let (kind, code) = match self {
+            Self::Cluster(error) => return error.into(),
+            Self::Rejected { kind, .. } => (kind, "restore"),
+            Self::Open(ref error) | Self::Repository(ref error) => (error.kind(), "repository"),
+            Self::NoGrant => (ErrorKind::Unavailable, "no_grant"),
+        };
+        Failure::new(kind, code, self.to_string())
+    }
+}
+
+macro_rules! from_cluster_error {
+    ($($source:ty),+) => {$(
+        impl From<$source> for RecoveryError {
+            fn from(error: $source) -> Self {
+                Self::Cluster(error.into())
+            }
+        }
+    )+};
+}
+
+from_cluster_error!(
+    auth::KeystoreError,
+    namespace::Failure,
+    namespace::StoreError,
+    runtime::FileError,
+    types::OperationError,
+    wire::InvalidMessage
+);

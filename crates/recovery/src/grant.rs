@@ -1,0 +1,58 @@
+//! Grants: the secrets that a job may use until it ends (P28).
+
+use std::time::Duration;
+
+use repo::{Listed, PrivateKey, RecoveryKit, RepoError, Repository, Secret, Unlock};
+use runtime::{Clock, blocking};
+use serde::{Deserialize, Serialize};
+use site::{Config, Credentials, Retry, Site};
+
+use crate::RecoveryError;
+use crate::job::{Job, Scope};
+
+/// Enough for the largest read at 2 Mbit/s.
+const REQUEST_DEADLINE: Duration = Duration::from_mins(1);
+/// About six seconds. After that the work goes to other nodes, and the job shows the error.
+const RETRIES: u32 = 6;
+const RETRY_FIRST: Duration = Duration::from_millis(100);
+
+/// A repository's private key and its site's credentials.
+pub struct Grant {
+    pub private: PrivateKey,
+    pub credentials: Credentials,
+}
+
+/// The format in the keystore.
+#[derive(Serialize, Deserialize)]
+struct Encoded {
+    private_key: [u8; 32],
+    credentials: Credentials,
+}
+
+impl Grant {
+    pub fn encode(&self) -> Vec<u8> {
+        let encoded = Encoded { private_key: *self.private.expose(), credentials: self.credentials.clone() };
+        serde_json::to_vec(&encoded).expect("a grant serializes to JSON")
+    }
+
+    pub fn decode(json: &str) -> Option<Self> {
+        let Encoded { private_key, credentials } = serde_json::from_str(json).ok()?;
+        Some(Self { private: PrivateKey::new(Secret::new(private_key)), credentials })
+    }
+
+    /// Opens a job's repository at its newest commit. It is read-only unless the job adopts it.
+    pub async fn open(&self, job: &Job, clock: &Clock) -> Result<Repository<Listed>, RecoveryError> {
+        let (url, repository) = (job.site.url.clone(), job.site.repository);
+        let config = Config { settings: (*job.site.settings).clone(), credentials: self.credentials.clone() };
+        let opening = async {
+            let location: site::Location = url.parse()?;
+            site::settings::validate(&location, &config.settings)?;
+            let site = blocking(move || Site::connect(&location, move || Ok(config.clone()))).await?;
+            let site = site.with_retries(REQUEST_DEADLINE, Retry::new(clock, RETRIES, RETRY_FIRST));
+            let site = if job.scope == (Scope::Cluster { adopt: true }) { site } else { site.read_only() };
+            let kit = RecoveryKit { url, repository, private: self.private.clone() };
+            Ok::<_, RepoError>(Repository::open(&site, Unlock::Kit(kit)).await?.list().await?)
+        };
+        Box::pin(opening).await.map_err(RecoveryError::Open)
+    }
+}

@@ -1,0 +1,167 @@
+//! The replicated record of a restore job, and its transitions as pure functions.
+
+mod convert;
+mod queue;
+mod report;
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+use types::{Epoch, ImportPermit, Lin, Name, Record, SetId, SnapshotId, Timestamp};
+
+pub use self::queue::{PlanSummary, Queue, Worker};
+pub use self::report::{Counts, PathFailure, Report};
+
+/// Warnings kept per job.
+const WARNINGS_MAX: usize = 50;
+
+/// A restore job. The record's name is its ID.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Job {
+    pub id: u64,
+    pub scope: Scope,
+    /// Where the repository is. A recovery fills in the generation and state with which it will add the site.
+    pub site: types::Site,
+    /// The backups to restore, in order.
+    pub sources: Vec<Source>,
+    /// What to add to the LINs of a plan; `None` until they are reserved.
+    pub lin_offset: Option<u64>,
+    pub stage: Stage,
+    /// The work of the current stage.
+    pub queue: Queue,
+    /// The results of the earlier stages.
+    pub report: Report,
+    pub bytes_by_node: BTreeMap<u64, u64>,
+    pub warnings: Vec<String>,
+    /// The latest error that a node is retrying.
+    pub problem: Option<String>,
+    pub started: Timestamp,
+    pub finished: Option<Timestamp>,
+    /// Whether a client has seen the result. Until then, repeating the request returns this job.
+    pub is_acknowledged: bool,
+}
+
+impl Record for Job {
+    const KIND: &'static str = "restore job";
+}
+
+/// What a job restores.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Scope {
+    /// The files of all policies under their original LINs, and the configuration.
+    Cluster { adopt: bool },
+    /// One file or directory of a backup, as the new entry `name` in `parent`.
+    Path { backup: Epoch, path: Bytes, destination: Bytes, parent: Lin, name: Name },
+}
+
+/// A backup that a job restores.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Source {
+    pub policy: String,
+    pub set: SetId,
+    pub epoch: Epoch,
+    /// The snapshot taken right after it was restored.
+    pub snapshot: Option<SnapshotId>,
+    /// Whether the set in that snapshot equals the backup, so that the next backup may build on it.
+    pub is_exact: bool,
+}
+
+/// The stage of a job. Indices refer to [`Job::sources`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Stage {
+    Prepare,
+    Copy(usize),
+    Snapshot(usize),
+    Configure,
+    Finished,
+    Failed(String),
+    Cancelled,
+}
+
+impl Source {
+    pub fn of(backup: &repo::BackupInfo) -> Self {
+        Self { policy: backup.policy.clone(), set: backup.set, epoch: backup.epoch, snapshot: None, is_exact: false }
+    }
+}
+
+impl Job {
+    pub fn new(scope: Scope, site: types::Site) -> Self {
+        Self {
+            id: 0,
+            stage: if matches!(scope, Scope::Cluster { .. }) { Stage::Prepare } else { Stage::Copy(0) },
+            scope,
+            site,
+            sources: Vec::new(),
+            lin_offset: None,
+            queue: Queue::default(),
+            report: Report::default(),
+            bytes_by_node: BTreeMap::new(),
+            warnings: Vec::new(),
+            problem: None,
+            started: Timestamp::default(),
+            finished: None,
+            is_acknowledged: false,
+        }
+    }
+
+    pub const fn has_ended(&self) -> bool {
+        matches!(self.stage, Stage::Finished | Stage::Failed(_) | Stage::Cancelled)
+    }
+
+    /// Returns the name of the job's [`ImportPermit`].
+    pub fn permit(&self) -> String {
+        match self.scope {
+            Scope::Cluster { .. } => ImportPermit::RECOVERY.to_owned(),
+            Scope::Path { .. } => self.id.to_string(),
+        }
+    }
+
+    /// Returns whether unit numbers still mean what they did in an earlier copy of the record.
+    pub fn has_same_units(&self, earlier: &Self) -> bool {
+        self.stage == earlier.stage && self.queue.plan == earlier.queue.plan
+    }
+
+    /// Records a copied unit, and ends the stage after the last one.
+    pub fn complete(&mut self, worker: Worker, unit: u64, report: &Report) {
+        if self.queue.complete(unit, report) {
+            *self.bytes_by_node.entry(worker.node.0).or_default() += report.restored.bytes;
+            self.problem = None;
+        }
+        if self.queue.is_done() {
+            self.advance();
+        }
+    }
+
+    /// Moves to the next stage.
+    pub fn advance(&mut self) {
+        let is_exact = self.queue.plan.is_some_and(|plan| plan.is_exact) && self.queue.report.failed == 0;
+        if let Stage::Copy(index) = self.stage
+            && let Some(source) = self.sources.get_mut(index)
+        {
+            source.is_exact = is_exact;
+        }
+        self.problem = None;
+        self.enter(match (&self.stage, &self.scope) {
+            (Stage::Prepare, _) => Stage::Copy(0),
+            (Stage::Copy(index), Scope::Cluster { .. }) => Stage::Snapshot(*index),
+            (Stage::Snapshot(index), _) if index + 1 < self.sources.len() => Stage::Copy(index + 1),
+            (Stage::Snapshot(_), _) => Stage::Configure,
+            _ => Stage::Finished,
+        });
+    }
+
+    /// Leaves the current stage, unless the job has ended.
+    pub fn enter(&mut self, stage: Stage) {
+        if !self.has_ended() {
+            self.report.add(&std::mem::take(&mut self.queue).report);
+            self.stage = stage;
+        }
+    }
+
+    pub fn warn(&mut self, warning: String) {
+        if self.warnings.len() < WARNINGS_MAX && !self.warnings.contains(&warning) {
+            self.warnings.push(warning);
+        }
+    }
+}

@@ -1,0 +1,26 @@
+//! Restores from a repository into the cluster, as a job on all nodes: one path, or everything after a disaster (P21).
+//!
+//! A job is a replicated record ([`job`]) and has no coordinator. Each of its stages consists of work units, which
+//! nodes claim by updating that record. Every unit can be repeated, so any node takes over from one that is lost.
+//!
+//! 1. **Prepare** ([`prepare`]). Adopt the repository, choose the newest backup of each policy, and reserve their LINs.
+//! 2. **Copy**, for each backup, newest first. Every node computes the same [`plan`] and runs a share of it ([`copy`]).
+//! 3. **Snapshot**, after each backup. It becomes the base of the policy's next backup.
+//! 4. **Configure** ([`configure`]). Add the site, policies, schedules, quotas and exports.
+//!
+//! The restore of a path consists of stage 2 alone, with new LINs. Only [`copy`] reads file data.
+
+mod configure;
+mod context;
+mod copy;
+mod error;
+mod grant;
+mod job;
+mod plan;
+mod prepare;
+mod requests;
+mod runner;
+
+pub use context::RecoveryContext;
+pub use error::RecoveryError;
+pub use runner::Supervisor;

@@ -1,0 +1,77 @@
+//! The inodes of a plan.
+
+use std::cmp::Ordering;
+
+use repo::sort::Sortable;
+use repo::{ExtentRecord, InodeRecord, ObjectNumber};
+use serde::{Deserialize, Serialize};
+use types::{FileKind, Lin, Name};
+
+use crate::job::Counts;
+
+/// An inode to restore. Its LINs are relative to [`Job::lin_offset`](crate::job::Job::lin_offset).
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Item {
+    /// Where its data starts in the repository. Items are sorted by it, so that a unit reads adjacent ranges.
+    pub position: (ObjectNumber, u64),
+    pub lin: Lin,
+    /// Its names; none for the root directory.
+    pub links: Vec<(Lin, Name)>,
+    pub inode: InodeRecord,
+    pub data: Data,
+    /// Uncompressed data, without holes.
+    pub bytes: u64,
+}
+
+/// The data of an inode.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Data {
+    /// All extents, by file offset.
+    Listed(Vec<(u64, ExtentRecord)>),
+    /// Too much for one operation. The extents are those of this LIN in the backup.
+    Large(Lin),
+    /// The backup is partial and lacks it.
+    Unreadable,
+}
+
+impl Item {
+    /// Stands for the existing directory into which a path is restored.
+    pub const DESTINATION: Lin = Lin(0);
+
+    pub fn counts(&self) -> Counts {
+        let hard_links = self.links.len().saturating_sub(1) as u64;
+        let none = Counts { hard_links, bytes: self.bytes, ..Counts::default() };
+        match self.inode.kind {
+            FileKind::Directory => Counts { directories: 1, ..none },
+            FileKind::File => Counts { files: 1, ..none },
+            FileKind::Symlink => Counts { symlinks: 1, ..none },
+            _ => Counts { special_files: 1, ..none },
+        }
+    }
+
+    pub fn extents(&self) -> &[(u64, ExtentRecord)] {
+        match &self.data {
+            Data::Listed(extents) => extents,
+            Data::Large(_) | Data::Unreadable => &[],
+        }
+    }
+}
+
+impl Ord for Item {
+    fn cmp(&self, other: &Self) -> Ordering {
+        (self.position, self.lin).cmp(&(other.position, other.lin))
+    }
+}
+
+impl PartialOrd for Item {
+    fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
+        Some(self.cmp(other))
+    }
+}
+
+impl Sortable for Item {
+    fn memory_size(&self) -> usize {
+        let links = self.links.iter().map(|link| size_of_val(link) + link.1.as_bytes().len());
+        size_of::<Self>() + self.inode.variable_length() + size_of_val(self.extents()) + links.sum::<usize>()
+    }
+}

@@ -1,0 +1,151 @@
+//! Divides a backup into work units, in bounded memory.
+//!
+//! A plan depends only on the backup and on a snapshot, so all nodes compute the same one and need to exchange only
+//! unit numbers. Directories come first, parents before children. Files follow in the order of their data.
+
+mod item;
+mod walk;
+
+use std::ops::Range;
+use std::path::PathBuf;
+
+use repo::sort::{Sortable as _, SpillDir};
+use repo::{Listed, Repository};
+use runtime::{File, FileError, Shutdown, blocking};
+use types::ErrorKind;
+
+pub use self::item::{Data, Item};
+use self::walk::{Newer, Walk};
+use crate::job::{Job, PlanSummary};
+use crate::runner::no_source;
+use crate::{RecoveryContext, RecoveryError};
+
+/// A unit is closed at this many bytes of data and metadata. A larger file is written in parts of this size.
+pub const UNIT_BYTES: u64 = 16 << 20;
+/// A unit is closed at this many inodes or extents.
+pub const UNIT_ROWS: usize = 1024;
+
+/// The work units of one backup, in a temporary file.
+pub struct Plan {
+    pub summary: PlanSummary,
+    file: File,
+    units: Vec<Range<u64>>,
+}
+
+/// Stops the planning thread when its caller is dropped.
+struct StopOnDrop(Shutdown);
+
+impl Drop for StopOnDrop {
+    fn drop(&mut self) {
+        self.0.cancel();
+    }
+}
+
+impl Plan {
+    /// Plans the job's source number `index`, with temporary files in `dir`.
+    pub async fn build(
+        context: &RecoveryContext,
+        dir: PathBuf,
+        job: &Job,
+        index: usize,
+        repository: &Repository<Listed>,
+    ) -> Result<Self, RecoveryError> {
+        let sources = job.sources.get(..=index).ok_or_else(no_source)?;
+        let backups = sources.iter().map(|source| repository.at(source.set, source.epoch));
+        let mut backups = backups.collect::<Result<Vec<_>, _>>()?;
+        let backup = backups.pop().ok_or_else(no_source)?;
+        let snapshot = sources.iter().rev().nth(1).and_then(|previous| previous.snapshot);
+        let (view, scope, files) = (context.view().await?, job.scope.clone(), context.files.clone());
+        let name = context.seed.uuid().to_string();
+        let stop = StopOnDrop(Shutdown::new());
+        let stopped = stop.0.clone();
+        // Mostly CPU-bound, with blocking reads of the state in between.
+        let planned = blocking(move || {
+            let deleted = |error: namespace::Failure| RecoveryError::rejected(error.kind(), error.to_string());
+            let snapshot = snapshot.map(|id| view.at(id)).transpose().map_err(deleted)?;
+            drop(view);
+            files.create_dirs(&dir)?;
+            let file = files.create(&dir.join(format!("{name}.units")))?;
+            files.remove(file.path())?;
+            let newer = snapshot.map(|view| Newer { view, backups });
+            let walk = Walk::new(backup, scope, newer, SpillDir::new(&files, &dir.join(name)), UnitWriter::new(file));
+            let cancelled = || Err(RecoveryError::rejected(ErrorKind::Unavailable, "planning was cancelled"));
+            futures::executor::block_on(stopped.unless_cancelled(Box::pin(walk.run()))).unwrap_or_else(cancelled)
+        });
+        planned.await
+    }
+
+    pub async fn read(&self, unit: u64) -> Result<Vec<Item>, RecoveryError> {
+        let corrupt = move || RecoveryError::rejected(ErrorKind::Internal, format!("work unit {unit} is unreadable"));
+        let range = usize::try_from(unit).ok().and_then(|unit| self.units.get(unit)).cloned().ok_or_else(corrupt)?;
+        let (file, length) = (self.file.clone(), usize::try_from(range.end - range.start).map_err(|_| corrupt())?);
+        blocking(move || postcard::from_bytes(&file.read_exact_at(range.start, length)?).map_err(|_| corrupt())).await
+    }
+}
+
+/// Splits a path into its non-empty components.
+pub fn components(path: &[u8]) -> Vec<&[u8]> {
+    path.split(|byte| *byte == b'/').filter(|component| !component.is_empty() && *component != b".").collect()
+}
+
+/// Groups items into units. Calls block.
+struct UnitWriter {
+    plan: Plan,
+    hasher: blake3::Hasher,
+    items: Vec<Item>,
+    bytes: u64,
+    rows: usize,
+}
+
+impl UnitWriter {
+    fn new(file: File) -> Self {
+        let plan = Plan { summary: PlanSummary::default(), file, units: Vec::new() };
+        Self { plan, hasher: blake3::Hasher::new(), items: Vec::new(), bytes: 0, rows: 0 }
+    }
+
+    fn push(&mut self, item: Item) -> Result<(), FileError> {
+        let is_large = matches!(item.data, Data::Large(_));
+        if is_large {
+            self.close_unit()?;
+        }
+        self.plan.summary.counts.add(item.counts());
+        self.hasher.update(&item.lin.0.to_be_bytes());
+        let data = item.extents().iter().map(|(_, extent)| u64::from(extent.length));
+        self.bytes += item.memory_size() as u64 + data.sum::<u64>();
+        self.rows += item.extents().len().max(1);
+        self.items.push(item);
+        if is_large || self.bytes >= UNIT_BYTES || self.rows >= UNIT_ROWS { self.close_unit() } else { Ok(()) }
+    }
+
+    fn close_unit(&mut self) -> Result<(), FileError> {
+        if self.items.is_empty() { Ok(()) } else { self.write_unit() }
+    }
+
+    fn write_unit(&mut self) -> Result<(), FileError> {
+        let encoded = postcard::to_stdvec(&std::mem::take(&mut self.items)).expect("plain data always serializes");
+        let start = self.plan.units.last().map_or(0, |last| last.end);
+        self.plan.file.write_all_at(start, &encoded)?;
+        self.plan.units.push(start..start + encoded.len() as u64);
+        self.plan.summary.units += 1;
+        // No item has this LIN.
+        self.hasher.update(&Item::DESTINATION.0.to_be_bytes());
+        (self.bytes, self.rows) = (0, 0);
+        Ok(())
+    }
+
+    /// Marks the units so far as those that create directories.
+    fn end_directories(&mut self) -> Result<(), FileError> {
+        self.close_unit()?;
+        self.plan.summary.serial_units = self.plan.summary.units;
+        Ok(())
+    }
+
+    fn finish(mut self, is_exact: bool) -> Result<Plan, FileError> {
+        // A stage ends with its last unit, so it needs one.
+        if !self.items.is_empty() || self.plan.units.is_empty() {
+            self.write_unit()?;
+        }
+        (self.plan.summary.fingerprint, self.plan.summary.is_exact) = (*self.hasher.finalize().as_bytes(), is_exact);
+        Ok(self.plan)
+    }
+}

@@ -1,0 +1,101 @@
+//! The first stage of a recovery.
+//!
+//! The owner object is written before the backups are chosen, so the old cluster is fenced by then.
+
+use std::collections::BTreeSet;
+
+use backup::Configuration;
+use namespace::View;
+use repo::{Listed, RepoError, Repository, SealedState};
+use types::{CommitReference, ErrorKind, Generation, SiteState};
+
+use crate::grant::Grant;
+use crate::job::{Job, Scope, Source};
+use crate::{RecoveryContext, RecoveryError};
+
+/// Adopts the repository if the job asks for it, chooses the backups and reserves their LINs.
+pub async fn run(
+    context: &RecoveryContext,
+    job: &mut Job,
+    grant: &Grant,
+    mut repository: Repository<Listed>,
+) -> Result<(), RecoveryError> {
+    // The request checked this too, but only since then are clients unable to write.
+    let view = context.view().await?;
+    runtime::blocking(move || check_empty(&view)).await?;
+    job.sources = choose_sources(&repository)?;
+    read_configuration(&repository, job).await?;
+    if job.scope == (Scope::Cluster { adopt: true }) {
+        let newest = repository.head().map_or(Generation::default(), |head| head.writer.generation);
+        job.site.generation = repo::adopt(repository.site(), repository.id(), context.cluster, newest).await?;
+        repository = grant.open(job, &context.clock).await?;
+        job.sources = choose_sources(&repository)?;
+    }
+    let configuration = read_configuration(&repository, job).await?;
+    job.site.state = site_state(&repository, &configuration);
+    for suspect in repository.suspects() {
+        job.warn(format!("{} does not authenticate: backup {} may be lost", suspect.commit, suspect.epoch));
+    }
+    context.reserve_lins(job, configuration.revision.0).await?;
+    job.lin_offset = Some(0);
+    Ok(())
+}
+
+/// Fails unless the cluster is new. Restored inodes keep their LINs, so no trace of any other inode may exist.
+pub fn check_empty(view: &View) -> Result<(), RecoveryError> {
+    let contents = [
+        (view.usage().inodes > 1 || view.has_deferred_work(), "files"),
+        (!view.snapshots()?.is_empty(), "snapshots"),
+        (!view.snapshot_schedules()?.is_empty(), "snapshot schedules"),
+        (!view.sites()?.is_empty(), "sites"),
+    ];
+    let found: Vec<_> = contents.into_iter().filter_map(|(exists, what)| exists.then_some(what)).collect();
+    if found.is_empty() {
+        return Ok(());
+    }
+    let message = format!(
+        "the cluster is not empty (it has {}): recover into a new cluster, or use `holdfast restore --to-cluster`",
+        found.join(", ")
+    );
+    Err(RecoveryError::rejected(ErrorKind::Conflict, message))
+}
+
+/// Returns the newest backup of each policy, newest first. An older backup never silently replaces a lost one.
+pub fn choose_sources(repository: &Repository<Listed>) -> Result<Vec<Source>, RecoveryError> {
+    let is_newest = |lost: &&repo::LostBackup| repository.head().is_none_or(|head| lost.number > head.number);
+    if let Some(lost) = repository.lost().iter().find(is_newest) {
+        return Err(lost.error().into());
+    }
+    let mut sources: Vec<_> = repository.backups().iter().map(Source::of).collect();
+    sources.sort_by_key(|source| std::cmp::Reverse(source.epoch));
+    let mut policies = BTreeSet::new();
+    sources.retain(|source| policies.insert(source.policy.clone()));
+    if sources.is_empty() {
+        return Err(RecoveryError::rejected(ErrorKind::NotFound, "the repository has no backups to recover from"));
+    }
+    Ok(sources)
+}
+
+/// Reads the configuration saved by the source that was committed last.
+pub async fn read_configuration(repository: &Repository<Listed>, job: &Job) -> Result<Configuration, RepoError> {
+    let backups = repository.backups().iter();
+    let sources = backups.filter(|backup| job.sources.iter().any(|source| source.epoch == backup.epoch));
+    let name = "the saved configuration".to_owned();
+    let Some(state) = sources.max_by_key(|backup| backup.number).and_then(|backup| backup.state) else {
+        return Err(RepoError::Missing { name, needed_by: "a cluster recovery".to_owned() });
+    };
+    let json = SealedState::read(repository.site(), state.writer, repository.id(), repository.keys()).await?;
+    serde_json::from_slice(&json).map_err(|_| RepoError::Damaged { name, reason: "malformed or of another release" })
+}
+
+/// Returns the state in which this cluster continues the repository, with counters above all that are in use.
+fn site_state(repository: &Repository<Listed>, configuration: &Configuration) -> SiteState {
+    let mut state = SiteState { kit_exported: true, ..SiteState::default() };
+    let saved = configuration.sites.iter().filter(|site| site.repository == repository.id());
+    let writers = repository.head().map(|head| (head.writer.epoch, head.writer.fence));
+    for (epoch, fence) in saved.map(|site| (site.state.epoch, site.state.fence)).chain(writers) {
+        (state.epoch, state.fence) = (state.epoch.max(epoch), state.fence.max(fence));
+    }
+    state.head = repository.head().map(|head| CommitReference { number: head.number, name: head.name().to_string() });
+    state
+}

@@ -1,0 +1,199 @@
+//! Starts, lists and cancels jobs on behalf of clients.
+
+use bytes::Bytes;
+use cluster::secrets::SharedSecret;
+use namespace::View;
+use repo::{Listed, PrivateKey, Repository, Secret};
+use site::Credentials;
+use types::{
+    Action, Change, Condition, Create, Epoch, ErrorKind, FileKind, Generation, ImportPermit, Lin, Name, NewInode,
+    Operation, Outcome, Principal, RecordUpdate, Site,
+};
+use wire::v1::start_restore_request::Scope as Requested;
+use wire::{InvalidMessage, v1};
+
+use crate::context::optional;
+use crate::grant::Grant;
+use crate::job::{Job, Scope, Source, Stage};
+use crate::plan::components;
+use crate::{RecoveryContext, RecoveryError, prepare};
+
+/// Each running job takes memory on every node.
+const RUNNING_MAX: usize = 4;
+/// Ended jobs that stay listed.
+const ENDED_MAX: usize = 20;
+
+impl RecoveryContext {
+    /// Starts a job, or returns an equal one whose result no client has seen.
+    ///
+    /// # Errors
+    /// The repository cannot be opened, it lacks the backup or path, or the destination is not empty.
+    pub async fn start(
+        &self,
+        principal: Principal,
+        request: v1::StartRestoreRequest,
+    ) -> Result<v1::RestoreJob, RecoveryError> {
+        let (grant, site) = parse(&request)?;
+        // Opened as a rehearsal, which cannot write.
+        let repository = grant.open(&Job::new(Scope::Cluster { adopt: false }, site.clone()), &self.clock).await?;
+        let job = match request.scope.ok_or(InvalidMessage::Missing { field: "scope" })? {
+            Requested::Cluster(v1::RecoverCluster { adopt }) => {
+                prepare::choose_sources(&repository)?;
+                Job::new(Scope::Cluster { adopt }, site)
+            }
+            Requested::Path(path) => self.path_job(path, site, &repository).await?,
+        };
+        let jobs = self.jobs().await?;
+        let is_equal = |other: &&Job| other.scope == job.scope && other.site.repository == job.site.repository;
+        let is_open = |other: &&Job| !other.is_acknowledged && other.stage != Stage::Cancelled;
+        let job = match jobs.iter().filter(is_equal).find(is_open) {
+            Some(equal) => {
+                let relocate = |equal: &mut Job| {
+                    (equal.site.url, equal.site.settings) = (job.site.url.clone(), job.site.settings.clone());
+                };
+                self.update(equal.id, relocate).await?.0
+            }
+            None => self.create(principal, job, &jobs).await?,
+        };
+        // Only now, so that a node may delete any grant whose job is not running.
+        if !job.has_ended() {
+            self.keyring.distribute(SharedSecret::Grant(job.id), grant.encode()).await?;
+        }
+        Ok(job.into())
+    }
+
+    /// Lists running and recent jobs, newest first.
+    ///
+    /// # Errors
+    /// The cluster is unavailable.
+    pub async fn list(&self) -> Result<Vec<v1::RestoreJob>, RecoveryError> {
+        Ok(self.jobs().await?.into_iter().map(Into::into).collect())
+    }
+
+    /// Stops a job, unless it has ended.
+    ///
+    /// # Errors
+    /// The job does not exist, or the cluster is unavailable.
+    pub async fn cancel(&self, id: u64) -> Result<v1::RestoreJob, RecoveryError> {
+        Ok(self.update(id, |job| job.enter(Stage::Cancelled)).await?.0.into())
+    }
+
+    /// Records that a client has seen the result of a job.
+    ///
+    /// # Errors
+    /// The job does not exist, or the cluster is unavailable.
+    pub async fn acknowledge(&self, id: u64) -> Result<v1::RestoreJob, RecoveryError> {
+        Ok(self.update(id, |job| job.is_acknowledged = job.has_ended()).await?.0.into())
+    }
+
+    async fn jobs(&self) -> Result<Vec<Job>, RecoveryError> {
+        let records = self.state.read(|view| view.records::<Job>()).await?;
+        let mut jobs: Vec<_> = records.into_iter().map(|record| record.value).collect();
+        jobs.sort_by_key(|job| std::cmp::Reverse(job.id));
+        Ok(jobs)
+    }
+
+    /// Creates the record of a new job. `jobs` are the existing ones, newest first.
+    async fn create(&self, principal: Principal, mut job: Job, jobs: &[Job]) -> Result<Job, RecoveryError> {
+        check_exclusion(&job, jobs)?;
+        let view = self.view().await?;
+        (job.id, job.started) = (jobs.first().map_or(1, |newest| newest.id + 1), view.state_time());
+        let checked = job.clone();
+        let (action, resource) = runtime::blocking(move || check_destination(&view, &checked)).await?;
+        let mut update = RecordUpdate::default().put(&job.id.to_string(), &job, Condition::Absent);
+        update = update.put(&job.permit(), &ImportPermit, Condition::Absent).audited(action, resource);
+        for old in jobs.iter().filter(|job| job.has_ended()).skip(ENDED_MAX) {
+            update = update.delete::<Job>(&old.id.to_string(), Condition::Any);
+        }
+        self.state.propose_for(principal, update.into()).await?;
+        Ok(job)
+    }
+
+    async fn path_job(
+        &self,
+        v1::RestorePath { backup, path, destination }: v1::RestorePath,
+        site: Site,
+        repository: &Repository<Listed>,
+    ) -> Result<Job, RecoveryError> {
+        let not_found = |message| RecoveryError::rejected(ErrorKind::NotFound, message);
+        let info = repository.backups().iter().find(|info| info.epoch == Epoch(backup));
+        let info = info.ok_or_else(|| not_found(format!("the repository has no backup {backup}")))?;
+        if repository.at(info.set, info.epoch)?.lookup(components(&path)).await?.is_none() {
+            return Err(not_found(format!("{} is not in backup {backup}", String::from_utf8_lossy(&path))));
+        }
+        let mut names = destination_names(&destination)?;
+        let name = names.pop().ok_or_else(|| exists(&destination))?;
+        let parent = self.create_directories(names).await?;
+        let scope = Scope::Path { backup: info.epoch, path, destination, parent, name };
+        Ok(Job { sources: vec![Source::of(info)], ..Job::new(scope, site) })
+    }
+
+    /// Like `mkdir -p`, but does not follow symbolic links.
+    async fn create_directories(&self, names: Vec<Name>) -> Result<Lin, RecoveryError> {
+        let mut parent = Lin::ROOT;
+        for name in names {
+            let create = Create::new(parent, name.clone(), NewInode::new(FileKind::Directory, 0o755));
+            parent = match self.state.read(move |view| optional(view.lookup(parent, &name))).await? {
+                Some(entry) => entry.lin,
+                None => match self.state.propose(Operation::Change(Change::Create(create))).await? {
+                    Outcome::Inode(created) => created.lin,
+                    other => return Err(cluster::ClusterError::unexpected("Create", &other).into()),
+                },
+            };
+        }
+        Ok(parent)
+    }
+}
+
+fn parse(request: &v1::StartRestoreRequest) -> Result<(Grant, Site), RecoveryError> {
+    let invalid = |message: String| RecoveryError::rejected(ErrorKind::InvalidRequest, message);
+    let length = InvalidMessage::Length { field: "private_key", found: request.private_key.len(), expected: 32 };
+    let private = PrivateKey::new(Secret::new(request.private_key.as_ref().try_into().map_err(|_| length)?));
+    let credentials = Credentials::decode(&request.credentials).map_err(|error| invalid(error.to_string()))?;
+    let repository = request.repository.parse().map_err(|error| invalid(format!("invalid repository ID: {error}")))?;
+    let mut site = Site::proposed(String::new(), request.url.clone(), repository, Generation::READ_ONLY);
+    *site.settings = request.settings.clone().unwrap_or_default().into();
+    Ok((Grant { private, credentials }, site))
+}
+
+fn destination_names(destination: &[u8]) -> Result<Vec<Name>, RecoveryError> {
+    let invalid = |reason: String| {
+        let message = format!("invalid destination {}: {reason}", String::from_utf8_lossy(destination));
+        RecoveryError::rejected(ErrorKind::InvalidRequest, message)
+    };
+    if !destination.starts_with(b"/") {
+        return Err(invalid("it must be an absolute path".to_owned()));
+    }
+    let name = |name| Name::new(Bytes::copy_from_slice(name)).map_err(|error| invalid(error.to_string()));
+    components(destination).into_iter().map(name).collect()
+}
+
+/// A recovery runs alone, and other jobs are limited in number.
+fn check_exclusion(job: &Job, jobs: &[Job]) -> Result<(), RecoveryError> {
+    let running: Vec<_> = jobs.iter().filter(|job| !job.has_ended()).collect();
+    let has_recovery = running.iter().chain([&job]).any(|job| matches!(job.scope, Scope::Cluster { .. }));
+    match running.last() {
+        Some(Job { id, .. }) if has_recovery || running.len() >= RUNNING_MAX => {
+            let message = format!("restore job {id} is running: wait for it, or run `holdfast restore-job cancel {id}`");
+            Err(RecoveryError::rejected(ErrorKind::Conflict, message))
+        }
+        _ => Ok(()),
+    }
+}
+
+/// Fails if the job would overwrite something. Otherwise returns its audit event.
+fn check_destination(view: &View, job: &Job) -> Result<(Action, String), RecoveryError> {
+    match &job.scope {
+        Scope::Cluster { .. } => prepare::check_empty(view).map(|()| (Action::RecoverCluster, job.site.url.clone())),
+        Scope::Path { destination, parent, name, .. } => match optional(view.lookup(*parent, name))? {
+            Some(_) => Err(exists(destination)),
+            None => Ok((Action::StartRestore, String::from_utf8_lossy(destination).into_owned())),
+        },
+    }
+}
+
+fn exists(destination: &[u8]) -> RecoveryError {
+    let destination = String::from_utf8_lossy(destination);
+    let message = format!("{destination} already exists in the cluster: restore to a new path, then rename it");
+    RecoveryError::rejected(ErrorKind::AlreadyExists, message)
+}

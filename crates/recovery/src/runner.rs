@@ -1,0 +1,249 @@
+//! Runs this node's share of every job, and deletes grants that are no longer needed.
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use cluster::secrets::SharedSecret;
+use cluster::{ClusterError, Task};
+use futures::future::try_join_all;
+use namespace::{StoreError, View};
+use repo::{Backup, Listed, Repository};
+use runtime::{Clock, OnError, Shutdown, Tasks, blocking};
+use types::{ErrorKind, ImportPermit};
+
+use crate::grant::Grant;
+use crate::job::{Job, Queue, Stage, Worker};
+use crate::plan::Plan;
+use crate::{RecoveryContext, RecoveryError, configure, copy, prepare};
+
+/// Units that a node copies at once: one can be downloaded while another is written.
+const WORKERS: u8 = 3;
+const POLL_IDLE: Duration = Duration::from_millis(200);
+const POLL_BUSY: Duration = Duration::from_millis(25);
+const RETRY_DELAY: Duration = Duration::from_secs(2);
+/// A new job's grant is sent right after its record is committed.
+const GRANT_ATTEMPTS: u32 = 100;
+
+/// The background task that starts and stops a runner for each job.
+pub struct Supervisor {
+    context: RecoveryContext,
+    tasks: Tasks,
+    scratch: PathBuf,
+    runners: BTreeMap<u64, Shutdown>,
+    is_scratch_empty: bool,
+}
+
+impl Supervisor {
+    /// Creates the task. Runners are spawned in `tasks`, and keep their plans in the directory `scratch`.
+    #[must_use]
+    pub const fn new(context: RecoveryContext, tasks: Tasks, scratch: PathBuf) -> Self {
+        Self { context, tasks, scratch, runners: BTreeMap::new(), is_scratch_empty: false }
+    }
+
+    fn spawn(&self, id: u64) -> Shutdown {
+        let stop = self.tasks.shutdown().child();
+        let runner = Runner { context: self.context.clone(), scratch: self.scratch.clone(), id, plan: None };
+        let stopped = stop.clone();
+        self.tasks.spawn("restore job", OnError::Exit, async move {
+            stopped.unless_cancelled(Box::pin(runner.run())).await;
+        });
+        stop
+    }
+
+    async fn delete_grants(&self) -> Result<(), ClusterError> {
+        let keystore = self.context.keystore.clone();
+        let mut unused = blocking(move || keystore.granted_jobs()).await?;
+        unused.retain(|id| !self.runners.contains_key(id));
+        if unused.is_empty() {
+            return Ok(());
+        }
+        // The linearizable read rules out that this node merely lags.
+        let (running, keystore) = (self.context.state.read(running_jobs).await?, self.context.keystore.clone());
+        unused.retain(|id| !running.contains(id));
+        Ok(blocking(move || unused.into_iter().try_for_each(|id| keystore.remove_grant(id))).await?)
+    }
+}
+
+impl Task for Supervisor {
+    async fn step(&mut self, _: &Clock) -> Result<Duration, ClusterError> {
+        if !self.is_scratch_empty {
+            let (files, dir) = (self.context.files.clone(), self.scratch.clone());
+            blocking(move || files.remove_dir_all(&dir)).await?;
+            self.is_scratch_empty = true;
+        }
+        let running = self.context.state.read_local(running_jobs).await?;
+        self.runners.extract_if(.., |id, _| !running.contains(id)).for_each(|(_, stop)| stop.cancel());
+        for id in running {
+            if !self.runners.contains_key(&id) {
+                self.runners.insert(id, self.spawn(id));
+            }
+        }
+        self.delete_grants().await?;
+        Ok(if self.runners.is_empty() { POLL_IDLE } else { POLL_BUSY })
+    }
+}
+
+fn running_jobs(view: View) -> Result<Vec<u64>, StoreError> {
+    if view.records::<ImportPermit>()?.is_empty() {
+        return Ok(Vec::new());
+    }
+    Ok(view.records::<Job>()?.into_iter().filter(|job| !job.value.has_ended()).map(|job| job.value.id).collect())
+}
+
+/// This node's part in one job.
+struct Runner {
+    context: RecoveryContext,
+    scratch: PathBuf,
+    id: u64,
+    /// The plan for a source, which is kept across retries.
+    plan: Option<(usize, Arc<Plan>)>,
+}
+
+impl Runner {
+    async fn run(mut self) {
+        loop {
+            let job = match self.context.job(self.id).await {
+                Ok(job) if job.has_ended() => return,
+                Ok(job) => job,
+                Err(error) => {
+                    tracing::info!(job = self.id, %error, "cannot read the restore job; retrying");
+                    self.context.clock.sleep(RETRY_DELAY).await;
+                    continue;
+                }
+            };
+            if let Err(error) = Box::pin(self.run_stage(&job)).await {
+                self.report(&job, &error).await;
+                self.context.clock.sleep(RETRY_DELAY).await;
+            }
+        }
+    }
+
+    /// Fails the job, or offers this node's units to the others.
+    async fn report(&self, seen: &Job, error: &RecoveryError) {
+        tracing::warn!(job = self.id, %error, "restore failed on this node");
+        let (node, is_permanent, reason) = (self.context.state.node, error.is_permanent(), error.to_string());
+        let record = |job: &mut Job| match job.stage == seen.stage {
+            true if is_permanent => job.enter(Stage::Failed(reason.clone())),
+            true => {
+                job.queue.release(node);
+                job.problem = Some(format!("node {node}: {reason}"));
+            }
+            false => {}
+        };
+        if let Err(error) = self.context.update(self.id, record).await {
+            tracing::info!(job = self.id, %error, "cannot record the failure");
+        }
+    }
+
+    /// Returns once the job has left its stage.
+    async fn run_stage(&mut self, job: &Job) -> Result<(), RecoveryError> {
+        let grant = self.grant().await?;
+        let repository = grant.open(job, &self.context.clock).await?;
+        if let Stage::Copy(index) = job.stage {
+            return self.copy(job, index, &repository).await;
+        }
+        if self.claim(job, self.worker(0)).await?.is_none() {
+            return Ok(());
+        }
+        let mut next = job.clone();
+        match job.stage {
+            Stage::Prepare => prepare::run(&self.context, &mut next, &grant, repository).await?,
+            Stage::Snapshot(index) => {
+                configure::snapshot(&self.context, next.sources.get_mut(index).ok_or_else(no_source)?).await?;
+            }
+            Stage::Configure => configure::run(&self.context, &mut next, &grant, &repository).await?,
+            Stage::Copy(_) | Stage::Finished | Stage::Failed(_) | Stage::Cancelled => return Ok(()),
+        }
+        next.advance();
+        self.update(job, |job| job.clone_from(&next)).await.map(drop)
+    }
+
+    async fn grant(&self) -> Result<Grant, RecoveryError> {
+        for attempt in 0..GRANT_ATTEMPTS {
+            let (keystore, id) = (self.context.keystore.clone(), self.id);
+            if let Some(grant) = blocking(move || keystore.grant(id)).await?.and_then(|json| Grant::decode(json.expose()))
+            {
+                return Ok(grant);
+            }
+            match attempt % 10 {
+                9 => self.context.keyring.request(SharedSecret::Grant(id)).await,
+                _ => self.context.clock.sleep(POLL_BUSY).await,
+            }
+        }
+        Err(RecoveryError::NoGrant)
+    }
+
+    async fn copy(&mut self, job: &Job, index: usize, repository: &Repository<Listed>) -> Result<(), RecoveryError> {
+        let source = job.sources.get(index).ok_or_else(no_source)?;
+        let deleted = |error: repo::RepoError| RecoveryError::rejected(error.kind(), error.to_string());
+        let backup = repository.at(source.set, source.epoch).map_err(deleted)?;
+        let is_current = |plan: &Plan| job.queue.plan == Some(plan.summary);
+        let plan = match self.plan.take().filter(|(planned, plan)| *planned == index && is_current(plan)) {
+            Some((_, plan)) => plan,
+            None => Arc::new(Plan::build(&self.context, self.scratch.clone(), job, index, repository).await?),
+        };
+        self.plan = Some((index, Arc::clone(&plan)));
+        let job = self.publish(&job.stage, &plan).await?;
+        if job.stage == Stage::Copy(index) {
+            let workers: Vec<_> = (0..WORKERS).map(|index| self.work(self.worker(index), &job, &plan, &backup)).collect();
+            try_join_all(workers).await?;
+        }
+        Ok(())
+    }
+
+    /// Makes a plan the job's. Plans differ only if the repository was repacked between them; the stage then starts
+    /// again and skips the files that exist.
+    async fn publish(&self, stage: &Stage, plan: &Plan) -> Result<Job, RecoveryError> {
+        let job = self.context.job(self.id).await?;
+        let offset = match job.lin_offset {
+            Some(offset) => offset,
+            None => self.context.reserve_lins(&job, plan.summary.counts.inodes()).await?,
+        };
+        let publish = |job: &mut Job| {
+            if job.stage == *stage && job.queue.plan != Some(plan.summary) {
+                job.queue = Queue::new(plan.summary);
+                job.lin_offset.get_or_insert(offset);
+            }
+        };
+        Ok(self.context.update(self.id, publish).await?.0)
+    }
+
+    async fn work(&self, worker: Worker, job: &Job, plan: &Plan, backup: &Backup) -> Result<(), RecoveryError> {
+        while let Some(unit) = self.claim(job, worker).await? {
+            let items = plan.read(unit).await?;
+            let report = Box::pin(copy::run(&self.context, job, backup, unit, items)).await?;
+            self.update(job, |job| job.complete(worker, unit, &report)).await?;
+        }
+        Ok(())
+    }
+
+    /// Waits for a unit. Returns `None` once the job has left the stage.
+    async fn claim(&self, job: &Job, worker: Worker) -> Result<Option<u64>, RecoveryError> {
+        let is_online = |node| node == worker.node || self.context.peers.is_online(node);
+        loop {
+            match self.update(job, |job| job.queue.claim(worker, is_online)).await? {
+                Some(None) => self.context.clock.sleep(POLL_BUSY).await,
+                claimed => return Ok(claimed.flatten()),
+            }
+        }
+    }
+
+    /// Changes the job, unless it has moved on since it was `seen`.
+    async fn update<T: Send>(
+        &self,
+        seen: &Job,
+        change: impl Fn(&mut Job) -> T + Send + Sync,
+    ) -> Result<Option<T>, RecoveryError> {
+        Ok(self.context.update(self.id, |job| job.has_same_units(seen).then(|| change(job))).await?.1)
+    }
+
+    const fn worker(&self, index: u8) -> Worker {
+        Worker { node: self.context.state.node, index }
+    }
+}
+
+pub fn no_source() -> RecoveryError {
+    RecoveryError::rejected(ErrorKind::Internal, "the job's stage refers to a backup that it does not list")
+}
