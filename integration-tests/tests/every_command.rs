@@ -72,6 +72,10 @@ const STEPS: &[(usize, &str, &[&str])] = &[
     (1, "restore --kit DIR/kit --dry-run DIR/nothing", &["bytes", "files", "requests"]),
     (1, "restore --kit DIR/kit --path /a/b/second DIR/one", &["bytes", "failed", "files"]),
     (1, "restore --kit DIR/kit DIR/all", &["bytes", "failed", "files"]),
+    (1, "restore --kit DIR/kit --path /a/b --to-cluster /b", &["bytes", "failed", "files", "job", "phase"]),
+    (1, "restore-job list", &["destination", "job", "phase", "total"]),
+    (1, "restore-job wait", &["by_node", "job", "phase"]),
+    (1, "restore-job cancel JOB", &["job", "phase"]),
     (1, "policy delete daily", &[]),
     (1, "site remove cloud", &["name", "url"]),
     (1, "audit --since 1h", &["action", "error", "node", "principal", "resource", "revision", "time"]),
@@ -145,6 +149,8 @@ fn every_command_succeeds_and_prints_json() {
     }
     // `mount` needs FUSE and runs until it is unmounted; the tests in `mount/` cover it.
     ran.insert("mount".to_owned());
+    // It needs an empty cluster; see `recovery.rs`.
+    ran.insert("cluster recover".to_owned());
     // `mount` does not return, and has its own tests.
     let missing: Vec<_> = all.into_iter().filter(|command| !ran.contains(command) && command != "mount").collect();
     assert_eq!(missing, [] as [String; 0], "commands without a step");

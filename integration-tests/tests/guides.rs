@@ -9,6 +9,7 @@ use testkit::cluster::{Programs, free_ports};
 
 const GETTING_STARTED: &str = include_str!("../../docs/getting-started.md");
 const RESTORE: &str = include_str!("../../docs/restore.md");
+const DISASTER_RECOVERY: &str = include_str!("../../docs/disaster-recovery.md");
 
 /// Returns the commands of the block that a guide marks as tested.
 fn lines(guide: &str) -> Vec<&str> {
@@ -93,17 +94,14 @@ fn guides_run_as_written() {
     let mut shell = Shell::start(&home, &checkout);
 
     let mut tokens = Vec::<String>::new();
-    for line in lines(GETTING_STARTED) {
+    for line in [GETTING_STARTED, RESTORE, DISASTER_RECOVERY].into_iter().flat_map(lines) {
         let token = if line.contains("TOKEN") { tokens.remove(0) } else { String::new() };
         let printed = shell.run(&line.replace("TOKEN", &token));
         tokens.extend(printed.iter().filter_map(|line| Some(line.split_once("cluster join ")?.1.to_owned())));
     }
-    for line in lines(RESTORE) {
-        shell.run(line);
-    }
 
     let trial = home.join("holdfast-trial");
-    for restored in ["restored/photos/one", "older/one"] {
+    for restored in ["restored/photos/one", "older/one", "recovered/one"] {
         assert!(fs::read(trial.join(restored)).unwrap() == vec![1; 100_000], "{restored}");
     }
     assert_eq!(fs::read_dir(&checkout).unwrap().count(), 1, "the guides must not write into the checkout");

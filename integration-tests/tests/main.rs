@@ -37,6 +37,8 @@ mod paths;
 #[cfg(test)]
 mod power;
 #[cfg(test)]
+mod recovery;
+#[cfg(test)]
 mod replacement;
 #[cfg(test)]
 mod repository;

@@ -138,7 +138,8 @@ impl Configurer<'_> {
             }
         }
         if saved.quotas_left_out > 0 {
-            self.job.warn(format!("{} quotas were not restored: the backup had no space for them", saved.quotas_left_out));
+            self.job
+                .warn(format!("{} quotas were not restored: the backup had no space for them", saved.quotas_left_out));
         }
         Ok(())
     }

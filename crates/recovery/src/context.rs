@@ -79,7 +79,8 @@ impl RecoveryContext {
             match self.state.propose(update.put(&stored.name, &job, Condition::Unchanged(stored.modified)).into()).await
             {
                 Err(ClusterError::Operation(OperationError::ConditionFailed {
-                    fault: ConditionFault::Modified, ..
+                    fault: ConditionFault::Modified,
+                    ..
                 })) => {}
                 outcome => return Ok(outcome.map(|_| (job, result))?),
             }

@@ -174,7 +174,8 @@ fn check_exclusion(job: &Job, jobs: &[Job]) -> Result<(), RecoveryError> {
     let has_recovery = running.iter().chain([&job]).any(|job| matches!(job.scope, Scope::Cluster { .. }));
     match running.last() {
         Some(Job { id, .. }) if has_recovery || running.len() >= RUNNING_MAX => {
-            let message = format!("restore job {id} is running: wait for it, or run `holdfast restore-job cancel {id}`");
+            let message =
+                format!("restore job {id} is running: wait for it, or run `holdfast restore-job cancel {id}`");
             Err(RecoveryError::rejected(ErrorKind::Conflict, message))
         }
         _ => Ok(()),

@@ -163,7 +163,8 @@ impl Runner {
     async fn grant(&self) -> Result<Grant, RecoveryError> {
         for attempt in 0..GRANT_ATTEMPTS {
             let (keystore, id) = (self.context.keystore.clone(), self.id);
-            if let Some(grant) = blocking(move || keystore.grant(id)).await?.and_then(|json| Grant::decode(json.expose()))
+            if let Some(grant) =
+                blocking(move || keystore.grant(id)).await?.and_then(|json| Grant::decode(json.expose()))
             {
                 return Ok(grant);
             }
@@ -187,7 +188,8 @@ impl Runner {
         self.plan = Some((index, Arc::clone(&plan)));
         let job = self.publish(&job.stage, &plan).await?;
         if job.stage == Stage::Copy(index) {
-            let workers: Vec<_> = (0..WORKERS).map(|index| self.work(self.worker(index), &job, &plan, &backup)).collect();
+            let workers: Vec<_> =
+                (0..WORKERS).map(|index| self.work(self.worker(index), &job, &plan, &backup)).collect();
             try_join_all(workers).await?;
         }
         Ok(())

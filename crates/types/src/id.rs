@@ -73,7 +73,7 @@ number! {
     Revision(u64)
 }
 number! {
-    /// A client session. Unique even across clusters created by restoring or adopting a repository.
+    /// A client session; never reused within a cluster.
     SessionId(u64)
 }
 number! {

@@ -173,7 +173,9 @@ fn summary(job: &RestoreJob) -> String {
     match (job.phase(), &job.scope) {
         (RestorePhase::Finished, Some(restore_job::Scope::Path(_))) => format!("{restored} to {}", destination(job)),
         (RestorePhase::Finished, _) if job.generation == 0 => {
-            format!("{restored}\nrehearsal: the repository was not adopted, so its site is read-only and its policies are paused")
+            format!(
+                "{restored}\nrehearsal: the repository was not adopted, so its site is read-only and its policies are paused"
+            )
         }
         (RestorePhase::Finished, _) => {
             format!("{restored}\nadopted the repository as generation {}; the old cluster is fenced", job.generation)

@@ -7,7 +7,9 @@ use types::{Change, Operation, Outcome, Registration, ReplicaOperation, SessionI
 use crate::backup::{job, policy, schedule, site};
 use crate::blocks::replicas::{self, ReplicaPresence};
 use crate::error::{Failure, StoreError};
-use crate::fs::{access, append, clear, clone, create, import, link, remove, rename, rewrite, set_attributes, write, xattr};
+use crate::fs::{
+    access, append, clear, clone, create, import, link, remove, rename, rewrite, set_attributes, write, xattr,
+};
 use crate::quota;
 use crate::quota::enforcement::Enforcement;
 use crate::record;

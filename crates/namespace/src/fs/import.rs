@@ -90,7 +90,13 @@ fn reserve(tx: &mut Transaction<'_>, count: u64) -> Result<Outcome, Failure> {
     Ok(Outcome::Lin(Lin(before)))
 }
 
-fn create(tx: &mut Transaction<'_>, lin: Lin, new: &NewInode, ctime: Timestamp, anchor: &Anchor) -> Result<(), Failure> {
+fn create(
+    tx: &mut Transaction<'_>,
+    lin: Lin,
+    new: &NewInode,
+    ctime: Timestamp,
+    anchor: &Anchor,
+) -> Result<(), Failure> {
     if let Some(existing) = version::<Inodes>(tx, ReadPoint::Head, &lin)? {
         return match anchor {
             Anchor::Handle(session) if existing.row.nlink == 0 => open_handle(tx, lin, *session),

@@ -89,7 +89,8 @@ impl<'a> Session<'a> {
         blocks: &[(usize, NewBlock)],
     ) -> Result<Vec<(usize, NewExtent)>, ClusterError> {
         let Some(key) = blocks.first().map(|(_, block)| block.key) else { return Ok(Vec::new()) };
-        let mut result = Err(Failure::new(ErrorKind::Unavailable, "no_placement", "no placement group is writable").into());
+        let mut result =
+            Err(Failure::new(ErrorKind::Unavailable, "no_placement", "no placement group is writable").into());
         for attempt in 0..GROUPS_TRIED {
             let chosen = map.choose(key, attempt).map(|group| group.id);
             let Some(group) = groups.iter().find(|group| Some(group.id) == chosen) else { break };
@@ -110,7 +111,8 @@ impl<'a> Session<'a> {
         let first = self.next_block.fetch_add(blocks.len() as u64, Ordering::Relaxed);
         let (mut stored, mut extents) = (Vec::new(), Vec::new());
         for (sequence, (index, NewBlock { offset, encoded, .. })) in (first..).zip(blocks) {
-            let (block, digest, length) = (BlockId { session: self.id, sequence }, encoded.digest, encoded.plain_length);
+            let (block, digest, length) =
+                (BlockId { session: self.id, sequence }, encoded.digest, encoded.plain_length);
             stored.push(StoredBlock { id: block, digest, stored: encoded.stored.clone() });
             let (offset, pg) = (*offset, group.id);
             extents.push((*index, Extent { offset, length, block, block_offset: 0, block_length: length, digest, pg }));

@@ -181,7 +181,8 @@ impl Walk {
         let inode = inode.ok_or_else(|| self.damaged("an entry has no inode of its type"))?;
         self.count += 1;
         let lin = if matches!(self.scope, Scope::Cluster { .. }) { source } else { Lin(self.count) };
-        let mut item = Item { position: Default::default(), lin, links, inode, data: Data::Listed(Vec::new()), bytes: 0 };
+        let mut item =
+            Item { position: Default::default(), lin, links, inode, data: Data::Listed(Vec::new()), bytes: 0 };
         if self.backup.info().unreadable.contains(&source) {
             item.data = Data::Unreadable;
         } else if item.inode.kind == FileKind::File {

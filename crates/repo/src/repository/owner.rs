@@ -61,7 +61,8 @@ async fn owners_after(site: &Site, repository: RepositoryId, after: Generation) 
     for name in mirror::list(site, OWNER_PREFIX).await?.into_keys() {
         if matches!(name.parse(), Ok(Name::Owner { generation, .. }) if generation > after) {
             let name = name.as_str();
-            let read = |copy: String| async move { OwnerObject::decode(name, &mirror::get(site, &copy).await?, repository) };
+            let read =
+                |copy: String| async move { OwnerObject::decode(name, &mirror::get(site, &copy).await?, repository) };
             owners.extend(unless_damaged(mirror::read_either(name, &log, read).await)?);
         }
     }

@@ -1,0 +1,277 @@
+//! Disaster recovery, and restores into a running cluster.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::os::unix::fs::FileExt as _;
+use std::path::{Path, PathBuf};
+use std::process::Stdio;
+use std::time::Duration;
+
+use serde_json::{Value, json};
+use testkit::cloud::{Action, FaultProxy, ObjectStore, Request, Response};
+use testkit::cluster::{Cli, Cluster, wait_for};
+use testkit::compare::{CompareOptions, compare};
+use testkit::tree::{TreeOptions, make};
+
+const DEADLINE: Duration = Duration::from_mins(2);
+
+/// Runs command lines, which are split at spaces. `DIR` is a directory that all clusters of a test share.
+struct Admin {
+    cli: Cli,
+    dir: PathBuf,
+}
+
+impl Admin {
+    fn new(cli: Cli, dir: &Path) -> Self {
+        Self { cli, dir: dir.to_owned() }
+    }
+
+    fn words(&self, line: &str) -> Vec<String> {
+        line.split_whitespace().map(|word| word.replace("DIR", self.dir.to_str().unwrap())).collect()
+    }
+
+    #[track_caller]
+    fn ok(&self, line: &str) -> String {
+        String::from_utf8_lossy(&self.cli.ok(&self.words(line)).unwrap()).into_owned()
+    }
+
+    #[track_caller]
+    fn json(&self, line: &str) -> Value {
+        self.cli.json(&self.words(line)).unwrap()
+    }
+
+    /// Asserts that a command fails and prints `expected`, and returns its exit code.
+    #[track_caller]
+    fn fails(&self, line: &str, expected: &str) -> Option<i32> {
+        let output = self.cli.run(&self.words(line)).unwrap();
+        let printed = output.stderr + &String::from_utf8_lossy(&output.stdout);
+        assert!(output.code != Some(0) && printed.contains(expected), "{line}: {printed}");
+        output.code
+    }
+
+    /// Adds the site `cloud` and exports its kit.
+    fn add_site(&self, site: &str) {
+        fs::write(self.dir.join("passphrase"), "correct horse battery staple\n").unwrap();
+        self.ok(&format!("site add cloud --passphrase-file DIR/passphrase {site}"));
+        self.ok("repo kit cloud --passphrase-file DIR/passphrase --output DIR/kit");
+    }
+
+    /// Runs a command that writes a tree to the directory appended to it, and returns that directory.
+    #[track_caller]
+    fn download(&self, line: &str) -> PathBuf {
+        let target = tempfile::tempdir_in(&self.dir).unwrap().keep().join("copy");
+        self.ok(&format!("{line} {}", target.display()));
+        target
+    }
+
+    fn write_random(&self, name: &str, length: usize) {
+        let mut bytes = vec![0; length];
+        testkit::seed().fill(&mut bytes);
+        // Tests may draw the same bytes twice, which a backup would store once.
+        bytes.iter_mut().zip(name.bytes().cycle()).for_each(|(byte, mask)| *byte ^= mask);
+        fs::write(self.dir.join(name), bytes).unwrap();
+    }
+}
+
+#[track_caller]
+fn assert_same(left: &Path, right: &Path) {
+    assert_eq!(compare(left, right, CompareOptions::default()).unwrap().differences, []);
+}
+
+/// Returns the content of every file below a directory.
+fn contents(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
+    let paths = fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path());
+    paths
+        .flat_map(|path| if path.is_dir() { contents(&path) } else { [(path.clone(), fs::read(path).unwrap())].into() })
+        .collect()
+}
+
+/// Backs up three policies. `home` and `data` share only `/`; `old` overlaps `data` and has a file that was deleted.
+fn populate(old: &Admin) {
+    make(&old.dir.join("tree"), TreeOptions { entries: 150, bytes_max: 4 << 20 }, &testkit::seed()).unwrap();
+    old.write_random("block", 300_000);
+    old.write_random("note", 3000);
+    fs::create_dir(old.dir.join("bucket")).unwrap();
+    old.add_site("file://DIR/bucket");
+    let lines = [
+        "fs put -r DIR/tree /home",
+        "fs mkdir -p /srv/data",
+        "fs put DIR/block /srv/only-old",
+        "fs put DIR/block /srv/data/deleted",
+        "policy create old --site cloud /srv",
+        "policy create home --site cloud /home --schedule @yearly",
+        "policy create data --site cloud /srv/data",
+        "snapshot schedule create yearly --schedule @yearly --keep-last 3",
+        "quota set /home --bytes 1TiB",
+        "quota set --user 4242 --inodes 7",
+        "backup run old",
+        "backup run home",
+        "fs rm /srv/data/deleted",
+        "fs put DIR/block /srv/data/log",
+    ];
+    lines.iter().for_each(|line| drop(old.ok(line)));
+    let note = fs::File::open(old.dir.join("note")).unwrap();
+    assert!(old.cli.command(&["fs", "append", "/srv/data/log"]).stdin(note).output().unwrap().status.success());
+    old.ok("backup run data");
+}
+
+/// Returns the paths and all attributes of a tree, including inode numbers and change times.
+fn listing(admin: &Admin, path: &str) -> String {
+    admin.ok(&format!("--json fs ls -lR {path}"))
+}
+
+fn rehearse(old: &Admin) {
+    let (cluster, before) = (Cluster::formed(1).unwrap(), contents(&old.dir.join("bucket")));
+    let rehearsal = Admin::new(cluster.cli(1), &old.dir);
+    assert_eq!(rehearsal.json("cluster recover --kit DIR/kit --no-adopt")["generation"], Value::Null);
+    assert_eq!(listing(&rehearsal, "/"), listing(old, "/"));
+    assert_eq!(rehearsal.json("policy show home")["paused"], true);
+    rehearsal.fails("backup run home", "--no-adopt");
+    rehearsal.fails("site test cloud", "read-only");
+    assert!(contents(&old.dir.join("bucket")) == before, "the rehearsal changed the repository");
+}
+
+#[test]
+fn recovered_cluster_continues_the_repository_and_fences_the_old_one() {
+    let (old_cluster, new_cluster) = (Cluster::formed(1).unwrap(), Cluster::formed(1).unwrap());
+    let dir = old_cluster.dir();
+    let (old, new) = (Admin::new(old_cluster.cli(1), dir), Admin::new(new_cluster.cli(1), dir));
+    populate(&old);
+    old.fails("cluster recover --kit DIR/kit", "not empty (it has files, snapshots");
+    rehearse(&old);
+    old.ok("backup run home");
+
+    let job = new.json("cluster recover --kit DIR/kit");
+    assert_eq!((&job["generation"], &job["failed"]), (&json!(2), &json!(0)), "{job}");
+    assert_eq!(job["warnings"].to_string().matches("is a full one").count(), 1, "{job}");
+    assert_eq!(listing(&new, "/"), listing(&old, "/"));
+    assert_same(&dir.join("tree"), &new.download("fs get -r /home"));
+    assert_eq!(new.json("policy show home")["schedule"], "@yearly");
+    assert_eq!(new.json("snapshot schedule list")["name"], "yearly");
+    let quotas = || Some(new.ok("quota list")).filter(|quotas| *quotas == old.ok("quota list")).ok_or("they differ");
+    wait_for("the quotas", DEADLINE, quotas).unwrap();
+    new.fails("cluster recover --kit DIR/kit", "not empty");
+
+    // The old cluster neither writes nor repairs.
+    fs::remove_file(dir.join("bucket/mirror/holdfast.json")).unwrap();
+    let before = contents(&dir.join("bucket"));
+    old.fails("backup run data", "this cluster is fenced");
+    old.fails("status", "this cluster is fenced");
+    assert!(contents(&dir.join("bucket")) == before, "the fenced cluster changed the repository");
+
+    let unchanged = new.json("backup run home");
+    assert_eq!((&unchanged["base"], &unchanged["bytes_uploaded"]), (&json!(4), &json!(0)), "{unchanged}");
+    for line in ["fs put DIR/note /srv/data/new", "fs mv /srv/data/log /srv/data/moved", "fs rm /srv/only-old"] {
+        new.ok(line);
+    }
+    let changed = new.json("backup run data");
+    assert!(changed["base"] == 3 && changed["bytes_uploaded"].as_u64().unwrap() < 10_000, "{changed}");
+    assert_eq!(new.json("backup run old")["base"], Value::Null);
+    for (policy, path) in [("home", "/home"), ("data", "/srv/data"), ("old", "/srv")] {
+        let restored = new.download(&format!("restore --kit DIR/kit --policy {policy} --path {path}"));
+        assert_same(&new.download(&format!("fs get -r {path}")), &restored);
+    }
+    new.ok("repo check --kit DIR/kit --deep");
+    restore_paths(&new);
+    new.ok("fsck");
+}
+
+fn restore_paths(admin: &Admin) {
+    let home = "restore --kit DIR/kit --backup 2 --path /home --to-cluster /restored/home";
+    admin.ok(home);
+    assert_same(&admin.dir.join("tree"), &admin.download("fs get -r /restored/home"));
+    admin.fails(home, "/restored/home already exists");
+    admin.fails("restore --kit DIR/kit --backup 2 --path /absent --to-cluster /a", "/absent is not in backup 2");
+
+    let file = "restore --kit DIR/kit --backup 1 --path /srv/data/deleted --to-cluster";
+    admin.ok(&format!("{file} /undeleted"));
+    assert!(admin.cli.ok(&["fs", "cat", "/undeleted"]).unwrap() == fs::read(admin.dir.join("block")).unwrap());
+    admin.ok("fs mkdir /small");
+    admin.ok("quota set /small --bytes 1KiB");
+    admin.fails(&format!("{file} /small/file"), "quota");
+
+    contents(&admin.dir.join("bucket/objects")).keys().for_each(|object| fs::write(object, "lost").unwrap());
+    let code = admin.fails("restore --kit DIR/kit --backup 1 --path /srv --to-cluster /damaged", "/damaged/only-old");
+    assert_eq!(code, Some(7));
+    admin.fails("fs cat /damaged/only-old", "only-old");
+}
+
+/// Returns the length of a request for file data, or 0.
+fn data_length(request: &Request) -> u64 {
+    let range = request.header("range").trim_start_matches("bytes=").split_once('-');
+    let range = range.filter(|_| request.target.contains("/objects/"));
+    range.map_or(0, |(first, last)| last.parse::<u64>().unwrap() + 1 - first.parse::<u64>().unwrap())
+}
+
+/// Backs up a large sparse file and enough small ones for several work units, and returns the length of their data.
+fn back_up_large_file(old: &Admin, site: &str) -> u64 {
+    const LARGE: usize = 72 << 20;
+    old.write_random("random", LARGE);
+    fs::create_dir(old.dir.join("tree")).unwrap();
+    let large = fs::File::create(old.dir.join("tree/large")).unwrap();
+    large.write_all_at(&fs::read(old.dir.join("random")).unwrap(), 1 << 20).unwrap();
+    large.set_len(1 << 30).unwrap();
+    (0..2100).for_each(|number| fs::write(old.dir.join(format!("tree/{number}")), format!("file {number}")).unwrap());
+    old.add_site(site);
+    for line in ["fs put -r DIR/tree /tree", "policy create daily --site cloud /tree", "backup run daily"] {
+        old.ok(line);
+    }
+    LARGE as u64
+}
+
+#[test]
+fn recovery_resumes_after_losing_the_cli_and_every_node() {
+    let Some(store) = ObjectStore::s3() else { return };
+    let (proxy, mut lost) = (FaultProxy::start(&store.endpoint), Cluster::formed(1).unwrap());
+    let admin =
+        |cluster: &Cluster, node, dir: &Path| Admin::new(cluster.cli(node).with_variables(&store.variables), dir);
+    let site = format!("{} --endpoint {} --allow-http", store.url("recovery"), proxy.endpoint());
+    let length = back_up_large_file(&admin(&lost, 1, lost.dir()), &site);
+    lost.destroy().unwrap();
+
+    // The site fails in the middle of the large file.
+    let mut served = 0;
+    proxy.set(move |request| {
+        let is_large = data_length(request) > 200_000;
+        served += if is_large { data_length(request) } else { 0 };
+        if is_large && served > length * 3 / 4 {
+            Action::Reply(Response::error(403, "AccessDenied"))
+        } else {
+            Action::Forward
+        }
+    });
+    let mut cluster = Cluster::formed(3).unwrap();
+    let (first, second) = (admin(&cluster, 1, lost.dir()), admin(&cluster, 2, lost.dir()));
+    let mut cli =
+        first.cli.command(&first.words("cluster recover --kit DIR/kit")).stderr(Stdio::null()).spawn().unwrap();
+    let stalled = wait_for("the job to stall", DEADLINE, || {
+        let job = second.cli.json(&["restore-job", "list"]).unwrap_or_default();
+        if job["problem"].to_string().contains("AccessDenied") && job["files"] == 2100 { Ok(job) } else { Err(job) }
+    });
+    assert!(stalled.unwrap()["bytes"].as_u64().unwrap() >= 16 << 20);
+    cli.kill().unwrap();
+    cli.wait().unwrap();
+    second.fails("fs cat /tree/large", "large");
+    assert_eq!(second.ok("fs cat /tree/7"), "file 7");
+    second.fails("fs rm /tree/7", "read-only until");
+    assert_eq!(second.ok("--json policy list"), "");
+    second.fails("status", "restore job 1");
+
+    let grant = |node: usize| PathBuf::from(format!("n{node}/data/keystore/grant-1"));
+    (1..=3).for_each(|node| cluster.node(node).kill().unwrap());
+    fs::remove_file(cluster.dir().join(grant(3))).unwrap();
+    proxy.set(|_| Action::Forward);
+    proxy.take_requests();
+    (2..=3).for_each(|node| cluster.node(node).start().unwrap());
+    let job = second.json("cluster recover --kit DIR/kit");
+    assert_eq!((&job["job"], &job["files"], &job["phase"]), (&json!(1), &json!(2101), &json!("succeeded")), "{job}");
+    let downloaded: u64 = proxy.take_requests().iter().map(data_length).sum();
+    assert!(downloaded < length - (8 << 20), "{downloaded} bytes were downloaded after the restart");
+
+    cluster.node(1).start().unwrap();
+    let granted = || (1..=3).find(|node| cluster.dir().join(grant(*node)).exists()).map_or(Ok(()), Err);
+    wait_for("the grants to be deleted", DEADLINE, granted).unwrap();
+    assert_same(&lost.path("tree"), &second.download("fs get -r /tree"));
+    assert_eq!(second.json("backup run daily")["bytes_uploaded"], 0);
+    second.ok("fsck");
+}
