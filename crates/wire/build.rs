@@ -16,6 +16,7 @@ const PUBLIC: &[&str] = &[
     "namespace",
     "policies",
     "quotas",
+    "repositories",
     "restores",
     "schedules",
     "sites",

@@ -160,7 +160,8 @@ fn recovered_cluster_continues_the_repository_and_fences_the_old_one() {
     assert!(contents(&dir.join("bucket")) == before, "the fenced cluster changed the repository");
 
     let unchanged = new.json("backup run home");
-    assert_eq!((&unchanged["base"], &unchanged["bytes_uploaded"]), (&json!(4), &json!(0)), "{unchanged}");
+    // Only `/` has changed, since it gained `/srv` from the other policies.
+    assert!(unchanged["base"] == 4 && unchanged["inodes_changed"] == 1 && unchanged["bytes_read"] == 0, "{unchanged}");
     for line in ["fs put DIR/note /srv/data/new", "fs mv /srv/data/log /srv/data/moved", "fs rm /srv/only-old"] {
         new.ok(line);
     }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use repo::{Listed, PrivateKey, RecoveryKit, RepoError, Repository, Secret, Unlock};
+use repo::{Listed, PrivateKey, RecoveryKit, Repository, Secret, Unlock};
 use runtime::{Clock, blocking};
 use serde::{Deserialize, Serialize};
 use site::{Config, Credentials, Retry, Site};
@@ -51,7 +51,7 @@ impl Grant {
             let site = site.with_retries(REQUEST_DEADLINE, Retry::new(clock, RETRIES, RETRY_FIRST));
             let site = if job.scope == (Scope::Cluster { adopt: true }) { site } else { site.read_only() };
             let kit = RecoveryKit { url, repository, private: self.private.clone() };
-            Ok::<_, RepoError>(Repository::open(&site, Unlock::Kit(kit)).await?.list().await?)
+            Repository::open_head(&site, Unlock::Kit(kit)).await
         };
         Box::pin(opening).await.map_err(RecoveryError::Open)
     }

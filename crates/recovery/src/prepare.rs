@@ -1,13 +1,14 @@
-//! The first stage of a recovery.
+//! The first stages of a recovery.
 //!
-//! The owner object is written before the backups are chosen, so the old cluster is fenced by then.
+//! The owner object is written before the backups are chosen, so the old cluster is fenced by then. The new
+//! generation's first commit then fixes the head, in case the old cluster still had one in flight.
 
 use std::collections::BTreeSet;
 
 use backup::Configuration;
 use namespace::View;
-use repo::{Listed, RepoError, Repository, SealedState};
-use types::{CommitReference, ErrorKind, Generation, SiteState};
+use repo::{CommitKind, Listed, NewCommit, RepoError, Repository, SealedState, Writer};
+use types::{CommitReference, CommitTicket, ErrorKind, Generation, Incarnation, SiteState};
 
 use crate::grant::Grant;
 use crate::job::{Job, Scope, Source};
@@ -33,12 +34,43 @@ pub async fn run(
     }
     let configuration = read_configuration(&repository, job).await?;
     job.site.state = site_state(&repository, &configuration);
+    if !job.site.is_read_only() {
+        let ticket = prepare_adoption(context, &job.site, &repository).await?;
+        job.site.state.head = Some(ticket.commit.clone());
+        job.adoption = Some(ticket);
+    }
     for suspect in repository.suspects() {
         job.warn(format!("{} does not authenticate: backup {} may be lost", suspect.commit, suspect.epoch));
     }
     context.reserve_lins(job, configuration.revision.0).await?;
     job.lin_offset = Some(0);
     Ok(())
+}
+
+async fn prepare_adoption(
+    context: &RecoveryContext,
+    site: &types::Site,
+    repository: &Repository<Listed>,
+) -> Result<CommitTicket, RecoveryError> {
+    let writer = Writer {
+        generation: site.generation,
+        epoch: site.state.epoch,
+        fence: site.state.fence,
+        node: context.state.node,
+        // No process has this incarnation, and each attempt draws its own sequence number.
+        incarnation: Incarnation(0),
+        sequence: context.seed.u64(),
+    };
+    let time = context.view().await?.state_time();
+    let commit = NewCommit::after(repository.head_state(), repository.id(), writer, CommitKind::Adopt, time);
+    Ok(commit.prepare(repository.site(), repository.keys(), &context.seed).await?)
+}
+
+/// Uploads the commit that [`run`] has prepared.
+pub async fn upload_adoption(job: &Job, repository: &Repository<Listed>) -> Result<(), RepoError> {
+    let Some(ticket) = &job.adoption else { return Ok(()) };
+    repo::check_owner(repository.site(), repository.id(), job.site.generation).await?;
+    Ok(repo::mirror::put(repository.site(), &ticket.commit.name, ticket.bytes.clone()).await?)
 }
 
 /// Fails unless the cluster is new. Restored inodes keep their LINs, so no trace of any other inode may exist.

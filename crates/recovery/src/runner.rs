@@ -150,6 +150,7 @@ impl Runner {
         let mut next = job.clone();
         match job.stage {
             Stage::Prepare => prepare::run(&self.context, &mut next, &grant, repository).await?,
+            Stage::Adopt => prepare::upload_adoption(job, &repository).await?,
             Stage::Snapshot(index) => {
                 configure::snapshot(&self.context, next.sources.get_mut(index).ok_or_else(no_source)?).await?;
             }

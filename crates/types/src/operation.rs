@@ -264,6 +264,16 @@ pub enum JobOperation {
         /// The error message.
         reason: String,
     },
+    /// Fails a job even if its commit is prepared, because another cluster has adopted the repository and readers will
+    /// ignore that commit (rule P21). Returns [`Outcome::Job`].
+    Abandon {
+        /// The job.
+        job: JobId,
+        /// The coordinator's fencing token.
+        fence: Fence,
+        /// The error message.
+        reason: String,
+    },
     /// Cancels a job whose commit is not yet prepared. Returns [`Outcome::Job`].
     Cancel {
         /// The job.
@@ -275,6 +285,13 @@ pub enum JobOperation {
         job: JobId,
         /// The batch size.
         rows_max: u32,
+    },
+    /// Changes a site's maintenance lock. Returns [`Outcome::Site`], which shows whether the step took effect.
+    Maintain {
+        /// The site.
+        site: SiteId,
+        /// The step.
+        step: crate::MaintenanceStep,
     },
 }
 

@@ -126,6 +126,11 @@ impl Coordinator {
         if now.phase != job.phase {
             return Ok(Some(now));
         }
+        if matches!(cause, CoordinatorError::Repository(repo::RepoError::Fenced { .. })) {
+            error!(job = %job.id, error = %cause, "backup failed");
+            let abandon = JobOperation::Abandon { job: job.id, fence: job.fence, reason: cause.to_string() };
+            return self.propose(abandon).await.map(Some);
+        }
         if matches!(now.phase, JobPhase::Committing(_)) {
             return fail_over_commit(&self.context, &now, cause).await.map(|()| None);
         }
@@ -321,8 +326,9 @@ const fn job_id(operation: &JobOperation) -> JobId {
         | JobOperation::PrepareCommit { job, .. }
         | JobOperation::Confirm { job, .. }
         | JobOperation::Fail { job, .. }
+        | JobOperation::Abandon { job, .. }
         | JobOperation::Cancel { job }
         | JobOperation::ForgetObjects { job, .. } => *job,
-        JobOperation::Start { .. } => JobId(0),
+        JobOperation::Start { .. } | JobOperation::Maintain { .. } => JobId(0),
     }
 }

@@ -18,6 +18,7 @@ mod quota;
 mod repo;
 mod restore;
 mod restore_job;
+mod retention;
 mod settings;
 mod site;
 mod snapshot;

@@ -2,6 +2,7 @@
 
 pub(crate) mod audit;
 pub(crate) mod quotas;
+mod repositories;
 mod restores;
 pub(crate) mod schedules;
 

@@ -6,7 +6,7 @@ use types::{
 };
 
 use super::job_state::{self, Records, SnapshotStep, Step, Transition};
-use super::{policy, schedule, site};
+use super::{maintenance, policy, schedule, site};
 use crate::error::{Failure, no_record};
 use crate::schema::keys::{JobObjectKey, Key as _, KeyRange, PolicyJobKey};
 use crate::schema::rows::{PolicyRow, Present};
@@ -43,11 +43,15 @@ pub fn perform(tx: &mut Transaction<'_>, operation: &JobOperation) -> Result<Out
         JobOperation::Fail { job, fence, reason } => {
             fenced_step(tx, *job, *fence, &Step::Fail(reason)).map(Outcome::Job)
         }
+        JobOperation::Abandon { job, fence, reason } => {
+            fenced_step(tx, *job, *fence, &Step::Abandon(reason)).map(Outcome::Job)
+        }
         JobOperation::Cancel { job } => {
             let job = existing(tx, *job)?;
             step(tx, job, &Step::Cancel).map(Outcome::Job)
         }
         JobOperation::ForgetObjects { job, rows_max } => cleanup_step(tx, *job, *rows_max),
+        JobOperation::Maintain { site, step } => maintenance::perform(tx, *site, step),
     }
 }
 

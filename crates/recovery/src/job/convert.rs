@@ -11,7 +11,7 @@ impl From<Job> for v1::RestoreJob {
         report.add(&job.queue.report);
         report.restored.bytes = report.restored.bytes.saturating_add(job.queue.partial_bytes());
         let (phase, problem) = match job.stage {
-            Stage::Prepare => (RestorePhase::Preparing, job.problem),
+            Stage::Prepare | Stage::Adopt => (RestorePhase::Preparing, job.problem),
             Stage::Copy(_) | Stage::Snapshot(_) => (RestorePhase::Copying, job.problem),
             Stage::Configure => (RestorePhase::Configuring, job.problem),
             Stage::Finished => (RestorePhase::Finished, None),

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
-use types::{Epoch, ImportPermit, Lin, Name, Record, SetId, SnapshotId, Timestamp};
+use types::{CommitTicket, Epoch, ImportPermit, Lin, Name, Record, SetId, SnapshotId, Timestamp};
 
 pub use self::queue::{PlanSummary, Queue, Worker};
 pub use self::report::{Counts, PathFailure, Report};
@@ -23,6 +23,8 @@ pub struct Job {
     pub scope: Scope,
     /// Where the repository is. A recovery fills in the generation and state with which it will add the site.
     pub site: types::Site,
+    /// The commit that adopts the repository. It is recorded here before it is uploaded (P22).
+    pub adoption: Option<CommitTicket>,
     /// The backups to restore, in order.
     pub sources: Vec<Source>,
     /// What to add to the LINs of a plan; `None` until they are reserved.
@@ -71,6 +73,7 @@ pub struct Source {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Stage {
     Prepare,
+    Adopt,
     Copy(usize),
     Snapshot(usize),
     Configure,
@@ -92,6 +95,7 @@ impl Job {
             stage: if matches!(scope, Scope::Cluster { .. }) { Stage::Prepare } else { Stage::Copy(0) },
             scope,
             site,
+            adoption: None,
             sources: Vec::new(),
             lin_offset: None,
             queue: Queue::default(),
@@ -143,7 +147,8 @@ impl Job {
         }
         self.problem = None;
         self.enter(match (&self.stage, &self.scope) {
-            (Stage::Prepare, _) => Stage::Copy(0),
+            (Stage::Prepare, _) if self.adoption.is_some() => Stage::Adopt,
+            (Stage::Prepare | Stage::Adopt, _) => Stage::Copy(0),
             (Stage::Copy(index), Scope::Cluster { .. }) => Stage::Snapshot(*index),
             (Stage::Snapshot(index), _) if index + 1 < self.sources.len() => Stage::Copy(index + 1),
             (Stage::Snapshot(_), _) => Stage::Configure,

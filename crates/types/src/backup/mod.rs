@@ -2,6 +2,7 @@
 
 pub(crate) mod import;
 pub(crate) mod job;
+pub(crate) mod maintenance;
 pub(crate) mod policy;
 pub(crate) mod schedule;
 pub(crate) mod site;

@@ -48,6 +48,8 @@ pub enum Step<'a> {
     Confirm,
     /// The coordinator reports a failure.
     Fail(&'a str),
+    /// The coordinator reports that the cluster no longer owns the repository.
+    Abandon(&'a str),
     /// An admin cancels the job.
     Cancel,
 }
@@ -60,7 +62,7 @@ impl Step<'_> {
             Self::Seal => JobStep::Seal,
             Self::PrepareCommit(..) => JobStep::PrepareCommit,
             Self::Confirm => JobStep::Confirm,
-            Self::Fail(_) => JobStep::Fail,
+            Self::Fail(_) | Self::Abandon(_) => JobStep::Fail,
             Self::Cancel => JobStep::Cancel,
         }
     }
@@ -125,7 +127,7 @@ pub fn step(mut records: Records, step: &Step<'_>, now: Timestamp) -> Result<Tra
     match (&records.job.phase, step) {
         (JobPhase::Coalescing, Step::Seal)
         | (JobPhase::Succeeded(_), Step::Confirm)
-        | (JobPhase::Failed(_), Step::Fail(_))
+        | (JobPhase::Failed(_), Step::Fail(_) | Step::Abandon(_))
         | (JobPhase::Cancelled, Step::Cancel) => unchanged(records),
         (JobPhase::Committing(fixed), Step::PrepareCommit(_, ticket)) if fixed == *ticket => unchanged(records),
         (JobPhase::Succeeded(_) | JobPhase::Failed(_) | JobPhase::Cancelled, _) => wrong(PhaseFault::Ended),
@@ -149,6 +151,10 @@ pub fn step(mut records: Records, step: &Step<'_>, now: Timestamp) -> Result<Tra
             let ticket = ticket.clone();
             Ok(confirm(records, ticket, now))
         }
+        (_, Step::Abandon(reason)) => {
+            records.site.state.pending.take_if(|pending| *pending == records.job.id);
+            Ok(end(records, JobPhase::Failed((*reason).to_owned()), now))
+        }
         // A late progress report would overwrite the final totals.
         (_, Step::Progress(_)) => wrong(PhaseFault::Packed),
         (JobPhase::Committing(_), _) => wrong(PhaseFault::CommitPrepared),
@@ -167,9 +173,10 @@ fn prepare_commit(
     ticket: &CommitTicket,
 ) -> Result<Transition, OperationError> {
     let Records { job, site, policy } = &mut records;
-    if let Some(other) = site.state.pending {
+    if site.state.has_pending_commit() || site.state.is_queued(job.epoch) {
         let (what, name, by) = (RecordKind::Site, site.name.clone(), UseKind::Commit);
-        return Err(OperationError::InUse { what, name, by, user: other.to_string() });
+        let user = site.state.pending.map_or_else(|| "prune".to_owned(), |other| other.to_string());
+        return Err(OperationError::InUse { what, name, by, user });
     }
     let wrong = |part, given, current| Err(OperationError::WrongCommit { job: job.id, part, given, current });
     if job.set == policy.set && job.base != policy.base {
@@ -202,6 +209,7 @@ fn confirm(mut records: Records, ticket: CommitTicket, now: Timestamp) -> Transi
     policy.base_lins = job.totals.lins_in_set;
     policy.base_unreadable = std::mem::take(&mut job.totals.unreadable);
     site.state.pending = None;
+    site.state.pruned.get_or_insert(now);
     site.state.head = Some(ticket.commit.clone());
     job.phase = JobPhase::Succeeded(ticket.commit);
     job.finished = Some(now);
