@@ -13,6 +13,7 @@ const PUBLIC: &[&str] = &[
     "backups",
     "blocks",
     "cluster",
+    "exports",
     "namespace",
     "policies",
     "quotas",
@@ -21,6 +22,7 @@ const PUBLIC: &[&str] = &[
     "schedules",
     "sites",
     "snapshots",
+    "users",
 ];
 const PEER: &[&str] = &["enrolment", "keys", "liveness", "raft", "replicas", "work"];
 

@@ -103,6 +103,7 @@ fn populate(old: &Admin) {
         "policy create data --site cloud /srv/data",
         "snapshot schedule create yearly --schedule @yearly --keep-last 3",
         "quota set /home --bytes 1TiB",
+        "export create homes /home --clients 192.0.2.0/24 --read-only",
         "quota set --user 4242 --inodes 7",
         "backup run old",
         "backup run home",
@@ -128,6 +129,7 @@ fn rehearse(old: &Admin) {
     assert_eq!(rehearsal.json("policy show home")["paused"], true);
     rehearsal.fails("backup run home", "--no-adopt");
     rehearsal.fails("site test cloud", "read-only");
+    rehearsal.fails("repo prune cloud --grace 0", "read-only");
     assert!(contents(&old.dir.join("bucket")) == before, "the rehearsal changed the repository");
 }
 
@@ -148,6 +150,7 @@ fn recovered_cluster_continues_the_repository_and_fences_the_old_one() {
     assert_same(&dir.join("tree"), &new.download("fs get -r /home"));
     assert_eq!(new.json("policy show home")["schedule"], "@yearly");
     assert_eq!(new.json("snapshot schedule list")["name"], "yearly");
+    assert_eq!(new.json("export list"), old.json("export list"));
     let quotas = || Some(new.ok("quota list")).filter(|quotas| *quotas == old.ok("quota list")).ok_or("they differ");
     wait_for("the quotas", DEADLINE, quotas).unwrap();
     new.fails("cluster recover --kit DIR/kit", "not empty");

@@ -9,7 +9,7 @@ use types::{Account, Job, Limits, Policy, Quota, Revision, SnapshotSchedule};
 const VERSION: u32 = 4;
 /// The kinds of replicated records that are meaningful in another cluster. Users are not: their certificates come from
 /// this cluster's authority.
-const RECORD_KINDS: [&str; 1] = ["export"];
+const RECORD_KINDS: [&str; 1] = [<types::Export as types::Record>::KIND];
 /// Bytes available for quotas, out of the 64 MiB limit for a configuration object.
 const QUOTAS_LENGTH_MAX: usize = 32 << 20;
 /// Maximum encoded size of a quota, excluding its path.

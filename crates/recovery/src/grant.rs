@@ -10,7 +10,7 @@ use site::{Config, Credentials, Retry, Site};
 use crate::RecoveryError;
 use crate::job::{Job, Scope};
 
-/// Enough for the largest read at 2 Mbit/s.
+/// Enough for the largest read, of 8 MiB, at 2 Mbit/s.
 const REQUEST_DEADLINE: Duration = Duration::from_mins(1);
 /// About six seconds. After that the work goes to other nodes, and the job shows the error.
 const RETRIES: u32 = 6;

@@ -225,11 +225,13 @@ impl Runner {
     /// Waits for a unit. Returns `None` once the job has left the stage.
     async fn claim(&self, job: &Job, worker: Worker) -> Result<Option<u64>, RecoveryError> {
         let is_online = |node| node == worker.node || self.context.peers.is_online(node);
+        let mut delay = POLL_BUSY;
         loop {
             match self.update(job, |job| job.queue.claim(worker, is_online)).await? {
-                Some(None) => self.context.clock.sleep(POLL_BUSY).await,
+                Some(None) => self.context.clock.sleep(delay).await,
                 claimed => return Ok(claimed.flatten()),
             }
+            delay = (delay * 2).min(POLL_IDLE);
         }
     }
 

@@ -100,12 +100,12 @@ impl Coordinator {
                 continue;
             }
             let parent = record.state.head;
-            repo::check_owner(&self.site, self.record.repository, self.record.generation).await?;
-            let (head, ticket) = futures::join!(
+            let (owner, head, ticket) = futures::join!(
+                Box::pin(repo::check_owner(&self.site, self.record.repository, self.record.generation)),
                 Box::pin(self.check_head(job, &self.site)),
                 Box::pin(self.build_commit(job, &coalesced, parent.as_ref()))
             );
-            let ticket = head.and(ticket)?;
+            let ticket = owner.map_err(Into::into).and(head).and(ticket)?;
             // Everything that the commit references must have gone to the same repository as the commit will.
             self.check_site().await?;
             let parent = parent.map(|parent| parent.number);

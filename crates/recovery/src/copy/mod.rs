@@ -13,7 +13,10 @@ use futures::stream::FuturesOrdered;
 use namespace::View;
 use placement::PlacementKey;
 use repo::{Backup, ExtentRecord, ExtentRow, InodeRecord, RowStream};
-use types::{Anchor, Content, FileKind, INLINE_LENGTH_MAX, ImportStep, Lin, NewExtent, NewInode};
+use types::{
+    Anchor, AttributeChanges, Change, Content, ErrorKind, FileKind, INLINE_LENGTH_MAX, ImportStep, Lin, NewExtent,
+    NewInode, Operation,
+};
 
 use self::fetch::{Payload, Wanted, fetch};
 use self::session::{NewBlock, Session};
@@ -228,6 +231,9 @@ impl Copier<'_> {
         for (item, failure) in items.iter().zip(failures) {
             let Some(failure) = failure else {
                 report.restored.add(item.counts());
+                if let Some((Item::DESTINATION, _)) = item.links.first() {
+                    self.touch(self.lin(Item::DESTINATION)).await?;
+                }
                 continue;
             };
             let path = self.path(item).await?;
@@ -237,6 +243,16 @@ impl Copier<'_> {
             report.fail(&path, &failure);
         }
         Ok(report)
+    }
+
+    /// Updates the modification time of a directory, by which clients notice its new entry.
+    async fn touch(&self, lin: Lin) -> Result<(), RecoveryError> {
+        let mtime = Some(self.context.view().await?.state_time());
+        let touch = Change::SetAttributes { lin, changes: AttributeChanges { mtime, ..AttributeChanges::default() } };
+        match self.context.state.propose(Operation::Change(touch)).await {
+            Err(error) if error.kind() != ErrorKind::NotFound => Err(error.into()),
+            _ => Ok(()),
+        }
     }
 
     async fn path(&self, item: &Item) -> Result<String, RecoveryError> {
