@@ -86,7 +86,8 @@ fn contents(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
         .collect()
 }
 
-/// Backs up three policies. `home` and `data` share only `/`; `old` overlaps `data` and has a file that was deleted.
+/// Backs up three policies. `home` and `data` share only `/`; `old` overlaps `data`, and has a file that was
+/// deleted and one that `data` excludes.
 fn populate(old: &Admin) {
     make(&old.dir.join("tree"), TreeOptions { entries: 150, bytes_max: 4 << 20 }, &testkit::seed()).unwrap();
     old.write_random("block", 300_000);
@@ -98,9 +99,10 @@ fn populate(old: &Admin) {
         "fs mkdir -p /srv/data",
         "fs put DIR/block /srv/only-old",
         "fs put DIR/block /srv/data/deleted",
+        "fs put DIR/note /srv/data/excluded.iso",
         "policy create old --site cloud /srv",
         "policy create home --site cloud /home --schedule @yearly",
-        "policy create data --site cloud /srv/data",
+        "policy create data --site cloud /srv/data --exclude *.iso",
         "snapshot schedule create yearly --schedule @yearly --keep-last 3",
         "quota set /home --bytes 1TiB",
         "export create homes /home --clients 192.0.2.0/24 --read-only",
@@ -154,6 +156,7 @@ fn recovered_cluster_continues_the_repository_and_fences_the_old_one() {
     let quotas = || Some(new.ok("quota list")).filter(|quotas| *quotas == old.ok("quota list")).ok_or("they differ");
     wait_for("the quotas", DEADLINE, quotas).unwrap();
     new.fails("cluster recover --kit DIR/kit", "not empty");
+    new.fails("cluster recover --kit DIR/kit --at-commit 2", "--at-commit");
 
     // The old cluster neither writes nor repairs.
     fs::remove_file(dir.join("bucket/mirror/holdfast.json")).unwrap();
@@ -165,7 +168,8 @@ fn recovered_cluster_continues_the_repository_and_fences_the_old_one() {
     let unchanged = new.json("backup run home");
     // Only `/` has changed, since it gained `/srv` from the other policies.
     assert!(unchanged["base"] == 4 && unchanged["inodes_changed"] == 1 && unchanged["bytes_read"] == 0, "{unchanged}");
-    for line in ["fs put DIR/note /srv/data/new", "fs mv /srv/data/log /srv/data/moved", "fs rm /srv/only-old"] {
+    for line in ["fs put DIR/note /srv/data/new", "fs mv /srv/data/log /srv/data/moved", "fs rm /srv/data/excluded.iso"]
+    {
         new.ok(line);
     }
     let changed = new.json("backup run data");
@@ -178,6 +182,24 @@ fn recovered_cluster_continues_the_repository_and_fences_the_old_one() {
     new.ok("repo check --kit DIR/kit --deep");
     restore_paths(&new);
     new.ok("fsck");
+}
+
+/// The rows of a deleted backup stay in the tables until a prune, so the set must not be continued.
+#[test]
+fn recovery_after_deleting_the_newest_backup_starts_a_new_set() {
+    let (old_cluster, new_cluster) = (Cluster::formed(1).unwrap(), Cluster::formed(1).unwrap());
+    let dir = old_cluster.dir();
+    let (old, new) = (Admin::new(old_cluster.cli(1), dir), Admin::new(new_cluster.cli(1), dir));
+    fs::create_dir(dir.join("bucket")).unwrap();
+    old.add_site("file://DIR/bucket");
+    let good = ["fs mkdir -p /data/kept", "policy create p --site cloud /data", "backup run p"];
+    let bad = ["fs mv /data/kept /data/ransom", "backup run p", "policy delete p", "backup delete 2"];
+    good.iter().chain(&bad).for_each(|line| drop(old.ok(line)));
+
+    new.ok("cluster recover --kit DIR/kit");
+    assert_eq!(new.json("backup run p")["base"], Value::Null);
+    let restored = new.download("restore --kit DIR/kit --path /data");
+    assert!(restored.join("kept").exists() && !restored.join("ransom").exists());
 }
 
 fn restore_paths(admin: &Admin) {

@@ -4,12 +4,14 @@
 
 use namespace::{Failure, View};
 use serde::{Deserialize, Serialize};
-use types::{Account, Job, Limits, Policy, Quota, Revision, SnapshotSchedule};
+use types::{Account, Export, Job, Limits, Policy, Quota, Record as _, Revision, SnapshotSchedule};
+
+use crate::verify::Verification;
 
 const VERSION: u32 = 4;
 /// The kinds of replicated records that are meaningful in another cluster. Users are not: their certificates come from
 /// this cluster's authority.
-const RECORD_KINDS: [&str; 1] = [<types::Export as types::Record>::KIND];
+const RECORD_KINDS: [&str; 2] = [Export::KIND, Verification::KIND];
 /// Bytes available for quotas, out of the 64 MiB limit for a configuration object.
 const QUOTAS_LENGTH_MAX: usize = 32 << 20;
 /// Maximum encoded size of a quota, excluding its path.

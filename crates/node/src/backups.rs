@@ -5,6 +5,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use auth::Keystore;
+use backup::verify::Verifier;
 use backup::{
     BackupContext, BackupMetrics, BlockReadError, BlockSource, Keys, Options, PeerError, Peers, Runner, Sites, State,
     StateError, Work, WorkClient, WorkService,
@@ -54,6 +55,8 @@ pub struct BackupLauncher {
     pub service: WorkService,
     /// Receives the context, which site tests use.
     pub context: Arc<OnceLock<BackupContext>>,
+    /// Receives the verifier, which its RPC service uses.
+    pub verifier: Arc<OnceLock<Verifier>>,
 }
 
 impl BackupLauncher {
@@ -99,6 +102,8 @@ impl BackupLauncher {
         let runner = Runner::new(context, Options { objects, ..Options::default() });
         self.maintainer.get_or_init(|| runner.maintainer());
         self.service.start(runner.work());
+        let verifier = self.verifier.get_or_init(|| runner.verifier()).clone();
+        self.tasks.spawn("verification", OnError::Exit, verifier.run(platform.metrics, self.tasks.shutdown()));
         self.tasks.spawn("backups", OnError::Exit, runner.run(self.tasks.child("backup")));
     }
 }
@@ -108,6 +113,10 @@ impl State for BackupHost {
         async move { self.state.propose(Operation::Job(operation)).await.map_err(state_error) }.boxed()
     }
 
+    fn update(&self, update: types::RecordUpdate) -> BoxFuture<'_, Result<(), StateError>> {
+        async move { self.state.propose(update.into()).await.map(drop).map_err(state_error) }.boxed()
+    }
+
     fn latest(&self) -> BoxFuture<'_, Result<View, StateError>> {
         let read = self.state.consensus.read();
         read.map(|view| view.map_err(|error| StateError::Unavailable { source: Box::new(error) })).boxed()
@@ -115,6 +124,10 @@ impl State for BackupHost {
 
     fn view(&self) -> Result<View, StateError> {
         self.state.consensus.local_view().map_err(|error| StateError::Unavailable { source: Box::new(error) })
+    }
+
+    fn applied_after(&self, index: u64) -> BoxFuture<'_, ()> {
+        self.state.consensus.wait_applied(index + 1).map(drop).boxed()
     }
 
     fn is_leader(&self) -> bool {

@@ -43,6 +43,7 @@ pub async fn run(
     let saved = read_configuration(repository, job).await?;
     let old_site = saved.sites.iter().find(|site| site.repository == repository.id());
     let mut configurer = Configurer { context, job, repository };
+    configurer.add_settings(&saved).await?;
     let site = configurer.attach_site(old_site, grant).await?;
     for policy in &saved.policies {
         if old_site.is_some_and(|old| old.id == policy.spec.site) {
@@ -51,7 +52,6 @@ pub async fn run(
             configurer.job.warn(format!("policy {:?} was not restored: it backs up to another site", policy.spec.name));
         }
     }
-    configurer.add_settings(&saved).await?;
     configurer.delete_unused_snapshots().await
 }
 
@@ -101,7 +101,9 @@ impl Configurer<'_> {
         let created = state.read(move |view| optional(view.policy_by_name(&name))).await?;
         let Some(created) = created.filter(|created| created.spec.site == site.id) else { return Ok(()) };
         let is_base = |source: &&Source| source.is_exact && saved.base == Some(source.epoch) && saved.set == source.set;
-        let Some(source) = self.job.sources.iter().find(is_base).filter(|_| !saved.needs_full) else {
+        let Some(source) =
+            self.job.sources.iter().find(is_base).filter(|_| !saved.needs_full && self.has_last_backup())
+        else {
             if saved.base.is_some() {
                 self.job.warn(format!(
                     "the next backup of policy {:?} is a full one, because its files differ from its last backup",
@@ -114,6 +116,14 @@ impl Configurer<'_> {
         let policy = Box::new(Policy { id: created.id, base_snapshot: source.snapshot, ..saved.clone() });
         let set_base = import(self.job, ImportStep::SetBase { policy, taken });
         self.add(format!("the base of policy {:?}", saved.spec.name), set_base).await
+    }
+
+    /// Returns whether the last backup that was committed is a source. If it has been deleted, its rows may remain in
+    /// any set, and an incremental backup would inherit them.
+    fn has_last_backup(&self) -> bool {
+        let last = self.repository.manifest().last_backup;
+        let backup = self.repository.backups().iter().find(|backup| Some(backup.number) == last);
+        backup.is_some_and(|backup| self.job.sources.iter().any(|source| source.epoch == backup.epoch))
     }
 
     async fn add_settings(&mut self, saved: &Configuration) -> Result<(), RecoveryError> {

@@ -26,6 +26,9 @@ pub enum RecoveryError {
     /// The cluster is unavailable or rejected an operation.
     #[error(transparent)]
     Cluster(#[from] ClusterError),
+    /// A prune has moved data since the plan was made.
+    #[error("the repository was pruned: planning again")]
+    Pruned,
     /// No reachable node has the job's grant.
     #[error("the key has not reached this node: repeat the command that started the job")]
     NoGrant,
@@ -36,13 +39,17 @@ impl RecoveryError {
         Self::Rejected { kind, message: message.into() }
     }
 
+    pub(crate) fn is_damage(&self) -> bool {
+        matches!(self, Self::Repository(error) if error.is_damage())
+    }
+
     /// Returns whether retrying cannot help. Anything that an administrator can fix, such as credentials or free space,
     /// only delays the job.
     pub(crate) fn is_permanent(&self) -> bool {
         match self {
             Self::Rejected { .. } => true,
             Self::Repository(error) => error.is_damage() || matches!(error, RepoError::Fenced { .. }),
-            Self::Open(_) | Self::Cluster(_) | Self::NoGrant => false,
+            Self::Open(_) | Self::Cluster(_) | Self::Pruned | Self::NoGrant => false,
         }
     }
 
@@ -53,6 +60,7 @@ impl RecoveryError {
             Self::Cluster(error) => return error.into(),
             Self::Rejected { kind, .. } => (kind, "restore"),
             Self::Open(ref error) | Self::Repository(ref error) => (error.kind(), "repository"),
+            Self::Pruned => (ErrorKind::Unavailable, "repository"),
             Self::NoGrant => (ErrorKind::Unavailable, "no_grant"),
         };
         Failure::new(kind, code, self.to_string())

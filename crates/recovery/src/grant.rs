@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
-use repo::{Listed, PrivateKey, RecoveryKit, Repository, Secret, Unlock};
+use repo::{Listed, PrivateKey, RecoveryKit, RepoError, Repository, Secret, Unlock};
 use runtime::{Clock, blocking};
 use serde::{Deserialize, Serialize};
 use site::{Config, Credentials, Retry, Site};
 
 use crate::RecoveryError;
-use crate::job::{Job, Scope};
+use crate::job::{Job, Scope, Source};
 
 /// Enough for the largest read, of 8 MiB, at 2 Mbit/s.
 const REQUEST_DEADLINE: Duration = Duration::from_mins(1);
@@ -40,7 +40,8 @@ impl Grant {
         Some(Self { private: PrivateKey::new(Secret::new(private_key)), credentials })
     }
 
-    /// Opens a job's repository at its newest commit. It is read-only unless the job adopts it.
+    /// Opens a job's repository at its newest commit, unless that lacks a source. It is
+    /// read-only unless the job adopts it.
     pub async fn open(&self, job: &Job, clock: &Clock) -> Result<Repository<Listed>, RecoveryError> {
         let (url, repository) = (job.site.url.clone(), job.site.repository);
         let config = Config { settings: (*job.site.settings).clone(), credentials: self.credentials.clone() };
@@ -51,7 +52,13 @@ impl Grant {
             let site = site.with_retries(REQUEST_DEADLINE, Retry::new(clock, RETRIES, RETRY_FIRST));
             let site = if job.scope == (Scope::Cluster { adopt: true }) { site } else { site.read_only() };
             let kit = RecoveryKit { url, repository, private: self.private.clone() };
-            Repository::open_head(&site, Unlock::Kit(kit)).await
+            let head = Repository::open_head(&site, Unlock::Kit(kit.clone())).await?;
+            let is_retained = |source: &Source| head.backups().iter().any(|backup| backup.epoch == source.epoch);
+            let Some(commit) = job.commit.filter(|_| !job.sources.iter().all(is_retained)) else { return Ok(head) };
+            match Repository::open(&site, Unlock::Kit(kit)).await?.list_at(commit).await {
+                Err(RepoError::NoCommit { .. }) => Ok(head),
+                earlier => earlier,
+            }
         };
         Box::pin(opening).await.map_err(RecoveryError::Open)
     }

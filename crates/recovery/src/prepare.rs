@@ -34,6 +34,8 @@ pub async fn run(
     }
     let configuration = read_configuration(&repository, job).await?;
     job.site.state = site_state(&repository, &configuration);
+    job.commit = repository.head().map(|head| head.number);
+    describe_sources(job, &configuration);
     if !job.site.is_read_only() {
         let ticket = prepare_adoption(context, &job.site, &repository).await?;
         job.site.state.head = Some(ticket.commit.clone());
@@ -45,6 +47,21 @@ pub async fn run(
     context.reserve_lins(job, configuration.revision.0).await?;
     job.lin_offset = Some(0);
     Ok(())
+}
+
+/// Adds what the configuration knows about each source.
+fn describe_sources(job: &mut Job, configuration: &Configuration) {
+    let mut warnings = Vec::new();
+    for Source { policy, epoch, definition, .. } in &mut job.sources {
+        match configuration.policies.iter().find(|saved| saved.spec.name == *policy) {
+            Some(saved) if saved.base == Some(*epoch) => definition.clone_from(&saved.base_definition),
+            Some(saved) => *definition = Some(saved.spec.definition.clone()),
+            None => {
+                warnings.push(format!("policy {policy:?} had been deleted: its files are as old as backup {epoch}"))
+            }
+        }
+    }
+    warnings.into_iter().for_each(|warning| job.warn(warning));
 }
 
 async fn prepare_adoption(

@@ -125,7 +125,8 @@ impl RecoveryContext {
         let name = names.pop().ok_or_else(|| exists(&destination))?;
         let parent = self.create_directories(names).await?;
         let scope = Scope::Path { backup: info.epoch, path, destination, parent, name };
-        Ok(Job { sources: vec![Source::of(info)], ..Job::new(scope, site) })
+        let commit = repository.head().map(|head| head.number);
+        Ok(Job { sources: vec![Source::of(info)], commit, ..Job::new(scope, site) })
     }
 
     /// Like `mkdir -p`, but does not follow symbolic links.

@@ -124,8 +124,9 @@ impl Runner {
     async fn report(&self, seen: &Job, error: &RecoveryError) {
         tracing::warn!(job = self.id, %error, "restore failed on this node");
         let (node, is_permanent, reason) = (self.context.state.node, error.is_permanent(), error.to_string());
+        let is_damage = error.is_damage();
         let record = |job: &mut Job| match job.stage == seen.stage {
-            true if is_permanent => job.enter(Stage::Failed(reason.clone())),
+            true if is_permanent => job.fail(&reason, is_damage),
             true => {
                 job.queue.release(node);
                 job.problem = Some(format!("node {node}: {reason}"));
@@ -142,7 +143,11 @@ impl Runner {
         let grant = self.grant().await?;
         let repository = grant.open(job, &self.context.clock).await?;
         if let Stage::Copy(index) = job.stage {
-            return self.copy(job, index, &repository).await;
+            let result = self.copy(job, index, &repository).await;
+            if result.as_ref().is_err_and(RecoveryError::is_damage) {
+                self.check_not_pruned(job, repository.manifest().pruned).await?;
+            }
+            return result;
         }
         if self.claim(job, self.worker(0)).await?.is_none() {
             return Ok(());
@@ -181,7 +186,8 @@ impl Runner {
         let source = job.sources.get(index).ok_or_else(no_source)?;
         let deleted = |error: repo::RepoError| RecoveryError::rejected(error.kind(), error.to_string());
         let backup = repository.at(source.set, source.epoch).map_err(deleted)?;
-        let is_current = |plan: &Plan| job.queue.plan == Some(plan.summary);
+        let is_current =
+            |plan: &Plan| job.queue.plan == Some(plan.summary) && plan.pruned == repository.manifest().pruned;
         let plan = match self.plan.take().filter(|(planned, plan)| *planned == index && is_current(plan)) {
             Some((_, plan)) => plan,
             None => Arc::new(Plan::build(&self.context, self.scratch.clone(), job, index, repository).await?),
@@ -217,9 +223,18 @@ impl Runner {
         while let Some(unit) = self.claim(job, worker).await? {
             let items = plan.read(unit).await?;
             let report = Box::pin(copy::run(&self.context, job, backup, unit, items)).await?;
+            if report.damaged > 0 {
+                self.check_not_pruned(job, plan.pruned).await?;
+            }
             self.update(job, |job| job.complete(worker, unit, &report)).await?;
         }
         Ok(())
+    }
+
+    /// Rules out that objects are missing only because a prune has replaced them.
+    async fn check_not_pruned(&self, job: &Job, pruned: Option<u64>) -> Result<(), RecoveryError> {
+        let repository = self.grant().await?.open(job, &self.context.clock).await?;
+        if repository.manifest().pruned == pruned { Ok(()) } else { Err(RecoveryError::Pruned) }
     }
 
     /// Waits for a unit. Returns `None` once the job has left the stage.

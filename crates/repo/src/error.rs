@@ -79,6 +79,12 @@ pub enum RepoError {
         /// Minimum length in characters.
         min: usize,
     },
+    /// The only intact key object cannot be removed.
+    #[error("passphrase {id} is the last one: add another before removing it")]
+    LastPassphrase {
+        /// The ID of its key object.
+        id: String,
+    },
     /// Another cluster has adopted the repository (rule P21).
     #[error(
         "this cluster is fenced: cluster {cluster} has adopted the repository at {site} (generation {generation}); \
@@ -206,6 +212,12 @@ impl RepoError {
         self.kind() == ErrorKind::Corrupt || matches!(self, Self::Version { .. })
     }
 
+    /// Returns the name of the object that could not be read because it is in an offline storage class.
+    #[must_use]
+    pub fn archived_object(&self) -> Option<&str> {
+        if let Self::Site(SiteError::Archived { name, .. }) = self { Some(name) } else { None }
+    }
+
     pub(crate) const fn is_missing(&self) -> bool {
         matches!(self, Self::Missing { .. })
     }
@@ -229,6 +241,7 @@ impl RepoError {
             | Self::UnknownObject { .. } => ErrorKind::Corrupt,
             Self::Version { .. } => ErrorKind::Unsupported,
             Self::WrongPassphrase { .. } | Self::WrongKey { .. } | Self::NeedsPrivateKey { .. } => ErrorKind::Denied,
+            Self::LastPassphrase { .. } => ErrorKind::Conflict,
             Self::ShortPassphrase { .. } | Self::Limit { .. } => ErrorKind::InvalidRequest,
             Self::Spool(error) if error.is_no_space() => ErrorKind::NoSpace,
             Self::Spool(_) => ErrorKind::Unavailable,

@@ -25,6 +25,7 @@ mod error;
 #[doc(hidden)]
 pub mod fuzzing;
 mod history;
+mod inventory;
 mod json;
 mod keys;
 mod merge;
@@ -45,6 +46,7 @@ pub use check::{
 pub use coalesce::{CoalesceContext, CoalesceOptions, Coalesced, coalesce};
 pub use compaction::compact;
 pub use error::RepoError;
+pub use inventory::{DamagedFile, DamagedFiles, Inventory, ObjectListing, TableScan};
 pub use keys::{
     KeyObject, KitError, NewKeys, PASSPHRASE_LENGTH_MIN, PassphraseCost, PrivateKey, ReaderKeys, RecoveryKit, Secret,
     WrappedKey, WriterKeys,
@@ -67,6 +69,7 @@ pub use repository::{
     Backup, Listed, LostBackup, NewRepository, Opened, Preflight, RebuildOptions, Rebuilt, Repository, RowStream,
     Unlock, newest_commit,
 };
+pub use repository::{NewPassphrase, StoredKey, extend_locks};
 pub use repository::{adopt, check_owner};
 pub use rows::{
     BlockRow, EntryRecord, EntryRow, ExtentRecord, ExtentRow, InodeRecord, InodeRow, KeyedDigest, Location,

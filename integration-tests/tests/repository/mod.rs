@@ -1,8 +1,10 @@
 //! Repositories made by the CLI survive damage and clutter, and restore faithfully on an ordinary machine.
 
+mod browse;
 mod damage;
 mod retention;
 mod transfer;
+mod verification;
 
 use std::fs;
 use std::path::{Path, PathBuf};

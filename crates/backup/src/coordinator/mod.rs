@@ -43,6 +43,9 @@ const PAGE: usize = 1000;
 /// Interval between checks for lost workers.
 const TICK: Duration = Duration::from_secs(1);
 
+/// A job that packs for longer than this verifies the repository a second time.
+const PREFLIGHT_VALIDITY: Duration = Duration::from_secs(5);
+
 /// The coordinator of one job.
 pub struct Coordinator {
     context: BackupContext,
@@ -141,7 +144,9 @@ impl Coordinator {
     }
 
     async fn pack(&self, job: &Job) -> Result<Job, CoordinatorError> {
-        let warnings = Box::pin(self.preflight(job)).await?;
+        let (warnings, unlocked) = futures::join!(Box::pin(self.preflight(job)), Box::pin(self.extend_locks()));
+        let warnings = unlocked.into_iter().chain(warnings?);
+        let checked = self.context.clock.now();
         let reported = self.reported(job).await?;
         let (files, dir) = (self.context.files.clone(), self.context.dir.clone());
         let name = format!("job-{}.units", job.id);
@@ -151,12 +156,12 @@ impl Coordinator {
         });
         let spool = spool.await?;
         let dispatcher = Arc::new(Dispatcher::new(self.context.clone(), job, spool.reader(), &reported));
-        warnings.into_iter().for_each(|warning| dispatcher.warn(warning));
+        warnings.for_each(|warning| dispatcher.warn(warning));
         let _registration = self.dispatchers.register(Arc::clone(&dispatcher));
         let plan = self.plan(job, Arc::clone(&dispatcher), spool);
         let (_spool, ()) = futures::try_join!(plan, self.supervise(job, &dispatcher))?;
         let totals = self.with_omissions(job, dispatcher.totals()).await?;
-        if job.base.is_some() && totals.objects > 0 {
+        if job.base.is_some() && self.context.clock.now().duration_since(checked) > PREFLIGHT_VALIDITY {
             // Uploading can take days, in which the base may have lost objects.
             Box::pin(self.preflight(job)).await?;
         }

@@ -6,6 +6,7 @@ pub(crate) mod quotas;
 mod repositories;
 mod restores;
 pub(crate) mod schedules;
+pub(crate) mod verification;
 
 use std::time::Duration;
 

@@ -12,6 +12,7 @@ use cluster::net::{Peers, Survey};
 use cluster::secrets::Keyring;
 use cluster::time::ClockTracker;
 use cluster::{ClusterError, ReplicatedState};
+use gateway::Gateway;
 use parking_lot::Mutex;
 use runtime::Tasks;
 use tokio::sync::Semaphore;
@@ -42,6 +43,11 @@ pub struct Member {
     pub writer: BlockWriter,
     pub acknowledgements: Acknowledgements,
 
+    /// File access for NFS and the `Files` service.
+    pub gateway: Arc<Gateway>,
+    /// The task group of the NFS server.
+    pub nfs: Tasks,
+
     pub peers: Peers,
     pub survey: Survey,
     pub clock_tracker: Arc<ClockTracker>,
@@ -63,6 +69,8 @@ pub struct Member {
     pub maintainer: Arc<OnceLock<backup::Maintainer>>,
     /// Set once this process has an incarnation and runs backups.
     pub backups: Arc<OnceLock<backup::BackupContext>>,
+    /// Set at the same time.
+    pub verifier: Arc<OnceLock<backup::verify::Verifier>>,
 }
 
 impl Member {

@@ -107,6 +107,7 @@ fn spawn_backups(member: &Member, scratch_dir: PathBuf, work: backup::WorkServic
         maintainer: Arc::clone(&member.maintainer),
         service: work,
         context: Arc::clone(&member.backups),
+        verifier: Arc::clone(&member.verifier),
     };
     background.spawn("incarnation", OnError::Exit, launcher.run());
     let scheduler = Scheduler {

@@ -21,9 +21,9 @@ use wire::peer::enrolment_server::EnrolmentServer;
 
 use super::admin::{
     AuditService, BackupsService, ClusterService, ExportsService, PoliciesService, QuotasService, RepositoriesService,
-    SchedulesService, SitesService, SnapshotsService, UsersService,
+    SchedulesService, SitesService, SnapshotsService, UsersService, VerificationService,
 };
-use super::fs::{BlocksService, NamespaceService};
+use super::fs::{BlocksService, FilesService, NamespaceService};
 use super::limits::SizedByMethod;
 use super::middleware::TrackingLayer;
 use super::peer::{EnrolmentService, KeysService, LivenessService, RaftService, ReplicasService, enrolment};
@@ -149,6 +149,7 @@ fn routes(daemon: &Arc<Daemon>) -> Routes {
         v1::blocks_server::BlocksServer(BlocksService::new(daemon())),
         v1::exports_server::ExportsServer(ExportsService::new(daemon())),
         v1::users_server::UsersServer(UsersService::new(daemon())),
+        v1::files_server::FilesServer(FilesService::new(daemon())),
         v1::snapshots_server::SnapshotsServer(SnapshotsService::new(daemon())),
         v1::sites_server::SitesServer(SitesService::new(daemon())),
         v1::restores_server::RestoresServer(super::admin::RestoresService::new(daemon())),
@@ -156,6 +157,7 @@ fn routes(daemon: &Arc<Daemon>) -> Routes {
         v1::policies_server::PoliciesServer(PoliciesService::new(daemon())),
         v1::quotas_server::QuotasServer(QuotasService::new(daemon())),
         v1::backups_server::BackupsServer(BackupsService::new(daemon())),
+        v1::verification_server::VerificationServer(VerificationService::new(daemon())),
         v1::repositories_server::RepositoriesServer(RepositoriesService::new(daemon())),
         v1::audit_server::AuditServer(AuditService::new(daemon())),
         peer::raft_server::RaftServer(RaftService::new(daemon())),

@@ -27,6 +27,8 @@ pub struct Job {
     pub adoption: Option<CommitTicket>,
     /// The backups to restore, in order.
     pub sources: Vec<Source>,
+    /// The number of a commit that lists them, in case they expire while the job runs.
+    pub commit: Option<u64>,
     /// What to add to the LINs of a plan; `None` until they are reserved.
     pub lin_offset: Option<u64>,
     pub stage: Stage,
@@ -63,6 +65,10 @@ pub struct Source {
     pub policy: String,
     pub set: SetId,
     pub epoch: Epoch,
+    /// What its set selected, if that is known.
+    pub definition: Option<types::SetDefinition>,
+    /// Whether the job gave up on it because its tables are damaged.
+    pub is_skipped: bool,
     /// The snapshot taken right after it was restored.
     pub snapshot: Option<SnapshotId>,
     /// Whether the set in that snapshot equals the backup, so that the next backup may build on it.
@@ -84,7 +90,15 @@ pub enum Stage {
 
 impl Source {
     pub fn of(backup: &repo::BackupInfo) -> Self {
-        Self { policy: backup.policy.clone(), set: backup.set, epoch: backup.epoch, snapshot: None, is_exact: false }
+        Self {
+            policy: backup.policy.clone(),
+            set: backup.set,
+            epoch: backup.epoch,
+            definition: None,
+            is_skipped: false,
+            snapshot: None,
+            is_exact: false,
+        }
     }
 }
 
@@ -97,6 +111,7 @@ impl Job {
             site,
             adoption: None,
             sources: Vec::new(),
+            commit: None,
             lin_offset: None,
             queue: Queue::default(),
             report: Report::default(),
@@ -135,6 +150,19 @@ impl Job {
         if self.queue.is_done() {
             self.advance();
         }
+    }
+
+    /// Handles an error that retrying cannot overcome. One policy's damaged tables do not stop a recovery.
+    pub fn fail(&mut self, reason: &str, is_damage: bool) {
+        let source = match (&self.scope, &self.stage) {
+            (Scope::Cluster { .. }, Stage::Copy(index)) if is_damage => self.sources.get_mut(*index),
+            _ => None,
+        };
+        let Some(source) = source else { return self.enter(Stage::Failed(reason.to_owned())) };
+        source.is_skipped = true;
+        let what = format!("backup {} of policy {:?}", source.epoch, source.policy);
+        self.queue.report.fail(&what, &PathFailure::Damaged(reason.to_owned()));
+        self.advance();
     }
 
     /// Moves to the next stage.

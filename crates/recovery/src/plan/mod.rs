@@ -3,6 +3,7 @@
 //! A plan depends only on the backup and on a snapshot, so all nodes compute the same one and need to exchange only
 //! unit numbers. Directories come first, parents before children. Files follow in the order of their data.
 
+mod coverage;
 mod item;
 mod walk;
 
@@ -14,6 +15,7 @@ use repo::{Listed, Repository};
 use runtime::{File, FileError, Shutdown, blocking};
 use types::ErrorKind;
 
+use self::coverage::Coverage;
 pub use self::item::{Data, Item};
 use self::walk::{Newer, Walk};
 use crate::job::{Job, PlanSummary};
@@ -28,6 +30,8 @@ pub const UNIT_ROWS: usize = 1024;
 /// The work units of one backup, in a temporary file.
 pub struct Plan {
     pub summary: PlanSummary,
+    /// The last prune before the plan was made. A later one may have moved its data.
+    pub pruned: Option<u64>,
     file: File,
     units: Vec<Range<u64>>,
 }
@@ -50,11 +54,12 @@ impl Plan {
         index: usize,
         repository: &Repository<Listed>,
     ) -> Result<Self, RecoveryError> {
-        let sources = job.sources.get(..=index).ok_or_else(no_source)?;
-        let backups = sources.iter().map(|source| repository.at(source.set, source.epoch));
-        let mut backups = backups.collect::<Result<Vec<_>, _>>()?;
-        let backup = backups.pop().ok_or_else(no_source)?;
-        let snapshot = sources.iter().rev().nth(1).and_then(|previous| previous.snapshot);
+        let (source, restored) = job.sources.get(..=index).and_then(<[_]>::split_last).ok_or_else(no_source)?;
+        let (backup, mut coverage) = (repository.at(source.set, source.epoch)?, Vec::new());
+        for newer in restored.iter().filter(|newer| !newer.is_skipped) {
+            coverage.push(Coverage::new(repository.at(newer.set, newer.epoch)?.info(), newer.definition.clone())?);
+        }
+        let snapshot = restored.last().and_then(|previous| previous.snapshot);
         let (view, scope, files) = (context.view().await?, job.scope.clone(), context.files.clone());
         let name = context.seed.uuid().to_string();
         let stop = StopOnDrop(Shutdown::new());
@@ -67,12 +72,12 @@ impl Plan {
             files.create_dirs(&dir)?;
             let file = files.create(&dir.join(format!("{name}.units")))?;
             files.remove(file.path())?;
-            let newer = snapshot.map(|view| Newer { view, backups });
+            let newer = snapshot.map(|view| Newer { view, coverage });
             let walk = Walk::new(backup, scope, newer, SpillDir::new(&files, &dir.join(name)), UnitWriter::new(file));
             let cancelled = || Err(RecoveryError::rejected(ErrorKind::Unavailable, "planning was cancelled"));
             futures::executor::block_on(stopped.unless_cancelled(Box::pin(walk.run()))).unwrap_or_else(cancelled)
         });
-        planned.await
+        Ok(Self { pruned: repository.manifest().pruned, ..planned.await? })
     }
 
     pub async fn read(&self, unit: u64) -> Result<Vec<Item>, RecoveryError> {
@@ -99,7 +104,7 @@ struct UnitWriter {
 
 impl UnitWriter {
     fn new(file: File) -> Self {
-        let plan = Plan { summary: PlanSummary::default(), file, units: Vec::new() };
+        let plan = Plan { summary: PlanSummary::default(), pruned: None, file, units: Vec::new() };
         Self { plan, hasher: blake3::Hasher::new(), items: Vec::new(), bytes: 0, rows: 0 }
     }
 

@@ -1,16 +1,17 @@
 //! Walks a backup level by level, and merges it with the newer backups that were restored before it.
 //!
 //! Each level, and then the files, are sorted by LIN, so that the tables are read in order. Where policies overlap, the
-//! newer backup wins. An older one adds names only to directories of which no newer one has all entries.
+//! newer backup wins. An older one adds only what no newer one would have selected, so deleted files stay deleted.
 
 use std::sync::Arc;
 
 use namespace::View;
 use repo::sort::{Sortable, Sorter, SpillDir};
-use repo::{Backup, InodeRecord, RepoError};
+use repo::{Backup, EntryRecord, InodeRecord, RepoError};
 use serde::{Deserialize, Serialize};
 use types::{FileKind, Lin, Name};
 
+use super::coverage::{Candidate, Coverage};
 use super::{Data, Item, Plan, UNIT_BYTES, UNIT_ROWS, UnitWriter, components};
 use crate::RecoveryError;
 use crate::context::optional;
@@ -24,7 +25,19 @@ const DEPTH_MAX: usize = 1 << 16;
 /// The backups that were restored first, and the snapshot taken after the last of them.
 pub struct Newer {
     pub view: View,
-    pub backups: Vec<Backup>,
+    pub coverage: Vec<Coverage>,
+}
+
+impl Newer {
+    /// Returns a directory's path without a trailing slash. One that is too long counts as outside every root but `/`.
+    fn path(&self, directory: Lin) -> Result<Vec<u8>, RecoveryError> {
+        let path = self.view.directory_path(directory)?.unwrap_or_else(|| "/...".into());
+        Ok(path.strip_suffix(b"/").unwrap_or(&path).to_vec())
+    }
+
+    fn has_entry(&self, directory: Lin, name: &Name) -> Result<bool, RecoveryError> {
+        Ok(optional(self.view.lookup(directory, name))?.is_some())
+    }
 }
 
 /// A name of an inode in the backup.
@@ -121,9 +134,7 @@ impl Walk {
         while let Some(row) = entries.next().await? {
             let Some(entry) = row.entry else { continue };
             let is_directory = entry.kind == FileKind::Directory;
-            if let Some(newer) = self.newer.as_ref().filter(|_| !is_new && !is_directory)
-                && optional(newer.view.lookup(lin, &row.name))?.is_some()
-            {
+            if !is_new && self.is_superseded(lin, &row.name, entry).await? {
                 self.is_exact = false;
                 continue;
             }
@@ -131,6 +142,28 @@ impl Walk {
             sorter.push(Link { source: entry.lin, entry: Some((lin, row.name)) }).await?;
         }
         Ok(())
+    }
+
+    /// Returns whether a newer backup has replaced or deleted an entry of an existing directory.
+    async fn is_superseded(&self, directory: Lin, name: &Name, entry: EntryRecord) -> Result<bool, RecoveryError> {
+        let Some(newer) = &self.newer else { return Ok(false) };
+        let is_directory = entry.kind == FileKind::Directory;
+        if newer.has_entry(directory, name)? {
+            return Ok(!is_directory);
+        }
+        // A directory that was moved is merged where it is now.
+        if is_directory && optional(newer.view.attributes(entry.lin))?.is_some() {
+            return Ok(false);
+        }
+        let path = [newer.path(directory)?.as_slice(), name.as_bytes()].join(&b'/');
+        let tag = Name::new("CACHEDIR.TAG").expect("the constant is a valid name");
+        let (size, is_in_cache) = (self.inode(entry.lin).await?.size, newer.has_entry(directory, &tag)?);
+        let candidate = Candidate { path: &path, kind: entry.kind, size, is_in_cache };
+        Ok(newer.coverage.iter().any(|coverage| coverage.selects(&candidate)))
+    }
+
+    async fn inode(&self, lin: Lin) -> Result<InodeRecord, RecoveryError> {
+        self.backup.inode(lin).await?.and_then(|row| row.inode).ok_or_else(|| self.damaged("an entry has no inode"))
     }
 
     /// Finds a directory among those already restored: by name, or by LIN if it has been moved since.
@@ -142,14 +175,18 @@ impl Walk {
         };
         let moved = optional(newer.view.attributes(link.source))?.map(|found| (found.lin, found.kind));
         let Some((lin, kind)) = named.or(moved) else { return Ok(Target::New) };
-        let mut is_complete = kind != FileKind::Directory;
-        for backup in &newer.backups {
-            let inode = backup.inode(lin).await?.and_then(|row| row.inode);
-            is_complete |= inode.is_some_and(|inode| inode.nlink != InodeRecord::UNCOUNTED);
+        if kind != FileKind::Directory {
+            self.is_exact = false;
+            return Ok(Target::Nowhere);
         }
+        let path = newer.path(lin)?;
+        let is_complete = newer.coverage.iter().any(|coverage| coverage.selects_all(&path));
+        let (saved, found) = (self.inode(link.source).await?, newer.view.attributes(lin)?);
+        let has_same_access = (saved.mode, saved.uid, saved.gid) == (found.mode, found.uid, found.gid)
+            && saved.xattrs == newer.view.xattrs(lin)?;
         // Sets may share the ancestors of their roots, whose other entries are in neither.
         let is_root = self.backup.info().roots.iter().any(|root| root.lin == link.source);
-        self.is_exact &= !is_complete && !is_root && named.is_some() && lin == link.source;
+        self.is_exact &= !is_complete && !is_root && named.is_some() && lin == link.source && has_same_access;
         Ok(if is_complete { Target::Nowhere } else { Target::Existing(lin) })
     }
 
@@ -176,9 +213,10 @@ impl Walk {
     }
 
     async fn item(&mut self, source: Lin, links: Vec<(Lin, Name)>, is_directory: bool) -> Result<Item, RecoveryError> {
-        let inode = self.backup.inode(source).await?.and_then(|row| row.inode);
-        let inode = inode.filter(|inode| (inode.kind == FileKind::Directory) == is_directory);
-        let inode = inode.ok_or_else(|| self.damaged("an entry has no inode of its type"))?;
+        let inode = self.inode(source).await?;
+        if (inode.kind == FileKind::Directory) != is_directory {
+            return Err(self.damaged("an entry differs in type from its inode"));
+        }
         self.count += 1;
         let lin = if matches!(self.scope, Scope::Cluster { .. }) { source } else { Lin(self.count) };
         let mut item =

@@ -13,6 +13,7 @@ mod schedules;
 mod sites;
 mod snapshots;
 mod users;
+mod verification;
 
 pub use self::audit::AuditService;
 pub use self::backups::BackupsService;
@@ -26,3 +27,4 @@ pub use self::schedules::SchedulesService;
 pub use self::sites::SitesService;
 pub use self::snapshots::SnapshotsService;
 pub use self::users::UsersService;
+pub use self::verification::VerificationService;

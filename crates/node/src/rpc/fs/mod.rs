@@ -2,8 +2,10 @@
 
 pub mod admission;
 pub mod blocks;
+mod files;
 mod namespace;
 mod reads;
 
 pub use self::blocks::BlocksService;
+pub use self::files::FilesService;
 pub use self::namespace::NamespaceService;

@@ -1,4 +1,7 @@
-//! `holdfast status`: summarizes the health of the cluster, backups and snapshot schedules.
+//! `holdfast status`: summarizes the health of the cluster, backups, repositories and snapshot schedules.
+
+pub(super) mod path;
+pub(super) mod repositories;
 
 use serde_json::{Value, json};
 use types::{Health, Timestamp};
@@ -22,6 +25,7 @@ pub async fn run(invocation: &mut Invocation) -> Result<(), CliError> {
     let mut restores = if schedules.is_some() { client.restores().await? } else { Vec::new() };
     restores.retain(|job| job.finished.is_none());
     let is_known = schedules.is_some();
+    let sites = if is_known { client.verification_status().await? } else { Vec::new() };
     let v1::ScheduleStatusResponse { policies, snapshot_schedules } = schedules.unwrap_or_default();
     let sections = [("policy", &policies), ("snapshot schedule", &snapshot_schedules)];
 
@@ -30,6 +34,8 @@ pub async fn run(invocation: &mut Invocation) -> Result<(), CliError> {
         let unhealthy = statuses.iter().filter(|status| status.problem.is_some());
         subjects.extend(unhealthy.map(|status| format!("{kind} {} ({})", status.name, status.health)));
     }
+    let unhealthy = sites.iter().filter(|site| !site.problems.is_empty());
+    subjects.extend(unhealthy.map(|site| format!("site {} ({})", site.site, repositories::health(site))));
     subjects.extend(restores.iter().filter(|job| !job.problem.is_empty()).map(|job| format!("restore job {}", job.id)));
     if output.format() == Format::Json {
         let values = |statuses: &[_]| is_known.then(|| statuses.iter().map(value).collect::<Vec<_>>());
@@ -40,6 +46,7 @@ pub async fn run(invocation: &mut Invocation) -> Result<(), CliError> {
             "restore_jobs": restores.iter().map(super::restore_job::value).collect::<Vec<_>>(),
             "policies": values(&policies),
             "snapshot_schedules": values(&snapshot_schedules),
+            "sites": is_known.then(|| sites.iter().map(repositories::value).collect::<Vec<_>>()),
         });
         output.result("", &value)?;
     } else {
@@ -52,6 +59,7 @@ pub async fn run(invocation: &mut Invocation) -> Result<(), CliError> {
             output.result("\nNo backup policies: see `holdfast policy create --help`.", &Value::Null)?;
         }
         sections.iter().try_for_each(|(kind, statuses)| print_section(kind, statuses, output))?;
+        repositories::print(&sites, output)?;
     }
     if subjects.is_empty() { Ok(()) } else { Err(CliError::Unhealthy { subjects: subjects.join(", ") }) }
 }
