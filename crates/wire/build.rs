@@ -19,6 +19,7 @@ const PUBLIC: &[&str] = &[
     "policies",
     "quotas",
     "repositories",
+    "restores",
     "schedules",
     "sites",
     "snapshots",

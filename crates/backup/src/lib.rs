@@ -13,6 +13,7 @@
 //! [`maintenance`] expires backups and reclaims their space. [`verify`] finds and heals damage.
 
 mod bandwidth;
+mod configuration;
 mod context;
 mod coordinator;
 mod dedup;
@@ -30,6 +31,7 @@ mod site_access;
 pub mod verify;
 mod worker;
 
+pub use configuration::{Configuration, SavedQuota, SavedRecord};
 pub use context::{BackupContext, BlockReadError, BlockSource, Keys, Peers, Sites, State, StateError};
 pub use coordinator::{Dispatcher, Dispatchers};
 pub use exclude::{ExcludeError, validate as validate_excludes};

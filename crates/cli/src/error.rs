@@ -115,6 +115,8 @@ pub enum CliError {
     #[error("backup job {job} {outcome}")]
     Job { job: u64, outcome: String },
     /// `status` found problems, which it has printed.
+    #[error("restore job {job} {outcome}")]
+    RestoreJob { job: u64, outcome: String },
     #[error("attention needed: {subjects}")]
     Unhealthy { subjects: String },
     #[error("cannot read the passphrase: {reason}")]
@@ -184,6 +186,7 @@ impl CliError {
             Self::Exists { .. } | Self::SiteInUse { .. } | Self::LastReplicas { .. } => Exit::Conflict,
             Self::Partial { .. } | Self::Job { .. } | Self::Start { .. } => Exit::Failed,
             Self::Unhealthy { .. } | Self::Mount(_) => Exit::Failed,
+            Self::RestoreJob { .. } => Exit::Failed,
             Self::SiteUnusable { .. } => Exit::Unavailable,
             Self::Stopped { signal: Signal::Interrupt } => Exit::Interrupted,
             Self::Stopped { signal: Signal::Terminate } => Exit::Terminated,
@@ -219,7 +222,7 @@ impl CliError {
             Self::Damaged { .. } => "damaged",
             Self::Archived { .. } => "archived",
             Self::OverQuota { .. } => "over_quota",
-            Self::Job { .. } => "job",
+            Self::Job { .. } | Self::RestoreJob { .. } => "job",
             Self::Unhealthy { .. } => "unhealthy",
             Self::Passphrase { .. } => "passphrase",
             Self::SiteUnusable { .. } => "site_unusable",

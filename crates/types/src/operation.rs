@@ -89,6 +89,8 @@ pub enum Operation {
         /// The time that the administrator was shown. The operation is rejected if the clock is now far ahead of it.
         shown: Timestamp,
     },
+    /// A step of a restore job.
+    Import(Box<crate::Import>),
     /// A quota operation.
     Quota(QuotaOperation),
     /// Records an action performed outside the state machine in the audit log. Returns [`Outcome::Done`].
@@ -269,6 +271,16 @@ pub enum JobOperation {
         /// The error message.
         reason: String,
     },
+    /// Fails a job even if its commit is prepared, because another cluster has adopted the repository and readers will
+    /// ignore that commit (rule P21). Returns [`Outcome::Job`].
+    Abandon {
+        /// The job.
+        job: JobId,
+        /// The coordinator's fencing token.
+        fence: Fence,
+        /// The error message.
+        reason: String,
+    },
     /// Cancels a job whose commit is not yet prepared. Returns [`Outcome::Job`].
     Cancel {
         /// The job.
@@ -303,6 +315,8 @@ pub enum Outcome {
     Snapshot(Snapshot),
     /// The amount of work left for further operations; 0 when complete.
     Remaining(u64),
+    /// An inode number.
+    Lin(crate::Lin),
     /// The node.
     Node(Node),
     /// The incarnation assigned to the process.

@@ -55,6 +55,11 @@ pub fn batch() -> Batch {
         Operation::AcceptTime { shown: TIME },
         Operation::RaiseBlockMark { session: SESSION, mark: 2 },
         Operation::Records(RecordUpdate { writes: vec![record_write()], audit: None }),
+        RecordUpdate::default().put("1", &types::ImportPermit, Condition::Absent).into(),
+        Operation::Import(Box::new(types::Import {
+            permit: "1".to_owned(),
+            step: types::ImportStep::AddXattrs { lin: Lin::ROOT, xattrs: Vec::new() },
+        })),
         Operation::ChangeAs { subject: Box::new(subject()), change: Change::CloseHandle { lin: FILE } },
         Operation::CheckConsistency(consistency_check()),
     ]);
@@ -145,6 +150,7 @@ fn jobs(operations: &mut Vec<Operation>) {
     let job = start_job(operations, policy);
     let reason = "the site is full".to_owned();
     operations.push(Operation::Job(JobOperation::Fail { job, fence: Fence(4), reason }));
+    operations.push(Operation::Job(JobOperation::Abandon { job, fence: Fence(4), reason: "fenced".to_owned() }));
     let job = start_job(operations, policy);
     operations.push(Operation::Job(JobOperation::Cancel { job }));
 }
@@ -431,6 +437,7 @@ mod tests {
         Operation::Job(JobOperation::PrepareCommit { .. }),
         Operation::Job(JobOperation::Confirm { .. }),
         Operation::Job(JobOperation::Fail { .. }),
+        Operation::Job(JobOperation::Abandon { .. }),
         Operation::Job(JobOperation::Cancel { .. }),
         Operation::Job(JobOperation::ForgetObjects { .. }),
         Operation::Tick { .. },
@@ -446,6 +453,7 @@ mod tests {
         Operation::CheckConsistency(_),
         Operation::Schedule(_),
         Operation::Records(_),
+        Operation::Import(_),
         Operation::ChangeAs { .. },
         Operation::Change(Change::MarkRead { .. }),
         Operation::Change(Change::WriteInline { .. }),

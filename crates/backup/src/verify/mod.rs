@@ -221,6 +221,7 @@ impl Verifier {
         let keys = keys.ok_or_else(|| VerifyError::NoKeys(record.name.clone()))?;
         let site = self.context.open_site_with_retries(record, &self.options).await?;
         let site = self.context.with_retries(&site, &self.options);
+        repo::check_owner(&site, record.repository, record.generation).await?;
         let head = record.state.head.as_ref().map(|head| head.name.as_str());
         Ok(Inventory::open(&site, record.repository, &keys, head).await?)
     }

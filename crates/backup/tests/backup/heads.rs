@@ -1,12 +1,14 @@
 //! Stray and corrupt objects under `commits/`.
 
 use std::path::PathBuf;
+use std::sync::Arc;
 
 use runtime::Files;
-use types::{Lin, Policy};
+use types::{ClusterId, Generation, JobPhase, Lin, NodeId, Policy};
 
 use crate::bytes;
 use crate::cluster::Cluster;
+use crate::gate::Gate;
 use crate::tree::small;
 
 /// Returns a cluster with one backup and a pending change.
@@ -89,5 +91,26 @@ async fn corrupt_head_fails_job_before_packing() {
 
     write(&commit, &intact);
     cluster.back_up(&policy).await;
+    cluster.stop().await;
+}
+
+/// Rule P21: a cluster that was lost while committing must not keep retrying once it is back.
+#[tokio::test(flavor = "multi_thread")]
+async fn fenced_cluster_abandons_its_prepared_commit() {
+    let (cluster, policy) = backed_up_once().await;
+    let (repository, gate) = (cluster.repository().await, Arc::new(Gate::closed("commits/")));
+    cluster.decorate_site(|site| gate.wrap(site));
+    let job = cluster.start_job(&policy, NodeId(1));
+    cluster.wait(&job, |job| matches!(job.phase, JobPhase::Committing(_))).await;
+
+    let successor = ClusterId(uuid::Uuid::from_u128(99));
+    for _ in 0..2 {
+        let adopted = repo::adopt(repository.site(), repository.id(), successor, Generation(1)).await;
+        assert_eq!(adopted.unwrap(), Generation(2));
+    }
+    let reason = cluster.fail(&job).await;
+    assert!(reason.contains("this cluster is fenced"), "{reason}");
+    assert_eq!(cluster.view().site(policy.spec.site).unwrap().state.pending, None);
+    only_commit(&cluster);
     cluster.stop().await;
 }

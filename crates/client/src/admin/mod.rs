@@ -4,6 +4,7 @@ pub(crate) mod access;
 pub(crate) mod audit;
 pub(crate) mod quotas;
 mod repositories;
+mod restores;
 pub(crate) mod schedules;
 pub(crate) mod verification;
 

@@ -155,6 +155,7 @@ impl Quantity {
             | Self::Reassignments
             | Self::ReplicasOfGroup
             | Self::Blocks
+            | Self::Lin
             | Self::BlockNumber => return None,
         })
     }
