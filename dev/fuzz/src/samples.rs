@@ -54,6 +54,7 @@ pub fn batch() -> Batch {
         Operation::CountTime { after: TIME, length_ms: 1000 },
         Operation::AcceptTime { shown: TIME },
         Operation::RaiseBlockMark { session: SESSION, mark: 2 },
+        Operation::Job(JobOperation::Maintain { site: SITE, step: types::MaintenanceStep::Lock { node: NODES[0] } }),
         Operation::Records(RecordUpdate { writes: vec![record_write()], audit: None }),
         RecordUpdate::default().put("1", &types::ImportPermit, Condition::Absent).into(),
         Operation::Import(Box::new(types::Import {
@@ -440,6 +441,7 @@ mod tests {
         Operation::Job(JobOperation::Abandon { .. }),
         Operation::Job(JobOperation::Cancel { .. }),
         Operation::Job(JobOperation::ForgetObjects { .. }),
+        Operation::Job(JobOperation::Maintain { .. }),
         Operation::Tick { .. },
         Operation::CountTime { .. },
         Operation::AcceptTime { .. },
