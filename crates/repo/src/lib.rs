@@ -70,6 +70,7 @@ pub use repository::{
     Unlock, newest_commit,
 };
 pub use repository::{NewPassphrase, StoredKey, extend_locks};
+pub use repository::{adopt, check_owner};
 pub use rows::{
     BlockRow, EntryRecord, EntryRow, ExtentRecord, ExtentRow, InodeRecord, InodeRow, KeyedDigest, Location,
     MemberCodec, ObjectNumber, ObjectRow, Row, Table, Version,

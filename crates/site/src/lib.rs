@@ -17,6 +17,7 @@ mod error;
 mod location;
 mod lock;
 mod probe;
+mod read_only;
 mod retry;
 mod site;
 mod testing;

@@ -16,9 +16,9 @@ use site::Site;
 use tracing::info;
 use types::{CommitReference, CommitTicket, ErrorKind, Job, JobOperation, JobPhase, ObjectReport, SetDefinition};
 
-use super::configuration::Configuration;
 use super::omissions::unreadable_files;
 use super::{Coordinator, CoordinatorError};
+use crate::Configuration;
 use crate::context::StateError;
 use crate::maintenance::retention;
 use crate::plan::resolve_roots;
@@ -100,11 +100,12 @@ impl Coordinator {
                 continue;
             }
             let parent = record.state.head;
-            let (head, ticket) = futures::join!(
+            let (owner, head, ticket) = futures::join!(
+                Box::pin(repo::check_owner(&self.site, self.record.repository, self.record.generation)),
                 Box::pin(self.check_head(job, &self.site)),
                 Box::pin(self.build_commit(job, &coalesced, parent.as_ref()))
             );
-            let ticket = head.and(ticket)?;
+            let ticket = owner.map_err(Into::into).and(head).and(ticket)?;
             // Everything that the commit references must have gone to the same repository as the commit will.
             self.check_site().await?;
             let parent = parent.map(|parent| parent.number);
@@ -124,15 +125,17 @@ impl Coordinator {
         self.propose(JobOperation::Confirm { job: job.id, fence: job.fence }).await
     }
 
-    /// Uploads the commit and reads it back, after checking the repository's identity and head.
+    /// Uploads the commit and reads it back, after checking the repository's identity, owner and head.
     async fn put_commit(&self, job: &Job, ticket: &CommitTicket) -> Result<(), CoordinatorError> {
         let (name, site) = (ticket.commit.name.as_str(), self.context.with_deadline(&self.bare, &self.options));
-        let (identity, head) = futures::join!(
+        let (identity, owner, head) = futures::join!(
             self.context.check_site(&self.record, &site, &self.options),
+            Box::pin(repo::check_owner(&site, self.record.repository, self.record.generation)),
             Box::pin(self.check_head(job, &site))
         );
         // Report a wrong site first, since it would explain an unexpected head.
         identity?;
+        owner?;
         head?;
         site.put_same(name, ticket.bytes.clone()).await?;
         let [_, mirror] = repo::mirror::names(name);
@@ -193,7 +196,8 @@ impl Coordinator {
 
     async fn put_configuration(&self, job: &Job) -> Result<repo::StateReference, CoordinatorError> {
         let view = self.context.state.latest().await?;
-        let configuration = runtime::blocking(move || Configuration::of(&view)).await?;
+        let committing = job.clone();
+        let configuration = runtime::blocking(move || Configuration::of(&view, &committing)).await?;
         let plain = serde_json::to_vec(&configuration).expect("the configuration serializes to JSON");
         let (seed, repository) = (&self.context.seed, self.record.repository);
         let sealed = SealedState::seal(self.writer(job), repository, &self.keys, seed, &plain)?;

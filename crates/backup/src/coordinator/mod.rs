@@ -28,7 +28,6 @@ use crate::{BackupContext, Options};
 use failover::check_rejections;
 
 mod commit;
-mod configuration;
 mod dispatcher;
 mod error;
 mod failover;
@@ -129,6 +128,11 @@ impl Coordinator {
         }
         if now.phase != job.phase {
             return Ok(Some(now));
+        }
+        if matches!(cause, CoordinatorError::Repository(repo::RepoError::Fenced { .. })) {
+            error!(job = %job.id, error = %cause, "backup failed");
+            let abandon = JobOperation::Abandon { job: job.id, fence: job.fence, reason: cause.to_string() };
+            return self.propose(abandon).await.map(Some);
         }
         if matches!(now.phase, JobPhase::Committing(_)) {
             return fail_over_commit(&self.context, &now, cause).await.map(|()| None);
@@ -327,6 +331,7 @@ const fn job_id(operation: &JobOperation) -> JobId {
         | JobOperation::PrepareCommit { job, .. }
         | JobOperation::Confirm { job, .. }
         | JobOperation::Fail { job, .. }
+        | JobOperation::Abandon { job, .. }
         | JobOperation::Cancel { job }
         | JobOperation::ForgetObjects { job, .. } => *job,
         JobOperation::Start { .. } | JobOperation::Maintain { .. } => JobId(0),

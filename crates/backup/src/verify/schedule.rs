@@ -44,7 +44,7 @@ impl Verifier {
     async fn verify_due(&self) -> Result<(), VerifyError> {
         for (site, record) in self.records().await? {
             let now = self.now();
-            if !self.context.state.is_leader() || site.state.head.is_none() {
+            if !self.context.state.is_leader() || site.state.head.is_none() || site.is_read_only() {
                 continue;
             }
             if record.first_seen.is_none() {

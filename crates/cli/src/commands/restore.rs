@@ -12,6 +12,7 @@ use restore::{Existing, Filter, LocalTarget, Plan, Report, RestoreError, Restore
 use runtime::{Clock, Files, Seed};
 use serde_json::json;
 use site::{Recording, Requests, Site};
+use types::ErrorKind;
 
 use super::repo::open::{BackupOptions, warn_about_damage};
 use super::repo::spool::Spool;
@@ -48,11 +49,17 @@ pub struct Arguments {
     /// Show what would be restored, and the bytes and requests that it takes, without writing anything
     #[arg(long)]
     dry_run: bool,
+    /// Restore into the cluster, as a job on all nodes; the target is a path in it that must not exist
+    #[arg(long, conflicts_with_all = ["overwrite", "rebuild_tables", "dry_run", "include", "exclude"])]
+    to_cluster: bool,
     /// Directory to restore into; created if missing
     target: PathBuf,
 }
 
 pub async fn run(arguments: Arguments, invocation: &mut Invocation) -> Result<(), CliError> {
+    if let Arguments { to_cluster: true, source, path, target, .. } = &arguments {
+        return Box::pin(super::restore_job::restore(source, path.as_deref(), target.as_os_str(), invocation)).await;
+    }
     // The restore adapts to whatever limit results.
     let _ = runtime::raise_open_files_limit();
     let is_rebuilding = arguments.rebuild_tables;
@@ -99,7 +106,15 @@ async fn restore(arguments: Arguments, spool: &Spool, invocation: &mut Invocatio
     let existing = if arguments.overwrite { Existing::Overwrite } else { Existing::Reject };
     let target = LocalTarget::open(&arguments.target, existing)?;
     let progress = Progress::new("restored", &invocation.output);
-    let report = run_with_progress(&plan, target, &progress).await?;
+    let report = run_with_progress(&plan, target, &progress).await;
+    let is_damaged =
+        report.as_ref().map_or_else(|error| error.kind() == ErrorKind::Corrupt, |report| report.damaged > 0);
+    if is_damaged && matches!(source.repository.after_prune().await, Ok(Some(_))) {
+        progress.warn(
+            "the repository was pruned meanwhile, which may explain the damage: repeat with --overwrite".to_owned(),
+        );
+    }
+    let report = report?;
     for failed in &report.failures {
         progress.warn(format!("{}: {}", failed.path, failed.reason));
     }

@@ -43,6 +43,9 @@ pub fn perform(tx: &mut Transaction<'_>, operation: &JobOperation) -> Result<Out
         JobOperation::Fail { job, fence, reason } => {
             fenced_step(tx, *job, *fence, &Step::Fail(reason)).map(Outcome::Job)
         }
+        JobOperation::Abandon { job, fence, reason } => {
+            fenced_step(tx, *job, *fence, &Step::Abandon(reason)).map(Outcome::Job)
+        }
         JobOperation::Cancel { job } => {
             let job = existing(tx, *job)?;
             step(tx, job, &Step::Cancel).map(Outcome::Job)
@@ -61,6 +64,7 @@ fn start(
     shrinkage: Shrinkage,
     full: bool,
 ) -> Result<Outcome, Failure> {
+    crate::fs::import::reject_during_recovery(tx)?;
     let PolicyRow { policy, open_job } = policy::existing(tx, id)?;
     existing_node(tx, coordinator)?;
     if let Some(job) = open_job {

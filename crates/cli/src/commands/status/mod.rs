@@ -22,6 +22,8 @@ pub async fn run(invocation: &mut Invocation) -> Result<(), CliError> {
     let health = cluster_health(&cluster);
     // Without a leader the request would only time out.
     let schedules = if health == "unavailable" { None } else { Some(client.schedule_status().await?) };
+    let mut restores = if schedules.is_some() { client.restores().await? } else { Vec::new() };
+    restores.retain(|job| job.finished.is_none());
     let is_known = schedules.is_some();
     let sites = if is_known { client.verification_status().await? } else { Vec::new() };
     let v1::ScheduleStatusResponse { policies, snapshot_schedules } = schedules.unwrap_or_default();
@@ -34,12 +36,14 @@ pub async fn run(invocation: &mut Invocation) -> Result<(), CliError> {
     }
     let unhealthy = sites.iter().filter(|site| !site.problems.is_empty());
     subjects.extend(unhealthy.map(|site| format!("site {} ({})", site.site, repositories::health(site))));
+    subjects.extend(restores.iter().filter(|job| !job.problem.is_empty()).map(|job| format!("restore job {}", job.id)));
     if output.format() == Format::Json {
         let values = |statuses: &[_]| is_known.then(|| statuses.iter().map(value).collect::<Vec<_>>());
         let value = json!({
             "healthy": subjects.is_empty(),
             "cluster_health": health,
             "cluster": cluster::value(&cluster),
+            "restore_jobs": restores.iter().map(super::restore_job::value).collect::<Vec<_>>(),
             "policies": values(&policies),
             "snapshot_schedules": values(&snapshot_schedules),
             "sites": is_known.then(|| sites.iter().map(repositories::value).collect::<Vec<_>>()),
@@ -47,6 +51,10 @@ pub async fn run(invocation: &mut Invocation) -> Result<(), CliError> {
         output.result("", &value)?;
     } else {
         print_cluster(&cluster, health, output)?;
+        for job in &restores {
+            let problem = if job.problem.is_empty() { String::new() } else { format!("\n! {}", job.problem) };
+            output.result(super::restore_job::status_line(job) + &problem, &Value::Null)?;
+        }
         if is_known && policies.is_empty() {
             output.result("\nNo backup policies: see `holdfast policy create --help`.", &Value::Null)?;
         }

@@ -48,6 +48,8 @@ pub enum Step<'a> {
     Confirm,
     /// The coordinator reports a failure.
     Fail(&'a str),
+    /// The coordinator reports that the cluster no longer owns the repository.
+    Abandon(&'a str),
     /// An admin cancels the job.
     Cancel,
 }
@@ -60,7 +62,7 @@ impl Step<'_> {
             Self::Seal => JobStep::Seal,
             Self::PrepareCommit(..) => JobStep::PrepareCommit,
             Self::Confirm => JobStep::Confirm,
-            Self::Fail(_) => JobStep::Fail,
+            Self::Fail(_) | Self::Abandon(_) => JobStep::Fail,
             Self::Cancel => JobStep::Cancel,
         }
     }
@@ -125,7 +127,7 @@ pub fn step(mut records: Records, step: &Step<'_>, now: Timestamp) -> Result<Tra
     match (&records.job.phase, step) {
         (JobPhase::Coalescing, Step::Seal)
         | (JobPhase::Succeeded(_), Step::Confirm)
-        | (JobPhase::Failed(_), Step::Fail(_))
+        | (JobPhase::Failed(_), Step::Fail(_) | Step::Abandon(_))
         | (JobPhase::Cancelled, Step::Cancel) => unchanged(records),
         (JobPhase::Committing(fixed), Step::PrepareCommit(_, ticket)) if fixed == *ticket => unchanged(records),
         (JobPhase::Succeeded(_) | JobPhase::Failed(_) | JobPhase::Cancelled, _) => wrong(PhaseFault::Ended),
@@ -148,6 +150,10 @@ pub fn step(mut records: Records, step: &Step<'_>, now: Timestamp) -> Result<Tra
         (JobPhase::Committing(ticket), Step::Confirm) => {
             let ticket = ticket.clone();
             Ok(confirm(records, ticket, now))
+        }
+        (_, Step::Abandon(reason)) => {
+            records.site.state.pending.take_if(|pending| *pending == records.job.id);
+            Ok(end(records, JobPhase::Failed((*reason).to_owned()), now))
         }
         // A late progress report would overwrite the final totals.
         (_, Step::Progress(_)) => wrong(PhaseFault::Packed),
