@@ -52,6 +52,8 @@ fails("PERMISSION_DENIED", lambda: read("outside", [("holdfast-export", "all")])
 fails("PERMISSION_DENIED", lambda: client.Write(iter([pb.WriteFileRequest(path="public/copy")])))
 fails("PERMISSION_DENIED", lambda: client.Remove(pb.RemoveFileRequest(path="private")))
 
+for number in range(10):
+    client.Write(iter([pb.WriteFileRequest(path=f"public/new-{number}", data=b"new")]))
 for request in dict(data=b"a long line"), dict(data=b"short"), dict(data=b"ut", offset=3):
     client.Write(iter([pb.WriteFileRequest(path="public/note", **request)]))
 assert (read("public/note"), client.Stat(pb.StatFileRequest(path="public/note")).size) == (b"shout", 5)
@@ -78,7 +80,7 @@ fn python_reads_and_writes_within_its_export() {
     if !Command::new(&python).args(["-c", "import grpc_tools"]).output().is_ok_and(|output| output.status.success()) {
         return testkit::skip("needs the Python package grpcio-tools");
     }
-    let cluster = Cluster::formed(1).unwrap();
+    let cluster = Cluster::formed(3).unwrap();
     let cli = cluster.cli(1);
     for command in ["fs mkdir /home", "export create home /home", "export create all /"] {
         cli.ok(&command.split(' ').collect::<Vec<_>>()).unwrap();
@@ -91,7 +93,8 @@ fn python_reads_and_writes_within_its_export() {
     fs::write(cluster.path("data"), &data).unwrap();
 
     let status = cli.json(&["cluster", "status"]).unwrap();
-    let arguments = [ROOT, status["nodes"][0]["address"].as_str().unwrap(), status["cluster"].as_str().unwrap()];
+    // The third node is a follower, whose state lags behind its own changes.
+    let arguments = [ROOT, status["nodes"][2]["address"].as_str().unwrap(), status["cluster"].as_str().unwrap()];
     let mut command = Command::new(python);
     testkit::cloud::isolate(&mut command).args(["-B", "-c", SCRIPT]).args(arguments).current_dir(cluster.dir());
     let output = command.arg(Programs::find().unwrap().holdfast).output().unwrap();

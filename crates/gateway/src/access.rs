@@ -227,17 +227,22 @@ impl Access {
         self.read_state(node, move |view| view.authorize(&subject, node.lin, need)).await
     }
 
-    /// Reads the local state in the version of the file system that `node` belongs to.
+    /// Reads the version of the file system that `node` belongs to. The local state was current when the request began, but
+    /// on a follower it may lack an inode that the request has created since.
     async fn read_state<T: Send + 'static>(
         &self,
         node: Node,
-        read: impl FnOnce(namespace::View) -> Result<T, namespace::Failure> + Send + 'static,
+        read: impl FnOnce(namespace::View) -> Result<T, namespace::Failure> + Clone + Send + 'static,
     ) -> Result<T> {
-        let result = self.state.read_local(move |view| match node.view {
+        let read = move |view: namespace::View| match node.view {
             View::Snapshot(id) => view.at(id).ok().map(read).transpose().map_err(ClusterError::from),
             View::Head | View::SnapshotList => Ok(Some(read(view)?)),
-        });
-        Ok(result.await.map_err(errno)?.ok_or(Errno::STALE)?)
+        };
+        let result = match self.state.read_local(read.clone()).await.map_err(errno) {
+            Err(Error(Errno::STALE)) => self.state.read_leased(read).await.map_err(errno),
+            result => result,
+        };
+        Ok(result?.ok_or(Errno::STALE)?)
     }
 
     fn subject(&self) -> Option<&Subject> {

@@ -12,6 +12,9 @@ use wire::Endpoint;
 use crate::NodeError;
 use crate::daemon::{Daemon, Member, Platform};
 
+/// How long the gateway retries through an outage. Until then its session makes a change apply exactly once, whereas a
+/// client's own retry might find that the first attempt had succeeded.
+const RETRY_TIMEOUT: Duration = Duration::from_secs(300);
 /// For each of the two steps of [`stop`].
 const STOP_TIMEOUT: Duration = Duration::from_secs(3);
 
@@ -20,7 +23,11 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(3);
 pub fn new_gateway(daemon: &Daemon, state: ReplicatedState) -> Gateway {
     let Platform { clock, seed, .. } = daemon.platform.clone();
     let endpoints = vec![Endpoint::Unix(daemon.config.admin.socket.clone())];
-    Gateway::new(state, client::Options { clock, seed, ..client::Options::new(endpoints, Tasks::new("gateway")) })
+    let tasks = Tasks::new("gateway");
+    Gateway::new(
+        state,
+        client::Options { clock, seed, retry_timeout: RETRY_TIMEOUT, ..client::Options::new(endpoints, tasks) },
+    )
 }
 
 /// Binds the NFS port, if one is configured, and serves it once the node is a member.
