@@ -208,6 +208,7 @@ impl Attack {
             (clone(self.lin("/home/private/data").await, None), "access_denied"),
             (Change::Write { lin: data, content: Content::Inline("x".into()), mtime: None }, "access_denied"),
             (rename((home, "own"), (home, "data")), "not_permitted"),
+            (Change::Link { lin: data, parent: home, name: name("kept") }, "not_permitted"),
             (chmod(data, 0o666), "not_permitted"),
             (create(home, "disk", device), "not_permitted"),
             (Change::PinSnapshot { snapshot, label: String::new() }, "not_permitted"),
@@ -226,6 +227,11 @@ impl Attack {
         }
         self.sequence += 1;
         assert_eq!(self.reads(own, None).await, ["ok"; 5], "an unlinked file stays open");
+        let left = self.create_own("left").await;
+        self.execute(Change::OpenHandle { lin: left }).await.unwrap();
+        run(&self.cluster, "fs mv /home/left /secret");
+        run(&self.cluster, "fs rm /secret/left");
+        assert_eq!(self.reads(left, None).await, ["no_inode"; 5], "it left the export before it was unlinked");
         let other = self.admin.open_session("test").await.unwrap();
         let unlinked = other.create_and_open(Create::new(outside, name("unlinked"), file())).await.unwrap().lin;
         run(&self.cluster, "fs rm /secret/unlinked");

@@ -87,6 +87,10 @@ fn certificates_are_issued_renewed_and_revoked() {
         assert_eq!(exit(line), Some(code), "{line}");
     }
 
+    let output = cluster.path("handed-over").display().to_string();
+    run(&cluster, &format!("user create one --role admin --output {output}"));
+    assert_eq!(exit(&format!("user create two --role viewer --output {output}")), Some(4));
+
     run(&cluster, "--context backup-bot snapshot create monday");
     let record = json(cli, "audit --limit 1");
     assert_eq!(record["principal"]["operator"], "backup-bot", "{record}");

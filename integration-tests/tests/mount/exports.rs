@@ -34,6 +34,9 @@ fn client_works_inside_its_export() {
         test "$(holdfast fs cat /home/tmp/log | xargs)" = "1 2"
         as 1000:1000 'setfacl -m u:1001:rw nas/tmp/own; chmod u+s nas/tmp/own'; as 1001:1001 'echo >> nas/tmp/own'
         test $(stat -c %a nas/tmp/own) = 664; as 1001:1001 'truncate -s 9000000 nas/tmp/own'
+        as 1000:1000 'touch nas/tmp/drop; chmod 622 nas/tmp/drop'
+        as 1001:1001 'for n in 1 2 3 4; do head -c 30000 large >> nas/tmp/drop; done'
+        test $(holdfast fs cat /home/tmp/drop | wc -c) = 120000
 
         mkdir -p tree/sealed; cp large tree/sealed; ln tree/sealed/large tree/link; chmod 555 tree/sealed
         fs() {{ holdfast --context laptop fs "$@"; }}
@@ -43,6 +46,8 @@ fn client_works_inside_its_export() {
 
         mkdir other; {helper} - other -o export=other; trap 'umount other' EXIT
         test $(cat other/secret) = secret; fails touch other/new; fails holdfast fs --export other mkdir /new
+        holdfast export delete other; (cat other/secret || true) |& grep 'Permission denied'
+        holdfast fs mkdir /gone; holdfast export create gone /gone; holdfast fs rm -r /gone; fails holdfast fs --export gone df
         holdfast export update home --no-root-squash; cmp nas/shared large
         holdfast export update home --read-only; fails bash -c 'echo >> nas/shared'; fails mkdir nas/new
         holdfast user revoke laptop; fails cat nas/tmp/log"#,

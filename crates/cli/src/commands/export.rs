@@ -3,7 +3,7 @@
 use clap::{Args, Subcommand};
 use client::{Client, FilePath, LastLink, printable};
 use serde_json::{Value, json};
-use types::Network;
+use types::{FileKind, Network};
 use wire::v1;
 
 use super::examples;
@@ -101,7 +101,13 @@ pub async fn run(command: Command, invocation: &mut Invocation) -> Result<(), Cl
 async fn create(arguments: Create, client: &Client) -> Result<v1::Export, CliError> {
     let Create { name, path, clients, read_only, no_root_squash } = arguments;
     let path = FilePath::new(path)?.absolute();
-    let root = client.resolve(&path, LastLink::Follow, None).await?.lin.get();
+    let directory = client.resolve(&path, LastLink::Follow, None).await?;
+    if directory.kind != FileKind::Directory {
+        return Err(CliError::Usage {
+            message: format!("{path} is not a directory: only directories can be exported"),
+        });
+    }
+    let root = directory.lin.get();
     let (text, clients) = (String::from_utf8_lossy(path.as_bytes()).into_owned(), texts(clients));
     let request = v1::CreateExportRequest { name, root, path: text, clients, read_only, no_root_squash };
     client.create_export(request).await.map_err(CliError::at(&path))
@@ -138,6 +144,11 @@ async fn show(name: String, client: &Client, invocation: &mut Invocation) -> Res
         lines.push("No node serves NFS: set `[nfs] listen` in their configuration.".to_owned());
     } else if export.clients.is_empty() {
         lines.push("No NFS client is admitted: add networks with `holdfast export update --clients`.".to_owned());
+    }
+    if export.current_path.is_empty() {
+        lines.truncate(HEADINGS.len());
+        lines
+            .push("Its directory has been removed, so it cannot be mounted: delete it and create it again.".to_owned());
     }
     let mut value = value(export);
     if let Some(object) = value.as_object_mut() {

@@ -142,10 +142,16 @@ struct Target {
 impl Target {
     /// Selects the context named after a user, and checks that it can be saved.
     fn named(user: &str, output: Option<PathBuf>, invocation: &Invocation) -> Result<Self, CliError> {
+        let is_own_directory = output.is_some();
         let options = match output {
             Some(dir) => ClusterOptions { config: Some(dir.join("config.toml")), ..ClusterOptions::default() },
             None => invocation.cluster.clone(),
         };
+        // The directory will be handed to the user, with every key in it.
+        if is_own_directory && let Some((name, ..)) = options.contexts()?.into_iter().find(|(name, ..)| name != user) {
+            let advice = "the --output directory holds another user's key; choose an empty one";
+            return Err(CliError::Exists { what: "context", name, advice });
+        }
         options.prepare_for_user(user)?;
         Ok(Self { options, context: user.to_owned(), export: None })
     }

@@ -6,7 +6,9 @@
 //! are written as blocks.
 
 use bytes::Bytes;
-use types::{Append, Attributes, Change, Content, FileExtent, Lin, NewExtent, Outcome, TAIL_LENGTH_MAX, Tail};
+use types::{
+    Append, Attributes, Change, Content, ErrorKind, FileExtent, Lin, NewExtent, Outcome, TAIL_LENGTH_MAX, Tail,
+};
 use wire::{Failure, InvalidMessage, code};
 
 use crate::blocks::put::chunk;
@@ -39,8 +41,12 @@ impl Session {
             let append = Change::Append(Append { lin, content: Content::Inline(bytes.clone()), mtime: None });
             match self.execute_one(APPEND, append).await {
                 Err(ClientError::Rejected { failure, .. }) if failure.code == code::TAIL_FULL => {
-                    if self.flush_tails(lin, first_tail(&failure)?).await? == 0 {
-                        break;
+                    match self.flush_tails(lin, first_tail(&failure)?).await {
+                        Ok(0) => break,
+                        // Flushing reads the tail, which the writer of a write-only file may not do.
+                        Err(error) if error.kind() == ErrorKind::Denied => break,
+                        Err(error) => return Err(error),
+                        Ok(_) => {}
                     }
                 }
                 appended => return appended.map(Some),

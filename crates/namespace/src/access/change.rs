@@ -33,8 +33,9 @@ impl<R: Rows> Guard<'_, R> {
         match change {
             Change::Create(create) => self.create(create),
             Change::Link { lin, parent, name } => {
-                self.authorize(*lin, Need::Attributes)?;
-                self.add_entry(*parent, name).map(drop)
+                let Protected { attributes, acl } = self.authorize(*lin, Need::Attributes)?;
+                self.add_entry(*parent, name)?;
+                Ok(who.check_link(&attributes, acl.as_ref())?)
             }
             Change::Remove { parent, name, .. } => self.remove_entry(*parent, name).map(drop),
             Change::Rename(rename) => self.rename(rename),

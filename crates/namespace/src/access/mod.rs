@@ -23,6 +23,10 @@ use crate::storage::history::{ReadPoint, version};
 use crate::storage::read::Read as _;
 use crate::storage::tree;
 
+/// The most directories that one search for a path visits. Renames can nest directories without limit, and a change is
+/// checked while it holds up all others.
+const DIRECTORIES_MAX: usize = 8192;
+
 /// What a subject wants to do with an inode.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Need {
@@ -125,14 +129,17 @@ impl<'a, R: Rows> Guard<'a, R> {
         Err(if is_inside { OperationError::AccessDenied { lin } } else { OperationError::NoInode { lin } }.into())
     }
 
-    /// Returns whether a session of the subject has the inode open.
+    /// Returns whether a session of the subject has had the inode open in this export since before it was unlinked.
     fn has_handle(&self, lin: Lin) -> Result<bool, StoreError> {
         if self.subject.principal.is_none() || !matches!(self.point, ReadPoint::Head) {
             return Ok(false);
         }
         for open in self.rows.rows::<Opens>(KeyRange::prefix(lin.encode())) {
             self.cost.set(self.cost.get() + 2);
-            if self.rows.row::<Sessions>(&open?.0.session)?.is_some_and(|row| row.owner == self.subject.principal) {
+            let (open, export_root) = open?;
+            if export_root == Some(self.subject.root)
+                && self.rows.row::<Sessions>(&open.session)?.is_some_and(|row| row.owner == self.subject.principal)
+            {
                 return Ok(true);
             }
         }
@@ -165,6 +172,9 @@ pub fn has_path(
             }
             if directory == root {
                 return Ok(true);
+            }
+            if visited.len() >= DIRECTORIES_MAX {
+                return Err(OperationError::TooDeep { lin, limit: DIRECTORIES_MAX as u64 }.into());
             }
             next = tree::parent(rows, point, directory)?;
         }

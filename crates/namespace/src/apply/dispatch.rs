@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use types::{Change, Operation, Outcome, Registration, ReplicaOperation, SessionId};
+use types::{Change, Create, Operation, Outcome, Registration, ReplicaOperation, SessionId, Subject};
 
 use crate::access::authorize_change;
 use crate::backup::{job, policy, schedule, site};
@@ -30,10 +30,7 @@ pub fn perform(tx: &mut Transaction<'_>, operation: &Operation) -> Result<Outcom
         Operation::CloseSession { session } => close_session(tx, *session),
         Operation::RaiseBlockMark { session, mark } => tx.raise_block_mark(*session, *mark).map(|()| Outcome::Done),
         Operation::Change(change) => perform_change(tx, change),
-        Operation::ChangeAs { subject, change } => {
-            let change = authorize_change(tx, subject, change)?;
-            perform_change(tx, &change)
-        }
+        Operation::ChangeAs { subject, change } => perform_change_as(tx, subject, change),
         Operation::Register(registration) => perform_registration(tx, registration),
         Operation::Job(operation) => job::perform(tx, operation),
         Operation::Import(import) => import::perform(tx, import),
@@ -63,6 +60,16 @@ pub fn perform(tx: &mut Transaction<'_>, operation: &Operation) -> Result<Outcom
             Ok(Outcome::Done)
         }
     }
+}
+
+fn perform_change_as(tx: &mut Transaction<'_>, subject: &Subject, change: &Change) -> Result<Outcome, Failure> {
+    let change = authorize_change(tx, subject, change)?;
+    let outcome = perform_change(tx, &change)?;
+    let opens = matches!(change, Change::OpenHandle { .. } | Change::Create(Create { open: true, .. }));
+    if let (true, Outcome::Inode(opened)) = (opens, &outcome) {
+        tx.bind_handle(opened.lin, subject.root)?;
+    }
+    Ok(outcome)
 }
 
 fn perform_change(tx: &mut Transaction<'_>, change: &Change) -> Result<Outcome, Failure> {

@@ -172,6 +172,9 @@ impl Transaction<'_> {
         if is_last && !is_open(self, entry.lin)? {
             return Ok(self.delete_inode(&inode)?);
         }
+        if is_last {
+            self.unbind_handles_outside(entry.lin, key.parent)?;
+        }
         // A directory also loses its `.` link.
         inode.row.nlink = if is_last { 0 } else { inode.row.nlink - 1 };
         self.unlink_scope(&inode)?;

@@ -92,7 +92,7 @@ tables! {
     Blocks: Block, BlockId => PgId;
     References: Reference, MappingKey => Present;
     Searches: Search, MappingKey => SearchRow;
-    Opens: Open, OpenKey => Present;
+    Opens: Open, OpenKey => Option<Lin>;
     SessionHandle: SessionHandle, SessionHandleKey => Present;
     Locks: Lock, LockKey => LockRow;
     Locked: Locked, LockedKey => Present;

@@ -4,6 +4,8 @@
 //! handles is deleted. When a session ends, its handles are released in bounded steps: the leader repeats
 //! `CloseSession` until none are left.
 
+use std::collections::BTreeSet;
+
 use types::{Lin, OperationError, Outcome, SessionId};
 
 use crate::error::{Failure, StoreError};
@@ -20,6 +22,8 @@ pub const HANDLES_MAX: u64 = 65_536;
 const RELEASED_PER_STEP_MAX: usize = 1024;
 /// Inodes deleted per cleanup operation; each may drop 1024 extents.
 const REMOVED_PER_STEP_MAX: usize = 16;
+/// The most directories that are searched for the root of an export.
+const ANCESTORS_MAX: usize = 8192;
 
 /// The effect of closing a handle on its inode.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -44,10 +48,38 @@ impl Transaction<'_> {
             let mut session = self.session(id)?;
             session.count_handle(id)?;
             self.put::<Sessions>(&id, &session);
-            self.put::<Opens>(&open, &Present);
+            self.put::<Opens>(&open, &None);
             self.put::<SessionHandle>(&open.reversed(), &Present);
         }
         Ok(Outcome::Inode(inode.attributes()))
+    }
+
+    /// Records the root of the export through which the calling session has opened an inode.
+    pub fn bind_handle(&mut self, lin: Lin, export_root: Lin) -> Result<(), Failure> {
+        let open = OpenKey { lin, session: self.calling_session()? };
+        self.put::<Opens>(&open, &Some(export_root));
+        Ok(())
+    }
+
+    /// Unbinds the handles of an inode from the exports that do not contain `parent`, where it is losing its last link. Their
+    /// clients lost access when it left the export, and must not regain it.
+    pub fn unbind_handles_outside(&mut self, lin: Lin, parent: Lin) -> Result<(), StoreError> {
+        let handles: Vec<_> = self.rows::<Opens>(KeyRange::prefix(lin.encode())).collect::<Result<_, _>>()?;
+        self.budget.charge(handles.len());
+        if handles.iter().all(|(_, export_root)| export_root.is_none()) {
+            return Ok(());
+        }
+        let (mut ancestors, mut next) = (BTreeSet::new(), Some(parent));
+        while let Some(directory) = next.filter(|_| ancestors.len() < ANCESTORS_MAX) {
+            ancestors.insert(directory);
+            next = self.parent_directory(directory)?;
+        }
+        for (open, export_root) in handles {
+            if export_root.is_some_and(|root| !ancestors.contains(&root)) {
+                self.put::<Opens>(&open, &None);
+            }
+        }
+        Ok(())
     }
 
     /// Closes the calling session's handle, if any.

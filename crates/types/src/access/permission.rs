@@ -111,6 +111,16 @@ impl Credentials {
         permitted(directory.mode & STICKY == 0 || self.owns(directory) || self.owns(file), file)
     }
 
+    /// Checks the creation of a hard link, like Linux with `fs.protected_hardlinks`. A link keeps a file alive and inside an
+    /// export, whatever its owner does with the original name.
+    ///
+    /// # Errors
+    /// `EPERM`.
+    pub fn check_link(&self, file: &Attributes, acl: Option<&Acl>) -> Result {
+        let is_plain = file.kind == FileKind::File && file.mode & SET_UID == 0 && file.mode & 0o2010 != 0o2010;
+        permitted(self.owns(file) || (is_plain && self.may(file, acl, Permissions::READ | Permissions::WRITE)), file)
+    }
+
     /// Gives a new inode the owner and group that the caller is entitled to, which differ from the requested ones if it was
     /// squashed. The set-ID bits survive only with the IDs that they were meant for.
     ///
@@ -158,6 +168,10 @@ impl Credentials {
             let changed = (*mode ^ file.mode) & 0o7777;
             let only_clears_set_id = changed != 0 && changed & !(file.mode & (SET_UID | SET_GID)) == 0;
             permitted(is_owner || (may_write && only_clears_set_id), file)?;
+            // An explicit mode would override the clearing of the bits that comes with a new size.
+            if !is_owner && changes.size.is_some() {
+                *mode &= !(SET_UID | SET_GID);
+            }
             if is_owner && !self.is_in_group(changes.gid.unwrap_or(file.gid)) {
                 *mode &= !SET_GID;
             }
@@ -286,6 +300,9 @@ mod tests {
             let check = |caller| errno(who(caller).prepare_attributes(&file(0o4464), None, &mut changes.clone(), NOW));
             assert_eq!([OWNER, MEMBER, OTHER].map(check), expected, "{changes:?}");
         }
+        let mut resize = AttributeChanges { mode: Some(0o4777), size: Some(1), ..none() };
+        who(OTHER).prepare_attributes(&file(0o6777), None, &mut resize, NOW).unwrap();
+        assert_eq!(resize.mode, Some(0o777));
         let mut changes = AttributeChanges { mode: Some(0o2755), ..none() };
         who(OWNER).prepare_attributes(&file(0o644), None, &mut changes, NOW).unwrap();
         assert_eq!(changes.mode, Some(0o755), "the owner is not in the file's group");

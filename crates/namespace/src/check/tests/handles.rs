@@ -61,7 +61,7 @@ fn detects_handle_index_mismatch() {
         "handle count is wrong: found 3",
     );
     let nothing = OpenKey { lin: Lin(999), session: SessionId(999) };
-    fixture.assert_detects(|rows| rows.put::<Opens>(&nothing, &Present), Family::Open, "inode does not exist");
+    fixture.assert_detects(|rows| rows.put::<Opens>(&nothing, &None), Family::Open, "inode does not exist");
 }
 
 #[test]
@@ -71,7 +71,7 @@ fn detects_handle_or_lock_of_future_session() {
     let reason = "session id is in the future";
     let handles = |rows: &mut Rows<'_>| {
         rows.put::<SessionHandle>(&held, &Present);
-        rows.put::<Opens>(&held.reversed(), &Present);
+        rows.put::<Opens>(&held.reversed(), &None);
     };
     fixture.assert_detects(handles, Family::SessionHandle, reason);
     let locked = LockedKey { session: SessionId(999), lin: fixture.file, kind: LockKind::Range };

@@ -3,12 +3,14 @@
 use cluster::ClusterError;
 use namespace::View;
 use tonic::{Request, Response, Status};
-use types::{Action, Condition, ErrorKind, Export, FileKind, Lin, Network, OperationError, RecordUpdate, Snapshot};
+use types::{
+    Action, Condition, Errno, ErrorKind, Export, FileKind, Lin, Network, OperationError, RecordUpdate, Snapshot,
+};
 use wire::v1::exports_server::Exports;
 use wire::{EXPORT_HEADER, Failure, InvalidMessage, v1};
 
 use crate::daemon::Member;
-use crate::rpc::fs::admission::{Admission, admit};
+use crate::rpc::fs::admission::{Admission, admit, check};
 use crate::rpc::{check_name, existing, invalid_setting, node_addresses, principal, service};
 
 /// `MNTPATHLEN` in RFC 1813, section 5.1.4.
@@ -73,8 +75,9 @@ impl Exports for ExportsService {
     async fn attach(&self, request: Request<v1::AttachRequest>) -> Result<Response<v1::AttachResponse>, Status> {
         let member = self.daemon.member()?;
         let Admission { export, client, .. } = admit(member, &request).await?;
-        let Export { root, read_only, root_squash, .. } =
+        let Export { name, root, read_only, root_squash, .. } =
             export.ok_or(InvalidMessage::Missing { field: EXPORT_HEADER })?;
+        check(member, move |view| check_root(view, &name, root)).await?;
         Ok(Response::new(v1::AttachResponse {
             root: root.0,
             read_only,
@@ -129,6 +132,19 @@ fn check_new(view: &View, new: &Export) -> Result<(), ClusterError> {
     };
     let text = format!("{} is already exported as {:?}: update or delete that export", new.path, other.name);
     Err(Failure::new(ErrorKind::AlreadyExists, "path_exported", text).into())
+}
+
+fn check_root(view: &View, export: &str, root: Lin) -> Result<(), ClusterError> {
+    match view.attributes(root) {
+        Ok(directory) if directory.nlink > 0 => Ok(()),
+        Err(failed @ namespace::Failure::Store(_)) => Err(failed.into()),
+        _ => {
+            let text =
+                format!("the directory of export {export:?} has been removed: delete the export and create it again");
+            Err(Failure { errno: Some(Errno::ESTALE), ..Failure::new(ErrorKind::NotFound, "export_removed", text) }
+                .into())
+        }
+    }
 }
 
 fn check_path(path: &str) -> Result<(), Failure> {

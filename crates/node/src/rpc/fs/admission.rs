@@ -10,7 +10,9 @@ use auth::Caller;
 use cluster::ClusterError;
 use namespace::{Need, View};
 use tonic::Request;
-use types::{Credentials, ErrorKind, Export, Lin, OperationError, Principal, SessionId, Subject, User, UserRole};
+use types::{
+    Credentials, Errno, ErrorKind, Export, Lin, OperationError, Principal, SessionId, Subject, User, UserRole,
+};
 use wire::{CREDENTIALS_HEADER, EXPORT_HEADER, Failure, code};
 
 use crate::daemon::Member;
@@ -149,7 +151,11 @@ pub fn current_user(view: &View, name: &str, generation: u64) -> Result<User, Cl
 }
 
 fn find_export(view: &View, name: &str) -> Result<Export, ClusterError> {
-    Ok(crate::rpc::existing::<Export>(view, name)?.value)
+    match crate::rpc::existing::<Export>(view, name) {
+        // Programs on a mount of a deleted export have lost their access, which is not an I/O error.
+        Err(ClusterError::Operation(missing)) => Err(Failure { errno: Some(Errno::EACCES), ..missing.into() }.into()),
+        found => Ok(found?.value),
+    }
 }
 
 fn denied(message: String) -> ClusterError {
