@@ -26,14 +26,14 @@ fn client_works_inside_its_export() {
         cp large nas/tmp/root; test $(stat -c %u:%g all/home/tmp/root) = 65534:65534; fails chown 0 nas/tmp/root
         as 1000:1000 'cp large nas/ann/own; echo one > nas/team/file; chmod 664 nas/team/file; mv nas/ann/own nas/tmp'
         as 1001:1001 'echo two >> nas/team/file; touch nas/team/file; cmp nas/tmp/own large'
-        test "$(holdfast fs cat /home/team/file | xargs) $(stat -c %u:%g nas/team/file)" = "one two 1000:500"
+        test "$(holdfast fs cat /home/team/file | xargs) $(stat -c %u:%g all/home/team/file)" = "one two 1000:500"
         fails rm -f nas/tmp/own
         # A descriptor keeps working after a chmod and an unlink, and in another user's hands.
         as 1000:1000 'exec 3> nas/ann/open 4< nas/ann/open; chmod 0 nas/ann/open; rm nas/ann/open; cat large >&3; cmp large - <&4'
         echo 1 > nas/tmp/log; exec 3>> nas/tmp/log; as 1001:1001 'echo 2 >&3'; exec 3>&-
         test "$(holdfast fs cat /home/tmp/log | xargs)" = "1 2"
-        as 1000:1000 'setfacl -m u:1001:rw nas/tmp/own; chmod u+s nas/tmp/own'; as 1001:1001 'echo >> nas/tmp/own'
-        test $(stat -c %a nas/tmp/own) = 664; as 1001:1001 'truncate -s 9000000 nas/tmp/own'
+        as 1000:1000 'setfacl -m u:1001:rw nas/tmp/own; chmod u+s nas/tmp/own'; as 1001:1001 'echo | dd of=nas/tmp/own bs=1 seek=9000000 conv=notrunc'
+        holdfast fs ls -l /home/tmp/own | grep '^-rw-rw-r--'; as 1001:1001 'truncate -s 9000000 nas/tmp/own'
         as 1000:1000 'touch nas/tmp/drop; chmod 622 nas/tmp/drop'
         as 1001:1001 'for n in 1 2 3 4; do head -c 30000 large >> nas/tmp/drop; done'
         test $(holdfast fs cat /home/tmp/drop | wc -c) = 120000
