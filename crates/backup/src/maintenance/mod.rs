@@ -187,6 +187,8 @@ impl Maintainer {
 }
 
 async fn sweep(session: &Session, grace: Duration, dry_run: bool) -> Result<SweepReport, MaintenanceError> {
+    // An adoption that is under way builds on runs that this cluster may since have released.
+    session.check_owner().await?;
     let now = session.view().await?.state_time();
     let repository = Repository::with_keys(&session.site, session.record.repository, &session.keys).list().await?;
     Ok(repository.sweep(SweepOptions { grace, now, dry_run }).await?)

@@ -140,8 +140,14 @@ impl Session {
         CoalesceContext { site, repository, keys, seed: &context.seed, files: &context.files, dir: &self.dir }
     }
 
+    /// Fails if another cluster has adopted the repository, or this one has not (P21).
+    pub async fn check_owner(&self) -> Result<(), MaintenanceError> {
+        Ok(Box::pin(repo::check_owner(&self.site, self.record.repository, self.record.generation)).await?)
+    }
+
     /// Returns the head, and the site's policies as of that commit. Verifies that the site has no other head (P21).
     pub async fn head(&self) -> Result<(Option<Head>, Vec<Policy>), MaintenanceError> {
+        self.check_owner().await?;
         let (id, repository) = (self.record.id, self.record.repository);
         let read = move |view: &View| Ok((view.site(id)?.state, view.policies()?));
         let (state, mut policies) = self.maintainer().read(read).await?;
@@ -214,6 +220,7 @@ impl Lock<'_> {
             let mut commit = NewCommit::after(head.as_ref(), record.repository, self.writer(), kind, time);
             change(&mut commit.manifest, &policies)?;
             let ticket = commit.prepare(site, keys, &maintainer.context.seed).await?;
+            self.session.check_owner().await?;
             // Everything that the commit references must have gone to the same repository as the commit will.
             maintainer.context.open_site_with_retries(record, &maintainer.options).await?;
             let lock = maintainer.step(record.id, MaintenanceStep::PrepareCommit { fence: self.fence, ticket }).await?;

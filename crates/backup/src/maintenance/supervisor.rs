@@ -103,7 +103,7 @@ impl Maintainer {
 fn sites(view: &View, interval: Duration) -> Result<(Vec<Site>, Vec<SiteId>), MaintenanceError> {
     let sites = view.sites()?;
     let is_old = |site: &&Site| site.state.pruned.is_some_and(|pruned| pruned.plus(interval) <= view.state_time());
-    let mut due: Vec<_> = sites.iter().filter(is_old).map(|site| site.id).collect();
+    let mut due: Vec<_> = sites.iter().filter(is_old).filter(|site| !site.is_read_only()).map(|site| site.id).collect();
     if !due.is_empty() {
         let (policies, jobs) = (view.policies()?, view.open_jobs()?);
         due.retain(|site| {
