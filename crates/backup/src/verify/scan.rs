@@ -86,7 +86,10 @@ impl Scan<'_> {
         let new = || Pass { started: self.target.checkpoint.clone(), next: ObjectNumber(0), last: listing.last };
         let pass = found.pass.take().filter(|_| budget < listing.bytes).unwrap_or_else(new);
         match Box::pin(self.read_objects(&pass, budget, found)).await? {
-            None => found.completed = Some(pass.started).filter(|_| found.counts.objects_archived == 0),
+            // The pass has ended, but it must not be reported as having read data that it could not reach.
+            None if found.counts.objects_archived > 0 || (found.counts.objects_read == 0 && !found.lost.is_empty()) => {
+            }
+            None => found.completed = Some(pass.started),
             Some(next) => found.pass = Some(Pass { next, ..pass }),
         }
         Ok(())
