@@ -163,6 +163,7 @@ fn recovered_cluster_continues_the_repository_and_fences_the_old_one() {
     let before = contents(&dir.join("bucket"));
     old.fails("backup run data", "this cluster is fenced");
     old.fails("status", "this cluster is fenced");
+    old.fails("repo prune cloud --grace 0", "this cluster is fenced");
     assert!(contents(&dir.join("bucket")) == before, "the fenced cluster changed the repository");
 
     let unchanged = new.json("backup run home");
