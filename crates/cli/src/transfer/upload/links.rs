@@ -61,6 +61,11 @@ impl Links {
         pending.into_iter().map(with_lin).collect()
     }
 
+    /// Returns whether a directory has yet to receive links, and so must not get its final times and mode.
+    pub fn is_pending_in(&self, directory: Lin) -> bool {
+        self.times.contains_key(&directory)
+    }
+
     /// Drains the directory times to restore.
     pub fn take_times(&mut self) -> Vec<(Lin, AttributeChanges)> {
         std::mem::take(&mut self.times).into_iter().collect()

@@ -245,7 +245,10 @@ impl Upload {
                 Err(error) if error.is_per_file() => self.tally.failed(&with_path(&origin.path, error)),
                 Err(error) => return Err(error),
             },
-            Some(InFlight::Finished(times)) => directories::set_times(&self.session, times, &mut self.tally).await?,
+            Some(InFlight::Finished(mut times)) => {
+                times.retain(|(directory, _)| !self.links.is_pending_in(*directory));
+                directories::set_times(&self.session, times, &mut self.tally).await?;
+            }
         }
         Ok(())
     }
