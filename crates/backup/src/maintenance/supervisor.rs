@@ -54,12 +54,12 @@ impl Maintainer {
                         self.step(site.id, MaintenanceStep::TakeOver { fence: lock.fence, node }).await?;
                     }
                 }
-                None if is_leader && due.contains(&site.id) => {
-                    if timers.started.get(&site.id).is_none_or(|started| now - *started >= RETRY_INTERVAL.min(interval))
-                    {
-                        timers.started.insert(site.id, now);
-                        spawn(tasks, "prune", self.clone().prune_automatically(site.clone()));
-                    }
+                None if is_leader
+                    && due.contains(&site.id)
+                    && timers.started.get(&site.id).is_none_or(|at| now - *at >= RETRY_INTERVAL.min(interval)) =>
+                {
+                    timers.started.insert(site.id, now);
+                    spawn(tasks, "prune", self.clone().prune_automatically(site.clone()));
                 }
                 _ => {}
             }

@@ -1,6 +1,8 @@
 //! Random histories of two policies with retention, holds, compaction, prune, site faults and crashes. The repository
 //! must list exactly the backups that an oracle retains, and restore each to the tree that was backed up.
 
+#![expect(clippy::print_stdout, reason = "a failing run shows its history")]
+
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;

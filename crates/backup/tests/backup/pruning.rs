@@ -72,6 +72,7 @@ async fn evacuation_heals_all_backups_and_names_what_the_cluster_no_longer_has()
     let first = cluster.back_up(&policy).await;
     cluster.change(Change::Remove { parent: data, name: crate::name("gone"), expect: types::Removal::NotDirectory });
     let (second, tree) = (cluster.back_up(&policy).await, of_cluster(&cluster, &cluster.view(), data).await);
+    #[expect(clippy::disallowed_methods, reason = "the test damages the site from outside")]
     std::fs::remove_dir_all(cluster.dir.path().join("site/objects")).unwrap();
 
     let ordinals = 0..usize::try_from(first.totals.objects).unwrap();
