@@ -1,7 +1,7 @@
 //! Replicated records: configuration and job progress that the state machine stores without interpreting it.
 //!
 //! A record is a JSON document, identified by its kind and name. Updates are atomic and conditional, like transactions in
-//! etcd. Use a dedicated [`Operation`](crate::Operation) instead if a change must be atomic with other state.
+//! etcd. Use a dedicated [`Operation`] instead if a change must be atomic with other state.
 
 use std::fmt;
 

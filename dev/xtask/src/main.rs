@@ -18,8 +18,18 @@ use metadata::Metadata;
 use tree::Tree;
 
 /// The permitted top-level directories, besides hidden ones.
-const DIRS: [&str; 9] =
-    ["benches", "cluster-config", "crates", "dev", "docs", "integration-tests", "packaging", "proto", "scripts"];
+const DIRS: [&str; 10] = [
+    "benches",
+    "cluster-config",
+    "crates",
+    "dev",
+    "docs",
+    "examples",
+    "integration-tests",
+    "packaging",
+    "proto",
+    "scripts",
+];
 
 /// A rule violation in a file, directory or crate.
 struct Finding {
