@@ -22,19 +22,18 @@ use crate::fixture::{Fixture, OperationResult, create, extent, name, new_inode, 
 /// log, and a rolling upgrade would report healthy nodes as divergent. Revert an unintended change. For an intended
 /// one, bump the store format (see `FORMAT.md`) so that the releases reject each other's stores, and only then update
 /// this value. Once feature levels exist, keep the old behaviour until the level is raised instead (rule P34).
-const GOLDEN_DIGEST: &str = "709b816e9a3fdbcee8ebe267a848495f40eefba2f034f47fb6d6fbe8681ea628";
+const GOLDEN_DIGEST: &str = "a67f2860ab1315adf7b1b62412ffe30cda10040ef7896a32d3fb9fd26950eb47";
 
 /// Rejections that need tens of thousands of files, links, locks or sessions. Other tests cover their encoding.
 const TOO_EXPENSIVE: [&str; 6] =
     ["TooDeep", "TooManyOpenHandles", "TooManyLinks", "TooManyLocks", "TooManyLocksOfSession", "TooManySessions"];
 
 /// Reason codes that are too expensive to trigger, or occur only in reads or a corrupt state.
-const UNCOVERED_CODES: [(&str, &str); 7] = [
+const UNCOVERED_CODES: [(&str, &str); 6] = [
     ("Quantity", "too_many_extents_replaced"),
     ("Quantity", "too_many_snapshots"),
     ("Quantity", "base_too_new"),
     ("RecordKind", "pool"),
-    ("RecordKind", "file"),
     ("UseKind", "truncations"),
     ("CommitPart", "base"),
 ];
@@ -292,6 +291,25 @@ impl Replay {
         let (kind, name, condition) = ("export".to_owned(), "home".to_owned(), types::Condition::Present);
         let writes = vec![types::RecordWrite { kind, name, condition, value: None }];
         self.reject(types::RecordUpdate { writes, audit: None }.into());
+        let permit = |value: Option<&'static str>| {
+            let (kind, name) =
+                (<types::ImportPermit as types::Record>::KIND.to_owned(), types::ImportPermit::RECOVERY.to_owned());
+            let write =
+                types::RecordWrite { kind, name, condition: types::Condition::Any, value: value.map(Into::into) };
+            Operation::from(types::RecordUpdate { writes: vec![write], audit: None })
+        };
+        self.done(permit(Some("null")));
+        let step = types::ImportStep::ReserveLins { count: u64::MAX };
+        self.reject(Operation::Import(Box::new(types::Import {
+            permit: types::ImportPermit::RECOVERY.to_owned(),
+            step,
+        })));
+        self.reject_change(Change::Remove {
+            parent: Lin::ROOT,
+            name: crate::fixture::name("any"),
+            expect: Removal::Directory,
+        });
+        self.done(permit(None));
         self.reject(policy("rootless", &[]));
         self.reject(Operation::Register(Registration::RemoveSite { site }));
         self.reject(Operation::Register(Registration::RemoveSite { site: SiteId(MISSING) }));
