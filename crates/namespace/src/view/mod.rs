@@ -4,6 +4,7 @@ mod access;
 mod audit;
 mod blocks;
 mod changes;
+mod labels;
 mod locks;
 mod paths;
 mod quotas;

@@ -1,5 +1,7 @@
 //! The cluster model: topology, replica bookkeeping and state consistency checks.
 
 pub(crate) mod consistency;
+pub(crate) mod distance;
+pub(crate) mod labels;
 pub(crate) mod replica;
 pub(crate) mod topology;
