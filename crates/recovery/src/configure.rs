@@ -73,7 +73,7 @@ impl Configurer<'_> {
         site.name = saved.map_or("recovered", |saved| &saved.name).to_owned();
         (site.data_key_public, site.keys_fingerprint) = (keys.data_public, keys.fingerprint());
         if let Some(saved) = saved {
-            (site.organisation, site.location) = (saved.organisation.clone(), saved.location.clone());
+            (site.organization, site.location) = (saved.organization.clone(), saved.location.clone());
             let SiteSettings { storage_class, checksum, upload_concurrency, .. } = (*saved.settings).clone();
             let tuned = SiteSettings { storage_class, checksum, upload_concurrency, ..(*site.settings).clone() };
             // They do not apply if the repository has moved to another kind of store.

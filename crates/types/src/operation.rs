@@ -147,8 +147,8 @@ pub enum Registration {
     UpdateSite {
         /// The site.
         site: SiteId,
-        /// The organisation that operates it.
-        organisation: String,
+        /// The organization that operates it.
+        organization: String,
         /// Its physical location.
         location: String,
         /// Its settings.

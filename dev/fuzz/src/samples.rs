@@ -363,8 +363,8 @@ fn new_node(number: u64) -> NewNode {
 }
 
 fn update_site(site: SiteId) -> Operation {
-    let (organisation, location, settings) = Default::default();
-    Operation::Register(Registration::UpdateSite { site, organisation, location, settings, credentials: Some(1) })
+    let (organization, location, settings) = Default::default();
+    Operation::Register(Registration::UpdateSite { site, organization, location, settings, credentials: Some(1) })
 }
 
 fn site(name: &str) -> Site {

@@ -141,8 +141,8 @@ fn perform_registration(tx: &mut Transaction<'_>, registration: &Registration) -
         Registration::FormPool { replicas, groups, nodes } => registry::form_pool(tx, *replicas, *groups, nodes),
         Registration::ReassignReplicas { replicas } => backfill::reassign_replicas(tx, replicas),
         Registration::AddSite(site) => site::add(tx, site),
-        Registration::UpdateSite { site, organisation, location, settings, credentials } => {
-            site::update(tx, *site, organisation, location, settings, *credentials)
+        Registration::UpdateSite { site, organization, location, settings, credentials } => {
+            site::update(tx, *site, organization, location, settings, *credentials)
         }
         Registration::RemoveSite { site } => site::remove(tx, *site),
         Registration::KitExported { site } => site::kit_exported(tx, *site),

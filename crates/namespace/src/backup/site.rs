@@ -31,14 +31,14 @@ pub fn insert(tx: &mut Transaction<'_>, proposed: &Site) -> Result<Outcome, Fail
 pub fn update(
     tx: &mut Transaction<'_>,
     id: SiteId,
-    organisation: &str,
+    organization: &str,
     location: &str,
     settings: &SiteSettings,
     credentials: Option<u64>,
 ) -> Result<Outcome, Failure> {
     let current = existing(tx, id)?;
     let site = Site {
-        organisation: organisation.to_owned(),
+        organization: organization.to_owned(),
         location: location.to_owned(),
         settings: Box::new(settings.clone()),
         credentials: credentials.or(current.credentials),

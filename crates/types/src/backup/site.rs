@@ -17,8 +17,8 @@ pub struct Site {
     pub settings: Box<SiteSettings>,
     /// The random ID of its current credentials in the keystores; `None` for a directory.
     pub credentials: Option<u64>,
-    /// The organisation that operates it.
-    pub organisation: String,
+    /// The organization that operates it.
+    pub organization: String,
     /// Its physical location.
     pub location: String,
     /// The repository at the site.
@@ -49,7 +49,7 @@ impl Site {
             url,
             settings: Box::default(),
             credentials: None,
-            organisation: String::new(),
+            organization: String::new(),
             location: String::new(),
             repository,
             generation,

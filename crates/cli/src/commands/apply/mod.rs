@@ -143,7 +143,7 @@ fn plan_site(name: &str, entry: SiteEntry, current: Option<&Site>) -> Result<(Di
             let SiteSettings { endpoint, region, account, ca_certificates, .. } = (*site.settings).clone();
             let settings = SiteSettings { endpoint, region, account, ca_certificates, ..SiteSettings::default() };
             let url = entry.url.get_ref().parse::<::site::Location>()?.to_string();
-            options.amend(SiteSpec { url, organisation: String::new(), location: String::new(), settings })?
+            options.amend(SiteSpec { url, organization: String::new(), location: String::new(), settings })?
         }
     };
     if let Some(Site { url, .. }) = current.filter(|site| site.url != spec.url) {
@@ -186,7 +186,7 @@ fn site_fields(spec: &SiteSpec, kit_exported: bool) -> Fields {
         ("checksum", json!(checksum)),
         ("upload_concurrency", json!(upload_concurrency)),
         ("ca_fingerprint", json!(Some(json!(ca_certificates)).filter(is_set).map(|ca| fingerprint(&ca.to_string())))),
-        ("organisation", json!(spec.organisation)),
+        ("organization", json!(spec.organization)),
         ("location", json!(spec.location)),
         ("kit_exported", json!(kit_exported)),
     ]

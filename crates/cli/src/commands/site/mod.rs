@@ -112,7 +112,7 @@ pub async fn add(
     let NewKeys { keys, object } = blocking(wrap).await?;
 
     let mut site = Site::proposed(name.to_owned(), spec.url, repository, FIRST_GENERATION);
-    site.organisation = spec.organisation;
+    site.organization = spec.organization;
     site.location = spec.location;
     *site.settings = spec.settings;
     site.data_key_public = keys.writer.data_public;
@@ -149,7 +149,7 @@ async fn send_update(
 ) -> Result<Site, CliError> {
     let request = v1::UpdateSiteRequest {
         site: site.id.0,
-        organisation: spec.organisation,
+        organization: spec.organization,
         location: spec.location,
         settings: Some(spec.settings.into()),
         credentials: credentials.encode().into(),
@@ -275,7 +275,7 @@ fn value(site: &Site) -> Value {
         "name": site.name,
         "url": site.url,
         "settings": site.settings,
-        "organisation": site.organisation,
+        "organization": site.organization,
         "location": site.location,
         "repository": site.repository,
         "generation": site.generation,

@@ -53,7 +53,7 @@ pub struct SiteOptions {
     pub upload_concurrency: Option<u32>,
     /// Label the site with its operator
     #[arg(long)]
-    pub organisation: Option<String>,
+    pub organization: Option<String>,
     /// Label the site with its location
     #[arg(long)]
     pub location: Option<String>,
@@ -104,15 +104,15 @@ impl From<AccessOptions> for SiteOptions {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SiteSpec {
     pub url: String,
-    pub organisation: String,
+    pub organization: String,
     pub location: String,
     pub settings: SiteSettings,
 }
 
 impl From<&Site> for SiteSpec {
     fn from(site: &Site) -> Self {
-        let Site { url, organisation, location, settings, .. } = site.clone();
-        Self { url, organisation, location, settings: *settings }
+        let Site { url, organization, location, settings, .. } = site.clone();
+        Self { url, organization, location, settings: *settings }
     }
 }
 
@@ -122,7 +122,7 @@ impl SiteOptions {
         let url: Location = url.parse()?;
         Ok(SiteSpec {
             url: url.to_string(),
-            organisation: self.organisation.clone().unwrap_or_default(),
+            organization: self.organization.clone().unwrap_or_default(),
             location: self.location.clone().unwrap_or_default(),
             settings: self.settings(&url, SiteSettings::default())?,
         })
@@ -134,7 +134,7 @@ impl SiteOptions {
         validate(&current.url.parse()?, &settings)?;
         Ok(SiteSpec {
             url: current.url,
-            organisation: self.organisation.clone().unwrap_or(current.organisation),
+            organization: self.organization.clone().unwrap_or(current.organization),
             location: self.location.clone().unwrap_or(current.location),
             settings,
         })

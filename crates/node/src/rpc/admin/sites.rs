@@ -75,10 +75,10 @@ impl Sites for SitesService {
     async fn update(&self, request: Request<v1::UpdateSiteRequest>) -> Result<Response<v1::Site>, Status> {
         let member = self.daemon.member()?;
         let principal = principal(&request)?;
-        let v1::UpdateSiteRequest { site, organisation, location, settings, credentials } = request.into_inner();
+        let v1::UpdateSiteRequest { site, organization, location, settings, credentials } = request.into_inner();
         let settings = Box::new(settings.ok_or(InvalidMessage::Missing { field: "settings" })?.into());
         let current = member.state.read(move |view| view.site(SiteId(site))).await?;
-        let record = types::Site { organisation, location, settings, ..current.clone() };
+        let record = types::Site { organization, location, settings, ..current.clone() };
         let (credentials, stored) = with_timeout(member, async {
             let given = Credentials::decode(&credentials)?;
             let (keystore, current) = (member.keystore.clone(), current.clone());
@@ -96,8 +96,8 @@ impl Sites for SitesService {
         if credentials.is_none() && record == current {
             return Ok(Response::new(current.into()));
         }
-        let types::Site { id: site, organisation, location, settings, .. } = record;
-        let update = Registration::UpdateSite { site, organisation, location, settings, credentials };
+        let types::Site { id: site, organization, location, settings, .. } = record;
+        let update = Registration::UpdateSite { site, organization, location, settings, credentials };
         match member.state.propose_for(principal, Operation::Register(update)).await? {
             Outcome::Site(site) => Ok(Response::new(site.into())),
             other => Err(ClusterError::unexpected("UpdateSite", &other).into()),
