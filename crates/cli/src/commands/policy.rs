@@ -7,7 +7,7 @@ use client::{Client, FilePath, LastLink};
 use serde_json::{Value, json};
 use types::{PolicySpec, Retention, Site, SiteId};
 
-use super::settings::{self, Name, Pattern, Rate, RetentionFlags, RootPath, ScheduleFlags, Size};
+use super::settings::{self, Name, Pattern, Percent, Period, Rate, RetentionFlags, RootPath, ScheduleFlags, Size};
 use super::{examples, find_policy, find_site, status};
 use crate::error::CliError;
 use crate::invocation::Invocation;
@@ -98,6 +98,15 @@ pub struct Flags {
     /// Limit the combined upload rate of all nodes, such as 10MiB/s; 0 is unlimited
     #[arg(long, value_name = "RATE")]
     bandwidth_limit: Option<Rate>,
+    /// Between backups, send changes to the site at this interval, such as 5s
+    #[arg(long, value_name = "INTERVAL")]
+    continuous: Option<Period>,
+    /// Free the local replicas of backed-up data that was not accessed for this long, such as 90d
+    #[arg(long, value_name = "DURATION")]
+    tier_after: Option<Period>,
+    /// Free the local replicas of backed-up data while the cluster is fuller than this, such as 80%
+    #[arg(long, value_name = "PERCENT")]
+    tier_watermark: Option<Percent>,
 }
 
 /// A setting that `--clear` resets.
@@ -111,6 +120,9 @@ pub enum Setting {
     ExcludeCaches,
     BandwidthLimit,
     Retention,
+    Continuous,
+    TierAfter,
+    TierWatermark,
 }
 
 pub async fn run(command: Command, invocation: &mut Invocation) -> Result<(), CliError> {
@@ -163,6 +175,9 @@ impl Flags {
             self.bandwidth_limit.map(|rate| rate.0).or(spec.bandwidth_limit).filter(|&rate| rate > 0);
         spec.schedule = self.schedule.apply_to(spec.schedule);
         spec.retention = self.retention.apply_to(spec.retention);
+        spec.continuous = self.continuous.map(|period| period.0).or(spec.continuous);
+        spec.tier_after = self.tier_after.map(|period| period.0).or(spec.tier_after);
+        spec.tier_watermark = self.tier_watermark.map(|percent| percent.0).or(spec.tier_watermark);
         Ok(spec)
     }
 }
@@ -178,6 +193,9 @@ impl Setting {
             Self::ExcludeCaches => spec.definition.exclude_caches = false,
             Self::BandwidthLimit => spec.bandwidth_limit = None,
             Self::Retention => spec.retention = Retention::default(),
+            Self::Continuous => spec.continuous = None,
+            Self::TierAfter => spec.tier_after = None,
+            Self::TierWatermark => spec.tier_watermark = None,
         }
     }
 }

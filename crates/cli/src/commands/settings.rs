@@ -1,6 +1,7 @@
 //! Settings of policies and schedules: validated values, shared by flags and `apply` files, and their display.
 
 use std::str::FromStr;
+use std::time::Duration;
 
 use clap::Args;
 use client::FilePath;
@@ -51,10 +52,19 @@ validated! {
     Size(u64) = text::parse_bytes;
     /// Bytes per second; zero is unlimited.
     Rate(u64) = |rate| text::parse_bytes(rate.strip_suffix("/s").unwrap_or(rate));
+    /// A duration such as `5s` or `90d`.
+    Period(Duration) = text::parse_duration;
+    /// A percentage from 1 to 99, with or without `%`.
+    Percent(u8) = percent;
 }
 
 fn checked<T>(text: &str, result: Result<T, impl ToString>) -> Result<String, String> {
     result.map(|_| text.to_owned()).map_err(|error| error.to_string())
+}
+
+fn percent(text: &str) -> Result<u8, String> {
+    let number = text.strip_suffix('%').unwrap_or(text).parse().ok().filter(|number| (1..100).contains(number));
+    number.ok_or_else(|| "expected a percentage from 1 to 99".to_owned())
 }
 
 fn root_path(text: &str) -> Result<String, String> {
@@ -141,6 +151,9 @@ pub fn policy_fields(spec: &PolicySpec, site: &str) -> Fields {
         ("exclude_larger_than", json!(spec.definition.exclude_larger_than)),
         ("exclude_caches", json!(spec.definition.exclude_caches)),
         ("bandwidth_limit", json!(spec.bandwidth_limit)),
+        ("continuous", json!(spec.continuous.map(text::exact_duration))),
+        ("tier_after", json!(spec.tier_after.map(text::exact_duration))),
+        ("tier_watermark", json!(spec.tier_watermark.map(|percent| format!("{percent}%")))),
     ];
     [fields, schedule_fields(&spec.schedule), retention_fields(spec.retention)].concat()
 }

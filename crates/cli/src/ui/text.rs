@@ -1,5 +1,7 @@
 //! Formatting and parsing of times, sizes and file attributes.
 
+use std::time::Duration;
+
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use serde_json::{Value, json};
@@ -27,6 +29,26 @@ pub fn between(begin: Timestamp, end: Timestamp) -> String {
         60..3600 => format!("{} min {} s", seconds / 60, seconds % 60),
         _ => format!("{} h {} min", seconds / 3600, seconds / 60 % 60),
     }
+}
+
+/// Parses a duration such as `0`, `90m`, `24h` or `7d`.
+pub fn parse_duration(input: &str) -> Result<Duration, String> {
+    if input == "0" {
+        return Ok(Duration::ZERO);
+    }
+    let duration =
+        input.parse::<jiff::Span>().and_then(|span| span.to_duration(jiff::SpanRelativeTo::days_are_24_hours()));
+    let duration = duration.ok().and_then(|duration| Duration::try_from(duration).ok());
+    duration.ok_or_else(|| "expected a duration such as 0, 90m, 24h or 7d".to_owned())
+}
+
+/// Formats a duration in the largest unit that divides it, as accepted by [`parse_duration`].
+pub fn exact_duration(duration: Duration) -> String {
+    let milliseconds = duration.as_millis();
+    let units = [(86_400_000, "d"), (3_600_000, "h"), (60_000, "m"), (1000, "s")];
+    let (length, unit) =
+        units.into_iter().find(|(length, _)| milliseconds.is_multiple_of(*length)).unwrap_or((1, "ms"));
+    format!("{}{unit}", milliseconds / length)
 }
 
 /// Formats a time as Unix seconds with nine decimals, as accepted by `touch -d @...`.

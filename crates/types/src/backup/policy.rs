@@ -1,10 +1,14 @@
 //! Backup policies: what is backed up, where to, and when.
 
+use std::time::Duration;
+
 use serde::{Deserialize, Serialize};
 
 use crate::{Epoch, Lin, PolicyId, Retention, ScheduleSpec, SetId, SiteId, SnapshotId};
 
-/// A backup policy and the backup that its next job builds on.
+/// A backup policy at one site, and the backup that its next job there builds on.
+///
+/// A policy with several sites has one such record for each. Their settings differ only in [`PolicySpec::site`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Policy {
     /// The revision that created it.
@@ -43,15 +47,23 @@ impl Policy {
             needs_full: false,
         }
     }
+
+    /// Returns whether this is the record of the policy's first site, whose ID also identifies the policy's schedule.
+    #[must_use]
+    pub fn is_primary(&self) -> bool {
+        self.spec.copies.sites.first().is_none_or(|&first| first == self.spec.site)
+    }
 }
 
 /// The settings of a policy.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PolicySpec {
     /// Unique in the cluster; at most 128 bytes.
     pub name: String,
-    /// Where the backups go.
+    /// Where this record's backups go.
     pub site: SiteId,
+    /// How many copies of each snapshot are made, and where.
+    pub copies: Copies,
     /// What is backed up.
     pub definition: SetDefinition,
     /// The upload rate of a job in bytes per second, summed over all nodes; `None` is unlimited.
@@ -60,6 +72,12 @@ pub struct PolicySpec {
     pub schedule: ScheduleSpec,
     /// Which backups are kept. Periods are in the time zone of the schedule.
     pub retention: Retention,
+    /// How often changes are sent to the site between backups; `None` sends none.
+    pub continuous: Option<Duration>,
+    /// How long after its last access backed-up data gives up its local replicas; `None` is never.
+    pub tier_after: Option<Duration>,
+    /// The percentage of the cluster's capacity in use above which backed-up data gives up its local replicas.
+    pub tier_watermark: Option<u8>,
 }
 
 impl PolicySpec {
@@ -68,9 +86,51 @@ impl PolicySpec {
     pub fn new(name: &str, site: SiteId, paths: &[&str]) -> Self {
         let paths = paths.iter().map(|&path| path.to_owned()).collect();
         let definition = SetDefinition { paths, ..SetDefinition::default() };
-        let (schedule, retention) = (ScheduleSpec::default(), Retention::default());
-        Self { name: name.to_owned(), site, definition, bandwidth_limit: None, schedule, retention }
+        Self { name: name.to_owned(), site, definition, ..Self::default() }
     }
+
+    /// Returns all sites of the policy, the preferred one first.
+    #[must_use]
+    pub fn sites(&self) -> Vec<SiteId> {
+        if self.copies.sites.is_empty() { vec![self.site] } else { self.copies.sites.clone() }
+    }
+
+    /// Replaces the sites of the policy, the preferred one first.
+    pub fn set_sites(&mut self, sites: Vec<SiteId>) {
+        self.site = sites.first().copied().unwrap_or(self.site);
+        self.copies.sites = if sites.len() > 1 { sites } else { Vec::new() };
+    }
+
+    /// Returns the number of sites that must receive a copy of each snapshot.
+    #[must_use]
+    pub fn required_copies(&self) -> usize {
+        self.copies.count.map_or_else(|| self.copies.sites.len().max(1), usize::from)
+    }
+}
+
+/// Where the copies of a snapshot go (rule P39).
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Copies {
+    /// The sites to choose from, the preferred one first. Empty if [`PolicySpec::site`] is the only one.
+    pub sites: Vec<SiteId>,
+    /// The number of copies; `None` is one at each site.
+    pub count: Option<u8>,
+    /// The labels in which the sites of the copies must differ from the cluster and from each other.
+    pub distinct: Distinct,
+}
+
+impl Copies {
+    /// Maximum number of sites per policy. Choosing among them takes exponential time in the worst case.
+    pub const SITES_MAX: usize = 8;
+}
+
+/// A selection of the labels that sites and nodes have in common.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Distinct {
+    /// The operator.
+    pub organization: bool,
+    /// The physical location.
+    pub location: bool,
 }
 
 /// Selects the files of a backup set.

@@ -1,8 +1,10 @@
 //! Policies and schedules. An absent message means its defaults; the services validate the result.
 
+use std::time::Duration;
+
 use types::{
-    Epoch, Policy, PolicyId, PolicySpec, Retention, ScheduleSpec, SetDefinition, SetId, SiteId, SnapshotId,
-    SnapshotSchedule,
+    Copies, Distinct, Epoch, Policy, PolicyId, PolicySpec, Retention, ScheduleSpec, SetDefinition, SetId, SiteId,
+    SnapshotId, SnapshotSchedule,
 };
 
 use crate::v1;
@@ -29,29 +31,64 @@ same_fields!(ScheduleSpec: expression, timezone, paused, webhook);
 same_fields!(Retention: last, hourly, daily, weekly, monthly, yearly);
 
 impl From<PolicySpec> for v1::PolicySpec {
-    fn from(PolicySpec { name, site, definition, bandwidth_limit, schedule, retention }: PolicySpec) -> Self {
+    fn from(spec: PolicySpec) -> Self {
+        let milliseconds = |duration: Duration| u64::try_from(duration.as_millis()).unwrap_or(u64::MAX);
         Self {
-            name,
-            site: site.0,
-            definition: Some(definition.into()),
-            bandwidth_limit,
-            schedule: Some(schedule.into()),
-            retention: Some(retention.into()),
+            name: spec.name,
+            site: spec.site.0,
+            copies: Some(spec.copies.into()),
+            definition: Some(spec.definition.into()),
+            bandwidth_limit: spec.bandwidth_limit,
+            schedule: Some(spec.schedule.into()),
+            retention: Some(spec.retention.into()),
+            continuous_ms: spec.continuous.map(milliseconds),
+            tier_after_ms: spec.tier_after.map(milliseconds),
+            tier_watermark: spec.tier_watermark.map(u32::from),
         }
     }
 }
 
 impl From<v1::PolicySpec> for PolicySpec {
-    fn from(v1::PolicySpec { name, site, definition, bandwidth_limit, schedule, retention }: v1::PolicySpec) -> Self {
+    fn from(spec: v1::PolicySpec) -> Self {
         Self {
-            name,
-            site: SiteId(site),
-            definition: definition.unwrap_or_default().into(),
-            bandwidth_limit,
-            schedule: schedule.unwrap_or_default().into(),
-            retention: retention.unwrap_or_default().into(),
+            name: spec.name,
+            site: SiteId(spec.site),
+            copies: spec.copies.unwrap_or_default().into(),
+            definition: spec.definition.unwrap_or_default().into(),
+            bandwidth_limit: spec.bandwidth_limit,
+            schedule: spec.schedule.unwrap_or_default().into(),
+            retention: spec.retention.unwrap_or_default().into(),
+            continuous: spec.continuous_ms.map(Duration::from_millis),
+            tier_after: spec.tier_after_ms.map(Duration::from_millis),
+            tier_watermark: spec.tier_watermark.map(saturate),
         }
     }
+}
+
+impl From<Copies> for v1::Copies {
+    fn from(Copies { sites, count, distinct }: Copies) -> Self {
+        Self {
+            sites: sites.into_iter().map(|site| site.0).collect(),
+            count: count.map(u32::from),
+            distinct_organization: distinct.organization,
+            distinct_location: distinct.location,
+        }
+    }
+}
+
+impl From<v1::Copies> for Copies {
+    fn from(copies: v1::Copies) -> Self {
+        Self {
+            sites: copies.sites.into_iter().map(SiteId).collect(),
+            count: copies.count.map(saturate),
+            distinct: Distinct { organization: copies.distinct_organization, location: copies.distinct_location },
+        }
+    }
+}
+
+/// Narrows a number. One that is too large stays so, and fails validation.
+fn saturate(number: u32) -> u8 {
+    u8::try_from(number).unwrap_or(u8::MAX)
 }
 
 impl From<Policy> for v1::Policy {

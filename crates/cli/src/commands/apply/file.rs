@@ -8,9 +8,11 @@ use std::path::{Path, PathBuf};
 use serde::Deserialize;
 use toml::Spanned;
 use toml::de::{DeTable, DeValue, Deserializer};
-use types::{PolicySpec, Retention, ScheduleSpec, SetDefinition, SiteId, SnapshotSchedule};
+use types::{PolicySpec, Retention, ScheduleSpec, SetDefinition, SnapshotSchedule};
 
-use crate::commands::settings::{Expression, Name, Pattern, Rate, RootPath, ScheduleFlags, Size, TimeZone, Webhook};
+use crate::commands::settings::{
+    Expression, Name, Pattern, Percent, Period, Rate, RootPath, ScheduleFlags, Size, TimeZone, Webhook,
+};
 use crate::commands::site::SiteOptions;
 use crate::error::CliError;
 
@@ -52,6 +54,9 @@ pub struct PolicyEntry {
     #[serde(default)]
     exclude_caches: bool,
     bandwidth_limit: Option<Rate>,
+    continuous: Option<Period>,
+    tier_after: Option<Period>,
+    tier_watermark: Option<Percent>,
     schedule: Option<Expression>,
     timezone: Option<TimeZone>,
     webhook: Option<Webhook>,
@@ -151,7 +156,17 @@ impl PolicyEntry {
             self.keep_monthly,
             self.keep_yearly,
         ]);
-        PolicySpec { name, site: SiteId::default(), definition, bandwidth_limit, schedule, retention }
+        PolicySpec {
+            name,
+            definition,
+            bandwidth_limit,
+            schedule,
+            retention,
+            continuous: self.continuous.map(|period| period.0),
+            tier_after: self.tier_after.map(|period| period.0),
+            tier_watermark: self.tier_watermark.map(|percent| percent.0),
+            ..PolicySpec::default()
+        }
     }
 }
 

@@ -40,7 +40,7 @@ struct Deletion {
     #[arg(long)]
     dry_run: bool,
     /// Delete only what a prune released at least this long ago, so that running restores can finish
-    #[arg(long, value_name = "DURATION", default_value = "24h", value_parser = parse_grace)]
+    #[arg(long, value_name = "DURATION", default_value = "24h", value_parser = text::parse_duration)]
     grace: Duration,
 }
 
@@ -174,15 +174,4 @@ fn show_sweep(
 
 fn describe(amount: Amount) -> String {
     format!("{} ({})", text::count(amount.objects, "object", "objects"), text::bytes(amount.bytes))
-}
-
-/// Parses a duration such as `0`, `90m`, `24h` or `7d`.
-fn parse_grace(input: &str) -> Result<Duration, String> {
-    if input == "0" {
-        return Ok(Duration::ZERO);
-    }
-    let duration =
-        input.parse::<jiff::Span>().and_then(|span| span.to_duration(jiff::SpanRelativeTo::days_are_24_hours()));
-    let duration = duration.ok().and_then(|duration| Duration::try_from(duration).ok());
-    duration.ok_or_else(|| "expected a duration such as 0, 90m, 24h or 7d".to_owned())
 }

@@ -52,7 +52,8 @@ pub struct SiteOptions {
     #[arg(long, value_name = "N")]
     pub upload_concurrency: Option<u32>,
     /// Label the site with its operator
-    #[arg(long)]
+    #[arg(long, alias = "organisation")]
+    #[serde(alias = "organisation")]
     pub organization: Option<String>,
     /// Label the site with its location
     #[arg(long)]

@@ -65,6 +65,12 @@ fn validated(spec: Option<v1::PolicySpec>) -> Result<PolicySpec, Failure> {
     if spec.bandwidth_limit == Some(0) {
         return Err(invalid_setting("the bandwidth limit must be positive; omit it for no limit"));
     }
+    if spec.continuous.is_some_and(|interval| interval.is_zero()) {
+        return Err(invalid_setting("the interval of continuous protection must be positive"));
+    }
+    if spec.tier_watermark.is_some_and(|percent| !(1..100).contains(&percent)) {
+        return Err(invalid_setting("the tiering watermark must be a percentage from 1 to 99"));
+    }
     Ok(spec)
 }
 
