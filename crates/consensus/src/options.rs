@@ -37,7 +37,7 @@ pub struct Timing {
     pub heartbeat: Duration,
     /// The minimum election timeout; long enough that a slow `fdatasync` does not trigger an election.
     pub election_min: Duration,
-    /// The maximum election timeout.
+    /// The maximum election timeout, and the time for which a silent leader is not replaced.
     pub election_max: Duration,
     /// The total time allowed for a proposal or read, including leader discovery.
     pub request_deadline: Duration,

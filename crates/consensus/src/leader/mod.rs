@@ -1,4 +1,4 @@
-//! Leader duties beyond replication: leadership transfer, stall detection and membership changes.
+//! Leader duties beyond replication: heartbeats, leadership transfer, stall detection and membership changes.
 //!
 //! Two related behaviours are set in openraft's configuration. A restarted leader must win a new election, because it
 //! may have lost entries that it had already replicated. A leader without a quorum stops sending heartbeats for two
@@ -6,8 +6,10 @@
 
 pub(crate) mod membership;
 mod stall;
+mod timers;
 mod transfer;
 
 pub(crate) use membership::MembershipChanger;
 pub(crate) use stall::StallDetector;
+pub(crate) use timers::Timers;
 pub(crate) use transfer::LeaderTransfer;

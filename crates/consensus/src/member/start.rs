@@ -10,7 +10,7 @@ use types::NodeId;
 
 use crate::apply::{Raft, StateMachine, apply_committed};
 use crate::error::stopped;
-use crate::leader::{LeaderTransfer, MembershipChanger, StallDetector};
+use crate::leader::{LeaderTransfer, MembershipChanger, StallDetector, Timers};
 use crate::log::{LogDir, LogOptions, LogStore};
 use crate::member::LocalMember;
 use crate::member::monitor::monitor_core;
@@ -114,6 +114,8 @@ pub(crate) async fn start_with_flush(
     let leader_transfer = LeaderTransfer::new(node, raft.clone(), clock.clone(), tasks.clone(), timing);
     StallDetector { leader_transfer: leader_transfer.clone(), log, applying, clock: clock.clone(), timing }
         .start(&tasks);
+    Timers { node, raft: raft.clone(), leader_transfer: leader_transfer.clone(), clock: clock.clone(), timing }
+        .start(&tasks);
     let proposer = propose::start(&tasks, raft.clone(), clock.clone(), options.batching, metrics.clone());
     let forwarder = ForwardSender::new(&options, &raft, &leader, &transport, &metrics).start(&tasks, &clock);
     let leader_rounds = leader_rounds(&tasks, &raft, &clock, timing);
@@ -157,7 +159,8 @@ fn config(options: &Options) -> Result<Config, ConsensusError> {
     let milliseconds = |duration: std::time::Duration| u64::try_from(duration.as_millis()).unwrap_or(u64::MAX);
     let config = Config {
         cluster_name: "holdfast".to_owned(),
-        heartbeat_interval: milliseconds(timing.heartbeat),
+        // This is also a heartbeat's timeout. `Timers` sends them more often.
+        heartbeat_interval: milliseconds(timing.election_min * 9 / 10),
         election_timeout_min: milliseconds(timing.election_min),
         election_timeout_max: milliseconds(timing.election_max),
         install_snapshot_timeout: milliseconds(timing.snapshot_deadline),

@@ -107,7 +107,7 @@ impl Peer {
     async fn append(&self, request: AppendRequest, option: &RPCOption) -> Result<AppendResponse, RpcError> {
         // Only heartbeats use openraft's short timeout; replication requests can be large.
         let deadline = match self.appends {
-            MessageKind::Heartbeat => option.soft_ttl(),
+            MessageKind::Heartbeat => option.hard_ttl(),
             _ => self.network.timing.message_deadline,
         };
         let (carries_entries, started) = (!request.entries.is_empty(), self.network.clock.now());
@@ -239,12 +239,12 @@ impl RaftNetworkV2<TypeConfig> for Peer {
 
     async fn vote(&mut self, rpc: VoteRequest, option: RPCOption) -> Result<VoteResponse, RpcError> {
         let expected = |response| if let Response::Vote(response) = response { Some(response) } else { None };
-        Ok(self.call(MessageKind::Heartbeat, Message::Vote(rpc), option.soft_ttl(), expected).await?)
+        Ok(self.call(MessageKind::Heartbeat, Message::Vote(rpc), option.hard_ttl(), expected).await?)
     }
 
     async fn pre_vote(&mut self, rpc: VoteRequest, option: RPCOption) -> Result<VoteResponse, RpcError> {
         let expected = |response| if let Response::Vote(response) = response { Some(response) } else { None };
-        Ok(self.call(MessageKind::Heartbeat, Message::PreVote(rpc), option.soft_ttl(), expected).await?)
+        Ok(self.call(MessageKind::Heartbeat, Message::PreVote(rpc), option.hard_ttl(), expected).await?)
     }
 
     async fn full_snapshot(
@@ -263,6 +263,6 @@ impl RaftNetworkV2<TypeConfig> for Peer {
 
     async fn transfer_leader(&mut self, req: TransferRequest, option: RPCOption) -> Result<TransferResponse, RpcError> {
         let expected = |response| if let Response::TransferLeader(response) = response { Some(response) } else { None };
-        Ok(self.call(MessageKind::Heartbeat, Message::TransferLeader(req), option.soft_ttl(), expected).await?)
+        Ok(self.call(MessageKind::Heartbeat, Message::TransferLeader(req), option.hard_ttl(), expected).await?)
     }
 }
