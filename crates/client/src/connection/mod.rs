@@ -3,6 +3,7 @@
 pub(crate) mod background;
 pub(crate) mod placement;
 pub(crate) mod router;
+mod watchdog;
 
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;

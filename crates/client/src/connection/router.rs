@@ -1,8 +1,9 @@
 //! Endpoint failover, timeouts and retries.
 //!
-//! A hung node may keep answering pings, so each attempt has its own timeout, after which the next node is tried. All
-//! attempts share a request ID, by which the cluster deduplicates administrative requests. Requests to initialize or
-//! join a cluster cannot be deduplicated: they are sent once, and a lost response is reported as an unknown outcome.
+//! A hung node may keep answering pings, so each attempt has its own timeout, after which the next node is tried; the
+//! [`Watchdog`] usually ends such an attempt much sooner. All attempts share a request ID, by which the cluster
+//! deduplicates administrative requests. Requests to initialize or join a cluster cannot be deduplicated: they are sent
+//! once, and a lost response is reported as an unknown outcome.
 
 use std::future::Future;
 use std::sync::OnceLock;
@@ -16,6 +17,7 @@ use tracing::debug;
 use wire::{ConnectError, Connection, Endpoint, Failure, RequestId, Requester};
 
 use crate::ClientError;
+use crate::connection::watchdog::Watchdog;
 
 /// The initial backoff. It doubles up to the duration of a leader election.
 const BACKOFF_MIN: Duration = Duration::from_millis(50);
@@ -74,6 +76,7 @@ pub struct Router {
     clock: Clock,
     seed: Seed,
     current: Mutex<Current>,
+    watchdog: Watchdog,
     /// Applies to requests that are made outside any [`Requester::scope`].
     pub requester: OnceLock<Requester>,
 }
@@ -91,7 +94,8 @@ struct Current {
 impl Router {
     pub fn new(endpoints: Vec<Endpoint>, limits: Limits, clock: Clock, seed: Seed) -> Self {
         let current = Mutex::new(Current { failovers: Failovers(0), endpoint: 0, connection: None });
-        Self { endpoints, limits, clock, seed, current, requester: OnceLock::new() }
+        let watchdog = Watchdog::new(endpoints.len(), clock.clone());
+        Self { endpoints, limits, clock, seed, current, watchdog, requester: OnceLock::new() }
     }
 
     /// Returns the requester that a request of the current task is made for.
@@ -108,9 +112,14 @@ impl Router {
         let mut last = None;
         for _ in &self.endpoints {
             let failovers = self.failovers();
-            match self.connection().await {
-                Ok(_) => return Ok(()),
-                Err(error) => last = Some(error),
+            let endpoint = self.current.lock().endpoint;
+            tokio::select! {
+                biased;
+                connected = self.connection() => match connected {
+                    Ok(_) => return Ok(()),
+                    Err(error) => last = Some(error),
+                },
+                () = self.leave_if_unresponsive(endpoint) => return Ok(()),
             }
             self.fail_over(failovers);
         }
@@ -193,16 +202,36 @@ impl Router {
         F: FnOnce(Connection) -> Fut,
         Fut: Future<Output = Result<Response<T>, Status>>,
     {
-        let limit = self.limits.of(class);
+        let (limit, started) = (self.limits.of(class), self.clock.now());
         let endpoint = self.current.lock().endpoint;
-        let sent = self.clock.timeout(limit, async {
-            let response = send(self.connection().await?).await.map(Response::into_inner);
-            response.map_err(|status| ClientError::Rejected { action, failure: Failure::from(status) })
-        });
-        Requester::scope_of(self.current_requester(), sent).await.unwrap_or_else(|_| {
+        let sent = async {
+            let exchange = async {
+                let response = send(self.connection().await?).await.map(Response::into_inner);
+                response.map_err(|status| ClientError::Rejected { action, failure: Failure::from(status) })
+            };
+            tokio::select! {
+                biased;
+                response = self.clock.timeout(limit, exchange) => response.map_err(|_| limit),
+                // Long requests are too expensive to repeat on suspicion, and some must not be repeated.
+                () = self.leave_if_unresponsive(endpoint), if class != TimeoutClass::Long => {
+                    Err(Duration::from_secs((self.clock.now() - started).as_secs()))
+                }
+            }
+        };
+        Requester::scope_of(self.current_requester(), sent).await.unwrap_or_else(|limit| {
             let endpoint = self.endpoints.get(endpoint).map(Endpoint::name).unwrap_or_default();
             Err(ClientError::Timeout { action, endpoint, limit })
         })
+    }
+
+    /// Completes only if the node at index `endpoint` stops serving, after switching to one that serves.
+    async fn leave_if_unresponsive(&self, endpoint: usize) {
+        let alternative = self.watchdog.watch(&self.endpoints, endpoint).await;
+        let mut current = self.current.lock();
+        if current.endpoint == endpoint {
+            let failovers = Failovers(current.failovers.0 + 1);
+            *current = Current { failovers, endpoint: alternative.endpoint, connection: Some(alternative.connection) };
+        }
     }
 
     async fn connection(&self) -> Result<Connection, ClientError> {
