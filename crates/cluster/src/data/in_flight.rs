@@ -2,9 +2,10 @@
 //!
 //! All replication requests share one budget. A replica with a hung disk holds its writes until they time out, long
 //! after their requests reached quorum, so each replica also has a smaller budget of its own. One hung replica
-//! therefore cannot stall writes to other placement groups.
+//! therefore cannot stall writes to other placement groups. Writes stop waiting for a replica that keeps being late.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use parking_lot::Mutex;
 use runtime::{ByteBudget, BytePermit};
@@ -14,13 +15,15 @@ use types::{Replica, VolumeId};
 const TOTAL_BYTES: u64 = 256 << 20;
 /// Fits the largest message.
 pub const REPLICA_BYTES: u64 = 64 << 20;
+/// A replica is lagging once it has been late this many times in a row.
+const LATE_MAX: u8 = 3;
 
 /// The memory budgets of block writes.
 #[derive(Debug)]
 pub struct InFlight {
     total: ByteBudget,
     /// One entry per volume in the cluster.
-    replicas: Mutex<BTreeMap<VolumeId, ByteBudget>>,
+    replicas: Mutex<BTreeMap<VolumeId, Arc<ReplicaWrites>>>,
 }
 
 impl Default for InFlight {
@@ -35,9 +38,30 @@ impl InFlight {
         self.total.acquire(bytes).await
     }
 
-    /// Returns the budget for unacknowledged writes to a replica.
-    pub fn replica(&self, replica: &Replica) -> ByteBudget {
-        let mut replicas = self.replicas.lock();
-        replicas.entry(replica.volume).or_insert_with(|| ByteBudget::new(REPLICA_BYTES)).clone()
+    /// Returns the state of the writes to a replica.
+    pub fn replica(&self, replica: &Replica) -> Arc<ReplicaWrites> {
+        let new = || Arc::new(ReplicaWrites { budget: ByteBudget::new(REPLICA_BYTES), late: Mutex::new(0) });
+        Arc::clone(self.replicas.lock().entry(replica.volume).or_insert_with(new))
+    }
+}
+
+/// The writes of this node to one volume.
+#[derive(Debug)]
+pub struct ReplicaWrites {
+    /// The budget for unacknowledged writes.
+    pub budget: ByteBudget,
+    late: Mutex<u8>,
+}
+
+impl ReplicaWrites {
+    /// Records whether the replica was late for a write.
+    pub fn record(&self, is_late: bool) {
+        let mut late = self.late.lock();
+        *late = if is_late { late.saturating_add(1) } else { 0 };
+    }
+
+    /// Returns whether the replica keeps being late.
+    pub fn is_lagging(&self) -> bool {
+        *self.late.lock() >= LATE_MAX
     }
 }

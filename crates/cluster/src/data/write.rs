@@ -5,9 +5,14 @@
 //! the remaining replicas get a short grace period, because each one that is left out has to be repaired later. Writes
 //! still in flight then continue in the background.
 //!
+//! A replica that keeps responding long after the quorum, because of its link or its disk, is *lagging*. Writes do not
+//! wait for it, and it is sent only one at a time unless the quorum needs it. It gets the other blocks by repair, at
+//! its own pace, and stops lagging with its first timely response.
+//!
 //! A replica whose memory budget stays exhausted for the grace period counts as failed.
 
-use std::sync::Arc;
+use std::collections::BTreeMap;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use blockstore::NewBlock;
@@ -15,16 +20,19 @@ use blockstore::volumes::{Volumes, WRITE_TIMEOUT};
 use bytes::Bytes;
 use runtime::{Clock, OnError, Tasks};
 use tokio::sync::mpsc;
+use tokio::time::Instant;
 use types::PgId;
 use types::{BlockId, Digest, ErrorKind, OperationError, PlacementGroup, Replica, ReplicaSet, ReplicaState};
 use wire::{Failure, InvalidMessage, code, peer, v1};
 
-use super::in_flight::InFlight;
+use super::in_flight::{InFlight, ReplicaWrites};
 use crate::net::{Peers, Traffic, timed_out};
 use crate::{ClusterError, ReplicatedState};
 
 /// How long to wait for slow replicas after the quorum is reached.
 const GRACE: Duration = Duration::from_millis(500);
+/// A response is late if it follows the quorum by more than this, and by more than the quorum itself took.
+const LATE: Duration = Duration::from_millis(100);
 
 /// An encoded block in transit between clients, nodes and volumes.
 #[derive(Clone, Debug)]
@@ -64,6 +72,7 @@ impl From<&StoredBlock> for v1::StoredBlock {
 }
 
 /// A write of blocks to one placement group.
+#[derive(Clone)]
 pub struct Put {
     /// The placement group, at the version that the client named.
     pub group: PlacementGroup,
@@ -141,37 +150,81 @@ impl QuorumWrite<'_> {
         let _permit = self.in_flight.acquire(put.bytes()).await;
         let put = Arc::new(put);
         let (sender, mut responses) = mpsc::channel(put.group.replicas.len().max(1));
-        let mut tally = Tally { needed: self.needed, ..Tally::default() };
+        let (started, quorum) = (self.clock.now(), Arc::new(OnceLock::new()));
+        let mut awaited = BTreeMap::new();
         for (index, replica) in put.group.replicas.iter().cloned().enumerate() {
-            let (sending, sender) = (send(Arc::clone(&put), replica.clone()), sender.clone());
-            let (bytes, budget, clock) = (put.bytes(), self.in_flight.replica(&replica), self.clock.clone());
-            self.tasks.spawn("put", OnError::Log, async move {
-                let response = match clock.timeout(GRACE, budget.acquire(bytes)).await {
-                    Ok(_permit) => sending.await,
-                    Err(_) => Err(ClusterError::BusyReplica {
-                        node: replica.node,
-                        volume: replica.volume,
-                        bytes: budget.used(),
-                    }),
-                };
-                // The request may already have reached its quorum and returned.
-                let _gone = sender.send((index, replica, response)).await;
-            });
+            let writes = self.in_flight.replica(&replica);
+            if !writes.is_lagging() {
+                awaited.insert(index, Arc::clone(&writes));
+            }
+            let sending = send(Arc::clone(&put), replica.clone());
+            let (bytes, quorum, clock) = (put.bytes(), Arc::clone(&quorum), self.clock.clone());
+            let write = ReplicaWrite { index, replica, bytes, writes, started, quorum, clock };
+            self.tasks.spawn("put", OnError::Log, write.run(sending, sender.clone()));
         }
         drop(sender);
-        while let Some((index, replica, response)) = responses.recv().await {
+        let mut tally = Tally { needed: self.needed, ..Tally::default() };
+        while !tally.has_quorum()
+            && let Some((index, replica, response)) = responses.recv().await
+        {
+            awaited.remove(&index);
             tally.count(index, &replica, response);
-            if tally.has_quorum() {
-                break;
-            }
         }
+        quorum.get_or_init(|| self.clock.now());
         let stragglers = async {
-            while let Some((index, replica, response)) = responses.recv().await {
+            while !(awaited.is_empty() && responses.is_empty())
+                && let Some((index, replica, response)) = responses.recv().await
+            {
+                awaited.remove(&index);
                 tally.count(index, &replica, response);
             }
         };
         let _late = self.clock.timeout(GRACE, stragglers).await;
+        // A replica that never responds must become lagging too.
+        awaited.values().for_each(|writes| writes.record(true));
         tally.result(put.blocks.first().map(|block| block.id).unwrap_or_default())
+    }
+}
+
+/// A replica's index in its placement group, the replica, and its response.
+type ReplicaResponse = (usize, Replica, Result<(), ClusterError>);
+
+/// The part of a write that goes to one replica. It may outlive the request.
+struct ReplicaWrite {
+    index: usize,
+    replica: Replica,
+    bytes: u64,
+    writes: Arc<ReplicaWrites>,
+    started: Instant,
+    /// When the request reached its quorum.
+    quorum: Arc<OnceLock<Instant>>,
+    clock: Clock,
+}
+
+impl ReplicaWrite {
+    async fn run(self, send: impl Future<Output = Result<(), ClusterError>>, request: mpsc::Sender<ReplicaResponse>) {
+        let budget = &self.writes.budget;
+        let is_behind = self.writes.is_lagging() && budget.used() > 0;
+        if is_behind && self.clock.timeout(GRACE, request.closed()).await.is_ok() {
+            return;
+        }
+        let response = match self.clock.timeout(GRACE, budget.acquire(self.bytes)).await {
+            Ok(_permit) => send.await,
+            Err(_) => Err(ClusterError::BusyReplica {
+                node: self.replica.node,
+                volume: self.replica.volume,
+                bytes: budget.used(),
+            }),
+        };
+        if response.is_ok() {
+            self.writes.record(self.is_late());
+        }
+        // The request may already have reached its quorum and returned.
+        let _gone = request.send((self.index, self.replica, response)).await;
+    }
+
+    fn is_late(&self) -> bool {
+        self.quorum.get().is_some_and(|quorum| self.clock.now() - *quorum > LATE.max(*quorum - self.started))
     }
 }
 
@@ -297,7 +350,40 @@ mod tests {
 
         open.send_replace(true);
         tasks.wait_idle().await;
+        put().await.unwrap();
+        tasks.wait_idle().await;
         assert_eq!(put().await.unwrap(), two.with(2), "a recovered replica receives writes again");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn distant_replica_is_not_waited_for_unless_quorum_needs_it() {
+        let (tasks, clock, in_flight) = (Tasks::new("test"), Clock::real(), InFlight::default());
+        let write = QuorumWrite { tasks: &tasks, clock: &clock, in_flight: &in_flight, needed: 2 };
+        let sent = Arc::new(AtomicU64::new(0));
+        let put = |third_ms: u64, second_fails: bool| {
+            let stored = Bytes::from_static(b"block");
+            let block = StoredBlock { id: BlockId::default(), digest: Digest::default(), stored };
+            let sent = Arc::clone(&sent);
+            write.run(Put { group: group(), blocks: vec![block] }, move |_, replica| {
+                let sent = Arc::clone(&sent);
+                async move {
+                    let is_third = replica.node == NodeId(3);
+                    sent.fetch_add(is_third.into(), Ordering::Relaxed);
+                    Clock::real().sleep(Duration::from_millis(if is_third { third_ms } else { 1 })).await;
+                    if second_fails && replica.node == NodeId(2) { rejected(ErrorKind::Unavailable) } else { Ok(()) }
+                }
+            })
+        };
+        let two = ReplicaSet::default().with(0).with(1);
+        for _ in 0..3 {
+            assert_eq!(put(400, false).await.unwrap(), two.with(2));
+        }
+        for _ in 0..100 {
+            assert_eq!(put(400, false).await.unwrap(), two);
+        }
+        assert_eq!(sent.load(Ordering::Relaxed), 4, "one write at a time");
+        assert_eq!(put(400, true).await.unwrap(), ReplicaSet::default().with(0).with(2));
+        assert_eq!(put(50, false).await.unwrap(), two.with(2), "it was in time for the last quorum");
     }
 
     #[test]

@@ -2,6 +2,8 @@
 
 pub mod admission;
 pub mod blocks;
+#[cfg(debug_assertions)]
+mod early_ack;
 mod files;
 mod namespace;
 mod reads;

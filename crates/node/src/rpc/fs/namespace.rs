@@ -148,6 +148,10 @@ impl Namespace for NamespaceService {
             .await?;
         }
         member.metadata_space.check(&requests)?;
+        #[cfg(debug_assertions)]
+        if let Some(response) = super::early_ack::execute(member, &requests) {
+            return Ok(Response::new(response));
+        }
         let results = member.state.consensus.propose(requests).await.map_err(ClusterError::from)?;
         Ok(Response::new(v1::ExecuteResponse { results: results.into_iter().map(Into::into).collect() }))
     }

@@ -1,0 +1,49 @@
+//! A deliberate bug that `scripts/chaos --self-test` must find: writes are acknowledged before they are made.
+//!
+//! This module is compiled only with debug assertions, so no setting enables it in a release build.
+
+use std::time::Duration;
+
+use cluster::data::Put;
+use runtime::OnError;
+use types::{Change, Operation, Outcome, ReplicaSet, Request};
+use wire::v1;
+
+use crate::daemon::Member;
+
+/// The time between the acknowledgement and the write.
+const DELAY: Duration = Duration::from_secs(2);
+
+fn is_enabled() -> bool {
+    std::env::var_os("HOLDFAST_TEST_EARLY_ACK").is_some()
+}
+
+/// If enabled, claims that all replicas have stored the blocks.
+pub fn replicate(member: &Member, put: &Put) -> Option<ReplicaSet> {
+    if !is_enabled() {
+        return None;
+    }
+    let all = (0..put.group.replicas.len()).fold(ReplicaSet::default(), ReplicaSet::with);
+    let (writer, put) = (member.writer.clone(), put.clone());
+    later(member, async move { drop(writer.replicate(put).await) });
+    Some(all)
+}
+
+/// If enabled, claims that a change of an extended attribute is committed.
+pub fn execute(member: &Member, requests: &[Request]) -> Option<v1::ExecuteResponse> {
+    let sets_xattr = matches!(requests, [Request { operation: Operation::Change(Change::SetXattr { .. }), .. }]);
+    if !(sets_xattr && is_enabled()) {
+        return None;
+    }
+    let (state, requests) = (member.state.clone(), requests.to_vec());
+    later(member, async move { drop(state.consensus.propose(requests).await) });
+    Some(v1::ExecuteResponse { results: vec![Ok::<_, types::OperationError>(Outcome::Done).into()] })
+}
+
+fn later(member: &Member, write: impl Future<Output = ()> + Send + 'static) {
+    let (clock, write) = (member.platform.clock.clone(), Box::pin(write));
+    member.background.spawn("early-ack", OnError::Log, async move {
+        clock.sleep(DELAY).await;
+        write.await;
+    });
+}
