@@ -78,7 +78,7 @@ pub async fn connect<'a>(sockets: impl Iterator<Item = &'a PathBuf>, tasks: &Tas
     Ok(Client::connect(Options::new(endpoints, tasks.clone())).await?)
 }
 
-async fn create_directory(session: &Session, parent: Lin, name: &str) -> Result<Lin> {
+pub async fn create_directory(session: &Session, parent: Lin, name: &str) -> Result<Lin> {
     let create = create(parent, name, FileKind::Directory, Content::Empty)?;
     lin_of(&session.execute_one("create a directory", Change::Create(create)).await?)
 }

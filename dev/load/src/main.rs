@@ -4,13 +4,15 @@
 //! `put` is the closest equivalent of a metadata change: both return once a majority has synced the operation.
 //! `benches/durable` compares the two.
 //!
-//! `store` benchmarks a large state store without a cluster, and `walk` compares a snapshot across nodes.
+//! `store` benchmarks a large state store without a cluster, `walk` compares a snapshot across nodes, and
+//! `registers` checks linearizability for `scripts/chaos`.
 
 #![allow(clippy::print_stdout, reason = "command-line tool")]
 
 mod etcd;
 mod holdfast;
 mod load;
+mod registers;
 mod report;
 mod store;
 mod walk;
@@ -97,6 +99,11 @@ enum Command {
         #[arg(long)]
         snapshot: u64,
     },
+    /// Read and write registers until standard input ends, and print whether the history is linearizable
+    Registers {
+        #[command(flatten)]
+        nodes: Nodes,
+    },
     /// Build and benchmark a large state store, without a cluster
     Store(store::Plan),
 }
@@ -129,6 +136,11 @@ async fn run(command: Command) -> Result<()> {
         Command::Walk { nodes, snapshot } => {
             let walked = walk::walk(&nodes.sockets, SnapshotId(snapshot), &tasks).await?;
             println!("{}", serde_json::to_string(&walked)?);
+            return Ok(());
+        }
+        Command::Registers { nodes } => {
+            let verdict = registers::run(&nodes.sockets, &clock, &seed, &tasks).await?;
+            println!("{}", serde_json::to_string(&verdict)?);
             return Ok(());
         }
         Command::Store(plan) => return runtime::blocking(move || store::measure(&plan, &clock)).await,
