@@ -67,7 +67,7 @@ pub use storage::damage;
 pub use storage::genesis::GENESIS;
 pub use view::{
     Backlog, Change, ChangeCursor, ChangePage, DirectoryEntry, File, FileExtents, NamedLock, PathChange, Repair, Scan,
-    SeekResult, SessionState, StoredContent, View,
+    SeekResult, SessionState, StoredContent, TieredPage, View,
 };
 
 /// The names and versions of this crate's on-disk formats, for `--version`.

@@ -102,7 +102,7 @@ impl RecoveryContext {
 
 /// Returns the operation that applies a step for as long as the job runs.
 pub fn import(job: &Job, step: ImportStep) -> Operation {
-    Operation::Import(Box::new(Import { permit: job.permit(), step }))
+    Operation::Import(Box::new(Import { permit: job.permit(), step, tiered: Vec::new() }))
 }
 
 /// Maps "not found" to `None`.

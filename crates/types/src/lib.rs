@@ -35,6 +35,7 @@ pub use backup::site::{Site, SiteSettings, SiteState};
 pub use cluster::consistency::{ConsistencyCheck, Divergence};
 pub use cluster::distance::{Distances, RoundTrips};
 pub use cluster::labels::{Constraint, InvalidLabel, Labels, ParseRankError, Rank};
+pub use cluster::location::{BlockLocation, CloudCopy, NewLocation, NewReplicas, Relocation, TieredUsage};
 pub use cluster::replica::{FreedReplica, ReplicaOperation, UnderReplicatedBlock};
 pub use cluster::topology::{Node, PlacementGroup, Pool, Replica, ReplicaChange, ReplicaState};
 pub use error::OperationError;

@@ -110,6 +110,9 @@ pub enum Operation {
         /// The mutation.
         change: Change,
     },
+    /// Moves up to 1,024 blocks and frees their old replicas. No file changes. Returns [`Outcome::Remaining`] with the
+    /// number of moves that were skipped.
+    Relocate(Vec<crate::Relocation>),
 }
 
 /// A change to the cluster's configuration: nodes, pools, sites and policies.

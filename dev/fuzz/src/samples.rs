@@ -60,7 +60,9 @@ pub fn batch() -> Batch {
         Operation::Import(Box::new(types::Import {
             permit: "1".to_owned(),
             step: types::ImportStep::AddXattrs { lin: Lin::ROOT, xattrs: Vec::new() },
+            tiered: Vec::new(),
         })),
+        Operation::Relocate(vec![relocation()]),
         Operation::ChangeAs { subject: Box::new(subject()), change: Change::CloseHandle { lin: FILE } },
         Operation::CheckConsistency(consistency_check()),
     ]);
@@ -95,6 +97,13 @@ pub fn batch_with_rejections() -> Batch {
 }
 
 /// Returns a consistency check in mid-scan, with one divergent node.
+fn relocation() -> types::Relocation {
+    let block = types::BlockId { session: SESSION, sequence: 1 };
+    let copy = types::CloudCopy { site: SITE, digest: types::Digest::default(), length: 1, address: "address".into() };
+    let from = types::BlockLocation::Replicas { pg: types::PgId(1), id: block };
+    types::Relocation { block, from, to: types::NewLocation::Cloud { copy, commit: 1 } }
+}
+
 fn record_write() -> RecordWrite {
     let (kind, name) = ("export".to_owned(), "home".to_owned());
     RecordWrite { kind, name, condition: Condition::Absent, value: Some(Bytes::from_static(b"{}")) }
@@ -456,6 +465,7 @@ mod tests {
         Operation::Schedule(_),
         Operation::Records(_),
         Operation::Import(_),
+        Operation::Relocate(_),
         Operation::ChangeAs { .. },
         Operation::Change(Change::MarkRead { .. }),
         Operation::Change(Change::WriteInline { .. }),

@@ -74,7 +74,8 @@ fn send_extents(
     let mut pieces = Pieces::new(view, Item::whole(file.lin))?;
     while let Some(piece) = pieces.take()? {
         if let Piece::Block(extent) = piece
-            && !(quick && view.nodes_missing(extent.pg, extent.block)?.is_empty())
+            && let Some(types::BlockLocation::Replicas { pg, id }) = view.block_location(extent.block)?
+            && !(quick && view.nodes_missing(pg, id)?.is_empty())
         {
             sender.blocking_send((file.lin, extent)).map_err(|_| PlanError::Stopped)?;
         }

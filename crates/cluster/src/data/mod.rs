@@ -2,10 +2,12 @@
 
 mod acknowledgements;
 mod in_flight;
+mod mover;
 mod read;
 mod write;
 
 pub use acknowledgements::Acknowledgements;
+pub use mover::BlockMover;
 pub(crate) use read::SearchScope;
-pub use read::{BlockReader, to_message};
+pub use read::{BlockReader, CloudSource, to_message};
 pub use write::{BlockWriter, Put, StoredBlock};

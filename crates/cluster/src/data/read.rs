@@ -1,6 +1,6 @@
 //! The read path: fetches a block from whichever node has it.
 //!
-//! Sources are tried in this order:
+//! A tiered block is read from its repository. For any other, sources are tried in this order:
 //! 1. the local volumes;
 //! 2. online replicas of the placement group, one at a time;
 //! 3. the other online nodes, in parallel, because a replaced node that has returned may hold the only copy as a stray
@@ -8,6 +8,7 @@
 //! 4. offline replicas, each of which may cost a timeout.
 //!
 //! If no source returns the block, a linearizable read decides the error:
+//! - Moved: the read starts over at the new location.
 //! - Not in use: not found. The client lists the file's extents again.
 //! - In use or awaiting publication, and some node failed or is offline: unavailable.
 //! - In use, and every node reported it absent: lost.
@@ -18,10 +19,13 @@ use std::time::Duration;
 
 use blockstore::volumes::{VolumeError, Volumes};
 use bytes::Bytes;
+use futures::future::BoxFuture;
 use futures::stream::{self, Stream, StreamExt as _};
 use namespace::View;
 use runtime::Clock;
-use types::{BlockId, BlockPart, ErrorKind, NodeId, OperationError, PgId, PlacementGroup};
+use types::{
+    BlockId, BlockLocation, BlockPart, BlockRange, CloudCopy, ErrorKind, NodeId, OperationError, PgId, PlacementGroup,
+};
 use wire::{Failure, code, peer, v1};
 
 use crate::net::{Peers, Traffic};
@@ -31,6 +35,14 @@ use crate::{ClusterError, ReplicatedState};
 const FETCH_TIMEOUT: Duration = Duration::from_secs(10);
 /// Non-replica nodes queried concurrently.
 const SEARCH_CONCURRENCY: usize = 8;
+/// Locations tried for a block that moves while it is read.
+const MOVES_MAX: usize = 4;
+
+/// Reads tiered blocks from their repositories.
+pub trait CloudSource: Send + Sync + 'static {
+    /// Returns a verified block in its stored form, or the excerpt that covers `range`.
+    fn read<'a>(&'a self, copy: &'a CloudCopy, range: Option<BlockRange>) -> BoxFuture<'a, Result<Bytes, Failure>>;
+}
 
 /// Which nodes to query for a block.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -50,50 +62,112 @@ pub struct BlockReader {
     peers: Peers,
     volumes: Arc<Volumes>,
     clock: Clock,
+    cloud: Option<Arc<dyn CloudSource>>,
 }
 
 impl BlockReader {
     /// Creates a reader.
     #[must_use]
     pub const fn new(state: ReplicatedState, peers: Peers, volumes: Arc<Volumes>, clock: Clock) -> Self {
-        Self { state, peers, volumes, clock }
+        Self { state, peers, volumes, clock, cloud: None }
     }
 
-    /// Reads a block or part of it, preferring the local volumes.
+    /// Returns a reader that also reads tiered blocks.
+    #[must_use]
+    pub fn with_cloud(self, cloud: Arc<dyn CloudSource>) -> Self {
+        Self { cloud: Some(cloud), ..self }
+    }
+
+    /// Reads a block or part of it from wherever it is now, preferring the local volumes. `pg` is needed only for a block
+    /// that is not yet published.
     ///
     /// # Errors
     /// The block is deleted, temporarily unavailable, corrupt or lost.
     pub async fn read(&self, pg: PgId, part: BlockPart) -> Result<v1::StoredBlock, ClusterError> {
         let (id, mut failure) = (part.id, None);
+        if let Some(block) = self.read_volumes(part, &mut failure).await? {
+            return Ok(block);
+        }
+        let unpublished = BlockLocation::Replicas { pg, id };
+        let mut location = self.state.read_local(move |view| view.block_location(id)).await?.unwrap_or(unpublished);
+        for _ in 0..MOVES_MAX {
+            if let Some(block) = self.read_at(&location, part, &mut failure).await? {
+                return Ok(block);
+            }
+            let read = move |view: View| Ok::<_, ClusterError>((view.block_location(id)?, view.may_be_published(id)?));
+            match self.state.read(read).await? {
+                (Some(current), _) if current != location => (location, failure) = (current, None),
+                (Some(BlockLocation::Cloud(_)), _) => return Err(failure.unwrap_or_else(|| moving(id).into())),
+                (Some(BlockLocation::Replicas { pg, .. }), _) => return Err(unreadable(id, pg, failure).into()),
+                (None, true) if failure.is_some() => return Err(unreadable(id, pg, failure).into()),
+                (None, _) => return Err(not_found(id, pg).into()),
+            }
+        }
+        Err(moving(id).into())
+    }
+
+    /// Reads from one location. If that has no intact copy, returns `None` and records why, unless it is simply absent.
+    async fn read_at(
+        &self,
+        location: &BlockLocation,
+        part: BlockPart,
+        failure: &mut Option<ClusterError>,
+    ) -> Result<Option<v1::StoredBlock>, ClusterError> {
+        let found = match location {
+            BlockLocation::Cloud(copy) => self.read_cloud(copy, part).await.map(Some),
+            &BlockLocation::Replicas { pg, id } => {
+                let stored = BlockPart { id, ..part };
+                let local = if id == part.id { None } else { self.read_volumes(stored, failure).await? };
+                if local.is_some() { Ok(local) } else { self.read_group(pg, stored).await }
+            }
+        };
+        match found {
+            Ok(found) => Ok(found.map(|block| v1::StoredBlock { id: Some(part.id.into()), ..block })),
+            Err(error) => {
+                record_failure(failure, error);
+                Ok(None)
+            }
+        }
+    }
+
+    async fn read_volumes(
+        &self,
+        part: BlockPart,
+        failure: &mut Option<ClusterError>,
+    ) -> Result<Option<v1::StoredBlock>, ClusterError> {
         match self.volumes.get(part).await {
-            Ok(Some(block)) => return Ok(to_message(id, block)),
-            Ok(None) => {}
-            Err(error) if error.kind() == ErrorKind::InvalidRequest => return Err(error.into()),
+            Ok(found) => Ok(found.map(|block| to_message(part.id, block))),
+            Err(error) if error.kind() == ErrorKind::InvalidRequest => Err(error.into()),
             Err(error) => {
                 // Failed and hung volumes are reported elsewhere, and may never have held the block.
                 if matches!(error, VolumeError::Store(_)) {
-                    tracing::warn!(%id, %error, "failed to read local replica");
+                    tracing::warn!(id = %part.id, %error, "failed to read local replica");
                 }
-                record_failure(&mut failure, error.into());
+                record_failure(failure, error.into());
+                Ok(None)
             }
         }
+    }
+
+    /// Searches the other nodes. Returns `None` only if none has the block.
+    async fn read_group(&self, pg: PgId, part: BlockPart) -> Result<Option<v1::StoredBlock>, ClusterError> {
         let group = self.state.read_local(move |view| view.placement_group(pg)).await?;
-        match self.search(&group, part, SearchScope::AllNodes).await {
-            Ok(Some(found)) => return Ok(found),
-            Ok(None) => {}
-            Err(error) => record_failure(&mut failure, error),
+        let found = self.search(&group, part, SearchScope::AllNodes).await;
+        if matches!(found, Ok(Some(_))) {
+            return found;
         }
-        let read = move |view: View| {
-            let (is_used, may_be_used) = (view.uses_block(id)?, view.may_be_published(id)?);
-            Ok::<_, ClusterError>((is_used, may_be_used, view.placement_group(pg)?.version))
-        };
-        let (is_used, may_be_used, current) = self.state.read(read).await?;
-        if current != group.version {
-            // The new replicas may have the block.
-            record_failure(&mut failure, OperationError::StalePlacement { pg, given: group.version, current }.into());
+        let current = self.state.read(move |view| view.placement_group(pg)).await?.version;
+        if current == group.version {
+            return found;
         }
-        let is_needed = is_used || (may_be_used && failure.is_some());
-        Err(if is_needed { unreadable(id, pg, failure) } else { not_found(id, pg) }.into())
+        // The new replicas may have the block.
+        Err(OperationError::StalePlacement { pg, given: group.version, current }.into())
+    }
+
+    async fn read_cloud(&self, copy: &CloudCopy, part: BlockPart) -> Result<v1::StoredBlock, ClusterError> {
+        let tiered = || Failure::new(ErrorKind::Unavailable, "tiered", format!("block {} is tiered", part.id));
+        let stored = self.cloud.as_ref().ok_or_else(tiered)?.read(copy, part.range).await?;
+        Ok(v1::StoredBlock { id: Some(part.id.into()), digest: Bytes::copy_from_slice(&copy.digest.0), stored })
     }
 
     /// Reads a whole block from another node.
@@ -108,7 +182,7 @@ impl BlockReader {
 
     /// Returns whether a node is online and can read the start of a block.
     pub(super) async fn is_stored_on(&self, node: NodeId, id: BlockId) -> bool {
-        let part = BlockPart { id, range: Some(types::BlockRange { offset: 0, length: 1 }) };
+        let part = BlockPart { id, range: Some(BlockRange { offset: 0, length: 1 }) };
         if node == self.state.node {
             return matches!(self.volumes.get(part).await, Ok(Some(_)));
         }
@@ -149,6 +223,10 @@ fn unreadable(id: BlockId, pg: PgId, failure: Option<ClusterError>) -> Failure {
     };
     let message = format!("block {id} of placement group {pg} is unavailable: {}", failure.message);
     Failure { kind, message, ..failure }.with("block", id)
+}
+
+fn moving(id: BlockId) -> Failure {
+    Failure::new(ErrorKind::Unavailable, "block_moved", format!("block {id} moved while it was read"))
 }
 
 fn not_found(id: BlockId, pg: PgId) -> Failure {

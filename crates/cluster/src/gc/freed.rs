@@ -49,10 +49,11 @@ impl Task for FreedCollector {
         if after.is_none() {
             self.costly_pages = 0;
         }
-        let read = move |view: View| Ok::<_, ClusterError>((view.freed(node, after, PAGE)?, view.ticks()));
-        let (freed, ticks) = self.state.read_local(read).await?;
-        let mut replicas = freed.clone();
-        replicas.retain(|replica| ticks.saturating_sub(replica.since) >= QUARANTINE_TICKS);
+        let read = move |view: View| {
+            let freed = view.freed(node, after, PAGE)?;
+            due(&view, &freed).map(|due| (freed, due))
+        };
+        let (freed, mut replicas) = self.state.read_local(read).await?;
         let mut last = replicas.last().copied();
         if replicas.is_empty()
             && !freed.is_empty()
@@ -86,6 +87,18 @@ impl Task for FreedCollector {
         tracing::info!(%error, "garbage collection failed");
         INTERVAL
     }
+}
+
+/// Returns the replicas whose quarantine has ended. Tiering frees at tick 0, which a new cluster has not left behind.
+fn due(view: &View, freed: &[FreedReplica]) -> Result<Vec<FreedReplica>, namespace::StoreError> {
+    let mut due = Vec::new();
+    for replica in freed {
+        let is_over = view.ticks().saturating_sub(replica.since) >= QUARANTINE_TICKS;
+        if is_over || (replica.since == 0 && view.block_location(replica.block)?.is_some_and(|at| at.pg().is_none())) {
+            due.push(*replica);
+        }
+    }
+    Ok(due)
 }
 
 fn pass_delay(costly_pages: u32) -> Duration {

@@ -53,6 +53,7 @@ pub fn perform(tx: &mut Transaction<'_>, operation: &Operation) -> Result<Outcom
         Operation::Quota(operation) => quota::perform(tx, operation),
         // Only writes an audit record.
         Operation::Audit(_) => Ok(Outcome::Done),
+        Operation::Relocate(relocations) => crate::blocks::location::relocate(tx, relocations),
         Operation::Replicas(operation) => perform_replica_operation(tx, operation),
         // `Store` captures the view once this entry is written.
         Operation::CheckConsistency(check) => {

@@ -52,6 +52,7 @@ pub fn audit_event(tx: &Transaction<'_>, operation: &Operation) -> Result<Option
         | Operation::Job(_)
         | Operation::Quota(QuotaOperation::Count { .. })
         | Operation::Replicas(_)
+        | Operation::Relocate(_)
         | Operation::Tick { .. }
         | Operation::CountTime { .. }
         | Operation::CheckConsistency(_) => return Ok(None),

@@ -4,7 +4,7 @@ use types::{OperationError, Outcome, RecordKind, Site, SiteId, SiteSettings, Sit
 
 use crate::error::{Failure, no_record, record_exists};
 use crate::schema::keys::{KeyRange, NameKey, Named};
-use crate::schema::tables::{Names, Policies, Sites};
+use crate::schema::tables::{Names, Policies, Sites, Tiered};
 use crate::schema::validate::check_record_name;
 use crate::storage::read::Read as _;
 use crate::storage::transaction::Transaction;
@@ -48,7 +48,7 @@ pub fn update(
     Ok(Outcome::Site(site))
 }
 
-/// Removes a site that no policy uses.
+/// Removes a site that no policy and no tiered block uses.
 pub fn remove(tx: &mut Transaction<'_>, id: SiteId) -> Result<Outcome, Failure> {
     let site = existing(tx, id)?;
     for policy in tx.rows::<Policies>(KeyRange::all()) {
@@ -57,6 +57,10 @@ pub fn remove(tx: &mut Transaction<'_>, id: SiteId) -> Result<Outcome, Failure> 
             let (what, by) = (RecordKind::Site, UseKind::Policy);
             return Err(OperationError::InUse { what, name: site.name, by, user: policy.spec.name }.into());
         }
+    }
+    if tx.row::<Tiered>(&id)?.is_some() {
+        let (what, by) = (RecordKind::Site, UseKind::Tiered);
+        return Err(OperationError::InUse { what, name: site.name, by, user: String::new() }.into());
     }
     tx.delete::<Names>(&name_key(&site.name));
     tx.delete::<Sites>(&id);

@@ -16,6 +16,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use types::{BlockId, FreedReplica, NodeId, PgId};
 
+use crate::blocks::location::location_of;
 use crate::blocks::mappings::decoded;
 use crate::error::StoreError;
 use crate::schema::family::Family;
@@ -168,9 +169,11 @@ impl Transaction<'_> {
         for (mapping, search) in self.search_family(Extents::FAMILY, head, &mut left)? {
             history.push((mapping, SearchRow { searched: SearchTable::History, from: Vec::new(), ..search }));
         }
-        for (mapping, search) in self.search_family(Extents::HISTORY, history, &mut left)? {
-            if !self.release_mapping(mapping)? {
-                self.free_block(mapping.block, search.pg)?;
+        for (mapping, _) in self.search_family(Extents::HISTORY, history, &mut left)? {
+            if !self.release_mapping(mapping)?
+                && let Some(location) = location_of(self, mapping.block)?
+            {
+                self.vacate(mapping.block, &location, self.progress.ticks)?;
             }
         }
         self.budget.charge(ROWS_PER_STEP_MAX - left);
@@ -213,12 +216,12 @@ impl Transaction<'_> {
     }
 
     /// Queues a block for deletion on all its replica nodes and cancels its repairs.
-    fn free_block(&mut self, block: BlockId, pg: PgId) -> Result<(), StoreError> {
+    pub fn free_block(&mut self, block: BlockId, pg: PgId, since: u64) -> Result<(), StoreError> {
         self.delete::<Blocks>(&block);
         // Unreachable: placement groups are never deleted.
         let Some(group) = self.row::<Pgs>(&pg)? else { return Ok(()) };
         self.set_missing(&group, block, &BTreeSet::new())?;
-        let freed = FreedReplica { since: self.progress.ticks, block };
+        let freed = FreedReplica { since, block };
         for replica in &group.replicas {
             self.put::<Freed>(
                 &FreedKey { node: replica.node, replica: freed },

@@ -4,8 +4,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use types::{
-    BLOCK_LENGTH_MAX, Extent, ExtentFault, NewExtent, OperationError, PlacementGroup, Quantity, RecordKind,
-    ReplicaState, SessionId,
+    BLOCK_LENGTH_MAX, BlockId, Extent, ExtentFault, NewExtent, NewReplicas, OperationError, PgId, PlacementGroup,
+    Quantity, RecordKind, ReplicaState, SessionId,
 };
 
 use crate::error::{Failure, StoreError, no_record, out_of_range};
@@ -39,7 +39,10 @@ impl Transaction<'_> {
             };
             let mut session = session.ok_or(stale)?;
             session.claim(extent.block)?;
-            self.put::<Blocks>(&extent.block, &extent.pg);
+            match self.imported.get(&extent.block).cloned() {
+                Some(copy) => self.add_tiered(extent.block, &copy)?,
+                None => self.add_block(extent.block, extent.pg, extent.block_length)?,
+            }
             sessions.insert(id, session);
         }
         for (id, session) in &sessions {
@@ -48,9 +51,15 @@ impl Transaction<'_> {
         Ok(())
     }
 
+    /// Registers a block of `_length` uncompressed bytes as live in a placement group.
+    pub fn add_block(&mut self, block: BlockId, pg: PgId, _length: u32) -> Result<(), StoreError> {
+        self.put::<Blocks>(&block, &pg);
+        Ok(())
+    }
+
     /// Checks that a majority of active replicas acknowledged the block under the current group version.
-    pub fn check_quorum(&self, new: &NewExtent) -> Result<PlacementGroup, Failure> {
-        let id = new.extent.pg;
+    pub fn check_quorum(&self, new: &NewReplicas) -> Result<PlacementGroup, Failure> {
+        let id = new.pg;
         let pg = self.row::<Pgs>(&id)?.ok_or_else(|| no_record(RecordKind::PlacementGroup, id))?;
         if pg.version != new.pg_version {
             return Err(OperationError::StalePlacement { pg: id, given: new.pg_version, current: pg.version }.into());
@@ -61,16 +70,16 @@ impl Transaction<'_> {
         let acknowledged = u16::try_from(acknowledged).unwrap_or(u16::MAX);
         let needed = pool.replicas / 2 + 1;
         if acknowledged < needed {
-            return Err(OperationError::TooFewReplicas { block: new.extent.block, acknowledged, needed }.into());
+            return Err(OperationError::TooFewReplicas { block: new.id, acknowledged, needed }.into());
         }
         Ok(pg)
     }
 
     /// Queues repair for the replicas that did not acknowledge the block.
-    pub fn queue_missing_replicas(&mut self, new: &NewExtent, pg: &PlacementGroup) -> Result<(), StoreError> {
+    pub fn queue_missing_replicas(&mut self, new: &NewReplicas, pg: &PlacementGroup) -> Result<(), StoreError> {
         let missing = pg.replicas.iter().enumerate().filter(|&(index, _)| !new.acknowledged.contains(index));
         let nodes: BTreeSet<_> = missing.map(|(_, replica)| replica.node).collect();
-        if nodes.is_empty() { Ok(()) } else { self.set_missing(pg, new.extent.block, &nodes) }
+        if nodes.is_empty() { Ok(()) } else { self.set_missing(pg, new.id, &nodes) }
     }
 }
 
@@ -129,7 +138,7 @@ pub const fn end_of(extent: &Extent) -> u64 {
 
 #[cfg(test)]
 mod tests {
-    use types::{BlockId, Digest, PgId, PgVersion, ReplicaSet};
+    use types::{Digest, PgVersion, ReplicaSet};
 
     use super::*;
 

@@ -28,7 +28,7 @@ pub enum ReplicaPresence {
 }
 
 /// Rejects an operation that names too many blocks.
-pub fn check_count(blocks: &[BlockId]) -> Result<(), OperationError> {
+pub fn check_count<T>(blocks: &[T]) -> Result<(), OperationError> {
     if blocks.len() <= BLOCKS_MAX {
         return Ok(());
     }

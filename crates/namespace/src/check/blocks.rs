@@ -9,12 +9,13 @@ use types::{BLOCK_LENGTH_MAX, BlockId};
 
 use super::Checker;
 use super::set_checksum::{SetChecksum, bucket_of};
+use crate::blocks::location::location_of;
 use crate::blocks::mappings::{Use, first_use, uses};
 use crate::error::StoreError;
 use crate::schema::family::Family;
 use crate::schema::keys::{Key as _, KeyRange, MappingKey};
 use crate::schema::rows::{BlockExtentRow, SearchRow, SearchTable};
-use crate::schema::tables::{Blocks, Extents, Pgs, References, Searches, Versioned as _};
+use crate::schema::tables::{Blocks, Extents, Locations, Pgs, References, Searches, Versioned as _};
 use crate::storage::database::Rows;
 use crate::storage::meta;
 use crate::storage::read::Read as _;
@@ -27,7 +28,10 @@ impl<R: Rows> Checker<'_, R> {
         for found in uses(rows, KeyRange::all()) {
             let found = found?;
             let block = found.row.block;
-            let in_use = rows.row::<Blocks>(&block)? == Some(found.row.pg);
+            let in_use = match rows.row::<Blocks>(&block)? {
+                Some(pg) => pg == found.row.pg,
+                None => rows.row::<Locations>(&block)?.is_some(),
+            };
             self.expect(in_use, found.family, &found.key, "block is not registered as live in this placement group");
             self.block_metadata(&found)?;
             if self.has_references(block)? {
@@ -47,6 +51,7 @@ impl<R: Rows> Checker<'_, R> {
                 checksum.subtract(&key);
             }
         }
+        self.locations(&mut checksum)?;
         checksum.first_mismatch().map_or(Ok(()), |bucket| self.count_mappings(bucket))
     }
 
@@ -69,7 +74,7 @@ impl<R: Rows> Checker<'_, R> {
     /// Checks that a search is for a live block and has not skipped a use. Returns whether the mapping is unused.
     fn search(&mut self, mapping: MappingKey, search: &SearchRow) -> Result<bool, StoreError> {
         let key = mapping.encode();
-        let in_use = self.rows.row::<Blocks>(&mapping.block)?.is_some();
+        let in_use = location_of(self.rows, mapping.block)?.is_some();
         self.expect(in_use, Family::Search, &key, "block is not registered as live");
         let Some(found) = first_use(self.rows, mapping, BLOCK_LENGTH_MAX)? else { return Ok(true) };
         let family = if found.family == Extents::HISTORY { SearchTable::History } else { SearchTable::Head };
@@ -87,6 +92,7 @@ impl<R: Rows> Checker<'_, R> {
                 mappings.insert(block, 0);
             }
         }
+        self.substitute_moved_blocks(bucket, &mut mappings)?;
         for found in uses(self.rows, KeyRange::all()) {
             let found = found?;
             if let Some(count) = mappings.get_mut(&found.row.block)
@@ -133,7 +139,7 @@ impl<R: Rows> Checker<'_, R> {
         Ok(())
     }
 
-    fn has_references(&self, block: BlockId) -> Result<bool, StoreError> {
+    pub(super) fn has_references(&self, block: BlockId) -> Result<bool, StoreError> {
         Ok(self.rows.rows::<References>(KeyRange::prefix(block.encode())).next().transpose()?.is_some())
     }
 

@@ -11,6 +11,7 @@ mod flags;
 mod handles;
 mod history;
 mod inode_versions;
+mod locations;
 mod locks;
 mod pins;
 mod quotas;

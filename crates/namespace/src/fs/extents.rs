@@ -68,9 +68,11 @@ impl Transaction<'_> {
         let truncations = self.truncations(content)?;
         let mut replaced = 0;
         for new in extents {
-            let pg = self.check_quorum(new)?;
-            self.queue_missing_replicas(new, &pg)?;
             let extent = &new.extent;
+            if !self.imported.contains_key(&extent.block) {
+                let pg = self.check_quorum(&new.replicas())?;
+                self.queue_missing_replicas(&new.replicas(), &pg)?;
+            }
             let range = FileRange { start: extent.offset, end: publish::end_of(extent) };
             replaced += self.clear_range(content, &truncations, range, EXTENTS_MAX - replaced)?;
             let row = ExtentRow::Block(BlockExtentRow::new(extent, self.revision()));

@@ -29,11 +29,12 @@ use crate::storage::transaction::Transaction;
 const RESERVED_REVISION_MAX: u64 = 1 << 55;
 
 /// Applies a step, if its job is still running.
-pub fn perform(tx: &mut Transaction<'_>, Import { permit, step }: &Import) -> Result<Outcome, Failure> {
+pub fn perform(tx: &mut Transaction<'_>, Import { permit, step, tiered }: &Import) -> Result<Outcome, Failure> {
     if !has_permit(tx, permit)? {
         let (kind, name) = (ImportPermit::KIND.to_owned(), permit.clone());
         return Err(OperationError::ConditionFailed { kind, name, fault: ConditionFault::Missing }.into());
     }
+    tx.imported.extend(tiered.iter().cloned());
     match step {
         ImportStep::ReserveLins { count } => return reserve(tx, *count),
         ImportStep::AttachSite(site) => return site::insert(tx, site),

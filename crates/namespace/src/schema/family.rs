@@ -60,7 +60,7 @@ pub enum Family {
     Name = 26,
     /// LIN, content, revision → offset from which extents await deletion.
     Orphan = 27,
-    /// Live blocks: those used by an extent in the head or the history.
+    /// Live blocks on the volumes: those that an extent in the head or the history uses, directly or through `location`.
     Block = 28,
     /// Block, content, start: the mappings of cloned blocks.
     Reference = 29,
@@ -102,11 +102,15 @@ pub enum Family {
     Record = 53,
     /// LIN → time of the last access.
     Accessed = 54,
+    /// Block → location, for blocks that have moved since their publication.
+    Location = 56,
+    /// Site → the number and size of its tiered blocks.
+    Tiered = 57,
 }
 
 impl Family {
     /// All families in tag order.
-    pub const ALL: [Self; 49] = [
+    pub const ALL: [Self; 51] = [
         Self::Meta,
         Self::Inode,
         Self::Dentry,
@@ -156,6 +160,8 @@ impl Family {
         Self::ScheduleState,
         Self::Record,
         Self::Accessed,
+        Self::Location,
+        Self::Tiered,
     ];
 
     /// Returns the RocksDB column family name.
@@ -211,6 +217,8 @@ impl Family {
             Self::ScheduleState => "schedule_state",
             Self::Record => "record",
             Self::Accessed => "accessed",
+            Self::Location => "location",
+            Self::Tiered => "tiered",
         }
     }
 

@@ -105,4 +105,6 @@ tables! {
     AuditLog: Audit, Revision => AuditRecord;
     Records: Record, RecordKey => RecordRow;
     Accesses: Accessed, Lin => types::Timestamp;
+    Locations: Location, BlockId => types::BlockLocation;
+    Tiered: Tiered, SiteId => types::TieredUsage;
 }

@@ -74,6 +74,8 @@ pub struct Transaction<'a> {
     pub last_results: BTreeMap<SessionId, u64>,
     /// Block mappings that lost an extent in this operation and await garbage collection.
     pub released: BTreeMap<MappingKey, BlockExtentRow>,
+    /// The blocks that the operation publishes as tiered; see [`types::Import::tiered`].
+    pub imported: BTreeMap<types::BlockId, types::CloudCopy>,
     /// The session that issued the operation; `None` for internal operations.
     pub caller: Option<SessionId>,
     /// The operation's quota charges, until they are settled.
@@ -107,6 +109,7 @@ impl<'a> Transaction<'a> {
             opened_sessions: 0,
             last_results,
             released: BTreeMap::new(),
+            imported: BTreeMap::new(),
             caller: None,
             accounts: BTreeMap::new(),
             consistency_check: None,
@@ -130,6 +133,7 @@ impl<'a> Transaction<'a> {
     /// Starts an operation. It consumes a revision even if it is rejected (rule P1).
     pub fn begin(&mut self, caller: Option<SessionId>) {
         self.caller = caller;
+        self.imported.clear();
         self.budget.begin();
         self.progress.revision = self.progress.revision.next();
     }

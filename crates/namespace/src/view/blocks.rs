@@ -25,7 +25,7 @@ impl View {
     /// # Errors
     /// Fails if the store cannot be read.
     pub fn uses_block(&self, block: BlockId) -> Result<bool, StoreError> {
-        Ok(self.rows.row::<Blocks>(&block)?.is_some())
+        Ok(self.block_location(block)?.is_some())
     }
 
     /// Returns whether a block can still be published: its session is live and has neither published nor abandoned it.

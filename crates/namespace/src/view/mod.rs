@@ -5,6 +5,7 @@ mod audit;
 mod blocks;
 mod changes;
 mod labels;
+mod locations;
 mod locks;
 mod paths;
 mod quotas;
@@ -16,6 +17,7 @@ mod schedules;
 mod tree;
 
 pub use changes::{Change, ChangeCursor, ChangePage};
+pub use locations::TieredPage;
 pub use locks::NamedLock;
 pub use paths::PathChange;
 pub use registry::SessionState;

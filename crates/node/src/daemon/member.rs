@@ -79,6 +79,11 @@ impl Member {
         self.identity.node
     }
 
+    /// Returns a handle for moving blocks.
+    pub fn mover(&self) -> cluster::data::BlockMover {
+        cluster::data::BlockMover::new(self.state.clone(), self.reader.clone(), self.writer.clone())
+    }
+
     /// Returns the handles that restore jobs use.
     pub fn recovery(&self) -> recovery::RecoveryContext {
         recovery::RecoveryContext {

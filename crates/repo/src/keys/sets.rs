@@ -9,6 +9,9 @@ use zeroize::Zeroizing;
 use super::hpke::public_key;
 use super::{PrivateKey, Secret};
 
+/// Four Feistel rounds of a pseudorandom function make a strong pseudorandom permutation (Luby and Rackoff, 1988).
+const FEISTEL_ROUNDS: u8 = 4;
+
 /// The keys that nodes hold. They suffice to write, list and merge, but not to read file data.
 #[derive(Clone, Debug)]
 pub struct WriterKeys {
@@ -24,7 +27,22 @@ impl WriterKeys {
     /// Returns the keyed form of a block digest, as stored in tables.
     #[must_use]
     pub fn keyed(&self, digest: &Digest) -> KeyedDigest {
-        KeyedDigest(*blake3::keyed_hash(self.digest.expose(), &digest.0).as_bytes())
+        KeyedDigest((0..FEISTEL_ROUNDS).fold(digest.0, |state, round| self.feistel_round(state, round)))
+    }
+
+    /// Inverts [`WriterKeys::keyed`], so that extents can be restored without reading their blocks.
+    #[must_use]
+    pub fn unkeyed(&self, digest: &KeyedDigest) -> Digest {
+        Digest((0..FEISTEL_ROUNDS).rev().fold(digest.0, |state, round| self.feistel_round(state, round)))
+    }
+
+    /// Masks one half of `state` with a keyed hash of the other. A round is its own inverse.
+    fn feistel_round(&self, mut state: [u8; 32], round: u8) -> [u8; 32] {
+        let (left, right) = state.split_at_mut(16);
+        let (target, source) = if round.is_multiple_of(2) { (left, right) } else { (right, left) };
+        let mask = blake3::Hasher::new_keyed(self.digest.expose()).update(&[round]).update(source).finalize();
+        target.iter_mut().zip(mask.as_bytes()).for_each(|(byte, mask)| *byte ^= mask);
+        state
     }
 
     /// Returns a BLAKE3 fingerprint of the keys. Raft stores it, so that a node can validate its keystore.
@@ -88,5 +106,20 @@ impl fmt::Display for KeyedDigest {
 impl fmt::Debug for KeyedDigest {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         fmt::Display::fmt(self, f)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn keyed_digest_is_invertible_only_with_its_key() {
+        let [ours, theirs] = [1, 2].map(|byte| ReaderKeys::derive(PrivateKey::new(Secret::new([byte; 32]))).writer);
+        let digest = block::digest(b"block");
+        let keyed = ours.keyed(&digest);
+        assert!(keyed.0.chunks(8).zip(digest.0.chunks(8)).all(|(keyed, plain)| keyed != plain));
+        assert_eq!(ours.unkeyed(&keyed), digest);
+        assert_ne!(theirs.unkeyed(&keyed), digest);
     }
 }

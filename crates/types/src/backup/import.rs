@@ -27,6 +27,9 @@ pub struct Import {
     pub permit: String,
     /// The step.
     pub step: ImportStep,
+    /// The blocks of the step's extents that are tiered from the start, and so need no replicas. The caller must keep
+    /// prunes of their sites from running.
+    pub tiered: Vec<(crate::BlockId, crate::CloudCopy)>,
 }
 
 /// What an [`Import`] does. Each step returns [`Outcome::Done`](crate::Outcome::Done) unless stated otherwise.

@@ -239,6 +239,8 @@ numbered! {
     Truncations = 5, "truncations", "earlier truncations are still being processed; retry shortly";
     /// A cluster recovery is running.
     Recovery = 6, "recovery", "the cluster is read-only until `holdfast cluster recover` has finished";
+    /// It holds the only copy of tiered blocks.
+    Tiered = 7, "tiered", "it holds the only copy of tiered data; run `holdfast fs recall /` first";
 }
 
 impl UseKind {
@@ -248,7 +250,7 @@ impl UseKind {
             Self::Policy => format!("policy {user:?} {self}"),
             Self::RunningJob => format!("job {user} {self}"),
             Self::Commit => format!("the commit of job {user} {self}"),
-            Self::Pinned | Self::Live | Self::Truncations | Self::Recovery => self.to_string(),
+            Self::Pinned | Self::Live | Self::Truncations | Self::Recovery | Self::Tiered => self.to_string(),
         }
     }
 }

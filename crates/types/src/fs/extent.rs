@@ -27,7 +27,8 @@ pub struct Extent {
     pub block_length: u32,
     /// The digest of the whole block's uncompressed bytes.
     pub digest: Digest,
-    /// The placement group whose replicas hold the block.
+    /// The placement group that the block was published in. Only a hint, because blocks move; see
+    /// [`BlockLocation`](crate::BlockLocation).
     pub pg: PgId,
 }
 
@@ -58,6 +59,15 @@ pub struct NewExtent {
     pub pg_version: PgVersion,
     /// The replicas that acknowledged the write.
     pub acknowledged: ReplicaSet,
+}
+
+impl NewExtent {
+    /// Returns the replicas of the extent's block.
+    #[must_use]
+    pub const fn replicas(&self) -> crate::NewReplicas {
+        let &Self { extent: Extent { block, block_length, pg, .. }, pg_version, acknowledged } = self;
+        crate::NewReplicas { id: block, length: block_length, pg, pg_version, acknowledged }
+    }
 }
 
 /// An extent as recorded in the state store.

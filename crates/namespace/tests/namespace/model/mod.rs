@@ -184,6 +184,7 @@ impl Model {
             | Operation::Schedule(_)
             | Operation::Records(_)
             | Operation::Import(_)
+            | Operation::Relocate(_)
             | Operation::ChangeAs { .. }
             | Operation::Replicas(_) => {
                 panic!("the histories have no {operation:?}")

@@ -303,6 +303,7 @@ impl Replay {
         self.reject(Operation::Import(Box::new(types::Import {
             permit: types::ImportPermit::RECOVERY.to_owned(),
             step,
+            tiered: Vec::new(),
         })));
         self.reject_change(Change::Remove {
             parent: Lin::ROOT,

@@ -119,14 +119,14 @@ impl Verification for VerificationService {
         let v1::RestoreBlockRequest { extent, data } = request.into_inner();
         let extent = Extent::try_from(extent.ok_or(InvalidMessage::Missing { field: "extent" })?)?;
         let read = move |view: namespace::View| {
-            let Extent { block: id, digest, pg, .. } = extent;
+            let Extent { block, digest, .. } = extent;
             let invalid =
-                || Failure::new(ErrorKind::InvalidRequest, "wrong_digest", format!("the data is not block {id}"));
-            let blocks =
-                vec![StoredBlock { id, digest, stored: verify::encode_block(&extent, &data).ok_or_else(invalid)? }];
-            let group = view.placement_group(pg)?;
-            // A block that has been freed meanwhile needs no healing.
-            Ok::<_, ClusterError>(view.uses_block(id)?.then_some(Put { group, blocks }))
+                || Failure::new(ErrorKind::InvalidRequest, "wrong_digest", format!("the data is not block {block}"));
+            let stored = verify::encode_block(&extent, &data).ok_or_else(invalid)?;
+            // A block that has been freed or tiered meanwhile needs no healing.
+            let Some(types::BlockLocation::Replicas { pg, id }) = view.block_location(block)? else { return Ok(None) };
+            let blocks = vec![StoredBlock { id, digest, stored }];
+            Ok::<_, ClusterError>(Some(Put { group: view.placement_group(pg)?, blocks }))
         };
         if let Some(put) = member.state.read(read).await? {
             member.writer.replicate(put).await?;

@@ -1,0 +1,96 @@
+//! Block locations: moves between placement groups, and to and from the cloud (rule P41).
+//!
+//! Extents name a block by the ID that it was published with, and never change when it moves. A block that has moved
+//! has a [`Locations`] row, which names a copy in a repository, or replicas stored under a new ID. To repair, backfill
+//! and garbage collection, a move is therefore the death of one block and the publication of another. IDs are never
+//! reused, so no pending deletion can hit the new replicas.
+
+use types::{BlockId, BlockLocation, CloudCopy, NewLocation, NewReplicas, Outcome, Relocation, TieredUsage};
+
+use super::replicas::check_count;
+use crate::backup::site;
+use crate::error::{Failure, StoreError};
+use crate::schema::tables::{Blocks, Locations, Sessions, Sites, Tiered};
+use crate::storage::database::Rows;
+use crate::storage::read::Read as _;
+use crate::storage::transaction::Transaction;
+
+/// Returns the location of a block, or `None` if it is dead or unpublished.
+pub fn location_of(rows: &impl Rows, block: BlockId) -> Result<Option<BlockLocation>, StoreError> {
+    match rows.row::<Blocks>(&block)? {
+        Some(pg) => Ok(Some(BlockLocation::Replicas { pg, id: block })),
+        None => rows.row::<Locations>(&block),
+    }
+}
+
+/// Applies the moves whose conditions hold, and returns the number of the others.
+pub fn relocate(tx: &mut Transaction<'_>, relocations: &[Relocation]) -> Result<Outcome, Failure> {
+    check_count(relocations)?;
+    tx.budget.charge(relocations.len());
+    let mut skipped = 0;
+    for Relocation { block, from, to } in relocations {
+        if location_of(tx, *block)?.as_ref() != Some(from) || !is_safe_from_prune(tx, to)? {
+            skipped += 1;
+            continue;
+        }
+        match to {
+            NewLocation::Replicas(new) => {
+                tx.vacate(*block, from, tx.progress.ticks)?;
+                tx.publish_replicas(new)?;
+                tx.put::<Locations>(block, &BlockLocation::Replicas { pg: new.pg, id: new.id });
+            }
+            NewLocation::Cloud { copy, .. } => {
+                // Tiering is meant to free space, and readers follow the block, so there is no quarantine.
+                tx.vacate(*block, from, 0)?;
+                tx.add_tiered(*block, copy)?;
+            }
+        }
+    }
+    Ok(Outcome::Remaining(skipped))
+}
+
+/// A prune reads the tiered blocks after it takes the lock, and ends with a commit.
+fn is_safe_from_prune(tx: &Transaction<'_>, to: &NewLocation) -> Result<bool, StoreError> {
+    let NewLocation::Cloud { copy, commit } = to else { return Ok(true) };
+    let Some(site) = tx.row::<Sites>(&copy.site)? else { return Ok(false) };
+    Ok(site.state.maintenance.is_none() && site.state.head.is_some_and(|head| head.number == *commit))
+}
+
+impl Transaction<'_> {
+    /// Records that a block's only copy is in a repository.
+    pub fn add_tiered(&mut self, block: BlockId, copy: &CloudCopy) -> Result<(), Failure> {
+        site::existing(self, copy.site)?;
+        self.put::<Locations>(&block, &BlockLocation::Cloud(copy.clone()));
+        Ok(self.count_tiered(copy, 1)?)
+    }
+
+    /// Gives up a block's location. Its replicas are quarantined as if they were freed at the tick `since`.
+    pub fn vacate(&mut self, block: BlockId, location: &BlockLocation, since: u64) -> Result<(), StoreError> {
+        if !matches!(location, BlockLocation::Replicas { id, .. } if *id == block) {
+            self.delete::<Locations>(&block);
+        }
+        match location {
+            BlockLocation::Replicas { pg, id } => self.free_block(*id, *pg, since),
+            BlockLocation::Cloud(copy) => self.count_tiered(copy, -1),
+        }
+    }
+
+    fn publish_replicas(&mut self, new: &NewReplicas) -> Result<(), Failure> {
+        let mut session = self.session(new.id.session)?;
+        session.claim(new.id)?;
+        self.put::<Sessions>(&new.id.session, &session);
+        self.add_block(new.id, new.pg, new.length)?;
+        let group = self.check_quorum(new)?;
+        Ok(self.queue_missing_replicas(new, &group)?)
+    }
+
+    fn count_tiered(&mut self, copy: &CloudCopy, blocks: i64) -> Result<(), StoreError> {
+        let usage = self.row::<Tiered>(&copy.site)?.unwrap_or_default();
+        let bytes = usage.bytes.saturating_add_signed(blocks * i64::from(copy.length));
+        match usage.blocks.saturating_add_signed(blocks) {
+            0 => self.delete::<Tiered>(&copy.site),
+            blocks => self.put::<Tiered>(&copy.site, &TieredUsage { blocks, bytes }),
+        }
+        Ok(())
+    }
+}
