@@ -16,6 +16,7 @@ const PUBLIC: &[&str] = &[
     "exports",
     "files",
     "namespace",
+    "nodes",
     "policies",
     "quotas",
     "repositories",

@@ -74,7 +74,7 @@ fn peer_methods_require_node_role() {
 fn init_and_join_require_local_socket() {
     let rules: Vec<_> =
         RolePolicy::rules().filter(|rule| rule.access == Access::Local).map(|rule| rule.method).collect();
-    assert_eq!(rules, ["/holdfast.v1.Cluster/Initialize", "/holdfast.v1.Cluster/Join"]);
+    assert_eq!(rules, ["/holdfast.v1.Cluster/Initialize", "/holdfast.v1.Cluster/Join", "/holdfast.v1.Nodes/AddVolume"]);
     let policy = RolePolicy::of_protocol();
     assert!(!policy.allows("/holdfast.v1.Cluster/Initialize", &user(UserRole::Admin)));
 }

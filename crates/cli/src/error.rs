@@ -83,12 +83,9 @@ pub enum CliError {
          them with `holdfast policy update --site`"
     )]
     SiteInUse { site: String, policies: String },
-    /// Replacing the node would lose data.
-    #[error(
-        "node {node} has the only replica of {}, and replacing it would lose data: bring it back online until \
-         `holdfast cluster status` shows no missing replicas, or use --accept-loss", plural(*blocks, "block")
-    )]
-    LastReplicas { node: String, blocks: u64 },
+    /// A drain ended or stopped making progress before it was complete.
+    #[error("{subject} is not drained: {reason}")]
+    NotDrained { subject: String, reason: String },
     /// Some items failed. Each failure has already been printed.
     #[error("{} failed; see above", plural(*failed, what))]
     Partial { failed: u64, what: &'static str },
@@ -183,7 +180,7 @@ impl CliError {
             }
             Self::PartialBackup { .. } => Exit::PartialBackup,
             Self::NotFound { .. } | Self::NoMatch { .. } => Exit::NotFound,
-            Self::Exists { .. } | Self::SiteInUse { .. } | Self::LastReplicas { .. } => Exit::Conflict,
+            Self::Exists { .. } | Self::SiteInUse { .. } | Self::NotDrained { .. } => Exit::Conflict,
             Self::Partial { .. } | Self::Job { .. } | Self::Start { .. } => Exit::Failed,
             Self::Unhealthy { .. } | Self::Mount(_) => Exit::Failed,
             Self::RestoreJob { .. } => Exit::Failed,
@@ -216,7 +213,7 @@ impl CliError {
             Self::NotFound { .. } | Self::NoMatch { .. } => "no_record",
             Self::Exists { .. } => "record_exists",
             Self::SiteInUse { .. } => "site_in_use",
-            Self::LastReplicas { .. } => "last_replicas",
+            Self::NotDrained { .. } => "not_drained",
             Self::Partial { .. } => "partial",
             Self::PartialBackup { .. } => "partial_backup",
             Self::Damaged { .. } => "damaged",

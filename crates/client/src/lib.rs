@@ -21,7 +21,6 @@ mod file;
 mod namespace;
 mod session;
 
-pub use admin::Replacement;
 pub use admin::quotas::NamedQuota;
 pub use admin::verification::LostBlocks;
 pub use connection::background::Pending;

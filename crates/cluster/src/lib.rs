@@ -7,7 +7,7 @@
 //! | [`recovery`] | detection of lost replicas, and replica repair |
 //! | [`gc`] | deletion of freed, orphaned and stray replicas |
 //! | [`maintenance`] | scrub, compaction, volume retries, consistency checks, deferred metadata work |
-//! | [`membership`] | Raft membership and node replacement |
+//! | [`membership`] | node states, failure detection, voters and removal |
 //! | [`secrets`] | distribution of keys and site credentials |
 //! | [`time`] | lease ticks and state time |
 //! | [`scheduler`] | scheduled backups and snapshots |

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use auth::Identity;
-use blockstore::volumes::{FailedVolume, Volumes, VolumesStatus};
+use blockstore::volumes::{FailedVolume, VolumeSpace, Volumes, VolumesStatus};
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use namespace::{Backlog, TimeJump, View};
@@ -35,13 +35,14 @@ pub struct NodeReporter {
 impl LocalStatus for NodeReporter {
     fn status(&self) -> BoxFuture<'_, Result<v1::NodeStatus, ClusterError>> {
         async move {
-            let VolumesStatus { capacity, damaged_blocks, unreconciled, failed } = self.volumes.status().await;
+            let VolumesStatus { capacity, volumes, damaged_blocks, unreconciled, failed } = self.volumes.status().await;
             Ok(v1::NodeStatus {
                 capacity_bytes: capacity.capacity_bytes,
                 free_bytes: capacity.free_bytes,
                 block_bytes: capacity.block_bytes,
                 missing_secrets: self.keyring.missing().await?.iter().map(ToString::to_string).collect(),
                 failed_volumes: failed.into_iter().map(failed_volume).collect(),
+                volumes: volumes.into_iter().map(volume_status).collect(),
                 damaged_blocks,
                 unreconciled_volumes: unreconciled.iter().map(ToString::to_string).collect(),
                 clock: Some(self.clock.report()),
@@ -51,6 +52,17 @@ impl LocalStatus for NodeReporter {
             })
         }
         .boxed()
+    }
+}
+
+fn volume_status(VolumeSpace { volume, dir, capacity }: VolumeSpace) -> v1::VolumeStatus {
+    v1::VolumeStatus {
+        volume: volume.to_string(),
+        dir: dir.display().to_string(),
+        capacity_bytes: capacity.capacity_bytes,
+        free_bytes: capacity.free_bytes,
+        block_bytes: capacity.block_bytes,
+        ..Default::default()
     }
 }
 

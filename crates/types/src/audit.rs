@@ -148,6 +148,18 @@ actions! {
     StartRestore = "restore.start",
     /// Disaster recovery was started.
     RecoverCluster = "cluster.recover",
+    /// A node was drained, put into maintenance, scheduled for removal or returned to service.
+    SetNodeMode = "node.mode",
+    /// A node was marked out after the down timeout.
+    MarkNodeOut = "node.out",
+    /// A node was unregistered, and its key is no longer trusted.
+    RemoveNode = "node.remove",
+    /// A volume was added to a node.
+    AddVolume = "disk.add",
+    /// A volume was scheduled for removal.
+    RetireVolume = "disk.retire",
+    /// An empty volume was unregistered.
+    RemoveVolume = "disk.remove",
 }
 
 /// An action and the resource that it targets.

@@ -177,6 +177,25 @@ pub enum Registration {
         /// The policy.
         policy: crate::PolicyId,
     },
+    /// Unregisters a node that has no replicas. Its ID and key are never accepted again. Returns [`Outcome::Done`].
+    RemoveNode {
+        /// The node.
+        node: NodeId,
+    },
+    /// Adds a volume to a node, unless it has it. Returns [`Outcome::Done`].
+    AddVolume {
+        /// The node.
+        node: NodeId,
+        /// The volume.
+        volume: VolumeId,
+    },
+    /// Unregisters a volume that has no replicas. Returns [`Outcome::Done`].
+    RemoveVolume {
+        /// The node.
+        node: NodeId,
+        /// The volume.
+        volume: VolumeId,
+    },
 }
 
 /// A node to register.

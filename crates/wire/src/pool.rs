@@ -14,7 +14,7 @@ use crate::{Authority, ClientTls, ConnectError, Connection, Endpoint, Identity};
 pub struct ChannelPool {
     cluster: ClusterId,
     authority: Authority,
-    identity: Identity,
+    identity: Mutex<Identity>,
     channels: Mutex<BTreeMap<NodeId, (String, Connection)>>,
 }
 
@@ -22,7 +22,7 @@ impl ChannelPool {
     /// Creates an empty pool whose channels authenticate as `identity`.
     #[must_use]
     pub const fn new(cluster: ClusterId, authority: Authority, identity: Identity) -> Self {
-        Self { cluster, authority, identity, channels: Mutex::new(BTreeMap::new()) }
+        Self { cluster, authority, identity: Mutex::new(identity), channels: Mutex::new(BTreeMap::new()) }
     }
 
     /// Returns the channel to `node`, which must present that node's certificate.
@@ -41,6 +41,12 @@ impl ChannelPool {
         Ok(connection)
     }
 
+    /// Authenticates as `identity` from now on. Requests in flight finish on their old channels.
+    pub fn set_identity(&self, identity: Identity) {
+        *self.identity.lock() = identity;
+        self.channels.lock().clear();
+    }
+
     /// Drops the channel to a node, for example after it has left the cluster.
     pub fn forget(&self, node: NodeId) {
         self.channels.lock().remove(&node);
@@ -50,7 +56,7 @@ impl ChannelPool {
         let tls = ClientTls {
             server_name: format!("node-{node}.{}.holdfast", self.cluster),
             authority: self.authority.clone(),
-            identity: Some(self.identity.clone()),
+            identity: Some(self.identity.lock().clone()),
         };
         Endpoint::Tcp { address: address.to_owned(), tls }
     }

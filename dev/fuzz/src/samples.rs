@@ -195,6 +195,11 @@ fn removals(operations: &mut Vec<Operation>) {
         name: "node".to_owned(),
         address: "127.0.0.9:7400".to_owned(),
     }));
+    let node = NodeId(4);
+    operations.push(Operation::Register(Registration::AddNode(new_node(4))));
+    operations.push(Operation::Register(Registration::RemoveVolume { node, volume: VOLUME }));
+    operations.push(Operation::Register(Registration::AddVolume { node, volume: VOLUME }));
+    operations.push(Operation::Register(Registration::RemoveNode { node }));
 }
 
 /// Adds a lost replica and a replica reassignment.
@@ -421,6 +426,9 @@ mod tests {
         Operation::Change(Change::UnpinSnapshot { .. }),
         Operation::Register(Registration::AddNode(_)),
         Operation::Register(Registration::StartNode { .. }),
+        Operation::Register(Registration::RemoveNode { .. }),
+        Operation::Register(Registration::AddVolume { .. }),
+        Operation::Register(Registration::RemoveVolume { .. }),
         Operation::Register(Registration::FormPool { .. }),
         Operation::Register(Registration::ReassignReplicas { .. }),
         Operation::Register(Registration::AddSite(_)),

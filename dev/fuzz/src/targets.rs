@@ -137,7 +137,7 @@ fn wire_record(bytes: &[u8]) {
         13 => message::<v1::Quota, types::Quota>(bytes),
         14 => message::<v1::HeldLock, types::HeldLock>(bytes),
         15 => message::<v1::Pool, types::Pool>(bytes),
-        16 => message::<v1::ReplicaChange, types::ReplicaChange>(bytes),
+        16 => message::<v1::Replica, types::Replica>(bytes),
         // Only decoded, never re-encoded.
         17 => drop(v1::ChangeResult::decode(bytes).map(client::ChangeResult::try_from)),
         18 => status(bytes),
@@ -197,13 +197,8 @@ fn wire_parts() -> Vec<Vec<u8>> {
     let held = types::HeldLock { session: types::SessionId(2), lock };
     let rejected = wire::Failure::from(types::OperationError::Locked { lin: types::Lin(7), held });
     let status = Status::from(rejected.clone());
-    let replica = types::ReplicaChange {
-        pg: types::PgId(1),
-        version: types::PgVersion(2),
-        from: types::NodeId(1),
-        to: types::NodeId(4),
-        volume: types::VolumeId(uuid::Uuid::from_u128(21)),
-    };
+    let replica =
+        types::Replica { node: types::NodeId(1), volume: crate::samples::VOLUME, state: types::ReplicaState::Active };
     vec![
         record(1, &v1::Content::from(Content::Extents(vec![new.clone()]))),
         record(2, &v1::Extent::from(new.extent.clone())),
@@ -212,7 +207,7 @@ fn wire_parts() -> Vec<Vec<u8>> {
         record(12, &v1::FileExtent::from(types::FileExtent::Block(new.extent))),
         record(12, &v1::FileExtent::from(types::FileExtent::Tail(tail))),
         record(14, &v1::HeldLock::from(held)),
-        record(16, &v1::ReplicaChange::from(replica)),
+        record(16, &v1::Replica::from(replica)),
         [&[18, status.code() as u8], status.details()].concat(),
     ]
 }

@@ -17,7 +17,7 @@ const VIEWER: &str = "Cluster/Status Exports/List Snapshots/List Sites/List Poli
     Quotas/Show Quotas/List Backups/Watch Backups/List Restores/List Audit/List \
     Verification/Status Verification/DescribePath";
 const OPERATOR: &str = "Cluster/Fsck Snapshots/* Schedules/* Backups/Run Backups/Cancel Verification/Verify";
-const NOT_ADMIN: &str = "Cluster/Initialize Cluster/Join Liveness/* Replicas/* Raft/* Work/* Keys/*";
+const NOT_ADMIN: &str = "Cluster/Initialize Cluster/Join Nodes/AddVolume Liveness/* Replicas/* Raft/* Work/* Keys/*";
 
 fn is_listed(method: &str, list: &str) -> bool {
     let name = method.rsplit('.').next().unwrap();

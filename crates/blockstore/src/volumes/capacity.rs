@@ -30,9 +30,10 @@ impl Capacity {
 impl Volumes {
     /// Returns those of `ids` that are on nearly full volumes, or `None` if no volume is nearly full.
     pub async fn on_full_volumes(&self, ids: &[BlockId]) -> Option<BTreeSet<BlockId>> {
-        let usages = join_all(self.volumes.values().map(|volume| self.usage_of(volume, STATUS_TIMEOUT))).await;
+        let volumes = self.all();
+        let usages = join_all(volumes.iter().map(|volume| self.usage_of(volume, STATUS_TIMEOUT))).await;
         let mut found: Option<BTreeSet<BlockId>> = None;
-        for (volume, usage) in self.volumes.values().zip(usages) {
+        for (volume, usage) in volumes.iter().zip(usages) {
             if usage.is_ok_and(|usage| is_nearly_full(&usage)) {
                 // On error, the caller's next pass retries.
                 let present = self.remaining_on(volume, ids).await.unwrap_or_default();

@@ -16,12 +16,13 @@ mod reconcile;
 mod remove;
 mod volume;
 
-use std::collections::BTreeMap;
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
 use futures::stream::{FuturesUnordered, StreamExt as _};
+use parking_lot::RwLock;
 use types::{BlockId, BlockPart, VolumeId};
 
 pub use self::capacity::Capacity;
@@ -52,9 +53,8 @@ const CLOSE_TIMEOUT: Duration = Duration::from_secs(10);
 /// error or, unless documented otherwise, times out.
 pub struct Volumes {
     opener: Opener,
-    volumes: BTreeMap<VolumeId, Volume>,
-    /// In configuration order.
-    ids: Vec<VolumeId>,
+    /// In the order in which they were added.
+    volumes: RwLock<Vec<Arc<Volume>>>,
 }
 
 /// Capacity and health of all volumes.
@@ -62,12 +62,25 @@ pub struct Volumes {
 pub struct VolumesStatus {
     /// Summed over the readable volumes.
     pub capacity: Capacity,
+    /// Every volume, including failed ones.
+    pub volumes: Vec<VolumeSpace>,
     /// Corrupt blocks that have not been repaired yet.
     pub damaged_blocks: u64,
     /// Volumes that may have lost blocks and are waiting for reconciliation.
     pub unreconciled: Vec<VolumeId>,
-    /// Volumes that need attention, ordered by ID.
+    /// Volumes that need attention.
     pub failed: Vec<FailedVolume>,
+}
+
+/// The capacity of one volume.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct VolumeSpace {
+    /// The volume's ID.
+    pub volume: VolumeId,
+    /// The volume's directory.
+    pub dir: PathBuf,
+    /// Zero if the volume cannot be read.
+    pub capacity: Capacity,
 }
 
 /// A volume that is not open, is read-only or does not respond.
@@ -94,7 +107,7 @@ pub struct BadBlocks {
 
 impl Volumes {
     async fn require_empty(&self) -> Result<(), VolumeError> {
-        for volume in self.volumes.values() {
+        for volume in &self.all() {
             if self.usage_of(volume, READ_TIMEOUT).await?.blocks > 0 {
                 return Err(VolumeError::NotEmpty { path: volume.dir.clone() });
             }
@@ -103,23 +116,44 @@ impl Volumes {
     }
 
     const fn empty(opener: Opener) -> Self {
-        Self { opener, volumes: BTreeMap::new(), ids: Vec::new() }
+        Self { opener, volumes: RwLock::new(Vec::new()) }
     }
 
-    fn add(&mut self, volume: Volume) {
-        self.ids.push(volume.id);
-        self.volumes.insert(volume.id, volume);
+    fn add(&self, volume: Volume) {
+        self.volumes.write().push(Arc::new(volume));
     }
 
-    /// Returns the volume IDs in configuration order.
+    fn all(&self) -> Vec<Arc<Volume>> {
+        self.volumes.read().clone()
+    }
+
+    /// Returns the volume IDs in the order in which they were added.
     #[must_use]
     pub fn ids(&self) -> Vec<VolumeId> {
-        self.ids.clone()
+        self.volumes.read().iter().map(|volume| volume.id).collect()
+    }
+
+    /// Returns the ID and directory of each volume.
+    #[must_use]
+    pub fn dirs(&self) -> Vec<(VolumeId, PathBuf)> {
+        self.volumes.read().iter().map(|volume| (volume.id, volume.dir.clone())).collect()
+    }
+
+    /// Takes over the volumes of `other`.
+    pub fn attach(&self, other: Self) {
+        self.volumes.write().extend(other.volumes.into_inner());
+    }
+
+    /// Closes a volume and forgets it. Its files stay.
+    pub async fn detach(&self, volume: VolumeId) {
+        let Ok(found) = self.volume(volume) else { return };
+        self.volumes.write().retain(|other| other.id != volume);
+        self.close_volume(&found).await;
     }
 
     /// Writes blocks to a volume and returns once they are durable.
     pub async fn put(&self, volume: VolumeId, blocks: Vec<NewBlock>) -> Result<(), VolumeError> {
-        let found = self.volume(volume)?;
+        let found = &self.volume(volume)?;
         self.with_timeout(WRITE_TIMEOUT, found, found.store()?.put(blocks)).await
     }
 
@@ -130,8 +164,8 @@ impl Volumes {
     /// No volume returned the block and at least one failed.
     pub async fn get(&self, part: impl Into<BlockPart>) -> Result<Option<StoredBlock>, VolumeError> {
         let part = part.into();
-        let mut results: FuturesUnordered<_> =
-            self.volumes.values().map(|volume| self.get_from(volume, part)).collect();
+        let volumes = self.all();
+        let mut results: FuturesUnordered<_> = volumes.iter().map(|volume| self.get_from(volume, part)).collect();
         let mut failure = None;
         while let Some(result) = results.next().await {
             match result {
@@ -149,7 +183,7 @@ impl Volumes {
     /// # Errors
     /// The volume has failed, or this read is the first to find the block corrupt.
     pub async fn get_from_volume(&self, volume: VolumeId, id: BlockId) -> Result<Option<StoredBlock>, VolumeError> {
-        let found = self.volume(volume)?;
+        let found = &self.volume(volume)?;
         found.check_responsive()?;
         match self.read_and_track(found, id.into()).await {
             Err(VolumeError::Store(BlockStoreError::Quarantined { .. })) => Ok(None),
@@ -179,7 +213,7 @@ impl Volumes {
     /// Checks whether a hung disk responds again. Reads the block after the one that timed out, since that one may be
     /// on a bad sector.
     pub async fn probe(&self, volume: VolumeId) {
-        let Ok(found) = self.volume(volume) else { return };
+        let Ok(found) = &self.volume(volume) else { return };
         let Some(timed_out) = found.hung_on() else { return };
         let next = match self.list(volume, Some(timed_out), 1).await {
             Ok(empty) if empty.is_empty() => self.list(volume, None, 1).await,
@@ -201,7 +235,7 @@ impl Volumes {
         after: Option<BlockId>,
         limit: usize,
     ) -> Result<BadBlocks, VolumeError> {
-        let found = self.volume(volume)?;
+        let found = &self.volume(volume)?;
         let store = found.store()?;
         let mut blocks = self.with_read_timeout(found, store.quarantined(after, limit)).await?;
         blocks.extend(store.suspect_blocks(after, limit));
@@ -215,7 +249,7 @@ impl Volumes {
     /// Returns whether the volume is open and accepts writes.
     #[must_use]
     pub fn is_writable(&self, volume: VolumeId) -> bool {
-        self.volume(volume).and_then(Volume::check_writable).is_ok()
+        self.volume(volume).and_then(|found| found.check_writable()).is_ok()
     }
 
     /// Returns up to `limit` block IDs greater than `after` in order, including those of corrupt blocks.
@@ -225,7 +259,7 @@ impl Volumes {
         after: Option<BlockId>,
         limit: usize,
     ) -> Result<Vec<BlockId>, VolumeError> {
-        let found = self.volume(volume)?;
+        let found = &self.volume(volume)?;
         self.with_read_timeout(found, found.store()?.all_ids(after, limit)).await
     }
 
@@ -241,7 +275,7 @@ impl Volumes {
         point: Option<CompactionCursor>,
         bytes_max: u64,
     ) -> Result<CompactionStep, VolumeError> {
-        let found = self.volume(volume)?;
+        let found = &self.volume(volume)?;
         found.check_writable()?;
         Ok(found.store()?.compact(point, bytes_max).await?)
     }
@@ -249,12 +283,12 @@ impl Volumes {
     /// Returns whether the first attempt to open the volume is still running; [`Volumes::reopen`] waits for it.
     #[must_use]
     pub fn is_opening(&self, volume: VolumeId) -> bool {
-        self.volume(volume).is_ok_and(Volume::is_opening)
+        self.volume(volume).is_ok_and(|found| found.is_opening())
     }
 
     /// Retries a volume that failed to open, or makes one writable again after a write error. Has no timeout.
     pub async fn reopen(&self, volume: VolumeId) -> Result<(), VolumeError> {
-        let found = self.volume(volume)?;
+        let found = &self.volume(volume)?;
         match found.store() {
             Ok(store) => Ok(store.reopen().await?),
             Err(_) => self.opener.retry(found).await,
@@ -263,7 +297,8 @@ impl Volumes {
 
     /// Returns the space usage of a volume.
     pub async fn usage(&self, volume: VolumeId) -> Result<Usage, VolumeError> {
-        self.usage_of(self.volume(volume)?, READ_TIMEOUT).await
+        let found = &self.volume(volume)?;
+        self.usage_of(found, READ_TIMEOUT).await
     }
 
     /// Verifies the digests of up to `limit` blocks with IDs greater than `after`. Has no timeout.
@@ -278,27 +313,30 @@ impl Volumes {
 
     /// Returns the last saved scrub position.
     pub async fn scrub_progress(&self, volume: VolumeId) -> Result<Option<ScrubProgress>, VolumeError> {
-        let found = self.volume(volume)?;
+        let found = &self.volume(volume)?;
         self.with_read_timeout(found, found.store()?.scrub_progress()).await
     }
 
     /// Saves the scrub position.
     pub async fn save_scrub_progress(&self, volume: VolumeId, progress: ScrubProgress) -> Result<(), VolumeError> {
-        let found = self.volume(volume)?;
+        let found = &self.volume(volume)?;
         self.with_read_timeout(found, found.store()?.save_scrub_progress(progress)).await
     }
 
-    fn volume(&self, volume: VolumeId) -> Result<&Volume, VolumeError> {
-        self.volumes.get(&volume).ok_or(VolumeError::NotFound { volume })
+    fn volume(&self, volume: VolumeId) -> Result<Arc<Volume>, VolumeError> {
+        self.volumes.read().iter().find(|found| found.id == volume).cloned().ok_or(VolumeError::NotFound { volume })
     }
 
     /// Returns the capacity and health of all volumes.
     pub async fn status(&self) -> VolumesStatus {
         let mut status = VolumesStatus::default();
-        let usages = join_all(self.volumes.values().map(|volume| self.usage_of(volume, STATUS_TIMEOUT))).await;
-        for (volume, usage) in self.volumes.values().zip(usages) {
+        let volumes = self.all();
+        let usages = join_all(volumes.iter().map(|volume| self.usage_of(volume, STATUS_TIMEOUT))).await;
+        for (volume, usage) in volumes.iter().zip(usages) {
+            let mut capacity = Capacity::default();
             let reason = match usage {
                 Ok(usage) => {
+                    capacity.add(&usage);
                     status.capacity.add(&usage);
                     status.damaged_blocks += usage.quarantined_blocks;
                     status.unreconciled.extend((!usage.is_reconciled).then_some(volume.id));
@@ -306,6 +344,7 @@ impl Volumes {
                 }
                 Err(error) => Some(error),
             };
+            status.volumes.push(VolumeSpace { volume: volume.id, dir: volume.dir.clone(), capacity });
             status.failed.extend(reason.map(|reason| FailedVolume {
                 volume: volume.id,
                 dir: volume.dir.clone(),
@@ -339,11 +378,15 @@ impl Volumes {
 
     /// Closes all volumes, giving up on those that hang.
     pub async fn close(&self) {
-        for volume in self.volumes.values() {
-            let Ok(store) = volume.store() else { continue };
-            if self.opener.clock.timeout(CLOSE_TIMEOUT, store.close()).await.is_err() {
-                tracing::warn!(path = %volume.dir.display(), "timed out closing volume");
-            }
+        for volume in &self.all() {
+            self.close_volume(volume).await;
+        }
+    }
+
+    async fn close_volume(&self, volume: &Volume) {
+        let Ok(store) = volume.store() else { return };
+        if self.opener.clock.timeout(CLOSE_TIMEOUT, store.close()).await.is_err() {
+            tracing::warn!(path = %volume.dir.display(), "timed out closing volume");
         }
     }
 }

@@ -45,7 +45,7 @@ impl Opener {
     /// # Errors
     /// A directory is in use, is unusable, or already holds blocks, whose IDs could collide with new ones.
     pub async fn create(&self, dirs: &[PathBuf]) -> Result<Volumes, VolumeError> {
-        let mut volumes = Volumes::empty(self.clone());
+        let volumes = Volumes::empty(self.clone());
         for dir in dirs {
             match self.open_store(dir, None).await {
                 Ok(store) => volumes.add(Volume::new(store.volume(), dir.clone(), Ok(store))),
@@ -69,7 +69,7 @@ impl Opener {
         }
         let pairs = dirs.iter().zip(expected.iter().copied());
         let opened = join_all(pairs.clone().map(|(dir, id)| self.open_with_timeout(dir, id))).await;
-        let (mut volumes, mut mismatch) = (Volumes::empty(self.clone()), None);
+        let (volumes, mut mismatch) = (Volumes::empty(self.clone()), None);
         for ((dir, id), opened) in pairs.zip(opened) {
             let path = dir.display();
             volumes.add(match opened {

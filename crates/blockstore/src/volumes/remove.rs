@@ -26,7 +26,7 @@ impl Volumes {
     /// Removes blocks from all volumes. Absent blocks count as removed; a read-only volume keeps its blocks.
     pub async fn remove(&self, ids: Vec<BlockId>) -> Removal {
         let (mut kept, mut failure) = (BTreeSet::new(), None);
-        for volume in self.volumes.values() {
+        for volume in &self.all() {
             let Err(error) = self.remove_from(volume, &ids).await else { continue };
             if volume.check_responsive().is_err() {
                 // Querying a hung disk would cost a timeout for each page of blocks.
@@ -43,7 +43,8 @@ impl Volumes {
 
     /// Removes blocks from one volume. Absent blocks count as removed.
     pub async fn remove_from_volume(&self, volume: VolumeId, ids: &[BlockId]) -> Result<(), VolumeError> {
-        self.remove_from(self.volume(volume)?, ids).await
+        let found = &self.volume(volume)?;
+        self.remove_from(found, ids).await
     }
 
     async fn remove_from(&self, volume: &Volume, ids: &[BlockId]) -> Result<(), VolumeError> {

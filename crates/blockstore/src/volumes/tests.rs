@@ -70,7 +70,8 @@ async fn only_blocks_on_full_volumes_are_reported() {
     let first = fixture.opener.open(&fixture.dirs[..1], &[fixture.first]).await.unwrap();
     fixture.opener.capacity_bytes = Some(256 << 20);
     let second = fixture.opener.open(&fixture.dirs[1..], &[fixture.second]).await.unwrap();
-    first.volumes.into_values().chain(second.volumes.into_values()).for_each(|volume| fixture.volumes.add(volume));
+    fixture.volumes.attach(first);
+    fixture.volumes.attach(second);
     assert_eq!(
         fixture.volumes.on_full_volumes(&blocks).await,
         Some([id(1)].into()),
@@ -214,7 +215,7 @@ async fn hung_disk_blocks_neither_removal_nor_close() {
     let removal =
         clock.timeout(TEST_TIMEOUT, fixture.volumes.remove([1, 2].map(id).to_vec())).await.expect("must time out");
     assert!(removal.failure.is_some() && !removal.removed.contains(&id(1)));
-    let second = fixture.volumes.volumes.get(&fixture.second).unwrap().store().unwrap();
+    let second = fixture.volumes.volume(fixture.second).unwrap().store().unwrap().clone();
     assert!(!second.contains(id(2)).await.unwrap(), "the other volume has removed its block");
     clock.timeout(TEST_TIMEOUT, fixture.volumes.close()).await.expect("close must not wait for the disk");
     fixture.close().await;

@@ -20,6 +20,7 @@ macro_rules! rpc {
         }
     };
 }
+pub(super) use rpc;
 
 impl Client {
     rpc! {

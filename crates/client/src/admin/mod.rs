@@ -2,6 +2,7 @@
 
 pub(crate) mod access;
 pub(crate) mod audit;
+mod nodes;
 pub(crate) mod quotas;
 mod repositories;
 mod restores;
@@ -11,8 +12,7 @@ pub(crate) mod verification;
 use std::time::Duration;
 
 use types::{
-    ErrorKind, Job, JobId, NodeId, PgId, Policy, PolicyId, PolicySpec, ReplicaChange, Shrinkage, Site, SiteId,
-    Snapshot, SnapshotId, Timestamp, VolumeId,
+    ErrorKind, Job, JobId, Policy, PolicyId, PolicySpec, Shrinkage, Site, SiteId, Snapshot, SnapshotId, Timestamp,
 };
 use wire::{Connection, Failure, InvalidMessage, each, v1};
 
@@ -20,20 +20,8 @@ use crate::connection::router::TimeoutClass;
 use crate::{Client, ClientError};
 
 const JOBS_PER_CALL: u32 = 1024;
-const REPLICAS_PER_CALL: usize = 1024;
 /// The delay before reconnecting to a job's stream, so that a node that is shutting down has time to exit.
 const FOLLOW_PAUSE: Duration = Duration::from_millis(500);
-
-/// A plan for moving the replicas of a lost node.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Replacement {
-    /// The reassignments.
-    pub replicas: Vec<ReplicaChange>,
-    /// Placement groups for which no replacement node is available.
-    pub unassigned: Vec<PgId>,
-    /// The number of blocks known to have no other replica.
-    pub last_replicas: u64,
-}
 
 impl Client {
     /// Creates a cluster on the node at the other end of the admin socket.
@@ -99,43 +87,6 @@ impl Client {
             Err(status) => status.into(),
         };
         Err(ClientError::Rejected { action, failure })
-    }
-
-    /// Plans where to move the replicas of a lost node or its lost volumes. A volume that hangs or is still opening
-    /// counts as lost only if it is in `lost_volumes`.
-    ///
-    /// # Errors
-    /// `NotFound` if the node does not exist.
-    pub async fn plan_replacement(
-        &self,
-        node: NodeId,
-        with: Option<NodeId>,
-        lost_volumes: &[VolumeId],
-    ) -> Result<Replacement, ClientError> {
-        let action = "plan the replacement";
-        let lost_volumes = lost_volumes.iter().map(VolumeId::to_string).collect();
-        let request = &v1::PlanReplacementRequest { node: node.0, with: with.map(NodeId::get), lost_volumes };
-        let send = |to: Connection| async move { to.cluster().plan_replacement(request.clone()).await };
-        let v1::ReplacementPlan { replicas, unassigned, last_replicas } = self.router().call(action, send).await?;
-        let unassigned = unassigned.into_iter().map(PgId).collect();
-        Ok(Replacement { replicas: checked(action, each(replicas))?, unassigned, last_replicas })
-    }
-
-    /// Applies a replacement plan.
-    ///
-    /// # Errors
-    /// `Conflict` if any of its placement groups has changed since planning.
-    pub async fn reassign_replicas(&self, replicas: Vec<ReplicaChange>) -> Result<(), ClientError> {
-        for replicas in replicas.chunks(REPLICAS_PER_CALL) {
-            let request =
-                v1::ReassignReplicasRequest { replicas: replicas.iter().map(|&replica| replica.into()).collect() };
-            let send = |to: Connection| {
-                let request = request.clone();
-                async move { to.cluster().reassign_replicas(request).await }
-            };
-            self.router().call("replace the node", send).await?;
-        }
-        Ok(())
     }
 
     /// Creates a snapshot.

@@ -1,10 +1,10 @@
 //! Cluster membership: which nodes vote in Raft, which take over from a lost node, and which users are revoked.
 
 mod controller;
+mod node_state;
 mod plan;
-mod replacement;
 mod revocations;
 
 pub use controller::MembershipController;
-pub use replacement::{Replacement, plan_replacement};
+pub use node_state::{Disposition, Health, Mode, NodeState, NodeStates, Outage, down_timeout};
 pub use revocations::RevocationSync;

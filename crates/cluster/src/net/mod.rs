@@ -10,5 +10,5 @@ pub use liveness::{Heartbeat, Liveness};
 pub use peers::{Channels, Peers, Traffic, timed_out};
 pub use registry::Registry;
 pub use survey::{LocalStatus, Survey};
-pub(crate) use survey::{node_id, reliable_volumes, volumes_except, working_volumes};
+pub(crate) use survey::{node_id, reliable_volumes, working_volumes};
 pub use transport::PeerTransport;

@@ -138,6 +138,9 @@ fn perform_registration(tx: &mut Transaction<'_>, registration: &Registration) -
     match registration {
         Registration::AddNode(node) => registry::add_node(tx, node),
         Registration::StartNode { node, name, address } => registry::start_node(tx, *node, name, address),
+        Registration::RemoveNode { node } => registry::remove_node(tx, *node),
+        Registration::AddVolume { node, volume } => registry::add_volume(tx, *node, *volume),
+        Registration::RemoveVolume { node, volume } => registry::remove_volume(tx, *node, *volume),
         Registration::FormPool { replicas, groups, nodes } => registry::form_pool(tx, *replicas, *groups, nodes),
         Registration::ReassignReplicas { replicas } => backfill::reassign_replicas(tx, replicas),
         Registration::AddSite(site) => site::add(tx, site),

@@ -81,6 +81,13 @@ fn registration_event(tx: &Transaction<'_>, registration: &Registration) -> Resu
             (Action::FormPool, format!("{groups} placement groups with {replicas} replicas on {} nodes", nodes.len()))
         }
         Registration::ReassignReplicas { replicas } => (Action::ReassignReplicas, describe_reassignment(replicas)),
+        Registration::RemoveNode { node } => (Action::RemoveNode, node_name(tx, *node)?),
+        Registration::AddVolume { node, volume } => {
+            (Action::AddVolume, format!("{volume} on {}", node_name(tx, *node)?))
+        }
+        Registration::RemoveVolume { node, volume } => {
+            (Action::RemoveVolume, format!("{volume} on {}", node_name(tx, *node)?))
+        }
         Registration::AddSite(site) => (Action::AddSite, site.name.clone()),
         Registration::UpdateSite { site, .. } => (Action::UpdateSite, site_name(tx, *site)?),
         Registration::RemoveSite { site } => (Action::RemoveSite, site_name(tx, *site)?),
@@ -104,6 +111,10 @@ fn describe_reassignment(replicas: &[ReplicaChange]) -> String {
     };
     let (from, to) = (nodes(|replica| replica.from), nodes(|replica| replica.to));
     format!("{} placement groups from node {from} to {to}", replicas.len())
+}
+
+fn node_name(tx: &Transaction<'_>, id: NodeId) -> Result<String, StoreError> {
+    Ok(tx.row::<Nodes>(&id)?.map_or_else(|| id.to_string(), |node| node.name))
 }
 
 fn site_name(tx: &Transaction<'_>, id: SiteId) -> Result<String, StoreError> {

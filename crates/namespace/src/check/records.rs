@@ -51,7 +51,11 @@ impl<R: Rows> Checker<'_, R> {
             }
             Named::Site => self.rows.row::<Sites>(&SiteId(number))?.map(|site| site.name),
             Named::Policy => self.rows.row::<Policies>(&PolicyId(number))?.map(|row| row.policy.spec.name),
-            Named::Fingerprint => self.rows.row::<Nodes>(&NodeId(number))?.map(|node| node.key_fingerprint),
+            Named::Fingerprint => match self.rows.row::<Nodes>(&NodeId(number))? {
+                Some(node) => Some(node.key_fingerprint),
+                // The tombstone of a removed node.
+                None => (1..=meta::progress(self.rows)?.last_ids.node).contains(&number).then(|| key.name.clone()),
+            },
             // Checked with the audit log.
             Named::Request => Some(key.name.clone()),
         })

@@ -1,6 +1,8 @@
 //! Node registration and initial placement.
 
-use types::{Incarnation, NewNode, Node, NodeId, OperationError, Outcome, Pool, PoolId, Quantity, RecordKind};
+use types::{
+    Incarnation, NewNode, Node, NodeId, OperationError, Outcome, Pool, PoolId, Quantity, RecordKind, VolumeId,
+};
 
 use crate::error::{Failure, no_record, out_of_range};
 use crate::schema::keys::{KeyRange, NameKey, Named};
@@ -46,6 +48,42 @@ pub fn start_node(tx: &mut Transaction<'_>, id: NodeId, name: &str, address: &st
     node.incarnation = Incarnation(tx.revision().0);
     tx.put::<Nodes>(&id, &node);
     Ok(Outcome::Incarnation(node.incarnation))
+}
+
+/// Unregisters a node. Its key stays in the name index as a tombstone, so that it cannot enrol again by repeating its join.
+pub fn remove_node(tx: &mut Transaction<'_>, id: NodeId) -> Result<Outcome, Failure> {
+    require_no_replicas(tx, id, &existing(tx, id)?.volumes)?;
+    tx.delete::<Nodes>(&id);
+    Ok(Outcome::Done)
+}
+
+/// Adds a volume to a node, unless it has it.
+pub fn add_volume(tx: &mut Transaction<'_>, id: NodeId, volume: VolumeId) -> Result<Outcome, Failure> {
+    let mut node = existing(tx, id)?;
+    if !node.volumes.contains(&volume) {
+        node.volumes.push(volume);
+        tx.put::<Nodes>(&id, &node);
+    }
+    Ok(Outcome::Done)
+}
+
+/// Unregisters a volume.
+pub fn remove_volume(tx: &mut Transaction<'_>, id: NodeId, volume: VolumeId) -> Result<Outcome, Failure> {
+    let mut node = existing(tx, id)?;
+    require_no_replicas(tx, id, &[volume])?;
+    node.volumes.retain(|other| *other != volume);
+    tx.put::<Nodes>(&id, &node);
+    Ok(Outcome::Done)
+}
+
+fn require_no_replicas(tx: &Transaction<'_>, node: NodeId, volumes: &[VolumeId]) -> Result<(), Failure> {
+    for row in tx.rows::<Pgs>(KeyRange::all()) {
+        let (pg, group) = row?;
+        if group.replica_of(node).is_some_and(|replica| volumes.contains(&replica.volume)) {
+            return Err(OperationError::HasReplica { pg, node }.into());
+        }
+    }
+    Ok(())
 }
 
 /// Returns the requested name, with the node ID appended until no other node has it.
@@ -95,7 +133,6 @@ fn existing(tx: &Transaction<'_>, id: NodeId) -> Result<Node, Failure> {
 
 #[cfg(test)]
 mod tests {
-    use types::VolumeId;
     use uuid::Uuid;
 
     use super::*;

@@ -58,6 +58,12 @@ impl View {
         self.all::<Nodes>()
     }
 
+    /// Returns the highest node id ever assigned. A lower id without a node belongs to a removed one.
+    #[must_use]
+    pub fn last_node_id(&self) -> NodeId {
+        NodeId(self.progress.last_ids.node)
+    }
+
     /// Returns a node by id.
     ///
     /// # Errors

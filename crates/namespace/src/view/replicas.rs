@@ -10,7 +10,7 @@ use crate::schema::keys::{
     FreedKey, Key as _, KeyRange, RepairKey, UnderReplicatedKey, repair_prefix, under_replicated_prefix,
 };
 use crate::schema::rows::{BackfillRow, BackfillScan};
-use crate::schema::tables::{Backfills, Backlogs, Blocks, Freed, Nodes, Pgs, Repairs, UnderReplicated};
+use crate::schema::tables::{Backfills, Backlogs, Blocks, Freed, Pgs, Repairs, UnderReplicated};
 use crate::storage::read::Read as _;
 use crate::topology::backfill::has_pending_repairs;
 
@@ -52,7 +52,7 @@ impl View {
         Ok(rows.into_iter().map(|(key, _)| key.replica).collect())
     }
 
-    /// Returns a replaced node with a non-empty deletion queue, and up to `limit` of its entries. Such a node may never
+    /// Returns a drained or removed node with a non-empty deletion queue, and up to `limit` of its entries. Such a node may never
     /// acknowledge them; if it returns, it collects the blocks as orphans.
     ///
     /// # Errors
@@ -62,11 +62,7 @@ impl View {
         let groups = self.placement_groups()?;
         let members: BTreeSet<NodeId> =
             groups.iter().flat_map(|group| &group.replicas).map(|replica| replica.node).collect();
-        for row in self.rows.rows::<Nodes>(KeyRange::all()) {
-            let (node, _) = row?;
-            if members.contains(&node) {
-                continue;
-            }
+        for node in (1..=self.last_node_id().0).map(NodeId).filter(|node| !members.contains(node)) {
             let replicas = self.freed(node, None, limit)?;
             if !replicas.is_empty() {
                 return Ok(Some((node, replicas)));

@@ -1,6 +1,6 @@
 use types::{
-    Incarnation, Node, NodeId, PgId, PgVersion, PlacementGroup, Pool, PoolId, Replica, ReplicaChange, ReplicaState,
-    Revision, Snapshot, SnapshotId, SnapshotState, VolumeId,
+    Incarnation, Node, NodeId, PgId, PgVersion, PlacementGroup, Pool, PoolId, Replica, ReplicaState, Revision,
+    Snapshot, SnapshotId, SnapshotState, VolumeId,
 };
 
 use super::enumeration::Numbered;
@@ -64,27 +64,6 @@ impl TryFrom<v1::Replica> for Replica {
             node: NodeId(replica.node),
             volume: VolumeId(uuid("volume", &replica.volume)?),
             state: ReplicaState::from_number("replica.state", replica.state)?,
-        })
-    }
-}
-
-impl From<ReplicaChange> for v1::ReplicaChange {
-    fn from(change: ReplicaChange) -> Self {
-        let ReplicaChange { pg, version, from, to, volume } = change;
-        Self { pg: pg.0, pg_version: version.0, from: from.0, to: to.0, volume: volume.to_string() }
-    }
-}
-
-impl TryFrom<v1::ReplicaChange> for ReplicaChange {
-    type Error = InvalidMessage;
-
-    fn try_from(change: v1::ReplicaChange) -> Result<Self, InvalidMessage> {
-        Ok(Self {
-            pg: PgId(change.pg),
-            version: PgVersion(change.pg_version),
-            from: NodeId(change.from),
-            to: NodeId(change.to),
-            volume: VolumeId(uuid("volume", &change.volume)?),
         })
     }
 }

@@ -1,7 +1,5 @@
 //! `holdfast cluster`: bootstrap, membership and cluster status.
 
-mod replace;
-
 use std::time::Duration;
 
 use clap::Subcommand;
@@ -12,7 +10,6 @@ use types::Timestamp;
 use wire::v1;
 use zeroize::Zeroizing;
 
-use self::replace::Replace;
 use super::examples;
 use crate::commands::node_names::NodeNames;
 use crate::config::AdminIdentity;
@@ -61,16 +58,6 @@ pub enum Command {
         #[arg(long, default_value_t = 1)]
         count: u32,
     },
-    /// Move the replicas and the vote of a permanently lost node to other nodes
-    ///
-    /// The new replicas are backfilled from the surviving nodes. If the node is still online, only the replicas on its
-    /// failed volumes are moved.
-    #[command(after_help = examples(&[
-        "holdfast cluster replace nas-3 --dry-run",
-        "holdfast cluster replace nas-3 --with nas-4",
-        "holdfast cluster replace nas-2 --lost-volume 6ba7b810-9dad-11d1-80b4-00c04fd430c8",
-    ]))]
-    Replace(Replace),
     /// Restore all files, policies, schedules, exports and quotas into a new, empty cluster, and adopt the repository
     ///
     /// The job runs on all nodes and continues if this command is interrupted; repeat the command to follow it again.
@@ -107,7 +94,6 @@ pub async fn run(command: Command, invocation: &mut Invocation) -> Result<(), Cl
             let tokens = invocation.connect().await?.create_tokens(count).await?;
             invocation.output.result(tokens.join("\n"), &json!({ "tokens": tokens }))
         }
-        Command::Replace(arguments) => replace::run(arguments, invocation).await,
         Command::Recover(arguments) => Box::pin(super::restore_job::recover(*arguments, invocation)).await,
         Command::AcceptTime { time } => {
             let now = text::exact_time(invocation.connect().await?.accept_time(time).await?);

@@ -1,13 +1,12 @@
-//! The `Cluster` service: bootstrap, join, status and node replacement.
+//! The `Cluster` service: bootstrap, join and status.
 
 use cluster::ClusterError;
-use cluster::membership::{Replacement, plan_replacement};
 use cluster::status::{Scope, cluster_status};
 use tokio::sync::oneshot;
 use tonic::{Request, Response, Status};
-use types::{ErrorKind, NodeId, Operation, PgId, Registration, VolumeId};
+use types::{ErrorKind, Operation};
 use wire::v1::cluster_server::Cluster;
-use wire::{Failure, each, v1};
+use wire::{Failure, v1};
 
 use super::fsck;
 use crate::NodeError;
@@ -90,34 +89,6 @@ impl Cluster for ClusterService {
     async fn fsck(&self, _: Request<v1::FsckRequest>) -> Result<Response<Self::FsckStream>, Status> {
         let member = self.daemon.member()?;
         Ok(Response::new(fsck::start(&member.state, &member.background, &member.fsck_slot)?))
-    }
-
-    async fn plan_replacement(
-        &self,
-        request: Request<v1::PlanReplacementRequest>,
-    ) -> Result<Response<v1::ReplacementPlan>, Status> {
-        let v1::PlanReplacementRequest { node, with, lost_volumes } = request.into_inner();
-        let lost = lost_volumes.iter().map(|volume| wire::uuid("lost_volumes", volume).map(VolumeId));
-        let lost = lost.collect::<Result<Vec<_>, _>>()?;
-        let member = self.daemon.member()?;
-        let Replacement { reassignment, sole_replicas } =
-            plan_replacement(&member.state, &member.survey, NodeId(node), with.map(NodeId), &lost).await?;
-        Ok(Response::new(v1::ReplacementPlan {
-            replicas: reassignment.changes.into_iter().map(Into::into).collect(),
-            unassigned: reassignment.unassigned.into_iter().map(PgId::get).collect(),
-            last_replicas: sole_replicas,
-        }))
-    }
-
-    async fn reassign_replicas(
-        &self,
-        request: Request<v1::ReassignReplicasRequest>,
-    ) -> Result<Response<v1::ReassignReplicasResponse>, Status> {
-        let principal = principal(&request)?;
-        let replicas = each(request.into_inner().replicas)?;
-        let replace = Registration::ReassignReplicas { replicas };
-        self.daemon.member()?.state.propose_for(principal, Operation::Register(replace)).await?;
-        Ok(Response::new(v1::ReassignReplicasResponse {}))
     }
 
     async fn status(&self, request: Request<v1::ClusterStatusRequest>) -> Result<Response<v1::ClusterStatus>, Status> {

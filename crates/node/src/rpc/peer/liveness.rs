@@ -18,6 +18,6 @@ impl Liveness for LivenessService {
         let address = request.into_inner().address;
         check_address(&address)?;
         self.daemon.member()?.peers.registry.announce(caller, &address);
-        Ok(Response::new(peer::AnnounceResponse {}))
+        Ok(Response::new(peer::AnnounceResponse::default()))
     }
 }

@@ -1,0 +1,25 @@
+//! Nodes and their volumes.
+
+use wire::{Connection, v1};
+
+use super::access::rpc;
+use crate::{Client, ClientError};
+
+impl Client {
+    rpc! {
+        /// Starts to drain or remove a node, puts it into maintenance, or returns it to service.
+        set_node_mode(SetNodeModeRequest) -> SetNodeModeResponse = nodes.set_mode, "change the node"
+    }
+    rpc! {
+        /// Reports what still depends on a node or volume.
+        drain_progress(DrainProgressRequest) -> DrainProgress = nodes.progress, "follow the drain"
+    }
+    rpc! {
+        /// Adds a volume to the node at the other end of the admin socket.
+        add_volume(AddVolumeRequest) -> AddVolumeResponse = nodes.add_volume, "add the disk"
+    }
+    rpc! {
+        /// Starts to move all replicas off a volume, which is then removed.
+        retire_volume(RetireVolumeRequest) -> RetireVolumeResponse = nodes.retire_volume, "retire the disk"
+    }
+}

@@ -1,0 +1,196 @@
+//! The replicated state of each node: what administrators have decided, and what its peers agree on (rule P36).
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+use std::time::Duration;
+
+use namespace::View;
+use serde::{Deserialize, Serialize};
+use types::{Condition, NodeId, Record, RecordUpdate, Revision, Stored, Timestamp, VolumeId};
+use wire::v1;
+
+use crate::ClusterError;
+
+/// The state of a node. A node without this record is in service and up.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct NodeState {
+    /// Set by administrators.
+    pub mode: Mode,
+    /// Set by the failure detector.
+    pub health: Health,
+    /// Volumes that are being emptied for removal.
+    pub retiring: BTreeSet<VolumeId>,
+    /// Volumes that have been failing for longer than the down timeout, as reported by the node itself.
+    pub lost: BTreeSet<VolumeId>,
+    /// Volumes whose blocks may be given up while they are unavailable, even if no other replica has them.
+    pub accept_loss: BTreeSet<VolumeId>,
+    /// The start of the period that `outages` covers; `None` until the node has been seen up.
+    pub observed_since: Option<Timestamp>,
+    /// The most recent outages, oldest first.
+    pub outages: Vec<Outage>,
+}
+
+impl Record for NodeState {
+    const KIND: &'static str = "node state";
+}
+
+/// What an administrator has decided about a node.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Mode {
+    /// Normal operation.
+    #[default]
+    InService,
+    /// The node is expected to return, so it is never marked out.
+    Maintenance,
+    /// Its replicas and its vote move to other nodes.
+    Draining,
+    /// It is drained and then removed.
+    Removing,
+}
+
+/// What a node's peers agree on.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Health {
+    /// It responds.
+    #[default]
+    Up,
+    /// It does not respond, but keeps its replicas and its vote.
+    Down,
+    /// It has been down for longer than the down timeout.
+    Out,
+}
+
+/// A period in which a node was down or out, by the leader's wall clock.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Outage {
+    /// When the node was found to be down.
+    pub start: Timestamp,
+    /// When it returned; `None` if it has not.
+    pub end: Option<Timestamp>,
+    /// Whether the node was out of service when the outage began.
+    pub planned: bool,
+}
+
+/// What replica placement must do with a volume.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Disposition {
+    /// It keeps its replicas and may receive more.
+    Target,
+    /// It keeps its replicas but receives none.
+    Keep,
+    /// Its replicas must move, and can still be read.
+    Evacuate,
+    /// Its replicas must be replaced. It may return, so the last replica of a block stays.
+    Lost,
+    /// Its replicas must be replaced, even if they are the last.
+    Abandoned,
+}
+
+impl NodeState {
+    /// Returns what placement must do with one of this node's volumes.
+    #[must_use]
+    pub fn disposition(&self, volume: VolumeId) -> Disposition {
+        let is_leaving = self.mode.is_leaving() || self.retiring.contains(&volume);
+        let is_lost = match self.health {
+            Health::Up => self.lost.contains(&volume),
+            Health::Down => self.lost.contains(&volume) || is_leaving,
+            Health::Out => true,
+        };
+        match (is_lost, is_leaving) {
+            (true, _) if self.accept_loss.contains(&volume) => Disposition::Abandoned,
+            (true, _) => Disposition::Lost,
+            (false, true) => Disposition::Evacuate,
+            (false, false) if self.is_serving() => Disposition::Target,
+            (false, false) => Disposition::Keep,
+        }
+    }
+
+    /// Returns whether the node is in service and up.
+    #[must_use]
+    pub fn is_serving(&self) -> bool {
+        self.mode == Mode::InService && self.health == Health::Up
+    }
+}
+
+impl Mode {
+    /// Returns whether the node gives up its replicas and its vote.
+    #[must_use]
+    pub const fn is_leaving(self) -> bool {
+        matches!(self, Self::Draining | Self::Removing)
+    }
+}
+
+impl fmt::Display for Mode {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::InService => "in service",
+            Self::Maintenance => "in maintenance",
+            Self::Draining => "draining",
+            Self::Removing => "being removed",
+        })
+    }
+}
+
+impl From<Mode> for v1::NodeMode {
+    fn from(mode: Mode) -> Self {
+        match mode {
+            Mode::InService => Self::InService,
+            Mode::Maintenance => Self::Maintenance,
+            Mode::Draining => Self::Draining,
+            Mode::Removing => Self::Removing,
+        }
+    }
+}
+
+impl From<Health> for v1::NodeHealth {
+    fn from(health: Health) -> Self {
+        match health {
+            Health::Up => Self::Up,
+            Health::Down => Self::Down,
+            Health::Out => Self::Out,
+        }
+    }
+}
+
+/// The states of all nodes at one revision.
+#[derive(Clone, Debug, Default)]
+pub struct NodeStates {
+    /// Each state with the revision of its last change.
+    stored: BTreeMap<NodeId, (NodeState, Revision)>,
+    initial: NodeState,
+}
+
+impl NodeStates {
+    /// Reads all states.
+    ///
+    /// # Errors
+    /// The state store failed.
+    pub fn read(view: &View) -> Result<Self, ClusterError> {
+        let entry =
+            |stored: Stored<NodeState>| Some((NodeId(stored.name.parse().ok()?), (stored.value, stored.modified)));
+        Ok(Self { stored: view.records::<NodeState>()?.into_iter().filter_map(entry).collect(), ..Self::default() })
+    }
+
+    /// Returns the state of a node.
+    #[must_use]
+    pub fn of(&self, node: NodeId) -> &NodeState {
+        self.stored.get(&node).map_or(&self.initial, |(state, _)| state)
+    }
+
+    /// Returns an update that replaces the state of a node, unless that has changed since it was read.
+    #[must_use]
+    pub fn update(&self, node: NodeId, state: &NodeState) -> RecordUpdate {
+        let condition =
+            self.stored.get(&node).map_or(Condition::Absent, |(_, modified)| Condition::Unchanged(*modified));
+        RecordUpdate::default().put(&node.to_string(), state, condition)
+    }
+}
+
+/// Returns how long a node or volume may be down before its replicas are replaced.
+///
+/// # Errors
+/// The state store failed.
+pub fn down_timeout(_view: &View) -> Result<Duration, ClusterError> {
+    Ok(Duration::from_mins(10))
+}
