@@ -32,8 +32,24 @@ pub struct Identity {
     /// The number of nodes that the cluster is bootstrapped with.
     #[serde(rename = "first_nodes")]
     pub bootstrap_expect: u16,
-    /// The volumes, in configuration order.
+    /// The volumes that the node joined with and still has, in configuration order.
     pub volumes: Vec<VolumeId>,
+    /// The directories of retired volumes, which are ignored in the configuration.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub retired: Vec<PathBuf>,
+    /// The volumes added since the node joined. The configuration need not list them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub added: Vec<AddedVolume>,
+}
+
+/// A volume that was added to a running node.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct AddedVolume {
+    /// Its ID.
+    pub id: VolumeId,
+    /// Its absolute path.
+    pub dir: PathBuf,
 }
 
 /// Whether a node has finished joining.
@@ -44,6 +60,8 @@ pub enum MembershipState {
     Joining,
     /// The node is a member.
     Member,
+    /// The node has been removed from the cluster, and never takes part again.
+    Removed,
 }
 
 /// An error reading or writing the identity file.
@@ -77,7 +95,27 @@ impl Identity {
     /// Creates an identity in the joining state.
     #[must_use]
     pub const fn joining(cluster: ClusterId, node: NodeId, bootstrap_expect: u16, volumes: Vec<VolumeId>) -> Self {
-        Self { format: FORMAT, state: MembershipState::Joining, cluster, node, bootstrap_expect, volumes }
+        let state = MembershipState::Joining;
+        Self { format: FORMAT, state, cluster, node, bootstrap_expect, volumes, retired: Vec::new(), added: Vec::new() }
+    }
+
+    /// Returns the directories of all volumes and the IDs expected in them, given the `configured` directories. The two
+    /// differ in length if the configuration is wrong.
+    #[must_use]
+    pub fn locate_volumes(&self, configured: &[PathBuf]) -> (Vec<PathBuf>, Vec<VolumeId>) {
+        let added = || self.added.iter().map(|volume| &volume.dir);
+        let is_original = |dir: &&PathBuf| !self.retired.iter().chain(added()).any(|other| is_same_path(dir, other));
+        let dirs = configured.iter().filter(is_original).chain(added()).cloned().collect();
+        (dirs, self.volumes.iter().copied().chain(self.added.iter().map(|volume| volume.id)).collect())
+    }
+
+    /// Forgets a volume.
+    pub fn retire(&mut self, volume: VolumeId, dir: &Path) {
+        self.volumes.retain(|other| *other != volume);
+        self.added.retain(|other| other.id != volume);
+        if !self.retired.iter().any(|other| is_same_path(dir, other)) {
+            self.retired.push(absolute(dir));
+        }
     }
 
     /// Marks the join as complete.
@@ -85,6 +123,15 @@ impl Identity {
     pub fn into_member(self) -> Self {
         Self { state: MembershipState::Member, ..self }
     }
+}
+
+/// Configured paths are relative if the path of the configuration file is.
+fn absolute(path: &Path) -> PathBuf {
+    std::path::absolute(path).unwrap_or_else(|_| path.to_owned())
+}
+
+fn is_same_path(one: &Path, other: &Path) -> bool {
+    absolute(one) == absolute(other)
 }
 
 impl fmt::Display for Identity {
@@ -158,6 +205,17 @@ mod tests {
         assert_eq!(file.read().unwrap(), None);
         file.write(&identity().into_member()).unwrap();
         assert_eq!(file.read().unwrap(), Some(identity().into_member()));
+    }
+
+    #[test]
+    fn configuration_may_or_may_not_list_added_and_retired_volumes() {
+        let (mut identity, id) = (identity(), |number| VolumeId(uuid::Uuid::from_u128(number)));
+        identity.retire(id(10), Path::new("/a"));
+        identity.added.push(AddedVolume { id: id(12), dir: "/c".into() });
+        for configured in [&["/a", "/b"][..], &["/b"], &["/c", "/b"], &["/a", "/b", "/c"]] {
+            let configured: Vec<_> = configured.iter().map(PathBuf::from).collect();
+            assert_eq!(identity.locate_volumes(&configured), (vec!["/b".into(), "/c".into()], vec![id(11), id(12)]));
+        }
     }
 
     #[test]

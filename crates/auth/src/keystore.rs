@@ -202,6 +202,16 @@ impl Keystore {
         self.ids(GRANT_PREFIX)
     }
 
+    /// Deletes the secrets that the cluster has shared with this node, leaving its own key and the certificates.
+    pub fn remove_shared_secrets(&self) -> Result<(), KeystoreError> {
+        for entry in self.files.list(&self.dir)? {
+            if ![AUTHORITY_CERTIFICATE, NODE_CHAIN, NODE_KEY].iter().any(|own| entry.name == *own) {
+                self.files.remove_if_exists(&entry.path)?;
+            }
+        }
+        Ok(())
+    }
+
     fn ids(&self, prefix: &str) -> Result<Vec<u64>, KeystoreError> {
         let entries = self.files.list(&self.dir)?;
         Ok(entries.iter().filter_map(|entry| entry.name.to_str()?.strip_prefix(prefix)?.parse().ok()).collect())

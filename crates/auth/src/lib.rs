@@ -22,8 +22,9 @@ mod tls;
 
 pub use authz::{
     Access, Authorizer, AuthorizerLayer, Caller, KnownKey, Listener, Membership, Revocations, RolePolicy, Rule,
+    is_removal,
 };
-pub use identity::{Identity, IdentityError, IdentityFile, MembershipState};
+pub use identity::{AddedVolume, Identity, IdentityError, IdentityFile, MembershipState};
 pub use join::{
     Expiry, PinnedError, Token, TokenError, TokenStore, TokenStoreError, fetch_authority, token_fingerprint,
 };

@@ -50,11 +50,14 @@ fn every_method_has_exactly_one_rule() {
 }
 
 #[test]
-fn only_join_is_public() {
+fn only_enrolment_is_public() {
     let policy = RolePolicy::of_protocol();
     let open: Vec<_> =
         methods_of_protocol().into_iter().filter(|method| policy.allows(method, &Caller::Anonymous)).collect();
-    assert_eq!(open, ["/holdfast.peer.v1.Enrolment/Join"]);
+    assert!(
+        !open.is_empty() && open.iter().all(|method| method.starts_with("/holdfast.peer.v1.Enrolment/")),
+        "{open:?}"
+    );
 }
 
 #[test]

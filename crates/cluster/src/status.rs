@@ -13,6 +13,7 @@ use types::{Divergence, Node, NodeId, PlacementGroup, Pool, ReplicaState, Timest
 use wire::v1;
 
 use crate::maintenance::{StateSamples, divergence_warnings};
+use crate::membership::{Health, Mode, NodeStates};
 use crate::net::{LocalStatus, Survey, node_id};
 use crate::secrets::Keyring;
 use crate::time::ClockTracker;
@@ -120,6 +121,7 @@ pub async fn cluster_status(
 /// The parts of the replicated state that the status shows.
 struct Records {
     nodes: Vec<Node>,
+    states: NodeStates,
     pools: Vec<Pool>,
     groups: Vec<PlacementGroup>,
     backlogs: Vec<Backlog>,
@@ -132,6 +134,7 @@ impl Records {
     fn read(view: View) -> Result<Self, ClusterError> {
         Ok(Self {
             nodes: view.nodes()?,
+            states: NodeStates::read(&view)?,
             pools: view.pools()?,
             groups: view.placement_groups()?,
             backlogs: view.backlogs()?,
@@ -160,6 +163,28 @@ impl Records {
         let has_replicas = self.groups.iter().any(|group| group.replica_of(node).is_some());
         status.unused = !self.groups.is_empty() && !has_replicas && status.role() != v1::NodeRole::Voter;
         status.diverged = self.divergent.contains_key(&node);
+        let state = self.states.of(node);
+        status.set_mode(state.mode.into());
+        status.set_health(state.health.into());
+        status.volumes = self.volumes(node, &status.volumes);
+    }
+
+    /// Returns the registered volumes of a node, with what it has `reported` about them.
+    fn volumes(&self, node: NodeId, reported: &[v1::VolumeStatus]) -> Vec<v1::VolumeStatus> {
+        let registered = self.nodes.iter().filter(|record| record.id == node).flat_map(|record| &record.volumes);
+        let describe = |id: &types::VolumeId| {
+            let (volume, state) = (id.to_string(), self.states.of(node));
+            let replicas = self.groups.iter().flat_map(|group| &group.replicas).filter(|replica| replica.volume == *id);
+            let reported = reported.iter().find(|found| found.volume == volume).cloned().unwrap_or_default();
+            v1::VolumeStatus {
+                volume,
+                placement_groups: u32::try_from(replicas.count()).unwrap_or(u32::MAX),
+                retiring: state.retiring.contains(id),
+                out: state.lost.contains(id),
+                ..reported
+            }
+        };
+        registered.map(describe).collect()
     }
 
     fn cluster_warnings(&self, leader: Option<NodeId>, bootstrap_expect: u16) -> Vec<String> {
@@ -185,8 +210,16 @@ impl Records {
 
     fn node_warnings(&self, status: &v1::NodeStatus) -> Vec<String> {
         let (node, mut warnings) = (self.name(node_id(status)), Vec::new());
-        if !status.reachable && !status.unused {
+        let state = self.states.of(node_id(status));
+        if state.health == Health::Out && !status.reachable && !state.mode.is_leaving() {
+            warnings.push(format!(
+                "Node {node} is unreachable and out: bring it back or run `holdfast node remove {node}`."
+            ));
+        } else if !status.reachable && !status.unused {
             warnings.push(format!("Node {node} is unreachable."));
+        }
+        if state.mode != Mode::InService && !status.unused {
+            warnings.push(format!("Node {node} is {}.", state.mode));
         }
         if !status.missing_secrets.is_empty() {
             warnings.push(format!("Node {node} is missing secrets: {}.", status.missing_secrets.join(", ")));

@@ -157,7 +157,7 @@ pub enum ConsensusError {
     #[error(
         "state store of node {node} {}, but its log begins after entry {purged}, so the state cannot be rebuilt \
          locally. Move its data directory and volumes aside, join it as a new node with a new token, then run \
-         `holdfast cluster replace {node}`",
+         `holdfast node remove {node}`",
         describe_applied(*applied)
     )]
     StateBehindLog {

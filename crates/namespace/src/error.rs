@@ -96,7 +96,7 @@ impl DatabaseFault {
         match self {
             Self::Corruption => {
                 ": stop the node, move that directory aside and restart; the node rebuilds the store if its Raft \
-                 log is complete, and otherwise must be replaced (`holdfast cluster replace`)"
+                 log is complete, and otherwise must be replaced (`holdfast node remove`)"
             }
             Self::NoSpace => ": free up disk space and restart the node",
             Self::Io => ": repair or replace the disk and restart the node",

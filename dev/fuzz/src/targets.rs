@@ -197,8 +197,11 @@ fn wire_parts() -> Vec<Vec<u8>> {
     let held = types::HeldLock { session: types::SessionId(2), lock };
     let rejected = wire::Failure::from(types::OperationError::Locked { lin: types::Lin(7), held });
     let status = Status::from(rejected.clone());
-    let replica =
-        types::Replica { node: types::NodeId(1), volume: crate::samples::VOLUME, state: types::ReplicaState::Active };
+    let replica = types::Replica {
+        node: types::NodeId(1),
+        volume: types::VolumeId(uuid::Uuid::from_u128(21)),
+        state: types::ReplicaState::Active,
+    };
     vec![
         record(1, &v1::Content::from(Content::Extents(vec![new.clone()]))),
         record(2, &v1::Extent::from(new.extent.clone())),

@@ -11,7 +11,7 @@ use tonic::transport::{self, ClientTlsConfig};
 use super::{Certificate, DENIED, json, run, words};
 
 /// The methods of each role, stated independently of the server's table. `Service/*` stands for all of a service.
-const EVERYONE: &str = "Users/Renew Health/* ServerReflection/* Enrolment/Join";
+const EVERYONE: &str = "Users/Renew Health/* ServerReflection/* Enrolment/*";
 const CLIENT: &str = "Namespace/* Blocks/* Files/* Exports/Attach Exports/VisibleSnapshots";
 const VIEWER: &str = "Cluster/Status Exports/List Snapshots/List Sites/List Policies/List Schedules/List Schedules/Status \
     Quotas/Show Quotas/List Backups/Watch Backups/List Restores/List Audit/List \

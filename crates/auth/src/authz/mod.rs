@@ -3,8 +3,8 @@
 //! TLS verifies a client's certificate chain before any request is read. A client without a certificate, such as a
 //! joining node, is [`Caller::Anonymous`] and may call only public methods.
 //!
-//! A node's certificate must also match the key in its node record. Node records are never deleted, so reassigning a
-//! node's replicas does not revoke its access. A node that may simply be newer than the local state is admitted,
+//! A node's certificate must also match the key in its node record. Removing a node deletes the record, which
+//! revokes its access. A node that may simply be newer than the local state is admitted,
 //! because it could be the leader that delivers that state.
 //!
 //! A user's certificate is checked for expiry and revocation with every request, because connections outlive both.
@@ -22,6 +22,7 @@ use std::task::{Context, Poll};
 use futures::future::Either;
 use runtime::Clock;
 use tonic::Status;
+use tonic::metadata::MetadataValue;
 use tonic::transport::server::UdsConnectInfo;
 use tower::{Layer, Service};
 use types::{ClusterId, NodeId, UserRole};
@@ -30,6 +31,15 @@ use self::rejection_log::RejectionLog;
 pub use self::revocations::Revocations;
 pub use self::role_policy::{Access, RolePolicy, Rule};
 use crate::{KeyFingerprint, PeerCertificate, Role};
+
+/// Marks the rejection of a node that has been removed.
+const REMOVED_HEADER: &str = "holdfast-node-removed";
+
+/// Returns whether a peer rejected a request because the calling node has been removed from the cluster.
+#[must_use]
+pub fn is_removal(status: &Status) -> bool {
+    status.metadata().contains_key(REMOVED_HEADER)
+}
 
 /// The identity of a caller. Services find it in the request extensions.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -83,8 +93,8 @@ pub enum KnownKey {
     Registered(String),
     /// The node may be registered in log entries that have not been applied locally, for example just after joining.
     Pending,
-    /// The node is not registered.
-    None,
+    /// The node has been removed from the cluster.
+    Removed,
 }
 
 /// The listener that requests arrive on.
@@ -169,7 +179,11 @@ fn node_caller(node: NodeId, fingerprint: &KeyFingerprint, membership: &dyn Memb
         KnownKey::Registered(key) if key != fingerprint.as_str() => {
             Err(Status::permission_denied(format!("node {node} is registered with a different key")))
         }
-        KnownKey::None => Err(Status::permission_denied(format!("node {node} is not registered in the cluster"))),
+        KnownKey::Removed => {
+            let mut status = Status::permission_denied(format!("node {node} has been removed from the cluster"));
+            status.metadata_mut().insert(REMOVED_HEADER, MetadataValue::from_static("true"));
+            Err(status)
+        }
         KnownKey::Registered(_) | KnownKey::Pending => Ok(Caller::Node { node }),
     }
 }
@@ -234,7 +248,7 @@ mod tests {
             match node {
                 node if node == self.0 => KnownKey::Registered(self.1.as_str().to_owned()),
                 NodeId(9) => KnownKey::Pending,
-                _ => KnownKey::None,
+                _ => KnownKey::Removed,
             }
         }
     }
@@ -287,7 +301,7 @@ mod tests {
         };
         for rule in RolePolicy::rules() {
             let rejected = status_of(network(), rule.method).await == Some(tonic::Code::Unauthenticated);
-            assert_eq!(rejected, rule.method != "/holdfast.peer.v1.Enrolment/Join", "{}", rule.method);
+            assert_eq!(rejected, !rule.method.starts_with("/holdfast.peer.v1.Enrolment/"), "{}", rule.method);
         }
     }
 

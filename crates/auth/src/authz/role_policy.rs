@@ -133,6 +133,7 @@ const RULES: &[Rule] = &[
     rule("/holdfast.v1.Repositories/EditBackup", Access::Admin),
     rule("/holdfast.v1.Audit/List", Access::Viewer),
     rule("/holdfast.peer.v1.Enrolment/Join", Access::Anyone),
+    rule("/holdfast.peer.v1.Enrolment/Renew", Access::Anyone),
     rule("/holdfast.peer.v1.Liveness/Announce", Access::Node),
     rule("/holdfast.peer.v1.Replicas/Put", Access::Node),
     rule("/holdfast.peer.v1.Replicas/Get", Access::Node),

@@ -14,10 +14,10 @@ use super::{Credentials, NodeKey, PkiError, Principal, Role, cluster_name, node_
 use crate::SecretText;
 
 /// Certificates are backdated to tolerate clock skew between nodes.
-const BACKDATED: Duration = Duration::days(1);
+pub(super) const BACKDATED: Duration = Duration::days(1);
 /// Longer than the certificates that it signs.
 const AUTHORITY_LIFETIME: Duration = Duration::days(30 * 365);
-/// The lifetime of the certificates of nodes, which are never renewed, and of the first admin.
+/// The lifetime of a node's first certificate, and of the first admin's.
 pub const CERTIFICATE_LIFETIME_MAX: std::time::Duration = std::time::Duration::from_hours(10 * 365 * 24);
 
 /// The public CA certificate.
@@ -118,8 +118,20 @@ impl Authority {
     /// Signs a node's request (PKCS#10, PEM) and returns the PEM certificate. Only the public key is taken from the
     /// request; the CA chooses the names and key usages.
     pub fn sign_node(&self, request: &str, node: NodeId, serial: [u8; 16], now: Timestamp) -> Result<String, PkiError> {
-        let request = parse_request(request)?;
-        self.sign(&request.public_key, &Role::Node(node), serial, (now, now.plus(CERTIFICATE_LIFETIME_MAX)))
+        self.renew_node(request, node, serial, now, CERTIFICATE_LIFETIME_MAX)
+    }
+
+    /// Like [`Self::sign_node`], with a lifetime of at most [`CERTIFICATE_LIFETIME_MAX`].
+    pub fn renew_node(
+        &self,
+        request: &str,
+        node: NodeId,
+        serial: [u8; 16],
+        now: Timestamp,
+        lifetime: std::time::Duration,
+    ) -> Result<String, PkiError> {
+        let expires = now.plus(lifetime.min(CERTIFICATE_LIFETIME_MAX));
+        self.sign(&parse_request(request)?.public_key, &Role::Node(node), serial, (now, expires))
     }
 
     /// Like [`Self::sign_node`], for a user. The certificate is valid until [`User::expires`].

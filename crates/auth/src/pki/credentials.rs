@@ -1,7 +1,11 @@
 //! A certificate chain with its private key.
 
-use rustls::pki_types::CertificateDer;
+use std::time::Duration;
 
+use rustls::pki_types::CertificateDer;
+use types::Timestamp;
+
+use super::authority::BACKDATED;
 use super::{AuthorityCertificate, KeyFingerprint, NodeKey, PkiError, principal};
 use crate::SecretText;
 
@@ -29,6 +33,13 @@ impl Credentials {
     /// Returns the leaf certificate in DER.
     pub fn certificate(&self) -> Result<CertificateDer<'static>, PkiError> {
         super::certificate_of_pem(&self.chain_pem)
+    }
+
+    /// Returns whether the leaf is past the middle of its life, is not valid yet, or has another lifetime than `lifetime`.
+    pub fn needs_renewal(&self, lifetime: Duration, now: Timestamp) -> Result<bool, PkiError> {
+        let (not_before, not_after) = principal::validity(&self.certificate()?)?;
+        let issued_for = not_after.abs_diff(not_before + BACKDATED.whole_seconds());
+        Ok(issued_for != lifetime.as_secs() || now.seconds < not_before || now.plus(lifetime / 2).seconds >= not_after)
     }
 
     /// Returns the fingerprint of the leaf's public key.

@@ -4,7 +4,7 @@
 //! Keys are ECDSA P-256 with SHA-256. `ring` always uses system randomness for key generation and signing; everything
 //! else here is deterministic.
 //!
-//! A node's certificate lasts ten years and must match its node record (see [`crate::Membership`]). A user's carries its role
+//! A node's certificate is renewed halfway through its life and must match its node record (see [`crate::Membership`]). A user's carries its role
 //! and generation, and is revoked by the user record (see [`crate::Revocations`]).
 
 mod authority;

@@ -89,6 +89,12 @@ pub(super) fn key_fingerprint(der: &[u8]) -> Result<KeyFingerprint, PkiError> {
     Ok(KeyFingerprint::of_public_key(parse(der)?.public_key().raw))
 }
 
+/// Returns the first and the last second in which a DER certificate is valid, since the Unix epoch.
+pub(super) fn validity(der: &[u8]) -> Result<(i64, i64), PkiError> {
+    let certificate = parse(der)?;
+    Ok((certificate.validity().not_before.timestamp(), certificate.validity().not_after.timestamp()))
+}
+
 /// Checks that `der` is exactly one certificate.
 pub(super) fn check_certificate(der: &[u8]) -> Result<(), PkiError> {
     parse(der).map(|_| ())

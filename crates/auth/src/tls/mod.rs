@@ -15,6 +15,7 @@ use std::time::Duration;
 
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
+use parking_lot::RwLock;
 use runtime::{Clock, OnError, Tasks};
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
@@ -59,7 +60,7 @@ pub struct ConnectionQueues {
 
 /// Accepts TLS connections on one port.
 pub struct Acceptor {
-    tls: TlsAcceptor,
+    tls: RwLock<TlsAcceptor>,
     limits: AcceptorLimits,
     clock: Clock,
     handshakes: Arc<Semaphore>,
@@ -77,10 +78,19 @@ impl Acceptor {
         limits: AcceptorLimits,
         clock: Clock,
     ) -> Result<Self, PkiError> {
-        let tls = TlsAcceptor::from(Arc::new(server_config(credentials, authority)?));
+        let tls = RwLock::new(TlsAcceptor::from(Arc::new(server_config(credentials, authority)?)));
         let semaphore = |count| Arc::new(Semaphore::new(count));
         let (handshakes, unauthenticated) = (semaphore(limits.handshakes_max), semaphore(limits.unauthenticated_max));
         Ok(Self { tls, limits, clock, handshakes, unauthenticated })
+    }
+
+    /// Presents `credentials` in all later handshakes.
+    ///
+    /// # Errors
+    /// The credentials or the CA certificate are invalid.
+    pub fn set_credentials(&self, credentials: &Credentials, authority: &AuthorityCertificate) -> Result<(), PkiError> {
+        *self.tls.write() = TlsAcceptor::from(Arc::new(server_config(credentials, authority)?));
+        Ok(())
     }
 
     /// Accepts connections until `tasks` shuts down.
@@ -123,7 +133,8 @@ impl Acceptor {
     async fn handshake(&self, stream: TcpStream) -> io::Result<TlsStream<TcpStream>> {
         stream.set_nodelay(true)?;
         let timed_out = |_| io::Error::from(io::ErrorKind::TimedOut);
-        self.clock.timeout(self.limits.handshake_timeout, self.tls.accept(stream)).await.map_err(timed_out)?
+        let accepting = self.tls.read().accept(stream);
+        self.clock.timeout(self.limits.handshake_timeout, accepting).await.map_err(timed_out)?
     }
 
     /// Reserves an unauthenticated connection slot, if one is free.

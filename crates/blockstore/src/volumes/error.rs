@@ -16,7 +16,7 @@ pub enum VolumeError {
     Store(#[from] BlockStoreError),
     /// A directory for a new volume already holds blocks.
     #[error(
-        "{} contains blocks but is in no identity file of this node: move the data away or restore the file",
+        "{} contains blocks but the node has no identity file: move the data away or restore the file",
         path.display()
     )]
     NotEmpty {

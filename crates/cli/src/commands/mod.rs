@@ -9,10 +9,13 @@ mod backup;
 mod cluster;
 mod completions;
 mod context;
+mod disk;
+mod drain;
 mod export;
 mod fs;
 mod fsck;
 mod mount;
+mod node;
 mod node_names;
 mod policy;
 mod quota;
@@ -83,10 +86,18 @@ pub enum Command {
     /// Create or update the sites, policies and snapshot schedules declared in a file
     #[command(after_help = format!("{}\n\n{}", examples(apply::EXAMPLES), apply::FILE_EXAMPLE))]
     Apply(apply::Arguments),
-    /// Create a cluster and manage its nodes
+    /// Create, join or recover a cluster
     #[command(subcommand)]
     #[command(after_help = examples(&["holdfast cluster status"]))]
     Cluster(cluster::Command),
+    /// List, drain and remove nodes
+    #[command(subcommand)]
+    #[command(after_help = examples(&["holdfast node list", "holdfast node remove nas-3"]))]
+    Node(node::Command),
+    /// List, add and retire the disks of nodes
+    #[command(subcommand)]
+    #[command(after_help = examples(&["holdfast disk list", "holdfast disk retire nas-2 /srv/disk3"]))]
+    Disk(disk::Command),
     /// Mount the file system with FUSE; runs until it is unmounted or interrupted
     #[command(after_help = examples(mount::EXAMPLES))]
     Mount(mount::Arguments),
@@ -186,6 +197,8 @@ impl Command {
                 invocation.select_export(export)?;
                 Box::pin(fs::run(command, invocation)).await
             }
+            Self::Node(command) => Box::pin(node::run(command, invocation)).await,
+            Self::Disk(command) => Box::pin(disk::run(command, invocation)).await,
             Self::Export(command) => Box::pin(export::run(command, invocation)).await,
             Self::User(command) => Box::pin(user::run(command, invocation)).await,
             Self::Snapshot(command) => Box::pin(snapshot::run(command, invocation)).await,

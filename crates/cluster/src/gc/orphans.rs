@@ -17,9 +17,10 @@ use std::time::Duration;
 
 use blockstore::volumes::Volumes;
 use namespace::View;
+use parking_lot::Mutex;
 use runtime::Clock;
 use runtime::metrics::{Counter, Gauge, Metrics};
-use tokio::sync::{Semaphore, SemaphorePermit};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::Instant;
 use types::{BlockId, NodeId, Replica, VolumeId};
 
@@ -39,19 +40,15 @@ const QUARANTINE_MAX: usize = 65_536;
 const STATUS_TTL: Duration = Duration::from_secs(10);
 
 /// Per-volume locks that order orphan deletion against repair. A hung volume does not block the others.
-pub struct RemovalLocks(BTreeMap<VolumeId, Semaphore>);
+#[derive(Default)]
+pub struct RemovalLocks(Mutex<BTreeMap<VolumeId, Arc<Semaphore>>>);
 
 impl RemovalLocks {
-    /// Creates a lock for each volume.
-    #[must_use]
-    pub fn new(volumes: &[VolumeId]) -> Self {
-        Self(volumes.iter().map(|volume| (*volume, Semaphore::new(1))).collect())
-    }
-
     /// Prevents orphan deletion on `volume` while the permit is held.
-    pub(crate) async fn lock(&self, volume: VolumeId) -> Option<SemaphorePermit<'_>> {
+    pub(crate) async fn lock(&self, volume: VolumeId) -> Option<OwnedSemaphorePermit> {
+        let lock = Arc::clone(self.0.lock().entry(volume).or_insert_with(|| Arc::new(Semaphore::new(1))));
         // The semaphore is never closed.
-        self.0.get(&volume)?.acquire().await.ok()
+        lock.acquire_owned().await.ok()
     }
 }
 
@@ -219,7 +216,7 @@ mod tests {
     #[test]
     fn removal_locks_are_per_volume() {
         let [first, second] = [1, 2].map(|number| VolumeId(Uuid::from_u128(number)));
-        let locks = RemovalLocks::new(&[first, second]);
+        let locks = RemovalLocks::default();
         let permit = |volume| locks.lock(volume).now_or_never().flatten();
         let held = permit(first);
         assert!(held.is_some() && permit(first).is_none() && permit(second).is_some());

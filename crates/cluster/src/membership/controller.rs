@@ -1,27 +1,35 @@
-//! The membership controller: reconciles the Raft configuration with the registered nodes.
+//! The membership controller: reconciles the Raft configuration with the registered nodes and their states.
 //!
 //! It runs on every node to refresh the registry, but acts only on the leader. Each action is derived from the current
 //! state by [`next_step`] and is idempotent, so a new leader simply continues.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use namespace::View;
 use runtime::Clock;
-use types::{Operation, Registration};
+use types::{Condition, Distances, Labels, Node, NodeId, Operation, RecordUpdate, Registration, RoundTrips};
+use wire::v1;
 
 use super::plan::{Observation, PLACEMENT_GROUPS, Pool, RaftMember, Step, next_step};
-use crate::net::{Liveness, Peers, Survey};
+use super::{NodeState, NodeStates};
+use crate::net::{Peers, Survey, node_id};
 use crate::{ClusterError, ReplicatedState, Task};
 
 /// Short, because an administrator who adds a node is waiting.
 const INTERVAL: Duration = Duration::from_millis(250);
-/// The task that adds, promotes and demotes Raft members and creates the first pool.
+/// Enough for one election.
+const TRANSFER_TIMEOUT: Duration = Duration::from_secs(3);
+/// A voter with a longer round trip would add noticeably to the latency of every write that waits for it.
+const DISTANT_MICROSECONDS: u64 = 100_000;
+
+/// The task that changes the Raft members, creates the first pool, and unregisters drained nodes and volumes.
 pub struct MembershipController {
     /// The registered nodes and the Raft group.
     pub state: ReplicatedState,
-    /// The registry to refresh, and the failure detector.
+    /// The registry to refresh, and the heartbeats.
     pub peers: Peers,
-    /// Reports which nodes lack secrets.
+    /// Reports which nodes respond, and which lack secrets.
     pub survey: Survey,
     /// The number of nodes that the cluster bootstraps with.
     pub bootstrap_expect: usize,
@@ -33,9 +41,14 @@ impl Task for MembershipController {
         if !self.state.consensus.is_leader() {
             return Ok(INTERVAL);
         }
-        match next_step(&self.observe().await?) {
-            // Once the cluster reports ready, any voter must be able to sign certificates.
-            Some(Step::FormPool { .. }) if self.any_node_lacks_secrets().await? => Ok(INTERVAL),
+        let observed = self.observe().await?;
+        let step = match next_step(&observed) {
+            Some(Step::Promote { .. } | Step::Demote { .. } | Step::FormPool { .. } | Step::RemoveNode { .. }) => {
+                self.confirm(observed).await?
+            }
+            step => step,
+        };
+        match step {
             Some(step) => self.apply(step).await.map(|()| Duration::ZERO),
             None => Ok(INTERVAL),
         }
@@ -43,23 +56,51 @@ impl Task for MembershipController {
 }
 
 impl MembershipController {
-    /// Ignores nodes that do not respond.
-    async fn any_node_lacks_secrets(&self) -> Result<bool, ClusterError> {
-        Ok(self.survey.nodes().await?.iter().any(|node| !node.missing_secrets.is_empty()))
+    async fn observe(&self) -> Result<Observation, ClusterError> {
+        let (consensus, peers, bootstrap_expect) =
+            (self.state.consensus.clone(), self.peers.clone(), self.bootstrap_expect);
+        let read = move |view: View| {
+            let (status, nodes, states) = (consensus.status(), view.nodes()?, NodeStates::read(&view)?);
+            let (labels, distances) = (view.node_labels()?, view.distances()?);
+            let member = |consensus::Member { node, address, vote, matched }: consensus::Member| RaftMember {
+                node,
+                address,
+                vote,
+                matched: if node == status.node { status.last_log } else { matched.filter(|_| peers.is_online(node)) },
+                mode: states.of(node).mode,
+                health: states.of(node).health,
+                location: labels.get(&node).map(|labels| labels.location.clone()).unwrap_or_default(),
+                is_distant: is_distant(node, &nodes, &distances),
+            };
+            Ok::<_, ClusterError>(Observation {
+                bootstrap_expect,
+                leader: status.node,
+                members: status.members.iter().cloned().map(member).collect(),
+                last_log: status.last_log.unwrap_or_default(),
+                pool: if view.pools()?.is_empty() { Pool::Missing } else { Pool::Formed },
+                in_use: view.volumes_in_use()?,
+                retiring: nodes.iter().flat_map(|node| states.of(node.id).retiring.clone()).collect(),
+                nodes,
+            })
+        };
+        self.state.read(read).await
     }
 
-    async fn observe(&self) -> Result<Observation, ClusterError> {
-        let read = |view: View| Ok::<_, ClusterError>((view.nodes()?, view.pools()?.len(), view.placement_groups()?));
-        let (nodes, pools, groups) = self.state.read(read).await?;
-        let status = self.state.consensus.status();
-        Ok(Observation {
-            bootstrap_expect: self.bootstrap_expect,
-            nodes,
-            members: status.members.into_iter().map(|known| raft_member(known, &self.peers.liveness)).collect(),
-            last_log: status.last_log.unwrap_or_default(),
-            pool: if pools > 0 { Pool::Formed } else { Pool::Missing },
-            replica_nodes: groups.iter().flat_map(|group| &group.replicas).map(|replica| replica.node).collect(),
-        })
+    /// Plans again with the nodes that respond right now. Heartbeats are seconds old, and a vote for a node that has just
+    /// failed can cost the quorum.
+    async fn confirm(&self, mut observed: Observation) -> Result<Option<Step>, ClusterError> {
+        let mut online = self.survey.nodes().await?;
+        online.retain(|status| status.reachable);
+        let responding: BTreeSet<NodeId> = online.iter().map(node_id).collect();
+        for member in &mut observed.members {
+            member.matched = member.matched.filter(|_| responding.contains(&member.node));
+        }
+        Ok(next_step(&observed).filter(|step| match step {
+            // Once the cluster reports ready, any voter must be able to sign certificates.
+            Step::FormPool { .. } => online.iter().all(|status| status.missing_secrets.is_empty()),
+            Step::Demote { node } | Step::RemoveNode { node } => !has_sole_secret(*node, &online),
+            _ => true,
+        }))
     }
 
     async fn apply(&self, step: Step) -> Result<(), ClusterError> {
@@ -69,68 +110,51 @@ impl MembershipController {
             Step::UpdateAddress { node, address } | Step::AddLearner { node, address } => {
                 consensus.add_learner(node, &address).await?
             }
+            Step::RemoveLearner { node } => {
+                self.state.propose(forget(node).into()).await?;
+                consensus.remove(node).await?;
+            }
             // The audit log derives these events from the membership entries.
             Step::Promote { node } => consensus.promote(node).await?,
             Step::Demote { node } => consensus.demote(node).await?,
+            Step::TransferLeadership => consensus.transfer_leadership(TRANSFER_TIMEOUT).await?,
             Step::FormPool { replicas, nodes } => {
-                let form = Registration::FormPool { replicas, groups: PLACEMENT_GROUPS, nodes };
-                self.state.propose(Operation::Register(form)).await?;
+                self.register(Registration::FormPool { replicas, groups: PLACEMENT_GROUPS, nodes }).await?
             }
+            Step::RemoveVolume { node, volume } => self.register(Registration::RemoveVolume { node, volume }).await?,
+            Step::RemoveNode { node } => self.register(Registration::RemoveNode { node }).await?,
         }
         Ok(())
     }
+
+    async fn register(&self, change: Registration) -> Result<(), ClusterError> {
+        self.state.propose(Operation::Register(change)).await.map(drop)
+    }
 }
 
-/// Discards the log position of an offline member, so that it is not promoted.
-fn raft_member(known: consensus::Member, liveness: &Liveness) -> RaftMember {
-    let matched = known.matched.filter(|_| liveness.is_alive(known.node));
-    RaftMember { node: known.node, address: known.address, vote: known.vote, matched }
+/// Returns whether more than half of the measured round trips of a node are long.
+fn is_distant(node: NodeId, nodes: &[Node], distances: &Distances) -> bool {
+    let others = nodes.iter().filter(|other| other.id != node);
+    let (long, short): (Vec<u64>, Vec<u64>) =
+        others.filter_map(|other| distances.between(node, other.id)).partition(|time| *time > DISTANT_MICROSECONDS);
+    long.len() > short.len()
 }
 
-#[cfg(test)]
-mod tests {
-    use std::collections::BTreeSet;
+/// Returns whether `node` is online and may have a secret that none of the other online voters has fetched yet.
+fn has_sole_secret(node: NodeId, online: &[v1::NodeStatus]) -> bool {
+    let Some(leaving) = online.iter().find(|status| node_id(status) == node) else { return false };
+    let voters = || online.iter().filter(|status| node_id(status) != node && status.role() == v1::NodeRole::Voter);
+    let mut missing = voters().flat_map(|voter| &voter.missing_secrets);
+    missing.any(|secret| {
+        !leaving.missing_secrets.contains(secret) && voters().all(|voter| voter.missing_secrets.contains(secret))
+    })
+}
 
-    use consensus::Vote;
-    use runtime::Clock;
-    use types::{Incarnation, Node, NodeId};
-
-    use super::*;
-
-    fn node(id: u64) -> Node {
-        let (address, key_fingerprint) = (format!("n{id}:7400"), String::new());
-        Node {
-            id: NodeId(id),
-            name: "node".to_owned(),
-            address,
-            volumes: Vec::new(),
-            incarnation: Incarnation(0),
-            key_fingerprint,
-        }
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn offline_learner_is_not_promoted() {
-        let clock = Clock::real();
-        let liveness = Liveness::new(clock.clone());
-        let member = |id, vote| {
-            let known = consensus::Member { node: NodeId(id), address: node(id).address, vote, matched: Some(1000) };
-            raft_member(known, &liveness)
-        };
-        let next = || {
-            next_step(&Observation {
-                bootstrap_expect: 3,
-                nodes: [1, 5, 9].map(node).to_vec(),
-                members: vec![member(1, Vote::Voter), member(5, Vote::Voter), member(9, Vote::Learner)],
-                last_log: 1000,
-                pool: Pool::Missing,
-                replica_nodes: BTreeSet::new(),
-            })
-        };
-        assert_eq!(next(), Some(Step::Promote { node: NodeId(9) }));
-        clock.sleep(Duration::from_secs(60)).await;
-        assert_eq!(next(), None);
-        liveness.record_heartbeat(NodeId(9));
-        assert_eq!(next(), Some(Step::Promote { node: NodeId(9) }));
-    }
+/// Deletes the records of a removed node.
+fn forget(node: NodeId) -> RecordUpdate {
+    let name = node.to_string();
+    RecordUpdate::default()
+        .delete::<NodeState>(&name, Condition::Any)
+        .delete::<Labels>(&name, Condition::Any)
+        .delete::<RoundTrips>(&name, Condition::Any)
 }

@@ -1,10 +1,20 @@
-//! Cluster membership: which nodes vote in Raft, which take over from a lost node, and which users are revoked.
+//! Cluster membership: the state of each node, which nodes vote in Raft, and which users are revoked (rule P36).
+//!
+//! Administrators and the failure detector only change a [`NodeState`]. Controllers on the leader then move replicas and
+//! votes to match, and finally unregister what has been drained for removal.
 
+mod admin;
 mod controller;
+mod detector;
 mod node_state;
 mod plan;
 mod revocations;
+mod volume_monitor;
+mod voters;
 
+pub use admin::{NodeAdmin, drain_progress};
 pub use controller::MembershipController;
+pub use detector::FailureDetector;
 pub use node_state::{Disposition, Health, Mode, NodeState, NodeStates, Outage, down_timeout};
 pub use revocations::RevocationSync;
+pub use volume_monitor::VolumeMonitor;

@@ -1,14 +1,15 @@
 //! Chooses the membership controller's next action. Pure.
 //!
 //! Address changes come first. Every registered node then becomes a learner. During bootstrap the expected nodes are
-//! promoted as they catch up, and the pool is created once all of them are voters.
-//!
-//! Later nodes stay learners until one takes over the replicas of a lost voter, whose vote it then takes too (rule
-//! P13). The number of voters thus stays constant, except for one extra between promotion and demotion.
+//! promoted as they catch up, and the pool is created once all of them are voters. From then on [`super::voters`]
+//! chooses the voters. Nodes and volumes that are being removed are unregistered once nothing depends on them.
 
 use std::collections::BTreeSet;
 
-use types::{Node, NodeId};
+use consensus::Vote;
+use types::{Node, NodeId, VolumeId};
+
+use super::{Health, Mode, voters};
 
 /// The lag, in log entries, up to which a learner counts as caught up.
 const LAG_MAX: u64 = 100;
@@ -20,6 +21,8 @@ pub const PLACEMENT_GROUPS: u32 = 64;
 pub struct Observation {
     /// The number of nodes that the cluster bootstraps with.
     pub bootstrap_expect: usize,
+    /// The node that decides.
+    pub leader: NodeId,
     /// The registered nodes, in order of joining.
     pub nodes: Vec<Node>,
     /// The members of the Raft group.
@@ -27,8 +30,10 @@ pub struct Observation {
     /// The index of the leader's last log entry.
     pub last_log: u64,
     pub pool: Pool,
-    /// Nodes with a replica in any placement group.
-    pub replica_nodes: BTreeSet<NodeId>,
+    /// Volumes that placement groups depend on.
+    pub in_use: BTreeSet<VolumeId>,
+    /// Volumes that are to be removed.
+    pub retiring: BTreeSet<VolumeId>,
 }
 
 /// A member of the Raft group.
@@ -37,9 +42,27 @@ pub struct RaftMember {
     pub node: NodeId,
     /// The address in the Raft configuration.
     pub address: String,
-    pub vote: consensus::Vote,
+    pub vote: Vote,
     /// The last log index replicated to it; `None` if it is offline.
     pub matched: Option<u64>,
+    pub mode: Mode,
+    pub health: Health,
+    /// Its failure domain.
+    pub location: String,
+    /// Whether it is far from most other nodes.
+    pub is_distant: bool,
+}
+
+impl RaftMember {
+    pub fn is_voter(&self) -> bool {
+        self.vote == Vote::Voter
+    }
+
+    /// Returns whether it is a learner that is in service and has caught up with `last_log`.
+    pub fn is_promotable(&self, last_log: u64) -> bool {
+        let caught_up = self.matched.is_some_and(|matched| matched + LAG_MAX >= last_log);
+        !self.is_voter() && caught_up && self.mode == Mode::InService && self.health == Health::Up
+    }
 }
 
 /// Whether the first pool exists.
@@ -54,15 +77,20 @@ pub enum Pool {
 pub enum Step {
     UpdateAddress { node: NodeId, address: String },
     AddLearner { node: NodeId, address: String },
+    RemoveLearner { node: NodeId },
     Promote { node: NodeId },
     Demote { node: NodeId },
+    TransferLeadership,
     FormPool { replicas: u16, nodes: Vec<NodeId> },
+    RemoveVolume { node: NodeId, volume: VolumeId },
+    RemoveNode { node: NodeId },
 }
 
 /// Returns the next action, if any.
 #[must_use]
 pub fn next_step(observed: &Observation) -> Option<Step> {
-    let steps = [update_address, add_learner, promote, form_pool, transfer_vote];
+    let choose_voters = if observed.pool == Pool::Formed { voters::next_step } else { bootstrap };
+    let steps = [update_address, add_learner, remove_learner, choose_voters, remove_volume, remove_node];
     steps.iter().find_map(|step| step(observed))
 }
 
@@ -79,53 +107,45 @@ fn add_learner(observed: &Observation) -> Option<Step> {
     Some(Step::AddLearner { node: node.id, address: node.address.clone() })
 }
 
-fn promote(observed: &Observation) -> Option<Step> {
-    if observed.pool == Pool::Formed {
-        return None;
-    }
-    let expected: Vec<NodeId> = bootstrap_nodes(observed);
-    let is_ready = |member: &&RaftMember| expected.contains(&member.node) && is_promotable(member, observed);
-    observed.members.iter().find(is_ready).map(|member| Step::Promote { node: member.node })
+fn remove_learner(observed: &Observation) -> Option<Step> {
+    let is_registered = |member: &RaftMember| observed.nodes.iter().any(|node| node.id == member.node);
+    let member = observed.members.iter().find(|member| !member.is_voter() && !is_registered(member))?;
+    Some(Step::RemoveLearner { node: member.node })
 }
 
-fn is_promotable(member: &RaftMember, observed: &Observation) -> bool {
-    let caught_up = member.matched.is_some_and(|matched| matched + LAG_MAX >= observed.last_log);
-    member.vote == consensus::Vote::Learner && caught_up
+fn remove_volume(observed: &Observation) -> Option<Step> {
+    observed.nodes.iter().find_map(|node| {
+        let is_empty = |volume: &&VolumeId| observed.retiring.contains(*volume) && !observed.in_use.contains(*volume);
+        node.volumes.iter().find(is_empty).map(|&volume| Step::RemoveVolume { node: node.id, volume })
+    })
 }
 
-/// Moves the vote of a node without replicas to a learner with replicas.
-fn transfer_vote(observed: &Observation) -> Option<Step> {
-    if observed.pool == Pool::Missing {
-        return None;
-    }
-    let has_replicas = |member: &RaftMember| observed.replica_nodes.contains(&member.node);
-    let voters: Vec<_> = observed.members.iter().filter(|member| member.vote == consensus::Vote::Voter).collect();
-    let idle = voters.iter().find(|voter| !has_replicas(voter))?;
-    if voters.len() > observed.bootstrap_expect {
-        return Some(Step::Demote { node: idle.node });
-    }
-    let successor = observed.members.iter().find(|member| has_replicas(member) && is_promotable(member, observed));
-    successor.map(|successor| Step::Promote { node: successor.node })
+fn remove_node(observed: &Observation) -> Option<Step> {
+    let mut leaving = observed.members.iter().filter(|member| member.mode == Mode::Removing && !member.is_voter());
+    leaving.find_map(|member| {
+        let node = observed.nodes.iter().find(|node| node.id == member.node)?;
+        let is_empty = node.volumes.iter().all(|volume| !observed.in_use.contains(volume));
+        is_empty.then_some(Step::RemoveNode { node: node.id })
+    })
 }
 
-fn form_pool(observed: &Observation) -> Option<Step> {
-    let voters = observed.members.iter().filter(|member| member.vote == consensus::Vote::Voter).count();
-    let complete = observed.bootstrap_expect > 0 && voters >= observed.bootstrap_expect;
-    if observed.pool == Pool::Formed || !complete {
-        return None;
+fn bootstrap(observed: &Observation) -> Option<Step> {
+    let is_staying =
+        |node: &NodeId| observed.members.iter().any(|member| member.node == *node && !member.mode.is_leaving());
+    let nodes: Vec<_> =
+        observed.nodes.iter().map(|node| node.id).filter(is_staying).take(observed.bootstrap_expect).collect();
+    let expected = || observed.members.iter().filter(|member| nodes.contains(&member.node));
+    if let Some(member) = expected().find(|member| member.is_promotable(observed.last_log)) {
+        return Some(Step::Promote { node: member.node });
     }
+    let voters = expected().filter(|member| member.is_voter()).count();
     let replicas = if observed.bootstrap_expect >= 3 { 3 } else { 1 };
-    Some(Step::FormPool { replicas, nodes: bootstrap_nodes(observed) })
-}
-
-fn bootstrap_nodes(observed: &Observation) -> Vec<NodeId> {
-    observed.nodes.iter().take(observed.bootstrap_expect).map(|node| node.id).collect()
+    (observed.bootstrap_expect > 0 && voters >= observed.bootstrap_expect).then_some(Step::FormPool { replicas, nodes })
 }
 
 #[cfg(test)]
-mod tests {
-    use consensus::Vote;
-    use types::{Incarnation, VolumeId};
+pub(super) mod tests {
+    use types::Incarnation;
 
     use super::*;
 
@@ -140,14 +160,30 @@ mod tests {
         }
     }
 
-    fn raft_member(id: u64, vote: Vote, matched: u64) -> RaftMember {
-        RaftMember { node: NodeId(id), address: format!("n{id}:7400"), vote, matched: Some(matched) }
+    pub fn raft_member(id: u64, vote: Vote, matched: u64) -> RaftMember {
+        RaftMember {
+            node: NodeId(id),
+            address: format!("n{id}:7400"),
+            vote,
+            matched: Some(matched),
+            mode: Mode::InService,
+            health: Health::Up,
+            location: String::new(),
+            is_distant: false,
+        }
     }
 
-    fn observed(nodes: &[u64], members: Vec<RaftMember>) -> Observation {
-        let nodes = nodes.iter().copied().map(node).collect();
-        let replica_nodes = BTreeSet::new();
-        Observation { bootstrap_expect: 3, nodes, members, last_log: 1000, pool: Pool::Missing, replica_nodes }
+    pub fn observed(nodes: &[u64], members: Vec<RaftMember>) -> Observation {
+        Observation {
+            bootstrap_expect: 3,
+            leader: NodeId(1),
+            nodes: nodes.iter().copied().map(node).collect(),
+            members,
+            last_log: 1000,
+            pool: Pool::Missing,
+            in_use: BTreeSet::new(),
+            retiring: BTreeSet::new(),
+        }
     }
 
     #[test]
@@ -162,7 +198,7 @@ mod tests {
                     member.vote = Vote::Voter;
                 }
                 Step::FormPool { .. } => now.pool = Pool::Formed,
-                Step::UpdateAddress { .. } | Step::Demote { .. } => panic!("{step:?}"),
+                _ => panic!("{step:?}"),
             }
             steps.push(step);
         }
@@ -214,29 +250,18 @@ mod tests {
     }
 
     #[test]
-    fn later_node_stays_learner() {
-        let voters = [1, 5, 9].map(|id| raft_member(id, Vote::Voter, 1000));
-        let mut grown = observed(&[1, 5, 9, 40], voters.to_vec());
-        grown.pool = Pool::Formed;
-        assert!(matches!(next_step(&grown), Some(Step::AddLearner { node: NodeId(40), .. })));
-        grown.members.push(raft_member(40, Vote::Learner, 1000));
-        assert_eq!(next_step(&grown), None);
-    }
-
-    #[test]
-    fn vote_follows_replicas() {
-        let members = [(1, Vote::Voter), (5, Vote::Voter), (9, Vote::Voter), (40, Vote::Learner)];
-        let mut now = observed(&[1, 5, 9, 40], members.map(|(id, vote)| raft_member(id, vote, 1000)).to_vec());
-        (now.pool, now.replica_nodes) = (Pool::Formed, [1, 5, 9].map(NodeId).into());
+    fn node_is_removed_only_without_replicas_and_vote() {
+        let members = [(1, Vote::Voter), (5, Vote::Learner)];
+        let mut now = observed(&[1, 5], members.map(|(id, vote)| raft_member(id, vote, 1000)).to_vec());
+        (now.pool, now.in_use) = (Pool::Formed, node(5).volumes.into_iter().collect());
+        now.members[1].mode = Mode::Removing;
         assert_eq!(next_step(&now), None);
-        now.replica_nodes = [1, 9, 40].map(NodeId).into();
-        now.members[3].matched = Some(10);
-        assert_eq!(next_step(&now), None, "the learner is lagging");
-        now.members[3].matched = Some(1000);
-        assert_eq!(next_step(&now), Some(Step::Promote { node: NodeId(40) }));
-        now.members[3].vote = Vote::Voter;
+        now.in_use.clear();
+        now.members[1].vote = Vote::Voter;
         assert_eq!(next_step(&now), Some(Step::Demote { node: NodeId(5) }));
         now.members[1].vote = Vote::Learner;
-        assert_eq!(next_step(&now), None);
+        assert_eq!(next_step(&now), Some(Step::RemoveNode { node: NodeId(5) }));
+        now.nodes.pop();
+        assert_eq!(next_step(&now), Some(Step::RemoveLearner { node: NodeId(5) }));
     }
 }

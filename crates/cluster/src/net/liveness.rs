@@ -1,13 +1,16 @@
-//! The failure detector.
+//! Heartbeats between nodes.
 //!
-//! Every second, each node announces its address to all others and counts a response as a heartbeat. The result is only
-//! a hint: any action based on it is fenced by Raft.
+//! Every second, each node announces its address to all others and counts a response as a heartbeat. The result is this
+//! node's own opinion, and only a hint: any action based on it is fenced by Raft. Responses carry the opinions of the
+//! others, from which the [`FailureDetector`](crate::membership::FailureDetector) derives the cluster's.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::future::join_all;
+use futures::future::BoxFuture;
+use futures::stream::FuturesUnordered;
+use futures::{FutureExt as _, StreamExt as _};
 use parking_lot::RwLock;
 use runtime::Clock;
 use tokio::time::Instant;
@@ -21,12 +24,18 @@ const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(1);
 /// A node is offline after this long without a heartbeat, counted from startup if there has been none.
 const TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The time of each node's last heartbeat. Clones share their state.
+/// Each node's last heartbeat. Clones share their state.
 #[derive(Clone, Debug)]
 pub struct Liveness {
     clock: Clock,
     started: Instant,
-    last_seen: Arc<RwLock<BTreeMap<NodeId, Instant>>>,
+    last_seen: Arc<RwLock<BTreeMap<NodeId, Seen>>>,
+}
+
+#[derive(Debug)]
+struct Seen {
+    at: Instant,
+    unreachable: BTreeSet<NodeId>,
 }
 
 impl Liveness {
@@ -36,41 +45,73 @@ impl Liveness {
         Self { started: clock.now(), clock, last_seen: Arc::default() }
     }
 
-    /// Records a heartbeat from `node`.
-    pub fn record_heartbeat(&self, node: NodeId) {
-        self.last_seen.write().insert(node, self.clock.now());
+    /// Records a heartbeat from `node`, with the nodes that it cannot reach.
+    pub fn record_heartbeat(&self, node: NodeId, unreachable: BTreeSet<NodeId>) {
+        self.last_seen.write().insert(node, Seen { at: self.clock.now(), unreachable });
     }
 
     /// Returns whether `node` has responded recently.
     #[must_use]
     pub fn is_alive(&self, node: NodeId) -> bool {
-        let last_seen = self.last_seen.read().get(&node).copied();
-        self.clock.now().duration_since(last_seen.unwrap_or(self.started)) < TIMEOUT
+        self.is_recent(self.last_seen.read().get(&node).map_or(self.started, |seen| seen.at))
+    }
+
+    /// Returns, for each node that has responded recently, the nodes that it cannot reach.
+    pub(crate) fn reports(&self) -> BTreeMap<NodeId, BTreeSet<NodeId>> {
+        let last_seen = self.last_seen.read();
+        let recent = last_seen.iter().filter(|(_, seen)| self.is_recent(seen.at));
+        recent.map(|(node, seen)| (*node, seen.unreachable.clone())).collect()
+    }
+
+    fn is_recent(&self, at: Instant) -> bool {
+        self.clock.now().duration_since(at) < TIMEOUT
     }
 }
 
-/// The task that sends heartbeats.
+/// The task that sends heartbeats. Each peer has at most one in flight, so a slow one delays no other.
 pub struct Heartbeat {
-    /// The nodes to contact.
-    pub peers: Peers,
-    /// This node's advertised address.
-    pub address: String,
-}
-
-impl Task for Heartbeat {
-    async fn step(&mut self, _: &Clock) -> Result<Duration, ClusterError> {
-        join_all(self.peers.others().into_iter().map(|peer| self.send(peer))).await;
-        Ok(HEARTBEAT_INTERVAL)
-    }
+    peers: Peers,
+    address: String,
+    in_flight: FuturesUnordered<BoxFuture<'static, NodeId>>,
+    awaited: BTreeSet<NodeId>,
 }
 
 impl Heartbeat {
-    async fn send(&self, peer: Node) {
-        let Ok(connection) = self.peers.channel(&peer, Traffic::Urgent) else { return };
-        let request = peer::AnnounceRequest { address: self.address.clone() };
-        if self.peers.call(peer.id, HEARTBEAT_INTERVAL, connection.liveness().announce(request)).await.is_ok() {
-            self.peers.liveness.record_heartbeat(peer.id);
+    /// Creates the task of the node that advertises `address`.
+    #[must_use]
+    pub fn new(peers: Peers, address: String) -> Self {
+        Self { peers, address, in_flight: FuturesUnordered::new(), awaited: BTreeSet::new() }
+    }
+}
+
+impl Task for Heartbeat {
+    async fn step(&mut self, clock: &Clock) -> Result<Duration, ClusterError> {
+        for peer in self.peers.others() {
+            if self.awaited.insert(peer.id) {
+                let (id, sent) = (peer.id, send(self.peers.clone(), peer, self.address.clone(), clock.clone()));
+                self.in_flight.push(sent.map(move |()| id).boxed());
+            }
         }
+        let next_round = clock.now() + HEARTBEAT_INTERVAL;
+        let remaining = || next_round.saturating_duration_since(clock.now());
+        while let Ok(Some(peer)) = clock.timeout(remaining(), self.in_flight.next()).await {
+            self.awaited.remove(&peer);
+        }
+        Ok(remaining())
+    }
+}
+
+async fn send(peers: Peers, peer: Node, address: String, clock: Clock) {
+    let Ok(connection) = peers.channel(&peer, Traffic::Urgent) else { return };
+    let mut client = connection.liveness();
+    match clock.timeout(TIMEOUT, client.announce(peer::AnnounceRequest { address })).await {
+        Ok(Ok(response)) => {
+            peers
+                .liveness
+                .record_heartbeat(peer.id, response.into_inner().unreachable.into_iter().map(NodeId).collect());
+        }
+        Ok(Err(status)) if auth::is_removal(&status) => peers.registry.set_expelled(),
+        Ok(Err(_)) | Err(_) => {}
     }
 }
 
@@ -85,7 +126,7 @@ mod tests {
         assert!(liveness.is_alive(NodeId(2)), "grace period after startup");
         clock.sleep(TIMEOUT).await;
         assert!(!liveness.is_alive(NodeId(2)));
-        liveness.record_heartbeat(NodeId(2));
+        liveness.record_heartbeat(NodeId(2), BTreeSet::new());
         assert!(liveness.is_alive(NodeId(2)));
         assert!(!liveness.is_alive(NodeId(3)));
     }

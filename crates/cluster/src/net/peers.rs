@@ -1,5 +1,6 @@
 //! Connections to the other nodes.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -81,6 +82,19 @@ impl Peers {
     #[must_use]
     pub fn is_online(&self, node: NodeId) -> bool {
         node == self.node || self.liveness.is_alive(node)
+    }
+
+    /// Returns the registered nodes that have not responded recently.
+    #[must_use]
+    pub fn unreachable(&self) -> BTreeSet<NodeId> {
+        self.others().into_iter().map(|node| node.id).filter(|node| !self.is_online(*node)).collect()
+    }
+
+    /// Authenticates as `identity` from now on.
+    pub fn set_identity(&self, identity: &Identity) {
+        for pool in [&self.channels.urgent, &self.channels.log, &self.channels.bulk] {
+            pool.set_identity(identity.clone());
+        }
     }
 
     /// Returns the channel to a node, preferring the address that it last announced.

@@ -9,6 +9,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use auth::{KnownKey, Membership};
+use namespace::View;
 use parking_lot::RwLock;
 use types::{Node, NodeId};
 
@@ -24,6 +25,10 @@ pub struct Registry {
 struct Cache {
     nodes: BTreeMap<NodeId, Node>,
     announced: BTreeMap<NodeId, Announced>,
+    /// The highest node ID ever assigned.
+    last_id: u64,
+    /// Whether a peer has reported that this node was removed.
+    is_expelled: bool,
 }
 
 /// An announced address that differs from the registered one.
@@ -40,15 +45,32 @@ impl Registry {
     /// # Errors
     /// The state store failed.
     pub async fn refresh(&self, state: &ReplicatedState) -> Result<(), ClusterError> {
-        self.replace(state.read_local(|view| view.nodes()).await?);
+        let read = |view: View| view.nodes().map(|nodes| (nodes, view.last_node_id()));
+        let (nodes, last_id) = state.read_local(read).await?;
+        self.replace(nodes, last_id);
         Ok(())
     }
 
-    fn replace(&self, nodes: Vec<Node>) {
+    fn replace(&self, nodes: Vec<Node>, last_id: NodeId) {
         let mut known = self.known.write();
-        let Cache { nodes: current, announced } = &mut *known;
+        // A concurrent refresh may have read a later state, and a node that is missing here would count as removed.
+        if last_id.0 < known.last_id {
+            return;
+        }
+        known.last_id = last_id.0;
+        let Cache { nodes: current, announced, .. } = &mut *known;
         *current = nodes.into_iter().map(|node| (node.id, node)).collect();
         announced.retain(|id, entry| current.get(id).is_some_and(|node| node.address == entry.registered));
+    }
+
+    pub(super) fn set_expelled(&self) {
+        self.known.write().is_expelled = true;
+    }
+
+    /// Returns whether this node, whose ID is `own_id`, has been removed according to its own state or to a peer.
+    #[must_use]
+    pub fn is_expelled(&self, own_id: NodeId) -> bool {
+        self.key_of(own_id) == KnownKey::Removed || self.known.read().is_expelled
     }
 
     /// Records the address that a node has announced. Ignores unregistered nodes.
@@ -92,14 +114,14 @@ impl Cache {
 }
 
 impl Membership for Registry {
-    /// Node IDs are sequential, so only an ID above the highest known one can belong to a registration that this node
+    /// Node IDs are sequential, so only an ID above the highest assigned one can belong to a registration that this node
     /// has not applied yet.
     fn key_of(&self, id: NodeId) -> KnownKey {
         let known = self.known.read();
         match known.nodes.get(&id) {
             Some(node) => KnownKey::Registered(node.key_fingerprint.clone()),
-            None if known.nodes.last_key_value().is_none_or(|(last, _)| id > *last) => KnownKey::Pending,
-            None => KnownKey::None,
+            None if id.0 > known.last_id => KnownKey::Pending,
+            None => KnownKey::Removed,
         }
     }
 }
@@ -130,14 +152,14 @@ mod tests {
     #[test]
     fn announced_address_applies_until_registered_address_changes() {
         let registry = Registry::default();
-        registry.replace(vec![node(1, "a:1"), node(5, "b:1")]);
+        registry.replace(vec![node(1, "a:1"), node(5, "b:1")], NodeId(6));
         registry.announce(NodeId(5), "b:2");
-        registry.replace(vec![node(1, "a:1"), node(5, "b:1")]);
+        registry.replace(vec![node(1, "a:1"), node(5, "b:1")], NodeId(6));
         assert_eq!((address(&registry, 1), address(&registry, 5)), ("a:1".into(), "b:2".into()));
 
-        registry.replace(vec![node(1, "a:1"), node(5, "b:2")]);
+        registry.replace(vec![node(1, "a:1"), node(5, "b:2")], NodeId(6));
         assert_eq!(address(&registry, 5), "b:2");
-        registry.replace(vec![node(1, "a:1"), node(5, "b:3")]);
+        registry.replace(vec![node(1, "a:1"), node(5, "b:3")], NodeId(6));
         assert_eq!(address(&registry, 5), "b:3", "the announcement is stale");
 
         registry.announce(NodeId(5), "b:4");
@@ -151,9 +173,10 @@ mod tests {
     fn node_is_unknown_only_once_state_has_caught_up() {
         let registry = Registry::default();
         assert_eq!(registry.key_of(NodeId(1)), KnownKey::Pending, "this node has just joined");
-        registry.replace(vec![node(1, "a:1"), node(5, "b:1")]);
+        registry.replace(vec![node(1, "a:1"), node(5, "b:1")], NodeId(6));
         assert_eq!(registry.key_of(NodeId(5)), KnownKey::Registered("key of 5".into()));
-        assert_eq!(registry.key_of(NodeId(4)), KnownKey::None);
-        assert_eq!(registry.key_of(NodeId(6)), KnownKey::Pending);
+        assert_eq!(registry.key_of(NodeId(4)), KnownKey::Removed);
+        assert_eq!(registry.key_of(NodeId(6)), KnownKey::Removed, "the newest node was removed");
+        assert_eq!(registry.key_of(NodeId(7)), KnownKey::Pending);
     }
 }

@@ -355,7 +355,7 @@ async fn lost_state_is_rebuilt_from_log_unless_purged() {
     let rejected = Node::start_in(&net, 1, dir, &setup).await.err();
     assert!(matches!(rejected, Some(ConsensusError::StateBehindLog { applied: None, .. })), "{rejected:?}");
     let message = rejected.map(|error| error.to_string()).unwrap_or_default();
-    assert!(message.contains("is empty") && message.contains("`holdfast cluster replace 1`"), "{message}");
+    assert!(message.contains("is empty") && message.contains("`holdfast node remove 1`"), "{message}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -61,6 +61,9 @@ pub struct NetworkConfig {
     pub listen: SocketAddr,
     /// The `host:port` at which peers and clients reach this node.
     pub advertise: String,
+    /// The lifetime of the node's certificate in seconds. It is renewed halfway.
+    #[serde(default = "certificate_seconds")]
+    pub certificate_seconds: u32,
 }
 
 /// The local admin socket.
@@ -218,6 +221,11 @@ impl Config {
         Ok(config)
     }
 
+    /// Checks that the node could run with `volumes` instead of the configured directories, and returns the reason if not.
+    pub(crate) fn check_volumes(&self, volumes: Vec<PathBuf>) -> Result<(), String> {
+        validate::check(&Self { volumes, ..self.clone() }).map_err(|invalid| invalid.reason)
+    }
+
     /// Returns the logging options.
     #[must_use]
     pub fn telemetry(&self) -> TelemetryOptions {
@@ -241,6 +249,12 @@ impl Config {
         self.volumes.iter_mut().for_each(|volume| *volume = dir.join(&*volume));
         self
     }
+}
+
+/// Ten years. Peers check a node's key against its record on every request, so expiry adds little, and a long lifetime
+/// keeps a node with a wrong clock connected.
+const fn certificate_seconds() -> u32 {
+    10 * 365 * 86_400
 }
 
 /// Returns the host name without its domain, or `node` if that is not a valid node name.

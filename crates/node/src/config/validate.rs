@@ -20,6 +20,9 @@ const OBJECT_MIB: std::ops::RangeInclusive<u32> = 1..=1024;
 /// From the length of an election to a week.
 const LEASE_SECONDS: std::ops::RangeInclusive<u32> = 1..=604_800;
 
+/// From a few round trips to the most that the CA grants.
+const CERTIFICATE_SECONDS: std::ops::RangeInclusive<u32> = 4..=super::certificate_seconds();
+
 const SEGMENT_MIB: std::ops::RangeInclusive<u32> = 1..=4096;
 const SCRUB_DAYS: std::ops::RangeInclusive<u32> = 1..=365;
 const MIB_PER_SECOND: std::ops::RangeInclusive<u32> = 1..=16_384;
@@ -140,6 +143,10 @@ fn check_network(config: &Config) -> Result<(), InvalidValue> {
     require(is_address, "network.advertise", || format!("{advertise:?} is not host:port"))?;
     let reachable = !advertise.starts_with("0.0.0.0:") && !advertise.starts_with("[::]:");
     require(reachable, "network.advertise", || format!("{advertise:?} is a wildcard address that peers cannot reach"))?;
+    let lifetime = config.network.certificate_seconds;
+    require(CERTIFICATE_SECONDS.contains(&lifetime), "network.certificate_seconds", || {
+        out_of_range(&CERTIFICATE_SECONDS)
+    })?;
     require(config.metrics.listen.ip().is_loopback(), "metrics.listen", || {
         format!("{} is not a loopback address; metrics have no authentication", config.metrics.listen)
     })?;

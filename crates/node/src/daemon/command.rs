@@ -1,8 +1,9 @@
-//! The commands with which the admin API makes this node a cluster member.
+//! The commands with which the admin API changes this node's identity.
 
 use auth::Credentials;
 use tokio::sync::oneshot;
 use types::{ClusterId, NodeId, Principal};
+use wire::Failure;
 
 use crate::NodeError;
 
@@ -20,6 +21,25 @@ pub enum Command {
     },
     /// Joins the cluster that issued `token`.
     Join { token: String, reply: oneshot::Sender<Result<Joined, NodeError>> },
+    /// Makes the empty directory `dir` a volume of this node.
+    AddVolume {
+        principal: Principal,
+        dir: std::path::PathBuf,
+        reply: oneshot::Sender<Result<types::VolumeId, NodeError>>,
+    },
+}
+
+impl super::Daemon {
+    /// Submits a command and waits for its result.
+    pub async fn submit<T>(
+        &self,
+        request: impl FnOnce(oneshot::Sender<Result<T, NodeError>>) -> Command,
+    ) -> Result<T, Failure> {
+        let stopping = || Failure::new(types::ErrorKind::Unavailable, "stopping", "node is shutting down");
+        let (reply, result) = oneshot::channel();
+        self.commands.send(request(reply)).await.map_err(|_| stopping())?;
+        Ok(result.await.map_err(|_| stopping())??)
+    }
 }
 
 /// The result of [`Command::Bootstrap`].

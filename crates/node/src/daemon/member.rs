@@ -1,5 +1,6 @@
 //! The handles of a node that belongs to a cluster.
 
+use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 
@@ -20,6 +21,7 @@ use types::{ErrorKind, NodeId};
 use wire::{Failure, code};
 
 use super::Platform;
+use crate::NodeError;
 use crate::config::Config;
 
 /// The components of a running member, for RPC handlers and the lifecycle. Background tasks never receive it; they
@@ -39,6 +41,9 @@ pub struct Member {
     pub fsck_slot: Arc<Semaphore>,
 
     pub volumes: Arc<Volumes>,
+    /// The subgroup of `background` that maintains each volume.
+    pub volume_tasks: Mutex<BTreeMap<types::VolumeId, Tasks>>,
+    pub losses: cluster::recovery::LossReporter,
     pub reader: BlockReader,
     pub writer: BlockWriter,
     pub acknowledgements: Acknowledgements,
@@ -56,8 +61,8 @@ pub struct Member {
     pub keystore: Keystore,
     pub keyring: Keyring,
     pub revocations: RevocationSync,
-    /// This node's TLS certificate and key.
-    pub credentials: Credentials,
+    /// This node's current TLS certificate and key.
+    pub credentials: tokio::sync::watch::Sender<Credentials>,
     /// The CA certificate.
     pub authority_pem: String,
     /// The seed of the cluster's FastCDC gear table.
@@ -82,6 +87,13 @@ impl Member {
     /// Returns a handle for moving blocks.
     pub fn mover(&self) -> cluster::data::BlockMover {
         cluster::data::BlockMover::new(self.state.clone(), self.reader.clone(), self.writer.clone())
+    }
+
+    /// Signs a certificate for `node`, whose key the caller has authenticated. Blocks.
+    pub fn certify(&self, request: &str, node: NodeId, lifetime: std::time::Duration) -> Result<String, NodeError> {
+        let authority = self.keystore.authority(self.identity.cluster)?;
+        let authority = authority.ok_or_else(|| NodeError::NotAuthority { node: self.node() })?;
+        Ok(authority.renew_node(request, node, self.platform.seed.bytes(), self.platform.wall(), lifetime)?)
     }
 
     /// Returns the handles that restore jobs use.

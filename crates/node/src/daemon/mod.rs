@@ -29,13 +29,15 @@ pub struct Daemon {
     pub platform: Platform,
     pub config: Config,
     pub dir: DataDir,
-    /// The queue of the task that bootstraps or joins a cluster.
+    /// The queue of the task that changes the identity file.
     pub commands: mpsc::Sender<Command>,
     pub requests: RequestTracker,
     /// Whether the node is a member that accepts requests; reported by the health service.
     pub serving: watch::Sender<bool>,
     /// The task group of the gRPC servers.
     pub listeners: Tasks,
+    /// The subgroup that serves the TLS port.
+    pub network: Tasks,
     /// Serves backup workers, once the backup runner has started.
     pub work: backup::WorkService,
     /// Registered once, because volumes are opened again if a join is retried.
@@ -43,16 +45,21 @@ pub struct Daemon {
     stage: Stage,
 }
 
-/// Whether the process is starting, unjoined or a member.
+/// Whether the process is starting, unjoined, a member or removed.
 #[derive(Default)]
 struct Stage {
     member: OnceLock<Arc<Member>>,
     /// Set once the data directory is known to hold no membership.
     is_unjoined: OnceLock<()>,
+    /// The answer to every request once the node has been removed.
+    removed: OnceLock<Failure>,
 }
 
 impl Stage {
     fn member(&self) -> Result<&Arc<Member>, Failure> {
+        if let Some(removed) = self.removed.get() {
+            return Err(removed.clone());
+        }
         self.member.get().ok_or_else(|| match self.is_unjoined.get() {
             // Opening the state store can take minutes, so this error is retryable.
             None => Failure::new(ErrorKind::Unavailable, code::STARTING, "node is starting: try again shortly"),
@@ -79,6 +86,7 @@ impl Daemon {
             commands,
             requests,
             serving: watch::Sender::new(false),
+            network: listeners.child("network"),
             listeners,
             work: backup::WorkService::default(),
             block_metrics,
@@ -102,9 +110,30 @@ impl Daemon {
     /// Returns the member.
     ///
     /// # Errors
-    /// The node is starting, or does not belong to a cluster yet.
+    /// The node is starting, does not belong to a cluster yet, or has been removed.
     pub fn member(&self) -> Result<&Arc<Member>, Failure> {
         self.stage.member()
+    }
+
+    /// Returns the member if one was started, even if the node has been removed since.
+    pub fn started_member(&self) -> Option<&Arc<Member>> {
+        self.stage.member.get()
+    }
+
+    /// Rejects all further requests, because the node has been removed from its cluster.
+    pub fn set_removed(&self, identity: &auth::Identity) {
+        let message = format!(
+            "{identity} has been removed: to reuse this machine, stop holdfastd, empty {} and the volumes, and join again",
+            self.dir.path().display()
+        );
+        tracing::error!("{message}");
+        self.stage.removed.get_or_init(|| Failure::new(ErrorKind::Conflict, code::NODE_REMOVED, message));
+        self.serving.send_replace(false);
+    }
+
+    /// Returns the identity file.
+    pub fn identity_file(&self) -> auth::IdentityFile {
+        auth::IdentityFile::new(self.platform.files.clone(), self.dir.path().to_owned())
     }
 
     /// Records that the node is waiting for `cluster init` or `cluster join`.

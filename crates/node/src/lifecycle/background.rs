@@ -6,14 +6,16 @@ use std::sync::Arc;
 use cluster::TaskRunner;
 use cluster::gc::{FreedCollector, OrphanCollector, RemovalLocks};
 use cluster::maintenance::{Compactor, ConsistencyChecker, Housekeeper, Reopener, ScrubPace, Scrubber};
-use cluster::membership::MembershipController;
+use cluster::membership::{FailureDetector, MembershipController, VolumeMonitor};
 use cluster::net::Heartbeat;
-use cluster::recovery::{DamageReporter, LossReporter, Reconciler, RepairContext, Repairer};
+use cluster::recovery::{DamageReporter, Reconciler, RepairContext, Repairer};
 use cluster::scheduler::Scheduler;
 use cluster::secrets::KeySync;
 use cluster::time::{ClockMonitor, LockLeaseMonitor, Ticker, Timekeeper, tick_period};
 use runtime::OnError;
+use types::VolumeId;
 
+use super::certificate::CertificateRenewer;
 use crate::backups::{BackupHost, BackupLauncher};
 use crate::config::mebibytes;
 use crate::daemon::Member;
@@ -22,8 +24,9 @@ use crate::metrics::Collector;
 const SECONDS_PER_DAY: i64 = 86_400;
 
 /// Starts the tasks in the member's background group.
-pub fn spawn(member: &Member, scratch_dir: PathBuf, work: backup::WorkService) {
+pub fn spawn(member: &Arc<Member>, scratch_dir: PathBuf, work: backup::WorkService) {
     let runner = TaskRunner { tasks: member.background.clone(), clock: member.platform.clock.clone() };
+    runner.spawn("certificate", CertificateRenewer { member: Arc::clone(member) });
     spawn_control(&runner, member);
     spawn_storage(&runner, member);
     let restores = recovery::Supervisor::new(member.recovery(), runner.tasks.clone(), scratch_dir.join("restore"));
@@ -33,7 +36,8 @@ pub fn spawn(member: &Member, scratch_dir: PathBuf, work: backup::WorkService) {
 
 fn spawn_control(runner: &TaskRunner, member: &Member) {
     let Member { state, peers, survey, .. } = member;
-    runner.spawn("heartbeat", Heartbeat { peers: peers.clone(), address: member.config.network.advertise.clone() });
+    runner.spawn("heartbeat", Heartbeat::new(peers.clone(), member.config.network.advertise.clone()));
+    runner.spawn("failure detector", FailureDetector::new(state.clone(), peers.clone()));
     let bootstrap_expect = member.identity.bootstrap_expect.into();
     let controller =
         MembershipController { state: state.clone(), peers: peers.clone(), survey: survey.clone(), bootstrap_expect };
@@ -54,8 +58,7 @@ fn spawn_storage(runner: &TaskRunner, member: &Member) {
     let (state, volumes) = (|| member.state.clone(), || Arc::clone(&member.volumes));
     let (blocks, metrics) = (&member.config.blocks, &member.platform.metrics);
     let tick = tick_period(member.config.sessions.lease_seconds);
-    let locks = Arc::new(RemovalLocks::new(&member.volumes.ids()));
-    let losses = LossReporter::new(state(), volumes());
+    let locks = Arc::new(RemovalLocks::default());
 
     let orphans = OrphanCollector::new(state(), member.survey.clone(), volumes(), Arc::clone(&locks), tick, metrics);
     runner.spawn("ticks", Ticker::new(state(), tick, orphans.quarantined()));
@@ -69,23 +72,32 @@ fn spawn_storage(runner: &TaskRunner, member: &Member) {
         reader: member.reader.clone(),
         volumes: volumes(),
         removal_locks: locks,
-        losses: losses.clone(),
+        losses: member.losses.clone(),
         bytes_per_second: mebibytes(blocks.repair_mib_per_second),
     };
     runner.spawn("repair", Repairer::new(repair, &runner.clock, metrics));
+    runner.spawn("volume monitor", VolumeMonitor::new(state(), volumes()));
+    for volume in member.volumes.ids() {
+        spawn_volume(member, volume);
+    }
+}
 
+/// Starts the tasks that maintain one volume, in a group of their own.
+pub fn spawn_volume(member: &Member, volume: VolumeId) {
+    let runner = TaskRunner { tasks: member.background.child("volume"), clock: member.platform.clock.clone() };
+    let (state, volumes) = (|| member.state.clone(), || Arc::clone(&member.volumes));
+    let (blocks, losses) = (&member.config.blocks, &member.losses);
     let pace = ScrubPace {
         period_seconds: i64::from(blocks.scrub_days) * SECONDS_PER_DAY,
         bytes_per_second: mebibytes(blocks.scrub_mib_per_second),
     };
-    for volume in member.volumes.ids() {
-        let bytes_per_second = mebibytes(blocks.compaction_mib_per_second);
-        runner.spawn("compact", Compactor { volumes: volumes(), volume, bytes_per_second });
-        runner.spawn("damage", DamageReporter::new(state(), volumes(), losses.clone(), volume));
-        runner.spawn("reconcile", Reconciler::new(state(), volumes(), losses.clone(), volume));
-        runner.spawn("reopen", Reopener::new(volumes(), volume));
-        runner.spawn("scrub", Scrubber::new(volumes(), volume, pace));
-    }
+    let bytes_per_second = mebibytes(blocks.compaction_mib_per_second);
+    runner.spawn("compact", Compactor { volumes: volumes(), volume, bytes_per_second });
+    runner.spawn("damage", DamageReporter::new(state(), volumes(), losses.clone(), volume));
+    runner.spawn("reconcile", Reconciler::new(state(), volumes(), losses.clone(), volume));
+    runner.spawn("reopen", Reopener::new(volumes(), volume));
+    runner.spawn("scrub", Scrubber::new(volumes(), volume, pace));
+    member.volume_tasks.lock().insert(volume, runner.tasks);
 }
 
 fn spawn_backups(member: &Member, scratch_dir: PathBuf, work: backup::WorkService) {

@@ -126,7 +126,7 @@ async fn register(
     prepared: &Prepared,
 ) -> Result<(), NodeError> {
     register_in_raft(member, principal.clone(), prepared.fingerprint.clone()).await?;
-    let file = IdentityFile::new(daemon.platform.files.clone(), daemon.dir.path().to_owned());
+    let file = daemon.identity_file();
     let identity = prepared.identity.clone().into_member();
     blocking(move || file.write(&identity)).await?;
     Ok(member.peers.registry.refresh(&member.state).await?)

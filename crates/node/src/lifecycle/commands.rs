@@ -1,16 +1,29 @@
-//! Executes bootstrap and join commands, one at a time, because both write files in a crash-safe order.
+//! Executes everything that writes the identity file, one change at a time: the administrator's commands, and the
+//! consequences of the cluster's decisions to remove a volume or this node.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use tokio::sync::mpsc;
 
-use super::{bootstrap, join};
+use super::{bootstrap, join, removal, volumes};
+use crate::NodeError;
 use crate::daemon::{Command, Daemon};
+
+const INTERVAL: Duration = Duration::from_millis(250);
 
 /// Executes commands until shutdown.
 pub async fn serve(daemon: Arc<Daemon>, mut commands: mpsc::Receiver<Command>) {
     let shutdown = daemon.platform.tasks.shutdown();
-    while let Some(Some(command)) = shutdown.unless_cancelled(commands.recv()).await {
+    while let Some(received) = shutdown.unless_cancelled(daemon.platform.clock.timeout(INTERVAL, commands.recv())).await
+    {
+        let Ok(received) = received else {
+            if let Some(Err(error)) = shutdown.unless_cancelled(Box::pin(follow_cluster(&daemon))).await {
+                tracing::warn!(%error, "failed to update the identity file");
+            }
+            continue;
+        };
+        let Some(command) = received else { return };
         // The command takes effect even if the client has disconnected.
         match command {
             Command::Bootstrap { principal, bootstrap_expect, admin, reply } => {
@@ -19,6 +32,23 @@ pub async fn serve(daemon: Arc<Daemon>, mut commands: mpsc::Receiver<Command>) {
             Command::Join { token, reply } => {
                 let _ = reply.send(Box::pin(join::join(&daemon, &token)).await);
             }
+            Command::AddVolume { principal, dir, reply } => {
+                let _ = reply.send(Box::pin(volumes::add(&daemon, principal, dir)).await);
+            }
         }
+    }
+}
+
+async fn follow_cluster(daemon: &Arc<Daemon>) -> Result<(), NodeError> {
+    let Ok(member) = daemon.member() else { return Ok(()) };
+    let registry = &member.peers.registry;
+    if registry.is_expelled(member.node()) {
+        return removal::leave(daemon, member.identity.clone()).await;
+    }
+    match registry.node(member.node()) {
+        Some(node) if member.volumes.ids().iter().any(|volume| !node.volumes.contains(volume)) => {
+            volumes::close_retired(daemon, member).await
+        }
+        _ => Ok(()),
     }
 }

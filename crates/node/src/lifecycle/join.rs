@@ -71,10 +71,11 @@ async fn enrol(
     store(daemon, token, authority, key, response, volumes).await
 }
 
-/// Fails if the node is already a member.
+/// Fails if the node is already a member, or has been removed.
 pub fn ensure_unjoined(daemon: &Daemon) -> Result<(), NodeError> {
     match daemon.member() {
         Ok(member) => Err(NodeError::AlreadyMember { identity: member.identity.to_string() }),
+        Err(removed) if removed.code == wire::code::NODE_REMOVED => Err(ClusterError::from(removed).into()),
         Err(_) => Ok(()),
     }
 }

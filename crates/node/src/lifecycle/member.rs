@@ -18,9 +18,8 @@ use parking_lot::Mutex;
 use runtime::{OnError, blocking};
 use tokio::net::TcpListener;
 use types::NodeId;
-use zeroize::Zeroizing;
 
-use super::{background, file_access};
+use super::{background, certificate, file_access};
 use crate::config::mebibytes;
 use crate::daemon::{Daemon, Member, Platform};
 use crate::{NodeError, rpc};
@@ -75,6 +74,7 @@ pub async fn open(daemon: &Daemon, identity: Identity, volumes: Volumes) -> Resu
         reader: BlockReader::new(state.clone(), peers.clone(), Arc::clone(&volumes), clock.clone()),
         writer: BlockWriter::new(state.clone(), peers.clone(), Arc::clone(&volumes), background.clone(), clock.clone()),
         survey: Survey::new(state.clone(), peers.clone(), Arc::new(reporter)),
+        losses: cluster::recovery::LossReporter::new(state.clone(), Arc::clone(&volumes)),
         acknowledgements: Acknowledgements::default(),
         revocations,
         nfs: gateway.tasks().child("nfs"),
@@ -87,12 +87,13 @@ pub async fn open(daemon: &Daemon, identity: Identity, volumes: Volumes) -> Resu
         is_formed: AtomicBool::new(false),
         fsck_slot: Arc::new(tokio::sync::Semaphore::new(1)),
         volumes,
+        volume_tasks: Mutex::default(),
         peers,
         clock_tracker,
         state_samples,
         keystore: keys.keystore,
         keyring,
-        credentials: keys.credentials,
+        credentials: tokio::sync::watch::Sender::new(keys.credentials),
         authority_pem: keys.authority.pem().to_owned(),
         gear_seed: keys.gear_seed,
         maintainer: Arc::default(),
@@ -155,6 +156,5 @@ async fn open_keys(daemon: &Daemon, node: NodeId) -> Result<Keys, NodeError> {
 
 fn channels(identity: &Identity, keys: &Keys) -> Channels {
     let authority = wire::Authority(keys.authority.pem().to_owned());
-    let key = Zeroizing::new(keys.credentials.key_pem.expose().to_owned());
-    Channels::new(identity.cluster, &authority, &wire::Identity::new(keys.credentials.chain_pem.clone(), key))
+    Channels::new(identity.cluster, &authority, &certificate::client_identity(&keys.credentials))
 }

@@ -2,11 +2,14 @@
 
 mod background;
 mod bootstrap;
+mod certificate;
 mod commands;
 mod file_access;
 mod join;
 mod member;
+mod removal;
 mod shutdown;
 mod startup;
+mod volumes;
 
 pub use startup::run;

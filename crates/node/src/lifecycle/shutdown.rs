@@ -36,7 +36,7 @@ const LISTENERS_TIMEOUT: Duration = Duration::from_secs(2);
 /// The first step that failed or timed out.
 pub async fn run(daemon: &Daemon) -> Result<(), NodeError> {
     let mut progress = Progress::new(daemon.platform.clock.clone());
-    let member = daemon.member().ok().cloned();
+    let member = daemon.started_member().cloned();
     daemon.serving.send_replace(false);
     if let Some(member) = &member {
         super::file_access::stop(member).await;

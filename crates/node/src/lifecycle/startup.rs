@@ -4,12 +4,12 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use auth::{IdentityFile, MembershipState};
+use auth::MembershipState;
 use runtime::{OnError, blocking};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::mpsc;
 
-use super::{commands, file_access, member, shutdown};
+use super::{commands, file_access, member, removal, shutdown};
 use crate::NodeError;
 use crate::config::Config;
 use crate::daemon::{COMMAND_QUEUE, Command, Daemon, DataDir, Platform};
@@ -103,16 +103,18 @@ async fn serve_metrics(daemon: &Daemon) -> Result<(), NodeError> {
 
 /// Resumes membership if the data directory has an identity; otherwise waits for `cluster init` or `cluster join`.
 async fn start_as_member(daemon: &Arc<Daemon>) -> Result<(), NodeError> {
-    let file = IdentityFile::new(daemon.platform.files.clone(), daemon.dir.path().to_owned());
+    let file = daemon.identity_file();
     let found = blocking(move || file.read()).await?;
-    match found.filter(|identity| identity.state == MembershipState::Member) {
+    match found.filter(|identity| identity.state != MembershipState::Joining) {
         None => {
             daemon.set_unjoined();
             tracing::info!("this node does not belong to a cluster yet");
         }
+        Some(identity) if identity.state == MembershipState::Removed => removal::leave(daemon, identity).await?,
         Some(identity) => {
             let listener = runtime::net::listen(daemon.config.network.listen).await?;
-            let volumes = daemon.volume_opener().open(&daemon.config.volumes, &identity.volumes).await?;
+            let (dirs, expected) = identity.locate_volumes(&daemon.config.volumes);
+            let volumes = daemon.volume_opener().open(&dirs, &expected).await?;
             member::start(daemon, &member::open(daemon, identity, volumes).await?, listener);
         }
     }

@@ -72,13 +72,22 @@ pub async fn serve_network(daemon: Arc<Daemon>, member: Arc<Member>, listener: T
     let (authenticated_tx, authenticated) = mpsc::channel(ACCEPT_QUEUE);
     let (unauthenticated_tx, unauthenticated) = mpsc::channel(ACCEPT_QUEUE);
     let authority = AuthorityCertificate::from_pem(&member.authority_pem)?;
-    let acceptor =
-        Arc::new(Acceptor::new(&member.credentials, &authority, ACCEPT_LIMITS, member.platform.clock.clone())?);
+    let mut renewals = member.credentials.subscribe();
+    let credentials = renewals.borrow_and_update().clone();
+    let acceptor = Arc::new(Acceptor::new(&credentials, &authority, ACCEPT_LIMITS, member.platform.clock.clone())?);
     let connections = ConnectionQueues { authenticated: authenticated_tx, unauthenticated: unauthenticated_tx };
-    let accepting = acceptor.run(listener, daemon.listeners.child("tls acceptor"), connections);
-    daemon.listeners.spawn("tls acceptor", OnError::Exit, accepting);
+    let accepting = Arc::clone(&acceptor).run(listener, daemon.network.child("tls acceptor"), connections);
+    daemon.network.spawn("tls acceptor", OnError::Exit, accepting);
+    let shutdown = daemon.network.shutdown();
+    let follow_renewals = async {
+        while let Some(Ok(())) = shutdown.unless_cancelled(renewals.changed()).await {
+            acceptor.set_credentials(&renewals.borrow_and_update(), &authority)?;
+        }
+        Ok::<_, NodeError>(())
+    };
     let serve = |server, routes, connections| serve_connections(&daemon, &member, server, routes, connections);
     tokio::try_join!(
+        follow_renewals,
         serve(builder(), routes(&daemon), authenticated),
         serve(unauthenticated_builder(), unauthenticated_routes(&daemon), unauthenticated)
     )?;
@@ -103,7 +112,7 @@ async fn serve_connections(
         .add_routes(routes)
         .serve_with_incoming_shutdown(
             ReceiverStream::new(connections).map(Ok::<_, Infallible>),
-            daemon.listeners.shutdown().cancelled_owned(),
+            daemon.network.shutdown().cancelled_owned(),
         )
         .await
         .map_err(|source| NodeError::Server { server: "network", source })
@@ -145,6 +154,7 @@ fn routes(daemon: &Arc<Daemon>) -> Routes {
     let daemon = || Arc::clone(daemon);
     let routes = routes_of! {
         v1::cluster_server::ClusterServer(ClusterService::new(daemon())),
+        v1::nodes_server::NodesServer(super::admin::NodesService::new(daemon())),
         v1::namespace_server::NamespaceServer(NamespaceService::new(daemon())),
         v1::blocks_server::BlocksServer(BlocksService::new(daemon())),
         v1::exports_server::ExportsServer(ExportsService::new(daemon())),

@@ -49,7 +49,7 @@ async fn only_divergent_node_is_reported() {
     corrupt_state(&daemons, 2);
     daemons.spawn(2);
     let status = wait_for_divergent(&daemons, &[2]).await;
-    let advice = format!("`holdfast cluster replace {}`", status.nodes[2].node.as_ref().unwrap().name);
+    let advice = format!("`holdfast node remove {}`", status.nodes[2].node.as_ref().unwrap().name);
     assert!(status.warnings.iter().any(|line| line.contains(&advice)), "{:?}", status.warnings);
     let counted = || async {
         let metrics = daemons.metrics(0).await?;

@@ -34,10 +34,7 @@ async fn corrupt_state_store_error_names_file_and_working_remedy() {
     let log = daemons.log(2);
     let message = log.lines().rfind(|line| line.starts_with("holdfastd: ")).unwrap_or_default();
     assert!(tables.iter().any(|table| message.contains(table.to_str().unwrap())), "{log}");
-    assert!(
-        message.contains("move that directory aside") && message.contains("`holdfast cluster replace`"),
-        "{message}"
-    );
+    assert!(message.contains("move that directory aside") && message.contains("`holdfast node remove`"), "{message}");
     put(&daemons.client(0).await.open_session("test").await.unwrap(), "meanwhile", &bytes).await;
 
     Files::real().rename(&daemons.state_store(2), &daemons.home(2).join("away")).unwrap();

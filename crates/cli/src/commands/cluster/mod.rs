@@ -149,7 +149,7 @@ async fn join(token: String, invocation: &mut Invocation) -> Result<(), CliError
     invocation.output.result(line, &json!({ "node": joined.node, "name": name, "cluster": joined.cluster }))
 }
 
-fn require_socket(invocation: &Invocation) -> Result<(), CliError> {
+pub(super) fn require_socket(invocation: &Invocation) -> Result<(), CliError> {
     match invocation.cluster.socket {
         Some(_) => Ok(()),
         None => {
@@ -257,7 +257,7 @@ fn percentage(part: u64, total: u64) -> String {
     format!("{percent}%")
 }
 
-const fn role_name(role: v1::NodeRole) -> &'static str {
+pub(super) const fn role_name(role: v1::NodeRole) -> &'static str {
     match role {
         v1::NodeRole::Voter => "voter",
         v1::NodeRole::Learner => "learner",

@@ -229,7 +229,7 @@ pub fn divergence_warnings(suspects: &Suspects, name: impl Fn(NodeId) -> String)
         let node = name(**node);
         format!(
             "The state of node {node} has diverged from the majority: stop the node and run \
-             `holdfast cluster replace {node}`."
+             `holdfast node remove {node}`."
         )
     };
     let mut warnings: Vec<String> = outvoted.iter().map(warning).collect();

@@ -78,7 +78,7 @@ fn divergent_leader_transfers_leadership_once() {
 #[test]
 fn warnings_name_the_remedy() {
     let name = |node| format!("n{node}");
-    assert!(divergence_warnings(&suspects([5], true), name).concat().contains("`holdfast cluster replace n5`"));
+    assert!(divergence_warnings(&suspects([5], true), name).concat().contains("`holdfast node remove n5`"));
     assert!(divergence_warnings(&suspects([1, 5], false), name).concat().contains("there is no majority: n1, n5."));
     assert!(divergence_warnings(&Suspects::new(), name).is_empty());
 }

@@ -2,33 +2,18 @@
 
 use cluster::ClusterError;
 use cluster::status::{Scope, cluster_status};
-use tokio::sync::oneshot;
 use tonic::{Request, Response, Status};
-use types::{ErrorKind, Operation};
+use types::Operation;
+use wire::v1;
 use wire::v1::cluster_server::Cluster;
-use wire::{Failure, v1};
 
 use super::fsck;
-use crate::NodeError;
 use crate::daemon::Command;
 use crate::rpc::{is_from_node, principal, service, too_many};
 
 const TOKENS_MAX: u32 = 64;
 
 service!(ClusterService);
-
-impl ClusterService {
-    /// Submits a bootstrap or join command and waits for its result.
-    async fn submit<T>(
-        &self,
-        request: impl FnOnce(oneshot::Sender<Result<T, NodeError>>) -> Command,
-    ) -> Result<T, Status> {
-        let stopping = || Failure::new(ErrorKind::Unavailable, "stopping", "node is shutting down");
-        let (reply, result) = oneshot::channel();
-        self.daemon.commands.send(request(reply)).await.map_err(|_| stopping())?;
-        Ok(result.await.map_err(|_| stopping())??)
-    }
-}
 
 #[tonic::async_trait]
 impl Cluster for ClusterService {
@@ -40,7 +25,8 @@ impl Cluster for ClusterService {
     ) -> Result<Response<v1::InitializeResponse>, Status> {
         let principal = principal(&request)?;
         let v1::InitializeRequest { bootstrap_expect, admin } = request.into_inner();
-        let created = self.submit(|reply| Command::Bootstrap { principal, bootstrap_expect, admin, reply }).await?;
+        let created =
+            self.daemon.submit(|reply| Command::Bootstrap { principal, bootstrap_expect, admin, reply }).await?;
         Ok(Response::new(v1::InitializeResponse {
             cluster: created.cluster.to_string(),
             address: created.address,
@@ -70,7 +56,7 @@ impl Cluster for ClusterService {
         request: Request<v1::JoinClusterRequest>,
     ) -> Result<Response<v1::JoinClusterResponse>, Status> {
         let token = request.into_inner().token;
-        let joined = self.submit(|reply| Command::Join { token, reply }).await?;
+        let joined = self.daemon.submit(|reply| Command::Join { token, reply }).await?;
         Ok(Response::new(v1::JoinClusterResponse { node: joined.node.0, cluster: joined.cluster.to_string() }))
     }
 

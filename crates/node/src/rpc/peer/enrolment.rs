@@ -1,6 +1,8 @@
-//! The `Enrolment` service: admits nodes that present a join token. The only service open to unauthenticated peers.
+//! The `Enrolment` service: admits nodes that present a join token, and renews their certificates. The only
+//! service open to unauthenticated peers.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use auth::{Authority, KeyFingerprint, token_fingerprint};
 use bytes::Bytes;
@@ -34,7 +36,8 @@ impl Enrolment for EnrolmentService {
         let principal = Principal::Token(token_fingerprint(&request.secret));
         let new = NewNode { key_fingerprint: fingerprint.as_str().to_owned(), ..new };
         let node = register(member, principal, new).await?;
-        let certificate_pem = certify(member, node.id, request.certificate_request_pem).await?;
+        let certificate_pem =
+            certify(member, node.id, request.certificate_request_pem, auth::CERTIFICATE_LIFETIME_MAX).await?;
         let members = member.state.read(|view| view.nodes()).await?;
         tracing::info!(node = %node.id, name = node.name, address = node.address, "node joined");
         Ok(Response::new(peer::JoinResponse {
@@ -46,6 +49,20 @@ impl Enrolment for EnrolmentService {
             gear_seed: member.gear_seed,
             bootstrap_expect: member.identity.bootstrap_expect.into(),
         }))
+    }
+
+    /// Reads the local state, so that it works without a leader. A stale read is harmless: a certificate grants nothing to
+    /// a node that has been removed.
+    async fn renew(&self, request: Request<peer::RenewRequest>) -> Result<Response<peer::RenewResponse>, Status> {
+        let member = self.daemon.member()?;
+        let peer::RenewRequest { certificate_request_pem: request, lifetime_seconds } = request.into_inner();
+        let key = Authority::verify_request(&request).map_err(NodeError::from)?;
+        let node = member.state.read_local(move |view| view.node_by_fingerprint(key.as_str())).await?;
+        let unknown =
+            || wire::Failure::new(types::ErrorKind::Denied, "unknown_key", "no node of this cluster has that key");
+        let node = node.ok_or_else(unknown)?.id;
+        let certificate_pem = certify(member, node, request, Duration::from_secs(lifetime_seconds)).await?;
+        Ok(Response::new(peer::RenewResponse { certificate_pem }))
     }
 }
 
@@ -94,12 +111,12 @@ async fn register(member: &Member, principal: Principal, new: NewNode) -> Result
     }
 }
 
-async fn certify(member: &Arc<Member>, node: types::NodeId, request: String) -> Result<String, NodeError> {
+async fn certify(
+    member: &Arc<Member>,
+    node: types::NodeId,
+    request: String,
+    lifetime: Duration,
+) -> Result<String, NodeError> {
     let member = Arc::clone(member);
-    blocking(move || {
-        let authority = member.keystore.authority(member.identity.cluster)?;
-        let authority = authority.ok_or_else(|| NodeError::NotAuthority { node: member.node() })?;
-        Ok(authority.sign_node(&request, node, member.platform.seed.bytes(), member.platform.wall())?)
-    })
-    .await
+    blocking(move || member.certify(&request, node, lifetime)).await
 }

@@ -17,7 +17,9 @@ impl Liveness for LivenessService {
         let caller = calling_node(&request)?;
         let address = request.into_inner().address;
         check_address(&address)?;
-        self.daemon.member()?.peers.registry.announce(caller, &address);
-        Ok(Response::new(peer::AnnounceResponse::default()))
+        let peers = &self.daemon.member()?.peers;
+        peers.registry.announce(caller, &address);
+        let unreachable = peers.unreachable().into_iter().map(types::NodeId::get).collect();
+        Ok(Response::new(peer::AnnounceResponse { unreachable }))
     }
 }

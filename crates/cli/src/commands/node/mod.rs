@@ -1,0 +1,158 @@
+//! `holdfast node`: lists nodes, and takes them out of service or out of the cluster.
+
+use clap::Subcommand;
+use serde_json::{Value, json};
+use wire::v1;
+use wire::v1::NodeMode;
+
+use super::cluster::role_name;
+use super::drain::Drain;
+use super::examples;
+use super::node_names::NodeNames;
+use crate::error::CliError;
+use crate::invocation::Invocation;
+use crate::ui::text;
+
+/// Node commands.
+#[derive(Debug, Subcommand)]
+pub enum Command {
+    /// List the nodes with their roles, states and data
+    #[command(after_help = examples(&["holdfast node list"]))]
+    List,
+    /// Move all replicas and the vote off a node, which stays a member
+    ///
+    /// The drain continues if this command is interrupted; repeat the command to follow it again, or undo it with
+    /// `node resume`.
+    #[command(after_help = examples(&["holdfast node drain nas-3"]))]
+    Drain {
+        /// Name or ID of the node
+        node: String,
+        /// Return once the drain has started
+        #[arg(long)]
+        no_wait: bool,
+    },
+    /// Drain a node, whether it is running or lost, and remove it from the cluster for good
+    ///
+    /// The removal continues if this command is interrupted. To replace a node, join the new one first.
+    #[command(after_help = examples(&["holdfast node remove nas-3"]))]
+    Remove {
+        /// Name or ID of the node
+        node: String,
+        /// Proceed even if the node is lost and had the only replica of some blocks
+        #[arg(long)]
+        accept_loss: bool,
+        /// Return once the drain has started
+        #[arg(long)]
+        no_wait: bool,
+    },
+    /// Prepare to stop a node: its replicas and its vote stay however long it is down
+    ///
+    /// Fails if stopping the node would interrupt service. End the maintenance with `node resume`.
+    #[command(after_help = examples(&["holdfast node maintenance nas-3"]))]
+    Maintenance {
+        /// Name or ID of the node
+        node: String,
+        /// Proceed even if stopping the node would interrupt service
+        #[arg(long)]
+        force: bool,
+    },
+    /// Return a node to service after maintenance or a drain, and cancel the retirement of its disks
+    #[command(after_help = examples(&["holdfast node resume nas-3"]))]
+    Resume {
+        /// Name or ID of the node
+        node: String,
+    },
+}
+
+pub async fn run(command: Command, invocation: &mut Invocation) -> Result<(), CliError> {
+    let (node, mode, force, wait) = match command {
+        Command::List => return list(invocation).await,
+        Command::Drain { node, no_wait } => (node, NodeMode::Draining, false, !no_wait),
+        Command::Remove { node, accept_loss, no_wait } => (node, NodeMode::Removing, accept_loss, !no_wait),
+        Command::Maintenance { node, force } => (node, NodeMode::Maintenance, force, false),
+        Command::Resume { node } => (node, NodeMode::InService, false, false),
+    };
+    set_mode(&node, mode, force, wait, invocation).await
+}
+
+async fn set_mode(
+    node: &str,
+    mode: NodeMode,
+    force: bool,
+    wait: bool,
+    invocation: &mut Invocation,
+) -> Result<(), CliError> {
+    let mut client = invocation.connect().await?;
+    let status = client.status().await?;
+    let names = NodeNames::of(&status);
+    let id = names.resolve(node)?.0;
+    let name = names.name(id);
+    client.set_node_mode(v1::SetNodeModeRequest { node: id, mode: mode.into(), force }).await?;
+    let is_removal = mode == NodeMode::Removing;
+    if is_removal {
+        // The context may know no other node than the one that is leaving.
+        let others = status.nodes.iter().filter_map(|status| status.node.as_ref()).filter(|other| other.id != id);
+        let addresses: Vec<_> = others.map(|other| other.address.clone()).collect();
+        invocation.cluster.update_endpoints(&status.cluster, &addresses)?;
+        client = invocation.connect().await?;
+    }
+    if wait {
+        let (subject, request) = (format!("node {name}"), v1::DrainProgressRequest { node: id, volume: String::new() });
+        let drain = Drain { subject, request, until_removed: is_removal, asks_subject: status.answered_by == id };
+        drain.wait(&client, &invocation.output).await?;
+    }
+    let (state, outcome) = match (mode, wait) {
+        (NodeMode::Draining, true) => ("drained", "is drained: it has no replicas and no vote"),
+        (NodeMode::Removing, true) => ("removed", "has been removed"),
+        (NodeMode::Draining, false) => (mode_name(mode), "is draining"),
+        (NodeMode::Removing, false) => (mode_name(mode), "will be removed once it is drained"),
+        (NodeMode::Maintenance, _) => (mode_name(mode), "is in maintenance and can be stopped"),
+        (NodeMode::InService | NodeMode::Unspecified, _) => (mode_name(mode), "is in service"),
+    };
+    invocation.output.summary(format!("node {name} {outcome}"), &json!({ "node": id, "name": name, "state": state }))
+}
+
+async fn list(invocation: &mut Invocation) -> Result<(), CliError> {
+    let status = invocation.connect().await?.status().await?;
+    let rows: Vec<_> = status.nodes.iter().map(|node| row(node, status.leader)).collect();
+    invocation.output.table(&["NODE", "ID", "ADDRESS", "ROLE", "MODE", "HEALTH", "GROUPS", "DATA", "CAPACITY"], &rows)
+}
+
+fn row(status: &v1::NodeStatus, leader: Option<u64>) -> (Vec<String>, Value) {
+    let v1::Node { id, name, address, .. } = status.node.clone().unwrap_or_default();
+    let role = if leader == Some(id) { "leader" } else { role_name(status.role()) };
+    let (mode, groups) =
+        (mode_name(status.mode()), status.volumes.iter().map(|volume| volume.placement_groups).sum::<u32>());
+    let health = match status.health() {
+        v1::NodeHealth::Out => "out",
+        v1::NodeHealth::Down => "down",
+        // Its peers have not agreed that it is down, or there is no leader to record that.
+        _ if !status.reachable => "unreachable",
+        _ => "up",
+    };
+    let size = |bytes: u64| if status.reachable { text::bytes(bytes) } else { "?".to_owned() };
+    let value = json!({
+        "node": id,
+        "name": name,
+        "address": address,
+        "role": role,
+        "mode": mode,
+        "health": health,
+        "placement_groups": groups,
+        "block_bytes": status.reachable.then_some(status.block_bytes),
+        "capacity_bytes": status.reachable.then_some(status.capacity_bytes),
+    });
+    let mut cells = vec![name, id.to_string(), address];
+    cells.extend([role, mode, health].map(str::to_owned));
+    cells.extend([groups.to_string(), size(status.block_bytes), size(status.capacity_bytes)]);
+    (cells, value)
+}
+
+const fn mode_name(mode: NodeMode) -> &'static str {
+    match mode {
+        NodeMode::InService | NodeMode::Unspecified => "in-service",
+        NodeMode::Maintenance => "maintenance",
+        NodeMode::Draining => "draining",
+        NodeMode::Removing => "removing",
+    }
+}

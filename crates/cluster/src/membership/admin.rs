@@ -1,0 +1,258 @@
+//! Administrative changes to nodes and volumes, and the checks that refuse unsafe ones.
+//!
+//! The checks only give an early answer. The controllers keep data and quorum safe whatever happens afterwards.
+
+use std::collections::BTreeSet;
+
+use namespace::View;
+use types::{
+    Action, ErrorKind, Node, NodeId, OperationError, PlacementGroup, Pool, Principal, Replica, ReplicaState, VolumeId,
+};
+use wire::{Failure, v1};
+
+use super::{Mode, NodeState, NodeStates, voters};
+use crate::net::{Survey, node_id, working_volumes};
+use crate::{ClusterError, ReplicatedState};
+
+/// Counting stops here; the number only serves as a warning.
+const SOLE_REPLICAS_MAX: usize = 10_000;
+/// Attempts to update a record that the failure detector also writes.
+const ATTEMPTS: usize = 3;
+
+/// Changes one node on behalf of an administrator.
+pub struct NodeAdmin<'a> {
+    /// The state to change.
+    pub state: &'a ReplicatedState,
+    /// Reports which nodes and volumes work.
+    pub survey: &'a Survey,
+    /// The administrator, for the audit log.
+    pub principal: Principal,
+    /// The node to change.
+    pub node: NodeId,
+}
+
+impl NodeAdmin<'_> {
+    /// Sets the mode. `force` accepts an interruption of service for maintenance, and the loss of data otherwise.
+    ///
+    /// # Errors
+    /// The node does not exist, or the change would lose data or quorum.
+    pub async fn set_mode(&self, mode: Mode, force: bool) -> Result<(), ClusterError> {
+        let cluster = self.inspect().await?;
+        let mut accept_loss = BTreeSet::new();
+        if mode.is_leaving() {
+            cluster.check_vote_can_move()?;
+            accept_loss = cluster.check_data_can_move(&cluster.node.volumes, force)?;
+            cluster.check_enough_nodes()?;
+        } else if mode == Mode::Maintenance && !force {
+            cluster.check_can_stop()?;
+        }
+        let resource = format!("{}: {mode}", cluster.node.name);
+        self.update(Action::SetNodeMode, &resource, |state| {
+            state.mode = mode;
+            state.accept_loss.extend(&accept_loss);
+            if mode == Mode::InService {
+                state.retiring.clear();
+                state.accept_loss.clear();
+            }
+        })
+        .await
+    }
+
+    /// Schedules a volume for removal.
+    ///
+    /// # Errors
+    /// The volume does not exist or is the node's last, or removing it would lose data.
+    pub async fn retire_volume(&self, volume: VolumeId, accept_loss: bool) -> Result<(), ClusterError> {
+        let cluster = self.inspect().await?;
+        let Node { name, volumes, .. } = &cluster.node;
+        if !volumes.contains(&volume) {
+            return Err(
+                Failure::new(ErrorKind::NotFound, "no_volume", format!("node {name} has no disk {volume}")).into()
+            );
+        }
+        if volumes.iter().all(|other| *other == volume || cluster.states.of(self.node).retiring.contains(other)) {
+            let advice = "add another with `holdfast disk add`, or use `holdfast node remove`";
+            return Err(refusal("last_volume", format!("this is the last disk of node {name}: {advice}")));
+        }
+        let accept_loss = cluster.check_data_can_move(&[volume], accept_loss)?;
+        self.update(Action::RetireVolume, &format!("{volume} on {name}"), |state| {
+            state.retiring.retain(|other| volumes.contains(other));
+            state.retiring.insert(volume);
+            state.accept_loss.extend(&accept_loss);
+        })
+        .await
+    }
+
+    async fn inspect(&self) -> Result<Situation, ClusterError> {
+        let (id, statuses) = (self.node, self.survey.nodes().await?);
+        let read = move |view: View| {
+            Ok::<_, ClusterError>(Situation {
+                node: view.node(id)?,
+                statuses,
+                states: NodeStates::read(&view)?,
+                pools: view.pools()?,
+                groups: view.placement_groups()?,
+                sole_replicas: view.sole_replicas(id, SOLE_REPLICAS_MAX)?,
+            })
+        };
+        self.state.read(read).await
+    }
+
+    async fn update(
+        &self,
+        action: Action,
+        resource: &str,
+        change: impl Fn(&mut NodeState),
+    ) -> Result<(), ClusterError> {
+        // Audited separately, since a rejected attempt would otherwise be replayed as the result of the next.
+        let mut attempt = 0;
+        loop {
+            let states = self.state.read(|view| NodeStates::read(&view)).await?;
+            let mut state = states.of(self.node).clone();
+            change(&mut state);
+            attempt += 1;
+            match self.state.propose(states.update(self.node, &state).into()).await {
+                Ok(_) => break,
+                Err(ClusterError::Operation(OperationError::ConditionFailed { .. })) if attempt < ATTEMPTS => {}
+                Err(error) => return Err(error),
+            }
+        }
+        let event = types::AuditEvent { action, resource: resource.to_owned() };
+        self.state.propose_for(self.principal.clone(), types::Operation::Audit(event)).await.map(drop)
+    }
+}
+
+/// The cluster as seen from the node that is to be changed.
+struct Situation {
+    node: Node,
+    statuses: Vec<v1::NodeStatus>,
+    states: NodeStates,
+    pools: Vec<Pool>,
+    groups: Vec<PlacementGroup>,
+    /// Blocks that have not reached any other node.
+    sole_replicas: u64,
+}
+
+impl Situation {
+    fn others(&self) -> impl Iterator<Item = (&v1::NodeStatus, &NodeState)> {
+        let others = self.statuses.iter().filter(|status| node_id(status) != self.node.id);
+        others.map(|status| (status, self.states.of(node_id(status))))
+    }
+
+    fn voters(&self) -> Vec<NodeId> {
+        self.statuses.iter().filter(|status| status.role() == v1::NodeRole::Voter).map(node_id).collect()
+    }
+
+    /// Counts the active replicas of a group that are on the given volumes.
+    fn active_on(group: &PlacementGroup, volumes: &BTreeSet<VolumeId>) -> usize {
+        let counts = |replica: &&Replica| replica.state == ReplicaState::Active && volumes.contains(&replica.volume);
+        group.replicas.iter().filter(counts).count()
+    }
+
+    fn check_vote_can_move(&self) -> Result<(), ClusterError> {
+        let staying = || self.others().filter(|(_, state)| !state.mode.is_leaving());
+        let (needed, online) =
+            (voters::minimum(staying().count()), staying().filter(|(status, _)| status.reachable).count());
+        if online >= needed || !self.voters().contains(&self.node.id) {
+            return Ok(());
+        }
+        let name = &self.node.name;
+        let reason = format!(
+            "node {name} is needed for quorum: {needed} other nodes must be online and in service, not {online}"
+        );
+        Err(refusal("quorum", format!("{reason}; join a node or bring one back first")))
+    }
+
+    fn check_enough_nodes(&self) -> Result<(), ClusterError> {
+        let remaining = self.others().filter(|(status, state)| status.reachable && !state.mode.is_leaving()).count();
+        let used = self.groups.iter().filter(|group| group.replica_of(self.node.id).is_some());
+        let pools = used.filter_map(|group| self.pools.iter().find(|pool| pool.id == group.pool));
+        match pools.map(|pool| usize::from(pool.replicas)).max() {
+            Some(replicas) if replicas > remaining => {
+                let name = &self.node.name;
+                let reason =
+                    format!("without node {name}, only {remaining} online nodes would remain for {replicas} replicas");
+                let advice = "join a node first, or lower the count with `holdfast pool set default --replicas`";
+                Err(refusal("too_few_nodes", format!("{reason}: {advice}")))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Checks that everything on `volumes` can be read from somewhere. If not, and the loss is accepted, returns the
+    /// volumes to give up.
+    fn check_data_can_move(&self, volumes: &[VolumeId], accept_loss: bool) -> Result<BTreeSet<VolumeId>, ClusterError> {
+        let working: BTreeSet<VolumeId> = self.statuses.iter().flat_map(working_volumes).collect();
+        let failed: BTreeSet<VolumeId> = volumes.iter().copied().filter(|volume| !working.contains(volume)).collect();
+        if failed.is_empty() || accept_loss {
+            return Ok(failed);
+        }
+        let is_lost =
+            |group: &&PlacementGroup| Self::active_on(group, &failed) > 0 && Self::active_on(group, &working) == 0;
+        let what = match (self.groups.iter().filter(is_lost).count(), self.sole_replicas) {
+            (0, 0) => return Ok(BTreeSet::new()),
+            (0, blocks) => format!("{blocks} blocks"),
+            (groups, _) => format!("{groups} placement groups"),
+        };
+        let reason = format!("node {} has the only replica of {what} and cannot serve it", self.node.name);
+        Err(refusal("last_replicas", format!("{reason}: bring it back, or use --accept-loss to lose that data")))
+    }
+
+    /// Checks that Raft and every placement group keep a quorum while the node is stopped.
+    fn check_can_stop(&self) -> Result<(), ClusterError> {
+        let others = self.others().filter(|(status, state)| status.reachable && state.mode != Mode::Maintenance);
+        let available: Vec<_> = others.map(|(status, _)| status).collect();
+        let (name, voters) = (&self.node.name, self.voters());
+        let refuse = |what: String| {
+            let advice = "wait for the other nodes, or use --force to accept the interruption";
+            Err(refusal("quorum", format!("stopping node {name} would leave {what}: {advice}")))
+        };
+        let left = available.iter().filter(|status| voters.contains(&node_id(status))).count();
+        if voters.contains(&self.node.id) && 2 * left <= voters.len() {
+            return refuse(format!("{left} of {} voters, which is no quorum", voters.len()));
+        }
+        let volumes: BTreeSet<VolumeId> = available.into_iter().flat_map(working_volumes).collect();
+        let lacks_quorum = |group: &&PlacementGroup| {
+            let replicas = self.pools.iter().find(|pool| pool.id == group.pool).map_or(0, |pool| pool.replicas);
+            group.replica_of(self.node.id).is_some() && 2 * Self::active_on(group, &volumes) <= usize::from(replicas)
+        };
+        match self.groups.iter().filter(lacks_quorum).count() {
+            0 => Ok(()),
+            groups => refuse(format!("{groups} placement groups without a quorum of replicas")),
+        }
+    }
+}
+
+fn refusal(code: &'static str, message: String) -> ClusterError {
+    Failure::new(ErrorKind::Conflict, code, message).into()
+}
+
+/// Reports what still depends on a node, or on one of its volumes.
+///
+/// # Errors
+/// There is no leader.
+pub async fn drain_progress(
+    state: &ReplicatedState,
+    id: NodeId,
+    volume: Option<VolumeId>,
+) -> Result<v1::DrainProgress, ClusterError> {
+    let consensus = state.consensus.clone();
+    let read = move |view: View| {
+        let node = view.nodes()?.into_iter().find(|node| node.id == id);
+        let mut volumes = node.map(|node| node.volumes).unwrap_or_default();
+        volumes.retain(|other| volume.is_none_or(|volume| volume == *other));
+        let (states, groups, in_use) = (NodeStates::read(&view)?, view.placement_groups()?, view.volumes_in_use()?);
+        let replicas = || groups.iter().flat_map(|group| &group.replicas);
+        let assigned = replicas().filter(|replica| volumes.contains(&replica.volume)).count();
+        // A volume is also in use while its last replicas are copied to another volume of the node.
+        let remaining = assigned.max(volumes.iter().any(|volume| in_use.contains(volume)).into());
+        Ok::<_, ClusterError>(v1::DrainProgress {
+            removed: volumes.is_empty(),
+            draining: volume.map_or(states.of(id).mode.is_leaving(), |volume| states.of(id).retiring.contains(&volume)),
+            placement_groups: u32::try_from(remaining).unwrap_or(u32::MAX),
+            voter: volume.is_none() && consensus.status().voters().any(|voter| voter == id),
+            backfilling: replicas().any(|replica| replica.state == ReplicaState::Backfilling),
+        })
+    };
+    state.read(read).await
+}

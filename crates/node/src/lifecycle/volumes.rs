@@ -1,0 +1,95 @@
+//! Adds volumes to a running node, and closes those that the cluster has unregistered.
+//!
+//! A new volume is initialized, written to the identity file, and only then registered. A volume that is in the identity
+//! file but not registered holds no replicas: it has been retired, or its addition was interrupted. Either way it is
+//! closed and forgotten.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use auth::{AddedVolume, Identity};
+use cluster::ClusterError;
+use runtime::blocking;
+use types::{ErrorKind, Operation, Principal, Registration, VolumeId};
+use wire::Failure;
+
+use super::background;
+use crate::NodeError;
+use crate::daemon::{Daemon, Member};
+
+/// Makes an empty directory a volume of this node.
+///
+/// # Errors
+/// The directory is unsuitable, or there is no leader.
+pub async fn add(daemon: &Arc<Daemon>, principal: Principal, dir: PathBuf) -> Result<VolumeId, NodeError> {
+    let member = daemon.member().map_err(ClusterError::from)?;
+    // The directory may be that of a volume that has just been retired.
+    close_retired(daemon, member).await?;
+    check_directory(daemon, member, dir.clone()).await?;
+    let created = daemon.volume_opener().create(std::slice::from_ref(&dir)).await?;
+    let id = created.ids().first().copied().expect("one volume is created for each directory");
+    member.volumes.attach(created);
+    let volume = AddedVolume { id, dir };
+    update_identity(daemon, move |identity| identity.added.push(volume)).await?;
+    background::spawn_volume(member, id);
+    let register = Registration::AddVolume { node: member.node(), volume: id };
+    member.state.propose_for(principal, Operation::Register(register)).await?;
+    // Wait until it is applied locally, so that this node lists it.
+    member.state.consensus.read().await?;
+    tracing::info!(volume = %id, "added volume");
+    Ok(id)
+}
+
+async fn check_directory(daemon: &Daemon, member: &Member, dir: PathBuf) -> Result<(), ClusterError> {
+    let refuse = |reason: &str| {
+        let message = format!("cannot use {} as a disk: {reason}", dir.display());
+        ClusterError::from(Failure::new(ErrorKind::InvalidRequest, "unusable_directory", message))
+    };
+    if !dir.is_absolute() {
+        return Err(refuse("the path is not absolute"));
+    }
+    let mut dirs: Vec<_> = member.volumes.dirs().into_iter().map(|(_, dir)| dir).collect();
+    if dirs.contains(&dir) {
+        return Err(refuse("it is already a disk of this node; retire it first if it has been replaced"));
+    }
+    dirs.push(dir.clone());
+    daemon.config.check_volumes(dirs).map_err(|reason| refuse(&reason))?;
+    let (files, path) = (daemon.platform.files.clone(), dir.clone());
+    let entries = blocking(move || files.list(&path)).await.map_err(|error| refuse(&error.to_string()))?;
+    if entries.iter().all(|entry| entry.name == "lost+found") { Ok(()) } else { Err(refuse("it is not empty")) }
+}
+
+/// Closes the volumes that are not registered.
+///
+/// # Errors
+/// There is no leader, or the identity file cannot be written.
+pub async fn close_retired(daemon: &Arc<Daemon>, member: &Member) -> Result<(), NodeError> {
+    let node = member.node();
+    let registered = member.state.read(move |view| view.node(node)).await?.volumes;
+    for (volume, dir) in member.volumes.dirs() {
+        if registered.contains(&volume) {
+            continue;
+        }
+        tracing::info!(%volume, dir = %dir.display(), "closing retired volume");
+        update_identity(daemon, move |identity| identity.retire(volume, &dir)).await?;
+        let tasks = member.volume_tasks.lock().remove(&volume);
+        if let Some(tasks) = tasks {
+            tasks.shutdown().cancel();
+        }
+        member.volumes.detach(volume).await;
+    }
+    Ok(())
+}
+
+async fn update_identity(
+    daemon: &Daemon,
+    change: impl FnOnce(&mut Identity) + Send + 'static,
+) -> Result<(), NodeError> {
+    let (file, path) = (daemon.identity_file(), daemon.dir.raft());
+    blocking(move || {
+        let mut identity = file.read()?.ok_or(NodeError::MissingIdentity { path })?;
+        change(&mut identity);
+        Ok(file.write(&identity)?)
+    })
+    .await
+}
