@@ -1,13 +1,18 @@
 //! Placement policy: decides which volumes store which data. Pure and deterministic; performs no I/O.
 //!
-//! - [`spread()`] lays out the placement groups of a new pool.
+//! - [`spread()`] lays out the placement groups of the first pool.
 //! - [`PlacementMap`] chooses the placement group for new blocks.
-//! - [`reassign()`] chooses new volumes for lost replicas.
+//! - [`Topology`] describes the cluster. From it follow the next replica moves ([`Topology::plan`]), the redundancy of
+//!   the data ([`Topology::redundancy`]) and the usable space ([`Topology::usable_space`]).
 
 mod map;
-mod reassign;
+mod plan;
+mod redundancy;
 mod spread;
+mod topology;
 
 pub use map::{Group, PlacementKey, PlacementMap};
-pub use reassign::{Candidate, Reassignment, reassign};
+pub use plan::{Obstacle, Plan};
+pub use redundancy::Redundancy;
 pub use spread::spread;
+pub use topology::{Disposition, Shortfall, Space, Topology, Volume};

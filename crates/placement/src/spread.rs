@@ -41,7 +41,7 @@ mod tests {
     #[test]
     fn spread_uses_distinct_nodes_and_balances_volumes() {
         let members = [node(1, 2), node(4, 2), node(9, 2), node(12, 2), node(20, 2)];
-        let groups = spread(&Pool { id: PoolId(1), replicas: 3 }, 60, &members);
+        let groups = spread(&Pool::new(PoolId(1), 3), 60, &members);
         let mut replicas: BTreeMap<(NodeId, VolumeId), usize> = BTreeMap::new();
         for group in &groups {
             let nodes: BTreeSet<_> = group.replicas.iter().map(|replica| replica.node).collect();

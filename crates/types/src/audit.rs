@@ -108,8 +108,8 @@ actions! {
     RemoveQuota = "quota.remove",
     /// A clock jump was accepted.
     AcceptTime = "time.accept",
-    /// The replicas of a lost node were reassigned.
-    ReassignReplicas = "node.replace",
+    /// The settings of a pool were changed.
+    UpdatePool = "pool.update",
     /// A voter was demoted to learner.
     DemoteNode = "node.demote",
     /// A policy was changed, paused or resumed.

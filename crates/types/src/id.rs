@@ -89,7 +89,7 @@ number! {
     PgVersion(u64)
 }
 number! {
-    /// A pool: placement groups with the same replica count.
+    /// A pool: placement groups with the same replica count and constraint.
     PoolId(u32)
 }
 number! {

@@ -35,8 +35,9 @@ pub use backup::site::{Site, SiteSettings, SiteState};
 pub use cluster::consistency::{ConsistencyCheck, Divergence};
 pub use cluster::distance::{Distances, RoundTrips};
 pub use cluster::labels::{Constraint, InvalidLabel, Labels, ParseRankError, Rank};
-pub use cluster::replica::{FreedReplica, ReplicaOperation, UnderReplicatedBlock};
-pub use cluster::topology::{Node, PlacementGroup, Pool, Replica, ReplicaChange, ReplicaState};
+pub use cluster::pool::{GroupChange, NodeVolume, Pool, PoolOperation, RecoverySettings, ReplicaChange};
+pub use cluster::replica::{Backfill, BackfillScan, BlockCount, FreedReplica, GroupUsage, ReplicaOperation, UnderReplicatedBlock};
+pub use cluster::topology::{Node, PlacementGroup, Replica, ReplicaState};
 pub use error::OperationError;
 pub use error::detail::{
     CloneFault, CommitPart, ExtentFault, JobStep, PhaseFault, Quantity, RecordKind, UnknownNumber, UseKind,

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     Attributes, AuditEvent, Author, Change, CommitTicket, ConsistencyCheck, Fence, Incarnation, Job, JobId, JobTotals,
-    Node, NodeId, ObjectReport, Policy, PolicySpec, QuotaOperation, ReplicaChange, ReplicaOperation, ScheduleOperation,
+    Node, NodeId, ObjectReport, Policy, PolicySpec, QuotaOperation, ReplicaOperation, ScheduleOperation,
     SessionId, Site, SiteId, Snapshot, Timestamp, VolumeId,
 };
 
@@ -97,6 +97,8 @@ pub enum Operation {
     Audit(AuditEvent),
     /// An update to the set of missing replicas.
     Replicas(ReplicaOperation),
+    /// A change to a pool or its placement groups.
+    Pool(crate::PoolOperation),
     /// Starts a consistency check of all nodes' state. Returns [`Outcome::Done`].
     CheckConsistency(ConsistencyCheck),
     /// A schedule operation.
@@ -134,12 +136,6 @@ pub enum Registration {
         groups: u32,
         /// The nodes, each with at least one volume.
         nodes: Vec<NodeId>,
-    },
-    /// Atomically reassigns lost replicas to other nodes. Rejected if a group would lose its last active replica.
-    /// Returns [`Outcome::Done`].
-    ReassignReplicas {
-        /// The reassignments, at most one per placement group.
-        replicas: Vec<ReplicaChange>,
     },
     /// Adds a site whose repository has been initialized. Returns [`Outcome::Site`].
     AddSite(Box<Site>),

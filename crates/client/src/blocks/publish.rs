@@ -12,7 +12,7 @@ use crate::session::block_ids::{ReportMark, Reserved};
 use crate::{ChangeResult, ClientError, PlacementKey, Session};
 
 /// How often blocks are stored again because a placement group changed before they were published.
-const PUTS_AGAIN_MAX: u32 = 3;
+const PUTS_AGAIN_MAX: u32 = 8;
 /// The delay between retries while other writers of the session publish older blocks.
 const PAUSE: Duration = Duration::from_millis(100);
 

@@ -18,7 +18,7 @@ use crate::schema::rows::LastConsistencyCheck;
 use crate::schema::validate::check_label;
 use crate::snapshot;
 use crate::storage::transaction::Transaction;
-use crate::topology::{backfill, registry};
+use crate::topology::{backfill, pools, registry};
 
 /// Applies an operation. On rejection the caller must roll back.
 pub fn perform(tx: &mut Transaction<'_>, operation: &Operation) -> Result<Outcome, Failure> {
@@ -53,6 +53,7 @@ pub fn perform(tx: &mut Transaction<'_>, operation: &Operation) -> Result<Outcom
         Operation::Quota(operation) => quota::perform(tx, operation),
         // Only writes an audit record.
         Operation::Audit(_) => Ok(Outcome::Done),
+        Operation::Pool(operation) => pools::perform(tx, operation),
         Operation::Replicas(operation) => perform_replica_operation(tx, operation),
         // `Store` captures the view once this entry is written.
         Operation::CheckConsistency(check) => {
@@ -139,7 +140,6 @@ fn perform_registration(tx: &mut Transaction<'_>, registration: &Registration) -
         Registration::AddNode(node) => registry::add_node(tx, node),
         Registration::StartNode { node, name, address } => registry::start_node(tx, *node, name, address),
         Registration::FormPool { replicas, groups, nodes } => registry::form_pool(tx, *replicas, *groups, nodes),
-        Registration::ReassignReplicas { replicas } => backfill::reassign_replicas(tx, replicas),
         Registration::AddSite(site) => site::add(tx, site),
         Registration::UpdateSite { site, organization, location, settings, credentials } => {
             site::update(tx, *site, organization, location, settings, *credentials)
@@ -154,10 +154,10 @@ fn perform_registration(tx: &mut Transaction<'_>, registration: &Registration) -
 
 fn perform_replica_operation(tx: &mut Transaction<'_>, operation: &ReplicaOperation) -> Result<Outcome, Failure> {
     match operation {
-        ReplicaOperation::Repaired { node, blocks } => {
+        ReplicaOperation::Repaired { node, volume, blocks } => {
             replicas::check_count(blocks)?;
             for &block in blocks {
-                tx.record_replica(block, *node, ReplicaPresence::Present)?;
+                tx.record_repair(block, types::NodeVolume { node: *node, volume: *volume })?;
             }
         }
         ReplicaOperation::Lost { node, blocks } => {
@@ -166,7 +166,7 @@ fn perform_replica_operation(tx: &mut Transaction<'_>, operation: &ReplicaOperat
                 tx.record_replica(block, *node, ReplicaPresence::Missing)?;
             }
         }
-        ReplicaOperation::Backfill { since, blocks_max } => return backfill::backfill_step(tx, *since, *blocks_max),
+        ReplicaOperation::Backfill { groups, blocks_max } => return backfill::backfill_step(tx, groups, *blocks_max),
     }
     Ok(Outcome::Done)
 }

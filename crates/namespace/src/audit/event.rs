@@ -1,10 +1,8 @@
 //! Maps admin operations to audit events.
 
-use std::collections::BTreeSet;
-
 use types::{
-    Account, Action, AuditEvent, Change, JobId, JobOperation, Lin, NodeId, Operation, PolicyId, QuotaOperation,
-    Registration, ReplicaChange, ScheduleOperation, SiteId, SnapshotId,
+    Account, Action, AuditEvent, Change, JobId, JobOperation, Lin, NodeId, Operation, PolicyId, PoolOperation, QuotaOperation,
+    Registration, ScheduleOperation, SiteId, SnapshotId,
 };
 
 use crate::error::StoreError;
@@ -43,6 +41,10 @@ pub fn audit_event(tx: &Transaction<'_>, operation: &Operation) -> Result<Option
             types::ImportStep::AttachSite(site) => (Action::AddSite, site.name.clone()),
             _ => return Ok(None),
         },
+        Operation::Pool(PoolOperation::SetReplicas { pool, replicas, fixed: true }) => {
+            let name = tx.row::<Pools>(pool)?.map_or_else(|| pool.to_string(), |pool| pool.name());
+            (Action::UpdatePool, format!("{name}: {replicas} replicas"))
+        }
         Operation::Audit(event) => return Ok(Some(event.clone())),
         Operation::OpenSession { .. }
         | Operation::CloseSession { .. }
@@ -52,6 +54,7 @@ pub fn audit_event(tx: &Transaction<'_>, operation: &Operation) -> Result<Option
         | Operation::Job(_)
         | Operation::Quota(QuotaOperation::Count { .. })
         | Operation::Replicas(_)
+        | Operation::Pool(_)
         | Operation::Tick { .. }
         | Operation::CountTime { .. }
         | Operation::CheckConsistency(_) => return Ok(None),
@@ -80,7 +83,6 @@ fn registration_event(tx: &Transaction<'_>, registration: &Registration) -> Resu
         Registration::FormPool { replicas, groups, nodes } => {
             (Action::FormPool, format!("{groups} placement groups with {replicas} replicas on {} nodes", nodes.len()))
         }
-        Registration::ReassignReplicas { replicas } => (Action::ReassignReplicas, describe_reassignment(replicas)),
         Registration::AddSite(site) => (Action::AddSite, site.name.clone()),
         Registration::UpdateSite { site, .. } => (Action::UpdateSite, site_name(tx, *site)?),
         Registration::RemoveSite { site } => (Action::RemoveSite, site_name(tx, *site)?),
@@ -94,16 +96,6 @@ fn registration_event(tx: &Transaction<'_>, registration: &Registration) -> Resu
 
 fn describe_move(node: NodeId, from: &str, to: &str) -> String {
     format!("node {node} from {from} to {to}")
-}
-
-/// Summarizes a reassignment: the number of placement groups, and the source and target nodes.
-fn describe_reassignment(replicas: &[ReplicaChange]) -> String {
-    let nodes = |node: fn(&ReplicaChange) -> NodeId| {
-        let nodes: BTreeSet<NodeId> = replicas.iter().map(node).collect();
-        nodes.iter().map(NodeId::to_string).collect::<Vec<_>>().join(", ")
-    };
-    let (from, to) = (nodes(|replica| replica.from), nodes(|replica| replica.to));
-    format!("{} placement groups from node {from} to {to}", replicas.len())
 }
 
 fn site_name(tx: &Transaction<'_>, id: SiteId) -> Result<String, StoreError> {

@@ -12,7 +12,7 @@
 //! A cursor never misses a use. Trimming an extent only moves its start forward, and rows retained by a snapshot move
 //! to the history, which is searched last. Only a clone can add a use, and it cancels the search.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use types::{BlockId, FreedReplica, NodeId, PgId};
 
@@ -215,9 +215,9 @@ impl Transaction<'_> {
     /// Queues a block for deletion on all its replica nodes and cancels its repairs.
     fn free_block(&mut self, block: BlockId, pg: PgId) -> Result<(), StoreError> {
         self.delete::<Blocks>(&block);
-        // Unreachable: placement groups are never deleted.
+        // Unreachable: only empty placement groups are deleted.
         let Some(group) = self.row::<Pgs>(&pg)? else { return Ok(()) };
-        self.set_missing(&group, block, &BTreeSet::new())?;
+        self.leave_group(block, &group)?;
         let freed = FreedReplica { since: self.progress.ticks, block };
         for replica in &group.replicas {
             self.put::<Freed>(

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use types::{
     BLOCK_LENGTH_MAX, Extent, ExtentFault, NewExtent, OperationError, PlacementGroup, Quantity, RecordKind,
-    ReplicaState, SessionId,
+    SessionId,
 };
 
 use crate::error::{Failure, StoreError, no_record, out_of_range};
@@ -40,6 +40,7 @@ impl Transaction<'_> {
             let mut session = session.ok_or(stale)?;
             session.claim(extent.block)?;
             self.put::<Blocks>(&extent.block, &extent.pg);
+            self.join_group(extent.block, extent.pg, extent.block_length)?;
             sessions.insert(id, session);
         }
         for (id, session) in &sessions {
@@ -56,10 +57,10 @@ impl Transaction<'_> {
             return Err(OperationError::StalePlacement { pg: id, given: new.pg_version, current: pg.version }.into());
         }
         let pool = self.row::<Pools>(&pg.pool)?.ok_or_else(|| no_record(RecordKind::Pool, pg.pool))?;
-        let active = pg.replicas.iter().enumerate().filter(|(_, replica)| replica.state == ReplicaState::Active);
+        let active = pg.replicas.iter().enumerate().filter(|(_, replica)| replica.state.counts_towards_quorum());
         let acknowledged = active.filter(|&(index, _)| new.acknowledged.contains(index)).count();
         let acknowledged = u16::try_from(acknowledged).unwrap_or(u16::MAX);
-        let needed = pool.replicas / 2 + 1;
+        let needed = pg.write_quorum(&pool);
         if acknowledged < needed {
             return Err(OperationError::TooFewReplicas { block: new.extent.block, acknowledged, needed }.into());
         }

@@ -2,20 +2,24 @@
 //!
 //! Each missing replica has two rows. [`UnderReplicated`] is keyed by block, so that its rows can be deleted with the
 //! block. [`Repairs`] is keyed by node and orders blocks by fewest remaining replicas. [`Backlogs`] counts each node's
-//! rows.
+//! rows, and [`GroupUsages`] those of each placement group, whose blocks [`GroupBlocks`] lists.
 //!
 //! All updates go through [`Transaction::set_missing`], which ignores nodes outside the placement group.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
-use types::{BlockId, NodeId, OperationError, PlacementGroup, Quantity};
+use types::{BlockId, GroupUsage, NodeId, NodeVolume, OperationError, PgId, PlacementGroup, Quantity};
 
 use crate::error::{StoreError, out_of_range};
-use crate::schema::keys::{KeyRange, RepairKey, UnderReplicatedKey, under_replicated_prefix};
-use crate::schema::rows::{BacklogRow, Present};
-use crate::schema::tables::{Backlogs, Blocks, Pgs, Repairs, UnderReplicated};
+use crate::schema::keys::{
+    GroupBlockKey, KeyRange, RepairKey, UnderReplicatedKey, repair_prefix, under_replicated_prefix,
+};
+use crate::schema::rows::{BacklogRow, MissingRow, Present};
+use crate::schema::tables::{Backlogs, Blocks, GroupBlocks, GroupUsages, Pgs, Repairs, UnderReplicated};
+use crate::storage::database::Rows;
 use crate::storage::read::Read as _;
 use crate::storage::transaction::Transaction;
+use crate::topology::pools::REPLICAS_MAX;
 
 /// Maximum blocks per operation, to bound apply time.
 const BLOCKS_MAX: usize = 1024;
@@ -35,12 +39,58 @@ pub fn check_count(blocks: &[BlockId]) -> Result<(), OperationError> {
     Err(out_of_range(Quantity::Blocks, blocks.len(), BLOCKS_MAX))
 }
 
+/// Returns the blocks of one placement group in a node's repair queue.
+pub fn queued_repairs(rows: &impl Rows, node: NodeId, pg: PgId) -> impl Iterator<Item = Result<BlockId, StoreError>> {
+    let queues = (0..=REPLICAS_MAX).map(move |replicas_left| KeyRange::prefix(repair_prefix(node, replicas_left, pg)));
+    queues.flat_map(move |queue| rows.rows::<Repairs>(queue)).map(|row| row.map(|(key, _)| key.block))
+}
+
 impl Transaction<'_> {
+    pub fn group_usage(&self, pg: PgId) -> Result<GroupUsage, StoreError> {
+        Ok(self.row::<GroupUsages>(&pg)?.unwrap_or_default())
+    }
+
+    pub fn put_group_usage(&mut self, pg: PgId, usage: &GroupUsage) {
+        if *usage == GroupUsage::default() {
+            self.delete::<GroupUsages>(&pg);
+        } else {
+            self.put::<GroupUsages>(&pg, usage);
+        }
+    }
+
+    /// Adds a new block to the index of its placement group.
+    pub fn join_group(&mut self, block: BlockId, pg: PgId, length: u32) -> Result<(), StoreError> {
+        self.put::<GroupBlocks>(&GroupBlockKey { pg, block }, &length);
+        let mut usage = self.group_usage(pg)?;
+        usage.live.insert(length);
+        self.put_group_usage(pg, &usage);
+        Ok(())
+    }
+
+    /// Removes a dead block from the index of its placement group, and cancels its repairs.
+    pub fn leave_group(&mut self, block: BlockId, group: &PlacementGroup) -> Result<(), StoreError> {
+        self.set_missing(group, block, &BTreeSet::new())?;
+        let key = GroupBlockKey { pg: group.id, block };
+        let Some(length) = self.row::<GroupBlocks>(&key)? else { return Ok(()) };
+        self.delete::<GroupBlocks>(&key);
+        let mut usage = self.group_usage(group.id)?;
+        usage.live.remove(length);
+        self.put_group_usage(group.id, &usage);
+        Ok(())
+    }
+
+    /// Records that a volume has received a block, unless the node's replica is now on another volume.
+    pub fn record_repair(&mut self, block: BlockId, on: NodeVolume) -> Result<(), StoreError> {
+        let Some(pg) = self.row::<Blocks>(&block)? else { return Ok(()) };
+        let assigned = self.row::<Pgs>(&pg)?.and_then(|group| Some(group.replica_of(on.node)?.volume));
+        if assigned == Some(on.volume) { self.record_replica(block, on.node, ReplicaPresence::Present) } else { Ok(()) }
+    }
+
     /// Records whether a node has its replica of a block. Ignores dead blocks.
     pub fn record_replica(&mut self, block: BlockId, node: NodeId, state: ReplicaPresence) -> Result<(), StoreError> {
         let Some(pg) = self.row::<Blocks>(&block)? else { return Ok(()) };
         let Some(group) = self.row::<Pgs>(&pg)? else { return Ok(()) };
-        let mut missing = self.nodes_missing(&group, block)?;
+        let mut missing: BTreeSet<NodeId> = self.missing_rows(pg, block)?.into_keys().collect();
         match state {
             ReplicaPresence::Present => missing.remove(&node),
             ReplicaPresence::Missing => missing.insert(node),
@@ -48,9 +98,9 @@ impl Transaction<'_> {
         self.set_missing(&group, block, &missing)
     }
 
-    fn nodes_missing(&self, group: &PlacementGroup, block: BlockId) -> Result<BTreeSet<NodeId>, StoreError> {
-        let rows = self.rows::<UnderReplicated>(KeyRange::prefix(under_replicated_prefix(group.id, block)));
-        rows.map(|row| row.map(|(key, _)| key.node)).collect()
+    fn missing_rows(&self, pg: PgId, block: BlockId) -> Result<BTreeMap<NodeId, MissingRow>, StoreError> {
+        let rows = self.rows::<UnderReplicated>(KeyRange::prefix(under_replicated_prefix(pg, block)));
+        rows.map(|row| row.map(|(key, missing)| (key.node, missing))).collect()
     }
 
     /// Replaces the set of nodes that are missing a block.
@@ -60,33 +110,34 @@ impl Transaction<'_> {
         block: BlockId,
         missing: &BTreeSet<NodeId>,
     ) -> Result<(), StoreError> {
-        let before = self.nodes_missing(group, block)?;
-        let is_member = |node: &&NodeId| group.replica_of(**node).is_some();
-        let after: BTreeSet<NodeId> = missing.iter().filter(is_member).copied().collect();
+        let pg = group.id;
+        let members: Vec<NodeId> = missing.iter().copied().filter(|node| group.replica_of(*node).is_some()).collect();
+        let row = MissingRow { replicas_left: u8::try_from(group.replicas.len() - members.len()).unwrap_or(u8::MAX) };
+        let after: BTreeMap<NodeId, MissingRow> = members.into_iter().map(|node| (node, row)).collect();
+        let before = self.missing_rows(pg, block)?;
         if before == after {
             return Ok(());
         }
-        let pg = group.id;
-        let key = |missing: &BTreeSet<NodeId>, node| RepairKey {
-            node,
-            replicas_left: replicas_left(group, missing),
-            pg,
-            block,
-        };
-        for &node in &before {
-            self.delete::<Repairs>(&key(&before, node));
-            if !after.contains(&node) {
+        let length = self.row::<GroupBlocks>(&GroupBlockKey { pg, block })?.unwrap_or_default();
+        let mut usage = self.group_usage(pg)?;
+        for (&node, &MissingRow { replicas_left }) in &before {
+            self.delete::<Repairs>(&RepairKey { node, replicas_left, pg, block });
+            if !after.contains_key(&node) {
                 self.delete::<UnderReplicated>(&UnderReplicatedKey { pg, block, node });
                 self.adjust_backlog(node, -1)?;
+                usage.missing.entry(node).or_default().remove(length);
             }
         }
-        for &node in &after {
-            self.put::<Repairs>(&key(&after, node), &Present);
-            if !before.contains(&node) {
-                self.put::<UnderReplicated>(&UnderReplicatedKey { pg, block, node }, &Present);
+        for &node in after.keys() {
+            self.put::<Repairs>(&RepairKey { node, replicas_left: row.replicas_left, pg, block }, &Present);
+            self.put::<UnderReplicated>(&UnderReplicatedKey { pg, block, node }, &row);
+            if !before.contains_key(&node) {
                 self.adjust_backlog(node, 1)?;
+                usage.missing.entry(node).or_default().insert(length);
             }
         }
+        usage.missing.retain(|_, missing| missing.blocks > 0);
+        self.put_group_usage(pg, &usage);
         Ok(())
     }
 
@@ -98,9 +149,4 @@ impl Transaction<'_> {
         }
         Ok(())
     }
-}
-
-/// Returns how many replicas of a block remain if the given nodes are missing it.
-pub fn replicas_left(group: &PlacementGroup, missing: &BTreeSet<NodeId>) -> u8 {
-    u8::try_from(group.replicas.len().saturating_sub(missing.len())).unwrap_or(u8::MAX)
 }

@@ -8,7 +8,7 @@ use crate::error::StoreError;
 use crate::schema::family::Family;
 use crate::schema::keys::{Key as _, KeyRange, Named};
 use crate::schema::rows::AuditCounts;
-use crate::schema::tables::{AuditLog, Backfills, Names, Policies, Quotas, Sites, SnapshotSchedules, Table};
+use crate::schema::tables::{AuditLog, Names, Policies, Quotas, Sites, SnapshotSchedules, Table};
 use crate::storage::database::Rows;
 use crate::storage::genesis::GENESIS;
 use crate::storage::meta;
@@ -38,8 +38,7 @@ impl<R: Rows> Checker<'_, R> {
         self.created_in::<Sites>(|site, _| Revision(site.0), &[Action::AddSite])?;
         self.created_in::<Policies>(|policy, _| Revision(policy.0), &[Action::CreatePolicy])?;
         self.created_in::<SnapshotSchedules>(|schedule, _| Revision(schedule.0), &[Action::CreateSchedule])?;
-        self.created_in::<Quotas>(|_, quota| quota.since, &[Action::SetQuota])?;
-        self.created_in::<Backfills>(|since, _| *since, &[Action::ReassignReplicas])
+        self.created_in::<Quotas>(|_, quota| quota.since, &[Action::SetQuota])
     }
 
     /// Checks that each row of a table has the audit record of its creation, unless that was pruned.

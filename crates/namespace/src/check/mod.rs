@@ -118,7 +118,7 @@ fn run<R: Rows>(checker: &mut Checker<'_, R>) -> Result<(), StoreError> {
     checker.freed()?;
     checker.missing_replicas()?;
     checker.repairs()?;
-    checker.backfilling()?;
+    checker.group_usage()?;
     checker.sessions()?;
     checker.handles()?;
     checker.locks()?;

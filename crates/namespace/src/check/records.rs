@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use types::{NodeId, PolicyId, ReplicaState, SiteId, SnapshotId, SnapshotState};
+use types::{NodeId, PolicyId, SiteId, SnapshotId, SnapshotState};
 
 use super::Checker;
 use crate::error::StoreError;
@@ -130,21 +130,16 @@ impl<R: Rows> Checker<'_, R> {
         Ok(())
     }
 
-    /// Checks that each placement group has its pool's replica count, on existing volumes of distinct nodes, with at
-    /// least one replica active.
+    /// Checks that each placement group belongs to a pool and has replicas on distinct nodes, at least one of which counts
+    /// towards a quorum. A replica may be on a volume that has been removed, until it has a substitute.
     pub(super) fn replicas(&mut self) -> Result<(), StoreError> {
         for row in self.rows.rows::<Pgs>(KeyRange::all()) {
             let (id, group) = row?;
-            let pool = self.rows.row::<Pools>(&group.pool)?;
-            let complete = pool.is_some_and(|pool| group.replicas.len() == usize::from(pool.replicas));
-            self.expect(complete, Family::Pg, &id.encode(), "replica count does not match the pool");
-            let has_active = group.replicas.iter().any(|replica| replica.state == ReplicaState::Active);
+            self.expect(self.rows.row::<Pools>(&group.pool)?.is_some(), Family::Pg, &id.encode(), "pool does not exist");
+            let has_active = group.replicas.iter().any(|replica| replica.state.counts_towards_quorum());
             self.expect(has_active, Family::Pg, &id.encode(), "no active replica");
             let mut nodes = BTreeSet::new();
             for replica in &group.replicas {
-                let node = self.rows.row::<Nodes>(&replica.node)?;
-                let exists = node.is_some_and(|node| node.volumes.contains(&replica.volume));
-                self.expect(exists, Family::Pg, &id.encode(), "replica volume does not exist");
                 self.expect(nodes.insert(replica.node), Family::Pg, &id.encode(), "two replicas on one node");
             }
         }

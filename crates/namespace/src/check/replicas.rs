@@ -1,16 +1,15 @@
-//! Checks the replica tables: freed replicas, missing replicas and backfills.
+//! Checks the replica tables: freed replicas, missing replicas, and the index and usage of placement groups.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use types::{NodeId, PlacementGroup, ReplicaState};
+use types::{GroupUsage, NodeId, PgId, ReplicaState};
 
 use super::Checker;
-use crate::blocks::replicas::replicas_left;
 use crate::error::StoreError;
 use crate::schema::family::Family;
-use crate::schema::keys::{Key as _, KeyRange, RepairKey, UnderReplicatedKey, under_replicated_prefix};
-use crate::schema::rows::{BackfillRow, BackfillScan};
-use crate::schema::tables::{Backfills, Backlogs, Blocks, Freed, Pgs, Repairs, UnderReplicated};
+use crate::schema::keys::{GroupBlockKey, Key as _, KeyRange, RepairKey, UnderReplicatedKey};
+use crate::schema::rows::MissingRow;
+use crate::schema::tables::{Backlogs, Blocks, Freed, GroupBlocks, GroupUsages, Pgs, Repairs, UnderReplicated};
 use crate::storage::database::Rows;
 use crate::storage::meta;
 use crate::storage::read::Read as _;
@@ -38,68 +37,57 @@ impl<R: Rows> Checker<'_, R> {
         Ok(())
     }
 
-    /// Checks that a missing replica belongs to a live block and a group member, and is in that node's repair queue.
+    /// Checks that a missing replica belongs to a live block, and is in its node's repair queue.
     pub(super) fn missing_replicas(&mut self) -> Result<(), StoreError> {
-        let backfills = self.backfills()?;
         for row in self.rows.rows::<UnderReplicated>(KeyRange::all()) {
-            let (key, _) = row?;
-            let in_use = self.rows.row::<Blocks>(&key.block)? == Some(key.pg);
+            let (key, MissingRow { replicas_left }) = row?;
+            let UnderReplicatedKey { pg, block, node } = key;
+            let in_use = self.rows.row::<Blocks>(&block)? == Some(pg);
             self.expect(in_use, Family::UnderReplicated, &key.encode(), "missing replica belongs to a dead block");
-            let group = self.rows.row::<Pgs>(&key.pg)?;
-            let is_member = group.as_ref().is_some_and(|group| group.replica_of(key.node).is_some());
-            self.expect(
-                is_member || awaits_backfill_scan(&backfills, key),
-                Family::UnderReplicated,
-                &key.encode(),
-                "node is not a member of the placement group",
-            );
-            if let Some(group) = group {
-                let repair = self.rows.row::<Repairs>(&self.repair_key(&group, key)?)?.is_some();
-                self.expect(
-                    repair,
-                    Family::UnderReplicated,
-                    &key.encode(),
-                    "missing replica is not in the node's repair queue",
-                );
-            }
+            let is_queued = self.rows.row::<Repairs>(&RepairKey { node, replicas_left, pg, block })?.is_some();
+            let reason = "missing replica is not in the node's repair queue";
+            self.expect(is_queued, Family::UnderReplicated, &key.encode(), reason);
         }
         Ok(())
     }
 
-    fn repair_key(&self, group: &PlacementGroup, key: UnderReplicatedKey) -> Result<RepairKey, StoreError> {
-        let UnderReplicatedKey { pg, block, node } = key;
-        let missing = self.rows.rows::<UnderReplicated>(KeyRange::prefix(under_replicated_prefix(pg, block)));
-        let missing = missing.map(|row| row.map(|(key, _)| key.node)).collect::<Result<BTreeSet<_>, _>>()?;
-        Ok(RepairKey { node, replicas_left: replicas_left(group, &missing), pg, block })
-    }
-
-    fn backfills(&self) -> Result<Vec<BackfillRow>, StoreError> {
-        self.rows.rows::<Backfills>(KeyRange::all()).map(|row| row.map(|(_, row)| row)).collect()
-    }
-
-    /// Checks that backfilling replicas and backfill rows correspond one to one.
-    pub(super) fn backfilling(&mut self) -> Result<(), StoreError> {
-        let backfills = self.backfills()?;
-        let mut replicas: Vec<_> =
-            backfills.iter().flat_map(|backfill| &backfill.replicas).map(|(pg, node)| (*pg, *node)).collect();
+    /// Checks each placement group's counters, and that exactly its inactive replicas have a backfill.
+    pub(super) fn group_usage(&mut self) -> Result<(), StoreError> {
+        let mut counted = self.count_groups()?;
         for row in self.rows.rows::<Pgs>(KeyRange::all()) {
             let (pg, group) = row?;
-            for replica in group.replicas.iter().filter(|replica| replica.state == ReplicaState::Backfilling) {
-                let known = replicas.iter().position(|known| *known == (pg, replica.node));
-                self.expect(known.is_some(), Family::Pg, &pg.encode(), "backfilling replica has no backfill row");
-                if let Some(known) = known {
-                    replicas.swap_remove(known);
-                }
-            }
-        }
-        for (pg, node) in replicas {
-            self.report(
-                Family::Backfill,
-                &pg.encode(),
-                format!("node {node} has no backfilling replica in this group"),
-            );
+            let usage = self.rows.row::<GroupUsages>(&pg)?.unwrap_or_default();
+            let GroupUsage { live, missing, .. } = counted.remove(&pg).unwrap_or_default();
+            let reason = format!("counters are wrong: the group has {live:?} and lacks {missing:?}");
+            self.expect(usage.live == live && usage.missing == missing, Family::GroupUsage, &pg.encode(), reason);
+            let inactive = group.replicas.iter().filter(|replica| replica.state != ReplicaState::Active);
+            let inactive: BTreeSet<NodeId> = inactive.map(|replica| replica.node).collect();
+            let reason = "backfills do not match the inactive replicas";
+            self.expect(inactive.iter().eq(usage.backfills.keys()), Family::GroupUsage, &pg.encode(), reason);
         }
         Ok(())
+    }
+
+    /// Checks that the index of the placement groups holds exactly the live blocks, and recounts their usage.
+    fn count_groups(&mut self) -> Result<BTreeMap<PgId, GroupUsage>, StoreError> {
+        for row in self.rows.rows::<Blocks>(KeyRange::all()) {
+            let (block, pg) = row?;
+            let is_indexed = self.rows.row::<GroupBlocks>(&GroupBlockKey { pg, block })?.is_some();
+            self.expect(is_indexed, Family::Block, &block.encode(), "block is not in its placement group's index");
+        }
+        let mut counted: BTreeMap<PgId, GroupUsage> = BTreeMap::new();
+        for row in self.rows.rows::<GroupBlocks>(KeyRange::all()) {
+            let (key, length) = row?;
+            let is_live = self.rows.row::<Blocks>(&key.block)? == Some(key.pg);
+            self.expect(is_live, Family::GroupBlock, &key.encode(), "block is dead or in another placement group");
+            counted.entry(key.pg).or_default().live.insert(length);
+        }
+        for row in self.rows.rows::<UnderReplicated>(KeyRange::all()) {
+            let (UnderReplicatedKey { pg, block, node }, _) = row?;
+            let length = self.rows.row::<GroupBlocks>(&GroupBlockKey { pg, block })?.unwrap_or_default();
+            counted.entry(pg).or_default().missing.entry(node).or_default().insert(length);
+        }
+        Ok(counted)
     }
 
     /// Checks the repair queues against the missing replicas and the backlog counters.
@@ -108,13 +96,10 @@ impl<R: Rows> Checker<'_, R> {
         for row in self.rows.rows::<Repairs>(KeyRange::all()) {
             let (key, _) = row?;
             *counted.entry(key.node).or_default() += 1;
-            let missing_replica = key.reversed();
-            let is_missing = self.rows.row::<UnderReplicated>(&missing_replica)?.is_some();
-            self.expect(is_missing, Family::Repair, &key.encode(), "queued replica is not missing");
-            if is_missing && let Some(group) = self.rows.row::<Pgs>(&key.pg)? {
-                let is_right = self.repair_key(&group, missing_replica)? == key;
-                self.expect(is_right, Family::Repair, &key.encode(), "wrong count of remaining replicas");
-            }
+            let missing = self.rows.row::<UnderReplicated>(&key.reversed())?;
+            self.expect(missing.is_some(), Family::Repair, &key.encode(), "queued replica is not missing");
+            let is_right = missing.is_none_or(|missing| missing.replicas_left == key.replicas_left);
+            self.expect(is_right, Family::Repair, &key.encode(), "wrong count of remaining replicas");
         }
         for row in self.rows.rows::<Backlogs>(KeyRange::all()) {
             let (node, backlog) = row?;
@@ -136,13 +121,4 @@ impl<R: Rows> Checker<'_, R> {
         }
         Ok(())
     }
-}
-
-/// Returns whether a backfill scan has yet to reach this block, so that the row may still name the replaced node.
-fn awaits_backfill_scan(backfills: &[BackfillRow], key: UnderReplicatedKey) -> bool {
-    let ahead = |scan: BackfillScan| match scan {
-        BackfillScan::UpTo(last) => last.is_none_or(|last| key.block > last),
-        BackfillScan::Complete => false,
-    };
-    backfills.iter().any(|backfill| backfill.replicas.contains_key(&key.pg) && ahead(backfill.scan))
 }

@@ -90,8 +90,8 @@ pub enum Family {
     Repair = 47,
     /// Node → number of missing replicas.
     Backlog = 48,
-    /// Revision → reassigned replicas that are still backfilling.
-    Backfill = 49,
+    /// PG → its size, and what its replicas lack.
+    GroupUsage = 49,
     /// Directory, depth, child: paths down to directory quotas.
     QuotaAncestor = 50,
     /// Settings of snapshot schedules.
@@ -102,11 +102,13 @@ pub enum Family {
     Record = 53,
     /// LIN → time of the last access.
     Accessed = 54,
+    /// PG, block → length: the live blocks by placement group.
+    GroupBlock = 60,
 }
 
 impl Family {
     /// All families in tag order.
-    pub const ALL: [Self; 49] = [
+    pub const ALL: [Self; 50] = [
         Self::Meta,
         Self::Inode,
         Self::Dentry,
@@ -150,12 +152,13 @@ impl Family {
         Self::Search,
         Self::Repair,
         Self::Backlog,
-        Self::Backfill,
+        Self::GroupUsage,
         Self::QuotaAncestor,
         Self::SnapshotSchedule,
         Self::ScheduleState,
         Self::Record,
         Self::Accessed,
+        Self::GroupBlock,
     ];
 
     /// Returns the RocksDB column family name.
@@ -205,7 +208,8 @@ impl Family {
             Self::Search => "search",
             Self::Repair => "repair",
             Self::Backlog => "backlog",
-            Self::Backfill => "backfill",
+            Self::GroupUsage => "group_usage",
+            Self::GroupBlock => "group_block",
             Self::QuotaAncestor => "quota_ancestor",
             Self::SnapshotSchedule => "snapshot_schedule",
             Self::ScheduleState => "schedule_state",

@@ -9,13 +9,13 @@ use types::{
 
 use crate::schema::family::Family;
 use crate::schema::keys::{
-    CachedResultKey, ChangedKey, DeadKey, EntryKey, ExtentKey, FreedKey, JobObjectKey, Key, LinkKey, LockKey,
+    CachedResultKey, ChangedKey, DeadKey, EntryKey, ExtentKey, FreedKey, GroupBlockKey, JobObjectKey, Key, LinkKey, LockKey,
     LockedKey, MappingKey, NameKey, OpenKey, OrphanKey, PinKey, PolicyJobKey, QuotaAncestorKey, RecordKey, RepairKey,
     SessionHandleKey, UnderReplicatedKey, XattrKey,
 };
 use crate::schema::rows::{
-    AccountUsage, BackfillRow, BacklogRow, CachedResultRow, ChangedRow, EntryRow, ExtentRow, FreedRow, InodeRow,
-    LockRow, OrphanRow, PinRow, PolicyRow, Present, QuotaRow, RecordRow, RecountRow, SearchRow, SessionRow,
+    AccountUsage, BacklogRow, CachedResultRow, ChangedRow, EntryRow, ExtentRow, FreedRow, InodeRow,
+    LockRow, MissingRow, OrphanRow, PinRow, PolicyRow, Present, QuotaRow, RecordRow, RecountRow, SearchRow, SessionRow,
     SnapshotRow,
 };
 
@@ -72,10 +72,11 @@ tables! {
     Snapshots: Snapshot, SnapshotId => SnapshotRow;
     Sessions: Session, SessionId => SessionRow;
     CachedResult: CachedResult, CachedResultKey => CachedResultRow;
-    UnderReplicated: UnderReplicated, UnderReplicatedKey => Present;
+    UnderReplicated: UnderReplicated, UnderReplicatedKey => MissingRow;
     Repairs: Repair, RepairKey => Present;
     Backlogs: Backlog, NodeId => BacklogRow;
-    Backfills: Backfill, Revision => BackfillRow;
+    GroupUsages: GroupUsage, PgId => types::GroupUsage;
+    GroupBlocks: GroupBlock, GroupBlockKey => u32;
     Freed: Freed, FreedKey => FreedRow;
     Nodes: Node, NodeId => Node;
     Pgs: Pg, PgId => PlacementGroup;

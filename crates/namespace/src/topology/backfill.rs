@@ -1,160 +1,144 @@
-//! Replica reassignment and backfill.
+//! Changes to the replicas of a placement group, and the backfill of new replicas (rule P13).
 //!
-//! Reassigning a replica bumps the placement group's version and marks the new replica as backfilling: it receives
-//! writes but does not count toward quorums (rule P13). There is no per-group block list, so all live blocks are
-//! scanned in bounded steps, and those of the group are queued as missing on the new node. Ordinary repair then copies
-//! them. The scan also removes the repair rows of the replaced node.
+//! Every change bumps the group's version, so each later publication accounts for the new replica. The older blocks are
+//! listed from the group's index in bounded steps and queued as missing on the new node, and ordinary repair copies
+//! them. When the scan is complete and the queue is empty, the replica becomes active. If it is the destination of a
+//! move, the same operation removes the source, so no block ever has fewer replicas than before.
 //!
-//! The replica becomes active when the scan is complete and its queue is empty. This follows from replicated state
-//! alone; progress tracked by the node itself could not be trusted after a disk swap.
-
-use std::collections::{BTreeMap, BTreeSet};
+//! This follows from replicated state alone; progress tracked by the node itself could not be trusted after a disk swap.
 
 use types::{
-    BlockId, NodeId, OperationError, Outcome, PgId, PlacementGroup, Quantity, RecordKind, Replica, ReplicaChange,
-    ReplicaState, Revision,
+    Backfill, BackfillScan, BlockId, GroupChange, NodeId, OperationError, Outcome, PgId, PlacementGroup, Quantity,
+    RecordKind, Replica, ReplicaChange, ReplicaState,
 };
 
-use crate::blocks::replicas::ReplicaPresence;
+use super::pools::{check_group_count, existing_pool, push_replica, take_replica};
+use crate::blocks::replicas::{ReplicaPresence, queued_repairs};
 use crate::error::{Failure, StoreError, no_record, out_of_range};
-use crate::schema::keys::{KeyRange, repair_prefix};
-use crate::schema::rows::{BackfillRow, BackfillScan};
-use crate::schema::tables::{Backfills, Blocks, Nodes, Pgs, Repairs};
-use crate::storage::database::Rows;
+use crate::schema::keys::GroupBlockKey;
+use crate::schema::tables::{GroupBlocks, Pgs};
 use crate::storage::read::Read as _;
 use crate::storage::transaction::Transaction;
 
-/// Maximum replicas per reassignment; they share one row.
-const REPLICAS_MAX: usize = 1024;
 /// Maximum blocks scanned per step.
 const BLOCKS_MAX: u32 = 10_000;
 
-/// Atomically reassigns replicas to other nodes.
-pub fn reassign_replicas(tx: &mut Transaction<'_>, changes: &[ReplicaChange]) -> Result<Outcome, Failure> {
-    if changes.len() > REPLICAS_MAX {
-        return Err(out_of_range(Quantity::Reassignments, changes.len(), REPLICAS_MAX).into());
-    }
-    reject_duplicate_groups(changes)?;
-    for change in changes {
-        replace_replica(tx, change)?;
-    }
-    if !changes.is_empty() {
-        cancel_backfills(tx, changes)?;
-        let replicas = changes.iter().map(|change| (change.pg, change.to)).collect();
-        tx.put::<Backfills>(&tx.revision(), &BackfillRow { replicas, scan: BackfillScan::UpTo(None) });
-    }
-    Ok(Outcome::Done)
-}
-
-/// Rejects two changes to one placement group: a backfill row tracks one node per group, so the other would never
-/// finish.
-fn reject_duplicate_groups(changes: &[ReplicaChange]) -> Result<(), OperationError> {
-    let mut groups = BTreeSet::new();
-    if changes.iter().all(|change| groups.insert(change.pg)) {
-        return Ok(());
-    }
-    Err(out_of_range(Quantity::ReplicasOfGroup, 2, 1))
-}
-
-/// Cancels the backfills of replicas that are reassigned again; a node that later regains one starts over. There is at
-/// most one row per backfilling replica.
-fn cancel_backfills(tx: &mut Transaction<'_>, changes: &[ReplicaChange]) -> Result<(), StoreError> {
-    let rows = tx.rows::<Backfills>(KeyRange::all()).collect::<Result<Vec<_>, _>>()?;
-    for (since, mut backfill) in rows {
-        let before = backfill.replicas.len();
-        backfill.replicas.retain(|pg, node| !changes.iter().any(|change| (change.pg, change.from) == (*pg, *node)));
-        if backfill.replicas.len() < before {
-            put_backfill(tx, since, &backfill);
-        }
-    }
-    Ok(())
-}
-
-fn replace_replica(tx: &mut Transaction<'_>, change: &ReplicaChange) -> Result<(), Failure> {
-    let &ReplicaChange { pg, version, from, to, volume } = change;
+/// Adds, replaces or removes a replica.
+pub fn change_group(tx: &mut Transaction<'_>, planned: &GroupChange) -> Result<(), Failure> {
+    let &GroupChange { pg, version, change } = planned;
     let mut group = tx.row::<Pgs>(&pg)?.ok_or_else(|| no_record(RecordKind::PlacementGroup, pg))?;
     if group.version != version {
         return Err(OperationError::StalePlacement { pg, given: version, current: group.version }.into());
     }
-    let node = tx.row::<Nodes>(&to)?.ok_or(OperationError::NoNode { node: to })?;
-    if !node.volumes.contains(&volume) {
-        return Err(no_record(RecordKind::Volume, volume).into());
+    let mut usage = tx.group_usage(pg)?;
+    match change {
+        ReplicaChange::Add { to, replaces } => {
+            let source = |node| group.replica_of(node).ok_or(OperationError::NoReplica { pg, node });
+            let replaces = replaces.map(source).transpose()?.map(|source| source.volume);
+            push_replica(tx, &mut group, to, ReplicaState::Backfilling)?;
+            usage.backfills.insert(to.node, Backfill::new(replaces));
+        }
+        ReplicaChange::Replace { from, to } => {
+            let old = take_replica(&mut group, from)?;
+            // An interrupted move between the volumes of one node has left blocks on its first source.
+            let interrupted = usage.backfills.remove(&from).filter(|_| from == to.node);
+            let replaces = interrupted.map_or(Some(old.volume), |backfill| backfill.replaces);
+            let state = if old.state.counts_towards_quorum() { ReplicaState::Rebuilding } else { old.state };
+            push_replica(tx, &mut group, to, state)?;
+            usage.backfills.insert(to.node, Backfill::new(replaces));
+        }
+        ReplicaChange::Remove { node } => {
+            let removed = take_replica(&mut group, node)?;
+            let complete = group.replicas.iter().filter(|replica| usage.is_complete(replica.node)).count();
+            if removed.state.counts_towards_quorum() && complete < usize::from(existing_pool(tx, group.pool)?.replicas) {
+                return Err(OperationError::LastActiveReplica { pg, node }.into());
+            }
+            usage.backfills.remove(&node);
+        }
     }
-    if group.replica_of(to).is_some() {
-        return Err(OperationError::HasReplica { pg, node: to }.into());
-    }
-    if !group.replicas.iter().any(|replica| replica.node != from && replica.state == ReplicaState::Active) {
-        return Err(OperationError::LastActiveReplica { pg, node: from }.into());
-    }
-    let replica = group.replicas.iter_mut().find(|replica| replica.node == from);
-    let replica = replica.ok_or(OperationError::NoReplica { pg, node: from })?;
-    *replica = Replica { node: to, volume, state: ReplicaState::Backfilling };
     group.version = group.version.next();
     tx.put::<Pgs>(&pg, &group);
+    tx.put_group_usage(pg, &usage);
+    if usage.live.blocks == 0 {
+        advance(tx, pg, &mut 1)?;
+    }
     Ok(())
 }
 
-/// Advances the backfill started at revision `since`, and returns how many of its replicas are still backfilling.
-pub fn backfill_step(tx: &mut Transaction<'_>, since: Revision, blocks_max: u32) -> Result<Outcome, Failure> {
+/// Advances the backfills of `groups`, and returns how many are unfinished.
+pub fn backfill_step(tx: &mut Transaction<'_>, groups: &[PgId], blocks_max: u32) -> Result<Outcome, Failure> {
     if blocks_max > BLOCKS_MAX {
         return Err(out_of_range(Quantity::Blocks, blocks_max as usize, BLOCKS_MAX as usize).into());
     }
-    let Some(mut backfill) = tx.row::<Backfills>(&since)? else { return Ok(Outcome::Remaining(0)) };
-    match backfill.scan {
-        BackfillScan::UpTo(after) => {
-            backfill.scan = queue_missing(tx, &backfill.replicas, after, blocks_max.max(1) as usize)?
-        }
-        BackfillScan::Complete => activate_replicas(tx, &mut backfill.replicas)?,
+    check_group_count(groups.len())?;
+    let (mut budget, mut unfinished) = (blocks_max.max(1) as usize, 0);
+    for &pg in groups {
+        advance(tx, pg, &mut budget)?;
+        unfinished += tx.group_usage(pg)?.backfills.len() as u64;
     }
-    put_backfill(tx, since, &backfill);
-    Ok(Outcome::Remaining(backfill.replicas.len() as u64))
+    Ok(Outcome::Remaining(unfinished))
 }
 
-fn put_backfill(tx: &mut Transaction<'_>, since: Revision, backfill: &BackfillRow) {
-    if backfill.replicas.is_empty() { tx.delete::<Backfills>(&since) } else { tx.put::<Backfills>(&since, backfill) }
-}
-
-/// Queues the next blocks of the backfilling groups for repair.
-fn queue_missing(
-    tx: &mut Transaction<'_>,
-    replicas: &BTreeMap<PgId, NodeId>,
-    after: Option<BlockId>,
-    blocks_max: usize,
-) -> Result<BackfillScan, StoreError> {
-    let rest = after.map_or(KeyRange::all(), |block| KeyRange::all().after(&block));
-    let blocks = tx.rows::<Blocks>(rest).take(blocks_max).collect::<Result<Vec<_>, _>>()?;
-    for (block, pg) in &blocks {
-        if let Some(&node) = replicas.get(pg) {
-            tx.record_replica(*block, node, ReplicaPresence::Missing)?;
-        }
+/// Does a group's pending work, decrementing `budget` for each block.
+fn advance(tx: &mut Transaction<'_>, pg: PgId, budget: &mut usize) -> Result<(), StoreError> {
+    let Some(mut group) = tx.row::<Pgs>(&pg)? else { return Ok(()) };
+    let usage = tx.group_usage(pg)?;
+    for node in usage.former_members(&group) {
+        forget_repairs(tx, pg, node, budget)?;
     }
-    let last = blocks.last().map(|(block, _)| *block).filter(|_| blocks.len() == blocks_max);
-    Ok(last.map_or(BackfillScan::Complete, |last| BackfillScan::UpTo(Some(last))))
-}
-
-/// Activates the replicas that are no longer missing any block.
-fn activate_replicas(tx: &mut Transaction<'_>, replicas: &mut BTreeMap<PgId, NodeId>) -> Result<(), StoreError> {
-    for (pg, node) in replicas.clone() {
-        let Some(mut group) = tx.row::<Pgs>(&pg)? else { continue };
-        if has_pending_repairs(tx, &group, node)? {
-            continue;
-        }
-        if let Some(replica) = group.replicas.iter_mut().find(|replica| replica.node == node) {
-            replica.state = ReplicaState::Active;
-        }
-        tx.put::<Pgs>(&pg, &group);
-        replicas.remove(&pg);
+    for (node, backfill) in usage.backfills {
+        queue_missing(tx, pg, node, backfill, budget)?;
+        activate_if_complete(tx, &mut group, node)?;
     }
     Ok(())
 }
 
-/// Returns whether a node has a block of this group in its repair queue.
-pub fn has_pending_repairs(rows: &impl Rows, group: &PlacementGroup, node: NodeId) -> Result<bool, StoreError> {
-    for replicas_left in 0..=u8::try_from(group.replicas.len()).unwrap_or(u8::MAX) {
-        let missing = rows.rows::<Repairs>(KeyRange::prefix(repair_prefix(node, replicas_left, group.id))).next();
-        if missing.transpose()?.is_some() {
-            return Ok(true);
-        }
+/// Removes the repair rows of a node that has left the group.
+fn forget_repairs(tx: &mut Transaction<'_>, pg: PgId, node: NodeId, budget: &mut usize) -> Result<(), StoreError> {
+    let blocks = queued_repairs(&*tx, node, pg).take(*budget).collect::<Result<Vec<BlockId>, _>>()?;
+    *budget -= blocks.len();
+    blocks.into_iter().try_for_each(|block| tx.record_replica(block, node, ReplicaPresence::Present))
+}
+
+/// Queues the group's next blocks for repair on a new replica.
+fn queue_missing(
+    tx: &mut Transaction<'_>,
+    pg: PgId,
+    node: NodeId,
+    mut backfill: Backfill,
+    budget: &mut usize,
+) -> Result<(), StoreError> {
+    let (BackfillScan::UpTo(after), 1..) = (backfill.scan, *budget) else { return Ok(()) };
+    let rest = GroupBlockKey::range(pg, after);
+    let blocks = tx.rows::<GroupBlocks>(rest).take(*budget).collect::<Result<Vec<_>, _>>()?;
+    *budget -= blocks.len();
+    for (key, length) in &blocks {
+        tx.record_replica(key.block, node, ReplicaPresence::Missing)?;
+        backfill.scanned_bytes += u64::from(*length);
     }
-    Ok(false)
+    let last = blocks.last().map(|(key, _)| key.block);
+    backfill.scan = if *budget == 0 { BackfillScan::UpTo(last) } else { BackfillScan::Complete };
+    let mut usage = tx.group_usage(pg)?;
+    usage.backfills.insert(node, backfill);
+    tx.put_group_usage(pg, &usage);
+    Ok(())
+}
+
+/// Activates a new replica that has every block, and removes the source of its move.
+fn activate_if_complete(tx: &mut Transaction<'_>, group: &mut PlacementGroup, node: NodeId) -> Result<(), StoreError> {
+    let mut usage = tx.group_usage(group.id)?;
+    if !usage.can_activate(node) {
+        return Ok(());
+    }
+    let source = usage.backfills.remove(&node).and_then(|backfill| backfill.replaces);
+    let Some(replica) = group.replicas.iter_mut().find(|replica| replica.node == node) else { return Ok(()) };
+    let was_added = std::mem::replace(&mut replica.state, ReplicaState::Active) == ReplicaState::Backfilling;
+    let is_source = |replica: &Replica| was_added && replica.node != node && Some(replica.volume) == source;
+    if let Some(index) = group.replicas.iter().position(is_source) {
+        usage.backfills.remove(&group.replicas.remove(index).node);
+        group.version = group.version.next();
+    }
+    tx.put::<Pgs>(&group.id, group);
+    tx.put_group_usage(group.id, &usage);
+    Ok(())
 }

@@ -1,4 +1,5 @@
-//! Cluster topology: nodes, pools and placement groups ([`registry`]), and replica reassignment ([`backfill`]).
+//! Cluster topology: nodes ([`registry`]), pools ([`pools`]), and the replicas of placement groups ([`backfill`]).
 
 pub mod backfill;
+pub mod pools;
 pub mod registry;

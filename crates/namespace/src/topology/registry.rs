@@ -2,17 +2,13 @@
 
 use types::{Incarnation, NewNode, Node, NodeId, OperationError, Outcome, Pool, PoolId, Quantity, RecordKind};
 
+use super::pools::GROUPS_MAX;
 use crate::error::{Failure, no_record, out_of_range};
 use crate::schema::keys::{KeyRange, NameKey, Named};
 use crate::schema::tables::{Names, Nodes, Pgs, Pools};
 use crate::schema::validate::check_record_name;
 use crate::storage::read::Read as _;
 use crate::storage::transaction::Transaction;
-
-/// Maximum replicas per placement group: the width of a [`types::ReplicaSet`].
-const REPLICAS_MAX: u16 = 16;
-/// Maximum placement groups per pool; keeps the table small enough to load in full.
-const GROUPS_MAX: u32 = 65_536;
 
 /// Registers a node, or returns the existing node with the same key.
 ///
@@ -67,7 +63,8 @@ pub fn form_pool(tx: &mut Transaction<'_>, replicas: u16, groups: u32, nodes: &[
     members.sort_by_key(|node| node.id);
     members.dedup_by_key(|node| node.id);
     check_pool(replicas, groups, &members)?;
-    let pool = Pool { id: PoolId(1), replicas };
+    let pool = Pool::new(PoolId::DEFAULT, replicas);
+    (tx.progress.last_ids.pool, tx.progress.last_ids.group) = (pool.id.0, groups);
     for group in placement::spread(&pool, groups, &members) {
         tx.put::<Pgs>(&group.id, &group);
     }
@@ -76,12 +73,12 @@ pub fn form_pool(tx: &mut Transaction<'_>, replicas: u16, groups: u32, nodes: &[
 }
 
 fn check_pool(replicas: u16, groups: u32, members: &[Node]) -> Result<(), OperationError> {
-    let replicas_max = members.len().min(REPLICAS_MAX.into());
+    let replicas_max = members.len().min(Pool::REPLICAS_MAX.into());
     if usize::from(replicas) > replicas_max || replicas == 0 {
         return Err(out_of_range(Quantity::Replicas, replicas.into(), replicas_max));
     }
-    if groups == 0 || groups > GROUPS_MAX {
-        return Err(out_of_range(Quantity::PlacementGroups, groups as usize, GROUPS_MAX as usize));
+    if groups == 0 || groups as usize > GROUPS_MAX {
+        return Err(out_of_range(Quantity::PlacementGroups, groups as usize, GROUPS_MAX));
     }
     match members.iter().find(|node| node.volumes.is_empty()) {
         Some(node) => Err(no_record(RecordKind::VolumeOfNode, node.id)),

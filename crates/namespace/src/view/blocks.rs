@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use types::{BlockId, NodeId, PgId, Replica, ReplicaState, SessionId};
+use types::{BlockId, PgId, Replica, ReplicaState, SessionId, VolumeId};
 
 use super::View;
 use crate::error::StoreError;
@@ -65,7 +65,7 @@ impl View {
         Ok(orphaned)
     }
 
-    /// Returns the given live blocks for which `node`'s replica is redundant: the node is not in the placement group,
+    /// Returns the given live blocks whose replica on `volume` is redundant: the volume is not in the placement group,
     /// and every member has the block. The state does not track disk failures, so `is_reliable` says which replicas to
     /// trust.
     ///
@@ -75,12 +75,12 @@ impl View {
     /// Fails if the store cannot be read.
     pub fn stray_replicas(
         &self,
-        node: NodeId,
+        volume: VolumeId,
         blocks: &[BlockId],
         is_reliable: impl Fn(&Replica) -> bool,
     ) -> Result<Vec<BlockId>, StoreError> {
         let is_reliable =
-            |replica: &Replica| replica.state == ReplicaState::Active && replica.node != node && is_reliable(replica);
+            |replica: &Replica| replica.state == ReplicaState::Active && replica.volume != volume && is_reliable(replica);
         let mut groups = BTreeMap::new();
         let mut stray = Vec::new();
         for &block in blocks {

@@ -2,17 +2,20 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use types::{BlockId, FreedReplica, NodeId, PgId, Revision, Timestamp, UnderReplicatedBlock, VolumeId};
+use types::{
+    BackfillScan, BlockId, FreedReplica, GroupUsage, NodeId, PgId, PlacementGroup, Timestamp, UnderReplicatedBlock,
+    VolumeId,
+};
 
 use super::View;
+use crate::blocks::replicas::queued_repairs;
 use crate::error::StoreError;
 use crate::schema::keys::{
-    FreedKey, Key as _, KeyRange, RepairKey, UnderReplicatedKey, repair_prefix, under_replicated_prefix,
+    FreedKey, GroupBlockKey, Key as _, KeyRange, RepairKey, UnderReplicatedKey, under_replicated_prefix,
 };
-use crate::schema::rows::{BackfillRow, BackfillScan};
-use crate::schema::tables::{Backfills, Backlogs, Blocks, Freed, Nodes, Pgs, Repairs, UnderReplicated};
+use crate::schema::tables::{Backlogs, Blocks, Freed, GroupBlocks, GroupUsages, Nodes, Pgs, Repairs, UnderReplicated};
 use crate::storage::read::Read as _;
-use crate::topology::backfill::has_pending_repairs;
+use crate::topology::pools::GROUPS_PER_OPERATION_MAX;
 
 /// A replica that a node must fetch. Ordered by urgency.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -125,7 +128,7 @@ impl View {
 
     /// Filters live blocks down to those expected on a node's volume.
     fn expected(&self, node: NodeId, volume: VolumeId, used: Vec<(BlockId, PgId)>) -> Result<Vec<BlockId>, StoreError> {
-        let backfill = self.unscanned_replicas()?;
+        let usage = self.group_usage()?;
         let mut groups = BTreeMap::new();
         let mut expected = Vec::new();
         for (block, pg) in used {
@@ -134,7 +137,8 @@ impl View {
                 None => *groups.entry(pg).or_insert(self.has_replica(pg, node, volume)?),
             };
             // A block that the backfill scan has not reached will be queued for repair regardless.
-            let is_scanned = backfill.get(&(pg, node)).is_none_or(|scan| scan.is_some_and(|last| block <= last));
+            let backfill = usage.get(&pg).and_then(|usage| usage.backfills.get(&node));
+            let is_scanned = backfill.is_none_or(|backfill| backfill.has_scanned(block));
             if is_member
                 && is_scanned
                 && self.rows.row::<UnderReplicated>(&UnderReplicatedKey { pg, block, node })?.is_none()
@@ -156,23 +160,29 @@ impl View {
     /// # Errors
     /// Fails if the store cannot be read.
     pub fn sole_replicas(&self, node: NodeId, limit: usize) -> Result<u64, StoreError> {
-        let unknown = self.unscanned_replicas()?;
-        let mut count = 0;
+        let (mut all, mut count) = (self.group_usage()?, 0);
         for group in self.placement_groups()?.into_iter().filter(|group| group.replica_of(node).is_some()) {
+            let usage = all.remove(&group.id).unwrap_or_default();
+            let is_scanned =
+                |node: &NodeId| usage.backfills.get(node).is_none_or(|backfill| backfill.scan == BackfillScan::Complete);
             let others = group.replicas.iter().map(|replica| replica.node).filter(|other| *other != node);
-            let (empty, others): (Vec<_>, Vec<_>) = others.partition(|other| unknown.contains_key(&(group.id, *other)));
-            // A block missing on all other nodes is in the first one's repair queue.
-            let Some(first) = others.first() else { continue };
-            for replicas_left in (1..).take(empty.len() + 1) {
-                for row in self.rows.rows::<Repairs>(KeyRange::prefix(repair_prefix(*first, replicas_left, group.id))) {
-                    count += u64::from(self.is_sole_replica(row?.0.reversed(), node, &others)?);
-                    if count >= limit as u64 {
-                        return Ok(count);
+            let others: Vec<NodeId> = others.filter(is_scanned).collect();
+            match others.first() {
+                None => count += usage.live.blocks,
+                Some(_) if others.iter().any(|other| !usage.missing.contains_key(other)) => {}
+                // A block missing on all other nodes is in the first one's repair queue.
+                Some(&first) => {
+                    for block in queued_repairs(&*self.rows, first, group.id) {
+                        let key = UnderReplicatedKey { pg: group.id, block: block?, node };
+                        count += u64::from(self.is_sole_replica(key, node, &others)?);
+                        if count >= limit as u64 {
+                            break;
+                        }
                     }
                 }
             }
         }
-        Ok(count)
+        Ok(count.min(limit as u64))
     }
 
     fn is_sole_replica(&self, key: UnderReplicatedKey, node: NodeId, others: &[NodeId]) -> Result<bool, StoreError> {
@@ -187,16 +197,45 @@ impl View {
         Ok(!is_missing(node)?)
     }
 
-    /// Returns the backfilling replicas whose scan is incomplete, with the scan's cursor.
-    fn unscanned_replicas(&self) -> Result<BTreeMap<(PgId, NodeId), Option<BlockId>>, StoreError> {
-        let mut replicas = BTreeMap::new();
-        for row in self.rows.rows::<Backfills>(KeyRange::all()) {
-            let (_, backfill) = row?;
-            if let BackfillScan::UpTo(last) = backfill.scan {
-                replicas.extend(backfill.replicas.into_iter().map(|replica| (replica, last)));
-            }
-        }
-        Ok(replicas)
+    /// Returns the usage of each placement group that has blocks or a backfill.
+    ///
+    /// # Errors
+    /// Fails if the store cannot be read.
+    pub fn group_usage(&self) -> Result<BTreeMap<PgId, GroupUsage>, StoreError> {
+        self.rows.rows::<GroupUsages>(KeyRange::all()).collect()
+    }
+
+    /// Returns up to `limit` live blocks of a placement group with their lengths in bytes, starting after `after`.
+    ///
+    /// # Errors
+    /// Fails if the store cannot be read.
+    pub fn group_blocks(
+        &self,
+        pg: PgId,
+        after: Option<BlockId>,
+        limit: usize,
+    ) -> Result<Vec<(BlockId, u32)>, StoreError> {
+        let rows = self.list::<GroupBlocks>(GroupBlockKey::range(pg, after), None, limit)?;
+        Ok(rows.into_iter().map(|(key, length)| (key.block, length)).collect())
+    }
+
+    /// Returns the length in bytes of a block before compression, or `None` if it is not a live block of the group.
+    ///
+    /// # Errors
+    /// Fails if the store cannot be read.
+    pub fn block_length(&self, pg: PgId, block: BlockId) -> Result<Option<u32>, StoreError> {
+        self.rows.row::<GroupBlocks>(&GroupBlockKey { pg, block })
+    }
+
+    /// Returns the volumes that hold a replica, or whose replica is still being copied to another volume.
+    ///
+    /// # Errors
+    /// Fails if the store cannot be read.
+    pub fn volumes_in_use(&self) -> Result<BTreeSet<VolumeId>, StoreError> {
+        let (groups, usage) = (self.placement_groups()?, self.group_usage()?);
+        let assigned = groups.iter().flat_map(|group| &group.replicas).map(|replica| replica.volume);
+        let backfills = usage.values().flat_map(|usage| usage.backfills.values());
+        Ok(assigned.chain(backfills.filter_map(|backfill| backfill.replaces)).collect())
     }
 
     /// Returns the backlog of each node that has missing replicas.
@@ -216,37 +255,33 @@ impl View {
         Ok(self.rows.row::<Backlogs>(&node)?.map_or(0, |backlog| backlog.replicas))
     }
 
-    /// Returns the revision of a backfill that can advance: either its scan can continue because a target node has
-    /// fewer than `backlog_max` repairs queued, or a replica can be activated.
+    /// Returns placement groups whose backfill can advance: a scan can continue because its node has fewer than
+    /// `backlog_max` repairs queued, a replica can be activated, or a former member has rows left.
     ///
     /// # Errors
     /// Fails if the store cannot be read.
-    pub fn next_backfill(&self, backlog_max: u64) -> Result<Option<Revision>, StoreError> {
-        for row in self.rows.rows::<Backfills>(KeyRange::all()) {
-            let (since, backfill) = row?;
-            if self.can_advance(&backfill, backlog_max)? {
-                return Ok(Some(since));
+    pub fn next_backfills(&self, backlog_max: u64) -> Result<Vec<PgId>, StoreError> {
+        let mut ready = Vec::new();
+        for (pg, usage) in self.group_usage()? {
+            if (!usage.backfills.is_empty() || !usage.missing.is_empty())
+                && let Some(group) = self.rows.row::<Pgs>(&pg)?
+                && self.can_advance(&group, &usage, backlog_max)?
+            {
+                ready.push(pg);
             }
         }
-        Ok(None)
+        ready.truncate(GROUPS_PER_OPERATION_MAX);
+        Ok(ready)
     }
 
-    fn can_advance(&self, backfill: &BackfillRow, backlog_max: u64) -> Result<bool, StoreError> {
-        for (pg, node) in &backfill.replicas {
-            let can_advance = match backfill.scan {
-                // One stalled node must not block the others.
-                BackfillScan::UpTo(_) => self.missing_replicas(*node)? < backlog_max,
-                BackfillScan::Complete => {
-                    let group = self.rows.row::<Pgs>(pg)?;
-                    let is_missing = group.map(|group| has_pending_repairs(&*self.rows, &group, *node)).transpose()?;
-                    is_missing == Some(false)
-                }
-            };
-            if can_advance {
+    fn can_advance(&self, group: &PlacementGroup, usage: &GroupUsage, backlog_max: u64) -> Result<bool, StoreError> {
+        for (&node, backfill) in &usage.backfills {
+            let can_scan = backfill.scan != BackfillScan::Complete && self.missing_replicas(node)? < backlog_max;
+            if can_scan || usage.can_activate(node) {
                 return Ok(true);
             }
         }
-        Ok(false)
+        Ok(!usage.former_members(group).is_empty())
     }
 
     /// Returns up to `limit` missing replicas of a placement group, starting after `after`.

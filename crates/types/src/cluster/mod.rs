@@ -3,5 +3,6 @@
 pub(crate) mod consistency;
 pub(crate) mod distance;
 pub(crate) mod labels;
+pub(crate) mod pool;
 pub(crate) mod replica;
 pub(crate) mod topology;

@@ -1,8 +1,8 @@
-//! Cluster topology: nodes, pools, placement groups and their replicas.
+//! Cluster topology: nodes, placement groups and their replicas.
 
 use serde::{Deserialize, Serialize};
 
-use crate::{Incarnation, NodeId, PgId, PgVersion, PoolId, VolumeId};
+use crate::{Incarnation, NodeId, PgId, PgVersion, Pool, PoolId, VolumeId};
 
 /// A member of the cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -31,15 +31,6 @@ impl Node {
             && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b".-_".contains(&byte))
             && !name.bytes().all(|byte| byte.is_ascii_digit())
     }
-}
-
-/// A set of placement groups with the same replica count.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Pool {
-    /// The pool ID.
-    pub id: PoolId,
-    /// The number of replicas of each block; a quorum is `replicas / 2 + 1`.
-    pub replicas: u16,
 }
 
 /// A set of replicas that hold the same blocks.
@@ -72,28 +63,31 @@ impl PlacementGroup {
     pub fn replica_of(&self, node: NodeId) -> Option<&Replica> {
         self.replicas.iter().find(|replica| replica.node == node)
     }
+
+    /// Returns how many replicas must acknowledge a write (rule P12): a majority of the pool's replica count or, while
+    /// the group is still growing towards that count, of the replicas that it has.
+    #[must_use]
+    pub fn write_quorum(&self, pool: &Pool) -> u16 {
+        let counted = self.replicas.iter().filter(|replica| replica.state.counts_towards_quorum()).count();
+        pool.replicas.min(u16::try_from(counted).unwrap_or(u16::MAX)) / 2 + 1
+    }
 }
 
-/// The reassignment of a replica to a node outside its placement group.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ReplicaChange {
-    /// The placement group.
-    pub pg: PgId,
-    /// The version of the group for which the change was planned.
-    pub version: PgVersion,
-    /// The node that has the replica.
-    pub from: NodeId,
-    /// The node that receives it.
-    pub to: NodeId,
-    /// The destination volume.
-    pub volume: VolumeId,
-}
-
-/// Whether a replica counts towards a quorum.
+/// The role of a replica in its placement group (rule P13).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ReplicaState {
-    /// Receives writes, but does not count until all older blocks have been copied to it (rule P13).
+    /// Added to the group. It receives writes, but does not count until all older blocks have been copied to it.
     Backfilling,
-    /// Has been backfilled and counts towards a quorum.
+    /// Has been backfilled.
     Active,
+    /// Has taken the place of another replica. It counts for new writes while older blocks are copied to it.
+    Rebuilding,
+}
+
+impl ReplicaState {
+    /// Returns whether the replica's acknowledgement counts towards a write quorum.
+    #[must_use]
+    pub const fn counts_towards_quorum(self) -> bool {
+        !matches!(self, Self::Backfilling)
+    }
 }

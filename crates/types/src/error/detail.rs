@@ -120,10 +120,10 @@ numbered! {
     Replicas = 16, "bad_number_of_replicas", "replica count";
     /// The number of placement groups in a pool.
     PlacementGroups = 17, "bad_number_of_groups", "number of placement groups";
-    /// The number of replica reassignments in one operation.
-    Reassignments = 18, "too_many_reassignments", "number of replica reassignments";
-    /// The number of those reassignments that affect one placement group.
-    ReplicasOfGroup = 19, "too_many_replicas_of_group", "number of reassignments in one placement group";
+    /// The number of placement groups in one operation.
+    Groups = 18, "too_many_groups", "number of placement groups in the request";
+    /// The number of replicas of one placement group.
+    ReplicasOfGroup = 19, "too_many_replicas_of_group", "number of replicas of the placement group";
     /// The number of blocks in one operation.
     Blocks = 20, "too_many_blocks", "number of blocks";
     /// The sequence number of a block.
@@ -153,8 +153,8 @@ impl Quantity {
             Self::XattrNameLength | Self::Roots | Self::Replicas | Self::PlacementGroups => {
                 "it must be between 1 and the limit"
             }
-            Self::Reassignments => "reassign fewer replicas per request",
-            Self::ReplicasOfGroup => "reassign them one at a time",
+            Self::Groups => "send fewer groups per request",
+            Self::ReplicasOfGroup => "remove a replica first",
             Self::Blocks => "send fewer blocks per request",
             Self::BlockNumber => "open a new session",
             Self::LockStart => "lock at least one byte",
@@ -239,6 +239,8 @@ numbered! {
     Truncations = 5, "truncations", "earlier truncations are still being processed; retry shortly";
     /// A cluster recovery is running.
     Recovery = 6, "recovery", "the cluster is read-only until `holdfast cluster recover` has finished";
+    /// The pool is the default, or holds blocks.
+    Data = 7, "data", "it is the default pool or still holds data";
 }
 
 impl UseKind {
@@ -248,7 +250,7 @@ impl UseKind {
             Self::Policy => format!("policy {user:?} {self}"),
             Self::RunningJob => format!("job {user} {self}"),
             Self::Commit => format!("the commit of job {user} {self}"),
-            Self::Pinned | Self::Live | Self::Truncations | Self::Recovery => self.to_string(),
+            Self::Pinned | Self::Live | Self::Truncations | Self::Recovery | Self::Data => self.to_string(),
         }
     }
 }

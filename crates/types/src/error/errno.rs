@@ -152,7 +152,7 @@ impl Quantity {
             | Self::Roots
             | Self::Replicas
             | Self::PlacementGroups
-            | Self::Reassignments
+            | Self::Groups
             | Self::ReplicasOfGroup
             | Self::Blocks
             | Self::Lin

@@ -337,9 +337,9 @@ pub enum OperationError {
         /// The reason that the session gave for the pin.
         label: String,
     },
-    /// No other replica is known to have all blocks of the placement group.
+    /// Too few other replicas have all blocks of the placement group.
     #[error(
-        "node {node} has the last active replica of placement group {pg}: bring it back online or wait for backfill"
+        "placement group {pg} has too few complete replicas to lose the one on node {node}: wait for repair"
     )]
     LastActiveReplica {
         /// The placement group.

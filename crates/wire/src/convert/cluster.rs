@@ -46,7 +46,7 @@ impl TryFrom<v1::Pool> for Pool {
     type Error = InvalidMessage;
 
     fn try_from(pool: v1::Pool) -> Result<Self, InvalidMessage> {
-        Ok(Self { id: PoolId(pool.id), replicas: small("replicas", pool.replicas)? })
+        Ok(Self::new(PoolId(pool.id), small("replicas", pool.replicas)?))
     }
 }
 

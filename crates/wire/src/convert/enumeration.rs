@@ -34,7 +34,7 @@ macro_rules! numbered {
 }
 
 numbered!(FileKind: File, Directory, Symlink, Pipe, Socket, CharDevice, BlockDevice);
-numbered!(ReplicaState: Backfilling, Active);
+numbered!(ReplicaState: Backfilling, Active, Rebuilding);
 numbered!(SnapshotState: Live, Deleting);
 numbered!(Removal: NotDirectory, Directory);
 numbered!(Clearing: KeepLength, Extend);

@@ -198,7 +198,7 @@ fn cluster_records_round_trip() {
         key_fingerprint: "ab".into(),
     };
     assert_eq!(Node::try_from(v1::Node::from(node.clone())).unwrap(), node);
-    let pool = Pool { id: PoolId(1), replicas: 3 };
+    let pool = Pool::new(PoolId(1), 3);
     assert_eq!(Pool::try_from(v1::Pool::from(pool.clone())).unwrap(), pool);
     let replicas = vec![Replica { node: NodeId(1), volume, state: ReplicaState::Backfilling }];
     let group = PlacementGroup { id: PgId(1), pool: PoolId(1), version: PgVersion(2), replicas };

@@ -28,7 +28,7 @@ pub use pin::PinKey;
 pub use quota_ancestor::QuotaAncestorKey;
 pub use range::{KeyRange, next_key};
 pub use record::RecordKey;
-pub use repair::{RepairKey, repair_prefix};
+pub use repair::{GroupBlockKey, RepairKey, repair_prefix};
 
 /// A typed key with a canonical encoding.
 pub trait Key: Sized {

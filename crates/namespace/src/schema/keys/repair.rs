@@ -1,8 +1,36 @@
-//! Repair queue keys.
+//! Keys for repair and backfill.
 
 use types::{BlockId, NodeId, PgId};
 
-use super::{Key, KeyReader, UnderReplicatedKey};
+use super::{Key, KeyRange, KeyReader, UnderReplicatedKey, under_replicated_prefix};
+
+/// A live block in the index of its placement group.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct GroupBlockKey {
+    pub pg: PgId,
+    pub block: BlockId,
+}
+
+impl GroupBlockKey {
+    /// Returns the range of a group's blocks, starting after `after`.
+    pub fn range(pg: PgId, after: Option<BlockId>) -> KeyRange {
+        let all = KeyRange::prefix(pg.encode());
+        after.map_or(all.clone(), |block| all.after(&Self { pg, block }))
+    }
+}
+
+impl Key for GroupBlockKey {
+    fn encode(&self) -> Vec<u8> {
+        under_replicated_prefix(self.pg, self.block)
+    }
+
+    fn decode(bytes: &[u8]) -> Option<Self> {
+        let mut reader = KeyReader(bytes);
+        let pg = PgId(u32::from_be_bytes(reader.bytes()?));
+        let key = Self { pg, block: BlockId::from_bytes(reader.bytes()?) };
+        reader.end(key)
+    }
+}
 
 /// A missing replica in a node's repair queue, most urgent first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -6,14 +6,12 @@ mod quota;
 
 pub use quota::{AccountUsage, Charge, QuotaCounts, QuotaRow, RecountRow};
 
-use std::collections::BTreeMap;
-
 use bytes::Bytes;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use types::{
     Attributes, AuditTruncation, BlockId, ConsistencyCheck, Device, Digest, Extent, FileExtent, FileKind, JobId, Lin,
-    LockMode, NodeId, OperationError, Outcome, PgId, Policy, PublishedExtent, Revision, ScheduleId, Snapshot,
+    LockMode, OperationError, Outcome, PgId, Policy, PublishedExtent, Revision, ScheduleId, Snapshot,
     SnapshotId, Tail, Timestamp,
 };
 
@@ -342,21 +340,11 @@ pub struct BacklogRow {
     pub since: Timestamp,
 }
 
-/// The replicas of one reassignment that are still backfilling.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct BackfillRow {
-    /// The new node of each placement group.
-    pub replicas: BTreeMap<PgId, NodeId>,
-    /// Progress of the scan that queues their blocks for repair.
-    pub scan: BackfillScan,
-}
-
-/// Progress of a backfill's block scan.
+/// A missing replica.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum BackfillScan {
-    /// The last block scanned, if any.
-    UpTo(Option<BlockId>),
-    Complete,
+pub struct MissingRow {
+    /// The urgency under which it is in the repair queue: the replicas that the block had when the row was written.
+    pub replicas_left: u8,
 }
 
 /// A policy and its internal state.
@@ -399,6 +387,8 @@ pub struct ProgressRow {
 pub struct LastIds {
     pub node: u64,
     pub job: u64,
+    pub pool: u32,
+    pub group: u32,
 }
 
 impl ProgressRow {

@@ -1,0 +1,118 @@
+//! Evens out the use of the volumes, in proportion to their capacity.
+//!
+//! The emptiest volume repeatedly takes a replica from the fullest one that can give it one. Each move lowers the
+//! variance of the volumes' use, so the process ends, and a new volume is filled without moves between the old ones.
+//!
+//! After the set of volumes has changed, this continues until they are nearly equal. At other times it corrects only
+//! differences that matter for free space, so that ordinary writes and restarts move nothing.
+
+use types::NodeVolume;
+
+use super::projection::{ProjectedGroup, Projection, Vacancy, capacity, shuffle};
+use super::repair::is_movable;
+use crate::Volume;
+
+/// Volumes whose use differs by less than this factor count as equal.
+const TOLERANCE: f64 = 1.04;
+/// The difference in use, as a fraction of capacity, that starts a move although no volume has come or gone.
+const DRIFT_MAX: f64 = 0.05;
+
+/// What is being evened out.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Measure {
+    /// The data.
+    Bytes,
+    /// The number of groups, and thus future writes. Only empty groups move for this.
+    Groups,
+}
+
+impl Measure {
+    /// Returns a group's weight, or 0 if it must not move.
+    fn of_group(self, group: &ProjectedGroup<'_>) -> f64 {
+        match self {
+            Self::Bytes => group.usage.live.bytes as f64,
+            Self::Groups => u8::from(group.usage.live.bytes == 0).into(),
+        }
+    }
+
+    fn of_volume(self, projection: &Projection<'_>, volume: &Volume) -> f64 {
+        let load = projection.load(volume.id);
+        (if self == Self::Bytes { load.bytes } else { load.groups }) as f64
+    }
+
+    /// Returns a volume's use after `change` has been added to its weight.
+    fn usage(self, projection: &Projection<'_>, volume: &Volume, change: f64) -> f64 {
+        (self.of_volume(projection, volume) + change) / capacity(volume)
+    }
+}
+
+/// Plans moves from fuller to emptier volumes.
+pub fn balance(projection: &mut Projection<'_>) {
+    let mut groups = projection.groups.clone();
+    groups.sort_by_key(|group| shuffle((group.current.id, group.current.version)));
+    let topology = projection.topology;
+    if topology.balanced == Some(topology.fingerprint()) {
+        Pass { measure: Measure::Bytes, difference_min: DRIFT_MAX, groups: &groups }.run(projection);
+    } else {
+        for measure in [Measure::Bytes, Measure::Groups] {
+            Pass { measure, difference_min: 0.0, groups: &groups }.run(projection);
+        }
+    }
+}
+
+struct Pass<'p> {
+    measure: Measure,
+    /// The smallest difference in use to correct, as a fraction of capacity.
+    difference_min: f64,
+    groups: &'p [ProjectedGroup<'p>],
+}
+
+impl<'p> Pass<'p> {
+    fn run(&self, projection: &mut Projection<'_>) {
+        let topology = projection.topology;
+        let mut volumes: Vec<&Volume> = topology.volumes.values().filter(|volume| volume.is_target()).collect();
+        let weight: f64 = volumes.iter().map(|volume| self.measure.of_volume(projection, volume)).sum();
+        let mean = weight / volumes.iter().map(|volume| capacity(volume)).sum::<f64>();
+        let mut saturated = Vec::new();
+        loop {
+            let usage = |volume: &Volume| self.measure.usage(projection, volume, 0.0);
+            volumes.sort_by(|a, b| usage(a).total_cmp(&usage(b)));
+            let Some(&to) = volumes.iter().find(|volume| !saturated.contains(&volume.id)) else { return };
+            // A volume above the mean may be about to lose replicas to the moves that follow the current ones.
+            if usage(to) >= mean && projection.is_moving() {
+                return;
+            }
+            match volumes.iter().rev().find_map(|&from| Some((self.choose(projection, from, to)?, from))) {
+                Some((group, from)) => projection.relocate(group, place(from), place(to)),
+                None => saturated.push(to.id),
+            }
+        }
+    }
+
+    /// Returns a group whose replica on `from` would be better placed on `to`.
+    fn choose(&self, projection: &Projection<'_>, from: &Volume, to: &Volume) -> Option<&'p ProjectedGroup<'p>> {
+        let improves = |weight: f64| {
+            let fuller = self.measure.usage(projection, from, -weight / 2.0);
+            let emptier = self.measure.usage(projection, to, weight / 2.0);
+            fuller > emptier * TOLERANCE && projection.stored(fuller - emptier) >= self.difference_min
+        };
+        if !improves(0.0) {
+            return None;
+        }
+        self.groups.iter().find(|group| {
+            let weight = self.measure.of_group(group);
+            if weight == 0.0 || !group.replicas.contains(&place(from)) || !improves(weight) {
+                return false;
+            }
+            let vacancy = Vacancy::new(group, Some(place(from)));
+            is_movable(projection, group)
+                && projection.admits(to, &vacancy)
+                && projection.has_room(to, vacancy.bytes)
+                && projection.crowding(to.id, &vacancy.others) <= projection.crowding(from.id, &vacancy.others)
+        })
+    }
+}
+
+const fn place(volume: &Volume) -> NodeVolume {
+    NodeVolume { node: volume.node, volume: volume.id }
+}

@@ -1,0 +1,54 @@
+//! Grows pools with the cluster. Extents name their placement group, so groups are added and never split.
+
+use types::{NodeVolume, Pool, PoolId, PoolOperation};
+
+use super::projection::{Projection, Vacancy};
+
+/// The replica count that the default pool reaches by itself.
+const DEFAULT_REPLICAS: usize = 3;
+/// Replicas per volume: moving one then changes a volume's share by about 4 %.
+const REPLICAS_PER_VOLUME: usize = 24;
+/// The number of groups in a pool is a multiple of this.
+const GROUPS_STEP: usize = 64;
+/// Every client loads all groups.
+const GROUPS_MAX: usize = 4096;
+
+/// Plans a higher replica count for the default pool, and more placement groups.
+pub fn grow(projection: &mut Projection<'_>) {
+    let topology = projection.topology;
+    for pool in &topology.pools {
+        let replicas = topology.eligible_nodes(&pool.constraint).min(DEFAULT_REPLICAS);
+        let operation = if pool.id == PoolId::DEFAULT && !pool.replicas_fixed && replicas > usize::from(pool.replicas) {
+            u16::try_from(replicas).ok().map(|replicas| PoolOperation::SetReplicas { pool: pool.id, replicas, fixed: false })
+        } else {
+            new_groups(projection, pool)
+        };
+        projection.plan.operations.extend(operation);
+    }
+}
+
+/// Returns the next groups to add to a pool. Each needs at least a write quorum of volumes.
+pub fn new_groups(projection: &mut Projection<'_>, pool: &Pool) -> Option<PoolOperation> {
+    let (topology, replicas) = (projection.topology, usize::from(pool.replicas));
+    let volumes = topology.volumes.values().filter(|volume| volume.stays() && projection.is_eligible(pool, volume.node));
+    let wanted = (volumes.count() * REPLICAS_PER_VOLUME / replicas.max(1)).min(GROUPS_MAX);
+    let existing = topology.groups_of(pool).count();
+    if existing >= wanted {
+        return None;
+    }
+    let groups: Vec<_> = (existing..existing + GROUPS_STEP).map(|seed| new_group(projection, pool, seed as u64)).collect();
+    let existing = u32::try_from(existing).ok()?;
+    let are_writable = groups.iter().all(|group| group.len() > replicas / 2);
+    are_writable.then_some(PoolOperation::AddGroups { pool: pool.id, existing, groups })
+}
+
+fn new_group(projection: &mut Projection<'_>, pool: &Pool, seed: u64) -> Vec<NodeVolume> {
+    let mut vacancy = Vacancy { pool, bytes: 0, others: Vec::new(), leaving: Vec::new(), seed };
+    while vacancy.others.len() < usize::from(pool.replicas)
+        && let Some(volume) = projection.best_volume(&vacancy)
+    {
+        projection.transfer(0, None, Some(volume));
+        vacancy.others.push(volume);
+    }
+    vacancy.others
+}

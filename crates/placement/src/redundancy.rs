@@ -1,0 +1,63 @@
+//! Measures how far the data is from having all its replicas.
+
+use types::{PlacementGroup, Pool, Replica};
+
+use crate::Topology;
+
+/// The state of a pool's placement groups. Bytes are counted before compression, once for each replica.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Redundancy {
+    /// Groups with enough replicas online to accept writes.
+    pub writable_groups: u32,
+    /// Groups with blocks that no online replica has.
+    pub unreadable_groups: u32,
+    /// Groups with fewer online, backfilled replicas than the pool's count.
+    pub degraded_groups: u32,
+    /// Groups with a replica that is being copied.
+    pub moving_groups: u32,
+    /// The bytes to copy until every block has the pool's number of online replicas.
+    pub under_replicated_bytes: u64,
+    /// The bytes to copy for moves that have started and whose source is online.
+    pub misplaced_bytes: u64,
+}
+
+impl Topology {
+    /// Returns the state of the placement groups of `pools`.
+    #[must_use]
+    pub fn redundancy(&self, pools: &[Pool]) -> Redundancy {
+        let mut total = Redundancy::default();
+        for pool in pools {
+            self.groups_of(pool).for_each(|group| self.assess(pool, group, &mut total));
+        }
+        total
+    }
+
+    fn assess(&self, pool: &Pool, group: &PlacementGroup, total: &mut Redundancy) {
+        let (usage, wanted) = (self.usage_of(group.id), usize::from(pool.replicas));
+        let online: Vec<&Replica> = group.replicas.iter().filter(|replica| self.is_online(replica.volume)).collect();
+        let source = |replica: &Replica| self.volumes.get(&usage.backfills.get(&replica.node)?.replaces?);
+        let online_source = |replica: &Replica| source(replica).filter(|source| source.space.is_some());
+        // A node still has the blocks that it is moving between its own volumes.
+        let is_local_move = |replica: &Replica| online_source(replica).is_some_and(|from| from.node == replica.node);
+
+        let counted = online.iter().filter(|replica| replica.state.counts_towards_quorum()).count();
+        total.writable_groups += u32::from(counted >= usize::from(group.write_quorum(pool)));
+        let backfilled = |replica: &Replica| !usage.backfills.contains_key(&replica.node) || is_local_move(replica);
+        total.degraded_groups += u32::from(online.iter().filter(|replica| backfilled(replica)).count() < wanted);
+        total.moving_groups += u32::from(!usage.backfills.is_empty());
+
+        let lacks = |replica: &Replica| if is_local_move(replica) { 0 } else { usage.lacking_bytes(replica.node) };
+        let mut lacking: Vec<u64> = online.iter().map(|replica| lacks(replica)).collect();
+        let present: u64 = lacking.iter().map(|lacking| usage.live.bytes - lacking).sum();
+        total.unreadable_groups += u32::from(present < usage.live.bytes);
+        lacking.sort_unstable();
+        lacking.resize(wanted, usage.live.bytes);
+        total.under_replicated_bytes += lacking.iter().sum::<u64>();
+
+        let is_in_group = |replica: &Replica| {
+            online_source(replica).is_some_and(|source| group.replica_of(source.node).is_some())
+        };
+        let moving = online.iter().filter(|replica| is_in_group(replica));
+        total.misplaced_bytes += moving.map(|replica| usage.lacking_bytes(replica.node)).sum::<u64>();
+    }
+}

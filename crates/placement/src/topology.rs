@@ -1,0 +1,226 @@
+//! The input of all placement decisions, and what follows from it directly: eligible nodes and usable space.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+
+use types::{Constraint, Distances, GroupUsage, Labels, NodeId, PgId, PlacementGroup, Pool, VolumeId};
+
+/// What should happen to the replicas on a volume.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Disposition {
+    /// It keeps its replicas and may receive more.
+    Target,
+    /// It is expected back soon: it keeps its replicas and receives none.
+    Keep,
+    /// It is being drained: its replicas are moved away.
+    Evacuate,
+    /// Its replicas are rebuilt elsewhere. It may return, so it keeps those that cannot be rebuilt.
+    Lost,
+    /// Its replicas are replaced even if that loses data.
+    Abandoned,
+}
+
+/// A volume and its node.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Volume {
+    /// The volume ID.
+    pub id: VolumeId,
+    /// Its node.
+    pub node: NodeId,
+    /// The labels of the node.
+    pub labels: Labels,
+    /// What should happen to its replicas.
+    pub disposition: Disposition,
+    /// Its size and use; `None` if it has failed or its node is unreachable.
+    pub space: Option<Space>,
+}
+
+impl Volume {
+    /// Returns whether the volume can receive a replica now.
+    pub(crate) fn is_target(&self) -> bool {
+        self.disposition == Disposition::Target && self.space.is_some_and(|space| space.capacity_bytes > 0)
+    }
+
+    /// Returns whether the volume is meant to hold replicas in the long run.
+    pub(crate) const fn stays(&self) -> bool {
+        matches!(self.disposition, Disposition::Target | Disposition::Keep)
+    }
+}
+
+/// The size and use of a volume or a pool.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Space {
+    /// The size.
+    pub capacity_bytes: u64,
+    /// The bytes that can still be written.
+    pub free_bytes: u64,
+    /// The bytes that blocks occupy, after compression.
+    pub block_bytes: u64,
+}
+
+/// The cluster at one moment.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Topology {
+    /// The volumes of all nodes. A replica on any other volume counts as [`Disposition::Abandoned`].
+    pub volumes: BTreeMap<VolumeId, Volume>,
+    /// The round trips between the nodes.
+    pub distances: Distances,
+    /// All pools.
+    pub pools: Vec<Pool>,
+    /// All placement groups.
+    pub groups: Vec<PlacementGroup>,
+    /// The usage of the groups that are not empty.
+    pub usage: BTreeMap<PgId, GroupUsage>,
+    /// The [`Topology::fingerprint`] with which rebalancing last ran to completion.
+    pub balanced: Option<String>,
+}
+
+/// A pool has more replicas than eligible nodes.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Shortfall {
+    /// The pool.
+    pub pool: Pool,
+    /// The number of eligible nodes.
+    pub nodes: usize,
+}
+
+impl fmt::Display for Shortfall {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { pool, nodes } = self;
+        write!(f, "pool {} needs {} nodes", pool.name(), pool.replicas)?;
+        if !pool.constraint.allows_all() {
+            write!(f, " ({})", pool.constraint)?;
+        }
+        write!(f, " for its replicas, but has {nodes}")
+    }
+}
+
+static EMPTY: GroupUsage = GroupUsage {
+    live: types::BlockCount { blocks: 0, bytes: 0 },
+    missing: BTreeMap::new(),
+    backfills: BTreeMap::new(),
+};
+
+impl Topology {
+    /// Returns the usage of a placement group.
+    #[must_use]
+    pub fn usage_of(&self, pg: PgId) -> &GroupUsage {
+        self.usage.get(&pg).unwrap_or(&EMPTY)
+    }
+
+    /// Returns the placement groups of a pool.
+    pub fn groups_of(&self, pool: &Pool) -> impl Iterator<Item = &PlacementGroup> + use<'_> {
+        let id = pool.id;
+        self.groups.iter().filter(move |group| group.pool == id)
+    }
+
+    pub(crate) fn disposition(&self, volume: VolumeId) -> Disposition {
+        self.volumes.get(&volume).map_or(Disposition::Abandoned, |volume| volume.disposition)
+    }
+
+    pub(crate) fn is_online(&self, volume: VolumeId) -> bool {
+        self.volumes.get(&volume).is_some_and(|volume| volume.space.is_some())
+    }
+
+    /// Returns the size of the largest set of nodes that could hold the replicas of one block under `constraint`.
+    #[must_use]
+    pub fn eligible_nodes(&self, constraint: &Constraint) -> usize {
+        self.neighbourhoods(constraint).iter().map(BTreeSet::len).max().unwrap_or_default()
+    }
+
+    /// Returns the reason, if any, why a pool cannot have all its replicas. Nodes that are only briefly down count.
+    #[must_use]
+    pub fn shortfall(&self, pool: &Pool) -> Option<Shortfall> {
+        let nodes = self.eligible_nodes(&pool.constraint);
+        (nodes < usize::from(pool.replicas)).then(|| Shortfall { pool: pool.clone(), nodes })
+    }
+
+    /// Returns the nodes that may hold a pool's replicas. A node with too few near neighbours is not one of them.
+    pub(crate) fn nodes_of(&self, pool: &Pool) -> BTreeSet<NodeId> {
+        let sets = self.neighbourhoods(&pool.constraint);
+        let enough = sets.iter().map(BTreeSet::len).max().unwrap_or_default().min(pool.replicas.into());
+        sets.into_iter().filter(|set| set.len() >= enough).flatten().collect()
+    }
+
+    /// Returns sets of admitted nodes that are all near enough to each other, grown greedily from each node.
+    fn neighbourhoods(&self, constraint: &Constraint) -> Vec<BTreeSet<NodeId>> {
+        let admitted = self.volumes.values().filter(|volume| volume.stays() && constraint.admits(&volume.labels));
+        let nodes: BTreeSet<NodeId> = admitted.map(|volume| volume.node).collect();
+        if constraint.max_distance_us.is_none() {
+            return vec![nodes];
+        }
+        let around = |&first: &NodeId| {
+            let mut set = BTreeSet::from([first]);
+            for &node in &nodes {
+                if set.iter().all(|&member| self.distances.allow(constraint, member, node)) {
+                    set.insert(node);
+                }
+            }
+            set
+        };
+        nodes.iter().map(around).collect()
+    }
+
+    /// Returns the space for a pool's data, counting each block once. Nodes that are offline or being drained do not
+    /// contribute, nor does the part of a large node that the others cannot match. Pools may share this space.
+    #[must_use]
+    pub fn usable_space(&self, pool: &Pool) -> Space {
+        let eligible = self.nodes_of(pool);
+        let usable = |bytes: fn(Space) -> u64| {
+            let mut nodes: BTreeMap<NodeId, u64> = BTreeMap::new();
+            for volume in self.volumes.values().filter(|volume| volume.stays() && eligible.contains(&volume.node)) {
+                if let Some(space) = volume.space {
+                    let total = nodes.entry(volume.node).or_default();
+                    *total = total.saturating_add(bytes(space));
+                }
+            }
+            replicated_bytes(nodes.into_values().collect(), pool.replicas.into())
+        };
+        Space {
+            capacity_bytes: usable(|space| space.capacity_bytes),
+            free_bytes: usable(|space| space.free_bytes),
+            block_bytes: usable(|space| space.block_bytes),
+        }
+    }
+
+    /// Summarizes what determines each volume's share of the data. It does not change while a node restarts.
+    #[must_use]
+    pub fn fingerprint(&self) -> String {
+        let mut hasher = blake3::Hasher::new();
+        for pool in &self.pools {
+            let nodes = self.nodes_of(pool);
+            hasher.update(&pool.replicas.to_be_bytes()).update(&self.groups_of(pool).count().to_be_bytes());
+            for volume in self.volumes.values().filter(|volume| volume.stays() && nodes.contains(&volume.node)) {
+                hasher.update(volume.id.0.as_bytes()).update(volume.labels.location.as_bytes());
+            }
+        }
+        hasher.finalize().to_hex().to_string()
+    }
+}
+
+/// Returns how many bytes fit on nodes of the given sizes, with `replicas` copies on distinct nodes or as many as there
+/// are nodes.
+fn replicated_bytes(mut nodes: Vec<u64>, replicas: usize) -> u64 {
+    nodes.sort_unstable();
+    // The largest nodes hold at most one copy each, so the others must hold the remaining copies.
+    let bound = |largest: usize| {
+        let others = nodes.iter().take(nodes.len() - largest).copied().fold(0, u64::saturating_add);
+        others / (replicas.min(nodes.len()) - largest) as u64
+    };
+    (0..replicas.min(nodes.len())).map(bound).min().unwrap_or_default()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn usable_space_is_limited_by_small_nodes() {
+        assert_eq!(replicated_bytes(vec![30, 30, 30, 30], 3), 40);
+        assert_eq!(replicated_bytes(vec![10, 900, 900], 3), 10);
+        assert_eq!(replicated_bytes(vec![10, 900, 10, 10], 3), 15);
+        assert_eq!(replicated_bytes(vec![10, 900], 1), 910);
+        assert_eq!(replicated_bytes(vec![20, 30], 3), 20, "writes continue with two replicas");
+        assert_eq!(replicated_bytes(Vec::new(), 3), 0);
+    }
+}

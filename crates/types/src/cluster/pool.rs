@@ -1,0 +1,145 @@
+//! Pools, and the operations that change them and their placement groups.
+
+use serde::{Deserialize, Serialize};
+
+use crate::{Constraint, NodeId, PgId, PgVersion, PoolId, Record, VolumeId};
+
+impl PoolId {
+    /// The pool that bootstrap creates. It holds all data that no placement rule covers.
+    pub const DEFAULT: Self = Self(1);
+}
+
+/// A set of placement groups with the same replica count and constraint.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Pool {
+    /// The pool ID; never reused.
+    pub id: PoolId,
+    /// The number of replicas that each block should have.
+    pub replicas: u16,
+    /// Whether an administrator chose `replicas`. Otherwise the default pool grows to three replicas as nodes join, and
+    /// other pools follow it.
+    pub replicas_fixed: bool,
+    /// The nodes that may hold its replicas. No two pools have the same.
+    pub constraint: Constraint,
+}
+
+impl Pool {
+    /// The largest replica count. It leaves room in a [`crate::ReplicaSet`] for the destination of a move.
+    pub const REPLICAS_MAX: u16 = 15;
+
+    /// Returns a pool without a constraint.
+    #[must_use]
+    pub fn new(id: PoolId, replicas: u16) -> Self {
+        Self { id, replicas, replicas_fixed: false, constraint: Constraint::default() }
+    }
+
+    /// Returns the name shown to users.
+    #[must_use]
+    pub fn name(&self) -> String {
+        if self.id == PoolId::DEFAULT { "default".to_owned() } else { format!("rule-{}", self.id) }
+    }
+}
+
+/// How the cluster recovers from failures. One record covers all pools.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct RecoverySettings {
+    /// How long a node or volume may be down before its replicas are rebuilt elsewhere.
+    pub down_timeout_seconds: u64,
+    /// The percentage of the time that a node may spend copying replicas while clients read or write; 1 to 100.
+    pub share_percent: u32,
+}
+
+impl RecoverySettings {
+    /// The name of the only record.
+    pub const NAME: &'static str = "cluster";
+}
+
+impl Default for RecoverySettings {
+    fn default() -> Self {
+        Self { down_timeout_seconds: 600, share_percent: 15 }
+    }
+}
+
+impl Record for RecoverySettings {
+    const KIND: &'static str = "recovery settings";
+}
+
+/// A change to a pool or its placement groups. Returns [`crate::Outcome::Done`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum PoolOperation {
+    /// Creates a pool without placement groups, unless one has this constraint.
+    Ensure {
+        /// The nodes that may hold its replicas.
+        constraint: Constraint,
+    },
+    /// Sets the replica count. The placement groups follow gradually.
+    SetReplicas {
+        /// The pool.
+        pool: PoolId,
+        /// From 1 to [`Pool::REPLICAS_MAX`].
+        replicas: u16,
+        /// Whether an administrator chose the count. A choice that is not fixed never overrides one that is.
+        fixed: bool,
+    },
+    /// Deletes a pool and its placement groups. Rejected for the default pool, and while the pool holds a block.
+    Delete {
+        /// The pool.
+        pool: PoolId,
+    },
+    /// Adds empty placement groups.
+    AddGroups {
+        /// The pool.
+        pool: PoolId,
+        /// The number of groups that the proposer saw in the pool. The operation is ignored if it has changed.
+        existing: u32,
+        /// The replicas of each new group.
+        groups: Vec<Vec<NodeVolume>>,
+    },
+    /// Changes the replicas of a placement group.
+    Change(GroupChange),
+}
+
+/// A volume and the node that has it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct NodeVolume {
+    /// The node.
+    pub node: NodeId,
+    /// The volume.
+    pub volume: VolumeId,
+}
+
+/// A conditional change to a placement group.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct GroupChange {
+    /// The placement group.
+    pub pg: PgId,
+    /// The version of the group for which the change was planned.
+    pub version: PgVersion,
+    /// The change.
+    pub change: ReplicaChange,
+}
+
+/// A change to the replicas of a placement group (rule P13).
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum ReplicaChange {
+    /// Adds a backfilling replica on a node outside the group.
+    Add {
+        /// Its volume.
+        to: NodeVolume,
+        /// The node whose replica is removed once the new one has every block. This makes the change a move.
+        replaces: Option<NodeId>,
+    },
+    /// Puts a rebuilding replica in the place of a lost one, or moves a replica to another volume of its node.
+    Replace {
+        /// The node of the old replica.
+        from: NodeId,
+        /// The new volume.
+        to: NodeVolume,
+    },
+    /// Removes a replica. Unless it is backfilling, the pool's number of complete replicas must remain.
+    Remove {
+        /// Its node.
+        node: NodeId,
+    },
+}
