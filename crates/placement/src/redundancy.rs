@@ -54,9 +54,8 @@ impl Topology {
         lacking.resize(wanted, usage.live.bytes);
         total.under_replicated_bytes += lacking.iter().sum::<u64>();
 
-        let is_in_group = |replica: &Replica| {
-            online_source(replica).is_some_and(|source| group.replica_of(source.node).is_some())
-        };
+        let is_in_group =
+            |replica: &Replica| online_source(replica).is_some_and(|source| group.replica_of(source.node).is_some());
         let moving = online.iter().filter(|replica| is_in_group(replica));
         total.misplaced_bytes += moving.map(|replica| usage.lacking_bytes(replica.node)).sum::<u64>();
     }

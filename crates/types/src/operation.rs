@@ -6,8 +6,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     Attributes, AuditEvent, Author, Change, CommitTicket, ConsistencyCheck, Fence, Incarnation, Job, JobId, JobTotals,
-    Node, NodeId, ObjectReport, Policy, PolicySpec, QuotaOperation, ReplicaOperation, ScheduleOperation,
-    SessionId, Site, SiteId, Snapshot, Timestamp, VolumeId,
+    Node, NodeId, ObjectReport, Policy, PolicySpec, QuotaOperation, ReplicaOperation, ScheduleOperation, SessionId,
+    Site, SiteId, Snapshot, Timestamp, VolumeId,
 };
 
 /// The contents of one log entry: operations of many clients, each with its own result.
@@ -112,6 +112,9 @@ pub enum Operation {
         /// The mutation.
         change: Change,
     },
+    /// Moves up to 1,024 blocks and frees their old replicas. No file changes. Returns [`Outcome::Remaining`] with the
+    /// number of moves that were skipped.
+    Relocate(Vec<crate::Relocation>),
 }
 
 /// A change to the cluster's configuration: nodes, pools, sites and policies.
@@ -172,6 +175,25 @@ pub enum Registration {
     DeletePolicy {
         /// The policy.
         policy: crate::PolicyId,
+    },
+    /// Unregisters a node that has no replicas. Its ID and key are never accepted again. Returns [`Outcome::Done`].
+    RemoveNode {
+        /// The node.
+        node: NodeId,
+    },
+    /// Adds a volume to a node, unless it has it. Returns [`Outcome::Done`].
+    AddVolume {
+        /// The node.
+        node: NodeId,
+        /// The volume.
+        volume: VolumeId,
+    },
+    /// Unregisters a volume that has no replicas. Returns [`Outcome::Done`].
+    RemoveVolume {
+        /// The node.
+        node: NodeId,
+        /// The volume.
+        volume: VolumeId,
     },
 }
 

@@ -40,6 +40,8 @@ clients! {
     enrolment: peer::enrolment_client::EnrolmentClient,
     /// Returns a client of the service Cluster.
     cluster: v1::cluster_client::ClusterClient,
+    /// Returns a client of the service Nodes.
+    nodes: v1::nodes_client::NodesClient,
     /// Returns a client of the service Namespace.
     namespace: v1::namespace_client::NamespaceClient,
     /// Returns a client of the service Blocks.
@@ -58,6 +60,8 @@ clients! {
     policies: v1::policies_client::PoliciesClient,
     /// Returns a client of the service Schedules.
     schedules: v1::schedules_client::SchedulesClient,
+    /// Returns a client of the service Pools.
+    pools: v1::pools_client::PoolsClient,
     /// Returns a client of the service Quotas.
     quotas: v1::quotas_client::QuotasClient,
     /// Returns a client of the service Backups.

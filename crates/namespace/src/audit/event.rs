@@ -1,8 +1,8 @@
 //! Maps admin operations to audit events.
 
 use types::{
-    Account, Action, AuditEvent, Change, JobId, JobOperation, Lin, NodeId, Operation, PolicyId, PoolOperation, QuotaOperation,
-    Registration, ScheduleOperation, SiteId, SnapshotId,
+    Account, Action, AuditEvent, Change, JobId, JobOperation, Lin, NodeId, Operation, PolicyId, PoolOperation,
+    QuotaOperation, Registration, ScheduleOperation, SiteId, SnapshotId,
 };
 
 use crate::error::StoreError;
@@ -54,6 +54,7 @@ pub fn audit_event(tx: &Transaction<'_>, operation: &Operation) -> Result<Option
         | Operation::Job(_)
         | Operation::Quota(QuotaOperation::Count { .. })
         | Operation::Replicas(_)
+        | Operation::Relocate(_)
         | Operation::Pool(_)
         | Operation::Tick { .. }
         | Operation::CountTime { .. }
@@ -83,6 +84,13 @@ fn registration_event(tx: &Transaction<'_>, registration: &Registration) -> Resu
         Registration::FormPool { replicas, groups, nodes } => {
             (Action::FormPool, format!("{groups} placement groups with {replicas} replicas on {} nodes", nodes.len()))
         }
+        Registration::RemoveNode { node } => (Action::RemoveNode, node_name(tx, *node)?),
+        Registration::AddVolume { node, volume } => {
+            (Action::AddVolume, format!("{volume} on {}", node_name(tx, *node)?))
+        }
+        Registration::RemoveVolume { node, volume } => {
+            (Action::RemoveVolume, format!("{volume} on {}", node_name(tx, *node)?))
+        }
         Registration::AddSite(site) => (Action::AddSite, site.name.clone()),
         Registration::UpdateSite { site, .. } => (Action::UpdateSite, site_name(tx, *site)?),
         Registration::RemoveSite { site } => (Action::RemoveSite, site_name(tx, *site)?),
@@ -96,6 +104,10 @@ fn registration_event(tx: &Transaction<'_>, registration: &Registration) -> Resu
 
 fn describe_move(node: NodeId, from: &str, to: &str) -> String {
     format!("node {node} from {from} to {to}")
+}
+
+fn node_name(tx: &Transaction<'_>, id: NodeId) -> Result<String, StoreError> {
+    Ok(tx.row::<Nodes>(&id)?.map_or_else(|| id.to_string(), |node| node.name))
 }
 
 fn site_name(tx: &Transaction<'_>, id: SiteId) -> Result<String, StoreError> {

@@ -51,7 +51,11 @@ impl<R: Rows> Checker<'_, R> {
             }
             Named::Site => self.rows.row::<Sites>(&SiteId(number))?.map(|site| site.name),
             Named::Policy => self.rows.row::<Policies>(&PolicyId(number))?.map(|row| row.policy.spec.name),
-            Named::Fingerprint => self.rows.row::<Nodes>(&NodeId(number))?.map(|node| node.key_fingerprint),
+            Named::Fingerprint => match self.rows.row::<Nodes>(&NodeId(number))? {
+                Some(node) => Some(node.key_fingerprint),
+                // The tombstone of a removed node.
+                None => (1..=meta::progress(self.rows)?.last_ids.node).contains(&number).then(|| key.name.clone()),
+            },
             // Checked with the audit log.
             Named::Request => Some(key.name.clone()),
         })
@@ -135,7 +139,12 @@ impl<R: Rows> Checker<'_, R> {
     pub(super) fn replicas(&mut self) -> Result<(), StoreError> {
         for row in self.rows.rows::<Pgs>(KeyRange::all()) {
             let (id, group) = row?;
-            self.expect(self.rows.row::<Pools>(&group.pool)?.is_some(), Family::Pg, &id.encode(), "pool does not exist");
+            self.expect(
+                self.rows.row::<Pools>(&group.pool)?.is_some(),
+                Family::Pg,
+                &id.encode(),
+                "pool does not exist",
+            );
             let has_active = group.replicas.iter().any(|replica| replica.state.counts_towards_quorum());
             self.expect(has_active, Family::Pg, &id.encode(), "no active replica");
             let mut nodes = BTreeSet::new();

@@ -60,7 +60,7 @@ pub enum Family {
     Name = 26,
     /// LIN, content, revision → offset from which extents await deletion.
     Orphan = 27,
-    /// Live blocks: those used by an extent in the head or the history.
+    /// Live blocks on the volumes: those that an extent in the head or the history uses, directly or through `location`.
     Block = 28,
     /// Block, content, start: the mappings of cloned blocks.
     Reference = 29,
@@ -102,13 +102,17 @@ pub enum Family {
     Record = 53,
     /// LIN → time of the last access.
     Accessed = 54,
+    /// Block → location, for blocks that have moved since their publication.
+    Location = 56,
+    /// Site → the number and size of its tiered blocks.
+    Tiered = 57,
     /// PG, block → length: the live blocks by placement group.
     GroupBlock = 60,
 }
 
 impl Family {
     /// All families in tag order.
-    pub const ALL: [Self; 50] = [
+    pub const ALL: [Self; 52] = [
         Self::Meta,
         Self::Inode,
         Self::Dentry,
@@ -158,6 +162,8 @@ impl Family {
         Self::ScheduleState,
         Self::Record,
         Self::Accessed,
+        Self::Location,
+        Self::Tiered,
         Self::GroupBlock,
     ];
 
@@ -215,6 +221,8 @@ impl Family {
             Self::ScheduleState => "schedule_state",
             Self::Record => "record",
             Self::Accessed => "accessed",
+            Self::Location => "location",
+            Self::Tiered => "tiered",
         }
     }
 

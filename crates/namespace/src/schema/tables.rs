@@ -9,13 +9,13 @@ use types::{
 
 use crate::schema::family::Family;
 use crate::schema::keys::{
-    CachedResultKey, ChangedKey, DeadKey, EntryKey, ExtentKey, FreedKey, GroupBlockKey, JobObjectKey, Key, LinkKey, LockKey,
-    LockedKey, MappingKey, NameKey, OpenKey, OrphanKey, PinKey, PolicyJobKey, QuotaAncestorKey, RecordKey, RepairKey,
-    SessionHandleKey, UnderReplicatedKey, XattrKey,
+    CachedResultKey, ChangedKey, DeadKey, EntryKey, ExtentKey, FreedKey, GroupBlockKey, JobObjectKey, Key, LinkKey,
+    LockKey, LockedKey, MappingKey, NameKey, OpenKey, OrphanKey, PinKey, PolicyJobKey, QuotaAncestorKey, RecordKey,
+    RepairKey, SessionHandleKey, UnderReplicatedKey, XattrKey,
 };
 use crate::schema::rows::{
-    AccountUsage, BacklogRow, CachedResultRow, ChangedRow, EntryRow, ExtentRow, FreedRow, InodeRow,
-    LockRow, MissingRow, OrphanRow, PinRow, PolicyRow, Present, QuotaRow, RecordRow, RecountRow, SearchRow, SessionRow,
+    AccountUsage, BacklogRow, CachedResultRow, ChangedRow, EntryRow, ExtentRow, FreedRow, InodeRow, LockRow,
+    MissingRow, OrphanRow, PinRow, PolicyRow, Present, QuotaRow, RecordRow, RecountRow, SearchRow, SessionRow,
     SnapshotRow,
 };
 
@@ -106,4 +106,6 @@ tables! {
     AuditLog: Audit, Revision => AuditRecord;
     Records: Record, RecordKey => RecordRow;
     Accesses: Accessed, Lin => types::Timestamp;
+    Locations: Location, BlockId => types::BlockLocation;
+    Tiered: Tiered, SiteId => types::TieredUsage;
 }

@@ -50,7 +50,8 @@ pub fn change_group(tx: &mut Transaction<'_>, planned: &GroupChange) -> Result<(
         ReplicaChange::Remove { node } => {
             let removed = take_replica(&mut group, node)?;
             let complete = group.replicas.iter().filter(|replica| usage.is_complete(replica.node)).count();
-            if removed.state.counts_towards_quorum() && complete < usize::from(existing_pool(tx, group.pool)?.replicas) {
+            if removed.state.counts_towards_quorum() && complete < usize::from(existing_pool(tx, group.pool)?.replicas)
+            {
                 return Err(OperationError::LastActiveReplica { pg, node }.into());
             }
             usage.backfills.remove(&node);

@@ -25,7 +25,7 @@ impl View {
     /// # Errors
     /// Fails if the store cannot be read.
     pub fn uses_block(&self, block: BlockId) -> Result<bool, StoreError> {
-        Ok(self.rows.row::<Blocks>(&block)?.is_some())
+        Ok(self.block_location(block)?.is_some())
     }
 
     /// Returns whether a block can still be published: its session is live and has neither published nor abandoned it.
@@ -79,8 +79,9 @@ impl View {
         blocks: &[BlockId],
         is_reliable: impl Fn(&Replica) -> bool,
     ) -> Result<Vec<BlockId>, StoreError> {
-        let is_reliable =
-            |replica: &Replica| replica.state == ReplicaState::Active && replica.volume != volume && is_reliable(replica);
+        let is_reliable = |replica: &Replica| {
+            replica.state == ReplicaState::Active && replica.volume != volume && is_reliable(replica)
+        };
         let mut groups = BTreeMap::new();
         let mut stray = Vec::new();
         for &block in blocks {

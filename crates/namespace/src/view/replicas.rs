@@ -13,7 +13,7 @@ use crate::error::StoreError;
 use crate::schema::keys::{
     FreedKey, GroupBlockKey, Key as _, KeyRange, RepairKey, UnderReplicatedKey, under_replicated_prefix,
 };
-use crate::schema::tables::{Backlogs, Blocks, Freed, GroupBlocks, GroupUsages, Nodes, Pgs, Repairs, UnderReplicated};
+use crate::schema::tables::{Backlogs, Blocks, Freed, GroupBlocks, GroupUsages, Pgs, Repairs, UnderReplicated};
 use crate::storage::read::Read as _;
 use crate::topology::pools::GROUPS_PER_OPERATION_MAX;
 
@@ -55,7 +55,7 @@ impl View {
         Ok(rows.into_iter().map(|(key, _)| key.replica).collect())
     }
 
-    /// Returns a replaced node with a non-empty deletion queue, and up to `limit` of its entries. Such a node may never
+    /// Returns a drained or removed node with a non-empty deletion queue, and up to `limit` of its entries. Such a node may never
     /// acknowledge them; if it returns, it collects the blocks as orphans.
     ///
     /// # Errors
@@ -65,11 +65,7 @@ impl View {
         let groups = self.placement_groups()?;
         let members: BTreeSet<NodeId> =
             groups.iter().flat_map(|group| &group.replicas).map(|replica| replica.node).collect();
-        for row in self.rows.rows::<Nodes>(KeyRange::all()) {
-            let (node, _) = row?;
-            if members.contains(&node) {
-                continue;
-            }
+        for node in (1..=self.last_node_id().0).map(NodeId).filter(|node| !members.contains(node)) {
             let replicas = self.freed(node, None, limit)?;
             if !replicas.is_empty() {
                 return Ok(Some((node, replicas)));
@@ -163,8 +159,9 @@ impl View {
         let (mut all, mut count) = (self.group_usage()?, 0);
         for group in self.placement_groups()?.into_iter().filter(|group| group.replica_of(node).is_some()) {
             let usage = all.remove(&group.id).unwrap_or_default();
-            let is_scanned =
-                |node: &NodeId| usage.backfills.get(node).is_none_or(|backfill| backfill.scan == BackfillScan::Complete);
+            let is_scanned = |node: &NodeId| {
+                usage.backfills.get(node).is_none_or(|backfill| backfill.scan == BackfillScan::Complete)
+            };
             let others = group.replicas.iter().map(|replica| replica.node).filter(|other| *other != node);
             let others: Vec<NodeId> = others.filter(is_scanned).collect();
             match others.first() {

@@ -42,6 +42,7 @@ pub struct Member {
     pub reader: BlockReader,
     pub writer: BlockWriter,
     pub acknowledgements: Acknowledgements,
+    pub activity: cluster::recovery::Activity,
 
     /// File access for NFS and the `Files` service.
     pub gateway: Arc<Gateway>,
@@ -77,6 +78,11 @@ impl Member {
     /// Returns this node's ID.
     pub const fn node(&self) -> NodeId {
         self.identity.node
+    }
+
+    /// Returns a handle for moving blocks.
+    pub fn mover(&self) -> cluster::data::BlockMover {
+        cluster::data::BlockMover::new(self.state.clone(), self.reader.clone(), self.writer.clone())
     }
 
     /// Returns the handles that restore jobs use.

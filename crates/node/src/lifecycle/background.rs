@@ -4,7 +4,9 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use cluster::TaskRunner;
+use cluster::balance::{Backfiller, Balancer};
 use cluster::gc::{FreedCollector, OrphanCollector, RemovalLocks};
+use cluster::health::HealthMonitor;
 use cluster::maintenance::{Compactor, ConsistencyChecker, Housekeeper, Reopener, ScrubPace, Scrubber};
 use cluster::membership::MembershipController;
 use cluster::net::Heartbeat;
@@ -42,6 +44,13 @@ fn spawn_control(runner: &TaskRunner, member: &Member) {
     runner.spawn("key sync", KeySync::new(member.keyring.clone()));
     runner.spawn("timekeeper", Timekeeper::new(state.clone(), survey.clone()));
     runner.spawn("clock monitor", ClockMonitor { state: state.clone(), tracker: Arc::clone(&member.clock_tracker) });
+    runner.spawn("balancer", Balancer::new(state.clone(), survey.clone()));
+    runner.spawn("backfill", Backfiller { state: state.clone() });
+    let (identity, activity) = (member.identity.clone(), member.activity.clone());
+    runner.spawn(
+        "health",
+        HealthMonitor::new(state.clone(), survey.clone(), identity, activity, &member.platform.metrics),
+    );
     runner.spawn("housekeeping", Housekeeper { state: state.clone() });
     let samples = Arc::clone(&member.state_samples);
     runner.spawn("consistency", ConsistencyChecker::new(state.clone(), survey.clone(), samples));
@@ -69,6 +78,7 @@ fn spawn_storage(runner: &TaskRunner, member: &Member) {
         reader: member.reader.clone(),
         volumes: volumes(),
         removal_locks: locks,
+        activity: member.activity.clone(),
         losses: losses.clone(),
         bytes_per_second: mebibytes(blocks.repair_mib_per_second),
     };

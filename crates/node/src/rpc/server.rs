@@ -155,6 +155,7 @@ fn routes(daemon: &Arc<Daemon>) -> Routes {
         v1::restores_server::RestoresServer(super::admin::RestoresService::new(daemon())),
         v1::schedules_server::SchedulesServer(SchedulesService::new(daemon())),
         v1::policies_server::PoliciesServer(PoliciesService::new(daemon())),
+        v1::pools_server::PoolsServer(super::admin::PoolsService::new(daemon())),
         v1::quotas_server::QuotasServer(QuotasService::new(daemon())),
         v1::backups_server::BackupsServer(BackupsService::new(daemon())),
         v1::verification_server::VerificationServer(VerificationService::new(daemon())),

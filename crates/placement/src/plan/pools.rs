@@ -19,7 +19,11 @@ pub fn grow(projection: &mut Projection<'_>) {
     for pool in &topology.pools {
         let replicas = topology.eligible_nodes(&pool.constraint).min(DEFAULT_REPLICAS);
         let operation = if pool.id == PoolId::DEFAULT && !pool.replicas_fixed && replicas > usize::from(pool.replicas) {
-            u16::try_from(replicas).ok().map(|replicas| PoolOperation::SetReplicas { pool: pool.id, replicas, fixed: false })
+            u16::try_from(replicas).ok().map(|replicas| PoolOperation::SetReplicas {
+                pool: pool.id,
+                replicas,
+                fixed: false,
+            })
         } else {
             new_groups(projection, pool)
         };
@@ -30,16 +34,22 @@ pub fn grow(projection: &mut Projection<'_>) {
 /// Returns the next groups to add to a pool. Each needs at least a write quorum of volumes.
 pub fn new_groups(projection: &mut Projection<'_>, pool: &Pool) -> Option<PoolOperation> {
     let (topology, replicas) = (projection.topology, usize::from(pool.replicas));
-    let volumes = topology.volumes.values().filter(|volume| volume.stays() && projection.is_eligible(pool, volume.node));
+    let volumes =
+        topology.volumes.values().filter(|volume| volume.stays() && projection.is_eligible(pool, volume.node));
     let wanted = (volumes.count() * REPLICAS_PER_VOLUME / replicas.max(1)).min(GROUPS_MAX);
     let existing = topology.groups_of(pool).count();
     if existing >= wanted {
         return None;
     }
-    let groups: Vec<_> = (existing..existing + GROUPS_STEP).map(|seed| new_group(projection, pool, seed as u64)).collect();
+    let groups: Vec<_> =
+        (existing..existing + GROUPS_STEP).map(|seed| new_group(projection, pool, seed as u64)).collect();
     let existing = u32::try_from(existing).ok()?;
     let are_writable = groups.iter().all(|group| group.len() > replicas / 2);
-    are_writable.then_some(PoolOperation::AddGroups { pool: pool.id, existing, groups })
+    if !are_writable {
+        groups.into_iter().flatten().for_each(|volume| projection.transfer(0, Some(volume), None));
+        return None;
+    }
+    Some(PoolOperation::AddGroups { pool: pool.id, existing, groups })
 }
 
 fn new_group(projection: &mut Projection<'_>, pool: &Pool, seed: u64) -> Vec<NodeVolume> {

@@ -40,12 +40,14 @@ fn cancel_backfill(projection: &mut Projection<'_>, group: &ProjectedGroup<'_>) 
 /// Rebuilds a lost replica elsewhere. The last lost replica stays while it may have blocks that the others lack.
 fn replace_lost(projection: &mut Projection<'_>, group: &ProjectedGroup<'_>) -> Option<()> {
     let topology = projection.topology;
-    let with = |wanted| group.replicas.iter().copied().filter(move |replica| topology.disposition(replica.volume) == wanted);
+    let with =
+        |wanted| group.replicas.iter().copied().filter(move |replica| topology.disposition(replica.volume) == wanted);
     let sources = sources(projection, group);
     let can_rebuild = group.usage.live.blocks == 0
         || sources.iter().any(|source| group.usage.is_complete(source.node))
         || (!sources.is_empty() && with(Disposition::Lost).count() > 1);
-    let lost = with(Disposition::Abandoned).next().or_else(|| with(Disposition::Lost).next().filter(|_| can_rebuild))?;
+    let lost =
+        with(Disposition::Abandoned).next().or_else(|| with(Disposition::Lost).next().filter(|_| can_rebuild))?;
     if has_surplus(projection, group, lost) {
         projection.change(group, ReplicaChange::Remove { node: lost.node });
     } else {
@@ -87,7 +89,9 @@ fn move_misplaced(projection: &mut Projection<'_>, group: &ProjectedGroup<'_>) -
     if !is_settled(group) || sources(projection, group).is_empty() {
         return None;
     }
-    let is_lost = |replica: &NodeVolume| matches!(topology.disposition(replica.volume), Disposition::Lost | Disposition::Abandoned);
+    let is_lost = |replica: &NodeVolume| {
+        matches!(topology.disposition(replica.volume), Disposition::Lost | Disposition::Abandoned)
+    };
     let present = || group.replicas.iter().copied().filter(|replica| !is_lost(replica));
     let too_far = |replica: &NodeVolume| {
         present().filter(|other| !topology.distances.allow(&pool.constraint, replica.node, other.node)).count()

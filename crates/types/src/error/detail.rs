@@ -239,8 +239,10 @@ numbered! {
     Truncations = 5, "truncations", "earlier truncations are still being processed; retry shortly";
     /// A cluster recovery is running.
     Recovery = 6, "recovery", "the cluster is read-only until `holdfast cluster recover` has finished";
+    /// It holds the only copy of tiered blocks.
+    Tiered = 7, "tiered", "it holds the only copy of tiered data; run `holdfast fs recall /` first";
     /// The pool is the default, or holds blocks.
-    Data = 7, "data", "it is the default pool or still holds data";
+    Data = 8, "data", "it is the default pool or still holds data";
 }
 
 impl UseKind {
@@ -250,7 +252,9 @@ impl UseKind {
             Self::Policy => format!("policy {user:?} {self}"),
             Self::RunningJob => format!("job {user} {self}"),
             Self::Commit => format!("the commit of job {user} {self}"),
-            Self::Pinned | Self::Live | Self::Truncations | Self::Recovery | Self::Data => self.to_string(),
+            Self::Pinned | Self::Live | Self::Truncations | Self::Recovery | Self::Tiered | Self::Data => {
+                self.to_string()
+            }
         }
     }
 }

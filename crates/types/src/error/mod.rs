@@ -338,9 +338,7 @@ pub enum OperationError {
         label: String,
     },
     /// Too few other replicas have all blocks of the placement group.
-    #[error(
-        "placement group {pg} has too few complete replicas to lose the one on node {node}: wait for repair"
-    )]
+    #[error("placement group {pg} has too few complete replicas to lose the one on node {node}: wait for repair")]
     LastActiveReplica {
         /// The placement group.
         pg: PgId,

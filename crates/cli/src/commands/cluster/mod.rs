@@ -1,6 +1,6 @@
 //! `holdfast cluster`: bootstrap, membership and cluster status.
 
-mod replace;
+pub(super) mod health;
 
 use std::time::Duration;
 
@@ -12,7 +12,6 @@ use types::Timestamp;
 use wire::v1;
 use zeroize::Zeroizing;
 
-use self::replace::Replace;
 use super::examples;
 use crate::commands::node_names::NodeNames;
 use crate::config::AdminIdentity;
@@ -45,7 +44,7 @@ pub enum Command {
         /// One-time token from `cluster init` or `cluster token`
         token: String,
     },
-    /// Show the nodes, the leader and any problems
+    /// Show the health, the nodes, any problems and the progress of recovery
     ///
     /// Also updates the node addresses stored in the context.
     #[command(after_help = examples(&["holdfast cluster status", "holdfast cluster status --wait"]))]
@@ -53,6 +52,9 @@ pub enum Command {
         /// Wait until the cluster accepts writes
         #[arg(long)]
         wait: bool,
+        /// Exit with 1 if the cluster is degraded or unavailable
+        #[arg(long)]
+        check: bool,
     },
     /// Create one-time join tokens
     #[command(after_help = examples(&["holdfast cluster token --count 2"]))]
@@ -61,16 +63,6 @@ pub enum Command {
         #[arg(long, default_value_t = 1)]
         count: u32,
     },
-    /// Move the replicas and the vote of a permanently lost node to other nodes
-    ///
-    /// The new replicas are backfilled from the surviving nodes. If the node is still online, only the replicas on its
-    /// failed volumes are moved.
-    #[command(after_help = examples(&[
-        "holdfast cluster replace nas-3 --dry-run",
-        "holdfast cluster replace nas-3 --with nas-4",
-        "holdfast cluster replace nas-2 --lost-volume 6ba7b810-9dad-11d1-80b4-00c04fd430c8",
-    ]))]
-    Replace(Replace),
     /// Restore all files, policies, schedules, exports and quotas into a new, empty cluster, and adopt the repository
     ///
     /// The job runs on all nodes and continues if this command is interrupted; repeat the command to follow it again.
@@ -98,16 +90,19 @@ pub async fn run(command: Command, invocation: &mut Invocation) -> Result<(), Cl
     match command {
         Command::Init { bootstrap_expect, name } => init(bootstrap_expect, &name, invocation).await,
         Command::Join { token } => join(token, invocation).await,
-        Command::Status { wait } => {
+        Command::Status { wait, check } => {
             let client = invocation.connect().await?;
             let status = if wait { wait_until_ready(&client).await? } else { client.status().await? };
-            show_status(&status, invocation)
+            show_status(&status, invocation)?;
+            if check && status.health() != v1::ClusterHealth::Healthy {
+                return Err(CliError::Unhealthy { subjects: format!("cluster ({})", health::name(&status)) });
+            }
+            Ok(())
         }
         Command::Token { count } => {
             let tokens = invocation.connect().await?.create_tokens(count).await?;
             invocation.output.result(tokens.join("\n"), &json!({ "tokens": tokens }))
         }
-        Command::Replace(arguments) => replace::run(arguments, invocation).await,
         Command::Recover(arguments) => Box::pin(super::restore_job::recover(*arguments, invocation)).await,
         Command::AcceptTime { time } => {
             let now = text::exact_time(invocation.connect().await?.accept_time(time).await?);
@@ -193,8 +188,10 @@ fn show_status(status: &v1::ClusterStatus, invocation: &mut Invocation) -> Resul
     invocation.output.result(summary(status), &Value::Null)?;
     let rows: Vec<_> = status.nodes.iter().map(|node| (cells(node, status), Value::Null)).collect();
     invocation.output.table(&["NODE", "ID", "ADDRESS", "ROLE", "STATE", "DATA", "DISK USED", "CAPACITY"], &rows)?;
-    let warnings = status.warnings.iter().map(|warning| format!("! {warning}"));
-    warnings.chain(clock_jump_hint(status)).try_for_each(|line| invocation.output.result(line, &Value::Null))
+    health::lines(status)
+        .into_iter()
+        .chain(clock_jump_hint(status))
+        .try_for_each(|line| invocation.output.result(line, &Value::Null))
 }
 
 /// Describes a clock jump, if any, and the command that accepts it.
@@ -212,11 +209,7 @@ fn format_time(time: Option<v1::Timestamp>) -> Option<String> {
 
 fn summary(status: &v1::ClusterStatus) -> String {
     let members = status.nodes.len();
-    let state = match (status.ready, super::status::has_quorum(status)) {
-        (false, _) => "forming",
-        (true, false) => "no quorum",
-        (true, true) => "ready",
-    };
+    let state = if status.pools.is_empty() { "forming" } else { health::name(status) };
     let leader = status.leader.map_or_else(
         || "no leader".to_owned(),
         |leader| format!("leader is node {}", NodeNames::of(status).name(leader)),
@@ -310,6 +303,9 @@ pub(super) fn value(status: &v1::ClusterStatus) -> Value {
         "applied_index": status.applied_index,
         "bootstrap_expect": status.bootstrap_expect,
         "ready": status.ready,
+        "health": health::name(status),
+        "reasons": status.reasons,
+        "recovery": health::recovery_value(status),
         "placement_groups": status.placement_groups,
         "state_time": format_time(status.state_time),
         "time_jump": status.time_jump.map(|jump| {

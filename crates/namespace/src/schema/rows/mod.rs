@@ -11,8 +11,8 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use types::{
     Attributes, AuditTruncation, BlockId, ConsistencyCheck, Device, Digest, Extent, FileExtent, FileKind, JobId, Lin,
-    LockMode, OperationError, Outcome, PgId, Policy, PublishedExtent, Revision, ScheduleId, Snapshot,
-    SnapshotId, Tail, Timestamp,
+    LockMode, OperationError, Outcome, PgId, Policy, PublishedExtent, Revision, ScheduleId, Snapshot, SnapshotId, Tail,
+    Timestamp,
 };
 
 use crate::schema::time::StateTime;
