@@ -3,7 +3,7 @@
 //! Small files are placed by directory, and larger ones by file and 256 MiB stripe, so that related data shares disks
 //! and a backup worker can read it locally.
 
-use types::{Lin, Name, PgId, PgVersion, PlacementGroup, Pool, ReplicaState};
+use types::{Lin, Name, PgId, PgVersion, PlacementGroup, Pool};
 
 /// The stripe size: small enough to spread a large file over all disks, large enough for long local reads.
 const STRIPE_LENGTH: u64 = 256 << 20;
@@ -63,8 +63,8 @@ impl PlacementMap {
     pub fn new(pools: &[Pool], groups: &[PlacementGroup]) -> Self {
         let is_writable = |group: &&PlacementGroup| {
             let pool = pools.iter().find(|pool| pool.id == group.pool);
-            let active = group.replicas.iter().filter(|replica| replica.state == ReplicaState::Active).count();
-            pool.is_some_and(|pool| active > usize::from(pool.replicas / 2))
+            let active = group.replicas.iter().filter(|replica| replica.state.counts_towards_quorum()).count();
+            pool.is_some_and(|pool| active >= usize::from(group.write_quorum(pool)))
         };
         let mut groups: Vec<_> =
             groups.iter().filter(is_writable).map(|group| Group { id: group.id, version: group.version }).collect();
@@ -95,7 +95,7 @@ impl PlacementMap {
 
 #[cfg(test)]
 mod tests {
-    use types::{NodeId, PoolId, Replica, VolumeId};
+    use types::{NodeId, PoolId, Replica, ReplicaState, VolumeId};
 
     use super::*;
 
@@ -109,15 +109,15 @@ mod tests {
 
     #[test]
     fn only_groups_with_active_quorum_are_writable() {
-        let pools = [Pool { id: PoolId(1), replicas: 3 }];
-        let placement = PlacementMap::new(&pools, &[group(3, 2), group(1, 3), group(2, 1)]);
+        let pools = [Pool::new(PoolId(1), 3)];
+        let placement = PlacementMap::new(&pools, &[group(3, 2), group(1, 3), group(2, 0)]);
         assert_eq!(placement.groups.iter().map(|group| group.id.0).collect::<Vec<_>>(), [1, 3]);
         assert_eq!(PlacementMap::default().choose(PlacementKey(5), 0), None);
     }
 
     #[test]
     fn each_attempt_selects_another_group() {
-        let pools = [Pool { id: PoolId(1), replicas: 3 }];
+        let pools = [Pool::new(PoolId(1), 3)];
         let placement = PlacementMap::new(&pools, &[group(1, 3), group(2, 3), group(3, 3)]);
         let key = PlacementKey::of_directory(Lin(77));
         let chosen: std::collections::BTreeSet<_> =

@@ -13,7 +13,7 @@ use super::{Certificate, DENIED, json, run, words};
 /// The methods of each role, stated independently of the server's table. `Service/*` stands for all of a service.
 const EVERYONE: &str = "Users/Renew Health/* ServerReflection/* Enrolment/Join";
 const CLIENT: &str = "Namespace/* Blocks/* Files/* Exports/Attach Exports/VisibleSnapshots";
-const VIEWER: &str = "Cluster/Status Exports/List Snapshots/List Sites/List Policies/List Schedules/List Schedules/Status \
+const VIEWER: &str = "Cluster/Status Pools/List Exports/List Snapshots/List Sites/List Policies/List Schedules/List Schedules/Status \
     Quotas/Show Quotas/List Backups/Watch Backups/List Restores/List Audit/List \
     Verification/Status Verification/DescribePath";
 const OPERATOR: &str = "Cluster/Fsck Snapshots/* Schedules/* Backups/Run Backups/Cancel Verification/Verify";
