@@ -215,12 +215,12 @@ fn removals(operations: &mut Vec<Operation>) {
 fn replica_operations(operations: &mut Vec<Operation>) {
     let [node, from, to] = NODES;
     let blocks = vec![block(1)];
-    operations.push(Operation::Replicas(ReplicaOperation::Repaired { node, blocks: blocks.clone() }));
+    operations.push(Operation::Replicas(ReplicaOperation::Repaired { node, volume: VOLUME, blocks: blocks.clone() }));
     operations.push(Operation::Replicas(ReplicaOperation::Lost { node, blocks }));
-    let replicas = vec![ReplicaChange { pg: PgId(2), version: PgVersion(1), from, to, volume: VOLUME }];
-    operations.push(Operation::Register(Registration::ReassignReplicas { replicas }));
-    let since = Revision(last(operations));
-    operations.push(Operation::Replicas(ReplicaOperation::Backfill { since, blocks_max: 1 }));
+    let change = ReplicaChange::Replace { from, to: types::NodeVolume { node: to, volume: VOLUME } };
+    let change = types::GroupChange { pg: PgId(2), version: PgVersion(1), change };
+    operations.push(Operation::Pool(types::PoolOperation::Change(change)));
+    operations.push(Operation::Replicas(ReplicaOperation::Backfill { groups: vec![PgId(2)], blocks_max: 1 }));
 }
 
 fn author(request: u64) -> Author {
@@ -439,7 +439,7 @@ mod tests {
         Operation::Register(Registration::AddVolume { .. }),
         Operation::Register(Registration::RemoveVolume { .. }),
         Operation::Register(Registration::FormPool { .. }),
-        Operation::Register(Registration::ReassignReplicas { .. }),
+        Operation::Pool(_),
         Operation::Register(Registration::AddSite(_)),
         Operation::Register(Registration::UpdateSite { .. }),
         Operation::Register(Registration::RemoveSite { .. }),
