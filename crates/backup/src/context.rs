@@ -146,6 +146,8 @@ pub trait Sites: Send + Sync + 'static {
 /// Everything that backup jobs need from their node.
 #[derive(Clone)]
 pub struct BackupContext {
+    /// This cluster.
+    pub cluster: types::ClusterId,
     /// This node.
     pub node: NodeId,
     /// This process's incarnation, which is part of object names.

@@ -28,6 +28,7 @@ mod plan;
 mod rpc;
 mod runner;
 mod site_access;
+mod storage_system;
 pub mod verify;
 mod worker;
 

@@ -62,6 +62,11 @@ impl Options {
         self.poll / 8
     }
 
+    /// Returns the options for opening a site when another could take its place: a few seconds of retries.
+    pub(crate) fn impatient(&self) -> Self {
+        Self { retries_max: self.retries_max.min(3), check_deadline: self.check_deadline / 3, ..*self }
+    }
+
     /// Returns the retry policy for transient errors.
     pub(crate) fn retry(&self, clock: &Clock) -> Retry {
         Retry::new(clock, self.retries_max, self.retry_first)

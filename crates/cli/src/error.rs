@@ -108,6 +108,9 @@ pub enum CliError {
     /// A backup lacks files that could not be read.
     #[error("the backup is partial: {} could not be read; {advice}", plural(*files, "file"))]
     PartialBackup { files: u64, advice: &'static str },
+    /// A run made fewer copies than its policy requires.
+    #[error("the backup has only {made} of {required} copies: {reason}")]
+    TooFewCopies { made: usize, required: usize, reason: String },
     /// A job failed or was cancelled.
     #[error("backup job {job} {outcome}")]
     Job { job: u64, outcome: String },
@@ -183,7 +186,7 @@ impl CliError {
             Self::Exists { .. } | Self::SiteInUse { .. } | Self::NotDrained { .. } => Exit::Conflict,
             Self::Partial { .. } | Self::Job { .. } | Self::Start { .. } => Exit::Failed,
             Self::Unhealthy { .. } | Self::Mount(_) => Exit::Failed,
-            Self::RestoreJob { .. } => Exit::Failed,
+            Self::RestoreJob { .. } | Self::TooFewCopies { .. } => Exit::Failed,
             Self::SiteUnusable { .. } => Exit::Unavailable,
             Self::Stopped { signal: Signal::Interrupt } => Exit::Interrupted,
             Self::Stopped { signal: Signal::Terminate } => Exit::Terminated,
@@ -220,6 +223,7 @@ impl CliError {
             Self::Archived { .. } => "archived",
             Self::OverQuota { .. } => "over_quota",
             Self::Job { .. } | Self::RestoreJob { .. } => "job",
+            Self::TooFewCopies { .. } => "too_few_copies",
             Self::Unhealthy { .. } => "unhealthy",
             Self::Passphrase { .. } => "passphrase",
             Self::SiteUnusable { .. } => "site_unusable",

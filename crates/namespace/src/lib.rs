@@ -54,6 +54,7 @@ mod view;
 
 pub use access::Need;
 pub use apply::{Applied, Entry, MembershipChange, PendingCheck, Results, Store};
+pub use backup::destinations::{Destination, Destinations};
 pub use check::{CheckReport, Inconsistency};
 pub use error::{DatabaseFault, Failure, StoreError};
 pub use schema::change_flags::ChangeFlags;

@@ -46,6 +46,7 @@ pub struct BackupLauncher {
     pub host: Arc<BackupHost>,
     pub platform: Platform,
     pub tasks: runtime::Tasks,
+    pub cluster: types::ClusterId,
     pub name: String,
     pub address: String,
     pub scratch_dir: PathBuf,
@@ -84,6 +85,7 @@ impl BackupLauncher {
         tracing::info!(%incarnation, "registered incarnation");
         let (host, platform) = (&self.host, self.platform.clone());
         let context = BackupContext {
+            cluster: self.cluster,
             node: host.state.node,
             incarnation,
             state: host.clone(),

@@ -54,7 +54,9 @@ pub use keys::{
 pub use metadata::bootstrap::Bootstrap;
 pub use metadata::commit::{COMMIT_VERSION, Commit, CommitKind, ParentReference};
 pub use metadata::head::{Head, NewCommit};
-pub use metadata::manifest::{BackupInfo, CommitTotals, Manifest, ManifestReference, RootRecord, StateReference};
+pub use metadata::manifest::{
+    BackupInfo, CommitTotals, Manifest, ManifestReference, Origin, RootRecord, StateReference,
+};
 pub use metadata::owner::OwnerObject;
 pub use metadata::state::SealedState;
 pub use names::Writer;

@@ -1,10 +1,14 @@
 //! Site URLs.
 
 use std::fmt;
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::str::FromStr;
 
 use crate::SiteError;
+
+/// The magic numbers of NFS, CIFS, SMB2, CephFS and FUSE, from statfs(2).
+const REMOTE_FILE_SYSTEMS: [u32; 5] = [0x6969, 0xff53_4d42, 0xfe53_4d42, 0x00c3_6400, 0x6573_5546];
 
 /// The parsed URL of a site. Paths are literal, without percent-decoding, as in the providers' own tools.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -43,6 +47,26 @@ impl Location {
             Self::File(_) => None,
             Self::Bucket(bucket) => Some(bucket.provider),
         }
+    }
+
+    /// Returns the prefix of `other` within this bucket, or `None` unless both are buckets.
+    #[must_use]
+    pub fn with_prefix_of(&self, other: &Self) -> Option<Self> {
+        let (Self::Bucket(own), Self::Bucket(other)) = (self, other) else { return None };
+        Some(Self::Bucket(Bucket { prefix: other.prefix.clone(), ..own.clone() }))
+    }
+
+    /// Returns whether both are directories, and one is inside the other or both are on one network or FUSE mount.
+    /// Follows symbolic links, and blocks.
+    #[must_use]
+    #[allow(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "the magic number has 32 bits")]
+    pub fn shares_directory_storage(&self, other: &Self) -> bool {
+        let (Self::File(own), Self::File(other)) = (self, other) else { return false };
+        let (Ok(own), Ok(other)) = (own.canonicalize(), other.canonicalize()) else { return false };
+        let device = |path: &Path| path.metadata().ok().map(|metadata| metadata.dev());
+        let is_remote =
+            rustix::fs::statfs(&own).is_ok_and(|found| REMOTE_FILE_SYSTEMS.contains(&(found.f_type as u32)));
+        own.starts_with(&other) || other.starts_with(&own) || (is_remote && device(&own) == device(&other))
     }
 }
 

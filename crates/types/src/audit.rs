@@ -160,6 +160,10 @@ actions! {
     RetireVolume = "disk.retire",
     /// An empty volume was unregistered.
     RemoveVolume = "disk.remove",
+    /// A site was rebuilt from other sites.
+    RebuildSite = "site.rebuild",
+    /// A recovered cluster took over the repository of a site.
+    AdoptSite = "site.adopt",
 }
 
 /// An action and the resource that it targets.

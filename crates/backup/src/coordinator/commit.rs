@@ -181,6 +181,7 @@ impl Coordinator {
             unreadable: unreadable_files(&job.totals),
             snapshot_time: snapshot.created,
             base: job.base,
+            origin: Some(repo::Origin::new(self.context.cluster, job.snapshot)),
             totals: coalesced.totals,
             state: Some(self.put_configuration(job).await?),
             ..BackupInfo::default()

@@ -57,6 +57,14 @@ pub enum CoordinatorError {
         /// The suggested remedy.
         advice: &'static str,
     },
+    /// The site would not be an independent copy (P39).
+    #[error("site {site:?} refuses the backup, because its storage system already holds {holds}; use another site")]
+    SameStorage {
+        /// The site name.
+        site: String,
+        /// What it holds, and why.
+        holds: String,
+    },
     /// No node's keystore has the repository's keys.
     #[error("no node has the keys for site {site}: adopt its repository with a recovery kit to resume backups")]
     NoKeysAnywhere {
@@ -177,7 +185,7 @@ impl CoordinatorError {
             Self::NoKeys { .. } | Self::NoKeysAnywhere { .. } => ErrorKind::Denied,
             Self::SiteUnusable { .. } | Self::TooMuchUnreadable { .. } => ErrorKind::Unavailable,
             Self::UnitFailed { .. } => ErrorKind::Internal,
-            Self::Shrunk { .. } | Self::UnexpectedHead { .. } => ErrorKind::Conflict,
+            Self::Shrunk { .. } | Self::SameStorage { .. } | Self::UnexpectedHead { .. } => ErrorKind::Conflict,
         }
     }
 

@@ -91,7 +91,9 @@ impl Coordinator {
             Ok::<_, CoordinatorError>((policy, record, keys))
         });
         let (policy, record, keys) = read.await?;
-        let bare = open(&context, &options, job, &record).await?;
+        let has_spare_site = policy.spec.sites().len() > policy.spec.required_copies();
+        let opening = if has_spare_site { options.impatient() } else { options };
+        let bare = open(&context, &opening, job, &record).await?;
         let site = context.with_retries(&bare, &options);
         Ok(Self { context, options, dispatchers, policy, record, bare, site, keys, sequence })
     }
@@ -144,6 +146,7 @@ impl Coordinator {
     }
 
     async fn pack(&self, job: &Job) -> Result<Job, CoordinatorError> {
+        Box::pin(self.check_independence(job)).await?;
         let (warnings, unlocked) = futures::join!(Box::pin(self.preflight(job)), Box::pin(self.extend_locks()));
         let warnings = unlocked.into_iter().chain(warnings?);
         let checked = self.context.clock.now();
@@ -185,7 +188,10 @@ impl Coordinator {
             info!(job = %job.id, lins = totals.lins, units = totals.units, bytes = totals.bytes, "planned");
             let at_base = job.base_snapshot.map_or(0, |_| policy.base_lins);
             let lins_in_set = totals.lins_in_set(at_base);
-            check_size(&job, &policy, lins_in_set, &options)?;
+            // The last backup may have gone to another of the policy's sites.
+            let destinations = view.destinations(job.policy)?;
+            let last = Some(destinations.newest()).filter(|last| last.base_snapshot < Some(job.snapshot));
+            check_size(&job, last.unwrap_or(&policy), lins_in_set, &options)?;
             dispatcher.complete_plan(totals, lins_in_set);
             Ok(spool)
         });

@@ -2,15 +2,44 @@
 
 use repo::Preflight;
 use repo::mirror::Damage;
-use types::Job;
+use types::{Job, JobPhase};
 
 use super::{Coordinator, CoordinatorError};
+use crate::storage_system::is_in_cluster;
 use crate::verify::{self, Verification};
 
 /// A manifest lists every retained backup, in about 400 bytes each, and holds at most 64 MiB.
 const BACKUPS_WARNING: usize = 100_000;
 
 impl Coordinator {
+    /// Refuses a site whose storage system holds the original, or the copy of an earlier job of this run (P39).
+    pub(super) async fn check_independence(&self, job: &Job) -> Result<(), CoordinatorError> {
+        let (view, own, record) = (self.context.state.latest().await?, job.clone(), self.record.clone());
+        let read = runtime::blocking(move || {
+            let mut holders = Vec::new();
+            for to in view.destinations(own.policy)?.all.into_iter().filter(|to| to.site.id != own.site) {
+                let is_earlier = |other: &Job| other.snapshot == own.snapshot && other.id < own.id;
+                let earlier = view.last_job(to.policy.id, is_earlier)?;
+                if earlier.is_some_and(|job| !matches!(job.phase, JobPhase::Failed(_) | JobPhase::Cancelled)) {
+                    holders.push(to.site);
+                }
+            }
+            Ok::<_, CoordinatorError>((is_in_cluster(&view, &record), holders))
+        });
+        let (holds_original, holders) = read.await?;
+        let refuse = |holds| Err(CoordinatorError::SameStorage { site: self.record.name.clone(), holds });
+        if holds_original {
+            return refuse("the original: it is on a mount of this cluster".to_owned());
+        }
+        for other in holders {
+            if self.context.shares_storage(&self.record, &other, &self.options).await {
+                let uuid = repo::Origin::new(self.context.cluster, job.snapshot).uuid;
+                return refuse(format!("a copy of {uuid}: it is the same as that of site {:?}", other.name));
+            }
+        }
+        Ok(())
+    }
+
     /// Fails if the new backup could not be restored. Otherwise returns warnings, the most serious first.
     pub(super) async fn preflight(&self, job: &Job) -> Result<Vec<String>, CoordinatorError> {
         // First, because the verification rewrites missing copies.

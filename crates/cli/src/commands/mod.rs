@@ -218,7 +218,7 @@ async fn find_site(client: &Client, name: &str) -> Result<Site, CliError> {
 
 /// Finds a policy by name.
 async fn find_policy(client: &Client, name: &str) -> Result<Policy, CliError> {
-    let found = client.policies().await?.into_iter().find(|policy| policy.spec.name == name);
+    let found = client.policies().await?.into_iter().find(|policy| policy.spec.name == name && policy.is_primary());
     found.ok_or_else(|| CliError::NotFound { what: "policy", name: name.to_owned() })
 }
 

@@ -5,9 +5,11 @@ use std::path::{Path, PathBuf};
 use clap::{Args, Subcommand, ValueEnum};
 use client::{Client, FilePath, LastLink};
 use serde_json::{Value, json};
-use types::{PolicySpec, Retention, Site, SiteId};
+use types::{Distinct, PolicySpec, Retention, Site, SiteId};
 
-use super::settings::{self, Name, Pattern, Percent, Period, Rate, RetentionFlags, RootPath, ScheduleFlags, Size};
+use super::settings::{
+    self, Label, Name, Pattern, Percent, Period, Rate, RetentionFlags, RootPath, ScheduleFlags, Size,
+};
 use super::{examples, find_policy, find_site, status};
 use crate::error::CliError;
 use crate::invocation::Invocation;
@@ -22,11 +24,12 @@ pub enum Command {
     #[command(after_help = examples(&[
         "holdfast policy create nightly --site cloud /home --schedule '30 2 * * *' --timezone Europe/Berlin",
         "holdfast policy create manual --site cloud /photos /mail --exclude '*.tmp'",
+        "holdfast policy create safe /data --site a --site b --site c --copies 2 --distinct organization,location",
     ]))]
     Create(Flags),
     /// Change settings of a policy
     ///
-    /// Paths and exclude patterns replace the previous lists. A count of 0 removes a retention rule. Retention is
+    /// Paths, sites and exclude patterns replace the previous lists. A count of 0 removes a retention rule. Retention is
     /// applied by the next backup or prune.
     #[command(after_help = examples(&[
         "holdfast policy update nightly --keep-last 3 --keep-daily 14 --keep-monthly 12",
@@ -76,9 +79,15 @@ pub struct Flags {
     name: Name,
     /// Directories or files in the cluster to back up
     paths: Vec<RootPath>,
-    /// Store the backups at this site
+    /// Store the backups at this site; repeat it for several, in order of preference
     #[arg(long)]
-    site: Option<String>,
+    site: Vec<String>,
+    /// Make this many copies of each backup; the remaining sites take over from those that fail [default: all sites]
+    #[arg(long, value_name = "N")]
+    copies: Option<u8>,
+    /// Use only sites that differ in these labels from the cluster and from each other
+    #[arg(long, value_name = "LABEL", value_delimiter = ',')]
+    distinct: Vec<Label>,
     #[command(flatten)]
     schedule: ScheduleFlags,
     #[command(flatten)]
@@ -120,6 +129,8 @@ pub enum Setting {
     ExcludeCaches,
     BandwidthLimit,
     Retention,
+    Copies,
+    Distinct,
     Continuous,
     TierAfter,
     TierWatermark,
@@ -155,8 +166,12 @@ pub async fn run(command: Command, invocation: &mut Invocation) -> Result<(), Cl
 impl Flags {
     /// Returns `spec` with the given flags applied.
     async fn apply_to(self, mut spec: PolicySpec, client: &Client) -> Result<PolicySpec, CliError> {
-        if let Some(site) = &self.site {
-            spec.site = find_site(client, site).await?.id;
+        if !self.site.is_empty() {
+            spec.set_sites(site_ids(client, &self.site).await?);
+        }
+        spec.copies.count = self.copies.or(spec.copies.count);
+        if !self.distinct.is_empty() {
+            spec.copies.distinct = settings::distinct(&self.distinct);
         }
         let set = &mut spec.definition;
         if !self.paths.is_empty() {
@@ -193,6 +208,8 @@ impl Setting {
             Self::ExcludeCaches => spec.definition.exclude_caches = false,
             Self::BandwidthLimit => spec.bandwidth_limit = None,
             Self::Retention => spec.retention = Retention::default(),
+            Self::Copies => spec.copies.count = None,
+            Self::Distinct => spec.copies.distinct = Distinct::default(),
             Self::Continuous => spec.continuous = None,
             Self::TierAfter => spec.tier_after = None,
             Self::TierWatermark => spec.tier_watermark = None,
@@ -211,6 +228,20 @@ fn read_patterns(file: &Path) -> Result<Vec<Pattern>, CliError> {
     let lines = (1..).zip(text.lines()).filter(|(_, line)| !line.trim().is_empty() && !line.starts_with('#'));
     let invalid = |number: u64, reason| CliError::Usage { message: format!("{}:{number}: {reason}", file.display()) };
     lines.map(|(number, line)| line.parse().map_err(|reason| invalid(number, reason))).collect()
+}
+
+/// Finds sites by name.
+pub(super) async fn site_ids(client: &Client, names: &[String]) -> Result<Vec<SiteId>, CliError> {
+    let mut ids = Vec::new();
+    for name in names {
+        ids.push(find_site(client, name).await?.id);
+    }
+    Ok(ids)
+}
+
+/// Returns the names of a policy's sites.
+pub(super) fn site_names(spec: &PolicySpec, sites: &[Site]) -> Vec<String> {
+    spec.sites().into_iter().map(|id| site_name(id, sites)).collect()
 }
 
 /// Returns the name of a site, or its ID if it has just been removed.
@@ -251,16 +282,16 @@ async fn rows(client: &Client, only: Option<&str>) -> Result<Vec<(Vec<String>, s
     let (policies, sites) = (client.policies().await?, client.sites().await?);
     let statuses = client.schedule_status().await?.policies;
     let rows = statuses.iter().filter(|status| only.is_none_or(|name| name == status.name)).filter_map(|status| {
-        let policy = policies.iter().find(|policy| policy.spec.name == status.name)?;
-        let site = site_name(policy.spec.site, &sites);
+        let policy = policies.iter().find(|policy| policy.spec.name == status.name && policy.is_primary())?;
+        let names = site_names(&policy.spec, &sites);
         let fields = [
             vec![("name", json!(status.name)), ("id", json!(policy.id))],
-            settings::policy_fields(&policy.spec, &site),
+            settings::policy_fields(&policy.spec, &names),
             vec![("last_backup", json!(policy.base))],
             status::fields(status),
         ];
         let paths = client::printable(policy.spec.definition.paths.join(" ").as_bytes());
-        Some(([status::cells(status), vec![site, paths]].concat(), fields.concat()))
+        Some(([status::cells(status), vec![names.join(" "), paths]].concat(), fields.concat()))
     });
     Ok(rows.collect())
 }

@@ -3,11 +3,11 @@
 use std::str::FromStr;
 use std::time::Duration;
 
-use clap::Args;
+use clap::{Args, ValueEnum};
 use client::FilePath;
 use serde::{Deserialize, Deserializer, de};
 use serde_json::{Value, json};
-use types::{PolicySpec, Retention, ScheduleSpec, SnapshotSchedule};
+use types::{Distinct, PolicySpec, Retention, ScheduleSpec, SnapshotSchedule};
 
 use crate::ui::text;
 
@@ -73,6 +73,19 @@ fn root_path(text: &str) -> Result<String, String> {
     }
     let names: Vec<_> = text.split('/').filter(|name| !matches!(*name, "" | ".")).collect();
     Ok(format!("/{}", names.join("/")))
+}
+
+/// A label in which the copies of a backup must differ.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Label {
+    #[value(alias = "organisation")]
+    Organization,
+    Location,
+}
+
+pub fn distinct(labels: &[Label]) -> Distinct {
+    Distinct { organization: labels.contains(&Label::Organization), location: labels.contains(&Label::Location) }
 }
 
 /// The flags that policies and snapshot schedules have in common.
@@ -142,10 +155,14 @@ impl RetentionFlags {
 /// Settings in display order, named as in an `apply` file. Sizes are in bytes; unset values are null.
 pub type Fields = Vec<(&'static str, Value)>;
 
-/// Returns the settings of a policy whose site is named `site`.
-pub fn policy_fields(spec: &PolicySpec, site: &str) -> Fields {
+/// Returns the settings of a policy whose sites have these names.
+pub fn policy_fields(spec: &PolicySpec, sites: &[String]) -> Fields {
+    let Distinct { organization, location } = spec.copies.distinct;
+    let distinct = [organization.then_some("organization"), location.then_some("location")];
     let fields = vec![
-        ("site", json!(site)),
+        ("site", if let [site] = sites { json!(site) } else { json!(sites) }),
+        ("copies", json!(spec.copies.count)),
+        ("distinct", json!(distinct.into_iter().flatten().collect::<Vec<_>>())),
         ("paths", json!(spec.definition.paths)),
         ("exclude", json!(spec.definition.excludes)),
         ("exclude_larger_than", json!(spec.definition.exclude_larger_than)),

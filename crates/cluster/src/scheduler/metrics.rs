@@ -14,7 +14,7 @@ type Value = fn(&ScheduleStatus) -> Option<i64>;
 
 /// Exported as `backup_NAME{policy}` and `snapshot_NAME{schedule}`.
 const COMMON: [(&str, &str, Value); 6] = [
-    ("healthy", "1 unless failed, partial, overdue or blocked", |of| Some((of.health == Health::Ok).into())),
+    ("healthy", "1 unless failed, partial, overdue, degraded or blocked", |of| Some((of.health == Health::Ok).into())),
     ("overdue", "1 if a scheduled run is overdue", |of| Some(of.timing.overdue_since.is_some().into())),
     ("paused", "1 if the schedule is paused", |of| Some(of.schedule.spec.paused.into())),
     ("consecutive_failures", "Failed runs since the last success", |of| Some(of.consecutive_failures().into())),

@@ -7,6 +7,7 @@ mod metrics;
 mod status;
 mod webhook;
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use namespace::{TIME_SLACK, View};
@@ -94,17 +95,19 @@ impl Scheduler {
         };
         let mut due: Vec<_> = view.schedules()?.into_iter().filter_map(with_due_time).collect();
         due.sort_by_key(|(time, schedule)| (*time, schedule.state.cursor));
-        let mut jobs = view.open_jobs()?.len();
+        // The copies of one snapshot count once.
+        let mut runs_open = view.open_jobs()?.iter().map(|job| job.snapshot).collect::<BTreeSet<_>>().len();
         let mut runs = Vec::new();
         for (_, schedule) in due {
             let run = match schedule.task {
                 ScheduledTask::Snapshot(retention) => snapshot_run(view, &schedule, retention, now)?,
-                ScheduledTask::Backup { policy, running } => {
-                    if running.is_some() || jobs >= self.max_concurrent_jobs || status::blocker(view, policy)?.is_some()
-                    {
+                ScheduledTask::Backup { policy, .. } => {
+                    let destinations = view.destinations(policy)?;
+                    let is_waiting = destinations.blocking_job().is_some() || destinations.eligible().is_empty();
+                    if is_waiting || runs_open >= self.max_concurrent_jobs {
                         continue;
                     }
-                    jobs += 1;
+                    runs_open += 1;
                     ScheduledRun::Backup { coordinator: self.node }
                 }
             };

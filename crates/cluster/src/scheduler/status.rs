@@ -1,8 +1,8 @@
 //! The one assessment of a schedule that `holdfast status`, metrics and webhooks all report.
 
-use namespace::View;
+use namespace::{Destination, Destinations, View};
 use schedule::{Timing, utc};
-use types::{Health, Job, PolicyId, Schedule, ScheduledTask, Timestamp};
+use types::{Health, Job, JobPhase, Schedule, ScheduledTask, Timestamp};
 use wire::v1;
 
 use crate::ClusterError;
@@ -19,6 +19,8 @@ pub struct ScheduleStatus {
     pub problem: Option<String>,
     /// The job that committed the policy's newest backup.
     pub last_backup: Option<Job>,
+    /// Findings that do not affect the health.
+    pub warnings: Vec<String>,
 }
 
 impl ScheduleStatus {
@@ -35,16 +37,22 @@ impl ScheduleStatus {
             Ok(timing) => (timing, None),
             Err(error) => (Timing::default(), Some(error.to_string())),
         };
-        let mut last_backup = None;
+        let (mut last_backup, mut shortfall, mut warnings) = (None, None, Vec::new());
         if let ScheduledTask::Backup { policy, .. } = schedule.task {
-            blocked = blocked.or(blocker(view, policy)?);
-            let base = view.policy(policy)?.base_snapshot;
-            last_backup = view.last_job(policy, |job| Some(job.snapshot) == base)?;
+            let destinations = view.destinations(policy)?;
+            (blocked, shortfall) = (blocked.or(blocker(&destinations)), destinations.shortfall());
+            let newest = destinations.newest();
+            last_backup = view.last_job(newest.id, |job| Some(job.snapshot) == newest.base_snapshot)?;
+            warnings = last_backup.as_ref().map(|job| job.totals.warnings.clone()).unwrap_or_default();
+            if schedule.state.failure.is_none() {
+                warnings.extend(failed_sites(view, &destinations)?);
+            }
         }
         let failure = schedule.state.failure.as_ref();
         let partial = last_backup.as_ref().filter(|job| job.is_partial());
         let by_severity = [
             (Health::Blocked, blocked),
+            (Health::Degraded, shortfall),
             (Health::Failed, failure.map(|failure| format!("failed at {}: {}", utc(failure.at), failure.reason))),
             (
                 Health::Overdue,
@@ -58,7 +66,7 @@ impl ScheduleStatus {
             ),
         ];
         let (health, problem) = by_severity.into_iter().find(|(_, why)| why.is_some()).unwrap_or((Health::Ok, None));
-        Ok(Self { schedule, timing, health, problem, last_backup })
+        Ok(Self { schedule, timing, health, problem, last_backup, warnings })
     }
 
     /// Returns the number of failures since the last success.
@@ -87,16 +95,32 @@ impl ScheduleStatus {
 }
 
 /// Returns what an administrator must do before a policy can run.
-pub fn blocker(view: &View, policy: PolicyId) -> Result<Option<String>, ClusterError> {
-    let types::Site { name, state, .. } = view.site(view.policy(policy)?.spec.site)?;
-    let advice =
-        || format!("backups wait for the recovery kit to be exported: run `holdfast repo kit {name} --output FILE`");
-    Ok((!state.kit_exported).then(advice))
+pub fn blocker(destinations: &Destinations) -> Option<String> {
+    match destinations.all.as_slice() {
+        _ if !destinations.eligible().is_empty() => None,
+        [Destination { site, .. }] if !site.state.kit_exported => Some(format!(
+            "backups wait for the recovery kit to be exported: run `holdfast repo kit {} --output FILE`",
+            site.name
+        )),
+        _ => destinations.shortfall(),
+    }
+}
+
+/// Describes the sites whose last job failed, although others made up for it.
+fn failed_sites(view: &View, destinations: &Destinations) -> Result<Vec<String>, ClusterError> {
+    let mut warnings = Vec::new();
+    for Destination { policy, site, .. } in destinations.all.iter().filter(|_| destinations.all.len() > 1) {
+        let last = view.last_job(policy.id, Job::is_finished)?.filter(|job| job.site == site.id);
+        if let Some(Job { phase: JobPhase::Failed(reason), .. }) = last {
+            warnings.push(format!("site {} did not take its last copy: {reason}", site.name));
+        }
+    }
+    Ok(warnings)
 }
 
 impl From<ScheduleStatus> for v1::ScheduleStatus {
     fn from(status: ScheduleStatus) -> Self {
-        let mut warnings = status.last_backup.as_ref().map(|job| job.totals.warnings.clone()).unwrap_or_default();
+        let mut warnings = status.warnings.clone();
         if status.is_unreported() {
             warnings.push("the webhook has not been notified yet; delivery errors are in the leader's log".to_owned());
         }

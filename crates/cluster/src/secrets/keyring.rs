@@ -93,7 +93,7 @@ impl Keyring {
             if is_voter && !keystore.has_authority_key()? {
                 missing.push(SharedSecret::Authority);
             }
-            for site in view.sites()? {
+            for site in view.sites()?.into_iter().filter(|site| !site.awaits_adoption()) {
                 if !keystore.repository(site.repository)?.is_some_and(|keys| keys_match(&site, &keys)) {
                     missing.push(SharedSecret::Repository(site.repository));
                 }

@@ -5,9 +5,9 @@ use types::{
     SnapshotId,
 };
 
+use crate::backup::destinations::jobs_since;
 use crate::error::{StoreError, no_record};
-use crate::schema::keys::{Key as _, KeyRange};
-use crate::schema::tables::{Jobs, Policies, PolicyJobs, Sites};
+use crate::schema::tables::{Jobs, Policies, Sites};
 use crate::session::OperationResult;
 use crate::snapshot;
 use crate::storage::read::Read as _;
@@ -57,12 +57,7 @@ pub fn result_of(
     Ok(found.ok_or_else(|| no_record(what, record.event.resource)))
 }
 
-/// Finds a job by its snapshot, whose id is the revision that started the job. A policy retains at most 100 jobs.
+/// Finds the first job of a run by its snapshot, whose id is the revision that started the run.
 fn job_with_snapshot(tx: &Transaction<'_>, policy: PolicyId, snapshot: SnapshotId) -> Result<Option<Job>, StoreError> {
-    for row in tx.rows::<PolicyJobs>(KeyRange::prefix(policy.encode())) {
-        if let Some(job) = tx.row::<Jobs>(&row?.0.job)?.filter(|job| job.snapshot == snapshot) {
-            return Ok(Some(job));
-        }
-    }
-    Ok(None)
+    Ok(jobs_since(tx, policy, snapshot)?.into_iter().find(|job| job.snapshot == snapshot))
 }

@@ -2,15 +2,16 @@
 
 use types::{
     Fence, Job, JobId, JobOperation, JobPhase, JobStep, NodeId, ObjectReport, OperationError, Outcome, PhaseFault,
-    PolicyId, RecordKind, Shrinkage,
+    PolicyId, RecordKind, Shrinkage, SiteId, Snapshot,
 };
 
+use super::destinations::{Destination, Destinations, jobs_since};
 use super::job_state::{self, Records, SnapshotStep, Step, Transition};
 use super::{maintenance, policy, schedule, site};
 use crate::error::{Failure, no_record};
 use crate::schema::keys::{JobObjectKey, Key as _, KeyRange, PolicyJobKey};
 use crate::schema::rows::{PolicyRow, Present};
-use crate::schema::tables::{JobObjects, Jobs, Nodes, Policies, PolicyJobs, Sites};
+use crate::schema::tables::{JobObjects, Jobs, Nodes, Policies, PolicyJobs, Sites, Snapshots};
 use crate::schema::validate::check_record_name;
 use crate::snapshot;
 use crate::storage::read::Read as _;
@@ -55,8 +56,9 @@ pub fn perform(tx: &mut Transaction<'_>, operation: &JobOperation) -> Result<Out
     }
 }
 
-/// Starts a job and takes its snapshot. Rejected if the policy has an open job (rule P20), or if the site's recovery
-/// kit was never exported, since the backup could then be impossible to decrypt (rule P28).
+/// Takes a snapshot, starts a job for each of its copies, and returns the first. Rejected while the policy is busy (rule
+/// P20), or if no site is eligible. One whose recovery kit was never exported is not, since the backup could then be
+/// impossible to decrypt (rule P28).
 fn start(
     tx: &mut Transaction<'_>,
     id: PolicyId,
@@ -65,25 +67,70 @@ fn start(
     full: bool,
 ) -> Result<Outcome, Failure> {
     crate::fs::import::reject_during_recovery(tx)?;
-    let PolicyRow { policy, open_job } = policy::existing(tx, id)?;
+    let destinations = Destinations::load(&*tx, id)?;
     existing_node(tx, coordinator)?;
-    if let Some(job) = open_job {
-        return Err(policy::in_use(policy, job).into());
+    if let Some(job) = destinations.blocking_job() {
+        return Err(policy::in_use(destinations.primary, job).into());
     }
-    let site = site::existing(tx, policy.spec.site)?;
-    if !site.state.kit_exported {
-        return Err(OperationError::NoRecoveryKit { site: site.name }.into());
+    let chosen = destinations.choose(&[], |to| to.open_job.is_none());
+    let Some((first, others)) = chosen.split_first() else {
+        return Err(match destinations.all.iter().find(|to| !to.site.state.kit_exported) {
+            Some(to) => OperationError::NoRecoveryKit { site: to.site.name.clone() },
+            None => no_record(RecordKind::Site, format!("eligible for policy {}", destinations.primary.spec.name)),
+        }
+        .into());
+    };
+    let name = job_state::snapshot_name(JobId(tx.progress.last_ids.job + 1), &first.policy, &first.site);
+    let name = snapshot::unused_name(tx, &name)?;
+    let run = Run { snapshot: snapshot::take(tx, &name, None)?, coordinator, shrinkage, full };
+    // Invalidates a scheduled run that was planned before this one started.
+    schedule::modify(tx, destinations.primary.id.into(), |_, _| {})?;
+    let job = run.start_job(tx, first)?;
+    others.iter().try_for_each(|to| run.start_job(tx, to).map(drop))?;
+    Ok(Outcome::Job(job))
+}
+
+/// What the jobs that copy one snapshot have in common.
+struct Run {
+    snapshot: Snapshot,
+    coordinator: NodeId,
+    shrinkage: Shrinkage,
+    full: bool,
+}
+
+impl Run {
+    fn start_job(&self, tx: &mut Transaction<'_>, to: &Destination) -> Result<Job, Failure> {
+        tx.progress.last_ids.job += 1;
+        let (job, Destination { policy, site, .. }) = (JobId(tx.progress.last_ids.job), to.clone());
+        tx.put::<PolicyJobs>(&PolicyJobKey { policy: policy.id, job }, &Present);
+        policy::prune_old_jobs(tx, policy.id)?;
+        let transition =
+            job_state::start(job, self.coordinator, self.shrinkage, self.full, &self.snapshot, site, policy);
+        store_transition(tx, transition)
     }
-    tx.progress.last_ids.job += 1;
-    let job = JobId(tx.progress.last_ids.job);
-    let name = snapshot::unused_name(tx, &job_state::snapshot_name(job, &policy, &site))?;
-    let snapshot = snapshot::take(tx, &name, None)?;
-    let transition = job_state::start(job, coordinator, shrinkage, full, &snapshot, site, policy);
-    tx.put::<PolicyJobs>(&PolicyJobKey { policy: id, job }, &Present);
-    policy::prune_old_jobs(tx, id)?;
-    // Invalidates a scheduled run that was planned before this job started.
-    schedule::modify(tx, id.into(), |_, _| {})?;
-    store_transition(tx, transition).map(Outcome::Job)
+}
+
+/// Starts jobs at the next sites in place of one that has failed (rule P39).
+fn try_next_sites(tx: &mut Transaction<'_>, failed: &Job, full: bool) -> Result<(), Failure> {
+    let destinations = Destinations::load(&*tx, failed.policy)?;
+    let jobs = jobs_since(&*tx, failed.policy, failed.snapshot)?;
+    let Some(row) = tx.row::<Snapshots>(&failed.snapshot)? else { return Ok(()) };
+    let is_copy = |job: &&Job| job.snapshot == failed.snapshot && !matches!(job.phase, JobPhase::Failed(_));
+    let has_copy = |to: &&Destination| jobs.iter().filter(is_copy).any(|job| job.policy == to.policy.id);
+    let taken: Vec<_> = destinations.all.iter().filter(has_copy).collect();
+    // A site's backups must follow the order of their snapshots.
+    let is_untried = |to: &Destination| to.open_job.is_none() && jobs.iter().all(|job| job.policy != to.policy.id);
+    let run = Run { snapshot: row.snapshot, coordinator: failed.coordinator, shrinkage: failed.shrinkage, full };
+    destinations.choose(&taken, is_untried).into_iter().try_for_each(|to| run.start_job(tx, to).map(drop))
+}
+
+/// Fails the open jobs of a site, even those whose commit is prepared.
+pub fn abandon_all(tx: &mut Transaction<'_>, site: SiteId, reason: &str) -> Result<(), Failure> {
+    for id in policy::at_site(tx, site)?.into_iter().filter_map(|row| row.open_job) {
+        let job = existing(tx, id)?;
+        step(tx, job, &Step::Abandon(reason))?;
+    }
+    Ok(())
 }
 
 /// Applies a step after checking the coordinator's fencing token.
@@ -107,6 +154,15 @@ fn step(tx: &mut Transaction<'_>, job: Job, event: &Step<'_>) -> Result<Job, Fai
 
 fn store_transition(tx: &mut Transaction<'_>, transition: Transition) -> Result<Job, Failure> {
     let Records { job, site, policy } = transition.records;
+    let over = job.is_finished();
+    tx.put::<Jobs>(&job.id, &job);
+    tx.put::<Sites>(&site.id, &site);
+    let open_job = (!over).then_some(job.id);
+    tx.put::<Policies>(&policy.id, &PolicyRow { open_job, policy: policy.clone() });
+    if matches!(job.phase, JobPhase::Failed(_)) {
+        // While the failed job still pins the snapshot.
+        try_next_sites(tx, &job, job.set != policy.set)?;
+    }
     for step in transition.snapshots {
         match step {
             SnapshotStep::Pin(id) => snapshot::pin(tx, id)?,
@@ -114,15 +170,10 @@ fn store_transition(tx: &mut Transaction<'_>, transition: Transition) -> Result<
             SnapshotStep::Release(id) => snapshot::release(tx, id)?,
         }
     }
-    let over = job.is_finished();
     if over {
         delete_objects(tx, job.id, DELETED_AT_END_MAX)?;
         schedule::job_ended(tx, &job)?;
     }
-    tx.put::<Jobs>(&job.id, &job);
-    tx.put::<Sites>(&site.id, &site);
-    let open_job = (!over).then_some(job.id);
-    tx.put::<Policies>(&policy.id, &PolicyRow { open_job, policy: policy.clone() });
     Ok(job)
 }
 

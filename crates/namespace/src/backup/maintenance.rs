@@ -2,14 +2,27 @@
 
 use types::{Maintenance, MaintenanceStep, Outcome, SiteId, SiteState, Timestamp};
 
-use super::site;
+use super::{job, policy, site};
 use crate::error::Failure;
 use crate::schema::tables::Sites;
 use crate::storage::transaction::Transaction;
 
 /// Applies a step and returns the site, from which the caller learns whether the step took effect.
 pub fn perform(tx: &mut Transaction<'_>, id: SiteId, step: &MaintenanceStep) -> Result<Outcome, Failure> {
+    if *step == MaintenanceStep::Reset {
+        job::abandon_all(tx, id, "the site has lost its repository, and is being rebuilt")?;
+    }
+    if matches!(step, MaintenanceStep::Reset | MaintenanceStep::DropBases) {
+        policy::drop_bases(tx, id)?;
+    }
     let mut site = site::existing(tx, id)?;
+    if let MaintenanceStep::Adopt { generation, credentials, epoch, head } = step
+        && site.awaits_adoption()
+    {
+        (site.generation, site.credentials) = (*generation, *credentials);
+        (site.state.epoch, site.state.head) = (site.state.epoch.max(*epoch), head.clone());
+        site.state.kit_exported = true;
+    }
     apply(&mut site.state, step, tx.now());
     tx.put::<Sites>(&id, &site);
     Ok(Outcome::Site(site))
@@ -45,6 +58,8 @@ fn apply(state: &mut SiteState, step: &MaintenanceStep, now: Timestamp) {
                 state.pruned = Some(now);
             }
         }
+        (Some(lock), &MaintenanceStep::NextEpoch { fence }) if lock.fence == fence => state.epoch = state.epoch.next(),
+        (_, MaintenanceStep::Reset) => (state.head, state.pending, state.maintenance) = (None, None, None),
         _ => {}
     }
 }

@@ -3,6 +3,7 @@
 //! This module only records decisions; the `backup` crate performs the I/O. [`job_state`] is the pure transition
 //! function, including the commit protocol, and [`job`] applies it to the store.
 
+pub mod destinations;
 pub mod job;
 mod job_state;
 mod maintenance;

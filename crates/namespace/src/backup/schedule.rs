@@ -9,6 +9,7 @@ use types::{
     ScheduleState, ScheduledRun, Shrinkage, SnapshotId, SnapshotSchedule, Timestamp,
 };
 
+use super::destinations::{Destinations, jobs_since};
 use super::job;
 use crate::error::{Failure, no_record, record_exists};
 use crate::schema::keys::KeyRange;
@@ -76,17 +77,36 @@ pub fn configure(
     })
 }
 
-/// Records the outcome of a job, scheduled or manual, in the state of its policy's schedule.
+/// Records the outcome of a run, scheduled or manual, in the state of its policy's schedule once its last job has ended.
 pub fn job_ended(tx: &mut Transaction<'_>, job: &Job) -> Result<(), Failure> {
-    modify(tx, job.policy.into(), |state, now| match &job.phase {
-        // The slot is served, and the next one retries the unreadable files; but it does not count as a success.
-        JobPhase::Succeeded(_) if job.is_partial() => (state.satisfied, state.failure) = (now, None),
-        JobPhase::Succeeded(_) => succeed(state, now),
-        JobPhase::Failed(reason) if job.totals.objects > 0 => fail(state, now, reason, UPLOADING_RETRIES_MAX),
-        JobPhase::Failed(reason) => fail(state, now, reason, u32::MAX),
-        // Otherwise a slot that passed during the job would restart it immediately.
-        JobPhase::Cancelled => advance(state, now.max(state.cursor)),
-        JobPhase::Packing | JobPhase::Coalescing | JobPhase::Committing(_) => {}
+    let destinations = Destinations::load(&*tx, job.policy)?;
+    let mut jobs = jobs_since(&*tx, job.policy, job.snapshot)?;
+    jobs.retain(|other| other.snapshot == job.snapshot);
+    if !jobs.iter().all(Job::is_finished) {
+        return Ok(());
+    }
+    let copies = jobs.iter().filter(|job| matches!(job.phase, JobPhase::Succeeded(_))).count();
+    let is_superseded = destinations.newest().base_snapshot > Some(job.snapshot);
+    modify(tx, destinations.primary.id.into(), |state, now| {
+        if copies >= destinations.primary.spec.required_copies() {
+            if jobs.iter().any(Job::is_partial) {
+                // The slot is served, and the next one retries the unreadable files; but it does not count as a success.
+                (state.satisfied, state.failure) = (now, None);
+            } else {
+                succeed(state, now);
+            }
+        } else if jobs.iter().any(|job| job.phase == JobPhase::Cancelled) {
+            // Otherwise a slot that passed during the run would restart it immediately.
+            advance(state, now.max(state.cursor));
+        } else if !is_superseded {
+            let retries_max = match copies {
+                // Nothing has failed, so a retry would find the same sites busy or ineligible.
+                _ if copies == jobs.len() => 0,
+                0 if jobs.iter().all(|job| job.totals.objects == 0) => u32::MAX,
+                _ => UPLOADING_RETRIES_MAX,
+            };
+            fail(state, now, &destinations.explain_missing_copies(&jobs), retries_max);
+        }
     })
 }
 

@@ -33,7 +33,9 @@ impl<R: Rows> Checker<'_, R> {
         }
         for row in self.rows.rows::<Policies>(KeyRange::all()) {
             let (id, row) = row?;
-            self.found_by_name((Named::Policy, row.policy.spec.name), id.0, Family::Policy)?;
+            if row.policy.is_primary() {
+                self.found_by_name((Named::Policy, row.policy.spec.name), id.0, Family::Policy)?;
+            }
         }
         for row in self.rows.rows::<Nodes>(KeyRange::all()) {
             let (id, node) = row?;

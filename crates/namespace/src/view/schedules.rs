@@ -3,7 +3,8 @@
 use types::{Job, PolicyId, Schedule, ScheduleId, ScheduledTask, Snapshot, SnapshotSchedule, SnapshotState};
 
 use super::View;
-use crate::error::StoreError;
+use crate::Destinations;
+use crate::error::{Failure, StoreError};
 use crate::schema::keys::{Key as _, KeyRange};
 use crate::schema::rows::{PolicyRow, SnapshotRow};
 use crate::schema::tables::{Jobs, Policies, PolicyJobs, ScheduleStates, SnapshotSchedules, Snapshots};
@@ -19,16 +20,26 @@ impl View {
             let state = self.rows.row::<ScheduleStates>(&id)?.unwrap_or_default();
             Ok(Schedule { id, name, spec, task, state })
         };
-        let backups = self.rows.rows::<Policies>(KeyRange::all()).map(|row| {
-            let (id, PolicyRow { policy, open_job }) = row?;
-            let task = ScheduledTask::Backup { policy: id, running: open_job };
-            with_state(id.into(), policy.spec.name, policy.spec.schedule, task)
+        let policies = self.all::<Policies>()?;
+        let backups = policies.iter().filter(|row| row.policy.is_primary()).map(|PolicyRow { policy, .. }| {
+            let records = policies.iter().filter(|row| row.policy.spec.name == policy.spec.name);
+            let task =
+                ScheduledTask::Backup { policy: policy.id, running: records.filter_map(|row| row.open_job).min() };
+            with_state(ScheduleId::from(policy.id), policy.spec.name.clone(), policy.spec.schedule.clone(), task)
         });
         let snapshots = self.rows.rows::<SnapshotSchedules>(KeyRange::all()).map(|row| {
             let (id, SnapshotSchedule { name, schedule, retention }) = row?;
             with_state(id, name, schedule, ScheduledTask::Snapshot(retention))
         });
         backups.chain(snapshots).collect()
+    }
+
+    /// Returns the sites of the policy that has the record `id`.
+    ///
+    /// # Errors
+    /// Fails if the policy does not exist, or the store cannot be read.
+    pub fn destinations(&self, id: PolicyId) -> Result<Destinations, Failure> {
+        Destinations::load(&*self.rows, id)
     }
 
     /// Returns the settings of all snapshot schedules.

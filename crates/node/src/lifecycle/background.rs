@@ -100,6 +100,7 @@ fn spawn_backups(member: &Member, scratch_dir: PathBuf, work: backup::WorkServic
         host: Arc::new(host),
         platform: platform.clone(),
         tasks: background.clone(),
+        cluster: member.identity.cluster,
         name: config.name.clone(),
         address: config.network.advertise.clone(),
         scratch_dir,

@@ -9,7 +9,8 @@ use bytes::Bytes;
 use runtime::Seed;
 use serde::{Deserialize, Serialize};
 use site::Site;
-use types::{Epoch, Lin, RepositoryId, SetId, Timestamp};
+use types::{ClusterId, Epoch, Lin, RepositoryId, SetId, SnapshotId, Timestamp};
+use uuid::Uuid;
 
 use crate::error::verify_hash;
 use crate::metadata::sealed::Kind;
@@ -70,6 +71,38 @@ pub struct BackupInfo {
     pub state: Option<StateReference>,
     /// Whether an administrator has exempted it from expiry and deletion.
     pub held: bool,
+    /// What it is a copy of.
+    pub origin: Option<Origin>,
+}
+
+/// The mark of a backup: the snapshot of which it is a copy (rule P39).
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Origin {
+    /// The UUID of the original, which all its copies share.
+    pub uuid: Uuid,
+    /// The cluster that held the original.
+    pub cluster: ClusterId,
+    /// The snapshot there.
+    pub snapshot: SnapshotId,
+}
+
+impl Origin {
+    /// Identifies a snapshot of a cluster.
+    #[must_use]
+    pub fn new(cluster: ClusterId, snapshot: SnapshotId) -> Self {
+        let mut hasher = blake3::Hasher::new_derive_key("holdfast snapshot uuid v1");
+        let mut bytes = [0; 16];
+        hasher.update(cluster.0.as_bytes()).update(&snapshot.0.to_be_bytes()).finalize_xof().fill(&mut bytes);
+        Self { uuid: uuid::Builder::from_custom_bytes(bytes).into_uuid(), cluster, snapshot }
+    }
+}
+
+impl BackupInfo {
+    /// Returns whether both are copies of one snapshot.
+    #[must_use]
+    pub fn has_same_origin(&self, other: &Self) -> bool {
+        self.origin.is_some() && self.origin == other.origin
+    }
 }
 
 /// A root of a backup set.

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::{CommitTicket, Epoch, Fence, NodeId};
+use crate::{CommitReference, CommitTicket, Epoch, Fence, Generation, NodeId};
 
 /// A node's lock on a site, for a prune, a repair or a change to the list of backups.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -50,5 +50,25 @@ pub enum MaintenanceStep {
         fence: Fence,
         /// Whether a prune was completed.
         pruned: bool,
+    },
+    /// Assigns the site's next epoch to a backup that the holder copies from another site (rule P39).
+    NextEpoch {
+        /// The holder's fencing token.
+        fence: Fence,
+    },
+    /// Makes the site's idle policies start new sets, because their bases are damaged. Needs no lock.
+    DropBases,
+    /// Records that the site has lost all its commits: ends its jobs, breaks its lock, and drops its head and bases.
+    Reset,
+    /// Makes a site that [awaits adoption](crate::Site::awaits_adoption) usable (rule P21). Needs no lock.
+    Adopt {
+        /// The generation of this cluster's owner object.
+        generation: Generation,
+        /// The ID of the credentials in the keystores.
+        credentials: Option<u64>,
+        /// The largest epoch in the repository.
+        epoch: Epoch,
+        /// Its newest commit.
+        head: Option<CommitReference>,
     },
 }

@@ -127,6 +127,8 @@ pub enum Health {
     Failed,
     /// No run can start until an administrator acts.
     Blocked,
+    /// Too few sites are eligible for the copies that the policy requires.
+    Degraded,
 }
 
 impl Health {
@@ -139,6 +141,7 @@ impl Health {
             Self::Overdue => "overdue",
             Self::Failed => "failed",
             Self::Blocked => "blocked",
+            Self::Degraded => "degraded",
         }
     }
 }

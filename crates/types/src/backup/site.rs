@@ -40,6 +40,12 @@ impl Site {
         self.generation == Generation::READ_ONLY
     }
 
+    /// Returns whether a recovered cluster knows the site only from its saved configuration, and lacks its keys.
+    #[must_use]
+    pub fn awaits_adoption(&self) -> bool {
+        self.is_read_only() && !self.state.kit_exported
+    }
+
     /// Returns a site to be registered. The state machine assigns its ID and state.
     #[must_use]
     pub fn proposed(name: String, url: String, repository: RepositoryId, generation: Generation) -> Self {

@@ -201,6 +201,7 @@ impl Cluster {
     pub fn context(&self, node: NodeId, incarnation: Incarnation) -> BackupContext {
         let host = Arc::new(Node { id: node, shared: Arc::clone(&self.shared) });
         BackupContext {
+            cluster: ClusterId(Uuid::from_u128(2)),
             node,
             incarnation,
             state: host.clone(),

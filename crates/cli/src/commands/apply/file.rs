@@ -8,10 +8,10 @@ use std::path::{Path, PathBuf};
 use serde::Deserialize;
 use toml::Spanned;
 use toml::de::{DeTable, DeValue, Deserializer};
-use types::{PolicySpec, Retention, ScheduleSpec, SetDefinition, SnapshotSchedule};
+use types::{Copies, PolicySpec, Retention, ScheduleSpec, SetDefinition, SnapshotSchedule};
 
 use crate::commands::settings::{
-    Expression, Name, Pattern, Percent, Period, Rate, RootPath, ScheduleFlags, Size, TimeZone, Webhook,
+    Expression, Label, Name, Pattern, Percent, Period, Rate, RootPath, ScheduleFlags, Size, TimeZone, Webhook, distinct,
 };
 use crate::commands::site::SiteOptions;
 use crate::error::CliError;
@@ -46,7 +46,11 @@ pub struct SiteEntry {
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct PolicyEntry {
-    pub site: Spanned<String>,
+    #[serde(alias = "sites")]
+    pub site: Spanned<SiteNames>,
+    copies: Option<u8>,
+    #[serde(default)]
+    distinct: Vec<Label>,
     pub paths: Spanned<Vec<RootPath>>,
     #[serde(default)]
     exclude: Vec<Pattern>,
@@ -67,6 +71,23 @@ pub struct PolicyEntry {
     keep_weekly: Option<u32>,
     keep_monthly: Option<u32>,
     keep_yearly: Option<u32>,
+}
+
+/// The sites of a policy.
+#[derive(Deserialize)]
+#[serde(untagged, expecting = "expected the name of a site, or a list of names")]
+pub enum SiteNames {
+    One(String),
+    Several(Vec<String>),
+}
+
+impl SiteNames {
+    pub fn as_slice(&self) -> &[String] {
+        match self {
+            Self::One(name) => std::slice::from_ref(name),
+            Self::Several(names) => names,
+        }
+    }
 }
 
 /// `[snapshot_schedule.NAME]`
@@ -137,7 +158,7 @@ fn parse(text: &str) -> Result<Declarations, toml::de::Error> {
 }
 
 impl PolicyEntry {
-    /// Returns the declared settings, except for the site, which may not have an ID yet.
+    /// Returns the declared settings, except for the sites, which may not have IDs yet.
     pub fn into_spec(self, name: String, current: Option<&PolicySpec>) -> PolicySpec {
         let definition = SetDefinition {
             paths: self.paths.into_inner().into_iter().map(|path| path.0).collect(),
@@ -159,6 +180,7 @@ impl PolicyEntry {
         PolicySpec {
             name,
             definition,
+            copies: Copies { sites: Vec::new(), count: self.copies, distinct: distinct(&self.distinct) },
             bandwidth_limit,
             schedule,
             retention,

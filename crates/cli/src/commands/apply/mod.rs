@@ -56,7 +56,7 @@ pub struct Arguments {
 /// The declared state of one resource.
 enum Desired {
     Site(Box<SiteEntry>, SiteSpec),
-    Policy { spec: PolicySpec, site: String },
+    Policy { spec: PolicySpec, sites: Vec<String> },
     SnapshotSchedule(SnapshotSchedule),
     Undeclared,
 }
@@ -105,17 +105,22 @@ async fn plan(source: &Source, declared: Declarations, client: &Client) -> Resul
         steps.push(plan_site(&name.0, entry, current).map_err(|error| source.error(span, error))?);
     }
     for (name, entry) in declared.policy {
-        let site = entry.site.get_ref().clone();
-        if !is_planned(&steps, "site", &site) && !sites.iter().any(|known| known.name == site) {
-            return Err(source.error(entry.site.span(), format!("unknown site {site:?}: declare [site.{site}]")));
+        let (names, span) = (entry.site.get_ref().as_slice().to_vec(), entry.site.span());
+        let is_known = |site: &str| is_planned(&steps, "site", site) || sites.iter().any(|known| known.name == site);
+        if let Some(site) = names.iter().find(|site| !is_known(site)) {
+            return Err(source.error(span, format!("unknown site {site:?}: declare [site.{site}]")));
         }
         if entry.paths.get_ref().is_empty() {
             return Err(source.error(entry.paths.span(), "a policy needs at least one path"));
         }
         let current = policies.iter().map(|policy| &policy.spec).find(|spec| spec.name == name.0);
-        let old = current.map(|spec| policy_fields(spec, &policy::site_name(spec.site, &sites)));
+        let old = current.map(|spec| policy_fields(spec, &policy::site_names(spec, &sites)));
         let spec = entry.into_spec(name.0, current);
-        steps.push((Diff::new("policy", &spec.name, old, policy_fields(&spec, &site)), Desired::Policy { spec, site }));
+        if names.len() < spec.required_copies() {
+            return Err(source.error(span, "too few sites: each copy needs its own"));
+        }
+        let diff = Diff::new("policy", &spec.name, old, policy_fields(&spec, &names));
+        steps.push((diff, Desired::Policy { spec, sites: names }));
     }
     for (name, entry) in declared.snapshot_schedule {
         let current = schedules.iter().find(|schedule| schedule.name == name.0);
@@ -223,8 +228,8 @@ async fn execute(
             }
         }
         (Desired::Undeclared, _) | (_, Action::Unchanged) => {}
-        (Desired::Policy { spec, site }, action) => {
-            let spec = PolicySpec { site: find_site(client, &site).await?.id, ..spec };
+        (Desired::Policy { mut spec, sites }, action) => {
+            spec.set_sites(policy::site_ids(client, &sites).await?);
             match action {
                 Action::Create => drop(client.create_policy(spec).await?),
                 _ => client.update_policy(spec).await?,

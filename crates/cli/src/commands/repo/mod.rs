@@ -136,7 +136,7 @@ async fn list(options: &RepositoryOptions, invocation: &mut Invocation) -> Resul
     let row = |backup| (backup_cells(backup, locked_until), backup_value(backup, locked_until));
     let rows: Vec<_> = repository.backups().iter().map(row).collect();
     let lock = locked_until.map(|_| "LOCKED UNTIL");
-    let headings = ["BACKUP", "POLICY", "TIME", "BASE", "UPLOADED", "OBJECTS", "STATE", "PATHS"];
+    let headings = ["BACKUP", "POLICY", "TIME", "BASE", "UPLOADED", "OBJECTS", "STATE", "ORIGINAL", "PATHS"];
     invocation.output.table(&headings.into_iter().chain(lock).collect::<Vec<_>>(), &rows)?;
     // Print what is readable, but fail so that the list is not mistaken for complete.
     repository.lost().first().map_or(Ok(()), |lost| Err(lost.error().into()))
@@ -159,6 +159,7 @@ fn backup_cells(backup: &BackupInfo, locked_until: Option<Timestamp>) -> Vec<Str
             0 => "complete".to_owned(),
             files => format!("partial ({files} unreadable)"),
         } + if backup.held { ", held" } else { "" },
+        backup.origin.map_or_else(|| "-".to_owned(), |origin| origin.uuid.to_string()),
         root_paths(backup),
     ];
     cells.into_iter().chain(locked_until.map(text::time)).collect()
@@ -169,6 +170,9 @@ fn backup_value(backup: &BackupInfo, locked_until: Option<Timestamp>) -> Value {
         "backup": backup.epoch,
         "policy": backup.policy,
         "set": backup.set,
+        "origin": backup.origin.map(|origin| json!({
+            "mark": "backup", "uuid": origin.uuid, "cluster": origin.cluster, "snapshot": origin.snapshot,
+        })),
         "base": backup.base,
         "partial": !backup.unreadable.is_empty(),
         "held": backup.held,

@@ -8,9 +8,9 @@ use runtime::{Clock, Shutdown};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
-use types::{Job, JobId, JobOperation, Operation, Outcome, PolicyId, Principal, Shrinkage};
-use wire::v1;
+use types::{ErrorKind, Job, JobId, JobOperation, Operation, Outcome, PolicyId, Principal, Shrinkage};
 use wire::v1::backups_server::Backups;
+use wire::{Failure, v1};
 
 use crate::rpc::{idempotency_key, principal, service};
 
@@ -48,6 +48,14 @@ impl Backups for BackupsService {
         let v1::RunBackupRequest { policy, accept_shrunk, full, .. } = request.into_inner();
         let (coordinator, policy) = (member.node(), PolicyId(policy));
         let shrinkage = if accept_shrunk { Shrinkage::Accept } else { Shrinkage::Reject };
+        // The state machine would reject this too, but without the reasons. It reports an unknown policy.
+        let destinations = member.state.read(move |view| view.destinations(policy)).await.ok();
+        let is_hopeless = |sites: &namespace::Destinations| {
+            sites.eligible().is_empty() && sites.all.iter().any(|to| to.site.state.kit_exported)
+        };
+        if let Some(reason) = destinations.filter(is_hopeless).and_then(|sites| sites.shortfall()) {
+            return Err(Failure::new(ErrorKind::Conflict, "too_few_sites", reason).into());
+        }
         let start = JobOperation::Start { policy, coordinator, shrinkage, full };
         key.scope(self.propose_job(principal, "Start", start)).await
     }
@@ -117,9 +125,11 @@ async fn watch(
 /// Returns the newest `limit` jobs, newest first.
 fn newest_jobs(view: &namespace::View, policy: Option<PolicyId>, limit: usize) -> Result<Vec<Job>, ClusterError> {
     let mut newest = std::collections::VecDeque::with_capacity(limit);
+    let records = view.policies()?;
+    let name = |id| records.iter().find(|record| record.id == id).map(|record| &record.spec.name);
     for job in view.jobs() {
         let job = job?;
-        if policy.is_none_or(|policy| job.policy == policy) {
+        if policy.is_none_or(|policy| name(job.policy) == name(policy)) {
             if newest.len() == limit {
                 newest.pop_front();
             }

@@ -1,8 +1,10 @@
 //! The `Policies` service: manages what is backed up, when and where.
 
+use std::collections::BTreeSet;
+
 use cluster::ClusterError;
 use tonic::{Request, Response, Status};
-use types::{Name, Operation, Outcome, PolicyId, PolicySpec, Registration};
+use types::{Copies, Name, Operation, Outcome, PolicyId, PolicySpec, Registration};
 use wire::v1::policies_server::Policies;
 use wire::{Failure, v1};
 
@@ -54,7 +56,7 @@ impl Policies for PoliciesService {
 
 /// Validates the fields that the state machine treats as opaque.
 fn validated(spec: Option<v1::PolicySpec>) -> Result<PolicySpec, Failure> {
-    let spec = PolicySpec::from(spec.unwrap_or_default());
+    let mut spec = PolicySpec::from(spec.unwrap_or_default());
     schedule::validate_name(&spec.name).and(schedule::validate(&spec.schedule)).map_err(invalid_setting)?;
     if let Some(path) = spec.definition.paths.iter().find(|path| !is_normalized(path)) {
         return Err(invalid_setting(format!(
@@ -65,6 +67,17 @@ fn validated(spec: Option<v1::PolicySpec>) -> Result<PolicySpec, Failure> {
     if spec.bandwidth_limit == Some(0) {
         return Err(invalid_setting("the bandwidth limit must be positive; omit it for no limit"));
     }
+    let sites = spec.sites();
+    if sites.len() > Copies::SITES_MAX || BTreeSet::from_iter(&sites).len() < sites.len() {
+        return Err(invalid_setting(format!("a policy takes up to {} sites, each once", Copies::SITES_MAX)));
+    }
+    if !(1..=sites.len()).contains(&spec.required_copies()) {
+        return Err(invalid_setting(format!(
+            "too few sites: each copy needs its own, so the number of copies must be from 1 to {}",
+            sites.len()
+        )));
+    }
+    spec.set_sites(sites);
     if spec.continuous.is_some_and(|interval| interval.is_zero()) {
         return Err(invalid_setting("the interval of continuous protection must be positive"));
     }

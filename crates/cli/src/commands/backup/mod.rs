@@ -1,11 +1,14 @@
 //! `holdfast backup`: runs and monitors backup jobs, and holds or deletes backups.
 
+mod copies;
+
 use clap::Subcommand;
 use client::Client;
 use serde_json::{Value, json};
 use types::{Epoch, Job, JobId, JobPhase, Policy, Shrinkage, Timestamp};
 use wire::v1::edit_backup_request::Edit;
 
+use super::policy::site_name;
 use super::retention::Selection;
 use super::{examples, find_policy};
 use crate::commands::node_names::NodeNames;
@@ -76,7 +79,11 @@ pub async fn run(command: Command, invocation: &mut Invocation) -> Result<(), Cl
             let policy = find_policy(&client, &policy).await?;
             let shrinkage = if accept_shrunk { Shrinkage::Accept } else { Shrinkage::Reject };
             let job = client.run_backup(policy.id, shrinkage, full).await?;
-            if no_wait { show(&job, &client, invocation).await } else { wait_for_job(&job, &client, invocation).await }
+            match (policy.spec.copies.sites.is_empty(), no_wait) {
+                (true, true) => show(&job, &client, invocation).await,
+                (true, false) => wait_for_job(&job, &client, invocation).await,
+                (false, _) => Box::pin(copies::follow(&policy, &job, !no_wait, &client, invocation)).await,
+            }
         }
         Command::Status { job, wait } => {
             let job = find(&client, job.map(JobId)).await?;
@@ -89,16 +96,28 @@ pub async fn run(command: Command, invocation: &mut Invocation) -> Result<(), Cl
                 None => None,
             };
             let jobs = client.jobs(wanted).await?;
-            let rows: Vec<_> = jobs.iter().map(|job| (cells(job, &policies), value(job, &policies))).collect();
+            let sites = client.sites().await?;
+            let row = |job: &Job| {
+                let site = site_name(job.site, &sites);
+                ([cells(job, &policies), vec![site.clone()]].concat(), with_site(value(job, &policies), &site))
+            };
+            let rows: Vec<_> = jobs.iter().map(row).collect();
             let headings = [
                 "JOB", "POLICY", "BACKUP", "PHASE", "STARTED", "DURATION", "CHANGED", "READ", "UPLOADED", "OBJECTS",
-                "WARNINGS",
+                "WARNINGS", "SITE",
             ];
             invocation.output.table(&headings, &rows)
         }
         Command::Cancel { job } => {
-            let job = client.cancel_job(job_to_cancel(&client, &job).await?).await?;
-            show(&job, &client, invocation).await
+            // A job that can no longer be cancelled must not shield the others.
+            let mut result = Ok(());
+            for job in jobs_to_cancel(&client, &job).await? {
+                match client.cancel_job(job).await {
+                    Ok(job) => show(&job, &client, invocation).await?,
+                    Err(error) => result = Err(error.into()),
+                }
+            }
+            result
         }
         Command::Hold(backups) => backups.edit(Edit::Hold, &client, &mut invocation.output).await,
         Command::Release(backups) => backups.edit(Edit::Release, &client, &mut invocation.output).await,
@@ -106,14 +125,17 @@ pub async fn run(command: Command, invocation: &mut Invocation) -> Result<(), Cl
     }
 }
 
-/// Resolves a job ID, or a policy name to its running job.
-async fn job_to_cancel(client: &Client, name: &str) -> Result<JobId, CliError> {
+/// Resolves a job ID, or a policy name to its running jobs.
+async fn jobs_to_cancel(client: &Client, name: &str) -> Result<Vec<JobId>, CliError> {
     let policy = match (find_policy(client, name).await, name.parse()) {
-        (Err(CliError::NotFound { .. }), Ok(number)) => return Ok(JobId(number)),
+        (Err(CliError::NotFound { .. }), Ok(number)) => return Ok(vec![JobId(number)]),
         (policy, _) => policy?,
     };
-    let running = client.jobs(Some(policy.id)).await?.into_iter().find(|job| !job.is_finished());
-    running.map(|job| job.id).ok_or_else(|| CliError::NoMatch { what: format!("running backup of policy {name:?}") })
+    let jobs = client.jobs(Some(policy.id)).await?;
+    let running: Vec<_> = jobs.iter().filter(|job| !job.is_finished()).map(|job| job.id).collect();
+    Some(running)
+        .filter(|running| !running.is_empty())
+        .ok_or_else(|| CliError::NoMatch { what: format!("running backup of policy {name:?}") })
 }
 
 /// Finds a job, or the newest one.
@@ -227,6 +249,13 @@ fn cells(job: &Job, policies: &[Policy]) -> Vec<String> {
     ]
 }
 
+fn with_site(mut value: Value, site: &str) -> Value {
+    if let Value::Object(fields) = &mut value {
+        fields.insert("site".to_owned(), site.into());
+    }
+    value
+}
+
 fn value(job: &Job, policies: &[Policy]) -> Value {
     let totals = &job.totals;
     let commit = match &job.phase {
@@ -240,6 +269,7 @@ fn value(job: &Job, policies: &[Policy]) -> Value {
         "job": job.id,
         "policy": policy_name(job, policies),
         "set": job.set,
+        "snapshot": job.snapshot,
         "backup": job.epoch,
         "base": job.base.map(Epoch::get),
         "phase": phase(job),
