@@ -43,6 +43,8 @@ mod paths;
 #[cfg(test)]
 mod power;
 #[cfg(test)]
+mod rebalancing;
+#[cfg(test)]
 mod recovery;
 #[cfg(test)]
 mod replacement;

@@ -41,7 +41,8 @@ pub const OPERATIONS: &[(&str, Prepare)] = &[
         fixture.file_of_a_block();
         let (node, blocks) = (fixture.node, vec![fixture.last_block()]);
         fixture.apply(Operation::Replicas(ReplicaOperation::Lost { node, blocks: blocks.clone() }));
-        Operation::Replicas(ReplicaOperation::Repaired { node, blocks })
+        let volume = *fixture.view().node(node).unwrap().volumes.first().unwrap();
+        Operation::Replicas(ReplicaOperation::Repaired { node, volume, blocks })
     }),
     ("add a node", |fixture| Operation::Register(Registration::AddNode(fixture.new_node()))),
     ("start a node", |fixture| {

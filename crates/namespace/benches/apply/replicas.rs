@@ -1,6 +1,6 @@
 //! Replica reassignment and backfill.
 
-use types::{Operation, PgId, Registration, ReplicaChange, ReplicaOperation, Revision};
+use types::{GroupChange, NodeVolume, Operation, PgId, PoolOperation, ReplicaChange, ReplicaOperation};
 
 use crate::{Fixture, Prepare};
 
@@ -16,12 +16,12 @@ pub fn fixture() -> Fixture {
     fixture
 }
 
-/// These leave the placement group without a write quorum.
 pub const OPERATIONS: &[(&str, Prepare)] = &[
     ("reassign a replica", |fixture| replace(fixture)),
     ("scan 1000 blocks for backfill", |fixture| {
-        let since = begin(fixture);
-        Operation::Replicas(ReplicaOperation::Backfill { since, blocks_max: BLOCKS })
+        let replace = replace(fixture);
+        fixture.apply(replace);
+        Operation::Replicas(ReplicaOperation::Backfill { groups: vec![PgId(1)], blocks_max: BLOCKS })
     }),
 ];
 
@@ -31,13 +31,6 @@ fn replace(fixture: &Fixture) -> Operation {
     let group = view.placement_group(pg).unwrap();
     let spare = view.nodes().unwrap().into_iter().find(|node| group.replica_of(node.id).is_none()).unwrap();
     let (from, volume) = (group.replicas.first().unwrap().node, *spare.volumes.first().unwrap());
-    let replicas = vec![ReplicaChange { pg, version: group.version, from, to: spare.id, volume }];
-    Operation::Register(Registration::ReassignReplicas { replicas })
-}
-
-/// Reassigns the replica and returns the revision.
-fn begin(fixture: &mut Fixture) -> Revision {
-    let replace = replace(fixture);
-    fixture.apply(replace);
-    fixture.view().revision()
+    let change = ReplicaChange::Replace { from, to: NodeVolume { node: spare.id, volume } };
+    Operation::Pool(PoolOperation::Change(GroupChange { pg, version: group.version, change }))
 }

@@ -107,6 +107,11 @@ impl Fixture {
         }
     }
 
+    /// Returns the first volume of a node.
+    pub fn volume(&self, node: NodeId) -> types::NodeVolume {
+        types::NodeVolume { node, volume: self.view().node(node).unwrap().volumes[0] }
+    }
+
     pub fn open_session(&mut self) -> SessionId {
         match self.run(Operation::OpenSession { label: "test".into() }) {
             Ok(Outcome::Session(session)) => session,

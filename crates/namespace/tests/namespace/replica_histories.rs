@@ -8,8 +8,8 @@ use std::collections::BTreeSet;
 
 use runtime::Seed;
 use types::{
-    BlockId, Content, Lin, Node, NodeId, Operation, PgId, PlacementGroup, Registration, ReplicaChange,
-    ReplicaOperation, ReplicaSet, ReplicaState, SessionId,
+    BlockId, Content, GroupChange, Lin, Node, NodeId, Operation, PgId, PoolOperation, ReplicaChange, ReplicaOperation,
+    ReplicaSet, ReplicaState, SessionId,
 };
 
 use crate::fixture::{Fixture, extent};
@@ -77,7 +77,7 @@ impl History {
         let (block, pg, name) = (new.extent.block, new.extent.pg, self.sequence.to_string());
         let group = self.fixture.view().placement_group(pg).unwrap();
         let put: Vec<usize> = (0..group.replicas.len()).filter(|_| self.below(4) > 0).collect();
-        let active = put.iter().filter(|replica| group.replicas[**replica].state == ReplicaState::Active).count();
+        let active = put.iter().filter(|replica| group.replicas[**replica].state.counts_towards_quorum()).count();
         new.pg_version = group.version;
         new.acknowledged = put.iter().fold(ReplicaSet(0), |set, replica| set.with(*replica));
         let file = self.fixture.file(Lin::ROOT, &name);
@@ -128,42 +128,47 @@ impl History {
         let blocks: Vec<BlockId> = repairs.into_iter().map(|repair| repair.block).collect();
         let fetched = blocks.len();
         self.disks.extend(blocks.iter().map(|block| (node, *block)));
-        self.report(ReplicaOperation::Repaired { node, blocks });
+        self.report(ReplicaOperation::Repaired { node, volume: self.fixture.volume(node).volume, blocks });
         fetched
     }
 
     /// Makes a node delete its stray replicas.
     fn delete_strays(&mut self) {
         let node = self.node().id;
-        for block in self.fixture.view().stray_replicas(node, &self.blocks_on(node), |_| true).unwrap() {
+        for block in self
+            .fixture
+            .view()
+            .stray_replicas(self.fixture.volume(node).volume, &self.blocks_on(node), |_| true)
+            .unwrap()
+        {
             self.disks.remove(&(node, block));
         }
     }
 
     /// Advances a backfill and returns whether there was one.
     fn backfill(&mut self) -> bool {
-        let Some(since) = self.fixture.view().next_backfill(u64::MAX).unwrap() else { return false };
+        let groups = self.fixture.view().next_backfills(u64::MAX).unwrap();
+        if groups.is_empty() {
+            return false;
+        }
         let blocks_max = 1 + u32::try_from(self.below(8)).unwrap();
-        self.report(ReplicaOperation::Backfill { since, blocks_max });
+        self.report(ReplicaOperation::Backfill { groups, blocks_max });
         true
     }
 
-    /// Reassigns some of a node's replicas.
+    /// Tries a random change to the replicas of a random group.
     fn replace(&mut self) {
-        let (from, to) = (self.node().id, self.node());
-        let groups = self.fixture.view().placement_groups().unwrap().into_iter();
-        let groups = groups.filter(|group| group.replica_of(from).is_some() && group.replica_of(to.id).is_none());
-        let groups: Vec<PlacementGroup> = groups.filter(|_| self.below(3) > 0).collect();
-        let has_another = |group: &PlacementGroup| {
-            group.replicas.iter().any(|replica| replica.node != from && replica.state == ReplicaState::Active)
+        let group = self.fixture.view().placement_group(PgId(1 + self.below(4) as u32)).unwrap();
+        let from = group.replicas[self.below(group.replicas.len() as u64) as usize].node;
+        let to = self.fixture.volume(self.node().id);
+        let change = match self.below(4) {
+            0 => ReplicaChange::Add { to, replaces: None },
+            1 if group.replicas.len() == 3 => ReplicaChange::Add { to, replaces: Some(from) },
+            1 | 2 => ReplicaChange::Remove { node: from },
+            _ => ReplicaChange::Replace { from, to },
         };
-        let is_allowed = groups.iter().all(has_another);
-        let (to, volume) = (to.id, to.volumes[0]);
-        let change = |group: &PlacementGroup| ReplicaChange { pg: group.id, version: group.version, from, to, volume };
-        let replicas = groups.iter().map(change).collect();
-        let result = self.fixture.run(Operation::Register(Registration::ReassignReplicas { replicas }));
-        assert_eq!(result.is_ok(), is_allowed, "{result:?} to {groups:#?}");
-        self.reassigned += if is_allowed { groups.len() } else { 0 };
+        let change = GroupChange { pg: group.id, version: group.version, change };
+        self.reassigned += usize::from(self.fixture.run(Operation::Pool(PoolOperation::Change(change))).is_ok());
     }
 
     /// Asserts that no block is lost and that every counted replica exists.

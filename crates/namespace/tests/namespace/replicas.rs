@@ -20,7 +20,8 @@ fn write(fixture: &mut Fixture, session: SessionId, sequence: u64, replicas: u16
 }
 
 fn repaired(fixture: &mut Fixture, node: NodeId, blocks: &[BlockId]) -> OperationResult {
-    fixture.run(Operation::Replicas(ReplicaOperation::Repaired { node, blocks: blocks.to_vec() }))
+    let volume = VolumeId(uuid::Uuid::from_u128(node.0.into()));
+    fixture.run(Operation::Replicas(ReplicaOperation::Repaired { node, volume, blocks: blocks.to_vec() }))
 }
 
 fn lost(fixture: &mut Fixture, node: NodeId, blocks: &[BlockId]) -> OperationResult {

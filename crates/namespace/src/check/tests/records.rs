@@ -3,7 +3,7 @@
 use types::{
     Account, Action, AuditEvent, AuditRecord, Epoch, Fence, Generation, Job, JobId, JobPhase, JobTotals, Limits,
     NodeId, PgId, Policy, PolicyId, PolicySpec, PoolId, ReplicaState, RepositoryId, Revision, SetDefinition, SetId,
-    Shrinkage, Site, SiteId, SnapshotState, Timestamp, VolumeId,
+    Shrinkage, Site, SiteId, SnapshotState, Timestamp,
 };
 use uuid::Uuid;
 
@@ -12,10 +12,8 @@ use crate::audit::length;
 use crate::check::check;
 use crate::schema::family::Family;
 use crate::schema::keys::{NameKey, Named, PolicyJobKey};
-use crate::schema::rows::{BackfillRow, BackfillScan, LastConsistencyCheck, PolicyRow, Present, QuotaRow, encode};
-use crate::schema::tables::{
-    AuditLog, Backfills, Jobs, Names, Nodes, Pgs, Policies, PolicyJobs, Quotas, Sites, Snapshots,
-};
+use crate::schema::rows::{LastConsistencyCheck, PolicyRow, Present, QuotaRow, encode};
+use crate::schema::tables::{AuditLog, Jobs, Names, Nodes, Pgs, Policies, PolicyJobs, Quotas, Sites, Snapshots};
 use crate::storage::cache::RowCache;
 use crate::storage::meta;
 use crate::storage::overlay::Overlay;
@@ -161,8 +159,6 @@ fn detects_missing_creation_record() {
     let other = Revision(fixture.session.0);
     let quota = QuotaRow { limits: Limits::default(), since: other };
     fixture.assert_detects(|rows| rows.put::<Quotas>(&Account::User(1), &quota), Family::Quota, reason);
-    let backfill = BackfillRow { replicas: [(PgId(1), NodeId(1))].into(), scan: BackfillScan::Complete };
-    fixture.assert_detects(|rows| rows.put::<Backfills>(&other, &backfill), Family::Backfill, reason);
 }
 
 #[test]
@@ -199,19 +195,12 @@ fn detects_invalid_placement_group() {
     let mut twice = group.clone();
     twice.replicas[1] = twice.replicas[0].clone();
     break_group(twice, "two replicas on one node");
-    let mut nowhere = group.clone();
-    nowhere.replicas[0].volume = VolumeId(Uuid::nil());
-    break_group(nowhere, "replica volume does not exist");
-    let wrong_count = "replica count does not match the pool";
-    let mut short = group.clone();
-    short.replicas.truncate(2);
-    break_group(short, wrong_count);
     let mut empty = group.clone();
     empty.replicas.iter_mut().for_each(|replica| replica.state = ReplicaState::Backfilling);
     break_group(empty, "no active replica");
     let mut alone = group;
     alone.pool = PoolId(9);
-    break_group(alone, wrong_count);
+    break_group(alone, "pool does not exist");
 }
 
 #[test]

@@ -1,12 +1,12 @@
 //! Replica table corruption.
 
-use types::{FreedReplica, NodeId, PgId, ReplicaState, Revision};
+use types::{FreedReplica, PgId, ReplicaState, Revision};
 
 use super::fixture::{Fixture, Rows};
 use crate::schema::family::Family;
 use crate::schema::keys::{FreedKey, KeyRange, RepairKey, UnderReplicatedKey};
-use crate::schema::rows::{BackfillRow, BackfillScan, FreedRow, Present};
-use crate::schema::tables::{Backfills, Backlogs, Freed, Pgs, Repairs, UnderReplicated};
+use crate::schema::rows::{FreedRow, MissingRow, Present};
+use crate::schema::tables::{Backlogs, Freed, GroupBlocks, GroupUsages, Pgs, Repairs, UnderReplicated};
 use crate::storage::read::Read as _;
 
 #[test]
@@ -14,7 +14,9 @@ fn detects_invalid_freed_and_missing_replicas() {
     let fixture = Fixture::new();
     let (freed, _) = fixture.database.rows::<Freed>(KeyRange::all()).next().unwrap().unwrap();
     let (pg, block, node) = (PgId(1), freed.replica.block, freed.node);
-    let both = |rows: &mut Rows<'_>| rows.put::<UnderReplicated>(&UnderReplicatedKey { pg, block, node }, &Present);
+    let both = |rows: &mut Rows<'_>| {
+        rows.put::<UnderReplicated>(&UnderReplicatedKey { pg, block, node }, &MissingRow { replicas_left: 2 })
+    };
     fixture.assert_detects(both, Family::Freed, "freed replica is also queued for repair");
     fixture.assert_detects(both, Family::UnderReplicated, "missing replica belongs to a dead block");
     let used = FreedKey { node, replica: FreedReplica { block: fixture.block(1), ..freed.replica } };
@@ -27,9 +29,6 @@ fn detects_invalid_freed_and_missing_replicas() {
     let ahead = FreedKey { node, replica: FreedReplica { since: 1, ..freed.replica } };
     let reason = "freed at a future tick";
     fixture.assert_detects(|rows| rows.put::<Freed>(&ahead, &row), Family::Freed, reason);
-    let non_member = UnderReplicatedKey { pg, block: fixture.block(1), node: NodeId(999) };
-    let reason = "node is not a member of the placement group";
-    fixture.assert_detects(|rows| rows.put::<UnderReplicated>(&non_member, &Present), Family::UnderReplicated, reason);
 }
 
 #[test]
@@ -57,11 +56,21 @@ fn detects_repair_queue_mismatch() {
 fn detects_backfill_mismatch() {
     let fixture = Fixture::new();
     let mut group = fixture.database.row::<Pgs>(&PgId(1)).unwrap().unwrap();
-    let node = group.replicas[0].node;
     group.replicas[0].state = ReplicaState::Backfilling;
     let alone = |rows: &mut Rows<'_>| rows.put::<Pgs>(&PgId(1), &group);
-    fixture.assert_detects(alone, Family::Pg, "backfilling replica has no backfill row");
-    let backfill = BackfillRow { replicas: [(PgId(1), node)].into(), scan: BackfillScan::Complete };
-    let full = |rows: &mut Rows<'_>| rows.put::<Backfills>(&Revision(9), &backfill);
-    fixture.assert_detects(full, Family::Backfill, "has no backfilling replica in this group");
+    fixture.assert_detects(alone, Family::GroupUsage, "backfills do not match the inactive replicas");
+}
+
+#[test]
+fn detects_wrong_group_index() {
+    let fixture = Fixture::new();
+    let (key, _) = fixture.database.rows::<GroupBlocks>(KeyRange::all()).next().unwrap().unwrap();
+    fixture.assert_detects(
+        |rows| rows.delete::<GroupBlocks>(&key),
+        Family::Block,
+        "not in its placement group's index",
+    );
+    fixture.assert_detects(|rows| rows.delete::<GroupUsages>(&key.pg), Family::GroupUsage, "counters are wrong");
+    let dead = crate::schema::keys::GroupBlockKey { block: fixture.block(77), ..key };
+    fixture.assert_detects(|rows| rows.put::<GroupBlocks>(&dead, &1), Family::GroupBlock, "block is dead");
 }

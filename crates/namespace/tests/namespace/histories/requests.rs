@@ -142,7 +142,7 @@ impl History {
         let blocks = (0..self.below(20)).map(|_| self.below(self.block + 2));
         let blocks = blocks.map(|sequence| BlockId { session: self.session, sequence }).collect();
         match self.below(2) {
-            0 => ReplicaOperation::Repaired { node, blocks },
+            0 => ReplicaOperation::Repaired { node, volume: self.fixture.volume(node).volume, blocks },
             _ => ReplicaOperation::Lost { node, blocks },
         }
     }

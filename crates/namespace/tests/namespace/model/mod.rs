@@ -164,7 +164,7 @@ impl Model {
                 Ok(Outcome::Done)
             }
             Operation::Change(change) => self.change(change),
-            Operation::Replicas(ReplicaOperation::Repaired { node, blocks }) => {
+            Operation::Replicas(ReplicaOperation::Repaired { node, blocks, .. }) => {
                 Ok(self.report_replicas(*node, blocks, true))
             }
             Operation::Replicas(ReplicaOperation::Lost { node, blocks }) => {
@@ -180,6 +180,7 @@ impl Model {
             Operation::Register(_)
             | Operation::Job(_)
             | Operation::Quota(_)
+            | Operation::Pool(_)
             | Operation::Audit(_)
             | Operation::Schedule(_)
             | Operation::Records(_)

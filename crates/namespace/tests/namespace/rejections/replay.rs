@@ -7,9 +7,9 @@ use types::{
     Account, Append, AttributeChanges, BlockId, Change, CloneRange, CommitReference, CommitTicket, Content, Create,
     Credentials, Digest, Fence, FileKind, Generation, Job, JobId, JobOperation, JobTotals, Limits, Lin, Lock, LockKind,
     LockMode, LockRange, Name, NewExtent, NewInode, NewNode, NodeId, ObjectReport, Operation, OperationError, Outcome,
-    PgId, PgVersion, PolicyId, PolicySpec, QuotaOperation, Registration, Removal, Rename, RenameMode, ReplicaChange,
-    ReplicaOperation, ReplicaSet, RepositoryId, Request, RequestKey, Revision, Rewrite, ScheduleOperation, SessionId,
-    Shrinkage, Site, SiteId, SnapshotId, Subject, Timestamp, VolumeId, XattrMode,
+    PgId, PgVersion, PolicyId, PolicySpec, PoolId, PoolOperation, QuotaOperation, Registration, Removal, Rename,
+    RenameMode, ReplicaChange, ReplicaOperation, ReplicaSet, RepositoryId, Request, RequestKey, Revision, Rewrite,
+    ScheduleOperation, SessionId, Shrinkage, Site, SiteId, SnapshotId, Subject, Timestamp, VolumeId, XattrMode,
 };
 use uuid::Uuid;
 
@@ -29,11 +29,10 @@ const TOO_EXPENSIVE: [&str; 6] =
     ["TooDeep", "TooManyOpenHandles", "TooManyLinks", "TooManyLocks", "TooManyLocksOfSession", "TooManySessions"];
 
 /// Reason codes that are too expensive to trigger, or occur only in reads or a corrupt state.
-const UNCOVERED_CODES: [(&str, &str); 6] = [
+const UNCOVERED_CODES: [(&str, &str); 5] = [
     ("Quantity", "too_many_extents_replaced"),
     ("Quantity", "too_many_snapshots"),
     ("Quantity", "base_too_new"),
-    ("RecordKind", "pool"),
     ("UseKind", "truncations"),
     ("CommitPart", "base"),
 ];
@@ -63,7 +62,7 @@ impl Replay {
         replay.lock_and_count();
         replay.take_snapshots();
         replay.back_up();
-        replay.reassign_replicas();
+        replay.change_replicas();
         replay.exceed_permissions();
         replay
     }
@@ -169,7 +168,11 @@ impl Replay {
         self.reject(Operation::OpenSession { label: "l".repeat(256) });
         self.reject_write(lin, vec![extent(self.session, 1, 0, 1); 65_537]);
         let blocks = vec![BlockId::default(); 1025];
-        self.reject(Operation::Replicas(ReplicaOperation::Repaired { node: NodeId(1), blocks }));
+        self.reject(Operation::Replicas(ReplicaOperation::Repaired {
+            node: NodeId(1),
+            volume: VolumeId(Uuid::nil()),
+            blocks,
+        }));
     }
 
     fn publish(&mut self) {
@@ -362,25 +365,26 @@ impl Replay {
         self.reject(Operation::Register(Registration::DeletePolicy { policy: PolicyId(MISSING) }));
     }
 
-    fn reassign_replicas(&mut self) {
+    fn change_replicas(&mut self) {
         let pg = PgId(1);
-        let replicas = self.fixture.view().placement_group(pg).unwrap().replicas;
-        let successors = [11, 12, 13].map(|number| (self.fixture.add_node(number), VolumeId(Uuid::from_u128(number))));
-        let reassign = |version, index: usize| {
-            let (to, volume) = successors[index];
-            ReplicaChange { pg, version: PgVersion(version), from: replicas[index].node, to, volume }
-        };
-        let replace = |replicas| Operation::Register(Registration::ReassignReplicas { replicas });
-        let first = reassign(1, 0);
-        self.reject(replace(vec![first; 1025]));
-        self.reject(replace(vec![first, reassign(2, 1)]));
-        self.reject(replace(vec![ReplicaChange { volume: VolumeId(Uuid::nil()), ..first }]));
-        self.reject(replace(vec![ReplicaChange { to: replicas[1].node, volume: replicas[1].volume, ..first }]));
-        self.reject(replace(vec![ReplicaChange { from: NodeId(MISSING), ..first }]));
-        self.reject(replace(vec![ReplicaChange { to: NodeId(MISSING), ..first }]));
-        self.done(replace(vec![first]));
-        self.done(replace(vec![reassign(2, 1)]));
-        self.reject(replace(vec![reassign(3, 2)]));
+        let group = self.fixture.view().placement_group(pg).unwrap();
+        let member = self.fixture.volume(group.replicas[0].node);
+        let others: Vec<NodeId> = (11..28).map(|number| self.fixture.add_node(number)).collect();
+        let others: Vec<_> = others.into_iter().map(|node| self.fixture.volume(node)).collect();
+        let change =
+            |change| Operation::Pool(PoolOperation::Change(types::GroupChange { pg, version: group.version, change }));
+        let (to, missing) = (others[0], NodeId(MISSING));
+        let add = |to| change(ReplicaChange::Add { to, replaces: None });
+        self.reject(add(types::NodeVolume { volume: VolumeId(Uuid::nil()), ..to }));
+        self.reject(add(types::NodeVolume { node: missing, ..to }));
+        self.reject(add(member));
+        self.reject(change(ReplicaChange::Replace { from: missing, to }));
+        self.reject(change(ReplicaChange::Remove { node: member.node }));
+        self.reject(Operation::Replicas(ReplicaOperation::Backfill { groups: vec![pg; 1025], blocks_max: 1 }));
+        let (pool, existing) = (PoolId::DEFAULT, self.fixture.view().placement_groups().unwrap().len() as u32);
+        self.reject(Operation::Pool(PoolOperation::AddGroups { pool, existing, groups: vec![others] }));
+        self.reject(Operation::Pool(PoolOperation::Delete { pool }));
+        self.done(change(ReplicaChange::Replace { from: member.node, to }));
     }
 }
 

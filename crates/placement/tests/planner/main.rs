@@ -1,0 +1,188 @@
+//! Properties of the placement planner, on simulated clusters. A failure prints its seed.
+
+mod simulation;
+
+use std::collections::BTreeSet;
+
+use placement::{Disposition, Obstacle};
+use types::{Constraint, Labels, NodeId, PlacementGroup, Pool, PoolId, RoundTrips};
+
+use self::simulation::{GIB, Simulation, volume};
+
+const SEEDS: u64 = 8;
+
+fn simulations(sizes: &'static [u64]) -> impl Iterator<Item = Simulation> {
+    testkit::seeds(SEEDS).map(move |seed| {
+        let mut cluster = Simulation::new(seed, sizes);
+        cluster.write(GIB / 4);
+        cluster
+    })
+}
+
+fn assert_fully_replicated(cluster: &Simulation) {
+    for group in &cluster.topology.groups {
+        let wanted = usize::from(cluster.pool(group).replicas);
+        assert_eq!((cluster.copies(group), group.replicas.len()), (wanted, wanted), "{group:?}");
+    }
+}
+
+fn nodes(group: &PlacementGroup) -> BTreeSet<u64> {
+    group.replicas.iter().map(|replica| replica.node.0).collect()
+}
+
+#[test]
+fn new_node_takes_its_share_and_little_else_moves() {
+    for mut cluster in simulations(&[1000; 3]) {
+        let (total, mut capacity) = (cluster.bytes_on(volume(1)) * 3, 3000);
+        for size in [1000, 1500, 1000, 750] {
+            let new = cluster.add_node(size, "");
+            capacity += size;
+            let (copied, share) = (cluster.settle() as f64, (total / capacity * size) as f64);
+            let held = cluster.bytes_on(new) as f64;
+            assert!((held / share - 1.0).abs() <= 0.15, "holds {held} of {share} at a capacity of {capacity}");
+            assert!(copied <= 1.3 * share, "copied {copied} for {share} at a capacity of {capacity}");
+            assert_fully_replicated(&cluster);
+        }
+    }
+}
+
+#[test]
+fn one_node_grows_to_seven_and_back() {
+    for mut cluster in simulations(&[1000]) {
+        for _ in 0..6 {
+            cluster.add_node(1000, "");
+            cluster.round();
+        }
+        cluster.settle();
+        assert_eq!(cluster.topology.pools[0].replicas, 3);
+        assert_fully_replicated(&cluster);
+        for number in (2..=7).rev() {
+            if number == 3 {
+                assert!(matches!(cluster.topology.drain_obstacle(&[volume(3)]), Some(Obstacle::Nodes(_))));
+                cluster.topology.pools[0] = Pool { replicas_fixed: true, ..Pool::new(PoolId::DEFAULT, 1) };
+            }
+            assert_eq!(cluster.topology.drain_obstacle(&[volume(number)]), None);
+            cluster.set(volume(number), Disposition::Evacuate);
+            cluster.settle();
+            assert_eq!(cluster.bytes_on(volume(number)), 0);
+            assert_fully_replicated(&cluster);
+        }
+    }
+}
+
+#[test]
+fn lost_node_is_rebuilt_on_several_and_a_restart_moves_nothing() {
+    for mut cluster in simulations(&[1000; 7]) {
+        cluster.set(volume(1), Disposition::Keep);
+        assert_eq!(cluster.settle(), 0);
+        let (lost, before) = (cluster.bytes_on(volume(1)), cluster.bytes_on(volume(2)));
+        assert_eq!(cluster.topology.redundancy(&cluster.topology.pools).under_replicated_bytes, lost);
+        cluster.set(volume(1), Disposition::Lost);
+        assert!(cluster.settle() <= lost * 3 / 2);
+        assert!(cluster.bytes_on(volume(2)) < before + lost / 2);
+        assert_fully_replicated(&cluster);
+    }
+}
+
+#[test]
+fn only_replica_stays_until_it_is_abandoned() {
+    let mut cluster = Simulation::new(testkit::seed(), &[1000]);
+    cluster.topology.pools[0].replicas_fixed = true;
+    cluster.write(GIB);
+    cluster.set(volume(1), Disposition::Lost);
+    cluster.add_node(1000, "");
+    assert_eq!(cluster.settle(), 0);
+    assert_eq!(cluster.topology.redundancy(&cluster.topology.pools).unreadable_groups, 64);
+    cluster.set(volume(1), Disposition::Abandoned);
+    cluster.settle();
+    assert_eq!(cluster.bytes_on(volume(1)), 0);
+}
+
+#[test]
+fn full_substitute_is_reported_and_not_overfilled() {
+    for mut cluster in simulations(&[1000; 3]) {
+        let small = cluster.add_node(4, "");
+        assert!(matches!(cluster.topology.drain_obstacle(&[volume(1)]), Some(Obstacle::Space(_))));
+        cluster.set(volume(1), Disposition::Lost);
+        cluster.settle();
+        assert!((3 * GIB..=4 * GIB).contains(&cluster.bytes_on(small)));
+        assert!(cluster.topology.plan().without_space > 0);
+    }
+}
+
+#[test]
+fn disks_are_filled_and_retired_within_a_node() {
+    for mut cluster in simulations(&[1000; 3]) {
+        let total = cluster.bytes_on(volume(1));
+        let new = cluster.add_volume(NodeId(1), 1000, Labels::default());
+        cluster.settle();
+        assert!(cluster.bytes_on(new).abs_diff(total / 2) < total / 20);
+        cluster.set(volume(1), Disposition::Evacuate);
+        cluster.settle();
+        assert_eq!(cluster.bytes_on(new), total);
+    }
+}
+
+#[test]
+fn replicas_spread_over_locations_and_obey_the_constraint() {
+    for mut cluster in simulations(&[1000; 3]) {
+        cluster.topology.volumes.values_mut().for_each(|volume| volume.labels.location = "tokyo".to_owned());
+        for location in ["osaka", "osaka", "sapporo", "sapporo"] {
+            cluster.add_node(1000, location);
+        }
+        let constraint =
+            Constraint { locations: ["tokyo", "osaka"].map(str::to_owned).into(), ..Constraint::default() };
+        cluster.topology.pools.push(Pool { constraint, ..Pool::new(PoolId(2), 3) });
+        cluster.settle();
+        for group in &cluster.topology.groups {
+            let locations: BTreeSet<_> = nodes(group).into_iter().map(|node| node.max(2) / 2).collect();
+            assert_eq!(locations.len(), if group.pool == PoolId::DEFAULT { 3 } else { 2 }, "{group:?}");
+        }
+        cluster.write(GIB / 4);
+        [1, 2, 3].into_iter().for_each(|number| cluster.set(volume(number), Disposition::Lost));
+        cluster.settle();
+        assert_eq!(cluster.topology.shortfall(&cluster.topology.pools[1]).map(|shortfall| shortfall.nodes), Some(2));
+    }
+}
+
+#[test]
+fn replicas_gather_within_the_largest_distance() {
+    for mut cluster in simulations(&[1000; 5]) {
+        for from in 1..=5 {
+            let micros = (1..=5).map(|to| (NodeId(to), if (from > 2) == (to > 2) { 100 } else { 9000 })).collect();
+            cluster.topology.distances.0.insert(NodeId(from), RoundTrips { micros });
+        }
+        cluster.topology.pools[0].constraint.max_distance_us = Some(1000);
+        cluster.settle();
+        assert!(cluster.topology.groups.iter().all(|group| nodes(group) == BTreeSet::from([3, 4, 5])));
+    }
+}
+
+#[test]
+fn random_events_never_lower_redundancy_and_always_settle() {
+    for mut cluster in simulations(&[1000; 4]) {
+        for _ in 0..testkit::steps(30) {
+            let volumes = cluster.topology.volumes.values();
+            let up: Vec<_> = volumes.filter(|volume| volume.disposition == Disposition::Target).cloned().collect();
+            let chosen = up[cluster.seed.below(up.len() as u64) as usize].clone();
+            let nodes = up.iter().map(|volume| volume.node).collect::<BTreeSet<_>>().len();
+            let is_safe = cluster.topology.groups.iter().all(|group| cluster.copies(group) > 1);
+            let size = 500 + cluster.seed.below(1500);
+            match cluster.seed.below(7) {
+                0 if up.len() < 10 => _ = cluster.add_node(size, ["a", "b", ""][size as usize % 3]),
+                1 if up.len() < 10 => _ = cluster.add_volume(chosen.node, size, chosen.labels),
+                2 if nodes > 4 => cluster.set(chosen.id, Disposition::Evacuate),
+                3 if nodes > 4 && is_safe => cluster.set(chosen.id, Disposition::Lost),
+                4 => {
+                    let replicas = 1 + cluster.seed.below(4) as u16;
+                    cluster.topology.pools[0] = Pool { replicas_fixed: true, ..Pool::new(PoolId::DEFAULT, replicas) };
+                }
+                _ => cluster.write(GIB / 64),
+            }
+            cluster.round();
+        }
+        cluster.settle();
+        assert_fully_replicated(&cluster);
+        assert!(cluster.topology.plan().is_complete);
+    }
+}
