@@ -13,9 +13,12 @@ const PUBLIC: &[&str] = &[
     "backups",
     "blocks",
     "cluster",
+    "diagnosis",
     "exports",
     "files",
+    "labels",
     "namespace",
+    "placement",
     "policies",
     "quotas",
     "repositories",
@@ -26,7 +29,7 @@ const PUBLIC: &[&str] = &[
     "users",
     "verification",
 ];
-const PEER: &[&str] = &["enrolment", "keys", "liveness", "raft", "replicas", "work"];
+const PEER: &[&str] = &["enrolment", "keys", "liveness", "probes", "raft", "replicas", "work"];
 
 #[expect(clippy::disallowed_methods, reason = "a build script cannot use the runtime crate")]
 fn main() -> Result<(), Box<dyn Error>> {

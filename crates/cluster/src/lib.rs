@@ -8,6 +8,7 @@
 //! | [`gc`] | deletion of freed, orphaned and stray replicas |
 //! | [`maintenance`] | scrub, compaction, volume retries, consistency checks, deferred metadata work |
 //! | [`membership`] | Raft membership and node replacement |
+//! | [`rules`] | the placement rules of directories, and moving data to obey them |
 //! | [`secrets`] | distribution of keys and site credentials |
 //! | [`time`] | lease ticks and state time |
 //! | [`scheduler`] | scheduled backups and snapshots |
@@ -25,6 +26,7 @@ pub mod maintenance;
 pub mod membership;
 pub mod net;
 pub mod recovery;
+pub mod rules;
 pub mod scheduler;
 pub mod secrets;
 mod state;

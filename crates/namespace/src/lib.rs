@@ -15,6 +15,7 @@
 //! | `snapshot` | snapshots, pins, the change index |
 //! | `blocks` | block publication, garbage collection, missing replicas |
 //! | `topology` | nodes, placement groups, backfill |
+//! | `rules` | the placement rules of directories |
 //! | `fs` | file system operations |
 //! | `access` | permission checks for the clients of exports |
 //! | `backup` | sites, policies, schedules, jobs |
@@ -45,6 +46,7 @@ mod fs;
 pub mod fuzzing;
 mod quota;
 mod record;
+mod rules;
 mod schema;
 mod session;
 mod snapshot;
@@ -56,6 +58,7 @@ pub use access::Need;
 pub use apply::{Applied, Entry, MembershipChange, PendingCheck, Results, Store};
 pub use check::{CheckReport, Inconsistency};
 pub use error::{DatabaseFault, Failure, StoreError};
+pub use rules::InheritedRule;
 pub use schema::change_flags::ChangeFlags;
 pub use schema::family::Family;
 pub use schema::rows::{LastConsistencyCheck, Usage};
@@ -69,6 +72,7 @@ pub use view::{
     Backlog, Change, ChangeCursor, ChangePage, DirectoryEntry, File, FileExtents, NamedLock, PathChange, Repair, Scan,
     SeekResult, SessionState, StoredContent, View,
 };
+pub use view::{MisplacedBlock, PlacementWalk};
 
 /// The names and versions of this crate's on-disk formats, for `--version`.
 pub const FORMATS: [(&str, u32); 2] =

@@ -16,6 +16,7 @@ mod backups;
 mod cli;
 mod config;
 mod daemon;
+mod diagnosis;
 mod error;
 mod lifecycle;
 mod metrics;

@@ -3,42 +3,55 @@
 //! Small files are placed by directory, and larger ones by file and 256 MiB stripe, so that related data shares disks
 //! and a backup worker can read it locally.
 
-use types::{Lin, Name, PgId, PgVersion, PlacementGroup, Pool, ReplicaState};
+use std::collections::BTreeMap;
+
+use types::{Lin, Name, PgId, PgVersion, PlacementGroup, Pool, PoolId, ReplicaState};
 
 /// The stripe size: small enough to spread a large file over all disks, large enough for long local reads.
 const STRIPE_LENGTH: u64 = 256 << 20;
 
 /// Selects a placement group. Equal keys select the same group while the set of writable groups is unchanged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct PlacementKey(u64);
+pub struct PlacementKey {
+    /// The file or directory whose placement rule selects the pool.
+    pub owner: Lin,
+    hash: u64,
+}
 
 impl PlacementKey {
     /// Returns the key for the small files of a directory.
     #[must_use]
     pub fn of_directory(directory: Lin) -> Self {
-        Self::hashed(&[&directory.0.to_be_bytes()])
+        Self::hashed(directory, &[])
     }
 
     /// Returns the key for an offset in a new large file, which has no LIN yet.
     #[must_use]
     pub fn of_range(directory: Lin, name: &Name, offset: u64) -> Self {
-        Self::hashed(&[&directory.0.to_be_bytes(), &(offset / STRIPE_LENGTH).to_be_bytes(), name.as_bytes()])
+        Self::hashed(directory, &[&(offset / STRIPE_LENGTH).to_be_bytes(), name.as_bytes()])
     }
 
     /// Returns the key for an offset in an existing file.
     #[must_use]
     pub fn of_file(file: Lin, offset: u64) -> Self {
-        Self::hashed(&[&file.0.to_be_bytes(), &(offset / STRIPE_LENGTH).to_be_bytes(), b"/"])
+        Self::hashed(file, &[&(offset / STRIPE_LENGTH).to_be_bytes(), b"/"])
     }
 
-    fn hashed(parts: &[&[u8]]) -> Self {
+    /// Returns the same key under another inode's placement rule.
+    #[must_use]
+    pub const fn owned_by(self, owner: Lin) -> Self {
+        Self { owner, hash: self.hash }
+    }
+
+    fn hashed(owner: Lin, parts: &[&[u8]]) -> Self {
         let mut hasher = blake3::Hasher::new();
+        hasher.update(&owner.0.to_be_bytes());
         for part in parts {
             hasher.update(part);
         }
         let mut number = [0; 8];
         hasher.finalize_xof().fill(&mut number);
-        Self(u64::from_be_bytes(number))
+        Self { owner, hash: u64::from_be_bytes(number) }
     }
 }
 
@@ -51,10 +64,11 @@ pub struct Group {
     pub version: PgVersion,
 }
 
-/// The placement groups that have a quorum of active replicas, sorted by ID.
+/// The placement groups that have a quorum of active replicas.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct PlacementMap {
-    groups: Vec<Group>,
+    /// The writable groups of every pool, sorted by ID.
+    pools: BTreeMap<PoolId, Vec<Group>>,
 }
 
 impl PlacementMap {
@@ -66,36 +80,45 @@ impl PlacementMap {
             let active = group.replicas.iter().filter(|replica| replica.state == ReplicaState::Active).count();
             pool.is_some_and(|pool| active > usize::from(pool.replicas / 2))
         };
-        let mut groups: Vec<_> =
-            groups.iter().filter(is_writable).map(|group| Group { id: group.id, version: group.version }).collect();
-        groups.sort_by_key(|group| group.id);
-        Self { groups }
+        let mut writable: Vec<_> = groups.iter().filter(is_writable).collect();
+        writable.sort_by_key(|group| group.id);
+        let of_pool = |pool: &Pool| {
+            let groups = writable.iter().filter(|group| group.pool == pool.id);
+            (pool.id, groups.map(|group| Group { id: group.id, version: group.version }).collect())
+        };
+        Self { pools: pools.iter().map(of_pool).collect() }
     }
 
-    /// Returns the group for a key, or `None` if the map is empty. Each further attempt selects the next group.
+    /// Returns a pool's group for a key, or `None` if it has no writable one. Each further attempt selects the next.
     #[must_use]
-    pub fn choose(&self, key: PlacementKey, attempt: u32) -> Option<Group> {
-        let count = self.groups.len() as u64;
-        let index = key.0.wrapping_add(attempt.into()).checked_rem(count)?;
-        self.groups.get(usize::try_from(index).ok()?).copied()
+    pub fn choose(&self, pool: PoolId, key: PlacementKey, attempt: u32) -> Option<Group> {
+        let groups = self.pools.get(&pool)?;
+        let index = key.hash.wrapping_add(attempt.into()).checked_rem(groups.len() as u64)?;
+        groups.get(usize::try_from(index).ok()?).copied()
+    }
+
+    /// Returns the pool if there is only one, in which case no placement rule needs to be looked up.
+    #[must_use]
+    pub fn only_pool(&self) -> Option<PoolId> {
+        self.pools.keys().next().copied().filter(|_| self.pools.len() == 1)
     }
 
     /// Returns whether no group is writable.
     #[must_use]
-    pub const fn is_empty(&self) -> bool {
-        self.groups.is_empty()
+    pub fn is_empty(&self) -> bool {
+        self.pools.values().all(Vec::is_empty)
     }
 
     /// Returns whether the group is writable at that version.
     #[must_use]
     pub fn contains(&self, group: Group) -> bool {
-        self.groups.contains(&group)
+        self.pools.values().any(|groups| groups.contains(&group))
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use types::{NodeId, PoolId, Replica, VolumeId};
+    use types::{NodeId, Replica, VolumeId};
 
     use super::*;
 
@@ -111,8 +134,8 @@ mod tests {
     fn only_groups_with_active_quorum_are_writable() {
         let pools = [Pool { id: PoolId(1), replicas: 3 }];
         let placement = PlacementMap::new(&pools, &[group(3, 2), group(1, 3), group(2, 1)]);
-        assert_eq!(placement.groups.iter().map(|group| group.id.0).collect::<Vec<_>>(), [1, 3]);
-        assert_eq!(PlacementMap::default().choose(PlacementKey(5), 0), None);
+        assert_eq!(placement.pools[&PoolId(1)].iter().map(|group| group.id.0).collect::<Vec<_>>(), [1, 3]);
+        assert_eq!(PlacementMap::default().choose(PoolId(1), PlacementKey::of_directory(Lin(5)), 0), None);
     }
 
     #[test]
@@ -121,7 +144,7 @@ mod tests {
         let placement = PlacementMap::new(&pools, &[group(1, 3), group(2, 3), group(3, 3)]);
         let key = PlacementKey::of_directory(Lin(77));
         let chosen: std::collections::BTreeSet<_> =
-            (0..3).map(|attempt| placement.choose(key, attempt).unwrap().id).collect();
+            (0..3).map(|attempt| placement.choose(PoolId(1), key, attempt).unwrap().id).collect();
         assert_eq!(chosen.len(), 3);
     }
 

@@ -148,6 +148,12 @@ actions! {
     StartRestore = "restore.start",
     /// Disaster recovery was started.
     RecoverCluster = "cluster.recover",
+    /// A node's labels were changed.
+    LabelNode = "node.set",
+    /// A directory's placement rule was set.
+    SetPlacement = "placement.set",
+    /// A directory's placement rule was removed.
+    UnsetPlacement = "placement.unset",
 }
 
 /// An action and the resource that it targets.

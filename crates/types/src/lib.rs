@@ -36,6 +36,7 @@ pub use cluster::consistency::{ConsistencyCheck, Divergence};
 pub use cluster::distance::{Distances, RoundTrips};
 pub use cluster::labels::{Constraint, InvalidLabel, Labels, ParseRankError, Rank};
 pub use cluster::replica::{FreedReplica, ReplicaOperation, UnderReplicatedBlock};
+pub use cluster::rule::{PlacementCheck, PlacementRule};
 pub use cluster::topology::{Node, PlacementGroup, Pool, Replica, ReplicaChange, ReplicaState};
 pub use error::OperationError;
 pub use error::detail::{

@@ -66,6 +66,12 @@ clients! {
     verification: v1::verification_client::VerificationClient,
     /// Returns a client of the service Repositories.
     repositories: v1::repositories_client::RepositoriesClient,
+    /// Returns a client of the service Placement.
+    placement: v1::placement_client::PlacementClient,
+    /// Returns a client of the service Diagnosis.
+    diagnosis: v1::diagnosis_client::DiagnosisClient,
+    /// Returns a client of the service Probes.
+    probes: peer::probes_client::ProbesClient,
     /// Returns a client of the service Raft.
     raft: peer::raft_client::RaftClient,
     /// Returns a client of the service Work.

@@ -28,6 +28,8 @@ pub mod code {
     pub const TOO_LARGE: &str = "too_large";
     /// The placement group's membership has changed.
     pub const STALE_PLACEMENT: &str = "stale_placement";
+    /// The placement group is not in the pool that the file's placement rule requires.
+    pub const WRONG_POOL: &str = "wrong_pool";
     /// The block is not on a quorum of active replicas.
     pub const TOO_FEW_REPLICAS: &str = "too_few_replicas";
     /// The block is no longer referenced, and no node has a replica.
@@ -162,6 +164,7 @@ fn details(error: &OperationError) -> (&'static str, Fields) {
         OperationError::OutsideWindow { session, sequence } => details!("outside_window", session, sequence),
         OperationError::StaleBlock { block } => details!(code::STALE_BLOCK, block),
         OperationError::StalePlacement { pg, given, current } => details!(code::STALE_PLACEMENT, pg, given, current),
+        OperationError::WrongPool { lin, pg } => details!(code::WRONG_POOL, lin, pg),
         OperationError::TooFewReplicas { block, acknowledged, needed } => {
             details!(code::TOO_FEW_REPLICAS, block, acknowledged, needed)
         }

@@ -11,13 +11,14 @@ use tonic::transport::{self, ClientTlsConfig};
 use super::{Certificate, DENIED, json, run, words};
 
 /// The methods of each role, stated independently of the server's table. `Service/*` stands for all of a service.
-const EVERYONE: &str = "Users/Renew Health/* ServerReflection/* Enrolment/Join";
-const CLIENT: &str = "Namespace/* Blocks/* Files/* Exports/Attach Exports/VisibleSnapshots";
+const EVERYONE: &str = "Users/Renew Health/* ServerReflection/* Enrolment/*";
+const CLIENT: &str = "Namespace/* Blocks/* Files/* Exports/Attach Exports/VisibleSnapshots Placement/ChoosePools";
 const VIEWER: &str = "Cluster/Status Exports/List Snapshots/List Sites/List Policies/List Schedules/List Schedules/Status \
     Quotas/Show Quotas/List Backups/Watch Backups/List Restores/List Audit/List \
-    Verification/Status Verification/DescribePath";
+    Verification/Status Verification/DescribePath Placement/ListRules Placement/Explain";
 const OPERATOR: &str = "Cluster/Fsck Snapshots/* Schedules/* Backups/Run Backups/Cancel Verification/Verify";
-const NOT_ADMIN: &str = "Cluster/Initialize Cluster/Join Liveness/* Replicas/* Raft/* Work/* Keys/*";
+const NOT_ADMIN: &str =
+    "Cluster/Initialize Cluster/Join Diagnosis/DiagnoseCandidate Probes/* Liveness/* Replicas/* Raft/* Work/* Keys/*";
 
 fn is_listed(method: &str, list: &str) -> bool {
     let name = method.rsplit('.').next().unwrap();

@@ -287,7 +287,7 @@ mod tests {
         };
         for rule in RolePolicy::rules() {
             let rejected = status_of(network(), rule.method).await == Some(tonic::Code::Unauthenticated);
-            assert_eq!(rejected, rule.method != "/holdfast.peer.v1.Enrolment/Join", "{}", rule.method);
+            assert_eq!(rejected, !rule.method.starts_with("/holdfast.peer.v1.Enrolment/"), "{}", rule.method);
         }
     }
 

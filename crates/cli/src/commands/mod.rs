@@ -12,8 +12,10 @@ mod context;
 mod export;
 mod fs;
 mod fsck;
+mod labels;
 mod mount;
 mod node_names;
+mod placement;
 mod policy;
 mod quota;
 mod repo;
@@ -119,6 +121,10 @@ pub enum Command {
     #[command(subcommand)]
     #[command(after_help = examples(&["holdfast policy create nightly --site cloud /home --schedule '30 2 * * *'"]))]
     Policy(policy::Command),
+    /// Manage placement rules: which nodes may store the files below a directory
+    #[command(subcommand)]
+    #[command(after_help = examples(&["holdfast placement set /finance --rank A --locations tokyo,osaka"]))]
+    Placement(placement::Command),
     /// Manage user and directory quotas
     #[command(subcommand)]
     #[command(after_help = examples(&["holdfast quota set /photos --bytes 200GiB"]))]
@@ -191,6 +197,7 @@ impl Command {
             Self::Snapshot(command) => Box::pin(snapshot::run(command, invocation)).await,
             Self::Site(command) => Box::pin(site::run(command, invocation)).await,
             Self::Policy(command) => Box::pin(policy::run(command, invocation)).await,
+            Self::Placement(command) => Box::pin(placement::run(command, invocation)).await,
             Self::Quota(command) => Box::pin(quota::run(command, invocation)).await,
             Self::Backup(command) => Box::pin(backup::run(command, invocation)).await,
             Self::Audit(arguments) => Box::pin(audit::run(arguments, invocation)).await,

@@ -2,6 +2,7 @@
 
 pub(crate) mod access;
 pub(crate) mod audit;
+mod placement;
 pub(crate) mod quotas;
 mod repositories;
 mod restores;
@@ -49,8 +50,12 @@ impl Client {
     ///
     /// # Errors
     /// `Denied` if the token is used or unknown; `Conflict` if the node already belongs to a cluster.
-    pub async fn join(&self, token: String) -> Result<v1::JoinClusterResponse, ClientError> {
-        let send = |to: Connection| async move { to.cluster().join(v1::JoinClusterRequest { token }).await };
+    pub async fn join(
+        &self,
+        token: String,
+        labels: Option<v1::NodeLabels>,
+    ) -> Result<v1::JoinClusterResponse, ClientError> {
+        let send = |to: Connection| async move { to.cluster().join(v1::JoinClusterRequest { token, labels }).await };
         self.router().call_once("join the cluster", send).await
     }
 

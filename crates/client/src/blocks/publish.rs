@@ -8,6 +8,7 @@ use std::time::Duration;
 use types::{Change, NewExtent, Outcome};
 use wire::{Failure, code};
 
+use crate::connection::placement::is_stale_placement;
 use crate::session::block_ids::{ReportMark, Reserved};
 use crate::{ChangeResult, ClientError, PlacementKey, Session};
 
@@ -37,7 +38,8 @@ pub enum Remedy {
 impl Remedy {
     fn for_failure(failure: &Failure) -> Option<Self> {
         match failure.code.as_str() {
-            code::STALE_PLACEMENT | code::TOO_FEW_REPLICAS => Some(Self::PutAgain),
+            _ if is_stale_placement(failure) => Some(Self::PutAgain),
+            code::TOO_FEW_REPLICAS => Some(Self::PutAgain),
             code::SESSION_FULL => Some(Self::WaitForOlder),
             _ => None,
         }

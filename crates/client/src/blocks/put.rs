@@ -13,9 +13,10 @@ use futures::future::try_join_all;
 use placement::Group;
 use runtime::blocking;
 use types::{Digest, ErrorKind, Extent, NewExtent, PgVersion, ReplicaSet};
-use wire::{InvalidMessage, code, v1};
+use wire::{InvalidMessage, v1};
 
 use crate::blocks::publish::Unpublished;
+use crate::connection::placement::is_stale_placement;
 use crate::connection::router::TimeoutClass;
 use crate::session::block_ids::Reserved;
 use crate::{ClientError, PlacementKey, Session};
@@ -84,13 +85,11 @@ impl Session {
         first: u32,
     ) -> Result<Vec<Unpublished>, ClientError> {
         let client = self.client();
-        let placement = client.router().retry("list the placement groups", |_| client.placement()).await?;
+        let keys: Vec<PlacementKey> = blocks.iter().map(|block| block.key).collect();
+        let chosen = client.router().retry("list the placement groups", |_| client.choose_groups(&keys, first)).await?;
         let mut groups = BTreeMap::<_, Vec<(usize, EncodedBlock)>>::new();
-        for (index, block) in blocks.into_iter().enumerate() {
-            groups
-                .entry(placement.choose(block.key, first).ok_or(ClientError::NoPlacement)?.id)
-                .or_default()
-                .push((index, block));
+        for (block, group) in blocks.into_iter().enumerate().zip(chosen) {
+            groups.entry(group.id).or_default().push(block);
         }
         let requests = groups.into_values().flat_map(requests);
         let put = try_join_all(requests.map(|request| self.put_request(request, first))).await?;
@@ -113,7 +112,9 @@ impl Session {
             match batch.send_with_fallback(first.saturating_add(retries.number())).await {
                 Ok(acknowledged) => return Ok(indices.into_iter().zip(batch.accepted(acknowledged)).collect()),
                 // The placement map is stale. The retry refreshes it and assigns new block IDs.
-                Err(error) if error.code() == code::STALE_PLACEMENT => retries.retry_after(error).await?,
+                Err(error) if matches!(&error, ClientError::Rejected { failure, .. } if is_stale_placement(failure)) => {
+                    retries.retry_after(error).await?;
+                }
                 Err(error) => retries.retry_if_transient(error).await?,
             }
         }
@@ -146,7 +147,7 @@ impl PutBatch<'_> {
 
     async fn replicate(&mut self, attempt: u32) -> Result<ReplicaSet, ClientError> {
         let client = self.session.client();
-        let group = client.placement().await?.choose(self.key, attempt).ok_or(ClientError::NoPlacement)?;
+        let group = client.choose_groups(&[self.key], attempt).await?.pop().ok_or(ClientError::NoPlacement)?;
         let request =
             v1::ReplicateRequest { pg: group.id.0, pg_version: group.version.0, blocks: self.messages(group) };
         let send = |to: wire::Connection| async move { to.blocks().replicate(request).await };

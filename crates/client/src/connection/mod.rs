@@ -52,14 +52,14 @@ pub struct Shared {
 }
 
 impl Client {
-    /// Connects to the first reachable endpoint.
+    /// Connects to the nearest reachable endpoint.
     ///
     /// # Errors
     /// Returns the last endpoint's [`ClientError::Connect`] if none is reachable.
     pub async fn connect(options: Options) -> Result<Self, ClientError> {
         let Options { endpoints, retry_timeout, clock, seed, tasks } = options;
         let router = Router::new(endpoints, Limits::with_retry_timeout(retry_timeout), clock.clone(), seed);
-        router.connect_any().await?;
+        router.connect_nearest().await?;
         let shared = Shared { router, placement: PlacementTable::default(), attachment: OnceLock::new(), clock, tasks };
         Ok(Self { shared: Arc::new(shared) })
     }

@@ -1,23 +1,40 @@
-//! Caches the placement map.
+//! Chooses placement groups, from a cached placement map and the cached pools of files and directories.
+//!
+//! Neither cache expires. The cluster rejects blocks that were placed by outdated entries, which clears both.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use placement::PlacementMap;
-use wire::{each, v1};
+use placement::{Group, PlacementKey, PlacementMap};
+use types::{Lin, PoolId};
+use wire::{Failure, code, each, v1};
 
 use crate::connection::router::TimeoutClass;
+use crate::error::check_count;
 use crate::{Client, ClientError};
+
+const CACHED_POOLS_MAX: usize = 16_384;
+const LINS_PER_CALL: usize = 1024;
+
+/// Returns whether a request failed because a placement group has changed, is gone, or is in the wrong pool.
+pub fn is_stale_placement(failure: &Failure) -> bool {
+    let is_gone =
+        failure.code == "no_record" && failure.fields.get("what").is_some_and(|what| what == "placement_group");
+    is_gone || failure.code == code::STALE_PLACEMENT || failure.code == code::WRONG_POOL
+}
 
 /// The cached placement map, invalidated by any failed write.
 #[derive(Debug, Default)]
 pub struct PlacementTable {
     cached: Mutex<Option<Arc<PlacementMap>>>,
+    pools: Mutex<BTreeMap<Lin, PoolId>>,
 }
 
 impl PlacementTable {
     pub fn forget(&self) {
         *self.cached.lock() = None;
+        self.pools.lock().clear();
     }
 }
 
@@ -33,6 +50,40 @@ impl Client {
         }
         *self.shared.placement.cached.lock() = Some(Arc::clone(&placement));
         Ok(placement)
+    }
+
+    /// Returns the group for each key, in the pool that the rule of its owner assigns.
+    pub(crate) async fn choose_groups(&self, keys: &[PlacementKey], attempt: u32) -> Result<Vec<Group>, ClientError> {
+        let placement = self.placement().await?;
+        let pools = match placement.only_pool() {
+            Some(_) => BTreeMap::new(),
+            None => self.pools_of(keys.iter().map(|key| key.owner).collect()).await?,
+        };
+        let choose = |key: &PlacementKey| {
+            placement.choose(placement.only_pool().or(pools.get(&key.owner).copied())?, *key, attempt)
+        };
+        let groups: Option<Vec<Group>> = keys.iter().map(choose).collect();
+        groups.ok_or(ClientError::NoPlacement).inspect_err(|_| self.shared.placement.forget())
+    }
+
+    async fn pools_of(&self, owners: BTreeSet<Lin>) -> Result<BTreeMap<Lin, PoolId>, ClientError> {
+        let (action, cache) = ("look up the placement rules", &self.shared.placement.pools);
+        let cached = |lin: &Lin| Some((*lin, *cache.lock().get(lin)?));
+        let mut pools: BTreeMap<Lin, PoolId> = owners.iter().filter_map(cached).collect();
+        let missing: Vec<Lin> = owners.into_iter().filter(|lin| !pools.contains_key(lin)).collect();
+        for lins in missing.chunks(LINS_PER_CALL) {
+            let request = v1::ChoosePoolsRequest { lins: lins.iter().map(|lin| lin.0).collect() };
+            let send = |to: wire::Connection| async move { to.placement().choose_pools(request).await };
+            let response = self.router().attempt_within(TimeoutClass::Call, action, send).await?;
+            check_count(action, response.pools.len(), lins.len())?;
+            pools.extend(lins.iter().copied().zip(response.pools.into_iter().map(PoolId)));
+        }
+        let mut cache = cache.lock();
+        if cache.len() >= CACHED_POOLS_MAX {
+            cache.clear();
+        }
+        cache.extend(&pools);
+        Ok(pools)
     }
 
     async fn fetch_placement(&self) -> Result<PlacementMap, ClientError> {

@@ -8,8 +8,10 @@ use std::future::Future;
 use std::sync::OnceLock;
 use std::time::Duration;
 
+use futures::future::select_ok;
 use parking_lot::Mutex;
 use runtime::{Clock, Seed};
+use tokio::sync::watch;
 use tokio::time::Instant;
 use tonic::{Response, Status};
 use tracing::debug;
@@ -20,6 +22,9 @@ use crate::ClientError;
 /// The initial backoff. It doubles up to the duration of a leader election.
 const BACKOFF_MIN: Duration = Duration::from_millis(50);
 const BACKOFF_MAX: Duration = Duration::from_secs(2);
+
+/// Several times as long as a handshake on a LAN.
+const HEAD_START: Duration = Duration::from_millis(20);
 
 /// Longer than a node waits for a leader, so that the node's own error arrives first.
 const CALL_MAX: Duration = Duration::from_secs(20);
@@ -101,6 +106,40 @@ impl Router {
 
     pub const fn retry_timeout(&self) -> Duration {
         self.limits.retry_timeout
+    }
+
+    /// Connects to the nearest endpoint, by racing the handshakes as in RFC 8305. The first endpoint has a head start,
+    /// and each of the others must be several times faster to win, so a nearby cluster costs one handshake.
+    pub async fn connect_nearest(&self) -> Result<(), ClientError> {
+        let first_failed = &watch::Sender::new(false);
+        let attempt = |(index, endpoint): (usize, &Endpoint)| {
+            let endpoint = endpoint.clone();
+            Box::pin(async move {
+                if index == 0 {
+                    let connected = endpoint.connect().await;
+                    first_failed.send_replace(connected.is_err());
+                    return connected.map(|connection| (index, connection));
+                }
+                self.defer_to_first(first_failed, HEAD_START).await;
+                let started = self.clock.now();
+                let connection = endpoint.connect().await?;
+                self.defer_to_first(first_failed, (self.clock.now() - started) * 2).await;
+                Ok::<_, ConnectError>((index, connection))
+            })
+        };
+        let attempts: Vec<_> = self.endpoints.iter().enumerate().map(attempt).collect();
+        if attempts.is_empty() {
+            return Err(no_endpoint());
+        }
+        let ((endpoint, connection), _) = select_ok(attempts).await?;
+        let mut current = self.current.lock();
+        (current.endpoint, current.connection) = (endpoint, Some(connection));
+        Ok(())
+    }
+
+    async fn defer_to_first(&self, first_failed: &watch::Sender<bool>, limit: Duration) {
+        let mut failed = first_failed.subscribe();
+        let _either = self.clock.timeout(limit, async { failed.wait_for(|failed| *failed).await.is_ok() }).await;
     }
 
     /// Connects to the first reachable endpoint, trying each once.

@@ -110,7 +110,8 @@ impl Session {
         let extents = self.put_blocks(blocking(move || into_blocks(ranges, seed, key)).await).await?;
         let write = |new: Vec<NewExtent>| Change::Write { lin, content: Content::Extents(new), mtime: Some(mtime) };
         let changes = |new| once(write(new)).chain(set_attributes.clone()).collect();
-        let outcome = self.publish_all(WRITE, extents, changes, key).await?;
+        // A rejection may mean that the file has left the directory in which it was created.
+        let outcome = self.publish_all(WRITE, extents, changes, |offset| key(offset).owned_by(lin)).await?;
         // A file that was written in its entirety has no older extents to merge.
         if !matches!(outcome, Some(Outcome::Inode(file)) if only_span == Some([(0, file.size)])) {
             spans.dedup_by_key(|(start, end)| (*start / MERGE_DISTANCE, *end / MERGE_DISTANCE));

@@ -2,7 +2,7 @@
 //!
 //! Sources are tried in this order:
 //! 1. the local volumes;
-//! 2. online replicas of the placement group, one at a time;
+//! 2. online replicas of the placement group, one at a time and nearest first;
 //! 3. the other online nodes, in parallel, because a replaced node that has returned may hold the only copy as a stray
 //!    replica;
 //! 4. offline replicas, each of which may cost a timeout.
@@ -122,7 +122,8 @@ impl BlockReader {
         scope: SearchScope,
     ) -> Result<Option<v1::StoredBlock>, ClusterError> {
         let nodes: Vec<_> = self.peers.others().into_iter().map(|node| node.id).collect();
-        let sources = Sources::new(group, &nodes, self.state.node, |node| self.peers.is_online(node));
+        let mut sources = Sources::new(group, &nodes, self.state.node, |node| self.peers.is_online(node));
+        self.peers.links.sort(&mut sources.replicas);
         sources.within(scope).search(&self.clock, |node| self.read_from(node, part)).await
     }
 
@@ -130,8 +131,10 @@ impl BlockReader {
         let BlockPart { id, range } = part;
         let mut client = self.peers.connect(node, Traffic::Bulk)?.replicas();
         let request = peer::GetRequest { ids: vec![id.into()], ranges: vec![range.into()] };
-        let response = self.peers.call(node, FETCH_TIMEOUT, client.get(request)).await?;
-        Ok(response.blocks.into_iter().next().filter(|block| block.id == Some(id.into())))
+        let transfer = self.peers.links.start_read(node);
+        let response = self.peers.call(node, FETCH_TIMEOUT, client.get(request)).await;
+        transfer.finish(response.as_ref().ok().map(|found| found.blocks.iter().map(|block| block.stored.len()).sum()));
+        Ok(response?.blocks.into_iter().next().filter(|block| block.id == Some(id.into())))
     }
 }
 

@@ -1,11 +1,13 @@
 //! Communication with the other nodes: connections, addresses, failure detection and status queries.
 
+mod links;
 mod liveness;
 mod peers;
 mod registry;
 mod survey;
 mod transport;
 
+pub use links::{DistancePublisher, Links, Transfer};
 pub use liveness::{Heartbeat, Liveness};
 pub use peers::{Channels, Peers, Traffic, timed_out};
 pub use registry::Registry;

@@ -8,7 +8,7 @@ use tonic::{Response, Status};
 use types::{ClusterId, ErrorKind, Node, NodeId, OperationError};
 use wire::{Authority, ChannelPool, ConnectError, Connection, Failure, Identity};
 
-use super::{Liveness, Registry};
+use super::{Links, Liveness, Registry};
 use crate::ClusterError;
 
 /// Connection pools, one per traffic class: a heartbeat queued behind 64 MiB of blocks would trigger an election.
@@ -59,6 +59,8 @@ pub struct Peers {
     pub registry: Registry,
     /// The failure detector.
     pub liveness: Liveness,
+    /// The measured links to the other nodes.
+    pub links: Links,
     node: NodeId,
     channels: Arc<Channels>,
     clock: Clock,
@@ -68,7 +70,14 @@ impl Peers {
     /// Creates the handle of `node` and starts the failure detector's grace period.
     #[must_use]
     pub fn new(node: NodeId, channels: Arc<Channels>, registry: Registry, clock: Clock) -> Self {
-        Self { registry, liveness: Liveness::new(clock.clone()), node, channels, clock }
+        Self {
+            registry,
+            liveness: Liveness::new(clock.clone()),
+            links: Links::new(clock.clone()),
+            node,
+            channels,
+            clock,
+        }
     }
 
     /// Returns all registered nodes except this one, ordered by ID.
@@ -81,6 +90,15 @@ impl Peers {
     #[must_use]
     pub fn is_online(&self, node: NodeId) -> bool {
         node == self.node || self.liveness.is_alive(node)
+    }
+
+    /// Orders nodes for a read: this one first, then the online ones by [`Links::sort`], then the offline ones.
+    #[must_use]
+    pub fn by_nearness(&self, nodes: impl IntoIterator<Item = NodeId>) -> Vec<NodeId> {
+        let mut nodes = Vec::from_iter(nodes);
+        self.links.sort(&mut nodes);
+        nodes.sort_by_cached_key(|node| (*node != self.node, !self.is_online(*node)));
+        nodes
     }
 
     /// Returns the channel to a node, preferring the address that it last announced.

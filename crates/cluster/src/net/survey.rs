@@ -44,7 +44,13 @@ impl Survey {
     }
 
     pub(crate) async fn query(&self, nodes: &[Node]) -> Result<Vec<v1::NodeStatus>, ClusterError> {
-        join_all(nodes.iter().map(|node| self.query_one(node))).await.into_iter().collect()
+        let statuses = join_all(nodes.iter().map(|node| self.query_one(node))).await;
+        let mut labels = self.state.read_local(|view| view.node_labels()).await?;
+        let labelled = |status: v1::NodeStatus| v1::NodeStatus {
+            labels: labels.remove(&node_id(&status)).map(Into::into),
+            ..status
+        };
+        Ok(statuses.into_iter().collect::<Result<Vec<_>, _>>()?.into_iter().map(labelled).collect())
     }
 
     /// Returns this node's status. `node` is its registration, if that has been applied locally.

@@ -107,6 +107,7 @@ fn perform_change(tx: &mut Transaction<'_>, change: &Change) -> Result<Outcome, 
         Change::PinSnapshot { snapshot, label } => tx.pin_snapshot(*snapshot, label),
         Change::UnpinSnapshot { snapshot } => tx.unpin_snapshot(*snapshot),
     }?;
+    tx.check_pools(change)?;
     tx.settle_accounts(Enforcement::Enforced)?;
     tx.free_unused_blocks()?;
     Ok(outcome)

@@ -113,6 +113,7 @@ fn create(
         Anchor::Entry(parent, name) => {
             add_entry(tx, &entry_key(*parent, name), EntryRow { lin, kind: new.kind })?;
             tx.insert_inode(lin, tx.scope_in(*parent)?, row)?;
+            tx.check_placement_of_imported(lin, &new.content)?;
         }
         Anchor::Handle(session) => {
             tx.insert_inode(lin, None, InodeRow { nlink: 0, ..row.expect_file(lin)? })?;
@@ -182,6 +183,7 @@ fn link(tx: &mut Transaction<'_>, lin: Lin, size: u64, parent: Lin, name: &Name)
         _ => tx.link_scope(&inode, parent)?,
     }
     add_entry(tx, &key, EntryRow { lin, kind: inode.row.kind })?;
+    tx.check_placement_later(lin)?;
     inode.row.nlink += 1;
     tx.save_without_ctime(inode, ChangeFlags::LINKS | ChangeFlags::ATTRIBUTES)?;
     Ok(())

@@ -174,6 +174,8 @@ impl Transaction<'_> {
         }
         if is_last {
             self.unbind_handles_outside(entry.lin, key.parent)?;
+        } else {
+            self.check_placement_later(entry.lin)?;
         }
         // A directory also loses its `.` link.
         inode.row.nlink = if is_last { 0 } else { inode.row.nlink - 1 };

@@ -26,6 +26,7 @@ pub fn link(tx: &mut Transaction<'_>, lin: Lin, parent: Lin, name: &Name) -> Res
     }
     tx.link_scope(&inode, parent)?;
     tx.add_entry(&key, EntryRow { lin, kind: inode.row.kind })?;
+    tx.check_placement_later(lin)?;
     inode.row.nlink += 1;
     Ok(Outcome::Inode(tx.save(inode, ChangeFlags::LINKS | ChangeFlags::ATTRIBUTES)?))
 }

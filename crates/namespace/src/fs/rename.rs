@@ -61,6 +61,7 @@ fn replace(tx: &mut Transaction<'_>, from: Dentry, to: Dentry) -> Result<(), Fai
 
 fn move_entry(tx: &mut Transaction<'_>, from: Dentry, to: EntryKey) -> Result<(), Failure> {
     tx.move_scope(from.entry.lin, from.key.parent, to.parent)?;
+    tx.check_placement_of_moved(from.entry.lin, from.key.parent, to.parent)?;
     tx.remove_entry(&from.key, from.entry)?;
     tx.add_entry(&to, from.entry)?;
     record_move(tx, from.entry.lin)
@@ -74,6 +75,8 @@ fn exchange(tx: &mut Transaction<'_>, from: Dentry, to: Dentry) -> Result<(), Fa
     reject_cycle(tx, &to, from.key.parent)?;
     tx.move_scope(from.entry.lin, from.key.parent, to.key.parent)?;
     tx.move_scope(to.entry.lin, to.key.parent, from.key.parent)?;
+    tx.check_placement_of_moved(from.entry.lin, from.key.parent, to.key.parent)?;
+    tx.check_placement_of_moved(to.entry.lin, to.key.parent, from.key.parent)?;
     tx.remove_entry(&from.key, from.entry)?;
     tx.remove_entry(&to.key, to.entry)?;
     tx.add_entry(&from.key, to.entry)?;

@@ -11,6 +11,7 @@ mod quotas;
 mod records;
 mod registry;
 mod replicas;
+mod rules;
 mod scan;
 mod schedules;
 mod tree;
@@ -20,6 +21,7 @@ pub use locks::NamedLock;
 pub use paths::PathChange;
 pub use registry::SessionState;
 pub use replicas::{Backlog, Repair};
+pub use rules::{MisplacedBlock, PlacementWalk};
 pub use scan::Scan;
 pub use tree::{DirectoryEntry, File, FileExtents, SeekResult, StoredContent};
 

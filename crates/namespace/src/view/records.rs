@@ -38,6 +38,16 @@ impl View {
         self.raw_records(R::KIND, prefix)?.into_iter().map(decode).collect()
     }
 
+    /// Returns up to `limit` records of a kind whose names follow `after`, sorted by name.
+    ///
+    /// # Errors
+    /// Fails if the store cannot be read, or a record does not decode.
+    pub fn records_after<R: Record>(&self, after: &str, limit: usize) -> Result<Vec<Stored<R>>, StoreError> {
+        let after = RecordKey { kind: R::KIND.to_owned(), name: after.to_owned() };
+        let rows = self.rows.rows::<Records>(RecordKey::range(R::KIND, "").after(&after)).take(limit);
+        rows.map(|row| row.and_then(|(key, row)| decode(stored(key, row)))).collect()
+    }
+
     /// Like [`Self::records_with_prefix`], but returns the JSON documents.
     ///
     /// # Errors

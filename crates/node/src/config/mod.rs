@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 use runtime::Files;
 use runtime::telemetry::{LogFormat, TelemetryOptions};
 use serde::Deserialize;
-use types::Node;
+use types::{Labels, Node, Rank};
 
 pub use error::ConfigError;
 
@@ -31,6 +31,9 @@ pub struct Config {
     pub network: NetworkConfig,
     /// The local admin socket.
     pub admin: AdminConfig,
+    /// The labels with which the node creates or joins a cluster.
+    #[serde(default)]
+    pub labels: LabelsConfig,
     /// The NFS server; off if absent.
     pub nfs: Option<NfsConfig>,
     /// The Prometheus endpoint.
@@ -69,6 +72,22 @@ pub struct NetworkConfig {
 pub struct AdminConfig {
     /// The socket's path. It is created with mode 0600.
     pub socket: PathBuf,
+}
+
+/// The node's initial [`Labels`]. Once it is a member, only `holdfast node set` changes them.
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(deny_unknown_fields, default)]
+pub struct LabelsConfig {
+    /// Who operates the node.
+    pub organization: String,
+    /// Its failure domain.
+    pub location: String,
+    /// Its rank.
+    pub rank: Rank,
+    /// The class of its building.
+    pub building: Rank,
+    /// The class of its power supply.
+    pub power: Rank,
 }
 
 /// The NFS server. It admits only the client networks of exports.
@@ -216,6 +235,13 @@ impl Config {
         let config = config.relative_to(path.parent().unwrap_or(Path::new("")));
         validate::check(&config).map_err(value)?;
         Ok(config)
+    }
+
+    /// Returns the configured labels.
+    #[must_use]
+    pub fn labels(&self) -> Labels {
+        let LabelsConfig { organization, location, rank, building, power } = self.labels.clone();
+        Labels { organization, location, rank, building, power }
     }
 
     /// Returns the logging options.

@@ -31,6 +31,7 @@ pub fn check(config: &Config) -> Result<(), InvalidValue> {
     require(types::Node::is_valid_name(&config.name), "name", || {
         "must be 1 to 63 letters, digits, `.`, `-` or `_`, start with a letter or digit, and not be a number".to_owned()
     })?;
+    config.labels().check().map_err(|error| InvalidValue { key: "labels", reason: error.to_string() })?;
     check_volumes(config)?;
     check_blocks(&config.blocks)?;
     check_network(config)?;

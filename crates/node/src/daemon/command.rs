@@ -2,7 +2,7 @@
 
 use auth::Credentials;
 use tokio::sync::oneshot;
-use types::{ClusterId, NodeId, Principal};
+use types::{ClusterId, Labels, NodeId, Principal};
 
 use crate::NodeError;
 
@@ -16,10 +16,11 @@ pub enum Command {
         principal: Principal,
         bootstrap_expect: u32,
         admin: String,
+        labels: Labels,
         reply: oneshot::Sender<Result<Bootstrapped, NodeError>>,
     },
     /// Joins the cluster that issued `token`.
-    Join { token: String, reply: oneshot::Sender<Result<Joined, NodeError>> },
+    Join { token: String, labels: Labels, reply: oneshot::Sender<Result<Joined, NodeError>> },
 }
 
 /// The result of [`Command::Bootstrap`].

@@ -7,8 +7,9 @@ use cluster::TaskRunner;
 use cluster::gc::{FreedCollector, OrphanCollector, RemovalLocks};
 use cluster::maintenance::{Compactor, ConsistencyChecker, Housekeeper, Reopener, ScrubPace, Scrubber};
 use cluster::membership::MembershipController;
-use cluster::net::Heartbeat;
+use cluster::net::{DistancePublisher, Heartbeat};
 use cluster::recovery::{DamageReporter, LossReporter, Reconciler, RepairContext, Repairer};
+use cluster::rules::RuleEnforcer;
 use cluster::scheduler::Scheduler;
 use cluster::secrets::KeySync;
 use cluster::time::{ClockMonitor, LockLeaseMonitor, Ticker, Timekeeper, tick_period};
@@ -38,6 +39,7 @@ fn spawn_control(runner: &TaskRunner, member: &Member) {
     let controller =
         MembershipController { state: state.clone(), peers: peers.clone(), survey: survey.clone(), bootstrap_expect };
     runner.spawn("membership", controller);
+    runner.spawn("distances", DistancePublisher { state: state.clone(), peers: peers.clone() });
     runner.spawn("revocations", member.revocations.clone());
     runner.spawn("key sync", KeySync::new(member.keyring.clone()));
     runner.spawn("timekeeper", Timekeeper::new(state.clone(), survey.clone()));
@@ -73,6 +75,9 @@ fn spawn_storage(runner: &TaskRunner, member: &Member) {
         bytes_per_second: mebibytes(blocks.repair_mib_per_second),
     };
     runner.spawn("repair", Repairer::new(repair, &runner.clock, metrics));
+
+    let enforcer = RuleEnforcer::new(state(), member.mover.clone(), mebibytes(blocks.repair_mib_per_second));
+    runner.spawn("placement rules", enforcer);
 
     let pace = ScrubPace {
         period_seconds: i64::from(blocks.scrub_days) * SECONDS_PER_DAY,

@@ -10,8 +10,8 @@ use auth::{Authority, CERTIFICATE_LIFETIME_MAX, Credentials, Identity, IdentityF
 use cluster::ClusterError;
 use runtime::blocking;
 use types::{
-    Action, ClusterId, Condition, NewNode, NodeId, Operation, Outcome, Principal, RecordUpdate, Registration, User,
-    UserRole, VolumeId,
+    Action, ClusterId, Condition, Labels, NewNode, NodeId, Operation, Outcome, Principal, RecordUpdate, Registration,
+    User, UserRole, VolumeId,
 };
 
 use super::{join, member};
@@ -40,6 +40,7 @@ pub async fn bootstrap(
     principal: Principal,
     bootstrap_expect: u32,
     admin: &str,
+    labels: &Labels,
 ) -> Result<Bootstrapped, NodeError> {
     join::ensure_unjoined(daemon)?;
     let bootstrap_expect = u16::try_from(bootstrap_expect)
@@ -55,7 +56,7 @@ pub async fn bootstrap(
     let volumes = daemon.volume_opener().create(&daemon.config.volumes).await?;
     let prepared = prepare(daemon, bootstrap_expect, volumes.ids()).await?;
     let member = member::open(daemon, prepared.identity.clone(), volumes).await?;
-    if let Err(error) = register(daemon, &member, &principal, &prepared).await {
+    if let Err(error) = register(daemon, &member, &principal, &prepared, labels).await {
         join::abandon(&member).await;
         return Err(error);
     }
@@ -124,8 +125,10 @@ async fn register(
     member: &Member,
     principal: &Principal,
     prepared: &Prepared,
+    labels: &Labels,
 ) -> Result<(), NodeError> {
     register_in_raft(member, principal.clone(), prepared.fingerprint.clone()).await?;
+    member.state.propose(RecordUpdate::default().put(&FIRST_NODE.to_string(), labels, Condition::Any).into()).await?;
     let file = IdentityFile::new(daemon.platform.files.clone(), daemon.dir.path().to_owned());
     let identity = prepared.identity.clone().into_member();
     blocking(move || file.write(&identity)).await?;

@@ -13,11 +13,12 @@ pub async fn serve(daemon: Arc<Daemon>, mut commands: mpsc::Receiver<Command>) {
     while let Some(Some(command)) = shutdown.unless_cancelled(commands.recv()).await {
         // The command takes effect even if the client has disconnected.
         match command {
-            Command::Bootstrap { principal, bootstrap_expect, admin, reply } => {
-                let _ = reply.send(Box::pin(bootstrap::bootstrap(&daemon, principal, bootstrap_expect, &admin)).await);
+            Command::Bootstrap { principal, bootstrap_expect, admin, labels, reply } => {
+                let _ = reply
+                    .send(Box::pin(bootstrap::bootstrap(&daemon, principal, bootstrap_expect, &admin, &labels)).await);
             }
-            Command::Join { token, reply } => {
-                let _ = reply.send(Box::pin(join::join(&daemon, &token)).await);
+            Command::Join { token, labels, reply } => {
+                let _ = reply.send(Box::pin(join::join(&daemon, &token, labels)).await);
             }
         }
     }

@@ -17,8 +17,8 @@ use auth::{
 use cluster::ClusterError;
 use consensus::Status;
 use runtime::blocking;
-use types::{ClusterId, NodeId, VolumeId};
-use wire::{ClientTls, Endpoint, peer};
+use types::{ClusterId, Labels, NodeId, VolumeId};
+use wire::{ClientTls, Connection, Endpoint, peer};
 
 use super::{member, shutdown};
 use crate::NodeError;
@@ -33,7 +33,7 @@ const ABANDON_TIMEOUT: Duration = Duration::from_secs(5);
 /// # Errors
 /// The node is already a member, the token is rejected, or the cluster is unreachable. A failed attempt can be
 /// repeated.
-pub async fn join(daemon: &Arc<Daemon>, token: &str) -> Result<Joined, NodeError> {
+pub async fn join(daemon: &Arc<Daemon>, token: &str, labels: Labels) -> Result<Joined, NodeError> {
     ensure_unjoined(daemon)?;
     let token: Token = token.parse()?;
     let previous_key = clear_failed_attempt(daemon)
@@ -44,7 +44,7 @@ pub async fn join(daemon: &Arc<Daemon>, token: &str) -> Result<Joined, NodeError
     let listener = runtime::net::listen(daemon.config.network.listen).await?;
     let authority = fetch_authority(token.cluster, &token.address, token.authority_pin).await?;
     let volumes = daemon.volume_opener().create(&daemon.config.volumes).await?;
-    let identity = match enrol(daemon, &token, authority, previous_key, volumes.ids()).await {
+    let identity = match enrol(daemon, &token, authority, previous_key, volumes.ids(), labels).await {
         Ok(identity) => identity,
         Err(error) => {
             volumes.close().await;
@@ -65,9 +65,10 @@ async fn enrol(
     authority: AuthorityCertificate,
     previous_key: Option<NodeKey>,
     volumes: Vec<VolumeId>,
+    labels: Labels,
 ) -> Result<Identity, NodeError> {
     let key = prepare(daemon, token.cluster, volumes.clone(), previous_key).await?;
-    let response = send_request(daemon, token, &authority, &key, &volumes).await?;
+    let response = send_request(daemon, token, &authority, &key, &volumes, labels).await?;
     store(daemon, token, authority, key, response, volumes).await
 }
 
@@ -141,6 +142,16 @@ async fn prepare(
     .await
 }
 
+/// Connects to the node that issued a token, without a client certificate.
+pub async fn connect_to_issuer(token: &Token, authority: &AuthorityCertificate) -> Result<Connection, NodeError> {
+    let tls = ClientTls {
+        server_name: cluster_name(token.cluster),
+        authority: wire::Authority(authority.pem().to_owned()),
+        identity: None,
+    };
+    Ok(Endpoint::Tcp { address: token.address.clone(), tls }.connect().await?)
+}
+
 /// Sends the enrolment request to the node that issued the token.
 async fn send_request(
     daemon: &Daemon,
@@ -148,19 +159,16 @@ async fn send_request(
     authority: &AuthorityCertificate,
     key: &NodeKey,
     volumes: &[VolumeId],
+    labels: Labels,
 ) -> Result<peer::JoinResponse, NodeError> {
-    let tls = ClientTls {
-        server_name: cluster_name(token.cluster),
-        authority: wire::Authority(authority.pem().to_owned()),
-        identity: None,
-    };
-    let connection = Endpoint::Tcp { address: token.address.clone(), tls }.connect().await?;
+    let connection = connect_to_issuer(token, authority).await?;
     let request = peer::JoinRequest {
         secret: token.secret.expose().to_vec().into(),
         certificate_request_pem: key.signing_request()?,
         name: daemon.config.name.clone(),
         address: daemon.config.network.advertise.clone(),
         volumes: volumes.iter().map(VolumeId::to_string).collect(),
+        labels: Some(labels.into()),
     };
     Ok(connection.enrolment().join(request).await?.into_inner())
 }

@@ -2,6 +2,7 @@
 
 mod background;
 mod bootstrap;
+pub mod candidate;
 mod commands;
 mod file_access;
 mod join;

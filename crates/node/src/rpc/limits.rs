@@ -23,6 +23,7 @@ enum SizeClass {
 const BULK: &[&str] = &[
     "/holdfast.v1.Blocks/Replicate",
     "/holdfast.v1.Verification/RestoreBlock",
+    "/holdfast.peer.v1.Probes/Run",
     "/holdfast.peer.v1.Replicas/Put",
     "/holdfast.v1.Namespace/Execute",
     "/holdfast.v1.Files/Write",

@@ -26,7 +26,9 @@ use super::admin::{
 use super::fs::{BlocksService, FilesService, NamespaceService};
 use super::limits::SizedByMethod;
 use super::middleware::TrackingLayer;
-use super::peer::{EnrolmentService, KeysService, LivenessService, RaftService, ReplicasService, enrolment};
+use super::peer::{
+    EnrolmentService, KeysService, LivenessService, ProbesService, RaftService, ReplicasService, enrolment,
+};
 use crate::NodeError;
 use crate::daemon::{Daemon, Member};
 
@@ -83,6 +85,35 @@ pub async fn serve_network(daemon: Arc<Daemon>, member: Arc<Member>, listener: T
         serve(unauthenticated_builder(), unauthenticated_routes(&daemon), unauthenticated)
     )?;
     Ok(())
+}
+
+/// Serves probes, to the nodes of the cluster that a candidate wants to join, until `tasks` shuts down.
+pub async fn serve_probes(
+    daemon: Arc<Daemon>,
+    cluster: types::ClusterId,
+    (credentials, authority): (auth::Credentials, AuthorityCertificate),
+    listener: TcpListener,
+    tasks: runtime::Tasks,
+) -> Result<(), NodeError> {
+    let clock = daemon.platform.clock.clone();
+    let (authenticated, connections) = mpsc::channel(ACCEPT_QUEUE);
+    // The receiver is dropped, which closes every connection without a certificate.
+    let (unauthenticated, _) = mpsc::channel(1);
+    let acceptor = Arc::new(Acceptor::new(&credentials, &authority, ACCEPT_LIMITS, clock.clone())?);
+    let accepting = acceptor.run(listener, tasks.clone(), ConnectionQueues { authenticated, unauthenticated });
+    tasks.spawn("tls acceptor", OnError::Log, accepting);
+    let membership = Arc::new(cluster::net::Registry::default());
+    let listener = Listener::Network { cluster, membership, revocations: auth::Revocations::default() };
+    let probes = wire::peer::probes_server::ProbesServer::new(ProbesService::new(daemon));
+    builder()
+        .layer(AuthorizerLayer::new(RolePolicy::of_protocol(), listener, clock))
+        .add_routes(Routes::new(probes.max_decoding_message_size(wire::BULK_LENGTH_MAX)))
+        .serve_with_incoming_shutdown(
+            ReceiverStream::new(connections).map(Ok::<_, Infallible>),
+            tasks.shutdown().cancelled_owned(),
+        )
+        .await
+        .map_err(|source| NodeError::Server { server: "probe", source })
 }
 
 async fn serve_connections(
@@ -155,6 +186,8 @@ fn routes(daemon: &Arc<Daemon>) -> Routes {
         v1::restores_server::RestoresServer(super::admin::RestoresService::new(daemon())),
         v1::schedules_server::SchedulesServer(SchedulesService::new(daemon())),
         v1::policies_server::PoliciesServer(PoliciesService::new(daemon())),
+        v1::placement_server::PlacementServer(super::admin::PlacementService::new(daemon())),
+        v1::diagnosis_server::DiagnosisServer(super::admin::DiagnosisService::new(daemon())),
         v1::quotas_server::QuotasServer(QuotasService::new(daemon())),
         v1::backups_server::BackupsServer(BackupsService::new(daemon())),
         v1::verification_server::VerificationServer(VerificationService::new(daemon())),
@@ -164,6 +197,7 @@ fn routes(daemon: &Arc<Daemon>) -> Routes {
         peer::work_server::WorkServer(daemon().work.clone()),
         peer::replicas_server::ReplicasServer(ReplicasService::new(daemon())),
         peer::liveness_server::LivenessServer(LivenessService::new(daemon())),
+        peer::probes_server::ProbesServer(ProbesService::new(daemon())),
         peer::keys_server::KeysServer(KeysService::new(daemon())),
     };
     super::standard::add_services(routes.add_service(enrolment(daemon())), daemon())

@@ -266,7 +266,8 @@ impl Copier<'_> {
     fn placement(&self, item: &Item, offset: u64) -> PlacementKey {
         match item.links.first() {
             Some((parent, _)) if item.inode.size < SMALL_FILE_LENGTH => PlacementKey::of_directory(self.lin(*parent)),
-            _ => PlacementKey::of_file(self.lin(item.lin), offset),
+            Some((parent, _)) => PlacementKey::of_file(self.lin(item.lin), offset).owned_by(self.lin(*parent)),
+            None => PlacementKey::of_file(self.lin(item.lin), offset),
         }
     }
 

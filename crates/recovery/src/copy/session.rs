@@ -6,9 +6,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use block::Encoded;
 use cluster::ClusterError;
 use cluster::data::{Put, StoredBlock};
+use cluster::rules::Targets;
 use futures::future::try_join_all;
-use namespace::View;
-use placement::{PlacementKey, PlacementMap};
+use placement::PlacementKey;
 use types::{
     BlockId, ErrorKind, Extent, ImportStep, NewExtent, Operation, OperationError, Outcome, PlacementGroup, Request,
     SessionId,
@@ -62,12 +62,11 @@ impl<'a> Session<'a> {
         if blocks.is_empty() {
             return Ok(Vec::new());
         }
-        let read = |view: View| Ok::<_, ClusterError>((view.pools()?, view.placement_groups()?));
-        let (pools, groups) = self.context.state.read_local(read).await?;
-        let map = PlacementMap::new(&pools, &groups);
+        let owners = blocks.iter().map(|block| block.key.owner).collect();
+        let targets = self.context.state.read_local(move |view| Targets::read(&view, owners)).await?;
         let (mut requests, mut open) = (Vec::new(), BTreeMap::<_, (usize, Vec<_>)>::new());
         for (index, block) in blocks.into_iter().enumerate() {
-            let (bytes, request) = open.entry(map.choose(block.key, 0).map(|group| group.id)).or_default();
+            let (bytes, request) = open.entry(targets.choose(block.key, 0).map(|group| group.id)).or_default();
             *bytes += block.encoded.stored.len();
             request.push((index, block));
             if *bytes >= PUT_BYTES {
@@ -76,7 +75,7 @@ impl<'a> Session<'a> {
             }
         }
         requests.extend(open.into_values().map(|(_, request)| request));
-        let puts: Vec<_> = requests.iter().map(|request| self.put_anywhere(&map, &groups, request)).collect();
+        let puts: Vec<_> = requests.iter().map(|request| self.put_anywhere(&targets, request)).collect();
         let mut extents: Vec<_> = try_join_all(puts).await?.into_iter().flatten().collect();
         extents.sort_by_key(|(index, _)| *index);
         Ok(extents.into_iter().map(|(_, extent)| extent).collect())
@@ -84,16 +83,14 @@ impl<'a> Session<'a> {
 
     async fn put_anywhere(
         &self,
-        map: &PlacementMap,
-        groups: &[PlacementGroup],
+        targets: &Targets,
         blocks: &[(usize, NewBlock)],
     ) -> Result<Vec<(usize, NewExtent)>, ClusterError> {
         let Some(key) = blocks.first().map(|(_, block)| block.key) else { return Ok(Vec::new()) };
         let mut result =
             Err(Failure::new(ErrorKind::Unavailable, "no_placement", "no placement group is writable").into());
         for attempt in 0..GROUPS_TRIED {
-            let chosen = map.choose(key, attempt).map(|group| group.id);
-            let Some(group) = groups.iter().find(|group| Some(group.id) == chosen) else { break };
+            let Some(group) = targets.choose(key, attempt) else { break };
             result = self.put_in(group, blocks).await;
             if result.is_ok() {
                 break;

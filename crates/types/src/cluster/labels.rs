@@ -64,6 +64,14 @@ impl Record for Labels {
     const KIND: &'static str = "node labels";
 }
 
+impl fmt::Display for Labels {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "rank {}", self.rank)?;
+        let names = [("location", &self.location), ("organization", &self.organization)];
+        names.iter().filter(|(_, name)| !name.is_empty()).try_for_each(|(what, name)| write!(f, ", {what} {name}"))
+    }
+}
+
 /// The text cannot name an organization or a location.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("invalid label {0:?}: use 1 to 63 bytes, without commas, control characters or surrounding spaces")]

@@ -4,4 +4,5 @@ pub(crate) mod consistency;
 pub(crate) mod distance;
 pub(crate) mod labels;
 pub(crate) mod replica;
+pub(crate) mod rule;
 pub(crate) mod topology;

@@ -115,6 +115,7 @@ impl OperationError {
             | Self::TooManySessions { .. }
             | Self::StaleBlock { .. }
             | Self::StalePlacement { .. }
+            | Self::WrongPool { .. }
             | Self::TooFewReplicas { .. }
             | Self::NotInBlocks { .. }
             | Self::TailFull { .. }

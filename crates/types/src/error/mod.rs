@@ -460,6 +460,14 @@ pub enum OperationError {
     /// The export rejects changes (`EROFS`).
     #[error("the export is read-only")]
     ReadOnlyExport,
+    /// A new block is outside the pool that the placement rule requires (rule P38).
+    #[error("the placement rule of inode {lin} excludes placement group {pg}: refresh the placement map and retry")]
+    WrongPool {
+        /// The file, or the directory of a new file.
+        lin: Lin,
+        /// The block's placement group.
+        pg: PgId,
+    },
 }
 
 impl OperationError {
@@ -498,6 +506,7 @@ impl OperationError {
             | Self::OutsideWindow { .. }
             | Self::StaleBlock { .. }
             | Self::StalePlacement { .. }
+            | Self::WrongPool { .. }
             | Self::TooFewReplicas { .. }
             | Self::InUse { .. }
             | Self::Fenced { .. }

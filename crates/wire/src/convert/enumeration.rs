@@ -38,6 +38,7 @@ numbered!(ReplicaState: Backfilling, Active);
 numbered!(SnapshotState: Live, Deleting);
 numbered!(Removal: NotDirectory, Directory);
 numbered!(Clearing: KeepLength, Extend);
+numbered!(Rank: A, B, C);
 numbered!(Seek: Data, Hole);
 numbered!(RenameMode: Replace, NoReplace, Exchange);
 numbered!(XattrMode: Any, Create, Replace);

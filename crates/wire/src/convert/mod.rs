@@ -7,6 +7,7 @@ mod change;
 mod cluster;
 mod enumeration;
 mod extent;
+mod labels;
 mod lock;
 mod outcome;
 mod policy;

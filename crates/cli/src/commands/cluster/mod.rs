@@ -14,6 +14,7 @@ use zeroize::Zeroizing;
 
 use self::replace::Replace;
 use super::examples;
+use crate::commands::labels::{self, LabelOptions};
 use crate::commands::node_names::NodeNames;
 use crate::config::AdminIdentity;
 use crate::error::CliError;
@@ -38,12 +39,16 @@ pub enum Command {
         /// Save the context under this name
         #[arg(long, default_value = "holdfast")]
         name: String,
+        #[command(flatten)]
+        labels: LabelOptions,
     },
     /// Join the node at --socket to a cluster
-    #[command(after_help = examples(&["holdfast --socket /run/holdfast/holdfastd.sock cluster join TOKEN"]))]
+    #[command(after_help = examples(&["holdfast --socket /run/holdfast/holdfastd.sock cluster join TOKEN", "holdfast --socket /run/holdfast/holdfastd.sock cluster join TOKEN --location osaka --rank A"]))]
     Join {
         /// One-time token from `cluster init` or `cluster token`
         token: String,
+        #[command(flatten)]
+        labels: LabelOptions,
     },
     /// Show the nodes, the leader and any problems
     ///
@@ -96,8 +101,8 @@ pub enum Command {
 
 pub async fn run(command: Command, invocation: &mut Invocation) -> Result<(), CliError> {
     match command {
-        Command::Init { bootstrap_expect, name } => init(bootstrap_expect, &name, invocation).await,
-        Command::Join { token } => join(token, invocation).await,
+        Command::Init { bootstrap_expect, name, labels } => init(bootstrap_expect, &name, labels, invocation).await,
+        Command::Join { token, labels } => join(token, labels, invocation).await,
         Command::Status { wait } => {
             let client = invocation.connect().await?;
             let status = if wait { wait_until_ready(&client).await? } else { client.status().await? };
@@ -116,12 +121,18 @@ pub async fn run(command: Command, invocation: &mut Invocation) -> Result<(), Cl
     }
 }
 
-async fn init(bootstrap_expect: u32, name: &str, invocation: &mut Invocation) -> Result<(), CliError> {
+async fn init(
+    bootstrap_expect: u32,
+    name: &str,
+    labels: LabelOptions,
+    invocation: &mut Invocation,
+) -> Result<(), CliError> {
     require_socket(invocation)?;
     // The admin key is issued only once, so check first that it can be saved.
     invocation.cluster.prepare(name)?;
     let admin = std::env::var("USER").unwrap_or_else(|_| "admin".to_owned());
-    let created = invocation.connect().await?.initialize(v1::InitializeRequest { bootstrap_expect, admin }).await?;
+    let request = v1::InitializeRequest { bootstrap_expect, admin, labels: Some(labels.into()) };
+    let created = invocation.connect().await?.initialize(request).await?;
     let identity = AdminIdentity {
         cluster: created.cluster.clone(),
         endpoints: vec![created.address.clone()],
@@ -153,10 +164,10 @@ async fn init(bootstrap_expect: u32, name: &str, invocation: &mut Invocation) ->
     saved.map(drop)
 }
 
-async fn join(token: String, invocation: &mut Invocation) -> Result<(), CliError> {
+async fn join(token: String, labels: LabelOptions, invocation: &mut Invocation) -> Result<(), CliError> {
     require_socket(invocation)?;
     let client = invocation.connect().await?;
-    let joined = client.join(token).await?;
+    let joined = client.join(token, Some(labels.into())).await?;
     // The join has succeeded even if the name cannot be looked up.
     let name = NodeNames::fetch(&client).await.unwrap_or_default().name(joined.node);
     let line = format!("joined cluster {} as node {name}", joined.cluster);
@@ -289,6 +300,7 @@ pub(super) fn value(status: &v1::ClusterStatus) -> Value {
             "volumes": record.volumes,
             "role": role_name(node.role()),
             "reachable": node.reachable,
+            "labels": labels::value(&labels::of(node.labels.as_ref())),
             "capacity_bytes": node.capacity_bytes,
             "free_bytes": node.free_bytes,
             "block_bytes": node.block_bytes,

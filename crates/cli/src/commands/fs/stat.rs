@@ -5,9 +5,10 @@ use base64::prelude::BASE64_STANDARD;
 use clap::Args;
 use client::{FilePath, Inode, LastLink, Parts};
 use serde_json::{Value, json};
-use types::FileKind;
+use types::{ErrorKind, FileKind};
 
 use super::{At, for_each_path, path};
+use crate::commands::placement::{explanation_lines, explanation_value};
 use crate::error::CliError;
 use crate::invocation::Invocation;
 use crate::ui::text;
@@ -30,7 +31,19 @@ pub async fn run(arguments: Arguments, invocation: &mut Invocation) -> Result<()
         let path = path(text)?;
         let found = client.resolve(&path, LastLink::Keep, snapshot).await?;
         let inode = client.describe(found.lin, Parts { xattrs: true, content: false }, snapshot).await?;
-        output.result(lines(&path, &inode), &value(&path, &inode))
+        let (mut lines, mut value) = (lines(&path, &inode), value(&path, &inode));
+        match client.explain(found.lin, snapshot).await {
+            Ok(placement) => {
+                lines.extend(explanation_lines(&placement));
+                if let Some(object) = value.as_object_mut() {
+                    object.insert("placement".to_owned(), explanation_value(&placement));
+                }
+            }
+            // The clients of exports may not see the cluster's nodes.
+            Err(error) if error.kind() == ErrorKind::Denied => {}
+            Err(error) => return Err(error.into()),
+        }
+        output.result(lines.join("\n"), &value)
     })
     .await
 }
@@ -57,7 +70,7 @@ fn value(path: &FilePath, inode: &Inode) -> Value {
     value
 }
 
-fn lines(path: &FilePath, inode: &Inode) -> String {
+fn lines(path: &FilePath, inode: &Inode) -> Vec<String> {
     let attributes = &inode.attributes;
     let mut lines = vec![
         format!("path    {path}"),
@@ -83,5 +96,5 @@ fn lines(path: &FilePath, inode: &Inode) -> String {
     for (name, value) in &inode.xattrs {
         lines.push(format!("xattr   {}={}", name.escape_ascii(), value.escape_ascii()));
     }
-    lines.join("\n")
+    lines
 }

@@ -40,8 +40,10 @@ impl Cluster for ClusterService {
         request: Request<v1::InitializeRequest>,
     ) -> Result<Response<v1::InitializeResponse>, Status> {
         let principal = principal(&request)?;
-        let v1::InitializeRequest { bootstrap_expect, admin } = request.into_inner();
-        let created = self.submit(|reply| Command::Bootstrap { principal, bootstrap_expect, admin, reply }).await?;
+        let v1::InitializeRequest { bootstrap_expect, admin, labels } = request.into_inner();
+        let labels = labels.unwrap_or_default().applied_to(self.daemon.config.labels())?;
+        let created =
+            self.submit(|reply| Command::Bootstrap { principal, bootstrap_expect, admin, labels, reply }).await?;
         Ok(Response::new(v1::InitializeResponse {
             cluster: created.cluster.to_string(),
             address: created.address,
@@ -70,8 +72,9 @@ impl Cluster for ClusterService {
         &self,
         request: Request<v1::JoinClusterRequest>,
     ) -> Result<Response<v1::JoinClusterResponse>, Status> {
-        let token = request.into_inner().token;
-        let joined = self.submit(|reply| Command::Join { token, reply }).await?;
+        let v1::JoinClusterRequest { token, labels } = request.into_inner();
+        let labels = labels.unwrap_or_default().applied_to(self.daemon.config.labels())?;
+        let joined = self.submit(|reply| Command::Join { token, labels, reply }).await?;
         Ok(Response::new(v1::JoinClusterResponse { node: joined.node.0, cluster: joined.cluster.to_string() }))
     }
 

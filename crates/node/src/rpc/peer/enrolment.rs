@@ -7,13 +7,13 @@ use bytes::Bytes;
 use cluster::ClusterError;
 use runtime::blocking;
 use tonic::{Request, Response, Status};
-use types::{NewNode, Node, Operation, Outcome, Principal, Registration, VolumeId};
+use types::{Condition, Labels, NewNode, Node, Operation, Outcome, Principal, RecordUpdate, Registration, VolumeId};
 use wire::peer::enrolment_server::Enrolment;
-use wire::{InvalidMessage, peer};
+use wire::{InvalidMessage, peer, v1};
 
-use crate::NodeError;
 use crate::daemon::Member;
 use crate::rpc::{check_address, service};
+use crate::{NodeError, diagnosis};
 
 /// Small, because the sender is unauthenticated. A valid request has a few KiB.
 pub const MESSAGE_LENGTH_MAX: usize = 64 << 10;
@@ -30,10 +30,12 @@ impl Enrolment for EnrolmentService {
         let request = request.into_inner();
         check_token(member, request.secret.clone()).await?;
         let new = new_node(&request)?;
+        let labels = request.labels.clone().unwrap_or_default().applied_to(Labels::default())?;
         let fingerprint = redeem(member, &request).await?;
         let principal = Principal::Token(token_fingerprint(&request.secret));
         let new = NewNode { key_fingerprint: fingerprint.as_str().to_owned(), ..new };
         let node = register(member, principal, new).await?;
+        member.state.propose(RecordUpdate::default().put(&node.id.to_string(), &labels, Condition::Any).into()).await?;
         let certificate_pem = certify(member, node.id, request.certificate_request_pem).await?;
         let members = member.state.read(|view| view.nodes()).await?;
         tracing::info!(node = %node.id, name = node.name, address = node.address, "node joined");
@@ -46,6 +48,19 @@ impl Enrolment for EnrolmentService {
             gear_seed: member.gear_seed,
             bootstrap_expect: member.identity.bootstrap_expect.into(),
         }))
+    }
+
+    async fn diagnose(
+        &self,
+        request: Request<peer::CandidateRequest>,
+    ) -> Result<Response<v1::DiagnosisReport>, Status> {
+        let member = self.daemon.member()?;
+        let peer::CandidateRequest { secret, address, authority_pem, labels } = request.into_inner();
+        check_token(member, secret).await?;
+        check_address(&address)?;
+        let labels = labels.unwrap_or_default().applied_to(Labels::default())?;
+        let subject = peer::ExamineRequest { node: 0, address, authority_pem };
+        Ok(Response::new(diagnosis::diagnose(member, subject, labels).await?))
     }
 }
 

@@ -1,0 +1,86 @@
+//! `holdfast node diagnose`: shows the rank that a member or a candidate qualifies for.
+
+use clap::Args;
+use serde_json::{Value, json};
+use types::Rank;
+use wire::{Numbered as _, v1};
+
+use crate::commands::labels::{self, LabelOptions};
+use crate::commands::node_names::NodeNames;
+use crate::error::CliError;
+use crate::invocation::Invocation;
+use crate::ui::output::Format;
+
+/// Arguments of `node diagnose`.
+#[derive(Debug, Args)]
+pub struct Arguments {
+    /// Name or ID of a member [default: the connected node]
+    node: Option<String>,
+    /// Diagnose the node at --socket as a candidate for the cluster of this join token, which stays valid
+    #[arg(long, conflicts_with = "node")]
+    token: Option<String>,
+    #[command(flatten)]
+    labels: LabelOptions,
+}
+
+pub async fn run(Arguments { node, token, labels }: Arguments, invocation: &mut Invocation) -> Result<(), CliError> {
+    let is_candidate = token.is_some();
+    if is_candidate && invocation.cluster.socket.is_none() {
+        return Err(CliError::Usage { message: "run this command on the candidate itself: pass its --socket".to_owned() });
+    }
+    let client = invocation.connect().await?;
+    let node = match node {
+        Some(name) => Some(NodeNames::fetch(&client).await?.resolve(&name)?),
+        None => None,
+    };
+    let report = match token {
+        Some(token) => client.diagnose_candidate(token, labels.into()).await?,
+        None => client.diagnose_member(node, labels.into()).await?,
+    };
+    if invocation.output.format() == Format::Json {
+        return invocation.output.result("", &value(&report));
+    }
+    let rows: Vec<_> = report.criteria.iter().map(|criterion| (cells(criterion), Value::Null)).collect();
+    invocation.output.table(&["CRITERION", "VALUE", "RANK"], &rows)?;
+    invocation.output.result(conclusion(&report, is_candidate), &Value::Null)
+}
+
+fn rank(number: i32) -> Option<Rank> {
+    Rank::from_number("rank", number).ok()
+}
+
+fn cells(criterion: &v1::Criterion) -> Vec<String> {
+    let rank = rank(criterion.rank);
+    let value = match (criterion.value, rank) {
+        (Some(value), _) => format!("{value:.2} {}", criterion.unit),
+        (None, Some(_)) => "declared".to_owned(),
+        (None, None) => "no outage recorded".to_owned(),
+    };
+    vec![criterion.name.replace('_', " "), value, rank.map_or_else(|| "-".to_owned(), |rank| rank.to_string())]
+}
+
+fn conclusion(report: &v1::DiagnosisReport, is_candidate: bool) -> String {
+    let (name, rank, labels) = (&report.name, rank(report.rank).unwrap_or_default(), labels::of(report.labels.as_ref()));
+    let found = format!("node {name} qualifies for rank {rank}, as measured by {}", report.examiners.join(", "));
+    let options = format!("--rank {rank} --building {} --power {}", labels.building, labels.power);
+    if is_candidate {
+        format!("{found}\nto accept, run: holdfast --socket SOCKET cluster join TOKEN {options}")
+    } else if labels.rank == rank {
+        found
+    } else {
+        format!("{found}\nits rank is {}; to change that, run: holdfast node set {name} {options}", labels.rank)
+    }
+}
+
+fn value(report: &v1::DiagnosisReport) -> Value {
+    let criterion = |found: &v1::Criterion| {
+        (found.name.clone(), json!({ "value": found.value, "unit": found.unit, "rank": rank(found.rank) }))
+    };
+    json!({
+        "name": report.name,
+        "rank": rank(report.rank),
+        "labels": labels::value(&labels::of(report.labels.as_ref())),
+        "examiners": report.examiners,
+        "criteria": report.criteria.iter().map(criterion).collect::<serde_json::Map<String, Value>>(),
+    })
+}

@@ -1,0 +1,86 @@
+//! Node labels, placement rules and the diagnosis of nodes.
+
+use types::{Constraint, Lin, NodeId, SnapshotId};
+use wire::{Connection, v1};
+
+use crate::connection::router::TimeoutClass;
+use crate::{Client, ClientError};
+
+impl Client {
+    /// Changes those of a node's labels that `labels` sets, and returns all of them.
+    ///
+    /// # Errors
+    /// `NotFound` if the node does not exist.
+    pub async fn set_labels(&self, node: NodeId, labels: v1::NodeLabels) -> Result<v1::NodeLabels, ClientError> {
+        let request = &v1::SetLabelsRequest { node: node.0, labels: Some(labels) };
+        let send = |to: Connection| async move { to.placement().set_labels(request.clone()).await };
+        self.router().call("set the labels", send).await
+    }
+
+    /// Sets or replaces a directory's placement rule. Existing data moves in the background.
+    ///
+    /// # Errors
+    /// `Conflict` if the nodes cannot meet the rule.
+    pub async fn set_rule(&self, directory: Lin, constraint: Constraint) -> Result<v1::PlacementRule, ClientError> {
+        let request = &v1::SetRuleRequest { directory: directory.0, constraint: Some(constraint.into()) };
+        let send = |to: Connection| async move { to.placement().set_rule(request.clone()).await };
+        self.router().call("set the placement rule", send).await
+    }
+
+    /// Removes a directory's own placement rule.
+    ///
+    /// # Errors
+    /// `NotFound` if it has none.
+    pub async fn unset_rule(&self, directory: Lin) -> Result<(), ClientError> {
+        let request = v1::UnsetRuleRequest { directory: directory.0 };
+        let send = |to: Connection| async move { to.placement().unset_rule(request).await };
+        self.router().call("remove the placement rule", send).await.map(drop)
+    }
+
+    /// Lists the placement rules by path.
+    ///
+    /// # Errors
+    /// Fails if no node responds.
+    pub async fn rules(&self) -> Result<Vec<v1::PlacementRule>, ClientError> {
+        let send = |to: Connection| async move { to.placement().list_rules(v1::ListRulesRequest {}).await };
+        Ok(self.router().call("list the placement rules", send).await?.rules)
+    }
+
+    /// Returns the rule that governs an inode, and where a file's data is.
+    ///
+    /// # Errors
+    /// `NotFound` if the inode does not exist; `Denied` for a user in the client role.
+    pub async fn explain(&self, lin: Lin, snapshot: Option<SnapshotId>) -> Result<v1::Explanation, ClientError> {
+        let request = v1::ExplainRequest { lin: lin.0, snapshot: snapshot.map(SnapshotId::get) };
+        let send = |to: Connection| async move { to.placement().explain(request).await };
+        self.router().call("explain the placement", send).await
+    }
+
+    /// Has peers measure a member, by default the connected one.
+    ///
+    /// # Errors
+    /// Fails if no peer can measure it.
+    pub async fn diagnose_member(
+        &self,
+        node: Option<NodeId>,
+        labels: v1::NodeLabels,
+    ) -> Result<v1::DiagnosisReport, ClientError> {
+        let request = v1::DiagnoseMemberRequest { node: node.map(NodeId::get), labels: Some(labels) };
+        let send = |to: Connection| async move { to.diagnosis().diagnose_member(request).await };
+        self.router().attempt_within(TimeoutClass::Long, "diagnose the node", send).await
+    }
+
+    /// Has the token's cluster measure the node at the other end of the admin socket, which has not joined yet.
+    ///
+    /// # Errors
+    /// `Denied` if the token is used or unknown; `Conflict` if the node already belongs to a cluster.
+    pub async fn diagnose_candidate(
+        &self,
+        token: String,
+        labels: v1::NodeLabels,
+    ) -> Result<v1::DiagnosisReport, ClientError> {
+        let request = v1::DiagnoseCandidateRequest { token, labels: Some(labels) };
+        let send = |to: Connection| async move { to.diagnosis().diagnose_candidate(request).await };
+        self.router().attempt_within(TimeoutClass::Long, "diagnose the node", send).await
+    }
+}

@@ -1,0 +1,191 @@
+//! Moves existing blocks into the pools that the rules assign.
+//!
+//! The leader takes the [`PlacementCheck`] records in turn, walks the file or tree that each names, and deletes the
+//! record once it has found every block in place. The position of a walk is not replicated: a new leader starts over,
+//! which costs only metadata reads for what has been moved already.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use namespace::{MisplacedBlock, PlacementWalk, View};
+use placement::{PlacementKey, PlacementMap};
+use runtime::Clock;
+use types::{
+    BlockId, Condition, ErrorKind, Lin, Operation, OperationError, PgId, PlacementCheck, PlacementRule, PoolId,
+    PoolOperation, RecordUpdate, Stored,
+};
+use wire::Failure;
+
+use crate::data::BlockMover;
+use crate::task::transfer_time;
+use crate::{ClusterError, ReplicatedState, Task};
+
+const IDLE_INTERVAL: Duration = Duration::from_secs(1);
+/// The pause after a round in which some check failed.
+const RETRY_INTERVAL: Duration = Duration::from_secs(5);
+/// The placement groups tried for a block before its check fails.
+const ATTEMPTS: u32 = 3;
+/// The blocks moved between two pauses of the rate limit.
+const BATCH_BLOCKS: usize = 32;
+
+/// The task that works off placement checks, and removes rules and pools that are no longer used.
+pub struct RuleEnforcer {
+    state: ReplicatedState,
+    mover: BlockMover,
+    bytes_per_second: u64,
+    /// The name of the last check taken in this round.
+    cursor: String,
+    has_failed: bool,
+}
+
+impl RuleEnforcer {
+    /// Creates the task, which moves at most `bytes_per_second`.
+    #[must_use]
+    pub const fn new(state: ReplicatedState, mover: BlockMover, bytes_per_second: u64) -> Self {
+        Self { state, mover, bytes_per_second, cursor: String::new(), has_failed: false }
+    }
+
+    fn is_leader(&self) -> bool {
+        self.state.consensus.status().leader == Some(self.state.node)
+    }
+
+    /// Walks the tree of a check. A failure to move some blocks does not keep the others from moving.
+    async fn run(&mut self, check: Stored<PlacementCheck>, clock: &Clock) -> Result<(), ClusterError> {
+        let root: Lin = check.name.parse().unwrap_or_default();
+        let (mut walk, mut error) = (PlacementWalk::new(root), None);
+        // The blocks of an open file without a name stay where they are.
+        let is_named = self.state.read_local(move |view| view.is_named(root)).await?;
+        while is_named && !walk.is_finished() {
+            if !self.is_leader() {
+                return Ok(());
+            }
+            error = self.advance(&mut walk, clock).await?.or(error);
+        }
+        self.has_failed |= error.is_some();
+        let (name, unchanged) = (&check.name, Condition::Unchanged(check.modified));
+        let update = match error {
+            None => RecordUpdate::default().delete::<PlacementCheck>(name, unchanged),
+            error if error == check.value.error => return Ok(()),
+            error => RecordUpdate::default().put(name, &PlacementCheck { error }, unchanged),
+        };
+        match self.state.propose(update.into()).await {
+            // The check has been requested again, and runs in the next round.
+            Err(ClusterError::Operation(OperationError::ConditionFailed { .. })) => Ok(()),
+            result => result.map(drop),
+        }
+    }
+
+    /// Repeats a step of the walk until it finds nothing misplaced. Returns the reason if blocks had to be left behind.
+    async fn advance(&self, walk: &mut PlacementWalk, clock: &Clock) -> Result<Option<String>, ClusterError> {
+        let (start, mut attempt) = (walk.clone(), 0);
+        let mut reason = "the files kept changing".to_owned();
+        loop {
+            let mut next = start.clone();
+            let read = move |view: View| {
+                let misplaced = view.misplaced_blocks(&mut next)?;
+                Ok::<_, ClusterError>((next, misplaced, PlacementMap::new(&view.pools()?, &view.placement_groups()?)))
+            };
+            let (next, misplaced, map) = self.state.read_local(read).await?;
+            if misplaced.is_empty() || attempt == ATTEMPTS {
+                *walk = next;
+                return Ok((!misplaced.is_empty()).then_some(reason));
+            }
+            for (target, blocks) in by_target(misplaced, &map, attempt) {
+                if let Err(error) = self.move_blocks(target, Vec::from_iter(blocks), clock).await {
+                    tracing::info!(%error, "cannot move blocks to the pool of their placement rule");
+                    reason = error.to_string();
+                }
+            }
+            attempt += 1;
+        }
+    }
+
+    async fn move_blocks(
+        &self,
+        target: Option<PgId>,
+        blocks: Vec<(BlockId, u32)>,
+        clock: &Clock,
+    ) -> Result<(), ClusterError> {
+        let unwritable =
+            || Failure::new(ErrorKind::Unavailable, "no_placement", "the pool has no writable placement group");
+        let (pg, mut result) = (target.ok_or_else(unwritable)?, Ok(()));
+        for batch in blocks.chunks(BATCH_BLOCKS) {
+            let ids: Vec<BlockId> = batch.iter().map(|(block, _)| *block).collect();
+            let bytes: u64 = batch.iter().map(|(_, length)| u64::from(*length)).sum();
+            let earliest_end = clock.now() + transfer_time(bytes, self.bytes_per_second);
+            match self.mover.move_to(pg, &ids).await {
+                Ok(_) => {}
+                // A lost block must not hold back the rest of its batch.
+                Err(error) if error.kind() == ErrorKind::Corrupt => {
+                    for id in ids {
+                        result = self.mover.move_to(pg, &[id]).await.and(result);
+                    }
+                }
+                Err(error) => return Err(error),
+            }
+            clock.sleep_until(earliest_end).await;
+        }
+        result
+    }
+
+    /// Deletes the rules of directories that not even a snapshot contains, and the empty pools that no rule names.
+    async fn remove_unused(&self) -> Result<(), ClusterError> {
+        for operation in self.state.read_local(|view| removals(&view)).await? {
+            self.state.propose(operation).await?;
+        }
+        Ok(())
+    }
+}
+
+impl Task for RuleEnforcer {
+    async fn step(&mut self, clock: &Clock) -> Result<Duration, ClusterError> {
+        if !self.is_leader() {
+            return Ok(IDLE_INTERVAL);
+        }
+        let cursor = std::mem::take(&mut self.cursor);
+        let mut next = self.state.read_local(move |view| view.records_after::<PlacementCheck>(&cursor, 1)).await?;
+        if let Some(check) = next.pop() {
+            self.cursor.clone_from(&check.name);
+            self.run(check, clock).await?;
+            return Ok(Duration::ZERO);
+        }
+        self.remove_unused().await?;
+        Ok(if std::mem::take(&mut self.has_failed) { RETRY_INTERVAL } else { IDLE_INTERVAL })
+    }
+}
+
+/// Groups blocks, with their lengths, by the placement group to which they should move.
+fn by_target(
+    misplaced: Vec<MisplacedBlock>,
+    map: &PlacementMap,
+    attempt: u32,
+) -> BTreeMap<Option<PgId>, BTreeSet<(BlockId, u32)>> {
+    let mut targets = BTreeMap::<_, BTreeSet<_>>::new();
+    for MisplacedBlock { lin, offset, block, length, pool } in misplaced {
+        let target = map.choose(pool, PlacementKey::of_file(lin, offset), attempt).map(|group| group.id);
+        targets.entry(target).or_default().insert((block, length));
+    }
+    targets
+}
+
+fn removals(view: &View) -> Result<Vec<Operation>, ClusterError> {
+    let mut operations = Vec::new();
+    let mut unused: BTreeSet<PoolId> = view.pools()?.into_iter().map(|pool| pool.id).collect();
+    unused.remove(&PoolId::DEFAULT);
+    for rule in view.records::<PlacementRule>()? {
+        unused.remove(&rule.value.pool);
+        if !view.is_named(rule.name.parse().unwrap_or_default())? {
+            operations.push(RecordUpdate::default().delete::<PlacementRule>(&rule.name, Condition::Any).into());
+        }
+    }
+    if !unused.is_empty() {
+        let usage = view.group_usage()?;
+        for group in view.placement_groups()? {
+            if usage.get(&group.id).is_some_and(|usage| usage.blocks > 0) {
+                unused.remove(&group.pool);
+            }
+        }
+    }
+    operations.extend(unused.into_iter().map(|pool| Operation::Pool(PoolOperation::Delete { pool })));
+    Ok(operations)
+}

@@ -1,0 +1,111 @@
+//! The placement rules of directories (rule P38).
+//!
+//! A rule assigns a directory tree to the pool with the rule's constraint, and the balancer keeps that pool's placement
+//! groups on the nodes that the constraint admits. What remains for this module is to get blocks into the right pool:
+//! [`Targets`] for new ones, and the [`RuleEnforcer`] for existing ones.
+
+mod enforcer;
+mod report;
+mod targets;
+
+use types::{
+    Action, Condition, Constraint, ErrorKind, FileKind, Lin, OperationError, PlacementCheck, PlacementRule, Pool,
+    PoolId, Principal, RecordUpdate,
+};
+use wire::Failure;
+
+pub use self::enforcer::RuleEnforcer;
+pub use self::report::{explain, list, warnings};
+pub use self::targets::Targets;
+use crate::balance::{ensure_pool, observe};
+use crate::net::Survey;
+use crate::{ClusterError, ReplicatedState};
+
+/// Bounds the size of `placement list`.
+const RULES_MAX: usize = 4096;
+
+/// Sets or replaces a directory's rule, and requests a check of its tree.
+///
+/// # Errors
+/// The inode is not a directory, or the nodes cannot meet the constraint.
+pub async fn set(
+    state: &ReplicatedState,
+    survey: &Survey,
+    principal: Principal,
+    directory: Lin,
+    constraint: Constraint,
+) -> Result<(), ClusterError> {
+    let (path, pools) =
+        state.read(move |view| Ok::<_, ClusterError>((check_new(&view, directory)?, view.pools()?))).await?;
+    check_feasible(state, survey, &constraint, &pools).await?;
+    let (name, resource) = (directory.to_string(), format!("{path}: {constraint}"));
+    let mut pool = ensure_pool(state, survey, constraint.clone()).await?.id;
+    let put = |pool| {
+        RecordUpdate::default().put(&name, &PlacementRule { pool }, Condition::Any).put(
+            &name,
+            &PlacementCheck::default(),
+            Condition::Any,
+        )
+    };
+    state.propose_for(principal, put(pool).audited(Action::SetPlacement, resource).into()).await?;
+    // An unused pool can be deleted until a rule names it.
+    loop {
+        let current = ensure_pool(state, survey, constraint.clone()).await?.id;
+        if current == pool {
+            return Ok(());
+        }
+        pool = current;
+        state.propose(put(pool).into()).await?;
+    }
+}
+
+/// Removes a directory's own rule, and requests a check of its tree.
+///
+/// # Errors
+/// The directory has no rule of its own.
+pub async fn unset(state: &ReplicatedState, principal: Principal, directory: Lin) -> Result<(), ClusterError> {
+    let path = state.read(move |view| report::printable_path(&view, directory)).await?;
+    let name = directory.to_string();
+    let update = RecordUpdate::default().delete::<PlacementRule>(&name, Condition::Present);
+    let update = update.put(&name, &PlacementCheck::default(), Condition::Any).audited(Action::UnsetPlacement, &path);
+    match state.propose_for(principal, update.into()).await {
+        Err(ClusterError::Operation(OperationError::ConditionFailed { .. })) => {
+            let text = format!("{path} has no placement rule of its own: see `holdfast placement list`");
+            Err(Failure::new(ErrorKind::NotFound, "no_rule", text).into())
+        }
+        result => result.map(drop),
+    }
+}
+
+/// Checks that a directory can take a rule, and returns its path.
+fn check_new(view: &namespace::View, directory: Lin) -> Result<String, ClusterError> {
+    if view.attributes(directory)?.kind != FileKind::Directory {
+        return Err(OperationError::NotDirectory { lin: directory }.into());
+    }
+    let rules = view.records::<PlacementRule>()?;
+    if rules.len() >= RULES_MAX && rules.iter().all(|rule| rule.name != directory.to_string()) {
+        let text = format!("a cluster can have at most {RULES_MAX} placement rules: set one on a common parent");
+        return Err(Failure::new(ErrorKind::Conflict, "too_many_rules", text).into());
+    }
+    report::printable_path(view, directory)
+}
+
+async fn check_feasible(
+    state: &ReplicatedState,
+    survey: &Survey,
+    constraint: &Constraint,
+    pools: &[Pool],
+) -> Result<(), ClusterError> {
+    let existing = pools.iter().find(|pool| pool.constraint == *constraint);
+    let pool = existing.or_else(|| pools.iter().find(|pool| pool.id == PoolId::DEFAULT));
+    let replicas = pool.map_or(1, |pool| usize::from(pool.replicas));
+    let eligible = observe(state, survey).await?.eligible_nodes(constraint);
+    if eligible >= replicas {
+        return Ok(());
+    }
+    let text = format!(
+        "the rule ({constraint}) cannot be met: each block needs {replicas} nodes, and {eligible} qualify; see `holdfast \
+         node list`, then add or relabel nodes, or relax the rule"
+    );
+    Err(Failure::new(ErrorKind::Conflict, "rule_unsatisfiable", text).into())
+}

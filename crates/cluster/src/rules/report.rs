@@ -1,0 +1,190 @@
+//! Reports whether the rules are met, and where a file's data is.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use namespace::{InheritedRule, StoredContent, View};
+use placement::Topology;
+use types::{
+    Constraint, Distances, FileExtent, Labels, Lin, NodeId, PgId, PlacementCheck, PlacementGroup, PlacementRule, Pool,
+    SnapshotId,
+};
+use wire::v1;
+
+use crate::balance::observe;
+use crate::net::Survey;
+use crate::{ClusterError, ReplicatedState};
+
+/// The pending checks that a report considers.
+const CHECKS_MAX: usize = 1024;
+/// The extents that an explanation covers: about 64 GiB of data.
+const EXTENTS_MAX: usize = 65_536;
+
+/// Returns all rules, sorted by path.
+///
+/// # Errors
+/// There is no leader, or the state store failed.
+pub async fn list(state: &ReplicatedState, survey: &Survey) -> Result<Vec<v1::PlacementRule>, ClusterError> {
+    let topology = observe(state, survey).await?;
+    state.read(move |view| Report::read(&view)?.rules(Some(&topology))).await
+}
+
+/// Returns a sentence for each rule whose data is not where it should be, and cannot be moved there.
+///
+/// # Errors
+/// The state store failed.
+pub fn warnings(view: &View) -> Result<Vec<String>, ClusterError> {
+    let warning = |rule: v1::PlacementRule| {
+        format!("The placement rule of {} is not met: {}.", String::from_utf8_lossy(&rule.path), rule.problem)
+    };
+    Ok(Report::read(view)?.rules(None)?.into_iter().filter(|rule| !rule.problem.is_empty()).map(warning).collect())
+}
+
+/// Returns the rule that governs an inode, and the nodes that hold a file's data.
+///
+/// # Errors
+/// The inode or the snapshot does not exist, or the state cannot be read.
+pub async fn explain(
+    state: &ReplicatedState,
+    lin: Lin,
+    snapshot: Option<SnapshotId>,
+) -> Result<v1::Explanation, ClusterError> {
+    let read = move |view: View| -> Result<v1::Explanation, ClusterError> {
+        let files = snapshot.map_or_else(|| Ok(view.clone()), |snapshot| view.at(snapshot))?;
+        Report::read(&view)?.explain(lin, &Layout::read(&files, lin)?)
+    };
+    state.read(read).await
+}
+
+pub(super) fn printable_path(view: &View, directory: Lin) -> Result<String, ClusterError> {
+    Ok(String::from_utf8_lossy(&path(view, directory)?).into_owned())
+}
+
+/// Returns a directory's path, or nothing if it has been removed.
+fn path(view: &View, directory: Lin) -> Result<Bytes, ClusterError> {
+    match view.directory_path(directory) {
+        Err(namespace::Failure::Rejected(_)) => Ok(Bytes::new()),
+        found => Ok(found?.unwrap_or_default()),
+    }
+}
+
+/// Where the bytes of a file are.
+#[derive(Default)]
+struct Layout {
+    groups: BTreeMap<PgId, u64>,
+    inline_bytes: u64,
+    examined_until: Option<u64>,
+}
+
+impl Layout {
+    fn read(view: &View, lin: Lin) -> Result<Self, ClusterError> {
+        let mut layout = Self::default();
+        match view.content(lin)? {
+            StoredContent::Inline(bytes) => layout.inline_bytes = bytes.len() as u64,
+            StoredContent::Extents => {
+                let page = view.list_extents(lin, 0, EXTENTS_MAX)?;
+                layout.examined_until = page.next;
+                page.extents.into_iter().try_for_each(|extent| layout.add(view, extent))?;
+            }
+            _ => {}
+        }
+        Ok(layout)
+    }
+
+    fn add(&mut self, view: &View, extent: FileExtent) -> Result<(), ClusterError> {
+        match extent {
+            FileExtent::Tail(tail) => self.inline_bytes += tail.bytes.len() as u64,
+            FileExtent::Block(extent) => {
+                if let Some(pg) = view.block_location(extent.block)?.and_then(|location| location.pg()) {
+                    *self.groups.entry(pg).or_default() += u64::from(extent.length);
+                }
+            }
+        }
+        Ok(())
+    }
+}
+
+/// The state that decides whether rules are met.
+struct Report<'a> {
+    view: &'a View,
+    pools: Vec<Pool>,
+    groups: Vec<PlacementGroup>,
+    labels: BTreeMap<NodeId, Labels>,
+    distances: Distances,
+    /// For each directory with a rule and pending checks, the error of one of them.
+    checks: BTreeMap<Lin, Option<String>>,
+}
+
+impl<'a> Report<'a> {
+    fn read(view: &'a View) -> Result<Self, ClusterError> {
+        let mut checks = BTreeMap::<Lin, Option<String>>::new();
+        for check in view.records_after::<PlacementCheck>("", CHECKS_MAX)? {
+            if let Some(rule) = view.rule_for(check.name.parse().unwrap_or_default())? {
+                let error = checks.entry(rule.directory).or_default();
+                *error = error.take().or(check.value.error);
+            }
+        }
+        let (pools, groups) = (view.pools()?, view.placement_groups()?);
+        Ok(Self { view, pools, groups, labels: view.node_labels()?, distances: view.distances()?, checks })
+    }
+
+    fn rules(&self, topology: Option<&Topology>) -> Result<Vec<v1::PlacementRule>, ClusterError> {
+        let mut rules = Vec::new();
+        for stored in self.view.records::<PlacementRule>()? {
+            let rule = InheritedRule { directory: stored.name.parse().unwrap_or_default(), pool: stored.value.pool };
+            rules.push(self.rule(rule, topology)?);
+        }
+        rules.sort_by(|a, b| a.path.cmp(&b.path));
+        Ok(rules)
+    }
+
+    fn rule(&self, rule: InheritedRule, topology: Option<&Topology>) -> Result<v1::PlacementRule, ClusterError> {
+        let (pool, check) = (self.pool(rule), self.checks.get(&rule.directory));
+        let constraint = pool.map(|pool| pool.constraint.clone()).unwrap_or_default();
+        let shortfall = pool.zip(topology).and_then(|(pool, topology)| topology.shortfall(pool));
+        let is_violated = self.groups.iter().any(|group| group.pool == rule.pool && !self.obeys(group, &constraint));
+        Ok(v1::PlacementRule {
+            directory: rule.directory.0,
+            path: path(self.view, rule.directory)?,
+            constraint: Some(constraint.into()),
+            pool: pool.map(|pool| pool.name.clone()).unwrap_or_default(),
+            moving: check.is_some() || is_violated,
+            problem: shortfall.map(|shortfall| shortfall.to_string()).or(check.cloned().flatten()).unwrap_or_default(),
+        })
+    }
+
+    fn explain(&self, lin: Lin, layout: &Layout) -> Result<v1::Explanation, ClusterError> {
+        let rule = self.view.rule_for(lin)?;
+        let constraint = rule.and_then(|rule| self.pool(rule)).map(|pool| pool.constraint.clone()).unwrap_or_default();
+        let (mut held, mut misplaced_bytes) = (BTreeMap::<NodeId, u64>::new(), 0);
+        for group in &self.groups {
+            let Some(&bytes) = layout.groups.get(&group.id) else { continue };
+            group.replicas.iter().for_each(|replica| *held.entry(replica.node).or_default() += bytes);
+            misplaced_bytes += if self.obeys(group, &constraint) { 0 } else { bytes };
+        }
+        let holder = |node: types::Node| {
+            let (bytes, labels) = (*held.get(&node.id)?, self.labels.get(&node.id)?);
+            let (allowed, labels) = (constraint.admits(labels), Some(labels.clone().into()));
+            Some(v1::ReplicaHolder { node: node.id.0, name: node.name, labels, bytes, allowed })
+        };
+        Ok(v1::Explanation {
+            rule: rule.map(|rule| self.rule(rule, None)).transpose()?,
+            nodes: self.view.nodes()?.into_iter().filter_map(holder).collect(),
+            misplaced_bytes,
+            inline_bytes: layout.inline_bytes,
+            examined_until: layout.examined_until,
+        })
+    }
+
+    fn pool(&self, rule: InheritedRule) -> Option<&Pool> {
+        self.pools.iter().find(|pool| pool.id == rule.pool)
+    }
+
+    /// Returns whether every replica of a group is where a constraint allows it.
+    fn obeys(&self, group: &PlacementGroup, constraint: &Constraint) -> bool {
+        group.replicas.iter().all(|replica| {
+            self.labels.get(&replica.node).is_some_and(|labels| constraint.admits(labels))
+                && group.replicas.iter().all(|other| self.distances.allow(constraint, replica.node, other.node))
+        })
+    }
+}

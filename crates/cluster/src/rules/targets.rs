@@ -1,0 +1,37 @@
+//! The choice of placement groups for blocks that a node writes itself.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use namespace::{StoreError, View};
+use placement::{PlacementKey, PlacementMap};
+use types::{Lin, PlacementGroup, PoolId};
+
+/// The writable placement groups, and the pools that the rules assign to some files and directories.
+pub struct Targets {
+    map: PlacementMap,
+    groups: Vec<PlacementGroup>,
+    pools: BTreeMap<Lin, PoolId>,
+}
+
+impl Targets {
+    /// Reads the targets for keys with these owners.
+    ///
+    /// # Errors
+    /// The state store failed.
+    pub fn read(view: &View, owners: BTreeSet<Lin>) -> Result<Self, StoreError> {
+        let groups = view.placement_groups()?;
+        let map = PlacementMap::new(&view.pools()?, &groups);
+        let mut pools = BTreeMap::new();
+        for owner in owners {
+            pools.insert(owner, map.only_pool().map_or_else(|| view.pool_for(owner), Ok)?);
+        }
+        Ok(Self { map, groups, pools })
+    }
+
+    /// Returns the group for a key, if its owner's pool has a writable one. Each further attempt selects the next.
+    #[must_use]
+    pub fn choose(&self, key: PlacementKey, attempt: u32) -> Option<&PlacementGroup> {
+        let chosen = self.map.choose(*self.pools.get(&key.owner)?, key, attempt)?;
+        self.groups.iter().find(|group| group.id == chosen.id)
+    }
+}

@@ -1,0 +1,95 @@
+//! Keeps blocks in the pool that their file's rule assigns.
+//!
+//! A client's new blocks are rejected if they are in another pool. An operation that may bring existing blocks under
+//! another rule leaves a [`PlacementCheck`] record, which the leader works off. With a single pool there is nothing to
+//! enforce, and no operation pays for more than finding that out.
+
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
+use types::{Change, Content, Lin, NewExtent, OperationError, PgId, PlacementCheck, PoolId};
+
+use super::{Ancestry, pool_of, record_key};
+use crate::error::{Failure, StoreError};
+use crate::schema::keys::KeyRange;
+use crate::schema::rows::RecordRow;
+use crate::schema::tables::{Pgs, Pools, Records};
+use crate::storage::read::Read as _;
+use crate::storage::transaction::Transaction;
+
+impl Transaction<'_> {
+    /// Rejects a change, after it has been applied, if it published a block in the wrong pool.
+    pub fn check_pools(&mut self, change: &Change) -> Result<(), Failure> {
+        let (lin, extents) = match change {
+            Change::Create(create) => (create.parent, extents_of(&create.inode.content)),
+            Change::Write { lin, content, .. } => (*lin, extents_of(content)),
+            Change::Append(append) => (append.lin, extents_of(&append.content)),
+            Change::Rewrite(rewrite) => (rewrite.lin, rewrite.extents.as_slice()),
+            _ => return Ok(()),
+        };
+        match self.group_in_wrong_pool(lin, extents)? {
+            // An open file without a name may go on using the pool that it had.
+            Some(pg) if self.inode(lin)?.row.nlink > 0 => Err(OperationError::WrongPool { lin, pg }.into()),
+            _ => Ok(()),
+        }
+    }
+
+    /// Requests a check of a file that has been imported with blocks in the wrong pool.
+    pub fn check_placement_of_imported(&mut self, lin: Lin, content: &Content) -> Result<(), StoreError> {
+        self.group_in_wrong_pool(lin, extents_of(content))?.map_or(Ok(()), |_| self.check_placement_later(lin))
+    }
+
+    /// Requests a check of a renamed inode if its pool changes, or if it might escape a check that is walking the tree.
+    pub fn check_placement_of_moved(&mut self, lin: Lin, from: Lin, to: Lin) -> Result<(), StoreError> {
+        if !self.has_several_pools()? {
+            return Ok(());
+        }
+        let (before, ancestry) = self.required_pool(from)?;
+        let mut is_needed = from != to && before != self.required_pool(to)?.0;
+        for &above in &ancestry.0 {
+            is_needed = is_needed || self.row::<Records>(&record_key::<PlacementCheck>(above))?.is_some();
+        }
+        if is_needed { self.check_placement_later(lin) } else { Ok(()) }
+    }
+
+    /// Requests a check of an inode, or restarts the pending one.
+    pub fn check_placement_later(&mut self, lin: Lin) -> Result<(), StoreError> {
+        if self.has_several_pools()? {
+            let row =
+                RecordRow { created: self.revision(), modified: self.revision(), value: Bytes::from_static(b"{}") };
+            self.put::<Records>(&record_key::<PlacementCheck>(lin), &row);
+        }
+        Ok(())
+    }
+
+    fn group_in_wrong_pool(&mut self, lin: Lin, extents: &[NewExtent]) -> Result<Option<PgId>, StoreError> {
+        if extents.is_empty() || !self.has_several_pools()? {
+            return Ok(None);
+        }
+        let (pool, _) = self.required_pool(lin)?;
+        let groups: BTreeSet<PgId> = extents.iter().map(|new| new.extent.pg).collect();
+        for pg in groups {
+            if self.row::<Pgs>(&pg)?.is_some_and(|group| group.pool != pool) {
+                return Ok(Some(pg));
+            }
+        }
+        Ok(None)
+    }
+
+    fn has_several_pools(&self) -> Result<bool, StoreError> {
+        Ok(self.rows::<Pools>(KeyRange::all().after(&PoolId::DEFAULT)).next().transpose()?.is_some())
+    }
+
+    fn required_pool(&mut self, lin: Lin) -> Result<(PoolId, Ancestry), StoreError> {
+        let ancestry = Ancestry::of(&*self, lin)?;
+        self.budget.charge(ancestry.0.len());
+        Ok((pool_of(ancestry.rule(&*self)?), ancestry))
+    }
+}
+
+fn extents_of(content: &Content) -> &[NewExtent] {
+    match content {
+        Content::Extents(extents) => extents,
+        _ => &[],
+    }
+}

@@ -1,0 +1,167 @@
+//! Queries for placement rules, and the search for blocks that violate them.
+
+use types::{BlockId, FileKind, Lin, PgId, PoolId};
+
+use super::View;
+use crate::blocks::mappings::{Use, decoded};
+use crate::error::StoreError;
+use crate::rules::{Ancestry, InheritedRule, last_parent, parents, pool_of};
+use crate::schema::family::Family;
+use crate::schema::keys::{Key as _, KeyRange, next_key};
+use crate::schema::rows::{EntryRow, Stamped};
+use crate::schema::tables::{Pgs, References};
+use crate::storage::database::{Pair, Rows as _};
+use crate::storage::read::{Read as _, decode_row};
+
+/// The rows that one step of a walk reads, roughly.
+const STEP_ROWS: usize = 4096;
+/// The rows read from one inode at a time.
+const PAGE_ROWS: usize = 256;
+/// The files considered among those that share a block.
+const SHARERS_MAX: usize = 64;
+
+const FILE: [Family; 2] = [Family::ExtentHistory, Family::Extent];
+const DIRECTORY: [Family; 2] = [Family::DentryHistory, Family::Dentry];
+
+/// A block in the wrong pool.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct MisplacedBlock {
+    /// A file that uses it.
+    pub lin: Lin,
+    /// Roughly where in that file, in bytes.
+    pub offset: u64,
+    /// The block.
+    pub block: BlockId,
+    /// Its uncompressed length, in bytes.
+    pub length: u32,
+    /// The pool in which it belongs.
+    pub pool: PoolId,
+}
+
+/// The position of a depth-first walk over a tree, including what only snapshots retain. It is valid across views.
+#[derive(Clone, Debug)]
+pub struct PlacementWalk {
+    root: Lin,
+    pending: Vec<PendingRows>,
+}
+
+/// The rows of one inode in one family that have not been read yet.
+#[derive(Clone, Debug)]
+struct PendingRows {
+    lin: Lin,
+    family: Family,
+    range: KeyRange,
+}
+
+impl PlacementWalk {
+    /// Starts at a file or directory, which need not exist any more.
+    #[must_use]
+    pub fn new(root: Lin) -> Self {
+        let mut walk = Self { root, pending: Vec::new() };
+        walk.push(root, FILE);
+        walk.push(root, DIRECTORY);
+        walk
+    }
+
+    /// Returns whether the whole tree has been visited.
+    #[must_use]
+    pub const fn is_finished(&self) -> bool {
+        self.pending.is_empty()
+    }
+
+    fn push(&mut self, lin: Lin, families: [Family; 2]) {
+        self.pending.extend(families.map(|family| PendingRows { lin, family, range: KeyRange::prefix(lin.encode()) }));
+    }
+}
+
+/// Rules are always read at the head.
+impl View {
+    /// Returns the rule that governs a file or directory, if any.
+    ///
+    /// # Errors
+    /// Fails if the store cannot be read.
+    pub fn rule_for(&self, lin: Lin) -> Result<Option<InheritedRule>, StoreError> {
+        Ancestry::of(&*self.rows, lin)?.rule(&*self.rows)
+    }
+
+    /// Returns the pool for the blocks of a file, or of the new files of a directory.
+    ///
+    /// # Errors
+    /// Fails if the store cannot be read.
+    pub fn pool_for(&self, lin: Lin) -> Result<PoolId, StoreError> {
+        self.rule_for(lin).map(pool_of)
+    }
+
+    /// Returns whether an inode has a name, now or in a snapshot.
+    ///
+    /// # Errors
+    /// Fails if the store cannot be read.
+    pub fn is_named(&self, lin: Lin) -> Result<bool, StoreError> {
+        Ok(lin == Lin::ROOT || !parents(&*self.rows, lin)?.is_empty() || last_parent(&*self.rows, lin)?.is_some())
+    }
+
+    /// Advances a walk by a bounded number of rows, and returns the misplaced blocks among them, possibly repeated.
+    ///
+    /// # Errors
+    /// Fails if the store cannot be read.
+    pub fn misplaced_blocks(&self, walk: &mut PlacementWalk) -> Result<Vec<MisplacedBlock>, StoreError> {
+        let (mut misplaced, mut spent) = (Vec::new(), 0);
+        while spent < STEP_ROWS
+            && let Some(PendingRows { lin, family, range }) = walk.pending.pop()
+        {
+            let page: Vec<Pair> = self.rows.scan(family, range.clone()).take(PAGE_ROWS).collect::<Result<_, _>>()?;
+            spent += 1 + page.len();
+            if let Some((last, _)) = page.get(PAGE_ROWS - 1) {
+                walk.pending.push(PendingRows { lin, family, range: KeyRange { start: next_key(last), ..range } });
+            }
+            if DIRECTORY.contains(&family) {
+                page.into_iter().try_for_each(|entry| self.descend(walk, lin, family, entry))?;
+            } else if !page.is_empty() {
+                misplaced.extend(self.misplaced_among(lin, family, page)?);
+            }
+        }
+        Ok(misplaced)
+    }
+
+    /// Adds the target of an entry to the walk. An old entry counts only if it is the last name of a deleted inode.
+    fn descend(&self, walk: &mut PlacementWalk, parent: Lin, family: Family, entry: Pair) -> Result<(), StoreError> {
+        let Stamped { row: EntryRow { lin, kind }, .. } = decode_row::<Stamped<EntryRow>>(family, &entry.0, &entry.1)?;
+        let rows = &*self.rows;
+        let is_here =
+            family == Family::Dentry || (parents(rows, lin)?.is_empty() && last_parent(rows, lin)? == Some(parent));
+        match kind {
+            FileKind::File if is_here => walk.push(lin, FILE),
+            FileKind::Directory if is_here && lin != walk.root => walk.push(lin, DIRECTORY),
+            _ => {}
+        }
+        Ok(())
+    }
+
+    fn misplaced_among(&self, lin: Lin, family: Family, page: Vec<Pair>) -> Result<Vec<MisplacedBlock>, StoreError> {
+        let (rule, mut misplaced) = (self.rule_for(lin)?, Vec::new());
+        for pair in page {
+            let Some(Use { mapping, row, .. }) = decoded(family, Ok(pair))? else { continue };
+            let Some(pg) = self.group_of_block(row.block)? else { continue };
+            let pool = pool_of(self.rule_of_sharers(row.block)?.or(rule));
+            if self.rows.row::<Pgs>(&pg)?.is_some_and(|group| group.pool != pool) {
+                let (offset, block, length) = (mapping.start, row.block, row.block_length);
+                misplaced.push(MisplacedBlock { lin, offset, block, length, pool });
+            }
+        }
+        Ok(misplaced)
+    }
+
+    fn group_of_block(&self, block: BlockId) -> Result<Option<PgId>, StoreError> {
+        Ok(self.block_location(block)?.and_then(|location| location.pg()))
+    }
+
+    /// Returns the rule of the oldest directory among those that govern the clones of a block. All clones must agree on
+    /// one, or the block would move back and forth.
+    fn rule_of_sharers(&self, block: BlockId) -> Result<Option<InheritedRule>, StoreError> {
+        let mut rules = Vec::new();
+        for row in self.rows.rows::<References>(KeyRange::prefix(block.encode())).take(SHARERS_MAX) {
+            rules.extend(self.rule_for(row?.0.content.lin)?);
+        }
+        Ok(rules.into_iter().min())
+    }
+}

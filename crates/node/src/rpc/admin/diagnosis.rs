@@ -1,0 +1,48 @@
+//! The `Diagnosis` service: determines the rank that a member or a candidate qualifies for.
+
+use tonic::{Request, Response, Status};
+use types::{ErrorKind, NodeId, OperationError};
+use wire::v1::diagnosis_server::Diagnosis;
+use wire::{Failure, code, peer, v1};
+
+use crate::diagnosis;
+use crate::rpc::service;
+
+service!(DiagnosisService);
+
+#[tonic::async_trait]
+impl Diagnosis for DiagnosisService {
+    async fn diagnose_member(
+        &self,
+        request: Request<v1::DiagnoseMemberRequest>,
+    ) -> Result<Response<v1::DiagnosisReport>, Status> {
+        let member = self.daemon.member().map_err(suggest_token)?;
+        let v1::DiagnoseMemberRequest { node, labels } = request.into_inner();
+        let node = node.map_or(member.node(), NodeId);
+        let declared = member.state.read(|view| view.node_labels()).await?.remove(&node);
+        let found = member.peers.registry.node(node).zip(declared);
+        let (record, declared) = found.ok_or_else(|| Failure::from(OperationError::NoNode { node }))?;
+        let labels = labels.unwrap_or_default().applied_to(declared)?;
+        let subject =
+            peer::ExamineRequest { node: node.0, address: record.address, authority_pem: member.authority_pem.clone() };
+        let report = diagnosis::diagnose(member, subject, labels).await?;
+        Ok(Response::new(v1::DiagnosisReport { name: record.name, ..report }))
+    }
+
+    async fn diagnose_candidate(
+        &self,
+        request: Request<v1::DiagnoseCandidateRequest>,
+    ) -> Result<Response<v1::DiagnosisReport>, Status> {
+        let v1::DiagnoseCandidateRequest { token, labels } = request.into_inner();
+        let labels = labels.unwrap_or_default().applied_to(self.daemon.config.labels())?;
+        Ok(Response::new(Box::pin(crate::lifecycle::candidate::diagnose(&self.daemon, &token, labels)).await?))
+    }
+}
+
+fn suggest_token(failure: Failure) -> Failure {
+    if failure.code != code::NO_CLUSTER {
+        return failure;
+    }
+    let text = "this node does not belong to a cluster yet: pass --token with a token from `holdfast cluster token`";
+    Failure::new(ErrorKind::Conflict, code::NO_CLUSTER, text)
+}

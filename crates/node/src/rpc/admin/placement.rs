@@ -1,0 +1,84 @@
+//! The `Placement` service: node labels and the placement rules of directories.
+
+use cluster::{ClusterError, rules};
+use namespace::{StoreError, View};
+use tonic::{Request, Response, Status};
+use types::{Action, Condition, Constraint, ErrorKind, Labels, Lin, NodeId, OperationError, RecordUpdate, SnapshotId};
+use wire::v1::placement_server::Placement;
+use wire::{Failure, v1};
+
+use crate::rpc::fs::admission::admit;
+use crate::rpc::{principal, service, too_many};
+
+const LINS_MAX: usize = 1024;
+
+service!(PlacementService);
+
+#[tonic::async_trait]
+impl Placement for PlacementService {
+    async fn set_labels(&self, request: Request<v1::SetLabelsRequest>) -> Result<Response<v1::NodeLabels>, Status> {
+        let (member, principal) = (self.daemon.member()?, principal(&request)?);
+        let v1::SetLabelsRequest { node, labels } = request.into_inner();
+        let node = NodeId(node);
+        let read = move |view: View| -> Result<_, ClusterError> {
+            let found = view.nodes()?.into_iter().find(|found| found.id == node);
+            Ok((found.ok_or(OperationError::NoNode { node })?.name, view.record::<Labels>(&node.to_string())?))
+        };
+        let (name, stored) = member.state.read(read).await?;
+        let condition = Condition::as_read(stored.as_ref());
+        let labels = labels.unwrap_or_default().applied_to(stored.map(|stored| stored.value).unwrap_or_default())?;
+        let update = RecordUpdate::default().put(&node.to_string(), &labels, condition);
+        member
+            .state
+            .propose_for(principal, update.audited(Action::LabelNode, format!("{name}: {labels}")).into())
+            .await?;
+        Ok(Response::new(labels.into()))
+    }
+
+    async fn set_rule(&self, request: Request<v1::SetRuleRequest>) -> Result<Response<v1::PlacementRule>, Status> {
+        let (member, principal) = (self.daemon.member()?, principal(&request)?);
+        let v1::SetRuleRequest { directory, constraint } = request.into_inner();
+        let constraint = Constraint::try_from(constraint.unwrap_or_default())?;
+        member.require_formed().await?;
+        rules::set(&member.state, &member.survey, principal, Lin(directory), constraint).await?;
+        let rule =
+            rules::list(&member.state, &member.survey).await?.into_iter().find(|rule| rule.directory == directory);
+        let removed = || Failure::new(ErrorKind::Conflict, "no_rule", "the rule was removed concurrently");
+        Ok(Response::new(rule.ok_or_else(removed)?))
+    }
+
+    async fn unset_rule(
+        &self,
+        request: Request<v1::UnsetRuleRequest>,
+    ) -> Result<Response<v1::UnsetRuleResponse>, Status> {
+        let (member, principal) = (self.daemon.member()?, principal(&request)?);
+        rules::unset(&member.state, principal, Lin(request.into_inner().directory)).await?;
+        Ok(Response::new(v1::UnsetRuleResponse {}))
+    }
+
+    async fn list_rules(&self, _: Request<v1::ListRulesRequest>) -> Result<Response<v1::ListRulesResponse>, Status> {
+        let member = self.daemon.member()?;
+        Ok(Response::new(v1::ListRulesResponse { rules: rules::list(&member.state, &member.survey).await? }))
+    }
+
+    async fn explain(&self, request: Request<v1::ExplainRequest>) -> Result<Response<v1::Explanation>, Status> {
+        let v1::ExplainRequest { lin, snapshot } = request.into_inner();
+        Ok(Response::new(rules::explain(&self.daemon.member()?.state, Lin(lin), snapshot.map(SnapshotId)).await?))
+    }
+
+    async fn choose_pools(
+        &self,
+        request: Request<v1::ChoosePoolsRequest>,
+    ) -> Result<Response<v1::ChoosePoolsResponse>, Status> {
+        let member = self.daemon.member()?;
+        admit(member, &request).await?;
+        let lins = request.into_inner().lins;
+        if lins.len() > LINS_MAX {
+            return Err(too_many("lins", lins.len()).into());
+        }
+        let read = move |view: View| -> Result<Vec<u32>, StoreError> {
+            lins.into_iter().map(|lin| view.pool_for(Lin(lin)).map(|pool| pool.0)).collect()
+        };
+        Ok(Response::new(v1::ChoosePoolsResponse { pools: member.state.read_leased(read).await? }))
+    }
+}

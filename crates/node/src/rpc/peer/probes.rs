@@ -1,0 +1,23 @@
+//! The `Probes` service: both sides of the measurements of a diagnosis.
+
+use tonic::{Request, Response, Status};
+use wire::peer;
+use wire::peer::probes_server::Probes;
+
+use crate::diagnosis::{examiner, workloads};
+use crate::rpc::{check_address, service};
+
+service!(ProbesService);
+
+#[tonic::async_trait]
+impl Probes for ProbesService {
+    async fn run(&self, request: Request<peer::ProbeRequest>) -> Result<Response<peer::ProbeResponse>, Status> {
+        Ok(Response::new(workloads::run(&self.daemon, request.into_inner()).await?))
+    }
+
+    async fn examine(&self, request: Request<peer::ExamineRequest>) -> Result<Response<peer::Measurement>, Status> {
+        let subject = request.into_inner();
+        check_address(&subject.address)?;
+        Ok(Response::new(examiner::measure(self.daemon.member()?, subject).await?))
+    }
+}

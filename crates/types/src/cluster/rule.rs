@@ -1,0 +1,28 @@
+//! The placement rules of directories (rule P38). Both records are named by a LIN.
+
+use serde::{Deserialize, Serialize};
+
+use crate::{PoolId, Record};
+
+/// Assigns the files below a directory to a pool, whose constraint selects the nodes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PlacementRule {
+    /// The pool.
+    pub pool: PoolId,
+}
+
+impl Record for PlacementRule {
+    const KIND: &'static str = "placement rule";
+}
+
+/// Marks a file or a directory tree that may have blocks in the wrong pool.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct PlacementCheck {
+    /// Why the last attempt did not move every block.
+    pub error: Option<String>,
+}
+
+impl Record for PlacementCheck {
+    const KIND: &'static str = "placement check";
+}
