@@ -18,6 +18,7 @@ const PUBLIC: &[&str] = &[
     "files",
     "labels",
     "namespace",
+    "nodes",
     "placement",
     "policies",
     "quotas",

@@ -70,7 +70,7 @@ pub use storage::damage;
 pub use storage::genesis::GENESIS;
 pub use view::{
     Backlog, Change, ChangeCursor, ChangePage, DirectoryEntry, File, FileExtents, NamedLock, PathChange, Repair, Scan,
-    SeekResult, SessionState, StoredContent, View,
+    SeekResult, SessionState, StoredContent, TieredPage, View,
 };
 pub use view::{MisplacedBlock, PlacementWalk};
 

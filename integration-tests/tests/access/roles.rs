@@ -17,8 +17,8 @@ const VIEWER: &str = "Cluster/Status Exports/List Snapshots/List Sites/List Poli
     Quotas/Show Quotas/List Backups/Watch Backups/List Restores/List Audit/List \
     Verification/Status Verification/DescribePath Placement/ListRules Placement/Explain";
 const OPERATOR: &str = "Cluster/Fsck Snapshots/* Schedules/* Backups/Run Backups/Cancel Verification/Verify";
-const NOT_ADMIN: &str =
-    "Cluster/Initialize Cluster/Join Diagnosis/DiagnoseCandidate Probes/* Liveness/* Replicas/* Raft/* Work/* Keys/*";
+const NOT_ADMIN: &str = "Cluster/Initialize Cluster/Join Nodes/AddVolume Diagnosis/DiagnoseCandidate Probes/* \
+    Liveness/* Replicas/* Raft/* Work/* Keys/*";
 
 fn is_listed(method: &str, list: &str) -> bool {
     let name = method.rsplit('.').next().unwrap();

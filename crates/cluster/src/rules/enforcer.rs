@@ -115,12 +115,8 @@ impl RuleEnforcer {
             let earliest_end = clock.now() + transfer_time(bytes, self.bytes_per_second);
             match self.mover.move_to(pg, &ids).await {
                 Ok(_) => {}
-                // A lost block must not hold back the rest of its batch.
-                Err(error) if error.kind() == ErrorKind::Corrupt => {
-                    for id in ids {
-                        result = self.mover.move_to(pg, &[id]).await.and(result);
-                    }
-                }
+                // A lost block must not hold back the other batches.
+                Err(error) if error.kind() == ErrorKind::Corrupt => result = Err(error),
                 Err(error) => return Err(error),
             }
             clock.sleep_until(earliest_end).await;

@@ -53,6 +53,7 @@ pub fn perform(tx: &mut Transaction<'_>, operation: &Operation) -> Result<Outcom
         Operation::Quota(operation) => quota::perform(tx, operation),
         // Only writes an audit record.
         Operation::Audit(_) => Ok(Outcome::Done),
+        Operation::Relocate(relocations) => crate::blocks::location::relocate(tx, relocations),
         Operation::Replicas(operation) => perform_replica_operation(tx, operation),
         // `Store` captures the view once this entry is written.
         Operation::CheckConsistency(check) => {
@@ -139,6 +140,9 @@ fn perform_registration(tx: &mut Transaction<'_>, registration: &Registration) -
     match registration {
         Registration::AddNode(node) => registry::add_node(tx, node),
         Registration::StartNode { node, name, address } => registry::start_node(tx, *node, name, address),
+        Registration::RemoveNode { node } => registry::remove_node(tx, *node),
+        Registration::AddVolume { node, volume } => registry::add_volume(tx, *node, *volume),
+        Registration::RemoveVolume { node, volume } => registry::remove_volume(tx, *node, *volume),
         Registration::FormPool { replicas, groups, nodes } => registry::form_pool(tx, *replicas, *groups, nodes),
         Registration::ReassignReplicas { replicas } => backfill::reassign_replicas(tx, replicas),
         Registration::AddSite(site) => site::add(tx, site),

@@ -76,7 +76,7 @@ fn spawn_storage(runner: &TaskRunner, member: &Member) {
     };
     runner.spawn("repair", Repairer::new(repair, &runner.clock, metrics));
 
-    let enforcer = RuleEnforcer::new(state(), member.mover.clone(), mebibytes(blocks.repair_mib_per_second));
+    let enforcer = RuleEnforcer::new(state(), member.mover(), mebibytes(blocks.repair_mib_per_second));
     runner.spawn("placement rules", enforcer);
 
     let pace = ScrubPace {
