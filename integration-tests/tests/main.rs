@@ -41,6 +41,8 @@ mod node_names;
 #[cfg(test)]
 mod paths;
 #[cfg(test)]
+mod placement;
+#[cfg(test)]
 mod power;
 #[cfg(test)]
 mod recovery;

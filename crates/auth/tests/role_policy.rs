@@ -50,11 +50,11 @@ fn every_method_has_exactly_one_rule() {
 }
 
 #[test]
-fn only_join_is_public() {
+fn only_enrolment_is_public() {
     let policy = RolePolicy::of_protocol();
     let open: Vec<_> =
         methods_of_protocol().into_iter().filter(|method| policy.allows(method, &Caller::Anonymous)).collect();
-    assert_eq!(open, ["/holdfast.peer.v1.Enrolment/Join"]);
+    assert_eq!(open, ["/holdfast.peer.v1.Enrolment/Diagnose", "/holdfast.peer.v1.Enrolment/Join"]);
 }
 
 #[test]
@@ -74,7 +74,15 @@ fn peer_methods_require_node_role() {
 fn init_and_join_require_local_socket() {
     let rules: Vec<_> =
         RolePolicy::rules().filter(|rule| rule.access == Access::Local).map(|rule| rule.method).collect();
-    assert_eq!(rules, ["/holdfast.v1.Cluster/Initialize", "/holdfast.v1.Cluster/Join", "/holdfast.v1.Nodes/AddVolume"]);
+    assert_eq!(
+        rules,
+        [
+            "/holdfast.v1.Cluster/Initialize",
+            "/holdfast.v1.Cluster/Join",
+            "/holdfast.v1.Nodes/AddVolume",
+            "/holdfast.v1.Diagnosis/DiagnoseCandidate"
+        ]
+    );
     let policy = RolePolicy::of_protocol();
     assert!(!policy.allows("/holdfast.v1.Cluster/Initialize", &user(UserRole::Admin)));
 }

@@ -10,6 +10,7 @@ use std::time::Duration;
 use namespace::{MisplacedBlock, PlacementWalk, View};
 use placement::{PlacementKey, PlacementMap};
 use runtime::Clock;
+use tokio::time::Instant;
 use types::{
     BlockId, Condition, ErrorKind, Lin, Operation, OperationError, PgId, PlacementCheck, PlacementRule, PoolId,
     PoolOperation, RecordUpdate, Stored,
@@ -23,6 +24,8 @@ use crate::{ClusterError, ReplicatedState, Task};
 const IDLE_INTERVAL: Duration = Duration::from_secs(1);
 /// The pause after a round in which some check failed.
 const RETRY_INTERVAL: Duration = Duration::from_secs(5);
+/// A new pool is unused until the rule for which it was created is stored.
+const POOL_GRACE: Duration = Duration::from_secs(10);
 /// The placement groups tried for a block before its check fails.
 const ATTEMPTS: u32 = 3;
 /// The blocks moved between two pauses of the rate limit.
@@ -36,13 +39,14 @@ pub struct RuleEnforcer {
     /// The name of the last check taken in this round.
     cursor: String,
     has_failed: bool,
+    unused_since: BTreeMap<PoolId, Instant>,
 }
 
 impl RuleEnforcer {
     /// Creates the task, which moves at most `bytes_per_second`.
     #[must_use]
     pub const fn new(state: ReplicatedState, mover: BlockMover, bytes_per_second: u64) -> Self {
-        Self { state, mover, bytes_per_second, cursor: String::new(), has_failed: false }
+        Self { state, mover, bytes_per_second, cursor: String::new(), has_failed: false, unused_since: BTreeMap::new() }
     }
 
     fn is_leader(&self) -> bool {
@@ -125,9 +129,16 @@ impl RuleEnforcer {
     }
 
     /// Deletes the rules of directories that not even a snapshot contains, and the empty pools that no rule names.
-    async fn remove_unused(&self) -> Result<(), ClusterError> {
-        for operation in self.state.read_local(|view| removals(&view)).await? {
-            self.state.propose(operation).await?;
+    async fn remove_unused(&mut self, now: Instant) -> Result<(), ClusterError> {
+        let (rules, pools) = self.state.read_local(|view| unused(&view)).await?;
+        if !rules.writes.is_empty() {
+            self.state.propose(rules.into()).await?;
+        }
+        self.unused_since.retain(|pool, _| pools.contains(pool));
+        for pool in pools {
+            if now - *self.unused_since.entry(pool).or_insert(now) >= POOL_GRACE {
+                self.state.propose(Operation::Pool(PoolOperation::Delete { pool })).await?;
+            }
         }
         Ok(())
     }
@@ -145,7 +156,7 @@ impl Task for RuleEnforcer {
             self.run(check, clock).await?;
             return Ok(Duration::ZERO);
         }
-        self.remove_unused().await?;
+        self.remove_unused(clock.now()).await?;
         Ok(if std::mem::take(&mut self.has_failed) { RETRY_INTERVAL } else { IDLE_INTERVAL })
     }
 }
@@ -164,24 +175,24 @@ fn by_target(
     targets
 }
 
-fn removals(view: &View) -> Result<Vec<Operation>, ClusterError> {
-    let mut operations = Vec::new();
+/// Returns the deletion of the unused rules, and the unused pools.
+fn unused(view: &View) -> Result<(RecordUpdate, BTreeSet<PoolId>), ClusterError> {
+    let mut deletion = RecordUpdate::default();
     let mut unused: BTreeSet<PoolId> = view.pools()?.into_iter().map(|pool| pool.id).collect();
     unused.remove(&PoolId::DEFAULT);
     for rule in view.records::<PlacementRule>()? {
         unused.remove(&rule.value.pool);
         if !view.is_named(rule.name.parse().unwrap_or_default())? {
-            operations.push(RecordUpdate::default().delete::<PlacementRule>(&rule.name, Condition::Any).into());
+            deletion = deletion.delete::<PlacementRule>(&rule.name, Condition::Any);
         }
     }
     if !unused.is_empty() {
         let usage = view.group_usage()?;
         for group in view.placement_groups()? {
-            if usage.get(&group.id).is_some_and(|usage| usage.blocks > 0) {
+            if usage.get(&group.id).is_some_and(|usage| usage.live.blocks > 0) {
                 unused.remove(&group.pool);
             }
         }
     }
-    operations.extend(unused.into_iter().map(|pool| Operation::Pool(PoolOperation::Delete { pool })));
-    Ok(operations)
+    Ok((deletion, unused))
 }

@@ -99,9 +99,17 @@ async fn check_feasible(
     let existing = pools.iter().find(|pool| pool.constraint == *constraint);
     let pool = existing.or_else(|| pools.iter().find(|pool| pool.id == PoolId::DEFAULT));
     let replicas = pool.map_or(1, |pool| usize::from(pool.replicas));
-    let eligible = observe(state, survey).await?.eligible_nodes(constraint);
+    let topology = observe(state, survey).await?;
+    let eligible = topology.eligible_nodes(constraint);
     if eligible >= replicas {
         return Ok(());
+    }
+    let online = || topology.volumes.values().filter(|volume| volume.space.is_some()).map(|volume| volume.node);
+    if constraint.max_distance_us.is_some()
+        && online().any(|a| online().any(|b| topology.distances.between(a, b).is_none()))
+    {
+        let text = "the distances between the nodes have not been measured yet: try again shortly";
+        return Err(Failure::new(ErrorKind::Unavailable, "not_measured", text).into());
     }
     let text = format!(
         "the rule ({constraint}) cannot be met: each block needs {replicas} nodes, and {eligible} qualify; see `holdfast \

@@ -147,7 +147,7 @@ impl<'a> Report<'a> {
             directory: rule.directory.0,
             path: path(self.view, rule.directory)?,
             constraint: Some(constraint.into()),
-            pool: pool.map(|pool| pool.name.clone()).unwrap_or_default(),
+            pool: pool.map(|pool| pool.name()).unwrap_or_default(),
             moving: check.is_some() || is_violated,
             problem: shortfall.map(|shortfall| shortfall.to_string()).or(check.cloned().flatten()).unwrap_or_default(),
         })

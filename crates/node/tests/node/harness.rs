@@ -239,7 +239,7 @@ impl Daemons {
     /// Forms a cluster of the first `nodes` nodes and waits until it is ready.
     pub async fn form_of(&self, nodes: usize) -> v1::InitializeResponse {
         let bootstrap_expect = u32::try_from(nodes).expect("few nodes");
-        let request = v1::InitializeRequest { bootstrap_expect, admin: "test".to_owned() };
+        let request = v1::InitializeRequest { bootstrap_expect, admin: "test".to_owned(), labels: None };
         let made = self.client(0).await.initialize(request).await.expect("bootstrap");
         assert_eq!(made.tokens.len(), nodes - 1);
         for (number, token) in (1..).zip(&made.tokens) {
@@ -251,7 +251,7 @@ impl Daemons {
 
     /// Joins a node to the cluster.
     pub async fn join(&self, number: usize, token: &str) {
-        let joined = self.client(number).await.join(token.to_owned()).await;
+        let joined = self.client(number).await.join(token.to_owned(), None).await;
         joined.unwrap_or_else(|error| panic!("{error}\n{}", self.logs()));
     }
 

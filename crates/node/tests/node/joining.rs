@@ -60,7 +60,7 @@ async fn pass(client: TcpStream, server: TcpStream, bursts_answered: usize) {
 #[tokio::test(flavor = "multi_thread")]
 async fn retried_join_keeps_node_id() {
     let mut daemons = Daemons::start(3);
-    let request = v1::InitializeRequest { bootstrap_expect: 3, admin: "test".to_owned() };
+    let request = v1::InitializeRequest { bootstrap_expect: 3, admin: "test".to_owned(), labels: None };
     let made = daemons.client(0).await.initialize(request).await.unwrap();
     let token: Token = made.tokens[0].parse().unwrap();
     let (address, proxy) = lossy_proxy(token.address.clone()).await;

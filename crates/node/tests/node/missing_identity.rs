@@ -20,8 +20,9 @@ async fn missing_identity_blocks_bootstrap_and_join_until_restored() {
 
     daemons.spawn(0);
     let client = daemons.client(0).await;
-    let bootstrap = || client.initialize(v1::InitializeRequest { bootstrap_expect: 1, admin: "test".to_owned() });
-    let (bootstrapping, joining) = (bootstrap().await.unwrap_err(), client.join(token).await.unwrap_err());
+    let bootstrap =
+        || client.initialize(v1::InitializeRequest { bootstrap_expect: 1, admin: "test".to_owned(), labels: None });
+    let (bootstrapping, joining) = (bootstrap().await.unwrap_err(), client.join(token, None).await.unwrap_err());
     // The marker file alone is enough to block it.
     files.rename(&log, &home.join("raft")).unwrap();
     for rejected in [bootstrapping, joining, bootstrap().await.unwrap_err()] {

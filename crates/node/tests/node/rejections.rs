@@ -18,7 +18,7 @@ async fn unjoined_node_suggests_cluster_init() {
 async fn forming_cluster_rejects_sessions_and_reports_progress() {
     let daemons = Daemons::start(1);
     let client = daemons.client(0).await;
-    let request = v1::InitializeRequest { bootstrap_expect: 3, admin: "test".to_owned() };
+    let request = v1::InitializeRequest { bootstrap_expect: 3, admin: "test".to_owned(), labels: None };
     client.initialize(request.clone()).await.unwrap();
     let again = client.initialize(request).await.unwrap_err();
     assert_eq!(again.kind(), ErrorKind::Conflict, "{again}");
@@ -34,15 +34,17 @@ async fn forming_cluster_rejects_sessions_and_reports_progress() {
 async fn tokens_are_single_use_and_node_count_is_validated() {
     let daemons = Daemons::start(3);
     let client = daemons.client(0).await;
-    let four = v1::InitializeRequest { bootstrap_expect: 4, admin: "test".to_owned() };
+    let four = v1::InitializeRequest { bootstrap_expect: 4, admin: "test".to_owned(), labels: None };
     assert_eq!(client.initialize(four).await.unwrap_err().kind(), ErrorKind::InvalidRequest);
-    let made =
-        client.initialize(v1::InitializeRequest { bootstrap_expect: 3, admin: "test".to_owned() }).await.unwrap();
+    let made = client
+        .initialize(v1::InitializeRequest { bootstrap_expect: 3, admin: "test".to_owned(), labels: None })
+        .await
+        .unwrap();
     let token = &made.tokens[0];
-    daemons.client(1).await.join(token.clone()).await.unwrap();
-    let used = daemons.client(2).await.join(token.clone()).await.unwrap_err();
+    daemons.client(1).await.join(token.clone(), None).await.unwrap();
+    let used = daemons.client(2).await.join(token.clone(), None).await.unwrap_err();
     assert_eq!(used.kind(), ErrorKind::Denied, "{used}");
-    let truncated = daemons.client(2).await.join(token[1..].to_owned()).await.unwrap_err();
+    let truncated = daemons.client(2).await.join(token[1..].to_owned(), None).await.unwrap_err();
     assert_eq!(truncated.kind(), ErrorKind::InvalidRequest, "{truncated}");
     daemons.client(2).await.join(made.tokens[1].clone()).await.unwrap();
     daemons.ready(2).await;
@@ -52,8 +54,10 @@ async fn tokens_are_single_use_and_node_count_is_validated() {
 async fn secrets_stay_out_of_raft_volumes_and_logs() {
     let daemons = Daemons::start_with(2, "[log]\nfilter = \"debug\"\n");
     let client = daemons.client(0).await;
-    let made =
-        client.initialize(v1::InitializeRequest { bootstrap_expect: 1, admin: "test".to_owned() }).await.unwrap();
+    let made = client
+        .initialize(v1::InitializeRequest { bootstrap_expect: 1, admin: "test".to_owned(), labels: None })
+        .await
+        .unwrap();
     daemons.ready(0).await;
     let token = client.create_tokens(1).await.unwrap().remove(0);
     daemons.join(1, &token).await;

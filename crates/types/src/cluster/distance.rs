@@ -24,12 +24,12 @@ impl Record for RoundTrips {
 pub struct Distances(pub BTreeMap<NodeId, RoundTrips>);
 
 impl Distances {
-    /// Returns the round trip between two nodes in microseconds, or `None` if neither has published one. Queueing only
-    /// ever adds delay, so the shorter of the two measurements counts.
+    /// Returns the round trip between two nodes in microseconds, or `None` if neither has published one. If the two
+    /// disagree, the longer one counts.
     #[must_use]
     pub fn between(&self, a: NodeId, b: NodeId) -> Option<u64> {
         let measured = |from, to| self.0.get(&from)?.micros.get(&to).copied();
-        if a == b { Some(0) } else { measured(a, b).into_iter().chain(measured(b, a)).min() }
+        if a == b { Some(0) } else { measured(a, b).into_iter().chain(measured(b, a)).max() }
     }
 
     /// Returns whether two nodes are near enough to hold replicas of the same block. An unmeasured distance satisfies
