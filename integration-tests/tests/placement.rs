@@ -104,7 +104,7 @@ fn rule_decides_placement_of_old_and_new_data_and_after_failures() {
     let client = runtime.block_on(Client::connect(options)).unwrap();
     let session = runtime.block_on(client.open_session("test")).unwrap();
     let write = |path: &'static str, bytes: &[u8]| {
-        let found = runtime.block_on(client.resolve(&FilePath::new(path.into()).unwrap(), LastLink::Keep, None));
+        let found = runtime.block_on(client.resolve(&FilePath::new(path).unwrap(), LastLink::Keep, None));
         runtime.block_on(session.write_at(found.unwrap().lin, 0, bytes.to_vec().into())).unwrap();
     };
     put(&cluster, "/inbox/scratch", b"");
@@ -121,7 +121,8 @@ fn rule_decides_placement_of_old_and_new_data_and_after_failures() {
     let found = &query(&cli, "fs stat /finance/overwritten")["placement"];
     assert_eq!((&found["complies"], &found["rule"]["path"]), (&json!(true), &json!("/finance")));
     run(&cli, "fs mv /inbox/batch /finance");
-    assert!(!run(&cli, "snapshot diff unmoved").contains("old"), "moving a block is not a change");
+    run(&cli, "snapshot create moved");
+    assert!(!run(&cli, "snapshot diff unmoved moved").contains("old"), "moving a block is not a change");
 
     let files = [
         ("/finance/2025/old", &old),

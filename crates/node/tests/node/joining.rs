@@ -67,7 +67,7 @@ async fn retried_join_keeps_node_id() {
     let lossy = Token { address, ..token }.encode();
 
     let joining = daemons.client(1).await;
-    let lost = tokio::spawn(async move { joining.join(lossy).await });
+    let lost = tokio::spawn(async move { joining.join(lossy, None).await });
     let client = daemons.client(0).await;
     let registered = || async {
         let status = client.status().await.map_err(|error| error.to_string())?;
@@ -83,9 +83,9 @@ async fn retried_join_keeps_node_id() {
     consensus::create(&options, &Files::real()).unwrap();
     daemons.spawn(1);
 
-    let thief = daemons.client(2).await.join(made.tokens[0].clone()).await.unwrap_err();
+    let thief = daemons.client(2).await.join(made.tokens[0].clone(), None).await.unwrap_err();
     assert_eq!(thief.kind(), ErrorKind::Denied, "the token is bound to the first node: {thief}");
-    let joined = daemons.client(1).await.join(made.tokens[0].clone()).await;
+    let joined = daemons.client(1).await.join(made.tokens[0].clone(), None).await;
     let joined = joined.unwrap_or_else(|error| panic!("{error}\n{}", daemons.logs()));
     assert_eq!(joined.node, number);
 

@@ -46,7 +46,7 @@ async fn tokens_are_single_use_and_node_count_is_validated() {
     assert_eq!(used.kind(), ErrorKind::Denied, "{used}");
     let truncated = daemons.client(2).await.join(token[1..].to_owned(), None).await.unwrap_err();
     assert_eq!(truncated.kind(), ErrorKind::InvalidRequest, "{truncated}");
-    daemons.client(2).await.join(made.tokens[1].clone()).await.unwrap();
+    daemons.client(2).await.join(made.tokens[1].clone(), None).await.unwrap();
     daemons.ready(2).await;
 }
 
