@@ -21,6 +21,7 @@ const PUBLIC: &[&str] = &[
     "nodes",
     "placement",
     "policies",
+    "pools",
     "quotas",
     "repositories",
     "restores",

@@ -5,6 +5,7 @@
 //! | [`net`] | connections, addresses, failure detection, the Raft transport |
 //! | [`data`] | quorum writes and reads of blocks |
 //! | [`recovery`] | detection of lost replicas, and replica repair |
+//! | [`balance`] | pools, and the moves of replicas between volumes |
 //! | [`gc`] | deletion of freed, orphaned and stray replicas |
 //! | [`maintenance`] | scrub, compaction, volume retries, consistency checks, deferred metadata work |
 //! | [`membership`] | node states, failure detection, voters and removal |
@@ -12,16 +13,19 @@
 //! | [`secrets`] | distribution of keys and site credentials |
 //! | [`time`] | lease ticks and state time |
 //! | [`scheduler`] | scheduled backups and snapshots |
+//! | [`health`] | healthy, degraded or unavailable, and the progress of recovery |
 //! | [`status`] | the report behind `holdfast cluster status` |
 //!
 //! Background work is written as [`Task`]s. Each holds only the handles that it needs, such as [`ReplicatedState`] or
 //! [`net::Peers`]; the `node` crate constructs and starts them. Rule numbers such as P12 refer to `docs/protocols.md`.
 
+pub mod balance;
 pub mod data;
 mod error;
 #[cfg(feature = "fuzzing")]
 pub mod fuzzing;
 pub mod gc;
+pub mod health;
 pub mod maintenance;
 pub mod membership;
 pub mod net;

@@ -14,8 +14,8 @@
 //! | `quota` | usage accounting and quota enforcement |
 //! | `snapshot` | snapshots, pins, the change index |
 //! | `blocks` | block publication, garbage collection, missing replicas |
-//! | `topology` | nodes, placement groups, backfill |
 //! | `rules` | the placement rules of directories |
+//! | `topology` | nodes, placement groups, backfill |
 //! | `fs` | file system operations |
 //! | `access` | permission checks for the clients of exports |
 //! | `backup` | sites, policies, schedules, jobs |
@@ -56,6 +56,7 @@ mod view;
 
 pub use access::Need;
 pub use apply::{Applied, Entry, MembershipChange, PendingCheck, Results, Store};
+pub use backup::destinations::{Destination, Destinations};
 pub use check::{CheckReport, Inconsistency};
 pub use error::{DatabaseFault, Failure, StoreError};
 pub use rules::InheritedRule;

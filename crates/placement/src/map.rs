@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use types::{Lin, Name, PgId, PgVersion, PlacementGroup, Pool, PoolId, ReplicaState};
+use types::{Lin, Name, PgId, PgVersion, PlacementGroup, Pool, PoolId};
 
 /// The stripe size: small enough to spread a large file over all disks, large enough for long local reads.
 const STRIPE_LENGTH: u64 = 256 << 20;
@@ -77,8 +77,8 @@ impl PlacementMap {
     pub fn new(pools: &[Pool], groups: &[PlacementGroup]) -> Self {
         let is_writable = |group: &&PlacementGroup| {
             let pool = pools.iter().find(|pool| pool.id == group.pool);
-            let active = group.replicas.iter().filter(|replica| replica.state == ReplicaState::Active).count();
-            pool.is_some_and(|pool| active > usize::from(pool.replicas / 2))
+            let active = group.replicas.iter().filter(|replica| replica.state.counts_towards_quorum()).count();
+            pool.is_some_and(|pool| active >= usize::from(group.write_quorum(pool)))
         };
         let mut writable: Vec<_> = groups.iter().filter(is_writable).collect();
         writable.sort_by_key(|group| group.id);
@@ -118,7 +118,7 @@ impl PlacementMap {
 
 #[cfg(test)]
 mod tests {
-    use types::{NodeId, Replica, VolumeId};
+    use types::{NodeId, Replica, ReplicaState, VolumeId};
 
     use super::*;
 
@@ -132,15 +132,15 @@ mod tests {
 
     #[test]
     fn only_groups_with_active_quorum_are_writable() {
-        let pools = [Pool { id: PoolId(1), replicas: 3 }];
-        let placement = PlacementMap::new(&pools, &[group(3, 2), group(1, 3), group(2, 1)]);
+        let pools = [Pool::new(PoolId(1), 3)];
+        let placement = PlacementMap::new(&pools, &[group(3, 2), group(1, 3), group(2, 0)]);
         assert_eq!(placement.pools[&PoolId(1)].iter().map(|group| group.id.0).collect::<Vec<_>>(), [1, 3]);
         assert_eq!(PlacementMap::default().choose(PoolId(1), PlacementKey::of_directory(Lin(5)), 0), None);
     }
 
     #[test]
     fn each_attempt_selects_another_group() {
-        let pools = [Pool { id: PoolId(1), replicas: 3 }];
+        let pools = [Pool::new(PoolId(1), 3)];
         let placement = PlacementMap::new(&pools, &[group(1, 3), group(2, 3), group(3, 3)]);
         let key = PlacementKey::of_directory(Lin(77));
         let chosen: std::collections::BTreeSet<_> =

@@ -59,6 +59,8 @@ const RULES: &[Rule] = &[
     rule("/holdfast.v1.Nodes/Progress", Access::Admin),
     rule("/holdfast.v1.Nodes/AddVolume", Access::Local),
     rule("/holdfast.v1.Nodes/RetireVolume", Access::Admin),
+    rule("/holdfast.v1.Pools/List", Access::Monitor),
+    rule("/holdfast.v1.Pools/Update", Access::Admin),
     rule("/holdfast.v1.Namespace/OpenSession", Access::Client),
     rule("/holdfast.v1.Namespace/CloseSession", Access::Client),
     rule("/holdfast.v1.Namespace/RaiseBlockMark", Access::Client),

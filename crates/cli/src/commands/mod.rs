@@ -17,6 +17,7 @@ mod mount;
 mod node_names;
 mod placement;
 mod policy;
+mod pool;
 mod quota;
 mod repo;
 mod restore;
@@ -89,6 +90,10 @@ pub enum Command {
     #[command(subcommand)]
     #[command(after_help = examples(&["holdfast cluster status"]))]
     Cluster(cluster::Command),
+    /// Manage pools: how many replicas the data has, and how the cluster recovers them
+    #[command(subcommand)]
+    #[command(after_help = examples(&["holdfast pool set default --replicas 3 --down-timeout 10m"]))]
+    Pool(pool::Command),
     /// Mount the file system with FUSE; runs until it is unmounted or interrupted
     #[command(after_help = examples(mount::EXAMPLES))]
     Mount(mount::Arguments),
@@ -187,6 +192,7 @@ impl Command {
             }
             Self::Apply(arguments) => Box::pin(apply::run(arguments, invocation)).await,
             Self::Cluster(command) => Box::pin(cluster::run(command, invocation)).await,
+            Self::Pool(command) => Box::pin(pool::run(command, invocation)).await,
             Self::Mount(arguments) => Box::pin(mount::run(arguments, invocation)).await,
             Self::Fs { export, command } => {
                 invocation.select_export(export)?;
@@ -225,7 +231,7 @@ async fn find_site(client: &Client, name: &str) -> Result<Site, CliError> {
 
 /// Finds a policy by name.
 async fn find_policy(client: &Client, name: &str) -> Result<Policy, CliError> {
-    let found = client.policies().await?.into_iter().find(|policy| policy.spec.name == name);
+    let found = client.policies().await?.into_iter().find(|policy| policy.spec.name == name && policy.is_primary());
     found.ok_or_else(|| CliError::NotFound { what: "policy", name: name.to_owned() })
 }
 

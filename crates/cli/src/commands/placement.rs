@@ -95,10 +95,7 @@ pub async fn run(command: Command, invocation: &mut Invocation) -> Result<(), Cl
         }
         Command::List => client.rules().await?,
         Command::Show { path } => {
-            let mut found = client.explain(resolve(&client, &path).await?, None).await?;
-            // Only the list says whether the nodes can meet a rule.
-            let directory = found.rule.as_ref().map(|rule| rule.directory);
-            found.rule = client.rules().await?.into_iter().find(|rule| Some(rule.directory) == directory);
+            let found = client.explain(resolve(&client, &path).await?, None).await?;
             return invocation.output.result(explanation_lines(&found).join("\n"), &explanation_value(&found));
         }
         Command::Unset { path } => return Ok(client.unset_rule(resolve(&client, &path).await?).await?),

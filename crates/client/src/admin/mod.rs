@@ -4,6 +4,7 @@ pub(crate) mod access;
 pub(crate) mod audit;
 mod nodes;
 mod placement;
+mod pools;
 pub(crate) mod quotas;
 mod repositories;
 mod restores;

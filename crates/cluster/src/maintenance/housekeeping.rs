@@ -6,9 +6,8 @@ use std::time::Duration;
 
 use namespace::View;
 use runtime::Clock;
-use types::{Change, JobOperation, Operation, Outcome, QuotaOperation, ReplicaOperation, SnapshotId, SnapshotState};
+use types::{Change, JobOperation, Operation, Outcome, QuotaOperation, SnapshotId, SnapshotState};
 
-use crate::recovery::MISSING_MAX;
 use crate::{ClusterError, ReplicatedState, Task};
 
 const INTERVAL: Duration = Duration::from_secs(2);
@@ -17,7 +16,7 @@ const ROWS_PER_STEP: u32 = 1000;
 /// Operations per interval for deferred cleanup, which is never urgent.
 const CLEANUP_STEPS: usize = 16;
 
-/// The task that deletes snapshots, counts quotas, queues backfill, and cleans up after jobs, sessions and nodes.
+/// The task that deletes snapshots, counts quotas, and cleans up after jobs, sessions and nodes.
 pub struct Housekeeper {
     /// The state to maintain.
     pub state: ReplicatedState,
@@ -34,7 +33,6 @@ impl Task for Housekeeper {
             self.count_quota_usage().await?,
             self.release_session_handles().await?,
             self.acknowledge_for_replaced_node().await?,
-            self.advance_backfill().await?,
         ];
         self.run_deferred_cleanup().await?;
         Ok(if had_work.contains(&true) { Duration::ZERO } else { INTERVAL })
@@ -92,18 +90,6 @@ impl Housekeeper {
         let freed = self.state.read_local(|view| view.freed_on_replaced_node(ROWS_PER_STEP as usize)).await?;
         let Some((node, replicas)) = freed else { return Ok(false) };
         self.state.propose(Operation::Change(Change::AcknowledgeFreed { node, replicas })).await?;
-        Ok(true)
-    }
-
-    /// Queues repairs for backfilling replicas, and activates those that have all their blocks.
-    async fn advance_backfill(&self) -> Result<bool, ClusterError> {
-        let Some(since) = self.state.read_local(|view| view.next_backfill(MISSING_MAX)).await? else {
-            return Ok(false);
-        };
-        let step = ReplicaOperation::Backfill { since, blocks_max: ROWS_PER_STEP };
-        if let Outcome::Remaining(0) = self.state.propose(Operation::Replicas(step)).await? {
-            tracing::info!("backfill finished; all reassigned replicas are active");
-        }
         Ok(true)
     }
 

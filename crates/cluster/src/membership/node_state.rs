@@ -5,6 +5,7 @@ use std::fmt;
 use std::time::Duration;
 
 use namespace::View;
+use placement::Disposition;
 use serde::{Deserialize, Serialize};
 use types::{Condition, NodeId, Record, RecordUpdate, Revision, Stored, Timestamp, VolumeId};
 use wire::v1;
@@ -70,21 +71,6 @@ pub struct Outage {
     pub end: Option<Timestamp>,
     /// Whether the node was out of service when the outage began.
     pub planned: bool,
-}
-
-/// What replica placement must do with a volume.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Disposition {
-    /// It keeps its replicas and may receive more.
-    Target,
-    /// It keeps its replicas but receives none.
-    Keep,
-    /// Its replicas must move, and can still be read.
-    Evacuate,
-    /// Its replicas must be replaced. It may return, so the last replica of a block stays.
-    Lost,
-    /// Its replicas must be replaced, even if they are the last.
-    Abandoned,
 }
 
 impl NodeState {
@@ -191,6 +177,6 @@ impl NodeStates {
 ///
 /// # Errors
 /// The state store failed.
-pub fn down_timeout(_view: &View) -> Result<Duration, ClusterError> {
-    Ok(Duration::from_mins(10))
+pub fn down_timeout(view: &View) -> Result<Duration, ClusterError> {
+    Ok(Duration::from_secs(crate::balance::recovery_settings(view)?.down_timeout_seconds))
 }

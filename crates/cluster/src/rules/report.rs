@@ -6,13 +6,11 @@ use bytes::Bytes;
 use namespace::{InheritedRule, StoredContent, View};
 use placement::Topology;
 use types::{
-    Constraint, Distances, FileExtent, Labels, Lin, NodeId, PgId, PlacementCheck, PlacementGroup, PlacementRule, Pool,
-    SnapshotId,
+    Constraint, FileExtent, Labels, Lin, NodeId, PgId, PlacementCheck, PlacementGroup, PlacementRule, Pool, SnapshotId,
 };
 use wire::v1;
 
-use crate::balance::observe;
-use crate::net::Survey;
+use crate::balance::read_topology;
 use crate::{ClusterError, ReplicatedState};
 
 /// The pending checks that a report considers.
@@ -24,9 +22,8 @@ const EXTENTS_MAX: usize = 65_536;
 ///
 /// # Errors
 /// There is no leader, or the state store failed.
-pub async fn list(state: &ReplicatedState, survey: &Survey) -> Result<Vec<v1::PlacementRule>, ClusterError> {
-    let topology = observe(state, survey).await?;
-    state.read(move |view| Report::read(&view)?.rules(Some(&topology))).await
+pub async fn list(state: &ReplicatedState) -> Result<Vec<v1::PlacementRule>, ClusterError> {
+    state.read(|view| Report::read(&view)?.rules()).await
 }
 
 /// Returns a sentence for each rule whose data is not where it should be, and cannot be moved there.
@@ -37,7 +34,7 @@ pub fn warnings(view: &View) -> Result<Vec<String>, ClusterError> {
     let warning = |rule: v1::PlacementRule| {
         format!("The placement rule of {} is not met: {}.", String::from_utf8_lossy(&rule.path), rule.problem)
     };
-    Ok(Report::read(view)?.rules(None)?.into_iter().filter(|rule| !rule.problem.is_empty()).map(warning).collect())
+    Ok(Report::read(view)?.rules()?.into_iter().filter(|rule| !rule.problem.is_empty()).map(warning).collect())
 }
 
 /// Returns the rule that governs an inode, and the nodes that hold a file's data.
@@ -107,10 +104,8 @@ impl Layout {
 /// The state that decides whether rules are met.
 struct Report<'a> {
     view: &'a View,
-    pools: Vec<Pool>,
-    groups: Vec<PlacementGroup>,
+    topology: Topology,
     labels: BTreeMap<NodeId, Labels>,
-    distances: Distances,
     /// For each directory with a rule and pending checks, the error of one of them.
     checks: BTreeMap<Lin, Option<String>>,
 }
@@ -124,25 +119,25 @@ impl<'a> Report<'a> {
                 *error = error.take().or(check.value.error);
             }
         }
-        let (pools, groups) = (view.pools()?, view.placement_groups()?);
-        Ok(Self { view, pools, groups, labels: view.node_labels()?, distances: view.distances()?, checks })
+        Ok(Self { view, topology: read_topology(view)?, labels: view.node_labels()?, checks })
     }
 
-    fn rules(&self, topology: Option<&Topology>) -> Result<Vec<v1::PlacementRule>, ClusterError> {
+    fn rules(&self) -> Result<Vec<v1::PlacementRule>, ClusterError> {
         let mut rules = Vec::new();
         for stored in self.view.records::<PlacementRule>()? {
             let rule = InheritedRule { directory: stored.name.parse().unwrap_or_default(), pool: stored.value.pool };
-            rules.push(self.rule(rule, topology)?);
+            rules.push(self.rule(rule)?);
         }
         rules.sort_by(|a, b| a.path.cmp(&b.path));
         Ok(rules)
     }
 
-    fn rule(&self, rule: InheritedRule, topology: Option<&Topology>) -> Result<v1::PlacementRule, ClusterError> {
+    fn rule(&self, rule: InheritedRule) -> Result<v1::PlacementRule, ClusterError> {
         let (pool, check) = (self.pool(rule), self.checks.get(&rule.directory));
         let constraint = pool.map(|pool| pool.constraint.clone()).unwrap_or_default();
-        let shortfall = pool.zip(topology).and_then(|(pool, topology)| topology.shortfall(pool));
-        let is_violated = self.groups.iter().any(|group| group.pool == rule.pool && !self.obeys(group, &constraint));
+        let shortfall = pool.and_then(|pool| self.topology.shortfall(pool));
+        let is_violated =
+            self.topology.groups.iter().any(|group| group.pool == rule.pool && !self.obeys(group, &constraint));
         Ok(v1::PlacementRule {
             directory: rule.directory.0,
             path: path(self.view, rule.directory)?,
@@ -157,7 +152,7 @@ impl<'a> Report<'a> {
         let rule = self.view.rule_for(lin)?;
         let constraint = rule.and_then(|rule| self.pool(rule)).map(|pool| pool.constraint.clone()).unwrap_or_default();
         let (mut held, mut misplaced_bytes) = (BTreeMap::<NodeId, u64>::new(), 0);
-        for group in &self.groups {
+        for group in &self.topology.groups {
             let Some(&bytes) = layout.groups.get(&group.id) else { continue };
             group.replicas.iter().for_each(|replica| *held.entry(replica.node).or_default() += bytes);
             misplaced_bytes += if self.obeys(group, &constraint) { 0 } else { bytes };
@@ -168,7 +163,7 @@ impl<'a> Report<'a> {
             Some(v1::ReplicaHolder { node: node.id.0, name: node.name, labels, bytes, allowed })
         };
         Ok(v1::Explanation {
-            rule: rule.map(|rule| self.rule(rule, None)).transpose()?,
+            rule: rule.map(|rule| self.rule(rule)).transpose()?,
             nodes: self.view.nodes()?.into_iter().filter_map(holder).collect(),
             misplaced_bytes,
             inline_bytes: layout.inline_bytes,
@@ -177,14 +172,17 @@ impl<'a> Report<'a> {
     }
 
     fn pool(&self, rule: InheritedRule) -> Option<&Pool> {
-        self.pools.iter().find(|pool| pool.id == rule.pool)
+        self.topology.pools.iter().find(|pool| pool.id == rule.pool)
     }
 
     /// Returns whether every replica of a group is where a constraint allows it.
     fn obeys(&self, group: &PlacementGroup, constraint: &Constraint) -> bool {
         group.replicas.iter().all(|replica| {
             self.labels.get(&replica.node).is_some_and(|labels| constraint.admits(labels))
-                && group.replicas.iter().all(|other| self.distances.allow(constraint, replica.node, other.node))
+                && group
+                    .replicas
+                    .iter()
+                    .all(|other| self.topology.distances.allow(constraint, replica.node, other.node))
         })
     }
 }

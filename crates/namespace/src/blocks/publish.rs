@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use types::{
     BLOCK_LENGTH_MAX, BlockId, Extent, ExtentFault, NewExtent, NewReplicas, OperationError, PgId, PlacementGroup,
-    Quantity, RecordKind, ReplicaState, SessionId,
+    Quantity, RecordKind, SessionId,
 };
 
 use crate::error::{Failure, StoreError, no_record, out_of_range};
@@ -52,9 +52,9 @@ impl Transaction<'_> {
     }
 
     /// Registers a block of `_length` uncompressed bytes as live in a placement group.
-    pub fn add_block(&mut self, block: BlockId, pg: PgId, _length: u32) -> Result<(), StoreError> {
+    pub fn add_block(&mut self, block: BlockId, pg: PgId, length: u32) -> Result<(), StoreError> {
         self.put::<Blocks>(&block, &pg);
-        Ok(())
+        self.join_group(block, pg, length)
     }
 
     /// Checks that a majority of active replicas acknowledged the block under the current group version.
@@ -65,10 +65,10 @@ impl Transaction<'_> {
             return Err(OperationError::StalePlacement { pg: id, given: new.pg_version, current: pg.version }.into());
         }
         let pool = self.row::<Pools>(&pg.pool)?.ok_or_else(|| no_record(RecordKind::Pool, pg.pool))?;
-        let active = pg.replicas.iter().enumerate().filter(|(_, replica)| replica.state == ReplicaState::Active);
+        let active = pg.replicas.iter().enumerate().filter(|(_, replica)| replica.state.counts_towards_quorum());
         let acknowledged = active.filter(|&(index, _)| new.acknowledged.contains(index)).count();
         let acknowledged = u16::try_from(acknowledged).unwrap_or(u16::MAX);
-        let needed = pool.replicas / 2 + 1;
+        let needed = pg.write_quorum(&pool);
         if acknowledged < needed {
             return Err(OperationError::TooFewReplicas { block: new.id, acknowledged, needed }.into());
         }

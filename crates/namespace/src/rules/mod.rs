@@ -36,6 +36,16 @@ pub fn pool_of(rule: Option<InheritedRule>) -> PoolId {
     rule.map_or(PoolId::DEFAULT, |rule| rule.pool)
 }
 
+/// Returns whether some rule assigns a pool.
+pub fn names_pool(rows: &impl Rows, pool: PoolId) -> Result<bool, StoreError> {
+    for row in rows.rows::<Records>(RecordKey::range(PlacementRule::KIND, "")) {
+        if serde_json::from_slice(&row?.1.value).ok() == Some(PlacementRule { pool }) {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
 /// An inode and the directories above it, nearest first.
 pub struct Ancestry(Vec<Lin>);
 

@@ -42,6 +42,7 @@ pub struct Member {
     pub reader: BlockReader,
     pub writer: BlockWriter,
     pub acknowledgements: Acknowledgements,
+    pub activity: cluster::recovery::Activity,
 
     /// File access for NFS and the `Files` service.
     pub gateway: Arc<Gateway>,

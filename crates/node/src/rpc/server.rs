@@ -186,6 +186,7 @@ fn routes(daemon: &Arc<Daemon>) -> Routes {
         v1::restores_server::RestoresServer(super::admin::RestoresService::new(daemon())),
         v1::schedules_server::SchedulesServer(SchedulesService::new(daemon())),
         v1::policies_server::PoliciesServer(PoliciesService::new(daemon())),
+        v1::pools_server::PoolsServer(super::admin::PoolsService::new(daemon())),
         v1::placement_server::PlacementServer(super::admin::PlacementService::new(daemon())),
         v1::diagnosis_server::DiagnosisServer(super::admin::DiagnosisService::new(daemon())),
         v1::quotas_server::QuotasServer(QuotasService::new(daemon())),

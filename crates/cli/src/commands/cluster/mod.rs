@@ -1,5 +1,7 @@
 //! `holdfast cluster`: bootstrap, membership and cluster status.
 
+pub(super) mod health;
+
 use std::time::Duration;
 
 use clap::Subcommand;
@@ -47,7 +49,7 @@ pub enum Command {
         #[command(flatten)]
         labels: LabelOptions,
     },
-    /// Show the nodes, the leader and any problems
+    /// Show the health, the nodes, any problems and the progress of recovery
     ///
     /// Also updates the node addresses stored in the context.
     #[command(after_help = examples(&["holdfast cluster status", "holdfast cluster status --wait"]))]
@@ -55,6 +57,9 @@ pub enum Command {
         /// Wait until the cluster accepts writes
         #[arg(long)]
         wait: bool,
+        /// Exit with 1 if the cluster is degraded or unavailable
+        #[arg(long)]
+        check: bool,
     },
     /// Create one-time join tokens
     #[command(after_help = examples(&["holdfast cluster token --count 2"]))]
@@ -90,10 +95,14 @@ pub async fn run(command: Command, invocation: &mut Invocation) -> Result<(), Cl
     match command {
         Command::Init { bootstrap_expect, name, labels } => init(bootstrap_expect, &name, labels, invocation).await,
         Command::Join { token, labels } => join(token, labels, invocation).await,
-        Command::Status { wait } => {
+        Command::Status { wait, check } => {
             let client = invocation.connect().await?;
             let status = if wait { wait_until_ready(&client).await? } else { client.status().await? };
-            show_status(&status, invocation)
+            show_status(&status, invocation)?;
+            if check && status.health() != v1::ClusterHealth::Healthy {
+                return Err(CliError::Unhealthy { subjects: format!("cluster ({})", health::name(&status)) });
+            }
+            Ok(())
         }
         Command::Token { count } => {
             let tokens = invocation.connect().await?.create_tokens(count).await?;
@@ -190,8 +199,10 @@ fn show_status(status: &v1::ClusterStatus, invocation: &mut Invocation) -> Resul
     invocation.output.result(summary(status), &Value::Null)?;
     let rows: Vec<_> = status.nodes.iter().map(|node| (cells(node, status), Value::Null)).collect();
     invocation.output.table(&["NODE", "ID", "ADDRESS", "ROLE", "STATE", "DATA", "DISK USED", "CAPACITY"], &rows)?;
-    let warnings = status.warnings.iter().map(|warning| format!("! {warning}"));
-    warnings.chain(clock_jump_hint(status)).try_for_each(|line| invocation.output.result(line, &Value::Null))
+    health::lines(status)
+        .into_iter()
+        .chain(clock_jump_hint(status))
+        .try_for_each(|line| invocation.output.result(line, &Value::Null))
 }
 
 /// Describes a clock jump, if any, and the command that accepts it.
@@ -209,11 +220,7 @@ fn format_time(time: Option<v1::Timestamp>) -> Option<String> {
 
 fn summary(status: &v1::ClusterStatus) -> String {
     let members = status.nodes.len();
-    let state = match (status.ready, super::status::has_quorum(status)) {
-        (false, _) => "forming",
-        (true, false) => "no quorum",
-        (true, true) => "ready",
-    };
+    let state = if status.pools.is_empty() { "forming" } else { health::name(status) };
     let leader = status.leader.map_or_else(
         || "no leader".to_owned(),
         |leader| format!("leader is node {}", NodeNames::of(status).name(leader)),
@@ -308,6 +315,9 @@ pub(super) fn value(status: &v1::ClusterStatus) -> Value {
         "applied_index": status.applied_index,
         "bootstrap_expect": status.bootstrap_expect,
         "ready": status.ready,
+        "health": health::name(status),
+        "reasons": status.reasons,
+        "recovery": health::recovery_value(status),
         "placement_groups": status.placement_groups,
         "state_time": format_time(status.state_time),
         "time_jump": status.time_jump.map(|jump| {

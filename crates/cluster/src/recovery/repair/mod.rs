@@ -5,12 +5,14 @@
 //! volume verifies their CRCs and syncs them, and only then an operation removes the entries. After a crash the entries
 //! remain and the next pass finds the blocks already on disk.
 //!
-//! Transfers are rate-limited. Blocks that are unavailable or do not fit are skipped until the next pass, and passes
+//! Transfers are rate-limited, and while clients are active they get only a share of the time. Each block comes from the
+//! nearest replica that has it. Blocks that are unavailable or do not fit are skipped until the next pass, and passes
 //! that make no progress back off exponentially.
 
 mod destination;
 mod search;
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -21,11 +23,12 @@ use namespace::{Repair, View};
 use runtime::Clock;
 use runtime::metrics::{Counter, Metrics};
 use tokio::time::Instant;
-use types::{BlockId, NodeId, Operation, PlacementGroup, ReplicaOperation, SessionId};
+use types::{BlockId, NodeId, Operation, PgId, PlacementGroup, ReplicaOperation, ReplicaState, SessionId, VolumeId};
 
 use self::destination::{Attempt, Destination};
 use self::search::StraySearch;
-use super::LossReporter;
+use super::{Activity, LossReporter};
+use crate::balance::recovery_settings;
 use crate::data::{BlockReader, SearchScope, StoredBlock, to_message};
 use crate::gc::RemovalLocks;
 use crate::net::Peers;
@@ -43,6 +46,8 @@ const DELAY_PER_FAILURE: Duration = Duration::from_millis(1);
 const INTERVAL: Duration = Duration::from_secs(1);
 /// Bounds the delay between a node's return and repair from it.
 const BACKOFF_MAX: Duration = Duration::from_secs(30);
+/// Bounds the pause for clients after a batch that was slow because of timeouts.
+const PAUSE_MAX: Duration = Duration::from_secs(30);
 /// A pass restarts from the front after this long, to pick up newly endangered blocks.
 const PASS_LIMIT: Duration = Duration::from_secs(60);
 
@@ -60,6 +65,8 @@ pub struct RepairContext {
     pub removal_locks: Arc<RemovalLocks>,
     /// Is credited with repaired replicas.
     pub losses: LossReporter,
+    /// Makes repair yield to clients.
+    pub activity: Activity,
     /// The rate limit.
     pub bytes_per_second: u64,
 }
@@ -100,13 +107,16 @@ impl Task for Repairer {
         let Some(batch) = state.read(move |view| Batch::read(&view, node, after)).await? else {
             return Ok(pass.end(now));
         };
-        let Some(destination) = context.destination(&batch.group).await else {
+        let Some(destination) = context.destination(batch.volume).await else {
             pass.skip_past(batch.end_of_group());
             return Ok(Duration::ZERO);
         };
         // A stray replica that is being deleted must not be counted as repaired.
-        let _lock = context.removal_locks.lock(destination.volume()).await;
+        let volume = destination.volume();
+        let _lock = context.removal_locks.lock(volume).await;
+        let started = clock.now();
         let (blocks, fetched_bytes) = context.repair(&batch, &destination, pass.search.scope()).await;
+        let pause = context.activity.pause(clock.now().duration_since(started), batch.share_percent).min(PAUSE_MAX);
         let failed = batch.repairs.len().saturating_sub(blocks.len());
         if failed > 0 {
             pass.skip_past(batch.last);
@@ -117,10 +127,11 @@ impl Task for Repairer {
             let replicas = blocks.len() as u64;
             tracing::debug!(replicas, fetched_bytes, "repaired replicas");
             self.repaired_replicas.inc_by(replicas);
-            state.propose(Operation::Replicas(ReplicaOperation::Repaired { node, blocks })).await?;
+            context.activity.record_repair(started, batch.length_of(&blocks));
+            state.propose(Operation::Replicas(ReplicaOperation::Repaired { node, volume, blocks })).await?;
             context.losses.throttle.add_repaired(replicas);
         }
-        let delay = transfer_time(fetched_bytes, context.bytes_per_second);
+        let delay = transfer_time(fetched_bytes, context.bytes_per_second).max(pause);
         Ok(delay.max(DELAY_PER_FAILURE * u32::try_from(failed).unwrap_or(u32::MAX)))
     }
 }
@@ -130,21 +141,17 @@ impl RepairContext {
         self.peers.others().into_iter().map(|node| node.id).filter(|node| self.peers.is_online(*node)).collect()
     }
 
-    /// Returns the local volume of a placement group, or `None` if it is not writable or no peer is online.
-    async fn destination(&self, group: &PlacementGroup) -> Option<Destination<'_>> {
-        let volume = group.replica_of(self.state.node)?.volume;
-        if self.online_peers().is_empty() || !self.volumes.is_writable(volume) {
-            return None;
-        }
-        let destination = Destination::new(&self.volumes, volume, group.id).await;
+    /// Returns `None` if the volume is not writable.
+    async fn destination(&self, volume: Option<VolumeId>) -> Option<Destination<'_>> {
+        let volume = volume.filter(|volume| self.volumes.is_writable(*volume))?;
+        let destination = Destination::new(&self.volumes, volume).await;
         destination.inspect_err(|error| tracing::debug!(%volume, %error, "volume is unavailable for repair")).ok()
     }
 
     /// Returns the blocks that were repaired and the bytes fetched, including those of failed attempts.
     async fn repair(&self, batch: &Batch, destination: &Destination<'_>, scope: SearchScope) -> (Vec<BlockId>, u64) {
-        let blocks: Vec<BlockId> = batch.repairs.iter().map(|repair| repair.block).collect();
-        let attempts = stream::iter(blocks).map(|block| async move {
-            (block, destination.repair(block, Box::pin(self.fetch(&batch.group, block, scope))).await)
+        let attempts = stream::iter(batch.repairs.clone()).map(|Repair { pg, block, .. }| async move {
+            (block, destination.repair(pg, block, Box::pin(self.fetch(batch, pg, block, scope))).await)
         });
         let attempts: Vec<_> = attempts.buffer_unordered(CONCURRENCY).collect().await;
         let (mut repaired, mut bytes) = (Vec::new(), 0);
@@ -158,41 +165,75 @@ impl RepairContext {
         (repaired, bytes)
     }
 
-    /// Falls back to the other local volumes, one of which may have held this replica before.
+    /// Also tries the other local volumes, one of which may have held this replica before: first if it is being rebuilt.
     async fn fetch(
         &self,
-        group: &PlacementGroup,
+        batch: &Batch,
+        pg: PgId,
         block: BlockId,
         scope: SearchScope,
     ) -> Result<NewBlock, ClusterError> {
-        let fetched = match self.reader.read_remote(group, block, scope).await {
-            Ok(fetched) => fetched,
-            Err(error) => match self.volumes.get(block).await {
-                Ok(Some(found)) => to_message(block, found),
-                Ok(None) | Err(_) => return Err(error),
-            },
+        let group = batch.groups.get(&pg).expect("a batch has the groups of its repairs");
+        let is_rebuilding = group.replica_of(self.state.node).is_some_and(|own| own.state == ReplicaState::Rebuilding);
+        let fetched = if is_rebuilding && let Ok(Some(found)) = self.volumes.get(block).await {
+            to_message(block, found)
+        } else {
+            match self.reader.read_remote(group, block, scope).await {
+                Ok(fetched) => fetched,
+                Err(error) => match self.volumes.get(block).await {
+                    Ok(Some(found)) => to_message(block, found),
+                    Ok(None) | Err(_) => return Err(error),
+                },
+            }
         };
-        Ok(StoredBlock::try_from(fetched)?.into_new(group.id))
+        Ok(StoredBlock::try_from(fetched)?.into_new(pg))
     }
 }
 
-/// Queue entries with the same placement group and the same number of remaining replicas.
+/// Consecutive queue entries for the same volume.
 struct Batch {
-    group: PlacementGroup,
+    /// `None` if this node has left their placement groups.
+    volume: Option<VolumeId>,
+    groups: BTreeMap<PgId, PlacementGroup>,
     repairs: Vec<Repair>,
+    /// The length of each block before compression.
+    lengths: BTreeMap<BlockId, u32>,
     last: Repair,
+    /// See [`types::RecoverySettings`].
+    share_percent: u32,
 }
 
 impl Batch {
     fn read(view: &View, node: NodeId, after: Option<Repair>) -> Result<Option<Self>, ClusterError> {
-        let mut repairs = view.repairs(node, after, BATCH_SIZE)?;
-        let Some(first) = repairs.first().copied() else { return Ok(None) };
-        repairs.retain(|repair| (repair.replicas_left, repair.pg) == (first.replicas_left, first.pg));
-        let last = repairs.last().copied().unwrap_or(first);
-        Ok(Some(Self { group: view.placement_group(first.pg)?, repairs, last }))
+        let queued = view.repairs(node, after, BATCH_SIZE)?;
+        let Some(&first) = queued.first() else { return Ok(None) };
+        let volume_in = |group: &PlacementGroup| group.replica_of(node).map(|replica| replica.volume);
+        let mut batch = Self {
+            volume: volume_in(&view.placement_group(first.pg)?),
+            groups: BTreeMap::new(),
+            repairs: Vec::new(),
+            lengths: BTreeMap::new(),
+            last: first,
+            share_percent: recovery_settings(view)?.share_percent,
+        };
+        for repair in queued {
+            let group = view.placement_group(repair.pg)?;
+            if volume_in(&group) != batch.volume {
+                break;
+            }
+            batch.groups.insert(repair.pg, group);
+            batch.lengths.insert(repair.block, view.block_length(repair.pg, repair.block)?.unwrap_or_default());
+            batch.repairs.push(repair);
+            batch.last = repair;
+        }
+        Ok(Some(batch))
     }
 
-    /// Returns a cursor past all entries that could belong to this batch.
+    fn length_of(&self, blocks: &[BlockId]) -> u64 {
+        blocks.iter().filter_map(|block| self.lengths.get(block)).copied().map(u64::from).sum()
+    }
+
+    /// Returns a cursor past all entries of the last group with the same urgency.
     fn end_of_group(&self) -> Repair {
         Repair { block: BlockId { session: SessionId(u64::MAX), sequence: u64::MAX }, ..self.last }
     }
@@ -250,7 +291,6 @@ impl Pass {
 #[cfg(test)]
 mod tests {
     use runtime::Clock;
-    use types::PgId;
 
     use super::*;
 

@@ -41,8 +41,7 @@ impl Placement for PlacementService {
         let constraint = Constraint::try_from(constraint.unwrap_or_default())?;
         member.require_formed().await?;
         rules::set(&member.state, &member.survey, principal, Lin(directory), constraint).await?;
-        let rule =
-            rules::list(&member.state, &member.survey).await?.into_iter().find(|rule| rule.directory == directory);
+        let rule = rules::list(&member.state).await?.into_iter().find(|rule| rule.directory == directory);
         let removed = || Failure::new(ErrorKind::Conflict, "no_rule", "the rule was removed concurrently");
         Ok(Response::new(rule.ok_or_else(removed)?))
     }
@@ -58,7 +57,7 @@ impl Placement for PlacementService {
 
     async fn list_rules(&self, _: Request<v1::ListRulesRequest>) -> Result<Response<v1::ListRulesResponse>, Status> {
         let member = self.daemon.member()?;
-        Ok(Response::new(v1::ListRulesResponse { rules: rules::list(&member.state, &member.survey).await? }))
+        Ok(Response::new(v1::ListRulesResponse { rules: rules::list(&member.state).await? }))
     }
 
     async fn explain(&self, request: Request<v1::ExplainRequest>) -> Result<Response<v1::Explanation>, Status> {
