@@ -14,6 +14,7 @@ mod fs;
 mod fsck;
 mod labels;
 mod mount;
+mod node;
 mod node_names;
 mod placement;
 mod policy;
@@ -94,6 +95,10 @@ pub enum Command {
     #[command(subcommand)]
     #[command(after_help = examples(&["holdfast pool set default --replicas 3 --down-timeout 10m"]))]
     Pool(pool::Command),
+    /// Manage the nodes of the cluster
+    #[command(subcommand)]
+    #[command(after_help = examples(&["holdfast node diagnose nas-2"]))]
+    Node(node::Command),
     /// Mount the file system with FUSE; runs until it is unmounted or interrupted
     #[command(after_help = examples(mount::EXAMPLES))]
     Mount(mount::Arguments),
@@ -193,6 +198,7 @@ impl Command {
             Self::Apply(arguments) => Box::pin(apply::run(arguments, invocation)).await,
             Self::Cluster(command) => Box::pin(cluster::run(command, invocation)).await,
             Self::Pool(command) => Box::pin(pool::run(command, invocation)).await,
+            Self::Node(command) => Box::pin(node::run(command, invocation)).await,
             Self::Mount(arguments) => Box::pin(mount::run(arguments, invocation)).await,
             Self::Fs { export, command } => {
                 invocation.select_export(export)?;

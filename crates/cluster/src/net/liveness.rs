@@ -58,17 +58,21 @@ pub struct Heartbeat {
 }
 
 impl Task for Heartbeat {
-    async fn step(&mut self, _: &Clock) -> Result<Duration, ClusterError> {
-        join_all(self.peers.others().into_iter().map(|peer| self.send(peer))).await;
+    async fn step(&mut self, clock: &Clock) -> Result<Duration, ClusterError> {
+        join_all(self.peers.others().into_iter().map(|peer| self.send(peer, clock))).await;
         Ok(HEARTBEAT_INTERVAL)
     }
 }
 
 impl Heartbeat {
-    async fn send(&self, peer: Node) {
+    async fn send(&self, peer: Node, clock: &Clock) {
         let Ok(connection) = self.peers.channel(&peer, Traffic::Urgent) else { return };
         let request = peer::AnnounceRequest { address: self.address.clone() };
-        if self.peers.call(peer.id, HEARTBEAT_INTERVAL, connection.liveness().announce(request)).await.is_ok() {
+        let started = clock.now();
+        let is_answered =
+            self.peers.call(peer.id, HEARTBEAT_INTERVAL, connection.liveness().announce(request)).await.is_ok();
+        self.peers.links.record_heartbeat(peer.id, is_answered.then(|| clock.now() - started));
+        if is_answered {
             self.peers.liveness.record_heartbeat(peer.id);
         }
     }

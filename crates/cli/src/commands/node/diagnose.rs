@@ -26,7 +26,9 @@ pub struct Arguments {
 pub async fn run(Arguments { node, token, labels }: Arguments, invocation: &mut Invocation) -> Result<(), CliError> {
     let is_candidate = token.is_some();
     if is_candidate && invocation.cluster.socket.is_none() {
-        return Err(CliError::Usage { message: "run this command on the candidate itself: pass its --socket".to_owned() });
+        return Err(CliError::Usage {
+            message: "run this command on the candidate itself: pass its --socket".to_owned(),
+        });
     }
     let client = invocation.connect().await?;
     let node = match node {
@@ -60,7 +62,8 @@ fn cells(criterion: &v1::Criterion) -> Vec<String> {
 }
 
 fn conclusion(report: &v1::DiagnosisReport, is_candidate: bool) -> String {
-    let (name, rank, labels) = (&report.name, rank(report.rank).unwrap_or_default(), labels::of(report.labels.as_ref()));
+    let (name, rank, labels) =
+        (&report.name, rank(report.rank).unwrap_or_default(), labels::of(report.labels.as_ref()));
     let found = format!("node {name} qualifies for rank {rank}, as measured by {}", report.examiners.join(", "));
     let options = format!("--rank {rank} --building {} --power {}", labels.building, labels.power);
     if is_candidate {

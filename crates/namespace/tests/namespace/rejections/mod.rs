@@ -64,7 +64,7 @@ fn first_rejections() -> [Stored; 26] {
     ]
 }
 
-fn later_rejections() -> [Stored; 31] {
+fn later_rejections() -> [Stored; 32] {
     let (session, limit, account) = (SESSION, 6, Account::User(7));
     let range = LockRange { start: 0, end: 5 };
     let lock = Lock { kind: LockKind::Whole, owner: 8, range, mode: LockMode::Exclusive };
@@ -104,6 +104,7 @@ fn later_rejections() -> [Stored; 31] {
         (OperationError::AccessDenied { lin: LIN }, &[52, 2]),
         (OperationError::NotPermitted { lin: LIN }, &[53, 2]),
         (OperationError::ReadOnlyExport, &[54]),
+        (OperationError::WrongPool { lin: LIN, pg: PG }, &[55, 2, 1]),
     ]
 }
 

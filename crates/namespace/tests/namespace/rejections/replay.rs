@@ -65,6 +65,7 @@ impl Replay {
         replay.back_up();
         replay.reassign_replicas();
         replay.exceed_permissions();
+        replay.violate_placement_rule();
         replay
     }
 
@@ -107,6 +108,19 @@ impl Replay {
             let subject = Subject { root: Lin::ROOT, read_only, credentials: Credentials::NOBODY, principal: None };
             self.reject(Operation::ChangeAs { subject: Box::new(subject), change });
         }
+    }
+
+    fn violate_placement_rule(&mut self) {
+        let constraint = types::Constraint { rank: types::Rank::A, ..Default::default() };
+        self.done(Operation::Pool(types::PoolOperation::Ensure { constraint }));
+        let pool = self.fixture.view().pools().unwrap().last().unwrap().id;
+        let directory = self.fixture.directory(Lin::ROOT, "ruled");
+        let rule = types::PlacementRule { pool };
+        self.done(types::RecordUpdate::default().put(&directory.to_string(), &rule, types::Condition::Any).into());
+        let (lin, session) = (self.fixture.file(directory, "file"), self.fixture.open_session());
+        let mut new = extent(session, 1, 0, 10);
+        new.extent.pg = PgId(2);
+        self.reject_write(lin, vec![new]);
     }
 
     fn form_pool(&mut self) {
