@@ -14,6 +14,7 @@
 //! | `quota` | usage accounting and quota enforcement |
 //! | `snapshot` | snapshots, pins, the change index |
 //! | `blocks` | block publication, garbage collection, missing replicas |
+//! | `rules` | the placement rules of directories |
 //! | `topology` | nodes, placement groups, backfill |
 //! | `fs` | file system operations |
 //! | `access` | permission checks for the clients of exports |
@@ -45,6 +46,7 @@ mod fs;
 pub mod fuzzing;
 mod quota;
 mod record;
+mod rules;
 mod schema;
 mod session;
 mod snapshot;
@@ -57,6 +59,7 @@ pub use apply::{Applied, Entry, MembershipChange, PendingCheck, Results, Store};
 pub use backup::destinations::{Destination, Destinations};
 pub use check::{CheckReport, Inconsistency};
 pub use error::{DatabaseFault, Failure, StoreError};
+pub use rules::InheritedRule;
 pub use schema::change_flags::ChangeFlags;
 pub use schema::family::Family;
 pub use schema::rows::{LastConsistencyCheck, Usage};
@@ -70,6 +73,7 @@ pub use view::{
     Backlog, Change, ChangeCursor, ChangePage, DirectoryEntry, File, FileExtents, NamedLock, PathChange, Repair, Scan,
     SeekResult, SessionState, StoredContent, TieredPage, View,
 };
+pub use view::{MisplacedBlock, PlacementWalk};
 
 /// The names and versions of this crate's on-disk formats, for `--version`.
 pub const FORMATS: [(&str, u32); 2] =

@@ -164,6 +164,12 @@ actions! {
     RebuildSite = "site.rebuild",
     /// A recovered cluster took over the repository of a site.
     AdoptSite = "site.adopt",
+    /// A node's labels were changed.
+    LabelNode = "node.set",
+    /// A directory's placement rule was set.
+    SetPlacement = "placement.set",
+    /// A directory's placement rule was removed.
+    UnsetPlacement = "placement.unset",
 }
 
 /// An action and the resource that it targets.

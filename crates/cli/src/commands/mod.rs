@@ -12,8 +12,11 @@ mod context;
 mod export;
 mod fs;
 mod fsck;
+mod labels;
 mod mount;
+mod node;
 mod node_names;
+mod placement;
 mod policy;
 mod pool;
 mod quota;
@@ -92,6 +95,10 @@ pub enum Command {
     #[command(subcommand)]
     #[command(after_help = examples(&["holdfast pool set default --replicas 3 --down-timeout 10m"]))]
     Pool(pool::Command),
+    /// Manage the nodes of the cluster
+    #[command(subcommand)]
+    #[command(after_help = examples(&["holdfast node diagnose nas-2"]))]
+    Node(node::Command),
     /// Mount the file system with FUSE; runs until it is unmounted or interrupted
     #[command(after_help = examples(mount::EXAMPLES))]
     Mount(mount::Arguments),
@@ -124,6 +131,10 @@ pub enum Command {
     #[command(subcommand)]
     #[command(after_help = examples(&["holdfast policy create nightly --site cloud /home --schedule '30 2 * * *'"]))]
     Policy(policy::Command),
+    /// Manage placement rules: which nodes may store the files below a directory
+    #[command(subcommand)]
+    #[command(after_help = examples(&["holdfast placement set /finance --rank A --locations tokyo,osaka"]))]
+    Placement(placement::Command),
     /// Manage user and directory quotas
     #[command(subcommand)]
     #[command(after_help = examples(&["holdfast quota set /photos --bytes 200GiB"]))]
@@ -187,6 +198,7 @@ impl Command {
             Self::Apply(arguments) => Box::pin(apply::run(arguments, invocation)).await,
             Self::Cluster(command) => Box::pin(cluster::run(command, invocation)).await,
             Self::Pool(command) => Box::pin(pool::run(command, invocation)).await,
+            Self::Node(command) => Box::pin(node::run(command, invocation)).await,
             Self::Mount(arguments) => Box::pin(mount::run(arguments, invocation)).await,
             Self::Fs { export, command } => {
                 invocation.select_export(export)?;
@@ -197,6 +209,7 @@ impl Command {
             Self::Snapshot(command) => Box::pin(snapshot::run(command, invocation)).await,
             Self::Site(command) => Box::pin(site::run(command, invocation)).await,
             Self::Policy(command) => Box::pin(policy::run(command, invocation)).await,
+            Self::Placement(command) => Box::pin(placement::run(command, invocation)).await,
             Self::Quota(command) => Box::pin(quota::run(command, invocation)).await,
             Self::Backup(command) => Box::pin(backup::run(command, invocation)).await,
             Self::Audit(arguments) => Box::pin(audit::run(arguments, invocation)).await,

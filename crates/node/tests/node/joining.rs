@@ -60,14 +60,14 @@ async fn pass(client: TcpStream, server: TcpStream, bursts_answered: usize) {
 #[tokio::test(flavor = "multi_thread")]
 async fn retried_join_keeps_node_id() {
     let mut daemons = Daemons::start(3);
-    let request = v1::InitializeRequest { bootstrap_expect: 3, admin: "test".to_owned() };
+    let request = v1::InitializeRequest { bootstrap_expect: 3, admin: "test".to_owned(), labels: None };
     let made = daemons.client(0).await.initialize(request).await.unwrap();
     let token: Token = made.tokens[0].parse().unwrap();
     let (address, proxy) = lossy_proxy(token.address.clone()).await;
     let lossy = Token { address, ..token }.encode();
 
     let joining = daemons.client(1).await;
-    let lost = tokio::spawn(async move { joining.join(lossy).await });
+    let lost = tokio::spawn(async move { joining.join(lossy, None).await });
     let client = daemons.client(0).await;
     let registered = || async {
         let status = client.status().await.map_err(|error| error.to_string())?;
@@ -83,9 +83,9 @@ async fn retried_join_keeps_node_id() {
     consensus::create(&options, &Files::real()).unwrap();
     daemons.spawn(1);
 
-    let thief = daemons.client(2).await.join(made.tokens[0].clone()).await.unwrap_err();
+    let thief = daemons.client(2).await.join(made.tokens[0].clone(), None).await.unwrap_err();
     assert_eq!(thief.kind(), ErrorKind::Denied, "the token is bound to the first node: {thief}");
-    let joined = daemons.client(1).await.join(made.tokens[0].clone()).await;
+    let joined = daemons.client(1).await.join(made.tokens[0].clone(), None).await;
     let joined = joined.unwrap_or_else(|error| panic!("{error}\n{}", daemons.logs()));
     assert_eq!(joined.node, number);
 

@@ -1,5 +1,7 @@
 //! Properties of the placement planner, on simulated clusters. A failure prints its seed.
 
+#![allow(clippy::indexing_slicing, reason = "a test fails by panicking")]
+
 mod simulation;
 
 use std::collections::BTreeSet;
