@@ -12,9 +12,11 @@ use namespace::{Backlog, TimeJump, View};
 use types::{Divergence, Node, NodeId, PlacementGroup, Pool, ReplicaState, Timestamp};
 use wire::v1;
 
+use crate::balance::{read_topology, with_space};
 use crate::maintenance::{StateSamples, divergence_warnings};
 use crate::membership::{Health, Mode, NodeStates};
 use crate::net::{LocalStatus, Survey, node_id};
+use crate::recovery::Activity;
 use crate::secrets::Keyring;
 use crate::time::ClockTracker;
 use crate::{ClusterError, ReplicatedState};
@@ -23,6 +25,8 @@ use crate::{ClusterError, ReplicatedState};
 pub struct NodeReporter {
     /// Reports capacity and failures.
     pub volumes: Arc<Volumes>,
+    /// Reports client I/O and the rate of repair.
+    pub activity: Activity,
     /// Reports missing secrets.
     pub keyring: Keyring,
     /// Provides the clock report.
@@ -45,6 +49,8 @@ impl LocalStatus for NodeReporter {
                 failed_volumes: failed.into_iter().map(failed_volume).collect(),
                 volumes: volumes.into_iter().map(volume_status).collect(),
                 damaged_blocks,
+                serves_clients: self.activity.serves_clients(),
+                repair_bytes_per_second: self.activity.repair_rate(),
                 unreconciled_volumes: unreconciled.iter().map(ToString::to_string).collect(),
                 clock: Some(self.clock.report()),
                 state_samples: self.samples.samples(),
@@ -101,7 +107,7 @@ pub async fn cluster_status(
     warnings.extend(nodes.iter().flat_map(|status| records.node_warnings(status)));
     let time_jump =
         |jump: TimeJump| v1::TimeJump { from: Some(jump.from.into()), shown: Some(jump.leader_clock.into()) };
-    Ok(v1::ClusterStatus {
+    let mut status = v1::ClusterStatus {
         cluster: identity.cluster.to_string(),
         answered_by: state.node.0,
         leader: raft.leader.map(NodeId::get),
@@ -115,7 +121,18 @@ pub async fn cluster_status(
         placement_groups: u32::try_from(records.groups.len()).unwrap_or(u32::MAX),
         state_time: Some(records.state_time.into()),
         time_jump: records.time_jump.map(time_jump),
-    })
+        ..Default::default()
+    };
+    if scope == Scope::ThisNode {
+        return Ok(status);
+    }
+    let assess = move |view: View| {
+        let topology = with_space(read_topology(&view)?, &status.nodes);
+        crate::health::assess(&mut status, &topology);
+        status.warnings.extend(crate::rules::warnings(&view)?);
+        Ok::<_, ClusterError>(status)
+    };
+    state.read_local(assess).await
 }
 
 /// The parts of the replicated state that the status shows.
@@ -158,7 +175,7 @@ impl Records {
         status.missing_replicas = self.backlog(node).map_or(0, |backlog| backlog.replicas);
         status.missing_since = self.backlog(node).map(|backlog| backlog.since.into());
         let replicas = self.groups.iter().filter_map(|group| group.replica_of(node));
-        let backfilling = replicas.filter(|replica| replica.state == ReplicaState::Backfilling).count();
+        let backfilling = replicas.filter(|replica| replica.state != ReplicaState::Active).count();
         status.backfilling_groups = u32::try_from(backfilling).unwrap_or(u32::MAX);
         let has_replicas = self.groups.iter().any(|group| group.replica_of(node).is_some());
         status.unused = !self.groups.is_empty() && !has_replicas && status.role() != v1::NodeRole::Voter;
@@ -243,6 +260,6 @@ impl Records {
     }
 }
 
-fn count(number: u64, noun: &str) -> String {
+pub(crate) fn count(number: u64, noun: &str) -> String {
     format!("{number} {noun}{}", if number == 1 { "" } else { "s" })
 }

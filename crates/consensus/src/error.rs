@@ -23,7 +23,10 @@ pub enum ConsensusError {
         waited: Duration,
     },
     /// A leader exists, but it or this node made no progress before the deadline. Nothing was proposed.
-    #[error("no response within {waited:?}: the leader or this node is overloaded or has a hung disk")]
+    #[error(
+        "no response within {waited:?}: the leader has lost its quorum, or it or this node is overloaded or has a hung \
+         disk; see `holdfast cluster status`"
+    )]
     Stalled {
         /// The time waited.
         waited: Duration,

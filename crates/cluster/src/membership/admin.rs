@@ -11,6 +11,7 @@ use types::{
 use wire::{Failure, v1};
 
 use super::{Mode, NodeState, NodeStates, voters};
+use crate::balance::check_drain;
 use crate::net::{Survey, node_id, working_volumes};
 use crate::{ClusterError, ReplicatedState};
 
@@ -42,7 +43,7 @@ impl NodeAdmin<'_> {
         if mode.is_leaving() {
             cluster.check_vote_can_move()?;
             accept_loss = cluster.check_data_can_move(&cluster.node.volumes, force)?;
-            cluster.check_enough_nodes()?;
+            check_drain(self.state, self.survey, &cluster.node.volumes).await?;
         } else if mode == Mode::Maintenance && !force {
             cluster.check_can_stop()?;
         }
@@ -75,6 +76,7 @@ impl NodeAdmin<'_> {
             return Err(refusal("last_volume", format!("this is the last disk of node {name}: {advice}")));
         }
         let accept_loss = cluster.check_data_can_move(&[volume], accept_loss)?;
+        check_drain(self.state, self.survey, &[volume]).await?;
         self.update(Action::RetireVolume, &format!("{volume} on {name}"), |state| {
             state.retiring.retain(|other| volumes.contains(other));
             state.retiring.insert(volume);
@@ -163,22 +165,6 @@ impl Situation {
         Err(refusal("quorum", format!("{reason}; join a node or bring one back first")))
     }
 
-    fn check_enough_nodes(&self) -> Result<(), ClusterError> {
-        let remaining = self.others().filter(|(status, state)| status.reachable && !state.mode.is_leaving()).count();
-        let used = self.groups.iter().filter(|group| group.replica_of(self.node.id).is_some());
-        let pools = used.filter_map(|group| self.pools.iter().find(|pool| pool.id == group.pool));
-        match pools.map(|pool| usize::from(pool.replicas)).max() {
-            Some(replicas) if replicas > remaining => {
-                let name = &self.node.name;
-                let reason =
-                    format!("without node {name}, only {remaining} online nodes would remain for {replicas} replicas");
-                let advice = "join a node first, or lower the count with `holdfast pool set default --replicas`";
-                Err(refusal("too_few_nodes", format!("{reason}: {advice}")))
-            }
-            _ => Ok(()),
-        }
-    }
-
     /// Checks that everything on `volumes` can be read from somewhere. If not, and the loss is accepted, returns the
     /// volumes to give up.
     fn check_data_can_move(&self, volumes: &[VolumeId], accept_loss: bool) -> Result<BTreeSet<VolumeId>, ClusterError> {
@@ -241,7 +227,8 @@ pub async fn drain_progress(
         let node = view.nodes()?.into_iter().find(|node| node.id == id);
         let mut volumes = node.map(|node| node.volumes).unwrap_or_default();
         volumes.retain(|other| volume.is_none_or(|volume| volume == *other));
-        let (states, groups, in_use) = (NodeStates::read(&view)?, view.placement_groups()?, view.volumes_in_use()?);
+        let (states, groups, in_use) =
+            (NodeStates::read(&view)?, view.placement_groups()?, super::controller::volumes_needed(&view)?);
         let replicas = || groups.iter().flat_map(|group| &group.replicas);
         let assigned = replicas().filter(|replica| volumes.contains(&replica.volume)).count();
         // A volume is also in use while its last replicas are copied to another volume of the node.
@@ -251,7 +238,7 @@ pub async fn drain_progress(
             draining: volume.map_or(states.of(id).mode.is_leaving(), |volume| states.of(id).retiring.contains(&volume)),
             placement_groups: u32::try_from(remaining).unwrap_or(u32::MAX),
             voter: volume.is_none() && consensus.status().voters().any(|voter| voter == id),
-            backfilling: replicas().any(|replica| replica.state == ReplicaState::Backfilling),
+            backfilling: replicas().any(|replica| replica.state != ReplicaState::Active),
         })
     };
     state.read(read).await

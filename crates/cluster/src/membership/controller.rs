@@ -8,11 +8,11 @@ use std::time::Duration;
 
 use namespace::View;
 use runtime::Clock;
-use types::{Condition, Distances, Labels, Node, NodeId, Operation, RecordUpdate, Registration, RoundTrips};
+use types::{Condition, Distances, Labels, Node, NodeId, Operation, RecordUpdate, Registration, RoundTrips, VolumeId};
 use wire::v1;
 
 use super::plan::{Observation, PLACEMENT_GROUPS, Pool, RaftMember, Step, next_step};
-use super::{NodeState, NodeStates};
+use super::{Disposition, NodeState, NodeStates};
 use crate::net::{Peers, Survey, node_id};
 use crate::{ClusterError, ReplicatedState, Task};
 
@@ -78,7 +78,7 @@ impl MembershipController {
                 members: status.members.iter().cloned().map(member).collect(),
                 last_log: status.last_log.unwrap_or_default(),
                 pool: if view.pools()?.is_empty() { Pool::Missing } else { Pool::Formed },
-                in_use: view.volumes_in_use()?,
+                in_use: volumes_needed(&view)?,
                 retiring: nodes.iter().flat_map(|node| states.of(node.id).retiring.clone()).collect(),
                 nodes,
             })
@@ -130,6 +130,17 @@ impl MembershipController {
     async fn register(&self, change: Registration) -> Result<(), ClusterError> {
         self.state.propose(Operation::Register(change)).await.map(drop)
     }
+}
+
+/// Returns the volumes that cannot be unregistered yet. A volume that has left its placement groups is still needed until
+/// their new replicas are complete, unless its data has been given up, in which case they may never be.
+pub(super) fn volumes_needed(view: &View) -> Result<BTreeSet<VolumeId>, ClusterError> {
+    let (mut needed, states) = (view.volumes_in_use()?, NodeStates::read(view)?);
+    for node in view.nodes()? {
+        needed.retain(|volume| states.of(node.id).disposition(*volume) != Disposition::Abandoned);
+    }
+    needed.extend(view.placement_groups()?.iter().flat_map(|group| &group.replicas).map(|replica| replica.volume));
+    Ok(needed)
 }
 
 /// Returns whether more than half of the measured round trips of a node are long.

@@ -15,6 +15,7 @@ mod voters;
 pub use admin::{NodeAdmin, drain_progress};
 pub use controller::MembershipController;
 pub use detector::FailureDetector;
-pub use node_state::{Disposition, Health, Mode, NodeState, NodeStates, Outage, down_timeout};
+pub use node_state::{Health, Mode, NodeState, NodeStates, Outage, down_timeout};
+pub use placement::Disposition;
 pub use revocations::RevocationSync;
 pub use volume_monitor::VolumeMonitor;

@@ -42,9 +42,10 @@ pub const fn minimum(nodes: usize) -> usize {
     if nodes >= 3 { 3 } else { 1 }
 }
 
-fn wanted(members: &[RaftMember]) -> usize {
-    let fit = members.iter().filter(|member| is_fit(member)).count();
-    let near = members.iter().filter(|member| is_fit(member) && !member.is_distant).count();
+fn wanted(Observation { members, last_log, .. }: &Observation) -> usize {
+    let can_vote = |member: &&RaftMember| (member.is_voter() && is_fit(member)) || member.is_promotable(*last_log);
+    let fit = members.iter().filter(can_vote).count();
+    let near = members.iter().filter(can_vote).filter(|member| !member.is_distant).count();
     // Three near voters commit faster than five that include distant ones.
     if near >= 5 || (near < 3 && fit >= 5) {
         return 5;
@@ -56,10 +57,10 @@ fn wanted(members: &[RaftMember]) -> usize {
 pub fn next_step(observed: &Observation) -> Option<Step> {
     let voters: Vec<_> = observed.members.iter().filter(|member| member.is_voter()).collect();
     let learners: Vec<_> = observed.members.iter().filter(|member| member.is_promotable(observed.last_log)).collect();
-    let wanted = wanted(&observed.members);
+    let wanted = wanted(observed);
     let change = if voters.len() > wanted {
         shrink(observed, &voters)
-    } else if voters.len() < wanted && (voters.len() % 2 == 0 || learners.len() >= 2) {
+    } else if voters.len() < wanted && (voters.len().is_multiple_of(2) || learners.len() >= 2) {
         let best = learners.iter().min_by_key(|learner| Cost::of(&with(&voters, learner)));
         best.map(|learner| Step::Promote { node: learner.node })
     } else if voters.len() == wanted {

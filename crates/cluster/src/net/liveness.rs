@@ -104,7 +104,10 @@ impl Task for Heartbeat {
 async fn send(peers: Peers, peer: Node, address: String, clock: Clock) {
     let Ok(connection) = peers.channel(&peer, Traffic::Urgent) else { return };
     let mut client = connection.liveness();
-    match clock.timeout(TIMEOUT, client.announce(peer::AnnounceRequest { address })).await {
+    let started = clock.now();
+    let result = clock.timeout(TIMEOUT, client.announce(peer::AnnounceRequest { address })).await;
+    peers.links.record_heartbeat(peer.id, matches!(result, Ok(Ok(_))).then(|| clock.now() - started));
+    match result {
         Ok(Ok(response)) => {
             peers
                 .liveness

@@ -2,7 +2,7 @@
 
 use auth::Credentials;
 use tokio::sync::oneshot;
-use types::{ClusterId, NodeId, Principal};
+use types::{ClusterId, Labels, NodeId, Principal};
 use wire::Failure;
 
 use crate::NodeError;
@@ -17,10 +17,11 @@ pub enum Command {
         principal: Principal,
         bootstrap_expect: u32,
         admin: String,
+        labels: Labels,
         reply: oneshot::Sender<Result<Bootstrapped, NodeError>>,
     },
     /// Joins the cluster that issued `token`.
-    Join { token: String, reply: oneshot::Sender<Result<Joined, NodeError>> },
+    Join { token: String, labels: Labels, reply: oneshot::Sender<Result<Joined, NodeError>> },
     /// Makes the empty directory `dir` a volume of this node.
     AddVolume {
         principal: Principal,

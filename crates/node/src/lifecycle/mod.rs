@@ -2,6 +2,7 @@
 
 mod background;
 mod bootstrap;
+pub mod candidate;
 mod certificate;
 mod commands;
 mod file_access;
@@ -12,4 +13,5 @@ mod shutdown;
 mod startup;
 mod volumes;
 
+pub use certificate::client_identity;
 pub use startup::run;

@@ -4,5 +4,7 @@ pub(crate) mod consistency;
 pub(crate) mod distance;
 pub(crate) mod labels;
 pub(crate) mod location;
+pub(crate) mod pool;
 pub(crate) mod replica;
+pub(crate) mod rule;
 pub(crate) mod topology;

@@ -337,10 +337,8 @@ pub enum OperationError {
         /// The reason that the session gave for the pin.
         label: String,
     },
-    /// No other replica is known to have all blocks of the placement group.
-    #[error(
-        "node {node} has the last active replica of placement group {pg}: bring it back online or wait for backfill"
-    )]
+    /// Too few other replicas have all blocks of the placement group.
+    #[error("placement group {pg} has too few complete replicas to lose the one on node {node}: wait for repair")]
     LastActiveReplica {
         /// The placement group.
         pg: PgId,
@@ -460,6 +458,14 @@ pub enum OperationError {
     /// The export rejects changes (`EROFS`).
     #[error("the export is read-only")]
     ReadOnlyExport,
+    /// A new block is outside the pool that the placement rule requires (rule P38).
+    #[error("the placement rule of inode {lin} excludes placement group {pg}: refresh the placement map and retry")]
+    WrongPool {
+        /// The file, or the directory of a new file.
+        lin: Lin,
+        /// The block's placement group.
+        pg: PgId,
+    },
 }
 
 impl OperationError {
@@ -498,6 +504,7 @@ impl OperationError {
             | Self::OutsideWindow { .. }
             | Self::StaleBlock { .. }
             | Self::StalePlacement { .. }
+            | Self::WrongPool { .. }
             | Self::TooFewReplicas { .. }
             | Self::InUse { .. }
             | Self::Fenced { .. }

@@ -1,5 +1,7 @@
 //! `holdfast cluster`: bootstrap, membership and cluster status.
 
+pub(super) mod health;
+
 use std::time::Duration;
 
 use clap::Subcommand;
@@ -11,6 +13,7 @@ use wire::v1;
 use zeroize::Zeroizing;
 
 use super::examples;
+use crate::commands::labels::{self, LabelOptions};
 use crate::commands::node_names::NodeNames;
 use crate::config::AdminIdentity;
 use crate::error::CliError;
@@ -35,14 +38,18 @@ pub enum Command {
         /// Save the context under this name
         #[arg(long, default_value = "holdfast")]
         name: String,
+        #[command(flatten)]
+        labels: LabelOptions,
     },
     /// Join the node at --socket to a cluster
-    #[command(after_help = examples(&["holdfast --socket /run/holdfast/holdfastd.sock cluster join TOKEN"]))]
+    #[command(after_help = examples(&["holdfast --socket /run/holdfast/holdfastd.sock cluster join TOKEN", "holdfast --socket /run/holdfast/holdfastd.sock cluster join TOKEN --location osaka --rank A"]))]
     Join {
         /// One-time token from `cluster init` or `cluster token`
         token: String,
+        #[command(flatten)]
+        labels: LabelOptions,
     },
-    /// Show the nodes, the leader and any problems
+    /// Show the health, the nodes, any problems and the progress of recovery
     ///
     /// Also updates the node addresses stored in the context.
     #[command(after_help = examples(&["holdfast cluster status", "holdfast cluster status --wait"]))]
@@ -50,6 +57,9 @@ pub enum Command {
         /// Wait until the cluster accepts writes
         #[arg(long)]
         wait: bool,
+        /// Exit with 1 if the cluster is degraded or unavailable
+        #[arg(long)]
+        check: bool,
     },
     /// Create one-time join tokens
     #[command(after_help = examples(&["holdfast cluster token --count 2"]))]
@@ -83,12 +93,16 @@ pub enum Command {
 
 pub async fn run(command: Command, invocation: &mut Invocation) -> Result<(), CliError> {
     match command {
-        Command::Init { bootstrap_expect, name } => init(bootstrap_expect, &name, invocation).await,
-        Command::Join { token } => join(token, invocation).await,
-        Command::Status { wait } => {
+        Command::Init { bootstrap_expect, name, labels } => init(bootstrap_expect, &name, labels, invocation).await,
+        Command::Join { token, labels } => join(token, labels, invocation).await,
+        Command::Status { wait, check } => {
             let client = invocation.connect().await?;
             let status = if wait { wait_until_ready(&client).await? } else { client.status().await? };
-            show_status(&status, invocation)
+            show_status(&status, invocation)?;
+            if check && status.health() != v1::ClusterHealth::Healthy {
+                return Err(CliError::Unhealthy { subjects: format!("cluster ({})", health::name(&status)) });
+            }
+            Ok(())
         }
         Command::Token { count } => {
             let tokens = invocation.connect().await?.create_tokens(count).await?;
@@ -102,12 +116,18 @@ pub async fn run(command: Command, invocation: &mut Invocation) -> Result<(), Cl
     }
 }
 
-async fn init(bootstrap_expect: u32, name: &str, invocation: &mut Invocation) -> Result<(), CliError> {
+async fn init(
+    bootstrap_expect: u32,
+    name: &str,
+    labels: LabelOptions,
+    invocation: &mut Invocation,
+) -> Result<(), CliError> {
     require_socket(invocation)?;
     // The admin key is issued only once, so check first that it can be saved.
     invocation.cluster.prepare(name)?;
     let admin = std::env::var("USER").unwrap_or_else(|_| "admin".to_owned());
-    let created = invocation.connect().await?.initialize(v1::InitializeRequest { bootstrap_expect, admin }).await?;
+    let request = v1::InitializeRequest { bootstrap_expect, admin, labels: Some(labels.into()) };
+    let created = invocation.connect().await?.initialize(request).await?;
     let identity = AdminIdentity {
         cluster: created.cluster.clone(),
         endpoints: vec![created.address.clone()],
@@ -139,10 +159,10 @@ async fn init(bootstrap_expect: u32, name: &str, invocation: &mut Invocation) ->
     saved.map(drop)
 }
 
-async fn join(token: String, invocation: &mut Invocation) -> Result<(), CliError> {
+async fn join(token: String, labels: LabelOptions, invocation: &mut Invocation) -> Result<(), CliError> {
     require_socket(invocation)?;
     let client = invocation.connect().await?;
-    let joined = client.join(token).await?;
+    let joined = client.join(token, Some(labels.into())).await?;
     // The join has succeeded even if the name cannot be looked up.
     let name = NodeNames::fetch(&client).await.unwrap_or_default().name(joined.node);
     let line = format!("joined cluster {} as node {name}", joined.cluster);
@@ -179,8 +199,10 @@ fn show_status(status: &v1::ClusterStatus, invocation: &mut Invocation) -> Resul
     invocation.output.result(summary(status), &Value::Null)?;
     let rows: Vec<_> = status.nodes.iter().map(|node| (cells(node, status), Value::Null)).collect();
     invocation.output.table(&["NODE", "ID", "ADDRESS", "ROLE", "STATE", "DATA", "DISK USED", "CAPACITY"], &rows)?;
-    let warnings = status.warnings.iter().map(|warning| format!("! {warning}"));
-    warnings.chain(clock_jump_hint(status)).try_for_each(|line| invocation.output.result(line, &Value::Null))
+    health::lines(status)
+        .into_iter()
+        .chain(clock_jump_hint(status))
+        .try_for_each(|line| invocation.output.result(line, &Value::Null))
 }
 
 /// Describes a clock jump, if any, and the command that accepts it.
@@ -198,11 +220,7 @@ fn format_time(time: Option<v1::Timestamp>) -> Option<String> {
 
 fn summary(status: &v1::ClusterStatus) -> String {
     let members = status.nodes.len();
-    let state = match (status.ready, super::status::has_quorum(status)) {
-        (false, _) => "forming",
-        (true, false) => "no quorum",
-        (true, true) => "ready",
-    };
+    let state = if status.pools.is_empty() { "forming" } else { health::name(status) };
     let leader = status.leader.map_or_else(
         || "no leader".to_owned(),
         |leader| format!("leader is node {}", NodeNames::of(status).name(leader)),
@@ -275,6 +293,7 @@ pub(super) fn value(status: &v1::ClusterStatus) -> Value {
             "volumes": record.volumes,
             "role": role_name(node.role()),
             "reachable": node.reachable,
+            "labels": labels::value(&labels::of(node.labels.as_ref())),
             "capacity_bytes": node.capacity_bytes,
             "free_bytes": node.free_bytes,
             "block_bytes": node.block_bytes,
@@ -296,6 +315,9 @@ pub(super) fn value(status: &v1::ClusterStatus) -> Value {
         "applied_index": status.applied_index,
         "bootstrap_expect": status.bootstrap_expect,
         "ready": status.ready,
+        "health": health::name(status),
+        "reasons": status.reasons,
+        "recovery": health::recovery_value(status),
         "placement_groups": status.placement_groups,
         "state_time": format_time(status.state_time),
         "time_jump": status.time_jump.map(|jump| {

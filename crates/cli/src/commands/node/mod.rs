@@ -1,4 +1,7 @@
-//! `holdfast node`: lists nodes, and takes them out of service or out of the cluster.
+//! `holdfast node`: lists, labels and diagnoses nodes, and takes them out of service or out of the cluster.
+
+mod diagnose;
+mod set;
 
 use clap::Subcommand;
 use serde_json::{Value, json};
@@ -62,11 +65,25 @@ pub enum Command {
         /// Name or ID of the node
         node: String,
     },
+    /// Change a node's labels; data moves if a placement rule requires it
+    #[command(after_help = examples(&["holdfast node set nas-1 --organization acme --location tokyo --rank A"]))]
+    Set(set::Arguments),
+    /// Have peers measure a member, or a node that has not joined yet, and show the rank that it qualifies for
+    ///
+    /// Measures disks, network and CPU for a few seconds, and changes nothing. Label options apply to this diagnosis
+    /// only.
+    #[command(after_help = examples(&[
+        "holdfast node diagnose nas-2",
+        "holdfast --socket /run/holdfast/holdfastd.sock node diagnose --token TOKEN --building A --power B",
+    ]))]
+    Diagnose(diagnose::Arguments),
 }
 
 pub async fn run(command: Command, invocation: &mut Invocation) -> Result<(), CliError> {
     let (node, mode, force, wait) = match command {
         Command::List => return list(invocation).await,
+        Command::Set(arguments) => return set::run(arguments, invocation).await,
+        Command::Diagnose(arguments) => return diagnose::run(arguments, invocation).await,
         Command::Drain { node, no_wait } => (node, NodeMode::Draining, false, !no_wait),
         Command::Remove { node, accept_loss, no_wait } => (node, NodeMode::Removing, accept_loss, !no_wait),
         Command::Maintenance { node, force } => (node, NodeMode::Maintenance, force, false),
@@ -115,7 +132,23 @@ async fn set_mode(
 async fn list(invocation: &mut Invocation) -> Result<(), CliError> {
     let status = invocation.connect().await?.status().await?;
     let rows: Vec<_> = status.nodes.iter().map(|node| row(node, status.leader)).collect();
-    invocation.output.table(&["NODE", "ID", "ADDRESS", "ROLE", "MODE", "HEALTH", "GROUPS", "DATA", "CAPACITY"], &rows)
+    invocation.output.table(
+        &[
+            "NODE",
+            "ID",
+            "ADDRESS",
+            "ROLE",
+            "MODE",
+            "HEALTH",
+            "GROUPS",
+            "DATA",
+            "CAPACITY",
+            "RANK",
+            "LOCATION",
+            "ORGANIZATION",
+        ],
+        &rows,
+    )
 }
 
 fn row(status: &v1::NodeStatus, leader: Option<u64>) -> (Vec<String>, Value) {
@@ -131,6 +164,7 @@ fn row(status: &v1::NodeStatus, leader: Option<u64>) -> (Vec<String>, Value) {
         _ => "up",
     };
     let size = |bytes: u64| if status.reachable { text::bytes(bytes) } else { "?".to_owned() };
+    let labels = super::labels::of(status.labels.as_ref());
     let value = json!({
         "node": id,
         "name": name,
@@ -138,6 +172,7 @@ fn row(status: &v1::NodeStatus, leader: Option<u64>) -> (Vec<String>, Value) {
         "role": role,
         "mode": mode,
         "health": health,
+        "labels": super::labels::value(&labels),
         "placement_groups": groups,
         "block_bytes": status.reachable.then_some(status.block_bytes),
         "capacity_bytes": status.reachable.then_some(status.capacity_bytes),
@@ -145,6 +180,7 @@ fn row(status: &v1::NodeStatus, leader: Option<u64>) -> (Vec<String>, Value) {
     let mut cells = vec![name, id.to_string(), address];
     cells.extend([role, mode, health].map(str::to_owned));
     cells.extend([groups.to_string(), size(status.block_bytes), size(status.capacity_bytes)]);
+    cells.extend([labels.rank.to_string(), labels.location, labels.organization]);
     (cells, value)
 }
 

@@ -282,11 +282,10 @@ impl Namespace for NamespaceService {
         {
             return Ok(Response::new(stats));
         }
-        let (usage, pools) = member.state.read(|view| Ok::<_, ClusterError>((view.usage(), view.pools()?))).await?;
-        let nodes = member.survey.nodes().await?;
-        let replicas = pools.first().map_or(1, |pool| u64::from(pool.replicas));
-        let sum = |of: fn(&v1::NodeStatus) -> u64| nodes.iter().map(of).fold(0, u64::saturating_add) / replicas;
-        let (capacity_bytes, available_bytes) = (sum(|node| node.capacity_bytes), sum(|node| node.free_bytes));
+        let topology = cluster::balance::observe(&member.state, &member.survey).await?;
+        let usage = member.state.read_local(|view| Ok::<_, ClusterError>(view.usage())).await?;
+        let space = topology.pools.first().map(|default| topology.usable_space(default)).unwrap_or_default();
+        let (capacity_bytes, available_bytes) = (space.capacity_bytes, space.free_bytes);
         // The size and number of the files in other exports are not a client's business.
         let (used_bytes, inodes) = match root {
             Some(_) => (capacity_bytes.saturating_sub(available_bytes), 0),

@@ -1,0 +1,178 @@
+//! Judges whether the cluster is healthy, degraded or unavailable, and exports the result as metrics.
+//!
+//! The cluster is *unavailable* if some data cannot be read or written, and *degraded* if it can but with less than the
+//! configured redundancy. Moves between working volumes lower neither.
+
+use std::time::Duration;
+
+use auth::Identity;
+use placement::{Plan, Redundancy, Topology};
+use runtime::Clock;
+use runtime::metrics::{Gauge, Metrics};
+use wire::v1::{self, ClusterHealth};
+
+use crate::net::Survey;
+use crate::recovery::Activity;
+use crate::status::{Scope, cluster_status, count};
+use crate::{ClusterError, ReplicatedState, Task};
+
+/// Writes are acknowledged by a quorum, so a few replicas are briefly missing in normal operation.
+const REPAIR_GRACE_SECONDS: i64 = 10;
+/// More missing data than this gets no grace.
+const REPAIR_GRACE_BYTES: u64 = 64 << 20;
+/// Below the usual scrape interval of 15 seconds.
+const IDLE_INTERVAL: Duration = Duration::from_secs(5);
+/// During recovery, bounds how long repair takes to notice the clients of other nodes.
+const RECOVERY_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Sets the health, its reasons and the progress of recovery in a status that covers all nodes.
+pub(crate) fn assess(status: &mut v1::ClusterStatus, topology: &Topology) {
+    let (redundancy, plan) = (topology.redundancy(&topology.pools), topology.plan());
+    let mut reasons = control_failures(status);
+    status.ready = reasons.is_empty() && redundancy.writable_groups > 0;
+    reasons.extend(data_failures(topology, redundancy));
+    let is_available = reasons.is_empty();
+    reasons.extend(status.nodes.iter().flat_map(node_problems));
+    reasons.extend(redundancy_problems(status, topology, redundancy, &plan));
+    status.set_health(match (is_available, reasons.is_empty()) {
+        (false, _) => ClusterHealth::Unavailable,
+        (true, false) => ClusterHealth::Degraded,
+        (true, true) => ClusterHealth::Healthy,
+    });
+    status.reasons = reasons;
+    status.recovery = Some(progress(&status.nodes, redundancy, &plan));
+}
+
+/// Returns the reasons why the metadata is unavailable.
+fn control_failures(status: &v1::ClusterStatus) -> Vec<String> {
+    let voters = || status.nodes.iter().filter(|node| node.role() == v1::NodeRole::Voter);
+    let (online, voters) = (voters().filter(|node| node.reachable).count(), voters().count());
+    let mut reasons = Vec::new();
+    if 2 * online <= voters {
+        reasons.push(format!("No quorum: {online} of {voters} voters are reachable, and {} must be.", voters / 2 + 1));
+    } else if status.leader.is_none() {
+        reasons.push("No leader: a majority of the voters must be online and connected.".to_owned());
+    }
+    if status.pools.is_empty() {
+        let (joined, expected) = (status.nodes.len(), status.bootstrap_expect);
+        reasons.push(format!("The cluster is forming: {joined} of {expected} expected nodes have joined."));
+    }
+    reasons
+}
+
+/// Returns the reasons why blocks cannot be read or written.
+fn data_failures(topology: &Topology, redundancy: Redundancy) -> Vec<String> {
+    let mut reasons = Vec::new();
+    if redundancy.unreadable_groups > 0 {
+        let groups = count(redundancy.unreadable_groups.into(), "placement group");
+        reasons.push(format!("Some data cannot be read: no online replica has all blocks of {groups}."));
+    }
+    for pool in topology.pools.iter().filter(|pool| topology.groups_of(pool).next().is_some()) {
+        if topology.redundancy(std::slice::from_ref(pool)).writable_groups == 0 {
+            reasons.push(format!("Pool {} accepts no writes: too few of its replicas are online.", pool.name()));
+        }
+    }
+    reasons
+}
+
+fn node_problems(status: &v1::NodeStatus) -> Vec<String> {
+    let node = status.node.as_ref().map_or("", |node| node.name.as_str());
+    let mut reasons = Vec::new();
+    if !status.reachable && !status.unused {
+        reasons.push(format!("Node {node} is unreachable."));
+    }
+    if status.diverged {
+        reasons.push(format!("The metadata of node {node} differs from that of the others."));
+    }
+    if status.damaged_blocks > 0 {
+        reasons.push(format!("Node {node} has {}.", count(status.damaged_blocks, "corrupt block")));
+    }
+    reasons.extend(status.failed_volumes.iter().map(|failed| format!("Node {node}: {}.", failed.reason)));
+    reasons
+}
+
+fn redundancy_problems(status: &v1::ClusterStatus, topology: &Topology, found: Redundancy, plan: &Plan) -> Vec<String> {
+    let now = status.state_time.unwrap_or_default().seconds;
+    let is_overdue = |node: &v1::NodeStatus| {
+        node.missing_since.is_some_and(|since| now.saturating_sub(since.seconds) > REPAIR_GRACE_SECONDS)
+    };
+    let grace_bytes = if status.nodes.iter().any(is_overdue) { 0 } else { REPAIR_GRACE_BYTES };
+    let mut reasons = Vec::new();
+    if found.degraded_groups > 0 {
+        reasons.push(format!("Too few replicas in {}.", count(found.degraded_groups.into(), "placement group")));
+    } else if found.under_replicated_bytes > grace_bytes {
+        reasons.push("Some blocks have too few replicas.".to_owned());
+    }
+    let shortfalls = topology.pools.iter().filter_map(|pool| topology.shortfall(pool));
+    reasons.extend(shortfalls.map(|shortfall| format!("Too few nodes: {shortfall}.")));
+    if plan.without_space > 0 {
+        let replicas = count(plan.without_space.into(), "replica");
+        reasons.push(format!("No eligible volume has space for {replicas}: add capacity or delete data."));
+    }
+    reasons
+}
+
+fn progress(nodes: &[v1::NodeStatus], redundancy: Redundancy, plan: &Plan) -> v1::RecoveryProgress {
+    let Redundancy { under_replicated_bytes, moving_groups, .. } = redundancy;
+    let misplaced_bytes = redundancy.misplaced_bytes + plan.move_bytes;
+    let left = under_replicated_bytes + misplaced_bytes;
+    let rate = nodes.iter().map(|node| node.repair_bytes_per_second).fold(0, u64::saturating_add);
+    let bytes_per_second = if left == 0 { 0 } else { rate };
+    v1::RecoveryProgress {
+        under_replicated_bytes,
+        misplaced_bytes,
+        bytes_per_second,
+        seconds_left: if left == 0 { Some(0) } else { (rate > 0).then(|| left.div_ceil(rate)) },
+        moving_groups: moving_groups + plan.changing_groups,
+    }
+}
+
+/// The task that exports the cluster's health, and tells repair whether other nodes are serving clients.
+pub struct HealthMonitor {
+    state: ReplicatedState,
+    survey: Survey,
+    identity: Identity,
+    activity: Activity,
+    gauges: [Gauge; 5],
+}
+
+impl HealthMonitor {
+    /// Creates the task and registers its metrics.
+    #[must_use]
+    pub fn new(
+        state: ReplicatedState,
+        survey: Survey,
+        identity: Identity,
+        activity: Activity,
+        metrics: &Metrics,
+    ) -> Self {
+        let gauges = [
+            metrics.gauge("cluster_health", "0 if the cluster is healthy, 1 if degraded, 2 if unavailable"),
+            metrics.gauge("cluster_under_replicated_bytes", "Bytes to copy until every block has all its replicas"),
+            metrics.gauge("cluster_misplaced_bytes", "Bytes to move for drains, placement rules and rebalancing"),
+            metrics.gauge("cluster_recovery_bytes_per_second", "Recent rate at which replicas are being copied"),
+            metrics
+                .gauge("cluster_recovery_seconds_left", "Estimated time until recovery ends, or -1 if it is stalled"),
+        ];
+        Self { state, survey, identity, activity, gauges }
+    }
+}
+
+impl Task for HealthMonitor {
+    async fn step(&mut self, _: &Clock) -> Result<Duration, ClusterError> {
+        let status = cluster_status(&self.state, &self.survey, &self.identity, Scope::AllNodes).await?;
+        self.activity.set_peers_serve_clients(status.nodes.iter().any(|node| node.serves_clients));
+        let recovery = status.recovery.unwrap_or_default();
+        let health = match status.health() {
+            ClusterHealth::Healthy => 0,
+            ClusterHealth::Degraded => 1,
+            ClusterHealth::Unavailable | ClusterHealth::Unspecified => 2,
+        };
+        let known = [health, recovery.under_replicated_bytes, recovery.misplaced_bytes, recovery.bytes_per_second];
+        for (gauge, value) in self.gauges.iter().zip(known.map(Some).into_iter().chain([recovery.seconds_left])) {
+            gauge.set(value.map_or(-1, |value| i64::try_from(value).unwrap_or(i64::MAX)));
+        }
+        let is_recovering = recovery.moving_groups > 0 || recovery.bytes_per_second > 0;
+        Ok(if is_recovering { RECOVERY_INTERVAL } else { IDLE_INTERVAL })
+    }
+}
