@@ -3,7 +3,7 @@
 use runtime::FileError;
 use site::SiteError;
 use thiserror::Error;
-use types::{Epoch, ErrorKind, RepositoryId, SetId};
+use types::{Epoch, ErrorKind, RepositoryId, SetId, Timestamp};
 
 use crate::names::{BOOTSTRAP_NAME, ObjectNumber, TABLES_PREFIX};
 
@@ -147,6 +147,20 @@ pub enum RepoError {
         /// Why the commit is unreadable.
         reason: String,
     },
+    /// An interval cannot be restored, because it or an earlier one is missing, damaged or out of order (rule P40).
+    #[error(
+        "the journal has a gap at {name}: {reason}; restore the last recovery point before it with --at @{}.{:09}",
+        .intact.seconds,
+        .intact.nanoseconds
+    )]
+    JournalGap {
+        /// The first interval that is unusable.
+        name: String,
+        /// Why it is unusable.
+        reason: String,
+        /// The time of the newest recovery point that this gap does not affect.
+        intact: Timestamp,
+    },
     /// A row references an object that is not in the `objects` table.
     #[error("a row of {name} references unknown object {number}")]
     UnknownObject {
@@ -190,6 +204,7 @@ impl RepoError {
             Self::NoRepository { .. } => (BOOTSTRAP_NAME, "missing (required by all readers)".to_owned()),
             Self::Damaged { name, reason } => (name, (*reason).to_owned()),
             Self::LostBackup { name, reason, .. } => (name, reason.clone()),
+            Self::JournalGap { name, reason, .. } => (name, format!("gap in the journal: {reason}")),
             Self::Missing { name, needed_by } => (name, format!("missing (required by {needed_by})")),
             Self::Foreign { name, found, .. } => (name, format!("belongs to another repository, {found}")),
             Self::Version { name, found, .. } => {
@@ -238,6 +253,7 @@ impl RepoError {
             | Self::Missing { .. }
             | Self::Foreign { .. }
             | Self::LostBackup { .. }
+            | Self::JournalGap { .. }
             | Self::UnknownObject { .. } => ErrorKind::Corrupt,
             Self::Version { .. } => ErrorKind::Unsupported,
             Self::WrongPassphrase { .. } | Self::WrongKey { .. } | Self::NeedsPrivateKey { .. } => ErrorKind::Denied,

@@ -10,7 +10,7 @@
 //! 3. The coordinator uploads a [`Manifest`] of all backups and runs, then a [`Commit`]. Only now is the backup visible.
 //!
 //! A crash before step 3 leaves only unreferenced objects, which readers ignore. [`compact`] bounds the number of runs,
-//! and [`Prune`] reclaims the space of expired backups.
+//! and [`Prune`] reclaims the space of expired backups. [`Journals`] hold the changes between backups.
 //!
 //! To read, call [`Repository::open`] with a passphrase, private key, recovery kit or a node's keys, then
 //! [`Repository::list`], then [`Repository::at`].
@@ -26,6 +26,7 @@ mod error;
 pub mod fuzzing;
 mod history;
 mod inventory;
+mod journal;
 mod json;
 mod keys;
 mod merge;
@@ -46,7 +47,8 @@ pub use check::{
 pub use coalesce::{CoalesceContext, CoalesceOptions, Coalesced, coalesce};
 pub use compaction::compact;
 pub use error::RepoError;
-pub use inventory::{DamagedFile, DamagedFiles, Inventory, ObjectListing, TableScan};
+pub use inventory::{DamagedFile, DamagedFiles, Inventory, JournalFindings, ObjectListing, TableScan};
+pub use journal::{Chain, JournalEntry, JournalObject, Journals};
 pub use keys::{
     KeyObject, KitError, NewKeys, PASSPHRASE_LENGTH_MIN, PassphraseCost, PrivateKey, ReaderKeys, RecoveryKit, Secret,
     WrappedKey, WriterKeys,
@@ -54,10 +56,10 @@ pub use keys::{
 pub use metadata::bootstrap::Bootstrap;
 pub use metadata::commit::{COMMIT_VERSION, Commit, CommitKind, ParentReference};
 pub use metadata::head::{Head, NewCommit};
-pub use metadata::manifest::{BackupInfo, CommitTotals, Manifest, ManifestReference, RootRecord, StateReference};
+pub use metadata::manifest::{BackupInfo, CommitTotals, Manifest, ManifestReference, RootRecord, StateReference, definition_hash};
 pub use metadata::owner::OwnerObject;
 pub use metadata::state::SealedState;
-pub use names::Writer;
+pub use names::{Interval, JournalId, Writer};
 pub use object::{
     BlockIdentity, OBJECT_VERSION, ObjectKey, ObjectOptions, ObjectReader, ObjectWriter, OpenedSlot, STRIPE_LENGTH,
     SealedObject, StoredBlock, Trailer,
@@ -78,12 +80,13 @@ pub use rows::{
 pub use run::{RunOptions, RunReference};
 
 /// The repository formats and their versions, for `--version`. Blocks use the cluster's block format.
-pub const FORMATS: [(&str, u32); 7] = [
+pub const FORMATS: [(&str, u32); 8] = [
     ("repository", metadata::bootstrap::VERSION),
     ("repository key", keys::KEY_VERSION),
     ("repository owner", metadata::owner::VERSION),
     ("upload object", OBJECT_VERSION as u32),
     ("commit", COMMIT_VERSION as u32),
     ("manifest", metadata::manifest::MANIFEST_VERSION as u32),
+    ("journal entry", journal::VERSION as u32),
     block::FORMATS[0],
 ];

@@ -2,6 +2,8 @@
 
 use std::cmp::Ordering;
 
+use types::Epoch;
+
 use crate::RepoError;
 use crate::object::FooterCursor;
 use crate::rows::{ObjectNumber, Row};
@@ -26,6 +28,8 @@ pub(crate) struct NumberedFooter<R> {
     pub(crate) number: ObjectNumber,
     /// Global numbers for the footer's local numbers 1, 2, …
     pub(crate) references: Vec<ObjectNumber>,
+    /// Replaces the epoch of the rows.
+    pub(crate) from: Option<Epoch>,
 }
 
 impl<R: Row> Source for RowSource<R> {
@@ -51,6 +55,9 @@ impl<R: Row> NumberedFooter<R> {
         let Some(mut row) = self.cursor.next().await? else { return Ok(None) };
         let unknown = |number| RepoError::UnknownObject { name: self.name.clone(), number };
         row.assign_numbers(self.number, &|number| self.global(number)).map_err(unknown)?;
+        if let Some(from) = self.from {
+            row.set_from(from);
+        }
         Ok(Some(row))
     }
 

@@ -1,7 +1,7 @@
 //! Repository consistency check (`holdfast repo check`).
 //!
 //! The check covers the commit chain and everything that the head commit references (runs,
-//! upload objects and the rows of every backup) and each backup's saved configuration. It continues after a finding and
+//! upload objects and the rows of every backup) and each backup's saved configuration and [`journals`]. It continues after a finding and
 //! reports them all.
 //!
 //! Rows are read once for all backups ([`crate::history`]). Entries are sorted by target inode ([`entries`]),
@@ -17,6 +17,7 @@ mod entries;
 mod extents;
 mod findings;
 mod inconsistency;
+mod journals;
 mod locations;
 mod metadata;
 mod objects;
@@ -82,6 +83,7 @@ impl Repository<Listed> {
         if options.depth == CheckDepth::Blocks && self.private_key().is_none() {
             return Err(RepoError::NeedsPrivateKey { name: head.name().to_string() });
         }
+        Box::pin(check.journals()).await?;
         let space = Workspace { dir: SpillDir::cleared(&options.files, &options.dir).await?, memory: options.memory };
         let mut runs = check.runs().await?;
         loop {

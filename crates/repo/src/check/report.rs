@@ -86,6 +86,8 @@ impl fmt::Display for RowFinding {
 pub struct CheckReport {
     /// Backups whose rows were checked.
     pub backups: u64,
+    /// Journal intervals checked.
+    pub intervals: u64,
     /// Runs checked.
     pub runs: u64,
     /// Upload objects checked.

@@ -83,19 +83,24 @@ impl Check<'_> {
     async fn object(&mut self, row: &ObjectRow) -> Result<u64, RepoError> {
         let shared = &self.repository.shared;
         let reader = ObjectReader::open(&shared.site, row.writer, shared.id).await?;
-        let damaged = |reason| Err(RepoError::damaged(reader.name(), reason));
         if reader.row(row.number, row.hash) != *row {
-            return damaged("trailer does not match the objects table");
+            return Err(RepoError::damaged(reader.name(), "trailer does not match the objects table"));
         }
+        self.contents(&reader, row).await?;
+        Ok(reader.trailer().footer_offset)
+    }
+
+    /// Reads as much of an object as the depth demands.
+    pub(super) async fn contents(&mut self, reader: &ObjectReader, row: &ObjectRow) -> Result<(), RepoError> {
         if self.depth >= CheckDepth::Bytes {
             self.report.bytes += row.size;
             if reader.check().await? != row.hash {
-                return damaged("hash mismatch");
+                return Err(RepoError::damaged(reader.name(), "hash mismatch"));
             }
         }
         if self.depth == CheckDepth::Blocks {
-            self.blocks(&reader, row).await?;
+            self.blocks(reader, row).await?;
         }
-        Ok(reader.trailer().footer_offset)
+        Ok(())
     }
 }

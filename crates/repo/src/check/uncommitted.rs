@@ -35,6 +35,7 @@ impl Check<'_> {
             match self.report.classify(&object.name) {
                 // Commits are listed before objects. They include those of expired backups.
                 Some(Name::Commit { writer, .. }) => committed.extend([writer.epoch]),
+                Some(Name::Object(writer)) if writer.is_journal() => {}
                 Some(Name::Object(writer)) if !committed.contains(&writer.epoch) && Some(writer) > pruned => {
                     *counts.entry(writer.epoch).or_default() += 1;
                 }

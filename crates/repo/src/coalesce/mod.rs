@@ -101,13 +101,15 @@ struct EpochMerge<'a> {
     to: &'a Site,
     options: CoalesceOptions,
     writer: Writer,
+    /// The level of the runs. Above 0, the rows get the epoch of `writer`.
+    level: u8,
     coalesced: Coalesced,
     /// Runs not yet uploaded.
     pending: Vec<FinishedRun>,
 }
 
-/// An epoch's objects in name order, which determines their numbers.
-struct ObjectList<'a> {
+/// The objects to merge, in the order that determines their numbers. Rows of later objects win.
+pub(crate) struct ObjectList<'a> {
     objects: Vec<(Writer, &'a ObjectReport)>,
     numbers: BTreeMap<Writer, ObjectNumber>,
 }
@@ -153,10 +155,22 @@ pub(crate) async fn coalesce_into(
     objects: &[ObjectReport],
     options: CoalesceOptions,
 ) -> Result<Coalesced, RepoError> {
-    let listed = ObjectList::new(writer.epoch, objects)?;
-    let mut epoch = EpochMerge { context, to, options, writer, coalesced: Coalesced::default(), pending: Vec::new() };
+    coalesce_list(context, to, writer, 0, ObjectList::new(writer.epoch, objects)?, options).await
+}
+
+/// Merges the footers of `listed` into runs of `level` at the site `to`.
+pub(crate) async fn coalesce_list(
+    context: CoalesceContext<'_>,
+    to: &Site,
+    writer: Writer,
+    level: u8,
+    listed: ObjectList<'_>,
+    options: CoalesceOptions,
+) -> Result<Coalesced, RepoError> {
+    let (coalesced, pending) = (Coalesced::default(), Vec::new());
+    let mut epoch = EpochMerge { context, to, options, writer, level, coalesced, pending };
     let totals = &mut epoch.coalesced.totals;
-    totals.bytes_plain = objects.iter().map(|report| report.bytes_plain).sum();
+    totals.bytes_plain = listed.objects.iter().map(|(_, report)| report.bytes_plain).sum();
     totals.bytes_uploaded = listed.objects.iter().map(|(_, report)| report.size).sum();
     totals.objects = listed.objects.len() as u64;
     let mut spool = Spool::new(SpillDir::cleared(context.files, context.dir).await?);
@@ -186,6 +200,7 @@ pub(crate) async fn coalesce_into(
 }
 
 impl<'a> ObjectList<'a> {
+    /// Numbers the objects of a backup in name order.
     fn new(epoch: Epoch, reports: &'a [ObjectReport]) -> Result<Self, RepoError> {
         let mut by_writer = BTreeMap::new();
         for report in reports {
@@ -194,12 +209,16 @@ impl<'a> ObjectList<'a> {
             };
             by_writer.insert(writer, report);
         }
+        Self::in_order(epoch, by_writer.into_iter().collect())
+    }
+
+    pub(crate) fn in_order(epoch: Epoch, objects: Vec<(Writer, &'a ObjectReport)>) -> Result<Self, RepoError> {
         let mut numbers = BTreeMap::new();
-        for (ordinal, (writer, report)) in by_writer.iter().enumerate() {
+        for (ordinal, (writer, report)) in objects.iter().enumerate() {
             let limit = || RepoError::Limit { name: report.name.clone(), limit: "at most 2^23 objects per backup" };
             numbers.insert(*writer, ObjectNumber::new(epoch, ordinal).ok_or_else(limit)?);
         }
-        Ok(Self { objects: by_writer.into_iter().collect(), numbers })
+        Ok(Self { objects, numbers })
     }
 
     fn number_of(&self, object: &Writer, needed_by: &ObjectReport) -> Result<ObjectNumber, RepoError> {
@@ -233,12 +252,13 @@ impl OpenObject {
         self.directory.pages.iter().map(|page| u64::from(page.plain_length)).max().unwrap_or(0)
     }
 
-    fn footer<R: Row>(&self, keys: &WriterKeys, read_ahead: u64) -> RowSource<R> {
+    fn footer<R: Row>(&self, keys: &WriterKeys, read_ahead: u64, from: Option<Epoch>) -> RowSource<R> {
         RowSource::Footer(Box::new(NumberedFooter {
             cursor: FooterCursor::new(self.reader.clone(), keys, &self.directory, read_ahead),
             name: self.reader.name().to_owned(),
             number: self.row.number,
             references: self.references.clone(),
+            from,
         }))
     }
 }
@@ -251,11 +271,12 @@ impl EpochMerge<'_> {
     fn footers(&self, objects: &[OpenObject]) -> Sources {
         let (keys, read_ahead) = (self.context.keys, self.options.read_ahead / (objects.len().max(1) as u64));
         let rows: Vec<ObjectRow> = objects.iter().map(|object| object.row.clone()).collect();
+        let from = (self.level > 0).then_some(self.writer.epoch);
         Sources {
-            inodes: objects.iter().map(|object| object.footer(keys, read_ahead)).collect(),
-            entries: objects.iter().map(|object| object.footer(keys, read_ahead)).collect(),
-            extents: objects.iter().map(|object| object.footer(keys, read_ahead)).collect(),
-            blocks: objects.iter().map(|object| object.footer(keys, read_ahead)).collect(),
+            inodes: objects.iter().map(|object| object.footer(keys, read_ahead, from)).collect(),
+            entries: objects.iter().map(|object| object.footer(keys, read_ahead, from)).collect(),
+            extents: objects.iter().map(|object| object.footer(keys, read_ahead, from)).collect(),
+            blocks: objects.iter().map(|object| object.footer(keys, read_ahead, from)).collect(),
             objects: vec![RowSource::Memory(rows.into_iter())],
         }
     }
@@ -274,7 +295,7 @@ impl EpochMerge<'_> {
     async fn write_table<R: Row>(&mut self, sources: Vec<RowSource<R>>) -> Result<(), RepoError> {
         let mut merge = RowMerge::new(sources).await?;
         let (keys, seed) = (self.context.keys, self.context.seed);
-        let mut runs = RunWriter::new(self.writer, 0, keys, seed, self.options.runs);
+        let mut runs = RunWriter::new(self.writer, self.level, keys, seed, self.options.runs);
         while let Some(row) = merge.next_deduplicated().await? {
             if let Some(run) = runs.push(row).await? {
                 self.put(run).await?;

@@ -20,12 +20,13 @@ use crate::object::Excerpt;
 const NAME: &str = "commits/decoded";
 
 /// Seals arbitrary plaintext as a commit, as any holder of the metadata key could, and opens it. Also decodes it as
-/// a manifest and as an excerpt.
+/// a manifest, a journal entry and an excerpt.
 pub fn commit(plain: &[u8]) {
     let repository = RepositoryId(Uuid::from_u128(1));
     let keys = WriterKeys::from_bytes(&[5; 96]).expect("96 bytes hold three keys");
     let sealed = KIND.seal(NAME, repository, &keys, &Seed::fixed(1), plain).expect("input is within the size limit");
     let _ = Commit::open(NAME, repository, &keys, &sealed);
     let _ = StoredManifest::decode(NAME, plain);
+    let _ = crate::JournalEntry::decode(NAME, plain);
     let _ = Excerpt::decode(plain);
 }

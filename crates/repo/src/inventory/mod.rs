@@ -4,10 +4,12 @@
 //! [`metadata`], and names the [`files`] that lost data. Only [`Inventory::read_block`] needs the private key.
 
 mod files;
+mod journals;
 mod metadata;
 mod objects;
 
 pub use files::{DamagedFile, DamagedFiles};
+pub use journals::JournalFindings;
 pub use objects::ObjectListing;
 
 use std::collections::{BTreeMap, BTreeSet};

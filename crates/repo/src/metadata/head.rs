@@ -112,10 +112,15 @@ impl<'a> NewCommit<'a> {
 
     /// Adds the backup that the commit's writer made. Sets its epoch and its commit's name and number.
     pub fn add_backup(&mut self, backup: BackupInfo) {
+        self.add_numbered(BackupInfo { epoch: self.writer.epoch, ..backup });
+    }
+
+    /// Like [`Self::add_backup`], but keeps the backup's epoch.
+    pub fn add_numbered(&mut self, backup: BackupInfo) {
         let (number, writer) = (self.number(), self.writer);
         let commit = Name::Commit { number, writer }.to_string();
         self.manifest.last_backup = Some(number);
-        self.manifest.backups.push(BackupInfo { epoch: writer.epoch, commit, number, ..backup });
+        self.manifest.backups.push(BackupInfo { commit, number, ..backup });
     }
 
     /// Uploads the manifest and seals the commit, which takes effect once the caller has uploaded the ticket.

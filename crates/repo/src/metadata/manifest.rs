@@ -3,13 +3,13 @@
 //! A reader needs only the newest manifest, however old the repository is. So that a long list of backups is not
 //! uploaded again by every commit, a manifest may extend an earlier, complete one: its *checkpoint*.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use runtime::Seed;
 use serde::{Deserialize, Serialize};
 use site::Site;
-use types::{Epoch, Lin, RepositoryId, SetId, Timestamp};
+use types::{Epoch, Lin, RepositoryId, SetDefinition, SetId, Timestamp};
 
 use crate::error::verify_hash;
 use crate::metadata::sealed::Kind;
@@ -38,6 +38,8 @@ pub struct Manifest {
     pub last_backup: Option<u64>,
     /// The largest number given to a repacked object, so that none is used twice.
     pub last_repacked: ObjectNumber,
+    /// By policy name, the oldest backup whose journals have not expired (rule P40).
+    pub journals_from: BTreeMap<String, Epoch>,
 }
 
 /// Summary of a backup.
@@ -120,6 +122,23 @@ pub(crate) struct StoredManifest {
     /// The manifest whose backups precede those listed here. It has no checkpoint itself.
     pub(crate) checkpoint: Option<ManifestReference>,
     pub(crate) manifest: Manifest,
+}
+
+/// Returns the value of [`BackupInfo::definition_hash`].
+#[must_use]
+pub fn definition_hash(definition: &SetDefinition) -> [u8; 32] {
+    let encoded = postcard::to_stdvec(definition).expect("plain data always serializes");
+    blake3::derive_key("holdfast backup set definition v2", &encoded)
+}
+
+impl Manifest {
+    /// Returns the backups whose journals are retained.
+    #[must_use]
+    pub fn anchors(&self) -> BTreeSet<Epoch> {
+        let is_anchor =
+            |backup: &&BackupInfo| self.journals_from.get(&backup.policy).is_none_or(|from| backup.epoch >= *from);
+        self.backups.iter().filter(is_anchor).map(|backup| backup.epoch).collect()
+    }
 }
 
 impl ManifestReference {

@@ -4,9 +4,11 @@
 //! number is inverted (2⁶⁴ − 1 − n). A name includes its writer's generation, epoch, fencing token, node, incarnation
 //! and sequence number, so two writers never collide, even if one is a zombie (rule P21).
 
+mod interval;
 mod object_number;
 mod table;
 
+pub use interval::{Interval, JournalId};
 pub use object_number::ObjectNumber;
 pub use table::Table;
 
@@ -33,6 +35,8 @@ pub const COMMITS_PREFIX: &str = "commits/";
 pub const MANIFESTS_PREFIX: &str = "manifests/";
 /// Prefix of saved cluster configurations.
 pub const STATE_PREFIX: &str = "state/";
+/// Prefix of journal entries.
+pub const JOURNAL_PREFIX: &str = "journal/";
 /// Prefix of the second copy of every object that is not an upload object.
 pub const MIRROR_PREFIX: &str = "mirror/";
 
@@ -142,10 +146,12 @@ pub enum Name {
     State(Writer),
     /// `manifests/<writer>`
     Manifest(Writer),
+    /// `journal/<generation>-<anchor>-<revision>-<number>-<seconds>-<nanoseconds>`
+    Journal(Interval),
 }
 
 impl Name {
-    /// Returns the writer of an object that a job or a prune wrote.
+    /// Returns the writer of an object that a job, a journal or a prune wrote.
     pub(crate) const fn writer(&self) -> Option<Writer> {
         match *self {
             Self::Bootstrap | Self::Keys { .. } | Self::Owner { .. } => None,
@@ -154,6 +160,7 @@ impl Name {
             | Self::Commit { writer, .. }
             | Self::State(writer)
             | Self::Manifest(writer) => Some(writer),
+            Self::Journal(interval) => Some(interval.journal.writer(NodeId(0), Incarnation(0))),
         }
     }
 
@@ -183,6 +190,7 @@ impl fmt::Display for Name {
             }
             Self::State(writer) => write!(f, "{STATE_PREFIX}{writer}"),
             Self::Manifest(writer) => write!(f, "{MANIFESTS_PREFIX}{writer}"),
+            Self::Journal(interval) => write!(f, "{JOURNAL_PREFIX}{interval}"),
         }
     }
 }
@@ -219,6 +227,7 @@ fn parse(text: &str) -> Option<Name> {
         "commits" => parse_commit(rest),
         "state" => rest.parse().ok().map(Name::State),
         "manifests" => rest.parse().ok().map(Name::Manifest),
+        "journal" => Interval::parse(rest).map(Name::Journal),
         _ => None,
     }
 }

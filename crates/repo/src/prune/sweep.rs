@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use futures::{StreamExt, TryStreamExt};
 use site::{Site, SiteError};
-use types::{ErrorKind, Timestamp};
+use types::{Epoch, ErrorKind, Timestamp};
 
 use super::Amount;
 use crate::error::unless_damaged;
@@ -51,6 +51,8 @@ pub struct SweepReport {
 struct Garbage {
     before: Writer,
     except: BTreeSet<Name>,
+    /// The backups whose journals are retained. Those may still grow, so they are kept as a whole.
+    anchors: BTreeSet<Epoch>,
 }
 
 enum Outcome {
@@ -61,11 +63,12 @@ enum Outcome {
 
 impl Garbage {
     async fn of(shared: &Shared, head: &Head) -> Result<Self, RepoError> {
-        Ok(Self { before: head.commit.writer, except: referenced(shared, head).await? })
+        Ok(Self { before: head.commit.writer, except: referenced(shared, head).await?, anchors: head.manifest.anchors() })
     }
 
     fn contains(&self, name: &Name) -> bool {
-        name.writer().is_some_and(|writer| writer < self.before) && !self.except.contains(name)
+        let is_retained = |writer: Writer| writer.is_journal() && self.anchors.contains(&writer.epoch);
+        name.writer().is_some_and(|writer| writer < self.before && !is_retained(writer)) && !self.except.contains(name)
     }
 }
 

@@ -13,6 +13,7 @@ use super::rebuild::LocalRuns;
 use super::stream::{RowStream, Visibility};
 use super::{Listed, LostBackup, Repository, Shared};
 use crate::error::unless_damaged;
+use crate::journal::Overlay;
 use crate::merge::{RowMerge, RowSource};
 use crate::object::{ObjectKey, OpenedSlot};
 use crate::requests::{REQUESTS_MAX, try_all};
@@ -20,7 +21,7 @@ use crate::rows::{
     EntryRecord, EntryRow, ExtentRow, InodeRow, KeyedDigest, Location, ObjectNumber, ObjectRow, Row, Table, Version,
 };
 use crate::run::{RunCursor, RunReader, RunReference};
-use crate::{BackupInfo, RepoError};
+use crate::{BackupInfo, Interval, RepoError};
 
 /// Capacity of the object row and key cache. A restore reads objects mostly in order.
 const OBJECTS_MAX: usize = 4096;
@@ -39,6 +40,8 @@ pub(crate) struct RunSet {
     runs: Vec<RunReference>,
     /// Rebuilt runs, which are read from local disk.
     local: Option<Arc<LocalRuns>>,
+    /// The runs of a replayed journal, which are local too.
+    overlay: Option<Arc<Overlay>>,
     readers: Mutex<BTreeMap<RunKey, ReaderSlot>>,
     objects: Mutex<BTreeMap<ObjectNumber, CachedObject>>,
 }
@@ -55,7 +58,7 @@ struct CachedObject {
 
 impl RunSet {
     pub(crate) fn new(runs: Vec<RunReference>, local: Option<Arc<LocalRuns>>) -> Self {
-        Self { runs, local, readers: Mutex::default(), objects: Mutex::default() }
+        Self { runs, local, overlay: None, readers: Mutex::default(), objects: Mutex::default() }
     }
 
     /// Returns the reader for a run, opening it on first use.
@@ -66,6 +69,8 @@ impl RunSet {
             return Ok(Arc::clone(reader));
         }
         let local = self.local.as_ref().and_then(|local| local.site_of(reference));
+        let overlay = self.overlay.as_deref().filter(|overlay| overlay.runs.contains(reference));
+        let local = local.or(overlay.map(|overlay| &overlay.site));
         let open = RunReader::open(local.unwrap_or(&shared.site), reference, &shared.keys, &shared.damage);
         Ok(Arc::clone(slot.insert(Arc::new(Box::pin(open).await?))))
     }
@@ -128,10 +133,12 @@ impl Repository<Listed> {
         let (manifest, local) = (self.manifest(), self.state.local.clone());
         // Runs with only later epochs or other sets are never opened, so damage to them cannot affect this backup.
         let runs = local.as_ref().map_or(&manifest.runs, |local| &local.runs);
-        let runs = runs.iter().filter(|run| run.is_needed_by(set, epoch)).copied().collect();
+        let overlay = self.state.overlays.get(&epoch).cloned();
+        let replayed = overlay.iter().flat_map(|overlay| &overlay.runs);
+        let runs = runs.iter().filter(|run| run.is_needed_by(set, epoch)).chain(replayed).copied().collect();
         Ok(Backup {
             shared: Arc::clone(&self.shared),
-            runs: Arc::new(RunSet::new(runs, local)),
+            runs: Arc::new(RunSet { overlay, ..RunSet::new(runs, local) }),
             info: Arc::new(info.clone()),
             visibility: Visibility { set, epoch, voids: manifest.voids.as_slice().into() },
         })
@@ -143,6 +150,12 @@ impl Backup {
     #[must_use]
     pub fn info(&self) -> &BackupInfo {
         &self.info
+    }
+
+    /// Returns the interval up to which a journal has been replayed over the backup, if any.
+    #[must_use]
+    pub fn interval(&self) -> Option<Interval> {
+        self.runs.overlay.as_ref().map(|overlay| overlay.interval)
     }
 
     /// Opens the runs of the tables that a restore reads, concurrently, instead of table by table on first use.

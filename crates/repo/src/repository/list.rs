@@ -2,12 +2,14 @@
 //!
 //! The cost does not depend on the number of commits. Only a check reads the older ones.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use types::Epoch;
 
 use super::rebuild::LocalRuns;
 use super::{Opened, Repository, Shared};
+use crate::journal::Overlay;
 use crate::mirror::{self, Sizes};
 use crate::names::{COMMITS_PREFIX, Name, Writer};
 use crate::requests::try_all;
@@ -28,6 +30,8 @@ pub struct Listed {
     suspects: Vec<LostBackup>,
     /// Rebuilt runs, if any.
     pub(super) local: Option<Arc<LocalRuns>>,
+    /// Replayed journals, by anchor.
+    pub(super) overlays: BTreeMap<Epoch, Arc<Overlay>>,
 }
 
 /// A commit newer than the head that is damaged, or whose manifest is.
@@ -169,6 +173,16 @@ impl LostBackup {
 }
 
 impl Repository<Listed> {
+    /// Shows the anchor of a replayed journal with the journal's rows, and with `info` as its summary.
+    pub(crate) fn with_overlay(mut self, overlay: Arc<Overlay>, info: BackupInfo) -> Self {
+        let anchor = overlay.interval.journal.anchor;
+        if let Some(backup) = Arc::make_mut(&mut self.state.backups).iter_mut().find(|backup| backup.epoch == anchor) {
+            *backup = info;
+        }
+        self.state.overlays.insert(anchor, overlay);
+        self
+    }
+
     /// Returns the newest readable commit, if any.
     #[must_use]
     pub fn head(&self) -> Option<&Commit> {

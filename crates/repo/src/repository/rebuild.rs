@@ -27,7 +27,7 @@ use crate::rows::{ObjectRow, Table};
 use crate::run::RunReference;
 use crate::{CoalesceContext, CoalesceOptions, Head, RepoError, requests};
 
-/// Options for [`Repository::rebuild`].
+/// Options for [`Repository::rebuild`] and [`Journals::replay`](crate::Journals::replay).
 #[derive(Clone, Debug)]
 pub struct RebuildOptions {
     /// Local file system.
@@ -177,6 +177,9 @@ impl Repository<Listed> {
         let mut listed = requests::list_all(&self.shared.site, prefix, LIST_LIMIT_MAX);
         while let Some(object) = listed.try_next().await? {
             let Ok(Name::Object(writer)) = object.name.parse() else { continue };
+            if writer.is_journal() {
+                continue;
+            }
             let reader = ObjectReader::open_sized(&self.shared.site, writer, self.shared.id, object.size, 0).await?;
             objects.push(report(writer, object.size, reader.check().await?));
         }

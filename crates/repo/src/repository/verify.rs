@@ -11,7 +11,7 @@ use crate::error::{unless_damaged, verify_hash};
 use crate::mirror::{self, Copies};
 use crate::names::{KEYS_PREFIX, OWNER_PREFIX};
 use crate::requests::try_all;
-use crate::{Bootstrap, Commit, KeyObject, OwnerObject, ParentReference, RepoError};
+use crate::{Bootstrap, Commit, JournalEntry, KeyObject, OwnerObject, ParentReference, RepoError};
 
 /// Verifies objects and records failures in the repository's damage log.
 #[derive(Clone, Copy)]
@@ -87,6 +87,11 @@ impl<'a> Verifier<'a> {
             Ok((commit, reference))
         };
         self.verify(Copies::fetch(site, name).await, decode).await
+    }
+
+    pub(crate) async fn journal_entry(self, name: String) -> Result<(JournalEntry, [u8; 32]), RepoError> {
+        let Shared { site, id, keys, .. } = self.shared;
+        self.verify(Copies::fetch(site, name).await, |name, bytes| JournalEntry::open(name, *id, keys, bytes)).await
     }
 
     /// Records a commit outside the chain if it does not authenticate. Its mirror may still be in flight, and nothing

@@ -59,6 +59,10 @@ impl Row for EntryRow {
     fn set_seq(&mut self, seq: ObjectNumber) {
         self.seq = seq;
     }
+
+    fn set_from(&mut self, from: Epoch) {
+        self.from = from;
+    }
 }
 
 impl Version for EntryRow {

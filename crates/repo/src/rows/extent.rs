@@ -60,6 +60,10 @@ impl Row for ExtentRow {
         self.seq = seq;
     }
 
+    fn set_from(&mut self, from: Epoch) {
+        self.from = from;
+    }
+
     fn location_mut(&mut self) -> Option<&mut Location> {
         self.extent.as_mut().map(|extent| &mut extent.location)
     }

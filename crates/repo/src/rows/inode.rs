@@ -102,6 +102,10 @@ impl Row for InodeRow {
     fn set_seq(&mut self, seq: ObjectNumber) {
         self.seq = seq;
     }
+
+    fn set_from(&mut self, from: Epoch) {
+        self.from = from;
+    }
 }
 
 impl Version for InodeRow {

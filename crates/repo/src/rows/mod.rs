@@ -65,6 +65,10 @@ pub trait Row:
     #[doc(hidden)]
     fn set_seq(&mut self, _: ObjectNumber) {}
 
+    /// Moves a version to another backup.
+    #[doc(hidden)]
+    fn set_from(&mut self, _: Epoch) {}
+
     /// Returns the block location in the row, if it has one.
     #[doc(hidden)]
     fn location_mut(&mut self) -> Option<&mut Location> {

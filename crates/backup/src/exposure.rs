@@ -1,0 +1,155 @@
+//! Exposure: what would be lost if the cluster were destroyed now. Reads only the replicated state, never a site.
+//!
+//! A policy's newest recovery point, a backup or an interval of its journal, is a snapshot that the cluster keeps. The
+//! exposure is the difference between that snapshot and the live files.
+
+use std::time::Duration;
+
+use namespace::{Failure, View};
+use runtime::Shutdown;
+use types::{FileKind, Lin, Policy, Timestamp};
+use wire::v1;
+
+use crate::journal::{Journal, Point, active_policies};
+use crate::plan::{Item, Membership, Piece, is_within, optional};
+use crate::worker::diff::{Differ, Difference};
+use crate::{BackupContext, PlanError};
+
+/// Changed inodes that are examined. Beyond them, the counts are lower bounds.
+const CHANGES_MAX: usize = 10_000;
+/// A journal that is this many seconds behind its period is a problem, even if no request has failed yet.
+const LAG_MAX_SECONDS: u64 = 60;
+/// Shortest time between two updates of the metrics.
+const EXPORT_INTERVAL: Duration = Duration::from_secs(1);
+/// The pause after an update is this many times its duration, which bounds its share of a core.
+const EXPORT_PAUSE_FACTOR: u32 = 50;
+
+/// Returns the exposure of every policy at each site that it uses. Blocks.
+///
+/// # Errors
+/// The store failed.
+pub fn exposures(view: &View) -> Result<Vec<v1::Exposure>, PlanError> {
+    let mut policies = active_policies(view)?;
+    policies.sort_by_key(|policy| (policy.spec.name.clone(), policy.id));
+    policies.iter().map(|policy| exposure(view, policy, Lin::ROOT)).collect()
+}
+
+/// Returns the exposure of the part of a set that is at or below `top`. Blocks.
+pub(crate) fn exposure(view: &View, policy: &Policy, top: Lin) -> Result<v1::Exposure, PlanError> {
+    let (journal, site) = (Journal::of(view, policy.id)?, view.site(policy.spec.site)?);
+    let position = journal.ahead_of_base(view, policy);
+    let point = position.map(|position| position.point.clone()).or_else(|| Point::of_base(policy));
+    let taken = point.as_ref().map(|point| view.snapshot(point.snapshot)).transpose()?.map(|taken| taken.created);
+    let (changes, now) = (Changes::since(view, policy, point.as_ref(), top)?, view.state_time());
+
+    // A file's ctime is that of its last change, so the first one is known only to be later than these bounds.
+    let period = policy.spec.continuous.filter(|_| !site.is_read_only());
+    let before = |period: Duration| Timestamp { seconds: now.seconds.saturating_sub_unsigned(period.as_secs()), ..now };
+    let bound = period.and_then(|period| journal.unprotected_since.or(Some(before(period))));
+    let since = changes.oldest.map(|oldest| taken.map_or(oldest, |taken| taken.max(bound.map_or(taken, |bound| bound.min(oldest)))));
+    let seconds = since.map_or(0, |since| now.seconds_after(since));
+
+    let problem = period.and_then(|period| match (&journal.failure, &point) {
+        (_, None) => Some(format!("continuous protection needs a backup: run `holdfast backup run {}`", policy.spec.name)),
+        (Some(failure), _) => Some(format!("cannot write the journal: {failure}")),
+        (_, Some(point)) if position.is_some() && !point.unreadable.is_empty() => {
+            Some(format!("the journal lacks extents that the cluster cannot read: {}", point.unreadable.len()))
+        }
+        _ => (seconds > period.as_secs().saturating_add(LAG_MAX_SECONDS)).then(|| format!("the journal is {seconds} s behind")),
+    });
+    let interval = position.and_then(|position| position.last).map(|(interval, _)| interval.time);
+    Ok(v1::Exposure {
+        policy: policy.spec.name.clone(),
+        site: site.name,
+        continuous: period.is_some(),
+        recovery_point: interval.or(taken).map(Into::into),
+        changed: changes.oldest.is_some(),
+        seconds,
+        files: changes.files,
+        bytes: changes.bytes,
+        truncated: changes.is_truncated,
+        problem,
+    })
+}
+
+/// What has changed in a set.
+#[derive(Default)]
+struct Changes {
+    /// Created, modified and deleted inodes, other than directories.
+    files: u64,
+    /// The length of new extents.
+    bytes: u64,
+    /// The earliest ctime of a changed inode; `None` if nothing has changed.
+    oldest: Option<Timestamp>,
+    is_truncated: bool,
+}
+
+impl Changes {
+    fn since(view: &View, policy: &Policy, point: Option<&Point>, top: Lin) -> Result<Self, PlanError> {
+        let base = point.map(|point| view.at(point.snapshot)).transpose()?;
+        let before = base.clone().zip(point).map(|(base, point)| Membership::new(base, &point.definition));
+        let mut differ = Differ::new(Membership::new(view.clone(), &policy.spec.definition)?, before.transpose()?, &[]);
+        // A new definition can add files that have not changed.
+        let (lins, is_truncated) = match point.filter(|point| point.definition == policy.spec.definition) {
+            Some(point) => {
+                let page = view.changed_after(point.snapshot, None, CHANGES_MAX)?;
+                (page.changes.iter().map(|change| change.lin).collect(), page.next.is_some())
+            }
+            None => {
+                let lins: Vec<Lin> = view.lins(None, CHANGES_MAX)?;
+                let is_full = lins.len() == CHANGES_MAX;
+                (lins, is_full)
+            }
+        };
+        let mut changes = Self { is_truncated, ..Self::default() };
+        for lin in lins {
+            let was_within = || base.as_ref().map_or(Ok(false), |base| is_within(base, lin, top));
+            if top == Lin::ROOT || is_within(view, lin, top)? || was_within()? {
+                changes.add(&mut differ, lin, view, base.as_ref())?;
+            }
+        }
+        if is_truncated {
+            // The inodes that were not examined may well be in the set.
+            changes.oldest.get_or_insert(view.state_time());
+        }
+        Ok(changes)
+    }
+
+    fn add(&mut self, differ: &mut Differ, lin: Lin, view: &View, base: Option<&View>) -> Result<(), Failure> {
+        let (mut differs, mut bytes) = (false, 0);
+        differ.diff(Item::whole(lin), &mut |difference| {
+            differs = true;
+            bytes += match difference {
+                Difference::Piece { piece: Piece::Block(extent), .. } => u64::from(extent.length),
+                Difference::Piece { piece: Piece::Inline { bytes, .. }, .. } => bytes.len() as u64,
+                _ => 0,
+            };
+            Ok::<_, Failure>(())
+        })?;
+        if !differs {
+            return Ok(());
+        }
+        let (kind, time) = match (optional(view.attributes(lin))?, base) {
+            (Some(attributes), _) => (attributes.kind, attributes.ctime),
+            (None, Some(base)) => (base.attributes(lin)?.kind, view.state_time()),
+            (None, None) => return Ok(()),
+        };
+        self.files += u64::from(kind != FileKind::Directory);
+        self.bytes += bytes;
+        self.oldest = Some(self.oldest.map_or(time, |oldest| oldest.min(time)));
+        Ok(())
+    }
+}
+
+/// Exports the exposures as metrics until `shutdown`.
+pub(crate) async fn export(context: BackupContext, shutdown: Shutdown) {
+    let (mut pause, mut exported) = (EXPORT_INTERVAL, Vec::new());
+    while shutdown.unless_cancelled(context.clock.sleep(pause)).await.is_some() {
+        let (state, started) = (context.state.clone(), context.clock.now());
+        if let Some(current) = runtime::blocking(move || exposures(&state.view().ok()?).ok()).await {
+            context.metrics.set_exposures(&exported, &current);
+            exported = current;
+        }
+        pause = EXPORT_INTERVAL.max((context.clock.now() - started) * EXPORT_PAUSE_FACTOR);
+    }
+}

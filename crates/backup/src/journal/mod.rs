@@ -1,0 +1,112 @@
+//! Continuous protection: between backups, the leader sends the changes of each set to its site (rule P40).
+//!
+//! A [`writer`] for each policy and site repeats these durable steps:
+//!
+//! 1. It takes a snapshot, if anything has changed since the previous one.
+//! 2. It uploads the difference between the two as ordinary upload objects ([`pack`]).
+//! 3. It records an entry that lists them in Raft ([`record`]), uploads it, and confirms it.
+//! 4. It deletes the previous snapshot.
+//!
+//! After a crash, the next leader uploads a recorded entry byte for byte, or else starts again at step 1. That leaves
+//! unreferenced objects, which are deleted with the journal. Nothing is queued: after an outage of any length, one
+//! interval covers all changes. A writer takes no lock, because it references only its own objects.
+
+mod pack;
+mod record;
+mod writer;
+
+pub(crate) use record::{Journal, Point};
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
+
+use namespace::{StoreError, View};
+use runtime::{OnError, Shutdown, Tasks};
+use types::{Change, Condition, Policy, PolicyId, RecordUpdate, Snapshot, SnapshotId, SnapshotState};
+
+use self::writer::Writer;
+use crate::{BackupContext, Options, StateError};
+
+/// Runs the writers while this node is the leader, and removes the state of journals that have been turned off.
+pub(crate) async fn supervise(context: BackupContext, options: Options, sequence: Arc<AtomicU64>, tasks: Tasks) {
+    let (shutdown, mut writers) = (tasks.shutdown(), BTreeMap::<PolicyId, Shutdown>::new());
+    while shutdown.unless_cancelled(context.clock.sleep(options.poll)).await.is_some() {
+        let wanted = match shutdown.unless_cancelled(Box::pin(wanted_writers(&context))).await {
+            Some(Ok(wanted)) => wanted,
+            Some(Err(error)) => {
+                tracing::debug!(%error, "cannot supervise the journals");
+                continue;
+            }
+            None => return,
+        };
+        writers.extract_if(.., |id, _| !wanted.contains(id)).for_each(|(_, stop)| stop.cancel());
+        for id in wanted {
+            writers.entry(id).or_insert_with(|| {
+                let (writer, stop) = (Writer::new(context.clone(), options, Arc::clone(&sequence), id), shutdown.child());
+                let stopped = stop.clone();
+                tasks.spawn(&format!("journal-{id}"), OnError::Exit, async move {
+                    stopped.unless_cancelled(Box::pin(writer.run())).await;
+                });
+                stop
+            });
+        }
+    }
+}
+
+/// Returns the policies for which this node should run a writer, after cleaning up behind all others.
+async fn wanted_writers(context: &BackupContext) -> Result<Vec<PolicyId>, StateError> {
+    if !context.state.is_leader() {
+        return Ok(Vec::new());
+    }
+    let view = context.state.view()?;
+    let (wanted, records) = runtime::blocking(move || {
+        let mut policies = active_policies(&view)?;
+        policies.retain(|policy| policy.spec.continuous.is_some());
+        let wanted: Vec<PolicyId> = policies.iter().map(|policy| policy.id).collect();
+        Ok::<_, StoreError>((wanted, view.records::<Journal>()?))
+    })
+    .await?;
+    for record in records {
+        let Some(id) = record.name.parse::<PolicyId>().ok().filter(|id| !wanted.contains(id)) else { continue };
+        // The record goes last: it exists for as long as any snapshot of the journal does.
+        delete_snapshots(context, id, None).await?;
+        let delete = RecordUpdate::default().delete::<Journal>(&record.name, Condition::Unchanged(record.modified));
+        context.state.update(delete).await?;
+    }
+    Ok(wanted)
+}
+
+/// Returns the records of each policy at the sites that it currently uses, which leaves out its spare sites.
+pub(crate) fn active_policies(view: &View) -> Result<Vec<Policy>, StoreError> {
+    let mut policies = view.policies()?;
+    policies.sort_by_key(|policy| (Reverse(policy.base_snapshot), policy.id));
+    let mut counts = BTreeMap::<String, usize>::new();
+    policies.retain(|policy| {
+        let count = counts.entry(policy.spec.name.clone()).or_default();
+        *count += 1;
+        *count <= policy.spec.required_copies()
+    });
+    Ok(policies)
+}
+
+/// Returns the start of the names of a journal's snapshots.
+fn snapshot_prefix(policy: PolicyId) -> String {
+    format!("{}{policy}-", Snapshot::JOURNAL_PREFIX)
+}
+
+/// Deletes the snapshots of a journal, except `kept`. A writer whose snapshot is gone starts a new journal.
+async fn delete_snapshots(context: &BackupContext, policy: PolicyId, kept: Option<SnapshotId>) -> Result<(), StateError> {
+    let (view, prefix) = (context.state.latest().await?, snapshot_prefix(policy));
+    for snapshot in runtime::blocking(move || view.snapshots()).await? {
+        if snapshot.state == SnapshotState::Live && snapshot.name.starts_with(&prefix) && Some(snapshot.id) != kept {
+            match context.state.change(Change::DeleteSnapshot { snapshot: snapshot.id }).await {
+                // It is gone already, or an administrator is reading it.
+                Ok(_) | Err(StateError::Rejected(_)) => {}
+                Err(error) => return Err(error),
+            }
+        }
+    }
+    Ok(())
+}

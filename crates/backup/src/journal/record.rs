@@ -1,0 +1,117 @@
+//! The replicated state of a policy's journal.
+
+use bytes::Bytes;
+use namespace::{StoreError, View};
+use repo::{Interval, JournalId};
+use serde::{Deserialize, Serialize};
+use types::{Condition, ErrorKind, Lin, Policy, PolicyId, Record, RecordUpdate, SetDefinition, SnapshotId, Timestamp};
+
+use crate::{BackupContext, StateError};
+
+/// The state of a policy's journal at one site. The record's name is the policy's ID.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Journal {
+    /// What the site is known to hold.
+    pub position: Option<Position>,
+    /// The next entry. It is recorded before it is uploaded, so that every writer uploads the same bytes.
+    pub prepared: Option<Prepared>,
+    /// While an interval is being written: the last time at which nothing had changed.
+    pub unprotected_since: Option<Timestamp>,
+    /// Why the last attempt failed.
+    pub failure: Option<String>,
+}
+
+/// The end of a journal.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Position {
+    pub journal: JournalId,
+    /// The snapshot of the anchor. Unlike the anchor's epoch, it differs between sites.
+    pub anchor: SnapshotId,
+    /// The last interval, and the hash of its entry. `None` while only files outside the set have changed.
+    pub last: Option<(Interval, [u8; 32])>,
+    /// The set as of that interval.
+    pub point: Point,
+}
+
+/// A backup set in a snapshot, of which the site has a copy.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Point {
+    pub snapshot: SnapshotId,
+    pub definition: SetDefinition,
+    /// The number of inodes in the set.
+    pub lins: u64,
+    /// The extents that the copy lacks, by file and offset.
+    pub unreadable: Vec<(Lin, u64)>,
+}
+
+/// A sealed entry.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Prepared {
+    pub name: String,
+    pub bytes: Bytes,
+    /// The position once it is uploaded.
+    pub position: Position,
+}
+
+impl Record for Journal {
+    const KIND: &'static str = "journal";
+}
+
+impl Point {
+    /// Returns the point of a policy's newest backup.
+    pub fn of_base(policy: &Policy) -> Option<Self> {
+        Some(Self {
+            snapshot: policy.base_snapshot?,
+            definition: policy.base_definition.clone()?,
+            lins: policy.base_lins,
+            unreadable: policy.base_unreadable.clone(),
+        })
+    }
+}
+
+impl Journal {
+    /// Reads a policy's record, or returns an empty one.
+    pub fn of(view: &View, policy: PolicyId) -> Result<Self, StoreError> {
+        Ok(view.record::<Self>(&policy.to_string())?.map(|stored| stored.value).unwrap_or_default())
+    }
+
+    /// Changes a policy's record, repeating `change` if another node has changed it meanwhile.
+    pub async fn update<T: Send>(
+        context: &BackupContext,
+        policy: PolicyId,
+        change: impl Fn(&mut Self) -> T + Send + Sync,
+    ) -> Result<T, StateError> {
+        loop {
+            let view = context.state.latest().await?;
+            let stored = runtime::blocking(move || view.record::<Self>(&policy.to_string())).await?;
+            let condition = Condition::as_read(stored.as_ref());
+            let before = stored.map(|stored| stored.value).unwrap_or_default();
+            let mut record = before.clone();
+            let result = change(&mut record);
+            if record == before {
+                return Ok(result);
+            }
+            match context.state.update(RecordUpdate::default().put(&policy.to_string(), &record, condition)).await {
+                Err(error) if matches!(error.kind(), ErrorKind::Conflict | ErrorKind::AlreadyExists) => {}
+                updated => return updated.map(|()| result),
+            }
+        }
+    }
+
+    /// Records that the site holds everything up to `position`.
+    pub fn advance(&mut self, position: Position) {
+        *self = Self { position: Some(position), ..Self::default() };
+    }
+
+    /// Returns the position, if it is a later recovery point than the policy's newest backup.
+    pub fn ahead_of_base(&self, view: &View, policy: &Policy) -> Option<&Position> {
+        let base = policy.base_snapshot?;
+        self.position.as_ref().filter(|position| position.point.snapshot > base && view.at(position.point.snapshot).is_ok())
+    }
+
+    /// Returns the position that the next interval continues. Without one, a new journal starts at the newest backup.
+    pub fn resumable(&self, view: &View, policy: &Policy) -> Option<&Position> {
+        self.ahead_of_base(view, policy).filter(|position| Some(position.anchor) == policy.base_snapshot)
+    }
+}

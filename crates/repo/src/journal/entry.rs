@@ -1,0 +1,91 @@
+//! Journal entries (`journal/`): one for each interval, chained by hash.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use runtime::Seed;
+use serde::{Deserialize, Serialize};
+use types::{Lin, RepositoryId, Revision, SetDefinition};
+
+use crate::metadata::sealed::Kind;
+use crate::names::{Interval, Name, Writer};
+use crate::{RepoError, RootRecord, WriterKeys};
+
+/// Journal entry format version.
+pub(crate) const VERSION: u8 = 1;
+
+const KIND: Kind = Kind { magic: b"HFjourn", version: VERSION, purpose: "holdfast repository journal v1" };
+
+/// The decrypted contents of a journal entry.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct JournalEntry {
+    /// BLAKE3 of the previous sealed entry; `None` for the first.
+    pub parent: Option<[u8; 32]>,
+    /// The upload objects with the interval's rows and blocks, in the order in which they were packed.
+    pub objects: Vec<JournalObject>,
+    /// The cluster's revision at the end of the interval, which is at least every LIN.
+    pub revision: Revision,
+    /// The policy's setting for the length of an interval.
+    pub period: Duration,
+    /// What the set selects.
+    pub definition: SetDefinition,
+    /// The roots of the set.
+    pub roots: Vec<RootRecord>,
+    /// The number of inodes in the set.
+    pub lins: u64,
+    /// All extents of the set that the cluster could not read, by file and offset.
+    pub unreadable: Vec<(Lin, u64)>,
+}
+
+/// An upload object of a journal.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct JournalObject {
+    /// The writer. The object is named `objects/<writer>`.
+    pub writer: Writer,
+    /// Size in bytes.
+    pub size: u64,
+    /// BLAKE3 of the entire object.
+    pub hash: [u8; 32],
+    /// Uncompressed size of its blocks, in bytes.
+    pub bytes_plain: u64,
+}
+
+impl JournalEntry {
+    /// Compresses and encrypts the entry. The result authenticates only under the name of `interval`.
+    ///
+    /// # Errors
+    /// [`RepoError::Limit`] if it exceeds 64 MiB.
+    pub fn seal(
+        &self,
+        interval: Interval,
+        repository: RepositoryId,
+        keys: &WriterKeys,
+        seed: &Seed,
+    ) -> Result<Bytes, RepoError> {
+        let plain = postcard::to_stdvec(self).expect("journal entries are always serializable");
+        KIND.seal(&Name::Journal(interval).to_string(), repository, keys, seed, &plain)
+    }
+
+    /// Decrypts an entry read from the site. Also returns the hash that its successor stores.
+    pub(crate) fn open(
+        name: &str,
+        repository: RepositoryId,
+        keys: &WriterKeys,
+        bytes: &[u8],
+    ) -> Result<(Self, [u8; 32]), RepoError> {
+        let entry = Self::decode(name, &KIND.open(name, repository, keys, bytes)?)?;
+        Ok((entry, *blake3::hash(bytes).as_bytes()))
+    }
+
+    pub(crate) fn decode(name: &str, plain: &[u8]) -> Result<Self, RepoError> {
+        postcard::from_bytes(plain).map_err(|_| RepoError::damaged(name, "malformed journal entry"))
+    }
+}
+
+impl JournalObject {
+    /// Returns the object's name.
+    #[must_use]
+    pub const fn name(&self) -> Name {
+        Name::Object(self.writer)
+    }
+}

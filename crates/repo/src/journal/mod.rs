@@ -1,0 +1,202 @@
+//! Journals: the changes between backups (rule P40).
+//!
+//! A journal starts at a backup, its *anchor*, and has one [`entry`] for each interval in which the set changed. An entry
+//! lists ordinary upload objects, and holds the hash of its predecessor. Its name has its number and time, so a listing
+//! shows all recovery points. Reading one means to verify the chain up to it, and to [`replay`] the objects' rows over
+//! the anchor.
+
+mod entry;
+mod replay;
+
+pub(crate) use entry::VERSION;
+pub use entry::{JournalEntry, JournalObject};
+pub(crate) use replay::Overlay;
+
+use std::sync::Arc;
+
+use types::Timestamp;
+
+use crate::mirror;
+use crate::names::{Interval, JOURNAL_PREFIX, JournalId, Name};
+use crate::repository::Shared;
+use crate::repository::verify::Verifier;
+use crate::requests::{REQUESTS_MAX, try_all};
+use crate::{BackupInfo, Listed, Manifest, RepoError, Repository};
+
+/// Entries that are read before they are added to a chain.
+const BATCH: usize = 8 * REQUESTS_MAX;
+
+/// The retained journals of a repository, as one listing showed them.
+#[derive(Debug)]
+pub struct Journals {
+    shared: Arc<Shared>,
+    /// The retained backups, oldest first.
+    backups: Vec<BackupInfo>,
+    /// Sorted by journal and number.
+    intervals: Vec<Interval>,
+}
+
+/// The entries of a journal from the first up to some interval, verified and without a gap.
+#[derive(Clone, Debug, Default)]
+pub struct Chain {
+    /// The newest entry, without its objects.
+    pub last: JournalEntry,
+    /// The objects of all entries in order, each with the number of its entry.
+    pub(crate) objects: Vec<(u64, JournalObject)>,
+    length: u64,
+    hash: Option<[u8; 32]>,
+}
+
+impl Repository<Listed> {
+    /// Lists the journals of the retained backups, at two requests per thousand intervals.
+    ///
+    /// # Errors
+    /// A site request failed.
+    pub async fn journals(&self) -> Result<Journals, RepoError> {
+        Journals::list(Arc::clone(&self.shared), self.manifest()).await
+    }
+}
+
+impl Journals {
+    pub(crate) async fn list(shared: Arc<Shared>, manifest: &Manifest) -> Result<Self, RepoError> {
+        let (names, anchors) = (mirror::list(&shared.site, JOURNAL_PREFIX).await?, manifest.anchors());
+        let retained = |name: &String| match name.parse::<Name>() {
+            Ok(Name::Journal(interval)) if anchors.contains(&interval.journal.anchor) => Some(interval),
+            _ => None,
+        };
+        let intervals = names.keys().filter_map(retained).collect();
+        Ok(Self { shared, backups: manifest.backups.clone(), intervals })
+    }
+
+    /// Returns all intervals, sorted by journal and number. They have not been authenticated.
+    #[must_use]
+    pub fn intervals(&self) -> &[Interval] {
+        &self.intervals
+    }
+
+    /// Returns the backup that a journal starts at.
+    #[must_use]
+    pub fn anchor(&self, journal: JournalId) -> Option<&BackupInfo> {
+        self.backups.iter().find(|backup| backup.epoch == journal.anchor)
+    }
+
+    /// Returns the last interval of each journal.
+    #[must_use]
+    pub fn tails(&self) -> Vec<Interval> {
+        self.chains().filter_map(<[_]>::last).copied().collect()
+    }
+
+    /// Returns the newest interval of a backup's policy that is later than the backup, but not later than `until`. It may
+    /// belong to an earlier anchor, whose journal continues while the next backup runs.
+    ///
+    /// # Errors
+    /// [`RepoError::JournalGap`] if an entry that is missing from the listing could be the answer.
+    pub fn newest(&self, backup: &BackupInfo, until: Option<Timestamp>) -> Result<Option<Interval>, RepoError> {
+        // A cluster that was fenced before the backup may have gone on for one more interval.
+        let generation = backup.commit.parse::<Name>().ok().and_then(|name| name.writer()).map(|of| of.generation);
+        let is_candidate = |chain: &&[Interval]| {
+            chain.first().is_some_and(|Interval { journal, .. }| {
+                journal.anchor <= backup.epoch
+                    && Some(journal.generation) >= generation
+                    && self.anchor(*journal).is_some_and(|anchor| anchor.policy == backup.policy)
+            })
+        };
+        let is_in_range = |time| time > backup.snapshot_time && until.is_none_or(|until| time <= until);
+        let candidates = self.chains().filter(is_candidate).flatten().filter(|interval| is_in_range(interval.time));
+        let newest = candidates.max_by_key(|interval| (interval.time, interval.journal, interval.number)).copied();
+        let intact = newest.map_or(backup.snapshot_time, |interval| interval.time);
+        for chain in self.chains().filter(is_candidate) {
+            let (mut number, mut time) = (0, intact);
+            for next in chain {
+                if next.number - 1 > number && time < until.map_or(next.time, |until| until.min(next.time)) {
+                    return Err(gap(next.journal, number + 1, "missing".to_owned(), intact));
+                }
+                (number, time) = (next.number, next.time.max(intact));
+            }
+        }
+        Ok(newest)
+    }
+
+    /// Reads and verifies the entries of a journal up to `interval`.
+    ///
+    /// # Errors
+    /// [`RepoError::JournalGap`], or a site request failed.
+    pub async fn read(&self, interval: Interval) -> Result<Chain, RepoError> {
+        self.read_with(interval, None).await
+    }
+
+    /// Like [`Self::read`]. With a verifier, both copies of each entry are read.
+    pub(crate) async fn read_with(&self, last: Interval, verifier: Option<Verifier<'_>>) -> Result<Chain, RepoError> {
+        let wanted = |interval: &&Interval| interval.journal == last.journal && interval.number <= last.number;
+        let intervals: Vec<Interval> = self.intervals.iter().filter(wanted).copied().collect();
+        let (mut chain, mut reason) = (Chain::default(), None);
+        for batch in intervals.chunks(BATCH) {
+            let entries = try_all(batch.iter().map(|interval| self.entry(*interval, verifier)).collect()).await?;
+            for (interval, read) in batch.iter().zip(entries) {
+                match read {
+                    // After a gap, or a stray name with the number of an entry.
+                    _ if interval.number != chain.length + 1 => {}
+                    Ok((entry, hash)) if entry.parent == chain.hash => {
+                        chain.push(entry, hash);
+                        if *interval == last {
+                            return Ok(chain);
+                        }
+                        reason = None;
+                    }
+                    Ok(_) => reason = Some("it does not follow the previous entry".to_owned()),
+                    Err(damage) => reason = Some(damage),
+                }
+            }
+        }
+        let number = last.number.min(chain.length + 1);
+        Err(self.gap_before(last, number, reason.unwrap_or_else(|| "missing".to_owned())))
+    }
+
+    /// Reads an entry. The outer error is a site failure; the inner one describes why no copy is usable.
+    async fn entry(
+        &self,
+        interval: Interval,
+        verifier: Option<Verifier<'_>>,
+    ) -> Result<Result<(JournalEntry, [u8; 32]), String>, RepoError> {
+        let Shared { site, id, keys, damage, .. } = &*self.shared;
+        let name = &Name::Journal(interval).to_string();
+        let read = |copy: String| async move { JournalEntry::open(name, *id, keys, &mirror::get(site, &copy).await?) };
+        let read = match verifier {
+            Some(verifier) => verifier.journal_entry(name.clone()).await,
+            None => mirror::read_either(name, damage, read).await,
+        };
+        match read {
+            Err(error) if error.is_damage() => Ok(Err(error.reason())),
+            read => read.map(Ok),
+        }
+    }
+
+    /// Returns the error for a read of `wanted` that entry `number` of its journal prevents.
+    fn gap_before(&self, wanted: Interval, number: u64, reason: String) -> RepoError {
+        let policy = self.anchor(wanted.journal).map(|anchor| &anchor.policy);
+        let is_usable = |interval: &&Interval| {
+            (interval.journal != wanted.journal || interval.number < number)
+                && self.anchor(interval.journal).map(|anchor| &anchor.policy) == policy
+        };
+        let backups = self.backups.iter().filter(|backup| Some(&backup.policy) == policy);
+        let times = self.intervals.iter().filter(is_usable).map(|interval| interval.time);
+        let intact = times.chain(backups.map(|backup| backup.snapshot_time)).filter(|time| *time < wanted.time).max();
+        gap(wanted.journal, number, reason, intact.unwrap_or_default())
+    }
+
+    fn chains(&self) -> impl Iterator<Item = &[Interval]> {
+        self.intervals.chunk_by(|first, second| first.journal == second.journal)
+    }
+}
+
+fn gap(journal: JournalId, number: u64, reason: String, intact: Timestamp) -> RepoError {
+    RepoError::JournalGap { name: format!("interval {number} after backup {}", journal.anchor), reason, intact }
+}
+
+impl Chain {
+    fn push(&mut self, mut entry: JournalEntry, hash: [u8; 32]) {
+        let number = self.length + 1;
+        self.objects.extend(std::mem::take(&mut entry.objects).into_iter().map(|object| (number, object)));
+        (self.last, self.length, self.hash) = (entry, number, Some(hash));
+    }
+}

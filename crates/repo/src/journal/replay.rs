@@ -1,0 +1,127 @@
+//! Replaying a journal: the footers of its objects are merged into runs, in which the newest row of each key wins.
+//!
+//! A reader writes those runs to a local directory and sees them as part of the anchor. A recovery writes them to the
+//! site and commits them as a new backup.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use runtime::{Files, blocking};
+use site::Site;
+use types::{Epoch, Incarnation, NodeId, ObjectReport};
+
+use super::{Chain, JournalObject, Journals};
+use crate::coalesce::{ObjectList, coalesce_list};
+use crate::names::{Interval, Writer};
+use crate::{
+    BackupInfo, CoalesceContext, CoalesceOptions, Coalesced, Listed, RebuildOptions, RepoError, Repository, RunReference,
+};
+
+/// The epoch in the numbers of an overlay's objects. No backup has it, and its rows win over those of the anchor.
+const OVERLAY_EPOCH: Epoch = Epoch((1 << 39) - 1);
+
+/// The runs of a replayed journal, in a local directory that is removed on drop.
+#[derive(Debug)]
+pub(crate) struct Overlay {
+    pub(crate) interval: Interval,
+    pub(crate) runs: Vec<RunReference>,
+    pub(crate) site: Site,
+    files: Files,
+    dir: PathBuf,
+}
+
+impl Drop for Overlay {
+    fn drop(&mut self) {
+        // Best effort: it is scratch space.
+        let _ = self.files.remove_dir_all(&self.dir);
+    }
+}
+
+impl Journals {
+    /// Returns a view of `repository` in which the anchor of `interval` has the contents as of that interval, and the
+    /// verified chain. `options.dir` must not exist; it is removed with the last reader.
+    ///
+    /// # Errors
+    /// [`RepoError::JournalGap`], a site request failed, or the directory is unusable.
+    pub async fn replay(
+        &self,
+        repository: &Repository<Listed>,
+        interval: Interval,
+        options: &RebuildOptions,
+    ) -> Result<(Repository<Listed>, Chain), RepoError> {
+        let chain = Box::pin(self.read(interval)).await?;
+        let (files, dir) = (options.files.clone(), options.dir.clone());
+        let mut overlay = blocking(move || {
+            files.create_dirs(&dir)?;
+            let site = Site::open(&format!("file://{}", dir.display()))?;
+            Ok::<_, RepoError>(Overlay { interval, runs: Vec::new(), site, files, dir })
+        })
+        .await?;
+        let (site, keys, dir) = (repository.site(), repository.keys(), &options.dir.join("merge"));
+        let (seed, files) = (&options.seed, &options.files);
+        let context = CoalesceContext { site, repository: repository.id(), keys, seed, files, dir };
+        // Row groups are cached by the name of their run.
+        let writer = interval.journal.writer(NodeId(0), Incarnation(seed.u64()));
+        overlay.runs = Box::pin(self.merge(context, &overlay.site, writer, OVERLAY_EPOCH, interval, &chain)).await?.runs;
+        let info = self.describe(interval, &chain);
+        Ok((repository.clone().with_overlay(Arc::new(overlay), info), chain))
+    }
+
+    /// Uploads runs that turn `interval` into the backup `writer.epoch`, and returns that backup for a commit. The anchor
+    /// must be the last backup that its set ever had.
+    ///
+    /// # Errors
+    /// [`RepoError::JournalGap`], a site request failed, or the scratch directory is unusable.
+    pub async fn promote(
+        &self,
+        context: CoalesceContext<'_>,
+        writer: Writer,
+        interval: Interval,
+    ) -> Result<(BackupInfo, Vec<RunReference>, Chain), RepoError> {
+        let chain = Box::pin(self.read(interval)).await?;
+        let Coalesced { runs, totals, .. } =
+            Box::pin(self.merge(context, context.site, writer, writer.epoch, interval, &chain)).await?;
+        let (epoch, base) = (writer.epoch, Some(interval.journal.anchor));
+        Ok((BackupInfo { epoch, base, totals, held: false, ..self.describe(interval, &chain) }, runs, chain))
+    }
+
+    /// Merges a chain into runs at `to`. Rows get the epoch of `writer`, and objects are numbered within `numbers`.
+    async fn merge(
+        &self,
+        context: CoalesceContext<'_>,
+        to: &Site,
+        writer: Writer,
+        numbers: Epoch,
+        interval: Interval,
+        chain: &Chain,
+    ) -> Result<Coalesced, RepoError> {
+        let reports: Vec<ObjectReport> = chain.objects.iter().map(|(_, object)| report(object)).collect();
+        let objects = chain.objects.iter().map(|(_, object)| object.writer).zip(&reports).collect();
+        let listed = ObjectList::in_order(numbers, objects)?;
+        // Not level 0, which promises that the runs can be rebuilt from the objects in name order.
+        match Box::pin(coalesce_list(context, to, writer, 1, listed, CoalesceOptions::default())).await {
+            Err(error) if error.is_damage() => {
+                let name = error.finding().map(|(name, _)| name.to_owned());
+                let damaged = chain.objects.iter().find(|(_, object)| Some(object.name().to_string()) == name);
+                Err(self.gap_before(interval, damaged.map_or(1, |(number, _)| *number), error.to_string()))
+            }
+            merged => merged,
+        }
+    }
+
+    /// Returns the anchor's summary as of an interval.
+    fn describe(&self, interval: Interval, Chain { last, .. }: &Chain) -> BackupInfo {
+        BackupInfo {
+            snapshot_time: interval.time,
+            definition_hash: crate::definition_hash(&last.definition),
+            roots: last.roots.clone(),
+            unreadable: last.unreadable.iter().map(|(lin, _)| *lin).collect(),
+            ..self.anchor(interval.journal).cloned().unwrap_or_default()
+        }
+    }
+}
+
+fn report(object: &JournalObject) -> ObjectReport {
+    let (name, JournalObject { writer, size, hash, bytes_plain }) = (object.name().to_string(), *object);
+    ObjectReport { name, size, hash, node: writer.node, bytes_plain, unreadable: Vec::new(), units: Vec::new() }
+}
