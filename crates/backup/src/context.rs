@@ -23,6 +23,9 @@ pub trait State: Send + Sync + 'static {
     /// Proposes an update of replicated records.
     fn update(&self, update: types::RecordUpdate) -> BoxFuture<'_, Result<(), StateError>>;
 
+    /// Proposes a change of the file system, without an entry in the audit log.
+    fn change(&self, change: types::Change) -> BoxFuture<'_, Result<Outcome, StateError>>;
+
     /// Returns a linearizable view (P4).
     ///
     /// The coordinator must base its decisions on this view. Its node may lag behind the leader, and an object missing
@@ -146,6 +149,8 @@ pub trait Sites: Send + Sync + 'static {
 /// Everything that backup jobs need from their node.
 #[derive(Clone)]
 pub struct BackupContext {
+    /// This cluster.
+    pub cluster: types::ClusterId,
     /// This node.
     pub node: NodeId,
     /// This process's incarnation, which is part of object names.

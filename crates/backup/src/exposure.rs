@@ -46,16 +46,21 @@ pub(crate) fn exposure(view: &View, policy: &Policy, top: Lin) -> Result<v1::Exp
     let period = policy.spec.continuous.filter(|_| !site.is_read_only());
     let before = |period: Duration| Timestamp { seconds: now.seconds.saturating_sub_unsigned(period.as_secs()), ..now };
     let bound = period.and_then(|period| journal.unprotected_since.or(Some(before(period))));
-    let since = changes.oldest.map(|oldest| taken.map_or(oldest, |taken| taken.max(bound.map_or(taken, |bound| bound.min(oldest)))));
+    let since = changes
+        .oldest
+        .map(|oldest| taken.map_or(oldest, |taken| taken.max(bound.map_or(taken, |bound| bound.min(oldest)))));
     let seconds = since.map_or(0, |since| now.seconds_after(since));
 
     let problem = period.and_then(|period| match (&journal.failure, &point) {
-        (_, None) => Some(format!("continuous protection needs a backup: run `holdfast backup run {}`", policy.spec.name)),
+        (_, None) => {
+            Some(format!("continuous protection needs a backup: run `holdfast backup run {}`", policy.spec.name))
+        }
         (Some(failure), _) => Some(format!("cannot write the journal: {failure}")),
         (_, Some(point)) if position.is_some() && !point.unreadable.is_empty() => {
             Some(format!("the journal lacks extents that the cluster cannot read: {}", point.unreadable.len()))
         }
-        _ => (seconds > period.as_secs().saturating_add(LAG_MAX_SECONDS)).then(|| format!("the journal is {seconds} s behind")),
+        _ => (seconds > period.as_secs().saturating_add(LAG_MAX_SECONDS))
+            .then(|| format!("the journal is {seconds} s behind")),
     });
     let interval = position.and_then(|position| position.last).map(|(interval, _)| interval.time);
     Ok(v1::Exposure {

@@ -22,7 +22,7 @@ use crate::maintenance::{Maintainer, runnable_jobs};
 use crate::rpc::{Work, WorkerId};
 use crate::verify::Verifier;
 use crate::worker::{Assignment, CoordinatorClient, Worker, WorkerError};
-use crate::{BackupContext, Options};
+use crate::{BackupContext, Options, exposure, journal};
 
 /// Runs one node's share of all backup jobs.
 pub struct Runner {
@@ -98,6 +98,9 @@ impl Runner {
     /// restart or on another node.
     pub async fn run(mut self, tasks: Tasks) {
         tasks.spawn("maintenance", OnError::Log, self.maintainer().supervise(tasks.clone()));
+        let (context, sequence) = (self.context.clone(), Arc::clone(&self.sequence));
+        tasks.spawn("journals", OnError::Exit, journal::supervise(context, self.options, sequence, tasks.clone()));
+        tasks.spawn("exposure", OnError::Exit, exposure::export(self.context.clone(), tasks.shutdown()));
         let shutdown = tasks.shutdown();
         let mut seen = 0;
         while !shutdown.is_cancelled() {

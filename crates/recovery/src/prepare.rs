@@ -4,19 +4,22 @@
 //! generation's first commit then fixes the head, in case the old cluster still had one in flight.
 
 use std::collections::BTreeSet;
+use std::path::Path;
 
 use backup::Configuration;
 use namespace::View;
-use repo::{CommitKind, Listed, NewCommit, RepoError, Repository, SealedState, Writer};
+use repo::{BackupInfo, CommitKind, Listed, NewCommit, RepoError, Repository, SealedState, Writer};
 use types::{CommitReference, CommitTicket, ErrorKind, Generation, Incarnation, SiteState};
 
 use crate::grant::Grant;
 use crate::job::{Job, Scope, Source};
+use crate::journal::{self, Promoted};
 use crate::{RecoveryContext, RecoveryError};
 
 /// Adopts the repository if the job asks for it, chooses the backups and reserves their LINs.
 pub async fn run(
     context: &RecoveryContext,
+    scratch: &Path,
     job: &mut Job,
     grant: &Grant,
     mut repository: Repository<Listed>,
@@ -32,12 +35,14 @@ pub async fn run(
         repository = grant.open(job, &context.clock).await?;
         job.sources = choose_sources(&repository)?;
     }
-    let configuration = read_configuration(&repository, job).await?;
+    let mut configuration = read_configuration(&repository, job).await?;
     job.site.state = site_state(&repository, &configuration);
     job.commit = repository.head().map(|head| head.number);
     describe_sources(job, &configuration);
+    let promoted = Box::pin(journal::extend_sources(context, scratch, &repository, job, &mut configuration)).await?;
     if !job.site.is_read_only() {
-        let ticket = prepare_adoption(context, &job.site, &repository).await?;
+        let ticket = Box::pin(prepare_adoption(context, &job.site, &repository, promoted, &configuration)).await?;
+        job.commit = Some(ticket.commit.number);
         job.site.state.head = Some(ticket.commit.clone());
         job.adoption = Some(ticket);
     }
@@ -64,22 +69,38 @@ fn describe_sources(job: &mut Job, configuration: &Configuration) {
     warnings.into_iter().for_each(|warning| job.warn(warning));
 }
 
-async fn prepare_adoption(
-    context: &RecoveryContext,
-    site: &types::Site,
-    repository: &Repository<Listed>,
-) -> Result<CommitTicket, RecoveryError> {
-    let writer = Writer {
+/// Returns unused names for what the adoption writes.
+pub fn writer(context: &RecoveryContext, site: &types::Site) -> Writer {
+    Writer {
         generation: site.generation,
         epoch: site.state.epoch,
         fence: site.state.fence,
         node: context.state.node,
         // No process has this incarnation, and each attempt draws its own sequence number.
         incarnation: Incarnation(0),
-        sequence: context.seed.u64(),
-    };
-    let time = context.view().await?.state_time();
-    let commit = NewCommit::after(repository.head_state(), repository.id(), writer, CommitKind::Adopt, time);
+        sequence: context.seed.u64() / 2,
+    }
+}
+
+async fn prepare_adoption(
+    context: &RecoveryContext,
+    site: &types::Site,
+    repository: &Repository<Listed>,
+    promoted: Promoted,
+    configuration: &Configuration,
+) -> Result<CommitTicket, RecoveryError> {
+    let (writer, time) = (writer(context, site), context.view().await?.state_time());
+    let mut commit = NewCommit::after(repository.head_state(), repository.id(), writer, CommitKind::Adopt, time);
+    if !promoted.backups.is_empty() {
+        let json = serde_json::to_vec(configuration).expect("the configuration serializes to JSON");
+        let SealedState { reference, name, bytes } =
+            SealedState::seal(writer, repository.id(), repository.keys(), &context.seed, &json)?;
+        repo::mirror::put(repository.site(), &name, bytes).await.map_err(RepoError::from)?;
+        for backup in promoted.backups {
+            commit.add_numbered(BackupInfo { state: Some(reference), ..backup });
+        }
+        commit.manifest.runs.extend(promoted.runs);
+    }
     Ok(commit.prepare(repository.site(), repository.keys(), &context.seed).await?)
 }
 
@@ -123,6 +144,14 @@ pub fn choose_sources(repository: &Repository<Listed>) -> Result<Vec<Source>, Re
         return Err(RecoveryError::rejected(ErrorKind::NotFound, "the repository has no backups to recover from"));
     }
     Ok(sources)
+}
+
+/// Returns whether the last backup that was committed is a source. If it has been deleted, its rows may remain in any set,
+/// and an incremental backup would inherit them.
+pub fn has_last_backup(repository: &Repository<Listed>, job: &Job) -> bool {
+    let last = repository.manifest().last_backup;
+    let backup = repository.backups().iter().find(|backup| Some(backup.number) == last);
+    backup.is_some_and(|backup| job.sources.iter().any(|source| source.epoch == backup.epoch))
 }
 
 /// Reads the configuration saved by the source that was committed last.

@@ -156,6 +156,8 @@ pub enum RepoError {
     JournalGap {
         /// The first interval that is unusable.
         name: String,
+        /// Its number in the journal.
+        number: u64,
         /// Why it is unusable.
         reason: String,
         /// The time of the newest recovery point that this gap does not affect.

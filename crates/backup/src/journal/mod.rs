@@ -44,7 +44,8 @@ pub(crate) async fn supervise(context: BackupContext, options: Options, sequence
         writers.extract_if(.., |id, _| !wanted.contains(id)).for_each(|(_, stop)| stop.cancel());
         for id in wanted {
             writers.entry(id).or_insert_with(|| {
-                let (writer, stop) = (Writer::new(context.clone(), options, Arc::clone(&sequence), id), shutdown.child());
+                let (writer, stop) =
+                    (Writer::new(context.clone(), options, Arc::clone(&sequence), id), shutdown.child());
                 let stopped = stop.clone();
                 tasks.spawn(&format!("journal-{id}"), OnError::Exit, async move {
                     stopped.unless_cancelled(Box::pin(writer.run())).await;
@@ -97,7 +98,11 @@ fn snapshot_prefix(policy: PolicyId) -> String {
 }
 
 /// Deletes the snapshots of a journal, except `kept`. A writer whose snapshot is gone starts a new journal.
-async fn delete_snapshots(context: &BackupContext, policy: PolicyId, kept: Option<SnapshotId>) -> Result<(), StateError> {
+async fn delete_snapshots(
+    context: &BackupContext,
+    policy: PolicyId,
+    kept: Option<SnapshotId>,
+) -> Result<(), StateError> {
     let (view, prefix) = (context.state.latest().await?, snapshot_prefix(policy));
     for snapshot in runtime::blocking(move || view.snapshots()).await? {
         if snapshot.state == SnapshotState::Live && snapshot.name.starts_with(&prefix) && Some(snapshot.id) != kept {

@@ -17,7 +17,7 @@ use super::record::Point;
 use super::writer::{Connection, JournalError};
 use crate::bandwidth::{Pacer, object_length};
 use crate::plan::{Comparison, Membership, Piece, PlanError, Planner, Unit, UnitOptions, resolve_roots};
-use crate::worker::diff::{self, Differ};
+use crate::worker::diff::{Differ, Difference};
 use crate::worker::packer::{Loaded, Packed, Packer, PackerOptions};
 use crate::worker::{WorkerError, pipeline};
 use crate::{BackupContext, BlockReadError, Options, StateError};
@@ -43,7 +43,7 @@ pub(super) struct Packing<'a> {
 }
 
 /// An uploaded difference.
-pub(super) struct Difference {
+pub(super) struct Uploaded {
     /// The set at its end.
     pub point: Point,
     pub roots: Vec<RootRecord>,
@@ -64,7 +64,7 @@ impl Packing<'_> {
     }
 
     /// Uploads what has changed between `from` and the snapshot `to`. After an error, the packer must be discarded.
-    pub async fn run(&self, packer: &SharedPacker, from: &Point, to: SnapshotId) -> Result<Difference, JournalError> {
+    pub async fn run(&self, packer: &SharedPacker, from: &Point, to: SnapshotId) -> Result<Uploaded, JournalError> {
         let ((found_sender, found), (packed_sender, packed)) = (mpsc::channel(1), mpsc::channel(1));
         let (view, before) = (self.context.state.latest().await?, from.clone());
         let (definition, units) = (self.policy.spec.definition.clone(), self.options.units);
@@ -79,14 +79,14 @@ impl Packing<'_> {
             let view = self.context.state.latest().await?;
             runtime::blocking(move || view.at(to).map(drop)).await.map_err(StateError::from)?;
         }
-        Ok(Difference { point: Point { unreadable, ..point }, roots, objects })
+        Ok(Uploaded { point: Point { unreadable, ..point }, roots, objects })
     }
 
     /// Reads the blocks of the differences and fills objects. Returns the extents that could not be read.
     async fn seal(
         &self,
         packer: &SharedPacker,
-        mut found: mpsc::Receiver<Vec<diff::Difference>>,
+        mut found: mpsc::Receiver<Vec<Difference>>,
         sender: mpsc::Sender<Packed>,
     ) -> Result<Vec<(Lin, u64)>, JournalError> {
         let writer = self.journal.writer(self.context.node, self.context.incarnation);
@@ -96,7 +96,8 @@ impl Packing<'_> {
             let batch = found.recv().await;
             is_last = batch.is_none();
             let reads = stream::iter(batch.unwrap_or_default()).map(|difference| self.load(difference));
-            let (loaded, packer) = (reads.buffered(self.options.reads_max).collect().await, Arc::clone(packer));
+            let loaded: Vec<Loaded> = reads.buffered(self.options.reads_max).collect().await;
+            let packer = Arc::clone(packer);
             let sealed = runtime::blocking(move || {
                 let mut sealed = pipeline::seal(&packer, loaded, writer, length_max)?;
                 sealed.extend(if is_last { packer.lock().take()? } else { None });
@@ -113,8 +114,8 @@ impl Packing<'_> {
         Ok(unreadable)
     }
 
-    async fn load(&self, difference: diff::Difference) -> Loaded {
-        let diff::Difference::Piece { piece: Piece::Block(extent), .. } = &difference else {
+    async fn load(&self, difference: Difference) -> Loaded {
+        let Difference::Piece { piece: Piece::Block(extent), .. } = &difference else {
             return Loaded { difference, content: None };
         };
         let (retry, extent) = (Retry::new(&self.context.clock, READ_RETRIES, self.options.retry_first), extent.clone());
@@ -161,7 +162,7 @@ fn compare(
     to: SnapshotId,
     definition: SetDefinition,
     units: UnitOptions,
-    sender: &mpsc::Sender<Vec<diff::Difference>>,
+    sender: &mpsc::Sender<Vec<Difference>>,
 ) -> Result<(Point, Vec<RootRecord>), WorkerError> {
     let (now, before) = (view.at(to)?, view.at(from.snapshot)?);
     let set = || Membership::new(now.clone(), &definition);

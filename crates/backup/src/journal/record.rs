@@ -107,7 +107,9 @@ impl Journal {
     /// Returns the position, if it is a later recovery point than the policy's newest backup.
     pub fn ahead_of_base(&self, view: &View, policy: &Policy) -> Option<&Position> {
         let base = policy.base_snapshot?;
-        self.position.as_ref().filter(|position| position.point.snapshot > base && view.at(position.point.snapshot).is_ok())
+        self.position
+            .as_ref()
+            .filter(|position| position.point.snapshot > base && view.at(position.point.snapshot).is_ok())
     }
 
     /// Returns the position that the next interval continues. Without one, a new journal starts at the newest backup.

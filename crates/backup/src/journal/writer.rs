@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
+use bytes::Bytes;
 use namespace::{Failure, View};
 use repo::names::Name;
 use repo::{Interval, JournalEntry, JournalId, RepoError, WriterKeys};
@@ -11,7 +12,7 @@ use site::{Retry, Site};
 use thiserror::Error;
 use types::{Change, ErrorKind, Outcome, Policy, PolicyId, Snapshot, SnapshotId, Timestamp};
 
-use super::pack::{Difference, Packing, SharedPacker};
+use super::pack::{Packing, SharedPacker, Uploaded};
 use super::record::{Journal, Point, Position, Prepared};
 use super::{delete_snapshots, snapshot_prefix};
 use crate::site_access::OpenError;
@@ -66,7 +67,7 @@ pub(super) struct Writer {
     policy: PolicyId,
     /// The site, until a request fails.
     connection: Option<Connection>,
-    /// The packer of the last confirmed interval. It knows the blocks that the journal already has.
+    /// The packer, until an attempt fails. It knows the blocks that the journal already has.
     packer: Option<(JournalId, SharedPacker)>,
     /// When this writer last saw that nothing had changed.
     unchanged_at: Timestamp,
@@ -85,6 +86,8 @@ struct Observed {
     policy: Policy,
     site: types::Site,
     record: Journal,
+    /// See [`Journal::ahead_of_base`].
+    ahead: Option<Position>,
     /// See [`Journal::resumable`].
     position: Option<Position>,
     /// What the next interval is compared with; `None` before the first backup.
@@ -103,15 +106,12 @@ impl Writer {
         let mut has_leftovers = true;
         loop {
             let started = self.context.clock.now();
-            let (result, is_idle) = match Box::pin(self.step()).await {
-                Ok(None) => (Ok(Duration::ZERO), true),
-                result => (result.map(Option::unwrap_or_default), false),
-            };
-            if has_leftovers || !is_idle {
+            let result = Box::pin(self.step()).await;
+            if has_leftovers || !matches!(result, Ok(None)) {
                 has_leftovers = self.clean_up().await.is_err();
             }
             match result {
-                Ok(period) => self.wait(started, period).await,
+                Ok(period) => self.wait(started, period.unwrap_or_default()).await,
                 Err(error) => self.fail(&error).await,
             }
         }
@@ -133,7 +133,7 @@ impl Writer {
 
     async fn fail(&mut self, error: &JournalError) {
         tracing::warn!(policy = %self.policy, %error, "cannot write the journal");
-        self.connection = None;
+        (self.connection, self.packer) = (None, None);
         if !matches!(error, JournalError::Superseded | JournalError::State(StateError::Unavailable { .. })) {
             let failure = Some(error.to_string());
             let record = |journal: &mut Journal| journal.failure.clone_from(&failure);
@@ -166,7 +166,7 @@ impl Writer {
         let is_due = seen.has_changes && !seen.site.is_read_only();
         let (Some(from), Some(period), true) = (&seen.from, seen.policy.spec.continuous, is_due) else {
             self.unchanged_at = seen.time;
-            let settled = Journal { position: seen.record.position.clone(), ..Journal::default() };
+            let settled = Journal { position: seen.ahead.clone(), ..Journal::default() };
             if settled == seen.record {
                 return Ok(None);
             }
@@ -178,14 +178,13 @@ impl Writer {
         let record = Journal { prepared: None, unprotected_since, ..seen.record.clone() };
         self.replace(&seen.record, record.clone()).await?;
         match Box::pin(self.pack(&seen, from, period)).await? {
-            (position, None, _) => {
+            (position, None) => {
                 self.replace(&record, Journal { position: Some(position), ..Journal::default() }).await?;
             }
-            (position, Some((name, bytes)), packer) => {
-                let (journal, prepared) = (position.journal, Prepared { name, bytes, position });
+            (position, Some((name, bytes))) => {
+                let prepared = Prepared { name, bytes, position };
                 self.replace(&record, Journal { prepared: Some(prepared.clone()), ..record.clone() }).await?;
                 Box::pin(self.complete(&seen.site, &prepared)).await?;
-                self.packer = Some((journal, packer));
             }
         }
         Ok(Some(period))
@@ -197,22 +196,28 @@ impl Writer {
         seen: &Observed,
         from: &Point,
         period: Duration,
-    ) -> Result<(Position, Option<(String, bytes::Bytes)>, SharedPacker), JournalError> {
+    ) -> Result<(Position, Option<(String, Bytes)>), JournalError> {
         let connection = Box::pin(self.connect(&seen.site)).await?;
         let snapshot = self.take_snapshot().await?;
         let (generation, anchor) = (seen.site.generation, seen.policy.base.unwrap_or_default());
         let new = JournalId { generation, anchor, revision: snapshot.revision.0 };
         let (journal, last) = seen.position.as_ref().map_or((new, None), |position| (position.journal, position.last));
-        let packing = Packing { context: &self.context, options: &self.options, connection: &connection, policy: &seen.policy, journal };
+        let packing = Packing {
+            context: &self.context,
+            options: &self.options,
+            connection: &connection,
+            policy: &seen.policy,
+            journal,
+        };
         let packer = match self.packer.take() {
             Some((id, packer)) if id == journal => packer,
             _ => packing.new_packer(Arc::clone(&self.sequence)),
         };
-        let Difference { point, roots, objects } = Box::pin(packing.run(&packer, from, snapshot.id)).await?;
+        let Uploaded { point, roots, objects } = Box::pin(packing.run(&packer, from, snapshot.id)).await?;
         let anchor = seen.policy.base_snapshot.unwrap_or_default();
+        self.packer = Some((journal, packer));
         if objects.is_empty() {
-            self.packer = Some((journal, Arc::clone(&packer)));
-            return Ok((Position { journal, anchor, last, point }, None, packer));
+            return Ok((Position { journal, anchor, last, point }, None));
         }
         let entry = JournalEntry {
             parent: last.map(|(_, hash)| hash),
@@ -224,10 +229,11 @@ impl Writer {
             lins: point.lins,
             unreadable: point.unreadable.clone(),
         };
-        let interval = Interval { journal, number: last.map_or(1, |(last, _)| last.number + 1), time: snapshot.created };
+        let interval =
+            Interval { journal, number: last.map_or(1, |(last, _)| last.number + 1), time: snapshot.created };
         let bytes = entry.seal(interval, seen.site.repository, &connection.keys, &self.context.seed)?;
         let last = Some((interval, *blake3::hash(&bytes).as_bytes()));
-        Ok((Position { journal, anchor, last, point }, Some((Name::Journal(interval).to_string(), bytes)), packer))
+        Ok((Position { journal, anchor, last, point }, Some((Name::Journal(interval).to_string(), bytes))))
     }
 
     /// Uploads a prepared entry and confirms it.
@@ -277,7 +283,8 @@ impl Writer {
         let (context, owned) = (self.context.clone(), record.clone());
         let keys = runtime::blocking(move || context.writer_keys(&owned)).await.ok_or(JournalError::NoKeys)?;
         let retry = Retry::new(&self.context.clock, RETRIES, self.options.retry_first);
-        let site = self.context.open_site(record, &self.options).await?.with_retries(self.options.request_deadline, retry);
+        let site =
+            self.context.open_site(record, &self.options).await?.with_retries(self.options.request_deadline, retry);
         repo::check_owner(&site, record.repository, record.generation).await?;
         Ok(self.connection.insert(Connection { record: record.clone(), site, keys }).clone())
     }
@@ -296,14 +303,14 @@ impl Writer {
 /// Reads the state of a policy's journal. Blocks.
 fn observe(view: &View, id: PolicyId) -> Result<Observed, Failure> {
     let (policy, record) = (view.policy(id)?, Journal::of(view, id)?);
-    let position = record.resumable(view, &policy).cloned();
+    let (ahead, position) = (record.ahead_of_base(view, &policy).cloned(), record.resumable(view, &policy).cloned());
     let from = position.as_ref().map(|position| position.point.clone()).or_else(|| Point::of_base(&policy));
     let has_changes = match &from {
         Some(from) => from.definition != policy.spec.definition || has_changed(view, from.snapshot)?,
         None => false,
     };
     let (site, time) = (view.site(policy.spec.site)?, view.state_time());
-    Ok(Observed { policy, site, record, position, from, has_changes, time })
+    Ok(Observed { policy, site, record, ahead, position, from, has_changes, time })
 }
 
 /// Returns whether any inode has changed since a snapshot.

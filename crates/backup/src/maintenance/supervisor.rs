@@ -7,7 +7,7 @@ use namespace::View;
 use runtime::{OnError, Tasks};
 use tokio::time::Instant;
 use tracing::{debug, info, warn};
-use types::{Fence, Maintenance, MaintenanceStep, NodeId, Retention, Site, SiteId};
+use types::{Fence, Maintenance, MaintenanceStep, NodeId, Policy, Retention, Site, SiteId};
 
 use super::session::Claim;
 use super::{Maintainer, MaintenanceError, Purpose};
@@ -99,15 +99,17 @@ impl Maintainer {
     }
 }
 
-/// Returns all sites, and those that are due for a prune: idle, with retention rules, and not pruned for `interval`.
+/// Returns all sites, and those that are due for a prune: idle, with something that expires, and not pruned for `interval`.
 fn sites(view: &View, interval: Duration) -> Result<(Vec<Site>, Vec<SiteId>), MaintenanceError> {
     let sites = view.sites()?;
     let is_old = |site: &&Site| site.state.pruned.is_some_and(|pruned| pruned.plus(interval) <= view.state_time());
     let mut due: Vec<_> = sites.iter().filter(is_old).filter(|site| !site.is_read_only()).map(|site| site.id).collect();
     if !due.is_empty() {
         let (policies, jobs) = (view.policies()?, view.open_jobs()?);
+        let expires =
+            |policy: &Policy| policy.spec.retention != Retention::default() || policy.spec.continuous.is_some();
         due.retain(|site| {
-            policies.iter().any(|policy| policy.spec.site == *site && policy.spec.retention != Retention::default())
+            policies.iter().any(|policy| policy.spec.site == *site && expires(policy))
                 && jobs.iter().all(|job| job.site != *site)
         });
     }

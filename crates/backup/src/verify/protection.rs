@@ -11,7 +11,9 @@ use wire::v1::path_protection::State;
 
 use super::record::{Checkpoint, Verification};
 use crate::PlanError;
-use crate::plan::{Membership, optional};
+use crate::exposure::exposure;
+use crate::journal::Journal;
+use crate::plan::{Membership, is_within, optional};
 
 /// Change index rows read per page.
 const PAGE: usize = 1024;
@@ -71,6 +73,13 @@ fn protection(view: &View, policy: &Policy, path: &[Name]) -> Result<Option<v1::
         (Some(_), Some(_)) => State::Current,
     };
     let base = policy.base.zip(policy.base_snapshot).filter(|_| state != State::Pending);
+    let exposure = selected.map(|lin| exposure(view, policy, lin)).transpose()?;
+    let state = match state {
+        State::Pending | State::Changed if is_journaled(view, policy, path, selected)? => {
+            if exposure.as_ref().is_some_and(|exposure| exposure.changed) { State::Changed } else { State::Journaled }
+        }
+        state => state,
+    };
     let snapshot = base.map(|(_, snapshot)| view.snapshot(snapshot)).transpose()?;
     let checked = |checkpoint: Option<Checkpoint>| {
         let checkpoint = checkpoint.filter(|_| base.is_some())?;
@@ -91,7 +100,22 @@ fn protection(view: &View, policy: &Policy, path: &[Name]) -> Result<Option<v1::
             .map(|((epoch, _), snapshot)| v1::PathBackup { backup: epoch.0, time: Some(snapshot.created.into()) }),
         verified: checked(record.verified),
         data_read: checked(record.data_read),
+        exposure,
     }))
+}
+
+/// Returns whether the newest interval of the policy's journal has the inode `lin` at the path, and nothing below it is
+/// unreadable.
+fn is_journaled(view: &View, policy: &Policy, path: &[Name], lin: Option<Lin>) -> Result<bool, PlanError> {
+    let journal = Journal::of(view, policy.id)?;
+    let (Some(position), Some(lin)) = (journal.ahead_of_base(view, policy), lin) else { return Ok(false) };
+    let mut set = Membership::new(view.at(position.point.snapshot)?, &position.point.definition)?;
+    for (file, _) in &position.point.unreadable {
+        if is_within(set.view(), *file, lin)? {
+            return Ok(false);
+        }
+    }
+    Ok(member(&mut set, path)? == Some(lin))
 }
 
 /// Returns the snapshot of the policy's newest backup and the path's inode, if that backup contains the path.
@@ -140,18 +164,6 @@ fn has_changed(now: &mut Membership, policy: &Policy, lin: Lin) -> Result<bool, 
             return Ok(policy.base_definition.as_ref() != Some(&policy.spec.definition));
         }
     }
-}
-
-/// Returns whether an inode is `ancestor` or has a name below it.
-fn is_within(view: &View, lin: Lin, ancestor: Lin) -> Result<bool, Failure> {
-    let mut pending = vec![lin];
-    while let Some(lin) = pending.pop() {
-        if lin == ancestor {
-            return Ok(true);
-        }
-        pending.extend(optional(view.links(lin))?.into_iter().flatten().map(|(parent, _)| parent));
-    }
-    Ok(false)
 }
 
 /// Joins components into a path with a slash before each, so that `/` is empty.

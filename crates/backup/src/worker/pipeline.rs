@@ -131,7 +131,7 @@ impl Worker {
 
 /// Verifies the digest and length that the writing client claimed for a block. Other files will be deduplicated against
 /// it, so a false claim would replace their content (P26).
-fn verify(extent: &Extent, stored: Bytes) -> Option<Content> {
+pub(crate) fn verify(extent: &Extent, stored: Bytes) -> Option<Content> {
     let reason = match block::decode(&stored, &extent.digest) {
         Ok(plain) if plain.len() == extent.block_length as usize => return Some(Content::Verified(stored)),
         Ok(plain) => format!("it has {} bytes instead of {}", plain.len(), extent.block_length),
@@ -142,7 +142,11 @@ fn verify(extent: &Extent, stored: Bytes) -> Option<Content> {
 }
 
 /// Computes a unit's differences and sends them in batches.
-fn find(differ: &mut Differ, unit: &Unit, sender: &mpsc::Sender<Vec<Difference>>) -> Result<(), WorkerError> {
+pub(crate) fn find(
+    differ: &mut Differ,
+    unit: &Unit,
+    sender: &mpsc::Sender<Vec<Difference>>,
+) -> Result<(), WorkerError> {
     let (mut batch, mut bytes) = (Vec::new(), 0);
     for item in &unit.items {
         differ.diff(*item, &mut |difference| {
@@ -162,7 +166,8 @@ fn find(differ: &mut Differ, unit: &Unit, sender: &mpsc::Sender<Vec<Difference>>
     if batch.is_empty() { Ok(()) } else { sender.blocking_send(batch).map_err(|_| WorkerError::Stopped) }
 }
 
-fn seal(
+/// Packs a batch, and returns the objects that it filled.
+pub(crate) fn seal(
     packer: &Mutex<Packer>,
     batch: Vec<Loaded>,
     writer: Writer,

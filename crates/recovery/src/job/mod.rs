@@ -56,7 +56,7 @@ pub enum Scope {
     /// The files of all policies under their original LINs, and the configuration.
     Cluster { adopt: bool },
     /// One file or directory of a backup, as the new entry `name` in `parent`.
-    Path { backup: Epoch, path: Bytes, destination: Bytes, parent: Lin, name: Name },
+    Path { backup: Epoch, interval: Option<Timestamp>, path: Bytes, destination: Bytes, parent: Lin, name: Name },
 }
 
 /// A backup that a job restores.
@@ -65,6 +65,10 @@ pub struct Source {
     pub policy: String,
     pub set: SetId,
     pub epoch: Epoch,
+    /// The interval up to which its journal must be replayed over it.
+    pub interval: Option<repo::Interval>,
+    /// The time of the interval that is restored, whether it is replayed or has become this backup.
+    pub time: Option<Timestamp>,
     /// What its set selected, if that is known.
     pub definition: Option<types::SetDefinition>,
     /// Whether the job gave up on it because its tables are damaged.
@@ -94,6 +98,8 @@ impl Source {
             policy: backup.policy.clone(),
             set: backup.set,
             epoch: backup.epoch,
+            interval: None,
+            time: None,
             definition: None,
             is_skipped: false,
             snapshot: None,

@@ -16,7 +16,7 @@ use std::sync::Arc;
 
 use types::Timestamp;
 
-use crate::mirror;
+use crate::mirror::{self, DamageLog};
 use crate::names::{Interval, JOURNAL_PREFIX, JournalId, Name};
 use crate::repository::Shared;
 use crate::repository::verify::Verifier;
@@ -34,6 +34,8 @@ pub struct Journals {
     backups: Vec<BackupInfo>,
     /// Sorted by journal and number.
     intervals: Vec<Interval>,
+    /// The last entries of journals, if they have only one copy. The other may be in flight.
+    incomplete: Vec<Interval>,
 }
 
 /// The entries of a journal from the first up to some interval, verified and without a gap.
@@ -65,7 +67,12 @@ impl Journals {
             _ => None,
         };
         let intervals = names.keys().filter_map(retained).collect();
-        Ok(Self { shared, backups: manifest.backups.clone(), intervals })
+        let mut journals = Self { shared, backups: manifest.backups.clone(), intervals, incomplete: Vec::new() };
+        journals.incomplete = journals.tails();
+        journals
+            .incomplete
+            .retain(|tail| !matches!(names.get(&Name::Journal(*tail).to_string()), Some([Some(_), Some(_)])));
+        Ok(journals)
     }
 
     /// Returns all intervals, sorted by journal and number. They have not been authenticated.
@@ -101,7 +108,7 @@ impl Journals {
                     && self.anchor(*journal).is_some_and(|anchor| anchor.policy == backup.policy)
             })
         };
-        let is_in_range = |time| time > backup.snapshot_time && until.is_none_or(|until| time <= until);
+        let is_in_range = |time: Timestamp| time > backup.snapshot_time && until.is_none_or(|until| time <= until);
         let candidates = self.chains().filter(is_candidate).flatten().filter(|interval| is_in_range(interval.time));
         let newest = candidates.max_by_key(|interval| (interval.time, interval.journal, interval.number)).copied();
         let intact = newest.map_or(backup.snapshot_time, |interval| interval.time);
@@ -162,6 +169,7 @@ impl Journals {
         let name = &Name::Journal(interval).to_string();
         let read = |copy: String| async move { JournalEntry::open(name, *id, keys, &mirror::get(site, &copy).await?) };
         let read = match verifier {
+            _ if self.incomplete.contains(&interval) => mirror::read_either(name, &DamageLog::default(), read).await,
             Some(verifier) => verifier.journal_entry(name.clone()).await,
             None => mirror::read_either(name, damage, read).await,
         };
@@ -190,7 +198,7 @@ impl Journals {
 }
 
 fn gap(journal: JournalId, number: u64, reason: String, intact: Timestamp) -> RepoError {
-    RepoError::JournalGap { name: format!("interval {number} after backup {}", journal.anchor), reason, intact }
+    RepoError::JournalGap { name: format!("interval {number} after backup {}", journal.anchor), number, reason, intact }
 }
 
 impl Chain {

@@ -14,7 +14,8 @@ use super::{Chain, JournalObject, Journals};
 use crate::coalesce::{ObjectList, coalesce_list};
 use crate::names::{Interval, Writer};
 use crate::{
-    BackupInfo, CoalesceContext, CoalesceOptions, Coalesced, Listed, RebuildOptions, RepoError, Repository, RunReference,
+    BackupInfo, CoalesceContext, CoalesceOptions, Coalesced, Listed, RebuildOptions, RepoError, Repository,
+    RunReference,
 };
 
 /// The epoch in the numbers of an overlay's objects. No backup has it, and its rows win over those of the anchor.
@@ -62,7 +63,8 @@ impl Journals {
         let context = CoalesceContext { site, repository: repository.id(), keys, seed, files, dir };
         // Row groups are cached by the name of their run.
         let writer = interval.journal.writer(NodeId(0), Incarnation(seed.u64()));
-        overlay.runs = Box::pin(self.merge(context, &overlay.site, writer, OVERLAY_EPOCH, interval, &chain)).await?.runs;
+        overlay.runs =
+            Box::pin(self.merge(context, &overlay.site, writer, OVERLAY_EPOCH, interval, &chain)).await?.runs;
         let info = self.describe(interval, &chain);
         Ok((repository.clone().with_overlay(Arc::new(overlay), info), chain))
     }
@@ -113,6 +115,7 @@ impl Journals {
     fn describe(&self, interval: Interval, Chain { last, .. }: &Chain) -> BackupInfo {
         BackupInfo {
             snapshot_time: interval.time,
+            origin: None,
             definition_hash: crate::definition_hash(&last.definition),
             roots: last.roots.clone(),
             unreadable: last.unreadable.iter().map(|(lin, _)| *lin).collect(),

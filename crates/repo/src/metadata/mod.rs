@@ -7,5 +7,5 @@ pub(crate) mod commit;
 pub(crate) mod head;
 pub(crate) mod manifest;
 pub(crate) mod owner;
-mod sealed;
+pub(crate) mod sealed;
 pub(crate) mod state;

@@ -51,7 +51,11 @@ impl Interval {
         let [generation, anchor, revision, number, seconds, nanoseconds] = *numbers.as_slice() else { return None };
         let nanoseconds = u32::try_from(nanoseconds).ok().filter(|nanoseconds| *nanoseconds < 1_000_000_000)?;
         let journal = JournalId { generation: Generation(generation), anchor: Epoch(anchor), revision };
-        (number > 0).then_some(Self { journal, number, time: Timestamp { seconds: seconds.cast_signed(), nanoseconds } })
+        (number > 0).then_some(Self {
+            journal,
+            number,
+            time: Timestamp { seconds: seconds.cast_signed(), nanoseconds },
+        })
     }
 }
 

@@ -63,7 +63,11 @@ enum Outcome {
 
 impl Garbage {
     async fn of(shared: &Shared, head: &Head) -> Result<Self, RepoError> {
-        Ok(Self { before: head.commit.writer, except: referenced(shared, head).await?, anchors: head.manifest.anchors() })
+        Ok(Self {
+            before: head.commit.writer,
+            except: referenced(shared, head).await?,
+            anchors: head.manifest.anchors(),
+        })
     }
 
     fn contains(&self, name: &Name) -> bool {

@@ -22,11 +22,15 @@ pub struct Snapshot {
 }
 
 impl Snapshot {
-    /// Returns whether clients may read it. The snapshots of backup jobs are hidden: no admin chose to publish them, and they
-    /// keep revoked permissions in effect.
+    /// Starts the names of the snapshots that continuous protection takes and deletes by itself.
+    pub const JOURNAL_PREFIX: &'static str = "backup-journal:";
+
+    /// Returns whether clients may read it. The snapshots of backup jobs and journals are hidden: no admin chose to publish
+    /// them, and they keep revoked permissions in effect.
     #[must_use]
     pub fn is_visible(&self) -> bool {
-        self.state == SnapshotState::Live && !(self.name.starts_with("backup-") && self.name.contains("-job-"))
+        let is_of_job = self.name.starts_with("backup-") && self.name.contains("-job-");
+        self.state == SnapshotState::Live && !is_of_job && !self.name.starts_with(Self::JOURNAL_PREFIX)
     }
 }
 

@@ -134,6 +134,10 @@ impl State for Node {
         Box::pin(async move { Ok(self.shared.try_apply(update.into()).map(drop)?) })
     }
 
+    fn change(&self, change: types::Change) -> BoxFuture<'_, Result<Outcome, StateError>> {
+        Box::pin(async move { Ok(self.shared.try_apply(Operation::Change(change))?) })
+    }
+
     fn latest(&self) -> BoxFuture<'_, Result<View, StateError>> {
         Box::pin(async move { Ok(self.shared.store.view()?) })
     }

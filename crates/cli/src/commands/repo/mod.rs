@@ -10,6 +10,7 @@ pub(super) mod kit;
 mod ls;
 mod mount;
 pub(super) mod open;
+mod points;
 mod prune;
 pub(super) mod spool;
 mod stats;
@@ -32,11 +33,15 @@ pub enum Command {
     /// List the backups in a repository
     #[command(after_help = examples(&[
         "holdfast repo list --kit cloud.kit",
+        "holdfast repo list --kit cloud.kit --points",
         "holdfast repo list --url s3://bucket/prefix",
     ]))]
     List {
         #[command(flatten)]
         repository: RepositoryOptions,
+        /// List all recovery points, including those between backups
+        #[arg(long)]
+        points: bool,
     },
     /// List the files in a backup
     #[command(after_help = examples(&[
@@ -111,7 +116,11 @@ pub enum Command {
 
 pub async fn run(command: Command, invocation: &mut Invocation) -> Result<(), CliError> {
     match command {
-        Command::List { repository } => list(&repository, invocation).await,
+        Command::List { repository, points: false } => list(&repository, invocation).await,
+        Command::List { repository, points: true } => {
+            let repository = Box::pin(repository.open_head(&invocation.output)).await?;
+            Box::pin(points::list(&repository, &mut invocation.output)).await
+        }
         Command::Ls(arguments) => arguments.run(invocation).await,
         Command::Check(arguments) => arguments.run(invocation).await,
         Command::Verify(arguments) => arguments.run(invocation).await,
@@ -136,7 +145,7 @@ async fn list(options: &RepositoryOptions, invocation: &mut Invocation) -> Resul
     let row = |backup| (backup_cells(backup, locked_until), backup_value(backup, locked_until));
     let rows: Vec<_> = repository.backups().iter().map(row).collect();
     let lock = locked_until.map(|_| "LOCKED UNTIL");
-    let headings = ["BACKUP", "POLICY", "TIME", "BASE", "UPLOADED", "OBJECTS", "STATE", "PATHS"];
+    let headings = ["BACKUP", "POLICY", "TIME", "BASE", "UPLOADED", "OBJECTS", "STATE", "ORIGINAL", "PATHS"];
     invocation.output.table(&headings.into_iter().chain(lock).collect::<Vec<_>>(), &rows)?;
     // Print what is readable, but fail so that the list is not mistaken for complete.
     repository.lost().first().map_or(Ok(()), |lost| Err(lost.error().into()))
@@ -159,6 +168,7 @@ fn backup_cells(backup: &BackupInfo, locked_until: Option<Timestamp>) -> Vec<Str
             0 => "complete".to_owned(),
             files => format!("partial ({files} unreadable)"),
         } + if backup.held { ", held" } else { "" },
+        backup.origin.map_or_else(|| "-".to_owned(), |origin| origin.uuid.to_string()),
         root_paths(backup),
     ];
     cells.into_iter().chain(locked_until.map(text::time)).collect()
@@ -169,6 +179,9 @@ fn backup_value(backup: &BackupInfo, locked_until: Option<Timestamp>) -> Value {
         "backup": backup.epoch,
         "policy": backup.policy,
         "set": backup.set,
+        "origin": backup.origin.map(|origin| json!({
+            "mark": "backup", "uuid": origin.uuid, "cluster": origin.cluster, "snapshot": origin.snapshot,
+        })),
         "base": backup.base,
         "partial": !backup.unreadable.is_empty(),
         "held": backup.held,

@@ -10,8 +10,12 @@ pub struct Spool(PathBuf);
 
 impl Spool {
     pub fn new() -> Self {
-        // A random name, so that another user cannot create the directory in advance.
-        Self(std::env::temp_dir().join(format!("holdfast-restore-{}", Seed::from_os().uuid())))
+        Self(Self::new_path())
+    }
+
+    /// Returns a path for a temporary directory. It is random, so that another user cannot create it in advance.
+    pub fn new_path() -> PathBuf {
+        std::env::temp_dir().join(format!("holdfast-restore-{}", Seed::from_os().uuid()))
     }
 
     /// Returns the path of a subdirectory, which does not exist yet.
