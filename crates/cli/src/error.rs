@@ -83,12 +83,9 @@ pub enum CliError {
          them with `holdfast policy update --site`"
     )]
     SiteInUse { site: String, policies: String },
-    /// Replacing the node would lose data.
-    #[error(
-        "node {node} has the only replica of {}, and replacing it would lose data: bring it back online until \
-         `holdfast cluster status` shows no missing replicas, or use --accept-loss", plural(*blocks, "block")
-    )]
-    LastReplicas { node: String, blocks: u64 },
+    /// A drain ended or stopped making progress before it was complete.
+    #[error("{subject} is not drained: {reason}")]
+    NotDrained { subject: String, reason: String },
     /// Some items failed. Each failure has already been printed.
     #[error("{} failed; see above", plural(*failed, what))]
     Partial { failed: u64, what: &'static str },
@@ -111,6 +108,9 @@ pub enum CliError {
     /// A backup lacks files that could not be read.
     #[error("the backup is partial: {} could not be read; {advice}", plural(*files, "file"))]
     PartialBackup { files: u64, advice: &'static str },
+    /// A run made fewer copies than its policy requires.
+    #[error("the backup has only {made} of {required} copies: {reason}")]
+    TooFewCopies { made: usize, required: usize, reason: String },
     /// A job failed or was cancelled.
     #[error("backup job {job} {outcome}")]
     Job { job: u64, outcome: String },
@@ -183,10 +183,10 @@ impl CliError {
             }
             Self::PartialBackup { .. } => Exit::PartialBackup,
             Self::NotFound { .. } | Self::NoMatch { .. } => Exit::NotFound,
-            Self::Exists { .. } | Self::SiteInUse { .. } | Self::LastReplicas { .. } => Exit::Conflict,
+            Self::Exists { .. } | Self::SiteInUse { .. } | Self::NotDrained { .. } => Exit::Conflict,
             Self::Partial { .. } | Self::Job { .. } | Self::Start { .. } => Exit::Failed,
             Self::Unhealthy { .. } | Self::Mount(_) => Exit::Failed,
-            Self::RestoreJob { .. } => Exit::Failed,
+            Self::RestoreJob { .. } | Self::TooFewCopies { .. } => Exit::Failed,
             Self::SiteUnusable { .. } => Exit::Unavailable,
             Self::Stopped { signal: Signal::Interrupt } => Exit::Interrupted,
             Self::Stopped { signal: Signal::Terminate } => Exit::Terminated,
@@ -216,13 +216,14 @@ impl CliError {
             Self::NotFound { .. } | Self::NoMatch { .. } => "no_record",
             Self::Exists { .. } => "record_exists",
             Self::SiteInUse { .. } => "site_in_use",
-            Self::LastReplicas { .. } => "last_replicas",
+            Self::NotDrained { .. } => "not_drained",
             Self::Partial { .. } => "partial",
             Self::PartialBackup { .. } => "partial_backup",
             Self::Damaged { .. } => "damaged",
             Self::Archived { .. } => "archived",
             Self::OverQuota { .. } => "over_quota",
             Self::Job { .. } | Self::RestoreJob { .. } => "job",
+            Self::TooFewCopies { .. } => "too_few_copies",
             Self::Unhealthy { .. } => "unhealthy",
             Self::Passphrase { .. } => "passphrase",
             Self::SiteUnusable { .. } => "site_unusable",

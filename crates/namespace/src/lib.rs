@@ -54,6 +54,7 @@ mod view;
 
 pub use access::Need;
 pub use apply::{Applied, Entry, MembershipChange, PendingCheck, Results, Store};
+pub use backup::destinations::{Destination, Destinations};
 pub use check::{CheckReport, Inconsistency};
 pub use error::{DatabaseFault, Failure, StoreError};
 pub use schema::change_flags::ChangeFlags;
@@ -67,7 +68,7 @@ pub use storage::damage;
 pub use storage::genesis::GENESIS;
 pub use view::{
     Backlog, Change, ChangeCursor, ChangePage, DirectoryEntry, File, FileExtents, NamedLock, PathChange, Repair, Scan,
-    SeekResult, SessionState, StoredContent, View,
+    SeekResult, SessionState, StoredContent, TieredPage, View,
 };
 
 /// The names and versions of this crate's on-disk formats, for `--version`.

@@ -26,13 +26,16 @@ pub use audit::{Action, AuditEvent, AuditRecord, AuditTruncation, Author, Princi
 pub use backup::import::{Anchor, Import, ImportPermit, ImportStep};
 pub use backup::job::{CommitReference, CommitTicket, Job, JobPhase, JobTotals, ObjectReport, Shrinkage};
 pub use backup::maintenance::{Maintenance, MaintenanceStep};
-pub use backup::policy::{Policy, PolicySpec, SetDefinition};
+pub use backup::policy::{Copies, Distinct, Policy, PolicySpec, SetDefinition};
 pub use backup::schedule::{
     Health, Retention, RunFailure, Schedule, ScheduleOperation, ScheduleSpec, ScheduleState, ScheduledRun,
     ScheduledTask, SnapshotSchedule,
 };
 pub use backup::site::{Site, SiteSettings, SiteState};
 pub use cluster::consistency::{ConsistencyCheck, Divergence};
+pub use cluster::distance::{Distances, RoundTrips};
+pub use cluster::labels::{Constraint, InvalidLabel, Labels, ParseRankError, Rank};
+pub use cluster::location::{BlockLocation, CloudCopy, NewLocation, NewReplicas, Relocation, TieredUsage};
 pub use cluster::replica::{FreedReplica, ReplicaOperation, UnderReplicatedBlock};
 pub use cluster::topology::{Node, PlacementGroup, Pool, Replica, ReplicaChange, ReplicaState};
 pub use error::OperationError;

@@ -110,6 +110,9 @@ pub enum Operation {
         /// The mutation.
         change: Change,
     },
+    /// Moves up to 1,024 blocks and frees their old replicas. No file changes. Returns [`Outcome::Remaining`] with the
+    /// number of moves that were skipped.
+    Relocate(Vec<crate::Relocation>),
 }
 
 /// A change to the cluster's configuration: nodes, pools, sites and policies.
@@ -147,8 +150,8 @@ pub enum Registration {
     UpdateSite {
         /// The site.
         site: SiteId,
-        /// The organisation that operates it.
-        organisation: String,
+        /// The organization that operates it.
+        organization: String,
         /// Its physical location.
         location: String,
         /// Its settings.
@@ -176,6 +179,25 @@ pub enum Registration {
     DeletePolicy {
         /// The policy.
         policy: crate::PolicyId,
+    },
+    /// Unregisters a node that has no replicas. Its ID and key are never accepted again. Returns [`Outcome::Done`].
+    RemoveNode {
+        /// The node.
+        node: NodeId,
+    },
+    /// Adds a volume to a node, unless it has it. Returns [`Outcome::Done`].
+    AddVolume {
+        /// The node.
+        node: NodeId,
+        /// The volume.
+        volume: VolumeId,
+    },
+    /// Unregisters a volume that has no replicas. Returns [`Outcome::Done`].
+    RemoveVolume {
+        /// The node.
+        node: NodeId,
+        /// The volume.
+        volume: VolumeId,
     },
 }
 

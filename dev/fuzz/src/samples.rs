@@ -60,7 +60,9 @@ pub fn batch() -> Batch {
         Operation::Import(Box::new(types::Import {
             permit: "1".to_owned(),
             step: types::ImportStep::AddXattrs { lin: Lin::ROOT, xattrs: Vec::new() },
+            tiered: Vec::new(),
         })),
+        Operation::Relocate(vec![relocation()]),
         Operation::ChangeAs { subject: Box::new(subject()), change: Change::CloseHandle { lin: FILE } },
         Operation::CheckConsistency(consistency_check()),
     ]);
@@ -95,6 +97,13 @@ pub fn batch_with_rejections() -> Batch {
 }
 
 /// Returns a consistency check in mid-scan, with one divergent node.
+fn relocation() -> types::Relocation {
+    let block = types::BlockId { session: SESSION, sequence: 1 };
+    let copy = types::CloudCopy { site: SITE, digest: types::Digest::default(), length: 1, address: "address".into() };
+    let from = types::BlockLocation::Replicas { pg: types::PgId(1), id: block };
+    types::Relocation { block, from, to: types::NewLocation::Cloud { copy, commit: 1 } }
+}
+
 fn record_write() -> RecordWrite {
     let (kind, name) = ("export".to_owned(), "home".to_owned());
     RecordWrite { kind, name, condition: Condition::Absent, value: Some(Bytes::from_static(b"{}")) }
@@ -195,6 +204,11 @@ fn removals(operations: &mut Vec<Operation>) {
         name: "node".to_owned(),
         address: "127.0.0.9:7400".to_owned(),
     }));
+    let node = NodeId(4);
+    operations.push(Operation::Register(Registration::AddNode(new_node(4))));
+    operations.push(Operation::Register(Registration::RemoveVolume { node, volume: VOLUME }));
+    operations.push(Operation::Register(Registration::AddVolume { node, volume: VOLUME }));
+    operations.push(Operation::Register(Registration::RemoveNode { node }));
 }
 
 /// Adds a lost replica and a replica reassignment.
@@ -363,8 +377,8 @@ fn new_node(number: u64) -> NewNode {
 }
 
 fn update_site(site: SiteId) -> Operation {
-    let (organisation, location, settings) = Default::default();
-    Operation::Register(Registration::UpdateSite { site, organisation, location, settings, credentials: Some(1) })
+    let (organization, location, settings) = Default::default();
+    Operation::Register(Registration::UpdateSite { site, organization, location, settings, credentials: Some(1) })
 }
 
 fn site(name: &str) -> Site {
@@ -421,6 +435,9 @@ mod tests {
         Operation::Change(Change::UnpinSnapshot { .. }),
         Operation::Register(Registration::AddNode(_)),
         Operation::Register(Registration::StartNode { .. }),
+        Operation::Register(Registration::RemoveNode { .. }),
+        Operation::Register(Registration::AddVolume { .. }),
+        Operation::Register(Registration::RemoveVolume { .. }),
         Operation::Register(Registration::FormPool { .. }),
         Operation::Register(Registration::ReassignReplicas { .. }),
         Operation::Register(Registration::AddSite(_)),
@@ -456,6 +473,7 @@ mod tests {
         Operation::Schedule(_),
         Operation::Records(_),
         Operation::Import(_),
+        Operation::Relocate(_),
         Operation::ChangeAs { .. },
         Operation::Change(Change::MarkRead { .. }),
         Operation::Change(Change::WriteInline { .. }),

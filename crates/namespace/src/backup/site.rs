@@ -4,7 +4,7 @@ use types::{OperationError, Outcome, RecordKind, Site, SiteId, SiteSettings, Sit
 
 use crate::error::{Failure, no_record, record_exists};
 use crate::schema::keys::{KeyRange, NameKey, Named};
-use crate::schema::tables::{Names, Policies, Sites};
+use crate::schema::tables::{Names, Policies, Sites, Tiered};
 use crate::schema::validate::check_record_name;
 use crate::storage::read::Read as _;
 use crate::storage::transaction::Transaction;
@@ -31,14 +31,14 @@ pub fn insert(tx: &mut Transaction<'_>, proposed: &Site) -> Result<Outcome, Fail
 pub fn update(
     tx: &mut Transaction<'_>,
     id: SiteId,
-    organisation: &str,
+    organization: &str,
     location: &str,
     settings: &SiteSettings,
     credentials: Option<u64>,
 ) -> Result<Outcome, Failure> {
     let current = existing(tx, id)?;
     let site = Site {
-        organisation: organisation.to_owned(),
+        organization: organization.to_owned(),
         location: location.to_owned(),
         settings: Box::new(settings.clone()),
         credentials: credentials.or(current.credentials),
@@ -48,7 +48,7 @@ pub fn update(
     Ok(Outcome::Site(site))
 }
 
-/// Removes a site that no policy uses.
+/// Removes a site that no policy and no tiered block uses.
 pub fn remove(tx: &mut Transaction<'_>, id: SiteId) -> Result<Outcome, Failure> {
     let site = existing(tx, id)?;
     for policy in tx.rows::<Policies>(KeyRange::all()) {
@@ -57,6 +57,10 @@ pub fn remove(tx: &mut Transaction<'_>, id: SiteId) -> Result<Outcome, Failure> 
             let (what, by) = (RecordKind::Site, UseKind::Policy);
             return Err(OperationError::InUse { what, name: site.name, by, user: policy.spec.name }.into());
         }
+    }
+    if tx.row::<Tiered>(&id)?.is_some() {
+        let (what, by) = (RecordKind::Site, UseKind::Tiered);
+        return Err(OperationError::InUse { what, name: site.name, by, user: String::new() }.into());
     }
     tx.delete::<Names>(&name_key(&site.name));
     tx.delete::<Sites>(&id);

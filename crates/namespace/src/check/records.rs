@@ -33,7 +33,9 @@ impl<R: Rows> Checker<'_, R> {
         }
         for row in self.rows.rows::<Policies>(KeyRange::all()) {
             let (id, row) = row?;
-            self.found_by_name((Named::Policy, row.policy.spec.name), id.0, Family::Policy)?;
+            if row.policy.is_primary() {
+                self.found_by_name((Named::Policy, row.policy.spec.name), id.0, Family::Policy)?;
+            }
         }
         for row in self.rows.rows::<Nodes>(KeyRange::all()) {
             let (id, node) = row?;
@@ -51,7 +53,11 @@ impl<R: Rows> Checker<'_, R> {
             }
             Named::Site => self.rows.row::<Sites>(&SiteId(number))?.map(|site| site.name),
             Named::Policy => self.rows.row::<Policies>(&PolicyId(number))?.map(|row| row.policy.spec.name),
-            Named::Fingerprint => self.rows.row::<Nodes>(&NodeId(number))?.map(|node| node.key_fingerprint),
+            Named::Fingerprint => match self.rows.row::<Nodes>(&NodeId(number))? {
+                Some(node) => Some(node.key_fingerprint),
+                // The tombstone of a removed node.
+                None => (1..=meta::progress(self.rows)?.last_ids.node).contains(&number).then(|| key.name.clone()),
+            },
             // Checked with the audit log.
             Named::Request => Some(key.name.clone()),
         })

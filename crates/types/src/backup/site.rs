@@ -17,8 +17,8 @@ pub struct Site {
     pub settings: Box<SiteSettings>,
     /// The random ID of its current credentials in the keystores; `None` for a directory.
     pub credentials: Option<u64>,
-    /// The organisation that operates it.
-    pub organisation: String,
+    /// The organization that operates it.
+    pub organization: String,
     /// Its physical location.
     pub location: String,
     /// The repository at the site.
@@ -40,6 +40,12 @@ impl Site {
         self.generation == Generation::READ_ONLY
     }
 
+    /// Returns whether a recovered cluster knows the site only from its saved configuration, and lacks its keys.
+    #[must_use]
+    pub fn awaits_adoption(&self) -> bool {
+        self.is_read_only() && !self.state.kit_exported
+    }
+
     /// Returns a site to be registered. The state machine assigns its ID and state.
     #[must_use]
     pub fn proposed(name: String, url: String, repository: RepositoryId, generation: Generation) -> Self {
@@ -49,7 +55,7 @@ impl Site {
             url,
             settings: Box::default(),
             credentials: None,
-            organisation: String::new(),
+            organization: String::new(),
             location: String::new(),
             repository,
             generation,

@@ -1,5 +1,8 @@
 //! The cluster model: topology, replica bookkeeping and state consistency checks.
 
 pub(crate) mod consistency;
+pub(crate) mod distance;
+pub(crate) mod labels;
+pub(crate) mod location;
 pub(crate) mod replica;
 pub(crate) mod topology;

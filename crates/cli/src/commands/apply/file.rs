@@ -8,9 +8,11 @@ use std::path::{Path, PathBuf};
 use serde::Deserialize;
 use toml::Spanned;
 use toml::de::{DeTable, DeValue, Deserializer};
-use types::{PolicySpec, Retention, ScheduleSpec, SetDefinition, SiteId, SnapshotSchedule};
+use types::{Copies, PolicySpec, Retention, ScheduleSpec, SetDefinition, SnapshotSchedule};
 
-use crate::commands::settings::{Expression, Name, Pattern, Rate, RootPath, ScheduleFlags, Size, TimeZone, Webhook};
+use crate::commands::settings::{
+    Expression, Label, Name, Pattern, Percent, Period, Rate, RootPath, ScheduleFlags, Size, TimeZone, Webhook, distinct,
+};
 use crate::commands::site::SiteOptions;
 use crate::error::CliError;
 
@@ -44,7 +46,11 @@ pub struct SiteEntry {
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct PolicyEntry {
-    pub site: Spanned<String>,
+    #[serde(alias = "sites")]
+    pub site: Spanned<SiteNames>,
+    copies: Option<u8>,
+    #[serde(default)]
+    distinct: Vec<Label>,
     pub paths: Spanned<Vec<RootPath>>,
     #[serde(default)]
     exclude: Vec<Pattern>,
@@ -52,6 +58,9 @@ pub struct PolicyEntry {
     #[serde(default)]
     exclude_caches: bool,
     bandwidth_limit: Option<Rate>,
+    continuous: Option<Period>,
+    tier_after: Option<Period>,
+    tier_watermark: Option<Percent>,
     schedule: Option<Expression>,
     timezone: Option<TimeZone>,
     webhook: Option<Webhook>,
@@ -62,6 +71,23 @@ pub struct PolicyEntry {
     keep_weekly: Option<u32>,
     keep_monthly: Option<u32>,
     keep_yearly: Option<u32>,
+}
+
+/// The sites of a policy.
+#[derive(Deserialize)]
+#[serde(untagged, expecting = "expected the name of a site, or a list of names")]
+pub enum SiteNames {
+    One(String),
+    Several(Vec<String>),
+}
+
+impl SiteNames {
+    pub fn as_slice(&self) -> &[String] {
+        match self {
+            Self::One(name) => std::slice::from_ref(name),
+            Self::Several(names) => names,
+        }
+    }
 }
 
 /// `[snapshot_schedule.NAME]`
@@ -132,7 +158,7 @@ fn parse(text: &str) -> Result<Declarations, toml::de::Error> {
 }
 
 impl PolicyEntry {
-    /// Returns the declared settings, except for the site, which may not have an ID yet.
+    /// Returns the declared settings, except for the sites, which may not have IDs yet.
     pub fn into_spec(self, name: String, current: Option<&PolicySpec>) -> PolicySpec {
         let definition = SetDefinition {
             paths: self.paths.into_inner().into_iter().map(|path| path.0).collect(),
@@ -151,7 +177,18 @@ impl PolicyEntry {
             self.keep_monthly,
             self.keep_yearly,
         ]);
-        PolicySpec { name, site: SiteId::default(), definition, bandwidth_limit, schedule, retention }
+        PolicySpec {
+            name,
+            definition,
+            copies: Copies { sites: Vec::new(), count: self.copies, distinct: distinct(&self.distinct) },
+            bandwidth_limit,
+            schedule,
+            retention,
+            continuous: self.continuous.map(|period| period.0),
+            tier_after: self.tier_after.map(|period| period.0),
+            tier_watermark: self.tier_watermark.map(|percent| percent.0),
+            ..PolicySpec::default()
+        }
     }
 }
 
