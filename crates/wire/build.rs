@@ -18,6 +18,7 @@ const PUBLIC: &[&str] = &[
     "namespace",
     "nodes",
     "policies",
+    "pools",
     "quotas",
     "repositories",
     "restores",

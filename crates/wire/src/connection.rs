@@ -60,6 +60,8 @@ clients! {
     policies: v1::policies_client::PoliciesClient,
     /// Returns a client of the service Schedules.
     schedules: v1::schedules_client::SchedulesClient,
+    /// Returns a client of the service Pools.
+    pools: v1::pools_client::PoolsClient,
     /// Returns a client of the service Quotas.
     quotas: v1::quotas_client::QuotasClient,
     /// Returns a client of the service Backups.

@@ -15,6 +15,7 @@ mod fsck;
 mod mount;
 mod node_names;
 mod policy;
+mod pool;
 mod quota;
 mod repo;
 mod restore;
@@ -87,6 +88,10 @@ pub enum Command {
     #[command(subcommand)]
     #[command(after_help = examples(&["holdfast cluster status"]))]
     Cluster(cluster::Command),
+    /// Manage pools: how many replicas the data has, and how the cluster recovers them
+    #[command(subcommand)]
+    #[command(after_help = examples(&["holdfast pool set default --replicas 3 --down-timeout 10m"]))]
+    Pool(pool::Command),
     /// Mount the file system with FUSE; runs until it is unmounted or interrupted
     #[command(after_help = examples(mount::EXAMPLES))]
     Mount(mount::Arguments),
@@ -181,6 +186,7 @@ impl Command {
             }
             Self::Apply(arguments) => Box::pin(apply::run(arguments, invocation)).await,
             Self::Cluster(command) => Box::pin(cluster::run(command, invocation)).await,
+            Self::Pool(command) => Box::pin(pool::run(command, invocation)).await,
             Self::Mount(arguments) => Box::pin(mount::run(arguments, invocation)).await,
             Self::Fs { export, command } => {
                 invocation.select_export(export)?;

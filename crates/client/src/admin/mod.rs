@@ -3,6 +3,7 @@
 pub(crate) mod access;
 pub(crate) mod audit;
 mod nodes;
+mod pools;
 pub(crate) mod quotas;
 mod repositories;
 mod restores;

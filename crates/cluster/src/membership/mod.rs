@@ -6,5 +6,6 @@ mod plan;
 mod revocations;
 
 pub use controller::MembershipController;
-pub use node_state::{Disposition, Health, Mode, NodeState, NodeStates, Outage, down_timeout};
+pub use node_state::{Health, Mode, NodeState, NodeStates, Outage, down_timeout};
+pub use placement::Disposition;
 pub use revocations::RevocationSync;

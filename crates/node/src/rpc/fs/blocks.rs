@@ -34,6 +34,7 @@ impl Blocks for BlocksService {
     ) -> Result<Response<v1::ReplicateResponse>, Status> {
         let member = self.daemon.member()?;
         let admission = admit(member, &request).await?;
+        member.activity.record_client_io();
         let v1::ReplicateRequest { pg, pg_version, blocks } = request.into_inner();
         let group = placement_group(member, PgId(pg), PgVersion(pg_version)).await?;
         let blocks = stored_blocks(blocks)?;
@@ -58,6 +59,7 @@ impl Blocks for BlocksService {
     async fn fetch(&self, request: Request<v1::FetchRequest>) -> Result<Response<v1::FetchResponse>, Status> {
         let member = self.daemon.member()?;
         let admission = admit(member, &request).await?;
+        member.activity.record_client_io();
         let v1::FetchRequest { ids, pg, ranges, used_by } = request.into_inner();
         let parts = block_parts(ids, ranges)?;
         if admission.client.is_some() {

@@ -1,0 +1,71 @@
+//! Gathers the input of the placement planner.
+
+use namespace::View;
+use placement::{Space, Topology, Volume};
+use serde::{Deserialize, Serialize};
+use types::Record;
+use wire::v1;
+
+use crate::membership::NodeStates;
+use crate::net::{Survey, working_volumes};
+use crate::{ClusterError, ReplicatedState};
+
+/// Records that rebalancing has run to completion; see [`Topology::balanced`].
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct Balanced {
+    pub fingerprint: String,
+}
+
+impl Balanced {
+    /// The name of the only record.
+    pub const NAME: &'static str = "cluster";
+}
+
+impl Record for Balanced {
+    const KIND: &'static str = "balance";
+}
+
+/// Returns the current topology, including the space on each volume that responds.
+///
+/// # Errors
+/// There is no leader, or the state store failed.
+pub async fn observe(state: &ReplicatedState, survey: &Survey) -> Result<Topology, ClusterError> {
+    let nodes = survey.nodes().await?;
+    Ok(with_space(state.read(|view| read_topology(&view)).await?, &nodes))
+}
+
+/// Returns the topology as far as the replicated state knows it: all volumes appear to be offline.
+pub(crate) fn read_topology(view: &View) -> Result<Topology, ClusterError> {
+    let (states, labels) = (NodeStates::read(view)?, view.node_labels()?);
+    let mut topology = Topology {
+        distances: view.distances()?,
+        pools: view.pools()?,
+        groups: view.placement_groups()?,
+        usage: view.group_usage()?,
+        balanced: view.record::<Balanced>(Balanced::NAME)?.map(|stored| stored.value.fingerprint),
+        ..Topology::default()
+    };
+    for node in view.nodes()? {
+        for &id in &node.volumes {
+            let labels = labels.get(&node.id).cloned().unwrap_or_default();
+            let disposition = states.of(node.id).disposition(id);
+            topology.volumes.insert(id, Volume { id, node: node.id, labels, disposition, space: None });
+        }
+    }
+    Ok(topology)
+}
+
+/// Adds the space of the working volumes of `nodes`.
+pub(crate) fn with_space(mut topology: Topology, nodes: &[v1::NodeStatus]) -> Topology {
+    for node in nodes {
+        for id in working_volumes(node) {
+            let name = id.to_string();
+            let reported = node.volumes.iter().find(|volume| volume.volume == name);
+            if let Some((volume, reported)) = topology.volumes.get_mut(&id).zip(reported) {
+                let v1::VolumeStatus { capacity_bytes, free_bytes, block_bytes, .. } = *reported;
+                volume.space = Some(Space { capacity_bytes, free_bytes, block_bytes });
+            }
+        }
+    }
+    topology
+}
