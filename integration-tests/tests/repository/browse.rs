@@ -138,7 +138,6 @@ fn select(fixture: &Fixture) {
             "--path /tree --exclude /many --exclude docs/ --exclude l* --exclude !link",
             "build build/a.o build/a.txt link",
         ),
-        ("--include nothing", ""),
     ] {
         restore(&format!("--backup 1 {options}"));
         assert_eq!(fixture.restored(), expected, "{options}");
@@ -147,6 +146,7 @@ fn select(fixture: &Fixture) {
         }
         fixture.shell("rm -r out");
     }
+    assert_contains(&fixture.run(3, "", "restore --kit kit --include nothing empty").stderr, "matches --include");
     let time = fixture.rows("repo list --kit kit").into_iter().find(|row| row["backup"] == 2).unwrap()["time"].clone();
     let all = restore(&format!("--at {}", time.as_str().unwrap()));
     assert_eq!(fs::read(fixture.cluster.path("out/tree/docs/report")).unwrap(), b"two\n");

@@ -101,6 +101,7 @@ fn verification_heals_every_backup_that_live_data_can_heal() {
     fixture.shell("rm repository/objects/*; rm -r repository/tables");
     assert_contains(&fixture.run(1, "", "backup run p").stderr, "holdfast repo verify cloud");
     assert_contains(&text(&fixture.run(1, "", "status").stdout), "have not been uploaded again");
+    fixture.assert_state("/tree", 1, "suspect");
     let report = text(&fixture.ok("repo verify cloud").stdout);
     assert_contains(&report, "all healed");
     fixture.ok("repo check --kit kit --deep");
@@ -132,6 +133,7 @@ fn verification_heals_every_backup_that_live_data_can_heal() {
     let report = text(&fixture.run(10, "", "repo verify cloud --read-data").stdout);
     assert_contains(&report, "tables/objects/");
     assert_contains(&report, "verified 1 object");
+    fixture.assert_state("/tree", 1, "suspect");
 }
 
 #[test]

@@ -66,6 +66,7 @@ fn protection(view: &View, policy: &Policy, path: &[Name]) -> Result<Option<v1::
         (None, None) => return Ok(None),
         (Some(_), None) => State::Pending,
         (_, Some((base, lin))) if is_damaged(&base, policy, &record, lin)? => State::Damaged,
+        (_, Some(_)) if record.is_suspect() => State::Suspect,
         (None, Some(_)) => State::Removed,
         (Some(lin), Some((_, before))) if lin != before || has_changed(&mut now, policy, lin)? => State::Changed,
         (Some(_), Some(_)) => State::Current,

@@ -160,6 +160,11 @@ impl Verification {
         regular.into_iter().chain(self.suspected.map(|found| found.plus(SUSPICION_DELAY))).min()
     }
 
+    /// Returns whether there may be damage beyond the files that the record lists.
+    pub(super) const fn is_suspect(&self) -> bool {
+        self.suspected.is_some() || self.failure.is_some() || !self.damaged_metadata.is_empty()
+    }
+
     /// Describes what needs attention.
     pub(super) fn problems(&self) -> Vec<String> {
         let failure = self.failure.iter().map(|(_, reason)| format!("the last verification failed: {reason}"));

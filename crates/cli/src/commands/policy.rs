@@ -146,8 +146,11 @@ pub async fn run(command: Command, invocation: &mut Invocation) -> Result<(), Cl
         Command::Update { flags, clear } => {
             let name = flags.name.0.clone();
             let mut spec = find_policy(client, &name).await?.spec;
+            let paths = spec.definition.paths.clone();
             clear.into_iter().for_each(|setting| setting.clear(&mut spec));
-            client.update_policy(flags.apply_to(spec, client).await?).await?;
+            let spec = flags.apply_to(spec, client).await?;
+            client.update_policy(spec.clone()).await?;
+            warn_about_removed_paths(&paths, &spec, output);
             name
         }
         Command::Pause { ref name } | Command::Resume { ref name } => {
@@ -161,6 +164,15 @@ pub async fn run(command: Command, invocation: &mut Invocation) -> Result<(), Cl
         Command::Delete { name } => return Ok(client.delete_policy(find_policy(client, &name).await?.id).await?),
     };
     list(client, Some(&name), output).await
+}
+
+/// Retention does not distinguish backups by their paths, so a removed path eventually leaves the repository.
+fn warn_about_removed_paths(before: &[String], spec: &PolicySpec, output: &Output) {
+    let is_covered = |path: &str| spec.definition.paths.iter().any(|root| Path::new(path).starts_with(root));
+    for path in before.iter().filter(|path| !is_covered(path) && spec.retention != Retention::default()) {
+        let advice = "its backups will expire; keep one with `holdfast backup hold`";
+        warn(output.format(), &format!("{path} is no longer backed up, and {advice}"));
+    }
 }
 
 impl Flags {

@@ -93,6 +93,7 @@ async fn restore(arguments: Arguments, spool: &Spool, invocation: &mut Invocatio
         Some(path) => Selection::Path(path.as_bytes().to_vec()),
         None => Selection::Everything,
     };
+    let has_includes = !arguments.include.is_empty();
     let filter = Filter { include: arguments.include, exclude: arguments.exclude };
     let plan =
         Plan::build(&source, &selection, &Files::real(), RestoreOptions { filter, ..spool.options("names") }).await?;
@@ -123,6 +124,10 @@ async fn restore(arguments: Arguments, spool: &Spool, invocation: &mut Invocatio
     for name in &report.archived_objects {
         let url = format!("{}/{name}", site.url());
         notify(invocation.output.format(), &format!("{url} is archived"));
+    }
+    let found = report.files + report.files_kept + report.directories + report.symlinks + report.specials;
+    if has_includes && found + report.links + report.failed == 0 {
+        return Err(CliError::NoMatch { what: "path in the backup matches --include".to_owned() });
     }
     show_report(&report, &counter.take(), &mut invocation.output)?;
     outcome(&report)

@@ -263,6 +263,8 @@ fn family_options() -> Options {
     options.set_write_buffer_size(MEMTABLE_BYTES);
     options.set_compression_type(DBCompressionType::Lz4);
     options.set_bottommost_compression_type(DBCompressionType::Zstd);
+    // Level 1: the default spends most of a compaction on incompressible inline data. -14 is the default window.
+    options.set_bottommost_compression_options(-14, 1, 0, 0, true);
     options
 }
 

@@ -267,7 +267,10 @@ impl View {
     /// # Errors
     /// Fails if the inode does not exist, or if the store cannot be read.
     pub fn xattrs(&self, lin: Lin) -> Result<Vec<(Bytes, Bytes)>, Failure> {
-        tree::inode(&*self.rows, self.point, lin)?;
+        // Most inodes have none, and a scan costs several times as much as a lookup.
+        if tree::inode(&*self.rows, self.point, lin)?.row.xattrs == 0 {
+            return Ok(Vec::new());
+        }
         Ok(tree::xattrs(&*self.rows, self.point, lin).collect::<Result<_, _>>()?)
     }
 

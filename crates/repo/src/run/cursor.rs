@@ -124,8 +124,6 @@ impl<R: Row> RunCursor<R> {
 
 /// Returns the range of sorted `rows` that match a key prefix.
 fn matching<R: Row>(rows: &[R], key: &[u64]) -> Range<usize> {
-    let numbers = |row: &R| row.key_numbers().into_iter().take(key.len()).collect::<Vec<_>>();
-    let start = rows.partition_point(|row| numbers(row).as_slice() < key);
-    let end = rows.partition_point(|row| numbers(row).as_slice() <= key);
-    start..end
+    let compare = |row: &R| row.key_numbers().iter().take(key.len()).cmp(key);
+    rows.partition_point(|row| compare(row).is_lt())..rows.partition_point(|row| compare(row).is_le())
 }

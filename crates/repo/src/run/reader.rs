@@ -49,6 +49,8 @@ pub(crate) struct RunReader {
     reference: RunReference,
     name: String,
     metadata: ParquetMetaData,
+    /// The bounds of each row group's leading columns, which every lookup scans.
+    bounds: Vec<[Option<(u64, u64)>; 3]>,
     modules: Modules,
     /// The verified contents of a small run; empty for a large one.
     contents: Bytes,
@@ -102,7 +104,9 @@ impl RunReader {
             return Err(RepoError::damaged(name, "row count does not match the commit"));
         }
         let (site, window, log) = (site.clone(), Mutex::default(), log.clone());
-        Ok(Self { site, reference: *reference, name, metadata, modules, contents, window, log })
+        let leading = |group: &RowGroupMetaData| [0, 1, 2].map(|column| group.columns().get(column).and_then(bounds));
+        let bounds = metadata.row_groups().iter().map(leading).collect();
+        Ok(Self { site, reference: *reference, name, metadata, bounds, modules, contents, window, log })
     }
 
     pub(crate) const fn name(&self) -> Name {
@@ -116,10 +120,11 @@ impl RunReader {
 
     /// Returns whether a row group's statistics allow it to contain the key prefix.
     pub(crate) fn may_contain(&self, group: usize, key: &[u64]) -> bool {
-        let Some(columns) = self.metadata.row_groups().get(group).map(RowGroupMetaData::columns) else { return false };
-        let bounds: Option<Vec<(u64, u64)>> = columns.iter().take(key.len()).map(bounds).collect();
+        let allows = |(bounds, number): (&Option<(u64, u64)>, &u64)| {
+            bounds.is_none_or(|(min, max)| (min..=max).contains(number))
+        };
         // Per-column bounds are conservative: keys (1, 9) and (3, 2) yield 1..=3 and 2..=9.
-        bounds.is_none_or(|bounds| bounds.iter().zip(key).all(|((min, max), number)| (min..=max).contains(&number)))
+        self.bounds.get(group).is_some_and(|bounds| bounds.iter().zip(key).all(allows))
     }
 
     /// Reads and decodes a row group. The request may extend to the end of group `last`.

@@ -18,7 +18,7 @@ use wire::v1;
 use super::open::RepositoryOptions;
 use crate::error::CliError;
 use crate::invocation::Invocation;
-use crate::ui::output::Output;
+use crate::ui::output::{Output, warn};
 use crate::ui::text;
 
 /// Lost blocks per pass over the repository's `blocks` table.
@@ -72,6 +72,13 @@ impl Arguments {
         let line =
             format!("healed {} ({}); {lost} still lost", text::count(healed, "block", "blocks"), text::bytes(bytes));
         output.result(line, &json!({ "blocks_healed": healed, "bytes_healed": bytes, "blocks_lost": lost }))?;
+        if self.quick && healed + lost == 0 {
+            output.flush()?;
+            warn(
+                output.format(),
+                "nodes take some seconds to report a failed read; without --quick, all blocks are read",
+            );
+        }
         if lost == 0 { Ok(()) } else { Err(CliError::DamageFound { findings: lost }) }
     }
 }

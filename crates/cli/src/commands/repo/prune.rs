@@ -146,7 +146,8 @@ fn show_sweep(
     output: &mut Output,
 ) -> Result<(), CliError> {
     let SweepReport { deleted, waiting, deferred, deferral } = report;
-    lines.push(format!("deleted:  {}", describe(*deleted)));
+    let caveat = if dry_run && deleted.objects > 0 { ", unless Object Lock or the credentials forbid it" } else { "" };
+    lines.push(format!("deleted:  {}{caveat}", describe(*deleted)));
     if waiting.objects > 0 {
         lines.push(format!("waiting:  {}, for a prune after the grace period", describe(*waiting)));
     }
@@ -166,7 +167,7 @@ fn show_sweep(
     output.result(lines.join("\n"), &Value::from_iter(fields))?;
     if let Some(reason) = deferral {
         output.flush()?;
-        let advice = "a later prune tries again, or run `holdfast repo sweep` with credentials that may delete";
+        let advice = "a later prune tries again; if no lock is the cause, run `holdfast repo sweep` with credentials that may delete";
         warn(output.format(), &format!("deletion deferred: {reason}; {advice}"));
     }
     Ok(())

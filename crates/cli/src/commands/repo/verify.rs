@@ -86,6 +86,9 @@ fn counts(report: &v1::VerifyReport) -> String {
 }
 
 fn parse_amount(input: &str) -> Result<Amount, String> {
+    if input.parse::<f64>().is_ok_and(|number| number > 0.0 && number <= 100.0) {
+        return Err(format!("add a unit: {input}% or {input}GiB"));
+    }
     let Some(percent) = input.strip_suffix('%') else { return text::parse_bytes(input).map(Amount::Bytes) };
     let percent = percent.parse::<f64>().ok().filter(|percent| (0.0..=100.0).contains(percent));
     percent.map(Amount::Percent).ok_or_else(|| "expected a percentage from 0% to 100%".to_owned())

@@ -87,7 +87,7 @@ pub async fn run(command: Command, invocation: &mut Invocation) -> Result<(), Cl
         Command::List => {
             let sites = invocation.connect().await?.sites().await?;
             let rows: Vec<_> = sites.iter().map(|site| (cells(site), value(site))).collect();
-            invocation.output.table(&["NAME", "URL", "REPOSITORY", "BACKUPS", "KIT"], &rows)
+            invocation.output.table(&["NAME", "URL", "REPOSITORY", "COMMITS", "KIT"], &rows)
         }
         Command::Test { name } => test(&name, invocation).await,
         Command::Remove { name } => remove(&name, invocation).await,

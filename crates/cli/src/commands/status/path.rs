@@ -20,7 +20,7 @@ pub async fn run(path: Vec<u8>, invocation: &mut Invocation) -> Result<(), CliEr
     }
     let has = |state| policies.iter().any(|policy| policy.state() == state);
     // The best protection that any policy gives.
-    let best = [State::Current, State::Changed, State::Damaged, State::Pending, State::Removed]
+    let best = [State::Current, State::Changed, State::Suspect, State::Damaged, State::Pending, State::Removed]
         .into_iter()
         .find(|state| has(*state));
     let (state, summary) = match best {
@@ -47,6 +47,7 @@ const fn describe(state: State) -> (&'static str, &'static str) {
         State::Changed => ("changed", "changed since the last backup"),
         State::Pending => ("pending", "not backed up yet"),
         State::Damaged => ("damaged", "cannot be restored completely from the last backup"),
+        State::Suspect => ("suspect", "backed up, but the repository may be damaged: see `holdfast status`"),
         State::Removed => ("removed", "in the last backup, but will not be in the next"),
         State::Unspecified => ("unknown", "unknown"),
     }
