@@ -41,7 +41,11 @@ mod node_names;
 #[cfg(test)]
 mod paths;
 #[cfg(test)]
+mod placement;
+#[cfg(test)]
 mod power;
+#[cfg(test)]
+mod rebalancing;
 #[cfg(test)]
 mod recovery;
 #[cfg(test)]

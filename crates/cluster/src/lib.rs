@@ -9,6 +9,7 @@
 //! | [`gc`] | deletion of freed, orphaned and stray replicas |
 //! | [`maintenance`] | scrub, compaction, volume retries, consistency checks, deferred metadata work |
 //! | [`membership`] | node states, failure detection, voters and removal |
+//! | [`rules`] | the placement rules of directories, and moving data to obey them |
 //! | [`secrets`] | distribution of keys and site credentials |
 //! | [`time`] | lease ticks and state time |
 //! | [`scheduler`] | scheduled backups and snapshots |
@@ -29,6 +30,7 @@ pub mod maintenance;
 pub mod membership;
 pub mod net;
 pub mod recovery;
+pub mod rules;
 pub mod scheduler;
 pub mod secrets;
 mod state;

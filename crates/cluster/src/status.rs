@@ -128,6 +128,7 @@ pub async fn cluster_status(
     let assess = move |view: View| {
         let topology = with_space(read_topology(&view)?, &status.nodes);
         crate::health::assess(&mut status, &topology);
+        status.warnings.extend(crate::rules::warnings(&view)?);
         Ok::<_, ClusterError>(status)
     };
     state.read_local(assess).await

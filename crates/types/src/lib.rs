@@ -40,6 +40,7 @@ pub use cluster::pool::{GroupChange, NodeVolume, Pool, PoolOperation, RecoverySe
 pub use cluster::replica::{
     Backfill, BackfillScan, BlockCount, FreedReplica, GroupUsage, ReplicaOperation, UnderReplicatedBlock,
 };
+pub use cluster::rule::{PlacementCheck, PlacementRule};
 pub use cluster::topology::{Node, PlacementGroup, Replica, ReplicaState};
 pub use error::OperationError;
 pub use error::detail::{

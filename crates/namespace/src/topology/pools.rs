@@ -61,7 +61,7 @@ fn set_replicas(tx: &mut Transaction<'_>, id: PoolId, replicas: u16, fixed: bool
 fn delete(tx: &mut Transaction<'_>, id: PoolId) -> Result<(), Failure> {
     let name = existing_pool(tx, id)?.name();
     let in_use = OperationError::InUse { what: RecordKind::Pool, name, by: UseKind::Data, user: String::new() };
-    if id == PoolId::DEFAULT {
+    if id == PoolId::DEFAULT || crate::rules::names_pool(&*tx, id)? {
         return Err(in_use.into());
     }
     for pg in groups_of(tx, id)? {

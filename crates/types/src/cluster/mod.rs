@@ -6,4 +6,5 @@ pub(crate) mod labels;
 pub(crate) mod location;
 pub(crate) mod pool;
 pub(crate) mod replica;
+pub(crate) mod rule;
 pub(crate) mod topology;
