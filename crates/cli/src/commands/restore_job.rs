@@ -88,10 +88,16 @@ pub async fn restore(
 ) -> Result<(), CliError> {
     let client = invocation.connect().await?;
     let (repository, backup) = source.open(&invocation.output).await?;
+    let path = path.unwrap_or(OsStr::new("/")).as_bytes();
+    // The nodes check this for a backup, but would have to replay a journal first.
+    let names = path.split(|byte| *byte == b'/').filter(|name| !name.is_empty() && *name != b".").collect();
+    if backup.interval().is_some() && Box::pin(backup.lookup(names)).await?.is_none() {
+        return Err(CliError::NotFound { what: "path", name: printable(path) });
+    }
     let scope = start_restore_request::Scope::Path(v1::RestorePath {
         backup: backup.info().epoch.0,
         interval: backup.interval().map(|interval| interval.time.into()),
-        path: path.unwrap_or(OsStr::new("/")).as_bytes().to_vec().into(),
+        path: path.to_vec().into(),
         destination: destination.as_bytes().to_vec().into(),
     });
     let key = repository.private_key().map(|private| (repository.id(), private.clone()));

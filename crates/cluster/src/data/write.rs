@@ -22,7 +22,7 @@ use runtime::{Clock, OnError, Tasks};
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 use types::PgId;
-use types::{BlockId, Digest, ErrorKind, OperationError, PlacementGroup, Replica, ReplicaSet, ReplicaState};
+use types::{BlockId, Digest, ErrorKind, OperationError, PlacementGroup, Replica, ReplicaSet};
 use wire::{Failure, InvalidMessage, code, peer, v1};
 
 use super::in_flight::{InFlight, ReplicaWrites};
@@ -110,7 +110,7 @@ impl BlockWriter {
     /// Fewer than a write quorum of active replicas acknowledged.
     pub async fn replicate(&self, put: Put) -> Result<ReplicaSet, ClusterError> {
         let pool = put.group.pool;
-        let needed = self.state.read_local(move |view| view.pool(pool)).await?.replicas / 2 + 1;
+        let needed = put.group.write_quorum(&self.state.read_local(move |view| view.pool(pool)).await?);
         let send = |put: Arc<Put>, replica: Replica| {
             let writer = self.clone();
             async move { writer.write_replica(&put, &replica).await }
@@ -244,7 +244,7 @@ impl Tally {
         match response {
             Ok(()) => {
                 self.acknowledged = self.acknowledged.with(index);
-                self.active += u16::from(replica.state == ReplicaState::Active);
+                self.active += u16::from(replica.state.counts_towards_quorum());
             }
             Err(error) => {
                 tracing::info!(node = %replica.node, %error, "replica write failed");
@@ -292,7 +292,7 @@ mod tests {
     use std::sync::atomic::{AtomicU64, Ordering};
 
     use tokio::sync::watch;
-    use types::{NodeId, PgVersion, PoolId, VolumeId};
+    use types::{NodeId, PgVersion, PoolId, ReplicaState, VolumeId};
 
     use super::*;
     use crate::data::in_flight::REPLICA_BYTES;

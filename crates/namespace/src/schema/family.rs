@@ -90,8 +90,8 @@ pub enum Family {
     Repair = 47,
     /// Node → number of missing replicas.
     Backlog = 48,
-    /// Revision → reassigned replicas that are still backfilling.
-    Backfill = 49,
+    /// PG → its size, and what its replicas lack.
+    GroupUsage = 49,
     /// Directory, depth, child: paths down to directory quotas.
     QuotaAncestor = 50,
     /// Settings of snapshot schedules.
@@ -106,11 +106,13 @@ pub enum Family {
     Location = 56,
     /// Site → the number and size of its tiered blocks.
     Tiered = 57,
+    /// PG, block → length: the live blocks by placement group.
+    GroupBlock = 60,
 }
 
 impl Family {
     /// All families in tag order.
-    pub const ALL: [Self; 51] = [
+    pub const ALL: [Self; 52] = [
         Self::Meta,
         Self::Inode,
         Self::Dentry,
@@ -154,7 +156,7 @@ impl Family {
         Self::Search,
         Self::Repair,
         Self::Backlog,
-        Self::Backfill,
+        Self::GroupUsage,
         Self::QuotaAncestor,
         Self::SnapshotSchedule,
         Self::ScheduleState,
@@ -162,6 +164,7 @@ impl Family {
         Self::Accessed,
         Self::Location,
         Self::Tiered,
+        Self::GroupBlock,
     ];
 
     /// Returns the RocksDB column family name.
@@ -211,7 +214,8 @@ impl Family {
             Self::Search => "search",
             Self::Repair => "repair",
             Self::Backlog => "backlog",
-            Self::Backfill => "backfill",
+            Self::GroupUsage => "group_usage",
+            Self::GroupBlock => "group_block",
             Self::QuotaAncestor => "quota_ancestor",
             Self::SnapshotSchedule => "snapshot_schedule",
             Self::ScheduleState => "schedule_state",

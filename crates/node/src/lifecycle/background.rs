@@ -4,11 +4,14 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use cluster::TaskRunner;
+use cluster::balance::{Backfiller, Balancer};
 use cluster::gc::{FreedCollector, OrphanCollector, RemovalLocks};
+use cluster::health::HealthMonitor;
 use cluster::maintenance::{Compactor, ConsistencyChecker, Housekeeper, Reopener, ScrubPace, Scrubber};
 use cluster::membership::MembershipController;
-use cluster::net::Heartbeat;
+use cluster::net::{DistancePublisher, Heartbeat};
 use cluster::recovery::{DamageReporter, LossReporter, Reconciler, RepairContext, Repairer};
+use cluster::rules::RuleEnforcer;
 use cluster::scheduler::Scheduler;
 use cluster::secrets::KeySync;
 use cluster::time::{ClockMonitor, LockLeaseMonitor, Ticker, Timekeeper, tick_period};
@@ -38,10 +41,18 @@ fn spawn_control(runner: &TaskRunner, member: &Member) {
     let controller =
         MembershipController { state: state.clone(), peers: peers.clone(), survey: survey.clone(), bootstrap_expect };
     runner.spawn("membership", controller);
+    runner.spawn("distances", DistancePublisher { state: state.clone(), peers: peers.clone() });
     runner.spawn("revocations", member.revocations.clone());
     runner.spawn("key sync", KeySync::new(member.keyring.clone()));
     runner.spawn("timekeeper", Timekeeper::new(state.clone(), survey.clone()));
     runner.spawn("clock monitor", ClockMonitor { state: state.clone(), tracker: Arc::clone(&member.clock_tracker) });
+    runner.spawn("balancer", Balancer::new(state.clone(), survey.clone()));
+    runner.spawn("backfill", Backfiller { state: state.clone() });
+    let (identity, activity) = (member.identity.clone(), member.activity.clone());
+    runner.spawn(
+        "health",
+        HealthMonitor::new(state.clone(), survey.clone(), identity, activity, &member.platform.metrics),
+    );
     runner.spawn("housekeeping", Housekeeper { state: state.clone() });
     let samples = Arc::clone(&member.state_samples);
     runner.spawn("consistency", ConsistencyChecker::new(state.clone(), survey.clone(), samples));
@@ -69,10 +80,14 @@ fn spawn_storage(runner: &TaskRunner, member: &Member) {
         reader: member.reader.clone(),
         volumes: volumes(),
         removal_locks: locks,
+        activity: member.activity.clone(),
         losses: losses.clone(),
         bytes_per_second: mebibytes(blocks.repair_mib_per_second),
     };
     runner.spawn("repair", Repairer::new(repair, &runner.clock, metrics));
+
+    let enforcer = RuleEnforcer::new(state(), member.mover(), mebibytes(blocks.repair_mib_per_second));
+    runner.spawn("placement rules", enforcer);
 
     let pace = ScrubPace {
         period_seconds: i64::from(blocks.scrub_days) * SECONDS_PER_DAY,

@@ -61,7 +61,9 @@ pub async fn open(daemon: &Daemon, identity: Identity, volumes: Volumes) -> Resu
     let background = tasks.child("background");
     let keyring = Keyring::new(state.clone(), peers.clone(), keys.keystore.clone(), identity.cluster);
     let state_samples = Arc::new(StateSamples::default());
+    let activity = cluster::recovery::Activity::new(clock.clone());
     let reporter = NodeReporter {
+        activity: activity.clone(),
         volumes: Arc::clone(&volumes),
         keyring: keyring.clone(),
         clock: Arc::clone(&clock_tracker),
@@ -76,6 +78,7 @@ pub async fn open(daemon: &Daemon, identity: Identity, volumes: Volumes) -> Resu
         writer: BlockWriter::new(state.clone(), peers.clone(), Arc::clone(&volumes), background.clone(), clock.clone()),
         survey: Survey::new(state.clone(), peers.clone(), Arc::new(reporter)),
         acknowledgements: Acknowledgements::default(),
+        activity,
         revocations,
         nfs: gateway.tasks().child("nfs"),
         gateway,

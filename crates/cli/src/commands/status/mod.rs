@@ -20,9 +20,9 @@ pub(super) const COLUMNS: [&str; 4] = ["STATUS", "SCHEDULE", "LAST SUCCESS", "NE
 pub async fn run(invocation: &mut Invocation) -> Result<(), CliError> {
     let (client, output) = (invocation.connect().await?, &mut invocation.output);
     let cluster = client.status().await?;
-    let health = cluster_health(&cluster);
+    let health = cluster::health::name(&cluster);
     // Without a leader the request would only time out.
-    let schedules = if health == "unavailable" { None } else { Some(client.schedule_status().await?) };
+    let schedules = if cluster.ready { Some(client.schedule_status().await?) } else { None };
     let mut restores = if schedules.is_some() { client.restores().await? } else { Vec::new() };
     restores.retain(|job| job.finished.is_none());
     let is_known = schedules.is_some();
@@ -70,37 +70,11 @@ pub async fn run(invocation: &mut Invocation) -> Result<(), CliError> {
     if subjects.is_empty() { Ok(()) } else { Err(CliError::Unhealthy { subjects: subjects.join(", ") }) }
 }
 
-fn cluster_health(cluster: &v1::ClusterStatus) -> &'static str {
-    /// Writes are acknowledged by a quorum, so replicas are briefly missing in normal operation.
-    const REPAIR_GRACE_SECONDS: i64 = 60;
-    let now = cluster.state_time.unwrap_or_default().seconds;
-    let is_degraded = |node: &v1::NodeStatus| {
-        (!node.reachable && !node.unused)
-            || node.diverged
-            || !node.failed_volumes.is_empty()
-            || node.damaged_blocks > 0
-            || node.missing_since.is_some_and(|since| now - since.seconds > REPAIR_GRACE_SECONDS)
-    };
-    if !cluster.ready || !has_quorum(cluster) {
-        "unavailable"
-    } else if cluster.nodes.iter().any(is_degraded) {
-        "degraded"
-    } else {
-        "healthy"
-    }
-}
-
-/// Returns whether a majority of the voters is online.
-pub fn has_quorum(cluster: &v1::ClusterStatus) -> bool {
-    let voters = cluster.nodes.iter().filter(|node| node.role() == v1::NodeRole::Voter);
-    2 * voters.clone().filter(|node| node.reachable).count() > voters.count()
-}
-
 fn print_cluster(cluster: &v1::ClusterStatus, health: &str, output: &mut Output) -> Result<(), CliError> {
     let online = cluster.nodes.iter().filter(|node| node.reachable).count();
     let summary = format!("Cluster {}: {health}, {online} of {} nodes online", cluster.cluster, cluster.nodes.len());
     output.result(summary, &Value::Null)?;
-    cluster.warnings.iter().try_for_each(|warning| output.result(format!("! {warning}"), &Value::Null))
+    cluster::health::lines(cluster).into_iter().try_for_each(|line| output.result(line, &Value::Null))
 }
 
 fn print_section(kind: &str, statuses: &[v1::ScheduleStatus], output: &mut Output) -> Result<(), CliError> {

@@ -17,6 +17,7 @@ impl Replicas for ReplicasService {
     async fn put(&self, request: Request<peer::PutRequest>) -> Result<Response<peer::PutResponse>, Status> {
         calling_node(&request)?;
         let member = self.daemon.member()?;
+        member.activity.record_client_io();
         let peer::PutRequest { pg, pg_version, blocks } = request.into_inner();
         let group = placement_group(member, PgId(pg), PgVersion(pg_version)).await?;
         let replica = local_volume(&group, member.node())?;

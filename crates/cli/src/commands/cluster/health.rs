@@ -1,0 +1,49 @@
+//! Presents the cluster's health and the progress of recovery.
+
+use serde_json::{Value, json};
+use types::Timestamp;
+use wire::v1;
+
+use crate::ui::text;
+
+/// Returns `healthy`, `degraded` or `unavailable`.
+pub fn name(status: &v1::ClusterStatus) -> &'static str {
+    match status.health() {
+        v1::ClusterHealth::Healthy => "healthy",
+        v1::ClusterHealth::Degraded => "degraded",
+        v1::ClusterHealth::Unavailable | v1::ClusterHealth::Unspecified => "unavailable",
+    }
+}
+
+/// Returns the reasons for the health, the other warnings, and the progress of recovery.
+pub fn lines(status: &v1::ClusterStatus) -> Vec<String> {
+    let others = status.warnings.iter().filter(|warning| !status.reasons.contains(warning));
+    let problems = status.reasons.iter().chain(others).map(|problem| format!("! {problem}"));
+    problems.chain(status.recovery.and_then(recovery_line)).collect()
+}
+
+fn recovery_line(recovery: v1::RecoveryProgress) -> Option<String> {
+    let v1::RecoveryProgress { under_replicated_bytes, misplaced_bytes, bytes_per_second, seconds_left, .. } = recovery;
+    if under_replicated_bytes == 0 && misplaced_bytes == 0 {
+        return None;
+    }
+    let at = |seconds: u64| Timestamp { seconds: i64::try_from(seconds).unwrap_or(i64::MAX), nanoseconds: 0 };
+    let pace = seconds_left.map_or_else(
+        || "nothing is being copied".to_owned(),
+        |left| format!("copying {}/s, about {} left", text::bytes(bytes_per_second), text::between(at(0), at(left))),
+    );
+    let (missing, misplaced) = (text::bytes(under_replicated_bytes), text::bytes(misplaced_bytes));
+    Some(format!("recovery: {missing} under-replicated, {misplaced} to move; {pace}"))
+}
+
+/// Returns the progress of recovery as JSON.
+pub fn recovery_value(status: &v1::ClusterStatus) -> Value {
+    let recovery = status.recovery.unwrap_or_default();
+    json!({
+        "under_replicated_bytes": recovery.under_replicated_bytes,
+        "misplaced_bytes": recovery.misplaced_bytes,
+        "bytes_per_second": recovery.bytes_per_second,
+        "seconds_left": recovery.seconds_left,
+        "moving_groups": recovery.moving_groups,
+    })
+}
