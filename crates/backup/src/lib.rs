@@ -10,17 +10,20 @@
 //! 4. **Coalesce** ([`coordinator`]). The coordinator merges the objects' metadata into the backup's sorted runs.
 //! 5. **Commit** (`coordinator/commit.rs`). The commit is prepared in Raft, then written once to the site.
 //!
-//! [`maintenance`] expires backups and reclaims their space. [`verify`] finds and heals damage.
+//! [`maintenance`] expires backups and reclaims their space. [`verify`] finds and heals damage. A [`journal`] holds the
+//! changes between backups, and [`exposure`] measures those that have not reached a site.
 
 mod bandwidth;
 mod configuration;
 mod context;
 mod coordinator;
 mod dedup;
+mod exposure;
 #[cfg(test)]
 mod fixture;
 #[cfg(feature = "fuzzing")]
 pub mod fuzzing;
+mod journal;
 mod maintenance;
 mod metrics;
 mod options;
@@ -36,6 +39,7 @@ pub use configuration::{Configuration, SavedQuota, SavedRecord};
 pub use context::{BackupContext, BlockReadError, BlockSource, Keys, Peers, Sites, State, StateError};
 pub use coordinator::{Dispatcher, Dispatchers};
 pub use exclude::{ExcludeError, validate as validate_excludes};
+pub use exposure::exposures;
 
 pub use maintenance::{Decision, Edit, Maintainer, MaintenanceError, Pruned, Reason};
 pub use metrics::BackupMetrics;

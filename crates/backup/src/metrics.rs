@@ -3,6 +3,15 @@
 use runtime::Metrics;
 use runtime::metrics::{Counter, Family, Gauge, Labels};
 use types::JobPhase;
+use wire::v1::Exposure;
+
+/// Exported as `backup_NAME{policy,site}`.
+const EXPOSURE_GAUGES: [(&str, &str); 4] = [
+    ("unprotected_seconds", "Upper bound on the age of the oldest change that has not reached the site"),
+    ("unprotected_files", "Files whose changes have not reached the site"),
+    ("unprotected_bytes", "Uncompressed bytes of new data that have not reached the site"),
+    ("journal_failing", "1 if continuous protection is on but does not work"),
+];
 
 /// The backup metrics of one process. Counters are per node; sum them for cluster totals.
 #[derive(Clone, Debug)]
@@ -15,6 +24,9 @@ pub struct BackupMetrics {
     pub(crate) deduplicated_bytes: Counter,
     pub(crate) uploaded_bytes: Counter,
     pub(crate) objects: Counter,
+    pub(crate) journal_intervals: Counter,
+    pub(crate) journal_bytes: Counter,
+    exposure: [Family<Labels, Gauge>; 4],
 }
 
 impl BackupMetrics {
@@ -32,6 +44,9 @@ impl BackupMetrics {
                 .counter("backup_deduplicated_bytes", "Uncompressed bytes that the repository already had"),
             uploaded_bytes: metrics.counter("backup_uploaded_bytes", "Object bytes uploaded by this node"),
             objects: metrics.counter("backup_objects", "Objects uploaded by this node"),
+            journal_intervals: metrics.counter("backup_journal_intervals", "Journal intervals written by this node"),
+            journal_bytes: metrics.counter("backup_journal_bytes", "Object bytes uploaded by this node for journals"),
+            exposure: EXPOSURE_GAUGES.map(|(name, help)| metrics.gauges(&format!("backup_{name}"), help)),
         }
     }
 
@@ -44,6 +59,20 @@ impl BackupMetrics {
             JobPhase::Packing | JobPhase::Coalescing | JobPhase::Committing(_) => return,
         };
         self.jobs.get_or_create(&vec![("outcome", outcome.to_owned())]).inc();
+    }
+
+    /// Replaces the series of the exposures `before` with those of `now`.
+    pub(crate) fn set_exposures(&self, before: &[Exposure], now: &[Exposure]) {
+        let labels = |of: &Exposure| -> Labels { vec![("policy", of.policy.clone()), ("site", of.site.clone())] };
+        for gone in before.iter().filter(|old| now.iter().all(|new| labels(new) != labels(old))) {
+            self.exposure.iter().for_each(|family| _ = family.remove(&labels(gone)));
+        }
+        for exposure in now {
+            let values = [exposure.seconds, exposure.files, exposure.bytes, u64::from(exposure.problem.is_some())];
+            for (family, value) in self.exposure.iter().zip(values) {
+                family.get_or_create(&labels(exposure)).set(i64::try_from(value).unwrap_or(i64::MAX));
+            }
+        }
     }
 
     /// Returns the queue gauges of a policy's job.

@@ -119,6 +119,16 @@ impl State for BackupHost {
         async move { self.state.propose(update.into()).await.map(drop).map_err(state_error) }.boxed()
     }
 
+    fn change(&self, change: types::Change) -> BoxFuture<'_, Result<Outcome, StateError>> {
+        async move {
+            let request = types::Request { key: None, author: None, operation: Operation::Change(change) };
+            let results = self.state.consensus.propose(vec![request]).await;
+            let result = results.and_then(|mut results| results.pop().ok_or(ConsensusError::OutcomeUnknown));
+            Ok(result.map_err(|error| state_error(error.into()))??)
+        }
+        .boxed()
+    }
+
     fn latest(&self) -> BoxFuture<'_, Result<View, StateError>> {
         let read = self.state.consensus.read();
         read.map(|view| view.map_err(|error| StateError::Unavailable { source: Box::new(error) })).boxed()

@@ -16,7 +16,7 @@ use types::{ErrorKind, ImportPermit};
 use crate::grant::Grant;
 use crate::job::{Job, Queue, Stage, Worker};
 use crate::plan::Plan;
-use crate::{RecoveryContext, RecoveryError, configure, copy, prepare};
+use crate::{RecoveryContext, RecoveryError, configure, copy, journal, prepare};
 
 /// Units that a node copies at once: one can be downloaded while another is written.
 const WORKERS: u8 = 3;
@@ -154,7 +154,9 @@ impl Runner {
         }
         let mut next = job.clone();
         match job.stage {
-            Stage::Prepare => prepare::run(&self.context, &mut next, &grant, repository).await?,
+            Stage::Prepare => {
+                Box::pin(prepare::run(&self.context, &self.scratch, &mut next, &grant, repository)).await?
+            }
             Stage::Adopt => prepare::upload_adoption(job, &repository).await?,
             Stage::Snapshot(index) => {
                 configure::snapshot(&self.context, next.sources.get_mut(index).ok_or_else(no_source)?).await?;
@@ -184,6 +186,10 @@ impl Runner {
 
     async fn copy(&mut self, job: &Job, index: usize, repository: &Repository<Listed>) -> Result<(), RecoveryError> {
         let source = job.sources.get(index).ok_or_else(no_source)?;
+        let repository = &match source.interval {
+            Some(interval) => Box::pin(journal::replay(&self.context, &self.scratch, repository, interval)).await?,
+            None => repository.clone(),
+        };
         let deleted = |error: repo::RepoError| RecoveryError::rejected(error.kind(), error.to_string());
         let backup = repository.at(source.set, source.epoch).map_err(deleted)?;
         let is_current =

@@ -14,7 +14,7 @@ use repo::{
 };
 use site::Site;
 use tracing::info;
-use types::{CommitReference, CommitTicket, ErrorKind, Job, JobOperation, JobPhase, ObjectReport, SetDefinition};
+use types::{CommitReference, CommitTicket, ErrorKind, Job, JobOperation, JobPhase, ObjectReport};
 
 use super::omissions::unreadable_files;
 use super::{Coordinator, CoordinatorError};
@@ -176,7 +176,7 @@ impl Coordinator {
         Ok(BackupInfo {
             set: job.set,
             policy: self.policy.spec.name.clone(),
-            definition_hash: definition_hash(&job.definition),
+            definition_hash: repo::definition_hash(&job.definition),
             roots: self.roots(job).await?,
             unreadable: unreadable_files(&job.totals),
             snapshot_time: snapshot.created,
@@ -230,9 +230,4 @@ fn is_own(job: &Job, found: Option<&str>) -> bool {
 
 fn is_conflict(error: &CoordinatorError) -> bool {
     matches!(error, CoordinatorError::State(StateError::Rejected(rejected)) if rejected.kind() == ErrorKind::Conflict)
-}
-
-fn definition_hash(definition: &SetDefinition) -> [u8; 32] {
-    let encoded = postcard::to_stdvec(definition).expect("plain data always serializes");
-    blake3::derive_key("holdfast backup set definition v2", &encoded)
 }

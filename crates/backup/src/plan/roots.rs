@@ -43,3 +43,15 @@ pub(crate) fn path_of(view: &View, lin: Lin) -> Result<String, Failure> {
     }
     Ok(path)
 }
+
+/// Returns whether an inode is `ancestor` or has a name below it.
+pub(crate) fn is_within(view: &View, lin: Lin, ancestor: Lin) -> Result<bool, Failure> {
+    let mut pending = vec![lin];
+    while let Some(lin) = pending.pop() {
+        if lin == ancestor {
+            return Ok(true);
+        }
+        pending.extend(optional(view.links(lin))?.into_iter().flatten().map(|(parent, _)| parent));
+    }
+    Ok(false)
+}

@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use repo::mirror::Damage;
-use repo::{Inventory, ObjectNumber, ObjectRow, RepoError};
+use repo::{Inventory, JournalFindings, ObjectNumber, ObjectRow, RepoError};
 use tokio::sync::watch;
 use wire::v1;
 
@@ -31,6 +31,8 @@ pub(super) struct Findings {
     pub lost: BTreeMap<ObjectNumber, Damage>,
     pub metadata: Vec<Damage>,
     pub metadata_cursor: String,
+    /// The journals. Their damage has been moved to `metadata`.
+    pub journals: JournalFindings,
     /// The pass that the next scan continues.
     pub pass: Option<Pass>,
     /// The start of the pass, if this scan completed it.
@@ -76,6 +78,10 @@ impl Scan<'_> {
         let (metadata, metadata_cursor) = Box::pin(repair).await?;
         let mut found = Findings { metadata, metadata_cursor, pass: record.pass.clone(), ..Findings::default() };
         Box::pin(self.objects(read, &mut found)).await?;
+        // Journals have a budget of their own, because they expire long before a pass would reach them.
+        let budget = if read == ReadData::Percent(100.0) { u64::MAX } else { read.of(found.counts.bytes) };
+        found.journals = Box::pin(self.inventory.verify_journals(budget)).await?;
+        found.metadata.append(&mut found.journals.damage);
         Ok(found)
     }
 

@@ -110,6 +110,9 @@ pub struct Flags {
     /// Between backups, send changes to the site at this interval, such as 5s
     #[arg(long, value_name = "INTERVAL")]
     continuous: Option<Period>,
+    /// Keep those changes for this long before the newest backup, such as 7d [default: 1d]
+    #[arg(long, value_name = "DURATION")]
+    keep_journal: Option<Period>,
     /// Free the local replicas of backed-up data that was not accessed for this long, such as 90d
     #[arg(long, value_name = "DURATION")]
     tier_after: Option<Period>,
@@ -132,6 +135,7 @@ pub enum Setting {
     Copies,
     Distinct,
     Continuous,
+    KeepJournal,
     TierAfter,
     TierWatermark,
 }
@@ -146,8 +150,11 @@ pub async fn run(command: Command, invocation: &mut Invocation) -> Result<(), Cl
         Command::Update { flags, clear } => {
             let name = flags.name.0.clone();
             let mut spec = find_policy(client, &name).await?.spec;
+            let paths = spec.definition.paths.clone();
             clear.into_iter().for_each(|setting| setting.clear(&mut spec));
-            client.update_policy(flags.apply_to(spec, client).await?).await?;
+            let spec = flags.apply_to(spec, client).await?;
+            client.update_policy(spec.clone()).await?;
+            warn_about_removed_paths(&paths, &spec, output);
             name
         }
         Command::Pause { ref name } | Command::Resume { ref name } => {
@@ -161,6 +168,15 @@ pub async fn run(command: Command, invocation: &mut Invocation) -> Result<(), Cl
         Command::Delete { name } => return Ok(client.delete_policy(find_policy(client, &name).await?.id).await?),
     };
     list(client, Some(&name), output).await
+}
+
+/// Retention does not distinguish backups by their paths, so a removed path eventually leaves the repository.
+fn warn_about_removed_paths(before: &[String], spec: &PolicySpec, output: &Output) {
+    let is_covered = |path: &str| spec.definition.paths.iter().any(|root| Path::new(path).starts_with(root));
+    for path in before.iter().filter(|path| !is_covered(path) && spec.retention != Retention::default()) {
+        let advice = "its backups will expire; keep one with `holdfast backup hold`";
+        warn(output.format(), &format!("{path} is no longer backed up, and {advice}"));
+    }
 }
 
 impl Flags {
@@ -191,6 +207,7 @@ impl Flags {
         spec.schedule = self.schedule.apply_to(spec.schedule);
         spec.retention = self.retention.apply_to(spec.retention);
         spec.continuous = self.continuous.map(|period| period.0).or(spec.continuous);
+        spec.keep_journal = self.keep_journal.map(|period| period.0).or(spec.keep_journal);
         spec.tier_after = self.tier_after.map(|period| period.0).or(spec.tier_after);
         spec.tier_watermark = self.tier_watermark.map(|percent| percent.0).or(spec.tier_watermark);
         Ok(spec)
@@ -211,6 +228,7 @@ impl Setting {
             Self::Copies => spec.copies.count = None,
             Self::Distinct => spec.copies.distinct = Distinct::default(),
             Self::Continuous => spec.continuous = None,
+            Self::KeepJournal => spec.keep_journal = None,
             Self::TierAfter => spec.tier_after = None,
             Self::TierWatermark => spec.tier_watermark = None,
         }

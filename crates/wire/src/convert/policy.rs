@@ -42,6 +42,7 @@ impl From<PolicySpec> for v1::PolicySpec {
             schedule: Some(spec.schedule.into()),
             retention: Some(spec.retention.into()),
             continuous_ms: spec.continuous.map(milliseconds),
+            keep_journal_ms: spec.keep_journal.map(milliseconds),
             tier_after_ms: spec.tier_after.map(milliseconds),
             tier_watermark: spec.tier_watermark.map(u32::from),
         }
@@ -59,6 +60,7 @@ impl From<v1::PolicySpec> for PolicySpec {
             schedule: spec.schedule.unwrap_or_default().into(),
             retention: spec.retention.unwrap_or_default().into(),
             continuous: spec.continuous_ms.map(Duration::from_millis),
+            keep_journal: spec.keep_journal_ms.map(Duration::from_millis),
             tier_after: spec.tier_after_ms.map(Duration::from_millis),
             tier_watermark: spec.tier_watermark.map(saturate),
         }

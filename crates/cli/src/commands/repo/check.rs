@@ -99,9 +99,10 @@ fn finding_value(finding: &Finding) -> Value {
 }
 
 fn show_report(report: &CheckReport, invocation: &mut Invocation) -> Result<(), CliError> {
-    let CheckReport { backups, runs, objects, rows, bytes, blocks, findings_total, .. } = report;
+    let CheckReport { backups, intervals, runs, objects, rows, bytes, blocks, findings_total, .. } = report;
     let value = json!({
         "backups": backups,
+        "intervals": intervals,
         "sorted_runs": runs,
         "objects": objects,
         "rows": rows,
@@ -115,6 +116,7 @@ fn show_report(report: &CheckReport, invocation: &mut Invocation) -> Result<(), 
     };
     let counts = [
         (*backups, "backup", "backups"),
+        (*intervals, "journal interval", "journal intervals"),
         (*runs, "table file", "table files"),
         (*rows, "row", "rows"),
         (*blocks, "block", "blocks"),

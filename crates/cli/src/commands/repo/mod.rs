@@ -10,6 +10,7 @@ pub(super) mod kit;
 mod ls;
 mod mount;
 pub(super) mod open;
+mod points;
 mod prune;
 pub(super) mod spool;
 mod stats;
@@ -32,11 +33,15 @@ pub enum Command {
     /// List the backups in a repository
     #[command(after_help = examples(&[
         "holdfast repo list --kit cloud.kit",
+        "holdfast repo list --kit cloud.kit --points",
         "holdfast repo list --url s3://bucket/prefix",
     ]))]
     List {
         #[command(flatten)]
         repository: RepositoryOptions,
+        /// List all recovery points, including those between backups
+        #[arg(long)]
+        points: bool,
     },
     /// List the files in a backup
     #[command(after_help = examples(&[
@@ -111,7 +116,11 @@ pub enum Command {
 
 pub async fn run(command: Command, invocation: &mut Invocation) -> Result<(), CliError> {
     match command {
-        Command::List { repository } => list(&repository, invocation).await,
+        Command::List { repository, points: false } => list(&repository, invocation).await,
+        Command::List { repository, points: true } => {
+            let repository = Box::pin(repository.open_head(&invocation.output)).await?;
+            Box::pin(points::list(&repository, &mut invocation.output)).await
+        }
         Command::Ls(arguments) => arguments.run(invocation).await,
         Command::Check(arguments) => arguments.run(invocation).await,
         Command::Verify(arguments) => arguments.run(invocation).await,

@@ -1,5 +1,6 @@
 //! `holdfast status`: summarizes the health of the cluster, backups, repositories and snapshot schedules.
 
+mod exposure;
 pub(super) mod path;
 pub(super) mod repositories;
 
@@ -26,7 +27,7 @@ pub async fn run(invocation: &mut Invocation) -> Result<(), CliError> {
     restores.retain(|job| job.finished.is_none());
     let is_known = schedules.is_some();
     let sites = if is_known { client.verification_status().await? } else { Vec::new() };
-    let v1::ScheduleStatusResponse { policies, snapshot_schedules } = schedules.unwrap_or_default();
+    let v1::ScheduleStatusResponse { policies, snapshot_schedules, exposures } = schedules.unwrap_or_default();
     let sections = [("policy", &policies), ("snapshot schedule", &snapshot_schedules)];
 
     let mut subjects = Vec::from_iter((health != "healthy").then(|| format!("cluster ({health})")));
@@ -34,6 +35,9 @@ pub async fn run(invocation: &mut Invocation) -> Result<(), CliError> {
         let unhealthy = statuses.iter().filter(|status| status.problem.is_some());
         subjects.extend(unhealthy.map(|status| format!("{kind} {} ({})", status.name, status.health)));
     }
+    let unhealthy = exposures.iter().filter(|exposure| exposure.problem.is_some());
+    subjects
+        .extend(unhealthy.map(|exposure| format!("journal of policy {} at site {}", exposure.policy, exposure.site)));
     let unhealthy = sites.iter().filter(|site| !site.problems.is_empty());
     subjects.extend(unhealthy.map(|site| format!("site {} ({})", site.site, repositories::health(site))));
     subjects.extend(restores.iter().filter(|job| !job.problem.is_empty()).map(|job| format!("restore job {}", job.id)));
@@ -45,6 +49,7 @@ pub async fn run(invocation: &mut Invocation) -> Result<(), CliError> {
             "cluster": cluster::value(&cluster),
             "restore_jobs": restores.iter().map(super::restore_job::value).collect::<Vec<_>>(),
             "policies": values(&policies),
+            "exposure": is_known.then(|| exposures.iter().map(exposure::value).collect::<Vec<_>>()),
             "snapshot_schedules": values(&snapshot_schedules),
             "sites": is_known.then(|| sites.iter().map(repositories::value).collect::<Vec<_>>()),
         });
@@ -59,6 +64,7 @@ pub async fn run(invocation: &mut Invocation) -> Result<(), CliError> {
             output.result("\nNo backup policies: see `holdfast policy create --help`.", &Value::Null)?;
         }
         sections.iter().try_for_each(|(kind, statuses)| print_section(kind, statuses, output))?;
+        exposure::print(&exposures, output)?;
         repositories::print(&sites, output)?;
     }
     if subjects.is_empty() { Ok(()) } else { Err(CliError::Unhealthy { subjects: subjects.join(", ") }) }

@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 use wire::v1;
 use wire::v1::path_protection::State;
 
-use super::utc;
+use super::{exposure, utc};
 use crate::error::CliError;
 use crate::invocation::Invocation;
 use crate::ui::text;
@@ -20,9 +20,17 @@ pub async fn run(path: Vec<u8>, invocation: &mut Invocation) -> Result<(), CliEr
     }
     let has = |state| policies.iter().any(|policy| policy.state() == state);
     // The best protection that any policy gives.
-    let best = [State::Current, State::Changed, State::Damaged, State::Pending, State::Removed]
-        .into_iter()
-        .find(|state| has(*state));
+    let best = [
+        State::Current,
+        State::Journaled,
+        State::Changed,
+        State::Suspect,
+        State::Damaged,
+        State::Pending,
+        State::Removed,
+    ]
+    .into_iter()
+    .find(|state| has(*state));
     let (state, summary) = match best {
         Some(State::Removed) if !exists => ("deleted", "deleted since the last backup"),
         None | Some(State::Removed) => ("unprotected", "covered by no policy"),
@@ -34,7 +42,7 @@ pub async fn run(path: Vec<u8>, invocation: &mut Invocation) -> Result<(), CliEr
     let value = json!({ "path": text::name(path), "exists": exists, "state": state, "policies": policies });
     invocation.output.result(lines.join("\n"), &value)?;
     match best {
-        Some(State::Current | State::Changed) => Ok(()),
+        Some(State::Current | State::Journaled | State::Changed) => Ok(()),
         Some(State::Removed) if !exists => Ok(()),
         _ => Err(CliError::Unhealthy { subjects: format!("{name} ({summary})") }),
     }
@@ -44,9 +52,11 @@ pub async fn run(path: Vec<u8>, invocation: &mut Invocation) -> Result<(), CliEr
 const fn describe(state: State) -> (&'static str, &'static str) {
     match state {
         State::Current => ("current", "backed up, and unchanged since"),
+        State::Journaled => ("journaled", "in the journal, and unchanged since"),
         State::Changed => ("changed", "changed since the last backup"),
         State::Pending => ("pending", "not backed up yet"),
         State::Damaged => ("damaged", "cannot be restored completely from the last backup"),
+        State::Suspect => ("suspect", "backed up, but the repository may be damaged: see `holdfast status`"),
         State::Removed => ("removed", "in the last backup, but will not be in the next"),
         State::Unspecified => ("unknown", "unknown"),
     }
@@ -63,6 +73,9 @@ fn details(policy: &v1::PathProtection) -> Vec<String> {
             lines.push(format!("    {:<12}{}", label.replace('_', " "), when.as_deref().unwrap_or("never")));
         }
     }
+    if let Some(exposure) = &policy.exposure {
+        lines.push(format!("    {:<12}{}", "unprotected", exposure::summary(exposure)));
+    }
     lines
 }
 
@@ -78,6 +91,7 @@ fn value(policy: &v1::PathProtection) -> Value {
         ("url", json!(policy.url)),
         ("state", json!(describe(policy.state()).0)),
         ("partly", json!(policy.partly)),
+        ("exposure", json!(policy.exposure.as_ref().map(exposure::value))),
     ];
     fields.into_iter().chain(events(policy).map(|(name, found)| (name, json!(found.map(event))))).collect()
 }

@@ -1,0 +1,57 @@
+//! Shows the changes that have not reached a site.
+
+use serde_json::{Value, json};
+use wire::v1::Exposure;
+
+use crate::error::CliError;
+use crate::ui::output::Output;
+use crate::ui::text;
+
+/// Prints one row for each policy and site, followed by the problems.
+pub fn print(exposures: &[Exposure], output: &mut Output) -> Result<(), CliError> {
+    if exposures.is_empty() {
+        return Ok(());
+    }
+    let row = |of: &Exposure| {
+        let mode = if of.continuous { "continuous" } else { "backups" };
+        let point = recovery_point(of).map_or_else(|| "none".to_owned(), text::time);
+        (vec![of.policy.clone(), of.site.clone(), mode.to_owned(), point, summary(of)], Value::Null)
+    };
+    output.result("", &Value::Null)?;
+    let rows: Vec<_> = exposures.iter().map(row).collect();
+    output.table(&["EXPOSURE", "SITE", "PROTECTION", "RECOVERY POINT", "UNPROTECTED"], &rows)?;
+    for exposure in exposures {
+        if let Some(problem) = &exposure.problem {
+            output.result(format!("! {}: {problem}", exposure.policy), &Value::Null)?;
+        }
+    }
+    Ok(())
+}
+
+/// Describes the unprotected changes in a few words.
+pub fn summary(exposure: &Exposure) -> String {
+    if !exposure.changed {
+        return "nothing".to_owned();
+    }
+    let (files, bytes) = (text::count(exposure.files, "file", "files"), text::bytes(exposure.bytes));
+    format!("{} s, {}{files}, {bytes}", exposure.seconds, if exposure.truncated { "at least " } else { "" })
+}
+
+pub fn value(exposure: &Exposure) -> Value {
+    json!({
+        "policy": exposure.policy,
+        "site": exposure.site,
+        "continuous": exposure.continuous,
+        "recovery_point": recovery_point(exposure).map(text::exact_time),
+        "changed": exposure.changed,
+        "unprotected_seconds": exposure.seconds,
+        "unprotected_files": exposure.files,
+        "unprotected_bytes": exposure.bytes,
+        "truncated": exposure.truncated,
+        "problem": exposure.problem,
+    })
+}
+
+fn recovery_point(exposure: &Exposure) -> Option<types::Timestamp> {
+    exposure.recovery_point.and_then(|time| time.try_into().ok())
+}
