@@ -89,7 +89,8 @@ pub enum Step {
 /// Returns the next action, if any.
 #[must_use]
 pub fn next_step(observed: &Observation) -> Option<Step> {
-    let choose_voters: fn(&Observation) -> Option<Step> = if observed.pool == Pool::Formed { voters::next_step } else { bootstrap };
+    let choose_voters: fn(&Observation) -> Option<Step> =
+        if observed.pool == Pool::Formed { voters::next_step } else { bootstrap };
     let steps = [update_address, add_learner, remove_learner, choose_voters, remove_volume, remove_node];
     steps.iter().find_map(|step| step(observed))
 }
