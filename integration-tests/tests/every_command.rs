@@ -117,7 +117,14 @@ const STEPS: &[(usize, &str, &[&str])] = &[
     (1, "cluster accept-time 2026-01-02T03:04:05Z", &["state_time"]),
     (1, "cluster token", &["tokens"]),
     (2, "cluster join TOKEN", &["cluster", "node"]),
-    (1, "cluster replace 1 --dry-run", &["node", "targets"]),
+    (1, "node list", &["health", "mode", "name", "role"]),
+    (1, "node maintenance n2 --force", &["name", "state"]),
+    (1, "node resume n2", &["name", "state"]),
+    (2, "disk add DIR/disk", &["directory", "volume"]),
+    (1, "disk list", &["directory", "state", "volume"]),
+    (2, "disk retire n2 DIR/disk", &["state", "volume"]),
+    (1, "node drain n2", &["name", "state"]),
+    (1, "node remove n2", &["name", "state"]),
     (1, "context list", &["cluster", "current", "endpoints", "name"]),
     (1, "context use holdfast", &[]),
     (1, "context show holdfast", &["cluster", "current", "endpoints", "name"]),
@@ -159,6 +166,7 @@ fn every_command_succeeds_and_prints_json() {
     let all = commands(cluster.cli_without_cluster(), &[]);
     fs::create_dir(cluster.path("tree")).unwrap();
     fs::create_dir(cluster.path("bucket")).unwrap();
+    fs::create_dir(cluster.path("disk")).unwrap();
     fs::write(cluster.path("passphrase"), "correct horse battery staple\n").unwrap();
     fs::write(cluster.path("tree/file"), b"content").unwrap();
     // Make the first backup slow enough to be cancelled.

@@ -33,6 +33,8 @@ mod guides;
 #[cfg(test)]
 mod lossy_disk;
 #[cfg(test)]
+mod membership;
+#[cfg(test)]
 mod mount;
 #[cfg(test)]
 mod nfs;
@@ -48,8 +50,6 @@ mod power;
 mod rebalancing;
 #[cfg(test)]
 mod recovery;
-#[cfg(test)]
-mod replacement;
 #[cfg(test)]
 mod repository;
 #[cfg(test)]

@@ -31,10 +31,9 @@ fn names_are_shown_accepted_and_unique() {
     assert!(status.contains("Node n3 is unreachable"), "{status}");
     let id = cli.json(&["cluster", "status"]).unwrap()["nodes"][2]["node"].to_string();
     for node in ["n3", &id] {
-        let plan = text(&cli, &["cluster", "replace", node, "--with", "n2", "--dry-run"]);
-        assert!(plan.starts_with("node n3 has lost"), "{plan}");
+        assert_eq!(text(&cli, &["node", "resume", node]), "node n3 is in service\n");
     }
-    let unknown = cli.run(&["cluster", "replace", "n9", "--dry-run"]).unwrap();
+    let unknown = cli.run(&["node", "resume", "n9"]).unwrap();
     assert!(unknown.stderr.contains("n9"), "{}", unknown.stderr);
 
     // The node restarts with a name that is taken.

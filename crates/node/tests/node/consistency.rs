@@ -1,7 +1,6 @@
 //! State consistency checks.
 
 use namespace::{Family, damage};
-use types::NodeId;
 use wire::v1;
 
 use crate::harness::Daemons;
@@ -77,9 +76,6 @@ async fn divergence_survives_restart_until_node_is_replaced() {
     let restarted = wait_for_check(&daemons).await;
     assert_eq!(divergent(&restarted), [2], "{restarted:?}");
 
-    let client = daemons.client(0).await;
-    let lost = NodeId(restarted.nodes[2].node.as_ref().unwrap().id);
-    let plan = client.plan_replacement(lost, None, &[]).await.unwrap();
-    client.reassign_replicas(plan.replicas).await.unwrap();
+    crate::repair::drain_third(&daemons).await;
     wait_for_divergent(&daemons, &[]).await;
 }

@@ -1,7 +1,6 @@
 //! Replica repair and node replacement.
 
 use runtime::Files;
-use types::NodeId;
 use wire::v1;
 
 use crate::failed_volumes::corrupt_block;
@@ -125,22 +124,22 @@ async fn with_a_replaced_node(more: &str) -> Daemons {
     daemons
 }
 
-/// Reassigns the replicas of the third node, which is offline, to the fourth.
-pub async fn reassign_third_to_fourth(daemons: &Daemons) {
-    let client = daemons.client(0).await;
-    let nodes = client.status().await.unwrap().nodes;
-    let [lost, new] = [2, 3].map(|number| NodeId(nodes[number].node.as_ref().unwrap().id));
-    let plan = client.plan_replacement(lost, None, &[]).await.unwrap();
-    assert!(plan.replicas.iter().all(|replica| replica.to == new) && plan.unassigned.is_empty(), "{plan:?}");
-    client.reassign_replicas(plan.replicas).await.unwrap();
+/// Starts to move the replicas and the vote of the third node to the fourth.
+pub async fn drain_third(daemons: &Daemons) {
+    let drain = || async {
+        let node = node(daemons, 0, 2).await?.node.unwrap().id;
+        let request = v1::SetNodeModeRequest { node, mode: v1::NodeMode::Draining.into(), force: false };
+        daemons.client(0).await.set_node_mode(request).await.map_err(|error| error.to_string())
+    };
+    daemons.until("the drain is accepted", drain).await;
 }
 
-/// Reassigns the replicas and waits until the fourth node has backfilled and votes.
+/// Drains the third node and waits until the fourth node has backfilled and votes.
 async fn replace_third_by_fourth(daemons: &Daemons) {
-    reassign_third_to_fourth(daemons).await;
+    drain_third(daemons).await;
     let has_taken_over = || async {
         let (old, new) = (node(daemons, 0, 2).await?, node(daemons, 0, 3).await?);
-        let has_all = new.backfilling_groups == 0 && new.missing_replicas == 0;
+        let has_all = old.unused && new.backfilling_groups == 0 && new.missing_replicas == 0;
         let votes = (old.role(), new.role()) == (v1::NodeRole::Learner, v1::NodeRole::Voter);
         if has_all && votes { Ok(()) } else { Err(format!("{old:?} {new:?}")) }
     };
@@ -171,26 +170,18 @@ async fn wiped_machine_rejoins_and_replaces_itself() {
     assert_readable_from_last_node(&mut daemons).await;
 }
 
-/// Returns the number of replicas in a node's orphan quarantine.
-pub async fn quarantined(daemons: &Daemons, number: usize) -> Result<u64, String> {
-    daemons.metric(number, "node_orphans_quarantined").await
-}
-
 #[tokio::test(flavor = "multi_thread")]
 async fn stray_replicas_are_kept_while_a_replica_volume_is_failed() {
     let mut daemons = with_a_replaced_node("[sessions]\nlease_seconds = 6\n").await;
     lose_volume(&mut daemons, 3).await;
     daemons.spawn(2);
-    let found = || async { if quarantined(&daemons, 2).await? > 0 { Ok(()) } else { Err("none".to_owned()) } };
-    daemons.until("the stray replicas are quarantined", found).await;
-    let expired = || async { if quarantined(&daemons, 2).await? == 0 { Ok(()) } else { Err("some".to_owned()) } };
-    daemons.until("the quarantine expires", expired).await;
-    let responds = || async {
-        let node = node(&daemons, 0, 2).await?;
-        if node.reachable { Ok(node) } else { Err(format!("{node:?}")) }
-    };
-    let node = daemons.until("the node responds", responds).await;
-    assert!(node.block_bytes > 0, "{node:?}");
+    // The collector needs less time than this to delete them in the next test.
+    for _ in 0..20 {
+        let responds = || async { node(&daemons, 2, 2).await };
+        let node = daemons.until("the node responds", responds).await;
+        assert!(node.block_bytes > 0, "{node:?}");
+        runtime::Clock::real().sleep(std::time::Duration::from_millis(500)).await;
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -3,7 +3,7 @@
 use auth::Keystore;
 use bytes::Bytes;
 use runtime::Files;
-use types::{BlockId, NodeId, PgId, PgVersion, ReplicaChange, SessionId};
+use types::{BlockId, SessionId};
 use wire::{Failure, Identity, code, peer, v1};
 use zeroize::Zeroizing;
 
@@ -41,25 +41,22 @@ async fn put(
 async fn put_requires_replica_in_current_placement() {
     let daemons = Daemons::start(4);
     let cluster = daemons.form_of(3).await;
-    let client = daemons.client(0).await;
-    let token = client.create_tokens(1).await.unwrap().remove(0);
-    daemons.join(3, &token).await;
     put(&daemons, &cluster, 0, 1).await.unwrap();
-    assert_eq!(put(&daemons, &cluster, 3, 1).await.unwrap_err().code, "no_replica");
+    let token = daemons.client(0).await.create_tokens(1).await.unwrap().remove(0);
+    daemons.join(3, &token).await;
+    crate::repair::drain_third(&daemons).await;
 
-    let nodes: Vec<_> = client.status().await.unwrap().nodes.into_iter().map(|node| node.node.unwrap()).collect();
-    let (from, to, volume) = (NodeId(nodes[2].id), NodeId(nodes[3].id), nodes[3].volumes[0].parse().unwrap());
-    client
-        .reassign_replicas(vec![ReplicaChange { pg: PgId(1), version: PgVersion(1), from, to, volume }])
-        .await
-        .unwrap();
-    let rejected =
-        || async { put(&daemons, &cluster, 0, 1).await.err().ok_or_else(|| "the put was accepted".to_owned()) };
-    let rejected = daemons.until("the node applies the reassignment", rejected).await;
-    assert_eq!(rejected.code, code::STALE_PLACEMENT, "{rejected}");
-    assert_eq!(rejected.fields.get("current").map(String::as_str), Some("2"));
-    assert_eq!(put(&daemons, &cluster, 2, 2).await.unwrap_err().code, "no_replica", "its replica was reassigned");
-    for target in [0, 3] {
-        put(&daemons, &cluster, target, 2).await.unwrap();
-    }
+    let moved = || async {
+        let rejected = put(&daemons, &cluster, 0, 1).await.err().ok_or_else(|| "the put was accepted".to_owned())?;
+        assert_eq!(rejected.code, code::STALE_PLACEMENT, "{rejected}");
+        let current = rejected.fields["current"].parse().unwrap();
+        for target in [0, 3] {
+            put(&daemons, &cluster, target, current).await.map_err(|failure| failure.to_string())?;
+        }
+        match put(&daemons, &cluster, 2, current).await {
+            Err(failure) if failure.code == "no_replica" => Ok(()),
+            other => Err(format!("{other:?}")),
+        }
+    };
+    daemons.until("the replica has moved from the third node to the fourth", moved).await;
 }

@@ -1,0 +1,212 @@
+//! Growing and shrinking a cluster, failure detection, disks and certificate renewal (rule P36).
+
+use std::fs;
+use std::time::Duration;
+
+use serde_json::Value;
+use testkit::cluster::{Cli, Cluster, wait_for};
+
+const DEADLINE: Duration = Duration::from_mins(2);
+
+fn words(line: &str) -> Vec<&str> {
+    line.split(' ').collect()
+}
+
+fn ok(cli: &Cli, line: &str) -> String {
+    String::from_utf8_lossy(&cli.ok(&words(line)).unwrap()).into_owned()
+}
+
+fn assert_refused(cli: &Cli, line: &str, reason: &str) {
+    let output = cli.run(&words(line)).unwrap();
+    assert!(output.code != Some(0) && output.stderr.contains(reason), "{line}: {:?} {}", output.code, output.stderr);
+}
+
+fn rows(cli: &Cli, line: &str) -> Vec<Value> {
+    let printed = cli.run(&words(&format!("--json {line}"))).unwrap().stdout;
+    serde_json::Deserializer::from_slice(&printed).into_iter().map(Result::unwrap).collect()
+}
+
+/// Waits until the rows that a listing prints satisfy `condition`, and returns them.
+fn until(cli: &Cli, line: &str, what: &str, condition: impl Fn(&[Value]) -> bool) -> Vec<Value> {
+    let poll = || {
+        std::thread::sleep(Duration::from_millis(200));
+        let rows = rows(cli, line);
+        if !rows.is_empty() && condition(&rows) { Ok(rows) } else { Err(Value::Array(rows)) }
+    };
+    wait_for(what, DEADLINE, poll).unwrap()
+}
+
+fn voters(nodes: &[Value]) -> usize {
+    nodes.iter().filter(|node| node["role"] == "voter" || node["role"] == "leader").count()
+}
+
+fn until_healthy(cli: &Cli) {
+    until(cli, "cluster status", "health", |status| status[0]["health"] == "healthy");
+}
+
+fn join(cluster: &Cluster, node: usize, through: usize) {
+    let token = wait_for("a token", DEADLINE, || cluster.cli(through).ok(&words("cluster token"))).unwrap();
+    ok(&cluster.cli(node), &format!("cluster join {}", String::from_utf8(token).unwrap().trim()));
+}
+
+/// Creates a cluster on the first node, and stores files in enough directories to use many placement groups.
+fn create(cluster: &Cluster) {
+    ok(&cluster.cli(1), "cluster init --bootstrap-expect 1");
+    ok(&cluster.cli(1), "cluster status --wait");
+    let (seed, mut content) = (testkit::seed(), vec![0; 100_000]);
+    for number in 0..16 {
+        seed.fill(&mut content);
+        fs::create_dir_all(cluster.path(&format!("tree/{number}"))).unwrap();
+        fs::write(cluster.path(&format!("tree/{number}/file")), &content).unwrap();
+    }
+    ok(&cluster.cli(1), &format!("fs put -r {} /tree", cluster.path("tree").display()));
+}
+
+fn assert_intact(cluster: &Cluster, through: usize) {
+    for number in 0..16 {
+        let read = cluster.cli(through).ok(&words(&format!("fs cat /tree/{number}/file"))).unwrap();
+        assert!(read == fs::read(cluster.path(&format!("tree/{number}/file"))).unwrap(), "file {number}");
+    }
+    ok(&cluster.cli(through), "fsck");
+}
+
+fn until_told_of_removal(cluster: &Cluster, node: usize) {
+    let poll = || {
+        let stderr = cluster.cli(node).run(&words("node list")).unwrap().stderr;
+        if stderr.contains("has been removed") { Ok(()) } else { Err(stderr) }
+    };
+    wait_for("the node to learn of its removal", DEADLINE, poll).unwrap();
+}
+
+#[test]
+fn cluster_grows_from_one_node_to_five_and_back() {
+    let mut cluster = Cluster::start(5).unwrap();
+    create(&cluster);
+    assert_refused(&cluster.cli(1), "node remove n1", "needed for quorum");
+    assert_refused(&cluster.cli(1), "node maintenance n1", "no quorum");
+    for (nodes, expected) in [([2, 3], 3), ([4, 5], 5)] {
+        nodes.into_iter().for_each(|node| join(&cluster, node, 1));
+        let has_data = |node: &Value| node["placement_groups"] != 0;
+        until(&cluster.cli(1), "node list", "more voters", |nodes| {
+            voters(nodes) == expected && nodes.iter().all(has_data)
+        });
+    }
+
+    // The first node is the leader, unless the machine is overloaded. It is removed through its own socket.
+    assert_eq!(ok(&cluster.cli(1), "node remove n1"), "node n1 has been removed\n");
+    until_told_of_removal(&cluster, 1);
+    assert!(!cluster.path("n1/data/keystore/authority.key").exists());
+    cluster.node(1).kill().unwrap();
+    cluster.node(1).start().unwrap();
+    until_told_of_removal(&cluster, 1);
+
+    let cli = cluster.cli(5);
+    until(&cli, "node list", "three voters", |nodes| nodes.len() == 4 && voters(nodes) == 3);
+    ok(&cli, "node drain n2");
+    until(&cli, "node list", "an empty learner", |nodes| {
+        nodes[0]["role"] == "learner" && nodes[0]["placement_groups"] == 0
+    });
+    assert_refused(&cli, "node drain n3", "needs 3 nodes");
+    ok(&cli, "pool set default --replicas 1");
+    for node in [2, 3, 4] {
+        ok(&cli, &format!("node remove n{node}"));
+        cluster.node(node).kill().unwrap();
+    }
+    assert_eq!(rows(&cli, "node list").len(), 1);
+    assert_intact(&cluster, 5);
+    ok(&cli, "cluster token");
+    assert_eq!(ok(&cli, "audit").matches("node.remove").count(), 4);
+}
+
+#[test]
+fn lost_node_is_replaced_unless_it_is_in_maintenance() {
+    let mut cluster = Cluster::start(4).unwrap();
+    create(&cluster);
+    let cli = cluster.cli(1);
+    [2, 3].into_iter().for_each(|node| join(&cluster, node, 1));
+    until(&cli, "node list", "three voters", |nodes| voters(nodes) == 3);
+    join(&cluster, 4, 1);
+    until_healthy(&cli);
+    wait_for("maintenance", DEADLINE, || cli.ok(&words("node maintenance n3"))).unwrap();
+    assert_refused(&cli, "node maintenance n2", "no quorum");
+    cluster.node(3).kill().unwrap();
+    ok(&cli, "pool set default --down-timeout 1s");
+
+    // It is down only after two seconds of agreement, so the timeout has passed.
+    until(&cli, "node list", "the node to be down", |nodes| nodes[2]["health"] == "down");
+    assert_intact(&cluster, 1);
+    let node = &rows(&cli, "node list")[2];
+    assert!(node["health"] == "down" && node["role"] == "voter" && node["placement_groups"] != 0, "{node}");
+
+    ok(&cli, "node resume n3");
+    let is_replaced =
+        |node: &Value| node["health"] == "out" && node["role"] == "learner" && node["placement_groups"] == 0;
+    until(&cli, "node list", "the node to be replaced", |nodes| is_replaced(&nodes[2]) && voters(nodes) == 3);
+    wait_for("the new voter to have the CA key", DEADLINE, || cluster.cli(4).ok(&words("cluster token"))).unwrap();
+    ok(&cli, "pool set default --down-timeout 5s");
+    cluster.node(3).start().unwrap();
+    until(&cli, "node list", "the node to return", |nodes| {
+        nodes[2]["health"] == "up" && nodes[2]["placement_groups"] != 0
+    });
+
+    // The newest node, whose ID is the highest ever assigned, is removed while it is dead.
+    until_healthy(&cli);
+    cluster.node(4).kill().unwrap();
+    ok(&cli, "node remove n4");
+    cluster.node(4).start().unwrap();
+    until_told_of_removal(&cluster, 4);
+    until_healthy(&cli);
+    assert_intact(&cluster, 3);
+}
+
+#[test]
+fn disks_are_added_and_retired_and_certificates_renewed() {
+    const LIFETIME: Duration = Duration::from_secs(6);
+    let mut cluster = Cluster::start_prepared(2, |node| {
+        let (path, setting) =
+            (node.dir().join("holdfastd.toml"), format!("certificate_seconds = {}\n[admin]", LIFETIME.as_secs()));
+        fs::write(&path, fs::read_to_string(&path).unwrap().replace("[admin]", &setting)).unwrap();
+    })
+    .unwrap();
+    create(&cluster);
+    let cli = cluster.cli(1);
+    ok(&cli, "pool set default --replicas 1");
+    let (old, new) = (cluster.path("n1/volume"), cluster.path("new"));
+    let (add, retire) = (format!("disk add {}", new.display()), format!("disk retire n1 {}", old.display()));
+    assert_refused(&cli, &retire, "last disk");
+    assert_refused(&cli, &add, "cannot use");
+    assert_refused(&cli, &format!("disk add {}", cluster.path("tree").display()), "not empty");
+    fs::create_dir(&new).unwrap();
+    ok(&cli, &add);
+    ok(&cli, &retire);
+    assert_eq!(rows(&cli, "disk list").len(), 1);
+    wait_for("the disk to be closed", DEADLINE, || cluster.node(1).log().find("closing retired volume").ok_or("open"))
+        .unwrap();
+
+    join(&cluster, 2, 1);
+    until(&cli, "node list", "data on both nodes", |nodes| {
+        nodes.iter().all(|node| node["block_bytes"].as_u64() > Some(0))
+    });
+    for node in [1, 2] {
+        let renewed =
+            || cluster.node(node).log().matches("renewed the node's certificate").nth(2).map(drop).ok_or("not yet");
+        wait_for("three renewals", DEADLINE, renewed).unwrap();
+    }
+    cluster.node(2).kill().unwrap();
+    assert_refused(&cli, "node remove n2", "--accept-loss");
+
+    // Both certificates expire while the cluster is off, and the second node does not have the CA key.
+    cluster.node(1).kill().unwrap();
+    fs::remove_dir_all(&old).unwrap();
+    std::thread::sleep(LIFETIME + Duration::from_secs(1));
+    [1, 2].into_iter().for_each(|node| cluster.node(node).start().unwrap());
+    for node in [1, 2] {
+        until(&cluster.cli(node), "disk list", "both disks", |disks| disks.iter().all(|disk| disk["state"] == "ok"));
+    }
+    until_healthy(&cli);
+    assert_intact(&cluster, 2);
+
+    cluster.node(2).kill().unwrap();
+    ok(&cli, "node remove n2 --accept-loss");
+    ok(&cli, &format!("fs put -r {} /again", cluster.path("tree").display()));
+}
