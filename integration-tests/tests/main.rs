@@ -15,6 +15,8 @@ mod clocks;
 #[cfg(test)]
 mod command_line;
 #[cfg(test)]
+mod continuous;
+#[cfg(test)]
 mod every_command;
 #[cfg(test)]
 mod failing_disk;

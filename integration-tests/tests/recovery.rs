@@ -16,33 +16,33 @@ use testkit::tree::{TreeOptions, make};
 const DEADLINE: Duration = Duration::from_mins(2);
 
 /// Runs command lines, which are split at spaces. `DIR` is a directory that all clusters of a test share.
-struct Admin {
-    cli: Cli,
-    dir: PathBuf,
+pub struct Admin {
+    pub cli: Cli,
+    pub dir: PathBuf,
 }
 
 impl Admin {
-    fn new(cli: Cli, dir: &Path) -> Self {
+    pub fn new(cli: Cli, dir: &Path) -> Self {
         Self { cli, dir: dir.to_owned() }
     }
 
-    fn words(&self, line: &str) -> Vec<String> {
+    pub fn words(&self, line: &str) -> Vec<String> {
         line.split_whitespace().map(|word| word.replace("DIR", self.dir.to_str().unwrap())).collect()
     }
 
     #[track_caller]
-    fn ok(&self, line: &str) -> String {
+    pub fn ok(&self, line: &str) -> String {
         String::from_utf8_lossy(&self.cli.ok(&self.words(line)).unwrap()).into_owned()
     }
 
     #[track_caller]
-    fn json(&self, line: &str) -> Value {
+    pub fn json(&self, line: &str) -> Value {
         self.cli.json(&self.words(line)).unwrap()
     }
 
     /// Asserts that a command fails and prints `expected`, and returns its exit code.
     #[track_caller]
-    fn fails(&self, line: &str, expected: &str) -> Option<i32> {
+    pub fn fails(&self, line: &str, expected: &str) -> Option<i32> {
         let output = self.cli.run(&self.words(line)).unwrap();
         let printed = output.stderr + &String::from_utf8_lossy(&output.stdout);
         assert!(output.code != Some(0) && printed.contains(expected), "{line}: {printed}");
@@ -50,7 +50,7 @@ impl Admin {
     }
 
     /// Adds the site `cloud` and exports its kit.
-    fn add_site(&self, site: &str) {
+    pub fn add_site(&self, site: &str) {
         fs::write(self.dir.join("passphrase"), "correct horse battery staple\n").unwrap();
         self.ok(&format!("site add cloud --passphrase-file DIR/passphrase {site}"));
         self.ok("repo kit cloud --passphrase-file DIR/passphrase --output DIR/kit");
@@ -58,13 +58,13 @@ impl Admin {
 
     /// Runs a command that writes a tree to the directory appended to it, and returns that directory.
     #[track_caller]
-    fn download(&self, line: &str) -> PathBuf {
+    pub fn download(&self, line: &str) -> PathBuf {
         let target = tempfile::tempdir_in(&self.dir).unwrap().keep().join("copy");
         self.ok(&format!("{line} {}", target.display()));
         target
     }
 
-    fn write_random(&self, name: &str, length: usize) {
+    pub fn write_random(&self, name: &str, length: usize) {
         let mut bytes = vec![0; length];
         testkit::seed().fill(&mut bytes);
         // Tests may draw the same bytes twice, which a backup would store once.
@@ -74,7 +74,7 @@ impl Admin {
 }
 
 #[track_caller]
-fn assert_same(left: &Path, right: &Path) {
+pub fn assert_same(left: &Path, right: &Path) {
     assert_eq!(compare(left, right, CompareOptions::default()).unwrap().differences, []);
 }
 

@@ -1,5 +1,6 @@
-//! Random histories of two policies with retention, holds, compaction, prune, site faults and crashes. The repository
-//! must list exactly the backups that an oracle retains, and restore each to the tree that was backed up.
+//! Random histories of two policies with journals, retention, holds, compaction, prune, site faults and crashes. The
+//! repository must list exactly the backups that an oracle retains, and restore each of them, and each interval of their
+//! [`journals`], to the tree that the cluster had.
 
 #![expect(clippy::print_stdout, reason = "a failing run shows its history")]
 
@@ -8,11 +9,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use backup::{Edit, MaintenanceError, Options};
+use repo::names::Name;
 use runtime::{Files, Seed};
 use types::{Job, JobOperation, Lin, NodeId, Operation, Outcome, Policy, Shrinkage};
 
 use crate::cluster::Cluster;
 use crate::history::History;
+use crate::journals;
 use crate::model::select;
 use crate::tree::{Tree, assert_same, of_cluster, of_dir, restore_into, small};
 use crate::tripwire::Tripwire;
@@ -66,6 +69,7 @@ async fn retained_backups_restore_after_compaction_prune_faults_and_crashes() {
                 _ => model.prune(crash).await,
             }
             assert_eq!(model.listed().await, model.expected());
+            journals::verify_newest(&model.history.cluster, model.history.pick(&model.policies)).await;
         }
         model.prune(None).await;
         model.history.cluster.stop().await;
@@ -80,7 +84,11 @@ impl Model {
         cluster.decorate_site(|_| site.clone());
         let policies = ["everything", "selection"].map(|name| cluster.policy(name, &[(Lin::ROOT, "/")]));
         for (policy, last) in policies.iter().zip(KEEP) {
-            cluster.update_policy(policy, |spec| spec.retention.last = last);
+            cluster.update_policy(policy, |spec| {
+                spec.retention.last = last;
+                // Keeps the journals of the two newest backups, which `last` retains anyway.
+                (spec.continuous, spec.keep_journal) = (Some(Duration::from_millis(20)), Some(Duration::ZERO));
+            });
         }
         cluster.start_all(options());
         let mut history = History { cluster, seed: seed.clone(), counter: 0 };
@@ -224,14 +232,22 @@ impl Model {
             assert_same(tree, &found);
             Files::real().remove_dir_all(&out).unwrap();
         }
+        journals::verify_sample(cluster, &self.seed).await;
     }
 
     async fn assert_no_garbage(&self) {
         let repository = self.history.cluster.repository().await;
         let referenced: BTreeSet<_> = repository.referenced().await.unwrap().iter().map(ToString::to_string).collect();
-        for prefix in ["objects/", "tables/", "commits/", "manifests/", "state/"] {
+        let anchors = repository.manifest().anchors();
+        let is_retained = |name: &String| match name.parse::<Name>() {
+            Ok(Name::Journal(interval)) => anchors.contains(&interval.journal.anchor),
+            Ok(Name::Object(writer)) if writer.is_journal() => anchors.contains(&writer.epoch),
+            _ => referenced.contains(name),
+        };
+        assert!(anchors.len() <= 2 * KEEP.len(), "{anchors:?}");
+        for prefix in ["objects/", "tables/", "commits/", "manifests/", "state/", "journal/"] {
             let listed = repository.site().list(prefix, None, 1000).await.unwrap();
-            let garbage: Vec<_> = listed.iter().filter(|object| !referenced.contains(&object.name)).collect();
+            let garbage: Vec<_> = listed.iter().filter(|object| !is_retained(&object.name)).collect();
             assert!(garbage.is_empty(), "{garbage:?}");
         }
     }

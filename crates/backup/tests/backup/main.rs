@@ -16,6 +16,7 @@ mod forged_digests;
 mod gate;
 mod heads;
 mod history;
+mod journals;
 mod lifecycle;
 mod metrics;
 mod model;

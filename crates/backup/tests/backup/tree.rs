@@ -124,9 +124,14 @@ pub async fn restored(cluster: &Cluster, job: &Job, below: &str) -> Tree {
 /// Restores a job's backup into a new directory.
 pub async fn restore_into(cluster: &Cluster, job: &Job) -> (PathBuf, restore::Report) {
     let source = Source { repository: cluster.repository().await, set: job.set, epoch: job.epoch };
-    let out = cluster.dir.path().join(format!("restored-{}", job.id));
+    restore_source(cluster, &source, &format!("restored-{}", job.id)).await
+}
+
+/// Restores into the new directory `name`.
+pub async fn restore_source(cluster: &Cluster, source: &Source, name: &str) -> (PathBuf, restore::Report) {
+    let out = cluster.dir.path().join(name);
     let options = RestoreOptions::new(cluster.dir.path().join("names"));
-    let plan = Plan::build(&source, &Selection::Everything, &Files::real(), options).await.unwrap();
+    let plan = Plan::build(source, &Selection::Everything, &Files::real(), options).await.unwrap();
     let target = LocalTarget::open(&out, Existing::Reject).unwrap();
     let report = restore::run(&plan, target, std::sync::Arc::default()).await.unwrap();
     (out, report)

@@ -82,6 +82,7 @@ impl Cluster {
             fetched: AtomicU64::new(0),
             site: Mutex::new(site.clone()),
             sites_of: Mutex::default(),
+            snapshots: Mutex::default(),
             faults: Faults::default(),
         };
         let mut proposed = types::Site::proposed("offsite".into(), site.url().into(), REPOSITORY, Generation(1));

@@ -41,6 +41,8 @@ pub struct Shared {
     pub(super) lags: AtomicBool,
     /// The stale view that nodes see while lagging.
     pub(super) lagging: Mutex<Option<View>>,
+    /// What each snapshot of a journal saw, since the journal deletes them.
+    pub snapshots: Mutex<BTreeMap<types::Revision, View>>,
     pub faults: Faults,
 }
 
@@ -135,7 +137,13 @@ impl State for Node {
     }
 
     fn change(&self, change: types::Change) -> BoxFuture<'_, Result<Outcome, StateError>> {
-        Box::pin(async move { Ok(self.shared.try_apply(Operation::Change(change))?) })
+        Box::pin(async move {
+            let outcome = self.shared.try_apply(Operation::Change(change))?;
+            if let Outcome::Snapshot(snapshot) = &outcome {
+                self.shared.snapshots.lock().insert(snapshot.revision, self.shared.view().at(snapshot.id)?);
+            }
+            Ok(outcome)
+        })
     }
 
     fn latest(&self) -> BoxFuture<'_, Result<View, StateError>> {
