@@ -88,6 +88,28 @@ class Cluster:
         stop(self.daemons)
 
 
+class S3:
+    """A local S3 server behind a proxy that delays and counts requests."""
+
+    def __init__(self, directory, latency_ms):
+        command = [programs() / "holdfast-testkit", "s3", "--latency-ms", str(latency_ms)]
+        environment = dict(os.environ, TMPDIR=str(directory))
+        self.process = subprocess.Popen(command, env=environment, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)
+        server = json.loads(self.process.stdout.readline() or sys.exit("the S3 server did not start"))
+        self.endpoint, self.url = server["endpoint"], server["url"]
+        for name in [name for name in os.environ if name.startswith("AWS_")]:
+            del os.environ[name]
+        os.environ.update(server["variables"], AWS_DEFAULT_REGION="us-east-1", AWS_EC2_METADATA_DISABLED="true")
+
+    def counters(self):
+        """Returns requests by method since the last call, and total bytes uploaded."""
+        print(file=self.process.stdin, flush=True)
+        return json.loads(self.process.stdout.readline())
+
+    def stop(self):
+        self.process.communicate()
+
+
 def scrape(port):
     """Returns the samples of a Prometheus endpoint, by name."""
     samples = {}
