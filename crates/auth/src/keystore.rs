@@ -19,6 +19,7 @@ const NODE_KEY: &str = "node.key";
 const GEAR_SEED: &str = "gear.seed";
 const CREDENTIALS_PREFIX: &str = "credentials-";
 const GRANT_PREFIX: &str = "grant-";
+const READ_KEY_PREFIX: &str = "read-key-";
 const REPOSITORY_PREFIX: &str = "repository-";
 const REPOSITORY_SUFFIX: &str = ".keys";
 /// Versioned prefix of hex-encoded secret files.
@@ -202,7 +203,27 @@ impl Keystore {
         self.ids(GRANT_PREFIX)
     }
 
-    fn ids(&self, prefix: &str) -> Result<Vec<u64>, KeystoreError> {
+    /// Stores the private key of a repository that holds tiered blocks (rule P41).
+    pub fn put_read_key(&self, repository: RepositoryId, key: &Secret<32>) -> Result<(), KeystoreError> {
+        self.put_secret(&format!("{READ_KEY_PREFIX}{repository}"), key.expose())
+    }
+
+    /// Reads the private key of a repository.
+    pub fn read_key(&self, repository: RepositoryId) -> Result<Option<Secret<32>>, KeystoreError> {
+        self.secret(&format!("{READ_KEY_PREFIX}{repository}"))
+    }
+
+    /// Deletes the private key of a repository.
+    pub fn remove_read_key(&self, repository: RepositoryId) -> Result<(), KeystoreError> {
+        Ok(self.files.remove_if_exists(&self.dir.join(format!("{READ_KEY_PREFIX}{repository}")))?)
+    }
+
+    /// Lists the repositories whose private keys are stored.
+    pub fn readable_repositories(&self) -> Result<Vec<RepositoryId>, KeystoreError> {
+        self.ids(READ_KEY_PREFIX)
+    }
+
+    fn ids<T: std::str::FromStr>(&self, prefix: &str) -> Result<Vec<T>, KeystoreError> {
         let entries = self.files.list(&self.dir)?;
         Ok(entries.iter().filter_map(|entry| entry.name.to_str()?.strip_prefix(prefix)?.parse().ok()).collect())
     }

@@ -23,6 +23,9 @@ pub trait State: Send + Sync + 'static {
     /// Proposes an update of replicated records.
     fn update(&self, update: types::RecordUpdate) -> BoxFuture<'_, Result<(), StateError>>;
 
+    /// Proposes moves of blocks, and returns how many were skipped.
+    fn relocate(&self, relocations: Vec<types::Relocation>) -> BoxFuture<'_, Result<u64, StateError>>;
+
     /// Returns a linearizable view (P4).
     ///
     /// The coordinator must base its decisions on this view. Its node may lag behind the leader, and an object missing
@@ -132,6 +135,9 @@ pub struct BlockReadError {
 pub trait Keys: Send + Sync + 'static {
     /// Returns a repository's write keys. A node without them gets no work for that repository (P32).
     fn writer_keys(&self, repository: RepositoryId) -> Option<WriterKeys>;
+
+    /// Returns a repository's private key, if an administrator has granted it for tiering (P41).
+    fn read_key(&self, repository: RepositoryId) -> Option<repo::PrivateKey>;
 }
 
 /// Opens sites with this node's credentials.

@@ -10,7 +10,8 @@
 //! 4. **Coalesce** ([`coordinator`]). The coordinator merges the objects' metadata into the backup's sorted runs.
 //! 5. **Commit** (`coordinator/commit.rs`). The commit is prepared in Raft, then written once to the site.
 //!
-//! [`maintenance`] expires backups and reclaims their space. [`verify`] finds and heals damage.
+//! [`maintenance`] expires backups and reclaims their space. [`verify`] finds and heals damage. [`tier`] lets
+//! blocks give up their replicas once a repository has them.
 
 mod bandwidth;
 mod configuration;
@@ -29,6 +30,7 @@ mod rpc;
 mod runner;
 mod site_access;
 mod storage_system;
+pub mod tier;
 pub mod verify;
 mod worker;
 

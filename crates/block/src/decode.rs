@@ -60,6 +60,16 @@ pub fn decode_excerpt(excerpt: &[u8], offset: u32, length: u32) -> Result<Bytes,
     decode_frames(&table, offset, length, excerpt, omitted)
 }
 
+/// Returns the excerpt of a stored block that covers a byte range; see [`decode_excerpt`].
+///
+/// # Errors
+/// The range is out of bounds, or the head is corrupt.
+pub fn excerpt(stored: &[u8], offset: u32, length: u32) -> Result<Bytes, BlockError> {
+    let table = block_table(stored)?;
+    let parts = [0..FrameTable::head_length(table.plain_length()), table.stored_range(offset, length)?];
+    Ok(parts.map(|part| stored.get(part).unwrap_or_default()).concat().into())
+}
+
 /// Verifies the CRC-32s of an excerpt without decompressing it.
 ///
 /// # Errors

@@ -119,6 +119,16 @@ impl State for BackupHost {
         async move { self.state.propose(update.into()).await.map(drop).map_err(state_error) }.boxed()
     }
 
+    fn relocate(&self, relocations: Vec<types::Relocation>) -> BoxFuture<'_, Result<u64, StateError>> {
+        async move {
+            match self.state.propose(Operation::Relocate(relocations)).await.map_err(state_error)? {
+                Outcome::Remaining(skipped) => Ok(skipped),
+                other => Err(state_error(ClusterError::unexpected("Relocate", &other))),
+            }
+        }
+        .boxed()
+    }
+
     fn latest(&self) -> BoxFuture<'_, Result<View, StateError>> {
         let read = self.state.consensus.read();
         read.map(|view| view.map_err(|error| StateError::Unavailable { source: Box::new(error) })).boxed()
@@ -195,6 +205,10 @@ impl BlockSource for BackupHost {
 }
 
 impl Keys for BackupHost {
+    fn read_key(&self, repository: RepositoryId) -> Option<repo::PrivateKey> {
+        cluster::secrets::ReadKey::stored(&self.keystore, repository)
+    }
+
     fn writer_keys(&self, repository: RepositoryId) -> Option<WriterKeys> {
         match self.keystore.repository(repository) {
             Ok(keys) => keys.and_then(|keys| WriterKeys::from_bytes(keys.expose())),

@@ -61,11 +61,11 @@ pub use metadata::owner::OwnerObject;
 pub use metadata::state::SealedState;
 pub use names::Writer;
 pub use object::{
-    BlockIdentity, OBJECT_VERSION, ObjectKey, ObjectOptions, ObjectReader, ObjectWriter, OpenedSlot, STRIPE_LENGTH,
-    SealedObject, StoredBlock, Trailer,
+    BlockAddress, BlockIdentity, OBJECT_VERSION, ObjectKey, ObjectOptions, ObjectReader, ObjectWriter, OpenedSlot,
+    STRIPE_LENGTH, SealedObject, StoredBlock, Trailer,
 };
 pub use prune::{
-    Amount, LocalBlock, LocalBlocks, Prune, PruneOptions, PruneReport, SweepOptions, SweepReport, Unrecovered,
+    Amount, LocalBlock, LocalBlocks, Prune, PruneOptions, PruneReport, Roots, SweepOptions, SweepReport, Unrecovered,
 };
 pub use repository::{
     Backup, Listed, LostBackup, NewRepository, Opened, Preflight, RebuildOptions, Rebuilt, Repository, RowStream,

@@ -164,6 +164,14 @@ actions! {
     RebuildSite = "site.rebuild",
     /// A recovered cluster took over the repository of a site.
     AdoptSite = "site.adopt",
+    /// The nodes were given the private key of a site, for tiering.
+    GrantReadKey = "site.grant_read_key",
+    /// The nodes gave up the private key of a site.
+    RevokeReadKey = "site.revoke_read_key",
+    /// A file or directory was exempted from tiering.
+    PinFile = "file.pin",
+    /// That exemption was removed.
+    UnpinFile = "file.unpin",
 }
 
 /// An action and the resource that it targets.

@@ -22,7 +22,7 @@ use thiserror::Error;
 use types::{Job, SiteId};
 
 pub use self::cache::IndexCache;
-use self::file::IndexFile;
+pub(crate) use self::file::IndexFile;
 use crate::plan::Piece;
 use crate::verify::Verification;
 use crate::{BackupContext, StateError};
@@ -33,7 +33,7 @@ const INLINE_LENGTH_MIN: usize = 256 << 10;
 const OBJECTS_MAX: usize = 1 << 16;
 
 #[derive(Debug, Error)]
-enum IndexError {
+pub(crate) enum IndexError {
     #[error(transparent)]
     State(#[from] StateError),
     #[error(transparent)]

@@ -9,6 +9,7 @@ mod local;
 pub(crate) mod retention;
 mod session;
 mod supervisor;
+mod tiered;
 
 pub use error::MaintenanceError;
 pub use retention::{Decision, Reason};
@@ -94,6 +95,7 @@ impl Maintainer {
         let result = Box::pin(self.rewrite(&lock, self.prune_options(), purpose)).await;
         lock.release(result.is_ok()).await?;
         let (decisions, objects) = result?;
+        Box::pin(tiered::update_addresses(&session, &*self.context.state)).await;
         Ok(Pruned { decisions, objects, sweep: Box::pin(sweep(&session, grace, false)).await? })
     }
 
@@ -106,8 +108,9 @@ impl Maintainer {
         let (head, policies) = session.head().await?;
         let mut manifest = head.map(|head| head.manifest).unwrap_or_default();
         let decisions = retention::apply(&mut manifest, &policies);
+        let roots = Box::pin(tiered::roots(&session)).await?;
         let objects =
-            Box::pin(Prune::plan(session.resources(), &manifest, self.prune_options())).await?.report().clone();
+            Box::pin(Prune::plan(session.resources(), &manifest, roots, self.prune_options())).await?.report().clone();
         Ok(Pruned { decisions, objects, sweep: Box::pin(sweep(&session, grace, true)).await? })
     }
 
@@ -126,6 +129,7 @@ impl Maintainer {
         let options = PruneOptions { damaged, unused_percent_max: None, ..self.prune_options() };
         let result = Box::pin(self.rewrite(&lock, options, Purpose::Healing)).await;
         lock.release(false).await?;
+        Box::pin(tiered::update_addresses(&session, &*self.context.state)).await;
         Ok(result?.1)
     }
 
@@ -156,7 +160,8 @@ impl Maintainer {
         let mut manifest = head.map(|head| head.manifest).unwrap_or_default();
         let decisions =
             if purpose == Purpose::Healing { Vec::new() } else { retention::apply(&mut manifest, &policies) };
-        let prune = Box::pin(Prune::plan(lock.session.resources(), &manifest, options)).await?;
+        let roots = Box::pin(tiered::roots(lock.session)).await?;
+        let prune = Box::pin(Prune::plan(lock.session.resources(), &manifest, roots, options)).await?;
         let planned = prune.report();
         let rewrites = match purpose {
             Purpose::ManualPrune => !is_pruned || planned.bytes_freed() > 0 || !decisions.iter().all(Decision::is_kept),

@@ -47,6 +47,8 @@ pub struct Worker {
     packer: Arc<Mutex<Packer>>,
     /// `None` if the job must not or cannot build on earlier backups.
     deduplicator: Option<futures::lock::Mutex<Deduplicator>>,
+    /// Whether only the blocks that are tiered to the site are deduplicated.
+    is_full: bool,
     site: Site,
     packed: HashSet<UnitName>,
     /// Set after retries for an offline replica were exhausted, so that later blocks do not wait again.
@@ -86,9 +88,11 @@ impl Worker {
         let Assignment { job, policy, site_record, site, keys, sequence, index } = assignment;
         let view = context.state.view()?;
         let (now, base) = Membership::of_job(&view, &job, &policy)?;
-        // A full backup, which starts a new set, must depend on no earlier one.
-        let deduplicator = (job.set == policy.set && site_record.state.head.is_some())
-            .then(|| Deduplicator::new(context.clone(), index, &job, site.clone(), keys.clone()).into());
+        // A full backup, which starts a new set, depends on an earlier one only for blocks that have no other copy.
+        let is_full = job.set != policy.set;
+        let deduplicator = (site_record.state.head.is_some()
+            && (!is_full || view.tiered_usage().map_err(crate::PlanError::from)?.contains_key(&job.site)))
+        .then(|| Deduplicator::new(context.clone(), index, &job, site.clone(), keys.clone()).into());
         let packer = PackerOptions {
             repository: site_record.repository,
             keys,
@@ -107,6 +111,7 @@ impl Worker {
             differ: Arc::new(Mutex::new(Differ::new(now, base, &policy.base_unreadable))),
             packer: Arc::new(Mutex::new(Packer::new(packer, seed, sequence))),
             deduplicator,
+            is_full,
             site,
             packed: HashSet::new(),
             replicas_offline: AtomicBool::new(false),

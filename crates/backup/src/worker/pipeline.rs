@@ -75,7 +75,11 @@ impl Worker {
             Difference::Piece { piece, .. } => Some(piece.clone()),
             _ => None,
         });
-        let pieces = pieces.collect();
+        let mut pieces: Vec<_> = pieces.collect();
+        if self.is_full {
+            let (state, site) = (Arc::clone(&self.context.state), self.job.site);
+            pieces = runtime::blocking(move || crate::tier::only_tiered(&*state, site, pieces)).await;
+        }
         Box::pin(deduplicator.lock().await.find(pieces)).await
     }
 

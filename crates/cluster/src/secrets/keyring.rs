@@ -20,6 +20,7 @@ use types::ClusterId;
 use types::{ErrorKind, Node, NodeId, RepositoryId, Site};
 use wire::{Failure, peer};
 
+use super::read_keys::{self, ReadKey};
 use super::sites::{self, Sweeper};
 use crate::net::{Peers, Traffic};
 use crate::{ClusterError, ReplicatedState, Task};
@@ -41,6 +42,8 @@ pub enum SharedSecret {
     Credentials(u64),
     /// The private key and site credentials that a restore job may use until it ends.
     Grant(u64),
+    /// The private key of a repository that the cluster tiers to.
+    ReadKey(RepositoryId),
 }
 
 impl fmt::Display for SharedSecret {
@@ -49,6 +52,7 @@ impl fmt::Display for SharedSecret {
             Self::Authority => f.write_str("authority"),
             Self::Credentials(id) => write!(f, "credentials/{id}"),
             Self::Grant(job) => write!(f, "grant/{job}"),
+            Self::ReadKey(repository) => write!(f, "read-key/{repository}"),
             Self::Repository(repository) => write!(f, "repository/{repository}"),
         }
     }
@@ -62,6 +66,7 @@ impl FromStr for SharedSecret {
         match name.split_once('/') {
             Some(("credentials", id)) => id.parse().map(Self::Credentials).map_err(|_| unknown()),
             Some(("grant", job)) => job.parse().map(Self::Grant).map_err(|_| unknown()),
+            Some(("read-key", repository)) => repository.parse().map(Self::ReadKey).map_err(|_| unknown()),
             Some(("repository", repository)) => repository.parse().map(Self::Repository).map_err(|_| unknown()),
             None if name == "authority" => Ok(Self::Authority),
             _ => Err(unknown()),
@@ -96,6 +101,10 @@ impl Keyring {
             for site in view.sites()?.into_iter().filter(|site| !site.awaits_adoption()) {
                 if !keystore.repository(site.repository)?.is_some_and(|keys| keys_match(&site, &keys)) {
                     missing.push(SharedSecret::Repository(site.repository));
+                }
+                if ReadKey::is_granted(&view, site.repository)? && ReadKey::stored(&keystore, site.repository).is_none()
+                {
+                    missing.push(SharedSecret::ReadKey(site.repository));
                 }
                 let absent = site.credentials.filter(|id| sites::stored(&keystore, *id).is_none());
                 missing.extend(absent.map(SharedSecret::Credentials));
@@ -156,6 +165,7 @@ impl Keyring {
                     SharedSecret::Authority => None,
                     SharedSecret::Credentials(id) => sites::stored(&keystore, id).map(|stored| stored.encode()),
                     SharedSecret::Grant(job) => keystore.grant(job)?.map(|grant| grant.expose().as_bytes().to_vec()),
+                    SharedSecret::ReadKey(id) => keystore.read_key(id)?.map(|key| key.expose().to_vec()),
                     SharedSecret::Repository(id) => keystore.repository(id)?.map(|keys| keys.expose().to_vec()),
                 };
                 secrets.extend(bytes.map(|bytes| peer::Secret { name, bytes: bytes.into() }));
@@ -216,6 +226,11 @@ impl Keyring {
                 keystore.put_site_credentials(id, &offered.encode())?;
             }
             SharedSecret::Grant(job) => keystore.put_grant(job, &secret.bytes)?,
+            SharedSecret::ReadKey(repository) => {
+                let site = view.sites()?.into_iter().find(|site| site.repository == repository);
+                let key = site.and_then(|site| ReadKey::verify(&site, &secret.bytes)).ok_or_else(mismatch)?;
+                keystore.put_read_key(repository, &key)?;
+            }
             SharedSecret::Repository(repository) => {
                 let keys = RepositoryKeys::new(secret.bytes.as_ref().try_into().map_err(|_| mismatch())?);
                 let site = view.sites()?.into_iter().find(|site| site.repository == repository);
@@ -263,6 +278,9 @@ impl Task for KeySync {
         let Keyring { state, keystore, .. } = &self.keyring;
         if let Err(error) = self.sweeper.sweep(state, keystore, clock.now()).await {
             tracing::debug!(%error, "failed to delete unused credentials");
+        }
+        if let Err(error) = read_keys::sweep(state, keystore).await {
+            tracing::debug!(%error, "failed to delete revoked read keys");
         }
         let node = state.node;
         if self.keyring.is_voter(node) {

@@ -24,7 +24,8 @@ use crate::repository::Shared;
 use crate::repository::backup::{Access, RunSet};
 use crate::requests::try_all;
 use crate::{
-    BackupInfo, BlockRow, Head, KeyedDigest, Listed, ObjectKey, RepoError, Repository, Row, RunReference, WriterKeys,
+    BackupInfo, BlockAddress, BlockRow, Head, KeyedDigest, Listed, Location, ObjectKey, RepoError, Repository, Row,
+    RunReference, WriterKeys,
 };
 
 /// The contents of a repository as of one commit.
@@ -129,6 +130,15 @@ impl Inventory {
             }
         }
         Ok(found)
+    }
+
+    /// Returns the address of a block, or `None` if its object is not in the table.
+    ///
+    /// # Errors
+    /// A run has no intact copy, or a site request failed.
+    pub async fn address(&self, location: Location) -> Result<Option<BlockAddress>, RepoError> {
+        let object = Box::pin(self.runs.object(&self.shared, location.object)).await?;
+        Ok(object.map(|object| BlockAddress { location, object }))
     }
 
     /// Returns the verified content of the newest intact copy of a block, if there is one.

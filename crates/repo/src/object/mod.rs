@@ -8,7 +8,8 @@
 //!
 //! `FORMAT.md` specifies the layout.
 
-pub(crate) mod directory;
+pub(crate) mod address;
+mod directory;
 mod excerpt;
 pub(crate) mod footer;
 mod key;
@@ -19,6 +20,7 @@ mod stored_block;
 mod trailer;
 mod writer;
 
+pub use address::BlockAddress;
 pub use key::ObjectKey;
 pub use reader::ObjectReader;
 pub use slot::OpenedSlot;

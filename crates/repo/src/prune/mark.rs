@@ -6,13 +6,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 use types::{Epoch, Lin, SetId};
 
-use super::{Input, PruneReport};
+use super::{Input, PruneReport, Roots};
 use crate::error::unless_damaged;
 use crate::history::{Span, Visible};
 use crate::merge::RowMerge;
 use crate::repository::backup::Access;
 use crate::rows::{ExtentRow, InodeRow, KeyedDigest, Location, MemberCodec, ObjectNumber, ObjectRow, Table};
-use crate::sort::{Sortable, Sorted, SortedReader};
+use crate::sort::{Sortable, Sorted, SortedReader, Sorter};
 use crate::{RepoError, RunReference};
 
 /// Bytes of footer that count as live for each live block and object. Without them, an object of tiny files would be
@@ -22,14 +22,15 @@ const OBJECT_OVERHEAD: u64 = 1024;
 /// Extents through which a block is looked for in the cluster. Deduplication can give it millions.
 const REFERENCES_MAX: usize = 8;
 
-/// A version of an extent that a retained backup contains.
+/// A version of an extent that a retained backup contains, or another root.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(super) struct Reference {
     pub(super) location: Location,
     pub(super) digest: KeyedDigest,
     /// Whether it is absent from its set's newest backup, and so probably from the cluster.
     pub(super) is_superseded: bool,
-    pub(super) extent: ExtentVersion,
+    /// `None` for a root.
+    pub(super) extent: Option<ExtentVersion>,
 }
 
 /// Identifies a row of `extents`: set, file, offset and epoch.
@@ -64,8 +65,10 @@ struct Usage {
     live: u64,
 }
 
-pub(super) async fn mark(input: &Input<'_>) -> Result<Marked, RepoError> {
-    let references = references(input).await?;
+pub(super) async fn mark(input: &Input<'_>, roots: Roots) -> Result<Marked, RepoError> {
+    let mut references = references(input).await?;
+    Box::pin(roots.mark(input, &mut references)).await?;
+    let references = references.finish();
     let mut live = BTreeMap::<ObjectNumber, u64>::new();
     let mut reader = references.read().await?;
     while let Some((location, blocks)) = next_slot(&mut reader).await? {
@@ -91,7 +94,7 @@ pub(super) async fn mark(input: &Input<'_>) -> Result<Marked, RepoError> {
 }
 
 /// Joins extents with inodes, because deleting a file leaves no tombstones for its extents.
-async fn references(input: &Input<'_>) -> Result<Sorted<Reference>, RepoError> {
+async fn references(input: &Input<'_>) -> Result<Sorter<Reference>, RepoError> {
     let (mut inodes, mut extents) = (input.versions::<InodeRow>().await?, input.versions::<ExtentRow>().await?);
     let mut references = input.sorter();
     while let Some(file) = extents.peek().map(|row| (row.set, row.lin)) {
@@ -103,13 +106,13 @@ async fn references(input: &Input<'_>) -> Result<Sorted<Reference>, RepoError> {
             let last = lifetime.iter().rev().find_map(|alive| alive.intersect(span));
             let Some((record, last)) = row.extent.zip(last) else { continue };
             let is_superseded = input.timeline.backup(row.set, last.end).is_some();
-            let extent = (row.set, row.lin, row.offset, row.from);
+            let extent = Some((row.set, row.lin, row.offset, row.from));
             references
                 .push(Reference { location: record.location, digest: record.digest, is_superseded, extent })
                 .await?;
         }
     }
-    Ok(references.finish())
+    Ok(references)
 }
 
 /// Returns a location in the next slot, and that slot's live blocks in offset order.
@@ -120,10 +123,13 @@ pub(super) async fn next_slot(
     let is_in_slot = |next: &Reference| (next.location.object, next.location.slot) == (first.object, first.slot);
     let mut blocks: Vec<LiveBlock> = Vec::new();
     while let Some(Reference { location, digest, is_superseded, extent }) = references.next_if(is_in_slot).await? {
-        let (_, lin, offset, _) = extent;
+        let extent = extent.map(|(_, lin, offset, _)| (lin, offset));
         match blocks.last_mut().filter(|block| (block.location, block.digest) == (location, digest)) {
-            Some(block) => block.extents.extend((block.extents.len() < REFERENCES_MAX).then_some((lin, offset))),
-            None => blocks.push(LiveBlock { location, digest, is_superseded, extents: vec![(lin, offset)] }),
+            Some(block) => {
+                let has_room = block.extents.len() < REFERENCES_MAX;
+                block.extents.extend(extent.filter(|_| has_room));
+            }
+            None => blocks.push(LiveBlock { location, digest, is_superseded, extents: Vec::from_iter(extent) }),
         }
     }
     Ok(Some((first, blocks)))

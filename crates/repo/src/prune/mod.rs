@@ -1,6 +1,6 @@
 //! Prune: mark and sweep (rule P27).
 //!
-//! 1. [`mark`] finds the blocks that retained backups use, and how much of each object they fill.
+//! 1. [`mark`] finds the blocks that retained backups use, adds other [`roots`], and sees how much of each object they fill.
 //! 2. [`repack`] uploads the live blocks of mostly dead objects again. Healing is the same step for damaged objects.
 //! 3. [`rewrite`] writes tables with only the rows of retained backups, and the blocks' new locations.
 //! 4. The caller commits the new manifest as a prune commit.
@@ -12,9 +12,11 @@
 mod mark;
 mod repack;
 mod rewrite;
+mod roots;
 mod sweep;
 
 pub use repack::{LocalBlock, LocalBlocks, Unrecovered};
+pub use roots::Roots;
 pub use sweep::{SweepOptions, SweepReport};
 
 use std::collections::BTreeSet;
@@ -115,13 +117,14 @@ struct Input<'a> {
 }
 
 impl<'a> Prune<'a> {
-    /// Marks everything that the backups of `manifest` use, and selects the objects to repack.
+    /// Marks `roots` and everything that the backups of `manifest` use, and selects the objects to repack.
     ///
     /// # Errors
     /// A run that a backup needs has no intact copy, a site request failed, or the scratch directory is unusable.
     pub async fn plan(
         context: CoalesceContext<'a>,
         manifest: &'a Manifest,
+        roots: Roots,
         options: PruneOptions,
     ) -> Result<Self, RepoError> {
         // `blocks` is derived from the extents again, so losing one of its runs does not prevent a prune.
@@ -135,7 +138,7 @@ impl<'a> Prune<'a> {
         let timeline = Timeline::new(manifest.backups.iter(), &manifest.voids);
         let dir = SpillDir::cleared(context.files, context.dir).await?;
         let input = Input { context, options, manifest, repository, runs, timeline, dir };
-        let marked = Box::pin(mark::mark(&input)).await?;
+        let marked = Box::pin(mark::mark(&input, roots)).await?;
         Ok(Self { input, marked })
     }
 

@@ -93,6 +93,7 @@ async fn relocate(
         while let Some(Reference { extent, .. }) =
             references.next_if(|next| (next.location, next.digest) == old).await?
         {
+            let Some(extent) = extent else { continue };
             extents.push(Placement { extent, location }).await?;
             if input.options.damaged.contains(&location.object) {
                 report.add_unrecovered(location.object, extent);

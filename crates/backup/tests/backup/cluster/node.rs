@@ -134,6 +134,14 @@ impl State for Node {
         Box::pin(async move { Ok(self.shared.try_apply(update.into()).map(drop)?) })
     }
 
+    fn relocate(&self, relocations: Vec<types::Relocation>) -> BoxFuture<'_, Result<u64, StateError>> {
+        Box::pin(async move {
+            let outcome = self.shared.try_apply(Operation::Relocate(relocations))?;
+            let Outcome::Remaining(skipped) = outcome else { panic!("{outcome:?}") };
+            Ok(skipped)
+        })
+    }
+
     fn latest(&self) -> BoxFuture<'_, Result<View, StateError>> {
         Box::pin(async move { Ok(self.shared.store.view()?) })
     }
@@ -210,6 +218,10 @@ impl BlockSource for Node {
 }
 
 impl Keys for Node {
+    fn read_key(&self, _: RepositoryId) -> Option<repo::PrivateKey> {
+        Some(self.shared.keys.keys.private.clone())
+    }
+
     fn writer_keys(&self, repository: RepositoryId) -> Option<WriterKeys> {
         let has_keys = repository == REPOSITORY && self.shared.faults.has_keys(self.id);
         let keys = if self.shared.faults.has_wrong_keys(self.id) { &self.shared.other_keys } else { &self.shared.keys };

@@ -1,0 +1,97 @@
+//! Tiering errors.
+
+use namespace::{Failure, StoreError};
+use repo::RepoError;
+use runtime::FileError;
+use site::SiteError;
+use thiserror::Error;
+use types::ErrorKind;
+
+use crate::StateError;
+use crate::dedup::IndexError;
+
+/// An error while tiering a block or reading a tiered one.
+#[derive(Debug, Error)]
+pub enum TierError {
+    /// The replicated state cannot be read or changed.
+    #[error(transparent)]
+    State(#[from] StateError),
+    /// The repository cannot be read.
+    #[error(transparent)]
+    Repository(#[from] RepoError),
+    /// The local copy of the table `blocks` is unusable.
+    #[error(transparent)]
+    Index(#[from] FileError),
+    /// The node lacks the repository's private key.
+    #[error(
+        "the cluster has no read key for site {site:?}: `holdfast fs recall` and `holdfast policy update` grant it"
+    )]
+    NoReadKey {
+        /// The site name.
+        site: String,
+    },
+    /// The site did not return a block in time.
+    #[error("the site that holds the data did not respond in time")]
+    Timeout,
+    /// The repository's tables do not list a tiered block.
+    #[error("site {site:?} has lost a tiered block: run `holdfast repo verify {site}`")]
+    Lost {
+        /// The site name.
+        site: String,
+    },
+    /// A prune is running, or commits keep overtaking the verification.
+    #[error("site {site:?} is being pruned or changed: try again when that has finished")]
+    Busy {
+        /// The site name.
+        site: String,
+    },
+}
+
+impl TierError {
+    /// Returns whether the site answered, but without an intact copy.
+    #[must_use]
+    pub fn is_damage(&self) -> bool {
+        matches!(self, Self::Lost { .. }) || matches!(self, Self::Repository(error) if error.is_damage())
+    }
+}
+
+/// Clients do not retry the code `site`, since the node has done so. They report an I/O error, whatever the site said.
+impl From<TierError> for wire::Failure {
+    fn from(error: TierError) -> Self {
+        let (kind, code) = match &error {
+            TierError::State(error) => (error.kind(), "tiering"),
+            TierError::Busy { .. } => (ErrorKind::Conflict, "tiering"),
+            error if error.is_damage() => (ErrorKind::Corrupt, "site"),
+            _ => (ErrorKind::Unavailable, "site"),
+        };
+        Self::new(kind, code, format!("cannot access tiered data: {error}"))
+    }
+}
+
+impl From<IndexError> for TierError {
+    fn from(error: IndexError) -> Self {
+        match error {
+            IndexError::State(error) => error.into(),
+            IndexError::Repository(error) => error.into(),
+            IndexError::File(error) => error.into(),
+        }
+    }
+}
+
+impl From<SiteError> for TierError {
+    fn from(error: SiteError) -> Self {
+        Self::Repository(error.into())
+    }
+}
+
+impl From<Failure> for TierError {
+    fn from(failure: Failure) -> Self {
+        Self::State(failure.into())
+    }
+}
+
+impl From<StoreError> for TierError {
+    fn from(error: StoreError) -> Self {
+        Self::State(error.into())
+    }
+}

@@ -1,0 +1,158 @@
+//! Frees the replicas of blocks that a repository verifiably holds.
+//!
+//! 1. Each block's digest is looked up in the site's newest commit.
+//! 2. That copy is downloaded, never taken from the cache, and is decrypted and verified.
+//! 3. A replica is verified too. A digest is only the writer's claim, and a false one would expose another file's data.
+//! 4. The blocks are relocated, unless the site has a newer commit or a prune has begun.
+
+use std::collections::BTreeMap;
+
+use futures::stream::{self, StreamExt as _};
+use repo::BlockAddress;
+use runtime::blocking;
+use types::{BlockId, BlockLocation, CloudCopy, Extent, NewLocation, Relocation, SiteId};
+
+use super::source::Source;
+use super::{CloudTier, TierError};
+
+/// Concurrent downloads.
+const DOWNLOADS_MAX: usize = 16;
+/// How often the blocks are verified if backups keep committing meanwhile.
+const ROUNDS_MAX: usize = 4;
+
+/// The result of [`CloudTier::offload`].
+#[derive(Debug, Default)]
+pub struct Offloaded {
+    /// The uncompressed bytes that gave up their replicas.
+    pub bytes: u64,
+    /// Extents whose blocks keep their replicas, because the site has no intact copy or a replica is not intact.
+    pub kept: Vec<Extent>,
+    /// The last damage found at the site.
+    pub damage: Option<TierError>,
+}
+
+/// A block that has replicas, and a copy at an address.
+struct Candidate {
+    extent: Extent,
+    from: BlockLocation,
+    address: BlockAddress,
+}
+
+impl CloudTier {
+    /// Tiers the blocks of up to 1,024 extents to a site. Ignores those that are dead or tiered already.
+    ///
+    /// # Errors
+    /// The site is unreachable, is being pruned or belongs to another cluster, or this node lacks its private key.
+    pub async fn offload(&self, site: SiteId, extents: &[Extent]) -> Result<Offloaded, TierError> {
+        let (mut bytes, mut name) = (0, String::new());
+        for _ in 0..ROUNDS_MAX {
+            let view = self.context.state.latest().await?;
+            let source = self.open(view.clone(), site).await?;
+            name.clone_from(&source.record.name);
+            if source.record.state.maintenance.is_some() {
+                break;
+            }
+            let extents = extents.to_vec();
+            let local = blocking(move || with_replicas(&view, extents)).await?;
+            let mut outcome = Offloaded::default();
+            let relocations = Box::pin(self.verify(&source, local, &mut outcome)).await?;
+            let count = relocations.len() as u64;
+            let skipped = if count == 0 { 0 } else { self.context.state.relocate(relocations).await? };
+            // A block that is skipped on its own has been deleted or moved, so the sum is at most slightly too large.
+            bytes += if skipped < count { outcome.bytes } else { 0 };
+            if skipped == 0 {
+                return Ok(Offloaded { bytes, ..outcome });
+            }
+        }
+        Err(TierError::Busy { site: name })
+    }
+
+    /// Returns the moves of the blocks that pass, and records the rest in `outcome`.
+    async fn verify(
+        &self,
+        source: &Source,
+        local: Vec<(Extent, BlockLocation)>,
+        outcome: &mut Offloaded,
+    ) -> Result<Vec<Relocation>, TierError> {
+        let Some(catalog) = self.catalog(source).await? else {
+            outcome.kept.extend(local.into_iter().map(|(extent, _)| extent));
+            return Ok(Vec::new());
+        };
+        let mut slots = BTreeMap::<_, Vec<Candidate>>::new();
+        for (extent, from) in local {
+            match catalog.find(extent.digest, extent.block_length).await?.into_iter().next() {
+                Some(address) => {
+                    let slot = (address.location.object, address.location.slot);
+                    slots.entry(slot).or_default().push(Candidate { extent, from, address });
+                }
+                None => outcome.kept.push(extent),
+            }
+        }
+        if !slots.is_empty() {
+            // Another owner's prunes know nothing of this cluster's tiered blocks.
+            Box::pin(repo::check_owner(source.site(), source.record.repository, source.record.generation)).await?;
+        }
+        let checks: Vec<_> = slots.into_values().map(|candidates| self.verify_slot(source, candidates)).collect();
+        let (mut checks, mut relocations) = (stream::iter(checks).buffer_unordered(DOWNLOADS_MAX), Vec::new());
+        while let Some(checked) = checks.next().await {
+            let (candidates, damage) = checked?;
+            outcome.damage = damage.or(outcome.damage.take());
+            for (Candidate { extent, from, address }, is_intact) in candidates {
+                if !is_intact {
+                    outcome.kept.push(extent);
+                    continue;
+                }
+                outcome.bytes += u64::from(extent.block_length);
+                let (site, length, address) = (source.record.id, extent.block_length, address.encode());
+                let copy = CloudCopy { site, digest: extent.digest, length, address };
+                let to = NewLocation::Cloud { copy, commit: catalog.commit };
+                relocations.push(Relocation { block: extent.block, from, to });
+            }
+        }
+        Ok(relocations)
+    }
+
+    /// Returns whether each block of one slot is intact at the site and in the cluster, and any damage at the site.
+    async fn verify_slot(
+        &self,
+        source: &Source,
+        candidates: Vec<Candidate>,
+    ) -> Result<(Vec<(Candidate, bool)>, Option<TierError>), TierError> {
+        let Some(first) = candidates.first() else { return Ok((Vec::new(), None)) };
+        let slot = match source.read_slot(&first.address).await {
+            Ok(slot) => slot,
+            Err(error) if error.is_damage() => {
+                return Ok((candidates.into_iter().map(|candidate| (candidate, false)).collect(), Some(error)));
+            }
+            Err(error) => return Err(error),
+        };
+        let (mut checked, mut damage) = (Vec::new(), None);
+        for candidate in candidates {
+            let replica = self.context.blocks.read(&candidate.extent).await;
+            let (slot, keys) = (slot.clone(), source.keys.writer.clone());
+            let (address, digest) = (candidate.address.clone(), candidate.extent.digest);
+            let verify = move || {
+                let copy = address.extract(&slot, &digest, &keys)?;
+                Ok::<_, TierError>(
+                    replica.is_ok_and(|replica| replica == copy || block::decode(&replica, &digest).is_ok()),
+                )
+            };
+            let is_intact = blocking(verify).await.unwrap_or_else(|error| {
+                damage = Some(error);
+                false
+            });
+            checked.push((candidate, is_intact));
+        }
+        Ok((checked, damage))
+    }
+}
+
+/// Returns one extent of each block that has replicas, with their location.
+fn with_replicas(view: &namespace::View, extents: Vec<Extent>) -> Result<Vec<(Extent, BlockLocation)>, TierError> {
+    let blocks: BTreeMap<BlockId, Extent> = extents.into_iter().map(|extent| (extent.block, extent)).collect();
+    let mut local = Vec::new();
+    for (block, extent) in blocks {
+        local.extend(view.block_location(block)?.filter(|at| at.pg().is_some()).map(|at| (extent, at)));
+    }
+    Ok(local)
+}

@@ -1,0 +1,127 @@
+//! Reads tiered blocks through a cache of decrypted slots.
+//!
+//! A read tries the block's recorded address, which costs one request. If that fails, it looks the digest up in the
+//! site's tables, because a prune may have moved the block, and then at the other sites whose keys the cluster holds.
+//! Every block is verified before any of it is returned.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+use quick_cache::sync::{Cache, DefaultLifecycle};
+use quick_cache::{DefaultHashBuilder, OptionsBuilder, Weighter};
+use repo::{BlockAddress, OpenedSlot, Writer, WriterKeys};
+use runtime::blocking;
+use types::{CloudCopy, Digest, SiteId};
+
+use super::{CloudTier, TierError};
+
+/// The limit for the recorded address, and again for all other copies together. Clients wait for 60 s.
+const DEADLINE: Duration = Duration::from_secs(25);
+
+/// Slots by site, object and number. Objects are never overwritten, so an entry cannot be stale.
+pub(super) type SlotCache = Cache<SlotKey, Arc<Slot>, SlotLength>;
+type SlotKey = (SiteId, Writer, u32);
+
+/// A decrypted slot. Small files share one, so reading one of them also caches its neighbours.
+pub(super) struct Slot {
+    opened: OpenedSlot,
+    keys: WriterKeys,
+    /// The blocks that have been verified, in their stored form.
+    verified: Mutex<BTreeMap<Digest, Bytes>>,
+}
+
+#[derive(Clone)]
+pub(super) struct SlotLength;
+
+impl Weighter<SlotKey, Arc<Slot>> for SlotLength {
+    fn weight(&self, _: &SlotKey, slot: &Arc<Slot>) -> u64 {
+        slot.opened.length().max(4096) as u64
+    }
+}
+
+pub(super) fn new_cache(bytes: u64) -> SlotCache {
+    // Slots that were read ahead wait in the cold part.
+    let mut options = OptionsBuilder::new();
+    options.shards(1).hot_allocation(0.5).estimated_items_capacity(1024).weight_capacity(bytes.max(1));
+    let options = options.build().expect("the options are valid for any capacity");
+    Cache::with_options(options, SlotLength, DefaultHashBuilder::default(), DefaultLifecycle::default())
+}
+
+impl CloudTier {
+    /// Returns a tiered block in its stored form. Concurrent reads of one slot share a request.
+    ///
+    /// # Errors
+    /// No site returned an intact copy within 50 s. The error is that of the block's own site.
+    pub async fn read(&self, copy: &CloudCopy) -> Result<Bytes, TierError> {
+        let clock = &self.context.clock;
+        let mut error = None;
+        if let Some(address) = BlockAddress::decode(&copy.address) {
+            let read = Box::pin(self.read_at(copy.site, address, copy.digest));
+            match clock.timeout(DEADLINE, read).await.unwrap_or(Err(TierError::Timeout)) {
+                Ok(stored) => return Ok(stored),
+                Err(failed) => error = Some(failed),
+            }
+        }
+        let search = Box::pin(self.search(copy, error.as_ref().is_none_or(TierError::is_damage)));
+        let found = clock.timeout(DEADLINE, search).await.unwrap_or(Err(TierError::Timeout));
+        found.map_err(|failed| error.unwrap_or(failed))
+    }
+
+    /// Looks for other copies: first at the block's own site if `at_own_site`, then at the others.
+    async fn search(&self, copy: &CloudCopy, at_own_site: bool) -> Result<Bytes, TierError> {
+        let view = self.context.state.latest().await?;
+        let (listed, own) = (view.clone(), copy.site);
+        let (name, mut sites) = blocking(move || Ok::<_, TierError>((listed.site(own)?.name, listed.sites()?))).await?;
+        sites.retain(|site| at_own_site || site.id != own);
+        sites.sort_by_key(|site| site.id != own);
+        for site in sites {
+            match Box::pin(self.search_site(view.clone(), site.id, copy)).await {
+                Ok(Some(stored)) => return Ok(stored),
+                Ok(None) | Err(TierError::NoReadKey { .. }) => {}
+                Err(error) => tracing::info!(site = %site.name, %error, "failed to look up a tiered block"),
+            }
+        }
+        Err(TierError::Lost { site: name })
+    }
+
+    async fn search_site(
+        &self,
+        view: namespace::View,
+        site: SiteId,
+        copy: &CloudCopy,
+    ) -> Result<Option<Bytes>, TierError> {
+        let source = self.open(view, site).await?;
+        let Some(catalog) = self.catalog(&source).await? else { return Ok(None) };
+        for address in catalog.find(copy.digest, copy.length).await? {
+            match self.read_at(site, address, copy.digest).await {
+                Err(error) if error.is_damage() => {}
+                read => return read.map(Some),
+            }
+        }
+        Ok(None)
+    }
+
+    async fn read_at(&self, site: SiteId, address: BlockAddress, digest: Digest) -> Result<Bytes, TierError> {
+        let download = async {
+            let source = self.open(self.context.state.view()?, site).await?;
+            let opened = source.read_slot(&address).await?;
+            Ok::<_, TierError>(Arc::new(Slot { opened, keys: source.keys.writer.clone(), verified: Mutex::default() }))
+        };
+        let key = (site, address.object.writer, address.location.slot);
+        let slot = self.slots.get_or_insert_async(&key, Box::pin(download)).await?;
+        let verified = slot.verified.lock().get(&digest).cloned();
+        if let Some(stored) = verified {
+            return Ok(stored);
+        }
+        let verify = move || {
+            let stored = address.extract(&slot.opened, &digest, &slot.keys)?;
+            slot.verified.lock().insert(digest, stored.clone());
+            Ok::<_, TierError>(stored)
+        };
+        // A damaged download must not hide a later, intact one.
+        blocking(verify).await.inspect_err(|_| drop(self.slots.remove(&key)))
+    }
+}

@@ -1,0 +1,70 @@
+//! Read keys: the private keys of the repositories that the cluster tiers to (rule P41).
+//!
+//! An administrator grants a key, as an exception to invariant 8. A [`ReadKey`] record says that the nodes should hold
+//! it. Each node fetches the key while the record exists, and deletes it afterwards.
+
+use auth::Keystore;
+use namespace::{StoreError, View};
+use repo::{PrivateKey, ReaderKeys, Secret};
+use serde::{Deserialize, Serialize};
+use types::{Record, RepositoryId, Site};
+
+use crate::{ClusterError, ReplicatedState};
+
+/// The record of a granted key, named by the repository's ID.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub struct ReadKey;
+
+impl Record for ReadKey {
+    const KIND: &'static str = "read key";
+}
+
+impl ReadKey {
+    /// Returns whether the nodes should hold a repository's private key.
+    ///
+    /// # Errors
+    /// The store cannot be read.
+    pub fn is_granted(view: &View, repository: RepositoryId) -> Result<bool, StoreError> {
+        Ok(view.record::<Self>(&repository.to_string())?.is_some())
+    }
+
+    /// Returns `bytes` if they are the private key of the site's repository.
+    #[must_use]
+    pub fn verify(site: &Site, bytes: &[u8]) -> Option<auth::Secret<32>> {
+        let key = auth::Secret::new(<[u8; 32]>::try_from(bytes).ok()?);
+        let keys = ReaderKeys::derive(PrivateKey::new(Secret::new(*key.expose())));
+        (keys.writer.fingerprint() == site.keys_fingerprint).then_some(key)
+    }
+
+    /// Reads a key. A damaged file counts as missing, so that it is fetched again. Blocks.
+    #[must_use]
+    pub fn stored(keystore: &Keystore, repository: RepositoryId) -> Option<PrivateKey> {
+        let read = keystore.read_key(repository).inspect_err(|error| tracing::warn!(%error, "cannot read a read key"));
+        Some(PrivateKey::new(Secret::new(*read.ok()??.expose())))
+    }
+}
+
+/// Deletes the keys that are no longer granted.
+pub(super) async fn sweep(state: &ReplicatedState, keystore: &Keystore) -> Result<(), ClusterError> {
+    let store = keystore.clone();
+    if state.read_local(move |view| revoked(&view, &store)).await?.is_empty() {
+        return Ok(());
+    }
+    // The linearizable read rules out that this node merely lags.
+    let store = keystore.clone();
+    let delete = move |view: View| {
+        for repository in revoked(&view, &store)? {
+            store.remove_read_key(repository)?;
+        }
+        Ok::<_, ClusterError>(())
+    };
+    state.read(delete).await
+}
+
+fn revoked(view: &View, keystore: &Keystore) -> Result<Vec<RepositoryId>, ClusterError> {
+    let mut revoked = Vec::new();
+    for repository in keystore.readable_repositories()? {
+        revoked.extend((!ReadKey::is_granted(view, repository)?).then_some(repository));
+    }
+    Ok(revoked)
+}
