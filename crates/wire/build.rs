@@ -13,21 +13,26 @@ const PUBLIC: &[&str] = &[
     "backups",
     "blocks",
     "cluster",
+    "diagnosis",
     "exports",
     "files",
+    "labels",
     "namespace",
     "nodes",
+    "placement",
     "policies",
+    "pools",
     "quotas",
     "repositories",
     "restores",
     "schedules",
     "sites",
     "snapshots",
+    "tiering",
     "users",
     "verification",
 ];
-const PEER: &[&str] = &["enrolment", "keys", "liveness", "raft", "replicas", "work"];
+const PEER: &[&str] = &["enrolment", "keys", "liveness", "probes", "raft", "replicas", "work"];
 
 #[expect(clippy::disallowed_methods, reason = "a build script cannot use the runtime crate")]
 fn main() -> Result<(), Box<dyn Error>> {

@@ -203,6 +203,16 @@ impl Keystore {
         self.ids(GRANT_PREFIX)
     }
 
+    /// Deletes the secrets that the cluster has shared with this node, leaving its own key and the certificates.
+    pub fn remove_shared_secrets(&self) -> Result<(), KeystoreError> {
+        for entry in self.files.list(&self.dir)? {
+            if ![AUTHORITY_CERTIFICATE, NODE_CHAIN, NODE_KEY].iter().any(|own| entry.name == *own) {
+                self.files.remove_if_exists(&entry.path)?;
+            }
+        }
+        Ok(())
+    }
+
     /// Stores the private key of a repository that holds tiered blocks (rule P41).
     pub fn put_read_key(&self, repository: RepositoryId, key: &Secret<32>) -> Result<(), KeystoreError> {
         self.put_secret(&format!("{READ_KEY_PREFIX}{repository}"), key.expose())

@@ -23,6 +23,9 @@ pub trait State: Send + Sync + 'static {
     /// Proposes an update of replicated records.
     fn update(&self, update: types::RecordUpdate) -> BoxFuture<'_, Result<(), StateError>>;
 
+    /// Proposes a change of the file system, without an entry in the audit log.
+    fn change(&self, change: types::Change) -> BoxFuture<'_, Result<Outcome, StateError>>;
+
     /// Proposes moves of blocks, and returns how many were skipped.
     fn relocate(&self, relocations: Vec<types::Relocation>) -> BoxFuture<'_, Result<u64, StateError>>;
 

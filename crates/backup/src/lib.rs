@@ -10,18 +10,21 @@
 //! 4. **Coalesce** ([`coordinator`]). The coordinator merges the objects' metadata into the backup's sorted runs.
 //! 5. **Commit** (`coordinator/commit.rs`). The commit is prepared in Raft, then written once to the site.
 //!
-//! [`maintenance`] expires backups and reclaims their space. [`verify`] finds and heals damage. [`tier`] lets
-//! blocks give up their replicas once a repository has them.
+//! [`maintenance`] expires backups and reclaims their space. [`verify`] finds and heals damage. A [`journal`] holds the
+//! changes between backups, and [`exposure`] measures those that have not reached a site.
+//! [`tier`] lets blocks give up their replicas once a repository has them.
 
 mod bandwidth;
 mod configuration;
 mod context;
 mod coordinator;
 mod dedup;
+mod exposure;
 #[cfg(test)]
 mod fixture;
 #[cfg(feature = "fuzzing")]
 pub mod fuzzing;
+mod journal;
 mod maintenance;
 mod metrics;
 mod options;
@@ -38,6 +41,7 @@ pub use configuration::{Configuration, SavedQuota, SavedRecord};
 pub use context::{BackupContext, BlockReadError, BlockSource, Keys, Peers, Sites, State, StateError};
 pub use coordinator::{Dispatcher, Dispatchers};
 pub use exclude::{ExcludeError, validate as validate_excludes};
+pub use exposure::exposures;
 
 pub use maintenance::{Decision, Edit, Maintainer, MaintenanceError, Pruned, Reason};
 pub use metrics::BackupMetrics;

@@ -119,6 +119,16 @@ impl State for BackupHost {
         async move { self.state.propose(update.into()).await.map(drop).map_err(state_error) }.boxed()
     }
 
+    fn change(&self, change: types::Change) -> BoxFuture<'_, Result<Outcome, StateError>> {
+        async move {
+            let request = types::Request { key: None, author: None, operation: Operation::Change(change) };
+            let results = self.state.consensus.propose(vec![request]).await;
+            let result = results.and_then(|mut results| results.pop().ok_or(ConsensusError::OutcomeUnknown));
+            Ok(result.map_err(|error| state_error(error.into()))??)
+        }
+        .boxed()
+    }
+
     fn relocate(&self, relocations: Vec<types::Relocation>) -> BoxFuture<'_, Result<u64, StateError>> {
         async move {
             match self.state.propose(Operation::Relocate(relocations)).await.map_err(state_error)? {
@@ -183,6 +193,21 @@ impl Peers for BackupHost {
 }
 
 impl BackupHost {
+    /// Returns the node's access to tiered blocks. The host's reader must not read those itself.
+    pub fn into_cloud_tier(self, platform: &Platform, dir: PathBuf, cache_bytes: u64) -> backup::tier::CloudTier {
+        let host = Arc::new(self);
+        backup::tier::CloudTier::new(backup::tier::TierContext {
+            state: host.clone(),
+            blocks: host.clone(),
+            keys: host.clone(),
+            sites: host,
+            clock: platform.clock.clone(),
+            files: platform.files.clone(),
+            dir,
+            cache_bytes,
+        })
+    }
+
     fn connection(&self, node: NodeId) -> Result<Connection, PeerError> {
         let unknown =
             || Failure::new(ErrorKind::Unavailable, "no_node", format!("node {node} is not registered here yet"));

@@ -16,7 +16,7 @@ use types::{
 use crate::context::{import, optional};
 use crate::grant::Grant;
 use crate::job::{Job, Source};
-use crate::prepare::read_configuration;
+use crate::prepare::{has_last_backup, read_configuration};
 use crate::{RecoveryContext, RecoveryError};
 
 /// Quotas set concurrently.
@@ -100,9 +100,15 @@ impl Configurer<'_> {
         self.add(format!("policy {name:?}"), Operation::Register(Registration::CreatePolicy(spec))).await?;
         let created = state.read(move |view| optional(view.policy_by_name(&name))).await?;
         let Some(created) = created.filter(|created| created.spec.site == site.id) else { return Ok(()) };
-        let is_base = |source: &&Source| source.is_exact && saved.base == Some(source.epoch) && saved.set == source.set;
-        let Some(source) =
-            self.job.sources.iter().find(is_base).filter(|_| !saved.needs_full && self.has_last_backup())
+        let is_base = |source: &&Source| {
+            source.is_exact && source.interval.is_none() && saved.base == Some(source.epoch) && saved.set == source.set
+        };
+        let Some(source) = self
+            .job
+            .sources
+            .iter()
+            .find(is_base)
+            .filter(|_| !saved.needs_full && has_last_backup(self.repository, self.job))
         else {
             if saved.base.is_some() {
                 self.job.warn(format!(
@@ -116,14 +122,6 @@ impl Configurer<'_> {
         let policy = Box::new(Policy { id: created.id, base_snapshot: source.snapshot, ..saved.clone() });
         let set_base = import(self.job, ImportStep::SetBase { policy, taken });
         self.add(format!("the base of policy {:?}", saved.spec.name), set_base).await
-    }
-
-    /// Returns whether the last backup that was committed is a source. If it has been deleted, its rows may remain in
-    /// any set, and an incremental backup would inherit them.
-    fn has_last_backup(&self) -> bool {
-        let last = self.repository.manifest().last_backup;
-        let backup = self.repository.backups().iter().find(|backup| Some(backup.number) == last);
-        backup.is_some_and(|backup| self.job.sources.iter().any(|source| source.epoch == backup.epoch))
     }
 
     async fn add_settings(&mut self, saved: &Configuration) -> Result<(), RecoveryError> {

@@ -16,6 +16,7 @@ mod copy;
 mod error;
 mod grant;
 mod job;
+mod journal;
 mod plan;
 mod prepare;
 mod requests;

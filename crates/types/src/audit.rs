@@ -108,8 +108,8 @@ actions! {
     RemoveQuota = "quota.remove",
     /// A clock jump was accepted.
     AcceptTime = "time.accept",
-    /// The replicas of a lost node were reassigned.
-    ReassignReplicas = "node.replace",
+    /// The settings of a pool were changed.
+    UpdatePool = "pool.update",
     /// A voter was demoted to learner.
     DemoteNode = "node.demote",
     /// A policy was changed, paused or resumed.
@@ -164,6 +164,12 @@ actions! {
     RebuildSite = "site.rebuild",
     /// A recovered cluster took over the repository of a site.
     AdoptSite = "site.adopt",
+    /// A node's labels were changed.
+    LabelNode = "node.set",
+    /// A directory's placement rule was set.
+    SetPlacement = "placement.set",
+    /// A directory's placement rule was removed.
+    UnsetPlacement = "placement.unset",
     /// The nodes were given the private key of a site, for tiering.
     GrantReadKey = "site.grant_read_key",
     /// The nodes gave up the private key of a site.

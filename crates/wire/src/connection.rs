@@ -60,6 +60,8 @@ clients! {
     policies: v1::policies_client::PoliciesClient,
     /// Returns a client of the service Schedules.
     schedules: v1::schedules_client::SchedulesClient,
+    /// Returns a client of the service Pools.
+    pools: v1::pools_client::PoolsClient,
     /// Returns a client of the service Quotas.
     quotas: v1::quotas_client::QuotasClient,
     /// Returns a client of the service Backups.
@@ -68,6 +70,14 @@ clients! {
     verification: v1::verification_client::VerificationClient,
     /// Returns a client of the service Repositories.
     repositories: v1::repositories_client::RepositoriesClient,
+    /// Returns a client of the service Placement.
+    placement: v1::placement_client::PlacementClient,
+    /// Returns a client of the service Diagnosis.
+    diagnosis: v1::diagnosis_client::DiagnosisClient,
+    /// Returns a client of the service Probes.
+    probes: peer::probes_client::ProbesClient,
+    /// Returns a client of the service Tiering.
+    tiering: v1::tiering_client::TieringClient,
     /// Returns a client of the service Raft.
     raft: peer::raft_client::RaftClient,
     /// Returns a client of the service Work.

@@ -2,9 +2,13 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
+use std::time::Duration;
 
 use repo::{BackupInfo, Manifest};
 use types::{Epoch, Policy, Retention, Timestamp};
+
+/// How far back journals reach if the policy does not say.
+const KEEP_JOURNAL_DEFAULT: Duration = Duration::from_hours(24);
 
 /// Why a backup is kept.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -15,6 +19,8 @@ pub enum Reason {
     LastGood,
     /// Its policy's next backup builds on it.
     Base,
+    /// A journal that has not expired builds on it.
+    Journal,
     /// The retention rule with this name selects it.
     Rule(&'static str),
     /// Its policy has no retention rules.
@@ -59,6 +65,7 @@ impl fmt::Display for Reason {
             Self::Held => "held",
             Self::LastGood => "last complete backup",
             Self::Base => "base of the next backup",
+            Self::Journal => "keep-journal",
             Self::Rule(name) => name,
             Self::NoRules => "no retention rules",
             Self::NoPolicy => "policy no longer uses this site",
@@ -66,9 +73,15 @@ impl fmt::Display for Reason {
     }
 }
 
-/// Removes the expired backups of `policies` from a manifest, and returns the decisions for all backups.
+/// Removes the expired backups and journals of `policies` from a manifest, and returns the decisions for all backups.
 pub(crate) fn apply(manifest: &mut Manifest, policies: &[Policy]) -> Vec<Decision> {
     let decisions = decide(&manifest.backups, policies);
+    for policy in policies {
+        if let Some(oldest) = anchors(policy, &newest_first(&manifest.backups, policy)).last() {
+            let from = manifest.journals_from.entry(policy.spec.name.clone()).or_default();
+            *from = (*from).max(*oldest);
+        }
+    }
     let mut kept = decisions.iter().map(Decision::is_kept);
     manifest.backups.retain(|_| kept.next().unwrap_or(true));
     decisions
@@ -78,8 +91,7 @@ pub(crate) fn apply(manifest: &mut Manifest, policies: &[Policy]) -> Vec<Decisio
 pub(super) fn decide(backups: &[BackupInfo], policies: &[Policy]) -> Vec<Decision> {
     let mut reasons = BTreeMap::<Epoch, Vec<Reason>>::new();
     for policy in policies {
-        let newest_first: Vec<_> = backups.iter().rev().filter(|backup| backup.policy == policy.spec.name).collect();
-        for (epoch, reason) in kept_by(policy, &newest_first) {
+        for (epoch, reason) in kept_by(policy, &newest_first(backups, policy)) {
             reasons.entry(epoch).or_default().push(reason);
         }
     }
@@ -91,6 +103,20 @@ pub(super) fn decide(backups: &[BackupInfo], policies: &[Policy]) -> Vec<Decisio
         Decision { epoch, policy: backup.policy.clone(), time, bytes_uploaded, reasons }
     };
     backups.iter().map(decision).collect()
+}
+
+fn newest_first<'a>(backups: &'a [BackupInfo], policy: &Policy) -> Vec<&'a BackupInfo> {
+    backups.iter().rev().filter(|backup| backup.policy == policy.spec.name).collect()
+}
+
+/// Returns the backups whose journals reach into the retention window, newest first. The window ends at the newest
+/// backup rather than now, so that nothing expires while backups fail (P2).
+fn anchors(policy: &Policy, all: &[&BackupInfo]) -> Vec<Epoch> {
+    let Some(newest) = all.first() else { return Vec::new() };
+    let window = policy.spec.keep_journal.unwrap_or(KEEP_JOURNAL_DEFAULT);
+    let recent = all.iter().take_while(|backup| backup.snapshot_time.plus(window) >= newest.snapshot_time).count();
+    // The journal of the backup before those leads up to them.
+    all.iter().take(recent + 1).map(|backup| backup.epoch).collect()
 }
 
 fn kept_by(policy: &Policy, all: &[&BackupInfo]) -> Vec<(Epoch, Reason)> {
@@ -113,6 +139,9 @@ fn kept_by(policy: &Policy, all: &[&BackupInfo]) -> Vec<(Epoch, Reason)> {
             }
         }
         _ => kept.extend(all.iter().map(|backup| (backup.epoch, Reason::NoRules))),
+    }
+    if policy.spec.continuous.is_some() {
+        kept.extend(anchors(policy, all).into_iter().map(|epoch| (epoch, Reason::Journal)));
     }
     let last_good = complete.first().map(|backup| backup.epoch);
     kept.extend(last_good.map(|epoch| (epoch, Reason::LastGood)));

@@ -19,10 +19,11 @@ mod schedule;
 
 use std::collections::BTreeSet;
 
-use repo::{DamagedFiles, Inventory, ObjectNumber, RepoError};
+use repo::mirror::Damage;
+use repo::{DamagedFiles, Interval, Inventory, ObjectNumber, RepoError};
 use thiserror::Error;
 use tokio::sync::watch;
-use types::{ErrorKind, SiteId, Timestamp};
+use types::{ErrorKind, PolicyId, SiteId, Timestamp};
 use wire::v1;
 
 pub use self::blocks::{encode_block, find_lost_blocks};
@@ -30,6 +31,7 @@ pub use self::protection::{describe_path, resolve};
 use self::record::Checkpoint;
 pub use self::record::{ReadData, Verification};
 use self::scan::{Findings, Scan};
+use crate::journal::Journal;
 use crate::site_access::OpenError;
 use crate::{BackupContext, Maintainer, Options, StateError};
 
@@ -85,6 +87,8 @@ struct Target {
     site: types::Site,
     record: Verification,
     checkpoint: Checkpoint,
+    /// The last confirmed interval of each policy's current journal.
+    tails: Vec<(PolicyId, Interval)>,
 }
 
 impl Verifier {
@@ -124,7 +128,8 @@ impl Verifier {
         read: ReadData,
         progress: &watch::Sender<v1::VerifyReport>,
     ) -> Result<v1::VerifyReport, VerifyError> {
-        let (target, found) = Box::pin(self.scan_head(target, read, progress)).await?;
+        let (target, mut found) = Box::pin(self.scan_head(target, read, progress)).await?;
+        self.restart_journals(&target, &mut found).await?;
         let DamagedFiles { files, total, current, objects: lost } = Box::pin(self.heal(&target, &found)).await?;
         let unrepaired = found.metadata.iter().filter(|damage| !damage.is_repaired).take(NAMED_MAX);
         let unrepaired: Vec<_> = unrepaired.map(ToString::to_string).collect();
@@ -174,6 +179,28 @@ impl Verifier {
         Ok(Box::pin(Scan { inventory: &inventory, target, progress }.run(read)).await?)
     }
 
+    /// Replaces each current journal that has a gap, or has lost its end, with a new one from the same backup.
+    async fn restart_journals(&self, target: &Target, found: &mut Findings) -> Result<(), StateError> {
+        for &(policy, last) in &target.tails {
+            let is_listed =
+                found.journals.tails.iter().any(|tail| tail.journal == last.journal && tail.number >= last.number);
+            if !is_listed {
+                let (name, reason) =
+                    (repo::names::Name::Journal(last).to_string(), "missing; started a new journal".to_owned());
+                found.metadata.push(Damage { name, reason, has_intact_copy: false, is_repaired: false });
+            }
+            if !is_listed || found.journals.broken.contains(&last.journal) {
+                let restart = |record: &mut Journal| {
+                    if record.position.as_ref().is_some_and(|position| position.journal == last.journal) {
+                        (record.position, record.prepared) = (None, None);
+                    }
+                };
+                Journal::update(&self.context, policy, restart).await?;
+            }
+        }
+        Ok(())
+    }
+
     /// Uploads the blocks of lost objects again. Returns what remains damaged.
     async fn heal(&self, target: &Target, found: &Findings) -> Result<DamagedFiles, VerifyError> {
         let lost: BTreeSet<_> = found.lost.keys().copied().collect();
@@ -208,9 +235,19 @@ impl Verifier {
         let (time, view) = (self.now(), self.context.state.latest().await?);
         runtime::blocking(move || {
             let site = view.site(id)?;
-            let policies = view.policies()?.into_iter().filter(|policy| policy.spec.site == id);
-            let backups = policies.filter_map(|policy| Some((policy.spec.name, policy.base?))).collect();
-            Ok(Target { record: Verification::of(&view, &site)?, site, checkpoint: Checkpoint { time, backups } })
+            let (mut policies, mut tails) = (view.policies()?, Vec::new());
+            policies.retain(|policy| policy.spec.site == id);
+            for policy in &policies {
+                let last = Journal::of(&view, policy.id)?.resumable(&view, policy).and_then(|position| position.last);
+                tails.extend(last.map(|(interval, _)| (policy.id, interval)));
+            }
+            let backups = policies.into_iter().filter_map(|policy| Some((policy.spec.name, policy.base?))).collect();
+            Ok(Target {
+                record: Verification::of(&view, &site)?,
+                site,
+                checkpoint: Checkpoint { time, backups },
+                tails,
+            })
         })
         .await
     }

@@ -7,10 +7,10 @@
 //! or misses heartbeats loses its units to other workers.
 
 mod client;
-mod diff;
+pub(crate) mod diff;
 mod error;
-mod packer;
-mod pipeline;
+pub(crate) mod packer;
+pub(crate) mod pipeline;
 mod uploader;
 
 pub use client::CoordinatorClient;

@@ -7,13 +7,14 @@ use client::{Client, FilePath, LastLink};
 use serde_json::{Value, json};
 use types::{Distinct, PolicySpec, Retention, Site, SiteId};
 
+use super::read_key::ReadKeyOptions;
 use super::settings::{
     self, Label, Name, Pattern, Percent, Period, Rate, RetentionFlags, RootPath, ScheduleFlags, Size,
 };
 use super::{examples, find_policy, find_site, status};
 use crate::error::CliError;
 use crate::invocation::Invocation;
-use crate::ui::output::{Output, warn};
+use crate::ui::output::{Format, Output, warn};
 use crate::ui::text;
 
 /// Policy commands.
@@ -34,6 +35,7 @@ pub enum Command {
     #[command(after_help = examples(&[
         "holdfast policy update nightly --keep-last 3 --keep-daily 14 --keep-monthly 12",
         "holdfast policy update nightly --bandwidth-limit 20MiB/s",
+        "holdfast policy update nightly --tier-after 90d",
         "holdfast policy update nightly --clear schedule,webhook",
     ]))]
     Update {
@@ -110,12 +112,17 @@ pub struct Flags {
     /// Between backups, send changes to the site at this interval, such as 5s
     #[arg(long, value_name = "INTERVAL")]
     continuous: Option<Period>,
+    /// Keep those changes for this long before the newest backup, such as 7d [default: 1d]
+    #[arg(long, value_name = "DURATION")]
+    keep_journal: Option<Period>,
     /// Free the local replicas of backed-up data that was not accessed for this long, such as 90d
     #[arg(long, value_name = "DURATION")]
     tier_after: Option<Period>,
     /// Free the local replicas of backed-up data while the cluster is fuller than this, such as 80%
     #[arg(long, value_name = "PERCENT")]
     tier_watermark: Option<Percent>,
+    #[command(flatten)]
+    read_key: ReadKeyOptions,
 }
 
 /// A setting that `--clear` resets.
@@ -132,6 +139,7 @@ pub enum Setting {
     Copies,
     Distinct,
     Continuous,
+    KeepJournal,
     TierAfter,
     TierWatermark,
 }
@@ -141,13 +149,16 @@ pub async fn run(command: Command, invocation: &mut Invocation) -> Result<(), Cl
     let name = match command {
         Command::Create(flags) => {
             let empty = PolicySpec::new(&flags.name.0, SiteId::default(), &[]);
-            client.create_policy(flags.apply_to(empty, client).await?).await?.spec.name
+            client.create_policy(flags.apply_to(empty, client, output.format()).await?).await?.spec.name
         }
         Command::Update { flags, clear } => {
             let name = flags.name.0.clone();
             let mut spec = find_policy(client, &name).await?.spec;
+            let paths = spec.definition.paths.clone();
             clear.into_iter().for_each(|setting| setting.clear(&mut spec));
-            client.update_policy(flags.apply_to(spec, client).await?).await?;
+            let spec = flags.apply_to(spec, client, output.format()).await?;
+            client.update_policy(spec.clone()).await?;
+            warn_about_removed_paths(&paths, &spec, output);
             name
         }
         Command::Pause { ref name } | Command::Resume { ref name } => {
@@ -163,9 +174,18 @@ pub async fn run(command: Command, invocation: &mut Invocation) -> Result<(), Cl
     list(client, Some(&name), output).await
 }
 
+/// Retention does not distinguish backups by their paths, so a removed path eventually leaves the repository.
+fn warn_about_removed_paths(before: &[String], spec: &PolicySpec, output: &Output) {
+    let is_covered = |path: &str| spec.definition.paths.iter().any(|root| Path::new(path).starts_with(root));
+    for path in before.iter().filter(|path| !is_covered(path) && spec.retention != Retention::default()) {
+        let advice = "its backups will expire; keep one with `holdfast backup hold`";
+        warn(output.format(), &format!("{path} is no longer backed up, and {advice}"));
+    }
+}
+
 impl Flags {
-    /// Returns `spec` with the given flags applied.
-    async fn apply_to(self, mut spec: PolicySpec, client: &Client) -> Result<PolicySpec, CliError> {
+    /// Returns `spec` with the given flags applied, after granting the keys that its tiering needs.
+    async fn apply_to(self, mut spec: PolicySpec, client: &Client, format: Format) -> Result<PolicySpec, CliError> {
         if !self.site.is_empty() {
             spec.set_sites(site_ids(client, &self.site).await?);
         }
@@ -191,8 +211,10 @@ impl Flags {
         spec.schedule = self.schedule.apply_to(spec.schedule);
         spec.retention = self.retention.apply_to(spec.retention);
         spec.continuous = self.continuous.map(|period| period.0).or(spec.continuous);
+        spec.keep_journal = self.keep_journal.map(|period| period.0).or(spec.keep_journal);
         spec.tier_after = self.tier_after.map(|period| period.0).or(spec.tier_after);
         spec.tier_watermark = self.tier_watermark.map(|percent| percent.0).or(spec.tier_watermark);
+        Box::pin(self.read_key.grant_for(&spec, client, format)).await?;
         Ok(spec)
     }
 }
@@ -211,6 +233,7 @@ impl Setting {
             Self::Copies => spec.copies.count = None,
             Self::Distinct => spec.copies.distinct = Distinct::default(),
             Self::Continuous => spec.continuous = None,
+            Self::KeepJournal => spec.keep_journal = None,
             Self::TierAfter => spec.tier_after = None,
             Self::TierWatermark => spec.tier_watermark = None,
         }

@@ -88,9 +88,16 @@ pub async fn restore(
 ) -> Result<(), CliError> {
     let client = invocation.connect().await?;
     let (repository, backup) = source.open(&invocation.output).await?;
+    let path = path.unwrap_or(OsStr::new("/")).as_bytes();
+    // The nodes check this for a backup, but would have to replay a journal first.
+    let names = path.split(|byte| *byte == b'/').filter(|name| !name.is_empty() && *name != b".").collect();
+    if backup.interval().is_some() && Box::pin(backup.lookup(names)).await?.is_none() {
+        return Err(CliError::NotFound { what: "path", name: printable(path) });
+    }
     let scope = start_restore_request::Scope::Path(v1::RestorePath {
         backup: backup.info().epoch.0,
-        path: path.unwrap_or(OsStr::new("/")).as_bytes().to_vec().into(),
+        interval: backup.interval().map(|interval| interval.time.into()),
+        path: path.to_vec().into(),
         destination: destination.as_bytes().to_vec().into(),
     });
     let key = repository.private_key().map(|private| (repository.id(), private.clone()));
@@ -166,8 +173,15 @@ pub fn status_line(job: &RestoreJob) -> String {
     format!("restore job {} ({}): {}, {counts}", job.id, destination(job), phase(job))
 }
 
+fn interval(source: &v1::RestoreSource) -> Option<String> {
+    source.interval.and_then(|time| time.try_into().ok()).map(text::exact_time)
+}
+
 fn summary(job: &RestoreJob) -> String {
-    let source = |source: &v1::RestoreSource| format!("backup {} of policy {}", source.backup, source.policy);
+    let source = |source: &v1::RestoreSource| {
+        let time = interval(source).map(|time| format!(" as of {time}")).unwrap_or_default();
+        format!("backup {} of policy {}{time}", source.backup, source.policy)
+    };
     let sources: Vec<_> = job.sources.iter().map(source).collect();
     let restored = format!("restored {} from {}", copied(job.restored).line(), sources.join(", "));
     match (job.phase(), &job.scope) {
@@ -191,7 +205,7 @@ fn cells(job: &RestoreJob) -> Vec<String> {
 }
 
 pub fn value(job: &RestoreJob) -> Value {
-    let source = |source: &v1::RestoreSource| json!({ "policy": source.policy, "backup": source.backup });
+    let source = |source: &v1::RestoreSource| json!({ "policy": source.policy, "backup": source.backup, "interval": interval(source) });
     let by_node = job.bytes_by_node.iter().map(|(node, bytes)| json!({ "node": node, "bytes": bytes }));
     let time = |time: Option<v1::Timestamp>| time.and_then(|time| time.try_into().ok()).map(text::exact_time);
     let mut value = copied(job.restored).value();

@@ -169,6 +169,7 @@ pub fn policy_fields(spec: &PolicySpec, sites: &[String]) -> Fields {
         ("exclude_caches", json!(spec.definition.exclude_caches)),
         ("bandwidth_limit", json!(spec.bandwidth_limit)),
         ("continuous", json!(spec.continuous.map(text::exact_duration))),
+        ("keep_journal", json!(spec.keep_journal.map(text::exact_duration))),
         ("tier_after", json!(spec.tier_after.map(text::exact_duration))),
         ("tier_watermark", json!(spec.tier_watermark.map(|percent| format!("{percent}%")))),
     ];

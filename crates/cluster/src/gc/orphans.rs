@@ -3,13 +3,16 @@
 //! An **orphan** is a block that was written but can no longer be published (rule P10), for example because its client
 //! died or retried in another placement group.
 //!
-//! A **stray replica** belongs to a live block in a placement group that this node is not, or no longer, part of. It
+//! A **stray replica** belongs to a live block in a placement group that its volume is not, or no longer, part of. It
 //! may be the only copy, so it is kept until every replica of the group has the block (rule P13) on a volume that is
 //! reachable, working and reconciled.
 //!
-//! Each pass checks all block IDs on each volume against the replicated state. Unneeded blocks enter quarantine, and
-//! are deleted once a later pass and a linearizable read both confirm that they are still unneeded. The quarantine is
-//! in memory and bounded; a restart only delays deletion.
+//! Each pass checks all block IDs on each volume against the replicated state. Orphans enter quarantine, and are deleted
+//! once a later pass and a linearizable read both confirm that they are still unneeded. The quarantine is in memory and
+//! bounded; a restart only delays deletion.
+//!
+//! Stray replicas need no quarantine, because readers find the other replicas. So that a move frees its source promptly,
+//! a pass starts early when a group that used to be on this node has settled elsewhere.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -17,11 +20,12 @@ use std::time::Duration;
 
 use blockstore::volumes::Volumes;
 use namespace::View;
+use parking_lot::Mutex;
 use runtime::Clock;
 use runtime::metrics::{Counter, Gauge, Metrics};
-use tokio::sync::{Semaphore, SemaphorePermit};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::Instant;
-use types::{BlockId, NodeId, Replica, VolumeId};
+use types::{BlockId, PgId, Replica, ReplicaState, VolumeId};
 
 use crate::net::{Survey, reliable_volumes};
 use crate::time::QUARANTINE_TICKS;
@@ -32,6 +36,10 @@ const PAGE: usize = 1000;
 const PAGE_PAUSE: Duration = Duration::from_millis(100);
 /// The delay between passes, in ticks.
 const PASS_INTERVAL_TICKS: u32 = 10;
+/// How often to look for moves that have finished.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// The delay before another pass for stray replicas that had to be kept. It doubles up to the regular interval.
+const RETRY_DELAY_MIN: Duration = Duration::from_secs(2);
 /// Bounds the quarantine to a few MiB of memory. Further blocks wait for a later pass.
 const QUARANTINE_MAX: usize = 65_536;
 
@@ -39,19 +47,15 @@ const QUARANTINE_MAX: usize = 65_536;
 const STATUS_TTL: Duration = Duration::from_secs(10);
 
 /// Per-volume locks that order orphan deletion against repair. A hung volume does not block the others.
-pub struct RemovalLocks(BTreeMap<VolumeId, Semaphore>);
+#[derive(Default)]
+pub struct RemovalLocks(Mutex<BTreeMap<VolumeId, Arc<Semaphore>>>);
 
 impl RemovalLocks {
-    /// Creates a lock for each volume.
-    #[must_use]
-    pub fn new(volumes: &[VolumeId]) -> Self {
-        Self(volumes.iter().map(|volume| (*volume, Semaphore::new(1))).collect())
-    }
-
     /// Prevents orphan deletion on `volume` while the permit is held.
-    pub(crate) async fn lock(&self, volume: VolumeId) -> Option<SemaphorePermit<'_>> {
+    pub(crate) async fn lock(&self, volume: VolumeId) -> Option<OwnedSemaphorePermit> {
+        let lock = Arc::clone(self.0.lock().entry(volume).or_insert_with(|| Arc::new(Semaphore::new(1))));
         // The semaphore is never closed.
-        self.0.get(&volume)?.acquire().await.ok()
+        lock.acquire_owned().await.ok()
     }
 }
 
@@ -62,6 +66,11 @@ pub struct OrphanCollector {
     volumes: Arc<Volumes>,
     locks: Arc<RemovalLocks>,
     interval: Duration,
+    /// The start of the next pass, unless a move ends first.
+    due: Option<Instant>,
+    retry_delay: Duration,
+    /// The placement groups that are, or were until their backfill ended, on each local volume.
+    hosted: BTreeSet<(PgId, VolumeId)>,
     quarantine: Quarantine,
     reliable: Option<(Instant, Arc<BTreeSet<VolumeId>>)>,
     quarantined: Gauge,
@@ -70,14 +79,24 @@ pub struct OrphanCollector {
 
 impl Task for OrphanCollector {
     async fn step(&mut self, clock: &Clock) -> Result<Duration, ClusterError> {
+        if self.has_move_ended().await? {
+            self.retry_delay = RETRY_DELAY_MIN;
+        } else if self.due.is_some_and(|due| clock.now() < due) {
+            return Ok(POLL_INTERVAL.min(self.interval));
+        }
+        self.reliable = None;
+        let mut has_strays = false;
         for volume in self.volumes.ids() {
-            if let Err(error) = self.scan(volume, clock).await {
-                tracing::info!(%volume, %error, "orphan scan failed");
+            match self.scan(volume, clock).await {
+                Ok(kept_strays) => has_strays |= kept_strays,
+                Err(error) => tracing::info!(%volume, %error, "orphan scan failed"),
             }
         }
         self.quarantine.end_pass();
         self.quarantined.set(i64::try_from(self.quarantine.since.len()).unwrap_or(i64::MAX));
-        Ok(self.interval)
+        self.due = Some(clock.now() + if has_strays { self.retry_delay.min(self.interval) } else { self.interval });
+        self.retry_delay = self.retry_delay.saturating_mul(2);
+        Ok(POLL_INTERVAL.min(self.interval))
     }
 }
 
@@ -98,9 +117,12 @@ impl OrphanCollector {
             volumes,
             locks,
             interval: tick * PASS_INTERVAL_TICKS,
+            due: None,
+            retry_delay: RETRY_DELAY_MIN,
+            hosted: BTreeSet::new(),
             quarantine: Quarantine::default(),
             reliable: None,
-            quarantined: metrics.gauge("node_orphans_quarantined", "Orphaned and stray replicas awaiting deletion"),
+            quarantined: metrics.gauge("node_orphans_quarantined", "Orphaned blocks awaiting deletion"),
             removed: metrics.counter("node_orphans_removed", "Orphaned and stray replicas deleted"),
         }
     }
@@ -111,42 +133,63 @@ impl OrphanCollector {
         self.quarantined.clone()
     }
 
-    async fn scan(&mut self, volume: VolumeId, clock: &Clock) -> Result<(), ClusterError> {
-        let (node, mut after) = (self.state.node, None);
+    /// Returns whether a placement group has left a local volume, and finished its backfill, since the last call.
+    async fn has_move_ended(&mut self) -> Result<bool, ClusterError> {
+        let node = self.state.node;
+        let read = |view: View| view.placement_groups();
+        let mut hosted = BTreeSet::new();
+        for group in self.state.read_local(read).await? {
+            hosted.extend(group.replica_of(node).map(|replica| (group.id, replica.volume)));
+            if group.replicas.iter().any(|replica| replica.state != ReplicaState::Active) {
+                hosted.extend(self.hosted.iter().filter(|(pg, _)| *pg == group.id));
+            }
+        }
+        let before = std::mem::replace(&mut self.hosted, hosted);
+        Ok(!before.is_subset(&self.hosted))
+    }
+
+    /// Returns whether a stray replica had to be kept because another volume is not known to be reliable.
+    async fn scan(&mut self, volume: VolumeId, clock: &Clock) -> Result<bool, ClusterError> {
+        let (mut after, mut kept_strays) = (None, false);
         loop {
             let page = self.volumes.list(volume, after, PAGE).await?;
-            let Some(&last) = page.last() else { return Ok(()) };
+            let Some(&last) = page.last() else { return Ok(kept_strays) };
             after = Some(last);
-            let read = move |view: View| Ok::<_, ClusterError>((unneeded(&view, node, &page, |_| true)?, view.ticks()));
-            let (found, ticks) = self.state.read_local(read).await?;
-            let expired = self.quarantine.admit(found, ticks);
-            if !expired.is_empty() {
-                let reliable = self.reliable_volumes(clock.now()).await;
-                self.remove(volume, expired, reliable).await?;
+            let read = move |view: View| {
+                Ok::<_, ClusterError>((
+                    view.orphaned_blocks(&page)?,
+                    view.stray_replicas(volume, &page, |_| true)?,
+                    view.ticks(),
+                ))
+            };
+            let (orphans, strays, ticks) = self.state.read_local(read).await?;
+            let candidates = [self.quarantine.admit(orphans, ticks), strays].concat();
+            if !candidates.is_empty() {
+                let (count, reliable) = (candidates.len(), self.reliable_volumes(clock.now()).await);
+                kept_strays |= self.remove(volume, candidates, reliable).await? < count;
             }
             clock.sleep(PAGE_PAUSE).await;
         }
     }
 
     /// Deletes the blocks that a linearizable read confirms as unneeded; this node may have rejoined their placement
-    /// group. The rest restart their quarantine.
+    /// group. Returns their number.
     async fn remove(
         &self,
         volume: VolumeId,
         blocks: Vec<BlockId>,
         reliable: Arc<BTreeSet<VolumeId>>,
-    ) -> Result<(), ClusterError> {
+    ) -> Result<usize, ClusterError> {
         let _lock = self.locks.lock(volume).await;
-        let node = self.state.node;
         let is_reliable = move |replica: &Replica| reliable.contains(&replica.volume);
-        let blocks = self.state.read(move |view| unneeded(&view, node, &blocks, is_reliable)).await?;
+        let blocks = self.state.read(move |view| unneeded(&view, volume, &blocks, is_reliable)).await?;
         if blocks.is_empty() {
-            return Ok(());
+            return Ok(0);
         }
         self.volumes.remove_from_volume(volume, &blocks).await?;
         self.removed.inc_by(blocks.len() as u64);
         tracing::info!(%volume, replicas = blocks.len(), "deleted orphaned and stray replicas");
-        Ok(())
+        Ok(blocks.len())
     }
 
     /// Returns the cluster's working, reconciled volumes; none if the survey fails.
@@ -166,14 +209,14 @@ impl OrphanCollector {
     }
 }
 
-/// Returns those of `blocks` that `node` need not keep, counting only replicas that satisfy `is_reliable`.
+/// Returns those of `blocks` that `volume` need not keep, counting only replicas that satisfy `is_reliable`.
 fn unneeded(
     view: &View,
-    node: NodeId,
+    volume: VolumeId,
     blocks: &[BlockId],
     is_reliable: impl Fn(&Replica) -> bool,
 ) -> Result<Vec<BlockId>, ClusterError> {
-    Ok([view.orphaned_blocks(blocks)?, view.stray_replicas(node, blocks, is_reliable)?].concat())
+    Ok([view.orphaned_blocks(blocks)?, view.stray_replicas(volume, blocks, is_reliable)?].concat())
 }
 
 /// Blocks awaiting deletion, with the tick at which each was first found.
@@ -219,7 +262,7 @@ mod tests {
     #[test]
     fn removal_locks_are_per_volume() {
         let [first, second] = [1, 2].map(|number| VolumeId(Uuid::from_u128(number)));
-        let locks = RemovalLocks::new(&[first, second]);
+        let locks = RemovalLocks::default();
         let permit = |volume| locks.lock(volume).now_or_never().flatten();
         let held = permit(first);
         assert!(held.is_some() && permit(first).is_none() && permit(second).is_some());

@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 use runtime::Files;
 use runtime::telemetry::{LogFormat, TelemetryOptions};
 use serde::Deserialize;
-use types::Node;
+use types::{Labels, Node, Rank};
 
 pub use error::ConfigError;
 
@@ -31,6 +31,9 @@ pub struct Config {
     pub network: NetworkConfig,
     /// The local admin socket.
     pub admin: AdminConfig,
+    /// The labels with which the node creates or joins a cluster.
+    #[serde(default)]
+    pub labels: LabelsConfig,
     /// The NFS server; off if absent.
     pub nfs: Option<NfsConfig>,
     /// The Prometheus endpoint.
@@ -51,6 +54,9 @@ pub struct Config {
     /// Backups.
     #[serde(default)]
     pub backup: BackupConfig,
+    /// Tiering.
+    #[serde(default)]
+    pub tiering: TieringConfig,
 }
 
 /// The listener for peers and clients. Always uses mutual TLS.
@@ -61,6 +67,9 @@ pub struct NetworkConfig {
     pub listen: SocketAddr,
     /// The `host:port` at which peers and clients reach this node.
     pub advertise: String,
+    /// The lifetime of the node's certificate in seconds. It is renewed halfway.
+    #[serde(default = "certificate_seconds")]
+    pub certificate_seconds: u32,
 }
 
 /// The local admin socket.
@@ -69,6 +78,22 @@ pub struct NetworkConfig {
 pub struct AdminConfig {
     /// The socket's path. It is created with mode 0600.
     pub socket: PathBuf,
+}
+
+/// The node's initial [`Labels`]. Once it is a member, only `holdfast node set` changes them.
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(deny_unknown_fields, default)]
+pub struct LabelsConfig {
+    /// Who operates the node.
+    pub organization: String,
+    /// Its failure domain.
+    pub location: String,
+    /// Its rank.
+    pub rank: Rank,
+    /// The class of its building.
+    pub building: Rank,
+    /// The class of its power supply.
+    pub power: Rank,
 }
 
 /// The NFS server. It admits only the client networks of exports.
@@ -145,6 +170,20 @@ pub struct BackupConfig {
     pub max_concurrent_jobs: usize,
 }
 
+/// Tiering settings.
+#[derive(Clone, Debug, Deserialize)]
+#[serde(deny_unknown_fields, default)]
+pub struct TieringConfig {
+    /// The memory for blocks that were read from a site, in MiB. Read-ahead uses up to a quarter of it for each file.
+    pub cache_mib: u32,
+}
+
+impl Default for TieringConfig {
+    fn default() -> Self {
+        Self { cache_mib: 256 }
+    }
+}
+
 impl Default for MetricsConfig {
     fn default() -> Self {
         Self { listen: SocketAddr::from(([127, 0, 0, 1], 7401)) }
@@ -218,6 +257,18 @@ impl Config {
         Ok(config)
     }
 
+    /// Checks that the node could run with `volumes` instead of the configured directories, and returns the reason if not.
+    pub(crate) fn check_volumes(&self, volumes: Vec<PathBuf>) -> Result<(), String> {
+        validate::check(&Self { volumes, ..self.clone() }).map_err(|invalid| invalid.reason)
+    }
+
+    /// Returns the configured labels.
+    #[must_use]
+    pub fn labels(&self) -> Labels {
+        let LabelsConfig { organization, location, rank, building, power } = self.labels.clone();
+        Labels { organization, location, rank, building, power }
+    }
+
     /// Returns the logging options.
     #[must_use]
     pub fn telemetry(&self) -> TelemetryOptions {
@@ -241,6 +292,12 @@ impl Config {
         self.volumes.iter_mut().for_each(|volume| *volume = dir.join(&*volume));
         self
     }
+}
+
+/// Ten years. Peers check a node's key against its record on every request, so expiry adds little, and a long lifetime
+/// keeps a node with a wrong clock connected.
+const fn certificate_seconds() -> u32 {
+    10 * 365 * 86_400
 }
 
 /// Returns the host name without its domain, or `node` if that is not a valid node name.

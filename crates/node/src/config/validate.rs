@@ -20,6 +20,9 @@ const OBJECT_MIB: std::ops::RangeInclusive<u32> = 1..=1024;
 /// From the length of an election to a week.
 const LEASE_SECONDS: std::ops::RangeInclusive<u32> = 1..=604_800;
 
+/// From a few round trips to the most that the CA grants.
+const CERTIFICATE_SECONDS: std::ops::RangeInclusive<u32> = 4..=super::certificate_seconds();
+
 const SEGMENT_MIB: std::ops::RangeInclusive<u32> = 1..=4096;
 const SCRUB_DAYS: std::ops::RangeInclusive<u32> = 1..=365;
 const MIB_PER_SECOND: std::ops::RangeInclusive<u32> = 1..=16_384;
@@ -31,6 +34,7 @@ pub fn check(config: &Config) -> Result<(), InvalidValue> {
     require(types::Node::is_valid_name(&config.name), "name", || {
         "must be 1 to 63 letters, digits, `.`, `-` or `_`, start with a letter or digit, and not be a number".to_owned()
     })?;
+    config.labels().check().map_err(|error| InvalidValue { key: "labels", reason: error.to_string() })?;
     check_volumes(config)?;
     check_blocks(&config.blocks)?;
     check_network(config)?;
@@ -140,6 +144,10 @@ fn check_network(config: &Config) -> Result<(), InvalidValue> {
     require(is_address, "network.advertise", || format!("{advertise:?} is not host:port"))?;
     let reachable = !advertise.starts_with("0.0.0.0:") && !advertise.starts_with("[::]:");
     require(reachable, "network.advertise", || format!("{advertise:?} is a wildcard address that peers cannot reach"))?;
+    let lifetime = config.network.certificate_seconds;
+    require(CERTIFICATE_SECONDS.contains(&lifetime), "network.certificate_seconds", || {
+        out_of_range(&CERTIFICATE_SECONDS)
+    })?;
     require(config.metrics.listen.ip().is_loopback(), "metrics.listen", || {
         format!("{} is not a loopback address; metrics have no authentication", config.metrics.listen)
     })?;

@@ -18,9 +18,9 @@ use parking_lot::Mutex;
 use runtime::{OnError, blocking};
 use tokio::net::TcpListener;
 use types::NodeId;
-use zeroize::Zeroizing;
 
-use super::{background, file_access};
+use super::{background, certificate, file_access};
+use crate::backups::BackupHost;
 use crate::config::mebibytes;
 use crate::daemon::{Daemon, Member, Platform};
 use crate::{NodeError, rpc};
@@ -61,7 +61,9 @@ pub async fn open(daemon: &Daemon, identity: Identity, volumes: Volumes) -> Resu
     let background = tasks.child("background");
     let keyring = Keyring::new(state.clone(), peers.clone(), keys.keystore.clone(), identity.cluster);
     let state_samples = Arc::new(StateSamples::default());
+    let activity = cluster::recovery::Activity::new(clock.clone());
     let reporter = NodeReporter {
+        activity: activity.clone(),
         volumes: Arc::clone(&volumes),
         keyring: keyring.clone(),
         clock: Arc::clone(&clock_tracker),
@@ -70,12 +72,20 @@ pub async fn open(daemon: &Daemon, identity: Identity, volumes: Volumes) -> Resu
     };
     let gateway = Arc::new(file_access::new_gateway(daemon, state.clone()));
     let reserve = mebibytes(config.metadata.reserve_mib);
+    let replicas = BlockReader::new(state.clone(), peers.clone(), Arc::clone(&volumes), clock.clone());
+    let (keystore, cache_bytes) = (keys.keystore.clone(), mebibytes(config.tiering.cache_mib));
+    let host = BackupHost { state: state.clone(), peers: peers.clone(), reader: replicas.clone(), keystore };
+    let cloud = Arc::new(host.into_cloud_tier(&daemon.platform, daemon.dir.scratch().join("tier"), cache_bytes));
     Ok(Arc::new(Member {
         metadata_space: MetadataSpace::new(files.clone(), config.data_dir.clone(), reserve, metrics),
-        reader: BlockReader::new(state.clone(), peers.clone(), Arc::clone(&volumes), clock.clone()),
+        reader: replicas.with_cloud(Arc::new(tiering::CloudReader(Arc::clone(&cloud)))),
+        reads: Arc::new(tiering::Reads::new(state.clone(), Arc::clone(&cloud), background.clone(), cache_bytes)),
+        cloud,
         writer: BlockWriter::new(state.clone(), peers.clone(), Arc::clone(&volumes), background.clone(), clock.clone()),
         survey: Survey::new(state.clone(), peers.clone(), Arc::new(reporter)),
+        losses: cluster::recovery::LossReporter::new(state.clone(), Arc::clone(&volumes)),
         acknowledgements: Acknowledgements::default(),
+        activity,
         revocations,
         nfs: gateway.tasks().child("nfs"),
         gateway,
@@ -87,12 +97,13 @@ pub async fn open(daemon: &Daemon, identity: Identity, volumes: Volumes) -> Resu
         is_formed: AtomicBool::new(false),
         fsck_slot: Arc::new(tokio::sync::Semaphore::new(1)),
         volumes,
+        volume_tasks: Mutex::default(),
         peers,
         clock_tracker,
         state_samples,
         keystore: keys.keystore,
         keyring,
-        credentials: keys.credentials,
+        credentials: tokio::sync::watch::Sender::new(keys.credentials),
         authority_pem: keys.authority.pem().to_owned(),
         gear_seed: keys.gear_seed,
         maintainer: Arc::default(),
@@ -155,6 +166,5 @@ async fn open_keys(daemon: &Daemon, node: NodeId) -> Result<Keys, NodeError> {
 
 fn channels(identity: &Identity, keys: &Keys) -> Channels {
     let authority = wire::Authority(keys.authority.pem().to_owned());
-    let key = Zeroizing::new(keys.credentials.key_pem.expose().to_owned());
-    Channels::new(identity.cluster, &authority, &wire::Identity::new(keys.credentials.chain_pem.clone(), key))
+    Channels::new(identity.cluster, &authority, &certificate::client_identity(&keys.credentials))
 }

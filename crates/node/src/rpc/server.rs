@@ -21,12 +21,14 @@ use wire::peer::enrolment_server::EnrolmentServer;
 
 use super::admin::{
     AuditService, BackupsService, ClusterService, ExportsService, PoliciesService, QuotasService, RepositoriesService,
-    SchedulesService, SitesService, SnapshotsService, UsersService, VerificationService,
+    SchedulesService, SitesService, SnapshotsService, TieringService, UsersService, VerificationService,
 };
 use super::fs::{BlocksService, FilesService, NamespaceService};
 use super::limits::SizedByMethod;
 use super::middleware::TrackingLayer;
-use super::peer::{EnrolmentService, KeysService, LivenessService, RaftService, ReplicasService, enrolment};
+use super::peer::{
+    EnrolmentService, KeysService, LivenessService, ProbesService, RaftService, ReplicasService, enrolment,
+};
 use crate::NodeError;
 use crate::daemon::{Daemon, Member};
 
@@ -72,17 +74,55 @@ pub async fn serve_network(daemon: Arc<Daemon>, member: Arc<Member>, listener: T
     let (authenticated_tx, authenticated) = mpsc::channel(ACCEPT_QUEUE);
     let (unauthenticated_tx, unauthenticated) = mpsc::channel(ACCEPT_QUEUE);
     let authority = AuthorityCertificate::from_pem(&member.authority_pem)?;
-    let acceptor =
-        Arc::new(Acceptor::new(&member.credentials, &authority, ACCEPT_LIMITS, member.platform.clock.clone())?);
+    let mut renewals = member.credentials.subscribe();
+    let credentials = renewals.borrow_and_update().clone();
+    let acceptor = Arc::new(Acceptor::new(&credentials, &authority, ACCEPT_LIMITS, member.platform.clock.clone())?);
     let connections = ConnectionQueues { authenticated: authenticated_tx, unauthenticated: unauthenticated_tx };
-    let accepting = acceptor.run(listener, daemon.listeners.child("tls acceptor"), connections);
-    daemon.listeners.spawn("tls acceptor", OnError::Exit, accepting);
+    let accepting = Arc::clone(&acceptor).run(listener, daemon.network.child("tls acceptor"), connections);
+    daemon.network.spawn("tls acceptor", OnError::Exit, accepting);
+    let shutdown = daemon.network.shutdown();
+    let follow_renewals = async {
+        while let Some(Ok(())) = shutdown.unless_cancelled(renewals.changed()).await {
+            acceptor.set_credentials(&renewals.borrow_and_update(), &authority)?;
+        }
+        Ok::<_, NodeError>(())
+    };
     let serve = |server, routes, connections| serve_connections(&daemon, &member, server, routes, connections);
     tokio::try_join!(
+        follow_renewals,
         serve(builder(), routes(&daemon), authenticated),
         serve(unauthenticated_builder(), unauthenticated_routes(&daemon), unauthenticated)
     )?;
     Ok(())
+}
+
+/// Serves probes, to the nodes of the cluster that a candidate wants to join, until `tasks` shuts down.
+pub async fn serve_probes(
+    daemon: Arc<Daemon>,
+    cluster: types::ClusterId,
+    (credentials, authority): (auth::Credentials, AuthorityCertificate),
+    listener: TcpListener,
+    tasks: runtime::Tasks,
+) -> Result<(), NodeError> {
+    let clock = daemon.platform.clock.clone();
+    let (authenticated, connections) = mpsc::channel(ACCEPT_QUEUE);
+    // The receiver is dropped, which closes every connection without a certificate.
+    let (unauthenticated, _) = mpsc::channel(1);
+    let acceptor = Arc::new(Acceptor::new(&credentials, &authority, ACCEPT_LIMITS, clock.clone())?);
+    let accepting = acceptor.run(listener, tasks.clone(), ConnectionQueues { authenticated, unauthenticated });
+    tasks.spawn("tls acceptor", OnError::Log, accepting);
+    let membership = Arc::new(cluster::net::Registry::default());
+    let listener = Listener::Network { cluster, membership, revocations: auth::Revocations::default() };
+    let probes = wire::peer::probes_server::ProbesServer::new(ProbesService::new(daemon));
+    builder()
+        .layer(AuthorizerLayer::new(RolePolicy::of_protocol(), listener, clock))
+        .add_routes(Routes::new(probes.max_decoding_message_size(wire::BULK_LENGTH_MAX)))
+        .serve_with_incoming_shutdown(
+            ReceiverStream::new(connections).map(Ok::<_, Infallible>),
+            tasks.shutdown().cancelled_owned(),
+        )
+        .await
+        .map_err(|source| NodeError::Server { server: "probe", source })
 }
 
 async fn serve_connections(
@@ -103,7 +143,7 @@ async fn serve_connections(
         .add_routes(routes)
         .serve_with_incoming_shutdown(
             ReceiverStream::new(connections).map(Ok::<_, Infallible>),
-            daemon.listeners.shutdown().cancelled_owned(),
+            daemon.network.shutdown().cancelled_owned(),
         )
         .await
         .map_err(|source| NodeError::Server { server: "network", source })
@@ -145,6 +185,7 @@ fn routes(daemon: &Arc<Daemon>) -> Routes {
     let daemon = || Arc::clone(daemon);
     let routes = routes_of! {
         v1::cluster_server::ClusterServer(ClusterService::new(daemon())),
+        v1::nodes_server::NodesServer(super::admin::NodesService::new(daemon())),
         v1::namespace_server::NamespaceServer(NamespaceService::new(daemon())),
         v1::blocks_server::BlocksServer(BlocksService::new(daemon())),
         v1::exports_server::ExportsServer(ExportsService::new(daemon())),
@@ -155,15 +196,20 @@ fn routes(daemon: &Arc<Daemon>) -> Routes {
         v1::restores_server::RestoresServer(super::admin::RestoresService::new(daemon())),
         v1::schedules_server::SchedulesServer(SchedulesService::new(daemon())),
         v1::policies_server::PoliciesServer(PoliciesService::new(daemon())),
+        v1::pools_server::PoolsServer(super::admin::PoolsService::new(daemon())),
+        v1::placement_server::PlacementServer(super::admin::PlacementService::new(daemon())),
+        v1::diagnosis_server::DiagnosisServer(super::admin::DiagnosisService::new(daemon())),
         v1::quotas_server::QuotasServer(QuotasService::new(daemon())),
         v1::backups_server::BackupsServer(BackupsService::new(daemon())),
         v1::verification_server::VerificationServer(VerificationService::new(daemon())),
+        v1::tiering_server::TieringServer(TieringService::new(daemon())),
         v1::repositories_server::RepositoriesServer(RepositoriesService::new(daemon())),
         v1::audit_server::AuditServer(AuditService::new(daemon())),
         peer::raft_server::RaftServer(RaftService::new(daemon())),
         peer::work_server::WorkServer(daemon().work.clone()),
         peer::replicas_server::ReplicasServer(ReplicasService::new(daemon())),
         peer::liveness_server::LivenessServer(LivenessService::new(daemon())),
+        peer::probes_server::ProbesServer(ProbesService::new(daemon())),
         peer::keys_server::KeysServer(KeysService::new(daemon())),
     };
     super::standard::add_services(routes.add_service(enrolment(daemon())), daemon())

@@ -74,6 +74,8 @@ pub struct PolicySpec {
     pub retention: Retention,
     /// How often changes are sent to the site between backups; `None` sends none.
     pub continuous: Option<Duration>,
+    /// How far before the newest backup those changes are kept; `None` is one day.
+    pub keep_journal: Option<Duration>,
     /// How long after its last access backed-up data gives up its local replicas; `None` is never.
     pub tier_after: Option<Duration>,
     /// The percentage of the cluster's capacity in use above which backed-up data gives up its local replicas.

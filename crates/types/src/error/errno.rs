@@ -115,6 +115,7 @@ impl OperationError {
             | Self::TooManySessions { .. }
             | Self::StaleBlock { .. }
             | Self::StalePlacement { .. }
+            | Self::WrongPool { .. }
             | Self::TooFewReplicas { .. }
             | Self::NotInBlocks { .. }
             | Self::TailFull { .. }
@@ -152,7 +153,7 @@ impl Quantity {
             | Self::Roots
             | Self::Replicas
             | Self::PlacementGroups
-            | Self::Reassignments
+            | Self::Groups
             | Self::ReplicasOfGroup
             | Self::Blocks
             | Self::Lin

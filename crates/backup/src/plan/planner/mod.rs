@@ -11,7 +11,7 @@
 use std::collections::BTreeSet;
 
 use namespace::{Failure, View};
-use types::{FileKind, Job, Lin, Name, NodeId, Policy};
+use types::{FileKind, Job, Lin, Name, NodeId, Policy, SnapshotId};
 
 use super::walk::{Descent, Visit, walk};
 use super::{Membership, Nomination, PlanError, ReplicaMap, Unit, UnitBuilder, UnitOptions, optional, resolve_roots};
@@ -36,7 +36,17 @@ pub struct PlanTotals {
     pub lins_left: u64,
 }
 
-/// Plans one job. All calls block.
+/// A set in a snapshot, and in the earlier snapshot that it is compared with.
+pub struct Comparison {
+    /// The set in the later snapshot.
+    pub now: Membership,
+    /// The later snapshot.
+    pub snapshot: SnapshotId,
+    /// The set in the earlier snapshot, and that snapshot; `None` for a full backup.
+    pub base: Option<(Membership, SnapshotId)>,
+}
+
+/// Plans one job, or one interval of a journal. All calls block.
 pub struct Planner<'a> {
     now: Membership,
     base: Option<Membership>,
@@ -44,7 +54,8 @@ pub struct Planner<'a> {
     /// Files that the base could not read.
     retries: BTreeSet<Lin>,
     changes: View,
-    job: Job,
+    snapshot: SnapshotId,
+    base_snapshot: Option<SnapshotId>,
     replicas: ReplicaMap,
     builder: UnitBuilder,
     batch: Vec<Candidate>,
@@ -73,15 +84,32 @@ impl<'a> Planner<'a> {
         emit: &'a mut dyn FnMut(Unit) -> Result<(), PlanError>,
     ) -> Result<Self, PlanError> {
         let (now, base) = Membership::of_job(view, job, policy)?;
-        resolve_roots(now.view(), &job.definition.paths)?;
+        let comparison = Comparison { now, snapshot: job.snapshot, base: base.zip(job.base_snapshot) };
+        Self::between(view, comparison, &policy.base_unreadable, options, emit)
+    }
+
+    /// Like [`Self::new`], for any two snapshots. `unreadable` are the extents that the base lacks.
+    ///
+    /// # Errors
+    /// Same as [`Self::new`].
+    pub fn between(
+        view: &View,
+        Comparison { now, snapshot, base }: Comparison,
+        unreadable: &[(Lin, u64)],
+        options: UnitOptions,
+        emit: &'a mut dyn FnMut(Unit) -> Result<(), PlanError>,
+    ) -> Result<Self, PlanError> {
+        let (base, base_snapshot) = base.unzip();
+        resolve_roots(now.view(), &now.definition().paths)?;
         let nodes: Vec<NodeId> = view.nodes()?.into_iter().map(|node| node.id).collect();
         Ok(Self {
-            is_redefined: base.as_ref().is_some_and(|base| *base.definition() != job.definition),
-            retries: policy.base_unreadable.iter().map(|(lin, _)| *lin).collect(),
+            is_redefined: base.as_ref().is_some_and(|base| base.definition() != now.definition()),
+            retries: unreadable.iter().map(|(lin, _)| *lin).collect(),
             now,
             base,
             changes: view.clone(),
-            job: job.clone(),
+            snapshot,
+            base_snapshot,
             replicas: ReplicaMap::load(view)?,
             builder: UnitBuilder::new(options, &nodes),
             batch: Vec::new(),
@@ -132,7 +160,7 @@ impl<'a> Planner<'a> {
         }
         let mut after = None;
         loop {
-            let page = self.changes.changed_since(self.job.base_snapshot, self.job.snapshot, after, PAGE)?;
+            let page = self.changes.changed_since(self.base_snapshot, self.snapshot, after, PAGE)?;
             for change in &page.changes {
                 self.nominate_subtree(base, change.lin)?;
                 // Rewriting a cache tag rescopes its directory without changing it.

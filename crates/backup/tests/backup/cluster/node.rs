@@ -134,6 +134,10 @@ impl State for Node {
         Box::pin(async move { Ok(self.shared.try_apply(update.into()).map(drop)?) })
     }
 
+    fn change(&self, change: types::Change) -> BoxFuture<'_, Result<Outcome, StateError>> {
+        Box::pin(async move { Ok(self.shared.try_apply(Operation::Change(change))?) })
+    }
+
     fn relocate(&self, relocations: Vec<types::Relocation>) -> BoxFuture<'_, Result<u64, StateError>> {
         Box::pin(async move {
             let outcome = self.shared.try_apply(Operation::Relocate(relocations))?;

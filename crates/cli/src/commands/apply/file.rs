@@ -59,6 +59,7 @@ pub struct PolicyEntry {
     exclude_caches: bool,
     bandwidth_limit: Option<Rate>,
     continuous: Option<Period>,
+    keep_journal: Option<Period>,
     tier_after: Option<Period>,
     tier_watermark: Option<Percent>,
     schedule: Option<Expression>,
@@ -185,6 +186,7 @@ impl PolicyEntry {
             schedule,
             retention,
             continuous: self.continuous.map(|period| period.0),
+            keep_journal: self.keep_journal.map(|period| period.0),
             tier_after: self.tier_after.map(|period| period.0),
             tier_watermark: self.tier_watermark.map(|percent| percent.0),
             ..PolicySpec::default()

@@ -5,9 +5,10 @@ use base64::prelude::BASE64_STANDARD;
 use clap::Args;
 use client::{FilePath, Inode, LastLink, Parts};
 use serde_json::{Value, json};
-use types::FileKind;
+use types::{ErrorKind, FileKind};
 
 use super::{At, for_each_path, path};
+use crate::commands::placement::{explanation_lines, explanation_value};
 use crate::error::CliError;
 use crate::invocation::Invocation;
 use crate::ui::text;
@@ -30,9 +31,33 @@ pub async fn run(arguments: Arguments, invocation: &mut Invocation) -> Result<()
         let path = path(text)?;
         let found = client.resolve(&path, LastLink::Keep, snapshot).await?;
         let inode = client.describe(found.lin, Parts { xattrs: true, content: false }, snapshot).await?;
-        output.result(lines(&path, &inode), &value(&path, &inode))
+        let (mut lines, mut value) = (lines(&path, &inode), value(&path, &inode));
+        let tiering = client.file_tiering(found.lin, snapshot).await?;
+        lines.extend(tiering_lines(&tiering));
+        if let Some(object) = value.as_object_mut() {
+            object.insert("tiered_bytes".to_owned(), tiering.tiered_bytes.into());
+            object.insert("pinned".to_owned(), tiering.pinned.into());
+        }
+        match client.explain(found.lin, snapshot).await {
+            Ok(placement) => {
+                lines.extend(explanation_lines(&placement));
+                if let Some(object) = value.as_object_mut() {
+                    object.insert("placement".to_owned(), explanation_value(&placement));
+                }
+            }
+            // The clients of exports may not see the cluster's nodes.
+            Err(error) if error.kind() == ErrorKind::Denied => {}
+            Err(error) => return Err(error.into()),
+        }
+        output.result(lines.join("\n"), &value)
     })
     .await
+}
+
+fn tiering_lines(tiering: &wire::v1::FileTiering) -> impl Iterator<Item = String> + use<> {
+    let tiered = format!("tiered  {}, read from a site on demand", text::bytes(tiering.tiered_bytes));
+    let lines = [(tiering.tiered_bytes > 0, tiered), (tiering.pinned, "pinned  never tiered".to_owned())];
+    lines.into_iter().filter_map(|(is_shown, line)| is_shown.then_some(line))
 }
 
 fn value(path: &FilePath, inode: &Inode) -> Value {
@@ -57,7 +82,7 @@ fn value(path: &FilePath, inode: &Inode) -> Value {
     value
 }
 
-fn lines(path: &FilePath, inode: &Inode) -> String {
+fn lines(path: &FilePath, inode: &Inode) -> Vec<String> {
     let attributes = &inode.attributes;
     let mut lines = vec![
         format!("path    {path}"),
@@ -83,5 +108,5 @@ fn lines(path: &FilePath, inode: &Inode) -> String {
     for (name, value) in &inode.xattrs {
         lines.push(format!("xattr   {}={}", name.escape_ascii(), value.escape_ascii()));
     }
-    lines.join("\n")
+    lines
 }

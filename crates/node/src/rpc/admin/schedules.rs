@@ -58,6 +58,9 @@ impl Schedules for SchedulesService {
             let list = if status.is_policy() { &mut response.policies } else { &mut response.snapshot_schedules };
             list.push(status.into());
         }
+        let failed = |error: backup::PlanError| Failure::new(error.kind(), "exposure", error.to_string());
+        response.exposures =
+            self.daemon.member()?.state.read(move |view| backup::exposures(&view).map_err(failed)).await?;
         Ok(Response::new(response))
     }
 }

@@ -34,6 +34,7 @@ impl Blocks for BlocksService {
     ) -> Result<Response<v1::ReplicateResponse>, Status> {
         let member = self.daemon.member()?;
         let admission = admit(member, &request).await?;
+        member.activity.record_client_io();
         let v1::ReplicateRequest { pg, pg_version, blocks } = request.into_inner();
         let group = placement_group(member, PgId(pg), PgVersion(pg_version)).await?;
         let blocks = stored_blocks(blocks)?;
@@ -58,8 +59,10 @@ impl Blocks for BlocksService {
     async fn fetch(&self, request: Request<v1::FetchRequest>) -> Result<Response<v1::FetchResponse>, Status> {
         let member = self.daemon.member()?;
         let admission = admit(member, &request).await?;
+        member.activity.record_client_io();
         let v1::FetchRequest { ids, pg, ranges, used_by } = request.into_inner();
         let parts = block_parts(ids, ranges)?;
+        let file = used_by.clone();
         if admission.client.is_some() {
             let ids: Arc<[BlockId]> = parts.iter().map(|part| part.id).collect();
             check(member, move |view| match &used_by {
@@ -67,6 +70,9 @@ impl Blocks for BlocksService {
                 None => check_unpublished(view, &admission, &ids),
             })
             .await?;
+        }
+        if let Some(file) = file {
+            member.reads.observe(Lin(file.lin), file.snapshot.map(SnapshotId), &file.offsets);
         }
         let found = |part| async move { member.reader.read(PgId(pg), part).await.map(Some) };
         let Page { blocks, remaining } = read_until_full(parts, found).await?;

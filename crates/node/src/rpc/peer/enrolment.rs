@@ -1,19 +1,21 @@
-//! The `Enrolment` service: admits nodes that present a join token. The only service open to unauthenticated peers.
+//! The `Enrolment` service: admits nodes that present a join token, and renews their certificates. The only
+//! service open to unauthenticated peers.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use auth::{Authority, KeyFingerprint, token_fingerprint};
 use bytes::Bytes;
 use cluster::ClusterError;
 use runtime::blocking;
 use tonic::{Request, Response, Status};
-use types::{NewNode, Node, Operation, Outcome, Principal, Registration, VolumeId};
+use types::{Condition, Labels, NewNode, Node, Operation, Outcome, Principal, RecordUpdate, Registration, VolumeId};
 use wire::peer::enrolment_server::Enrolment;
-use wire::{InvalidMessage, peer};
+use wire::{InvalidMessage, peer, v1};
 
-use crate::NodeError;
 use crate::daemon::Member;
 use crate::rpc::{check_address, service};
+use crate::{NodeError, diagnosis};
 
 /// Small, because the sender is unauthenticated. A valid request has a few KiB.
 pub const MESSAGE_LENGTH_MAX: usize = 64 << 10;
@@ -30,11 +32,14 @@ impl Enrolment for EnrolmentService {
         let request = request.into_inner();
         check_token(member, request.secret.clone()).await?;
         let new = new_node(&request)?;
+        let labels = request.labels.clone().unwrap_or_default().applied_to(Labels::default())?;
         let fingerprint = redeem(member, &request).await?;
         let principal = Principal::Token(token_fingerprint(&request.secret));
         let new = NewNode { key_fingerprint: fingerprint.as_str().to_owned(), ..new };
         let node = register(member, principal, new).await?;
-        let certificate_pem = certify(member, node.id, request.certificate_request_pem).await?;
+        member.state.propose(RecordUpdate::default().put(&node.id.to_string(), &labels, Condition::Any).into()).await?;
+        let certificate_pem =
+            certify(member, node.id, request.certificate_request_pem, auth::CERTIFICATE_LIFETIME_MAX).await?;
         let members = member.state.read(|view| view.nodes()).await?;
         tracing::info!(node = %node.id, name = node.name, address = node.address, "node joined");
         Ok(Response::new(peer::JoinResponse {
@@ -46,6 +51,33 @@ impl Enrolment for EnrolmentService {
             gear_seed: member.gear_seed,
             bootstrap_expect: member.identity.bootstrap_expect.into(),
         }))
+    }
+
+    /// Reads the local state, so that it works without a leader. A stale read is harmless: a certificate grants nothing to
+    /// a node that has been removed.
+    async fn renew(&self, request: Request<peer::RenewRequest>) -> Result<Response<peer::RenewResponse>, Status> {
+        let member = self.daemon.member()?;
+        let peer::RenewRequest { certificate_request_pem: request, lifetime_seconds } = request.into_inner();
+        let key = Authority::verify_request(&request).map_err(NodeError::from)?;
+        let node = member.state.read_local(move |view| view.node_by_fingerprint(key.as_str())).await?;
+        let unknown =
+            || wire::Failure::new(types::ErrorKind::Denied, "unknown_key", "no node of this cluster has that key");
+        let node = node.ok_or_else(unknown)?.id;
+        let certificate_pem = certify(member, node, request, Duration::from_secs(lifetime_seconds)).await?;
+        Ok(Response::new(peer::RenewResponse { certificate_pem }))
+    }
+
+    async fn diagnose(
+        &self,
+        request: Request<peer::CandidateRequest>,
+    ) -> Result<Response<v1::DiagnosisReport>, Status> {
+        let member = self.daemon.member()?;
+        let peer::CandidateRequest { secret, address, authority_pem, labels } = request.into_inner();
+        check_token(member, secret).await?;
+        check_address(&address)?;
+        let labels = labels.unwrap_or_default().applied_to(Labels::default())?;
+        let subject = peer::ExamineRequest { node: 0, address, authority_pem };
+        Ok(Response::new(diagnosis::diagnose(member, subject, labels).await?))
     }
 }
 
@@ -94,12 +126,12 @@ async fn register(member: &Member, principal: Principal, new: NewNode) -> Result
     }
 }
 
-async fn certify(member: &Arc<Member>, node: types::NodeId, request: String) -> Result<String, NodeError> {
+async fn certify(
+    member: &Arc<Member>,
+    node: types::NodeId,
+    request: String,
+    lifetime: Duration,
+) -> Result<String, NodeError> {
     let member = Arc::clone(member);
-    blocking(move || {
-        let authority = member.keystore.authority(member.identity.cluster)?;
-        let authority = authority.ok_or_else(|| NodeError::NotAuthority { node: member.node() })?;
-        Ok(authority.sign_node(&request, node, member.platform.seed.bytes(), member.platform.wall())?)
-    })
-    .await
+    blocking(move || member.certify(&request, node, lifetime)).await
 }

@@ -1,0 +1,17 @@
+//! Keeps replicas where they belong as nodes and volumes come, go and fail (rule P37).
+//!
+//! - `observe` builds the [`placement::Topology`] from the replicated state and from what the nodes report;
+//! - [`Balancer`] proposes the changes that [`placement::Topology::plan`] computes from it;
+//! - [`Backfiller`] queues the blocks of new replicas, which [`crate::recovery`] then copies;
+//! - `pools` serves the administrator's view of the pools.
+
+mod backfiller;
+mod balancer;
+mod observe;
+mod pools;
+
+pub use backfiller::Backfiller;
+pub use balancer::Balancer;
+pub use observe::observe;
+pub(crate) use observe::{read_topology, with_space};
+pub use pools::{check_drain, ensure_pool, list_pools, recovery_settings, update_pool};

@@ -1,0 +1,139 @@
+//! Extends the sources of a recovery to the ends of their journals (P40).
+//!
+//! A recovery that adopts the repository *promotes* each end to a new backup, so that the later stages and the next
+//! backup treat it like any other. Otherwise each node replays the journal for itself. A journal with a gap is used up
+//! to the gap, and the job fails once it has restored that much.
+
+use std::cmp::Reverse;
+use std::path::Path;
+
+use backup::Configuration;
+use repo::{
+    BackupInfo, Chain, CoalesceContext, Interval, JournalEntry, Journals, Listed, RebuildOptions, RepoError,
+    Repository, RunReference,
+};
+use types::{Epoch, Policy};
+
+use crate::RecoveryContext;
+use crate::job::{Job, PathFailure, Source};
+use crate::prepare::{has_last_backup, writer};
+
+/// The backups that the adoption commit must add, and their runs.
+#[derive(Default)]
+pub struct Promoted {
+    pub backups: Vec<BackupInfo>,
+    pub runs: Vec<RunReference>,
+}
+
+struct Extension<'a> {
+    context: &'a RecoveryContext,
+    scratch: &'a Path,
+    repository: &'a Repository<Listed>,
+    journals: Journals,
+    job: &'a mut Job,
+    configuration: &'a mut Configuration,
+    promoted: Promoted,
+}
+
+/// Replaces each source with the newest interval after it, and updates `configuration` to match.
+pub async fn extend_sources(
+    context: &RecoveryContext,
+    scratch: &Path,
+    repository: &Repository<Listed>,
+    job: &mut Job,
+    configuration: &mut Configuration,
+) -> Result<Promoted, RepoError> {
+    let (journals, sources) = (repository.journals().await?, job.sources.clone());
+    let promoted = Promoted::default();
+    let mut extension = Extension { context, scratch, repository, journals, job, configuration, promoted };
+    let mut extended = Vec::new();
+    for source in sources {
+        let backup = repository.at(source.set, source.epoch)?.info().clone();
+        let source = Box::pin(extension.newest(&backup)).await?.unwrap_or(source);
+        extended.push((Reverse(source.time.unwrap_or(backup.snapshot_time)), source));
+    }
+    if extended.iter().any(|(_, source)| source.time.is_some()) {
+        extended.sort_by_key(|(time, _)| *time);
+    }
+    extension.job.sources = extended.into_iter().map(|(_, source)| source).collect();
+    Ok(extension.promoted)
+}
+
+/// Returns a view of the repository in which the anchor of `interval` has the contents as of that interval.
+pub async fn replay(
+    context: &RecoveryContext,
+    scratch: &Path,
+    repository: &Repository<Listed>,
+    interval: Interval,
+) -> Result<Repository<Listed>, RepoError> {
+    let (journals, options) = (repository.journals().await?, options(context, scratch));
+    Ok(Box::pin(journals.replay(repository, interval, &options)).await?.0)
+}
+
+fn options(context: &RecoveryContext, scratch: &Path) -> RebuildOptions {
+    let dir = scratch.join(context.seed.uuid().to_string());
+    RebuildOptions { files: context.files.clone(), seed: context.seed.clone(), dir }
+}
+
+impl Extension<'_> {
+    /// Returns the newest usable interval after a backup, and reports the gaps that hide newer ones.
+    async fn newest(&mut self, backup: &BackupInfo) -> Result<Option<Source>, RepoError> {
+        let mut until = None;
+        loop {
+            let result = match self.journals.newest(backup, until) {
+                Ok(Some(interval)) => Box::pin(self.open(interval)).await.map(Some),
+                Ok(None) => Ok(None),
+                Err(error) => Err(error),
+            };
+            let Err(RepoError::JournalGap { name, reason, intact, .. }) = result else { return result };
+            let failure = PathFailure::Damaged(format!("gap at {name}: {reason}; later changes are lost"));
+            self.job.report.fail(&format!("the journal of policy {:?}", backup.policy), &failure);
+            until = Some(intact);
+        }
+    }
+
+    /// Promotes an interval, or else verifies that it can be replayed.
+    async fn open(&mut self, interval: Interval) -> Result<Source, RepoError> {
+        let (repository, options) = (self.repository, options(self.context, self.scratch));
+        let anchor = self.journals.anchor(interval.journal).cloned().unwrap_or_default();
+        let is_base = |policy: &Policy| (policy.set, policy.base) == (anchor.set, Some(anchor.epoch));
+        let saved = self.configuration.policies.iter().position(is_base);
+        let (source, Chain { last, .. }) = match saved.filter(|_| self.may_promote()) {
+            Some(index) => {
+                let (site, keys, RebuildOptions { files, seed, dir }) =
+                    (repository.site(), repository.keys(), &options);
+                let context = CoalesceContext { site, repository: repository.id(), keys, seed, files, dir };
+                self.job.site.state.epoch = self.job.site.state.epoch.next();
+                let writer = writer(self.context, &self.job.site);
+                let (backup, runs, chain) = Box::pin(self.journals.promote(context, writer, interval)).await?;
+                if let Some(policy) = self.configuration.policies.get_mut(index) {
+                    rebase(policy, backup.epoch, &chain.last);
+                }
+                let source = Source::of(&backup);
+                self.promoted.backups.push(backup);
+                self.promoted.runs.extend(runs);
+                (source, chain)
+            }
+            None => {
+                let (_, chain) = Box::pin(self.journals.replay(repository, interval, &options)).await?;
+                (Source { interval: Some(interval), ..Source::of(&anchor) }, chain)
+            }
+        };
+        self.configuration.revision = self.configuration.revision.max(last.revision);
+        Ok(Source { definition: Some(last.definition), time: Some(interval.time), ..source })
+    }
+
+    fn may_promote(&self) -> bool {
+        !self.job.site.is_read_only() && has_last_backup(self.repository, self.job)
+    }
+}
+
+/// Makes a promoted interval the base of its policy, and applies the settings that changed after the last backup.
+fn rebase(policy: &mut Policy, epoch: Epoch, entry: &JournalEntry) {
+    if policy.base_definition.as_ref() == Some(&policy.spec.definition) {
+        policy.spec.definition = entry.definition.clone();
+    }
+    policy.spec.continuous.get_or_insert(entry.period);
+    (policy.base, policy.base_definition) = (Some(epoch), Some(entry.definition.clone()));
+    (policy.base_lins, policy.base_unreadable) = (entry.lins, entry.unreadable.clone());
+}

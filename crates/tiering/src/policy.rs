@@ -1,0 +1,171 @@
+//! Passes that tier a policy's files: by last access, and while the cluster is above a watermark.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use cluster::ClusterError;
+use cluster::secrets::ReadKey;
+use namespace::View;
+use types::{ErrorKind, Lin, Name, Policy, PolicySpec, SiteId, Timestamp};
+use wire::{Failure, v1};
+
+use crate::scan::{Filter, Found, Scan, unless_deleted};
+use crate::{Progress, Tiering};
+
+/// The coldest files that one pass considers: a few MiB of memory.
+const CANDIDATES_MAX: usize = 100_000;
+/// A pass frees this share of the watermark more than it must, so that passes are rare.
+const HYSTERESIS_DIVISOR: u64 = 10;
+
+/// The files that a policy may tier, and where to.
+struct Scope {
+    sites: Vec<SiteId>,
+    roots: Vec<Lin>,
+    filter: Filter,
+}
+
+impl Scope {
+    /// Returns `None` until the policy has its required number of copies. `records` are those of its sites.
+    fn of(view: &View, spec: &PolicySpec, records: &[Policy]) -> Result<Option<Self>, ClusterError> {
+        let mut sites = Vec::new();
+        for site in spec.sites() {
+            sites.extend(ReadKey::is_granted(view, view.site(site)?.repository)?.then_some(site));
+        }
+        if sites.is_empty() {
+            let message = format!("the cluster has no read key: run `holdfast policy update {}`", spec.name);
+            return Err(Failure::new(ErrorKind::Conflict, "no_read_key", message).into());
+        }
+        let mut backed_up = Vec::new();
+        for base in records.iter().filter_map(|policy| policy.base_snapshot) {
+            backed_up.push(view.snapshot(base)?.created);
+        }
+        backed_up.sort_unstable();
+        let Some(&changed_by) = backed_up.iter().rev().nth(spec.required_copies().saturating_sub(1)) else {
+            return Ok(None);
+        };
+        let mut roots = Vec::new();
+        for path in &spec.definition.paths {
+            let names: Vec<_> = path.split('/').filter_map(|name| Name::new(name.to_owned()).ok()).collect();
+            roots.extend(backup::verify::resolve(view, &names)?);
+        }
+        Ok(Some(Self { sites, roots, filter: Filter { definition: spec.definition.clone(), changed_by } }))
+    }
+
+    fn scan(&self) -> Scan {
+        Scan::new(self.roots.clone(), None).filtered(self.filter.clone())
+    }
+}
+
+impl Tiering {
+    /// Tiers the files of a policy that were neither read nor changed for `age`.
+    pub(crate) async fn tier_by_age(&self, spec: &PolicySpec, age: Duration) -> Result<u64, ClusterError> {
+        let Some(scope) = self.scope(spec).await? else { return Ok(0) };
+        let (mut scan, progress) = (scope.scan(), Progress::new(v1::MoveProgress::default()));
+        while let Some(batch) = scan.next(&self.state).await? {
+            let cold = move |view: View| {
+                let (uses, now) = (last_uses(&view, &batch)?, view.state_time());
+                let is_cold = |found: &Found| uses.get(&found.lin).is_some_and(|used| used.plus(age) <= now);
+                Ok::<_, ClusterError>(batch.iter().filter(|found| is_cold(found)).cloned().collect::<Vec<_>>())
+            };
+            self.tier_batch(&scope.sites, self.state.read_local(cold).await?, &progress).await?;
+        }
+        moved(&progress)
+    }
+
+    /// Tiers about `bytes` of the files of a policy, the least recently used first.
+    pub(crate) async fn tier_coldest(&self, spec: &PolicySpec, bytes: u64) -> Result<u64, ClusterError> {
+        let Some(scope) = self.scope(spec).await?.filter(|_| bytes > 0) else { return Ok(0) };
+        let (mut scan, mut coldest) = (scope.scan(), BTreeSet::new());
+        while let Some(batch) = scan.next(&self.state).await? {
+            for (lin, used) in self.state.read_local(move |view| last_uses(&view, &batch)).await? {
+                coldest.insert((used, lin));
+                if coldest.len() > CANDIDATES_MAX {
+                    coldest.pop_last();
+                }
+            }
+        }
+        let mut scan = Scan::new(coldest.into_iter().map(|(_, lin)| lin).collect(), None);
+        let progress = Progress::new(v1::MoveProgress::default());
+        while let Some(mut batch) = scan.next(&self.state).await? {
+            batch.retain(|found| !found.is_tiered());
+            while !batch.is_empty() {
+                let left = bytes.saturating_sub(progress.borrow().moved_bytes);
+                if left == 0 {
+                    return moved(&progress);
+                }
+                let rest = batch.split_off(count_reaching(&batch, left));
+                self.tier_batch(&scope.sites, std::mem::replace(&mut batch, rest), &progress).await?;
+            }
+        }
+        moved(&progress)
+    }
+
+    async fn scope(&self, spec: &PolicySpec) -> Result<Option<Scope>, ClusterError> {
+        let spec = spec.clone();
+        let read = move |view: View| {
+            let mut records = view.policies()?;
+            records.retain(|policy| policy.spec.name == spec.name);
+            Scope::of(&view, &spec, &records)
+        };
+        self.state.read(read).await
+    }
+}
+
+/// Returns the bytes that a pass has tiered, or the damage that it has found.
+fn moved(progress: &Progress) -> Result<u64, ClusterError> {
+    let v1::MoveProgress { moved_bytes, damage, .. } = progress.borrow().clone();
+    if damage.is_empty() {
+        return Ok(moved_bytes);
+    }
+    let message =
+        format!("data keeps its replicas because its backup is damaged ({damage}): run `holdfast repo verify`");
+    Err(Failure::new(ErrorKind::Corrupt, "tiering", message).into())
+}
+
+/// Returns how many of the first blocks it takes to reach `bytes`; all if they do not.
+fn count_reaching(batch: &[Found], bytes: u64) -> usize {
+    let mut sum = 0;
+    let last = batch.iter().position(|found| {
+        sum += found.length();
+        sum >= bytes
+    });
+    last.map_or(batch.len(), |last| last + 1)
+}
+
+/// Returns when each file that has a local block in the batch was last read or changed.
+fn last_uses(view: &View, batch: &[Found]) -> Result<BTreeMap<Lin, Timestamp>, ClusterError> {
+    let files: BTreeSet<_> = batch.iter().filter(|found| !found.is_tiered()).map(|found| found.lin).collect();
+    let mut uses = BTreeMap::new();
+    for lin in files {
+        if let Some(attributes) = unless_deleted(view.attributes(lin))? {
+            uses.insert(lin, view.last_access(lin)?.map_or(attributes.ctime, |read| read.max(attributes.ctime)));
+        }
+    }
+    Ok(uses)
+}
+
+/// Returns the bytes of file data to tier if a node is fuller than `percent`, and otherwise 0. Tiering frees space on all
+/// nodes in about the same proportion.
+pub fn excess(nodes: &[v1::NodeStatus], replicas: u64, percent: u8) -> u64 {
+    let capacity = nodes.iter().map(|node| u128::from(node.capacity_bytes)).sum::<u128>();
+    let of_node = |node: &v1::NodeStatus| {
+        let (used, limit) =
+            (node.capacity_bytes.saturating_sub(node.free_bytes), node.capacity_bytes / 100 * u64::from(percent));
+        let over = if used > limit { used - limit + limit / HYSTERESIS_DIVISOR } else { 0 };
+        (u128::from(over) * capacity).checked_div(u128::from(node.capacity_bytes) * u128::from(replicas))
+    };
+    u64::try_from(nodes.iter().filter_map(of_node).max().unwrap_or(0)).unwrap_or(u64::MAX)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn fullest_node_decides_the_excess() {
+        let node = |capacity_bytes, free_bytes| v1::NodeStatus { capacity_bytes, free_bytes, ..Default::default() };
+        assert_eq!(excess(&[node(1000, 500), node(1000, 200), node(0, 0)], 2, 80), 0);
+        assert_eq!(excess(&[node(1000, 500), node(1000, 100), node(0, 0)], 2, 80), 180);
+        assert_eq!(excess(&[], 3, 1), 0);
+    }
+}

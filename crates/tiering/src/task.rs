@@ -1,0 +1,205 @@
+//! The background task. Each node records the accesses that it has served; the leader runs the passes of all policies,
+//! recalls pinned files, and revokes read keys that are no longer needed.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use cluster::net::Survey;
+use cluster::secrets::ReadKey;
+use cluster::{ClusterError, Task};
+use namespace::View;
+use runtime::Clock;
+use tokio::time::Instant;
+use types::{Action, Condition, ImportPermit, PolicySpec, RecordUpdate};
+use wire::v1;
+
+use crate::pins::Pins;
+use crate::policy::excess;
+use crate::status::Problems;
+use crate::{Progress, Reads, Tiering};
+
+const INTERVAL: Duration = Duration::from_secs(1);
+/// The delay between passes by age is a quarter of the age, at most this. Accesses are recorded with the same resolution.
+const AGE_INTERVAL_MAX: Duration = Duration::from_hours(1);
+/// The delay between checks of a watermark, in which the nodes delete the replicas that the last pass has freed.
+const WATERMARK_INTERVAL: Duration = Duration::from_secs(4);
+/// The delay between searches for pinned files that are tiered, because they were moved into a pinned directory.
+const PIN_INTERVAL: Duration = Duration::from_mins(1);
+/// The longest delay after a failed pass.
+const RETRY_DELAY: Duration = Duration::from_secs(30);
+/// A pass that finds nothing to do takes at most this fraction of the time.
+const IDLE_FACTOR: u32 = 10;
+
+/// A periodic pass. A policy whose settings change gets a new one, which is due at once.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Pass {
+    Age(String, Duration),
+    Watermark(String, u8),
+    Pins,
+}
+
+/// The task that tiers files by policy.
+pub struct TieringTask {
+    tiering: Tiering,
+    reads: Arc<Reads>,
+    survey: Survey,
+    key_grace: Duration,
+    /// When each pass is due, and why it last failed.
+    passes: BTreeMap<Pass, (Instant, Option<String>)>,
+    /// Since when the read key of each repository has been unneeded.
+    unneeded: BTreeMap<String, Instant>,
+}
+
+impl TieringTask {
+    /// Creates the task. A read key is revoked when nothing has needed it for `key_grace`.
+    #[must_use]
+    pub const fn new(tiering: Tiering, reads: Arc<Reads>, survey: Survey, key_grace: Duration) -> Self {
+        Self { tiering, reads, survey, key_grace, passes: BTreeMap::new(), unneeded: BTreeMap::new() }
+    }
+}
+
+impl Task for TieringTask {
+    async fn step(&mut self, clock: &Clock) -> Result<Duration, ClusterError> {
+        let policies = self.tiering.state.read_local(|view| tiering_policies(&view)).await?;
+        self.record_accesses(&policies).await?;
+        if !self.tiering.state.consensus.is_leader() {
+            self.passes.clear();
+            self.unneeded.clear();
+            return Ok(INTERVAL);
+        }
+        let mut passes = vec![(Pass::Pins, PolicySpec::default())];
+        for spec in &policies {
+            passes
+                .extend(spec.tier_watermark.map(|percent| (Pass::Watermark(spec.name.clone(), percent), spec.clone())));
+            passes.extend(spec.tier_after.map(|age| (Pass::Age(spec.name.clone(), age), spec.clone())));
+        }
+        self.passes.retain(|known, _| passes.iter().any(|(pass, _)| pass == known));
+        for (pass, spec) in passes {
+            if self.passes.get(&pass).is_none_or(|(due, _)| *due <= clock.now()) {
+                let next = Box::pin(self.run(&pass, &spec, clock)).await;
+                self.passes.insert(pass, next);
+            }
+        }
+        self.publish_problems().await?;
+        self.revoke_keys(clock.now()).await?;
+        Ok(INTERVAL)
+    }
+}
+
+impl TieringTask {
+    /// Runs a pass, and returns when the next is due and why this one failed.
+    async fn run(&self, pass: &Pass, spec: &PolicySpec, clock: &Clock) -> (Instant, Option<String>) {
+        let started = clock.now();
+        let (interval, result) = match pass {
+            Pass::Age(_, age) => (age_interval(*age), self.tiering.tier_by_age(spec, *age).await),
+            Pass::Watermark(_, percent) => (WATERMARK_INTERVAL, self.enforce_watermark(spec, *percent).await),
+            Pass::Pins => (PIN_INTERVAL, self.recall_pinned().await),
+        };
+        let now = clock.now();
+        match result {
+            Ok(0) => (now + interval.max((now - started) * IDLE_FACTOR), None),
+            Ok(bytes) => {
+                tracing::info!(?pass, bytes, "moved blocks");
+                (now + interval, None)
+            }
+            Err(error) => {
+                tracing::warn!(?pass, %error, "tiering failed");
+                let failure = wire::Failure::from(error);
+                // A prune only postpones the pass.
+                let is_busy = (failure.kind, failure.code.as_str()) == (types::ErrorKind::Conflict, "tiering");
+                let delay = if failure.code == "no_read_key" { WATERMARK_INTERVAL } else { RETRY_DELAY };
+                (now + interval.min(delay), (!is_busy).then_some(failure.message))
+            }
+        }
+    }
+
+    async fn enforce_watermark(&self, spec: &PolicySpec, percent: u8) -> Result<u64, ClusterError> {
+        let pools = self.tiering.state.read_local(|view| view.pools()).await?;
+        let replicas = pools.first().map_or(1, |pool| u64::from(pool.replicas));
+        let nodes = self.survey.nodes().await?;
+        self.tiering.tier_coldest(spec, excess(&nodes, replicas, percent)).await
+    }
+
+    async fn recall_pinned(&self) -> Result<u64, ClusterError> {
+        let state = &self.tiering.state;
+        let (roots, deleted) = state.read_local(|view| Pins::load(&view)?.existing(&view)).await?;
+        if !deleted.writes.is_empty() {
+            state.propose(deleted.into()).await?;
+        }
+        let progress = Progress::new(v1::MoveProgress::default());
+        for root in roots {
+            self.tiering.recall(root, None, &progress).await?;
+        }
+        let bytes = progress.borrow().moved_bytes;
+        Ok(bytes)
+    }
+
+    async fn record_accesses(&self, policies: &[PolicySpec]) -> Result<(), ClusterError> {
+        let files = self.reads.take_accesses();
+        let resolution = policies.iter().map(|spec| spec.tier_after.map_or(AGE_INTERVAL_MAX, age_interval)).min();
+        let Some(resolution) = resolution.filter(|_| !files.is_empty()) else { return Ok(()) };
+        let outdated = move |view: View| {
+            let mut outdated = BTreeSet::new();
+            for lin in files {
+                let is_outdated = view.last_access(lin)?.is_none_or(|read| read.plus(resolution) <= view.state_time());
+                outdated.extend(is_outdated.then_some(lin));
+            }
+            Ok::<_, ClusterError>(outdated)
+        };
+        self.tiering.mark_read(self.tiering.state.read_local(outdated).await?).await
+    }
+
+    async fn publish_problems(&self) -> Result<(), ClusterError> {
+        let mut problems = Problems::default();
+        for (pass, (_, problem)) in &self.passes {
+            if let (Pass::Age(policy, _) | Pass::Watermark(policy, _), Some(problem)) = (pass, problem) {
+                problems.0.insert(policy.clone(), problem.clone());
+            }
+        }
+        let state = &self.tiering.state;
+        if state.read_local(|view| Problems::load(&view)).await? != problems {
+            state.propose(RecordUpdate::default().put(Problems::NAME, &problems, Condition::Any).into()).await?;
+        }
+        Ok(())
+    }
+
+    /// A key that is revoked just as it becomes needed can be granted again, so no data depends on this timing.
+    async fn revoke_keys(&mut self, now: Instant) -> Result<(), ClusterError> {
+        let keys = self.tiering.state.read_local(|view| unneeded_keys(&view)).await?;
+        self.unneeded.retain(|name, _| keys.iter().any(|(key, _)| key.name == *name));
+        for (key, site) in keys {
+            if now - *self.unneeded.entry(key.name.clone()).or_insert(now) >= self.key_grace {
+                let update = RecordUpdate::default().delete::<ReadKey>(&key.name, Condition::Unchanged(key.modified));
+                self.tiering.state.propose(update.audited(Action::RevokeReadKey, site).into()).await?;
+            }
+        }
+        Ok(())
+    }
+}
+
+fn age_interval(age: Duration) -> Duration {
+    (age / 4).min(AGE_INTERVAL_MAX)
+}
+
+fn tiering_policies(view: &View) -> Result<Vec<PolicySpec>, ClusterError> {
+    let specs = view.policies()?.into_iter().filter(types::Policy::is_primary).map(|policy| policy.spec);
+    Ok(specs.filter(|spec| spec.tier_after.is_some() || spec.tier_watermark.is_some()).collect())
+}
+
+/// Returns the read keys that nothing needs, with the names of their sites. While any block is tiered, every site is a
+/// possible source of it.
+fn unneeded_keys(view: &View) -> Result<Vec<(types::Stored<ReadKey>, String)>, ClusterError> {
+    let is_reading = !view.tiered_usage()?.is_empty() || !view.records::<ImportPermit>()?.is_empty();
+    let (sites, policies, mut unneeded) = (view.sites()?, tiering_policies(view)?, Vec::new());
+    for key in view.records::<ReadKey>()? {
+        match sites.iter().find(|site| site.repository.to_string() == key.name) {
+            Some(site) if is_reading || policies.iter().any(|spec| spec.sites().contains(&site.id)) => {}
+            site => {
+                let name = site.map_or_else(|| key.name.clone(), |site| site.name.clone());
+                unneeded.push((key, name));
+            }
+        }
+    }
+    Ok(unneeded)
+}
