@@ -76,7 +76,7 @@ impl Arguments {
             output.flush()?;
             warn(
                 output.format(),
-                "nodes take some seconds to report a failed read; without --quick, all blocks are read",
+                &"nodes take some seconds to report a failed read; without --quick, all blocks are read",
             );
         }
         if lost == 0 { Ok(()) } else { Err(CliError::DamageFound { findings: lost }) }
