@@ -12,6 +12,7 @@
 //!
 //! [`maintenance`] expires backups and reclaims their space. [`verify`] finds and heals damage. A [`journal`] holds the
 //! changes between backups, and [`exposure`] measures those that have not reached a site.
+//! [`tier`] lets blocks give up their replicas once a repository has them.
 
 mod bandwidth;
 mod configuration;
@@ -32,6 +33,7 @@ mod rpc;
 mod runner;
 mod site_access;
 mod storage_system;
+pub mod tier;
 pub mod verify;
 mod worker;
 

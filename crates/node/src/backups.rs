@@ -129,6 +129,16 @@ impl State for BackupHost {
         .boxed()
     }
 
+    fn relocate(&self, relocations: Vec<types::Relocation>) -> BoxFuture<'_, Result<u64, StateError>> {
+        async move {
+            match self.state.propose(Operation::Relocate(relocations)).await.map_err(state_error)? {
+                Outcome::Remaining(skipped) => Ok(skipped),
+                other => Err(state_error(ClusterError::unexpected("Relocate", &other))),
+            }
+        }
+        .boxed()
+    }
+
     fn latest(&self) -> BoxFuture<'_, Result<View, StateError>> {
         let read = self.state.consensus.read();
         read.map(|view| view.map_err(|error| StateError::Unavailable { source: Box::new(error) })).boxed()
@@ -183,6 +193,21 @@ impl Peers for BackupHost {
 }
 
 impl BackupHost {
+    /// Returns the node's access to tiered blocks. The host's reader must not read those itself.
+    pub fn into_cloud_tier(self, platform: &Platform, dir: PathBuf, cache_bytes: u64) -> backup::tier::CloudTier {
+        let host = Arc::new(self);
+        backup::tier::CloudTier::new(backup::tier::TierContext {
+            state: host.clone(),
+            blocks: host.clone(),
+            keys: host.clone(),
+            sites: host,
+            clock: platform.clock.clone(),
+            files: platform.files.clone(),
+            dir,
+            cache_bytes,
+        })
+    }
+
     fn connection(&self, node: NodeId) -> Result<Connection, PeerError> {
         let unknown =
             || Failure::new(ErrorKind::Unavailable, "no_node", format!("node {node} is not registered here yet"));
@@ -205,6 +230,10 @@ impl BlockSource for BackupHost {
 }
 
 impl Keys for BackupHost {
+    fn read_key(&self, repository: RepositoryId) -> Option<repo::PrivateKey> {
+        cluster::secrets::ReadKey::stored(&self.keystore, repository)
+    }
+
     fn writer_keys(&self, repository: RepositoryId) -> Option<WriterKeys> {
         match self.keystore.repository(repository) {
             Ok(keys) => keys.and_then(|keys| WriterKeys::from_bytes(keys.expose())),

@@ -7,13 +7,14 @@ use client::{Client, FilePath, LastLink};
 use serde_json::{Value, json};
 use types::{Distinct, PolicySpec, Retention, Site, SiteId};
 
+use super::read_key::ReadKeyOptions;
 use super::settings::{
     self, Label, Name, Pattern, Percent, Period, Rate, RetentionFlags, RootPath, ScheduleFlags, Size,
 };
 use super::{examples, find_policy, find_site, status};
 use crate::error::CliError;
 use crate::invocation::Invocation;
-use crate::ui::output::{Output, warn};
+use crate::ui::output::{Format, Output, warn};
 use crate::ui::text;
 
 /// Policy commands.
@@ -34,6 +35,7 @@ pub enum Command {
     #[command(after_help = examples(&[
         "holdfast policy update nightly --keep-last 3 --keep-daily 14 --keep-monthly 12",
         "holdfast policy update nightly --bandwidth-limit 20MiB/s",
+        "holdfast policy update nightly --tier-after 90d",
         "holdfast policy update nightly --clear schedule,webhook",
     ]))]
     Update {
@@ -119,6 +121,8 @@ pub struct Flags {
     /// Free the local replicas of backed-up data while the cluster is fuller than this, such as 80%
     #[arg(long, value_name = "PERCENT")]
     tier_watermark: Option<Percent>,
+    #[command(flatten)]
+    read_key: ReadKeyOptions,
 }
 
 /// A setting that `--clear` resets.
@@ -145,14 +149,14 @@ pub async fn run(command: Command, invocation: &mut Invocation) -> Result<(), Cl
     let name = match command {
         Command::Create(flags) => {
             let empty = PolicySpec::new(&flags.name.0, SiteId::default(), &[]);
-            client.create_policy(flags.apply_to(empty, client).await?).await?.spec.name
+            client.create_policy(flags.apply_to(empty, client, output.format()).await?).await?.spec.name
         }
         Command::Update { flags, clear } => {
             let name = flags.name.0.clone();
             let mut spec = find_policy(client, &name).await?.spec;
             let paths = spec.definition.paths.clone();
             clear.into_iter().for_each(|setting| setting.clear(&mut spec));
-            let spec = flags.apply_to(spec, client).await?;
+            let spec = flags.apply_to(spec, client, output.format()).await?;
             client.update_policy(spec.clone()).await?;
             warn_about_removed_paths(&paths, &spec, output);
             name
@@ -180,8 +184,8 @@ fn warn_about_removed_paths(before: &[String], spec: &PolicySpec, output: &Outpu
 }
 
 impl Flags {
-    /// Returns `spec` with the given flags applied.
-    async fn apply_to(self, mut spec: PolicySpec, client: &Client) -> Result<PolicySpec, CliError> {
+    /// Returns `spec` with the given flags applied, after granting the keys that its tiering needs.
+    async fn apply_to(self, mut spec: PolicySpec, client: &Client, format: Format) -> Result<PolicySpec, CliError> {
         if !self.site.is_empty() {
             spec.set_sites(site_ids(client, &self.site).await?);
         }
@@ -210,6 +214,7 @@ impl Flags {
         spec.keep_journal = self.keep_journal.map(|period| period.0).or(spec.keep_journal);
         spec.tier_after = self.tier_after.map(|period| period.0).or(spec.tier_after);
         spec.tier_watermark = self.tier_watermark.map(|percent| percent.0).or(spec.tier_watermark);
+        Box::pin(self.read_key.grant_for(&spec, client, format)).await?;
         Ok(spec)
     }
 }

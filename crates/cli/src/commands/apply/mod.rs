@@ -230,6 +230,8 @@ async fn execute(
         (Desired::Undeclared, _) | (_, Action::Unchanged) => {}
         (Desired::Policy { mut spec, sites }, action) => {
             spec.set_sites(policy::site_ids(client, &sites).await?);
+            let read_key = super::read_key::ReadKeyOptions::from(passphrase.clone());
+            Box::pin(read_key.grant_for(&spec, client, invocation.output.format())).await?;
             match action {
                 Action::Create => drop(client.create_policy(spec).await?),
                 _ => client.update_policy(spec).await?,

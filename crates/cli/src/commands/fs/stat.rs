@@ -32,6 +32,12 @@ pub async fn run(arguments: Arguments, invocation: &mut Invocation) -> Result<()
         let found = client.resolve(&path, LastLink::Keep, snapshot).await?;
         let inode = client.describe(found.lin, Parts { xattrs: true, content: false }, snapshot).await?;
         let (mut lines, mut value) = (lines(&path, &inode), value(&path, &inode));
+        let tiering = client.file_tiering(found.lin, snapshot).await?;
+        lines.extend(tiering_lines(&tiering));
+        if let Some(object) = value.as_object_mut() {
+            object.insert("tiered_bytes".to_owned(), tiering.tiered_bytes.into());
+            object.insert("pinned".to_owned(), tiering.pinned.into());
+        }
         match client.explain(found.lin, snapshot).await {
             Ok(placement) => {
                 lines.extend(explanation_lines(&placement));
@@ -46,6 +52,12 @@ pub async fn run(arguments: Arguments, invocation: &mut Invocation) -> Result<()
         output.result(lines.join("\n"), &value)
     })
     .await
+}
+
+fn tiering_lines(tiering: &wire::v1::FileTiering) -> impl Iterator<Item = String> + use<> {
+    let tiered = format!("tiered  {}, read from a site on demand", text::bytes(tiering.tiered_bytes));
+    let lines = [(tiering.tiered_bytes > 0, tiered), (tiering.pinned, "pinned  never tiered".to_owned())];
+    lines.into_iter().filter_map(|(is_shown, line)| is_shown.then_some(line))
 }
 
 fn value(path: &FilePath, inode: &Inode) -> Value {

@@ -142,7 +142,7 @@ fn verifier(member: &Member) -> Result<Verifier, Failure> {
 
 /// Runs `work` until the client closes its stream or the node shuts down. The latter is an error, or the client would
 /// take the stream for complete.
-fn spawn_until_closed<T: Send + 'static>(
+pub(super) fn spawn_until_closed<T: Send + 'static>(
     member: &Member,
     name: &str,
     sender: mpsc::Sender<Result<T, Status>>,

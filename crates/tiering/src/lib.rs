@@ -1,0 +1,43 @@
+//! Decides which files live only in the cloud, and brings them back (rule P41).
+//!
+//! [`backup::tier`] moves single blocks to a site and reads them there, and [`cluster::data::BlockMover`] gives them
+//! replicas again. This crate applies both to files: on request through [`Tiering`], and by policy through the
+//! [`TieringTask`]. [`Reads`] observes clients, to read ahead and to record accesses.
+//!
+//! No work needs to be resumed after a crash: each batch is one atomic relocation, and a new scan skips what has moved.
+
+mod files;
+mod pins;
+mod policy;
+mod reads;
+mod recall;
+mod scan;
+mod status;
+mod task;
+
+pub use pins::set_pin;
+pub use reads::{CloudReader, Reads};
+pub use status::{describe, status};
+pub use task::TieringTask;
+
+use std::sync::Arc;
+
+use backup::tier::CloudTier;
+use cluster::ReplicatedState;
+use cluster::data::BlockMover;
+use tokio::sync::watch;
+use wire::v1;
+
+/// The totals of a run, which its caller may watch.
+pub type Progress = watch::Sender<v1::MoveProgress>;
+
+/// Tiers and recalls files. Dropping a future is safe at any point.
+#[derive(Clone)]
+pub struct Tiering {
+    /// The replicated state.
+    pub state: ReplicatedState,
+    /// Access to the sites.
+    pub cloud: Arc<CloudTier>,
+    /// Stores recalled blocks.
+    pub mover: BlockMover,
+}
