@@ -41,7 +41,7 @@ pub use coordinator::{Dispatcher, Dispatchers};
 pub use exclude::{ExcludeError, validate as validate_excludes};
 pub use exposure::exposures;
 
-pub use maintenance::{Decision, Edit, Maintainer, MaintenanceError, Pruned, Reason};
+pub use maintenance::{Decision, Edit, Maintainer, MaintenanceError, Pruned, Reason, RebuildEvent};
 pub use metrics::BackupMetrics;
 pub use options::Options;
 pub use plan::{Item, PlanError, PlanTotals, SpoolPosition, SpoolReader, Unit, UnitName, UnitOptions, UnitSpool};

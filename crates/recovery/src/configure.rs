@@ -9,8 +9,8 @@ use cluster::secrets::SharedSecret;
 use repo::{Listed, Repository};
 use site::Credentials;
 use types::{
-    Change, Condition, ErrorKind, ImportStep, Operation, Outcome, Policy, PolicySpec, QuotaOperation, RecordUpdate,
-    RecordWrite, Registration, ScheduleOperation, Site, SiteSettings,
+    Change, Condition, ErrorKind, Generation, ImportStep, Operation, Outcome, Policy, PolicySpec, QuotaOperation,
+    RecordUpdate, RecordWrite, Registration, ScheduleOperation, Site, SiteId, SiteSettings, SiteState,
 };
 
 use crate::context::{import, optional};
@@ -45,10 +45,12 @@ pub async fn run(
     let mut configurer = Configurer { context, job, repository };
     configurer.add_settings(&saved).await?;
     let site = configurer.attach_site(old_site, grant).await?;
+    let old_id = old_site.map(|old| old.id);
     for policy in &saved.policies {
-        if old_site.is_some_and(|old| old.id == policy.spec.site) {
-            configurer.add_policy(policy, &site).await?;
-        } else {
+        if old_id == Some(policy.spec.site) {
+            let sites = configurer.attach_other_sites(policy, &saved, &site).await?;
+            configurer.add_policy(policy, &site, sites).await?;
+        } else if policy.is_primary() && old_id.is_none_or(|id| !policy.spec.sites().contains(&id)) {
             configurer.job.warn(format!("policy {:?} was not restored: it backs up to another site", policy.spec.name));
         }
     }
@@ -92,14 +94,39 @@ impl Configurer<'_> {
         }
     }
 
+    /// Adds the other sites of a policy, to await adoption with their own kits. Returns the new IDs of all its sites.
+    async fn attach_other_sites(
+        &mut self,
+        policy: &Policy,
+        saved: &Configuration,
+        adopted: &Site,
+    ) -> Result<Vec<SiteId>, RecoveryError> {
+        let (state, mut ids) = (&self.context.state, Vec::new());
+        for id in policy.spec.sites() {
+            let Some(old) = saved.sites.iter().find(|site| site.id == id) else { continue };
+            if old.repository != adopted.repository {
+                let counters = SiteState { epoch: old.state.epoch, fence: old.state.fence, ..SiteState::default() };
+                let site =
+                    Site { generation: Generation::READ_ONLY, credentials: None, state: counters, ..old.clone() };
+                let attach = import(self.job, ImportStep::AttachSite(Box::new(site)));
+                self.add(format!("site {:?}", old.name), attach).await?;
+            }
+            let sites = state.read(|view| view.sites()).await?;
+            ids.extend(sites.iter().find(|site| site.repository == old.repository).map(|site| site.id));
+        }
+        Ok(ids)
+    }
+
     /// Creates a policy. It continues its set only if a snapshot holds exactly its last backup.
-    async fn add_policy(&mut self, saved: &Policy, site: &Site) -> Result<(), RecoveryError> {
+    async fn add_policy(&mut self, saved: &Policy, site: &Site, sites: Vec<SiteId>) -> Result<(), RecoveryError> {
         let (state, name) = (&self.context.state, saved.spec.name.clone());
         let mut spec = PolicySpec { site: site.id, ..saved.spec.clone() };
+        spec.set_sites(sites);
         spec.schedule.paused |= site.is_read_only();
         self.add(format!("policy {name:?}"), Operation::Register(Registration::CreatePolicy(spec))).await?;
-        let created = state.read(move |view| optional(view.policy_by_name(&name))).await?;
-        let Some(created) = created.filter(|created| created.spec.site == site.id) else { return Ok(()) };
+        let is_created = |created: &Policy| created.spec.name == name && created.spec.site == site.id;
+        let policies = state.read(|view| view.policies()).await?;
+        let Some(created) = policies.into_iter().find(is_created) else { return Ok(()) };
         let is_base = |source: &&Source| {
             source.is_exact && source.interval.is_none() && saved.base == Some(source.epoch) && saved.set == source.set
         };

@@ -56,9 +56,11 @@ pub async fn run(
 
 /// Adds what the configuration knows about each source.
 fn describe_sources(job: &mut Job, configuration: &Configuration) {
+    let site = configuration.sites.iter().find(|site| site.repository == job.site.repository).map(|site| site.id);
     let mut warnings = Vec::new();
     for Source { policy, epoch, definition, .. } in &mut job.sources {
-        match configuration.policies.iter().find(|saved| saved.spec.name == *policy) {
+        let records = configuration.policies.iter().filter(|saved| saved.spec.name == *policy);
+        match records.max_by_key(|saved| Some(saved.spec.site) == site) {
             Some(saved) if saved.base == Some(*epoch) => definition.clone_from(&saved.base_definition),
             Some(saved) => *definition = Some(saved.spec.definition.clone()),
             None => {
@@ -136,8 +138,10 @@ pub fn choose_sources(repository: &Repository<Listed>) -> Result<Vec<Source>, Re
     if let Some(lost) = repository.lost().iter().find(is_newest) {
         return Err(lost.error().into());
     }
-    let mut sources: Vec<_> = repository.backups().iter().map(Source::of).collect();
-    sources.sort_by_key(|source| std::cmp::Reverse(source.epoch));
+    // Not by epoch alone: a rebuild gives new ones to old backups.
+    let mut backups: Vec<_> = repository.backups().iter().collect();
+    backups.sort_by_key(|backup| std::cmp::Reverse((backup.snapshot_time, backup.epoch)));
+    let mut sources: Vec<_> = backups.into_iter().map(Source::of).collect();
     let mut policies = BTreeSet::new();
     sources.retain(|source| policies.insert(source.policy.clone()));
     if sources.is_empty() {
@@ -154,16 +158,19 @@ pub fn has_last_backup(repository: &Repository<Listed>, job: &Job) -> bool {
     backup.is_some_and(|backup| job.sources.iter().any(|source| source.epoch == backup.epoch))
 }
 
-/// Reads the configuration saved by the source that was committed last.
+/// Reads the newest configuration that the sources saved. After a rebuild, that need not be the last one committed.
 pub async fn read_configuration(repository: &Repository<Listed>, job: &Job) -> Result<Configuration, RepoError> {
-    let backups = repository.backups().iter();
-    let sources = backups.filter(|backup| job.sources.iter().any(|source| source.epoch == backup.epoch));
-    let name = "the saved configuration".to_owned();
-    let Some(state) = sources.max_by_key(|backup| backup.number).and_then(|backup| backup.state) else {
-        return Err(RepoError::Missing { name, needed_by: "a cluster recovery".to_owned() });
-    };
-    let json = SealedState::read(repository.site(), state.writer, repository.id(), repository.keys()).await?;
-    serde_json::from_slice(&json).map_err(|_| RepoError::Damaged { name, reason: "malformed or of another release" })
+    let is_source = |epoch| job.sources.iter().any(|source| source.epoch == epoch);
+    let sources = repository.backups().iter().filter(|backup| is_source(backup.epoch));
+    let states: Vec<_> = sources.filter_map(|backup| backup.state).collect();
+    let (name, mut saved) = (|| "the saved configuration".to_owned(), Vec::<Configuration>::new());
+    for state in states {
+        let json = SealedState::read(repository.site(), state.writer, repository.id(), repository.keys()).await?;
+        let malformed = |_| RepoError::Damaged { name: name(), reason: "malformed or of another release" };
+        saved.push(serde_json::from_slice(&json).map_err(malformed)?);
+    }
+    let newest = saved.into_iter().max_by_key(|configuration| configuration.revision);
+    newest.ok_or_else(|| RepoError::Missing { name: name(), needed_by: "a cluster recovery".to_owned() })
 }
 
 /// Returns the state in which this cluster continues the repository, with counters above all that are in use.

@@ -20,6 +20,7 @@
 mod check;
 mod coalesce;
 mod compaction;
+mod copy;
 mod error;
 #[cfg(any(test, feature = "fuzzing"))]
 #[doc(hidden)]
@@ -46,6 +47,7 @@ pub use check::{
 };
 pub use coalesce::{CoalesceContext, CoalesceOptions, Coalesced, coalesce};
 pub use compaction::compact;
+pub use copy::{BackupCopier, Fallback};
 pub use error::RepoError;
 pub use inventory::{DamagedFile, DamagedFiles, Inventory, JournalFindings, ObjectListing, TableScan};
 pub use journal::{Chain, JournalEntry, JournalObject, Journals};

@@ -11,6 +11,8 @@ use crate::Filter;
 pub struct RestoreOptions {
     /// Patterns that narrow the selection.
     pub filter: Filter,
+    /// Other repositories, which supply the blocks that the source has lost.
+    pub fallbacks: Vec<repo::Fallback>,
     /// Scratch directory for file names that do not fit in memory. If used, it is deleted afterwards.
     pub spool: PathBuf,
     /// Memory limit for each sort of file names, in bytes. Up to five exist at a time.
@@ -37,6 +39,7 @@ impl RestoreOptions {
     pub fn new(spool: PathBuf) -> Self {
         Self {
             filter: Filter::default(),
+            fallbacks: Vec::new(),
             spool,
             names_in_memory: 16 << 20,
             window_files: 32 << 10,

@@ -34,6 +34,8 @@ pub struct Report {
     pub requests: u64,
     /// Bytes fetched from the site.
     pub bytes_fetched: u64,
+    /// Extents that the source has lost and a fallback supplied.
+    pub extents_recovered: u64,
     /// Metadata that could not be applied.
     pub warnings: Warnings,
     /// The first 10,000 failed paths.

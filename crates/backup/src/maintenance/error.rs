@@ -53,6 +53,14 @@ pub enum MaintenanceError {
         /// The site name.
         site: String,
     },
+    /// A rebuild cannot start.
+    #[error("cannot rebuild site {site:?}: {reason}")]
+    CannotRebuild {
+        /// The site name.
+        site: String,
+        /// Why, and what to do.
+        reason: String,
+    },
     /// The repository has no such backup.
     #[error("site {site:?} has no backup {epoch}: `holdfast repo list` shows the retained backups")]
     NoBackup {
@@ -106,7 +114,9 @@ impl MaintenanceError {
             Self::Open(error) => error.kind(),
             Self::NoKeys { .. } | Self::LockLost { .. } => ErrorKind::Unavailable,
             Self::NoBackup { .. } => ErrorKind::NotFound,
-            Self::Busy { .. } | Self::UnexpectedHead { .. } | Self::Protected { .. } => ErrorKind::Conflict,
+            Self::CannotRebuild { .. } | Self::Busy { .. } | Self::UnexpectedHead { .. } | Self::Protected { .. } => {
+                ErrorKind::Conflict
+            }
         }
     }
 }

@@ -6,11 +6,13 @@
 
 mod error;
 mod local;
+mod rebuild;
 pub(crate) mod retention;
 mod session;
 mod supervisor;
 
 pub use error::MaintenanceError;
+pub use rebuild::RebuildEvent;
 pub use retention::{Decision, Reason};
 
 use std::collections::BTreeSet;
@@ -139,6 +141,18 @@ impl Maintainer {
         let name = &session.record.name;
         let change = |manifest: &mut Manifest, policies: &[Policy]| edit.apply(manifest, policies, name, backup);
         let result = Box::pin(lock.commit(CommitKind::Catalog, change)).await;
+        lock.release(false).await?;
+        result
+    }
+
+    /// Fixes the head of a repository that this cluster has just adopted, with a commit of the new generation (P21).
+    ///
+    /// # Errors
+    /// Same as [`Maintainer::prune`].
+    pub async fn commit_adoption(&self, site: SiteId) -> Result<(), MaintenanceError> {
+        let session = Box::pin(Session::open(self, site)).await?;
+        let lock = session.lock().await?;
+        let result = Box::pin(lock.commit(CommitKind::Adopt, |_: &mut Manifest, _: &[Policy]| Ok(()))).await;
         lock.release(false).await?;
         result
     }

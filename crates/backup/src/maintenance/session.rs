@@ -93,7 +93,7 @@ impl Maintainer {
     }
 
     /// Reads the latest state on a blocking thread.
-    async fn read<T: Send + 'static>(
+    pub(super) async fn read<T: Send + 'static>(
         &self,
         read: impl FnOnce(&View) -> Result<T, MaintenanceError> + Send + 'static,
     ) -> Result<T, MaintenanceError> {
@@ -207,18 +207,43 @@ impl Lock<'_> {
         Ok(())
     }
 
+    /// Takes an epoch for a new backup. Later names have it.
+    pub async fn next_epoch(&mut self) -> Result<Epoch, MaintenanceError> {
+        let (maintainer, id) = (self.session.maintainer(), self.session.record.id);
+        let step = JobOperation::Maintain { site: id, step: MaintenanceStep::NextEpoch { fence: self.fence } };
+        let propose = || maintainer.context.state.propose(step.clone());
+        let retry = maintainer.options.retry(&maintainer.context.clock);
+        match retry.run("take an epoch", StateError::kind, propose).await? {
+            Outcome::Site(site) if site.state.maintenance.as_ref().is_some_and(|lock| lock.fence == self.fence) => {
+                self.epoch = site.state.epoch;
+                Ok(self.epoch)
+            }
+            _ => Err(MaintenanceError::LockLost { site: self.session.record.name.clone() }),
+        }
+    }
+
     /// Commits a change to the head's manifest. Starts over if a backup commits first.
     pub async fn commit(
         &self,
         kind: CommitKind,
         change: impl Fn(&mut Manifest, &[Policy]) -> Result<(), MaintenanceError> + Send + Sync,
     ) -> Result<(), MaintenanceError> {
+        let change = |commit: &mut NewCommit<'_>, policies: &[Policy]| change(&mut commit.manifest, policies);
+        self.commit_with(kind, change).await
+    }
+
+    /// Like [`Self::commit`], with access to the whole commit.
+    pub async fn commit_with(
+        &self,
+        kind: CommitKind,
+        change: impl Fn(&mut NewCommit<'_>, &[Policy]) -> Result<(), MaintenanceError> + Send + Sync,
+    ) -> Result<(), MaintenanceError> {
         let (Session { record, site, keys, .. }, maintainer) = (self.session, self.session.maintainer());
         loop {
             let (head, policies) = self.session.head().await?;
             let time = self.session.view().await?.state_time();
             let mut commit = NewCommit::after(head.as_ref(), record.repository, self.writer(), kind, time);
-            change(&mut commit.manifest, &policies)?;
+            change(&mut commit, &policies)?;
             let ticket = commit.prepare(site, keys, &maintainer.context.seed).await?;
             self.session.check_owner().await?;
             // Everything that the commit references must have gone to the same repository as the commit will.

@@ -29,7 +29,7 @@ use wire::v1;
 pub use self::blocks::{encode_block, find_lost_blocks};
 pub use self::protection::{describe_path, resolve};
 use self::record::Checkpoint;
-pub use self::record::{ReadData, Verification};
+pub use self::record::{Drill, ReadData, Verification};
 use self::scan::{Findings, Scan};
 use crate::journal::Journal;
 use crate::site_access::OpenError;

@@ -57,6 +57,19 @@ pub struct Pass {
     pub last: ObjectNumber,
 }
 
+/// The result of a restore drill, as reported by the client that has the kit.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Drill {
+    /// When it ended, in wall clock time.
+    pub time: Timestamp,
+    /// The size of the sample.
+    pub paths: u64,
+    /// The bytes of file data restored.
+    pub bytes: u64,
+    /// Why it failed, if it did.
+    pub failure: Option<String>,
+}
+
 /// The schedule and the results of a repository's verification. The record's name is the repository ID.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
@@ -89,6 +102,12 @@ pub struct Verification {
     pub damaged_inodes: Vec<(SetId, Lin)>,
     /// Metadata objects that could not be repaired, with the reason.
     pub damaged_metadata: Vec<String>,
+    /// The last restore drill.
+    pub drill: Option<Drill>,
+    /// The number of drills that have passed.
+    pub drills_passed: u64,
+    /// The number of those that have failed.
+    pub drills_failed: u64,
 }
 
 impl Record for Verification {
@@ -113,6 +132,9 @@ impl Default for Verification {
             damaged_files_total: 0,
             damaged_inodes: Vec::new(),
             damaged_metadata: Vec::new(),
+            drill: None,
+            drills_passed: 0,
+            drills_failed: 0,
         }
     }
 }
@@ -149,6 +171,12 @@ impl Verification {
         }
     }
 
+    /// Records a drill.
+    pub fn add_drill(&mut self, drill: Drill) {
+        *if drill.failure.is_none() { &mut self.drills_passed } else { &mut self.drills_failed } += 1;
+        self.drill = Some(drill);
+    }
+
     /// Returns when the next verification is due.
     pub(super) fn next_run(&self) -> Option<Timestamp> {
         let interval = Some(self.interval).filter(|interval| !interval.is_zero())?;
@@ -171,7 +199,9 @@ impl Verification {
         let suspected = self.suspected.map(|_| "data objects are lost and have not been uploaded again yet".to_owned());
         let files = self.damaged_files_total;
         let lost = (files > 0).then(|| format!("files that are lost from some backups and cannot be healed: {files}"));
-        failure.chain(suspected).chain(lost).chain(self.damaged_metadata.iter().cloned()).collect()
+        let drill = self.drill.as_ref().and_then(|drill| drill.failure.as_ref());
+        let drill = drill.map(|reason| format!("the last restore drill failed: {reason}"));
+        failure.chain(suspected).chain(lost).chain(drill).chain(self.damaged_metadata.iter().cloned()).collect()
     }
 
     /// Returns the record as the API presents it.
@@ -195,6 +225,14 @@ impl Verification {
             lost_objects: self.lost.len() as u64,
             damaged_files: self.damaged_files.iter().map(file).collect(),
             damaged_files_total: self.damaged_files_total,
+            drill: self.drill.clone().map(|Drill { time, paths, bytes, failure }| v1::Drill {
+                time: Some(time.into()),
+                paths,
+                bytes,
+                failure,
+            }),
+            drills_passed: self.drills_passed,
+            drills_failed: self.drills_failed,
         }
     }
 }

@@ -17,14 +17,18 @@ const INTERVAL: Duration = Duration::from_secs(2);
 type Value = fn(&Verification) -> Option<i64>;
 
 /// Exported as `repository_NAME{site}`.
-const GAUGES: [(&str, &str, Value); 5] = [
-    ("healthy", "1 unless verification failed or left damage", |of| Some(of.problems().is_empty().into())),
+const GAUGES: [(&str, &str, Value); 9] = [
+    ("healthy", "1 unless a verification or drill failed or left damage", |of| Some(of.problems().is_empty().into())),
     ("lost_objects", "Missing or corrupt data objects that backups reference", |of| of.lost.len().try_into().ok()),
     ("damaged_files", "Files that some backup cannot restore", |of| of.damaged_files_total.try_into().ok()),
     ("verified_timestamp_seconds", "Unix time of the last verification", |of| Some(of.verified.as_ref()?.time.seconds)),
     ("data_read_timestamp_seconds", "Unix time since which all data has been read", |of| {
         Some(of.data_read.as_ref()?.time.seconds)
     }),
+    ("drill_passed", "1 if the last restore drill passed", |of| Some(of.drill.as_ref()?.failure.is_none().into())),
+    ("drill_timestamp_seconds", "Unix time of the last restore drill", |of| Some(of.drill.as_ref()?.time.seconds)),
+    ("drills_passed", "Restore drills that have passed", |of| of.drills_passed.try_into().ok()),
+    ("drills_failed", "Restore drills that have failed", |of| of.drills_failed.try_into().ok()),
 ];
 
 impl Verifier {
@@ -59,7 +63,7 @@ impl Verifier {
     }
 
     async fn export(&self, metrics: &Metrics) {
-        let gauges: [(Family<Labels, Gauge>, Value); 5] =
+        let gauges: [(Family<Labels, Gauge>, Value); 9] =
             GAUGES.map(|(name, help, value)| (metrics.gauges(&format!("repository_{name}"), help), value));
         let mut names = BTreeSet::new();
         loop {

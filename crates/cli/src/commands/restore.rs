@@ -7,13 +7,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use clap::Args;
-use repo::{Backup, Listed, RebuildOptions, Rebuilt, Repository};
+use repo::{Backup, Fallback, Listed, RebuildOptions, Rebuilt, Repository};
 use restore::{Existing, Filter, LocalTarget, Plan, Report, RestoreError, RestoreOptions, Selection, Source, Summary};
 use runtime::{Clock, Files, Seed};
 use serde_json::json;
 use site::{Recording, Requests, Site};
 use types::ErrorKind;
 
+use super::repo::kits::{Copies, find_copies, label};
 use super::repo::open::{BackupOptions, warn_about_damage};
 use super::repo::spool::Spool;
 use crate::error::CliError;
@@ -27,7 +28,7 @@ use crate::ui::text;
 const TICK: Duration = Duration::from_millis(200);
 
 /// Arguments of `restore`.
-#[derive(Debug, Args)]
+#[derive(Clone, Debug, Args)]
 pub struct Arguments {
     #[command(flatten)]
     source: BackupOptions,
@@ -57,15 +58,41 @@ pub struct Arguments {
 }
 
 pub async fn run(arguments: Arguments, invocation: &mut Invocation) -> Result<(), CliError> {
-    if let Arguments { to_cluster: true, source, path, target, .. } = &arguments {
+    let Copies { sources, repositories } = Box::pin(find_copies(&arguments.source, &invocation.output)).await?;
+    if let (Arguments { to_cluster: true, path, target, .. }, Some(source)) = (&arguments, sources.first()) {
         return Box::pin(super::restore_job::restore(source, path.as_deref(), target.as_os_str(), invocation)).await;
     }
     // The restore adapts to whatever limit results.
     let _ = runtime::raise_open_files_limit();
-    let is_rebuilding = arguments.rebuild_tables;
-    Box::pin(restore(arguments, &Spool::new(), invocation))
-        .await
-        .map_err(|error| if is_rebuilding { error } else { suggest_rebuild(error) })
+    // A second attempt may replace what the first has written, but nothing else.
+    let may_overwrite =
+        arguments.overwrite || arguments.target.read_dir().map_or(true, |mut list| list.next().is_none());
+    let (mut overwrite, mut sources) = (arguments.overwrite, sources.into_iter().peekable());
+    while let Some(source) = sources.next() {
+        let attempt = Arguments { source, overwrite, ..arguments.clone() };
+        match (Box::pin(restore(attempt, &repositories, &Spool::new(), invocation)).await, sources.peek()) {
+            (Err(error), Some(next)) if is_fault_of_site(&error) => {
+                warn(invocation.output.format(), &format!("{error}; continuing with {}", label(&next.repository)));
+                overwrite = may_overwrite;
+            }
+            (result, _) if arguments.rebuild_tables => return result,
+            (result, _) => return result.map_err(suggest_rebuild),
+        }
+    }
+    Ok(())
+}
+
+/// Returns whether another copy of the backup might do better.
+const fn is_fault_of_site(error: &CliError) -> bool {
+    matches!(
+        error,
+        CliError::Repository(_)
+            | CliError::Restore(RestoreError::Repository(_))
+            | CliError::Site(_)
+            | CliError::Damaged { .. }
+            | CliError::Archived { .. }
+            | CliError::PartialBackup { .. }
+    )
 }
 
 /// Adds a hint about `--rebuild-tables` to an error about a damaged table.
@@ -80,7 +107,13 @@ fn suggest_rebuild(error: CliError) -> CliError {
     }
 }
 
-async fn restore(arguments: Arguments, spool: &Spool, invocation: &mut Invocation) -> Result<(), CliError> {
+/// Restores from one repository. The others of `all` supply the blocks that it has lost.
+async fn restore(
+    arguments: Arguments,
+    all: &[Repository<Listed>],
+    spool: &Spool,
+    invocation: &mut Invocation,
+) -> Result<(), CliError> {
     let site = arguments.source.site().await?;
     let counter = Arc::new(Recording::new(site.backend()));
     let site = Site::over(site.url(), Arc::<Recording>::clone(&counter));
@@ -96,8 +129,9 @@ async fn restore(arguments: Arguments, spool: &Spool, invocation: &mut Invocatio
     };
     let has_includes = !arguments.include.is_empty();
     let filter = Filter { include: arguments.include, exclude: arguments.exclude };
-    let plan =
-        Plan::build(&source, &selection, &Files::real(), RestoreOptions { filter, ..spool.options("names") }).await?;
+    let fallbacks = all.iter().filter(|other| other.id() != source.repository.id()).filter_map(Fallback::new).collect();
+    let options = RestoreOptions { filter, fallbacks, ..spool.options("names") };
+    let plan = Plan::build(&source, &selection, &Files::real(), options).await?;
     warn_about_damage(&source.repository, &invocation.output);
     if arguments.dry_run {
         let is_compared = arguments.overwrite && arguments.target.exists();
@@ -250,6 +284,9 @@ fn show_report(
         let files = text::count(report.files_kept, "file", "files");
         line.push_str(&format!("; already up to date: {files}, {}", text::bytes(report.bytes_kept)));
     }
+    if report.extents_recovered > 0 {
+        line.push_str(&format!("; {} from other sites", text::count(report.extents_recovered, "extent", "extents")));
+    }
     add_warnings(&report.warnings, &mut line, &mut value);
     let counts = [
         ("files_kept", report.files_kept),
@@ -258,6 +295,7 @@ fn show_report(
         ("bytes_fetched", report.bytes_fetched),
         ("total_requests", total.total()),
         ("total_bytes_fetched", total.bytes_down),
+        ("extents_from_other_sites", report.extents_recovered),
         ("failed", report.failed),
     ];
     value.extend(counts.map(|(name, count)| (name.to_owned(), count.into())));

@@ -11,10 +11,11 @@ use serde_json::{Value, json};
 use wire::v1::{self, RestoreJob, RestorePhase, restore_job, start_restore_request};
 
 use super::examples;
+use super::repo::kits::{Opened, open_all};
 use super::repo::open::{BackupOptions, RepositoryOptions};
 use crate::error::CliError;
 use crate::invocation::Invocation;
-use crate::ui::output::warn;
+use crate::ui::output::{notify, warn};
 use crate::ui::progress::Progress;
 use crate::ui::summary::Copied;
 use crate::ui::text;
@@ -72,11 +73,28 @@ pub async fn run(command: Command, invocation: &mut Invocation) -> Result<(), Cl
 pub async fn recover(arguments: Recover, invocation: &mut Invocation) -> Result<(), CliError> {
     let client = invocation.connect().await?;
     let scope = start_restore_request::Scope::Cluster(v1::RecoverCluster { adopt: !arguments.no_adopt });
-    let job = client.start_restore(arguments.repository.grant(None, scope).await?).await?;
+    let mut others = arguments.repository.each()?;
+    let newest = if others.len() > 1 { Box::pin(newest_site(&others, invocation)).await? } else { 0 };
+    let job = client.start_restore(others.remove(newest).grant(None, scope).await?).await?;
     if arguments.no_wait {
         return invocation.output.result(status_line(&job), &value(&job));
     }
-    wait(&client, job, invocation).await
+    wait(&client, job, invocation).await?;
+    for options in others.iter().filter(|_| !arguments.no_adopt) {
+        let (Some(kit), format) = (options.kit()?, invocation.output.format()) else { continue };
+        match Box::pin(super::site::adopt(&client, kit, options.access())).await {
+            Ok(name) => notify(format, &format!("adopted site {name}")),
+            Err(error) => warn(format, &format!("{}: not adopted: {error}; see `holdfast site adopt`", kit.display())),
+        }
+    }
+    Ok(())
+}
+
+/// Returns the index of the first kit whose repository has the newest backup.
+async fn newest_site(kits: &[RepositoryOptions], invocation: &Invocation) -> Result<usize, CliError> {
+    let opened = open_all(kits, &invocation.output).await?;
+    let time = |site: &&Opened| site.repository.backups().iter().map(|backup| backup.snapshot_time).max();
+    Ok(opened.iter().rev().max_by_key(time).map_or(0, |site| site.index))
 }
 
 /// Restores `path`, or else the whole backup, as `destination` in the cluster.

@@ -1,9 +1,10 @@
-//! Holding and deleting backups, and pruning repositories.
+//! Holding and deleting backups, and pruning, rebuilding and adopting repositories.
 
 use std::time::Duration;
 
 use types::{Epoch, ErrorKind, SiteId};
 use wire::v1::edit_backup_request::Edit;
+use wire::v1::rebuild_progress::Event;
 use wire::{Connection, Failure, v1};
 
 use crate::connection::router::TimeoutClass;
@@ -23,6 +24,51 @@ impl Client {
             || Failure::new(ErrorKind::Unavailable, "interrupted", "the node stopped; run the command again");
         let response = response.map_err(Failure::from).and_then(|response| response.ok_or_else(interrupted));
         response.map_err(|failure| ClientError::Rejected { action, failure })
+    }
+
+    /// Rebuilds a site from others, and calls `show` with each event but the last. Returns the number of files that some
+    /// backups there still lack. Dropping the future stops the rebuild.
+    ///
+    /// # Errors
+    /// `Conflict` if no source is readable or a prune is running; or the site is unusable.
+    pub async fn rebuild_site(
+        &self,
+        request: &v1::RebuildRequest,
+        mut show: impl FnMut(Event),
+    ) -> Result<u64, ClientError> {
+        let action = "rebuild the site";
+        let send = |to: Connection| async move { to.repositories().rebuild(request.clone()).await };
+        let mut messages = self.router().call(action, send).await?;
+        let failure = loop {
+            match messages.message().await.map(|message| message.and_then(|message| message.event)) {
+                Ok(Some(Event::Done(damaged_files))) => return Ok(damaged_files),
+                Ok(Some(event)) => show(event),
+                Ok(None) => {
+                    break Failure::new(ErrorKind::Unavailable, "interrupted", "the node stopped; run it again");
+                }
+                Err(status) => break Failure::from(status),
+            }
+        };
+        Err(ClientError::Rejected { action, failure })
+    }
+
+    /// Takes over the repository of a site that a recovered cluster knows from its saved configuration.
+    ///
+    /// # Errors
+    /// The keys are not the site's, or the site is unusable.
+    pub async fn adopt_site(&self, request: &v1::AdoptSiteRequest) -> Result<(), ClientError> {
+        let send = |to: Connection| async move { to.sites().adopt(request.clone()).await };
+        self.router().call_within(TimeoutClass::Long, "adopt the site", send).await.map(drop)
+    }
+
+    /// Records the result of a restore drill.
+    ///
+    /// # Errors
+    /// `NotFound` if the site does not exist.
+    pub async fn record_drill(&self, site: SiteId, drill: v1::Drill) -> Result<(), ClientError> {
+        let request = &v1::RecordDrillRequest { site: site.0, drill: Some(drill) };
+        let send = |to: Connection| async move { to.verification().record_drill(request.clone()).await };
+        self.router().call("record the drill", send).await.map(drop)
     }
 
     /// Holds, releases or deletes a backup.

@@ -73,8 +73,11 @@ impl KeyObject {
         Ok(NewKeys { keys: ReaderKeys::derive(private), object })
     }
 
-    /// Encrypts an existing private key under a passphrase. Fails like [`Self::create`].
-    pub(crate) fn wrap(
+    /// Encrypts an existing private key under a passphrase.
+    ///
+    /// # Errors
+    /// Same as [`KeyObject::create`].
+    pub fn wrap(
         private: &PrivateKey,
         repository: RepositoryId,
         passphrase: &str,

@@ -158,6 +158,12 @@ impl Backup {
         self.runs.overlay.as_ref().map(|overlay| overlay.interval)
     }
 
+    /// Returns the writer keys of its repository.
+    #[must_use]
+    pub fn keys(&self) -> &crate::WriterKeys {
+        &self.shared.keys
+    }
+
     /// Opens the runs of the tables that a restore reads, concurrently, instead of table by table on first use.
     ///
     /// # Errors

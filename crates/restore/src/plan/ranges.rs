@@ -41,14 +41,19 @@ pub struct Piece {
 
 /// Sorts a window's slots by object and offset and merges nearby ones. Each slot is in exactly one range.
 pub fn ranges(parts: &[Part], options: &RestoreOptions) -> Vec<Range> {
+    let pieces = parts.iter().enumerate().flat_map(|(index, part)| {
+        part.extents.iter().map(move |&(offset, extent)| Piece { part: index, offset, extent })
+    });
+    ranges_of(pieces, options)
+}
+
+/// Like [`ranges`], for any pieces.
+pub fn ranges_of(pieces: impl IntoIterator<Item = Piece>, options: &RestoreOptions) -> Vec<Range> {
     let mut slots: BTreeMap<(ObjectNumber, u64), Slot> = BTreeMap::new();
-    for (index, part) in parts.iter().enumerate() {
-        for (offset, extent) in &part.extents {
-            let location = extent.location;
-            let slot = slots.entry((location.object, location.slot_offset));
-            let slot = slot.or_insert_with(|| Slot { location, pieces: Vec::new() });
-            slot.pieces.push(Piece { part: index, offset: *offset, extent: *extent });
-        }
+    for piece in pieces {
+        let location = piece.extent.location;
+        let slot = slots.entry((location.object, location.slot_offset));
+        slot.or_insert_with(|| Slot { location, pieces: Vec::new() }).pieces.push(piece);
     }
     let mut ranges: Vec<Range> = Vec::new();
     for ((object, start), slot) in slots {

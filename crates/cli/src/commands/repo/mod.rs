@@ -1,12 +1,14 @@
-//! `holdfast repo`: inspects and checks repositories. Only the commands that take a site name need a cluster.
+//! `holdfast repo`: inspects and checks repositories. Only `drill`, `heal` and the commands that take a site name need a cluster.
 
 mod cat;
 mod check;
 mod diff;
+mod drill;
 mod find;
 mod heal;
 mod keys;
 pub(super) mod kit;
+pub(super) mod kits;
 mod ls;
 mod mount;
 pub(super) mod open;
@@ -85,6 +87,14 @@ pub enum Command {
         "holdfast repo verify cloud --every 7d --read-data 10%",
     ]))]
     Verify(verify::Arguments),
+    /// Restore a random sample and compare it with its snapshot in the cluster; exit with 10 if it differs
+    ///
+    /// Samples the newest backup of each policy. The result shows in `holdfast status` and in the metrics.
+    #[command(after_help = examples(&[
+        "holdfast repo drill --kit cloud.kit",
+        "holdfast repo drill --kit a.kit --kit b.kit --sample 100 --max-bytes 200MiB",
+    ]))]
+    Drill(drill::Arguments),
     /// Restore blocks that the cluster has lost on all replicas from a repository; exit with 10 if some stay lost
     #[command(after_help = examples(&[
         "holdfast repo heal --kit cloud.kit /home/ada",
@@ -124,6 +134,7 @@ pub async fn run(command: Command, invocation: &mut Invocation) -> Result<(), Cl
         Command::Ls(arguments) => arguments.run(invocation).await,
         Command::Check(arguments) => arguments.run(invocation).await,
         Command::Verify(arguments) => arguments.run(invocation).await,
+        Command::Drill(arguments) => Box::pin(arguments.run(invocation)).await,
         Command::Heal(arguments) => Box::pin(arguments.run(invocation)).await,
         Command::Find(arguments) => Box::pin(arguments.run(invocation)).await,
         Command::Diff(arguments) => Box::pin(arguments.run(invocation)).await,

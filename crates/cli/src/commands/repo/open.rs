@@ -32,9 +32,9 @@ const REQUEST_DEADLINE: Duration = Duration::from_mins(5);
 #[derive(Clone, Debug, Args)]
 #[group(required = true, multiple = true, args = ["kit", "url"])]
 pub struct RepositoryOptions {
-    /// Locate and unlock the repository with this recovery kit
+    /// Locate and unlock the repository with this recovery kit; `restore`, `cluster recover` and `repo drill` take several
     #[arg(long, value_name = "FILE", conflicts_with = "passphrase_file")]
-    kit: Option<PathBuf>,
+    kit: Vec<PathBuf>,
     /// Open the repository at this URL with its passphrase; with --kit, override the kit's URL
     #[arg(long)]
     url: Option<String>,
@@ -81,9 +81,38 @@ pub struct BackupSelector {
 }
 
 impl RepositoryOptions {
+    /// Returns the options for each kit alone.
+    pub fn each(&self) -> Result<Vec<Self>, CliError> {
+        if self.kit.len() < 2 {
+            return Ok(vec![self.clone()]);
+        }
+        if self.url.is_some() || self.at_commit.is_some() {
+            return Err(CliError::Usage { message: "--url and --at-commit apply to a single --kit".to_owned() });
+        }
+        let alone = |(index, kit): (usize, &PathBuf)| Self {
+            kit: vec![kit.clone()],
+            access: Box::new(self.access.for_kit(index)),
+            ..self.clone()
+        };
+        Ok(self.kit.iter().enumerate().map(alone).collect())
+    }
+
+    /// Returns the path of the kit, if there is one.
+    pub fn kit(&self) -> Result<Option<&Path>, CliError> {
+        if self.kit.len() > 1 {
+            return Err(CliError::Usage { message: "this command takes a single --kit".to_owned() });
+        }
+        Ok(self.kit.first().map(PathBuf::as_path))
+    }
+
+    /// Returns the options that name credentials.
+    pub fn access(&self) -> SiteOptions {
+        (*self.access).clone().into()
+    }
+
     /// Reads the kit or the passphrase.
     pub async fn unlock(&self) -> Result<Unlock, CliError> {
-        Ok(match &self.kit {
+        Ok(match self.kit()? {
             Some(file) => Unlock::Kit(read_kit(file)?),
             None => Unlock::Passphrase(self.passphrase.read(Prompt::Once).await?),
         })
@@ -91,7 +120,7 @@ impl RepositoryOptions {
 
     /// Connects to the repository's site.
     pub async fn site(&self) -> Result<Site, CliError> {
-        let in_kit = self.kit.as_deref().map(read_kit).transpose()?.map(|kit| kit.url);
+        let in_kit = self.kit()?.map(read_kit).transpose()?.map(|kit| kit.url);
         let url = self.url.as_ref().or(in_kit.as_ref());
         let url = url.ok_or_else(|| CliError::Usage { message: "specify --kit or --url".to_owned() })?;
         open_site(url, in_kit.as_deref(), &self.access).await
@@ -108,7 +137,7 @@ impl RepositoryOptions {
             let message = "--at-commit and --version-at apply only to restores into a local directory".to_owned();
             return Err(CliError::Usage { message });
         }
-        let kit = self.kit.as_deref().map(read_kit).transpose()?;
+        let kit = self.kit()?.map(read_kit).transpose()?;
         let in_kit = kit.as_ref().map(|kit| kit.url.as_str());
         let usage = || CliError::Usage { message: "specify --kit or --url".to_owned() };
         let (location, settings) = locate(self.url.as_deref().or(in_kit).ok_or_else(usage)?, in_kit, &self.access)?;
@@ -156,6 +185,17 @@ impl RepositoryOptions {
 }
 
 impl BackupOptions {
+    /// Selects the same backup, or the one with `number`, in another repository.
+    pub fn at_repository(&self, repository: RepositoryOptions, number: Option<Epoch>) -> Self {
+        let backup = number.map_or_else(|| self.backup.clone(), |number| BackupSelector::numbered(number.0));
+        Self { repository, backup }
+    }
+
+    /// Returns whether the backup is selected by its number, which is specific to one repository.
+    pub const fn is_numbered(&self) -> bool {
+        self.backup.epoch.is_some()
+    }
+
     /// Connects to the repository's site.
     pub async fn site(&self) -> Result<Site, CliError> {
         self.repository.site().await

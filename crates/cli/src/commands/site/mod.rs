@@ -4,6 +4,7 @@
 //! public key and the symmetric keys. The private key is stored in the repository, encrypted with the passphrase.
 
 mod options;
+mod rebuild;
 
 use clap::{Args, Subcommand};
 use client::Client;
@@ -15,6 +16,7 @@ use types::{ClusterId, Generation, Policy, RepositoryId, Site};
 use wire::v1;
 
 pub use self::options::{AccessOptions, SiteOptions, SiteSpec};
+pub use self::rebuild::{adopt, site_of_kit};
 use super::{examples, find_site};
 use crate::commands::node_names::NodeNames;
 use crate::error::CliError;
@@ -57,6 +59,16 @@ pub enum Command {
         /// Site name
         name: String,
     },
+    /// Copy the backups that a site has lost or missed from the other sites of its policies
+    ///
+    /// If the bucket or directory is gone, create it again first; the site keeps its recovery kit, and gets a new
+    /// passphrase. One node does the work, and holds the other sites' private keys in memory meanwhile. Interrupting it is
+    /// safe, and running it again continues.
+    #[command(after_help = examples(&["holdfast site rebuild b --kit b.kit --kit a.kit --kit c.kit"]))]
+    Rebuild(rebuild::Rebuild),
+    /// After `cluster recover`, take over another site of the recovered policies, and fence the old cluster there
+    #[command(after_help = examples(&["holdfast site adopt b --kit b.kit"]))]
+    Adopt(rebuild::Adopt),
     /// Remove a site that no policy uses
     ///
     /// Its backups remain restorable, but its repository cannot be added again.
@@ -87,9 +99,11 @@ pub async fn run(command: Command, invocation: &mut Invocation) -> Result<(), Cl
         Command::List => {
             let sites = invocation.connect().await?.sites().await?;
             let rows: Vec<_> = sites.iter().map(|site| (cells(site), value(site))).collect();
-            invocation.output.table(&["NAME", "URL", "REPOSITORY", "COMMITS", "KIT"], &rows)
+            invocation.output.table(&["NAME", "URL", "REPOSITORY", "COMMITS", "KIT", "ORGANIZATION", "LOCATION"], &rows)
         }
         Command::Test { name } => test(&name, invocation).await,
+        Command::Rebuild(arguments) => Box::pin(arguments.run(invocation)).await,
+        Command::Adopt(arguments) => Box::pin(arguments.run(invocation)).await,
         Command::Remove { name } => remove(&name, invocation).await,
     }
 }
@@ -259,13 +273,20 @@ fn test_value(test: &v1::SiteTest) -> Value {
 }
 
 fn cells(site: &Site) -> Vec<String> {
-    let kit = if site.state.kit_exported { "exported" } else { "not exported" };
+    let kit = match (site.state.kit_exported, site.awaits_adoption()) {
+        (true, _) => "exported",
+        (false, true) => "not adopted",
+        (false, false) => "not exported",
+    };
+    let label = |label: &str| if label.is_empty() { "-".to_owned() } else { label.to_owned() };
     vec![
         site.name.clone(),
         site.url.clone(),
         site.repository.to_string(),
         site.state.head.as_ref().map_or(0, |head| head.number).to_string(),
         kit.to_owned(),
+        label(&site.organization),
+        label(&site.location),
     ]
 }
 

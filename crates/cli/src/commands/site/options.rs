@@ -82,9 +82,9 @@ pub struct AccessOptions {
     #[arg(long, help_heading = ACCESS_HEADING, value_name = "URL")]
     proxy: Option<String>,
     /// Read an AWS credentials file, a file of AZURE_* variables or a Google service account key [default: the
-    /// environment]
+    /// environment]; with several kits, give one for all or one for each
     #[arg(long, help_heading = ACCESS_HEADING, value_name = "FILE")]
-    credentials_file: Option<PathBuf>,
+    credentials_file: Vec<PathBuf>,
     /// Use this AWS profile [default: AWS_PROFILE]
     #[arg(long, help_heading = ACCESS_HEADING, value_name = "NAME")]
     profile: Option<String>,
@@ -93,10 +93,19 @@ pub struct AccessOptions {
     pub version_at: Option<types::Timestamp>,
 }
 
+impl AccessOptions {
+    /// Returns the options for one of several kits.
+    pub fn for_kit(&self, index: usize) -> Self {
+        let file = self.credentials_file.get(index).or(self.credentials_file.last());
+        Self { credentials_file: file.into_iter().cloned().collect(), ..self.clone() }
+    }
+}
+
 impl From<AccessOptions> for SiteOptions {
     fn from(options: AccessOptions) -> Self {
         let AccessOptions { endpoint, allow_http, region, account, ca_file, proxy, credentials_file, profile, .. } =
             options;
+        let credentials_file = credentials_file.into_iter().next();
         Self { endpoint, allow_http, region, account, ca_file, proxy, credentials_file, profile, ..Self::default() }
     }
 }

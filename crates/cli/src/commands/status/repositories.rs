@@ -18,7 +18,7 @@ pub fn print(sites: &[v1::SiteVerification], output: &mut Output) -> Result<(), 
     }
     output.result("", &Value::Null)?;
     let rows: Vec<_> = sites.iter().map(|site| (cells(site), Value::Null)).collect();
-    output.table(&["SITE", "STATUS", "VERIFICATION", "LAST VERIFIED", "ALL DATA READ SINCE"], &rows)?;
+    output.table(&["SITE", "STATUS", "VERIFICATION", "LAST VERIFIED", "ALL DATA READ SINCE", "LAST DRILL"], &rows)?;
     for site in sites {
         for message in site.problems.iter().cloned().chain(site.damaged_files.iter().map(file_line)) {
             output.result(format!("! {}: {message}", site.site), &Value::Null)?;
@@ -29,7 +29,7 @@ pub fn print(sites: &[v1::SiteVerification], output: &mut Output) -> Result<(), 
 
 pub fn health(site: &v1::SiteVerification) -> &'static str {
     match (site.problems.is_empty(), site.lost_objects, site.verified) {
-        (true, _, None) => "new",
+        (true, _, None) if site.drill.is_none() => "new",
         (true, ..) => "ok",
         (false, 0, _) => "failed",
         (false, ..) => "damaged",
@@ -38,7 +38,11 @@ pub fn health(site: &v1::SiteVerification) -> &'static str {
 
 fn cells(site: &v1::SiteVerification) -> Vec<String> {
     let time = |time: Option<_>| time.map_or_else(|| "never".to_owned(), |time| utc(time).to_string());
-    vec![site.site.clone(), health(site).to_owned(), schedule(site), time(site.verified), time(site.data_read)]
+    let drill = site.drill.as_ref().map_or_else(
+        || time(None),
+        |drill| format!("{} {}", if drill.failure.is_none() { "passed" } else { "failed" }, time(drill.time)),
+    );
+    vec![site.site.clone(), health(site).to_owned(), schedule(site), time(site.verified), time(site.data_read), drill]
 }
 
 /// Describes how often a site is verified and how much is read.
@@ -67,6 +71,11 @@ pub fn value(site: &v1::SiteVerification) -> Value {
         "last_verified": time(site.verified),
         "all_data_read_since": time(site.data_read),
         "next_run": time(site.next_run),
+        "last_drill": site.drill.as_ref().map(|drill| json!({
+            "time": time(drill.time), "passed": drill.failure.is_none(), "paths": drill.paths, "bytes": drill.bytes,
+        })),
+        "drills_passed": site.drills_passed,
+        "drills_failed": site.drills_failed,
         "lost_objects": site.lost_objects,
         "damaged_files_total": site.damaged_files_total,
         "damaged_files": site.damaged_files.iter().map(file_value).collect::<Vec<_>>(),

@@ -1,16 +1,22 @@
-//! The `Repositories` service: holds and deletes backups, and prunes repositories.
+//! The `Repositories` service: holds and deletes backups, and prunes and rebuilds repositories.
 
 use std::time::Duration;
 
-use backup::{Decision, Edit, Maintainer, MaintenanceError, Pruned};
+use backup::verify::ReadData;
+use backup::{Decision, Edit, Maintainer, MaintenanceError, Pruned, RebuildEvent};
 use futures::StreamExt as _;
 use futures::stream::{self, BoxStream};
+use repo::{KeyObject, PrivateKey, RecoveryKit, Secret};
+use tokio::sync::{mpsc, watch};
+use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
 use types::{Action, AuditEvent, Epoch, ErrorKind, Operation, Principal, SiteId};
 use wire::v1::edit_backup_request::Edit as WireEdit;
+use wire::v1::rebuild_progress::Event;
 use wire::v1::repositories_server::Repositories;
 use wire::{Failure, v1};
 
+use super::verification::{spawn_until_closed, verifier};
 use crate::rpc::{invalid_setting, principal, service};
 
 service!(RepositoriesService);
@@ -33,6 +39,41 @@ impl RepositoriesService {
 #[tonic::async_trait]
 impl Repositories for RepositoriesService {
     type PruneStream = BoxStream<'static, Result<v1::PruneResponse, Status>>;
+    type RebuildStream = ReceiverStream<Result<v1::RebuildProgress, Status>>;
+
+    async fn rebuild(&self, request: Request<v1::RebuildRequest>) -> Result<Response<Self::RebuildStream>, Status> {
+        let (member, principal, maintainer) = (self.daemon.member()?, principal(&request)?, self.maintainer()?);
+        let v1::RebuildRequest { site, private_keys, key_object } = request.into_inner();
+        let (site, verifier, mut kits) = (SiteId(site), verifier(member)?, Vec::new());
+        for (source, key) in private_keys.into_iter().filter(|(source, _)| *source != site.0) {
+            let types::Site { url, repository, .. } = member.state.read(move |view| view.site(SiteId(source))).await?;
+            let key = <[u8; 32]>::try_from(&key[..]).map_err(|_| invalid_setting("a private key has 32 bytes"))?;
+            kits.push(RecoveryKit { url, repository, private: PrivateKey::new(Secret::new(key)) });
+        }
+        let key = key_object.map(|bytes| KeyObject::decode("the key object", &bytes)).transpose();
+        let key = key.map_err(|error| invalid_setting(error.to_string()))?;
+        self.audit(principal, Action::RebuildSite, site, "").await?;
+        let (sender, messages) = mpsc::channel(1);
+        spawn_until_closed(member, "rebuild", sender.clone(), async move {
+            let (events, mut received) = mpsc::channel(1);
+            let rebuild = async move { Box::pin(maintainer.rebuild(site, kits, key, &events)).await };
+            let forward = async {
+                while let Some(event) = received.recv().await {
+                    let _gone = sender.send(Ok(progress(event))).await;
+                }
+            };
+            let last = match futures::future::join(rebuild, forward).await.0 {
+                Err(error) => Err(failure(&error)),
+                // This also replaces what the cluster knows about the site's old contents.
+                Ok(()) => match Box::pin(verifier.verify(site, ReadData::Bytes(0), &watch::Sender::default())).await {
+                    Ok(report) => Ok(Event::Done(report.status.map_or(0, |status| status.damaged_files_total))),
+                    Err(error) => Err(Failure::new(error.kind(), "verification", error.to_string()).into()),
+                },
+            };
+            let _gone = sender.send(last.map(|event| v1::RebuildProgress { event: Some(event) })).await;
+        });
+        Ok(Response::new(ReceiverStream::new(messages)))
+    }
 
     /// The prune runs while the response stream is polled, so it stops if the client disconnects.
     async fn prune(&self, request: Request<v1::PruneRequest>) -> Result<Response<Self::PruneStream>, Status> {
@@ -73,6 +114,20 @@ impl Repositories for RepositoriesService {
 
 fn failure(error: &MaintenanceError) -> Status {
     Failure::new(error.kind(), "maintenance_failed", error.to_string()).into()
+}
+
+fn progress(event: RebuildEvent) -> v1::RebuildProgress {
+    let event = match event {
+        RebuildEvent::Skipped(reason) => Event::Skipped(reason),
+        RebuildEvent::Copied(backup, source) => Event::Copied(v1::CopiedBackup {
+            backup: backup.epoch.0,
+            policy: backup.policy.clone(),
+            time_seconds: backup.snapshot_time.seconds,
+            source,
+            bytes_uploaded: backup.totals.bytes_uploaded,
+        }),
+    };
+    v1::RebuildProgress { event: Some(event) }
 }
 
 fn response(Pruned { decisions, objects, sweep }: Pruned) -> v1::PruneResponse {

@@ -12,11 +12,14 @@ use cluster::net::{Traffic, timed_out};
 use cluster::secrets::{SharedSecret, keys_match, open_site, site_credentials};
 use futures::future::join_all;
 use repo::names::{BOOTSTRAP_NAME, KEYS_PREFIX};
-use repo::{Bootstrap, RepoError, Secret, WriterKeys};
+use repo::{Bootstrap, RepoError, Repository, Secret, WriterKeys};
 use runtime::blocking;
 use site::{Config, Credentials, Retry, Site, SiteError};
 use tonic::{Request, Response, Status};
-use types::{ErrorKind, Node, Operation, Outcome, Registration, SiteId};
+use types::{
+    Action, ClusterId, CommitReference, Epoch, ErrorKind, Generation, JobOperation, MaintenanceStep, Node, Operation,
+    Outcome, RecordUpdate, Registration, SiteId,
+};
 use wire::v1::sites_server::Sites;
 use wire::{Failure, InvalidMessage, v1};
 
@@ -104,6 +107,41 @@ impl Sites for SitesService {
         }
     }
 
+    async fn adopt(&self, request: Request<v1::AdoptSiteRequest>) -> Result<Response<v1::Site>, Status> {
+        let (member, principal) = (self.daemon.member()?, principal(&request)?);
+        let v1::AdoptSiteRequest { site, metadata_key, digest_key, credentials } = request.into_inner();
+        let (id, starting) =
+            (SiteId(site), || Failure::new(ErrorKind::Unavailable, "starting", "the node is starting"));
+        let maintainer = member.maintainer.get().ok_or_else(starting)?;
+        let record = member.state.read(move |view| view.site(id)).await?;
+        let keys = writer_keys(&record, &metadata_key, &digest_key)?;
+        if !record.awaits_adoption() {
+            return Ok(Response::new(record.into()));
+        }
+        let credentials = Credentials::decode(&credentials).map_err(|error| failure(member, &error))?;
+        let writable = types::Site { generation: Generation(1), ..record.clone() };
+        let site = with_timeout(member, open_proposed(member, &writable, credentials.clone())).await?;
+        if with_timeout(member, holds_repository(&site, &record)).await? == Some(false) {
+            return Err(occupied(&record.url).into());
+        }
+        let parsed = WriterKeys::from_bytes(keys.expose()).ok_or(InvalidMessage::Missing { field: "metadata_key" })?;
+        let repository = Repository::with_keys(&site, record.repository, &parsed);
+        let taken = Box::pin(take_over(repository, member.identity.cluster)).await;
+        let (generation, epoch, head) = taken.map_err(|error| Failure::new(error.kind(), "site", error.to_string()))?;
+        member.keyring.distribute(SharedSecret::Repository(record.repository), keys.expose().to_vec()).await?;
+        let credentials = store_credentials(member, &credentials, &Credentials::default()).await?;
+        let audit = RecordUpdate::default().audited(Action::AdoptSite, record.name);
+        member.state.propose_for(principal, audit.into()).await?;
+        let has_commits = head.is_some();
+        let step = MaintenanceStep::Adopt { generation, credentials, epoch, head };
+        member.state.propose(Operation::Job(JobOperation::Maintain { site: id, step })).await?;
+        if has_commits {
+            let committed = Box::pin(maintainer.commit_adoption(id)).await;
+            committed.map_err(|error| Failure::new(error.kind(), "site", error.to_string()))?;
+        }
+        Ok(Response::new(member.state.read(move |view| view.site(id)).await?.into()))
+    }
+
     async fn list(&self, _request: Request<v1::ListSitesRequest>) -> Result<Response<v1::ListSitesResponse>, Status> {
         let sites = self.daemon.member()?.state.read(|view| view.sites()).await?;
         Ok(Response::new(v1::ListSitesResponse { sites: sites.into_iter().map(Into::into).collect() }))
@@ -166,6 +204,24 @@ impl Sites for SitesService {
         self.daemon.member()?.state.propose_for(principal, Operation::Register(exported)).await?;
         Ok(Response::new(v1::KitExportedResponse {}))
     }
+}
+
+/// Fences a repository's old owner (rule P21). Returns the new generation, and then the largest epoch and the head.
+async fn take_over(
+    repository: Repository,
+    cluster: ClusterId,
+) -> Result<(Generation, Epoch, Option<CommitReference>), RepoError> {
+    let newest = repository.clone().list().await?.head().map_or(Generation(0), |head| head.writer.generation);
+    let generation = repo::adopt(repository.site(), repository.id(), cluster, newest).await?;
+    let repository = repository.list().await?;
+    if let Some(lost) = repository.lost().first() {
+        return Err(lost.error());
+    }
+    let of_runs = repository.manifest().runs.iter().map(|run| run.epochs.1);
+    let of_backups = repository.backups().iter().map(|backup| backup.epoch);
+    let epoch = of_runs.chain(of_backups).chain(repository.head().map(|head| head.writer.epoch)).max();
+    let head = repository.head().map(|head| CommitReference { number: head.number, name: head.name().to_string() });
+    Ok((generation, epoch.unwrap_or_default(), head))
 }
 
 /// Assembles the new repository's keys and verifies them against the record's fingerprint.

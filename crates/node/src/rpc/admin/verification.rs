@@ -18,6 +18,8 @@ use crate::rpc::{principal, service};
 
 /// Messages buffered for a slow client.
 const QUEUE: usize = 16;
+/// Characters kept of the reason why a drill failed.
+const REASON_LENGTH_MAX: usize = 1000;
 
 service!(VerificationService);
 
@@ -79,6 +81,23 @@ impl Verification for VerificationService {
         Ok(Response::new(v1::VerificationStatusResponse { sites: self.daemon.member()?.state.read(read).await? }))
     }
 
+    async fn record_drill(
+        &self,
+        request: Request<v1::RecordDrillRequest>,
+    ) -> Result<Response<v1::SiteVerification>, Status> {
+        let member = self.daemon.member()?;
+        let v1::RecordDrillRequest { site, drill } = request.into_inner();
+        let v1::Drill { paths, bytes, failure, .. } = drill.ok_or(InvalidMessage::Missing { field: "drill" })?;
+        let failure = failure.map(|reason| reason.chars().take(REASON_LENGTH_MAX).collect());
+        let now = member.platform.clock.wall();
+        let drill =
+            verify::Drill { time: types::Timestamp { seconds: now.seconds, nanoseconds: 0 }, paths, bytes, failure };
+        let site = member.state.read(move |view| view.site(SiteId(site))).await?;
+        let change = move |record: &mut verify::Verification| record.add_drill(drill.clone());
+        let record = verify::Verification::update(verifier(member)?.context(), &site, change).await;
+        Ok(Response::new(record.map_err(|error| failed(error.kind(), &error))?.status(&site)))
+    }
+
     async fn describe_path(
         &self,
         request: Request<v1::DescribePathRequest>,
@@ -135,14 +154,14 @@ impl Verification for VerificationService {
     }
 }
 
-fn verifier(member: &Member) -> Result<Verifier, Failure> {
+pub(super) fn verifier(member: &Member) -> Result<Verifier, Failure> {
     let starting = || Failure::new(ErrorKind::Unavailable, code::STARTING, "node is starting");
     member.verifier.get().cloned().ok_or_else(starting)
 }
 
 /// Runs `work` until the client closes its stream or the node shuts down. The latter is an error, or the client would
 /// take the stream for complete.
-fn spawn_until_closed<T: Send + 'static>(
+pub(super) fn spawn_until_closed<T: Send + 'static>(
     member: &Member,
     name: &str,
     sender: mpsc::Sender<Result<T, Status>>,

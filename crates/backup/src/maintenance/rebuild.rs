@@ -1,0 +1,267 @@
+//! Rebuilds a site from the others, history included (rule P39).
+//!
+//! The durable steps, in order:
+//!
+//! 1. If the site has lost all commits, Raft drops its head and bases, and the repository is created again with the
+//!    same ID and keys.
+//! 2. Under the maintenance lock, each backup that the site lacks is copied and committed, oldest first.
+//!
+//! A rebuild that is interrupted keeps the backups that it has committed, and the next one skips them. The sources'
+//! private keys are only ever in this process's memory.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use namespace::View;
+use repo::names::BOOTSTRAP_NAME;
+use repo::{
+    Backup, BackupCopier, BackupInfo, Bootstrap, CommitKind, Fallback, Inventory, KeyObject, Listed, NewCommit,
+    ObjectNumber, OwnerObject, RecoveryKit, RepoError, Repository, RunOptions, SealedState, StateReference, Unlock,
+    mirror,
+};
+use tokio::sync::mpsc;
+use types::{Epoch, MaintenanceStep, Policy, SetId, SiteId};
+
+use super::session::{Lock, Session};
+use super::{Maintainer, MaintenanceError};
+use crate::verify::Verification;
+
+/// The sets of copied backups are numbered from here, far above the revisions that number all others.
+const FIRST_SET: u64 = 1 << 52;
+
+/// What a rebuild reports as it goes.
+#[derive(Clone, Debug)]
+pub enum RebuildEvent {
+    /// A backup was copied from the named site.
+    Copied(Box<BackupInfo>, String),
+    /// A source or a backup had to be skipped, so the history may be incomplete.
+    Skipped(String),
+}
+
+/// Another site, opened with its kit.
+struct Source {
+    name: String,
+    repository: Repository<Listed>,
+}
+
+/// A backup at another site, and that site's name.
+type Candidate = (Backup, String);
+
+/// The newest backup that this rebuild has copied for a policy.
+struct Previous {
+    source: Backup,
+    set: SetId,
+    epoch: Epoch,
+}
+
+struct Rebuild<'a> {
+    maintainer: &'a Maintainer,
+    lock: Lock<'a>,
+    sources: Vec<Source>,
+    lost: BTreeSet<ObjectNumber>,
+    previous: BTreeMap<String, Previous>,
+}
+
+impl Maintainer {
+    /// Copies to a site the backups of its policies that the repositories of `kits` have and it lacks. `key` replaces
+    /// its key objects if they are lost. Dropping the future is safe at any point.
+    ///
+    /// # Errors
+    /// No source is readable, the site is busy or unusable, or the cluster is unavailable.
+    pub async fn rebuild(
+        &self,
+        site: SiteId,
+        kits: Vec<RecoveryKit>,
+        key: Option<KeyObject>,
+        events: &mpsc::Sender<RebuildEvent>,
+    ) -> Result<(), MaintenanceError> {
+        let (record, sites) = self.read(move |view: &View| Ok((view.site(site)?, view.sites()?))).await?;
+        let (mut sources, mut problems) = (Vec::new(), Vec::new());
+        for kit in kits {
+            let Some(other) = sites.iter().find(|other| other.repository == kit.repository) else { continue };
+            match Box::pin(self.open_source(&record, other, kit)).await {
+                Ok(repository) => sources.push(Source { name: other.name.clone(), repository }),
+                Err(error) => problems.push(format!("cannot copy from site {}: {error}", other.name)),
+            }
+        }
+        if sources.is_empty() {
+            return Err(MaintenanceError::CannotRebuild { site: record.name, reason: problems.join("; ") });
+        }
+        for problem in problems {
+            let _gone = events.send(RebuildEvent::Skipped(problem)).await;
+        }
+        Box::pin(self.recreate(&record, key)).await?;
+        let session = Box::pin(Session::open(self, site)).await?;
+        let lock = session.lock().await?;
+        let mut rebuild = Rebuild { maintainer: self, lock, sources, lost: BTreeSet::new(), previous: BTreeMap::new() };
+        let result = Box::pin(rebuild.run(events)).await;
+        rebuild.lock.release(false).await?;
+        result.map_err(|error| match error {
+            MaintenanceError::UnexpectedHead { site } => {
+                let reason = "it has lost only some of its commits: move its contents away, and try again".to_owned();
+                MaintenanceError::CannotRebuild { site, reason }
+            }
+            error => error,
+        })
+    }
+
+    async fn open_source(
+        &self,
+        target: &types::Site,
+        source: &types::Site,
+        kit: RecoveryKit,
+    ) -> Result<Repository<Listed>, MaintenanceError> {
+        if self.context.shares_storage(target, source, &self.options).await {
+            let reason = format!("it is on the same storage system as site {}", source.name);
+            return Err(MaintenanceError::CannotRebuild { site: target.name.clone(), reason });
+        }
+        let site = self.context.open_site_with_retries(source, &self.options.impatient()).await?;
+        let site = self.context.with_retries(&site, &self.options);
+        let repository = Box::pin(Repository::open_head(&site, Unlock::Kit(kit))).await?;
+        match repository.lost().first() {
+            Some(lost) if repository.backups().is_empty() => Err(lost.error().into()),
+            _ => Ok(repository),
+        }
+    }
+
+    /// Creates the repository again if it is lost. `record` must have been read before this lists the site.
+    async fn recreate(&self, record: &types::Site, key: Option<KeyObject>) -> Result<(), MaintenanceError> {
+        let (context, owned) = (self.context.clone(), record.clone());
+        let (sites, id, cluster) = (Arc::clone(&context.sites), record.repository, context.cluster);
+        let (site, keys) = runtime::blocking(move || (sites.open(&owned), context.writer_keys(&owned))).await;
+        let keys =
+            keys.ok_or_else(|| MaintenanceError::NoKeys { site: record.name.clone(), node: self.context.node })?;
+        let site = self.context.with_retries(&site?, &self.options.impatient());
+        let has_bootstrap = match Box::pin(Bootstrap::new(id).confirm(&site)).await {
+            Err(RepoError::Missing { .. }) => false,
+            confirmed => confirmed.map(|()| true)?,
+        };
+        Box::pin(repo::check_owner(&site, id, record.generation)).await?;
+        let has_commits = Box::pin(repo::newest_commit(&site, id, &keys)).await?.is_some();
+        let is_lost = !has_commits && (record.state.head.is_some() || !has_bootstrap);
+        if is_lost {
+            self.step(record.id, MaintenanceStep::Reset).await?;
+        }
+        if let Some(key) = key.filter(|key| (key.repository(), key.data_public_key()) == (id, &keys.data_public)) {
+            mirror::put(&site, &key.name(1, cluster).to_string(), key.encode()).await?;
+        }
+        if is_lost || !has_bootstrap {
+            let owner = OwnerObject::new(id, record.generation, cluster);
+            mirror::put(&site, &owner.name().to_string(), owner.encode()).await?;
+            // Last, because it lets jobs use the site.
+            mirror::put(&site, BOOTSTRAP_NAME, Bootstrap::new(id).encode()).await?;
+        }
+        Ok(())
+    }
+}
+
+impl Rebuild<'_> {
+    async fn run(&mut self, events: &mpsc::Sender<RebuildEvent>) -> Result<(), MaintenanceError> {
+        self.lock.wait_for_jobs().await?;
+        let (inventory, policies) = Box::pin(self.inventory()).await?;
+        let record = self.lock.session.record.clone();
+        let site = record.id;
+        self.lost = self.maintainer.read(move |view: &View| Ok(Verification::of(view, &record)?.lost)).await?;
+        self.lost.extend(Box::pin(inventory.list_objects(u64::MAX)).await?.lost.into_keys());
+        // A site with lost objects gets all its backups again. Only their metadata and the lost blocks are uploaded.
+        let present = if self.lost.is_empty() { inventory.backups() } else { &[] };
+        let missing = missing_backups(&self.sources, present, &policies)?;
+        if !self.lost.is_empty() && !missing.is_empty() {
+            self.maintainer.step(site, MaintenanceStep::DropBases).await?;
+        }
+        for candidates in missing {
+            let event = Box::pin(self.copy_any(candidates)).await?;
+            let _gone = events.send(event).await;
+        }
+        Ok(())
+    }
+
+    async fn inventory(&self) -> Result<(Inventory, Vec<Policy>), MaintenanceError> {
+        let Session { record, site, keys, .. } = self.lock.session;
+        let (head, policies) = self.lock.session.head().await?;
+        let name = head.map(|head| head.commit.name().to_string());
+        Ok((Box::pin(Inventory::open(site, record.repository, keys, name.as_deref())).await?, policies))
+    }
+
+    /// Copies a backup from the first of its sources that is intact.
+    async fn copy_any(&mut self, candidates: Vec<Candidate>) -> Result<RebuildEvent, MaintenanceError> {
+        let mut problems = Vec::new();
+        for (source, site) in candidates {
+            match Box::pin(self.copy(&source)).await {
+                Ok(copy) => return Ok(RebuildEvent::Copied(Box::new(copy), site)),
+                Err(MaintenanceError::Repository(error)) if error.is_damage() || error.archived_object().is_some() => {
+                    problems.push(format!("cannot copy backup {} of site {site}: {error}", source.info().epoch));
+                }
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(RebuildEvent::Skipped(problems.join("; ")))
+    }
+
+    async fn copy(&mut self, source: &Backup) -> Result<BackupInfo, MaintenanceError> {
+        let epoch = self.lock.next_epoch().await?;
+        let (existing, _) = Box::pin(self.inventory()).await?;
+        let (context, previous) = (self.lock.session.resources(), self.previous.get(&source.info().policy));
+        let set = previous.map_or(SetId(FIRST_SET + epoch.0), |previous| previous.set);
+        let (base, before) = (previous.map(|previous| previous.epoch), previous.map(|previous| &previous.source));
+        let fallbacks: Vec<_> = self.sources.iter().filter_map(|other| Fallback::new(&other.repository)).collect();
+        let objects = self.maintainer.options.objects;
+        let copier = BackupCopier { context, existing: &existing, lost: &self.lost, fallbacks: &fallbacks, objects };
+        let copied = Box::pin(copier.copy(source, before, set, self.lock.writer())).await?;
+        let state = Box::pin(self.copy_configuration(source)).await?;
+        let compact = repo::compact(context, self.lock.writer(), existing.runs().to_vec(), RunOptions::default());
+        let runs = [Box::pin(compact).await?, copied.runs].concat();
+        let copy = BackupInfo { epoch, set, base, totals: copied.totals, state, ..source.info().clone() };
+        let add = |commit: &mut NewCommit<'_>, policies: &[Policy]| {
+            commit.manifest.runs.clone_from(&runs);
+            add_in_order(commit, copy.clone(), policies);
+            Ok(())
+        };
+        Box::pin(self.lock.commit_with(CommitKind::Backup, add)).await?;
+        self.previous.insert(copy.policy.clone(), Previous { source: source.clone(), set, epoch });
+        Ok(copy)
+    }
+
+    async fn copy_configuration(&self, source: &Backup) -> Result<Option<StateReference>, RepoError> {
+        let from = self.sources.iter().find(|other| other.repository.keys().data_public == source.keys().data_public);
+        let (Some(Source { repository: from, .. }), Some(state)) = (from, source.info().state) else { return Ok(None) };
+        let plain = SealedState::read(from.site(), state.writer, from.id(), from.keys()).await?;
+        let to = self.lock.session.resources();
+        let sealed = SealedState::seal(self.lock.writer(), to.repository, to.keys, to.seed, &plain)?;
+        mirror::put(to.site, &sealed.name, sealed.bytes).await?;
+        Ok(Some(sealed.reference))
+    }
+}
+
+/// Returns the backups of `policies` that are not `present`, oldest first, each with its sources, the best first.
+fn missing_backups(
+    sources: &[Source],
+    present: &[BackupInfo],
+    policies: &[Policy],
+) -> Result<Vec<Vec<Candidate>>, RepoError> {
+    let present: BTreeSet<_> = present.iter().filter_map(|backup| Some(backup.origin?.uuid)).collect();
+    let mut missing = BTreeMap::<_, Vec<Candidate>>::new();
+    for Source { name, repository } in sources {
+        for backup in repository.backups() {
+            let Some(origin) = backup.origin.filter(|origin| !present.contains(&origin.uuid)) else { continue };
+            if policies.iter().any(|policy| policy.spec.name == backup.policy) {
+                let candidates = missing.entry((backup.snapshot_time, origin.snapshot, origin.uuid)).or_default();
+                candidates.push((repository.at(backup.set, backup.epoch)?, name.clone()));
+                candidates.sort_by_key(|(backup, _)| backup.info().unreadable.len());
+            }
+        }
+    }
+    Ok(missing.into_values().collect())
+}
+
+/// Adds a backup at the place of its snapshot's time. It replaces a damaged copy, unless a job may build on that.
+fn add_in_order(commit: &mut NewCommit<'_>, mut backup: BackupInfo, policies: &[Policy]) {
+    let backups = &mut commit.manifest.backups;
+    backup.held |= backups.iter().any(|old| old.held && old.has_same_origin(&backup));
+    backups.retain(|old| !old.has_same_origin(&backup) || policies.iter().any(|policy| policy.base == Some(old.epoch)));
+    let later = backups.iter().position(|old| old.snapshot_time > backup.snapshot_time);
+    commit.add_backup(backup);
+    if let Some(later) = later.and_then(|index| commit.manifest.backups.get_mut(index..)) {
+        later.rotate_right(1);
+    }
+}

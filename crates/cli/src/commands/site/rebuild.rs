@@ -1,0 +1,163 @@
+//! `holdfast site rebuild` and `site adopt`: bring a site back after its loss, or after that of the cluster.
+
+use std::path::{Path, PathBuf};
+
+use bytes::Bytes;
+use clap::Args;
+use client::Client;
+use repo::names::KEYS_PREFIX;
+use repo::{KeyObject, PassphraseCost, ReaderKeys, RecoveryKit};
+use runtime::{Seed, blocking};
+use serde_json::json;
+use types::{Site, Timestamp};
+use wire::v1;
+use wire::v1::rebuild_progress::Event;
+
+use super::SiteOptions;
+use crate::commands::find_site;
+use crate::commands::repo::open::read_kit;
+use crate::error::CliError;
+use crate::invocation::Invocation;
+use crate::ui::output::{notify, warn};
+use crate::ui::passphrase::{PassphraseSource, Prompt};
+use crate::ui::text;
+
+/// Arguments of `site rebuild`.
+#[derive(Debug, Args)]
+pub struct Rebuild {
+    /// Site name
+    name: String,
+    /// Copy from the site of this recovery kit (repeatable); add the site's own kit if its repository is gone
+    #[arg(long, value_name = "FILE", required = true)]
+    kit: Vec<PathBuf>,
+    #[command(flatten)]
+    passphrase: PassphraseSource,
+}
+
+/// Arguments of `site adopt`.
+#[derive(Debug, Args)]
+pub struct Adopt {
+    /// Site name
+    name: String,
+    /// The site's recovery kit
+    #[arg(long, value_name = "FILE")]
+    kit: PathBuf,
+    /// Read credentials from this file, as `site add` does [default: the environment]
+    #[arg(long, value_name = "FILE")]
+    credentials_file: Option<PathBuf>,
+    /// Use this AWS profile [default: AWS_PROFILE]
+    #[arg(long, value_name = "NAME")]
+    profile: Option<String>,
+    /// Use each node's instance role instead of storing credentials
+    #[arg(long)]
+    instance_role: bool,
+}
+
+impl Rebuild {
+    pub async fn run(self, invocation: &mut Invocation) -> Result<(), CliError> {
+        let client = invocation.connect().await?;
+        let (name, format) = (&self.name, invocation.output.format());
+        let request = self.request(&client).await?;
+        let (mut copied, mut bytes, mut skipped) = (0, 0, 0);
+        let show = |event| match event {
+            Event::Copied(v1::CopiedBackup { backup, policy, time_seconds, source, bytes_uploaded }) => {
+                (copied, bytes) = (copied + 1, bytes + bytes_uploaded);
+                let time = text::time(Timestamp { seconds: time_seconds, nanoseconds: 0 });
+                notify(format, &format!("backup {backup}: policy {policy} as of {time}, from site {source}"));
+            }
+            Event::Skipped(reason) => {
+                skipped += 1;
+                warn(format, &reason);
+            }
+            Event::Done(_) => {}
+        };
+        let damaged = client.rebuild_site(&request, show).await?;
+        let line = format!(
+            "site {name}: copied {}, uploaded {}",
+            text::count(copied, "backup", "backups"),
+            text::bytes(bytes)
+        );
+        let value =
+            json!({ "site": name, "backups_copied": copied, "bytes_uploaded": bytes, "damaged_files": damaged });
+        invocation.output.result(line, &value)?;
+        match (skipped, damaged) {
+            (0, 0) => Ok(()),
+            (0, findings) => Err(CliError::DamageFound { findings }),
+            (failed, _) => Err(CliError::Partial { failed, what: "source" }),
+        }
+    }
+
+    async fn request(&self, client: &Client) -> Result<v1::RebuildRequest, CliError> {
+        let (name, site) = (&self.name, find_site(client, &self.name).await?);
+        let usage = |message| Err(CliError::Usage { message });
+        if site.awaits_adoption() {
+            return usage(format!(
+                "site {name} has not been adopted: run `holdfast site adopt {name} --kit FILE` first"
+            ));
+        }
+        let (mut request, mut own) = (v1::RebuildRequest { site: site.id.0, ..Default::default() }, None);
+        for file in &self.kit {
+            let (source, kit) = site_of_kit(client, file).await?;
+            if source.id == site.id {
+                own = Some(kit);
+            } else {
+                request.private_keys.insert(source.id.0, Bytes::copy_from_slice(kit.private.expose()));
+            }
+        }
+        if request.private_keys.is_empty() {
+            return usage("there is nothing to copy from: add the --kit of another site".to_owned());
+        }
+        if client.key_objects(site.id).await?.objects.keys().any(|name| name.contains(KEYS_PREFIX)) {
+            return Ok(request);
+        }
+        let Some(RecoveryKit { repository, private, .. }) = own else {
+            return usage(format!(
+                "site {name} has lost its keys: add its own --kit, or else add a new site and rebuild that"
+            ));
+        };
+        let (passphrase, cost) = (self.passphrase.read(Prompt::Confirm).await?, PassphraseCost::RECOMMENDED);
+        let key = blocking(move || KeyObject::wrap(&private, repository, &passphrase, cost, &Seed::from_os())).await?;
+        Ok(v1::RebuildRequest { key_object: Some(key.encode()), ..request })
+    }
+}
+
+impl Adopt {
+    pub async fn run(self, invocation: &mut Invocation) -> Result<(), CliError> {
+        let Self { name, kit, credentials_file, profile, instance_role } = self;
+        let client = invocation.connect().await?;
+        let (site, found) = (find_site(&client, &name).await?, read_kit(&kit)?.repository);
+        if site.repository != found {
+            return Err(CliError::Usage { message: format!("{} is not the kit of site {name}", kit.display()) });
+        }
+        adopt(&client, &kit, SiteOptions { credentials_file, profile, instance_role, ..SiteOptions::default() })
+            .await?;
+        let site = find_site(&client, &name).await?;
+        let line = format!("this cluster owns site {name} as generation {}", site.generation);
+        invocation.output.result(line, &super::value(&site))
+    }
+}
+
+/// Adopts the site of a kit, and returns its name.
+pub async fn adopt(client: &Client, kit: &Path, options: SiteOptions) -> Result<String, CliError> {
+    let (site, kit) = site_of_kit(client, kit).await?;
+    let (keys, location) = (ReaderKeys::derive(kit.private).writer, site.url.parse::<site::Location>()?);
+    // The options may be meant for the other sites of a recovery.
+    let options = if location.provider().is_some() { options } else { SiteOptions::default() };
+    let request = v1::AdoptSiteRequest {
+        site: site.id.0,
+        metadata_key: Bytes::copy_from_slice(keys.metadata.expose()),
+        digest_key: Bytes::copy_from_slice(keys.digest.expose()),
+        credentials: options.credentials(&location)?.encode().into(),
+    };
+    client.adopt_site(&request).await?;
+    Ok(site.name)
+}
+
+/// Reads a kit, and finds its site without opening the repository.
+pub async fn site_of_kit(client: &Client, file: &Path) -> Result<(Site, RecoveryKit), CliError> {
+    let kit = read_kit(file)?;
+    let site = client.sites().await?.into_iter().find(|site| site.repository == kit.repository);
+    let missing =
+        || CliError::NoMatch { what: format!("site of this cluster has the repository of {}", file.display()) };
+    Ok((site.ok_or_else(missing)?, kit))
+}

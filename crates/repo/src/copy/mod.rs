@@ -1,0 +1,231 @@
+//! Copies a backup from other repositories, as `restic copy` does (rule P39).
+//!
+//! The copy is an ordinary backup of the target: upload objects under the target's keys, and the runs merged from their
+//! footers. It holds what differs from the backup copied before it, and no block that the target already has. Every
+//! block is verified against its digest. Nothing is visible until the caller commits the runs.
+
+mod changes;
+mod fallback;
+
+pub use fallback::Fallback;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+use futures::{StreamExt as _, stream};
+use runtime::blocking;
+use types::{ObjectReport, SetId};
+
+use self::changes::{Changes, Target};
+use crate::{
+    Backup, BlockRow, CoalesceContext, CoalesceOptions, Coalesced, EntryRow, ExtentRecord, ExtentRow, InodeRow,
+    Inventory, KeyedDigest, Location, MemberCodec, ObjectNumber, ObjectOptions, ObjectWriter, RepoError, StoredBlock,
+    Writer, coalesce,
+};
+
+/// Extents per pass over the target's `blocks` table: about 20 MiB of rows.
+const BATCH: usize = 1 << 16;
+/// Slots, of up to 8 MiB each, that are read concurrently.
+const READS_MAX: usize = 8;
+/// Blocks of up to this many bytes are bundled (rule P31).
+const BUNDLED_LENGTH_MAX: usize = 128 << 10;
+
+/// Copies backups into one repository.
+#[derive(Clone, Copy)]
+pub struct BackupCopier<'a> {
+    /// The target.
+    pub context: CoalesceContext<'a>,
+    /// What it holds.
+    pub existing: &'a Inventory,
+    /// Its objects that must not be referenced.
+    pub lost: &'a BTreeSet<ObjectNumber>,
+    /// Where to look for blocks that the source has lost.
+    pub fallbacks: &'a [Fallback],
+    /// The sizes of new objects.
+    pub objects: ObjectOptions,
+}
+
+/// Extents that wait for their block, by its digest in the target.
+type Waiting = BTreeMap<KeyedDigest, Vec<ExtentRow>>;
+
+/// A verified block, encoded for the target.
+struct Block {
+    digest: KeyedDigest,
+    plain: Bytes,
+    /// `None` for inline data.
+    encoded: Option<block::Encoded>,
+}
+
+/// The copy of one backup, in progress.
+struct Upload<'a> {
+    copier: BackupCopier<'a>,
+    /// The name of the next object.
+    writer: Writer,
+    open: Option<ObjectWriter>,
+    reports: Vec<ObjectReport>,
+}
+
+impl BackupCopier<'_> {
+    /// Uploads `source` as the backup `writer.epoch` of `set`, with names from `writer.sequence` on. `previous` is the
+    /// source of the set's last backup; without it the set must be new.
+    ///
+    /// # Errors
+    /// A table of the source is damaged, no repository has one of its blocks, or a site request failed.
+    pub async fn copy(
+        self,
+        source: &Backup,
+        previous: Option<&Backup>,
+        set: SetId,
+        writer: Writer,
+    ) -> Result<Coalesced, RepoError> {
+        let to = Target { set, epoch: writer.epoch, keys: self.context.keys };
+        let mut upload = Upload { copier: self, writer, open: None, reports: Vec::new() };
+        let mut inodes = Changes::<InodeRow>::open(previous, source, to).await?;
+        while let Some(row) = Box::pin(inodes.next()).await? {
+            upload.object().await?.add_inode(row);
+        }
+        let mut entries = Changes::<EntryRow>::open(previous, source, to).await?;
+        while let Some(row) = Box::pin(entries.next()).await? {
+            upload.object().await?.add_entry(row);
+        }
+        let mut extents = Changes::<ExtentRow>::open(previous, source, to).await?;
+        let (mut waiting, mut count) = (Waiting::new(), 0_usize);
+        while let Some(row) = Box::pin(extents.next()).await? {
+            match row.extent {
+                Some(extent) => waiting.entry(extent.digest).or_default().push(row),
+                None => upload.object().await?.add_extent(row),
+            }
+            count += 1;
+            if count.is_multiple_of(BATCH) {
+                Box::pin(upload.add_extents(source, std::mem::take(&mut waiting))).await?;
+            }
+        }
+        Box::pin(upload.add_extents(source, waiting)).await?;
+        upload.flush().await?;
+        Box::pin(coalesce(self.context, upload.writer, &upload.reports, CoalesceOptions::default())).await
+    }
+}
+
+impl Upload<'_> {
+    /// Adds extents with their blocks, which come from the target itself, the source, or else a fallback.
+    async fn add_extents(&mut self, source: &Backup, mut waiting: Waiting) -> Result<(), RepoError> {
+        let BackupCopier { context, existing, lost, fallbacks, .. } = self.copier;
+        let digests: BTreeSet<_> = waiting.keys().copied().collect();
+        for (digest, rows) in Box::pin(existing.find_blocks(&digests)).await? {
+            let intact = rows.iter().rfind(|row| !lost.contains(&row.location.object)).map(|row| row.location);
+            let Some(location) = intact else { continue };
+            for row in waiting.remove(&digest).unwrap_or_default() {
+                self.object().await?.add_extent(located(row, location));
+            }
+        }
+        let mut in_source = BTreeMap::new();
+        for (digest, rows) in &waiting {
+            let Some(ExtentRecord { location, .. }) = rows.first().and_then(|row| row.extent) else { continue };
+            in_source
+                .insert(*digest, BlockRow { digest: source.keys().keyed(&context.keys.unkeyed(digest)), location });
+        }
+        let mut damage = Box::pin(self.add_blocks(source, in_source, &mut waiting)).await?;
+        for fallback in fallbacks {
+            let digests: BTreeSet<_> = waiting.keys().copied().collect();
+            let found = fallback.locate(context.keys, &digests).await?;
+            damage = damage.or(Box::pin(self.add_blocks(&fallback.reader, found, &mut waiting)).await?);
+        }
+        if waiting.is_empty() {
+            return Ok(());
+        }
+        Err(damage.unwrap_or_else(|| RepoError::damaged(&source.info().commit, "no repository has one of its blocks")))
+    }
+
+    /// Adds the intact ones of some blocks, each followed by the extents that wait for it. Returns the first damage.
+    async fn add_blocks(
+        &mut self,
+        from: &Backup,
+        blocks: BTreeMap<KeyedDigest, BlockRow>,
+        waiting: &mut Waiting,
+    ) -> Result<Option<RepoError>, RepoError> {
+        let mut slots = BTreeMap::<_, Vec<_>>::new();
+        for (digest, row) in blocks.into_iter().filter(|(_, row)| row.location.is_within_limits()) {
+            slots.entry((row.location.object, row.location.slot_offset)).or_default().push((digest, row));
+        }
+        let (from, mut damage) = (from.clone(), None);
+        let reads = slots.into_values().map(move |members| read_slot(from.clone(), members));
+        let mut reads = stream::iter(reads).buffered(READS_MAX).boxed();
+        while let Some(read) = reads.next().await {
+            let blocks = match read {
+                Err(error) if error.is_damage() || error.archived_object().is_some() => {
+                    damage.get_or_insert(error);
+                    continue;
+                }
+                read => read?,
+            };
+            for block in blocks {
+                let object = self.object().await?;
+                let location = block.add_to(object)?;
+                for row in waiting.remove(&block.digest).unwrap_or_default() {
+                    object.add_extent(located(row, location));
+                }
+            }
+        }
+        Ok(damage)
+    }
+
+    /// Returns an object that has room, after uploading a full one.
+    async fn object(&mut self) -> Result<&mut ObjectWriter, RepoError> {
+        if self.open.as_ref().is_some_and(ObjectWriter::is_full) {
+            self.flush().await?;
+        }
+        let BackupCopier { context, objects, .. } = self.copier;
+        let object = match self.open.take() {
+            Some(object) => object,
+            None => ObjectWriter::new(self.writer, context.repository, context.keys, context.seed, objects)?,
+        };
+        Ok(self.open.insert(object))
+    }
+
+    async fn flush(&mut self) -> Result<(), RepoError> {
+        let Some(open) = self.open.take() else { return Ok(()) };
+        let object = blocking(move || open.finish()).await?;
+        self.copier.context.site.put_same(&object.name, object.bytes.clone()).await?;
+        self.writer.sequence += 1;
+        self.reports.push(ObjectReport {
+            size: object.bytes.len() as u64,
+            name: object.name,
+            hash: object.hash,
+            node: self.writer.node,
+            bytes_plain: object.bytes_plain,
+            units: Vec::new(),
+            unreadable: Vec::new(),
+        });
+        Ok(())
+    }
+}
+
+impl Block {
+    fn add_to(&self, object: &mut ObjectWriter) -> Result<Location, RepoError> {
+        let Some(encoded) = &self.encoded else { return Ok(object.add_inline(&self.plain)?.1) };
+        let stored = StoredBlock::new(encoded.digest, encoded.plain_length, &encoded.stored);
+        if self.plain.len() <= BUNDLED_LENGTH_MAX { object.add_small_block(&stored) } else { object.add_block(&stored) }
+    }
+}
+
+/// Reads members of one slot, each given with its digest in the target.
+async fn read_slot(from: Backup, mut members: Vec<(KeyedDigest, BlockRow)>) -> Result<Vec<Block>, RepoError> {
+    members.sort_by_key(|(_, row)| row.location.offset);
+    let Some(slot) = members.first().map(|(_, row)| row.location) else { return Ok(Vec::new()) };
+    let end = slot.slot_offset.saturating_add(slot.slot_length.into());
+    let sealed = Box::pin(from.fetch(slot.object, slot.slot_offset..end)).await?;
+    let opened = Box::pin(from.open_slot(&slot, &sealed)).await?;
+    let mut blocks = Vec::new();
+    for (digest, row) in members {
+        blocks.push((digest, row.location.codec, Box::pin(from.member(&opened, &row.location, &row.digest)).await?));
+    }
+    let encode = |(digest, codec, plain): (KeyedDigest, MemberCodec, Bytes)| {
+        let encoded = (codec == MemberCodec::Frames).then(|| block::encode(&plain).ok()).flatten();
+        Block { digest, plain, encoded }
+    };
+    Ok(blocking(move || blocks.into_iter().map(encode).collect()).await)
+}
+
+fn located(row: ExtentRow, location: Location) -> ExtentRow {
+    ExtentRow { extent: row.extent.map(|extent| ExtentRecord { location, ..extent }), ..row }
+}
