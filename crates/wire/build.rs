@@ -28,6 +28,7 @@ const PUBLIC: &[&str] = &[
     "schedules",
     "sites",
     "snapshots",
+    "tiering",
     "users",
     "verification",
 ];

@@ -76,6 +76,8 @@ clients! {
     diagnosis: v1::diagnosis_client::DiagnosisClient,
     /// Returns a client of the service Probes.
     probes: peer::probes_client::ProbesClient,
+    /// Returns a client of the service Tiering.
+    tiering: v1::tiering_client::TieringClient,
     /// Returns a client of the service Raft.
     raft: peer::raft_client::RaftClient,
     /// Returns a client of the service Work.

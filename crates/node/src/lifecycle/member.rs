@@ -20,6 +20,7 @@ use tokio::net::TcpListener;
 use types::NodeId;
 
 use super::{background, certificate, file_access};
+use crate::backups::BackupHost;
 use crate::config::mebibytes;
 use crate::daemon::{Daemon, Member, Platform};
 use crate::{NodeError, rpc};
@@ -71,9 +72,15 @@ pub async fn open(daemon: &Daemon, identity: Identity, volumes: Volumes) -> Resu
     };
     let gateway = Arc::new(file_access::new_gateway(daemon, state.clone()));
     let reserve = mebibytes(config.metadata.reserve_mib);
+    let replicas = BlockReader::new(state.clone(), peers.clone(), Arc::clone(&volumes), clock.clone());
+    let (keystore, cache_bytes) = (keys.keystore.clone(), mebibytes(config.tiering.cache_mib));
+    let host = BackupHost { state: state.clone(), peers: peers.clone(), reader: replicas.clone(), keystore };
+    let cloud = Arc::new(host.into_cloud_tier(&daemon.platform, daemon.dir.scratch().join("tier"), cache_bytes));
     Ok(Arc::new(Member {
         metadata_space: MetadataSpace::new(files.clone(), config.data_dir.clone(), reserve, metrics),
-        reader: BlockReader::new(state.clone(), peers.clone(), Arc::clone(&volumes), clock.clone()),
+        reader: replicas.with_cloud(Arc::new(tiering::CloudReader(Arc::clone(&cloud)))),
+        reads: Arc::new(tiering::Reads::new(state.clone(), Arc::clone(&cloud), background.clone(), cache_bytes)),
+        cloud,
         writer: BlockWriter::new(state.clone(), peers.clone(), Arc::clone(&volumes), background.clone(), clock.clone()),
         survey: Survey::new(state.clone(), peers.clone(), Arc::new(reporter)),
         losses: cluster::recovery::LossReporter::new(state.clone(), Arc::clone(&volumes)),

@@ -3,6 +3,7 @@
 mod exposure;
 pub(super) mod path;
 pub(super) mod repositories;
+mod tiering;
 
 use serde_json::{Value, json};
 use types::{Health, Timestamp};
@@ -27,6 +28,7 @@ pub async fn run(invocation: &mut Invocation) -> Result<(), CliError> {
     restores.retain(|job| job.finished.is_none());
     let is_known = schedules.is_some();
     let sites = if is_known { client.verification_status().await? } else { Vec::new() };
+    let tiered = if is_known { client.tiering_status().await? } else { v1::TieringStatus::default() };
     let v1::ScheduleStatusResponse { policies, snapshot_schedules, exposures } = schedules.unwrap_or_default();
     let sections = [("policy", &policies), ("snapshot schedule", &snapshot_schedules)];
 
@@ -41,6 +43,7 @@ pub async fn run(invocation: &mut Invocation) -> Result<(), CliError> {
     let unhealthy = sites.iter().filter(|site| !site.problems.is_empty());
     subjects.extend(unhealthy.map(|site| format!("site {} ({})", site.site, repositories::health(site))));
     subjects.extend(restores.iter().filter(|job| !job.problem.is_empty()).map(|job| format!("restore job {}", job.id)));
+    subjects.extend(tiered.problems.keys().map(|policy| format!("tiering of policy {policy}")));
     if output.format() == Format::Json {
         let values = |statuses: &[_]| is_known.then(|| statuses.iter().map(value).collect::<Vec<_>>());
         let value = json!({
@@ -50,6 +53,7 @@ pub async fn run(invocation: &mut Invocation) -> Result<(), CliError> {
             "restore_jobs": restores.iter().map(super::restore_job::value).collect::<Vec<_>>(),
             "policies": values(&policies),
             "exposure": is_known.then(|| exposures.iter().map(exposure::value).collect::<Vec<_>>()),
+            "tiering": is_known.then(|| tiering::value(&tiered)),
             "snapshot_schedules": values(&snapshot_schedules),
             "sites": is_known.then(|| sites.iter().map(repositories::value).collect::<Vec<_>>()),
         });
@@ -66,6 +70,7 @@ pub async fn run(invocation: &mut Invocation) -> Result<(), CliError> {
         sections.iter().try_for_each(|(kind, statuses)| print_section(kind, statuses, output))?;
         exposure::print(&exposures, output)?;
         repositories::print(&sites, output)?;
+        tiering::print(&tiered, output)?;
     }
     if subjects.is_empty() { Ok(()) } else { Err(CliError::Unhealthy { subjects: subjects.join(", ") }) }
 }
