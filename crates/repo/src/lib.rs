@@ -20,6 +20,7 @@
 mod check;
 mod coalesce;
 mod compaction;
+mod copy;
 mod error;
 #[cfg(any(test, feature = "fuzzing"))]
 #[doc(hidden)]
@@ -46,6 +47,7 @@ pub use check::{
 };
 pub use coalesce::{CoalesceContext, CoalesceOptions, Coalesced, coalesce};
 pub use compaction::compact;
+pub use copy::{BackupCopier, Fallback};
 pub use error::RepoError;
 pub use inventory::{DamagedFile, DamagedFiles, Inventory, JournalFindings, ObjectListing, TableScan};
 pub use journal::{Chain, JournalEntry, JournalObject, Journals};
@@ -63,11 +65,11 @@ pub use metadata::owner::OwnerObject;
 pub use metadata::state::SealedState;
 pub use names::{Interval, JournalId, Writer};
 pub use object::{
-    BlockIdentity, OBJECT_VERSION, ObjectKey, ObjectOptions, ObjectReader, ObjectWriter, OpenedSlot, STRIPE_LENGTH,
-    SealedObject, StoredBlock, Trailer,
+    BlockAddress, BlockIdentity, OBJECT_VERSION, ObjectKey, ObjectOptions, ObjectReader, ObjectWriter, OpenedSlot,
+    STRIPE_LENGTH, SealedObject, StoredBlock, Trailer,
 };
 pub use prune::{
-    Amount, LocalBlock, LocalBlocks, Prune, PruneOptions, PruneReport, SweepOptions, SweepReport, Unrecovered,
+    Amount, LocalBlock, LocalBlocks, Prune, PruneOptions, PruneReport, Roots, SweepOptions, SweepReport, Unrecovered,
 };
 pub use repository::{
     Backup, Listed, LostBackup, NewRepository, Opened, Preflight, RebuildOptions, Rebuilt, Repository, RowStream,

@@ -9,6 +9,7 @@ pub(crate) mod quotas;
 mod repositories;
 mod restores;
 pub(crate) mod schedules;
+mod tiering;
 pub(crate) mod verification;
 
 use std::time::Duration;

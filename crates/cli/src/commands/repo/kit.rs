@@ -84,7 +84,7 @@ pub async fn export(
 }
 
 /// Opens the repository of a site, and checks that its ID and keys are those registered in the cluster.
-async fn open_registered(record: &types::Site, site: &site::Site, unlock: Unlock) -> Result<Repository, CliError> {
+pub async fn open_registered(record: &types::Site, site: &site::Site, unlock: Unlock) -> Result<Repository, CliError> {
     let other = |found| CliError::OtherRepository { url: record.url.clone(), found, expected: record.repository };
     // Checked first, so that another repository is not reported as a wrong passphrase.
     match Bootstrap::new(record.repository).confirm(site).await {
@@ -118,7 +118,7 @@ async fn open_with_kit(file: &Path, site: &site::Site) -> Result<Repository, Cli
 
 /// Fetches the bootstrap and key objects into an in-memory site. A node reads them, because this machine may have no
 /// access to the store.
-async fn key_objects(client: &client::Client, record: &types::Site) -> Result<site::Site, CliError> {
+pub async fn key_objects(client: &client::Client, record: &types::Site) -> Result<site::Site, CliError> {
     let memory = site::Memory::default();
     for (name, bytes) in client.key_objects(record.id).await?.objects {
         memory.replace(&name, Some(bytes));

@@ -16,6 +16,7 @@ mod restores;
 mod schedules;
 mod sites;
 mod snapshots;
+mod tiering;
 mod users;
 mod verification;
 
@@ -34,5 +35,6 @@ pub use self::restores::RestoresService;
 pub use self::schedules::SchedulesService;
 pub use self::sites::SitesService;
 pub use self::snapshots::SnapshotsService;
+pub use self::tiering::TieringService;
 pub use self::users::UsersService;
 pub use self::verification::VerificationService;

@@ -1,0 +1,87 @@
+//! Pins, which exempt a file or tree from tiering. A pin follows its inode through renames.
+
+use std::collections::BTreeSet;
+
+use cluster::ClusterError;
+use namespace::View;
+use serde::{Deserialize, Serialize};
+use types::{Action, BlockId, Condition, ErrorKind, Lin, Record, RecordUpdate};
+use wire::Failure;
+
+use crate::scan::unless_deleted;
+
+/// Each batch of blocks is checked against all pins.
+const PINS_MAX: usize = 10_000;
+/// A block with more clones than this counts as pinned if anything is, to bound the check.
+const CLONES_MAX: usize = 1024;
+
+/// The record of a pin, named by the LIN.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+struct Pin;
+
+impl Record for Pin {
+    const KIND: &'static str = "tiering pin";
+}
+
+/// The pinned inodes.
+pub struct Pins(BTreeSet<Lin>);
+
+impl Pins {
+    pub fn load(view: &View) -> Result<Self, ClusterError> {
+        Ok(Self(view.records::<Pin>()?.iter().filter_map(|pin| pin.name.parse().ok().map(Lin)).collect()))
+    }
+
+    /// Returns whether an inode is pinned, or has a name below a pinned directory.
+    pub fn covers(&self, view: &View, lin: Lin) -> Result<bool, ClusterError> {
+        let mut pending = Vec::from_iter((!self.0.is_empty()).then_some(lin));
+        while let Some(lin) = pending.pop() {
+            if self.0.contains(&lin) {
+                return Ok(true);
+            }
+            pending.extend(unless_deleted(view.links(lin))?.into_iter().flatten().map(|(parent, _)| parent));
+        }
+        Ok(false)
+    }
+
+    /// Returns whether a block of the file `lin` must keep its replicas, for that file or for a clone.
+    pub fn covers_block(&self, view: &View, lin: Lin, block: BlockId) -> Result<bool, ClusterError> {
+        if self.0.is_empty() {
+            return Ok(false);
+        }
+        let clones = view.files_sharing(block, CLONES_MAX)?;
+        let mut is_pinned = clones.len() == CLONES_MAX;
+        for lin in clones.into_iter().chain([lin]) {
+            is_pinned = is_pinned || self.covers(view, lin)?;
+        }
+        Ok(is_pinned)
+    }
+
+    /// Returns the pinned inodes that exist, and an update that deletes the pins of the others.
+    pub fn existing(self, view: &View) -> Result<(Vec<Lin>, RecordUpdate), ClusterError> {
+        let (mut existing, mut update) = (Vec::new(), RecordUpdate::default());
+        for lin in self.0 {
+            match unless_deleted(view.attributes(lin))? {
+                Some(_) => existing.push(lin),
+                None => update = update.delete::<Pin>(&lin.0.to_string(), Condition::Any),
+            }
+        }
+        Ok((existing, update))
+    }
+}
+
+/// Returns the update that adds or removes the pin of an inode. Blocks.
+///
+/// # Errors
+/// The inode does not exist, or there are too many pins.
+pub fn set_pin(view: &View, lin: Lin, pinned: bool) -> Result<RecordUpdate, ClusterError> {
+    view.attributes(lin)?;
+    let (name, resource, update) = (lin.0.to_string(), format!("inode {lin}"), RecordUpdate::default());
+    if !pinned {
+        return Ok(update.delete::<Pin>(&name, Condition::Any).audited(Action::UnpinFile, resource));
+    }
+    if Pins::load(view)?.0.len() >= PINS_MAX {
+        let message = format!("there are {PINS_MAX} pins already: pin a directory instead of its files");
+        return Err(Failure::new(ErrorKind::Conflict, "too_many_pins", message).into());
+    }
+    Ok(update.put(&name, &Pin, Condition::Any).audited(Action::PinFile, resource))
+}
