@@ -15,6 +15,7 @@ mod put;
 mod remove;
 mod rename;
 mod stat;
+mod tier;
 
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStrExt;
@@ -86,6 +87,21 @@ pub enum Command {
     /// Show the locks held on files
     #[command(after_help = examples(&["holdfast fs locks /db/data /db/log"]))]
     Locks(locks::Arguments),
+    /// Free the replicas of backed-up files; they are then read from the site
+    ///
+    /// Each block is verified at the site first. The nodes need the site's private key to read it, which this command
+    /// gives them.
+    #[command(after_help = examples(&["holdfast fs tier /archive/2019", "holdfast fs tier --kit cloud.kit /archive"]))]
+    Tier(tier::MoveArguments),
+    /// Bring tiered files back into the cluster; / includes all snapshots
+    #[command(after_help = examples(&["holdfast fs recall /archive/2019"]))]
+    Recall(tier::MoveArguments),
+    /// Recall files and exempt them from tiering
+    #[command(after_help = examples(&["holdfast fs pin /projects/current"]))]
+    Pin(tier::PinArguments),
+    /// Allow pinned files to be tiered again
+    #[command(after_help = examples(&["holdfast fs unpin /projects/current"]))]
+    Unpin(tier::PinArguments),
 }
 
 /// The `--at` option, which selects a snapshot to read from.
@@ -111,6 +127,10 @@ pub async fn run(command: Command, invocation: &mut Invocation) -> Result<(), Cl
         Command::Ln(arguments) => link::run(arguments, invocation).await,
         Command::Df(arguments) => df::run(arguments, invocation).await,
         Command::Locks(arguments) => locks::run(arguments, invocation).await,
+        Command::Tier(arguments) => Box::pin(tier::tier(arguments, invocation)).await,
+        Command::Recall(arguments) => Box::pin(tier::recall(arguments, invocation)).await,
+        Command::Pin(arguments) => tier::set_pin(arguments, true, invocation).await,
+        Command::Unpin(arguments) => tier::set_pin(arguments, false, invocation).await,
     }
 }
 

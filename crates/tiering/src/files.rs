@@ -1,0 +1,91 @@
+//! Tiers the blocks of files.
+
+use std::collections::BTreeSet;
+
+use cluster::ClusterError;
+use cluster::secrets::ReadKey;
+use namespace::View;
+use types::{ErrorKind, Extent, Lin, SiteId, SnapshotId};
+use wire::Failure;
+
+use crate::pins::Pins;
+use crate::scan::{Found, Scan};
+use crate::{Progress, Tiering};
+
+impl Tiering {
+    /// Tiers the blocks of a file or tree that are not pinned, each to the first site that has it.
+    ///
+    /// # Errors
+    /// No site has a read key, or one that is needed is unusable.
+    pub async fn tier(&self, root: Lin, snapshot: Option<SnapshotId>, progress: &Progress) -> Result<(), ClusterError> {
+        let sites = self.state.read(|view| readable_sites(&view)).await?;
+        if sites.is_empty() {
+            let message = "no policy has a site whose read key the cluster holds";
+            return Err(Failure::new(ErrorKind::Conflict, "no_read_key", message).into());
+        }
+        let mut scan = Scan::new(vec![root], snapshot);
+        while let Some(batch) = scan.next(&self.state).await? {
+            self.tier_batch(&sites, batch, progress).await?;
+        }
+        Ok(())
+    }
+
+    pub(crate) async fn tier_batch(
+        &self,
+        sites: &[SiteId],
+        mut batch: Vec<Found>,
+        progress: &Progress,
+    ) -> Result<(), ClusterError> {
+        let mut seen = BTreeSet::new();
+        batch.retain(|found| !found.is_tiered() && seen.insert(found.extent.block));
+        if batch.is_empty() {
+            return Ok(());
+        }
+        let (mut extents, pinned_bytes) = self.state.read(move |view| unpinned(&view, batch)).await?;
+        progress.send_modify(|progress| progress.pinned_bytes += pinned_bytes);
+        let mut failure = None;
+        for &site in sites {
+            if extents.is_empty() {
+                break;
+            }
+            match Box::pin(self.cloud.offload(site, &extents)).await {
+                Ok(offloaded) => {
+                    progress.send_modify(|progress| {
+                        progress.moved_bytes += offloaded.bytes;
+                        progress.damage =
+                            offloaded.damage.as_ref().map_or(progress.damage.clone(), ToString::to_string);
+                    });
+                    extents = offloaded.kept;
+                }
+                Err(error) => failure = failure.or(Some(Failure::from(error))),
+            }
+        }
+        let kept: u64 = extents.iter().map(|extent| u64::from(extent.block_length)).sum();
+        progress.send_modify(|progress| progress.unprotected_bytes += kept);
+        failure.filter(|_| kept > 0).map_or(Ok(()), |failure| Err(failure.into()))
+    }
+}
+
+/// Returns the sites of all policies whose read keys are granted, preferred ones first.
+fn readable_sites(view: &View) -> Result<Vec<SiteId>, ClusterError> {
+    let mut sites = Vec::new();
+    for site in view.policies()?.iter().flat_map(|policy| policy.spec.sites()) {
+        if !sites.contains(&site) && ReadKey::is_granted(view, view.site(site)?.repository)? {
+            sites.push(site);
+        }
+    }
+    Ok(sites)
+}
+
+/// Returns the extents whose blocks are not pinned, and the bytes of the others.
+fn unpinned(view: &View, batch: Vec<Found>) -> Result<(Vec<Extent>, u64), ClusterError> {
+    let (pins, mut extents, mut pinned_bytes) = (Pins::load(view)?, Vec::new(), 0);
+    for found in batch {
+        if pins.covers_block(view, found.lin, found.extent.block)? {
+            pinned_bytes += found.length();
+        } else {
+            extents.push(found.extent);
+        }
+    }
+    Ok((extents, pinned_bytes))
+}
