@@ -12,6 +12,9 @@
 //! A node without an identity serves only its Unix socket until it is told to bootstrap or join a cluster. It then
 //! continues as a member in the same process.
 
+// Proving that the futures of the lifecycle are `Send` exceeds the default.
+#![recursion_limit = "256"]
+
 mod backups;
 mod cli;
 mod config;
