@@ -35,7 +35,12 @@ fn join(cluster: &Cluster, node: usize) {
 fn wait_for_status(cli: &Cli, what: &str, is_reached: impl Fn(&Value) -> bool) -> Value {
     let probe = || {
         let status = run(cli, "cluster status");
-        if is_reached(&status) { Ok(status) } else { Err(status.to_string()) }
+        if is_reached(&status) {
+            return Ok(status);
+        }
+        // Each status starts a process and queries all nodes.
+        std::thread::sleep(Duration::from_millis(250));
+        Err(status.to_string())
     };
     wait_for(what, DEADLINE, probe).unwrap()
 }

@@ -6,11 +6,13 @@
 use std::time::Duration;
 
 use auth::Identity;
+use namespace::{Repair, View};
 use placement::{Plan, Redundancy, Topology};
 use runtime::Clock;
 use runtime::metrics::{Gauge, Metrics};
 use wire::v1::{self, ClusterHealth};
 
+use crate::balance::{read_topology, with_space};
 use crate::net::Survey;
 use crate::recovery::Activity;
 use crate::status::{Scope, cluster_status, count};
@@ -26,11 +28,15 @@ const IDLE_INTERVAL: Duration = Duration::from_secs(5);
 const RECOVERY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Sets the health, its reasons and the progress of recovery in a status that covers all nodes.
-pub(crate) fn assess(status: &mut v1::ClusterStatus, topology: &Topology) {
+pub(crate) fn assess(status: &mut v1::ClusterStatus, view: &View) -> Result<(), ClusterError> {
+    let topology = &with_space(read_topology(view)?, &status.nodes);
     let (redundancy, plan) = (topology.redundancy(&topology.pools), topology.plan());
     let mut reasons = control_failures(status);
     status.ready = reasons.is_empty() && redundancy.writable_groups > 0;
     reasons.extend(data_failures(topology, redundancy));
+    if has_lost_blocks(view, topology)? {
+        reasons.push("Some blocks are missing from all their replicas: see `holdfast repo heal --help`.".to_owned());
+    }
     let is_available = reasons.is_empty();
     reasons.extend(status.nodes.iter().flat_map(node_problems));
     reasons.extend(redundancy_problems(status, topology, redundancy, &plan));
@@ -41,6 +47,24 @@ pub(crate) fn assess(status: &mut v1::ClusterStatus, topology: &Topology) {
     });
     status.reasons = reasons;
     status.recovery = Some(progress(&status.nodes, redundancy, &plan));
+    Ok(())
+}
+
+/// Returns whether the most urgent repair of some node has no replica to copy from.
+fn has_lost_blocks(view: &View, topology: &Topology) -> Result<bool, ClusterError> {
+    for backlog in view.backlogs()? {
+        // A replica that moves between the volumes of one node is its own source.
+        let is_lost = |repair: &Repair| {
+            let source =
+                topology.usage_of(repair.pg).backfills.get(&backlog.node).and_then(|backfill| backfill.replaces);
+            let source = source.and_then(|volume| topology.volumes.get(&volume));
+            repair.replicas_left == 0 && source.is_none_or(|source| source.space.is_none())
+        };
+        if view.repairs(backlog.node, None, 1)?.iter().any(is_lost) {
+            return Ok(true);
+        }
+    }
+    Ok(false)
 }
 
 /// Returns the reasons why the metadata is unavailable.

@@ -12,7 +12,6 @@ use namespace::{Backlog, TimeJump, View};
 use types::{Divergence, Node, NodeId, PlacementGroup, Pool, ReplicaState, Timestamp};
 use wire::v1;
 
-use crate::balance::{read_topology, with_space};
 use crate::maintenance::{StateSamples, divergence_warnings};
 use crate::membership::{Health, Mode, NodeStates};
 use crate::net::{LocalStatus, Survey, node_id};
@@ -127,8 +126,7 @@ pub async fn cluster_status(
         return Ok(status);
     }
     let assess = move |view: View| {
-        let topology = with_space(read_topology(&view)?, &status.nodes);
-        crate::health::assess(&mut status, &topology);
+        crate::health::assess(&mut status, &view)?;
         status.warnings.extend(crate::rules::warnings(&view)?);
         Ok::<_, ClusterError>(status)
     };

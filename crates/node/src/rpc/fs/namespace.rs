@@ -277,14 +277,18 @@ impl Namespace for NamespaceService {
         let member = self.member()?;
         let admission = self.admit(&request).await?;
         let root = admission.subject.as_ref().map(|subject| subject.root);
-        if let Some(directory) = request.into_inner().directory.map(Lin).or(root)
+        let directory = request.into_inner().directory.map(Lin).or(root);
+        if let Some(directory) = directory
             && let Some(stats) = member.state.read(move |view| reads::quota(&view, &admission, directory)).await?
         {
             return Ok(Response::new(stats));
         }
         let topology = cluster::balance::observe(&member.state, &member.survey).await?;
-        let usage = member.state.read_local(|view| Ok::<_, ClusterError>(view.usage())).await?;
-        let space = topology.pools.first().map(|default| topology.usable_space(default)).unwrap_or_default();
+        let read =
+            move |view: View| Ok::<_, ClusterError>((view.usage(), view.pool_for(directory.unwrap_or(Lin::ROOT))?));
+        let (usage, pool) = member.state.read_local(read).await?;
+        let pool = topology.pools.iter().find(|known| known.id == pool);
+        let space = pool.map(|pool| topology.usable_space(pool)).unwrap_or_default();
         let (capacity_bytes, available_bytes) = (space.capacity_bytes, space.free_bytes);
         // The size and number of the files in other exports are not a client's business.
         let (used_bytes, inodes) = match root {
