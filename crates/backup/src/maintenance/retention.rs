@@ -77,9 +77,10 @@ impl fmt::Display for Reason {
 pub(crate) fn apply(manifest: &mut Manifest, policies: &[Policy]) -> Vec<Decision> {
     let decisions = decide(&manifest.backups, policies);
     for policy in policies {
-        if let Some(oldest) = anchors(policy, &newest_first(&manifest.backups, policy)).last() {
+        // A rebuild gives old backups new epochs.
+        if let Some(oldest) = anchors(policy, &newest_first(&manifest.backups, policy)).into_iter().chain(policy.base).min() {
             let from = manifest.journals_from.entry(policy.spec.name.clone()).or_default();
-            *from = (*from).max(*oldest);
+            *from = (*from).max(oldest);
         }
     }
     let mut kept = decisions.iter().map(Decision::is_kept);

@@ -103,9 +103,8 @@ impl Journals {
         let generation = backup.commit.parse::<Name>().ok().and_then(|name| name.writer()).map(|of| of.generation);
         let is_candidate = |chain: &&[Interval]| {
             chain.first().is_some_and(|Interval { journal, .. }| {
-                journal.anchor <= backup.epoch
-                    && Some(journal.generation) >= generation
-                    && self.anchor(*journal).is_some_and(|anchor| anchor.policy == backup.policy)
+                let is_earlier = |anchor: &BackupInfo| anchor.policy == backup.policy && anchor.snapshot_time <= backup.snapshot_time;
+                Some(journal.generation) >= generation && self.anchor(*journal).is_some_and(is_earlier)
             })
         };
         let is_in_range = |time: Timestamp| time > backup.snapshot_time && until.is_none_or(|until| time <= until);
