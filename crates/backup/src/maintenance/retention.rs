@@ -78,7 +78,9 @@ pub(crate) fn apply(manifest: &mut Manifest, policies: &[Policy]) -> Vec<Decisio
     let decisions = decide(&manifest.backups, policies);
     for policy in policies {
         // A rebuild gives old backups new epochs.
-        if let Some(oldest) = anchors(policy, &newest_first(&manifest.backups, policy)).into_iter().chain(policy.base).min() {
+        if let Some(oldest) =
+            anchors(policy, &newest_first(&manifest.backups, policy)).into_iter().chain(policy.base).min()
+        {
             let from = manifest.journals_from.entry(policy.spec.name.clone()).or_default();
             *from = (*from).max(oldest);
         }

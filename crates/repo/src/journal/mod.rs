@@ -103,7 +103,9 @@ impl Journals {
         let generation = backup.commit.parse::<Name>().ok().and_then(|name| name.writer()).map(|of| of.generation);
         let is_candidate = |chain: &&[Interval]| {
             chain.first().is_some_and(|Interval { journal, .. }| {
-                let is_earlier = |anchor: &BackupInfo| anchor.policy == backup.policy && anchor.snapshot_time <= backup.snapshot_time;
+                let is_earlier = |anchor: &BackupInfo| {
+                    anchor.policy == backup.policy && anchor.snapshot_time <= backup.snapshot_time
+                };
                 Some(journal.generation) >= generation && self.anchor(*journal).is_some_and(is_earlier)
             })
         };
