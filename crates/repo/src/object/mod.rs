@@ -9,7 +9,7 @@
 //! `FORMAT.md` specifies the layout.
 
 pub(crate) mod address;
-mod directory;
+pub(crate) mod directory;
 mod excerpt;
 pub(crate) mod footer;
 mod key;
