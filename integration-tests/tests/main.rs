@@ -60,3 +60,5 @@ mod schedules;
 mod sessions;
 #[cfg(test)]
 mod sites;
+#[cfg(test)]
+mod tiering;

@@ -5,6 +5,7 @@ mod exports;
 mod failures;
 mod posix;
 mod samba;
+mod tiering;
 
 use std::fs::{self, OpenOptions, Permissions};
 use std::io::{BufRead as _, BufReader};

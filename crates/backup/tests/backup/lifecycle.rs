@@ -1,6 +1,6 @@
 //! Random histories of two policies with journals, retention, holds, compaction, prune, site faults and crashes. The
 //! repository must list exactly the backups that an oracle retains, and restore each of them, and each interval of their
-//! [`journals`], to the tree that the cluster had.
+//! [`journals`], to the tree that the cluster had. Tiered blocks must stay readable after their backups have expired.
 
 #![expect(clippy::print_stdout, reason = "a failing run shows its history")]
 
@@ -17,6 +17,7 @@ use crate::cluster::Cluster;
 use crate::history::History;
 use crate::journals;
 use crate::model::select;
+use crate::tiering::{TieredSnapshots, tier_some};
 use crate::tree::{Tree, assert_same, of_cluster, of_dir, restore_into, small};
 use crate::tripwire::Tripwire;
 
@@ -38,6 +39,7 @@ struct Model {
     policies: [Policy; 2],
     /// Oldest first.
     retained: Vec<Retained>,
+    tiered: TieredSnapshots,
 }
 
 fn options() -> Options {
@@ -59,13 +61,15 @@ async fn retained_backups_restore_after_compaction_prune_faults_and_crashes() {
             rounds.next().expect("runs are merged");
             model.back_up(&[0, 1], None).await;
         }
+        model.tiered.add(&model.history.cluster, &seed).await;
         for _ in 0..testkit::steps(20) {
             let crash = (seed.below(2) == 0).then(|| seed.below(60));
-            match seed.below(10) {
+            match seed.below(11) {
                 0 | 1 => model.back_up(&[0], crash).await,
                 2 | 3 => model.back_up(&[1], crash).await,
                 4 | 5 => model.back_up(&[0, 1], crash).await,
                 6 => model.edit().await,
+                7 => model.tiered.add(&model.history.cluster, &seed).await,
                 _ => model.prune(crash).await,
             }
             assert_eq!(model.listed().await, model.expected());
@@ -95,7 +99,7 @@ impl Model {
         for _ in 0..80 {
             history.change().await;
         }
-        Self { history, seed: seed.clone(), site, policies, retained: Vec::new() }
+        Self { history, seed: seed.clone(), site, policies, retained: Vec::new(), tiered: TieredSnapshots::default() }
     }
 
     fn node(&self) -> NodeId {
@@ -161,7 +165,13 @@ impl Model {
             }
         });
         let policies: &[usize] = if is_concurrent { &[0, 1] } else { &[] };
-        let (pruned, started) = tokio::join!(prune, self.start(policies, node));
+        let others = async {
+            if is_concurrent {
+                tier_some(&self.history.cluster, &self.seed).await;
+            }
+            self.start(policies, node).await
+        };
+        let (pruned, started) = tokio::join!(prune, others);
         self.recover(pruned.is_none().then_some(node)).await;
         // An interrupted prune may or may not have committed.
         if pruned.is_some() || self.listed().await != self.expected() {
@@ -220,6 +230,7 @@ impl Model {
 
     async fn verify(&self) {
         let cluster = &self.history.cluster;
+        self.tiered.verify(cluster).await;
         let options =
             repo::CheckOptions::new(repo::CheckDepth::Blocks, Files::real(), cluster.dir.path().join("check"));
         let report = cluster.repository().await.check(&options).await.unwrap();

@@ -25,6 +25,7 @@ mod pruning;
 mod shrinking;
 mod sites;
 mod tails;
+mod tiering;
 mod tree;
 mod tripwire;
 mod workers;

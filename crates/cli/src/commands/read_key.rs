@@ -47,7 +47,7 @@ impl ReadKeyOptions {
             match Box::pin(self.unlock(site, client, format)).await {
                 Ok(key) => {
                     client.grant_read_key(site.id, key.expose().to_vec().into()).await?;
-                    notify(
+                    inform(
                         format,
                         &format!("the nodes now hold the key of site {}, and can read its backups", site.name),
                     );
@@ -75,10 +75,17 @@ impl ReadKeyOptions {
             return Err(CliError::Usage { message: "no --kit is for its repository".to_owned() });
         }
         let objects = key_objects(client, site).await?;
-        notify(format, &format!("unlocking the key of site {} for tiering", site.name));
+        inform(format, &format!("unlocking the key of site {} for tiering", site.name));
         let unlock = Unlock::Passphrase(self.passphrase.read(Prompt::Once).await?);
         let repository = open_registered(site, &objects, unlock).await?;
         let missing = || CliError::Usage { message: "the repository was opened without its private key".to_owned() };
         repository.private_key().cloned().ok_or_else(missing)
+    }
+}
+
+/// Prints a note for people; scripts find the key in `holdfast status`.
+fn inform(format: Format, note: &str) {
+    if format == Format::Text {
+        notify(format, &note);
     }
 }

@@ -97,8 +97,14 @@ impl Cluster {
                             continue;
                         }
                     };
-                    let stored = self.shared.blocks.get(extent.block).await.unwrap().unwrap();
-                    let plain = block::decode(&stored.stored, &extent.digest).unwrap();
+                    let stored = match view.block_location(extent.block).unwrap() {
+                        Some(types::BlockLocation::Cloud(copy)) => {
+                            let (cloud, _dir) = self.cloud();
+                            Box::pin(cloud.read(&copy)).await.unwrap()
+                        }
+                        _ => self.shared.blocks.get(extent.block).await.unwrap().unwrap().stored,
+                    };
+                    let plain = block::decode(&stored, &extent.digest).unwrap();
                     let (to, from) = (usize::try_from(extent.offset).unwrap(), extent.block_offset as usize);
                     let length = extent.length as usize;
                     content[to..to + length].copy_from_slice(&plain[from..from + length]);

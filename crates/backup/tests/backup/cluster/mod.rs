@@ -198,6 +198,11 @@ impl Cluster {
         self.running.push((node, tasks));
     }
 
+    /// Returns access to tiered blocks with empty caches, and its scratch directory.
+    pub fn cloud(&self) -> (backup::tier::CloudTier, tempfile::TempDir) {
+        Node { id: self.nodes[0], shared: Arc::clone(&self.shared) }.cloud()
+    }
+
     /// Builds a node's backup context.
     pub fn context(&self, node: NodeId, incarnation: Incarnation) -> BackupContext {
         let host = Arc::new(Node { id: node, shared: Arc::clone(&self.shared) });
@@ -242,7 +247,7 @@ impl Cluster {
         self.start(node, options);
     }
 
-    async fn stop_node(&mut self, node: NodeId) {
+    pub async fn stop_node(&mut self, node: NodeId) {
         let at = self.running.iter().position(|(id, _)| *id == node).unwrap();
         let (_, tasks) = self.running.remove(at);
         tasks.close(Duration::from_secs(20)).await.unwrap();

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
+use backup::tier::{CloudTier, TierContext, TierError};
 use backup::{
     BackupContext, BlockReadError, BlockSource, Keys, Options, PeerError, Peers, PullRequest, PullResponse, Report,
     Reservation, Sites, State, StateError, Work,
@@ -17,8 +18,8 @@ use parking_lot::Mutex;
 use repo::{NewKeys, WriterKeys};
 use site::Site;
 use types::{
-    Batch, BlockId, ErrorKind, Extent, JobOperation, NodeId, Operation, OperationError, Outcome, RepositoryId, Request,
-    Timestamp,
+    Batch, BlockId, BlockLocation, ErrorKind, Extent, JobOperation, NodeId, Operation, OperationError, Outcome,
+    RepositoryId, Request, Timestamp,
 };
 
 use super::REPOSITORY;
@@ -111,6 +112,22 @@ impl Shared {
 }
 
 impl Node {
+    /// Returns access to tiered blocks with empty caches, and its scratch directory.
+    pub fn cloud(&self) -> (CloudTier, tempfile::TempDir) {
+        let (host, dir) = (Arc::new(self.clone()), tempfile::tempdir().unwrap());
+        let context = TierContext {
+            state: host.clone(),
+            blocks: host.clone(),
+            keys: host.clone(),
+            sites: host,
+            clock: runtime::Clock::real(),
+            files: runtime::Files::real(),
+            dir: dir.path().to_owned(),
+            cache_bytes: 16 << 20,
+        };
+        (CloudTier::new(context), dir)
+    }
+
     /// Returns another node's handle, unless this node's requests are being dropped.
     fn reach(&self, node: NodeId) -> Result<Handle, PeerError> {
         if self.shared.faults.is_muted(self.id) {
@@ -220,6 +237,12 @@ impl BlockSource for Node {
             self.shared.fetched.fetch_add(1, Ordering::Relaxed);
             if self.shared.faults.is_stalled(self.id) {
                 std::future::pending::<()>().await;
+            }
+            if let Some(BlockLocation::Cloud(copy)) = self.shared.view().block_location(block).unwrap() {
+                let failed =
+                    |error: TierError| BlockReadError { block, kind: ErrorKind::Corrupt, reason: error.to_string() };
+                let (cloud, _dir) = self.cloud();
+                return cloud.read(&copy).await.map_err(failed);
             }
             let found = self.shared.blocks.get(block).await.ok().flatten();
             let reason = "no such block".to_owned();

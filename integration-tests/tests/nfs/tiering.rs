@@ -1,0 +1,42 @@
+//! Tiered files over NFS.
+
+use std::fs;
+use std::time::Duration;
+
+use nfs3_types::nfs3::nfsstat3::NFS3ERR_IO;
+use testkit::cluster::wait_for;
+
+use super::Fixture;
+
+#[test]
+fn tiered_file_is_read_from_any_site_that_has_it() {
+    let fixture = Fixture::new(1);
+    let (home, dir) = (fixture.export("home"), fixture.cluster.dir().display().to_string());
+    let mut data = vec![0; 300_000];
+    testkit::seed().fill(&mut data);
+    fs::write(fixture.cluster.path("file"), &data).unwrap();
+    fs::write(fixture.cluster.path("passphrase"), "correct horse battery\n").unwrap();
+    fixture.holdfast(&format!("fs put {dir}/file /home"));
+    for site in ["a", "b"] {
+        fs::create_dir(fixture.cluster.path(site)).unwrap();
+        fixture.holdfast(&format!("site add {site} file://{dir}/{site} --passphrase-file {dir}/passphrase"));
+        fixture.holdfast(&format!("repo kit {site} --output {dir}/{site}.kit --passphrase-file {dir}/passphrase"));
+    }
+    fixture.holdfast("policy create p --site a --site b /home");
+    fixture.holdfast("backup run p");
+    fixture.holdfast(&format!("fs tier /home --kit {dir}/a.kit --kit {dir}/b.kit"));
+    let is_deleted = || fixture.holdfast("--json cluster status").find("\"block_bytes\":0").ok_or("a replica is left");
+    wait_for("the replicas to be deleted", Duration::from_mins(2), is_deleted).unwrap();
+
+    let rename = |from: &str, to: &str| fs::rename(fixture.cluster.path(from), fixture.cluster.path(to)).unwrap();
+    let client = fixture.client(1, 0);
+    let file = client.lookup(&home, "file").unwrap();
+    rename("a", "a.lost");
+    rename("b", "b.away");
+    assert_eq!(client.read(&file), Err(NFS3ERR_IO));
+    rename("b.away", "b");
+    assert!(client.read(&file).unwrap() == data);
+    fixture.holdfast("fs recall /");
+    fixture.holdfast("policy update p --site b");
+    fixture.holdfast("site remove a");
+}
