@@ -130,12 +130,14 @@ def is_listening(path):
             return False
 
 
-def wait_until(condition, what):
-    deadline = time.monotonic() + 120
-    while not condition():
+def wait_until(condition, what, seconds=120, interval=0.05):
+    """Returns the first true result of `condition`."""
+    deadline = time.monotonic() + seconds
+    while not (result := condition()):
         if time.monotonic() > deadline:
             raise SystemExit(f"timed out waiting for {what}")
-        time.sleep(0.05)
+        time.sleep(interval)
+    return result
 
 
 def run(command, environment=None):

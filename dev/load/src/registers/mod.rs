@@ -11,7 +11,6 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
-use bytes::Bytes;
 use client::{Client, Parts, Session};
 use futures::future::{join, join_all};
 use runtime::{Clock, Seed, Tasks};
