@@ -13,10 +13,15 @@ const PUBLIC: &[&str] = &[
     "backups",
     "blocks",
     "cluster",
+    "diagnosis",
     "exports",
     "files",
+    "labels",
     "namespace",
+    "nodes",
+    "placement",
     "policies",
+    "pools",
     "quotas",
     "repositories",
     "restores",
@@ -26,7 +31,7 @@ const PUBLIC: &[&str] = &[
     "users",
     "verification",
 ];
-const PEER: &[&str] = &["enrolment", "keys", "liveness", "raft", "replicas", "work"];
+const PEER: &[&str] = &["enrolment", "keys", "liveness", "probes", "raft", "replicas", "work"];
 
 #[expect(clippy::disallowed_methods, reason = "a build script cannot use the runtime crate")]
 fn main() -> Result<(), Box<dyn Error>> {

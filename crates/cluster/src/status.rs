@@ -5,15 +5,18 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use auth::Identity;
-use blockstore::volumes::{FailedVolume, Volumes, VolumesStatus};
+use blockstore::volumes::{FailedVolume, VolumeSpace, Volumes, VolumesStatus};
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use namespace::{Backlog, TimeJump, View};
 use types::{Divergence, Node, NodeId, PlacementGroup, Pool, ReplicaState, Timestamp};
 use wire::v1;
 
+use crate::balance::{read_topology, with_space};
 use crate::maintenance::{StateSamples, divergence_warnings};
+use crate::membership::{Health, Mode, NodeStates};
 use crate::net::{LocalStatus, Survey, node_id};
+use crate::recovery::Activity;
 use crate::secrets::Keyring;
 use crate::time::ClockTracker;
 use crate::{ClusterError, ReplicatedState};
@@ -22,6 +25,8 @@ use crate::{ClusterError, ReplicatedState};
 pub struct NodeReporter {
     /// Reports capacity and failures.
     pub volumes: Arc<Volumes>,
+    /// Reports client I/O and the rate of repair.
+    pub activity: Activity,
     /// Reports missing secrets.
     pub keyring: Keyring,
     /// Provides the clock report.
@@ -35,14 +40,17 @@ pub struct NodeReporter {
 impl LocalStatus for NodeReporter {
     fn status(&self) -> BoxFuture<'_, Result<v1::NodeStatus, ClusterError>> {
         async move {
-            let VolumesStatus { capacity, damaged_blocks, unreconciled, failed } = self.volumes.status().await;
+            let VolumesStatus { capacity, volumes, damaged_blocks, unreconciled, failed } = self.volumes.status().await;
             Ok(v1::NodeStatus {
                 capacity_bytes: capacity.capacity_bytes,
                 free_bytes: capacity.free_bytes,
                 block_bytes: capacity.block_bytes,
                 missing_secrets: self.keyring.missing().await?.iter().map(ToString::to_string).collect(),
                 failed_volumes: failed.into_iter().map(failed_volume).collect(),
+                volumes: volumes.into_iter().map(volume_status).collect(),
                 damaged_blocks,
+                serves_clients: self.activity.serves_clients(),
+                repair_bytes_per_second: self.activity.repair_rate(),
                 unreconciled_volumes: unreconciled.iter().map(ToString::to_string).collect(),
                 clock: Some(self.clock.report()),
                 state_samples: self.samples.samples(),
@@ -51,6 +59,17 @@ impl LocalStatus for NodeReporter {
             })
         }
         .boxed()
+    }
+}
+
+fn volume_status(VolumeSpace { volume, dir, capacity }: VolumeSpace) -> v1::VolumeStatus {
+    v1::VolumeStatus {
+        volume: volume.to_string(),
+        dir: dir.display().to_string(),
+        capacity_bytes: capacity.capacity_bytes,
+        free_bytes: capacity.free_bytes,
+        block_bytes: capacity.block_bytes,
+        ..Default::default()
     }
 }
 
@@ -88,7 +107,7 @@ pub async fn cluster_status(
     warnings.extend(nodes.iter().flat_map(|status| records.node_warnings(status)));
     let time_jump =
         |jump: TimeJump| v1::TimeJump { from: Some(jump.from.into()), shown: Some(jump.leader_clock.into()) };
-    Ok(v1::ClusterStatus {
+    let mut status = v1::ClusterStatus {
         cluster: identity.cluster.to_string(),
         answered_by: state.node.0,
         leader: raft.leader.map(NodeId::get),
@@ -102,12 +121,24 @@ pub async fn cluster_status(
         placement_groups: u32::try_from(records.groups.len()).unwrap_or(u32::MAX),
         state_time: Some(records.state_time.into()),
         time_jump: records.time_jump.map(time_jump),
-    })
+        ..Default::default()
+    };
+    if scope == Scope::ThisNode {
+        return Ok(status);
+    }
+    let assess = move |view: View| {
+        let topology = with_space(read_topology(&view)?, &status.nodes);
+        crate::health::assess(&mut status, &topology);
+        status.warnings.extend(crate::rules::warnings(&view)?);
+        Ok::<_, ClusterError>(status)
+    };
+    state.read_local(assess).await
 }
 
 /// The parts of the replicated state that the status shows.
 struct Records {
     nodes: Vec<Node>,
+    states: NodeStates,
     pools: Vec<Pool>,
     groups: Vec<PlacementGroup>,
     backlogs: Vec<Backlog>,
@@ -120,6 +151,7 @@ impl Records {
     fn read(view: View) -> Result<Self, ClusterError> {
         Ok(Self {
             nodes: view.nodes()?,
+            states: NodeStates::read(&view)?,
             pools: view.pools()?,
             groups: view.placement_groups()?,
             backlogs: view.backlogs()?,
@@ -143,11 +175,33 @@ impl Records {
         status.missing_replicas = self.backlog(node).map_or(0, |backlog| backlog.replicas);
         status.missing_since = self.backlog(node).map(|backlog| backlog.since.into());
         let replicas = self.groups.iter().filter_map(|group| group.replica_of(node));
-        let backfilling = replicas.filter(|replica| replica.state == ReplicaState::Backfilling).count();
+        let backfilling = replicas.filter(|replica| replica.state != ReplicaState::Active).count();
         status.backfilling_groups = u32::try_from(backfilling).unwrap_or(u32::MAX);
         let has_replicas = self.groups.iter().any(|group| group.replica_of(node).is_some());
         status.unused = !self.groups.is_empty() && !has_replicas && status.role() != v1::NodeRole::Voter;
         status.diverged = self.divergent.contains_key(&node);
+        let state = self.states.of(node);
+        status.set_mode(state.mode.into());
+        status.set_health(state.health.into());
+        status.volumes = self.volumes(node, &status.volumes);
+    }
+
+    /// Returns the registered volumes of a node, with what it has `reported` about them.
+    fn volumes(&self, node: NodeId, reported: &[v1::VolumeStatus]) -> Vec<v1::VolumeStatus> {
+        let registered = self.nodes.iter().filter(|record| record.id == node).flat_map(|record| &record.volumes);
+        let describe = |id: &types::VolumeId| {
+            let (volume, state) = (id.to_string(), self.states.of(node));
+            let replicas = self.groups.iter().flat_map(|group| &group.replicas).filter(|replica| replica.volume == *id);
+            let reported = reported.iter().find(|found| found.volume == volume).cloned().unwrap_or_default();
+            v1::VolumeStatus {
+                volume,
+                placement_groups: u32::try_from(replicas.count()).unwrap_or(u32::MAX),
+                retiring: state.retiring.contains(id),
+                out: state.lost.contains(id),
+                ..reported
+            }
+        };
+        registered.map(describe).collect()
     }
 
     fn cluster_warnings(&self, leader: Option<NodeId>, bootstrap_expect: u16) -> Vec<String> {
@@ -173,8 +227,16 @@ impl Records {
 
     fn node_warnings(&self, status: &v1::NodeStatus) -> Vec<String> {
         let (node, mut warnings) = (self.name(node_id(status)), Vec::new());
-        if !status.reachable && !status.unused {
+        let state = self.states.of(node_id(status));
+        if state.health == Health::Out && !status.reachable && !state.mode.is_leaving() {
+            warnings.push(format!(
+                "Node {node} is unreachable and out: bring it back or run `holdfast node remove {node}`."
+            ));
+        } else if !status.reachable && !status.unused {
             warnings.push(format!("Node {node} is unreachable."));
+        }
+        if state.mode != Mode::InService && !status.unused {
+            warnings.push(format!("Node {node} is {}.", state.mode));
         }
         if !status.missing_secrets.is_empty() {
             warnings.push(format!("Node {node} is missing secrets: {}.", status.missing_secrets.join(", ")));
@@ -198,6 +260,6 @@ impl Records {
     }
 }
 
-fn count(number: u64, noun: &str) -> String {
+pub(crate) fn count(number: u64, noun: &str) -> String {
     format!("{number} {noun}{}", if number == 1 { "" } else { "s" })
 }

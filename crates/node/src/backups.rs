@@ -46,6 +46,7 @@ pub struct BackupLauncher {
     pub host: Arc<BackupHost>,
     pub platform: Platform,
     pub tasks: runtime::Tasks,
+    pub cluster: types::ClusterId,
     pub name: String,
     pub address: String,
     pub scratch_dir: PathBuf,
@@ -84,6 +85,7 @@ impl BackupLauncher {
         tracing::info!(%incarnation, "registered incarnation");
         let (host, platform) = (&self.host, self.platform.clone());
         let context = BackupContext {
+            cluster: self.cluster,
             node: host.state.node,
             incarnation,
             state: host.clone(),
@@ -115,6 +117,16 @@ impl State for BackupHost {
 
     fn update(&self, update: types::RecordUpdate) -> BoxFuture<'_, Result<(), StateError>> {
         async move { self.state.propose(update.into()).await.map(drop).map_err(state_error) }.boxed()
+    }
+
+    fn change(&self, change: types::Change) -> BoxFuture<'_, Result<Outcome, StateError>> {
+        async move {
+            let request = types::Request { key: None, author: None, operation: Operation::Change(change) };
+            let results = self.state.consensus.propose(vec![request]).await;
+            let result = results.and_then(|mut results| results.pop().ok_or(ConsensusError::OutcomeUnknown));
+            Ok(result.map_err(|error| state_error(error.into()))??)
+        }
+        .boxed()
     }
 
     fn latest(&self) -> BoxFuture<'_, Result<View, StateError>> {

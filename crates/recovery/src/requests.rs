@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use cluster::secrets::SharedSecret;
 use namespace::View;
-use repo::{Listed, PrivateKey, Repository, Secret};
+use repo::{Interval, Listed, PrivateKey, Repository, Secret};
 use site::Credentials;
 use types::{
     Action, Change, Condition, Create, Epoch, ErrorKind, FileKind, Generation, ImportPermit, Lin, Name, NewInode,
@@ -111,22 +111,30 @@ impl RecoveryContext {
 
     async fn path_job(
         &self,
-        v1::RestorePath { backup, path, destination }: v1::RestorePath,
+        v1::RestorePath { backup, interval, path, destination }: v1::RestorePath,
         site: Site,
         repository: &Repository<Listed>,
     ) -> Result<Job, RecoveryError> {
         let not_found = |message| RecoveryError::rejected(ErrorKind::NotFound, message);
         let info = repository.backups().iter().find(|info| info.epoch == Epoch(backup));
         let info = info.ok_or_else(|| not_found(format!("the repository has no backup {backup}")))?;
-        if repository.at(info.set, info.epoch)?.lookup(components(&path)).await?.is_none() {
+        let mut source = Source::of(info);
+        if let Some(time) = interval {
+            let is_wanted =
+                |found: &Interval| found.journal.anchor == info.epoch && v1::Timestamp::from(found.time) == time;
+            let found = repository.journals().await?.intervals().iter().copied().rfind(is_wanted);
+            let found =
+                found.ok_or_else(|| not_found(format!("the journal of backup {backup} has no such interval")))?;
+            (source.interval, source.time) = (Some(found), Some(found.time));
+        } else if repository.at(info.set, info.epoch)?.lookup(components(&path)).await?.is_none() {
             return Err(not_found(format!("{} is not in backup {backup}", String::from_utf8_lossy(&path))));
         }
         let mut names = destination_names(&destination)?;
         let name = names.pop().ok_or_else(|| exists(&destination))?;
         let parent = self.create_directories(names).await?;
-        let scope = Scope::Path { backup: info.epoch, path, destination, parent, name };
+        let scope = Scope::Path { backup: info.epoch, interval: source.time, path, destination, parent, name };
         let commit = repository.head().map(|head| head.number);
-        Ok(Job { sources: vec![Source::of(info)], commit, ..Job::new(scope, site) })
+        Ok(Job { sources: vec![source], commit, ..Job::new(scope, site) })
     }
 
     /// Like `mkdir -p`, but does not follow symbolic links.

@@ -108,8 +108,8 @@ actions! {
     RemoveQuota = "quota.remove",
     /// A clock jump was accepted.
     AcceptTime = "time.accept",
-    /// The replicas of a lost node were reassigned.
-    ReassignReplicas = "node.replace",
+    /// The settings of a pool were changed.
+    UpdatePool = "pool.update",
     /// A voter was demoted to learner.
     DemoteNode = "node.demote",
     /// A policy was changed, paused or resumed.
@@ -148,6 +148,28 @@ actions! {
     StartRestore = "restore.start",
     /// Disaster recovery was started.
     RecoverCluster = "cluster.recover",
+    /// A node was drained, put into maintenance, scheduled for removal or returned to service.
+    SetNodeMode = "node.mode",
+    /// A node was marked out after the down timeout.
+    MarkNodeOut = "node.out",
+    /// A node was unregistered, and its key is no longer trusted.
+    RemoveNode = "node.remove",
+    /// A volume was added to a node.
+    AddVolume = "disk.add",
+    /// A volume was scheduled for removal.
+    RetireVolume = "disk.retire",
+    /// An empty volume was unregistered.
+    RemoveVolume = "disk.remove",
+    /// A site was rebuilt from other sites.
+    RebuildSite = "site.rebuild",
+    /// A recovered cluster took over the repository of a site.
+    AdoptSite = "site.adopt",
+    /// A node's labels were changed.
+    LabelNode = "node.set",
+    /// A directory's placement rule was set.
+    SetPlacement = "placement.set",
+    /// A directory's placement rule was removed.
+    UnsetPlacement = "placement.unset",
 }
 
 /// An action and the resource that it targets.

@@ -6,8 +6,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     Attributes, AuditEvent, Author, Change, CommitTicket, ConsistencyCheck, Fence, Incarnation, Job, JobId, JobTotals,
-    Node, NodeId, ObjectReport, Policy, PolicySpec, QuotaOperation, ReplicaChange, ReplicaOperation, ScheduleOperation,
-    SessionId, Site, SiteId, Snapshot, Timestamp, VolumeId,
+    Node, NodeId, ObjectReport, Policy, PolicySpec, QuotaOperation, ReplicaOperation, ScheduleOperation, SessionId,
+    Site, SiteId, Snapshot, Timestamp, VolumeId,
 };
 
 /// The contents of one log entry: operations of many clients, each with its own result.
@@ -97,6 +97,8 @@ pub enum Operation {
     Audit(AuditEvent),
     /// An update to the set of missing replicas.
     Replicas(ReplicaOperation),
+    /// A change to a pool or its placement groups.
+    Pool(crate::PoolOperation),
     /// Starts a consistency check of all nodes' state. Returns [`Outcome::Done`].
     CheckConsistency(ConsistencyCheck),
     /// A schedule operation.
@@ -110,6 +112,9 @@ pub enum Operation {
         /// The mutation.
         change: Change,
     },
+    /// Moves up to 1,024 blocks and frees their old replicas. No file changes. Returns [`Outcome::Remaining`] with the
+    /// number of moves that were skipped.
+    Relocate(Vec<crate::Relocation>),
 }
 
 /// A change to the cluster's configuration: nodes, pools, sites and policies.
@@ -134,12 +139,6 @@ pub enum Registration {
         groups: u32,
         /// The nodes, each with at least one volume.
         nodes: Vec<NodeId>,
-    },
-    /// Atomically reassigns lost replicas to other nodes. Rejected if a group would lose its last active replica.
-    /// Returns [`Outcome::Done`].
-    ReassignReplicas {
-        /// The reassignments, at most one per placement group.
-        replicas: Vec<ReplicaChange>,
     },
     /// Adds a site whose repository has been initialized. Returns [`Outcome::Site`].
     AddSite(Box<Site>),
@@ -176,6 +175,25 @@ pub enum Registration {
     DeletePolicy {
         /// The policy.
         policy: crate::PolicyId,
+    },
+    /// Unregisters a node that has no replicas. Its ID and key are never accepted again. Returns [`Outcome::Done`].
+    RemoveNode {
+        /// The node.
+        node: NodeId,
+    },
+    /// Adds a volume to a node, unless it has it. Returns [`Outcome::Done`].
+    AddVolume {
+        /// The node.
+        node: NodeId,
+        /// The volume.
+        volume: VolumeId,
+    },
+    /// Unregisters a volume that has no replicas. Returns [`Outcome::Done`].
+    RemoveVolume {
+        /// The node.
+        node: NodeId,
+        /// The volume.
+        volume: VolumeId,
     },
 }
 

@@ -9,12 +9,18 @@ mod backup;
 mod cluster;
 mod completions;
 mod context;
+mod disk;
+mod drain;
 mod export;
 mod fs;
 mod fsck;
+mod labels;
 mod mount;
+mod node;
 mod node_names;
+mod placement;
 mod policy;
+mod pool;
 mod quota;
 mod repo;
 mod restore;
@@ -83,10 +89,22 @@ pub enum Command {
     /// Create or update the sites, policies and snapshot schedules declared in a file
     #[command(after_help = format!("{}\n\n{}", examples(apply::EXAMPLES), apply::FILE_EXAMPLE))]
     Apply(apply::Arguments),
-    /// Create a cluster and manage its nodes
+    /// Create, join or recover a cluster
     #[command(subcommand)]
     #[command(after_help = examples(&["holdfast cluster status"]))]
     Cluster(cluster::Command),
+    /// Manage pools: how many replicas the data has, and how the cluster recovers them
+    #[command(subcommand)]
+    #[command(after_help = examples(&["holdfast pool set default --replicas 3 --down-timeout 10m"]))]
+    Pool(pool::Command),
+    /// Manage the nodes of the cluster
+    #[command(subcommand)]
+    #[command(after_help = examples(&["holdfast node list", "holdfast node remove nas-3"]))]
+    Node(node::Command),
+    /// List, add and retire the disks of nodes
+    #[command(subcommand)]
+    #[command(after_help = examples(&["holdfast disk list", "holdfast disk retire nas-2 /srv/disk3"]))]
+    Disk(disk::Command),
     /// Mount the file system with FUSE; runs until it is unmounted or interrupted
     #[command(after_help = examples(mount::EXAMPLES))]
     Mount(mount::Arguments),
@@ -119,6 +137,10 @@ pub enum Command {
     #[command(subcommand)]
     #[command(after_help = examples(&["holdfast policy create nightly --site cloud /home --schedule '30 2 * * *'"]))]
     Policy(policy::Command),
+    /// Manage placement rules: which nodes may store the files below a directory
+    #[command(subcommand)]
+    #[command(after_help = examples(&["holdfast placement set /finance --rank A --locations tokyo,osaka"]))]
+    Placement(placement::Command),
     /// Manage user and directory quotas
     #[command(subcommand)]
     #[command(after_help = examples(&["holdfast quota set /photos --bytes 200GiB"]))]
@@ -181,16 +203,20 @@ impl Command {
             }
             Self::Apply(arguments) => Box::pin(apply::run(arguments, invocation)).await,
             Self::Cluster(command) => Box::pin(cluster::run(command, invocation)).await,
+            Self::Pool(command) => Box::pin(pool::run(command, invocation)).await,
+            Self::Node(command) => Box::pin(node::run(command, invocation)).await,
             Self::Mount(arguments) => Box::pin(mount::run(arguments, invocation)).await,
             Self::Fs { export, command } => {
                 invocation.select_export(export)?;
                 Box::pin(fs::run(command, invocation)).await
             }
+            Self::Disk(command) => Box::pin(disk::run(command, invocation)).await,
             Self::Export(command) => Box::pin(export::run(command, invocation)).await,
             Self::User(command) => Box::pin(user::run(command, invocation)).await,
             Self::Snapshot(command) => Box::pin(snapshot::run(command, invocation)).await,
             Self::Site(command) => Box::pin(site::run(command, invocation)).await,
             Self::Policy(command) => Box::pin(policy::run(command, invocation)).await,
+            Self::Placement(command) => Box::pin(placement::run(command, invocation)).await,
             Self::Quota(command) => Box::pin(quota::run(command, invocation)).await,
             Self::Backup(command) => Box::pin(backup::run(command, invocation)).await,
             Self::Audit(arguments) => Box::pin(audit::run(arguments, invocation)).await,
@@ -218,7 +244,7 @@ async fn find_site(client: &Client, name: &str) -> Result<Site, CliError> {
 
 /// Finds a policy by name.
 async fn find_policy(client: &Client, name: &str) -> Result<Policy, CliError> {
-    let found = client.policies().await?.into_iter().find(|policy| policy.spec.name == name);
+    let found = client.policies().await?.into_iter().find(|policy| policy.spec.name == name && policy.is_primary());
     found.ok_or_else(|| CliError::NotFound { what: "policy", name: name.to_owned() })
 }
 

@@ -5,9 +5,11 @@ use std::path::{Path, PathBuf};
 use clap::{Args, Subcommand, ValueEnum};
 use client::{Client, FilePath, LastLink};
 use serde_json::{Value, json};
-use types::{PolicySpec, Retention, Site, SiteId};
+use types::{Distinct, PolicySpec, Retention, Site, SiteId};
 
-use super::settings::{self, Name, Pattern, Percent, Period, Rate, RetentionFlags, RootPath, ScheduleFlags, Size};
+use super::settings::{
+    self, Label, Name, Pattern, Percent, Period, Rate, RetentionFlags, RootPath, ScheduleFlags, Size,
+};
 use super::{examples, find_policy, find_site, status};
 use crate::error::CliError;
 use crate::invocation::Invocation;
@@ -22,11 +24,12 @@ pub enum Command {
     #[command(after_help = examples(&[
         "holdfast policy create nightly --site cloud /home --schedule '30 2 * * *' --timezone Europe/Berlin",
         "holdfast policy create manual --site cloud /photos /mail --exclude '*.tmp'",
+        "holdfast policy create safe /data --site a --site b --site c --copies 2 --distinct organization,location",
     ]))]
     Create(Flags),
     /// Change settings of a policy
     ///
-    /// Paths and exclude patterns replace the previous lists. A count of 0 removes a retention rule. Retention is
+    /// Paths, sites and exclude patterns replace the previous lists. A count of 0 removes a retention rule. Retention is
     /// applied by the next backup or prune.
     #[command(after_help = examples(&[
         "holdfast policy update nightly --keep-last 3 --keep-daily 14 --keep-monthly 12",
@@ -76,9 +79,15 @@ pub struct Flags {
     name: Name,
     /// Directories or files in the cluster to back up
     paths: Vec<RootPath>,
-    /// Store the backups at this site
+    /// Store the backups at this site; repeat it for several, in order of preference
     #[arg(long)]
-    site: Option<String>,
+    site: Vec<String>,
+    /// Make this many copies of each backup; the remaining sites take over from those that fail [default: all sites]
+    #[arg(long, value_name = "N")]
+    copies: Option<u8>,
+    /// Use only sites that differ in these labels from the cluster and from each other
+    #[arg(long, value_name = "LABEL", value_delimiter = ',')]
+    distinct: Vec<Label>,
     #[command(flatten)]
     schedule: ScheduleFlags,
     #[command(flatten)]
@@ -101,6 +110,9 @@ pub struct Flags {
     /// Between backups, send changes to the site at this interval, such as 5s
     #[arg(long, value_name = "INTERVAL")]
     continuous: Option<Period>,
+    /// Keep those changes for this long before the newest backup, such as 7d [default: 1d]
+    #[arg(long, value_name = "DURATION")]
+    keep_journal: Option<Period>,
     /// Free the local replicas of backed-up data that was not accessed for this long, such as 90d
     #[arg(long, value_name = "DURATION")]
     tier_after: Option<Period>,
@@ -120,7 +132,10 @@ pub enum Setting {
     ExcludeCaches,
     BandwidthLimit,
     Retention,
+    Copies,
+    Distinct,
     Continuous,
+    KeepJournal,
     TierAfter,
     TierWatermark,
 }
@@ -135,8 +150,11 @@ pub async fn run(command: Command, invocation: &mut Invocation) -> Result<(), Cl
         Command::Update { flags, clear } => {
             let name = flags.name.0.clone();
             let mut spec = find_policy(client, &name).await?.spec;
+            let paths = spec.definition.paths.clone();
             clear.into_iter().for_each(|setting| setting.clear(&mut spec));
-            client.update_policy(flags.apply_to(spec, client).await?).await?;
+            let spec = flags.apply_to(spec, client).await?;
+            client.update_policy(spec.clone()).await?;
+            warn_about_removed_paths(&paths, &spec, output);
             name
         }
         Command::Pause { ref name } | Command::Resume { ref name } => {
@@ -152,11 +170,24 @@ pub async fn run(command: Command, invocation: &mut Invocation) -> Result<(), Cl
     list(client, Some(&name), output).await
 }
 
+/// Retention does not distinguish backups by their paths, so a removed path eventually leaves the repository.
+fn warn_about_removed_paths(before: &[String], spec: &PolicySpec, output: &Output) {
+    let is_covered = |path: &str| spec.definition.paths.iter().any(|root| Path::new(path).starts_with(root));
+    for path in before.iter().filter(|path| !is_covered(path) && spec.retention != Retention::default()) {
+        let advice = "its backups will expire; keep one with `holdfast backup hold`";
+        warn(output.format(), &format!("{path} is no longer backed up, and {advice}"));
+    }
+}
+
 impl Flags {
     /// Returns `spec` with the given flags applied.
     async fn apply_to(self, mut spec: PolicySpec, client: &Client) -> Result<PolicySpec, CliError> {
-        if let Some(site) = &self.site {
-            spec.site = find_site(client, site).await?.id;
+        if !self.site.is_empty() {
+            spec.set_sites(site_ids(client, &self.site).await?);
+        }
+        spec.copies.count = self.copies.or(spec.copies.count);
+        if !self.distinct.is_empty() {
+            spec.copies.distinct = settings::distinct(&self.distinct);
         }
         let set = &mut spec.definition;
         if !self.paths.is_empty() {
@@ -176,6 +207,7 @@ impl Flags {
         spec.schedule = self.schedule.apply_to(spec.schedule);
         spec.retention = self.retention.apply_to(spec.retention);
         spec.continuous = self.continuous.map(|period| period.0).or(spec.continuous);
+        spec.keep_journal = self.keep_journal.map(|period| period.0).or(spec.keep_journal);
         spec.tier_after = self.tier_after.map(|period| period.0).or(spec.tier_after);
         spec.tier_watermark = self.tier_watermark.map(|percent| percent.0).or(spec.tier_watermark);
         Ok(spec)
@@ -193,7 +225,10 @@ impl Setting {
             Self::ExcludeCaches => spec.definition.exclude_caches = false,
             Self::BandwidthLimit => spec.bandwidth_limit = None,
             Self::Retention => spec.retention = Retention::default(),
+            Self::Copies => spec.copies.count = None,
+            Self::Distinct => spec.copies.distinct = Distinct::default(),
             Self::Continuous => spec.continuous = None,
+            Self::KeepJournal => spec.keep_journal = None,
             Self::TierAfter => spec.tier_after = None,
             Self::TierWatermark => spec.tier_watermark = None,
         }
@@ -211,6 +246,20 @@ fn read_patterns(file: &Path) -> Result<Vec<Pattern>, CliError> {
     let lines = (1..).zip(text.lines()).filter(|(_, line)| !line.trim().is_empty() && !line.starts_with('#'));
     let invalid = |number: u64, reason| CliError::Usage { message: format!("{}:{number}: {reason}", file.display()) };
     lines.map(|(number, line)| line.parse().map_err(|reason| invalid(number, reason))).collect()
+}
+
+/// Finds sites by name.
+pub(super) async fn site_ids(client: &Client, names: &[String]) -> Result<Vec<SiteId>, CliError> {
+    let mut ids = Vec::new();
+    for name in names {
+        ids.push(find_site(client, name).await?.id);
+    }
+    Ok(ids)
+}
+
+/// Returns the names of a policy's sites.
+pub(super) fn site_names(spec: &PolicySpec, sites: &[Site]) -> Vec<String> {
+    spec.sites().into_iter().map(|id| site_name(id, sites)).collect()
 }
 
 /// Returns the name of a site, or its ID if it has just been removed.
@@ -251,16 +300,16 @@ async fn rows(client: &Client, only: Option<&str>) -> Result<Vec<(Vec<String>, s
     let (policies, sites) = (client.policies().await?, client.sites().await?);
     let statuses = client.schedule_status().await?.policies;
     let rows = statuses.iter().filter(|status| only.is_none_or(|name| name == status.name)).filter_map(|status| {
-        let policy = policies.iter().find(|policy| policy.spec.name == status.name)?;
-        let site = site_name(policy.spec.site, &sites);
+        let policy = policies.iter().find(|policy| policy.spec.name == status.name && policy.is_primary())?;
+        let names = site_names(&policy.spec, &sites);
         let fields = [
             vec![("name", json!(status.name)), ("id", json!(policy.id))],
-            settings::policy_fields(&policy.spec, &site),
+            settings::policy_fields(&policy.spec, &names),
             vec![("last_backup", json!(policy.base))],
             status::fields(status),
         ];
         let paths = client::printable(policy.spec.definition.paths.join(" ").as_bytes());
-        Some(([status::cells(status), vec![site, paths]].concat(), fields.concat()))
+        Some(([status::cells(status), vec![names.join(" "), paths]].concat(), fields.concat()))
     });
     Ok(rows.collect())
 }

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use clap::Args;
-use repo::{Listed, RebuildOptions, Rebuilt, Repository};
+use repo::{Backup, Listed, RebuildOptions, Rebuilt, Repository};
 use restore::{Existing, Filter, LocalTarget, Plan, Report, RestoreError, RestoreOptions, Selection, Source, Summary};
 use runtime::{Clock, Files, Seed};
 use serde_json::json;
@@ -85,6 +85,7 @@ async fn restore(arguments: Arguments, spool: &Spool, invocation: &mut Invocatio
     let counter = Arc::new(Recording::new(site.backend()));
     let site = Site::over(site.url(), Arc::<Recording>::clone(&counter));
     let (mut repository, backup) = arguments.source.open_at(&site, &invocation.output).await?;
+    let names_time = arguments.source.has_time() || backup.interval().is_some();
     if arguments.rebuild_tables {
         repository = rebuild_tables(repository, spool.path("tables"), invocation).await?;
     }
@@ -93,6 +94,7 @@ async fn restore(arguments: Arguments, spool: &Spool, invocation: &mut Invocatio
         Some(path) => Selection::Path(path.as_bytes().to_vec()),
         None => Selection::Everything,
     };
+    let has_includes = !arguments.include.is_empty();
     let filter = Filter { include: arguments.include, exclude: arguments.exclude };
     let plan =
         Plan::build(&source, &selection, &Files::real(), RestoreOptions { filter, ..spool.options("names") }).await?;
@@ -124,7 +126,11 @@ async fn restore(arguments: Arguments, spool: &Spool, invocation: &mut Invocatio
         let url = format!("{}/{name}", site.url());
         notify(invocation.output.format(), &format!("{url} is archived"));
     }
-    show_report(&report, &counter.take(), &mut invocation.output)?;
+    let found = report.files + report.files_kept + report.directories + report.symlinks + report.specials;
+    if has_includes && found + report.links + report.failed == 0 {
+        return Err(CliError::NoMatch { what: "path in the backup matches --include".to_owned() });
+    }
+    show_report(&report, &backup, names_time, &counter.take(), &mut invocation.output)?;
     outcome(&report)
 }
 
@@ -216,7 +222,13 @@ fn show_plan(summary: &Summary, metadata: &Requests, output: &mut Output) -> Res
     output.result(line, &value)
 }
 
-fn show_report(report: &Report, total: &Requests, output: &mut Output) -> Result<(), CliError> {
+fn show_report(
+    report: &Report,
+    backup: &Backup,
+    names_time: bool,
+    total: &Requests,
+    output: &mut Output,
+) -> Result<(), CliError> {
     let copied = Copied {
         files: report.files,
         directories: report.directories,
@@ -226,6 +238,14 @@ fn show_report(report: &Report, total: &Requests, output: &mut Output) -> Result
         bytes: report.bytes_written,
     };
     let (mut line, mut value) = (format!("restored {}", copied.line()), copied.value());
+    let (epoch, time) = (backup.info().epoch, text::exact_time(backup.info().snapshot_time));
+    let interval = backup.interval().map(|interval| interval.number);
+    if names_time {
+        let journal = interval.map(|number| format!("interval {number} after ")).unwrap_or_default();
+        line.push_str(&format!(" as of {time} ({journal}backup {epoch})"));
+    }
+    let point = [("backup", json!(epoch)), ("interval", json!(interval)), ("time", json!(time))];
+    value.extend(point.map(|(name, field)| (name.to_owned(), field)));
     if report.files_kept > 0 {
         let files = text::count(report.files_kept, "file", "files");
         line.push_str(&format!("; already up to date: {files}, {}", text::bytes(report.bytes_kept)));

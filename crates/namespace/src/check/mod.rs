@@ -11,6 +11,7 @@ mod flags;
 mod handles;
 mod history;
 mod inode_versions;
+mod locations;
 mod locks;
 mod pins;
 mod quotas;
@@ -118,7 +119,7 @@ fn run<R: Rows>(checker: &mut Checker<'_, R>) -> Result<(), StoreError> {
     checker.freed()?;
     checker.missing_replicas()?;
     checker.repairs()?;
-    checker.backfilling()?;
+    checker.group_usage()?;
     checker.sessions()?;
     checker.handles()?;
     checker.locks()?;

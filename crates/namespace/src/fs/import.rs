@@ -29,11 +29,12 @@ use crate::storage::transaction::Transaction;
 const RESERVED_REVISION_MAX: u64 = 1 << 55;
 
 /// Applies a step, if its job is still running.
-pub fn perform(tx: &mut Transaction<'_>, Import { permit, step }: &Import) -> Result<Outcome, Failure> {
+pub fn perform(tx: &mut Transaction<'_>, Import { permit, step, tiered }: &Import) -> Result<Outcome, Failure> {
     if !has_permit(tx, permit)? {
         let (kind, name) = (ImportPermit::KIND.to_owned(), permit.clone());
         return Err(OperationError::ConditionFailed { kind, name, fault: ConditionFault::Missing }.into());
     }
+    tx.imported.extend(tiered.iter().cloned());
     match step {
         ImportStep::ReserveLins { count } => return reserve(tx, *count),
         ImportStep::AttachSite(site) => return site::insert(tx, site),
@@ -113,6 +114,7 @@ fn create(
         Anchor::Entry(parent, name) => {
             add_entry(tx, &entry_key(*parent, name), EntryRow { lin, kind: new.kind })?;
             tx.insert_inode(lin, tx.scope_in(*parent)?, row)?;
+            tx.check_placement_of_imported(lin, &new.content)?;
         }
         Anchor::Handle(session) => {
             tx.insert_inode(lin, None, InodeRow { nlink: 0, ..row.expect_file(lin)? })?;
@@ -182,6 +184,7 @@ fn link(tx: &mut Transaction<'_>, lin: Lin, size: u64, parent: Lin, name: &Name)
         _ => tx.link_scope(&inode, parent)?,
     }
     add_entry(tx, &key, EntryRow { lin, kind: inode.row.kind })?;
+    tx.check_placement_later(lin)?;
     inode.row.nlink += 1;
     tx.save_without_ctime(inode, ChangeFlags::LINKS | ChangeFlags::ATTRIBUTES)?;
     Ok(())

@@ -5,21 +5,25 @@ mod audit;
 mod blocks;
 mod changes;
 mod labels;
+mod locations;
 mod locks;
 mod paths;
 mod quotas;
 mod records;
 mod registry;
 mod replicas;
+mod rules;
 mod scan;
 mod schedules;
 mod tree;
 
 pub use changes::{Change, ChangeCursor, ChangePage};
+pub use locations::TieredPage;
 pub use locks::NamedLock;
 pub use paths::PathChange;
 pub use registry::SessionState;
 pub use replicas::{Backlog, Repair};
+pub use rules::{MisplacedBlock, PlacementWalk};
 pub use scan::Scan;
 pub use tree::{DirectoryEntry, File, FileExtents, SeekResult, StoredContent};
 

@@ -2,11 +2,16 @@
 
 mod background;
 mod bootstrap;
+pub mod candidate;
+mod certificate;
 mod commands;
 mod file_access;
 mod join;
 mod member;
+mod removal;
 mod shutdown;
 mod startup;
+mod volumes;
 
+pub use certificate::client_identity;
 pub use startup::run;

@@ -18,7 +18,11 @@ impl From<Job> for v1::RestoreJob {
             Stage::Failed(reason) => (RestorePhase::Failed, Some(reason)),
             Stage::Cancelled => (RestorePhase::Cancelled, None),
         };
-        let source = |Source { policy, epoch, .. }| v1::RestoreSource { policy, backup: epoch.0 };
+        let source = |Source { policy, epoch, time, .. }| v1::RestoreSource {
+            policy,
+            backup: epoch.0,
+            interval: time.map(Into::into),
+        };
         Self {
             id: job.id,
             url: job.site.url,
@@ -44,8 +48,8 @@ impl From<Scope> for restore_job::Scope {
     fn from(scope: Scope) -> Self {
         match scope {
             Scope::Cluster { adopt } => Self::Cluster(v1::RecoverCluster { adopt }),
-            Scope::Path { backup, path, destination, .. } => {
-                Self::Path(v1::RestorePath { backup: backup.0, path, destination })
+            Scope::Path { backup, interval, path, destination, .. } => {
+                Self::Path(v1::RestorePath { backup: backup.0, interval: interval.map(Into::into), path, destination })
             }
         }
     }

@@ -3,13 +3,14 @@
 //! A reader needs only the newest manifest, however old the repository is. So that a long list of backups is not
 //! uploaded again by every commit, a manifest may extend an earlier, complete one: its *checkpoint*.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use runtime::Seed;
 use serde::{Deserialize, Serialize};
 use site::Site;
-use types::{Epoch, Lin, RepositoryId, SetId, Timestamp};
+use types::{ClusterId, Epoch, Lin, RepositoryId, SetDefinition, SetId, SnapshotId, Timestamp};
+use uuid::Uuid;
 
 use crate::error::verify_hash;
 use crate::metadata::sealed::Kind;
@@ -38,6 +39,8 @@ pub struct Manifest {
     pub last_backup: Option<u64>,
     /// The largest number given to a repacked object, so that none is used twice.
     pub last_repacked: ObjectNumber,
+    /// By policy name, the oldest backup whose journals have not expired (rule P40).
+    pub journals_from: BTreeMap<String, Epoch>,
 }
 
 /// Summary of a backup.
@@ -70,6 +73,38 @@ pub struct BackupInfo {
     pub state: Option<StateReference>,
     /// Whether an administrator has exempted it from expiry and deletion.
     pub held: bool,
+    /// What it is a copy of.
+    pub origin: Option<Origin>,
+}
+
+/// The mark of a backup: the snapshot of which it is a copy (rule P39).
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Origin {
+    /// The UUID of the original, which all its copies share.
+    pub uuid: Uuid,
+    /// The cluster that held the original.
+    pub cluster: ClusterId,
+    /// The snapshot there.
+    pub snapshot: SnapshotId,
+}
+
+impl Origin {
+    /// Identifies a snapshot of a cluster.
+    #[must_use]
+    pub fn new(cluster: ClusterId, snapshot: SnapshotId) -> Self {
+        let mut hasher = blake3::Hasher::new_derive_key("holdfast snapshot uuid v1");
+        let mut bytes = [0; 16];
+        hasher.update(cluster.0.as_bytes()).update(&snapshot.0.to_be_bytes()).finalize_xof().fill(&mut bytes);
+        Self { uuid: uuid::Builder::from_custom_bytes(bytes).into_uuid(), cluster, snapshot }
+    }
+}
+
+impl BackupInfo {
+    /// Returns whether both are copies of one snapshot.
+    #[must_use]
+    pub fn has_same_origin(&self, other: &Self) -> bool {
+        self.origin.is_some() && self.origin == other.origin
+    }
 }
 
 /// A root of a backup set.
@@ -120,6 +155,23 @@ pub(crate) struct StoredManifest {
     /// The manifest whose backups precede those listed here. It has no checkpoint itself.
     pub(crate) checkpoint: Option<ManifestReference>,
     pub(crate) manifest: Manifest,
+}
+
+/// Returns the value of [`BackupInfo::definition_hash`].
+#[must_use]
+pub fn definition_hash(definition: &SetDefinition) -> [u8; 32] {
+    let encoded = postcard::to_stdvec(definition).expect("plain data always serializes");
+    blake3::derive_key("holdfast backup set definition v2", &encoded)
+}
+
+impl Manifest {
+    /// Returns the backups whose journals are retained.
+    #[must_use]
+    pub fn anchors(&self) -> BTreeSet<Epoch> {
+        let is_anchor =
+            |backup: &&BackupInfo| self.journals_from.get(&backup.policy).is_none_or(|from| backup.epoch >= *from);
+        self.backups.iter().filter(is_anchor).map(|backup| backup.epoch).collect()
+    }
 }
 
 impl ManifestReference {

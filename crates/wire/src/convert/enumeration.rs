@@ -34,10 +34,11 @@ macro_rules! numbered {
 }
 
 numbered!(FileKind: File, Directory, Symlink, Pipe, Socket, CharDevice, BlockDevice);
-numbered!(ReplicaState: Backfilling, Active);
+numbered!(ReplicaState: Backfilling, Active, Rebuilding);
 numbered!(SnapshotState: Live, Deleting);
 numbered!(Removal: NotDirectory, Directory);
 numbered!(Clearing: KeepLength, Extend);
+numbered!(Rank: A, B, C);
 numbered!(Seek: Data, Hole);
 numbered!(RenameMode: Replace, NoReplace, Exchange);
 numbered!(XattrMode: Any, Create, Replace);

@@ -5,13 +5,14 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::Args;
-use repo::{Backup, BackupInfo, Listed, RecoveryKit, Repository, Unlock};
-use runtime::{Clock, Files, blocking};
+use repo::{Backup, BackupInfo, Listed, RebuildOptions, RecoveryKit, Repository, Unlock};
+use runtime::{Clock, Files, Seed, blocking};
 use site::settings::from_kit_url;
 use site::{Config, Retry, Site, SiteError};
 use types::{Epoch, Timestamp};
 use zeroize::Zeroizing;
 
+use super::spool::Spool;
 use crate::commands::site::{AccessOptions, SiteOptions};
 use crate::error::CliError;
 use crate::ui::output::{Output, warn};
@@ -68,13 +69,13 @@ pub struct BackupsOptions {
 /// Conditions on a backup.
 #[derive(Clone, Debug, Default, Args)]
 pub struct BackupSelector {
-    /// Use the backup with this number [default: the newest]
+    /// Use the backup with this number [default: the newest, with the changes in its journal]
     #[arg(long = "backup", alias = "epoch", value_name = "NUMBER")]
     epoch: Option<u64>,
     /// Use a backup of this policy; required if the repository has several policies
     #[arg(long)]
     policy: Option<String>,
-    /// Use the newest backup taken at or before this time, such as 2027-01-05T10:41:07Z or '2027-01-05 10:41'
+    /// Use the newest backup or journal interval at or before this time, such as 2027-01-05T10:41:07Z or '2027-01-05 10:41'
     #[arg(long, value_name = "TIME", conflicts_with = "epoch", value_parser = text::parse_local_time)]
     at: Option<Timestamp>,
 }
@@ -165,10 +166,24 @@ impl BackupOptions {
         self.open_at(&self.site().await?, output).await
     }
 
-    /// Like [`Self::open`], through a given connection.
+    /// Returns whether a time was asked for.
+    pub const fn has_time(&self) -> bool {
+        self.backup.at.is_some()
+    }
+
+    /// Like [`Self::open`], through a given connection. Unless a backup was named, the newest matching interval of a
+    /// journal is replayed over it.
     pub async fn open_at(&self, site: &Site, output: &Output) -> Result<(Repository<Listed>, Backup), CliError> {
-        let repository = self.repository.open_head_at(site, output).await?;
-        let found = self.backup.find(&repository)?;
+        let mut repository = self.repository.open_head_at(site, output).await?;
+        let mut found = self.backup.find(&repository)?;
+        if self.backup.epoch.is_none() && (self.repository.at_commit.is_none() || self.has_time()) {
+            let journals = Box::pin(repository.journals()).await?;
+            if let Some(interval) = journals.newest(&found, self.backup.at)? {
+                let options = RebuildOptions { files: Files::real(), seed: Seed::from_os(), dir: Spool::new_path() };
+                repository = Box::pin(journals.replay(&repository, interval, &options)).await?.0;
+                found = journals.anchor(interval.journal).cloned().unwrap_or(found);
+            }
+        }
         let backup = repository.at(found.set, found.epoch)?;
         Ok((repository, backup))
     }

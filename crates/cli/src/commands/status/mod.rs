@@ -1,5 +1,6 @@
 //! `holdfast status`: summarizes the health of the cluster, backups, repositories and snapshot schedules.
 
+mod exposure;
 pub(super) mod path;
 pub(super) mod repositories;
 
@@ -19,14 +20,14 @@ pub(super) const COLUMNS: [&str; 4] = ["STATUS", "SCHEDULE", "LAST SUCCESS", "NE
 pub async fn run(invocation: &mut Invocation) -> Result<(), CliError> {
     let (client, output) = (invocation.connect().await?, &mut invocation.output);
     let cluster = client.status().await?;
-    let health = cluster_health(&cluster);
+    let health = cluster::health::name(&cluster);
     // Without a leader the request would only time out.
-    let schedules = if health == "unavailable" { None } else { Some(client.schedule_status().await?) };
+    let schedules = if cluster.ready { Some(client.schedule_status().await?) } else { None };
     let mut restores = if schedules.is_some() { client.restores().await? } else { Vec::new() };
     restores.retain(|job| job.finished.is_none());
     let is_known = schedules.is_some();
     let sites = if is_known { client.verification_status().await? } else { Vec::new() };
-    let v1::ScheduleStatusResponse { policies, snapshot_schedules } = schedules.unwrap_or_default();
+    let v1::ScheduleStatusResponse { policies, snapshot_schedules, exposures } = schedules.unwrap_or_default();
     let sections = [("policy", &policies), ("snapshot schedule", &snapshot_schedules)];
 
     let mut subjects = Vec::from_iter((health != "healthy").then(|| format!("cluster ({health})")));
@@ -34,6 +35,9 @@ pub async fn run(invocation: &mut Invocation) -> Result<(), CliError> {
         let unhealthy = statuses.iter().filter(|status| status.problem.is_some());
         subjects.extend(unhealthy.map(|status| format!("{kind} {} ({})", status.name, status.health)));
     }
+    let unhealthy = exposures.iter().filter(|exposure| exposure.problem.is_some());
+    subjects
+        .extend(unhealthy.map(|exposure| format!("journal of policy {} at site {}", exposure.policy, exposure.site)));
     let unhealthy = sites.iter().filter(|site| !site.problems.is_empty());
     subjects.extend(unhealthy.map(|site| format!("site {} ({})", site.site, repositories::health(site))));
     subjects.extend(restores.iter().filter(|job| !job.problem.is_empty()).map(|job| format!("restore job {}", job.id)));
@@ -45,6 +49,7 @@ pub async fn run(invocation: &mut Invocation) -> Result<(), CliError> {
             "cluster": cluster::value(&cluster),
             "restore_jobs": restores.iter().map(super::restore_job::value).collect::<Vec<_>>(),
             "policies": values(&policies),
+            "exposure": is_known.then(|| exposures.iter().map(exposure::value).collect::<Vec<_>>()),
             "snapshot_schedules": values(&snapshot_schedules),
             "sites": is_known.then(|| sites.iter().map(repositories::value).collect::<Vec<_>>()),
         });
@@ -59,42 +64,17 @@ pub async fn run(invocation: &mut Invocation) -> Result<(), CliError> {
             output.result("\nNo backup policies: see `holdfast policy create --help`.", &Value::Null)?;
         }
         sections.iter().try_for_each(|(kind, statuses)| print_section(kind, statuses, output))?;
+        exposure::print(&exposures, output)?;
         repositories::print(&sites, output)?;
     }
     if subjects.is_empty() { Ok(()) } else { Err(CliError::Unhealthy { subjects: subjects.join(", ") }) }
-}
-
-fn cluster_health(cluster: &v1::ClusterStatus) -> &'static str {
-    /// Writes are acknowledged by a quorum, so replicas are briefly missing in normal operation.
-    const REPAIR_GRACE_SECONDS: i64 = 60;
-    let now = cluster.state_time.unwrap_or_default().seconds;
-    let is_degraded = |node: &v1::NodeStatus| {
-        (!node.reachable && !node.unused)
-            || node.diverged
-            || !node.failed_volumes.is_empty()
-            || node.damaged_blocks > 0
-            || node.missing_since.is_some_and(|since| now - since.seconds > REPAIR_GRACE_SECONDS)
-    };
-    if !cluster.ready || !has_quorum(cluster) {
-        "unavailable"
-    } else if cluster.nodes.iter().any(is_degraded) {
-        "degraded"
-    } else {
-        "healthy"
-    }
-}
-
-/// Returns whether a majority of the voters is online.
-pub fn has_quorum(cluster: &v1::ClusterStatus) -> bool {
-    let voters = cluster.nodes.iter().filter(|node| node.role() == v1::NodeRole::Voter);
-    2 * voters.clone().filter(|node| node.reachable).count() > voters.count()
 }
 
 fn print_cluster(cluster: &v1::ClusterStatus, health: &str, output: &mut Output) -> Result<(), CliError> {
     let online = cluster.nodes.iter().filter(|node| node.reachable).count();
     let summary = format!("Cluster {}: {health}, {online} of {} nodes online", cluster.cluster, cluster.nodes.len());
     output.result(summary, &Value::Null)?;
-    cluster.warnings.iter().try_for_each(|warning| output.result(format!("! {warning}"), &Value::Null))
+    cluster::health::lines(cluster).into_iter().try_for_each(|line| output.result(line, &Value::Null))
 }
 
 fn print_section(kind: &str, statuses: &[v1::ScheduleStatus], output: &mut Output) -> Result<(), CliError> {

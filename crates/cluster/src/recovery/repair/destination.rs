@@ -16,7 +16,6 @@ use crate::ClusterError;
 pub struct Destination<'a> {
     volumes: &'a Volumes,
     volume: VolumeId,
-    pg: PgId,
     /// Free space at the start, minus reservations.
     free_bytes: AtomicI64,
 }
@@ -30,10 +29,10 @@ pub struct Attempt {
 }
 
 impl<'a> Destination<'a> {
-    pub async fn new(volumes: &'a Volumes, volume: VolumeId, pg: PgId) -> Result<Self, ClusterError> {
+    pub async fn new(volumes: &'a Volumes, volume: VolumeId) -> Result<Self, ClusterError> {
         let free_bytes = volumes.usage(volume).await?.available_bytes();
         let free_bytes = AtomicI64::new(i64::try_from(free_bytes).unwrap_or(i64::MAX));
-        Ok(Self { volumes, volume, pg, free_bytes })
+        Ok(Self { volumes, volume, free_bytes })
     }
 
     pub const fn volume(&self) -> VolumeId {
@@ -41,10 +40,15 @@ impl<'a> Destination<'a> {
     }
 
     /// Makes a replica durable on the volume. Awaits `fetch` only if the block is absent and fits.
-    pub async fn repair(&self, block: BlockId, fetch: impl Future<Output = Result<NewBlock, ClusterError>>) -> Attempt {
+    pub async fn repair(
+        &self,
+        pg: PgId,
+        block: BlockId,
+        fetch: impl Future<Output = Result<NewBlock, ClusterError>>,
+    ) -> Attempt {
         let mut fetched_bytes = 0;
         let repairing = async {
-            let replica = match self.existing(block).await? {
+            let replica = match self.existing(pg, block).await? {
                 Some(existing) => existing,
                 None => {
                     self.reserve_space()?;
@@ -62,9 +66,9 @@ impl<'a> Destination<'a> {
 
     /// Reads an existing replica, which may have arrived late, to verify it. One found corrupt now fails this attempt
     /// and is fetched in the next pass.
-    async fn existing(&self, block: BlockId) -> Result<Option<NewBlock>, ClusterError> {
+    async fn existing(&self, pg: PgId, block: BlockId) -> Result<Option<NewBlock>, ClusterError> {
         let found = self.volumes.get_from_volume(self.volume, block).await?;
-        Ok(found.map(|found| NewBlock { id: block, pg: self.pg, digest: found.digest, stored: found.stored }))
+        Ok(found.map(|found| NewBlock { id: block, pg, digest: found.digest, stored: found.stored }))
     }
 
     fn reserve_space(&self) -> Result<(), ClusterError> {
@@ -94,11 +98,11 @@ mod tests {
     #[tokio::test]
     async fn fetched_bytes_count_when_write_fails() {
         let fixture = Fixture::new(testkit::tasks()).await;
-        let destination = Destination::new(&fixture.volumes, fixture.first, PG).await.unwrap();
+        let destination = Destination::new(&fixture.volumes, fixture.first).await.unwrap();
         fixture.disks.set(DiskMode::Broken);
         let fetched = block(1);
         let length = fetched.stored.len() as u64;
-        let attempt = destination.repair(id(1), async { Ok(fetched) }).await;
+        let attempt = destination.repair(PG, id(1), async { Ok(fetched) }).await;
         assert!(attempt.result.is_err());
         assert_eq!(attempt.fetched_bytes, length);
         fixture.close().await;
@@ -108,11 +112,11 @@ mod tests {
     async fn block_is_not_fetched_without_free_space() {
         let fixture = Fixture::with(testkit::tasks(), |opener| opener.capacity_bytes = Some(7 << 20)).await;
         fixture.put(fixture.first, 1).await.unwrap();
-        let destination = Destination::new(&fixture.volumes, fixture.first, PG).await.unwrap();
-        destination.repair(id(2), async { Ok(block(2)) }).await.result.unwrap();
-        let rejected = destination.repair(id(3), never()).await;
+        let destination = Destination::new(&fixture.volumes, fixture.first).await.unwrap();
+        destination.repair(PG, id(2), async { Ok(block(2)) }).await.result.unwrap();
+        let rejected = destination.repair(PG, id(3), never()).await;
         assert_eq!((rejected.fetched_bytes, rejected.result.unwrap_err().kind()), (0, ErrorKind::NoSpace));
-        destination.repair(id(1), never()).await.result.expect("an existing block needs no space");
+        destination.repair(PG, id(1), never()).await.result.expect("an existing block needs no space");
         fixture.close().await;
     }
 
@@ -121,11 +125,11 @@ mod tests {
         let fixture = Fixture::new(testkit::tasks()).await;
         fixture.put(fixture.first, 1).await.unwrap();
         fixture.damage_last_block();
-        let destination = Destination::new(&fixture.volumes, fixture.first, PG).await.unwrap();
-        destination.repair(id(1), never()).await.result.expect_err("the replica is corrupt");
+        let destination = Destination::new(&fixture.volumes, fixture.first).await.unwrap();
+        destination.repair(PG, id(1), never()).await.result.expect_err("the replica is corrupt");
         // This put queues behind the quarantine request of the read.
         fixture.put(fixture.first, 2).await.unwrap();
-        let fetched = destination.repair(id(1), async { Ok(block(1)) }).await;
+        let fetched = destination.repair(PG, id(1), async { Ok(block(1)) }).await;
         assert!(fetched.result.is_ok() && fetched.fetched_bytes > 0, "{fetched:?}");
         assert_eq!(fixture.stored(1).await, Some(block(1).stored));
         fixture.close().await;
@@ -134,8 +138,8 @@ mod tests {
     #[tokio::test]
     async fn slow_replica_is_fetched_and_rewritten() {
         let fixture = Fixture::with_bad_sector(testkit::tasks()).await;
-        let destination = Destination::new(&fixture.volumes, fixture.first, PG).await.unwrap();
-        let fetched = destination.repair(id(1), async { Ok(block(1)) }).await;
+        let destination = Destination::new(&fixture.volumes, fixture.first).await.unwrap();
+        let fetched = destination.repair(PG, id(1), async { Ok(block(1)) }).await;
         assert!(fetched.result.is_ok() && fetched.fetched_bytes > 0, "{fetched:?}");
         fixture.volumes.probe(fixture.first).await;
         assert_eq!(fixture.stored(1).await, Some(block(1).stored));
@@ -145,14 +149,14 @@ mod tests {
     #[tokio::test]
     async fn hung_disk_times_out() {
         let fixture = Fixture::new(testkit::tasks()).await;
-        let destination = Destination::new(&fixture.volumes, fixture.first, PG).await.unwrap();
+        let destination = Destination::new(&fixture.volumes, fixture.first).await.unwrap();
         let fetch = async {
             fixture.disks.set(DiskMode::Hanging);
             // Paused time skips ahead to the timeout.
             tokio::time::pause();
             Ok::<_, ClusterError>(block(1))
         };
-        let repairing = destination.repair(id(1), fetch);
+        let repairing = destination.repair(PG, id(1), fetch);
         let attempt = Clock::real().timeout(WRITE_TIMEOUT * 2, repairing).await.expect("must time out");
         tokio::time::resume();
         assert!(matches!(attempt.result, Err(ClusterError::Volume(VolumeError::Timeout { .. }))), "{attempt:?}");

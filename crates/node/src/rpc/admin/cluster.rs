@@ -1,35 +1,19 @@
-//! The `Cluster` service: bootstrap, join, status and node replacement.
+//! The `Cluster` service: bootstrap, join and status.
 
 use cluster::ClusterError;
-use cluster::membership::{Replacement, plan_replacement};
 use cluster::status::{Scope, cluster_status};
-use tokio::sync::oneshot;
 use tonic::{Request, Response, Status};
-use types::{ErrorKind, NodeId, Operation, PgId, Registration, VolumeId};
+use types::Operation;
+use wire::v1;
 use wire::v1::cluster_server::Cluster;
-use wire::{Failure, each, v1};
 
 use super::fsck;
-use crate::NodeError;
 use crate::daemon::Command;
 use crate::rpc::{is_from_node, principal, service, too_many};
 
 const TOKENS_MAX: u32 = 64;
 
 service!(ClusterService);
-
-impl ClusterService {
-    /// Submits a bootstrap or join command and waits for its result.
-    async fn submit<T>(
-        &self,
-        request: impl FnOnce(oneshot::Sender<Result<T, NodeError>>) -> Command,
-    ) -> Result<T, Status> {
-        let stopping = || Failure::new(ErrorKind::Unavailable, "stopping", "node is shutting down");
-        let (reply, result) = oneshot::channel();
-        self.daemon.commands.send(request(reply)).await.map_err(|_| stopping())?;
-        Ok(result.await.map_err(|_| stopping())??)
-    }
-}
 
 #[tonic::async_trait]
 impl Cluster for ClusterService {
@@ -40,8 +24,12 @@ impl Cluster for ClusterService {
         request: Request<v1::InitializeRequest>,
     ) -> Result<Response<v1::InitializeResponse>, Status> {
         let principal = principal(&request)?;
-        let v1::InitializeRequest { bootstrap_expect, admin } = request.into_inner();
-        let created = self.submit(|reply| Command::Bootstrap { principal, bootstrap_expect, admin, reply }).await?;
+        let v1::InitializeRequest { bootstrap_expect, admin, labels } = request.into_inner();
+        let labels = labels.unwrap_or_default().applied_to(self.daemon.config.labels())?;
+        let created = self
+            .daemon
+            .submit(|reply| Command::Bootstrap { principal, bootstrap_expect, admin, labels, reply })
+            .await?;
         Ok(Response::new(v1::InitializeResponse {
             cluster: created.cluster.to_string(),
             address: created.address,
@@ -70,8 +58,9 @@ impl Cluster for ClusterService {
         &self,
         request: Request<v1::JoinClusterRequest>,
     ) -> Result<Response<v1::JoinClusterResponse>, Status> {
-        let token = request.into_inner().token;
-        let joined = self.submit(|reply| Command::Join { token, reply }).await?;
+        let v1::JoinClusterRequest { token, labels } = request.into_inner();
+        let labels = labels.unwrap_or_default().applied_to(self.daemon.config.labels())?;
+        let joined = self.daemon.submit(|reply| Command::Join { token, labels, reply }).await?;
         Ok(Response::new(v1::JoinClusterResponse { node: joined.node.0, cluster: joined.cluster.to_string() }))
     }
 
@@ -90,34 +79,6 @@ impl Cluster for ClusterService {
     async fn fsck(&self, _: Request<v1::FsckRequest>) -> Result<Response<Self::FsckStream>, Status> {
         let member = self.daemon.member()?;
         Ok(Response::new(fsck::start(&member.state, &member.background, &member.fsck_slot)?))
-    }
-
-    async fn plan_replacement(
-        &self,
-        request: Request<v1::PlanReplacementRequest>,
-    ) -> Result<Response<v1::ReplacementPlan>, Status> {
-        let v1::PlanReplacementRequest { node, with, lost_volumes } = request.into_inner();
-        let lost = lost_volumes.iter().map(|volume| wire::uuid("lost_volumes", volume).map(VolumeId));
-        let lost = lost.collect::<Result<Vec<_>, _>>()?;
-        let member = self.daemon.member()?;
-        let Replacement { reassignment, sole_replicas } =
-            plan_replacement(&member.state, &member.survey, NodeId(node), with.map(NodeId), &lost).await?;
-        Ok(Response::new(v1::ReplacementPlan {
-            replicas: reassignment.changes.into_iter().map(Into::into).collect(),
-            unassigned: reassignment.unassigned.into_iter().map(PgId::get).collect(),
-            last_replicas: sole_replicas,
-        }))
-    }
-
-    async fn reassign_replicas(
-        &self,
-        request: Request<v1::ReassignReplicasRequest>,
-    ) -> Result<Response<v1::ReassignReplicasResponse>, Status> {
-        let principal = principal(&request)?;
-        let replicas = each(request.into_inner().replicas)?;
-        let replace = Registration::ReassignReplicas { replicas };
-        self.daemon.member()?.state.propose_for(principal, Operation::Register(replace)).await?;
-        Ok(Response::new(v1::ReassignReplicasResponse {}))
     }
 
     async fn status(&self, request: Request<v1::ClusterStatusRequest>) -> Result<Response<v1::ClusterStatus>, Status> {

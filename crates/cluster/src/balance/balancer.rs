@@ -1,0 +1,82 @@
+//! The leader's task that carries out the placement planner's decisions.
+//!
+//! Every change is conditional on the version of its placement group and is checked by the state machine, so a stale
+//! plan or a deposed leader does no harm, and a new leader simply continues.
+
+use std::time::Duration;
+
+use placement::Topology;
+use runtime::Clock;
+use tokio::time::Instant;
+use types::{Condition, Operation, PoolOperation, RecordUpdate, Request};
+
+use super::observe::{Balanced, observe, read_topology};
+use crate::net::Survey;
+use crate::{ClusterError, ReplicatedState, Task};
+
+const INTERVAL: Duration = Duration::from_millis(500);
+/// Limits the rate of surveys while plans follow each other.
+const PAUSE: Duration = Duration::from_millis(100);
+/// Sizes and free space change gradually, so on their own they cause a new plan only this often.
+const IDLE_INTERVAL: Duration = Duration::from_secs(15);
+/// The same while a move is in progress or a volume is offline.
+const BUSY_INTERVAL: Duration = Duration::from_secs(1);
+/// Operations per log entry.
+const BATCH_SIZE: usize = 64;
+
+/// The task that adds, moves and removes replicas of placement groups.
+pub struct Balancer {
+    state: ReplicatedState,
+    survey: Survey,
+    /// The layout for which the last plan was empty, and when to plan again regardless.
+    idle: Option<(Topology, Instant)>,
+}
+
+impl Balancer {
+    /// Creates the task.
+    #[must_use]
+    pub const fn new(state: ReplicatedState, survey: Survey) -> Self {
+        Self { state, survey, idle: None }
+    }
+
+    /// Proposes independent operations. A rejected one was planned for a state that has since changed.
+    async fn propose(&self, operations: &[PoolOperation]) -> Result<(), ClusterError> {
+        for batch in operations.chunks(BATCH_SIZE) {
+            let request = |operation| Request { key: None, author: None, operation: Operation::Pool(operation) };
+            let requests: Vec<_> = batch.iter().cloned().map(request).collect();
+            for error in self.state.consensus.propose(requests).await?.into_iter().filter_map(Result::err) {
+                tracing::debug!(%error, "placement change was rejected");
+            }
+        }
+        Ok(())
+    }
+}
+
+impl Task for Balancer {
+    async fn step(&mut self, clock: &Clock) -> Result<Duration, ClusterError> {
+        if !self.state.consensus.is_leader() {
+            return Ok(INTERVAL);
+        }
+        let mut layout = self.state.read_local(|view| read_topology(&view)).await?;
+        layout.usage.clear();
+        let is_unchanged = self.idle.as_ref().is_some_and(|(known, until)| *known == layout && clock.now() < *until);
+        if is_unchanged || layout.pools.is_empty() {
+            return Ok(INTERVAL);
+        }
+        let topology = observe(&self.state, &self.survey).await?;
+        let (plan, topology) = runtime::blocking(move || (topology.plan(), topology)).await;
+        if !plan.operations.is_empty() {
+            tracing::info!(changes = plan.operations.len(), move_bytes = plan.move_bytes, "changing placement");
+            self.idle = None;
+            self.propose(&plan.operations).await?;
+            return Ok(PAUSE);
+        }
+        let fingerprint = topology.fingerprint();
+        if plan.is_complete && topology.balanced.as_ref() != Some(&fingerprint) {
+            let update = RecordUpdate::default().put(Balanced::NAME, &Balanced { fingerprint }, Condition::Any);
+            self.state.propose(update.into()).await?;
+        }
+        self.idle = Some((layout, clock.now() + if plan.is_complete { IDLE_INTERVAL } else { BUSY_INTERVAL }));
+        Ok(INTERVAL)
+    }
+}
