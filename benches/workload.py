@@ -59,7 +59,7 @@ class Workload:
         except OSError as error:
             self.problems.append(f"{self.name}: step {self.steps} failed at {time.strftime('%T')}: {error}")
             pipe.recv()
-        pipe.send(vars(self))
+        pipe.send({name: value for name, value in vars(self).items() if not callable(value)})
 
     def finish(self):
         """Stops the workload and takes over its record."""
