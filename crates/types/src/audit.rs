@@ -170,6 +170,14 @@ actions! {
     SetPlacement = "placement.set",
     /// A directory's placement rule was removed.
     UnsetPlacement = "placement.unset",
+    /// The nodes were given the private key of a site, for tiering.
+    GrantReadKey = "site.grant_read_key",
+    /// The nodes gave up the private key of a site.
+    RevokeReadKey = "site.revoke_read_key",
+    /// A file or directory was exempted from tiering.
+    PinFile = "file.pin",
+    /// That exemption was removed.
+    UnpinFile = "file.unpin",
 }
 
 /// An action and the resource that it targets.

@@ -22,6 +22,7 @@ mod placement;
 mod policy;
 mod pool;
 mod quota;
+mod read_key;
 mod repo;
 mod restore;
 mod restore_job;

@@ -54,6 +54,9 @@ pub struct Config {
     /// Backups.
     #[serde(default)]
     pub backup: BackupConfig,
+    /// Tiering.
+    #[serde(default)]
+    pub tiering: TieringConfig,
 }
 
 /// The listener for peers and clients. Always uses mutual TLS.
@@ -165,6 +168,20 @@ pub struct BackupConfig {
     pub object_mib: u32,
     /// Scheduled backups wait while this many jobs are running in the cluster. The leader's value applies.
     pub max_concurrent_jobs: usize,
+}
+
+/// Tiering settings.
+#[derive(Clone, Debug, Deserialize)]
+#[serde(deny_unknown_fields, default)]
+pub struct TieringConfig {
+    /// The memory for blocks that were read from a site, in MiB. Read-ahead uses up to a quarter of it for each file.
+    pub cache_mib: u32,
+}
+
+impl Default for TieringConfig {
+    fn default() -> Self {
+        Self { cache_mib: 256 }
+    }
 }
 
 impl Default for MetricsConfig {

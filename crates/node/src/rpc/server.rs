@@ -21,7 +21,7 @@ use wire::peer::enrolment_server::EnrolmentServer;
 
 use super::admin::{
     AuditService, BackupsService, ClusterService, ExportsService, PoliciesService, QuotasService, RepositoriesService,
-    SchedulesService, SitesService, SnapshotsService, UsersService, VerificationService,
+    SchedulesService, SitesService, SnapshotsService, TieringService, UsersService, VerificationService,
 };
 use super::fs::{BlocksService, FilesService, NamespaceService};
 use super::limits::SizedByMethod;
@@ -202,6 +202,7 @@ fn routes(daemon: &Arc<Daemon>) -> Routes {
         v1::quotas_server::QuotasServer(QuotasService::new(daemon())),
         v1::backups_server::BackupsServer(BackupsService::new(daemon())),
         v1::verification_server::VerificationServer(VerificationService::new(daemon())),
+        v1::tiering_server::TieringServer(TieringService::new(daemon())),
         v1::repositories_server::RepositoriesServer(RepositoriesService::new(daemon())),
         v1::audit_server::AuditServer(AuditService::new(daemon())),
         peer::raft_server::RaftServer(RaftService::new(daemon())),

@@ -8,6 +8,7 @@
 //!
 //! `FORMAT.md` specifies the layout.
 
+pub(crate) mod address;
 pub(crate) mod directory;
 mod excerpt;
 pub(crate) mod footer;
@@ -19,6 +20,7 @@ mod stored_block;
 mod trailer;
 mod writer;
 
+pub use address::BlockAddress;
 pub use key::ObjectKey;
 pub use reader::ObjectReader;
 pub use slot::OpenedSlot;

@@ -41,6 +41,8 @@ pub struct Shared {
     pub(super) lags: AtomicBool,
     /// The stale view that nodes see while lagging.
     pub(super) lagging: Mutex<Option<View>>,
+    /// What each snapshot of a journal saw, since the journal deletes them.
+    pub snapshots: Mutex<BTreeMap<types::Revision, View>>,
     pub faults: Faults,
 }
 
@@ -135,7 +137,21 @@ impl State for Node {
     }
 
     fn change(&self, change: types::Change) -> BoxFuture<'_, Result<Outcome, StateError>> {
-        Box::pin(async move { Ok(self.shared.try_apply(Operation::Change(change))?) })
+        Box::pin(async move {
+            let outcome = self.shared.try_apply(Operation::Change(change))?;
+            if let Outcome::Snapshot(snapshot) = &outcome {
+                self.shared.snapshots.lock().insert(snapshot.revision, self.shared.view().at(snapshot.id)?);
+            }
+            Ok(outcome)
+        })
+    }
+
+    fn relocate(&self, relocations: Vec<types::Relocation>) -> BoxFuture<'_, Result<u64, StateError>> {
+        Box::pin(async move {
+            let outcome = self.shared.try_apply(Operation::Relocate(relocations))?;
+            let Outcome::Remaining(skipped) = outcome else { panic!("{outcome:?}") };
+            Ok(skipped)
+        })
     }
 
     fn latest(&self) -> BoxFuture<'_, Result<View, StateError>> {
@@ -214,6 +230,10 @@ impl BlockSource for Node {
 }
 
 impl Keys for Node {
+    fn read_key(&self, _: RepositoryId) -> Option<repo::PrivateKey> {
+        Some(self.shared.keys.keys.private.clone())
+    }
+
     fn writer_keys(&self, repository: RepositoryId) -> Option<WriterKeys> {
         let has_keys = repository == REPOSITORY && self.shared.faults.has_keys(self.id);
         let keys = if self.shared.faults.has_wrong_keys(self.id) { &self.shared.other_keys } else { &self.shared.keys };

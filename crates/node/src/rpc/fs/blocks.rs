@@ -62,6 +62,7 @@ impl Blocks for BlocksService {
         member.activity.record_client_io();
         let v1::FetchRequest { ids, pg, ranges, used_by } = request.into_inner();
         let parts = block_parts(ids, ranges)?;
+        let file = used_by.clone();
         if admission.client.is_some() {
             let ids: Arc<[BlockId]> = parts.iter().map(|part| part.id).collect();
             check(member, move |view| match &used_by {
@@ -69,6 +70,9 @@ impl Blocks for BlocksService {
                 None => check_unpublished(view, &admission, &ids),
             })
             .await?;
+        }
+        if let Some(file) = file {
+            member.reads.observe(Lin(file.lin), file.snapshot.map(SnapshotId), &file.offsets);
         }
         let found = |part| async move { member.reader.read(PgId(pg), part).await.map(Some) };
         let Page { blocks, remaining } = read_until_full(parts, found).await?;

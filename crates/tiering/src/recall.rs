@@ -1,0 +1,160 @@
+//! Gives tiered blocks replicas again.
+
+use std::collections::BTreeMap;
+
+use cluster::ClusterError;
+use futures::stream::{self, StreamExt as _};
+use namespace::View;
+use placement::{PlacementKey, PlacementMap};
+use types::{BlockId, ErrorKind, Lin, PgId, PoolId, SnapshotId};
+use wire::Failure;
+
+use crate::scan::{Found, Scan};
+use crate::{Progress, Tiering};
+
+/// Blocks are placed together until they have this many bytes.
+const RUN_BYTES: u64 = 8 << 20;
+/// Runs that are recalled concurrently.
+const RUNS_MAX: usize = 4;
+/// Placement groups tried for each run, when some lack a quorum or space.
+const GROUPS_TRIED: u32 = 8;
+/// Moved blocks read per page.
+const PAGE: usize = 256;
+
+/// A tiered block, and the file position that decides its placement.
+struct Wanted {
+    block: BlockId,
+    length: u64,
+    lin: Lin,
+    offset: u64,
+}
+
+/// Blocks that go to one placement group.
+struct Run {
+    /// The groups to try, in order.
+    groups: Vec<PgId>,
+    /// Each block with its uncompressed length.
+    blocks: BTreeMap<BlockId, u64>,
+}
+
+impl Tiering {
+    /// Recalls a file or tree, which counts as reading it. The root directory of the head stands for all tiered blocks,
+    /// including those of snapshots and of unlinked files.
+    ///
+    /// # Errors
+    /// The cluster is full, or a site is unusable. If it only lacks some blocks, the others are recalled first.
+    pub async fn recall(
+        &self,
+        root: Lin,
+        snapshot: Option<SnapshotId>,
+        progress: &Progress,
+    ) -> Result<(), ClusterError> {
+        let mut damage = None;
+        if !self.state.read(|view| view.tiered_usage()).await?.is_empty() {
+            let mut scan = Scan::new(vec![root], snapshot);
+            while let Some(mut batch) = scan.next(&self.state).await? {
+                batch.retain(Found::is_tiered);
+                self.mark_read(batch.iter().map(|found| found.lin).collect()).await?;
+                let wanted = |found: &Found| {
+                    let (block, lin, offset) = (found.extent.block, found.lin, found.extent.offset);
+                    Wanted { block, length: found.length(), lin, offset }
+                };
+                let batch = batch.iter().map(wanted).collect();
+                self.recall_blocks(batch, progress, &mut damage).await?;
+            }
+        }
+        if (root, snapshot) == (Lin::ROOT, None) {
+            self.recall_remaining(progress, &mut damage).await?;
+        }
+        damage.map_or(Ok(()), Err)
+    }
+
+    /// Recalls every tiered block into the pool of the root directory.
+    async fn recall_remaining(
+        &self,
+        progress: &Progress,
+        damage: &mut Option<ClusterError>,
+    ) -> Result<(), ClusterError> {
+        let mut after = None;
+        loop {
+            let page = self.state.read(move |view| view.tiered_blocks(after, PAGE)).await?;
+            let mut batch = Vec::new();
+            for (block, copy) in page.blocks {
+                let offset = block.sequence.wrapping_mul(RUN_BYTES);
+                batch.push(Wanted { block, length: copy.length.into(), lin: Lin::ROOT, offset });
+            }
+            self.recall_blocks(batch, progress, damage).await?;
+            after = page.next;
+            if after.is_none() {
+                return Ok(());
+            }
+        }
+    }
+
+    async fn recall_blocks(
+        &self,
+        batch: Vec<Wanted>,
+        progress: &Progress,
+        damage: &mut Option<ClusterError>,
+    ) -> Result<(), ClusterError> {
+        let runs = self.state.read_local(move |view| runs(&view, batch)).await?;
+        let recalls: Vec<_> = runs.into_iter().map(|run| self.recall_run(run)).collect();
+        let (mut recalls, mut failure) = (stream::iter(recalls).buffer_unordered(RUNS_MAX), None);
+        // Every run is awaited, so that it closes its session.
+        while let Some(result) = recalls.next().await {
+            match result {
+                Ok(bytes) => progress.send_modify(|progress| progress.moved_bytes += bytes),
+                Err(error) if error.kind() == ErrorKind::Corrupt => *damage = Some(error),
+                Err(error) => failure = Some(error),
+            }
+        }
+        failure.map_or(Ok(()), Err)
+    }
+
+    /// Returns the bytes recalled. A move is skipped if the block's address is updated meanwhile, and is then repeated.
+    async fn recall_run(&self, Run { groups, mut blocks }: Run) -> Result<u64, ClusterError> {
+        let bytes = blocks.values().sum();
+        let mut failure = Failure::new(ErrorKind::Unavailable, "no_placement", "no placement group accepts the blocks");
+        for pg in groups {
+            let ids: Vec<_> = blocks.keys().copied().collect();
+            match self.mover.recall(pg, &ids).await.map_err(Failure::from) {
+                Ok(_) => {}
+                Err(error) if error.code == "site" => return Err(error.into()),
+                Err(error) => failure = error,
+            }
+            blocks = self.state.read(move |view| still_tiered(&view, blocks)).await?;
+            if blocks.is_empty() {
+                return Ok(bytes);
+            }
+        }
+        Err(failure.into())
+    }
+}
+
+fn still_tiered(view: &View, blocks: BTreeMap<BlockId, u64>) -> Result<BTreeMap<BlockId, u64>, ClusterError> {
+    let mut tiered = BTreeMap::new();
+    for (block, length) in blocks {
+        tiered.extend(view.block_location(block)?.filter(|at| at.cloud().is_some()).map(|_| (block, length)));
+    }
+    Ok(tiered)
+}
+
+/// Cuts a batch into runs of consecutive blocks that belong in the same pool.
+fn runs(view: &View, batch: Vec<Wanted>) -> Result<Vec<Run>, ClusterError> {
+    let map = PlacementMap::new(&view.pools()?, &view.placement_groups()?);
+    let (mut runs, mut open) = (Vec::<Run>::new(), None::<(PoolId, u64)>);
+    for Wanted { block, length, lin, offset } in batch {
+        let pool = view.pool_for(lin)?;
+        let bytes = open.filter(|&(known, bytes)| known == pool && bytes < RUN_BYTES).map(|(_, bytes)| bytes);
+        if bytes.is_none() {
+            let key = PlacementKey::of_file(lin, offset);
+            let groups = (0..GROUPS_TRIED).filter_map(|attempt| map.choose(pool, key, attempt)).map(|group| group.id);
+            runs.push(Run { groups: groups.collect(), blocks: BTreeMap::new() });
+        }
+        open = Some((pool, bytes.unwrap_or(0) + length));
+        if let Some(run) = runs.last_mut() {
+            run.blocks.insert(block, length);
+        }
+    }
+    Ok(runs)
+}
