@@ -105,6 +105,7 @@ const STEPS: &[(usize, &str, &[&str])] = &[
     (1, "restore-job list", &["destination", "job", "phase", "total"]),
     (1, "restore-job wait", &["by_node", "job", "phase"]),
     (1, "restore-job cancel JOB", &["job", "phase"]),
+    (1, "restore-job dismiss JOB", &["incomplete", "job", "phase"]),
     (1, "backup hold 2", &["backup", "site", "state"]),
     (1, "backup release 2 --site cloud", &["backup", "site", "state"]),
     (1, "repo prune cloud", &["backups_kept", "bytes_deleted", "bytes_freed"]),

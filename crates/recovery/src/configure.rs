@@ -1,16 +1,16 @@
 //! The stages of a recovery that make the next backups incremental and bring back the configuration.
 //!
-//! The site is added only after all files, so nothing backs up or prunes before then. Each step skips what an earlier
-//! attempt has done.
+//! Each step skips what an earlier attempt has done.
 
 use backup::{Configuration, SavedQuota, SavedRecord};
 use cluster::ClusterError;
-use cluster::secrets::SharedSecret;
+use cluster::secrets::{ReadKey, SharedSecret};
 use repo::{Listed, Repository};
 use site::Credentials;
 use types::{
-    Change, Condition, ErrorKind, Generation, ImportStep, Operation, Outcome, Policy, PolicySpec, QuotaOperation,
-    RecordUpdate, RecordWrite, Registration, ScheduleOperation, Site, SiteId, SiteSettings, SiteState,
+    Action, Change, Condition, ErrorKind, Export, Generation, ImportStep, Operation, Outcome, Policy, PolicySpec,
+    QuotaOperation, Record as _, RecordUpdate, RecordWrite, Registration, ScheduleOperation, Site, SiteId,
+    SiteSettings, SiteState,
 };
 
 use crate::context::{import, optional};
@@ -33,6 +33,30 @@ pub async fn snapshot(context: &RecoveryContext, source: &mut Source) -> Result<
     Ok(())
 }
 
+/// In an instant recovery, adds the site before the files, because their blocks will name it.
+pub async fn attach_early(context: &RecoveryContext, job: &mut Job, grant: &Grant) -> Result<(), RecoveryError> {
+    if !job.scope.is_instant() {
+        return Ok(());
+    }
+    // The adoption may have added backups.
+    let repository = &grant.open(job, &context.clock).await?;
+    let saved = read_configuration(repository, job).await?;
+    let old_site = saved.sites.iter().find(|site| site.repository == repository.id());
+    let configurer = Configurer { context, job, repository };
+    let site = configurer.attach_site(old_site, grant).await?;
+    // The record comes first, because nodes delete a key that has none.
+    let update = RecordUpdate::default().put(&site.repository.to_string(), &ReadKey, Condition::Any);
+    context.state.propose(update.audited(Action::GrantReadKey, site.name).into()).await?;
+    job.site.id = site.id;
+    send_read_key(context, job, grant).await
+}
+
+async fn send_read_key(context: &RecoveryContext, job: &Job, grant: &Grant) -> Result<(), RecoveryError> {
+    let key = grant.private.expose().to_vec();
+    context.keyring.distribute(SharedSecret::ReadKey(job.site.repository), key).await?;
+    Ok(())
+}
+
 /// Restores the saved configuration.
 pub async fn run(
     context: &RecoveryContext,
@@ -42,6 +66,10 @@ pub async fn run(
 ) -> Result<(), RecoveryError> {
     let saved = read_configuration(repository, job).await?;
     let old_site = saved.sites.iter().find(|site| site.repository == repository.id());
+    if job.scope.is_instant() {
+        // A node that lagged has rejected it the first time, and must have it before clients come.
+        send_read_key(context, job, grant).await?;
+    }
     let mut configurer = Configurer { context, job, repository };
     configurer.add_settings(&saved).await?;
     let site = configurer.attach_site(old_site, grant).await?;
@@ -157,6 +185,11 @@ impl Configurer<'_> {
             self.add(format!("snapshot schedule {:?}", schedule.name), create).await?;
         }
         for SavedRecord { kind, name, value } in &saved.records {
+            if kind == Export::KIND
+                && let Ok(export) = serde_json::from_value(value.clone())
+            {
+                self.check_export(export).await?;
+            }
             let value = Some(value.to_string().into());
             let write = RecordWrite { kind: kind.clone(), name: name.clone(), condition: Condition::Absent, value };
             self.add(format!("{kind} {name:?}"), RecordUpdate { writes: vec![write], audit: None }.into()).await?;
@@ -175,6 +208,16 @@ impl Configurer<'_> {
         if saved.quotas_left_out > 0 {
             self.job
                 .warn(format!("{} quotas were not restored: the backup had no space for them", saved.quotas_left_out));
+        }
+        Ok(())
+    }
+
+    async fn check_export(&mut self, Export { name, root, path, .. }: Export) -> Result<(), RecoveryError> {
+        if self.context.state.read(move |view| optional(view.attributes(root))).await?.is_none() {
+            self.job.warn(format!(
+                "export {name:?} cannot be mounted, because no backup has its directory {path}: delete the export, or \
+                 create both again"
+            ));
         }
         Ok(())
     }

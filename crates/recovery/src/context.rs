@@ -29,6 +29,8 @@ pub struct RecoveryContext {
     pub peers: Peers,
     /// Block writes.
     pub writer: BlockWriter,
+    /// Recalls of tiered blocks.
+    pub tiering: tiering::Tiering,
     /// This node's secrets.
     pub keystore: Keystore,
     /// Secrets shared with the other nodes.
@@ -74,7 +76,10 @@ impl RecoveryContext {
             let mut update = RecordUpdate::default();
             if job.has_ended() && !stored.value.has_ended() {
                 job.finished = Some(now);
-                update = update.delete::<ImportPermit>(&job.permit(), Condition::Any);
+                update = update.delete::<ImportPermit>(&stored.value.permit(), Condition::Any);
+            } else if job.permit() != stored.value.permit() {
+                update = update.delete::<ImportPermit>(&stored.value.permit(), Condition::Any);
+                update = update.put(&job.permit(), &ImportPermit, Condition::Any);
             }
             match self.state.propose(update.put(&stored.name, &job, Condition::Unchanged(stored.modified)).into()).await
             {

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use site::{Config, Credentials, Retry, Site};
 
 use crate::RecoveryError;
-use crate::job::{Job, Scope, Source};
+use crate::job::{Job, Source};
 
 /// Enough for the largest read, of 8 MiB, at 2 Mbit/s.
 const REQUEST_DEADLINE: Duration = Duration::from_mins(1);
@@ -50,7 +50,7 @@ impl Grant {
             site::settings::validate(&location, &config.settings)?;
             let site = blocking(move || Site::connect(&location, move || Ok(config.clone()))).await?;
             let site = site.with_retries(REQUEST_DEADLINE, Retry::new(clock, RETRIES, RETRY_FIRST));
-            let site = if job.scope == (Scope::Cluster { adopt: true }) { site } else { site.read_only() };
+            let site = if job.scope.adopts() { site } else { site.read_only() };
             let kit = RecoveryKit { url, repository, private: self.private.clone() };
             let head = Repository::open_head(&site, Unlock::Kit(kit.clone())).await?;
             let is_retained = |source: &Source| head.backups().iter().any(|backup| backup.epoch == source.epoch);

@@ -78,7 +78,7 @@ fn options(context: &RecoveryContext, scratch: &Path) -> RebuildOptions {
 impl Extension<'_> {
     /// Returns the newest usable interval after a backup, and reports the gaps that hide newer ones.
     async fn newest(&mut self, backup: &BackupInfo) -> Result<Option<Source>, RepoError> {
-        let mut until = None;
+        let mut until = self.job.scope.until();
         loop {
             let result = match self.journals.newest(backup, until) {
                 Ok(Some(interval)) => Box::pin(self.open(interval)).await.map(Some),
@@ -123,8 +123,9 @@ impl Extension<'_> {
         Ok(Source { definition: Some(last.definition), time: Some(interval.time), ..source })
     }
 
+    /// Promoting an earlier interval would hide the later ones.
     fn may_promote(&self) -> bool {
-        !self.job.site.is_read_only() && has_last_backup(self.repository, self.job)
+        !self.job.site.is_read_only() && self.job.scope.until().is_none() && has_last_backup(self.repository, self.job)
     }
 }
 

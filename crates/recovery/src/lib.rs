@@ -7,8 +7,10 @@
 //! 2. **Copy**, for each backup, newest first. Every node computes the same [`plan`] and runs a share of it ([`copy`]).
 //! 3. **Snapshot**, after each backup. It becomes the base of the policy's next backup.
 //! 4. **Configure** ([`configure`]). Add the site, policies, schedules, quotas and exports.
+//! 5. **Recall** ([`recall`]), only in an instant recovery (P42). Its copy stage imports blocks as tiered instead of
+//!    downloading them, and this stage downloads them while the cluster is in use.
 //!
-//! The restore of a path consists of stage 2 alone, with new LINs. Only [`copy`] reads file data.
+//! The restore of a path consists of stage 2 alone, with new LINs. Only [`copy`] and [`recall`] read file data.
 
 mod configure;
 mod context;
@@ -19,6 +21,7 @@ mod job;
 mod journal;
 mod plan;
 mod prepare;
+mod recall;
 mod requests;
 mod runner;
 

@@ -9,10 +9,10 @@ use std::path::Path;
 use backup::Configuration;
 use namespace::View;
 use repo::{BackupInfo, CommitKind, Listed, NewCommit, RepoError, Repository, SealedState, Writer};
-use types::{CommitReference, CommitTicket, ErrorKind, Generation, Incarnation, SiteState};
+use types::{CommitReference, CommitTicket, ErrorKind, Generation, Incarnation, SiteState, Timestamp};
 
 use crate::grant::Grant;
-use crate::job::{Job, Scope, Source};
+use crate::job::{Job, SPARE_LINS, Source};
 use crate::journal::{self, Promoted};
 use crate::{RecoveryContext, RecoveryError};
 
@@ -27,16 +27,28 @@ pub async fn run(
     // The request checked this too, but only since then are clients unable to write.
     let view = context.view().await?;
     runtime::blocking(move || check_empty(&view)).await?;
-    job.sources = choose_sources(&repository)?;
+    job.sources = choose_sources(&repository, job.scope.until())?;
     read_configuration(&repository, job).await?;
-    if job.scope == (Scope::Cluster { adopt: true }) {
+    if job.scope.adopts() {
         let newest = repository.head().map_or(Generation::default(), |head| head.writer.generation);
-        job.site.generation = repo::adopt(repository.site(), repository.id(), context.cluster, newest).await?;
+        let adopted = repo::adopt(repository.site(), repository.id(), context.cluster, newest).await;
+        job.site.generation = adopted.map_err(adoption_error)?;
         repository = grant.open(job, &context.clock).await?;
-        job.sources = choose_sources(&repository)?;
+        job.sources = choose_sources(&repository, job.scope.until())?;
     }
     let mut configuration = read_configuration(&repository, job).await?;
+    let newest = job.sources.first().map(|source| repository.at(source.set, source.epoch)).transpose()?;
+    job.configuration_time = newest.map(|backup| backup.info().snapshot_time);
+    let has_kit = job.site.state.kit_exported;
     job.site.state = site_state(&repository, &configuration);
+    if job.scope.until().is_some() {
+        // The later backups remain, so their set IDs and epochs stay in use.
+        let latest = choose_sources(&repository, None)?;
+        let newest = newest_configuration(&repository, &latest).await?;
+        (job.site.state, configuration.revision) = (site_state(&repository, &newest), newest.revision);
+        warn_about_later_policies(job, &latest);
+    }
+    check_location(job, &configuration, has_kit);
     job.commit = repository.head().map(|head| head.number);
     describe_sources(job, &configuration);
     let promoted = Box::pin(journal::extend_sources(context, scratch, &repository, job, &mut configuration)).await?;
@@ -49,9 +61,47 @@ pub async fn run(
     for suspect in repository.suspects() {
         job.warn(format!("{} does not authenticate: backup {} may be lost", suspect.commit, suspect.epoch));
     }
-    context.reserve_lins(job, configuration.revision.0).await?;
-    job.lin_offset = Some(0);
+    let spare = (job.sources.len() as u64).saturating_sub(1) * SPARE_LINS;
+    let before = context.reserve_lins(job, configuration.revision.0.saturating_add(spare)).await?;
+    (job.lin_offset, job.lins_end) = (Some(0), before + configuration.revision.0 + 1);
     Ok(())
+}
+
+/// Ends the job if its credentials cannot write. The cluster is still empty, so another job can follow.
+fn adoption_error(error: RepoError) -> RecoveryError {
+    if error.kind() != ErrorKind::Denied {
+        return error.into();
+    }
+    let advice = "repeat the command with credentials that may write, or rehearse with --no-adopt";
+    RecoveryError::rejected(ErrorKind::Denied, format!("cannot adopt the repository: {error}; {advice}"))
+}
+
+/// Warns if the repository is not where its last owner had it. Without a kit for the new place, backups must wait for one.
+fn check_location(job: &mut Job, configuration: &Configuration, has_kit: bool) {
+    let place = |site: &types::Site| (site.url.clone(), site.settings.endpoint.clone(), site.settings.account.clone());
+    let saved = configuration.sites.iter().find(|saved| saved.repository == job.site.repository);
+    let Some(saved) = saved.filter(|saved| job.scope.adopts() && place(saved) != place(&job.site)) else { return };
+    let endpoint = saved.settings.endpoint.as_ref().map(|endpoint| format!(" on {endpoint}")).unwrap_or_default();
+    job.warn(format!(
+        "the repository used to be at {}{endpoint}: if this is a copy, the old cluster is not fenced there, and \
+         earlier recovery kits lead to the original, which gets no backups of this cluster",
+        saved.url
+    ));
+    if !has_kit {
+        job.site.state.kit_exported = false;
+        job.warn(format!(
+            "no backup starts until you export a new kit: `holdfast repo kit {} --output FILE`",
+            saved.name
+        ));
+    }
+}
+
+fn warn_about_later_policies(job: &mut Job, latest: &[Source]) {
+    for Source { policy, .. } in latest {
+        if job.sources.iter().all(|source| source.policy != *policy) {
+            job.warn(format!("the files of policy {policy:?} were not restored: it has no backup that old"));
+        }
+    }
 }
 
 /// Adds what the configuration knows about each source.
@@ -132,22 +182,31 @@ pub fn check_empty(view: &View) -> Result<(), RecoveryError> {
     Err(RecoveryError::rejected(ErrorKind::Conflict, message))
 }
 
-/// Returns the newest backup of each policy, newest first. An older backup never silently replaces a lost one.
-pub fn choose_sources(repository: &Repository<Listed>) -> Result<Vec<Source>, RecoveryError> {
+/// Returns the newest backup of each policy up to the time `until`, newest first. An older backup never silently
+/// replaces a lost one.
+pub fn choose_sources(repository: &Repository<Listed>, until: Option<Timestamp>) -> Result<Vec<Source>, RecoveryError> {
     let is_newest = |lost: &&repo::LostBackup| repository.head().is_none_or(|head| lost.number > head.number);
     if let Some(lost) = repository.lost().iter().find(is_newest) {
         return Err(lost.error().into());
     }
     // Not by epoch alone: a rebuild gives new ones to old backups.
     let mut backups: Vec<_> = repository.backups().iter().collect();
+    backups.retain(|backup| until.is_none_or(|until| is_before(backup.snapshot_time, until)));
     backups.sort_by_key(|backup| std::cmp::Reverse((backup.snapshot_time, backup.epoch)));
     let mut sources: Vec<_> = backups.into_iter().map(Source::of).collect();
     let mut policies = BTreeSet::new();
     sources.retain(|source| policies.insert(source.policy.clone()));
     if sources.is_empty() {
-        return Err(RecoveryError::rejected(ErrorKind::NotFound, "the repository has no backups to recover from"));
+        let when = if until.is_some() { " at or before that time: see `holdfast repo list`" } else { "" };
+        let message = format!("the repository has no backups to recover from{when}");
+        return Err(RecoveryError::rejected(ErrorKind::NotFound, message));
     }
     Ok(sources)
+}
+
+/// A time in whole seconds includes that second, as it does for `holdfast restore`.
+fn is_before(time: Timestamp, until: Timestamp) -> bool {
+    time <= until || (until.nanoseconds, until.seconds) == (0, time.seconds)
 }
 
 /// Returns whether the last backup that was committed is a source. If it has been deleted, its rows may remain in any set,
@@ -160,7 +219,11 @@ pub fn has_last_backup(repository: &Repository<Listed>, job: &Job) -> bool {
 
 /// Reads the newest configuration that the sources saved. After a rebuild, that need not be the last one committed.
 pub async fn read_configuration(repository: &Repository<Listed>, job: &Job) -> Result<Configuration, RepoError> {
-    let is_source = |epoch| job.sources.iter().any(|source| source.epoch == epoch);
+    newest_configuration(repository, &job.sources).await
+}
+
+async fn newest_configuration(repository: &Repository<Listed>, sources: &[Source]) -> Result<Configuration, RepoError> {
+    let is_source = |epoch| sources.iter().any(|source| source.epoch == epoch);
     let sources = repository.backups().iter().filter(|backup| is_source(backup.epoch));
     let states: Vec<_> = sources.filter_map(|backup| backup.state).collect();
     let (name, mut saved) = (|| "the saved configuration".to_owned(), Vec::<Configuration>::new());

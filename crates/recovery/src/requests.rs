@@ -7,7 +7,7 @@ use repo::{Interval, Listed, PrivateKey, Repository, Secret};
 use site::Credentials;
 use types::{
     Action, Change, Condition, Create, Epoch, ErrorKind, FileKind, Generation, ImportPermit, Lin, Name, NewInode,
-    Operation, Outcome, Principal, RecordUpdate, Site,
+    Operation, Outcome, Principal, RecordUpdate, Site, SiteId,
 };
 use wire::v1::start_restore_request::Scope as Requested;
 use wire::{InvalidMessage, v1};
@@ -33,13 +33,16 @@ impl RecoveryContext {
         principal: Principal,
         request: v1::StartRestoreRequest,
     ) -> Result<v1::RestoreJob, RecoveryError> {
-        let (grant, site) = parse(&request)?;
+        let (grant, mut site) = parse(&request)?;
         // Opened as a rehearsal, which cannot write.
-        let repository = grant.open(&Job::new(Scope::Cluster { adopt: false }, site.clone()), &self.clock).await?;
+        let rehearsal = Job::new(Scope::Cluster { adopt: false, instant: false, at: None }, site.clone());
+        let repository = grant.open(&rehearsal, &self.clock).await?;
         let job = match request.scope.ok_or(InvalidMessage::Missing { field: "scope" })? {
-            Requested::Cluster(v1::RecoverCluster { adopt }) => {
-                prepare::choose_sources(&repository)?;
-                Job::new(Scope::Cluster { adopt }, site)
+            Requested::Cluster(v1::RecoverCluster { adopt, instant, at, has_kit }) => {
+                let at = at.map(types::Timestamp::try_from).transpose()?;
+                prepare::choose_sources(&repository, at)?;
+                site.state.kit_exported = has_kit;
+                Job::new(Scope::Cluster { adopt, instant, at }, site)
             }
             Requested::Path(path) => self.path_job(path, site, &repository).await?,
         };
@@ -47,6 +50,10 @@ impl RecoveryContext {
         let is_equal = |other: &&Job| other.scope == job.scope && other.site.repository == job.site.repository;
         let is_open = |other: &&Job| !other.is_acknowledged && other.stage != Stage::Cancelled;
         let job = match jobs.iter().filter(is_equal).find(is_open) {
+            Some(equal) if equal.site.id != SiteId(0) && equal.site.url != job.site.url => {
+                let message = format!("restore job {} has already added the site at {}", equal.id, equal.site.url);
+                return Err(RecoveryError::rejected(ErrorKind::Conflict, message));
+            }
             Some(equal) => {
                 let relocate = |equal: &mut Job| {
                     (equal.site.url, equal.site.settings) = (job.site.url.clone(), job.site.settings.clone());
@@ -56,10 +63,10 @@ impl RecoveryContext {
             None => self.create(principal, job, &jobs).await?,
         };
         // Only now, so that a node may delete any grant whose job is not running.
-        if !job.has_ended() {
+        if job.is_importing() {
             self.keyring.distribute(SharedSecret::Grant(job.id), grant.encode()).await?;
         }
-        Ok(job.into())
+        self.describe(job).await
     }
 
     /// Lists running and recent jobs, newest first.
@@ -67,7 +74,11 @@ impl RecoveryContext {
     /// # Errors
     /// The cluster is unavailable.
     pub async fn list(&self) -> Result<Vec<v1::RestoreJob>, RecoveryError> {
-        Ok(self.jobs().await?.into_iter().map(Into::into).collect())
+        let mut described = Vec::new();
+        for job in self.jobs().await? {
+            described.push(self.describe(job).await?);
+        }
+        Ok(described)
     }
 
     /// Stops a job, unless it has ended.
@@ -75,15 +86,28 @@ impl RecoveryContext {
     /// # Errors
     /// The job does not exist, or the cluster is unavailable.
     pub async fn cancel(&self, id: u64) -> Result<v1::RestoreJob, RecoveryError> {
-        Ok(self.update(id, |job| job.enter(Stage::Cancelled)).await?.0.into())
+        self.describe(self.update(id, |job| job.enter(Stage::Cancelled)).await?.0).await
     }
 
-    /// Records that a client has seen the result of a job.
+    /// Records that a client has seen the result of a job. With `dismiss`, it no longer counts as incomplete.
     ///
     /// # Errors
     /// The job does not exist, or the cluster is unavailable.
-    pub async fn acknowledge(&self, id: u64) -> Result<v1::RestoreJob, RecoveryError> {
-        Ok(self.update(id, |job| job.is_acknowledged = job.has_ended()).await?.0.into())
+    pub async fn acknowledge(&self, id: u64, dismiss: bool) -> Result<v1::RestoreJob, RecoveryError> {
+        let acknowledge = |job: &mut Job| {
+            job.is_acknowledged = job.has_ended();
+            job.is_dismissed |= dismiss && job.has_ended();
+        };
+        self.describe(self.update(id, acknowledge).await?.0).await
+    }
+
+    async fn describe(&self, job: Job) -> Result<v1::RestoreJob, RecoveryError> {
+        let mut tiered_bytes = 0;
+        if job.scope.is_instant() {
+            let usage = self.state.read_local(|view| view.tiered_usage()).await?;
+            tiered_bytes = usage.get(&job.site.id).map_or(0, |usage| usage.bytes);
+        }
+        Ok(v1::RestoreJob { tiered_bytes, ..job.into() })
     }
 
     async fn jobs(&self) -> Result<Vec<Job>, RecoveryError> {
@@ -102,7 +126,10 @@ impl RecoveryContext {
         let (action, resource) = runtime::blocking(move || check_destination(&view, &checked)).await?;
         let mut update = RecordUpdate::default().put(&job.id.to_string(), &job, Condition::Absent);
         update = update.put(&job.permit(), &ImportPermit, Condition::Absent).audited(action, resource);
-        for old in jobs.iter().filter(|job| job.has_ended()).skip(ENDED_MAX) {
+        // An incomplete recovery stays listed, unless another one starts.
+        let is_recovery = matches!(job.scope, Scope::Cluster { .. });
+        let expired = jobs.iter().filter(|old| old.has_ended() && !old.is_incomplete()).skip(ENDED_MAX);
+        for old in expired.chain(jobs.iter().filter(|old| is_recovery && old.is_incomplete())) {
             update = update.delete::<Job>(&old.id.to_string(), Condition::Any);
         }
         self.state.propose_for(principal, update.into()).await?;
@@ -179,7 +206,7 @@ fn destination_names(destination: &[u8]) -> Result<Vec<Name>, RecoveryError> {
 
 /// A recovery runs alone, and other jobs are limited in number.
 fn check_exclusion(job: &Job, jobs: &[Job]) -> Result<(), RecoveryError> {
-    let running: Vec<_> = jobs.iter().filter(|job| !job.has_ended()).collect();
+    let running: Vec<_> = jobs.iter().filter(|job| job.is_importing()).collect();
     let has_recovery = running.iter().chain([&job]).any(|job| matches!(job.scope, Scope::Cluster { .. }));
     match running.last() {
         Some(Job { id, .. }) if has_recovery || running.len() >= RUNNING_MAX => {

@@ -16,13 +16,15 @@ use types::{ErrorKind, ImportPermit};
 use crate::grant::Grant;
 use crate::job::{Job, Queue, Stage, Worker};
 use crate::plan::Plan;
-use crate::{RecoveryContext, RecoveryError, configure, copy, journal, prepare};
+use crate::{RecoveryContext, RecoveryError, configure, copy, journal, prepare, recall};
 
 /// Units that a node copies at once: one can be downloaded while another is written.
 const WORKERS: u8 = 3;
 const POLL_IDLE: Duration = Duration::from_millis(200);
 const POLL_BUSY: Duration = Duration::from_millis(25);
 const RETRY_DELAY: Duration = Duration::from_secs(2);
+/// The pause between passes over a stage, for each archived object that they ask for.
+const THAW_DELAY: Duration = Duration::from_secs(1);
 /// A new job's grant is sent right after its record is committed.
 const GRANT_ATTEMPTS: u32 = 100;
 
@@ -52,16 +54,16 @@ impl Supervisor {
         stop
     }
 
-    async fn delete_grants(&self) -> Result<(), ClusterError> {
+    async fn delete_grants(&self, running: &BTreeMap<u64, bool>) -> Result<(), ClusterError> {
         let keystore = self.context.keystore.clone();
         let mut unused = blocking(move || keystore.granted_jobs()).await?;
-        unused.retain(|id| !self.runners.contains_key(id));
+        unused.retain(|id| running.get(id) != Some(&true));
         if unused.is_empty() {
             return Ok(());
         }
         // The linearizable read rules out that this node merely lags.
         let (running, keystore) = (self.context.state.read(running_jobs).await?, self.context.keystore.clone());
-        unused.retain(|id| !running.contains(id));
+        unused.retain(|id| running.get(id) != Some(&true));
         Ok(blocking(move || unused.into_iter().try_for_each(|id| keystore.remove_grant(id))).await?)
     }
 }
@@ -74,22 +76,24 @@ impl Task for Supervisor {
             self.is_scratch_empty = true;
         }
         let running = self.context.state.read_local(running_jobs).await?;
-        self.runners.extract_if(.., |id, _| !running.contains(id)).for_each(|(_, stop)| stop.cancel());
-        for id in running {
+        self.runners.extract_if(.., |id, _| !running.contains_key(id)).for_each(|(_, stop)| stop.cancel());
+        for &id in running.keys() {
             if !self.runners.contains_key(&id) {
                 self.runners.insert(id, self.spawn(id));
             }
         }
-        self.delete_grants().await?;
-        Ok(if self.runners.is_empty() { POLL_IDLE } else { POLL_BUSY })
+        self.delete_grants(&running).await?;
+        Ok(if running.values().any(|is_importing| *is_importing) { POLL_BUSY } else { POLL_IDLE })
     }
 }
 
-fn running_jobs(view: View) -> Result<Vec<u64>, StoreError> {
+/// Returns for each running job whether it is importing.
+fn running_jobs(view: View) -> Result<BTreeMap<u64, bool>, StoreError> {
     if view.records::<ImportPermit>()?.is_empty() {
-        return Ok(Vec::new());
+        return Ok(BTreeMap::new());
     }
-    Ok(view.records::<Job>()?.into_iter().filter(|job| !job.value.has_ended()).map(|job| job.value.id).collect())
+    let jobs = view.records::<Job>()?.into_iter().map(|job| job.value);
+    Ok(jobs.filter(|job| !job.has_ended()).map(|job| (job.id, job.is_importing())).collect())
 }
 
 /// This node's part in one job.
@@ -140,32 +144,59 @@ impl Runner {
 
     /// Returns once the job has left its stage.
     async fn run_stage(&mut self, job: &Job) -> Result<(), RecoveryError> {
-        let grant = self.grant().await?;
-        let repository = grant.open(job, &self.context.clock).await?;
-        if let Stage::Copy(index) = job.stage {
-            let result = self.copy(job, index, &repository).await;
-            if result.as_ref().is_err_and(RecoveryError::is_damage) {
-                self.check_not_pruned(job, repository.manifest().pruned).await?;
-            }
-            return result;
-        }
-        if self.claim(job, self.worker(0)).await?.is_none() {
-            return Ok(());
-        }
-        let mut next = job.clone();
         match job.stage {
-            Stage::Prepare => {
-                Box::pin(prepare::run(&self.context, &self.scratch, &mut next, &grant, repository)).await?
+            Stage::Copy(index) => {
+                let repository = self.grant().await?.open(job, &self.context.clock).await?;
+                let result = Box::pin(self.copy(job, index, &repository)).await;
+                if result.as_ref().is_err_and(RecoveryError::is_damage) {
+                    self.check_not_pruned(job, repository.manifest().pruned).await?;
+                }
+                result
             }
-            Stage::Adopt => prepare::upload_adoption(job, &repository).await?,
-            Stage::Snapshot(index) => {
-                configure::snapshot(&self.context, next.sources.get_mut(index).ok_or_else(no_source)?).await?;
+            Stage::RecallFiles => {
+                self.plan = None;
+                let workers: Vec<_> = (0..WORKERS).map(|index| self.recall(self.worker(index), job)).collect();
+                try_join_all(workers).await.map(drop)
             }
-            Stage::Configure => configure::run(&self.context, &mut next, &grant, &repository).await?,
-            Stage::Copy(_) | Stage::Finished | Stage::Failed(_) | Stage::Cancelled => return Ok(()),
+            _ if self.claim(job, self.worker(0)).await?.is_none() => Ok(()),
+            _ => {
+                let mut next = job.clone();
+                Box::pin(self.run_alone(&mut next)).await?;
+                next.advance();
+                self.update(job, |job| job.clone_from(&next)).await.map(drop)
+            }
         }
-        next.advance();
-        self.update(job, |job| job.clone_from(&next)).await.map(drop)
+    }
+
+    /// Runs a stage that has a single unit.
+    async fn run_alone(&self, job: &mut Job) -> Result<(), RecoveryError> {
+        let context = &self.context;
+        match job.stage {
+            Stage::Snapshot(index) => {
+                return configure::snapshot(context, job.sources.get_mut(index).ok_or_else(no_source)?).await;
+            }
+            Stage::RecallRest => return Box::pin(recall::rest(context)).await,
+            _ => {}
+        }
+        let grant = self.grant().await?;
+        let repository = grant.open(job, &context.clock).await?;
+        match job.stage {
+            Stage::Prepare => Box::pin(prepare::run(context, &self.scratch, job, &grant, repository)).await,
+            Stage::Adopt => {
+                prepare::upload_adoption(job, &repository).await?;
+                Box::pin(configure::attach_early(context, job, &grant)).await
+            }
+            Stage::Configure => Box::pin(configure::run(context, job, &grant, &repository)).await,
+            _ => Ok(()),
+        }
+    }
+
+    async fn recall(&self, worker: Worker, job: &Job) -> Result<(), RecoveryError> {
+        while let Some(unit) = self.claim(job, worker).await? {
+            let report = Box::pin(recall::files(&self.context, job.recall_range(unit))).await?;
+            self.update(job, |job| job.complete(worker, unit, &report)).await?;
+        }
+        Ok(())
     }
 
     async fn grant(&self) -> Result<Grant, RecoveryError> {
@@ -199,7 +230,10 @@ impl Runner {
             None => Arc::new(Plan::build(&self.context, self.scratch.clone(), job, index, repository).await?),
         };
         self.plan = Some((index, Arc::clone(&plan)));
-        let job = self.publish(&job.stage, &plan).await?;
+        if job.queue.is_done() {
+            self.context.clock.sleep(RETRY_DELAY + THAW_DELAY * u32::try_from(job.archived.len()).unwrap_or(1)).await;
+        }
+        let job = self.publish(job, &plan).await?;
         if job.stage == Stage::Copy(index) {
             let workers: Vec<_> =
                 (0..WORKERS).map(|index| self.work(self.worker(index), &job, &plan, &backup)).collect();
@@ -209,15 +243,16 @@ impl Runner {
     }
 
     /// Makes a plan the job's. Plans differ only if the repository was repacked between them; the stage then starts
-    /// again and skips the files that exist.
-    async fn publish(&self, stage: &Stage, plan: &Plan) -> Result<Job, RecoveryError> {
+    /// again and skips the files that exist. It also starts again after a pass that had to leave out archived files.
+    async fn publish(&self, seen: &Job, plan: &Plan) -> Result<Job, RecoveryError> {
         let job = self.context.job(self.id).await?;
         let offset = match job.lin_offset {
             Some(offset) => offset,
             None => self.context.reserve_lins(&job, plan.summary.counts.inodes()).await?,
         };
+        let is_repeated = |job: &Job| seen.queue.is_done() && job.queue.is_done();
         let publish = |job: &mut Job| {
-            if job.stage == *stage && job.queue.plan != Some(plan.summary) {
+            if job.stage == seen.stage && (job.queue.plan != Some(plan.summary) || is_repeated(job)) {
                 job.queue = Queue::new(plan.summary);
                 job.lin_offset.get_or_insert(offset);
             }
@@ -243,12 +278,13 @@ impl Runner {
         if repository.manifest().pruned == pruned { Ok(()) } else { Err(RecoveryError::Pruned) }
     }
 
-    /// Waits for a unit. Returns `None` once the job has left the stage.
+    /// Waits for a unit. Returns `None` once the job has left the stage, or no unit is left in it.
     async fn claim(&self, job: &Job, worker: Worker) -> Result<Option<u64>, RecoveryError> {
         let is_online = |node| node == worker.node || self.context.peers.is_online(node);
         let mut delay = POLL_BUSY;
         loop {
-            match self.update(job, |job| job.queue.claim(worker, is_online)).await? {
+            let claim = |job: &mut Job| (!job.queue.is_done()).then(|| job.queue.claim(worker, is_online));
+            match self.update(job, claim).await?.flatten() {
                 Some(None) => self.context.clock.sleep(delay).await,
                 claimed => return Ok(claimed.flatten()),
             }

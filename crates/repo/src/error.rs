@@ -88,7 +88,8 @@ pub enum RepoError {
     /// Another cluster has adopted the repository (rule P21).
     #[error(
         "this cluster is fenced: cluster {cluster} has adopted the repository at {site} (generation {generation}); \
-         retire this cluster, or move its policies to a new site with `holdfast policy update --site`"
+         retire this cluster, take the repository back with `holdfast site adopt SITE --kit FILE`, or move the policies \
+         to a new site with `holdfast policy update --site`"
     )]
     Fenced {
         /// The site URL.

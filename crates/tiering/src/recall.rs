@@ -29,6 +29,12 @@ struct Wanted {
     offset: u64,
 }
 
+impl Wanted {
+    fn of(found: &Found) -> Self {
+        Self { block: found.extent.block, length: found.length(), lin: found.lin, offset: found.extent.offset }
+    }
+}
+
 /// Blocks that go to one placement group.
 struct Run {
     /// The groups to try, in order.
@@ -55,11 +61,7 @@ impl Tiering {
             while let Some(mut batch) = scan.next(&self.state).await? {
                 batch.retain(Found::is_tiered);
                 self.mark_read(batch.iter().map(|found| found.lin).collect()).await?;
-                let wanted = |found: &Found| {
-                    let (block, lin, offset) = (found.extent.block, found.lin, found.extent.offset);
-                    Wanted { block, length: found.length(), lin, offset }
-                };
-                let batch = batch.iter().map(wanted).collect();
+                let batch = batch.iter().map(Wanted::of).collect();
                 self.recall_blocks(batch, progress, &mut damage).await?;
             }
         }
@@ -69,8 +71,32 @@ impl Tiering {
         damage.map_or(Ok(()), Err)
     }
 
-    /// Recalls every tiered block into the pool of the root directory.
-    async fn recall_remaining(
+    /// Recalls regular files, which does not count as reading them. Returns those that the sites have lost data of, each
+    /// with a reason.
+    ///
+    /// # Errors
+    /// The cluster is full, or a site is unusable.
+    pub async fn recall_files(&self, files: Vec<Lin>) -> Result<BTreeMap<Lin, String>, ClusterError> {
+        let (mut scan, progress, mut lost) =
+            (Scan::new(files, None), Progress::new(wire::v1::MoveProgress::default()), BTreeMap::new());
+        while let Some(mut batch) = scan.next(&self.state).await? {
+            batch.retain(Found::is_tiered);
+            let (wanted, mut damage) = (batch.iter().map(Wanted::of).collect(), None);
+            self.recall_blocks(wanted, &progress, &mut damage).await?;
+            let Some(damage) = damage else { continue };
+            let blocks = batch.iter().map(|found| (found.extent.block, found.length())).collect();
+            let left = self.state.read(move |view| still_tiered(&view, blocks)).await?;
+            batch.retain(|found| left.contains_key(&found.extent.block));
+            lost.extend(batch.iter().map(|found| (found.lin, damage.to_string())));
+        }
+        Ok(lost)
+    }
+
+    /// Recalls every tiered block into the pool of the root directory. Sets `damage` if the sites have lost some.
+    ///
+    /// # Errors
+    /// The cluster is full, or a site is unusable.
+    pub async fn recall_remaining(
         &self,
         progress: &Progress,
         damage: &mut Option<ClusterError>,

@@ -51,7 +51,10 @@ pub struct Arguments {
     #[arg(long)]
     dry_run: bool,
     /// Restore into the cluster, as a job on all nodes; the target is a path in it that must not exist
-    #[arg(long, conflicts_with_all = ["overwrite", "rebuild_tables", "dry_run", "include", "exclude"])]
+    ///
+    /// It cannot be combined with --include, --exclude, --overwrite, --dry-run, --rebuild-tables, --at-commit or
+    /// --version-at.
+    #[arg(long, conflicts_with_all = ["overwrite", "rebuild_tables", "dry_run", "include", "exclude", "at_commit", "version_at"])]
     to_cluster: bool,
     /// Directory to restore into; created if missing
     target: PathBuf,

@@ -36,12 +36,13 @@ impl Client {
         self.router().call("cancel the restore job", send).await
     }
 
-    /// Records that the result of a restore job was reported, so that an equal request starts a new one.
+    /// Records that the result of a restore job was reported, so that an equal request starts a new one. With
+    /// `dismiss`, it also stops being reported as incomplete.
     ///
     /// # Errors
     /// `NotFound` if the job does not exist.
-    pub async fn acknowledge_restore(&self, job: u64) -> Result<v1::RestoreJob, ClientError> {
-        let request = v1::AcknowledgeRestoreRequest { job };
+    pub async fn acknowledge_restore(&self, job: u64, dismiss: bool) -> Result<v1::RestoreJob, ClientError> {
+        let request = v1::AcknowledgeRestoreRequest { job, dismiss };
         let send = |to: Connection| async move { to.restores().acknowledge(request).await };
         self.router().call("acknowledge the restore job", send).await
     }

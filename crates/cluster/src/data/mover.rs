@@ -107,6 +107,8 @@ impl BlockMover {
                 }
                 // The block was freed meanwhile.
                 Err(error) if error.kind() == ErrorKind::NotFound => {}
+                // Damage must not hide an error that calls for another attempt.
+                Err(error) if error.kind() == ErrorKind::Corrupt => unreadable = unreadable.or(Some(error)),
                 Err(error) => unreadable = Some(error),
             }
             if bytes >= BATCH_BYTES || batch.len() >= BATCH_BLOCKS {

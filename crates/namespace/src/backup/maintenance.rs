@@ -9,6 +9,10 @@ use crate::storage::transaction::Transaction;
 
 /// Applies a step and returns the site, from which the caller learns whether the step took effect.
 pub fn perform(tx: &mut Transaction<'_>, id: SiteId, step: &MaintenanceStep) -> Result<Outcome, Failure> {
+    // A prune would miss the blocks that an instant recovery has yet to import (rule P42).
+    if matches!(step, MaintenanceStep::Lock { .. }) {
+        crate::fs::import::reject_during_recovery(tx)?;
+    }
     if *step == MaintenanceStep::Reset {
         job::abandon_all(tx, id, "the site has lost its repository, and is being rebuilt")?;
     }
@@ -16,6 +20,19 @@ pub fn perform(tx: &mut Transaction<'_>, id: SiteId, step: &MaintenanceStep) -> 
         policy::drop_bases(tx, id)?;
     }
     let mut site = site::existing(tx, id)?;
+    if let MaintenanceStep::Readopt { generation, epoch, head, last_set } = step
+        && site.generation < *generation
+    {
+        job::abandon_all(tx, id, "another cluster had adopted the repository")?;
+        if let Some(set) = last_set {
+            policy::drop_bases(tx, id)?;
+            let count = set.0.saturating_sub(tx.revision().0);
+            crate::fs::import::reserve(tx, count)?;
+        }
+        site = site::existing(tx, id)?;
+        (site.generation, site.state.epoch) = (*generation, site.state.epoch.max(*epoch));
+        (site.state.head, site.state.pending, site.state.maintenance) = (head.clone(), None, None);
+    }
     if let MaintenanceStep::Adopt { generation, credentials, epoch, head } = step
         && site.awaits_adoption()
     {

@@ -21,14 +21,17 @@ pub const EXTENTS_MAX: usize = 65_536;
 
 impl Transaction<'_> {
     /// Marks blocks as published. Rejects a block whose session has ended, that is below the session's block mark, or
-    /// that was already published: garbage collection could not find a second mapping.
+    /// that was already published: garbage collection could not find a second mapping. Only an imported block may recur
+    /// after another, as it does in a file that was partly overwritten.
     pub fn claim_blocks(&mut self, extents: &[NewExtent]) -> Result<(), Failure> {
         let mut sessions: BTreeMap<SessionId, SessionRow> = BTreeMap::new();
-        let mut before: Option<&Extent> = None;
+        let (mut before, mut imported) = (None::<&Extent>, BTreeMap::new());
         for NewExtent { extent, .. } in extents {
-            let same_block = before.is_some_and(|before| before.block == extent.block);
-            before = Some(extent);
-            if same_block {
+            let mut earlier = before.replace(extent).filter(|before| before.block == extent.block);
+            if self.imported.contains_key(&extent.block) {
+                earlier = imported.insert(extent.block, extent);
+            }
+            if earlier.is_some_and(|earlier| mismatch(earlier, extent).is_none()) {
                 continue;
             }
             let id = extent.block.session;

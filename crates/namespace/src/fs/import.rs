@@ -81,7 +81,8 @@ fn has_permit(tx: &Transaction<'_>, name: &str) -> Result<bool, StoreError> {
     Ok(tx.row::<Records>(&RecordKey { kind: ImportPermit::KIND.to_owned(), name: name.to_owned() })?.is_some())
 }
 
-fn reserve(tx: &mut Transaction<'_>, count: u64) -> Result<Outcome, Failure> {
+/// Skips revisions, and returns the one just before them as a LIN.
+pub fn reserve(tx: &mut Transaction<'_>, count: u64) -> Result<Outcome, Failure> {
     let before = tx.revision().0;
     let (value, limit) = (before.saturating_add(count), RESERVED_REVISION_MAX);
     if value > limit {

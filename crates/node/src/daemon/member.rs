@@ -113,6 +113,7 @@ impl Member {
             metadata_space: self.metadata_space.clone(),
             peers: self.peers.clone(),
             writer: self.writer.clone(),
+            tiering: self.tiering(),
             keystore: self.keystore.clone(),
             keyring: self.keyring.clone(),
             clock: self.platform.clock.clone(),

@@ -7,6 +7,8 @@ use bytes::Bytes;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use repo::{Backup, ExtentRecord, Location, MemberCodec, OpenedSlot, RepoError};
 
+use crate::job::PathFailure;
+
 /// Slots are read with one request if the gap between them is at most this many bytes.
 const GAP_MAX: u64 = 256 << 10;
 /// A request is not extended beyond this many bytes.
@@ -27,8 +29,8 @@ pub enum Payload {
     Block(Encoded),
 }
 
-/// An extent's data, or how it is damaged.
-pub type Fetched = Result<Payload, String>;
+/// An extent's data, or why it cannot be read.
+pub type Fetched = Result<Payload, PathFailure>;
 
 /// A range of one object, and the extents in it with their indices.
 struct Read {
@@ -74,6 +76,9 @@ fn slot_range(location: &Location) -> Range<u64> {
 async fn run(backup: Backup, read: Read) -> Result<Vec<(usize, Fetched)>, RepoError> {
     let members = read.members.clone();
     match download(&backup, read).await {
+        Err(error) if error.archived_object().is_some() => {
+            return Ok(members.into_iter().map(|(index, _)| (index, Err(PathFailure::Archived))).collect());
+        }
         Err(error) if error.is_damage() => {}
         result => return result,
     }
@@ -82,7 +87,7 @@ async fn run(backup: Backup, read: Read) -> Result<Vec<(usize, Fetched)>, RepoEr
         let indices: Vec<_> = slot.members.iter().map(|(index, _)| *index).collect();
         match download(&backup, slot).await {
             Err(error) if error.is_damage() => {
-                fetched.extend(indices.into_iter().map(|index| (index, Err(error.to_string()))));
+                fetched.extend(indices.into_iter().map(|index| (index, Err(PathFailure::Damaged(error.to_string())))));
             }
             result => fetched.extend(result?),
         }
@@ -110,7 +115,7 @@ async fn decode(backup: &Backup, read: &Read, bytes: &[u8]) -> Result<Vec<(usize
         let slot = backup.open_slot(&location, sealed).await?;
         for (index, wanted) in members {
             match payload(backup, &slot, wanted).await {
-                Err(error) if error.is_damage() => fetched.push((*index, Err(error.to_string()))),
+                Err(error) if error.is_damage() => fetched.push((*index, Err(PathFailure::Damaged(error.to_string())))),
                 result => fetched.push((*index, Ok(result?))),
             }
         }

@@ -4,9 +4,8 @@
 //! is complete; if its worker dies, the next one continues it. No reader ever sees a part of a file.
 
 mod fetch;
+mod postponed;
 mod session;
-
-use std::collections::BTreeMap;
 
 use futures::StreamExt as _;
 use futures::stream::FuturesOrdered;
@@ -14,8 +13,8 @@ use namespace::View;
 use placement::PlacementKey;
 use repo::{Backup, ExtentRecord, ExtentRow, InodeRecord, RowStream};
 use types::{
-    Anchor, AttributeChanges, Change, Content, ErrorKind, FileKind, INLINE_LENGTH_MAX, ImportStep, Lin, NewExtent,
-    NewInode, Operation,
+    Anchor, AttributeChanges, Change, Content, ErrorKind, FileKind, INLINE_LENGTH_MAX, ImportStep, Lin, NewInode,
+    Operation,
 };
 
 use self::fetch::{Payload, Wanted, fetch};
@@ -85,7 +84,7 @@ impl Copier<'_> {
                 (Data::Large(source), Found::Prefix(length)) => {
                     self.write_large(item, *source, length).await?.map(|()| None)
                 }
-                (Data::Unreadable, _) => Err(PathFailure::Damaged("contents missing from this partial backup".into())),
+                (Data::Unreadable, _) => Err(PathFailure::Unreadable),
             };
             failures.push(created.as_ref().err().cloned());
             steps.push(created.map(|create| self.steps(item, create)).unwrap_or_default());
@@ -111,40 +110,42 @@ impl Copier<'_> {
 
     /// Copies data from the repository into blocks, and returns the content of each part.
     async fn store(&self, parts: &[Part<'_>]) -> Result<Vec<Result<Content, PathFailure>>, RecoveryError> {
-        let mut wanted = Vec::new();
+        let is_wanted = |(_, extent): &&(u64, ExtentRecord)| !self.job.scope.defers(extent);
+        let (mut wanted, mut contents) = (Vec::new(), Vec::new());
         for (item, extents) in parts {
             let is_inline = matches!(item.extents(), [(0, only)] if only.length as usize <= INLINE_LENGTH_MAX);
-            wanted.extend(extents.iter().map(|&(_, extent)| Wanted { extent, is_inline }));
+            wanted.extend(extents.iter().filter(is_wanted).map(|&(_, extent)| Wanted { extent, is_inline }));
+            contents.push(match self.defer(extents).await {
+                Err(error) if error.is_damage() => Err(PathFailure::Damaged(error.to_string())),
+                deferred => Ok(Content::Extents(deferred?)),
+            });
         }
         let mut fetched = fetch(self.backup, wanted).await?.into_iter();
-        let (mut contents, mut blocks, mut owners) = (Vec::new(), Vec::new(), Vec::new());
-        for (index, (item, extents)) in parts.iter().enumerate() {
-            let payloads: Vec<_> = fetched.by_ref().take(extents.len()).collect();
-            let payloads = payloads.into_iter().collect::<Result<Vec<_>, _>>().map_err(PathFailure::Damaged);
-            contents.push(payloads.map(|payloads| {
-                let mut content = Content::Empty;
-                for (&(offset, _), payload) in extents.iter().zip(payloads) {
-                    match payload {
-                        Payload::Inline(bytes) => content = Content::Inline(bytes),
-                        Payload::Block(encoded) => {
-                            blocks.push(NewBlock { offset, key: self.placement(item, offset), encoded });
-                            owners.push(index);
-                        }
+        let (mut blocks, mut owners) = (Vec::new(), Vec::new());
+        for (index, ((item, extents), content)) in parts.iter().zip(&mut contents).enumerate() {
+            let offsets: Vec<_> = extents.iter().filter(is_wanted).map(|(offset, _)| *offset).collect();
+            let payloads: Vec<_> = fetched.by_ref().take(offsets.len()).collect();
+            let payloads = payloads.into_iter().collect::<Result<Vec<_>, _>>().unwrap_or_else(|failure| {
+                *content = Err(failure);
+                Vec::new()
+            });
+            let (lin, parent) = (self.lin(item.lin), item.links.first().map(|(parent, _)| self.lin(*parent)));
+            for (offset, payload) in offsets.into_iter().zip(payloads) {
+                match payload {
+                    Payload::Inline(bytes) => *content = Ok(Content::Inline(bytes)),
+                    Payload::Block(encoded) => {
+                        blocks.push(NewBlock { offset, key: placement(lin, parent, item.inode.size, offset), encoded });
+                        owners.push(index);
                     }
                 }
-                content
-            }));
-        }
-        let mut by_part = BTreeMap::<usize, Vec<NewExtent>>::new();
-        for (index, extent) in owners.into_iter().zip(self.session.put(blocks).await?) {
-            by_part.entry(index).or_default().push(extent);
-        }
-        for (index, content) in contents.iter_mut().enumerate() {
-            if let Some(extents) = by_part.remove(&index) {
-                *content = Ok(Content::Extents(extents));
             }
         }
-        Ok(contents)
+        for (index, extent) in owners.into_iter().zip(self.session.put(blocks).await?) {
+            if let Some(Ok(Content::Extents(extents))) = contents.get_mut(index) {
+                extents.push(extent);
+            }
+        }
+        Ok(contents.into_iter().map(|content| content.map(normalize)).collect())
     }
 
     /// Writes a file without a name, continuing after the first `written` bytes.
@@ -161,7 +162,7 @@ impl Copier<'_> {
         let (mut rows, mut parts) = (self.backup.extents_of(source).await?, FuturesOrdered::new());
         loop {
             while parts.len() < PARTS_IN_FLIGHT
-                && let Some(extents) = next_part(&mut rows, start).await?
+                && let Some(extents) = next_part(&mut rows, start, &self.job.scope).await?
             {
                 parts.push_back(async move { self.store(&[(item, &extents)]).await });
             }
@@ -227,7 +228,9 @@ impl Copier<'_> {
 
     /// Counts the results. If the destination itself was rejected, the job fails.
     async fn report(&self, items: &[Item], failures: Vec<Option<PathFailure>>) -> Result<Report, RecoveryError> {
-        let mut report = Report::default();
+        let is_archived = |(_, failure): &(&Item, &Option<PathFailure>)| **failure == Some(PathFailure::Archived);
+        let archived: Vec<_> = items.iter().zip(&failures).filter(is_archived).map(|(item, _)| item).collect();
+        let mut report = Report { archived: self.archived_objects(archived).await?, ..Report::default() };
         for (item, failure) in items.iter().zip(failures) {
             let Some(failure) = failure else {
                 report.restored.add(item.counts());
@@ -263,14 +266,6 @@ impl Copier<'_> {
         Ok(format!("{}/{name}", String::from_utf8_lossy(&directory).trim_end_matches('/')))
     }
 
-    fn placement(&self, item: &Item, offset: u64) -> PlacementKey {
-        match item.links.first() {
-            Some((parent, _)) if item.inode.size < SMALL_FILE_LENGTH => PlacementKey::of_directory(self.lin(*parent)),
-            Some((parent, _)) => PlacementKey::of_file(self.lin(item.lin), offset).owned_by(self.lin(*parent)),
-            None => PlacementKey::of_file(self.lin(item.lin), offset),
-        }
-    }
-
     /// Translates a LIN of the plan into one of the cluster.
     fn lin(&self, planned: Lin) -> Lin {
         match self.job.scope {
@@ -280,10 +275,32 @@ impl Copier<'_> {
     }
 }
 
+/// Returns the key that places the block at `offset` of a file of `size` bytes in the directory `parent`.
+fn placement(lin: Lin, parent: Option<Lin>, size: u64, offset: u64) -> PlacementKey {
+    match parent {
+        Some(parent) if size < SMALL_FILE_LENGTH => PlacementKey::of_directory(parent),
+        Some(parent) => PlacementKey::of_file(lin, offset).owned_by(parent),
+        None => PlacementKey::of_file(lin, offset),
+    }
+}
+
+/// Sorts extents by their offsets. Only a regular file may have a list of them, even an empty one.
+fn normalize(content: Content) -> Content {
+    match content {
+        Content::Extents(extents) if extents.is_empty() => Content::Empty,
+        Content::Extents(mut extents) => {
+            extents.sort_by_key(|new| new.extent.offset);
+            Content::Extents(extents)
+        }
+        other => other,
+    }
+}
+
 /// Reads the next part of a large file, skipping the extents before `start`.
 async fn next_part(
     rows: &mut RowStream<ExtentRow>,
     start: u64,
+    scope: &Scope,
 ) -> Result<Option<Vec<(u64, ExtentRecord)>>, RecoveryError> {
     let (mut extents, mut bytes) = (Vec::new(), 0);
     while bytes < UNIT_BYTES
@@ -291,7 +308,7 @@ async fn next_part(
         && let Some(row) = rows.next().await?
     {
         if let Some(extent) = row.extent.filter(|_| row.offset >= start) {
-            bytes += u64::from(extent.length);
+            bytes += scope.download_length(&extent);
             extents.push((row.offset, extent));
         }
     }

@@ -8,14 +8,14 @@ use cluster::ClusterError;
 use cluster::data::{Put, StoredBlock};
 use cluster::rules::Targets;
 use futures::future::try_join_all;
+use parking_lot::Mutex;
 use placement::PlacementKey;
 use types::{
-    BlockId, ErrorKind, Extent, ImportStep, NewExtent, Operation, OperationError, Outcome, PlacementGroup, Request,
-    SessionId,
+    BlockId, CloudCopy, Content, ErrorKind, Extent, Import, ImportStep, NewExtent, NewInode, Operation, OperationError,
+    Outcome, PlacementGroup, Request, SessionId,
 };
 use wire::Failure;
 
-use crate::context::import;
 use crate::job::Job;
 use crate::{RecoveryContext, RecoveryError};
 
@@ -40,12 +40,16 @@ pub struct Session<'a> {
     job: &'a Job,
     pub id: SessionId,
     next_block: AtomicU64,
+    /// The tiered blocks that no step has imported yet.
+    tiered: Mutex<BTreeMap<BlockId, CloudCopy>>,
 }
 
 impl<'a> Session<'a> {
     pub async fn open(context: &'a RecoveryContext, job: &'a Job) -> Result<Self, RecoveryError> {
         match context.state.propose(Operation::OpenSession { label: format!("restore job {}", job.id) }).await? {
-            Outcome::Session(id) => Ok(Self { context, job, id, next_block: AtomicU64::new(0) }),
+            Outcome::Session(id) => {
+                Ok(Self { context, job, id, next_block: AtomicU64::new(0), tiered: Mutex::default() })
+            }
             other => Err(ClusterError::unexpected("OpenSession", &other).into()),
         }
     }
@@ -55,6 +59,25 @@ impl<'a> Session<'a> {
         if let Err(error) = self.context.state.propose(Operation::CloseSession { session: self.id }).await {
             tracing::debug!(session = %self.id, %error, "failed to close the session");
         }
+    }
+
+    /// Assigns an ID to a block that stays in the repository.
+    pub fn add_tiered(&self, copy: CloudCopy) -> BlockId {
+        let block = BlockId { session: self.id, sequence: self.next_block.fetch_add(1, Ordering::Relaxed) };
+        self.tiered.lock().insert(block, copy);
+        block
+    }
+
+    /// Returns a step together with the tiered blocks that it publishes.
+    fn import(&self, step: ImportStep) -> Import {
+        let extents = match &step {
+            ImportStep::Create { inode: NewInode { content: Content::Extents(extents), .. }, .. }
+            | ImportStep::Extend { extents, .. } => extents.as_slice(),
+            _ => &[],
+        };
+        let mut pending = self.tiered.lock();
+        let tiered = extents.iter().filter_map(|new| pending.remove_entry(&new.extent.block)).collect();
+        Import { permit: self.job.permit(), step, tiered }
     }
 
     /// Stores blocks on a quorum of replicas, and returns their extents in order.
@@ -127,8 +150,9 @@ impl<'a> Session<'a> {
         let (mut batch, mut bytes) = (Vec::new(), 0);
         for (index, steps) in inodes.into_iter().enumerate() {
             for step in steps {
-                bytes += postcard::to_stdvec(&step).expect("plain data always serializes").len();
-                batch.push((index, step));
+                let import = self.import(step);
+                bytes += postcard::to_stdvec(&import).expect("plain data always serializes").len();
+                batch.push((index, import));
                 if batch.len() >= PROPOSAL_STEPS || bytes >= PROPOSAL_BYTES {
                     self.propose(std::mem::take(&mut batch), &mut rejections).await?;
                     bytes = 0;
@@ -143,11 +167,11 @@ impl<'a> Session<'a> {
 
     async fn propose(
         &self,
-        batch: Vec<(usize, ImportStep)>,
+        batch: Vec<(usize, Import)>,
         rejections: &mut [Option<OperationError>],
     ) -> Result<(), ClusterError> {
         let (indices, mut operations): (Vec<_>, Vec<_>) =
-            batch.into_iter().map(|(index, step)| (index, import(self.job, step))).unzip();
+            batch.into_iter().map(|(index, import)| (index, Operation::Import(Box::new(import)))).unzip();
         // Renews the lease. It comes last, so that its failure explains those of the steps.
         operations.push(Operation::RaiseBlockMark { session: self.id, mark: 0 });
         let requests = operations.into_iter().map(|operation| Request { key: None, author: None, operation }).collect();

@@ -2,18 +2,21 @@
 
 use wire::v1::{self, RestorePhase, restore_job};
 
+use super::report::ARCHIVED_MAX;
 use super::{Counts, Job, Scope, Source, Stage};
 
 impl From<Job> for v1::RestoreJob {
     fn from(job: Job) -> Self {
+        let (incomplete, waiting) = (job.is_incomplete(), job.problem.clone().or_else(|| thaw_advice(&job)));
         let (mut total, mut report) = (job.report.restored, job.report);
         total.add(job.queue.plan.unwrap_or_default().counts);
         report.add(&job.queue.report);
         report.restored.bytes = report.restored.bytes.saturating_add(job.queue.partial_bytes());
         let (phase, problem) = match job.stage {
-            Stage::Prepare | Stage::Adopt => (RestorePhase::Preparing, job.problem),
-            Stage::Copy(_) | Stage::Snapshot(_) => (RestorePhase::Copying, job.problem),
-            Stage::Configure => (RestorePhase::Configuring, job.problem),
+            Stage::Prepare | Stage::Adopt => (RestorePhase::Preparing, waiting),
+            Stage::Copy(_) | Stage::Snapshot(_) => (RestorePhase::Copying, waiting),
+            Stage::Configure => (RestorePhase::Configuring, waiting),
+            Stage::RecallFiles | Stage::RecallRest => (RestorePhase::Recalling, waiting),
             Stage::Finished => (RestorePhase::Finished, None),
             Stage::Failed(reason) => (RestorePhase::Failed, Some(reason)),
             Stage::Cancelled => (RestorePhase::Cancelled, None),
@@ -40,14 +43,30 @@ impl From<Job> for v1::RestoreJob {
             generation: job.site.generation.0,
             started: Some(job.started.into()),
             finished: job.finished.map(Into::into),
+            unreadable: report.unreadable,
+            archived_objects: job.archived.into_iter().collect(),
+            tiered_bytes: 0,
+            configuration_time: job.configuration_time.map(Into::into),
+            incomplete,
         }
     }
+}
+
+fn thaw_advice(job: &Job) -> Option<String> {
+    let what = match job.archived.len() {
+        0 => return None,
+        ARCHIVED_MAX.. => "everything below objects/".to_owned(),
+        _ => "those that `holdfast restore-job wait` lists".to_owned(),
+    };
+    Some(format!("files are waiting for archived objects: thaw {what} (S3 restore-object, Azure rehydration)"))
 }
 
 impl From<Scope> for restore_job::Scope {
     fn from(scope: Scope) -> Self {
         match scope {
-            Scope::Cluster { adopt } => Self::Cluster(v1::RecoverCluster { adopt }),
+            Scope::Cluster { adopt, instant, at } => {
+                Self::Cluster(v1::RecoverCluster { adopt, instant, at: at.map(Into::into), has_kit: false })
+            }
             Scope::Path { backup, interval, path, destination, .. } => {
                 Self::Path(v1::RestorePath { backup: backup.0, interval: interval.map(Into::into), path, destination })
             }

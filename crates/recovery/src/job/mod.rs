@@ -4,9 +4,11 @@ mod convert;
 mod queue;
 mod report;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 
 use bytes::Bytes;
+use repo::ExtentRecord;
 use serde::{Deserialize, Serialize};
 use types::{CommitTicket, Epoch, ImportPermit, Lin, Name, Record, SetId, SnapshotId, Timestamp};
 
@@ -15,6 +17,11 @@ pub use self::report::{Counts, PathFailure, Report};
 
 /// Warnings kept per job.
 const WARNINGS_MAX: usize = 50;
+/// LINs reserved for each source after the first, for directories whose own LINs a newer backup has taken.
+pub const SPARE_LINS: u64 = 1 << 20;
+/// A unit of the recall has about this many inodes or bytes.
+const RECALL_INODES: u64 = 4096;
+const RECALL_BYTES: u64 = 64 << 20;
 
 /// A restore job. The record's name is its ID.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -31,6 +38,10 @@ pub struct Job {
     pub commit: Option<u64>,
     /// What to add to the LINs of a plan; `None` until they are reserved.
     pub lin_offset: Option<u64>,
+    /// Of a recovery: a number above the LINs of all sources. Its spare LINs start here.
+    pub lins_end: u64,
+    /// Of a recovery: the time of the backup whose configuration it restores.
+    pub configuration_time: Option<Timestamp>,
     pub stage: Stage,
     /// The work of the current stage.
     pub queue: Queue,
@@ -40,10 +51,16 @@ pub struct Job {
     pub warnings: Vec<String>,
     /// The latest error that a node is retrying.
     pub problem: Option<String>,
+    /// The objects for which the last pass over the current stage had to leave out files.
+    pub archived: BTreeSet<String>,
+    /// Whether an instant recovery has made the cluster writable.
+    pub is_serving: bool,
     pub started: Timestamp,
     pub finished: Option<Timestamp>,
     /// Whether a client has seen the result. Until then, repeating the request returns this job.
     pub is_acknowledged: bool,
+    /// Whether an administrator has accepted that it is incomplete.
+    pub is_dismissed: bool,
 }
 
 impl Record for Job {
@@ -54,7 +71,7 @@ impl Record for Job {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Scope {
     /// The files of all policies under their original LINs, and the configuration.
-    Cluster { adopt: bool },
+    Cluster { adopt: bool, instant: bool, at: Option<Timestamp> },
     /// One file or directory of a backup, as the new entry `name` in `parent`.
     Path { backup: Epoch, interval: Option<Timestamp>, path: Bytes, destination: Bytes, parent: Lin, name: Name },
 }
@@ -87,9 +104,36 @@ pub enum Stage {
     Copy(usize),
     Snapshot(usize),
     Configure,
+    RecallFiles,
+    RecallRest,
     Finished,
     Failed(String),
     Cancelled,
+}
+
+impl Scope {
+    pub const fn adopts(&self) -> bool {
+        matches!(self, Self::Cluster { adopt: true, .. })
+    }
+
+    pub const fn is_instant(&self) -> bool {
+        matches!(self, Self::Cluster { instant: true, .. })
+    }
+
+    /// Returns the time to recover to, unless it is the latest.
+    pub const fn until(&self) -> Option<Timestamp> {
+        if let Self::Cluster { at, .. } = self { *at } else { None }
+    }
+
+    /// Returns whether an extent's block is imported as tiered. A prune would not keep one that only a journal has.
+    pub fn defers(&self, extent: &ExtentRecord) -> bool {
+        self.is_instant() && !extent.location.object.is_replayed()
+    }
+
+    /// Returns the uncompressed bytes that the copy stage downloads for an extent.
+    pub fn download_length(&self, extent: &ExtentRecord) -> u64 {
+        if self.defers(extent) { 0 } else { extent.length.into() }
+    }
 }
 
 impl Source {
@@ -119,14 +163,19 @@ impl Job {
             sources: Vec::new(),
             commit: None,
             lin_offset: None,
+            lins_end: 0,
+            configuration_time: None,
             queue: Queue::default(),
             report: Report::default(),
             bytes_by_node: BTreeMap::new(),
             warnings: Vec::new(),
             problem: None,
+            archived: BTreeSet::new(),
+            is_serving: false,
             started: Timestamp::default(),
             finished: None,
             is_acknowledged: false,
+            is_dismissed: false,
         }
     }
 
@@ -134,11 +183,35 @@ impl Job {
         matches!(self.stage, Stage::Finished | Stage::Failed(_) | Stage::Cancelled)
     }
 
+    /// Returns whether the job still imports files, and so needs its grant.
+    pub const fn is_importing(&self) -> bool {
+        !self.has_ended() && !self.is_serving
+    }
+
+    /// Returns whether a recovery has ended and left the cluster without some of its files or its configuration.
+    pub fn is_incomplete(&self) -> bool {
+        let has_begun = matches!(self.scope, Scope::Cluster { .. }) && !self.sources.is_empty();
+        let is_configured = self.stage == Stage::Finished || self.is_serving;
+        has_begun && self.has_ended() && !self.is_dismissed && (!is_configured || self.report.failed > 0)
+    }
+
+    /// Returns the spare LINs of the source with this index.
+    pub const fn spare_lins(&self, index: usize) -> Range<u64> {
+        let end = self.lins_end + index as u64 * SPARE_LINS;
+        if index == 0 { end..end } else { end - SPARE_LINS..end }
+    }
+
+    /// Returns the LINs whose files a unit of the recall covers.
+    pub fn recall_range(&self, unit: u64) -> Range<u64> {
+        let length = self.lins_end.div_ceil(self.queue.units());
+        unit * length..(unit + 1) * length
+    }
+
     /// Returns the name of the job's [`ImportPermit`].
     pub fn permit(&self) -> String {
         match self.scope {
-            Scope::Cluster { .. } => ImportPermit::RECOVERY.to_owned(),
-            Scope::Path { .. } => self.id.to_string(),
+            Scope::Cluster { .. } if !self.is_serving => ImportPermit::RECOVERY.to_owned(),
+            Scope::Cluster { .. } | Scope::Path { .. } => self.id.to_string(),
         }
     }
 
@@ -147,14 +220,16 @@ impl Job {
         self.stage == earlier.stage && self.queue.plan == earlier.queue.plan
     }
 
-    /// Records a copied unit, and ends the stage after the last one.
+    /// Records a copied unit, and ends the stage after the last one, unless files wait for archived objects.
     pub fn complete(&mut self, worker: Worker, unit: u64, report: &Report) {
         if self.queue.complete(unit, report) {
             *self.bytes_by_node.entry(worker.node.0).or_default() += report.restored.bytes;
             self.problem = None;
         }
-        if self.queue.is_done() {
-            self.advance();
+        match (self.queue.is_done(), self.queue.report.postponed) {
+            (true, 0) => self.advance(),
+            (true, _) => self.archived.clone_from(&self.queue.report.archived),
+            (false, _) => {}
         }
     }
 
@@ -179,21 +254,35 @@ impl Job {
         {
             source.is_exact = is_exact;
         }
+        if let Some(count) = self.queue.plan.map(|plan| plan.left_behind).filter(|count| *count > 0) {
+            self.warn(format!(
+                "paths restored where they were backed up, although their directories have since moved into another \
+                 policy whose backup lacks them: {count}; they had been moved elsewhere or deleted"
+            ));
+        }
         self.problem = None;
         self.enter(match (&self.stage, &self.scope) {
-            (Stage::Prepare, _) if self.adoption.is_some() => Stage::Adopt,
+            (Stage::Prepare, _) if self.adoption.is_some() || self.scope.is_instant() => Stage::Adopt,
             (Stage::Prepare | Stage::Adopt, _) => Stage::Copy(0),
             (Stage::Copy(index), Scope::Cluster { .. }) => Stage::Snapshot(*index),
             (Stage::Snapshot(index), _) if index + 1 < self.sources.len() => Stage::Copy(index + 1),
             (Stage::Snapshot(_), _) => Stage::Configure,
+            (Stage::Configure, Scope::Cluster { instant: true, .. }) => Stage::RecallFiles,
+            (Stage::RecallFiles, _) => Stage::RecallRest,
             _ => Stage::Finished,
         });
+        if self.stage == Stage::RecallFiles {
+            let counts = self.report.restored;
+            let units = (counts.inodes() / RECALL_INODES).max(counts.bytes / RECALL_BYTES).min(self.lins_end) + 1;
+            (self.queue, self.is_serving) = (Queue::new(PlanSummary { units, ..PlanSummary::default() }), true);
+        }
     }
 
     /// Leaves the current stage, unless the job has ended.
     pub fn enter(&mut self, stage: Stage) {
         if !self.has_ended() {
             self.report.add(&std::mem::take(&mut self.queue).report);
+            self.archived.clear();
             self.stage = stage;
         }
     }

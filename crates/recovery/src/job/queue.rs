@@ -23,6 +23,8 @@ pub struct PlanSummary {
     pub counts: Counts,
     /// Whether nothing in the backup conflicts with the backups restored before it.
     pub is_exact: bool,
+    /// The entries that are restored to a directory's former path, because it has moved without them.
+    pub left_behind: u64,
 }
 
 /// The progress of a stage. Without a plan, it has a single unit.
@@ -99,7 +101,7 @@ impl Queue {
         self.claims.iter().map(|claim| claim.bytes).sum()
     }
 
-    fn units(&self) -> u64 {
+    pub fn units(&self) -> u64 {
         self.plan.map_or(1, |plan| plan.units)
     }
 }

@@ -38,6 +38,11 @@ impl Item {
     /// Stands for the existing directory into which a path is restored.
     pub const DESTINATION: Lin = Lin(0);
 
+    /// Returns an item without data.
+    pub fn new(lin: Lin, links: Vec<(Lin, Name)>, inode: InodeRecord) -> Self {
+        Self { position: Default::default(), lin, links, inode, data: Data::Listed(Vec::new()), bytes: 0 }
+    }
+
     pub fn counts(&self) -> Counts {
         let hard_links = self.links.len().saturating_sub(1) as u64;
         let none = Counts { hard_links, bytes: self.bytes, ..Counts::default() };

@@ -1,12 +1,16 @@
 //! Divides a backup into work units, in bounded memory.
 //!
 //! A plan depends only on the backup and on a snapshot, so all nodes compute the same one and need to exchange only
-//! unit numbers. Directories come first, parents before children. Files follow in the order of their data.
+//! unit numbers. Directories come first, parents before children. Files follow in the order of their data,
+//! unless an instant recovery leaves that in the repository.
 
 mod coverage;
 mod item;
+mod newer;
+mod scan;
 mod walk;
 
+use std::collections::BTreeMap;
 use std::ops::Range;
 use std::path::PathBuf;
 
@@ -17,8 +21,9 @@ use types::ErrorKind;
 
 use self::coverage::Coverage;
 pub use self::item::{Data, Item};
-use self::walk::{Newer, Walk};
-use crate::job::{Job, PlanSummary};
+use self::newer::Newer;
+use self::walk::Walk;
+use crate::job::{Job, PlanSummary, Scope};
 use crate::runner::no_source;
 use crate::{RecoveryContext, RecoveryError};
 
@@ -61,7 +66,7 @@ impl Plan {
         }
         let snapshot = restored.last().and_then(|previous| previous.snapshot);
         let (view, scope, files) = (context.view().await?, job.scope.clone(), context.files.clone());
-        let name = context.seed.uuid().to_string();
+        let (name, spare_lins) = (context.seed.uuid().to_string(), job.spare_lins(index));
         let stop = StopOnDrop(Shutdown::new());
         let stopped = stop.0.clone();
         // Mostly CPU-bound, with blocking reads of the state in between.
@@ -72,8 +77,9 @@ impl Plan {
             files.create_dirs(&dir)?;
             let file = files.create(&dir.join(format!("{name}.units")))?;
             files.remove(file.path())?;
-            let newer = snapshot.map(|view| Newer { view, coverage });
-            let walk = Walk::new(backup, scope, newer, SpillDir::new(&files, &dir.join(name)), UnitWriter::new(file));
+            let newer = snapshot.map(|view| Newer { view, coverage, spare_lins, recreated: BTreeMap::new() });
+            let units = UnitWriter::new(file, scope.clone());
+            let walk = Walk::new(backup, scope, newer, SpillDir::new(&files, &dir.join(name)), units);
             let cancelled = || Err(RecoveryError::rejected(ErrorKind::Unavailable, "planning was cancelled"));
             futures::executor::block_on(stopped.unless_cancelled(Box::pin(walk.run()))).unwrap_or_else(cancelled)
         });
@@ -96,6 +102,7 @@ pub fn components(path: &[u8]) -> Vec<&[u8]> {
 /// Groups items into units. Calls block.
 struct UnitWriter {
     plan: Plan,
+    scope: Scope,
     hasher: blake3::Hasher,
     items: Vec<Item>,
     bytes: u64,
@@ -103,9 +110,9 @@ struct UnitWriter {
 }
 
 impl UnitWriter {
-    fn new(file: File) -> Self {
+    fn new(file: File, scope: Scope) -> Self {
         let plan = Plan { summary: PlanSummary::default(), pruned: None, file, units: Vec::new() };
-        Self { plan, hasher: blake3::Hasher::new(), items: Vec::new(), bytes: 0, rows: 0 }
+        Self { plan, scope, hasher: blake3::Hasher::new(), items: Vec::new(), bytes: 0, rows: 0 }
     }
 
     fn push(&mut self, item: Item) -> Result<(), FileError> {
@@ -115,8 +122,9 @@ impl UnitWriter {
         }
         self.plan.summary.counts.add(item.counts());
         self.hasher.update(&item.lin.0.to_be_bytes());
-        let data = item.extents().iter().map(|(_, extent)| u64::from(extent.length));
-        self.bytes += item.memory_size() as u64 + data.sum::<u64>();
+        let data = item.extents().iter().map(|(_, extent)| self.scope.download_length(extent));
+        let bytes = item.memory_size() as u64 + data.sum::<u64>();
+        self.bytes += bytes;
         self.rows += item.extents().len().max(1);
         self.items.push(item);
         if is_large || self.bytes >= UNIT_BYTES || self.rows >= UNIT_ROWS { self.close_unit() } else { Ok(()) }

@@ -5,16 +5,16 @@
 
 use std::sync::Arc;
 
-use namespace::View;
 use repo::sort::{Sortable, Sorter, SpillDir};
-use repo::{Backup, EntryRecord, InodeRecord, RepoError};
+use repo::{Backup, EntryRecord, ExtentRow, InodeRecord, RepoError};
 use serde::{Deserialize, Serialize};
-use types::{FileKind, Lin, Name};
+use types::{ErrorKind, FileKind, Lin, Name};
 
-use super::coverage::{Candidate, Coverage};
+use super::coverage::Candidate;
+use super::newer::{Newer, Origin};
+use super::scan::Scan;
 use super::{Data, Item, Plan, UNIT_BYTES, UNIT_ROWS, UnitWriter, components};
 use crate::RecoveryError;
-use crate::context::optional;
 use crate::job::Scope;
 
 /// Memory of each of the three sorters that exist at a time.
@@ -22,42 +22,27 @@ const SORT_BYTES: usize = 24 << 20;
 /// Ends the walk of a forged backup that has a cycle.
 const DEPTH_MAX: usize = 1 << 16;
 
-/// The backups that were restored first, and the snapshot taken after the last of them.
-pub struct Newer {
-    pub view: View,
-    pub coverage: Vec<Coverage>,
-}
-
-impl Newer {
-    /// Returns a directory's path without a trailing slash. One that is too long counts as outside every root but `/`.
-    fn path(&self, directory: Lin) -> Result<Vec<u8>, RecoveryError> {
-        let path = self.view.directory_path(directory)?.unwrap_or_else(|| "/...".into());
-        Ok(path.strip_suffix(b"/").unwrap_or(&path).to_vec())
-    }
-
-    fn has_entry(&self, directory: Lin, name: &Name) -> Result<bool, RecoveryError> {
-        Ok(optional(self.view.lookup(directory, name))?.is_some())
-    }
-}
-
 /// A name of an inode in the backup.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 struct Link {
     source: Lin,
     /// The directory in the plan and the name; `None` for the root directory.
     entry: Option<(Lin, Name)>,
+    /// That of the directory, if this is a subdirectory and there are newer backups.
+    origin: Option<Box<Origin>>,
 }
 
 impl Sortable for Link {
     fn memory_size(&self) -> usize {
-        size_of::<Self>() + self.entry.as_ref().map_or(0, |(_, name)| name.as_bytes().len())
+        let origin = self.origin.as_ref().map_or(0, |origin| 2 * origin.path.len() + size_of_val(&*origin.moved));
+        size_of::<Self>() + origin + self.entry.as_ref().map_or(0, |(_, name)| name.as_bytes().len())
     }
 }
 
 /// Where a directory's entries go.
 enum Target {
     New,
-    Existing(Lin),
+    Existing(Lin, Origin),
     Nowhere,
 }
 
@@ -87,6 +72,7 @@ impl Walk {
     }
 
     pub async fn run(mut self) -> Result<Plan, RecoveryError> {
+        self.backup.prefetch().await?;
         let mut level = Sorter::new(&self.spill, SORT_BYTES);
         match self.top().await? {
             (link, FileKind::Directory) => level.push(link).await?,
@@ -112,34 +98,43 @@ impl Walk {
 
     async fn top(&self) -> Result<(Link, FileKind), RecoveryError> {
         let Scope::Path { path, name, .. } = &self.scope else {
-            return Ok((Link { source: Lin::ROOT, entry: None }, FileKind::Directory));
+            return Ok((Link { source: Lin::ROOT, entry: None, origin: None }, FileKind::Directory));
         };
         let entry = self.backup.lookup(components(path)).await?.ok_or_else(|| self.damaged("the path has vanished"))?;
-        Ok((Link { source: entry.lin, entry: Some((Item::DESTINATION, name.clone())) }, entry.kind))
+        Ok((Link { source: entry.lin, entry: Some((Item::DESTINATION, name.clone())), origin: None }, entry.kind))
     }
 
     async fn plan_directory(&mut self, link: Link, next_level: &mut Sorter<Link>) -> Result<(), RecoveryError> {
         let source = link.source;
-        let (lin, is_new) = match self.target(&link).await? {
+        let (lin, origin, is_new) = match self.target(&link).await? {
             Target::Nowhere => return Ok(()),
-            Target::Existing(lin) => (lin, false),
+            Target::Existing(lin, origin) => (lin, Some(origin), false),
             Target::New => {
-                let item = self.item(source, link.entry.into_iter().collect(), true).await?;
+                let (inode, links) = (self.inode(source).await?, link.entry.iter().cloned().collect());
+                let item = self.item(source, links, inode, true)?;
                 let lin = item.lin;
                 self.units.push(item)?;
-                (lin, true)
+                (lin, link.origin.zip(link.entry).map(|(origin, (_, name))| origin.kept(&name, lin)), true)
             }
         };
         let mut entries = self.backup.directory(source).await?;
         while let Some(row) = entries.next().await? {
-            let Some(entry) = row.entry else { continue };
-            let is_directory = entry.kind == FileKind::Directory;
-            if !is_new && self.is_superseded(lin, &row.name, entry).await? {
+            let (Some(entry), mut parent) = (row.entry, lin) else { continue };
+            if let Some(origin) = origin.as_ref().filter(|_| !is_new)
+                && self.is_superseded(lin, &row.name, entry).await?
+            {
                 self.is_exact = false;
-                continue;
+                if !self.may_have_stayed(origin, &row.name, entry).await? {
+                    continue;
+                }
+                self.units.plan.summary.left_behind += 1;
+                parent = self.recreate(origin).await?;
             }
-            let sorter = if is_directory { &mut *next_level } else { &mut self.files };
-            sorter.push(Link { source: entry.lin, entry: Some((lin, row.name)) }).await?;
+            let link = Link { source: entry.lin, entry: Some((parent, row.name)), origin: None };
+            match entry.kind {
+                FileKind::Directory => next_level.push(Link { origin: origin.clone().map(Box::new), ..link }).await?,
+                _ => self.files.push(link).await?,
+            }
         }
         Ok(())
     }
@@ -147,19 +142,49 @@ impl Walk {
     /// Returns whether a newer backup has replaced or deleted an entry of an existing directory.
     async fn is_superseded(&self, directory: Lin, name: &Name, entry: EntryRecord) -> Result<bool, RecoveryError> {
         let Some(newer) = &self.newer else { return Ok(false) };
-        let is_directory = entry.kind == FileKind::Directory;
-        if newer.has_entry(directory, name)? {
-            return Ok(!is_directory);
-        }
-        // A directory that was moved is merged where it is now.
-        if is_directory && optional(newer.view.attributes(entry.lin))?.is_some() {
+        let named = newer.entry(directory, name)?;
+        // A directory is merged with one of its name, or else where it has moved to.
+        if entry.kind == FileKind::Directory
+            && (matches!(named, Some((_, FileKind::Directory))) || newer.has_inode(entry.lin)?)
+        {
             return Ok(false);
+        }
+        if named.is_some() {
+            return Ok(true);
         }
         let path = [newer.path(directory)?.as_slice(), name.as_bytes()].join(&b'/');
         let tag = Name::new("CACHEDIR.TAG").expect("the constant is a valid name");
-        let (size, is_in_cache) = (self.inode(entry.lin).await?.size, newer.has_entry(directory, &tag)?);
-        let candidate = Candidate { path: &path, kind: entry.kind, size, is_in_cache };
-        Ok(newer.coverage.iter().any(|coverage| coverage.selects(&candidate)))
+        let (size, is_in_cache) = (self.inode(entry.lin).await?.size, newer.entry(directory, &tag)?.is_some());
+        Ok(newer.selects(&Candidate { path: &path, kind: entry.kind, size, is_in_cache }))
+    }
+
+    /// Returns whether a superseded entry may have stayed behind when its directory moved.
+    async fn may_have_stayed(&self, origin: &Origin, name: &Name, entry: EntryRecord) -> Result<bool, RecoveryError> {
+        let Some(newer) = self.newer.as_ref().filter(|_| !origin.moved.is_empty()) else { return Ok(false) };
+        if newer.has_inode(entry.lin)? {
+            return Ok(false);
+        }
+        let (path, size) = (origin.path_of(name), self.inode(entry.lin).await?.size);
+        Ok(!newer.selects(&Candidate { path: &path, kind: entry.kind, size, is_in_cache: false }))
+    }
+
+    /// Creates the missing directories of a former path, and returns the last.
+    async fn recreate(&mut self, origin: &Origin) -> Result<Lin, RecoveryError> {
+        let mut parent = origin.anchor;
+        for (source, name) in &origin.moved {
+            let inode = self.inode(*source).await?;
+            let Some(newer) = &mut self.newer else { break };
+            if let Some(lin) = newer.recreated.get(source) {
+                parent = *lin;
+                continue;
+            }
+            let too_many = || RecoveryError::rejected(ErrorKind::Unsupported, "too many directories have moved");
+            let lin = newer.spare_lins.next().map(Lin).ok_or_else(too_many)?;
+            newer.recreated.insert(*source, lin);
+            self.units.push(Item::new(lin, vec![(parent, name.clone())], inode))?;
+            parent = lin;
+        }
+        Ok(parent)
     }
 
     async fn inode(&self, lin: Lin) -> Result<InodeRecord, RecoveryError> {
@@ -170,39 +195,55 @@ impl Walk {
     async fn target(&mut self, link: &Link) -> Result<Target, RecoveryError> {
         let Some(newer) = &self.newer else { return Ok(Target::New) };
         let named = match &link.entry {
-            Some((parent, name)) => optional(newer.view.lookup(*parent, name))?.map(|entry| (entry.lin, entry.kind)),
+            Some((parent, name)) => newer.entry(*parent, name)?.filter(|(_, kind)| *kind == FileKind::Directory),
             None => Some((Lin::ROOT, FileKind::Directory)),
         };
-        let moved = optional(newer.view.attributes(link.source))?.map(|found| (found.lin, found.kind));
-        let Some((lin, kind)) = named.or(moved) else { return Ok(Target::New) };
-        if kind != FileKind::Directory {
-            self.is_exact = false;
-            return Ok(Target::Nowhere);
-        }
-        let path = newer.path(lin)?;
-        let is_complete = newer.coverage.iter().any(|coverage| coverage.selects_all(&path));
+        let moved = newer.has_inode(link.source)?.then_some(link.source);
+        let Some(lin) = named.map(|(lin, _)| lin).or(moved) else { return Ok(Target::New) };
+        let origin = match link.origin.as_ref().zip(link.entry.as_ref()) {
+            Some((above, (_, name))) if named.is_some() && above.moved.is_empty() => above.kept(name, lin),
+            Some((above, (_, name))) => above.left(name, link.source),
+            None => Origin::ROOT,
+        };
+        let is_complete = newer.selects_all(&newer.path(lin)?);
         let (saved, found) = (self.inode(link.source).await?, newer.view.attributes(lin)?);
         let has_same_access = (saved.mode, saved.uid, saved.gid) == (found.mode, found.uid, found.gid)
             && saved.xattrs == newer.view.xattrs(lin)?;
         // Sets may share the ancestors of their roots, whose other entries are in neither.
         let is_root = self.backup.info().roots.iter().any(|root| root.lin == link.source);
         self.is_exact &= !is_complete && !is_root && named.is_some() && lin == link.source && has_same_access;
-        Ok(if is_complete { Target::Nowhere } else { Target::Existing(lin) })
+        Ok(if is_complete && newer.selects_all(&origin.path) { Target::Nowhere } else { Target::Existing(lin, origin) })
     }
 
     async fn plan_files(&mut self) -> Result<(), RecoveryError> {
         let links = std::mem::replace(&mut self.files, Sorter::new(&self.spill, SORT_BYTES)).finish();
         let (mut reader, mut items) = (links.read().await?, Sorter::new(&self.spill, SORT_BYTES));
-        while let Some(Link { source, entry }) = reader.next().await? {
+        let mut tables = None;
+        if matches!(self.scope, Scope::Cluster { .. }) {
+            tables =
+                Some((Scan::new(self.backup.inodes().await?).await?, Scan::new(self.backup.extents().await?).await?));
+        }
+        while let Some(Link { source, entry, .. }) = reader.next().await? {
             let mut names = Vec::from_iter(entry);
             while let Some(link) = reader.next_if(|next| next.source == source).await? {
                 names.extend(link.entry);
             }
             // Such a file keeps its newer content, and only gains these names.
             if let Some(newer) = &self.newer {
-                self.is_exact &= optional(newer.view.attributes(source))?.is_none();
+                self.is_exact &= !newer.has_inode(source)?;
             }
-            items.push(self.item(source, names, false).await?).await?;
+            let (row, mut own) = match &mut tables {
+                Some((inodes, _)) => (inodes.next_of(source).await?, None),
+                None => {
+                    (self.backup.inode(source).await?, Some(Scan::new(self.backup.extents_of(source).await?).await?))
+                }
+            };
+            let inode = row.and_then(|row| row.inode).ok_or_else(|| self.damaged("an entry has no inode"))?;
+            let mut item = self.item(source, names, inode, false)?;
+            if let Some(extents) = own.as_mut().or(tables.as_mut().map(|(_, extents)| extents)) {
+                self.add_data(&mut item, source, extents).await?;
+            }
+            if self.scope.is_instant() { self.units.push(item)? } else { items.push(item).await? }
         }
         let items = items.finish();
         let mut reader = items.read().await?;
@@ -212,33 +253,37 @@ impl Walk {
         Ok(())
     }
 
-    async fn item(&mut self, source: Lin, links: Vec<(Lin, Name)>, is_directory: bool) -> Result<Item, RecoveryError> {
-        let inode = self.inode(source).await?;
+    fn item(
+        &mut self,
+        source: Lin,
+        links: Vec<(Lin, Name)>,
+        inode: InodeRecord,
+        is_directory: bool,
+    ) -> Result<Item, RecoveryError> {
         if (inode.kind == FileKind::Directory) != is_directory {
             return Err(self.damaged("an entry differs in type from its inode"));
         }
         self.count += 1;
-        let lin = if matches!(self.scope, Scope::Cluster { .. }) { source } else { Lin(self.count) };
-        let mut item =
-            Item { position: Default::default(), lin, links, inode, data: Data::Listed(Vec::new()), bytes: 0 };
-        if self.backup.info().unreadable.contains(&source) {
-            item.data = Data::Unreadable;
-        } else if item.inode.kind == FileKind::File {
-            self.add_extents(&mut item, source).await?;
-        }
-        Ok(item)
+        Ok(Item::new(if matches!(self.scope, Scope::Cluster { .. }) { source } else { Lin(self.count) }, links, inode))
     }
 
-    async fn add_extents(&self, item: &mut Item, source: Lin) -> Result<(), RepoError> {
-        let mut rows = self.backup.extents_of(source).await?;
-        while let Some(row) = rows.next().await? {
+    async fn add_data(&self, item: &mut Item, source: Lin, rows: &mut Scan<ExtentRow>) -> Result<(), RepoError> {
+        if self.backup.info().unreadable.contains(&source) {
+            item.data = Data::Unreadable;
+            return Ok(());
+        }
+        let mut downloaded = 0;
+        while item.inode.kind == FileKind::File
+            && let Some(row) = rows.next_of(source).await?
+        {
             let Some(extent) = row.extent else { continue };
             if item.bytes == 0 {
                 item.position = (extent.location.object, extent.location.slot_offset);
             }
             item.bytes = item.bytes.saturating_add(extent.length.into());
+            downloaded = self.scope.download_length(&extent).saturating_add(downloaded);
             match &mut item.data {
-                Data::Listed(extents) if extents.len() < UNIT_ROWS && item.bytes <= UNIT_BYTES => {
+                Data::Listed(extents) if extents.len() < UNIT_ROWS && downloaded <= UNIT_BYTES => {
                     extents.push((row.offset, extent));
                 }
                 data => *data = Data::Large(source),

@@ -21,6 +21,14 @@ use crate::{
 /// The epoch in the numbers of an overlay's objects. No backup has it, and its rows win over those of the anchor.
 const OVERLAY_EPOCH: Epoch = Epoch((1 << 39) - 1);
 
+impl crate::ObjectNumber {
+    /// Returns whether the number is that of a journal's object during a replay. No committed table lists such an object.
+    #[must_use]
+    pub fn is_replayed(self) -> bool {
+        self.epoch() == OVERLAY_EPOCH
+    }
+}
+
 /// The runs of a replayed journal, in a local directory that is removed on drop.
 #[derive(Debug)]
 pub(crate) struct Overlay {

@@ -71,4 +71,16 @@ pub enum MaintenanceStep {
         /// Its newest commit.
         head: Option<CommitReference>,
     },
+    /// Continues a repository that this cluster has taken back from another (rule P21), unless the site has reached the
+    /// generation. Ends the site's jobs and breaks its lock.
+    Readopt {
+        /// The generation of this cluster's new owner object.
+        generation: Generation,
+        /// The largest epoch in the repository.
+        epoch: Epoch,
+        /// Its newest commit.
+        head: Option<CommitReference>,
+        /// If the other cluster has changed the backups, their largest set ID. The policies then start sets above it.
+        last_set: Option<crate::SetId>,
+    },
 }

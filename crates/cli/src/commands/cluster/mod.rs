@@ -71,10 +71,13 @@ pub enum Command {
     /// Restore all files, policies, schedules, exports and quotas into a new, empty cluster, and adopt the repository
     ///
     /// The job runs on all nodes and continues if this command is interrupted; repeat the command to follow it again.
-    /// The cluster is read-only until the job ends. Adoption fences the old cluster, whose backups then fail. The nodes
-    /// keep the site's credentials, but hold the private key only until the job ends.
+    /// The cluster is read-only until all files are back or, with --instant, their metadata. Adoption fences the old
+    /// cluster, whose backups then fail; a rehearsal needs --no-adopt. The nodes keep the site's credentials, but hold the
+    /// private key only while some data is not in the cluster.
     #[command(after_help = examples(&[
         "holdfast cluster recover --kit cloud.kit",
+        "holdfast cluster recover --kit cloud.kit --instant",
+        "holdfast cluster recover --kit cloud.kit --at 2027-01-05T10:41:07Z",
         "holdfast cluster recover --kit cloud.kit --no-adopt",
     ]))]
     Recover(Box<super::restore_job::Recover>),

@@ -16,7 +16,7 @@ use crate::ui::passphrase::{PassphraseSource, Prompt};
 use crate::ui::text;
 
 /// The kit decrypts every backup, so only its owner may read it.
-const KIT_MODE: u32 = 0o600;
+pub const KIT_MODE: u32 = 0o600;
 
 /// Arguments of `repo kit`.
 #[derive(Debug, Args)]

@@ -134,7 +134,8 @@ impl RepositoryOptions {
         scope: wire::v1::start_restore_request::Scope,
     ) -> Result<wire::v1::StartRestoreRequest, CliError> {
         if self.at_commit.is_some() || self.access.version_at.is_some() {
-            let message = "--at-commit and --version-at apply only to restores into a local directory".to_owned();
+            let message =
+                "--at-commit and --version-at apply only to restores into a local directory; see --at".to_owned();
             return Err(CliError::Usage { message });
         }
         let kit = self.kit()?.map(read_kit).transpose()?;

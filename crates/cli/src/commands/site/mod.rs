@@ -66,7 +66,10 @@ pub enum Command {
     /// safe, and running it again continues.
     #[command(after_help = examples(&["holdfast site rebuild b --kit b.kit --kit a.kit --kit c.kit"]))]
     Rebuild(rebuild::Rebuild),
-    /// After `cluster recover`, take over another site of the recovered policies, and fence the old cluster there
+    /// Take over the repository of a site, and fence the cluster that owns it
+    ///
+    /// On a recovered cluster, this adds the other sites of the recovered policies. On a cluster that a recovery has fenced
+    /// by mistake, it takes the repository back, and keeps the site's credentials.
     #[command(after_help = examples(&["holdfast site adopt b --kit b.kit"]))]
     Adopt(rebuild::Adopt),
     /// Remove a site that no policy uses

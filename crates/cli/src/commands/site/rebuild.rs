@@ -143,11 +143,13 @@ pub async fn adopt(client: &Client, kit: &Path, options: SiteOptions) -> Result<
     let (keys, location) = (ReaderKeys::derive(kit.private).writer, site.url.parse::<site::Location>()?);
     // The options may be meant for the other sites of a recovery.
     let options = if location.provider().is_some() { options } else { SiteOptions::default() };
+    let credentials =
+        if site.awaits_adoption() { options.credentials(&location)? } else { site::Credentials::default() };
     let request = v1::AdoptSiteRequest {
         site: site.id.0,
         metadata_key: Bytes::copy_from_slice(keys.metadata.expose()),
         digest_key: Bytes::copy_from_slice(keys.digest.expose()),
-        credentials: options.credentials(&location)?.encode().into(),
+        credentials: credentials.encode().into(),
     };
     client.adopt_site(&request).await?;
     Ok(site.name)

@@ -25,7 +25,7 @@ pub async fn run(invocation: &mut Invocation) -> Result<(), CliError> {
     // Without a leader the request would only time out.
     let schedules = if cluster.ready { Some(client.schedule_status().await?) } else { None };
     let mut restores = if schedules.is_some() { client.restores().await? } else { Vec::new() };
-    restores.retain(|job| job.finished.is_none());
+    restores.retain(|job| job.finished.is_none() || job.incomplete);
     let is_known = schedules.is_some();
     let sites = if is_known { client.verification_status().await? } else { Vec::new() };
     let tiered = if is_known { client.tiering_status().await? } else { v1::TieringStatus::default() };
@@ -42,7 +42,8 @@ pub async fn run(invocation: &mut Invocation) -> Result<(), CliError> {
         .extend(unhealthy.map(|exposure| format!("journal of policy {} at site {}", exposure.policy, exposure.site)));
     let unhealthy = sites.iter().filter(|site| !site.problems.is_empty());
     subjects.extend(unhealthy.map(|site| format!("site {} ({})", site.site, repositories::health(site))));
-    subjects.extend(restores.iter().filter(|job| !job.problem.is_empty()).map(|job| format!("restore job {}", job.id)));
+    let unhealthy = restores.iter().filter(|job| !super::restore_job::problems(job).is_empty());
+    subjects.extend(unhealthy.map(|job| format!("restore job {}", job.id)));
     subjects.extend(tiered.problems.keys().map(|policy| format!("tiering of policy {policy}")));
     if output.format() == Format::Json {
         let values = |statuses: &[_]| is_known.then(|| statuses.iter().map(value).collect::<Vec<_>>());
@@ -61,8 +62,8 @@ pub async fn run(invocation: &mut Invocation) -> Result<(), CliError> {
     } else {
         print_cluster(&cluster, health, output)?;
         for job in &restores {
-            let problem = if job.problem.is_empty() { String::new() } else { format!("\n! {}", job.problem) };
-            output.result(super::restore_job::status_line(job) + &problem, &Value::Null)?;
+            let lines = [vec![super::restore_job::status_line(job)], super::restore_job::problems(job)].concat();
+            output.result(lines.join("\n! "), &Value::Null)?;
         }
         if is_known && policies.is_empty() {
             output.result("\nNo backup policies: see `holdfast policy create --help`.", &Value::Null)?;

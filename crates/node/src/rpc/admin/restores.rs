@@ -29,7 +29,8 @@ impl Restores for RestoresService {
         &self,
         request: Request<v1::AcknowledgeRestoreRequest>,
     ) -> Result<Response<v1::RestoreJob>, Status> {
-        respond(self.daemon.member()?.recovery().acknowledge(request.into_inner().job).await)
+        let v1::AcknowledgeRestoreRequest { job, dismiss } = request.into_inner();
+        respond(self.daemon.member()?.recovery().acknowledge(job, dismiss).await)
     }
 }
 

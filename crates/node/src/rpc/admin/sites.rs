@@ -115,8 +115,16 @@ impl Sites for SitesService {
         let maintainer = member.maintainer.get().ok_or_else(starting)?;
         let record = member.state.read(move |view| view.site(id)).await?;
         let keys = writer_keys(&record, &metadata_key, &digest_key)?;
+        let parsed = WriterKeys::from_bytes(keys.expose()).ok_or(InvalidMessage::Missing { field: "metadata_key" })?;
         if !record.awaits_adoption() {
-            return Ok(Response::new(record.into()));
+            if let Some(step) = Box::pin(take_back(member, &record, &parsed)).await? {
+                let audit = RecordUpdate::default().audited(Action::AdoptSite, record.name);
+                member.state.propose_for(principal, audit.into()).await?;
+                member.state.propose(Operation::Job(JobOperation::Maintain { site: id, step })).await?;
+                let committed = Box::pin(maintainer.commit_adoption(id)).await;
+                committed.map_err(|error| Failure::new(error.kind(), "site", error.to_string()))?;
+            }
+            return Ok(Response::new(member.state.read(move |view| view.site(id)).await?.into()));
         }
         let credentials = Credentials::decode(&credentials).map_err(|error| failure(member, &error))?;
         let writable = types::Site { generation: Generation(1), ..record.clone() };
@@ -124,7 +132,6 @@ impl Sites for SitesService {
         if with_timeout(member, holds_repository(&site, &record)).await? == Some(false) {
             return Err(occupied(&record.url).into());
         }
-        let parsed = WriterKeys::from_bytes(keys.expose()).ok_or(InvalidMessage::Missing { field: "metadata_key" })?;
         let repository = Repository::with_keys(&site, record.repository, &parsed);
         let taken = Box::pin(take_over(repository, member.identity.cluster)).await;
         let (generation, epoch, head) = taken.map_err(|error| Failure::new(error.kind(), "site", error.to_string()))?;
@@ -222,6 +229,30 @@ async fn take_over(
     let epoch = of_runs.chain(of_backups).chain(repository.head().map(|head| head.writer.epoch)).max();
     let head = repository.head().map(|head| CommitReference { number: head.number, name: head.name().to_string() });
     Ok((generation, epoch.unwrap_or_default(), head))
+}
+
+/// If another cluster has adopted a site's repository, fences that one in turn, and returns the step that records it.
+async fn take_back(
+    member: &Arc<Member>,
+    record: &types::Site,
+    keys: &WriterKeys,
+) -> Result<Option<MaintenanceStep>, Failure> {
+    let failed = |error: RepoError| Failure::new(error.kind(), "site", error.to_string());
+    let site = with_timeout(member, open(member, record)).await?;
+    match repo::check_owner(&site, record.repository, record.generation).await {
+        Err(RepoError::Fenced { .. }) => {}
+        owned => return owned.map(|()| None).map_err(failed),
+    }
+    let repository = Repository::with_keys(&site, record.repository, keys);
+    let (generation, epoch, head) = take_over(repository.clone(), member.identity.cluster).await.map_err(failed)?;
+    let (repository, policies) =
+        (repository.list().await.map_err(failed)?, member.state.read(|view| view.policies()).await?);
+    let (manifest, known) = (repository.manifest(), record.state.head.as_ref().map(|head| head.number));
+    let mut bases = policies.iter().filter(|policy| policy.spec.site == record.id).filter_map(|policy| policy.base);
+    let is_unchanged = manifest.last_backup.max(manifest.pruned) <= known
+        && bases.all(|base| manifest.backups.iter().any(|backup| backup.epoch == base));
+    let last_set = manifest.backups.iter().map(|backup| backup.set).max().unwrap_or(types::SetId(0));
+    Ok(Some(MaintenanceStep::Readopt { generation, epoch, head, last_set: (!is_unchanged).then_some(last_set) }))
 }
 
 /// Assembles the new repository's keys and verifies them against the record's fingerprint.

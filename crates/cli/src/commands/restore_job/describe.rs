@@ -1,0 +1,153 @@
+//! Restore jobs as text and JSON.
+
+use client::printable;
+use serde_json::{Value, json};
+use wire::v1::{self, RestoreJob, RestorePhase, restore_job};
+
+use crate::ui::summary::Copied;
+use crate::ui::text;
+
+/// Failed paths that `status` names.
+const FAILURES_SHOWN: usize = 5;
+
+fn phase(job: &RestoreJob) -> &'static str {
+    match job.phase() {
+        RestorePhase::Unspecified | RestorePhase::Preparing => "preparing",
+        RestorePhase::Copying => "copying",
+        RestorePhase::Configuring => "configuring",
+        RestorePhase::Recalling => "recalling",
+        RestorePhase::Finished if job.failed > 0 => "partial",
+        RestorePhase::Finished => "succeeded",
+        RestorePhase::Failed => "failed",
+        RestorePhase::Cancelled => "cancelled",
+    }
+}
+
+fn destination(job: &RestoreJob) -> String {
+    match &job.scope {
+        Some(restore_job::Scope::Path(path)) => printable(&path.destination),
+        _ => "the whole cluster".to_owned(),
+    }
+}
+
+pub fn copied(counts: Option<v1::RestoreCounts>) -> Copied {
+    let v1::RestoreCounts { directories, files, symlinks, special_files, hard_links, bytes } =
+        counts.unwrap_or_default();
+    Copied { files, directories, symlinks, specials: special_files, links: hard_links, bytes }
+}
+
+/// Describes a job's progress in one line.
+pub fn status_line(job: &RestoreJob) -> String {
+    let (done, total) = (copied(job.restored), copied(job.total));
+    let (bytes, total_bytes) = (text::bytes(done.bytes), text::bytes(total.bytes));
+    let counts = match (job.phase(), text::bytes(job.tiered_bytes)) {
+        (RestorePhase::Recalling, left) => format!("{left} of {total_bytes} left to download"),
+        _ => format!("{} of {} files, {bytes} of {total_bytes}", done.files, total.files),
+    };
+    format!("restore job {} ({}): {}, {counts}", job.id, destination(job), phase(job))
+}
+
+/// Describes what needs attention, in lines.
+pub fn problems(job: &RestoreJob) -> Vec<String> {
+    let mut lines = Vec::from_iter((!job.problem.is_empty()).then(|| job.problem.clone()));
+    lines.extend(job.failures.iter().take(FAILURES_SHOWN).map(|failure| printable(failure.as_bytes())));
+    if job.incomplete {
+        lines.push(format!(
+            "the recovery is incomplete: see `holdfast restore-job wait {0}`, then run `holdfast restore-job dismiss {0}`",
+            job.id
+        ));
+    }
+    lines
+}
+
+/// Says that a recovery which has stopped early leaves the old cluster fenced.
+pub fn fence_note(job: &RestoreJob) -> Option<String> {
+    let adopts = matches!(&job.scope, Some(restore_job::Scope::Cluster(cluster)) if cluster.adopt);
+    let state = match (job.phase(), job.generation) {
+        (RestorePhase::Cancelled, 0) if adopts => "may already be fenced",
+        (RestorePhase::Cancelled | RestorePhase::Failed, 1..) if adopts => "remains fenced",
+        _ => return None,
+    };
+    Some(format!(
+        "the old cluster {state}: if it should back up to the repository again, run `holdfast site adopt SITE --kit FILE` there"
+    ))
+}
+
+fn interval(source: &v1::RestoreSource) -> Option<String> {
+    source.interval.and_then(|time| time.try_into().ok()).map(text::exact_time)
+}
+
+pub fn summary(job: &RestoreJob) -> String {
+    let source = |source: &v1::RestoreSource| {
+        let time = interval(source).map(|time| format!(" as of {time}")).unwrap_or_default();
+        format!("backup {} of policy {}{time}", source.backup, source.policy)
+    };
+    let sources: Vec<_> = job.sources.iter().map(source).collect();
+    let restored = format!("restored {} from {}", copied(job.restored).line(), sources.join(", "));
+    match (job.phase(), &job.scope) {
+        (RestorePhase::Finished, Some(restore_job::Scope::Path(_))) => format!("{restored} to {}", destination(job)),
+        (RestorePhase::Finished | RestorePhase::Recalling, _) => [vec![restored], recovery_notes(job)].concat().join(
+            "
+",
+        ),
+        _ => status_line(job),
+    }
+}
+
+fn recovery_notes(job: &RestoreJob) -> Vec<String> {
+    let mut notes = vec![match job.generation {
+        0 => {
+            "rehearsal: the repository was not adopted, so its site is read-only and its policies are paused".to_owned()
+        }
+        number => format!("adopted the repository as generation {number}; the old cluster is fenced at {}", job.url),
+    }];
+    let saved = job.configuration_time.and_then(|time| time.try_into().ok()).map(text::exact_time);
+    notes.extend(saved.map(|time| {
+        format!(
+            "the configuration is as of {time}, and later changes are lost: review `holdfast export list`, `policy list` \
+             (retention), `snapshot schedule list` and `quota list`"
+        )
+    }));
+    let left = text::bytes(job.tiered_bytes);
+    if job.phase() == RestorePhase::Recalling {
+        notes.push(format!("the cluster is serving; {left} are still being downloaded: see `holdfast status`"));
+    } else if job.tiered_bytes > 0 {
+        notes.push(format!("{left} remain only in the repository"));
+    }
+    notes
+}
+
+pub fn cells(job: &RestoreJob) -> Vec<String> {
+    let started = job.started.and_then(|time| time.try_into().ok()).map(text::time).unwrap_or_default();
+    let (restored, failed) = (copied(job.restored).line(), job.failed.to_string());
+    vec![job.id.to_string(), destination(job), phase(job).to_owned(), started, restored, failed]
+}
+
+pub fn value(job: &RestoreJob) -> Value {
+    let source = |source: &v1::RestoreSource| json!({ "policy": source.policy, "backup": source.backup, "interval": interval(source) });
+    let by_node = job.bytes_by_node.iter().map(|(node, bytes)| json!({ "node": node, "bytes": bytes }));
+    let time = |time: Option<v1::Timestamp>| time.and_then(|time| time.try_into().ok()).map(text::exact_time);
+    let mut value = copied(job.restored).value();
+    let fields = [
+        ("job", json!(job.id)),
+        ("phase", json!(phase(job))),
+        ("url", json!(job.url)),
+        ("destination", json!(matches!(job.scope, Some(restore_job::Scope::Path(_))).then(|| destination(job)))),
+        ("sources", job.sources.iter().map(source).collect()),
+        ("total", copied(job.total).value().into()),
+        ("by_node", by_node.collect()),
+        ("failed", json!(job.failed)),
+        ("failures", json!(job.failures)),
+        ("warnings", json!(job.warnings)),
+        ("problem", json!(Some(&job.problem).filter(|problem| !problem.is_empty()))),
+        ("generation", json!(Some(job.generation).filter(|generation| *generation > 0))),
+        ("archived_objects", json!(job.archived_objects)),
+        ("tiered_bytes", json!(job.tiered_bytes)),
+        ("configuration_time", json!(time(job.configuration_time))),
+        ("incomplete", json!(job.incomplete)),
+        ("started", json!(time(job.started))),
+        ("finished", json!(time(job.finished))),
+    ];
+    value.extend(fields.map(|(name, field)| (name.to_owned(), field)));
+    value.into()
+}

@@ -1,0 +1,72 @@
+//! The last stages of an instant recovery, which give the imported blocks their replicas (P42).
+//!
+//! Files are recalled in the order of their LINs, which is roughly the order of their data in the repository. Recalling
+//! skips what has replicas, so a unit that is repeated downloads nothing twice. The files of a policy that tiers stay in
+//! the repository, since they may not fit into the cluster.
+
+use std::collections::BTreeSet;
+use std::ops::Range;
+
+use cluster::ClusterError;
+use namespace::View;
+use tiering::Progress;
+use types::{FileKind, Lin, SetDefinition};
+use wire::{Failure, v1};
+
+use crate::job::{PathFailure, Report};
+use crate::{RecoveryContext, RecoveryError};
+
+/// Inodes that are read from one view.
+const PAGE: usize = 1024;
+
+/// Recalls the files in a range of LINs, and reports those whose data the repository has lost.
+pub async fn files(context: &RecoveryContext, mut lins: Range<u64>) -> Result<Report, RecoveryError> {
+    let mut report = Report::default();
+    while !lins.is_empty() {
+        let range = lins.clone();
+        let (files, next) = context.state.read(move |view| next_files(&view, range)).await?;
+        for (lin, reason) in Box::pin(context.tiering.recall_files(files)).await? {
+            let path = context.state.read(move |view| path(&view, lin)).await?;
+            report.fail(&path, &PathFailure::Damaged(reason));
+        }
+        lins.start = next;
+    }
+    Ok(report)
+}
+
+/// Recalls the blocks that only snapshots or clones have, unless a policy tiers. [`files`] has reported any damage.
+pub async fn rest(context: &RecoveryContext) -> Result<(), RecoveryError> {
+    if context.state.read(|view| tiering_sets(&view)).await?.is_empty() {
+        let progress = Progress::new(v1::MoveProgress::default());
+        context.tiering.recall_remaining(&progress, &mut None).await?;
+    }
+    Ok(())
+}
+
+/// Returns the first files of a range that no policy tiers, and where the rest of the range starts.
+fn next_files(view: &View, range: Range<u64>) -> Result<(Vec<Lin>, u64), ClusterError> {
+    let lins = view.lins(range.start.checked_sub(1).map(Lin), PAGE)?;
+    let (next, mut files) = (lins.last().map_or(range.end, |last| last.0 + 1), BTreeSet::new());
+    for lin in lins.into_iter().filter(|lin| range.contains(&lin.0)) {
+        files.extend((view.attributes(lin)?.kind == FileKind::File).then_some(lin));
+    }
+    for definition in tiering_sets(view)? {
+        let failed = |error: backup::PlanError| Failure::new(error.kind(), "tiering", error.to_string());
+        for lin in backup::tier::members(view, &definition, files.iter().copied().collect()).map_err(failed)? {
+            files.remove(&lin);
+        }
+    }
+    Ok((files.into_iter().collect(), next))
+}
+
+fn tiering_sets(view: &View) -> Result<Vec<SetDefinition>, ClusterError> {
+    let specs = view.policies()?.into_iter().map(|policy| policy.spec);
+    let tiering = specs.filter(|spec| spec.tier_after.is_some() || spec.tier_watermark.is_some());
+    Ok(tiering.map(|spec| spec.definition).collect())
+}
+
+fn path(view: &View, lin: Lin) -> Result<String, ClusterError> {
+    let Some((parent, name)) = view.links(lin)?.into_iter().next() else { return Ok(format!("inode {lin}")) };
+    let directory = view.directory_path(parent)?.unwrap_or_else(|| "...".into());
+    Ok(format!("{}/{name}", String::from_utf8_lossy(&directory).trim_end_matches('/')))
+}
