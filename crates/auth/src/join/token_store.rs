@@ -134,6 +134,13 @@ impl TokenStore {
         found
     }
 
+    /// Like [`Self::check`], but also rejects a token that has been redeemed.
+    pub fn check_unused(&self, secret: &[u8], now: Timestamp) -> Result<(), TokenStoreError> {
+        self.check(secret, now)?;
+        let entry = self.contents.token.get(&hex::encode(sha256(secret)));
+        if entry.is_some_and(|entry| entry.redeemed_by.is_none()) { Ok(()) } else { Err(TokenStoreError::Used) }
+    }
+
     /// Redeems a token for `key`. Repeating this with the same key succeeds.
     pub fn redeem(&mut self, secret: &[u8], key: &KeyFingerprint, now: Timestamp) -> Result<(), TokenStoreError> {
         self.check(secret, now)?;

@@ -112,7 +112,7 @@ async fn check_feasible(
         return Err(Failure::new(ErrorKind::Unavailable, "not_measured", text).into());
     }
     let text = format!(
-        "the rule ({constraint}) cannot be met: each block needs {replicas} nodes, and {eligible} qualify; see `holdfast \
+        "the rule ({constraint}) cannot be met (replicas: {replicas}, qualifying nodes: {eligible}): see `holdfast \
          node list`, then add or relabel nodes, or relax the rule"
     );
     Err(Failure::new(ErrorKind::Conflict, "rule_unsatisfiable", text).into())

@@ -4,12 +4,14 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use auth::{Authority, KeyFingerprint, token_fingerprint};
+use auth::{Authority, KeyFingerprint, TokenStore, TokenStoreError, token_fingerprint};
 use bytes::Bytes;
 use cluster::ClusterError;
 use runtime::blocking;
 use tonic::{Request, Response, Status};
-use types::{Condition, Labels, NewNode, Node, Operation, Outcome, Principal, RecordUpdate, Registration, VolumeId};
+use types::{
+    Condition, Labels, NewNode, Node, Operation, Outcome, Principal, RecordUpdate, Registration, Timestamp, VolumeId,
+};
 use wire::peer::enrolment_server::Enrolment;
 use wire::{InvalidMessage, peer, v1};
 
@@ -30,7 +32,7 @@ impl Enrolment for EnrolmentService {
     async fn join(&self, request: Request<peer::JoinRequest>) -> Result<Response<peer::JoinResponse>, Status> {
         let member = self.daemon.member()?;
         let request = request.into_inner();
-        check_token(member, request.secret.clone()).await?;
+        check_token(member, request.secret.clone(), TokenStore::check).await?;
         let new = new_node(&request)?;
         let labels = request.labels.clone().unwrap_or_default().applied_to(Labels::default())?;
         let fingerprint = redeem(member, &request).await?;
@@ -73,7 +75,7 @@ impl Enrolment for EnrolmentService {
     ) -> Result<Response<v1::DiagnosisReport>, Status> {
         let member = self.daemon.member()?;
         let peer::CandidateRequest { secret, address, authority_pem, labels } = request.into_inner();
-        check_token(member, secret).await?;
+        check_token(member, secret, TokenStore::check_unused).await?;
         check_address(&address)?;
         let labels = labels.unwrap_or_default().applied_to(Labels::default())?;
         let subject = peer::ExamineRequest { node: 0, address, authority_pem };
@@ -98,11 +100,13 @@ fn new_node(request: &peer::JoinRequest) -> Result<NewNode, InvalidMessage> {
     })
 }
 
-async fn check_token(member: &Arc<Member>, secret: Bytes) -> Result<(), NodeError> {
+type TokenCheck = fn(&TokenStore, &[u8], Timestamp) -> Result<(), TokenStoreError>;
+
+async fn check_token(member: &Arc<Member>, secret: Bytes, check: TokenCheck) -> Result<(), NodeError> {
     let member = Arc::clone(member);
     blocking(move || {
         let store = member.tokens.lock();
-        Ok(store.check(&secret, member.platform.wall())?)
+        Ok(check(&store, &secret, member.platform.wall())?)
     })
     .await
 }
