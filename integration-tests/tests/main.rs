@@ -15,6 +15,8 @@ mod clocks;
 #[cfg(test)]
 mod command_line;
 #[cfg(test)]
+mod continuous;
+#[cfg(test)]
 mod every_command;
 #[cfg(test)]
 mod failing_disk;
@@ -33,6 +35,8 @@ mod guides;
 #[cfg(test)]
 mod lossy_disk;
 #[cfg(test)]
+mod membership;
+#[cfg(test)]
 mod mount;
 #[cfg(test)]
 mod nfs;
@@ -48,8 +52,6 @@ mod power;
 mod rebalancing;
 #[cfg(test)]
 mod recovery;
-#[cfg(test)]
-mod replacement;
 #[cfg(test)]
 mod repository;
 #[cfg(test)]

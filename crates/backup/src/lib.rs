@@ -12,6 +12,7 @@
 //!
 //! [`maintenance`] expires backups and reclaims their space. [`verify`] finds and heals damage. A [`journal`] holds the
 //! changes between backups, and [`exposure`] measures those that have not reached a site.
+//! [`tier`] lets blocks give up their replicas once a repository has them.
 
 mod bandwidth;
 mod configuration;
@@ -32,6 +33,7 @@ mod rpc;
 mod runner;
 mod site_access;
 mod storage_system;
+pub mod tier;
 pub mod verify;
 mod worker;
 
@@ -41,7 +43,7 @@ pub use coordinator::{Dispatcher, Dispatchers};
 pub use exclude::{ExcludeError, validate as validate_excludes};
 pub use exposure::exposures;
 
-pub use maintenance::{Decision, Edit, Maintainer, MaintenanceError, Pruned, Reason};
+pub use maintenance::{Decision, Edit, Maintainer, MaintenanceError, Pruned, Reason, RebuildEvent};
 pub use metrics::BackupMetrics;
 pub use options::Options;
 pub use plan::{Item, PlanError, PlanTotals, SpoolPosition, SpoolReader, Unit, UnitName, UnitOptions, UnitSpool};

@@ -89,6 +89,8 @@ pub enum CliError {
     /// Some items failed. Each failure has already been printed.
     #[error("{} failed; see above", plural(*failed, what))]
     Partial { failed: u64, what: &'static str },
+    #[error("cannot tier all of {path}: {reason}")]
+    NotTiered { path: String, reason: String },
     /// Every upload failure was caused by a quota. Each has already been printed.
     #[error("{} could not be written: quota exceeded", plural(*failed, "file"))]
     OverQuota { failed: u64 },
@@ -186,6 +188,7 @@ impl CliError {
             Self::Exists { .. } | Self::SiteInUse { .. } | Self::NotDrained { .. } => Exit::Conflict,
             Self::Partial { .. } | Self::Job { .. } | Self::Start { .. } => Exit::Failed,
             Self::Unhealthy { .. } | Self::Mount(_) => Exit::Failed,
+            Self::NotTiered { .. } => Exit::Conflict,
             Self::RestoreJob { .. } | Self::TooFewCopies { .. } => Exit::Failed,
             Self::SiteUnusable { .. } => Exit::Unavailable,
             Self::Stopped { signal: Signal::Interrupt } => Exit::Interrupted,
@@ -218,6 +221,7 @@ impl CliError {
             Self::SiteInUse { .. } => "site_in_use",
             Self::NotDrained { .. } => "not_drained",
             Self::Partial { .. } => "partial",
+            Self::NotTiered { .. } => "not_tiered",
             Self::PartialBackup { .. } => "partial_backup",
             Self::Damaged { .. } => "damaged",
             Self::Archived { .. } => "archived",
@@ -236,7 +240,7 @@ impl CliError {
     /// Returns whether the error affects only one file, so that a command can continue with the next.
     pub fn is_per_file(&self) -> bool {
         match self {
-            Self::Local { .. } => true,
+            Self::Local { .. } | Self::NotTiered { .. } => true,
             Self::Client(ClientError::Rejected { failure, .. }) => !matches!(
                 failure.kind,
                 ErrorKind::Unavailable | ErrorKind::NotLeader | ErrorKind::NoSpace | ErrorKind::Denied

@@ -46,6 +46,9 @@ pub struct Member {
     pub losses: cluster::recovery::LossReporter,
     pub reader: BlockReader,
     pub writer: BlockWriter,
+    /// Access to tiered blocks.
+    pub cloud: Arc<backup::tier::CloudTier>,
+    pub reads: Arc<tiering::Reads>,
     pub acknowledgements: Acknowledgements,
     pub activity: cluster::recovery::Activity,
 
@@ -83,6 +86,11 @@ impl Member {
     /// Returns this node's ID.
     pub const fn node(&self) -> NodeId {
         self.identity.node
+    }
+
+    /// Returns a handle for tiering and recalling files.
+    pub fn tiering(&self) -> tiering::Tiering {
+        tiering::Tiering { state: self.state.clone(), cloud: Arc::clone(&self.cloud), mover: self.mover() }
     }
 
     /// Returns a handle for moving blocks.

@@ -25,6 +25,8 @@ use crate::daemon::Member;
 use crate::metrics::Collector;
 
 const SECONDS_PER_DAY: i64 = 86_400;
+/// How long a read key may be unneeded, such as between its grant and the first tiered block.
+const READ_KEY_GRACE_TICKS: u32 = 10;
 
 /// Starts the tasks in the member's background group.
 pub fn spawn(member: &Arc<Member>, scratch_dir: PathBuf, work: backup::WorkService) {
@@ -34,6 +36,9 @@ pub fn spawn(member: &Arc<Member>, scratch_dir: PathBuf, work: backup::WorkServi
     spawn_storage(&runner, member);
     let restores = recovery::Supervisor::new(member.recovery(), runner.tasks.clone(), scratch_dir.join("restore"));
     runner.spawn("restore jobs", restores);
+    let key_grace = tick_period(member.config.sessions.lease_seconds) * READ_KEY_GRACE_TICKS;
+    let (reads, survey) = (Arc::clone(&member.reads), member.survey.clone());
+    runner.spawn("tiering", tiering::TieringTask::new(member.tiering(), reads, survey, key_grace));
     spawn_backups(member, scratch_dir, work);
 }
 

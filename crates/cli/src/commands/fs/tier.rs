@@ -1,0 +1,152 @@
+//! `holdfast fs tier`, `recall`, `pin` and `unpin`: whether a file's data is in the cluster or only at a site.
+
+use std::ffi::OsString;
+
+use clap::Args;
+use client::{Client, FilePath, LastLink};
+use serde_json::json;
+use types::{Lin, SiteId, SnapshotId};
+use wire::v1;
+
+use super::{At, for_each_path, path};
+use crate::commands::read_key::ReadKeyOptions;
+use crate::error::CliError;
+use crate::invocation::Invocation;
+use crate::ui::output::{Output, warn};
+use crate::ui::progress::Progress;
+use crate::ui::text;
+
+/// Arguments of `fs tier` and `fs recall`.
+#[derive(Debug, Args)]
+pub struct MoveArguments {
+    /// Files, or directories with everything below them
+    #[arg(required = true)]
+    paths: Vec<OsString>,
+    #[command(flatten)]
+    at: At,
+    #[command(flatten)]
+    key: ReadKeyOptions,
+}
+
+/// Arguments of `fs pin` and `fs unpin`.
+#[derive(Debug, Args)]
+pub struct PinArguments {
+    /// Files, or directories with everything below them
+    #[arg(required = true)]
+    paths: Vec<OsString>,
+}
+
+pub async fn tier(arguments: MoveArguments, invocation: &mut Invocation) -> Result<(), CliError> {
+    let reading = arguments.at.open("fs tier", invocation).await?;
+    let (client, snapshot, output) = (&reading.client, reading.snapshot, &mut invocation.output);
+    for_each_path(&arguments.paths, output.format(), async |text| {
+        let (path, lin) = resolve(client, text, snapshot).await?;
+        arguments.key.grant(&sites_for(client, &path).await?, client, output.format()).await?;
+        let progress = Progress::new("tiered", output);
+        let result = client.tier(request(lin, snapshot), |moved| show(&progress, "tiered", moved)).await;
+        progress.finish();
+        report_tiered(&path, &result.map_err(CliError::at(&path))?, output)
+    })
+    .await?;
+    reading.finish().await
+}
+
+pub async fn recall(arguments: MoveArguments, invocation: &mut Invocation) -> Result<(), CliError> {
+    let reading = arguments.at.open("fs recall", invocation).await?;
+    let (client, snapshot, output) = (&reading.client, reading.snapshot, &mut invocation.output);
+    let sites = client.tiering_status().await?.sites;
+    let sites: Vec<_> = sites.iter().filter(|site| site.tiered_blocks > 0).map(|site| SiteId(site.site)).collect();
+    arguments.key.grant(&sites, client, output.format()).await?;
+    for_each_path(&arguments.paths, output.format(), async |text| {
+        let (path, lin) = resolve(client, text, snapshot).await?;
+        let bytes = recall_one(client, &path, request(lin, snapshot), output).await?;
+        let value = json!({ "path": text::name(path.as_bytes()), "recalled_bytes": bytes });
+        output.summary(format!("{path}: recalled {}", text::bytes(bytes)), &value)
+    })
+    .await?;
+    reading.finish().await
+}
+
+pub async fn set_pin(arguments: PinArguments, pin: bool, invocation: &mut Invocation) -> Result<(), CliError> {
+    let (client, output) = (&invocation.connect().await?, &mut invocation.output);
+    for_each_path(&arguments.paths, output.format(), async |text| {
+        let (path, lin) = resolve(client, text, None).await?;
+        let pinned = client.set_pin(lin, pin).await.map_err(CliError::at(&path))?;
+        let bytes = if pin { recall_one(client, &path, request(lin, None), output).await? } else { 0 };
+        let line = match (pin, pinned) {
+            (true, _) => format!("{path}: pinned, recalled {}", text::bytes(bytes)),
+            (false, true) => format!("{path}: still pinned through a directory above it"),
+            (false, false) => format!("{path}: not pinned any more"),
+        };
+        let value = json!({ "path": text::name(path.as_bytes()), "pinned": pinned, "recalled_bytes": bytes });
+        output.summary(line, &value)
+    })
+    .await
+}
+
+async fn resolve(client: &Client, text: &OsString, at: Option<SnapshotId>) -> Result<(FilePath, Lin), CliError> {
+    let path = path(text)?;
+    let lin = client.resolve(&path, LastLink::Follow, at).await?.lin;
+    Ok((path, lin))
+}
+
+fn request(lin: Lin, snapshot: Option<SnapshotId>) -> v1::MoveFilesRequest {
+    v1::MoveFilesRequest { lin: lin.0, snapshot: snapshot.map(SnapshotId::get) }
+}
+
+/// Returns the sites of the policies that back up something at, above or below `path`.
+async fn sites_for(client: &Client, path: &FilePath) -> Result<Vec<SiteId>, CliError> {
+    let names = |path: &[u8]| -> Vec<Vec<u8>> {
+        path.split(|byte| *byte == b'/').filter(|name| !name.is_empty()).map(<[u8]>::to_vec).collect()
+    };
+    let own = names(path.as_bytes());
+    let overlaps = |root: &String| names(root.as_bytes()).iter().zip(&own).all(|(theirs, ours)| theirs == ours);
+    let policies = client.policies().await?.into_iter().map(|policy| policy.spec);
+    let sites: Vec<_> =
+        policies.filter(|spec| spec.definition.paths.iter().any(overlaps)).flat_map(|spec| spec.sites()).collect();
+    if sites.is_empty() {
+        return Err(CliError::NotTiered { path: path.to_string(), reason: "no policy backs it up".to_owned() });
+    }
+    Ok(sites)
+}
+
+async fn recall_one(
+    client: &Client,
+    path: &FilePath,
+    request: v1::MoveFilesRequest,
+    output: &Output,
+) -> Result<u64, CliError> {
+    let progress = Progress::new("recalled", output);
+    let result = client.recall(request, |moved| show(&progress, "recalled", moved)).await;
+    progress.finish();
+    Ok(result.map_err(CliError::at(path))?.moved_bytes)
+}
+
+fn show(progress: &Progress, verb: &str, moved: &v1::MoveProgress) {
+    progress.set_message(format!("{verb} {}", text::bytes(moved.moved_bytes)), moved.moved_bytes);
+}
+
+/// Prints what was tiered, and fails if data without a pin has kept its replicas.
+fn report_tiered(path: &FilePath, moved: &v1::MoveProgress, output: &mut Output) -> Result<(), CliError> {
+    let value = json!({
+        "path": text::name(path.as_bytes()),
+        "tiered_bytes": moved.moved_bytes,
+        "pinned_bytes": moved.pinned_bytes,
+        "unprotected_bytes": moved.unprotected_bytes,
+    });
+    output.summary(format!("{path}: tiered {}", text::bytes(moved.moved_bytes)), &value)?;
+    output.flush()?;
+    if moved.pinned_bytes > 0 {
+        warn(
+            output.format(),
+            &format!("{path}: {} stay in the cluster because of a pin", text::bytes(moved.pinned_bytes)),
+        );
+    }
+    let kept = text::bytes(moved.unprotected_bytes);
+    let reason = match (moved.unprotected_bytes, moved.damage.as_str()) {
+        (0, _) => return Ok(()),
+        (_, "") => format!("{kept} are not in a backup yet: run `holdfast backup run` first"),
+        (_, damage) => format!("{kept} have no intact backup ({damage}): run `holdfast repo verify` first"),
+    };
+    Err(CliError::NotTiered { path: path.to_string(), reason })
+}
