@@ -63,7 +63,15 @@ fn wait_until_placed(cluster: &Cluster, file: &str, content: &[u8], allowed: &[u
         let nodes: BTreeSet<u64> = nodes.collect();
         let is_placed =
             found["complies"] == true && nodes.len() == 3 && nodes.iter().all(|node| allowed.contains(node));
-        if is_placed && nodes.is_subset(&disks_with(cluster, content)) { Ok(nodes) } else { Err(found.to_string()) }
+        if is_placed && nodes.is_subset(&disks_with(cluster, content)) {
+            return Ok(nodes);
+        }
+        std::thread::sleep(Duration::from_millis(250));
+        Err(format!(
+            "{found}\non the disks of {:?}\n{}",
+            disks_with(cluster, content),
+            run(&cluster.cli(1), "cluster status")
+        ))
     });
     placed.unwrap()
 }
