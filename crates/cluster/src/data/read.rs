@@ -28,11 +28,13 @@ use types::{
 };
 use wire::{Failure, code, peer, v1};
 
-use crate::net::{Peers, Traffic};
+use crate::net::{Peers, Traffic, timed_out};
 use crate::{ClusterError, ReplicatedState};
 
 /// Applies to each replica, and to all non-replica nodes together.
 const FETCH_TIMEOUT: Duration = Duration::from_secs(10);
+/// How often background work checks that a replica which has not answered yet is still online.
+const ONLINE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Non-replica nodes queried concurrently.
 const SEARCH_CONCURRENCY: usize = 8;
 /// Locations tried for a block that moves while it is read.
@@ -186,7 +188,7 @@ impl BlockReader {
         if node == self.state.node {
             return matches!(self.volumes.get(part).await, Ok(Some(_)));
         }
-        self.peers.is_online(node) && matches!(self.read_from(node, part).await, Ok(Some(_)))
+        self.peers.is_online(node) && matches!(self.read_from(node, part, FETCH_TIMEOUT).await, Ok(Some(_)))
     }
 
     async fn search(
@@ -198,15 +200,37 @@ impl BlockReader {
         let nodes: Vec<_> = self.peers.others().into_iter().map(|node| node.id).collect();
         let mut sources = Sources::new(group, &nodes, self.state.node, |node| self.peers.is_online(node));
         self.peers.links.sort(&mut sources.replicas);
-        sources.within(scope).search(&self.clock, |node| self.read_from(node, part)).await
+        let read = |node| async move {
+            if scope == SearchScope::AllNodes {
+                return self.read_from(node, part, FETCH_TIMEOUT).await;
+            }
+            // On a slow link, a short timeout would make repair start the same transfers over forever.
+            tokio::select! {
+                biased;
+                found = Box::pin(self.read_from(node, part, wire::REQUEST_TIMEOUT_MAX)) => found,
+                () = self.goes_offline(node) => Err(timed_out(node).into()),
+            }
+        };
+        sources.within(scope).search(&self.clock, read).await
     }
 
-    async fn read_from(&self, node: NodeId, part: BlockPart) -> Result<Option<v1::StoredBlock>, ClusterError> {
+    async fn goes_offline(&self, node: NodeId) {
+        while self.peers.is_online(node) {
+            self.clock.sleep(ONLINE_CHECK_INTERVAL).await;
+        }
+    }
+
+    async fn read_from(
+        &self,
+        node: NodeId,
+        part: BlockPart,
+        timeout: Duration,
+    ) -> Result<Option<v1::StoredBlock>, ClusterError> {
         let BlockPart { id, range } = part;
         let mut client = self.peers.connect(node, Traffic::Bulk)?.replicas();
         let request = peer::GetRequest { ids: vec![id.into()], ranges: vec![range.into()] };
         let transfer = self.peers.links.start_read(node);
-        let response = self.peers.call(node, FETCH_TIMEOUT, client.get(request)).await;
+        let response = self.peers.call(node, timeout, client.get(request)).await;
         transfer.finish(response.as_ref().ok().map(|found| found.blocks.iter().map(|block| block.stored.len()).sum()));
         Ok(response?.blocks.into_iter().next().filter(|block| block.id == Some(id.into())))
     }
