@@ -183,7 +183,7 @@ fn assert_gap(admin: &Admin, points: &[Point]) {
     for options in ["", last.as_str(), &format!("--at {}", points[1].time)] {
         let code =
             admin.fails(&format!("restore --kit DIR/kit {options} DIR/nothing"), "gap at interval 2 after backup 1");
-        assert_eq!(code, Some(10));
+        assert_eq!(code, Some(7));
     }
     assert_eq!(admin.fails("repo check --kit DIR/kit", "1 error"), Some(10));
     assert_restores(admin, &format!("--at {}", points[0].time), &points[0]);
@@ -215,7 +215,7 @@ fn gaps_are_reported_and_journals_expire() {
         assert_eq!(rows(&admin, "repo list --kit DIR/kit --points").len(), 2);
         let rehearsal_cluster = Cluster::formed(1).unwrap();
         let rehearsal = Admin::new(rehearsal_cluster.cli(1), cluster.dir());
-        assert_eq!(rehearsal.fails("cluster recover --kit DIR/kit --no-adopt", "gap at interval 2"), Some(10));
+        assert_eq!(rehearsal.fails("cluster recover --kit DIR/kit --no-adopt", "gap at interval 2"), Some(7));
         assert_same(&points[0].copy, &rehearsal.download("fs get -r /data"));
     });
     let reordered = fs::read(&third[0]).unwrap();

@@ -23,7 +23,7 @@ pub trait State: Send + Sync + 'static {
     /// Proposes an update of replicated records.
     fn update(&self, update: types::RecordUpdate) -> BoxFuture<'_, Result<(), StateError>>;
 
-    /// Proposes a change of the file system, without an entry in the audit log.
+    /// Proposes a change of the file system.
     fn change(&self, change: types::Change) -> BoxFuture<'_, Result<Outcome, StateError>>;
 
     /// Proposes moves of blocks, and returns how many were skipped.

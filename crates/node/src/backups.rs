@@ -120,13 +120,7 @@ impl State for BackupHost {
     }
 
     fn change(&self, change: types::Change) -> BoxFuture<'_, Result<Outcome, StateError>> {
-        async move {
-            let request = types::Request { key: None, author: None, operation: Operation::Change(change) };
-            let results = self.state.consensus.propose(vec![request]).await;
-            let result = results.and_then(|mut results| results.pop().ok_or(ConsensusError::OutcomeUnknown));
-            Ok(result.map_err(|error| state_error(error.into()))??)
-        }
-        .boxed()
+        async move { self.state.propose(Operation::Change(change)).await.map_err(state_error) }.boxed()
     }
 
     fn relocate(&self, relocations: Vec<types::Relocation>) -> BoxFuture<'_, Result<u64, StateError>> {

@@ -2,7 +2,7 @@
 
 use types::{
     Account, Action, AuditEvent, Change, JobId, JobOperation, Lin, NodeId, Operation, PolicyId, PoolOperation,
-    QuotaOperation, Registration, ScheduleOperation, SiteId, SnapshotId,
+    QuotaOperation, Registration, ScheduleOperation, SiteId, Snapshot, SnapshotId,
 };
 
 use crate::error::StoreError;
@@ -22,9 +22,11 @@ pub fn audit_event(tx: &Transaction<'_>, operation: &Operation) -> Result<Option
         Operation::Register(registration) => return registration_event(tx, registration),
         Operation::Job(JobOperation::Start { policy, .. }) => (Action::StartBackup, policy_name(tx, *policy)?),
         Operation::Job(JobOperation::Cancel { job }) => (Action::CancelBackup, job_name(tx, *job)?),
-        Operation::Change(Change::CreateSnapshot { name }) => (Action::CreateSnapshot, name.clone()),
+        Operation::Change(Change::CreateSnapshot { name }) => {
+            return Ok(snapshot_event(Action::CreateSnapshot, name.clone()));
+        }
         Operation::Change(Change::DeleteSnapshot { snapshot }) => {
-            (Action::DeleteSnapshot, snapshot_name(tx, *snapshot)?)
+            return Ok(snapshot_event(Action::DeleteSnapshot, snapshot_name(tx, *snapshot)?));
         }
         Operation::Quota(QuotaOperation::Set { account, limits }) => {
             (Action::SetQuota, format!("{}: {limits}", account_name(tx, *account)?))
@@ -116,6 +118,11 @@ fn site_name(tx: &Transaction<'_>, id: SiteId) -> Result<String, StoreError> {
 
 fn policy_name(tx: &Transaction<'_>, id: PolicyId) -> Result<String, StoreError> {
     Ok(tx.row::<Policies>(&id)?.map_or_else(|| id.to_string(), |row| row.policy.spec.name))
+}
+
+/// Leaves out the snapshots of journals, which come and go every few seconds.
+fn snapshot_event(action: Action, resource: String) -> Option<AuditEvent> {
+    (!resource.starts_with(Snapshot::JOURNAL_PREFIX)).then_some(AuditEvent { action, resource })
 }
 
 fn snapshot_name(tx: &Transaction<'_>, id: SnapshotId) -> Result<String, StoreError> {

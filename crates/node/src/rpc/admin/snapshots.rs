@@ -9,7 +9,7 @@ use types::{Change, Lin, Operation, Outcome, Snapshot, SnapshotId};
 use wire::v1::snapshots_server::Snapshots;
 use wire::{Numbered as _, v1};
 
-use crate::rpc::{idempotency_key, principal, service};
+use crate::rpc::{idempotency_key, invalid_setting, principal, service};
 
 /// Inodes per read, and paths per response, of a diff.
 const DIFF_BATCH: usize = 256;
@@ -23,7 +23,13 @@ impl Snapshots for SnapshotsService {
     async fn create(&self, request: Request<v1::CreateSnapshotRequest>) -> Result<Response<v1::Snapshot>, Status> {
         let key = idempotency_key(&request.get_ref().request_id)?;
         let principal = principal(&request)?;
-        let change = Change::CreateSnapshot { name: request.into_inner().name };
+        let name = request.into_inner().name;
+        if name.starts_with(Snapshot::JOURNAL_PREFIX) {
+            return Err(
+                invalid_setting(format!("names that start with {:?} are reserved", Snapshot::JOURNAL_PREFIX)).into()
+            );
+        }
+        let change = Change::CreateSnapshot { name };
         match key.scope(self.daemon.member()?.state.propose_for(principal, Operation::Change(change))).await? {
             Outcome::Snapshot(snapshot) => Ok(Response::new(snapshot.into())),
             other => Err(ClusterError::unexpected("CreateSnapshot", &other).into()),
