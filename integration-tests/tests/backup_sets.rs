@@ -232,6 +232,7 @@ fn unreadable_file_yields_a_partial_backup() {
     f.assert_stderr("restore --kit ~/kit --dry-run ~/out", 0, "/d/corrupt");
     assert_eq!(f.restore("", 13), ["d/intact"]);
     assert_eq!(f.restore("--path /d/intact", 0), ["intact"]);
+    f.assert_stderr("restore --kit ~/kit --path /d --to-cluster /copy", 13, "the backup is partial");
 
     f.ok("fs rm /d/corrupt");
     f.put("/d/corrupt", &content);

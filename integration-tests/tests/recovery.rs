@@ -157,6 +157,8 @@ fn recovered_cluster_continues_the_repository_and_fences_the_old_one() {
     wait_for("the quotas", DEADLINE, quotas).unwrap();
     new.fails("cluster recover --kit DIR/kit", "not empty");
     new.fails("cluster recover --kit DIR/kit --at-commit 2", "--at-commit");
+    assert!(!new.ok("cluster recover --help").contains("--at-commit"));
+    assert!(!job["warnings"].to_string().contains("used to be at") && !dir.join("kit.new").exists(), "{job}");
 
     // The old cluster neither writes nor repairs.
     fs::remove_file(dir.join("bucket/mirror/holdfast.json")).unwrap();
@@ -181,21 +183,162 @@ fn recovered_cluster_continues_the_repository_and_fences_the_old_one() {
         assert_same(&new.download(&format!("fs get -r {path}")), &restored);
     }
     new.ok("repo check --kit DIR/kit --deep");
+    take_back(&old, &new);
     restore_paths(&new);
     new.ok("fsck");
+}
+
+/// The other cluster has continued the sets, so they must start again.
+fn take_back(old: &Admin, new: &Admin) {
+    old.fails("backup run data", "holdfast site adopt");
+    assert!(old.ok("site adopt cloud --kit DIR/kit").contains("generation 3"));
+    new.fails("backup run data", "this cluster is fenced");
+    assert_eq!(old.json("backup run data")["base"], Value::Null);
+    let restored = old.download("restore --kit DIR/kit --policy data --path /srv/data");
+    assert!(restored.join("log").exists() && !restored.join("moved").exists());
+    old.ok("repo check --kit DIR/kit --deep");
+}
+
+/// Starts a cluster with a site in `DIR/bucket`, and runs commands on it.
+fn start_old(lines: &[&str]) -> (Cluster, Admin) {
+    let cluster = Cluster::formed(1).unwrap();
+    let admin = Admin::new(cluster.cli(1), cluster.dir());
+    fs::create_dir(cluster.path("bucket")).unwrap();
+    admin.add_site("file://DIR/bucket");
+    admin.write_random("block", 300_000);
+    lines.iter().for_each(|line| drop(admin.ok(line)));
+    (cluster, admin)
+}
+
+#[test]
+fn recovery_of_an_earlier_time_from_a_copy_keeps_what_a_moved_directory_left() {
+    let (_cluster, old) = start_old(&[
+        "fs mkdir -p /proj/work/deep /proj/work/whole /home /scratch",
+        "fs put DIR/block /proj/work/deep/report",
+        "fs put DIR/block /proj/work/whole/notes",
+        "export create scratch /scratch",
+        "policy create proj --site cloud /proj",
+        "policy create home --site cloud /home",
+        "backup run proj",
+        "fs mv /proj/work/deep/report /proj/report",
+        "fs mv /proj/work /home/work",
+        "backup run home",
+    ]);
+    let good = jiff::Timestamp::now();
+    let is_later =
+        || Some(()).filter(|()| jiff::Timestamp::now().as_second() > good.as_second() + 1).ok_or("too early");
+    wait_for("a later second", DEADLINE, is_later).unwrap();
+    ["fs mv /home/work /home/ransom", "backup run home"].iter().for_each(|line| drop(old.ok(line)));
+    let copy = std::process::Command::new("cp").arg("-r").args(old.words("DIR/bucket DIR/copy")).status();
+    assert!(copy.unwrap().success());
+
+    let cluster = Cluster::formed(1).unwrap();
+    let new = Admin::new(cluster.cli(1), &old.dir);
+    new.fails("cluster recover --kit DIR/kit --at 2001-01-01T00:00:00Z", "at or before that time");
+    let output =
+        new.cli.run(&new.words(&format!("cluster recover --kit DIR/kit --url file://DIR/copy --at {good}"))).unwrap();
+    let printed = output.stderr + &String::from_utf8_lossy(&output.stdout);
+    assert_eq!(output.code, Some(0), "{printed}");
+    for note in
+        ["kit.new", "not fenced there", "have since moved", "\"scratch\" cannot be mounted", "configuration is as of"]
+    {
+        assert!(printed.contains(note), "{note}: {printed}");
+    }
+    let root = new.download("fs get -r /");
+    let expected = ["home/work/whole/notes", "proj/work/deep/report"].map(|path| root.join(path));
+    assert_eq!(Vec::from_iter(contents(&root).into_keys()), expected);
+    assert!(!root.join("proj/work/whole").exists());
+
+    assert_eq!(new.json("backup run home")["base"], Value::Null);
+    let restored = new.download("restore --kit DIR/kit.new --policy home --path /home");
+    assert_same(&root.join("home"), &restored);
+    old.ok("backup run home");
+    new.ok("fsck");
+}
+
+#[test]
+fn status_reports_what_an_instant_recovery_cannot_recall() {
+    let (_cluster, old) =
+        start_old(&["fs mkdir /d", "fs put DIR/block /d/lost", "policy create p --site cloud /d", "backup run p"]);
+    let lost = contents(&old.dir.join("bucket/objects"));
+    ["fs put DIR/passphrase /d/intact", "backup run p"].iter().for_each(|line| drop(old.ok(line)));
+    lost.keys().for_each(|object| fs::remove_file(object).unwrap());
+
+    let cluster = Cluster::formed(1).unwrap();
+    let new = Admin::new(cluster.cli(1), &old.dir);
+    new.cli.run(&new.words("cluster recover --kit DIR/kit --instant")).unwrap();
+    assert_eq!(new.fails("restore-job wait", "/d/lost"), Some(7));
+    new.fails("status", "/d/lost");
+    new.fails("fs cat /d/lost", "lost");
+    assert!(new.ok("fs cat /d/intact").starts_with("correct horse"));
+    new.ok("restore-job dismiss 1");
+    new.ok("status");
+}
+
+#[test]
+fn recovery_lists_archived_objects_and_a_cancelled_one_can_be_undone() {
+    let Some(store) = ObjectStore::s3() else { return };
+    let (proxy, clusters) = (FaultProxy::start(&store.endpoint), [1, 1].map(|nodes| Cluster::formed(nodes).unwrap()));
+    let admin = |cluster: &Cluster| Admin::new(cluster.cli(1).with_variables(&store.variables), clusters[0].dir());
+    let (old, new) = (admin(&clusters[0]), admin(&clusters[1]));
+    old.add_site(&format!("{} --endpoint {} --allow-http", store.url("archived"), proxy.endpoint()));
+    ["fs mkdir /d", "policy create p --site cloud /d"].iter().for_each(|line| drop(old.ok(line)));
+    let mut objects = Vec::new();
+    for name in ["cold", "colder", "warm"] {
+        old.write_random(name, 100_000);
+        old.ok(&format!("fs put DIR/{name} /d"));
+        old.ok("backup run p");
+        let is_upload = |request: &Request| request.method == "PUT" && request.target.contains("/objects/");
+        objects.extend(
+            proxy.take_requests().into_iter().filter(is_upload).map(|put| put.target).filter(|_| name != "warm"),
+        );
+    }
+
+    proxy.set(|request| {
+        if request.method == "PUT" { Action::Reply(Response::error(403, "AccessDenied")) } else { Action::Forward }
+    });
+    new.fails("cluster recover --kit DIR/kit", "--no-adopt");
+    proxy.set(move |request| {
+        let is_archived = request.method == "GET" && objects.contains(&request.target);
+        if is_archived { Action::Reply(Response::error(403, "InvalidObjectState")) } else { Action::Forward }
+    });
+    let wait_for_thaw = |admin: &Admin| {
+        let listed = wait_for("the archived objects", DEADLINE, || {
+            let newest: Value =
+                serde_json::from_str(admin.ok("--json restore-job list").lines().next().unwrap_or("0")).unwrap();
+            if newest["archived_objects"].as_array().is_some_and(|names| names.len() == 2) {
+                Ok(())
+            } else {
+                Err(newest)
+            }
+        });
+        listed.unwrap();
+    };
+    new.ok("cluster recover --kit DIR/kit --no-wait");
+    wait_for_thaw(&new);
+    new.ok("fs cat /d/warm");
+    let cancelled = new.cli.run(&["restore-job", "cancel", "2"]).unwrap();
+    assert!(cancelled.stderr.contains("remains fenced"), "{}", cancelled.stderr);
+    new.fails("status", "the recovery is incomplete");
+    old.ok("site adopt cloud --kit DIR/kit");
+    assert_eq!(old.json("backup run p")["base"], 3);
+
+    let mut restore = old.cli.command(&old.words("restore --kit DIR/kit --path /d --to-cluster /copy"));
+    let restore = restore.stdout(Stdio::null()).stderr(Stdio::piped()).spawn().unwrap();
+    wait_for_thaw(&old);
+    proxy.set(|_| Action::Forward);
+    assert!(restore.wait_with_output().unwrap().status.success());
+    assert_same(&old.download("fs get -r /d"), &old.download("fs get -r /copy"));
 }
 
 /// The rows of a deleted backup stay in the tables until a prune, so the set must not be continued.
 #[test]
 fn recovery_after_deleting_the_newest_backup_starts_a_new_set() {
-    let (old_cluster, new_cluster) = (Cluster::formed(1).unwrap(), Cluster::formed(1).unwrap());
-    let dir = old_cluster.dir();
-    let (old, new) = (Admin::new(old_cluster.cli(1), dir), Admin::new(new_cluster.cli(1), dir));
-    fs::create_dir(dir.join("bucket")).unwrap();
-    old.add_site("file://DIR/bucket");
-    let good = ["fs mkdir -p /data/kept", "policy create p --site cloud /data", "backup run p"];
+    let (_cluster, old) = start_old(&["fs mkdir -p /data/kept", "policy create p --site cloud /data", "backup run p"]);
+    let cluster = Cluster::formed(1).unwrap();
+    let new = Admin::new(cluster.cli(1), &old.dir);
     let bad = ["fs mv /data/kept /data/ransom", "backup run p", "policy delete p", "backup delete 2"];
-    good.iter().chain(&bad).for_each(|line| drop(old.ok(line)));
+    bad.iter().for_each(|line| drop(old.ok(line)));
 
     new.ok("cluster recover --kit DIR/kit");
     assert_eq!(new.json("backup run p")["base"], Value::Null);

@@ -4,6 +4,7 @@ mod clients;
 mod exports;
 mod failures;
 mod posix;
+mod recovery;
 mod samba;
 mod tiering;
 

@@ -4,6 +4,7 @@ mod access;
 mod client;
 mod nodes;
 mod protocol;
+mod recovery;
 mod tiering;
 
 use std::net::TcpStream;
