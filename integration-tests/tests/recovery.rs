@@ -224,10 +224,7 @@ fn recovery_of_an_earlier_time_from_a_copy_keeps_what_a_moved_directory_left() {
         "fs mv /proj/work /home/work",
         "backup run home",
     ]);
-    let good = jiff::Timestamp::now();
-    let is_later =
-        || Some(()).filter(|()| jiff::Timestamp::now().as_second() > good.as_second() + 1).ok_or("too early");
-    wait_for("a later second", DEADLINE, is_later).unwrap();
+    let good = old.json("restore --kit DIR/kit --policy home DIR/good")["time"].as_str().unwrap().to_owned();
     ["fs mv /home/work /home/ransom", "backup run home"].iter().for_each(|line| drop(old.ok(line)));
     let copy = std::process::Command::new("cp").arg("-r").args(old.words("DIR/bucket DIR/copy")).status();
     assert!(copy.unwrap().success());
