@@ -235,8 +235,8 @@ fn gaps_are_reported_and_journals_expire() {
     protect(&admin, &["backup run p", "backup run p", "repo prune cloud --grace 0"]);
     assert_restores(&admin, &format!("--at {}", points[1].time), &points[1]);
     let last = protect(&admin, &["policy update p --keep-journal 1ms", "repo prune cloud --grace 0"]);
-    assert_eq!((listed("journal"), listed("mirror/journal")), (Vec::new(), Vec::new()));
-    assert_eq!(listed("objects").len(), 1, "only the second backup has rows and an object that is in use");
+    // No backup has file data, so no object is in use.
+    assert!(["journal", "mirror/journal", "objects"].iter().all(|prefix| listed(prefix).is_empty()));
     assert_restores(&admin, "", &last);
     protect(&admin, &["fs mkdir /data/d"]);
     admin.ok("policy update p --clear continuous");
