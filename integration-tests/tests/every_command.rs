@@ -90,6 +90,8 @@ const STEPS: &[(usize, &str, &[&str])] = &[
     (1, "repo check --kit DIR/kit --deep", &["backups", "errors", "objects"]),
     (1, "repo verify cloud --read-data 5%", &["bytes_read", "errors", "objects"]),
     (1, "repo heal --kit DIR/kit --quick", &["blocks_healed", "blocks_lost"]),
+    (1, "repo drill --kit DIR/kit --max-bytes 1MiB", &["bytes", "passed", "paths", "site"]),
+    (1, "site adopt cloud --kit DIR/kit", &["generation", "name"]),
     (1, "repo find --kit DIR/kit second", &["backups", "path", "policy", "size"]),
     (1, "repo cat --kit DIR/kit /a/b/second", &[]),
     (1, "repo stats --kit DIR/kit", &["backups", "bytes_stored", "newest"]),
@@ -198,6 +200,8 @@ fn every_command_succeeds_and_prints_json() {
     ran.insert("repo mount".to_owned());
     // It needs an empty cluster; see `recovery.rs`.
     ran.insert("cluster recover".to_owned());
+    // It needs several sites; see `copies.rs`.
+    ran.insert("site rebuild".to_owned());
     // `mount` does not return, and has its own tests.
     let missing: Vec<_> = all.into_iter().filter(|command| !ran.contains(command) && command != "mount").collect();
     assert_eq!(missing, [] as [String; 0], "commands without a step");

@@ -17,6 +17,8 @@ mod command_line;
 #[cfg(test)]
 mod continuous;
 #[cfg(test)]
+mod copies;
+#[cfg(test)]
 mod every_command;
 #[cfg(test)]
 mod failing_disk;

@@ -117,3 +117,17 @@ fn sigterm_commits_buffered_writes_and_unmounts() {
     assert!(mount.wait().unwrap().success());
     fixture.shell("fails mountpoint a; test $(holdfast fs cat /file) = buffered");
 }
+
+#[test]
+fn a_site_on_the_clusters_own_mount_refuses_backups() {
+    let Some(fixture) = Fixture::new(1, &["m"]) else { return };
+    fixture.shell(
+        "mkdir m/data m/site
+         export HOLDFAST_PASSPHRASE='correct horse battery staple'
+         holdfast site add own file://$PWD/m/site
+         holdfast repo kit own --output kit
+         holdfast policy create p /data --site own
+         fails holdfast backup run p 2>error
+         grep 'already holds the original' error",
+    );
+}

@@ -23,7 +23,7 @@ use tokio::sync::mpsc;
 use types::{Epoch, MaintenanceStep, Policy, SetId, SiteId};
 
 use super::session::{Lock, Session};
-use super::{Maintainer, MaintenanceError};
+use super::{Maintainer, MaintenanceError, tiered};
 use crate::verify::Verification;
 
 /// The sets of copied backups are numbered from here, far above the revisions that number all others.
@@ -96,6 +96,7 @@ impl Maintainer {
         let mut rebuild = Rebuild { maintainer: self, lock, sources, lost: BTreeSet::new(), previous: BTreeMap::new() };
         let result = Box::pin(rebuild.run(events)).await;
         rebuild.lock.release(false).await?;
+        Box::pin(tiered::update_addresses(&session, &*self.context.state)).await;
         result.map_err(|error| match error {
             MaintenanceError::UnexpectedHead { site } => {
                 let reason = "it has lost only some of its commits: move its contents away, and try again".to_owned();
