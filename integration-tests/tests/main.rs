@@ -62,3 +62,5 @@ mod schedules;
 mod sessions;
 #[cfg(test)]
 mod sites;
+#[cfg(test)]
+mod tiering;

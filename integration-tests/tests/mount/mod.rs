@@ -4,7 +4,9 @@ mod clients;
 mod exports;
 mod failures;
 mod posix;
+mod recovery;
 mod samba;
+mod tiering;
 
 use std::fs::{self, OpenOptions, Permissions};
 use std::io::{BufRead as _, BufReader};

@@ -4,6 +4,8 @@ mod access;
 mod client;
 mod nodes;
 mod protocol;
+mod recovery;
+mod tiering;
 
 use std::net::TcpStream;
 use std::time::Duration;
