@@ -140,7 +140,8 @@ fn progress(nodes: &[v1::NodeStatus], redundancy: Redundancy, plan: &Plan) -> v1
     let Redundancy { under_replicated_bytes, moving_groups, .. } = redundancy;
     let misplaced_bytes = redundancy.misplaced_bytes + plan.move_bytes;
     let left = under_replicated_bytes + misplaced_bytes;
-    let rate = nodes.iter().map(|node| node.repair_bytes_per_second).fold(0, u64::saturating_add);
+    let copying = nodes.iter().filter(|node| node.missing_replicas > 0 || node.backfilling_groups > 0);
+    let rate = copying.map(|node| node.repair_bytes_per_second).fold(0, u64::saturating_add);
     let bytes_per_second = if left == 0 { 0 } else { rate };
     v1::RecoveryProgress {
         under_replicated_bytes,
