@@ -169,7 +169,7 @@ class RoutedCluster(Cluster):
         for host in hosts:
             command = [*self.network.enter(host), programs() / "holdfastd", "--config", self.node(host) / "holdfastd.toml"]
             with open(self.node(host) / "log", "ab") as log:
-                self.daemons[host] = subprocess.Popen(command, stderr=log, env=self.environment, process_group=0)
+                self.daemons[host] = subprocess.Popen(command, stderr=log, env=self.environment, start_new_session=True)
         for host in hosts:
             wait_until(lambda: self.daemons[host].poll() is not None or is_listening(self.socket(host)), "the admin socket")
 

@@ -16,6 +16,11 @@ DIRECTORIES = 16
 EXIT_UNAVAILABLE = 6
 
 
+def log(message):
+    # One write, so that the lines of several threads and processes do not mix.
+    print(f"{time.strftime('%T')} {message}\n", end="", flush=True)
+
+
 def payload(rng):
     limits, weights = zip(*SIZES)
     return rng.randbytes(rng.randint(1, rng.choices(limits, weights)[0]))
@@ -54,7 +59,10 @@ class Workload:
             while not pipe.poll(self.pause):
                 started = time.monotonic()
                 self.step(random.Random(f"{self.seed}/{self.name}/{self.steps}"))
-                self.slowest = max(self.slowest, time.monotonic() - started)
+                took = time.monotonic() - started
+                if took > 10:
+                    log(f"{self.name}: step {self.steps} took {took:.0f} s")
+                self.slowest = max(self.slowest, took)
                 self.steps += 1
         except OSError as error:
             self.problems.append(f"{self.name}: step {self.steps} failed at {time.strftime('%T')}: {error}")

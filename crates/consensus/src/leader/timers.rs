@@ -21,7 +21,7 @@ use crate::options::Timing;
 use crate::raft::{Fatal, Status, status_of};
 
 /// The number of consecutive heartbeats for which a leader must be distant before it transfers leadership.
-const DISTANT_HEARTBEATS: u32 = 20;
+const DISTANT_HEARTBEATS: u32 = 40;
 
 /// The heartbeat and election tasks.
 #[derive(Clone)]
