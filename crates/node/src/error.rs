@@ -83,7 +83,7 @@ impl From<NodeError> for Failure {
             NodeError::Cluster(error) => return error.into(),
             NodeError::AlreadyMember { .. } => (ErrorKind::Conflict, "already_member"),
             NodeError::MissingIdentity { .. } => (ErrorKind::Conflict, "unexplained_data"),
-            NodeError::NotAuthority { .. } => (ErrorKind::Conflict, "not_authority"),
+            NodeError::NotAuthority { .. } => (ErrorKind::Conflict, wire::code::NOT_AUTHORITY),
             NodeError::BootstrapExpect { .. } => (ErrorKind::InvalidRequest, "bootstrap_expect"),
             NodeError::MissingSecret { .. } => (ErrorKind::Corrupt, "missing_secret"),
             NodeError::Identity(error) => (error.kind(), "identity"),

@@ -18,6 +18,8 @@ pub mod code {
     pub const INVALID_MESSAGE: &str = "invalid_message";
     /// The peer is unreachable, or the connection was lost.
     pub const TRANSPORT: &str = "transport";
+    /// The node that received the request lacks the CA key, which voters have.
+    pub const NOT_AUTHORITY: &str = "not_authority";
     /// The node that received the request has been removed from the cluster.
     pub const NODE_REMOVED: &str = "node_removed";
     /// The session has expired or never existed.

@@ -8,7 +8,7 @@ use crate::{Client, ClientError};
 impl Client {
     rpc! {
         /// Starts to drain or remove a node, puts it into maintenance, or returns it to service.
-        set_node_mode(SetNodeModeRequest) -> SetNodeModeResponse = nodes.set_mode, "change the node"
+        set_node_mode(SetNodeModeRequest) -> SetNodeModeResponse = nodes.set_mode, "change the node's mode"
     }
     rpc! {
         /// Reports what still depends on a node or volume.

@@ -329,12 +329,14 @@ impl Retries<'_> {
         self.number
     }
 
-    /// Fails over and backs off after a transient error.
+    /// Fails over and backs off after a transient error, or if only another node can serve the request.
     ///
     /// # Errors
     /// Returns `error` if it is permanent or the retry timeout has expired.
     pub async fn retry_if_transient(&mut self, error: ClientError) -> Result<(), ClientError> {
-        if error.is_transient() { self.retry_after(error).await } else { Err(error) }
+        let has_others = (self.number as usize + 1) < self.router.endpoints.len();
+        let needs_voter = has_others && error.code() == wire::code::NOT_AUTHORITY;
+        if error.is_transient() || needs_voter { self.retry_after(error).await } else { Err(error) }
     }
 
     /// Fails over and backs off, whatever the error.

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use namespace::View;
 use runtime::Clock;
+use tokio::time::Instant;
 use types::{Condition, Distances, Labels, Node, NodeId, Operation, RecordUpdate, Registration, RoundTrips, VolumeId};
 use wire::v1;
 
@@ -22,41 +23,48 @@ const INTERVAL: Duration = Duration::from_millis(250);
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(3);
 /// A voter with a longer round trip would add noticeably to the latency of every write that waits for it.
 const DISTANT_MICROSECONDS: u64 = 100_000;
+/// How long the leader and the voters must be unchanged before a working voter is replaced by a better one.
+const SETTLING_TIME: Duration = Duration::from_secs(15);
 
 /// The task that changes the Raft members, creates the first pool, and unregisters drained nodes and volumes.
 pub struct MembershipController {
-    /// The registered nodes and the Raft group.
-    pub state: ReplicatedState,
-    /// The registry to refresh, and the heartbeats.
-    pub peers: Peers,
-    /// Reports which nodes respond, and which lack secrets.
-    pub survey: Survey,
-    /// The number of nodes that the cluster bootstraps with.
-    pub bootstrap_expect: usize,
+    state: ReplicatedState,
+    peers: Peers,
+    survey: Survey,
+    bootstrap_expect: usize,
+    /// When this node became the leader or last changed the membership.
+    changed: Option<Instant>,
 }
 
 impl Task for MembershipController {
-    async fn step(&mut self, _: &Clock) -> Result<Duration, ClusterError> {
+    async fn step(&mut self, clock: &Clock) -> Result<Duration, ClusterError> {
         self.peers.registry.refresh(&self.state).await?;
         if !self.state.consensus.is_leader() {
+            self.changed = None;
             return Ok(INTERVAL);
         }
-        let observed = self.observe().await?;
+        let is_settled = clock.now() - *self.changed.get_or_insert_with(|| clock.now()) >= SETTLING_TIME;
+        let observed = self.observe(is_settled).await?;
         let step = match next_step(&observed) {
             Some(Step::Promote { .. } | Step::Demote { .. } | Step::FormPool { .. } | Step::RemoveNode { .. }) => {
                 self.confirm(observed).await?
             }
             step => step,
         };
-        match step {
-            Some(step) => self.apply(step).await.map(|()| Duration::ZERO),
-            None => Ok(INTERVAL),
-        }
+        let Some(step) = step else { return Ok(INTERVAL) };
+        self.changed = None;
+        self.apply(step).await.map(|()| Duration::ZERO)
     }
 }
 
 impl MembershipController {
-    async fn observe(&self) -> Result<Observation, ClusterError> {
+    /// Creates the task for a cluster that bootstraps with `bootstrap_expect` nodes.
+    #[must_use]
+    pub const fn new(state: ReplicatedState, peers: Peers, survey: Survey, bootstrap_expect: usize) -> Self {
+        Self { state, peers, survey, bootstrap_expect, changed: None }
+    }
+
+    async fn observe(&self, is_settled: bool) -> Result<Observation, ClusterError> {
         let (consensus, peers, bootstrap_expect) =
             (self.state.consensus.clone(), self.peers.clone(), self.bootstrap_expect);
         let read = move |view: View| {
@@ -77,6 +85,7 @@ impl MembershipController {
                 leader: status.node,
                 members: status.members.iter().cloned().map(member).collect(),
                 last_log: status.last_log.unwrap_or_default(),
+                is_settled,
                 pool: if view.pools()?.is_empty() { Pool::Missing } else { Pool::Formed },
                 in_use: volumes_needed(&view)?,
                 retiring: nodes.iter().flat_map(|node| states.of(node.id).retiring.clone()).collect(),

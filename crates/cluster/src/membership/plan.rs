@@ -29,6 +29,8 @@ pub struct Observation {
     pub members: Vec<RaftMember>,
     /// The index of the leader's last log entry.
     pub last_log: u64,
+    /// Whether the leader and the voters have been the same for a while.
+    pub is_settled: bool,
     pub pool: Pool,
     /// Volumes that placement groups depend on.
     pub in_use: BTreeSet<VolumeId>,
@@ -181,6 +183,7 @@ pub(super) mod tests {
             nodes: nodes.iter().copied().map(node).collect(),
             members,
             last_log: 1000,
+            is_settled: true,
             pool: Pool::Missing,
             in_use: BTreeSet::new(),
             retiring: BTreeSet::new(),

@@ -64,7 +64,7 @@ pub fn next_step(observed: &Observation) -> Option<Step> {
         let best = learners.iter().min_by_key(|learner| Cost::of(&with(&voters, learner)));
         best.map(|learner| Step::Promote { node: learner.node })
     } else if voters.len() == wanted {
-        replace(&voters, &learners)
+        replace(&voters, &learners, observed.is_settled)
     } else {
         None
     };
@@ -80,14 +80,15 @@ fn shrink(observed: &Observation, voters: &[&RaftMember]) -> Option<Step> {
 }
 
 /// Promotes the learner that would best replace a voter. A voter that is merely offline is probably rebooting, so only
-/// unfit voters are replaced until it returns.
-fn replace(voters: &[&RaftMember], learners: &[&RaftMember]) -> Option<Step> {
+/// unfit voters are replaced until it returns. Mere improvements wait for a quiet period, since round trips vary with load.
+fn replace(voters: &[&RaftMember], learners: &[&RaftMember], is_settled: bool) -> Option<Step> {
     let current = Cost::of(voters);
     let swaps = learners.iter().flat_map(|learner| {
         voters.iter().map(move |voter| (Cost::of(&with(&without(voters, voter), learner)), learner.node))
     });
     let (cost, node) = swaps.min()?;
-    (cost.unfit < current.unfit || (current.offline == 0 && cost < current)).then_some(Step::Promote { node })
+    (cost.unfit < current.unfit || (is_settled && current.offline == 0 && cost < current))
+        .then_some(Step::Promote { node })
 }
 
 /// Moves leadership off a node in maintenance, provided that its successor will keep it.

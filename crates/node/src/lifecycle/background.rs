@@ -47,8 +47,7 @@ fn spawn_control(runner: &TaskRunner, member: &Member) {
     runner.spawn("heartbeat", Heartbeat::new(peers.clone(), member.config.network.advertise.clone()));
     runner.spawn("failure detector", FailureDetector::new(state.clone(), peers.clone()));
     let bootstrap_expect = member.identity.bootstrap_expect.into();
-    let controller =
-        MembershipController { state: state.clone(), peers: peers.clone(), survey: survey.clone(), bootstrap_expect };
+    let controller = MembershipController::new(state.clone(), peers.clone(), survey.clone(), bootstrap_expect);
     runner.spawn("membership", controller);
     runner.spawn("distances", DistancePublisher { state: state.clone(), peers: peers.clone() });
     runner.spawn("revocations", member.revocations.clone());
