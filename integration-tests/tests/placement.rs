@@ -14,6 +14,8 @@ use serde_json::{Value, json};
 use testkit::cluster::{Cli, Cluster, Daemon, wait_for};
 
 const DEADLINE: Duration = Duration::from_mins(3);
+/// Every poll starts a process.
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 fn words(line: &str) -> Vec<&str> {
     line.split(' ').collect()
@@ -66,7 +68,7 @@ fn wait_until_placed(cluster: &Cluster, file: &str, content: &[u8], allowed: &[u
         if is_placed && nodes.is_subset(&disks_with(cluster, content)) {
             return Ok(nodes);
         }
-        std::thread::sleep(Duration::from_millis(250));
+        std::thread::sleep(POLL_INTERVAL);
         Err(format!(
             "{found}\non the disks of {:?}\n{}",
             disks_with(cluster, content),
@@ -161,6 +163,7 @@ fn report_and_remove_unmet_rule(cli: &Cli, demoted: u64) {
 
     run(cli, "placement unset /finance");
     wait_for("the rule's pool to be emptied and deleted", DEADLINE, || {
+        std::thread::sleep(POLL_INTERVAL);
         let pools = run(cli, "pool list");
         if pools.contains("rule-") { Err(pools) } else { Ok(()) }
     })

@@ -70,10 +70,9 @@ pub use storage::budget::is_quick;
 pub use storage::damage;
 pub use storage::genesis::GENESIS;
 pub use view::{
-    Backlog, Change, ChangeCursor, ChangePage, DirectoryEntry, File, FileExtents, NamedLock, PathChange, Repair, Scan,
-    SeekResult, SessionState, StoredContent, TieredPage, View,
+    Backlog, Change, ChangeCursor, ChangePage, DirectoryEntry, File, FileExtents, MisplacedBlock, NamedLock,
+    PathChange, PlacementWalk, Repair, Scan, SeekResult, SessionState, StoredContent, TieredPage, View,
 };
-pub use view::{MisplacedBlock, PlacementWalk};
 
 /// The names and versions of this crate's on-disk formats, for `--version`.
 pub const FORMATS: [(&str, u32); 2] =

@@ -36,6 +36,7 @@ mod quotas;
 mod rejections;
 mod replica_histories;
 mod replicas;
+mod rules;
 mod scale;
 mod sessions;
 mod snapshots;

@@ -1,0 +1,101 @@
+//! Placement rules: the pool of a file, the checks that operations request, and the search for misplaced blocks.
+
+use std::collections::BTreeSet;
+
+use namespace::PlacementWalk;
+use types::{
+    Change, CloneRange, Condition, Constraint, Content, Lin, Operation, OperationError, PlacementCheck, PlacementRule,
+    PoolId, PoolOperation, Rank, RecordUpdate, RenameMode,
+};
+
+use crate::fixture::{Fixture, extent, name};
+
+/// Assigns a directory to a second pool. All blocks of the fixture are in the default one.
+fn set_rule(fixture: &mut Fixture, directory: Lin) -> PoolId {
+    let constraint = Constraint { rank: Rank::A, ..Constraint::default() };
+    fixture.run(Operation::Pool(PoolOperation::Ensure { constraint })).unwrap();
+    let pool = fixture.view().pools().unwrap().last().unwrap().id;
+    let update = RecordUpdate::default().put(&directory.to_string(), &PlacementRule { pool }, Condition::Any);
+    fixture.run(update.into()).unwrap();
+    pool
+}
+
+/// Returns the sequence numbers of the misplaced blocks below `root`.
+fn misplaced(fixture: &Fixture, root: Lin) -> BTreeSet<u64> {
+    let (mut walk, mut found) = (PlacementWalk::new(root), BTreeSet::new());
+    while !walk.is_finished() {
+        found.extend(fixture.view().misplaced_blocks(&mut walk).unwrap().iter().map(|found| found.block.sequence));
+    }
+    found
+}
+
+/// Returns and deletes the pending checks.
+fn take_checks(fixture: &mut Fixture) -> Vec<Lin> {
+    let checks = fixture.view().records::<PlacementCheck>().unwrap();
+    for check in &checks {
+        fixture.run(RecordUpdate::default().delete::<PlacementCheck>(&check.name, Condition::Any).into()).unwrap();
+    }
+    checks.iter().map(|check| check.name.parse().unwrap()).collect()
+}
+
+#[test]
+fn walk_finds_every_block_that_the_head_or_a_snapshot_has_in_the_tree() {
+    let (mut fixture, session) = Fixture::with_pool();
+    let ruled = fixture.directory(Lin::ROOT, "ruled");
+    let removed = fixture.directory(ruled, "removed");
+    let files = [(removed, "deleted"), (ruled, "overwritten"), (ruled, "moved"), (Lin::ROOT, "outside")];
+    let files = files.map(|(parent, name)| fixture.file(parent, name));
+    for (sequence, lin) in (1..).zip(files) {
+        fixture.write(lin, Content::Extents(vec![extent(session, sequence, 0, 10)])).unwrap();
+    }
+    fixture.snapshot("before");
+    fixture.remove(removed, "deleted").unwrap();
+    fixture.remove_directory(ruled, "removed").unwrap();
+    fixture.rename((ruled, "moved"), (Lin::ROOT, "moved"), RenameMode::Replace).unwrap();
+    // More extents than one step reads.
+    let extents = (5..5000).map(|sequence| extent(session, sequence, (sequence - 5) * 10, 10));
+    fixture.write(files[1], Content::Extents(extents.collect())).unwrap();
+    assert_eq!(misplaced(&fixture, Lin::ROOT), BTreeSet::new());
+
+    let pool = set_rule(&mut fixture, ruled);
+    let expected: BTreeSet<u64> = [1, 2].into_iter().chain(5..5000).collect();
+    assert_eq!(misplaced(&fixture, ruled), expected);
+    assert_eq!(misplaced(&fixture, Lin::ROOT), expected);
+    let rejected = fixture.write(files[1], Content::Extents(vec![extent(session, 5000, 0, 10)]));
+    assert!(matches!(rejected, Err(OperationError::WrongPool { .. })), "{rejected:?}");
+    let rejected = fixture.run(Operation::Pool(PoolOperation::Delete { pool }));
+    assert!(matches!(rejected, Err(OperationError::InUse { .. })), "{rejected:?}");
+    fixture.check();
+}
+
+#[test]
+fn operations_that_may_change_the_pool_request_a_check() {
+    let (mut fixture, session) = Fixture::with_pool();
+    let (ruled, other) = (fixture.directory(Lin::ROOT, "ruled"), fixture.directory(Lin::ROOT, "other"));
+    let (file, clone) = (fixture.file(Lin::ROOT, "z"), fixture.file(other, "clone"));
+    fixture.write(file, Content::Extents(vec![extent(session, 1, 0, 4096)])).unwrap();
+    let pool = set_rule(&mut fixture, ruled);
+    let rename = |fixture: &mut Fixture, from, to| {
+        fixture.rename(from, to, RenameMode::Replace).unwrap();
+        take_checks(fixture)
+    };
+    assert_eq!(rename(&mut fixture, (Lin::ROOT, "z"), (other, "z")), []);
+    assert_eq!(rename(&mut fixture, (other, "z"), (ruled, "z")), [file]);
+    assert_eq!(rename(&mut fixture, (ruled, "z"), (ruled, "y")), []);
+
+    // A walk of the directory may already be past the new name.
+    let check = RecordUpdate::default().put(&ruled.to_string(), &PlacementCheck::default(), Condition::Any);
+    fixture.run(check.into()).unwrap();
+    assert!(rename(&mut fixture, (ruled, "y"), (ruled, "a")).contains(&file));
+
+    let range =
+        CloneRange { from: file, snapshot: None, from_offset: 0, to: clone, to_offset: 0, length: 4096, mtime: None };
+    fixture.change(Change::Clone(range)).unwrap();
+    assert_eq!(take_checks(&mut fixture), [clone]);
+    assert_eq!(misplaced(&fixture, clone), BTreeSet::from([1]), "a clone without a rule yields to one with a rule");
+
+    fixture.change(Change::Link { lin: file, parent: Lin::ROOT, name: name("link") }).unwrap();
+    assert_eq!((take_checks(&mut fixture), fixture.view().pool_for(file).unwrap()), (vec![file], pool));
+    fixture.remove(ruled, "a").unwrap();
+    assert_eq!((take_checks(&mut fixture), fixture.view().pool_for(file).unwrap()), (vec![file], PoolId::DEFAULT));
+}
