@@ -44,7 +44,7 @@ impl Drain {
             if !progress.draining {
                 return Err(incomplete("it has been returned to service".to_owned()));
             }
-            if progress.backfilling || progress != last {
+            if progress != last {
                 (last, moved_at) = (progress, clock.now());
             } else if clock.now() - moved_at > STALL_TIMEOUT {
                 let advice = "the cluster keeps trying, and `holdfast status` shows what is in the way";

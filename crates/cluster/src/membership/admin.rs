@@ -229,16 +229,16 @@ pub async fn drain_progress(
         volumes.retain(|other| volume.is_none_or(|volume| volume == *other));
         let (states, groups, in_use) =
             (NodeStates::read(&view)?, view.placement_groups()?, super::controller::volumes_needed(&view)?);
-        let replicas = || groups.iter().flat_map(|group| &group.replicas);
-        let assigned = replicas().filter(|replica| volumes.contains(&replica.volume)).count();
-        // A volume is also in use while its last replicas are copied to another volume of the node.
+        let replicas = groups.iter().flat_map(|group| &group.replicas);
+        let assigned = replicas.filter(|replica| volumes.contains(&replica.volume)).count();
+        // A volume is also in use until the replicas that replace its own are complete.
         let remaining = assigned.max(volumes.iter().any(|volume| in_use.contains(volume)).into());
         Ok::<_, ClusterError>(v1::DrainProgress {
             removed: volumes.is_empty(),
             draining: volume.map_or(states.of(id).mode.is_leaving(), |volume| states.of(id).retiring.contains(&volume)),
             placement_groups: u32::try_from(remaining).unwrap_or(u32::MAX),
             voter: volume.is_none() && consensus.status().voters().any(|voter| voter == id),
-            backfilling: replicas().any(|replica| replica.state != ReplicaState::Active),
+            queued_replicas: view.backlogs()?.iter().map(|backlog| backlog.replicas).sum(),
         })
     };
     state.read(read).await
