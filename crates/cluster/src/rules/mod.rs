@@ -80,7 +80,8 @@ pub async fn unset(state: &ReplicatedState, principal: Principal, directory: Lin
 /// Checks that a directory can take a rule, and returns its path.
 fn check_new(view: &namespace::View, directory: Lin) -> Result<String, ClusterError> {
     if view.attributes(directory)?.kind != FileKind::Directory {
-        return Err(OperationError::NotDirectory { lin: directory }.into());
+        let message = "only a directory can have a placement rule: set it on the parent".to_owned();
+        return Err(Failure { message, ..OperationError::NotDirectory { lin: directory }.into() }.into());
     }
     let rules = view.records::<PlacementRule>()?;
     if rules.len() >= RULES_MAX && rules.iter().all(|rule| rule.name != directory.to_string()) {
