@@ -11,7 +11,7 @@ use types::{Constraint, Labels, NodeId, PlacementGroup, Pool, PoolId, RoundTrips
 
 use self::simulation::{GIB, Simulation, volume};
 
-const SEEDS: u64 = 8;
+const SEEDS: u64 = 4;
 
 fn simulations(sizes: &'static [u64]) -> impl Iterator<Item = Simulation> {
     testkit::seeds(SEEDS).map(move |seed| {

@@ -57,6 +57,7 @@ impl Simulation {
             let live = &mut self.topology.usage.entry(group.id).or_default().live;
             *live = BlockCount { blocks: 1, bytes: live.bytes + mean_bytes / 2 + self.seed.below(mean_bytes) };
         }
+        self.measure_space();
     }
 
     /// Returns the bytes of the replicas on a volume.
