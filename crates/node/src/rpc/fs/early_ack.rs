@@ -12,7 +12,7 @@ use wire::v1;
 use crate::daemon::Member;
 
 /// The time between the acknowledgement and the write.
-const DELAY: Duration = Duration::from_secs(2);
+const DELAY: Duration = Duration::from_secs(10);
 
 fn is_enabled() -> bool {
     std::env::var_os("HOLDFAST_TEST_EARLY_ACK").is_some()
