@@ -25,7 +25,7 @@ const ATTRIBUTE: &[u8] = b"user.value";
 const FAILOVER_CLIENTS: usize = 2;
 const OPERATIONS_PER_REGISTER: usize = 300;
 /// The longest pause between two operations of a client, in milliseconds.
-const PAUSE_MS_MAX: u64 = 400;
+const PAUSE_MS_MAX: u64 = 800;
 /// Outlasts an election.
 const TIMEOUT: Duration = Duration::from_secs(5);
 
