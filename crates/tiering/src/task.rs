@@ -10,6 +10,7 @@ use cluster::secrets::ReadKey;
 use cluster::{ClusterError, Task};
 use namespace::View;
 use runtime::Clock;
+use runtime::metrics::{Gauge, Metrics};
 use tokio::time::Instant;
 use types::{Action, Condition, ImportPermit, PolicySpec, RecordUpdate};
 use wire::v1;
@@ -45,6 +46,8 @@ pub struct TieringTask {
     reads: Arc<Reads>,
     survey: Survey,
     key_grace: Duration,
+    tiered_bytes: Gauge,
+    cached_bytes: Gauge,
     /// When each pass is due, and why it last failed.
     passes: BTreeMap<Pass, (Instant, Option<String>)>,
     /// Since when the read key of each repository has been unneeded.
@@ -52,10 +55,13 @@ pub struct TieringTask {
 }
 
 impl TieringTask {
-    /// Creates the task. A read key is revoked when nothing has needed it for `key_grace`.
+    /// Creates the task and registers its metrics. A read key is revoked when nothing has needed it for `key_grace`.
     #[must_use]
-    pub const fn new(tiering: Tiering, reads: Arc<Reads>, survey: Survey, key_grace: Duration) -> Self {
-        Self { tiering, reads, survey, key_grace, passes: BTreeMap::new(), unneeded: BTreeMap::new() }
+    pub fn new(tiering: Tiering, reads: Arc<Reads>, survey: Survey, key_grace: Duration, metrics: &Metrics) -> Self {
+        Self { tiering, reads, survey, key_grace,
+        tiered_bytes: metrics.gauge("tiering_tiered_bytes", "Uncompressed bytes of blocks that have no replicas"),
+        cached_bytes: metrics.gauge("tiering_cached_bytes", "Bytes of tiered blocks in this node's cache"),
+        passes: BTreeMap::new(), unneeded: BTreeMap::new() }
     }
 }
 
@@ -63,6 +69,7 @@ impl Task for TieringTask {
     async fn step(&mut self, clock: &Clock) -> Result<Duration, ClusterError> {
         let policies = self.tiering.state.read_local(|view| tiering_policies(&view)).await?;
         self.record_accesses(&policies).await?;
+        self.update_metrics().await?;
         if !self.tiering.state.consensus.is_leader() {
             self.passes.clear();
             self.unneeded.clear();
@@ -148,6 +155,14 @@ impl TieringTask {
             Ok::<_, ClusterError>(outdated)
         };
         self.tiering.mark_read(self.tiering.state.read_local(outdated).await?).await
+    }
+
+    async fn update_metrics(&self) -> Result<(), ClusterError> {
+        let usage = self.tiering.state.read_local(|view| view.tiered_usage()).await?;
+        let tiered: u64 = usage.values().map(|usage| usage.bytes).sum();
+        self.tiered_bytes.set(i64::try_from(tiered).unwrap_or(i64::MAX));
+        self.cached_bytes.set(i64::try_from(self.tiering.cloud.cached_bytes()).unwrap_or(i64::MAX));
+        Ok(())
     }
 
     async fn publish_problems(&self) -> Result<(), ClusterError> {

@@ -38,7 +38,7 @@ pub fn spawn(member: &Arc<Member>, scratch_dir: PathBuf, work: backup::WorkServi
     runner.spawn("restore jobs", restores);
     let key_grace = tick_period(member.config.sessions.lease_seconds) * READ_KEY_GRACE_TICKS;
     let (reads, survey) = (Arc::clone(&member.reads), member.survey.clone());
-    runner.spawn("tiering", tiering::TieringTask::new(member.tiering(), reads, survey, key_grace));
+    runner.spawn("tiering", tiering::TieringTask::new(member.tiering(), reads, survey, key_grace, &member.platform.metrics));
     spawn_backups(member, scratch_dir, work);
 }
 

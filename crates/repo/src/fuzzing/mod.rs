@@ -20,7 +20,7 @@ use crate::object::Excerpt;
 const NAME: &str = "commits/decoded";
 
 /// Seals arbitrary plaintext as a commit, as any holder of the metadata key could, and opens it. Also decodes it as
-/// a manifest, a journal entry and an excerpt.
+/// a manifest, a journal entry, an excerpt and a block address.
 pub fn commit(plain: &[u8]) {
     let repository = RepositoryId(Uuid::from_u128(1));
     let keys = WriterKeys::from_bytes(&[5; 96]).expect("96 bytes hold three keys");
@@ -29,4 +29,5 @@ pub fn commit(plain: &[u8]) {
     let _ = StoredManifest::decode(NAME, plain);
     let _ = crate::JournalEntry::decode(NAME, plain);
     let _ = Excerpt::decode(plain);
+    let _ = crate::BlockAddress::decode(plain);
 }
