@@ -183,7 +183,7 @@ fn assert_gap(admin: &Admin, points: &[Point]) {
     for options in ["", last.as_str(), &format!("--at {}", points[1].time)] {
         let code =
             admin.fails(&format!("restore --kit DIR/kit {options} DIR/nothing"), "gap at interval 2 after backup 1");
-        assert_eq!(code, Some(10));
+        assert_eq!(code, Some(7));
     }
     assert_eq!(admin.fails("repo check --kit DIR/kit", "1 error"), Some(10));
     assert_restores(admin, &format!("--at {}", points[0].time), &points[0]);
@@ -215,7 +215,7 @@ fn gaps_are_reported_and_journals_expire() {
         assert_eq!(rows(&admin, "repo list --kit DIR/kit --points").len(), 2);
         let rehearsal_cluster = Cluster::formed(1).unwrap();
         let rehearsal = Admin::new(rehearsal_cluster.cli(1), cluster.dir());
-        assert_eq!(rehearsal.fails("cluster recover --kit DIR/kit --no-adopt", "gap at interval 2"), Some(10));
+        assert_eq!(rehearsal.fails("cluster recover --kit DIR/kit --no-adopt", "gap at interval 2"), Some(7));
         assert_same(&points[0].copy, &rehearsal.download("fs get -r /data"));
     });
     let reordered = fs::read(&third[0]).unwrap();
@@ -235,8 +235,8 @@ fn gaps_are_reported_and_journals_expire() {
     protect(&admin, &["backup run p", "backup run p", "repo prune cloud --grace 0"]);
     assert_restores(&admin, &format!("--at {}", points[1].time), &points[1]);
     let last = protect(&admin, &["policy update p --keep-journal 1ms", "repo prune cloud --grace 0"]);
-    assert_eq!((listed("journal"), listed("mirror/journal")), (Vec::new(), Vec::new()));
-    assert_eq!(listed("objects").len(), 1, "only the second backup has rows and an object that is in use");
+    // No backup has file data, so no object is in use.
+    assert!(["journal", "mirror/journal", "objects"].iter().all(|prefix| listed(prefix).is_empty()));
     assert_restores(&admin, "", &last);
     protect(&admin, &["fs mkdir /data/d"]);
     admin.ok("policy update p --clear continuous");

@@ -55,7 +55,9 @@ impl CloudTier {
             let extents = extents.to_vec();
             let local = blocking(move || with_replicas(&view, extents)).await?;
             let mut outcome = Offloaded::default();
-            let relocations = Box::pin(self.verify(&source, local, &mut outcome)).await?;
+            let relocations = Box::pin(self.verify(&source, local, &mut outcome))
+                .await
+                .inspect_err(|error| self.close_after(site, error))?;
             let count = relocations.len() as u64;
             let skipped = if count == 0 { 0 } else { self.context.state.relocate(relocations).await? };
             // A block that is skipped on its own has been deleted or moved, so the sum is at most slightly too large.

@@ -38,7 +38,10 @@ pub fn spawn(member: &Arc<Member>, scratch_dir: PathBuf, work: backup::WorkServi
     runner.spawn("restore jobs", restores);
     let key_grace = tick_period(member.config.sessions.lease_seconds) * READ_KEY_GRACE_TICKS;
     let (reads, survey) = (Arc::clone(&member.reads), member.survey.clone());
-    runner.spawn("tiering", tiering::TieringTask::new(member.tiering(), reads, survey, key_grace, &member.platform.metrics));
+    runner.spawn(
+        "tiering",
+        tiering::TieringTask::new(member.tiering(), reads, survey, key_grace, &member.platform.metrics),
+    );
     spawn_backups(member, scratch_dir, work);
 }
 
@@ -47,8 +50,7 @@ fn spawn_control(runner: &TaskRunner, member: &Member) {
     runner.spawn("heartbeat", Heartbeat::new(peers.clone(), member.config.network.advertise.clone()));
     runner.spawn("failure detector", FailureDetector::new(state.clone(), peers.clone()));
     let bootstrap_expect = member.identity.bootstrap_expect.into();
-    let controller =
-        MembershipController { state: state.clone(), peers: peers.clone(), survey: survey.clone(), bootstrap_expect };
+    let controller = MembershipController::new(state.clone(), peers.clone(), survey.clone(), bootstrap_expect);
     runner.spawn("membership", controller);
     runner.spawn("distances", DistancePublisher { state: state.clone(), peers: peers.clone() });
     runner.spawn("revocations", member.revocations.clone());
