@@ -163,7 +163,7 @@ fn replicas_gather_within_the_largest_distance() {
 #[test]
 fn random_events_never_lower_redundancy_and_always_settle() {
     for mut cluster in simulations(&[1000; 4]) {
-        for _ in 0..testkit::steps(30) {
+        for _ in 0..30 {
             let volumes = cluster.topology.volumes.values();
             let up: Vec<_> = volumes.filter(|volume| volume.disposition == Disposition::Target).cloned().collect();
             let chosen = up[cluster.seed.below(up.len() as u64) as usize].clone();
