@@ -86,8 +86,9 @@ impl Fixture {
     /// Returns the requests for ranges of upload objects since the last call, and the bytes that they asked for.
     fn downloads(&self) -> (usize, usize) {
         let requests = self.proxy.take_requests();
-        let downloads =
-            requests.iter().filter(|request| request.method == "GET" && request.target.contains("/objects/"));
+        let downloads = requests
+            .iter()
+            .filter(|request| request.target.contains("/objects/") && !request.header("range").is_empty());
         let length = |range: &str| {
             let (first, last) = range.strip_prefix("bytes=").unwrap().split_once('-').unwrap();
             last.parse::<usize>().unwrap() + 1 - first.parse::<usize>().unwrap()
@@ -231,23 +232,23 @@ fn prune_keeps_the_only_copy(fixture: &Fixture, big: &[u8]) {
 
 #[test]
 fn policies_tier_by_age_and_hold_three_times_the_capacity() {
-    const CAPACITY: usize = 24 * MIB;
-    let configuration = "[blocks]\nreserve_mib = 1\ncapacity_mib = 24\nsegment_mib = 4\n[tiering]\ncache_mib = 16\n";
+    const CAPACITY: usize = 12 * MIB;
+    let configuration = "[blocks]\nreserve_mib = 1\ncapacity_mib = 12\nsegment_mib = 4\n[tiering]\ncache_mib = 12\n";
     let Some(mut fixture) = Fixture::new(1, configuration) else { return };
     let without_passphrase =
         fixture.cluster.cli(1).run(&fixture.words("policy update p --tier-after 90d --kit DIR/none"));
     assert!(without_passphrase.unwrap().stderr.contains("passphrase or the --kit"));
-    fixture.ok("policy update p --tier-after 90d --tier-watermark 40");
+    fixture.ok("policy update p --tier-after 90d --tier-watermark 45");
     let mut files = Vec::new();
-    while files.len() * 8 * MIB < 3 * CAPACITY {
-        files.push(fixture.put(&format!("/data/{}", files.len()), 8 * MIB));
+    while files.len() * 6 * MIB < 3 * CAPACITY {
+        files.push(fixture.put(&format!("/data/{}", files.len()), 6 * MIB));
         fixture.ok("backup run p");
-        fixture.wait_until_stored(CAPACITY * 2 / 5);
+        fixture.wait_until_stored(CAPACITY * 45 / 100);
     }
     let newest = format!("/data/{}", files.len() - 1);
-    assert!(fixture.tiered(&newest) < 8 * MIB, "the most recently used data stays");
+    assert!(fixture.tiered(&newest) < 6 * MIB, "the most recently used data stays");
     fixture.ok("policy update p --tier-after 1s --clear tier-watermark");
-    fixture.wait_until_tiered(&newest, 8 * MIB);
+    fixture.wait_until_tiered(&newest, 6 * MIB);
 
     fixture.cluster.node(1).kill().unwrap();
     fixture.cluster.node(1).start().unwrap();
@@ -255,7 +256,7 @@ fn policies_tier_by_age_and_hold_three_times_the_capacity() {
     files.iter().enumerate().for_each(|(name, data)| fixture.assert_reads(1, &format!("/data/{name}"), data));
     fixture.downloads();
     fixture.assert_reads(1, "/data/0 /data/1 /data/2", &files[..3].concat());
-    assert!(fixture.downloads().1 >= 8 * MIB, "the cache is bounded");
+    assert!(fixture.downloads().1 >= 6 * MIB, "the cache is bounded");
     let check = || fixture.json("fs stat /data/0").get("last_read").map(drop).ok_or("no access");
     wait_for("the access to be recorded", DEADLINE, check).unwrap();
     fixture.ok("policy update p --clear tier-after");

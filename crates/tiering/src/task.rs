@@ -10,8 +10,9 @@ use cluster::secrets::ReadKey;
 use cluster::{ClusterError, Task};
 use namespace::View;
 use runtime::Clock;
+use runtime::metrics::{Gauge, Metrics};
 use tokio::time::Instant;
-use types::{Action, Condition, ImportPermit, PolicySpec, RecordUpdate};
+use types::{Action, Condition, ImportPermit, NodeId, PolicySpec, RecordUpdate};
 use wire::v1;
 
 use crate::pins::Pins;
@@ -22,8 +23,12 @@ use crate::{Progress, Reads, Tiering};
 const INTERVAL: Duration = Duration::from_secs(1);
 /// The delay between passes by age is a quarter of the age, at most this. Accesses are recorded with the same resolution.
 const AGE_INTERVAL_MAX: Duration = Duration::from_hours(1);
-/// The delay between checks of a watermark, in which the nodes delete the replicas that the last pass has freed.
-const WATERMARK_INTERVAL: Duration = Duration::from_secs(4);
+/// The delay between checks of a watermark.
+const WATERMARK_INTERVAL: Duration = Duration::from_secs(2);
+/// How long to wait for the nodes to delete the replicas that a pass has freed.
+const DELETION_TIMEOUT: Duration = Duration::from_secs(30);
+/// The entries of a node's deletion queue that are searched for those replicas, which come first.
+const DELETIONS_MAX: usize = 256;
 /// The delay between searches for pinned files that are tiered, because they were moved into a pinned directory.
 const PIN_INTERVAL: Duration = Duration::from_mins(1);
 /// The longest delay after a failed pass.
@@ -45,6 +50,8 @@ pub struct TieringTask {
     reads: Arc<Reads>,
     survey: Survey,
     key_grace: Duration,
+    tiered_bytes: Gauge,
+    cached_bytes: Gauge,
     /// When each pass is due, and why it last failed.
     passes: BTreeMap<Pass, (Instant, Option<String>)>,
     /// Since when the read key of each repository has been unneeded.
@@ -52,10 +59,19 @@ pub struct TieringTask {
 }
 
 impl TieringTask {
-    /// Creates the task. A read key is revoked when nothing has needed it for `key_grace`.
+    /// Creates the task and registers its metrics. A read key is revoked when nothing has needed it for `key_grace`.
     #[must_use]
-    pub const fn new(tiering: Tiering, reads: Arc<Reads>, survey: Survey, key_grace: Duration) -> Self {
-        Self { tiering, reads, survey, key_grace, passes: BTreeMap::new(), unneeded: BTreeMap::new() }
+    pub fn new(tiering: Tiering, reads: Arc<Reads>, survey: Survey, key_grace: Duration, metrics: &Metrics) -> Self {
+        Self {
+            tiering,
+            reads,
+            survey,
+            key_grace,
+            tiered_bytes: metrics.gauge("tiering_tiered_bytes", "Uncompressed bytes of blocks that have no replicas"),
+            cached_bytes: metrics.gauge("tiering_cached_bytes", "Bytes of tiered blocks in this node's cache"),
+            passes: BTreeMap::new(),
+            unneeded: BTreeMap::new(),
+        }
     }
 }
 
@@ -63,6 +79,7 @@ impl Task for TieringTask {
     async fn step(&mut self, clock: &Clock) -> Result<Duration, ClusterError> {
         let policies = self.tiering.state.read_local(|view| tiering_policies(&view)).await?;
         self.record_accesses(&policies).await?;
+        self.update_metrics().await?;
         if !self.tiering.state.consensus.is_leader() {
             self.passes.clear();
             self.unneeded.clear();
@@ -93,7 +110,7 @@ impl TieringTask {
         let started = clock.now();
         let (interval, result) = match pass {
             Pass::Age(_, age) => (age_interval(*age), self.tiering.tier_by_age(spec, *age).await),
-            Pass::Watermark(_, percent) => (WATERMARK_INTERVAL, self.enforce_watermark(spec, *percent).await),
+            Pass::Watermark(_, percent) => (WATERMARK_INTERVAL, self.enforce_watermark(spec, *percent, clock).await),
             Pass::Pins => (PIN_INTERVAL, self.recall_pinned().await),
         };
         let now = clock.now();
@@ -114,11 +131,26 @@ impl TieringTask {
         }
     }
 
-    async fn enforce_watermark(&self, spec: &PolicySpec, percent: u8) -> Result<u64, ClusterError> {
+    async fn enforce_watermark(&self, spec: &PolicySpec, percent: u8, clock: &Clock) -> Result<u64, ClusterError> {
         let pools = self.tiering.state.read_local(|view| view.pools()).await?;
         let replicas = pools.first().map_or(1, |pool| u64::from(pool.replicas));
         let nodes = self.survey.nodes().await?;
-        self.tiering.tier_coldest(spec, excess(&nodes, replicas, percent)).await
+        let bytes = self.tiering.tier_coldest(spec, excess(&nodes, replicas, percent)).await?;
+        // Until the nodes have deleted the replicas, the next pass would tier as much again.
+        let online: Vec<_> = nodes
+            .iter()
+            .filter(|status| status.reachable)
+            .filter_map(|status| Some(NodeId(status.node.as_ref()?.id)))
+            .collect();
+        let deadline = clock.now() + DELETION_TIMEOUT;
+        while bytes > 0 && clock.now() < deadline {
+            let online = online.clone();
+            if !self.tiering.state.read(move |view| is_deleting(&view, &online)).await? {
+                break;
+            }
+            clock.sleep(INTERVAL).await;
+        }
+        Ok(bytes)
     }
 
     async fn recall_pinned(&self) -> Result<u64, ClusterError> {
@@ -150,6 +182,14 @@ impl TieringTask {
         self.tiering.mark_read(self.tiering.state.read_local(outdated).await?).await
     }
 
+    async fn update_metrics(&self) -> Result<(), ClusterError> {
+        let usage = self.tiering.state.read_local(|view| view.tiered_usage()).await?;
+        let tiered: u64 = usage.values().map(|usage| usage.bytes).sum();
+        self.tiered_bytes.set(i64::try_from(tiered).unwrap_or(i64::MAX));
+        self.cached_bytes.set(i64::try_from(self.tiering.cloud.cached_bytes()).unwrap_or(i64::MAX));
+        Ok(())
+    }
+
     async fn publish_problems(&self) -> Result<(), ClusterError> {
         let mut problems = Problems::default();
         for (pass, (_, problem)) in &self.passes {
@@ -176,6 +216,18 @@ impl TieringTask {
         }
         Ok(())
     }
+}
+
+/// Returns whether a node has yet to delete replicas that tiering has freed. They are queued without a quarantine.
+fn is_deleting(view: &View, nodes: &[NodeId]) -> Result<bool, ClusterError> {
+    for &node in nodes {
+        for replica in view.freed(node, None, DELETIONS_MAX)?.iter().take_while(|replica| replica.since == 0) {
+            if view.block_location(replica.block)?.is_some() {
+                return Ok(true);
+            }
+        }
+    }
+    Ok(false)
 }
 
 fn age_interval(age: Duration) -> Duration {
