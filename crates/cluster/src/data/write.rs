@@ -11,7 +11,7 @@
 //!
 //! A replica whose memory budget stays exhausted for the grace period counts as failed.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -21,8 +21,8 @@ use bytes::Bytes;
 use runtime::{Clock, OnError, Tasks};
 use tokio::sync::mpsc;
 use tokio::time::Instant;
-use types::PgId;
 use types::{BlockId, Digest, ErrorKind, OperationError, PlacementGroup, Replica, ReplicaSet};
+use types::{NodeId, PgId};
 use wire::{Failure, InvalidMessage, code, peer, v1};
 
 use super::in_flight::{InFlight, ReplicaWrites};
@@ -115,7 +115,15 @@ impl BlockWriter {
             let writer = self.clone();
             async move { writer.write_replica(&put, &replica).await }
         };
-        QuorumWrite { tasks: &self.tasks, clock: &self.clock, in_flight: &self.in_flight, needed }.run(put, send).await
+        QuorumWrite {
+            tasks: &self.tasks,
+            clock: &self.clock,
+            in_flight: &self.in_flight,
+            needed,
+            silent: self.peers.liveness.overdue(),
+        }
+        .run(put, send)
+        .await
     }
 
     async fn write_replica(&self, put: &Put, replica: &Replica) -> Result<(), ClusterError> {
@@ -140,6 +148,8 @@ struct QuorumWrite<'a> {
     in_flight: &'a InFlight,
     /// The write quorum.
     needed: u16,
+    /// Nodes that are probably down, and not worth waiting for after the quorum.
+    silent: BTreeSet<NodeId>,
 }
 
 impl QuorumWrite<'_> {
@@ -154,7 +164,7 @@ impl QuorumWrite<'_> {
         let mut awaited = BTreeMap::new();
         for (index, replica) in put.group.replicas.iter().cloned().enumerate() {
             let writes = self.in_flight.replica(&replica);
-            if !writes.is_lagging() {
+            if !writes.is_lagging() && !self.silent.contains(&replica.node) {
                 awaited.insert(index, Arc::clone(&writes));
             }
             let sending = send(Arc::clone(&put), replica.clone());
@@ -292,7 +302,7 @@ mod tests {
     use std::sync::atomic::{AtomicU64, Ordering};
 
     use tokio::sync::watch;
-    use types::{NodeId, PgVersion, PoolId, ReplicaState, VolumeId};
+    use types::{PgVersion, PoolId, ReplicaState, VolumeId};
 
     use super::*;
     use crate::data::in_flight::REPLICA_BYTES;
@@ -322,7 +332,8 @@ mod tests {
         let (tasks, clock, in_flight) = (Tasks::new("test"), Clock::real(), InFlight::default());
         let (open, gate) = watch::channel(false);
         let sent = Arc::new(AtomicU64::new(0));
-        let write = QuorumWrite { tasks: &tasks, clock: &clock, in_flight: &in_flight, needed: 2 };
+        let write =
+            QuorumWrite { tasks: &tasks, clock: &clock, in_flight: &in_flight, needed: 2, silent: BTreeSet::new() };
         let stored = Bytes::from(vec![0; PUT_BYTES as usize]);
         let put = || {
             let block = StoredBlock { id: BlockId::default(), digest: Digest::default(), stored: stored.clone() };
@@ -358,7 +369,8 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn distant_replica_is_not_waited_for_unless_quorum_needs_it() {
         let (tasks, clock, in_flight) = (Tasks::new("test"), Clock::real(), InFlight::default());
-        let write = QuorumWrite { tasks: &tasks, clock: &clock, in_flight: &in_flight, needed: 2 };
+        let write =
+            QuorumWrite { tasks: &tasks, clock: &clock, in_flight: &in_flight, needed: 2, silent: BTreeSet::new() };
         let sent = Arc::new(AtomicU64::new(0));
         let put = |third_ms: u64, second_fails: bool| {
             let stored = Bytes::from_static(b"block");

@@ -56,6 +56,13 @@ impl Liveness {
         self.is_recent(self.last_seen.read().get(&node).map_or(self.started, |seen| seen.at))
     }
 
+    /// Returns the nodes that have responded before, but have missed their latest heartbeat.
+    pub(crate) fn overdue(&self) -> BTreeSet<NodeId> {
+        let (now, last_seen) = (self.clock.now(), self.last_seen.read());
+        let overdue = last_seen.iter().filter(|(_, seen)| now.duration_since(seen.at) > HEARTBEAT_INTERVAL * 2);
+        overdue.map(|(node, _)| *node).collect()
+    }
+
     /// Returns, for each node that has responded recently, the nodes that it cannot reach.
     pub(crate) fn reports(&self) -> BTreeMap<NodeId, BTreeSet<NodeId>> {
         let last_seen = self.last_seen.read();
