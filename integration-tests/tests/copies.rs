@@ -286,6 +286,7 @@ fn damaged_sites_complete_each_other_and_fail_their_drills() {
     }
     f.restores("expected", "--kit ~/a.kit --kit ~/b.kit");
     assert_ne!(f.run("restore --kit ~/a.kit --kit ~/b.kit ~/tree").code, Some(0), "the target is not empty");
+    assert_ne!(f.run("site rebuild a --kit ~/b.kit").code, Some(0), "lost tables need an empty site");
 }
 
 #[test]

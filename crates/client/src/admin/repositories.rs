@@ -26,8 +26,8 @@ impl Client {
         response.map_err(|failure| ClientError::Rejected { action, failure })
     }
 
-    /// Rebuilds a site from others, and calls `show` with each event but the last. Returns the number of files that some
-    /// backups there still lack. Dropping the future stops the rebuild.
+    /// Rebuilds a site from others, and calls `show` with each event but the last. Returns the number of objects
+    /// that are still damaged. Dropping the future stops the rebuild.
     ///
     /// # Errors
     /// `Conflict` if no source is readable or a prune is running; or the site is unusable.
@@ -41,7 +41,7 @@ impl Client {
         let mut messages = self.router().call(action, send).await?;
         let failure = loop {
             match messages.message().await.map(|message| message.and_then(|message| message.event)) {
-                Ok(Some(Event::Done(damaged_files))) => return Ok(damaged_files),
+                Ok(Some(Event::Done(damaged))) => return Ok(damaged),
                 Ok(Some(event)) => show(event),
                 Ok(None) => {
                     break Failure::new(ErrorKind::Unavailable, "interrupted", "the node stopped; run it again");

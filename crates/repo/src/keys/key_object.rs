@@ -133,12 +133,20 @@ impl KeyObject {
         json::encode(self)
     }
 
+    /// Decodes the output of [`KeyObject::encode`]. `name` is only for errors.
+    ///
+    /// # Errors
+    /// [`RepoError::Damaged`] or [`RepoError::Version`].
+    pub fn parse(name: &str, bytes: &[u8]) -> Result<Self, RepoError> {
+        json::decode(name, bytes, VERSION, "invalid key object")
+    }
+
     /// Decodes the output of [`KeyObject::encode`] and verifies the checksum in `name`.
     ///
     /// # Errors
     /// [`RepoError::Damaged`] or [`RepoError::Version`].
     pub fn decode(name: &str, bytes: &[u8]) -> Result<Self, RepoError> {
-        let object = json::decode(name, bytes, VERSION, "invalid key object")?;
+        let object = Self::parse(name, bytes)?;
         match name.parse() {
             Ok(Name::Keys { checksum: expected, .. }) if expected == checksum(bytes) => Ok(object),
             _ => Err(RepoError::damaged(name, "checksum mismatch")),

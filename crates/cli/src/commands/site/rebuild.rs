@@ -78,11 +78,16 @@ impl Rebuild {
             text::bytes(bytes)
         );
         let value =
-            json!({ "site": name, "backups_copied": copied, "bytes_uploaded": bytes, "damaged_files": damaged });
+            json!({ "site": name, "backups_copied": copied, "bytes_uploaded": bytes, "damaged_objects": damaged });
         invocation.output.result(line, &value)?;
         match (skipped, damaged) {
             (0, 0) => Ok(()),
-            (0, findings) => Err(CliError::DamageFound { findings }),
+            (0, findings) => {
+                let advice =
+                    "`holdfast repo verify` lists it; to start afresh, move the site's contents away and rebuild";
+                warn(format, &format!("site {name} still has damage: {advice}"));
+                Err(CliError::DamageFound { findings })
+            }
             (failed, _) => Err(CliError::Partial { failed, what: "source" }),
         }
     }

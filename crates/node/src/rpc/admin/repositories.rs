@@ -50,7 +50,7 @@ impl Repositories for RepositoriesService {
             let key = <[u8; 32]>::try_from(&key[..]).map_err(|_| invalid_setting("a private key has 32 bytes"))?;
             kits.push(RecoveryKit { url, repository, private: PrivateKey::new(Secret::new(key)) });
         }
-        let key = key_object.map(|bytes| KeyObject::decode("the key object", &bytes)).transpose();
+        let key = key_object.map(|bytes| KeyObject::parse("the key object", &bytes)).transpose();
         let key = key.map_err(|error| invalid_setting(error.to_string()))?;
         self.audit(principal, Action::RebuildSite, site, "").await?;
         let (sender, messages) = mpsc::channel(1);
@@ -66,7 +66,7 @@ impl Repositories for RepositoriesService {
                 Err(error) => Err(failure(&error)),
                 // This also replaces what the cluster knows about the site's old contents.
                 Ok(()) => match Box::pin(verifier.verify(site, ReadData::Bytes(0), &watch::Sender::default())).await {
-                    Ok(report) => Ok(Event::Done(report.status.map_or(0, |status| status.damaged_files_total))),
+                    Ok(report) => Ok(Event::Done(report.findings.iter().filter(|found| !found.healed).count() as u64)),
                     Err(error) => Err(Failure::new(error.kind(), "verification", error.to_string()).into()),
                 },
             };
