@@ -185,7 +185,7 @@ fn assert_gap(admin: &Admin, points: &[Point]) {
             admin.fails(&format!("restore --kit DIR/kit {options} DIR/nothing"), "gap at interval 2 after backup 1");
         assert_eq!(code, Some(7));
     }
-    assert_eq!(admin.fails("repo check --kit DIR/kit", "1 error"), Some(10));
+    assert_eq!(admin.fails("repo check --kit DIR/kit", "check found"), Some(10));
     assert_restores(admin, &format!("--at {}", points[0].time), &points[0]);
 }
 

@@ -117,9 +117,9 @@ fn newest_first<'a>(backups: &'a [BackupInfo], policy: &Policy) -> Vec<&'a Backu
 fn anchors(policy: &Policy, all: &[&BackupInfo]) -> Vec<Epoch> {
     let Some(newest) = all.first() else { return Vec::new() };
     let window = policy.spec.keep_journal.unwrap_or(KEEP_JOURNAL_DEFAULT);
-    let recent = all.iter().take_while(|backup| backup.snapshot_time.plus(window) >= newest.snapshot_time).count();
+    let recent = all.iter().take_while(|backup| backup.snapshot_time.plus(window) > newest.snapshot_time).count();
     // The journal of the backup before those leads up to them.
-    all.iter().take(recent + 1).map(|backup| backup.epoch).collect()
+    all.iter().take(recent.max(1) + 1).map(|backup| backup.epoch).collect()
 }
 
 fn kept_by(policy: &Policy, all: &[&BackupInfo]) -> Vec<(Epoch, Reason)> {

@@ -109,8 +109,12 @@ impl Journals {
                 Some(journal.generation) >= generation && self.anchor(*journal).is_some_and(is_earlier)
             })
         };
-        let is_in_range = |time: Timestamp| time > backup.snapshot_time && until.is_none_or(|until| time <= until);
-        let candidates = self.chains().filter(is_candidate).flatten().filter(|interval| is_in_range(interval.time));
+        // Cluster time stands still while the wall clock is behind it (rule P2), so times may be equal.
+        let is_in_range = |interval: &&Interval| {
+            (interval.time > backup.snapshot_time || interval.journal.anchor == backup.epoch)
+                && until.is_none_or(|until| interval.time <= until)
+        };
+        let candidates = self.chains().filter(is_candidate).flatten().filter(is_in_range);
         let newest = candidates.max_by_key(|interval| (interval.time, interval.journal, interval.number)).copied();
         let intact = newest.map_or(backup.snapshot_time, |interval| interval.time);
         for chain in self.chains().filter(is_candidate) {
