@@ -107,7 +107,7 @@ impl CloudTier {
     async fn read_at(&self, site: SiteId, address: BlockAddress, digest: Digest) -> Result<Bytes, TierError> {
         let download = async {
             let source = self.open(self.context.state.view()?, site).await?;
-            let opened = source.read_slot(&address).await?;
+            let opened = source.read_slot(&address).await.inspect_err(|error| self.close_after(site, error))?;
             Ok::<_, TierError>(Arc::new(Slot { opened, keys: source.keys.writer.clone(), verified: Mutex::default() }))
         };
         let key = (site, address.object.writer, address.location.slot);

@@ -64,6 +64,13 @@ impl CloudTier {
         Ok(source)
     }
 
+    /// Makes the next request open a site again if it was unreachable: a directory may have been mounted anew.
+    pub(super) fn close_after(&self, id: SiteId, error: &TierError) {
+        if !error.is_damage() {
+            self.connections.lock().remove(&id);
+        }
+    }
+
     /// Returns the catalog of the site's newest commit, if it has one. Downloads the runs that this node lacks.
     pub(super) async fn catalog(&self, source: &Source) -> Result<Option<Arc<Catalog>>, TierError> {
         let Some(head) = &source.record.state.head else { return Ok(None) };
