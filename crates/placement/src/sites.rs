@@ -72,7 +72,8 @@ mod tests {
 
     #[test]
     fn chooses_independent_sites_in_order_of_preference() {
-        let table: [(bool, bool, &str, &str, usize, &[usize]); 9] = [
+        type Case = (bool, bool, &'static str, &'static str, usize, &'static [usize]);
+        let table: [Case; 9] = [
             (false, false, "x/1", "x/1 / x/1", 2, &[0, 1]),
             (true, false, "x/1", "x/2 y/1 y/3 z/1", 3, &[1, 3]),
             (false, true, "x/1 x/2", "y/2 x/3 y/3 x/4", 2, &[1, 3]),

@@ -96,11 +96,10 @@ pub fn batch_with_rejections() -> Batch {
     batch
 }
 
-/// Returns a consistency check in mid-scan, with one divergent node.
 fn relocation() -> types::Relocation {
-    let block = types::BlockId { session: SESSION, sequence: 1 };
-    let copy = types::CloudCopy { site: SITE, digest: types::Digest::default(), length: 1, address: "address".into() };
-    let from = types::BlockLocation::Replicas { pg: types::PgId(1), id: block };
+    let block = BlockId { session: SESSION, sequence: 1 };
+    let copy = types::CloudCopy { site: SITE, digest: Digest::default(), length: 1, address: "address".into() };
+    let from = types::BlockLocation::Replicas { pg: PgId(1), id: block };
     types::Relocation { block, from, to: types::NewLocation::Cloud { copy, commit: 1 } }
 }
 
@@ -109,6 +108,7 @@ fn record_write() -> RecordWrite {
     RecordWrite { kind, name, condition: Condition::Absent, value: Some(Bytes::from_static(b"{}")) }
 }
 
+/// Returns a consistency check in mid-scan, with one divergent node.
 fn consistency_check() -> ConsistencyCheck {
     let divergence = Divergence { is_outvoted: true, passes: 1 };
     ConsistencyCheck { from: Bytes::from_static(&[1, 0, 0]), suspects: [(NodeId(2), divergence)].into() }

@@ -14,7 +14,7 @@ use crate::raft::{
 };
 use crate::state::Manifest;
 
-pub(crate) const VERSION: u8 = 5;
+pub(crate) const VERSION: u8 = 6;
 
 /// A request from one member to another.
 #[derive(Debug, Serialize, Deserialize)]

@@ -6,7 +6,7 @@
 use bytes::{Bytes, BytesMut};
 use types::{Batch, Request, Timestamp};
 
-pub(crate) const VERSION: u8 = 5;
+pub(crate) const VERSION: u8 = 6;
 
 /// Encoded requests that are not yet part of a batch.
 #[derive(Clone, Debug, PartialEq, Eq)]

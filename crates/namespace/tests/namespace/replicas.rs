@@ -20,7 +20,7 @@ fn write(fixture: &mut Fixture, session: SessionId, sequence: u64, replicas: u16
 }
 
 fn repaired(fixture: &mut Fixture, node: NodeId, blocks: &[BlockId]) -> OperationResult {
-    let volume = VolumeId(uuid::Uuid::from_u128(node.0.into()));
+    let volume = VolumeId(Uuid::from_u128(node.0.into()));
     fixture.run(Operation::Replicas(ReplicaOperation::Repaired { node, volume, blocks: blocks.to_vec() }))
 }
 

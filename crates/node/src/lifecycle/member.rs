@@ -46,14 +46,7 @@ pub async fn open(daemon: &Daemon, identity: Identity, volumes: Volumes) -> Resu
 
     let (channels, registry) = (Arc::new(channels(&identity, &keys)), Registry::default());
     let transport = Arc::new(PeerTransport::new(node, clock.clone(), Arc::clone(&channels), registry.clone()));
-    let context = Context {
-        tasks: tasks.clone(),
-        clock: clock.clone(),
-        files: files.clone(),
-        metrics: metrics.clone(),
-        transport,
-    };
-    let state = ReplicatedState { node, consensus: consensus::start(raft_options(daemon, node), context).await? };
+    let state = start_raft(daemon, node, transport).await?;
     registry.refresh(&state).await?;
     let revocations = RevocationSync::load(state.clone()).await?;
     let peers = Peers::new(node, channels, registry, clock.clone());
@@ -111,6 +104,16 @@ pub async fn open(daemon: &Daemon, identity: Identity, volumes: Volumes) -> Resu
         backups: Arc::default(),
         verifier: Arc::default(),
     }))
+}
+
+async fn start_raft(
+    daemon: &Daemon,
+    node: NodeId,
+    transport: Arc<PeerTransport>,
+) -> Result<ReplicatedState, NodeError> {
+    let Platform { tasks, clock, files, metrics, .. } = daemon.platform.clone();
+    let context = Context { tasks, clock, files, metrics, transport };
+    Ok(ReplicatedState { node, consensus: consensus::start(raft_options(daemon, node), context).await? })
 }
 
 /// Publishes the member to the RPC handlers, serves the TLS port, and starts the background tasks.

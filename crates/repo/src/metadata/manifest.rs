@@ -19,7 +19,7 @@ use crate::names::{Name, ObjectNumber, Writer};
 use crate::{RepoError, RunReference, WriterKeys};
 
 /// Manifest format version.
-pub const MANIFEST_VERSION: u8 = 1;
+pub const MANIFEST_VERSION: u8 = 2;
 
 const KIND: Kind = Kind { magic: b"HFmanif", version: MANIFEST_VERSION, purpose: "holdfast repository manifest v1" };
 

@@ -18,7 +18,7 @@ use wire::v1;
 use super::open::RepositoryOptions;
 use crate::error::CliError;
 use crate::invocation::Invocation;
-use crate::ui::output::{Output, warn};
+use crate::ui::output::Output;
 use crate::ui::text;
 
 /// Lost blocks per pass over the repository's `blocks` table.
@@ -69,16 +69,14 @@ impl Arguments {
         }
         Box::pin(heal(&inventory, &client, batch, &mut totals, output)).await?;
         let Totals { healed, bytes, lost } = totals;
-        let line =
-            format!("healed {} ({}); {lost} still lost", text::count(healed, "block", "blocks"), text::bytes(bytes));
+        // Nodes take some seconds to record a failed read.
+        let scope = if self.quick { " among those known to be damaged; omit --quick to read all" } else { "" };
+        let line = format!(
+            "healed {} ({}); {lost} still lost{scope}",
+            text::count(healed, "block", "blocks"),
+            text::bytes(bytes)
+        );
         output.result(line, &json!({ "blocks_healed": healed, "bytes_healed": bytes, "blocks_lost": lost }))?;
-        if self.quick && healed + lost == 0 {
-            output.flush()?;
-            warn(
-                output.format(),
-                &"nodes take some seconds to report a failed read; without --quick, all blocks are read",
-            );
-        }
         if lost == 0 { Ok(()) } else { Err(CliError::DamageFound { findings: lost }) }
     }
 }

@@ -111,7 +111,7 @@ impl Replay {
 
     fn violate_placement_rule(&mut self) {
         let constraint = types::Constraint { rank: types::Rank::A, ..Default::default() };
-        self.done(Operation::Pool(types::PoolOperation::Ensure { constraint }));
+        self.done(Operation::Pool(PoolOperation::Ensure { constraint }));
         let pool = self.fixture.view().pools().unwrap().last().unwrap().id;
         let directory = self.fixture.directory(Lin::ROOT, "ruled");
         let rule = types::PlacementRule { pool };
