@@ -15,12 +15,12 @@ use uuid::Uuid;
 use crate::keys::WriterKeys;
 use crate::metadata::commit::{Commit, KIND};
 use crate::metadata::manifest::StoredManifest;
-use crate::object::Excerpt;
+use crate::object::CopiedSlot;
 
 const NAME: &str = "commits/decoded";
 
 /// Seals arbitrary plaintext as a commit, as any holder of the metadata key could, and opens it. Also decodes it as
-/// a manifest, a journal entry, an excerpt and a block address.
+/// a manifest, a journal entry, a copied slot and a block address.
 pub fn commit(plain: &[u8]) {
     let repository = RepositoryId(Uuid::from_u128(1));
     let keys = WriterKeys::from_bytes(&[5; 96]).expect("96 bytes hold three keys");
@@ -28,6 +28,6 @@ pub fn commit(plain: &[u8]) {
     let _ = Commit::open(NAME, repository, &keys, &sealed);
     let _ = StoredManifest::decode(NAME, plain);
     let _ = crate::JournalEntry::decode(NAME, plain);
-    let _ = Excerpt::decode(plain);
+    let _ = CopiedSlot::decode(plain);
     let _ = crate::BlockAddress::decode(plain);
 }

@@ -2,7 +2,7 @@
 
 use types::RepositoryId;
 
-use super::Excerpt;
+use super::CopiedSlot;
 use super::slot::{OpenedSlot, SlotContext};
 use crate::keys::{PrivateKey, Secret, WrappedKey, unwrap_object_key};
 use crate::names::{Name, Writer};
@@ -15,7 +15,7 @@ pub struct ObjectKey {
     name: String,
     key: Secret,
     context: SlotContext,
-    /// For excerpts, which are encrypted under the keys of other objects.
+    /// For copied slots, which are encrypted under the keys of other objects.
     private: PrivateKey,
 }
 
@@ -48,8 +48,8 @@ impl ObjectKey {
     /// # Errors
     /// [`RepoError::Damaged`] if the slot is corrupt.
     pub fn open(&self, slot: u32, sealed: &[u8]) -> Result<OpenedSlot, RepoError> {
-        let opened = match Excerpt::decode(sealed) {
-            Some(excerpt) => excerpt.open(self.context.repository, &self.private),
+        let opened = match CopiedSlot::decode(sealed) {
+            Some(copied) => copied.open(self.context.repository, &self.private),
             None => self.context.open(&self.key, slot, sealed),
         };
         opened.map_err(|reason| RepoError::damaged(&self.name, reason))

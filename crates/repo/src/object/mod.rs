@@ -9,8 +9,8 @@
 //! `FORMAT.md` specifies the layout.
 
 pub(crate) mod address;
+mod copied_slot;
 pub(crate) mod directory;
-mod excerpt;
 pub(crate) mod footer;
 mod key;
 mod parts;
@@ -28,8 +28,8 @@ pub use stored_block::{BlockIdentity, StoredBlock};
 pub use trailer::{STRIPE_LENGTH, Trailer};
 pub use writer::{ObjectOptions, ObjectWriter, SealedObject};
 
+pub(crate) use copied_slot::CopiedSlot;
 pub(crate) use directory::Directory;
-pub(crate) use excerpt::Excerpt;
 pub(crate) use footer::FooterCursor;
 
 /// Upload object format version.

@@ -12,7 +12,7 @@ use super::key::key_context;
 use super::slot::{SlotCodec, SlotContext};
 use super::stored_block::{BlockIdentity, StoredBlock};
 use super::trailer::{STRIPE_LENGTH, Trailer};
-use super::{Excerpt, OBJECT_VERSION};
+use super::{CopiedSlot, OBJECT_VERSION};
 use crate::keys::{Secret, WrappedKey, wrap_object_key};
 use crate::names::{Name, Writer};
 use crate::rows::{
@@ -66,7 +66,7 @@ struct MemberKey {
     digest: KeyedDigest,
     plain_length: u32,
     /// Slot and offset of a member that was copied without being decrypted. Such a member equals no other.
-    excerpt: Option<(u32, u32)>,
+    copied: Option<(u32, u32)>,
     codec: MemberCodec,
 }
 
@@ -213,12 +213,16 @@ impl ObjectWriter {
     }
 
     /// Adds a slot copied from another object. Returns the new location of each of its members.
-    pub(crate) fn add_excerpt(&mut self, excerpt: &Excerpt, members: &[(Location, KeyedDigest)]) -> Vec<Location> {
+    pub(crate) fn add_copied_slot(
+        &mut self,
+        copied: &CopiedSlot,
+        members: &[(Location, KeyedDigest)],
+    ) -> Vec<Location> {
         let number = self.reserve();
-        self.place(number, &excerpt.encode());
+        self.place(number, &copied.encode());
         let record = |(old, digest): &(Location, KeyedDigest)| {
-            let excerpt = Some((number, old.offset));
-            let member = MemberKey { digest: *digest, plain_length: old.plain_length, excerpt, codec: old.codec };
+            let copied = Some((number, old.offset));
+            let member = MemberKey { digest: *digest, plain_length: old.plain_length, copied, codec: old.codec };
             self.record_member(member, number, old.offset, old.stored_length)
         };
         members.iter().map(record).collect()
@@ -226,7 +230,7 @@ impl ObjectWriter {
 
     fn member_key(&self, identity: BlockIdentity, codec: MemberCodec) -> MemberKey {
         let BlockIdentity { digest, plain_length } = identity;
-        MemberKey { digest: self.keys.keyed(&digest), plain_length, excerpt: None, codec }
+        MemberKey { digest: self.keys.keyed(&digest), plain_length, copied: None, codec }
     }
 
     /// Returns the keyed form of a block digest, as stored in rows.

@@ -1,7 +1,7 @@
 //! Repacking: uploads the live blocks of the selected objects into new ones.
 //!
 //! A block is read from the cluster if a file still has it. Otherwise its ciphertext is downloaded and copied as an
-//! [`Excerpt`]. A block that is available neither way stays where it is, and keeps its object alive.
+//! [`CopiedSlot`]. A block that is available neither way stays where it is, and keeps its object alive.
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
@@ -11,7 +11,7 @@ use types::{Epoch, ErrorKind, Lin, SetId};
 
 use super::mark::{LiveBlock, Marked, next_slot};
 use super::{Input, PruneReport};
-use crate::object::Excerpt;
+use crate::object::CopiedSlot;
 use crate::requests::try_all;
 use crate::rows::{KeyedDigest, Location, MemberCodec, ObjectNumber, ObjectRow};
 use crate::sort::{Sortable, Sorted, Sorter};
@@ -152,8 +152,8 @@ impl Repacker<'_> {
         let Some((sealed, downloaded)) = unless_unreadable(reader.read_checked(range).await)? else { return Ok(false) };
         self.report.bytes_downloaded += downloaded;
         let locations: Vec<_> = members.iter().map(|(location, _)| *location).collect();
-        let Some(excerpt) = Excerpt::of(&object, &sealed, &locations) else { return Ok(false) };
-        let moved = self.open()?.add_excerpt(&excerpt, members);
+        let Some(copied) = CopiedSlot::of(&object, &sealed, &locations) else { return Ok(false) };
+        let moved = self.open()?.add_copied_slot(&copied, members);
         self.pending.extend(members.iter().zip(moved).map(|(old, new)| Relocation { old: *old, new }));
         Ok(true)
     }

@@ -1,4 +1,4 @@
-//! Excerpts: slots that hold parts of another object's slot, still encrypted under that object's key.
+//! Copied slots: slots that hold parts of another object's slot, still encrypted under that object's key.
 //!
 //! Nodes cannot decrypt file data (rule P28), yet repacking must move blocks that only old backups still have. AES-GCM
 //! encrypts in counter mode, so the ciphertext of a member can be copied and decrypted on its own. The tag does not
@@ -17,12 +17,12 @@ use crate::keys::{PrivateKey, Sealer, TAG_LENGTH, WrappedKey, unwrap_object_key}
 use crate::names::{Name, Writer};
 use crate::rows::{Location, ObjectRow, SLOT_LENGTH_MAX};
 
-/// The first byte of an excerpt, in place of a [`SlotCodec`].
-const EXCERPT_CODE: u8 = 2;
+/// The first byte of a copied slot, in place of a [`SlotCodec`].
+const COPIED_CODE: u8 = 2;
 
 /// Parts of a slot's ciphertext, with everything needed to decrypt them.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct Excerpt {
+pub(crate) struct CopiedSlot {
     /// The object that first held the slot. It need not exist any more.
     writer: Writer,
     salt: [u8; 16],
@@ -34,9 +34,9 @@ pub(crate) struct Excerpt {
     parts: Vec<(u32, Bytes)>,
 }
 
-impl Excerpt {
-    /// Returns the excerpt of a slot of `object` that contains `members`, or `None` if the slot is malformed or lacks
-    /// one. The slot may be an excerpt itself. A compressed slot is kept whole.
+impl CopiedSlot {
+    /// Returns the copy of a slot of `object` that contains `members`, or `None` if the slot is malformed or lacks
+    /// one. The slot may be a copied slot itself. A compressed slot is kept whole.
     pub(crate) fn of(object: &ObjectRow, sealed: &Bytes, members: &[Location]) -> Option<Self> {
         let whole = Self::decode(sealed).or_else(|| Self::of_whole_slot(object, sealed))?;
         if SlotCodec::from_code(whole.codec)? == SlotCodec::Zstd {
@@ -69,11 +69,11 @@ impl Excerpt {
     }
 
     pub(super) fn encode(&self) -> Vec<u8> {
-        postcard::to_extend(self, vec![EXCERPT_CODE]).expect("excerpts are always serializable")
+        postcard::to_extend(self, vec![COPIED_CODE]).expect("copied slots are always serializable")
     }
 
     pub(crate) fn decode(sealed: &[u8]) -> Option<Self> {
-        postcard::from_bytes(sealed.strip_prefix(&[EXCERPT_CODE])?).ok()
+        postcard::from_bytes(sealed.strip_prefix(&[COPIED_CODE])?).ok()
     }
 
     /// Decrypts the parts. The rest of the opened slot is meaningless.
@@ -81,12 +81,12 @@ impl Excerpt {
         let codec = SlotCodec::from_code(self.codec).ok_or("unknown slot codec")?;
         let context = key_context(repository, &self.salt, &Name::Object(self.writer).to_string());
         let key =
-            unwrap_object_key(private, &context, &self.wrapped_key).map_err(|_| "cannot unwrap an excerpt's key")?;
+            unwrap_object_key(private, &context, &self.wrapped_key).map_err(|_| "cannot unwrap a copied slot's key")?;
         let mut payload = Vec::new();
         for (offset, bytes) in &self.parts {
             let offset = *offset as usize;
             if offset < payload.len() || offset > SLOT_LENGTH_MAX {
-                return Err("malformed excerpt");
+                return Err("malformed copied slot");
             }
             payload.resize(offset, 0);
             payload.extend_from_slice(bytes);
