@@ -131,7 +131,8 @@ impl Tasks {
         let registration = Registration::new(&self.group, name, on_error);
         let span = registration.span();
         let task = async move { registration.finish(AssertUnwindSafe(future).catch_unwind().await) };
-        tokio::spawn(task.instrument(span));
+        // Without `boxed`, Tokio's task code is compiled, and `Send` proved throughout it, for every caller.
+        tokio::spawn(task.boxed().instrument(span));
     }
 
     /// Spawns short blocking work on the blocking pool.
