@@ -5,7 +5,7 @@ use std::time::Duration;
 use backup::tier::TierError;
 use bytes::Bytes;
 use namespace::View;
-use runtime::Seed;
+use runtime::{Files, Seed};
 use types::{
     BlockLocation, Change, CloudCopy, Extent, FileExtent, FileKind, JobOperation, Lin, MaintenanceStep, NewLocation,
     Operation, Outcome, Relocation, SnapshotId,
@@ -79,12 +79,11 @@ async fn only_verified_copies_replace_replicas() {
     let offload = async |lin| Box::pin(cloud.offload(site, &extents_below(&cluster.view(), lin))).await;
     assert_eq!([offload(forged).await.unwrap().bytes, offload(new).await.unwrap().bytes], [0, 0]);
 
-    let objects = std::fs::read_dir(cluster.dir.path().join("site/objects")).unwrap();
-    let objects: Vec<_> = objects.map(|entry| entry.unwrap().path()).collect();
+    let files = Files::real();
     let invert = || {
-        for object in &objects {
-            std::fs::write(object, std::fs::read(object).unwrap().iter().map(|byte| !byte).collect::<Vec<_>>())
-                .unwrap();
+        for object in files.list(&cluster.dir.path().join("site/objects")).unwrap() {
+            let inverted: Vec<_> = files.read(&object.path).unwrap().iter().map(|byte| !byte).collect();
+            files.write_atomic(&object.path, &inverted, 0o600).unwrap();
         }
     };
     invert();
