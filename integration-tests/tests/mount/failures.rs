@@ -131,3 +131,22 @@ fn a_site_on_the_clusters_own_mount_refuses_backups() {
          grep 'already holds the original' error",
     );
 }
+
+#[test]
+fn mount_outlives_the_only_node_that_it_knew() {
+    let Some(mut fixture) = Fixture::unformed(2, "") else { return };
+    fixture.shell(
+        "holdfast --socket n1/admin.sock cluster init --bootstrap-expect 1
+        holdfast --socket n1/admin.sock cluster status --wait; holdfast pool set default --replicas 1",
+    );
+    fixture.mount("a", &[]);
+    // Only the mount uses the context from here on, and records in it what it has learned.
+    fixture.shell(
+        "head -c 100000 /dev/urandom | tee data > a/before
+        holdfast --socket n2/admin.sock cluster join $(holdfast --socket n1/admin.sock cluster token)
+        timeout 120 sh -c 'until holdfast --json context list | grep -q \":[0-9]*.,.*:[0-9]*.]\"; do sleep 0.2; done'
+        holdfast --socket n2/admin.sock node remove n1",
+    );
+    fixture.cluster.node(1).kill().unwrap();
+    fixture.shell("cp a/before a/after; holdfast --socket n2/admin.sock fs cat /after | cmp - data");
+}

@@ -44,16 +44,21 @@ impl Fixture {
     }
 
     fn configured(nodes: usize, configuration: &str, mounts: &[&'static str]) -> Option<Self> {
+        let mut fixture = Self::unformed(nodes, configuration)?;
+        fixture.cluster.form().unwrap();
+        mounts.iter().for_each(|name| fixture.mount(name, &[]));
+        Some(fixture)
+    }
+
+    /// Starts nodes that are not members of a cluster yet.
+    fn unformed(nodes: usize, configuration: &str) -> Option<Self> {
         if !rustix::process::geteuid().is_root() || OpenOptions::new().write(true).open("/dev/fuse").is_err() {
             testkit::skip("mounting needs root and /dev/fuse");
             return None;
         }
         let cluster = Cluster::start_prepared(nodes, |node| node.configure(configuration).unwrap()).unwrap();
-        cluster.form().unwrap();
         fs::set_permissions(cluster.dir(), Permissions::from_mode(0o755)).unwrap();
-        let mut fixture = Self { mounts: Vec::new(), cluster };
-        mounts.iter().for_each(|name| fixture.mount(name, &[]));
-        Some(fixture)
+        Some(Self { mounts: Vec::new(), cluster })
     }
 
     fn mount(&mut self, name: &'static str, options: &[&str]) {

@@ -5,16 +5,20 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use clap::Args;
-use client::Options;
+use client::{Client, Options};
 use fuse::{Mount, MountOptions};
-use runtime::Clock;
+use runtime::{Clock, OnError};
 use serde_json::json;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use vfs::Vfs;
 use wire::Endpoint;
 
+use crate::config::ClusterOptions;
 use crate::error::CliError;
 use crate::invocation::Invocation;
+
+/// How often a mount asks for the addresses of the nodes.
+const DISCOVERY_INTERVAL: Duration = Duration::from_secs(10);
 
 pub const EXAMPLES: &[&str] = &[
     "holdfast mount /mnt/nas",
@@ -83,33 +87,44 @@ pub async fn run(arguments: Arguments, invocation: &mut Invocation) -> Result<()
     )
 }
 
-/// Connects to every node of the cluster, so that the mount can fail over to nodes that the context does not list.
-/// Also returns whether the selected export is read-only.
+/// Returns the file system, and whether the selected export is read-only.
 async fn connect(invocation: &Invocation, timeout: Duration) -> Result<(Arc<Vfs>, bool), CliError> {
-    let mut endpoints = invocation.cluster.endpoints()?;
-    if let Some(Endpoint::Tcp { tls, .. }) = endpoints.first().cloned() {
-        let client = invocation.connect().await?;
-        let (cluster, addresses) = match client.attachment() {
-            Some(export) => (export.cluster.clone(), export.addresses.clone()),
-            None => {
-                let status = client.status().await?;
-                (status.cluster, status.nodes.into_iter().filter_map(|status| Some(status.node?.address)).collect())
-            }
-        };
-        // Lets the next mount start while a node is down. The configuration may be read-only.
-        let _ = invocation.cluster.update_endpoints(&cluster, &addresses);
-        for address in addresses {
-            if !endpoints.iter().any(|known| known.name() == address) {
-                endpoints.push(Endpoint::Tcp { address, tls: tls.clone() });
-            }
-        }
-    }
+    let endpoints = invocation.cluster.endpoints()?;
+    let is_remote = matches!(endpoints.first(), Some(Endpoint::Tcp { .. }));
     let options = Options { retry_timeout: timeout, ..Options::new(endpoints, invocation.tasks.clone()) };
     let client = invocation.connect_with(options).await?;
+    if is_remote {
+        discover_nodes(&client, &invocation.cluster).await?;
+        let (client, context, shutdown) = (client.clone(), invocation.cluster.clone(), invocation.tasks.shutdown());
+        invocation.tasks.spawn("discover nodes", OnError::Log, async move {
+            let poll = async {
+                loop {
+                    Clock::real().sleep(DISCOVERY_INTERVAL).await;
+                    // The mount's own requests report an unavailable cluster.
+                    let _ = discover_nodes(&client, &context).await;
+                }
+            };
+            let _: Option<()> = shutdown.unless_cancelled(Box::pin(poll)).await;
+        });
+    }
     let is_read_only = client.attachment().is_some_and(|export| export.read_only);
     let host = rustix::system::uname().nodename().to_string_lossy().into_owned();
     let label = format!("mount on {host}, process {}", std::process::id());
     Ok((Vfs::new(client, label, Clock::real(), invocation.tasks.clone()).await?, is_read_only))
+}
+
+/// Lets the mount fail over to nodes that its context does not list, so that it outlives all those that it does.
+async fn discover_nodes(client: &Client, context: &ClusterOptions) -> Result<(), CliError> {
+    let (cluster, addresses) = if let Some(export) = client.current_attachment().await? {
+        (export.cluster, export.addresses)
+    } else {
+        let status = client.status().await?;
+        (status.cluster, status.nodes.into_iter().filter_map(|status| Some(status.node?.address)).collect())
+    };
+    client.add_addresses(&addresses);
+    // Lets the next mount start while a node is down. The configuration may be read-only.
+    let _ = context.update_endpoints(&cluster, &addresses);
+    Ok(())
 }
 
 pub(super) async fn any([first, second, third]: &mut [Signal; 3]) {

@@ -65,6 +65,11 @@ impl Client {
         Ok(Self { shared: Arc::new(shared) })
     }
 
+    /// Lets the client fail over to these nodes too, given as `host:port`. Has no effect on a client of a Unix socket.
+    pub fn add_addresses(&self, addresses: &[String]) {
+        self.router().add_addresses(addresses);
+    }
+
     pub(crate) fn router(&self) -> &Router {
         &self.shared.router
     }

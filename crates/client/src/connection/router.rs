@@ -6,7 +6,7 @@
 //! once, and a lost response is reported as an unknown outcome.
 
 use std::future::Future;
-use std::sync::OnceLock;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use futures::future::select_ok;
@@ -76,7 +76,8 @@ impl Limits {
 
 /// Maintains a connection to one endpoint, and fails over to the next.
 pub struct Router {
-    endpoints: Vec<Endpoint>,
+    /// Only ever appended to, so that indexes stay valid.
+    endpoints: Mutex<Arc<Vec<Endpoint>>>,
     limits: Limits,
     clock: Clock,
     seed: Seed,
@@ -99,8 +100,24 @@ struct Current {
 impl Router {
     pub fn new(endpoints: Vec<Endpoint>, limits: Limits, clock: Clock, seed: Seed) -> Self {
         let current = Mutex::new(Current { failovers: Failovers(0), endpoint: 0, connection: None });
-        let watchdog = Watchdog::new(endpoints.len(), clock.clone());
+        let watchdog = Watchdog::new(clock.clone());
+        let endpoints = Mutex::new(Arc::new(endpoints));
         Self { endpoints, limits, clock, seed, current, watchdog, requester: OnceLock::new() }
+    }
+
+    fn endpoints(&self) -> Arc<Vec<Endpoint>> {
+        Arc::clone(&self.endpoints.lock())
+    }
+
+    /// Adds nodes to fail over to, with the TLS settings of the first endpoint. Does nothing if that is a Unix socket.
+    pub fn add_addresses(&self, addresses: &[String]) {
+        let mut endpoints = self.endpoints.lock();
+        let Some(Endpoint::Tcp { tls, .. }) = endpoints.first().cloned() else { return };
+        for address in addresses {
+            if !endpoints.iter().any(|known| known.name() == *address) {
+                Arc::make_mut(&mut endpoints).push(Endpoint::Tcp { address: address.clone(), tls: tls.clone() });
+            }
+        }
     }
 
     /// Returns the requester that a request of the current task is made for.
@@ -131,7 +148,7 @@ impl Router {
                 Ok::<_, ConnectError>((index, connection))
             })
         };
-        let attempts: Vec<_> = self.endpoints.iter().enumerate().map(attempt).collect();
+        let attempts: Vec<_> = self.endpoints().iter().enumerate().map(attempt).collect();
         if attempts.is_empty() {
             return Err(no_endpoint());
         }
@@ -149,7 +166,7 @@ impl Router {
     /// Connects to the first reachable endpoint, trying each once.
     pub async fn connect_any(&self) -> Result<(), ClientError> {
         let mut last = None;
-        for _ in &self.endpoints {
+        for _ in 0..self.endpoints().len() {
             let failovers = self.failovers();
             let endpoint = self.current.lock().endpoint;
             tokio::select! {
@@ -258,14 +275,14 @@ impl Router {
             }
         };
         Requester::scope_of(self.current_requester(), sent).await.unwrap_or_else(|limit| {
-            let endpoint = self.endpoints.get(endpoint).map(Endpoint::name).unwrap_or_default();
+            let endpoint = self.endpoints().get(endpoint).map(Endpoint::name).unwrap_or_default();
             Err(ClientError::Timeout { action, endpoint, limit })
         })
     }
 
     /// Completes only if the node at index `endpoint` stops serving, after switching to one that serves.
     async fn leave_if_unresponsive(&self, endpoint: usize) {
-        let alternative = self.watchdog.watch(&self.endpoints, endpoint).await;
+        let alternative = self.watchdog.watch(&self.endpoints(), endpoint).await;
         let mut current = self.current.lock();
         if current.endpoint == endpoint {
             let failovers = Failovers(current.failovers.0 + 1);
@@ -281,7 +298,7 @@ impl Router {
             }
             current.endpoint
         };
-        let connection = self.endpoints.get(endpoint).ok_or_else(no_endpoint)?.connect().await?;
+        let connection = self.endpoints().get(endpoint).ok_or_else(no_endpoint)?.connect().await?;
         let mut current = self.current.lock();
         // Another task may have connected or failed over meanwhile; this connection is still usable.
         if current.endpoint == endpoint {
@@ -293,10 +310,11 @@ impl Router {
     /// Switches to the next endpoint, unless a concurrent failure already did. A single endpoint keeps its channel,
     /// which reconnects by itself.
     fn fail_over(&self, failed: Failovers) {
+        let count = self.endpoints().len();
         let mut current = self.current.lock();
-        if self.endpoints.len() > 1 && current.failovers == failed {
+        if count > 1 && current.failovers == failed {
             current.failovers = Failovers(failed.0 + 1);
-            current.endpoint = (current.endpoint + 1) % self.endpoints.len();
+            current.endpoint = (current.endpoint + 1) % count;
             current.connection = None;
         }
     }
@@ -334,7 +352,7 @@ impl Retries<'_> {
     /// # Errors
     /// Returns `error` if it is permanent or the retry timeout has expired.
     pub async fn retry_if_transient(&mut self, error: ClientError) -> Result<(), ClientError> {
-        let has_others = (self.number as usize + 1) < self.router.endpoints.len();
+        let has_others = (self.number as usize + 1) < self.router.endpoints().len();
         let needs_voter = has_others && error.code() == wire::code::NOT_AUTHORITY;
         if error.is_transient() || needs_voter { self.retry_after(error).await } else { Err(error) }
     }
@@ -346,7 +364,7 @@ impl Retries<'_> {
     pub async fn retry_after(&mut self, error: ClientError) -> Result<(), ClientError> {
         let router = self.router;
         let expired = router.clock.now() + self.backoff >= self.deadline;
-        let others_left = (self.number as usize + 1) < router.endpoints.len();
+        let others_left = (self.number as usize + 1) < router.endpoints().len();
         let timed_out = matches!(error, ClientError::Timeout { .. });
         if expired && !(timed_out && others_left) {
             return Err(error);

@@ -5,7 +5,9 @@
 //! overdue, the client compares its node with the others, using a linearizable read on separate connections. It gives
 //! up on the node only once another has answered several times and it has not answered at all.
 
+use std::collections::BTreeMap;
 use std::future::pending;
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::stream::{FuturesUnordered, StreamExt as _};
@@ -31,25 +33,29 @@ pub struct Alternative {
     found: Instant,
 }
 
+/// The lock lets one request probe on behalf of all.
+type LatestAlternative = Arc<Mutex<Option<Alternative>>>;
+
 /// Watches the nodes of one client.
 pub struct Watchdog {
-    /// For each endpoint, its latest alternative. The lock lets one request probe on behalf of all.
-    alternatives: Vec<Mutex<Option<Alternative>>>,
+    /// By the index of the watched endpoint.
+    alternatives: parking_lot::Mutex<BTreeMap<usize, LatestAlternative>>,
     clock: Clock,
 }
 
 impl Watchdog {
-    pub fn new(endpoints: usize, clock: Clock) -> Self {
-        Self { alternatives: (0..endpoints).map(|_| Mutex::new(None)).collect(), clock }
+    pub fn new(clock: Clock) -> Self {
+        Self { alternatives: parking_lot::Mutex::default(), clock }
     }
 
     /// Completes only if the node at index `watched` stops serving while another one serves.
     pub async fn watch(&self, endpoints: &[Endpoint], watched: usize) -> Alternative {
         let started = self.clock.now();
-        let Some(latest) = self.alternatives.get(watched).filter(|_| endpoints.len() > 1) else {
+        if endpoints.len() < 2 {
             return pending().await;
-        };
+        }
         self.clock.sleep(OVERDUE).await;
+        let latest = Arc::clone(self.alternatives.lock().entry(watched).or_default());
         let mut latest = latest.lock().await;
         if let Some(alternative) = latest.clone().filter(|alternative| alternative.found >= started) {
             return alternative;
