@@ -285,7 +285,7 @@ fn recovery_lists_archived_objects_and_a_cancelled_one_can_be_undone() {
         old.write_random(name, 100_000);
         old.ok(&format!("fs put DIR/{name} /d"));
         old.ok("backup run p");
-        let is_upload = |request: &Request| request.method == "PUT" && request.target.contains("/objects/");
+        let is_upload = |request: &Request| request.method == "PUT" && request.target.contains("/archived/objects/");
         objects.extend(
             proxy.take_requests().into_iter().filter(is_upload).map(|put| put.target).filter(|_| name != "warm"),
         );
@@ -366,7 +366,7 @@ fn restore_paths(admin: &Admin) {
 /// Returns the length of a request for file data, or 0.
 fn data_length(request: &Request) -> u64 {
     let range = request.header("range").trim_start_matches("bytes=").split_once('-');
-    let range = range.filter(|_| request.target.contains("/objects/"));
+    let range = range.filter(|_| request.target.contains("/recovery/objects/"));
     range.map_or(0, |(first, last)| last.parse::<u64>().unwrap() + 1 - first.parse::<u64>().unwrap())
 }
 

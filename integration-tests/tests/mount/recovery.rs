@@ -14,7 +14,7 @@ const DATA_LENGTH: u64 = 11_000_000;
 /// Returns the length of a request for file data.
 fn data_length(request: &Request) -> Option<u64> {
     let (first, last) = request.header("range").trim_start_matches("bytes=").split_once('-')?;
-    let is_data = request.method == "GET" && request.target.contains("/objects/");
+    let is_data = request.method == "GET" && request.target.contains("/instant/objects/");
     is_data.then(|| last.parse::<u64>().unwrap() + 1 - first.parse::<u64>().unwrap())
 }
 

@@ -31,7 +31,7 @@ fn instant_rehearsal_reads_on_demand_and_never_writes_to_the_site() {
     let data_requests = || {
         let requests = proxy.take_requests();
         assert!(requests.iter().all(|request| ["GET", "HEAD"].contains(&request.method.as_str())));
-        requests.iter().filter(|request| request.target.contains("/objects/")).count()
+        requests.iter().filter(|request| request.target.contains("/instant/objects/")).count()
     };
     proxy.take_requests();
     run(&new, "cluster recover --kit DIR/kit --instant --no-adopt");
