@@ -237,8 +237,14 @@ fn too_few_eligible_sites_are_reported() {
     assert_eq!(f.ok("site rebuild b --kit ~/a.kit")[0]["backups_copied"], 1);
     assert_eq!(f.origins("b"), f.origins("a"));
     f.ok("repo check --deep --kit ~/b.kit");
+    // Only the backup that needs a lost object is replaced.
+    f.put("extra", "/data/extra");
+    f.back_up(0, &[]);
+    fs::remove_file(f.objects("b").pop().unwrap()).unwrap();
+    assert_eq!(f.ok("site rebuild b --kit ~/a.kit")[0]["backups_copied"], 1);
+    assert_eq!(f.origins("b"), f.origins("a"));
     f.cli.ok(&["policy", "update", "p", "--schedule", "@every 1s"]).unwrap();
-    let scheduled = || if f.origins("a").len() > 3 && f.origins("b").len() > 3 { Ok(()) } else { Err("too few") };
+    let scheduled = || if f.origins("a").len() > 4 && f.origins("b").len() > 4 { Ok(()) } else { Err("too few") };
     wait_for("scheduled copies", DEADLINE, scheduled).unwrap();
 }
 
@@ -287,6 +293,20 @@ fn damaged_sites_complete_each_other_and_fail_their_drills() {
     f.restores("expected", "--kit ~/a.kit --kit ~/b.kit");
     assert_ne!(f.run("restore --kit ~/a.kit --kit ~/b.kit ~/tree").code, Some(0), "the target is not empty");
     assert_ne!(f.run("site rebuild a --kit ~/b.kit").code, Some(0), "lost tables need an empty site");
+}
+
+#[test]
+fn a_rebuild_fails_if_tiered_blocks_stay_lost() {
+    let f = Fixture::new(1, &[]);
+    f.add_directory("a", "");
+    f.add_directory("b", "");
+    f.put("cold", "/data/cold");
+    f.ok("policy create p /data --site a");
+    f.ok("backup run p");
+    f.ok("fs tier /data/cold");
+    fs::remove_dir_all(f.path("a")).unwrap();
+    fs::create_dir(f.path("a")).unwrap();
+    f.expect(7, &["lacks tiered blocks"], "site rebuild a --kit ~/a.kit --kit ~/b.kit");
 }
 
 #[test]

@@ -61,6 +61,17 @@ pub enum MaintenanceError {
         /// Why, and what to do.
         reason: String,
     },
+    /// A rebuilt site lacks blocks that have no local replicas either.
+    #[error(
+        "site {site:?} lacks tiered blocks that no copied backup contains ({blocks}), so their files are unreadable: \
+         keep any old contents of the site, and try `holdfast fs recall / --kit FILE` with the kit of another site"
+    )]
+    TieredBlocksLost {
+        /// The site name.
+        site: String,
+        /// The number of blocks.
+        blocks: usize,
+    },
     /// The repository has no such backup.
     #[error("site {site:?} has no backup {epoch}: `holdfast repo list` shows the retained backups")]
     NoBackup {
@@ -113,6 +124,7 @@ impl MaintenanceError {
             Self::Repository(error) => error.kind(),
             Self::Open(error) => error.kind(),
             Self::NoKeys { .. } | Self::LockLost { .. } => ErrorKind::Unavailable,
+            Self::TieredBlocksLost { .. } => ErrorKind::Corrupt,
             Self::NoBackup { .. } => ErrorKind::NotFound,
             Self::CannotRebuild { .. } | Self::Busy { .. } | Self::UnexpectedHead { .. } | Self::Protected { .. } => {
                 ErrorKind::Conflict

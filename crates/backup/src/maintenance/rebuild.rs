@@ -28,6 +28,8 @@ use crate::verify::Verification;
 
 /// The sets of copied backups are numbered from here, far above the revisions that number all others.
 const FIRST_SET: u64 = 1 << 52;
+/// Tiered blocks per pass over the table `blocks`: about 30 MiB.
+const TIERED_PAGE: usize = 1 << 16;
 
 /// What a rebuild reports as it goes.
 #[derive(Clone, Debug)]
@@ -99,7 +101,10 @@ impl Maintainer {
         Box::pin(tiered::update_addresses(&session, &*self.context.state)).await;
         result.map_err(|error| match error {
             MaintenanceError::UnexpectedHead { site } => {
-                let reason = "it has lost only some of its commits: move its contents away, and try again".to_owned();
+                let reason =
+                    "it has lost only some of its commits: if files are tiered to it, run `holdfast fs recall /`; \
+                              then move its contents away, and try again"
+                        .to_owned();
                 MaintenanceError::CannotRebuild { site, reason }
             }
             error => error,
@@ -164,17 +169,62 @@ impl Rebuild<'_> {
         let site = record.id;
         self.lost = self.maintainer.read(move |view: &View| Ok(Verification::of(view, &record)?.lost)).await?;
         self.lost.extend(Box::pin(inventory.list_objects(u64::MAX)).await?.lost.into_keys());
-        // A site with lost objects gets all its backups again. Only their metadata and the lost blocks are uploaded.
-        let present = if self.lost.is_empty() { inventory.backups() } else { &[] };
-        let missing = missing_backups(&self.sources, present, &policies)?;
-        if !self.lost.is_empty() && !missing.is_empty() {
+        let damaged = Box::pin(self.damaged_backups()).await?;
+        let missing = missing_backups(&self.sources, inventory.backups(), &damaged, &policies)?;
+        let is_base = |epoch: &Epoch| policies.iter().any(|policy| policy.base == Some(*epoch));
+        if damaged.iter().any(is_base) && !missing.is_empty() {
             self.maintainer.step(site, MaintenanceStep::DropBases).await?;
         }
         for candidates in missing {
             let event = Box::pin(self.copy_any(candidates)).await?;
             let _gone = events.send(event).await;
         }
-        Ok(())
+        match Box::pin(self.count_lost_tiered_blocks()).await? {
+            0 => Ok(()),
+            blocks => Err(MaintenanceError::TieredBlocksLost { site: self.lock.session.record.name.clone(), blocks }),
+        }
+    }
+
+    /// Returns the site's backups that have file data in lost objects.
+    async fn damaged_backups(&self) -> Result<BTreeSet<Epoch>, RepoError> {
+        let mut damaged = BTreeSet::new();
+        if self.lost.is_empty() {
+            return Ok(damaged);
+        }
+        let Session { record, site, keys, .. } = self.lock.session;
+        let repository = Box::pin(Repository::with_keys(site, record.repository, keys).list()).await?;
+        for info in repository.backups() {
+            let backup = repository.at(info.set, info.epoch)?;
+            let mut extents = Box::pin(backup.extents()).await?;
+            while let Some(row) = Box::pin(extents.next()).await? {
+                let is_lost = row.extent.is_some_and(|extent| self.lost.contains(&extent.location.object));
+                if is_lost && Box::pin(backup.inode(row.lin)).await?.is_some() {
+                    damaged.insert(info.epoch);
+                    break;
+                }
+            }
+        }
+        Ok(damaged)
+    }
+
+    /// Counts the blocks that are tiered to the site, but that it does not have. Only those of backups were copied.
+    async fn count_lost_tiered_blocks(&self) -> Result<usize, MaintenanceError> {
+        let Session { record, keys, .. } = self.lock.session;
+        let ((inventory, _), view) = (Box::pin(self.inventory()).await?, self.lock.session.view().await?);
+        let (mut after, mut lost) = (None, 0);
+        loop {
+            let view = view.clone();
+            let page = runtime::blocking(move || view.tiered_blocks(after, TIERED_PAGE)).await?;
+            let here = page.blocks.iter().filter(|(_, copy)| copy.site == record.id);
+            let digests: BTreeSet<_> = here.map(|(_, copy)| keys.keyed(&copy.digest)).collect();
+            let found = Box::pin(inventory.find_blocks(&digests)).await?;
+            let intact = found.values().filter(|rows| rows.iter().any(|row| !self.lost.contains(&row.location.object)));
+            lost += digests.len() - intact.count();
+            after = page.next;
+            if after.is_none() {
+                return Ok(lost);
+            }
+        }
     }
 
     async fn inventory(&self) -> Result<(Inventory, Vec<Policy>), MaintenanceError> {
@@ -234,17 +284,26 @@ impl Rebuild<'_> {
     }
 }
 
-/// Returns the backups of `policies` that are not `present`, oldest first, each with its sources, the best first.
+/// Returns the backups of `policies` that are not `present` or are `damaged`, oldest first, each with its sources, the
+/// best first. A damaged backup is replaced only by a copy that lacks no further files.
 fn missing_backups(
     sources: &[Source],
     present: &[BackupInfo],
+    damaged: &BTreeSet<Epoch>,
     policies: &[Policy],
 ) -> Result<Vec<Vec<Candidate>>, RepoError> {
-    let present: BTreeSet<_> = present.iter().filter_map(|backup| Some(backup.origin?.uuid)).collect();
+    let mut own = BTreeMap::<_, Vec<&BackupInfo>>::new();
+    for backup in present {
+        own.entry(backup.origin.map(|origin| origin.uuid)).or_default().push(backup);
+    }
+    let is_wanted = |copy: &BackupInfo| {
+        let mut own = own.get(&copy.origin.map(|origin| origin.uuid)).into_iter().flatten();
+        own.all(|own| damaged.contains(&own.epoch) && copy.unreadable.is_subset(&own.unreadable))
+    };
     let mut missing = BTreeMap::<_, Vec<Candidate>>::new();
     for Source { name, repository } in sources {
         for backup in repository.backups() {
-            let Some(origin) = backup.origin.filter(|origin| !present.contains(&origin.uuid)) else { continue };
+            let Some(origin) = backup.origin.filter(|_| is_wanted(backup)) else { continue };
             if policies.iter().any(|policy| policy.spec.name == backup.policy) {
                 let candidates = missing.entry((backup.snapshot_time, origin.snapshot, origin.uuid)).or_default();
                 candidates.push((repository.at(backup.set, backup.epoch)?, name.clone()));

@@ -83,8 +83,8 @@ impl Rebuild {
         match (skipped, damaged) {
             (0, 0) => Ok(()),
             (0, findings) => {
-                let advice =
-                    "`holdfast repo verify` lists it; to start afresh, move the site's contents away and rebuild";
+                let advice = "`holdfast repo verify` lists it; to start afresh, recall any tiered files (`holdfast fs \
+                              recall /`), move the site's contents away and rebuild";
                 warn(format, &format!("site {name} still has damage: {advice}"));
                 Err(CliError::DamageFound { findings })
             }
