@@ -232,7 +232,7 @@ fn distant_node_is_diagnosed_and_avoided() {
     let criteria = &report["criteria"];
     let ranks = ["round_trip", "building", "power", "mtbf"].map(|name| criteria[name]["rank"].as_str());
     assert_eq!(ranks, [Some("C"), Some("A"), Some("B"), None], "{report}");
-    assert_eq!((&report["rank"], &report["examiners"]), (&json!("C"), &json!(["n1"])));
+    assert_eq!((&report["rank"], &report["probers"]), (&json!("C"), &json!(["n1"])));
     assert_eq!(query(&cli, "cluster status")["nodes"].as_array().unwrap().len(), 1, "a diagnosis joins nothing");
     run(&candidate, &format!("cluster join {token} --location orbit"));
     let reused = cluster.cli(3).run(&["node", "diagnose", "--token", token]).unwrap();

@@ -100,6 +100,11 @@ impl Keystore {
         self.put(AUTHORITY_KEY, key.expose().as_bytes())
     }
 
+    /// Deletes the CA private key.
+    pub fn remove_authority_key(&self) -> Result<(), KeystoreError> {
+        Ok(self.files.remove_if_exists(&self.dir.join(AUTHORITY_KEY))?)
+    }
+
     /// Loads the CA, or returns `None` if this node lacks its key.
     pub fn authority(&self, cluster: ClusterId) -> Result<Option<Authority>, KeystoreError> {
         let (Some(certificate), Some(key)) = (self.authority_certificate()?, self.text(AUTHORITY_KEY)?) else {

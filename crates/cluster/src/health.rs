@@ -22,6 +22,8 @@ use crate::{ClusterError, ReplicatedState, Task};
 const REPAIR_GRACE_SECONDS: i64 = 10;
 /// More missing data than this gets no grace.
 const REPAIR_GRACE_BYTES: u64 = 64 << 20;
+/// The repairs of a placement group that are checked for a block without an online replica, most urgent first.
+const REPAIRS_CHECKED_MAX: usize = 100;
 /// Below the usual scrape interval of 15 seconds.
 const IDLE_INTERVAL: Duration = Duration::from_secs(5);
 /// During recovery, bounds how long repair takes to notice the clients of other nodes.
@@ -30,7 +32,8 @@ const RECOVERY_INTERVAL: Duration = Duration::from_secs(1);
 /// Sets the health, its reasons and the progress of recovery in a status that covers all nodes.
 pub(crate) fn assess(status: &mut v1::ClusterStatus, view: &View) -> Result<(), ClusterError> {
     let topology = &with_space(read_topology(view)?, &status.nodes);
-    let (redundancy, plan) = (topology.redundancy(&topology.pools), topology.plan());
+    let (mut redundancy, plan) = (topology.redundancy(&topology.pools), topology.plan());
+    redundancy.unreadable_groups = redundancy.unreadable_groups.max(unreadable_groups(view, topology)?);
     let mut reasons = control_failures(status);
     status.ready = reasons.is_empty() && redundancy.writable_groups > 0;
     reasons.extend(data_failures(topology, redundancy));
@@ -48,6 +51,15 @@ pub(crate) fn assess(status: &mut v1::ClusterStatus, view: &View) -> Result<(), 
     status.reasons = reasons;
     status.recovery = Some(progress(&status.nodes, redundancy, &plan));
     Ok(())
+}
+
+/// Counts the placement groups whose online replicas all lack the same block.
+fn unreadable_groups(view: &View, topology: &Topology) -> Result<u32, ClusterError> {
+    let mut groups = 0;
+    for (pg, online) in topology.incomplete_groups() {
+        groups += u32::from(view.all_lack_a_block(pg, &online, REPAIRS_CHECKED_MAX)?);
+    }
+    Ok(groups)
 }
 
 /// Returns whether the most urgent repair of some node has no replica to copy from.

@@ -14,7 +14,7 @@ mod spread;
 mod topology;
 
 pub use map::{Group, PlacementKey, PlacementMap};
-pub use plan::{Obstacle, Plan};
+pub use plan::{DrainError, Plan};
 pub use redundancy::Redundancy;
 pub use sites::{FailureDomain, SiteConflict, choose_sites};
 pub use spread::spread;

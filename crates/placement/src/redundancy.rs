@@ -1,6 +1,6 @@
 //! Measures how far the data is from having all its replicas.
 
-use types::{PlacementGroup, Pool, Replica};
+use types::{GroupUsage, NodeId, PgId, PlacementGroup, Pool, Replica};
 
 use crate::Topology;
 
@@ -9,7 +9,7 @@ use crate::Topology;
 pub struct Redundancy {
     /// Groups with enough replicas online to accept writes.
     pub writable_groups: u32,
-    /// Groups with blocks that no online replica has.
+    /// Groups whose online replicas are too small to hold all blocks. See also [`Topology::incomplete_groups`].
     pub unreadable_groups: u32,
     /// Groups with fewer online, backfilled replicas than the pool's count.
     pub degraded_groups: u32,
@@ -32,13 +32,33 @@ impl Topology {
         total
     }
 
+    /// Returns the groups in which every online replica lacks some block, each with the nodes of those replicas. Only the
+    /// repair queues tell whether they lack the same one.
+    #[must_use]
+    pub fn incomplete_groups(&self) -> Vec<(PgId, Vec<NodeId>)> {
+        let incomplete = |group: &PlacementGroup| {
+            let usage = self.usage_of(group.id);
+            let online = || group.replicas.iter().filter(|replica| self.is_online(replica.volume));
+            let lacks =
+                |replica: &Replica| usage.lacking_bytes(replica.node) > 0 && !self.is_local_move(usage, replica);
+            let is_incomplete = usage.live.blocks > 0 && online().all(lacks);
+            is_incomplete.then(|| (group.id, online().map(|replica| replica.node).collect()))
+        };
+        self.groups.iter().filter_map(incomplete).collect()
+    }
+
+    /// Returns whether a replica is moving from a working volume of its own node, which therefore still has the blocks.
+    fn is_local_move(&self, usage: &GroupUsage, replica: &Replica) -> bool {
+        let source = usage.backfills.get(&replica.node).and_then(|backfill| self.volumes.get(&backfill.replaces?));
+        source.is_some_and(|source| source.space.is_some() && source.node == replica.node)
+    }
+
     fn assess(&self, pool: &Pool, group: &PlacementGroup, total: &mut Redundancy) {
         let (usage, wanted) = (self.usage_of(group.id), usize::from(pool.replicas));
         let online: Vec<&Replica> = group.replicas.iter().filter(|replica| self.is_online(replica.volume)).collect();
         let source = |replica: &Replica| self.volumes.get(&usage.backfills.get(&replica.node)?.replaces?);
         let online_source = |replica: &Replica| source(replica).filter(|source| source.space.is_some());
-        // A node still has the blocks that it is moving between its own volumes.
-        let is_local_move = |replica: &Replica| online_source(replica).is_some_and(|from| from.node == replica.node);
+        let is_local_move = |replica: &Replica| self.is_local_move(usage, replica);
 
         let counted = online.iter().filter(|replica| replica.state.counts_towards_quorum()).count();
         total.writable_groups += u32::from(counted >= usize::from(group.write_quorum(pool)));

@@ -33,6 +33,8 @@ pub struct Volume {
     pub disposition: Disposition,
     /// Its size and use; `None` if it has failed or its node is unreachable.
     pub space: Option<Space>,
+    /// Whether it is known to have the blocks that the state expects on it (rule P14).
+    pub is_reconciled: bool,
 }
 
 impl Volume {
@@ -122,10 +124,15 @@ impl Topology {
         self.volumes.get(&volume).is_some_and(|volume| volume.space.is_some())
     }
 
+    /// Returns whether the replicas on a volume justify removing others.
+    pub(crate) fn is_reliable(&self, volume: VolumeId) -> bool {
+        self.volumes.get(&volume).is_some_and(|volume| volume.space.is_some() && volume.is_reconciled)
+    }
+
     /// Returns the size of the largest set of nodes that could hold the replicas of one block under `constraint`.
     #[must_use]
     pub fn eligible_nodes(&self, constraint: &Constraint) -> usize {
-        self.neighbourhoods(constraint).iter().map(BTreeSet::len).max().unwrap_or_default()
+        self.nearby_sets(constraint).iter().map(BTreeSet::len).max().unwrap_or_default()
     }
 
     /// Returns the reason, if any, why a pool cannot have all its replicas. Nodes that are only briefly down count.
@@ -137,13 +144,13 @@ impl Topology {
 
     /// Returns the nodes that may hold a pool's replicas. A node with too few near neighbours is not one of them.
     pub(crate) fn nodes_of(&self, pool: &Pool) -> BTreeSet<NodeId> {
-        let sets = self.neighbourhoods(&pool.constraint);
+        let sets = self.nearby_sets(&pool.constraint);
         let enough = sets.iter().map(BTreeSet::len).max().unwrap_or_default().min(pool.replicas.into());
         sets.into_iter().filter(|set| set.len() >= enough).flatten().collect()
     }
 
     /// Returns sets of admitted nodes that are all near enough to each other, grown greedily from each node.
-    fn neighbourhoods(&self, constraint: &Constraint) -> Vec<BTreeSet<NodeId>> {
+    fn nearby_sets(&self, constraint: &Constraint) -> Vec<BTreeSet<NodeId>> {
         let admitted = self.volumes.values().filter(|volume| volume.stays() && constraint.admits(&volume.labels));
         let nodes: BTreeSet<NodeId> = admitted.map(|volume| volume.node).collect();
         if constraint.max_distance_us.is_none() {

@@ -5,7 +5,8 @@
 //!
 //! A node's certificate must also match the key in its node record. Removing a node deletes the record, which
 //! revokes its access. A node that may simply be newer than the local state is admitted,
-//! because it could be the leader that delivers that state.
+//! because it could be the leader that delivers that state. So removal does not lock out anyone who has kept the CA key,
+//! which can certify such a node.
 //!
 //! A user's certificate is checked for expiry and revocation with every request, because connections outlive both.
 

@@ -156,7 +156,7 @@ const RULES: &[Rule] = &[
     rule("/holdfast.peer.v1.Enrolment/Diagnose", Access::Anyone),
     rule("/holdfast.peer.v1.Liveness/Announce", Access::Node),
     rule("/holdfast.peer.v1.Probes/Run", Access::Node),
-    rule("/holdfast.peer.v1.Probes/Examine", Access::Node),
+    rule("/holdfast.peer.v1.Probes/Measure", Access::Node),
     rule("/holdfast.peer.v1.Replicas/Put", Access::Node),
     rule("/holdfast.peer.v1.Replicas/Get", Access::Node),
     rule("/holdfast.peer.v1.Raft/Exchange", Access::Node),

@@ -173,8 +173,14 @@ pub fn explanation_lines(found: &v1::Explanation) -> Vec<String> {
         None => "rule    none".to_owned(),
     }];
     for holder in &found.nodes {
-        let (labels, mark) = (labels::of(holder.labels.as_ref()), if holder.allowed { "" } else { " (not allowed)" });
-        lines.push(format!("replica {}: {}; {labels}{mark}", holder.name, text::bytes(holder.bytes)));
+        let labels = labels::of(holder.labels.as_ref());
+        let marks = [
+            (!holder.allowed).then(|| " (not allowed)".to_owned()),
+            holder.offline.then(|| " (offline)".to_owned()),
+            (holder.missing_bytes > 0).then(|| format!(" ({} to copy)", text::bytes(holder.missing_bytes))),
+        ];
+        let marks: String = marks.into_iter().flatten().collect();
+        lines.push(format!("replica {}: {}; {labels}{marks}", holder.name, text::bytes(holder.bytes)));
     }
     if found.inline_bytes > 0 {
         lines.push(format!("inline  {}, stored with the metadata on every node", text::bytes(found.inline_bytes)));
@@ -193,7 +199,15 @@ pub fn explanation_lines(found: &v1::Explanation) -> Vec<String> {
 pub fn explanation_value(found: &v1::Explanation) -> Value {
     let holder = |holder: &v1::ReplicaHolder| {
         let labels = labels::value(&labels::of(holder.labels.as_ref()));
-        json!({ "node": holder.node, "name": holder.name, "labels": labels, "bytes": holder.bytes, "allowed": holder.allowed })
+        json!({
+            "node": holder.node,
+            "name": holder.name,
+            "labels": labels,
+            "bytes": holder.bytes,
+            "missing_bytes": holder.missing_bytes,
+            "allowed": holder.allowed,
+            "offline": holder.offline,
+        })
     };
     json!({
         "rule": found.rule.as_ref().map(rule_value),

@@ -49,7 +49,9 @@ pub(crate) fn read_topology(view: &View) -> Result<Topology, ClusterError> {
         for &id in &node.volumes {
             let labels = labels.get(&node.id).cloned().unwrap_or_default();
             let disposition = states.of(node.id).disposition(id);
-            topology.volumes.insert(id, Volume { id, node: node.id, labels, disposition, space: None });
+            topology
+                .volumes
+                .insert(id, Volume { id, node: node.id, labels, disposition, space: None, is_reconciled: false });
         }
     }
     Ok(topology)
@@ -64,6 +66,7 @@ pub(crate) fn with_space(mut topology: Topology, nodes: &[v1::NodeStatus]) -> To
             if let Some((volume, reported)) = topology.volumes.get_mut(&id).zip(reported) {
                 let v1::VolumeStatus { capacity_bytes, free_bytes, block_bytes, .. } = *reported;
                 volume.space = Some(Space { capacity_bytes, free_bytes, block_bytes });
+                volume.is_reconciled = !node.unreconciled_volumes.contains(&name);
             }
         }
     }

@@ -47,8 +47,8 @@ pub async fn ensure_pool(
 /// # Errors
 /// `Conflict` with the reason if one has not; there is no leader.
 pub async fn check_drain(state: &ReplicatedState, survey: &Survey, volumes: &[VolumeId]) -> Result<(), ClusterError> {
-    let Some(obstacle) = observe(state, survey).await?.drain_obstacle(volumes) else { return Ok(()) };
-    Err(Failure::new(ErrorKind::Conflict, "cannot_drain", format!("cannot move the replicas: {obstacle}")).into())
+    let Some(error) = observe(state, survey).await?.drain_error(volumes) else { return Ok(()) };
+    Err(Failure::new(ErrorKind::Conflict, "cannot_drain", format!("cannot move the replicas: {error}")).into())
 }
 
 /// Applies an administrator's changes to a pool.

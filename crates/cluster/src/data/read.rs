@@ -2,7 +2,7 @@
 //!
 //! A tiered block is read from its repository. For any other, sources are tried in this order:
 //! 1. the local volumes;
-//! 2. online replicas of the placement group, one at a time and nearest first;
+//! 2. online replicas of the placement group, nearest first, each after the previous one has failed or is overdue;
 //! 3. the other online nodes, in parallel, because a replaced node that has returned may hold the only copy as a stray
 //!    replica;
 //! 4. offline replicas, each of which may cost a timeout.
@@ -20,7 +20,7 @@ use std::time::Duration;
 use blockstore::volumes::{VolumeError, Volumes};
 use bytes::Bytes;
 use futures::future::BoxFuture;
-use futures::stream::{self, Stream, StreamExt as _};
+use futures::stream::{self, FuturesUnordered, Stream, StreamExt as _};
 use namespace::View;
 use runtime::Clock;
 use types::{
@@ -310,8 +310,15 @@ impl Sources {
         A: Future<Output = Result<Option<v1::StoredBlock>, ClusterError>>,
     {
         let mut failure = None;
-        let responses = stream::iter(self.replicas.clone()).then(&query);
-        if let Some(found) = first_found(responses, &mut failure).await {
+        // A slow replica is not cancelled when the next one is asked, because it may be the only one with the block.
+        let mut running = FuturesUnordered::new();
+        for node in self.replicas.clone() {
+            running.push(query(node));
+            if let Ok(Some(found)) = clock.timeout(FETCH_TIMEOUT, first_found(&mut running, &mut failure)).await {
+                return Ok(Some(found));
+            }
+        }
+        if let Some(found) = first_found(running, &mut failure).await {
             return Ok(Some(found));
         }
         let responses = stream::iter(self.others.clone()).map(&query).buffer_unordered(SEARCH_CONCURRENCY);
@@ -433,6 +440,21 @@ mod tests {
         };
         let failed = sources(&[]).search(&Clock::real(), query).await.unwrap_err();
         assert_eq!(failed.kind(), ErrorKind::Unavailable, "{failed}");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn slow_replica_is_neither_awaited_alone_nor_cancelled() {
+        let clock = &Clock::real();
+        for has_it in [2, 3] {
+            let query = |node: NodeId| async move {
+                if node == NodeId(2) {
+                    clock.sleep(10 * FETCH_TIMEOUT).await;
+                    assert_eq!(has_it, 2, "the next replica was not asked");
+                }
+                Ok((node.0 == has_it).then(v1::StoredBlock::default))
+            };
+            assert!(sources(&[]).search(clock, query).await.unwrap().is_some());
+        }
     }
 
     #[test]

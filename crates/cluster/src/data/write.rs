@@ -120,7 +120,7 @@ impl BlockWriter {
             clock: &self.clock,
             in_flight: &self.in_flight,
             needed,
-            silent: self.peers.liveness.overdue(),
+            overdue: self.peers.liveness.overdue(),
         }
         .run(put, send)
         .await
@@ -149,7 +149,7 @@ struct QuorumWrite<'a> {
     /// The write quorum.
     needed: u16,
     /// Nodes that are probably down, and not worth waiting for after the quorum.
-    silent: BTreeSet<NodeId>,
+    overdue: BTreeSet<NodeId>,
 }
 
 impl QuorumWrite<'_> {
@@ -164,7 +164,7 @@ impl QuorumWrite<'_> {
         let mut awaited = BTreeMap::new();
         for (index, replica) in put.group.replicas.iter().cloned().enumerate() {
             let writes = self.in_flight.replica(&replica);
-            if !writes.is_lagging() && !self.silent.contains(&replica.node) {
+            if !writes.is_lagging() && !self.overdue.contains(&replica.node) {
                 awaited.insert(index, Arc::clone(&writes));
             }
             let sending = send(Arc::clone(&put), replica.clone());
@@ -333,7 +333,7 @@ mod tests {
         let (open, gate) = watch::channel(false);
         let sent = Arc::new(AtomicU64::new(0));
         let write =
-            QuorumWrite { tasks: &tasks, clock: &clock, in_flight: &in_flight, needed: 2, silent: BTreeSet::new() };
+            QuorumWrite { tasks: &tasks, clock: &clock, in_flight: &in_flight, needed: 2, overdue: BTreeSet::new() };
         let stored = Bytes::from(vec![0; PUT_BYTES as usize]);
         let put = || {
             let block = StoredBlock { id: BlockId::default(), digest: Digest::default(), stored: stored.clone() };
@@ -370,7 +370,7 @@ mod tests {
     async fn distant_replica_is_not_waited_for_unless_quorum_needs_it() {
         let (tasks, clock, in_flight) = (Tasks::new("test"), Clock::real(), InFlight::default());
         let write =
-            QuorumWrite { tasks: &tasks, clock: &clock, in_flight: &in_flight, needed: 2, silent: BTreeSet::new() };
+            QuorumWrite { tasks: &tasks, clock: &clock, in_flight: &in_flight, needed: 2, overdue: BTreeSet::new() };
         let sent = Arc::new(AtomicU64::new(0));
         let put = |third_ms: u64, second_fails: bool| {
             let stored = Bytes::from_static(b"block");

@@ -85,10 +85,10 @@ impl NodeAdmin<'_> {
         .await
     }
 
-    async fn inspect(&self) -> Result<Situation, ClusterError> {
+    async fn inspect(&self) -> Result<ClusterView, ClusterError> {
         let (id, statuses) = (self.node, self.survey.nodes().await?);
         let read = move |view: View| {
-            Ok::<_, ClusterError>(Situation {
+            Ok::<_, ClusterError>(ClusterView {
                 node: view.node(id)?,
                 statuses,
                 states: NodeStates::read(&view)?,
@@ -125,7 +125,7 @@ impl NodeAdmin<'_> {
 }
 
 /// The cluster as seen from the node that is to be changed.
-struct Situation {
+struct ClusterView {
     node: Node,
     statuses: Vec<v1::NodeStatus>,
     states: NodeStates,
@@ -135,7 +135,7 @@ struct Situation {
     sole_replicas: u64,
 }
 
-impl Situation {
+impl ClusterView {
     fn others(&self) -> impl Iterator<Item = (&v1::NodeStatus, &NodeState)> {
         let others = self.statuses.iter().filter(|status| node_id(status) != self.node.id);
         others.map(|status| (status, self.states.of(node_id(status))))

@@ -14,7 +14,7 @@ use wire::v1;
 
 use super::plan::{Observation, PLACEMENT_GROUPS, Pool, RaftMember, Step, next_step};
 use super::{Disposition, NodeState, NodeStates};
-use crate::net::{Peers, Survey, node_id};
+use crate::net::{Peers, Survey, node_id, reliable_volumes, working_volumes};
 use crate::{ClusterError, ReplicatedState, Task};
 
 /// Short, because an administrator who adds a node is waiting.
@@ -46,9 +46,13 @@ impl Task for MembershipController {
         let is_settled = clock.now() - *self.changed.get_or_insert_with(|| clock.now()) >= SETTLING_TIME;
         let observed = self.observe(is_settled).await?;
         let step = match next_step(&observed) {
-            Some(Step::Promote { .. } | Step::Demote { .. } | Step::FormPool { .. } | Step::RemoveNode { .. }) => {
-                self.confirm(observed).await?
-            }
+            Some(
+                Step::Promote { .. }
+                | Step::Demote { .. }
+                | Step::FormPool { .. }
+                | Step::RemoveNode { .. }
+                | Step::RemoveVolume { .. },
+            ) => self.confirm(observed).await?,
             step => step,
         };
         let Some(step) = step else { return Ok(INTERVAL) };
@@ -107,7 +111,9 @@ impl MembershipController {
         Ok(next_step(&observed).filter(|step| match step {
             // Once the cluster reports ready, any voter must be able to sign certificates.
             Step::FormPool { .. } => online.iter().all(|status| status.missing_secrets.is_empty()),
-            Step::Demote { node } | Step::RemoveNode { node } => !has_sole_secret(*node, &online),
+            Step::Demote { node } => !has_sole_secret(*node, &online),
+            Step::RemoveNode { node } => !has_sole_secret(*node, &online) && are_reconciled(&observed.in_use, &online),
+            Step::RemoveVolume { .. } => are_reconciled(&observed.in_use, &online),
             _ => true,
         }))
     }
@@ -167,6 +173,14 @@ fn has_sole_secret(node: NodeId, online: &[v1::NodeStatus]) -> bool {
     let mut missing = voters().flat_map(|voter| &voter.missing_secrets);
     missing.any(|secret| {
         !leaving.missing_secrets.contains(secret) && voters().all(|voter| voter.missing_secrets.contains(secret))
+    })
+}
+
+/// Returns whether those of `volumes` that work are reconciled. Otherwise a stray replica may be the last one (rule P14).
+fn are_reconciled(volumes: &BTreeSet<VolumeId>, online: &[v1::NodeStatus]) -> bool {
+    online.iter().all(|status| {
+        let reliable = reliable_volumes(status);
+        working_volumes(status).iter().all(|volume| reliable.contains(volume) || !volumes.contains(volume))
     })
 }
 

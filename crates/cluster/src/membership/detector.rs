@@ -20,7 +20,7 @@ const INTERVAL: Duration = Duration::from_millis(500);
 /// Longer than a round of heartbeats, so that a leader that was paused, or a node that has just joined, is up to date.
 const CONFIRMATION: Duration = Duration::from_secs(2);
 /// How long a node that is out must stay reachable to come back in, unless the down timeout is shorter.
-const PROBATION: Duration = Duration::from_mins(1);
+const STABILIZATION_PERIOD: Duration = Duration::from_mins(1);
 /// Bounds the size of a node's record.
 const OUTAGES_MAX: usize = 64;
 
@@ -33,12 +33,12 @@ pub struct FailureDetector {
     peers: Peers,
     term: u64,
     /// Whether each node is reachable by agreement, and since when.
-    verdicts: BTreeMap<NodeId, (bool, Instant)>,
+    reachability: BTreeMap<NodeId, (bool, Instant)>,
 }
 
 /// What the detector knows about a node.
 #[derive(Clone, Copy, Debug)]
-struct Evidence {
+struct Observation {
     is_reachable: bool,
     /// How long that has been so.
     age: Duration,
@@ -50,24 +50,24 @@ impl FailureDetector {
     /// Creates the task.
     #[must_use]
     pub const fn new(state: ReplicatedState, peers: Peers) -> Self {
-        Self { state, peers, term: 0, verdicts: BTreeMap::new() }
+        Self { state, peers, term: 0, reachability: BTreeMap::new() }
     }
 
     fn observe(&mut self, nodes: &[Node], groups: &[PlacementGroup], reports: &Reports, now: Instant) {
-        let verdict = |node: &Node| {
+        let current = |node: &Node| {
             let is_reachable = !is_unreachable(node.id, self.state.node, groups, reports);
-            let unchanged = self.verdicts.get(&node.id).copied().filter(|(before, _)| *before == is_reachable);
+            let unchanged = self.reachability.get(&node.id).copied().filter(|(before, _)| *before == is_reachable);
             (node.id, unchanged.unwrap_or((is_reachable, now)))
         };
-        self.verdicts = nodes.iter().map(verdict).collect();
+        self.reachability = nodes.iter().map(current).collect();
     }
 
     /// Returns whether at least half of the nodes that are in use are unreachable.
     fn is_mass_failure(&self, states: &NodeStates) -> bool {
         let is_used = |state: &NodeState| state.health != Health::Out && !state.mode.is_leaving();
-        let used = self.verdicts.iter().filter(|(node, _)| is_used(states.of(**node)));
+        let used = self.reachability.iter().filter(|(node, _)| is_used(states.of(**node)));
         let (reachable, unreachable): (Vec<bool>, Vec<bool>) =
-            used.map(|(_, verdict)| verdict.0).partition(|is_up| *is_up);
+            used.map(|(_, (is_reachable, _))| *is_reachable).partition(|is_up| *is_up);
         unreachable.len() >= reachable.len()
     }
 }
@@ -79,7 +79,7 @@ impl Task for FailureDetector {
         let has_quorum = 2 * raft.voters().filter(|voter| reports.contains_key(voter)).count() > raft.voters().count();
         if !raft.is_leader() || !has_quorum || raft.term != self.term {
             self.term = raft.term;
-            self.verdicts.clear();
+            self.reachability.clear();
             return Ok(INTERVAL);
         }
         let read = |view: View| {
@@ -95,9 +95,10 @@ impl Task for FailureDetector {
         self.observe(&nodes, &groups, &reports, now);
         let is_mass_failure = self.is_mass_failure(&states);
         for node in &nodes {
-            let Some(&(is_reachable, since)) = self.verdicts.get(&node.id) else { continue };
-            let (before, evidence) = (states.of(node.id), Evidence { is_reachable, age: now - since, is_mass_failure });
-            let Some(after) = next_state(before, evidence, timeout, wall) else { continue };
+            let Some(&(is_reachable, since)) = self.reachability.get(&node.id) else { continue };
+            let (before, observation) =
+                (states.of(node.id), Observation { is_reachable, age: now - since, is_mass_failure });
+            let Some(after) = next_state(before, observation, timeout, wall) else { continue };
             let mut update = states.update(node.id, &after);
             if after.health == Health::Out {
                 update = update.audited(Action::MarkNodeOut, node.name.clone());
@@ -121,19 +122,19 @@ fn is_unreachable(node: NodeId, leader: NodeId, groups: &[PlacementGroup], repor
     if observers.len() == 1 {
         observers.extend(reports.keys().copied().filter(is_online_peer));
     }
-    let accusers = observers.iter().filter(|peer| reports.get(*peer).is_some_and(|lost| lost.contains(&node))).count();
-    node != leader && 2 * accusers > observers.len()
+    let reporters = observers.iter().filter(|peer| reports.get(*peer).is_some_and(|lost| lost.contains(&node))).count();
+    node != leader && 2 * reporters > observers.len()
 }
 
 /// Returns the new state of a node, if it changes.
-fn next_state(before: &NodeState, evidence: Evidence, timeout: Duration, now: Timestamp) -> Option<NodeState> {
-    let Evidence { is_reachable, age, is_mass_failure } = evidence;
+fn next_state(before: &NodeState, observation: Observation, timeout: Duration, now: Timestamp) -> Option<NodeState> {
+    let Observation { is_reachable, age, is_mass_failure } = observation;
     let may_go_out = before.mode != Mode::Maintenance && !is_mass_failure;
     let health = match (before.health, is_reachable) {
         (Health::Up, false) if age >= CONFIRMATION => Health::Down,
         (Health::Down, false) if age >= timeout && may_go_out => Health::Out,
         (Health::Down, true) => Health::Up,
-        (Health::Out, true) if age >= timeout.min(PROBATION) => Health::Up,
+        (Health::Out, true) if age >= timeout.min(STABILIZATION_PERIOD) => Health::Up,
         (health, _) => health,
     };
     let mut after = NodeState { health, ..before.clone() };
@@ -163,8 +164,8 @@ mod tests {
         let (mut state, mut now) = (NodeState { mode, ..NodeState::default() }, Timestamp::default());
         for &(is_reachable, length) in periods {
             for age in (0..length).map(Duration::from_secs) {
-                state =
-                    next_state(&state, Evidence { is_reachable, age, is_mass_failure }, TIMEOUT, now).unwrap_or(state);
+                state = next_state(&state, Observation { is_reachable, age, is_mass_failure }, TIMEOUT, now)
+                    .unwrap_or(state);
                 now.seconds += 1;
             }
         }
@@ -172,7 +173,7 @@ mod tests {
     }
 
     #[test]
-    fn node_goes_out_after_timeout_and_returns_after_probation() {
+    fn node_goes_out_after_timeout_and_returns_after_stabilization_period() {
         let health = |periods: &[(bool, u64)]| after(Mode::InService, false, periods).health;
         assert_eq!(health(&[(false, 1)]), Health::Up);
         assert_eq!(health(&[(false, 600)]), Health::Down);
@@ -194,8 +195,8 @@ mod tests {
 
     #[test]
     fn one_broken_link_is_no_agreement() {
-        let is_down = |accusers: &[u64]| {
-            let report = |node| (NodeId(node), accusers.contains(&node).then_some(NodeId(3)).into_iter().collect());
+        let is_down = |reporters: &[u64]| {
+            let report = |node| (NodeId(node), reporters.contains(&node).then_some(NodeId(3)).into_iter().collect());
             is_unreachable(NodeId(3), NodeId(1), &[], &[1, 2].map(report).into())
         };
         assert_eq!([is_down(&[1]), is_down(&[2]), is_down(&[1, 2])], [false, false, true]);

@@ -1,6 +1,6 @@
 //! Chooses the voters, one change at a time. Pure.
 //!
-//! A cluster has five voters if five nodes are fit for it, three if it has three nodes, and otherwise one. A voter is
+//! A cluster has five voters if five nodes are eligible, three if it has three nodes, and otherwise one. A voter is
 //! replaced by promoting a learner first and demoting it afterwards, so the number of working voters never drops. Each
 //! replacement lowers the [`Cost`] of the set, so the choice converges.
 
@@ -13,7 +13,7 @@ use super::{Health, Mode};
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Cost {
     /// Voters that are leaving or out.
-    unfit: usize,
+    ineligible: usize,
     offline: usize,
     distant: usize,
     /// Ordered pairs of voters in the same location.
@@ -25,7 +25,7 @@ impl Cost {
         let count = |matches: fn(&RaftMember) -> bool| voters.iter().filter(|voter| matches(voter)).count();
         let neighbours = |voter: &&RaftMember| voters.iter().filter(|other| other.location == voter.location).count();
         Self {
-            unfit: count(|voter| !is_fit(voter)),
+            ineligible: count(|voter| !is_eligible(voter)),
             offline: count(|voter| voter.matched.is_none()),
             distant: count(|voter| voter.is_distant),
             colocated: voters.iter().map(neighbours).sum(),
@@ -33,7 +33,7 @@ impl Cost {
     }
 }
 
-fn is_fit(member: &RaftMember) -> bool {
+fn is_eligible(member: &RaftMember) -> bool {
     !member.mode.is_leaving() && member.health != Health::Out
 }
 
@@ -43,11 +43,11 @@ pub const fn minimum(nodes: usize) -> usize {
 }
 
 fn wanted(Observation { members, last_log, .. }: &Observation) -> usize {
-    let can_vote = |member: &&RaftMember| (member.is_voter() && is_fit(member)) || member.is_promotable(*last_log);
-    let fit = members.iter().filter(can_vote).count();
+    let can_vote = |member: &&RaftMember| (member.is_voter() && is_eligible(member)) || member.is_promotable(*last_log);
+    let eligible = members.iter().filter(can_vote).count();
     let near = members.iter().filter(can_vote).filter(|member| !member.is_distant).count();
     // Three near voters commit faster than five that include distant ones.
-    if near >= 5 || (near < 3 && fit >= 5) {
+    if near >= 5 || (near < 3 && eligible >= 5) {
         return 5;
     }
     minimum(members.iter().filter(|member| !member.mode.is_leaving()).count())
@@ -59,7 +59,9 @@ pub fn next_step(observed: &Observation) -> Option<Step> {
     let learners: Vec<_> = observed.members.iter().filter(|member| member.is_promotable(observed.last_log)).collect();
     let wanted = wanted(observed);
     let change = if voters.len() > wanted {
-        shrink(observed, &voters)
+        // Round trips vary with load, so a working set of voters shrinks only after a quiet period.
+        let is_urgent = voters.len().is_multiple_of(2) || !voters.iter().all(|voter| is_eligible(voter));
+        shrink(observed, &voters).filter(|_| is_urgent || observed.is_settled)
     } else if voters.len() < wanted && (voters.len().is_multiple_of(2) || learners.len() >= 2) {
         let best = learners.iter().min_by_key(|learner| Cost::of(&with(&voters, learner)));
         best.map(|learner| Step::Promote { node: learner.node })
@@ -80,14 +82,14 @@ fn shrink(observed: &Observation, voters: &[&RaftMember]) -> Option<Step> {
 }
 
 /// Promotes the learner that would best replace a voter. A voter that is merely offline is probably rebooting, so only
-/// unfit voters are replaced until it returns. Mere improvements wait for a quiet period, since round trips vary with load.
+/// ineligible voters are replaced until it returns. Mere improvements wait for a quiet period, since round trips vary with load.
 fn replace(voters: &[&RaftMember], learners: &[&RaftMember], is_settled: bool) -> Option<Step> {
     let current = Cost::of(voters);
     let swaps = learners.iter().flat_map(|learner| {
         voters.iter().map(move |voter| (Cost::of(&with(&without(voters, voter), learner)), learner.node))
     });
     let (cost, node) = swaps.min()?;
-    (cost.unfit < current.unfit || (is_settled && current.offline == 0 && cost < current))
+    (cost.ineligible < current.ineligible || (is_settled && current.offline == 0 && cost < current))
         .then_some(Step::Promote { node })
 }
 
@@ -183,6 +185,15 @@ mod tests {
             (member.location, member.is_distant) = (location.to_owned(), location == "orbit");
         }
         assert_eq!(settle(&mut now), [1, 3, 5]);
+    }
+
+    #[test]
+    fn distant_voter_is_demoted_only_after_a_quiet_period() {
+        let mut now = cluster(5, 5);
+        (now.members[4].is_distant, now.is_settled) = (true, false);
+        assert_eq!(settle(&mut now).len(), 5);
+        now.is_settled = true;
+        assert_eq!(settle(&mut now), [1, 2, 3]);
     }
 
     #[test]

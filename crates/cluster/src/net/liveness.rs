@@ -120,7 +120,7 @@ async fn send(peers: Peers, peer: Node, address: String, clock: Clock) {
                 .liveness
                 .record_heartbeat(peer.id, response.into_inner().unreachable.into_iter().map(NodeId).collect());
         }
-        Ok(Err(status)) if auth::is_removal(&status) => peers.registry.set_expelled(),
+        Ok(Err(status)) if auth::is_removal(&status) => peers.registry.set_removed(),
         Ok(Err(_)) | Err(_) => {}
     }
 }

@@ -28,7 +28,7 @@ struct Cache {
     /// The highest node ID ever assigned.
     last_id: u64,
     /// Whether a peer has reported that this node was removed.
-    is_expelled: bool,
+    is_removed: bool,
 }
 
 /// An announced address that differs from the registered one.
@@ -63,14 +63,14 @@ impl Registry {
         announced.retain(|id, entry| current.get(id).is_some_and(|node| node.address == entry.registered));
     }
 
-    pub(super) fn set_expelled(&self) {
-        self.known.write().is_expelled = true;
+    pub(super) fn set_removed(&self) {
+        self.known.write().is_removed = true;
     }
 
     /// Returns whether this node, whose ID is `own_id`, has been removed according to its own state or to a peer.
     #[must_use]
-    pub fn is_expelled(&self, own_id: NodeId) -> bool {
-        self.key_of(own_id) == KnownKey::Removed || self.known.read().is_expelled
+    pub fn is_removed(&self, own_id: NodeId) -> bool {
+        self.key_of(own_id) == KnownKey::Removed || self.known.read().is_removed
     }
 
     /// Records the address that a node has announced. Ignores unregistered nodes.

@@ -31,7 +31,7 @@ const ATTEMPTS: u32 = 3;
 /// The blocks moved between two pauses of the rate limit.
 const BATCH_BLOCKS: usize = 32;
 
-/// The task that works off placement checks, and removes rules and pools that are no longer used.
+/// The task that processes placement checks, and removes rules and pools that are no longer used.
 pub struct RuleEnforcer {
     state: ReplicatedState,
     mover: BlockMover,

@@ -6,11 +6,13 @@ use bytes::Bytes;
 use namespace::{InheritedRule, StoredContent, View};
 use placement::Topology;
 use types::{
-    Constraint, FileExtent, Labels, Lin, NodeId, PgId, PlacementCheck, PlacementGroup, PlacementRule, Pool, SnapshotId,
+    BlockId, BlockLocation, Constraint, FileExtent, Labels, Lin, NodeId, PgId, PlacementCheck, PlacementGroup,
+    PlacementRule, Pool, SnapshotId,
 };
 use wire::v1;
 
 use crate::balance::read_topology;
+use crate::membership::{Health, NodeStates};
 use crate::{ClusterError, ReplicatedState};
 
 /// The pending checks that a report considers.
@@ -68,7 +70,8 @@ fn path(view: &View, directory: Lin) -> Result<Bytes, ClusterError> {
 /// Where the bytes of a file are.
 #[derive(Default)]
 struct Layout {
-    groups: BTreeMap<PgId, u64>,
+    /// The blocks in each placement group, with the number of the file's bytes in each.
+    groups: BTreeMap<PgId, Vec<(BlockId, u64)>>,
     inline_bytes: u64,
     examined_until: Option<u64>,
 }
@@ -92,8 +95,8 @@ impl Layout {
         match extent {
             FileExtent::Tail(tail) => self.inline_bytes += tail.bytes.len() as u64,
             FileExtent::Block(extent) => {
-                if let Some(pg) = view.block_location(extent.block)?.and_then(|location| location.pg()) {
-                    *self.groups.entry(pg).or_default() += u64::from(extent.length);
+                if let Some(BlockLocation::Replicas { pg, id }) = view.block_location(extent.block)? {
+                    self.groups.entry(pg).or_default().push((id, extent.length.into()));
                 }
             }
         }
@@ -151,16 +154,20 @@ impl<'a> Report<'a> {
     fn explain(&self, lin: Lin, layout: &Layout) -> Result<v1::Explanation, ClusterError> {
         let rule = self.view.rule_for(lin)?;
         let constraint = rule.and_then(|rule| self.pool(rule)).map(|pool| pool.constraint.clone()).unwrap_or_default();
-        let (mut held, mut misplaced_bytes) = (BTreeMap::<NodeId, u64>::new(), 0);
+        let (mut held, mut misplaced_bytes) = (BTreeMap::<NodeId, (u64, u64)>::new(), 0);
         for group in &self.topology.groups {
-            let Some(&bytes) = layout.groups.get(&group.id) else { continue };
-            group.replicas.iter().for_each(|replica| *held.entry(replica.node).or_default() += bytes);
-            misplaced_bytes += if self.obeys(group, &constraint) { 0 } else { bytes };
+            let Some(blocks) = layout.groups.get(&group.id) else { continue };
+            self.count_replicas(group, blocks, &mut held)?;
+            if !self.obeys(group, &constraint) {
+                misplaced_bytes += blocks.iter().map(|(_, bytes)| bytes).sum::<u64>();
+            }
         }
+        let states = NodeStates::read(self.view)?;
         let holder = |node: types::Node| {
-            let (bytes, labels) = (*held.get(&node.id)?, self.labels.get(&node.id)?);
+            let ((bytes, missing_bytes), labels) = (*held.get(&node.id)?, self.labels.get(&node.id)?);
             let (allowed, labels) = (constraint.admits(labels), Some(labels.clone().into()));
-            Some(v1::ReplicaHolder { node: node.id.0, name: node.name, labels, bytes, allowed })
+            let offline = states.of(node.id).health != Health::Up;
+            Some(v1::ReplicaHolder { node: node.id.0, name: node.name, labels, bytes, allowed, missing_bytes, offline })
         };
         Ok(v1::Explanation {
             rule: rule.map(|rule| self.rule(rule)).transpose()?,
@@ -169,6 +176,27 @@ impl<'a> Report<'a> {
             inline_bytes: layout.inline_bytes,
             examined_until: layout.examined_until,
         })
+    }
+
+    /// Adds the bytes of `blocks` to what each member of their group has and lacks, in that order.
+    fn count_replicas(
+        &self,
+        group: &PlacementGroup,
+        blocks: &[(BlockId, u64)],
+        held: &mut BTreeMap<NodeId, (u64, u64)>,
+    ) -> Result<(), ClusterError> {
+        let usage = self.topology.usage_of(group.id);
+        for &(block, bytes) in blocks {
+            let missing =
+                if usage.missing.is_empty() { Vec::new() } else { self.view.nodes_missing(group.id, block)? };
+            for node in group.replicas.iter().map(|replica| replica.node) {
+                let is_scanned = usage.backfills.get(&node).is_none_or(|backfill| backfill.has_scanned(block));
+                let (present, lacking) = held.entry(node).or_default();
+                let total = if is_scanned && !missing.contains(&node) { present } else { lacking };
+                *total += bytes;
+            }
+        }
+        Ok(())
     }
 
     fn pool(&self, rule: InheritedRule) -> Option<&Pool> {

@@ -18,11 +18,11 @@ use runtime::Clock;
 use runtime::blocking;
 use types::ClusterId;
 use types::{ErrorKind, Node, NodeId, RepositoryId, Site};
-use wire::{Failure, peer};
+use wire::{Failure, peer, v1};
 
 use super::read_keys::{self, ReadKey};
 use super::sites::{self, Sweeper};
-use crate::net::{Peers, Traffic};
+use crate::net::{Peers, Traffic, node_id};
 use crate::{ClusterError, ReplicatedState, Task};
 
 const INTERVAL: Duration = Duration::from_secs(2);
@@ -207,6 +207,35 @@ impl Keyring {
         self.install(self.peers.call(peer.id, FETCH_TIMEOUT, client.fetch(request)).await?.secrets).await
     }
 
+    /// Deletes the CA key of a former voter, once a current voter reports that it has the key.
+    async fn drop_authority_key(&self) -> Result<(), ClusterError> {
+        let (node, keystore) = (self.state.node, self.keystore.clone());
+        if self.is_voter(node) || !blocking(move || keystore.has_authority_key()).await? {
+            return Ok(());
+        }
+        for voter in self.peers.others() {
+            if self.is_voter(voter.id)
+                && matches!(self.has_authority_key(&voter).await, Ok(true))
+                && !self.is_voter(node)
+            {
+                let keystore = self.keystore.clone();
+                blocking(move || keystore.remove_authority_key()).await?;
+                tracing::info!("deleted the CA key, which only voters keep");
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    async fn has_authority_key(&self, peer: &Node) -> Result<bool, ClusterError> {
+        let mut client = self.peers.channel(peer, Traffic::Urgent)?.cluster();
+        let response = self.peers.call(peer.id, FETCH_TIMEOUT, client.status(v1::ClusterStatusRequest {})).await?;
+        // A node reports the key as missing only if it knows that it votes.
+        let own =
+            response.nodes.iter().find(|status| node_id(status) == peer.id && status.role() == v1::NodeRole::Voter);
+        Ok(own.is_some_and(|status| !status.missing_secrets.contains(&SharedSecret::Authority.to_string())))
+    }
+
     fn install_one(&self, view: &View, secret: &peer::Secret) -> Result<(), ClusterError> {
         let (keystore, name): (_, SharedSecret) = (&self.keystore, secret.name.parse()?);
         let mismatch =
@@ -250,7 +279,7 @@ impl Keyring {
     }
 }
 
-/// The task that fetches missing secrets and deletes unused site credentials.
+/// The task that fetches missing secrets and deletes those that this node no longer needs.
 pub struct KeySync {
     keyring: Keyring,
     sweeper: Sweeper,
@@ -281,6 +310,9 @@ impl Task for KeySync {
         }
         if let Err(error) = read_keys::sweep(state, keystore).await {
             tracing::debug!(%error, "failed to delete revoked read keys");
+        }
+        if let Err(error) = self.keyring.drop_authority_key().await {
+            tracing::debug!(%error, "failed to delete the CA key");
         }
         let node = state.node;
         if self.keyring.is_voter(node) {

@@ -173,7 +173,7 @@ impl Transaction<'_> {
             if !self.release_mapping(mapping)?
                 && let Some(location) = location_of(self, mapping.block)?
             {
-                self.vacate(mapping.block, &location, self.progress.ticks)?;
+                self.release_location(mapping.block, &location, self.progress.ticks)?;
             }
         }
         self.budget.charge(ROWS_PER_STEP_MAX - left);

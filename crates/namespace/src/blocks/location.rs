@@ -35,13 +35,13 @@ pub fn relocate(tx: &mut Transaction<'_>, relocations: &[Relocation]) -> Result<
         }
         match to {
             NewLocation::Replicas(new) => {
-                tx.vacate(*block, from, tx.progress.ticks)?;
+                tx.release_location(*block, from, tx.progress.ticks)?;
                 tx.publish_replicas(new)?;
                 tx.put::<Locations>(block, &BlockLocation::Replicas { pg: new.pg, id: new.id });
             }
             NewLocation::Cloud { copy, .. } => {
                 // Tiering is meant to free space, and readers follow the block, so there is no quarantine.
-                tx.vacate(*block, from, 0)?;
+                tx.release_location(*block, from, 0)?;
                 tx.add_tiered(*block, copy)?;
             }
         }
@@ -65,7 +65,7 @@ impl Transaction<'_> {
     }
 
     /// Gives up a block's location. Its replicas are quarantined as if they were freed at the tick `since`.
-    pub fn vacate(&mut self, block: BlockId, location: &BlockLocation, since: u64) -> Result<(), StoreError> {
+    pub fn release_location(&mut self, block: BlockId, location: &BlockLocation, since: u64) -> Result<(), StoreError> {
         if !matches!(location, BlockLocation::Replicas { id, .. } if *id == block) {
             self.delete::<Locations>(&block);
         }

@@ -1,7 +1,7 @@
 //! Keeps blocks in the pool that their file's rule assigns.
 //!
 //! A client's new blocks are rejected if they are in another pool. An operation that may bring existing blocks under
-//! another rule leaves a [`PlacementCheck`] record, which the leader works off. With a single pool there is nothing to
+//! another rule leaves a [`PlacementCheck`] record, which the leader processes. With a single pool there is nothing to
 //! enforce, and no operation pays for more than finding that out.
 
 use std::collections::BTreeSet;

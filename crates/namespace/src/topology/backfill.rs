@@ -41,7 +41,8 @@ pub fn change_group(tx: &mut Transaction<'_>, planned: &GroupChange) -> Result<(
         ReplicaChange::Replace { from, to } => {
             let old = take_replica(&mut group, from)?;
             // An interrupted move between the volumes of one node has left blocks on its first source.
-            let interrupted = usage.backfills.remove(&from).filter(|_| from == to.node);
+            let keeps_source = from == to.node || old.state == ReplicaState::Rebuilding;
+            let interrupted = usage.backfills.remove(&from).filter(|_| keeps_source);
             let replaces = interrupted.map_or(Some(old.volume), |backfill| backfill.replaces);
             let state = if old.state.counts_towards_quorum() { ReplicaState::Rebuilding } else { old.state };
             push_replica(tx, &mut group, to, state)?;

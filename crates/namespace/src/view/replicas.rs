@@ -182,6 +182,26 @@ impl View {
         Ok(count.min(limit as u64))
     }
 
+    /// Returns whether some block of a placement group is missing on all of `nodes`, judging by at most `limit` of the
+    /// most urgent repairs. A backfilling replica counts as empty until its scan completes.
+    ///
+    /// # Errors
+    /// Fails if the store cannot be read.
+    pub fn all_lack_a_block(&self, pg: PgId, nodes: &[NodeId], limit: usize) -> Result<bool, StoreError> {
+        let usage = self.rows.row::<GroupUsages>(&pg)?.unwrap_or_default();
+        let mut scanned = nodes.to_vec();
+        scanned.retain(|node| usage.backfills.get(node).is_none_or(|backfill| backfill.scan == BackfillScan::Complete));
+        let queue_length = |node: &NodeId| usage.missing.get(node).map_or(0, |missing| missing.blocks);
+        let Some(shortest) = scanned.iter().copied().min_by_key(queue_length) else { return Ok(usage.live.blocks > 0) };
+        for block in queued_repairs(&*self.rows, shortest, pg).take(limit) {
+            let missing = self.nodes_missing(pg, block?)?;
+            if scanned.iter().all(|node| missing.contains(node)) {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
     fn is_sole_replica(&self, key: UnderReplicatedKey, node: NodeId, others: &[NodeId]) -> Result<bool, StoreError> {
         let is_missing = |node| {
             Ok::<_, StoreError>(self.rows.row::<UnderReplicated>(&UnderReplicatedKey { node, ..key })?.is_some())

@@ -153,6 +153,28 @@ fn move_between_volumes_of_a_node_ignores_repairs_on_the_old_one() {
 }
 
 #[test]
+fn interrupted_move_between_volumes_keeps_its_first_source() {
+    let (mut fixture, _, substitute) = with_files();
+    let (old, new) = (fixture.volume(OLD), NodeVolume { node: OLD, volume: VolumeId(Uuid::from_u128(77)) });
+    fixture.run(Operation::Register(Registration::AddVolume { node: OLD, volume: new.volume })).unwrap();
+    for to in [new, substitute] {
+        change_group(&mut fixture, PG, ReplicaChange::Replace { from: OLD, to }).unwrap();
+    }
+    assert_eq!(fixture.view().group_usage().unwrap()[&PG].backfills[&substitute.node].replaces, Some(old.volume));
+}
+
+#[test]
+fn block_is_unreadable_only_if_all_given_nodes_lack_it() {
+    let (mut fixture, _, _) = with_files();
+    for (node, index) in [(1, 0), (2, 0), (3, 1)] {
+        let lost = ReplicaOperation::Lost { node: NodeId(node), blocks: vec![blocks(&fixture)[index]] };
+        fixture.run(Operation::Replicas(lost)).unwrap();
+    }
+    let lack = |nodes: [u64; 2]| fixture.view().all_lack_a_block(PG, &nodes.map(NodeId), 10).unwrap();
+    assert_eq!([lack([1, 2]), lack([1, 3])], [true, false]);
+}
+
+#[test]
 fn write_quorum_follows_the_replicas_not_the_setting() {
     let (mut fixture, session, _) = with_files();
     let remove = |fixture: &mut Fixture, node| change_group(fixture, PG, ReplicaChange::Remove { node: NodeId(node) });

@@ -38,7 +38,7 @@ impl Scale {
         v1::Criterion { name: self.name.to_owned(), value, unit: self.unit.to_owned(), rank }
     }
 
-    /// Grades the median of the examiners' values; of two, the better one.
+    /// Grades the median of the probers' values; of two, the better one.
     fn grade_median(&self, measurements: &[Measurement], value: fn(&Measurement) -> f64) -> v1::Criterion {
         let mut values: Vec<f64> = measurements.iter().map(value).collect();
         values.sort_by(f64::total_cmp);
@@ -111,7 +111,7 @@ mod tests {
     }
 
     #[test]
-    fn worst_criterion_decides_and_one_examiner_does_not() {
+    fn worst_criterion_decides_and_one_prober_does_not() {
         let far = Measurement { round_trip: 0.6, ..FAST };
         assert_eq!(rank(&[FAST], None, Rank::A), v1::Rank::A);
         assert_eq!(rank(&[FAST], None, Rank::B), v1::Rank::B);

@@ -1,7 +1,7 @@
 //! The diagnosis of a node: its peers time [`workloads`] on it, and a table turns the results into a rank.
 
-pub mod examiner;
 mod grades;
+pub mod prober;
 pub mod workloads;
 
 use std::time::Duration;
@@ -16,37 +16,37 @@ use wire::{Failure, peer, v1};
 use self::grades::Reliability;
 use crate::daemon::Member;
 
-const EXAMINERS_MAX: usize = 3;
-/// No further examiner is asked after this long.
+const PROBERS_MAX: usize = 3;
+/// No further prober is asked after this long.
 const START_LIMIT: Duration = Duration::from_secs(10);
 /// Shorter than the timeout of a candidate's request.
 const TIME_LIMIT: Duration = Duration::from_secs(45);
 
-/// Has up to three nodes measure the subject, one after the other, and grades it. The caller fills in the name.
+/// Has up to three nodes measure the target, one after the other, and grades it. The caller fills in the name.
 ///
 /// # Errors
 /// No node could measure it.
 pub async fn diagnose(
     member: &Member,
-    subject: peer::ExamineRequest,
+    target: peer::MeasureRequest,
     labels: Labels,
 ) -> Result<v1::DiagnosisReport, ClusterError> {
-    let (clock, id) = (&member.platform.clock, NodeId(subject.node));
+    let (clock, id) = (&member.platform.clock, NodeId(target.node));
     let started = clock.now();
     let (mut names, mut measurements, mut failure) = (Vec::new(), Vec::new(), "no peer is online".to_owned());
-    for examiner in examiners(member, id) {
+    for prober in probers(member, id) {
         let elapsed = clock.now() - started;
         if elapsed >= START_LIMIT {
             break;
         }
-        let name = member.peers.registry.node(examiner).map(|node| node.name).unwrap_or_default();
-        let mut client = member.peers.connect(examiner, Traffic::Bulk)?.probes();
-        match member.peers.call(examiner, TIME_LIMIT - elapsed, client.examine(subject.clone())).await {
+        let name = member.peers.registry.node(prober).map(|node| node.name).unwrap_or_default();
+        let mut client = member.peers.connect(prober, Traffic::Bulk)?.probes();
+        match member.peers.call(prober, TIME_LIMIT - elapsed, client.measure(target.clone())).await {
             Ok(measurement) => {
                 names.push(name);
                 measurements.push(measurement);
             }
-            Err(error) => failure = format!("node {name} could not measure {}: {}", subject.address, error.message),
+            Err(error) => failure = format!("node {name} could not measure {}: {}", target.address, error.message),
         }
     }
     if measurements.is_empty() {
@@ -55,16 +55,16 @@ pub async fn diagnose(
     let read =
         move |view: View| Ok::<_, ClusterError>(Reliability::of(NodeStates::read(&view)?.of(id), view.state_time()));
     let reliability = member.state.read_local(read).await?;
-    Ok(v1::DiagnosisReport { examiners: names, ..grades::report(&measurements, reliability, labels) })
+    Ok(v1::DiagnosisReport { probers: names, ..grades::report(&measurements, reliability, labels) })
 }
 
-/// Returns the nearest online nodes other than the subject. The only node of a cluster examines itself.
-fn examiners(member: &Member, subject: NodeId) -> Vec<NodeId> {
+/// Returns the nearest online nodes other than the target. The only node of a cluster measures itself.
+fn probers(member: &Member, target: NodeId) -> Vec<NodeId> {
     let peers = &member.peers;
     let mut nodes = peers.by_nearness(peers.registry.nodes().into_iter().map(|node| node.id));
     if nodes.len() > 1 {
-        nodes.retain(|node| *node != subject && peers.is_online(*node));
+        nodes.retain(|node| *node != target && peers.is_online(*node));
     }
-    nodes.truncate(EXAMINERS_MAX);
+    nodes.truncate(PROBERS_MAX);
     nodes
 }

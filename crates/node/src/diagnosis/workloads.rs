@@ -1,4 +1,4 @@
-//! The fixed workloads that a node performs for its examiners.
+//! The fixed workloads that a node performs for its probers.
 
 use std::path::{Path, PathBuf};
 

@@ -43,7 +43,7 @@ pub async fn serve(daemon: Arc<Daemon>, mut commands: mpsc::Receiver<Command>) {
 async fn follow_cluster(daemon: &Arc<Daemon>) -> Result<(), NodeError> {
     let Ok(member) = daemon.member() else { return Ok(()) };
     let registry = &member.peers.registry;
-    if registry.is_expelled(member.node()) {
+    if registry.is_removed(member.node()) {
         return removal::leave(daemon, member.identity.clone()).await;
     }
     match registry.node(member.node()) {

@@ -8,7 +8,7 @@
 
 use types::NodeVolume;
 
-use super::projection::{ProjectedGroup, Projection, Vacancy, capacity, shuffle};
+use super::projection::{ProjectedGroup, Projection, ReplicaSlot, capacity, shuffle};
 use super::repair::is_movable;
 use crate::Volume;
 
@@ -83,7 +83,7 @@ impl<'p> Pass<'p> {
                 return;
             }
             match volumes.iter().rev().find_map(|&from| Some((self.choose(projection, from, to)?, from))) {
-                Some((group, from)) => projection.relocate(group, place(from), place(to)),
+                Some((group, from)) => projection.move_replica(group, place(from), place(to)),
                 None => saturated.push(to.id),
             }
         }
@@ -104,11 +104,11 @@ impl<'p> Pass<'p> {
             if weight == 0.0 || !group.replicas.contains(&place(from)) || !improves(weight) {
                 return false;
             }
-            let vacancy = Vacancy::new(group, Some(place(from)));
+            let slot = ReplicaSlot::new(group, Some(place(from)));
             is_movable(projection, group)
-                && projection.admits(to, &vacancy)
-                && projection.has_room(to, vacancy.bytes)
-                && projection.crowding(to.id, &vacancy.others) <= projection.crowding(from.id, &vacancy.others)
+                && projection.admits(to, &slot)
+                && projection.has_room(to, slot.bytes)
+                && projection.colocated(to.id, &slot.others) <= projection.colocated(from.id, &slot.others)
         })
     }
 }

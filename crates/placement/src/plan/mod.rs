@@ -39,14 +39,14 @@ pub struct Plan {
 
 /// The reason why volumes cannot be drained.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Obstacle {
+pub enum DrainError {
     /// Too few nodes would remain.
     Nodes(Shortfall),
     /// The remaining volumes are offline or too full for the replicas of this pool.
     Space(Pool),
 }
 
-impl fmt::Display for Obstacle {
+impl fmt::Display for DrainError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Nodes(shortfall) => write!(
@@ -88,12 +88,12 @@ impl Topology {
 
     /// Returns the reason, if any, why some replica on `volumes` could not be moved elsewhere.
     #[must_use]
-    pub fn drain_obstacle(&self, volumes: &[VolumeId]) -> Option<Obstacle> {
+    pub fn drain_error(&self, volumes: &[VolumeId]) -> Option<DrainError> {
         let mut drained = self.clone();
         for volume in drained.volumes.values_mut().filter(|volume| volumes.contains(&volume.id)) {
             volume.disposition = Disposition::Evacuate;
         }
         let pool = repair::evacuate_all(&mut Projection::new(&drained), volumes)?;
-        Some(drained.shortfall(pool).map_or_else(|| Obstacle::Space(pool.clone()), Obstacle::Nodes))
+        Some(drained.shortfall(pool).map_or_else(|| DrainError::Space(pool.clone()), DrainError::Nodes))
     }
 }

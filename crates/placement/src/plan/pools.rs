@@ -2,7 +2,7 @@
 
 use types::{NodeVolume, Pool, PoolId, PoolOperation};
 
-use super::projection::{Projection, Vacancy};
+use super::projection::{Projection, ReplicaSlot};
 
 /// The replica count that the default pool reaches by itself.
 const DEFAULT_REPLICAS: usize = 3;
@@ -53,12 +53,12 @@ pub fn new_groups(projection: &mut Projection<'_>, pool: &Pool) -> Option<PoolOp
 }
 
 fn new_group(projection: &mut Projection<'_>, pool: &Pool, seed: u64) -> Vec<NodeVolume> {
-    let mut vacancy = Vacancy { pool, bytes: 0, others: Vec::new(), leaving: Vec::new(), seed };
-    while vacancy.others.len() < usize::from(pool.replicas)
-        && let Some(volume) = projection.best_volume(&vacancy)
+    let mut slot = ReplicaSlot { pool, bytes: 0, others: Vec::new(), leaving: Vec::new(), seed };
+    while slot.others.len() < usize::from(pool.replicas)
+        && let Some(volume) = projection.best_volume(&slot)
     {
         projection.transfer(0, None, Some(volume));
-        vacancy.others.push(volume);
+        slot.others.push(volume);
     }
-    vacancy.others
+    slot.others
 }

@@ -44,7 +44,7 @@ pub struct Load {
 }
 
 /// A replica that needs a volume.
-pub struct Vacancy<'v> {
+pub struct ReplicaSlot<'v> {
     pub pool: &'v Pool,
     pub bytes: u64,
     /// The other replicas of its group.
@@ -55,8 +55,8 @@ pub struct Vacancy<'v> {
     pub seed: u64,
 }
 
-impl<'v> Vacancy<'v> {
-    /// Returns the vacancy that `from` would leave in a group or, without it, that of an additional replica.
+impl<'v> ReplicaSlot<'v> {
+    /// Returns the slot that `from` would leave in a group or, without it, that of an additional replica.
     pub fn new(group: &ProjectedGroup<'v>, from: Option<NodeVolume>) -> Self {
         let others = from.map_or_else(|| group.replicas.clone(), |from| group.others(from.volume));
         let current = group.current.replicas.iter().map(|replica| replica.node);
@@ -127,15 +127,15 @@ impl<'a> Projection<'a> {
     }
 
     /// Returns how many of `others` are in the location of `volume`. Unknown locations count as distinct.
-    pub fn crowding(&self, volume: VolumeId, others: &[NodeVolume]) -> usize {
+    pub fn colocated(&self, volume: VolumeId, others: &[NodeVolume]) -> usize {
         let location = |volume| self.topology.volumes.get(&volume).map(|volume| volume.labels.location.as_str());
         let Some(own) = location(volume).filter(|location| !location.is_empty()) else { return 0 };
         others.iter().filter(|other| location(other.volume) == Some(own)).count()
     }
 
-    /// Returns whether a volume may fill a vacancy, space permitting.
-    pub fn admits(&self, volume: &Volume, vacancy: &Vacancy<'_>) -> bool {
-        let Vacancy { pool, others, leaving, .. } = vacancy;
+    /// Returns whether a volume may fill a slot, space permitting.
+    pub fn admits(&self, volume: &Volume, slot: &ReplicaSlot<'_>) -> bool {
+        let ReplicaSlot { pool, others, leaving, .. } = slot;
         // Replicas on ineligible nodes will move too, so their distance does not matter.
         let is_compatible = |other: &NodeVolume| {
             let is_near = || self.topology.distances.allow(&pool.constraint, volume.node, other.node);
@@ -153,16 +153,16 @@ impl<'a> Projection<'a> {
         bytes == 0 || self.stored((self.load(volume.id).incoming_bytes + bytes) as f64) <= room as f64
     }
 
-    /// Returns the best volume for a vacancy: in the least crowded location, then the least used.
-    pub fn best_volume(&self, vacancy: &Vacancy<'_>) -> Option<NodeVolume> {
+    /// Returns the best volume for a slot: in the location with the fewest replicas, then the least used.
+    pub fn best_volume(&self, slot: &ReplicaSlot<'_>) -> Option<NodeVolume> {
         let volumes = self.topology.volumes.values();
-        let candidates = volumes.filter(|volume| self.admits(volume, vacancy) && self.has_room(volume, vacancy.bytes));
+        let candidates = volumes.filter(|volume| self.admits(volume, slot) && self.has_room(volume, slot.bytes));
         let best = candidates.min_by_key(|volume| {
             let load = self.load(volume.id);
-            let weight = if vacancy.bytes == 0 { load.groups + 1 } else { load.bytes + vacancy.bytes };
+            let weight = if slot.bytes == 0 { load.groups + 1 } else { load.bytes + slot.bytes };
             // Positive floats are ordered like their bits.
             let usage = (weight as f64 / capacity(volume)).to_bits();
-            (self.crowding(volume.id, &vacancy.others), usage, shuffle((vacancy.seed, volume.id.0)))
+            (self.colocated(volume.id, &slot.others), usage, shuffle((slot.seed, volume.id.0)))
         });
         best.map(|volume| NodeVolume { node: volume.node, volume: volume.id })
     }
@@ -189,7 +189,7 @@ impl<'a> Projection<'a> {
     }
 
     /// Plans the move of a working replica. It starts only if the destination is not busy.
-    pub fn relocate(&mut self, group: &ProjectedGroup<'_>, from: NodeVolume, to: NodeVolume) {
+    pub fn move_replica(&mut self, group: &ProjectedGroup<'_>, from: NodeVolume, to: NodeVolume) {
         let change = if from.node == to.node {
             ReplicaChange::Replace { from: from.node, to }
         } else {

@@ -1,8 +1,8 @@
 //! Gives each placement group the right number of replicas in the right places.
 
-use types::{NodeVolume, Pool, ReplicaChange, ReplicaState, VolumeId};
+use types::{NodeVolume, Pool, Replica, ReplicaChange, ReplicaState, VolumeId};
 
-use super::projection::{ProjectedGroup, Projection, Vacancy, capacity};
+use super::projection::{ProjectedGroup, Projection, ReplicaSlot, capacity};
 use crate::Disposition;
 
 /// A rule plans at most one change to a group, and returns `None` if it planned none.
@@ -46,12 +46,20 @@ fn replace_lost(projection: &mut Projection<'_>, group: &ProjectedGroup<'_>) -> 
     let can_rebuild = group.usage.live.blocks == 0
         || sources.iter().any(|source| group.usage.is_complete(source.node))
         || (!sources.is_empty() && with(Disposition::Lost).count() > 1);
-    let lost =
-        with(Disposition::Abandoned).next().or_else(|| with(Disposition::Lost).next().filter(|_| can_rebuild))?;
-    if has_surplus(projection, group, lost) {
+    let lost = with(Disposition::Abandoned).chain(with(Disposition::Lost)).next()?;
+    if !can_rebuild && topology.disposition(lost.volume) == Disposition::Lost {
+        if sources.is_empty() || group.replicas.len() > usize::from(group.pool.replicas) {
+            return None;
+        }
+        // A move copies the blocks that are available, and removes its source only when it has them all.
+        let mut slot = ReplicaSlot::new(group, Some(lost));
+        slot.leaving.push(lost.node);
+        let to = fill(projection, &slot)?;
+        projection.change(group, ReplicaChange::Add { to, replaces: Some(lost.node) });
+    } else if has_surplus(projection, group, lost) {
         projection.change(group, ReplicaChange::Remove { node: lost.node });
     } else {
-        let to = fill(projection, &Vacancy::new(group, Some(lost)))?;
+        let to = fill(projection, &ReplicaSlot::new(group, Some(lost)))?;
         projection.change(group, ReplicaChange::Replace { from: lost.node, to });
     }
     Some(())
@@ -62,7 +70,7 @@ fn add_missing(projection: &mut Projection<'_>, group: &ProjectedGroup<'_>) -> O
     if group.replicas.len() >= usize::from(group.pool.replicas) || !can_copy {
         return None;
     }
-    let to = fill(projection, &Vacancy::new(group, None))?;
+    let to = fill(projection, &ReplicaSlot::new(group, None))?;
     projection.change(group, ReplicaChange::Add { to, replaces: None });
     Some(())
 }
@@ -76,7 +84,7 @@ fn remove_surplus(projection: &mut Projection<'_>, group: &ProjectedGroup<'_>) -
             !belongs(projection, group.pool, replica),
             !projection.topology.is_online(replica.volume),
             !group.usage.is_complete(replica.node),
-            projection.crowding(replica.volume, &group.others(replica.volume)),
+            projection.colocated(replica.volume, &group.others(replica.volume)),
             volume.map(|volume| (weight as f64 / capacity(volume)).to_bits()),
         )
     })?;
@@ -98,8 +106,8 @@ fn move_misplaced(projection: &mut Projection<'_>, group: &ProjectedGroup<'_>) -
     };
     let from = present().find(|replica| !belongs(projection, pool, *replica));
     let from = from.or_else(|| present().filter(|replica| too_far(replica) > 0).max_by_key(too_far))?;
-    let to = fill(projection, &Vacancy::new(group, Some(from)))?;
-    projection.relocate(group, from, to);
+    let to = fill(projection, &ReplicaSlot::new(group, Some(from)))?;
+    projection.move_replica(group, from, to);
     Some(())
 }
 
@@ -108,24 +116,24 @@ fn spread_locations(projection: &mut Projection<'_>, group: &ProjectedGroup<'_>)
     if !is_movable(projection, group) {
         return None;
     }
-    let crowding = |replica: &NodeVolume| projection.crowding(replica.volume, &group.others(replica.volume));
-    let crowded = group.replicas.iter().copied().filter(|replica| crowding(replica) > 0);
-    let from = crowded.max_by_key(|replica| (crowding(replica), projection.load(replica.volume).bytes))?;
-    let vacancy = Vacancy::new(group, Some(from));
-    let to = projection.best_volume(&vacancy)?;
-    let is_better = projection.crowding(to.volume, &vacancy.others) < crowding(&from);
-    is_better.then(|| projection.relocate(group, from, to))
+    let colocated = |replica: &NodeVolume| projection.colocated(replica.volume, &group.others(replica.volume));
+    let sharing = group.replicas.iter().copied().filter(|replica| colocated(replica) > 0);
+    let from = sharing.max_by_key(|replica| (colocated(replica), projection.load(replica.volume).bytes))?;
+    let slot = ReplicaSlot::new(group, Some(from));
+    let to = projection.best_volume(&slot)?;
+    let is_better = projection.colocated(to.volume, &slot.others) < colocated(&from);
+    is_better.then(|| projection.move_replica(group, from, to))
 }
 
 /// Finds a place for every replica on `volumes`. Returns the pool of one that has none.
 pub fn evacuate_all<'a>(projection: &mut Projection<'a>, volumes: &[VolumeId]) -> Option<&'a Pool> {
     for mut group in projection.groups.clone() {
         while let Some(from) = group.replicas.iter().copied().find(|replica| volumes.contains(&replica.volume)) {
-            let vacancy = Vacancy { leaving: Vec::new(), ..Vacancy::new(&group, Some(from)) };
-            group.replicas = vacancy.others.clone();
+            let slot = ReplicaSlot { leaving: Vec::new(), ..ReplicaSlot::new(&group, Some(from)) };
+            group.replicas = slot.others.clone();
             if group.replicas.len() < usize::from(group.pool.replicas) {
-                let Some(to) = projection.best_volume(&vacancy) else { return Some(group.pool) };
-                projection.transfer(vacancy.bytes, Some(from), Some(to));
+                let Some(to) = projection.best_volume(&slot) else { return Some(group.pool) };
+                projection.transfer(slot.bytes, Some(from), Some(to));
                 group.replicas.push(to);
             }
         }
@@ -151,24 +159,30 @@ fn belongs(projection: &Projection<'_>, pool: &Pool, replica: NodeVolume) -> boo
     stays && projection.is_eligible(pool, replica.node)
 }
 
-/// Returns the online replicas that have been backfilled.
+/// Returns the replicas to copy from: those that are online and backfilled, and those that replace an online volume.
 fn sources(projection: &Projection<'_>, group: &ProjectedGroup<'_>) -> Vec<NodeVolume> {
-    let active = group.current.replicas.iter().filter(|replica| replica.state == ReplicaState::Active);
-    let online = active.filter(|replica| projection.topology.is_online(replica.volume));
-    online.map(|replica| NodeVolume { node: replica.node, volume: replica.volume }).collect()
+    let source = |replica: &Replica| {
+        let volume = match replica.state {
+            ReplicaState::Active => replica.volume,
+            ReplicaState::Rebuilding => group.usage.backfills.get(&replica.node)?.replaces?,
+            ReplicaState::Backfilling => return None,
+        };
+        projection.topology.is_online(volume).then_some(NodeVolume { node: replica.node, volume })
+    };
+    group.current.replicas.iter().filter_map(source).collect()
 }
 
-/// Returns whether the pool's number of online, complete replicas would remain without `removed`.
+/// Returns whether the pool's number of reliable, complete replicas would remain without `removed`.
 fn has_surplus(projection: &Projection<'_>, group: &ProjectedGroup<'_>, removed: NodeVolume) -> bool {
     let is_complete =
-        |other: &&NodeVolume| projection.topology.is_online(other.volume) && group.usage.is_complete(other.node);
+        |other: &&NodeVolume| projection.topology.is_reliable(other.volume) && group.usage.is_complete(other.node);
     group.others(removed.volume).iter().filter(is_complete).count() >= usize::from(group.pool.replicas)
 }
 
-/// Returns the best volume for a vacancy, and records if only a lack of space prevents filling it.
-fn fill(projection: &mut Projection<'_>, vacancy: &Vacancy<'_>) -> Option<NodeVolume> {
-    let best = projection.best_volume(vacancy);
-    if best.is_none() && projection.topology.volumes.values().any(|volume| projection.admits(volume, vacancy)) {
+/// Returns the best volume for a slot, and records if only a lack of space prevents filling it.
+fn fill(projection: &mut Projection<'_>, slot: &ReplicaSlot<'_>) -> Option<NodeVolume> {
+    let best = projection.best_volume(slot);
+    if best.is_none() && projection.topology.volumes.values().any(|volume| projection.admits(volume, slot)) {
         projection.plan.without_space += 1;
     }
     best

@@ -6,8 +6,11 @@ mod simulation;
 
 use std::collections::BTreeSet;
 
-use placement::{Disposition, Obstacle};
-use types::{Constraint, Labels, NodeId, PlacementGroup, Pool, PoolId, RoundTrips};
+use placement::{Disposition, DrainError};
+use types::{
+    Backfill, BlockCount, Constraint, Labels, NodeId, PlacementGroup, Pool, PoolId, PoolOperation, ReplicaChange,
+    ReplicaState, RoundTrips,
+};
 
 use self::simulation::{GIB, Simulation, volume};
 
@@ -30,6 +33,11 @@ fn assert_fully_replicated(cluster: &Simulation) {
 
 fn nodes(group: &PlacementGroup) -> BTreeSet<u64> {
     group.replicas.iter().map(|replica| replica.node.0).collect()
+}
+
+fn changes(cluster: &Simulation) -> Vec<ReplicaChange> {
+    let change = |operation| if let PoolOperation::Change(planned) = operation { Some(planned.change) } else { None };
+    cluster.topology.plan().operations.into_iter().filter_map(change).collect()
 }
 
 #[test]
@@ -60,10 +68,10 @@ fn one_node_grows_to_seven_and_back() {
         assert_fully_replicated(&cluster);
         for number in (2..=7).rev() {
             if number == 3 {
-                assert!(matches!(cluster.topology.drain_obstacle(&[volume(3)]), Some(Obstacle::Nodes(_))));
+                assert!(matches!(cluster.topology.drain_error(&[volume(3)]), Some(DrainError::Nodes(_))));
                 cluster.topology.pools[0] = Pool { replicas_fixed: true, ..Pool::new(PoolId::DEFAULT, 1) };
             }
-            assert_eq!(cluster.topology.drain_obstacle(&[volume(number)]), None);
+            assert_eq!(cluster.topology.drain_error(&[volume(number)]), None);
             cluster.set(volume(number), Disposition::Evacuate);
             cluster.settle();
             assert_eq!(cluster.bytes_on(volume(number)), 0);
@@ -101,10 +109,61 @@ fn only_replica_stays_until_it_is_abandoned() {
 }
 
 #[test]
+fn lost_replica_is_copied_but_kept_while_the_others_are_incomplete() {
+    for mut cluster in simulations(&[1000; 3]) {
+        for usage in cluster.topology.usage.values_mut() {
+            usage.missing.extend([2, 3].map(|node| (NodeId(node), BlockCount { blocks: 1, bytes: 1 })));
+        }
+        cluster.set(volume(1), Disposition::Lost);
+        assert_eq!(cluster.topology.incomplete_groups().len(), cluster.topology.groups.len());
+        cluster.add_volume(NodeId(1), 1000, Labels::default());
+        let spare = cluster.add_node(1000, "");
+        let is_move =
+            |change| matches!(change, ReplicaChange::Add { to, replaces: Some(NodeId(1)) } if to.volume == spare);
+        assert_eq!(
+            changes(&cluster).into_iter().filter(|change| is_move(*change)).count(),
+            cluster.topology.groups.len()
+        );
+    }
+}
+
+#[test]
+fn interrupted_move_between_disks_continues_from_its_source() {
+    let mut cluster = Simulation::new(testkit::seed(), &[1000]);
+    cluster.topology.pools[0].replicas_fixed = true;
+    cluster.write(GIB);
+    let failed = cluster.add_volume(NodeId(1), 1000, Labels::default());
+    for group in &mut cluster.topology.groups {
+        (group.replicas[0].volume, group.replicas[0].state) = (failed, ReplicaState::Rebuilding);
+        let usage = cluster.topology.usage.get_mut(&group.id).unwrap();
+        usage.backfills.insert(NodeId(1), Backfill::new(Some(volume(1))));
+    }
+    cluster.set(volume(1), Disposition::Evacuate);
+    cluster.set(failed, Disposition::Lost);
+    cluster.add_node(1000, "");
+    let changes = changes(&cluster);
+    assert!(!changes.is_empty() && changes.iter().all(|change| matches!(change, ReplicaChange::Add { .. })));
+}
+
+#[test]
+fn unreconciled_replica_does_not_become_the_only_one() {
+    for mut cluster in simulations(&[1000; 3]) {
+        cluster.topology.pools[0] = Pool { replicas_fixed: true, ..Pool::new(PoolId::DEFAULT, 1) };
+        cluster.topology.volumes.get_mut(&volume(1)).unwrap().is_reconciled = false;
+        [2, 3].into_iter().for_each(|number| cluster.set(volume(number), Disposition::Evacuate));
+        cluster.settle();
+        assert!(cluster.topology.groups.iter().all(|group| group.replicas.len() == 2));
+        cluster.topology.volumes.get_mut(&volume(1)).unwrap().is_reconciled = true;
+        cluster.settle();
+        assert_fully_replicated(&cluster);
+    }
+}
+
+#[test]
 fn full_substitute_is_reported_and_not_overfilled() {
     for mut cluster in simulations(&[1000; 3]) {
         let small = cluster.add_node(4, "");
-        assert!(matches!(cluster.topology.drain_obstacle(&[volume(1)]), Some(Obstacle::Space(_))));
+        assert!(matches!(cluster.topology.drain_error(&[volume(1)]), Some(DrainError::Space(_))));
         cluster.set(volume(1), Disposition::Lost);
         cluster.settle();
         assert!((3 * GIB..=4 * GIB).contains(&cluster.bytes_on(small)));

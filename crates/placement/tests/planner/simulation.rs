@@ -39,7 +39,9 @@ impl Simulation {
     pub fn add_volume(&mut self, node: NodeId, gibibytes: u64, labels: Labels) -> VolumeId {
         let id = volume(self.topology.volumes.len() as u64 + 1);
         let space = Some(Space { capacity_bytes: gibibytes * GIB, free_bytes: gibibytes * GIB, block_bytes: 0 });
-        self.topology.volumes.insert(id, Volume { id, node, labels, disposition: Disposition::Target, space });
+        self.topology
+            .volumes
+            .insert(id, Volume { id, node, labels, disposition: Disposition::Target, space, is_reconciled: true });
         id
     }
 

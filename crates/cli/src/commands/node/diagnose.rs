@@ -64,7 +64,7 @@ fn cells(criterion: &v1::Criterion) -> Vec<String> {
 fn conclusion(report: &v1::DiagnosisReport, is_candidate: bool) -> String {
     let (name, rank, labels) =
         (&report.name, rank(report.rank).unwrap_or_default(), labels::of(report.labels.as_ref()));
-    let found = format!("node {name} qualifies for rank {rank}, as measured by {}", report.examiners.join(", "));
+    let found = format!("node {name} qualifies for rank {rank}, as measured by {}", report.probers.join(", "));
     let options = format!("--rank {rank} --building {} --power {}", labels.building, labels.power);
     if is_candidate {
         format!("{found}\nto accept, run: holdfast --socket SOCKET cluster join TOKEN {options}")
@@ -83,7 +83,7 @@ fn value(report: &v1::DiagnosisReport) -> Value {
         "name": report.name,
         "rank": rank(report.rank),
         "labels": labels::value(&labels::of(report.labels.as_ref())),
-        "examiners": report.examiners,
+        "probers": report.probers,
         "criteria": report.criteria.iter().map(criterion).collect::<serde_json::Map<String, Value>>(),
     })
 }

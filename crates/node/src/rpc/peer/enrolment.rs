@@ -78,8 +78,8 @@ impl Enrolment for EnrolmentService {
         check_token(member, secret, TokenStore::check_unused).await?;
         check_address(&address)?;
         let labels = labels.unwrap_or_default().applied_to(Labels::default())?;
-        let subject = peer::ExamineRequest { node: 0, address, authority_pem };
-        Ok(Response::new(diagnosis::diagnose(member, subject, labels).await?))
+        let target = peer::MeasureRequest { node: 0, address, authority_pem };
+        Ok(Response::new(diagnosis::diagnose(member, target, labels).await?))
     }
 }
 

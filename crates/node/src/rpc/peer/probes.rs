@@ -4,7 +4,7 @@ use tonic::{Request, Response, Status};
 use wire::peer;
 use wire::peer::probes_server::Probes;
 
-use crate::diagnosis::{examiner, workloads};
+use crate::diagnosis::{prober, workloads};
 use crate::rpc::{check_address, service};
 
 service!(ProbesService);
@@ -15,9 +15,9 @@ impl Probes for ProbesService {
         Ok(Response::new(workloads::run(&self.daemon, request.into_inner()).await?))
     }
 
-    async fn examine(&self, request: Request<peer::ExamineRequest>) -> Result<Response<peer::Measurement>, Status> {
-        let subject = request.into_inner();
-        check_address(&subject.address)?;
-        Ok(Response::new(examiner::measure(self.daemon.member()?, subject).await?))
+    async fn measure(&self, request: Request<peer::MeasureRequest>) -> Result<Response<peer::Measurement>, Status> {
+        let target = request.into_inner();
+        check_address(&target.address)?;
+        Ok(Response::new(prober::measure(self.daemon.member()?, target).await?))
     }
 }

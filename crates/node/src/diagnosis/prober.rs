@@ -3,7 +3,7 @@
 use cluster::ClusterError;
 use runtime::Clock;
 use types::NodeId;
-use wire::peer::{ExamineRequest, Measurement, ProbeRequest, Workload};
+use wire::peer::{MeasureRequest, Measurement, ProbeRequest, Workload};
 use wire::{ClientTls, Connection, Endpoint};
 
 use super::workloads::{PADDING_MAX, SYNCS, WORK_BYTES, padding};
@@ -16,18 +16,18 @@ const TRANSFER_SECONDS: f64 = 1.0;
 /// The least that a workload counts as having taken, in seconds.
 const RESOLUTION: f64 = 1e-5;
 
-/// Measures the subject over a new connection.
+/// Measures the target over a new connection.
 ///
 /// # Errors
-/// The subject is unreachable, or a workload failed.
-pub async fn measure(member: &Member, subject: ExamineRequest) -> Result<Measurement, ClusterError> {
+/// The target is unreachable, or a workload failed.
+pub async fn measure(member: &Member, target: MeasureRequest) -> Result<Measurement, ClusterError> {
     let identity = crate::lifecycle::client_identity(&member.credentials.borrow());
     let tls = ClientTls {
-        server_name: auth::node_name(member.identity.cluster, NodeId(subject.node)),
-        authority: wire::Authority(subject.authority_pem),
+        server_name: auth::node_name(member.identity.cluster, NodeId(target.node)),
+        authority: wire::Authority(target.authority_pem),
         identity: Some(identity),
     };
-    let connection = Endpoint::Tcp { address: subject.address, tls }.connect().await?;
+    let connection = Endpoint::Tcp { address: target.address, tls }.connect().await?;
     let mut timer = Timer { connection, clock: member.platform.clock.clone(), round_trip: 0.0 };
     let mut round_trip = f64::MAX;
     for _ in 0..PINGS {
