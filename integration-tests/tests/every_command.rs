@@ -83,7 +83,7 @@ const STEPS: &[(usize, &str, &[&str])] = &[
     (1, "backup run daily", &["commit", "job", "phase"]),
     (1, "backup status --wait", &["commit", "job", "phase"]),
     (1, "backup list --policy daily", &["commit", "job", "phase"]),
-    (1, "fs tier --kit DIR/kit /a/b", &["path", "pinned_bytes", "tiered_bytes", "unprotected_bytes"]),
+    (1, "fs tier --kit DIR/kit /a/b", &["path", "pinned_bytes", "skipped_bytes", "tiered_bytes"]),
     (1, "fs recall /a/tree", &["path", "recalled_bytes"]),
     (1, "fs pin /a/tree", &["path", "pinned", "recalled_bytes"]),
     (1, "fs unpin /a/tree", &["path", "pinned"]),

@@ -163,6 +163,8 @@ fn cold_reads_cost_few_requests(fixture: &Fixture, big: &[u8]) {
     let requests = fixture.proxy.take_requests();
     assert!((1..=2).contains(&requests.len()), "{requests:?}");
     fixture.assert_reads(2, "/data/big", big);
+    let check = || fixture.json("fs stat /data/big").get("last_read").map(drop).ok_or("no access");
+    wait_for("a read to be recorded although no policy tiers", DEADLINE, check).unwrap();
     let (_, bytes) = fixture.downloads();
     assert!((big.len() / 4..big.len()).contains(&bytes), "read-ahead fetches no block twice: {bytes}");
     fixture.assert_reads(2, "--at before /data/big", big);

@@ -2,6 +2,7 @@
 //!
 //! Each step skips what an earlier attempt has done.
 
+use backup::tier::AccessesReset;
 use backup::{Configuration, SavedQuota, SavedRecord};
 use cluster::ClusterError;
 use cluster::secrets::{ReadKey, SharedSecret};
@@ -184,6 +185,9 @@ impl Configurer<'_> {
             let create = Operation::Schedule(ScheduleOperation::Create(schedule.clone()));
             self.add(format!("snapshot schedule {:?}", schedule.name), create).await?;
         }
+        let now = self.context.state.read(|view| Ok::<_, cluster::ClusterError>(view.state_time())).await?;
+        let reset = RecordUpdate::default().put(AccessesReset::NAME, &AccessesReset(now), Condition::Any);
+        self.context.state.propose(reset.into()).await?;
         for SavedRecord { kind, name, value } in &saved.records {
             if kind == Export::KIND
                 && let Ok(export) = serde_json::from_value(value.clone())

@@ -9,7 +9,7 @@ use types::{ErrorKind, Extent, Lin, SiteId, SnapshotId};
 use wire::Failure;
 
 use crate::pins::Pins;
-use crate::scan::{Found, Scan};
+use crate::scan::{LocatedExtent, Scan};
 use crate::{Progress, Tiering};
 
 impl Tiering {
@@ -33,7 +33,7 @@ impl Tiering {
     pub(crate) async fn tier_batch(
         &self,
         sites: &[SiteId],
-        mut batch: Vec<Found>,
+        mut batch: Vec<LocatedExtent>,
         progress: &Progress,
     ) -> Result<(), ClusterError> {
         let mut seen = BTreeSet::new();
@@ -48,20 +48,19 @@ impl Tiering {
             if extents.is_empty() {
                 break;
             }
-            match Box::pin(self.cloud.offload(site, &extents)).await {
-                Ok(offloaded) => {
+            match Box::pin(self.cloud.tier(site, &extents)).await {
+                Ok(outcome) => {
                     progress.send_modify(|progress| {
-                        progress.moved_bytes += offloaded.bytes;
-                        progress.damage =
-                            offloaded.damage.as_ref().map_or(progress.damage.clone(), ToString::to_string);
+                        progress.moved_bytes += outcome.bytes;
+                        progress.damage = outcome.damage.as_ref().map_or(progress.damage.clone(), ToString::to_string);
                     });
-                    extents = offloaded.kept;
+                    extents = outcome.kept;
                 }
                 Err(error) => failure = failure.or(Some(Failure::from(error))),
             }
         }
         let kept: u64 = extents.iter().map(|extent| u64::from(extent.block_length)).sum();
-        progress.send_modify(|progress| progress.unprotected_bytes += kept);
+        progress.send_modify(|progress| progress.skipped_bytes += kept);
         failure.filter(|_| kept > 0).map_or(Ok(()), |failure| Err(failure.into()))
     }
 }
@@ -78,7 +77,7 @@ fn readable_sites(view: &View) -> Result<Vec<SiteId>, ClusterError> {
 }
 
 /// Returns the extents whose blocks are not pinned, and the bytes of the others.
-fn unpinned(view: &View, batch: Vec<Found>) -> Result<(Vec<Extent>, u64), ClusterError> {
+fn unpinned(view: &View, batch: Vec<LocatedExtent>) -> Result<(Vec<Extent>, u64), ClusterError> {
     let (pins, mut extents, mut pinned_bytes) = (Pins::load(view)?, Vec::new(), 0);
     for found in batch {
         if pins.covers_block(view, found.lin, found.extent.block)? {

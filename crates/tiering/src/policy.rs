@@ -3,13 +3,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use backup::tier::AccessesReset;
 use cluster::ClusterError;
 use cluster::secrets::ReadKey;
 use namespace::View;
 use types::{ErrorKind, Lin, Name, Policy, PolicySpec, SiteId, Timestamp};
 use wire::{Failure, v1};
 
-use crate::scan::{Filter, Found, Scan, unless_deleted};
+use crate::scan::{Filter, LocatedExtent, Scan, unless_deleted};
 use crate::{Progress, Tiering};
 
 /// The coldest files that one pass considers: a few MiB of memory.
@@ -64,7 +65,11 @@ impl Tiering {
         while let Some(batch) = scan.next(&self.state).await? {
             let cold = move |view: View| {
                 let (uses, now) = (last_uses(&view, &batch)?, view.state_time());
-                let is_cold = |found: &Found| uses.get(&found.lin).is_some_and(|used| used.plus(age) <= now);
+                let reset = view.record::<AccessesReset>(AccessesReset::NAME)?.map(|reset| reset.value.0);
+                let is_old = |time: Timestamp| time.plus(age) <= now;
+                let is_cold = |found: &LocatedExtent| {
+                    reset.is_none_or(is_old) && uses.get(&found.lin).copied().is_some_and(is_old)
+                };
                 Ok::<_, ClusterError>(batch.iter().filter(|found| is_cold(found)).cloned().collect::<Vec<_>>())
             };
             self.tier_batch(&scope.sites, self.state.read_local(cold).await?, &progress).await?;
@@ -123,7 +128,7 @@ fn moved(progress: &Progress) -> Result<u64, ClusterError> {
 }
 
 /// Returns how many of the first blocks it takes to reach `bytes`; all if they do not.
-fn count_reaching(batch: &[Found], bytes: u64) -> usize {
+fn count_reaching(batch: &[LocatedExtent], bytes: u64) -> usize {
     let mut sum = 0;
     let last = batch.iter().position(|found| {
         sum += found.length();
@@ -133,7 +138,7 @@ fn count_reaching(batch: &[Found], bytes: u64) -> usize {
 }
 
 /// Returns when each file that has a local block in the batch was last read or changed.
-fn last_uses(view: &View, batch: &[Found]) -> Result<BTreeMap<Lin, Timestamp>, ClusterError> {
+fn last_uses(view: &View, batch: &[LocatedExtent]) -> Result<BTreeMap<Lin, Timestamp>, ClusterError> {
     let files: BTreeSet<_> = batch.iter().filter(|found| !found.is_tiered()).map(|found| found.lin).collect();
     let mut uses = BTreeMap::new();
     for lin in files {

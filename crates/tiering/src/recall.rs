@@ -9,34 +9,34 @@ use placement::{PlacementKey, PlacementMap};
 use types::{BlockId, ErrorKind, Lin, PgId, PoolId, SnapshotId};
 use wire::Failure;
 
-use crate::scan::{Found, Scan};
+use crate::scan::{LocatedExtent, Scan};
 use crate::{Progress, Tiering};
 
 /// Blocks are placed together until they have this many bytes.
-const RUN_BYTES: u64 = 8 << 20;
-/// Runs that are recalled concurrently.
-const RUNS_MAX: usize = 4;
-/// Placement groups tried for each run, when some lack a quorum or space.
+const BATCH_BYTES: u64 = 8 << 20;
+/// Batches that are recalled concurrently.
+const BATCHES_MAX: usize = 4;
+/// Placement groups tried for each batch, when some lack a quorum or space.
 const GROUPS_TRIED: u32 = 8;
 /// Moved blocks read per page.
 const PAGE: usize = 256;
 
 /// A tiered block, and the file position that decides its placement.
-struct Wanted {
+struct RecallItem {
     block: BlockId,
     length: u64,
     lin: Lin,
     offset: u64,
 }
 
-impl Wanted {
-    fn of(found: &Found) -> Self {
+impl RecallItem {
+    fn of(found: &LocatedExtent) -> Self {
         Self { block: found.extent.block, length: found.length(), lin: found.lin, offset: found.extent.offset }
     }
 }
 
 /// Blocks that go to one placement group.
-struct Run {
+struct Batch {
     /// The groups to try, in order.
     groups: Vec<PgId>,
     /// Each block with its uncompressed length.
@@ -58,11 +58,11 @@ impl Tiering {
         let mut damage = None;
         if !self.state.read(|view| view.tiered_usage()).await?.is_empty() {
             let mut scan = Scan::new(vec![root], snapshot);
-            while let Some(mut batch) = scan.next(&self.state).await? {
-                batch.retain(Found::is_tiered);
-                self.mark_read(batch.iter().map(|found| found.lin).collect()).await?;
-                let batch = batch.iter().map(Wanted::of).collect();
-                self.recall_blocks(batch, progress, &mut damage).await?;
+            while let Some(mut items) = scan.next(&self.state).await? {
+                items.retain(LocatedExtent::is_tiered);
+                self.mark_read(items.iter().map(|found| found.lin).collect()).await?;
+                let items = items.iter().map(RecallItem::of).collect();
+                self.recall_blocks(items, progress, &mut damage).await?;
             }
         }
         if (root, snapshot) == (Lin::ROOT, None) {
@@ -79,15 +79,15 @@ impl Tiering {
     pub async fn recall_files(&self, files: Vec<Lin>) -> Result<BTreeMap<Lin, String>, ClusterError> {
         let (mut scan, progress, mut lost) =
             (Scan::new(files, None), Progress::new(wire::v1::MoveProgress::default()), BTreeMap::new());
-        while let Some(mut batch) = scan.next(&self.state).await? {
-            batch.retain(Found::is_tiered);
-            let (wanted, mut damage) = (batch.iter().map(Wanted::of).collect(), None);
+        while let Some(mut items) = scan.next(&self.state).await? {
+            items.retain(LocatedExtent::is_tiered);
+            let (wanted, mut damage) = (items.iter().map(RecallItem::of).collect(), None);
             self.recall_blocks(wanted, &progress, &mut damage).await?;
             let Some(damage) = damage else { continue };
-            let blocks = batch.iter().map(|found| (found.extent.block, found.length())).collect();
+            let blocks = items.iter().map(|found| (found.extent.block, found.length())).collect();
             let left = self.state.read(move |view| still_tiered(&view, blocks)).await?;
-            batch.retain(|found| left.contains_key(&found.extent.block));
-            lost.extend(batch.iter().map(|found| (found.lin, damage.to_string())));
+            items.retain(|found| left.contains_key(&found.extent.block));
+            lost.extend(items.iter().map(|found| (found.lin, damage.to_string())));
         }
         Ok(lost)
     }
@@ -104,12 +104,12 @@ impl Tiering {
         let mut after = None;
         loop {
             let page = self.state.read(move |view| view.tiered_blocks(after, PAGE)).await?;
-            let mut batch = Vec::new();
+            let mut items = Vec::new();
             for (block, copy) in page.blocks {
-                let offset = block.sequence.wrapping_mul(RUN_BYTES);
-                batch.push(Wanted { block, length: copy.length.into(), lin: Lin::ROOT, offset });
+                let offset = block.sequence.wrapping_mul(BATCH_BYTES);
+                items.push(RecallItem { block, length: copy.length.into(), lin: Lin::ROOT, offset });
             }
-            self.recall_blocks(batch, progress, damage).await?;
+            self.recall_blocks(items, progress, damage).await?;
             after = page.next;
             if after.is_none() {
                 return Ok(());
@@ -119,14 +119,14 @@ impl Tiering {
 
     async fn recall_blocks(
         &self,
-        batch: Vec<Wanted>,
+        items: Vec<RecallItem>,
         progress: &Progress,
         damage: &mut Option<ClusterError>,
     ) -> Result<(), ClusterError> {
-        let runs = self.state.read_local(move |view| runs(&view, batch)).await?;
-        let recalls: Vec<_> = runs.into_iter().map(|run| self.recall_run(run)).collect();
-        let (mut recalls, mut failure) = (stream::iter(recalls).buffer_unordered(RUNS_MAX), None);
-        // Every run is awaited, so that it closes its session.
+        let batches = self.state.read_local(move |view| batches(&view, items)).await?;
+        let recalls: Vec<_> = batches.into_iter().map(|batch| self.recall_batch(batch)).collect();
+        let (mut recalls, mut failure) = (stream::iter(recalls).buffer_unordered(BATCHES_MAX), None);
+        // Every batch is awaited, so that it closes its session.
         while let Some(result) = recalls.next().await {
             match result {
                 Ok(bytes) => progress.send_modify(|progress| progress.moved_bytes += bytes),
@@ -138,7 +138,7 @@ impl Tiering {
     }
 
     /// Returns the bytes recalled. A move is skipped if the block's address is updated meanwhile, and is then repeated.
-    async fn recall_run(&self, Run { groups, mut blocks }: Run) -> Result<u64, ClusterError> {
+    async fn recall_batch(&self, Batch { groups, mut blocks }: Batch) -> Result<u64, ClusterError> {
         let bytes = blocks.values().sum();
         let mut failure = Failure::new(ErrorKind::Unavailable, "no_placement", "no placement group accepts the blocks");
         for pg in groups {
@@ -165,22 +165,22 @@ fn still_tiered(view: &View, blocks: BTreeMap<BlockId, u64>) -> Result<BTreeMap<
     Ok(tiered)
 }
 
-/// Cuts a batch into runs of consecutive blocks that belong in the same pool.
-fn runs(view: &View, batch: Vec<Wanted>) -> Result<Vec<Run>, ClusterError> {
+/// Cuts items into batches of consecutive blocks that belong in the same pool.
+fn batches(view: &View, items: Vec<RecallItem>) -> Result<Vec<Batch>, ClusterError> {
     let map = PlacementMap::new(&view.pools()?, &view.placement_groups()?);
-    let (mut runs, mut open) = (Vec::<Run>::new(), None::<(PoolId, u64)>);
-    for Wanted { block, length, lin, offset } in batch {
+    let (mut batches, mut open) = (Vec::<Batch>::new(), None::<(PoolId, u64)>);
+    for RecallItem { block, length, lin, offset } in items {
         let pool = view.pool_for(lin)?;
-        let bytes = open.filter(|&(known, bytes)| known == pool && bytes < RUN_BYTES).map(|(_, bytes)| bytes);
+        let bytes = open.filter(|&(known, bytes)| known == pool && bytes < BATCH_BYTES).map(|(_, bytes)| bytes);
         if bytes.is_none() {
             let key = PlacementKey::of_file(lin, offset);
             let groups = (0..GROUPS_TRIED).filter_map(|attempt| map.choose(pool, key, attempt)).map(|group| group.id);
-            runs.push(Run { groups: groups.collect(), blocks: BTreeMap::new() });
+            batches.push(Batch { groups: groups.collect(), blocks: BTreeMap::new() });
         }
         open = Some((pool, bytes.unwrap_or(0) + length));
-        if let Some(run) = runs.last_mut() {
-            run.blocks.insert(block, length);
+        if let Some(batch) = batches.last_mut() {
+            batch.blocks.insert(block, length);
         }
     }
-    Ok(runs)
+    Ok(batches)
 }

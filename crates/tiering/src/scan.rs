@@ -16,13 +16,13 @@ const BATCH_BYTES: u64 = 64 << 20;
 
 /// An extent of a file, and where its block is.
 #[derive(Clone, Debug)]
-pub struct Found {
+pub struct LocatedExtent {
     pub lin: Lin,
     pub extent: Extent,
     pub location: BlockLocation,
 }
 
-impl Found {
+impl LocatedExtent {
     pub const fn is_tiered(&self) -> bool {
         self.location.pg().is_none()
     }
@@ -67,7 +67,7 @@ impl Scan {
     }
 
     /// Returns the next batch, which may be empty, or `None` at the end. An error ends the scan.
-    pub async fn next(&mut self, state: &ReplicatedState) -> Result<Option<Vec<Found>>, ClusterError> {
+    pub async fn next(&mut self, state: &ReplicatedState) -> Result<Option<Vec<LocatedExtent>>, ClusterError> {
         if self.is_finished() {
             return Ok(None);
         }
@@ -82,11 +82,11 @@ impl Scan {
     }
 
     /// Reads the next batch from a view of the head. Blocks.
-    pub fn batch(&mut self, head: &View) -> Result<Vec<Found>, ClusterError> {
+    pub fn batch(&mut self, head: &View) -> Result<Vec<LocatedExtent>, ClusterError> {
         let view = self.snapshot.map_or_else(|| Ok(head.clone()), |snapshot| head.at(snapshot))?;
         let mut batch = Vec::new();
         for _ in 0..BATCH_PAGES {
-            if batch.len() >= PAGE || batch.iter().map(Found::length).sum::<u64>() >= BATCH_BYTES {
+            if batch.len() >= PAGE || batch.iter().map(LocatedExtent::length).sum::<u64>() >= BATCH_BYTES {
                 break;
             }
             if let Some((lin, offset)) = self.files.pop_front() {
@@ -103,7 +103,13 @@ impl Scan {
         Ok(batch)
     }
 
-    fn list_extents(&mut self, view: &View, lin: Lin, from: u64, batch: &mut Vec<Found>) -> Result<(), ClusterError> {
+    fn list_extents(
+        &mut self,
+        view: &View,
+        lin: Lin,
+        from: u64,
+        batch: &mut Vec<LocatedExtent>,
+    ) -> Result<(), ClusterError> {
         let Some(page) = unless_deleted(view.list_extents(lin, from, PAGE))? else { return Ok(()) };
         let (mut next, mut bytes) = (page.next, 0);
         for extent in page.extents {
@@ -113,7 +119,7 @@ impl Scan {
                 break;
             }
             bytes += u64::from(extent.block_length);
-            batch.extend(view.block_location(extent.block)?.map(|location| Found { lin, extent, location }));
+            batch.extend(view.block_location(extent.block)?.map(|location| LocatedExtent { lin, extent, location }));
         }
         if let Some(next) = next {
             self.files.push_front((lin, next));

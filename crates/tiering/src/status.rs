@@ -10,9 +10,9 @@ use types::{FileKind, Lin, Record, RepositoryId, SnapshotId};
 use wire::v1;
 
 use crate::pins::Pins;
-use crate::scan::{Found, Scan};
+use crate::scan::{LocatedExtent, Scan};
 
-/// Why the last pass of each policy failed, by policy name. There is one such record.
+/// Why passes failed, by subject: `policy NAME` or `pinned files`. There is one such record.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Problems(pub BTreeMap<String, String>);
 
@@ -57,7 +57,7 @@ pub fn describe(head: &View, lin: Lin, snapshot: Option<SnapshotId>) -> Result<v
     if view.attributes(lin)?.kind == FileKind::File && !head.tiered_usage()?.is_empty() {
         let mut scan = Scan::new(vec![lin], snapshot);
         while !scan.is_finished() {
-            let tiered = scan.batch(head)?.into_iter().filter(Found::is_tiered);
+            let tiered = scan.batch(head)?.into_iter().filter(LocatedExtent::is_tiered);
             tiered_bytes += tiered.map(|found| u64::from(found.extent.length)).sum::<u64>();
         }
     }

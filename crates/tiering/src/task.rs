@@ -94,7 +94,10 @@ impl Task for TieringTask {
         self.passes.retain(|known, _| passes.iter().any(|(pass, _)| pass == known));
         for (pass, spec) in passes {
             if self.passes.get(&pass).is_none_or(|(due, _)| *due <= clock.now()) {
-                let next = Box::pin(self.run(&pass, &spec, clock)).await;
+                let next = tokio::select! {
+                    next = Box::pin(self.run(&pass, &spec, clock)) => next,
+                    () = Box::pin(self.until_changed(&policies, clock)) => return Ok(Duration::ZERO),
+                };
                 self.passes.insert(pass, next);
             }
         }
@@ -105,6 +108,21 @@ impl Task for TieringTask {
 }
 
 impl TieringTask {
+    /// Keeps recording accesses during a pass, and returns when the policies have changed or the node is not the leader.
+    async fn until_changed(&self, policies: &[PolicySpec], clock: &Clock) {
+        let state = &self.tiering.state;
+        loop {
+            clock.sleep(INTERVAL).await;
+            let current = state.read_local(|view| tiering_policies(&view)).await;
+            if !state.consensus.is_leader() || current.is_ok_and(|current| current != policies) {
+                return;
+            }
+            if let Err(error) = self.record_accesses(policies).await.and(self.update_metrics().await) {
+                tracing::debug!(%error, "failed to record accesses");
+            }
+        }
+    }
+
     /// Runs a pass, and returns when the next is due and why this one failed.
     async fn run(&self, pass: &Pass, spec: &PolicySpec, clock: &Clock) -> (Instant, Option<String>) {
         let started = clock.now();
@@ -160,17 +178,22 @@ impl TieringTask {
             state.propose(deleted.into()).await?;
         }
         let progress = Progress::new(v1::MoveProgress::default());
+        let mut result = Ok(());
         for root in roots {
-            self.tiering.recall(root, None, &progress).await?;
+            result = result.and(self.tiering.recall(root, None, &progress).await);
         }
         let bytes = progress.borrow().moved_bytes;
-        Ok(bytes)
+        result.map(|()| bytes)
     }
 
     async fn record_accesses(&self, policies: &[PolicySpec]) -> Result<(), ClusterError> {
         let files = self.reads.take_accesses();
-        let resolution = policies.iter().map(|spec| spec.tier_after.map_or(AGE_INTERVAL_MAX, age_interval)).min();
-        let Some(resolution) = resolution.filter(|_| !files.is_empty()) else { return Ok(()) };
+        if files.is_empty() {
+            return Ok(());
+        }
+        // Reads are recorded even while no policy tiers, for one that is added later.
+        let resolution =
+            policies.iter().filter_map(|spec| spec.tier_after).min().map_or(AGE_INTERVAL_MAX, age_interval);
         let outdated = move |view: View| {
             let mut outdated = BTreeSet::new();
             for lin in files {
@@ -193,9 +216,11 @@ impl TieringTask {
     async fn publish_problems(&self) -> Result<(), ClusterError> {
         let mut problems = Problems::default();
         for (pass, (_, problem)) in &self.passes {
-            if let (Pass::Age(policy, _) | Pass::Watermark(policy, _), Some(problem)) = (pass, problem) {
-                problems.0.insert(policy.clone(), problem.clone());
-            }
+            let subject = match pass {
+                Pass::Age(policy, _) | Pass::Watermark(policy, _) => format!("policy {policy}"),
+                Pass::Pins => "pinned files".to_owned(),
+            };
+            problems.0.extend(problem.clone().map(|problem| (subject, problem)));
         }
         let state = &self.tiering.state;
         if state.read_local(|view| Problems::load(&view)).await? != problems {

@@ -27,4 +27,15 @@ fn tiered_files_are_read_and_changed_or_fail_with_eio() {
     );
     fixture.python("\n    fails(errno.EIO, read, 'a/data/unreachable')");
     fixture.shell("mv away site; cmp unreachable a/data/unreachable");
+    // The loss of tiered data that no backup uses is reported.
+    fixture.shell(
+        "holdfast fs mkdir /other
+        holdfast policy update p /other --keep-last 1
+        holdfast backup run p
+        holdfast repo prune cloud --grace 0s
+        find site/objects -type f -size +100k -delete
+        fails holdfast repo verify cloud
+        fails holdfast status > status
+        grep 'bytes of tiered data' status",
+    );
 }

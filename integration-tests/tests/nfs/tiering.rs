@@ -25,6 +25,12 @@ fn tiered_file_is_read_from_any_site_that_has_it() {
     fixture.holdfast("policy create p --site a --site b /home");
     fixture.holdfast("backup run p");
     fixture.holdfast(&format!("fs tier /home --kit {dir}/a.kit --kit {dir}/b.kit"));
+    // Site b must keep the block although it is tiered to a, and no backup has it any more.
+    for command in
+        ["fs mkdir /other", "policy update p /other --keep-last 1", "backup run p", "repo prune b --grace 0s"]
+    {
+        fixture.holdfast(command);
+    }
     let is_deleted = || fixture.holdfast("--json cluster status").find("\"block_bytes\":0").ok_or("a replica is left");
     wait_for("the replicas to be deleted", Duration::from_mins(2), is_deleted).unwrap();
 

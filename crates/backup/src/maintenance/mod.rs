@@ -10,7 +10,7 @@ mod rebuild;
 pub(crate) mod retention;
 mod session;
 mod supervisor;
-mod tiered;
+pub(crate) mod tiered;
 
 pub use error::MaintenanceError;
 pub use rebuild::RebuildEvent;

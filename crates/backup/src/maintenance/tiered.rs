@@ -1,13 +1,14 @@
-//! What maintenance owes to tiered blocks: to keep them, and to record where it has moved them (rule P41).
+//! Keeps tiered blocks across prunes, and updates their addresses afterwards (rule P41).
 
 use std::collections::BTreeSet;
 
 use namespace::View;
-use repo::{BlockAddress, Inventory, Roots};
+use repo::{BlockAddress, Inventory, ObjectNumber, Roots};
 use types::{BlockId, BlockLocation, CloudCopy, NewLocation, Relocation, SiteId};
 
 use super::MaintenanceError;
 use super::session::Session;
+use crate::verify::Verification;
 use crate::{State, StateError};
 
 /// Blocks read per page, and relocated per operation.
@@ -15,20 +16,48 @@ const PAGE: usize = 1024;
 /// Moved blocks that are looked up in one pass over the table `blocks`: about 30 MiB.
 const LOOKUPS_MAX: usize = 1 << 16;
 
-/// Returns the blocks that are tiered to the site. While its lock is held, no others can be added.
+/// Returns all tiered blocks. Those of other sites count, because this one may have their only other copy. While its
+/// lock is held, no block can be tiered to this site.
 pub async fn roots(session: &Session) -> Result<Roots, MaintenanceError> {
     let mut roots = Roots::new(session.resources()).await?;
-    let mut blocks = TieredBlocks::new(session).await?;
+    let mut blocks = TieredBlocks::of(session.view().await?, None).await?;
     while let Some(page) = blocks.next().await? {
         for (_, copy) in page {
-            let known = BlockAddress::decode(&copy.address).map(|address| address.location);
+            let known = BlockAddress::decode(&copy.address).filter(|_| copy.site == session.record.id);
+            let known = known.map(|address| address.location);
             roots.add(session.keys.keyed(&copy.digest), known).await?;
         }
     }
     Ok(roots)
 }
 
-/// Updates the addresses of the tiered blocks that were repacked. If that fails, their reads need a lookup until the
+/// Returns those of the `lost` objects that blocks tiered to a site are still in, and the bytes of these blocks.
+pub(crate) async fn tiered_in(
+    view: View,
+    site: SiteId,
+    lost: &BTreeSet<ObjectNumber>,
+) -> Result<(BTreeSet<ObjectNumber>, u64), StateError> {
+    let (mut blocks, mut objects, mut bytes) = (TieredBlocks::of(view, Some(site)).await?, BTreeSet::new(), 0);
+    while !lost.is_empty()
+        && let Some(page) = blocks.next().await?
+    {
+        for (_, copy) in page {
+            let object = BlockAddress::decode(&copy.address).map(|address| address.location.object);
+            if let Some(object) = object.filter(|object| lost.contains(object)) {
+                objects.insert(object);
+                bytes += u64::from(copy.length);
+            }
+        }
+    }
+    Ok((objects, bytes))
+}
+
+async fn lost_objects(session: &Session) -> Result<BTreeSet<ObjectNumber>, StateError> {
+    let (view, site) = (session.view().await?, session.record.clone());
+    Ok(runtime::blocking(move || Verification::of(&view, &site)).await?.lost)
+}
+
+/// Updates the addresses of the tiered blocks that were repacked, or whose object is lost. If that fails, their reads need a lookup until the
 /// next prune.
 pub async fn update_addresses(session: &Session, state: &dyn State) {
     if let Err(error) = try_update_addresses(session, state).await {
@@ -42,7 +71,7 @@ async fn try_update_addresses(session: &Session, state: &dyn State) -> Result<()
         return Ok(());
     }
     let Some((inventory, _)) = head(session).await? else { return Ok(()) };
-    let mut moved = Vec::new();
+    let (lost, mut moved) = (lost_objects(session).await?, Vec::new());
     while let Some(page) = blocks.next().await? {
         for (block, copy) in page {
             let known = BlockAddress::decode(&copy.address);
@@ -50,7 +79,7 @@ async fn try_update_addresses(session: &Session, state: &dyn State) -> Result<()
                 Some(known) => inventory.address(known.location).await?,
                 None => None,
             };
-            if current.is_none() || current != known {
+            if current != known || current.is_none_or(|current| lost.contains(&current.location.object)) {
                 moved.push((block, copy));
             }
         }
@@ -69,9 +98,10 @@ async fn look_up(
     let Some((inventory, commit)) = head(session).await? else { return Ok(()) };
     let digests: BTreeSet<_> = moved.iter().map(|(_, copy)| session.keys.keyed(&copy.digest)).collect();
     let found = inventory.find_blocks(&digests).await?;
-    let mut relocations = Vec::new();
+    let (lost, mut relocations) = (lost_objects(session).await?, Vec::new());
     for (block, old) in moved {
-        let Some(row) = found.get(&session.keys.keyed(&old.digest)).and_then(|rows| rows.last()) else { continue };
+        let copies = found.get(&session.keys.keyed(&old.digest)).map_or(&[][..], Vec::as_slice);
+        let Some(row) = copies.iter().max_by_key(|row| !lost.contains(&row.location.object)) else { continue };
         let Some(address) = inventory.address(row.location).await? else { continue };
         let to = NewLocation::Cloud { copy: CloudCopy { address: address.encode(), ..old.clone() }, commit };
         relocations.push(Relocation { block, from: BlockLocation::Cloud(old), to });
@@ -93,16 +123,20 @@ async fn head(session: &Session) -> Result<Option<(Inventory, u64)>, Maintenance
 /// The blocks that are tiered to a site, as of one view.
 struct TieredBlocks {
     view: View,
-    site: SiteId,
+    /// `None` selects all sites.
+    site: Option<SiteId>,
     after: Option<BlockId>,
     is_done: bool,
 }
 
 impl TieredBlocks {
     async fn new(session: &Session) -> Result<Self, StateError> {
-        let (view, site) = (session.view().await?, session.record.id);
+        Self::of(session.view().await?, Some(session.record.id)).await
+    }
+
+    async fn of(view: View, site: Option<SiteId>) -> Result<Self, StateError> {
         let open = move || {
-            let is_done = !view.tiered_usage()?.contains_key(&site);
+            let is_done = !view.tiered_usage()?.keys().any(|id| site.is_none_or(|site| site == *id));
             Ok(Self { view, site, after: None, is_done })
         };
         runtime::blocking(open).await
@@ -115,7 +149,7 @@ impl TieredBlocks {
         let (view, after) = (self.view.clone(), self.after);
         let mut page = runtime::blocking(move || view.tiered_blocks(after, PAGE)).await?;
         (self.after, self.is_done) = (page.next, page.next.is_none());
-        page.blocks.retain(|(_, copy)| copy.site == self.site);
+        page.blocks.retain(|(_, copy)| self.site.is_none_or(|site| site == copy.site));
         Ok(Some(page.blocks))
     }
 }

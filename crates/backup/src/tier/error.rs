@@ -39,7 +39,7 @@ pub enum TierError {
         /// The site name.
         site: String,
     },
-    /// A prune is running, or commits keep overtaking the verification.
+    /// A prune is running, or new commits keep invalidating the verification.
     #[error("site {site:?} is being pruned or changed: try again when that has finished")]
     Busy {
         /// The site name.

@@ -1,15 +1,15 @@
 //! The cloud tier: blocks whose only copy is in a repository (rule P41).
 //!
-//! Tiering uploads nothing. [`CloudTier::offload`] finds a block that a backup has stored, downloads and verifies that
+//! Tiering uploads nothing. [`CloudTier::tier`] finds a block that a backup has stored, downloads and verifies that
 //! copy, and only then frees the replicas. [`CloudTier::read`] gets it back in one request, through a cache.
 
 mod error;
-mod offload;
 mod read;
 mod source;
+mod verify;
 
 pub use error::TierError;
-pub use offload::Offloaded;
+pub use verify::TierOutcome;
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -18,7 +18,8 @@ use std::sync::Arc;
 use namespace::View;
 use parking_lot::Mutex;
 use runtime::{Clock, Files};
-use types::{Lin, SetDefinition, SiteId};
+use serde::{Deserialize, Serialize};
+use types::{Lin, Record, SetDefinition, SiteId, Timestamp};
 
 use self::read::SlotCache;
 use self::source::Connection;
@@ -90,4 +91,25 @@ pub(crate) fn only_tiered(state: &dyn State, site: SiteId, pieces: Vec<Option<Pi
         Some(view.as_ref()?.block_location(extent.block).ok()??.cloud()?.site)
     };
     pieces.into_iter().map(|piece| piece.filter(|piece| site_of(piece) == Some(site))).collect()
+}
+
+/// The record that exempts a file or tree from tiering, named by its LIN. Backups save it, since recovery keeps LINs.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub struct Pin;
+
+impl Record for Pin {
+    const KIND: &'static str = "tiering pin";
+}
+
+/// The record of when the cluster was recovered. Backups do not save last accesses, so every file counts as read then.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub struct AccessesReset(pub Timestamp);
+
+impl AccessesReset {
+    /// The name of the only such record.
+    pub const NAME: &'static str = "recovery";
+}
+
+impl Record for AccessesReset {
+    const KIND: &'static str = "reset of last accesses";
 }

@@ -94,8 +94,8 @@ impl CloudTier {
         copy: &CloudCopy,
     ) -> Result<Option<Bytes>, TierError> {
         let source = self.open(view, site).await?;
-        let Some(catalog) = self.catalog(&source).await? else { return Ok(None) };
-        for address in catalog.find(copy.digest, copy.length).await? {
+        let Some(index) = self.block_index(&source).await? else { return Ok(None) };
+        for address in index.find(copy.digest, copy.length).await? {
             match self.read_at(site, address, copy.digest).await {
                 Err(error) if error.is_damage() => {}
                 read => return read.map(Some),

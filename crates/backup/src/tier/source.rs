@@ -22,7 +22,7 @@ pub(super) struct Connection {
     /// The URL and the repository that it was opened for.
     identity: (String, RepositoryId),
     site: Site,
-    catalog: futures::lock::Mutex<Option<Arc<Catalog>>>,
+    index: futures::lock::Mutex<Option<Arc<BlockIndex>>>,
 }
 
 /// A site with its current record and keys.
@@ -33,7 +33,7 @@ pub(super) struct Source {
 }
 
 /// The blocks of a repository as of one commit.
-pub(super) struct Catalog {
+pub(super) struct BlockIndex {
     pub(super) commit: u64,
     inventory: Inventory,
     /// Newest first.
@@ -54,7 +54,7 @@ impl CloudTier {
                 None => {
                     let retry = Retry::new(&context.clock, RETRIES, RETRY_FIRST);
                     let site = context.sites.open(&record)?.with_retries(REQUEST_DEADLINE, retry);
-                    Arc::new(Connection { identity, site, catalog: futures::lock::Mutex::new(None) })
+                    Arc::new(Connection { identity, site, index: futures::lock::Mutex::new(None) })
                 }
             };
             Ok::<_, TierError>(Source { record, keys, connection })
@@ -71,17 +71,17 @@ impl CloudTier {
         }
     }
 
-    /// Returns the catalog of the site's newest commit, if it has one. Downloads the runs that this node lacks.
-    pub(super) async fn catalog(&self, source: &Source) -> Result<Option<Arc<Catalog>>, TierError> {
+    /// Returns the index of the site's newest commit, if it has one. Downloads the runs that this node lacks.
+    pub(super) async fn block_index(&self, source: &Source) -> Result<Option<Arc<BlockIndex>>, TierError> {
         let Some(head) = &source.record.state.head else { return Ok(None) };
-        let mut catalog = source.connection.catalog.lock().await;
-        if catalog.as_ref().is_none_or(|catalog| catalog.commit != head.number) {
+        let mut index = source.connection.index.lock().await;
+        if index.as_ref().is_none_or(|index| index.commit != head.number) {
             let (id, keys) = (source.record.repository, &source.keys.writer);
             let inventory = Box::pin(Inventory::open(source.site(), id, keys, Some(&head.name))).await?;
             let files = Box::pin(self.index.update(id, &inventory)).await?.into();
-            *catalog = Some(Arc::new(Catalog { commit: head.number, inventory, files }));
+            *index = Some(Arc::new(BlockIndex { commit: head.number, inventory, files }));
         }
-        Ok(catalog.clone())
+        Ok(index.clone())
     }
 }
 
@@ -95,7 +95,7 @@ impl Source {
     }
 }
 
-impl Catalog {
+impl BlockIndex {
     /// Returns the addresses of a block's copies, newest first.
     pub(super) async fn find(&self, digest: Digest, length: u32) -> Result<Vec<BlockAddress>, TierError> {
         let (files, digest) = (Arc::clone(&self.files), self.inventory.keys().keyed(&digest));

@@ -130,7 +130,12 @@ impl Verifier {
     ) -> Result<v1::VerifyReport, VerifyError> {
         let (target, mut found) = Box::pin(self.scan_head(target, read, progress)).await?;
         self.restart_journals(&target, &mut found).await?;
-        let DamagedFiles { files, total, current, objects: lost } = Box::pin(self.heal(&target, &found)).await?;
+        let DamagedFiles { files, total, current, objects: mut lost } = Box::pin(self.heal(&target, &found)).await?;
+        // No backup need use a tiered block, so its object may be missing from `lost`.
+        let (view, suspects) = (self.context.state.latest().await?, found.lost.keys().copied().collect());
+        let (objects, lost_tiered_bytes) =
+            crate::maintenance::tiered::tiered_in(view, target.site.id, &suspects).await?;
+        lost.extend(objects);
         let unrepaired = found.metadata.iter().filter(|damage| !damage.is_repaired).take(NAMED_MAX);
         let unrepaired: Vec<_> = unrepaired.map(ToString::to_string).collect();
         let record = Verification::update(&self.context, &target.site, |record| {
@@ -139,6 +144,7 @@ impl Verifier {
             record.lost.extend(lost.iter().take(LOST_MAX));
             (record.suspected, record.failure) = (None, None);
             (record.damaged_files, record.damaged_files_total) = (files.clone(), total);
+            record.lost_tiered_bytes = lost_tiered_bytes;
             record.damaged_inodes.clone_from(&current);
             record.damaged_metadata.clone_from(&unrepaired);
             record.verified = Some(target.checkpoint.clone());

@@ -92,7 +92,7 @@ pub struct Verification {
     pub suspected: Option<Timestamp>,
     /// When and why the last verification failed, if it did.
     pub failure: Option<(Timestamp, String)>,
-    /// Missing and corrupt objects that backups still reference.
+    /// Missing and corrupt objects that backups or tiered blocks still reference.
     pub lost: BTreeSet<ObjectNumber>,
     /// The first of the files that have data in those objects.
     pub damaged_files: Vec<DamagedFile>,
@@ -100,6 +100,8 @@ pub struct Verification {
     pub damaged_files_total: u64,
     /// The first of those that are damaged in the newest backup of their set.
     pub damaged_inodes: Vec<(SetId, Lin)>,
+    /// The uncompressed bytes of the tiered blocks in lost objects.
+    pub lost_tiered_bytes: u64,
     /// Metadata objects that could not be repaired, with the reason.
     pub damaged_metadata: Vec<String>,
     /// The last restore drill.
@@ -131,6 +133,7 @@ impl Default for Verification {
             damaged_files: Vec::new(),
             damaged_files_total: 0,
             damaged_inodes: Vec::new(),
+            lost_tiered_bytes: 0,
             damaged_metadata: Vec::new(),
             drill: None,
             drills_passed: 0,
@@ -199,6 +202,11 @@ impl Verification {
         let suspected = self.suspected.map(|_| "data objects are lost and have not been uploaded again yet".to_owned());
         let files = self.damaged_files_total;
         let lost = (files > 0).then(|| format!("files that are lost from some backups and cannot be healed: {files}"));
+        let bytes = self.lost_tiered_bytes;
+        let tiered = (bytes > 0).then(|| {
+            format!("{bytes} bytes of tiered data are in lost or damaged objects: run `holdfast fs recall /` to save what is readable")
+        });
+        let lost = lost.into_iter().chain(tiered);
         let drill = self.drill.as_ref().and_then(|drill| drill.failure.as_ref());
         let drill = drill.map(|reason| format!("the last restore drill failed: {reason}"));
         failure.chain(suspected).chain(lost).chain(drill).chain(self.damaged_metadata.iter().cloned()).collect()

@@ -46,7 +46,7 @@ pub async fn tier_some(cluster: &Cluster, seed: &Seed) {
     extents.truncate(1024);
     let (cloud, _dir) = cluster.cloud();
     // A sweep can also delete the commit that the lookup is reading.
-    if let Err(error) = Box::pin(cloud.offload(cluster.site_record.id, &extents)).await {
+    if let Err(error) = Box::pin(cloud.tier(cluster.site_record.id, &extents)).await {
         assert!(matches!(error, TierError::Busy { .. }) || error.is_damage(), "{error}");
     }
 }
@@ -76,8 +76,8 @@ async fn only_verified_copies_replace_replicas() {
     let forged = cluster.create(Lin::ROOT, "forged", FileKind::File, content, 5000, "");
     let new = cluster.file(Lin::ROOT, "new", &[3; 5000]).await;
     let (cloud, _dir) = cluster.cloud();
-    let offload = async |lin| Box::pin(cloud.offload(site, &extents_below(&cluster.view(), lin))).await;
-    assert_eq!([offload(forged).await.unwrap().bytes, offload(new).await.unwrap().bytes], [0, 0]);
+    let tier = async |lin| Box::pin(cloud.tier(site, &extents_below(&cluster.view(), lin))).await;
+    assert_eq!([tier(forged).await.unwrap().bytes, tier(new).await.unwrap().bytes], [0, 0]);
 
     let files = Files::real();
     let invert = || {
@@ -87,10 +87,10 @@ async fn only_verified_copies_replace_replicas() {
         }
     };
     invert();
-    let damaged = offload(secret).await.unwrap();
+    let damaged = tier(secret).await.unwrap();
     assert!(damaged.bytes == 0 && damaged.damage.is_some(), "{damaged:?}");
     invert();
-    assert_eq!(offload(secret).await.unwrap().bytes, 5000);
+    assert_eq!(tier(secret).await.unwrap().bytes, 5000);
 
     let block = extents_below(&cluster.view(), secret)[0].block;
     let Some(BlockLocation::Cloud(copy)) = cluster.view().block_location(block).unwrap() else { panic!("not tiered") };

@@ -38,6 +38,14 @@ impl ReadKeyOptions {
         self.grant(&spec.sites(), client, format).await
     }
 
+    /// Returns the sites that the given kits are for.
+    pub async fn sites_of_kits(&self, client: &Client) -> Result<Vec<SiteId>, CliError> {
+        let kits = self.kit.iter().map(|file| read_kit(file)).collect::<Result<Vec<_>, _>>()?;
+        let mut sites = client.sites().await?;
+        sites.retain(|site| kits.iter().any(|kit| kit.repository == site.repository));
+        Ok(sites.iter().map(|site| site.id).collect())
+    }
+
     /// Grants the missing keys of `sites`. One key is enough to tier, so failing to unlock another is only a warning.
     pub async fn grant(&self, sites: &[SiteId], client: &Client, format: Format) -> Result<(), CliError> {
         let (status, records) = (client.tiering_status().await?, client.sites().await?);
@@ -49,7 +57,7 @@ impl ReadKeyOptions {
                     client.grant_read_key(site.id, key.expose().to_vec().into()).await?;
                     inform(
                         format,
-                        &format!("the nodes now hold the key of site {}, and can read its backups", site.name),
+                        &format!("the nodes now hold the read key of site {}, and can read its backups", site.name),
                     );
                     has_any = true;
                 }
@@ -75,7 +83,7 @@ impl ReadKeyOptions {
             return Err(CliError::Usage { message: "no --kit is for its repository".to_owned() });
         }
         let objects = key_objects(client, site).await?;
-        inform(format, &format!("unlocking the key of site {} for tiering", site.name));
+        inform(format, &format!("unlocking the read key of site {} for tiering", site.name));
         let unlock = Unlock::Passphrase(self.passphrase.read(Prompt::Once).await?);
         let repository = open_registered(site, &objects, unlock).await?;
         let missing = || CliError::Usage { message: "the repository was opened without its private key".to_owned() };

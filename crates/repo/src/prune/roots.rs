@@ -1,11 +1,14 @@
 //! Blocks that a prune must keep although no backup may use them: those that a cluster has tiered (rule P41).
 
+use std::collections::BTreeSet;
+
 use serde::{Deserialize, Serialize};
 
 use super::Input;
 use super::mark::Reference;
+use crate::error::unless_damaged;
 use crate::repository::backup::{Access, RunSet};
-use crate::rows::{BlockRow, KeyedDigest, Location};
+use crate::rows::{BlockRow, KeyedDigest, Location, Table};
 use crate::sort::{Sortable, Sorted, Sorter, SpillDir};
 use crate::{CoalesceContext, RepoError};
 
@@ -33,7 +36,7 @@ impl Roots {
         Ok(Self(Sorter::new(&dir, MEMORY)))
     }
 
-    /// Keeps the copy of a block at `known` or, if there is none, all its copies.
+    /// Keeps the copies of a block, if the repository has any. `known` is where the cluster last saw it in this one.
     ///
     /// # Errors
     /// The spill directory is unusable.
@@ -41,28 +44,55 @@ impl Roots {
         Ok(self.0.push(Root { digest, known }).await?)
     }
 
-    /// Adds a reference for each root. Fails if the table `blocks` is damaged, since a root might then be missed.
+    /// Adds a reference to each copy of each root, except damaged copies that have an alternative.
+    ///
+    /// If a run of `blocks` is damaged, a root's known location stands in for it. Fails if that is outdated.
     pub(super) async fn mark(self, input: &Input<'_>, references: &mut Sorter<Reference>) -> Result<(), RepoError> {
         if self.0.is_empty() {
             return Ok(());
         }
-        let sorted: Sorted<Root> = self.0.finish();
-        let runs = RunSet::new(input.manifest.runs.clone(), None);
-        let mut rows = runs.merge::<BlockRow>(&input.repository.shared, &[], Access::Scan).await?;
+        let (sorted, shared): (Sorted<Root>, _) = (self.0.finish(), &input.repository.shared);
+        let (runs, damage) = intact_block_runs(input).await?;
+        let mut rows = runs.merge::<BlockRow>(shared, &[], Access::Scan).await?;
         let (mut roots, mut row) = (sorted.read().await?, rows.next().await?);
         while let Some(digest) = roots.peek().map(|root| root.digest) {
-            let mut copies = Vec::new();
+            let (mut copies, mut is_needed) = (BTreeSet::new(), false);
             while let Some(block) = row.filter(|block| block.digest <= digest) {
                 copies.extend((block.digest == digest).then_some(block.location));
                 row = rows.next().await?;
             }
             while let Some(Root { known, .. }) = roots.next_if(|root| root.digest == digest).await? {
-                let kept = known.filter(|known| copies.contains(known)).map_or_else(|| copies.clone(), |one| vec![one]);
-                for location in kept {
-                    references.push(Reference { location, digest, is_superseded: true, extent: None }).await?;
-                }
+                let Some(known) = known.filter(|_| damage.is_some()) else { continue };
+                is_needed = true;
+                copies.extend(input.runs.object(shared, known.object).await?.map(|_| known));
+            }
+            if let Some(name) = damage.as_ref().filter(|_| is_needed && copies.is_empty()) {
+                return Err(RepoError::damaged(name, "has no intact copy, and may list tiered blocks"));
+            }
+            let is_intact = |location: &Location| !input.options.damaged.contains(&location.object);
+            if copies.iter().any(is_intact) {
+                copies.retain(is_intact);
+            }
+            for location in copies {
+                references.push(Reference { location, digest, is_superseded: true, extent: None }).await?;
             }
         }
         Ok(())
     }
+}
+
+/// Returns the readable runs of `blocks`, and the name of one that is not, if any.
+async fn intact_block_runs(input: &Input<'_>) -> Result<(RunSet, Option<String>), RepoError> {
+    let all = RunSet::new(input.manifest.runs.clone(), None);
+    let (mut intact, mut damage) = (Vec::new(), None);
+    for run in &input.manifest.runs {
+        if run.table != Table::Blocks {
+            continue;
+        }
+        match unless_damaged(all.reader(&input.repository.shared, run).await)? {
+            Some(_) => intact.push(*run),
+            None => damage = Some(run.name().to_string()),
+        }
+    }
+    Ok((RunSet::new(intact, None), damage))
 }

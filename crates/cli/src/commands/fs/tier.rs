@@ -55,7 +55,9 @@ pub async fn recall(arguments: MoveArguments, invocation: &mut Invocation) -> Re
     let reading = arguments.at.open("fs recall", invocation).await?;
     let (client, snapshot, output) = (&reading.client, reading.snapshot, &mut invocation.output);
     let sites = client.tiering_status().await?.sites;
-    let sites: Vec<_> = sites.iter().filter(|site| site.tiered_blocks > 0).map(|site| SiteId(site.site)).collect();
+    let mut sites: Vec<_> = sites.iter().filter(|site| site.tiered_blocks > 0).map(|site| SiteId(site.site)).collect();
+    // Any site may have a copy of what another has lost.
+    sites.extend(arguments.key.sites_of_kits(client).await?);
     arguments.key.grant(&sites, client, output.format()).await?;
     for_each_path(&arguments.paths, output.format(), async |text| {
         let (path, lin) = resolve(client, text, snapshot).await?;
@@ -132,7 +134,7 @@ fn report_tiered(path: &FilePath, moved: &v1::MoveProgress, output: &mut Output)
         "path": text::name(path.as_bytes()),
         "tiered_bytes": moved.moved_bytes,
         "pinned_bytes": moved.pinned_bytes,
-        "unprotected_bytes": moved.unprotected_bytes,
+        "skipped_bytes": moved.skipped_bytes,
     });
     output.summary(format!("{path}: tiered {}", text::bytes(moved.moved_bytes)), &value)?;
     output.flush()?;
@@ -142,8 +144,8 @@ fn report_tiered(path: &FilePath, moved: &v1::MoveProgress, output: &mut Output)
             &format!("{path}: {} stay in the cluster because of a pin", text::bytes(moved.pinned_bytes)),
         );
     }
-    let kept = text::bytes(moved.unprotected_bytes);
-    let reason = match (moved.unprotected_bytes, moved.damage.as_str()) {
+    let kept = text::bytes(moved.skipped_bytes);
+    let reason = match (moved.skipped_bytes, moved.damage.as_str()) {
         (0, _) => return Ok(()),
         (_, "") => format!("{kept} are not in a backup yet: run `holdfast backup run` first"),
         (_, damage) => format!("{kept} have no intact backup ({damage}): run `holdfast repo verify` first"),

@@ -44,7 +44,7 @@ pub async fn run(invocation: &mut Invocation) -> Result<(), CliError> {
     subjects.extend(unhealthy.map(|site| format!("site {} ({})", site.site, repositories::health(site))));
     let unhealthy = restores.iter().filter(|job| !super::restore_job::problems(job).is_empty());
     subjects.extend(unhealthy.map(|job| format!("restore job {}", job.id)));
-    subjects.extend(tiered.problems.keys().map(|policy| format!("tiering of policy {policy}")));
+    subjects.extend(tiered.problems.keys().map(|subject| format!("tiering of {subject}")));
     if output.format() == Format::Json {
         let values = |statuses: &[_]| is_known.then(|| statuses.iter().map(value).collect::<Vec<_>>());
         let value = json!({

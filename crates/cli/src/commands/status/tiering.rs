@@ -21,11 +21,11 @@ pub fn value(status: &v1::TieringStatus) -> Value {
 
 pub fn print(status: &v1::TieringStatus, output: &mut Output) -> Result<(), CliError> {
     let usage = |site: &v1::SiteTiering| {
-        let key = if site.has_read_key { "the nodes hold its key" } else { "this node lacks its key" };
+        let key = if site.has_read_key { "the nodes hold its read key" } else { "this node lacks its read key" };
         format!("Site {}: {} tiered; {key}", site.name, text::bytes(site.tiered_bytes))
     };
     let sites = status.sites.iter().filter(|site| site.has_read_key || site.tiered_blocks > 0).map(usage);
-    let problems = status.problems.iter().map(|(policy, problem)| format!("! tiering of {policy}: {problem}"));
+    let problems = status.problems.iter().map(|(subject, problem)| format!("! tiering of {subject}: {problem}"));
     let lines: Vec<_> = sites.chain(problems).collect();
     if lines.is_empty() { Ok(()) } else { output.result(format!("\n{}", lines.join("\n")), &Value::Null) }
 }

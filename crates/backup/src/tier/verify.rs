@@ -20,9 +20,9 @@ const DOWNLOADS_MAX: usize = 16;
 /// How often the blocks are verified if backups keep committing meanwhile.
 const ROUNDS_MAX: usize = 4;
 
-/// The result of [`CloudTier::offload`].
+/// The result of [`CloudTier::tier`].
 #[derive(Debug, Default)]
-pub struct Offloaded {
+pub struct TierOutcome {
     /// The uncompressed bytes that gave up their replicas.
     pub bytes: u64,
     /// Extents whose blocks keep their replicas, because the site has no intact copy or a replica is not intact.
@@ -43,7 +43,7 @@ impl CloudTier {
     ///
     /// # Errors
     /// The site is unreachable, is being pruned or belongs to another cluster, or this node lacks its private key.
-    pub async fn offload(&self, site: SiteId, extents: &[Extent]) -> Result<Offloaded, TierError> {
+    pub async fn tier(&self, site: SiteId, extents: &[Extent]) -> Result<TierOutcome, TierError> {
         let (mut bytes, mut name) = (0, String::new());
         for _ in 0..ROUNDS_MAX {
             let view = self.context.state.latest().await?;
@@ -54,7 +54,7 @@ impl CloudTier {
             }
             let extents = extents.to_vec();
             let local = blocking(move || with_replicas(&view, extents)).await?;
-            let mut outcome = Offloaded::default();
+            let mut outcome = TierOutcome::default();
             let relocations = Box::pin(self.verify(&source, local, &mut outcome))
                 .await
                 .inspect_err(|error| self.close_after(site, error))?;
@@ -63,7 +63,7 @@ impl CloudTier {
             // A block that is skipped on its own has been deleted or moved, so the sum is at most slightly too large.
             bytes += if skipped < count { outcome.bytes } else { 0 };
             if skipped == 0 {
-                return Ok(Offloaded { bytes, ..outcome });
+                return Ok(TierOutcome { bytes, ..outcome });
             }
         }
         Err(TierError::Busy { site: name })
@@ -74,15 +74,15 @@ impl CloudTier {
         &self,
         source: &Source,
         local: Vec<(Extent, BlockLocation)>,
-        outcome: &mut Offloaded,
+        outcome: &mut TierOutcome,
     ) -> Result<Vec<Relocation>, TierError> {
-        let Some(catalog) = self.catalog(source).await? else {
+        let Some(index) = self.block_index(source).await? else {
             outcome.kept.extend(local.into_iter().map(|(extent, _)| extent));
             return Ok(Vec::new());
         };
         let mut slots = BTreeMap::<_, Vec<Candidate>>::new();
         for (extent, from) in local {
-            match catalog.find(extent.digest, extent.block_length).await?.into_iter().next() {
+            match index.find(extent.digest, extent.block_length).await?.into_iter().next() {
                 Some(address) => {
                     let slot = (address.location.object, address.location.slot);
                     slots.entry(slot).or_default().push(Candidate { extent, from, address });
@@ -107,7 +107,7 @@ impl CloudTier {
                 outcome.bytes += u64::from(extent.block_length);
                 let (site, length, address) = (source.record.id, extent.block_length, address.encode());
                 let copy = CloudCopy { site, digest: extent.digest, length, address };
-                let to = NewLocation::Cloud { copy, commit: catalog.commit };
+                let to = NewLocation::Cloud { copy, commit: index.commit };
                 relocations.push(Relocation { block: extent.block, from, to });
             }
         }
