@@ -9,12 +9,12 @@ use super::Fixture;
 
 const DEADLINE: Duration = Duration::from_mins(2);
 /// The file data of both backups, with room for its encoding.
-const DATA_LENGTH: u64 = 11_000_000;
+const DATA_LENGTH: u64 = 13_000_000;
 
-/// Returns the length of a request for file data.
+/// Returns the length of a request for file data that the old cluster, of generation 1, has uploaded.
 fn data_length(request: &Request) -> Option<u64> {
     let (first, last) = request.header("range").trim_start_matches("bytes=").split_once('-')?;
-    let is_data = request.method == "GET" && request.target.contains("/instant/objects/");
+    let is_data = request.method == "GET" && request.target.contains("/instant/objects/0000000000000001-");
     is_data.then(|| last.parse::<u64>().unwrap() + 1 - first.parse::<u64>().unwrap())
 }
 

@@ -41,7 +41,7 @@ pub fn status_line(job: &RestoreJob) -> String {
     let (done, total) = (copied(job.restored), copied(job.total));
     let (bytes, total_bytes) = (text::bytes(done.bytes), text::bytes(total.bytes));
     let counts = match (job.phase(), text::bytes(job.tiered_bytes)) {
-        (RestorePhase::Recalling, left) => format!("{left} of {total_bytes} left to download"),
+        (RestorePhase::Recalling, left) => format!("{left} left to download"),
         _ => format!("{} of {} files, {bytes} of {total_bytes}", done.files, total.files),
     };
     format!("restore job {} ({}): {}, {counts}", job.id, destination(job), phase(job))
