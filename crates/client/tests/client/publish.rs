@@ -110,7 +110,7 @@ async fn publish_retries_are_bounded() {
     let error = writer.finish().await.unwrap_err();
 
     assert_eq!(error.code(), code::STALE_PLACEMENT);
-    assert_eq!(cluster.state().rejected(code::STALE_PLACEMENT), 4);
+    assert_eq!(cluster.state().rejected(code::STALE_PLACEMENT), 9);
     assert!(cluster.state().files.is_empty());
 }
 

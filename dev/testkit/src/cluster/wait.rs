@@ -5,7 +5,9 @@ use std::time::{Duration, Instant};
 
 use super::ClusterError;
 
-const POLL_INTERVAL: Duration = Duration::from_millis(25);
+/// Polls often start a process, so they become rarer as the wait goes on.
+const POLL_INTERVAL_MIN: Duration = Duration::from_millis(25);
+const POLL_INTERVAL_MAX: Duration = Duration::from_millis(400);
 
 /// Calls `poll` until it returns `Ok`. An `Err` describes the current state.
 ///
@@ -25,7 +27,7 @@ pub fn wait_for<T, E: Display>(
         if start.elapsed() >= deadline {
             return Err(ClusterError::Deadline { waiting_for: waiting_for.to_owned(), waited: deadline, last_seen });
         }
-        std::thread::sleep(POLL_INTERVAL);
+        std::thread::sleep((start.elapsed() / 8).clamp(POLL_INTERVAL_MIN, POLL_INTERVAL_MAX));
     }
 }
 
