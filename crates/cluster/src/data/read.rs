@@ -399,7 +399,7 @@ mod tests {
         let query = |node: NodeId| {
             queried.lock().push(node.0);
             ready(match Some(node.0) {
-                node if node == fails => Err(ClusterError::from(crate::net::timed_out(NodeId(0)))),
+                node if node == fails => Err(ClusterError::from(timed_out(NodeId(0)))),
                 node if node == has_it => Ok(Some(v1::StoredBlock::default())),
                 _ => Ok(None),
             })

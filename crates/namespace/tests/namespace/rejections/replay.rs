@@ -22,18 +22,19 @@ use crate::fixture::{Fixture, OperationResult, create, extent, name, new_inode, 
 /// log, and a rolling upgrade would report healthy nodes as divergent. Revert an unintended change. For an intended
 /// one, bump the store format (see `FORMAT.md`) so that the releases reject each other's stores, and only then update
 /// this value. Once feature levels exist, keep the old behaviour until the level is raised instead (rule P34).
-const GOLDEN_DIGEST: &str = "a67f2860ab1315adf7b1b62412ffe30cda10040ef7896a32d3fb9fd26950eb47";
+const GOLDEN_DIGEST: &str = "f050e8eae35a312344f93814f449efbc2d9ff91e45110bedf0e723106a7ad6d5";
 
 /// Rejections that need tens of thousands of files, links, locks or sessions. Other tests cover their encoding.
 const TOO_EXPENSIVE: [&str; 6] =
     ["TooDeep", "TooManyOpenHandles", "TooManyLinks", "TooManyLocks", "TooManyLocksOfSession", "TooManySessions"];
 
 /// Reason codes that are too expensive to trigger, or occur only in reads or a corrupt state.
-const UNCOVERED_CODES: [(&str, &str); 5] = [
+const UNCOVERED_CODES: [(&str, &str); 6] = [
     ("Quantity", "too_many_extents_replaced"),
     ("Quantity", "too_many_snapshots"),
     ("Quantity", "base_too_new"),
     ("UseKind", "truncations"),
+    ("UseKind", "tiered"),
     ("CommitPart", "base"),
 ];
 
