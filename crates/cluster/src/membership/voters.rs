@@ -82,7 +82,8 @@ fn shrink(observed: &Observation, voters: &[&RaftMember]) -> Option<Step> {
 }
 
 /// Promotes the learner that would best replace a voter. A voter that is merely offline is probably rebooting, so only
-/// ineligible voters are replaced until it returns. Mere improvements wait for a quiet period, since round trips vary with load.
+/// ineligible voters are replaced until it returns. Mere improvements wait for a quiet period, since round trips vary
+/// with load.
 fn replace(voters: &[&RaftMember], learners: &[&RaftMember], is_settled: bool) -> Option<Step> {
     let current = Cost::of(voters);
     let swaps = learners.iter().flat_map(|learner| {
