@@ -185,7 +185,7 @@ impl Configurer<'_> {
             let create = Operation::Schedule(ScheduleOperation::Create(schedule.clone()));
             self.add(format!("snapshot schedule {:?}", schedule.name), create).await?;
         }
-        let now = self.context.state.read(|view| Ok::<_, cluster::ClusterError>(view.state_time())).await?;
+        let now = self.context.state.read(|view| Ok::<_, ClusterError>(view.state_time())).await?;
         let reset = RecordUpdate::default().put(AccessesReset::NAME, &AccessesReset(now), Condition::Any);
         self.context.state.propose(reset.into()).await?;
         for SavedRecord { kind, name, value } in &saved.records {
