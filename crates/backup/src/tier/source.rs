@@ -64,7 +64,7 @@ impl CloudTier {
         Ok(source)
     }
 
-    /// Makes the next request open a site again if it was unreachable: a directory may have been mounted anew.
+    /// Makes the next request open a site again if it was unreachable: a directory may have been remounted.
     pub(super) fn close_after(&self, id: SiteId, error: &TierError) {
         if !error.is_damage() {
             self.connections.lock().remove(&id);

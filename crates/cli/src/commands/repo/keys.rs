@@ -115,7 +115,7 @@ async fn add(new: NewKey, output: &mut Output) -> Result<(), CliError> {
 
 async fn change(mut new: NewKey, output: &mut Output) -> Result<(), CliError> {
     let (repository, mut old) = open(&new.repository, output).await?;
-    // With a kit, there is no doubt which passphrase is meant only if there is just one.
+    // With a kit, the passphrase to remove is unambiguous only if there is just one.
     if old.len() > 1 {
         old.retain(|(_, is_current)| *is_current);
     }
