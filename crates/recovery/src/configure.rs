@@ -47,8 +47,8 @@ pub async fn attach_early(context: &RecoveryContext, job: &mut Job, grant: &Gran
     let site = configurer.attach_site(old_site, grant).await?;
     // The record comes first, because nodes delete a key that has none.
     let update = RecordUpdate::default().put(&site.repository.to_string(), &ReadKey, Condition::Any);
-    context.state.propose(update.audited(Action::GrantReadKey, site.name).into()).await?;
-    job.site.id = site.id;
+    context.state.propose(update.audited(Action::GrantReadKey, site.name.clone()).into()).await?;
+    (job.site.id, job.site.name) = (site.id, site.name);
     send_read_key(context, job, grant).await
 }
 
@@ -185,7 +185,7 @@ impl Configurer<'_> {
             let create = Operation::Schedule(ScheduleOperation::Create(schedule.clone()));
             self.add(format!("snapshot schedule {:?}", schedule.name), create).await?;
         }
-        let now = self.context.state.read(|view| Ok::<_, ClusterError>(view.state_time())).await?;
+        let now = self.context.view().await?.state_time();
         let reset = RecordUpdate::default().put(AccessesReset::NAME, &AccessesReset(now), Condition::Any);
         self.context.state.propose(reset.into()).await?;
         for SavedRecord { kind, name, value } in &saved.records {

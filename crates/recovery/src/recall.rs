@@ -8,9 +8,10 @@ use std::collections::BTreeSet;
 use std::ops::Range;
 
 use cluster::ClusterError;
+use cluster::secrets::ReadKey;
 use namespace::View;
 use tiering::Progress;
-use types::{FileKind, Lin, SetDefinition};
+use types::{Action, Condition, FileKind, Lin, RecordUpdate, SetDefinition, Site};
 use wire::{Failure, v1};
 
 use crate::job::{PathFailure, Report};
@@ -34,11 +35,18 @@ pub async fn files(context: &RecoveryContext, mut lins: Range<u64>) -> Result<Re
     Ok(report)
 }
 
-/// Recalls the blocks that only snapshots or clones have, unless a policy tiers. [`files`] has reported any damage.
-pub async fn rest(context: &RecoveryContext) -> Result<(), RecoveryError> {
-    if context.state.read(|view| tiering_sets(&view)).await?.is_empty() {
-        let progress = Progress::new(v1::MoveProgress::default());
-        context.tiering.recall_remaining(&progress, &mut None).await?;
+/// Unless a policy tiers, recalls the blocks that only snapshots or clones have, and revokes the read key if none is left.
+/// [`files`] has reported any damage.
+pub async fn rest(context: &RecoveryContext, site: &Site) -> Result<(), RecoveryError> {
+    let state = &context.state;
+    if !state.read(|view| tiering_sets(&view)).await?.is_empty() {
+        return Ok(());
+    }
+    let progress = Progress::new(v1::MoveProgress::default());
+    context.tiering.recall_remaining(&progress, &mut None).await?;
+    if state.read(|view| view.tiered_usage()).await?.is_empty() {
+        let revoke = RecordUpdate::default().delete::<ReadKey>(&site.repository.to_string(), Condition::Any);
+        state.propose(revoke.audited(Action::RevokeReadKey, site.name.clone()).into()).await?;
     }
     Ok(())
 }

@@ -175,7 +175,7 @@ impl Runner {
             Stage::Snapshot(index) => {
                 return configure::snapshot(context, job.sources.get_mut(index).ok_or_else(no_source)?).await;
             }
-            Stage::RecallRest => return Box::pin(recall::rest(context)).await,
+            Stage::RecallRest => return Box::pin(recall::rest(context, &job.site)).await,
             _ => {}
         }
         let grant = self.grant().await?;

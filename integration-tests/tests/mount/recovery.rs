@@ -9,7 +9,7 @@ use super::Fixture;
 
 const DEADLINE: Duration = Duration::from_mins(2);
 /// The file data of both backups, with room for its encoding.
-const DATA_LENGTH: u64 = 13_000_000;
+const DATA_LENGTH: u64 = 16_000_000;
 
 /// Returns the length of a request for file data that the old cluster, of generation 1, has uploaded.
 fn data_length(request: &Request) -> Option<u64> {
