@@ -9,7 +9,7 @@ use cluster::{ClusterError, ReplicatedState};
 use namespace::{Failure, View};
 use runtime::{Clock, Files, Seed};
 use types::{
-    ClusterId, Condition, ConditionFault, ErrorKind, Import, ImportPermit, ImportStep, Operation, OperationError,
+    ClusterId, Condition, ConditionFault, ErrorKind, Import, ImportLock, ImportStep, Operation, OperationError,
     Outcome, RecordUpdate, Stored, Timestamp,
 };
 
@@ -60,7 +60,7 @@ impl RecoveryContext {
         Ok((job.ok_or_else(missing)?, now))
     }
 
-    /// Changes a job atomically, retrying after concurrent changes. A job that ends loses its permit.
+    /// Changes a job atomically, retrying after concurrent changes. A job that ends loses its lock.
     pub(crate) async fn update<T: Send>(
         &self,
         id: u64,
@@ -76,10 +76,10 @@ impl RecoveryContext {
             let mut update = RecordUpdate::default();
             if job.has_ended() && !stored.value.has_ended() {
                 job.finished = Some(now);
-                update = update.delete::<ImportPermit>(&stored.value.permit(), Condition::Any);
-            } else if job.permit() != stored.value.permit() {
-                update = update.delete::<ImportPermit>(&stored.value.permit(), Condition::Any);
-                update = update.put(&job.permit(), &ImportPermit, Condition::Any);
+                update = update.delete::<ImportLock>(&stored.value.lock(), Condition::Any);
+            } else if job.lock() != stored.value.lock() {
+                update = update.delete::<ImportLock>(&stored.value.lock(), Condition::Any);
+                update = update.put(&job.lock(), &ImportLock, Condition::Any);
             }
             match self.state.propose(update.put(&stored.name, &job, Condition::Unchanged(stored.modified)).into()).await
             {
@@ -107,7 +107,7 @@ impl RecoveryContext {
 
 /// Returns the operation that applies a step for as long as the job runs.
 pub fn import(job: &Job, step: ImportStep) -> Operation {
-    Operation::Import(Box::new(Import { permit: job.permit(), step, tiered: Vec::new() }))
+    Operation::Import(Box::new(Import { lock: job.lock(), step, tiered: Vec::new() }))
 }
 
 /// Maps "not found" to `None`.

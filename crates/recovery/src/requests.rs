@@ -6,7 +6,7 @@ use namespace::View;
 use repo::{Interval, Listed, PrivateKey, Repository, Secret};
 use site::Credentials;
 use types::{
-    Action, Change, Condition, Create, Epoch, ErrorKind, FileKind, Generation, ImportPermit, Lin, Name, NewInode,
+    Action, Change, Condition, Create, Epoch, ErrorKind, FileKind, Generation, ImportLock, Lin, Name, NewInode,
     Operation, Outcome, Principal, RecordUpdate, Site, SiteId,
 };
 use wire::v1::start_restore_request::Scope as Requested;
@@ -125,7 +125,7 @@ impl RecoveryContext {
         let checked = job.clone();
         let (action, resource) = runtime::blocking(move || check_destination(&view, &checked)).await?;
         let mut update = RecordUpdate::default().put(&job.id.to_string(), &job, Condition::Absent);
-        update = update.put(&job.permit(), &ImportPermit, Condition::Absent).audited(action, resource);
+        update = update.put(&job.lock(), &ImportLock, Condition::Absent).audited(action, resource);
         // An incomplete recovery stays listed, unless another one starts.
         let is_recovery = matches!(job.scope, Scope::Cluster { .. });
         let expired = jobs.iter().filter(|old| old.has_ended() && !old.is_incomplete()).skip(ENDED_MAX);

@@ -11,7 +11,7 @@ use futures::future::try_join_all;
 use namespace::{StoreError, View};
 use repo::{Backup, Listed, Repository};
 use runtime::{Clock, OnError, Shutdown, Tasks, blocking};
-use types::{ErrorKind, ImportPermit};
+use types::{ErrorKind, ImportLock};
 
 use crate::grant::Grant;
 use crate::job::{Job, Queue, Stage, Worker};
@@ -89,7 +89,7 @@ impl Task for Supervisor {
 
 /// Returns for each running job whether it is importing.
 fn running_jobs(view: View) -> Result<BTreeMap<u64, bool>, StoreError> {
-    if view.records::<ImportPermit>()?.is_empty() {
+    if view.records::<ImportLock>()?.is_empty() {
         return Ok(BTreeMap::new());
     }
     let jobs = view.records::<Job>()?.into_iter().map(|job| job.value);

@@ -12,7 +12,7 @@ use namespace::View;
 use runtime::Clock;
 use runtime::metrics::{Gauge, Metrics};
 use tokio::time::Instant;
-use types::{Action, Condition, ImportPermit, NodeId, PolicySpec, RecordUpdate};
+use types::{Action, Condition, ImportLock, NodeId, PolicySpec, RecordUpdate};
 use wire::v1;
 
 use crate::pins::Pins;
@@ -267,7 +267,7 @@ fn tiering_policies(view: &View) -> Result<Vec<PolicySpec>, ClusterError> {
 /// Returns the read keys that nothing needs, with the names of their sites. While any block is tiered, every site is a
 /// possible source of it.
 fn unneeded_keys(view: &View) -> Result<Vec<(types::Stored<ReadKey>, String)>, ClusterError> {
-    let is_reading = !view.tiered_usage()?.is_empty() || !view.records::<ImportPermit>()?.is_empty();
+    let is_reading = !view.tiered_usage()?.is_empty() || !view.records::<ImportLock>()?.is_empty();
     let (sites, policies, mut unneeded) = (view.sites()?, tiering_policies(view)?, Vec::new());
     for key in view.records::<ReadKey>()? {
         match sites.iter().find(|site| site.repository.to_string() == key.name) {

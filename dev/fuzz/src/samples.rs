@@ -56,9 +56,9 @@ pub fn batch() -> Batch {
         Operation::RaiseBlockMark { session: SESSION, mark: 2 },
         Operation::Job(JobOperation::Maintain { site: SITE, step: types::MaintenanceStep::Lock { node: NODES[0] } }),
         Operation::Records(RecordUpdate { writes: vec![record_write()], audit: None }),
-        RecordUpdate::default().put("1", &types::ImportPermit, Condition::Absent).into(),
+        RecordUpdate::default().put("1", &types::ImportLock, Condition::Absent).into(),
         Operation::Import(Box::new(types::Import {
-            permit: "1".to_owned(),
+            lock: "1".to_owned(),
             step: types::ImportStep::AddXattrs { lin: Lin::ROOT, xattrs: Vec::new() },
             tiered: Vec::new(),
         })),

@@ -5,7 +5,7 @@
 
 use bytes::Bytes;
 use types::{
-    Anchor, Change, ConditionFault, FileKind, Import, ImportPermit, ImportStep, Lin, Name, NewExtent, NewInode,
+    Anchor, Change, ConditionFault, FileKind, Import, ImportLock, ImportStep, Lin, Name, NewExtent, NewInode,
     OperationError, Outcome, Quantity, Record as _, RecordKind, Revision, SessionId, Timestamp, UseKind,
 };
 
@@ -29,9 +29,9 @@ use crate::storage::transaction::Transaction;
 const RESERVED_REVISION_MAX: u64 = 1 << 55;
 
 /// Applies a step, if its job is still running.
-pub fn perform(tx: &mut Transaction<'_>, Import { permit, step, tiered }: &Import) -> Result<Outcome, Failure> {
-    if !has_permit(tx, permit)? {
-        let (kind, name) = (ImportPermit::KIND.to_owned(), permit.clone());
+pub fn perform(tx: &mut Transaction<'_>, Import { lock, step, tiered }: &Import) -> Result<Outcome, Failure> {
+    if !has_lock(tx, lock)? {
+        let (kind, name) = (ImportLock::KIND.to_owned(), lock.clone());
         return Err(OperationError::ConditionFailed { kind, name, fault: ConditionFault::Missing }.into());
     }
     tx.imported.extend(tiered.iter().cloned());
@@ -70,15 +70,15 @@ pub const fn modifies_files(change: &Change) -> bool {
 /// Fails during a cluster recovery. Its snapshots become the bases of incremental backups, so a client's change in one
 /// of them would never be backed up.
 pub fn reject_during_recovery(tx: &Transaction<'_>) -> Result<(), Failure> {
-    if !has_permit(tx, ImportPermit::RECOVERY)? {
+    if !has_lock(tx, ImportLock::RECOVERY)? {
         return Ok(());
     }
     let (what, by) = (RecordKind::File, UseKind::Recovery);
     Err(OperationError::InUse { what, name: "/".to_owned(), by, user: String::new() }.into())
 }
 
-fn has_permit(tx: &Transaction<'_>, name: &str) -> Result<bool, StoreError> {
-    Ok(tx.row::<Records>(&RecordKey { kind: ImportPermit::KIND.to_owned(), name: name.to_owned() })?.is_some())
+fn has_lock(tx: &Transaction<'_>, name: &str) -> Result<bool, StoreError> {
+    Ok(tx.row::<Records>(&RecordKey { kind: ImportLock::KIND.to_owned(), name: name.to_owned() })?.is_some())
 }
 
 /// Skips revisions, and returns the one just before them as a LIN.

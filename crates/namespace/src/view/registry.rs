@@ -215,7 +215,7 @@ impl View {
     /// # Errors
     /// Fails if the store cannot be read.
     pub fn is_recovering(&self) -> Result<bool, StoreError> {
-        Ok(self.record::<types::ImportPermit>(types::ImportPermit::RECOVERY)?.is_some())
+        Ok(self.record::<types::ImportLock>(types::ImportLock::RECOVERY)?.is_some())
     }
 
     /// Returns all snapshots, including those being deleted, oldest first.

@@ -77,7 +77,7 @@ impl<'a> Session<'a> {
         };
         let mut pending = self.tiered.lock();
         let tiered = extents.iter().filter_map(|new| pending.remove_entry(&new.extent.block)).collect();
-        Import { permit: self.job.permit(), step, tiered }
+        Import { lock: self.job.lock(), step, tiered }
     }
 
     /// Stores blocks on a quorum of replicas, and returns their extents in order.

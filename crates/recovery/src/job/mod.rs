@@ -10,7 +10,7 @@ use std::ops::Range;
 use bytes::Bytes;
 use repo::ExtentRecord;
 use serde::{Deserialize, Serialize};
-use types::{CommitTicket, Epoch, ImportPermit, Lin, Name, Record, SetId, SnapshotId, Timestamp};
+use types::{CommitTicket, Epoch, ImportLock, Lin, Name, Record, SetId, SnapshotId, Timestamp};
 
 pub use self::queue::{PlanSummary, Queue, Worker};
 pub use self::report::{Counts, PathFailure, Report};
@@ -207,10 +207,10 @@ impl Job {
         unit * length..(unit + 1) * length
     }
 
-    /// Returns the name of the job's [`ImportPermit`].
-    pub fn permit(&self) -> String {
+    /// Returns the name of the job's [`ImportLock`].
+    pub fn lock(&self) -> String {
         match self.scope {
-            Scope::Cluster { .. } if !self.is_serving => ImportPermit::RECOVERY.to_owned(),
+            Scope::Cluster { .. } if !self.is_serving => ImportLock::RECOVERY.to_owned(),
             Scope::Cluster { .. } | Scope::Path { .. } => self.id.to_string(),
         }
     }

@@ -9,22 +9,22 @@ use crate::{Lin, Name, NewExtent, NewInode, Policy, Record, SessionId, Site, Tim
 
 /// A record that exists while a restore job runs. Deleting it fences the job's workers.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
-pub struct ImportPermit;
+pub struct ImportLock;
 
-impl ImportPermit {
-    /// The name of a cluster recovery's permit. While it exists, clients cannot change files and no backup starts.
+impl ImportLock {
+    /// The name of a cluster recovery's lock. While it exists, clients cannot change files and no backup starts.
     pub const RECOVERY: &'static str = "recovery";
 }
 
-impl Record for ImportPermit {
-    const KIND: &'static str = "import permit";
+impl Record for ImportLock {
+    const KIND: &'static str = "import lock";
 }
 
 /// One step of a restore job.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Import {
-    /// The name of the job's [`ImportPermit`], which must exist.
-    pub permit: String,
+    /// The name of the job's [`ImportLock`], which must exist.
+    pub lock: String,
     /// The step.
     pub step: ImportStep,
     /// The blocks of the step's extents that are tiered from the start, and so need no replicas. The caller must keep

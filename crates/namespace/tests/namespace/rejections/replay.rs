@@ -309,17 +309,17 @@ impl Replay {
         let (kind, name, condition) = ("export".to_owned(), "home".to_owned(), types::Condition::Present);
         let writes = vec![types::RecordWrite { kind, name, condition, value: None }];
         self.reject(types::RecordUpdate { writes, audit: None }.into());
-        let permit = |value: Option<&'static str>| {
+        let lock = |value: Option<&'static str>| {
             let (kind, name) =
-                (<types::ImportPermit as types::Record>::KIND.to_owned(), types::ImportPermit::RECOVERY.to_owned());
+                (<types::ImportLock as types::Record>::KIND.to_owned(), types::ImportLock::RECOVERY.to_owned());
             let write =
                 types::RecordWrite { kind, name, condition: types::Condition::Any, value: value.map(Into::into) };
             Operation::from(types::RecordUpdate { writes: vec![write], audit: None })
         };
-        self.done(permit(Some("null")));
+        self.done(lock(Some("null")));
         let step = types::ImportStep::ReserveLins { count: u64::MAX };
         self.reject(Operation::Import(Box::new(types::Import {
-            permit: types::ImportPermit::RECOVERY.to_owned(),
+            lock: types::ImportLock::RECOVERY.to_owned(),
             step,
             tiered: Vec::new(),
         })));
@@ -328,7 +328,7 @@ impl Replay {
             name: crate::fixture::name("any"),
             expect: Removal::Directory,
         });
-        self.done(permit(None));
+        self.done(lock(None));
         self.reject(policy("rootless", &[]));
         self.reject(Operation::Register(Registration::RemoveSite { site }));
         self.reject(Operation::Register(Registration::RemoveSite { site: SiteId(MISSING) }));
