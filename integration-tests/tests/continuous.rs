@@ -186,6 +186,7 @@ fn assert_gap(admin: &Admin, points: &[Point]) {
         assert_eq!(code, Some(7));
     }
     assert_eq!(admin.fails("repo check --kit DIR/kit", "check found"), Some(10));
+    assert_eq!(admin.fails("repo drill --kit DIR/kit", "gap at interval 2"), Some(10));
     assert_restores(admin, &format!("--at {}", points[0].time), &points[0]);
 }
 
@@ -224,6 +225,8 @@ fn gaps_are_reported_and_journals_expire() {
     admin.ok(&format!("restore --kit DIR/kit --at {} --path /data --to-cluster /copy", points[1].time));
     assert_same(&points[1].copy, &admin.download("fs get -r /copy"));
 
+    admin.ok("repo drill --kit DIR/kit");
+
     // Only the cluster can tell that the end is missing. It starts a new journal.
     protect(&admin, &[]);
     copies(listed("journal").len() - 1).iter().for_each(|file| remove(file));
@@ -242,4 +245,30 @@ fn gaps_are_reported_and_journals_expire() {
     admin.ok("policy update p --clear continuous");
     let released = || Some(journal_snapshots(&admin)).filter(Vec::is_empty).ok_or("some are left");
     wait_for("the snapshots to be deleted", DEADLINE, released).unwrap();
+}
+
+#[test]
+fn recovery_chooses_the_site_with_the_newest_intact_journal() {
+    let (cluster, new_cluster) = (Cluster::formed(1).unwrap(), Cluster::formed(1).unwrap());
+    let (admin, new) = (Admin::new(cluster.cli(1), cluster.dir()), Admin::new(new_cluster.cli(1), cluster.dir()));
+    fs::write(cluster.path("passphrase"), "correct horse battery staple\n").unwrap();
+    for site in ["a", "b"] {
+        fs::create_dir(cluster.path(site)).unwrap();
+        admin.ok(&format!("site add {site} file://DIR/{site} --passphrase-file DIR/passphrase"));
+        admin.ok(&format!("repo kit {site} --passphrase-file DIR/passphrase --output DIR/{site}.kit"));
+    }
+    for line in ["fs mkdir /data", "policy create p /data --site a --site b --continuous 50ms", "backup run p"] {
+        admin.ok(line);
+    }
+    admin.ok("fs mkdir /data/late");
+    for site in ["a", "b"] {
+        let list = || admin.cli.ok(&admin.words(&format!("repo ls --kit DIR/{site}.kit /data/late")));
+        wait_for("the journal", DEADLINE, || list().map_err(|error| format!("{error:?}"))).unwrap();
+    }
+    admin.ok("policy delete p");
+    for prefix in ["a/journal", "a/mirror/journal"] {
+        fs::remove_dir_all(cluster.path(prefix)).unwrap();
+    }
+    new.ok("cluster recover --kit DIR/a.kit --kit DIR/b.kit --no-adopt");
+    new.ok("fs stat /data/late");
 }

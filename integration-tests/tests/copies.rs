@@ -307,6 +307,7 @@ fn a_rebuild_fails_if_tiered_blocks_stay_lost() {
     fs::remove_dir_all(f.path("a")).unwrap();
     fs::create_dir(f.path("a")).unwrap();
     f.expect(7, &["lacks tiered blocks"], "site rebuild a --kit ~/a.kit --kit ~/b.kit");
+    f.expect(1, &["site a (failed)", "policy p at site a"], "status");
 }
 
 #[test]

@@ -269,7 +269,8 @@ fn status_reports_what_an_instant_recovery_cannot_recall() {
     new.fails("fs cat /d/lost", "lost");
     assert!(new.ok("fs cat /d/intact").starts_with("correct horse"));
     new.ok("restore-job dismiss 1");
-    new.ok("status");
+    new.fails("status", "a read of tiered data failed");
+    assert!(!String::from_utf8_lossy(&new.cli.run(&["status"]).unwrap().stdout).contains("/d/lost"));
 }
 
 #[test]

@@ -195,6 +195,10 @@ fn outage_is_an_error(fixture: &Fixture) {
         assert_eq!(fixture.fails("fs cat --length 4096 /data/doomed", "tiered data"), b"");
     }
     fixture.proxy.set(|_| Action::Forward);
+    let problems = || fixture.json("status")["sites"][0]["problems"].to_string();
+    assert!(problems().contains("a read of tiered data failed"), "{}", problems());
+    fixture.ok("repo verify cloud");
+    assert_eq!(problems(), "[]");
 }
 
 fn pins_keep_data_local(fixture: &Fixture, small: &[u8]) {

@@ -12,6 +12,7 @@ use wire::v1;
 
 use crate::journal::{Journal, Point, active_policies};
 use crate::plan::{Item, Membership, Piece, is_within, optional};
+use crate::verify::Verification;
 use crate::worker::diff::{Differ, Difference};
 use crate::{BackupContext, PlanError};
 
@@ -24,23 +25,23 @@ const EXPORT_INTERVAL: Duration = Duration::from_secs(1);
 /// The pause after an update is this many times its duration, which bounds its share of a core.
 const EXPORT_PAUSE_FACTOR: u32 = 50;
 
-/// Returns the exposure of every policy at each site that it uses. Blocks.
+/// Returns the exposure of every policy at each site that it uses, at the wall clock time `now`. Blocks.
 ///
 /// # Errors
 /// The store failed.
-pub fn exposures(view: &View) -> Result<Vec<v1::Exposure>, PlanError> {
+pub fn exposures(view: &View, now: Timestamp) -> Result<Vec<v1::Exposure>, PlanError> {
     let mut policies = active_policies(view)?;
     policies.sort_by_key(|policy| (policy.spec.name.clone(), policy.id));
-    policies.iter().map(|policy| exposure(view, policy, Lin::ROOT)).collect()
+    policies.iter().map(|policy| exposure(view, policy, Lin::ROOT, now)).collect()
 }
 
 /// Returns the exposure of the part of a set that is at or below `top`. Blocks.
-pub(crate) fn exposure(view: &View, policy: &Policy, top: Lin) -> Result<v1::Exposure, PlanError> {
+pub(crate) fn exposure(view: &View, policy: &Policy, top: Lin, now: Timestamp) -> Result<v1::Exposure, PlanError> {
     let (journal, site) = (Journal::of(view, policy.id)?, view.site(policy.spec.site)?);
     let position = journal.ahead_of_base(view, policy);
     let point = position.map(|position| position.point.clone()).or_else(|| Point::of_base(policy));
     let taken = point.as_ref().map(|point| view.snapshot(point.snapshot)).transpose()?.map(|taken| taken.created);
-    let (changes, now) = (Changes::since(view, policy, point.as_ref(), top)?, view.state_time());
+    let (changes, now) = (Changes::since(view, policy, point.as_ref(), top)?, now.max(view.state_time()));
 
     // A file's ctime is that of its last change, so the first one is known only to be later than these bounds.
     let period = policy.spec.continuous.filter(|_| !site.is_read_only());
@@ -55,13 +56,17 @@ pub(crate) fn exposure(view: &View, policy: &Policy, top: Lin) -> Result<v1::Exp
         (_, None) => {
             Some(format!("continuous protection needs a backup: run `holdfast backup run {}`", policy.spec.name))
         }
-        (Some(failure), _) => Some(format!("cannot write the journal: {failure}")),
+        (Some(failure), _) => Some(format!("cannot write the journal to site {}: {failure}", site.name)),
         (_, Some(point)) if position.is_some() && !point.unreadable.is_empty() => {
             Some(format!("the journal lacks extents that the cluster cannot read: {}", point.unreadable.len()))
         }
         _ => (seconds > period.as_secs().saturating_add(LAG_MAX_SECONDS))
             .then(|| format!("the journal is {seconds} s behind")),
     });
+    let is_lost = point.is_none() && Verification::of(view, &site)?.lost_policies.contains(&policy.spec.name);
+    let lost =
+        || format!("site {} has lost all its backups: run `holdfast backup run {}`", site.name, policy.spec.name);
+    let problem = is_lost.then(lost).or(problem);
     let interval = position.and_then(|position| position.last).map(|(interval, _)| interval.time);
     Ok(v1::Exposure {
         policy: policy.spec.name.clone(),
@@ -151,7 +156,8 @@ pub(crate) async fn export(context: BackupContext, shutdown: Shutdown) {
     let (mut pause, mut exported) = (EXPORT_INTERVAL, Vec::new());
     while shutdown.unless_cancelled(context.clock.sleep(pause)).await.is_some() {
         let (state, started) = (context.state.clone(), context.clock.now());
-        if let Some(current) = runtime::blocking(move || exposures(&state.view().ok()?).ok()).await {
+        let now = crate::verify::now(&context);
+        if let Some(current) = runtime::blocking(move || exposures(&state.view().ok()?, now).ok()).await {
             context.metrics.set_exposures(&exported, &current);
             exported = current;
         }

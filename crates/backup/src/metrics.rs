@@ -68,7 +68,8 @@ impl BackupMetrics {
             self.exposure.iter().for_each(|family| _ = family.remove(&labels(gone)));
         }
         for exposure in now {
-            let values = [exposure.seconds, exposure.files, exposure.bytes, u64::from(exposure.problem.is_some())];
+            let is_failing = exposure.continuous && exposure.problem.is_some();
+            let values = [exposure.seconds, exposure.files, exposure.bytes, u64::from(is_failing)];
             for (family, value) in self.exposure.iter().zip(values) {
                 family.get_or_create(&labels(exposure)).set(i64::try_from(value).unwrap_or(i64::MAX));
             }

@@ -146,6 +146,12 @@ impl Maintainer {
         let has_commits = Box::pin(repo::newest_commit(&site, id, &keys)).await?.is_some();
         let is_lost = !has_commits && (record.state.head.is_some() || !has_bootstrap);
         if is_lost {
+            let mut policies = self.read(|view: &View| Ok(view.policies()?)).await?;
+            policies.retain(|policy| policy.spec.site == record.id && policy.base.is_some());
+            let note = |known: &mut Verification| {
+                known.lost_policies.extend(policies.iter().map(|policy| policy.spec.name.clone()));
+            };
+            Box::pin(Verification::update(&self.context, record, note)).await?;
             self.step(record.id, MaintenanceStep::Reset).await?;
         }
         if let Some(key) = key.filter(|key| (key.repository(), key.data_public_key()) == (id, &keys.data_public)) {
@@ -179,7 +185,15 @@ impl Rebuild<'_> {
             let event = Box::pin(self.copy_any(candidates)).await?;
             let _gone = events.send(event).await;
         }
-        match Box::pin(self.count_lost_tiered_blocks()).await? {
+        let (blocks, (inventory, _)) =
+            (Box::pin(self.count_lost_tiered_blocks()).await?, Box::pin(self.inventory()).await?);
+        let copied: BTreeSet<String> = inventory.backups().iter().map(|backup| backup.policy.clone()).collect();
+        let note = |known: &mut Verification| {
+            known.missing_tiered_blocks = blocks;
+            known.lost_policies.retain(|policy| !copied.contains(policy));
+        };
+        Box::pin(Verification::update(&self.maintainer.context, &self.lock.session.record, note)).await?;
+        match blocks {
             0 => Ok(()),
             blocks => Err(MaintenanceError::TieredBlocksLost { site: self.lock.session.record.name.clone(), blocks }),
         }

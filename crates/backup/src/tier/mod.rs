@@ -54,6 +54,8 @@ pub struct CloudTier {
     index: IndexCache,
     connections: Mutex<BTreeMap<SiteId, Arc<Connection>>>,
     slots: SlotCache,
+    /// Held while a failed read is recorded.
+    reporting: futures::lock::Mutex<()>,
 }
 
 impl CloudTier {
@@ -61,7 +63,8 @@ impl CloudTier {
     #[must_use]
     pub fn new(context: TierContext) -> Self {
         let index = IndexCache::new(context.files.clone(), context.dir.clone());
-        Self { index, connections: Mutex::default(), slots: read::new_cache(context.cache_bytes), context }
+        let reporting = futures::lock::Mutex::new(());
+        Self { index, reporting, connections: Mutex::default(), slots: read::new_cache(context.cache_bytes), context }
     }
 
     /// Returns the bytes in the cache.

@@ -14,12 +14,15 @@ use quick_cache::sync::{Cache, DefaultLifecycle};
 use quick_cache::{DefaultHashBuilder, OptionsBuilder, Weighter};
 use repo::{BlockAddress, OpenedSlot, Writer, WriterKeys};
 use runtime::blocking;
-use types::{CloudCopy, Digest, SiteId};
+use types::{CloudCopy, Digest, SiteId, Timestamp};
 
 use super::{CloudTier, TierError};
+use crate::verify::Verification;
 
 /// The limit for the recorded address, and again for all other copies together. Clients wait for 60 s.
 const DEADLINE: Duration = Duration::from_secs(25);
+/// The limit for recording a failure.
+const REPORT_DEADLINE: Duration = Duration::from_secs(2);
 
 /// Slots by site, object and number. Objects are never overwritten, so an entry cannot be stale.
 pub(super) type SlotCache = Cache<SlotKey, Arc<Slot>, SlotLength>;
@@ -67,7 +70,34 @@ impl CloudTier {
         }
         let search = Box::pin(self.search(copy, error.as_ref().is_none_or(TierError::is_damage)));
         let found = clock.timeout(DEADLINE, search).await.unwrap_or(Err(TierError::Timeout));
-        found.map_err(|failed| error.unwrap_or(failed))
+        let error = match found {
+            Ok(stored) => return Ok(stored),
+            Err(failed) => error.unwrap_or(failed),
+        };
+        if !matches!(error, TierError::State(_)) {
+            // Best effort: the next read that fails tries again.
+            let _ = clock.timeout(REPORT_DEADLINE, Box::pin(self.report(copy.site, error.to_string()))).await;
+        }
+        Err(error)
+    }
+
+    /// Makes `status` show a failed read until the site's next verification. Later failures write nothing.
+    async fn report(&self, id: SiteId, reason: String) -> Result<(), TierError> {
+        let _only = self.reporting.lock().await;
+        let view = self.context.state.view()?;
+        let read = move || {
+            let site = view.site(id)?;
+            Ok::<_, TierError>((Verification::of(&view, &site)?.failed_read.is_some(), site))
+        };
+        let (is_known, site) = blocking(read).await?;
+        // No verification would clear the record of a read-only site.
+        if !is_known && !site.is_read_only() {
+            let now = self.context.clock.wall();
+            let failure = (Timestamp { seconds: now.seconds, nanoseconds: now.nanoseconds }, reason);
+            let note = |record: &mut Verification| record.failed_read = Some(failure.clone());
+            Verification::update_in(&*self.context.state, &site, note).await?;
+        }
+        Ok(())
     }
 
     /// Looks for other copies: first at the block's own site if `at_own_site`, then at the others.

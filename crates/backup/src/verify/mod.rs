@@ -142,7 +142,7 @@ impl Verifier {
             // Keep what a concurrent verification has found.
             record.lost.retain(|object| !target.record.lost.contains(object) && !found.lost.contains_key(object));
             record.lost.extend(lost.iter().take(LOST_MAX));
-            (record.suspected, record.failure) = (None, None);
+            (record.suspected, record.failure, record.failed_read) = (None, None, None);
             (record.damaged_files, record.damaged_files_total) = (files.clone(), total);
             record.lost_tiered_bytes = lost_tiered_bytes;
             record.damaged_inodes.clone_from(&current);

@@ -5,7 +5,7 @@
 
 use namespace::{Failure, View};
 use repo::DamagedFiles;
-use types::{FileKind, Lin, Name, Policy};
+use types::{FileKind, Lin, Name, Policy, Timestamp};
 use wire::v1;
 use wire::v1::path_protection::State;
 
@@ -18,14 +18,14 @@ use crate::plan::{Membership, is_within, optional};
 /// Change index rows read per page.
 const PAGE: usize = 1024;
 
-/// Describes the protection of a path, given as its components. Blocks.
+/// Describes the protection of a path, given as its components, at the wall clock `time`. Blocks.
 ///
 /// # Errors
 /// The store failed.
-pub fn describe_path(view: &View, path: &[Name]) -> Result<v1::DescribePathResponse, PlanError> {
+pub fn describe_path(view: &View, path: &[Name], time: Timestamp) -> Result<v1::DescribePathResponse, PlanError> {
     let mut policies = Vec::new();
     for policy in view.policies()? {
-        policies.extend(protection(view, &policy, path)?);
+        policies.extend(protection(view, &policy, path, time)?);
     }
     Ok(v1::DescribePathResponse { exists: resolve(view, path)?.is_some(), policies })
 }
@@ -59,7 +59,12 @@ fn member(set: &mut Membership, path: &[Name]) -> Result<Option<Lin>, Failure> {
     resolve_if(&set.view().clone(), path, |parent, name, lin| set.contains_entry(parent, name, lin))
 }
 
-fn protection(view: &View, policy: &Policy, path: &[Name]) -> Result<Option<v1::PathProtection>, PlanError> {
+fn protection(
+    view: &View,
+    policy: &Policy,
+    path: &[Name],
+    time: Timestamp,
+) -> Result<Option<v1::PathProtection>, PlanError> {
     let mut now = Membership::new(view.clone(), &policy.spec.definition)?;
     let (selected, saved) = (member(&mut now, path)?, saved(view, policy, path)?);
     let site = view.site(policy.spec.site)?;
@@ -74,7 +79,7 @@ fn protection(view: &View, policy: &Policy, path: &[Name]) -> Result<Option<v1::
         (Some(_), Some(_)) => State::Current,
     };
     let base = policy.base.zip(policy.base_snapshot).filter(|_| state != State::Pending);
-    let exposure = selected.map(|lin| exposure(view, policy, lin)).transpose()?;
+    let exposure = selected.map(|lin| exposure(view, policy, lin, time)).transpose()?;
     let state = match state {
         State::Pending | State::Changed if is_journaled(view, policy, path, selected)? => {
             if exposure.as_ref().is_some_and(|exposure| exposure.changed) { State::Changed } else { State::Journaled }

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use types::{Condition, Epoch, ErrorKind, Lin, Record, RecordUpdate, SetId, Timestamp};
 use wire::{InvalidMessage, v1};
 
-use crate::{BackupContext, StateError};
+use crate::{BackupContext, State, StateError};
 
 /// Delay between a sign of damage and the verification that follows it up.
 const SUSPICION_DELAY: Duration = Duration::from_mins(1);
@@ -102,6 +102,12 @@ pub struct Verification {
     pub damaged_inodes: Vec<(SetId, Lin)>,
     /// The uncompressed bytes of the tiered blocks in lost objects.
     pub lost_tiered_bytes: u64,
+    /// When and why a read of a tiered block failed, if one has since the last verification.
+    pub failed_read: Option<(Timestamp, String)>,
+    /// The tiered blocks that the last rebuild could not bring back.
+    pub missing_tiered_blocks: usize,
+    /// The policies whose backups were all lost, and that no rebuild has copied since.
+    pub lost_policies: BTreeSet<String>,
     /// Metadata objects that could not be repaired, with the reason.
     pub damaged_metadata: Vec<String>,
     /// The last restore drill.
@@ -134,6 +140,9 @@ impl Default for Verification {
             damaged_files_total: 0,
             damaged_inodes: Vec::new(),
             lost_tiered_bytes: 0,
+            failed_read: None,
+            missing_tiered_blocks: 0,
+            lost_policies: BTreeSet::new(),
             damaged_metadata: Vec::new(),
             drill: None,
             drills_passed: 0,
@@ -160,14 +169,22 @@ impl Verification {
         site: &types::Site,
         change: impl Fn(&mut Self),
     ) -> Result<Self, StateError> {
+        Self::update_in(&*context.state, site, change).await
+    }
+
+    pub(crate) async fn update_in(
+        state: &dyn State,
+        site: &types::Site,
+        change: impl Fn(&mut Self),
+    ) -> Result<Self, StateError> {
         let name = site.repository.to_string();
         loop {
-            let (view, key) = (context.state.latest().await?, name.clone());
+            let (view, key) = (state.latest().await?, name.clone());
             let stored = runtime::blocking(move || view.record::<Self>(&key)).await?;
             let condition = Condition::as_read(stored.as_ref());
             let mut record = stored.map(|stored| stored.value).unwrap_or_default();
             change(&mut record);
-            match context.state.update(RecordUpdate::default().put(&name, &record, condition)).await {
+            match state.update(RecordUpdate::default().put(&name, &record, condition)).await {
                 Err(error) if matches!(error.kind(), ErrorKind::Conflict | ErrorKind::AlreadyExists) => {}
                 result => return result.map(|()| record),
             }
@@ -188,7 +205,10 @@ impl Verification {
         }
         let last = self.verified.as_ref().map(|checkpoint| checkpoint.time).or(self.first_seen);
         let regular = last.map(|last| last.plus(interval));
-        regular.into_iter().chain(self.suspected.map(|found| found.plus(SUSPICION_DELAY))).min()
+        // Reads that keep failing must not cause a verification every minute.
+        let earliest = self.verified.as_ref().map(|checkpoint| checkpoint.time.plus(RETRY_DELAY));
+        let after_read = self.failed_read.as_ref().and_then(|(time, _)| earliest.max(Some(time.plus(SUSPICION_DELAY))));
+        regular.into_iter().chain(after_read).chain(self.suspected.map(|found| found.plus(SUSPICION_DELAY))).min()
     }
 
     /// Returns whether there may be damage beyond the files that the record lists.
@@ -206,7 +226,16 @@ impl Verification {
         let tiered = (bytes > 0).then(|| {
             format!("{bytes} bytes of tiered data are in lost or damaged objects: run `holdfast fs recall /` to save what is readable")
         });
-        let lost = lost.into_iter().chain(tiered);
+        let read = self.failed_read.as_ref().map(|(_, reason)| {
+            format!("a read of tiered data failed: {reason}; `holdfast repo verify` checks the site again")
+        });
+        let blocks = self.missing_tiered_blocks;
+        let missing = (blocks > 0).then(|| {
+            format!(
+                "{blocks} tiered blocks are missing: recall or delete their files, then repeat `holdfast site rebuild`"
+            )
+        });
+        let lost = lost.into_iter().chain(tiered).chain(read).chain(missing);
         let drill = self.drill.as_ref().and_then(|drill| drill.failure.as_ref());
         let drill = drill.map(|reason| format!("the last restore drill failed: {reason}"));
         failure.chain(suspected).chain(lost).chain(drill).chain(self.damaged_metadata.iter().cloned()).collect()

@@ -13,7 +13,7 @@ use crate::tree::{Tree, assert_same, of_cluster, of_dir, restore_source};
 
 /// Waits until the journals hold all changes, and compares the newest recovery point of `policy` with the live files.
 pub async fn verify_newest(cluster: &Cluster, policy: &Policy) {
-    let exposures = || backup::exposures(&cluster.view()).unwrap();
+    let exposures = || backup::exposures(&cluster.view(), cluster.view().state_time()).unwrap();
     let mut rounds = 0..6000;
     while exposures().iter().any(|exposure| exposure.changed || exposure.problem.is_some()) {
         rounds.next().unwrap_or_else(|| panic!("the journals did not catch up: {:?}", exposures()));

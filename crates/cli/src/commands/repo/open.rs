@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::Args;
-use repo::{Backup, BackupInfo, Listed, RebuildOptions, RecoveryKit, Repository, Unlock};
+use repo::{Backup, BackupInfo, Journals, Listed, RebuildOptions, RecoveryKit, RepoError, Repository, Unlock};
 use runtime::{Clock, Files, Seed, blocking};
 use site::settings::from_kit_url;
 use site::{Config, Retry, Site, SiteError};
@@ -253,9 +253,6 @@ impl BackupSelector {
     /// Returns the matching backups, oldest first. Policies are matched by name, because a recreated policy has a new
     /// set ID.
     fn matching<'a>(&self, repository: &'a Repository<Listed>) -> Vec<&'a BackupInfo> {
-        // A time in whole seconds includes that second, so that it selects the backup that `repo list` shows with it.
-        let is_before =
-            |time: Timestamp, at: Timestamp| time <= at || (at.nanoseconds, at.seconds) == (0, time.seconds);
         let matching = repository.backups().iter().rev().filter(|backup| {
             self.epoch.is_none_or(|epoch| backup.epoch == Epoch(epoch))
                 && self.policy.as_ref().is_none_or(|policy| backup.policy == *policy)
@@ -302,6 +299,24 @@ impl BackupSelector {
             ),
         }
     }
+}
+
+/// A time in whole seconds includes that second, so that it selects the backup that `repo list` shows with it.
+pub fn is_before(time: Timestamp, at: Timestamp) -> bool {
+    time <= at || (at.nanoseconds, at.seconds) == (0, time.seconds)
+}
+
+/// Checks that the newest interval after a backup can be replayed. Returns its time and its journal's period.
+pub async fn replay_newest(
+    repository: &Repository<Listed>,
+    journals: &Journals,
+    backup: &BackupInfo,
+    until: Option<Timestamp>,
+) -> Result<Option<(Timestamp, Duration)>, RepoError> {
+    let Some(interval) = journals.newest(backup, until)? else { return Ok(None) };
+    let options = RebuildOptions { files: Files::real(), seed: Seed::from_os(), dir: Spool::new_path() };
+    let (_, chain) = Box::pin(journals.replay(repository, interval, &options)).await?;
+    Ok(Some((interval.time, chain.last.period)))
 }
 
 /// Returns a site's location and settings. A plain `url` inherits the settings in `kit_url` if both have the same

@@ -1,5 +1,6 @@
 //! Jobs that restore into the cluster: `cluster recover`, `restore --to-cluster` and `restore-job`.
 
+mod choose;
 mod describe;
 mod recover;
 

@@ -9,9 +9,9 @@ use site::settings::{from_kit_url, to_kit_url};
 use types::{SiteSettings, Timestamp};
 use wire::v1::{self, start_restore_request};
 
+use super::choose::newest_site;
 use super::{Until, status_line, value, wait};
 use crate::commands::repo::kit::{KIT_MODE, check_kit_path};
-use crate::commands::repo::kits::{Opened, open_all};
 use crate::commands::repo::open::{RepositoryOptions, read_kit};
 use crate::error::CliError;
 use crate::invocation::Invocation;
@@ -44,7 +44,8 @@ pub struct Recover {
 pub async fn recover(arguments: Recover, invocation: &mut Invocation) -> Result<(), CliError> {
     let client = invocation.connect().await?;
     let mut others = arguments.repository.each()?;
-    let newest = if others.len() > 1 { Box::pin(newest_site(&others, invocation)).await? } else { 0 };
+    let newest =
+        if others.len() > 1 { Box::pin(newest_site(&others, arguments.at, &invocation.output)).await? } else { 0 };
     let (options, adopt, at) = (others.remove(newest), !arguments.no_adopt, arguments.at.map(Into::into));
     let cluster = v1::RecoverCluster { adopt, instant: arguments.instant, at, has_kit: options.kit()?.is_some() };
     let request = options.grant(None, start_restore_request::Scope::Cluster(cluster)).await?;
@@ -61,18 +62,18 @@ pub async fn recover(arguments: Recover, invocation: &mut Invocation) -> Result<
     for options in others.iter().filter(|_| adopt) {
         let (Some(kit), format) = (options.kit()?, invocation.output.format()) else { continue };
         match Box::pin(crate::commands::site::adopt(&client, kit, options.access())).await {
-            Ok(name) => notify(format, &format!("adopted site {name}")),
+            Ok(name) => {
+                notify(format, &format!("adopted site {name}; it has no continuous protection until the next backup"))
+            }
             Err(error) => warn(format, &format!("{}: not adopted: {error}; see `holdfast site adopt`", kit.display())),
         }
     }
+    if arguments.instant && adopt && !others.is_empty() {
+        let advice = "files are read from one site only: if it fails, run `holdfast fs recall / --kit FILE` with \
+                      the kit of another";
+        warn(invocation.output.format(), &advice);
+    }
     Ok(())
-}
-
-/// Returns the index of the first kit whose repository has the newest backup.
-async fn newest_site(kits: &[RepositoryOptions], invocation: &Invocation) -> Result<usize, CliError> {
-    let opened = open_all(kits, &invocation.output).await?;
-    let time = |site: &&Opened| site.repository.backups().iter().map(|backup| backup.snapshot_time).max();
-    Ok(opened.iter().rev().max_by_key(time).map_or(0, |site| site.index))
 }
 
 /// Writes a kit for the location in `request`, if the kit in `file` leads elsewhere. Returns what to tell the user.

@@ -126,14 +126,19 @@ impl From<&Site> for SiteSpec {
     }
 }
 
+/// Surrounding spaces would make a label count as a separate failure domain.
+fn trimmed(label: Option<&str>) -> Option<String> {
+    label.map(|label| label.trim().to_owned())
+}
+
 impl SiteOptions {
     /// Returns the site that these options declare, with defaults from the environment. Reads only local files.
     pub fn resolve(&self, url: &str) -> Result<SiteSpec, SiteError> {
         let url: Location = url.parse()?;
         Ok(SiteSpec {
             url: url.to_string(),
-            organization: self.organization.clone().unwrap_or_default(),
-            location: self.location.clone().unwrap_or_default(),
+            organization: trimmed(self.organization.as_deref()).unwrap_or_default(),
+            location: trimmed(self.location.as_deref()).unwrap_or_default(),
             settings: self.settings(&url, SiteSettings::default())?,
         })
     }
@@ -144,8 +149,8 @@ impl SiteOptions {
         validate(&current.url.parse()?, &settings)?;
         Ok(SiteSpec {
             url: current.url,
-            organization: self.organization.clone().unwrap_or(current.organization),
-            location: self.location.clone().unwrap_or(current.location),
+            organization: trimmed(self.organization.as_deref()).unwrap_or(current.organization),
+            location: trimmed(self.location.as_deref()).unwrap_or(current.location),
             settings,
         })
     }

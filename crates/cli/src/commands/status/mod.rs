@@ -38,8 +38,9 @@ pub async fn run(invocation: &mut Invocation) -> Result<(), CliError> {
         subjects.extend(unhealthy.map(|status| format!("{kind} {} ({})", status.name, status.health)));
     }
     let unhealthy = exposures.iter().filter(|exposure| exposure.problem.is_some());
-    subjects
-        .extend(unhealthy.map(|exposure| format!("journal of policy {} at site {}", exposure.policy, exposure.site)));
+    subjects.extend(
+        unhealthy.map(|exposure| format!("protection of policy {} at site {}", exposure.policy, exposure.site)),
+    );
     let unhealthy = sites.iter().filter(|site| !site.problems.is_empty());
     subjects.extend(unhealthy.map(|site| format!("site {} ({})", site.site, repositories::health(site))));
     let unhealthy = restores.iter().filter(|job| !super::restore_job::problems(job).is_empty());

@@ -60,7 +60,7 @@ impl Schedules for SchedulesService {
         }
         let failed = |error: backup::PlanError| Failure::new(error.kind(), "exposure", error.to_string());
         response.exposures =
-            self.daemon.member()?.state.read(move |view| backup::exposures(&view).map_err(failed)).await?;
+            self.daemon.member()?.state.read(move |view| backup::exposures(&view, now).map_err(failed)).await?;
         Ok(Response::new(response))
     }
 }

@@ -103,7 +103,8 @@ impl Verification for VerificationService {
         request: Request<v1::DescribePathRequest>,
     ) -> Result<Response<v1::DescribePathResponse>, Status> {
         let path = components(&request.get_ref().path)?;
-        let read = move |view| verify::describe_path(&view, &path).map_err(|error| failed(error.kind(), &error));
+        let now = self.daemon.platform.wall();
+        let read = move |view| verify::describe_path(&view, &path, now).map_err(|error| failed(error.kind(), &error));
         Ok(Response::new(self.daemon.member()?.state.read(read).await?))
     }
 

@@ -17,7 +17,7 @@ use types::{ErrorKind, Policy, Site, SnapshotId};
 use wire::v1;
 
 use self::sample::{Checker, choose};
-use super::open::RepositoryOptions;
+use super::open::{RepositoryOptions, replay_newest};
 use crate::commands::site::site_of_kit;
 use crate::error::CliError;
 use crate::invocation::Invocation;
@@ -109,10 +109,14 @@ impl Drill<'_> {
         if newest.is_empty() && self.failures.is_empty() {
             return Err(CliError::NoMatch { what: format!("backups at site {} yet", site.name) });
         }
+        let journals = Box::pin(repository.journals()).await?;
         for backup in newest {
             let snapshot = self.pin_snapshot(backup, &policies).await?;
             let result = Box::pin(self.check_backup(&repository, backup, snapshot)).await;
             self.note(&format!("backup {}", backup.epoch), result)?;
+            // A restore uses the newest recovery point by default.
+            let replayed = Box::pin(replay_newest(&repository, &journals, backup, None)).await;
+            self.note(&format!("policy {}", backup.policy), replayed.map(drop).map_err(CliError::from))?;
         }
         Ok(())
     }
