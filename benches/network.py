@@ -175,7 +175,14 @@ class RoutedCluster(Cluster):
 
     def join(self):
         """Adds a node on a free host, and returns the host."""
-        token = self.query("cluster", "token")[0]["tokens"][0]
+
+        def issue():
+            """Only voters issue tokens."""
+            commands = [self.command("--json", "cluster", "token", node=host) for host in self.daemons if host != self.leaving]
+            results = (subprocess.run(command, env=self.environment, capture_output=True) for command in commands)
+            return next((json.loads(result.stdout)["tokens"][0] for result in results if result.returncode == 0), None)
+
+        token = wait_until(issue, "a join token", interval=1)
         host = next(host for host in self.hosts if host not in self.names)
         self.create(host)
         self.cli("cluster", "join", token, node=host)
