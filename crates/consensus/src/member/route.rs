@@ -17,6 +17,8 @@ use crate::{ConsensusError, MessageKind, TransportError};
 
 /// The delay between retries.
 const RETRY_DELAY: Duration = Duration::from_millis(50);
+/// How long a former leader has to answer a request that cannot be retried.
+const FORMER_LEADER_GRACE: Duration = Duration::from_millis(500);
 
 /// Whether a request with an unknown outcome may be retried.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -152,7 +154,11 @@ impl LocalMember {
                 let address = address.ok_or(Rejection::NotLeader { leader: None })?;
                 let sent = self.run_remotely(request, leader, address, deadline);
                 match retry {
-                    Retry::AtMostOnce => sent.await,
+                    Retry::AtMostOnce => tokio::select! {
+                        biased;
+                        response = sent => response,
+                        () = self.leader_replaced(leader) => Err(request.no_response()),
+                    },
                     Retry::Idempotent => tokio::select! {
                         biased;
                         response = sent => response,
@@ -250,6 +256,12 @@ impl LocalMember {
     async fn leader_changed(&self, known: Option<NodeId>) {
         // The channel closes when the core stops, which the caller checks.
         let _ = self.leader.clone().wait_for(|leader| *leader != known).await;
+    }
+
+    /// Waits until another node has been the leader for [`FORMER_LEADER_GRACE`], or the core stops.
+    async fn leader_replaced(&self, former: NodeId) {
+        let _ = self.leader.clone().wait_for(|leader| leader.is_some_and(|leader| leader != former)).await;
+        self.clock.sleep(FORMER_LEADER_GRACE).await;
     }
 
     /// Runs a forwarded request if this node is the leader. Requests are never forwarded twice.
