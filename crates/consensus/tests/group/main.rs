@@ -167,8 +167,10 @@ async fn keyed_request_moves_to_new_leader_when_old_one_freezes() {
 
     net.freeze(old);
     let keyed = follower.handle.propose(vec![create_keyed(session, 1, "keyed")]);
-    let created = Clock::real().timeout(setup.request_deadline / 2, keyed).await.unwrap();
+    let both = async { tokio::join!(keyed, follower.handle.propose(vec![create("unkeyed")])) };
+    let (created, unkeyed) = Clock::real().timeout(setup.request_deadline / 2, both).await.unwrap();
     assert!(created.unwrap()[0].is_ok());
+    assert!(matches!(unkeyed, Ok(_) | Err(ConsensusError::OutcomeUnknown)), "{unkeyed:?}");
 
     net.heal();
     assert_converged(&nodes.iter().collect::<Vec<_>>()).await;
