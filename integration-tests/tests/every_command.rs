@@ -24,7 +24,7 @@ const STEPS: &[(usize, &str, &[&str])] = &[
     (1, "pool show default", &["name", "volumes"]),
     (1, "node set n1 --location tokyo --rank A", &["labels", "name", "node"]),
     (1, "node diagnose", &["criteria", "name", "probers", "rank"]),
-    (1, "placement set /a/b --rank A --locations tokyo,osaka --wait", &["locations", "path", "rank", "state"]),
+    (1, "placement set /a/b --rank A --locations tokyo --wait", &["locations", "path", "rank", "state"]),
     (1, "placement list", &["path", "pool", "problem", "state"]),
     (1, "placement show /a/b", &["complies", "nodes", "rule"]),
     (1, "placement unset /a/b", &[]),

@@ -209,4 +209,7 @@ fn disks_are_added_and_retired_and_certificates_renewed() {
     cluster.node(2).kill().unwrap();
     ok(&cli, "node remove n2 --accept-loss");
     ok(&cli, &format!("fs put -r {} /again", cluster.path("tree").display()));
+
+    fs::remove_file(new.join("volume")).unwrap();
+    until(&cli, "disk list", "the deleted volume to fail", |disks| disks.iter().all(|disk| disk["state"] != "ok"));
 }

@@ -105,6 +105,8 @@ struct Inner {
     metrics: VolumeMetrics,
     recovery: Recovery,
     fault: FaultLatch,
+    /// Set once the identity file is gone. Never cleared: the open files may no longer be those in the directory.
+    deleted: FaultLatch,
 }
 
 impl BlockStore {
@@ -131,11 +133,17 @@ impl BlockStore {
     /// Checks that the volume accepts puts and removals.
     ///
     /// # Errors
-    /// A write has failed or the index is corrupt, and the volume has not been reopened since.
+    /// A write has failed or the index is corrupt, and the volume has not been reopened since, or it was deleted.
     pub fn check_writable(&self) -> Result<(), BlockStoreError> {
+        self.check_not_deleted()?;
         self.inner.reader.index.check()?;
         let unwritable = |reason| BlockStoreError::Unwritable { volume: self.volume(), reason };
         self.inner.fault.reason().map_or(Ok(()), |reason| Err(unwritable(reason)))
+    }
+
+    fn check_not_deleted(&self) -> Result<(), BlockStoreError> {
+        let unwritable = |reason| BlockStoreError::Unwritable { volume: self.volume(), reason };
+        self.inner.deleted.reason().map_or(Ok(()), |reason| Err(unwritable(reason)))
     }
 
     /// Makes the volume writable again after a failure, by running crash recovery online. Does nothing on a healthy
@@ -146,6 +154,7 @@ impl BlockStore {
     /// # Errors
     /// The disk is still failing or has lost synced data. The volume stays read-only.
     pub async fn reopen(&self) -> Result<(), BlockStoreError> {
+        self.check_not_deleted()?;
         self.submit(|reply| Command::Reopen { reply }).await
     }
 
@@ -156,6 +165,7 @@ impl BlockStore {
     /// A block is invalid, its ID exists with another digest, the volume is full, or I/O failed. Some blocks of a
     /// failed put may have been stored.
     pub async fn put(&self, blocks: Vec<NewBlock>) -> Result<(), BlockStoreError> {
+        self.check_not_deleted()?;
         let bytes = blocks.iter().map(|block| block.stored.len() as u64).sum();
         let permit = self.inner.in_flight.acquire(bytes).await;
         let records = blocking(move || blocks.into_iter().map(validate).collect::<Result<Vec<_>, _>>()).await?;
@@ -254,7 +264,8 @@ impl BlockStore {
         self.submit(|reply| Command::Remove { ids, reply }).await
     }
 
-    /// Returns the space usage, and updates the usage gauges.
+    /// Returns the space usage, and updates the usage gauges. Fails the volume if its identity file is gone, because
+    /// deleted files still accept writes.
     ///
     /// # Errors
     /// The index or the file system statistics cannot be read.
@@ -312,6 +323,10 @@ impl BlockStore {
 
 impl Inner {
     fn usage(&self) -> Result<Usage, BlockStoreError> {
+        if !identity::exists(&self.files, &self.options.dir)? {
+            let dir = self.options.dir.display();
+            self.deleted.set(&format!("{dir} was deleted or unmounted; retire the disk, or restore it and restart"));
+        }
         let (segments, used) = self.reader.index.total_use()?;
         let space = self.files.free_space(&self.options.dir)?;
         let dead_bytes = used.length.saturating_sub(used.live_bytes + segments * SEGMENT_HEADER_LENGTH);
@@ -392,6 +407,7 @@ fn open(options: Options, context: Context) -> Result<BlockStore, BlockStoreErro
         metrics,
         recovery,
         fault,
+        deleted: FaultLatch::default(),
     };
     Ok(BlockStore { inner: Arc::new(inner) })
 }

@@ -15,6 +15,7 @@ use wire::v1;
 use super::{examples, labels};
 use crate::error::CliError;
 use crate::invocation::Invocation;
+use crate::ui::output::{Format, warn};
 use crate::ui::text;
 
 /// Polling interval of `placement set --wait`.
@@ -91,6 +92,7 @@ pub async fn run(command: Command, invocation: &mut Invocation) -> Result<(), Cl
     let rules = match command {
         Command::Set { path, constraint, wait } => {
             let rule = client.set_rule(resolve(&client, &path).await?, constraint.into()).await?;
+            warn_of_unknown_labels(&client, &rule, invocation.output.format()).await;
             vec![if wait { wait_until_met(&client, rule).await? } else { rule }]
         }
         Command::List => client.rules().await?,
@@ -104,6 +106,30 @@ pub async fn run(command: Command, invocation: &mut Invocation) -> Result<(), Cl
         |rule: &v1::PlacementRule| vec![path(rule), constraint(rule).to_string(), rule.pool.clone(), state(rule)];
     let rows: Vec<_> = rules.iter().map(|rule| (cells(rule), rule_value(rule))).collect();
     invocation.output.table(&["PATH", "RULE", "POOL", "STATE"], &rows)
+}
+
+/// Warns of each rule that is not met. Ignores errors, because the change that precedes it has succeeded.
+pub async fn warn_of_unmet_rules(client: &Client, format: Format) {
+    let Ok(rules) = client.rules().await else { return };
+    for rule in rules.iter().filter(|rule| !rule.problem.is_empty()) {
+        warn(format, &format!("the placement rule of {} is not met: {}", path(rule), rule.problem));
+    }
+}
+
+/// Warns of locations and organizations that no node has, which may be misspelled.
+async fn warn_of_unknown_labels(client: &Client, rule: &v1::PlacementRule, format: Format) {
+    let Ok(status) = client.status().await else { return };
+    let mut unknown = constraint(rule);
+    for node in &status.nodes {
+        let known = labels::of(node.labels.as_ref());
+        unknown.locations.remove(&known.location);
+        unknown.organizations.remove(&known.organization);
+    }
+    for (label, names) in [("location", unknown.locations), ("organization", unknown.organizations)] {
+        for name in names {
+            warn(format, &format!("no node has the {label} {name}"));
+        }
+    }
 }
 
 async fn resolve(client: &Client, path: &OsStr) -> Result<Lin, CliError> {

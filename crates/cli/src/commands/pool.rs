@@ -7,6 +7,7 @@ use serde_json::{Value, json};
 use wire::v1;
 
 use super::examples;
+use super::placement::warn_of_unmet_rules;
 use crate::error::CliError;
 use crate::invocation::Invocation;
 use crate::ui::output::{Format, Output};
@@ -68,6 +69,9 @@ pub async fn run(command: Command, invocation: &mut Invocation) -> Result<(), Cl
                 recovery_share_percent: settings.recovery_share,
             };
             let all = client.update_pool(&request).await?;
+            if request.replicas.is_some() {
+                warn_of_unmet_rules(&client, output.format()).await;
+            }
             let pool = find(&all, &request.name)?;
             output.result(summary(&all, pool), &value(&all, pool))
         }

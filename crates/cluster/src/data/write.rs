@@ -294,7 +294,8 @@ impl Tally {
 
 fn no_space_message(last: &Option<Failure>) -> String {
     let last = last.as_ref().map(|failure| format!(" ({failure})")).unwrap_or_default();
-    format!("volumes are full: delete files or snapshots, or add capacity{last}")
+    let hint = "the space of failed writes returns by itself, normally within 30 minutes";
+    format!("volumes are full: delete files or snapshots, or add capacity; {hint}{last}")
 }
 
 #[cfg(test)]

@@ -6,6 +6,7 @@ use wire::v1;
 
 use crate::commands::labels::{self, LabelOptions};
 use crate::commands::node_names::NodeNames;
+use crate::commands::placement::warn_of_unmet_rules;
 use crate::error::CliError;
 use crate::invocation::Invocation;
 
@@ -27,6 +28,7 @@ pub async fn run(arguments: Arguments, invocation: &mut Invocation) -> Result<()
     let names = NodeNames::fetch(&client).await?;
     let node = names.resolve(&arguments.node)?;
     let (name, labels) = (names.name(node.0), labels::of(Some(&client.set_labels(node, changes).await?)));
+    warn_of_unmet_rules(&client, invocation.output.format()).await;
     let line = format!("node {name}: {labels}, building {}, power {}", labels.building, labels.power);
     invocation.output.summary(line, &json!({ "node": node.0, "name": name, "labels": labels::value(&labels) }))
 }
