@@ -241,8 +241,15 @@ fn distant_node_is_diagnosed_and_avoided() {
 
     run(&cli, "pool set default --replicas 2");
     run(&cli, "fs mkdir /far /near");
-    let refused = cli.run(&words("placement set /near --locations orbit,annex --max-distance 150ms")).unwrap();
-    assert!(refused.stderr.contains("cannot be met"), "{refused:?}");
+    // Only connections to node 2 are slow, so it seems near until node 3 has published its own measurement.
+    let refuse = || {
+        let output = cli.run(&words("placement set /near --locations orbit,annex --max-distance 150ms")).unwrap();
+        if output.code == Some(0) {
+            run(&cli, "placement unset /near");
+        }
+        if output.stderr.contains("cannot be met") { Ok(()) } else { Err(output.stderr) }
+    };
+    wait_for("a refusal", DEADLINE, refuse).unwrap();
     run(&cli, "placement set /far --locations orbit,annex");
     wait_for("the near nodes", DEADLINE, || cli.ok(&words("placement set /near --max-distance 150ms"))).unwrap();
 
