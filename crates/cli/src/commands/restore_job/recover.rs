@@ -63,7 +63,7 @@ pub async fn recover(arguments: Recover, invocation: &mut Invocation) -> Result<
         let (Some(kit), format) = (options.kit()?, invocation.output.format()) else { continue };
         match Box::pin(crate::commands::site::adopt(&client, kit, options.access())).await {
             Ok(name) => {
-                notify(format, &format!("adopted site {name}; it has no continuous protection until the next backup"))
+                notify(format, &format!("adopted site {name}; it has no continuous protection until the next backup"));
             }
             Err(error) => warn(format, &format!("{}: not adopted: {error}; see `holdfast site adopt`", kit.display())),
         }

@@ -126,7 +126,7 @@ impl From<&Site> for SiteSpec {
     }
 }
 
-/// Surrounding spaces would make a label count as a separate failure domain.
+/// Leading or trailing spaces would make a label count as a separate failure domain.
 fn trimmed(label: Option<&str>) -> Option<String> {
     label.map(|label| label.trim().to_owned())
 }
