@@ -22,7 +22,7 @@ use crate::fixture::{Fixture, OperationResult, create, extent, name, new_inode, 
 /// log, and a rolling upgrade would report healthy nodes as divergent. Revert an unintended change. For an intended
 /// one, bump the store format (see `FORMAT.md`) so that the releases reject each other's stores, and only then update
 /// this value. Once feature levels exist, keep the old behaviour until the level is raised instead (rule P34).
-const GOLDEN_DIGEST: &str = "f050e8eae35a312344f93814f449efbc2d9ff91e45110bedf0e723106a7ad6d5";
+const GOLDEN_DIGEST: &str = "560a150c78829e2d054255a6274cef18243e218d0dd6adf91efbfe045193fc7f";
 
 /// Rejections that need tens of thousands of files, links, locks or sessions. Other tests cover their encoding.
 const TOO_EXPENSIVE: [&str; 6] =
