@@ -189,11 +189,10 @@ impl History {
     /// Repairs everything and asserts that all replicas become active.
     fn end(&mut self) {
         let nodes = self.fixture.view().nodes().unwrap();
-        loop {
-            for node in &nodes {
-                while self.fetch_some(node.id, 100) > 0 {}
-            }
-            if !self.backfill() {
+        // Only a backfill step removes the repairs of a node that has left a group, so the two must alternate.
+        for _ in 0..10_000 {
+            let fetched: usize = nodes.iter().map(|node| self.fetch_some(node.id, 100)).sum();
+            if !self.backfill() && fetched == 0 {
                 break;
             }
         }
