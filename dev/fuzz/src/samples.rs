@@ -54,6 +54,7 @@ pub fn batch() -> Batch {
         Operation::CountTime { after: TIME, length_ms: 1000 },
         Operation::AcceptTime { shown: TIME },
         Operation::RaiseBlockMark { session: SESSION, mark: 2 },
+        Operation::Relocate(vec![relocation()]),
         Operation::Job(JobOperation::Maintain { site: SITE, step: types::MaintenanceStep::Lock { node: NODES[0] } }),
         Operation::Records(RecordUpdate { writes: vec![record_write()], audit: None }),
         RecordUpdate::default().put("1", &types::ImportLock, Condition::Absent).into(),
@@ -62,7 +63,6 @@ pub fn batch() -> Batch {
             step: types::ImportStep::AddXattrs { lin: Lin::ROOT, xattrs: Vec::new() },
             tiered: Vec::new(),
         })),
-        Operation::Relocate(vec![relocation()]),
         Operation::ChangeAs { subject: Box::new(subject()), change: Change::CloseHandle { lin: FILE } },
         Operation::CheckConsistency(consistency_check()),
     ]);
@@ -97,7 +97,7 @@ pub fn batch_with_rejections() -> Batch {
 }
 
 fn relocation() -> types::Relocation {
-    let block = BlockId { session: SESSION, sequence: 1 };
+    let block = block(2);
     let copy = types::CloudCopy { site: SITE, digest: Digest::default(), length: 1, address: "address".into() };
     let from = types::BlockLocation::Replicas { pg: PgId(1), id: block };
     types::Relocation { block, from, to: types::NewLocation::Cloud { copy, commit: 1 } }
