@@ -260,7 +260,8 @@ impl Daemons {
         let client = self.client(number).await;
         let poll = || async {
             let status = client.status().await.map_err(|error| error.to_string())?;
-            if status.ready && status.leader.is_some() { Ok(status) } else { Err(format!("{status:?}")) }
+            // Not `status.ready`, which also requires a write quorum of volumes.
+            if !status.pools.is_empty() && status.leader.is_some() { Ok(status) } else { Err(format!("{status:?}")) }
         };
         self.until("the cluster is ready", poll).await
     }
