@@ -146,7 +146,10 @@ fn select(fixture: &Fixture) {
         }
         fixture.shell("rm -r out");
     }
-    assert_contains(&fixture.run(3, "", "restore --kit kit --backup 1 --include nothing empty").stderr, "matches --include");
+    assert_contains(
+        &fixture.run(3, "", "restore --kit kit --backup 1 --include nothing empty").stderr,
+        "matches --include",
+    );
     let time = fixture.rows("repo list --kit kit").into_iter().find(|row| row["backup"] == 2).unwrap()["time"].clone();
     let all = restore(&format!("--at {}", time.as_str().unwrap()));
     assert_eq!(fs::read(fixture.cluster.path("out/tree/docs/report")).unwrap(), b"two\n");
