@@ -1,0 +1,1 @@
+//! Chargeback: metering, prices, invoices and payouts.

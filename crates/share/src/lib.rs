@@ -1,0 +1,1 @@
+//! Share links: read-only pages for files and directories.

@@ -1,0 +1,1 @@
+//! HTTP listeners and response helpers for the console, share links and metrics.
