@@ -8,6 +8,7 @@ use namespace::{PendingCheck, View};
 use types::{NodeId, Request};
 
 use crate::member::LocalMember;
+use crate::member::erased::DynMember;
 use crate::member::route::ReadMode;
 use crate::raft::{Change, RequestResult};
 use crate::read::ReadBatcher;
@@ -16,7 +17,7 @@ use crate::{ConsensusError, Status};
 /// A handle to the local member of the Raft group; cheap to clone.
 #[derive(Clone)]
 pub struct Handle {
-    member: Arc<LocalMember>,
+    member: Arc<dyn DynMember>,
     /// Batches quorum reads.
     quorum_reads: ReadBatcher,
     /// Batches lease reads.
@@ -71,15 +72,8 @@ impl Handle {
         self.read_after(&self.lease_reads).await
     }
 
-    async fn read_after(&self, quorum_reads: &ReadBatcher) -> Result<View, ConsensusError> {
-        let waited = self.member.options.timing.request_deadline;
-        let applied = self.member.clock.timeout(waited, async {
-            let index = quorum_reads.join().await;
-            self.member.check_running()?;
-            let index = index.map_err(|rejection| self.member.failure(rejection, waited))?;
-            self.member.wait_applied(index).await
-        });
-        applied.await.unwrap_or_else(|_| Err(self.member.timeout_error()))?;
+    async fn read_after(&self, reads: &ReadBatcher) -> Result<View, ConsensusError> {
+        self.member.wait_readable(reads).await?;
         self.local_view()
     }
 
@@ -90,13 +84,13 @@ impl Handle {
     /// # Errors
     /// The state store failed.
     pub fn local_view(&self) -> Result<View, ConsensusError> {
-        Ok(self.member.store.view()?)
+        Ok(self.member.store().view()?)
     }
 
     /// Takes the state captured by the latest consistency check entry, unless it was already taken.
     #[must_use]
     pub fn take_pending_check(&self) -> Option<PendingCheck> {
-        self.member.store.current().take_pending_check()
+        self.member.store().current().take_pending_check()
     }
 
     /// Waits until this node has applied the entry at `index`.
@@ -179,8 +173,11 @@ impl Handle {
     ///
     /// # Errors
     /// [`ConsensusError::Stopped`] if consensus stops first.
-    pub async fn wait_status(&self, condition: impl FnMut(&Status) -> bool + Send) -> Result<Status, ConsensusError> {
-        self.member.wait_status(condition).await
+    pub async fn wait_status(
+        &self,
+        mut condition: impl FnMut(&Status) -> bool + Send,
+    ) -> Result<Status, ConsensusError> {
+        self.member.wait_status(&mut condition).await
     }
 
     /// Handles a message sent by another member's [`crate::Transport`] and returns the response. The caller must have
