@@ -1,1 +1,29 @@
-//! The web console.
+//! The web console: server-rendered pages over the node's gRPC API (rule P43).
+//!
+//! The console has no privileges of its own. `holdfast console` asks the [`Console`] service for a one-time link, which
+//! a browser exchanges for a session. Pages then call the API in the same process as the user who asked for the link, so
+//! authorization and the audit log are those of the CLI.
+//!
+//! - `service` starts the listener and issues links; `sessions` holds them.
+//! - `guard` checks every request: host, session, origin and CSRF token.
+//! - `pages` has a module for each entry of the navigation. A handler receives a [`Page`] and builds on [`ui`].
+
+mod api;
+mod app;
+mod config;
+mod error;
+mod guard;
+mod layout;
+mod login;
+mod page;
+mod pages;
+mod service;
+mod sessions;
+pub mod ui;
+
+pub use api::{Api, Channel};
+pub use app::App;
+pub use config::Config;
+pub use error::{PageError, PageResult};
+pub use page::Page;
+pub use service::{Console, Environment, StartError};

@@ -1,0 +1,68 @@
+// Live refresh, previews and confirmations. Pages work without this script, except that they do not update.
+"use strict";
+
+const REFRESH_MILLISECONDS = 3000;
+// Longer than the server takes to give up on a page.
+const TIMEOUT_MILLISECONDS = 30000;
+const PREVIEW_DELAY_MILLISECONDS = 250;
+
+function request(url, options) {
+  const headers = { "x-holdfast-refresh": "1" };
+  return fetch(url, { ...options, headers, signal: AbortSignal.timeout(TIMEOUT_MILLISECONDS) });
+}
+
+async function parse(response) {
+  return new DOMParser().parseFromString(await response.text(), "text/html");
+}
+
+// Replaces each [data-live] element with its current version, or the whole content if the page is now a different one,
+// such as an error.
+async function refresh(regions) {
+  const response = await request(location.href);
+  if (response.status === 401) return location.reload();
+  const page = await parse(response);
+  if (!regions.every((region) => page.getElementById(region.id))) {
+    return document.querySelector("main").replaceChildren(...page.querySelector("main").childNodes);
+  }
+  for (const region of regions) {
+    const current = page.getElementById(region.id);
+    if (!current.isEqualNode(region)) region.replaceWith(current);
+  }
+}
+
+async function keepRefreshing() {
+  const regions = [...document.querySelectorAll("[data-live]")];
+  if (regions.length > 0 && !document.hidden) {
+    // Old figures must not pass for current ones.
+    const isStale = await refresh(regions).then(() => false, () => true);
+    document.body.classList.toggle("stale", isStale);
+    document.getElementById("stale").hidden = !isStale;
+  }
+  setTimeout(keepRefreshing, REFRESH_MILLISECONDS);
+}
+
+// Posts a form to its data-preview URL as it is edited, and shows the response in its data-target element.
+function watch(form) {
+  let timer;
+  let latest = 0;
+  async function preview() {
+    const number = ++latest;
+    const body = new URLSearchParams(new FormData(form));
+    const page = await request(form.dataset.preview, { method: "POST", body }).then(parse, () => null);
+    if (number !== latest) return;
+    const nodes = page ? (page.querySelector(".error") ?? page.body).childNodes : ["The node does not respond."];
+    document.getElementById(form.dataset.target).replaceChildren(...nodes);
+  }
+  form.addEventListener("input", () => {
+    clearTimeout(timer);
+    timer = setTimeout(preview, PREVIEW_DELAY_MILLISECONDS);
+  });
+  preview();
+}
+
+document.addEventListener("submit", (event) => {
+  const question = event.target.dataset.confirm;
+  if (question && !confirm(question)) event.preventDefault();
+});
+document.querySelectorAll("form[data-preview]").forEach(watch);
+setTimeout(keepRefreshing, REFRESH_MILLISECONDS);

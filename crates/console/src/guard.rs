@@ -1,0 +1,112 @@
+//! The checks that precede every page, its deadline, and the rendering of its errors.
+
+use std::net::IpAddr;
+use std::time::Duration;
+
+use axum::body::{Body, to_bytes};
+use axum::extract::{FromRequest as _, Multipart, Request, State};
+use axum::http::header::{CONTENT_TYPE, HOST, ORIGIN};
+use axum::http::{HeaderMap, HeaderName, StatusCode};
+use axum::middleware::Next;
+use axum::response::{IntoResponse as _, Response};
+use bytes::Bytes;
+
+use crate::page::CSRF_FIELD;
+use crate::service::host_of;
+use crate::{App, Page, PageError, PageResult, layout, login};
+
+const BODY_LENGTH_MAX: usize = 1 << 20;
+/// Longer than a node waits for a leader, so that the node's own error arrives first.
+const READ_TIMEOUT: Duration = Duration::from_secs(25);
+/// Allows every node to probe a site.
+const CHANGE_TIMEOUT: Duration = Duration::from_secs(200);
+
+/// Rejects a request for a foreign host name that resolves to this listener (DNS rebinding). With HTTPS, the certificate
+/// does that.
+pub async fn require_known_host(State(app): State<App>, request: Request, next: Next) -> Response {
+    let host = host_of(header(request.headers(), HOST));
+    let is_loopback = host.trim_matches(['[', ']']).parse::<IpAddr>().is_ok_and(|address| address.is_loopback());
+    if app.is_https || is_loopback || host.eq_ignore_ascii_case("localhost") || host.eq_ignore_ascii_case(&app.host) {
+        return next.run(request).await;
+    }
+    let message = "The console is not served under this host name: use localhost, or set console.advertise.";
+    (StatusCode::MISDIRECTED_REQUEST, message).into_response()
+}
+
+/// Passes a request on with its [`Page`] if it belongs to a session whose user is still valid.
+pub async fn require_session(State(app): State<App>, request: Request, next: Next) -> Response {
+    let Some(session) = login::session_token(&app, request.headers()).and_then(|token| app.sessions.find(&token)) else {
+        return login::sign_in_page("You are not signed in.");
+    };
+    if let Err(status) = session.delegation.check(&app.clock) {
+        return login::sign_in_page(&format!("Your session has ended: {}.", status.message()));
+    }
+    let is_read = request.method().is_safe();
+    let page = Page::new(app, session, &request);
+    let limit = if is_read { READ_TIMEOUT } else { CHANGE_TIMEOUT };
+    let result = page.clock().timeout(limit, Box::pin(handle(&page, request, next))).await.unwrap_or_else(|_| {
+        let outcome = if is_read { "" } else { " The action may or may not have taken effect." };
+        let message = format!("The cluster did not respond within {} seconds.{outcome}", limit.as_secs());
+        Err(PageError::new(StatusCode::GATEWAY_TIMEOUT, message))
+    });
+    result.unwrap_or_else(|error| layout::error(&page, &error, is_read))
+}
+
+async fn handle(page: &Page, mut request: Request, next: Next) -> PageResult {
+    if !request.method().is_safe() {
+        request = reject_forgery(page, request).await?;
+    }
+    request.extensions_mut().insert(page.clone());
+    let mut response = next.run(request).await;
+    if let Some(error) = response.extensions_mut().remove::<PageError>() {
+        return Err(error);
+    }
+    // axum's extractors reject malformed input in plain text.
+    let status = response.status();
+    if status.is_client_error() && header(response.headers(), CONTENT_TYPE).starts_with("text/plain") {
+        let text = to_bytes(response.into_body(), BODY_LENGTH_MAX).await.unwrap_or_default();
+        return Err(PageError::new(status, String::from_utf8_lossy(&text)));
+    }
+    if status == StatusCode::METHOD_NOT_ALLOWED {
+        return Err(PageError::new(status, "This address cannot be opened directly. Go back and use the form."));
+    }
+    Ok(response)
+}
+
+/// Requires the session's CSRF token and, if the client names an origin, that it is the console's own.
+async fn reject_forgery(page: &Page, request: Request) -> Result<Request, PageError> {
+    let forbidden = |message: &str| PageError::new(StatusCode::FORBIDDEN, message);
+    let (parts, body) = request.into_parts();
+    let origin = header(&parts.headers, ORIGIN).split_once("://").map(|(_, address)| address);
+    if parts.headers.contains_key(ORIGIN) && origin != Some(header(&parts.headers, HOST)) {
+        return Err(forbidden("The request came from another site."));
+    }
+    let too_large = |_| PageError::new(StatusCode::PAYLOAD_TOO_LARGE, "The form is incomplete or larger than 1 MiB.");
+    let body = to_bytes(body, BODY_LENGTH_MAX).await.map_err(too_large)?;
+    let token = csrf_token(&parts.headers, &body).await.unwrap_or_default();
+    // Digests compare in constant time.
+    if blake3::hash(&token) != blake3::hash(page.session.csrf_token.as_bytes()) {
+        return Err(forbidden("The form does not belong to this session. Reload the page and try again."));
+    }
+    Ok(Request::from_parts(parts, Body::from(body)))
+}
+
+async fn csrf_token(headers: &HeaderMap, body: &Bytes) -> Option<Vec<u8>> {
+    if !header(headers, CONTENT_TYPE).starts_with("multipart/form-data") {
+        return web::name::query(std::str::from_utf8(body).ok()?, CSRF_FIELD);
+    }
+    let mut request = Request::new(Body::from(body.clone()));
+    request.headers_mut().clone_from(headers);
+    let mut form = Multipart::from_request(request, &()).await.ok()?;
+    loop {
+        let field = form.next_field().await.ok()??;
+        if field.name() == Some(CSRF_FIELD) {
+            return field.bytes().await.ok().map(Vec::from);
+        }
+    }
+}
+
+/// Returns the value of a header, or the empty string.
+fn header(headers: &HeaderMap, name: HeaderName) -> &str {
+    headers.get(name).and_then(|value| value.to_str().ok()).unwrap_or_default()
+}

@@ -1,0 +1,89 @@
+//! The frame around every page.
+
+use auth::Caller;
+use axum::Router;
+use axum::response::{IntoResponse as _, Response};
+use maud::{Markup, html};
+
+use crate::pages::{Entry, NAVIGATION};
+use crate::ui::{self, Tone};
+use crate::{App, Page, PageError};
+
+const STYLESHEET_PATH: &str = "/assets/console.css";
+const SCRIPT_PATH: &str = "/assets/console.js";
+
+pub fn assets() -> Router<App> {
+    Router::new()
+        .route(STYLESHEET_PATH, web::asset("text/css; charset=utf-8", include_str!("../assets/console.css")))
+        .route(SCRIPT_PATH, web::asset("text/javascript; charset=utf-8", include_str!("../assets/console.js")))
+}
+
+/// Renders a page with the navigation.
+pub fn page(page: &Page, title: &str, actions: &Markup, notice: Option<&str>, body: &Markup) -> Response {
+    let shell = html! {
+        div.shell {
+            aside.sidebar { div { (brand()) (navigation(page)) (account(page)) } }
+            div.content {
+                div #stale hidden { (ui::alert(Tone::Bad, "The node does not respond. This page is out of date.")) }
+                main {
+                    header { h1 { (title) } div.actions { (actions) } }
+                    @if let Some(notice) = notice { (ui::alert(Tone::Good, ui::message(notice))) }
+                    (body)
+                }
+            }
+        }
+    };
+    document(title, shell)
+}
+
+/// Renders an error. If the request can be repeated, a page that is unavailable reloads until it is available.
+pub fn error(page: &Page, error: &PageError, is_repeatable: bool) -> Response {
+    let tone = if error.status.is_server_error() { Tone::Bad } else { Tone::Warn };
+    let message = html! { div.error { (ui::alert(tone, ui::message(&error.message))) } };
+    let body = if is_repeatable && error.status.is_server_error() { ui::live("error", message) } else { message };
+    (error.status, page.render(error.title, body)).into_response()
+}
+
+/// Renders a message for a browser that is not signed in.
+pub fn standalone(title: &str, message: &str) -> Response {
+    document(title, html! { main.standalone { (brand()) div.card { (ui::empty(title, ui::message(message))) } } })
+}
+
+fn document(title: &str, body: Markup) -> Response {
+    let head = html! { link rel="stylesheet" href=(STYLESHEET_PATH); script src=(SCRIPT_PATH) defer {} };
+    web::html(web::document(&format!("{title} · Holdfast"), head, body))
+}
+
+fn brand() -> Markup {
+    html! { a.brand href="/" { img src="/assets/icon.svg" alt="" width="26" height="26"; "Holdfast" } }
+}
+
+fn navigation(page: &Page) -> Markup {
+    let section = page.uri.path().split('/').nth(1);
+    let link = |entry: &Entry| {
+        let current = (entry.path.strip_prefix('/') == section).then_some("page");
+        html! { a href=(entry.path) aria-current=[current] { (ui::icon(entry.icon)) (entry.label) } }
+    };
+    html! {
+        nav aria-label="Console" {
+            @for (heading, entries) in NAVIGATION {
+                p { (heading) }
+                @for entry in entries.iter().filter(|entry| page.may(entry.method)) { (link(entry)) }
+            }
+        }
+    }
+}
+
+fn account(page: &Page) -> Markup {
+    let name = match page.caller() {
+        Caller::User { name, .. } => name.clone(),
+        Caller::Local { uid } => format!("uid {uid}"),
+        other => other.to_string(),
+    };
+    html! {
+        div.account {
+            p { strong { (name) } br; span.muted { (page.role().name()) " on " (&*page.app.node) } }
+            (page.form("/logout", html! { button.small { "Sign out" } }))
+        }
+    }
+}

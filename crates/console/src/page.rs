@@ -1,0 +1,130 @@
+//! What a handler knows about its request: the user, the API and the means to respond.
+
+use std::sync::Arc;
+
+use auth::Caller;
+use axum::extract::{FromRequestParts, Request};
+use axum::http::request::Parts;
+use axum::http::{StatusCode, Uri};
+use axum::response::{IntoResponse as _, Redirect, Response};
+use maud::{Markup, Render, html};
+use runtime::Clock;
+use types::UserRole;
+
+use crate::sessions::Session;
+use crate::{App, Channel, PageError, layout};
+
+/// The form field that carries the CSRF token.
+pub const CSRF_FIELD: &str = "csrf";
+/// Marks the requests that `console.js` makes in the background.
+const REFRESH_HEADER: &str = "x-holdfast-refresh";
+
+/// A request of a signed-in user. Handlers receive it as an extractor.
+#[derive(Clone)]
+pub struct Page {
+    pub(crate) app: App,
+    pub(crate) session: Arc<Session>,
+    pub(crate) uri: Uri,
+    is_refresh: bool,
+}
+
+impl Page {
+    pub(crate) fn new(app: App, session: Arc<Session>, request: &Request) -> Self {
+        Self { app, session, uri: request.uri().clone(), is_refresh: request.headers().contains_key(REFRESH_HEADER) }
+    }
+
+    /// Returns the transport for a gRPC client that acts as the user.
+    #[must_use]
+    pub fn api(&self) -> Channel {
+        Channel { api: self.app.api.clone(), delegation: self.session.delegation.clone() }
+    }
+
+    /// Returns whether the user may call a method, such as `Policies/Create`. This only decides which controls to show;
+    /// the API enforces the rule.
+    #[must_use]
+    pub fn may(&self, method: &str) -> bool {
+        self.app.policy.allows(&format!("/holdfast.v1.{method}"), self.caller())
+    }
+
+    /// Returns the user.
+    #[must_use]
+    pub fn caller(&self) -> &Caller {
+        self.session.delegation.caller()
+    }
+
+    /// Returns the user's role.
+    #[must_use]
+    pub fn role(&self) -> UserRole {
+        self.session.delegation.role()
+    }
+
+    /// Returns the node's clock.
+    #[must_use]
+    pub const fn clock(&self) -> &Clock {
+        &self.app.clock
+    }
+
+    /// Returns the seconds since the Unix epoch.
+    #[must_use]
+    pub fn now(&self) -> i64 {
+        self.clock().wall().seconds
+    }
+
+    /// Returns the bytes of a query parameter, which need not be UTF-8.
+    #[must_use]
+    pub fn query(&self, key: &str) -> Option<Vec<u8>> {
+        web::name::query(self.uri.query()?, key)
+    }
+
+    /// Responds with `body` inside the console's layout.
+    #[must_use]
+    pub fn render(&self, title: &str, body: Markup) -> Response {
+        self.render_with(title, html! {}, body)
+    }
+
+    /// Like [`Self::render`], with buttons beside the title.
+    #[must_use]
+    pub fn render_with(&self, title: &str, actions: Markup, body: Markup) -> Response {
+        let notice = if self.is_refresh { None } else { self.session.notice.lock().take() };
+        layout::page(self, title, &actions, notice.as_deref(), &body)
+    }
+
+    /// Responds to a successful form by redirecting to `location`, a percent-encoded path, which shows `notice` once.
+    #[must_use]
+    pub fn redirect(&self, location: &str, notice: impl ToString) -> Response {
+        *self.session.notice.lock() = Some(notice.to_string()).filter(|notice| !notice.is_empty());
+        Redirect::to(location).into_response()
+    }
+
+    /// Returns the hidden field that every form with the method POST needs.
+    #[must_use]
+    pub fn csrf(&self) -> Markup {
+        html! { input type="hidden" name=(CSRF_FIELD) value=(self.session.csrf_token); }
+    }
+
+    /// Returns a form that posts `fields` to `action`.
+    #[must_use]
+    pub fn form(&self, action: &str, fields: Markup) -> Markup {
+        html! { form method="post" action=(action) { (self.csrf()) (fields) } }
+    }
+
+    /// Returns a button that posts to `action`. A destructive one first asks the question `confirm`.
+    #[must_use]
+    pub fn button(&self, action: &str, label: impl Render, confirm: Option<&str>) -> Markup {
+        html! {
+            form.inline method="post" action=(action) data-confirm=[confirm] {
+                (self.csrf())
+                button.danger[confirm.is_some()] { (label) }
+            }
+        }
+    }
+}
+
+impl<S: Send + Sync> FromRequestParts<S> for Page {
+    type Rejection = PageError;
+
+    async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Self, PageError> {
+        let page = parts.extensions.get::<Self>().cloned();
+        page.ok_or_else(|| PageError::new(StatusCode::UNAUTHORIZED, "You are not signed in."))
+    }
+}

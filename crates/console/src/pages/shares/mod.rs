@@ -1,0 +1,9 @@
+//! Share links.
+
+use axum::Router;
+
+use crate::App;
+
+pub fn routes() -> Router<App> {
+    Router::new()
+}

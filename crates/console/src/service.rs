@@ -1,0 +1,159 @@
+//! Starts the listener, and implements the `Console` service, which issues login links.
+
+use std::path::PathBuf;
+use std::sync::{Arc, OnceLock};
+
+use auth::{Delegation, RolePolicy};
+use runtime::net::NetError;
+use runtime::{Clock, Files, OnError, Seed, Tasks, blocking};
+use thiserror::Error;
+use tokio::net::TcpListener;
+use tonic::{Request, Response, Status};
+use types::{ErrorKind, UserRole};
+use web::{Tls, TlsError};
+use wire::{Failure, code, v1};
+
+use crate::sessions::{LINK_LIFETIME, Sessions};
+use crate::{Api, App, Config, login};
+
+/// A browser opens up to six.
+const CONNECTIONS_MAX: usize = 256;
+
+/// What the console needs from its node.
+pub struct Environment {
+    /// The node's name.
+    pub node: String,
+    /// The `host:port` at which clients reach the node.
+    pub advertise: String,
+    /// Where to keep the self-signed certificate and its key.
+    pub certificate_path: PathBuf,
+    /// The node's services.
+    pub api: Api,
+    /// The time source.
+    pub clock: Clock,
+    /// The source of tokens.
+    pub seed: Seed,
+    /// The file system.
+    pub files: Files,
+    /// The owner of the listener's tasks.
+    pub tasks: Tasks,
+}
+
+/// The console cannot start.
+#[derive(Debug, Error)]
+pub enum StartError {
+    /// The address cannot be bound.
+    #[error("console.listen: {0}")]
+    Listen(#[from] NetError),
+    /// The bound address cannot be read.
+    #[error("cannot read the console's address: {0}")]
+    Address(#[from] std::io::Error),
+    /// The certificate or key is unusable.
+    #[error("console.certificate: {0}")]
+    Tls(#[from] TlsError),
+}
+
+/// The `Console` gRPC service. Clones share the console.
+#[derive(Clone, Default)]
+pub struct Console {
+    /// Unset until the node has started; `None` if the console is disabled.
+    running: Arc<OnceLock<Option<Running>>>,
+}
+
+struct Running {
+    sessions: Arc<Sessions>,
+    /// The fields that all links share. Its URL lacks the token.
+    link: v1::ConsoleLink,
+}
+
+impl Console {
+    /// Starts to serve the console, unless it is disabled.
+    ///
+    /// # Errors
+    /// The configured address or certificate is unusable.
+    pub async fn start(&self, config: &Config, environment: Environment) -> Result<(), StartError> {
+        let running = if config.enabled { Some(serve(config, environment).await?) } else { None };
+        self.running.get_or_init(|| running);
+        Ok(())
+    }
+
+    fn running(&self) -> Result<&Running, Failure> {
+        let starting = || Failure::new(ErrorKind::Unavailable, code::STARTING, "node is starting: try again shortly");
+        self.running.get().ok_or_else(starting)?.as_ref().ok_or_else(|| {
+            let message = "the console is disabled on this node: set `enabled = true` under [console] and restart it";
+            Failure::new(ErrorKind::Conflict, "console_disabled", message)
+        })
+    }
+}
+
+async fn serve(config: &Config, environment: Environment) -> Result<Running, StartError> {
+    let Environment { node, advertise, certificate_path, api, clock, seed, files, tasks } = environment;
+    let listener = listen(config).await?;
+    let bound = listener.local_addr()?;
+    let address = match &config.advertise {
+        Some(address) => address.clone(),
+        None if bound.ip().is_unspecified() => format!("{}:{}", host_of(&advertise), bound.port()),
+        None => bound.to_string(),
+    };
+    let (host, is_loopback) = (Arc::<str>::from(host_of(&address)), bound.ip().is_loopback());
+    let (configured, subject) = (config.certificate.clone().zip(config.key.clone()), Arc::clone(&host));
+    let is_self_signed = configured.is_none();
+    let load = move || match configured {
+        Some((certificate, key)) => Tls::load(&files, &certificate, &key).map(Some),
+        None if is_loopback => Ok(None),
+        None => Tls::self_signed(&files, &certificate_path, subject.trim_matches(['[', ']'])).map(Some),
+    };
+    let tls = blocking(load).await?;
+    let origin = format!("{}://{address}", if tls.is_some() { "https" } else { "http" });
+    let link = v1::ConsoleLink {
+        url: format!("{origin}{}?token=", login::PATH),
+        role: String::new(),
+        valid_seconds: LINK_LIFETIME.as_secs(),
+        node_host: host_of(&advertise).to_owned(),
+        loopback_address: is_loopback.then(|| bound.to_string()),
+        certificate_sha256: tls.as_ref().filter(|_| is_self_signed).map(|tls| tls.fingerprint().to_owned()),
+    };
+    // Cookies are not scoped by port (RFC 6265, section 8.5), and one host may lead to several nodes.
+    let cookie = format!("holdfast-{}", hex::encode(seed.bytes::<4>())).into();
+    let (sessions, policy) = (Arc::new(Sessions::new(clock.clone(), seed)), Arc::new(RolePolicy::of_protocol()));
+    let is_https = tls.is_some();
+    let app = App { api, policy, sessions: Arc::clone(&sessions), clock, node: node.into(), host, cookie, is_https };
+    let server = web::Server { connections_max: CONNECTIONS_MAX, tls };
+    tasks.spawn("console", OnError::Exit, server.serve(listener, app.into_router(), tasks.clone()));
+    tracing::info!(url = origin, "serving the console; sign in with `holdfast console`");
+    Ok(Running { sessions, link })
+}
+
+async fn listen(config: &Config) -> Result<TcpListener, NetError> {
+    let mut address = config.listen.unwrap_or(Config::DEFAULT_ADDRESS);
+    match runtime::net::listen(address).await {
+        // Another node on this host has the default port.
+        Err(error) if config.listen.is_none() && error.source.kind() == std::io::ErrorKind::AddrInUse => {
+            address.set_port(0);
+            runtime::net::listen(address).await
+        }
+        result => result,
+    }
+}
+
+/// Returns the host of `host` or `host:port`. An IPv6 address keeps its brackets.
+pub fn host_of(address: &str) -> &str {
+    address.rsplit_once(':').filter(|(_, port)| !port.contains(']')).map_or(address, |(host, _)| host)
+}
+
+#[tonic::async_trait]
+impl v1::console_server::Console for Console {
+    async fn create_link(&self, request: Request<v1::CreateLinkRequest>) -> Result<Response<v1::ConsoleLink>, Status> {
+        let running = self.running()?;
+        let delegation = request.extensions().get::<Delegation>().cloned();
+        let mut delegation = delegation.ok_or_else(|| Status::permission_denied("only users can sign in"))?;
+        if let Some(role) = &request.get_ref().role {
+            let role = role.parse::<UserRole>().map_err(|error| Status::invalid_argument(error.to_string()))?;
+            delegation = delegation.restrict(role)?;
+        }
+        tracing::info!(user = %delegation.caller(), "issued a console link");
+        let role = delegation.role().to_string();
+        let url = format!("{}{}", running.link.url, running.sessions.create_link(delegation));
+        Ok(Response::new(v1::ConsoleLink { url, role, ..running.link.clone() }))
+    }
+}

@@ -1,0 +1,133 @@
+//! The components that pages are built from. All text is HTML-escaped.
+
+use maud::{Markup, Render, html};
+use web::format;
+
+/// What a color says about a state.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Tone {
+    /// It is as it should be.
+    Good,
+    /// It may need attention.
+    Warn,
+    /// It has failed.
+    Bad,
+    /// It is in progress, or worth knowing.
+    Info,
+    /// None of these.
+    Neutral,
+}
+
+impl Tone {
+    /// Returns the CSS class.
+    #[must_use]
+    pub const fn class(self) -> &'static str {
+        match self {
+            Self::Good => "good",
+            Self::Warn => "warn",
+            Self::Bad => "bad",
+            Self::Info => "info",
+            Self::Neutral => "neutral",
+        }
+    }
+}
+
+/// A state in a word or two.
+pub fn badge(tone: Tone, text: impl Render) -> Markup {
+    html! { span class={ "badge " (tone.class()) } { (text) } }
+}
+
+/// A message that spans the page.
+pub fn alert(tone: Tone, text: impl Render) -> Markup {
+    let role = if tone == Tone::Bad { "alert" } else { "status" };
+    html! { div class={ "alert " (tone.class()) } role=(role) { (text) } }
+}
+
+/// A message from the API, in which text between backticks is shown as code.
+#[must_use]
+pub fn message(text: &str) -> Markup {
+    html! {
+        @for (index, part) in web::name::display(text.as_bytes()).split('`').enumerate() {
+            @if index % 2 == 1 { code { (part) } } @else { (part) }
+        }
+    }
+}
+
+/// A section with a heading.
+pub fn card(title: impl Render, body: impl Render) -> Markup {
+    html! { section.card { h2 { (title) } (body) } }
+}
+
+/// A key figure, for a `div.stats`.
+pub fn stat(label: impl Render, value: impl Render, detail: impl Render) -> Markup {
+    html! { div.card.stat { div.label { (label) } div.value { (value) } div.detail { (detail) } } }
+}
+
+/// A table of `tr` elements. A heading that starts with `#` is right-aligned, as are cells with the class `num`.
+pub fn table(headings: &[&str], rows: impl Render) -> Markup {
+    html! {
+        div.table {
+            table {
+                thead { tr {
+                    @for heading in headings {
+                        th.num[heading.starts_with('#')] scope="col" { (heading.trim_start_matches('#')) }
+                    }
+                } }
+                tbody { (rows) }
+            }
+        }
+    }
+}
+
+/// Stands in for an empty list, and says how to fill it.
+pub fn empty(title: impl Render, hint: impl Render) -> Markup {
+    html! { div.empty { strong { (title) } (hint) } }
+}
+
+/// A list of names and values.
+#[must_use]
+pub fn facts(facts: &[(&str, Markup)]) -> Markup {
+    html! { dl.facts { @for (name, value) in facts { dt { (name) } dd { (value) } } } }
+}
+
+/// A form control with its label, and a hint unless that is empty.
+pub fn field(label: impl Render, hint: &str, control: impl Render) -> Markup {
+    html! { label.field { span { (label) } (control) @if !hint.is_empty() { small { (message(hint)) } } } }
+}
+
+/// A bar that is filled to `done` of `total`.
+#[must_use]
+pub fn progress(done: u64, total: u64) -> Markup {
+    html! { progress value=(done.min(total)) max=(total.max(1)) {} }
+}
+
+/// A time in UTC, given in seconds since the Unix epoch.
+#[must_use]
+pub fn time(seconds: i64) -> Markup {
+    html! { time { (format::time(seconds)) } }
+}
+
+/// A time relative to `now`, with the exact time as its tooltip. Both are seconds since the Unix epoch.
+#[must_use]
+pub fn ago(now: i64, seconds: i64) -> Markup {
+    let distance = now.abs_diff(seconds);
+    let rounded = format::duration(if distance < 60 { distance } else { distance / 60 * 60 });
+    html! { time title=(format::time(seconds)) { @if seconds > now { "in " (rounded) } @else { (rounded) " ago" } } }
+}
+
+/// A file name or path, which cannot affect the text around it.
+#[must_use]
+pub fn name(bytes: &[u8]) -> Markup {
+    html! { bdi.name { (web::name::display(bytes)) } }
+}
+
+/// A region that is refreshed from the page's URL every few seconds. `id` must be unique in the page.
+pub fn live(id: &str, body: impl Render) -> Markup {
+    html! { div id=(id) data-live { (body) } }
+}
+
+/// A line icon, given as SVG path data on a grid of 24 by 24.
+#[must_use]
+pub fn icon(outline: &str) -> Markup {
+    html! { svg.icon viewBox="0 0 24 24" aria-hidden="true" { path d=(outline) {} } }
+}

@@ -1,0 +1,122 @@
+//! An HTTP/1.1 listener that slow or idle clients cannot exhaust.
+
+use std::convert::Infallible;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::Router;
+use axum::http::{HeaderName, HeaderValue, Request, StatusCode, header};
+use axum::response::{IntoResponse as _, Response};
+use futures::FutureExt as _;
+use hyper::body::Incoming;
+use hyper::server::conn::http1;
+use hyper_util::rt::{TokioIo, TokioTimer};
+use runtime::{Clock, OnError, Tasks};
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::Semaphore;
+use tower::ServiceExt as _;
+
+use crate::Tls;
+
+/// For the TLS handshake, and for the head of each request. It therefore also closes idle connections.
+const HEADER_TIMEOUT: Duration = Duration::from_secs(10);
+/// From the head of a request to the head of its response, which includes reading the request body.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(240);
+/// How long a client may accept no bytes of a response (`TCP_USER_TIMEOUT`, RFC 5482).
+const SEND_TIMEOUT_MILLISECONDS: u32 = 60_000;
+/// Bounds the head of a request, and the output that is buffered for a connection.
+const BUFFER_LENGTH_MAX: usize = 128 << 10;
+/// The delay after a failed `accept`, which usually means that file descriptors are exhausted.
+const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
+
+/// Added to every response that does not set them itself.
+const DEFAULT_HEADERS: [(HeaderName, &str); 5] = [
+    (
+        header::CONTENT_SECURITY_POLICY,
+        "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; \
+         form-action 'self'; base-uri 'none'; frame-ancestors 'none'",
+    ),
+    (header::X_CONTENT_TYPE_OPTIONS, "nosniff"),
+    // With `no-referrer`, browsers would send `Origin: null` with our own forms.
+    (header::REFERRER_POLICY, "same-origin"),
+    (header::CACHE_CONTROL, "no-store"),
+    (HeaderName::from_static("cross-origin-resource-policy"), "same-origin"),
+];
+
+/// The client's address. Handlers find it in the request extensions.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Peer(pub SocketAddr);
+
+/// The settings of a listener.
+#[derive(Clone, Debug)]
+pub struct Server {
+    /// The number of connections that are served at once. Further ones wait in the kernel's backlog.
+    pub connections_max: usize,
+    /// The certificate for HTTPS, or `None` for plain HTTP.
+    pub tls: Option<Tls>,
+}
+
+impl Server {
+    /// Serves `router` until `tasks` shuts down, which also closes the open connections.
+    pub async fn serve(self, listener: TcpListener, router: Router, tasks: Tasks) {
+        // Prepares the routes once instead of for each request.
+        let router: Router = router.with_state(());
+        let (permits, shutdown) = (Arc::new(Semaphore::new(self.connections_max)), tasks.shutdown());
+        let accept = || async { (Arc::clone(&permits).acquire_owned().await, listener.accept().await) };
+        while let Some((permit, accepted)) = shutdown.unless_cancelled(accept()).await {
+            match accepted {
+                Ok((stream, address)) => {
+                    let connection = serve_connection(stream, Peer(address), self.tls.clone(), router.clone()).boxed();
+                    let shutdown = shutdown.clone();
+                    tasks.spawn("http connection", OnError::Log, async move {
+                        if let Some(Err(error)) = shutdown.unless_cancelled(connection).await {
+                            tracing::debug!(%address, %error, "HTTP connection failed");
+                        }
+                        drop(permit);
+                    });
+                }
+                Err(error) => {
+                    tracing::warn!(%error, "cannot accept connection");
+                    Clock::real().sleep(ACCEPT_RETRY_DELAY).await;
+                }
+            }
+        }
+    }
+}
+
+async fn serve_connection(stream: TcpStream, peer: Peer, tls: Option<Tls>, router: Router) -> std::io::Result<()> {
+    stream.set_nodelay(true)?;
+    rustix::net::sockopt::set_tcp_user_timeout(&stream, SEND_TIMEOUT_MILLISECONDS)?;
+    let Some(tls) = tls else { return serve_requests(stream, peer, router).await };
+    let handshake = Clock::real().timeout(HEADER_TIMEOUT, tls.acceptor.accept(stream)).await;
+    let stream = handshake.map_err(|_| std::io::Error::from(std::io::ErrorKind::TimedOut))??;
+    serve_requests(stream, peer, router).await
+}
+
+async fn serve_requests<S>(stream: S, peer: Peer, router: Router) -> std::io::Result<()>
+where
+    S: AsyncRead + AsyncWrite + Send + Unpin + 'static,
+{
+    let service =
+        hyper::service::service_fn(move |request: Request<Incoming>| respond(request, peer, router.clone()).boxed());
+    let connection = http1::Builder::new()
+        .timer(TokioTimer::new())
+        .header_read_timeout(HEADER_TIMEOUT)
+        .max_buf_size(BUFFER_LENGTH_MAX)
+        .serve_connection(TokioIo::new(stream), service);
+    connection.await.map_err(std::io::Error::other)
+}
+
+async fn respond(mut request: Request<Incoming>, peer: Peer, router: Router) -> Result<Response, Infallible> {
+    request.extensions_mut().insert(peer);
+    let mut response = match Clock::real().timeout(RESPONSE_TIMEOUT, router.oneshot(request)).await {
+        Ok(response) => response?,
+        Err(_) => StatusCode::REQUEST_TIMEOUT.into_response(),
+    };
+    for (name, value) in DEFAULT_HEADERS {
+        response.headers_mut().entry(name).or_insert(HeaderValue::from_static(value));
+    }
+    Ok(response)
+}

@@ -1,0 +1,92 @@
+//! The certificate of an HTTPS listener.
+
+use std::fmt;
+use std::path::Path;
+use std::sync::Arc;
+
+use runtime::{FileError, Files};
+use rustls::ServerConfig;
+use rustls::pki_types::pem::PemObject as _;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use thiserror::Error;
+use tokio_rustls::TlsAcceptor;
+
+/// A certificate chain and its private key.
+#[derive(Clone)]
+pub struct Tls {
+    pub(crate) acceptor: TlsAcceptor,
+    fingerprint: String,
+}
+
+/// A certificate or key that cannot be used.
+#[derive(Debug, Error)]
+pub enum TlsError {
+    /// A file cannot be read or written.
+    #[error(transparent)]
+    File(#[from] FileError),
+    /// The contents are malformed, or the key does not match the certificate.
+    #[error("invalid TLS {what}: {reason}")]
+    Invalid {
+        /// The part that is invalid.
+        what: &'static str,
+        /// The reason.
+        reason: String,
+    },
+}
+
+fn invalid(what: &'static str, reason: impl ToString) -> TlsError {
+    TlsError::Invalid { what, reason: reason.to_string() }
+}
+
+impl Tls {
+    /// Parses a PEM certificate chain, leaf first, and a PEM private key.
+    ///
+    /// # Errors
+    /// Either is malformed, or they do not match.
+    pub fn from_pem(chain: &[u8], key: &[u8]) -> Result<Self, TlsError> {
+        let chain = CertificateDer::pem_slice_iter(chain).collect::<Result<Vec<_>, _>>();
+        let chain = chain.map_err(|error| invalid("certificate", error))?;
+        let leaf = chain.first().ok_or_else(|| invalid("certificate", "no PEM certificate found"))?;
+        let fingerprint = hex::encode(ring::digest::digest(&ring::digest::SHA256, leaf));
+        let key = PrivateKeyDer::from_pem_slice(key).map_err(|error| invalid("key", error))?;
+        let config = ServerConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
+            .with_safe_default_protocol_versions()
+            .and_then(|builder| builder.with_no_client_auth().with_single_cert(chain, key))
+            .map_err(|error| invalid("certificate or key", error))?;
+        Ok(Self { acceptor: TlsAcceptor::from(Arc::new(config)), fingerprint })
+    }
+
+    /// Reads the files for [`Self::from_pem`]. Blocks.
+    ///
+    /// # Errors
+    /// A file is unreadable or invalid.
+    pub fn load(files: &Files, certificate: &Path, key: &Path) -> Result<Self, TlsError> {
+        Self::from_pem(&files.read(certificate)?, &files.read(key)?)
+    }
+
+    /// Reads a certificate and key from one file, which is first created with a self-signed certificate for `host` if it
+    /// does not exist. Keeping the file keeps the exceptions that users have added to their browsers valid. Blocks.
+    ///
+    /// # Errors
+    /// The file cannot be read or written, or is invalid.
+    pub fn self_signed(files: &Files, path: &Path, host: &str) -> Result<Self, TlsError> {
+        if !files.exists(path)? {
+            let generated = rcgen::generate_simple_self_signed(vec![host.to_owned()]);
+            let rcgen::CertifiedKey { cert, signing_key } = generated.map_err(|error| invalid("host name", error))?;
+            files.write_atomic(path, [cert.pem(), signing_key.serialize_pem()].concat().as_bytes(), 0o600)?;
+        }
+        Self::load(files, path, path)
+    }
+
+    /// Returns the SHA-256 digest of the leaf certificate in hexadecimal, as browsers show it.
+    #[must_use]
+    pub fn fingerprint(&self) -> &str {
+        &self.fingerprint
+    }
+}
+
+impl fmt::Debug for Tls {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "Tls({})", self.fingerprint)
+    }
+}
