@@ -82,6 +82,20 @@ impl Calendar {
         };
         Some(Timestamp { seconds, nanoseconds: 0 })
     }
+
+    /// Returns the last slot strictly before the second of `time`, or `None` if there is none since 1970.
+    #[must_use]
+    pub fn last_before(&self, time: Timestamp) -> Option<Timestamp> {
+        let seconds = match &self.0 {
+            Slots::Every(interval) => time.seconds.checked_sub(1)?.div_euclid(*interval).checked_mul(*interval)?,
+            Slots::Cron(cron, zone) => cron
+                .find_previous_occurrence(&utc(time).to_zoned_datetime(zone.clone()), false)
+                .ok()?
+                .timestamp()
+                .as_second(),
+        };
+        (0..time.seconds).contains(&seconds).then_some(Timestamp { seconds, nanoseconds: 0 })
+    }
 }
 
 /// Converts a clock reading, truncated to the second. It is displayed as RFC 3339.

@@ -4,10 +4,12 @@
 
 mod calendar;
 mod retention;
+mod simulation;
 mod spec;
 mod timing;
 
 pub use calendar::{Calendar, utc};
-pub use retention::retained;
+pub use retention::{retained, rules};
+pub use simulation::Simulation;
 pub use spec::{SpecError, time_zone, validate, validate_name, webhook_url};
 pub use timing::Timing;

@@ -27,6 +27,21 @@ pub fn retained(rules: Retention, zone: &TimeZone, newest_first: &[Timestamp]) -
     keep
 }
 
+/// Splits retention into the rules that are set, each with the name of its flag.
+#[must_use]
+pub fn rules(Retention { last, hourly, daily, weekly, monthly, yearly }: Retention) -> Vec<(&'static str, Retention)> {
+    let none = Retention::default();
+    let rules = [
+        ("keep-last", Retention { last, ..none }),
+        ("keep-hourly", Retention { hourly, ..none }),
+        ("keep-daily", Retention { daily, ..none }),
+        ("keep-weekly", Retention { weekly, ..none }),
+        ("keep-monthly", Retention { monthly, ..none }),
+        ("keep-yearly", Retention { yearly, ..none }),
+    ];
+    rules.into_iter().filter(|(_, rule)| *rule != none).collect()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -17,6 +17,7 @@ pub mod peer;
 mod pool;
 mod request_id;
 mod requester;
+mod status;
 pub mod v1;
 
 pub use connection::{BULK_LENGTH_MAX, Connection, MESSAGE_LENGTH_MAX, REQUEST_LENGTH_MAX};

@@ -148,6 +148,7 @@ const RULES: &[Rule] = &[
     rule("/holdfast.v1.Backups/List", Access::Viewer),
     rule("/holdfast.v1.Backups/Cancel", Access::Operator),
     rule("/holdfast.v1.Repositories/Prune", Access::Admin),
+    rule("/holdfast.v1.Repositories/PreviewRetention", Access::Admin),
     rule("/holdfast.v1.Repositories/Rebuild", Access::Admin),
     rule("/holdfast.v1.Repositories/EditBackup", Access::Admin),
     rule("/holdfast.v1.Audit/List", Access::Viewer),

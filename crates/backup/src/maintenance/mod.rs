@@ -24,9 +24,9 @@ use std::time::Duration;
 use namespace::{StoreError, View};
 use parking_lot::Mutex;
 use repo::{
-    CommitKind, Manifest, ObjectNumber, Prune, PruneOptions, PruneReport, Repository, SweepOptions, SweepReport,
+    CommitKind, Head, Manifest, ObjectNumber, Prune, PruneOptions, PruneReport, Repository, SweepOptions, SweepReport,
 };
-use types::{Epoch, Job, Policy, SiteId};
+use types::{Epoch, Job, Policy, PolicyId, PolicySpec, SetId, SiteId};
 
 use self::local::ClusterBlocks;
 use self::session::{Lock, Session};
@@ -114,6 +114,30 @@ impl Maintainer {
         let objects =
             Box::pin(Prune::plan(session.resources(), &manifest, roots, self.prune_options())).await?.report().clone();
         Ok(Pruned { decisions, objects, sweep: Box::pin(sweep(&session, grace, true)).await? })
+    }
+
+    /// Returns what retention would decide for the backups of `spec.name` at `spec.site`, oldest first, if the policy
+    /// had these settings. Someone is waiting for it, so it neither retries nor waits for a prune.
+    ///
+    /// # Errors
+    /// The site is unusable, or the cluster is unavailable.
+    pub async fn preview_retention(&self, spec: PolicySpec) -> Result<Vec<Decision>, MaintenanceError> {
+        let (context, id) = (self.context.clone(), spec.site);
+        let read = move |view: &View| {
+            let record = view.site(id)?;
+            let no_keys = || MaintenanceError::NoKeys { site: record.name.clone(), node: context.node };
+            let keys = context.writer_keys(&record).ok_or_else(no_keys)?;
+            Ok((record, keys, view.policies()?))
+        };
+        let (record, keys, policies) = self.read(read).await?;
+        let Some(head) = &record.state.head else { return Ok(Vec::new()) };
+        let site = self.context.with_deadline(&self.context.open_site(&record, &self.options).await?, &self.options);
+        let head = Box::pin(Head::read(&site, &head.name, record.repository, &keys)).await?;
+        let stored = policies.iter().find(|policy| policy.spec.name == spec.name && policy.spec.site == id);
+        let (base, mut backups) = (stored.and_then(|policy| policy.base), head.manifest.backups);
+        backups.retain(|backup| backup.policy == spec.name);
+        let policy = Policy { base, ..Policy::new(PolicyId::default(), SetId::default(), spec) };
+        Ok(runtime::blocking(move || retention::decide(&backups, &[policy])).await)
     }
 
     /// Uploads the blocks of lost or corrupt objects again, so that all retained backups use the new copies. Waits for

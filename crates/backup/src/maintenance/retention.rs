@@ -5,7 +5,7 @@ use std::fmt;
 use std::time::Duration;
 
 use repo::{BackupInfo, Manifest};
-use types::{Epoch, Policy, Retention, Timestamp};
+use types::{Epoch, Policy, Timestamp};
 
 /// How far back journals reach if the policy does not say.
 const KEEP_JOURNAL_DEFAULT: Duration = Duration::from_hours(24);
@@ -126,7 +126,7 @@ fn kept_by(policy: &Policy, all: &[&BackupInfo]) -> Vec<(Epoch, Reason)> {
     let (partial, complete): (Vec<&BackupInfo>, Vec<&BackupInfo>) =
         all.iter().partition(|backup| !backup.unreadable.is_empty());
     let mut kept = Vec::new();
-    let rules = rules(policy.spec.retention);
+    let rules = schedule::rules(policy.spec.retention);
     match schedule::time_zone(policy.spec.schedule.timezone.as_deref()) {
         Ok(zone) if !rules.is_empty() => {
             for (name, rule) in rules {
@@ -152,23 +152,9 @@ fn kept_by(policy: &Policy, all: &[&BackupInfo]) -> Vec<(Epoch, Reason)> {
     kept
 }
 
-/// Splits a policy's retention into its rules.
-fn rules(Retention { last, hourly, daily, weekly, monthly, yearly }: Retention) -> Vec<(&'static str, Retention)> {
-    let none = Retention::default();
-    let rules = [
-        ("keep-last", Retention { last, ..none }),
-        ("keep-hourly", Retention { hourly, ..none }),
-        ("keep-daily", Retention { daily, ..none }),
-        ("keep-weekly", Retention { weekly, ..none }),
-        ("keep-monthly", Retention { monthly, ..none }),
-        ("keep-yearly", Retention { yearly, ..none }),
-    ];
-    rules.into_iter().filter(|(_, rule)| *rule != none).collect()
-}
-
 #[cfg(test)]
 mod tests {
-    use types::{Lin, PolicyId, PolicySpec, SetId, SiteId};
+    use types::{Lin, PolicyId, PolicySpec, Retention, SetId, SiteId};
 
     use super::*;
 

@@ -174,10 +174,8 @@ pub async fn run(command: Command, invocation: &mut Invocation) -> Result<(), Cl
     list(client, Some(&name), output).await
 }
 
-/// Retention does not distinguish backups by their paths, so a removed path eventually leaves the repository.
 fn warn_about_removed_paths(before: &[String], spec: &PolicySpec, output: &Output) {
-    let is_covered = |path: &str| spec.definition.paths.iter().any(|root| Path::new(path).starts_with(root));
-    for path in before.iter().filter(|path| !is_covered(path) && spec.retention != Retention::default()) {
+    for path in spec.expiring_paths(before) {
         let advice = "its backups will expire; keep one with `holdfast backup hold`";
         warn(output.format(), &format!("{path} is no longer backed up, and {advice}"));
     }

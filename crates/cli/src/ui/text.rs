@@ -1,10 +1,9 @@
 //! Formatting and parsing of times, sizes and file attributes.
 
-use std::time::Duration;
-
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use serde_json::{Value, json};
+pub use settings::{exact_duration, parse_bytes, parse_duration};
 use types::{Attributes, Device, FileKind, Timestamp};
 
 /// Formats a time as RFC 3339 in UTC, truncated to the second.
@@ -29,26 +28,6 @@ pub fn between(begin: Timestamp, end: Timestamp) -> String {
         60..3600 => format!("{} min {} s", seconds / 60, seconds % 60),
         _ => format!("{} h {} min", seconds / 3600, seconds / 60 % 60),
     }
-}
-
-/// Parses a duration such as `0`, `90m`, `24h` or `7d`.
-pub fn parse_duration(input: &str) -> Result<Duration, String> {
-    if input == "0" {
-        return Ok(Duration::ZERO);
-    }
-    let duration =
-        input.parse::<jiff::Span>().and_then(|span| span.to_duration(jiff::SpanRelativeTo::days_are_24_hours()));
-    let duration = duration.ok().and_then(|duration| Duration::try_from(duration).ok());
-    duration.ok_or_else(|| "expected a duration such as 0, 90m, 24h or 7d".to_owned())
-}
-
-/// Formats a duration in the largest unit that divides it, as accepted by [`parse_duration`].
-pub fn exact_duration(duration: Duration) -> String {
-    let milliseconds = duration.as_millis();
-    let units = [(86_400_000, "d"), (3_600_000, "h"), (60_000, "m"), (1000, "s")];
-    let (length, unit) =
-        units.into_iter().find(|(length, _)| milliseconds.is_multiple_of(*length)).unwrap_or((1, "ms"));
-    format!("{}{unit}", milliseconds / length)
 }
 
 /// Formats a time as Unix seconds with nine decimals, as accepted by `touch -d @...`.
@@ -173,24 +152,6 @@ pub fn parse_local_time(input: &str) -> Result<Timestamp, String> {
     parse_time(&time.map_err(expected)?.to_string())
 }
 
-/// Parses a byte count with an optional binary unit.
-pub fn parse_bytes(input: &str) -> Result<u64, String> {
-    let digits = input.trim_end_matches(|letter: char| letter.is_ascii_alphabetic());
-    let unit = input.strip_prefix(digits).unwrap_or_default();
-    let shift = match unit {
-        "" | "B" => Some(0),
-        "K" | "k" | "KiB" => Some(10),
-        "M" | "MiB" => Some(20),
-        "G" | "GiB" => Some(30),
-        "T" | "TiB" => Some(40),
-        _ => None,
-    };
-    let bytes = shift.zip(digits.parse::<u64>().ok()).and_then(|(shift, count)| count.checked_mul(1 << shift));
-    bytes.ok_or_else(|| {
-        "expected a whole number of bytes with an optional unit (KiB, MiB, GiB or TiB), such as 10GiB".to_owned()
-    })
-}
-
 #[cfg(test)]
 mod tests {
     use types::Lin;
@@ -253,15 +214,5 @@ mod tests {
     fn non_utf8_names_are_base64() {
         assert_eq!(name(b"caf\xc3\xa9"), json!("caf\u{e9}"));
         assert_eq!(name(b"\xff\xfe"), json!({ "base64": "//4=" }));
-    }
-
-    #[test]
-    fn parse_bytes_accepts_only_binary_units() {
-        assert_eq!(parse_bytes("0"), Ok(0));
-        assert_eq!(parse_bytes("10GiB"), Ok(10 << 30));
-        assert_eq!(parse_bytes("3KiB"), Ok(3072));
-        for invalid in ["", "GiB", "10GB", "10 GiB", "-1", "1.5GiB", "99999999TiB", "1é"] {
-            assert!(parse_bytes(invalid).is_err(), "{invalid}");
-        }
     }
 }

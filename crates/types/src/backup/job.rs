@@ -68,6 +68,20 @@ impl Job {
     pub const fn is_partial(&self) -> bool {
         matches!(self.phase, JobPhase::Succeeded(_)) && self.totals.files_unreadable > 0
     }
+
+    /// Returns the name of the phase as it is shown to users, which distinguishes a partial backup from a success.
+    #[must_use]
+    pub const fn phase_name(&self) -> &'static str {
+        match self.phase {
+            JobPhase::Packing => "packing",
+            JobPhase::Coalescing => "coalescing",
+            JobPhase::Committing(_) => "committing",
+            JobPhase::Succeeded(_) if self.is_partial() => "partial",
+            JobPhase::Succeeded(_) => "succeeded",
+            JobPhase::Failed(_) => "failed",
+            JobPhase::Cancelled => "cancelled",
+        }
+    }
 }
 
 /// What a job does if its set has shrunk beyond a threshold since the previous backup (rule P17).

@@ -1,5 +1,6 @@
 //! Backup policies: what is backed up, where to, and when.
 
+use std::path::Path;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
@@ -107,6 +108,14 @@ impl PolicySpec {
     #[must_use]
     pub fn required_copies(&self) -> usize {
         self.copies.count.map_or_else(|| self.copies.sites.len().max(1), usize::from)
+    }
+
+    /// Returns those of the former paths that are no longer backed up, and whose backups will therefore expire.
+    /// Retention does not distinguish backups by their paths.
+    #[must_use]
+    pub fn expiring_paths<'a>(&self, former: &'a [String]) -> Vec<&'a String> {
+        let is_covered = |path: &str| self.definition.paths.iter().any(|root| Path::new(path).starts_with(root));
+        former.iter().filter(|path| !is_covered(path) && self.retention != Retention::default()).collect()
     }
 }
 

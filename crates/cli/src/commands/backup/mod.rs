@@ -181,18 +181,6 @@ fn check_outcome(job: &Job) -> Result<(), CliError> {
     Err(CliError::Job { job: job.id.0, outcome })
 }
 
-const fn phase(job: &Job) -> &'static str {
-    match job.phase {
-        JobPhase::Packing => "packing",
-        JobPhase::Coalescing => "coalescing",
-        JobPhase::Committing(_) => "committing",
-        JobPhase::Succeeded(_) if job.is_partial() => "partial",
-        JobPhase::Succeeded(_) => "succeeded",
-        JobPhase::Failed(_) => "failed",
-        JobPhase::Cancelled => "cancelled",
-    }
-}
-
 fn summary_line(job: &Job) -> String {
     let totals = &job.totals;
     let progress = match job.finished {
@@ -203,7 +191,7 @@ fn summary_line(job: &Job) -> String {
         "job {}: backup {} {}{progress}; {} changed, {} read, {} uploaded in {}",
         job.id,
         job.epoch,
-        phase(job),
+        job.phase_name(),
         text::count(totals.lins_changed, "inode", "inodes"),
         text::bytes(totals.bytes_plain),
         text::bytes(totals.bytes_uploaded),
@@ -238,7 +226,7 @@ fn cells(job: &Job, policies: &[Policy]) -> Vec<String> {
         job.id.to_string(),
         policy_name(job, policies),
         job.epoch.to_string(),
-        phase(job).to_owned(),
+        job.phase_name().to_owned(),
         text::time(job.started),
         job.finished.map_or_else(|| "-".to_owned(), |finished| text::between(job.started, finished)),
         job.totals.lins_changed.to_string(),
@@ -272,7 +260,7 @@ fn value(job: &Job, policies: &[Policy]) -> Value {
         "snapshot": job.snapshot,
         "backup": job.epoch,
         "base": job.base.map(Epoch::get),
-        "phase": phase(job),
+        "phase": job.phase_name(),
         "reason": reason,
         "warnings": totals.warnings,
         "files_unreadable": totals.files_unreadable,

@@ -6,7 +6,7 @@ pub(super) mod repositories;
 mod tiering;
 
 use serde_json::{Value, json};
-use types::{Health, Timestamp};
+use types::Timestamp;
 use wire::v1;
 
 use super::cluster;
@@ -42,7 +42,7 @@ pub async fn run(invocation: &mut Invocation) -> Result<(), CliError> {
         unhealthy.map(|exposure| format!("protection of policy {} at site {}", exposure.policy, exposure.site)),
     );
     let unhealthy = sites.iter().filter(|site| !site.problems.is_empty());
-    subjects.extend(unhealthy.map(|site| format!("site {} ({})", site.site, repositories::health(site))));
+    subjects.extend(unhealthy.map(|site| format!("site {} ({})", site.site, site.health())));
     let unhealthy = restores.iter().filter(|job| !super::restore_job::problems(job).is_empty());
     subjects.extend(unhealthy.map(|job| format!("restore job {}", job.id)));
     subjects.extend(tiered.problems.keys().map(|subject| format!("tiering of {subject}")));
@@ -104,16 +104,9 @@ pub(super) fn cells(status: &v1::ScheduleStatus) -> Vec<String> {
     let spec = status.schedule.clone().unwrap_or_default();
     let zone = schedule::time_zone(spec.timezone.as_deref()).unwrap_or(jiff::tz::TimeZone::UTC);
     let local = |time| utc(time).to_zoned_datetime(zone.clone()).strftime("%F %T %Z").to_string();
-    let flags = [
-        (status.problem.is_some(), status.health.as_str()),
-        (status.running_job.is_some(), "running"),
-        (spec.paused, "paused"),
-    ];
-    let flags: Vec<_> = flags.into_iter().filter_map(|(is_set, flag)| is_set.then_some(flag)).collect();
-    let idle = if status.last_success.is_some() { Health::Ok.name() } else { "new" };
     vec![
         status.name.clone(),
-        if flags.is_empty() { idle.to_owned() } else { flags.join(", ") },
+        status.states().join(", "),
         spec.expression.unwrap_or_else(|| "manual".to_owned()),
         status.last_success.map_or_else(|| "never".to_owned(), local),
         status.next_run.map_or_else(|| "-".to_owned(), local),

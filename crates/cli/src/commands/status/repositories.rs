@@ -27,22 +27,13 @@ pub fn print(sites: &[v1::SiteVerification], output: &mut Output) -> Result<(), 
     Ok(())
 }
 
-pub fn health(site: &v1::SiteVerification) -> &'static str {
-    match (site.problems.is_empty(), site.lost_objects, site.verified) {
-        (true, _, None) if site.drill.is_none() => "new",
-        (true, ..) => "ok",
-        (false, 0, _) => "failed",
-        (false, ..) => "damaged",
-    }
-}
-
 fn cells(site: &v1::SiteVerification) -> Vec<String> {
     let time = |time: Option<_>| time.map_or_else(|| "never".to_owned(), |time| utc(time).to_string());
     let drill = site.drill.as_ref().map_or_else(
         || time(None),
         |drill| format!("{} {}", if drill.failure.is_none() { "passed" } else { "failed" }, time(drill.time)),
     );
-    vec![site.site.clone(), health(site).to_owned(), schedule(site), time(site.verified), time(site.data_read), drill]
+    vec![site.site.clone(), site.health().to_owned(), schedule(site), time(site.verified), time(site.data_read), drill]
 }
 
 /// Describes how often a site is verified and how much is read.
@@ -64,7 +55,7 @@ pub fn value(site: &v1::SiteVerification) -> Value {
     let time = |time: Option<_>| time.map(|time| utc(time).to_string());
     json!({
         "name": site.site,
-        "health": health(site),
+        "health": site.health(),
         "problems": site.problems,
         "interval_seconds": site.interval_seconds,
         "read_data": amount(site),

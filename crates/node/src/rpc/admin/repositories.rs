@@ -94,6 +94,15 @@ impl Repositories for RepositoriesService {
         Ok(Response::new(stream::once(outcome).boxed()))
     }
 
+    async fn preview_retention(
+        &self,
+        request: Request<v1::PreviewRetentionRequest>,
+    ) -> Result<Response<v1::PreviewRetentionResponse>, Status> {
+        let (maintainer, spec) = (self.maintainer()?, request.into_inner().spec.unwrap_or_default());
+        let decisions = Box::pin(maintainer.preview_retention(spec.into())).await.map_err(|error| failure(&error))?;
+        Ok(Response::new(v1::PreviewRetentionResponse { backups: decisions.into_iter().map(decision).collect() }))
+    }
+
     async fn edit_backup(
         &self,
         request: Request<v1::EditBackupRequest>,
@@ -130,15 +139,13 @@ fn progress(event: RebuildEvent) -> v1::RebuildProgress {
     v1::RebuildProgress { event: Some(event) }
 }
 
+fn decision(Decision { epoch, policy, time, bytes_uploaded, reasons }: Decision) -> v1::RetentionDecision {
+    let reasons = reasons.iter().map(ToString::to_string).collect();
+    v1::RetentionDecision { backup: epoch.0, policy, time_seconds: time.seconds, bytes_uploaded, reasons }
+}
+
 fn response(Pruned { decisions, objects, sweep }: Pruned) -> v1::PruneResponse {
     let amount = |repo::Amount { objects, bytes }| Some(v1::ObjectAmount { objects, bytes });
-    let decision = |Decision { epoch, policy, time, bytes_uploaded, reasons }| v1::RetentionDecision {
-        backup: epoch.0,
-        policy,
-        time_seconds: time.seconds,
-        bytes_uploaded,
-        reasons: reasons.iter().map(ToString::to_string).collect(),
-    };
     v1::PruneResponse {
         backups: decisions.into_iter().map(decision).collect(),
         bytes_live: objects.bytes_live,
