@@ -26,6 +26,7 @@ const PUBLIC: &[&str] = &[
     "repositories",
     "restores",
     "schedules",
+    "shares",
     "sites",
     "snapshots",
     "tiering",

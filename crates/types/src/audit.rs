@@ -178,6 +178,18 @@ actions! {
     PinFile = "file.pin",
     /// That exemption was removed.
     UnpinFile = "file.unpin",
+    /// A share link was created.
+    CreateShare = "share.create",
+    /// A share link was revoked.
+    RevokeShare = "share.revoke",
+    /// A sponsor slot was offered, or its offer was changed.
+    OfferSlot = "slot.offer",
+    /// The offer of a sponsor slot was withdrawn.
+    WithdrawSlot = "slot.withdraw",
+    /// A sponsor slot was booked.
+    BookSlot = "slot.book",
+    /// A booking was cancelled.
+    CancelBooking = "slot.cancel",
 }
 
 /// An action and the resource that it targets.

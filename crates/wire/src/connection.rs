@@ -50,6 +50,8 @@ clients! {
     snapshots: v1::snapshots_client::SnapshotsClient,
     /// Returns a client of the service Exports.
     exports: v1::exports_client::ExportsClient,
+    /// Returns a client of the service Shares.
+    shares: v1::shares_client::SharesClient,
     /// Returns a client of the service Users.
     users: v1::users_client::UsersClient,
     /// Returns a client of the service Sites.

@@ -11,13 +11,14 @@ use tonic::transport::{self, ClientTlsConfig};
 use super::{Certificate, DENIED, json, run, words};
 
 /// The methods of each role, stated independently of the server's table. `Service/*` stands for all of a service.
-const EVERYONE: &str = "Users/Renew Health/* ServerReflection/* Enrolment/*";
-const CLIENT: &str =
-    "Namespace/* Blocks/* Files/* Exports/Attach Tiering/Describe Exports/VisibleSnapshots Placement/ChoosePools";
+const EVERYONE: &str = "Users/Renew Shares/ListSlots Health/* ServerReflection/* Enrolment/*";
+const CLIENT: &str = "Namespace/* Blocks/* Files/* Exports/Attach Tiering/Describe Exports/VisibleSnapshots \
+    Placement/ChoosePools Shares/Create Shares/List Shares/Show Shares/Revoke Shares/OfferSlot Shares/WithdrawSlot";
 const VIEWER: &str = "Cluster/Status Pools/List Exports/List Snapshots/List Sites/List Policies/List Schedules/List Schedules/Status \
     Quotas/Show Quotas/List Backups/Watch Backups/List Restores/List Audit/List \
     Tiering/Status Verification/Status Verification/DescribePath Placement/ListRules Placement/Explain";
-const OPERATOR: &str = "Cluster/Fsck Snapshots/* Schedules/* Backups/Run Backups/Cancel Verification/Verify";
+const OPERATOR: &str = "Cluster/Fsck Snapshots/* Schedules/* Backups/Run Backups/Cancel Verification/Verify \
+    Shares/BookSlot Shares/CancelBooking";
 const NOT_ADMIN: &str = "Cluster/Initialize Cluster/Join Nodes/AddVolume Diagnosis/DiagnoseCandidate Probes/* \
     Liveness/* Replicas/* Raft/* Work/* Keys/*";
 
