@@ -39,6 +39,8 @@ mod lossy_disk;
 #[cfg(test)]
 mod membership;
 #[cfg(test)]
+mod monitoring;
+#[cfg(test)]
 mod mount;
 #[cfg(test)]
 mod nfs;

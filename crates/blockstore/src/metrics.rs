@@ -9,6 +9,7 @@ use types::VolumeId;
 pub struct BlockStoreMetrics {
     puts: Family<Labels, Counter>,
     put_bytes: Family<Labels, Counter>,
+    get_bytes: Family<Labels, Counter>,
     removals: Family<Labels, Counter>,
     syncs: Family<Labels, Counter>,
     quarantined: Family<Labels, Counter>,
@@ -29,6 +30,7 @@ impl BlockStoreMetrics {
         Self {
             puts: metrics.counters("volume_puts", "Blocks written"),
             put_bytes: metrics.counters("volume_put_bytes", "Stored bytes of the blocks written"),
+            get_bytes: metrics.counters("volume_get_bytes", "Stored bytes read for clients, peers and backups"),
             removals: metrics.counters("volume_removals", "Blocks removed"),
             syncs: metrics.counters("volume_syncs", "Segment fdatasync calls"),
             quarantined: metrics.counters("volume_quarantined", "Blocks quarantined after failing verification"),
@@ -51,6 +53,7 @@ impl BlockStoreMetrics {
         VolumeMetrics {
             puts: counter(&self.puts),
             put_bytes: counter(&self.put_bytes),
+            get_bytes: counter(&self.get_bytes),
             removals: counter(&self.removals),
             syncs: counter(&self.syncs),
             quarantined: counter(&self.quarantined),
@@ -71,6 +74,7 @@ impl BlockStoreMetrics {
 pub(crate) struct VolumeMetrics {
     pub(crate) puts: Counter,
     pub(crate) put_bytes: Counter,
+    pub(crate) get_bytes: Counter,
     pub(crate) removals: Counter,
     pub(crate) syncs: Counter,
     pub(crate) quarantined: Counter,

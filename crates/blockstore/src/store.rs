@@ -180,6 +180,7 @@ impl BlockStore {
         let BlockPart { id, range } = part.into();
         let read = move |reader: &Reader| range.map_or_else(|| reader.payload(id), |range| reader.excerpt(id, range));
         let found = self.read(read).await?;
+        self.metrics().get_bytes.inc_by(found.as_ref().map_or(0, |(_, stored)| stored.len() as u64));
         Ok(found.map(|(row, stored)| StoredBlock { pg: row.pg, digest: row.digest, stored }))
     }
 

@@ -25,6 +25,7 @@ struct Gauges {
     diverged_nodes: Gauge,
     volume_blocks: Gauge,
     volume_free: Gauge,
+    volume_capacity: Gauge,
     volumes_failed: Gauge,
     volumes_unreconciled: Gauge,
     missing_replicas: Gauge,
@@ -48,6 +49,7 @@ impl Gauges {
                 .gauge("cluster_diverged_nodes", "Nodes whose replicated state has diverged; see cluster status"),
             volume_blocks: metrics.gauge("node_block_bytes", "Stored bytes of the blocks on this node"),
             volume_free: metrics.gauge("node_free_bytes", "Free bytes on this node's volumes"),
+            volume_capacity: metrics.gauge("node_capacity_bytes", "Capacity of this node's volumes"),
             volumes_failed: metrics.gauge(
                 "node_failed_volumes",
                 "Volumes on this node that are not open, are read-only or do not respond",
@@ -95,6 +97,7 @@ impl Task for Collector {
         let VolumesStatus { capacity, unreconciled, failed, .. } = volumes.status().await;
         set(&gauges.volume_blocks, capacity.block_bytes);
         set(&gauges.volume_free, capacity.free_bytes);
+        set(&gauges.volume_capacity, capacity.capacity_bytes);
         set(&gauges.volumes_failed, failed.len() as u64);
         set(&gauges.volumes_unreconciled, unreconciled.len() as u64);
         let (node, gauges) = (state.node, gauges.clone());

@@ -51,6 +51,12 @@ impl Daemon {
         written.map_err(|source| self.dir.error("write", &path, source))
     }
 
+    /// Returns the loopback port of the Prometheus endpoint.
+    #[must_use]
+    pub fn metrics_port(&self) -> u16 {
+        self.dir.metrics_port
+    }
+
     /// Scrapes one metric, or returns `None` if the node does not export it.
     #[must_use]
     pub fn metric(&self, name: &str) -> Option<u64> {
